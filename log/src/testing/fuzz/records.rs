@@ -1,7 +1,7 @@
 //! Batches of records, as they arrive from peers and disks.
 use super::{array, number};
 use crate::{
-    batch::{Batch, EncodedRecords, seal, seal_cursors},
+    batch::{Batch, CommandBatch, EncodedRecords, seal, seal_cursors},
     cluster::{Map, cluster_events},
     config::Limits,
     partition::fold::{Fold, FoldOptions},
@@ -40,6 +40,23 @@ fn bytes(data: &[u8]) {
     }
     let Ok(decoded) = batch.decode(7) else { return };
     assert_eq!(decoded.len() as u64, u64::from(batch.records()), "number of records differs from the header");
+    if let Some(header) = batch.command_header() {
+        // Only batches with each source once, in ascending order, come from an encoder.
+        if !batch.sources().is_sorted_by(|(one, _), (next, _)| one < next) {
+            return;
+        }
+        let again = CommandBatch {
+            term: header.term,
+            sequence: header.sequence,
+            time: batch.time(),
+            sources: batch.sources().collect(),
+            effects: batch.effects(),
+            events: without_offsets(&decoded),
+        };
+        let again = again.seal(&limits()).expect("a decoded command batch can be encoded");
+        assert_eq!(again.bytes(), &bytes, "decoding and encoding a command batch altered the bytes");
+        return;
+    }
     if decoded.is_empty() {
         return;
     }
