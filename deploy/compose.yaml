@@ -1,4 +1,4 @@
-# Three nodes in containers on one machine. README.md says how to start them.
+# Three nodes in containers on one machine, and a fourth that can join them. README.md says how to start them.
 
 x-node: &node
   image: ${CORDUROY_IMAGE:-corduroy}
@@ -35,6 +35,15 @@ services:
     ports: ["127.0.0.1:${CORDUROY_PORT_3:-8002}:8000"]
     volumes: ["key:/etc/corduroy:ro", "node-3:/var/lib/corduroy"]
 
+  # Joins the running cluster. `up` starts it only if it is named.
+  node-4:
+    <<: *node
+    profiles: [more]
+    environment:
+      CORDUROY_JOIN: node-1:7100,node-2:7100,node-3:7100
+      CORDUROY_ADDRESS: node-4:7100
+    volumes: ["key:/etc/corduroy:ro", "node-4:/var/lib/corduroy"]
+
   # Creates the cluster key and replaces it. `up` does not start this service.
   key:
     image: ${CORDUROY_IMAGE:-corduroy}
@@ -48,3 +57,4 @@ volumes:
   node-1:
   node-2:
   node-3:
+  node-4:

@@ -133,10 +133,10 @@ spec:
         - name: node
           image: corduroy:0.1.0
           env:
-            - name: CORDUROY_ID
-              valueFrom: { fieldRef: { fieldPath: "metadata.labels['apps.kubernetes.io/pod-index']" } }
             - name: NAMESPACE
               valueFrom: { fieldRef: { fieldPath: metadata.namespace } }
+            - name: CORDUROY_ID
+              valueFrom: { fieldRef: { fieldPath: "metadata.labels['apps.kubernetes.io/pod-index']" } }
             - name: CORDUROY_PEERS
               value: 1=corduroy-1.corduroy-nodes.$(NAMESPACE):7100,2=corduroy-2.corduroy-nodes.$(NAMESPACE):7100,3=corduroy-3.corduroy-nodes.$(NAMESPACE):7100
             # Requests for other host names are refused.

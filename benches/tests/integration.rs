@@ -129,7 +129,7 @@ fn checkout_benchmark_conserves_money_and_stock() {
     }
 }
 
-/// Four of them run only at night.
+/// Five of them run only at night.
 #[test]
 fn every_other_benchmark_prints_its_measurements() {
     let latency = bench(&["latency", "--seconds", "1", "--rate", "100"]);
@@ -148,6 +148,13 @@ fn every_other_benchmark_prints_its_measurements() {
     assert_eq!((&cursors["misplaced"], &cursors["rows"][1]["cursors"]), (&0.into(), &70.into()), "{cursors}");
     let restart = bench(&["restart", "--nodes", "1", "--bytes", "2MiB", "--rounds", "1", "--partitions", "2"]);
     assert_eq!(restart["rows"].as_array().map(Vec::len), Some(2), "{restart}");
+    let members = bench(&["members", "--seconds", "1", "--partitions", "4", "--bytes", "2MiB"]);
+    for part in ["resized", "replaced"] {
+        assert_eq!(members[part]["lost"], 0, "{members}");
+        let phases = members[part]["phases"].as_array().expect("a list");
+        assert!(phases.iter().all(|phase| phase["recordsPerSecond"].as_f64() > Some(0.0)), "{members}");
+    }
+    assert!(members["copiedMbPerSecond"].as_f64() > Some(0.0), "{members}");
     let growth = bench(&["growth", "--partitions", "1,2", "--seconds", "1"]);
     assert!(growth["rows"][1]["recordsPerSecond"].as_u64() > Some(0), "{growth}");
     let idle = bench(&["idle", "--partitions", "2", "--seconds", "1"]);

@@ -1,8 +1,12 @@
 # Image of a node, in a registry that the cluster can reach: `docker build --file deploy/Dockerfile .` builds it.
 image: corduroy:0.1.0
 
-# Number of nodes. It cannot be changed later.
+# Number of nodes. It can be changed later if `join` is set. Before you reduce it, remove the last node: `corduroy members remove ID`.
+# Afterwards delete the volume claim of its pod, or the pod cannot join again later.
 nodes: 3
+
+# Set this once the cluster runs, and never for its first start. Then further nodes join, and one whose volume is lost is replaced by itself.
+join: false
 
 # The secret with the cluster key, under the name `cluster.key`. It has to exist:
 #   corduroy cluster new cluster.key && kubectl create secret generic corduroy-key --from-file=cluster.key

@@ -7,7 +7,7 @@ use crate::{
     partition::Consistency,
     world::{Timestamp, World},
 };
-use corduroy_proto::v1::{AccessChanged, AccessGranted, AccessRevoked, ClusterEvent, cluster_event::Event};
+use corduroy_proto::v1::{AccessChanged, AccessGranted, AccessRevoked, cluster_event::Event};
 use std::collections::BTreeMap;
 
 /// Lets the holder of a token use the cluster. The log stores grants and does not check them: that is up to the servers
@@ -135,8 +135,9 @@ impl<W: World> Log<W> {
         Ok(existed)
     }
 
-    async fn change_map(&self, event: Event) -> Result<(), LogError> {
-        self.controller().propose(ClusterEvent { event: Some(event) }).await
+    /// Appends an event to the cluster map, and waits until this node has applied it.
+    pub(crate) async fn change_map(&self, event: Event) -> Result<(), LogError> {
+        self.controller().propose(event).await
     }
 
     /// Resolves after the next change of the cluster map, counted from this call and not from the first poll. To miss

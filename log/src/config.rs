@@ -5,6 +5,7 @@ use crate::{
     refusals::RefusedConnections,
     topic::{ClusterId, Format, NodeId},
 };
+use corduroy_proto::v1::NodeRegistered;
 use std::{path::PathBuf, time::Duration};
 
 /// A node and its addresses (host:port). The log itself uses only `peer`. The others are stored in the cluster map, so
@@ -28,6 +29,28 @@ impl NodeAddress {
     pub fn new(id: NodeId, peer: impl Into<String>) -> Self {
         NodeAddress { id, peer: peer.into(), grpc: String::new(), http: String::new(), admin: String::new() }
     }
+
+    /// A registration without incarnation and services.
+    pub(crate) fn to_wire(&self) -> NodeRegistered {
+        let NodeAddress { id, peer, grpc, http, admin } = self.clone();
+        NodeRegistered { id, peer, grpc, http, admin, ..NodeRegistered::default() }
+    }
+
+    pub(crate) fn from_wire(node: NodeRegistered) -> Self {
+        let NodeRegistered { id, peer, grpc, http, admin, .. } = node;
+        NodeAddress { id, peer, grpc, http, admin }
+    }
+}
+
+/// A node that has joined a running cluster, as [`join`](fn@crate::join) returns it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct JoinedNode {
+    /// The id that the cluster gave it.
+    pub id: NodeId,
+    /// Random id of its data directory.
+    pub incarnation: [u8; 16],
+    /// All nodes when it joined, including this one. Empty if it is a first node of the cluster.
+    pub nodes: Vec<NodeAddress>,
 }
 
 /// Configuration of one node's log. [`Config::new`] takes what is required; the other fields have defaults.
@@ -39,8 +62,11 @@ pub struct Config {
     pub cluster: ClusterId,
     /// Id of this node, which must be in `nodes`.
     pub node: NodeId,
-    /// All nodes of the cluster, including this one. Fixed for the life of the cluster.
+    /// The nodes with which the cluster begins, including this one. For a node that has joined later: this node alone.
+    /// Addresses here take precedence over those that nodes have registered.
     pub nodes: Vec<NodeAddress>,
+    /// Set if the node has joined a running cluster: see [`Config::joined()`]. Then it never starts a Raft group.
+    pub joined: Option<JoinedNode>,
     /// Address on which this node listens for other nodes (host:port), such as `0.0.0.0:7100`. `None`: its own address
     /// in `nodes`.
     pub listen: Option<String>,
@@ -71,6 +97,7 @@ impl Config {
             cluster,
             node,
             nodes,
+            joined: None,
             listen: None,
             services: Vec::new(),
             format: Format::FIRST,
@@ -80,6 +107,12 @@ impl Config {
             calls: Calls::default(),
             refused: RefusedConnections::default(),
         }
+    }
+
+    /// As [`Config::new`], for a node that has joined a running cluster. `address`: its addresses, with any id.
+    pub fn joined(dir: impl Into<PathBuf>, cluster: ClusterId, node: JoinedNode, address: NodeAddress) -> Self {
+        let own = NodeAddress { id: node.id, ..address };
+        Config { joined: Some(node), ..Config::new(dir, cluster, own.id, vec![own]) }
     }
 
     /// Checks the configuration. The error says what is wrong.
@@ -145,6 +178,9 @@ pub struct Limits {
     /// Memory for the positions of entries in sealed WAL segments, for all partitions together. Eight bytes per entry;
     /// the rest is loaded when needed.
     pub index_cache_bytes: u64,
+    /// Bytes per second that this node sends to new replicas until they have nearly caught up, for all partitions
+    /// together. Must be more than is appended, or they never catch up.
+    pub move_bytes_per_second: u64,
     /// Read cache of each view. 0: this node keeps no views, so it cannot look up records by key or by time.
     pub view_cache_bytes: u64,
     /// A partition gets a checkpoint after at most this many bytes of batches.
@@ -173,6 +209,7 @@ impl Default for Limits {
             hot_tail_bytes: 16 << 20,
             hot_tail_total_bytes: 256 << 20,
             index_cache_bytes: 32 << 20,
+            move_bytes_per_second: 100 << 20,
             view_cache_bytes: 16 << 20,
             checkpoint_bytes: 256 << 20,
             partitions: 1024,

@@ -20,6 +20,7 @@
 //! - [`feed`]: subscriptions to partitions without a local replica.
 //! - `calls`: calls between nodes for the application.
 //! - `cluster`: the cluster map, which is itself a partition, and what is derived from it. `access`: the tokens in it.
+//! - `join`: how a new node joins a running cluster.
 //! - `health`: reactions to slow and full disks, dead processes and wrong clocks.
 //! - `refusals`: limits the warnings about refused connections.
 //! - [`offline`]: reads the records of a node that is not running.
@@ -49,6 +50,8 @@ mod calls;
 mod access;
 mod cluster;
 
+mod join;
+
 mod health;
 
 mod refusals;
@@ -64,10 +67,11 @@ pub use access::AccessGrant;
 pub use batch::CommandBatch;
 pub use calls::{CallError, Calls};
 pub use cluster::CLUSTER_TOPIC;
-pub use config::Config;
+pub use config::{Config, JoinedNode};
 pub use error::{LogError, OpenError};
 pub use feed::Subscription;
-pub use log::{Log, NewTopic, Topic};
+pub use join::{JoinError, JoinRequest, join, saved_address};
+pub use log::{Log, Member, MemberState, Move, NewTopic, Removal, Topic};
 pub use partition::{
     Ack, AppendOptions, CommandWriter, CommittedEntry, Consistency, Cursor, Expect, KeyPage, Machine, MachineFactory,
     MachineImage, Partition, PlacedBatch, Table, TableImage, TimeOffset, WriteOutcome,

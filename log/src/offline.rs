@@ -105,11 +105,11 @@ fn locate<D: Disk>(wal: &OfflineWal<D>, topic: &str, partition: u32) -> Result<(
     let plan = map.topics.get(topic).ok_or_else(|| LogError::UnknownTopic(topic.into()))?;
     let count = plan.partitions.len() as u32;
     let out_of_range = || LogError::PartitionOutOfRange { topic: topic.into(), partition, count };
-    let replicas = plan.partitions.get(partition as usize).ok_or_else(out_of_range)?;
+    let placed = plan.partitions.get(partition as usize).ok_or_else(out_of_range)?;
     let asked = wal.identity().node;
-    if !replicas.contains(&asked) {
+    if !placed.hosts.contains(&asked) {
         let partition = format!("{topic}/{partition}");
-        return Err(LogError::NotHosted { asked, partition, replicas: replicas.clone() }.into());
+        return Err(LogError::NotHosted { asked, partition, replicas: placed.replicas.clone() }.into());
     }
     Ok((PartitionId::new(plan.id, partition), plan.options()))
 }

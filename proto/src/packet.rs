@@ -8,7 +8,7 @@ use crate::v1::Packet;
 use bytes::Bytes;
 use prost::{DecodeError, Message as _};
 
-/// Maximum number of messages, entries and batches in a packet, including nested messages. They take about 3 MiB of
+/// Maximum number of messages, entries and batches in a packet, including nested messages. They take about 4 MiB of
 /// memory.
 pub const MAX_ELEMENTS: usize = 16 << 10;
 
@@ -44,8 +44,19 @@ const APPEND_BATCH: CountedFields = CountedFields(&[(5, ENTRY)]);
 const PROCESSES_GONE: CountedFields = CountedFields(&[(1, ENTRY), (2, ENTRY)]);
 const HEARTBEATS: CountedFields = CountedFields(&[(2, ENTRY)]);
 const FEED_BATCHES: CountedFields = CountedFields(&[(2, ENTRY)]);
-const PEER_MESSAGE: CountedFields =
-    CountedFields(&[(5, APPEND_BATCH), (11, PROCESSES_GONE), (12, HEARTBEATS), (13, HEARTBEATS), (23, FEED_BATCHES)]);
+/// The services of a node are strings.
+const NODE: CountedFields = CountedFields(&[(7, ENTRY)]);
+const JOIN_REQUEST: CountedFields = CountedFields(&[(3, NODE)]);
+const JOINED: CountedFields = CountedFields(&[(2, NODE)]);
+const PEER_MESSAGE: CountedFields = CountedFields(&[
+    (5, APPEND_BATCH),
+    (11, PROCESSES_GONE),
+    (12, HEARTBEATS),
+    (13, HEARTBEATS),
+    (15, JOIN_REQUEST),
+    (16, JOINED),
+    (23, FEED_BATCHES),
+]);
 const PACKET: CountedFields = CountedFields(&[(1, PEER_MESSAGE)]);
 
 /// Subtracts the elements of a message from `left`.

@@ -6,6 +6,7 @@ mod coverage;
 mod disks;
 mod failover;
 mod isolation;
+mod members;
 mod simulation;
 mod tidy;
 mod wal_simulation;

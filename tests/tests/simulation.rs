@@ -1,7 +1,7 @@
 //! Runs the cluster simulator for some seeds. `corduroy_tests::sim` explains a run, and docs/simulation.md how to
 //! replay one.
 use corduroy_log::testing::rounds;
-use corduroy_tests::sim::{self, Bug};
+use corduroy_tests::sim::{self, Bug, Event};
 use std::collections::BTreeSet;
 
 #[track_caller]
@@ -21,6 +21,15 @@ fn acknowledged_records_survive_all_simulated_faults() {
         println!("seed {seed}: {} faults, trace {:016x}", passed.tally.fired(), passed.trace);
         assert!(traces.insert(passed.trace), "seed {seed} gave the same run as another seed");
     }
+}
+
+#[test]
+fn changing_members_lose_no_acknowledged_record() {
+    // A short run with three nodes. Another one joins, a machine loses its disk, and a node leaves.
+    const SEED: u64 = 2452;
+    let passed = holds(SEED);
+    println!("{}", passed.tally);
+    assert!(passed.tally.of(Event::Joined) > 0, "no node has joined");
 }
 
 #[test]

@@ -18,6 +18,7 @@ mod targets;
 mod values;
 
 mod fill;
+mod writer;
 
 mod append;
 mod checkout;
@@ -26,6 +27,7 @@ mod latency;
 mod read;
 
 mod failover;
+mod members;
 mod orders;
 mod partition;
 mod restart;
@@ -92,6 +94,7 @@ enum Bench {
     Partition(partition::Args),
     Failover(failover::Args),
     Restart(restart::Args),
+    Members(members::Args),
     Growth(growth::Args),
     Idle(idle::Args),
     Checkout(checkout::Args),
@@ -154,6 +157,9 @@ fn run(args: Args) -> Result<(), Failure> {
                 .with_services(args.nodes(), args.services(), async |cluster| restart::measure(&args, cluster).await)
                 .await
         }),
+        Bench::Members(args) => {
+            measure("members", &args.data_args.clone(), format, async |runner| members::measure(&args, runner).await)
+        }
         Bench::Checkout(args) => {
             measure("checkout", &args.data_args.clone(), format, async |runner| checkout::measure(&args, runner).await)
         }

@@ -1,6 +1,6 @@
 //! The admin client: cluster status and topic management.
 use crate::{
-    Error,
+    Error, MoveView,
     client::ATTEMPT_TIMEOUT,
     pool::{Channel, Pool},
     retry::{self, Backoff, CallKind, NextStep, may_have_taken_effect},
@@ -13,6 +13,8 @@ use tonic::Status;
 
 /// Timeout of a status request to one node.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
+/// The topic of the cluster map, of which every node has a replica.
+const CLUSTER_TOPIC: &str = "_cluster";
 
 /// A client of the admin ports. Any node can answer for the cluster.
 #[derive(Debug)]
@@ -46,7 +48,7 @@ pub struct NewTopic {
     pub name: String,
     /// Number of partitions, at least 1. It cannot be changed later.
     pub partitions: u32,
-    /// Replicas per partition. `None`: 3, or the number of nodes if there are fewer.
+    /// Replicas per partition. `None`: 3, or the number of nodes while there are fewer.
     pub replication: Option<u32>,
     /// Index the last offset of each key, for [`crate::Client::append_if_key`]. Each key uses memory.
     pub key_index: bool,
@@ -68,10 +70,19 @@ impl NewTopic {
 }
 
 /// Status of a node, from the cluster map and the node itself.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct NodeView {
     /// Id of the node, from 1.
     pub id: u64,
+    /// `active`, `leaving` (its replicas are being moved to other nodes) or `replaced` (likewise, because another node
+    /// has taken its address). Empty if no node that answers has opened its log yet.
+    pub state: String,
+    /// Id of the node that has taken its address.
+    pub replaced_by: Option<u64>,
+    /// Number of partitions that have a replica on this node.
+    pub partitions: u32,
+    /// Address for other nodes (`host:port`).
+    pub peer: String,
     /// HTTP address (`host:port`).
     pub http: String,
     /// gRPC address (`host:port`).
@@ -127,6 +138,10 @@ pub struct ClusterStatus {
     pub partitions: Vec<PartitionView>,
     /// All topics, ordered by name.
     pub topics: Vec<TopicInfo>,
+    /// Partitions whose replicas are being moved, ordered by topic and number. Those without a leader are missing.
+    pub moves: Vec<MoveView>,
+    /// Number of partitions whose replicas are being moved, with and without a leader.
+    pub pending_moves: u32,
 }
 
 impl ClusterStatus {
@@ -389,25 +404,19 @@ impl Admin {
     }
 }
 
-fn topic(topic: v1::Topic) -> TopicInfo {
+pub(crate) fn topic(topic: v1::Topic) -> TopicInfo {
     let v1::Topic { name, partitions, replication, key_index, service, .. } = topic;
     TopicInfo { name, partitions, replication, key_index, service: Some(service).filter(|service| !service.is_empty()) }
 }
 
 /// Merges the answers of several nodes.
 pub(crate) fn merge(answers: &[v1::NodeStatusResponse]) -> ClusterStatus {
-    let mut nodes: BTreeMap<u64, NodeView> = BTreeMap::new();
+    // Nodes that lag behind may still list members that have left.
+    let newest = answers.iter().max_by_key(|answer| map_offset(answer));
+    let listed = newest.into_iter().flat_map(|answer| &answer.nodes);
+    let mut nodes: BTreeMap<u64, NodeView> = listed.map(|node| (node.id, node_view(node))).collect();
     for node in answers.iter().flat_map(|answer| &answer.nodes) {
-        let view = nodes.entry(node.id).or_insert_with(|| NodeView {
-            id: node.id,
-            http: String::new(),
-            grpc: String::new(),
-            admin: String::new(),
-            pid: None,
-            ready: false,
-            waiting_for: Vec::new(),
-            disk: None,
-        });
+        let Some(view) = nodes.get_mut(&node.id) else { continue };
         // A node may not know all addresses of another node yet.
         for (known, reported) in
             [(&mut view.http, &node.http), (&mut view.grpc, &node.grpc), (&mut view.admin, &node.admin)]
@@ -432,11 +441,36 @@ pub(crate) fn merge(answers: &[v1::NodeStatusResponse]) -> ClusterStatus {
     }
     let topics: BTreeMap<String, TopicInfo> =
         answers.iter().flat_map(|a| &a.topics).map(|t| (t.name.clone(), topic(t.clone()))).collect();
+    let moves = answers.iter().flat_map(|answer| &answer.moves);
+    let moves: BTreeMap<(&str, u32), MoveView> =
+        moves.map(|found| ((&*found.topic, found.partition), found.into())).collect();
     ClusterStatus {
         partitions: merge_partitions(answers),
         nodes: nodes.into_values().collect(),
         topics: topics.into_values().collect(),
+        moves: moves.into_values().collect(),
+        pending_moves: newest.map_or(0, |answer| answer.pending_moves),
     }
+}
+
+/// What the cluster map says about a node.
+fn node_view(node: &v1::Node) -> NodeView {
+    NodeView {
+        id: node.id,
+        state: node.state.clone(),
+        replaced_by: node.replaced_by,
+        partitions: node.partitions,
+        peer: node.peer.clone(),
+        http: node.http.clone(),
+        grpc: node.grpc.clone(),
+        admin: node.admin.clone(),
+        ..NodeView::default()
+    }
+}
+
+/// How much of the cluster map a node has applied. 0: its log is not open yet.
+fn map_offset(answer: &v1::NodeStatusResponse) -> u64 {
+    answer.partitions.iter().find(|partition| partition.topic == CLUSTER_TOPIC).map_or(0, |map| map.end_offset)
 }
 
 /// Returns the status of each partition from its leader. If no leader answers, takes the replica with the newest term

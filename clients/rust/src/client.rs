@@ -204,14 +204,15 @@ impl Client {
     /// ```
     pub async fn topology(&self, topic: &str) -> Result<Topology, Error> {
         let deadline = Instant::now() + self.timeout();
-        let (mut backoff, mut unknown) = (Backoff::new(), 0);
+        let (mut backoff, mut unknown, mut failures) = (Backoff::new(), 0, 0);
         loop {
-            let address = self.routes().next_endpoint();
+            let address = self.routes().next_endpoint(failures);
             let left = deadline.saturating_duration_since(Instant::now());
             let error = match self.ask_topology(&address, topic, left.min(ATTEMPT_TIMEOUT)).await {
                 Ok(topology) => return Ok(topology),
                 Err(error) => error,
             };
+            failures += 1;
             // A node may not know a new topic yet. The topic is unknown only if all nodes say so.
             unknown += usize::from(matches!(error, Error::UnknownTopic(_)));
             let pause = match retry::next_step(&error, CallKind::Read, &address) {
@@ -452,6 +453,8 @@ pub(crate) struct NodeSelector<'a> {
     followed: u32,
     /// The leader was tried.
     leader_tried: bool,
+    /// Failed attempts since a node answered.
+    failures: usize,
     unknown_topic: usize,
     backoff: Backoff,
     /// The last error that a node returned, as opposed to connection failures and timeouts.
@@ -467,6 +470,7 @@ impl<'a> NodeSelector<'a> {
             follow: None,
             followed: 0,
             leader_tried: false,
+            failures: 0,
             unknown_topic: 0,
             backoff: Backoff::new(),
             node_error: None,
@@ -488,13 +492,14 @@ impl<'a> NodeSelector<'a> {
         let leader = if self.leader_tried { None } else { routes.leader(topic, partition, None) };
         self.leader_tried = true;
         let follow = self.follow.take().or(leader.map(|leader| leader.address));
-        follow.unwrap_or_else(|| routes.next_endpoint())
+        follow.unwrap_or_else(|| routes.next_endpoint(self.failures))
     }
 
     /// Resets the pauses and counters, because a node answered.
     pub(crate) fn succeeded(&mut self) {
         self.backoff.reset();
-        (self.followed, self.unknown_topic, self.leader_tried, self.node_error) = (0, 0, false, None);
+        (self.followed, self.failures, self.unknown_topic, self.leader_tried) = (0, 0, 0, false);
+        self.node_error = None;
     }
 
     /// Records a failed attempt. Returns the pause before the next one, or `None` if another attempt cannot help.
@@ -502,6 +507,7 @@ impl<'a> NodeSelector<'a> {
         if !matches!(error, Error::Unreachable(_) | Error::Lost(_) | Error::Timeout(_)) {
             self.node_error = Some(error.clone());
         }
+        self.failures += 1;
         // A node may not know a new topic yet. The topic is unknown only if all nodes say so.
         self.unknown_topic += usize::from(matches!(error, Error::UnknownTopic(_)));
         if self.unknown_topic >= self.client.routes().endpoints().len() {

@@ -21,7 +21,7 @@ use tokio::{
 
 /// Timeout of one request.
 const ANSWER_TIMEOUT: Duration = Duration::from_millis(500);
-/// After this time the search asks all nodes, not only the known replicas.
+/// After this time the search asks all nodes and configured addresses, not only the known replicas.
 const ASK_ALL_AFTER: Duration = Duration::from_millis(500);
 
 /// The running leader searches, by topic. Clones share their state.
@@ -259,10 +259,13 @@ fn wanted_partitions(client: &Client, topic: &str) -> Option<(BTreeSet<u32>, Dur
     Some((search.waiting.keys().copied().collect(), search.since.elapsed()))
 }
 
-/// Returns the addresses to ask: the known replicas, and all nodes if none is known or the search takes long.
+/// Returns the addresses to ask: the known replicas, or all nodes if none is known. If the search takes long, also all
+/// nodes, and the configured addresses.
 fn candidates(client: &Client, topic: &str, waiting: &BTreeSet<u32>, asked_for: Duration) -> BTreeSet<String> {
     let mut candidates = client.routes().replicas(topic, waiting);
-    if candidates.is_empty() || asked_for > ASK_ALL_AFTER {
+    if asked_for > ASK_ALL_AFTER {
+        candidates.extend(client.routes().all_endpoints());
+    } else if candidates.is_empty() {
         candidates.extend(client.routes().endpoints());
     }
     candidates

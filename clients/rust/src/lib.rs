@@ -66,6 +66,7 @@ mod cursors;
 
 mod access;
 mod admin;
+mod members;
 
 pub mod shop;
 
@@ -83,6 +84,7 @@ pub use corduroy_tls::Credentials;
 pub use cursors::Cursor;
 pub use error::Error;
 pub use lookup::{KeyPage, TimeOffset};
+pub use members::MoveView;
 pub use producer::{Delivery, Keyless, Producer, ProducerBuilder};
 pub use read::{Consistency, Offsets, Page, ReadOptions};
 pub use record::{Header, Record, StoredRecord};

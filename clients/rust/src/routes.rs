@@ -5,6 +5,9 @@
 //! reports of the same node and term count only if they come from that node itself: then only the connection had
 //! failed. A lost leader is also removed from the table, because a topic that was deleted and created again starts with
 //! low terms.
+//!
+//! Nodes join and leave a cluster, and their addresses change. So the list of nodes is always that of the last answer.
+//! The configured addresses are used only if no node of the list answers.
 use std::{
     collections::{BTreeMap, BTreeSet, HashMap},
     sync::{Mutex, MutexGuard, PoisonError},
@@ -81,6 +84,9 @@ pub(crate) struct Routes {
 
 #[derive(Debug, Default)]
 struct RoutingTable {
+    /// The addresses that the user of the client has given.
+    configured: Vec<String>,
+    /// The nodes of the cluster, or `configured` until a node has reported all of them.
     endpoints: Vec<String>,
     rotation: usize,
     topics: HashMap<String, BTreeMap<u32, Route>>,
@@ -120,21 +126,38 @@ impl Route {
     }
 }
 
+impl RoutingTable {
+    /// The known nodes, and the configured addresses that are not among them.
+    fn all_endpoints(&self) -> Vec<String> {
+        let others = self.configured.iter().filter(|address| !self.endpoints.contains(address));
+        self.endpoints.iter().chain(others).cloned().collect()
+    }
+}
+
 impl Routes {
     pub(crate) fn new(endpoints: Vec<String>) -> Self {
-        Routes { table: Mutex::new(RoutingTable { endpoints, ..RoutingTable::default() }), changed: Notify::new() }
+        let table = RoutingTable { configured: endpoints.clone(), endpoints, ..RoutingTable::default() };
+        Routes { table: Mutex::new(table), changed: Notify::new() }
     }
 
+    /// Returns the addresses of all known nodes.
     pub(crate) fn endpoints(&self) -> Vec<String> {
         self.lock().endpoints.clone()
     }
 
-    /// Returns the endpoints in rotation, so that a dead node is tried once per round.
-    pub(crate) fn next_endpoint(&self) -> String {
+    /// Returns the addresses of all known nodes, and the configured ones, each once.
+    pub(crate) fn all_endpoints(&self) -> Vec<String> {
+        self.lock().all_endpoints()
+    }
+
+    /// Returns the endpoints in rotation, so that a dead node is tried once per round. `failures`: how many attempts of
+    /// the same call have failed. After a whole round of them, the configured addresses are tried, too.
+    pub(crate) fn next_endpoint(&self, failures: usize) -> String {
         let mut table = self.lock();
         let rotation = table.rotation;
         table.rotation = rotation.wrapping_add(1);
-        table.endpoints[rotation % table.endpoints.len()].clone()
+        let all = if failures < table.endpoints.len() { table.endpoints.clone() } else { table.all_endpoints() };
+        all[rotation % all.len()].clone()
     }
 
     /// Returns the number of partitions of a topic, if known. It never changes.
@@ -183,6 +206,10 @@ impl Routes {
     pub(crate) fn learn(&self, topic: &str, topology: &Topology, by: &str) {
         let now = Instant::now();
         let mut table = self.lock();
+        // A node that has just started may not know all addresses yet.
+        if !topology.nodes.is_empty() && topology.nodes.iter().all(|node| !node.grpc.is_empty()) {
+            table.endpoints.clear();
+        }
         for node in topology.nodes.iter().filter(|node| !node.grpc.is_empty()) {
             if !table.endpoints.contains(&node.grpc) {
                 table.endpoints.push(node.grpc.clone());

@@ -44,12 +44,21 @@ spec:
         - name: node
           image: {{ .Values.image }}
           env:
-            - name: CORDUROY_ID
-              valueFrom: { fieldRef: { fieldPath: "metadata.labels['apps.kubernetes.io/pod-index']" } }
             - name: NAMESPACE
               valueFrom: { fieldRef: { fieldPath: metadata.namespace } }
+            {{- if .Values.join }}
+            - name: POD
+              valueFrom: { fieldRef: { fieldPath: metadata.name } }
+            - name: CORDUROY_ADDRESS
+              value: $(POD).{{ $name }}-nodes.$(NAMESPACE):7100
+            - name: CORDUROY_JOIN
+              value: {{ range $id := untilStep 1 (add1 .Values.nodes | int) 1 }}{{ if gt $id 1 }},{{ end }}{{ $name }}-{{ $id }}.{{ $name }}-nodes.$(NAMESPACE):7100{{ end }}
+            {{- else }}
+            - name: CORDUROY_ID
+              valueFrom: { fieldRef: { fieldPath: "metadata.labels['apps.kubernetes.io/pod-index']" } }
             - name: CORDUROY_PEERS
               value: {{ range $id := untilStep 1 (add1 .Values.nodes | int) 1 }}{{ if gt $id 1 }},{{ end }}{{ $id }}={{ $name }}-{{ $id }}.{{ $name }}-nodes.$(NAMESPACE):7100{{ end }}
+            {{- end }}
             # Requests for other host names are refused.
             - name: CORDUROY_GATEWAY_NAMES
               value: {{ concat (list $name (print $name ".$(NAMESPACE)") (print $name ".$(NAMESPACE).svc")) .Values.hostNames | join "," }}

@@ -3,7 +3,7 @@
 //! Both transfer a few leaderships at a time. An election costs each voter a sync, and the elections of many groups
 //! would wait for each other.
 //!
-//! **Invariant**: leadership goes only to a replica that is connected, healthy, responsive and nearly caught up.
+//! **Invariant**: leadership goes only to a voter that is connected, healthy, responsive and nearly caught up.
 //! Balancing moves it only towards the front of the placement order ([`super::leader_choice`]).
 use super::{
     HostedPartitions,
@@ -80,16 +80,17 @@ impl<W: World> LeadershipBalancer<W> {
         let led = self.hosted.all().into_iter().filter(|partition| !offered.contains_key(&partition.id()));
         led.filter_map(|partition| {
             let candidates = self.candidates(&partition, is_stable)?;
-            let to = preferred_leader(self.me, partition.replicas(), &candidates, last_index(&partition))?;
+            let to = preferred_leader(self.me, &partition.order(), &candidates, last_index(&partition))?;
             Some((partition, to))
         })
         .collect()
     }
 
-    /// The other replicas of a partition. `None`: this node does not lead it.
+    /// The other voters of a partition. `None`: this node does not lead it.
     fn candidates(&self, partition: &Partition<W>, is_stable: &impl Fn(NodeId) -> bool) -> Option<Vec<Candidate>> {
         let matched = partition.match_indexes()?;
-        let others = self.vitals.replicas(partition.replicas()).into_iter();
+        let voters = partition.voters();
+        let others = self.vitals.replicas(|node| voters.contains(node)).into_iter();
         let candidates = others.map(|other| Candidate {
             node: other.node,
             healthy: other.connected
@@ -112,7 +113,7 @@ impl<W: World> LeadershipBalancer<W> {
             for partition in self.hosted.all() {
                 partition.set_elections_enabled(false);
                 let Some(candidates) = self.candidates(&partition, &|_| true) else { continue };
-                let Some(to) = successor(partition.replicas(), &candidates, last_index(&partition)) else { continue };
+                let Some(to) = successor(&partition.order(), &candidates, last_index(&partition)) else { continue };
                 open += 1;
                 if open <= MAX_TRANSFERS
                     && offered.get(&partition.id()).is_none_or(|when| now - *when > TRANSFER_TIMEOUT)

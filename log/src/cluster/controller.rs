@@ -1,17 +1,21 @@
 //! Makes this node match the cluster map.
 //!
 //! The node joins (once in its life), opens `_cluster/0`, registers its addresses, then opens and closes partitions as
-//! topics are created and deleted. This runs until the log is closed. `/readyz` shows the current step.
-use super::{CLUSTER_TOPIC, ClusterMap, HostedPartitions, Map};
+//! topics are created and deleted, and as replicas move. This runs until the log is closed. `/readyz` shows the current
+//! step.
+//!
+//! **Invariant**: only the founders of a Raft group start it, all with the same members. Any other node waits until the
+//! group adds it: if it started one by itself, that would have another first entry with the same log id.
+use super::{CLUSTER_TOPIC, ClusterMap, HostedPartitions, Map, Members};
 use crate::{
-    config::NodeAddress,
+    config::{Config, NodeAddress},
     log::Appender,
     partition::{FoldOptions, NodeContext, Partition},
-    topic::{Format, NodeId, PartitionId},
+    topic::{Format, NodeId, Offset, PartitionId},
     wal::Identity,
     world::{Disk, Halt, World},
 };
-use corduroy_proto::v1::{ClusterEvent, FormatRaised, NodeRegistered, cluster_event::Event};
+use corduroy_proto::v1::{FormatRaised, NodeRegistered, cluster_event::Event};
 use std::{
     collections::{BTreeMap, BTreeSet},
     convert::Infallible,
@@ -43,7 +47,11 @@ pub(crate) struct Controller<W: World> {
     pub hosted: Arc<HostedPartitions<W>>,
     pub map: Arc<ClusterMap>,
     pub appender: Arc<Appender<W>>,
-    pub nodes: Vec<NodeAddress>,
+    pub members: Arc<Members>,
+    /// The addresses of this node.
+    address: NodeAddress,
+    /// The nodes with which the cluster begins. Empty if this node has joined it later.
+    founders: Vec<NodeId>,
     /// The services this node runs; empty: all.
     services: Vec<String>,
     /// The latest event format that this build knows.
@@ -55,13 +63,33 @@ pub(crate) struct Controller<W: World> {
 /// The value of [`Controller::step`] once the node is part of the cluster.
 pub(crate) const RUNNING: &str = "running";
 
+/// Why a build that knows formats up to `known` cannot be used in a cluster.
+pub(super) fn unknown_format(format: Format, known: Format) -> String {
+    format!(
+        "the events of this cluster have format {format}, but this build knows only formats up to {known}: run a newer \
+         build"
+    )
+}
+
 type Plans = BTreeMap<PartitionId, Plan>;
 
 /// A partition that should run on this node.
 struct Plan {
     topic: String,
-    replicas: Vec<NodeId>,
+    /// Where its replicas should be, the preferred leader first.
+    order: Vec<NodeId>,
+    /// The nodes that may start its Raft group.
+    founders: Vec<NodeId>,
     options: FoldOptions,
+}
+
+/// What this node needs of a new version of the map.
+struct MapView {
+    next: Offset,
+    format: Format,
+    /// This node has left the cluster.
+    is_removed: bool,
+    plans: Plans,
 }
 
 impl<W: World> Controller<W> {
@@ -70,18 +98,24 @@ impl<W: World> Controller<W> {
         hosted: Arc<HostedPartitions<W>>,
         map: Arc<ClusterMap>,
         appender: Arc<Appender<W>>,
-        nodes: Vec<NodeAddress>,
-        (services, format): (Vec<String>, Format),
+        members: Arc<Members>,
+        config: &Config,
         data: DataDir<W>,
     ) -> Arc<Self> {
+        let own = config.nodes.iter().find(|node| node.id == config.node).expect("the configuration was checked");
+        let configured = config.nodes.iter().map(|node| node.id);
+        let mut founders: Vec<NodeId> = configured.filter(|_| config.joined.is_none()).collect();
+        founders.sort_unstable();
         Arc::new(Controller {
             host,
             hosted,
             map,
             appender,
-            nodes,
-            services,
-            format,
+            members,
+            address: own.clone(),
+            founders,
+            services: config.services.clone(),
+            format: config.format,
             data: Mutex::new(data),
             step: Mutex::new("starting"),
         })
@@ -112,29 +146,32 @@ impl<W: World> Controller<W> {
     /// The reason for which the node must halt.
     pub(crate) async fn run(self: Arc<Self>) -> Result<Infallible, Halt> {
         if !self.data().identity.joined {
-            self.set_step("asking every other node whether this node's id is free");
-            self.host.peers.wait_until_accepted().await;
+            // The cluster has given a free id to a node that joins it later.
+            if !self.founders.is_empty() {
+                self.set_step("asking every other node whether this node's id is free");
+                self.host.peers.wait_until_accepted().await;
+            }
             let joined = self.data().set_joined(&self.host.env.disk);
             joined.map_err(|error| Halt::DiskFailed(error.to_string()))?;
         }
         self.set_step("recovering the cluster map");
-        let mut everyone: Vec<NodeId> = self.nodes.iter().map(|node| node.id).collect();
-        everyone.sort_unstable();
-        let plan = Plan { topic: CLUSTER_TOPIC.into(), replicas: everyone, options: FoldOptions::default() };
+        let (order, founders) = (self.members.active(), self.founders.clone());
+        let plan = Plan { topic: CLUSTER_TOPIC.into(), order, founders, options: FoldOptions::default() };
         self.open(PartitionId::CLUSTER, plan).await?;
         self.announce_opened();
         drop(W::spawn(self.clone().register()));
         drop(W::spawn(self.clone().raise_format()));
         let mut seen = None;
         loop {
-            let (next, format, plans) =
-                self.map.wait(|map| (seen != Some(map.next)).then(|| (map.next, map.format, self.plans_of(map)))).await;
+            let changed = self.map.wait(|map| (seen != Some(map.next)).then(|| self.view(map)));
+            let MapView { next, format, is_removed, plans } = changed.await;
             seen = Some(next);
+            if is_removed {
+                return Err(Halt::removed(self.host.node));
+            }
+            self.update_members();
             if format > self.format {
-                return Err(Halt::UnknownEntry(format!(
-                    "the events of this cluster have format {format}, but this build knows only formats up to {}: run a newer build",
-                    self.format
-                )));
+                return Err(Halt::UnknownEntry(unknown_format(format, self.format)));
             }
             if self.is_downgraded() {
                 // Wait until the map has this build's registration. A format raised before that may be unknown to this
@@ -149,13 +186,19 @@ impl<W: World> Controller<W> {
         }
     }
 
+    fn view(&self, map: &Map) -> MapView {
+        let is_removed = map.removed.contains_key(&self.host.node);
+        MapView { next: map.next, format: map.format, is_removed, plans: self.plans_of(map) }
+    }
+
     /// The partitions this node should run, except `_cluster/0`.
     fn plans_of(&self, map: &Map) -> Plans {
         let mut plans = BTreeMap::new();
         for (name, topic) in &map.topics {
-            for (number, replicas) in topic.partitions.iter().enumerate() {
-                if replicas.contains(&self.host.node) {
-                    let plan = Plan { topic: name.clone(), replicas: replicas.clone(), options: topic.options() };
+            for (number, partition) in topic.partitions.iter().enumerate() {
+                if partition.hosts.contains(&self.host.node) {
+                    let (order, founders) = (partition.order().to_vec(), partition.founders.clone());
+                    let plan = Plan { topic: name.clone(), order, founders, options: topic.options() };
                     plans.insert(PartitionId::new(topic.id, number as u32), plan);
                 }
             }
@@ -163,12 +206,28 @@ impl<W: World> Controller<W> {
         plans
     }
 
+    /// Connects to new members, forgets those that left, and lets the others vote in `_cluster/0`.
+    fn update_members(&self) {
+        self.host.peers.update();
+        self.host.vitals.retain(&self.members.ids());
+        if let Some(cluster) = self.hosted.partition(PartitionId::CLUSTER) {
+            cluster.set_order(&self.members.active());
+        }
+    }
+
     async fn reconcile(&self, plans: Plans) -> Result<(), Halt> {
         for partition in self.hosted.all() {
-            if partition.id() != PartitionId::CLUSTER && !plans.contains_key(&partition.id()) {
-                tracing::info!(partition = %partition.name(), "closing a deleted topic's partition");
-                self.hosted.remove(partition.id());
-                partition.stop().await;
+            let id = partition.id();
+            match plans.get(&id) {
+                _ if id == PartitionId::CLUSTER => {}
+                Some(plan) => partition.set_order(&plan.order),
+                None => {
+                    tracing::info!(partition = %partition.name(), "closing a partition that was deleted or moved away");
+                    self.hosted.remove(id);
+                    partition.stop().await;
+                    // Its log, its vote and its checkpoints stay, in case it returns.
+                    self.host.checkpoints.unwatch(id);
+                }
             }
         }
         let mut opened = false;
@@ -202,30 +261,31 @@ impl<W: World> Controller<W> {
         self.host.checkpoints.forget(is_deleted).await;
     }
 
-    async fn open(&self, id: PartitionId, Plan { topic, replicas, options }: Plan) -> Result<(), Halt> {
+    async fn open(&self, id: PartitionId, Plan { topic, order, founders, options }: Plan) -> Result<(), Halt> {
         let machine = match id {
             PartitionId::CLUSTER => Some(self.map.machine::<W>()),
             _ => self.host.machines.make(&topic, id),
         };
-        let partition = Partition::open(self.host.clone(), id, topic, replicas, options, machine).await?;
+        let partition = Partition::open(self.host.clone(), id, topic, order, options, machine).await?;
         tracing::info!(partition = %partition.name(), restored = ?partition.restored(), applied = partition.applied_offset(), replayed = partition.replayed(), "opened");
+        let is_founder = founders.contains(&self.host.node);
+        if is_founder {
+            partition.expect_founders(&founders);
+        }
         self.hosted.insert(partition.clone());
-        drop(W::spawn(async move { partition.initialize().await }));
+        if is_founder {
+            drop(W::spawn(async move { partition.initialize(&founders).await }));
+        }
         Ok(())
     }
 
     /// This node's entry for the cluster map.
     fn registration(&self) -> NodeRegistered {
-        let me = self.nodes.iter().find(|node| node.id == self.host.node).expect("the configuration was checked");
         NodeRegistered {
-            id: me.id,
             incarnation: self.data().identity.incarnation.to_vec().into(),
-            peer: me.peer.clone(),
-            grpc: me.grpc.clone(),
-            http: me.http.clone(),
-            admin: me.admin.clone(),
             services: self.services.clone(),
             format: self.format.0,
+            ..self.address.to_wire()
         }
     }
 
@@ -249,8 +309,7 @@ impl<W: World> Controller<W> {
                 self.map.wait(|map| (!self.is_registered(map)).then_some(())).await;
             }
             self.set_step("registering with the cluster");
-            let fact = ClusterEvent { event: Some(Event::NodeRegistered(self.registration())) };
-            if let Err(error) = self.propose(fact).await {
+            if let Err(error) = self.propose(Event::NodeRegistered(self.registration())).await {
                 tracing::debug!(%error, "registration failed, retrying");
             }
             pause = RETRY_PAUSE;
@@ -259,14 +318,15 @@ impl<W: World> Controller<W> {
 
     /// Raises the event format when all nodes know a later one. Only the leader of `_cluster/0` does so.
     async fn raise_format(self: Arc<Self>) -> Infallible {
-        let everyone = || self.nodes.iter().map(|node| node.id);
         loop {
-            let later = |map: &Map| Some(map.common_format(everyone())).filter(|known| *known > map.format);
+            let later = |map: &Map| {
+                let known = map.common_format(self.members.active_in(map));
+                (known > map.format).then_some(known)
+            };
             let format = self.map.wait(later).await;
             let leader = self.hosted.partition(PartitionId::CLUSTER).and_then(|cluster| cluster.info().leader);
             if leader == Some(self.host.node) {
-                let fact = ClusterEvent { event: Some(Event::FormatRaised(FormatRaised { format: format.0 })) };
-                match self.propose(fact).await {
+                match self.propose(Event::FormatRaised(FormatRaised { format: format.0 })).await {
                     Ok(()) => tracing::info!(%format, "event format raised: all nodes know it"),
                     Err(error) => tracing::debug!(%error, "raising the event format failed, retrying"),
                 }

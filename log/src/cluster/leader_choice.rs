@@ -28,16 +28,22 @@ pub(super) struct Candidate {
 }
 
 impl Candidate {
-    /// Whether it has almost all entries up to the index `last`.
     fn is_caught_up(&self, last: u64) -> bool {
-        last.saturating_sub(self.matched) <= MAX_LAG
+        is_caught_up(self.matched, last)
     }
 }
 
+/// Whether a replica with all entries up to the index `matched` has almost all up to `last`.
+pub(super) fn is_caught_up(matched: u64, last: u64) -> bool {
+    last.saturating_sub(matched) <= MAX_LAG
+}
+
 /// The node that should lead instead of `me`. `order` is the placement order, `last` the index of the leader's last
-/// entry.
+/// entry. A leader that is not in the order is left alone: it is about to lose its replica, and then [`super::mover`]
+/// chooses the next one.
 pub(super) fn preferred_leader(me: NodeId, order: &[NodeId], candidates: &[Candidate], last: u64) -> Option<NodeId> {
-    let preferred = order.iter().take_while(|node| **node != me);
+    let place = order.iter().position(|node| *node == me)?;
+    let preferred = order[..place].iter();
     let could = |node: &&NodeId| {
         let candidate = candidates.iter().find(|candidate| candidate.node == **node);
         candidate.is_some_and(|candidate| candidate.stable && candidate.healthy && candidate.is_caught_up(last))
@@ -125,6 +131,7 @@ mod tests {
     fn leadership_never_moves_down_the_placement_order() {
         assert_eq!(preferred_leader(2, &ORDER, &[healthy(3), healthy(1)], 1000), None);
         assert_eq!(preferred_leader(3, &ORDER, &[unhealthy(2), healthy(1)], 1000), None);
+        assert_eq!(preferred_leader(4, &ORDER, &[healthy(2), healthy(3)], 1000), None, "node 4 is about to leave");
         // So two nodes that disagree about each other's health cannot pass leadership back and forth.
         for (a, b) in [(1, 2), (2, 3), (1, 3)] {
             let to_b = preferred_leader(a, &ORDER, &[healthy(b)], 1000) == Some(b);

@@ -1,56 +1,38 @@
 //! The cluster map, built from the records of `_cluster/0`.
+use super::{REPLICATION, runs_service};
 use crate::{
     access::AccessGrants,
     batch::Batch,
-    partition::{CommittedEntry, FoldOptions, Machine, MachineImage, Table},
+    partition::{CommittedEntry, Machine, MachineImage, Table},
     record::Record,
     topic::{Format, NodeId, Offset},
-    world::{Halt, Tasks, World},
+    world::{Halt, Tasks, Timestamp, World},
 };
 use bytes::Bytes;
 use corduroy_proto::v1::{self as pb, ClusterEvent, cluster_event::Event};
 use prost::Message as _;
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     marker::PhantomData,
-    sync::{Arc, Mutex, MutexGuard},
+    sync::{
+        Arc, Mutex, MutexGuard,
+        atomic::{AtomicU64, Ordering},
+    },
 };
 use tokio::sync::{Notify, futures::Notified};
 
-/// A topic of the map.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct TopicPlan {
-    /// Derived from the offset of its creation, so it is never reused.
-    pub id: u32,
-    /// Random id of the request that created it. Distinguishes it from a topic of the same name that was created
-    /// concurrently.
-    pub request: Bytes,
-    pub replication: u32,
-    /// Whether its partitions index the last record of each key.
-    pub key_index: bool,
-    /// If set, only nodes that run this service get replicas.
-    pub service: Option<String>,
-    /// Replicas of each partition, the preferred leader first.
-    pub partitions: Vec<Vec<NodeId>>,
-}
+mod plan;
+mod state;
 
-impl TopicPlan {
-    /// The topic that an event created, with its id.
-    fn new(id: u32, created: pb::TopicCreated) -> Self {
-        TopicPlan {
-            id,
-            request: created.request_id,
-            replication: created.replication,
-            key_index: created.key_index,
-            service: Some(created.service).filter(|service| !service.is_empty()),
-            partitions: created.partitions.into_iter().map(|partition| partition.replicas).collect(),
-        }
-    }
+pub(crate) use plan::{PartitionPlan, TopicPlan};
 
-    /// Options for the fold of its partitions.
-    pub(crate) fn options(&self) -> FoldOptions {
-        FoldOptions { key_index: self.key_index }
-    }
+/// Why the partitions of a node are being moved away.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Departure {
+    /// An operator removes it.
+    Leaving,
+    /// This node has taken its address.
+    Replaced(NodeId),
 }
 
 /// The map as of some offset. Deterministic: the same records give the same map on every node.
@@ -61,34 +43,124 @@ pub(crate) struct Map {
     /// The event format that services may use. It never decreases.
     pub format: Format,
     pub access: AccessGrants,
+    /// Nodes whose partitions are being moved away.
+    pub departing: BTreeMap<NodeId, Departure>,
+    /// Nodes that have left, with the time. Their ids are never used again.
+    pub removed: BTreeMap<NodeId, Timestamp>,
+    /// Incarnations of the removed nodes. So their data directories cannot join again, not even by a late event.
+    pub removed_incarnations: BTreeMap<NodeId, Bytes>,
+    /// Nodes that joined the running cluster. Only they get partitions from others to even out the load.
+    pub joined: BTreeSet<NodeId>,
     /// First offset that is not applied yet.
     pub next: Offset,
 }
 
 impl Map {
-    /// Applies the event at `offset`. Events cannot be refused; one that contradicts the map changes nothing.
+    /// Applies the event at `offset`. Events cannot be refused; one that contradicts the map changes nothing. Any event
+    /// may have been proposed on an older map, and may come twice.
     pub(crate) fn apply(&mut self, offset: Offset, event: Event) {
         self.next = offset + 1;
         match event {
-            Event::NodeRegistered(node) => match self.nodes.get(&node.id) {
-                Some(known) if known.incarnation != node.incarnation => {}
-                _ => drop(self.nodes.insert(node.id, node)),
-            },
+            Event::NodeRegistered(node) => self.register(node),
             Event::TopicCreated(topic) => {
                 // Ids start at 1: topic 0 is `_cluster`.
                 let id = u32::try_from(offset + 1).expect("the cluster map has fewer than 2^32 changes");
-                self.topics.entry(topic.name.clone()).or_insert_with(|| TopicPlan::new(id, topic));
+                let mut replicas = topic.partitions.iter().flat_map(|placed| &placed.replicas);
+                // A partition that was placed on a node that has left since might never start.
+                if !replicas.any(|node| self.removed.contains_key(node)) {
+                    self.topics.entry(topic.name.clone()).or_insert_with(|| TopicPlan::new(id, topic));
+                }
             }
             Event::TopicDeleted(topic) => drop(self.topics.remove(&topic.name)),
             Event::FormatRaised(raised) => {
                 // A node with an older build may have registered after this was proposed, so limit it to what all nodes
                 // know now.
-                let known = self.common_format(self.nodes.keys().copied());
+                let active = self.nodes.keys().copied().filter(|node| self.is_active(*node));
+                let known = self.common_format(active);
                 self.format = self.format.max(Format(raised.format).min(known));
             }
             Event::AccessGranted(granted) => self.access.grant(granted),
             Event::AccessChanged(changed) => self.access.change(&changed.name, changed.rules),
             Event::AccessRevoked(revoked) => self.access.revoke(&revoked.name),
+            Event::NodeJoined(joined) => self.join(joined),
+            Event::NodeLeaves(pb::NodeLeaves { id }) => {
+                if self.can_leave(id) {
+                    self.departing.insert(id, Departure::Leaving);
+                }
+            }
+            Event::NodeStays(pb::NodeStays { id }) => {
+                if self.departing.get(&id) == Some(&Departure::Leaving) {
+                    self.departing.remove(&id);
+                }
+            }
+            Event::NodeRemoved(pb::NodeRemoved { id, time }) => self.remove(id, Timestamp(time)),
+            Event::PartitionPlanned(planned) => self.plan(planned, offset),
+            Event::PartitionPlaced(pb::PartitionPlaced { topic_id, partition, version }) => {
+                if let Some(plan) = partition_plan(&mut self.topics, topic_id, partition) {
+                    plan.reach_target(version);
+                }
+            }
+            Event::TopicAltered(pb::TopicAltered { name, replication }) => {
+                if let Some(topic) = self.topics.get_mut(&name).filter(|_| replication > 0) {
+                    topic.replication = replication;
+                }
+            }
+        }
+    }
+
+    fn register(&mut self, node: pb::NodeRegistered) {
+        // An empty incarnation is a placeholder for a node that has never started.
+        let is_other =
+            |known: &pb::NodeRegistered| !known.incarnation.is_empty() && known.incarnation != node.incarnation;
+        if !self.removed.contains_key(&node.id) && !self.nodes.get(&node.id).is_some_and(is_other) {
+            self.nodes.insert(node.id, node);
+        }
+    }
+
+    fn join(&mut self, pb::NodeJoined { node, replaces, least_id }: pb::NodeJoined) {
+        let Some(mut node) = node else { return };
+        let last = self.nodes.keys().chain(self.removed.keys()).max().copied().unwrap_or_default();
+        let Some(next) = last.checked_add(1) else { return };
+        if node.incarnation.is_empty() || self.node_with(&node.incarnation).is_some() {
+            return;
+        }
+        node.id = next.max(least_id);
+        let is_replaced = matches!(self.departing.get(&replaces), Some(Departure::Replaced(_)));
+        if self.nodes.contains_key(&replaces) && !is_replaced {
+            self.departing.insert(replaces, Departure::Replaced(node.id));
+        }
+        self.joined.insert(node.id);
+        self.nodes.insert(node.id, node);
+    }
+
+    /// Whether an operator may remove a node: one at a time, and never the last one. Checked here, too, because two may
+    /// be proposed at the same time.
+    fn can_leave(&self, node: NodeId) -> bool {
+        let mut others = self.nodes.keys().filter(|other| **other != node);
+        self.stays(node)
+            && others.any(|other| self.stays(*other))
+            && !self.departing.values().any(|departure| *departure == Departure::Leaving)
+    }
+
+    fn remove(&mut self, node: NodeId, time: Timestamp) {
+        // It may stay after all, or have got a partition meanwhile.
+        if self.is_unused(node) && self.departing.remove(&node).is_some() {
+            self.joined.remove(&node);
+            let incarnation = self.nodes.remove(&node).map(|node| node.incarnation).unwrap_or_default();
+            self.removed.insert(node, time);
+            self.removed_incarnations.insert(node, incarnation);
+        }
+    }
+
+    fn plan(&mut self, planned: pb::PartitionPlanned, offset: Offset) {
+        let pb::PartitionPlanned { topic_id, partition, replicas, replaces } = planned;
+        let Some(plan) = partition_plan(&mut self.topics, topic_id, partition) else { return };
+        let are_distinct = replicas.iter().collect::<BTreeSet<_>>().len() == replicas.len();
+        // Not a node that has left since.
+        let are_members = replicas.iter().all(|node| self.nodes.contains_key(node) || plan.hosts.contains(node));
+        let is_new = plan.version == replaces && plan.order() != replicas;
+        if is_new && are_members && are_distinct && !replicas.is_empty() {
+            plan.set_target(replicas, offset);
         }
     }
 
@@ -97,6 +169,65 @@ impl Map {
         let of = |node| self.nodes.get(&node).map_or(Format::FIRST, |node| Format(node.format).max(Format::FIRST));
         nodes.into_iter().map(of).min().unwrap_or_default()
     }
+
+    /// The node with this incarnation: a member, or a node that has left.
+    pub(crate) fn node_with(&self, incarnation: &[u8]) -> Option<NodeId> {
+        let members = self.nodes.iter().map(|(id, node)| (id, &node.incarnation));
+        let mut known = members.chain(&self.removed_incarnations).filter(|(_, known)| !known.is_empty());
+        known.find(|(_, known)| known[..] == *incarnation).map(|(id, _)| *id)
+    }
+
+    /// Whether a node is registered, and its partitions are not being moved away.
+    pub(crate) fn stays(&self, node: NodeId) -> bool {
+        self.nodes.contains_key(&node) && !self.departing.contains_key(&node)
+    }
+
+    /// Number of partitions with a replica on the node.
+    pub(crate) fn partitions_on(&self, node: NodeId) -> u32 {
+        let partitions = self.topics.values().flat_map(|topic| &topic.partitions);
+        partitions.filter(|plan| plan.replicas.contains(&node)).count() as u32
+    }
+
+    /// Whether no partition may have a replica on the node.
+    pub(crate) fn is_unused(&self, node: NodeId) -> bool {
+        let mut partitions = self.topics.values().flat_map(|topic| &topic.partitions);
+        !partitions.any(|plan| plan.hosts.contains(&node))
+    }
+
+    /// Whether a member votes in `_cluster/0`. One that nobody needs any more does not: it would count for the majority
+    /// that has to remove it.
+    pub(crate) fn is_active(&self, member: NodeId) -> bool {
+        match self.departing.get(&member) {
+            None => true,
+            Some(Departure::Leaving) => !self.is_unused(member),
+            Some(Departure::Replaced(_)) => false,
+        }
+    }
+
+    /// Whether a node may get a replica of a topic.
+    pub(crate) fn may_host(&self, topic: &TopicPlan, node: NodeId) -> bool {
+        let runs = |known: &pb::NodeRegistered| match &topic.service {
+            Some(service) => runs_service(known, service),
+            None => !known.incarnation.is_empty(),
+        };
+        self.stays(node) && self.nodes.get(&node).is_some_and(runs)
+    }
+
+    /// Number of replicas that a partition should have if it has these. The default grows with the number of nodes, and
+    /// shrinks only if a node departs and no other one may take its place.
+    pub(crate) fn wanted_replicas(&self, topic: &TopicPlan, replicas: &[NodeId]) -> usize {
+        if topic.replication > 0 {
+            return topic.replication as usize;
+        }
+        let hosts = self.nodes.keys().filter(|node| self.may_host(topic, **node)).take(REPLICATION as usize);
+        let staying = replicas.iter().filter(|node| !self.departing.contains_key(node));
+        hosts.count().max(staying.count())
+    }
+}
+
+/// The plan of a partition, by the id of its topic.
+fn partition_plan(topics: &mut BTreeMap<String, TopicPlan>, topic: u32, partition: u32) -> Option<&mut PartitionPlan> {
+    topics.values_mut().find(|plan| plan.id == topic)?.partitions.get_mut(partition as usize)
 }
 
 /// This node's map, shared between its updater and its readers.
@@ -104,11 +235,24 @@ impl Map {
 pub(crate) struct ClusterMap {
     map: Mutex<Map>,
     changed: Notify,
+    removals: AtomicU64,
 }
 
 impl ClusterMap {
     pub(crate) fn get(&self) -> MutexGuard<'_, Map> {
         self.map.lock().expect("folding does not panic")
+    }
+
+    /// Number of nodes that have left the cluster. If it has changed, a connection may belong to one of them.
+    pub(crate) fn removals(&self) -> u64 {
+        self.removals.load(Ordering::Acquire)
+    }
+
+    /// Tells the readers that the map has changed.
+    fn publish(&self) {
+        let removals = self.get().removed.len() as u64;
+        self.removals.store(removals, Ordering::Release);
+        self.changed.notify_waiters();
     }
 
     /// Resolves after the next change, counted from this call.
@@ -147,34 +291,11 @@ impl<W: World> Machine for MapUpdater<W> {
             // Skipping an event of a later version would make the maps of the nodes differ.
             Err(what) => <W::Tasks as Tasks>::halt(Halt::UnknownEntry(format!("_cluster/0: {what}"))),
         }
-        self.map.changed.notify_waiters();
+        self.map.publish();
     }
 
     fn freeze(&mut self) -> MachineImage {
-        let map = self.map.get();
-        let topics = map.topics.iter().map(|(name, plan)| pb::TopicState {
-            id: plan.id,
-            created: Some(pb::TopicCreated {
-                request_id: plan.request.clone(),
-                name: name.clone(),
-                replication: plan.replication,
-                key_index: plan.key_index,
-                service: plan.service.clone().unwrap_or_default(),
-                partitions: plan
-                    .partitions
-                    .iter()
-                    .map(|nodes| pb::PartitionPlacement { replicas: nodes.clone() })
-                    .collect(),
-            }),
-        });
-        let state = pb::ClusterState {
-            nodes: map.nodes.values().cloned().collect(),
-            topics: topics.collect(),
-            next_offset: map.next,
-            format: map.format.0,
-            access: map.access.all().into_iter().map(Into::into).collect(),
-        };
-        drop(map);
+        let state = pb::ClusterState::from(&*self.map.get());
         MachineImage::in_memory(move || state.encode_to_vec().into())
     }
 
@@ -184,21 +305,8 @@ impl<W: World> Machine for MapUpdater<W> {
 
     fn install(&mut self, state: &[u8], _: Option<Table>) -> Result<(), String> {
         let state = pb::ClusterState::decode(state).map_err(|error| error.to_string())?;
-        let topics = state.topics.into_iter().filter_map(|topic| {
-            let created = topic.created?;
-            Some((created.name.clone(), TopicPlan::new(topic.id, created)))
-        });
-        let nodes = state.nodes.into_iter().map(|node| (node.id, node)).collect();
-        let mut access = AccessGrants::default();
-        state.access.into_iter().for_each(|granted| access.grant(granted));
-        *self.map.get() = Map {
-            nodes,
-            topics: topics.collect(),
-            format: Format(state.format).max(Format::FIRST),
-            access,
-            next: state.next_offset,
-        };
-        self.map.changed.notify_waiters();
+        *self.map.get() = state.into();
+        self.map.publish();
         Ok(())
     }
 }

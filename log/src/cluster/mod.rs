@@ -8,24 +8,46 @@
 //! built from them. Nothing else decides which partitions exist: a node opens and closes partitions according to its
 //! map.
 //!
-//! The nodes and the preferred leader of each partition are chosen once, when the topic is created ([`placement`]).
-//! Elections decide who leads; afterwards leadership moves back to the preferred nodes ([`balance`]).
+//! The map says who is a member and where replicas should be. The leader of `_cluster/0` decides it, and the leader of
+//! each partition brings its Raft group there:
 //!
-//! The set of nodes is fixed: every node is configured with all of them. Before a new node starts any Raft group, it
-//! asks every other node whether its id is free ([`controller`]). After that it needs only a majority.
+//! ```text
+//!   join, remove, alter ──▶ Map ──▶ Planner, at the leader of _cluster/0 ──▶ the target of a partition ──▶ Map
+//!                            ▲                                                                              │
+//!                            └── the target is reached ◀── Mover, at the leader of the partition ◀──────────┘
+//! ```
+//!
+//! Nothing else is remembered, so a crash at any point changes nothing: the next leader compares the map with the
+//! group, and takes the next step.
+//!
+//! - [`placement`] chooses the nodes and the preferred leader of each partition when its topic is created.
+//! - Elections decide who leads; afterwards leadership moves back to the preferred nodes ([`balance`]).
+//! - [`planner`] moves replicas away from nodes that leave, and to nodes that have joined; [`removal`] checks whether a
+//!   node may leave; [`admission`] decides whether one may join.
+//! - [`members`] are the nodes of the cluster. A cluster begins with the configured ones. Before such a node starts any
+//!   Raft group, it asks every other one whether its id is free ([`controller`]). After that it needs only a majority.
+mod admission;
 mod balance;
 mod controller;
 mod hosted;
 mod leader_choice;
 mod map;
+mod members;
+mod mover;
 mod placement;
+mod planner;
+mod removal;
 mod topics;
 
 pub(crate) use balance::LeadershipBalancer;
 pub(crate) use controller::{Controller, DataDir, RUNNING};
 pub(crate) use hosted::HostedPartitions;
-pub(crate) use map::{ClusterMap, Map, TopicPlan, cluster_events};
-pub(crate) use placement::{candidates, check_topic, place, runs_service};
+pub(crate) use map::{ClusterMap, Departure, Map, PartitionPlan, TopicPlan, cluster_events};
+pub(crate) use members::Members;
+pub(crate) use mover::Mover;
+pub(crate) use placement::{REPLICATION, candidates, check_topic, place, runs_service};
+pub(crate) use planner::{Planner, pending_moves, waiting_moves};
+pub(crate) use removal::{check_keeping, check_removal};
 pub(crate) use topics::topic;
 
 /// Name of the topic that holds the cluster map.

@@ -21,7 +21,7 @@ use std::{
 use xxhash_rust::xxh3::xxh3_64;
 
 /// Default number of replicas, if there are enough nodes.
-const REPLICATION: u32 = 3;
+pub(crate) const REPLICATION: u32 = 3;
 
 /// Validates a requested topic. `partition_limit` is the maximum number of partitions per topic.
 pub(crate) fn check_topic(new: &NewTopic, partition_limit: u32) -> Result<(), LogError> {
@@ -40,13 +40,13 @@ pub(crate) fn check_topic(new: &NewTopic, partition_limit: u32) -> Result<(), Lo
     }
 }
 
-/// Whether a node has registered that it runs a service.
+/// Whether a node has registered that it runs a service. A placeholder for a node that has never started has not.
 pub(crate) fn runs_service(node: &NodeRegistered, service: &str) -> bool {
-    node.services.is_empty() || node.services.iter().any(|name| name == service)
+    !node.incarnation.is_empty() && (node.services.is_empty() || node.services.iter().any(|name| name == service))
 }
 
-/// The nodes that may get replicas of a topic, and the number of replicas. `nodes` are all configured nodes; `known`
-/// are those that have registered their services in the cluster map.
+/// The nodes that may get replicas of a topic, and the number of replicas. `nodes` are the members that are not about
+/// to leave; `known` are the nodes of the cluster map, with their services.
 pub(crate) fn candidates(
     new: &NewTopic,
     nodes: &[NodeId],
@@ -68,7 +68,8 @@ pub(crate) fn candidates(
     };
     let runs_service = |node: &&NodeId| known.get(node).is_some_and(|known| runs_service(known, service));
     let eligible: Vec<NodeId> = nodes.iter().filter(runs_service).copied().collect();
-    let unregistered: Vec<NodeId> = nodes.iter().filter(|node| !known.contains_key(node)).copied().collect();
+    let has_registered = |node: &NodeId| known.get(node).is_some_and(|known| !known.incarnation.is_empty());
+    let unregistered: Vec<NodeId> = nodes.iter().copied().filter(|node| !has_registered(node)).collect();
     let available = eligible.len() as u32;
     let wanted = new.replication.unwrap_or(REPLICATION.min(available).max(1));
     if !unregistered.is_empty() && (new.replication.is_none() || wanted > available) {

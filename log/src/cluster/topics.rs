@@ -1,10 +1,10 @@
 //! Changes to the cluster map, from any node.
-use super::{CLUSTER_TOPIC, Controller, TopicPlan, candidates, check_topic, place};
+use super::{CLUSTER_TOPIC, Controller, Map, TopicPlan, candidates, check_topic, place};
 use crate::{
     error::LogError,
     log::{NewTopic, Topic},
     record::NewRecord,
-    topic::{NodeId, PartitionId},
+    topic::PartitionId,
     world::{Rng, World},
 };
 use bytes::Bytes;
@@ -17,9 +17,9 @@ const TIMEOUT: Duration = Duration::from_secs(5);
 
 impl<W: World> Controller<W> {
     /// Appends an event to `_cluster/0`, and waits until this node has applied it.
-    pub(crate) async fn propose(&self, event: ClusterEvent) -> Result<(), LogError> {
-        let replicas: Vec<NodeId> = self.nodes.iter().map(|node| node.id).collect();
-        let records = [NewRecord::new(event.encode_to_vec())];
+    pub(crate) async fn propose(&self, event: Event) -> Result<(), LogError> {
+        let replicas = self.members.active();
+        let records = [NewRecord::new(ClusterEvent { event: Some(event) }.encode_to_vec())];
         let partition = (CLUSTER_TOPIC, PartitionId::CLUSTER);
         let appended = self.appender.append(partition, &replicas, None, &records, TIMEOUT).await;
         let offset = appended.map_err(add_likely_cause)?.first_offset;
@@ -31,8 +31,8 @@ impl<W: World> Controller<W> {
     /// Creates a topic. Returns when this node has applied it.
     pub(crate) async fn create_topic(&self, new: NewTopic) -> Result<Topic, LogError> {
         check_topic(&new, self.host.limits.partitions)?;
-        let nodes: Vec<NodeId> = self.nodes.iter().map(|node| node.id).collect();
-        let (nodes, replication) = {
+        let nodes = self.members.staying();
+        let (nodes, replicas) = {
             let map = self.map.get();
             if map.topics.contains_key(&new.name) {
                 return Err(LogError::TopicExists(new.name));
@@ -40,20 +40,43 @@ impl<W: World> Controller<W> {
             candidates(&new, &nodes, &map.nodes)?
         };
         let request: Bytes = self.host.env.rng.next_id().to_vec().into();
-        let placed = place(&new.name, new.partitions, replication, &nodes);
+        let placed = place(&new.name, new.partitions, replicas, &nodes);
         let created = pb::TopicCreated {
             request_id: request.clone(),
             name: new.name.clone(),
-            replication,
+            replication: new.replication.unwrap_or_default(),
             key_index: new.key_index,
             service: new.service.clone().unwrap_or_default(),
             partitions: placed.into_iter().map(|replicas| pb::PartitionPlacement { replicas }).collect(),
         };
-        self.propose(ClusterEvent { event: Some(Event::TopicCreated(created)) }).await?;
-        match self.map.get().topics.get(&new.name) {
-            Some(plan) if plan.request == request => Ok(topic(&new.name, plan)),
+        self.propose(Event::TopicCreated(created)).await?;
+        let map = self.map.get();
+        match map.topics.get(&new.name) {
+            Some(plan) if plan.request == request => Ok(topic(&map, &new.name, plan)),
+            None if nodes.iter().any(|node| map.removed.contains_key(node)) => {
+                let text = format!("topic {:?} was not created, because a node has just left: try again", new.name);
+                Err(LogError::Unavailable(text))
+            }
             _ => Err(LogError::TopicExists(new.name)),
         }
+    }
+
+    /// Changes the number of replicas per partition. Returns when this node has applied it; the planner creates and
+    /// removes the replicas.
+    pub(crate) async fn set_replication(&self, name: &str, replication: u32) -> Result<Topic, LogError> {
+        let unknown = || LogError::UnknownTopic(name.into());
+        let nodes = self.members.staying();
+        {
+            let map = self.map.get();
+            let plan = map.topics.get(name).ok_or_else(unknown)?;
+            let (partitions, service) = (plan.partitions.len() as u32, plan.service.clone());
+            let wanted = NewTopic { replication: Some(replication), service, ..NewTopic::new(name, partitions) };
+            candidates(&wanted, &nodes, &map.nodes)?;
+        }
+        let altered = pb::TopicAltered { name: name.into(), replication };
+        self.propose(Event::TopicAltered(altered)).await?;
+        let map = self.map.get();
+        map.topics.get(name).map(|plan| topic(&map, name, plan)).ok_or_else(unknown)
     }
 
     /// Deletes a topic. Returns when this node has applied it.
@@ -63,18 +86,19 @@ impl<W: World> Controller<W> {
         }
         let request_id = self.host.env.rng.next_id().to_vec().into();
         let deleted = pb::TopicDeleted { request_id, name: name.into() };
-        self.propose(ClusterEvent { event: Some(Event::TopicDeleted(deleted)) }).await?;
+        self.propose(Event::TopicDeleted(deleted)).await?;
         Ok(())
     }
 }
 
 /// Converts a topic of the map to the public type.
-pub(crate) fn topic(name: &str, plan: &TopicPlan) -> Topic {
+pub(crate) fn topic(map: &Map, name: &str, plan: &TopicPlan) -> Topic {
+    let wanted = plan.partitions.iter().map(|partition| map.wanted_replicas(plan, partition.order()));
     Topic {
         name: name.into(),
         id: plan.id,
-        partitions: plan.partitions.clone(),
-        replication: plan.replication,
+        partitions: plan.partitions.iter().map(|partition| partition.replicas.clone()).collect(),
+        replication: wanted.max().unwrap_or_default() as u32,
         key_index: plan.key_index,
         service: plan.service.clone(),
     }

@@ -1,6 +1,7 @@
 //! Connections to the nodes from which this one subscribes to remote partitions.
 use super::WINDOW_BYTES;
 use crate::{
+    cluster::Members,
     config::NodeAddress,
     peer::{self, Outbox, PeerDirectory},
     topic::{NodeId, Offset, PartitionId},
@@ -19,20 +20,21 @@ use std::{
 };
 use tokio::sync::{mpsc, oneshot};
 
-/// The connections to all other nodes, open or not.
+/// The connections to all other members, open or not.
 pub(crate) struct FeedConnections<W: World> {
     net: W::Net,
     directory: Arc<PeerDirectory<W>>,
-    nodes: BTreeMap<NodeId, PeerSlot>,
+    members: Arc<Members>,
     /// By node. `None`: this node is stopping, and no connection may be added.
-    open: Mutex<Option<BTreeMap<NodeId, Weak<FeedConnection>>>>,
+    open: Mutex<Option<BTreeMap<NodeId, PeerSlot>>>,
 }
 
-/// Another node.
+/// The connection to another node.
+#[derive(Default)]
 struct PeerSlot {
-    address: NodeAddress,
     /// Locked while connecting, so that only one connection is made.
-    connecting: tokio::sync::Mutex<()>,
+    connecting: Arc<tokio::sync::Mutex<()>>,
+    connection: Weak<FeedConnection>,
 }
 
 /// An open connection. It closes with its last feed.
@@ -58,31 +60,30 @@ pub(super) enum FeedMessage {
 }
 
 impl<W: World> FeedConnections<W> {
-    pub(crate) fn new(net: W::Net, directory: Arc<PeerDirectory<W>>, nodes: &[NodeAddress]) -> Self {
-        let others = nodes.iter().filter(|node| node.id != directory.me());
-        let nodes = others
-            .map(|node| (node.id, PeerSlot { address: node.clone(), connecting: tokio::sync::Mutex::default() }))
-            .collect();
-        FeedConnections { net, directory, nodes, open: Mutex::new(Some(BTreeMap::new())) }
+    pub(crate) fn new(net: W::Net, directory: Arc<PeerDirectory<W>>, members: Arc<Members>) -> Self {
+        FeedConnections { net, directory, members, open: Mutex::new(Some(BTreeMap::new())) }
     }
 
-    /// Runs `change` on the open connections. Fails if this node is stopping.
-    fn with<T>(&self, change: impl FnOnce(&mut BTreeMap<NodeId, Weak<FeedConnection>>) -> T) -> Result<T, String> {
+    /// Runs `change` on the connection to a node. Fails if this node is stopping.
+    fn with<T>(&self, node: NodeId, change: impl FnOnce(&mut PeerSlot) -> T) -> Result<T, String> {
         let mut open = self.open.lock().expect("bookkeeping does not panic");
-        open.as_mut().map(change).ok_or_else(|| "this node is stopping".into())
+        let slot = open.as_mut().map(|open| open.entry(node).or_default());
+        slot.map(change).ok_or_else(|| "this node is stopping".into())
     }
 
     /// Opens a feed of a partition at a node, starting at `offset`. The error is the reason as text.
     pub(super) async fn open(&self, node: NodeId, partition: PartitionId, offset: Offset) -> Result<Feed, String> {
-        let to = self.nodes.get(&node).ok_or_else(|| format!("node {node} is not in the configuration"))?;
-        let connecting = to.connecting.lock().await;
-        let known = self.with(|open| open.get(&node).and_then(Weak::upgrade))?;
+        let to = self.members.get(node).filter(|_| node != self.directory.me());
+        let to = to.ok_or_else(|| format!("node {node} is not another member of the cluster"))?;
+        let connecting = self.with(node, |slot| slot.connecting.clone())?;
+        let connecting = connecting.lock().await;
+        let known = self.with(node, |slot| slot.connection.upgrade())?;
         let connection = match known.filter(|connection| connection.is_open()) {
             Some(open) => open,
             None => {
-                let new = self.connect(&to.address).await?;
+                let new = self.connect(&to).await?;
                 // If this node began to stop in the meantime, this fails, and dropping the connection closes it.
-                self.with(|open| open.insert(node, Arc::downgrade(&new)))?;
+                self.with(node, |slot| slot.connection = Arc::downgrade(&new))?;
                 new
             }
         };
@@ -121,7 +122,7 @@ impl<W: World> FeedConnections<W> {
     /// Closes the connections for good.
     pub(crate) fn stop(&self) {
         let open = self.open.lock().expect("bookkeeping does not panic").take();
-        for connection in open.unwrap_or_default().into_values().filter_map(|connection| connection.upgrade()) {
+        for connection in open.unwrap_or_default().into_values().filter_map(|slot| slot.connection.upgrade()) {
             connection.close();
         }
     }

@@ -50,7 +50,7 @@ fn cost(batches: &[PlacedBatch]) -> u64 {
 }
 
 /// The request for the offsets of a partition with this consistency.
-fn consistency_to_wire(consistency: Consistency) -> pb::BoundsRequest {
+pub(crate) fn consistency_to_wire(consistency: Consistency) -> pb::BoundsRequest {
     let consistency = match consistency {
         Consistency::Linearizable => bounds_request::Consistency::Linearizable(true),
         Consistency::Stale => bounds_request::Consistency::Stale(true),

@@ -9,7 +9,10 @@
 //! **Invariant**: a suspicion ends when the process answers again. After a false suspicion the process is trusted for a
 //! period that doubles each time, and a node is suspected at most once per [`SUSPICION_INTERVAL`]. So flapping links
 //! cannot keep a cluster busy.
-use crate::topic::{LogId, NodeId, PartitionId};
+use crate::{
+    partition::VoterSets,
+    topic::{LogId, NodeId, PartitionId},
+};
 use std::{collections::BTreeMap, time::Duration};
 
 /// Minimum time between two suspicions of one node.
@@ -130,17 +133,18 @@ impl DeathReports {
         &self,
         node: NodeId,
         me: NodeId,
-        voters: &[NodeId],
+        voters: &VoterSets,
         partition: PartitionId,
     ) -> Option<(u64, Witnesses)> {
         let run = self.known.get(&node).filter(|known| known.suspected)?.run;
         let agrees = |(_, report): &(&NodeId, &DeathReport)| report.processes.get(&node) == Some(&run);
-        let others = self.reports.iter().filter(agrees).filter(|(reporter, _)| voters.contains(reporter));
+        let others = self.reports.iter().filter(agrees).filter(|(reporter, _)| voters.contains(**reporter));
         let mut witnesses: Witnesses =
             others.map(|(reporter, report)| (*reporter, report.logs.get(&partition).copied().flatten())).collect();
         witnesses.remove(&node);
         witnesses.insert(me, None);
-        (2 * witnesses.len() > voters.len() && voters.contains(&me)).then_some((run, witnesses))
+        let is_majority = voters.contains(me) && voters.has_majority(|node| witnesses.contains_key(&node));
+        is_majority.then_some((run, witnesses))
     }
 }
 
@@ -168,7 +172,7 @@ mod tests {
     }
 
     fn is_dead(reports: &DeathReports, voters: &[NodeId]) -> bool {
-        reports.witnesses(3, 1, voters, PARTITION).is_some()
+        reports.witnesses(3, 1, &VoterSets::new([voters.to_vec()]), PARTITION).is_some()
     }
 
     #[test]
@@ -194,6 +198,20 @@ mod tests {
         assert!(!is_dead(&reports, &[1, 3]), "one of two is no majority");
         reports.record_report(3, report(3, OLD));
         assert!(!is_dead(&reports, &[1, 3, 4]), "a node cannot report its own death");
+    }
+
+    #[test]
+    fn death_needs_majority_of_each_voter_set_while_members_change() {
+        let mut reports = new_state();
+        reports.record_refusal(3, OLD, at(5));
+        reports.record_report(2, report(3, OLD));
+        let is_dead = |reports: &DeathReports, sets: [Vec<NodeId>; 2]| {
+            reports.witnesses(3, 1, &VoterSets::new(sets), PARTITION).is_some()
+        };
+        assert!(is_dead(&reports, [vec![1, 2, 3], vec![1, 2, 4]]));
+        assert!(!is_dead(&reports, [vec![1, 2, 3], vec![2, 4, 5]]), "one of three in the newer set");
+        reports.record_report(4, report(3, OLD));
+        assert!(is_dead(&reports, [vec![1, 2, 3], vec![2, 4, 5]]));
     }
 
     #[test]
@@ -270,7 +288,7 @@ mod tests {
         reports.record_refusal(3, OLD, at(5));
         let last = Some(LogId { term: 2, index: 9 });
         reports.record_report(2, DeathReport { logs: BTreeMap::from([(PARTITION, last)]), ..report(3, OLD) });
-        let witnesses = reports.witnesses(3, 1, &[1, 2, 3], PARTITION);
+        let witnesses = reports.witnesses(3, 1, &VoterSets::new([vec![1, 2, 3]]), PARTITION);
         assert_eq!(witnesses, Some((OLD, BTreeMap::from([(1, None), (2, last)]))));
         assert!(!reports.is_back(3, OLD) && !reports.is_back(3, NEW));
         reports.record_answer(3, OLD, at(6));

@@ -118,9 +118,9 @@ impl<W: World> Failover<W> {
 
     /// This node's candidacy. `None` while no majority of the voters reports the leader's process dead.
     fn candidacy(&self, partition: &Partition<W>, dead: NodeId) -> Option<Candidacy> {
-        let replicas = partition.replicas();
-        let (run, witnesses) = self.processes.witnesses(dead, replicas, partition.id())?;
-        let rank = rank(self.me, partition.last(), dead, &witnesses, replicas);
+        let voters = partition.voters();
+        let (run, witnesses) = self.processes.witnesses(dead, &voters, partition.id())?;
+        let rank = rank(self.me, partition.last(), dead, &witnesses, &voters.in_order(&partition.order()));
         Some(Candidacy { run, witnesses, rank })
     }
 }

@@ -41,13 +41,23 @@ pub(super) enum GroupState {
     HearsLeader,
     /// It has no leader, or has not heard its leader for half of the lease.
     MissesLeader,
+    /// It waits for its leader without a timer, because it could not be elected: it has no vote, or no members at all.
+    Waits,
 }
 
 impl GroupState {
-    fn of(me: NodeId, vote: Vote, heard: Option<Duration>, lease: Duration) -> GroupState {
+    fn of(
+        me: NodeId,
+        vote: Vote,
+        heard: Option<Duration>,
+        lease: Duration,
+        can_campaign: impl Fn() -> bool,
+    ) -> GroupState {
         match (vote.committed, heard) {
             (true, _) if vote.node == me => GroupState::Leads,
             (true, Some(ago)) if ago < lease / 2 => GroupState::HearsLeader,
+            // Last, because it costs most.
+            _ if !can_campaign() => GroupState::Waits,
             _ => GroupState::MissesLeader,
         }
     }
@@ -89,10 +99,12 @@ pub(crate) async fn run_heartbeats<W: World>(
         let (mut led, mut missing) = (Vec::new(), Vec::new());
         for partition in hosted.all() {
             let heard = partition.since_leader_heard();
-            match GroupState::of(me, partition.vote(), heard, timing.election_max) {
+            let can_campaign = || partition.can_campaign();
+            let state = GroupState::of(me, partition.vote(), heard, timing.election_max, can_campaign);
+            match state {
                 GroupState::MissesLeader if partition.is_election_timer_running() => {}
                 GroupState::MissesLeader => missing.push((Reverse(heard.unwrap_or(Duration::MAX)), partition)),
-                GroupState::HearsLeader => partition.set_election_timer_running(false),
+                GroupState::HearsLeader | GroupState::Waits => partition.set_election_timer_running(false),
                 GroupState::Leads => {
                     partition.set_election_timer_running(false);
                     led.push(partition);
@@ -112,8 +124,9 @@ pub(crate) async fn run_heartbeats<W: World>(
 /// Sends the heartbeats of the groups that this node leads.
 async fn send_heartbeats<W: World>(me: NodeId, led: &[Partition<W>], peers: &Peers<W>) {
     let mut counts = BTreeMap::new();
-    for follower in led.iter().flat_map(|partition| partition.replicas()).filter(|replica| **replica != me) {
-        *counts.entry(*follower).or_default() += 1;
+    // Learners get heartbeats, too.
+    for follower in led.iter().flat_map(|partition| partition.members()).filter(|member| *member != me) {
+        *counts.entry(follower).or_default() += 1;
     }
     peers.hold_beats(&counts);
     for partition in led {
@@ -134,7 +147,7 @@ mod tests {
     }
 
     fn of(vote: Vote, heard_millis: Option<u64>) -> GroupState {
-        GroupState::of(1, vote, heard_millis.map(Duration::from_millis), LEASE)
+        GroupState::of(1, vote, heard_millis.map(Duration::from_millis), LEASE, || true)
     }
 
     #[test]
@@ -168,6 +181,22 @@ mod tests {
             "this node led before its restart, or is a candidate"
         );
         assert_eq!(of(vote(1, true), None), GroupState::Leads);
+    }
+
+    #[test]
+    fn election_timer_never_runs_without_vote() {
+        let of = |vote, heard| GroupState::of(1, vote, heard, LEASE, || false);
+        assert_eq!(of(vote(2, true), None), GroupState::Waits);
+        assert_eq!(of(vote(2, true), Some(LEASE)), GroupState::Waits);
+        assert_eq!(of(vote(0, false), None), GroupState::Waits);
+        assert_eq!(of(vote(1, true), None), GroupState::Leads, "it replicates the entry that removes it");
+    }
+
+    #[test]
+    fn members_are_searched_only_without_leader() {
+        let of = |vote, heard| GroupState::of(1, vote, heard, LEASE, || panic!("the group has a leader"));
+        assert_eq!(of(vote(1, true), None), GroupState::Leads);
+        assert_eq!(of(vote(2, true), Some(Duration::ZERO)), GroupState::HearsLeader);
     }
 
     #[test]

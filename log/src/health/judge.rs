@@ -1,5 +1,5 @@
 //! The decisions of [`super::watch`] as pure functions.
-use crate::{topic::NodeId, wal::Space};
+use crate::{partition::VoterSets, topic::NodeId, wal::Space};
 use std::time::Duration;
 
 /// The condition that a node reports of itself. The default is a healthy node.
@@ -44,17 +44,21 @@ impl Replica {
     }
 }
 
-/// Whether the others can elect a leader quickly without this node. That takes a majority of all replicas with fast
-/// disks, since each voter has to write its vote.
-fn others_suffice(others: &[Replica]) -> bool {
-    let fast = others.iter().filter(|other| other.is_fast()).count();
-    2 * fast > others.len() + 1
+/// Whether the others can elect a leader quickly without this node. That takes a majority with fast disks, since each
+/// voter has to write its vote.
+fn others_suffice(voters: &VoterSets, others: &[Replica]) -> bool {
+    voters.has_majority(|node| others.iter().any(|other| other.node == node && other.is_fast()))
 }
 
 /// Whether a node that has waited this long for its disk must stop looking alive (R25). Not if the others are as slow:
 /// an election would gain nothing, and its votes would have to be written by the same disks.
-pub(crate) fn must_be_silent(waited: Option<Duration>, overdue: Duration, others: &[Replica]) -> bool {
-    waited.is_some_and(|waited| waited > overdue) && others_suffice(others)
+pub(crate) fn must_be_silent(
+    waited: Option<Duration>,
+    overdue: Duration,
+    voters: &VoterSets,
+    others: &[Replica],
+) -> bool {
+    waited.is_some_and(|waited| waited > overdue) && others_suffice(voters, others)
 }
 
 /// What is wrong with a node that leads or could lead.
@@ -70,10 +74,11 @@ pub(crate) struct Fitness {
     pub clock_wrong: bool,
 }
 
-/// The node that should take over leadership (R66): the healthy replica with the longest log. `None` if the leader is
-/// fit, or if no other replica is healthy.
-pub(crate) fn successor(me: Fitness, others: &[Replica]) -> Option<NodeId> {
-    let reason = me.space != Space::Plenty || me.clock_wrong || (me.stuck || me.stalled) && others_suffice(others);
+/// The node that should take over leadership (R66): the healthy voter with the longest log. `None` if the leader is
+/// fit, or if no other voter is healthy.
+pub(crate) fn successor(me: Fitness, voters: &VoterSets, others: &[Replica]) -> Option<NodeId> {
+    let is_stuck = (me.stuck || me.stalled) && others_suffice(voters, others);
+    let reason = me.space != Space::Plenty || me.clock_wrong || is_stuck;
     let well = others.iter().filter(|other| reason && other.can_lead());
     // Among equals the lowest id, so that repeated calls give the same node.
     well.max_by_key(|other| (other.matched, std::cmp::Reverse(other.node))).map(|other| other.node)
@@ -82,19 +87,19 @@ pub(crate) fn successor(me: Fitness, others: &[Replica]) -> Option<NodeId> {
 /// Whether a node may ask for votes. An unhealthy node may not while another replica is healthy. After a long time
 /// without a leader it may: the logs of the others may be behind, so that only this node can be elected. It steps down
 /// once they have caught up.
-pub(crate) fn may_campaign(me: Condition, others: &[Replica], long_leaderless: bool) -> bool {
+pub(crate) fn may_campaign(me: Condition, voters: &VoterSets, others: &[Replica], long_leaderless: bool) -> bool {
     let better = others.iter().any(Replica::can_lead);
-    let blocked = me.space != Space::Plenty || me.clock_wrong || me.writes_overdue && others_suffice(others);
+    let blocked = me.space != Space::Plenty || me.clock_wrong || me.writes_overdue && others_suffice(voters, others);
     long_leaderless || !(better && blocked)
 }
 
-/// If the disks of a majority of the replicas are full, the first of these nodes. The leader, which is not in `others`,
-/// has room.
-pub(crate) fn full_majority(others: &[Replica]) -> Option<NodeId> {
-    let full = |other: &&Replica| other.connected && other.condition.space == Space::Full;
-    let count = others.iter().filter(full).count();
-    let first = others.iter().find(full).map(|other| other.node);
-    first.filter(|_| 2 * count > others.len())
+/// If the disks of so many voters are full that the rest is no majority, the first of these nodes. The leader, which is
+/// not in `others`, has room.
+pub(crate) fn full_majority(voters: &VoterSets, others: &[Replica]) -> Option<NodeId> {
+    let is_full = |other: &Replica| other.connected && other.condition.space == Space::Full;
+    let first = others.iter().find(|other| is_full(other))?.node;
+    let has_room = |node| !others.iter().any(|other| other.node == node && is_full(other));
+    (!voters.has_majority(has_room)).then_some(first)
 }
 
 #[cfg(test)]
@@ -127,6 +132,27 @@ mod tests {
 
     fn gone(node: NodeId) -> Replica {
         Replica { connected: false, ..well(node) }
+    }
+
+    /// Node 1 and all others vote.
+    fn voters(others: &[Replica]) -> VoterSets {
+        VoterSets::new([others.iter().map(|other| other.node).chain([1]).collect()])
+    }
+
+    fn must_be_silent(waited: Option<Duration>, overdue: Duration, others: &[Replica]) -> bool {
+        super::must_be_silent(waited, overdue, &voters(others), others)
+    }
+
+    fn successor(me: Fitness, others: &[Replica]) -> Option<NodeId> {
+        super::successor(me, &voters(others), others)
+    }
+
+    fn may_campaign(me: Condition, others: &[Replica], long_leaderless: bool) -> bool {
+        super::may_campaign(me, &voters(others), others, long_leaderless)
+    }
+
+    fn full_majority(others: &[Replica]) -> Option<NodeId> {
+        super::full_majority(&voters(others), others)
     }
 
     const FIT: Fitness = Fitness { space: Space::Plenty, stuck: false, stalled: false, clock_wrong: false };
@@ -206,5 +232,18 @@ mod tests {
         assert_eq!(full_majority(&[full(2), well(3)]), None);
         assert_eq!(full_majority(&[replica(2, Space::Low, false), full(3)]), None);
         assert_eq!(full_majority(&[]), None);
+    }
+
+    /// While the voters change from 1, 2, 3 to 1, 2, 4.
+    #[test]
+    fn majority_of_both_voter_sets_is_needed_while_members_change() {
+        let joint = VoterSets::new([vec![1, 2, 3], vec![1, 2, 4]]);
+        let silent = |others: &[Replica]| super::must_be_silent(LONG, OVERDUE, &joint, others);
+        assert!(silent(&[well(2), well(3), well(4)]));
+        assert!(!silent(&[well(2), well(3), slow(4)]) && !silent(&[well(2), gone(3), well(4)]));
+        assert!(!silent(&[well(2), well(3)]), "node 4 was never heard");
+        let refused = |others: &[Replica]| super::full_majority(&joint, others);
+        assert_eq!(refused(&[well(2), full(3), full(4)]), None);
+        assert_eq!(refused(&[full(2), well(3), full(4)]), Some(2));
     }
 }

@@ -1,6 +1,7 @@
 //! Shared access to what is known about the processes of other nodes. See [`super::death_reports`].
 use super::death_reports::{DeathReport, DeathReports, Suspicion, Witnesses};
 use crate::{
+    partition::VoterSets,
     topic::{LogId, NodeId, PartitionId},
     world::{InstantOf, World},
 };
@@ -114,7 +115,7 @@ impl<W: World> Processes<W> {
     pub(super) fn witnesses(
         &self,
         node: NodeId,
-        voters: &[NodeId],
+        voters: &VoterSets,
         partition: PartitionId,
     ) -> Option<(u64, Witnesses)> {
         self.reports().witnesses(node, self.me, voters, partition)

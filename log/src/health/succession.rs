@@ -19,8 +19,8 @@ const ELECTION_GRACE: Duration = Duration::from_millis(60);
 const TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The number of nodes that should ask for votes before this one, to succeed `dead`. `own` is this node's last log id;
-/// `replicas` is in placement order. A replica whose report has not arrived yet is assumed to have as long a log as
-/// this node, because reports arrive within moments of each other but in different order at each node.
+/// `replicas` are the voters in placement order. A replica whose report has not arrived yet is assumed to have as long
+/// a log as this node, because reports arrive within moments of each other but in different order at each node.
 pub(crate) fn rank(me: NodeId, own: Option<LogId>, dead: NodeId, witnesses: &Witnesses, replicas: &[NodeId]) -> u32 {
     let rank = |node: NodeId| replicas.iter().position(|replica| *replica == node).unwrap_or(replicas.len());
     let claim = |node: NodeId| (witnesses.get(&node).copied().unwrap_or(own), Reverse(rank(node)));

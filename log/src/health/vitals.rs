@@ -5,6 +5,7 @@ use super::{
 };
 use crate::{
     config::DiskTimeouts,
+    partition::Voters,
     topic::NodeId,
     wal::{DiskSpace, Space, Wal},
     world::{Clock, InstantOf, Timestamp, World},
@@ -147,28 +148,41 @@ impl<W: World> Vitals<W> {
     }
 
     /// Whether this node must send neither heartbeats nor entries to the other replicas of a partition (R25). Only the
-    /// disks of these replicas count, because no other node can take over.
-    pub(crate) fn is_silent(&self, replicas: &[NodeId]) -> bool {
+    /// disks of its voters count, because no other node can take over.
+    pub(crate) fn is_silent(&self, voters: &Voters) -> bool {
         let waited = self.disk_busy_for();
         // Called for every message: look at the peers only if the disk is overdue.
-        waited.is_some_and(|waited| waited > self.timeouts.overdue)
-            && must_be_silent(waited, self.timeouts.overdue, &self.replicas(replicas))
+        if waited.is_none_or(|waited| waited <= self.timeouts.overdue) {
+            return false;
+        }
+        let voters = voters.get();
+        must_be_silent(waited, self.timeouts.overdue, &voters, &self.replicas(|node| voters.contains(node)))
     }
 
-    /// The peers that are among `of`.
-    pub(crate) fn replicas(&self, of: &[NodeId]) -> Vec<Replica> {
+    /// The peers for which `is_wanted` is true.
+    pub(crate) fn replicas(&self, is_wanted: impl Fn(NodeId) -> bool) -> Vec<Replica> {
         let others = self.others();
-        let wanted = others.iter().filter(|(node, _)| of.contains(node));
+        let wanted = others.iter().filter(|(node, _)| is_wanted(**node));
         wanted
             .map(|(&node, &PeerState { connected, condition })| Replica { node, connected, condition, matched: 0 })
             .collect()
     }
 
-    /// If the disks of a majority of the replicas are full, one of these nodes.
-    pub(crate) fn full_majority(&self, replicas: &[NodeId]) -> Option<NodeId> {
+    /// If the disks of so many voters are full that no majority can take entries, one of these nodes.
+    pub(crate) fn full_majority(&self, voters: &Voters) -> Option<NodeId> {
         // Called for every append: look at the peers only if one of them is full.
-        let any_full = self.any_full.load(Ordering::Relaxed);
-        any_full.then(|| full_majority(&self.replicas(replicas))).flatten()
+        if !self.any_full.load(Ordering::Relaxed) {
+            return None;
+        }
+        let voters = voters.get();
+        full_majority(&voters, &self.replicas(|node| voters.contains(node)))
+    }
+
+    /// Forgets the nodes that have left the cluster.
+    pub(crate) fn retain(&self, members: &[NodeId]) {
+        let mut others = self.others();
+        others.retain(|node, _| members.contains(node));
+        self.note_full(&others);
     }
 
     /// Records that the connection to a peer was opened or lost.
@@ -187,9 +201,13 @@ impl<W: World> Vitals<W> {
     fn update_peer<T>(&self, peer: NodeId, change: impl FnOnce(&mut PeerState) -> T) -> T {
         let mut others = self.others();
         let result = change(others.entry(peer).or_default());
+        self.note_full(&others);
+        result
+    }
+
+    fn note_full(&self, others: &BTreeMap<NodeId, PeerState>) {
         let any_full = others.values().any(|other| other.condition.space == Space::Full);
         self.any_full.store(any_full, Ordering::Relaxed);
-        result
     }
 }
 
@@ -197,6 +215,7 @@ impl<W: World> Vitals<W> {
 mod tests {
     use super::*;
     use crate::{
+        partition::VoterSets,
         testing::{Sim, SimWorld},
         topic::{ClusterId, LogId, PartitionId},
         wal::{EntryKind, WalEntry, WalOptions},
@@ -224,6 +243,10 @@ mod tests {
         (wal, vitals)
     }
 
+    fn voters(nodes: &[NodeId]) -> Voters {
+        Voters::new(VoterSets::new([nodes.to_vec()]))
+    }
+
     #[test]
     fn silence_depends_on_replicas_of_the_partition() {
         let sim = Sim::seed(1);
@@ -233,15 +256,15 @@ mod tests {
                 let (wal, vitals) = vitals(&inside, 7);
                 vitals.record_condition(4, Condition { writes_overdue: true, ..Condition::default() });
                 vitals.set_connected(5, false);
-                assert!(!vitals.is_silent(&[1, 2, 3]), "the disk is idle");
+                assert!(!vitals.is_silent(&voters(&[1, 2, 3])), "the disk is idle");
                 inside.set_sync_delay(1, Duration::from_secs(5)..=Duration::from_secs(5));
                 let id = LogId { term: 1, index: 0 };
                 let entry = WalEntry { id, kind: EntryKind::Blank, payload: Bytes::new(), crc: 0 };
                 wal.partition(PartitionId::new(1, 0)).append(vec![entry], Box::new(drop));
                 inside.sleep(Duration::from_secs(1)).await;
-                assert!(vitals.is_silent(&[1, 2, 3]), "nodes 2 and 3 are fast");
-                assert!(!vitals.is_silent(&[1, 4, 5]), "nodes 4 and 5 are not a fast majority");
-                assert!(!vitals.is_silent(&[1]), "there is no other replica");
+                assert!(vitals.is_silent(&voters(&[1, 2, 3])), "nodes 2 and 3 are fast");
+                assert!(!vitals.is_silent(&voters(&[1, 4, 5])), "nodes 4 and 5 are not a fast majority");
+                assert!(!vitals.is_silent(&voters(&[1])), "there is no other replica");
             });
             judged.await.expect("the script ends");
         });
@@ -255,14 +278,16 @@ mod tests {
             let judged = sim.spawn_on(1, async move {
                 let (_wal, vitals) = vitals(&inside, 3);
                 let full = Condition { space: Space::Full, ..Condition::default() };
-                assert_eq!(vitals.full_majority(&[1, 2, 3]), None);
+                assert_eq!(vitals.full_majority(&voters(&[1, 2, 3])), None);
                 vitals.record_condition(2, full);
-                assert_eq!(vitals.full_majority(&[1, 2, 3]), None, "two of three have room");
+                assert_eq!(vitals.full_majority(&voters(&[1, 2, 3])), None, "two of three have room");
                 vitals.record_condition(3, full);
-                assert_eq!(vitals.full_majority(&[1, 2, 3]), Some(2));
-                assert_eq!(vitals.full_majority(&[1]), None);
+                assert_eq!(vitals.full_majority(&voters(&[1, 2, 3])), Some(2));
+                assert_eq!(vitals.full_majority(&voters(&[1])), None);
                 vitals.record_condition(2, Condition::default());
-                assert_eq!(vitals.full_majority(&[1, 2, 3]), None);
+                assert_eq!(vitals.full_majority(&voters(&[1, 2, 3])), None);
+                vitals.retain(&[1, 2]);
+                assert_eq!(vitals.peers_health(), [(2, true)], "node 3 has left the cluster");
             });
             judged.await.expect("the script ends");
         });

@@ -126,9 +126,11 @@ impl<W: World> Watch<W> {
         }
         let mut offers = 0;
         for partition in self.hosted.all() {
-            let mut others = self.vitals.replicas(partition.replicas());
+            // Learners neither vote nor get leadership.
+            let voters = partition.voters();
+            let mut others = self.vitals.replicas(|node| voters.contains(node));
             let long_leaderless = self.is_long_leaderless(&partition);
-            partition.set_elections_enabled(may_campaign(own, &others, long_leaderless));
+            partition.set_elections_enabled(may_campaign(own, &voters, &others, long_leaderless));
             if offers == MAX_OFFERS
                 || self.offered.get(&partition.id()).is_some_and(|when| when.elapsed() < OFFER_RETRY)
             {
@@ -141,7 +143,7 @@ impl<W: World> Watch<W> {
             }
             let (space, stalled, clock_wrong) = (own.space, partition.gives_up(), own.clock_wrong);
             let me = Fitness { space, stuck, stalled, clock_wrong };
-            if let Some(to) = successor(me, &others) {
+            if let Some(to) = successor(me, &voters, &others) {
                 offers += 1;
                 self.offered.insert(partition.id(), W::now());
                 if stalled {

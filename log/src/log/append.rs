@@ -221,7 +221,7 @@ impl<W: World> Appender<W> {
         let (mut hint, mut pause, mut attempts, mut in_doubt) = (None, PAUSES.0, 0, false);
         loop {
             let leader = hint.or_else(|| self.hosted.partition(id)?.info().leader);
-            let node = leader.unwrap_or_else(|| pool.likely_leader(replicas, attempts));
+            let node = leader.unwrap_or_else(|| pool.likely_leader(&self.replicas(topic, id, replicas), attempts));
             let attempt = self.append_at(node, (topic, id), records, conditions);
             let error = match W::timeout(patience, attempt).await {
                 Ok(Ok(ack)) => {
@@ -264,6 +264,14 @@ impl<W: World> Appender<W> {
             Some(here) if node == self.host.node => here.append_with(records, &options(&conditions)).await,
             _ => self.send_to(node, (topic, id), records, conditions).await,
         }
+    }
+
+    /// The current replicas of a partition: they may have moved since `known`.
+    fn replicas(&self, topic: &str, id: PartitionId, known: &[NodeId]) -> Vec<NodeId> {
+        let map = self.map.get();
+        let plan = map.topics.get(topic).filter(|plan| plan.id == id.topic());
+        let partition = plan.and_then(|plan| plan.partitions.get(id.partition() as usize));
+        partition.map_or_else(|| known.to_vec(), |partition| partition.replicas.clone())
     }
 
     /// Whether the topic was deleted. There may be a new one with its name.

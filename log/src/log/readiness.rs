@@ -1,7 +1,14 @@
 //! Whether a node should get traffic, as far as its log is concerned: the checks of the cluster, peers, disk, views and
 //! partitions.
 use super::Log;
-use crate::{cluster::RUNNING, partition::Role, view::ViewStatus, wal::DiskSpace, world::World};
+use crate::{
+    cluster::RUNNING,
+    partition::{Partition, Role},
+    topic::NodeId,
+    view::ViewStatus,
+    wal::DiskSpace,
+    world::World,
+};
 use std::time::Duration;
 
 /// How often [`Log::ready`] checks.
@@ -28,9 +35,9 @@ impl<W: World> Log<W> {
         }
     }
 
-    /// The conditions for sending traffic to this node: it is part of the cluster, and every partition it hosts is open
-    /// and has a leader. A full disk, views and, once the node has joined, lost peers are reported, too, but do not make
-    /// it unready.
+    /// The conditions for sending traffic to this node: it is part of the cluster, and every partition with a replica
+    /// here is open and has a leader. A full disk, views, replicas that move and, once the node has joined, lost peers
+    /// are reported, too, but do not make it unready.
     pub fn readiness(&self) -> Vec<Readiness> {
         let step = self.inner.controller.step();
         let mut checks = vec![Readiness { name: "cluster".into(), ok: step == RUNNING, detail: step.into() }];
@@ -55,30 +62,35 @@ impl<W: World> Log<W> {
         let view =
             |view: ViewStatus| Readiness { name: format!("view {}", view.name), ok: true, detail: view.to_string() };
         checks.extend(self.views().into_iter().map(view));
-        for partition in self.partitions() {
-            let info = partition.info();
-            let reached = info.replicas.iter().filter(|replica| connected.contains(replica)).count();
-            let (ok, detail) = match (info.role, info.leader) {
-                (Role::Halted, _) => {
-                    let why = partition.halt_reason().unwrap_or_else(|| "it was stopped".into());
-                    (false, format!("halted: {why}; restart this node"))
-                }
-                (_, None) => (false, format!("no leader in term {}", info.term)),
-                // Raft remembers the last leader of a term, so check here whether it is still connected.
-                (_, Some(leader)) if !connected.contains(&leader) => {
-                    (false, format!("led by node {leader} in term {}, which is not connected", info.term))
-                }
-                (Role::Leader, _) if reached <= info.replicas.len() / 2 => {
-                    (false, format!("led by this node, which reaches {reached} of {} replicas", info.replicas.len()))
-                }
-                (_, Some(leader)) => {
-                    (true, format!("led by node {leader} in term {}, applied to {}", info.term, info.end))
-                }
-            };
-            checks.push(Readiness { name: partition.name(), ok, detail });
-        }
+        checks.extend(self.partitions().iter().map(|partition| check_partition(partition, self.node(), &connected)));
         checks
     }
+}
+
+/// Whether a partition works, as far as `node` knows. `connected`: the nodes that it reaches, itself included.
+fn check_partition<W: World>(partition: &Partition<W>, node: NodeId, connected: &[NodeId]) -> Readiness {
+    let (info, voters) = (partition.info(), partition.voters());
+    let (ok, detail) = match (info.role, info.leader) {
+        (Role::Halted, _) => {
+            let why = partition.halt_reason().unwrap_or_else(|| "it was stopped".into());
+            (false, format!("halted: {why}; restart this node"))
+        }
+        // Other replicas serve the partition. This one may wait for any time until it is added, filled or closed.
+        _ if !info.replicas.contains(&node) => (true, format!("moves away from this node, applied to {}", info.end)),
+        _ if !voters.contains(node) => (true, format!("is copied to this node, applied to {}", info.end)),
+        (_, None) => (false, format!("no leader in term {}", info.term)),
+        // Raft remembers the last leader of a term, so check here whether it is still connected.
+        (_, Some(leader)) if !connected.contains(&leader) => {
+            (false, format!("led by node {leader} in term {}, which is not connected", info.term))
+        }
+        (Role::Leader, _) if !voters.has_majority(|voter| connected.contains(&voter)) => {
+            let voters = voters.in_order(&info.replicas);
+            let reached = voters.iter().filter(|voter| connected.contains(voter)).count();
+            (false, format!("led by this node, which reaches {reached} of {} replicas", voters.len()))
+        }
+        (_, Some(leader)) => (true, format!("led by node {leader} in term {}, applied to {}", info.term, info.end)),
+    };
+    Readiness { name: partition.name(), ok, detail }
 }
 
 #[cfg(test)]

@@ -2,7 +2,7 @@
 //!
 //! While a group hears from its leader, openraft's own timer is off: one task of the node watches all groups (`health::heartbeat`). openraft
 //! still makes every decision. This module only controls when.
-use super::{Core, Partition};
+use super::{Core, Partition, VoterSets};
 use crate::{
     raft,
     topic::{LogId, NodeId, Term, Vote},
@@ -89,12 +89,16 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().expect("no panic while it is locked")
 }
 
-/// Since when no majority of the replicas has taken entries. `lagging`: the same for each follower that lacks some.
-fn stalled_since<T: Ord>(lagging: impl IntoIterator<Item = T>, replicas: usize) -> Option<T> {
-    let mut lagging: Vec<T> = lagging.into_iter().collect();
-    lagging.sort_unstable();
-    // A majority does without this many followers.
-    lagging.into_iter().nth((replicas - 1) / 2)
+/// Since when no majority of the voters has taken entries. `lagging`: the same for each follower that lacks some,
+/// whether it votes or not.
+fn stalled_since<T: Ord + Copy>(lagging: &BTreeMap<NodeId, T>, voters: &VoterSets) -> Option<T> {
+    let of = |set: &Vec<NodeId>| {
+        let mut lagging: Vec<T> = set.iter().filter_map(|node| lagging.get(node).copied()).collect();
+        lagging.sort_unstable();
+        // A majority does without this many voters.
+        lagging.into_iter().nth((set.len() - 1) / 2)
+    };
+    voters.sets().iter().filter_map(of).min()
 }
 
 /// After which time without progress a leader gives up. Doubles with each term in which nothing was committed, because the leaders of these
@@ -106,11 +110,6 @@ fn patience(limit: Duration, terms_without_commit: u64) -> Duration {
 impl<W: World> Partition<W> {
     fn leadership(&self) -> &Leadership<W> {
         &self.core.leadership
-    }
-
-    /// The nodes with a replica of this partition.
-    pub(crate) fn replicas(&self) -> &[NodeId] {
-        &self.core.replicas
     }
 
     /// This replica's vote. A committed vote names the current leader, which may be this replica.
@@ -131,16 +130,13 @@ impl<W: World> Partition<W> {
         self.core.log.wal().last()
     }
 
-    /// At the leader: the last index known to be replicated to each follower. Followers that have not answered a heartbeat lately are
-    /// missing, because a suspended process keeps its connections open.
+    /// At the leader: the last index known to be replicated to each other voter. Voters that have not answered a
+    /// heartbeat lately are missing, and so are learners: they must not lead.
     pub(crate) fn match_indexes(&self) -> Option<BTreeMap<NodeId, u64>> {
-        self.core.raft.as_leader().ok()?;
-        let metrics = self.core.metrics.borrow_watched();
-        let (replication, answered) = (metrics.replication.as_ref()?, metrics.heartbeat.as_ref()?);
-        let lately = self.core.host.timing.election_min;
-        let answers = |node: &NodeId| matches!(answered.get(node), Some(Some(at)) if at.elapsed() < lately);
-        let matched = replication.iter().filter(|(node, _)| answers(node));
-        Some(matched.map(|(node, id)| (*node, id.as_ref().map_or(0, |id| id.index()))).collect())
+        let (matched, _) = self.replicated()?;
+        let (voters, me) = (self.voters(), self.core.host.node);
+        let answering = self.answering().into_iter().filter(|node| *node != me && voters.contains(*node));
+        Some(answering.map(|node| (node, matched.get(&node).copied().unwrap_or(0))).collect())
     }
 
     /// Asks a follower to take over the leadership. Until it does, this replica refuses appends as followers do.
@@ -194,12 +190,14 @@ impl<W: World> Partition<W> {
         poll_once(self.core.raft.trigger().reset_backoff([to]));
     }
 
-    /// At the leader: notes which followers take entries. Call it several times a second.
+    /// Notes who votes and, at the leader, which followers take entries. Call it several times a second.
     pub(crate) fn observe_replication(&self) {
         let (core, leadership) = (&self.core, self.leadership());
+        core.voters.update(core.metrics.borrow_watched().membership_config.get_joint_config());
         let mut lagging = lock(&leadership.lagging);
         *lagging = core.lagging_followers(&lagging);
-        *lock(&leadership.stalled) = stalled_since(lagging.values().map(|(_, since)| *since), core.replicas.len());
+        let since = lagging.iter().map(|(node, (_, since))| (*node, *since)).collect();
+        *lock(&leadership.stalled) = stalled_since(&since, &core.voters.get());
     }
 
     /// At the leader: whether a follower has all entries, or got some lately.
@@ -289,14 +287,33 @@ impl<W: World> Core<W> {
 mod tests {
     use super::*;
 
+    /// Since when entries are stalled, if these followers lag since these times. Node 1 leads.
+    fn stalled(lagging: &[(NodeId, u32)], voters: &[&[NodeId]]) -> Option<u32> {
+        stalled_since(&lagging.iter().copied().collect(), &VoterSets::new(voters.iter().map(|set| set.to_vec())))
+    }
+
     #[test]
     fn entries_are_stalled_while_no_majority_takes_them() {
-        assert_eq!(stalled_since([4], 3), None, "the other follower is enough");
-        assert_eq!(stalled_since([7, 4], 3), Some(7));
-        assert_eq!(stalled_since([4, 7], 5), None);
-        assert_eq!(stalled_since([9, 4, 7], 5), Some(9));
-        assert_eq!(stalled_since([4], 2), Some(4));
-        assert_eq!(stalled_since([0; 0], 1), None);
+        assert_eq!(stalled(&[(2, 4)], &[&[1, 2, 3]]), None, "the other follower is enough");
+        assert_eq!(stalled(&[(2, 7), (3, 4)], &[&[1, 2, 3]]), Some(7));
+        assert_eq!(stalled(&[(2, 4), (3, 7)], &[&[1, 2, 3, 4, 5]]), None);
+        assert_eq!(stalled(&[(2, 9), (3, 4), (5, 7)], &[&[1, 2, 3, 4, 5]]), Some(9));
+        assert_eq!(stalled(&[(2, 4)], &[&[1, 2]]), Some(4));
+        assert_eq!(stalled(&[], &[&[1]]), None);
+    }
+
+    #[test]
+    fn learners_never_stall_entries() {
+        assert_eq!(stalled(&[(4, 1), (5, 1)], &[&[1, 2, 3]]), None);
+        assert_eq!(stalled(&[(2, 7), (4, 1), (5, 1)], &[&[1, 2, 3]]), None);
+        assert_eq!(stalled(&[(4, 1)], &[&[1]]), None);
+    }
+
+    #[test]
+    fn entries_are_stalled_while_either_voter_set_lacks_majority() {
+        assert_eq!(stalled(&[(2, 7), (4, 5)], &[&[1, 2, 3], &[1, 2, 4]]), Some(7));
+        assert_eq!(stalled(&[(3, 7), (4, 5)], &[&[1, 2, 3], &[1, 2, 4]]), None);
+        assert_eq!(stalled(&[(2, 7), (3, 2), (4, 5)], &[&[1, 2, 3], &[2, 3, 4]]), Some(5));
     }
 
     #[test]

@@ -17,14 +17,17 @@ mod append;
 mod applied;
 pub(crate) mod checkpoint;
 mod command_writer;
+mod copy_limit;
 mod cursors;
 pub(crate) mod fold;
 mod leadership;
 mod lookup;
 mod machine;
+mod members;
 mod read;
 mod subscribe;
 mod types;
+mod voters;
 
 pub use append::{AppendOptions, Expect};
 pub use checkpoint::Table;
@@ -40,7 +43,9 @@ pub use types::{Ack, Consistency, PartitionInfo, PlacedBatch, ReadResult, Role};
 pub(crate) use append::AppendQueue;
 pub(crate) use applied::{AppliedState, Image};
 pub(crate) use checkpoint::{Checkpoints, Owner, Policy, Scheduler};
+pub(crate) use copy_limit::CopyLimit;
 pub(crate) use fold::FoldOptions;
+pub(crate) use voters::{GroupMembership, VoterSets, Voters};
 
 use crate::{
     config::{Limits, Timing},
@@ -54,8 +59,11 @@ use crate::{
     world::{Env, Halt, World},
 };
 use futures::FutureExt as _;
-use openraft::{ServerState, async_runtime::watch::WatchReceiver, impls::EmptyNode};
-use std::{collections::BTreeMap, fmt, io, sync::Arc, time::Duration};
+use openraft::{ServerState, async_runtime::watch::WatchReceiver};
+use std::{
+    fmt, io,
+    sync::{Arc, Mutex},
+};
 
 /// The parts of a node that all its partitions share.
 pub(crate) struct NodeContext<W: World> {
@@ -70,6 +78,8 @@ pub(crate) struct NodeContext<W: World> {
     pub timing: Timing,
     /// Limits the bytes accepted from clients and not yet committed, over all partitions.
     pub in_flight: Arc<Budget>,
+    /// Limits the bytes per second sent to new replicas, over all partitions.
+    pub copy_limit: Arc<CopyLimit<W>>,
     pub vitals: Arc<Vitals<W>>,
     pub machines: MachineFactory,
 }
@@ -82,7 +92,9 @@ pub struct Partition<W: World> {
 pub(crate) struct Core<W: World> {
     id: PartitionId,
     topic: String,
-    replicas: Vec<NodeId>,
+    /// Where the replicas should be, the preferred leader first.
+    order: Mutex<Arc<[NodeId]>>,
+    voters: Arc<Voters>,
     host: Arc<NodeContext<W>>,
     raft: Raft<W>,
     /// State of the Raft group, as openraft publishes it.
@@ -113,7 +125,8 @@ impl<W: World> fmt::Debug for Partition<W> {
 }
 
 impl<W: World> Partition<W> {
-    /// Recovers this node's replica from its checkpoint and the log behind it, and starts its Raft group.
+    /// Recovers this node's replica from its checkpoint and the log behind it, and starts its Raft group. The partition
+    /// may have been closed on this node before, even by the same process.
     ///
     /// # Errors
     /// The reason for which the node must halt. Opening the WAL reads little of the log, so damage in other places is found here.
@@ -121,7 +134,7 @@ impl<W: World> Partition<W> {
         host: Arc<NodeContext<W>>,
         id: PartitionId,
         topic: String,
-        replicas: Vec<NodeId>,
+        order: Vec<NodeId>,
         options: FoldOptions,
         machine: Option<Box<dyn Machine>>,
     ) -> Result<Self, Halt> {
@@ -129,15 +142,22 @@ impl<W: World> Partition<W> {
         let wal = host.wal.partition(id);
         let checkpoints = host.checkpoints.checkpoints();
         let name = format!("{topic}/{}", id.partition());
+        if wal.last() != wal.last_durable() {
+            // openraft assumes that everything it finds is synced. After a restart it is, but not if the partition was
+            // closed a moment ago.
+            wal.flushed().await.map_err(|error| unreadable(&name, &error))?;
+        }
         let snapshot = checkpoints.restore(&wal, &applied).map_err(|error| error.into_halt(&name))?.map(Arc::new);
         let restored = snapshot.as_ref().and_then(|snapshot| snapshot.last.as_ref()).map(raft::log_id_from_wire);
         host.checkpoints.watch(applied.clone(), wal.clone());
         let log = LogStore::<W>::new(wal);
-        let network = Network::<W>::new(id, &replicas, host.peers.clone(), host.vitals.clone());
         let kept = snapshot.as_ref().map(Arc::downgrade).unwrap_or_default();
         let machine = StateMachine::<W>::new(applied.clone(), log.clone(), checkpoints.clone(), kept);
         let replayed = machine.catch_up().await.map_err(|error| unreadable(&name, &error))?;
-        machine.check_tail().await.map_err(|error| unreadable(&name, &error))?;
+        let voters = machine.check_tail().await.map_err(|error| unreadable(&name, &error))?;
+        let voters = Arc::new(Voters::new(voters));
+        let copy_limit = host.copy_limit.clone();
+        let network = Network::<W>::new(id, voters.clone(), host.peers.clone(), host.vitals.clone(), copy_limit);
         let raft = Raft::<W>::new(host.node, host.raft_config.clone(), network, log.clone(), machine).await;
         // `check_tail` has just read the same entries without an error, so an error of openraft means that they contradict each other.
         let raft = raft.map_err(|fatal| Halt::Corrupt(format!("{name} cannot start: {fatal}")))?;
@@ -149,7 +169,8 @@ impl<W: World> Partition<W> {
         let core = Arc::new(Core {
             id,
             topic,
-            replicas,
+            order: Mutex::new(order.into()),
+            voters,
             host,
             raft,
             metrics,
@@ -164,22 +185,6 @@ impl<W: World> Partition<W> {
         append::start(&core, queues);
         core.host.views.attach(&core.source());
         Ok(Partition { core })
-    }
-
-    /// Gives a new group its first membership. Every replica calls this. The first replica acts at once and each further one a second
-    /// later, so the group starts even if the first replica is down, and rarely has more than one candidate.
-    pub(crate) async fn initialize(&self) {
-        const HEAD_START: Duration = Duration::from_secs(1);
-        let rank = self.core.replicas.iter().position(|node| *node == self.core.host.node).unwrap_or(0);
-        W::sleep(HEAD_START * rank as u32).await;
-        if self.core.raft.is_initialized().await.unwrap_or(true) {
-            return;
-        }
-        let members: BTreeMap<NodeId, EmptyNode> =
-            self.core.replicas.iter().map(|node| (*node, EmptyNode::default())).collect();
-        if let Err(error) = self.core.raft.initialize(members).await {
-            tracing::debug!(partition = %self.name(), %error, "cannot initialize the Raft group");
-        }
     }
 
     pub(crate) fn raft(&self) -> &Raft<W> {
@@ -249,7 +254,7 @@ impl<W: World> Partition<W> {
             // A halted replica does not learn of new leaders.
             leader: metrics.current_leader.filter(|_| !has_ended),
             term: metrics.current_term,
-            replicas: core.replicas.clone(),
+            replicas: self.order().to_vec(),
             start: 0,
             end: core.applied.end(),
             role,

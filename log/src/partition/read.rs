@@ -1,5 +1,5 @@
 //! Reads of applied records on this replica, with the requested consistency.
-use super::{Consistency, Core, Partition, PlacedBatch, ReadResult, fold::LogPosition};
+use super::{AppliedState, Consistency, Core, Partition, PlacedBatch, ReadResult, fold::LogPosition};
 use crate::{
     batch::{Batch, BatchError},
     error::LogError,
@@ -146,15 +146,22 @@ impl<W: World> Core<W> {
         };
         let settled = async {
             if let Consistency::Session(seen) = consistency {
-                self.applied.wait(|applied| applied.end() >= seen).await;
-                return Ok(());
+                return self.await_applied(|applied| applied.end() >= seen).await;
             }
             let target = self.read_index_in_time().await?;
-            self.applied.wait(|applied| applied.next_index() > target.index).await;
-            Ok(())
+            self.await_applied(|applied| applied.next_index() > target.index).await
         };
         let settled = W::timeout(timeout, settled).await;
         settled.unwrap_or_else(|_| Err(LogError::Unavailable(format!("{}: {why} within {timeout:?}", self.name()))))
+    }
+
+    /// Waits until enough is applied. Fails if this replica is closed meanwhile: another one can serve the read.
+    async fn await_applied(&self, is_enough: impl Fn(&AppliedState) -> bool) -> Result<(), LogError> {
+        self.applied.wait(|applied| is_enough(applied) || applied.is_closed()).await;
+        match is_enough(&self.applied) {
+            true => Ok(()),
+            false => Err(LogError::Unavailable(format!("{} was closed on node {}", self.name(), self.host.node))),
+        }
     }
 
     /// Calls [`Core::read_index`] again while there is no leader, or the leader changes during the call, for the length of an election at

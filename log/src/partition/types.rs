@@ -99,7 +99,7 @@ pub struct PartitionInfo {
     pub leader: Option<NodeId>,
     /// Raft term that this replica knows.
     pub term: Term,
-    /// Nodes with a replica.
+    /// The nodes that have a replica, or get one now. The preferred leader is the first.
     pub replicas: Vec<NodeId>,
     /// First offset that is still stored.
     pub start: Offset,

@@ -22,11 +22,18 @@
 //! It does not stop an attacker, who can learn incarnations from handshakes. TLS does: then a handshake counts only if
 //! it comes from the node that is proven to be at the other end.
 //!
+//! A node that has left the cluster is told so with such a proof, too. It halts, but its data is not marked.
+//!
+//! A node that was down learns of later members only from the log, perhaps from these members alone. So it accepts
+//! callers with an id above all that it knows, and remembers nothing about them. They must have joined the cluster: one
+//! that is configured, and still asks whether its id is free, would start a Raft group of its own.
+//!
 //! **Invariant**: what a handshake teaches about a peer is on disk before the peer is accepted.
 use crate::{
+    cluster::Members,
     topic::{ClusterId, NodeId},
     wal::{Identity, PeerIdentity, Wal},
-    world::World,
+    world::{Halt, World},
 };
 use corduroy_proto::v1::{Handshake, Hello, Refusal, Refused};
 use std::{
@@ -49,6 +56,8 @@ pub(crate) struct LocalIdentity {
     pub identity: PeerIdentity,
     /// Run id: a random number that identifies this process.
     pub run: u64,
+    /// Whether this node is part of the cluster. Otherwise it asks whether its id is free.
+    pub joined: bool,
 }
 
 /// What this node knows about a peer.
@@ -62,11 +71,22 @@ struct PeerRecord {
 /// The identities of all nodes. Those of the peers are stored in the WAL.
 pub(crate) struct PeerDirectory<W: World> {
     me: LocalIdentity,
-    members: Vec<NodeId>,
+    members: Arc<Members>,
     known: Mutex<BTreeMap<NodeId, PeerRecord>>,
     /// Held from a check until its result is on disk, so that no other handshake relies on that result too early.
     save_lock: tokio::sync::Mutex<()>,
     wal: Wal<W>,
+}
+
+/// Whether a node is part of the cluster, as far as this one knows.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Membership {
+    Member,
+    /// It has left the cluster.
+    Removed,
+    /// Its id is above all known ones: it may have joined while this node was down.
+    Newer,
+    Unknown,
 }
 
 /// Why a handshake failed.
@@ -79,15 +99,25 @@ pub(crate) enum HandshakeError {
 }
 
 impl<W: World> PeerDirectory<W> {
-    pub(crate) fn new(identity: &Identity, run: u64, members: Vec<NodeId>, wal: Wal<W>) -> Arc<Self> {
+    pub(crate) fn new(identity: &Identity, run: u64, members: Arc<Members>, wal: Wal<W>) -> Arc<Self> {
         let known = wal.peers().into_iter().map(|peer| (peer.node, PeerRecord { identity: peer, run: None })).collect();
-        let Identity { cluster, node, incarnation, boot_epoch, .. } = *identity;
-        let me = LocalIdentity { cluster, identity: PeerIdentity { node, incarnation, boot_epoch, confirmed: 0 }, run };
+        let Identity { cluster, node, incarnation, boot_epoch, joined, .. } = *identity;
+        let identity = PeerIdentity { node, incarnation, boot_epoch, confirmed: 0 };
+        let me = LocalIdentity { cluster, identity, run, joined: joined || members.has_joined() };
         Arc::new(PeerDirectory { me, members, known: Mutex::new(known), save_lock: tokio::sync::Mutex::default(), wal })
     }
 
     pub(crate) fn me(&self) -> NodeId {
         self.me.identity.node
+    }
+
+    pub(super) fn cluster(&self) -> ClusterId {
+        self.me.cluster
+    }
+
+    /// Whether a node has left the cluster.
+    pub(super) fn is_removed(&self, node: NodeId) -> bool {
+        self.members.removed(node).is_some()
     }
 
     pub(crate) fn hello(&self, to: NodeId) -> Hello {
@@ -96,7 +126,7 @@ impl<W: World> PeerDirectory<W> {
 
     /// This node's part of a handshake.
     pub(crate) fn handshake(&self) -> Handshake {
-        let LocalIdentity { cluster, identity, run } = &self.me;
+        let LocalIdentity { cluster, identity, run, joined } = &self.me;
         Handshake {
             protocol: PROTOCOL,
             cluster_id: cluster.0.to_vec().into(),
@@ -105,6 +135,7 @@ impl<W: World> PeerDirectory<W> {
             boot_epoch: identity.boot_epoch,
             confirmed: self.confirmed(),
             run: *run,
+            joined: *joined,
         }
     }
 
@@ -148,7 +179,7 @@ impl<W: World> PeerDirectory<W> {
         }
         match self.check(handshake).await {
             Ok(()) => Ok(handshake.node),
-            Err(HandshakeError::Refused(refused)) if costs_data(refused.refusal()) => {
+            Err(HandshakeError::Refused(refused)) if ends_node(refused.refusal()) => {
                 let proof = proof(&self.me.identity.incarnation, refused.refusal(), handshake);
                 Err(HandshakeError::Refused(Refused { proof: proof.as_bytes().to_vec().into(), ..refused }))
             }
@@ -156,8 +187,8 @@ impl<W: World> PeerDirectory<W> {
         }
     }
 
-    /// Whether a refusal comes from the peer that this node knows and is meant for this process. Only refusals that
-    /// cost data have proofs.
+    /// Whether a refusal comes from the peer that this node knows and is meant for this process. Only refusals that end
+    /// the node have proofs.
     pub(crate) fn is_proven(&self, peer: NodeId, refused: &Refused) -> bool {
         let known = self.known.lock().expect("no panic while it is locked").get(&peer).map(|known| known.identity);
         let Some(known) = known else { return false };
@@ -177,16 +208,26 @@ impl<W: World> PeerDirectory<W> {
 
     async fn check(&self, handshake: &Handshake) -> Result<(), HandshakeError> {
         let _guard = self.save_lock.lock().await;
-        match check_identity(&self.me, &self.members, &self.known, handshake).map_err(HandshakeError::Refused)? {
+        let membership = self.membership(handshake.node);
+        match check_identity(&self.me, membership, &self.known, handshake).map_err(HandshakeError::Refused)? {
             None => Ok(()),
             Some(learned) => self.wal.save_peer(learned).await.map_err(HandshakeError::Disk),
         }
     }
+
+    fn membership(&self, node: NodeId) -> Membership {
+        match node != self.me() && self.members.contains(node) {
+            true => Membership::Member,
+            false if self.is_removed(node) => Membership::Removed,
+            false if self.members.ids().last().is_some_and(|last| node > *last) => Membership::Newer,
+            false => Membership::Unknown,
+        }
+    }
 }
 
-/// Whether a node refused for this reason must give up its data.
-pub(super) fn costs_data(refusal: Refusal) -> bool {
-    matches!(refusal, Refusal::WrongIncarnation | Refusal::RolledBack)
+/// Whether a node refused for this reason must halt.
+pub(super) fn ends_node(refusal: Refusal) -> bool {
+    matches!(refusal, Refusal::WrongIncarnation | Refusal::RolledBack | Refusal::Removed)
 }
 
 /// The proof of a refusal, as defined by `Refused` in `proto/corduroy/v1/peer.proto`.
@@ -200,7 +241,7 @@ fn refuse<T>(refusal: Refusal, detail: String) -> Result<T, HandshakeError> {
     Err(HandshakeError::Refused(refused(refusal, detail)))
 }
 
-fn refused(refusal: Refusal, detail: String) -> Refused {
+pub(crate) fn refused(refusal: Refusal, detail: String) -> Refused {
     Refused { refusal: refusal.into(), detail, ..Refused::default() }
 }
 
@@ -208,11 +249,12 @@ fn refused(refusal: Refusal, detail: String) -> Refused {
 /// accepted.
 fn check_identity(
     me: &LocalIdentity,
-    members: &[NodeId],
+    membership: Membership,
     known: &Mutex<BTreeMap<NodeId, PeerRecord>>,
     handshake: &Handshake,
 ) -> Result<Option<PeerIdentity>, Refused> {
-    let Handshake { protocol, ref cluster_id, node: from, ref incarnation, boot_epoch, confirmed, run } = *handshake;
+    let Handshake { protocol, ref cluster_id, node: from, ref incarnation, boot_epoch, confirmed, run, joined } =
+        *handshake;
     if protocol != PROTOCOL {
         let detail = format!("node {from} uses protocol version {protocol}, this node uses {PROTOCOL}");
         return Err(refused(Refusal::WrongProtocol, detail));
@@ -224,13 +266,23 @@ fn check_identity(
         let detail = format!("node {from} belongs to another cluster, {theirs}");
         return Err(refused(Refusal::WrongCluster, detail));
     }
-    if !members.contains(&from) || from == me.identity.node {
-        return Err(refused(Refusal::UnknownNode, format!("node {from} is not a configured peer of this node")));
+    match membership {
+        Membership::Member => {}
+        Membership::Newer if joined => {}
+        Membership::Removed => return Err(refused(Refusal::Removed, Halt::removed(from).detail().into())),
+        Membership::Newer | Membership::Unknown => {
+            let detail =
+                format!("node {} does not know node {from} as another member of the cluster", me.identity.node);
+            return Err(refused(Refusal::UnknownNode, detail));
+        }
     }
     let Ok(incarnation) = <[u8; 16]>::try_from(&incarnation[..]) else {
         let detail = format!("node {from} sent an incarnation of {} bytes, expected 16", incarnation.len());
         return Err(refused(Refusal::WrongIncarnation, detail));
     };
+    if membership == Membership::Newer {
+        return Ok(None);
+    }
     let mut known = known.lock().expect("no panic while it is locked");
     let current = PeerIdentity { node: from, incarnation, boot_epoch, confirmed };
     let Some(PeerRecord { identity: before, run: accepted_run }) = known.get_mut(&from) else {

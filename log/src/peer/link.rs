@@ -1,32 +1,26 @@
 //! Links: connections to the peers that are reopened after a loss.
 //!
-//! There are two links to each peer: one for consensus, whose messages are small, and one for entries and appends,
+//! There are two links to each member: one for consensus, whose messages are small, and one for entries and appends,
 //! which may be large. So votes and heartbeats never wait behind entries (R61). If the application calls other nodes
 //! ([`crate::calls`]), a third link carries these calls.
 use super::{
-    handshake::{HandshakeError, PeerDirectory, costs_data},
+    handshake::{HandshakeError, PeerDirectory, ends_node},
     outbox::Outbox,
     session::Session,
 };
 use crate::{
     cluster::HostedPartitions,
     config::NodeAddress,
-    health::{Condition, Processes, Vitals},
+    health::{Processes, Vitals},
     refusals::RefusalCounter,
     topic::{NodeId, PartitionId},
-    world::{Connection, Halt, InstantOf, Net, NetError, Purpose, Tasks, Timestamp, World},
+    world::{Connection, Halt, InstantOf, Net, NetError, Purpose, Tasks, World},
 };
-use corduroy_proto::v1::{
-    Packet, PeerMessage, ProcessesGone, Refused, peer_message::Body, peer_request, peer_response,
-};
+use corduroy_proto::v1::{Packet, PeerMessage, Refusal, Refused, peer_message::Body, peer_request, peer_response};
 use futures::StreamExt;
 use openraft_rt::{Instant, Select2};
 use std::{
-    collections::BTreeMap,
-    sync::{
-        Arc, Mutex, Weak,
-        atomic::{AtomicBool, Ordering},
-    },
+    sync::{Arc, Mutex, MutexGuard, Weak},
     time::Duration,
 };
 use tokio::sync::Notify;
@@ -58,35 +52,33 @@ pub(crate) enum PeerError {
     Unavailable(NodeId, String),
 }
 
-/// The links to all other nodes.
-pub(crate) struct Peers<W: World> {
-    links: BTreeMap<NodeId, Arc<Link<W>>>,
-    /// The links for entries.
-    bulk: BTreeMap<NodeId, Arc<Link<W>>>,
-    /// The links for calls; empty if the application makes none.
-    calls: BTreeMap<NodeId, Arc<Link<W>>>,
+/// What all links need.
+#[derive(Clone)]
+pub(super) struct LinkContext<W: World> {
+    pub(super) net: W::Net,
+    pub(super) directory: Arc<PeerDirectory<W>>,
+    pub(super) vitals: Arc<Vitals<W>>,
+    pub(super) processes: Arc<Processes<W>>,
+    /// Replication to the peer resumes when the connection opens. Weak, because partitions hold the links.
+    pub(super) hosted: Weak<HostedPartitions<W>>,
 }
 
 /// A link to one peer, for one purpose.
 pub(crate) struct Link<W: World> {
     to: NodeAddress,
     purpose: Purpose,
-    net: W::Net,
-    directory: Arc<PeerDirectory<W>>,
-    vitals: Arc<Vitals<W>>,
-    processes: Arc<Processes<W>>,
-    /// Replication to the peer resumes when the connection opens. Weak, because partitions hold the links.
-    hosted: Weak<HostedPartitions<W>>,
+    shared: LinkContext<W>,
     state: Mutex<State>,
     changed: Notify,
     /// Ends the pause before the next attempt.
     retry_now: Notify,
-    stopped: AtomicBool,
 }
 
 #[derive(Default)]
 struct State {
     session: Option<Arc<Session>>,
+    /// The link has ended for good.
+    stopped: bool,
     /// Whether the peer has accepted this process at least once.
     accepted: bool,
     /// Why there is no connection, as text.
@@ -115,129 +107,35 @@ impl From<NetError> for ConnectError {
     }
 }
 
-impl<W: World> Peers<W> {
-    /// Starts the links to every node but this one.
-    pub(crate) fn start(
-        net: &W::Net,
-        directory: &Arc<PeerDirectory<W>>,
-        vitals: &Arc<Vitals<W>>,
-        processes: &Arc<Processes<W>>,
-        hosted: &Arc<HostedPartitions<W>>,
-        nodes: &[NodeAddress],
-        has_calls: bool,
-    ) -> Arc<Self> {
-        let links = |purpose| {
-            let others = nodes.iter().filter(|node| node.id != directory.me()).cloned();
-            let link = |to: NodeAddress| {
-                let (net, directory, vitals) = (net.clone(), directory.clone(), vitals.clone());
-                let (processes, hosted) = (processes.clone(), Arc::downgrade(hosted));
-                let (state, changed, retry_now) = (Mutex::default(), Notify::new(), Notify::new());
-                let stopped = AtomicBool::new(false);
-                Link { to, purpose, net, directory, vitals, processes, hosted, state, changed, retry_now, stopped }
-            };
-            others.map(|to| (to.id, Link::start(link(to)))).collect()
-        };
-        let calls = if has_calls { links(Purpose::Calls) } else { BTreeMap::new() };
-        Arc::new(Peers { links: links(Purpose::Consensus), bulk: links(Purpose::Bulk), calls })
-    }
-
-    /// The link for everything except entries and calls.
-    pub(crate) fn link(&self, node: NodeId) -> Option<&Arc<Link<W>>> {
-        self.links.get(&node)
-    }
-
-    /// The link for entries, and for appends at their leader.
-    pub(crate) fn bulk(&self, node: NodeId) -> Option<&Arc<Link<W>>> {
-        self.bulk.get(&node)
-    }
-
-    /// The link for calls.
-    pub(crate) fn calls(&self, node: NodeId) -> Option<&Arc<Link<W>>> {
-        self.calls.get(&node)
-    }
-
-    fn all(&self) -> impl Iterator<Item = &Arc<Link<W>>> {
-        self.links.values().chain(self.bulk.values()).chain(self.calls.values())
-    }
-
-    /// Reconnects to a peer at once, because it has just connected to this node.
-    pub(crate) fn reconnect_now(&self, node: NodeId) {
-        for link in self.all().filter(|link| link.peer() == node && link.session().is_none()) {
-            link.retry_now.notify_one();
-        }
-    }
-
-    /// The peers, each with the reason why it is not connected; `None`: it is connected.
-    pub(crate) fn health(&self) -> Vec<(NodeId, Option<String>)> {
-        self.links.iter().map(|(id, link)| (*id, link.trouble())).collect()
-    }
-
-    /// Why the link for entries is not connected.
-    pub(crate) fn bulk_trouble(&self, node: NodeId) -> Option<String> {
-        self.bulk.get(&node)?.trouble()
-    }
-
-    /// Sends this node's condition to every peer.
-    pub(crate) fn announce(&self, condition: Condition) {
-        for session in self.links.values().filter_map(|link| link.session()) {
-            session.send_condition(condition);
-        }
-    }
-
-    /// Sends this node's clock reading to every peer.
-    pub(crate) fn announce_clock(&self, wall: Timestamp) {
-        for session in self.links.values().filter_map(|link| link.session()) {
-            session.send_clock(wall);
-        }
-    }
-
-    /// Sends this node's death report to every peer.
-    pub(crate) fn announce_deaths(&self, gone: &ProcessesGone) {
-        for session in self.links.values().filter_map(|link| link.session()) {
-            session.send_death_report(gone.clone());
-        }
-    }
-
-    /// Holds the heartbeats to each peer back until there are this many; see [`Peers::flush_beats`].
-    pub(crate) fn hold_beats(&self, counts: &BTreeMap<NodeId, usize>) {
-        for (node, count) in counts {
-            if let Some(session) = self.links.get(node).and_then(|link| link.session()) {
-                session.hold_beats(*count);
-            }
-        }
-    }
-
-    /// Sends the heartbeats that are held back.
-    pub(crate) fn flush_beats(&self) {
-        for session in self.links.values().filter_map(|link| link.session()) {
-            session.flush_beats();
-        }
-    }
-
-    /// Waits until every peer has accepted this node once.
-    pub(crate) async fn wait_until_accepted(&self) {
-        for link in self.links.values() {
-            link.wait(|state| state.accepted).await;
-        }
-    }
-
-    /// Closes the links for good.
-    pub(crate) fn stop(&self) {
-        for link in self.all() {
-            link.stopped.store(true, Ordering::Release);
-            if let Some(session) = link.state().session.take() {
-                session.close();
-            }
-            link.changed.notify_waiters();
-        }
-    }
-}
-
 impl<W: World> Link<W> {
-    fn start(link: Self) -> Arc<Self> {
-        let link = Arc::new(link);
+    pub(super) fn start(to: NodeAddress, purpose: Purpose, shared: LinkContext<W>) -> Arc<Self> {
+        let (state, changed, retry_now) = (Mutex::default(), Notify::new(), Notify::new());
+        let link = Arc::new(Link { to, purpose, shared, state, changed, retry_now });
         drop(W::spawn(link.clone().run()));
         link
+    }
+
+    /// Ends the link for good. The peer counts as disconnected when this returns.
+    pub(super) fn stop(&self) {
+        let session = {
+            let mut state = self.state();
+            state.stopped = true;
+            self.set_connected(false);
+            state.session.take()
+        };
+        if let Some(session) = session {
+            session.close();
+        }
+        self.changed.notify_waiters();
+        self.retry_now.notify_one();
+    }
+
+    /// Records whether the peer is connected. Only the consensus link does so. Called with a locked state, so that a
+    /// link changes nothing after its end.
+    fn set_connected(&self, connected: bool) {
+        if self.purpose == Purpose::Consensus {
+            self.shared.vitals.set_connected(self.peer(), connected);
+        }
     }
 
     /// The peer at the other end.
@@ -245,7 +143,11 @@ impl<W: World> Link<W> {
         self.to.id
     }
 
-    fn state(&self) -> std::sync::MutexGuard<'_, State> {
+    pub(super) fn address(&self) -> &str {
+        &self.to.peer
+    }
+
+    fn state(&self) -> MutexGuard<'_, State> {
         self.state.lock().expect("bookkeeping does not panic")
     }
 
@@ -254,13 +156,24 @@ impl<W: World> Link<W> {
         self.state().session.clone()
     }
 
-    fn trouble(&self) -> Option<String> {
+    /// Why there is no connection. `None`: there is one.
+    pub(super) fn trouble(&self) -> Option<String> {
         let state = self.state();
         match (&state.session, &state.trouble) {
             (Some(_), _) => None,
             (None, Some(trouble)) => Some(trouble.clone()),
             (None, None) => Some("connecting".into()),
         }
+    }
+
+    /// Ends the pause before the next attempt to connect.
+    pub(super) fn retry_now(&self) {
+        self.retry_now.notify_one();
+    }
+
+    /// Waits until the peer has accepted this process once.
+    pub(super) async fn wait_until_accepted(&self) {
+        self.wait(|state| state.accepted).await;
     }
 
     async fn wait(&self, ready: impl Fn(&State) -> bool) {
@@ -295,8 +208,9 @@ impl<W: World> Link<W> {
     async fn run(self: Arc<Self>) {
         let (mut pause, mut last_early_retry) = (Duration::ZERO, None);
         let mut failures = RefusalCounter::<InstantOf<W>>::default();
-        while !self.stopped.load(Ordering::Acquire) {
-            let trouble = match connect::<W>(&self.net, &self.directory, &self.to, self.purpose).await {
+        while !self.state().stopped {
+            let LinkContext { net, directory, .. } = &self.shared;
+            let trouble = match connect::<W>(net, directory, &self.to, self.purpose).await {
                 Ok((connection, run)) => {
                     let began = W::now();
                     let trouble = self.run_session(connection, run).await;
@@ -338,45 +252,50 @@ impl<W: World> Link<W> {
     fn report_refusal(&self, trouble: &ConnectError) {
         let run = self.state().run;
         if let Some(run) = run.filter(|_| trouble.refused && self.purpose == Purpose::Consensus) {
-            self.processes.record_refusal(self.peer(), run);
+            self.shared.processes.record_refusal(self.peer(), run);
         }
     }
 
     /// Uses the connection until it is lost. Returns the reason.
     async fn run_session(&self, connection: Connection, run: u64) -> String {
+        const STOPPED: &str = "this link has ended";
         let Connection { outgoing, mut incoming, .. } = connection;
-        let session = Session::new(Outbox::start::<W>(outgoing, self.directory.clone()));
+        let LinkContext { directory, vitals, processes, hosted, .. } = &self.shared;
+        let session = Session::new(Outbox::start::<W>(outgoing, directory.clone()));
         {
             let mut state = self.state();
+            if state.stopped {
+                return STOPPED.into();
+            }
             state.session = Some(session.clone());
             state.accepted = true;
             state.trouble = None;
             state.run = Some(run);
+            self.set_connected(true);
         }
         if self.purpose == Purpose::Consensus {
-            session.send_condition(self.vitals.own_condition());
-            session.send_clock(self.vitals.wall());
-            session.send_death_report(self.processes.report());
-            self.vitals.set_connected(self.peer(), true);
-            self.processes.record_answer(self.peer(), run);
+            session.send_condition(vitals.own_condition());
+            session.send_clock(vitals.wall());
+            session.send_death_report(processes.report());
+            processes.record_answer(self.peer(), run);
         }
         self.changed.notify_waiters();
         tracing::info!(peer = self.peer(), address = %self.to.peer, purpose = ?self.purpose, "connected to peer");
         if self.purpose == Purpose::Bulk {
-            for partition in self.hosted.upgrade().map(|hosted| hosted.all()).unwrap_or_default() {
+            for partition in hosted.upgrade().map(|hosted| hosted.all()).unwrap_or_default() {
                 partition.replicate_now(self.peer());
             }
         }
-        let stopped = self.wait(|_| self.stopped.load(Ordering::Acquire));
+        let stopped = self.wait(|state| state.stopped);
         let mut stopped = std::pin::pin!(stopped);
         let trouble = loop {
             let packet = match W::select2(&mut stopped, incoming.next()).await {
-                Select2::First(()) => break "this node is stopping".into(),
+                Select2::First(()) => break STOPPED.into(),
                 Select2::Second(None) => break "closed by the peer".into(),
                 Select2::Second(Some(Err(error))) => break error.to_string(),
                 Select2::Second(Some(Ok(packet))) => packet,
             };
-            self.directory.record_confirmed(self.peer(), packet.confirmed);
+            directory.record_confirmed(self.peer(), packet.confirmed);
             for body in packet.messages.into_iter().filter_map(|message| message.body) {
                 match body {
                     Body::AppendAck(ack) => session.deliver_ack(ack),
@@ -388,9 +307,12 @@ impl<W: World> Link<W> {
                 }
             }
         };
-        self.state().session = None;
-        if self.purpose == Purpose::Consensus {
-            self.vitals.set_connected(self.peer(), false);
+        {
+            let mut state = self.state();
+            state.session = None;
+            if !state.stopped {
+                self.set_connected(false);
+            }
         }
         session.close();
         self.changed.notify_waiters();
@@ -412,12 +334,8 @@ pub(crate) async fn connect<W: World>(
     if let Some(other) = connection.peer.filter(|proven| *proven != peer) {
         return Err(format!("node {other} is at the address of node {peer}: check the configured addresses").into());
     }
-    let hello = PeerMessage { body: Some(Body::Hello(directory.hello(peer))) };
-    connection
-        .outgoing
-        .send(Packet { messages: vec![hello], confirmed: 0 })
-        .await
-        .map_err(|_| String::from("closed during the handshake"))?;
+    let hello = handshake_packet(Body::Hello(directory.hello(peer)));
+    connection.outgoing.send(hello).await.map_err(|_| String::from("closed during the handshake"))?;
     let answer = W::timeout(HANDSHAKE_TIMEOUT, connection.incoming.next()).await;
     let answer = answer.map_err(|_| String::from("no response to the handshake"))?;
     match first_message(answer) {
@@ -435,19 +353,29 @@ pub(crate) async fn connect<W: World>(
     }
 }
 
-/// Handles a refusal by a peer. If this node's data is lost or outdated, the node halts.
+/// Handles a refusal by a peer. If this node's data is lost or outdated, or the node has left the cluster, it halts.
 fn handle_refusal<W: World>(directory: &PeerDirectory<W>, peer: NodeId, refused: &Refused) -> String {
     let mut detail = format!("node {peer} refuses this node: {}", refused.detail);
-    if costs_data(refused.refusal()) {
+    if ends_node(refused.refusal()) {
         if directory.is_proven(peer, refused) {
-            directory.mark_lost(&detail);
-            <W::Tasks as Tasks>::halt(Halt::DataLoss(detail.clone()));
+            <W::Tasks as Tasks>::halt(match refused.refusal() {
+                Refusal::Removed => Halt::removed(directory.me()),
+                _ => {
+                    directory.mark_lost(&detail);
+                    Halt::DataLoss(detail.clone())
+                }
+            });
             return detail;
         }
         detail += "; the refusal has no valid proof, so this node keeps its data and tries again";
     }
     tracing::error!(peer, %detail, "a peer refused the handshake");
     detail
+}
+
+/// A packet with a single message.
+pub(super) fn handshake_packet(body: Body) -> Packet {
+    Packet { messages: vec![PeerMessage { body: Some(body) }], confirmed: 0 }
 }
 
 /// The single message of a handshake packet.

@@ -6,10 +6,11 @@
 //!        └──────────── Session: responses by id, acks by stream ◀═════┘
 //! ```
 //!
-//! Every node keeps two [`link`]s to every other node, one of them only for entries and for appends at their leader,
-//! and a third one if the application makes calls. A link opens its connection, does the handshake, and reconnects
-//! after a loss. Requests and their responses use the same connection. Messages of all partitions share a connection:
-//! the [`outbox`] packs all waiting messages into one packet, so load makes packets larger, not more frequent.
+//! Every node keeps two [`link`]s to every other member, one of them only for entries and for appends at their leader,
+//! and a third one if the application makes calls. Links come and go with the members. A link opens its connection,
+//! does the handshake, and reconnects after a loss. Requests and their responses use the same connection. Messages of
+//! all partitions share a connection: the [`outbox`] packs all waiting messages into one packet, so load makes packets
+//! larger, not more frequent. A node that is not a member yet asks for that with messages of its own ([`joining`]).
 //!
 //! Replication uses *virtual streams*: opened, fed in order, acknowledged cumulatively. The heartbeats of all groups
 //! are one message ([`beats`]). Everything else is a request with an id and a deadline.
@@ -23,13 +24,17 @@
 //! deadlines, and a connection has at most 4096 of them in flight. `docs/architecture.md` has the table.
 mod beats;
 mod handshake;
+mod joining;
 mod link;
 mod outbox;
+mod peers;
 mod server;
 mod session;
 
-pub(crate) use handshake::PeerDirectory;
-pub(crate) use link::{Link, PeerError, Peers, connect};
+pub(crate) use handshake::{PROTOCOL, PeerDirectory, refused};
+pub(crate) use joining::{JoinFailure, answer_checks, ask_to_join, identify};
+pub(crate) use link::{PeerError, connect};
 pub(crate) use outbox::{Outbox, append_size};
+pub(crate) use peers::Peers;
 pub(crate) use server::{ServerContext, serve};
 pub(crate) use session::AppendStream;

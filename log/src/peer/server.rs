@@ -1,12 +1,14 @@
 //! The called side of a connection: does the handshake, then serves the peer's requests.
 use super::{
     handshake::{HandshakeError, PeerDirectory},
-    link::{Peers, first_message},
+    joining,
+    link::{first_message, handshake_packet},
     outbox::{MAX_LISTED, Outbox, append_size},
+    peers::Peers,
 };
 use crate::{
     calls::Calls,
-    cluster::HostedPartitions,
+    cluster::{ClusterMap, Controller, HostedPartitions},
     feed::{self, FeedServer},
     health::{Budget, Condition, Permit, Processes, Vitals},
     partition::Partition,
@@ -17,8 +19,8 @@ use crate::{
     world::{Connection, InstantOf, Timestamp, World},
 };
 use corduroy_proto::v1::{
-    self as pb, AppendAck, AppendBatch, Heartbeat, HeartbeatAck, HeartbeatAcks, Heartbeats, Packet, PeerMessage,
-    PeerRequest, PeerResponse, append_ack::Outcome, peer_message::Body, peer_request, peer_response,
+    self as pb, AppendAck, AppendBatch, Heartbeat, HeartbeatAck, HeartbeatAcks, Heartbeats, JoinCheck, PeerRequest,
+    PeerResponse, append_ack::Outcome, peer_message::Body, peer_request, peer_response,
 };
 use futures::{
     FutureExt, StreamExt,
@@ -30,7 +32,7 @@ use std::{
     collections::{BTreeMap, VecDeque},
     future::poll_fn,
     pin::Pin,
-    sync::{Arc, Mutex, MutexGuard},
+    sync::{Arc, Mutex, MutexGuard, OnceLock},
     task::{Context, Poll, Waker},
     time::Duration,
 };
@@ -49,6 +51,7 @@ const MAX_PENDING_APPENDS: u64 = 256;
 /// What is needed to serve connections.
 pub(crate) struct ServerContext<W: World> {
     pub directory: Arc<PeerDirectory<W>>,
+    pub map: Arc<ClusterMap>,
     pub hosted: Arc<HostedPartitions<W>>,
     pub vitals: Arc<Vitals<W>>,
     pub processes: Arc<Processes<W>>,
@@ -59,10 +62,14 @@ pub(crate) struct ServerContext<W: World> {
     pub calls: Calls,
     pub refused: RefusedConnections,
     pub refusals: Mutex<RefusalCounter<InstantOf<W>>>,
+    /// Admits new nodes. Empty while the log is being opened.
+    pub controller: OnceLock<Arc<Controller<W>>>,
+    /// Held while a node is being admitted: one at a time.
+    pub admission_lock: tokio::sync::Mutex<()>,
 }
 
 impl<W: World> ServerContext<W> {
-    fn record_refusal(&self, peer: Option<NodeId>, detail: &str) {
+    pub(super) fn record_refusal(&self, peer: Option<NodeId>, detail: &str) {
         let warning = self.refusals.lock().expect("no panic while it is locked").record();
         if let Some(count) = warning {
             tracing::warn!(count, peer, detail, "refused connections to the peer port (detail: the last one)");
@@ -72,13 +79,28 @@ impl<W: World> ServerContext<W> {
 
 /// Serves one accepted connection until it is lost.
 pub(crate) async fn serve<W: World>(connection: Connection, serving: Arc<ServerContext<W>>) {
-    let directory = &serving.directory;
+    let ServerContext { directory, map, .. } = &*serving;
     let Connection { outgoing, mut incoming, peer: proven } = connection;
-    let handshake = W::timeout(HANDSHAKE_TIMEOUT, incoming.next()).await;
-    let Ok(Ok(Body::Hello(hello))) = handshake.map(first_message) else {
-        serving.record_refusal(proven, "it did not start with a handshake");
-        return;
+    let first = W::timeout(HANDSHAKE_TIMEOUT, incoming.next()).await;
+    let hello = match first.map(first_message) {
+        Ok(Ok(Body::Hello(hello))) => hello,
+        Ok(Ok(Body::Join(request))) => {
+            // Boxed, because it is large and rare.
+            let answer = Box::pin(joining::answer_join(&serving, request)).await;
+            outgoing.send(handshake_packet(answer)).await.ok();
+            return;
+        }
+        Ok(Ok(Body::JoinCheck(_))) => {
+            let check = JoinCheck { node: directory.me(), ..JoinCheck::default() };
+            outgoing.send(handshake_packet(Body::JoinCheck(check))).await.ok();
+            return;
+        }
+        _ => {
+            serving.record_refusal(proven, "it did not start with a handshake");
+            return;
+        }
     };
+    let mut removals = map.removals();
     let run = hello.handshake.as_ref().map_or(0, |handshake| handshake.run);
     let (answer, peer) = match directory.check_hello(&hello, proven).await {
         Ok(peer) => (Body::Welcome(directory.handshake()), Some(peer)),
@@ -90,7 +112,7 @@ pub(crate) async fn serve<W: World>(connection: Connection, serving: Arc<ServerC
         }
         Err(HandshakeError::Disk(_)) => return,
     };
-    let sent = outgoing.send(Packet { messages: vec![PeerMessage { body: Some(answer) }], confirmed: 0 }).await;
+    let sent = outgoing.send(handshake_packet(answer)).await;
     let (Ok(()), Some(peer)) = (sent, peer) else { return };
     serving.processes.record_call(peer, run);
     serving.peers.reconnect_now(peer);
@@ -99,6 +121,11 @@ pub(crate) async fn serve<W: World>(connection: Connection, serving: Arc<ServerC
     let requests = Budget::new(MAX_REQUESTS);
     let mut caller = Caller { peer, answers, streams: BTreeMap::new(), feeder, requests, serving: serving.clone() };
     while let Some(Ok(packet)) = incoming.next().await {
+        let before = std::mem::replace(&mut removals, map.removals());
+        if removals != before && directory.is_removed(peer) {
+            tracing::info!(peer, "closing the connection of a node that has left the cluster");
+            return;
+        }
         directory.record_confirmed(peer, packet.confirmed);
         packet.messages.into_iter().filter_map(|message| message.body).for_each(|body| caller.handle(body));
     }

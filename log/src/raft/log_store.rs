@@ -18,6 +18,7 @@ use openraft::{
     alias::{EntryOf, LogIdOf, VoteOf},
     storage::{IOFlushed, RaftLogStorage},
 };
+use openraft_rt::AsyncRuntime;
 use std::{
     fmt::Debug,
     io,
@@ -46,6 +47,16 @@ impl<W: World> LogStore<W> {
     pub(crate) fn read(&self, range: Range<u64>, max_bytes: u64) -> io::Result<Vec<EntryOf<TypeConfig<W>>>> {
         let entries = self.wal.entries(range, max_bytes)?;
         entries.into_iter().map(|entry| entry_from_wal::<W>(entry).map_err(unusable::<W>)).collect()
+    }
+
+    /// As [`LogStore::read`], but entries that are not in memory are read on a blocking thread. A new replica gets the
+    /// log from its first entry, and its leader has heartbeats to send meanwhile.
+    async fn read_in_background(&self, range: Range<u64>, max_bytes: u64) -> io::Result<Vec<EntryOf<TypeConfig<W>>>> {
+        if self.wal.is_in_memory(range.start) {
+            return self.read(range, max_bytes);
+        }
+        let store = self.clone();
+        <W::Tasks as AsyncRuntime>::spawn_blocking(move || store.read(range, max_bytes)).await?
     }
 
     pub(crate) fn id(&self) -> PartitionId {
@@ -121,7 +132,7 @@ impl<W: World> RaftLogReader<TypeConfig<W>> for LogStore<W> {
         start: u64,
         end: u64,
     ) -> Result<Vec<EntryOf<TypeConfig<W>>>, io::Error> {
-        self.read(start..end, READ_BYTES)
+        self.read_in_background(start..end, READ_BYTES).await
     }
 
     /// Reads the range in chunks, because it may be the whole log.

@@ -1,5 +1,6 @@
 //! openraft's network, over the connections between nodes.
 use super::{
+    APPEND_ENTRIES,
     convert::{
         append_to_wire, from_log_id, from_vote, heartbeat_to_wire, log_id_from_wire, log_id_to_wire, to_log_id,
         to_vote, transfer_to_wire, vote_from_wire, vote_to_wire,
@@ -9,7 +10,8 @@ use super::{
 };
 use crate::{
     health::Vitals,
-    peer::{AppendStream, Link, PeerError, Peers, append_size},
+    partition::{CopyLimit, Voters},
+    peer::{AppendStream, PeerError, Peers, append_size},
     topic::{NodeId, PartitionId},
     world::World,
 };
@@ -43,30 +45,31 @@ const RETRY: Duration = Duration::from_millis(100);
 /// Creates the network clients of one partition's Raft group.
 pub(crate) struct Network<W: World> {
     partition: PartitionId,
-    /// The nodes with a replica of this partition.
-    replicas: Arc<[NodeId]>,
+    voters: Arc<Voters>,
     peers: Arc<Peers<W>>,
     vitals: Arc<Vitals<W>>,
+    copy_limit: Arc<CopyLimit<W>>,
 }
 
 impl<W: World> Network<W> {
     pub(crate) fn new(
         partition: PartitionId,
-        replicas: &[NodeId],
+        voters: Arc<Voters>,
         peers: Arc<Peers<W>>,
         vitals: Arc<Vitals<W>>,
+        copy_limit: Arc<CopyLimit<W>>,
     ) -> Self {
-        Network { partition, replicas: replicas.into(), peers, vitals }
+        Network { partition, voters, peers, vitals, copy_limit }
     }
 
     fn client(&self, target: NodeId, heartbeats_only: bool) -> PeerClient<W> {
         PeerClient {
             target,
             partition: self.partition,
-            replicas: self.replicas.clone(),
-            link: self.peers.link(target).cloned(),
-            bulk: self.peers.bulk(target).cloned(),
+            voters: self.voters.clone(),
+            peers: self.peers.clone(),
             vitals: self.vitals.clone(),
+            copy_limit: self.copy_limit.clone(),
             heartbeats_only,
         }
     }
@@ -85,15 +88,15 @@ impl<W: World> RaftNetworkFactory<TypeConfig<W>> for Network<W> {
     }
 }
 
-/// The connection of one partition's Raft group to one peer.
+/// The client of one partition's Raft group for one peer. It finds the link for each request or stream, because links
+/// come and go with the members.
 pub(crate) struct PeerClient<W: World> {
     target: NodeId,
     partition: PartitionId,
-    replicas: Arc<[NodeId]>,
-    link: Option<Arc<Link<W>>>,
-    /// The connection for entries.
-    bulk: Option<Arc<Link<W>>>,
+    voters: Arc<Voters>,
+    peers: Arc<Peers<W>>,
     vitals: Arc<Vitals<W>>,
+    copy_limit: Arc<CopyLimit<W>>,
     /// This client sends only heartbeats.
     heartbeats_only: bool,
 }
@@ -108,21 +111,30 @@ fn unreachable<W: World>(error: &PeerError) -> RPCError<TypeConfig<W>> {
 impl<W: World> PeerClient<W> {
     /// Opens a replication stream. `None`: there is no connection.
     fn open_append(&self) -> Option<AppendStream> {
-        self.bulk.as_ref()?.session()?.open_append(self.partition)
+        self.peers.bulk(self.target)?.session()?.open_append(self.partition)
     }
 
     async fn request(&self, body: peer_request::Body, deadline: Duration) -> Rpc<W, peer_response::Body> {
-        let link = self.link.as_ref().ok_or_else(|| unreachable(&PeerError::NotConnected(self.target)))?;
+        let link = self.peers.link(self.target).ok_or_else(|| unreachable(&PeerError::NotConnected(self.target)))?;
         link.request(self.partition, body, deadline).await.map_err(|error| unreachable(&error))
     }
 
     /// Fails if this node's disk does not respond, so that the node does not look alive (R25). This stops heartbeats and entries, but not
     /// votes.
     fn check_silent(&self) -> Rpc<W, ()> {
-        if self.vitals.is_silent(&self.replicas) {
+        if self.vitals.is_silent(&self.voters) {
             return Err(unreachable(&PeerError::OwnDiskStuck(self.target)));
         }
         Ok(())
+    }
+
+    /// The time to wait before an append may be sent, because the target has no vote and copies a long log. `None`: it
+    /// may be sent now.
+    fn pause_before(&self, append: &pb::AppendBatch) -> Option<Duration> {
+        if !is_copy(append) || self.voters.get().contains(self.target) {
+            return None;
+        }
+        Some(self.copy_limit.take(append_size(append))).filter(|pause| !pause.is_zero())
     }
 
     /// Sends a heartbeat and waits for the answer. openraft limits the time for it.
@@ -132,7 +144,7 @@ impl<W: World> PeerClient<W> {
     ) -> Rpc<W, StreamAppendResult<TypeConfig<W>>> {
         self.check_silent()?;
         let target = self.target;
-        let session = self.link.as_ref().and_then(|link| link.session());
+        let session = self.peers.link(target).and_then(|link| link.session());
         let session = session.ok_or_else(|| unreachable(&PeerError::NotConnected(target)))?;
         let pending = session.beat(heartbeat_to_wire::<W>(self.partition, &request));
         let pending = pending.ok_or_else(|| unreachable(&PeerError::NotConnected(target)))?;
@@ -149,6 +161,13 @@ impl<W: World> PeerClient<W> {
         let last = answer.last_log_id.as_ref().map(|id| to_log_id::<W>(log_id_from_wire(id)));
         Ok(VoteResponse::new(to_vote::<W>(vote_from_wire(answer.vote.as_ref())), last, answer.granted))
     }
+}
+
+/// Whether the entries of an append are far behind what is committed. Newer ones are never delayed, so that a new
+/// replica that has nearly caught up gets its vote.
+fn is_copy(append: &pb::AppendBatch) -> bool {
+    let committed = append.commit.as_ref().map_or(0, |commit| commit.index);
+    append.entries.last().is_some_and(|entry| entry.index + (APPEND_ENTRIES as u64) < committed)
 }
 
 fn append_result<W: World>(target: NodeId, outcome: Option<Outcome>) -> Rpc<W, StreamAppendResult<TypeConfig<W>>> {
@@ -279,7 +298,7 @@ fn pump<W: World, S>(client: &PeerClient<W>, input: S, appends: AppendStream) ->
 where
     S: Stream<Item = AppendEntriesRequest<TypeConfig<W>>> + Send + Unpin + 'static,
 {
-    let pump = Pump { client, input: Some(input), appends, window: Window::default(), failed: false };
+    let pump = Pump { client, input: Some(input), appends, delayed: None, window: Window::default(), failed: false };
     let answers = stream::unfold(pump, async |mut pump| {
         let item = std::future::poll_fn(|cx| pump.poll(cx)).await?;
         Some((item, pump))
@@ -292,6 +311,8 @@ struct Pump<'c, W: World, S> {
     client: &'c PeerClient<W>,
     input: Option<S>,
     appends: AppendStream,
+    /// An append that waits for the limit on copies.
+    delayed: Option<(BoxFuture<'static, ()>, pb::AppendBatch)>,
     window: Window,
     failed: bool,
 }
@@ -340,20 +361,21 @@ where
         if self.window.is_full() || self.appends.poll_room(cx).is_pending() {
             return Ok(false);
         }
+        if let Some((pause, _)) = &mut self.delayed
+            && pause.poll_unpin(cx).is_pending()
+        {
+            return Ok(false);
+        }
+        if let Some((_, append)) = self.delayed.take() {
+            return self.send(append);
+        }
         let Some(input) = &mut self.input else { return Ok(false) };
         match input.poll_next_unpin(cx) {
             Poll::Ready(Some(request)) => {
-                // Not before the input is polled, because openraft waits between its attempts inside the input.
-                self.client.check_silent()?;
-                let mut append = append_to_wire::<W>(self.appends.id(), &request);
-                // openraft waits for the first answer of a stream. After it, an append without entries is only news for the follower.
-                append.no_ack = append.entries.is_empty() && self.window.has_sent();
-                match append.no_ack {
-                    true => self.window.sent_without_ack(),
-                    false => self.window.sent(append_size(&append)),
-                }
-                // If the connection is lost, the stream of answers ends.
-                Ok(self.appends.send(append))
+                let append = append_to_wire::<W>(self.appends.id(), &request);
+                let Some(pause) = self.client.pause_before(&append) else { return self.send(append) };
+                self.delayed = Some((W::sleep(pause).boxed(), append));
+                Ok(true)
             }
             Poll::Ready(None) => {
                 self.input = None;
@@ -361,5 +383,38 @@ where
             }
             Poll::Pending => Ok(false),
         }
+    }
+
+    /// Sends an append. Returns whether the connection has taken it.
+    fn send(&mut self, mut append: pb::AppendBatch) -> Rpc<W, bool> {
+        // Not before the input is polled, because openraft waits between its attempts inside the input.
+        self.client.check_silent()?;
+        // openraft waits for the first answer of a stream. After it, an append without entries is only news for the follower.
+        append.no_ack = append.entries.is_empty() && self.window.has_sent();
+        match append.no_ack {
+            true => self.window.sent_without_ack(),
+            false => self.window.sent(append_size(&append)),
+        }
+        // If the connection is lost, the stream of answers ends.
+        Ok(self.appends.send(append))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_entries_far_behind_the_commit_are_copies() {
+        let append = |last: Option<u64>, committed: Option<u64>| pb::AppendBatch {
+            commit: committed.map(|index| pb::LogId { index, ..pb::LogId::default() }),
+            entries: last.map(|index| pb::Entry { index, ..pb::Entry::default() }).into_iter().collect(),
+            ..pb::AppendBatch::default()
+        };
+        assert!(is_copy(&append(Some(7), Some(10_000))));
+        assert!(!is_copy(&append(Some(9_900), Some(10_000))), "it has nearly caught up");
+        assert!(!is_copy(&append(Some(10_005), Some(10_000))));
+        assert!(!is_copy(&append(None, Some(10_000))), "it copies nothing");
+        assert!(!is_copy(&append(Some(7), None)));
     }
 }

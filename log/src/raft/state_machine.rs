@@ -7,7 +7,7 @@ use super::{
     types::{ApplyResult, TypeConfig},
 };
 use crate::{
-    partition::{AppliedState, Checkpoints, Image},
+    partition::{AppliedState, Checkpoints, Image, VoterSets},
     raft::log_id_from_wire,
     topic::LogId,
     wal::LogHash,
@@ -64,8 +64,17 @@ impl<W: World> StateMachine<W> {
     }
 
     /// Reads the entries after the applied ones before openraft does, because openraft's errors do not name the cause.
-    pub(crate) async fn check_tail(&self) -> io::Result<()> {
-        self.read(self.applied.next_index()..self.log.end(), drop).await
+    /// Returns the voters as of the end of the log.
+    pub(crate) async fn check_tail(&self) -> io::Result<VoterSets> {
+        let applied = self.applied.membership().map(|(_, encoded)| decode_membership(&encoded));
+        let mut last = applied.transpose().map_err(invalid)?;
+        let note = |entry: EntryOf<TypeConfig<W>>| {
+            if let EntryPayload::Membership(membership) = entry.payload {
+                last = Some(membership);
+            }
+        };
+        self.read(self.applied.next_index()..self.log.end(), note).await?;
+        Ok(last.map(|membership| VoterSets::of(membership.get_joint_config())).unwrap_or_default())
     }
 
     /// Passes all entries of a range to `take`. It is an error if one is missing.

@@ -3,6 +3,7 @@ use crate::{
     RealLog,
     config::{Config, Limits, NodeAddress, Timing},
     error::OpenError,
+    join::{JoinError, JoinRequest, join},
     topic::{ClusterId, NodeId},
     world::Env,
 };
@@ -25,7 +26,7 @@ const FIRST_PORT: u16 = 10_000;
 const PORT_COUNT: u16 = 20_000;
 
 /// Nodes 1 to n of one cluster, with files in a temporary directory and encrypted connections on loopback. They use
-/// little space and elect leaders quickly.
+/// little space and elect leaders quickly. More can join.
 ///
 /// To test process crashes, start real processes. To control time, crashes and the network, use
 /// [`SimCluster`](super::SimCluster).
@@ -33,7 +34,7 @@ pub struct Cluster {
     configs: BTreeMap<NodeId, Config>,
     logs: BTreeMap<NodeId, RealLog>,
     key: ClusterKey,
-    _dir: TempDir,
+    dir: TempDir,
 }
 
 impl fmt::Debug for Cluster {
@@ -51,6 +52,9 @@ pub enum ClusterError {
     /// The log of a node did not open.
     #[error(transparent)]
     Open(#[from] OpenError),
+    /// A node could not join.
+    #[error(transparent)]
+    Join(#[from] JoinError),
     /// A node was not ready in time. Contains the failed checks.
     #[error("node {0} is not ready after a minute: {1}")]
     NotReady(NodeId, String),
@@ -72,12 +76,37 @@ impl Cluster {
         };
         let configs = (1..=nodes).map(config).collect();
         let key = ClusterKey::generate(id.0);
-        let mut cluster = Cluster { configs, logs: BTreeMap::new(), key, _dir: dir };
+        let mut cluster = Cluster { configs, logs: BTreeMap::new(), key, dir };
         for node in 1..=nodes {
             cluster.open(node).await?;
         }
         cluster.ready().await?;
         Ok(cluster)
+    }
+
+    /// Adds a node to the running cluster, and opens its log. Returns its id. It may not be ready yet: see
+    /// [`Cluster::ready`].
+    ///
+    /// # Errors
+    /// See [`ClusterError`].
+    ///
+    /// # Panics
+    /// When no node runs.
+    pub async fn join(&mut self) -> Result<NodeId, ClusterError> {
+        let member = self.logs.keys().next().expect("a running node");
+        let Config { cluster, nodes, format, .. } = self.configs[member].clone();
+        let contacts = nodes.into_iter().filter(|node| node.id == *member).map(|node| node.peer).collect();
+        let dir = self.dir.path().join(format!("joined-{}", self.configs.len()));
+        let address = NodeAddress::new(0, free_port()?.to_string());
+        let (listen, services) = (None, Vec::new());
+        let request =
+            JoinRequest { dir: dir.clone(), cluster, contacts, address: address.clone(), listen, services, format };
+        let env = Env::with_tls(NodeTls::new(&self.key, 0, &[]).expect("the key is valid"));
+        let node = join(request, &env, |_| {}).await?;
+        let id = node.id;
+        self.configs.insert(id, quick_config(Config::joined(dir, cluster, node, address)));
+        self.open(id).await?;
+        Ok(id)
     }
 
     /// The log of a running node.

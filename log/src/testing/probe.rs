@@ -3,9 +3,9 @@ use super::SimWorld;
 use crate::{
     batch::CommandBatch,
     error::LogError,
-    partition::{Partition, WriteOutcome},
+    partition::{GroupMembership, Partition, WriteOutcome},
     raft::from_log_id,
-    topic::{LogId, Offset, PartitionId, Term, Vote},
+    topic::{LogId, NodeId, Offset, PartitionId, Term, Vote},
 };
 use openraft::{ServerState, async_runtime::watch::WatchReceiver as _};
 use std::fmt;
@@ -60,6 +60,14 @@ impl Probe {
             committed: metrics.local_committed.as_ref().map(from_log_id::<SimWorld>),
             stopped: metrics.running_state.is_err(),
         }
+    }
+
+    /// The last membership in the log, committed or not: its entry, and its sets of voters. There are two while the
+    /// members change. `None`: the group has no members yet.
+    pub fn membership(&self) -> Option<(LogId, Vec<Vec<NodeId>>)> {
+        let GroupMembership { voters, id, .. } = self.partition.membership();
+        let sets = voters.into_iter().map(|set| set.into_iter().collect());
+        id.map(|id| (id, sets.collect()))
     }
 
     /// The last entry of the checkpoint from which the replica was restored at the node's start. `None` if there was

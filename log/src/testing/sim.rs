@@ -188,6 +188,14 @@ impl Sim {
         self.universe().env(node)
     }
 
+    /// Kills the node, and gives its machine an empty disk.
+    pub fn wipe(&self, node: NodeId) {
+        self.kill(node);
+        self.trace(format_args!("the disk of node {node} is replaced by an empty one"));
+        lock(&self.universe().storage(node)).wipe();
+        lock(&self.universe().stores(node)).wipe();
+    }
+
     /// Suspends the node's tasks, as SIGSTOP does. Time passes and packets wait.
     pub fn pause(&self, node: NodeId) {
         let universe = self.universe();

@@ -1,8 +1,9 @@
 //! A cluster of simulated nodes, for tests of code that uses the log.
 use super::{Sim, SimTasks, SimWorld, TaskError, TaskHandle, lock};
 use crate::{
-    config::{Config, NodeAddress},
+    config::{Config, JoinedNode, NodeAddress},
     error::{LogError, OpenError},
+    join::{JoinError, JoinRequest, join},
     log::{Log, NewTopic, Topic},
     partition::Ack,
     record::NewRecord,
@@ -10,7 +11,7 @@ use crate::{
 };
 use openraft_rt::AsyncRuntime as _;
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     fmt,
     future::Future,
     sync::{Arc, Mutex},
@@ -22,7 +23,14 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 /// Interval at which a wait checks its condition.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
-/// Nodes 1 to n, each with a log on its own simulated machine. Clones refer to the same cluster.
+const CLUSTER: ClusterId = ClusterId([9; 16]);
+const DIR: &str = "/data";
+
+/// A cluster that begins with nodes 1 to n, each with a log on its own simulated machine. Clones refer to the same
+/// cluster.
+///
+/// Methods take and return the numbers of machines. The first nodes have the same numbers. A node that joins later gets
+/// its id from the cluster: see [`SimCluster::node_on`].
 ///
 /// Call methods that start, stop or wait from the test, inside [`Sim::run`], and not from a task of a node.
 ///
@@ -62,7 +70,10 @@ struct Inner {
     sim: Sim,
     addresses: Vec<NodeAddress>,
     adjust: Adjustment,
+    /// By machine.
     logs: Mutex<BTreeMap<NodeId, Log<SimWorld>>>,
+    /// The nodes that have joined the running cluster, by machine.
+    joined: Mutex<BTreeMap<NodeId, JoinedNode>>,
 }
 
 impl fmt::Debug for SimCluster {
@@ -77,8 +88,11 @@ pub enum StartError {
     /// The log did not open.
     #[error(transparent)]
     Open(#[from] OpenError),
-    /// The node died while it opened its log.
-    #[error("the node died while it opened its log")]
+    /// The node could not join the cluster.
+    #[error(transparent)]
+    Join(#[from] JoinError),
+    /// The node died while it joined the cluster or opened its log.
+    #[error("the node died while it joined the cluster or opened its log")]
     Died,
 }
 
@@ -88,11 +102,12 @@ impl SimCluster {
         Self::with_config(sim, nodes, |_| {})
     }
 
-    /// A cluster with other settings. `adjust` is called with the default configuration at each start of a node. It
-    /// should not change `node` and `nodes`.
+    /// A cluster with other settings. `adjust` is called with the default configuration at each start of a node, and
+    /// before a node joins. It should not change `node`, `joined` and the ids in `nodes`.
     pub fn with_config(sim: &Sim, nodes: u64, adjust: impl Fn(&mut Config) + Send + Sync + 'static) -> Self {
-        let addresses = (1..=nodes).map(|id| NodeAddress::new(id, format!("node-{id}"))).collect();
-        let inner = Inner { sim: sim.clone(), addresses, adjust: Box::new(adjust), logs: Mutex::default() };
+        let addresses = (1..=nodes).map(|id| NodeAddress::new(id, address(id))).collect();
+        let (logs, joined) = (Mutex::default(), Mutex::default());
+        let inner = Inner { sim: sim.clone(), addresses, adjust: Box::new(adjust), logs, joined };
         SimCluster { inner: Arc::new(inner) }
     }
 
@@ -101,9 +116,16 @@ impl SimCluster {
         &self.inner.sim
     }
 
-    /// All nodes, running or not.
+    /// The machines of all nodes, running or not: the first ones and those that have joined.
     pub fn nodes(&self) -> Vec<NodeId> {
-        self.inner.addresses.iter().map(|node| node.id).collect()
+        let joined: Vec<NodeId> = lock(&self.inner.joined).keys().copied().collect();
+        let machines: BTreeSet<NodeId> = self.inner.addresses.iter().map(|node| node.id).chain(joined).collect();
+        machines.into_iter().collect()
+    }
+
+    /// The id of the node on a machine.
+    pub fn node_on(&self, machine: NodeId) -> NodeId {
+        lock(&self.inner.joined).get(&machine).map_or(machine, |node| node.id)
     }
 
     /// Starts every stopped node, and waits until all are ready for traffic.
@@ -127,12 +149,66 @@ impl SimCluster {
         let sim = self.sim();
         let started = lock(&self.inner.logs).remove(&node).is_some();
         let env = if started || !sim.is_alive(node) { sim.restart(node) } else { sim.env(node) };
-        let mut config = Config::new("/data", ClusterId([9; 16]), node, self.inner.addresses.clone());
-        (self.inner.adjust)(&mut config);
+        let joined = lock(&self.inner.joined).get(&node).cloned();
+        let config = match joined {
+            Some(joined) => self.joined_config(node, joined),
+            None => self.adjusted(Config::new(DIR, CLUSTER, node, self.inner.addresses.clone())),
+        };
+        env.net.set_identity(config.node);
         let opened = sim.spawn_on(node, Log::open(config, env)).await;
         let log = opened.map_err(|_| StartError::Died)??;
         lock(&self.inner.logs).insert(node, log.clone());
         Ok(log)
+    }
+
+    /// Adds a node: the one on this machine joins through the running ones, and is then started, as by
+    /// [`SimCluster::restart`]. Kills the node that runs there. Waits until the cluster decides. Returns the id of the
+    /// new node, which is the same one again if it has joined before.
+    ///
+    /// The address is that of the machine. So after [`SimCluster::wipe`] a machine replaces its old node.
+    ///
+    /// # Example
+    /// ```
+    /// use corduroy_log::testing::{Sim, SimCluster};
+    ///
+    /// let sim = Sim::seed(7);
+    /// sim.run(async {
+    ///     let cluster = SimCluster::new(&sim, 1);
+    ///     cluster.start().await;
+    ///     assert_eq!(cluster.join(2).await.unwrap(), 2);
+    /// });
+    /// ```
+    pub async fn join(&self, machine: NodeId) -> Result<NodeId, StartError> {
+        let contacts = self.running().into_iter().filter(|other| *other != machine).map(address).collect();
+        self.forget(machine);
+        let env = self.sim().restart(machine);
+        env.net.set_identity(0);
+        let unknown = JoinedNode { id: 0, incarnation: [0; 16], nodes: Vec::new() };
+        let Config { dir, cluster, mut nodes, listen, services, format, .. } = self.joined_config(machine, unknown);
+        let address = nodes.remove(0);
+        let request = JoinRequest { dir, cluster, contacts, address, listen, services, format };
+        let joining = self.sim().spawn_on(machine, async move { join(request, &env, |_| {}).await });
+        let node = joining.await.map_err(|_| StartError::Died)??;
+        let id = node.id;
+        lock(&self.inner.joined).insert(machine, node);
+        self.restart(machine).await?;
+        Ok(id)
+    }
+
+    fn joined_config(&self, machine: NodeId, node: JoinedNode) -> Config {
+        self.adjusted(Config::joined(DIR, CLUSTER, node, NodeAddress::new(0, address(machine))))
+    }
+
+    fn adjusted(&self, mut config: Config) -> Config {
+        (self.inner.adjust)(&mut config);
+        config
+    }
+
+    /// [`Sim::wipe`]: the node dies, and its machine gets an empty disk. Then let it join again. If it is restarted
+    /// instead, the others refuse it, because it has lost its data.
+    pub fn wipe(&self, machine: NodeId) {
+        self.forget(machine);
+        self.sim().wipe(machine);
     }
 
     /// [`Sim::kill`]: the process dies, and all written data stays.
@@ -180,8 +256,9 @@ impl SimCluster {
     /// cut there may be none, or, until its lease expires, one that the others no longer follow.
     pub fn leader(&self, topic: &str, partition: u32) -> Option<NodeId> {
         let leads = |node: NodeId| {
-            let info = self.log(node)?.partition(topic, partition).ok()?.info();
-            (info.leader == Some(node)).then_some((info.term, node))
+            let log = self.log(node)?;
+            let info = log.partition(topic, partition).ok()?.info();
+            (info.leader == Some(log.node())).then_some((info.term, node))
         };
         self.nodes().into_iter().filter_map(leads).max().map(|(_, node)| node)
     }
@@ -272,6 +349,11 @@ impl SimCluster {
             }
         }
     }
+}
+
+/// The address of a machine.
+fn address(machine: NodeId) -> String {
+    format!("node-{machine}")
 }
 
 fn died(node: NodeId) -> LogError {

@@ -19,18 +19,21 @@ use std::{
     future::Future,
     sync::{
         Arc, Mutex, MutexGuard,
-        atomic::{AtomicBool, Ordering},
+        atomic::{AtomicBool, AtomicU64, Ordering},
     },
     task::Waker,
 };
 
 /// One run of a node's process, from its start to its end.
 pub(super) struct Life {
+    /// The machine.
     pub(super) node: NodeId,
     /// Number of this start of the node, from 1.
     pub(super) start_number: u32,
     /// The clock of the machine.
     pub(super) clock: SimClock,
+    /// The node that connections of this process prove, as a certificate does.
+    identity: AtomicU64,
     alive: AtomicBool,
     /// Wakers of the tasks that became ready while the node was paused. `None`: it is not paused.
     paused: Mutex<Option<Vec<Waker>>>,
@@ -38,7 +41,16 @@ pub(super) struct Life {
 
 impl Life {
     pub(super) fn begin(node: NodeId, start_number: u32, clock: SimClock) -> Arc<Self> {
-        Arc::new(Life { node, start_number, clock, alive: AtomicBool::new(true), paused: Mutex::new(None) })
+        let (identity, alive, paused) = (AtomicU64::new(node), AtomicBool::new(true), Mutex::new(None));
+        Arc::new(Life { node, start_number, clock, identity, alive, paused })
+    }
+
+    pub(super) fn identity(&self) -> NodeId {
+        self.identity.load(Ordering::Relaxed)
+    }
+
+    pub(super) fn set_identity(&self, id: NodeId) {
+        self.identity.store(id, Ordering::Relaxed);
     }
 
     pub(super) fn is_alive(&self) -> bool {

@@ -3,6 +3,7 @@
 //! ```text
 //! DIR/LOCK          locked by the process that has the directory open
 //! DIR/DATA_LOSS     a peer refused this directory as lost or outdated: it is never opened again
+//! DIR/joining       how the node joined a running cluster, if it did: see `crate::join`
 //! DIR/identity.1    ┐ cluster, node, incarnation, boot epoch, joined;
 //! DIR/identity.2    │ written one after the other: side file,
 //! DIR/identity.3    ┘ sync, rename, sync of the directory
@@ -68,10 +69,7 @@ impl Identity {
         node: NodeId,
         fresh_incarnation: [u8; 16],
     ) -> Result<(Identity, D::Lock), OpenError> {
-        refuse_foreign(disk, dir)?;
-        disk.create_dir_all(dir).map_err(disk_failed("create", dir))?;
-        let lock = lock(disk, dir)?;
-        refuse_lost(disk, dir)?;
+        let lock = Identity::claim(disk, dir)?;
         let mut identity = match copies::read::<Identity, D>(disk, dir)? {
             Ok(held) => {
                 let identity = held.check(disk, dir, cluster, node)?;
@@ -92,19 +90,37 @@ impl Identity {
         Ok((identity, lock))
     }
 
+    /// Creates a data directory if it is missing, and locks it.
+    ///
+    /// # Errors
+    /// Those of [`Identity::open`] that do not depend on the content of the identity.
+    pub(crate) fn claim<D: Disk>(disk: &D, dir: &Path) -> Result<D::Lock, OpenError> {
+        refuse_foreign(disk, dir)?;
+        disk.create_dir_all(dir).map_err(disk_failed("create", dir))?;
+        let lock = lock(disk, dir)?;
+        refuse_lost(disk, dir)?;
+        Ok(lock)
+    }
+
     /// Reads the identity of a data directory without changing anything. Tools use it, even while a node has the
     /// directory open.
     ///
     /// # Errors
     /// `WrongIdentity` if there is no identity, `Corrupt` if no two copies agree.
     pub fn read<D: Disk>(disk: &D, dir: &Path) -> Result<Identity, OpenError> {
+        Identity::find(disk, dir)?.ok_or_else(|| not_ours(dir))
+    }
+
+    /// As [`Identity::read`], but `None` if there is no identity.
+    pub(crate) fn find<D: Disk>(disk: &D, dir: &Path) -> Result<Option<Identity>, OpenError> {
         if !disk.exists(dir).map_err(io_error("cannot look for", dir))? {
-            return Err(not_ours(dir));
+            return Ok(None);
         }
-        copies::read(disk, dir)?.map_err(|missing| match missing {
-            NoValidCopy::Absent | NoValidCopy::Unfinished => not_ours(dir),
-            NoValidCopy::Damaged(what) => OpenError::Halt(Halt::Corrupt(what)),
-        })
+        match copies::read(disk, dir)? {
+            Ok(identity) => Ok(Some(identity)),
+            Err(NoValidCopy::Absent | NoValidCopy::Unfinished) => Ok(None),
+            Err(NoValidCopy::Damaged(what)) => Err(OpenError::Halt(Halt::Corrupt(what))),
+        }
     }
 
     /// Records that the node has joined its cluster. Durable when this returns. If it fails, the caller must halt the
@@ -243,6 +259,8 @@ fn refuse_foreign<D: Disk>(disk: &D, dir: &Path) -> Result<(), OpenError> {
         copies::is_copy::<Identity>(name)
             || copies::is_copy::<Manifest>(name)
             || name == LOCK
+            || name == "joining"
+            || name == "joining.new"
             || name == "wal"
             || name == "checkpoints"
             || name == "views"

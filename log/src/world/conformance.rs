@@ -110,7 +110,7 @@ pub(crate) async fn net<N: Net>(caller: &N, callee: &N, address: &str, proves_no
     drop(calls.recv().await.unwrap());
     check_closed(near).await;
 
-    let near = caller.connect(2, address, Purpose::Consensus).await.unwrap();
+    let near = caller.connect(0, address, Purpose::Consensus).await.expect("0 is any node");
     let mut far = calls.recv().await.unwrap();
     let too_many = Packet { messages: vec![PeerMessage::default(); MAX_ELEMENTS + 1], confirmed: 0 };
     near.outgoing.send(too_many).await.unwrap();

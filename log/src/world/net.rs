@@ -54,7 +54,8 @@ impl fmt::Debug for Connection {
 
 /// Opens and accepts connections between nodes.
 pub trait Net: Clone + fmt::Debug + Send + Sync + 'static {
-    /// Opens a connection to a node, which listens at `address` (host:port in the real world).
+    /// Opens a connection to a node, which listens at `address` (host:port in the real world). `node` 0: to any node of
+    /// the cluster, or one that is about to join it.
     ///
     /// **Contract.** The error is [`NetError::Refused`] if and only if the machine at the address reports that no
     /// process listens. It is another one if the listener is busy or paused, if nothing responds, or if the process

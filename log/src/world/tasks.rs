@@ -1,4 +1,5 @@
 //! Tasks, timers, and halting a node.
+use crate::topic::NodeId;
 use openraft_rt::AsyncRuntime;
 use std::{any::Any, fmt, future::Future};
 
@@ -17,9 +18,16 @@ pub enum Halt {
     UnknownEntry(String),
     /// This node's state differs from the leader's at the same entry.
     Diverged(String),
+    /// The node has left its cluster.
+    Removed(String),
 }
 
 impl Halt {
+    /// The halt of a node that has left its cluster.
+    pub(crate) fn removed(node: NodeId) -> Self {
+        Halt::Removed(format!("node {node} has left the cluster; its directory may be deleted"))
+    }
+
     /// The name that operators and monitoring match on.
     pub fn name(&self) -> &'static str {
         match self {
@@ -29,6 +37,7 @@ impl Halt {
             Halt::WrongIdentity(_) => "WRONG_IDENTITY",
             Halt::UnknownEntry(_) => "UNKNOWN_ENTRY",
             Halt::Diverged(_) => "DIVERGED",
+            Halt::Removed(_) => "REMOVED",
         }
     }
 
@@ -41,6 +50,7 @@ impl Halt {
             Halt::WrongIdentity(_) => 73,
             Halt::UnknownEntry(_) => 74,
             Halt::Diverged(_) => 75,
+            Halt::Removed(_) => 0,
         }
     }
 
@@ -52,7 +62,8 @@ impl Halt {
             | Halt::DataLoss(detail)
             | Halt::WrongIdentity(detail)
             | Halt::UnknownEntry(detail)
-            | Halt::Diverged(detail) => detail,
+            | Halt::Diverged(detail)
+            | Halt::Removed(detail) => detail,
         }
     }
 }

@@ -21,8 +21,8 @@ pub const INTERRUPTED: i32 = 130;
 
 const TABLE: &str = "\
 Exit codes:
-    0  done
-    1  the request was refused or failed; nothing happened. Or the output could not be written
+    0  done. Also of a node that has left the cluster (REMOVED)
+    1  refused or failed, without effect. Or `status --wait` took too long, or the output could not be written
     2  the command line or the configuration is wrong
     3  no node of the cluster could be reached
     4  unknown outcome: the request may or may not have had its effect
@@ -36,7 +36,8 @@ Exit codes:
    75  a node halted: DIVERGED, its state of a service differs from the leader's at the same entry
   130  stopped at once by a second Ctrl-C";
 
-/// Name of the halt reason with this exit code, such as `DISK_FAILED`. `None` for other exit codes.
+/// Name of the halt reason with this exit code, such as `DISK_FAILED`. `None` for other exit codes, and for 0, which is
+/// that of a node that has left the cluster.
 pub fn halt_name(code: i32) -> Option<&'static str> {
     let none = String::new;
     let halts = [

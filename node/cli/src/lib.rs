@@ -12,6 +12,7 @@ mod audit;
 mod cluster_key;
 mod console;
 
+mod members;
 mod status;
 mod topics;
 
@@ -88,6 +89,7 @@ enum Command {
     Up(up::Args),
     Node(node::Args),
     Status(status::Args),
+    Members(members::Args),
     Console(console::Args),
     Cluster(cluster_key::Args),
     Access(access::Args),
@@ -115,7 +117,7 @@ enum Command {
 
 /// The commands in groups, as `corduroy --help` lists them.
 const GROUPS: [(&str, &[&str]); 5] = [
-    ("Cluster", &["up", "node", "status", "console", "cluster", "access", "audit"]),
+    ("Cluster", &["up", "node", "status", "members", "console", "cluster", "access", "audit"]),
     ("Log", &["topics", "append", "read", "cursors", "dump"]),
     ("Operations", &["inspect", "dead-letters", "saga", "webhook"]),
     ("Demo shop", &["demo", "order", "payment", "stock", "voucher", "account", "campaign"]),
@@ -192,6 +194,7 @@ fn run(cli: Cli) -> Result<(), Failure> {
         Command::Up(args) => up::run(args, format),
         Command::Node(args) => node::run(args),
         Command::Status(args) => status::run(&args, format),
+        Command::Members(args) => members::run(&args, format),
         Command::Console(args) => console::run(&args, format),
         Command::Cluster(args) => cluster_key::run(&args, format),
         Command::Access(args) => access::run(&args, format),

@@ -1,6 +1,9 @@
 //! `corduroy node`: runs one node of a cluster.
+pub(crate) mod replacement;
+
 use crate::{block_on, exit::Failure};
 use clap::builder::BoolishValueParser;
+use corduroy_log::world::real::set_halt_advice;
 use corduroy_node::{
     config::{Flags, LogFile, NodeEntry, Sources},
     node::Node,
@@ -35,6 +38,18 @@ pub(super) struct Args {
     /// Peer addresses of all nodes, including this one.
     #[arg(long, value_name = "ID=ADDR,...", value_delimiter = ',', env = "CORDUROY_PEERS", value_parser = parse_peer)]
     peers: Option<Vec<NodeEntry>>,
+    /// Join a running cluster: peer addresses of one or more of its nodes. The cluster chooses the id. Can stay set for later starts.
+    #[arg(
+        long,
+        value_name = "ADDR,...",
+        value_delimiter = ',',
+        env = "CORDUROY_JOIN",
+        conflicts_with_all = ["id", "peers"]
+    )]
+    join: Option<Vec<String>>,
+    /// Address at which other nodes reach this one. Only with --join. A new node takes the place of a dead one with the same address.
+    #[arg(long, value_name = "ADDR", env = "CORDUROY_ADDRESS")]
+    address: Option<String>,
     /// Services to run on this node, or `none` for the log alone. Default: all.
     #[arg(long, value_name = "NAME,...", value_delimiter = ',', env = "CORDUROY_SERVICES")]
     services: Option<Vec<String>>,
@@ -89,6 +104,7 @@ Examples:
   corduroy cluster new shop.key      once: copy the file to all machines
   corduroy node --cluster-key shop.key --id 1 --data data --peers 1=a:7100,2=b:7100,3=c:7100
   corduroy node --config cluster.toml --id 1 --data data
+  corduroy node --cluster-key shop.key --join a:7100,b:7100 --address d:7100 --data data
 
 Keys of the configuration file:
 {tables}
@@ -117,11 +133,15 @@ pub(super) fn run(args: Args) -> Result<(), Failure> {
         limit_output(&file).map_err(|error| Failure::start(format!("cannot open {}: {error}", file.path.display())))?;
     }
     let (with_parent, log_format, log_level) = (args.exit_with_parent, args.log_format, args.log_level.clone());
-    let sources = Sources { file: args.config.clone(), ..Sources::default() }.with_process_environment();
+    let file = args.config.clone();
+    let sources = Sources { file: file.clone(), ..Sources::default() }.with_process_environment();
     let config = corduroy_shop::config::load(&Sources { flags: flags(args), ..sources });
     let (config, shop) = config.map_err(|error| Failure::usage(error.to_string()))?;
     let lines = logs::init(log_format, &log_level, config.log_file.as_ref()).map_err(Failure::usage)?;
     os::raise_file_limit().map_err(Failure::start)?;
+    let advice = replacement::advice(file.as_deref(), &config);
+    let at_halt = advice.clone();
+    set_halt_advice(move |halt| replacement::is_needed(halt.exit_code()).then(|| at_halt.clone()));
     let outcome = block_on(async move {
         let end = async move {
             tokio::select! {
@@ -135,7 +155,10 @@ pub(super) fn run(args: Args) -> Result<(), Failure> {
     if let Some(lines) = lines {
         lines.flush();
     }
-    outcome
+    outcome.map_err(|failure| match replacement::is_needed(failure.code()) {
+        true => Failure::new(failure.code(), format!("{failure}\n{advice}")),
+        false => failure,
+    })
 }
 
 fn flags(args: Args) -> Flags {
@@ -147,6 +170,8 @@ fn flags(args: Args) -> Flags {
         insecure_dev: args.insecure_dev.then_some(true),
         services: args.services,
         nodes: args.peers,
+        join: args.join,
+        address: args.address,
         ..Flags::default()
     };
     flags.listen.http = args.listen_http;
@@ -178,7 +203,7 @@ mod tests {
     fn help_lists_every_configuration_key() {
         let help = Args::augment_args(clap::Command::new("node")).get_after_help().expect("there is help").to_string();
         for keys in [
-            "  cluster_key, cluster_id, node_id, data, insecure_dev, services, nodes, shutdown_timeout\n",
+            "  cluster_key, cluster_id, node_id, data, insecure_dev, services, nodes, join, address, ",
             "  [[nodes]] id, peer, grpc, http, admin, services\n",
             "  [saga] timeout, async_timeout, release_wait\n",
             "  [subscription.account] max_age\n",

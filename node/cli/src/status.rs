@@ -1,15 +1,18 @@
 //! `corduroy status`: nodes, partitions, leaders, and how far services have read.
+mod wait;
+
 use crate::{
     block_on,
     connect::AdminArgs,
     exit::Failure,
     http::url_of,
+    members::describe_moves,
     output::{Format, Output, table},
 };
 use corduroy_client::{NodeView, PartitionView};
 use corduroy_node::status::{ClusterReport, SourceProgress};
 use corduroy_proto::v1::ClockStatus;
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, time::Duration};
 
 /// Number of failed readiness checks that are printed per node.
 const MAX_REASONS: usize = 5;
@@ -22,23 +25,32 @@ const MAX_REASONS: usize = 5;
 #[command(after_help = "\
 Examples:
   corduroy status
+  corduroy status --wait 5m                  in scripts: exit code 1 if something is still wrong after this time
   corduroy status --format json | jq '.partitions[] | select(.leader == null)'
 
-JSON: {\"nodes\":[{\"id\",\"http\",\"grpc\",\"pid\",\"ready\",\"disk\":{\"space\",\"freeBytes\",\"totalBytes\"}, \
-\"clock\":{\"aheadMillis\",\"wrong\"}, \"views\":[{\"view\",\"state\",\"behind\",\"rebuilds\"}]}], \
+JSON: {\"nodes\":[{\"id\",\"state\",\"replacedBy\",\"partitions\",\"peer\",\"http\",\"grpc\",\"pid\",\"ready\", \
+\"disk\":{\"space\",\"freeBytes\",\"totalBytes\"}, \"clock\":{\"aheadMillis\",\"wrong\"}, \
+\"views\":[{\"view\",\"state\",\"behind\",\"rebuilds\"}]}], \
 \"partitions\":[{\"topic\",\"partition\",\"leader\",\"term\",\"replicas\",\"startOffset\",\"endOffset\"}], \
-\"subscriptions\":[{\"service\",\"partition\",\"topic\",\"source\",\"offset\",\"lag\"}]}. \
-pid, disk, clock, aheadMillis, leader and lag may be null. aheadMillis is the difference between the clock of the node and the median of the \
-other nodes; a node whose clock is wrong does not lead. A partition of a service has processed the records below offset in partition source \
-of topic. space is plenty, low (appends are refused) or full. state is opening, rebuilding, following or failing; behind counts records.")]
+\"subscriptions\":[{\"service\",\"partition\",\"topic\",\"source\",\"offset\",\"lag\"}], \"pendingMoves\", \"moves\"}. \
+moves, and the state of a node, are as in `corduroy members`. replacedBy, pid, disk, clock, aheadMillis, leader and lag may be null. \
+aheadMillis is the difference between the clock of the node and the median of the other nodes; a node whose clock is wrong does not lead. \
+A partition of a service has processed the records below offset in partition source of topic. space is plenty, low (appends are refused) \
+or full. The state of a view is opening, rebuilding, following or failing; behind counts records.")]
 pub(super) struct Args {
+    /// Wait until every node is ready, every partition has a leader, and no partition moves. At most for TIME, if it is given.
+    #[arg(long, value_name = "TIME", value_parser = humantime::parse_duration)]
+    wait: Option<Option<Duration>>,
     #[command(flatten)]
     admin: AdminArgs,
 }
 
 pub(super) fn run(args: &Args, format: Option<Format>) -> Result<(), Failure> {
     block_on(args.admin.run(async |admin| {
-        let report = ClusterReport::collect(&admin).await?;
+        let report = match args.wait {
+            Some(limit) => wait::until_settled(&admin, limit).await?,
+            None => ClusterReport::collect(&admin).await?,
+        };
         let mut out = Output::new();
         match format.unwrap_or(Format::Text) {
             Format::Json => out.json(&report.status())?,
@@ -78,6 +90,9 @@ fn text(out: &mut Output, report: &ClusterReport) -> Result<(), Failure> {
     }
     out.line("")?;
     out.line(&partitions_table(&report.cluster.partitions))?;
+    if let Some(moves) = describe_moves(&report.cluster) {
+        out.line(&format!("\n{moves}: see `corduroy members`"))?;
+    }
     // JSON has one entry for each partition of a service and each partition that it reads. The table has one row for
     // all partitions of the service: the lowest offset and the largest lag.
     let mut read: BTreeMap<(&str, &str, u32), (u64, Option<u64>)> = BTreeMap::new();
@@ -144,13 +159,10 @@ mod tests {
     fn at_most_five_reasons_are_listed_per_node() {
         let node = |id, checks: u32| NodeView {
             id,
-            http: String::new(),
-            grpc: String::new(),
-            admin: String::new(),
             pid: Some(1),
             ready: checks == 0,
             waiting_for: (0..checks).map(|check| format!("stock/{check}: no leader")).collect(),
-            disk: None,
+            ..NodeView::default()
         };
         let lines = reasons_not_ready(&[node(1, 0), node(2, 5), node(3, 7)]);
         assert_eq!(lines.len(), 5 + 6, "{lines:?}");

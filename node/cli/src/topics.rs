@@ -1,9 +1,10 @@
-//! `corduroy topics`: lists, creates, describes and deletes topics.
+//! `corduroy topics`: lists, creates, describes, alters and deletes topics.
 use crate::{
     block_on,
     connect::AdminArgs,
     exit::Failure,
-    output::{Format, Output, table},
+    members::refusal,
+    output::{Format, Output, count, table},
     status::partitions_table,
 };
 use corduroy_client::{Admin, Error, NewTopic, PartitionView, TopicInfo};
@@ -19,10 +20,11 @@ Examples:
   corduroy topics create accounts --key-index
   corduroy topics list
   corduroy topics describe orders --format json
+  corduroy topics alter orders --replication 5
   corduroy topics delete orders
 
-JSON of `list`: [{\"name\",\"partitions\",\"replication\",\"keyIndex\",\"service\"}]. `describe` prints one such object, whose \
-\"partitions\" are as in `corduroy status`.")]
+JSON of `list`: [{\"name\",\"partitions\",\"replication\",\"keyIndex\",\"service\"}]. `create` and `alter` print one such object, and \
+`describe` one whose \"partitions\" are as in `corduroy status`.")]
 pub(super) struct Args {
     #[command(subcommand)]
     command: Command,
@@ -58,6 +60,16 @@ enum Command {
     Describe {
         /// Topic to show. `_cluster` holds the metadata of the cluster.
         name: String,
+    },
+    /// Change the number of replicas of a topic.
+    ///
+    /// They are created or removed in the background. `corduroy members` shows the progress.
+    Alter {
+        /// Topic to change.
+        name: String,
+        /// Replicas of each partition.
+        #[arg(long, value_name = "R", value_parser = clap::value_parser!(u32).range(1..))]
+        replication: u32,
     },
     /// Delete a topic and all its records.
     ///
@@ -97,6 +109,15 @@ pub(super) fn run(args: &Args, format: Option<Format>) -> Result<(), Failure> {
                 }
             }
             Command::Describe { name } => describe(&mut out, &admin, name, format).await?,
+            Command::Alter { name, replication } => {
+                let topic = admin.set_replication(name, *replication).await.map_err(refusal)?;
+                match format {
+                    Format::Json => out.json(&topic_json(&topic))?,
+                    Format::Text => {
+                        out.line(&format!("changed {}. Show the progress: corduroy members", summary(&topic)))?;
+                    }
+                }
+            }
             Command::Delete { name, .. } => {
                 admin.delete_topic(name).await?;
                 match format {
@@ -186,11 +207,12 @@ fn topic_json(topic: &TopicInfo) -> serde_json::Value {
 
 /// Describes a topic in one line.
 fn summary(topic: &TopicInfo) -> String {
-    let plural = if topic.partitions == 1 { "" } else { "s" };
     let keys = if topic.key_index { ", with a key index" } else { "" };
     let service = topic.service.as_ref().map_or_else(String::new, |service| format!(", on nodes that run {service:?}"));
     format!(
-        "{}: {} partition{plural}, {} replicas of each{keys}{service}",
-        topic.name, topic.partitions, topic.replication
+        "{}: {}, {} replicas of each{keys}{service}",
+        topic.name,
+        count(topic.partitions, "partition"),
+        topic.replication
     )
 }

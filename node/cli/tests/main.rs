@@ -25,6 +25,7 @@ mod faults;
 mod format_upgrade;
 mod fuzz_corpus;
 mod log_time;
+mod members;
 mod notifications;
 mod overload;
 mod power_cut;

@@ -24,6 +24,7 @@
 //! | [`console`] | the web console: its layout, and the pages about the cluster |
 //! | [`config`] | settings from a file, the environment and flags |
 //! | [`node`] | starts all of these, and shuts them down in order |
+//! | `join` | opens the ports of a node, and joins a running cluster |
 //! | `security` | the cluster key of a running node, and its TLS |
 //! | [`audit`] | the audit log: sign-ins, changes by administrators, refusals |
 //! | `alerts`, [`observe`] | problems of all nodes; metrics, log lines, signals |
@@ -45,6 +46,7 @@ pub mod http;
 mod routing;
 
 pub mod config;
+mod join;
 pub mod node;
 mod readiness;
 mod security;

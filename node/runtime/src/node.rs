@@ -1,5 +1,5 @@
 //! Starts and stops a node. The ports are opened first, so that a port in use is found before any file is touched; then
-//! the log. A shutdown goes the other way, within a deadline.
+//! the log. A node that joins a running cluster does so in between. A shutdown goes the other way, within a deadline.
 use crate::{
     access::RouteAccess,
     alerts,
@@ -7,6 +7,7 @@ use crate::{
     client::Services,
     config::{NodeConfig, ServiceConfig},
     grpc, http,
+    join::{self, Ports},
     observe::{self, Gauge},
     registry::{Registry, Retention},
     security::{self, Security},
@@ -15,10 +16,10 @@ use crate::{
     world,
 };
 use corduroy_log::{
-    RealLog,
+    JoinError, RealLog,
     error::OpenError,
     topic::Format,
-    world::{Env, RealWorld},
+    world::{Env, Halt, RealWorld},
 };
 use corduroy_tls::KeyError;
 use futures::future::BoxFuture;
@@ -27,7 +28,6 @@ use std::{
     time::Duration,
 };
 use tokio::{
-    net::TcpListener,
     runtime::{self, Runtime},
     task::JoinSet,
     time::timeout,
@@ -55,6 +55,9 @@ pub enum StartError {
     /// The log cannot be opened.
     #[error(transparent)]
     Open(#[from] OpenError),
+    /// The node cannot join the running cluster.
+    #[error("not joined: {0}")]
+    Join(JoinError),
     /// No certificate can be made with the cluster key.
     #[error(transparent)]
     ClusterKey(#[from] KeyError),
@@ -220,19 +223,22 @@ impl Builder {
     }
 
     /// Starts the node and returns when its log is recovered. The node may not be ready yet, because that needs a
-    /// leader for every partition, and so other nodes.
+    /// leader for every partition, and so other nodes. If it joins a running cluster, this waits for a member.
     ///
     /// # Errors
-    /// A port is in use, the data directory is locked or belongs to another node, or the log is damaged.
-    pub fn start(self) -> BoxFuture<'static, Result<Node, StartError>> {
+    /// A port is in use, the data directory is locked or belongs to another node, or the log is damaged. The cluster
+    /// does not accept the node.
+    pub fn start(mut self) -> BoxFuture<'static, Result<Node, StartError>> {
         Box::pin(async move {
-            let node = Node::listen(self).await?;
+            let ports = self.open_ports().await?;
+            let node = Node::serve(self, ports)?;
             node.open().await?;
             Ok(node)
         })
     }
 
-    /// Starts the node and runs it until the process gets SIGTERM or SIGINT. Then shuts it down.
+    /// Starts the node and runs it until the process gets SIGTERM or SIGINT. Then shuts it down. Also ends, without an
+    /// error, if the node has left the cluster.
     ///
     /// # Errors
     /// As [`Builder::start`]. Also if a server or a background task fails later.
@@ -249,22 +255,49 @@ impl Builder {
     }
 
     /// Not generic, so that this is compiled once, and not in every crate that runs a node.
-    fn run_until_boxed(self, mut end: BoxFuture<'_, ()>) -> BoxFuture<'_, Result<(), StartError>> {
+    fn run_until_boxed(mut self, mut end: BoxFuture<'_, ()>) -> BoxFuture<'_, Result<(), StartError>> {
         Box::pin(async move {
-            let mut node = Node::listen(self).await?;
+            let ports = tokio::select! {
+                biased;
+                ports = self.open_ports() => ports,
+                // It was waiting for a member of the cluster.
+                () = &mut end => return Ok(()),
+            };
+            let mut node = match ports {
+                Ok(ports) => Node::serve(self, ports)?,
+                Err(error) => return unless_removed(error),
+            };
             let outcome = tokio::select! {
                 opened = node.open() => match opened {
                     Ok(()) => tokio::select! {
                         () = &mut end => Ok(()),
                         failure = node.failed() => Err(failure),
                     },
-                    Err(error) => Err(error.into()),
+                    Err(error) => unless_removed(error.into()),
                 },
                 () = &mut end => Ok(()),
             };
             node.shutdown().await;
             outcome
         })
+    }
+
+    /// Opens the ports, and joins a running cluster if the configuration says so.
+    async fn open_ports(&mut self) -> Result<Ports, StartError> {
+        let config = self.config.as_mut().ok_or(StartError::NoConfig)?;
+        self.services.install(&mut config.log);
+        join::open_ports(config).await
+    }
+}
+
+/// A node that has left the cluster ends without an error.
+fn unless_removed(error: StartError) -> Result<(), StartError> {
+    match error {
+        StartError::Open(OpenError::Halt(halt @ Halt::Removed(_))) => {
+            tracing::info!("halted: {halt}");
+            Ok(())
+        }
+        error => Err(error),
     }
 }
 
@@ -299,20 +332,14 @@ impl Node {
         self.shared.services()
     }
 
-    /// Opens the ports and starts the servers. Until the log is open, they answer that the node is recovering.
-    async fn listen(builder: Builder) -> Result<Self, StartError> {
+    /// Starts the servers. Until the log is open, they answer that the node is recovering.
+    fn serve(builder: Builder, ports: Ports) -> Result<Self, StartError> {
         let Builder { config, services, routes, tasks, grpc: add_grpc, grpc_access, gauges } = builder;
         let mut config = config.ok_or(StartError::NoConfig)?;
-        services.install(&mut config.log);
-        let listen = config.listen;
-        let http = bind(listen.http, "HTTP", "listen-http").await?;
-        let grpc = bind(listen.grpc, "gRPC clients", "listen-grpc").await?;
-        let admin = bind(listen.admin, "operators", "listen-admin").await?;
-        // The log opens this port itself after recovery. Check now that it is free.
-        drop(bind(listen.peer, "other nodes", "listen-peer").await?);
+        let Ports { http, grpc, admin } = ports;
         let security = Security::new(&config)?.map(Arc::new);
         let (audit, actions) = AuditQueue::new(security.is_some());
-        config.log.refused = audit.refused_connections(listen.peer.port());
+        config.log.refused = audit.refused_connections(config.listen.peer.port());
         let shared = Shared::new(config, services, security.clone(), audit);
         let routers = routes.into_iter().map(|make| make(shared.services()));
         let routes = routers.fold(axum::Router::new(), axum::Router::merge);
@@ -407,10 +434,6 @@ impl Node {
 /// more threads than work they wake each other for it.
 fn log_threads() -> usize {
     available_parallelism().map_or(1, |processors| processors.get().div_ceil(2))
-}
-
-async fn bind(address: SocketAddr, purpose: &'static str, flag: &'static str) -> Result<TcpListener, StartError> {
-    TcpListener::bind(address).await.map_err(|source| StartError::Listen { address, purpose, flag, source })
 }
 
 /// Updates the gRPC health service, and aggregates metrics, which would grow while nobody scrapes them.

@@ -94,7 +94,7 @@ impl Security {
 }
 
 /// Host names and IP addresses at which clients reach this node. Its certificate contains them.
-fn names(config: &NodeConfig) -> Vec<String> {
+pub(crate) fn names(config: &NodeConfig) -> Vec<String> {
     let own = config.log.nodes.iter().filter(|node| node.id == config.log.node);
     let addresses = own.flat_map(|node| [&node.peer, &node.grpc, &node.http, &node.admin]);
     let hosts = addresses.filter_map(|address| Some(address.rsplit_once(':')?.0.trim_matches(['[', ']'])));

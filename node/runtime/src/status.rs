@@ -1,6 +1,6 @@
 //! The status of the whole cluster: `corduroy status --format json` prints it, and `GET /cluster` returns it. The help
 //! of the command documents the fields.
-use corduroy_client::{Admin, ClusterStatus, Error, NodeView, PartitionView};
+use corduroy_client::{Admin, ClusterStatus, Error, MoveView, NodeView, PartitionView};
 use corduroy_proto::v1::{ClockStatus, Subscription, ViewStatus};
 use serde::Serialize;
 use std::collections::BTreeMap;
@@ -20,10 +20,13 @@ pub struct ClusterReport {
 
 /// A [`ClusterReport`] in the documented JSON format.
 #[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
 pub struct Status<'a> {
     nodes: Vec<Node<'a>>,
     partitions: Vec<Partition<'a>>,
     subscriptions: Vec<SourceProgress<'a>>,
+    pending_moves: u32,
+    moves: Vec<Move<'a>>,
 }
 
 /// The position of a partition of a service in a partition of a topic that it reads.
@@ -43,14 +46,40 @@ pub struct SourceProgress<'a> {
     pub lag: Option<u64>,
 }
 
+/// A partition whose replicas are being moved, as `corduroy status` and `corduroy members` show it in JSON.
 #[derive(Serialize)]
-struct Node<'a> {
+#[serde(rename_all = "camelCase")]
+pub struct Move<'a> {
+    topic: &'a str,
+    partition: u32,
+    from: &'a [u64],
+    to: &'a [u64],
+    copied: u64,
+    entries: u64,
+    since_millis: u64,
+    waits_for: Option<&'a str>,
+}
+
+/// A node, as `corduroy status` and `corduroy members` show it in JSON.
+#[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Member<'a> {
     id: u64,
+    state: &'a str,
+    replaced_by: Option<u64>,
+    partitions: u32,
+    peer: &'a str,
     http: &'a str,
     grpc: &'a str,
     pid: Option<u32>,
     ready: bool,
     disk: Option<Disk<'a>>,
+}
+
+#[derive(Serialize)]
+struct Node<'a> {
+    #[serde(flatten)]
+    member: Member<'a>,
     clock: Option<Clock>,
     views: Vec<View<'a>>,
 }
@@ -117,6 +146,8 @@ impl ClusterReport {
             nodes: self.cluster.nodes.iter().map(|node| self.node(node)).collect(),
             partitions: self.cluster.partitions.iter().map(Partition::from).collect(),
             subscriptions: self.source_progress().collect(),
+            pending_moves: self.cluster.pending_moves,
+            moves: self.cluster.moves.iter().map(Move::from).collect(),
         }
     }
 
@@ -136,11 +167,6 @@ impl ClusterReport {
     }
 
     fn node<'a>(&'a self, node: &'a NodeView) -> Node<'a> {
-        let disk = node.disk.as_ref().map(|disk| Disk {
-            space: &disk.space,
-            free_bytes: disk.free_bytes,
-            total_bytes: disk.total_bytes,
-        });
         let view = |view: &'a ViewStatus| View {
             view: &view.name,
             state: &view.state,
@@ -150,8 +176,7 @@ impl ClusterReport {
         let clock = self
             .clock_of(node.id)
             .map(|clock| Clock { ahead_millis: clock.ahead.map(|micros| micros / 1000), wrong: clock.wrong });
-        let views = self.views_of(node.id).iter().map(view).collect();
-        Node { id: node.id, http: &node.http, grpc: &node.grpc, pid: node.pid, ready: node.ready, disk, clock, views }
+        Node { member: node.into(), clock, views: self.views_of(node.id).iter().map(view).collect() }
     }
 }
 
@@ -177,6 +202,28 @@ impl<'a> From<&'a Subscription> for SourceProgress<'a> {
     }
 }
 
+impl<'a> From<&'a NodeView> for Member<'a> {
+    fn from(view: &'a NodeView) -> Self {
+        let disk = view.disk.as_ref().map(|disk| Disk {
+            space: &disk.space,
+            free_bytes: disk.free_bytes,
+            total_bytes: disk.total_bytes,
+        });
+        Member {
+            id: view.id,
+            state: &view.state,
+            replaced_by: view.replaced_by,
+            partitions: view.partitions,
+            peer: &view.peer,
+            http: &view.http,
+            grpc: &view.grpc,
+            pid: view.pid,
+            ready: view.ready,
+            disk,
+        }
+    }
+}
+
 impl<'a> From<&'a PartitionView> for Partition<'a> {
     fn from(view: &'a PartitionView) -> Self {
         Partition {
@@ -191,10 +238,26 @@ impl<'a> From<&'a PartitionView> for Partition<'a> {
     }
 }
 
+impl<'a> From<&'a MoveView> for Move<'a> {
+    fn from(view: &'a MoveView) -> Self {
+        Move {
+            topic: &view.topic,
+            partition: view.partition,
+            from: &view.from,
+            to: &view.to,
+            copied: view.copied,
+            entries: view.entries,
+            since_millis: u64::try_from(view.since.as_millis()).unwrap_or(u64::MAX),
+            waits_for: view.waits_for.as_deref(),
+        }
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
     use corduroy_client::{DiskView, TopicInfo};
+    use std::time::Duration;
 
     #[test]
     fn partition_without_reachable_replicas_has_no_leader() {
@@ -209,7 +272,8 @@ mod tests {
             start_offset: 0,
             end_offset: 5,
         };
-        let mut cluster = ClusterStatus { nodes: Vec::new(), partitions: vec![known.clone()], topics: vec![topic] };
+        let mut cluster =
+            ClusterStatus { partitions: vec![known.clone()], topics: vec![topic], ..ClusterStatus::default() };
         add_missing_partitions(&mut cluster);
         let [added, other] = &cluster.partitions[..] else { panic!("{cluster:?}") };
         assert_eq!((added.partition, added.leader, other), (0, None, &known));
@@ -220,13 +284,14 @@ mod tests {
         let cluster = ClusterStatus {
             nodes: vec![NodeView {
                 id: 1,
+                state: "replaced".into(),
+                replaced_by: Some(4),
+                partitions: 1,
+                peer: "127.0.0.1:7101".into(),
                 http: "127.0.0.1:8001".into(),
                 grpc: "127.0.0.1:7001".into(),
-                admin: "127.0.0.1:7201".into(),
-                pid: None,
-                ready: false,
-                waiting_for: Vec::new(),
                 disk: Some(DiskView { space: "low".into(), free_bytes: 5, total_bytes: 100 }),
+                ..NodeView::default()
             }],
             partitions: vec![PartitionView {
                 topic: "_cluster".into(),
@@ -238,6 +303,17 @@ mod tests {
                 end_offset: 5,
             }],
             topics: Vec::new(),
+            moves: vec![MoveView {
+                topic: "order".into(),
+                partition: 2,
+                from: vec![1, 2],
+                to: vec![4, 2],
+                copied: 70,
+                entries: 100,
+                since: Duration::from_millis(1_500),
+                waits_for: Some("the disk of node 4 is full".into()),
+            }],
+            pending_moves: 3,
         };
         let view = ViewStatus {
             name: "topics".into(),
@@ -264,14 +340,17 @@ mod tests {
         assert_eq!(
             serde_json::to_string(&report.status()).expect("serializable"),
             concat!(
-                r#"{"nodes":[{"id":1,"http":"127.0.0.1:8001","grpc":"127.0.0.1:7001","pid":null,"ready":false,"#,
+                r#"{"nodes":[{"id":1,"state":"replaced","replacedBy":4,"partitions":1,"peer":"127.0.0.1:7101","#,
+                r#""http":"127.0.0.1:8001","grpc":"127.0.0.1:7001","pid":null,"ready":false,"#,
                 r#""disk":{"space":"low","freeBytes":5,"totalBytes":100},"#,
                 r#""clock":{"aheadMillis":-2500,"wrong":true},"#,
                 r#""views":[{"view":"topics","state":"rebuilding","behind":7,"rebuilds":1}]}],"#,
                 r#""partitions":[{"topic":"_cluster","partition":0,"leader":2,"term":3,"replicas":[1,2],"#,
                 r#""startOffset":0,"endOffset":5}],"#,
                 r#""subscriptions":[{"service":"payment","partition":1,"topic":"order","source":2,"#,
-                r#""offset":5,"lag":2}]}"#
+                r#""offset":5,"lag":2}],"#,
+                r#""pendingMoves":3,"moves":[{"topic":"order","partition":2,"from":[1,2],"to":[4,2],"copied":70,"#,
+                r#""entries":100,"sinceMillis":1500,"waitsFor":"the disk of node 4 is full"}]}"#
             )
         );
     }

@@ -3,7 +3,10 @@ use crate::{
     FILE_DESCRIPTOR_SET,
     v1::{AppendBatch, Entry, PeerMessage, peer_message::Body},
 };
-use prost_types::{DescriptorProto, FileDescriptorSet, field_descriptor_proto::Label};
+use prost_types::{
+    DescriptorProto, FileDescriptorSet,
+    field_descriptor_proto::{Label, Type},
+};
 use std::collections::BTreeMap;
 
 /// Maximum size of a message on a connection.
@@ -41,6 +44,7 @@ fn packet_with_too_many_elements_is_refused() {
         ("ends of logs", field(1, &field(11, &fill(2)))),
         ("heartbeats", field(1, &field(12, &fill(2)))),
         ("answers to heartbeats", field(1, &field(13, &fill(2)))),
+        ("services of a newcomer", field(1, &field(15, &field(3, &fill(7))))),
         // A decoder replaces the previous value or merges with it, so it decodes all of them.
         ("appends in one message", field(1, &fill(5))),
         ("heartbeats in many messages", field(1, &fill(12))),
@@ -108,8 +112,12 @@ fn counted_in(name: &str, messages: &BTreeMap<String, DescriptorProto>) -> Strin
     let mut counted = Vec::new();
     for field in &messages[name].field {
         let repeated = field.label() == Label::Repeated;
-        let inside = messages.get(field.type_name()).map(|_| counted_in(field.type_name(), messages));
-        assert!(!repeated || inside.is_some(), "{name}.{}: only messages can be counted", field.name());
+        let inside = match field.r#type() {
+            Type::Message => Some(counted_in(field.type_name(), messages)),
+            Type::String | Type::Bytes => Some(nothing.clone()),
+            _ => None,
+        };
+        assert!(!repeated || inside.is_some(), "{name}.{}: numbers cannot be counted", field.name());
         if let Some(inside) = inside.filter(|inside| repeated || *inside != nothing) {
             counted.push(format!("({}, {inside})", field.number()));
         }

@@ -103,7 +103,8 @@ impl NodeTls {
         self.0.settings.read().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    /// Encrypts a connection to a node, and verifies that it is the node `to`.
+    /// Encrypts a connection to a node, and verifies that it is the node `to`; 0: any node of the cluster. A node without
+    /// an id has a certificate for node 0.
     ///
     /// In TLS 1.3 this ends before the other node has checked the certificate of this one. If it refuses it, the first
     /// read fails.

@@ -64,6 +64,8 @@ impl From<Refusal> for Error {
 
 /// Begins the server name of a certain node.
 const NODE: &str = "node-";
+/// Stands for any node, and is the id of nodes that have none yet.
+const ANY_NODE: &str = "0";
 
 /// The server name for connections to this node, or to any. It is not sent: it tells [`NodeVerifier`] what to expect,
 /// and TLS resumes sessions only under the same name.
@@ -126,7 +128,7 @@ impl ServerCertVerifier for NodeVerifier {
         // Only nodes expect a certain node. Clients have credentials instead of a cluster key.
         let name = name.to_str();
         let refusal = match (self.verify(certificate, intermediates, now), name.strip_prefix(NODE)) {
-            (Ok(found), Some(expected)) if expected != found.to_string() => {
+            (Ok(found), Some(expected)) if expected != ANY_NODE && expected != found.to_string() => {
                 Refusal::OtherNode { found, expected: expected.to_owned() }
             }
             (Ok(_), _) => return Ok(ServerCertVerified::assertion()),

@@ -1,7 +1,6 @@
 //! Clients that create and change campaigns and their events. At the end the log must match the answers that they got
 //! (INV-29 to INV-32 of `docs/services.md`).
 use super::{
-    faults::NODES,
     history::{History, key_of},
     run::{AnsweredCommand, Run},
     tally::Event as TallyEvent,
@@ -50,7 +49,7 @@ impl Campaigns {
             count += 1;
             // Every command sets a different name.
             let (key, command) = self.known().draw(&mut draw, format!("{number}.{count}"));
-            self.ask(&run, key, command, NODES[draw.below(3) as usize]).await;
+            self.ask(&run, key, command, run.node(draw.below(12))).await;
             run.sim().sleep(draw.millis(5..=30)).await;
         }
     }
@@ -90,8 +89,8 @@ impl Campaigns {
         let asked = self.known().asked.clone();
         let step = (asked.len() / REPEATED).max(1);
         let other = pb::Command { command: Some(Command::Delete(pb::Delete::default())) };
-        for (number, asked) in asked.iter().step_by(step).enumerate() {
-            run.repeat(NODES[number % 3], asked, &other).await;
+        for (turn, asked) in (0..).zip(asked.iter().step_by(step)) {
+            run.repeat(run.node(turn), asked, &other).await;
         }
     }
 
@@ -99,7 +98,7 @@ impl Campaigns {
     /// the resulting state.
     pub(super) async fn judge(&self, run: &Run) {
         let mut history = History::default();
-        for record in run.records(NODES[0], Campaign::NAME, 0).await {
+        for record in run.records(Campaign::NAME, 0).await {
             let event = pb::Event::decode(record.value).ok().and_then(|event| event.event);
             let told = event.ok_or_else(|| "it cannot be decoded".to_owned()).and_then(|event| {
                 run.record_many(TallyEvent::PhaseChanged, u64::from(is_phase_change(&event)));
@@ -116,7 +115,7 @@ impl Campaigns {
         }
         let late = history.entries.iter().find(|(_, entry)| entry.phase() != Phase::Ended);
         run.check(late.is_none(), || format!("all dates are past, but the log has no end of {late:?} (INV-29)"));
-        for node in NODES {
+        for node in run.nodes() {
             let mut entries = run.shop.aggregates::<Campaign>(node).await;
             // An event is also stored under its campaign, with a key that starts with `m/`.
             entries.retain(|key, _| !key.starts_with("m/"));

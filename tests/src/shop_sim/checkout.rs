@@ -1,7 +1,6 @@
 //! Customers that order all the time. The answers they got must match the final state (INV-4 and INV-7 of
 //! `docs/services.md`). [`Books`] checks that the services agree with each other.
 use super::{
-    faults::NODES,
     run::{AnsweredCommand, Run},
     tally::Event,
 };
@@ -239,14 +238,14 @@ impl Checkouts {
     pub(super) async fn repeat(&self, run: &Run) {
         let checkouts = self.answers().checkouts.clone();
         let step = (checkouts.len() / REPEATED).max(1);
-        for (number, checkout) in checkouts.iter().step_by(step).enumerate() {
-            run.repeat(NODES[number % 3], checkout, &cancel_command()).await;
+        for (turn, checkout) in (0..).zip(checkouts.iter().step_by(step)) {
+            run.repeat(run.node(turn), checkout, &cancel_command()).await;
         }
     }
 
     /// Checks the state of every node, and compares it with the answers.
     pub(super) async fn judge(&self, run: &Run) {
-        for node in NODES {
+        for node in run.nodes() {
             let books = Books {
                 orders: run.shop.aggregates::<Order>(node).await,
                 payments: run.shop.aggregates::<Payment>(node).await,

@@ -1,7 +1,6 @@
 //! Checks webhook deliveries with the log of subscriptions: each event is settled once, as delivered or as a dead
 //! letter (INV-35 to INV-37 of `docs/services.md`), and the receivers must have answered accordingly.
 use super::{
-    faults::NODES,
     receivers::{DEAF, RETRY, Receivers, STRICT, letters},
     run::Run,
     tally::Event as TallyEvent,
@@ -64,7 +63,7 @@ pub(super) async fn judge(run: &Run, receivers: &Receivers) {
     if let Err(wrong) = deliveries.judge_calls(run, receivers) {
         run.fail(wrong);
     }
-    let order = run.records(NODES[0], Campaign::NAME, 0).await;
+    let order = run.records(Campaign::NAME, 0).await;
     if let Err(wrong) = judge_order(&order, receivers) {
         run.fail(wrong);
     }
@@ -75,7 +74,7 @@ pub(super) async fn judge(run: &Run, receivers: &Receivers) {
 impl Deliveries {
     async fn read(run: &Run) -> Result<Self, String> {
         let mut deliveries = Deliveries::default();
-        for record in run.records(NODES[0], Webhook::NAME, 0).await {
+        for record in run.records(Webhook::NAME, 0).await {
             let event = pb::Event::decode(record.value).ok().and_then(|event| event.event);
             let key = record.key.as_deref().map(String::from_utf8_lossy).unwrap_or_default();
             let deliveries = match event {
@@ -92,7 +91,7 @@ impl Deliveries {
     async fn subscribe(&mut self, run: &Run, subscription: &pb::Subscription) -> Result<(), String> {
         for cursor in &subscription.cursors {
             let (topic, partition) = (&cursor.topic, cursor.partition);
-            for record in run.records(NODES[0], topic, partition).await {
+            for record in run.records(topic, partition).await {
                 let call = Call { topic: topic.clone(), partition, offset: record.offset, ..Call::default() };
                 if subscription.types.is_empty() || is_creation(&record) {
                     self.wanted.insert((subscription.id.clone(), id_of(&call)));
@@ -239,7 +238,7 @@ impl Deliveries {
 
     /// Checks the number of deliveries that each subscription reports.
     async fn judge_counters(&self, run: &Run) {
-        for (id, state) in run.shop.aggregates::<Webhook>(NODES[0]).await {
+        for (id, state) in run.shop.aggregates::<Webhook>(run.node(0)).await {
             let Some(State::Subscription(subscription)) = state.state else { continue };
             let delivered = self.of(DeliveryState::Delivered).filter(|(receiver, _)| *receiver == id).count() as u64;
             run.check(subscription.delivered == delivered, || {

@@ -13,8 +13,8 @@ use corduroy_log::{
 use std::time::Duration;
 
 const MS: Duration = Duration::from_millis(1);
-/// The nodes of a cluster.
-pub(super) const NODES: [NodeId; 3] = [1, 2, 3];
+/// All machines. The last one joins the cluster in some runs.
+pub(super) const MACHINES: [NodeId; 4] = [1, 2, 3, 4];
 /// Maximum time until a node under load reaches a write.
 const WRITES: Duration = Duration::from_secs(10);
 const HOUR: i64 = 3_600_000_000;
@@ -24,7 +24,7 @@ pub(super) async fn inject(run: &Run, fault: &Fault) -> Result<(), String> {
     let (sim, shop) = (run.sim().clone(), &run.shop);
     let (topic, partition) = fault.leads;
     let node = shop.logs().await_leader(topic, partition).await;
-    let others = NODES.into_iter().filter(move |other| *other != node);
+    let others = run.nodes().into_iter().filter(move |other| *other != node);
     sim.trace(format_args!("{:?} of node {node}, which leads {topic}/{partition}", fault.kind));
     let (lasts, detail) = (fault.lasts, fault.detail);
     let before = FaultEffects::of(run, node);
@@ -93,10 +93,11 @@ pub(super) async fn inject(run: &Run, fault: &Fault) -> Result<(), String> {
             sim.set_sync_delay(node, SimConfig::default().sync_delay);
         }
         FaultKind::StaleBatches => stale_batches::propose(run, topic, partition).await?,
-        FaultKind::Unsynced => unsynced(run, node, detail).await,
-        FaultKind::QuorumLoss => lose_quorum(run, node, lasts, detail).await,
+        FaultKind::Unsynced => unsynced(run, node, fault).await,
+        FaultKind::QuorumLoss => lose_quorum(run, node, fault).await,
     }
-    let had_effect = before.has_effect(run, node, fault.kind);
+    // A node that has left the cluster meanwhile may have noticed nothing.
+    let had_effect = before.has_effect(run, node, fault.kind) || !run.nodes().contains(&node);
     run.check(had_effect, || format!("{:?} of node {node} had no effect, so the run proves nothing", fault.kind));
     run.record(Event::Fault(fault.kind));
     run.result()
@@ -104,12 +105,13 @@ pub(super) async fn inject(run: &Run, fault: &Fault) -> Result<(), String> {
 
 /// A leader is cut off from the third node, and sends entries to a follower with a slow disk. The follower loses them
 /// in a power cut. Then it continues with the third node, without the old leader and these entries.
-async fn unsynced(run: &Run, leader: NodeId, detail: u64) {
+async fn unsynced(run: &Run, leader: NodeId, fault: &Fault) {
     let (sim, shop) = (run.sim(), &run.shop);
-    let (slow, third) = followers(leader, detail);
+    let others = other_nodes(run, leader, fault);
+    let (slow, third) = (others[0], others[1]);
     sim.cut(leader, third);
     sim.set_sync_delay(slow, 300 * MS..=500 * MS);
-    sim.sleep(MS * (30 + (detail / 2) as u32 % 150)).await;
+    sim.sleep(MS * (30 + (fault.detail / 2) as u32 % 150)).await;
     wait_for_commands(run).await;
     let deadline = sim.elapsed() + WRITES;
     while !has_unsynced(run, slow) && sim.elapsed() < deadline {
@@ -134,36 +136,45 @@ fn has_unsynced(run: &Run, node: NodeId) -> bool {
 
 /// Cuts all links and heals them one after the other, several times. A leader with the longest log continues to lead
 /// with the first follower that it reaches. Slow disks delay the commit of its batches in flight.
-async fn lose_quorum(run: &Run, leader: NodeId, lasts: Duration, detail: u64) {
+async fn lose_quorum(run: &Run, leader: NodeId, fault: &Fault) {
     let sim = run.sim();
-    let (first, second) = followers(leader, detail);
-    let links = [(leader, first), (leader, second), (first, second)];
+    let nodes = [vec![leader], other_nodes(run, leader, fault)].concat();
+    let links = nodes.iter().enumerate().flat_map(|(at, a)| nodes[at + 1..].iter().map(move |b| (*a, *b)));
+    let links: Vec<(NodeId, NodeId)> = links.collect();
     for round in 1..=3 {
         wait_for_commands(run).await;
-        links.into_iter().for_each(|(a, b)| sim.cut(a, b));
-        sim.sleep(lasts).await;
-        NODES.into_iter().for_each(|node| sim.set_sync_delay(node, 100 * MS..=400 * MS));
-        for (a, b) in links {
-            sim.heal(a, b);
-            sim.sleep(MS * (detail / round % 300) as u32).await;
+        links.iter().for_each(|(a, b)| sim.cut(*a, *b));
+        sim.sleep(fault.lasts).await;
+        nodes.iter().for_each(|node| sim.set_sync_delay(*node, 100 * MS..=400 * MS));
+        for (a, b) in &links {
+            sim.heal(*a, *b);
+            sim.sleep(MS * (fault.detail / round % 300) as u32).await;
         }
         sim.sleep(300 * MS).await;
-        NODES.into_iter().for_each(|node| sim.set_sync_delay(node, SimConfig::default().sync_delay));
+        nodes.iter().for_each(|node| sim.set_sync_delay(*node, SimConfig::default().sync_delay));
     }
 }
 
-/// The two followers of a leader, in an order drawn from the seed.
-fn followers(leader: NodeId, detail: u64) -> (NodeId, NodeId) {
-    let mut others = NODES.into_iter().filter(|node| *node != leader);
-    let (Some(first), Some(second)) = (others.next(), others.next()) else { unreachable!("there are three nodes") };
-    if detail.is_multiple_of(2) { (first, second) } else { (second, first) }
+/// The other nodes. Those with a replica of the leader's partition are first, in an order drawn from the seed.
+fn other_nodes(run: &Run, leader: NodeId, fault: &Fault) -> Vec<NodeId> {
+    let (topic, partition) = fault.leads;
+    let placed = run.shop.logs().log(leader).and_then(|log| log.leader_and_replicas(topic, partition).ok());
+    let replicas = placed.map(|(_, replicas)| replicas).unwrap_or_default();
+    let mut others = run.nodes();
+    others.retain(|node| *node != leader);
+    others.sort_by_key(|node| !replicas.contains(node));
+    if !fault.detail.is_multiple_of(2) {
+        others.swap(0, 1);
+    }
+    others
 }
 
 /// Cuts the power of all nodes, and restarts them.
 pub(super) async fn power_off(run: &Run) {
-    NODES.into_iter().for_each(|node| run.shop.power_cut(node));
+    let nodes = run.nodes();
+    nodes.iter().for_each(|node| run.shop.power_cut(*node));
     run.sim().sleep(100 * MS).await;
-    for node in NODES {
+    for node in nodes {
         restart(run, node).await;
     }
 }
@@ -217,9 +228,9 @@ struct FaultEffects {
 impl FaultEffects {
     fn of(run: &Run, node: NodeId) -> Self {
         let stats = run.sim().node_stats(node);
-        let all = |of: fn(NodeStats) -> u64| NODES.into_iter().map(|node| of(run.sim().node_stats(node))).sum();
+        let all = |of: fn(NodeStats) -> u64| MACHINES.into_iter().map(|node| of(run.sim().node_stats(node))).sum();
         let of = |LinkStats { held, unanswered, .. }: LinkStats| held + unanswered;
-        let links = NODES.into_iter().flat_map(|other| [(node, other), (other, node)]).filter(|(a, b)| a != b);
+        let links = MACHINES.into_iter().flat_map(|other| [(node, other), (other, node)]).filter(|(a, b)| a != b);
         FaultEffects {
             deaths: all(|stats| stats.deaths),
             interrupted: all(|stats| stats.deaths_at_operations),

@@ -1,12 +1,12 @@
 //! The service simulator. One seed is one run of a cluster with services, under clients and faults.
 //!
 //! ```text
-//!   seed ─▶ Plan: faults, one after the other
+//!   seed ─▶ Plan: faults, one after the other, and changes of the cluster
 //!             │
 //!             ▼
 //!   clients work ──▶ clients and faults ──▶ clients without faults ──▶ power cut of all nodes
 //!                                                                              │
-//!   check states, timers and state hashes ◀── wait for sagas and timers ◀── repeat some commands
+//!   check states, timers and state hashes ◀── wait for timers and moves ◀── repeat some commands
 //! ```
 //!
 //! There are three loads. *Tills* are small services that check themselves on every replica. *Checkout* is the real
@@ -30,11 +30,12 @@ mod receivers;
 mod deliveries;
 mod history;
 
+mod changes;
 mod faults;
 mod stale_batches;
 
 pub use checkout::{ITEMS, PRICE, USERS, create_accounts_and_items, services as checkout_services};
-pub use plan::{Fault, FaultKind, Plan};
+pub use plan::{ClusterChange, Fault, FaultKind, Plan};
 pub use tally::{Event, MANY, Tally};
 
 use crate::sim::Listener;
@@ -218,7 +219,8 @@ async fn run_cluster(sim: &Sim, seed: u64, loads: &[Load], plan: &Plan) -> Resul
     }
     check_progress(&run, "before the first fault").await?;
     let began = run.sim().elapsed();
-    for fault in &plan.0 {
+    drop(SimTasks::spawn(changes::make(run.clone(), plan.changes.clone())));
+    for fault in &plan.faults {
         sim.sleep(fault.after).await;
         faults::inject(&run, fault).await?;
     }
@@ -239,6 +241,7 @@ async fn run_cluster(sim: &Sim, seed: u64, loads: &[Load], plan: &Plan) -> Resul
     if checkout || campaigns {
         sim.sleep(DEADLINES).await;
     }
+    changes::finish(&run, &plan.changes).await?;
     if campaigns {
         deliveries::judge(&run, &receivers).await;
     }
@@ -270,7 +273,7 @@ async fn check_progress(run: &Run, when: &str) -> Result<(), String> {
 fn check_not_vacuous(tally: &Tally, plan: &Plan) -> Result<(), String> {
     let deaths =
         [FaultKind::Kill, FaultKind::KillAtWrite, FaultKind::PowerCut, FaultKind::PowerCutOfAll, FaultKind::Unsynced];
-    let deadly = plan.0.iter().any(|fault| deaths.contains(&fault.kind));
+    let deadly = plan.faults.iter().any(|fault| deaths.contains(&fault.kind));
     for (expected, event) in [(deadly, Event::Interrupted), (true, Event::Repeated), (true, Event::KeyReuseRefused)] {
         if expected && tally.of(event) == 0 {
             return Err(format!("the run proves nothing: {event:?} never happened"));

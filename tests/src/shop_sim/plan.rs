@@ -1,6 +1,7 @@
-//! The faults of a run, as a function of the seed.
+//! The faults of a run and the changes of its cluster, as a function of the seed.
 use super::Load;
 use crate::sim::draw::SeededRng;
+use corduroy_log::topic::NodeId;
 use std::{fmt, time::Duration};
 
 /// A kind of fault.
@@ -72,9 +73,41 @@ pub struct Fault {
     pub detail: u64,
 }
 
-/// All faults of a run, in order.
+/// A change of the cluster, which makes partitions move.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ClusterChange {
+    /// A new node joins.
+    Join,
+    /// A node is removed.
+    Remove(NodeId),
+    /// The partitions of a topic get this number of replicas.
+    Replicate(&'static str, u32),
+}
+
+impl ClusterChange {
+    /// Draws the changes of a seed. Only every second seed has some, because partitions move one after the other, and
+    /// the run has to wait for them.
+    fn draw(seed: u64, topics: &[(&'static str, u64)]) -> Vec<Self> {
+        let mut draw = SeededRng::named(seed, "cluster changes");
+        match seed % 4 {
+            1 => vec![ClusterChange::Join, ClusterChange::Remove(draw.within(1..=3))],
+            2 => {
+                let (topic, _) = draw.pick(topics);
+                vec![ClusterChange::Replicate(topic, draw.within(1..=2) as u32), ClusterChange::Replicate(topic, 3)]
+            }
+            _ => Vec::new(),
+        }
+    }
+}
+
+/// What happens in a run, beside the work of the clients.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Plan(pub Vec<Fault>);
+pub struct Plan {
+    /// Faults, one after the other.
+    pub faults: Vec<Fault>,
+    /// Changes of the cluster, one after the other, while there are faults.
+    pub changes: Vec<ClusterChange>,
+}
 
 impl Plan {
     /// Draws the plan of a seed. Half of the seeds have faults of many kinds. The others have few kinds, each several
@@ -93,15 +126,16 @@ impl Plan {
             Fault { after, kind, leads, lasts: draw.millis(500..=2000), detail: draw.below(1 << 20) }
         };
         let many = draw.within(4..=7);
-        Plan((0..many).map(|_| fault(&mut draw)).collect())
+        let faults = (0..many).map(|_| fault(&mut draw)).collect();
+        Plan { faults, changes: ClusterChange::draw(seed, &topics) }
     }
 }
 
 impl fmt::Display for Plan {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        for Fault { after, kind, leads: (topic, partition), lasts, detail } in &self.0 {
+        for Fault { after, kind, leads: (topic, partition), lasts, detail } in &self.faults {
             writeln!(f, "  {after:?} later: {kind:?} of the leader of {topic}/{partition}, for {lasts:?} ({detail})")?;
         }
-        Ok(())
+        self.changes.iter().try_for_each(|change| writeln!(f, "  meanwhile: {change:?}"))
     }
 }

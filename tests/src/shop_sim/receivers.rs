@@ -146,7 +146,7 @@ impl Receivers {
                 continue;
             }
             let id = run.shop.id();
-            let redriven = run.shop.on(1, async move |services: Services<SimWorld>| {
+            let redriven = run.shop.on(run.node(0), async move |services: Services<SimWorld>| {
                 services.redrive(Webhook::NAME, 0, letter.id, &CommandOptions::new(id)).await.is_ok()
             });
             run.record_many(Event::Redriven, u64::from(redriven.await == Some(true)));
@@ -164,7 +164,7 @@ async fn resume(run: &Run) {
 
 /// All dead letters of webhooks.
 pub(super) async fn letters(run: &Run) -> Vec<DeadLetter> {
-    let found = run.shop.on(1, async |services: Services<SimWorld>| {
+    let found = run.shop.on(run.node(0), async |services: Services<SimWorld>| {
         let what = query_call::What::Letters(true);
         services.query(Webhook::NAME, 0, what, Consistency::Linearizable).await.ok()
     });

@@ -4,6 +4,7 @@ use corduroy_log::{
     Consistency, LogError, Record,
     testing::{Sim, SimWorld},
     topic::NodeId,
+    world::Halt,
 };
 use corduroy_node::{
     client::{CommandAnswer, CommandError, CommandOptions, Services},
@@ -52,6 +53,18 @@ impl Run {
         self.shop.logs().sim()
     }
 
+    /// The nodes that belong to the cluster, running or not.
+    pub(super) fn nodes(&self) -> Vec<NodeId> {
+        let has_left = |node: &NodeId| matches!(self.sim().halted(*node), Some(Halt::Removed(_)));
+        self.shop.logs().nodes().into_iter().filter(|node| !has_left(node)).collect()
+    }
+
+    /// One of the nodes that belong to the cluster. Each has its turn.
+    pub(super) fn node(&self, turn: u64) -> NodeId {
+        let nodes = self.nodes();
+        nodes[(turn % nodes.len() as u64) as usize]
+    }
+
     fn state(&self) -> MutexGuard<'_, RunState> {
         self.state.lock().expect("bookkeeping does not panic")
     }
@@ -82,7 +95,8 @@ impl Run {
         }
     }
 
-    /// Returns the first violation, if any. Every halted node is one, because no fault here may halt a node.
+    /// Returns the first violation, if any. Every halted node is one, because no fault here may halt a node. Only a
+    /// removed node must.
     pub(super) fn result(&self) -> Result<(), String> {
         halted(self.sim()).or_else(|| self.state().broken.clone()).map_or(Ok(()), Err)
     }
@@ -146,9 +160,9 @@ impl Run {
         }
     }
 
-    /// Reads the whole log of a partition at a node.
-    pub(super) async fn records(&self, node: NodeId, topic: &str, partition: u32) -> Vec<Record> {
-        let name = topic.to_owned();
+    /// Reads the whole log of a partition at its leader.
+    pub(super) async fn records(&self, topic: &str, partition: u32) -> Vec<Record> {
+        let (node, name) = (self.shop.logs().await_leader(topic, partition).await, topic.to_owned());
         let read = self.shop.logs().on(node, async move |log| {
             let (partition, mut records) = (log.partition(&name, partition)?, Vec::new());
             loop {
@@ -195,7 +209,10 @@ impl Run {
     }
 }
 
-/// Returns a halted node and its reason.
+/// Returns a halted node and its reason, unless it was removed from the cluster.
 pub(super) fn halted(sim: &Sim) -> Option<String> {
-    super::faults::NODES.into_iter().find_map(|node| Some(format!("node {node} halts: {}", sim.halted(node)?)))
+    super::faults::MACHINES.into_iter().find_map(|node| match sim.halted(node)? {
+        Halt::Removed(_) => None,
+        halt => Some(format!("node {node} halts: {halt}")),
+    })
 }

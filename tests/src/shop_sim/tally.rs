@@ -62,12 +62,27 @@ pub enum Event {
     Restored,
     /// A stale command batch was rejected by a fence.
     Fenced,
+    /// A node joined the cluster.
+    Joined,
+    /// All partitions of a node moved to others, and it left the cluster.
+    Removed,
+    /// The partitions of a topic got more or fewer replicas.
+    Replicated,
 }
 
 impl Event {
     /// Events of every load.
-    const ALWAYS: [Event; 6] =
-        [Event::Interrupted, Event::Answered, Event::Repeated, Event::KeyReuseRefused, Event::Restored, Event::Fenced];
+    const ALWAYS: [Event; 9] = [
+        Event::Interrupted,
+        Event::Answered,
+        Event::Repeated,
+        Event::KeyReuseRefused,
+        Event::Restored,
+        Event::Fenced,
+        Event::Joined,
+        Event::Removed,
+        Event::Replicated,
+    ];
     /// Events with tills.
     const TILLS: [Event; 3] = [Event::SentTwice, Event::Forbidden, Event::TimerFired];
     /// Events with the checkout.

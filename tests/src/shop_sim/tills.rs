@@ -1,6 +1,5 @@
 //! Clients that pay into tills, and repeat many of their commands.
 use super::{
-    faults::NODES,
     run::{AnsweredCommand, Run},
     tally::Event,
     till::{FORBIDDEN, Ledger, Pay, Till, TillState, TimerOrder},
@@ -55,7 +54,7 @@ impl Tills {
         let pay = Pay { amount };
         // Every seventh command is sent to two nodes at once.
         let twin = count.is_multiple_of(7).then(|| {
-            let (run, till, pay, node) = (run.clone(), till.clone(), pay.clone(), 1 + (count + number) % 3);
+            let (run, till, pay, node) = (run.clone(), till.clone(), pay.clone(), run.node(count + number));
             SimTasks::spawn(async move { run.send::<Till>(node, id, &till, &pay).await })
         });
         let answer = run.track(run.shop.command_as::<Till>(id, &till, &pay)).await;
@@ -75,7 +74,7 @@ impl Tills {
                 let taken = Arc::new(AnsweredCommand { id, key: till, command: pay, answer: Ok(answer.value) });
                 self.known().taken.push(taken.clone());
                 if count.is_multiple_of(3) {
-                    again(run, &taken, 1 + (count / 3 + number) % 3).await;
+                    again(run, &taken, run.node(count / 3 + number)).await;
                 }
             }
             Err(CommandError::Refused(refusal)) => {
@@ -96,15 +95,15 @@ impl Tills {
     pub(super) async fn repeat(&self, run: &Run) {
         let taken = self.known().taken.clone();
         let step = (taken.len() / REPEATED).max(1);
-        for (number, taken) in taken.iter().step_by(step).enumerate() {
-            again(run, taken, NODES[number % 3]).await;
+        for (turn, taken) in (0..).zip(taken.iter().step_by(step)) {
+            again(run, taken, run.node(turn)).await;
         }
     }
 
     /// Checks that every replica has each payment once in the till and once in the ledger, and that its timer fired
     /// once.
     pub(super) async fn judge(&self, run: &Run) {
-        for node in NODES {
+        for node in run.nodes() {
             let (tills, pages) = (run.shop.aggregates::<Till>(node).await, run.shop.aggregates::<Ledger>(node).await);
             run.check(tills.len() == pages.len(), || format!("{} tills, {} pages", tills.len(), pages.len()));
             let missing =

@@ -78,10 +78,14 @@ impl Client {
             OperationKind::Produce { partition, records, bytes, twice } => {
                 self.produce(partition, records, bytes, twice).await
             }
-            OperationKind::Cursor { partition, node, commits } => self.use_cursor(partition, node, commits).await,
-            OperationKind::ReadSession { partition, node } => self.read_session(partition, node).await,
+            OperationKind::Cursor { partition, node, commits } => {
+                self.use_cursor(partition, self.run.member_near(node), commits).await
+            }
+            OperationKind::ReadSession { partition, node } => {
+                self.read_session(partition, self.run.member_near(node)).await
+            }
             OperationKind::Read { partition, node, linearizable, back } => {
-                self.read(partition, node, linearizable, back).await
+                self.read(partition, self.run.member_near(node), linearizable, back).await
             }
             OperationKind::Subscribe { partition, millis } => {
                 self.subscribe(partition, Duration::from_millis(millis)).await
@@ -101,7 +105,7 @@ impl Client {
         records: u32,
         bytes: u32,
     ) -> bool {
-        let nodes = self.run.cluster.nodes();
+        let nodes = self.run.machines();
         let route = (topic.to_owned(), partition);
         let mut target = *self.routes.get(&route).unwrap_or(&nodes[self.session.0 as usize % nodes.len()]);
         for attempt in 0..ATTEMPTS as usize {
@@ -121,13 +125,15 @@ impl Client {
                 }
                 CallOutcome::Answered(Err(LogError::UnknownOutcome(_))) | CallOutcome::Lost => (Outcome::Unknown, None),
                 CallOutcome::Answered(Err(LogError::NotLeader { leader: Some(leader), .. })) => {
-                    (Outcome::Refused, Some((leader, Duration::from_millis(2))))
+                    (Outcome::Refused, Some((self.run.machine_of(leader), Duration::from_millis(2))))
                 }
                 CallOutcome::Answered(Err(LogError::NotHosted { replicas, .. })) => {
-                    (Outcome::Refused, Some((replicas[attempt % replicas.len()], Duration::from_millis(2))))
+                    let replica = self.run.machine_of(replicas[attempt % replicas.len()]);
+                    (Outcome::Refused, Some((replica, Duration::from_millis(2))))
                 }
                 CallOutcome::Answered(Err(LogError::Full { node, .. })) => {
-                    *self.run.state().full.entry(node).or_default() += 1;
+                    let machine = self.run.machine_of(node);
+                    *self.run.state().full.entry(machine).or_default() += 1;
                     (Outcome::Refused, Some((nodes[(target as usize + attempt) % nodes.len()], PAUSE)))
                 }
                 CallOutcome::Answered(Err(LogError::Busy { retry_after, .. })) => {
@@ -272,7 +278,7 @@ impl Client {
     /// Follows a partition, and continues at another node when one fails. There must be no gap and no duplicate.
     async fn subscribe(&mut self, partition: u32, lasts: Duration) -> bool {
         let until = self.run.now() + lasts;
-        let nodes = self.run.cluster.nodes();
+        let nodes = self.run.machines();
         let (mut next, mut turn) = (0, partition as usize);
         while self.run.now() < until && !self.run.is_over() {
             let node = nodes[turn % nodes.len()];

@@ -1,72 +1,95 @@
 //! Reads the disks as a power cut at this moment would leave them, with the code that reads data directories offline.
-//! Committed entries must be durable on a majority, and no durable entry may have a later term than the durable vote.
-use super::{tally::Event, violation::Invariant, watch::Watch};
-use corduroy_log::{
-    topic::{LogId, PartitionId},
-    wal::read_offline,
+//! Committed entries must be on enough disks, and no durable entry may have a later term than the durable vote. Each
+//! node has one data directory, and all replicas of a partition begin with the same entry.
+use super::{
+    tally::Event,
+    violation::{Invariant, Violation},
+    watch::Watch,
 };
-use std::{collections::BTreeMap, path::Path};
+use corduroy_log::{
+    testing::SimDisk,
+    topic::{LogId, NodeId, PartitionId},
+    wal::{OfflinePartition, OfflineWal, read_offline},
+};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    path::Path,
+};
 
 impl Watch {
     /// Checks the durable content of every disk.
     pub(super) fn read_disks(&mut self) {
         self.run.state().tally.note(Event::DisksRead, 1);
-        let mut holders: BTreeMap<PartitionId, usize> = BTreeMap::new();
-        // The original content of a damaged disk is unknown.
-        let mut unreadable = None;
-        for node in self.run.cluster.nodes() {
-            let disk = self.run.sim().durable_disk(node);
+        // The nodes whose disks have the last committed entry of a partition.
+        let mut current: BTreeMap<PartitionId, BTreeSet<NodeId>> = BTreeMap::new();
+        let mut absent = self.run.state().gone.clone();
+        for machine in self.run.machines() {
+            let disk = self.run.sim().durable_disk(machine);
             let wal = match read_offline(&disk, Path::new("/data")) {
                 Ok(wal) => wal,
-                Err(_) if self.run.state().is_damaged(node) => {
-                    unreadable = Some(node);
+                // The original content of a damaged disk is unknown.
+                Err(_) if self.run.state().is_damaged(machine) => {
+                    absent.insert(machine);
                     continue;
                 }
                 Err(error) => {
-                    let what = format_args!("the durable data of node {node} is invalid: {error}");
+                    let what = format_args!("the durable data of node {machine} is invalid: {error}");
                     self.run.fail(Invariant::Durable, what);
                     continue;
                 }
             };
+            self.check_identity(&wal);
             for found in wal.partitions() {
-                let name = || self.partitions.get(&found.id).map_or("a new partition", |group| &group.name);
-                let voted = found.vote.map_or(0, |vote| vote.term);
-                if found.last.is_some_and(|last| last.term > voted) {
-                    self.run.fail(
-                        Invariant::Durable,
-                        format_args!(
-                            "{} on node {node}: entry {:?} is durable, but the durable vote is {:?}",
-                            name(),
-                            found.last,
-                            found.vote
-                        ),
-                    );
-                }
-                let Some(group) = self.partitions.get(&found.id) else { continue };
-                let Some(last) = group.committed.len().checked_sub(1) else { continue };
-                let newest = LogId { term: group.committed[last], index: last as u64 };
-                let entry = wal.entries(found.id, newest.index..newest.index + 1, 1);
-                let purged = found.purged.is_some_and(|purged| purged.index >= newest.index);
-                if purged || entry.is_ok_and(|entries| entries.first().is_some_and(|entry| entry.id == newest)) {
-                    *holders.entry(found.id).or_default() += 1;
+                if self.check_partition(&wal, &found) {
+                    current.entry(found.id).or_default().insert(wal.identity().node);
                 }
             }
         }
-        for (id, group) in &self.partitions {
-            let maybe = unreadable.is_some_and(|node| group.voters.contains(&node));
-            let holders = holders.get(id).copied().unwrap_or(0) + usize::from(maybe);
-            if !group.committed.is_empty() && holders <= group.voters.len() / 2 {
-                self.run.fail(
-                    Invariant::Durable,
-                    format_args!(
-                        "{}: entry {} of term {:?} is committed, but durable on only {holders} of {} replicas",
-                        group.name,
-                        group.committed.len() - 1,
-                        group.committed.last(),
-                        group.voters.len()
-                    ),
-                );
+        for (id, group) in &mut self.partitions {
+            let current = current.remove(id).unwrap_or_default();
+            if let Err(Violation { invariant, detail }) = group.check_voters(&absent, &current) {
+                self.run.fail(invariant, format_args!("{}: {detail}", group.name));
             }
+            group.promoted.clear();
         }
+    }
+
+    /// Checks that a node has the same data directory as before, and that nobody else had its id.
+    fn check_identity(&mut self, wal: &OfflineWal<SimDisk>) {
+        let identity = wal.identity();
+        let before = *self.incarnations.entry(identity.node).or_insert(identity.incarnation);
+        if before != identity.incarnation || self.run.state().gone.contains(&identity.node) {
+            let what = format_args!("two data directories have had the id {}", identity.node);
+            self.run.fail(Invariant::Identity, what);
+        }
+    }
+
+    /// Checks one partition on a disk. Returns whether the last committed entry is there.
+    fn check_partition(&mut self, wal: &OfflineWal<SimDisk>, found: &OfflinePartition) -> bool {
+        let (run, node) = (self.run.clone(), wal.identity().node);
+        let group = self.partitions.get_mut(&found.id);
+        let name = group.as_ref().map_or("a new partition", |group| &group.name).to_owned();
+        if found.last.is_some_and(|last| last.term > found.vote.map_or(0, |vote| vote.term)) {
+            let OfflinePartition { last, vote, .. } = found;
+            let what =
+                format_args!("{name} on node {node}: entry {last:?} is durable, but the durable vote is {vote:?}");
+            run.fail(Invariant::Durable, what);
+        }
+        let Some(group) = group else { return false };
+        let read = |index: u64| wal.entries(found.id, index..index + 1, 1).ok()?.into_iter().next();
+        let has = |entry: LogId| {
+            let purged = found.purged.is_some_and(|purged| purged.index >= entry.index);
+            purged || read(entry.index).is_some_and(|read| read.id == entry)
+        };
+        group.note_disk(node, found.last, has);
+        // In most runs the members never change, so nobody could begin a log of its own.
+        if run.settings.spares > 0
+            && let Some(first) = read(0)
+            && *group.first.get_or_insert_with(|| first.clone()) != first
+        {
+            let what = format_args!("{name} on node {node} has another first entry than an earlier replica");
+            run.fail(Invariant::Identity, what);
+        }
+        group.newest().is_some_and(has)
     }
 }

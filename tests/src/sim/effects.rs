@@ -17,16 +17,16 @@ pub(super) struct FaultTargets {
 impl FaultTargets {
     /// Returns the targets of a fault that affects these nodes.
     pub(super) fn of(run: &Run, fault: &Fault, nodes: &[NodeId]) -> Self {
-        let all = run.cluster.nodes();
+        let all = run.machines();
         let node = nodes[0];
         let others: Vec<NodeId> = all.iter().copied().filter(|other| *other != node).collect();
         let links = match fault.kind {
             FaultKind::OneWay => vec![(node, fault.detail)],
             FaultKind::Cut | FaultKind::Flap | FaultKind::HalfOpen => both_ways([(node, fault.detail)]),
             FaultKind::Ring => {
-                let n = all.len() as u64;
-                let pairs = all.iter().flat_map(|a| all.iter().map(move |b| (*a, *b)));
-                both_ways(pairs.filter(|(a, b)| a < b && b - a != 1 && b - a != n - 1))
+                let pairs = (0..all.len()).flat_map(|a| (a + 1..all.len()).map(move |b| (a, b)));
+                let distant = pairs.filter(|(a, b)| b - a != 1 && b - a != all.len() - 1);
+                both_ways(distant.map(|(a, b)| (all[a], all[b])))
             }
             FaultKind::Bridge => {
                 // The victim reaches both halves, but the halves do not reach each other.
@@ -90,7 +90,8 @@ impl FaultTargets {
 fn leads_over(run: &Run, leader: NodeId, follower: NodeId) -> bool {
     let partitions = run.cluster.log(leader).map(|log| log.partitions()).unwrap_or_default();
     let led = partitions.into_iter().map(|partition| partition.info()).filter(|info| info.role == Role::Leader);
-    led.map(|info| info.replicas).any(|replicas| replicas.contains(&follower))
+    let follower = run.state().members.get(&follower).copied();
+    led.map(|info| info.replicas).any(|replicas| follower.is_some_and(|follower| replicas.contains(&follower)))
 }
 
 /// Whether a fault of this kind and duration must have an effect if [`FaultTargets::can_take_effect`]: heartbeats use

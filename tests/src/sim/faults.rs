@@ -12,7 +12,7 @@ use corduroy_log::{testing::SimLink, topic::NodeId};
 use std::{io, sync::Arc, time::Duration};
 
 /// Time after a fault during which operations may still fail because of leases, elections and reconnects.
-const AFTERMATH: Duration = Duration::from_secs(5);
+pub(super) const AFTERMATH: Duration = Duration::from_secs(5);
 /// A leader that is away for this long, without another fault, must be replaced.
 const LONG: Duration = Duration::from_secs(3);
 
@@ -75,13 +75,13 @@ pub(super) async fn inflict(run: Arc<Run>, fault: Fault) {
 /// Reserves the nodes of a fault, so that no other exclusive fault affects them. Returns `None` if none is available.
 fn reserve_victims(run: &Run, fault: &Fault) -> Option<Vec<NodeId>> {
     let node = match fault.victim {
-        Victim::Node(node) => node,
+        Victim::Node(node) => run.member_near(node),
         Victim::LeaderOf(partition) => run.cluster.leader(TOPIC, partition)?,
     };
     let mut state = run.state();
     let free = |node: &NodeId| !state.busy.contains(node) && run.cluster.log(*node).is_some();
     let victims: Vec<NodeId> = match fault.kind {
-        FaultKind::PowerCutAll => run.cluster.nodes().into_iter().filter(free).collect(),
+        FaultKind::PowerCutAll => state.members.keys().copied().filter(free).collect(),
         // Faults of links and clocks are not exclusive.
         FaultKind::OneWay | FaultKind::Cut | FaultKind::Flap | FaultKind::HalfOpen if fault.detail == node => {
             return None;
@@ -107,7 +107,7 @@ async fn run_fault(run: &Arc<Run>, fault: &Fault, victims: &[NodeId], targets: &
         }
         FaultKind::PowerCutAll => {
             // Also nodes that another fault has killed. That fault restarts them.
-            for node in cluster.nodes() {
+            for node in run.machines() {
                 cluster.power_cut(node);
             }
             sim.sleep(fault.lasts).await;

@@ -33,7 +33,7 @@ const SAMPLE: usize = 17;
 pub(super) async fn compare(run: &Arc<Run>) -> CheckResult {
     for (topic, _, partition) in all_partitions(run) {
         let mut held: Option<(u64, Vec<Pair>)> = None;
-        for node in run.cluster.nodes() {
+        for node in run.machines() {
             if run.state().is_damaged(node) {
                 continue;
             }
@@ -49,7 +49,7 @@ pub(super) async fn compare(run: &Arc<Run>) -> CheckResult {
         }
     }
     let rebuilt: u64 =
-        run.cluster.nodes().into_iter().filter_map(|node| run.cluster.log(node)).map(|log| rebuilds(&log)).sum();
+        run.machines().into_iter().filter_map(|node| run.cluster.log(node)).map(|log| rebuilds(&log)).sum();
     run.state().tally.note(Event::Rebuilt, rebuilt);
     Ok(())
 }

@@ -11,6 +11,10 @@
 //!        └──── Watch: consensus invariants, in memory and on disk ────┘
 //! ```
 //!
+//! In some runs the members change, too: spare machines join, nodes leave, and machines lose their disks. Then all
+//! replicas must have moved before the nodes settle. A *machine* has a fixed number here. The id of its node in the
+//! cluster is the same, unless the machine joined later.
+//!
 //! The code under test is the product's: openraft, WAL and partitions. Disks, network and clocks are simulated by
 //! `corduroy_log::testing`. `docs/simulation.md` explains how to run, replay and shrink, and what is not modelled.
 //!
@@ -20,6 +24,7 @@ pub(crate) mod draw;
 mod kind;
 mod settings;
 
+mod changes;
 mod plan;
 
 mod run;
@@ -31,9 +36,12 @@ mod topics;
 mod damage;
 mod effects;
 mod faults;
+mod members;
 mod nodes;
 
 mod durable;
+mod group;
+mod quorums;
 mod watch;
 
 mod lookups;
@@ -48,6 +56,7 @@ mod shrink;
 #[cfg(test)]
 mod tests;
 
+pub use changes::{MemberChange, MemberChangeKind};
 pub use kind::FaultKind;
 pub use plan::{Fault, NonCoreState, Operation, OperationKind, Plan, Victim};
 pub use settings::{Bug, Settings};
@@ -139,7 +148,7 @@ pub fn run_plan(settings: &Settings, plan: &Plan, listener: Option<Listener>) ->
 
 async fn run_phases(sim: &Sim, settings: &Settings, plan: &Plan) -> Result<Tally, Violation> {
     if let Some(bug) = settings.bug {
-        (1..=settings.nodes).for_each(|node| sim.plant_disk_bug(node, Some(bug.planted())));
+        (1..=settings.machines()).for_each(|machine| sim.plant_disk_bug(machine, Some(bug.planted())));
     }
     let own = settings.clone();
     let cluster = SimCluster::with_config(sim, settings.nodes, move |config| own.apply(config));
@@ -157,6 +166,9 @@ async fn run_phases(sim: &Sim, settings: &Settings, plan: &Plan) -> Result<Tally
     let mut watch = Watch::new(&run);
     phases::safety(&run, plan, &mut watch).await?;
     phases::liveness(&run, plan, &mut watch).await?;
+    if !plan.changes.is_empty() {
+        members::finish(&run, &mut watch).await?;
+    }
     phases::settle(&run, &mut watch).await?;
     lookups::compare(&run).await?;
     let logs = verdict::dump(&run).await?;

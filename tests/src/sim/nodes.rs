@@ -16,8 +16,12 @@ pub(super) async fn restart_after(run: &Arc<Run>, node: NodeId, after: Duration)
 pub(super) async fn start(run: &Arc<Run>, node: NodeId) {
     const ATTEMPTS: u32 = 5;
     for _ in 0..ATTEMPTS {
-        if run.state().is_lost(node) {
-            return;
+        {
+            let state = run.state();
+            // The node may have left the cluster while it was down.
+            if state.is_lost(node) || !state.members.contains_key(&node) {
+                return;
+            }
         }
         let damaged = run.state().is_damaged(node).then(|| run.sim().copy_disk(node));
         match run.cluster.restart(node).await {
@@ -47,7 +51,8 @@ pub(super) async fn wait_for_halt(run: &Arc<Run>, node: NodeId, lasts: Duration)
         run.sim().sleep(Duration::from_millis(5)).await;
     }
     match run.sim().halted(node) {
-        Some(Halt::DiskFailed(_)) => {}
+        // The invariants check whether it could be removed.
+        Some(Halt::DiskFailed(_) | Halt::Removed(_)) => {}
         Some(other) => {
             let what =
                 format_args!("node {node} should have halted because of its disk, but halted because of: {other}");

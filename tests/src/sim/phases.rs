@@ -1,7 +1,7 @@
 //! The phases of a run: faults, a majority that must make progress, then recovery of all nodes.
 use super::{
     clients::Client,
-    faults, nodes,
+    faults, members, nodes,
     plan::{NonCoreState, Plan, SAFETY},
     run::{Run, TOPIC},
     tally::Event,
@@ -39,6 +39,8 @@ pub(super) async fn safety(run: &Arc<Run>, plan: &Plan, watch: &mut Watch) -> Ch
         .collect();
     let faults: Vec<_> =
         plan.faults.iter().map(|fault| SimTasks::spawn(faults::inflict(run.clone(), *fault))).collect();
+    let changes = plan.changes.clone();
+    let operator = (!changes.is_empty()).then(|| SimTasks::spawn(members::change(run.clone(), changes)));
     let mut read_disks = DISK_CHECK_INTERVAL;
     while run.now() < SAFETY {
         advance(run, watch).await?;
@@ -48,7 +50,7 @@ pub(super) async fn safety(run: &Arc<Run>, plan: &Plan, watch: &mut Watch) -> Ch
         }
     }
     // Tasks that still run end by themselves, because all of their waits are bounded.
-    for task in faults.into_iter().chain(clients) {
+    for task in faults.into_iter().chain(clients).chain(operator) {
         let mut task = std::pin::pin!(task);
         while SimTasks::timeout(CHECK_INTERVAL, &mut task).await.is_err() {
             advance(run, watch).await?;
@@ -57,7 +59,8 @@ pub(super) async fn safety(run: &Arc<Run>, plan: &Plan, watch: &mut Watch) -> Ch
     Ok(())
 }
 
-async fn advance(run: &Arc<Run>, watch: &mut Watch) -> CheckResult {
+/// Lets some time pass, and checks the invariants.
+pub(super) async fn advance(run: &Arc<Run>, watch: &mut Watch) -> CheckResult {
     run.sim().sleep(CHECK_INTERVAL).await;
     watch.check();
     run.failure().map_or(Ok(()), Err)
@@ -84,10 +87,11 @@ async fn wait_until(
 /// The liveness phase: the core is healed and must serve, independent of the other nodes.
 pub(super) async fn liveness(run: &Arc<Run>, plan: &Plan, watch: &mut Watch) -> CheckResult {
     let (sim, cluster) = (run.sim(), &run.cluster);
-    let outside: Vec<NodeId> = cluster.nodes().into_iter().filter(|node| !plan.core.contains(node)).collect();
-    sim.trace(format_args!("liveness: core {:?}, {outside:?} {:?}", plan.core, plan.outside));
+    let core = if run.settings.spares > 0 { run.machines() } else { plan.core.clone() };
+    let outside: Vec<NodeId> = run.machines().into_iter().filter(|node| !core.contains(node)).collect();
+    sim.trace(format_args!("liveness: core {core:?}, {outside:?} {:?}", plan.outside));
     heal(run);
-    for node in cluster.nodes() {
+    for node in run.machines() {
         if outside.contains(&node) {
             set_node_state(run, node, plan.outside).await;
         } else if cluster.log(node).is_none() {
@@ -99,7 +103,7 @@ pub(super) async fn liveness(run: &Arc<Run>, plan: &Plan, watch: &mut Watch) -> 
     let led = || {
         partitions.iter().find_map(|(name, _, partition)| {
             // If the other nodes work, any of them may lead.
-            let may_lead = |leader: NodeId| plan.outside == NonCoreState::Healed || plan.core.contains(&leader);
+            let may_lead = |leader: NodeId| plan.outside == NonCoreState::Healed || core.contains(&leader);
             let led = cluster.leader(name, *partition).is_some_and(may_lead);
             (!led).then(|| format!("{name}/{partition} has no leader"))
         })
@@ -133,14 +137,13 @@ pub(super) async fn liveness(run: &Arc<Run>, plan: &Plan, watch: &mut Watch) -> 
     }
     let calls = || {
         let state = run.state();
-        let open = state.open_calls.iter().find(|(node, calls)| plan.core.contains(node) && **calls > 0);
+        let open = state.open_calls.iter().find(|(node, calls)| core.contains(node) && **calls > 0);
         open.map(|(node, calls)| format!("{calls} calls to node {node} are open"))
     };
     wait_until(run, watch, RECOVERS, "every call must be answered", calls).await?;
-    wait_until(run, watch, RECOVERS, "the replicas of the core must agree", || find_difference(run, &plan.core))
-        .await?;
+    wait_until(run, watch, RECOVERS, "the replicas of the core must agree", || find_difference(run, &core)).await?;
     let unready = || {
-        let checks = plan.core.iter().filter_map(|node| Some((node, cluster.log(*node)?.readiness())));
+        let checks = core.iter().filter_map(|node| Some((node, cluster.log(*node)?.readiness())));
         let mut unready =
             checks.flat_map(|(node, checks)| checks.into_iter().filter(|c| !c.ok).map(move |c| (node, c)));
         unready.next().map(|(node, check)| format!("{check:?} on node {node}"))
@@ -153,7 +156,7 @@ pub(super) async fn liveness(run: &Arc<Run>, plan: &Plan, watch: &mut Watch) -> 
 /// Heals all links.
 fn heal(run: &Run) {
     run.sim().heal_all();
-    let nodes = run.cluster.nodes();
+    let nodes = run.machines();
     for (a, b) in nodes.iter().flat_map(|a| nodes.iter().map(move |b| (*a, *b))).filter(|(a, b)| a != b) {
         run.sim().set_link(a, b, SimLink::default());
     }
@@ -165,7 +168,7 @@ async fn set_node_state(run: &Arc<Run>, node: NodeId, outside: NonCoreState) {
         NonCoreState::Healed => {}
         NonCoreState::Dead => run.cluster.kill(node),
         NonCoreState::CutOff => {
-            for other in run.cluster.nodes().into_iter().filter(|other| *other != node) {
+            for other in run.machines().into_iter().filter(|other| *other != node) {
                 run.sim().cut(node, other);
             }
         }
@@ -206,18 +209,18 @@ pub(super) async fn settle(run: &Arc<Run>, watch: &mut Watch) -> CheckResult {
     let (sim, cluster) = (run.sim(), &run.cluster);
     sim.trace("settling");
     heal(run);
-    for node in cluster.nodes() {
+    for node in run.machines() {
         cluster.resume(node);
         if cluster.log(node).is_none() {
             nodes::start(run, node).await;
         }
     }
-    let (damaged, well): (Vec<_>, Vec<_>) = cluster.nodes().into_iter().partition(|node| run.state().is_damaged(*node));
+    let (damaged, well): (Vec<_>, Vec<_>) = run.machines().into_iter().partition(|node| run.state().is_damaged(*node));
     let agree = || missing_node(run, &well).or_else(|| find_difference(run, &well));
     wait_until(run, watch, SETTLES, "all replicas must agree", agree).await?;
     count_checkpoints(run, &well);
     sim.trace("the last power cut");
-    for node in cluster.nodes() {
+    for node in run.machines() {
         cluster.power_cut(node);
     }
     for node in &well {

@@ -1,5 +1,11 @@
 //! The plan of a run: a list of faults and operations, from which the shrinker can remove some.
-use super::{draw::SeededRng, kind::FaultKind, producers::KEYS, settings::Settings};
+use super::{
+    changes::{MemberChange, changes},
+    draw::SeededRng,
+    kind::FaultKind,
+    producers::KEYS,
+    settings::Settings,
+};
 use corduroy_log::topic::NodeId;
 use std::{fmt, time::Duration};
 
@@ -18,7 +24,10 @@ pub struct Plan {
     pub faults: Vec<Fault>,
     /// Operations, sorted by time. A client runs its operations one after the other.
     pub operations: Vec<Operation>,
-    /// Nodes that must make progress after the faults. They have a majority of the replicas of every partition.
+    /// Changes of the members, sorted by time. There are none in most runs.
+    pub changes: Vec<MemberChange>,
+    /// Nodes that must make progress after the faults. They have a majority of the replicas of every partition. If the
+    /// members change, all of them must make progress.
     pub core: Vec<NodeId>,
     /// State of the other nodes in the liveness phase.
     pub outside: NonCoreState,
@@ -164,9 +173,11 @@ impl Plan {
             NonCoreState::CutOff,
             NonCoreState::Paused,
         ]);
+        // The replicas may be anywhere when the members change.
+        let outside = if settings.spares > 0 { NonCoreState::Healed } else { outside };
         let faults = faults(settings);
         let core = core(settings, &faults);
-        Plan { faults, operations: operations(settings), core, outside }
+        Plan { faults, operations: operations(settings), changes: changes(settings), core, outside }
     }
 }
 
@@ -204,11 +215,11 @@ fn faults(settings: &Settings) -> Vec<Fault> {
             let victim = match draw.percent(50) {
                 _ if kind.is_damage() => Victim::Node(damaged_node(settings)),
                 true => Victim::LeaderOf(draw.below(u64::from(settings.partitions)) as u32),
-                false => Victim::Node(draw.within(1..=settings.nodes)),
+                false => Victim::Node(draw.within(1..=settings.machines())),
             };
             let detail = match kind {
                 FaultKind::OneWay | FaultKind::Cut | FaultKind::Flap | FaultKind::HalfOpen => {
-                    draw.within(1..=settings.nodes)
+                    draw.within(1..=settings.machines())
                 }
                 FaultKind::PowerCutAtOperation => draw.within(1..=60),
                 FaultKind::CutInRecovery => draw.within(1..=12),
@@ -237,6 +248,7 @@ fn faults(settings: &Settings) -> Vec<Fault> {
 fn operations(settings: &Settings) -> Vec<Operation> {
     let mut draw = SeededRng::named(settings.seed, "operations");
     let mut operations = Vec::new();
+    let machines = settings.machines();
     let pause = settings.pause.as_millis() as u64;
     let largest = (settings.limits.record_bytes / 2).min(2_000);
     for client in 0..settings.clients {
@@ -244,13 +256,13 @@ fn operations(settings: &Settings) -> Vec<Operation> {
         while at < SAFETY {
             let partition = draw.below(u64::from(settings.partitions)) as u32;
             let kind = if draw.percent(settings.cursors) {
-                OperationKind::Cursor { partition, node: draw.within(1..=settings.nodes), commits: draw.percent(60) }
+                OperationKind::Cursor { partition, node: draw.within(1..=machines), commits: draw.percent(60) }
             } else if draw.percent(settings.reads) && draw.percent(30) {
-                OperationKind::ReadSession { partition, node: draw.within(1..=settings.nodes) }
+                OperationKind::ReadSession { partition, node: draw.within(1..=machines) }
             } else if draw.percent(settings.reads) {
                 OperationKind::Read {
                     partition,
-                    node: draw.within(1..=settings.nodes),
+                    node: draw.within(1..=machines),
                     linearizable: draw.percent(60),
                     back: draw.pick(&[0, 1, 10, 100]),
                 }
@@ -314,6 +326,9 @@ impl fmt::Display for Plan {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         for fault in &self.faults {
             writeln!(f, "  {fault}")?;
+        }
+        for change in &self.changes {
+            writeln!(f, "  {change}")?;
         }
         write!(f, "  {} operations; core {:?}, other nodes {:?}", self.operations.len(), self.core, self.outside)
     }

@@ -67,7 +67,7 @@ impl Client {
 
     /// Sends the pending records until they are answered.
     async fn send(&mut self, partition: u32, producer: &mut ProducerState, twice: bool) -> bool {
-        let nodes = self.run.cluster.nodes();
+        let nodes = self.run.machines();
         let route = (TOPIC.to_owned(), partition);
         let mut target = *self.routes.get(&route).unwrap_or(&nodes[self.session.0 as usize % nodes.len()]);
         let Some(PendingAppend { sent, since }) = producer.pending.take() else { return true };
@@ -161,16 +161,21 @@ impl Client {
         partition: u32,
         sequence: u64,
     ) -> (NodeId, Duration) {
-        let nodes = self.run.cluster.nodes();
+        let nodes = self.run.machines();
         let elsewhere = (nodes[(target as usize + attempt) % nodes.len()], PAUSE);
         let CallOutcome::Answered(Err(error)) = called else { return elsewhere };
         match error {
-            LogError::NotLeader { leader: Some(leader), .. } => (*leader, Duration::from_millis(2)),
-            LogError::NotHosted { replicas, .. } => (replicas[attempt % replicas.len()], Duration::from_millis(2)),
+            LogError::NotLeader { leader: Some(leader), .. } => {
+                (self.run.machine_of(*leader), Duration::from_millis(2))
+            }
+            LogError::NotHosted { replicas, .. } => {
+                (self.run.machine_of(replicas[attempt % replicas.len()]), Duration::from_millis(2))
+            }
             LogError::Busy { retry_after, .. } => (target, *retry_after),
             LogError::Unavailable(_) => (target, Duration::from_millis(10)),
             LogError::Full { node, .. } => {
-                *self.run.state().full.entry(*node).or_default() += 1;
+                let machine = self.run.machine_of(*node);
+                *self.run.state().full.entry(machine).or_default() += 1;
                 elsewhere
             }
             LogError::OutOfSequence { .. }
@@ -240,7 +245,7 @@ impl Client {
             return self.fetch_cursor(partition, node, name).await;
         }
         let route = (TOPIC.to_owned(), partition);
-        let nodes = self.run.cluster.nodes();
+        let nodes = self.run.machines();
         let target = *self.routes.get(&route).unwrap_or(&nodes[0]);
         let offset = self.known.get(&partition).copied().unwrap_or(0);
         let called = self.run.call(target, async move |log: Log<_>| {
@@ -260,7 +265,11 @@ impl Client {
                 false
             }
             CallOutcome::Answered(Err(LogError::NotLeader { leader: Some(leader), .. })) => {
-                self.routes.insert(route, leader);
+                self.routes.insert(route, self.run.machine_of(leader));
+                true
+            }
+            CallOutcome::Answered(Err(LogError::NotHosted { replicas, .. })) => {
+                self.routes.insert(route, self.run.machine_of(replicas[0]));
                 true
             }
             CallOutcome::Answered(Err(error @ (LogError::CursorFenced { .. } | LogError::TooMany { .. }))) => {

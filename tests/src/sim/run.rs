@@ -3,7 +3,7 @@ use super::{
     damage::DamagedNode,
     plan::SAFETY,
     settings::Settings,
-    tally::Tally,
+    tally::{Event, Tally},
     violation::{Invariant, Violation},
 };
 use crate::checker::{Append, Moment, Read, RecordId};
@@ -49,6 +49,14 @@ pub(super) struct RunState {
     /// Start and end of the times around faults, in which operations may fail.
     pub(super) windows: Vec<(Duration, Duration)>,
     pub(super) tally: Tally,
+    /// The machines whose nodes are members of the cluster, with the ids of these nodes.
+    pub(super) members: BTreeMap<NodeId, NodeId>,
+    /// Nodes that an operator has removed, or may have.
+    pub(super) leaving: BTreeSet<NodeId>,
+    /// Nodes that never run again: they have left the cluster, or lost their disk.
+    pub(super) gone: BTreeSet<NodeId>,
+    /// Machines whose nodes have left the cluster.
+    pub(super) removed: BTreeSet<NodeId>,
     /// Appends refused because the disk was full, by node.
     pub(super) full: BTreeMap<NodeId, u64>,
     /// The node whose WAL was damaged.
@@ -105,7 +113,9 @@ pub(super) enum CallOutcome<T> {
 impl Run {
     pub(super) fn new(settings: Settings, cluster: SimCluster) -> Arc<Self> {
         let began = cluster.sim().elapsed();
-        Arc::new(Run { settings, cluster, began, state: Mutex::default() })
+        let members = (1..=settings.nodes).map(|machine| (machine, machine)).collect();
+        let state = Mutex::new(RunState { members, ..RunState::default() });
+        Arc::new(Run { settings, cluster, began, state })
     }
 
     pub(super) fn sim(&self) -> &Sim {
@@ -114,6 +124,35 @@ impl Run {
 
     pub(super) fn state(&self) -> MutexGuard<'_, RunState> {
         self.state.lock().expect("bookkeeping does not panic")
+    }
+
+    /// The machines whose nodes are members of the cluster. Faults and clients use only these.
+    pub(super) fn machines(&self) -> Vec<NodeId> {
+        self.state().members.keys().copied().collect()
+    }
+
+    /// The machine itself, or another one if its node is no member.
+    pub(super) fn member_near(&self, machine: NodeId) -> NodeId {
+        let machines = self.machines();
+        if machines.contains(&machine) { machine } else { machines[machine as usize % machines.len()] }
+    }
+
+    /// The machine of a node, or any if the node has left.
+    pub(super) fn machine_of(&self, node: NodeId) -> NodeId {
+        let found = self.state().members.iter().find(|(_, member)| **member == node).map(|(machine, _)| *machine);
+        found.unwrap_or_else(|| self.member_near(node))
+    }
+
+    /// Records that a node has left the cluster. Returns whether it may: an operator must have removed it.
+    pub(super) fn note_removed(&self, machine: NodeId) -> bool {
+        let mut state = self.state();
+        let node = state.members.get(&machine).copied().filter(|node| state.leaving.contains(node));
+        let Some(node) = node else { return false };
+        state.members.remove(&machine);
+        state.gone.insert(node);
+        state.removed.insert(machine);
+        state.tally.note(Event::Removed, 1);
+        true
     }
 
     /// Time since the cluster was ready.

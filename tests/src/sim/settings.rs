@@ -76,6 +76,8 @@ pub struct Settings {
     pub subscriptions: u64,
     /// Number of topics created during the run. Some of them are deleted.
     pub topics: u64,
+    /// Number of machines that can join during the run. 0 in most runs, in which the members do not change.
+    pub spares: u64,
     /// Whether the main topic has a key index, and its records have keys.
     pub key_index: bool,
     /// A planted bug of the simulated disks. Never drawn from the seed.
@@ -101,7 +103,7 @@ impl Settings {
         if kinds.is_empty() {
             kinds.push(draw.pick(&allowed));
         }
-        Settings {
+        let mut settings = Settings {
             seed,
             nodes,
             partitions,
@@ -119,8 +121,30 @@ impl Settings {
             key_index: draw.percent(50),
             subscriptions: draw.pick(&[0, 2, 6]),
             topics: draw.pick(&[0, 0, 1, 4]),
+            spares: 0,
             bug: None,
+        };
+        settings.draw_spares();
+        settings
+    }
+
+    /// Lets the members change in some of the runs in which there is time to move all replicas, several times.
+    fn draw_spares(&mut self) {
+        let mut draw = SeededRng::named(self.seed, "members");
+        if self.nodes < 3 || self.partitions > 4 || self.topics > 1 || !draw.percent(40) {
+            return;
         }
+        self.spares = draw.within(1..=3);
+        // A damaged node would never be complete again.
+        self.kinds.retain(|kind| !kind.is_damage());
+        if self.kinds.is_empty() {
+            self.kinds.push(FaultKind::Kill);
+        }
+    }
+
+    /// Number of machines, with the spare ones.
+    pub(super) fn machines(&self) -> u64 {
+        self.nodes + self.spares
     }
 
     /// Applies the settings to the configuration of a node.
@@ -186,7 +210,7 @@ impl fmt::Display for Settings {
         let checkpoint_interval = self.timing.checkpoint_interval;
         writeln!(
             f,
-            "  {} nodes, {} partitions of {} replicas, {} clients with pauses of {:?}, {} % reads, {} % of appends conditional, {} % of others numbered, {} % cursors, key index {}, {} subscriptions, {} more topics",
+            "  {} nodes, {} partitions of {} replicas, {} clients with pauses of {:?}, {} % reads, {} % of appends conditional, {} % of others numbered, {} % cursors, key index {}, {} subscriptions, {} more topics, {} spare machines",
             self.nodes,
             self.partitions,
             self.replication,
@@ -198,7 +222,8 @@ impl fmt::Display for Settings {
             self.cursors,
             self.key_index,
             self.subscriptions,
-            self.topics
+            self.topics,
+            self.spares
         )?;
         writeln!(
             f,

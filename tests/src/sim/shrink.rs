@@ -1,14 +1,15 @@
 //! Shrinks a failing plan.
 use super::{FailedRun, Plan, run_plan};
 
-/// Removes faults and then operations in smaller and smaller pieces, with at most `runs` runs. The result breaks the
-/// same [`Invariant`](super::Invariant), because a violation of another one may be another defect, or only show that
-/// little is left of the run. `tell` gets a line for every step.
+/// Removes faults, changes of the members and then operations in smaller and smaller pieces, with at most `runs` runs.
+/// The result breaks the same [`Invariant`](super::Invariant), because a violation of another one may be another
+/// defect, or only show that little is left of the run. `tell` gets a line for every step.
 pub fn shrink(failed: FailedRun, runs: u32, tell: impl FnMut(&str)) -> FailedRun {
     let mut shrinker = Shrinker { best: failed, runs, tell };
     loop {
         let before = size(&shrinker.best.plan);
         shrinker.thin(|plan| &mut plan.faults);
+        shrinker.thin(|plan| &mut plan.changes);
         shrinker.thin(|plan| &mut plan.operations);
         if size(&shrinker.best.plan) == before || shrinker.runs == 0 {
             return shrinker.best;
@@ -17,7 +18,7 @@ pub fn shrink(failed: FailedRun, runs: u32, tell: impl FnMut(&str)) -> FailedRun
 }
 
 fn size(plan: &Plan) -> usize {
-    plan.faults.len() + plan.operations.len()
+    plan.faults.len() + plan.changes.len() + plan.operations.len()
 }
 
 struct Shrinker<T> {
@@ -58,10 +59,11 @@ impl<T: FnMut(&str)> Shrinker<T> {
             return false;
         }
         self.best = *failed;
-        let Plan { faults, operations, .. } = &self.best.plan;
+        let Plan { faults, changes, operations, .. } = &self.best.plan;
         let violation = self.best.violation.to_string();
         let what = violation.lines().next().unwrap_or_default();
-        (self.tell)(&format!("{} faults, {} operations: {what}", faults.len(), operations.len()));
+        let (faults, changes, operations) = (faults.len(), changes.len(), operations.len());
+        (self.tell)(&format!("{faults} faults, {changes} changes of members, {operations} operations: {what}"));
         true
     }
 }

@@ -99,11 +99,23 @@ pub enum Event {
     CursorFetched,
     /// Reads with session consistency.
     SessionRead,
+    /// Spare machines that joined.
+    Joined,
+    /// Machines that lost their disk and joined again.
+    Replaced,
+    /// Nodes that left the cluster.
+    Removed,
+    /// Nodes that were about to leave, and were kept.
+    Kept,
+    /// Changes of the number of replicas.
+    Altered,
+    /// Partitions whose voters changed.
+    Reassigned,
 }
 
 impl Event {
     /// All events.
-    pub const ALL: [Event; 28] = [
+    pub const ALL: [Event; 34] = [
         Event::Acknowledged,
         Event::Refused,
         Event::Unknown,
@@ -132,7 +144,26 @@ impl Event {
         Event::CursorCommitted,
         Event::CursorFetched,
         Event::SessionRead,
+        Event::Joined,
+        Event::Replaced,
+        Event::Removed,
+        Event::Kept,
+        Event::Altered,
+        Event::Reassigned,
     ];
+
+    /// Changes of the members. Only some runs have them.
+    const CHANGES: [Event; 5] = [Event::Joined, Event::Replaced, Event::Removed, Event::Kept, Event::Altered];
+
+    /// Number of runs that together must have had the event. `None`: it is too rare, because no other fault may happen
+    /// at the same time.
+    fn needed_runs(self) -> Option<u64> {
+        match self {
+            Event::Deposed => None,
+            event if Event::CHANGES.contains(&event) => Some(10 * MANY),
+            _ => Some(MANY),
+        }
+    }
 }
 
 /// Counters of one run, or of many.
@@ -149,6 +180,8 @@ pub struct Tally {
 pub(super) struct TallyExpectation {
     /// There is enough time for a checkpoint.
     pub(super) checkpoints: bool,
+    /// The plan has changes of the members.
+    pub(super) changes: bool,
 }
 
 impl Tally {
@@ -204,6 +237,9 @@ impl Tally {
         if done * 10 < quiet * 9 {
             return fail(format!("only {done} of {quiet} operations outside of faults succeeded"));
         }
+        if expected.changes && Event::CHANGES.iter().all(|event| self.of(*event) == 0) {
+            return fail("changes of the members were planned, but none was completed".into());
+        }
         let implied = [
             (Event::Committed, true, "nothing was committed"),
             (Event::DisksRead, true, "no disk was read"),
@@ -214,6 +250,7 @@ impl Tally {
                 self.of(Event::Outgrown) > 0,
                 "more than a segment was written, but no new one was started",
             ),
+            (Event::Reassigned, self.of(Event::Joined) > 0, "a node joined, but no partition changed its voters"),
             (Event::Checkpoint, expected.checkpoints, "there was time for a checkpoint, but there is none"),
             (Event::Restored, self.of(Event::Checkpoint) > 0, "there were checkpoints, but no start used one"),
         ];
@@ -230,8 +267,7 @@ impl Tally {
             .into_iter()
             .filter(|kind| self.fault_counts(*kind).effective == 0)
             .map(|kind| format!("{kind:?}"));
-        // Deposed leaders are rare, because no other fault may happen at the same time.
-        let demanded = Event::ALL.into_iter().filter(|event| *event != Event::Deposed);
+        let demanded = Event::ALL.into_iter().filter(|event| event.needed_runs().is_some_and(|runs| self.runs >= runs));
         let unseen = demanded.filter(|event| self.of(*event) == 0).map(|event| format!("{event:?}"));
         unmet.chain(unseen).collect()
     }

@@ -5,7 +5,7 @@ use super::{
     violation::Invariant,
 };
 
-const NOTHING: TallyExpectation = TallyExpectation { checkpoints: false };
+const NOTHING: TallyExpectation = TallyExpectation { checkpoints: false, changes: false };
 
 /// A minimal valid run.
 fn sound() -> Tally {
@@ -69,7 +69,18 @@ fn missing_consequence_of_an_event_makes_a_run_vacuous() {
         tally.note(effect, 1);
         assert_eq!(tally.judge(NOTHING), Ok(()), "{cause:?}");
     }
-    is_vacuous(&sound(), TallyExpectation { checkpoints: true }, "time for a checkpoint");
+    is_vacuous(&sound(), TallyExpectation { checkpoints: true, ..NOTHING }, "time for a checkpoint");
+}
+
+#[test]
+fn run_without_its_planned_member_changes_is_vacuous() {
+    let expected = TallyExpectation { changes: true, ..NOTHING };
+    is_vacuous(&sound(), expected, "none was completed");
+    let mut tally = sound();
+    tally.note(Event::Joined, 1);
+    is_vacuous(&tally, expected, "no partition changed its voters");
+    tally.note(Event::Reassigned, 1);
+    assert_eq!(tally.judge(expected), Ok(()));
 }
 
 #[test]
@@ -83,6 +94,11 @@ fn many_runs_must_have_had_every_event() {
     assert_eq!(tally.missing(), Vec::<String>::new());
     tally.fault_counts_mut(FaultKind::LateRequests).effective = 0;
     assert_eq!(tally.missing(), ["LateRequests"]);
+    // Few runs change the members.
+    tally.events.remove(&Event::Kept);
+    assert_eq!(tally.missing(), ["LateRequests"]);
+    tally.runs = 10 * MANY;
+    assert_eq!(tally.missing(), ["LateRequests", "Kept"]);
     tally.runs = MANY - 1;
     assert!(tally.missing().is_empty(), "too few runs");
 

@@ -24,7 +24,7 @@ impl Client {
     }
 
     async fn make_topic(&mut self, name: &str, partitions: u32) -> bool {
-        let nodes = self.run.cluster.nodes();
+        let nodes = self.run.machines();
         let mut turn = self.session.0 as usize;
         while !self.run.is_over() {
             let node = nodes[turn % nodes.len()];
@@ -46,7 +46,7 @@ impl Client {
         if !self.make_topic(&name, 1).await {
             return false;
         }
-        let nodes = self.run.cluster.nodes();
+        let nodes = self.run.machines();
         for node in nodes.iter().cycle().take(3 * nodes.len()) {
             let topic = name.clone();
             let appended = self

@@ -19,7 +19,7 @@ const TIME_FOR_CHECKPOINTS: Duration = Duration::from_secs(10);
 pub(super) async fn dump(run: &Arc<Run>) -> Result<FinalLogs, Violation> {
     let mut logs = FinalLogs::new();
     for (name, topic, partition) in all_partitions(run) {
-        for node in run.cluster.nodes() {
+        for node in run.machines() {
             let damaged = run.state().is_damaged(node);
             let topic_name = name.clone();
             let dumped = run.call(node, async move |log: Log<SimWorld>| read_all(&log, &topic_name, partition).await);
@@ -110,7 +110,7 @@ pub(super) fn judge(run: &Run, logs: FinalLogs, watch: &Watch, plan: &Plan) -> R
     let outside = |at: &Duration| state.windows.iter().all(|(from, to)| at < from || at > to);
     let quiet: Vec<bool> = state.operations.iter().filter(|(at, _)| outside(at)).map(|(_, done)| *done).collect();
     let full = state.full.values().sum();
-    let unsynced = run.cluster.nodes().into_iter().map(|node| run.sim().node_stats(node).unsynced_sectors).sum();
+    let unsynced = state.members.keys().map(|node| run.sim().node_stats(*node).unsynced_sectors).sum();
     let tally = &mut state.tally;
     for fault in &plan.faults {
         tally.fault_counts_mut(fault.kind).planned += 1;
@@ -127,6 +127,9 @@ pub(super) fn judge(run: &Run, logs: FinalLogs, watch: &Watch, plan: &Plan) -> R
     ];
     counts.into_iter().for_each(|(event, times)| tally.note(event, times));
     tally.runs = 1;
-    tally.judge(TallyExpectation { checkpoints: run.settings.timing.checkpoint_interval <= TIME_FOR_CHECKPOINTS })?;
+    tally.judge(TallyExpectation {
+        checkpoints: run.settings.timing.checkpoint_interval <= TIME_FOR_CHECKPOINTS,
+        changes: !plan.changes.is_empty(),
+    })?;
     Ok(tally.clone())
 }

@@ -21,9 +21,16 @@ pub enum Invariant {
     Halts,
     /// A fault has its direct effect, such as a dead process.
     FaultsWork,
-    /// Committed entries are durable on a majority, and no durable entry has a later term than the vote on the same
-    /// disk.
+    /// Committed entries are durable on a majority of the voters, and no durable entry has a later term than the vote
+    /// on the same disk.
     Durable,
+    /// No two leaders could be elected by different nodes, and a node gets a vote only when it has caught up.
+    Voters,
+    /// A node has one data directory, its id is never used again, and all replicas of a partition have the same first
+    /// entry.
+    Identity,
+    /// Changes of the members are completed in time, and then nothing moves.
+    Members,
     /// A damaged WAL is refused and left unchanged, or opens with every committed entry.
     Damage,
     /// Answers are correct: a subscription has no gaps, and a conditional append is at its offset.

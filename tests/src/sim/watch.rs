@@ -3,11 +3,14 @@
 //! - A partition has at most one leader per term.
 //! - Logs are equal up to the commit: each replica has the entries that the first replica committed.
 //! - Term, durable vote and commit never decrease, and a node votes once in a term.
-//! - Groups stop and nodes halt only because of a fault.
+//! - Groups stop and nodes halt only because of a fault, or because the node has left the cluster.
 //! - A damaged node has everything that was committed and durable on it, or does not run.
-//! - Newly committed entries are durable on a majority. The WALs are asked first, then the disks are read.
+//! - Newly committed entries are durable on a majority. While the members of a partition change, no replica without
+//!   them can be elected, and no two leaders by different nodes ([`super::quorums`]). The WALs are asked first, then
+//!   the disks are read.
 use super::{
     damage,
+    group::Group,
     run::Run,
     tally::Event,
     violation::{CheckResult, Invariant, Violation},
@@ -16,21 +19,23 @@ use corduroy_log::{
     Log,
     testing::{Probe, SimWorld},
     topic::{LogId, NodeId, PartitionId, Term, Vote},
+    world::Halt,
 };
 use std::{collections::BTreeMap, sync::Arc};
 
 /// Interval between listings of a node's partitions, in checks.
 const RELIST: u64 = 16;
 
-/// The observed state of the cluster.
+/// The observed state of the cluster. Nodes have the ids that the cluster gave them, so a machine with a new disk is
+/// another node.
 pub(super) struct Watch {
     pub(super) run: Arc<Run>,
     looks: u64,
     nodes: BTreeMap<NodeId, ObservedNode>,
     pub(super) partitions: BTreeMap<PartitionId, Group>,
     votes: BTreeMap<(NodeId, PartitionId), Vote>,
-    /// The last durable entry of each replica.
-    durable: BTreeMap<(NodeId, PartitionId), LogId>,
+    /// The incarnation of each node's data directory.
+    pub(super) incarnations: BTreeMap<NodeId, [u8; 16]>,
 }
 
 /// A node since its last start.
@@ -49,18 +54,6 @@ struct Replica {
     committed: Option<LogId>,
 }
 
-/// A partition, over all nodes and their restarts.
-#[derive(Default)]
-pub(super) struct Group {
-    pub(super) name: String,
-    pub(super) voters: Vec<NodeId>,
-    leaders: BTreeMap<Term, NodeId>,
-    /// The term of each committed entry.
-    pub(super) committed: Vec<Term>,
-    /// Number of entries that are known to be durable on a majority.
-    majority: usize,
-}
-
 impl Watch {
     pub(super) fn new(run: &Arc<Run>) -> Self {
         Watch {
@@ -69,7 +62,7 @@ impl Watch {
             nodes: BTreeMap::new(),
             partitions: BTreeMap::new(),
             votes: BTreeMap::new(),
-            durable: BTreeMap::new(),
+            incarnations: BTreeMap::new(),
         }
     }
 
@@ -80,75 +73,68 @@ impl Watch {
             (leaders + group.leaders.len(), committed + group.committed.len())
         });
         let moved = self.partitions.values().filter(|group| led_by(group) > 1).count();
+        let reassigned = self.partitions.values().filter(|group| group.memberships() > 1).count();
         let tally = &mut self.run.state().tally;
         tally.note(Event::Leadership, leaders as u64);
         tally.note(Event::Committed, committed as u64);
         tally.note(Event::Moved, moved as u64);
+        tally.note(Event::Reassigned, reassigned as u64);
     }
 
     /// Checks every running replica.
     pub(super) fn check(&mut self) {
         self.looks += 1;
         let run = self.run.clone();
-        for node in run.cluster.nodes() {
-            let Some(log) = run.cluster.log(node) else {
-                let Some(halt) = run.sim().halted(node) else { continue };
-                let (may_halt, damaged, lost) = {
-                    let state = run.state();
-                    (state.may_halt.contains(&node), state.is_damaged(node), state.is_lost(node))
-                };
-                if damaged && !lost && !may_halt {
-                    damage::check_refusal(&run, node, &halt, None);
-                } else if !damaged && !may_halt {
-                    run.fail(Invariant::Halts, format_args!("node {node} halted without a fault: {halt}"));
+        for machine in run.machines() {
+            let Some(log) = run.cluster.log(machine) else {
+                if let Some(halt) = run.sim().halted(machine) {
+                    check_halt(&run, machine, &halt);
                 }
                 continue;
             };
+            let node = log.node();
             let known = self.nodes.get(&node).is_some_and(|watched| watched.boot_epoch == log.boot_epoch());
             if !known || self.looks.is_multiple_of(RELIST) {
-                self.list(node, &log);
+                self.list(&log);
             }
             let Some(mut watched) = self.nodes.remove(&node) else { continue };
             for (probe, replica) in &mut watched.replicas {
-                if let Err(Violation { invariant, detail }) = self.check_replica(node, probe, replica) {
+                if let Err(Violation { invariant, detail }) = self.check_replica(&log, probe, replica) {
                     run.fail(invariant, format_args!("{} on node {node}: {detail}", probe.name()));
                 }
             }
             self.nodes.insert(node, watched);
         }
         // A node that has died or was not listed yet may have more entries than observed. Its disk shows them.
-        if !self.is_on_majorities() {
+        if !self.looks_safe() {
             self.read_disks();
         }
     }
 
-    /// Whether all newly committed entries were observed to be durable on a majority. Each entry is checked only once.
-    fn is_on_majorities(&mut self) -> bool {
+    /// Whether the observed logs show that committed entries cannot be lost. Checks only partitions with new entries or
+    /// members.
+    fn looks_safe(&mut self) -> bool {
+        let absent = self.run.state().gone.clone();
         let mut all = true;
-        for (id, group) in &mut self.partitions {
-            let newly = std::mem::replace(&mut group.majority, group.committed.len()) < group.committed.len();
-            let Some(&term) = group.committed.last().filter(|_| newly) else { continue };
-            let newest = LogId { term, index: group.committed.len() as u64 - 1 };
-            let has = |voter: &&NodeId| {
-                let last = self.durable.get(&(**voter, *id));
-                last.is_some_and(|last| last.index >= newest.index && last.term >= newest.term)
-            };
-            all &= group.voters.iter().filter(has).count() > group.voters.len() / 2;
+        for group in self.partitions.values_mut() {
+            if group.has_news() {
+                all &= group.looks_safe(&absent);
+            }
         }
         all
     }
 
     /// Lists the partitions of all running nodes.
     pub(super) fn list_all(&mut self) {
-        for node in self.run.cluster.nodes() {
-            if let Some(log) = self.run.cluster.log(node) {
-                self.list(node, &log);
+        for machine in self.run.machines() {
+            if let Some(log) = self.run.cluster.log(machine) {
+                self.list(&log);
             }
         }
     }
 
-    fn list(&mut self, node: NodeId, log: &Log<SimWorld>) {
-        let (boot_epoch, stats) = (log.boot_epoch(), log.wal_stats());
+    fn list(&mut self, log: &Log<SimWorld>) {
+        let (node, boot_epoch, stats) = (log.node(), log.boot_epoch(), log.wal_stats());
         let before = self.nodes.remove(&node).filter(|watched| watched.boot_epoch == boot_epoch);
         let (segment, bytes) = before.as_ref().map_or((stats.segment, 0), |watched| (watched.segment, watched.bytes));
         let mut known: BTreeMap<PartitionId, Replica> = before
@@ -163,9 +149,8 @@ impl Watch {
         let mut replicas = Vec::new();
         for partition in log.partitions() {
             let group = self.partitions.entry(partition.id()).or_default();
-            if group.voters.is_empty() {
+            if group.name.is_empty() {
                 group.name = partition.name();
-                group.voters = partition.info().replicas;
             }
             let replica = known.remove(&partition.id());
             let probe = Probe::new(partition);
@@ -178,8 +163,9 @@ impl Watch {
         self.nodes.insert(node, ObservedNode { boot_epoch, segment: stats.segment, bytes: stats.bytes, replicas });
     }
 
-    fn check_replica(&mut self, node: NodeId, probe: &Probe, replica: &mut Replica) -> CheckResult {
+    fn check_replica(&mut self, log: &Log<SimWorld>, probe: &Probe, replica: &mut Replica) -> CheckResult {
         let wrong = |invariant, what: String| Err(Violation::new(invariant, what));
+        let node = log.node();
         let glimpse = probe.status();
         let group = self.partitions.entry(probe.id()).or_default();
         if let Some(term) = glimpse.leader_term {
@@ -197,7 +183,14 @@ impl Watch {
         }
         replica.term = glimpse.term;
         if let Some(last) = probe.last_durable() {
-            self.durable.insert((node, probe.id()), last);
+            group.logs.entry(node).or_default().last = Some(last);
+        }
+        // In most runs the members never change.
+        let is_known = group.logs.get(&node).is_some_and(|log| log.membership.is_some());
+        if (self.run.settings.spares > 0 || !is_known)
+            && let Some((entry, voters)) = probe.membership()
+        {
+            group.note_membership(node, entry, voters);
         }
         let vote = probe.vote();
         if let (None, Some(before)) = (vote, self.votes.get(&(node, probe.id()))) {
@@ -243,15 +236,28 @@ impl Watch {
             }
         }
         replica.committed = Some(committed);
-        // A group also stops when its topic is deleted. Then the node no longer hosts it.
-        let hosted = || {
-            let log = self.run.cluster.log(node);
-            log.is_some_and(|log| log.partitions().iter().any(|partition| partition.id() == probe.id()))
-        };
+        // A group also stops when its topic is deleted, or its replica moves away. Then the node no longer hosts it.
+        let hosted = || log.partitions().iter().any(|partition| partition.id() == probe.id());
         let damaged = self.run.state().is_damaged(node);
-        if glimpse.stopped && !damaged && self.run.sim().is_alive(node) && hosted() {
+        if glimpse.stopped && !damaged && hosted() {
             return wrong(Invariant::GroupsRun, "the group has stopped".into());
         }
         Ok(())
+    }
+}
+
+/// Checks the reason for which a node has halted. One that has left the cluster is no longer watched.
+fn check_halt(run: &Run, machine: NodeId, halt: &Halt) {
+    if matches!(halt, Halt::Removed(_)) && run.note_removed(machine) {
+        return;
+    }
+    let (may_halt, damaged, lost) = {
+        let state = run.state();
+        (state.may_halt.contains(&machine), state.is_damaged(machine), state.is_lost(machine))
+    };
+    if damaged && !lost && !may_halt {
+        damage::check_refusal(run, machine, halt, None);
+    } else if !damaged && !may_halt {
+        run.fail(Invariant::Halts, format_args!("node {machine} halted without a fault: {halt}"));
     }
 }

@@ -14,15 +14,15 @@
 //! at its offset, and every other record at most once.
 
 mod round;
-mod writer;
 
-use self::{round::Round, writer::Writers};
+use self::round::Round;
 use super::{
     DataArgs, Report,
     cluster::Cluster,
     latencies::Latencies,
     record_check::{RecordErrors, check_records},
     targets::{self, read_back},
+    writer::Writers,
 };
 use corduroy_cli::exit::Failure;
 use serde::Serialize;

@@ -1,6 +1,6 @@
 //! One failover: stops a node, measures the interruption, and restarts the node.
-use super::{StopMethod, writer::Writers};
-use crate::suite::{cluster::Cluster, elections, gap, leaders::Leaders, targets};
+use super::StopMethod;
+use crate::suite::{cluster::Cluster, elections, gap, leaders::Leaders, targets, writer::Writers};
 use corduroy_cli::exit::Failure;
 use corduroy_client::Admin;
 use std::{

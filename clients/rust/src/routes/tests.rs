@@ -38,6 +38,29 @@ fn nodes_replicas_and_partitions_are_learned() {
 }
 
 #[test]
+fn list_of_nodes_is_replaced_by_the_last_complete_report() {
+    let routes = Routes::new(vec!["lost:1".into(), address(1)]);
+    let report = |nodes: &[(u64, &str)]| {
+        let nodes = nodes.iter().map(|(id, grpc)| NodeEndpoint { id: *id, grpc: (*grpc).to_owned() }).collect();
+        routes.learn("", &Topology { nodes, partitions: Vec::new() }, &address(1));
+        routes.endpoints()
+    };
+    assert_eq!(report(&[(1, "node-1:1"), (2, "")]), ["lost:1", "node-1:1"], "the address of node 2 is missing");
+    assert_eq!(report(&[(1, "node-1:1"), (2, "node-2:1")]), ["node-1:1", "node-2:1"]);
+    assert_eq!(report(&[(2, "node-2:1"), (4, "node-4:1")]), ["node-2:1", "node-4:1"]);
+    assert_eq!(report(&[]), ["node-2:1", "node-4:1"]);
+}
+
+#[test]
+fn configured_address_is_tried_after_a_round_of_failures() {
+    let routes = Routes::new(vec!["lost:1".into(), address(1)]);
+    routes.learn("", &topology(1, 5), &address(1));
+    let tried = |failures: [usize; 4]| BTreeSet::from(failures.map(|count| routes.next_endpoint(count)));
+    assert_eq!(tried([0, 1, 2, 0]), BTreeSet::from([1, 2, 3].map(address)));
+    assert_eq!(tried([3, 4, 5, 6]), BTreeSet::from(["lost:1".into(), address(1), address(2), address(3)]));
+}
+
+#[test]
 fn leader_report_with_the_higher_term_wins() {
     let routes = routes();
     assert_eq!(routes.leader(TOPIC, 0, None), Some(leader(1, 5)));

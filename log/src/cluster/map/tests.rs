@@ -1,5 +1,5 @@
 use super::*;
-use crate::world::Timestamp;
+use proptest::prelude::*;
 
 fn created(name: &str, request: &'static str) -> Event {
     let partitions = vec![pb::PartitionPlacement { replicas: vec![1, 2, 3] }];
@@ -66,6 +66,216 @@ fn format_rises_with_slowest_node_and_never_falls() {
     }
     map.apply(7, knows(2, 1));
     assert_eq!((map.common_format([1, 2]), map.format), (Format::FIRST, Format(2)));
+}
+
+fn joined(incarnation: &'static str, replaces: NodeId) -> Event {
+    let Event::NodeRegistered(node) = registered(0, incarnation, "d:1") else { unreachable!("it is a registration") };
+    Event::NodeJoined(pb::NodeJoined { node: Some(node), replaces, least_id: 4 })
+}
+
+fn leaves(id: NodeId) -> Event {
+    Event::NodeLeaves(pb::NodeLeaves { id })
+}
+
+fn removed(id: NodeId) -> Event {
+    Event::NodeRemoved(pb::NodeRemoved { id, time: 7 })
+}
+
+/// A plan for the only partition of the topic that was created at offset 3.
+fn planned(replicas: &[NodeId], replaces: Offset) -> Event {
+    Event::PartitionPlanned(pb::PartitionPlanned { topic_id: 4, partition: 0, replicas: replicas.to_vec(), replaces })
+}
+
+fn placed(version: Offset) -> Event {
+    Event::PartitionPlaced(pb::PartitionPlaced { topic_id: 4, partition: 0, version })
+}
+
+/// Nodes 1 to 3, with a replica of `order/0` each, and then these events, from offset 4 on.
+fn map_after(events: impl IntoIterator<Item = Event>) -> Map {
+    let mut map = Map::default();
+    let first = [registered(1, "one", "a:1"), registered(2, "two", "b:1"), registered(3, "three", "c:1")];
+    for event in first.into_iter().chain([created("order", "a")]).chain(events) {
+        map.apply(map.next, event);
+    }
+    map
+}
+
+#[test]
+fn node_that_joins_twice_gets_one_id() {
+    let map = map_after([joined("four", 0), joined("four", 3), joined("five", 0)]);
+    assert_eq!(map.nodes.keys().copied().collect::<Vec<_>>(), [1, 2, 3, 4, 5]);
+    assert_eq!((map.nodes[&4].id, map.node_with(b"four"), map.node_with(b"six")), (4, Some(4), None));
+    assert!(map.departing.is_empty(), "the second event changes nothing");
+    assert_eq!(map.joined, BTreeSet::from([4, 5]));
+}
+
+#[test]
+fn id_of_removed_node_is_never_used_again() {
+    let again = [joined("four", 0), registered(4, "four", "e:1"), joined("five", 0)];
+    let map = map_after([joined("four", 0), leaves(4), removed(4)].into_iter().chain(again));
+    assert_eq!(map.nodes.keys().copied().collect::<Vec<_>>(), [1, 2, 3, 5]);
+    assert_eq!((map.removed.get(&4), map.node_with(b"four")), (Some(&Timestamp(7)), Some(4)));
+}
+
+#[test]
+fn first_registration_replaces_placeholder() {
+    let map = map_after([registered(5, "", "e:1"), registered(5, "five", "e:2"), registered(5, "", "e:3")]);
+    assert_eq!((&map.nodes[&5].peer[..], map.node_with(b"")), ("e:2", None));
+}
+
+#[test]
+fn newcomer_replaces_member_only_once() {
+    let map = map_after([leaves(3), joined("four", 3), joined("five", 3), leaves(3)]);
+    assert_eq!(map.departing, BTreeMap::from([(3, Departure::Replaced(4))]));
+    let map = map_after([joined("four", 3), Event::NodeStays(pb::NodeStays { id: 3 })]);
+    assert_eq!(map.departing, BTreeMap::from([(3, Departure::Replaced(4))]), "its address is in use");
+}
+
+#[test]
+fn nodes_leave_one_at_a_time_and_never_all() {
+    let stays = |id| Event::NodeStays(pb::NodeStays { id });
+    assert_eq!(map_after([leaves(1), leaves(2), leaves(9)]).departing, BTreeMap::from([(1, Departure::Leaving)]));
+    let map = map_after([leaves(1), stays(2), stays(1), leaves(2)]);
+    assert_eq!(map.departing, BTreeMap::from([(2, Departure::Leaving)]));
+    let mut map = Map::default();
+    map.apply(0, registered(1, "one", "a:1"));
+    map.apply(1, leaves(1));
+    assert!(map.departing.is_empty());
+}
+
+/// The removal of a node may have been proposed before something else was decided.
+#[test]
+fn node_that_is_needed_again_is_not_removed() {
+    let stays = Event::NodeStays(pb::NodeStays { id: 4 });
+    for (events, is_removed) in [
+        (vec![leaves(4), removed(4)], true),
+        (vec![removed(4)], false),
+        (vec![leaves(4), stays, removed(4)], false),
+        (vec![leaves(4), planned(&[1, 2, 4], 0), removed(4)], false),
+        (vec![planned(&[1, 2, 4], 0), leaves(4), planned(&[1, 2, 3], 5), removed(4)], false),
+        (vec![planned(&[1, 2, 4], 0), leaves(4), planned(&[1, 2, 3], 5), placed(7), removed(4)], true),
+    ] {
+        let map = map_after([joined("four", 0)].into_iter().chain(events.clone()));
+        assert_eq!(map.removed.contains_key(&4), is_removed, "{events:?}");
+    }
+}
+
+/// Each row: events, then the replicas of `order/0`, its target and its hosts.
+#[test]
+fn late_plan_or_placement_is_ignored() {
+    let all = [1, 2, 3, 4, 5];
+    for (events, replicas, target, hosts) in [
+        (vec![planned(&[1, 2, 4], 0)], [1, 2, 3], Some([1, 2, 4]), &[1, 2, 3, 4][..]),
+        (vec![planned(&[1, 2, 4], 0), placed(6)], [1, 2, 4], None, &[1, 2, 4]),
+        (vec![planned(&[1, 2, 4], 0), placed(6), placed(6)], [1, 2, 4], None, &[1, 2, 4]),
+        // The second planner did not know the first plan.
+        (vec![planned(&[1, 2, 4], 0), planned(&[1, 2, 5], 0)], [1, 2, 3], Some([1, 2, 4]), &[1, 2, 3, 4]),
+        (vec![planned(&[1, 2, 4], 0), planned(&[1, 2, 5], 6)], [1, 2, 3], Some([1, 2, 5]), &all),
+        (vec![planned(&[1, 2, 4], 0), planned(&[1, 2, 5], 6), placed(6)], [1, 2, 3], Some([1, 2, 5]), &all),
+        (vec![planned(&[1, 2, 4], 0), planned(&[1, 2, 5], 6), placed(7)], [1, 2, 5], None, &[1, 2, 5]),
+        // Back to where the replicas were. Some may have moved already.
+        (vec![planned(&[1, 2, 4], 0), planned(&[1, 2, 3], 6)], [1, 2, 3], Some([1, 2, 3]), &[1, 2, 3, 4]),
+        (vec![planned(&[1, 2, 3], 0)], [1, 2, 3], None, &[1, 2, 3]),
+        (vec![planned(&[1, 2, 9], 0)], [1, 2, 3], None, &[1, 2, 3]),
+        (vec![planned(&[1, 2, 2], 0)], [1, 2, 3], None, &[1, 2, 3]),
+        (vec![planned(&[], 0)], [1, 2, 3], None, &[1, 2, 3]),
+    ] {
+        let map = map_after([joined("four", 0), joined("five", 0)].into_iter().chain(events.clone()));
+        let plan = &map.topics["order"].partitions[0];
+        let expected = (&replicas[..], target.as_ref().map(|target| &target[..]), BTreeSet::from_iter(hosts.to_vec()));
+        assert_eq!((&plan.replicas[..], plan.target.as_deref(), plan.hosts.clone()), expected, "{events:?}");
+        assert_eq!(plan.founders, [1, 2, 3], "{events:?}");
+    }
+}
+
+#[test]
+fn topic_on_removed_node_is_not_created() {
+    let deleted = Event::TopicDeleted(pb::TopicDeleted { name: "order".into(), ..Default::default() });
+    let map = map_after([deleted, leaves(3), removed(3), created("order", "b")]);
+    assert!(map.removed.contains_key(&3) && map.topics.is_empty());
+}
+
+#[test]
+fn replication_of_topic_is_altered() {
+    let altered = |name: &str, replication| Event::TopicAltered(pb::TopicAltered { name: name.into(), replication });
+    let map = map_after([altered("order", 2), altered("order", 0), altered("stock", 1)]);
+    assert_eq!((map.topics["order"].replication, map.topics.len()), (2, 1));
+}
+
+#[test]
+fn replaced_node_does_not_hold_back_format() {
+    let newcomer = pb::NodeRegistered { incarnation: Bytes::from_static(b"four"), format: 3, ..Default::default() };
+    let joined = Event::NodeJoined(pb::NodeJoined { node: Some(newcomer), replaces: 1, least_id: 0 });
+    let mut map = Map::default();
+    for event in [knows(1, 2), joined, Event::FormatRaised(pb::FormatRaised { format: 3 })] {
+        map.apply(map.next, event);
+    }
+    assert_eq!(map.format, Format(3));
+}
+
+#[test]
+fn removals_are_counted_after_events_and_snapshots() {
+    let map = map_after([joined("four", 0), leaves(4), removed(4)]);
+    let restored = Arc::new(ClusterMap::default());
+    let state = pb::ClusterState::from(&map).encode_to_vec();
+    restored.machine::<crate::world::RealWorld>().install(&state, None).unwrap();
+    assert_eq!((restored.removals(), &*restored.get()), (1, &map));
+}
+
+/// Any event about a few nodes and one topic. Many of them contradict the map.
+fn event() -> impl Strategy<Value = Event> {
+    let node = || 0..7_u64;
+    let nodes = || proptest::collection::vec(node(), 0..4);
+    let registration = || {
+        (node(), 0..5_u8).prop_map(|(id, incarnation)| {
+            let incarnation = vec![incarnation; usize::from(incarnation)].into();
+            pb::NodeRegistered { id, incarnation, ..Default::default() }
+        })
+    };
+    prop_oneof![
+        registration().prop_map(Event::NodeRegistered),
+        (registration(), node(), node()).prop_map(|(newcomer, replaces, least_id)| {
+            Event::NodeJoined(pb::NodeJoined { node: Some(newcomer), replaces, least_id })
+        }),
+        node().prop_map(leaves),
+        node().prop_map(|id| Event::NodeStays(pb::NodeStays { id })),
+        node().prop_map(removed),
+        nodes().prop_map(|replicas| {
+            let partitions = vec![pb::PartitionPlacement { replicas }];
+            Event::TopicCreated(pb::TopicCreated { name: "order".into(), partitions, ..Default::default() })
+        }),
+        nodes().prop_map(|replicas| planned(&replicas, 0)),
+        Just(placed(0)),
+    ]
+}
+
+proptest! {
+    /// Events may be proposed on old maps, and may come twice. No order of them breaks the map, or loses anything in a
+    /// snapshot.
+    #[test]
+    fn any_events_keep_map_consistent(events in proptest::collection::vec((event(), any::<bool>()), 0..60)) {
+        let mut map = Map::default();
+        for (mut event, is_late) in events {
+            let current = map.topics.get("order").map(|topic| (topic.id, topic.partitions[0].version));
+            if let Some((id, current)) = current.filter(|_| !is_late) {
+                match &mut event {
+                    Event::PartitionPlanned(planned) => (planned.topic_id, planned.replaces) = (id, current),
+                    Event::PartitionPlaced(placed) => (placed.topic_id, placed.version) = (id, current),
+                    _ => {}
+                }
+            }
+            map.apply(map.next, event);
+            for plan in map.topics.values().flat_map(|topic| &topic.partitions) {
+                prop_assert!(plan.replicas.iter().chain(plan.order()).all(|node| plan.hosts.contains(node)));
+                prop_assert!(!plan.hosts.iter().any(|node| map.removed.contains_key(node)));
+            }
+            prop_assert!(!map.nodes.keys().any(|node| map.removed.contains_key(node)));
+            prop_assert!(map.departing.keys().chain(&map.joined).all(|node| map.nodes.contains_key(node)));
+            prop_assert!(map.nodes.is_empty() || map.nodes.keys().any(|node| map.stays(*node)));
+            let restored = Map::from(pb::ClusterState::from(&map));
+            prop_assert_eq!(&restored, &map);
+        }
+    }
 }
 
 #[test]

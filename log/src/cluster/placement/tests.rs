@@ -95,7 +95,7 @@ fn wanted(replication: Option<u32>, service: Option<&str>) -> NewTopic {
 fn registrations(nodes: &[(NodeId, &[&str])]) -> BTreeMap<NodeId, NodeRegistered> {
     let registered = nodes.iter().map(|(id, services)| {
         let services = services.iter().map(|service| (*service).to_owned()).collect();
-        (*id, NodeRegistered { id: *id, services, ..NodeRegistered::default() })
+        (*id, NodeRegistered { id: *id, incarnation: vec![1; 16].into(), services, ..NodeRegistered::default() })
     });
     registered.collect()
 }
@@ -132,10 +132,11 @@ fn too_few_nodes_for_service_is_refused_with_their_ids() {
     assert!(none.contains("service \"stock\" runs on 0 nodes"), "{none}");
 }
 
-/// A node that has not registered yet may run any service, and replicas are never moved later.
+/// A node that has not registered yet may run any service. The default number of replicas depends on it.
 #[test]
 fn unregistered_node_blocks_placement_only_when_needed() {
-    let known = registrations(&[(1, &["order"]), (2, &["order"])]);
+    let mut known = registrations(&[(1, &["order"]), (2, &["order"])]);
+    known.insert(3, NodeRegistered { id: 3, ..NodeRegistered::default() });
     let of = |replication| candidates(&wanted(replication, Some("order")), &[1, 2, 3], &known);
     assert!(matches!(of(None), Err(LogError::Unavailable(why)) if why.contains("[3]")));
     assert!(matches!(of(Some(3)), Err(LogError::Unavailable(_))));

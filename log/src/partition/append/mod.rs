@@ -268,7 +268,7 @@ impl<W: World> Core<W> {
         let vitals = &self.host.vitals;
         let refused = if self.id == PartitionId::CLUSTER { Space::Full } else { Space::Low };
         let here = (vitals.space() >= refused).then_some(self.host.node);
-        let Some(node) = here.or_else(|| vitals.full_majority(&self.replicas)) else {
+        let Some(node) = here.or_else(|| vitals.full_majority(&self.voters)) else {
             return self.stall_reason().map_or(Ok(()), |why| Err(LogError::Unavailable(why)));
         };
         if self.raft.as_leader().is_err() {

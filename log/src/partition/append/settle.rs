@@ -226,10 +226,10 @@ pub(in crate::partition) async fn await_outcome<W: World>(
 }
 
 impl<W: World> Core<W> {
-    /// Whether this node still believes to lead in `term`, but no majority has answered it for a long time. Never true for a partition with
-    /// a single replica, which is a majority by itself.
+    /// Whether this node still believes to lead in `term`, but no majority has answered it for a long time. Never true
+    /// for the only voter, which is a majority by itself.
     pub(in crate::partition) fn is_cut_off(&self, term: Term) -> bool {
-        if self.replicas.len() == 1 {
+        if self.voters.has_only(self.host.node) {
             return false;
         }
         let Some(leader) = self.raft.as_leader().ok().filter(|leader| leader.term() == term) else { return false };

@@ -124,6 +124,13 @@ impl<W: World> Scheduler<W> {
         self.watched().insert(watched.log.id(), watched);
     }
 
+    /// Stops writing checkpoints of a partition that was closed on this node. The existing ones stay.
+    pub(crate) fn unwatch(&self, partition: PartitionId) {
+        let watched = self.watched().remove(&partition);
+        // Not before the lock is released, because the destructor of a machine may run other code.
+        drop(watched);
+    }
+
     /// Removes deleted partitions and their checkpoints.
     pub(crate) async fn forget(&self, is_gone: impl Fn(PartitionId) -> bool) {
         self.watched().retain(|partition, _| !is_gone(*partition));

@@ -118,7 +118,11 @@ impl<D: Disk> Store<D> {
 
     /// Checkpoints of a partition that may be restored, newest first.
     pub(crate) fn candidates(&self, partition: PartitionId) -> Vec<u64> {
-        let mut found = self.files().get(&partition).map(|files| files.others.clone()).unwrap_or_default();
+        let files = self.files();
+        let Some(files) = files.get(&partition) else { return Vec::new() };
+        // There is a newest one if the partition was open before in this process.
+        let newest = files.newest.map(|(index, _)| index);
+        let mut found: Vec<u64> = files.others.iter().copied().chain(newest).collect();
         found.sort_unstable();
         found.reverse();
         found
@@ -128,8 +132,9 @@ impl<D: Disk> Store<D> {
     pub(crate) fn set_newest(&self, partition: PartitionId, index: u64, snapshot: &pb::PartitionSnapshot) {
         let mut files = self.files();
         let files = files.entry(partition).or_default();
+        let before = files.newest.replace((index, table_of(snapshot))).map(|(before, _)| before);
+        files.others.extend(before);
         files.others.retain(|other| *other != index);
-        files.newest = Some((index, table_of(snapshot)));
     }
 
     /// Index of the last checkpoint that was written or restored.

@@ -2,7 +2,7 @@ use super::*;
 
 fn me() -> LocalIdentity {
     let identity = PeerIdentity { node: 1, incarnation: [1; 16], boot_epoch: 1, confirmed: 0 };
-    LocalIdentity { cluster: ClusterId([1; 16]), identity, run: 70 }
+    LocalIdentity { cluster: ClusterId([1; 16]), identity, run: 70, joined: true }
 }
 
 fn handshake() -> Handshake {
@@ -14,13 +14,20 @@ fn handshake() -> Handshake {
         boot_epoch: 1,
         confirmed: 0,
         run: 71,
+        joined: true,
     }
 }
 
 type Peers = Mutex<BTreeMap<NodeId, PeerRecord>>;
 
 fn check(known: &Peers, handshake: Handshake) -> Result<bool, Refusal> {
-    let result = check_identity(&me(), &[1, 2, 3], known, &handshake);
+    let membership = match handshake.node {
+        2 | 3 => Membership::Member,
+        5 => Membership::Removed,
+        6 => Membership::Newer,
+        _ => Membership::Unknown,
+    };
+    let result = check_identity(&me(), membership, known, &handshake);
     result.map(|learned| learned.is_some()).map_err(|refused| refused.refusal())
 }
 
@@ -67,15 +74,27 @@ fn second_process_with_same_boot_epoch_is_refused() {
 }
 
 #[test]
+fn newer_member_is_accepted_and_not_remembered() {
+    let known = Peers::default();
+    let newer = Handshake { node: 6, ..handshake() };
+    assert_eq!(check(&known, newer.clone()), Ok(false));
+    assert_eq!(check(&known, Handshake { incarnation: vec![6; 16].into(), ..newer.clone() }), Ok(false));
+    assert!(known.lock().unwrap().is_empty());
+    let configured = Handshake { joined: false, ..newer };
+    assert_eq!(check(&known, configured), Err(Refusal::UnknownNode), "it asks whether its id is free");
+}
+
+#[test]
 fn unknown_peers_are_refused_with_specific_reason() {
     let known = Peers::default();
     let refusal = |handshake| check(&known, handshake).unwrap_err();
     assert_eq!(refusal(Handshake { node: 4, ..handshake() }), Refusal::UnknownNode);
+    assert_eq!(refusal(Handshake { node: 5, ..handshake() }), Refusal::Removed);
     assert_eq!(refusal(Handshake { node: 1, ..handshake() }), Refusal::UnknownNode, "another node uses this node's id");
     assert_eq!(refusal(Handshake { protocol: PROTOCOL + 1, ..handshake() }), Refusal::WrongProtocol);
     assert_eq!(refusal(Handshake { incarnation: "short".into(), ..handshake() }), Refusal::WrongIncarnation);
     let other_cluster = Handshake { cluster_id: vec![2; 16].into(), ..handshake() };
-    let other_cluster = check_identity(&me(), &[1, 2], &known, &other_cluster).unwrap_err();
+    let other_cluster = check_identity(&me(), Membership::Member, &known, &other_cluster).unwrap_err();
     assert_eq!(other_cluster.refusal(), Refusal::WrongCluster);
     let detail = other_cluster.detail;
     assert!(detail.contains("02020202-0202") && !detail.contains("01010101-0101"), "own id in {detail}");

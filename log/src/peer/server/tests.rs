@@ -3,8 +3,9 @@ use super::*;
 use crate::{
     batch::Batch,
     calls::Calls,
-    config::{DiskTimeouts, Limits, NodeAddress},
-    peer::connect,
+    cluster::Members,
+    config::{Config, DiskTimeouts, Limits, NodeAddress},
+    peer::{PROTOCOL, connect},
     record::NewRecord,
     refusals::WARNING_INTERVAL,
     testing::{Sim, SimWorld},
@@ -13,16 +14,24 @@ use crate::{
     world::{Net as _, Purpose, Timestamp},
 };
 use bytes::Bytes;
+use corduroy_proto::v1::{NodeJoined, NodeRegistered, NodeRemoved, Packet, PeerMessage, cluster_event::Event};
 use futures::{future, stream};
 use std::path::Path;
 use tokio::sync::mpsc;
 
 const BUDGET: u64 = 10_000;
 const STREAM: u64 = 5;
+const CLUSTER: ClusterId = ClusterId([1; 16]);
+
+/// Node 1 of a cluster with these nodes.
+fn members(nodes: &[NodeId], map: &Arc<ClusterMap>) -> Arc<Members> {
+    let nodes = nodes.iter().map(|id| NodeAddress::new(*id, format!("node-{id}"))).collect();
+    Members::new(&Config::new("/data", CLUSTER, 1, nodes), map.clone())
+}
 
 /// A node that has received no entries.
 fn node(sim: &Sim) -> Arc<ServerContext<SimWorld>> {
-    let (disk, dir, cluster) = (sim.env(1).disk, Path::new("/data"), ClusterId([1; 16]));
+    let (disk, dir, cluster) = (sim.env(1).disk, Path::new("/data"), CLUSTER);
     let (identity, _lock) = Identity::open(&disk, dir, cluster, 1, [7; 16]).unwrap();
     let options = WalOptions {
         dir: dir.into(),
@@ -36,12 +45,41 @@ fn node(sim: &Sim) -> Arc<ServerContext<SimWorld>> {
         supply: None,
     };
     let wal = Wal::open(&disk, options).unwrap();
-    let directory = PeerDirectory::new(&identity, 70, vec![1, 2, 3], wal.clone());
+    let map = Arc::default();
+    let directory = PeerDirectory::new(&identity, 70, members(&[1, 2, 3], &map), wal.clone());
     let vitals = Arc::new(Vitals::new(wal, sim.env(1).clock, DiskTimeouts::default(), [2, 3].into_iter()));
     let (hosted, processes, received) = (Arc::default(), Arc::new(Processes::new(1)), Budget::new(BUDGET));
-    let peers = Peers::start(&sim.env(1).net, &directory, &vitals, &processes, &hosted, &[], false);
-    let (calls, refused, refusals) = (Calls::default(), RefusedConnections::default(), Mutex::default());
-    Arc::new(ServerContext { directory, hosted, vitals, processes, peers, received, calls, refused, refusals })
+    let alone = members(&[1], &map);
+    let peers = Peers::start(&sim.env(1).net, &directory, &vitals, &processes, &hosted, &alone, false);
+    Arc::new(ServerContext {
+        directory,
+        map,
+        hosted,
+        vitals,
+        processes,
+        peers,
+        received,
+        calls: Calls::default(),
+        refused: RefusedConnections::default(),
+        refusals: Mutex::default(),
+        controller: OnceLock::new(),
+        admission_lock: tokio::sync::Mutex::default(),
+    })
+}
+
+/// The answer to the first message of a connection.
+async fn answer_to(serving: &Arc<ServerContext<SimWorld>>, first: Body, peer: Option<NodeId>) -> Body {
+    let (outgoing, mut answers) = mpsc::channel(1);
+    let incoming = stream::iter([Ok(handshake_packet(first))]).boxed();
+    serve(Connection { outgoing, incoming, peer }, serving.clone()).await;
+    first_message(answers.recv().await.map(Ok)).unwrap()
+}
+
+/// A hello of node 2 to node 1.
+fn hello(serving: &ServerContext<SimWorld>, incarnation: u8) -> Body {
+    let incarnation = vec![incarnation; 16].into();
+    let handshake = pb::Handshake { node: 2, incarnation, run: 71, ..serving.directory.handshake() };
+    Body::Hello(pb::Hello { handshake: Some(handshake), to: 1 })
 }
 
 /// A stream whose appends go to `received`, and are never answered.
@@ -119,16 +157,7 @@ fn hello_that_names_another_node_than_the_proven_one_is_refused() {
     let sim = Sim::seed(3);
     sim.run(async {
         let serving = node(&sim);
-        let call = async |proven, incarnation: u8| {
-            let (outgoing, mut answers) = mpsc::channel(1);
-            let (node, incarnation) = (2, vec![incarnation; 16].into());
-            let handshake = pb::Handshake { node, incarnation, run: 71, ..serving.directory.handshake() };
-            let hello = Body::Hello(pb::Hello { handshake: Some(handshake), to: 1 });
-            let packet = Packet { messages: vec![PeerMessage { body: Some(hello) }], confirmed: 0 };
-            let incoming = stream::iter([Ok(packet)]).boxed();
-            serve(Connection { outgoing, incoming, peer: Some(proven) }, serving.clone()).await;
-            first_message(answers.recv().await.map(Ok)).unwrap()
-        };
+        let call = async |proven, incarnation| answer_to(&serving, hello(&serving, incarnation), Some(proven)).await;
         assert!(matches!(call(2, 5).await, Body::Welcome(_)));
         for incarnation in [5, 6] {
             let Body::Refused(refused) = call(3, incarnation).await else { panic!("node 3 was accepted as node 2") };
@@ -148,6 +177,57 @@ fn caller_sends_nothing_to_another_node_than_the_dialled_one() {
         assert_eq!(error.text, "node 2 is at the address of node 3: check the configured addresses");
         let received = listener.recv().await.unwrap().incoming.next().await;
         assert!(!matches!(received, Some(Ok(_))), "{received:?}");
+    });
+}
+
+/// Removes node 2, whose incarnation is 5, from the cluster map.
+fn remove_node_2(map: &ClusterMap) {
+    let node = |id, incarnation: u8| NodeRegistered {
+        id,
+        incarnation: vec![incarnation; 16].into(),
+        peer: "two".into(),
+        ..NodeRegistered::default()
+    };
+    let successor = NodeJoined { node: Some(node(0, 6)), replaces: 2, least_id: 4 };
+    map.get().apply(0, Event::NodeRegistered(node(2, 5)));
+    map.get().apply(1, Event::NodeJoined(successor));
+    map.get().apply(2, Event::NodeRemoved(NodeRemoved { id: 2, time: 7 }));
+    assert!(map.get().removed.contains_key(&2));
+}
+
+#[test]
+fn removed_node_is_refused_with_a_proof() {
+    let sim = Sim::seed(5);
+    sim.run(async {
+        let serving = node(&sim);
+        assert!(matches!(answer_to(&serving, hello(&serving, 5), None).await, Body::Welcome(_)));
+        remove_node_2(&serving.map);
+        let Body::Refused(refused) = answer_to(&serving, hello(&serving, 5), None).await else { panic!("accepted") };
+        let detail = "node 2 has left the cluster; its directory may be deleted";
+        assert_eq!((refused.refusal(), &*refused.detail), (pb::Refusal::Removed, detail));
+        assert_eq!(refused.proof.len(), 32);
+    });
+}
+
+#[test]
+fn member_answers_a_join_check_and_admits_nobody_while_it_starts() {
+    let sim = Sim::seed(6);
+    sim.run(async {
+        let serving = node(&sim);
+        let check = answer_to(&serving, Body::JoinCheck(JoinCheck::default()), None).await;
+        assert_eq!(check, Body::JoinCheck(JoinCheck { node: 1, ..JoinCheck::default() }));
+        let refusal = async |protocol, cluster: u8, incarnation: &'static [u8]| {
+            let node = Some(NodeRegistered { incarnation: incarnation.into(), ..NodeRegistered::default() });
+            let request = pb::JoinRequest { protocol, cluster_id: vec![cluster; 16].into(), node };
+            match answer_to(&serving, Body::Join(request), None).await {
+                Body::Refused(refused) => refused.refusal(),
+                other => panic!("expected a refusal, got {other:?}"),
+            }
+        };
+        assert_eq!(refusal(PROTOCOL, 1, &[5; 16]).await, pb::Refusal::Unavailable);
+        assert_eq!(refusal(PROTOCOL + 1, 1, &[5; 16]).await, pb::Refusal::WrongProtocol);
+        assert_eq!(refusal(PROTOCOL, 2, &[5; 16]).await, pb::Refusal::WrongCluster);
+        assert_eq!(refusal(PROTOCOL, 1, &[5; 15]).await, pb::Refusal::NotAdmitted);
     });
 }
 

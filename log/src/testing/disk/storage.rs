@@ -71,6 +71,12 @@ impl Storage {
         copy
     }
 
+    /// Replaces the disk by an empty one.
+    pub(in crate::testing) fn wipe(&mut self) {
+        self.root = Arc::default();
+        self.locks.clear();
+    }
+
     pub(in crate::testing) fn lose_power(&mut self) {
         self.crash_at = None;
         self.unsynced += lock(&self.root).lose_power(&mut self.rng, self.sector);

@@ -1,9 +1,9 @@
-//! Packets from other nodes: handshakes that are almost valid, and arbitrary messages after them.
+//! Packets from other nodes: handshakes that are almost valid, requests to join, and arbitrary messages after them.
 use super::{array, number, wal::on_node};
 use crate::{
     calls::Calls,
-    cluster::HostedPartitions,
-    config::DiskTimeouts,
+    cluster::{HostedPartitions, Members},
+    config::{Config, DiskTimeouts, NodeAddress},
     health::{Budget, Processes, Vitals},
     peer::{PeerDirectory, Peers, ServerContext, serve},
     raft,
@@ -15,7 +15,9 @@ use crate::{
 use arbitrary::Unstructured;
 use corduroy_proto::{
     packet::{self, MAX_ELEMENTS},
-    v1::{AppendBatch, Handshake, Hello, Packet, PeerMessage, peer_message::Body},
+    v1::{
+        AppendBatch, Handshake, Hello, JoinCheck, JoinRequest, NodeRegistered, Packet, PeerMessage, peer_message::Body,
+    },
 };
 use futures::{StreamExt as _, stream};
 use prost::Message as _;
@@ -30,10 +32,10 @@ const MAX_LEN: usize = 512;
 /// Bytes of a repeated piece. Without a limit, decoding them would need more memory than a fuzzer may allocate.
 const REPEATED_LEN: usize = 2 << 20;
 
-/// Plays a peer that connects, sends a handshake and then messages.
+/// Plays a peer that connects, sends a handshake or asks to join, and then sends messages.
 pub fn peer(data: &[u8]) {
     let mut input = Unstructured::new(data);
-    let hello = hello(&mut input);
+    let first = first_message(&mut input);
     let packets: Vec<Packet> = std::iter::from_fn(|| packet(&mut input)).collect();
     for packet in &packets {
         let again = packet::decode(packet.encode_to_vec().into()).expect("an encoded packet decodes");
@@ -42,8 +44,11 @@ pub fn peer(data: &[u8]) {
         assert!(packet.messages.len() + inside.sum::<usize>() <= MAX_ELEMENTS, "a packet has too many elements");
         packet.messages.iter().filter_map(appended).for_each(check_append);
     }
-    let welcome = hello.handshake.clone().unwrap_or_default();
-    let valid = hello.to == 1
+    let (to, welcome) = match &first {
+        Body::Hello(hello) => (hello.to, hello.handshake.clone().unwrap_or_default()),
+        _ => (0, Handshake::default()),
+    };
+    let valid = to == 1
         && welcome.protocol == PROTOCOL
         && welcome.cluster_id[..] == CLUSTER.0
         && [2, 3].contains(&welcome.node)
@@ -63,19 +68,24 @@ pub fn peer(data: &[u8]) {
             supply: None,
         };
         let wal = Wal::<SimWorld>::open(&disk, options).expect("the disk is empty");
-        let directory = PeerDirectory::new(&identity, 70, vec![1, 2, 3], wal.clone());
+        let map = Arc::default();
+        let members = |ids: &[u64]| {
+            let nodes = ids.iter().map(|id| NodeAddress::new(*id, format!("node-{id}"))).collect();
+            Members::new(&Config::new(DIR, CLUSTER, 1, nodes), Arc::clone(&map))
+        };
+        let directory = PeerDirectory::new(&identity, 70, members(&[1, 2, 3]), wal.clone());
 
         let sent: u64 = packets.iter().map(|packet| packet.messages.len() as u64).sum();
-        let handshake = PeerMessage { body: Some(Body::Hello(hello)) };
-        let first = Packet { messages: vec![handshake], confirmed: 0 };
-        let incoming = stream::iter([first].into_iter().chain(packets).map(Ok::<_, NetError>)).boxed();
+        let opening = Packet { messages: vec![PeerMessage { body: Some(first.clone()) }], confirmed: 0 };
+        let incoming = stream::iter([opening].into_iter().chain(packets).map(Ok::<_, NetError>)).boxed();
         let (outgoing, mut answers) = mpsc::channel(1 << 10);
         let vitals = Arc::new(Vitals::new(wal.clone(), sim.env(1).clock, DiskTimeouts::default(), [2, 3].into_iter()));
         let received = Budget::new(1 << 20);
         let (hosted, processes) = (Arc::new(HostedPartitions::default()), Arc::new(Processes::new(1)));
-        let peers = Peers::start(&sim.env(1).net, &directory, &vitals, &processes, &hosted, &[], false);
+        let peers = Peers::start(&sim.env(1).net, &directory, &vitals, &processes, &hosted, &members(&[1]), false);
         let serving = ServerContext {
             directory: directory.clone(),
+            map: map.clone(),
             hosted,
             vitals,
             processes,
@@ -84,12 +94,17 @@ pub fn peer(data: &[u8]) {
             calls: Calls::default(),
             refused: Default::default(),
             refusals: Default::default(),
+            controller: Default::default(),
+            admission_lock: Default::default(),
         };
         serve(Connection { outgoing, incoming, peer: None }, Arc::new(serving)).await;
 
         let answer = answers.recv().await.expect("every handshake is answered");
         assert_eq!(answer.messages.len(), 1, "a handshake is answered by one message");
         match &answer.messages[0].body {
+            Some(Body::JoinCheck(check)) => {
+                assert!(matches!(first, Body::JoinCheck(_)) && check.node == 1 && check.incarnation.is_empty());
+            }
             Some(Body::Welcome(_)) => assert!(valid, "an invalid handshake was accepted"),
             Some(Body::Refused(refused)) => assert!(!valid, "a valid handshake was refused: {}", refused.detail),
             other => panic!("unexpected answer to a handshake: {other:?}"),
@@ -112,8 +127,8 @@ pub fn peer(data: &[u8]) {
     });
 }
 
-/// A valid handshake, or one with a wrong field.
-fn hello(input: &mut Unstructured<'_>) -> Hello {
+/// A valid handshake, one with a wrong field, or the question of a node that is not a member.
+fn first_message(input: &mut Unstructured<'_>) -> Body {
     let mut handshake = Handshake {
         protocol: PROTOCOL,
         cluster_id: CLUSTER.0.to_vec().into(),
@@ -122,6 +137,7 @@ fn hello(input: &mut Unstructured<'_>) -> Hello {
         boot_epoch: u64::from_le_bytes(array(input)),
         confirmed: u64::from_le_bytes(array(input)),
         run: u64::from_le_bytes(array(input)),
+        joined: false,
     };
     let mut to = 1;
     match number(input, 12) {
@@ -130,10 +146,16 @@ fn hello(input: &mut Unstructured<'_>) -> Hello {
         2 => handshake.node = number(input, 6) as u64,
         3 => handshake.incarnation = blob(input, 40).into(),
         4 => to = number(input, 6) as u64,
-        5 => return Hello { handshake: None, to },
+        5 => return Body::Hello(Hello { handshake: None, to }),
+        7 => {
+            let protocol = number(input, 4) as u32;
+            let node = NodeRegistered { incarnation: blob(input, 40).into(), ..NodeRegistered::default() };
+            return Body::Join(JoinRequest { protocol, cluster_id: handshake.cluster_id, node: Some(node) });
+        }
+        8 => return Body::JoinCheck(JoinCheck { incarnation: blob(input, 40).into(), node: 0 }),
         _ => {}
     }
-    Hello { handshake: Some(handshake), to }
+    Body::Hello(Hello { handshake: Some(handshake), to })
 }
 
 fn blob(input: &mut Unstructured<'_>, most: usize) -> Vec<u8> {
@@ -182,6 +204,8 @@ fn element_count(body: &Body) -> usize {
         Body::Heartbeats(heartbeats) => heartbeats.beats.len(),
         Body::HeartbeatAcks(answers) => answers.acks.len(),
         Body::Gone(gone) => gone.processes.len() + gone.logs.len(),
+        Body::Join(request) => request.node.as_ref().map_or(0, |node| node.services.len()),
+        Body::Joined(joined) => joined.nodes.iter().map(|node| 1 + node.services.len()).sum(),
         _ => 0,
     }
 }

@@ -315,8 +315,9 @@ impl Universe {
     }
 }
 
-/// The network of a node, for one run of it. An address is any string, and belongs to the node that listens there.
-/// Connections name the node at the other end. Callers check whether it is the expected one.
+/// The network of a machine, for one run of its node. An address is any string, and belongs to the machine that listens
+/// there. Connections name the node at the other end. Callers check whether it is the expected one. The id of a node is
+/// the number of its machine, unless it has joined a running [`SimCluster`](super::SimCluster).
 #[derive(Clone)]
 pub struct SimNet {
     universe: Arc<Universe>,
@@ -332,6 +333,11 @@ impl fmt::Debug for SimNet {
 impl SimNet {
     pub(super) fn new(universe: Arc<Universe>, life: Arc<Life>) -> Self {
         SimNet { universe, life }
+    }
+
+    /// Sets the id that new connections of this process prove. 0: it has none yet.
+    pub(super) fn set_identity(&self, id: NodeId) {
+        self.life.set_identity(id);
     }
 
     /// Creates a connection and passes the other end to the listener.

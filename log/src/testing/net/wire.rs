@@ -254,7 +254,7 @@ impl Wire {
                 }
             }
         });
-        Connection { outgoing, incoming: incoming.fuse().boxed(), peer: Some(self.life(side.other()).node) }
+        Connection { outgoing, incoming: incoming.fuse().boxed(), peer: Some(self.life(side.other()).identity()) }
     }
 }
 

@@ -158,6 +158,11 @@ impl StoreSet {
         StoreSet { stores: BTreeMap::new(), rng, protected: false, one_in: None, damages: BTreeMap::new() }
     }
 
+    /// Removes all stores, as a new disk does.
+    pub(in crate::testing) fn wipe(&mut self) {
+        self.stores.clear();
+    }
+
     pub(super) fn set_protected(&mut self, protected: bool) {
         self.protected = protected;
     }

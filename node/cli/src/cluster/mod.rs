@@ -29,7 +29,7 @@ use corduroy_node::{
 };
 use corduroy_shop::ShopConfig;
 use mesh::Mesh;
-use std::{path::PathBuf, time::Duration};
+use std::{path::PathBuf, sync::atomic::AtomicUsize, time::Duration};
 use tempfile::TempDir;
 use tokio::time::timeout;
 
@@ -194,8 +194,9 @@ impl Cluster {
     /// # Errors
     /// A node ends, or the cluster is not ready within 2 minutes.
     pub async fn until_ready(&mut self) -> Result<(), Failure> {
+        let running = AtomicUsize::new(self.pids().len() + usize::from(self.embedded.is_some()));
         tokio::select! {
-            ready = wait::until_ready(&self.layout) => ready,
+            ready = wait::until_ready(&self.layout, &running) => ready,
             node_exit = self.children.next_exit() => Err(Failure::start(node_exit.describe(&self.layout))),
             () = tokio::time::sleep(READY_TIMEOUT) => {
                 Err(Failure::start(format!("the cluster was not ready within {READY_TIMEOUT:?}")))

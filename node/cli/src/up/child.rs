@@ -3,7 +3,10 @@ use super::{
     folder,
     layout::{Layout, Member},
 };
-use crate::exit::{self, Failure};
+use crate::{
+    exit::{self, Failure},
+    node::replacement,
+};
 use futures::future::select_all;
 use rustix::process::{Pid, Signal, kill_process};
 use std::{
@@ -25,6 +28,8 @@ const NODE_VARIABLES: &[&str] = &[
     "CORDUROY_CLUSTER_ID",
     "CORDUROY_DATA",
     "CORDUROY_PEERS",
+    "CORDUROY_JOIN",
+    "CORDUROY_ADDRESS",
     "CORDUROY_SERVICES",
     "CORDUROY_LISTEN_HTTP",
     "CORDUROY_LISTEN_GRPC",
@@ -34,8 +39,10 @@ const NODE_VARIABLES: &[&str] = &[
     "CORDUROY_FORMAT",
 ];
 
-/// Number of bytes at the end of a log file that are searched for its last line.
+/// Number of bytes at the end of a log file that are searched.
 const TAIL: u64 = 16 << 10;
+/// Number of lines at the end of a log file that can say why the node has ended.
+const LAST_LINES: usize = 10;
 
 /// All running node processes. They are killed when this is dropped.
 #[derive(Default)]
@@ -58,10 +65,10 @@ pub(crate) struct NodeExit {
 }
 
 impl Children {
-    /// Starts a process for each node.
+    /// Starts a process for each node that belongs to the cluster. New ones can join once it runs.
     pub(super) fn spawn(layout: &Layout) -> Result<Self, Failure> {
         let mut children = Children::default();
-        for member in &layout.members {
+        for member in layout.members.iter().filter(|member| layout.id_of(member).is_some()) {
             children.start(layout, member)?;
         }
         Ok(children)
@@ -167,14 +174,29 @@ impl NodeExit {
         self.status.and_then(|status| status.code()).filter(|code| *code != 0).unwrap_or(exit::FAILED)
     }
 
-    /// Reason of the exit, last line of the log, and the command that starts the node again.
+    /// Whether the node has ended because it has left the cluster.
+    pub(super) fn is_removed(&self, layout: &Layout) -> bool {
+        let log = tail(&layout.log_of(layout.member(self.id))).unwrap_or_default();
+        self.is_clean() && log.lines().rev().take(LAST_LINES).any(|line| line.contains("halted: REMOVED"))
+    }
+
+    /// Reason of the exit, last line of the log, and the command that starts the node again or replaces it.
     pub(crate) fn describe(&self, layout: &Layout) -> String {
         let member = layout.member(self.id);
+        let id = layout.id_of(member).unwrap_or(self.id);
+        if self.is_removed(layout) {
+            return format!("node {id} has left the cluster; {} may be deleted", layout.data_of(member).display());
+        }
         // The newest file may have just been created.
         let mut logs = [layout.log_of(member), folder::previous_log_of(&layout.dir, self.id)].into_iter();
-        let mut text = format!("node {} {}", self.id, self.reason());
+        let mut text = format!("node {id} {}", self.reason());
         if let Some((line, log)) = logs.find_map(|log| Some((last_line(&log)?, log))) {
             text += &format!("\n  last line of {}: {line}", log.display());
+        }
+        if replacement::is_needed(self.exit_code())
+            && let Some(advice) = tail(&layout.log_of(member)).as_deref().and_then(replacement::advice_in)
+        {
+            return format!("{text}\n{advice}");
         }
         let program = layout.program.as_ref().map_or_else(super::program_name, |program| program.display().to_string());
         let arguments = layout.arguments(member).join(OsStr::new(" "));
@@ -212,14 +234,19 @@ fn signal_name(signal: i32) -> String {
     format!("{name} (signal {signal})")
 }
 
-/// The last line of a log file that is not empty. If it is JSON, only its message.
-fn last_line(log: &Path) -> Option<String> {
+/// The end of a log file.
+fn tail(log: &Path) -> Option<String> {
     let mut file = std::fs::File::open(log).ok()?;
     let length = file.metadata().ok()?.len();
     file.seek(SeekFrom::Start(length.saturating_sub(TAIL))).ok()?;
     let mut tail = Vec::new();
     file.read_to_end(&mut tail).ok()?;
-    let tail = String::from_utf8_lossy(&tail).into_owned();
+    Some(String::from_utf8_lossy(&tail).into_owned())
+}
+
+/// The last line of a log file that is not empty. If it is JSON, only its message.
+fn last_line(log: &Path) -> Option<String> {
+    let tail = tail(log)?;
     let line = tail.lines().rev().find(|line| !line.trim().is_empty())?;
     let parsed: Option<serde_json::Value> = serde_json::from_str(line).ok();
     let message = parsed.as_ref().and_then(|json| json.get("message")?.as_str());
@@ -247,6 +274,23 @@ mod tests {
         std::fs::write(&previous, "{\"message\":\"the disk failed\"}\n").expect("written");
         let text = NodeExit { id: 1, status: None }.describe(&layout);
         assert!(text.contains(&format!("last line of {}: the disk failed\n", previous.display())), "{text}");
+    }
+
+    #[test]
+    fn removed_or_damaged_node_is_not_to_be_started_again() {
+        let dir = tempfile::tempdir().expect("a temporary directory");
+        let layout = Layout::temporary(dir.path().to_owned(), 1, &["none"], false).expect("free ports");
+        let describe = |code: i32, log: &str| {
+            std::fs::write(dir.path().join("node-1.log"), log).expect("written");
+            NodeExit { id: 1, status: Some(ExitStatus::from_raw(code << 8)) }.describe(&layout)
+        };
+        let left = describe(0, "corduroy: halted: REMOVED: it has left the cluster\n{\"message\":\"halted\"}\n");
+        assert!(left.starts_with("node 1 has left the cluster") && left.ends_with("node-1 may be deleted"), "{left}");
+        assert!(describe(0, "{\"message\":\"stopped\"}\n").contains("to start it again"));
+
+        let advice = format!("{}\n    mv node-1 node-1.damaged && corduroy node --join a:1", replacement::KEEP);
+        let lost = describe(72, &format!("corduroy: halted: DATA_LOSS\n{advice}\n{{\"message\":\"halted\"}}\n"));
+        assert!(lost.ends_with(&format!("node-1.log: halted\n{advice}")), "{lost}");
     }
 
     #[test]

@@ -7,7 +7,11 @@
 //! **Invariant**: other users can neither read nor change what is in the directory: it may contain secrets, and decides
 //! which data the nodes use.
 use crate::exit::Failure;
-use corduroy_log::{error::OpenError, wal::lock_offline, world::Disk as _};
+use corduroy_log::{
+    error::OpenError,
+    wal::{Identity, lock_offline},
+    world::Disk as _,
+};
 use corduroy_node::world::{Lock, environment};
 use corduroy_tls::ClusterKey;
 use figment::{
@@ -17,6 +21,7 @@ use figment::{
 use rustix::{fs::OFlags, process::geteuid};
 use serde::Deserialize;
 use std::{
+    collections::BTreeSet,
     fmt::Display,
     fs::{self, File, OpenOptions},
     io::{self, Write as _},
@@ -49,6 +54,7 @@ pub(super) struct SavedCluster {
 #[derive(Debug, Deserialize)]
 pub(super) struct SavedNode {
     pub(super) id: u64,
+    pub(super) peer: String,
     pub(super) services: Option<Vec<String>>,
 }
 
@@ -131,6 +137,28 @@ pub(super) fn config_of(dir: &Path, id: u64) -> PathBuf {
     dir.join(format!("node-{id}.toml"))
 }
 
+/// Says that a node has left the cluster.
+pub(super) fn left_of(dir: &Path, id: u64) -> PathBuf {
+    dir.join(format!("node-{id}.left"))
+}
+
+/// The identity of the node that uses a data directory. `None`: there is none yet, or it cannot be read.
+pub(super) fn identity_of(dir: &Path, id: u64) -> Option<Identity> {
+    Identity::read(&environment().disk, &data_of(dir, id)).ok()
+}
+
+/// The numbers N of the files `node-N...` of one kind, such as [`config_of`].
+pub(super) fn numbers_of(dir: &Path, kind: impl Fn(&Path, u64) -> PathBuf) -> BTreeSet<u64> {
+    // Whether the directory can be read was checked before.
+    let paths = fs::read_dir(dir).into_iter().flatten().flatten().map(|entry| entry.path());
+    paths.filter_map(|path| number_of(&path).filter(|id| kind(dir, *id) == path)).collect()
+}
+
+/// N in the path of a file `node-N...`.
+fn number_of(path: &Path) -> Option<u64> {
+    path.file_name()?.to_str()?.strip_prefix("node-")?.split('.').next()?.parse().ok()
+}
+
 /// Locks a directory against any other `corduroy up`. Creates the directory if needed. Fails if other users can change
 /// it.
 pub(super) fn lock(dir: &Path) -> Result<Lock, Failure> {
@@ -207,11 +235,10 @@ pub(super) fn delete_cluster(dir: &Path) -> io::Result<()> {
 /// The files and directories of a cluster, except [`FILE`] and the lock file of `corduroy up`.
 fn own_entries(dir: &Path) -> io::Result<Vec<PathBuf>> {
     let is_own = |path: &Path| {
-        let id =
-            path.file_name().and_then(|name| name.to_str()?.strip_prefix("node-")?.split('.').next()?.parse().ok());
-        let entries = |id| [data_of(dir, id), log_of(dir, id), previous_log_of(dir, id), config_of(dir, id)];
+        let of_node = [data_of, log_of, previous_log_of, config_of, left_of];
         let others = [dir.join(NEW_FILE), key_of(dir), credentials_of(dir)];
-        id.is_some_and(|id| entries(id).iter().any(|own| own == path)) || others.iter().any(|own| own == path)
+        number_of(path).is_some_and(|id| of_node.iter().any(|own| own(dir, id) == path))
+            || others.iter().any(|own| own == path)
     };
     let paths: Vec<PathBuf> = fs::read_dir(dir)?.map(|entry| Ok(entry?.path())).collect::<io::Result<_>>()?;
     Ok(paths.into_iter().filter(|path| is_own(path)).collect())

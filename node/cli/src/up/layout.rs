@@ -2,16 +2,17 @@
 use super::{
     Args,
     folder::{
-        self, FILE, SETTINGS, SavedCluster, config_of, data_of, delete_cluster, key_of, load, lock, lock_nodes, log_of,
-        open_key,
+        self, FILE, SETTINGS, config_of, data_of, delete_cluster, identity_of, key_of, left_of, load, lock, lock_nodes,
+        log_of, open_key,
     },
+    nodes::{self, Nodes},
 };
 use crate::{exit::Failure, http::HttpClient};
 use corduroy_client::{Admin, Credentials};
 use corduroy_node::world::Lock;
 use corduroy_tls::{Addresses, ClusterKey};
 use std::{
-    collections::{BTreeMap, BTreeSet},
+    collections::BTreeSet,
     ffi::OsString,
     io,
     net::TcpListener,
@@ -27,6 +28,9 @@ pub struct Layout {
     pub(super) cluster: String,
     /// `None`: the cluster runs without security.
     key: Option<ClusterKey>,
+    /// The nodes that started the cluster, as all nodes have them in their configuration.
+    first: Vec<Member>,
+    /// The nodes to run.
     pub(crate) members: Vec<Member>,
     /// Ids of nodes with a configuration file of their own, by [`Layout::write_node_config`].
     custom: BTreeSet<u64>,
@@ -39,15 +43,18 @@ pub struct Layout {
 /// A node of a layout.
 #[derive(Clone, Debug)]
 pub(crate) struct Member {
+    /// Number of the node in the directory. It is also its id in the cluster, unless the node [joins](Member::joins).
     pub(crate) id: u64,
-    http: u16,
+    pub(super) http: u16,
     /// Port for clients. In a copy for [`Layout::write_node_config`] it may be that of a proxy.
     pub(crate) grpc: u16,
     /// Port for the other nodes, likewise.
     pub(crate) peer: u16,
-    admin: u16,
+    pub(super) admin: u16,
     /// Services to run. `None`: all.
     pub(crate) services: Option<Vec<String>>,
+    /// The node joins the running cluster, or has done so, and got its id from there.
+    pub(super) joins: bool,
 }
 
 impl Member {
@@ -87,8 +94,8 @@ fn address(port: u16) -> String {
 impl Layout {
     /// Loads or creates the layout, checks that its ports are free, and writes `cluster.toml`.
     pub(super) fn prepare(args: &Args) -> Result<Self, Failure> {
-        let mut members = members(args)?;
-        check_distinct_ports(&members)?;
+        let created = nodes::create(args)?;
+        check_distinct_ports(&created)?;
         // Change nothing before the directory is known to be one of `corduroy up` that no process uses.
         let saved = load(&args.data)?;
         let lock = lock(&args.data)?;
@@ -97,21 +104,11 @@ impl Layout {
             check_security(args, saved.is_some())?;
         }
         let settings = saved.as_ref().map_or(String::new(), |saved| saved.settings.clone());
-        let cluster = match saved {
-            None => None,
-            Some(_) if args.fresh => None,
-            Some(saved) if saved.nodes.len() == members.len() => {
-                resume(&mut members, &saved, args)?;
-                Some(saved.cluster_id)
-            }
-            Some(saved) => {
-                let (dir, count, requested) = (args.data.display(), saved.nodes.len(), members.len());
-                return Err(Failure::usage(format!(
-                    "{dir} holds a cluster of {count} nodes, and the number of nodes cannot change: use --nodes {count}, or \
-                     another --data, or --fresh to delete it and start {requested} nodes"
-                )));
-            }
+        let (cluster, Nodes { first, members }) = match saved.filter(|_| !args.fresh) {
+            Some(saved) => (Some(saved.cluster_id.clone()), nodes::resume(args, &saved)?),
+            None => (None, Nodes { first: created.clone(), members: created }),
         };
+        check_distinct_ports(&members)?;
         check_unused_ports(&members)?;
         if args.fresh {
             delete_cluster(&args.data).map_err(|error| {
@@ -121,7 +118,8 @@ impl Layout {
         let key = args.secure.then(|| open_key(&args.data)).transpose()?;
         let cluster = cluster_id(key.as_ref(), cluster);
         let dir = args.data.clone();
-        let layout = Layout { dir, cluster, key, members, custom: BTreeSet::new(), program: None, _lock: Some(lock) };
+        let (custom, program, _lock) = (BTreeSet::new(), None, Some(lock));
+        let layout = Layout { dir, cluster, key, first, members, custom, program, _lock };
         layout.write(&settings)?;
         Ok(layout)
     }
@@ -135,12 +133,13 @@ impl Layout {
             Some(services.iter().map(|name| (*name).to_owned()).collect()).filter(|named: &Vec<_>| !named.is_empty());
         let mut member = |id| {
             let (http, grpc, peer, admin) = (port()?, port()?, port()?, port()?);
-            Ok(Member { id, http, grpc, peer, admin, services: Clone::clone(&services) })
+            Ok(Member { id, http, grpc, peer, admin, services: Clone::clone(&services), joins: false })
         };
         let members = (1..=nodes).map(&mut member).collect::<Result<Vec<_>, Failure>>()?;
         let key = secure.then(|| open_key(&dir)).transpose()?;
         let cluster = cluster_id(key.as_ref(), None);
-        let layout = Layout { dir, cluster, key, members, custom: BTreeSet::new(), program: None, _lock: None };
+        let (first, custom, program, _lock) = (members.clone(), BTreeSet::new(), None, None);
+        let layout = Layout { dir, cluster, key, first, members, custom, program, _lock };
         layout.write("")?;
         Ok(layout)
     }
@@ -192,11 +191,8 @@ impl Layout {
     /// Writes a configuration file for one node, in which the nodes have the ports of `members`. The node still listens
     /// on its own ports. Takes effect when the node starts.
     pub(crate) fn write_node_config(&mut self, id: u64, members: &[Member]) -> Result<(), Failure> {
-        let own = self.member(id);
-        let (http, grpc, peer, admin) = (own.http(), own.grpc(), own.peer(), own.admin());
-        let listen = format!("\n[listen]\nhttp = {http:?}\ngrpc = {grpc:?}\npeer = {peer:?}\nadmin = {admin:?}\n");
         let file = config_of(&self.dir, id);
-        let written = folder::write(&file, &(cluster_toml(&self.cluster, members) + &listen));
+        let written = folder::write(&file, &(cluster_toml(&self.cluster, "", members) + &listen_toml(self.member(id))));
         written.map_err(|error| Failure::start(format!("cannot write {}: {error}", file.display())))?;
         self.custom.insert(id);
         Ok(())
@@ -204,7 +200,10 @@ impl Layout {
 
     /// Path of the configuration file of one node.
     fn file_of(&self, member: &Member) -> PathBuf {
-        if self.custom.contains(&member.id) { config_of(&self.dir, member.id) } else { self.file() }
+        match member.joins || self.custom.contains(&member.id) {
+            true => config_of(&self.dir, member.id),
+            false => self.file(),
+        }
     }
 
     pub(crate) fn data_of(&self, member: &Member) -> PathBuf {
@@ -219,8 +218,19 @@ impl Layout {
         self.members.iter().find(|member| member.id == id).expect("children are members")
     }
 
-    pub(super) fn majority(&self) -> usize {
-        self.members.len() / 2 + 1
+    /// The id of a node in the cluster. `None`: it has not joined yet.
+    pub(super) fn id_of(&self, member: &Member) -> Option<u64> {
+        if member.joins { identity_of(&self.dir, member.id).map(|identity| identity.node) } else { Some(member.id) }
+    }
+
+    /// Whether a node has left the cluster, according to [`Layout::mark_left`].
+    pub(super) fn has_left(&self, member: &Member) -> bool {
+        left_of(&self.dir, member.id).exists()
+    }
+
+    /// Records that a node has left the cluster. The next `corduroy up` does not start it.
+    pub(super) fn mark_left(&self, member: &Member) -> Result<(), Failure> {
+        folder::replace(&left_of(&self.dir, member.id), "This node has left the cluster. Its data can be deleted.\n")
     }
 
     /// The arguments that start one node.
@@ -230,8 +240,11 @@ impl Layout {
         if self.program.is_some() {
             return vec![file, id, data];
         }
-        let mut arguments: Vec<OsString> =
-            vec!["node".into(), "--config".into(), file, "--id".into(), id, "--data".into(), data];
+        let mut arguments: Vec<OsString> = vec!["node".into(), "--config".into(), file];
+        if !member.joins {
+            arguments.extend(["--id".into(), id]);
+        }
+        arguments.extend(["--data".into(), data]);
         match self.key_file() {
             Some(key) => arguments.extend(["--cluster-key".into(), key.into_os_string()]),
             None => arguments.push("--insecure-dev".into()),
@@ -259,10 +272,29 @@ impl Layout {
         format!("{credentials} {flag} {}", addresses.join(","))
     }
 
-    /// Writes `cluster.toml`. `settings`: those that its user has added.
+    /// Writes `cluster.toml`, and the configurations of the nodes that join. `settings`: those that its user has added.
     fn write(&self, settings: &str) -> Result<(), Failure> {
-        let text = format!("{}\n{SETTINGS}{settings}", cluster_toml(&self.cluster, &self.members));
-        folder::replace(&self.file(), &text)
+        let text = format!("{}\n{SETTINGS}{settings}", cluster_toml(&self.cluster, "", &self.first));
+        folder::replace(&self.file(), &text)?;
+        for member in self.members.iter().filter(|member| member.joins) {
+            let text = format!("{}\n# Settings in {FILE}:\n{settings}", self.joining_toml(member));
+            folder::replace(&config_of(&self.dir, member.id), &text)?;
+        }
+        Ok(())
+    }
+
+    /// The configuration of a node that joins, without the settings of all nodes.
+    fn joining_toml(&self, own: &Member) -> String {
+        let is_contact = |member: &&Member| member.id != own.id && self.id_of(member).is_some();
+        let mut contacts: Vec<String> = self.members.iter().filter(is_contact).map(Member::peer).collect();
+        if contacts.is_empty() {
+            // The only node that is left has joined long ago, and asks nobody. But the list must not be empty.
+            contacts.push(own.peer());
+        }
+        let services = own.services.as_ref().map_or(String::new(), |services| format!("services = {services:?}\n"));
+        let own_settings = format!("join = {contacts:?}\naddress = {:?}\n{services}", own.peer());
+        // The list of nodes says which services the others run.
+        cluster_toml(&self.cluster, &own_settings, &self.first) + &listen_toml(own)
     }
 }
 
@@ -286,11 +318,11 @@ fn check_security(args: &Args, has_cluster: bool) -> Result<(), Failure> {
     )))
 }
 
-/// The text of `cluster.toml`.
-fn cluster_toml(cluster: &str, members: &[Member]) -> String {
+/// The text of `cluster.toml`. `settings`: those of a node that has a file of its own.
+fn cluster_toml(cluster: &str, settings: &str, members: &[Member]) -> String {
     let mut text = format!(
         "# Written by `corduroy up`, which resumes this cluster. `corduroy node --config` can read it, too.\n\
-         cluster_id = {cluster:?}\n"
+         cluster_id = {cluster:?}\n{settings}"
     );
     for member in members {
         let (peer, grpc, http, admin) = (member.peer(), member.grpc(), member.http(), member.admin());
@@ -305,64 +337,10 @@ fn cluster_toml(cluster: &str, members: &[Member]) -> String {
     text
 }
 
-fn members(args: &Args) -> Result<Vec<Member>, Failure> {
-    let port = |flag: &str, base: u16, id: u64| {
-        u16::try_from(u64::from(base) + id).map_err(|_| {
-            Failure::usage(format!("{flag} {base} is too high: node {id} would get port {}", u64::from(base) + id))
-        })
-    };
-    let services = args.layout.as_deref().map(parse_layout).transpose()?;
-    let nodes = services.as_ref().map_or(args.nodes, |services| services.len() as u64);
-    (1..=nodes)
-        .map(|id| {
-            Ok(Member {
-                services: services.as_ref().map_or(args.services.clone(), |services| services.get(&id).cloned()),
-                id,
-                http: port("--http-port", args.http_port, id)?,
-                grpc: port("--grpc-port", args.grpc_port, id)?,
-                peer: port("--peer-port", args.peer_port, id)?,
-                admin: port("--admin-port", args.admin_port, id)?,
-            })
-        })
-        .collect()
-}
-
-/// Parses `--layout`, such as `order=1,2,3;payment=4,5,6`, into the services of each node. Ids that are left out below
-/// the highest one are nodes without services.
-fn parse_layout(layout: &str) -> Result<BTreeMap<u64, Vec<String>>, Failure> {
-    let wrong =
-        |why: &str| Failure::usage(format!("--layout {layout:?}: {why}; expected it as order=1,2,3;payment=4,5,6"));
-    let mut services: BTreeMap<u64, Vec<String>> = BTreeMap::new();
-    for part in layout.split(';').filter(|part| !part.trim().is_empty()) {
-        let (service, nodes) = part.split_once('=').ok_or_else(|| wrong(&format!("{part:?} names no nodes")))?;
-        for node in nodes.split(',') {
-            let id: u64 = node.trim().parse().map_err(|_| wrong(&format!("{node:?} is not a node id")))?;
-            if !(1..=9).contains(&id) {
-                return Err(wrong(&format!("node {id} is not from 1 to 9")));
-            }
-            services.entry(id).or_default().push(service.trim().to_owned());
-        }
-    }
-    let Some(last) = services.keys().next_back().copied() else { return Err(wrong("it names no service")) };
-    for id in 1..=last {
-        services.entry(id).or_insert_with(|| vec!["none".into()]);
-    }
-    Ok(services)
-}
-
-/// Takes the services of an existing cluster. Fails if the flags ask for others.
-fn resume(members: &mut [Member], saved: &SavedCluster, args: &Args) -> Result<(), Failure> {
-    for member in members {
-        let before = saved.nodes.iter().find(|node| node.id == member.id).and_then(|node| node.services.clone());
-        if (args.layout.is_some() || args.services.is_some()) && member.services != before {
-            return Err(Failure::usage(format!(
-                "the cluster in {} has another layout, which cannot change: omit --layout and --services, or choose another --data",
-                args.data.display()
-            )));
-        }
-        member.services = before;
-    }
-    Ok(())
+/// The addresses on which a node listens.
+fn listen_toml(member: &Member) -> String {
+    let (http, grpc, peer, admin) = (member.http(), member.grpc(), member.peer(), member.admin());
+    format!("\n[listen]\nhttp = {http:?}\ngrpc = {grpc:?}\npeer = {peer:?}\nadmin = {admin:?}\n")
 }
 
 /// Unused ports from 10000 to 29999, each once. They are below the range that the kernel uses for outgoing connections,

@@ -1,7 +1,13 @@
 //! `corduroy up` resumes its own clusters, and changes no other directory.
 use super::*;
-use corduroy_log::wal::lock_offline;
-use corduroy_node::world::environment;
+use corduroy_log::{
+    topic::ClusterId,
+    wal::{Identity, lock_offline},
+};
+use corduroy_node::{
+    config::{Flags, NodeConfig, Sources},
+    world::environment,
+};
 use std::{
     ffi::OsStr,
     fs,
@@ -16,7 +22,7 @@ fn args(dir: &Path, nodes: u64) -> Args {
     let data = dir.to_owned();
     let [http_port, grpc_port, peer_port, admin_port] = [base, base + 10, base + 20, base + 30];
     Args {
-        nodes,
+        nodes: Some(nodes),
         layout: None,
         services: None,
         data,
@@ -61,18 +67,69 @@ fn settings_added_to_cluster_toml_are_kept() {
 }
 
 #[test]
-fn another_number_of_nodes_is_refused() {
+fn more_nodes_join_the_cluster_and_fewer_are_refused() {
     let dir = tempfile::tempdir().expect("a temporary directory");
     let data = dir.path().join("data");
+    let numbers = |layout: &Layout| layout.members.iter().map(|member| member.id).collect::<Vec<_>>();
+    let services = Some(vec!["none".into()]);
+    Layout::prepare(&Args { services, ..args(&data, 3) }).expect("a new directory");
+
+    let args_of_five = args(&data, 5);
+    let layout = Layout::prepare(&args_of_five).expect("the same directory");
+    assert_eq!(numbers(&layout), [1, 2, 3, 4, 5]);
+    let (old, new) = (layout.member(3), layout.member(4));
+    assert_eq!((layout.id_of(old), layout.id_of(new)), (Some(3), None), "the cluster gives it an id");
+    assert!(layout.arguments(old).contains(&"--id".into()) && !layout.arguments(new).contains(&"--id".into()));
+    let flags = Flags { data: Some("d".into()), insecure_dev: Some(true), ..Flags::default() };
+    let config = NodeConfig::load(&Sources { file: Some(layout.file_of(new)), flags, ..Sources::default() });
+    let config = config.expect("valid");
+    let contacts = [1, 2, 3].map(|id| layout.member(id).peer());
+    assert_eq!(config.join.expect("it joins").contacts, contacts);
+    assert_eq!((config.listen.http.port(), config.log.services), (args_of_five.http_port + 4, vec!["none".to_owned()]));
+
+    layout.mark_left(new).expect("written");
+    drop(layout);
+    let next = Layout::prepare(&Args { nodes: None, ..args(&data, 0) }).expect("the same directory");
+    assert_eq!(numbers(&next), [1, 2, 3, 5]);
+    drop(next);
+    let text = refusal(&args(&data, 3));
+    assert!(text.contains("holds a cluster of 4 nodes") && text.contains("`corduroy members remove ID`"), "{text}");
+    let next = Layout::prepare(&args(&data, 5)).expect("the same directory");
+    assert_eq!(numbers(&next), [1, 2, 3, 5, 6]);
+    drop(next);
+    let fresh = Layout::prepare(&Args { fresh: true, ..args(&data, 2) }).expect("a fresh directory");
+    assert_eq!(numbers(&fresh), [1, 2]);
+}
+
+#[test]
+fn node_without_its_data_joins_again_unless_the_cluster_is_new() {
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let data = dir.path().join("data");
+    let start = |number: u64, id: u64| {
+        let (disk, node) = (environment().disk, data.join(format!("node-{number}")));
+        let opened = Identity::open(&disk, &node, ClusterId([7; 16]), id, [7; 16]);
+        let (mut identity, _lock) = opened.expect("a new directory");
+        identity.set_joined(&disk, &node).expect("written");
+    };
     Layout::prepare(&args(&data, 3)).expect("a new directory");
-    let text = refusal(&args(&data, 5));
-    assert!(text.contains("holds a cluster of 3 nodes") && text.contains("--nodes 3"), "{text}");
-    Layout::prepare(&Args { fresh: true, ..args(&data, 5) }).expect("fresh");
+    let ids = |args: &Args| {
+        let layout = Layout::prepare(args).expect("the same directory");
+        layout.members.iter().map(|member| layout.id_of(member)).collect::<Vec<_>>()
+    };
+    assert_eq!(ids(&args(&data, 3)), [Some(1), Some(2), Some(3)], "no node has started");
+    start(1, 1);
+    start(2, 2);
+    let last = args(&data, 3);
+    assert_eq!(ids(&last), [Some(1), Some(2), None]);
+    start(3, 4);
+    assert_eq!(ids(&last), [Some(1), Some(2), Some(4)]);
+    // It would not find the others at their new ports.
+    let text = refusal(&args(&data, 3));
+    assert!(text.contains("node-3 has joined") && text.contains("use the same --peer-port"), "{text}");
 }
 
 #[test]
 fn layout_assigns_services_to_nodes_and_is_kept() {
-    use corduroy_node::config::{Flags, NodeConfig, Sources};
     let dir = tempfile::tempdir().expect("a temporary directory");
     let data = dir.path().join("data");
     let with_layout = |layout: &str| Args { layout: Some(layout.into()), ..args(&data, 3) };
@@ -255,7 +312,6 @@ fn other_users_cannot_read_or_change_the_directory() {
 
 #[test]
 fn cluster_toml_is_a_valid_node_configuration() {
-    use corduroy_node::config::{Flags, NodeConfig, Sources};
     let dir = tempfile::tempdir().expect("a temporary directory");
     let args = args(&dir.path().join("data"), 3);
     let layout = Layout::prepare(&args).expect("a new directory");
@@ -305,14 +361,9 @@ fn node_config_changes_other_ports_but_not_listening_ports() {
     let config = |id: u64| {
         let mut arguments = layout.arguments(layout.member(id)).into_iter().skip_while(|a| a != "--config");
         let file = arguments.nth(1).map(PathBuf::from);
-        let flags = corduroy_node::config::Flags {
-            node_id: Some(id),
-            data: Some("data".into()),
-            insecure_dev: Some(true),
-            ..Default::default()
-        };
-        let sources = corduroy_node::config::Sources { file, flags, ..Default::default() };
-        corduroy_node::config::NodeConfig::load(&sources).expect("a configuration that nodes take")
+        let data = Some("data".into());
+        let flags = Flags { node_id: Some(id), data, insecure_dev: Some(true), ..Flags::default() };
+        NodeConfig::load(&Sources { file, flags, ..Sources::default() }).expect("a configuration that nodes take")
     };
     let (custom, other) = (config(3), config(2));
     assert_eq!((&*custom.log.nodes[0].peer, &*custom.log.nodes[1].grpc), ("127.0.0.1:1001", "127.0.0.1:1002"));

@@ -2,6 +2,7 @@
 //!
 //! ```text
 //! layout ─▶ directory and ports free? ─▶ child processes `corduroy node` ─▶ wait for leaders ─▶ print the addresses
+//!                                             │ new nodes join, one after the other
 //!                                             │ a node ends: print why; the others continue
 //!                                             └ Ctrl-C: SIGTERM to all, SIGKILL after a deadline
 //! ```
@@ -12,6 +13,7 @@
 pub(super) mod child;
 mod folder;
 pub mod layout;
+mod nodes;
 pub(super) mod wait;
 
 use self::{
@@ -27,13 +29,23 @@ use crate::{
 };
 use corduroy_client::Credentials;
 use serde_json::json;
-use std::{path::PathBuf, time::Duration};
-use tokio::signal::unix::{SignalKind, signal};
+use std::{
+    collections::VecDeque,
+    path::PathBuf,
+    sync::atomic::{AtomicUsize, Ordering},
+    time::Duration,
+};
+use tokio::{
+    signal::unix::{SignalKind, signal},
+    time::sleep,
+};
 
 /// Time for the nodes to shut down before they are killed. Their own deadline is shorter.
 const STOP_TIMEOUT: Duration = Duration::from_secs(15);
 /// Timeout of a request to the new cluster.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
+/// How often to check whether the next new node can start.
+const JOIN_INTERVAL: Duration = Duration::from_millis(100);
 /// Name of the administrator for whom `--secure` creates credentials.
 const ME: &str = "me";
 
@@ -45,13 +57,16 @@ const ME: &str = "me";
 #[command(after_help = "\
 Examples:
   corduroy up
-  corduroy up --nodes 5 --data ~/five
+  corduroy up --nodes 5                      two more nodes join the three in .corduroy
   corduroy up --fresh                        delete the cluster in .corduroy, and start a new one
   corduroy up --fresh --secure               the same, with encryption and sign-in
   corduroy up --layout 'order=1,2,3;payment=4,5,6;stock=7,8,9;delivery=1,2,3'
 
 Node N keeps its data in DATA/node-N and its log lines in DATA/node-N.log. To start one node by hand:
   corduroy node --config DATA/cluster.toml --id 2 --data DATA/node-2 --insecure-dev
+A node that has joined has a configuration of its own, DATA/node-N.toml, and needs no --id. Its id may differ from N.
+
+To run fewer nodes, remove some with `corduroy members remove ID`. To replace a node, stop the cluster and rename DATA/node-N.
 
 Settings of all nodes, such as [webhook], can be added at the end of DATA/cluster.toml.
 
@@ -61,9 +76,9 @@ is started by hand needs --cluster-key DATA/cluster.key instead of --insecure-de
 JSON: one object when the cluster is ready, {\"cluster\",\"credentials\",\"nodes\":[{\"id\",\"pid\",\"http\",\"grpc\",\"peer\",\"admin\",\"data\",\"log\"}]}. \
 credentials is a file, or null without --secure.")]
 pub(super) struct Args {
-    /// Number of nodes. It cannot be changed later.
-    #[arg(long, value_name = "N", default_value_t = 3, value_parser = clap::value_parser!(u64).range(1..=9))]
-    nodes: u64,
+    /// Number of nodes. If the cluster has fewer, new ones join it. Default: as many as it has, or 3.
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..=9))]
+    nodes: Option<u64>,
     /// Nodes of each service, such as order=1,2,3;payment=4,5,6. Default: all services on all nodes. It cannot be changed later.
     #[arg(long, value_name = "SERVICE=IDS;...", conflicts_with = "nodes")]
     layout: Option<String>,
@@ -120,9 +135,11 @@ async fn run_cluster(
         };
         eprintln!("starting {} nodes {security}", layout.members.len());
     }
-    let ready = wait::until_ready(layout);
+    let running = AtomicUsize::new(layout.members.len());
+    let ready = wait::until_ready(layout, &running);
     tokio::pin!(ready);
     let mut is_ready = false;
+    let mut newcomers: VecDeque<&Member> = layout.members.iter().filter(|m| layout.id_of(m).is_none()).collect();
     loop {
         tokio::select! {
             outcome = &mut ready, if !is_ready => {
@@ -130,12 +147,29 @@ async fn run_cluster(
                 is_ready = true;
                 announce(layout, children, format).await?;
             }
+            () = sleep(JOIN_INTERVAL), if !newcomers.is_empty() => {
+                // One after the other, so that the order of their ids is that of their directories.
+                let mut started = layout.members.iter().filter(|member| children.pid(member.id).is_some());
+                let is_joining = started.any(|member| layout.id_of(member).is_none());
+                if !is_joining && let Some(next) = newcomers.pop_front() {
+                    children.start(layout, next)?;
+                }
+            }
             node_exit = children.next_exit() => {
+                running.fetch_sub(1, Ordering::Relaxed);
+                let member = layout.member(node_exit.id);
+                if node_exit.is_removed(layout) {
+                    layout.mark_left(member)?;
+                }
                 eprintln!("{}", node_exit.describe(layout));
-                let (alive, all, majority) = (children.alive(), layout.members.len(), layout.majority());
-                if alive == 0 {
+                if children.alive() == 0 {
                     return Err(Failure::new(node_exit.exit_code(), "all nodes have ended"));
                 }
+                // Nodes that have not joined yet or have left do not count.
+                let is_voter = |member: &&Member| layout.id_of(member).is_some() && !layout.has_left(member);
+                let voters: Vec<&Member> = layout.members.iter().filter(is_voter).collect();
+                let (all, majority) = (voters.len(), voters.len() / 2 + 1);
+                let alive = voters.iter().filter(|member| children.pid(member.id).is_some()).count();
                 if alive >= majority {
                     eprintln!("  the other nodes continue");
                 } else if is_ready {
@@ -162,7 +196,8 @@ async fn announce(layout: &Layout, children: &Children, format: Format) -> Resul
         Format::Json => {
             let node = |m: &Member| {
                 json!({
-                    "id": m.id, "pid": pid(m), "http": m.http(), "grpc": m.grpc(), "peer": m.peer(), "admin": m.admin(),
+                    "id": layout.id_of(m), "pid": pid(m),
+                    "http": m.http(), "grpc": m.grpc(), "peer": m.peer(), "admin": m.admin(),
                     "data": layout.data_of(m).display().to_string(), "log": layout.log_of(m).display().to_string(),
                 })
             };
@@ -227,7 +262,7 @@ async fn own_credentials(layout: &Layout) -> Result<Credentials, Failure> {
 }
 
 /// This program as it was typed, for commands that people can copy.
-fn program_name() -> String {
+pub(super) fn program_name() -> String {
     std::env::args_os().next().map_or_else(|| "corduroy".into(), |name| name.to_string_lossy().into_owned())
 }
 
@@ -235,7 +270,7 @@ fn program_name() -> String {
 async fn stop(layout: &Layout, children: &mut Children, mut signals: Signals) -> Result<(), Failure> {
     eprintln!("stopping {} nodes", children.alive());
     children.terminate();
-    let deadline = tokio::time::sleep(STOP_TIMEOUT);
+    let deadline = sleep(STOP_TIMEOUT);
     tokio::pin!(deadline);
     let mut killed = false;
     while children.alive() > 0 {

@@ -5,38 +5,40 @@ use corduroy_client::{ClusterStatus, NodeView};
 use indicatif::{ProgressBar, ProgressStyle};
 use std::{
     io::{self, IsTerminal as _},
+    sync::atomic::{AtomicUsize, Ordering},
     time::{Duration, Instant},
 };
 use tokio::time::sleep;
 
 /// How often the state of the cluster is read.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// Time to wait for all nodes. After it, a majority is enough.
-const ALL_NODES_TIMEOUT: Duration = Duration::from_secs(5);
+/// Time to wait for all running nodes, including new ones that join. After it, a majority is enough.
+const ALL_NODES_TIMEOUT: Duration = Duration::from_secs(30);
 /// Time after which the reason is printed why nodes are not ready.
 const EXPLAIN_AFTER: Duration = Duration::from_secs(30);
 
-/// Resolves when the cluster is ready for requests.
-pub(crate) async fn until_ready(layout: &Layout) -> Result<(), Failure> {
+/// Resolves when the cluster is ready for requests. `running`: the number of nodes that run, or will.
+pub(crate) async fn until_ready(layout: &Layout, running: &AtomicUsize) -> Result<(), Failure> {
     let admin = layout.admin(Duration::from_secs(5))?;
     let mut progress = ProgressLine::new();
     loop {
         let cluster = admin.cluster().await.unwrap_or_default();
-        if is_ready(&cluster, layout, progress.since.elapsed()) {
+        let running = running.load(Ordering::Relaxed);
+        if is_ready(&cluster, running, progress.since.elapsed()) {
             progress.finish();
             return Ok(());
         }
-        progress.show(&summary(&cluster, layout.members.len()));
+        progress.show(&summary(&cluster, running));
         progress.explain_delay(&cluster);
         sleep(POLL_INTERVAL).await;
     }
 }
 
-/// Whether every node that answers is ready, every partition has a leader, and all nodes answer. After
-/// [`ALL_NODES_TIMEOUT`] a majority of them is enough: a node that has ended is reported elsewhere.
-fn is_ready(cluster: &ClusterStatus, layout: &Layout, waited: Duration) -> bool {
+/// Whether every node that answers is ready, every partition has a leader, and all running nodes answer. After
+/// [`ALL_NODES_TIMEOUT`] a majority of the cluster is enough.
+fn is_ready(cluster: &ClusterStatus, running: usize, waited: Duration) -> bool {
     let answering: Vec<_> = cluster.nodes.iter().filter(|node| node.pid.is_some()).collect();
-    let enough = if waited < ALL_NODES_TIMEOUT { layout.members.len() } else { layout.majority() };
+    let enough = if waited < ALL_NODES_TIMEOUT { running } else { cluster.nodes.len() / 2 + 1 };
     answering.len() >= enough
         && answering.iter().all(|node| node.ready)
         && !cluster.partitions.is_empty()
@@ -69,7 +71,7 @@ fn explain(node: &NodeView) -> String {
 }
 
 /// Progress on standard error: one line that changes in place on a terminal, elsewhere a new line per change.
-struct ProgressLine {
+pub(crate) struct ProgressLine {
     bar: Option<ProgressBar>,
     last: String,
     since: Instant,
@@ -77,7 +79,7 @@ struct ProgressLine {
 }
 
 impl ProgressLine {
-    fn new() -> Self {
+    pub(crate) fn new() -> Self {
         let bar = io::stderr().is_terminal().then(|| {
             let style =
                 ProgressStyle::with_template("{spinner} {msg} ({elapsed})").expect("the template is well-formed");
@@ -88,7 +90,7 @@ impl ProgressLine {
         ProgressLine { bar, last: String::new(), since: Instant::now(), explained: false }
     }
 
-    fn show(&mut self, text: &str) {
+    pub(crate) fn show(&mut self, text: &str) {
         if self.last == text {
             return;
         }
@@ -114,7 +116,8 @@ impl ProgressLine {
         }
     }
 
-    fn finish(&self) {
+    /// Ends the progress, because the cluster is ready.
+    pub(crate) fn finish(&self) {
         match &self.bar {
             Some(bar) => bar.finish_and_clear(),
             None => eprintln!("ready"),
@@ -126,7 +129,7 @@ impl ProgressLine {
 pub(super) fn nodes_table(layout: &Layout, pid: impl Fn(&Member) -> Option<u32>) -> String {
     let rows = layout.members.iter().map(|member| {
         vec![
-            member.id.to_string(),
+            layout.id_of(member).map_or("-".into(), |id| id.to_string()),
             pid(member).map_or("-".into(), |pid| pid.to_string()),
             format!("http://{}", member.http()),
             member.grpc(),
@@ -148,13 +151,10 @@ mod tests {
         let disk = |space: &str| DiskView { space: space.into(), free_bytes: 187 << 20, total_bytes: 700 << 20 };
         let node = |space: &str| NodeView {
             id: 1,
-            http: String::new(),
-            grpc: String::new(),
-            admin: String::new(),
             pid: Some(7),
-            ready: false,
             waiting_for: vec!["cluster: registering with the cluster".into()],
             disk: Some(disk(space)),
+            ..NodeView::default()
         };
         let summary_of = |node| summary(&ClusterStatus { nodes: vec![node], ..ClusterStatus::default() }, 1);
         assert_eq!(explain(&node("plenty")), "cluster: registering with the cluster");

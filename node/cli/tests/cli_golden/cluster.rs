@@ -23,11 +23,21 @@ fn up_starts_a_cluster_that_status_shows_and_ctrl_c_stops() {
     let status = up.json(&["status", "--format", "json"]);
     let leader = status["partitions"][0]["leader"].as_u64().expect("it has a leader");
     let term = status["partitions"][0]["term"].as_u64().expect("a term");
-    let node = |i: usize| format!(r#"{{"id":{i},"http":"HTTP{i}","grpc":"GRPC{i}","pid":"PID{i}","ready":true}}"#);
+    let node = |i: usize| {
+        let partitions = &status["nodes"][i - 1]["partitions"];
+        format!(
+            concat!(
+                r#"{{"id":{i},"state":"active","replacedBy":null,"partitions":{partitions},"peer":"PEER{i}","#,
+                r#""http":"HTTP{i}","grpc":"GRPC{i}","pid":"PID{i}","ready":true}}"#
+            ),
+            i = i,
+            partitions = partitions
+        )
+    };
     let expected = format!(
         concat!(
             r#"{{"nodes":[{},{},{}],"partitions":[{{"topic":"_cluster","partition":0,"leader":{},"term":{},"#,
-            r#""replicas":[1,2,3],"startOffset":0,"endOffset":3}}],"subscriptions":[]}}"#,
+            r#""replicas":[1,2,3],"startOffset":0,"endOffset":3}}],"subscriptions":[],"pendingMoves":0,"moves":[]}}"#,
             "\n"
         ),
         node(1),
@@ -130,6 +140,9 @@ fn node_without_majority_is_not_ready() {
     assert_eq!((code, &problem["status"], &problem["title"]), (404, &Value::from(404), &Value::from("Not found")));
     let (code, metrics) = ask("/metrics").expect("it answers");
     assert!(code == 200 && metrics.contains("corduroy_ready{node=\"3\"} 0"), "{metrics}");
+    assert!(metrics.contains("corduroy_pending_moves{node=\"3\"} 0\n"), "{metrics}");
+    let missing = metrics.lines().find_map(|line| line.strip_prefix("corduroy_missing_replicas{node=\"3\"} "));
+    assert!(missing.is_some_and(|missing| missing != "0"), "{metrics}");
 }
 
 #[test]

@@ -40,23 +40,24 @@ pub struct PassCriteria {
 
 impl PassCriteria {
     /// Stops the load, waits until all replicas have the same end offset, shuts the nodes down, dumps every replica and
-    /// runs the checker.
+    /// runs the checker. Every running node must have all partitions.
     ///
     /// # Panics
     /// If the checker reports a violation. The message names the file to which the history was written.
     pub async fn check(self, mut load: Load, mut cluster: Cluster) -> Report {
         load.stop().await;
         settle(&cluster, self.partitions).await;
+        let running: Vec<u64> = cluster.nodes.iter().filter(|node| node.is_running()).map(|node| node.id).collect();
         cluster.shut_down();
         let mut history = load.recorder.take();
-        for node in &cluster.nodes {
+        for node in cluster.nodes.iter().filter(|node| running.contains(&node.id)) {
             history.replicas.extend((0..self.partitions).map(|partition| dump(node, partition)));
         }
         let expected = Expectation {
             acked: self.acked,
             reads: u64::from(self.partitions) * 3,
             partitions: self.partitions as usize,
-            replicas: cluster.nodes.len(),
+            replicas: running.len(),
             percent_acked_outside_faults: 90,
             faults: self.faults.faults,
         };
@@ -70,13 +71,14 @@ impl PassCriteria {
     }
 }
 
-/// Waits until all replicas of each partition have applied the same number of records.
+/// Waits until all running nodes have applied the same number of records of each partition.
 pub async fn settle(cluster: &Cluster, partitions: u32) {
+    let running = cluster.nodes.iter().filter(|node| node.is_running()).count();
     let equal_ends = async || {
         let ends = cluster.end_offsets().await.map_err(|error| error.to_string())?;
         let of = |partition| ends.iter().filter(move |end| end.1 == partition);
         let equal = |partition| of(partition).map(|end| end.2).collect::<BTreeSet<u64>>().len() == 1;
-        let all_equal = (0..partitions).all(|p| of(p).count() == cluster.nodes.len() && equal(p));
+        let all_equal = (0..partitions).all(|p| of(p).count() == running && equal(p));
         if all_equal { Ok(()) } else { Err(format!("{ends:?}")) }
     };
     cluster.wait_until("the replicas to have equal end offsets", equal_ends).await;

@@ -16,7 +16,7 @@ pub const SHOP_PARTITIONS: u32 = 4;
 /// Time limit for a client's call, including its retries. Longer than an election on a busy machine.
 const CALL_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// A cluster of real processes. Node ids start at 1: node `i` is `nodes[i - 1]`.
+/// A cluster of real processes. Node ids start at 1: node `i` is `nodes[i - 1]`, also if it joined later.
 pub struct Cluster {
     /// The nodes, in the order of their ids.
     pub nodes: Vec<NodeProcess>,
@@ -85,6 +85,23 @@ impl Cluster {
     /// Temporary directory with the configuration, data and logs of all nodes.
     pub fn dir(&self) -> &Path {
         self.dir.path()
+    }
+
+    /// Starts another node without services, which joins the cluster, and waits until it is ready.
+    pub fn join(&mut self) -> &mut NodeProcess {
+        let (id, ports) = (self.nodes.len() as u64 + 1, Ports::free());
+        let mut node = NodeProcess::new(id, ports, &self.dir.path().join("cluster.toml"), self.dir.path());
+        node.cluster_key.clone_from(&self.nodes[0].cluster_key);
+        let address = |port: u16| format!("127.0.0.1:{port}");
+        let members: Vec<String> = self.nodes.iter().map(|node| address(node.ports.peer)).collect();
+        let mut flags = vec![format!("--join={}", members.join(",")), format!("--address={}", address(ports.peer))];
+        flags.extend(ports.all().map(|(name, port)| format!("--listen-{name}={}", address(port))));
+        flags.push("--services=none".into());
+        node.join = Some(flags);
+        node.start();
+        node.wait_ready();
+        self.nodes.push(node);
+        self.nodes.last_mut().expect("it was just added")
     }
 
     /// Starts the nodes that are not running, and waits until all are ready.

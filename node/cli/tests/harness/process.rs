@@ -70,7 +70,7 @@ impl ProcessExit {
 /// A node: its files, its ports, and its process while it runs.
 #[derive(Debug)]
 pub struct NodeProcess {
-    /// Node id, from 1.
+    /// Node id, from 1. The cluster may give another one to a node that [joins](NodeProcess::join).
     pub id: u64,
     /// The ports it listens on.
     pub ports: Ports,
@@ -87,6 +87,8 @@ pub struct NodeProcess {
     pub cluster_key: Option<PathBuf>,
     /// Program to start instead of `corduroy node`; see [`example`].
     pub program: Option<PathBuf>,
+    /// Flags with which it joins a running cluster. `None`: it starts the cluster with the others.
+    pub join: Option<Vec<String>>,
 }
 
 impl NodeProcess {
@@ -94,8 +96,8 @@ impl NodeProcess {
     pub fn new(id: u64, ports: Ports, config: &Path, dir: &Path) -> Self {
         let (data, log) = (dir.join(format!("node-{id}")), dir.join(format!("node-{id}.log")));
         let (config, environment) = (config.to_owned(), Vec::new());
-        let (log_start, child, cluster_key, program) = (0, None, None, None);
-        NodeProcess { id, ports, data, config, log, log_start, child, environment, cluster_key, program }
+        let (log_start, child, cluster_key, program, join) = (0, None, None, None, None);
+        NodeProcess { id, ports, data, config, log, log_start, child, environment, cluster_key, program, join }
     }
 
     /// Starts the process, without waiting until it is ready.
@@ -113,7 +115,11 @@ impl NodeProcess {
             Some(_) => command.arg(&self.config).arg(&id).arg(&self.data),
             None => {
                 command.arg("node").arg("--config").arg(&self.config).arg("--data").arg(&self.data);
-                command.args(["--id", &id, "--log-format", "human"]);
+                command.args(["--log-format", "human"]);
+                match &self.join {
+                    Some(flags) => command.args(flags),
+                    None => command.args(["--id", &id]),
+                };
                 match &self.cluster_key {
                     Some(file) => command.arg("--cluster-key").arg(file),
                     None => command.arg("--insecure-dev"),

@@ -81,7 +81,9 @@ async fn node_with_wiped_data_directory_halts_and_others_continue() {
     // The refused start must not have left anything that a second one would accept.
     let ended = start_and_wait(cluster.node(2));
     ended.assert(exit::DATA_LOSS, &["DATA_LOSS"]);
-    assert_cluster_continues(&mut cluster, &[1, 3]).await;
+    append(&cluster, 10).await;
+    replace_as_advised(cluster.node(2), &ended.stderr);
+    assert_cluster_continues(&mut cluster, &[1, 2, 3]).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -157,6 +159,20 @@ fn open_once(node: &mut NodeProcess) {
 fn stop(node: &mut NodeProcess) {
     node.terminate();
     node.wait().assert(0, &[]);
+}
+
+/// Does what a node has printed when it halted: renames its directory, and starts a new node in its place.
+fn replace_as_advised(node: &mut NodeProcess, output: &str) {
+    let data = node.data.display();
+    assert!(output.contains(&format!("\n    mv {data} {data}.damaged && ")), "{output}");
+    let (_, flags) = output.split_once(" --join ").expect("the command has this flag");
+    let (flags, _) = flags.split_once(" --data ").expect("the command has this flag");
+    node.join = Some(format!("--join {flags}").split(' ').map(str::to_owned).collect());
+    fs::rename(&node.data, node.data.with_extension("damaged")).expect("the same file system");
+    node.start();
+    node.wait_ready();
+    let log = node.log_of_run();
+    assert!(log.contains("in place of node 2"), "{log}");
 }
 
 /// Asserts that these nodes run and are ready, and that appends succeed.

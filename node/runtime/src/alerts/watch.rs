@@ -99,7 +99,10 @@ impl Watcher {
         let away: BTreeMap<NodeId, String> = log.disconnected_peers().into_iter().collect();
         let map = log.partitions().into_iter().find(|partition| partition.id() == PartitionId::CLUSTER);
         let is_reporter = map.is_some_and(|map| map.leader_term().is_some());
-        for node in log.nodes().iter().map(|node| node.id).filter(|node| *node != shared.node()) {
+        let members: Vec<NodeId> = log.nodes().iter().map(|node| node.id).collect();
+        // Nodes leave the cluster.
+        self.nodes.retain(|node, _| members.contains(node));
+        for node in members.into_iter().filter(|node| *node != shared.node()) {
             let peer = self.nodes.entry(node).or_default();
             let Some(reason) = away.get(&node) else {
                 *peer = PeerState { was_connected: true, disconnected: None };

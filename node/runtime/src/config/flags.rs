@@ -21,6 +21,8 @@ pub(super) const FLAG_KEYS: &[&str] = &[
     "nodes.http",
     "nodes.admin",
     "nodes.services",
+    "join",
+    "address",
 ];
 
 /// The settings that have a flag. `None`: not given.
@@ -50,6 +52,12 @@ pub struct Flags {
     /// `--peers`. Replaces the list in the file.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub nodes: Option<Vec<NodeEntry>>,
+    /// `--join`. With it, `nodes` only says which services the other nodes run.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub join: Option<Vec<String>>,
+    /// `--address`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub address: Option<String>,
 }
 
 /// Addresses on which a node listens, as host:port. `None`: the defaults in `docs/configuration.md`.

@@ -1,6 +1,6 @@
 //! The settings of a node: keys, defaults and ranges. The fields explain them; for users, `docs/configuration.md`.
 use super::{ConfigError, LogFile, NodeConfig, Retention, ServiceConfig, SettingsReader};
-use corduroy_log::config::{Config, DiskTimeouts, Limits, Timing};
+use corduroy_log::config::{Config, DiskTimeouts, Limits, NodeAddress, Timing};
 use std::{path::PathBuf, time::Duration};
 
 const KIB: u64 = 1 << 10;
@@ -25,13 +25,20 @@ impl NodeConfig {
 
         let cluster_key = reader.cluster_key()?;
         let cluster = reader.cluster(cluster_key.as_ref())?;
-        let (own, data) = (reader.own_entry()?, reader.data()?);
-        let listen = reader.listen(own)?;
-        let nodes = reader.nodes(own.id, &listen)?;
-        let (listen_peer, carried) = (Some(listen.peer.to_string()), reader.services(own)?);
+        let join = reader.join()?;
+        let own = if join.is_some() { reader.newcomer() } else { reader.own_entry()?.clone() };
+        let data = reader.data()?;
+        let (listen, nodes) = match &join {
+            Some(join) => (reader.listen_newcomer(&own, join)?, vec![NodeAddress::new(own.id, own.peer.clone())]),
+            None => {
+                let listen = reader.listen(&own)?;
+                (listen, reader.nodes(own.id, &listen)?)
+            }
+        };
+        let (listen_peer, carried) = (Some(listen.peer.to_string()), reader.services(&own)?);
         let log = Config::new(data, cluster, own.id, nodes);
         let log = Config { listen: listen_peer, services: carried, limits, timing, ..log };
-        Ok(NodeConfig { log, cluster_key, listen, shutdown_timeout, services, host_names, alert_at, log_file })
+        Ok(NodeConfig { log, join, cluster_key, listen, shutdown_timeout, services, host_names, alert_at, log_file })
     }
 }
 
@@ -55,6 +62,7 @@ fn limits(reader: &mut SettingsReader) -> Limits {
         hot_tail_bytes: reader.size("limits.hot_tail", default.hot_tail_bytes, 0..=GIB),
         hot_tail_total_bytes: reader.size("limits.hot_tail_total", default.hot_tail_total_bytes, 0..=64 * GIB),
         index_cache_bytes: reader.size("limits.index_cache", default.index_cache_bytes, 0..=64 * GIB),
+        move_bytes_per_second: reader.size("limits.move_per_second", default.move_bytes_per_second, MIB..=1024 * GIB),
         view_cache_bytes: reader.size("limits.view_cache", default.view_cache_bytes, 0..=64 * GIB),
         checkpoint_bytes: reader.size("limits.checkpoint", default.checkpoint_bytes, MIB..=1024 * GIB),
         partitions: reader.number("limits.partitions", default.partitions, 1..=4096),

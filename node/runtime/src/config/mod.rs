@@ -5,7 +5,7 @@
 //! ```
 //!
 //! - `keys`: the settings of a node, one line each. `reader`: reads one, and checks its range.
-//! - `flags`: the settings that also have a flag. `validate`: checks them.
+//! - `flags`: the settings that also have a flag. `validate`: checks them. `join`: checks those for joining a cluster.
 //! - `load`: merges the sources and refuses unknown keys. `units`: sizes, times, lists of names, and switches.
 //! - `secrets`: where secrets may be configured.
 //!
@@ -15,6 +15,7 @@
 //! **Invariant**: a key that is not in [`keys`] is refused, never ignored.
 
 mod flags;
+mod join;
 mod keys;
 mod load;
 mod reader;
@@ -26,10 +27,12 @@ use corduroy_log::config::Config;
 use corduroy_tls::ClusterKey;
 use std::{net::SocketAddr, path::PathBuf, time::Duration};
 
+pub(crate) use self::validate::{reachable_address, split_address};
 pub use self::{
     flags::{Flags, NodeEntry},
     load::{Sources, keys},
     reader::SettingsReader,
+    validate::{ADMIN_PORT, GRPC_PORT, HTTP_PORT, PEER_PORT},
 };
 
 /// The validated configuration of a node. [`NodeConfig::load`] creates it.
@@ -37,6 +40,9 @@ pub use self::{
 pub struct NodeConfig {
     /// Configuration of the log: identity, data directory, nodes, limits, timing.
     pub log: Config,
+    /// Set if the node joins a running cluster. Until it has joined, `log` has the node id 0, and ports in `listen` may
+    /// be 0, too.
+    pub join: Option<JoinConfig>,
     /// The cluster key. `None`: the node runs without encryption and authentication (`insecure_dev`).
     pub cluster_key: Option<ClusterKeyFile>,
     /// Addresses on which this node listens.
@@ -52,6 +58,20 @@ pub struct NodeConfig {
     pub alert_at: u32,
     /// A file for log lines, in addition to standard error.
     pub log_file: Option<LogFile>,
+}
+
+impl NodeConfig {
+    /// Whether the HTTP port is encrypted. On a loopback address it is not: browsers would warn of the certificate.
+    pub(crate) fn is_https(&self) -> bool {
+        self.cluster_key.is_some() && !self.listen.http.ip().is_loopback()
+    }
+}
+
+/// How a node joins a running cluster.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct JoinConfig {
+    /// Addresses for other nodes (`host:port`) of one or more members.
+    pub contacts: Vec<String>,
 }
 
 /// A file with a cluster key, which may be replaced while the node runs.

@@ -121,7 +121,9 @@ impl SettingsReader {
             Some(services) => carries(services),
             None => true,
         };
-        self.flags.nodes.iter().flatten().any(by_node)
+        let nodes = self.flags.nodes.as_deref().unwrap_or_default();
+        // A node that joins a cluster need not know what the others run. By default that is everything.
+        (nodes.is_empty() && self.flags.join.is_some()) || nodes.iter().any(by_node)
     }
 
     /// Refuses a value. `problem` says what is wrong and which values are allowed.

@@ -88,7 +88,7 @@ fn every_limit_and_time_can_be_set_in_file_and_environment() {
         assert!(refusal.starts_with(&format!("{key} = \"?\" (from {variable}): ")), "{refusal}");
         tested += 1;
     }
-    assert_eq!(tested, 25);
+    assert_eq!(tested, 26);
 
     let text = "[limits]\nhot_tail_total = \"1GiB\"\nindex_cache = \"64MiB\"\ncheckpoint = \"8MiB\"\n\
                 [timing]\ncheckpoint_interval = \"20s\"\n";
@@ -308,4 +308,62 @@ fn node_outside_the_list_of_nodes_is_refused() {
     let equal = vec![entry(2, "127.0.0.1:7102"), entry(2, "127.0.0.1:7103")];
     let refusal = load(Flags { nodes: Some(equal), ..flags() }).expect_err("equal ids").to_string();
     assert!(refusal.contains("two nodes have this id"), "{refusal}");
+}
+
+/// The flags of a node that joins the cluster of this member.
+fn joining(contact: &str, flags: Flags) -> Flags {
+    Flags { join: Some(vec![contact.into()]), node_id: None, nodes: None, ..flags }
+}
+
+#[test]
+fn joining_node_on_loopback_chooses_ports_that_are_not_given() {
+    let mut given = joining("127.0.0.1:7101", flags());
+    given.listen.http = Some("127.0.0.1:9000".into());
+    let config = load(given.clone()).expect("valid");
+    assert_eq!(config.join, Some(JoinConfig { contacts: vec!["127.0.0.1:7101".into()] }));
+    let Listen { http, grpc, peer, admin } = config.listen;
+    assert_eq!([http, grpc, peer, admin].map(|address| address.port()), [9000, 0, 0, 0]);
+    assert_eq!((config.log.node, &*config.log.nodes[0].peer), (0, ""));
+
+    given.address = Some("127.0.0.1:7109".into());
+    let config = load(given).expect("valid");
+    assert_eq!((config.listen.peer.port(), &*config.log.nodes[0].peer), (7109, "127.0.0.1:7109"));
+}
+
+#[test]
+fn joining_node_with_cluster_key_listens_on_all_interfaces() {
+    let (_dir, secured) = secured();
+    let given = joining("a.invalid:7100", secured);
+    let listening = |flags: Flags| {
+        let Listen { http, grpc, peer, admin } = load(flags).expect("valid").listen;
+        [http, grpc, peer, admin].map(|address| address.to_string())
+    };
+    assert_eq!(listening(given.clone()), ["0.0.0.0:8000", "0.0.0.0:7000", "0.0.0.0:7100", "0.0.0.0:7200"]);
+    let named = Flags { address: Some("d.invalid:7105".into()), ..given };
+    assert_eq!(listening(named)[2], "0.0.0.0:7105");
+}
+
+#[test]
+fn joining_node_has_no_id_and_others_have_no_address() {
+    let refusal = |flags: Flags| load(flags).expect_err("not valid").to_string();
+    let numbered = refusal(Flags { node_id: Some(4), ..joining("127.0.0.1:7101", flags()) });
+    assert!(numbered.starts_with("node_id = 4 (from the command line): a node that joins"), "{numbered}");
+    let addressed = refusal(Flags { address: Some("127.0.0.1:7109".into()), ..flags() });
+    assert!(addressed.starts_with("address = \"127.0.0.1:7109\""), "{addressed}");
+    let distant = refusal(joining("192.0.2.7:7100", flags()));
+    assert!(distant.starts_with("join = \"192.0.2.7:7100\"") && distant.contains("not a loopback"), "{distant}");
+    let empty = load(Flags { join: Some(vec![String::new()]), address: Some(String::new()), ..flags() });
+    assert_eq!(empty.expect("empty variables count as missing").join, None);
+    // The list of nodes may be in a file that all nodes share.
+    let text = "join = [\"127.0.0.1:7101\"]\n[[nodes]]\nid = 1\npeer = \"127.0.0.1:7101\"\n";
+    let config = load_file(text, Flags { node_id: None, nodes: None, ..flags() }).expect("valid");
+    assert_eq!((config.log.nodes.len(), config.join.is_some()), (1, true));
+}
+
+#[test]
+fn newcomer_without_a_cluster_id_is_told_where_it_is() {
+    let join = Some(vec!["127.0.0.1:7101".into()]);
+    let newcomer = Flags { join, data: Some("data".into()), insecure_dev: Some(true), ..Flags::default() };
+    let refusal = load(newcomer).expect_err("no cluster id").to_string();
+    assert!(refusal.contains("--cluster-id") && refusal.contains(".corduroy/cluster.toml"), "{refusal}");
 }

@@ -1,8 +1,5 @@
 //! Validates the settings that have flags: the cluster key, the identity of a node, and its addresses.
-use super::{
-    ClusterKeyFile, ConfigError, Listen, SettingsReader,
-    flags::{ListenSettings, NodeEntry},
-};
+use super::{ClusterKeyFile, ConfigError, Listen, SettingsReader, flags::NodeEntry};
 use corduroy_log::{
     config::NodeAddress,
     topic::{ClusterId, check_name},
@@ -13,11 +10,14 @@ use std::{
     path::PathBuf,
 };
 
-/// Default ports. On a machine with several nodes, node `i` uses these plus `i`.
-const HTTP: u64 = 8000;
-const GRPC: u64 = 7000;
-const PEER: u64 = 7100;
-const ADMIN: u64 = 7200;
+/// Default port for HTTP. On a machine with several nodes, node `i` uses this plus `i`, as with the other ports.
+pub const HTTP_PORT: u16 = 8000;
+/// Default port for gRPC clients.
+pub const GRPC_PORT: u16 = 7000;
+/// Default port for other nodes.
+pub const PEER_PORT: u16 = 7100;
+/// Default port for operators.
+pub const ADMIN_PORT: u16 = 7200;
 
 impl SettingsReader {
     /// The cluster key. `None`: the node runs without security.
@@ -45,11 +45,15 @@ impl SettingsReader {
         let of_key = key.map(|file| ClusterId(file.key.cluster()));
         let Some(text) = self.flags.cluster_id.as_ref().filter(|text| !text.is_empty()) else {
             return of_key.ok_or_else(|| {
-                ConfigError::Missing(
+                let joins = self.flags.join.iter().flatten().any(|contact| !contact.is_empty());
+                let problem = if joins {
+                    "the id of the running cluster is missing: give --cluster-id, or the --config of its nodes. \
+                     `corduroy up` writes that to .corduroy/cluster.toml"
+                } else {
                     "the cluster id is missing: give --cluster-id (a UUID, equal on all nodes) or set cluster_id in \
                      the configuration file"
-                        .into(),
-                )
+                };
+                ConfigError::Missing(problem.into())
             });
         };
         let wrong = |problem: &str| self.wrong("cluster_id", format!("{text:?}"), problem);
@@ -73,7 +77,9 @@ impl SettingsReader {
     pub(super) fn own_entry(&self) -> Result<&NodeEntry, ConfigError> {
         let Some(own) = self.flags.node_id.filter(|id| *id != 0) else {
             return Err(ConfigError::Missing(
-                "the node id is missing: give --id (from 1) or set node_id in the configuration file".into(),
+                "the node id is missing: give --id (from 1) or set node_id in the configuration file. To join a running \
+                 cluster, give --join"
+                    .into(),
             ));
         };
         if own > 9_999 {
@@ -115,27 +121,32 @@ impl SettingsReader {
     }
 
     pub(super) fn listen(&self, own: &NodeEntry) -> Result<Listen, ConfigError> {
-        let ListenSettings { http, grpc, peer, admin } = &self.flags.listen;
-        let address = |key: &str, given: &Option<String>, listed: &str, port: u64| {
-            let default = || self.default_listen(own, listed, port);
-            self.address(key, &given.clone().unwrap_or_else(default))
-        };
+        let listed = [(&own.http, HTTP_PORT), (&own.grpc, GRPC_PORT), (&own.peer, PEER_PORT), (&own.admin, ADMIN_PORT)];
+        self.listen_or(listed.map(|(listed, port)| self.default_listen(own, listed, port)))
+    }
+
+    /// The configured addresses, and these defaults for HTTP, gRPC, other nodes and operators.
+    pub(super) fn listen_or(&self, [http, grpc, peer, admin]: [String; 4]) -> Result<Listen, ConfigError> {
+        let given = &self.flags.listen;
+        let address =
+            |key: &str, given: &Option<String>, default: String| self.address(key, given.as_ref().unwrap_or(&default));
         Ok(Listen {
-            http: address("listen.http", http, &own.http, HTTP)?,
-            grpc: address("listen.grpc", grpc, &own.grpc, GRPC)?,
-            peer: address("listen.peer", peer, &own.peer, PEER)?,
-            admin: address("listen.admin", admin, &own.admin, ADMIN)?,
+            http: address("listen.http", &given.http, http)?,
+            grpc: address("listen.grpc", &given.grpc, grpc)?,
+            peer: address("listen.peer", &given.peer, peer)?,
+            admin: address("listen.admin", &given.admin, admin)?,
         })
     }
 
     /// Where this node listens unless it is configured. `listed`: its address in `nodes`, or empty.
-    fn default_listen(&self, own: &NodeEntry, listed: &str, port: u64) -> String {
+    fn default_listen(&self, own: &NodeEntry, listed: &str, port: u16) -> String {
         if self.is_insecure() || is_loopback(&own.peer) {
-            return if listed.is_empty() { format!("127.0.0.1:{}", port + own.id) } else { listed.to_owned() };
+            let port = u64::from(port) + own.id;
+            return if listed.is_empty() { format!("127.0.0.1:{port}") } else { listed.to_owned() };
         }
         // All interfaces: the name in `nodes` can have another address on this machine, such as 127.0.1.1.
         let all = if own.peer.starts_with('[') { "[::]" } else { "0.0.0.0" };
-        let port = split(listed).map_or(port, |(_, port)| port.into());
+        let port = split_address(listed).map_or(port, |(_, port)| port);
         format!("{all}:{port}")
     }
 
@@ -152,10 +163,9 @@ impl SettingsReader {
                 self.check_address(&key(name), address)?;
             }
         }
-        let host = split(&node.peer).map_or("", |(host, _)| host);
+        let host = split_address(&node.peer).map_or("", |(host, _)| host);
         let or = |listed: &str, listening: SocketAddr| match listed {
-            "" if node.id == own && listening.ip().is_unspecified() => format!("{host}:{}", listening.port()),
-            "" if node.id == own => listening.to_string(),
+            "" if node.id == own => reachable_address(listening, host),
             listed => listed.to_owned(),
         };
         Ok(NodeAddress {
@@ -168,11 +178,13 @@ impl SettingsReader {
     }
 
     /// Checks the address of a node. With a cluster key its name need not resolve: that machine may not be up yet.
-    fn check_address(&self, key: &str, text: &str) -> Result<(), ConfigError> {
+    pub(super) fn check_address(&self, key: &str, text: &str) -> Result<(), ConfigError> {
         if self.is_insecure() {
             return self.address(key, text).map(drop);
         }
-        split(text).map(drop).ok_or_else(|| self.wrong(key, format!("{text:?}"), "is not an address (host:port)"))
+        split_address(text)
+            .map(drop)
+            .ok_or_else(|| self.wrong(key, format!("{text:?}"), "is not an address (host:port)"))
     }
 
     /// Resolves host:port. Without a cluster key it must be a loopback address.
@@ -189,16 +201,21 @@ impl SettingsReader {
     }
 }
 
+/// The address at which others reach a port of this machine, whose name or IP address is `host`.
+pub(crate) fn reachable_address(listening: SocketAddr, host: &str) -> String {
+    if listening.ip().is_unspecified() { format!("{host}:{}", listening.port()) } else { listening.to_string() }
+}
+
 /// Host and port of an address. An IPv6 host is in brackets.
-fn split(address: &str) -> Option<(&str, u16)> {
+pub(crate) fn split_address(address: &str) -> Option<(&str, u16)> {
     let (host, port) = address.rsplit_once(':')?;
     let port = port.parse().ok().filter(|port| *port != 0)?;
     (!host.is_empty() && !host.contains('/')).then_some((host, port))
 }
 
 /// Whether the host of an address is `localhost` or a loopback address. Other names are not resolved.
-fn is_loopback(address: &str) -> bool {
-    let host = split(address).map_or("", |(host, _)| host);
+pub(super) fn is_loopback(address: &str) -> bool {
+    let host = split_address(address).map_or("", |(host, _)| host);
     let ip: Option<IpAddr> = host.trim_matches(['[', ']']).parse().ok();
     host.eq_ignore_ascii_case("localhost") || ip.is_some_and(|ip| ip.is_loopback())
 }

@@ -1,22 +1,32 @@
-//! The page "Nodes": the state of each node, and the leader of each partition.
+//! The page "Nodes": the state of each node, the leader of each partition, and the partitions that are being moved.
 use super::{format::Count, page_request::PageRequest};
 use askama::Template;
 use axum::{http::Method, response::Response};
+use corduroy_client::MoveView;
 use futures::future;
+use humantime::{FormattedDuration, format_duration};
 use serde::{Deserialize, de::IgnoredAny};
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, time::Duration};
 
 /// The parts of the response of `GET /cluster` that pages show.
 #[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
 pub(super) struct Cluster {
     nodes: Vec<Node>,
     pub partitions: Vec<Partition>,
     pub subscriptions: Vec<SourceProgress>,
+    pending_moves: u32,
+    moves: Vec<Move>,
 }
 
 #[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
 struct Node {
     id: u64,
+    state: String,
+    replaced_by: Option<u64>,
+    /// Number of partitions with a replica on this node.
+    partitions: u32,
     http: String,
     pid: Option<u32>,
     ready: bool,
@@ -43,6 +53,28 @@ struct View {
     view: String,
     state: String,
     behind: Count,
+}
+
+/// A partition whose replicas are being moved.
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct Move {
+    topic: String,
+    partition: u32,
+    from: Vec<u64>,
+    to: Vec<u64>,
+    copied: u64,
+    entries: u64,
+    since_millis: u64,
+    waits_for: Option<String>,
+}
+
+impl From<Move> for MoveView {
+    fn from(found: Move) -> Self {
+        let Move { topic, partition, from, to, copied, entries, since_millis, waits_for } = found;
+        let since = Duration::from_millis(since_millis);
+        MoveView { topic, partition, from, to, copied, entries, since, waits_for }
+    }
 }
 
 #[derive(Deserialize)]
@@ -76,6 +108,9 @@ struct Page {
     partitions: usize,
     /// Number of partitions that have a leader.
     with_leader: usize,
+    pending_moves: u32,
+    /// Those of the pending moves whose partitions have a leader, and how long each has taken.
+    moves: Vec<(MoveView, FormattedDuration)>,
     /// The largest number of unread events of any service in any partition that it reads.
     lag: Count,
     /// Whether the principal may see dead letters.
@@ -119,7 +154,7 @@ impl Page {
     }
 
     fn new(cluster: Cluster, shows_dead_letters: bool, dead_letters: Option<usize>) -> Self {
-        let Cluster { nodes, partitions, subscriptions } = cluster;
+        let Cluster { nodes, partitions, subscriptions, pending_moves, moves } = cluster;
         let lag = subscriptions.iter().filter_map(|source| source.lag).max().unwrap_or(0);
         Page {
             ready: nodes.iter().filter(|node| node.ready).count(),
@@ -127,11 +162,18 @@ impl Page {
             partitions: partitions.len(),
             topics: topics(&nodes, partitions),
             nodes,
+            pending_moves,
+            moves: moves.into_iter().map(with_duration).collect(),
             lag: Count(lag),
             shows_dead_letters,
             dead_letters,
         }
     }
+}
+
+fn with_duration(found: Move) -> (MoveView, FormattedDuration) {
+    let seconds = found.since_millis / 1_000;
+    (found.into(), format_duration(Duration::from_secs(seconds)))
 }
 
 fn topics(nodes: &[Node], partitions: Vec<Partition>) -> Vec<Topic> {
@@ -171,5 +213,24 @@ mod tests {
         let json = r#"{"topic":"orders","partition":0,"leader":null,"replicas":[],"startOffset":5,"endOffset":3}"#;
         let partition = serde_json::from_str(json).expect("valid");
         assert_eq!(topics(&[], vec![partition])[0].records, Count(0));
+    }
+
+    #[test]
+    fn page_shows_who_leaves_and_why_a_move_waits() {
+        let json = r#"{
+            "nodes": [
+                {"id": 2, "state": "leaving", "replacedBy": null, "partitions": 4, "http": "b:8000", "pid": 7,
+                 "ready": true, "disk": null, "clock": null, "views": []},
+                {"id": 3, "state": "replaced", "replacedBy": 5, "partitions": 9, "http": "c:8000", "pid": null,
+                 "ready": false, "disk": null, "clock": null, "views": []}
+            ],
+            "partitions": [], "subscriptions": [], "pendingMoves": 2,
+            "moves": [{"topic": "order", "partition": 1, "from": [1, 3], "to": [1, 5], "copied": 30, "entries": 40,
+                       "sinceMillis": 65000, "waitsFor": "the disk of node 5 is full"}]
+        }"#;
+        let page = Page::new(serde_json::from_str(json).expect("valid"), false, None).render().expect("a page");
+        for text in ["leaving", "replaced by node 5", "75 %", "1m 5s", "the disk of node 5 is full"] {
+            assert!(page.contains(text), "{text:?} is missing in {page}");
+        }
     }
 }

@@ -10,7 +10,7 @@ use corduroy_log::{
     AccessGrant, CLUSTER_TOPIC, Consistency,
     config::NodeAddress,
     error::LogError,
-    log::{NewTopic, Topic},
+    log::{Member, MemberState, Move, NewTopic, Topic},
     topic::PartitionId,
     view::ViewStatus,
     wal::DiskSpace,
@@ -131,6 +131,33 @@ impl admin_server::Admin for AdminApi {
         Ok(Response::new(v1::DeleteTopicResponse {}))
     }
 
+    async fn alter_topic(
+        &self,
+        request: Request<v1::AlterTopicRequest>,
+    ) -> Result<Response<v1::AlterTopicResponse>, Status> {
+        let (caller, v1::AlterTopicRequest { name, replication }) = Caller::split(&self.shared, request)?;
+        caller.record(format!("alter topic {name}: {replication} replicas")).await?;
+        let altered = self.log()?.set_replication(&name, replication).await.map_err(|error| self.status(&error))?;
+        Ok(Response::new(v1::AlterTopicResponse { topic: Some(wire_topic(&altered)) }))
+    }
+
+    async fn remove_node(
+        &self,
+        request: Request<v1::RemoveNodeRequest>,
+    ) -> Result<Response<v1::RemoveNodeResponse>, Status> {
+        let (caller, v1::RemoveNodeRequest { id }) = Caller::split(&self.shared, request)?;
+        caller.record(format!("remove node {id}")).await?;
+        let removal = self.log()?.remove_node(id).await.map_err(|error| self.status(&error))?;
+        Ok(Response::new(v1::RemoveNodeResponse { partitions: removal.partitions }))
+    }
+
+    async fn keep_node(&self, request: Request<v1::KeepNodeRequest>) -> Result<Response<v1::KeepNodeResponse>, Status> {
+        let (caller, v1::KeepNodeRequest { id }) = Caller::split(&self.shared, request)?;
+        caller.record(format!("keep node {id}")).await?;
+        self.log()?.keep_node(id).await.map_err(|error| self.status(&error))?;
+        Ok(Response::new(v1::KeepNodeResponse {}))
+    }
+
     async fn create_access(
         &self,
         request: Request<v1::CreateAccessRequest>,
@@ -151,9 +178,7 @@ impl admin_server::Admin for AdminApi {
         let grant = AccessGrant { name, token_hash: token.hash(), rules, expires };
         log.grant_access(grant).await.map_err(|error| self.status(&error))?;
         let nodes = log.nodes();
-        let addresses = |of: fn(&NodeAddress) -> &String| -> Vec<String> {
-            nodes.iter().map(of).filter(|address| !address.is_empty()).cloned().collect()
-        };
+        let addresses = |of: fn(&NodeAddress) -> &String| unique(nodes.iter().map(of));
         Ok(Response::new(v1::CreateAccessResponse {
             token: token.as_str().to_owned(),
             authorities_pem: key.authorities_pem(),
@@ -212,7 +237,10 @@ fn node_status(shared: &Shared) -> v1::NodeStatusResponse {
         pid: std::process::id(),
         ready: checks.iter().all(|check| check.ok),
         checks: checks.into_iter().map(|c| v1::Check { name: c.name, ok: c.ok, detail: c.detail }).collect(),
-        nodes: log.map_or_else(|| config.nodes.clone(), |log| log.nodes()).into_iter().map(wire_node).collect(),
+        nodes: log.map_or_else(
+            || config.nodes.iter().cloned().map(wire_node).collect(),
+            |log| log.members().into_iter().map(wire_member).collect(),
+        ),
         topics: log.map(|log| log.topics().iter().map(wire_topic).collect()).unwrap_or_default(),
         partitions: log
             .map(|log| log.partitions().iter().map(|p| convert::partition_status(p.info())).collect())
@@ -223,7 +251,20 @@ fn node_status(shared: &Shared) -> v1::NodeStatusResponse {
         clock: log.map(|log| v1::ClockStatus { ahead: log.clock_ahead(), wrong: !log.trusts_clock() }),
         views: log.map(|log| log.views().iter().map(wire_view).collect()).unwrap_or_default(),
         subscriptions: Vec::new(),
+        moves: log.map(|log| log.moves().into_iter().map(wire_move).collect()).unwrap_or_default(),
+        pending_moves: log.map_or(0, |log| u32::try_from(log.pending_moves()).unwrap_or(u32::MAX)),
     }
+}
+
+/// The known addresses, each once: a node that is being replaced has the addresses of its successor.
+fn unique<'a>(addresses: impl Iterator<Item = &'a String>) -> Vec<String> {
+    let mut unique = Vec::new();
+    for address in addresses.filter(|address| !address.is_empty()) {
+        if !unique.contains(address) {
+            unique.push(address.clone());
+        }
+    }
+    unique
 }
 
 /// The position of each partition led by this node in each of its sources.
@@ -291,5 +332,40 @@ fn wire_topic(topic: &Topic) -> v1::Topic {
 
 fn wire_node(node: NodeAddress) -> v1::Node {
     let NodeAddress { id, peer, grpc, http, admin } = node;
-    v1::Node { id, http, grpc, peer, admin, incarnation: Default::default() }
+    v1::Node { id, http, grpc, peer, admin, ..v1::Node::default() }
+}
+
+fn wire_member(member: Member) -> v1::Node {
+    let Member { address, state, partitions } = member;
+    let (state, replaced_by) = match state {
+        MemberState::Active => ("active", None),
+        MemberState::Leaving => ("leaving", None),
+        MemberState::Replaced { by } => ("replaced", Some(by)),
+    };
+    v1::Node { state: state.to_owned(), replaced_by, partitions, ..wire_node(address) }
+}
+
+fn wire_move(status: Move) -> v1::Move {
+    let Move { topic, partition, from, to, copied, entries, since, waits_for } = status;
+    let since_millis = u64::try_from(since.as_millis()).unwrap_or(u64::MAX);
+    v1::Move { topic, partition, from, to, copied, entries, since_millis, waits_for }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn replaced_member_is_reported_with_its_successor() {
+        let address = NodeAddress::new(3, "c:7100");
+        let node = wire_member(Member { address, state: MemberState::Replaced { by: 5 }, partitions: 9 });
+        assert_eq!((&*node.state, node.replaced_by, node.partitions), ("replaced", Some(5), 9));
+        assert_eq!((node.id, &*node.peer), (3, "c:7100"));
+    }
+
+    #[test]
+    fn address_of_a_node_and_its_successor_is_listed_once() {
+        let addresses = ["c:7000", "", "a:7000", "c:7000"].map(str::to_owned);
+        assert_eq!(unique(addresses.iter()), ["c:7000", "a:7000"]);
+    }
 }

@@ -258,7 +258,9 @@ impl LogApi {
     fn routes(&self, log: &Log, name: &str) -> Result<Vec<v1::PartitionMetadata>, Status> {
         let replicas: Vec<Vec<u64>> = match log.topic(name) {
             Some(topic) => topic.partitions,
-            None if name == CLUSTER_TOPIC => vec![log.nodes().iter().map(|node| node.id).collect()],
+            None if name == CLUSTER_TOPIC => {
+                vec![log.leader_and_replicas(name, 0).map_err(|error| self.status(&error))?.1]
+            }
             None => return Err(self.status(&LogError::UnknownTopic(name.to_owned()))),
         };
         let leader_of = |partition: u32| {

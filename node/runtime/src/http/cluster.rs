@@ -4,6 +4,7 @@ use crate::status::ClusterReport;
 use corduroy_client::{Admin, Error};
 use corduroy_tls::Addresses;
 use std::{
+    collections::BTreeSet,
     sync::{Arc, Mutex, PoisonError},
     time::Duration,
 };
@@ -18,30 +19,33 @@ pub struct AdminConnection(Arc<Mutex<Option<AdminClient>>>);
 #[derive(Debug)]
 struct AdminClient {
     admin: Arc<Admin>,
+    addresses: Vec<String>,
     /// Hash of the token that the connections use. `None`: nobody signs in.
     token: Option<[u8; 32]>,
 }
 
 impl AdminConnection {
-    /// The client of the admin ports. It signs in with the cluster key, and is replaced when that changes.
+    /// The client of the admin ports. It signs in with the cluster key, and is replaced when that or the nodes change.
     fn admin(&self, request: &HttpCall) -> Result<Arc<Admin>, Problem> {
         let token = request.cluster_key.as_ref().map(|key| key.root_token().hash());
+        // Those of nodes that have never run are unknown. A node that is being replaced has those of its successor.
+        let addresses = request.call.log()?.nodes().into_iter().map(|node| node.admin);
+        let addresses: BTreeSet<String> = addresses.filter(|address| !address.is_empty()).collect();
+        let addresses: Vec<String> = addresses.into_iter().collect();
         let mut client = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some(current) = client.as_ref().filter(|current| current.token == token) {
+        let is_current = |client: &&AdminClient| client.token == token && client.addresses == addresses;
+        if let Some(current) = client.as_ref().filter(is_current) {
             return Ok(current.admin.clone());
         }
-        // Those of nodes that have never run are unknown.
-        let addresses = request.call.log()?.nodes().into_iter().map(|node| node.admin);
-        let addresses: Vec<String> = addresses.filter(|address| !address.is_empty()).collect();
         let admin = match &request.cluster_key {
             Some(key) => {
-                let addresses = Addresses { admin: addresses, ..Addresses::default() };
+                let addresses = Addresses { admin: addresses.clone(), ..Addresses::default() };
                 Admin::with_credentials(key.credentials(addresses), TIMEOUT)
             }
-            None => Admin::new(addresses, TIMEOUT),
+            None => Admin::new(addresses.clone(), TIMEOUT),
         };
         let admin = Arc::new(admin.map_err(unreachable)?);
-        *client = Some(AdminClient { admin: admin.clone(), token });
+        *client = Some(AdminClient { admin: admin.clone(), addresses, token });
         Ok(admin)
     }
 }

@@ -1,6 +1,9 @@
 //! `GET /metrics`.
 use super::Gateway;
-use crate::observe::render_services;
+use crate::{
+    observe::{render_replicas, render_services},
+    world::Log,
+};
 use axum::{
     extract::State,
     http::header::{CONTENT_TYPE, HeaderName},
@@ -18,6 +21,15 @@ pub(super) async fn metrics(State(gateway): State<Gateway>) -> ([(HeaderName, &'
     let text = shared.metrics().render(gateway.started.elapsed(), shared.is_ready(), disk, clock, &views, &infos);
     let gauges = future::join_all(gateway.gauges.iter().map(|gauges| gauges(shared.services()))).await.concat();
     let (loops, letters) = (shared.registry().loops(), shared.registry().dead_letters());
-    let text = text + &render_services(shared.node(), &loops, &letters, gauges);
+    let replicas = shared.opened().map(|log| render_replicas(log.node(), log.pending_moves(), missing_replicas(log)));
+    let text = text + &replicas.unwrap_or_default() + &render_services(shared.node(), &loops, &letters, gauges);
     ([(CONTENT_TYPE, "text/plain; version=0.0.4; charset=utf-8")], text)
+}
+
+/// Number of replicas in the cluster on nodes that this node does not reach.
+fn missing_replicas(log: &Log) -> u32 {
+    let unreachable = log.disconnected_peers();
+    let members = log.members().into_iter();
+    let missing = members.filter(|member| unreachable.iter().any(|(node, _)| *node == member.address.id));
+    missing.map(|member| member.partitions).sum()
 }

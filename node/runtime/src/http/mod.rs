@@ -21,6 +21,7 @@
 //!   an HTTP request. `idempotency`, `session` and `consistency` handle the headers of the same names.
 //! - `answer` and `problem` are the possible results. `caching` handles conditional requests, and `pages` long lists.
 //! - `cluster` shows nodes and leaders. `health`, `metrics` and `errors` are for operators.
+//! - `newcomer` answers while a node waits until a running cluster admits it.
 //!
 //! **Invariant**: only this module maps errors to HTTP status codes. The console passes on the status
 //! that it gets from the routes.
@@ -28,6 +29,7 @@
 mod errors;
 mod health;
 mod metrics;
+mod newcomer;
 
 pub(crate) mod access;
 mod origin;
@@ -66,6 +68,7 @@ pub use self::{
 };
 pub(crate) use self::{
     http_call::{BODY_TIMEOUT, read_body},
+    newcomer::serve_newcomer,
     routes::MAX_BODY,
 };
 
@@ -152,9 +155,9 @@ pub(crate) async fn serve(
 }
 
 impl Shared {
-    /// Whether the HTTP port is encrypted. On a loopback address it is not: browsers would warn of the certificate.
+    /// See [`NodeConfig::is_https`](crate::config::NodeConfig::is_https).
     pub(crate) fn is_https(&self) -> bool {
-        self.tls().is_some() && !self.config().listen.http.ip().is_loopback()
+        self.config().is_https()
     }
 }
 

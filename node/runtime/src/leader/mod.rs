@@ -78,7 +78,7 @@ type TermClock<W> = Arc<tokio::sync::Mutex<Option<(Term, LeaderClock<W>)>>>;
 /// Why the leader loop stops executing in this term.
 struct TermEnd(String);
 
-/// Leads a partition for as long as this node holds the replica. If the loop panics, restarts it after a pause.
+/// Leads a partition until it is closed on this node. If the loop panics, restarts it after a pause.
 pub(crate) async fn run_leader<W: World, S: Service>(
     host: Arc<ServiceHost<W, S>>,
     replica: Arc<Replica<S, LeaderMessage>>,
@@ -105,7 +105,7 @@ fn loop_name<S: Service>(partition: u32) -> String {
     format!("{}/{partition} decides", S::NAME)
 }
 
-/// Leads a partition in every term in which this node is the leader, for as long as it holds the replica.
+/// Leads a partition in every term in which this node is the leader, until the partition is closed on this node.
 async fn lead<W: World, S: Service>(
     host: Arc<ServiceHost<W, S>>,
     replica: Arc<Replica<S, LeaderMessage>>,
@@ -120,7 +120,15 @@ async fn lead<W: World, S: Service>(
         .auto_redrive(host.auto_redrive.clone());
     while !log.is_stopping() && host.is_current(&replica) {
         W::sleep(RETRY_PAUSE).await;
-        let Ok(partition) = log.partition(S::NAME, replica.partition) else { continue };
+        let partition = match log.partition(S::NAME, replica.partition) {
+            Ok(partition) => partition,
+            // This replica cannot lead yet, because it is still copying the log. That may take hours.
+            Err(LogError::NotHosted { .. }) => {
+                W::sleep(CHECK_INTERVAL_WITH_CALLERS).await;
+                continue;
+            }
+            Err(_) => continue,
+        };
         let Some(term) = partition.await_leadership().await else {
             W::sleep(CHECK_INTERVAL_WITH_CALLERS).await;
             continue;

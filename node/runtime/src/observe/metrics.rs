@@ -161,6 +161,19 @@ fn render_clock(node: NodeId, clock: Option<(Option<i64>, bool)>) -> String {
     text
 }
 
+/// The gauges of the replicas in the whole cluster, as this node sees it.
+pub(crate) fn render_replicas(node: NodeId, pending_moves: usize, missing: u32) -> String {
+    let mut text = String::new();
+    let mut gauge = |name: &str, help: &str, value: u64| {
+        let _ = writeln!(text, "# HELP {name} {help}\n# TYPE {name} gauge\n{name}{{node=\"{node}\"}} {value}");
+    };
+    let help = "Partitions of the cluster whose replicas are not where they should be.";
+    gauge("corduroy_pending_moves", help, pending_moves as u64);
+    let help = "Replicas of the cluster on nodes that this node does not reach.";
+    gauge("corduroy_missing_replicas", help, u64::from(missing));
+    text
+}
+
 /// The metrics of the views.
 fn render_views(node: NodeId, views: &[ViewStatus]) -> String {
     let mut text = String::new();

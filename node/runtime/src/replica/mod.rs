@@ -153,12 +153,17 @@ impl<S: Service, M> Replica<S, M> {
     }
 }
 
-/// Applies a partition's log to its [`Replica`].
-pub(crate) struct ReplicaMachine<W, S: Service, M>(Arc<Replica<S, M>>, PhantomData<W>);
+/// Applies a partition's log to its [`Replica`]. The log drops it when it closes the partition.
+pub(crate) struct ReplicaMachine<W, S: Service, M> {
+    replica: Arc<Replica<S, M>>,
+    /// Dropped together with this machine.
+    _guard: Box<dyn Send>,
+    world: PhantomData<W>,
+}
 
 impl<W, S: Service, M> ReplicaMachine<W, S, M> {
-    pub(crate) fn new(replica: Arc<Replica<S, M>>) -> Self {
-        ReplicaMachine(replica, PhantomData)
+    pub(crate) fn new(replica: Arc<Replica<S, M>>, guard: impl Send + 'static) -> Self {
+        ReplicaMachine { replica, _guard: Box::new(guard), world: PhantomData }
     }
 }
 
@@ -259,7 +264,7 @@ fn with_position(answer: pb::Answer, replayed: bool, end: u64) -> pb::ServiceAns
 
 impl<W: World, S: Service, M: Send + 'static> Machine for ReplicaMachine<W, S, M> {
     fn apply(&mut self, entry: CommittedEntry<'_>) {
-        let applied = self.0.lock().apply(entry);
+        let applied = self.replica.lock().apply(entry);
         match applied {
             Ok(released) => {
                 for (waiter, answer) in released {
@@ -272,8 +277,8 @@ impl<W: World, S: Service, M: Send + 'static> Machine for ReplicaMachine<W, S, M
     }
 
     fn freeze(&mut self) -> MachineImage {
-        let mut inner = self.0.lock();
-        let table = inner.state.freeze(self.0.memory_limit);
+        let mut inner = self.replica.lock();
+        let table = inner.state.freeze(self.replica.memory_limit);
         let (state, term, commands) = (inner.state.clone(), inner.commands.term(), inner.commands.snapshot());
         drop(inner);
         let rest = move || pb::ServiceState { commands: commands(), term, ..state.encode() }.encode_to_vec().into();
@@ -281,7 +286,7 @@ impl<W: World, S: Service, M: Send + 'static> Machine for ReplicaMachine<W, S, M
     }
 
     fn table_written(&mut self, freeze: u64, table: Table) -> Box<dyn Send> {
-        Box::new(self.0.lock().state.table_written(freeze, table))
+        Box::new(self.replica.lock().state.table_written(freeze, table))
     }
 
     fn check(&self, state: &[u8], table: Option<&Table>) -> Result<(), String> {
@@ -290,13 +295,13 @@ impl<W: World, S: Service, M: Send + 'static> Machine for ReplicaMachine<W, S, M
 
     fn install(&mut self, state: &[u8], table: Option<Table>) -> Result<(), String> {
         let (state, commands) = restore::<S>(state, table)?;
-        let mut inner = self.0.lock();
+        let mut inner = self.replica.lock();
         (inner.state, inner.commands) = (state, commands);
         Ok(())
     }
 
     fn indexed_state(&self) -> Option<Arc<dyn IndexedState>> {
-        if S::INDEX > 0 { Some(self.0.clone()) } else { None }
+        if S::INDEX > 0 { Some(self.replica.clone()) } else { None }
     }
 }
 
@@ -308,12 +313,13 @@ fn restore<S: Service>(encoded: &[u8], table: Option<Table>) -> Result<(State<S>
 }
 
 #[cfg(test)]
-mod tests {
+pub(crate) mod tests {
     use super::*;
     use crate::service::{At, Decide, Head, Input, Refusal};
     use tokio::sync::oneshot::error::TryRecvError;
 
-    struct Idle;
+    /// A service that does nothing.
+    pub(crate) struct Idle;
 
     impl Service for Idle {
         const NAME: &'static str = "idle";

@@ -12,7 +12,7 @@ use futures::future::BoxFuture;
 use imbl::OrdMap;
 use std::{
     collections::BTreeMap,
-    sync::{Arc, Mutex, OnceLock},
+    sync::{Arc, Mutex, MutexGuard, OnceLock},
     time::Duration,
 };
 use tokio::sync::{Notify, Semaphore};
@@ -26,14 +26,46 @@ pub(crate) struct ServiceHost<W: World, S: Service> {
     pub(crate) backoff: Duration,
     pub(crate) loops: LoopMonitor<W>,
     partitions: u32,
-    /// The open replicas, by partition. Opening a partition again replaces its replica.
-    replicas: Mutex<BTreeMap<u32, Arc<LocalReplica<S>>>>,
-    opened: Notify,
+    replicas: Arc<LocalReplicas<S>>,
     pub(super) log: Arc<OnceLock<Log<W>>>,
 }
 
 /// A replica, and the free places in the queue of commands for its leader.
 type LocalReplica<S> = (Arc<Replica<S, LeaderMessage>>, Arc<Semaphore>);
+
+/// The open replicas of a service.
+struct LocalReplicas<S: Service> {
+    /// By partition. Opening a partition again replaces its replica.
+    open: Mutex<BTreeMap<u32, Arc<LocalReplica<S>>>>,
+    /// Notified when a partition is opened or closed.
+    changed: Notify,
+}
+
+impl<S: Service> LocalReplicas<S> {
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<u32, Arc<LocalReplica<S>>>> {
+        self.open.lock().expect("the lock is not poisoned")
+    }
+}
+
+/// Removes a replica when it is dropped: the log has closed the partition. Then the leader loop ends, and the memory of
+/// the replica is freed.
+struct OpenReplica<S: Service> {
+    replicas: Arc<LocalReplicas<S>>,
+    local: Arc<LocalReplica<S>>,
+}
+
+impl<S: Service> Drop for OpenReplica<S> {
+    fn drop(&mut self) {
+        let partition = self.local.0.partition;
+        let mut open = self.replicas.lock();
+        // The partition may have been opened again.
+        if open.get(&partition).is_some_and(|open| Arc::ptr_eq(open, &self.local)) {
+            open.remove(&partition);
+        }
+        drop(open);
+        self.replicas.changed.notify_one();
+    }
+}
 
 impl<W: World, S: Service> ServiceHost<W, S> {
     /// Creates a service without replicas. `partitions` is used when its topic is created. `log` is set later, when the
@@ -54,22 +86,21 @@ impl<W: World, S: Service> ServiceHost<W, S> {
             backoff: config.backoff,
             loops,
             partitions,
-            replicas: Mutex::default(),
-            opened: Notify::new(),
+            replicas: Arc::new(LocalReplicas { open: Mutex::default(), changed: Notify::new() }),
             log,
         }
     }
 
     pub(super) fn local_replica(&self, partition: u32) -> Option<Arc<LocalReplica<S>>> {
-        self.replicas.lock().expect("the lock is not poisoned").get(&partition).cloned()
+        self.replicas.lock().get(&partition).cloned()
     }
 
     /// The open replicas, ordered by partition.
     fn local_replicas(&self) -> Vec<Arc<Replica<S, LeaderMessage>>> {
-        self.replicas.lock().expect("the lock is not poisoned").values().map(|local| local.0.clone()).collect()
+        self.replicas.lock().values().map(|local| local.0.clone()).collect()
     }
 
-    /// Whether its partition has not been opened again since this replica was created.
+    /// Whether its partition has neither been closed nor opened again since this replica was created.
     pub(crate) fn is_current(&self, replica: &Arc<Replica<S, LeaderMessage>>) -> bool {
         self.local_replica(replica.partition).is_some_and(|local| Arc::ptr_eq(&local.0, replica))
     }
@@ -115,10 +146,11 @@ impl<W: World, S: Service> AnyHost<W> for ServiceHost<W, S> {
 
     fn machine(&self, partition: u32) -> Box<dyn Machine> {
         let replica = Arc::new(Replica::new(partition, self.retention.changed_bytes));
-        let local = (replica.clone(), Arc::new(Semaphore::new(MAX_WAITING_COMMANDS)));
-        self.replicas.lock().expect("the lock is not poisoned").insert(partition, Arc::new(local));
-        self.opened.notify_one();
-        Box::new(ReplicaMachine::<W, S, LeaderMessage>::new(replica))
+        let local = Arc::new((replica.clone(), Arc::new(Semaphore::new(MAX_WAITING_COMMANDS))));
+        self.replicas.lock().insert(partition, local.clone());
+        self.replicas.changed.notify_one();
+        let guard = OpenReplica { replicas: self.replicas.clone(), local };
+        Box::new(ReplicaMachine::<W, S, LeaderMessage>::new(replica, guard))
     }
 
     fn new_replay(&self, key: &str) -> Box<dyn Replay> {
@@ -129,13 +161,16 @@ impl<W: World, S: Service> AnyHost<W> for ServiceHost<W, S> {
         drop(W::spawn(async move {
             let mut led: BTreeMap<u32, Arc<Replica<S, LeaderMessage>>> = BTreeMap::new();
             while !log.is_stopping() {
-                for replica in self.local_replicas() {
-                    if led.get(&replica.partition).is_none_or(|led| !Arc::ptr_eq(led, &replica)) {
-                        led.insert(replica.partition, replica.clone());
-                        drop(W::spawn(run_leader(self.clone(), replica, log.clone())));
+                let open = self.local_replicas().into_iter().map(|replica| (replica.partition, replica)).collect();
+                let before = std::mem::replace(&mut led, open);
+                for (partition, replica) in &led {
+                    if before.get(partition).is_none_or(|before| !Arc::ptr_eq(before, replica)) {
+                        drop(W::spawn(run_leader(self.clone(), replica.clone(), log.clone())));
                     }
                 }
-                self.opened.notified().await;
+                // While this waits, it must not keep the replicas of closed partitions in memory.
+                drop(before);
+                self.replicas.changed.notified().await;
             }
         }));
     }
@@ -171,5 +206,27 @@ impl<W: World, S: Service> AnyHost<W> for ServiceHost<W, S> {
             .iter()
             .map(|replica| (replica.partition, replica.with_commands(|commands| commands.snapshot()())))
             .collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::replica::tests::Idle;
+    use corduroy_log::world::RealWorld;
+
+    #[test]
+    fn replica_is_freed_when_its_partition_is_closed() {
+        let (config, loops) = (ServiceConfig::default(), LoopMonitor::default());
+        let host = ServiceHost::<RealWorld, Idle>::new(Idle, 1, &config, None, loops, Arc::default());
+        let closing = host.machine(0);
+        let replica = Arc::downgrade(&host.local_replica(0).expect("it is open").0);
+        // The partition comes back before its old machine is dropped.
+        let machine = host.machine(0);
+        drop(closing);
+        assert!(replica.upgrade().is_none());
+        assert!(host.local_replica(0).is_some(), "the new replica stays");
+        drop(machine);
+        assert!(host.local_replica(0).is_none());
     }
 }

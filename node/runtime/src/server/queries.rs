@@ -19,7 +19,8 @@ const MAX_LETTERS: usize = 1000;
 const MAX_TIMERS: usize = 10_000;
 
 impl<W: World, S: Service> ServiceHost<W, S> {
-    /// Answers a query, once the replica on this node is as recent as the query requires.
+    /// Answers a query, once the replica on this node is as recent as the query requires. A replica that is still
+    /// copying the log answers none.
     pub(super) async fn execute_query(self: Arc<Self>, partition: u32, call: pb::QueryCall) -> pb::ServiceAnswer {
         match self.find_answer(partition, call).await {
             Ok(answer) => pb::ServiceAnswer { outcome: Some(Outcome::Query(answer)) },
@@ -29,11 +30,19 @@ impl<W: World, S: Service> ServiceHost<W, S> {
 
     async fn find_answer(&self, partition: u32, call: pb::QueryCall) -> Result<pb::QueryAnswer, LogError> {
         let log = self.log.get().ok_or_else(|| LogError::Unavailable("this node is starting".into()))?;
+        // Get the replica first: if it is still current after waiting, it belongs to this partition.
+        let local = self.local_replica(partition);
         let here = log.partition(S::NAME, partition)?;
-        // To be called after waiting, because the partition may have been opened again meanwhile.
+        // The cluster map lists only complete replicas. One that has returned to this node may still count itself among
+        // the voters, although its state is from before it left.
+        let (_, replicas) = log.leader_and_replicas(S::NAME, partition)?;
+        if !replicas.contains(&log.node()) {
+            return Err(LogError::NotHosted { asked: log.node(), partition: here.name(), replicas });
+        }
+        // To be called after waiting, because the partition may have been closed or opened again meanwhile.
         let replica = || {
-            let local = self.local_replica(partition);
-            local.ok_or_else(|| LogError::Unavailable("no replica on this node".into()))
+            let current = local.as_ref().map(|local| &local.0).filter(|replica| self.is_current(replica));
+            current.ok_or_else(|| LogError::Unavailable("no replica on this node".into()))
         };
         // Dead letters and timers can change without an event, so no offset tells whether a replica has the change.
         let changes_by_events = !matches!(
@@ -50,7 +59,7 @@ impl<W: World, S: Service> ServiceHost<W, S> {
             Some(query_call::What::Find(find)) => {
                 let limit = page_size(find.limit);
                 let keys = index::keys(&here, &find, limit, consistency).await?;
-                Ok(index::answer(&replica()?.0, &find, limit, keys))
+                Ok(index::answer(replica()?, &find, limit, keys))
             }
             what => {
                 here.offsets(consistency).await?;
@@ -59,7 +68,7 @@ impl<W: World, S: Service> ServiceHost<W, S> {
                     Some(query_call::What::Sources(_)) => source_positions(log, here.source_offsets()),
                     _ => Vec::new(),
                 };
-                Ok(pb::QueryAnswer { sources, ..answer_from_state(&replica()?.0, what) })
+                Ok(pb::QueryAnswer { sources, ..answer_from_state(replica()?, what) })
             }
         }
     }

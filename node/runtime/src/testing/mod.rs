@@ -148,6 +148,7 @@ impl NodeConfig {
     pub fn for_tests(log: Config, listen: Listen) -> Self {
         NodeConfig {
             log,
+            join: None,
             cluster_key: None,
             listen,
             shutdown_timeout: Duration::from_secs(5),

@@ -8,7 +8,7 @@ use crate::{
 };
 use corduroy_log::{
     Config, Consistency, Log, LogError,
-    testing::{Sim as World, SimCluster, SimWorld, TaskError},
+    testing::{Sim as World, SimCluster, SimWorld, StartError, TaskError},
     topic::NodeId,
 };
 use corduroy_proto::runtime::StoredCommand;
@@ -39,9 +39,11 @@ const CHANGES: u64 = 1 << 10;
 
 /// A task that runs on every node.
 type NodeTask = Arc<dyn Fn(Services<SimWorld>) -> BoxFuture<'static, ()> + Send + Sync>;
+/// The services of each node, by its id.
 type Registries = Arc<Mutex<BTreeMap<NodeId, Registry<SimWorld>>>>;
 
-/// A simulated cluster of the nodes 1 to n with services. Clones refer to the same cluster.
+/// A simulated cluster that begins with nodes 1 to n, with services. Clones refer to the same cluster. Methods take and
+/// return the numbers of machines, as those of [`SimCluster`] do.
 ///
 /// ```
 /// # use corduroy_node::{service::*, testing::Sim};
@@ -172,7 +174,29 @@ impl SimServices {
             Ok(log) => log,
             Err(error) => panic!("node {node} does not start: {error}"),
         };
-        let registry = lock(&self.registries).get(&node).expect("created when the node started").clone();
+        self.start_services(node, log).await;
+    }
+
+    /// Adds a node with the same services: the one on this machine joins through the running ones. Returns its id.
+    /// Partitions move to it later. See [`SimCluster::join`].
+    ///
+    /// # Errors
+    /// The node cannot join, or it dies. It may try again.
+    pub async fn join(&self, machine: NodeId) -> Result<NodeId, StartError> {
+        let id = self.cluster.join(machine).await?;
+        if let Some(log) = self.cluster.log(machine) {
+            self.start_services(machine, log).await;
+        }
+        Ok(id)
+    }
+
+    /// The services of a node. `None`: it was never started.
+    fn registry(&self, node: NodeId) -> Option<Registry<SimWorld>> {
+        lock(&self.registries).get(&self.cluster.node_on(node)).cloned()
+    }
+
+    async fn start_services(&self, node: NodeId, log: Log<SimWorld>) {
+        let registry = self.registry(node).expect("created when the node started");
         let started = self.cluster.sim().spawn_on(node, async move { registry.start(&log) });
         drop(started.await);
         self.run_task(node);
@@ -187,7 +211,7 @@ impl SimServices {
 
     fn run_task(&self, node: NodeId) {
         let Some(task) = lock(&self.task).clone() else { return };
-        let services = Services::new(lock(&self.registries).get(&node).expect("created when the node started"));
+        let services = Services::new(&self.registry(node).expect("created when the node started"));
         drop(self.cluster.sim().spawn_on(node, task(services)));
     }
 
@@ -219,7 +243,7 @@ impl SimServices {
         let topics_exist = || {
             self.cluster.running().into_iter().all(|node| {
                 let Some(log) = self.cluster.log(node) else { return true };
-                let names = lock(&self.registries).get(&node).map(Registry::names).unwrap_or_default();
+                let names = self.registry(node).map(|registry| registry.names()).unwrap_or_default();
                 names.iter().all(|name| log.topic(name).is_some())
             })
         };
@@ -240,7 +264,7 @@ impl SimServices {
     /// The services, as a client of the first running node.
     async fn any(&self) -> Services<SimWorld> {
         let node = self.cluster.running().first().copied().expect("a node runs");
-        Services::new(lock(&self.registries).get(&node).expect("created when the node started"))
+        Services::new(&self.registry(node).expect("created when the node started"))
     }
 
     /// Runs `work` on a node, with access to the services. `None`: the node does not run, or ended during the work.
@@ -252,7 +276,7 @@ impl SimServices {
         T: Send + 'static,
         F: Future<Output = T> + Send + 'static,
     {
-        let registry = lock(&self.registries).get(&node)?.clone();
+        let registry = self.registry(node)?;
         match self.cluster.on(node, move |_: Log<SimWorld>| work(Services::new(&registry))).await {
             Ok(done) => Some(done),
             Err(TaskError::Cancelled) => None,
@@ -345,7 +369,7 @@ impl SimServices {
 
     /// The commands that each partition on a node remembers, to recognize repetitions.
     pub fn stored_commands(&self, node: NodeId) -> BTreeMap<PartitionKey, Vec<StoredCommand>> {
-        let Some(registry) = lock(&self.registries).get(&node).cloned() else { return BTreeMap::new() };
+        let Some(registry) = self.registry(node) else { return BTreeMap::new() };
         let of = |host: &Arc<dyn AnyHost<SimWorld>>| {
             let name = host.name();
             host.stored_commands().into_iter().map(move |(partition, commands)| ((name, partition), commands))
@@ -357,7 +381,7 @@ impl SimServices {
     fn states(&self) -> BTreeMap<PartitionKey, Vec<ReplicaHash>> {
         let mut states: BTreeMap<_, Vec<_>> = BTreeMap::new();
         for node in self.cluster.running() {
-            let Some(registry) = lock(&self.registries).get(&node).cloned() else { continue };
+            let Some(registry) = self.registry(node) else { continue };
             for host in registry.hosts() {
                 for (partition, end, hash) in host.state_hashes() {
                     states.entry((host.name(), partition)).or_default().push((node, end, hash));
@@ -411,3 +435,6 @@ impl SimServices {
         }
     }
 }
+
+#[cfg(test)]
+mod tests;

@@ -100,6 +100,9 @@ fn delivery_is_enabled_if_any_node_runs_the_service() {
     assert!(!delivers(&[&["order"], &["stock"], &["payment"]], &[]));
     assert!(delivers(&[&["order"], &["stock"], &["payment"]], &["delivery"]), "this node's own setting wins");
     assert!(!delivers(&[&["order"], &["delivery"], &["payment"]], &["stock"]));
+    let join = Some(vec!["127.0.0.1:7101".into()]);
+    let joining = Flags { join, node_id: None, nodes: None, services: Some(vec!["order".into()]), ..flags() };
+    assert!(load(joining).expect("valid").settings.delivers, "the other nodes run all services");
 }
 
 #[test]

@@ -53,6 +53,17 @@ async fn nodes_prove_their_ids_to_each_other() {
 }
 
 #[tokio::test]
+async fn connection_to_node_0_accepts_any_node_of_the_cluster() {
+    let key = ClusterKey::generate(CLUSTER);
+    let (newcomer, member) = (node(&key, 0), node(&key, 2));
+    assert_eq!(connect(&newcomer, &member, 0).await, (Ok(2), Ok(0)));
+    assert_eq!(connect(&member, &newcomer, 0).await, (Ok(0), Ok(2)));
+    assert_eq!(connect(&newcomer, &node(&key, 3), 0).await, (Ok(3), Ok(0)), "after a session with node 2");
+    let cluster = "it belongs to another cluster: copy the same cluster key to both";
+    assert_eq!(refusal(&newcomer, &node(&ClusterKey::generate([8; 16]), 2), 0).await, cluster);
+}
+
+#[tokio::test]
 async fn wrong_node_is_refused_with_the_reason() {
     let key = ClusterKey::generate(CLUSTER);
     let from = node(&key, 1);

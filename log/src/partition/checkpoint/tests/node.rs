@@ -1,7 +1,7 @@
 //! A whole node: when it writes and removes checkpoints, and how its next start uses them.
 use super::*;
 use crate::{
-    Config, Consistency, Log, NewTopic,
+    Config, Consistency, Log, LogError, NewTopic, Partition,
     config::{NodeAddress, Timing},
     world::Env,
 };
@@ -148,6 +148,38 @@ fn checkpoints_are_written_by_time_only_after_changes() {
         append(&log, 5..9).await;
         sim.sleep(Duration::from_secs(30)).await;
         assert_eq!(names(&disk).len(), 3, "one more, for the partition that changed");
+    });
+}
+
+#[test]
+fn partition_continues_when_closed_and_opened_in_one_process() {
+    with_checkpoints_every(5, |sim, _, log| async move {
+        append(&log, 0..20).await;
+        sim.sleep(Duration::from_secs(10)).await;
+        append(&log, 20..30).await;
+        let (host, hosted) = (log.controller().host.clone(), log.controller().hosted.clone());
+        let closed = log.partition(TOPIC, 0).unwrap();
+        let waiting = closed.clone();
+        let read = sim.spawn_on(1, async move { waiting.read(31, 1, 1, Consistency::Session(31)).await });
+        sim.sleep(Duration::from_millis(5)).await;
+        hosted.remove(closed.id());
+        closed.stop().await;
+        host.checkpoints.unwatch(closed.id());
+        let refused = read.await.unwrap().unwrap_err();
+        assert!(matches!(&refused, LogError::Unavailable(why) if why.contains("closed")), "{refused}");
+
+        let (id, topic) = (closed.id(), TOPIC.to_owned());
+        let opened = Partition::open(host, id, topic, vec![1], FoldOptions::default(), None).await.unwrap();
+        let (restored, replayed) = (opened.restored(), opened.replayed());
+        assert!(restored.is_some() && replayed < 20, "{restored:?}, {replayed}");
+        hosted.insert(opened.clone());
+        while opened.leader_term().is_none() {
+            sim.sleep(Duration::from_millis(5)).await;
+        }
+        // The replica may be elected again, so one attempt may find no leader.
+        let records = (30..40_u64).map(|value| NewRecord::new(format!("{value:0400}"))).collect();
+        log.append_to(TOPIC, 0, records).await.unwrap();
+        assert_eq!(values(&log).await, (0..40).collect::<Vec<_>>());
     });
 }
 

@@ -115,6 +115,21 @@ fn skipped_checkpoint_is_not_kept_as_previous_one() {
 }
 
 #[test]
+fn written_checkpoints_can_be_restored_by_same_process() {
+    on_disk(|_, disk| {
+        let store = open(disk.clone());
+        store.write(P, &snapshot(3)).unwrap();
+        store.write(P, &snapshot(4)).unwrap();
+        assert_eq!(store.candidates(P), [4, 3]);
+        store.set_newest(P, 4, &snapshot(4));
+        assert_eq!(store.candidates(P), [4, 3]);
+        store.set_newest(P, 3, &snapshot(3));
+        store.write(P, &snapshot(8)).unwrap();
+        assert_eq!(names(&disk), [name(P, 3), name(P, 8)], "4 could not be used");
+    });
+}
+
+#[test]
 fn full_disk_keeps_previous_checkpoint() {
     on_disk(|sim, disk| {
         let store = open(disk.clone());

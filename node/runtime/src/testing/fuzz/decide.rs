@@ -152,7 +152,7 @@ pub fn decide(data: &[u8]) {
             drawn
         };
         let leader = Executor::new(Arc::new(FuzzService), place, replica.state(), &limits, draw).max_age(max_age);
-        let machine = ReplicaMachine::new(replica.clone());
+        let machine = ReplicaMachine::new(replica.clone(), ());
         let (now, commands, events, sequence, index) = (10_000_000, 0, 0, 0, 0);
         let mut run = Harness { input: &mut input, leader, replica, machine, now, commands, events, sequence, index };
         for _ in 0..number(run.input, 40) {

@@ -1,5 +1,5 @@
 //! The writers. Each appends numbered records to its partition, one at a time, and logs the responses.
-use crate::suite::{
+use super::{
     record_check::ExpectedRecords,
     values::{MIN_VALUE_BYTES, value_of},
 };

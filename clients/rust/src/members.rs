@@ -1,0 +1,101 @@
+//! Members of the cluster: which nodes leave it, and whose replicas are being moved.
+use crate::{Admin, Error, TopicInfo, admin::topic, retry::CallKind};
+use corduroy_proto::v1;
+use std::time::Duration;
+
+/// A partition whose replicas are being moved, as its leader sees it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct MoveView {
+    /// Topic name.
+    pub topic: String,
+    /// Partition number within the topic.
+    pub partition: u32,
+    /// Ids of the nodes with a replica, the preferred leader first.
+    pub from: Vec<u64>,
+    /// Ids of the nodes that will have one, in the same order.
+    pub to: Vec<u64>,
+    /// Number of entries that the slowest new replica has.
+    pub copied: u64,
+    /// Number of entries of the partition.
+    pub entries: u64,
+    /// How long the leader has been moving it.
+    pub since: Duration,
+    /// Why nothing moves. `None`: it moves.
+    pub waits_for: Option<String>,
+}
+
+impl MoveView {
+    /// Ids of the nodes that lose their replica, such as `1, 3`. `-`: none.
+    pub fn losing(&self) -> String {
+        only_in(&self.from, &self.to)
+    }
+
+    /// Ids of the nodes that get a replica, such as `1, 3`. `-`: none.
+    pub fn getting(&self) -> String {
+        only_in(&self.to, &self.from)
+    }
+
+    /// How much the slowest new replica has, in percent of the entries.
+    pub fn percent(&self) -> u64 {
+        self.copied.saturating_mul(100).checked_div(self.entries).map_or(0, |percent| percent.min(100))
+    }
+}
+
+fn only_in(nodes: &[u64], others: &[u64]) -> String {
+    let nodes: Vec<String> = nodes.iter().filter(|node| !others.contains(node)).map(u64::to_string).collect();
+    if nodes.is_empty() { "-".to_owned() } else { nodes.join(", ") }
+}
+
+impl From<&v1::Move> for MoveView {
+    fn from(status: &v1::Move) -> Self {
+        MoveView {
+            topic: status.topic.clone(),
+            partition: status.partition,
+            from: status.from.clone(),
+            to: status.to.clone(),
+            copied: status.copied,
+            entries: status.entries,
+            since: Duration::from_millis(status.since_millis),
+            waits_for: status.waits_for.clone(),
+        }
+    }
+}
+
+impl Admin {
+    /// Moves the replicas of a node to other nodes, and then removes it from the cluster. Returns the number of
+    /// partitions to move, without waiting for them: [`Admin::cluster`] shows the progress. The node may be dead.
+    ///
+    /// # Errors
+    /// `Invalid` if the other nodes cannot take the replicas, or if the node has left already; the message says what to
+    /// do. `NotAllowed`, `Unavailable`, `UnknownOutcome`.
+    pub async fn remove_node(&self, id: u64) -> Result<u32, Error> {
+        let removed = self.call(CallKind::Idempotent, |mut node| async move {
+            Ok(node.remove_node(v1::RemoveNodeRequest { id }).await?.into_inner())
+        });
+        Ok(removed.await?.partitions)
+    }
+
+    /// Cancels [`Admin::remove_node`]. Replicas that have moved stay where they are.
+    ///
+    /// # Errors
+    /// `Invalid` if the node has left already; `NotAllowed`, `Unavailable`, `UnknownOutcome`.
+    pub async fn keep_node(&self, id: u64) -> Result<(), Error> {
+        let kept = self.call(CallKind::Idempotent, |mut node| async move {
+            Ok(node.keep_node(v1::KeepNodeRequest { id }).await?.into_inner())
+        });
+        kept.await.map(drop)
+    }
+
+    /// Changes the number of replicas of a topic. They are created or removed in the background.
+    ///
+    /// # Errors
+    /// `UnknownTopic`; `Invalid` if there are not enough nodes; `NotAllowed`, `Unavailable`, `UnknownOutcome`.
+    pub async fn set_replication(&self, name: &str, replication: u32) -> Result<TopicInfo, Error> {
+        let request = v1::AlterTopicRequest { name: name.to_owned(), replication };
+        let altered = self.call(CallKind::Idempotent, |mut node| {
+            let request = request.clone();
+            async move { Ok(node.alter_topic(request).await?.into_inner()) }
+        });
+        altered.await?.topic.map(topic).ok_or_else(|| Error::Protocol("the response has no topic".into()))
+    }
+}

@@ -1,0 +1,333 @@
+//! Admits new nodes to the running cluster, at the member that they ask. The module `join` is the other side.
+//!
+//! The member collects what it knows ([`Facts`]), and [`decide`] decides. Then it appends `NodeJoined` to the cluster
+//! map, which gives the id. The map knows each incarnation once, so a node that asks again gets the same id.
+use super::{Controller, controller::unknown_format};
+use crate::{
+    config::NodeAddress,
+    error::LogError,
+    feed::consistency_to_wire,
+    partition::Consistency,
+    peer::{identify, refused},
+    topic::{Format, NodeId, PartitionId},
+    world::{Halt, World},
+};
+use corduroy_proto::v1::{
+    BoundsResponse, JoinCheck, Joined, NodeJoined, NodeRegistered, Refusal, Refused, bounds_response,
+    cluster_event::Event, peer_request, peer_response,
+};
+use futures::future::join_all;
+use openraft_rt::Instant as _;
+use std::{collections::BTreeSet, time::Duration};
+
+/// Maximum number of members. All of them vote in `_cluster/0`, so each one makes changes of the map slower.
+const MAX_MEMBERS: usize = 9;
+/// How long nobody may answer at the address of a newcomer. Its name may not be known everywhere yet.
+const ADDRESS_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long the connection to a dead machine may look alive.
+const DEAD_CONNECTION: Duration = Duration::from_secs(6);
+/// Time for a partition to show that it has a leader. An election may be needed first.
+const LEADER_TIMEOUT: Duration = Duration::from_secs(5);
+/// Pause before something is checked again.
+const RETRY_PAUSE: Duration = Duration::from_millis(100);
+
+/// What a member knows about a node that wants to join.
+#[derive(Clone, Debug)]
+struct Facts {
+    /// Its address for other nodes.
+    address: String,
+    /// Who answers there.
+    owner: AddressOwner,
+    /// The member that had this address until now.
+    predecessor: Option<Predecessor>,
+    /// Number of members that vote in `_cluster/0`.
+    members: usize,
+}
+
+/// Who answers at the address of a newcomer.
+#[derive(Clone, Debug, PartialEq, Eq)]
+enum AddressOwner {
+    Newcomer,
+    /// A node that is a member, or was one.
+    Member(NodeId),
+    /// Another node that wants to join.
+    Other,
+    /// Nobody, for this reason.
+    Nobody(String),
+}
+
+/// A member whose address a newcomer has.
+#[derive(Clone, Debug)]
+struct Predecessor {
+    node: NodeId,
+    /// It is connected, so it runs.
+    is_connected: bool,
+    /// Its partitions that have no leader.
+    leaderless: Vec<String>,
+}
+
+/// Decides whether a node may join. Returns the node that it replaces. The error says what to do.
+fn decide(facts: Facts) -> Result<Option<NodeId>, String> {
+    let Facts { address, owner, predecessor, members } = facts;
+    let is_running = |node| format!("{address} is node {node}, which is running: give this node another address");
+    match owner {
+        AddressOwner::Newcomer => {}
+        AddressOwner::Member(node) => return Err(is_running(node)),
+        AddressOwner::Other => {
+            return Err(format!("another new node answers at {address}: give each node an address of its own"));
+        }
+        AddressOwner::Nobody(why) => {
+            return Err(format!("nobody answers at {address}, where other nodes should reach this one ({why})"));
+        }
+    }
+    let Some(Predecessor { node, is_connected, leaderless }) = predecessor else {
+        let is_full = members >= MAX_MEMBERS;
+        let text = || format!("the cluster has {members} nodes, and {MAX_MEMBERS} are the maximum: remove one first");
+        return if is_full { Err(text()) } else { Ok(None) };
+    };
+    if is_connected {
+        return Err(is_running(node));
+    }
+    let Some((first, others)) = leaderless.split_first() else { return Ok(Some(node)) };
+    let more = if others.is_empty() { String::new() } else { format!(" and {} more", others.len()) };
+    Err(format!(
+        "without node {node} nobody leads {first}{more}. \
+         Its old folder may hold the only copy of acknowledged records: keep it, and start it"
+    ))
+}
+
+/// What to do if so many members do not answer that the others cannot decide.
+fn explain_missing(members: &[NodeId]) -> String {
+    let Some((last, others)) = members.split_last().filter(|(_, others)| !others.is_empty()) else {
+        let node = members.first().copied().unwrap_or_default();
+        return format!(
+            "the cluster has no majority, because node {node} does not answer. Keep its old directory, and start it"
+        );
+    };
+    let others: Vec<String> = others.iter().map(NodeId::to_string).collect();
+    format!(
+        "the cluster has no majority, because nodes {} and {last} do not answer. Keep their old directories, and start \
+         one of them",
+        others.join(", ")
+    )
+}
+
+impl<W: World> Controller<W> {
+    /// Adds a node to the cluster, and returns when this node knows it. If it is a member already, it gets the same id
+    /// again.
+    pub(crate) async fn admit(&self, newcomer: NodeRegistered) -> Result<Joined, Refused> {
+        let undecided = |error: LogError| refused(Refusal::Unavailable, error.to_string());
+        let refreshed = self.refresh_map().await;
+        refreshed.map_err(|error| refused(Refusal::Unavailable, self.explain_old_map(&error)))?;
+        if self.id_of(&newcomer).is_none() {
+            let (format, known) = (self.map.get().format, Format(newcomer.format).max(Format::FIRST));
+            if format > known {
+                return Err(refused(Refusal::OutdatedBuild, unknown_format(format, known)));
+            }
+            let replaces = decide(self.facts(&newcomer).await);
+            let replaces = replaces.map_err(|why| refused(Refusal::NotAdmitted, why))?;
+            self.add(newcomer.clone(), replaces).await.map_err(undecided)?;
+        }
+        let changed = || refused(Refusal::Unavailable, "the cluster map has changed meanwhile".into());
+        let id = self.id_of(&newcomer).ok_or_else(changed)?;
+        if self.map.get().removed.contains_key(&id) {
+            return Err(refused(Refusal::Removed, Halt::removed(id).detail().into()));
+        }
+        let nodes = self.members.all().iter().map(NodeAddress::to_wire).collect();
+        tracing::info!(node = id, address = %newcomer.peer, "a node has joined the cluster");
+        Ok(Joined { node: id, nodes })
+    }
+
+    /// Waits until this node's map has everything that was decided before.
+    pub(super) async fn refresh_map(&self) -> Result<(), LogError> {
+        let starting = || LogError::Unavailable("the member that was asked is starting".into());
+        let cluster = self.hosted.partition(PartitionId::CLUSTER).ok_or_else(starting)?;
+        cluster.offsets(Consistency::Linearizable).await.map(drop)
+    }
+
+    /// Why [`Controller::refresh_map`] has failed.
+    fn explain_old_map(&self, error: &LogError) -> String {
+        let answers = |node: NodeId| node == self.host.node || self.host.peers.is_connected(node);
+        let voters = self.hosted.partition(PartitionId::CLUSTER).map(|cluster| cluster.voters()).unwrap_or_default();
+        let missing: Vec<NodeId> = voters.in_order(&[]).into_iter().filter(|node| !answers(*node)).collect();
+        if missing.is_empty() || voters.has_majority(answers) {
+            return error.to_string();
+        }
+        explain_missing(&missing)
+    }
+
+    fn id_of(&self, newcomer: &NodeRegistered) -> Option<NodeId> {
+        self.map.get().node_with(&newcomer.incarnation)
+    }
+
+    async fn facts(&self, newcomer: &NodeRegistered) -> Facts {
+        let (address, owner) = (newcomer.peer.clone(), self.find_owner(newcomer).await);
+        let (members, active) = (self.members.all(), self.members.active());
+        let same_address = members.iter().filter(|member| member.peer == address).map(|member| member.id);
+        let predecessor = match same_address.filter(|node| active.contains(node)).max() {
+            // Checking it takes time, and would change nothing.
+            Some(node) if owner == AddressOwner::Newcomer => Some(self.predecessor(node).await),
+            _ => None,
+        };
+        Facts { address, owner, predecessor, members: active.len() }
+    }
+
+    /// Finds out who answers at the address of a newcomer.
+    async fn find_owner(&self, newcomer: &NodeRegistered) -> AddressOwner {
+        let began = W::now();
+        loop {
+            match identify::<W>(&self.host.env.net, &newcomer.peer).await {
+                Ok(JoinCheck { incarnation, .. }) if incarnation == newcomer.incarnation => {
+                    return AddressOwner::Newcomer;
+                }
+                Ok(JoinCheck { node: 0, .. }) => return AddressOwner::Other,
+                Ok(JoinCheck { node, .. }) => return AddressOwner::Member(node),
+                Err(why) if began.elapsed() > ADDRESS_TIMEOUT => return AddressOwner::Nobody(why),
+                Err(_) => W::sleep(RETRY_PAUSE).await,
+            }
+        }
+    }
+
+    async fn predecessor(&self, node: NodeId) -> Predecessor {
+        let is_connected = self.stays_connected(node).await;
+        let leaderless = if is_connected { Vec::new() } else { self.leaderless_partitions(node).await };
+        Predecessor { node, is_connected, leaderless }
+    }
+
+    /// Whether a node is connected. Waits until the connection to a dead machine would be lost.
+    async fn stays_connected(&self, node: NodeId) -> bool {
+        let began = W::now();
+        while node == self.host.node || self.host.peers.is_connected(node) {
+            if began.elapsed() > DEAD_CONNECTION {
+                return true;
+            }
+            W::sleep(RETRY_PAUSE).await;
+        }
+        false
+    }
+
+    /// The partitions with a replica on a node that have no leader.
+    async fn leaderless_partitions(&self, node: NodeId) -> Vec<String> {
+        let mut hosted = Vec::new();
+        for (topic, plan) in &self.map.get().topics {
+            let partitions = (0..).zip(&plan.partitions).filter(|(_, partition)| partition.hosts.contains(&node));
+            hosted.extend(partitions.map(|(number, partition)| {
+                (format!("{topic}/{number}"), PartitionId::new(plan.id, number), partition.hosts.clone())
+            }));
+        }
+        let checks = hosted.into_iter().map(|(name, id, hosts)| async move {
+            let led = async {
+                while !self.confirms_leader(id, &hosts).await {
+                    W::sleep(RETRY_PAUSE).await;
+                }
+            };
+            W::timeout(LEADER_TIMEOUT, led).await.is_err().then_some(name)
+        });
+        join_all(checks).await.into_iter().flatten().collect()
+    }
+
+    /// Whether any replica serves a linearizable read. That needs a leader, and a majority that follows it.
+    async fn confirms_leader(&self, id: PartitionId, hosts: &BTreeSet<NodeId>) -> bool {
+        if let Some(here) = self.hosted.partition(id)
+            && here.offsets(Consistency::Linearizable).await.is_ok()
+        {
+            return true;
+        }
+        for node in hosts {
+            let Some(link) = self.host.peers.link(*node) else { continue };
+            let request = peer_request::Body::Bounds(consistency_to_wire(Consistency::Linearizable));
+            let answer = link.request(id, request, LEADER_TIMEOUT).await;
+            if let Ok(peer_response::Body::Bounds(BoundsResponse { outcome })) = answer
+                && matches!(outcome, Some(bounds_response::Outcome::Bounds(_)))
+            {
+                return true;
+            }
+        }
+        false
+    }
+
+    /// Adds a node to the cluster map.
+    async fn add(&self, newcomer: NodeRegistered, replaces: Option<NodeId>) -> Result<(), LogError> {
+        // Configured nodes that have never started are not in the map, and newcomers have no other list.
+        let members = self.members.all();
+        let known: BTreeSet<NodeId> = self.map.get().nodes.keys().copied().collect();
+        for member in members.iter().filter(|member| !known.contains(&member.id)) {
+            self.propose(Event::NodeRegistered(member.to_wire())).await?;
+        }
+        let least_id = members.iter().map(|member| member.id).max().unwrap_or_default() + 1;
+        let node = NodeRegistered { id: 0, ..newcomer };
+        let joined = NodeJoined { node: Some(node), replaces: replaces.unwrap_or_default(), least_id };
+        self.propose(Event::NodeJoined(joined)).await
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const ADDRESS: &str = "c:7100";
+
+    fn facts() -> Facts {
+        Facts { address: ADDRESS.into(), owner: AddressOwner::Newcomer, predecessor: None, members: 3 }
+    }
+
+    /// Node 3, which does not run any more.
+    fn predecessor(leaderless: &[&str]) -> Option<Predecessor> {
+        let leaderless = leaderless.iter().map(|name| (*name).to_owned()).collect();
+        Some(Predecessor { node: 3, is_connected: false, leaderless })
+    }
+
+    #[test]
+    fn newcomer_replaces_the_dead_member_at_its_address() {
+        assert_eq!(decide(facts()), Ok(None));
+        assert_eq!(decide(Facts { predecessor: predecessor(&[]), ..facts() }), Ok(Some(3)));
+        assert_eq!(decide(Facts { members: 8, ..facts() }), Ok(None));
+        assert_eq!(decide(Facts { members: 9, predecessor: predecessor(&[]), ..facts() }), Ok(Some(3)));
+    }
+
+    #[test]
+    fn refused_newcomer_is_told_what_to_do() {
+        let running = "c:7100 is node 3, which is running: give this node another address";
+        let connected = predecessor(&[]).map(|predecessor| Predecessor { is_connected: true, ..predecessor });
+        let copy = "Its old folder may hold the only copy of acknowledged records: keep it, and start it";
+        for (facts, expected) in [
+            (Facts { owner: AddressOwner::Member(3), ..facts() }, running.to_owned()),
+            (Facts { predecessor: connected, ..facts() }, running.to_owned()),
+            (
+                Facts { owner: AddressOwner::Other, ..facts() },
+                "another new node answers at c:7100: give each node an address of its own".to_owned(),
+            ),
+            (
+                Facts { owner: AddressOwner::Nobody("refused".into()), ..facts() },
+                "nobody answers at c:7100, where other nodes should reach this one (refused)".to_owned(),
+            ),
+            (
+                Facts { predecessor: predecessor(&["order/2"]), ..facts() },
+                format!("without node 3 nobody leads order/2. {copy}"),
+            ),
+            (
+                Facts { predecessor: predecessor(&["order/2", "a/0", "a/1", "b/0"]), ..facts() },
+                format!("without node 3 nobody leads order/2 and 3 more. {copy}"),
+            ),
+            (
+                Facts { members: 9, ..facts() },
+                "the cluster has 9 nodes, and 9 are the maximum: remove one first".to_owned(),
+            ),
+        ] {
+            assert_eq!(decide(facts), Err(expected));
+        }
+    }
+
+    #[test]
+    fn missing_members_are_named_with_remedy() {
+        let why = "the cluster has no majority, because";
+        let several = "do not answer. Keep their old directories, and start one of them";
+        for (members, expected) in [
+            (&[2][..], format!("{why} node 2 does not answer. Keep its old directory, and start it")),
+            (&[2, 3], format!("{why} nodes 2 and 3 {several}")),
+            (&[2, 3, 5], format!("{why} nodes 2, 3 and 5 {several}")),
+        ] {
+            assert_eq!(explain_missing(members), expected);
+        }
+    }
+}

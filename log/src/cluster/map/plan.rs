@@ -1,0 +1,130 @@
+//! The topics of the map, and where the replicas of their partitions are and should be.
+use crate::{
+    partition::FoldOptions,
+    topic::{NodeId, Offset},
+};
+use bytes::Bytes;
+use corduroy_proto::v1 as pb;
+use std::collections::BTreeSet;
+
+/// A topic of the map.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct TopicPlan {
+    /// Derived from the offset of its creation, so it is never reused.
+    pub id: u32,
+    /// Random id of the request that created it. Distinguishes it from a topic of the same name that was created
+    /// concurrently.
+    pub request: Bytes,
+    /// Number of replicas that each partition should have. 0: the default (`Map::wanted_replicas`).
+    pub replication: u32,
+    /// Whether its partitions index the last record of each key.
+    pub key_index: bool,
+    /// If set, only nodes that run this service get replicas.
+    pub service: Option<String>,
+    pub partitions: Vec<PartitionPlan>,
+}
+
+impl TopicPlan {
+    /// The topic that an event created, with its id.
+    pub(super) fn new(id: u32, created: pb::TopicCreated) -> Self {
+        TopicPlan {
+            id,
+            request: created.request_id,
+            replication: created.replication,
+            key_index: created.key_index,
+            service: Some(created.service).filter(|service| !service.is_empty()),
+            partitions: created.partitions.into_iter().map(|placed| PartitionPlan::new(placed.replicas)).collect(),
+        }
+    }
+
+    /// Options for the fold of its partitions.
+    pub(crate) fn options(&self) -> FoldOptions {
+        FoldOptions { key_index: self.key_index }
+    }
+
+    /// The topic with its name, as in a snapshot.
+    pub(super) fn restore(state: pb::TopicState) -> Option<(String, Self)> {
+        let created = state.created?;
+        let name = created.name.clone();
+        let mut topic = TopicPlan::new(state.id, created);
+        for (partition, state) in topic.partitions.iter_mut().zip(state.partitions) {
+            partition.restore(state);
+        }
+        Some((name, topic))
+    }
+
+    pub(super) fn state(&self, name: &str) -> pb::TopicState {
+        let founders = self.partitions.iter().map(|plan| pb::PartitionPlacement { replicas: plan.founders.clone() });
+        let created = pb::TopicCreated {
+            request_id: self.request.clone(),
+            name: name.into(),
+            replication: self.replication,
+            key_index: self.key_index,
+            service: self.service.clone().unwrap_or_default(),
+            partitions: founders.collect(),
+        };
+        let partitions = self.partitions.iter().map(PartitionPlan::state).collect();
+        pb::TopicState { id: self.id, created: Some(created), partitions }
+    }
+}
+
+/// Where the replicas of a partition are, and where they should be.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct PartitionPlan {
+    /// Replicas at the creation of the topic. Only they may start the Raft group, with this list.
+    pub founders: Vec<NodeId>,
+    /// The nodes with a replica, the preferred leader first. Clients use these.
+    pub replicas: Vec<NodeId>,
+    /// Where the replicas should be. `None`: they are there.
+    pub target: Option<Vec<NodeId>>,
+    /// Offset of the event that set the last target. 0: there was none.
+    pub version: Offset,
+    /// Every node that may have a replica: `replicas`, and all targets since these were reached. Such a node runs the
+    /// partition.
+    pub hosts: BTreeSet<NodeId>,
+}
+
+impl PartitionPlan {
+    /// A partition whose replicas are where they should be.
+    pub(crate) fn new(replicas: Vec<NodeId>) -> Self {
+        let hosts = replicas.iter().copied().collect();
+        PartitionPlan { founders: replicas.clone(), replicas, target: None, version: 0, hosts }
+    }
+
+    /// The nodes that should have a replica, the preferred leader first: the target, or the replicas if there is none.
+    pub(crate) fn order(&self) -> &[NodeId] {
+        self.target.as_deref().unwrap_or(&self.replicas)
+    }
+
+    /// Sets the target. The group may already have members of the last target, so those nodes stay hosts.
+    pub(super) fn set_target(&mut self, target: Vec<NodeId>, version: Offset) {
+        self.hosts.extend(&target);
+        (self.target, self.version) = (Some(target), version);
+    }
+
+    /// Records that the replicas have reached the target of this version. Ignored if there is a newer one.
+    pub(super) fn reach_target(&mut self, version: Offset) {
+        if self.version == version
+            && let Some(target) = self.target.take()
+        {
+            self.hosts = target.iter().copied().collect();
+            self.replicas = target;
+        }
+    }
+
+    fn restore(&mut self, state: pb::PartitionState) {
+        self.replicas = state.replicas;
+        self.target = Some(state.target).filter(|target| !target.is_empty());
+        self.version = state.version;
+        self.hosts = state.hosts.into_iter().collect();
+    }
+
+    fn state(&self) -> pb::PartitionState {
+        pb::PartitionState {
+            replicas: self.replicas.clone(),
+            target: self.target.clone().unwrap_or_default(),
+            version: self.version,
+            hosts: self.hosts.iter().copied().collect(),
+        }
+    }
+}

@@ -1,0 +1,53 @@
+//! The map in the checkpoints of `_cluster/0`. It must restore everything that later events depend on.
+use super::{Departure, Map, TopicPlan};
+use crate::{topic::Format, world::Timestamp};
+use corduroy_proto::v1 as pb;
+
+impl From<&Map> for pb::ClusterState {
+    fn from(map: &Map) -> Self {
+        let departing = map.departing.iter().map(|(&id, departure)| {
+            let replaced_by = match departure {
+                Departure::Leaving => 0,
+                Departure::Replaced(successor) => *successor,
+            };
+            pb::DepartingNode { id, replaced_by }
+        });
+        let removed = map.removed.iter().map(|(id, time)| {
+            let incarnation = map.removed_incarnations.get(id).cloned().unwrap_or_default();
+            pb::RemovedNode { id: *id, time: time.0, incarnation }
+        });
+        pb::ClusterState {
+            nodes: map.nodes.values().cloned().collect(),
+            topics: map.topics.iter().map(|(name, topic)| topic.state(name)).collect(),
+            next_offset: map.next,
+            format: map.format.0,
+            access: map.access.all().into_iter().map(Into::into).collect(),
+            departing: departing.collect(),
+            removed: removed.collect(),
+            joined: map.joined.iter().copied().collect(),
+        }
+    }
+}
+
+impl From<pb::ClusterState> for Map {
+    fn from(state: pb::ClusterState) -> Self {
+        let mut map = Map {
+            nodes: state.nodes.into_iter().map(|node| (node.id, node)).collect(),
+            topics: state.topics.into_iter().filter_map(TopicPlan::restore).collect(),
+            format: Format(state.format).max(Format::FIRST),
+            joined: state.joined.into_iter().collect(),
+            next: state.next_offset,
+            ..Map::default()
+        };
+        state.access.into_iter().for_each(|granted| map.access.grant(granted));
+        for pb::DepartingNode { id, replaced_by } in state.departing {
+            let departure = if replaced_by == 0 { Departure::Leaving } else { Departure::Replaced(replaced_by) };
+            map.departing.insert(id, departure);
+        }
+        for pb::RemovedNode { id, time, incarnation } in state.removed {
+            map.removed.insert(id, Timestamp(time));
+            map.removed_incarnations.insert(id, incarnation);
+        }
+        map
+    }
+}

@@ -1,0 +1,259 @@
+//! Brings the Raft groups that this node leads to the members that the cluster map plans.
+//!
+//! [`next_step`] decides, from the group and the plan alone. So nothing has to be remembered: after a crash the next
+//! leader continues. `_cluster/0` has no plan in the map; all active members vote in it, and the others follow.
+use super::Controller;
+use crate::{
+    log::Move,
+    partition::{Consistency, GroupMembership, Partition},
+    topic::{NodeId, Offset, PartitionId},
+    wal::Space,
+    world::{InstantOf, World},
+};
+use corduroy_proto::v1::{PartitionPlaced, cluster_event::Event};
+use futures::future::join_all;
+use openraft_rt::Instant;
+use std::{
+    collections::BTreeMap,
+    sync::{Arc, Mutex, MutexGuard},
+    time::Duration,
+};
+use step::{Follower, GroupPlan, GroupView, Step, next_step};
+
+mod step;
+
+/// Pause between two rounds.
+const INTERVAL: Duration = Duration::from_secs(1);
+/// The same for [`QUICK_ROUNDS`] after a step has succeeded, because the next one may be possible soon.
+const QUICK_INTERVAL: Duration = Duration::from_millis(50);
+const QUICK_ROUNDS: u32 = 10;
+/// Pause before a transfer of leadership that did not succeed is tried again.
+const OFFER_RETRY: Duration = Duration::from_secs(2);
+/// Replicas only move while the leader of `_cluster/0` was heard within this time. An old map may have an old plan.
+const MAP_AGE: Duration = Duration::from_secs(1);
+
+/// Moves replicas, one step after the other.
+pub(crate) struct Mover<W: World> {
+    controller: Arc<Controller<W>>,
+    moves: Mutex<Moves<W>>,
+}
+
+/// The partitions that this node leads and whose members are not as planned.
+type Moves<W> = BTreeMap<PartitionId, RunningMove<W>>;
+
+struct RunningMove<W: World> {
+    /// For operators. `None`: no replica moves, only members without a vote change.
+    status: Option<Move>,
+    began: InstantOf<W>,
+    /// When the leadership was last offered to another node.
+    offered: Option<InstantOf<W>>,
+}
+
+/// The plan for a partition, and its replicas until that is reached.
+struct Target {
+    from: Vec<NodeId>,
+    plan: GroupPlan,
+}
+
+/// A step that can be taken now.
+struct PossibleStep<W: World> {
+    partition: Partition<W>,
+    /// The membership from which it was decided.
+    membership: GroupMembership,
+    plan: GroupPlan,
+    step: Step,
+}
+
+impl<W: World> Mover<W> {
+    pub(crate) fn new(controller: Arc<Controller<W>>) -> Arc<Self> {
+        Arc::new(Mover { controller, moves: Mutex::default() })
+    }
+
+    /// Runs until it is dropped.
+    pub(crate) async fn run(self: Arc<Self>) {
+        let mut quick_rounds = 0_u32;
+        loop {
+            W::sleep(if quick_rounds > 0 { QUICK_INTERVAL } else { INTERVAL }).await;
+            // A stopping node hands over everything it leads.
+            if self.controller.host.vitals.is_leaving() {
+                self.lock().clear();
+                return;
+            }
+            let steps = self.still_planned(self.possible_steps()).await;
+            let steps: Vec<_> = steps.into_iter().map(|step| self.take(step)).collect();
+            let has_succeeded = join_all(steps).await.contains(&true);
+            quick_rounds = if has_succeeded { QUICK_ROUNDS } else { quick_rounds.saturating_sub(1) };
+        }
+    }
+
+    /// The moves of partitions that this node leads.
+    pub(crate) fn moves(&self) -> Vec<Move> {
+        let moves = self.lock();
+        let statuses = moves.values().filter_map(|running| Some((running.status.clone()?, running.began)));
+        statuses.map(|(status, began)| Move { since: began.elapsed(), ..status }).collect()
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Moves<W>> {
+        self.moves.lock().expect("no panic while it is locked")
+    }
+
+    /// Looks at all partitions that this node leads. Most are as planned, and cost little.
+    fn possible_steps(&self) -> Vec<PossibleStep<W>> {
+        let mut targets = self.targets();
+        let is_map_current = self.is_map_current();
+        let mut moves = self.lock();
+        let mut before = std::mem::take(&mut *moves);
+        let mut steps = Vec::new();
+        for partition in self.controller.hosted.all() {
+            let id = partition.id();
+            // Without a plan, the topic was deleted.
+            let Some(Target { from, plan }) = targets.remove(&id) else { continue };
+            let is_placed = plan.version.is_none() && partition.has_members(&plan.voters, &plan.learners);
+            if is_placed || partition.leader_term().is_none() {
+                continue;
+            }
+            let Some(view) = self.view(&partition, plan) else { continue };
+            let step = match is_map_current {
+                true => next_step(&view),
+                false => Step::Wait("this node does not hear the leader of _cluster/0".into()),
+            };
+            let running = before.remove(&id);
+            let began = running.as_ref().map_or_else(W::now, |running| running.began);
+            let mut offered = running.and_then(|running| running.offered);
+            let status = move_status(&partition, from, &view, &step);
+            let is_possible = match step {
+                Step::Done | Step::Copy | Step::Wait(_) => false,
+                Step::HandOver(_) => offered.is_none_or(|when| when.elapsed() > OFFER_RETRY),
+                Step::Append { .. } | Step::Report(_) => true,
+            };
+            if matches!(step, Step::HandOver(_)) && is_possible {
+                offered = Some(W::now());
+            }
+            moves.insert(id, RunningMove { status, began, offered });
+            if is_possible {
+                steps.push(PossibleStep { partition, membership: view.membership, plan: view.plan, step });
+            }
+        }
+        steps
+    }
+
+    /// The plans of all partitions, from one version of the map. The order that a partition knows may be older.
+    fn targets(&self) -> BTreeMap<PartitionId, Target> {
+        let Controller { hosted, map, members, .. } = &*self.controller;
+        let voters = hosted.partition(PartitionId::CLUSTER).map(|cluster| cluster.membership().voters);
+        let from = voters.into_iter().flatten().next().unwrap_or_default().into_iter().collect();
+        let map = map.get();
+        let (active, inactive) = members.ids_in(&map).into_iter().partition(|node| map.is_active(*node));
+        let plan = GroupPlan { voters: active, learners: inactive, version: None };
+        let mut targets = BTreeMap::from([(PartitionId::CLUSTER, Target { from, plan })]);
+        for topic in map.topics.values() {
+            for (number, partition) in topic.partitions.iter().enumerate() {
+                let version = partition.target.is_some().then_some(partition.version);
+                let plan = GroupPlan { voters: partition.order().to_vec(), learners: Vec::new(), version };
+                let target = Target { from: partition.replicas.clone(), plan };
+                targets.insert(PartitionId::new(topic.id, number as u32), target);
+            }
+        }
+        targets
+    }
+
+    /// Drops the steps that come from an old map.
+    async fn still_planned(&self, steps: Vec<PossibleStep<W>>) -> Vec<PossibleStep<W>> {
+        if steps.is_empty() {
+            return steps;
+        }
+        if let Err(error) = self.controller.refresh_map().await {
+            tracing::debug!(%error, "no replica moves: the cluster map may be old");
+            return Vec::new();
+        }
+        let targets = self.targets();
+        let is_planned =
+            |step: &PossibleStep<W>| targets.get(&step.partition.id()).is_some_and(|target| target.plan == step.plan);
+        steps.into_iter().filter(is_planned).collect()
+    }
+
+    /// Whether this node hears the leader of `_cluster/0`. Its map may still be old: see [`Mover::still_planned`].
+    fn is_map_current(&self) -> bool {
+        let Some(cluster) = self.controller.hosted.partition(PartitionId::CLUSTER) else { return false };
+        cluster.leader_term().is_some() || cluster.since_leader_heard().is_some_and(|ago| ago < MAP_AGE)
+    }
+
+    /// The group as this node sees it. `None`: it does not lead any more.
+    fn view(&self, partition: &Partition<W>, plan: GroupPlan) -> Option<GroupView> {
+        let (matched, last) = partition.replicated()?;
+        let (membership, answering) = (partition.membership(), partition.answering());
+        let host = &self.controller.host;
+        let others = host.vitals.replicas(|node| membership.nodes.contains(&node) || plan.voters.contains(&node));
+        let followers = others.into_iter().map(|other| {
+            let is_healthy = other.connected && other.condition.is_healthy() && partition.takes_entries(other.node);
+            let (matched, answers) = (matched.get(&other.node).copied(), answering.contains(&other.node));
+            let is_full = other.condition.space == Space::Full;
+            (other.node, Follower { matched, answers, is_full, is_healthy })
+        });
+        let followers = followers.collect();
+        Some(GroupView { me: host.node, membership, last, followers, plan })
+    }
+
+    /// Takes a step. Returns whether it succeeded.
+    async fn take(&self, PossibleStep { partition, membership, step, .. }: PossibleStep<W>) -> bool {
+        let taken = match step {
+            Step::Append { voters, nodes } => {
+                tracing::info!(partition = %partition.name(), ?voters, ?nodes, "changing the members");
+                partition.append_membership(&membership, voters, nodes).await
+            }
+            Step::HandOver(to) => {
+                tracing::info!(partition = %partition.name(), to, "transferring leadership: this replica moves away");
+                partition.transfer_leadership(to).await;
+                Ok(())
+            }
+            Step::Report(version) => report(&self.controller, &partition, &membership, version).await,
+            Step::Done | Step::Copy | Step::Wait(_) => return false,
+        };
+        if let Err(error) = &taken {
+            tracing::debug!(partition = %partition.name(), error, "a step of a move failed, retrying");
+        }
+        taken.is_ok()
+    }
+}
+
+/// Tells the cluster map that a partition has reached its target with these members.
+async fn report<W: World>(
+    controller: &Controller<W>,
+    partition: &Partition<W>,
+    reached: &GroupMembership,
+    version: Offset,
+) -> Result<(), String> {
+    // Another node may lead meanwhile and have changed the members. The read waits until its entries are here.
+    partition.offsets(Consistency::Linearizable).await.map_err(|error| error.to_string())?;
+    if partition.membership() != *reached {
+        return Err("the members have changed meanwhile".into());
+    }
+    let id = partition.id();
+    let placed = PartitionPlaced { topic_id: id.topic(), partition: id.partition(), version };
+    controller.propose(Event::PartitionPlaced(placed)).await.map_err(|error| error.to_string())
+}
+
+/// The state of a move, for operators. `None`: all planned voters vote already, and the map expects no report.
+fn move_status<W: World>(partition: &Partition<W>, from: Vec<NodeId>, view: &GroupView, step: &Step) -> Option<Move> {
+    let to = view.plan.voters.clone();
+    if view.plan.version.is_none() && from.len() == to.len() && from.iter().all(|node| to.contains(node)) {
+        return None;
+    }
+    let entries = view.last + 1;
+    let new = to.iter().filter(|node| !from.contains(node) && **node != view.me);
+    let copied = new.map(|node| view.followers.get(node).and_then(|follower| follower.matched).map_or(0, |at| at + 1));
+    let waits_for = if let Step::Wait(reason) = step { Some(reason.clone()) } else { None };
+    Some(Move {
+        topic: partition.info().topic,
+        partition: partition.id().partition(),
+        copied: copied.min().unwrap_or(entries),
+        entries,
+        from,
+        to,
+        since: Duration::ZERO,
+        waits_for,
+    })
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,166 @@
+//! Whole moves, in simulated clusters.
+use super::report;
+use crate::{
+    Consistency, Log, LogError, NewRecord, NewTopic,
+    cluster::Map,
+    partition::GroupMembership,
+    testing::{Sim, SimCluster, SimWorld},
+    topic::NodeId,
+    world::World,
+};
+use corduroy_proto::v1::{PartitionPlanned, cluster_event::Event};
+use futures::future::join;
+use std::time::Duration;
+
+/// Time for all nodes to apply a change of the map.
+const SOON: Duration = Duration::from_millis(500);
+
+/// Starts four nodes, and a partition with so many replicas and records. Returns the replicas, the leader first, and a
+/// node without one.
+async fn start(sim: &Sim, replication: u32, records: u64) -> (SimCluster, Vec<NodeId>, NodeId) {
+    let cluster = SimCluster::new(sim, 4);
+    cluster.start().await;
+    let topic = NewTopic { replication: Some(replication), ..NewTopic::new("order", 1) };
+    let topic = cluster.create_topic(topic).await.unwrap();
+    append(&cluster, records).await;
+    let leader = cluster.await_leader("order", 0).await;
+    let mut replicas = topic.partitions[0].clone();
+    replicas.sort_by_key(|node| *node != leader);
+    let spare = cluster.nodes().into_iter().find(|node| !replicas.contains(node)).expect("not all have one");
+    (cluster, replicas, spare)
+}
+
+async fn append(cluster: &SimCluster, records: u64) {
+    for value in 0..records {
+        cluster.append("order", 0, vec![NewRecord::new(value.to_string())]).await.unwrap();
+    }
+}
+
+/// Plans replicas of `order/0`, and waits until `node` knows that they are there.
+async fn place(cluster: &SimCluster, node: NodeId, replicas: &[NodeId]) {
+    let replicas = replicas.to_vec();
+    let placed = cluster.on(node, async move |log: Log<SimWorld>| {
+        let map = &log.controller().map;
+        let (topic_id, replaces) = {
+            let map = map.get();
+            (map.topics["order"].id, map.topics["order"].partitions[0].version)
+        };
+        let planned = PartitionPlanned { topic_id, partition: 0, replicas: replicas.clone(), replaces };
+        log.controller().propose(Event::PartitionPlanned(planned)).await.unwrap();
+        let moved = map.wait(|map| {
+            let plan = &map.topics["order"].partitions[0];
+            (plan.replicas == replicas && plan.target.is_none()).then_some(())
+        });
+        assert!(SimWorld::timeout(Duration::from_secs(30), moved).await.is_ok(), "{:?}", map.get().topics);
+    });
+    placed.await.expect("the node lives");
+}
+
+/// Number of records that a node reads from its own replica, which must have at least `end`.
+async fn count(cluster: &SimCluster, node: NodeId, end: u64) -> u64 {
+    let read = async move |log: Log<SimWorld>| {
+        log.partition("order", 0)?.read(0, u64::MAX, u32::MAX, Consistency::Session(end)).await
+    };
+    cluster.on(node, read).await.expect("the node lives").expect("it has a replica").records.len() as u64
+}
+
+#[test]
+fn replica_of_leader_moves_away_and_returns_to_its_log() {
+    let sim = Sim::seed(31);
+    sim.run(async {
+        let (cluster, replicas, spare) = start(&sim, 3, 100).await;
+        place(&cluster, spare, &[spare, replicas[1], replicas[2]]).await;
+        sim.sleep(SOON).await;
+        assert_eq!(count(&cluster, spare, 100).await, 100);
+        let closed = cluster.on(replicas[0], async |log: Log<SimWorld>| log.partition("order", 0).map(drop)).await;
+        assert!(matches!(closed, Ok(Err(LogError::NotHosted { .. }))), "{closed:?}");
+        append(&cluster, 50).await;
+        place(&cluster, spare, &replicas).await;
+        sim.sleep(SOON).await;
+        assert_eq!(count(&cluster, replicas[0], 150).await, 150);
+        append(&cluster, 1).await;
+        cluster.ready().await;
+    });
+}
+
+#[test]
+fn single_replica_moves_to_another_node_and_back() {
+    let sim = Sim::seed(32);
+    sim.run(async {
+        let (cluster, replicas, spare) = start(&sim, 1, 10).await;
+        for (records, node) in (10..).zip([spare, replicas[0], spare]) {
+            place(&cluster, spare, &[node]).await;
+            sim.sleep(SOON).await;
+            assert_eq!(count(&cluster, node, records).await, records);
+            append(&cluster, 1).await;
+        }
+    });
+}
+
+#[test]
+fn old_order_of_partition_moves_no_replica() {
+    let sim = Sim::seed(33);
+    sim.run(async {
+        let (cluster, replicas, spare) = start(&sim, 1, 10).await;
+        let partition = cluster.log(replicas[0]).unwrap().partition("order", 0).unwrap();
+        partition.set_order(&[spare, replicas[0]]);
+        sim.sleep(Duration::from_secs(5)).await;
+        assert_eq!(partition.members(), replicas);
+    });
+}
+
+#[test]
+fn target_is_not_reported_after_members_have_changed() {
+    let sim = Sim::seed(34);
+    sim.run(async {
+        let (cluster, replicas, _) = start(&sim, 3, 1).await;
+        let reported = cluster.on(replicas[0], async |log: Log<SimWorld>| {
+            let partition = log.partition("order", 0).unwrap();
+            let (current, old) = (partition.membership(), GroupMembership::default());
+            let accepted = report(log.controller(), &partition, &current, 7).await;
+            (accepted, report(log.controller(), &partition, &old, 7).await)
+        });
+        let changed = Err("the members have changed meanwhile".to_owned());
+        assert_eq!(reported.await.expect("the node lives"), (Ok(()), changed));
+    });
+}
+
+#[test]
+fn topic_of_single_node_grows_to_three_replicas() {
+    let sim = Sim::seed(33);
+    sim.run(async {
+        let cluster = SimCluster::new(&sim, 1);
+        cluster.start().await;
+        assert_eq!(cluster.create_topic(NewTopic::new("order", 1)).await.unwrap().replication, 1);
+        append(&cluster, 10).await;
+        for machine in [2, 3] {
+            cluster.join(machine).await.unwrap();
+        }
+        let grown = cluster.on(1, async |log: Log<SimWorld>| {
+            let has_three = |map: &Map| (map.topics["order"].partitions[0].replicas.len() == 3).then_some(());
+            let grown = SimWorld::timeout(Duration::from_secs(30), log.controller().map.wait(has_three)).await;
+            (grown.is_ok(), log.topic("order").map(|topic| topic.replication))
+        });
+        assert_eq!(grown.await.expect("node 1 lives"), (true, Some(3)));
+        sim.sleep(SOON).await;
+        assert_eq!(count(&cluster, 3, 10).await, 10);
+    });
+}
+
+#[test]
+fn move_is_completed_by_next_leader() {
+    for (seed, millis) in (40..).zip([0, 300, 900, 1000, 1050, 1100, 1150, 1300]) {
+        let sim = Sim::seed(seed);
+        sim.run(async {
+            let (cluster, replicas, spare) = start(&sim, 3, 20).await;
+            let planned = [spare, replicas[1], replicas[2]];
+            let dies = async {
+                sim.sleep(Duration::from_millis(millis)).await;
+                cluster.kill(replicas[0]);
+            };
+            join(place(&cluster, spare, &planned), dies).await;
+            assert_eq!(count(&cluster, spare, 20).await, 20, "the leader died after {millis} ms");
+            append(&cluster, 1).await;
+        });
+    }
+}

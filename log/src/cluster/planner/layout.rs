@@ -1,0 +1,330 @@
+//! The next moves of replicas, as a pure function. In this order:
+//!
+//! 1. away from nodes that leave or have been replaced,
+//! 2. to as many replicas as the topic should have,
+//! 3. to nodes that have joined, until they have their share.
+//!
+//! A dead node alone moves nothing: it may come back, and copying everything would slow down the others.
+//!
+//! **Invariant**: a plan adds at most one replica to those that a partition has, and removes at most one.
+//!
+//! The plans come to an end. Steps 1 and 2 make the number of wrong replicas smaller, and step 3 never makes it larger.
+//! Step 3 moves a replica only to a node that has at least two less, which makes the sum of the squares smaller.
+use crate::{
+    cluster::{Departure, Map, PartitionPlan, TopicPlan},
+    topic::NodeId,
+};
+use corduroy_proto::v1::PartitionPlanned;
+use std::{
+    cmp::Reverse,
+    collections::{BTreeMap, BTreeSet},
+    iter,
+};
+
+mod reasons;
+
+pub(super) use reasons::wait_reasons;
+
+/// Partitions that move at the same time.
+const MAX_MOVES: usize = 4;
+/// Replicas that a node gets or loses at the same time.
+const MAX_MOVES_PER_NODE: usize = 2;
+
+/// The nodes as the leader of `_cluster/0` sees them.
+#[derive(Clone, Debug)]
+pub(super) struct NodeStates {
+    pub connected: BTreeSet<NodeId>,
+    /// Nodes that can take more replicas: their disks have space and are fast enough.
+    pub healthy: BTreeSet<NodeId>,
+}
+
+/// The next plans, for different partitions. None of them has to wait for another.
+pub(super) fn next_plans(map: &Map, nodes: &NodeStates) -> Vec<PartitionPlanned> {
+    Layout::planned(map, nodes).partitions.into_iter().filter_map(Partition::into_event).collect()
+}
+
+/// Whether a partition should have a replica on a departing node, or too few or too many.
+pub(super) fn is_misplaced(map: &Map, topic: &TopicPlan, plan: &PartitionPlan) -> bool {
+    plan.order().len() != map.wanted_replicas(topic, plan.order()) || has_departing(map, plan.order())
+}
+
+fn has_departing(map: &Map, nodes: &[NodeId]) -> bool {
+    nodes.iter().any(|node| map.departing.contains_key(node))
+}
+
+/// The replicas with `to` in the place of `from`.
+fn exchange(replicas: &[NodeId], from: NodeId, to: NodeId) -> Vec<NodeId> {
+    replicas.iter().map(|node| if *node == from { to } else { *node }).collect()
+}
+
+/// The nodes that get or lose a replica.
+fn moved_nodes<'a>(replicas: &'a [NodeId], order: &'a [NodeId]) -> impl Iterator<Item = NodeId> + 'a {
+    let lost = replicas.iter().filter(move |node| !order.contains(node));
+    let got = order.iter().filter(move |node| !replicas.contains(node));
+    lost.chain(got).copied()
+}
+
+/// A partition, and its new plan.
+struct Partition<'a> {
+    topic: &'a TopicPlan,
+    number: u32,
+    plan: &'a PartitionPlan,
+    next: Option<Vec<NodeId>>,
+}
+
+impl Partition<'_> {
+    /// The nodes that should have a replica, according to the newest plan.
+    fn order(&self) -> &[NodeId] {
+        self.next.as_deref().unwrap_or(self.plan.order())
+    }
+
+    fn is_moving(&self) -> bool {
+        self.next.is_some() || self.plan.target.is_some()
+    }
+
+    fn into_event(self) -> Option<PartitionPlanned> {
+        let (topic_id, partition, replaces) = (self.topic.id, self.number, self.plan.version);
+        self.next.map(|replicas| PartitionPlanned { topic_id, partition, replicas, replaces })
+    }
+}
+
+/// What a node has, once all plans are carried out.
+#[derive(Clone, Copy, Debug, Default)]
+struct Load {
+    replicas: usize,
+    /// Partitions of which it is the preferred leader.
+    preferred: usize,
+    /// Replicas that it gets or loses now.
+    moves: usize,
+}
+
+/// All partitions, with the plans made so far.
+struct Layout<'a> {
+    map: &'a Map,
+    nodes: &'a NodeStates,
+    partitions: Vec<Partition<'a>>,
+    loads: BTreeMap<NodeId, Load>,
+    /// Number of partitions that move.
+    moving: usize,
+}
+
+impl<'a> Layout<'a> {
+    fn new(map: &'a Map, nodes: &'a NodeStates) -> Self {
+        let of_topic = |topic: &'a TopicPlan| {
+            (0..).zip(&topic.partitions).map(move |(number, plan)| Partition { topic, number, plan, next: None })
+        };
+        let partitions: Vec<Partition<'a>> = map.topics.values().flat_map(of_topic).collect();
+        let mut layout = Layout { map, nodes, partitions, loads: BTreeMap::new(), moving: 0 };
+        for at in 0..layout.partitions.len() {
+            layout.count(at, |count| *count += 1);
+        }
+        layout
+    }
+
+    /// The partitions with all plans that can be made now.
+    fn planned(map: &'a Map, nodes: &'a NodeStates) -> Self {
+        let mut layout = Layout::new(map, nodes);
+        let mut fits = true;
+        for at in layout.misplaced() {
+            fits &= layout.plan(at, |layout, partition| layout.repair(partition));
+        }
+        while fits && let Some((at, from, to)) = layout.find_uneven() {
+            let even = |layout: &Self, partition: &Partition<'a>| {
+                Some(layout.choose_leader(exchange(partition.order(), from, to)))
+            };
+            fits = layout.plan(at, even);
+        }
+        layout
+    }
+
+    /// Adds a partition to the loads, or takes it out.
+    fn count(&mut self, at: usize, change: fn(&mut usize)) {
+        let partition = &self.partitions[at];
+        let order = partition.order();
+        for node in order {
+            change(&mut self.loads.entry(*node).or_default().replicas);
+        }
+        if let Some(first) = order.first() {
+            change(&mut self.loads.entry(*first).or_default().preferred);
+        }
+        if partition.is_moving() {
+            change(&mut self.moving);
+            for node in moved_nodes(&partition.plan.replicas, order) {
+                change(&mut self.loads.entry(node).or_default().moves);
+            }
+        }
+    }
+
+    fn load(&self, node: NodeId) -> Load {
+        self.loads.get(&node).copied().unwrap_or_default()
+    }
+
+    /// The partitions that may need another plan, those with replicas on departing nodes first.
+    fn misplaced(&self) -> Vec<usize> {
+        let partitions = self.partitions.iter().enumerate();
+        let misplaced = partitions.filter(|(_, partition)| is_misplaced(self.map, partition.topic, partition.plan));
+        let mut misplaced: Vec<usize> = misplaced.map(|(at, _)| at).collect();
+        misplaced.sort_by_key(|at| !has_departing(self.map, self.partitions[*at].order()));
+        misplaced
+    }
+
+    /// Plans a partition again, if `choose` returns another order. `false`: that has to wait for other moves.
+    fn plan(&mut self, at: usize, choose: impl FnOnce(&Self, &Partition<'a>) -> Option<Vec<NodeId>>) -> bool {
+        // Choose as if the partition did not exist yet.
+        self.count(at, |count| *count -= 1);
+        let partition = &self.partitions[at];
+        let next = choose(self, partition);
+        let has_room = |node| self.load(node).moves < MAX_MOVES_PER_NODE;
+        let fits = match &next {
+            Some(next) => self.moving < MAX_MOVES && moved_nodes(&partition.plan.replicas, next).all(has_room),
+            None => true,
+        };
+        if fits {
+            self.partitions[at].next = next;
+        }
+        self.count(at, |count| *count += 1);
+        fits
+    }
+
+    /// Steps 1 and 2. `None`: nothing is wrong, or nothing can be done now.
+    fn repair(&self, Partition { topic, plan, .. }: &Partition<'_>) -> Option<Vec<NodeId>> {
+        let replicas = &plan.replicas;
+        let Some(target) = &plan.target else {
+            return if self.has_majority(replicas) { self.step(topic, replicas) } else { None };
+        };
+        // One move at a time, unless this one leads to a departing node, or is stuck while another replica departs.
+        let is_lost = |node: &NodeId| self.map.departing.contains_key(node) || !self.nodes.connected.contains(node);
+        let is_obsolete = target.iter().filter(|node| !replicas.contains(node)).any(is_lost);
+        if !is_obsolete || !has_departing(self.map, target) {
+            return None;
+        }
+        // Back to where the replicas are, and one step from there.
+        let next = self.step(topic, replicas).unwrap_or_else(|| replicas.clone());
+        (next != *target).then_some(next)
+    }
+
+    /// Whether the partition can have a leader that moves its replicas. Without one it would only keep others waiting.
+    fn has_majority(&self, replicas: &[NodeId]) -> bool {
+        2 * replicas.iter().filter(|node| self.nodes.connected.contains(node)).count() > replicas.len()
+    }
+
+    /// The replicas with one less, with another one, or with one more.
+    fn step(&self, topic: &TopicPlan, replicas: &[NodeId]) -> Option<Vec<NodeId>> {
+        let wanted = self.map.wanted_replicas(topic, replicas);
+        if replicas.len() > wanted.max(1) {
+            let removed = self.least_useful(replicas)?;
+            return Some(self.choose_leader(replicas.iter().copied().filter(|node| *node != removed).collect()));
+        }
+        let departing = replicas.iter().copied().filter(|node| self.map.departing.contains_key(node));
+        let mut departing: Vec<NodeId> = departing.collect();
+        // Lost ones first.
+        departing.sort_by_key(|node| self.nodes.connected.contains(node));
+        let replaced = departing.into_iter().find_map(|node| self.replace(topic, replicas, node));
+        replaced.or_else(|| {
+            let added = self.least_loaded(topic, replicas).filter(|_| replicas.len() < wanted)?;
+            Some(self.choose_leader([replicas, &[added]].concat()))
+        })
+    }
+
+    /// The replicas without a departing node. The node that has its address now takes over its place and thus its
+    /// leaderships. Without such a node, the load is spread over the others.
+    fn replace(&self, topic: &TopicPlan, replicas: &[NodeId], departing: NodeId) -> Option<Vec<NodeId>> {
+        let may_host = |node: &NodeId| self.map.may_host(topic, *node) && !replicas.contains(node);
+        match self.successor(departing).filter(may_host) {
+            Some(node) => self.nodes.healthy.contains(&node).then(|| exchange(replicas, departing, node)),
+            None => {
+                let node = self.least_loaded(topic, replicas)?;
+                Some(self.choose_leader(exchange(replicas, departing, node)))
+            }
+        }
+    }
+
+    /// The node that has taken the address of a lost one. That one may have been replaced, too.
+    fn successor(&self, node: NodeId) -> Option<NodeId> {
+        let next = |node: &NodeId| match self.map.departing.get(node) {
+            Some(Departure::Replaced(next)) => Some(*next),
+            _ => None,
+        };
+        // This ends, because a successor has a higher id.
+        iter::successors(next(&node), next).last()
+    }
+
+    /// Of the nodes that can take another replica of a topic, the one with the fewest replicas.
+    fn least_loaded(&self, topic: &TopicPlan, replicas: &[NodeId]) -> Option<NodeId> {
+        let healthy = self.nodes.healthy.iter().copied();
+        let possible = healthy.filter(|node| self.map.may_host(topic, *node) && !replicas.contains(node));
+        possible.min_by_key(|node| self.load(*node).replicas)
+    }
+
+    /// The replica to remove if there are too many. A lost one first, or the others might be no majority any more; then
+    /// one on a departing node; then one of the node that has most.
+    fn least_useful(&self, replicas: &[NodeId]) -> Option<NodeId> {
+        let rank = |node: &NodeId| {
+            let is_departing = self.map.departing.contains_key(node);
+            (!self.nodes.connected.contains(node), is_departing, self.load(*node).replicas)
+        };
+        replicas.iter().copied().max_by_key(rank)
+    }
+
+    /// Makes the replica that leads the fewest other partitions the preferred leader.
+    fn choose_leader(&self, mut replicas: Vec<NodeId>) -> Vec<NodeId> {
+        let rank = |at: &usize| {
+            let node = replicas[*at];
+            (self.map.departing.contains_key(&node), self.load(node).preferred)
+        };
+        if let Some(first) = (0..replicas.len()).min_by_key(rank) {
+            replicas[..=first].rotate_right(1);
+        }
+        replicas
+    }
+
+    /// Step 3: a partition, and the nodes that should give and take a replica of it.
+    fn find_uneven(&self) -> Option<(usize, NodeId, NodeId)> {
+        let has_room = |node: &NodeId| self.load(*node).moves < MAX_MOVES_PER_NODE;
+        let joined = self.map.joined.intersection(&self.nodes.healthy).copied();
+        let mut takers: Vec<NodeId> = joined.filter(has_room).filter(|node| self.lacks_replicas(*node)).collect();
+        takers.sort_by_key(|node| self.load(*node).replicas);
+        takers.into_iter().find_map(|to| {
+            let enough = self.load(to).replicas + 2;
+            let givers = self.loads.keys().copied().filter(|node| self.load(*node).replicas >= enough);
+            let mut givers: Vec<NodeId> = givers.filter(has_room).collect();
+            givers.sort_by_key(|node| Reverse(self.load(*node).replicas));
+            givers.into_iter().find_map(|from| Some((self.find_movable(from, to)?, from, to)))
+        })
+    }
+
+    /// Whether a node has at least two replicas less than if all were spread evenly.
+    fn lacks_replicas(&self, node: NodeId) -> bool {
+        /// Shares are calculated in thousandths of a replica.
+        const UNIT: usize = 1000;
+        let topics = self.map.topics.values().filter(|topic| self.map.may_host(topic, node));
+        let shares = topics.map(|topic| {
+            let hosts = self.map.nodes.keys().filter(|other| self.map.may_host(topic, **other)).count();
+            UNIT * topic.partitions.len() * self.map.wanted_replicas(topic, &[]).min(hosts) / hosts
+        });
+        let share: usize = shares.sum();
+        (self.load(node).replicas + 2) * UNIT <= share
+    }
+
+    /// A partition that can move from one node to another. Of the topic that is spread most unevenly over these two, so
+    /// that a new node does not get one topic alone.
+    fn find_movable(&self, from: NodeId, to: NodeId) -> Option<usize> {
+        let mut surplus: BTreeMap<u32, isize> = BTreeMap::new();
+        for partition in &self.partitions {
+            let (gives, has) = (partition.order().contains(&from), partition.order().contains(&to));
+            *surplus.entry(partition.topic.id).or_default() += isize::from(gives) - isize::from(has);
+        }
+        let is_movable = |at: &usize| {
+            let partition = &self.partitions[*at];
+            let order = partition.order();
+            order.contains(&from)
+                && !order.contains(&to)
+                && !partition.is_moving()
+                && !has_departing(self.map, order)
+                && self.has_majority(order)
+                && self.map.may_host(partition.topic, to)
+        };
+        let movable = (0..self.partitions.len()).filter(is_movable);
+        movable.max_by_key(|at| (surplus[&self.partitions[*at].topic.id], Reverse(*at)))
+    }
+}

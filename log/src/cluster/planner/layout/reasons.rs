@@ -1,0 +1,64 @@
+//! Why partitions that should move have no plan.
+use super::{Layout, NodeStates, Partition, is_misplaced};
+use crate::{
+    cluster::{Map, TopicPlan},
+    topic::{NodeId, PartitionId},
+};
+use std::collections::BTreeMap;
+
+/// What the partitions wait for that should move, but have no plan or nobody to carry it out.
+pub(in crate::cluster::planner) fn wait_reasons(map: &Map, nodes: &NodeStates) -> BTreeMap<PartitionId, String> {
+    let layout = Layout::planned(map, nodes);
+    let reason = |partition: &Partition<'_>| {
+        Some((PartitionId::new(partition.topic.id, partition.number), layout.reason(partition)?))
+    };
+    layout.partitions.iter().filter_map(reason).collect()
+}
+
+impl Layout<'_> {
+    /// `None`: the partition is where it should be, or it moves.
+    fn reason(&self, Partition { topic, plan, next, .. }: &Partition<'_>) -> Option<String> {
+        let (replicas, has_target) = (&plan.replicas[..], plan.target.is_some());
+        if next.is_some() || !has_target && !is_misplaced(self.map, topic, plan) {
+            return None;
+        }
+        if !self.has_majority(replicas) {
+            let silent = replicas.iter().filter(|node| !self.nodes.connected.contains(node));
+            let silent: Vec<String> = silent.map(|node| format!("node {node} does not answer")).collect();
+            return Some(format!("no majority of its replicas: {}", silent.join(", ")));
+        }
+        if has_target {
+            // The leader of the partition knows more.
+            return None;
+        }
+        Some(match self.step(topic, replicas) {
+            Some(_) => "other partitions move first".into(),
+            None => self.describe_shortage(topic, replicas),
+        })
+    }
+
+    /// Why no node can take another replica.
+    fn describe_shortage(&self, topic: &TopicPlan, replicas: &[NodeId]) -> String {
+        let may_host = |node: &NodeId| self.map.may_host(topic, *node) && !replicas.contains(node);
+        let successor = |lost: &NodeId| Some((*lost, self.successor(*lost).filter(may_host)?));
+        if let Some((lost, node)) = replicas.iter().find_map(successor) {
+            return format!("node {node}, which takes the place of node {lost}, {}", self.trouble(node));
+        }
+        let others = self.map.nodes.keys().copied().filter(may_host);
+        let others: Vec<String> = others.map(|node| format!("node {node} {}", self.trouble(node))).collect();
+        match &topic.service {
+            _ if !others.is_empty() => others.join(", "),
+            Some(service) => format!("no other node runs {service}"),
+            None => "there is no other node".into(),
+        }
+    }
+
+    /// Why a node that is not healthy cannot take replicas.
+    fn trouble(&self, node: NodeId) -> &'static str {
+        if self.nodes.connected.contains(&node) {
+            "has a problem with its disk or its clock"
+        } else {
+            "does not answer"
+        }
+    }
+}

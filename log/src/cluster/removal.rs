@@ -1,0 +1,232 @@
+//! Whether an operator may remove a node from the cluster, or keep it after all. Pure functions.
+use super::{Departure, Map, TopicPlan};
+use crate::{topic::NodeId, world::Timestamp};
+
+/// Number of partitions that have to move before a node has left. `members` are the ids of all members, and
+/// `unreachable` those of them that do not answer. The node itself may be one of these.
+///
+/// # Errors
+/// Why the node cannot leave, and what to do.
+pub(crate) fn check_removal(
+    map: &Map,
+    members: &[NodeId],
+    unreachable: &[NodeId],
+    node: NodeId,
+) -> Result<u32, String> {
+    check_member(map, members, node)?;
+    let partitions = map.partitions_on(node);
+    if map.departing.contains_key(&node) {
+        return Ok(partitions);
+    }
+    if let Some((other, _)) = map.departing.iter().find(|(_, departure)| **departure == Departure::Leaving) {
+        let left = counted(map.partitions_on(*other) as usize, "partition");
+        return Err(format!(
+            "node {other} is still being emptied ({left} left), and only one node can leave at a time. To keep it: \
+             corduroy members keep {other}"
+        ));
+    }
+    let others = members.iter().copied().filter(|other| *other != node && !map.departing.contains_key(other));
+    let others: Vec<NodeId> = others.collect();
+    if others.is_empty() {
+        return Err(format!("node {node} cannot be removed: it is the last one. {START_ANOTHER}"));
+    }
+    if let Some(other) = others.iter().find(|other| unreachable.contains(other)) {
+        return Err(format!("node {other} does not answer. Start it, or replace it, before you remove another one"));
+    }
+    check_topics(map, &others, node)?;
+    Ok(partitions)
+}
+
+const START_ANOTHER: &str = "Start another one first (corduroy node --join ...)";
+
+/// Checks that the other nodes can have all replicas.
+fn check_topics(map: &Map, others: &[NodeId], node: NodeId) -> Result<(), String> {
+    let (mut reasons, mut commands) = (Vec::new(), Vec::new());
+    for (name, topic) in &map.topics {
+        let left = others.iter().filter(|other| map.may_host(topic, **other)).count();
+        let is_host = topic.partitions.iter().any(|plan| plan.hosts.contains(&node));
+        let needed = needed_replicas(topic);
+        if !is_host || left >= needed {
+            continue;
+        }
+        let needed = counted(needed, "replica");
+        let running = topic.service.as_ref().map(|service| format!(" running {service}")).unwrap_or_default();
+        reasons.push(format!("{name} needs {needed}, and {}{running} would be left", counted(left, "node")));
+        if left > 0 {
+            commands.push(format!("corduroy topics alter {name} --replication {left}"));
+        }
+    }
+    if reasons.is_empty() {
+        return Ok(());
+    }
+    let or = if commands.is_empty() { String::new() } else { format!(", or: {}", commands.join("; ")) };
+    Err(format!("node {node} cannot be removed: {}. {START_ANOTHER}{or}", reasons.join(". ")))
+}
+
+/// Number of replicas that must be possible after a removal. With the default number of replicas, these are as many as
+/// now. Only two may become one, because neither number tolerates the loss of a node.
+fn needed_replicas(topic: &TopicPlan) -> usize {
+    let now = topic.partitions.iter().map(|plan| plan.replicas.len()).max().unwrap_or_default();
+    match topic.replication as usize {
+        0 if now == 2 => 1,
+        0 => now,
+        wanted => wanted,
+    }
+}
+
+/// Checks that a node can stay, although an operator has removed it before.
+///
+/// # Errors
+/// Why it cannot.
+pub(crate) fn check_keeping(map: &Map, members: &[NodeId], node: NodeId) -> Result<(), String> {
+    check_member(map, members, node)?;
+    match map.departing.get(&node) {
+        Some(Departure::Replaced(successor)) => {
+            Err(format!("node {node} cannot be kept: node {successor} has taken its place"))
+        }
+        _ => Ok(()),
+    }
+}
+
+fn check_member(map: &Map, members: &[NodeId], node: NodeId) -> Result<(), String> {
+    match map.removed.get(&node) {
+        Some(time) => Err(format!("node {node} left the cluster on {}; its id is not used again", date(*time))),
+        None if members.contains(&node) => Ok(()),
+        None => Err(format!("there is no node {node}")),
+    }
+}
+
+/// Such as `1 node` or `2 nodes`.
+fn counted(number: usize, noun: &str) -> String {
+    format!("{number} {noun}{}", if number == 1 { "" } else { "s" })
+}
+
+/// The date of a time in UTC, such as `2026-12-01`.
+fn date(time: Timestamp) -> String {
+    // A year begins in March here, so that a leap day is its last one. 400 such years are an era: 146,097 days.
+    let days = time.0 / 86_400_000_000 + 719_468;
+    let (era, day) = (days / 146_097, days % 146_097);
+    let year = (day - day / 1460 + day / 36_524 - day / 146_096) / 365;
+    let day = day - (365 * year + year / 4 - year / 100);
+    let month = (5 * day + 2) / 153;
+    let day = day - (153 * month + 2) / 5 + 1;
+    let (year, month) = if month < 10 { (year, month + 3) } else { (year + 1, month - 9) };
+    format!("{:04}-{month:02}-{day:02}", 400 * era + year)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use corduroy_proto::v1::{
+        NodeJoined, NodeLeaves, NodeRegistered, NodeRemoved, PartitionPlacement, TopicCreated, cluster_event::Event,
+    };
+
+    fn registered(id: NodeId, services: &[&str]) -> NodeRegistered {
+        let services = services.iter().map(|service| (*service).to_owned()).collect();
+        NodeRegistered { id, incarnation: vec![id as u8; 16].into(), services, ..NodeRegistered::default() }
+    }
+
+    /// Nodes 1 to 4. `order` has replicas on the first three, and `stock`, a service of nodes 3 and 4, on these two.
+    fn map() -> Map {
+        let mut map = Map::default();
+        for id in 1..=4 {
+            let services: &[&str] = if id < 3 { &["order"] } else { &["order", "stock"] };
+            map.apply(map.next, Event::NodeRegistered(registered(id, services)));
+        }
+        for (name, service, replicas) in [("order", "", vec![1, 2, 3]), ("stock", "stock", vec![3, 4])] {
+            let created = TopicCreated {
+                name: name.into(),
+                service: service.into(),
+                replication: replicas.len() as u32,
+                partitions: vec![PartitionPlacement { replicas }; 2],
+                ..TopicCreated::default()
+            };
+            map.apply(map.next, Event::TopicCreated(created));
+        }
+        map
+    }
+
+    #[test]
+    fn removal_is_refused_with_reason_and_remedy() {
+        let all = [1, 2, 3, 4];
+        let full = map();
+        let check = |map: &Map, members: &[NodeId], unreachable: &[NodeId], node| {
+            check_removal(map, members, unreachable, node).unwrap_err()
+        };
+        assert_eq!(check(&full, &all, &[], 7), "there is no node 7");
+        assert_eq!(
+            check(&full, &all, &[1, 2], 2),
+            "node 1 does not answer. Start it, or replace it, before you remove another one"
+        );
+        assert_eq!(
+            check(&full, &all, &[], 4),
+            "node 4 cannot be removed: stock needs 2 replicas, and 1 node running stock would be left. Start another \
+             one first (corduroy node --join ...), or: corduroy topics alter stock --replication 1"
+        );
+        assert_eq!(
+            check(&full, &[1, 2, 3], &[], 2),
+            "node 2 cannot be removed: order needs 3 replicas, and 2 nodes would be left. Start another one first \
+             (corduroy node --join ...), or: corduroy topics alter order --replication 2"
+        );
+        assert_eq!(
+            check(&full, &[1], &[], 1),
+            "node 1 cannot be removed: it is the last one. Start another one first (corduroy node --join ...)"
+        );
+
+        let mut leaving = full;
+        leaving.apply(leaving.next, Event::NodeLeaves(NodeLeaves { id: 1 }));
+        assert_eq!(
+            check(&leaving, &all, &[], 2),
+            "node 1 is still being emptied (2 partitions left), and only one node can leave at a time. To keep it: \
+             corduroy members keep 1"
+        );
+        leaving.topics.clear();
+        leaving.apply(leaving.next, Event::NodeRemoved(NodeRemoved { id: 1, time: 1_796_083_200_000_000 }));
+        assert_eq!(
+            check(&leaving, &[2, 3, 4], &[], 1),
+            "node 1 left the cluster on 2026-12-01; its id is not used again"
+        );
+    }
+
+    #[test]
+    fn default_replicas_shrink_only_from_two_to_one() {
+        let mut map = map();
+        map.topics.values_mut().for_each(|topic| topic.replication = 0);
+        let refused = check_removal(&map, &[1, 2, 3], &[], 2).unwrap_err();
+        assert!(refused.contains("order needs 3 replicas, and 2 nodes would be left"), "{refused}");
+        assert_eq!(check_removal(&map, &[1, 2, 3, 4], &[], 4), Ok(2), "`stock` has two replicas");
+    }
+
+    #[test]
+    fn removal_is_possible_while_enough_nodes_are_left() {
+        let (mut map, all) = (map(), [1, 2, 3, 4]);
+        assert_eq!(check_removal(&map, &all, &[], 2), Ok(2));
+        assert_eq!(check_removal(&map, &all, &[2], 2), Ok(2), "the node itself may be dead");
+        map.apply(map.next, Event::NodeLeaves(NodeLeaves { id: 2 }));
+        assert_eq!(check_removal(&map, &all, &[1], 2), Ok(2), "it is leaving already");
+        assert_eq!(check_keeping(&map, &all, 2), Ok(()));
+    }
+
+    #[test]
+    fn replaced_node_blocks_no_removal_and_cannot_stay() {
+        let mut map = map();
+        let node = Some(registered(5, &["order", "stock"]));
+        map.apply(map.next, Event::NodeJoined(NodeJoined { node, replaces: 1, least_id: 5 }));
+        let all = [1, 2, 3, 4, 5];
+        assert_eq!(check_removal(&map, &all, &[1], 2), Ok(2), "nodes 3, 4 and 5 are left");
+        assert_eq!(check_keeping(&map, &all, 1), Err("node 1 cannot be kept: node 5 has taken its place".into()));
+    }
+
+    #[test]
+    fn date_is_that_of_utc() {
+        for (seconds, expected) in [
+            (0, "1970-01-01"),
+            (951_868_799, "2000-02-29"),
+            (951_868_800, "2000-03-01"),
+            (1_798_761_599, "2026-12-31"),
+            (4_107_542_400, "2100-03-01"),
+        ] {
+            assert_eq!(date(Timestamp(seconds * 1_000_000)), expected);
+        }
+    }
+}

@@ -1,0 +1,236 @@
+//! How a new node becomes a member of a running cluster, before its log is opened.
+//!
+//! ```text
+//!   newcomer ── writes DIR/joining: incarnation, addresses
+//!      │ ─────── JoinRequest ──────▶ any member
+//!      │ ◀────── JoinCheck ───────── connects to the newcomer's address, and must meet this incarnation there
+//!      │ ◀────── Joined: id, nodes ─ once the cluster map has the newcomer
+//!      └── writes DIR/joining: id, nodes ──▶ Config::joined ──▶ Log::open
+//! ```
+//!
+//! **Invariant**: an incarnation is on disk before any member learns of it, and the cluster map gives it one id. So a
+//! crash at any point is followed by the same question, and by the same answer.
+use crate::{
+    config::{JoinedNode, NodeAddress},
+    error::OpenError,
+    peer::{self, JoinFailure, PROTOCOL},
+    topic::{ClusterId, Format},
+    wal::{
+        Identity,
+        recover::{disk_failed, io_error},
+    },
+    world::{Disk, DiskFile, Env, Halt, Net, Rng, World},
+};
+use corduroy_proto::v1::{self as pb, JoiningNode, NodeRegistered};
+use openraft_rt::{Instant as _, Select2};
+use prost::Message as _;
+use std::{
+    io,
+    path::{Path, PathBuf},
+    pin::pin,
+    time::Duration,
+};
+
+/// Pause before all contacts are asked again.
+const RETRY_PAUSE: Duration = Duration::from_millis(500);
+/// How often the caller is told why the node still waits.
+const REPORT_INTERVAL: Duration = Duration::from_secs(10);
+
+/// Name of the file in the data directory, and of its side file.
+const FILE: &str = "joining";
+const SIDE_FILE: &str = "joining.new";
+/// A longer file is damaged.
+const MAX_LEN: u64 = 1 << 20;
+/// Length of the checksum at the start of the file, in bytes.
+const CRC_LEN: usize = 4;
+
+/// A node that is to join a running cluster.
+#[derive(Clone, Debug)]
+pub struct JoinRequest {
+    /// The data directory. Created if missing.
+    pub dir: PathBuf,
+    /// Id of the cluster.
+    pub cluster: ClusterId,
+    /// Addresses of members for other nodes (host:port), asked in turn.
+    pub contacts: Vec<String>,
+    /// The addresses of this node, with any id. If a member with this peer address does not run any more, this node
+    /// replaces it.
+    pub address: NodeAddress,
+    /// Address on which this node listens for other nodes. `None`: `address.peer`.
+    pub listen: Option<String>,
+    /// The services this node will run; empty: all.
+    pub services: Vec<String>,
+    /// The latest event format that this build knows.
+    pub format: Format,
+}
+
+/// Why a node cannot join. The text says what to do.
+#[derive(Debug, thiserror::Error)]
+pub enum JoinError {
+    /// The cluster does not admit the node.
+    #[error("{0}")]
+    Refused(String),
+    /// The node cannot listen at its address for other nodes.
+    #[error("cannot listen for other nodes on {address}: {source}")]
+    Listen {
+        /// The address, from the request.
+        address: String,
+        /// The error of the operating system.
+        source: io::Error,
+    },
+    /// The data directory cannot be used.
+    #[error(transparent)]
+    Open(#[from] OpenError),
+}
+
+/// Joins a running cluster: asks the contacts until one answers. `waiting` is called every ten seconds with the reason.
+/// Then start the node with [`Config::joined()`](crate::Config::joined()).
+///
+/// If the data directory belongs to a member already, this returns at once and needs no network. So a node can call it
+/// at every start.
+///
+/// # Errors
+/// See [`JoinError`]. Another attempt is always safe: it never gives the directory a second id.
+pub async fn join<W: World>(
+    request: JoinRequest,
+    env: &Env<W>,
+    mut waiting: impl FnMut(&str) + Send,
+) -> Result<JoinedNode, JoinError> {
+    let (disk, dir) = (&env.disk, &request.dir);
+    let _lock = Identity::claim(disk, dir)?;
+    let saved = load(disk, dir)?.filter(|saved| saved.cluster_id[..] == request.cluster.0);
+    let known = known_member(Identity::find(disk, dir)?.as_ref(), saved.as_ref());
+    if let Some(member) = known.map_err(|why| JoinError::Refused(format!("{} {why}", dir.display())))? {
+        return Ok(member);
+    }
+    let address = request.listen.clone().unwrap_or_else(|| request.address.peer.clone());
+    let incoming = env.net.listen(&address).await.map_err(|source| JoinError::Listen { address, source })?;
+    let incarnation = saved.as_ref().and_then(incarnation).unwrap_or_else(|| env.rng.next_id());
+    let node = NodeRegistered {
+        id: 0,
+        incarnation: incarnation.to_vec().into(),
+        services: request.services,
+        format: request.format.0,
+        ..request.address.to_wire()
+    };
+    let cluster_id = bytes::Bytes::from(request.cluster.0.to_vec());
+    save(disk, dir, &JoiningNode { cluster_id: cluster_id.clone(), node: Some(node.clone()), nodes: Vec::new() })?;
+
+    let question = pb::JoinRequest { protocol: PROTOCOL, cluster_id: cluster_id.clone(), node: Some(node.clone()) };
+    let asking = ask_contacts::<W>(&env.net, &request.contacts, &question, &mut waiting);
+    let answering = peer::answer_checks::<W>(incoming, node.incarnation.clone());
+    let pb::Joined { node: id, nodes } = match W::select2(pin!(asking), pin!(answering)).await {
+        Select2::First(answer) => answer?,
+        Select2::Second(never) => match never {},
+    };
+    save(disk, dir, &JoiningNode { cluster_id, node: Some(NodeRegistered { id, ..node }), nodes: nodes.clone() })?;
+    Ok(JoinedNode { id, incarnation, nodes: addresses(nodes) })
+}
+
+/// The address with which the node in this directory joined a running cluster, or tried to. `None`: it never did.
+///
+/// # Errors
+/// If the directory cannot be read.
+pub fn saved_address<D: Disk>(disk: &D, dir: &Path) -> Result<Option<NodeAddress>, OpenError> {
+    Ok(load(disk, dir)?.and_then(|saved| saved.node).map(NodeAddress::from_wire))
+}
+
+/// Asks the contacts in turn until one decides.
+async fn ask_contacts<W: World>(
+    net: &W::Net,
+    contacts: &[String],
+    question: &pb::JoinRequest,
+    waiting: &mut (dyn FnMut(&str) + Send),
+) -> Result<pb::Joined, JoinError> {
+    let mut reported = W::now();
+    loop {
+        let (mut undecided, mut unreachable) = (None, String::new());
+        for contact in contacts {
+            match peer::ask_to_join::<W>(net, contact, question).await {
+                Ok(joined) => return Ok(joined),
+                Err(JoinFailure::Refused(why)) => return Err(JoinError::Refused(why)),
+                Err(JoinFailure::Removed(why)) => return Err(OpenError::Halt(Halt::Removed(why)).into()),
+                Err(JoinFailure::OutdatedBuild(why)) => return Err(OpenError::Halt(Halt::UnknownEntry(why)).into()),
+                Err(JoinFailure::Undecided(why)) => undecided = Some(why),
+                Err(JoinFailure::NoAnswer(why)) => unreachable = why,
+            }
+        }
+        if reported.elapsed() >= REPORT_INTERVAL {
+            waiting(&undecided.unwrap_or_else(|| format!("none of {} answers ({unreachable})", contacts.join(", "))));
+            reported = W::now();
+        }
+        W::sleep(RETRY_PAUSE).await;
+    }
+}
+
+/// The member to which a data directory belongs already, if there is one. The error continues a sentence that begins
+/// with the directory.
+fn known_member(identity: Option<&Identity>, saved: Option<&JoiningNode>) -> Result<Option<JoinedNode>, String> {
+    let joined = saved.and_then(|saved| {
+        let (id, incarnation) = (saved.node.as_ref()?.id, incarnation(saved)?);
+        (id != 0).then(|| JoinedNode { id, incarnation, nodes: addresses(saved.nodes.clone()) })
+    });
+    let Some(&Identity { node: id, incarnation, joined: has_joined, .. }) = identity else { return Ok(joined) };
+    match joined.filter(|joined| (joined.id, joined.incarnation) == (id, incarnation)) {
+        None if !has_joined => Err(format!(
+            "belongs to node {id}, which was never part of its cluster: delete the directory to get a new id"
+        )),
+        None => Ok(Some(JoinedNode { id, incarnation, nodes: Vec::new() })),
+        joined => Ok(joined),
+    }
+}
+
+fn incarnation(saved: &JoiningNode) -> Option<[u8; 16]> {
+    saved.node.as_ref()?.incarnation[..].try_into().ok()
+}
+
+fn addresses(nodes: Vec<NodeRegistered>) -> Vec<NodeAddress> {
+    nodes.into_iter().map(NodeAddress::from_wire).collect()
+}
+
+/// Writes the file. Durable when this returns.
+fn save<D: Disk>(disk: &D, dir: &Path, node: &JoiningNode) -> Result<(), OpenError> {
+    let (path, side) = (dir.join(FILE), dir.join(SIDE_FILE));
+    let write = || {
+        if disk.exists(&side)? {
+            disk.remove_file(&side)?;
+        }
+        let file = disk.create_new(&side)?;
+        file.write_all_at(0, &[&encode(node)])?;
+        file.sync_all()?;
+        disk.rename(&side, &path)?;
+        disk.sync_dir(dir)
+    };
+    write().map_err(disk_failed("write", &path))
+}
+
+/// Reads the file. `None`: there is none, or it is damaged.
+fn load<D: Disk>(disk: &D, dir: &Path) -> Result<Option<JoiningNode>, OpenError> {
+    let path = dir.join(FILE);
+    if !disk.exists(&path).map_err(io_error("cannot look for", &path))? {
+        return Ok(None);
+    }
+    let read = || {
+        let file = disk.open_read(&path)?;
+        let mut bytes = vec![0; file.len()?.min(MAX_LEN) as usize];
+        file.read_exact_at(0, &mut bytes)?;
+        Ok(bytes)
+    };
+    Ok(decode(&read().map_err(io_error("cannot read", &path))?))
+}
+
+fn encode(node: &JoiningNode) -> Vec<u8> {
+    let content = node.encode_to_vec();
+    [&crc32c::crc32c(&content).to_le_bytes()[..], &content].concat()
+}
+
+fn decode(bytes: &[u8]) -> Option<JoiningNode> {
+    let (crc, content) = bytes.split_first_chunk::<CRC_LEN>()?;
+    if u32::from_le_bytes(*crc) != crc32c::crc32c(content) {
+        return None;
+    }
+    JoiningNode::decode(content).ok()
+}
+
+#[cfg(test)]
+mod tests;

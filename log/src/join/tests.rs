@@ -1,0 +1,255 @@
+//! Nodes join a simulated cluster.
+use super::*;
+use crate::{
+    log::{Log, NewTopic},
+    partition::Consistency,
+    record::NewRecord,
+    testing::{Cluster, Sim, SimCluster, SimWorld, rounds},
+    topic::{NodeId, PartitionId},
+};
+
+const CLUSTER: ClusterId = ClusterId([9; 16]);
+
+async fn start(sim: &Sim) -> SimCluster {
+    let cluster = SimCluster::new(sim, 3);
+    cluster.start().await;
+    cluster
+}
+
+/// The members that the node on a machine knows.
+fn members(cluster: &SimCluster, machine: NodeId) -> Vec<NodeId> {
+    cluster.log(machine).expect("the node runs").nodes().into_iter().map(|node| node.id).collect()
+}
+
+async fn wait(sim: &Sim, event: &str, has_happened: impl Fn() -> bool) {
+    let deadline = sim.elapsed() + Duration::from_secs(120);
+    while !has_happened() {
+        assert!(sim.elapsed() < deadline, "waited in vain for {event}");
+        sim.sleep(Duration::from_millis(50)).await;
+    }
+}
+
+fn request(contact: &str, peer: &str, listen: &str) -> JoinRequest {
+    JoinRequest {
+        dir: "/data".into(),
+        cluster: CLUSTER,
+        contacts: vec![contact.into()],
+        address: NodeAddress::new(0, peer),
+        listen: Some(listen.into()),
+        services: Vec::new(),
+        format: Format::FIRST,
+    }
+}
+
+#[test]
+fn joined_node_gets_next_id_and_partitions_of_new_topics() {
+    let sim = Sim::seed(1);
+    sim.run(async {
+        let cluster = start(&sim).await;
+        assert_eq!(cluster.join(7).await.unwrap(), 4);
+        cluster.ready().await;
+        let topic = cluster.create_topic(NewTopic::new("order", 8)).await.unwrap();
+        assert!(topic.partitions.iter().any(|replicas| replicas.contains(&4)), "{:?}", topic.partitions);
+
+        cluster.kill(7);
+        cluster.restart(7).await.expect("it is a member");
+        cluster.ready().await;
+        assert_eq!((cluster.nodes(), cluster.node_on(7)), (vec![1, 2, 3, 7], 4));
+        for machine in cluster.nodes() {
+            assert_eq!(members(&cluster, machine), [1, 2, 3, 4], "on machine {machine}");
+        }
+        let saved = saved_address(&sim.env(7).disk, Path::new("/data")).unwrap();
+        assert_eq!(saved, Some(NodeAddress::new(4, "node-7")));
+    });
+}
+
+/// Cuts the power of the newcomer just before one of its disk operations. Returns how many there were.
+fn join_with_power_cut(at: Option<u64>) -> u64 {
+    let sim = Sim::seed(at.unwrap_or_default());
+    sim.run(async {
+        let cluster = start(&sim).await;
+        if let Some(at) = at {
+            sim.power_cut_at(4, at);
+        }
+        while cluster.log(4).is_none() {
+            match cluster.join(4).await {
+                Ok(id) => assert_eq!(id, 4, "power cut at operation {at:?}"),
+                Err(error) => assert!(!sim.is_alive(4), "power cut at operation {at:?}: {error}"),
+            }
+            cluster.ready().await;
+        }
+        assert_eq!(members(&cluster, 1), [1, 2, 3, 4], "power cut at operation {at:?}");
+        sim.disk_operations(4)
+    })
+}
+
+#[test]
+fn newcomer_that_crashes_at_any_time_gets_one_id() {
+    let operations = join_with_power_cut(None);
+    for at in (1..=operations).step_by(rounds(11, 1) as usize) {
+        join_with_power_cut(Some(at));
+    }
+}
+
+#[test]
+fn wiped_machine_replaces_its_old_node() {
+    let sim = Sim::seed(3);
+    sim.run(async {
+        let cluster = start(&sim).await;
+        cluster.create_topic(NewTopic::new("order", 1)).await.unwrap();
+        cluster.append("order", 0, vec![NewRecord::new("x")]).await.unwrap();
+        cluster.wipe(3);
+        assert_eq!(cluster.join(3).await.unwrap(), 4);
+        wait(&sim, "the removal of node 3", || members(&cluster, 1) == [1, 2, 4]).await;
+        cluster.ready().await;
+        let read = cluster.on(3, async |log: Log<SimWorld>| {
+            log.partition("order", 0)?.read(0, 1 << 20, 10, Consistency::Linearizable).await
+        });
+        assert_eq!(read.await.expect("the node runs").unwrap().records.len(), 1);
+    });
+}
+
+#[test]
+fn address_of_running_node_is_refused() {
+    let sim = Sim::seed(4);
+    sim.run(async {
+        let cluster = start(&sim).await;
+        let env = sim.env(4);
+        let joining = sim.spawn_on(4, async move { join(request("node-1", "node-3", "node-4"), &env, |_| {}).await });
+        let refused = joining.await.expect("it ends").unwrap_err();
+        assert_eq!(refused.to_string(), "node-3 is node 3, which is running: give this node another address");
+        assert_eq!(members(&cluster, 1), [1, 2, 3]);
+    });
+}
+
+#[test]
+fn removed_node_halts_whenever_it_comes_back() {
+    let sim = Sim::seed(5);
+    sim.run(async {
+        let cluster = start(&sim).await;
+        cluster.join(4).await.unwrap();
+        cluster.ready().await;
+        cluster.kill(3);
+        let removed = cluster.on(1, async |log: Log<SimWorld>| log.remove_node(3).await);
+        removed.await.expect("the node runs").expect("three others are left");
+        wait(&sim, "the removal of node 3", || members(&cluster, 1) == [1, 2, 4]).await;
+        for _ in 0..2 {
+            drop(cluster.restart(3).await.expect("its data is not marked as lost"));
+            wait(&sim, "the halt of node 3", || sim.halted(3).is_some()).await;
+            assert_eq!(sim.halted(3), Some(Halt::removed(3)));
+        }
+    });
+}
+
+#[test]
+fn node_that_missed_joins_gets_leader_among_newcomers() {
+    let sim = Sim::seed(8);
+    sim.run(async {
+        let cluster = start(&sim).await;
+        cluster.kill(2);
+        cluster.join(4).await.unwrap();
+        cluster.join(5).await.unwrap();
+        let all_vote = |machine| {
+            let log = cluster.log(machine).expect("the node runs");
+            let group = log.controller().hosted.partition(PartitionId::CLUSTER);
+            group.is_some_and(|group| group.voters().sets() == [[1, 2, 3, 4, 5]])
+        };
+        wait(&sim, "the votes of nodes 4 and 5", || [1, 3, 4, 5].into_iter().all(all_vote)).await;
+        cluster.kill(1);
+        cluster.kill(3);
+        cluster.restart(2).await.unwrap();
+        wait(&sim, "a leader of node 2", || members(&cluster, 2) == [1, 2, 3, 4, 5]).await;
+    });
+}
+
+#[test]
+fn newcomer_without_majority_is_told_which_nodes_to_start() {
+    let sim = Sim::seed(9);
+    sim.run(async {
+        let cluster = start(&sim).await;
+        cluster.kill(2);
+        cluster.kill(3);
+        let env = sim.env(4);
+        let waiting = sim.spawn_on(4, async move {
+            let mut reports = Vec::new();
+            let joining = join(request("node-1", "node-4", "node-4"), &env, |why| reports.push(why.to_owned()));
+            assert!(SimWorld::timeout(Duration::from_secs(40), joining).await.is_err());
+            reports
+        });
+        let reports = waiting.await.expect("it ends");
+        let expected = "the cluster has no majority, because nodes 2 and 3 do not answer. Keep their old directories, \
+                        and start one of them";
+        assert_eq!(reports.last().map(String::as_str), Some(expected), "{reports:?}");
+    });
+}
+
+#[test]
+fn newcomer_with_outdated_build_halts_like_member() {
+    let sim = Sim::seed(10);
+    sim.run(async {
+        let cluster = SimCluster::with_config(&sim, 3, |config| config.format = Format(2));
+        cluster.start().await;
+        let has_format = || cluster.log(1).expect("the node runs").controller().map.get().format == Format(2);
+        wait(&sim, "the new format", has_format).await;
+        let env = sim.env(4);
+        let joining = sim.spawn_on(4, async move { join(request("node-1", "node-4", "node-4"), &env, |_| {}).await });
+        let refused = joining.await.expect("it ends").unwrap_err();
+        assert!(matches!(refused, JoinError::Open(OpenError::Halt(Halt::UnknownEntry(_)))), "{refused}");
+    });
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn node_joins_over_encrypted_connections() {
+    let mut cluster = Cluster::start(1).await.unwrap();
+    assert_eq!(cluster.join().await.unwrap(), 2);
+    cluster.ready().await.unwrap();
+    let addresses = |node| cluster.log(node).unwrap().nodes().into_iter().map(|node| node.peer).collect::<Vec<_>>();
+    assert_eq!((addresses(1).len(), addresses(1)), (2, addresses(2)));
+}
+
+#[test]
+fn waiting_newcomer_reports_the_reason_every_ten_seconds() {
+    let sim = Sim::seed(6);
+    sim.run(async {
+        let env = sim.env(4);
+        let waiting = sim.spawn_on(4, async move {
+            let mut reports = Vec::new();
+            let joining = join(request("node-1", "node-4", "node-4"), &env, |why| reports.push(why.to_owned()));
+            assert!(SimWorld::timeout(Duration::from_secs(25), joining).await.is_err());
+            reports
+        });
+        let reports = waiting.await.expect("it ends");
+        assert_eq!(reports.len(), 2, "{reports:?}");
+        assert!(reports[0].starts_with("none of node-1 answers (refused"), "{reports:?}");
+    });
+}
+
+#[test]
+fn member_needs_no_network_and_never_gets_a_second_id() {
+    let sim = Sim::seed(7);
+    sim.run(async {
+        let (env, dir) = (sim.env(4), Path::new("/data"));
+        let (mut identity, lock) = Identity::open(&env.disk, dir, CLUSTER, 3, [7; 16]).unwrap();
+        drop(lock);
+        let again = async || join(request("nowhere", "node-4", "node-4"), &env, |_| {}).await;
+        let refused = again().await.unwrap_err().to_string();
+        assert!(refused.starts_with("/data belongs to node 3, which was never part of its cluster"), "{refused}");
+        identity.set_joined(&env.disk, dir).unwrap();
+        let member = JoinedNode { id: 3, incarnation: [7; 16], nodes: Vec::new() };
+        assert_eq!(again().await.unwrap(), member);
+    });
+}
+
+#[test]
+fn damaged_file_counts_as_none() {
+    let node = NodeRegistered { id: 4, incarnation: vec![7; 16].into(), ..NodeRegistered::default() };
+    let saved = JoiningNode { cluster_id: vec![9; 16].into(), node: Some(node.clone()), nodes: vec![node] };
+    let bytes = encode(&saved);
+    assert_eq!(decode(&bytes), Some(saved));
+    for at in 0..bytes.len() {
+        assert_eq!(decode(&bytes[..at]), None, "cut to {at} bytes");
+        let mut flipped = bytes.clone();
+        flipped[at] ^= 1;
+        assert_eq!(decode(&flipped), None, "byte {at}");
+    }
+}

@@ -1,0 +1,161 @@
+//! The members of the cluster, and how an operator changes them.
+use super::{Log, Topic};
+use crate::{
+    CLUSTER_TOPIC,
+    cluster::{Departure, check_keeping, check_removal, pending_moves, waiting_moves},
+    config::NodeAddress,
+    error::LogError,
+    partition::Consistency,
+    topic::NodeId,
+    world::World,
+};
+use corduroy_proto::v1::{NodeLeaves, NodeStays, cluster_event::Event};
+use std::time::Duration;
+
+/// A node of the cluster.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Member {
+    /// Its id and its addresses.
+    pub address: NodeAddress,
+    /// Whether it stays in the cluster.
+    pub state: MemberState,
+    /// Partitions that have a replica there.
+    pub partitions: u32,
+}
+
+/// Whether a node stays in the cluster.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum MemberState {
+    /// It stays.
+    Active,
+    /// An operator removes it: its replicas are being moved to other nodes.
+    Leaving,
+    /// Another node has taken its address, and its replicas are being moved.
+    Replaced {
+        /// The other node.
+        by: NodeId,
+    },
+}
+
+/// A partition whose replicas are being moved, as its leader sees it, or should be moved.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Move {
+    /// Name of the topic.
+    pub topic: String,
+    /// Number of the partition.
+    pub partition: u32,
+    /// The nodes with a replica, the preferred leader first.
+    pub from: Vec<NodeId>,
+    /// The nodes that will have one.
+    pub to: Vec<NodeId>,
+    /// Entries that the slowest new replica has.
+    pub copied: u64,
+    /// Entries of the partition. 0: unknown, because its leader does not move it yet.
+    pub entries: u64,
+    /// How long this leader has been moving it.
+    pub since: Duration,
+    /// Why nothing moves. `None`: it moves.
+    pub waits_for: Option<String>,
+}
+
+/// The removal of a node, which has begun.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Removal {
+    /// Partitions that have to move before the node has left.
+    pub partitions: u32,
+}
+
+impl<W: World> Log<W> {
+    /// All nodes of the cluster that this node knows, by id.
+    pub fn members(&self) -> Vec<Member> {
+        let controller = self.controller();
+        let map = controller.map.get();
+        let members = controller.members.all_in(&map).into_iter().map(|address| {
+            let state = match map.departing.get(&address.id) {
+                None => MemberState::Active,
+                Some(Departure::Leaving) => MemberState::Leaving,
+                Some(Departure::Replaced(successor)) => MemberState::Replaced { by: *successor },
+            };
+            Member { state, partitions: map.partitions_on(address.id), address }
+        });
+        members.collect()
+    }
+
+    /// The partitions led by this node whose replicas are being moved. If it leads `_cluster/0`, also those that should
+    /// be moved but cannot, with the reason.
+    pub fn moves(&self) -> Vec<Move> {
+        let mut moves = self.inner.mover.moves();
+        for waiting in waiting_moves(self.controller()) {
+            if !moves.iter().any(|known| known.topic == waiting.topic && known.partition == waiting.partition) {
+                moves.push(waiting);
+            }
+        }
+        moves
+    }
+
+    /// Number of partitions in the whole cluster whose replicas are not where they should be, according to this node's
+    /// map.
+    pub fn pending_moves(&self) -> usize {
+        pending_moves(&self.controller().map.get())
+    }
+
+    /// Removes a node from the cluster, running or not. Returns when this node knows it. Then the replicas of the node
+    /// move to the others, and after that the node halts with [`Halt::Removed`](crate::world::Halt::Removed). Works on
+    /// any node, and has no further effect if it is repeated.
+    ///
+    /// # Errors
+    /// [`LogError::Invalid`] if the node cannot leave, with the reason and what to do; [`LogError::Unavailable`];
+    /// [`LogError::UnknownOutcome`].
+    pub async fn remove_node(&self, node: NodeId) -> Result<Removal, LogError> {
+        self.refresh_members().await?;
+        let controller = self.controller();
+        let (members, ids) = (controller.members.all(), controller.members.ids());
+        let unreachable: Vec<NodeId> = self.disconnected_peers().into_iter().map(|(peer, _)| peer).collect();
+        let partitions = check_removal(&controller.map.get(), &ids, &unreachable, node).map_err(LogError::Invalid)?;
+        // The map does not know a configured node that has never started.
+        let is_registered = controller.map.get().nodes.contains_key(&node);
+        if let Some(member) = members.iter().find(|member| member.id == node && !is_registered) {
+            self.change_map(Event::NodeRegistered(member.to_wire())).await?;
+        }
+        self.change_map(Event::NodeLeaves(NodeLeaves { id: node })).await?;
+        let map = controller.map.get();
+        if map.departing.contains_key(&node) || map.removed.contains_key(&node) {
+            return Ok(Removal { partitions });
+        }
+        Err(LogError::Unavailable("another node leaves, too: try again".into()))
+    }
+
+    /// Cancels [`Log::remove_node`]. Replicas that have moved stay where they are.
+    ///
+    /// # Errors
+    /// [`LogError::Invalid`] if the node has left already, or if another one has taken its place;
+    /// [`LogError::Unavailable`]; [`LogError::UnknownOutcome`].
+    pub async fn keep_node(&self, node: NodeId) -> Result<(), LogError> {
+        self.refresh_members().await?;
+        self.check_keeping(node)?;
+        self.change_map(Event::NodeStays(NodeStays { id: node })).await?;
+        // It may have left just before.
+        self.check_keeping(node)
+    }
+
+    fn check_keeping(&self, node: NodeId) -> Result<(), LogError> {
+        let controller = self.controller();
+        let members = controller.members.ids();
+        check_keeping(&controller.map.get(), &members, node).map_err(LogError::Invalid)
+    }
+
+    /// Changes the number of replicas per partition. Returns when this node knows it; the replicas are created and
+    /// removed in the background.
+    ///
+    /// # Errors
+    /// [`LogError::UnknownTopic`]; [`LogError::Invalid`] if there are fewer nodes; [`LogError::Unavailable`];
+    /// [`LogError::UnknownOutcome`].
+    pub async fn set_replication(&self, topic: &str, replication: u32) -> Result<Topic, LogError> {
+        self.controller().set_replication(topic, replication).await
+    }
+
+    /// Waits until this node knows what other nodes have changed before.
+    async fn refresh_members(&self) -> Result<(), LogError> {
+        self.offsets(CLUSTER_TOPIC, 0, Consistency::Linearizable).await.map(drop)
+    }
+}

@@ -1,0 +1,145 @@
+//! The members of a partition's Raft group: who they are, who they should be, and how they change.
+use super::{
+    Partition,
+    voters::{GroupMembership, VoterSets},
+};
+use crate::{
+    raft::{self, TypeConfig},
+    topic::NodeId,
+    world::World,
+};
+use openraft::{EntryPayload, Membership, Precondition, async_runtime::watch::WatchReceiver, impls::EmptyNode};
+use openraft_rt::Instant;
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::Duration,
+};
+
+/// Time for a change of the members to be committed. A leader that was deposed may never learn the outcome.
+const APPEND_TIMEOUT: Duration = Duration::from_secs(3);
+
+impl<W: World> Partition<W> {
+    /// The replicas in the order of the plan: the preferred leader first.
+    pub(crate) fn order(&self) -> Arc<[NodeId]> {
+        self.core.order.lock().expect("no panic while it is locked").clone()
+    }
+
+    pub(crate) fn set_order(&self, order: &[NodeId]) {
+        let mut known = self.core.order.lock().expect("no panic while it is locked");
+        if known[..] != *order {
+            *known = order.into();
+        }
+    }
+
+    /// The voters as of the last entry that changed the members, committed or not.
+    pub(crate) fn voters(&self) -> Arc<VoterSets> {
+        self.core.voters.get()
+    }
+
+    /// Counts the founders of a new group as its voters until it has started. Without this, the replica would look like
+    /// one that waits to be added to a running group.
+    pub(crate) fn expect_founders(&self, founders: &[NodeId]) {
+        self.core.voters.set_first(founders);
+    }
+
+    /// Starts a new group with these members. Does nothing if it has any. Every founder calls this. The first one acts
+    /// at once and each further one a second later, so the group starts even if the first one is down, and rarely has
+    /// more than one candidate.
+    ///
+    /// All must pass the same founders: each may write the first entry by itself, and it must be the same one.
+    pub(crate) async fn initialize(&self, founders: &[NodeId]) {
+        const HEAD_START: Duration = Duration::from_secs(1);
+        let rank = founders.iter().position(|node| *node == self.core.host.node).unwrap_or(0);
+        W::sleep(HEAD_START * rank as u32).await;
+        if self.core.raft.is_initialized().await.unwrap_or(true) {
+            return;
+        }
+        let members: BTreeMap<NodeId, EmptyNode> = founders.iter().map(|node| (*node, EmptyNode::default())).collect();
+        if let Err(error) = self.core.raft.initialize(members).await {
+            tracing::debug!(partition = %self.name(), %error, "cannot initialize the Raft group");
+        }
+    }
+
+    /// The last membership in this replica's log.
+    pub(crate) fn membership(&self) -> GroupMembership {
+        let metrics = self.core.metrics.borrow_watched();
+        let last = &metrics.membership_config;
+        GroupMembership {
+            voters: last.get_joint_config().clone(),
+            nodes: last.nodes().map(|(node, _)| *node).collect(),
+            id: last.log_id().as_ref().map(raft::from_log_id::<W>),
+            is_committed: last.log_id() == metrics.committed_membership_config.log_id(),
+        }
+    }
+
+    /// All members, whether they vote or not.
+    pub(crate) fn members(&self) -> Vec<NodeId> {
+        self.core.metrics.borrow_watched().membership_config.nodes().map(|(node, _)| *node).collect()
+    }
+
+    /// Whether exactly these nodes vote, these are the only other members, and that is committed.
+    pub(crate) fn has_members(&self, voters: &[NodeId], learners: &[NodeId]) -> bool {
+        let metrics = self.core.metrics.borrow_watched();
+        let last = &metrics.membership_config;
+        let [set] = &last.get_joint_config()[..] else { return false };
+        set.len() == voters.len()
+            && voters.iter().all(|node| set.contains(node))
+            && last.nodes().count() == voters.len() + learners.len()
+            && learners.iter().all(|node| last.get_node(node).is_some())
+            && last.log_id() == metrics.committed_membership_config.log_id()
+    }
+
+    /// Whether this replica may become leader by an election: it votes, or did so until a change that is not committed.
+    pub(crate) fn can_campaign(&self) -> bool {
+        let (metrics, node) = (self.core.metrics.borrow_watched(), self.core.host.node);
+        let both = [&metrics.membership_config, &metrics.committed_membership_config];
+        both.into_iter().any(|membership| membership.get_joint_config().iter().any(|set| set.contains(&node)))
+    }
+
+    /// Replaces the membership by one more entry, and waits until it is committed and applied here. See
+    /// `cluster::mover`.
+    ///
+    /// openraft refuses it unless the membership is still `from`, that one is committed, an entry of this leader's own
+    /// term is committed, and the two memberships share a voter set. So any two majorities that could decide have a node
+    /// in common, even if the leader changes. openraft's other calls for this do not check all of that.
+    ///
+    /// # Errors
+    /// The reason as text. After a timeout the entry may still be committed.
+    pub(crate) async fn append_membership(
+        &self,
+        from: &GroupMembership,
+        voters: Vec<BTreeSet<NodeId>>,
+        nodes: BTreeSet<NodeId>,
+    ) -> Result<(), String> {
+        let membership = Membership::new_with_defaults(voters, nodes);
+        let last_membership_log_id = from.id.map(raft::to_log_id::<W>);
+        let unchanged = [Precondition::<TypeConfig<W>>::LastMembershipLogId { last_membership_log_id }];
+        let appended = self.core.raft.append_membership(membership, EntryPayload::Blank, unchanged);
+        match W::timeout(APPEND_TIMEOUT, appended).await {
+            Ok(Ok(_)) => Ok(()),
+            Ok(Err(error)) => Err(error.to_string()),
+            Err(_) => Err(format!("not committed within {APPEND_TIMEOUT:?}")),
+        }
+    }
+
+    /// At the leader: last index that each other member is known to have, including learners, and the leader's last
+    /// index. Members that have nothing yet are missing.
+    pub(crate) fn replicated(&self) -> Option<(BTreeMap<NodeId, u64>, u64)> {
+        self.core.raft.as_leader().ok()?;
+        let metrics = self.core.metrics.borrow_watched();
+        let others = metrics.replication.as_ref()?.iter().filter(|(node, _)| **node != self.core.host.node);
+        let matched = others.filter_map(|(node, id)| Some((*node, id.as_ref()?.index())));
+        Some((matched.collect(), metrics.last_log_index.unwrap_or(0)))
+    }
+
+    /// At the leader: the members that have answered a heartbeat lately. Open connections say less, because a suspended
+    /// process keeps them.
+    pub(crate) fn answering(&self) -> BTreeSet<NodeId> {
+        let metrics = self.core.metrics.borrow_watched();
+        let lately = self.core.host.timing.election_min;
+        let answers = metrics.heartbeat.iter().flatten();
+        let recent = answers.filter(|(_, at)| matches!(at, Some(at) if at.elapsed() < lately));
+        recent.map(|(node, _)| *node).collect()
+    }
+}

@@ -1,0 +1,123 @@
+//! The messages with which a node joins a running cluster: its own side, and that of the member it asks.
+//!
+//! The newcomer has no id yet, so these connections have no handshake. Each has one question and one answer.
+use super::{
+    handshake::{PROTOCOL, PeerDirectory, refused},
+    link::{first_message, handshake_packet},
+    server::ServerContext,
+};
+use crate::world::{Connection, Net, Purpose, World};
+use bytes::Bytes;
+use corduroy_proto::v1::{JoinCheck, JoinRequest, Joined, NodeRegistered, Refusal, Refused, peer_message::Body};
+use futures::StreamExt as _;
+use std::{convert::Infallible, future, time::Duration};
+use tokio::sync::mpsc;
+
+/// Time limit for connecting, for the question, and for the answer to a check.
+const CHECK_TIMEOUT: Duration = Duration::from_secs(3);
+/// Time limit for the answer to a join request. The member may wait for the end of a dead connection, and for leaders.
+const JOIN_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// Why a member has not admitted this node.
+pub(crate) enum JoinFailure {
+    /// The cluster does not admit it.
+    Refused(String),
+    /// It was a member, and has left the cluster.
+    Removed(String),
+    /// Its build does not know the events of the cluster.
+    OutdatedBuild(String),
+    /// The member cannot decide now.
+    Undecided(String),
+    /// No member answered.
+    NoAnswer(String),
+}
+
+/// Asks the member at an address to admit this node.
+pub(crate) async fn ask_to_join<W: World>(
+    net: &W::Net,
+    address: &str,
+    request: &JoinRequest,
+) -> Result<Joined, JoinFailure> {
+    match ask::<W>(net, address, Body::Join(request.clone()), JOIN_TIMEOUT).await {
+        Ok(Body::Joined(joined)) if joined.node != 0 => Ok(joined),
+        Ok(Body::Refused(refused)) => Err(match refused.refusal() {
+            Refusal::Unavailable => JoinFailure::Undecided(refused.detail),
+            Refusal::Removed => JoinFailure::Removed(refused.detail),
+            Refusal::OutdatedBuild => JoinFailure::OutdatedBuild(refused.detail),
+            _ => JoinFailure::Refused(refused.detail),
+        }),
+        Ok(_) => Err(JoinFailure::NoAnswer(format!("{address}: unexpected response"))),
+        Err(why) => Err(JoinFailure::NoAnswer(why)),
+    }
+}
+
+/// Asks which node listens at an address. The error says what is wrong there.
+pub(crate) async fn identify<W: World>(net: &W::Net, address: &str) -> Result<JoinCheck, String> {
+    match ask::<W>(net, address, Body::JoinCheck(JoinCheck::default()), CHECK_TIMEOUT).await? {
+        Body::JoinCheck(check) => Ok(check),
+        _ => Err(format!("{address}: unexpected response")),
+    }
+}
+
+/// Opens a connection, sends a question and returns the answer.
+async fn ask<W: World>(net: &W::Net, address: &str, question: Body, timeout: Duration) -> Result<Body, String> {
+    let connecting = W::timeout(CHECK_TIMEOUT, net.connect(0, address, Purpose::Consensus)).await;
+    let connected = connecting.map_err(|_| format!("{address}: connecting timed out"))?;
+    let Connection { outgoing, mut incoming, .. } = connected.map_err(|error| error.to_string())?;
+    let closed = |_| format!("{address}: the connection was closed");
+    outgoing.send(handshake_packet(question)).await.map_err(closed)?;
+    let answer = W::timeout(timeout, incoming.next()).await;
+    let answer = answer.map_err(|_| format!("{address}: no response within {timeout:?}"))?;
+    first_message(answer).map_err(|error| format!("{address}: {error}"))
+}
+
+/// Answers the members that look for this newcomer at its address. Runs until it is dropped.
+pub(crate) async fn answer_checks<W: World>(mut callers: mpsc::Receiver<Connection>, incarnation: Bytes) -> Infallible {
+    while let Some(caller) = callers.recv().await {
+        let incarnation = incarnation.clone();
+        // A task each, so that a silent caller delays no other. Members that miss the previous node here call, too.
+        drop(W::spawn(async move {
+            let Connection { outgoing, mut incoming, .. } = caller;
+            let question = W::timeout(CHECK_TIMEOUT, incoming.next()).await;
+            if let Ok(Ok(Body::JoinCheck(_))) = question.map(first_message) {
+                let check = JoinCheck { incarnation, node: 0 };
+                outgoing.send(handshake_packet(Body::JoinCheck(check))).await.ok();
+            }
+        }));
+    }
+    future::pending().await
+}
+
+/// The answer of this member to a node that wants to join.
+pub(super) async fn answer_join<W: World>(serving: &ServerContext<W>, request: JoinRequest) -> Body {
+    match admit(serving, request).await {
+        Ok(joined) => Body::Joined(joined),
+        Err(refused) => {
+            serving.record_refusal(None, &refused.detail);
+            serving.refused.record(None, &refused.detail);
+            Body::Refused(refused)
+        }
+    }
+}
+
+async fn admit<W: World>(serving: &ServerContext<W>, request: JoinRequest) -> Result<Joined, Refused> {
+    let newcomer = check(&serving.directory, request)?;
+    let starting = || refused(Refusal::Unavailable, "the member that was asked is starting".into());
+    let controller = serving.controller.get().ok_or_else(starting)?;
+    let _turn = serving.admission_lock.lock().await;
+    controller.admit(newcomer).await
+}
+
+/// Checks what does not depend on the cluster map, and returns the node.
+fn check<W: World>(directory: &PeerDirectory<W>, request: JoinRequest) -> Result<NodeRegistered, Refused> {
+    let JoinRequest { protocol, cluster_id, node } = request;
+    if protocol != PROTOCOL {
+        let detail = format!("this node uses protocol version {protocol}, and the cluster uses {PROTOCOL}");
+        return Err(refused(Refusal::WrongProtocol, detail));
+    }
+    if cluster_id[..] != directory.cluster().0 {
+        return Err(refused(Refusal::WrongCluster, "the member that was asked belongs to another cluster".into()));
+    }
+    let node = node.filter(|node| node.incarnation.len() == 16);
+    node.ok_or_else(|| refused(Refusal::NotAdmitted, "the request has no incarnation of 16 bytes".into()))
+}

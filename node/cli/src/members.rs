@@ -1,0 +1,260 @@
+//! `corduroy members`: shows the nodes of the cluster and the partitions that move, and removes nodes.
+use crate::{
+    block_on,
+    connect::AdminArgs,
+    exit::Failure,
+    output::{Format, Output, count, table},
+};
+use corduroy_client::{ClusterStatus, DiskView, Error, MoveView, NodeView};
+use corduroy_node::status::{Member, Move};
+use humantime::format_duration;
+use serde_json::{Value, json};
+use std::time::Duration;
+
+/// Show the members of the cluster and moving partitions, or remove a member.
+///
+/// A node that is removed keeps running until other nodes have its partitions. Dead nodes can be removed, too. The id is never used again. To
+/// replace a dead node, do not remove it: start a new one at its address, with `corduroy node --join`.
+#[derive(Debug, clap::Args)]
+#[command(after_help = "\
+Examples:
+  corduroy members
+  corduroy members remove 2
+  corduroy status --wait                     wait until no partition moves
+
+JSON: {\"nodes\":[{\"id\",\"state\",\"replacedBy\",\"partitions\",\"peer\",\"http\",\"grpc\",\"pid\",\"ready\", \
+\"disk\":{\"space\",\"freeBytes\",\"totalBytes\"},\"leads\"}], \
+\"pendingMoves\", \"moves\":[{\"topic\",\"partition\",\"from\",\"to\",\"copied\",\"entries\",\"sinceMillis\",\"waitsFor\"}]}. \
+pid, replacedBy, disk and waitsFor may be null. state is active, leaving or replaced. from and to are the old and the new replicas. \
+copied counts the entries that the slowest new replica has.")]
+pub(super) struct Args {
+    #[command(subcommand)]
+    command: Option<Command>,
+    #[command(flatten)]
+    admin: AdminArgs,
+}
+
+#[derive(Debug, clap::Subcommand)]
+enum Command {
+    /// Move the partitions of a node to other nodes, and then remove it.
+    Remove {
+        /// Id of the node.
+        id: u64,
+    },
+    /// Keep a node that is being removed. Partitions that have moved do not return.
+    Keep {
+        /// Id of the node.
+        id: u64,
+    },
+}
+
+pub(super) fn run(args: &Args, format: Option<Format>) -> Result<(), Failure> {
+    let format = format.unwrap_or(Format::Text);
+    block_on(args.admin.run(async |admin| {
+        let mut out = Output::new();
+        match args.command {
+            None => {
+                let cluster = admin.cluster().await?;
+                match format {
+                    Format::Json => out.json(&to_json(&cluster))?,
+                    Format::Text => out.line(&to_text(&cluster))?,
+                }
+            }
+            Some(Command::Remove { id }) => {
+                let partitions = admin.remove_node(id).await.map_err(refusal)?;
+                match format {
+                    Format::Json => out.json(&json!({ "removing": id, "partitions": partitions }))?,
+                    Format::Text => out.line(&format!(
+                        "node {id} is being emptied: {}. Show the progress: corduroy members. Cancel: corduroy members \
+                         keep {id}",
+                        count(partitions, "partition")
+                    ))?,
+                }
+            }
+            Some(Command::Keep { id }) => {
+                admin.keep_node(id).await.map_err(refusal)?;
+                match format {
+                    Format::Json => out.json(&json!({ "kept": id }))?,
+                    Format::Text => out.line(&format!("node {id} stays a member"))?,
+                }
+            }
+        }
+        out.flush()
+    }))
+}
+
+/// The failure of a command that the cluster refuses in its present state. Its arguments are valid.
+pub(super) fn refusal(error: Error) -> Failure {
+    match error {
+        Error::Invalid(message) => Failure::refused(message),
+        error => error.into(),
+    }
+}
+
+fn to_json(cluster: &ClusterStatus) -> Value {
+    let node = |node: &NodeView| {
+        let mut member = json!(Member::from(node));
+        member["leads"] = leads(cluster, node).into();
+        member
+    };
+    json!({
+        "nodes": cluster.nodes.iter().map(node).collect::<Vec<_>>(),
+        "pendingMoves": cluster.pending_moves,
+        "moves": cluster.moves.iter().map(Move::from).collect::<Vec<_>>(),
+    })
+}
+
+/// A table of the nodes, and one of the partitions that move, if there are any.
+fn to_text(cluster: &ClusterStatus) -> String {
+    let nodes = cluster.nodes.iter().map(|node| {
+        vec![
+            node.id.to_string(),
+            describe_state(node),
+            node.partitions.to_string(),
+            leads(cluster, node).to_string(),
+            node.disk.as_ref().map_or("-".into(), describe_disk),
+            node.peer.clone(),
+        ]
+    });
+    let mut text = table(&["node", "state", "partitions", "leads", "disk", "address"], nodes);
+    if let Some(moving) = describe_moves(cluster) {
+        text.push_str(&format!("\n\n{moving}"));
+    }
+    if !cluster.moves.is_empty() {
+        let moves = table(&["partition", "from", "to", "copied", "since"], cluster.moves.iter().map(move_cells));
+        text.push_str(&format!(":\n{moves}"));
+    }
+    text
+}
+
+/// How many partitions move, such as `4 partitions move`. `None`: none does.
+pub(super) fn describe_moves(cluster: &ClusterStatus) -> Option<String> {
+    let led = u32::try_from(cluster.moves.len()).unwrap_or(u32::MAX);
+    match cluster.pending_moves.max(led) {
+        0 => None,
+        1 => Some("1 partition moves".into()),
+        moves => Some(format!("{moves} partitions move")),
+    }
+}
+
+/// Number of partitions that a node leads.
+fn leads(cluster: &ClusterStatus, node: &NodeView) -> usize {
+    cluster.partitions.iter().filter(|partition| partition.leader == Some(node.id)).count()
+}
+
+fn describe_state(node: &NodeView) -> String {
+    let running = match (node.pid, node.ready) {
+        (None, _) => "no answer",
+        (Some(_), false) => "not ready",
+        (Some(_), true) => "ready",
+    };
+    match (&*node.state, node.replaced_by) {
+        (_, Some(successor)) => format!("lost, node {successor} takes its place"),
+        ("leaving", None) => format!("{running}, being emptied"),
+        _ => running.to_owned(),
+    }
+}
+
+/// Used and total space, such as `41 of 252 GB`.
+fn describe_disk(disk: &DiskView) -> String {
+    let gigabytes = |bytes: u64| bytes as f64 / 1e9;
+    let used = disk.total_bytes.saturating_sub(disk.free_bytes);
+    format!("{:.0} of {:.0} GB", gigabytes(used), gigabytes(disk.total_bytes))
+}
+
+fn move_cells(found: &MoveView) -> Vec<String> {
+    let since = format_duration(Duration::from_secs(found.since.as_secs()));
+    vec![
+        format!("{}/{}", found.topic, found.partition),
+        found.losing(),
+        found.getting(),
+        format!("{} %", found.percent()),
+        found.waits_for.as_ref().map_or_else(|| since.to_string(), |reason| format!("{since}, waits: {reason}")),
+    ]
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use corduroy_client::PartitionView;
+
+    fn cluster() -> ClusterStatus {
+        let node = |id: u64, state: &str| NodeView {
+            id,
+            state: state.into(),
+            partitions: 9,
+            peer: format!("127.0.0.1:{}", 7100 + id),
+            pid: Some(7),
+            ready: true,
+            disk: Some(DiskView { space: "plenty".into(), free_bytes: 211_000_000_000, total_bytes: 252_000_000_000 }),
+            ..NodeView::default()
+        };
+        let lost = NodeView { replaced_by: Some(5), pid: None, ready: false, disk: None, ..node(3, "replaced") };
+        let partition = |partition, leader| PartitionView {
+            topic: "order".into(),
+            partition,
+            leader: Some(leader),
+            term: 1,
+            replicas: vec![1, 2, 3],
+            start_offset: 0,
+            end_offset: 0,
+        };
+        let copying = MoveView {
+            topic: "order".into(),
+            partition: 0,
+            from: vec![1, 2, 3],
+            to: vec![1, 2, 5],
+            copied: 370,
+            entries: 1000,
+            since: Duration::from_millis(12_300),
+            waits_for: None,
+        };
+        let waiting =
+            MoveView { partition: 1, copied: 0, waits_for: Some("node 5 does not answer".into()), ..copying.clone() };
+        ClusterStatus {
+            nodes: vec![node(1, "active"), node(2, "leaving"), lost, node(5, "active")],
+            partitions: vec![partition(0, 1), partition(1, 1)],
+            moves: vec![copying, waiting],
+            pending_moves: 9,
+            ..ClusterStatus::default()
+        }
+    }
+
+    #[test]
+    fn text_shows_states_and_moves() {
+        let expected = "\
+node  state                         partitions  leads  disk          address
+1     ready                         9           2      41 of 252 GB  127.0.0.1:7101
+2     ready, being emptied          9           0      41 of 252 GB  127.0.0.1:7102
+3     lost, node 5 takes its place  9           0      -             127.0.0.1:7103
+5     ready                         9           0      41 of 252 GB  127.0.0.1:7105
+
+9 partitions move:
+partition  from  to  copied  since
+order/0    3     5   37 %    12s
+order/1    3     5   0 %     12s, waits: node 5 does not answer";
+        assert_eq!(to_text(&cluster()), expected);
+        let settled = ClusterStatus { moves: Vec::new(), pending_moves: 0, ..cluster() };
+        assert!(!to_text(&settled).contains("move"));
+    }
+
+    #[test]
+    fn json_has_the_documented_fields() {
+        let json = to_json(&cluster());
+        assert_eq!(
+            json["nodes"][2],
+            json!({
+                "id": 3, "pid": null, "ready": false, "state": "replaced", "replacedBy": 5, "partitions": 9,
+                "leads": 0, "disk": null, "peer": "127.0.0.1:7103", "http": "", "grpc": "",
+            })
+        );
+        assert_eq!(
+            json["moves"][0],
+            json!({
+                "topic": "order", "partition": 0, "from": [1, 2, 3], "to": [1, 2, 5], "copied": 370, "entries": 1000,
+                "sinceMillis": 12_300, "waitsFor": null,
+            })
+        );
+        assert_eq!(json["pendingMoves"], 9);
+    }
+}

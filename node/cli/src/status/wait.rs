@@ -1,0 +1,150 @@
+//! `corduroy status --wait`: waits until the cluster needs no attention.
+use super::reasons_not_ready;
+use crate::{
+    exit::{FAILED, Failure, UNREACHABLE},
+    members::describe_moves,
+    up::wait::ProgressLine,
+};
+use corduroy_client::{Admin, ClusterStatus};
+use corduroy_node::status::ClusterReport;
+use humantime::format_duration;
+use std::time::{Duration, Instant};
+use tokio::time::sleep;
+
+/// How often the status is read.
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+/// How long the cluster must be settled. A change that was made just now is not known to all nodes yet.
+const SETTLED_FOR: Duration = Duration::from_millis(500);
+/// Number of partitions without a leader that are named.
+const MAX_LEADERLESS: usize = 5;
+
+/// Waits until every node answers and is ready, every partition has a leader, and nothing moves. Returns the last
+/// status.
+///
+/// # Errors
+/// The reasons why it is not so after `limit`; or the cluster refuses the request.
+pub(super) async fn until_settled(admin: &Admin, limit: Option<Duration>) -> Result<ClusterReport, Failure> {
+    let (start, mut settled) = (Instant::now(), None);
+    let mut progress = ProgressLine::new();
+    loop {
+        let (code, reasons) = match ClusterReport::collect(admin).await {
+            Ok(report) => {
+                let reasons = reasons(&report.cluster);
+                let since = *settled.get_or_insert_with(Instant::now);
+                if reasons.is_empty() && since.elapsed() >= SETTLED_FOR {
+                    progress.finish();
+                    return Ok(report);
+                }
+                (FAILED, reasons)
+            }
+            Err(error) if error.is_retryable() => (UNREACHABLE, vec![error.to_string()]),
+            Err(error) => return Err(error.into()),
+        };
+        match reasons.split_first() {
+            None => progress.show("the cluster is ready; checking that it stays ready"),
+            Some((first, others)) => {
+                settled = None;
+                let more = if others.is_empty() { String::new() } else { format!(", and {} more", others.len()) };
+                progress.show(&format!("waiting: {first}{more}"));
+            }
+        }
+        if let Some(limit) = limit.filter(|limit| start.elapsed() >= *limit) {
+            let why = if reasons.is_empty() { "it has just settled".to_owned() } else { reasons.join("\n  ") };
+            let text = format!("the cluster has not settled within {}:\n  {why}", format_duration(limit));
+            return Err(Failure::new(code, text));
+        }
+        sleep(POLL_INTERVAL).await;
+    }
+}
+
+/// What keeps a cluster from being settled, one line each.
+fn reasons(cluster: &ClusterStatus) -> Vec<String> {
+    let mut reasons = Vec::new();
+    for node in &cluster.nodes {
+        match (&*node.state, node.replaced_by) {
+            (_, Some(successor)) => reasons.push(format!("node {successor} takes the place of node {}", node.id)),
+            ("leaving", None) => reasons.push(format!("node {} is being emptied", node.id)),
+            _ if node.pid.is_none() => reasons.push(format!("node {} does not answer", node.id)),
+            _ if !node.ready && node.waiting_for.is_empty() => reasons.push(format!("node {} is not ready", node.id)),
+            _ => {}
+        }
+    }
+    reasons.extend(reasons_not_ready(&cluster.nodes));
+    let mut leaderless = cluster.partitions.iter().filter(|partition| partition.leader.is_none());
+    let named = leaderless.by_ref().take(MAX_LEADERLESS);
+    reasons.extend(named.map(|partition| format!("{}/{} has no leader", partition.topic, partition.partition)));
+    match leaderless.count() {
+        0 => {}
+        more => reasons.push(format!("{more} more partitions have no leader")),
+    }
+    reasons.extend(describe_moves(cluster));
+    let waiting = cluster.moves.iter().filter_map(|found| Some((found, found.waits_for.as_ref()?)));
+    reasons.extend(waiting.map(|(found, reason)| format!("{}/{} waits: {reason}", found.topic, found.partition)));
+    reasons
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use corduroy_client::{MoveView, NodeView, PartitionView};
+
+    #[test]
+    fn reasons_name_nodes_partitions_and_moves() {
+        let node =
+            |id, state: &str| NodeView { id, state: state.into(), pid: Some(7), ready: true, ..NodeView::default() };
+        let partition = |partition, leader| PartitionView {
+            topic: "order".into(),
+            partition,
+            leader,
+            term: 1,
+            replicas: vec![1],
+            start_offset: 0,
+            end_offset: 0,
+        };
+        let settled = ClusterStatus {
+            nodes: vec![node(1, "active"), node(2, "active")],
+            partitions: vec![partition(0, Some(1))],
+            ..ClusterStatus::default()
+        };
+        assert!(reasons(&settled).is_empty());
+        let waiting = MoveView {
+            topic: "order".into(),
+            partition: 1,
+            from: vec![2],
+            to: vec![1],
+            copied: 0,
+            entries: 9,
+            since: Duration::ZERO,
+            waits_for: Some("node 1 does not answer".into()),
+        };
+        let busy = ClusterStatus {
+            nodes: vec![
+                NodeView { ready: false, waiting_for: vec!["order/0: no leader".into()], ..node(1, "active") },
+                node(2, "leaving"),
+                NodeView { replaced_by: Some(5), pid: None, ready: false, ..node(3, "replaced") },
+                NodeView { pid: None, ready: false, ..node(4, "active") },
+            ],
+            partitions: (0..7).map(|number| partition(number, None)).collect(),
+            moves: vec![waiting],
+            pending_moves: 1,
+            ..ClusterStatus::default()
+        };
+        assert_eq!(
+            reasons(&busy),
+            [
+                "node 2 is being emptied",
+                "node 5 takes the place of node 3",
+                "node 4 does not answer",
+                "node 1: order/0: no leader",
+                "order/0 has no leader",
+                "order/1 has no leader",
+                "order/2 has no leader",
+                "order/3 has no leader",
+                "order/4 has no leader",
+                "2 more partitions have no leader",
+                "1 partition moves",
+                "order/1 waits: node 1 does not answer",
+            ]
+        );
+    }
+}

@@ -1,0 +1,76 @@
+//! A cluster grows and shrinks.
+use super::{command, wait_settled};
+use crate::harness::{Cluster, Run, TOPIC};
+use std::time::Duration;
+
+const PARTITIONS: u32 = 2;
+/// Partitions of a second topic. With them there are enough replicas for five nodes.
+const MORE_PARTITIONS: u32 = 2;
+/// Without an acknowledged append for this long, the cluster hangs. Usually it is far below a second.
+const HANGS: Duration = Duration::from_secs(60);
+
+#[tokio::test(flavor = "multi_thread")]
+async fn three_nodes_become_five_and_three_others_without_loss() {
+    let mut run = Run::start(Cluster::start(), PARTITIONS).await;
+    run.cluster.admin().create_topic("more", MORE_PARTITIONS, Some(3)).await.expect("the nodes are ready");
+    let refused = command(&run.cluster, 1, &["members", "remove", "2"]);
+    assert!(refused.contains("node 2 cannot be removed: ") && refused.contains("--replication 2"), "{refused}");
+    let refused = command(&run.cluster, 1, &["members", "remove", "7"]);
+    assert!(refused.contains("there is no node 7"), "{refused}");
+    command(&run.cluster, 1, &["topics", "alter", TOPIC, "--replication", "9"]);
+
+    let since = run.load.recorder.now();
+    for _ in 0..2 {
+        run.cluster.join();
+    }
+    wait_settled(&run.cluster);
+    let status = run.cluster.admin().cluster().await.expect("the nodes are ready");
+    for id in [4, 5] {
+        let has_replica = status.partitions.iter().any(|p| !p.topic.starts_with('_') && p.replicas.contains(&id));
+        assert!(has_replica, "node {id} has no replica: {status:?}");
+    }
+
+    // The founders leave: one of them leads the cluster map, and they lead most partitions.
+    for id in [1, 2] {
+        let removing = command(&run.cluster, 0, &["members", "remove", &id.to_string()]);
+        assert!(removing.contains(&format!("node {id} is being emptied")), "{removing}");
+        if id == 1 {
+            let refused = command(&run.cluster, 1, &["members", "remove", "2"]);
+            assert!(refused.contains("node 1 is still being emptied"), "{refused}");
+        }
+        run.cluster.node(id).wait().assert(0, &["REMOVED", &format!("node {id} has left the cluster")]);
+    }
+    wait_settled(&run.cluster);
+    run.wait_for_progress().await;
+    let longest = run.load.recorder.gaps(since).into_iter().max().unwrap_or_default();
+    println!("nothing acknowledged for at most {longest:?}");
+    assert!(longest < HANGS, "nothing was acknowledged for {longest:?}\n{}", run.cluster.logs());
+
+    assert_removed_node_is_harmless(&mut run, 1).await;
+    run.check().await;
+}
+
+/// Starts a removed node again. It must end at once, and no leader may change because of it.
+async fn assert_removed_node_is_harmless(run: &mut Run, id: u64) {
+    for attempt in 1.. {
+        let before = terms(&run.cluster).await;
+        run.cluster.node(id).start();
+        run.cluster.node(id).wait().assert(0, &["REMOVED"]);
+        run.wait_for_progress().await;
+        let after = terms(&run.cluster).await;
+        if after == before {
+            break;
+        }
+        // Leaderships are balanced at times, too.
+        assert!(attempt < 5, "the terms were {before:?}, now {after:?}\n{}", run.cluster.logs());
+    }
+    let refused = command(&run.cluster, 1, &["members", "remove", &id.to_string()]);
+    assert!(refused.contains(&format!("node {id} ")) && refused.contains("its id is not used again"), "{refused}");
+}
+
+/// The terms of the partitions. Each new leader has a new one.
+async fn terms(cluster: &Cluster) -> Vec<(String, u32, u64)> {
+    let status = cluster.admin().cluster().await.expect("the nodes are ready");
+    let of_topic = status.partitions.into_iter().filter(|partition| ["_cluster", TOPIC].contains(&&*partition.topic));
+    of_topic.map(|partition| (partition.topic, partition.partition, partition.term)).collect()
+}

@@ -1,0 +1,131 @@
+//! Partitions of a service that move between nodes while commands arrive.
+use super::{Sim, SimServices};
+use crate::{
+    client::Services,
+    service::{At, Consistency, Decide, Head, Input, Refusal, Service},
+};
+use corduroy_log::{
+    Log,
+    testing::{SimWorld, rounds},
+    topic::NodeId,
+};
+use futures::future::join_all;
+use std::{cell::Cell, time::Duration};
+
+const SECOND: Duration = Duration::from_secs(1);
+const MS: Duration = Duration::from_millis(1);
+
+/// Adds up numbers.
+struct Counter;
+
+impl Service for Counter {
+    const NAME: &'static str = "counter";
+    type State = u64;
+    type Partition = ();
+    type Event = u64;
+    type Command = u64;
+    type Reply = u64;
+
+    fn decide(&self, head: &Head<'_, Self>, input: Input<'_, Self>, cx: &mut Decide<'_, Self>) -> Result<(), Refusal> {
+        cx.emit(input.key, *input.command);
+        cx.reply(head.get(input.key).unwrap_or_default() + input.command);
+        Ok(())
+    }
+
+    fn evolve(state: &mut Option<u64>, _key: &str, event: &u64, _at: At) {
+        *state = Some(state.unwrap_or_default() + event);
+    }
+}
+
+async fn count(cluster: &SimServices) -> u64 {
+    cluster.command::<Counter>("a", &1).await.expect("there is a leader within a minute").value
+}
+
+/// Reads the counter at one of the nodes. `None`: the node has just left the cluster.
+async fn read(cluster: &SimServices, number: u64) -> Option<u64> {
+    let running = cluster.logs().running();
+    let get = async |services: Services<SimWorld>| services.get::<Counter>("a", Consistency::Linearizable).await;
+    let found = cluster.on(running[number as usize % running.len()], get).await?;
+    Some(found.expect("a replica answers").value.unwrap_or_default())
+}
+
+/// Waits until a condition holds, for a virtual minute at most.
+async fn wait_until(sim: &Sim, condition: &str, mut holds: impl AsyncFnMut() -> bool) {
+    let deadline = sim.world().elapsed() + 60 * SECOND;
+    while !holds().await {
+        assert!(sim.world().elapsed() < deadline, "a minute has passed, but not yet: {condition}");
+        sim.sleep(10 * MS).await;
+    }
+}
+
+/// A node joins, and takes the place of the leader's node, which is removed.
+#[test]
+fn commands_take_effect_once_while_their_leader_moves_to_new_node() {
+    for seed in 0..u64::from(rounds(1, 10)) {
+        Sim::seed(seed).run(async |sim| {
+            let cluster = sim.cluster(3, |node| node.service(Counter)).await;
+            let old = cluster.leader::<Counter>("a").await;
+            let new = cluster.join(4).await.expect("the others run");
+            cluster.ready().await;
+            let has_moved = Cell::new(false);
+            let client = async || {
+                let mut answers = Vec::new();
+                while !has_moved.get() {
+                    let began = sim.world().elapsed();
+                    let counted = count(&cluster).await;
+                    answers.push((counted, sim.world().elapsed() - began));
+                    let began = sim.world().elapsed();
+                    let found = read(&cluster, counted).await;
+                    let took = sim.world().elapsed() - began;
+                    assert!(found.is_none_or(|found| found >= counted), "{found:?} was read after {counted}");
+                    assert!(took <= SECOND, "seed {seed}: a read took {took:?}");
+                    sim.sleep(40 * MS).await;
+                }
+                answers
+            };
+            let moving = async {
+                let is_removed = async || {
+                    let remove = async move |log: Log<SimWorld>| log.remove_node(old).await;
+                    cluster.logs().on(new, remove).await.expect("the new node runs").is_ok()
+                };
+                wait_until(sim, "the leader's node may be removed", is_removed).await;
+                let is_over = async || {
+                    let leader = cluster.logs().leader(Counter::NAME, 0);
+                    leader == Some(new) && !cluster.logs().running().contains(&old)
+                };
+                wait_until(sim, "the new node leads, and the old one has left", is_over).await;
+                has_moved.set(true);
+            };
+            let (answers, ()) = futures::join!(join_all((0..4).map(|_| client())), moving);
+            let mut answers = answers.concat();
+            answers.sort_unstable();
+            assert!(answers.iter().map(|(counted, _)| *counted).eq(1..=answers.len() as u64), "{answers:?}");
+            let longest = answers.iter().map(|(_, took)| *took).max().expect("there are answers");
+            assert!(longest <= SECOND, "seed {seed}: a command took {longest:?}");
+        });
+    }
+}
+
+/// The nodes that have state of the counter in memory.
+fn hosts(cluster: &SimServices) -> Vec<NodeId> {
+    cluster.states().into_values().flatten().map(|(node, ..)| node).collect()
+}
+
+#[test]
+fn replica_is_freed_when_it_moves_away_and_complete_when_it_returns() {
+    Sim::seed(1).run(async |sim| {
+        let cluster = sim.cluster(3, |node| node.service(Counter)).await;
+        assert_eq!(count(&cluster).await, 1);
+        for (replicas, counted) in [(1, 2), (3, 3)] {
+            let alter = async move |log: Log<SimWorld>| log.set_replication(Counter::NAME, replicas).await;
+            cluster.logs().on(1, alter).await.expect("node 1 runs").expect("there are three nodes");
+            wait_until(sim, "the replicas have moved", async || hosts(&cluster).len() == replicas as usize).await;
+            assert_eq!(count(&cluster).await, counted);
+        }
+        // This also compares the states of all replicas.
+        cluster.rest().await;
+        for node in cluster.logs().running() {
+            assert_eq!(cluster.aggregates::<Counter>(node).await["a"], 3, "node {node}");
+        }
+    });
+}
