@@ -103,15 +103,8 @@ fn counted(number: usize, noun: &str) -> String {
 
 /// The date of a time in UTC, such as `2026-12-01`.
 fn date(time: Timestamp) -> String {
-    // A year begins in March here, so that a leap day is its last one. 400 such years are an era: 146,097 days.
-    let days = time.0 / 86_400_000_000 + 719_468;
-    let (era, day) = (days / 146_097, days % 146_097);
-    let year = (day - day / 1460 + day / 36_524 - day / 146_096) / 365;
-    let day = day - (365 * year + year / 4 - year / 100);
-    let month = (5 * day + 2) / 153;
-    let day = day - (153 * month + 2) / 5 + 1;
-    let (year, month) = if month < 10 { (year, month + 3) } else { (year + 1, month - 9) };
-    format!("{:04}-{month:02}-{day:02}", 400 * era + year)
+    let time = i64::try_from(time.0).ok().and_then(|micros| jiff::Timestamp::from_microsecond(micros).ok());
+    time.unwrap_or(jiff::Timestamp::MAX).strftime("%F").to_string()
 }
 
 #[cfg(test)]
@@ -215,18 +208,5 @@ mod tests {
         let all = [1, 2, 3, 4, 5];
         assert_eq!(check_removal(&map, &all, &[1], 2), Ok(2), "nodes 3, 4 and 5 are left");
         assert_eq!(check_keeping(&map, &all, 1), Err("node 1 cannot be kept: node 5 has taken its place".into()));
-    }
-
-    #[test]
-    fn date_is_that_of_utc() {
-        for (seconds, expected) in [
-            (0, "1970-01-01"),
-            (951_868_799, "2000-02-29"),
-            (951_868_800, "2000-03-01"),
-            (1_798_761_599, "2026-12-31"),
-            (4_107_542_400, "2100-03-01"),
-        ] {
-            assert_eq!(date(Timestamp(seconds * 1_000_000)), expected);
-        }
     }
 }

@@ -6,6 +6,7 @@ use crate::{
     output::{Format, Output, count, table},
 };
 use corduroy_client::{ClusterStatus, DiskView, Error, MoveView, NodeView};
+use corduroy_log::CLUSTER_TOPIC;
 use corduroy_node::status::{Member, Move};
 use humantime::format_duration;
 use serde_json::{Value, json};
@@ -137,9 +138,10 @@ pub(super) fn describe_moves(cluster: &ClusterStatus) -> Option<String> {
     }
 }
 
-/// Number of partitions that a node leads.
+/// Number of partitions that a node leads. As in its number of partitions, `_cluster/0` does not count.
 fn leads(cluster: &ClusterStatus, node: &NodeView) -> usize {
-    cluster.partitions.iter().filter(|partition| partition.leader == Some(node.id)).count()
+    let led = cluster.partitions.iter().filter(|partition| partition.leader == Some(node.id));
+    led.filter(|partition| partition.topic != CLUSTER_TOPIC).count()
 }
 
 fn describe_state(node: &NodeView) -> String {
@@ -213,7 +215,11 @@ mod tests {
             MoveView { partition: 1, copied: 0, waits_for: Some("node 5 does not answer".into()), ..copying.clone() };
         ClusterStatus {
             nodes: vec![node(1, "active"), node(2, "leaving"), lost, node(5, "active")],
-            partitions: vec![partition(0, 1), partition(1, 1)],
+            partitions: vec![
+                PartitionView { topic: CLUSTER_TOPIC.into(), ..partition(0, 5) },
+                partition(0, 1),
+                partition(1, 1),
+            ],
             moves: vec![copying, waiting],
             pending_moves: 9,
             ..ClusterStatus::default()

@@ -210,9 +210,9 @@ fn summary(topic: &TopicInfo) -> String {
     let keys = if topic.key_index { ", with a key index" } else { "" };
     let service = topic.service.as_ref().map_or_else(String::new, |service| format!(", on nodes that run {service:?}"));
     format!(
-        "{}: {}, {} replicas of each{keys}{service}",
+        "{}: {}, {} of each{keys}{service}",
         topic.name,
         count(topic.partitions, "partition"),
-        topic.replication
+        count(topic.replication, "replica")
     )
 }

@@ -273,7 +273,7 @@ fn topics_are_created_listed_described_and_deleted() {
     assert!(left.contains("audit") && !left.contains("orders"), "{left}");
     assert!(
         up.ok(&["topics", "describe", "audit"])
-            .starts_with("audit: 1 partition, 1 replicas of each, with a key index\n")
+            .starts_with("audit: 1 partition, 1 replica of each, with a key index\n")
     );
     let bills = up.ok(&["topics", "create", "bills", "--service", "billing"]);
     assert_eq!(

@@ -8,6 +8,7 @@ use axum::{
     extract::State,
     http::header::{CONTENT_TYPE, HeaderName},
 };
+use corduroy_log::log::{Member, MemberState};
 use futures::future;
 
 /// Renders all metrics of this node, and the current state of its partitions.
@@ -26,10 +27,13 @@ pub(super) async fn metrics(State(gateway): State<Gateway>) -> ([(HeaderName, &'
     ([(CONTENT_TYPE, "text/plain; version=0.0.4; charset=utf-8")], text)
 }
 
-/// Number of replicas in the cluster on nodes that this node does not reach.
+/// Number of replicas in the cluster on nodes that this node does not reach, or that were replaced.
 fn missing_replicas(log: &Log) -> u32 {
     let unreachable = log.disconnected_peers();
-    let members = log.members().into_iter();
-    let missing = members.filter(|member| unreachable.iter().any(|(node, _)| *node == member.address.id));
-    missing.map(|member| member.partitions).sum()
+    let is_missing = |member: &&Member| {
+        let is_replaced = matches!(member.state, MemberState::Replaced { .. });
+        is_replaced || unreachable.iter().any(|(node, _)| *node == member.address.id)
+    };
+    // Each member has a replica of `_cluster/0`, too.
+    log.members().iter().filter(is_missing).map(|member| member.partitions + 1).sum()
 }
