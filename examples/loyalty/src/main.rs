@@ -18,10 +18,8 @@ use std::{error::Error, io, sync::Arc};
 async fn main() -> Result<(), Box<dyn Error>> {
     let [file, id, data] =
         std::env::args().skip(1).collect::<Vec<_>>().try_into().map_err(|_| "usage: loyalty CONFIG ID DATA")?;
-    tracing_subscriber::fmt()
-        .with_writer(io::stderr)
-        .with_max_level(tracing_subscriber::filter::LevelFilter::WARN)
-        .init();
+    // While a node is down, openraft warns about each heartbeat.
+    tracing_subscriber::fmt().with_writer(io::stderr).with_env_filter("warn,openraft=error").init();
     let flags =
         Flags { node_id: Some(id.parse()?), data: Some(data.into()), insecure_dev: Some(true), ..Flags::default() };
     let (config, shop) =

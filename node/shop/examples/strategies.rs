@@ -34,7 +34,7 @@ fn one_euro_for_known_customer(order: &Facts) -> Verdict {
 async fn main() -> Result<(), Box<dyn Error>> {
     let [file, id, data] =
         std::env::args().skip(1).collect::<Vec<_>>().try_into().map_err(|_| "usage: strategies CONFIG ID DATA")?;
-    tracing_subscriber::fmt().with_writer(io::stderr).with_max_level(tracing::Level::WARN).init();
+    tracing_subscriber::fmt().with_writer(io::stderr).with_env_filter("warn,openraft=error").init();
     let flags =
         Flags { node_id: Some(id.parse()?), data: Some(data.into()), insecure_dev: Some(true), ..Flags::default() };
     let (config, mut shop) =
