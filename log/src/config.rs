@@ -63,7 +63,8 @@ pub struct Config {
     /// Id of this node, which must be in `nodes`.
     pub node: NodeId,
     /// The nodes with which the cluster begins, including this one. For a node that has joined later: this node alone.
-    /// Addresses here take precedence over those that nodes have registered.
+    /// Addresses here take precedence over those that nodes have registered. A node that is added here later does not
+    /// become a member: it must [`join`](fn@crate::join).
     pub nodes: Vec<NodeAddress>,
     /// Set if the node has joined a running cluster: see [`Config::joined()`]. Then it never starts a Raft group.
     pub joined: Option<JoinedNode>,

@@ -19,7 +19,7 @@ use crate::{
         Identity,
         recover::{disk_failed, io_error},
     },
-    world::{Disk, DiskFile, Env, Halt, Net, Rng, World},
+    world::{Disk, DiskFile, Env, Halt, InstantOf, Net, Rng, World},
 };
 use corduroy_proto::v1::{self as pb, JoiningNode, NodeRegistered};
 use openraft_rt::{Instant as _, Select2};
@@ -83,8 +83,8 @@ pub enum JoinError {
     Open(#[from] OpenError),
 }
 
-/// Joins a running cluster: asks the contacts until one answers. `waiting` is called every ten seconds with the reason.
-/// Then start the node with [`Config::joined()`](crate::Config::joined()).
+/// Joins a running cluster: asks the contacts until one answers. If none decides, `waiting` is called with the reason,
+/// and again every ten seconds. Then start the node with [`Config::joined()`](crate::Config::joined()).
 ///
 /// If the data directory belongs to a member already, this returns at once and needs no network. So a node can call it
 /// at every start.
@@ -135,6 +135,11 @@ pub fn saved_address<D: Disk>(disk: &D, dir: &Path) -> Result<Option<NodeAddress
     Ok(load(disk, dir)?.and_then(|saved| saved.node).map(NodeAddress::from_wire))
 }
 
+/// The node in this directory, if it has joined the running cluster.
+pub(crate) fn saved_member<D: Disk>(disk: &D, dir: &Path, cluster: ClusterId) -> Result<Option<JoinedNode>, OpenError> {
+    Ok(load(disk, dir)?.filter(|saved| saved.cluster_id[..] == cluster.0).as_ref().and_then(member))
+}
+
 /// Asks the contacts in turn until one decides.
 async fn ask_contacts<W: World>(
     net: &W::Net,
@@ -142,7 +147,7 @@ async fn ask_contacts<W: World>(
     question: &pb::JoinRequest,
     waiting: &mut (dyn FnMut(&str) + Send),
 ) -> Result<pb::Joined, JoinError> {
-    let mut reported = W::now();
+    let mut reported: Option<InstantOf<W>> = None;
     loop {
         let (mut undecided, mut unreachable) = (None, String::new());
         for contact in contacts {
@@ -155,9 +160,9 @@ async fn ask_contacts<W: World>(
                 Err(JoinFailure::NoAnswer(why)) => unreachable = why,
             }
         }
-        if reported.elapsed() >= REPORT_INTERVAL {
+        if reported.is_none_or(|when| when.elapsed() >= REPORT_INTERVAL) {
             waiting(&undecided.unwrap_or_else(|| format!("none of {} answers ({unreachable})", contacts.join(", "))));
-            reported = W::now();
+            reported = Some(W::now());
         }
         W::sleep(RETRY_PAUSE).await;
     }
@@ -166,10 +171,7 @@ async fn ask_contacts<W: World>(
 /// The member to which a data directory belongs already, if there is one. The error continues a sentence that begins
 /// with the directory.
 fn known_member(identity: Option<&Identity>, saved: Option<&JoiningNode>) -> Result<Option<JoinedNode>, String> {
-    let joined = saved.and_then(|saved| {
-        let (id, incarnation) = (saved.node.as_ref()?.id, incarnation(saved)?);
-        (id != 0).then(|| JoinedNode { id, incarnation, nodes: addresses(saved.nodes.clone()) })
-    });
+    let joined = saved.and_then(member);
     let Some(&Identity { node: id, incarnation, joined: has_joined, .. }) = identity else { return Ok(joined) };
     match joined.filter(|joined| (joined.id, joined.incarnation) == (id, incarnation)) {
         None if !has_joined => Err(format!(
@@ -178,6 +180,12 @@ fn known_member(identity: Option<&Identity>, saved: Option<&JoiningNode>) -> Res
         None => Ok(Some(JoinedNode { id, incarnation, nodes: Vec::new() })),
         joined => Ok(joined),
     }
+}
+
+/// The node of the file. `None`: it has no id yet.
+fn member(saved: &JoiningNode) -> Option<JoinedNode> {
+    let (id, incarnation) = (saved.node.as_ref()?.id, incarnation(saved)?);
+    (id != 0).then(|| JoinedNode { id, incarnation, nodes: addresses(saved.nodes.clone()) })
 }
 
 fn incarnation(saved: &JoiningNode) -> Option<[u8; 16]> {

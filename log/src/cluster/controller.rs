@@ -50,8 +50,6 @@ pub(crate) struct Controller<W: World> {
     pub members: Arc<Members>,
     /// The addresses of this node.
     address: NodeAddress,
-    /// The nodes with which the cluster begins. Empty if this node has joined it later.
-    founders: Vec<NodeId>,
     /// The services this node runs; empty: all.
     services: Vec<String>,
     /// The latest event format that this build knows.
@@ -103,9 +101,6 @@ impl<W: World> Controller<W> {
         data: DataDir<W>,
     ) -> Arc<Self> {
         let own = config.nodes.iter().find(|node| node.id == config.node).expect("the configuration was checked");
-        let configured = config.nodes.iter().map(|node| node.id);
-        let mut founders: Vec<NodeId> = configured.filter(|_| config.joined.is_none()).collect();
-        founders.sort_unstable();
         Arc::new(Controller {
             host,
             hosted,
@@ -113,7 +108,6 @@ impl<W: World> Controller<W> {
             appender,
             members,
             address: own.clone(),
-            founders,
             services: config.services.clone(),
             format: config.format,
             data: Mutex::new(data),
@@ -147,7 +141,7 @@ impl<W: World> Controller<W> {
     pub(crate) async fn run(self: Arc<Self>) -> Result<Infallible, Halt> {
         if !self.data().identity.joined {
             // The cluster has given a free id to a node that joins it later.
-            if !self.founders.is_empty() {
+            if !self.members.has_joined() {
                 self.set_step("asking every other node whether this node's id is free");
                 self.host.peers.wait_until_accepted().await;
             }
@@ -155,7 +149,7 @@ impl<W: World> Controller<W> {
             joined.map_err(|error| Halt::DiskFailed(error.to_string()))?;
         }
         self.set_step("recovering the cluster map");
-        let (order, founders) = (self.members.active(), self.founders.clone());
+        let (order, founders) = (self.members.active(), self.members.founders().to_vec());
         let plan = Plan { topic: CLUSTER_TOPIC.into(), order, founders, options: FoldOptions::default() };
         self.open(PartitionId::CLUSTER, plan).await?;
         self.announce_opened();

@@ -17,17 +17,31 @@ use std::{
 /// Methods without a map as argument lock it. Use the others where it is locked already, as in [`ClusterMap::wait`].
 pub(crate) struct Members {
     map: Arc<ClusterMap>,
+    /// Addresses from the configuration. They make no node a member.
     configured: Vec<NodeAddress>,
+    /// The configured nodes that are members, ascending.
+    listed: Vec<NodeId>,
     /// All nodes when this one joined.
     at_join: Vec<NodeAddress>,
     has_joined: bool,
 }
 
 impl Members {
-    pub(crate) fn new(config: &Config, map: Arc<ClusterMap>) -> Arc<Self> {
+    /// `met`: the nodes that this one has ever met; `None` until it is part of the cluster. Each first node of a cluster
+    /// meets all others before that. So a configured node that it has not met was added to the list later, and is a
+    /// member only if the map says so.
+    pub(crate) fn new(config: &Config, met: Option<&[NodeId]>, map: Arc<ClusterMap>) -> Arc<Self> {
+        let is_member = |node: &NodeId| *node == config.node || met.is_none_or(|met| met.contains(node));
+        let mut listed: Vec<NodeId> = config.nodes.iter().map(|node| node.id).filter(is_member).collect();
+        listed.sort_unstable();
         let at_join = config.joined.as_ref().map(|joined| joined.nodes.clone()).unwrap_or_default();
         let has_joined = config.joined.is_some();
-        Arc::new(Members { map, configured: config.nodes.clone(), at_join, has_joined })
+        Arc::new(Members { map, configured: config.nodes.clone(), listed, at_join, has_joined })
+    }
+
+    /// The nodes with which this one begins the cluster, ascending. Empty if it has joined the running cluster.
+    pub(crate) fn founders(&self) -> &[NodeId] {
+        if self.has_joined { &[] } else { &self.listed }
     }
 
     /// Whether this node has joined the running cluster.
@@ -48,7 +62,8 @@ impl Members {
         for node in self.configured.iter().chain(&registered).chain(&self.at_join) {
             members.entry(node.id).and_modify(|known| complete(known, node)).or_insert_with(|| node.clone());
         }
-        members.retain(|id, _| !map.removed.contains_key(id));
+        let ids = self.ids_in(map);
+        members.retain(|id, _| ids.contains(id));
         members.into_values().collect()
     }
 
@@ -59,7 +74,7 @@ impl Members {
 
     /// As [`Members::ids`].
     pub(crate) fn ids_in(&self, map: &Map) -> Vec<NodeId> {
-        let known = self.configured.iter().chain(&self.at_join).map(|node| node.id);
+        let known = self.listed.iter().copied().chain(self.at_join.iter().map(|node| node.id));
         let mut ids: Vec<NodeId> = known.chain(map.nodes.keys().copied()).collect();
         ids.sort_unstable();
         ids.dedup();
@@ -146,7 +161,7 @@ mod tests {
     #[test]
     fn configured_address_wins_over_registered_one() {
         let nodes = vec![NodeAddress::new(1, "configured:1"), NodeAddress::new(5, "configured:5")];
-        let members = Members::new(&Config::new("/data", ClusterId([1; 16]), 1, nodes), map());
+        let members = Members::new(&Config::new("/data", ClusterId([1; 16]), 1, nodes), None, map());
         let known = members.get(1).unwrap();
         assert_eq!((&known.peer[..], &known.grpc[..]), ("configured:1", "registered:2"));
         assert_eq!(members.get(2).unwrap().peer, "registered:1");
@@ -155,21 +170,29 @@ mod tests {
     }
 
     #[test]
+    fn node_that_was_added_to_the_list_is_member_only_by_the_map() {
+        let nodes = (1..=5).map(|id| NodeAddress::new(id, format!("configured:{id}"))).collect();
+        let members = Members::new(&Config::new("/data", ClusterId([1; 16]), 1, nodes), Some(&[2, 3]), map());
+        assert_eq!((members.founders(), members.ids()), (&[1, 2, 3][..], vec![1, 2, 3, 4]));
+        assert_eq!((members.get(4).unwrap().peer, members.get(5)), ("configured:4".into(), None));
+    }
+
+    #[test]
     fn joined_node_knows_members_before_it_has_the_map() {
         let nodes = (1..=4).map(|id| NodeAddress::new(id, format!("told:{id}"))).collect();
         let joined = JoinedNode { id: 4, incarnation: [4; 16], nodes };
         let config = Config::joined("/data", ClusterId([1; 16]), joined, NodeAddress::new(0, "own:4"));
         let peers = |members: &Members| members.all().into_iter().map(|member| member.peer).collect::<Vec<_>>();
-        let members = Members::new(&config, Arc::default());
+        let members = Members::new(&config, None, Arc::default());
         assert_eq!(peers(&members), ["told:1", "told:2", "told:3", "own:4"]);
-        let members = Members::new(&config, map());
+        let members = Members::new(&config, None, map());
         assert_eq!(peers(&members), ["registered:1", "registered:1", "registered:1", "own:4"]);
     }
 
     #[test]
     fn departing_node_is_member_until_it_is_removed() {
         let map = map();
-        let members = Members::new(&Config::new("/data", ClusterId([1; 16]), 1, Vec::new()), map.clone());
+        let members = Members::new(&Config::new("/data", ClusterId([1; 16]), 1, Vec::new()), None, map.clone());
         assert_eq!((members.ids(), members.active()), (vec![1, 2, 3, 4], vec![1, 2, 4]));
         assert_eq!(members.replaced(), BTreeSet::from([3]));
         map.get().apply(5, Event::NodeRemoved(NodeRemoved { id: 3, time: 7 }));
@@ -180,7 +203,7 @@ mod tests {
     #[test]
     fn leaving_node_votes_until_it_has_no_partition() {
         let map = map();
-        let members = Members::new(&Config::new("/data", ClusterId([1; 16]), 1, Vec::new()), map.clone());
+        let members = Members::new(&Config::new("/data", ClusterId([1; 16]), 1, Vec::new()), None, map.clone());
         let partitions = vec![PartitionPlacement { replicas: vec![2] }];
         let created = TopicCreated { name: "order".into(), partitions, ..TopicCreated::default() };
         map.get().apply(5, Event::TopicCreated(created));

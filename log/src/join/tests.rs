@@ -183,6 +183,60 @@ fn newcomer_without_majority_is_told_which_nodes_to_start() {
     });
 }
 
+/// An operator adds two nodes to the list of a single one. If the old node accepted them, they would be a majority of
+/// their list, and begin another cluster map as soon as they do not hear it.
+#[test]
+fn nodes_added_to_the_configuration_are_told_to_join() {
+    let sim = Sim::seed(11);
+    sim.run(async {
+        let single = SimCluster::new(&sim, 1);
+        single.start().await;
+        single.create_topic(NewTopic::new("order", 1)).await.unwrap();
+        single.kill(1);
+        let cluster = SimCluster::new(&sim, 3);
+        for node in [2, 3, 1] {
+            cluster.restart(node).await.unwrap();
+        }
+        sim.sleep(Duration::from_millis(300)).await;
+        cluster.pause(1);
+        sim.sleep(Duration::from_secs(3)).await;
+        cluster.resume(1);
+        sim.sleep(Duration::from_secs(10)).await;
+        for node in [2, 3] {
+            let log = cluster.log(node).expect("it waits");
+            assert!(log.partitions().is_empty(), "node {node} takes part");
+            let refusals = log.disconnected_peers();
+            assert!(refusals.iter().any(|(peer, why)| *peer == 1 && why.contains("--join")), "{refusals:?}");
+        }
+        assert_eq!(members(&cluster, 1), [1]);
+
+        for node in [2, 3] {
+            cluster.wipe(node);
+        }
+        for node in [2, 3] {
+            assert_eq!(cluster.join(node).await.unwrap(), node);
+        }
+        cluster.ready().await;
+        assert!(cluster.log(3).expect("it runs").topic("order").is_some());
+    });
+}
+
+/// A node has got its id, and is then started like one of the first nodes, before it has any entry.
+#[test]
+fn joined_node_with_list_of_nodes_begins_no_cluster_map() {
+    let sim = Sim::seed(12);
+    sim.run(async {
+        let cluster = start(&sim).await;
+        sim.hold_entries(4);
+        assert_eq!(cluster.join(4).await.unwrap(), 4);
+        sim.sleep(Duration::from_secs(1)).await;
+        cluster.kill(4);
+        let log = SimCluster::new(&sim, 4).restart(4).await.unwrap();
+        sim.sleep(Duration::from_secs(10)).await;
+        assert_eq!(log.partitions()[0].last(), None);
+    });
+}
+
 #[test]
 fn newcomer_with_outdated_build_halts_like_member() {
     let sim = Sim::seed(10);
@@ -208,7 +262,7 @@ async fn node_joins_over_encrypted_connections() {
 }
 
 #[test]
-fn waiting_newcomer_reports_the_reason_every_ten_seconds() {
+fn waiting_newcomer_reports_the_reason_at_once_and_every_ten_seconds() {
     let sim = Sim::seed(6);
     sim.run(async {
         let env = sim.env(4);
@@ -219,7 +273,7 @@ fn waiting_newcomer_reports_the_reason_every_ten_seconds() {
             reports
         });
         let reports = waiting.await.expect("it ends");
-        assert_eq!(reports.len(), 2, "{reports:?}");
+        assert_eq!(reports.len(), 3, "{reports:?}");
         assert!(reports[0].starts_with("none of node-1 answers (refused"), "{reports:?}");
     });
 }

@@ -271,8 +271,12 @@ fn check_identity(
         Membership::Newer if joined => {}
         Membership::Removed => return Err(refused(Refusal::Removed, Halt::removed(from).detail().into())),
         Membership::Newer | Membership::Unknown => {
-            let detail =
+            let mut detail =
                 format!("node {} does not know node {from} as another member of the cluster", me.identity.node);
+            if !joined {
+                detail += ". The first nodes of a cluster need equal lists of nodes. To add one to a running cluster, \
+                           start it on an empty directory, with --join instead of --id and --peers";
+            }
             return Err(refused(Refusal::UnknownNode, detail));
         }
     }

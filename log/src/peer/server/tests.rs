@@ -26,7 +26,7 @@ const CLUSTER: ClusterId = ClusterId([1; 16]);
 /// Node 1 of a cluster with these nodes.
 fn members(nodes: &[NodeId], map: &Arc<ClusterMap>) -> Arc<Members> {
     let nodes = nodes.iter().map(|id| NodeAddress::new(*id, format!("node-{id}"))).collect();
-    Members::new(&Config::new("/data", CLUSTER, 1, nodes), map.clone())
+    Members::new(&Config::new("/data", CLUSTER, 1, nodes), None, map.clone())
 }
 
 /// A node that has received no entries.

@@ -71,7 +71,7 @@ pub fn peer(data: &[u8]) {
         let map = Arc::default();
         let members = |ids: &[u64]| {
             let nodes = ids.iter().map(|id| NodeAddress::new(*id, format!("node-{id}"))).collect();
-            Members::new(&Config::new(DIR, CLUSTER, 1, nodes), Arc::clone(&map))
+            Members::new(&Config::new(DIR, CLUSTER, 1, nodes), None, Arc::clone(&map))
         };
         let directory = PeerDirectory::new(&identity, 70, members(&[1, 2, 3]), wal.clone());
 
