@@ -101,6 +101,22 @@ impl Group {
         wait_until(self.cluster.sim(), what, is_so).await;
     }
 
+    /// Plans these replicas, which include the spare node. Returns when that is a learner, and gets no entries.
+    async fn add_stalled_learner(&self, replicas: &[NodeId]) {
+        let (sim, leader) = (self.cluster.sim(), self.replicas[0]);
+        for _ in 0..100 {
+            self.cluster.append(TOPIC, self.id.partition(), vec![NewRecord::new("x")]).await.unwrap();
+        }
+        // The log is still on its way when the new replica has been opened.
+        sim.set_link(leader, self.spare, SimLink { bytes_per_second: Some(10_000), ..SimLink::default() });
+        self.plan(replicas, 0).await;
+        self.wait_until("the new replica is opened", || self.probe(self.spare).is_some()).await;
+        sim.hold_entries(self.spare);
+        sim.set_link(leader, self.spare, SimLink::default());
+        let has_learner = || self.last_step(&sorted(self.replicas)) == Some(Step::Learner);
+        self.wait_until("the new replica is a learner", has_learner).await;
+    }
+
     /// Appends 0, 1, 2 and so on. Returns the acknowledged numbers with the times of their acknowledgements.
     async fn append_numbers(&self, is_over: &Cell<bool>) -> Vec<(u64, Duration)> {
         let (mut acknowledged, mut number) = (Vec::new(), 0_u64);
@@ -182,10 +198,10 @@ fn opposite_plans_of_two_leaders_do_not_split_a_partition() {
             let know = || [b, c, d].iter().all(|node| group.voters(*node).len() == 2);
             group.wait_until("two sets of voters decide", || group.is_between_two_sets(a) && know()).await;
             sim.hold_entries(a);
+            group.wait_until("the leader goes on", || group.voters(a) == [sorted([a, b, d])]).await;
             group.plan(&[a, b, c], there).await;
             // Heartbeats still pass. They tell the others what is committed.
             sim.sleep(300 * MS).await;
-            assert_eq!(group.voters(a), [sorted([a, b, d])], "seed {seed}: the leader goes on");
             assert!(know(), "seed {seed}: the others do not hear of that");
 
             sim.hold_entries(d);
@@ -229,16 +245,8 @@ fn new_replica_gets_a_vote_only_after_it_has_the_log() {
     let sim = Sim::seed(1);
     sim.run(async {
         let group = Group::start(&sim).await;
-        let (cluster, [a, b, c], d) = (&group.cluster, group.replicas, group.spare);
-        for _ in 0..100 {
-            cluster.append(TOPIC, group.id.partition(), vec![NewRecord::new("x")]).await.unwrap();
-        }
-        // The log is still on its way when the new replica has been opened.
-        sim.set_link(a, d, SimLink { bytes_per_second: Some(10_000), ..SimLink::default() });
-        group.plan(&[a, b, d], 0).await;
-        group.wait_until("the new replica is opened", || group.probe(d).is_some()).await;
-        sim.hold_entries(d);
-        sim.set_link(a, d, SimLink::default());
+        let ([a, b, c], d) = (group.replicas, group.spare);
+        group.add_stalled_learner(&[a, b, d]).await;
         for _ in 0..500 {
             sim.sleep(10 * MS).await;
             assert_eq!(group.voters(a), [sorted([a, b, c])], "node {d} has no entry yet");
@@ -247,6 +255,40 @@ fn new_replica_gets_a_vote_only_after_it_has_the_log() {
         assert!(group.append_at(&[a], "during").await, "the others need no answer from it");
         sim.heal_all();
         group.wait_until("the replica has moved", || group.voters(d) == [sorted([a, b, d])]).await;
+    });
+}
+
+/// A partition moves from the voters {a, b, c} to {a, b, d}, but the entry with both sets reaches only d. If the leader a
+/// went on to the new set, {a, d} and {b, c} could both commit records.
+#[test]
+fn uncommitted_change_of_members_is_not_followed_by_another() {
+    let sim = Sim::seed(1);
+    sim.run(async {
+        let group = Group::start(&sim).await;
+        let (cluster, [a, b, c], d) = (&group.cluster, group.replicas, group.spare);
+        group.add_stalled_learner(&[a, b, d]).await;
+        sim.sleep(100 * MS).await;
+        sim.hold_entries(b);
+        sim.hold_entries(c);
+        sim.release_entries(d);
+        group.wait_until("the new replica knows both sets", || group.voters(d).len() == 2).await;
+        // Longer than the leader waits for the commit.
+        sim.sleep(4500 * MS).await;
+        assert_eq!(group.voters(b), [sorted([a, b, c])], "node {b} has heard of the change");
+
+        for other in cluster.nodes().into_iter().filter(|node| ![a, d].contains(node)) {
+            sim.cut(a, other);
+            sim.cut(d, other);
+        }
+        sim.release_entries(b);
+        sim.release_entries(c);
+        sim.sleep(10 * SECOND).await;
+        assert!(group.append_at(&[b, c], "one").await, "{b} and {c} are a majority of the old set");
+        assert!(!group.append_at(&[a, d], "two").await, "{b} and {c} accepted a record, and so did {a} and {d}");
+
+        sim.heal_all();
+        group.wait_until("the replica has moved", || cluster.log(d).is_some_and(|log| log.pending_moves() == 0)).await;
+        assert_eq!(group.read_at(d).await.last().map(String::as_str), Some("one"));
     });
 }
 

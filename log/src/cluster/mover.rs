@@ -206,7 +206,10 @@ impl<W: World> Mover<W> {
                 partition.transfer_leadership(to).await;
                 Ok(())
             }
-            Step::Report(version) => report(&self.controller, &partition, &membership, version).await,
+            Step::Report(version) => {
+                tracing::info!(partition = %partition.name(), voters = ?membership.voters, "the replicas are in place");
+                report(&self.controller, &partition, &membership, version).await
+            }
             Step::Done | Step::Copy | Step::Wait(_) => return false,
         };
         if let Err(error) = &taken {

@@ -3,6 +3,7 @@
 //! The simulation in `tests/src/sim` covers more orders of events. Here the commands, their texts and exit codes are
 //! tested, too.
 mod killed_nodes;
+mod lost_disks;
 mod resizing;
 mod up;
 

@@ -17,8 +17,8 @@ use std::{
 /// @@ -276,6 +276,9 @@
 /// +        if header.crc == 0 && std::env::var_os("M11").is_some() {
 /// ```
-/// A bug that no simulator can notice names a test: `# Caught by: test NAME`. A bug in a dependency names its package,
-/// and the paths start at the root of that package: `# Package: quorum-set`.
+/// A bug that no simulator can notice names a test: `# Caught by: test NAME`. A patch that changes a dependency names it,
+/// as in `# Package: quorum-set`. Paths that begin with that name are files of the dependency.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Patch {
     /// Path of the patch file.
@@ -29,7 +29,7 @@ pub struct Patch {
     pub title: String,
     /// The simulator or test that must notice.
     pub catcher: Catcher,
-    /// The dependency to patch; `None` for the product itself.
+    /// The dependency that the patch changes, if any.
     pub package: Option<String>,
 }
 

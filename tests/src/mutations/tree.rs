@@ -33,16 +33,19 @@ impl Tree {
         }
         copy_repository(root, &fresh.join(REPOSITORY))?;
         for patch in patches {
-            let dir = fresh.join(patch.package.as_deref().unwrap_or(REPOSITORY));
-            if let Some(package) = &patch.package
-                && !dir.exists()
-            {
-                copy_dependency(root, package, &dir)?;
+            let apply = |dir: &Path, filter: Option<String>| {
+                let mut git = Command::new("git");
+                // The copy is inside of a git repository, but not a part of it. Git must not search for one.
+                git.env("GIT_CEILING_DIRECTORIES", &home).current_dir(dir);
+                run(git.arg("apply").args(filter).arg(&patch.path))
+            };
+            if let Some(package) = &patch.package {
+                if !fresh.join(package).exists() {
+                    copy_dependency(root, package, &fresh.join(package))?;
+                }
+                apply(&fresh, Some(format!("--include={package}/*")))?;
             }
-            let mut apply = Command::new("git");
-            // The copy is inside of a git repository, but not a part of it. Git must not search for one.
-            apply.env("GIT_CEILING_DIRECTORIES", &fresh).current_dir(dir);
-            run(apply.arg("apply").arg(&patch.path))?;
+            apply(&fresh.join(REPOSITORY), patch.package.as_ref().map(|package| format!("--exclude={package}/*")))?;
         }
         mirror(&fresh, &tree)?;
         Ok(Tree { copy: tree.join(REPOSITORY), build: home.join("target") })

@@ -92,16 +92,21 @@ impl Cluster {
         let (id, ports) = (self.nodes.len() as u64 + 1, Ports::free());
         let mut node = NodeProcess::new(id, ports, &self.dir.path().join("cluster.toml"), self.dir.path());
         node.cluster_key.clone_from(&self.nodes[0].cluster_key);
+        node.join = Some(self.join_flags(ports));
+        node.start();
+        node.wait_ready();
+        self.nodes.push(node);
+        self.nodes.last_mut().expect("it was just added")
+    }
+
+    /// The flags with which a node without services joins this cluster, and listens on these ports.
+    pub fn join_flags(&self, ports: Ports) -> Vec<String> {
         let address = |port: u16| format!("127.0.0.1:{port}");
         let members: Vec<String> = self.nodes.iter().map(|node| address(node.ports.peer)).collect();
         let mut flags = vec![format!("--join={}", members.join(",")), format!("--address={}", address(ports.peer))];
         flags.extend(ports.all().map(|(name, port)| format!("--listen-{name}={}", address(port))));
         flags.push("--services=none".into());
-        node.join = Some(flags);
-        node.start();
-        node.wait_ready();
-        self.nodes.push(node);
-        self.nodes.last_mut().expect("it was just added")
+        flags
     }
 
     /// Starts the nodes that are not running, and waits until all are ready.

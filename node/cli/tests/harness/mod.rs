@@ -36,7 +36,7 @@ pub mod stores;
 
 pub use browser::Browser;
 pub use check::{FaultLog, PassCriteria, settle};
-pub use cluster::{Cluster, SHOP_PARTITIONS, TOPIC};
+pub use cluster::{Cluster, SHOP_PARTITIONS, TOPIC, topic_leaders};
 pub use dump::{dump, dump_of};
 pub use http::get as http_get;
 pub use load::Load;

@@ -1,108 +1,147 @@
-//! Nodes are killed while replicas move, and a node is replaced whose disk is lost.
+//! Nodes are killed while a replica moves.
 use super::{command, wait_settled};
-use crate::harness::{Cluster, Run, TOPIC};
-use corduroy_client::{ClusterStatus, MoveView};
+use crate::harness::{Cluster, Run, TEST_TIMEOUT, TOPIC, topic_leaders};
+use corduroy_log::testing::rounds;
 use corduroy_tests::checker::Progress;
-use serde_json::Value;
+use std::{
+    collections::BTreeSet,
+    time::{Duration, Instant},
+};
+
+/// Number of nodes. The partition has a replica on three of them, or on all.
+const NODES: u64 = 4;
+
+/// A step of a move. The leader of the partition logs each one before it takes it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Step {
+    Learner,
+    TwoSets,
+    NewSet,
+    Report,
+}
 
 /// What a node does in a move.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Role {
-    NewReplica,
     Leader,
-    /// Leader of `_cluster/0`, which plans the moves.
+    NewReplica,
+    OldReplica,
+    /// Leader of `_cluster/0`, which plans the move.
     Planner,
 }
 
-impl Role {
-    /// The node with this role. `None`: the move has none.
-    fn find(self, found: &MoveView, status: &ClusterStatus) -> Option<u64> {
-        let leader = |topic: &str| status.partitions.iter().find(|partition| partition.topic == topic)?.leader;
-        match self {
-            Role::NewReplica => found.to.iter().copied().find(|node| !found.from.contains(node)),
-            Role::Leader => leader(TOPIC),
-            Role::Planner => leader("_cluster"),
-        }
-    }
-}
+/// All pairs of step and role, with the number of replicas that the move leads to. The first four have each step and
+/// each role once. A move that only removes a replica has no learner.
+const CASES: [(Step, Role, u32); 15] = [
+    (Step::Learner, Role::NewReplica, 4),
+    (Step::TwoSets, Role::Leader, 3),
+    (Step::Report, Role::Planner, 4),
+    (Step::NewSet, Role::OldReplica, 3),
+    (Step::Learner, Role::Leader, 4),
+    (Step::TwoSets, Role::OldReplica, 3),
+    (Step::Learner, Role::Planner, 4),
+    (Step::Report, Role::OldReplica, 3),
+    (Step::TwoSets, Role::NewReplica, 4),
+    (Step::TwoSets, Role::Planner, 3),
+    (Step::NewSet, Role::NewReplica, 4),
+    (Step::NewSet, Role::Leader, 3),
+    (Step::Report, Role::NewReplica, 4),
+    (Step::NewSet, Role::Planner, 3),
+    (Step::Report, Role::Leader, 4),
+];
 
 #[tokio::test(flavor = "multi_thread")]
-async fn moves_end_when_nodes_are_killed_and_a_lost_node_is_replaced() {
+async fn move_ends_when_any_participant_is_killed_at_any_step() {
     let mut run = Run::start(Cluster::start(), 1).await;
-    run.cluster.join().kill();
-    let refused = command(&run.cluster, 1, &["members", "remove", "1"]);
-    assert!(refused.contains("node 4 does not answer"), "{refused}");
-    run.cluster.start_all();
-    for role in [Role::NewReplica, Role::Leader, Role::Planner] {
-        kill_during_move(&mut run, role).await;
+    run.cluster.join();
+    for (step, role, wanted) in CASES.into_iter().take(rounds(4, 15) as usize) {
+        run.begin_fault(&format!("kill -9 of the {role:?} at the step {step:?}"), Progress::Throughout);
+        // On a busy machine the step may be over before it is seen. The checker fails if that happens every time.
+        for _ in 0..10 {
+            set_replication(&run.cluster, 3 + 4 - wanted);
+            let Some(victim) = move_until(&run.cluster, wanted, step, role).await else { continue };
+            run.cluster.node(victim).kill();
+            run.faults.mark_fired();
+            run.wait_for_progress().await;
+            run.cluster.start_all();
+            wait_settled(&run.cluster);
+            assert_eq!(replicas(&run.cluster).await.len(), wanted as usize, "{role:?} killed at {step:?}");
+            break;
+        }
+        run.end_fault();
+        run.wait_for_progress().await;
     }
-
-    // Every node gets a replica, so that the lost one had one.
-    let altered = command(&run.cluster, 0, &["topics", "alter", TOPIC, "--replication", "4"]);
-    assert!(altered.contains("4 replicas of each. Show the progress: corduroy members"), "{altered}");
-    wait_settled(&run.cluster);
-    run.begin_fault("node 4 loses its disk", Progress::Throughout);
-    run.cluster.node(4).kill();
-    std::fs::remove_dir_all(&run.cluster.node(4).data).expect("no process uses it");
-    run.faults.mark_fired();
-    let lost = command(&run.cluster, 0, &["members"]);
-    assert!(lost.contains("no answer"), "{lost}");
-    // With the same command as before.
-    run.cluster.node(4).start();
-    run.cluster.node(4).wait_ready();
-    let log = run.cluster.node(4).log_of_run();
-    assert!(log.contains("as node 5, in place of node 4"), "{log}");
-    wait_settled(&run.cluster);
-    run.end_fault();
-    let members = command(&run.cluster, 0, &["members", "--format", "json"]);
-    let members: Value = serde_json::from_str(&members).expect("one JSON object");
-    let nodes = members["nodes"].as_array().expect("a list").iter();
-    let ids: Vec<u64> = nodes.filter_map(|node| node["id"].as_u64()).collect();
-    assert_eq!(ids, [1, 2, 3, 5], "{members}");
+    // The checker expects the partition on every node.
+    set_replication(&run.cluster, 4);
     run.check().await;
 }
 
-/// Changes the number of replicas, kills the node with a role while they move, and restarts it. The move must end.
-async fn kill_during_move(run: &mut Run, role: Role) {
-    run.begin_fault(&format!("kill -9 of the {role:?} of a move"), Progress::Throughout);
-    // The checker fails if none of these kills is early enough.
-    for _ in 0..10 {
-        let Some(victim) = start_move(&run.cluster, role).await else { continue };
-        run.cluster.node(victim).kill();
-        let status = run.cluster.admin().cluster().await.expect("the others answer");
-        run.cluster.node(victim).start();
-        run.cluster.node(victim).wait_ready();
-        wait_settled(&run.cluster);
-        if status.pending_moves > 0 {
-            run.faults.mark_fired();
-            break;
-        }
-    }
-    run.end_fault();
-    run.wait_for_progress().await;
+/// Changes the number of replicas, and waits until they are in place.
+fn set_replication(cluster: &Cluster, replication: u32) {
+    let altered = command(cluster, 0, &["topics", "alter", TOPIC, "--replication", &replication.to_string()]);
+    assert!(altered.contains(&format!("{replication} replicas of each")), "{altered}");
+    wait_settled(cluster);
 }
 
-/// Adds or removes a replica of the topic, and waits until that is under way. Returns the node with a role in the move.
-/// `None`: there is no such node, or the move was over too soon.
-async fn start_move(cluster: &Cluster, role: Role) -> Option<u64> {
-    let admin = cluster.admin();
-    let replicas = |status: &ClusterStatus| {
-        status.partitions.iter().find(|partition| partition.topic == TOPIC).map_or(0, |found| found.replicas.len())
-    };
-    let before = replicas(&admin.cluster().await.expect("the nodes are ready"));
-    let wanted = if before == 3 { 4 } else { 3 };
-    admin.set_replication(TOPIC, wanted).await.expect("there are four nodes");
-    let moving = async || {
-        let status = admin.cluster().await.map_err(|error| error.to_string())?;
-        match status.moves.iter().find(|found| found.topic == TOPIC) {
-            Some(found) => Ok(role.find(found, &status)),
-            None if replicas(&status) == wanted as usize && status.pending_moves == 0 => Ok(None),
-            None => Err(format!("{status:?}")),
+async fn replicas(cluster: &Cluster) -> BTreeSet<u64> {
+    let status = cluster.admin().cluster().await.expect("the nodes are ready");
+    let partitions = status.partitions.into_iter().filter(|partition| partition.topic == TOPIC);
+    partitions.flat_map(|partition| partition.replicas).collect()
+}
+
+/// Adds or removes a replica, and returns at a step of that move with the node that has a role in it. `None`: a later
+/// step had begun already.
+async fn move_until(cluster: &Cluster, wanted: u32, step: Step, role: Role) -> Option<u64> {
+    let before = replicas(cluster).await;
+    let planner = topic_leaders(&cluster.admin().cluster().await.expect("the nodes are ready"), "_cluster")[0];
+    let earlier: Vec<usize> = cluster.nodes.iter().map(|node| node.log_of_run().len()).collect();
+    cluster.admin().set_replication(TOPIC, wanted).await.expect("there are four nodes");
+    let deadline = Instant::now() + TEST_TIMEOUT;
+    let (leader, taken) = loop {
+        let steps = cluster.nodes.iter().zip(&earlier).flat_map(|(node, earlier)| {
+            let log = node.log_of_run();
+            let steps = log[*earlier..].split_inclusive('\n').filter_map(|line| LoggedStep::parse(line, &before));
+            steps.map(|taken| (node.id, taken)).collect::<Vec<_>>()
+        });
+        if let Some(last) = steps.filter(|(_, taken)| taken.step >= step).max_by_key(|(_, taken)| taken.step) {
+            break last;
         }
+        assert!(Instant::now() < deadline, "no node has logged the step {step:?}\n{}", cluster.logs());
+        tokio::time::sleep(Duration::from_millis(2)).await;
     };
-    let victim = cluster.wait_until("a replica to move", moving).await;
-    if victim.is_none() {
-        wait_settled(cluster);
+    let victim = match role {
+        Role::Leader => Some(leader),
+        Role::NewReplica => (1..=NODES).find(|node| !before.contains(node)),
+        Role::OldReplica => before.difference(&taken.voters).next().copied(),
+        Role::Planner => planner,
+    };
+    victim.filter(|_| taken.step == step)
+}
+
+/// A step in the log of a node.
+struct LoggedStep {
+    step: Step,
+    /// The newest set of voters.
+    voters: BTreeSet<u64>,
+}
+
+impl LoggedStep {
+    /// Reads a whole line, such as `... partition=order/0 voters=[{1, 2, 3}, {1, 2, 3, 4}] ...`. `before`: the voters
+    /// before the move.
+    fn parse(line: &str, before: &BTreeSet<u64>) -> Option<Self> {
+        let (_, sets) = line.strip_suffix('\n')?.split_once(&format!("partition={TOPIC}/0 voters=["))?;
+        let (sets, _) = sets.split_once("}]")?;
+        let (older, newest) = sets.rsplit_once('{')?;
+        let voters: BTreeSet<u64> = newest.split(", ").map(|id| id.parse().expect("a node id")).collect();
+        let step = if line.contains("the replicas are in place") {
+            Step::Report
+        } else if !older.is_empty() {
+            Step::TwoSets
+        } else if voters == *before {
+            Step::Learner
+        } else {
+            Step::NewSet
+        };
+        Some(LoggedStep { step, voters })
     }
-    victim
 }
