@@ -179,8 +179,8 @@ pub struct Limits {
     /// Memory for the positions of entries in sealed WAL segments, for all partitions together. Eight bytes per entry;
     /// the rest is loaded when needed.
     pub index_cache_bytes: u64,
-    /// Bytes per second that this node sends to new replicas until they have nearly caught up, for all partitions
-    /// together. Must be more than is appended, or they never catch up.
+    /// Bytes per second of old entries that this node sends to new replicas, for all partitions together. Entries that
+    /// are appended during the copy do not count.
     pub move_bytes_per_second: u64,
     /// Read cache of each view. 0: this node keeps no views, so it cannot look up records by key or by time.
     pub view_cache_bytes: u64,
@@ -210,7 +210,7 @@ impl Default for Limits {
             hot_tail_bytes: 16 << 20,
             hot_tail_total_bytes: 256 << 20,
             index_cache_bytes: 32 << 20,
-            move_bytes_per_second: 100 << 20,
+            move_bytes_per_second: 50 << 20,
             view_cache_bytes: 16 << 20,
             checkpoint_bytes: 256 << 20,
             partitions: 1024,

@@ -82,13 +82,6 @@ pub const FIGURES: &[Figure] = &[
         summarize: restart,
     },
     Figure {
-        name: "members",
-        description: "three nodes become five; three again; a node with 2 GiB of records is replaced",
-        arguments: "members --bytes 2GiB",
-        on_front_page: false,
-        summarize: members,
-    },
-    Figure {
         name: "idle",
         description: "three idle nodes, 64 partitions: CPU of all nodes, in percent of one core",
         arguments: "idle",
@@ -181,25 +174,6 @@ fn restart(result: &Value) -> Option<String> {
     };
     let seconds = |how| Some(format!("{:.2} s", of(how, "readyMs")? / 1e3));
     Some(format!("{}; {}; {} MB", seconds("stopped")?, seconds("killed")?, short(of("killed", "residentMb")?)))
-}
-
-fn members(result: &Value) -> Option<String> {
-    let phases = |part: &str| result[part]["phases"].as_array().map(Vec::as_slice);
-    let longest = |phases: &[Value]| {
-        let gaps = phases.iter().map(|phase| number(&phase["longestGapMs"])).collect::<Option<Vec<_>>>()?;
-        Some(short(gaps.into_iter().fold(0.0, f64::max)))
-    };
-    let (resized, replaced) = (phases("resized")?, phases("replaced")?);
-    let seconds = |name: &str| Some(short(number(&result[name])?));
-    Some(format!(
-        "{} s; {} s; {} s, {} MB/s; longest gaps without acknowledgements {} ms, and {} ms with the lost node",
-        seconds("grownSeconds")?,
-        seconds("shrunkSeconds")?,
-        seconds("replacedSeconds")?,
-        short(number(&result["copiedMbPerSecond"])?),
-        longest(resized)?,
-        longest(replaced)?,
-    ))
 }
 
 fn idle(result: &Value) -> Option<String> {

@@ -1,6 +1,5 @@
 //! openraft's network, over the connections between nodes.
 use super::{
-    APPEND_ENTRIES,
     convert::{
         append_to_wire, from_log_id, from_vote, heartbeat_to_wire, log_id_from_wire, log_id_to_wire, to_log_id,
         to_vote, transfer_to_wire, vote_from_wire, vote_to_wire,
@@ -34,7 +33,7 @@ use openraft::{
     },
 };
 use std::{
-    sync::Arc,
+    sync::{Arc, OnceLock},
     task::{Context, Poll},
     time::Duration,
 };
@@ -70,6 +69,7 @@ impl<W: World> Network<W> {
             peers: self.peers.clone(),
             vitals: self.vitals.clone(),
             copy_limit: self.copy_limit.clone(),
+            last_old_entry: OnceLock::new(),
             heartbeats_only,
         }
     }
@@ -97,6 +97,8 @@ pub(crate) struct PeerClient<W: World> {
     peers: Arc<Peers<W>>,
     vitals: Arc<Vitals<W>>,
     copy_limit: Arc<CopyLimit<W>>,
+    /// Index of the last entry that was committed when this client began to send.
+    last_old_entry: OnceLock<u64>,
     /// This client sends only heartbeats.
     heartbeats_only: bool,
 }
@@ -128,10 +130,12 @@ impl<W: World> PeerClient<W> {
         Ok(())
     }
 
-    /// The time to wait before an append may be sent, because the target has no vote and copies a long log. `None`: it
-    /// may be sent now.
+    /// The time to wait before an append may be sent, because the target has no vote and copies old entries. `None`: it
+    /// may be sent now. Newer entries are never delayed, so the target catches up even if appends exceed the limit.
     fn pause_before(&self, append: &pb::AppendBatch) -> Option<Duration> {
-        if !is_copy(append) || self.voters.get().contains(self.target) {
+        let committed = append.commit.as_ref()?.index;
+        let last_old = *self.last_old_entry.get_or_init(|| committed);
+        if append.entries.last()?.index > last_old || self.voters.get().contains(self.target) {
             return None;
         }
         Some(self.copy_limit.take(append_size(append))).filter(|pause| !pause.is_zero())
@@ -161,13 +165,6 @@ impl<W: World> PeerClient<W> {
         let last = answer.last_log_id.as_ref().map(|id| to_log_id::<W>(log_id_from_wire(id)));
         Ok(VoteResponse::new(to_vote::<W>(vote_from_wire(answer.vote.as_ref())), last, answer.granted))
     }
-}
-
-/// Whether the entries of an append are far behind what is committed. Newer ones are never delayed, so that a new
-/// replica that has nearly caught up gets its vote.
-fn is_copy(append: &pb::AppendBatch) -> bool {
-    let committed = append.commit.as_ref().map_or(0, |commit| commit.index);
-    append.entries.last().is_some_and(|entry| entry.index + (APPEND_ENTRIES as u64) < committed)
 }
 
 fn append_result<W: World>(target: NodeId, outcome: Option<Outcome>) -> Rpc<W, StreamAppendResult<TypeConfig<W>>> {
@@ -397,24 +394,5 @@ where
         }
         // If the connection is lost, the stream of answers ends.
         Ok(self.appends.send(append))
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn only_entries_far_behind_the_commit_are_copies() {
-        let append = |last: Option<u64>, committed: Option<u64>| pb::AppendBatch {
-            commit: committed.map(|index| pb::LogId { index, ..pb::LogId::default() }),
-            entries: last.map(|index| pb::Entry { index, ..pb::Entry::default() }).into_iter().collect(),
-            ..pb::AppendBatch::default()
-        };
-        assert!(is_copy(&append(Some(7), Some(10_000))));
-        assert!(!is_copy(&append(Some(9_900), Some(10_000))), "it has nearly caught up");
-        assert!(!is_copy(&append(Some(10_005), Some(10_000))));
-        assert!(!is_copy(&append(None, Some(10_000))), "it copies nothing");
-        assert!(!is_copy(&append(Some(7), None)));
     }
 }

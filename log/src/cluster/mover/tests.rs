@@ -9,8 +9,8 @@ use crate::{
     world::World,
 };
 use corduroy_proto::v1::{PartitionPlanned, cluster_event::Event};
-use futures::future::join;
-use std::time::Duration;
+use futures::future::{join, join_all};
+use std::{cell::Cell, time::Duration};
 
 /// Time for all nodes to apply a change of the map.
 const SOON: Duration = Duration::from_millis(500);
@@ -94,6 +94,40 @@ fn single_replica_moves_to_another_node_and_back() {
             assert_eq!(count(&cluster, node, records).await, records);
             append(&cluster, 1).await;
         }
+    });
+}
+
+#[test]
+fn old_entries_are_copied_slowly_and_faster_appends_are_caught_up() {
+    let sim = Sim::seed(35);
+    sim.run(async {
+        let cluster = SimCluster::with_config(&sim, 2, |config| config.limits.move_bytes_per_second = 1 << 20);
+        cluster.start().await;
+        let topic = NewTopic { replication: Some(1), ..NewTopic::new("order", 1) };
+        let from = cluster.create_topic(topic).await.unwrap().partitions[0][0];
+        let append = async || cluster.append("order", 0, vec![NewRecord::new(vec![7; 8 << 10])]).await.unwrap();
+        // 4 MiB.
+        for _ in 0..512 {
+            append().await;
+        }
+        let (began, has_moved) = (sim.elapsed(), Cell::new(false));
+        let moving = async {
+            place(&cluster, from, &[1, 2]).await;
+            has_moved.set(true);
+        };
+        let appending = async {
+            let mut appended = 0;
+            while !has_moved.get() {
+                join_all([append(), append(), append(), append()]).await;
+                appended += 32 << 10;
+                sim.sleep(Duration::from_millis(10)).await;
+            }
+            appended
+        };
+        let ((), appended) = join(moving, appending).await;
+        let seconds = (sim.elapsed() - began).as_secs_f64();
+        assert!(seconds > 3.5, "4 MiB were copied in {seconds} s");
+        assert!(f64::from(appended) / seconds > 1.5e6, "only {appended} bytes were appended in {seconds} s");
     });
 }
 
