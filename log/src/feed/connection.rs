@@ -60,8 +60,8 @@ pub(super) enum FeedMessage {
 }
 
 impl<W: World> FeedConnections<W> {
-    pub(crate) fn new(net: W::Net, directory: Arc<PeerDirectory<W>>, members: Arc<Members>) -> Self {
-        FeedConnections { net, directory, members, open: Mutex::new(Some(BTreeMap::new())) }
+    pub(crate) fn new(net: W::Net, directory: Arc<PeerDirectory<W>>, members: Arc<Members>) -> Arc<Self> {
+        Arc::new(FeedConnections { net, directory, members, open: Mutex::new(Some(BTreeMap::new())) })
     }
 
     /// Runs `change` on the connection to a node. Fails if this node is stopping.
@@ -72,23 +72,32 @@ impl<W: World> FeedConnections<W> {
     }
 
     /// Opens a feed of a partition at a node, starting at `offset`. The error is the reason as text.
-    pub(super) async fn open(&self, node: NodeId, partition: PartitionId, offset: Offset) -> Result<Feed, String> {
+    pub(super) async fn open(
+        self: &Arc<Self>,
+        node: NodeId,
+        partition: PartitionId,
+        offset: Offset,
+    ) -> Result<Feed, String> {
+        // In a task, because connecting holds locks that others need, and a subscriber may stop polling at any time.
+        let this = self.clone();
+        let connected = W::spawn(async move { this.connection_to(node).await }).await;
+        connected.map_err(|error| error.to_string())??.feed(partition, offset)
+    }
+
+    /// The open connection to a node, or else a new one.
+    async fn connection_to(&self, node: NodeId) -> Result<Arc<FeedConnection>, String> {
         let to = self.members.get(node).filter(|_| node != self.directory.me());
         let to = to.ok_or_else(|| format!("node {node} is not another member of the cluster"))?;
         let connecting = self.with(node, |slot| slot.connecting.clone())?;
-        let connecting = connecting.lock().await;
+        let _connecting = connecting.lock().await;
         let known = self.with(node, |slot| slot.connection.upgrade())?;
-        let connection = match known.filter(|connection| connection.is_open()) {
-            Some(open) => open,
-            None => {
-                let new = self.connect(&to).await?;
-                // If this node began to stop in the meantime, this fails, and dropping the connection closes it.
-                self.with(node, |slot| slot.connection = Arc::downgrade(&new))?;
-                new
-            }
-        };
-        drop(connecting);
-        connection.feed(partition, offset)
+        if let Some(open) = known.filter(|connection| connection.is_open()) {
+            return Ok(open);
+        }
+        let new = self.connect(&to).await?;
+        // If this node began to stop in the meantime, this fails, and dropping the connection closes it.
+        self.with(node, |slot| slot.connection = Arc::downgrade(&new))?;
+        Ok(new)
     }
 
     async fn connect(&self, to: &NodeAddress) -> Result<Arc<FeedConnection>, String> {

@@ -9,6 +9,7 @@ use crate::{
     testing::{Sim, SimCluster, SimTasks, SimWorld},
     topic::{NodeId, Offset},
 };
+use futures::{FutureExt as _, StreamExt as _};
 use openraft_rt::AsyncRuntime as _;
 use std::{
     sync::{Arc, Mutex},
@@ -345,4 +346,24 @@ fn misplaced_or_corrupt_batches_are_refused() {
     assert!(result(vec![batch(u64::MAX - 1, 3)]).is_err(), "the offsets overflow");
     let damaged = FeedBatch { crc: 1, ..batch(7, 3) };
     assert!(result(vec![damaged]).is_err_and(|why| why.contains("checksum")));
+}
+
+/// A stream that is polled once and then left alone, as a reader does while it is busy with something else.
+#[test]
+fn idle_subscription_does_not_block_others() {
+    let sim = Sim::seed(21);
+    sim.run(async {
+        let (cluster, _, remote) = cluster_of_six(&sim).await;
+        cluster.append(TOPIC, 0, vec![NewRecord::new("first")]).await.unwrap();
+        let read = cluster.on(remote, async |log: Log<SimWorld>| {
+            let mut idle = Box::pin(log.subscribe(TOPIC, 0, 0).unwrap().into_stream());
+            assert!(idle.next().now_or_never().is_none(), "it has to connect first");
+            let mut other = log.subscribe(TOPIC, 0, 0).unwrap();
+            let records = SimTasks::timeout(Duration::from_secs(5), other.next()).await.expect("it is not blocked");
+            [records.unwrap(), idle.next().await.unwrap().unwrap()]
+        });
+        for records in read.await.expect("the node lives") {
+            assert_eq!(records[0].value, "first");
+        }
+    });
 }
