@@ -68,8 +68,9 @@ fn node_states<W: World>(controller: &Controller<W>) -> NodeStates {
     let host = &controller.host;
     let (me, vitals) = (host.node, &host.vitals);
     let is_connected = |node: &NodeId| *node == me || host.peers.is_connected(*node);
-    let others = vitals.peers_health().into_iter().filter(|(_, healthy)| *healthy).map(|(node, _)| node);
-    let own = vitals.own_condition().is_healthy().then_some(me);
+    let others = vitals.replicas(|_| true).into_iter();
+    let others = others.filter(|other| other.connected && other.condition.takes_replicas()).map(|other| other.node);
+    let own = vitals.own_condition().takes_replicas().then_some(me);
     NodeStates {
         connected: controller.members.ids().into_iter().filter(is_connected).collect(),
         healthy: others.chain(own).collect(),

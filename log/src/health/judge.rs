@@ -20,6 +20,11 @@ impl Condition {
     pub(crate) fn is_healthy(self) -> bool {
         self == Condition::default()
     }
+
+    /// Whether the node is fit to get further replicas. A follower does not need its clock.
+    pub(crate) fn takes_replicas(self) -> bool {
+        Condition { clock_wrong: false, ..self }.is_healthy()
+    }
 }
 
 /// A replica on another node, as this node sees it.
@@ -84,13 +89,13 @@ pub(crate) fn successor(me: Fitness, voters: &VoterSets, others: &[Replica]) -> 
     well.max_by_key(|other| (other.matched, std::cmp::Reverse(other.node))).map(|other| other.node)
 }
 
-/// Whether a node may ask for votes. An unhealthy node may not while another replica is healthy. After a long time
-/// without a leader it may: the logs of the others may be behind, so that only this node can be elected. It steps down
-/// once they have caught up.
-pub(crate) fn may_campaign(me: Condition, voters: &VoterSets, others: &[Replica], long_leaderless: bool) -> bool {
+/// Whether a node may ask for votes. An unhealthy node may not while another replica is healthy, unless it `is_needed`:
+/// perhaps only this node can be elected, for example because the logs of the others are behind. It steps down once
+/// another one can lead.
+pub(crate) fn may_campaign(me: Condition, voters: &VoterSets, others: &[Replica], is_needed: bool) -> bool {
     let better = others.iter().any(Replica::can_lead);
     let blocked = me.space != Space::Plenty || me.clock_wrong || me.writes_overdue && others_suffice(voters, others);
-    long_leaderless || !(better && blocked)
+    is_needed || !(better && blocked)
 }
 
 /// If the disks of so many voters are full that the rest is no majority, the first of these nodes. The leader, which is
@@ -147,8 +152,8 @@ mod tests {
         super::successor(me, &voters(others), others)
     }
 
-    fn may_campaign(me: Condition, others: &[Replica], long_leaderless: bool) -> bool {
-        super::may_campaign(me, &voters(others), others, long_leaderless)
+    fn may_campaign(me: Condition, others: &[Replica], is_needed: bool) -> bool {
+        super::may_campaign(me, &voters(others), others, is_needed)
     }
 
     fn full_majority(others: &[Replica]) -> Option<NodeId> {

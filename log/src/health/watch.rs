@@ -38,8 +38,8 @@ struct Watch<W: World> {
     announced: (Condition, InstantOf<W>),
     /// When each partition was last offered to another node.
     offered: BTreeMap<PartitionId, InstantOf<W>>,
-    /// Since when each partition has had no leader as far as this node knows. Kept only while this node is unhealthy.
-    leaderless: BTreeMap<PartitionId, InstantOf<W>>,
+    /// Since when this node has not led each partition. Kept only while this node is unhealthy.
+    following: BTreeMap<PartitionId, InstantOf<W>>,
     /// The partitions that were reported as halted.
     halted: BTreeSet<PartitionId>,
     /// Whether this node was unhealthy at the last check.
@@ -51,9 +51,9 @@ struct Watch<W: World> {
 /// Watches this node until it stops.
 pub(crate) async fn watch<W: World>(vitals: Arc<Vitals<W>>, peers: Arc<Peers<W>>, hosted: Arc<HostedPartitions<W>>) {
     let now = W::now();
-    let (announced, offered, leaderless) = ((Condition::default(), now), BTreeMap::new(), BTreeMap::new());
+    let (announced, offered, following) = ((Condition::default(), now), BTreeMap::new(), BTreeMap::new());
     let (halted, unhealthy, clock_sent) = (BTreeSet::new(), false, now);
-    let mut watch = Watch { vitals, peers, hosted, announced, offered, leaderless, halted, unhealthy, clock_sent };
+    let mut watch = Watch { vitals, peers, hosted, announced, offered, following, halted, unhealthy, clock_sent };
     loop {
         W::sleep(POLL_INTERVAL).await;
         let timeouts = watch.vitals.timeouts();
@@ -122,15 +122,16 @@ impl<W: World> Watch<W> {
             return;
         }
         if own.is_healthy() {
-            self.leaderless.clear();
+            self.following.clear();
         }
         let mut offers = 0;
         for partition in self.hosted.all() {
             // Learners neither vote nor get leadership.
             let voters = partition.voters();
             let mut others = self.vitals.replicas(|node| voters.contains(node));
-            let long_leaderless = self.is_long_leaderless(&partition);
-            partition.set_elections_enabled(may_campaign(own, &voters, &others, long_leaderless));
+            // A leader that has begun a transfer neither leads nor campaigns. If its successor fails, this node must.
+            let is_needed = self.is_long_leaderless(&partition) || partition.is_being_transferred();
+            partition.set_elections_enabled(may_campaign(own, &voters, &others, is_needed));
             if offers == MAX_OFFERS
                 || self.offered.get(&partition.id()).is_some_and(|when| when.elapsed() < OFFER_RETRY)
             {
@@ -155,16 +156,64 @@ impl<W: World> Watch<W> {
     }
 
     fn is_long_leaderless(&mut self, partition: &Partition<W>) -> bool {
-        let heard = partition.since_leader_heard().is_some_and(|ago| ago < LONG_LEADERLESS);
-        if heard || partition.leader_term().is_some() {
-            self.leaderless.remove(&partition.id());
+        if partition.leader_term().is_some() {
+            self.following.remove(&partition.id());
             return false;
         }
-        self.leaderless.entry(partition.id()).or_insert_with(W::now).elapsed() > LONG_LEADERLESS
+        let following = self.following.entry(partition.id()).or_insert_with(W::now).elapsed();
+        partition.since_leader_heard().map_or(following, |heard| heard.min(following)) > LONG_LEADERLESS
     }
 
     async fn offer(&self, partition: &Partition<W>, to: u64, me: Fitness) {
         tracing::warn!(partition = %partition.name(), to, space = ?me.space, stuck = me.stuck, stalled = me.stalled, clock_wrong = me.clock_wrong, "transferring leadership to a healthier node");
         partition.transfer_leadership(to).await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::{
+        Log, NewTopic,
+        testing::{Sim, SimCluster, SimWorld},
+    };
+    use std::time::Duration;
+
+    const SECOND: Duration = Duration::from_secs(1);
+
+    /// The leader transfers its leadership to a node that was just suspended. The third node has a wrong clock. Returns
+    /// the time until there is a new term. `is_announced`: the third node hears of the transfer.
+    fn time_without_leader(is_announced: bool) -> Duration {
+        let sim = Sim::seed(1);
+        sim.run(async {
+            let cluster = SimCluster::new(&sim, 3);
+            cluster.start().await;
+            let topic = cluster.create_topic(NewTopic::new("order", 1)).await.unwrap();
+            let [leader, target, third] = topic.partitions[0][..] else { panic!("three replicas") };
+            sim.set_clock_offset(third, 60_000_000);
+            sim.sleep(15 * SECOND).await;
+            assert_eq!(cluster.leader("order", 0), Some(leader));
+            let replica = cluster.log(leader).unwrap().partition("order", 0).unwrap();
+            let (term, began) = (replica.info().term, sim.elapsed());
+
+            cluster.pause(target);
+            if !is_announced {
+                sim.reset(leader, third);
+            }
+            let transfer = async move |log: Log<SimWorld>| {
+                log.partition("order", 0).unwrap().transfer_leadership(target).await;
+            };
+            cluster.on(leader, transfer).await.expect("the node lives");
+            while replica.info().term == term && sim.elapsed() < began + 60 * SECOND {
+                sim.sleep(SECOND / 100).await;
+            }
+            sim.elapsed() - began
+        })
+    }
+
+    #[test]
+    fn unhealthy_node_campaigns_after_a_failed_transfer() {
+        let (announced, unannounced) = (time_without_leader(true), time_without_leader(false));
+        assert!(announced < 2 * SECOND, "{announced:?}");
+        assert!((9 * SECOND..12 * SECOND).contains(&unannounced), "{unannounced:?}");
     }
 }

@@ -152,6 +152,12 @@ impl<W: World> Partition<W> {
         *lock(&self.leadership().transfer) = Some((from, to));
     }
 
+    /// Whether the current leader has announced a transfer.
+    pub(crate) fn is_being_transferred(&self) -> bool {
+        let transfer = *lock(&self.leadership().transfer);
+        transfer.is_some_and(|(from, _)| from == self.vote())
+    }
+
     /// Whether this vote request belongs to a transfer that the leader announced. Only then may it be granted during the leader's lease
     /// (R26).
     pub(crate) fn expects_transfer_vote(&self, request: Option<&pb::Vote>) -> bool {

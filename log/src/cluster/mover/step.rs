@@ -80,7 +80,6 @@ pub(super) fn next_step(view: &GroupView) -> Step {
         if newest.contains(&view.me) {
             return view.append(vec![newest.clone()]);
         }
-        let no_leader = || Step::Wait("none of the new replicas is fit to lead".into());
         return view.successor(newest).map_or_else(no_leader, Step::HandOver);
     }
     let members: BTreeSet<NodeId> = planned.iter().chain(&view.plan.learners).copied().collect();
@@ -107,11 +106,19 @@ pub(super) fn next_step(view: &GroupView) -> Step {
     if 2 * ready <= planned.len() {
         return planned.iter().find_map(|node| view.trouble(*node)).map_or(Step::Copy, Step::Wait);
     }
+    if !planned.contains(&view.me) && view.successor(&planned).is_none() {
+        return no_leader();
+    }
     let staying: BTreeSet<NodeId> = newest.intersection(&planned).copied().collect();
     match view.successor(&staying) {
         Some(to) if !planned.contains(&view.me) => Step::HandOver(to),
         _ => view.append(vec![newest.clone(), planned]),
     }
+}
+
+/// The leader has to go, but no other replica can take over.
+fn no_leader() -> Step {
+    Step::Wait("none of the new replicas is fit to lead: check their disks and clocks".into())
 }
 
 impl GroupView {

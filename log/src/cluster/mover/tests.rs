@@ -198,3 +198,18 @@ fn move_is_completed_by_next_leader() {
         });
     }
 }
+
+#[test]
+fn node_with_wrong_clock_gets_a_replica() {
+    let sim = Sim::seed(36);
+    sim.run(async {
+        let (cluster, replicas, spare) = start(&sim, 3, 10).await;
+        sim.set_clock_offset(spare, 60_000_000);
+        sim.sleep(Duration::from_secs(3)).await;
+        assert!(!cluster.on(spare, async |log: Log<SimWorld>| log.trusts_clock()).await.expect("the node lives"));
+        let altered = cluster.on(replicas[0], async |log: Log<SimWorld>| log.set_replication("order", 4).await);
+        altered.await.expect("the node lives").unwrap();
+        sim.sleep(Duration::from_secs(5)).await;
+        assert_eq!(count(&cluster, spare, 10).await, 10);
+    });
+}

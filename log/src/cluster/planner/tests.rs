@@ -182,7 +182,7 @@ fn partition_waits_for_moves_of_others_or_an_unhealthy_node() {
     assert!(waiting.len() == on_leaving - 2 && waiting.values().all(|why| why == "other partitions move first"));
     nodes.healthy.clear();
     let waiting = wait_reasons(&map, &nodes);
-    let has_problem = |why: &String| why.ends_with("has a problem with its disk or its clock");
+    let has_problem = |why: &String| why.ends_with("has a slow or full disk");
     assert!(waiting.len() == on_leaving && waiting.values().all(has_problem), "{waiting:?}");
 }
 

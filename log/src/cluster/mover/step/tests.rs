@@ -113,7 +113,9 @@ fn single_replica_moves_with_its_leadership() {
     assert_eq!(next_step(&group(&[&[1]], &[2], &[2])), appends(&joint, &[1, 2]), "no voter stays");
     assert_eq!(next_step(&group(&joint, &[], &[2])), Step::HandOver(2));
     let unfit = Follower { is_healthy: false, ..READY };
-    assert_eq!(next_step(&group(&joint, &[], &[2]).with(2, unfit)), waits("none of the new replicas is fit to lead"));
+    let no_leader = waits("none of the new replicas is fit to lead: check their disks and clocks");
+    assert_eq!(next_step(&group(&[&[1]], &[2], &[2]).with(2, unfit)), no_leader, "the change does not begin");
+    assert_eq!(next_step(&group(&joint, &[], &[2]).with(2, unfit)), no_leader);
     assert_eq!(next_step(&group(&joint, &[], &[2]).led_by(2)), appends(&[&[2]], &[2]));
 }
 

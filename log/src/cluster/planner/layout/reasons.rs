@@ -55,10 +55,6 @@ impl Layout<'_> {
 
     /// Why a node that is not healthy cannot take replicas.
     fn trouble(&self, node: NodeId) -> &'static str {
-        if self.nodes.connected.contains(&node) {
-            "has a problem with its disk or its clock"
-        } else {
-            "does not answer"
-        }
+        if self.nodes.connected.contains(&node) { "has a slow or full disk" } else { "does not answer" }
     }
 }
