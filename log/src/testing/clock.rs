@@ -62,6 +62,13 @@ impl SimClock {
         self.offset_micros.store(micros, Ordering::Relaxed);
     }
 
+    /// Sets the wall clock to virtual time.
+    pub(super) fn synchronize(&self) {
+        let now = virtual_nanos();
+        let local = lock(&self.oscillator).local_at(now);
+        self.set_offset((now / 1000) as i64 - (local / 1000) as i64);
+    }
+
     /// Sets the rate: `permille` local nanoseconds pass in 1000 virtual ones.
     pub(super) fn set_rate(&self, permille: u64) {
         assert!(permille > 0, "the rate of a clock must be above 0: a stopped clock never wakes a task");

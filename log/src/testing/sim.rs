@@ -264,6 +264,11 @@ impl Sim {
         self.universe().clock(node).set_offset(micros);
     }
 
+    /// Corrects the node's wall clock, as NTP does. Also removes the error that another rate has left.
+    pub fn synchronize_clock(&self, node: NodeId) {
+        self.universe().clock(node).synchronize();
+    }
+
     /// Makes the node's monotonic and wall clocks run faster or slower than virtual time: `permille` local nanoseconds
     /// pass in 1000 virtual ones. Disk and network delays stay in virtual time.
     ///

@@ -1,6 +1,7 @@
 //! Changes the cluster while its clients work and faults happen: nodes join and leave, and topics get more or fewer
 //! replicas. At the end every partition must be where it belongs.
 use super::{plan::ClusterChange, run::Run, tally::Event};
+use crate::sim::describe_moves;
 use corduroy_log::{
     Log,
     log::{Member, MemberState},
@@ -73,6 +74,10 @@ async fn advance(run: &Run, change: ClusterChange) -> bool {
 
 /// Waits until all changes are complete and no partition has to move any more.
 pub(super) async fn finish(run: &Run, changes: &[ClusterChange]) -> Result<(), String> {
+    if !changes.is_empty() {
+        // A leader does not hand over to a node with a wrong clock.
+        run.nodes().into_iter().for_each(|node| run.sim().synchronize_clock(node));
+    }
     let deadline = run.sim().elapsed() + TIMEOUT;
     loop {
         let (tally, logs) = (run.tally(), run.shop.logs());
@@ -82,7 +87,8 @@ pub(super) async fn finish(run: &Run, changes: &[ClusterChange]) -> Result<(), S
             return Ok(());
         }
         if run.sim().elapsed() > deadline {
-            return Err(format!("{made} of the changes {changes:?} are complete, and partitions still have to move"));
+            let moves = describe_moves(logs);
+            return Err(format!("only {made} of the changes {changes:?} are complete{moves}"));
         }
         run.sim().sleep(POLL_INTERVAL).await;
     }

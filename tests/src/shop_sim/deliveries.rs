@@ -47,7 +47,7 @@ struct Deliveries {
 
 /// Waits until every event is settled, and compares this with the answers of the receivers.
 pub(super) async fn judge(run: &Run, receivers: &Receivers) {
-    let deadline = run.sim().elapsed() + Duration::from_secs(60);
+    let (mut delivered, mut progressed) = (0, run.sim().elapsed());
     let deliveries = loop {
         receivers.repair_and_redrive(run).await;
         run.sim().sleep(Duration::from_secs(2)).await;
@@ -56,7 +56,12 @@ pub(super) async fn judge(run: &Run, receivers: &Receivers) {
             Err(wrong) => return run.fail(wrong),
         };
         let Some(open) = deliveries.open() else { break deliveries };
-        if run.sim().elapsed() > deadline {
+        // One receiver pauses every fifty events until the next round, so a long backlog takes many rounds.
+        let now_delivered = deliveries.of(DeliveryState::Delivered).count();
+        if now_delivered > delivered {
+            (delivered, progressed) = (now_delivered, run.sim().elapsed());
+        }
+        if run.sim().elapsed() > progressed + Duration::from_secs(60) {
             return run.fail(format_args!("{open} (INV-35)"));
         }
     };

@@ -41,7 +41,7 @@ pub(super) async fn propose(run: &Run, topic: &'static str, partition: u32) -> R
         if fenced > 0 {
             return Ok(());
         }
-        // The leader may not have written a batch yet, or may have just been deposed.
+        // The leader may have just been deposed.
         run.sim().sleep(std::time::Duration::from_millis(50)).await;
     }
     Ok(())
@@ -85,7 +85,9 @@ fn stale_batches(decided: &[CommandBatch], term: Term, next: u64) -> Vec<Command
     // A batch with sources is fenced by these, too. One without sources is only fenced by its number.
     let again =
         of_this_term().filter(|batch| batch.sources.is_empty()).chain(of_this_term()).take(BATCHES_OF_A_KIND).cloned();
-    let behind_a_gap = of_this_term().take(1).map(|batch| CommandBatch { sequence: next + GAP, ..batch.clone() });
+    // An idle leader has written no batch that could be repeated.
+    let last = of_this_term().next().cloned().unwrap_or_else(|| CommandBatch { term, ..CommandBatch::default() });
+    let behind_a_gap = [CommandBatch { sequence: next + GAP, ..last }];
     let of_before = decided.iter().filter(|batch| batch.term < term);
     let of_before =
         of_before.filter(|batch| (next..next + 2 * BATCHES_OF_A_KIND as u64).contains(&batch.sequence)).cloned();

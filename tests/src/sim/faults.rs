@@ -65,7 +65,10 @@ pub(super) async fn inflict(run: Arc<Run>, fault: Fault) {
     counts.ineffective += u64::from(effects == 0 && expected);
     // Damage is permanent.
     if !fault.kind.is_damage() || effects == 0 {
-        state.windows[window].1 = ended + AFTERMATH;
+        // The last slow sync may have just begun.
+        let last_sync =
+            if fault.kind == FaultKind::SlowDisk { Duration::from_millis(fault.detail) } else { Duration::ZERO };
+        state.windows[window].1 = ended + last_sync + AFTERMATH;
     }
     for victim in victims.into_iter().filter(|_| fault.kind.is_exclusive()) {
         state.busy.remove(&victim);

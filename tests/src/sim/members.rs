@@ -13,7 +13,7 @@ use super::{
 use corduroy_log::{
     Log, LogError, Partition,
     log::MemberState,
-    testing::{Probe, SimTasks, SimWorld, StartError},
+    testing::{Probe, SimCluster, SimTasks, SimWorld, StartError},
     topic::{NodeId, PartitionId},
     world::Halt,
 };
@@ -224,12 +224,15 @@ pub(super) async fn finish(run: &Arc<Run>, watch: &mut Watch) -> CheckResult {
         let started = run.cluster.restart(machine).await.map(drop);
         run.sim().trace(format_args!("the node of machine {machine} has left, and is started: {started:?}"));
     }
+    // A leader does not hand over to a node with a wrong clock.
+    run.machines().into_iter().for_each(|machine| run.sim().synchronize_clock(machine));
     let deadline = run.now() + MOVE_TIMEOUT;
     let mut still_since = None;
     loop {
         match find_unfinished(run) {
             Some(what) if run.now() > deadline => {
-                let what = format_args!("after {MOVE_TIMEOUT:?} without faults: {what}");
+                let moves = describe_moves(&run.cluster);
+                let what = format_args!("after {MOVE_TIMEOUT:?} without faults: {what}{moves}");
                 return Err(Violation::new(Invariant::Members, what));
             }
             Some(_) => still_since = None,
@@ -240,6 +243,14 @@ pub(super) async fn finish(run: &Arc<Run>, watch: &mut Watch) -> CheckResult {
             advance(run, watch).await?;
         }
     }
+}
+
+/// A line for each unfinished move, as each running node reports it.
+pub(crate) fn describe_moves(cluster: &SimCluster) -> String {
+    let logs = cluster.running().into_iter().filter_map(|machine| cluster.log(machine));
+    let lines =
+        logs.flat_map(|log| log.moves().into_iter().map(move |found| format!("\n  node {}: {found:?}", log.node())));
+    lines.collect()
 }
 
 /// Finds a change that is not complete. `None`: the members are those that joined and did not leave, and each has the

@@ -58,6 +58,7 @@ mod tests;
 
 pub use changes::{MemberChange, MemberChangeKind};
 pub use kind::FaultKind;
+pub(crate) use members::describe_moves;
 pub use plan::{Fault, NonCoreState, Operation, OperationKind, Plan, Victim};
 pub use settings::{Bug, Settings};
 pub use shrink::shrink;

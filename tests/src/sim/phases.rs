@@ -5,6 +5,7 @@ use super::{
     plan::{NonCoreState, Plan, SAFETY},
     run::{Run, TOPIC},
     tally::Event,
+    verdict::TIME_FOR_CHECKPOINTS,
     violation::{CheckResult, Invariant, Violation},
     watch::Watch,
 };
@@ -218,7 +219,14 @@ pub(super) async fn settle(run: &Arc<Run>, watch: &mut Watch) -> CheckResult {
     let (damaged, well): (Vec<_>, Vec<_>) = run.machines().into_iter().partition(|node| run.state().is_damaged(*node));
     let agree = || missing_node(run, &well).or_else(|| find_difference(run, &well));
     wait_until(run, watch, SETTLES, "all replicas must agree", agree).await?;
-    count_checkpoints(run, &well);
+    // Perhaps no process has lived long enough for a checkpoint yet.
+    let interval = run.settings.timing.checkpoint_interval;
+    let deadline = run.now() + if interval <= TIME_FOR_CHECKPOINTS { 2 * TIME_FOR_CHECKPOINTS } else { Duration::ZERO };
+    while count_checkpoints(run, &well) == 0 && run.now() < deadline {
+        sim.sleep(Duration::from_secs(1)).await;
+    }
+    let checkpoints = count_checkpoints(run, &well);
+    run.state().tally.note(Event::Checkpoint, checkpoints);
     sim.trace("the last power cut");
     for node in run.machines() {
         cluster.power_cut(node);
@@ -249,12 +257,10 @@ fn find_unopened(run: &Run, node: NodeId) -> Option<String> {
 }
 
 /// Counts the checkpoints that the next start can use.
-fn count_checkpoints(run: &Run, nodes: &[NodeId]) {
+fn count_checkpoints(run: &Run, nodes: &[NodeId]) -> u64 {
     let is_checkpoint = |path: &Path| path.extension().is_some_and(|extension| extension == "ckpt");
-    for node in nodes {
-        let found = run.sim().durable_image(*node).files().filter(|(path, _)| is_checkpoint(path)).count();
-        run.state().tally.note(Event::Checkpoint, found as u64);
-    }
+    let on = |node: &NodeId| run.sim().durable_image(*node).files().filter(|(path, _)| is_checkpoint(path)).count();
+    nodes.iter().map(on).sum::<usize>() as u64
 }
 
 fn missing_node(run: &Run, nodes: &[NodeId]) -> Option<String> {

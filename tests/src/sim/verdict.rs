@@ -13,7 +13,7 @@ use corduroy_log::{Consistency, Log, LogError, testing::SimWorld};
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 /// A cluster with at most this checkpoint interval must take checkpoints.
-const TIME_FOR_CHECKPOINTS: Duration = Duration::from_secs(10);
+pub(super) const TIME_FOR_CHECKPOINTS: Duration = Duration::from_secs(10);
 
 /// Reads the log of every replica. A damaged replica may lack records, but must not have wrong ones.
 pub(super) async fn dump(run: &Arc<Run>) -> Result<FinalLogs, Violation> {
