@@ -10,7 +10,7 @@ use super::{CLUSTER_TOPIC, ClusterMap, HostedPartitions, Map, Members};
 use crate::{
     config::{Config, NodeAddress},
     log::Appender,
-    partition::{FoldOptions, NodeContext, Partition},
+    partition::{FoldOptions, Machine, MachineFactory, NodeContext, Partition},
     topic::{Format, NodeId, Offset, PartitionId},
     wal::Identity,
     world::{Disk, Halt, World},
@@ -138,7 +138,7 @@ impl<W: World> Controller<W> {
     ///
     /// # Errors
     /// The reason for which the node must halt.
-    pub(crate) async fn run(self: Arc<Self>) -> Result<Infallible, Halt> {
+    pub(crate) async fn run(self: Arc<Self>, machines: MachineFactory) -> Result<Infallible, Halt> {
         if !self.data().identity.joined {
             // The cluster has given a free id to a node that joins it later.
             if !self.members.has_joined() {
@@ -151,7 +151,7 @@ impl<W: World> Controller<W> {
         self.set_step("recovering the cluster map");
         let (order, founders) = (self.members.active(), self.members.founders().to_vec());
         let plan = Plan { topic: CLUSTER_TOPIC.into(), order, founders, options: FoldOptions::default() };
-        self.open(PartitionId::CLUSTER, plan).await?;
+        self.open(PartitionId::CLUSTER, plan, Some(self.map.machine::<W>())).await?;
         self.announce_opened();
         drop(W::spawn(self.clone().register()));
         drop(W::spawn(self.clone().raise_format()));
@@ -172,7 +172,7 @@ impl<W: World> Controller<W> {
                 // build.
                 continue;
             }
-            self.reconcile(plans).await?;
+            self.reconcile(plans, &machines).await?;
             self.remove_deleted().await;
             if self.is_registered(&self.map.get()) {
                 self.set_step(RUNNING);
@@ -209,7 +209,7 @@ impl<W: World> Controller<W> {
         }
     }
 
-    async fn reconcile(&self, plans: Plans) -> Result<(), Halt> {
+    async fn reconcile(&self, plans: Plans, machines: &MachineFactory) -> Result<(), Halt> {
         for partition in self.hosted.all() {
             let id = partition.id();
             match plans.get(&id) {
@@ -227,7 +227,8 @@ impl<W: World> Controller<W> {
         let mut opened = false;
         for (id, plan) in plans {
             if self.hosted.partition(id).is_none() {
-                self.open(id, plan).await?;
+                let machine = machines.make(&plan.topic, id);
+                self.open(id, plan, machine).await?;
                 opened = true;
             }
         }
@@ -255,11 +256,8 @@ impl<W: World> Controller<W> {
         self.host.checkpoints.forget(is_deleted).await;
     }
 
-    async fn open(&self, id: PartitionId, Plan { topic, order, founders, options }: Plan) -> Result<(), Halt> {
-        let machine = match id {
-            PartitionId::CLUSTER => Some(self.map.machine::<W>()),
-            _ => self.host.machines.make(&topic, id),
-        };
+    async fn open(&self, id: PartitionId, plan: Plan, machine: Option<Box<dyn Machine>>) -> Result<(), Halt> {
+        let Plan { topic, order, founders, options } = plan;
         let partition = Partition::open(self.host.clone(), id, topic, order, options, machine).await?;
         tracing::info!(partition = %partition.name(), restored = ?partition.restored(), applied = partition.applied_offset(), replayed = partition.replayed(), "opened");
         let is_founder = founders.contains(&self.host.node);

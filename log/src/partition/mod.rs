@@ -81,7 +81,6 @@ pub(crate) struct NodeContext<W: World> {
     /// Limits the bytes per second sent to new replicas, over all partitions.
     pub copy_limit: Arc<CopyLimit<W>>,
     pub vitals: Arc<Vitals<W>>,
-    pub machines: MachineFactory,
 }
 
 /// This node's replica of a partition. Clones share it.

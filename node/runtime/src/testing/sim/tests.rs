@@ -1,4 +1,4 @@
-//! Partitions of a service that move between nodes while commands arrive.
+//! Partitions of a service that move between nodes while commands arrive, and nodes that end.
 use super::{Sim, SimServices};
 use crate::{
     client::Services,
@@ -10,7 +10,7 @@ use corduroy_log::{
     topic::NodeId,
 };
 use futures::future::join_all;
-use std::{cell::Cell, time::Duration};
+use std::{cell::Cell, sync::Arc, time::Duration};
 
 const SECOND: Duration = Duration::from_secs(1);
 const MS: Duration = Duration::from_millis(1);
@@ -127,5 +127,18 @@ fn replica_is_freed_when_it_moves_away_and_complete_when_it_returns() {
         for node in cluster.logs().running() {
             assert_eq!(cluster.aggregates::<Counter>(node).await["a"], 3, "node {node}");
         }
+    });
+}
+
+/// The log calls the services, and the services use the log. That must not keep both alive.
+#[test]
+fn services_are_freed_when_their_node_ends() {
+    Sim::seed(1).run(async |sim| {
+        let cluster = sim.cluster(1, |node| node.service(Counter)).await;
+        count(&cluster).await;
+        let service = Arc::downgrade(cluster.registry(1).unwrap().host(Counter::NAME).unwrap());
+        cluster.restart(1).await;
+        assert_eq!(count(&cluster).await, 2);
+        assert_eq!(service.strong_count(), 0);
     });
 }
