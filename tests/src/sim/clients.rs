@@ -34,6 +34,8 @@ pub(super) struct Client {
     /// The last known offset of each key's last record, by partition and key number.
     pub(super) keys: BTreeMap<(u32, u64), Option<u64>>,
     pub(super) cursors: BTreeMap<u32, CursorRecord>,
+    /// Nodes to which [`Client::append`] sends nothing.
+    pub(super) avoided: Vec<NodeId>,
 }
 
 impl Client {
@@ -46,6 +48,7 @@ impl Client {
             producers: BTreeMap::new(),
             keys: BTreeMap::new(),
             cursors: BTreeMap::new(),
+            avoided: Vec::new(),
         }
     }
 
@@ -109,6 +112,10 @@ impl Client {
         let route = (topic.to_owned(), partition);
         let mut target = *self.routes.get(&route).unwrap_or(&nodes[self.session.0 as usize % nodes.len()]);
         for attempt in 0..ATTEMPTS as usize {
+            if self.avoided.contains(&target) {
+                let mut others = nodes.iter().filter(|node| !self.avoided.contains(node)).cycle();
+                target = *others.nth(attempt).expect("not all nodes are avoided");
+            }
             let sent: Vec<(RecordId, NewRecord)> = (0..records).map(|_| self.record(bytes)).collect();
             let start = self.run.moment();
             let (name, values) = (topic.to_owned(), sent.iter().map(|(_, record)| record.clone()).collect());

@@ -111,10 +111,12 @@ pub(super) async fn liveness(run: &Arc<Run>, plan: &Plan, watch: &mut Watch) -> 
     };
     wait_until(run, watch, RECOVERS, "a majority is healed, so every partition must be led", led).await?;
     let mut client = Client::new(run, u32::MAX);
+    // Two calls to a suspended node would use up all the time. Finding the leader is not tested here.
+    if plan.outside == NonCoreState::Paused {
+        client.avoided = outside;
+    }
     for (name, topic, partition) in &partitions {
         let deadline = healed + RECOVERY;
-        // The client starts at the leader, because a suspended node would use up its timeout. Finding the leader is not
-        // tested here.
         if let Some(leader) = cluster.leader(name, *partition) {
             client.set_route(name, *partition, leader);
         }
