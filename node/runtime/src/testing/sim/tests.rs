@@ -136,7 +136,10 @@ fn services_are_freed_when_their_node_ends() {
     Sim::seed(1).run(async |sim| {
         let cluster = sim.cluster(1, |node| node.service(Counter)).await;
         count(&cluster).await;
-        let service = Arc::downgrade(cluster.registry(1).unwrap().host(Counter::NAME).unwrap());
+        let service = {
+            let registry = cluster.registry(1).expect("node 1 runs");
+            Arc::downgrade(registry.host(Counter::NAME).expect("node 1 has the service"))
+        };
         cluster.restart(1).await;
         assert_eq!(count(&cluster).await, 2);
         assert_eq!(service.strong_count(), 0);
