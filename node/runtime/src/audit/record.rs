@@ -87,7 +87,8 @@ mod tests {
 
         let mut changed = chain();
         let text = String::from_utf8(changed[1].clone()).expect("JSON");
-        changed[1] = text.replace("ada", "eve").into_bytes();
+        // With the quotes, because a hash in hexadecimal may contain these letters.
+        changed[1] = text.replace(r#""ada""#, r#""eve""#).into_bytes();
         assert_eq!(check(&changed), Err(2), "the record after the changed one");
         changed[1] = b"no JSON".to_vec();
         assert_eq!(check(&changed), Err(1));
