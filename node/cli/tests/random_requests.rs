@@ -113,7 +113,12 @@ async fn send(callers: &HttpClient, node: usize, route: &Route<'_>, request: Req
         return (true, documented.is_null().then(|| format!("{sent}: {} is not in the document", parts.status)));
     }
     let body = to_bytes(body, usize::MAX).await.unwrap();
-    let is_problem = parts.headers.get("content-type").is_some_and(|kind| kind == "application/problem+json");
+    let media = parts.headers.get("content-type").and_then(|media| media.to_str().ok()?.split(';').next());
+    let is_problem = media == Some("application/problem+json");
+    if !is_problem && media.is_some_and(|media| !documented["content"][media].is_null()) {
+        // During an election `/readyz` answers 503 with its checks, as the document says.
+        return (false, None);
+    }
     let kind = is_problem.then(|| serde_json::from_slice::<Value>(&body).ok()).flatten();
     let kind = kind.map_or(Value::Null, |problem| problem["type"].clone());
     let named = &documented["content"]["application/problem+json"]["schema"]["properties"]["type"]["enum"];
@@ -121,8 +126,8 @@ async fn send(callers: &HttpClient, node: usize, route: &Route<'_>, request: Req
     (false, (!is_named).then(|| format!("{sent}: {} {} not in {named}", parts.status, String::from_utf8_lossy(&body))))
 }
 
-/// A51: every request gets a response, none is an internal error, and every error is a problem that the document lists
-/// for the route.
+/// A51: every request gets a response, none is an internal error, and every error is one that the document lists for the
+/// route.
 #[tokio::test(flavor = "multi_thread")]
 async fn random_requests_get_only_documented_errors() {
     let mut cluster = Cluster::shop("");
