@@ -219,6 +219,36 @@ fn command_is_sent_again_when_next_leader_is_elected_late() {
     assert!(late > 0, "no command was in flight when a leader died");
 }
 
+/// A leader dies, and its followers cannot reach each other for a while. The caller reaches both, so it waits for their
+/// election, but not for ever.
+#[test]
+fn commands_and_reads_wait_for_a_slow_election() {
+    for (election, is_in_time) in [(3 * SECOND, true), (10 * SECOND, false)] {
+        Sim::seed(1).run(async |sim| {
+            let shop = sim.cluster_with(4, |node| node.service(Till), |_| {}).await;
+            let (leader, followers, caller) = roles_of_nodes(&shop).await;
+            sim.world().cut(followers[0], followers[1]);
+            shop.kill(leader);
+            sim.sleep(100 * MS).await;
+            let id = shop.id();
+            let asked = shop.on(caller, async move |services: Services<SimWorld>| {
+                let (pay, options) = (Pay { amount: 1 }, CommandOptions::new(id));
+                let paid = services.command::<Till>("till-1", &pay, &options);
+                futures::join!(paid, services.get::<Till>("till-1", Consistency::Linearizable))
+            });
+            let healed = async {
+                sim.sleep(election).await;
+                sim.world().heal(followers[0], followers[1]);
+            };
+            let (paid, read) = futures::join!(asked, healed).0.unwrap();
+            match is_in_time {
+                true => assert!(paid.is_ok() && read.is_ok(), "{paid:?}, {read:?}"),
+                false => assert!(matches!(paid, Err(CommandError::NoQuorum(_))) && read.is_err(), "{paid:?}, {read:?}"),
+            }
+        });
+    }
+}
+
 /// Commands wait at a leader that cannot reach its followers. By the time it refuses them, these have a new leader, or
 /// elect one soon.
 #[test]

@@ -1,5 +1,5 @@
 //! Sends commands to the leader of a partition.
-use super::{QUORUM_TIMEOUT, Services, target::TargetSelector};
+use super::{ELECTION_TIMEOUT, QUORUM_TIMEOUT, Services, target::TargetSelector};
 use crate::{
     config::ServiceConfig,
     service::{Refusal, Service, Ticket, partition_of},
@@ -198,10 +198,12 @@ impl<W: World> Services<W> {
         // The error if no attempt was executed.
         let failure = loop {
             let left = options.timeout.saturating_sub(began.elapsed());
-            // An unknown outcome is worth more attempts while a majority is reachable: it will elect a leader, which
-            // knows the outcome.
-            let gives_up = || unknown.is_none() || !self.reaches_majority(service, partition);
-            let is_last_round = unaccepted.elapsed() >= QUORUM_TIMEOUT && gives_up();
+            // A reachable majority will elect a leader. That does not help with full disks. An unknown outcome is worth
+            // all the time that is left, because the next leader knows it.
+            let waited = unaccepted.elapsed();
+            let needs_leader = unknown.is_some() || (full.is_none() && waited < ELECTION_TIMEOUT);
+            let is_last_round =
+                waited >= QUORUM_TIMEOUT && !(needs_leader && self.reaches_majority(service, partition));
             let next = self.registry.log().and_then(|log| selector.next(log, service, partition, is_last_round));
             let node = match next {
                 Ok(Some(node)) if !left.is_zero() => node,
@@ -281,14 +283,5 @@ impl<W: World> Services<W> {
             Some(why) => CommandError::Unknown(with_partition(service, partition, why)),
             None => failure,
         })
-    }
-
-    /// Whether this node is connected to a majority of the replicas of a partition.
-    fn reaches_majority(&self, service: &str, partition: u32) -> bool {
-        let Ok(log) = self.registry.log() else { return false };
-        let Ok((_, replicas)) = log.leader_and_replicas(service, partition) else { return false };
-        let away = log.disconnected_peers();
-        let reached = replicas.iter().filter(|replica| away.iter().all(|(node, _)| node != *replica)).count();
-        reached > replicas.len() / 2
     }
 }

@@ -25,6 +25,9 @@ use std::{fmt, time::Duration};
 
 /// How long to retry while no node accepts a call. Then a command fails with `NoQuorum` or `Unknown`.
 const QUORUM_TIMEOUT: Duration = Duration::from_millis(1500);
+/// How long to retry instead while a majority of the replicas is connected. It will elect a leader, but busy machines
+/// may need several rounds for that.
+const ELECTION_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A client for the services of a cluster, inside one of its nodes. Clones are cheap and equivalent.
 pub struct Services<W: World> {
@@ -75,6 +78,15 @@ impl<W: World> Services<W> {
     /// [`LogError::Unavailable`] while the node starts.
     pub fn log(&self) -> Result<&Log<W>, LogError> {
         self.registry.log()
+    }
+
+    /// Whether this node is connected to a majority of the replicas of a partition.
+    fn reaches_majority(&self, service: &str, partition: u32) -> bool {
+        let Ok(log) = self.registry.log() else { return false };
+        let Ok((_, replicas)) = log.leader_and_replicas(service, partition) else { return false };
+        let away = log.disconnected_peers();
+        let reached = replicas.iter().filter(|replica| away.iter().all(|(node, _)| node != *replica)).count();
+        reached > replicas.len() / 2
     }
 
     /// Calls a node, or handles the call here if it is this node. Boxed because callers are futures that are deeply

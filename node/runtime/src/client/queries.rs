@@ -1,5 +1,5 @@
 //! Sends queries to the replicas of a partition.
-use super::{QUORUM_TIMEOUT, Services, target::TargetSelector};
+use super::{ELECTION_TIMEOUT, QUORUM_TIMEOUT, Services, target::TargetSelector};
 use crate::service::{At, Service, partition_of};
 use corduroy_log::{
     Consistency, LogError,
@@ -110,6 +110,7 @@ impl<W: World> Services<W> {
         what: query_call::What,
         consistency: Consistency,
     ) -> Result<QueryResult<pb::QueryAnswer>, LogError> {
+        let is_linearizable = matches!(consistency, Consistency::Linearizable);
         let consistency = match consistency {
             Consistency::Linearizable => query_call::Consistency::Linearizable(true),
             Consistency::Stale => query_call::Consistency::Stale(true),
@@ -120,7 +121,10 @@ impl<W: World> Services<W> {
         let mut why = String::from("no node was called");
         let mut selector = TargetSelector::local_first();
         loop {
-            let is_last_round = began.elapsed() >= QUORUM_TIMEOUT;
+            let waited = began.elapsed();
+            let needs_leader = is_linearizable && waited < ELECTION_TIMEOUT;
+            let is_last_round =
+                waited >= QUORUM_TIMEOUT && !(needs_leader && self.reaches_majority(service, partition));
             let next = self.registry.log().and_then(|log| selector.next(log, service, partition, is_last_round))?;
             let Some(node) = next else {
                 return Err(LogError::Unavailable(format!("{service}/{partition}: {why}")));
