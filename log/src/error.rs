@@ -93,7 +93,7 @@ pub enum LogError {
         current: u32,
     },
     /// The partition has these records already, but no longer knows their offsets, because the append is more than 128
-    /// appends ago.
+    /// appends ago, or was trimmed.
     #[error("{partition} has record {sequence} of producer {producer} already, but no longer knows its offset")]
     AlreadyAppended {
         /// `topic/partition`.
@@ -185,6 +185,14 @@ pub enum LogError {
         offset: Offset,
         /// The end of the partition: the first offset without a record.
         end: Offset,
+    },
+    /// The records at the offset were deleted, as the retention of the topic allows. Continue at `start`.
+    #[error("{partition} begins at offset {start}: earlier records are no longer kept")]
+    Trimmed {
+        /// `topic/partition`.
+        partition: String,
+        /// The first offset that is kept.
+        start: Offset,
     },
     /// The request is invalid, for the reason given.
     #[error("{0}")]

@@ -31,6 +31,7 @@ pub mod error;
 pub mod log;
 pub mod producer;
 pub mod record;
+mod retention;
 pub mod topic;
 
 pub mod partition;
@@ -79,6 +80,7 @@ pub use partition::{
 pub use producer::{ProducerId, ProducerStamp};
 pub use record::{Header, NewRecord, Record, partition_for_key};
 pub use refusals::RefusedConnections;
+pub use retention::Retention;
 
 /// The log in the real world: files, TCP connections and tokio.
 pub type RealLog = Log<world::real::RealWorld>;

@@ -6,13 +6,19 @@ use crate::{
     batch::Batch,
     cluster::{CLUSTER_TOPIC, Map, cluster_events},
     error::{LogError, OpenError},
-    partition::fold::{Fold, FoldOptions},
+    partition::{
+        Owner, checkpoint,
+        fold::{Fold, FoldOptions},
+    },
     raft::ApplyResult,
     record::Record,
     topic::PartitionId,
-    wal::{EntryKind, OfflinePartition, OfflineWal, read_offline},
+    wal::{EntryKind, Identity, OfflinePartition, OfflineWal, read_offline},
     world::Disk,
 };
+use bytes::Bytes;
+use corduroy_proto::v1 as pb;
+use prost::Message as _;
 use std::{collections::VecDeque, fmt, path::Path};
 
 /// Bytes of entries read at once.
@@ -27,7 +33,7 @@ pub enum DumpEnd {
     Written,
 }
 
-/// The records of one partition, in offset order. Ends after the first error.
+/// The records of one partition that this node still has, in offset order, even if they are trimmed. Ends after the first error.
 pub struct Dump<D: Disk> {
     wal: OfflineWal<D>,
     partition: PartitionId,
@@ -63,36 +69,47 @@ pub enum DumpError {
 /// # Errors
 /// [`OpenError::Locked`] while the node runs, and any other error of a recovery. [`LogError::UnknownTopic`],
 /// [`LogError::PartitionOutOfRange`] and [`LogError::NotHosted`] according to the cluster map in the directory.
-/// [`LogError::Unavailable`] if the start of the partition's log, or of the map's, was purged: offsets are counted from
-/// there.
+/// [`LogError::Unavailable`] if the base of the partition's log, or of the map's, cannot be read.
 pub fn dump<D: Disk>(disk: &D, dir: &Path, topic: &str, partition: u32, upto: DumpEnd) -> Result<Dump<D>, DumpError> {
     let wal = read_offline(disk, dir)?;
-    let (partition, options) = locate(&wal, topic, partition)?;
+    let (partition, options) = locate(&wal, (disk, dir), topic, partition)?;
     let name = format!("{topic}/{}", partition.partition());
-    let found = find_partition(&wal, partition, &name)?;
+    let found = find_partition(&wal, partition);
     let next_index = |last: Option<crate::topic::LogId>| last.map_or(0, |id| id.index + 1);
     let written = next_index(found.and_then(|found| found.last));
     let committed = next_index(found.and_then(|found| found.committed)).min(written);
-    let end_index = if upto == DumpEnd::Committed { committed } else { written };
-    let fold = Fold::new(options);
-    Ok(Dump { wal, partition, name, index: 0, end_index, written, fold, ready: VecDeque::new(), failed: false })
+    let (fold, _) = read_base(&wal, (disk, dir), partition, options).map_err(unreadable(&name))?;
+    let index = next_index(fold.last);
+    let end_index = if upto == DumpEnd::Committed { committed.max(index) } else { written };
+    Ok(Dump { wal, partition, name, index, end_index, written, fold, ready: VecDeque::new(), failed: false })
 }
 
-/// The partition in the WAL. Fails if any of its entries were purged.
-fn find_partition<D: Disk>(
+fn find_partition<D: Disk>(wal: &OfflineWal<D>, partition: PartitionId) -> Option<OfflinePartition> {
+    wal.partitions().into_iter().find(|found| found.id == partition)
+}
+
+/// The fold before the first entry of a log, and the state of its machine. Both are empty unless the log was purged.
+fn read_base<D: Disk>(
     wal: &OfflineWal<D>,
+    (disk, dir): (&D, &Path),
     partition: PartitionId,
-    name: &str,
-) -> Result<Option<OfflinePartition>, LogError> {
-    let found = wal.partitions().into_iter().find(|found| found.id == partition);
-    match found.and_then(|found| found.purged) {
-        Some(purged) => Err(unreadable(name)(format!("the entries up to {purged} were purged and are not kept here"))),
-        None => Ok(found),
-    }
+    options: FoldOptions,
+) -> Result<(Fold, Bytes), String> {
+    let Some(purged) = find_partition(wal, partition).and_then(|found| found.purged) else {
+        return Ok((Fold::new(options), Bytes::new()));
+    };
+    let Identity { cluster, node, incarnation, .. } = *wal.identity();
+    let base = checkpoint::read_offline(disk, dir, Owner { cluster, node, incarnation }, partition, purged.index)?;
+    Ok((Fold::restore(&base, options).map_err(|error| error.to_string())?, base.machine))
 }
 
 /// The partition's id and its fold options, according to the cluster map in the same directory.
-fn locate<D: Disk>(wal: &OfflineWal<D>, topic: &str, partition: u32) -> Result<(PartitionId, FoldOptions), DumpError> {
+fn locate<D: Disk>(
+    wal: &OfflineWal<D>,
+    data: (&D, &Path),
+    topic: &str,
+    partition: u32,
+) -> Result<(PartitionId, FoldOptions), DumpError> {
     if topic == CLUSTER_TOPIC {
         let out_of_range = LogError::PartitionOutOfRange { topic: topic.into(), partition, count: 1 };
         return if partition == 0 {
@@ -101,7 +118,7 @@ fn locate<D: Disk>(wal: &OfflineWal<D>, topic: &str, partition: u32) -> Result<(
             Err(out_of_range.into())
         };
     }
-    let map = cluster_map(wal)?;
+    let map = cluster_map(wal, data)?;
     let plan = map.topics.get(topic).ok_or_else(|| LogError::UnknownTopic(topic.into()))?;
     let count = plan.partitions.len() as u32;
     let out_of_range = || LogError::PartitionOutOfRange { topic: topic.into(), partition, count };
@@ -115,9 +132,11 @@ fn locate<D: Disk>(wal: &OfflineWal<D>, topic: &str, partition: u32) -> Result<(
 }
 
 /// The cluster map from all entries of `_cluster/0`, committed or not: it is only used to find names.
-fn cluster_map<D: Disk>(wal: &OfflineWal<D>) -> Result<Map, LogError> {
-    find_partition(wal, PartitionId::CLUSTER, "_cluster/0")?;
-    let (mut map, mut fold, mut index) = (Map::default(), Fold::default(), 0);
+fn cluster_map<D: Disk>(wal: &OfflineWal<D>, data: (&D, &Path)) -> Result<Map, LogError> {
+    let base = read_base(wal, data, PartitionId::CLUSTER, FoldOptions::default());
+    let (mut fold, state) = base.map_err(unreadable("_cluster/0"))?;
+    let mut map = Map::from(pb::ClusterState::decode(state).map_err(unreadable("_cluster/0"))?);
+    let mut index = fold.last.map_or(0, |last| last.index + 1);
     loop {
         let entries = wal.entries(PartitionId::CLUSTER, index..u64::MAX, CHUNK).map_err(unreadable("_cluster/0"))?;
         if entries.is_empty() {

@@ -7,6 +7,7 @@ mod disks;
 mod failover;
 mod isolation;
 mod members;
+mod retention;
 mod simulation;
 mod tidy;
 mod wal_simulation;

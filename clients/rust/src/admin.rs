@@ -1,6 +1,6 @@
 //! The admin client: cluster status and topic management.
 use crate::{
-    Error, MoveView,
+    Error, MoveView, Retention,
     client::ATTEMPT_TIMEOUT,
     pool::{Channel, Pool},
     retry::{self, Backoff, CallKind, NextStep, may_have_taken_effect},
@@ -39,6 +39,8 @@ pub struct TopicInfo {
     pub key_index: bool,
     /// If set, only nodes that run this service have replicas.
     pub service: Option<String>,
+    /// Which records may be deleted.
+    pub retention: Retention,
 }
 
 /// Settings of a new topic.
@@ -54,6 +56,8 @@ pub struct NewTopic {
     pub key_index: bool,
     /// If set, only nodes that run this service get replicas.
     pub service: Option<String>,
+    /// Which records may be deleted.
+    pub retention: Retention,
 }
 
 impl NewTopic {
@@ -65,7 +69,14 @@ impl NewTopic {
     /// assert_eq!((accounts.partitions, accounts.replication), (4, None));
     /// ```
     pub fn new(name: impl Into<String>, partitions: u32) -> Self {
-        NewTopic { name: name.into(), partitions, replication: None, key_index: false, service: None }
+        NewTopic {
+            name: name.into(),
+            partitions,
+            replication: None,
+            key_index: false,
+            service: None,
+            retention: Retention::ALL,
+        }
     }
 }
 
@@ -111,7 +122,7 @@ pub struct DiskView {
 }
 
 /// Status of a partition, from its leader, or else from the replica with the newest term.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct PartitionView {
     /// Topic name. `_cluster` is the topic of the cluster map.
     pub topic: String,
@@ -127,6 +138,10 @@ pub struct PartitionView {
     pub start_offset: u64,
     /// First offset that is not readable yet.
     pub end_offset: u64,
+    /// Size of the log of one replica in bytes.
+    pub bytes: u64,
+    /// Why records are kept although the retention lets them go.
+    pub trim_waits_for: Option<String>,
 }
 
 /// Status of the cluster. The nodes are asked at about the same time.
@@ -151,12 +166,8 @@ impl ClusterStatus {
     /// # use corduroy_client::{ClusterStatus, PartitionView};
     /// let leaderless = PartitionView {
     ///     topic: "orders".into(),
-    ///     partition: 0,
     ///     leader: None,
-    ///     term: 7,
-    ///     replicas: vec![1, 2, 3],
-    ///     start_offset: 0,
-    ///     end_offset: 12,
+    ///     ..PartitionView::default()
     /// };
     /// assert!(!ClusterStatus { partitions: vec![leaderless], ..ClusterStatus::default() }.is_ready());
     /// ```
@@ -303,9 +314,9 @@ impl Admin {
     /// # Ok(()) }) }
     /// ```
     pub async fn create(&self, new: NewTopic) -> Result<TopicInfo, Error> {
-        let NewTopic { name, partitions, replication, key_index, service } = new;
-        let service = service.unwrap_or_default();
-        let request = v1::CreateTopicRequest { name, partitions, replication, key_index, service };
+        let NewTopic { name, partitions, replication, key_index, service, retention } = new;
+        let (service, retention) = (service.unwrap_or_default(), Some(retention.to_wire()));
+        let request = v1::CreateTopicRequest { name, partitions, replication, key_index, service, retention };
         let answer = self
             .call(CallKind::NonIdempotent, |mut node| {
                 let request = request.clone();
@@ -405,8 +416,10 @@ impl Admin {
 }
 
 pub(crate) fn topic(topic: v1::Topic) -> TopicInfo {
-    let v1::Topic { name, partitions, replication, key_index, service, .. } = topic;
-    TopicInfo { name, partitions, replication, key_index, service: Some(service).filter(|service| !service.is_empty()) }
+    let v1::Topic { name, partitions, replication, key_index, service, retention, .. } = topic;
+    let service = Some(service).filter(|service| !service.is_empty());
+    let retention = Retention::from_wire(retention.unwrap_or_default());
+    TopicInfo { name, partitions, replication, key_index, service, retention }
 }
 
 /// Merges the answers of several nodes.
@@ -496,6 +509,8 @@ fn merge_partitions(answers: &[v1::NodeStatusResponse]) -> Vec<PartitionView> {
             replicas: status.replicas.clone(),
             start_offset: status.start_offset,
             end_offset: status.end_offset,
+            bytes: status.bytes,
+            trim_waits_for: Some(status.trim_waits_for.clone()).filter(|reason| !reason.is_empty()),
         })
         .collect()
 }

@@ -13,6 +13,7 @@ use crate::{Client, Error, ReadOptions, StoredRecord, subscribe::CREDIT};
 use futures::{Stream, future::try_join_all};
 use std::{
     collections::BTreeMap,
+    mem::take,
     pin::Pin,
     sync::Arc,
     task::{Context, Poll},
@@ -191,7 +192,7 @@ impl ConsumerBuilder {
         Ok(match self.start {
             StartAt::Start => bounds.start,
             StartAt::End => bounds.end,
-            StartAt::Offset(offset) => offset.max(bounds.start),
+            StartAt::Offset(offset) => offset,
         })
     }
 }
@@ -207,10 +208,13 @@ pub struct Records {
     pub next_offset: u64,
     /// End of the partition when the node sent the records. The difference to `next_offset` is the lag.
     pub end_offset: u64,
+    /// Number of records before these that the consumer has missed, because the retention of the topic deleted them.
+    pub missed: u64,
 }
 
 /// Reads the records of a topic as they become readable: in order within each partition, each once, without gaps, also
-/// when nodes fail. Created by [`Client::consumer`]. It implements [`Stream`].
+/// when nodes fail. Created by [`Client::consumer`]. It implements [`Stream`]. If records were deleted before it read
+/// them, it continues at the start of the partition, and counts them in [`Records::missed`].
 ///
 /// [`ConsumerBuilder::credit`] limits its buffer. Dropping it does not commit; [`Consumer::close`] does.
 #[derive(Debug)]
@@ -382,10 +386,19 @@ async fn forward_records(
     mut subscription: crate::Subscription,
     records: mpsc::Sender<(u32, Result<Records, Error>)>,
 ) {
+    let mut missed = 0;
     loop {
         let item = subscription.next().await;
+        if let Err(Error::Trimmed { start, .. }) = item
+            && start > subscription.next_offset()
+        {
+            missed += start - subscription.next_offset();
+            subscription.skip_to(start);
+            continue;
+        }
         let (next_offset, end_offset) = (subscription.next_offset(), subscription.end_offset());
-        let item = item.map(|records| Records { partition, records, next_offset, end_offset });
+        let item =
+            item.map(|records| Records { partition, records, next_offset, end_offset, missed: take(&mut missed) });
         let (failed, last) = (item.is_err(), item.as_ref().is_err_and(is_final));
         if records.send((partition, item)).await.is_err() || last {
             return;

@@ -132,6 +132,14 @@ pub enum Error {
     /// The offset is beyond the end of the partition.
     #[error("{0}")]
     OffsetOutOfRange(String),
+    /// The records at the offset were deleted, as the retention of the topic allows.
+    #[error("{message}")]
+    Trimmed {
+        /// Message from the node.
+        message: String,
+        /// The first offset that is kept.
+        start: u64,
+    },
     /// A service refused the request. This is final: a retry with the same idempotency key is refused again.
     #[error("{name}: {message}")]
     Refused {
@@ -205,7 +213,8 @@ impl Error {
         let data = |name: &str| info.metadata.get(name).filter(|value| !value.is_empty());
         let leader = data("leader").and_then(|id| id.parse().ok());
         let addresses = data("replicas_grpc").map(|list| list.split(',').map(str::to_owned).collect());
-        let found = ["actual", "expected", "current"].into_iter().find_map(data).and_then(|value| value.parse().ok());
+        let found =
+            ["actual", "expected", "current", "start"].into_iter().find_map(data).and_then(|value| value.parse().ok());
         let hint = Hint {
             leader,
             leader_grpc: data("leader_grpc").cloned(),
@@ -260,6 +269,7 @@ impl Error {
             "RECORD_TOO_LARGE" => Error::RecordTooLarge(message),
             "BATCH_TOO_LARGE" => Error::BatchTooLarge(message),
             "OFFSET_OUT_OF_RANGE" => Error::OffsetOutOfRange(message),
+            "TRIMMED" => Error::Trimmed { message, start: hint.found.unwrap_or_default() },
             "NOT_SIGNED_IN" => Error::NotSignedIn(message),
             "NOT_ALLOWED" => Error::NotAllowed(message),
             "INVALID_ARGUMENT" => Error::Invalid(message),

@@ -48,6 +48,7 @@
 
 mod client;
 mod leaders;
+mod retention;
 mod retry;
 mod routes;
 
@@ -88,6 +89,7 @@ pub use members::MoveView;
 pub use producer::{Delivery, Keyless, Producer, ProducerBuilder};
 pub use read::{Consistency, Offsets, Page, ReadOptions};
 pub use record::{Header, Record, StoredRecord};
+pub use retention::Retention;
 pub use routes::{NodeEndpoint, PartitionRoute, Topology};
 pub use session::Session;
 pub use shop::Shop;

@@ -91,7 +91,10 @@ impl Admin {
     /// # Errors
     /// `UnknownTopic`; `Invalid` if there are not enough nodes; `NotAllowed`, `Unavailable`, `UnknownOutcome`.
     pub async fn set_replication(&self, name: &str, replication: u32) -> Result<TopicInfo, Error> {
-        let request = v1::AlterTopicRequest { name: name.to_owned(), replication };
+        self.alter(v1::AlterTopicRequest { name: name.to_owned(), replication, retention: None }).await
+    }
+
+    pub(crate) async fn alter(&self, request: v1::AlterTopicRequest) -> Result<TopicInfo, Error> {
         let altered = self.call(CallKind::Idempotent, |mut node| {
             let request = request.clone();
             async move { Ok(node.alter_topic(request).await?.into_inner()) }

@@ -67,7 +67,8 @@ impl Client {
     /// Reads one page of records, starting at `offset`.
     ///
     /// # Errors
-    /// `OffsetOutOfRange` if the offset is beyond the end; `UnknownTopic`, `PartitionOutOfRange`, and retryable errors
+    /// `OffsetOutOfRange` if the offset is beyond the end; `Trimmed` if it is before the start;
+    /// `UnknownTopic`, `PartitionOutOfRange`, and retryable errors
     /// if the timeout expires.
     ///
     /// ```

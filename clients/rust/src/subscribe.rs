@@ -151,12 +151,30 @@ impl Subscription {
         self.end
     }
 
+    /// Continues at a later offset, such as the start that [`Error::Trimmed`] names. An earlier one has no effect.
+    ///
+    /// ```
+    #[doc = include_str!("../doc/topic.rs")]
+    /// # use corduroy_client::Record;
+    /// client.append("orders", Some(0), vec![Record::new("placed"), Record::new("paid")]).await?;
+    /// let mut subscription = client.subscribe("orders", 0, 0);
+    /// subscription.skip_to(1);
+    /// assert_eq!(&subscription.next().await?[0].value[..], b"paid");
+    /// # Ok(()) }) }
+    /// ```
+    pub fn skip_to(&mut self, offset: u64) {
+        if offset > self.next {
+            (self.next, self.stream) = (offset, None);
+        }
+    }
+
     /// Returns the next records, at least one. Waits until there are some. This method is cancel safe.
     ///
     /// # Errors
     /// `UnknownTopic`, also if the topic was deleted and created again; `PartitionOutOfRange`; `Protocol` if a node
     /// skips an offset or sends a corrupt batch; and retryable errors if no node accepts the subscription within the
-    /// client's timeout. It can be called again after an error.
+    /// client's timeout. `Trimmed` if the next record is no longer kept: see [`Subscription::skip_to`]. It can be
+    /// called again after an error.
     ///
     /// ```
     #[doc = include_str!("../doc/topic.rs")]

@@ -22,12 +22,17 @@ pub(crate) enum CursorChange {
     Delete {
         name: String,
     },
+    /// Moves the start of the partition, which has no name: records below the offset cannot be read any more.
+    Trim {
+        offset: Offset,
+    },
 }
 
 impl CursorChange {
     pub(crate) fn name(&self) -> &str {
         match self {
             CursorChange::Commit { name, .. } | CursorChange::Acquire { name } | CursorChange::Delete { name } => name,
+            CursorChange::Trim { .. } => "",
         }
     }
 
@@ -54,6 +59,7 @@ pub(crate) fn seal_cursors(changes: &[CursorChange], time: Timestamp) -> Batch {
             CursorChange::Commit { offset, fence, .. } => (1, *offset, *fence),
             CursorChange::Acquire { .. } => (2, 0, 0),
             CursorChange::Delete { .. } => (3, 0, 0),
+            CursorChange::Trim { offset } => (4, *offset, 0),
         };
         buffer.put_u8(kind);
         buffer.put_u8(0);
@@ -85,6 +91,7 @@ pub(super) fn decode(batch: &layout::Batch) -> Result<Vec<CursorChange>, BatchEr
             (1, offset, fence) => CursorChange::Commit { name, offset, fence },
             (2, 0, 0) => CursorChange::Acquire { name },
             (3, 0, 0) => CursorChange::Delete { name },
+            (4, offset, 0) if name.is_empty() => CursorChange::Trim { offset },
             _ => return Err(BatchError::Cursor(number, "unknown kind")),
         });
     }

@@ -56,6 +56,8 @@ pub(crate) struct Controller<W: World> {
     format: Format,
     data: Mutex<DataDir<W>>,
     step: Mutex<&'static str>,
+    /// Locked while partitions are opened and closed, and while the cleaner works on the files of one.
+    pub(super) files: tokio::sync::Mutex<()>,
 }
 
 /// The value of [`Controller::step`] once the node is part of the cluster.
@@ -79,6 +81,8 @@ struct Plan {
     /// The nodes that may start its Raft group.
     founders: Vec<NodeId>,
     options: FoldOptions,
+    /// It is a partition of a service, so it needs a machine.
+    is_of_service: bool,
 }
 
 /// What this node needs of a new version of the map.
@@ -112,6 +116,7 @@ impl<W: World> Controller<W> {
             format: config.format,
             data: Mutex::new(data),
             step: Mutex::new("starting"),
+            files: tokio::sync::Mutex::default(),
         })
     }
 
@@ -150,7 +155,13 @@ impl<W: World> Controller<W> {
         }
         self.set_step("recovering the cluster map");
         let (order, founders) = (self.members.active(), self.members.founders().to_vec());
-        let plan = Plan { topic: CLUSTER_TOPIC.into(), order, founders, options: FoldOptions::default() };
+        let plan = Plan {
+            topic: CLUSTER_TOPIC.into(),
+            order,
+            founders,
+            options: FoldOptions::default(),
+            is_of_service: false,
+        };
         self.open(PartitionId::CLUSTER, plan, Some(self.map.machine::<W>())).await?;
         self.announce_opened();
         drop(W::spawn(self.clone().register()));
@@ -172,8 +183,9 @@ impl<W: World> Controller<W> {
                 // build.
                 continue;
             }
+            let here = plans.keys().copied().collect();
             self.reconcile(plans, &machines).await?;
-            self.remove_deleted().await;
+            self.forget_views(next, here);
             if self.is_registered(&self.map.get()) {
                 self.set_step(RUNNING);
             }
@@ -192,7 +204,8 @@ impl<W: World> Controller<W> {
             for (number, partition) in topic.partitions.iter().enumerate() {
                 if partition.hosts.contains(&self.host.node) {
                     let (order, founders) = (partition.order().to_vec(), partition.founders.clone());
-                    let plan = Plan { topic: name.clone(), order, founders, options: topic.options() };
+                    let (options, is_of_service) = (topic.options(), topic.service.as_ref() == Some(name));
+                    let plan = Plan { topic: name.clone(), order, founders, options, is_of_service };
                     plans.insert(PartitionId::new(topic.id, number as u32), plan);
                 }
             }
@@ -210,6 +223,7 @@ impl<W: World> Controller<W> {
     }
 
     async fn reconcile(&self, plans: Plans, machines: &MachineFactory) -> Result<(), Halt> {
+        let _files = self.files.lock().await;
         for partition in self.hosted.all() {
             let id = partition.id();
             match plans.get(&id) {
@@ -219,7 +233,7 @@ impl<W: World> Controller<W> {
                     tracing::info!(partition = %partition.name(), "closing a partition that was deleted or moved away");
                     self.hosted.remove(id);
                     partition.stop().await;
-                    // Its log, its vote and its checkpoints stay, in case it returns.
+                    // The cleaner removes its files, once it knows that the map is current.
                     self.host.checkpoints.unwatch(id);
                 }
             }
@@ -243,23 +257,22 @@ impl<W: World> Controller<W> {
         self.host.peers.announce(self.host.vitals.own_condition());
     }
 
-    /// Removes views and checkpoints of deleted topics. A topic id beyond the end of the map is not a deleted topic, so
-    /// a map that is still catching up deletes nothing.
-    async fn remove_deleted(&self) {
-        let (next, live) = {
-            let map = self.map.get();
-            (map.next, map.topics.values().map(|topic| topic.id).collect::<BTreeSet<u32>>())
-        };
-        let is_deleted =
-            move |id: PartitionId| id.topic() != 0 && u64::from(id.topic()) <= next && !live.contains(&id.topic());
-        self.host.views.forget(is_deleted.clone());
-        self.host.checkpoints.forget(is_deleted).await;
+    /// Removes partitions from the views that are not `here`: they were deleted or have moved away. A map that ends
+    /// before `next` does not know later topics, so they stay.
+    fn forget_views(&self, next: Offset, here: BTreeSet<PartitionId>) {
+        self.host.views.forget(move |id| id.topic() != 0 && u64::from(id.topic()) <= next && !here.contains(&id));
     }
 
     async fn open(&self, id: PartitionId, plan: Plan, machine: Option<Box<dyn Machine>>) -> Result<(), Halt> {
-        let Plan { topic, order, founders, options } = plan;
+        let Plan { topic, order, founders, options, is_of_service } = plan;
+        let lacks_service = is_of_service && machine.is_none();
         let partition = Partition::open(self.host.clone(), id, topic, order, options, machine).await?;
         tracing::info!(partition = %partition.name(), restored = ?partition.restored(), applied = partition.applied_offset(), replayed = partition.replayed(), "opened");
+        if lacks_service {
+            // They would lack the state of the service, and could become the base.
+            tracing::warn!(partition = %partition.name(), "this node does not run the service, so it writes no checkpoints of it");
+            self.host.checkpoints.unwatch(id);
+        }
         let is_founder = founders.contains(&self.host.node);
         if is_founder {
             partition.expect_founders(&founders);

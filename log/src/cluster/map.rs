@@ -100,9 +100,10 @@ impl Map {
                     plan.reach_target(version);
                 }
             }
-            Event::TopicAltered(pb::TopicAltered { name, replication }) => {
-                if let Some(topic) = self.topics.get_mut(&name).filter(|_| replication > 0) {
-                    topic.replication = replication;
+            Event::TopicAltered(pb::TopicAltered { name, replication, retention }) => {
+                if let Some(topic) = self.topics.get_mut(&name) {
+                    topic.replication = if replication > 0 { replication } else { topic.replication };
+                    topic.retention = retention.map_or(topic.retention, Into::into);
                 }
             }
         }
@@ -308,6 +309,10 @@ impl<W: World> Machine for MapUpdater<W> {
         *self.map.get() = state.into();
         self.map.publish();
         Ok(())
+    }
+
+    fn needs_entries_up_to(&self, _: u64) -> bool {
+        false
     }
 }
 

@@ -24,10 +24,12 @@
 //! - Elections decide who leads; afterwards leadership moves back to the preferred nodes ([`balance`]).
 //! - [`planner`] moves replicas away from nodes that leave, and to nodes that have joined; [`removal`] checks whether a
 //!   node may leave; [`admission`] decides whether one may join.
+//! - [`cleaner`] frees disk space: it applies the retention of topics, and removes replicas that have left this node.
 //! - [`members`] are the nodes of the cluster. A cluster begins with the configured ones. Before such a node starts any
 //!   Raft group, it asks every other one whether its id is free ([`controller`]). After that it needs only a majority.
 mod admission;
 mod balance;
+mod cleaner;
 mod controller;
 mod hosted;
 mod leader_choice;
@@ -40,6 +42,7 @@ mod removal;
 mod topics;
 
 pub(crate) use balance::LeadershipBalancer;
+pub(crate) use cleaner::Cleaner;
 pub(crate) use controller::{Controller, DataDir, RUNNING};
 pub(crate) use hosted::HostedPartitions;
 pub(crate) use map::{ClusterMap, Departure, Map, PartitionPlan, TopicPlan, cluster_events};

@@ -4,6 +4,7 @@ use crate::{
     error::LogError,
     log::{NewTopic, Topic},
     record::NewRecord,
+    retention::Retention,
     topic::PartitionId,
     world::{Rng, World},
 };
@@ -31,6 +32,7 @@ impl<W: World> Controller<W> {
     /// Creates a topic. Returns when this node has applied it.
     pub(crate) async fn create_topic(&self, new: NewTopic) -> Result<Topic, LogError> {
         check_topic(&new, self.host.limits.partitions)?;
+        new.retention.check().map_err(LogError::Invalid)?;
         let nodes = self.members.staying();
         let (nodes, replicas) = {
             let map = self.map.get();
@@ -47,6 +49,7 @@ impl<W: World> Controller<W> {
             replication: new.replication.unwrap_or_default(),
             key_index: new.key_index,
             service: new.service.clone().unwrap_or_default(),
+            retention: (new.retention != Retention::ALL).then(|| new.retention.into()),
             partitions: placed.into_iter().map(|replicas| pb::PartitionPlacement { replicas }).collect(),
         };
         self.propose(Event::TopicCreated(created)).await?;
@@ -73,10 +76,23 @@ impl<W: World> Controller<W> {
             let wanted = NewTopic { replication: Some(replication), service, ..NewTopic::new(name, partitions) };
             candidates(&wanted, &nodes, &map.nodes)?;
         }
-        let altered = pb::TopicAltered { name: name.into(), replication };
+        self.alter(pb::TopicAltered { name: name.into(), replication, retention: None }).await
+    }
+
+    /// Changes which records a topic keeps. Returns when this node has applied it.
+    pub(crate) async fn set_retention(&self, name: &str, retention: Retention) -> Result<Topic, LogError> {
+        retention.check().map_err(LogError::Invalid)?;
+        if !self.map.get().topics.contains_key(name) {
+            return Err(LogError::UnknownTopic(name.into()));
+        }
+        self.alter(pb::TopicAltered { name: name.into(), replication: 0, retention: Some(retention.into()) }).await
+    }
+
+    async fn alter(&self, altered: pb::TopicAltered) -> Result<Topic, LogError> {
+        let name = altered.name.clone();
         self.propose(Event::TopicAltered(altered)).await?;
         let map = self.map.get();
-        map.topics.get(name).map(|plan| topic(&map, name, plan)).ok_or_else(unknown)
+        map.topics.get(&name).map(|plan| topic(&map, &name, plan)).ok_or(LogError::UnknownTopic(name))
     }
 
     /// Deletes a topic. Returns when this node has applied it.
@@ -101,6 +117,7 @@ pub(crate) fn topic(map: &Map, name: &str, plan: &TopicPlan) -> Topic {
         replication: wanted.max().unwrap_or_default() as u32,
         key_index: plan.key_index,
         service: plan.service.clone(),
+        retention: plan.retention,
     }
 }
 

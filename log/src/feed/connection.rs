@@ -57,6 +57,8 @@ pub(super) enum FeedMessage {
     Batches(Vec<FeedBatch>),
     /// The feed has ended for this reason.
     End(String),
+    /// The feed has ended, because the partition begins at this later offset.
+    Trimmed(Offset),
 }
 
 impl<W: World> FeedConnections<W> {
@@ -173,7 +175,7 @@ impl FeedConnection {
             }
             Body::FeedEnd(end) => {
                 if let Some(feed) = self.with(|feeds| feeds.remove(&end.feed)).flatten() {
-                    feed.send(FeedMessage::End(end.why)).ok();
+                    feed.send(end.start.map_or(FeedMessage::End(end.why), FeedMessage::Trimmed)).ok();
                 }
             }
             other => tracing::warn!(peer = self.node, ?other, "ignoring a message that does not belong to a feed"),

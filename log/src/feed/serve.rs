@@ -2,6 +2,7 @@
 use super::MESSAGE_BYTES;
 use crate::{
     cluster::HostedPartitions,
+    error::LogError,
     partition::{Partition, PlacedBatch},
     peer::PeerDirectory,
     topic::PartitionId,
@@ -83,16 +84,16 @@ impl<W: World> FeedServer<W> {
         let (feed, offset, mut credit) = (open.feed, open.offset, Credit::default());
         credit.grant(open.credit);
         drop(W::spawn(async move {
-            let why = match from {
+            let end = match from {
                 Ok(partition) => {
                     let end = FeedTask { feed, wire: wire.clone(), granted, credit }.run(partition, offset).await;
                     feeds.lock().expect("bookkeeping does not panic").remove(&feed);
                     end
                 }
-                Err(why) => Some(why),
+                Err(why) => Some(FeedEnd { feed, why, start: None }),
             };
-            if let Some(why) = why {
-                wire.send(Body::FeedEnd(FeedEnd { feed, why })).await;
+            if let Some(end) = end {
+                wire.send(Body::FeedEnd(end)).await;
             }
         }));
     }
@@ -157,13 +158,13 @@ impl Credit {
 enum Next {
     Batches(Vec<PlacedBatch>),
     /// End the feed for this reason. `None`: the subscriber closed it.
-    End(Option<String>),
+    End(Option<LogError>),
 }
 
 impl<W: World> FeedTask<W> {
     /// Sends batches until the feed ends. Returns the reason, unless the subscriber closed the feed or the connection
     /// is lost.
-    async fn run(mut self, partition: Partition<W>, offset: u64) -> Option<String> {
+    async fn run(mut self, partition: Partition<W>, offset: u64) -> Option<FeedEnd> {
         let mut batches = partition.subscribe_batches(offset, MESSAGE_BYTES);
         drop(partition);
         loop {
@@ -176,8 +177,10 @@ impl<W: World> FeedTask<W> {
                     Select2::First(Some(bytes)) => self.credit.grant(bytes),
                     Select2::First(None) => break Next::End(None),
                     Select2::Second(Some(Ok(batches))) => break Next::Batches(batches),
-                    Select2::Second(Some(Err(error))) => break Next::End(Some(error.to_string())),
-                    Select2::Second(None) => break Next::End(Some("the partition was closed on this node".into())),
+                    Select2::Second(Some(Err(error))) => break Next::End(Some(error)),
+                    Select2::Second(None) => {
+                        break Next::End(Some(LogError::Stopped("the partition was closed on this node".into())));
+                    }
                 }
             };
             match next {
@@ -186,7 +189,11 @@ impl<W: World> FeedTask<W> {
                         return None;
                     }
                 }
-                Next::End(why) => return why,
+                Next::End(error) => {
+                    let error = error?;
+                    let start = if let LogError::Trimmed { start, .. } = error { Some(start) } else { None };
+                    return Some(FeedEnd { feed: self.feed, why: error.to_string(), start });
+                }
             }
         }
     }

@@ -65,6 +65,8 @@ enum SourceError {
     Lost(String),
     /// It lags behind this node.
     Lagging(NodeId),
+    /// The partition begins at this later offset.
+    Trimmed(Offset),
 }
 
 impl<W: World> fmt::Debug for Subscription<W> {
@@ -97,6 +99,13 @@ impl<W: World> Subscription<W> {
         self.next
     }
 
+    /// Continues at a later offset, such as the start that [`LogError::Trimmed`] names. An earlier one has no effect.
+    pub fn skip_to(&mut self, offset: Offset) {
+        if offset > self.next {
+            (self.next, self.source) = (offset, None);
+        }
+    }
+
     /// The remote node that it currently reads from. `None`: it reads the local replica, or has no source.
     pub fn source_node(&self) -> Option<NodeId> {
         match &self.source {
@@ -112,7 +121,8 @@ impl<W: World> Subscription<W> {
     /// # Errors
     /// [`LogError::UnknownTopic`] when the topic was deleted, also if there is a new one with its name;
     /// [`LogError::Stopped`] when this node is stopping; [`LogError::Unavailable`] if this build cannot decode a batch.
-    /// While no replica can be reached, it waits.
+    /// [`LogError::Trimmed`] if the next record is no longer kept: see [`Subscription::skip_to`]. While no replica can be
+    /// reached, it waits.
     pub async fn next(&mut self) -> Result<Vec<Record>, LogError> {
         let from = self.next;
         let batches = self.next_batches().await?;
@@ -135,7 +145,7 @@ impl<W: World> Subscription<W> {
                 match self.open().await? {
                     Ok(source) => self.source = Some(source),
                     Err(why) => {
-                        self.give_up(SourceError::Lost(why)).await;
+                        self.give_up(SourceError::Lost(why)).await?;
                         continue;
                     }
                 }
@@ -144,6 +154,7 @@ impl<W: World> Subscription<W> {
             let result = match source {
                 Source::Local(batches) => match batches.next().await {
                     Some(Ok(batches)) => Ok(batches),
+                    Some(Err(LogError::Trimmed { start, .. })) => Err(SourceError::Trimmed(start)),
                     Some(Err(error)) => Err(SourceError::Lost(error.to_string())),
                     None => Err(SourceError::Lost("the partition was closed on this node".into())),
                 },
@@ -156,7 +167,7 @@ impl<W: World> Subscription<W> {
                     self.next = batches.last().map_or(self.next, PlacedBatch::end);
                     return Ok(batches);
                 }
-                Err(trouble) => self.give_up(trouble).await,
+                Err(trouble) => self.give_up(trouble).await?,
             }
         }
     }
@@ -192,8 +203,9 @@ impl<W: World> Subscription<W> {
         Ok(feed.map(|feed| Source::Remote(id, feed)))
     }
 
-    /// Drops the source. Pauses before the next attempt, unless another replica is known to be ahead.
-    async fn give_up(&mut self, trouble: SourceError) {
+    /// Drops the source. Pauses before the next attempt, unless another replica is known to be ahead. The error:
+    /// no replica will do.
+    async fn give_up(&mut self, trouble: SourceError) -> Result<(), LogError> {
         let from = self.source_node();
         self.source = None;
         match trouble {
@@ -210,7 +222,9 @@ impl<W: World> Subscription<W> {
                 tracing::info!(partition = %self.name(), node = from, ahead, "a subscription moves from a lagging replica to one that is ahead");
                 self.attempt = self.replica_index(ahead);
             }
+            SourceError::Trimmed(start) => return Err(LogError::Trimmed { partition: self.name(), start }),
         }
+        Ok(())
     }
 
     fn replica_index(&self, node: NodeId) -> usize {
@@ -245,6 +259,7 @@ impl<W: World> Subscription<W> {
                 Ok(batches)
             }
             Select2::First(Some(FeedMessage::End(why))) => Err(SourceError::Lost(why)),
+            Select2::First(Some(FeedMessage::Trimmed(start))) => Err(SourceError::Trimmed(start)),
             Select2::First(None) => Err(SourceError::Lost(format!("the connection to node {node} is lost"))),
             Select2::Second(ahead) => Err(SourceError::Lagging(ahead)),
         }

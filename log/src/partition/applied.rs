@@ -28,12 +28,16 @@ use tokio::sync::Notify;
 pub(crate) struct AppliedState {
     options: FoldOptions,
     state: Mutex<State>,
+    /// The first offset that can be read. It never decreases.
+    start: AtomicU64,
     /// Applied offset: the first offset that cannot be read yet.
     end: AtomicU64,
     /// Index of the last applied entry plus one.
     next_index: AtomicU64,
     /// The partition has stopped, so no further entry will be applied.
     closed: AtomicBool,
+    /// The replica has left this node, or lacks the machine of its service.
+    checkpoints_stopped: AtomicBool,
     changed: Notify,
     /// Notified when a term begins, and when the partition stops. Followers wait for that, and should not wake up for every entry.
     term_began: Notify,
@@ -42,19 +46,20 @@ pub(crate) struct AppliedState {
 struct State {
     fold: Fold,
     machine: Option<Box<dyn Machine>>,
-    /// End of the last installed snapshot. The log before it may be purged. It is kept here because searches for later offsets must not
-    /// start before it, and the fold, which is equal on every replica, may have no entry in its offset index so near.
-    installed: Option<LogPosition>,
+    /// The position after the base. The log before it may be purged. Replicas have different bases, so it is not in the fold.
+    base: Option<LogPosition>,
 }
 
 impl AppliedState {
     pub(crate) fn new(options: FoldOptions, machine: Option<Box<dyn Machine>>) -> Self {
         AppliedState {
             options,
-            state: Mutex::new(State { fold: Fold::new(options), machine, installed: None }),
+            state: Mutex::new(State { fold: Fold::new(options), machine, base: None }),
+            start: AtomicU64::new(0),
             end: AtomicU64::new(0),
             next_index: AtomicU64::new(0),
             closed: AtomicBool::new(false),
+            checkpoints_stopped: AtomicBool::new(false),
             changed: Notify::new(),
             term_began: Notify::new(),
         }
@@ -90,6 +95,9 @@ impl AppliedState {
         {
             machine.apply(CommittedEntry { id, base: applied.base, batch });
         }
+        if matches!(applied.verdict, Verdict::Cursors(_)) {
+            self.start.fetch_max(state.fold.start, Ordering::AcqRel);
+        }
         drop(state);
         self.next_index.store(id.index + 1, Ordering::Release);
         self.end.store(applied.end, Ordering::Release);
@@ -108,9 +116,24 @@ impl AppliedState {
         self.closed.load(Ordering::Acquire)
     }
 
+    /// Forbids writing or receiving further checkpoints.
+    pub(crate) fn stop_checkpoints(&self) {
+        self.checkpoints_stopped.store(true, Ordering::Release);
+    }
+
+    /// Whether [`AppliedState::stop_checkpoints`] was called.
+    pub(crate) fn has_stopped_checkpoints(&self) -> bool {
+        self.checkpoints_stopped.load(Ordering::Acquire)
+    }
+
     /// Wakes all tasks that wait for entries to be applied.
     pub(crate) fn publish(&self) {
         self.changed.notify_waiters();
+    }
+
+    /// The first offset that can be read. While a snapshot is being installed, it is above the applied offset.
+    pub(crate) fn start(&self) -> Offset {
+        self.start.load(Ordering::Acquire)
     }
 
     /// The applied offset.
@@ -227,16 +250,36 @@ impl AppliedState {
         self.state().fold.rejected(range).to_vec()
     }
 
-    /// A position in the Raft log at or before the entry with this offset, from which to search for it.
+    /// A position in the Raft log at or before the entry with this offset, from which to search for it. `None` if the offset is before the
+    /// base.
     pub(crate) fn seek(&self, offset: Offset) -> Option<LogPosition> {
         let state = self.state();
-        let installed = state.installed.filter(|mark| mark.offset <= offset);
-        state.fold.offset_index.seek(offset).into_iter().chain(installed).max_by_key(|mark| mark.index)
+        let found = state.fold.offset_index.seek(offset).into_iter().chain(state.base).max_by_key(|mark| mark.index);
+        found.filter(|mark| mark.offset <= offset)
     }
 
-    /// End of the last installed snapshot, if there is one. The log before it may be purged.
-    pub(crate) fn installed(&self) -> Option<LogPosition> {
-        self.state().installed
+    /// The position after the base. The log before it may be purged. `None`: there is no base, so the log is complete.
+    pub(crate) fn base(&self) -> Option<LogPosition> {
+        self.state().base
+    }
+
+    /// Moves the base forward, before the log is purged.
+    pub(crate) fn set_base(&self, base: LogPosition) {
+        let mut state = self.state();
+        if state.base.is_none_or(|before| before.index < base.index) {
+            self.start.fetch_max(base.offset, Ordering::AcqRel);
+            state.base = Some(base);
+        }
+    }
+
+    /// Whether the machine may still read an entry up to this index.
+    pub(crate) fn needs_entries_up_to(&self, index: u64) -> bool {
+        self.state().machine.as_ref().is_some_and(|machine| machine.needs_entries_up_to(index))
+    }
+
+    /// Whether the machine reads a topic as a source. `None`: there is no machine.
+    pub(crate) fn listens_to(&self, topic: &str) -> Option<bool> {
+        self.state().machine.as_ref().map(|machine| machine.listens_to(topic))
     }
 
     /// Whether the topic has a key index.
@@ -308,10 +351,11 @@ impl AppliedState {
         let next_index = fold.last.map_or(0, |id| id.index + 1);
         self.next_index.store(next_index, Ordering::Release);
         self.end.store(fold.end, Ordering::Release);
-        state.installed = Some(LogPosition { offset: fold.end, index: next_index });
+        self.start.fetch_max(fold.start, Ordering::AcqRel);
         state.fold = fold;
         drop(state);
         self.publish();
+        self.term_began.notify_waiters();
         Ok(())
     }
 }

@@ -92,6 +92,14 @@ impl<W: World> Core<W> {
     ) -> Result<impl Future<Output = Result<CursorVerdict, LogError>> + Send + use<W>, LogError> {
         check_name(change.name())?;
         self.check_accepts_appends()?;
+        self.propose_change(change)
+    }
+
+    /// Proposes a change without any check, also if the disk is nearly full.
+    pub(super) fn propose_change(
+        &self,
+        change: CursorChange,
+    ) -> Result<impl Future<Output = Result<CursorVerdict, LogError>> + Send + use<W>, LogError> {
         let admitted = self.appends.admit(|| self.name(), change.len() + size_of::<CursorJob>())?;
         let (reply, answer) = oneshot::channel();
         let sent = self.appends.send_cursor(CursorJob { change, reply, _admitted: admitted });
@@ -117,7 +125,7 @@ impl<W: World> Core<W> {
             CursorVerdict::TooMany { limit } => {
                 Err(LogError::TooMany { what: "cursors", partition, limit: limit as u64 })
             }
-            CursorVerdict::Deleted => unreachable!("only a deletion deletes a cursor"),
+            CursorVerdict::Deleted | CursorVerdict::Trimmed => unreachable!("these changes return no cursor"),
         }
     }
 }

@@ -246,7 +246,7 @@ impl<W: World> Partition<W> {
 
     /// Starts an election with a pre-vote: asks for votes only if a majority would grant them. Does nothing if elections are disabled.
     pub(crate) async fn start_election(&self) {
-        if !self.leadership().elections_enabled.load(Ordering::Relaxed) {
+        if !self.leadership().elections_enabled.load(Ordering::Relaxed) || !self.may_be_elected(self.last()) {
             return;
         }
         if let Err(error) = self.core.raft.trigger().elect(true).await {

@@ -43,7 +43,7 @@ pub struct KeyPage {
 }
 
 impl<W: World> Partition<W> {
-    /// The offset of the first record whose log time is `time` or later.
+    /// The offset of the first record that is kept and whose log time is `time` or later.
     ///
     /// # Errors
     /// As [`Partition::read`]; [`LogError::Unavailable`] with the progress of the view of topics if that is not ready.
@@ -52,15 +52,21 @@ impl<W: World> Partition<W> {
         core.await_consistency(consistency).await?;
         let end = core.applied.end();
         let before = self.query_view(topics::NAME, end, move |reader| topics::position_before(reader, time)).await?;
-        let from = match before {
-            Some(EntryPosition { index, base }) => LogPosition { index, offset: base },
-            None => core.first_position()?,
-        };
-        Ok(TimeOffset { offset: core.first_offset_at(time, from, end)?, end })
+        let found = before.map(|EntryPosition { index, base }| LogPosition { index, offset: base });
+        let mut from = found.unwrap_or(LogPosition { index: 0, offset: 0 });
+        loop {
+            from = core.applied.seek(core.applied.start()).filter(|start| start.index > from.index).unwrap_or(from);
+            match core.first_offset_at(time, from, end) {
+                // The base has moved meanwhile.
+                Err(LogError::Trimmed { .. }) => {}
+                found => return Ok(TimeOffset { offset: found?.max(core.applied.start()).min(end), end }),
+            }
+        }
     }
 
     /// Reads records of a key from `offset` on, in order: at least one if there is one, about `max_bytes` of keys, values and headers, and
-    /// `max_records` at most. A page may be shorter than these limits. Continue from [`KeyPage::next`].
+    /// `max_records` at most. A page may be shorter than these limits. Continue from [`KeyPage::next`]. An offset before the start means
+    /// the start.
     ///
     /// # Errors
     /// As [`Partition::offset_at`]; [`LogError::Invalid`] if the topic has no key index; [`LogError::OffsetOutOfRange`].
@@ -85,7 +91,7 @@ impl<W: World> Partition<W> {
             return Err(LogError::OffsetOutOfRange { partition: self.name(), offset, end });
         }
         let digest = digest_of(key);
-        let mut page = KeyPage { records: Vec::new(), next: offset, end };
+        let mut page = KeyPage { records: Vec::new(), next: offset.max(core.applied.start()).min(end), end };
         let (mut bytes, mut read) = (0, 0);
         while page.next < end {
             let from = page.next;
@@ -180,13 +186,6 @@ impl<W: World> Partition<W> {
 }
 
 impl<W: World> Core<W> {
-    /// The first position of the log that is still stored.
-    fn first_position(&self) -> Result<LogPosition, LogError> {
-        let Some(purged) = self.log.wal().purged() else { return Ok(LogPosition { index: 0, offset: 0 }) };
-        let begins = self.applied.installed().filter(|mark| mark.index == purged.index + 1);
-        begins.ok_or_else(|| self.damaged(format!("the log begins after entry {purged}, at an unknown offset")))
-    }
-
     /// The offset of the first record below `end` with this log time or a later one, else `end`. Reads the headers of the batches from
     /// `from` on; all batches before that must be earlier.
     fn first_offset_at(&self, time: Timestamp, from: LogPosition, end: Offset) -> Result<Offset, LogError> {

@@ -75,6 +75,17 @@ pub trait Machine: Send {
     /// What is wrong with the new state, in one sentence.
     fn install(&mut self, state: &[u8], table: Option<Table>) -> Result<(), String>;
 
+    /// Whether the machine may still read an entry up to this Raft index, with [`Partition::effects`](crate::Partition::effects). If not,
+    /// the log may purge them once their records are trimmed. The default keeps the whole log.
+    fn needs_entries_up_to(&self, _index: u64) -> bool {
+        true
+    }
+
+    /// Whether the leader of this partition reads a topic as a source. Retention keeps the records that it has not read.
+    fn listens_to(&self, _topic: &str) -> bool {
+        false
+    }
+
     /// The state as input for the index behind [`Partition::find`](crate::Partition::find). `None`: it is not indexed.
     fn indexed_state(&self) -> Option<Arc<dyn IndexedState>> {
         None

@@ -5,7 +5,7 @@ use super::{
 };
 use crate::{
     raft::{self, TypeConfig},
-    topic::NodeId,
+    topic::{LogId, NodeId},
     world::World,
 };
 use openraft::{EntryPayload, Membership, Precondition, async_runtime::watch::WatchReceiver, impls::EmptyNode};
@@ -52,7 +52,7 @@ impl<W: World> Partition<W> {
         const HEAD_START: Duration = Duration::from_secs(1);
         let rank = founders.iter().position(|node| *node == self.core.host.node).unwrap_or(0);
         W::sleep(HEAD_START * rank as u32).await;
-        if self.core.raft.is_initialized().await.unwrap_or(true) {
+        if !self.may_be_elected(None) || self.core.raft.is_initialized().await.unwrap_or(true) {
             return;
         }
         let members: BTreeMap<NodeId, EmptyNode> = founders.iter().map(|node| (*node, EmptyNode::default())).collect();
@@ -95,6 +95,16 @@ impl<W: World> Partition<W> {
         let (metrics, node) = (self.core.metrics.borrow_watched(), self.core.host.node);
         let both = [&metrics.membership_config, &metrics.committed_membership_config];
         both.into_iter().any(|membership| membership.get_joint_config().iter().any(|set| set.contains(&node)))
+            && self.may_be_elected(self.last())
+    }
+
+    /// Whether this replica may vote for a candidate whose log ends with `last`, which may be itself.
+    ///
+    /// A replica that has moved away and back has lost the entries that it once acknowledged, and copies old memberships
+    /// in which it votes. If it voted by its new log, nodes that missed the move could elect a second leader. So it
+    /// votes as if it still had its old log.
+    pub(crate) fn may_be_elected(&self, last: Option<LogId>) -> bool {
+        last >= self.core.log.wal().last_before_reset()
     }
 
     /// Replaces the membership by one more entry, and waits until it is committed and applied here. See

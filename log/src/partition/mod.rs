@@ -25,6 +25,8 @@ mod lookup;
 mod machine;
 mod members;
 mod read;
+mod retention;
+mod snapshot;
 mod subscribe;
 mod types;
 mod voters;
@@ -42,7 +44,7 @@ pub use types::{Ack, Consistency, PartitionInfo, PlacedBatch, ReadResult, Role};
 
 pub(crate) use append::AppendQueue;
 pub(crate) use applied::{AppliedState, Image};
-pub(crate) use checkpoint::{Checkpoints, Owner, Policy, Scheduler};
+pub(crate) use checkpoint::{Checkpoints, Owner, Policy, ReceivedSnapshot, Scheduler};
 pub(crate) use copy_limit::CopyLimit;
 pub(crate) use fold::FoldOptions;
 pub(crate) use voters::{GroupMembership, VoterSets, Voters};
@@ -105,6 +107,10 @@ pub(crate) struct Core<W: World> {
     /// Number of the newest [`CommandWriter`]. Locked while a command batch is sent to Raft, so that no batch of an earlier writer can
     /// follow one of a later writer.
     newest_writer: tokio::sync::Mutex<u64>,
+    /// Locked while a chunk of a snapshot is handled, and after the last one until the snapshot is installed.
+    receiving: tokio::sync::Mutex<()>,
+    /// At the leader: why records that the retention lets go are still kept.
+    trim_waits_for: Mutex<Option<String>>,
     /// Number of committed entries that were applied on top of the checkpoint when the partition opened.
     replayed: u64,
     /// Last entry in the checkpoint from which the replica was restored, if any.
@@ -146,21 +152,17 @@ impl<W: World> Partition<W> {
             // closed a moment ago.
             wal.flushed().await.map_err(|error| unreadable(&name, &error))?;
         }
-        let snapshot = checkpoints.restore(&wal, &applied).map_err(|error| error.into_halt(&name))?.map(Arc::new);
-        let restored = snapshot.as_ref().and_then(|snapshot| snapshot.last.as_ref()).map(raft::log_id_from_wire);
+        let restored = checkpoints.restore(&wal, &applied).map_err(|error| error.into_halt(&name))?;
         host.checkpoints.watch(applied.clone(), wal.clone());
         let log = LogStore::<W>::new(wal);
-        let kept = snapshot.as_ref().map(Arc::downgrade).unwrap_or_default();
-        let machine = StateMachine::<W>::new(applied.clone(), log.clone(), checkpoints.clone(), kept);
+        let machine = StateMachine::<W>::new(applied.clone(), log.clone(), checkpoints.clone());
         let replayed = machine.catch_up().await.map_err(|error| unreadable(&name, &error))?;
         let voters = machine.check_tail().await.map_err(|error| unreadable(&name, &error))?;
         let voters = Arc::new(Voters::new(voters));
-        let copy_limit = host.copy_limit.clone();
-        let network = Network::<W>::new(id, voters.clone(), host.peers.clone(), host.vitals.clone(), copy_limit);
+        let network = Network::<W>::new(id, voters.clone(), &host);
         let raft = Raft::<W>::new(host.node, host.raft_config.clone(), network, log.clone(), machine).await;
         // `check_tail` has just read the same entries without an error, so an error of openraft means that they contradict each other.
         let raft = raft.map_err(|fatal| Halt::Corrupt(format!("{name} cannot start: {fatal}")))?;
-        drop(snapshot);
         let (appends, queues) = AppendQueue::new(host.limits.in_flight_bytes, host.in_flight.clone());
         let leadership = leadership::Leadership::default();
         let metrics = raft.metrics();
@@ -178,12 +180,19 @@ impl<W: World> Partition<W> {
             appends,
             leadership,
             newest_writer,
+            receiving: tokio::sync::Mutex::default(),
+            trim_waits_for: Mutex::default(),
             replayed,
             restored,
         });
         append::start(&core, queues);
         core.host.views.attach(&core.source());
         Ok(Partition { core })
+    }
+
+    /// Whether both are the same replica, and not one that was closed and opened again.
+    pub(crate) fn is(&self, other: &Self) -> bool {
+        Arc::ptr_eq(&self.core, &other.core)
     }
 
     pub(crate) fn raft(&self) -> &Raft<W> {
@@ -194,6 +203,12 @@ impl<W: World> Partition<W> {
     #[cfg(feature = "testing")]
     pub(crate) fn wal(&self) -> &crate::wal::PartitionLog<W> {
         self.core.log.wal()
+    }
+
+    /// Whether [`Partition::stop`] was called.
+    #[cfg(feature = "testing")]
+    pub(crate) fn is_closed(&self) -> bool {
+        self.core.applied.is_closed()
     }
 
     /// Last entry in the checkpoint from which the replica was restored, if any.
@@ -238,6 +253,7 @@ impl<W: World> Partition<W> {
     pub fn info(&self) -> PartitionInfo {
         let core = &self.core;
         let has_ended = core.end_reason().is_some();
+        let (start, end) = core.bounds();
         let metrics = core.metrics.borrow_watched();
         let role = match (has_ended, metrics.state) {
             (true, _) | (_, ServerState::Shutdown) => Role::Halted,
@@ -254,8 +270,8 @@ impl<W: World> Partition<W> {
             leader: metrics.current_leader.filter(|_| !has_ended),
             term: metrics.current_term,
             replicas: self.order().to_vec(),
-            start: 0,
-            end: core.applied.end(),
+            start,
+            end,
             role,
         }
     }

@@ -30,7 +30,7 @@ impl<W: World> Partition<W> {
     /// most. The result is empty if there is no record at `offset` yet.
     ///
     /// # Errors
-    /// [`LogError::OffsetOutOfRange`] if `offset` is past the end; [`LogError::Unavailable`] or [`LogError::NotLeader`] if the consistency
+    /// [`LogError::OffsetOutOfRange`] if `offset` is past the end; [`LogError::Trimmed`] if it is before the start; [`LogError::Unavailable`] or [`LogError::NotLeader`] if the consistency
     /// cannot be ensured in time.
     pub async fn read(
         &self,
@@ -46,13 +46,13 @@ impl<W: World> Partition<W> {
         }
         let page = Page::new(offset, max_bytes, max_records as usize);
         let records = self.core.read_applied(page, None, end).await?.records;
-        Ok(ReadResult { records, start: 0, end })
+        Ok(ReadResult { records, start: self.core.applied.start().min(offset), end })
     }
 
     /// The first offset that is still stored, and the first one that cannot be read yet.
     pub async fn offsets(&self, consistency: Consistency) -> Result<(Offset, Offset), LogError> {
         self.core.await_consistency(consistency).await?;
-        Ok((0, self.core.applied.end()))
+        Ok(self.core.bounds())
     }
 
     /// Tells a follower how far it must have applied the log before it may serve a linearizable read.
@@ -230,6 +230,7 @@ impl<W: World> Core<W> {
         from: Option<LogPosition>,
         end: Offset,
     ) -> Result<Page, LogError> {
+        self.check_start(page.offset)?;
         if page.offset >= end {
             return Ok(page);
         }
@@ -239,7 +240,7 @@ impl<W: World> Core<W> {
         };
         page.resume = Some(at);
         while at.offset < end && !page.is_full() {
-            for placed in self.applied_entries(at, READ_CHUNK).await? {
+            for placed in self.entries_for(page.end(), at, READ_CHUNK).await? {
                 if let Some(batch) = &placed.batch {
                     let taken = page.take(batch, placed.base, placed.added);
                     taken.map_err(|error| self.damaged(error.to_string()))?;
@@ -284,8 +285,41 @@ impl<W: World> Core<W> {
     }
 
     fn seek(&self, offset: Offset) -> Result<LogPosition, LogError> {
-        let end = self.applied.end();
-        self.applied.seek(offset).ok_or_else(|| self.damaged(format!("no entry for offset {offset} below {end}")))
+        self.applied.seek(offset).ok_or_else(|| match self.check_start(offset) {
+            Ok(()) => self.damaged(format!("no entry for offset {offset} below {}", self.applied.end())),
+            Err(trimmed) => trimmed,
+        })
+    }
+
+    /// The first offset that can be read, and the applied offset.
+    pub(super) fn bounds(&self) -> (Offset, Offset) {
+        let (start, end) = (self.applied.start(), self.applied.end());
+        (start.min(end), end)
+    }
+
+    /// Refuses an offset before the start. All replicas do so alike, even those that still have the records.
+    pub(super) fn check_start(&self, offset: Offset) -> Result<(), LogError> {
+        if offset < self.applied.start() { Err(self.trimmed()) } else { Ok(()) }
+    }
+
+    fn trimmed(&self) -> LogError {
+        LogError::Trimmed { partition: self.name(), start: self.applied.start() }
+    }
+
+    /// As [`Core::applied_entries`], for a reader that needs the records from `offset` on. If the entry at `at` was purged but these records
+    /// were not, it continues at the base.
+    async fn entries_for(
+        self: &Arc<Self>,
+        offset: Offset,
+        mut at: LogPosition,
+        bytes: u64,
+    ) -> Result<Vec<AppliedEntry>, LogError> {
+        loop {
+            match self.applied_entries(at, bytes).await {
+                Err(LogError::Trimmed { .. }) => at = self.check_start(offset).and_then(|()| self.seek(offset))?,
+                entries => return entries,
+            }
+        }
     }
 
     /// Reads whole batches below `end`, which must be applied and above `offset`: the one with the record at `offset`, and more up to about
@@ -298,13 +332,14 @@ impl<W: World> Core<W> {
         end: Offset,
         max_bytes: u64,
     ) -> Result<(Vec<PlacedBatch>, LogPosition), LogError> {
+        self.check_start(offset)?;
         let mut at = match from {
             Some(mark) => mark,
             None => self.seek(offset)?,
         };
         let (mut batches, mut bytes) = (Vec::new(), 0);
         while at.offset < end && (batches.is_empty() || bytes < max_bytes) {
-            for placed in self.applied_entries(at, max_bytes.saturating_sub(bytes).max(1)).await? {
+            for placed in self.entries_for(offset.max(at.offset), at, max_bytes.saturating_sub(bytes).max(1)).await? {
                 at = placed.end();
                 if let AppliedEntry { batch: Some(batch), base, added, .. } = placed
                     && added > 0
@@ -338,6 +373,10 @@ impl<W: World> Core<W> {
     pub(super) fn read_range(&self, at: LogPosition, upto: u64, bytes: u64) -> Result<Vec<AppliedEntry>, LogError> {
         let LogPosition { index, offset } = at;
         let entries = self.log.read(index..upto, bytes).map_err(|error| self.damaged(error.to_string()))?;
+        let is_missing = entries.first().is_none_or(|entry| entry.log_id.index() != index);
+        if is_missing && self.applied.base().is_some_and(|base| index < base.index) {
+            return Err(self.trimmed());
+        }
         if entries.is_empty() {
             return Err(self.damaged(format!("the log ends at entry {index} (offset {offset}), before entry {upto}")));
         }

@@ -19,6 +19,7 @@ impl<W: World> Partition<W> {
     /// `max_bytes`. Nothing is read until the stream is polled. It ends after its first error.
     ///
     /// If `offset` is past the end, the stream waits until there is a record with this offset.
+    /// If the next record is before the start, it ends with [`LogError::Trimmed`].
     pub fn subscribe(&self, offset: Offset, max_bytes: u64) -> BoxStream<'static, Result<Vec<Record>, LogError>> {
         let subscriber = Subscriber { partition: self.clone(), next: offset, at: None };
         let records = stream::try_unfold(subscriber, move |Subscriber { partition, next, at }| async move {

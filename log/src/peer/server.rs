@@ -489,6 +489,11 @@ async fn handle_request<W: World>(
     let partition = running(hosted, partition).ok_or_else(missing)?;
     let raft = partition.raft();
     match body {
+        peer_request::Body::Vote(request) | peer_request::Body::PreVote(request)
+            if !partition.may_be_elected(request.last_log_id.as_ref().map(raft::log_id_from_wire)) =>
+        {
+            Err("the candidate lacks entries that this replica had before it moved away".into())
+        }
         peer_request::Body::Vote(request) => {
             // Only a transfer that the leader itself announced overrides its lease (R26).
             let transfer = request.leadership_transfer && partition.expects_transfer_vote(request.vote.as_ref());
@@ -515,6 +520,14 @@ async fn handle_request<W: World>(
                 Err(error) => pb::bounds_response::Outcome::Failed(error.to_string()),
             };
             Ok(peer_response::Body::Bounds(pb::BoundsResponse { outcome: Some(outcome) }))
+        }
+        // Boxed, because it is large and rare.
+        peer_request::Body::Snapshot(chunk) => {
+            Box::pin(partition.receive_snapshot(chunk)).await.map(peer_response::Body::Snapshot)
+        }
+        peer_request::Body::SourceOffset(pb::SourceOffsetRequest { source, topic }) => {
+            let offset = partition.listener_offset(&topic, PartitionId(source))?;
+            Ok(peer_response::Body::SourceOffset(pb::SourceOffsetResponse { offset }))
         }
         peer_request::Body::Call(_) => unreachable!("calls are handled before"),
         peer_request::Body::Append(append) => Ok(peer_response::Body::Append(partition.answer_append(append).await)),

@@ -28,8 +28,9 @@ pub(crate) fn config(cluster: String, timing: &Timing) -> Result<Arc<RaftConfig>
         max_payload_entries: APPEND_ENTRIES as u64,
         max_append_entries: Some(4096),
         snapshot_policy: SnapshotPolicy::Never,
-        // The Raft log holds the records themselves, so only retention may shorten it.
-        max_in_snapshot_log_to_keep: u64::MAX,
+        // The snapshot is the base, which retention chooses. The log begins exactly after it.
+        max_in_snapshot_log_to_keep: 0,
+        purge_batch_size: 1,
         ..RaftConfig::default()
     };
     config.validate().map(Arc::new).map_err(|error| format!("timing: {error}"))

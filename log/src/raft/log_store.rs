@@ -8,8 +8,8 @@ use super::{
 };
 use crate::{
     batch::BatchError,
-    topic::{LogId, PartitionId},
-    wal::{LogHash, PartitionLog},
+    topic::LogId,
+    wal::PartitionLog,
     world::{Halt, Tasks, World},
 };
 use futures::{Stream, stream};
@@ -59,10 +59,6 @@ impl<W: World> LogStore<W> {
         <W::Tasks as AsyncRuntime>::spawn_blocking(move || store.read(range, max_bytes)).await?
     }
 
-    pub(crate) fn id(&self) -> PartitionId {
-        self.wal.id()
-    }
-
     /// The index after the last entry known to be committed.
     pub(super) fn committed_end(&self) -> u64 {
         self.wal.committed().map_or(0, |id| id.index + 1).min(self.end())
@@ -71,11 +67,6 @@ impl<W: World> LogStore<W> {
     /// The index after the last entry.
     pub(super) fn end(&self) -> u64 {
         self.wal.last().map_or(0, |id| id.index + 1)
-    }
-
-    /// Replaces the log up to `upto` by a snapshot that ends there. The log continues after it.
-    pub(super) async fn install(&self, upto: LogId, hash: LogHash) -> io::Result<()> {
-        self.wal.install(upto, hash).await
     }
 
     /// Finds the last entry of the term of `at`, and the entry after it. `last` must be in a later term.

@@ -11,11 +11,12 @@
 //!
 //! These settings in `config` and `types` are needed for safety. There is one leader per term (`leader_id_std`). A restarted leader does
 //! not continue to lead (`enable_leader_restore = false`), because it could reuse a log id whose entry was lost with an unsynced tail.
-//! Pre-vote and the quorum-loss probe are on. There are no lease reads. openraft never purges the log by itself.
+//! Pre-vote and the quorum-loss probe are on. There are no lease reads. openraft takes no snapshot by itself.
 mod config;
 mod convert;
 mod log_store;
 mod network;
+mod snapshot;
 mod state_machine;
 mod types;
 mod window;
@@ -25,7 +26,7 @@ pub(crate) use convert::{from_log_id, from_vote, to_append_request, to_log_id, t
 pub(crate) use convert::{heartbeat_request, log_id_from_wire, log_id_to_wire, vote_from_wire, vote_to_wire};
 pub(crate) use log_store::LogStore;
 pub(crate) use network::Network;
-pub(crate) use state_machine::{StateMachine, yield_now};
+pub(crate) use state_machine::{StateMachine, to_snapshot, yield_now};
 pub(crate) use types::{ApplyResult, Metrics, Raft, RaftConfig, TypeConfig};
 
 #[cfg(test)]

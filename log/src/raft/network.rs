@@ -4,17 +4,18 @@ use super::{
         append_to_wire, from_log_id, from_vote, heartbeat_to_wire, log_id_from_wire, log_id_to_wire, to_log_id,
         to_vote, transfer_to_wire, vote_from_wire, vote_to_wire,
     },
+    snapshot::SnapshotSender,
+    state_machine::SnapshotData,
     types::TypeConfig,
     window::Window,
 };
 use crate::{
     health::Vitals,
-    partition::{CopyLimit, Voters},
+    partition::{Checkpoints, CopyLimit, NodeContext, Voters},
     peer::{AppendStream, PeerError, Peers, append_size},
     topic::{NodeId, PartitionId},
     world::World,
 };
-use bytes::Bytes;
 use corduroy_proto::v1::{self as pb, append_ack::Outcome, peer_request, peer_response};
 use futures::{
     FutureExt, Stream, StreamExt,
@@ -32,7 +33,9 @@ use openraft::{
         TransferLeaderError, TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
     },
 };
+use openraft_rt::Select2;
 use std::{
+    pin::pin,
     sync::{Arc, OnceLock},
     task::{Context, Poll},
     time::Duration,
@@ -48,17 +51,13 @@ pub(crate) struct Network<W: World> {
     peers: Arc<Peers<W>>,
     vitals: Arc<Vitals<W>>,
     copy_limit: Arc<CopyLimit<W>>,
+    checkpoints: Checkpoints<W>,
 }
 
 impl<W: World> Network<W> {
-    pub(crate) fn new(
-        partition: PartitionId,
-        voters: Arc<Voters>,
-        peers: Arc<Peers<W>>,
-        vitals: Arc<Vitals<W>>,
-        copy_limit: Arc<CopyLimit<W>>,
-    ) -> Self {
-        Network { partition, voters, peers, vitals, copy_limit }
+    pub(crate) fn new(partition: PartitionId, voters: Arc<Voters>, host: &NodeContext<W>) -> Self {
+        let (peers, vitals, copy_limit) = (host.peers.clone(), host.vitals.clone(), host.copy_limit.clone());
+        Network { partition, voters, peers, vitals, copy_limit, checkpoints: host.checkpoints.checkpoints().clone() }
     }
 
     fn client(&self, target: NodeId, heartbeats_only: bool) -> PeerClient<W> {
@@ -69,6 +68,7 @@ impl<W: World> Network<W> {
             peers: self.peers.clone(),
             vitals: self.vitals.clone(),
             copy_limit: self.copy_limit.clone(),
+            checkpoints: self.checkpoints.clone(),
             last_old_entry: OnceLock::new(),
             heartbeats_only,
         }
@@ -97,6 +97,7 @@ pub(crate) struct PeerClient<W: World> {
     peers: Arc<Peers<W>>,
     vitals: Arc<Vitals<W>>,
     copy_limit: Arc<CopyLimit<W>>,
+    checkpoints: Checkpoints<W>,
     /// Index of the last entry that was committed when this client began to send.
     last_old_entry: OnceLock<u64>,
     /// This client sends only heartbeats.
@@ -190,7 +191,7 @@ fn vote_to_request<W: World>(request: &VoteRequest<TypeConfig<W>>) -> pb::VoteRe
 }
 
 impl<W: World> RaftNetworkV2<TypeConfig<W>> for PeerClient<W> {
-    type SnapshotData = Bytes;
+    type SnapshotData = SnapshotData;
 
     async fn append_entries(
         &mut self,
@@ -274,19 +275,22 @@ impl<W: World> RaftNetworkV2<TypeConfig<W>> for PeerClient<W> {
         Some(Backoff::new(std::iter::repeat(RETRY)))
     }
 
-    /// Always fails. No log is ever purged, so openraft never needs to send a snapshot; if it tries, the error makes that visible.
+    /// Sends the base. openraft's time limit is too short for that, and it would retry any error but `Unreachable` without a pause.
     async fn full_snapshot(
         &mut self,
-        _: VoteOf<TypeConfig<W>>,
-        _: SnapshotOf<TypeConfig<W>, Bytes>,
-        _: impl Future<Output = ReplicationClosed> + Send + 'static,
+        vote: VoteOf<TypeConfig<W>>,
+        snapshot: SnapshotOf<TypeConfig<W>, SnapshotData>,
+        cancel: impl Future<Output = ReplicationClosed> + Send + 'static,
         _: RPCOption,
     ) -> Result<SnapshotResponse<TypeConfig<W>>, StreamingError<TypeConfig<W>>> {
-        let text = format!(
-            "partition {}: openraft wants to send a snapshot to node {}, but no log is ever purged",
-            self.partition, self.target
-        );
-        Err(StreamingError::Unreachable(Unreachable::new(&AnyError::error(text))))
+        let PeerClient { target, partition, peers, copy_limit, checkpoints, .. } = &*self;
+        let sender = SnapshotSender { target: *target, partition: *partition, peers, copy_limit, checkpoints };
+        let last = snapshot.meta.last_log_id.as_ref().map(from_log_id::<W>).unwrap_or_default();
+        match W::select2(pin!(cancel), sender.send(from_vote::<W>(&vote), last).boxed()).await {
+            Select2::First(closed) => Err(closed.into()),
+            Select2::Second(Ok(vote)) => Ok(SnapshotResponse::new(to_vote::<W>(vote))),
+            Select2::Second(Err(why)) => Err(StreamingError::Unreachable(Unreachable::new(&AnyError::error(why)))),
+        }
     }
 }
 

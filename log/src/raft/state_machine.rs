@@ -1,52 +1,46 @@
 //! openraft's state machine: applies committed entries to the partition's [`AppliedState`].
 //!
-//! openraft's snapshots are the partition's checkpoints: the same bytes, written in the same order.
+//! openraft's snapshot is the base of the log. It does not know of other checkpoints.
 use super::{
     convert::{decode_membership, encode_membership, from_log_id, to_log_id},
     log_store::{LogStore, READ_BYTES},
     types::{ApplyResult, TypeConfig},
 };
 use crate::{
-    partition::{AppliedState, Checkpoints, Image, VoterSets},
+    partition::{AppliedState, Checkpoints, ReceivedSnapshot, VoterSets},
     raft::log_id_from_wire,
     topic::LogId,
-    wal::LogHash,
     world::World,
 };
 use bytes::Bytes;
-use corduroy_proto::v1 as pb;
 use futures::{Stream, StreamExt};
 use openraft::{
     EntryPayload, RaftSnapshotBuilder, StoredMembership,
     alias::{EntryOf, LogIdOf, SnapshotMetaOf, SnapshotOf, StoredMembershipOf},
     storage::{EntryResponder, RaftStateMachine, Snapshot, SnapshotMeta},
 };
-use prost::Message as _;
-use std::{
-    io,
-    ops::Range,
-    sync::{Arc, Mutex, Weak},
-    task::Poll,
-};
+use std::{io, ops::Range, sync::Arc, task::Poll};
 
 /// Applies the entries of one partition. The state itself is in [`AppliedState`], which readers share.
 pub(crate) struct StateMachine<W: World> {
     applied: Arc<AppliedState>,
     log: LogStore<W>,
     checkpoints: Checkpoints<W>,
-    restored: Weak<pb::PartitionSnapshot>,
 }
 
+/// The content of a snapshot. `None` stands for this replica's base, which is read only while it is sent: any error of the state machine
+/// would stop the group.
+pub(crate) type SnapshotData = Option<Box<ReceivedSnapshot>>;
+type RaftSnapshot<W> = SnapshotOf<TypeConfig<W>, SnapshotData>;
+
 impl<W: World> StateMachine<W> {
-    /// `restored` is the checkpoint from which `applied` was restored. openraft asks for it several times when it starts. It gets this copy
-    /// for as long as the caller keeps it, and after that the file is read.
-    pub(crate) fn new(
-        applied: Arc<AppliedState>,
-        log: LogStore<W>,
-        checkpoints: Checkpoints<W>,
-        restored: Weak<pb::PartitionSnapshot>,
-    ) -> Self {
-        StateMachine { applied, log, checkpoints, restored }
+    pub(crate) fn new(applied: Arc<AppliedState>, log: LogStore<W>, checkpoints: Checkpoints<W>) -> Self {
+        StateMachine { applied, log, checkpoints }
+    }
+
+    /// The last entry of the base.
+    fn base(&self) -> Option<LogId> {
+        self.log.wal().log_id(self.applied.base()?.index - 1)
     }
 
     /// Applies all entries that are known to be committed, before the Raft group starts. Returns their number.
@@ -121,12 +115,19 @@ fn membership<W: World>(stored: Option<(LogId, Bytes)>) -> io::Result<StoredMemb
     Ok(StoredMembership::new(Some(to_log_id::<W>(id)), decode_membership(&encoded).map_err(invalid)?))
 }
 
-/// Converts a checkpoint to a snapshot of openraft.
-fn to_snapshot<W: World>(data: &pb::PartitionSnapshot) -> io::Result<SnapshotOf<TypeConfig<W>, Bytes>> {
-    let stored = data.membership_id.as_ref().map(|id| (log_id_from_wire(id), data.membership.clone()));
-    let last_log_id = data.last.as_ref().map(|id| to_log_id::<W>(log_id_from_wire(id)));
+/// Converts a received snapshot for openraft.
+pub(crate) fn to_snapshot<W: World>(received: ReceivedSnapshot) -> io::Result<RaftSnapshot<W>> {
+    let state = &received.state;
+    let stored = state.membership_id.as_ref().map(|id| (log_id_from_wire(id), state.membership.clone()));
+    let last_log_id = state.last.as_ref().map(|id| to_log_id::<W>(log_id_from_wire(id)));
     let meta = SnapshotMeta { last_log_id, last_membership: membership::<W>(stored)? };
-    Ok(Snapshot { meta, snapshot: data.encode_to_vec().into() })
+    Ok(Snapshot { meta, snapshot: Some(Box::new(received)) })
+}
+
+/// This replica's base as a snapshot. Only a receiver needs the members, and finds them in the content.
+fn base_snapshot<W: World>(last: Option<LogId>) -> RaftSnapshot<W> {
+    let meta = SnapshotMeta { last_log_id: last.map(to_log_id::<W>), last_membership: StoredMembership::default() };
+    Snapshot { meta, snapshot: None }
 }
 
 fn invalid(error: impl Into<Box<dyn std::error::Error + Send + Sync>>) -> io::Error {
@@ -134,8 +135,8 @@ fn invalid(error: impl Into<Box<dyn std::error::Error + Send + Sync>>) -> io::Er
 }
 
 impl<W: World> RaftStateMachine<TypeConfig<W>> for StateMachine<W> {
-    type SnapshotData = Bytes;
-    type SnapshotBuilder = SnapshotBuilder<W>;
+    type SnapshotData = SnapshotData;
+    type SnapshotBuilder = SnapshotBuilder;
 
     async fn applied_state(
         &mut self,
@@ -158,71 +159,31 @@ impl<W: World> RaftStateMachine<TypeConfig<W>> for StateMachine<W> {
         Ok(())
     }
 
-    async fn get_snapshot_builder(&mut self) -> SnapshotBuilder<W> {
-        SnapshotBuilder {
-            image: Mutex::new(self.applied.image()),
-            applied: self.applied.clone(),
-            log: self.log.clone(),
-            checkpoints: self.checkpoints.clone(),
-        }
+    async fn get_snapshot_builder(&mut self) -> SnapshotBuilder {
+        SnapshotBuilder(self.base())
     }
 
-    /// Writes the checkpoint first, then lets the log begin after it, then replaces the state. After a crash before the log's frame is on
-    /// disk, the old log is still there, and the checkpoint is skipped because it is ahead of it. After a later crash, both are there.
     async fn install_snapshot(
         &mut self,
-        meta: &SnapshotMetaOf<TypeConfig<W>>,
-        snapshot: Bytes,
+        _: &SnapshotMetaOf<TypeConfig<W>>,
+        data: SnapshotData,
     ) -> Result<(), io::Error> {
-        let data = pb::PartitionSnapshot::decode(snapshot).map_err(invalid)?;
-        let carried = to_snapshot::<W>(&data)?.meta;
-        if &carried != meta {
-            return Err(invalid(format!("the snapshot contains {carried}, but its metadata says {meta}")));
-        }
-        let last = data.last.as_ref().map(log_id_from_wire).ok_or_else(|| invalid("the snapshot has no last entry"))?;
-        let hash = LogHash::try_from(&data.log_hash[..]).map_err(invalid)?;
-        // Check the whole content before anything depends on it.
-        if data.table.is_some() {
-            return Err(invalid("the snapshot names a table, but does not contain its rows"));
-        }
-        self.applied.check(&data, None).map_err(invalid)?;
-        self.checkpoints.save(self.log.id(), data.clone()).await?;
-        self.log.install(last, hash).await?;
-        self.applied.install(&data, None).map_err(invalid)
+        let received = data.ok_or_else(|| invalid("a replica cannot install its own base"))?;
+        self.checkpoints.install(self.log.wal(), &self.applied, *received).await
     }
 
-    async fn get_current_snapshot(&mut self) -> Result<Option<SnapshotOf<TypeConfig<W>, Bytes>>, io::Error> {
-        if let Some(restored) = self.restored.upgrade() {
-            return to_snapshot::<W>(&restored).map(Some);
-        }
-        match self.checkpoints.newest(self.log.id()) {
-            Ok(newest) => newest.as_ref().map(to_snapshot::<W>).transpose(),
-            // Without a snapshot, openraft uses the whole log (R38). An error would stop the group.
-            Err(error) if self.log.wal().purged().is_none() => {
-                tracing::error!(partition = %self.log.id(), %error, "checkpoint skipped: it cannot be read, but the log is complete");
-                Ok(None)
-            }
-            Err(error) => Err(error),
-        }
+    async fn get_current_snapshot(&mut self) -> Result<Option<RaftSnapshot<W>>, io::Error> {
+        Ok(self.base().map(|last| base_snapshot::<W>(Some(last))))
     }
 }
 
-/// Writes a checkpoint of the state at the time when the builder was created.
-pub(crate) struct SnapshotBuilder<W: World> {
-    image: Mutex<Option<Image>>,
-    applied: Arc<AppliedState>,
-    log: LogStore<W>,
-    checkpoints: Checkpoints<W>,
-}
+/// Tells openraft of a new base, which ends with this entry. It is on disk already.
+pub(crate) struct SnapshotBuilder(Option<LogId>);
 
-impl<W: World> RaftSnapshotBuilder<TypeConfig<W>> for SnapshotBuilder<W> {
-    type SnapshotData = Bytes;
+impl<W: World> RaftSnapshotBuilder<TypeConfig<W>> for SnapshotBuilder {
+    type SnapshotData = SnapshotData;
 
-    async fn build_snapshot(&mut self) -> Result<SnapshotOf<TypeConfig<W>, Bytes>, io::Error> {
-        let image = self.image.get_mut().expect("no panic while it is locked").take();
-        if let Some(image) = image {
-            self.checkpoints.take(self.log.wal(), &self.applied, image).await?;
-        }
-        to_snapshot::<W>(&self.checkpoints.newest(self.log.id())?.unwrap_or_default())
+    async fn build_snapshot(&mut self) -> Result<RaftSnapshot<W>, io::Error> {
+        Ok(base_snapshot::<W>(self.0))
     }
 }

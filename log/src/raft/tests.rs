@@ -1,26 +1,34 @@
 use super::*;
 use crate::{
-    partition::{AppliedState, Checkpoints, FoldOptions, Owner},
+    partition::{AppliedState, Checkpoints, FoldOptions, Owner, ReceivedSnapshot},
     topic::{ClusterId, PartitionId},
     wal::{Wal, WalOptions},
     world::{Env, real::RealWorld},
 };
+use bytes::Bytes;
+use corduroy_proto::v1 as pb;
+use futures::Stream;
 use openraft::{
-    StorageError,
+    RaftSnapshotBuilder, StorageError,
+    alias::{LogIdOf, SnapshotMetaOf, SnapshotOf, StoredMembershipOf},
+    storage::{EntryResponder, RaftStateMachine, Snapshot},
     testing::log::{StoreBuilder, Suite},
 };
-use std::sync::{Arc, Weak};
+use prost::Message as _;
+use std::{
+    io,
+    sync::{Arc, Mutex},
+};
 
 type Config = TypeConfig<RealWorld>;
 
 /// One of two partitions on a WAL, in a temporary directory.
 struct Store;
 
-impl StoreBuilder<Config, LogStore<RealWorld>, StateMachine<RealWorld>, (tempfile::TempDir, Wal<RealWorld>)> for Store {
+impl StoreBuilder<Config, LogStore<RealWorld>, SuiteMachine, (tempfile::TempDir, Wal<RealWorld>)> for Store {
     async fn build(
         &self,
-    ) -> Result<((tempfile::TempDir, Wal<RealWorld>), LogStore<RealWorld>, StateMachine<RealWorld>), StorageError<Config>>
-    {
+    ) -> Result<((tempfile::TempDir, Wal<RealWorld>), LogStore<RealWorld>, SuiteMachine), StorageError<Config>> {
         let dir = tempfile::tempdir().unwrap();
         let options = WalOptions {
             dir: dir.path().into(),
@@ -42,13 +50,74 @@ impl StoreBuilder<Config, LogStore<RealWorld>, StateMachine<RealWorld>, (tempfil
         let log = LogStore::new(wal.partition(PartitionId::new(1, 1)));
         let owner = Owner { cluster: ClusterId([7; 16]), node: 1, incarnation: [8; 16] };
         let checkpoints = Checkpoints::open(Env::real().disk, dir.path(), owner).unwrap();
-        let machine = StateMachine::new(
-            Arc::new(AppliedState::new(FoldOptions::default(), None)),
-            log.clone(),
-            checkpoints,
-            Weak::new(),
-        );
+        let applied = Arc::new(AppliedState::new(FoldOptions::default(), None));
+        let inner = StateMachine::new(applied.clone(), log.clone(), checkpoints.clone());
+        let machine = SuiteMachine { inner, applied, checkpoints, current: Arc::default() };
         Ok(((dir, wal), log, machine))
+    }
+}
+
+type SuiteSnapshot = SnapshotOf<Config, pb::PartitionSnapshot>;
+
+/// The suite expects a new snapshot to have all applied entries, but ours is the base. So this makes such snapshots, in
+/// memory. Everything else is done by the real state machine, including their installation.
+struct SuiteMachine {
+    inner: StateMachine<RealWorld>,
+    applied: Arc<AppliedState>,
+    checkpoints: Checkpoints<RealWorld>,
+    current: Arc<Mutex<Option<pb::PartitionSnapshot>>>,
+}
+
+struct SuiteBuilder(pb::PartitionSnapshot);
+
+fn suite_snapshot(state: pb::PartitionSnapshot) -> io::Result<SuiteSnapshot> {
+    let meta = to_snapshot::<RealWorld>(ReceivedSnapshot { state: state.clone(), table: None })?.meta;
+    Ok(Snapshot { meta, snapshot: state })
+}
+
+impl RaftSnapshotBuilder<Config> for SuiteBuilder {
+    type SnapshotData = pb::PartitionSnapshot;
+
+    async fn build_snapshot(&mut self) -> io::Result<SuiteSnapshot> {
+        suite_snapshot(self.0.clone())
+    }
+}
+
+impl RaftStateMachine<Config> for SuiteMachine {
+    type SnapshotData = pb::PartitionSnapshot;
+    type SnapshotBuilder = SuiteBuilder;
+
+    async fn applied_state(&mut self) -> io::Result<(Option<LogIdOf<Config>>, StoredMembershipOf<Config>)> {
+        self.inner.applied_state().await
+    }
+
+    async fn apply<S>(&mut self, entries: S) -> io::Result<()>
+    where
+        S: Stream<Item = io::Result<EntryResponder<Config>>> + Unpin + Send,
+    {
+        self.inner.apply(entries).await
+    }
+
+    async fn get_snapshot_builder(&mut self) -> SuiteBuilder {
+        let state = self.applied.snapshot();
+        self.current.lock().unwrap().clone_from(&state);
+        SuiteBuilder(state.unwrap_or_default())
+    }
+
+    async fn install_snapshot(
+        &mut self,
+        meta: &SnapshotMetaOf<Config>,
+        state: pb::PartitionSnapshot,
+    ) -> io::Result<()> {
+        let data = Bytes::from(state.encode_to_vec());
+        let chunk = pb::SnapshotChunk { last: state.last, state_bytes: data.len() as u64, data, ..Default::default() };
+        let received = self.checkpoints.receive(PartitionId::new(1, 1), &self.applied, chunk).await?;
+        *self.current.lock().unwrap() = Some(state);
+        self.inner.install_snapshot(meta, received.map(Box::new)).await
+    }
+
+    async fn get_current_snapshot(&mut self) -> io::Result<Option<SuiteSnapshot>> {
+        self.current.lock().unwrap().clone().map(suite_snapshot).transpose()
     }
 }
 

@@ -91,6 +91,21 @@ impl Probe {
         self.partition.wal().last_durable()
     }
 
+    /// The last purged entry.
+    pub fn purged(&self) -> Option<LogId> {
+        self.partition.wal().purged()
+    }
+
+    /// The last entry of the log before the replica moved away from this node. `None` if it never did.
+    pub fn last_before_reset(&self) -> Option<LogId> {
+        self.partition.wal().last_before_reset()
+    }
+
+    /// Whether the node has closed this replica.
+    pub fn is_closed(&self) -> bool {
+        self.partition.is_closed()
+    }
+
     /// The id of the entry at an index; `None` if the log does not have it.
     pub fn log_id(&self, index: u64) -> Option<LogId> {
         self.partition.wal().log_id(index)

@@ -97,6 +97,11 @@ pub trait View: Send + Sync + 'static {
     /// Only those that `change` returns: a view cannot refuse a batch. After a panic the view gets nothing more of this
     /// partition until the next start.
     fn apply(&self, input: &ViewInput<'_>, change: &mut Change<'_>) -> Result<(), StoreError>;
+    /// The trees whose keys end with the offset of a record, as eight bytes, big-endian. Such a key is deleted in the
+    /// background after its record was trimmed. A view that is rebuilt gets only the batches that are still in the log.
+    fn trees_by_offset(&self) -> &'static [Tree] {
+        &[]
+    }
 }
 
 /// A batch of a partition's log, for a [`View`].

@@ -106,17 +106,12 @@ impl From<io::Error> for ViewError {
 }
 
 impl<W: World> ViewSource<W> {
-    /// Where a new view of the log starts.
-    pub(super) fn start(&self) -> io::Result<Progress> {
-        let Some(purged) = self.log.purged() else { return Ok(Progress::default()) };
-        let unknown = |what: String| io::Error::new(io::ErrorKind::NotFound, what);
-        let begins = self.applied.installed().filter(|mark| mark.index == purged.index + 1);
-        let begins = begins.ok_or_else(|| {
-            unknown(format!("the log is purged up to entry {purged}, and the offset after it is unknown"))
-        })?;
-        let hash = self.log.log_hash_at(purged.index)?;
-        let hash = hash.ok_or_else(|| unknown(format!("no log hash is known after entry {purged}")))?;
-        Ok(Progress { last: Some(purged), end: begins.offset, hash, ..Progress::default() })
+    /// Where a new view of the log starts: after the base. `None`: not possible yet, because the base is just changing.
+    pub(super) fn start(&self) -> io::Result<Option<Progress>> {
+        let Some(base) = self.applied.base() else { return Ok(Some(Progress::default())) };
+        let index = base.index - 1;
+        let found = self.log.log_id(index).zip(self.log.log_hash_at(index)?).filter(|_| self.ready() > index);
+        Ok(found.map(|(last, hash)| Progress { last: Some(last), end: base.offset, hash, ..Progress::default() }))
     }
 
     /// Where a new view of the state starts: at the last applied entry, with a walk over the state. `None`: not
@@ -135,6 +130,11 @@ impl<W: World> ViewSource<W> {
         let hash = self.log.log_hash_at(last.index)?.ok_or_else(unknown)?;
         let state_progress = StateProgress { version, visible_end: 0, walk: Some(Vec::new()) };
         Ok(Some(Progress { last: Some(last), end, hash, sum: 0, state_progress }))
+    }
+
+    /// Whether the next entry of a view was purged.
+    pub(super) fn is_purged(&self, progress: &Progress) -> bool {
+        self.log.purged().is_some_and(|purged| purged.index >= progress.next())
     }
 
     /// The indexed state, if the view is one of states.
@@ -171,7 +171,8 @@ impl<W: World> ViewSource<W> {
         let mut bytes = 0;
         for (index, entry) in (next..).zip(entries) {
             if entry.id.index != index {
-                return Err(io::Error::new(io::ErrorKind::NotFound, format!("entry {index} was purged")).into());
+                // It was just purged. The next step notices that.
+                break;
             }
             bytes += entry.payload.len() as u64;
             let is_rejected = rejected.binary_search(&index).is_ok();

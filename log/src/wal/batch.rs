@@ -39,6 +39,11 @@ pub(crate) enum Op {
         hash: LogHash,
         done: Callback,
     },
+    Reset {
+        core: Arc<Core>,
+        last: LogId,
+        done: Callback,
+    },
     Committed {
         core: Arc<Core>,
         id: LogId,
@@ -59,6 +64,7 @@ impl Op {
             | Op::Vote { done, .. }
             | Op::Truncate { done, .. }
             | Op::Purge { done, .. }
+            | Op::Reset { done, .. }
             | Op::Peer { done, .. } => done(Err(error)),
             Op::Committed { .. } | Op::Alarm => {}
         }
@@ -72,6 +78,7 @@ pub(crate) enum Change {
     Truncate(LogHash),
     /// The log hash after the frame, and the log hash after the last purged entry.
     Purge(LogHash, LogHash),
+    Reset,
     Committed,
     Peer(PeerIdentity),
     Footer,
@@ -121,6 +128,7 @@ impl Frame {
     fn content(&self) -> FrameContent<'_> {
         let hash = match self.change {
             Change::Entry(_, hash) | Change::Truncate(hash) | Change::Purge(hash, _) => Some(hash),
+            Change::Reset => Some([0; 16]),
             Change::Vote(_) | Change::Committed | Change::Peer(_) | Change::Footer => None,
         };
         FrameContent { kind: self.kind(), id: self.id, payload: &self.payload, crc: self.crc, hash }
@@ -134,6 +142,7 @@ impl Frame {
             Change::Vote(_) => Kind::Vote,
             Change::Truncate(_) => Kind::Truncate,
             Change::Purge(..) => Kind::Purge,
+            Change::Reset => Kind::Reset,
             Change::Committed => Kind::Committed,
             Change::Peer(_) => Kind::Peer,
             Change::Footer => Kind::Footer,

@@ -19,16 +19,16 @@ use crate::{
 use std::{io, path::Path};
 
 /// A record that is stored in three copies.
-pub(crate) trait Triplicate: Copy + PartialEq {
+pub(crate) trait Triplicate: Clone + PartialEq {
     /// Name of the record, for messages.
     const NAME: &'static str;
     /// File names of the copies in the data directory.
     const FILE_NAMES: [&'static str; 3];
-    /// Length of a copy in bytes.
-    const LEN: usize;
+    /// Maximum length of a copy in bytes.
+    const MAX_LEN: usize;
 
     fn encode(&self) -> Vec<u8>;
-    /// Decodes a copy of [`Triplicate::LEN`] bytes. `None` if its checksum or its format is wrong.
+    /// Decodes a copy. `None` if its length, its checksum or its format is wrong.
     fn decode(bytes: &[u8]) -> Option<Self>;
     /// Number of the last change, from 1.
     fn revision(&self) -> u64;
@@ -58,7 +58,7 @@ pub(crate) fn read<T: Triplicate, D: Disk>(disk: &D, dir: &Path) -> Result<Resul
             continue;
         }
         present += 1;
-        match read_file(disk, &path, T::LEN) {
+        match read_file(disk, &path, T::MAX_LEN) {
             // Encode again to reject copies with reserved bytes that are not zero.
             Ok(bytes) => intact.extend(T::decode(&bytes).filter(|copy| copy.encode() == bytes)),
             Err(error) => unreadable = Some(error),
@@ -108,7 +108,11 @@ pub(crate) fn write<T: Triplicate, D: Disk>(
                     disk.remove_file(&side)?;
                 }
                 let file = disk.open(&path)?;
-                file.write_all_at(0, &[&copy.encode()])?;
+                let bytes = copy.encode();
+                file.write_all_at(0, &[&bytes])?;
+                if file.len()? > bytes.len() as u64 {
+                    file.truncate(bytes.len() as u64)?;
+                }
                 file.sync_all()?;
             }
             Err(error) => return Err(error),
@@ -126,7 +130,7 @@ pub(crate) fn is_copy<T: Triplicate>(name: &str) -> bool {
 
 /// The record that at least two copies have.
 fn majority<T: Triplicate>(copies: &[T]) -> Option<T> {
-    copies.iter().find(|a| copies.iter().filter(|b| a == b).count() >= 2).copied()
+    copies.iter().find(|a| copies.iter().filter(|b| a == b).count() >= 2).cloned()
 }
 
 /// The older of two intact copies whose revisions differ by one.
@@ -134,7 +138,7 @@ fn older<T: Triplicate>(copies: &[T]) -> Option<T> {
     let [a, b] = copies else { return None };
     let (older, newer) = if a.revision() < b.revision() { (a, b) } else { (b, a) };
     let one_apart = older.revision().checked_add(1) == Some(newer.revision());
-    (one_apart && older.has_same_origin(newer)).then_some(*older)
+    (one_apart && older.has_same_origin(newer)).then(|| older.clone())
 }
 
 fn write_aside<T: Triplicate, D: Disk>(disk: &D, side: &Path, copy: &T) -> io::Result<()> {

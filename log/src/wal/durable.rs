@@ -3,8 +3,9 @@
 //! Recovery and the writer both update it with the functions below: recovery as it reads frames, the writer after it
 //! has synced them. So a footer of the writer equals the one that a scan of the same frames gives.
 use super::{
+    footer::PartitionFooter,
     frame::LogHash,
-    index::{Index, Slot, TableBlock},
+    index::{Index, Slot},
     log_summary::{LogSummary, Terms},
     memory::HashLocation,
 };
@@ -15,6 +16,8 @@ use crate::topic::{LogId, Vote};
 pub(crate) struct DurableState {
     pub vote: Option<Vote>,
     pub committed: Option<LogId>,
+    /// The highest last entry that a reset has removed.
+    pub last_before_reset: Option<LogId>,
     pub log: LogSummary,
     pub index: Index,
 }
@@ -36,25 +39,22 @@ impl DurableState {
         self.index.purge(upto.index + 1);
     }
 
+    /// Empties the log, which ends with `last`.
+    pub(crate) fn reset(&mut self, last: LogId) {
+        let last_before_reset = self.last_before_reset.max(Some(last));
+        *self = DurableState { vote: self.vote, last_before_reset, ..DurableState::default() };
+    }
+
     /// Where to find the log hash after the entry at `index`.
     pub(crate) fn hash_at(&self, index: u64) -> Option<HashLocation> {
         let known = self.log.hash_at(index).map(HashLocation::Known);
         known.or_else(|| self.index.get(index).map(HashLocation::from))
     }
 
-    /// Applies the footer of a segment. `log` has only the terms of the entries in this segment, which are those of
-    /// `block`.
-    ///
-    /// # Errors
-    /// What contradicts the segments before.
-    pub(crate) fn restore(
-        &mut self,
-        segment: u64,
-        vote: Option<Vote>,
-        committed: Option<LogId>,
-        log: LogSummary,
-        block: Option<TableBlock>,
-    ) -> Result<(), String> {
+    /// Applies the footer of a segment. Entries of deleted segments get no location, and a wrong term. A later footer
+    /// or frame removes them; [`DurableState::check`] tells whether it has.
+    pub(crate) fn restore(&mut self, segment: u64, footer: PartitionFooter) {
+        let PartitionFooter { vote, committed, last_before_reset, log, block, .. } = footer;
         let (first, next) = (log.first(), log.next());
         // The segment removed all earlier entries from its own first entry on, or from the end of the log.
         let cut = block.map_or(next, |block| block.first);
@@ -62,13 +62,14 @@ impl DurableState {
         self.index.purge(first);
         let mut terms = std::mem::take(&mut self.log.terms);
         terms.truncate(cut);
+        if first < cut && terms.get(first).is_none() {
+            terms.push_front(LogId { term: 0, index: first });
+        }
         if let Some(block) = block {
             for (index, term) in log.terms.within(block.range()) {
                 terms.push(LogId { term, index });
             }
-            if !self.index.push_sealed(segment, block) {
-                return Err(format!("entries from index {} on do not follow the entries before them", block.first));
-            }
+            self.index.push_sealed(segment, block);
         }
         self.index.purge(first);
         terms.purge(first);
@@ -76,12 +77,20 @@ impl DurableState {
             terms = Terms::default();
         }
         let log = LogSummary { terms, ..log };
-        *self = DurableState { vote, committed, log, index: std::mem::take(&mut self.index) };
-        self.check(first, next)
+        *self = DurableState { vote, committed, last_before_reset, log, index: std::mem::take(&mut self.index) };
     }
 
     /// Checks that every entry of the log has a location and a term.
-    fn check(&self, first: u64, next: u64) -> Result<(), String> {
+    pub(crate) fn check(&self) -> Result<(), String> {
+        match self.index.is_contiguous() {
+            true => self.check_bounds(),
+            false => Err(format!("some of the entries {}..{} are in no segment", self.log.first(), self.log.next())),
+        }
+    }
+
+    /// Checks the first and the last entry alone.
+    pub(crate) fn check_bounds(&self) -> Result<(), String> {
+        let (first, next) = (self.log.first(), self.log.next());
         let indexed = self.index.range().unwrap_or(next..next);
         let last = next.checked_sub(1).and_then(|last| self.log.log_id(last));
         if indexed != (first.min(next)..next) || self.log.last != last {

@@ -86,6 +86,11 @@ impl FairQueue {
             Op::Purge { core, upto, upto_hash, hash, done } => {
                 (Frame::new(Some(core), Change::Purge(hash, upto_hash), upto, Bytes::copy_from_slice(&upto_hash)), done)
             }
+            Op::Reset { core, last, done } => {
+                // It would be written after the reset, but belongs to the old log.
+                self.deferred.remove(&core.id());
+                (Frame::new(Some(core), Change::Reset, last, Bytes::new()), done)
+            }
             Op::Peer { peer, done } => {
                 let payload = Bytes::copy_from_slice(&encode_peer(&peer));
                 (Frame::new(None, Change::Peer(peer), LogId::default(), payload), done)

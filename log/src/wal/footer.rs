@@ -26,6 +26,7 @@ pub(crate) const FOOTER_FRAMES: u64 = 2;
 const HEAD_LEN: usize = 56;
 const PARTITION_LEN: usize = 152;
 const TERM_LEN: usize = 16;
+const LOG_ID_LEN: usize = 16;
 /// Bytes after a directory: its checksum (4) and zeros (4).
 const CRC_LEN: usize = 8;
 
@@ -34,7 +35,9 @@ const VOTE_COMMITTED: u8 = 2;
 const COMMITTED: u8 = 4;
 const PURGED: u8 = 8;
 const LAST: u8 = 16;
-const ALL_FLAGS: u8 = VOTE | VOTE_COMMITTED | COMMITTED | PURGED | LAST;
+/// The last entry before a reset follows the fixed part.
+const RESET: u8 = 32;
+const ALL_FLAGS: u8 = VOTE | VOTE_COMMITTED | COMMITTED | PURGED | LAST | RESET;
 
 /// The frames that a footer summarizes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -75,7 +78,7 @@ impl FooterBuilder {
 
     /// Adds a partition. Partitions must be added in the order of their ids.
     pub(crate) fn add(&mut self, id: PartitionId, link: u64, durable: &DurableState) {
-        let DurableState { vote, committed, log, index } = durable;
+        let DurableState { vote, committed, last_before_reset, log, index } = durable;
         let table = index.active();
         let slots: Vec<u8> = table.slots.iter().flat_map(|slot| slot.encode()).collect();
         let runs: Vec<(u64, u64)> = log.terms.within(table.range()).collect();
@@ -88,7 +91,8 @@ impl FooterBuilder {
             | flag(VOTE_COMMITTED, vote.is_some_and(|vote| vote.committed))
             | flag(COMMITTED, committed.is_some())
             | flag(PURGED, log.purged.is_some())
-            | flag(LAST, log.last.is_some());
+            | flag(LAST, log.last.is_some())
+            | flag(RESET, last_before_reset.is_some());
         part[36..40].copy_from_slice(&u32::try_from(runs.len()).expect("fewer than entries").to_le_bytes());
         let vote = vote.unwrap_or_default();
         part[40..48].copy_from_slice(&vote.term.to_le_bytes());
@@ -106,6 +110,9 @@ impl FooterBuilder {
             part[144..152].copy_from_slice(&(self.tables.len() as u64).to_le_bytes());
         }
         self.directory.extend(part);
+        if let Some(LogId { term, index }) = last_before_reset {
+            self.directory.extend([term, index].into_iter().flat_map(|number| number.to_le_bytes()));
+        }
         for (first, term) in runs {
             self.directory.extend(first.to_le_bytes());
             self.directory.extend(term.to_le_bytes());
@@ -141,6 +148,7 @@ pub(crate) struct PartitionFooter {
     pub link: u64,
     pub vote: Option<Vote>,
     pub committed: Option<LogId>,
+    pub last_before_reset: Option<LogId>,
     /// Has only the terms of the entries in this segment.
     pub log: LogSummary,
     /// The table of these entries; `None` if the segment has none.
@@ -261,6 +269,10 @@ fn decode_partition(bytes: &mut ByteReader<'_>, tables: &TableArea) -> Option<Pa
         0 => None,
         _ => Some(tables.block(u64_at(part, 144), u64_at(part, 128), count, u32_at(part, 140))?),
     };
+    let last_before_reset = match has(RESET) {
+        true => Some(bytes.take(LOG_ID_LEN).map(|id| LogId { term: u64_at(id, 0), index: u64_at(id, 8) })?),
+        false => None,
+    };
     let mut terms = Terms::default();
     for _ in 0..u32_at(part, 36) {
         let run = bytes.take(TERM_LEN)?;
@@ -271,6 +283,7 @@ fn decode_partition(bytes: &mut ByteReader<'_>, tables: &TableArea) -> Option<Pa
         link: u64_at(part, 8),
         vote: has(VOTE).then_some(vote),
         committed: log_id(56, COMMITTED),
+        last_before_reset,
         log: LogSummary {
             purged: log_id(72, PURGED),
             purged_hash: id_at(part, 88),

@@ -43,6 +43,8 @@ pub(crate) enum Kind {
     Purge = 7,
     /// Entries up to this one are committed.
     Committed = 8,
+    /// Empties the log. The vote stays.
+    Reset = 9,
     /// The identity of a peer.
     Peer = 10,
     /// The summary of a sealed segment.
@@ -60,6 +62,7 @@ impl Kind {
             6 => Kind::Truncate,
             7 => Kind::Purge,
             8 => Kind::Committed,
+            9 => Kind::Reset,
             10 => Kind::Peer,
             11 => Kind::Footer,
             _ => return None,

@@ -158,7 +158,7 @@ impl Identity {
 impl Triplicate for Identity {
     const NAME: &'static str = "identity";
     const FILE_NAMES: [&'static str; 3] = ["identity.1", "identity.2", "identity.3"];
-    const LEN: usize = IDENTITY_LEN;
+    const MAX_LEN: usize = IDENTITY_LEN;
 
     fn encode(&self) -> Vec<u8> {
         let mut bytes = vec![0; IDENTITY_LEN];

@@ -189,12 +189,34 @@ impl Index {
         }
     }
 
-    /// Adds the entries of a sealed segment by its footer. Returns whether they follow the last entry.
-    #[must_use]
-    pub(crate) fn push_sealed(&mut self, segment: u64, block: TableBlock) -> bool {
-        let follows = self.range().is_none_or(|there| there.end == block.first);
+    /// Adds the entries of a sealed segment by its footer.
+    pub(crate) fn push_sealed(&mut self, segment: u64, block: TableBlock) {
         self.sealed.push_back(Extent { segment, range: block.range(), source: TableSource::Footer(block) });
-        follows
+    }
+
+    /// The segment that an entry is in.
+    pub(crate) fn segment_of(&self, index: u64) -> Option<u64> {
+        self.get(index).map(|found| match found {
+            EntryLocation::Frame(location) => location.segment,
+            EntryLocation::Sealed(extent) => extent.segment,
+        })
+    }
+
+    /// Whether a sealed segment has entries.
+    pub(crate) fn uses(&self, segment: u64) -> bool {
+        self.sealed.binary_search_by_key(&segment, |extent| extent.segment).is_ok()
+    }
+
+    /// Index of the first entry, if it is in a sealed segment.
+    pub(crate) fn first_sealed(&self) -> Option<u64> {
+        self.sealed.front().map(|extent| extent.range.start)
+    }
+
+    /// Whether each entry but the first follows another one. Only a recovery over deleted segments leaves holes.
+    pub(crate) fn is_contiguous(&self) -> bool {
+        let active = Some(self.active.range()).filter(|range| !range.is_empty());
+        let ranges = self.sealed.iter().map(|extent| extent.range.clone()).chain(active);
+        ranges.is_sorted_by(|one, next| one.end == next.start)
     }
 
     /// Indexes of all entries; `None` if there are none.

@@ -62,6 +62,11 @@ impl<W: World> PartitionLog<W> {
         self.core.lock().log().purged
     }
 
+    /// The last entry whose purge is durable.
+    pub(crate) fn purged_durably(&self) -> Option<LogId> {
+        self.core.lock().durable().log.purged
+    }
+
     /// The last entry, durable or not. If the log is empty, the last purged entry.
     pub fn last(&self) -> Option<LogId> {
         self.core.lock().log().last
@@ -194,11 +199,41 @@ impl<W: World> PartitionLog<W> {
         answer
     }
 
+    /// Empties the log of a replica that has left this node: no entries, nothing purged, nothing committed. The vote
+    /// stays. The change is visible at once, and durable when the future resolves.
+    pub fn reset(&self) -> impl Future<Output = io::Result<()>> + Send + 'static {
+        let (done, answer) = completion();
+        let mut state = self.core.lock();
+        let last = state.log().last.unwrap_or_default();
+        state.reset();
+        let refused = self.push(Op::Reset { core: self.core.clone(), last, done }, Urgency::Now);
+        drop(state);
+        self.fail_refused(refused);
+        answer
+    }
+
+    /// The highest last entry that a durable [`PartitionLog::reset`] has removed.
+    pub fn last_before_reset(&self) -> Option<LogId> {
+        self.core.lock().durable().last_before_reset
+    }
+
+    /// Whether the entry at `index`, or one before it, is in a sealed segment.
+    pub(crate) fn is_sealed_up_to(&self, index: u64) -> bool {
+        self.core.lock().durable().index.first_sealed().is_some_and(|first| first <= index)
+    }
+
     /// Reads the entries in `range` that are in the log, in order: at least one if there is any, and at most about
     /// `max_bytes` of payload. Recent entries come from memory. Others are read from disk and verified.
     pub fn entries(&self, range: Range<u64>, max_bytes: u64) -> io::Result<Vec<WalEntry>> {
-        let located = self.core.lock().locate(range, max_bytes);
-        self.reader().entries(located, max_bytes)
+        Self::read_again_if_deleted(|| {
+            let located = self.core.lock().locate(range.clone(), max_bytes);
+            self.reader().entries(located, max_bytes)
+        })
+    }
+
+    /// Repeats a read whose entries were removed, and their segment deleted, after it had located them.
+    fn read_again_if_deleted<T>(read: impl Fn() -> io::Result<T>) -> io::Result<T> {
+        read().or_else(|error| if error.kind() == io::ErrorKind::NotFound { read() } else { Err(error) })
     }
 
     /// Whether the entry at `index` is in memory now.
@@ -208,11 +243,13 @@ impl<W: World> PartitionLog<W> {
 
     /// The log hash after the entry at `index`. `None` unless the entry is in the log or is the last purged one.
     pub(crate) fn log_hash_at(&self, index: u64) -> io::Result<Option<LogHash>> {
-        let at = {
-            let state = self.core.lock();
-            state.log().log_id(index).map(|_| state.hash_at(index))
-        };
-        at.map(|at| self.reader().hash(at, index)).transpose()
+        Self::read_again_if_deleted(|| {
+            let at = {
+                let state = self.core.lock();
+                state.log().log_id(index).map(|_| state.hash_at(index))
+            };
+            at.map(|at| self.reader().hash(at, index)).transpose()
+        })
     }
 
     /// Resolves when all earlier appends to this log are durable on this node.

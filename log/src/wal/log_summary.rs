@@ -14,6 +14,11 @@ impl Terms {
         }
     }
 
+    /// Adds a term for entries before all others.
+    pub(crate) fn push_front(&mut self, id: LogId) {
+        self.0.push_front((id.index, id.term));
+    }
+
     pub(crate) fn get(&self, index: u64) -> Option<u64> {
         let after = self.0.partition_point(|&(first, _)| first <= index);
         Some(self.0[after.checked_sub(1)?].1)
@@ -118,7 +123,7 @@ impl LogSummary {
     /// log becomes empty and continues after it.
     pub(crate) fn purge(&mut self, upto: LogId, hash: LogHash) {
         let next = self.next();
-        if upto.index >= next {
+        if upto.index + 1 >= next {
             self.last = Some(upto);
             self.hash = hash;
         }

@@ -1,8 +1,9 @@
-//! The manifest: the number of the newest segment, stored in three copies. Without it, a log that lost its newest
-//! segment would look like one that never had it.
+//! The manifest: which segments there must be, stored in three copies. Without it, a log that lost a segment could look
+//! like one that never had it, or that deleted it.
 //!
 //! **Invariant**: a segment is durable before it is in the manifest, and in the manifest before its first batch counts.
 //! So the newest segment on disk is the one in the manifest or the next one, never an older one.
+//! **Invariant**: a segment is in a [`Gap`] of the manifest before its file is removed.
 use super::{
     copies::{self, NoValidCopy, Triplicate},
     frame::{id_at, u32_at, u64_at},
@@ -16,26 +17,90 @@ use std::{io, path::Path};
 
 const MAGIC: [u8; 4] = *b"CDMF";
 const VERSION: u8 = 1;
-/// Length of a copy in bytes.
-pub(crate) const MANIFEST_LEN: usize = 80;
+/// Length of a copy without gaps, in bytes.
+const MANIFEST_LEN: usize = 80;
+/// Start of the gaps in a copy. The checksum follows them.
+const GAPS_AT: usize = MANIFEST_LEN - 4;
+/// Length of a gap in bytes.
+const GAP_LEN: usize = 40;
+/// The unit in which file systems give space to files.
+const BLOCK_LEN: usize = 4096;
+/// Maximum number of gaps. There is a segment between any two, so default segments allow 32 TiB.
+pub(super) const MAX_GAPS: usize = 1 << 18;
+
+/// Consecutive segments that were deleted.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Gap {
+    pub first: u64,
+    pub last: u64,
+    /// What the header of segment `first` said about the segment before it: the offset of its end, the sequence number
+    /// of its last frame, and the offset of its footer. All zeros if `first` is 1.
+    pub previous_end: u64,
+    pub previous_sequence: u64,
+    pub previous_footer: u64,
+}
+
+impl Gap {
+    fn encode(&self) -> impl Iterator<Item = u8> {
+        let Gap { first, last, previous_end, previous_sequence, previous_footer } = *self;
+        [first, last, previous_end, previous_sequence, previous_footer].into_iter().flat_map(u64::to_le_bytes)
+    }
+
+    fn decode(bytes: &[u8]) -> Gap {
+        let [first, last, previous_end, previous_sequence, previous_footer] =
+            std::array::from_fn(|field| u64_at(bytes, 8 * field));
+        Gap { first, last, previous_end, previous_sequence, previous_footer }
+    }
+}
 
 /// One revision of the manifest.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Manifest {
     pub cluster: ClusterId,
     pub node: NodeId,
     /// Number of the newest segment; 0 if there is none yet.
     pub newest: u64,
+    /// Ascending, with at least one segment after each.
+    pub gaps: Vec<Gap>,
     revision: u64,
+}
+
+impl Manifest {
+    fn empty(cluster: ClusterId, node: NodeId) -> Manifest {
+        Manifest { cluster, node, newest: 0, gaps: Vec::new(), revision: 0 }
+    }
+
+    /// The gap that a segment is in. `None`: it was not deleted.
+    pub(crate) fn gap_of(&self, segment: u64) -> Option<&Gap> {
+        self.gaps.get(self.gaps.partition_point(|gap| gap.last < segment)).filter(|gap| gap.first <= segment)
+    }
+
+    /// The segments up to `newest` that were not deleted, ascending.
+    pub(crate) fn segments(&self, newest: u64) -> impl Iterator<Item = u64> {
+        let firsts = std::iter::once(1).chain(self.gaps.iter().map(|gap| gap.last + 1));
+        let lasts = self.gaps.iter().map(|gap| gap.first - 1).chain([newest]);
+        firsts.zip(lasts).flat_map(|(first, last)| first..=last)
+    }
+
+    /// The free space that all copies may need for more gaps, in bytes. On a full disk they are overwritten in place.
+    pub(super) fn space_for(&self, more: usize) -> u64 {
+        let allocated = |gaps: usize| (MANIFEST_LEN + gaps * GAP_LEN).next_multiple_of(BLOCK_LEN) as u64;
+        3 * (allocated(self.gaps.len() + more) - allocated(self.gaps.len()))
+    }
+
+    fn has_valid_gaps(&self) -> bool {
+        let is_valid = |gap: &Gap| 1 <= gap.first && gap.first <= gap.last && gap.last < self.newest;
+        self.gaps.iter().all(is_valid) && self.gaps.is_sorted_by(|a, b| a.last + 1 < b.first)
+    }
 }
 
 impl Triplicate for Manifest {
     const NAME: &'static str = "manifest";
     const FILE_NAMES: [&'static str; 3] = ["manifest.1", "manifest.2", "manifest.3"];
-    const LEN: usize = MANIFEST_LEN;
+    const MAX_LEN: usize = MANIFEST_LEN + MAX_GAPS * GAP_LEN;
 
     fn encode(&self) -> Vec<u8> {
-        let mut bytes = vec![0; MANIFEST_LEN];
+        let mut bytes = vec![0; GAPS_AT];
         bytes[0..4].copy_from_slice(&MAGIC);
         bytes[4] = VERSION;
         // 5..8: reserved.
@@ -43,23 +108,28 @@ impl Triplicate for Manifest {
         bytes[16..32].copy_from_slice(&self.cluster.0);
         bytes[32..40].copy_from_slice(&self.node.to_le_bytes());
         bytes[40..48].copy_from_slice(&self.newest.to_le_bytes());
-        // 48..76: reserved, for the number of quarantined spans among it (R10).
-        let crc = crc32c::crc32c(&bytes[..MANIFEST_LEN - 4]);
-        bytes[MANIFEST_LEN - 4..].copy_from_slice(&crc.to_le_bytes());
+        bytes[48..52].copy_from_slice(&(self.gaps.len() as u32).to_le_bytes());
+        // 52..76: reserved.
+        bytes.extend(self.gaps.iter().flat_map(Gap::encode));
+        bytes.extend(crc32c::crc32c(&bytes).to_le_bytes());
         bytes
     }
 
     fn decode(bytes: &[u8]) -> Option<Manifest> {
-        let intact = bytes.len() == MANIFEST_LEN
-            && bytes[0..4] == MAGIC
-            && crc32c::crc32c(&bytes[..MANIFEST_LEN - 4]) == u32_at(bytes, MANIFEST_LEN - 4)
-            && bytes[4] == VERSION;
-        intact.then(|| Manifest {
-            cluster: ClusterId(id_at(bytes, 16)),
-            node: u64_at(bytes, 32),
-            newest: u64_at(bytes, 40),
-            revision: u64_at(bytes, 8),
-        })
+        let (covered, crc) = bytes.split_last_chunk::<4>()?;
+        let gaps = covered.get(GAPS_AT..)?;
+        let intact = covered[0..4] == MAGIC
+            && crc32c::crc32c(covered).to_le_bytes() == *crc
+            && covered[4] == VERSION
+            && gaps.len() as u64 == u64::from(u32_at(covered, 48)) * GAP_LEN as u64;
+        let manifest = intact.then(|| Manifest {
+            cluster: ClusterId(id_at(covered, 16)),
+            node: u64_at(covered, 32),
+            newest: u64_at(covered, 40),
+            gaps: gaps.chunks_exact(GAP_LEN).map(Gap::decode).collect(),
+            revision: u64_at(covered, 8),
+        });
+        manifest.filter(Manifest::has_valid_gaps)
     }
 
     fn revision(&self) -> u64 {
@@ -72,7 +142,7 @@ impl Triplicate for Manifest {
 }
 
 /// The manifest on disk, and whether this process has written all of its copies.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Debug)]
 pub(crate) struct ManifestStore {
     manifest: Manifest,
     written: bool,
@@ -93,7 +163,7 @@ impl ManifestStore {
     ) -> Result<ManifestStore, OpenError> {
         let manifest = match copies::read(disk, dir)? {
             Ok(held) => held,
-            Err(NoValidCopy::Absent | NoValidCopy::Unfinished) => Manifest { cluster, node, newest: 0, revision: 0 },
+            Err(NoValidCopy::Absent | NoValidCopy::Unfinished) => Manifest::empty(cluster, node),
             Err(NoValidCopy::Damaged(what)) => return Err(OpenError::Halt(Halt::Corrupt(what))),
         };
         let halt = if (manifest.cluster, manifest.node) != (cluster, node) {
@@ -129,6 +199,10 @@ impl ManifestStore {
         Err(OpenError::Halt(halt))
     }
 
+    pub(crate) fn get(&self) -> &Manifest {
+        &self.manifest
+    }
+
     /// Records the newest segment. Durable when this returns. If it fails, the caller must halt the node. Calls
     /// `written` after each copy.
     pub(crate) fn advance<D: Disk>(
@@ -150,8 +224,30 @@ impl ManifestStore {
         copies::write(disk, dir, &self.manifest, written)
     }
 
+    /// Records that more segments are deleted, as [`ManifestStore::advance`] does, which must have been called before.
+    pub(crate) fn add_gaps<D: Disk>(
+        &mut self,
+        disk: &D,
+        dir: &Path,
+        new: &[Gap],
+        written: &mut dyn FnMut(),
+    ) -> io::Result<()> {
+        let gaps = &mut self.manifest.gaps;
+        gaps.extend(new);
+        gaps.sort_unstable_by_key(|gap| gap.first);
+        gaps.dedup_by(|next, gap| {
+            let touches = gap.last + 1 == next.first;
+            if touches {
+                gap.last = next.last;
+            }
+            touches
+        });
+        self.manifest.revision += 1;
+        copies::write(disk, dir, &self.manifest, written)
+    }
+
     #[cfg(test)]
     pub(crate) fn new(cluster: ClusterId, node: NodeId) -> ManifestStore {
-        ManifestStore { manifest: Manifest { cluster, node, newest: 0, revision: 0 }, written: false }
+        ManifestStore { manifest: Manifest::empty(cluster, node), written: false }
     }
 }

@@ -293,6 +293,12 @@ impl State {
         self.log.purge(upto, hash);
     }
 
+    /// Empties the log, as if it never had an entry.
+    pub(crate) fn reset(&mut self) {
+        self.truncate(0, [0; 16]);
+        (self.log, self.committed) = (LogSummary::default(), None);
+    }
+
     // Changes of the durable log, by the writer after a sync.
 
     pub(crate) fn entry_written(&mut self, id: LogId, crc: u32, segment: u64, slot: Slot) {
@@ -308,6 +314,12 @@ impl State {
 
     pub(crate) fn purge_written(&mut self, upto: LogId, hash: LogHash) {
         self.durable.purge(upto, hash);
+    }
+
+    pub(crate) fn reset_written(&mut self, last: LogId) {
+        self.durable.reset(last);
+        self.truncating = self.truncating.checked_sub(1).expect("a reset is written once");
+        self.evict(self.budget.per_partition);
     }
 
     pub(crate) fn vote_written(&mut self, vote: Vote) {

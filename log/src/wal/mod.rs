@@ -35,9 +35,10 @@
 //! **Invariant** (R15): the first error of a write, a sync or a rename stops the writer and halts the node.
 //! **Invariant** (R18): data is verified each time it is read from disk.
 //! **Invariant** (R8): a sealed segment has a footer, so a start reads only the newest segment in full.
+//! **Invariant** (R14): a segment is deleted only when none of its entries is in a log any more. Votes need no segment,
+//! because every footer repeats them.
 //!
-//! Not implemented yet: retention (segments are never deleted), scrubbing, and repair from peers. The file format,
-//! described in `docs/disk-format.md`, leaves room for them.
+//! Not implemented yet: scrubbing, and repair from peers. `docs/disk-format.md` describes the files.
 
 mod identity;
 
@@ -72,6 +73,8 @@ mod disk_timer;
 pub(crate) mod writer;
 
 pub(crate) mod rotation;
+
+mod deletion;
 
 pub(crate) mod segment;
 
@@ -206,6 +209,8 @@ pub struct WalStats {
     pub bytes: u64,
     /// Successful syncs.
     pub syncs: u64,
+    /// Segments deleted.
+    pub deleted_segments: u64,
     /// Number of the current segment, from 1.
     pub segment: u64,
     /// Sequence number of the last durable frame. It has no gaps and never decreases, not even across restarts. So a
@@ -296,6 +301,7 @@ impl<W: World> Wal<W> {
             batch: Vec::new(),
             waiting: Vec::new(),
             idle: IdleState::default(),
+            may_delete: true,
         };
         let (stopping, stopped) = oneshot::channel();
         let (ended, supplier) = oneshot::channel();

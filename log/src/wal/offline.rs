@@ -37,6 +37,8 @@ pub struct OfflinePartition {
     pub vote: Option<Vote>,
     /// The last position recorded as committed.
     pub committed: Option<LogId>,
+    /// See [`PartitionLog::last_before_reset`](super::PartitionLog::last_before_reset).
+    pub last_before_reset: Option<LogId>,
     /// The last purged entry.
     pub purged: Option<LogId>,
     /// The last entry. If the log is empty, the last purged entry.
@@ -92,6 +94,7 @@ impl<D: Disk> OfflineWal<D> {
             id,
             vote: state.vote(),
             committed: state.committed(),
+            last_before_reset: state.durable().last_before_reset,
             purged: state.log().purged,
             last: state.log().last,
             log_hash: state.log().hash,

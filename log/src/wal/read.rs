@@ -7,7 +7,6 @@ use super::{
     memory::{HashLocation, ReadSource},
     replay::Files,
     scan::{Origin, Scan, ScanError, ScannedFrame},
-    segment::{SEGMENT_HEADER_LEN, SegmentHeader},
 };
 use crate::{
     topic::{LogId, PartitionId},
@@ -115,9 +114,7 @@ impl<D: Disk> Reader<'_, D> {
     fn table_of_frames(&self, segment: u64, block: &TableBlock) -> io::Result<Option<Table>> {
         let Files { segments, cluster, node, .. } = self.files;
         let file = segments.reader(segment)?;
-        let mut header = [0; SEGMENT_HEADER_LEN as usize];
-        file.read_exact_at(0, &mut header)?;
-        let Ok(header) = SegmentHeader::decode(&header) else { return Ok(None) };
+        let Ok(header) = segments.header(segment)? else { return Ok(None) };
         let mut scan = Scan::new(&*file, Origin { cluster, node, segment }, header.first_sequence)?;
         let mut slots = BTreeMap::new();
         loop {

@@ -4,6 +4,8 @@
 //! It reads the footers of sealed segments. Only the newest segment, and those without a valid footer, are read frame
 //! by frame.
 //!
+//! The manifest lists the segments that were deleted. The first segment after such a gap needs a valid footer.
+//!
 //! The important decision is between a *torn write* and *corruption*. A batch in the newest segment that does not
 //! verify is torn, unless a later mark says that it was durable. No client was told of a torn batch, so it is cut, with
 //! everything after it. Anything else that does not verify was durable once, so it is corrupt, and the node does not
@@ -11,15 +13,15 @@
 //! same content.
 use super::{
     footer::{FOOTER_FRAMES, FrameRange},
-    manifest::ManifestStore,
+    manifest::{Manifest, ManifestStore},
     payload::{Mark, Position},
     replay::{Files, FooterLink, Replay, ReplayError},
     scan::{Batch, FOOTER_WINDOW, Origin, Scan, ScanError, ScannedFooter},
-    segment::{SEGMENT_HEADER_LEN, SegmentHeader, SegmentHeaderError, Segments, parse_name},
+    segment::{Links, SEGMENT_HEADER_LEN, SegmentHeader, SegmentHeaderError, Segments, parse_name},
 };
 use crate::{
     error::OpenError,
-    world::{Disk, DiskFile, Halt},
+    world::{Disk, Halt},
 };
 use std::{io, path::Path};
 
@@ -40,6 +42,8 @@ pub(crate) struct RecoveredWal {
     /// The last mark in the newest segment.
     pub(super) mark: Mark,
     pub(super) newest: Option<NewestSegment>,
+    /// Deleted segments whose files are still there.
+    pub(super) deleted: Vec<u64>,
 }
 
 /// The segment with the highest number.
@@ -62,27 +66,91 @@ pub(crate) fn recover<D: Disk>(files: Files<'_, D>, depth: Depth) -> Result<Reco
     let numbers = segment_numbers(files.segments)?;
     let (disk, dir) = (files.segments.disk(), files.segments.data_dir());
     let manifest = ManifestStore::check(disk, dir, files.cluster, files.node, numbers.last().copied().unwrap_or(0))?;
-    if let Some((missing, _)) = (1_u64..).zip(&numbers).find(|(expected, number)| expected != *number) {
+    let listed = manifest.get();
+    let (deleted, numbers): (Vec<u64>, Vec<u64>) = numbers.iter().partition(|number| listed.gap_of(**number).is_some());
+    let highest = numbers.last().copied().unwrap_or(0);
+    if let Some((missing, _)) = listed.segments(highest).zip(&numbers).find(|(expected, number)| expected != *number) {
         return Err(OpenError::Halt(Halt::Corrupt(format!(
             "{} is missing, and this node cannot start without it: put the file back; nothing was changed",
             files.segments.path(missing).display()
         ))));
     }
     let mut previous = Mark::default();
-    let mut header = numbers.first().map(|&number| recovery.header(number)).transpose()?;
-    for (i, &number) in numbers.iter().enumerate() {
-        let found = header.ok_or_else(|| corrupt(&files.segments.path(number), 0, "there is no header"))?;
-        recovery.check_follows(number, &found, previous)?;
-        header = numbers.get(i + 1).map(|&next| recovery.header(next)).transpose()?;
+    let mut next: Option<SegmentHeader> = None;
+    for &number in &numbers {
+        let found = next.filter(|next| next.number == number).map_or_else(|| read_header(files, number), Ok)?;
+        let follows_gap = listed.gap_of(number - 1).is_some() && number != highest;
+        match follows_gap {
+            true => recovery.replay.skip_to(number),
+            false => recovery.check_follows(number, &found, previous)?,
+        }
+        next = (number != highest).then(|| successor(files, listed, number)).transpose()?;
         recovery.replay.first_sequence = found.first_sequence;
-        let end = match &header {
-            Some(next) => recovery.recover_sealed(number, next)?,
+        let end = match &next {
+            Some(next) => recovery.recover_sealed(number, next, follows_gap)?,
             None => recovery.recover_newest(number, found.footer)?,
         };
         previous = Mark { at: Position { segment: number, offset: end }, sequence: recovery.replay.sequence - 1 };
     }
     let Recovery { replay, mark, newest, .. } = recovery;
-    Ok(RecoveredWal { replay, manifest, mark, newest })
+    replay.check().map_err(|what| corrupt(&files.segments.path(highest), previous.at.offset, &what))?;
+    Ok(RecoveredWal { replay, manifest, mark, newest, deleted })
+}
+
+/// The header of the segment after `number`. If that one was deleted, the manifest has what it said about `number`.
+pub(super) fn successor<D: Disk>(
+    files: Files<'_, D>,
+    manifest: &Manifest,
+    number: u64,
+) -> Result<SegmentHeader, OpenError> {
+    let Some(gap) = manifest.gap_of(number + 1) else { return read_header(files, number + 1) };
+    let at = |offset| Position { segment: number, offset };
+    Ok(SegmentHeader {
+        cluster: files.cluster,
+        node: files.node,
+        number: number + 1,
+        first_sequence: gap.previous_sequence.saturating_add(1),
+        previous: Mark { at: at(gap.previous_end), sequence: gap.previous_sequence },
+        footer: at(gap.previous_footer),
+        // No frames follow that could need them.
+        links: Links::default(),
+    })
+}
+
+/// Reads the header of a segment, and checks that it belongs to this file.
+fn read_header<D: Disk>(files: Files<'_, D>, number: u64) -> Result<SegmentHeader, OpenError> {
+    let path = files.segments.path(number);
+    files.segments.reader(number).map_err(io_error("cannot open", &path))?;
+    let header = files.segments.header(number).map_err(|error| match error.kind() {
+        io::ErrorKind::UnexpectedEof => corrupt(&path, 0, "the file is shorter than a segment header"),
+        _ => io_error("cannot read", &path)(error),
+    })?;
+    let header = header.map_err(|error| match error {
+        SegmentHeaderError::Damaged => corrupt(&path, 0, "the segment header does not verify"),
+        SegmentHeaderError::Version(version) => OpenError::Halt(Halt::UnknownEntry(format!(
+            "{}: segment format version {version}, which this build does not know",
+            path.display()
+        ))),
+        SegmentHeaderError::Reserved => OpenError::Halt(Halt::UnknownEntry(format!(
+            "{}: the segment header uses reserved bytes, which this build does not know",
+            path.display()
+        ))),
+    })?;
+    if (header.cluster, header.node) != (files.cluster, files.node) {
+        return Err(OpenError::Halt(Halt::WrongIdentity(format!(
+            "{} was written by node {} of cluster {}, this is node {} of cluster {}",
+            path.display(),
+            header.node,
+            header.cluster,
+            files.node,
+            files.cluster
+        ))));
+    }
+    if header.number != number {
+        let what = format!("this is segment {}: a file was renamed or overwritten", header.number);
+        return Err(corrupt(&path, 0, &what));
+    }
+    Ok(header)
 }
 
 /// The numbers of all segments, in order.
@@ -106,7 +174,7 @@ struct Recovery<'a, D: Disk> {
 }
 
 /// The end of a sealed segment, according to the header of the next one.
-struct SealedSegment {
+pub(super) struct SealedSegment {
     range: FrameRange,
     /// Position of the footer's batch.
     footer: Position,
@@ -114,46 +182,53 @@ struct SealedSegment {
     last: bool,
 }
 
-impl<D: Disk> Recovery<'_, D> {
-    fn header(&self, number: u64) -> Result<SegmentHeader, OpenError> {
-        let path = self.files.segments.path(number);
-        let mut bytes = [0; SEGMENT_HEADER_LEN as usize];
-        let file = self.files.segments.reader(number).map_err(io_error("cannot open", &path))?;
-        match file.read_exact_at(0, &mut bytes) {
-            Ok(()) => {}
-            Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => {
-                return Err(corrupt(&path, 0, "the file is shorter than a segment header"));
+impl SealedSegment {
+    /// Finds the end and the footer of a segment in the header of the next one. `None` if the header contradicts the
+    /// segment.
+    pub(super) fn new(number: u64, first_sequence: u64, next: &SegmentHeader) -> Option<SealedSegment> {
+        let (end, footer) = (next.previous, next.footer);
+        if end.at.segment != number || end.at.offset < SEGMENT_HEADER_LEN {
+            return None;
+        }
+        let (end_of_frames, frames_behind) = match footer {
+            Position { segment, offset }
+                if segment == number && offset >= SEGMENT_HEADER_LEN && offset < end.at.offset =>
+            {
+                (offset, FOOTER_FRAMES)
             }
-            Err(error) => return Err(io_error("cannot read", &path)(error)),
-        }
-        let header = SegmentHeader::decode(&bytes).map_err(|error| match error {
-            SegmentHeaderError::Damaged => corrupt(&path, 0, "the segment header does not verify"),
-            SegmentHeaderError::Version(version) => OpenError::Halt(Halt::UnknownEntry(format!(
-                "{}: segment format version {version}, which this build does not know",
-                path.display()
-            ))),
-            SegmentHeaderError::Reserved => OpenError::Halt(Halt::UnknownEntry(format!(
-                "{}: the segment header uses reserved bytes, which this build does not know",
-                path.display()
-            ))),
-        })?;
-        if (header.cluster, header.node) != (self.files.cluster, self.files.node) {
-            return Err(OpenError::Halt(Halt::WrongIdentity(format!(
-                "{} was written by node {} of cluster {}, this is node {} of cluster {}",
-                path.display(),
-                header.node,
-                header.cluster,
-                self.files.node,
-                self.files.cluster
-            ))));
-        }
-        if header.number != number {
-            let what = format!("this is segment {}: a file was renamed or overwritten", header.number);
-            return Err(corrupt(&path, 0, &what));
-        }
-        Ok(header)
+            Position { segment, offset: SEGMENT_HEADER_LEN } if segment == next.number => (end.at.offset, 0),
+            _ => return None,
+        };
+        let range = FrameRange {
+            segment: number,
+            end: end_of_frames,
+            first_sequence,
+            last_sequence: end.sequence.checked_sub(frames_behind)?,
+        };
+        let last = frames_behind > 0;
+        (range.last_sequence + 1 >= range.first_sequence).then_some(SealedSegment { range, footer, last })
     }
 
+    /// Reads the directory of the footer.
+    pub(super) fn read_footer<D: Disk>(
+        &self,
+        files: Files<'_, D>,
+        next: &SegmentHeader,
+    ) -> Result<ScannedFooter, ScanError> {
+        let at = self.footer;
+        let file = files.segments.reader(at.segment)?;
+        let origin = Origin { cluster: files.cluster, node: files.node, segment: at.segment };
+        if at.segment == next.number {
+            // A footer in the newest segment may be torn, and would then be cut. So all of it must verify before
+            // anything relies on it.
+            Scan::at(&*file, origin, at.offset, next.first_sequence, FOOTER_WINDOW)?.next_batch()?;
+            return Scan::footer(&*file, origin, at.offset, next.first_sequence);
+        }
+        Scan::footer(&*file, origin, at.offset, (next.previous.sequence + 1).saturating_sub(FOOTER_FRAMES))
+    }
+}
+
+impl<D: Disk> Recovery<'_, D> {
     /// Checks that the header of a segment continues the segments before it.
     fn check_follows(&self, number: u64, found: &SegmentHeader, previous: Mark) -> Result<(), OpenError> {
         let expected = SegmentHeader {
@@ -172,20 +247,20 @@ impl<D: Disk> Recovery<'_, D> {
     }
 
     /// Recovers a sealed segment from its footer or its frames. Returns its end, which the header `next` states.
-    fn recover_sealed(&mut self, number: u64, next: &SegmentHeader) -> Result<u64, OpenError> {
+    fn recover_sealed(&mut self, number: u64, next: &SegmentHeader, follows_gap: bool) -> Result<u64, OpenError> {
         let path = self.files.segments.path(number);
-        let sealed = self.sealed_segment(number, next).ok_or_else(|| {
+        let sealed = SealedSegment::new(number, self.replay.first_sequence, next).ok_or_else(|| {
             corrupt(&self.files.segments.path(next.number), 0, "the segment header contradicts the segment before it")
         })?;
-        if self.depth == Depth::Footers {
+        if self.depth == Depth::Footers || follows_gap {
             let at = sealed.footer;
-            match self.footer(at, next) {
+            match sealed.read_footer(self.files, next) {
                 Ok(footer) => {
                     let restored = self.replay.restore(footer, sealed.range, sealed.last);
                     restored.map_err(|what| corrupt(&self.files.segments.path(at.segment), at.offset, &what))?;
                     return Ok(next.previous.at.offset);
                 }
-                Err(ScanError::Damage { offset, what }) => tracing::warn!(
+                Err(ScanError::Damage { offset, what }) if !follows_gap => tracing::warn!(
                     segment = %path.display(), offset, what,
                     "the footer of the segment does not verify; reading its frames instead"
                 ),
@@ -193,45 +268,6 @@ impl<D: Disk> Recovery<'_, D> {
             }
         }
         self.replay_frames(number, next, &sealed)
-    }
-
-    /// Finds the end and the footer of a segment in the header of the next one. `None` if the header contradicts the
-    /// segment.
-    fn sealed_segment(&self, number: u64, next: &SegmentHeader) -> Option<SealedSegment> {
-        let (end, footer) = (next.previous, next.footer);
-        if end.at.segment != number || end.at.offset < SEGMENT_HEADER_LEN {
-            return None;
-        }
-        let (end_of_frames, frames_behind) = match footer {
-            Position { segment, offset }
-                if segment == number && offset >= SEGMENT_HEADER_LEN && offset < end.at.offset =>
-            {
-                (offset, FOOTER_FRAMES)
-            }
-            Position { segment, offset: SEGMENT_HEADER_LEN } if segment == next.number => (end.at.offset, 0),
-            _ => return None,
-        };
-        let range = FrameRange {
-            segment: number,
-            end: end_of_frames,
-            first_sequence: self.replay.first_sequence,
-            last_sequence: end.sequence.checked_sub(frames_behind)?,
-        };
-        let last = frames_behind > 0;
-        (range.last_sequence + 1 >= range.first_sequence).then_some(SealedSegment { range, footer, last })
-    }
-
-    /// Reads the directory of a footer.
-    fn footer(&self, at: Position, next: &SegmentHeader) -> Result<ScannedFooter, ScanError> {
-        let file = self.files.segments.reader(at.segment)?;
-        let origin = self.origin(at.segment);
-        if at.segment == next.number {
-            // A footer in the newest segment may be torn, and would then be cut. So all of it must verify before
-            // anything relies on it.
-            Scan::at(&*file, origin, at.offset, next.first_sequence, FOOTER_WINDOW)?.next_batch()?;
-            return Scan::footer(&*file, origin, at.offset, next.first_sequence);
-        }
-        Scan::footer(&*file, origin, at.offset, (next.previous.sequence + 1).saturating_sub(FOOTER_FRAMES))
     }
 
     /// Replays the frames of a sealed segment. Returns its end.

@@ -56,6 +56,8 @@ impl RecoveredWal {
         // A crash may have come before the segment was added to the manifest. Add it only now, because before the sync
         // a power cut could still remove the name of the segment.
         self.note(segments, newest.number)?;
+        // Only now, because all copies of the manifest must have their gap.
+        segments.remove(&self.deleted);
         let at = Position { segment: newest.number, offset: newest.end };
         let tail = self.tail(files, Mark { at, sequence: self.replay.sequence - 1 });
         let footer = newest.footer.map(|offset| Position { offset, ..at });
@@ -68,7 +70,7 @@ impl RecoveredWal {
             }
         };
         let capacity = if newest.closed { newest.len } else { newest.end };
-        Ok(WriterStart { file, capacity, tail, state, manifest: self.manifest })
+        Ok(WriterStart { file, capacity, tail, state, manifest: self.manifest.clone() })
     }
 
     /// Creates the first segment of a new log.
@@ -93,7 +95,7 @@ impl RecoveredWal {
             capacity,
             tail: Tail { durable: Mark::default(), ..tail },
             state: SegmentState::Open,
-            manifest: self.manifest,
+            manifest: self.manifest.clone(),
         })
     }
 

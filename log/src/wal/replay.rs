@@ -1,11 +1,15 @@
 //! Replay: applies the frames of valid batches, or the footers that summarize them, to the state of every partition.
 //!
 //! **Invariant**: a frame must match the frames before it in its link, log hash and index.
+//!
+//! Deleted segments leave gaps. The footer after a gap has the state of all partitions, but the entries of the gap stay
+//! unknown, and so do its truncations. Any entry that this affects was removed later, or its segment would not have been
+//! deleted. So after a gap, replay believes the frames that remove entries, and the logs are checked only at the end.
 use super::{
     PeerIdentity,
     batch::{BATCH_HEADER_LEN, Chain},
     durable::DurableState,
-    footer::{FOOTER_FRAMES, FooterBuilder, FrameRange, PartitionFooter, segment_of},
+    footer::{FOOTER_FRAMES, FooterBuilder, FrameRange, segment_of},
     frame::{BATCHES, FOOTERS, Kind, LogHash, PEERS, link, log_hash},
     index::{Slot, TableCache},
     payload::{decode_peer, decode_purge, decode_vote},
@@ -36,6 +40,10 @@ pub(crate) struct Replay {
     /// this segment were not read.
     pub carried: Option<Vec<u8>>,
     pub next_footer: FooterLink,
+    /// The first segment after the last gap. `None`: there was no gap.
+    after_gap: Option<u64>,
+    /// Whether a truncation after a gap has left an entry as the last one whose term may be wrong.
+    has_unknown_term: bool,
 }
 
 /// The footer to which the next footer must link, if the frames of its segment are not read.
@@ -45,7 +53,7 @@ pub(crate) enum FooterLink {
     Chain,
     /// The footer at the start of the segment, which belongs to the segment before. The value is its link.
     Link(u64),
-    /// The same, but that footer does not verify, so any link is accepted.
+    /// The same, but that footer does not verify, or the segment before was deleted. Any link is accepted.
     Any,
 }
 
@@ -106,7 +114,20 @@ impl Replay {
             first_sequence: 1,
             carried: None,
             next_footer: FooterLink::Chain,
+            after_gap: None,
+            has_unknown_term: false,
         }
+    }
+
+    /// Continues after deleted segments, with the footer of `segment`.
+    pub(crate) fn skip_to(&mut self, segment: u64) {
+        (self.after_gap, self.next_footer) = (Some(segment), FooterLink::Any);
+    }
+
+    /// Checks that every entry of every log has a location.
+    pub(crate) fn check(&self) -> Result<(), String> {
+        let mut partitions = self.partitions.iter();
+        partitions.try_for_each(|(id, durable)| durable.check().map_err(|what| format!("partition {id}: {what}")))
     }
 
     pub(crate) fn links(&self) -> Links {
@@ -150,13 +171,15 @@ impl Replay {
             return Err("the footer does not link to the one before it".into());
         }
         let mut known = self.partitions.len();
-        for PartitionFooter { id, link, vote, committed, log, block } in directory.partitions {
-            let hash = log.hash;
+        for part in directory.partitions {
+            let (id, link, hash) = (part.id, part.link, part.log.hash);
             let new = !self.partitions.contains_key(&id);
             let durable = self.partitions.entry(id).or_default();
-            durable
-                .restore(range.segment, vote, committed, log, block)
-                .map_err(|what| format!("the footer contradicts earlier segments for {id}: {what}"))?;
+            durable.restore(range.segment, part);
+            if self.after_gap.is_none() {
+                let checked = durable.check_bounds();
+                checked.map_err(|what| format!("the footer contradicts earlier segments for {id}: {what}"))?;
+            }
             self.chains.insert(id.0, Chain { link, hash });
             known -= usize::from(!new);
         }
@@ -233,7 +256,7 @@ impl Replay {
             self.carried.take()
         };
         match expected {
-            Some(expected) if expected != frame.payload => {
+            Some(expected) if expected != frame.payload && !self.has_unknown_term => {
                 Err(format!("the footer in frame {} differs from the frames before it", frame.header.sequence))
             }
             _ => Ok(()),
@@ -257,6 +280,10 @@ impl Replay {
             let at =
                 durable.hash_at(index).ok_or_else(|| ReplayError::Invalid(format!("there is no entry {index}")))?;
             reader.hash(at, index).map_err(ReplayError::from)
+        };
+        let is_known = |durable: &DurableState, index| {
+            let segment = durable.index.segment_of(index);
+            self.after_gap.is_none_or(|first| segment.is_some_and(|segment| segment >= first))
         };
         let (first, next) = (durable.log.first(), durable.log.next());
         if id.index == u64::MAX {
@@ -282,7 +309,14 @@ impl Replay {
                 if !(first..=next).contains(&id.index) {
                     return Err(format!("truncation from {} on is outside the log {first}..{next}", id.index).into());
                 }
-                let hash = id.index.checked_sub(1).map_or(Ok([0; 16]), |kept| hash_after(durable, kept))?;
+                let hash = match id.index.checked_sub(1) {
+                    None => [0; 16],
+                    Some(kept) if kept < first || is_known(durable, kept) => hash_after(durable, kept)?,
+                    Some(_) => {
+                        self.has_unknown_term = true;
+                        header.hash
+                    }
+                };
                 durable.truncate(id.index, hash);
                 Ok(hash)
             }
@@ -292,10 +326,14 @@ impl Replay {
                     return Err(format!("purge up to {id} is before the log {first}..{next}").into());
                 }
                 let inside = id.index < next && id.index + 1 > first;
-                if inside && hash_after(durable, id.index)? != upto_hash {
+                if inside && is_known(durable, id.index) && hash_after(durable, id.index)? != upto_hash {
                     return Err(format!("the log hash at {id} differs from the one in the purge").into());
                 }
                 durable.purge(id, upto_hash);
+                Ok(durable.log.hash)
+            }
+            Kind::Reset => {
+                durable.reset(id);
                 Ok(durable.log.hash)
             }
             Kind::BatchHeader | Kind::Peer | Kind::Footer => {

@@ -191,6 +191,29 @@ impl<D: Disk> Segments<D> {
         named.map_err(|error| io::Error::other(format!("cannot rename the file of segment {number}: {error}")))
     }
 
+    /// Reads and verifies the header of a segment.
+    pub(crate) fn header(&self, number: u64) -> io::Result<Result<SegmentHeader, SegmentHeaderError>> {
+        let mut bytes = [0; SEGMENT_HEADER_LEN as usize];
+        self.reader(number)?.read_exact_at(0, &mut bytes)?;
+        Ok(SegmentHeader::decode(&bytes))
+    }
+
+    /// Removes the files of segments that the manifest lists as deleted. If that fails, or a power cut brings a file
+    /// back, the next start removes it.
+    pub(crate) fn remove(&self, numbers: &[u64]) {
+        for &number in numbers {
+            if let Err(error) = self.disk.remove_file(&self.path(number)) {
+                tracing::warn!(segment = %self.path(number).display(), %error, "cannot remove a deleted segment");
+            }
+            // An open file keeps its space. Closing it takes long, so release the lock first.
+            let handle = {
+                let mut open = self.open.lock().expect("nothing panics while it holds the handles");
+                open.iter().position(|(open, _)| *open == number).and_then(|at| open.remove(at))
+            };
+            drop(handle);
+        }
+    }
+
     /// Returns a handle for reading a segment.
     pub(crate) fn reader(&self, number: u64) -> io::Result<Arc<D::File>> {
         let mut open = self.open.lock().expect("nothing panics while it holds the handles");

@@ -77,6 +77,8 @@ pub(crate) struct Supply {
 struct State {
     gauge: Gauge,
     space: Space,
+    /// Deleted segments whose files are still to be removed.
+    deleted: Vec<u64>,
     ended: bool,
 }
 
@@ -228,17 +230,35 @@ impl Supply {
         Ok(Some(file))
     }
 
+    /// Whether this many bytes are free. Deletes the reserve if that is needed.
+    pub(super) fn make_room<D: Disk>(&self, segments: &Segments<D>, bytes: u64) -> io::Result<bool> {
+        let is_free = || bytes == 0 || self.measure(segments).free >= bytes;
+        if !is_free() {
+            self.release_reserve(segments)?;
+        }
+        Ok(is_free())
+    }
+
     /// Deletes the reserve, if there is one.
     fn release_reserve<D: Disk>(&self, segments: &Segments<D>) -> io::Result<()> {
         let reserve = segments.dir().join(RESERVE);
         let made = self.options.is_some_and(|options| options.reserve_bytes > 0);
         if made && segments.disk().exists(&reserve)? {
-            tracing::error!("no space for the next segment: deleting the reserve");
+            tracing::error!("no space for the next segment or the manifest: deleting the reserve");
             segments.disk().remove_file(&reserve)?;
             segments.disk().sync_dir(segments.dir())?;
             self.update(|gauge| gauge.reserve = Preallocation::NoSpace);
         }
         Ok(())
+    }
+
+    /// Removes the files of deleted segments. That is slow, so the supplier does it if there is one.
+    pub(crate) fn remove_later<D: Disk>(&self, segments: &Segments<D>, deleted: Vec<u64>) {
+        if self.options.is_none() {
+            return segments.remove(&deleted);
+        }
+        self.state().deleted.extend(deleted);
+        self.wake.notify_one();
     }
 
     /// Records whether the writer is waiting for space.
@@ -288,6 +308,8 @@ impl Supply {
 pub(crate) async fn run<W: World>(shared: Arc<Shared<W::Disk>>, ended: oneshot::Sender<()>) {
     let Shared { supply, segments, .. } = &*shared;
     while let Some(options) = supply.options.filter(|_| !supply.state().ended) {
+        let deleted = std::mem::take(&mut supply.state().deleted);
+        segments.remove(&deleted);
         let newest = shared.stats.lock().expect("nothing panics while it holds the statistics").segment;
         let looked = check_writable(segments, newest).and_then(|()| supply.refill(segments, options));
         if let Err(error) = looked {

@@ -99,6 +99,8 @@ pub(crate) struct Writer<W: World> {
     pub batch: Vec<Frame>,
     pub waiting: Vec<super::batch::Callback>,
     pub idle: IdleState<W>,
+    /// Whether a segment may have become unused since the last check.
+    pub may_delete: bool,
 }
 
 /// Whether the current segment accepts another batch.
@@ -157,6 +159,9 @@ impl<W: World> Writer<W> {
     async fn write_batches(&mut self) -> Result<(), WriterError> {
         let mut ops = Vec::new();
         loop {
+            if mem::take(&mut self.may_delete) {
+                self.delete_segments().await?;
+            }
             let queue = &self.shared.queue;
             let taken = if self.pending.is_empty() { queue.take(&mut ops).await } else { queue.take_now(&mut ops) };
             for op in ops.drain(..) {
@@ -186,6 +191,7 @@ impl<W: World> Writer<W> {
             let end = self.capacity - footer.min(self.capacity / 4);
             if self.state != SegmentState::Open || self.tail.at.offset + len > end {
                 self.rotate(len + footer).await?;
+                self.may_delete = true;
             }
             let segment = self.tail.at.segment;
             let offsets = self.write_batch().await?;
@@ -245,6 +251,7 @@ impl<W: World> Writer<W> {
             while let Some((frame, offset)) =
                 frames.next_if(|(frame, _)| frame.core.as_ref().is_some_and(|c| Arc::ptr_eq(c, &core)))
             {
+                self.may_delete |= matches!(frame.change, Change::Purge(..) | Change::Reset);
                 match frame.change {
                     Change::Entry(..) => {
                         let slot = Slot::new(*offset, frame.payload.len() as u32);
@@ -253,6 +260,7 @@ impl<W: World> Writer<W> {
                     Change::Vote(vote) => state.vote_written(vote),
                     Change::Truncate(hash) => state.truncate_written(frame.id.index, hash),
                     Change::Purge(_, upto_hash) => state.purge_written(frame.id, upto_hash),
+                    Change::Reset => state.reset_written(frame.id),
                     Change::Committed => state.committed_written(frame.id),
                     Change::Peer(_) | Change::Footer => {}
                 }
@@ -294,7 +302,7 @@ impl<W: World> Writer<W> {
     }
 
     /// Writes a mark, which states that everything before it is durable. So the next open need not check that.
-    async fn mark(&mut self) -> io::Result<()> {
+    pub(super) async fn mark(&mut self) -> io::Result<()> {
         if self.state == SegmentState::Open && self.tail.at.offset + BATCH_HEADER_LEN <= self.capacity {
             self.disk_timer.start();
             self.write_batch().await?;

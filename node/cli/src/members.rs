@@ -198,8 +198,8 @@ mod tests {
             leader: Some(leader),
             term: 1,
             replicas: vec![1, 2, 3],
-            start_offset: 0,
             end_offset: 0,
+            ..PartitionView::default()
         };
         let copying = MoveView {
             topic: "order".into(),

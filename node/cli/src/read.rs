@@ -220,14 +220,33 @@ impl Reader {
                 "offset {first} is past the end of {topic}/{partition}, which is {end}"
             )));
         }
+        if let StartPosition::Offset(wanted) = self.from
+            && wanted < bounds.start
+        {
+            self.report_trimmed(partition, wanted, bounds.start);
+        }
         Ok((first, bounds))
+    }
+
+    /// Says that records are missing in the output, because the retention has deleted them.
+    fn report_trimmed(&self, partition: u32, wanted: u64, start: u64) {
+        let (topic, missed) = (&self.topic, start.saturating_sub(wanted));
+        eprintln!(
+            "corduroy: {topic}/{partition} begins at offset {start}: {missed} earlier records are no longer kept"
+        );
     }
 
     async fn read(&self, partitions: &[u32], sink: &mut Sink) -> Result<(), Failure> {
         for &partition in partitions {
             let (mut next, bounds) = self.begin(partition).await?;
             while next < bounds.end && !sink.is_full() {
-                let page = self.client.read(&self.topic, partition, next, &self.options).await?;
+                let page = match self.client.read(&self.topic, partition, next, &self.options).await {
+                    Err(Error::Trimmed { start, .. }) if start > next => {
+                        self.report_trimmed(partition, std::mem::replace(&mut next, start), start);
+                        continue;
+                    }
+                    page => page?,
+                };
                 let wanted = page.records.partition_point(|record| record.offset < bounds.end);
                 sink.take(partition, &page.records[..wanted])?;
                 match page.records.last() {
@@ -253,9 +272,13 @@ impl Reader {
             let records = records.clone();
             tokio::spawn(async move {
                 loop {
+                    let wanted = subscription.next_offset();
                     let batch: Result<Vec<StoredRecord>, Error> = subscription.next().await;
-                    let last = batch.is_err();
-                    if records.send((partition, batch)).await.is_err() || last {
+                    if let Err(Error::Trimmed { start, .. }) = batch {
+                        subscription.skip_to(start);
+                    }
+                    let last = subscription.next_offset() == wanted;
+                    if records.send((partition, wanted, batch)).await.is_err() || last {
                         return;
                     }
                 }
@@ -270,8 +293,14 @@ impl Reader {
                     incoming.recv().await
                 }
             };
-            let Some((partition, batch)) = next else { break };
-            let mut batch = batch?;
+            let Some((partition, wanted, batch)) = next else { break };
+            let mut batch = match batch {
+                Err(Error::Trimmed { start, .. }) if start > wanted => {
+                    self.report_trimmed(partition, wanted, start);
+                    continue;
+                }
+                batch => batch?,
+            };
             if let StartPosition::Offset(first) = self.from {
                 // A partition that ends before the requested offset is followed from its end.
                 batch.retain(|record| record.offset >= first);

@@ -1,4 +1,6 @@
 //! `corduroy topics`: lists, creates, describes, alters and deletes topics.
+mod retention;
+
 use crate::{
     block_on,
     connect::AdminArgs,
@@ -7,7 +9,7 @@ use crate::{
     output::{Format, Output, count, table},
     status::partitions_table,
 };
-use corduroy_client::{Admin, Error, NewTopic, PartitionView, TopicInfo};
+use corduroy_client::{Admin, Error, NewTopic, PartitionView, Retention, TopicInfo};
 use corduroy_node::status::Partition;
 use serde_json::json;
 use std::io::{self, IsTerminal as _};
@@ -21,10 +23,12 @@ Examples:
   corduroy topics list
   corduroy topics describe orders --format json
   corduroy topics alter orders --replication 5
+  corduroy topics alter clicks --retain 7d,50GB
   corduroy topics delete orders
 
-JSON of `list`: [{\"name\",\"partitions\",\"replication\",\"keyIndex\",\"service\"}]. `create` and `alter` print one such object, and \
-`describe` one whose \"partitions\" are as in `corduroy status`.")]
+JSON of `list`: [{\"name\",\"partitions\",\"replication\",\"keyIndex\",\"service\",\"retainSeconds\",\"retainBytes\"}]. \
+`create` and `alter` print one such object. `describe` prints one whose \"partitions\" are as in `corduroy status`, with \
+\"bytes\" and \"trimWaitsFor\".")]
 pub(super) struct Args {
     #[command(subcommand)]
     command: Command,
@@ -52,6 +56,9 @@ enum Command {
         /// Place replicas only on nodes that run this service. Default: any node.
         #[arg(long, value_name = "NAME")]
         service: Option<String>,
+        /// Delete records that are older than a time, or beyond a size: 7d, 50GB, 7d,50GB or all.
+        #[arg(long, value_name = "LIMITS", default_value = "all", value_parser = retention::parse)]
+        retain: Retention,
         /// Succeed if the topic exists already, and print it. Its settings may differ.
         #[arg(long)]
         if_not_exists: bool,
@@ -61,15 +68,25 @@ enum Command {
         /// Topic to show. `_cluster` holds the metadata of the cluster.
         name: String,
     },
-    /// Change the number of replicas of a topic.
+    /// Change the number of replicas or the retention of a topic.
     ///
-    /// They are created or removed in the background. `corduroy members` shows the progress.
+    /// Replicas are created or removed in the background. `corduroy members` shows the progress.
+    ///
+    /// The size of a retention counts one replica of all partitions, and each partition has an equal share. Records are
+    /// deleted in steps, so up to twice as many are on disk. Records that a service has not read yet are never deleted.
+    #[command(group = clap::ArgGroup::new("change").required(true).multiple(true))]
     Alter {
         /// Topic to change.
         name: String,
         /// Replicas of each partition.
-        #[arg(long, value_name = "R", value_parser = clap::value_parser!(u32).range(1..))]
-        replication: u32,
+        #[arg(long, group = "change", value_name = "R", value_parser = clap::value_parser!(u32).range(1..))]
+        replication: Option<u32>,
+        /// Delete records that are older than a time, or beyond a size: 7d, 50GB, 7d,50GB or all.
+        #[arg(long, group = "change", value_name = "LIMITS", value_parser = retention::parse)]
+        retain: Option<Retention>,
+        /// Confirm a retention for the topic of a service.
+        #[arg(long)]
+        yes: bool,
     },
     /// Delete a topic and all its records.
     ///
@@ -92,11 +109,12 @@ pub(super) fn run(args: &Args, format: Option<Format>) -> Result<(), Failure> {
         let mut out = Output::new();
         match &args.command {
             Command::List => list(&mut out, &admin, format).await?,
-            Command::Create { name, partitions, replication, key_index, service, if_not_exists } => {
+            Command::Create { name, partitions, replication, key_index, service, retain, if_not_exists } => {
                 let new = NewTopic {
                     replication: *replication,
                     key_index: *key_index,
                     service: service.clone(),
+                    retention: *retain,
                     ..NewTopic::new(name, *partitions)
                 };
                 let (result, topic) = match admin.create(new).await {
@@ -109,14 +127,11 @@ pub(super) fn run(args: &Args, format: Option<Format>) -> Result<(), Failure> {
                 }
             }
             Command::Describe { name } => describe(&mut out, &admin, name, format).await?,
-            Command::Alter { name, replication } => {
-                let topic = admin.set_replication(name, *replication).await.map_err(refusal)?;
-                match format {
-                    Format::Json => out.json(&topic_json(&topic))?,
-                    Format::Text => {
-                        out.line(&format!("changed {}. Show the progress: corduroy members", summary(&topic)))?;
-                    }
+            Command::Alter { name, replication, retain, yes } => {
+                if retain.is_some_and(|retain| retain != Retention::ALL) && !yes {
+                    check_not_of_service(&admin, name).await?;
                 }
+                alter(&mut out, &admin, name, (*replication, *retain), format).await?;
             }
             Command::Delete { name, .. } => {
                 admin.delete_topic(name).await?;
@@ -128,6 +143,41 @@ pub(super) fn run(args: &Args, format: Option<Format>) -> Result<(), Failure> {
         }
         out.flush()
     }))
+}
+
+/// Refuses the topic of a service, whose old events have more uses than an operator may expect.
+async fn check_not_of_service(admin: &Admin, name: &str) -> Result<(), Failure> {
+    let topics = admin.list_topics().await?;
+    if topics.iter().any(|topic| topic.name == name && topic.service.as_deref() == Some(name)) {
+        return Err(Failure::refused(format!(
+            "{name} is the topic of a service. Once events are deleted, no new service can listen to it, and `corduroy \
+             inspect` cannot show earlier states. Add --yes to continue"
+        )));
+    }
+    Ok(())
+}
+
+async fn alter(
+    out: &mut Output,
+    admin: &Admin,
+    name: &str,
+    (replication, retain): (Option<u32>, Option<Retention>),
+    format: Format,
+) -> Result<(), Failure> {
+    let (mut altered, mut lines) = (None, Vec::new());
+    if let Some(replication) = replication {
+        let topic = altered.insert(admin.set_replication(name, replication).await.map_err(refusal)?);
+        lines.push(format!("changed {}. Show the progress: corduroy members", summary(topic)));
+    }
+    if let Some(retain) = retain {
+        let topic = altered.insert(admin.set_retention(name, retain).await.map_err(refusal)?);
+        let more = if retain == Retention::ALL { "" } else { ". Up to twice that is on disk" };
+        lines.push(format!("{name} {}{more}", retention::show(topic.retention)));
+    }
+    match format {
+        Format::Json => out.json(&altered.as_ref().map(topic_json)),
+        Format::Text => out.line(&lines.join("\n")),
+    }
 }
 
 /// Asks a question on the terminal, and fails unless the answer is yes. Without a terminal it does not ask, so that
@@ -177,20 +227,32 @@ async fn describe(out: &mut Output, admin: &Admin, name: &str, format: Format) -
                 replication: u32::try_from(first.replicas.len()).unwrap_or(u32::MAX),
                 key_index: false,
                 service: None,
+                retention: Retention::ALL,
             },
             None => return Err(Failure::refused(format!("no topic named {name:?}"))),
         },
     };
     match format {
         Format::Json => {
-            let rows: Vec<Partition<'_>> = partitions.into_iter().map(Partition::from).collect();
+            let row = |partition: &PartitionView| {
+                let mut row = json!(Partition::from(partition));
+                (row["bytes"], row["trimWaitsFor"]) = (json!(partition.bytes), json!(partition.trim_waits_for));
+                row
+            };
+            let rows: Vec<_> = partitions.into_iter().map(row).collect();
             let mut described = topic_json(&topic);
             described["partitions"] = json!(rows);
             out.json(&described)
         }
         Format::Text => {
             out.line(&summary(&topic))?;
-            out.line(&partitions_table(partitions))
+            out.line(&partitions_table(partitions.iter().copied()))?;
+            let bytes = partitions.iter().map(|partition| partition.bytes).sum();
+            out.line(&format!("size of one replica: {}", retention::show_size(bytes)))?;
+            partitions.iter().try_for_each(|PartitionView { partition, trim_waits_for, .. }| match trim_waits_for {
+                Some(reason) => out.line(&format!("{name}/{partition} cannot delete more: {reason}")),
+                None => Ok(()),
+            })
         }
     }
 }
@@ -202,6 +264,8 @@ fn topic_json(topic: &TopicInfo) -> serde_json::Value {
         "replication": topic.replication,
         "keyIndex": topic.key_index,
         "service": topic.service,
+        "retainSeconds": topic.retention.age.map(|age| age.as_secs()),
+        "retainBytes": topic.retention.bytes,
     })
 }
 
@@ -209,8 +273,10 @@ fn topic_json(topic: &TopicInfo) -> serde_json::Value {
 fn summary(topic: &TopicInfo) -> String {
     let keys = if topic.key_index { ", with a key index" } else { "" };
     let service = topic.service.as_ref().map_or_else(String::new, |service| format!(", on nodes that run {service:?}"));
+    let keeps = Some(topic.retention).filter(|retention| *retention != Retention::ALL);
+    let keeps = keeps.map_or_else(String::new, |retention| format!("; {}", retention::show(retention)));
     format!(
-        "{}: {}, {} of each{keys}{service}",
+        "{}: {}, {} of each{keys}{service}{keeps}",
         topic.name,
         count(topic.partitions, "partition"),
         count(topic.replication, "replica")

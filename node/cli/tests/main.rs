@@ -31,6 +31,7 @@ mod overload;
 mod power_cut;
 mod random_requests;
 mod refusals;
+mod retention;
 mod runtime;
 mod security;
 mod state_tables;

@@ -11,7 +11,7 @@ use crate::harness::{Cluster, run};
 
 /// Runs a command for the running nodes of a cluster, and asserts its exit code. Returns its output and its messages.
 #[track_caller]
-fn command(cluster: &Cluster, code: i32, arguments: &[&str]) -> String {
+pub fn command(cluster: &Cluster, code: i32, arguments: &[&str]) -> String {
     let running = cluster.nodes.iter().filter(|node| node.is_running());
     let admin: Vec<String> = running.map(|node| format!("127.0.0.1:{}", node.ports.admin)).collect();
     let output = run(arguments.iter().copied().chain(["--admin", &admin.join(",")]));

@@ -1,7 +1,7 @@
 //! Webhooks, which send events, and the inbox, which receives order events of partners: three real nodes and a real
 //! receiver.
 pub mod inbox;
-mod receiver;
+pub mod receiver;
 mod tls;
 mod unreliable_receivers;
 

@@ -152,6 +152,11 @@ impl<W: World> Registry<W> {
         self.loops.status()
     }
 
+    /// See [`LoopMonitor::take_missed_events`].
+    pub(crate) fn take_missed_events(&self) -> Vec<(&'static str, String)> {
+        self.loops.take_missed_events()
+    }
+
     /// The dead letters of each partition that this node leads, with service and partition number.
     pub(crate) fn dead_letters(&self) -> Vec<(&'static str, u32, DeadLetters)> {
         let enabled = self.enabled_services().filter_map(|name| self.hosts.get(name));

@@ -185,9 +185,7 @@ fn add_missing_partitions(ClusterStatus { topics, partitions, .. }: &mut Cluster
     for topic in topics {
         for partition in 0..topic.partitions {
             if !partitions.iter().any(|found| found.topic == topic.name && found.partition == partition) {
-                let (topic, replicas) = (topic.name.clone(), Vec::new());
-                let (leader, term, start_offset, end_offset) = (None, 0, 0, 0);
-                partitions.push(PartitionView { topic, partition, leader, term, replicas, start_offset, end_offset });
+                partitions.push(PartitionView { topic: topic.name.clone(), partition, ..PartitionView::default() });
             }
         }
     }
@@ -261,16 +259,22 @@ mod tests {
 
     #[test]
     fn partition_without_reachable_replicas_has_no_leader() {
-        let topic =
-            TopicInfo { name: "voucher".into(), partitions: 2, replication: 1, key_index: false, service: None };
+        let topic = TopicInfo {
+            name: "voucher".into(),
+            partitions: 2,
+            replication: 1,
+            key_index: false,
+            service: None,
+            retention: Default::default(),
+        };
         let known = PartitionView {
             topic: "voucher".into(),
             partition: 1,
             leader: Some(3),
             term: 7,
             replicas: vec![3],
-            start_offset: 0,
             end_offset: 5,
+            ..PartitionView::default()
         };
         let mut cluster =
             ClusterStatus { partitions: vec![known.clone()], topics: vec![topic], ..ClusterStatus::default() };
@@ -299,8 +303,8 @@ mod tests {
                 leader: Some(2),
                 term: 3,
                 replicas: vec![1, 2],
-                start_offset: 0,
                 end_offset: 5,
+                ..PartitionView::default()
             }],
             topics: Vec::new(),
             moves: vec![MoveView {

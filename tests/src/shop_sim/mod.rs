@@ -32,6 +32,7 @@ mod history;
 
 mod changes;
 mod faults;
+mod retention;
 mod stale_batches;
 
 pub use checkout::{ITEMS, PRICE, USERS, create_accounts_and_items, services as checkout_services};
@@ -186,6 +187,7 @@ pub fn run(seed: u64, loads: &[Load], listener: Option<Listener>) -> Result<Pass
 async fn run_cluster(sim: &Sim, seed: u64, loads: &[Load], plan: &Plan) -> Result<Tally, String> {
     let [tills, checkout, campaigns] = Load::ALL.map(|load| loads.contains(&load));
     let capacity = (seed % 2 == 1).then_some(20);
+    let has_retention = plan.has_retention;
     let shop = sim.cluster_with(
         3,
         move |mut node| {
@@ -197,10 +199,18 @@ async fn run_cluster(sim: &Sim, seed: u64, loads: &[Load], plan: &Plan) -> Resul
             }
             if campaigns { receivers::services(node) } else { node }
         },
-        // Frequent, so that restarted nodes start from a checkpoint.
-        |config| config.timing.checkpoint_interval = SECOND,
+        move |config| {
+            // Frequent, so that restarted nodes start from a checkpoint.
+            config.timing.checkpoint_interval = SECOND;
+            if has_retention {
+                retention::adjust(config);
+            }
+        },
     );
     let run = Arc::new(Run::new(shop.await));
+    if has_retention {
+        retention::set(&run, loads).await?;
+    }
     let (till_clients, checkout_clients, campaign_clients) =
         (Arc::<Tills>::default(), Arc::<Checkouts>::default(), Arc::<Campaigns>::default());
     let receivers = Arc::<Receivers>::default();
@@ -255,6 +265,7 @@ async fn run_cluster(sim: &Sim, seed: u64, loads: &[Load], plan: &Plan) -> Resul
     if campaigns {
         campaign_clients.judge(&run).await;
     }
+    retention::count(&run);
     run.result()?;
     check_not_vacuous(&run.tally(), plan)?;
     Ok(run.tally())

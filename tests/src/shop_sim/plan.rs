@@ -107,6 +107,8 @@ pub struct Plan {
     pub faults: Vec<Fault>,
     /// Changes of the cluster, one after the other, while there are faults.
     pub changes: Vec<ClusterChange>,
+    /// Whether the topics of services have a small retention.
+    pub has_retention: bool,
 }
 
 impl Plan {
@@ -127,7 +129,7 @@ impl Plan {
         };
         let many = draw.within(4..=7);
         let faults = (0..many).map(|_| fault(&mut draw)).collect();
-        Plan { faults, changes: ClusterChange::draw(seed, &topics) }
+        Plan { faults, changes: ClusterChange::draw(seed, &topics), has_retention: seed.is_multiple_of(3) }
     }
 }
 
@@ -135,6 +137,9 @@ impl fmt::Display for Plan {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         for Fault { after, kind, leads: (topic, partition), lasts, detail } in &self.faults {
             writeln!(f, "  {after:?} later: {kind:?} of the leader of {topic}/{partition}, for {lasts:?} ({detail})")?;
+        }
+        if self.has_retention {
+            writeln!(f, "  old events are deleted")?;
         }
         self.changes.iter().try_for_each(|change| writeln!(f, "  meanwhile: {change:?}"))
     }

@@ -51,8 +51,8 @@ type Outcome = (CommandBatch, Result<WriteOutcome, LogError>);
 
 async fn on_leader(log: &Log<SimWorld>, topic: &str, partition: u32) -> Result<Vec<Outcome>, LogError> {
     let partition = log.partition(topic, partition)?;
-    let (_, end) = partition.offsets(corduroy_log::Consistency::Stale).await?;
-    let (mut decided, mut at) = (Vec::new(), end.saturating_sub(LOOKBACK));
+    let (start, end) = partition.offsets(corduroy_log::Consistency::Stale).await?;
+    let (mut decided, mut at) = (Vec::new(), end.saturating_sub(LOOKBACK).max(start));
     let mut batches = partition.subscribe_batches(at, 1 << 20);
     while at < end
         && let Some(some) = batches.next().await

@@ -68,6 +68,10 @@ pub enum Event {
     Removed,
     /// The partitions of a topic got more or fewer replicas.
     Replicated,
+    /// A replica of a service begins after offset 0.
+    Trimmed,
+    /// The log of such a replica begins after a checkpoint.
+    Purged,
 }
 
 impl Event {
@@ -84,7 +88,7 @@ impl Event {
         Event::Replicated,
     ];
     /// Events with tills.
-    const TILLS: [Event; 3] = [Event::SentTwice, Event::Forbidden, Event::TimerFired];
+    const TILLS: [Event; 5] = [Event::SentTwice, Event::Forbidden, Event::TimerFired, Event::Trimmed, Event::Purged];
     /// Events with the checkout.
     const CHECKOUT: [Event; 6] = [
         Event::Confirmed,

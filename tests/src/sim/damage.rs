@@ -53,9 +53,8 @@ pub(super) fn inflict(run: &Run, node: NodeId, noise: u64) {
 /// The segments, newest first, with the number of bytes that a mark declares durable.
 fn durable_segments(image: &DiskImage) -> Vec<(PathBuf, u64)> {
     let mark = marks::highest(image);
-    let number = |path: &Path| path.file_stem()?.to_str()?.parse::<u64>().ok();
     let durable = |(path, bytes): (&Path, &[u8])| {
-        let end = match number(path)?.cmp(&mark.segment) {
+        let end = match marks::number(path)?.cmp(&mark.segment) {
             std::cmp::Ordering::Less => marks::end(bytes),
             // Whole sectors only, because the batch with the mark follows directly behind it.
             std::cmp::Ordering::Equal => mark.offset / SECTOR * SECTOR,

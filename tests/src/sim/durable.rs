@@ -76,6 +76,10 @@ impl Watch {
             run.fail(Invariant::Durable, what);
         }
         let Some(group) = group else { return false };
+        if found.last < found.last_before_reset {
+            group.note_reset(node, found.last_before_reset);
+            return found.last_before_reset >= group.newest();
+        }
         let read = |index: u64| wal.entries(found.id, index..index + 1, 1).ok()?.into_iter().next();
         let has = |entry: LogId| {
             let purged = found.purged.is_some_and(|purged| purged.index >= entry.index);

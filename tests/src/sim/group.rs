@@ -80,6 +80,12 @@ impl Group {
         self.logs.insert(node, DurableLog { last, membership });
     }
 
+    /// Records a replica that has not caught up since its log was reset. It votes as if its log still ended with `last`,
+    /// and cannot be elected.
+    pub(super) fn note_reset(&mut self, node: NodeId, last: Option<LogId>) {
+        self.logs.insert(node, DurableLog { last, membership: None });
+    }
+
     /// Whether there are new committed entries or memberships since the last call.
     pub(super) fn has_news(&mut self) -> bool {
         let checked = std::mem::replace(&mut self.checked, self.committed.len());

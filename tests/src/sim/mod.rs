@@ -31,6 +31,7 @@ mod run;
 
 mod clients;
 mod producers;
+mod retention;
 mod topics;
 
 mod damage;
@@ -161,6 +162,10 @@ async fn run_phases(sim: &Sim, settings: &Settings, plan: &Plan) -> Result<Tally
     };
     let created = cluster.create_topic(new).await;
     created.map_err(|error| Violation::new(Invariant::Start, format_args!("cannot create the topic: {error}")))?;
+    if settings.has_retention {
+        let created = cluster.create_topic(retention::new_topic(settings)).await;
+        created.map_err(|error| Violation::new(Invariant::Start, format_args!("cannot create the topic: {error}")))?;
+    }
     cluster.ready().await;
     sim.trace("ready");
     let run = Run::new(settings.clone(), cluster);
@@ -172,6 +177,9 @@ async fn run_phases(sim: &Sim, settings: &Settings, plan: &Plan) -> Result<Tally
     }
     phases::settle(&run, &mut watch).await?;
     lookups::compare(&run).await?;
+    if settings.has_retention {
+        retention::check(&run).await?;
+    }
     let logs = verdict::dump(&run).await?;
     verdict::judge(&run, logs, &watch, plan)
 }

@@ -3,6 +3,7 @@ use super::{
     clients::Client,
     faults, members, nodes,
     plan::{NonCoreState, Plan, SAFETY},
+    retention,
     run::{Run, TOPIC},
     tally::Event,
     verdict::TIME_FOR_CHECKPOINTS,
@@ -42,6 +43,7 @@ pub(super) async fn safety(run: &Arc<Run>, plan: &Plan, watch: &mut Watch) -> Ch
         plan.faults.iter().map(|fault| SimTasks::spawn(faults::inflict(run.clone(), *fault))).collect();
     let changes = plan.changes.clone();
     let operator = (!changes.is_empty()).then(|| SimTasks::spawn(members::change(run.clone(), changes)));
+    let retaining = run.settings.has_retention.then(|| SimTasks::spawn(retention::work(run.clone())));
     let mut read_disks = DISK_CHECK_INTERVAL;
     while run.now() < SAFETY {
         advance(run, watch).await?;
@@ -51,7 +53,7 @@ pub(super) async fn safety(run: &Arc<Run>, plan: &Plan, watch: &mut Watch) -> Ch
         }
     }
     // Tasks that still run end by themselves, because all of their waits are bounded.
-    for task in faults.into_iter().chain(clients).chain(operator) {
+    for task in faults.into_iter().chain(clients).chain(operator).chain(retaining) {
         let mut task = std::pin::pin!(task);
         while SimTasks::timeout(CHECK_INTERVAL, &mut task).await.is_err() {
             advance(run, watch).await?;

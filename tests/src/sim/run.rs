@@ -46,6 +46,8 @@ pub(super) struct RunState {
     pub(super) operations: Vec<(Duration, bool)>,
     /// Topics created during the run, with their numbers for the checker and their partition counts.
     pub(super) topics: BTreeMap<String, (u64, u32)>,
+    /// Number of records of the topic with a retention that were acknowledged.
+    pub(super) retained_end: u64,
     /// Start and end of the times around faults, in which operations may fail.
     pub(super) windows: Vec<(Duration, Duration)>,
     pub(super) tally: Tally,

@@ -80,6 +80,8 @@ pub struct Settings {
     pub spares: u64,
     /// Whether the main topic has a key index, and its records have keys.
     pub key_index: bool,
+    /// Whether there is another topic, with a small retention.
+    pub has_retention: bool,
     /// A planted bug of the simulated disks. Never drawn from the seed.
     pub bug: Option<Bug>,
 }
@@ -122,9 +124,11 @@ impl Settings {
             subscriptions: draw.pick(&[0, 2, 6]),
             topics: draw.pick(&[0, 0, 1, 4]),
             spares: 0,
+            has_retention: false,
             bug: None,
         };
         settings.draw_spares();
+        settings.draw_retention();
         settings
     }
 
@@ -140,6 +144,14 @@ impl Settings {
         if self.kinds.is_empty() {
             self.kinds.push(FaultKind::Kill);
         }
+    }
+
+    /// Adds a topic with a retention to some of the runs whose segments are small enough to be deleted.
+    fn draw_retention(&mut self) {
+        let is_possible = self.limits.segment_bytes <= 64 << 10 && self.partitions <= 4;
+        // A damaged node would never have all records.
+        let has_damage = self.kinds.iter().any(|kind| kind.is_damage());
+        self.has_retention = is_possible && !has_damage && SeededRng::named(self.seed, "retention").percent(70);
     }
 
     /// Number of machines, with the spare ones.
@@ -210,7 +222,7 @@ impl fmt::Display for Settings {
         let checkpoint_interval = self.timing.checkpoint_interval;
         writeln!(
             f,
-            "  {} nodes, {} partitions of {} replicas, {} clients with pauses of {:?}, {} % reads, {} % of appends conditional, {} % of others numbered, {} % cursors, key index {}, {} subscriptions, {} more topics, {} spare machines",
+            "  {} nodes, {} partitions of {} replicas, {} clients with pauses of {:?}, {} % reads, {} % of appends conditional, {} % of others numbered, {} % cursors, key index {}, {} subscriptions, {} more topics, {} spare machines, retention {}",
             self.nodes,
             self.partitions,
             self.replication,
@@ -223,7 +235,8 @@ impl fmt::Display for Settings {
             self.key_index,
             self.subscriptions,
             self.topics,
-            self.spares
+            self.spares,
+            self.has_retention
         )?;
         writeln!(
             f,

@@ -111,11 +111,19 @@ pub enum Event {
     Altered,
     /// Partitions whose voters changed.
     Reassigned,
+    /// Records that a retention has trimmed.
+    Trimmed,
+    /// Replicas whose log is purged at the end.
+    Purged,
+    /// Segments deleted.
+    Deleted,
+    /// Snapshots installed.
+    Installed,
 }
 
 impl Event {
     /// All events.
-    pub const ALL: [Event; 34] = [
+    pub const ALL: [Event; 38] = [
         Event::Acknowledged,
         Event::Refused,
         Event::Unknown,
@@ -150,6 +158,10 @@ impl Event {
         Event::Kept,
         Event::Altered,
         Event::Reassigned,
+        Event::Trimmed,
+        Event::Purged,
+        Event::Deleted,
+        Event::Installed,
     ];
 
     /// Changes of the members. Only some runs have them.

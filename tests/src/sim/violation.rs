@@ -41,6 +41,8 @@ pub enum Invariant {
     Settling,
     /// Lookups by key and time match the logs, and the views of all replicas are equal.
     Views,
+    /// All replicas of a topic with a retention refuse reads before its start, and have all records from there on.
+    Retention,
     /// A rule of the log checker.
     Log(Rule),
     /// Enough happened in the run.

@@ -44,6 +44,8 @@ struct ObservedNode {
     /// The current segment at the last listing, and the bytes written until then.
     segment: u64,
     bytes: u64,
+    /// Segments deleted until then.
+    deleted: u64,
     replicas: Vec<(Probe, Replica)>,
 }
 
@@ -52,6 +54,8 @@ struct ObservedNode {
 struct Replica {
     term: Term,
     committed: Option<LogId>,
+    /// The last entry at the last check. `None` before the first one.
+    last: Option<Option<LogId>>,
 }
 
 impl Watch {
@@ -137,11 +141,17 @@ impl Watch {
         let (node, boot_epoch, stats) = (log.node(), log.boot_epoch(), log.wal_stats());
         let before = self.nodes.remove(&node).filter(|watched| watched.boot_epoch == boot_epoch);
         let (segment, bytes) = before.as_ref().map_or((stats.segment, 0), |watched| (watched.segment, watched.bytes));
+        let deleted = before.as_ref().map_or(0, |watched| watched.deleted);
+        // A replica that has moved away and back begins again.
+        let is_open = |(probe, _): &&(Probe, Replica)| !probe.is_closed();
         let mut known: BTreeMap<PartitionId, Replica> = before
-            .map(|watched| watched.replicas.iter().map(|(probe, replica)| (probe.id(), *replica)).collect())
+            .map(|watched| {
+                watched.replicas.iter().filter(is_open).map(|(probe, replica)| (probe.id(), *replica)).collect()
+            })
             .unwrap_or_default();
         let mut state = self.run.state();
         state.tally.note(Event::Rotation, stats.segment - segment);
+        state.tally.note(Event::Deleted, stats.deleted_segments - deleted);
         let much = 2 * self.run.settings.limits.segment_bytes;
         if bytes <= much && stats.bytes > much {
             state.tally.note(Event::Outgrown, 1);
@@ -160,7 +170,8 @@ impl Watch {
             replicas.push((probe, replica.unwrap_or_default()));
         }
         drop(state);
-        self.nodes.insert(node, ObservedNode { boot_epoch, segment: stats.segment, bytes: stats.bytes, replicas });
+        let (segment, bytes, deleted) = (stats.segment, stats.bytes, stats.deleted_segments);
+        self.nodes.insert(node, ObservedNode { boot_epoch, segment, bytes, deleted, replicas });
     }
 
     fn check_replica(&mut self, log: &Log<SimWorld>, probe: &Probe, replica: &mut Replica) -> CheckResult {
@@ -182,12 +193,21 @@ impl Watch {
             return wrong(Invariant::NothingGoesBack, what);
         }
         replica.term = glimpse.term;
-        if let Some(last) = probe.last_durable() {
+        let is_refilling = probe.last_durable() < probe.last_before_reset();
+        if is_refilling {
+            group.note_reset(node, probe.last_before_reset());
+        } else if let Some(last) = probe.last_durable() {
             group.logs.entry(node).or_default().last = Some(last);
+        }
+        // Purged entries that this replica never had came in a snapshot.
+        let (purged, had) = (probe.purged(), replica.last.replace(probe.last()));
+        if had.is_some_and(|had| had.map(|id| id.index) < purged.map(|id| id.index)) {
+            self.run.state().tally.note(Event::Installed, 1);
         }
         // In most runs the members never change.
         let is_known = group.logs.get(&node).is_some_and(|log| log.membership.is_some());
         if (self.run.settings.spares > 0 || !is_known)
+            && !is_refilling
             && let Some((entry, voters)) = probe.membership()
         {
             group.note_membership(node, entry, voters);
@@ -237,7 +257,7 @@ impl Watch {
         }
         replica.committed = Some(committed);
         // A group also stops when its topic is deleted, or its replica moves away. Then the node no longer hosts it.
-        let hosted = || log.partitions().iter().any(|partition| partition.id() == probe.id());
+        let hosted = || !probe.is_closed() && log.partitions().iter().any(|partition| partition.id() == probe.id());
         let damaged = self.run.state().is_damaged(node);
         if glimpse.stopped && !damaged && hosted() {
             return wrong(Invariant::GroupsRun, "the group has stopped".into());

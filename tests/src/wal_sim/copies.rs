@@ -10,7 +10,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-/// Bytes of a copy.
+/// Bytes of a copy. A manifest has more if segments were deleted.
 const LEN: usize = 80;
 /// Bytes at the start of a copy that a half-written one has. They include the revision, but not the checksum.
 const HALF: usize = LEN / 2;
@@ -99,10 +99,12 @@ impl MetadataFile {
     }
 
     fn verifies(self, bytes: &[u8]) -> bool {
-        bytes.len() == LEN
+        let gaps = || if self == MetadataFile::Manifest { read_u32(bytes, 48) as usize } else { 0 };
+        bytes.len() >= LEN
+            && bytes.len() == LEN + 40 * gaps()
             && bytes.starts_with(self.magic())
             && bytes[4] == 1
-            && crc(&bytes[..LEN - 4]) == read_u32(bytes, LEN - 4)
+            && crc(&bytes[..bytes.len() - 4]) == read_u32(bytes, bytes.len() - 4)
     }
 
     /// The copy that a start must use: one of two equal copies, or the older one of two successive revisions.
@@ -135,7 +137,7 @@ fn revision(bytes: &[u8]) -> u64 {
 
 /// The file for which a node must refuse to start: its copies contradict each other, or do not match the segments.
 pub(super) fn expected_refusal(image: &DiskImage) -> Option<MetadataFile> {
-    let name = marks::segments(image).last().and_then(|(path, _)| path.file_stem()?.to_str()?.parse().ok());
+    let name = marks::segments(image).last().and_then(|(path, _)| marks::number(path));
     let newest = name.unwrap_or(0);
     MetadataFile::ALL.into_iter().find(|file| match (file, file.valid_copy(image)) {
         (_, Err(())) => true,
@@ -173,7 +175,7 @@ pub(super) fn inflict(
 /// Replaces a copy, or its second half, by its older content.
 fn put_back(sim: &Sim, node: NodeId, path: &Path, kind: CopyDamageKind, older: &DiskImage) -> bool {
     let mut image = sim.copy_disk(node);
-    let whole = |image| content(image, path).filter(|bytes| bytes.len() == LEN);
+    let whole = |image| content(image, path).filter(|bytes| bytes.len() >= LEN);
     let (Some(now), Some(before)) = (whole(&image), whole(older)) else { return false };
     let mixed = match kind {
         CopyDamageKind::Half => [&now[..HALF], &before[HALF..]].concat(),

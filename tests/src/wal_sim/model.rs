@@ -13,6 +13,7 @@ pub(super) enum Atom {
     Truncate(PartitionId, u64),
     Purge(PartitionId, LogId),
     Install(PartitionId, LogId, LogHash),
+    Reset(PartitionId),
     Vote(PartitionId, Vote),
     Peer(PeerIdentity),
 }
@@ -21,6 +22,7 @@ pub(super) enum Atom {
 #[derive(Clone, Debug, Default)]
 pub(super) struct Partition {
     pub(super) vote: Option<Vote>,
+    last_before_reset: Option<LogId>,
     pub(super) purged: Option<LogId>,
     purged_hash: LogHash,
     /// Index of the first entry, if nothing was purged.
@@ -52,6 +54,7 @@ impl Partition {
         let last = self.entries.back();
         PartitionSummary {
             vote: self.vote,
+            last_before_reset: self.last_before_reset,
             purged: self.purged,
             last: last.map(|(entry, _)| entry.id).or(self.purged),
             hash: last.map_or(self.purged_hash, |(_, hash)| *hash),
@@ -78,6 +81,7 @@ impl Partition {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct PartitionSummary {
     pub(super) vote: Option<Vote>,
+    pub(super) last_before_reset: Option<LogId>,
     pub(super) purged: Option<LogId>,
     pub(super) last: Option<LogId>,
     pub(super) hash: LogHash,
@@ -116,6 +120,12 @@ impl State {
                 partition.entries.clear();
                 partition.purged = Some(*upto);
                 partition.purged_hash = *hash;
+            }
+            Atom::Reset(id) => {
+                let partition = self.partition(*id);
+                let PartitionSummary { vote, last_before_reset, last, .. } = partition.summary();
+                let last_before_reset = last_before_reset.max(Some(last.unwrap_or_default()));
+                *partition = Partition { vote, last_before_reset, ..Partition::default() };
             }
             Atom::Vote(id, vote) => self.partition(*id).vote = Some(*vote),
             Atom::Peer(peer) => drop(self.peers.insert(peer.node, *peer)),
@@ -187,10 +197,10 @@ pub(super) struct Model {
 /// The committed marks saved for a partition.
 #[derive(Clone, Debug, Default)]
 struct CommittedMarks {
-    /// Marks that the next recovery may find: the one found last, and those saved since, in order.
-    since: Vec<LogId>,
-    /// Whether the first mark of `since` was found by a recovery, and so is on disk.
-    known: bool,
+    /// The mark that the last recovery found.
+    found: Option<LogId>,
+    /// The marks saved since, in order. `None`: a reset.
+    since: Vec<Option<LogId>>,
     /// All marks ever saved.
     ever: BTreeSet<LogId>,
 }
@@ -267,10 +277,10 @@ impl Model {
         self.lanes.iter().map(|(lane, calls)| (*lane, calls.floor)).collect()
     }
 
-    pub(super) fn record_committed(&mut self, id: PartitionId, at: LogId) {
+    pub(super) fn record_committed(&mut self, id: PartitionId, at: Option<LogId>) {
         let committed = self.committed.entry(id).or_default();
         committed.since.push(at);
-        committed.ever.insert(at);
+        committed.ever.extend(at);
     }
 
     /// Whether a recovery may find this committed mark. `closed`: the WAL was closed cleanly. `damaged`: an older mark
@@ -283,13 +293,12 @@ impl Model {
         damaged: bool,
     ) -> bool {
         let committed = self.committed.entry(id).or_default();
-        let since = std::mem::replace(&mut committed.since, found.into_iter().collect());
-        let known = std::mem::replace(&mut committed.known, found.is_some());
-        match found {
-            None => damaged || !known && (!closed || since.is_empty()),
-            Some(found) if damaged => committed.ever.contains(&found),
-            Some(found) if closed => since.last() == Some(&found),
-            Some(found) => since.contains(&found),
+        let mut possible = vec![std::mem::replace(&mut committed.found, found)];
+        possible.append(&mut committed.since);
+        match (damaged, closed) {
+            (true, _) => found.is_none_or(|found| committed.ever.contains(&found)),
+            (false, true) => possible.last() == Some(&found),
+            (false, false) => possible.contains(&found),
         }
     }
 

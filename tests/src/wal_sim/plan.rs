@@ -57,6 +57,11 @@ pub enum Step {
         /// Number of entries beyond the end.
         ahead: u8,
     },
+    /// Empty the log, as for a replica that has moved away.
+    Reset {
+        /// Partition.
+        partition: u8,
+    },
     /// Save a vote with a higher term.
     Vote {
         /// Partition.

@@ -18,6 +18,7 @@ enum Kind {
     Truncate,
     Purge,
     Install,
+    Reset,
     Vote,
     Committed,
     Peer,
@@ -38,12 +39,13 @@ enum Kind {
 }
 
 /// Each kind with its weight, and whether it is a fault.
-const KINDS: [(Kind, u64, bool); 22] = [
+const KINDS: [(Kind, u64, bool); 23] = [
     (Kind::Append, 60, false),
     (Kind::LargeAppend, 3, false),
     (Kind::Truncate, 12, false),
     (Kind::Purge, 6, false),
     (Kind::Install, 2, false),
+    (Kind::Reset, 2, false),
     (Kind::Vote, 12, false),
     (Kind::Committed, 10, false),
     (Kind::Peer, 4, false),
@@ -115,6 +117,7 @@ fn draw_step(kind: Kind, config: &Config, draw: &mut SeededRng, steps: &mut Vec<
         Kind::Truncate => Step::Truncate { partition, remove: draw.small(12) as u8 },
         Kind::Purge => Step::Purge { partition, forget: draw.small(12) as u8 },
         Kind::Install => Step::Install { partition, ahead: draw.small(20) as u8 },
+        Kind::Reset => Step::Reset { partition },
         Kind::Vote => Step::Vote { partition },
         Kind::Committed => Step::Committed { partition },
         Kind::Peer => Step::Peer { node: 2 + draw.below(4) as u8 },

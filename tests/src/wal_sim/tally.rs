@@ -36,6 +36,12 @@ tally! {
     truncations,
     /// Purges and installed snapshots.
     purges,
+    /// Resets.
+    resets,
+    /// Segments that a running WAL has deleted.
+    deletions,
+    /// Recoveries of a WAL with deleted segments between others.
+    gaps,
     /// Votes.
     votes,
     /// Entries read from a running WAL and compared.

@@ -10,9 +10,9 @@ fn partition(role: &str, leader: Option<u64>, term: u64, end_offset: u64) -> v1:
         leader,
         term,
         replicas: vec![1, 2, 3],
-        start_offset: 0,
         end_offset,
         role: role.into(),
+        ..v1::PartitionStatus::default()
     }
 }
 

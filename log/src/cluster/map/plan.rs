@@ -1,6 +1,7 @@
 //! The topics of the map, and where the replicas of their partitions are and should be.
 use crate::{
     partition::FoldOptions,
+    retention::Retention,
     topic::{NodeId, Offset},
 };
 use bytes::Bytes;
@@ -21,6 +22,7 @@ pub(crate) struct TopicPlan {
     pub key_index: bool,
     /// If set, only nodes that run this service get replicas.
     pub service: Option<String>,
+    pub retention: Retention,
     pub partitions: Vec<PartitionPlan>,
 }
 
@@ -33,6 +35,7 @@ impl TopicPlan {
             replication: created.replication,
             key_index: created.key_index,
             service: Some(created.service).filter(|service| !service.is_empty()),
+            retention: created.retention.unwrap_or_default().into(),
             partitions: created.partitions.into_iter().map(|placed| PartitionPlan::new(placed.replicas)).collect(),
         }
     }
@@ -61,6 +64,7 @@ impl TopicPlan {
             replication: self.replication,
             key_index: self.key_index,
             service: self.service.clone().unwrap_or_default(),
+            retention: (self.retention != Retention::ALL).then(|| self.retention.into()),
             partitions: founders.collect(),
         };
         let partitions = self.partitions.iter().map(PartitionPlan::state).collect();

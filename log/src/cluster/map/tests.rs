@@ -197,7 +197,9 @@ fn topic_on_removed_node_is_not_created() {
 
 #[test]
 fn replication_of_topic_is_altered() {
-    let altered = |name: &str, replication| Event::TopicAltered(pb::TopicAltered { name: name.into(), replication });
+    let altered = |name: &str, replication| {
+        Event::TopicAltered(pb::TopicAltered { name: name.into(), replication, retention: None })
+    };
     let map = map_after([altered("order", 2), altered("order", 0), altered("stock", 1)]);
     assert_eq!((map.topics["order"].replication, map.topics.len()), (2, 1));
 }

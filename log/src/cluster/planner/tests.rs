@@ -6,7 +6,15 @@ use std::collections::{BTreeMap, VecDeque};
 
 fn topic(id: u32, replication: u32, partitions: Vec<Vec<NodeId>>) -> TopicPlan {
     let partitions = partitions.into_iter().map(PartitionPlan::new).collect();
-    TopicPlan { id, request: Default::default(), replication, key_index: false, service: None, partitions }
+    TopicPlan {
+        id,
+        request: Default::default(),
+        replication,
+        key_index: false,
+        service: None,
+        retention: Default::default(),
+        partitions,
+    }
 }
 
 fn add_nodes(map: &mut Map, nodes: impl IntoIterator<Item = NodeId>) {
@@ -112,7 +120,7 @@ fn leaving_node_is_emptied_two_partitions_at_a_time() {
 fn replication_is_changed_by_one_replica_at_a_time() {
     let (mut map, nodes) = (fixed_cluster(5, 10, 3), running(1..=5));
     for (replication, moves) in [(5, 20), (1, 40), (2, 10)] {
-        apply(&mut map, Event::TopicAltered(TopicAltered { name: "order".into(), replication }));
+        apply(&mut map, Event::TopicAltered(TopicAltered { name: "order".into(), replication, retention: None }));
         assert_eq!((pending_moves(&map), settle(&mut map, &nodes)), (10, moves));
         let loads = loads(&map);
         let average = 2 * replication as usize;

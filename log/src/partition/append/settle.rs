@@ -121,18 +121,18 @@ impl<W: World> Core<W> {
     fn answer_duplicate(&self, job: AppendJob) {
         let Some(stamp) = job.conditions.producer else { unreachable!("only appends with a stamp can be duplicates") };
         let records = u64::from(job.count);
+        let (producer, sequence) = (stamp.producer, stamp.sequence);
+        let already_appended = || LogError::AlreadyAppended { partition: self.name(), producer, sequence };
         let answer = match self.applied.appended_at(&stamp, records) {
-            Some(first_offset) => self.entry_at(first_offset).map(|(id, batch)| {
-                let (partition, time) = (self.id.partition(), batch.time());
-                Ack { partition, first_offset, count: job.count, term: id.term, time }
-            }),
-            None if self.applied.next_sequence(&stamp.producer, stamp.epoch) >= stamp.sequence + records => {
-                Err(LogError::AlreadyAppended {
-                    partition: self.name(),
-                    producer: stamp.producer,
-                    sequence: stamp.sequence,
-                })
-            }
+            Some(first_offset) => match self.entry_at(first_offset) {
+                Ok((id, batch)) => {
+                    let (partition, time) = (self.id.partition(), batch.time());
+                    Ok(Ack { partition, first_offset, count: job.count, term: id.term, time })
+                }
+                Err(LogError::Trimmed { .. }) => Err(already_appended()),
+                Err(error) => Err(error),
+            },
+            None if self.applied.next_sequence(&producer, stamp.epoch) >= sequence + records => Err(already_appended()),
             // The first attempt has failed in the meantime.
             None => Err(LogError::Unavailable(format!(
                 "{}: an earlier attempt of producer {} failed",

@@ -16,18 +16,22 @@
 //! **Invariant** (R38): a checkpoint is never evidence about the log. If it does not verify, or its log hash differs from that of the log,
 //! it is skipped: the previous one is used, or in the end the log alone. Nothing is deleted because of it. A checkpoint of another node or
 //! partition, or of a later version, halts the node.
-//!
-//! Not implemented: retention, and with it sending checkpoints to other nodes; scrubbing. As long as a log is not purged, its checkpoints
-//! can be lost without harm.
+//! **Invariant**: a purged log begins exactly after one checkpoint, its *base*. Replicas that lack purged entries get the base as their
+//! snapshot. A node that has lost a base halts. As long as a log is not purged, its checkpoints can be lost without harm.
+mod base;
 pub(crate) mod file;
 mod names;
 mod schedule;
 mod store;
+mod summary;
 mod table;
 mod writer;
 
+pub(crate) use base::read_offline;
 pub(crate) use file::Owner;
 pub(crate) use schedule::{Policy, Scheduler};
+pub(crate) use store::ReceivedSnapshot;
+pub(crate) use summary::CheckpointSummary;
 pub use table::Table;
 #[cfg(any(test, feature = "testing"))]
 pub(crate) use table::table_of;
@@ -35,13 +39,13 @@ pub(crate) use table::table_of;
 use self::{
     file::FileError,
     store::{ReadError, Store},
-    writer::{Content, Job},
+    writer::Job,
 };
 use super::{AppliedState, Image, unreadable};
 use crate::{
     error::OpenError,
     raft::log_id_from_wire,
-    topic::PartitionId,
+    topic::{LogId, PartitionId},
     wal::PartitionLog,
     world::{Halt, Tasks, World},
 };
@@ -55,7 +59,7 @@ const QUEUE_LEN: usize = 16;
 /// The checkpoints of a node. Clones share them.
 pub(crate) struct Checkpoints<W: World> {
     store: Arc<Store<W::Disk>>,
-    jobs: mpsc::Sender<Job>,
+    jobs: mpsc::Sender<Job<W::Disk>>,
 }
 
 impl<W: World> Clone for Checkpoints<W> {
@@ -94,12 +98,20 @@ impl<W: World> Checkpoints<W> {
     pub(crate) fn open(disk: W::Disk, data_dir: &Path, owner: Owner) -> Result<Self, OpenError> {
         let store = Arc::new(Store::open(disk, data_dir, owner, W::Tasks::halt)?);
         let (jobs, queue) = mpsc::channel(QUEUE_LEN);
-        W::Tasks::spawn_dedicated("checkpoints", writer::run::<W>(store.clone(), queue));
+        W::Tasks::spawn_dedicated("checkpoints", writer::run(store.clone(), queue));
         Ok(Checkpoints { store, jobs })
     }
 
-    /// Installs the newest checkpoint that verifies and fits the log into `applied`, which must be new. Returns it, if there is one.
-    pub(crate) fn restore(
+    /// Installs the newest checkpoint that verifies and fits the log into `applied`, which must be new. Returns its last entry.
+    pub(crate) fn restore(&self, log: &PartitionLog<W>, applied: &AppliedState) -> Result<Option<LogId>, RestoreError> {
+        let snapshot = self.restore_newest(log, applied)?;
+        self.store.set_restored(log.id(), snapshot.as_ref());
+        let restored = snapshot.as_ref().map(CheckpointSummary::of);
+        self.restore_base(log, applied, restored)?;
+        Ok(restored.map(|restored| restored.last))
+    }
+
+    fn restore_newest(
         &self,
         log: &PartitionLog<W>,
         applied: &AppliedState,
@@ -145,23 +157,7 @@ impl<W: World> Checkpoints<W> {
         }
         let table = snapshot.table.as_ref().map(|named| self.store.open_table(partition, named)).transpose();
         let installed = table.and_then(|table| Ok(applied.install(&snapshot, table)?));
-        Ok(installed.map(|()| {
-            self.store.set_newest(partition, index, &snapshot);
-            snapshot
-        }))
-    }
-
-    /// The newest checkpoint that was written or restored.
-    pub(crate) fn newest(&self, partition: PartitionId) -> io::Result<Option<pb::PartitionSnapshot>> {
-        let Some(index) = self.store.newest(partition) else { return Ok(None) };
-        match self.store.read(partition, index) {
-            Ok(snapshot) => Ok(Some(snapshot)),
-            Err(ReadError::Io(error)) => Err(error),
-            Err(error) => {
-                let path = self.store.path(partition, index);
-                Err(io::Error::new(io::ErrorKind::InvalidData, format!("{}: {error}", path.display())))
-            }
-        }
+        Ok(installed.map(|()| snapshot))
     }
 
     /// Writes a checkpoint from an image of the applied state. Applied entries may be committed by the other replicas alone, so this first
@@ -173,31 +169,49 @@ impl<W: World> Checkpoints<W> {
         image: Image,
     ) -> io::Result<()> {
         log.flushed().await?;
-        self.write(log.id(), Content::Image(applied.clone(), image)).await
+        let partition = log.id();
+        self.run_for(applied, move |store, applied| writer::save::<W>(store, partition, applied, image)).await
     }
 
-    /// Writes a checkpoint that another node has sent.
-    pub(crate) async fn save(&self, partition: PartitionId, snapshot: pb::PartitionSnapshot) -> io::Result<()> {
-        self.write(partition, Content::Snapshot(snapshot)).await
-    }
-
-    /// Writes a checkpoint, and returns when it is durable and was read back. Does nothing if there is a newer one. After an error that
-    /// does not halt the node, the previous checkpoint is still there.
-    async fn write(&self, partition: PartitionId, what: Content) -> io::Result<()> {
+    /// Runs a job on the writer's thread, after all earlier ones.
+    async fn run<T: Send + 'static>(
+        &self,
+        work: impl FnOnce(&Store<W::Disk>) -> io::Result<T> + Send + 'static,
+    ) -> io::Result<T> {
         let (done, answer) = oneshot::channel();
-        let job = Job::Save { partition, what: Box::new(what), done };
+        // The receiver may be gone.
+        let job = Job::Run(Box::new(move |store| drop(done.send(work(store)))));
         let closed = || io::Error::other("the checkpoint writer has stopped");
         self.jobs.send(job).await.map_err(|_| closed())?;
         answer.await.unwrap_or_else(|_| Err(closed()))
     }
 
-    /// Removes the checkpoints of deleted partitions. Ids of partitions are never used again.
-    pub(crate) async fn forget(&self, is_gone: impl Fn(PartitionId) -> bool) {
-        for partition in self.store.partitions().into_iter().filter(|partition| is_gone(*partition)) {
-            tracing::info!(%partition, "removing the checkpoints of a deleted partition");
-            // After `close`, this fails, and the next start removes them.
-            let _ = self.jobs.send(Job::Forget { partition }).await;
-        }
+    /// As [`Checkpoints::run`], unless the replica takes no more checkpoints.
+    async fn run_for<T: Send + 'static>(
+        &self,
+        applied: &Arc<AppliedState>,
+        work: impl FnOnce(&Store<W::Disk>, &AppliedState) -> io::Result<T> + Send + 'static,
+    ) -> io::Result<T> {
+        let applied = applied.clone();
+        let run = move |store: &Store<W::Disk>| match applied.has_stopped_checkpoints() {
+            true => Err(io::Error::other("the replica has left this node, or its service does not run here")),
+            false => work(store, &applied),
+        };
+        self.run(run).await
+    }
+
+    /// The partitions that have files.
+    pub(crate) fn partitions(&self) -> Vec<PartitionId> {
+        self.store.partitions()
+    }
+
+    /// Removes the files of a partition that has left this node. Its log must be reset first, because it may need its base.
+    pub(crate) async fn forget(&self, partition: PartitionId) -> io::Result<()> {
+        self.run(move |store| {
+            store.forget(partition);
+            Ok(())
+        })
+        .await
     }
 
     /// Completes all queued jobs and stops the writer.

@@ -1,11 +1,12 @@
 //! Decides when to write checkpoints.
 //!
 //! A restart has to apply all entries after the last checkpoint. So a partition gets a new one after a number of bytes, after some time,
-//! when the WAL begins a new segment, and when the node stops, but never without a change. Checkpoints are written one at a time, with
-//! pauses that are much longer than the writing, to leave the disk to the WAL.
+//! when the WAL begins a new segment, and when the node stops, but never without a change. A retention needs more of them, because a log
+//! can only be purged up to a checkpoint. Checkpoints are written one at a time, with pauses that are much longer than the writing, to leave the disk to the WAL.
 use super::Checkpoints;
 use crate::{
     partition::AppliedState,
+    retention::Retention,
     topic::PartitionId,
     wal::{PartitionLog, Wal},
     world::{InstantOf, World},
@@ -26,6 +27,9 @@ use std::{
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Minimum time between two checkpoints of one partition, including failed attempts.
 const MIN_INTERVAL: Duration = Duration::from_secs(5);
+/// A partition with a retention gets this many checkpoints within its size or its age. If the size is the limit, the minimum time between
+/// them is [`CHECK_INTERVAL`].
+const PER_RETENTION: u32 = 8;
 /// Minimum pause after a checkpoint of any partition, and the pause as a multiple of the time that the checkpoint took.
 const PAUSE: Duration = Duration::from_millis(5);
 const IDLE_FACTOR: u32 = 9;
@@ -57,6 +61,12 @@ impl Policy {
     }
 }
 
+fn is_due_for(retention: Retention, since: &SinceCheckpoint) -> bool {
+    let by_size = retention.bytes.is_some_and(|bytes| since.bytes >= bytes / u64::from(PER_RETENTION));
+    let by_age = retention.age.is_some_and(|age| since.elapsed >= MIN_INTERVAL.max(age / PER_RETENTION));
+    since.changed && (by_size && since.elapsed >= CHECK_INTERVAL || by_age)
+}
+
 /// A partition, and the state of its last checkpoint.
 struct WatchedPartition<W: World> {
     applied: Arc<AppliedState>,
@@ -65,6 +75,7 @@ struct WatchedPartition<W: World> {
     bytes: u64,
     segment: u64,
     at: InstantOf<W>,
+    retention: Retention,
 }
 
 impl<W: World> WatchedPartition<W> {
@@ -120,21 +131,26 @@ impl<W: World> Scheduler<W> {
         let (last, bytes) = applied.progress();
         let segment = self.inner.wal.stats().segment;
         let at = W::now();
-        let watched = WatchedPartition { index: last.map(|id| id.index), bytes, segment, at, applied, log };
+        let (index, retention) = (last.map(|id| id.index), Retention::ALL);
+        let watched = WatchedPartition { index, bytes, segment, at, applied, log, retention };
         self.watched().insert(watched.log.id(), watched);
     }
 
-    /// Stops writing checkpoints of a partition that was closed on this node. The existing ones stay.
+    /// Stops writing checkpoints of a partition that was closed on this node, or lacks its service. The existing ones stay.
     pub(crate) fn unwatch(&self, partition: PartitionId) {
         let watched = self.watched().remove(&partition);
         // Not before the lock is released, because the destructor of a machine may run other code.
-        drop(watched);
+        if let Some(watched) = watched {
+            watched.applied.stop_checkpoints();
+        }
     }
 
-    /// Removes deleted partitions and their checkpoints.
-    pub(crate) async fn forget(&self, is_gone: impl Fn(PartitionId) -> bool) {
-        self.watched().retain(|partition, _| !is_gone(*partition));
-        self.inner.checkpoints.forget(is_gone).await;
+    /// Sets the retention of one partition.
+    pub(crate) fn set_retention(&self, partition: PartitionId, retention: Retention) {
+        if let Some(watched) = self.watched().get_mut(&partition) {
+            watched.retention = retention;
+            self.inner.checkpoints.store.set_has_retention(partition, retention != Retention::ALL);
+        }
     }
 
     /// Writes a last checkpoint of every changed partition, as far as time allows. The partitions must have stopped.
@@ -184,7 +200,11 @@ impl<W: World> Scheduler<W> {
         let behind = last.map_or(Bound::Unbounded, Bound::Excluded);
         let upto = last.map_or(Bound::Excluded(PartitionId(0)), Bound::Included);
         let mut circle = watched.range((behind, Bound::Unbounded)).chain(watched.range((Bound::Unbounded, upto)));
-        circle.find(|(_, watched)| self.inner.policy.is_due(&watched.since(segment))).map(|(id, _)| *id)
+        let is_due = |watched: &WatchedPartition<W>| {
+            let since = watched.since(segment);
+            self.inner.policy.is_due(&since) || is_due_for(watched.retention, &since)
+        };
+        circle.find(|(_, watched)| is_due(watched)).map(|(id, _)| *id)
     }
 
     /// Writes a checkpoint of a partition. Returns whether this succeeded.

@@ -2,6 +2,7 @@
 use super::{
     file::{self, FileError, Owner},
     names::{FileKind, FileName},
+    summary::{CheckpointSummary, choose_kept},
     table::{self, Table},
 };
 use crate::{
@@ -17,8 +18,12 @@ use std::{
     collections::{BTreeMap, BTreeSet},
     io,
     path::{Path, PathBuf},
-    sync::{Mutex, MutexGuard},
+    sync::{Arc, Mutex, MutexGuard},
 };
+
+mod transfer;
+
+pub(crate) use transfer::ReceivedSnapshot;
 
 /// Why a checkpoint cannot be read back.
 #[derive(Debug, thiserror::Error)]
@@ -54,15 +59,65 @@ pub(crate) enum WriteError {
     Disk(io::Error),
 }
 
+impl WriteError {
+    /// The error of a write to a temporary file.
+    fn of_unfinished(error: io::Error) -> Self {
+        match error.kind() {
+            io::ErrorKind::StorageFull
+            | io::ErrorKind::QuotaExceeded
+            | io::ErrorKind::FileTooLarge
+            | io::ErrorKind::InvalidInput => WriteError::Refused(error),
+            _ => WriteError::Disk(error),
+        }
+    }
+}
+
 /// The checkpoint files of one partition, by the index of their last entry.
 #[derive(Debug, Default)]
 struct PartitionFiles {
-    /// The last checkpoint that was written or restored, and the table that it names.
-    newest: Option<(u64, Option<u64>)>,
-    /// Other checkpoints: the one before the newest, skipped ones, and ones not read yet.
-    others: Vec<u64>,
+    /// The checkpoints that may be used. `None`: not read yet.
+    checkpoints: BTreeMap<u64, Option<CheckpointSummary>>,
+    /// Checkpoints that a restore has skipped, or that were received and not installed.
+    unused: BTreeSet<u64>,
+    /// The last checkpoint that was written, restored or installed.
+    newest: Option<u64>,
+    /// The durable log begins after this checkpoint. Older ones are of no use.
+    base: Option<u64>,
+    /// The log may soon begin after this checkpoint. Those from the base up to it must stay.
+    next_base: Option<u64>,
+    /// A received checkpoint and its table, which must stay because they may be installed.
+    received: Option<u64>,
+    has_retention: bool,
+    /// Each transfer of the base to another node has a clone.
+    transfers: Arc<()>,
     /// All tables.
     tables: BTreeSet<u64>,
+}
+
+impl PartitionFiles {
+    fn add_newest(&mut self, summary: CheckpointSummary) {
+        let index = summary.last.index;
+        self.unused.remove(&index);
+        self.checkpoints.insert(index, Some(summary));
+        self.newest = Some(index);
+    }
+
+    /// Drops the checkpoints that are not needed, and the tables that no other one names. Returns both. `all` are the checkpoints.
+    fn drop_unneeded(&mut self, all: &[CheckpointSummary]) -> (BTreeSet<u64>, BTreeSet<u64>) {
+        let fixed_end = all.partition_point(|at| Some(at.last.index) <= self.base.max(self.next_base));
+        let (fixed, later) = all.split_at(fixed_end);
+        let mut kept = choose_kept(later, fixed.last().map_or(0, |at| at.log_bytes), self.has_retention);
+        kept.extend(fixed.iter().filter(|at| Some(at.last.index) >= self.base));
+        let mut checkpoints = std::mem::take(&mut self.unused);
+        checkpoints.extend(self.checkpoints.keys());
+        self.checkpoints = kept.iter().map(|at| (at.last.index, Some(*at))).collect();
+        checkpoints.retain(|index| !self.checkpoints.contains_key(index));
+        self.unused.extend(self.received.and_then(|received| checkpoints.take(&received)));
+        let is_named = |table: &u64| Some(*table) == self.received || kept.iter().any(|at| at.table == Some(*table));
+        let (named, tables) = self.tables.iter().copied().partition(is_named);
+        self.tables = named;
+        (checkpoints, tables)
+    }
 }
 
 /// The `checkpoints` folder of a data directory.
@@ -74,19 +129,28 @@ pub(crate) struct Store<D: Disk> {
     /// Halts the node when a table that is in use cannot be read.
     halt: fn(Halt),
     files: Mutex<BTreeMap<PartitionId, PartitionFiles>>,
+    /// Snapshots that are being received.
+    transfers: Mutex<BTreeMap<PartitionId, transfer::Transfer<D::File>>>,
 }
 
 impl<D: Disk> Store<D> {
+    /// A store that knows no files yet.
+    pub(super) fn new(disk: D, data_dir: &Path, owner: Owner, halt: fn(Halt)) -> Self {
+        let dir = data_dir.join("checkpoints");
+        Store { disk, dir, owner, halt, files: Mutex::default(), transfers: Mutex::default() }
+    }
+
     /// Opens the folder, or creates it. Removes files that were not written completely.
     pub(crate) fn open(disk: D, data_dir: &Path, owner: Owner, halt: fn(Halt)) -> Result<Self, OpenError> {
-        let dir = data_dir.join("checkpoints");
+        let store = Store::new(disk, data_dir, owner, halt);
+        let Store { disk, dir, .. } = &store;
         let open = || {
-            disk.create_dir_all(&dir)?;
+            disk.create_dir_all(dir)?;
             let mut files: BTreeMap<PartitionId, PartitionFiles> = BTreeMap::new();
-            for name in disk.list(&dir)? {
+            for name in disk.list(dir)? {
                 match FileName::parse(&name) {
                     Some(FileName { kind: FileKind::Checkpoint, partition, index }) => {
-                        files.entry(partition).or_default().others.push(index);
+                        files.entry(partition).or_default().checkpoints.insert(index, None);
                     }
                     Some(FileName { kind: FileKind::Table, partition, index }) => {
                         files.entry(partition).or_default().tables.insert(index);
@@ -99,8 +163,8 @@ impl<D: Disk> Store<D> {
             Ok(files)
         };
         match open() {
-            Ok(files) => Ok(Store { disk, dir, owner, halt, files: Mutex::new(files) }),
-            Err(source) => Err(OpenError::Io { what: "cannot open", path: dir, source }),
+            Ok(files) => Ok(Store { files: Mutex::new(files), ..store }),
+            Err(source) => Err(OpenError::Io { what: "cannot open", path: store.dir, source }),
         }
     }
 
@@ -120,31 +184,105 @@ impl<D: Disk> Store<D> {
     pub(crate) fn candidates(&self, partition: PartitionId) -> Vec<u64> {
         let files = self.files();
         let Some(files) = files.get(&partition) else { return Vec::new() };
-        // There is a newest one if the partition was open before in this process.
-        let newest = files.newest.map(|(index, _)| index);
-        let mut found: Vec<u64> = files.others.iter().copied().chain(newest).collect();
-        found.sort_unstable();
-        found.reverse();
-        found
+        let all: BTreeSet<u64> = files.checkpoints.keys().chain(&files.unused).copied().collect();
+        all.into_iter().rev().collect()
     }
 
-    /// Makes this checkpoint the newest one.
-    pub(crate) fn set_newest(&self, partition: PartitionId, index: u64, snapshot: &pb::PartitionSnapshot) {
+    /// Records the result of a restore: the checkpoint that was used, if any. All newer ones were skipped.
+    pub(crate) fn set_restored(&self, partition: PartitionId, restored: Option<&pb::PartitionSnapshot>) {
         let mut files = self.files();
         let files = files.entry(partition).or_default();
-        let before = files.newest.replace((index, table_of(snapshot))).map(|(before, _)| before);
-        files.others.extend(before);
-        files.others.retain(|other| *other != index);
+        let restored = restored.map(CheckpointSummary::of);
+        let skipped = files.checkpoints.split_off(&restored.map_or(0, |restored| restored.last.index));
+        files.unused.extend(skipped.into_keys());
+        files.newest = None;
+        restored.into_iter().for_each(|restored| files.add_newest(restored));
     }
 
-    /// Index of the last checkpoint that was written or restored.
+    /// Index of the last checkpoint that was written, restored or installed.
     pub(crate) fn newest(&self, partition: PartitionId) -> Option<u64> {
-        self.files().get(&partition)?.newest.map(|(index, _)| index)
+        self.files().get(&partition)?.newest
+    }
+
+    /// The checkpoint after which the durable log begins, as far as the store was told.
+    pub(crate) fn base(&self, partition: PartitionId) -> Option<u64> {
+        self.files().get(&partition)?.base
+    }
+
+    pub(crate) fn base_summary(&self, partition: PartitionId) -> Option<CheckpointSummary> {
+        let files = self.files();
+        let files = files.get(&partition)?;
+        *files.checkpoints.get(&files.base?)?
+    }
+
+    /// Whether the log begins after this checkpoint, or soon will.
+    pub(crate) fn is_base(&self, partition: PartitionId, index: u64) -> bool {
+        self.files().get(&partition).is_some_and(|files| files.base.max(files.next_base) == Some(index))
+    }
+
+    /// Records that the durable log begins after this checkpoint.
+    pub(crate) fn set_base(&self, partition: PartitionId, index: u64) {
+        let mut files = self.files();
+        let files = files.entry(partition).or_default();
+        files.base = files.base.max(Some(index));
+    }
+
+    /// Keeps a checkpoint until a later one is the base.
+    pub(crate) fn set_next_base(&self, partition: PartitionId, index: u64) {
+        self.files().entry(partition).or_default().next_base = Some(index);
+    }
+
+    pub(crate) fn hold_base(&self, partition: PartitionId) -> Arc<()> {
+        self.files().entry(partition).or_default().transfers.clone()
+    }
+
+    pub(crate) fn is_base_held(&self, partition: PartitionId) -> bool {
+        self.files().get(&partition).is_some_and(|files| Arc::strong_count(&files.transfers) > 1)
+    }
+
+    pub(crate) fn set_has_retention(&self, partition: PartitionId, has_retention: bool) {
+        self.files().entry(partition).or_default().has_retention = has_retention;
+    }
+
+    /// Never uses a checkpoint again, because it does not verify.
+    pub(crate) fn reject(&self, partition: PartitionId, index: u64) {
+        let mut files = self.files();
+        let files = files.entry(partition).or_default();
+        files.checkpoints.remove(&index);
+        files.unused.insert(index);
+    }
+
+    /// The checkpoints of a partition, oldest first. `None` if some were not read yet.
+    pub(crate) fn summaries(&self, partition: PartitionId) -> Option<Vec<CheckpointSummary>> {
+        self.files().get(&partition).map_or(Some(Vec::new()), |files| files.checkpoints.values().copied().collect())
+    }
+
+    /// As [`Store::summaries`], but reads those that were not read yet. A start leaves them alone, to be quick.
+    pub(crate) fn read_summaries(&self, partition: PartitionId) -> io::Result<Vec<CheckpointSummary>> {
+        let known = self.files().get(&partition).map(|files| files.checkpoints.clone()).unwrap_or_default();
+        for (index, _) in known.into_iter().filter(|(_, summary)| summary.is_none()) {
+            match self.read(partition, index) {
+                Ok(snapshot) => self.set_summary(partition, CheckpointSummary::of(&snapshot)),
+                Err(ReadError::Io(error)) if error.kind() != io::ErrorKind::NotFound => return Err(error),
+                Err(error) => {
+                    tracing::error!(file = %self.path(partition, index).display(), %error, "cannot use an old checkpoint");
+                    self.reject(partition, index);
+                }
+            }
+        }
+        Ok(self.summaries(partition).unwrap_or_default())
+    }
+
+    pub(crate) fn set_summary(&self, partition: PartitionId, summary: CheckpointSummary) {
+        self.files().entry(partition).or_default().checkpoints.insert(summary.last.index, Some(summary));
     }
 
     /// The partitions that have checkpoints.
     pub(crate) fn partitions(&self) -> Vec<PartitionId> {
-        self.files().keys().copied().collect()
+        let has_files = |files: &PartitionFiles| {
+            !(files.checkpoints.is_empty() && files.unused.is_empty() && files.tables.is_empty())
+        };
+        self.files().iter().filter(|(_, files)| has_files(files)).map(|(partition, _)| *partition).collect()
     }
 
     /// Reads and verifies a checkpoint.
@@ -167,6 +305,15 @@ impl<D: Disk> Store<D> {
         let last = snapshot.last.as_ref().map(|last| last.index);
         if last != Some(index) {
             return Err(FileError::Damaged(format!("ends with entry {last:?}, but its name says {index}")).into());
+        }
+        Ok(snapshot)
+    }
+
+    /// Reads a checkpoint, and all of its table.
+    pub(crate) fn verify(&self, partition: PartitionId, index: u64) -> Result<pb::PartitionSnapshot, ReadError> {
+        let snapshot = self.read(partition, index)?;
+        if let Some(named) = &snapshot.table {
+            table::verify(&self.open_table(partition, named)?)?;
         }
         Ok(snapshot)
     }
@@ -207,6 +354,11 @@ impl<D: Disk> Store<D> {
     ) -> Result<Table, WriteError> {
         let write = |file: &D::File| table::write(file, &self.owner, partition, index, rows);
         self.write_file(&self.table_path(partition, index), write)?;
+        self.read_table_back(partition, index)
+    }
+
+    /// Reads all of a new table, and removes it if it does not verify.
+    fn read_table_back(&self, partition: PartitionId, index: u64) -> Result<Table, WriteError> {
         self.files().entry(partition).or_default().tables.insert(index);
         let read_back = self.table(partition, index).and_then(|table| table::verify(&table).map(|()| table));
         read_back.map_err(|error| {
@@ -221,10 +373,17 @@ impl<D: Disk> Store<D> {
         self.remove(std::iter::once(self.table_path(partition, index)));
     }
 
-    /// Writes a checkpoint and reads it back. Only then removes the older ones, except the previous one.
+    /// Writes a checkpoint and reads it back. Only then removes those that are not needed any more.
+    pub(crate) fn write(&self, partition: PartitionId, snapshot: &pb::PartitionSnapshot) -> Result<(), WriteError> {
+        self.write_checkpoint(partition, snapshot)?;
+        self.add_newest(partition, snapshot);
+        Ok(())
+    }
+
+    /// Writes the file of a checkpoint and reads it back.
     ///
     /// The order of the steps matters (R3): the file is written and synced under a temporary name, then renamed, then the folder is synced.
-    pub(crate) fn write(&self, partition: PartitionId, snapshot: &pb::PartitionSnapshot) -> Result<(), WriteError> {
+    fn write_checkpoint(&self, partition: PartitionId, snapshot: &pb::PartitionSnapshot) -> Result<(), WriteError> {
         let index = snapshot.last.as_ref().map_or(0, |last| last.index);
         let body = snapshot.encode_to_vec();
         if body.len() as u64 > file::MAX_BODY {
@@ -238,10 +397,9 @@ impl<D: Disk> Store<D> {
             Ok(_) => Err(FileError::Damaged("the content differs from what was written".into()).into()),
             Err(error) => Err(error),
         };
-        match read_back {
-            Ok(()) => self.supersede(partition, index, table_of(snapshot)),
+        if read_back.is_err() {
             // Nothing depends on the new file yet, so it can be deleted.
-            Err(_) => self.remove(std::iter::once(self.path(partition, index))),
+            self.remove(std::iter::once(self.path(partition, index)));
         }
         read_back.map_err(WriteError::ReadBack)
     }
@@ -250,26 +408,19 @@ impl<D: Disk> Store<D> {
     fn write_file(&self, path: &Path, write: impl FnOnce(&D::File) -> io::Result<()>) -> Result<(), WriteError> {
         let side = FileName::unfinished(path);
         self.write_unfinished(&side, write)?;
-        self.disk.rename(&side, path).map_err(WriteError::Disk)?;
+        self.rename(&side, path)
+    }
+
+    fn rename(&self, side: &Path, path: &Path) -> Result<(), WriteError> {
+        self.disk.rename(side, path).map_err(WriteError::Disk)?;
         self.disk.sync_dir(&self.dir).map_err(WriteError::Disk)
     }
 
     /// Writes a temporary file. Nothing depends on it, so a full disk only means that there is no new checkpoint.
     fn write_unfinished(&self, side: &Path, write: impl FnOnce(&D::File) -> io::Result<()>) -> Result<(), WriteError> {
-        let write = || -> Result<(), WriteError> {
-            if self.disk.exists(side).map_err(WriteError::Refused)? {
-                self.disk.remove_file(side).map_err(WriteError::Refused)?;
-            }
-            let file = self.disk.create_new(side).map_err(WriteError::Refused)?;
-            write(&file).and_then(|()| file.sync_all()).map_err(|error| match error.kind() {
-                io::ErrorKind::StorageFull
-                | io::ErrorKind::QuotaExceeded
-                | io::ErrorKind::FileTooLarge
-                | io::ErrorKind::InvalidInput => WriteError::Refused(error),
-                _ => WriteError::Disk(error),
-            })
-        };
-        let written = write();
+        let written = self
+            .create_unfinished(side)
+            .and_then(|file| write(&file).and_then(|()| file.sync_all()).map_err(WriteError::of_unfinished));
         if let Err(WriteError::Refused(_)) = &written {
             // Frees the space. If this fails, the next attempt or the next start removes the file.
             let _ = self.disk.remove_file(side);
@@ -277,28 +428,39 @@ impl<D: Disk> Store<D> {
         written
     }
 
-    /// Makes a verified checkpoint the newest one. Removes all others except the previous newest one, and all tables that neither of the
-    /// two names.
-    fn supersede(&self, partition: PartitionId, index: u64, table: Option<u64>) {
-        let (mut gone, tables) = {
-            let mut files = self.files();
-            let files = files.entry(partition).or_default();
-            let previous = files.newest.replace((index, table)).filter(|(previous, _)| *previous != index);
-            let kept = [table, previous.and_then(|(_, table)| table)];
-            let tables: Vec<u64> = files.tables.iter().copied().filter(|found| !kept.contains(&Some(*found))).collect();
-            files.tables.retain(|found| kept.contains(&Some(*found)));
-            (std::mem::replace(&mut files.others, previous.into_iter().map(|(index, _)| index).collect()), tables)
+    /// Creates a temporary file, in place of an earlier one.
+    fn create_unfinished(&self, side: &Path) -> Result<D::File, WriteError> {
+        if self.disk.exists(side).map_err(WriteError::Refused)? {
+            self.disk.remove_file(side).map_err(WriteError::Refused)?;
+        }
+        self.disk.create_new(side).map_err(WriteError::Refused)
+    }
+
+    /// Makes a verified checkpoint the newest one, and removes those that are not needed any more.
+    pub(crate) fn add_newest(&self, partition: PartitionId, snapshot: &pb::PartitionSnapshot) {
+        self.files().entry(partition).or_default().add_newest(CheckpointSummary::of(snapshot));
+        self.remove_unneeded(partition);
+    }
+
+    /// Removes the checkpoints that neither a restart nor a purge needs, and the tables that no other one names.
+    pub(crate) fn remove_unneeded(&self, partition: PartitionId) {
+        let all = match self.read_summaries(partition) {
+            Ok(all) => all,
+            Err(error) => {
+                return tracing::warn!(%partition, %error, "cannot read an old checkpoint, so none is removed");
+            }
         };
-        gone.retain(|other| *other != index);
-        self.remove(gone.into_iter().map(|index| self.path(partition, index)));
+        let (checkpoints, tables) = self.files().entry(partition).or_default().drop_unneeded(&all);
+        self.remove(checkpoints.into_iter().map(|index| self.path(partition, index)));
         self.remove(tables.into_iter().map(|index| self.table_path(partition, index)));
     }
 
-    /// Removes all checkpoints of a deleted partition.
+    /// Removes all files of a partition that has left this node.
     pub(crate) fn forget(&self, partition: PartitionId) {
+        self.abort_transfer(partition);
+        let checkpoints = self.candidates(partition);
         let Some(files) = self.files().remove(&partition) else { return };
-        let newest = files.newest.map(|(index, _)| index);
-        self.remove(files.others.into_iter().chain(newest).map(|index| self.path(partition, index)));
+        self.remove(checkpoints.into_iter().map(|index| self.path(partition, index)));
         self.remove(files.tables.into_iter().map(|index| self.table_path(partition, index)));
     }
 
@@ -310,10 +472,6 @@ impl<D: Disk> Store<D> {
             }
         }
     }
-}
-
-fn table_of(snapshot: &pb::PartitionSnapshot) -> Option<u64> {
-    snapshot.table.as_ref().map(|table| table.index)
 }
 
 #[cfg(test)]

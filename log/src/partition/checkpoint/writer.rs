@@ -9,49 +9,21 @@ use crate::{
     topic::PartitionId,
     world::{Disk, Halt, Tasks, World},
 };
-use corduroy_proto::v1 as pb;
-use std::{collections::BTreeSet, io, sync::Arc};
+use std::{io, sync::Arc};
 use tokio::sync::{mpsc, oneshot};
 
-pub(super) enum Job {
-    Save { partition: PartitionId, what: Box<Content>, done: oneshot::Sender<io::Result<()>> },
-    Forget { partition: PartitionId },
+pub(super) enum Job<D: Disk> {
+    Run(Work<D>),
     Close { done: oneshot::Sender<()> },
 }
 
-pub(super) enum Content {
-    /// The state of a partition on this node. Its machine learns when the rows are in a table.
-    Image(Arc<AppliedState>, Image),
-    /// A snapshot from another node.
-    Snapshot(pb::PartitionSnapshot),
-}
-
-impl Content {
-    fn index(&self) -> Option<u64> {
-        match self {
-            Content::Image(_, image) => Some(image.reached().0),
-            Content::Snapshot(snapshot) => snapshot.last.as_ref().map(|last| last.index),
-        }
-    }
-}
+type Work<D> = Box<dyn FnOnce(&Store<D>) + Send>;
 
 /// Handles jobs until it is closed, or until all senders are dropped.
-pub(super) async fn run<W: World>(store: Arc<Store<W::Disk>>, mut jobs: mpsc::Receiver<Job>) {
-    // A queued checkpoint may belong to a partition that was deleted in the meantime.
-    let mut forgotten = BTreeSet::new();
+pub(super) async fn run<D: Disk>(store: Arc<Store<D>>, mut jobs: mpsc::Receiver<Job<D>>) {
     while let Some(job) = jobs.recv().await {
         match job {
-            Job::Save { partition, done, .. } if forgotten.contains(&partition) => {
-                let _ = done.send(Err(io::Error::other(format!("partition {partition} was deleted"))));
-            }
-            Job::Save { partition, what, done } => {
-                // The receiver may be gone.
-                let _ = done.send(save::<W>(&store, partition, *what));
-            }
-            Job::Forget { partition } => {
-                forgotten.insert(partition);
-                store.forget(partition);
-            }
+            Job::Run(work) => work(&store),
             Job::Close { done } => {
                 let _ = done.send(());
                 return;
@@ -60,26 +32,32 @@ pub(super) async fn run<W: World>(store: Arc<Store<W::Disk>>, mut jobs: mpsc::Re
     }
 }
 
-fn save<W: World>(store: &Store<W::Disk>, partition: PartitionId, what: Content) -> io::Result<()> {
-    if what.index() <= store.newest(partition) {
+/// Writes a checkpoint, unless there is a newer one. The machine learns when its rows are in a table.
+pub(super) fn save<W: World>(
+    store: &Store<W::Disk>,
+    partition: PartitionId,
+    applied: &AppliedState,
+    image: Image,
+) -> io::Result<()> {
+    if Some(image.reached().0) <= store.newest(partition) {
         return Ok(());
     }
-    let saved = match what {
-        Content::Image(applied, image) => save_image(store, partition, image).map(|table| {
-            table.into_iter().for_each(|(freeze, table)| applied.table_written(freeze, table));
-        }),
-        Content::Snapshot(snapshot) => store.write(partition, &snapshot),
-    };
-    match saved {
-        Ok(()) => Ok(()),
-        Err(WriteError::Disk(error)) => {
+    let table = save_image(store, partition, image).map_err(|error| report::<W>(partition, error))?;
+    table.into_iter().for_each(|(freeze, table)| applied.table_written(freeze, table));
+    Ok(())
+}
+
+/// Logs a failed write, or halts the node if its disk has failed.
+pub(super) fn report<W: World>(partition: PartitionId, error: WriteError) -> io::Error {
+    match error {
+        WriteError::Disk(error) => {
             let what = format!("cannot write a checkpoint of partition {partition}: {error}");
             W::Tasks::halt(Halt::DiskFailed(what.clone()));
-            Err(io::Error::new(error.kind(), what))
+            io::Error::new(error.kind(), what)
         }
-        Err(error) => {
+        error => {
             tracing::error!(%partition, %error, "no checkpoint was written; the previous one is kept");
-            Err(io::Error::other(error))
+            io::Error::other(error)
         }
     }
 }

@@ -24,6 +24,8 @@ pub(crate) enum CursorVerdict {
     Changed(Cursor),
     /// The cursor does not exist any more.
     Deleted,
+    /// The partition begins at the offset, or later.
+    Trimmed,
     /// Another consumer has taken over the cursor.
     Fenced { fence: u64 },
     /// The offset is beyond the end of the partition.
@@ -32,15 +34,17 @@ pub(crate) enum CursorVerdict {
     TooMany { limit: usize },
 }
 
-/// Applies a change at log time `now`. `end` is the end of the partition.
+/// Applies a change at log time `now`. `start` and `end` are those of the partition.
 pub(super) fn change(
     cursors: &mut ShardedMap<String, Cursor>,
     change: CursorChange,
+    start: &mut Offset,
     end: Offset,
     now: Timestamp,
 ) -> CursorVerdict {
     let known = cursors.get(change.name()).copied();
-    if known.is_none() && cursors.len() >= MAX_CURSORS && !matches!(change, CursorChange::Delete { .. }) {
+    let creates = known.is_none() && matches!(change, CursorChange::Commit { .. } | CursorChange::Acquire { .. });
+    if creates && cursors.len() >= MAX_CURSORS {
         return CursorVerdict::TooMany { limit: MAX_CURSORS };
     }
     let current = known.unwrap_or(Cursor { offset: 0, fence: 0, time: now });
@@ -56,6 +60,10 @@ pub(super) fn change(
         CursorChange::Delete { name } => {
             cursors.remove(&name);
             return CursorVerdict::Deleted;
+        }
+        CursorChange::Trim { offset } => {
+            *start = offset.clamp(*start, end);
+            return CursorVerdict::Trimmed;
         }
     };
     cursors.insert(name, changed);

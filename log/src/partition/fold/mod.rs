@@ -90,6 +90,8 @@ pub(crate) enum Rejection {
 /// The state that every replica computes from the log of a partition, without the rules of services.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct Fold {
+    /// Records below this offset were trimmed.
+    pub start: Offset,
     /// First offset that is not used yet.
     pub end: Offset,
     /// Log time of the last batch.
@@ -192,9 +194,10 @@ impl Fold {
         }
         // Leaders write only valid changes. A batch that does not decode has no changes, on every replica alike.
         let changes = batch.cursor_changes().unwrap_or_default().into_iter();
-        Verdict::Cursors(
-            changes.map(|change| cursors::change(&mut self.cursors, change, self.end, self.time)).collect(),
-        )
+        let change = |change| cursors::change(&mut self.cursors, change, &mut self.start, self.end, self.time);
+        let verdicts = changes.map(change).collect();
+        self.offset_index.trim(self.start);
+        Verdict::Cursors(verdicts)
     }
 
     /// Raft indexes of the rejected batches in this range, except those rejected for [`Rejection::End`].
@@ -217,6 +220,7 @@ impl Fold {
         let last = self.last?;
         Some(FoldImage {
             last,
+            start: self.start,
             end: self.end,
             time: self.time,
             age: self.age,
@@ -241,7 +245,11 @@ impl Fold {
         if !snapshot.voids.is_sorted() {
             return Err(SnapshotError::Invalid("the rejected batches are not in order"));
         }
+        if fold.start_offset > fold.end_offset {
+            return Err(SnapshotError::Invalid("the start is after the end"));
+        }
         Ok(Fold {
+            start: fold.start_offset,
             end: fold.end_offset,
             time: Timestamp(fold.time),
             age: Age(fold.age),
@@ -262,6 +270,7 @@ impl Fold {
 /// A copy of a fold at one entry. It shares the maps with the fold until they change.
 pub(crate) struct FoldImage {
     last: LogId,
+    start: Offset,
     end: Offset,
     time: Timestamp,
     age: Age,
@@ -286,6 +295,7 @@ impl FoldImage {
     pub(crate) fn encode(self) -> pb::PartitionSnapshot {
         let (membership_id, membership) = self.membership.unzip();
         let fold = pb::PartitionFold {
+            start_offset: self.start,
             end_offset: self.end,
             time: self.time.0,
             age: self.age.0,

@@ -56,6 +56,12 @@ impl OffsetIndex {
         self.thinned += 1;
     }
 
+    /// Drops the positions that no offset from `start` on needs.
+    pub(super) fn trim(&mut self, start: Offset) {
+        let below = self.positions.partition_point(|position| position.offset < start);
+        self.positions.drain(..below.saturating_sub(1));
+    }
+
     /// The last position at or before an offset.
     pub(crate) fn seek(&self, offset: Offset) -> Option<LogPosition> {
         let after = self.positions.partition_point(|position| position.offset <= offset);

@@ -18,7 +18,7 @@ use std::{io, ops::Bound, time::Duration};
 /// Bytes of entries processed in one step, and bytes of changes applied in one batch.
 const STEP_BYTES: u64 = 1 << 20;
 /// Keys deleted in one step.
-const STEP_KEYS: usize = 1024;
+pub(super) const STEP_KEYS: usize = 1024;
 /// How often applied changes are flushed to the operating system. Changes lost in a kill are read from the log again.
 const FLUSH_INTERVAL: Duration = Duration::from_secs(5);
 /// How long a view may be ahead of the applied entries. After a restart it is ahead until a leader reports what is
@@ -36,10 +36,10 @@ impl<W: World> Keeper<W> {
     }
 
     pub(super) fn follow(&mut self) -> Next {
-        if let Some(gone) = self.deleted.first().copied() {
-            if let Err(error) = self.remove_partition(gone) {
-                self.discard_failed(&error);
-            }
+        if let Some(gone) = self.deleted.first().copied()
+            && let Err(error) = self.remove_partition(gone)
+        {
+            self.discard_failed(&error);
             return Next::More;
         }
         if let Err((reason, why)) = self.check_partitions() {
@@ -50,7 +50,7 @@ impl<W: World> Keeper<W> {
         let paused = self.wal.disk_space().space != Space::Plenty;
         self.board.lock().paused = paused;
         if paused {
-            return Next::Idle(POLL_INTERVAL);
+            return if self.deleted.is_empty() { Next::Idle(POLL_INTERVAL) } else { Next::More };
         }
         match self.process_entries() {
             Err(error) => {
@@ -58,25 +58,34 @@ impl<W: World> Keeper<W> {
                 Next::More
             }
             Ok(true) => Next::More,
+            Ok(false) if !self.deleted.is_empty() => Next::More,
             Ok(false) if matches!(self.phase, Phase::Building { .. }) && self.is_complete() => {
                 self.publish();
                 Next::More
             }
             Ok(false) => {
                 self.maintain();
-                Next::Idle(idle)
+                match self.sweep() {
+                    Ok(false) => return Next::Idle(idle),
+                    Ok(true) => {}
+                    Err(error) => self.discard_failed(&error),
+                }
+                Next::More
             }
         }
     }
 
     /// Finds out for new partitions where the view continues. The error is a reason to rebuild the view.
     pub(super) fn check_partitions(&mut self) -> Result<(), (RebuildReason, String)> {
-        let due = |stage: &Stage<W>| match stage {
+        let due = |followed: &FollowedPartition<W>| match &followed.stage {
             Stage::Unknown | Stage::Early { .. } => true,
             Stage::Stuck { until, .. } => until.is_some_and(|until| until <= W::now()),
-            Stage::At(_) => false,
+            Stage::At(progress) => followed.source.is_purged(progress),
         };
-        for (id, followed) in self.followed.iter_mut().filter(|(_, followed)| due(&followed.stage)) {
+        for (id, followed) in self.followed.iter_mut().filter(|(_, followed)| due(followed)) {
+            if self.deleted.contains(id) {
+                continue;
+            }
             let since = match followed.stage {
                 Stage::Early { since } => since,
                 _ => W::now(),
@@ -92,6 +101,11 @@ impl<W: World> Keeper<W> {
                     let name = &followed.source.name;
                     let why = format!("the view was ahead of what is applied in {name} for {EARLY_TIMEOUT:?}");
                     return Err((RebuildReason::AheadOfApplied, why));
+                }
+                // Only this partition begins again, at its base.
+                Ok(Some((PositionCheck::Rebuild(RebuildReason::BehindPurge, why), _))) => {
+                    self.deleted.insert(*id);
+                    (Stage::Unknown, Some(why))
                 }
                 Ok(Some((PositionCheck::Rebuild(reason, why), _))) => return Err((reason, why)),
                 Err(error) => {
@@ -123,7 +137,7 @@ impl<W: World> Keeper<W> {
             let Some(store) = self.store() else { return Ok(false) };
             let behind = self.followed.range((Bound::Excluded(self.last_processed), Bound::Unbounded));
             let upto = self.followed.range((Bound::Unbounded, Bound::Included(self.last_processed)));
-            for (id, FollowedPartition { source, stage }) in behind.chain(upto) {
+            for (id, FollowedPartition { source, stage, .. }) in behind.chain(upto) {
                 let Stage::At(from) = stage else { continue };
                 if source.ready() <= from.next() && from.built().is_some() {
                     continue;
@@ -200,7 +214,7 @@ impl<W: World> Keeper<W> {
         self.followed.values().all(whole)
     }
 
-    /// Deletes a part of the data of a deleted partition, and at the end its position.
+    /// Deletes a part of the data of a partition, and at the end its position.
     pub(super) fn remove_partition(&mut self, partition: PartitionId) -> Result<(), StoreError> {
         let (Some(position), Some(store)) = (self.positions.get(&partition).cloned(), self.store()) else {
             self.deleted.remove(&partition);
@@ -219,8 +233,11 @@ impl<W: World> Keeper<W> {
         let mut pending = PendingChanges::default();
         changes.add_to(&mut pending);
         if !pending.is_empty() {
-            let progress = Progress { sum: position.sum.wrapping_add(sum), ..position.into() };
-            return self.apply(pending, &[(partition, progress)]);
+            // Without its hash the position matches no log, in case the partition returns before the rest is deleted.
+            let progress = Progress { sum: position.sum.wrapping_add(sum), hash: [0; 16], ..position.into() };
+            self.apply(pending, &[(partition, progress)])?;
+            self.followed.entry(partition).and_modify(|followed| followed.stage = Stage::Unknown);
+            return Ok(());
         }
         let gone = StoreChange { tree: POSITIONS, key: partition_key(partition, &[]), value: None };
         if let Phase::Building { store } | Phase::Following { store, .. } = &mut self.phase {
@@ -263,7 +280,7 @@ fn start_position<W: World>(
     let Some(position) = position else {
         let start = match version {
             Some(version) => source.start_of_state(version)?,
-            None => Some(source.start()?),
+            None => source.start()?,
         };
         return Ok(start.map(|start| (PositionCheck::Matches, start)));
     };

@@ -10,6 +10,7 @@
 //! It works in small steps and handles requests between them.
 mod follow;
 mod stores;
+mod sweep;
 
 use super::{
     View, ViewReader,
@@ -78,6 +79,8 @@ enum Stage<W: World> {
 struct FollowedPartition<W: World> {
     source: ViewSource<W>,
     stage: Stage<W>,
+    /// The keys of records below this offset were deleted.
+    swept: Offset,
 }
 
 enum Phase<W: World> {
@@ -128,6 +131,7 @@ pub(super) struct Keeper<W: World> {
     reads: Vec<(PartitionId, Offset, Box<dyn PendingRead>)>,
     is_deleted: Option<IsDeleted>,
     deleted: BTreeSet<PartitionId>,
+    sweep: Option<sweep::Sweep>,
     /// How many stores in a row have failed.
     failures: u32,
     /// Since when there are changes that were not flushed.
@@ -161,6 +165,7 @@ impl<W: World> Keeper<W> {
             reads: Vec::new(),
             is_deleted: None,
             deleted: BTreeSet::new(),
+            sweep: None,
             failures: 0,
             unflushed_since: None,
         }
@@ -219,7 +224,7 @@ impl<W: World> Keeper<W> {
                 let slot = Slot { name, applied, built: 0, trouble: None, stuck: false };
                 self.board.lock().slots.insert(source.id, slot);
                 self.deleted.remove(&source.id);
-                self.followed.insert(source.id, FollowedPartition { source, stage: Stage::Unknown });
+                self.followed.insert(source.id, FollowedPartition { source, stage: Stage::Unknown, swept: 0 });
             }
             Request::Detach(partition) => {
                 self.board.lock().slots.remove(&partition);

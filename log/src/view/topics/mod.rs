@@ -60,6 +60,10 @@ impl View for Topics {
         &[TIMES, PACE, KEYS]
     }
 
+    fn trees_by_offset(&self) -> &'static [Tree] {
+        &[TIMES, KEYS]
+    }
+
     fn covers(&self, _topic: &str) -> bool {
         true
     }

@@ -259,7 +259,7 @@ fn frame_of_another_node_is_refused_with_its_name() {
 
 #[test]
 fn frame_of_newer_build_is_reported_as_unknown() {
-    for (at, value) in [(4, 2), (5, 9), (5, 12), (6, 1), (104, 1)] {
+    for (at, value) in [(4, 2), (5, 0), (5, 12), (6, 1), (104, 1)] {
         let mut image = closed();
         forge_entry(image.values_mut().next().unwrap(), |header| header[at] = value);
         let halt = refused(&image);

@@ -22,7 +22,7 @@ fn segment(number: u64) -> PathBuf {
 /// The newest segment according to the copies, which must be equal.
 fn newest(disk: &SimDisk) -> u64 {
     let copies = [0, 1, 2].map(|n| Manifest::decode(&read_file(disk, &copy(n))).expect("is intact"));
-    assert_eq!((copies[0], copies[0]), (copies[1], copies[2]));
+    assert_eq!((&copies[0], &copies[0]), (&copies[1], &copies[2]));
     copies[0].newest
 }
 

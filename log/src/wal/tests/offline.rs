@@ -30,6 +30,7 @@ fn offline_read_finds_recovered_state_and_changes_nothing() {
             vote: expected.vote,
             committed: None,
             purged: None,
+            last_before_reset: None,
             last: expected.last,
             log_hash: expected.hash,
         };

@@ -284,3 +284,24 @@ fn rotation_error_halts_unless_space_runs_out_before_rename() {
         }
     }
 }
+
+/// With more than a hundred gaps, a copy of the manifest needs a second block.
+#[test]
+fn segments_are_deleted_on_a_full_disk_although_the_manifest_grows() {
+    let sim = Sim::seed(9);
+    sim.run(async {
+        let wal = opened(&sim).await;
+        let (kept, purged) = (wal.partition(P), wal.partition(Q));
+        for index in 0..110 {
+            for log in [&kept, &purged] {
+                append(log, vec![payload_entry(1, index, vec![1; 8000])]).await.unwrap();
+            }
+        }
+        sim.sleep(LONG).await;
+        sim.set_disk_capacity(1, Some(sim.disk_used(1)));
+        purged.purge(purged.last().unwrap()).await.unwrap();
+        sim.sleep(LONG).await;
+        assert_eq!(sim.halted(1), None);
+        assert!(wal.stats().deleted_segments > 105 && names(&sim).len() < 120, "{:?}", names(&sim));
+    });
+}

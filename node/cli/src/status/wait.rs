@@ -98,8 +98,8 @@ mod tests {
             leader,
             term: 1,
             replicas: vec![1],
-            start_offset: 0,
             end_offset: 0,
+            ..PartitionView::default()
         };
         let settled = ClusterStatus {
             nodes: vec![node(1, "active"), node(2, "active")],

@@ -240,13 +240,13 @@ fn topics_are_created_listed_described_and_deleted() {
     let created = up.ok(&["topics", "create", "orders", "--partitions", "2", "--format", "json"]);
     assert_eq!(
         created,
-        "{\"keyIndex\":false,\"name\":\"orders\",\"partitions\":2,\"replication\":3,\"service\":null}\n"
+        "{\"keyIndex\":false,\"name\":\"orders\",\"partitions\":2,\"replication\":3,\"retainBytes\":null,\"retainSeconds\":null,\"service\":null}\n"
     );
     up.ok(&["topics", "create", "audit", "--replication", "1", "--key-index"]);
     assert_eq!(
         up.ok(&["topics", "list", "--format", "json"]),
-        "[{\"keyIndex\":true,\"name\":\"audit\",\"partitions\":1,\"replication\":1,\"service\":null},\
-          {\"keyIndex\":false,\"name\":\"orders\",\"partitions\":2,\"replication\":3,\"service\":null}]\n"
+        "[{\"keyIndex\":true,\"name\":\"audit\",\"partitions\":1,\"replication\":1,\"retainBytes\":null,\"retainSeconds\":null,\"service\":null},\
+          {\"keyIndex\":false,\"name\":\"orders\",\"partitions\":2,\"replication\":3,\"retainBytes\":null,\"retainSeconds\":null,\"service\":null}]\n"
     );
     assert_eq!(up.refused(1, &["topics", "create", "orders"]), "error: a topic named \"orders\" exists already\n");
     let found = up.ok(&["topics", "create", "orders", "--if-not-exists"]);

@@ -17,6 +17,8 @@ pub(crate) enum AlertKind {
     Node,
     /// The file with the cluster key cannot be used, or the key expires soon.
     ClusterKey,
+    /// The retention of a topic has deleted events before a webhook was called for them.
+    MissedEvents,
 }
 
 /// One or more equal errors on one node. Stored as JSON.

@@ -71,7 +71,14 @@ impl ErrorGroups {
         };
         let mut subscription = log.subscribe(TOPIC, 0, self.next)?;
         while self.next < end {
-            for record in subscription.next().await? {
+            let records = match subscription.next().await {
+                Err(LogError::Trimmed { start, .. }) => {
+                    subscription.skip_to(start);
+                    Vec::new()
+                }
+                records => records?,
+            };
+            for record in records {
                 // Alerts of a kind that only newer builds know are ignored.
                 if let Ok(alert) = serde_json::from_slice(&record.value) {
                     self.add(alert);

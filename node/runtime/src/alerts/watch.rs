@@ -83,6 +83,9 @@ impl Watcher {
     }
 
     fn check_loops(&mut self, shared: &Shared) {
+        for (service, text) in shared.registry().take_missed_events() {
+            shared.pending_alerts().add(shared.node(), AlertKind::MissedEvents, service, text, 1);
+        }
         for status in shared.registry().loops() {
             let reported = self.loops.get(&status.name).copied().unwrap_or_default();
             if status.failures > reported {

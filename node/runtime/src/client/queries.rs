@@ -65,7 +65,7 @@ impl<W: World> Services<W> {
     }
 
     /// Reads the events of a partition at these ascending offsets. The result can lack the last ones, because the size
-    /// of a response is limited.
+    /// of a response is limited. It lacks those that are no longer kept.
     ///
     /// # Errors
     /// As [`Services::get`].

@@ -144,6 +144,7 @@ impl<W: World> Services<W> {
     ///
     /// # Errors
     /// [`LogError::UnknownTopic`]. [`LogError::Unavailable`] if this build cannot read an event.
+    /// [`LogError::Trimmed`] unless the partition has all its events: the rest of them would give a wrong state.
     pub async fn replay(
         &self,
         service: &str,

@@ -62,11 +62,30 @@ impl AdminApi {
         self.log()?.topic(name).ok_or_else(|| self.status(&LogError::UnknownTopic(name.to_owned())))
     }
 
+    /// Changes the settings that a request names.
+    async fn alter(&self, caller: &Caller, request: v1::AlterTopicRequest) -> Result<Topic, Status> {
+        let (log, v1::AlterTopicRequest { name, replication, retention }) = (self.log()?, request);
+        if retention.is_some() {
+            // The chain of audit records is verified from its first record.
+            routing::check_cursors(&name).map_err(|error| self.status(&error))?;
+        }
+        let mut altered = Err(LogError::Invalid("nothing to change: set the replication or the retention".into()));
+        if replication > 0 {
+            caller.record(format!("alter topic {name}: {replication} replicas")).await?;
+            altered = Ok(log.set_replication(&name, replication).await.map_err(|error| self.status(&error))?);
+        }
+        if let Some(retention @ v1::Retention { seconds, bytes }) = retention {
+            caller.record(format!("alter topic {name}: retention of {seconds} s, {bytes} bytes (0: no limit)")).await?;
+            altered = log.set_retention(&name, retention.into()).await;
+        }
+        altered.map_err(|error| self.status(&error))
+    }
+
     /// The status of each partition of a topic. Partitions that this node does not host have no leader and no offsets.
     fn partitions(&self, topic: &Topic) -> Result<Vec<v1::PartitionStatus>, Status> {
         let log = self.log()?;
         let status = |(partition, replicas): (u32, &Vec<u64>)| match log.partition(&topic.name, partition) {
-            Ok(hosted) => convert::partition_status(hosted.info()),
+            Ok(hosted) => convert::partition_status(&hosted),
             Err(_) => v1::PartitionStatus {
                 topic: topic.name.clone(),
                 partition,
@@ -93,12 +112,13 @@ impl admin_server::Admin for AdminApi {
         request: Request<v1::CreateTopicRequest>,
     ) -> Result<Response<v1::CreateTopicResponse>, Status> {
         let (caller, request) = Caller::split(&self.shared, request)?;
-        let v1::CreateTopicRequest { name, partitions, replication, key_index, service } = request;
+        let v1::CreateTopicRequest { name, partitions, replication, key_index, service, retention } = request;
         routing::check_writable(&self.shared, &name).map_err(|error| self.status(&error))?;
         caller.record(format!("create topic {name}")).await?;
         let log = self.log()?;
         let service = Some(service).filter(|service| !service.is_empty());
-        let created = log.create_topic(NewTopic { name, partitions, replication, key_index, service }).await;
+        let retention = retention.unwrap_or_default().into();
+        let created = log.create_topic(NewTopic { name, partitions, replication, key_index, service, retention }).await;
         let created = created.map_err(|error| self.status(&error))?;
         if timeout(LEADER_TIMEOUT, await_leaders(log, &created)).await.is_err() {
             tracing::warn!(topic = %created.name, after = ?LEADER_TIMEOUT, "a partition still has no leader");
@@ -135,9 +155,8 @@ impl admin_server::Admin for AdminApi {
         &self,
         request: Request<v1::AlterTopicRequest>,
     ) -> Result<Response<v1::AlterTopicResponse>, Status> {
-        let (caller, v1::AlterTopicRequest { name, replication }) = Caller::split(&self.shared, request)?;
-        caller.record(format!("alter topic {name}: {replication} replicas")).await?;
-        let altered = self.log()?.set_replication(&name, replication).await.map_err(|error| self.status(&error))?;
+        let (caller, request) = Caller::split(&self.shared, request)?;
+        let altered = self.alter(&caller, request).await?;
         Ok(Response::new(v1::AlterTopicResponse { topic: Some(wire_topic(&altered)) }))
     }
 
@@ -242,9 +261,7 @@ fn node_status(shared: &Shared) -> v1::NodeStatusResponse {
             |log| log.members().into_iter().map(wire_member).collect(),
         ),
         topics: log.map(|log| log.topics().iter().map(wire_topic).collect()).unwrap_or_default(),
-        partitions: log
-            .map(|log| log.partitions().iter().map(|p| convert::partition_status(p.info())).collect())
-            .unwrap_or_default(),
+        partitions: log.map(|log| log.partitions().iter().map(convert::partition_status).collect()).unwrap_or_default(),
         version: env!("CARGO_PKG_VERSION").to_owned(),
         boot_epoch: log.map_or(0, Log::boot_epoch),
         disk: log.map(|log| wire_disk(log.disk_space())),
@@ -327,6 +344,7 @@ fn wire_topic(topic: &Topic) -> v1::Topic {
         id: topic.id,
         key_index: topic.key_index,
         service: topic.service.clone().unwrap_or_default(),
+        retention: Some(topic.retention.into()),
     }
 }
 

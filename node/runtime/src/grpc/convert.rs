@@ -2,7 +2,7 @@
 use bytes::Bytes;
 use corduroy_log::{
     AppendOptions, Cursor, Expect, LogError, PlacedBatch, ProducerId, ProducerStamp,
-    partition::{Ack, Consistency, PartitionInfo, Role},
+    partition::{Ack, Consistency, Role},
     record::{Header, NewRecord, Record},
     world::Timestamp,
 };
@@ -107,7 +107,8 @@ pub fn cursor(name: String, cursor: Cursor) -> v1::Cursor {
 }
 
 /// Converts the status of a partition.
-pub fn partition_status(info: PartitionInfo) -> v1::PartitionStatus {
+pub fn partition_status(partition: &crate::world::Partition) -> v1::PartitionStatus {
+    let info = partition.info();
     v1::PartitionStatus {
         role: role(info.role).to_owned(),
         topic: info.topic,
@@ -117,6 +118,8 @@ pub fn partition_status(info: PartitionInfo) -> v1::PartitionStatus {
         replicas: info.replicas,
         start_offset: info.start,
         end_offset: info.end,
+        bytes: partition.log_bytes(),
+        trim_waits_for: partition.trim_waits_for().unwrap_or_default(),
     }
 }
 

@@ -25,6 +25,7 @@
 //! | `RecordTooLarge` | INVALID_ARGUMENT | RECORD_TOO_LARGE | correct the request |
 //! | `BatchTooLarge` | INVALID_ARGUMENT | BATCH_TOO_LARGE | send smaller batches |
 //! | `OffsetOutOfRange` | OUT_OF_RANGE | OFFSET_OUT_OF_RANGE | correct the request, or wait |
+//! | `Trimmed` | OUT_OF_RANGE | TRIMMED | continue at offset `start` |
 //! | `Invalid` | INVALID_ARGUMENT | INVALID_ARGUMENT | correct the request |
 //! | `NotSignedIn` | UNAUTHENTICATED | NOT_SIGNED_IN | send a valid token as `authorization: Bearer cdy_...` |
 //! | `AccessDenied` | PERMISSION_DENIED | NOT_ALLOWED | ask an administrator for the right that the text names |
@@ -40,6 +41,7 @@
 //! | `unknown-order` and all others with `unknown-`, `not-found`, `no-undelivered-order` | NOT_FOUND |
 //! | `id-conflict` | ALREADY_EXISTS |
 //! | `precondition-failed` | ABORTED |
+//! | `no-longer-kept` | OUT_OF_RANGE |
 //! | `rate-limited`, `overloaded`, `disk-full` | RESOURCE_EXHAUSTED |
 //! | `no-quorum` | UNAVAILABLE |
 //! | `not-signed-in` | UNAUTHENTICATED |
@@ -98,6 +100,7 @@ impl Failure {
             LogError::Unavailable(_) => failure.retry_after = Some(SHORT_DELAY),
             LogError::OffsetMismatch { actual, .. } => failure.found = Some(("actual", *actual)),
             LogError::KeyMismatch { actual, .. } => failure.found = actual.map(|actual| ("actual", actual)),
+            LogError::Trimmed { start, .. } => failure.found = Some(("start", *start)),
             LogError::OutOfSequence { expected, .. } => failure.found = Some(("expected", *expected)),
             LogError::ProducerFenced { current, .. } => failure.found = Some(("current", (*current).into())),
             LogError::CursorFenced { current, .. } => failure.found = Some(("current", *current)),
@@ -217,6 +220,7 @@ fn code_of(problem: &str) -> Code {
         unknown if unknown.starts_with("unknown-") => Code::NotFound,
         "id-conflict" => Code::AlreadyExists,
         "precondition-failed" => Code::Aborted,
+        "no-longer-kept" => Code::OutOfRange,
         "rate-limited" | "overloaded" | "disk-full" => Code::ResourceExhausted,
         "no-quorum" => Code::Unavailable,
         "not-signed-in" => Code::Unauthenticated,
@@ -249,6 +253,7 @@ fn classify(error: &LogError) -> (Code, &'static str) {
         LogError::RecordTooLarge { .. } => (Code::InvalidArgument, "RECORD_TOO_LARGE"),
         LogError::BatchTooLarge { .. } => (Code::InvalidArgument, "BATCH_TOO_LARGE"),
         LogError::OffsetOutOfRange { .. } => (Code::OutOfRange, "OFFSET_OUT_OF_RANGE"),
+        LogError::Trimmed { .. } => (Code::OutOfRange, "TRIMMED"),
         LogError::Invalid(_) => (Code::InvalidArgument, "INVALID_ARGUMENT"),
     }
 }

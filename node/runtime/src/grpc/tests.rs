@@ -103,6 +103,7 @@ fn every_error() -> Vec<(LogError, Code, &'static str)> {
             Code::OutOfRange,
             "OFFSET_OUT_OF_RANGE",
         ),
+        (LogError::Trimmed { partition: partition(), start: 5 }, Code::OutOfRange, "TRIMMED"),
         (LogError::Invalid("no".into()), Code::InvalidArgument, "INVALID_ARGUMENT"),
     ];
     let kinds: BTreeSet<_> = errors.iter().map(|(error, ..)| kind(error)).collect();
@@ -112,7 +113,7 @@ fn every_error() -> Vec<(LogError, Code, &'static str)> {
 
 /// Number of variants of [`LogError`]. A new variant does not compile until [`kind`] has it, and then needs an entry in
 /// [`every_error`].
-const KINDS: usize = 21;
+const KINDS: usize = 22;
 
 fn kind(error: &LogError) -> usize {
     match error {
@@ -137,6 +138,7 @@ fn kind(error: &LogError) -> usize {
         LogError::AlreadyAppended { .. } => 18,
         LogError::CursorFenced { .. } => 19,
         LogError::TooMany { .. } => 20,
+        LogError::Trimmed { .. } => 21,
     }
 }
 

@@ -145,7 +145,11 @@ impl Problem {
 
     /// A query to `partition` has failed.
     pub fn of_read(error: &LogError, partition: &str) -> Self {
-        Problem::new("no-quorum", error.to_string()).with("partition", partition)
+        let problem = match error {
+            LogError::Trimmed { start, .. } => Problem::new("no-longer-kept", error.to_string()).with("start", *start),
+            _ => Problem::new("no-quorum", error.to_string()),
+        };
+        problem.with("partition", partition)
     }
 
     /// Adds a field. A field named `status` becomes `orderStatus`, because `status` is the HTTP status.

@@ -38,7 +38,11 @@ pub struct LoopStatus {
 }
 
 /// Status of all loops of a node. Clones share it.
-pub struct LoopMonitor<W: World>(Arc<Mutex<BTreeMap<String, LoopState<W>>>>);
+pub struct LoopMonitor<W: World> {
+    loops: Arc<Mutex<BTreeMap<String, LoopState<W>>>>,
+    /// Reports of missed events that are no alerts yet: the service, and the text.
+    missed: Arc<Mutex<Vec<(&'static str, String)>>>,
+}
 
 /// Status of one loop.
 struct LoopState<W: World> {
@@ -67,19 +71,19 @@ pub struct LoopReporter<W: World> {
 
 impl<W: World> Clone for LoopMonitor<W> {
     fn clone(&self) -> Self {
-        LoopMonitor(self.0.clone())
+        LoopMonitor { loops: self.loops.clone(), missed: self.missed.clone() }
     }
 }
 
 impl<W: World> Default for LoopMonitor<W> {
     fn default() -> Self {
-        LoopMonitor(Arc::default())
+        LoopMonitor { loops: Arc::default(), missed: Arc::default() }
     }
 }
 
 impl<W: World> LoopMonitor<W> {
     fn all(&self) -> MutexGuard<'_, BTreeMap<String, LoopState<W>>> {
-        self.0.lock().expect("the lock is not poisoned")
+        self.loops.lock().expect("the lock is not poisoned")
     }
 
     /// Lists a loop that starts now. A loop that `may_idle` can be silent; any other is stalled after 5 s without a
@@ -101,6 +105,17 @@ impl<W: World> LoopMonitor<W> {
         let mut all = self.all();
         let failures = all.get(&name).map_or(0, |state| state.failures) + 1;
         all.insert(name, LoopState { reporter: None, failures, last_panic, is_down: true });
+    }
+
+    /// Raises an alert, because a loop of a service has missed events that the retention of their topic deleted.
+    pub fn record_missed_events(&self, service: &'static str, text: String) {
+        tracing::error!(service, text, "events were deleted before they were read");
+        self.missed.lock().expect("the lock is not poisoned").push((service, text));
+    }
+
+    /// Returns what [`LoopMonitor::record_missed_events`] got since the last call.
+    pub(crate) fn take_missed_events(&self) -> Vec<(&'static str, String)> {
+        std::mem::take(&mut self.missed.lock().expect("the lock is not poisoned"))
     }
 
     /// Runs a loop until it ends normally and returns its result. Records each panic and restarts the loop after a

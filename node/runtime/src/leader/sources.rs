@@ -6,7 +6,7 @@ use super::{
 };
 use crate::service::Service;
 use corduroy_log::{
-    Log, PlacedBatch, Record,
+    Log, LogError, PlacedBatch, Record,
     topic::PartitionId,
     world::{InstantOf, World},
 };
@@ -209,7 +209,7 @@ async fn read_source<W: World>(
     can_wait: CanWait,
     reporter: LoopReporter<W>,
 ) {
-    let ReaderContext { log, mailbox, backoff, .. } = context;
+    let ReaderContext { name, log, mailbox, backoff, .. } = context;
     let ahead = Arc::new(Semaphore::new(READ_AHEAD));
     let Ok(subscription) = log.subscribe(&topic, source.partition(), from) else { return };
     let mut subscription = subscription.with_retry_pauses(backoff, backoff * 2_u32.pow(BACKOFF_DOUBLINGS));
@@ -218,7 +218,18 @@ async fn read_source<W: World>(
         reporter.report(true, format!("at offset {at}"));
         let reading = async {
             let permit = ahead.clone().acquire_owned().await.ok()?;
-            let mut batches = subscription.next_batches().await.ok()?;
+            let mut batches = match subscription.next_batches().await {
+                // Retention waits for all services that listen, so this one was added later. It must not skip events.
+                Err(error @ LogError::Trimmed { .. }) => {
+                    let why = format!(
+                        "{name} cannot listen to {topic}, because it needs all events from offset {at} on: {error}"
+                    );
+                    tracing::error!("{why}");
+                    reporter.report(false, why);
+                    return std::future::pending().await;
+                }
+                batches => batches.ok()?,
+            };
             let collecting = async {
                 let mut checked = 0;
                 while may_collect(&can_wait, &topic, source, &batches, checked, at) {

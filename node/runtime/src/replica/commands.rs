@@ -116,6 +116,12 @@ impl CommandHistory {
         [&self.by_clients, &self.by_gateways].into_iter().find_map(|queue| Some(*queue.at(queue.find(id)?)))
     }
 
+    /// Whether the answer of a command that is not forgotten is in an entry up to this index.
+    pub(crate) fn has_answer_up_to(&self, index: u64) -> bool {
+        let mut all = self.by_clients.commands.iter().chain(&self.by_gateways.commands);
+        all.any(|past| (1..=index).contains(&past.answered))
+    }
+
     /// Age of the partition, in microseconds, in a batch of this term and log time: log time without the part that does
     /// not count.
     pub(crate) fn age(&self, term: Term, time: Timestamp) -> u64 {

@@ -300,6 +300,14 @@ impl<W: World, S: Service, M: Send + 'static> Machine for ReplicaMachine<W, S, M
         Ok(())
     }
 
+    fn needs_entries_up_to(&self, index: u64) -> bool {
+        self.replica.lock().commands.has_answer_up_to(index)
+    }
+
+    fn listens_to(&self, topic: &str) -> bool {
+        S::LISTENS.contains(&topic)
+    }
+
     fn indexed_state(&self) -> Option<Arc<dyn IndexedState>> {
         if S::INDEX > 0 { Some(self.replica.clone()) } else { None }
     }

@@ -12,15 +12,15 @@ const MAX_READ: u64 = 16 << 20;
 const READ_RECORDS: u32 = 1024;
 
 /// Reads the events at `offsets`, which must be ascending. The response can lack the last ones: those that do not fit,
-/// and those that are not applied yet.
+/// and those that are not applied yet. It lacks those that are no longer kept.
 pub(crate) async fn read_at<W: World>(
     partition: &Partition<W>,
     offsets: &[u64],
     consistency: Consistency,
 ) -> Result<pb::QueryAnswer, LogError> {
-    let (_, end) = partition.offsets(consistency).await?;
+    let (start, end) = partition.offsets(consistency).await?;
     let mut answer = pb::QueryAnswer { end, time: partition.log_time().0, ..pb::QueryAnswer::default() };
-    let mut wanted = offsets.iter().copied().filter(|offset| *offset < end).take(MAX_EVENTS).peekable();
+    let mut wanted = offsets.iter().copied().filter(|offset| (start..end).contains(offset)).take(MAX_EVENTS).peekable();
     let (mut read, mut bytes) = (0, 0);
     while let Some(first) = wanted.peek().copied().filter(|_| read < MAX_READ && bytes < MAX_BYTES) {
         // The events of one customer are often close together, so one read can contain several of them.

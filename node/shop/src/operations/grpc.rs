@@ -129,7 +129,7 @@ impl Operators for ShopApi {
                     partition: entry.partition,
                     offset: entry.offset,
                 }),
-                at: instant(entry.time),
+                at: entry.time.and_then(instant),
                 event: entry.event,
                 term: entry.term,
             };

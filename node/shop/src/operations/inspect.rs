@@ -171,7 +171,7 @@ async fn replay_end(call: &Call, at: &ServicePartition<'_>, moment: Moment) -> R
     if start > 0 {
         let why =
             format!("the events before offset {start} of {at} are deleted, and states cannot be computed without them");
-        return Err(Problem::rule("key", why));
+        return Err(Problem::new("no-longer-kept", why).with("partition", at.to_string()).with("start", start));
     }
     let all = ReplayEnd { end, time: Timestamp(u64::MAX) };
     match moment {

@@ -46,7 +46,8 @@ struct Saga {
 #[derive(Debug, Serialize)]
 #[serde(rename_all = "camelCase")]
 struct EventJson {
-    at: String,
+    /// `None`: the event is no longer kept.
+    at: Option<String>,
     partition: String,
     offset: u64,
     event: String,
@@ -109,12 +110,12 @@ pub(crate) async fn page_of(
 pub(crate) async fn one(request: Arc<HttpCall>) -> Result<Answer, Problem> {
     let order = lookup::order(&request, "order").await?;
     let entries = timeline(&request.call, &order).await?;
-    let mut before = entries.first().map_or(0, |entry| entry.time);
+    let mut before = None;
     let events = entries.into_iter().map(|entry| {
-        let took_ms = entry.time.saturating_sub(before) / 1000;
+        let took_ms = entry.time.zip(before).map_or(0, |(time, before)| time.saturating_sub(before) / 1000);
         before = entry.time;
         EventJson {
-            at: dates::show(entry.time),
+            at: entry.time.map(dates::show),
             partition: format!("{}/{}", entry.topic, entry.partition),
             offset: entry.offset,
             event: entry.event,
@@ -150,8 +151,8 @@ pub(crate) struct TimelineEntry {
     pub topic: &'static str,
     pub partition: u32,
     pub offset: u64,
-    /// Log time, in microseconds.
-    pub time: u64,
+    /// Log time, in microseconds. `None`: the event is no longer kept.
+    pub time: Option<u64>,
     pub event: String,
     pub term: Option<u64>,
 }
@@ -160,14 +161,26 @@ pub(crate) struct TimelineEntry {
 async fn read(log: &RealLog, topic: &'static str, partition: u32, offset: u64) -> Result<TimelineEntry, LogError> {
     let mut subscription = log.subscribe(topic, partition, offset)?;
     let missing = || LogError::Unavailable(format!("{topic}/{partition} returned no event at offset {offset}"));
-    let batches = tokio::time::timeout(READ_TIMEOUT, subscription.next_batches()).await.map_err(|_| missing())??;
+    let batches = match tokio::time::timeout(READ_TIMEOUT, subscription.next_batches()).await.map_err(|_| missing())? {
+        Err(LogError::Trimmed { .. }) => {
+            return Ok(TimelineEntry {
+                topic,
+                partition,
+                offset,
+                time: None,
+                event: "no longer kept".into(),
+                term: None,
+            });
+        }
+        batches => batches?,
+    };
     let placed = batches.first().ok_or_else(missing)?;
     let record = placed.records(offset).ok().and_then(|records| records.into_iter().next()).ok_or_else(missing)?;
     Ok(TimelineEntry {
         topic,
         partition,
         offset: record.offset,
-        time: record.time.0,
+        time: Some(record.time.0),
         event: describe::event(topic, &record.value).name,
         term: placed.batch.term(),
     })

@@ -162,12 +162,12 @@ fn streams_and_documents(tests: bool) -> Vec<Route> {
             .query(NOTIFICATIONS)
             .media("application/json")
             .gives(StatusCode::SWITCHING_PROTOCOLS, "messages; `after` resumes the stream", "")
-            .refuses(RULE),
+            .refuses(&["no-longer-kept", "rule-violated"]),
         get("/ws", "Alias of /notifications", SIGNED_IN, streams::notifications)
             .query(NOTIFICATIONS)
             .media("application/json")
             .gives(StatusCode::SWITCHING_PROTOCOLS, "messages; `after` resumes the stream", "")
-            .refuses(RULE),
+            .refuses(&["no-longer-kept", "rule-violated"]),
         get("/openapi.json", "Get this document", RouteAccess::Public, move |_| openapi_json(tests)).gives(
             OK,
             "this document",

@@ -52,7 +52,7 @@ const SAGA: &str = r#"{"orderId":"7","attempt":1,"state":"confirmed","step":null
     "tookMs":0}]}"#;
 const SAGA_RUNNING: &str = r#"{"orderId":"8","attempt":1,"state":"reserving","step":"payment",
     "since":"2024-07-02T12:00:00Z","deadline":"2024-07-02T12:00:10Z",
-    "timeline":[{"at":"2024-07-02T12:00:00Z","partition":"order/1","offset":94,"event":"CheckoutStarted","term":null,
+    "timeline":[{"at":null,"partition":"order/1","offset":94,"event":"no longer kept","term":null,
     "tookMs":0}]}"#;
 const SAGA_LIST: &str = r#"[{"orderId":"7","attempt":1,"state":"reserving","step":"payment","since":"2024-07-02T12:00:00Z",
     "deadline":"2024-07-02T12:00:10Z"},{"orderId":"8","attempt":1,"state":"releasing","step":null,
@@ -112,6 +112,6 @@ pub(crate) fn operators() -> Vec<Route> {
             .query(INSPECT)
             .gives(OK, "the state, computed from the log", INSPECTED)
             .or(STATE_ONLY)
-            .refuses(&["unknown-topic", "unknown-aggregate", "not-found", "rule-violated"]),
+            .refuses(&["unknown-topic", "unknown-aggregate", "not-found", "no-longer-kept", "rule-violated"]),
     ]
 }

@@ -9,15 +9,30 @@ use futures::{
 /// A stream of records with their partitions. It waits for new records at the end.
 pub(crate) type Records = BoxStream<'static, Result<(u32, Record), LogError>>;
 
+/// What a stream does if its next records are no longer kept.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum OnTrim {
+    /// It ends with [`LogError::Trimmed`].
+    Fail,
+    /// It continues at the start of the partition. The caller must report the gap in the offsets.
+    Skip,
+}
+
 /// Follows the committed records of partitions after a position. Reads from the log only when the stream is polled. The
 /// stream ends after its first error, for example when the node stops.
 ///
 /// # Errors
 /// The topic or a partition does not exist.
-pub(crate) fn follow(log: &RealLog, topic: &str, partitions: &[u32], from: &Position) -> Result<Records, LogError> {
+pub(crate) fn follow(
+    log: &RealLog,
+    topic: &str,
+    partitions: &[u32],
+    from: &Position,
+    on_trim: OnTrim,
+) -> Result<Records, LogError> {
     let mut streams = Vec::new();
     for partition in partitions {
-        streams.push(follow_partition(log, topic, *partition, from.next(*partition))?);
+        streams.push(follow_partition(log, topic, *partition, from.next(*partition), on_trim)?);
     }
     let until_failed = |failed: &mut bool, next: Result<(u32, Record), LogError>| {
         let next = (!*failed).then_some(next);
@@ -37,8 +52,16 @@ pub(crate) fn follow_partition<W: World>(
     topic: &str,
     partition: u32,
     from: u64,
+    on_trim: OnTrim,
 ) -> Result<Records, LogError> {
-    let pages = log.subscribe(topic, partition, from)?.into_stream();
+    let pages = stream::try_unfold(log.subscribe(topic, partition, from)?, move |mut subscription| async move {
+        loop {
+            match subscription.next().await {
+                Err(LogError::Trimmed { start, .. }) if on_trim == OnTrim::Skip => subscription.skip_to(start),
+                page => return page.map(|page| Some((page, subscription))),
+            }
+        }
+    });
     let with_partition = move |record: Record| Ok::<_, LogError>((partition, record));
     Ok(pages.map_ok(move |page| stream::iter(page.into_iter().map(with_partition))).try_flatten().boxed())
 }

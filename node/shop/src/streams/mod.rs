@@ -16,7 +16,7 @@ mod socket;
 mod sse;
 
 pub(crate) use self::{
-    follow::follow_partition,
+    follow::{OnTrim, follow_partition},
     page::{page, records},
     refused_orders::{RefusedOrder, RefusedOrders},
     socket::notifications,

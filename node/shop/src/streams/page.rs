@@ -62,7 +62,7 @@ pub(crate) async fn records(
 ) -> Result<Vec<Record>, LogError> {
     let mut position = Position::default();
     position.start_at(partition, offsets.start);
-    let mut records = follow::follow(log, topic, &[partition], &position)?;
+    let mut records = follow::follow(log, topic, &[partition], &position, follow::OnTrim::Fail)?;
     let (mut found, mut bytes) = (Vec::new(), 0);
     let mut next = offsets.start;
     while next < offsets.end && found.len() < limit && bytes < PAGE_BYTES {

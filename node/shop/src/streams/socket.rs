@@ -8,7 +8,7 @@ use super::{
 };
 use crate::order::rules::subjects;
 use axum::extract::ws::{CloseFrame, Message, Utf8Bytes, WebSocket, close_code};
-use corduroy_log::RealLog;
+use corduroy_log::{Consistency, LogError, RealLog};
 use corduroy_node::{
     access::Right,
     http::{Answer, HttpCall, Problem, consistency},
@@ -88,12 +88,26 @@ async fn open_stream(request: &HttpCall, log: &RealLog) -> Result<NotificationSt
             let (position, partial) = after(text, &partitions)
                 .ok_or_else(|| Problem::malformed("after", "expected a position, or an id if `customer` is given"))?;
             check_not_past_end(log, topic, &partitions, &position, "after").await?;
+            check_kept(log, topic, &partitions, &position).await?;
             (position, partial)
         }
     };
-    let records = follow::follow(log, topic, &partitions, &position);
+    let records = follow::follow(log, topic, &partitions, &position, follow::OnTrim::Fail);
     let records = records.map_err(|error| Problem::of_read(&error, topic))?;
     Ok(NotificationStream { topic, records, filter, position, partial, waiting: VecDeque::new() })
+}
+
+/// Refuses a position before the start of a partition, because the client would miss notifications.
+async fn check_kept(log: &RealLog, topic: &str, partitions: &[u32], position: &Position) -> Result<(), Problem> {
+    for number in partitions {
+        if let Ok((start, _)) = log.offsets(topic, *number, Consistency::Stale).await
+            && position.next(*number) < start
+        {
+            let partition = format!("{topic}/{number}");
+            return Err(Problem::of_read(&LogError::Trimmed { partition: partition.clone(), start }, &partition));
+        }
+    }
+    Ok(())
 }
 
 /// Parses `after`: what the client has received. It is the position of a notification, which may be between two

@@ -45,14 +45,17 @@ pub(crate) async fn topic(request: Arc<HttpCall>) -> Result<Answer, Problem> {
     let topic = request.param("topic").to_owned();
     let StreamRequest { partitions, only, topic_id, mut position, key } = read_request(&request, &log, &topic).await?;
     let id_of = move |position: &Position| format!("{}@{topic_id}", position.show(only));
-    let records = follow::follow(&log, &topic, &partitions, &position).map_err(|error| of_topic(&topic, &error))?;
+    let records = follow::follow(&log, &topic, &partitions, &position, follow::OnTrim::Skip);
+    let records = records.map_err(|error| of_topic(&topic, &error))?;
     // A client that disconnects before the first record can resume here, too.
     let begin = Event::default().id(id_of(&position));
     let mut skipped = 0_u32;
     let records = records.take_until(node_stopping(log)).take_until(access_lost(request, topic.clone()));
-    let events = records.filter_map(move |next| {
+    let events = records.flat_map(move |next| {
+        let mut gap = None;
         let event = match next {
             Ok((partition, record)) => {
+                gap = trimmed_event(partition, position.next(partition), record.offset);
                 position.advance(partition, record.offset);
                 let is_match = key.as_ref().is_none_or(|key| record.key.as_deref() == Some(key.as_bytes()));
                 skipped = if is_match { 0 } else { skipped + 1 };
@@ -64,7 +67,7 @@ pub(crate) async fn topic(request: Arc<HttpCall>) -> Result<Answer, Problem> {
             }
             Err(error) => Some(Event::default().event("ended").data(error.to_string())),
         };
-        future::ready(event.map(Ok::<_, Infallible>))
+        stream::iter(gap.into_iter().chain(event).map(Ok::<_, Infallible>))
     });
     let events = stream::once(future::ready(Ok(begin))).chain(events);
     let response = Sse::new(events).keep_alive(KeepAlive::new().interval(KEEP_ALIVE)).into_response();
@@ -167,6 +170,12 @@ fn of_topic(topic: &str, error: &LogError) -> Problem {
         LogError::UnknownTopic(_) => Problem::unknown("topic", topic),
         other => Problem::of_read(other, topic),
     }
+}
+
+/// Tells a client that has expected the offset `next` that the partition begins later.
+fn trimmed_event(partition: u32, next: u64, start: u64) -> Option<Event> {
+    let data = || json!({ "partition": partition, "start": start, "missed": start - next }).to_string();
+    (next < start).then(|| Event::default().event("trimmed").data(data()))
 }
 
 fn event(topic: &str, partition: u32, record: &Record, id: &str) -> Event {

@@ -98,6 +98,13 @@ impl<T: FnMut(&str)> Run<T> {
         self.record_call("install", Lane::Partition(id), vec![Atom::Install(id, upto, hash)], Box::pin(answer));
     }
 
+    pub(super) fn reset(&mut self, at: usize) {
+        let (id, answer) = (self.ids[at], self.log(at).reset());
+        self.tally.resets += 1;
+        self.model.record_committed(id, None);
+        self.record_call("reset", Lane::Partition(id), vec![Atom::Reset(id)], Box::pin(answer));
+    }
+
     pub(super) fn vote(&mut self, at: usize) {
         self.term += 1;
         let vote = Vote { term: self.term, node: 1 + self.term % 3, committed: self.term.is_multiple_of(2) };
@@ -122,7 +129,7 @@ impl<T: FnMut(&str)> Run<T> {
     /// Saves the last entry as committed. The WAL does not report when this is on disk.
     pub(super) fn committed(&mut self, at: usize) {
         let last = self.log(at).last();
-        if let Some(last) = last {
+        if last.is_some() {
             self.model.record_committed(self.ids[at], last);
         }
         self.log(at).save_committed(last);

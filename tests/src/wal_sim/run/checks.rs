@@ -60,6 +60,7 @@ impl<T: FnMut(&str)> Run<T> {
         self.model.observe_durable(&found);
         let stats = wal.stats();
         self.model.durable_sequence(stats.durable_sequence);
+        self.tally.deletions += stats.deleted_segments - std::mem::replace(&mut self.deleted, stats.deleted_segments);
         if stats.segment != self.segment {
             self.tally.rotations += 1;
             self.segment = stats.segment;
@@ -79,9 +80,8 @@ impl<T: FnMut(&str)> Run<T> {
     pub(super) fn summarize(&self, wal: &Wal<SimWorld>) -> WalSummary {
         let summary = |id: PartitionId| {
             let log = wal.partition(id);
-            let summary =
-                PartitionSummary { vote: log.vote(), purged: log.purged(), last: log.last(), hash: log.log_hash() };
-            (id, summary)
+            let (vote, last_before_reset, purged) = (log.vote(), log.last_before_reset(), log.purged());
+            (id, PartitionSummary { vote, last_before_reset, purged, last: log.last(), hash: log.log_hash() })
         };
         WalSummary {
             partitions: wal.partitions().into_iter().map(summary).collect(),

@@ -113,6 +113,8 @@ struct Run<T> {
     /// Number of disk failures that were already checked.
     failures: usize,
     segment: u64,
+    /// Segments that this process has deleted.
+    deleted: u64,
     /// How the next start goes if the node dies because of an earlier step.
     next_crash: Option<Crash>,
     full: bool,
@@ -158,6 +160,7 @@ impl<T: FnMut(&str)> Run<T> {
             failed: false,
             failures: 0,
             segment: 0,
+            deleted: 0,
             next_crash: None,
             full: false,
             log_damage: None,
@@ -225,6 +228,7 @@ impl<T: FnMut(&str)> Run<T> {
             Step::Truncate { partition, remove } => self.truncate(self.which(*partition), *remove),
             Step::Purge { partition, forget } => self.purge(self.which(*partition), *forget),
             Step::Install { partition, ahead } => self.install(self.which(*partition), *ahead),
+            Step::Reset { partition } => self.reset(self.which(*partition)),
             Step::Vote { partition } => self.vote(self.which(*partition)),
             Step::Committed { partition } => self.committed(self.which(*partition)),
             Step::Peer { node } => self.peer(*node),

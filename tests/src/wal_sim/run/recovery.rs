@@ -203,7 +203,9 @@ impl<T: FnMut(&str)> Run<T> {
         self.tally.unacked_lost += u64::from(recovered.lost);
         self.tally.partial_calls += u64::from(recovered.half);
         self.tally.damage_unmarked += u64::from(recovered.unmarked);
-        self.segment = wal.stats().segment;
+        let numbers: Vec<u64> = marks::segments(before).iter().filter_map(|(path, _)| marks::number(path)).collect();
+        self.tally.gaps += u64::from(numbers.windows(2).any(|pair| pair[0] + 1 < pair[1]));
+        (self.segment, self.deleted) = (wal.stats().segment, 0);
         self.wal = Some(wal);
         self.trace(format_args!("opened: {recovered:?}"));
         if let Some(damage) = &mut self.log_damage {

@@ -16,7 +16,7 @@ pub(super) const BLOCK: usize = 4 << 10;
 const MAX_INDEX: u64 = 1 << 30;
 
 /// The header, which identifies the table and its data directory.
-pub(super) fn header(owner: &Owner, partition: PartitionId, index: u64) -> [u8; HEADER_LEN] {
+pub(in super::super) fn header(owner: &Owner, partition: PartitionId, index: u64) -> [u8; HEADER_LEN] {
     let mut header = Vec::with_capacity(HEADER_LEN);
     header.extend(MAGIC);
     header.extend([VERSION, 0, 0, 0]);

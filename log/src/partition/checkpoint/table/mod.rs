@@ -12,6 +12,7 @@
 mod format;
 mod write;
 
+pub(super) use format::header;
 pub(super) use write::{verify, write};
 
 use self::format::{BlockIndex, FOOTER_LEN, Footer, HEADER_LEN, take_row};
@@ -103,6 +104,13 @@ impl Table {
     /// The reference with which a checkpoint names this table.
     pub(crate) fn reference(&self) -> &TableRef {
         &self.0.reference
+    }
+
+    /// Reads bytes of the file without verifying them, to send them to another node.
+    pub(crate) fn read_file(&self, offset: u64, len: usize) -> io::Result<Bytes> {
+        let mut bytes = vec![0; len];
+        self.0.file.read_exact_at(offset, &mut bytes)?;
+        Ok(bytes.into())
     }
 
     /// Number of rows.

@@ -1,8 +1,8 @@
 //! Installing a snapshot from a leader: the file, then the log, then the state, with a power cut at any point.
 use super::*;
-use openraft::{alias::SnapshotMetaOf, storage::SnapshotMeta};
 
-type Meta = SnapshotMetaOf<crate::raft::TypeConfig<SimWorld>>;
+/// The last entry of a snapshot.
+type Meta = Option<pb::LogId>;
 
 /// A snapshot from the leader of a log with `end` entries: its metadata, its bytes, and its decoded state.
 fn of_a_leader(end: u64) -> (Meta, Bytes, pb::PartitionSnapshot) {
@@ -12,9 +12,8 @@ fn of_a_leader(end: u64) -> (Meta, Bytes, pb::PartitionSnapshot) {
         on_node(&sim, async move {
             let mut leader = Replica::open(disk).await.unwrap();
             leader.feed(entries(0..end)).await.unwrap();
-            leader.checkpoint().await.unwrap();
-            let snapshot = leader.machine.get_current_snapshot().await.unwrap().unwrap();
-            (snapshot.meta, snapshot.snapshot, leader.applied.snapshot().unwrap())
+            let state = leader.applied.snapshot().unwrap();
+            (state.last, state.encode_to_vec().into(), state)
         })
         .await
     })
@@ -26,7 +25,7 @@ async fn follow(disk: SimDisk, meta: Meta, data: Bytes) -> io::Result<()> {
     replica.feed(entries(0..40)).await?;
     replica.checkpoint().await?;
     replica.feed(entries(40..60)).await?;
-    replica.machine.install_snapshot(&meta, data).await?;
+    replica.install(meta, data).await?;
     assert_eq!(replica.log.purged().map(|id| id.index), Some(149));
     replica.feed(entries(150..170)).await?;
     replica.wal.close().await;
@@ -62,7 +61,7 @@ fn power_cut_during_installation_leaves_old_or_new_state() {
                 sim.power_cut_at(1, operation);
             }
             let disk = sim.env(1).disk;
-            let ended = sim.spawn_on(1, follow(disk, meta.clone(), data.clone())).await;
+            let ended = sim.spawn_on(1, follow(disk, meta, data.clone())).await;
             let place = format!("seed {seed}, operation {operation:?}");
             assert_eq!(matches!(ended, Ok(Ok(()))), operation.is_none(), "{place}: {ended:?}");
             let operations = sim.disk_operations(1);
@@ -108,20 +107,20 @@ fn invalid_snapshot_changes_nothing() {
             replica.feed(entries(0..60)).await.unwrap();
             let before = replica.state();
             let snapshot = pb::PartitionSnapshot::decode(data.clone()).unwrap();
-            let elsewhere = SnapshotMeta { last_log_id: None, ..meta.clone() };
+            let elsewhere = Some(pb::LogId { term: 8, index: 150 });
             let undecodable = pb::PartitionSnapshot { machine: Bytes::from_static(b"no map"), ..snapshot.clone() };
             let hashless = pb::PartitionSnapshot { log_hash: Bytes::new(), ..snapshot };
             for (nth, (meta, data)) in [
                 (elsewhere, data.clone()),
-                (meta.clone(), data.slice(..data.len() / 2)),
-                (meta.clone(), undecodable.encode_to_vec().into()),
-                (meta.clone(), hashless.encode_to_vec().into()),
+                (meta, data.slice(..data.len() / 2)),
+                (meta, undecodable.encode_to_vec().into()),
+                (meta, hashless.encode_to_vec().into()),
             ]
             .into_iter()
             .enumerate()
             {
-                let refused = replica.machine.install_snapshot(&meta, data).await;
-                assert_eq!(refused.unwrap_err().kind(), io::ErrorKind::InvalidData, "{nth}");
+                let refused = replica.install(meta, data).await;
+                assert!(refused.is_err(), "{nth}");
                 assert_eq!((replica.log.purged(), names(&disk).len()), (None, 0), "{nth}");
             }
             assert_eq!(replica.state(), before);

@@ -4,7 +4,7 @@ use crate::{
     batch::Batch,
     cluster::ClusterMap,
     config::Limits,
-    partition::fold::{Fold, FoldOptions, LogPosition},
+    partition::fold::{Fold, FoldOptions},
     raft::{LogStore, StateMachine},
     record::NewRecord,
     testing::{Sim, SimDisk, SimWorld},
@@ -21,7 +21,6 @@ use std::{future::Future, ops::Range, path::PathBuf, time::Duration};
 mod corruption;
 mod install;
 mod node;
-mod purged;
 mod restart;
 
 const CLUSTER: ClusterId = ClusterId(*b"a test's cluster");
@@ -37,8 +36,6 @@ struct Replica {
     machine: StateMachine<SimWorld>,
     /// Last entry in the checkpoint from which it was restored.
     restored: Option<LogId>,
-    /// The restored checkpoint. As long as it is here, the state machine returns it instead of reading the file.
-    kept: Option<Arc<pb::PartitionSnapshot>>,
     replayed: u64,
 }
 
@@ -63,12 +60,10 @@ impl Replica {
         let log = wal.partition(PartitionId::CLUSTER);
         let map = Arc::new(ClusterMap::default());
         let applied = Arc::new(AppliedState::new(FoldOptions::default(), Some(map.machine::<SimWorld>())));
-        let kept = checkpoints.restore(&log, &applied)?.map(Arc::new);
-        let restored = kept.as_ref().and_then(|kept| kept.last.as_ref()).map(log_id_from_wire);
-        let given = kept.as_ref().map(Arc::downgrade).unwrap_or_default();
-        let machine = StateMachine::new(applied.clone(), LogStore::new(log.clone()), checkpoints.clone(), given);
+        let restored = checkpoints.restore(&log, &applied)?;
+        let machine = StateMachine::new(applied.clone(), LogStore::new(log.clone()), checkpoints.clone());
         let replayed = machine.catch_up().await.map_err(RestoreError::Io)?;
-        Ok(Replica { wal, log, map, applied, checkpoints, machine, restored, kept, replayed })
+        Ok(Replica { wal, log, map, applied, checkpoints, machine, restored, replayed })
     }
 
     /// Appends entries, waits until they are durable, and applies them as committed.
@@ -84,6 +79,17 @@ impl Replica {
     async fn checkpoint(&mut self) -> io::Result<()> {
         let image = self.applied.image().expect("an entry was applied");
         self.checkpoints.take(&self.log, &self.applied, image).await
+    }
+
+    /// Receives a snapshot in chunks of 1000 bytes, and installs it.
+    async fn install(&mut self, last: Option<pb::LogId>, state: Bytes) -> io::Result<()> {
+        let (state_bytes, mut received) = (state.len() as u64, None);
+        for (data, offset) in state.chunks(1000).zip((0..).step_by(1000)) {
+            let chunk =
+                pb::SnapshotChunk { last, state_bytes, offset, data: state.slice_ref(data), ..Default::default() };
+            received = self.checkpoints.receive(self.log.id(), &self.applied, chunk).await?;
+        }
+        self.checkpoints.install(&self.log, &self.applied, received.expect("that was the last chunk")).await
     }
 
     /// The fold and the cluster map.

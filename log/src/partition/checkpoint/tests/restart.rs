@@ -101,13 +101,8 @@ proptest! {
                 assert_eq!(Fold::restore(&snapshot, FoldOptions::default()).unwrap(), whole);
                 assert_eq!(*replica.map.get(), map);
                 assert_eq!(snapshot.log_hash[..], replica.log.log_hash()[..]);
-                // The end of the checkpoint is an additional position to seek from.
-                let covered = replica.kept.as_ref().and_then(|kept| Fold::restore(kept, FoldOptions::default()).ok());
-                let covered = covered.map(|fold| LogPosition { offset: fold.end, index: fold.last.map_or(0, |id| id.index + 1) });
                 for offset in 0..whole.end {
-                    let nearer = covered.filter(|mark| mark.offset <= offset);
-                    let expected = whole.offset_index.seek(offset).into_iter().chain(nearer).max_by_key(|mark| mark.index);
-                    assert_eq!(replica.applied.seek(offset), expected);
+                    assert_eq!(replica.applied.seek(offset), whole.offset_index.seek(offset));
                 }
             }).await;
         });
@@ -140,21 +135,11 @@ fn damaged_checkpoint_is_skipped_for_older_one_or_log() {
             let disk = sim.restart(1).disk;
             on_node(&sim, async move {
                 flip(&disk, &path(damage), 300).await;
-                let mut replica = Replica::open(disk.clone()).await.unwrap();
-                replica.kept = None;
+                let replica = Replica::open(disk.clone()).await.unwrap();
                 assert_eq!(replica.restored.map(|id| id.index), restored);
                 assert_eq!(replica.replayed, replayed, "the rest comes from the log");
                 assert_eq!(replica.applied.next_index(), 210);
                 assert_eq!(names(&disk).len(), 2, "the damaged file is not deleted");
-                assert_eq!(
-                    replica.machine.get_current_snapshot().await.unwrap().map(|snapshot| snapshot
-                        .meta
-                        .last_log_id
-                        .unwrap()
-                        .index()),
-                    restored,
-                    "a damaged checkpoint is never returned"
-                );
                 replica.wal.close().await;
             })
             .await;
@@ -163,7 +148,7 @@ fn damaged_checkpoint_is_skipped_for_older_one_or_log() {
 }
 
 #[test]
-fn checkpoint_damaged_after_restore_does_not_stop_group() {
+fn checkpoint_damaged_after_restore_does_not_become_the_base() {
     let sim = Sim::seed(19);
     sim.run(async {
         with_checkpoints(&sim).await;
@@ -171,9 +156,11 @@ fn checkpoint_damaged_after_restore_does_not_stop_group() {
         on_node(&sim, async move {
             let mut replica = Replica::open(disk.clone()).await.unwrap();
             flip(&disk, &path(199), 300).await;
-            let found = replica.machine.get_current_snapshot().await.unwrap().expect("the verified copy is kept");
-            assert_eq!(found.meta.last_log_id.unwrap().index(), 199);
-            replica.kept = None;
+            let refused = replica.checkpoints.prepare_base(&replica.log, 199).await;
+            assert_eq!(refused.unwrap_err().kind(), io::ErrorKind::InvalidData);
+            let left = replica.checkpoints.summaries(replica.log.id()).await.unwrap();
+            assert!(left.len() == 1 && left[0].last.index < 199, "{left:?}");
+            replica.checkpoints.prepare_base(&replica.log, left[0].last.index).await.unwrap();
             assert!(replica.machine.get_current_snapshot().await.unwrap().is_none(), "the log is complete");
         })
         .await;

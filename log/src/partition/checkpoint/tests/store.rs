@@ -108,7 +108,7 @@ fn skipped_checkpoint_is_not_kept_as_previous_one() {
         // The next start finds that 4 cannot be used, and uses 3.
         let store = open(disk.clone());
         assert_eq!(store.candidates(P), [4, 3]);
-        store.set_newest(P, 3, &snapshot(3));
+        store.set_restored(P, Some(&snapshot(3)));
         store.write(P, &snapshot(8)).unwrap();
         assert_eq!(names(&disk), [name(P, 3), name(P, 8)]);
     });
@@ -121,9 +121,9 @@ fn written_checkpoints_can_be_restored_by_same_process() {
         store.write(P, &snapshot(3)).unwrap();
         store.write(P, &snapshot(4)).unwrap();
         assert_eq!(store.candidates(P), [4, 3]);
-        store.set_newest(P, 4, &snapshot(4));
+        store.set_restored(P, Some(&snapshot(4)));
         assert_eq!(store.candidates(P), [4, 3]);
-        store.set_newest(P, 3, &snapshot(3));
+        store.set_restored(P, Some(&snapshot(3)));
         store.write(P, &snapshot(8)).unwrap();
         assert_eq!(names(&disk), [name(P, 3), name(P, 8)], "4 could not be used");
     });

@@ -128,6 +128,8 @@ pub const KINDS: &[Kind] = &[
     kind("dead-letter-settled", StatusCode::CONFLICT, "The dead letter is already settled",
         "It was retried or discarded before.", "Nothing is left to do."),
     REFUSED,
+    kind("no-longer-kept", StatusCode::GONE, "The records are no longer kept",
+        "The request needs records that were deleted, as the retention of their topic allows.", "Read from the offset `start` on, or ask for the current state."),
     kind("precondition-failed", StatusCode::PRECONDITION_FAILED, "Precondition failed",
         "The resource has changed: If-Match names another version.", "Read it again, then apply the change to the current version."),
     kind("too-slow", StatusCode::REQUEST_TIMEOUT, "Request timeout",

@@ -27,6 +27,7 @@ fn each_kind_has_its_status_and_a_page() {
         ),
         (409, "checkout-cancelled order-closed order-busy id-conflict not-deliverable dead-letter-settled refused"),
         (404, "unknown-campaign unknown-event"),
+        (410, "no-longer-kept"),
         (412, "precondition-failed"),
         (408, "too-slow"),
         (413, "too-large"),

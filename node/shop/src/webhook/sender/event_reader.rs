@@ -39,13 +39,21 @@ pub(crate) struct EventReader {
     reported: Vec<Cursor>,
     /// Next offset to read, in the same order.
     read: Vec<u64>,
+    /// Records that were trimmed before they were read, and that are not reported yet.
+    missed: Vec<Range>,
 }
 
 impl EventReader {
     /// Starts at the cursors. A topic that was deleted, or that this node does not know yet, does not delay the others.
     pub(crate) fn new<W: World>(log: &Log<W>, cursors: &[Cursor]) -> Self {
         let follow = |(at, cursor): (usize, &Cursor)| {
-            let records = match streams::follow_partition(log, &cursor.topic, cursor.partition, cursor.offset) {
+            let records = match streams::follow_partition(
+                log,
+                &cursor.topic,
+                cursor.partition,
+                cursor.offset,
+                streams::OnTrim::Skip,
+            ) {
                 Ok(records) => records,
                 Err(error) => stream::once(async move {
                     W::sleep(MISSING_TOPIC_DELAY).await;
@@ -57,7 +65,7 @@ impl EventReader {
         };
         let records = stream::select_all(cursors.iter().enumerate().map(follow)).boxed();
         let read = cursors.iter().map(|cursor| cursor.offset).collect();
-        EventReader { records, reported: cursors.to_vec(), read }
+        EventReader { records, reported: cursors.to_vec(), read, missed: Vec::new() }
     }
 
     /// Waits for the next record. Returns its topic, partition and offset, too. No record is lost if the future is
@@ -69,6 +77,10 @@ impl EventReader {
         let next = self.records.next().await;
         let (at, next) = next.ok_or_else(|| LogError::Unavailable("all topics of the webhook have ended".into()))?;
         let record = next?.1;
+        if record.offset > self.read[at] {
+            let Cursor { topic, partition, .. } = self.reported[at].clone();
+            self.missed.push(Range { topic, partition, from: self.read[at], to: record.offset });
+        }
         self.read[at] = record.offset + 1;
         Ok((Cursor { offset: record.offset, ..self.reported[at].clone() }, record))
     }
@@ -84,6 +96,11 @@ impl EventReader {
     /// Number of records that were read but not reported.
     pub(crate) fn unreported(&self) -> u64 {
         self.read.iter().zip(&self.reported).map(|(read, reported)| read - reported.offset).sum()
+    }
+
+    /// Returns the records that were trimmed before they were read, since the last call.
+    pub(crate) fn take_missed(&mut self) -> Vec<Range> {
+        std::mem::take(&mut self.missed)
     }
 
     /// Returns the ranges that were read since the last report, and counts them as reported.

@@ -47,7 +47,8 @@ async fn send_in_term<W: World>(
 ) -> Result<(), LogError> {
     let reporter = services.loops().register(LOOP_NAME.into(), false);
     // Follow changes before the state is read, so that none is missed.
-    let mut changes = streams::follow_partition(log, Webhook::NAME, 0, partition.applied_offset())?;
+    let mut changes =
+        streams::follow_partition(log, Webhook::NAME, 0, partition.applied_offset(), streams::OnTrim::Fail)?;
     let found = state::subscriptions(services).await?;
     let context = SenderContext { services, log, transport, time: Mutex::new(LeaderClock::new(log, found.time)) };
     let mut senders = FuturesUnordered::new();

@@ -25,7 +25,7 @@ use corduroy_node::{
 use corduroy_proto::{
     runtime::Position,
     webhook::{
-        self as pb, Attempt, Call, Cursor, Lane, LaneReport, Outcome, Report, Status, Subscription, Tried,
+        self as pb, Attempt, Call, Cursor, Lane, LaneReport, Outcome, Range, Report, Status, Subscription, Tried,
         command::Command,
     },
 };
@@ -149,7 +149,8 @@ impl<'a, W: World> SubscriptionSender<'a, W> {
         let Some(round) = self.collect(&subscription, &lanes, events, changed).await? else { return Ok(true) };
         let Round { queues, blocked } = round;
         let sent = queues.into_iter().map(|queue| self.send_queue(&subscription, queue));
-        let mut report = Report { lanes: blocked, ..Report::default() };
+        let attempts = events.take_missed().iter().map(|missed| self.record_missed(missed)).collect();
+        let mut report = Report { lanes: blocked, attempts, ..Report::default() };
         for of_queue in future::join_all(sent).await {
             report.lanes.extend(of_queue.lanes);
             report.attempts.extend(of_queue.attempts);
@@ -165,6 +166,14 @@ impl<'a, W: World> SubscriptionSender<'a, W> {
             }
         }
         Ok(true)
+    }
+
+    /// Raises an alert for events that the retention of their topic has deleted before they were sent. Returns an entry
+    /// for the latest deliveries.
+    fn record_missed(&self, Range { topic, partition, from, to }: &Range) -> Attempt {
+        let said = format!("{} events of {topic}/{partition} were deleted before they were sent", to - from);
+        self.context.services.loops().record_missed_events(Webhook::NAME, format!("webhook {}: {said}", self.id));
+        Attempt { id: format!("{partition}-{from}"), at: self.context.now(), said }
     }
 
     /// Waits until a retry is due or there is a new event, and returns the events of the next round. A round without
@@ -313,7 +322,13 @@ impl<'a, W: World> SubscriptionSender<'a, W> {
         if event_reader::successor(self.context.log, &call.topic, call.topic_id).is_some() {
             return Err(none());
         }
-        let mut records = streams::follow_partition(self.context.log, &call.topic, call.partition, call.offset)?;
+        let mut records = streams::follow_partition(
+            self.context.log,
+            &call.topic,
+            call.partition,
+            call.offset,
+            streams::OnTrim::Fail,
+        )?;
         let (_, record) = records.next().await.ok_or_else(none)??;
         let body = message::body_of(&self.context.log.cluster(), subscription, call, &record);
         body.filter(|_| record.offset == call.offset).ok_or_else(none)

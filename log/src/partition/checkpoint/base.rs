@@ -1,0 +1,179 @@
+//! The base of a log: how a checkpoint becomes it, and how it is sent to other replicas and received from them.
+use super::{
+    CheckpointSummary, Checkpoints, Owner, ReceivedSnapshot, RestoreError, Table, check_log,
+    file::FileError,
+    store::{ReadError, Store},
+    writer,
+};
+use crate::{
+    partition::AppliedState,
+    topic::PartitionId,
+    wal::{LogHash, PartitionLog},
+    world::{Disk, Halt, Tasks, World},
+};
+use bytes::Bytes;
+use corduroy_proto::v1 as pb;
+use prost::Message as _;
+use std::{io, path::Path, sync::Arc};
+
+impl<W: World> Checkpoints<W> {
+    /// Finds the base of a purged log. `restored` is the checkpoint that `applied` has.
+    pub(super) fn restore_base(
+        &self,
+        log: &PartitionLog<W>,
+        applied: &AppliedState,
+        restored: Option<CheckpointSummary>,
+    ) -> Result<(), RestoreError> {
+        let (partition, Some(purged)) = (log.id(), log.purged()) else { return Ok(()) };
+        let read = || self.store.read(partition, purged.index).map(|base| CheckpointSummary::of(&base));
+        let base = restored.filter(|restored| restored.last == purged).map_or_else(read, Ok);
+        let base = base.map_err(|error| match lost_base(&self.store, partition, purged.index, error) {
+            Ok(halt) => RestoreError::Halt(halt),
+            Err(error) => RestoreError::Io(error),
+        })?;
+        self.store.set_summary(partition, base);
+        self.store.set_base(partition, purged.index);
+        applied.set_base(base.position());
+        Ok(())
+    }
+
+    /// The checkpoints of a partition, oldest first.
+    pub(crate) async fn summaries(&self, partition: PartitionId) -> io::Result<Vec<CheckpointSummary>> {
+        match self.store.summaries(partition) {
+            Some(all) => Ok(all),
+            None => self.run(move |store| store.read_summaries(partition)).await,
+        }
+    }
+
+    /// Size of the log up to the base.
+    pub(crate) fn purged_bytes(&self, partition: PartitionId) -> u64 {
+        self.store.base_summary(partition).map_or(0, |base| base.log_bytes)
+    }
+
+    /// Verifies a checkpoint with all of its table, and keeps it from now on. Then the log may be purged up to it. One that does not verify
+    /// is never used again.
+    pub(crate) async fn prepare_base(&self, log: &PartitionLog<W>, index: u64) -> io::Result<()> {
+        let (partition, log) = (log.id(), log.clone());
+        self.run(move |store| {
+            let verified = match store.verify(partition, index) {
+                Ok(snapshot) => check_log(&log, &snapshot)?,
+                Err(ReadError::Io(error)) if error.kind() != io::ErrorKind::NotFound => return Err(error),
+                Err(error) => Err(error.to_string()),
+            };
+            verified.map(|()| store.set_next_base(partition, index)).map_err(|why| {
+                store.reject(partition, index);
+                io::Error::new(io::ErrorKind::InvalidData, format!("{}: {why}", store.path(partition, index).display()))
+            })
+        })
+        .await
+    }
+
+    /// Removes the checkpoints before the one after which the durable log begins.
+    pub(crate) async fn remove_before_base(&self, log: &PartitionLog<W>) -> io::Result<()> {
+        let partition = log.id();
+        let Some(base) = log.purged_durably().filter(|base| Some(base.index) > self.store.base(partition)) else {
+            return Ok(());
+        };
+        self.run(move |store| {
+            store.set_base(partition, base.index);
+            store.remove_unneeded(partition);
+            Ok(())
+        })
+        .await
+    }
+
+    /// Keeps the log from being purged further until the result is dropped. The receiver of the base needs the entries after it.
+    pub(crate) fn hold_base(&self, partition: PartitionId) -> Arc<()> {
+        self.store.hold_base(partition)
+    }
+
+    /// Whether a result of [`Checkpoints::hold_base`] exists.
+    pub(crate) fn is_base_held(&self, partition: PartitionId) -> bool {
+        self.store.is_base_held(partition)
+    }
+
+    /// Reads the base to send it: its encoded state, and its table. Halts the node if it is damaged, so that another replica leads.
+    pub(crate) async fn read_base(&self, partition: PartitionId, index: u64) -> io::Result<(Bytes, Option<Table>)> {
+        self.run(move |store| {
+            let read = store.verify(partition, index).and_then(|state| {
+                let table = state.table.as_ref().map(|named| store.open_table(partition, named)).transpose()?;
+                Ok((state.encode_to_vec().into(), table))
+            });
+            read.map_err(|error| match lost_base(store, partition, index, error) {
+                Ok(halt) if store.is_base(partition, index) => {
+                    let error = io::Error::new(io::ErrorKind::InvalidData, halt.to_string());
+                    W::Tasks::halt(halt);
+                    error
+                }
+                Ok(_) => io::Error::other("the base has changed"),
+                Err(error) => error,
+            })
+        })
+        .await
+    }
+
+    /// Adds a chunk to the snapshot that is being received. After the last one, returns the snapshot, which is verified and on disk. Its
+    /// files stay until [`Checkpoints::end_transfer`].
+    pub(crate) async fn receive(
+        &self,
+        partition: PartitionId,
+        applied: &Arc<AppliedState>,
+        chunk: pb::SnapshotChunk,
+    ) -> io::Result<Option<ReceivedSnapshot>> {
+        self.run_for(applied, move |store, applied| {
+            store.receive(partition, applied, chunk).map_err(|error| writer::report::<W>(partition, error))
+        })
+        .await
+    }
+
+    /// Makes a received snapshot the base and the state of a replica.
+    ///
+    /// After a crash before the log's frame is durable, the old log is still there, and the checkpoint is skipped because it is ahead of
+    /// it. After a later crash, both are there.
+    pub(crate) async fn install(
+        &self,
+        log: &PartitionLog<W>,
+        applied: &Arc<AppliedState>,
+        ReceivedSnapshot { state, table }: ReceivedSnapshot,
+    ) -> io::Result<()> {
+        let (partition, base) = (log.id(), CheckpointSummary::of(&state));
+        let hash = LogHash::try_from(&state.log_hash[..]).map_err(io::Error::other)?;
+        applied.set_base(base.position());
+        log.install(base.last, hash).await?;
+        self.run_for(applied, move |store, applied| {
+            store.set_base(partition, base.last.index);
+            store.add_newest(partition, &state);
+            applied.install(&state, table).map_err(io::Error::other)
+        })
+        .await
+    }
+
+    /// Ends a transfer, whether its snapshot was installed or not.
+    pub(crate) fn end_transfer(&self, partition: PartitionId) {
+        self.store.end_transfer(partition);
+    }
+}
+
+/// The reason to halt for a base that cannot be read. The error: the disk has failed, and the base may be intact.
+fn lost_base<D: Disk>(store: &Store<D>, partition: PartitionId, index: u64, error: ReadError) -> io::Result<Halt> {
+    let halt = match error {
+        ReadError::Io(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
+        ReadError::File(FileError::Foreign(_)) => Halt::WrongIdentity,
+        ReadError::File(FileError::Newer(_)) => Halt::UnknownEntry,
+        _ => Halt::Corrupt,
+    };
+    let path = store.path(partition, index);
+    Ok(halt(format!("{}: {error}; the log of partition {partition} begins after this checkpoint", path.display())))
+}
+
+/// Reads a checkpoint of a node that is not running. Changes nothing.
+pub(crate) fn read_offline<D: Disk>(
+    disk: &D,
+    data_dir: &Path,
+    owner: Owner,
+    partition: PartitionId,
+    index: u64,
+) -> Result<pb::PartitionSnapshot, String> {
+    let store = Store::new(disk.clone(), data_dir, owner, drop);
+    store.read(partition, index).map_err(|error| format!("{}: {error}", store.path(partition, index).display()))
+}

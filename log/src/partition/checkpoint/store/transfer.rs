@@ -1,0 +1,157 @@
+//! Puts a snapshot together from its chunks, and writes it as a checkpoint of this node.
+use super::{FileName, Store, Table, WriteError, file, table};
+use crate::{
+    partition::AppliedState,
+    topic::PartitionId,
+    world::{Disk, DiskFile},
+};
+use bytes::Bytes;
+use corduroy_proto::v1 as pb;
+use prost::Message as _;
+use std::{collections::BTreeMap, io, path::PathBuf, sync::MutexGuard};
+
+/// A snapshot of another node that is verified and on this node's disk, but not installed yet.
+#[derive(Debug)]
+pub(crate) struct ReceivedSnapshot {
+    pub state: pb::PartitionSnapshot,
+    pub table: Option<Table>,
+}
+
+/// The chunks of a snapshot so far. The state is in memory, and the table in a temporary file.
+#[derive(Debug)]
+pub(super) struct Transfer<F> {
+    /// The next chunk, without its data.
+    expected: pb::SnapshotChunk,
+    state: Vec<u8>,
+    table: Option<F>,
+}
+
+impl<F> Transfer<F> {
+    /// Index of the last entry of the snapshot.
+    fn index(&self) -> u64 {
+        self.expected.last.as_ref().map_or(0, |last| last.index)
+    }
+}
+
+fn invalid(what: impl ToString) -> WriteError {
+    WriteError::Refused(io::Error::new(io::ErrorKind::InvalidData, what.to_string()))
+}
+
+impl<D: Disk> Store<D> {
+    fn transfers(&self) -> MutexGuard<'_, BTreeMap<PartitionId, Transfer<D::File>>> {
+        self.transfers.lock().expect("no panic while it is locked")
+    }
+
+    /// The temporary file of a table that is being received. No table of this node has the index 0, which is a membership.
+    fn transfer_path(&self, partition: PartitionId) -> PathBuf {
+        FileName::unfinished(&self.table_path(partition, 0))
+    }
+
+    /// Adds a chunk. Returns the snapshot after the last one, if `applied` would accept it. An error ends the transfer.
+    pub(crate) fn receive(
+        &self,
+        partition: PartitionId,
+        applied: &AppliedState,
+        mut chunk: pb::SnapshotChunk,
+    ) -> Result<Option<ReceivedSnapshot>, WriteError> {
+        let data = std::mem::take(&mut chunk.data);
+        let running = self.transfers().remove(&partition).filter(|running| running.expected == chunk);
+        let added = match running {
+            Some(running) => self.add(partition, running, &data),
+            None if chunk.offset == 0 && chunk.state_bytes <= file::MAX_BODY => {
+                self.add(partition, Transfer { expected: chunk, state: Vec::new(), table: None }, &data)
+            }
+            None => Err(invalid(format!("unexpected chunk at byte {} of a snapshot", chunk.offset))),
+        };
+        let received = added.and_then(|transfer| {
+            let pb::SnapshotChunk { offset, state_bytes, table_bytes, .. } = transfer.expected;
+            if offset < state_bytes.saturating_add(table_bytes) {
+                self.transfers().insert(partition, transfer);
+                return Ok(None);
+            }
+            self.complete(partition, applied, transfer).map(Some)
+        });
+        if received.is_err() {
+            self.abort_transfer(partition);
+        }
+        received
+    }
+
+    fn add(
+        &self,
+        partition: PartitionId,
+        mut transfer: Transfer<D::File>,
+        data: &[u8],
+    ) -> Result<Transfer<D::File>, WriteError> {
+        let pb::SnapshotChunk { offset, state_bytes, table_bytes, .. } = transfer.expected;
+        let len = data.len() as u64;
+        match offset.checked_sub(state_bytes) {
+            None if offset + len <= state_bytes => transfer.state.extend_from_slice(data),
+            Some(at) if at + len <= table_bytes => {
+                let file =
+                    transfer.table.take().map_or_else(|| self.create_unfinished(&self.transfer_path(partition)), Ok)?;
+                file.write_all_at(at, &[data]).map_err(WriteError::of_unfinished)?;
+                transfer.table = Some(file);
+            }
+            _ => return Err(invalid(format!("the chunk at byte {offset} of a snapshot is too long"))),
+        }
+        transfer.expected.offset += len;
+        Ok(transfer)
+    }
+
+    /// Verifies a complete snapshot, and gives its files their names.
+    fn complete(
+        &self,
+        partition: PartitionId,
+        applied: &AppliedState,
+        transfer: Transfer<D::File>,
+    ) -> Result<ReceivedSnapshot, WriteError> {
+        let index = transfer.index();
+        let mut state = pb::PartitionSnapshot::decode(Bytes::from(transfer.state)).map_err(invalid)?;
+        if state.last != transfer.expected.last || self.newest(partition) >= Some(index) {
+            return Err(invalid(format!(
+                "expected a new snapshot up to entry {index}, found one up to {:?}",
+                state.last
+            )));
+        }
+        let table = match (&mut state.table, transfer.table) {
+            (None, None) => None,
+            (Some(named), Some(file)) => {
+                // This node may have another table under the sender's index, but none under the index of the snapshot.
+                named.index = index;
+                let header = table::header(&self.owner, partition, index);
+                file.write_all_at(0, &[&header]).and_then(|()| file.sync_all()).map_err(WriteError::of_unfinished)?;
+                self.rename(&self.transfer_path(partition), &self.table_path(partition, index))?;
+                Some(self.read_table_back(partition, index)?)
+            }
+            _ => return Err(invalid("the snapshot has a table but does not name it, or the reverse")),
+        };
+        if table.as_ref().map(Table::reference) != state.table.as_ref() {
+            return Err(invalid("the snapshot names another table than it has"));
+        }
+        applied.check(&state, table.as_ref()).map_err(invalid)?;
+        self.write_checkpoint(partition, &state)?;
+        let mut files = self.files();
+        let files = files.entry(partition).or_default();
+        files.received = Some(index);
+        files.unused.insert(index);
+        Ok(ReceivedSnapshot { state, table })
+    }
+
+    /// Lets the files of the received snapshot be removed, unless it was installed.
+    pub(crate) fn end_transfer(&self, partition: PartitionId) {
+        if let Some(files) = self.files().get_mut(&partition) {
+            files.received = None;
+        }
+    }
+
+    /// Drops the chunks of a snapshot, if there are any.
+    pub(super) fn abort_transfer(&self, partition: PartitionId) {
+        self.transfers().remove(&partition);
+        // If this fails, the next transfer or the next start removes the file.
+        let side = self.transfer_path(partition);
+        if self.disk.exists(&side).unwrap_or(false) {
+            let _ = self.disk.remove_file(&side);
+        }
+    }
+}

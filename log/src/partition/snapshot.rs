@@ -1,0 +1,47 @@
+//! Receives the base of the leader, which sends it if this replica lacks entries that are purged there.
+use super::Partition;
+use crate::{raft, world::World};
+use corduroy_proto::v1 as pb;
+
+impl<W: World> Partition<W> {
+    /// Handles a chunk of a snapshot. After the last one, the snapshot is verified, written to disk and installed.
+    ///
+    /// # Errors
+    /// The reason as text. Nothing has changed, and the leader begins again.
+    pub(crate) async fn receive_snapshot(&self, chunk: pb::SnapshotChunk) -> Result<pb::SnapshotAck, String> {
+        let core = &self.core;
+        let _receiving = core.receiving.lock().await;
+        let leader = raft::vote_from_wire(chunk.vote.as_ref());
+        let last = chunk.last.as_ref().map(raft::log_id_from_wire).ok_or("the snapshot has no last entry")?;
+        if !leader.committed || last.term > leader.term {
+            return Err(format!("a snapshot up to entry {last} cannot come from a node with the vote {leader:?}"));
+        }
+        let done = |vote| Ok(pb::SnapshotAck { vote: Some(raft::vote_to_wire(vote)) });
+        let own = core.log.wal().vote().unwrap_or_default();
+        if own.term > leader.term {
+            return done(own);
+        }
+        if last.index < core.applied.next_index() {
+            // The ack tells the leader that the entries are on this disk.
+            core.log.wal().flushed().await.map_err(|error| error.to_string())?;
+            return done(leader);
+        }
+        if core.host.vitals.own_condition().space == crate::wal::Space::Full {
+            return Err("this node's disk is full".into());
+        }
+        let checkpoints = core.host.checkpoints.checkpoints();
+        let received = checkpoints.receive(core.id, &core.applied, chunk).await.map_err(|error| error.to_string())?;
+        let Some(received) = received else { return Ok(pb::SnapshotAck { vote: None }) };
+        tracing::info!(partition = %self.name(), %last, "installing a snapshot: the leader has purged entries that are missing here");
+        let snapshot = raft::to_snapshot::<W>(received).map_err(|error| error.to_string())?;
+        let answer = core.raft.install_full_snapshot(raft::to_vote::<W>(leader), snapshot).await;
+        checkpoints.end_transfer(core.id);
+        let vote = raft::from_vote::<W>(&answer.map_err(|fatal| fatal.to_string())?.vote);
+        // openraft installs nothing if it has learned meanwhile that its log has these entries.
+        core.log.wal().flushed().await.map_err(|error| error.to_string())?;
+        if vote == leader {
+            self.note_leader_heard();
+        }
+        done(vote)
+    }
+}

@@ -1,0 +1,81 @@
+//! Sends the base of a log to a replica that lacks purged entries, in chunks.
+use super::convert::{log_id_to_wire, vote_from_wire, vote_to_wire};
+use crate::{
+    partition::{Checkpoints, CopyLimit},
+    peer::{PeerError, Peers},
+    topic::{LogId, NodeId, PartitionId, Vote},
+    world::World,
+};
+use corduroy_proto::v1::{self as pb, peer_request, peer_response};
+use openraft_rt::AsyncRuntime;
+use std::time::Duration;
+
+/// Maximum size of a chunk in bytes.
+const CHUNK_BYTES: u64 = 512 << 10;
+/// Time limit for the ack of a chunk. After the last one, the receiver syncs and reads the whole table.
+const ACK_TIMEOUT: Duration = Duration::from_secs(300);
+/// Pause after a transfer has failed.
+const RETRY_PAUSE: Duration = Duration::from_secs(1);
+
+/// Sends snapshots of one partition to one peer.
+pub(super) struct SnapshotSender<'a, W: World> {
+    pub target: NodeId,
+    pub partition: PartitionId,
+    pub peers: &'a Peers<W>,
+    pub copy_limit: &'a CopyLimit<W>,
+    pub checkpoints: &'a Checkpoints<W>,
+}
+
+impl<W: World> SnapshotSender<'_, W> {
+    /// Sends the base that ends with `last`. Returns the receiver's vote, or why the transfer failed.
+    pub(super) async fn send(&self, vote: Vote, last: LogId) -> Result<Vote, String> {
+        let (vote, last) = (Some(vote_to_wire(vote)), Some(log_id_to_wire(last)));
+        let first = pb::SnapshotChunk { vote, last, ..pb::SnapshotChunk::default() };
+        // Reading the base may take long, so first see whether the replica takes a chunk without data.
+        let probe = pb::SnapshotChunk { state_bytes: 1, ..first.clone() };
+        let sent = match self.request(probe).await {
+            Ok(Some(vote)) => Ok(vote),
+            Ok(None) => self.send_chunks(first).await,
+            Err(error) => Err(error.to_string()),
+        };
+        if sent.is_err() {
+            W::sleep(RETRY_PAUSE).await;
+        }
+        sent
+    }
+
+    async fn send_chunks(&self, first: pb::SnapshotChunk) -> Result<Vote, String> {
+        let _held = self.checkpoints.hold_base(self.partition);
+        let index = first.last.as_ref().map_or(0, |last| last.index);
+        let (state, table) =
+            self.checkpoints.read_base(self.partition, index).await.map_err(|error| error.to_string())?;
+        let (state_bytes, table_bytes) = (state.len() as u64, table.as_ref().map_or(0, |table| table.bytes()));
+        let mut offset = 0;
+        while offset < state_bytes + table_bytes {
+            let data = match offset.checked_sub(state_bytes).zip(table.clone()) {
+                None => state.slice(offset as usize..state_bytes.min(offset + CHUNK_BYTES) as usize),
+                Some((at, table)) => {
+                    let read = move || table.read_file(at, CHUNK_BYTES.min(table_bytes - at) as usize);
+                    let read = <W::Tasks as AsyncRuntime>::spawn_blocking(read).await;
+                    read.and_then(|read| read).map_err(|error| error.to_string())?
+                }
+            };
+            W::sleep(self.copy_limit.take(data.len())).await;
+            let chunk = pb::SnapshotChunk { state_bytes, table_bytes, offset, data, ..first.clone() };
+            offset += chunk.data.len() as u64;
+            if let Some(vote) = self.request(chunk).await.map_err(|error| error.to_string())? {
+                return Ok(vote);
+            }
+        }
+        Err(PeerError::Unexpected(self.target).to_string())
+    }
+
+    /// Sends a chunk. Returns the receiver's vote if it needs no further one.
+    async fn request(&self, chunk: pb::SnapshotChunk) -> Result<Option<Vote>, PeerError> {
+        let link = self.peers.bulk(self.target).ok_or(PeerError::NotConnected(self.target))?;
+        match link.request(self.partition, peer_request::Body::Snapshot(chunk), ACK_TIMEOUT).await? {
+            peer_response::Body::Snapshot(ack) => Ok(ack.vote.map(|vote| vote_from_wire(Some(&vote)))),
+            _ => Err(PeerError::Unexpected(self.target)),
+        }
+    }
+}

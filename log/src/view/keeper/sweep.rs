@@ -1,0 +1,72 @@
+//! Deletes the keys of trimmed records from a view, in small steps.
+use super::{FollowedPartition, Keeper, Stage, follow::STEP_KEYS};
+use crate::{
+    topic::{Offset, PartitionId},
+    view::{
+        ViewReader,
+        change::{Change, PendingChanges},
+        source::Progress,
+    },
+    world::{Direction, StoreError, World},
+};
+use std::ops::Bound;
+
+/// A walk over the keys of one partition.
+pub(super) struct Sweep {
+    partition: PartitionId,
+    /// Keys of records below this offset are deleted.
+    start: Offset,
+    /// Number of the current tree in [`View::trees_by_offset`](crate::view::View::trees_by_offset).
+    tree: usize,
+    /// The last key of that tree that was visited.
+    after: Option<Vec<u8>>,
+}
+
+impl<W: World> FollowedPartition<W> {
+    /// A sweep reads all keys, so it waits until a third of them can go.
+    fn needs_sweep(&self) -> bool {
+        let (start, end) = (self.source.applied.start(), self.source.applied.end());
+        matches!(self.stage, Stage::At(_)) && start > self.swept && start - self.swept >= end.saturating_sub(start) / 2
+    }
+}
+
+impl<W: World> Keeper<W> {
+    /// Does one step of a sweep. Returns whether there was anything to do.
+    pub(super) fn sweep(&mut self) -> Result<bool, StoreError> {
+        let (trees, running) = (self.view.trees_by_offset(), self.sweep.take());
+        let next = || {
+            let (&partition, followed) = self.followed.iter().find(|(_, followed)| followed.needs_sweep())?;
+            Some(Sweep { partition, start: followed.source.applied.start(), tree: 0, after: None })
+        };
+        let Some(sweep) = running.or_else(next) else { return Ok(false) };
+        let Sweep { partition, start, .. } = sweep;
+        let Some(followed) = self.followed.get_mut(&partition) else { return Ok(true) };
+        let (Stage::At(progress), Some(&tree)) = (&followed.stage, trees.get(sweep.tree)) else {
+            followed.swept = start;
+            return Ok(true);
+        };
+        let progress = progress.clone();
+        let Some(store) = self.store() else { return Ok(false) };
+        let from = sweep.after.as_deref().map_or(Bound::Unbounded, Bound::Excluded);
+        let reader = ViewReader::new(store, partition);
+        let mut pairs = reader.range(tree, (from, Bound::Unbounded), Direction::Ascending, STEP_KEYS)?;
+        let before = PendingChanges::default();
+        let mut change = Change::new(store, &before, partition, self.view.trees());
+        for (key, _) in &pairs {
+            if key.last_chunk().is_some_and(|offset| u64::from_be_bytes(*offset) < start) {
+                change.delete(tree, key)?;
+            }
+        }
+        let (changes, sum) = change.finish();
+        let mut pending = PendingChanges::default();
+        changes.add_to(&mut pending);
+        if !pending.is_empty() {
+            self.apply(pending, &[(partition, Progress { sum: progress.sum.wrapping_add(sum), ..progress })])?;
+        }
+        self.sweep = Some(match pairs.pop() {
+            Some((last, _)) => Sweep { after: Some(last), ..sweep },
+            None => Sweep { tree: sweep.tree + 1, after: None, ..sweep },
+        });
+        Ok(true)
+    }
+}

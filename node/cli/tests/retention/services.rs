@@ -1,0 +1,158 @@
+//! Services whose topics have a retention, in virtual time.
+use corduroy_log::{Config, Log, NewRecord, NewTopic, Retention, testing::SimWorld};
+use corduroy_node::{
+    client::Services,
+    config,
+    registry::Registry,
+    service::{At, Decide, Head, Input, PeerEvent, Refusal, Routes, Service, Unreadable},
+    testing::{Sim, SimServices},
+};
+use std::{
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+    time::Duration,
+};
+
+const SECOND: Duration = Duration::from_secs(1);
+const SHORT: Retention = Retention { age: Some(SECOND), bytes: None };
+const NEWS: &str = "news";
+
+/// Counts commands and the events of [`NEWS`] by key, and replies with the earlier count. Its events are large.
+#[derive(Clone, Copy)]
+struct Counter;
+
+impl Service for Counter {
+    const NAME: &'static str = "counter";
+    const PARTITIONS: u32 = 1;
+    const LISTENS: &'static [&'static str] = &[NEWS];
+    type State = u64;
+    type Partition = ();
+    type Event = String;
+    type Command = ();
+    type Reply = u64;
+
+    fn decide(&self, head: &Head<'_, Self>, input: Input<'_, Self>, cx: &mut Decide<'_, Self>) -> Result<(), Refusal> {
+        cx.reply(head.get(input.key).unwrap_or_default());
+        cx.emit(input.key, "x".repeat(4000));
+        Ok(())
+    }
+
+    fn evolve(state: &mut Option<u64>, _: &str, _: &String, _: At) {
+        *state.get_or_insert_default() += 1;
+    }
+
+    fn route(&self, event: &PeerEvent<'_>, to: &mut Routes<'_, Self>) -> Result<(), Unreadable> {
+        to.to(event.key, ());
+        Ok(())
+    }
+}
+
+fn small_segments(config: &mut Config) {
+    let limits = &mut config.limits;
+    (limits.segment_bytes, limits.batch_bytes, limits.record_bytes) = (64 << 10, 32 << 10, 16 << 10);
+}
+
+async fn publish(cluster: &SimServices, key: &'static str) {
+    cluster.logs().append(NEWS, 0, vec![NewRecord::new("").with_key(key)]).await.unwrap();
+}
+
+/// The start of a topic on node 1, and the size of its log there.
+fn kept(cluster: &SimServices, topic: &str) -> (u64, u64) {
+    let partition = cluster.logs().log(1).unwrap().partition(topic, 0).unwrap();
+    (partition.info().start, partition.log_bytes())
+}
+
+/// The answer is read from the entry that has it.
+#[test]
+fn repeated_command_gets_its_answer_after_its_events_were_trimmed() {
+    Sim::seed(1).run(async |sim| {
+        let keep = config::Retention { client_keys: 40 * SECOND, ..config::Retention::default() };
+        let cluster = sim.cluster_with(3, move |node| node.retention(keep).service(Counter), small_segments).await;
+        cluster.logs().create_topic(NewTopic::new(NEWS, 1)).await.unwrap();
+        let retain = async |log: Log<SimWorld>| log.set_retention(Counter::NAME, SHORT).await;
+        cluster.logs().on(1, retain).await.unwrap().unwrap();
+        cluster.command::<Counter>("ann", &()).await.unwrap();
+        let id = cluster.id();
+        assert_eq!(cluster.command_as::<Counter>(id, "ann", &()).await.unwrap().value, 1);
+        for _ in 0..40 {
+            publish(&cluster, "bob").await;
+        }
+        sim.sleep(20 * SECOND).await;
+        assert!(matches!(kept(&cluster, Counter::NAME), (42, 160_000..)));
+        assert_eq!(cluster.command_as::<Counter>(id, "ann", &()).await.unwrap().value, 1);
+
+        // Node 3 gets the state as a snapshot.
+        cluster.kill(3);
+        sim.sleep(60 * SECOND).await;
+        for _ in 0..40 {
+            publish(&cluster, "bob").await;
+        }
+        sim.sleep(20 * SECOND).await;
+        assert!(matches!(kept(&cluster, Counter::NAME), (82, ..80_000)), "{:?}", kept(&cluster, Counter::NAME));
+        cluster.restart(3).await;
+        cluster.ready().await;
+        publish(&cluster, "ann").await;
+        cluster.rest().await;
+        assert_eq!(cluster.aggregates::<Counter>(3).await, [("ann".into(), 3), ("bob".into(), 80)].into());
+    });
+}
+
+#[test]
+fn service_that_is_added_after_a_trim_says_why_it_cannot_listen() {
+    Sim::seed(2).run(async |sim| {
+        let is_enabled = Arc::new(AtomicBool::new(false));
+        let enabled = is_enabled.clone();
+        let node = move |node: Registry<_>| if enabled.load(Ordering::Relaxed) { node.service(Counter) } else { node };
+        let cluster = sim.cluster(1, node).await;
+        cluster.logs().create_topic(NewTopic { retention: SHORT, ..NewTopic::new(NEWS, 1) }).await.unwrap();
+        publish(&cluster, "ann").await;
+        sim.sleep(20 * SECOND).await;
+        assert_eq!(kept(&cluster, NEWS).0, 1);
+
+        cluster.kill(1);
+        is_enabled.store(true, Ordering::Relaxed);
+        cluster.restart(1).await;
+        sim.sleep(5 * SECOND).await;
+        publish(&cluster, "bob").await;
+        sim.sleep(20 * SECOND).await;
+        let loops = cluster.on(1, async |services: Services<_>| format!("{:?}", services.loops().status())).await;
+        let why = "counter/0 cannot listen to news, because it needs all events from offset 0 on";
+        assert!(loops.as_ref().unwrap().contains(why), "{loops:?}");
+        assert_eq!(cluster.aggregates::<Counter>(1).await, [].into(), "it skips no event");
+    });
+}
+
+#[test]
+fn service_that_is_disabled_for_a_while_loses_no_event_and_no_state() {
+    Sim::seed(3).run(async |sim| {
+        let is_enabled = Arc::new(AtomicBool::new(true));
+        let enabled = is_enabled.clone();
+        let node = move |node: Registry<_>| if enabled.load(Ordering::Relaxed) { node.service(Counter) } else { node };
+        let cluster = sim.cluster_with(1, node, small_segments).await;
+        cluster.logs().create_topic(NewTopic { retention: SHORT, ..NewTopic::new(NEWS, 1) }).await.unwrap();
+        for _ in 0..40 {
+            publish(&cluster, "ann").await;
+        }
+        cluster.rest().await;
+        let restart = async |enable| {
+            cluster.kill(1);
+            is_enabled.store(enable, Ordering::Relaxed);
+            cluster.restart(1).await;
+            cluster.ready().await;
+        };
+
+        restart(false).await;
+        let retain = async |log: Log<SimWorld>| log.set_retention(Counter::NAME, SHORT).await;
+        cluster.logs().on(1, retain).await.unwrap().unwrap();
+        publish(&cluster, "bob").await;
+        sim.sleep(30 * SECOND).await;
+        let reason = cluster.logs().log(1).unwrap().partition(NEWS, 0).unwrap().trim_waits_for();
+        assert_eq!(reason.unwrap(), "no replica of counter/0 says how far it has read");
+
+        restart(true).await;
+        cluster.rest().await;
+        assert_eq!(cluster.aggregates::<Counter>(1).await, [("ann".into(), 40), ("bob".into(), 1)].into());
+    });
+}

@@ -1,0 +1,517 @@
+//! Retention, snapshots and the deletion of segments, in virtual time.
+use bytes::Bytes;
+use corduroy_log::{
+    CLUSTER_TOPIC, CommandBatch, CommittedEntry, Config, Consistency, Log, LogError, Machine, MachineFactory,
+    MachineImage, NewRecord, NewTopic, Record, Retention, Table, TableImage,
+    offline::{DumpEnd, dump},
+    testing::{Corruption, Probe, Sim, SimCluster, SimLink, SimWorld, rounds},
+    topic::{NodeId, Offset, PartitionId},
+    view::ViewReader,
+    wal::read_offline,
+    world::{Direction, Halt, Timestamp},
+};
+use corduroy_proto::v1::{ClusterEvent, PartitionPlanned, cluster_event::Event};
+use prost::Message as _;
+use std::{
+    collections::BTreeMap,
+    ops::{Bound, Range},
+    path::{Path, PathBuf},
+    time::Duration,
+};
+
+const TOPIC: &str = "clicks";
+/// A topic whose machine keeps the newest value of each key in a table.
+const TABLE: &str = "table";
+/// The topic of a service that listens to [`TOPIC`].
+const LISTENER: &str = "report";
+const MS: Duration = Duration::from_millis(1);
+const SECOND: Duration = Duration::from_secs(1);
+const SEGMENT: u64 = 32 << 10;
+const RETAINED: u64 = 400_000;
+/// Twice the retention, and the headers and empty ends of the files, which are a third of such small ones.
+const MAX_DISK: u64 = 3 * RETAINED;
+const BY_SIZE: Retention = Retention { bytes: Some(RETAINED), age: None };
+/// Bytes of the value of each record.
+const VALUE: usize = 4000;
+
+fn adjust(config: &mut Config) {
+    let limits = &mut config.limits;
+    (limits.segment_bytes, limits.batch_bytes, limits.record_bytes) = (SEGMENT, SEGMENT / 2, SEGMENT / 4);
+    (limits.reserve_bytes, limits.hot_tail_bytes) = (0, 8 << 10);
+    config.timing.checkpoint_interval = 5 * SECOND;
+    config.machines = MachineFactory::new(|topic, _| {
+        [TABLE, LISTENER].contains(&topic).then(|| Box::new(Values::new(topic == LISTENER)) as _)
+    });
+}
+
+/// The newest value of each key. Every checkpoint has all of them in a new table.
+struct Values {
+    rows: BTreeMap<Bytes, Bytes>,
+    listens: bool,
+}
+
+impl Values {
+    fn new(listens: bool) -> Self {
+        Values { rows: BTreeMap::new(), listens }
+    }
+}
+
+impl Machine for Values {
+    fn apply(&mut self, entry: CommittedEntry<'_>) {
+        for Record { offset, key, value, .. } in entry.batch.decode(entry.base).unwrap() {
+            assert_eq!(self.rows.len() as u64, offset.min(KEYS), "the state lacks rows");
+            self.rows.insert(key.unwrap(), value);
+        }
+    }
+
+    fn freeze(&mut self) -> MachineImage {
+        MachineImage { rest: Box::new(Bytes::new), table: TableImage::New(0, Box::new(self.rows.clone().into_iter())) }
+    }
+
+    fn check(&self, _: &[u8], table: Option<&Table>) -> Result<(), String> {
+        table.map(drop).ok_or_else(|| "there is no table".into())
+    }
+
+    fn install(&mut self, _: &[u8], table: Option<Table>) -> Result<(), String> {
+        self.rows = table.ok_or("there is no table")?.range(&[]).collect();
+        Ok(())
+    }
+
+    fn needs_entries_up_to(&self, _: u64) -> bool {
+        false
+    }
+
+    fn listens_to(&self, topic: &str) -> bool {
+        self.listens && topic == TOPIC
+    }
+}
+
+/// Number of different keys. Their table needs two chunks.
+const KEYS: u64 = 150;
+
+/// The record that every test appends at an offset.
+fn record(offset: Offset) -> NewRecord {
+    let value: Vec<u8> = offset.to_le_bytes().into_iter().cycle().take(VALUE).collect();
+    NewRecord::new(value).with_key(format!("key-{}", offset % KEYS))
+}
+
+async fn start(sim: &Sim, nodes: u64, topic: NewTopic) -> SimCluster {
+    let cluster = SimCluster::with_config(sim, nodes, adjust);
+    cluster.start().await;
+    cluster.create_topic(topic).await.unwrap();
+    cluster
+}
+
+fn retaining(name: &str, retention: Retention) -> NewTopic {
+    NewTopic { retention, ..NewTopic::new(name, 1) }
+}
+
+/// Appends 40 KB per second.
+async fn append(cluster: &SimCluster, topic: &str, offsets: Range<Offset>) {
+    for offset in offsets {
+        assert_eq!(cluster.append(topic, 0, vec![record(offset)]).await.unwrap().first_offset, offset);
+        cluster.sim().sleep(100 * MS).await;
+    }
+}
+
+async fn wait_until(sim: &Sim, what: &str, is_so: impl Fn() -> bool) {
+    let deadline = sim.elapsed() + 60 * SECOND;
+    while !is_so() {
+        assert!(sim.elapsed() < deadline, "waited a minute until {what}");
+        sim.sleep(10 * MS).await;
+    }
+}
+
+/// The offsets that a replica can read.
+fn bounds(cluster: &SimCluster, node: NodeId, topic: &str) -> Range<Offset> {
+    let info = cluster.log(node).and_then(|log| log.partition(topic, 0).ok()).map(|partition| partition.info());
+    info.map_or(0..0, |info| info.start..info.end)
+}
+
+/// Checks that a replica has exactly the records from its start up to `end`. Returns the start.
+async fn check_records(cluster: &SimCluster, node: NodeId, topic: &'static str, end: Offset) -> Offset {
+    let check = async move |log: Log<SimWorld>| {
+        let partition = log.partition(topic, 0).unwrap();
+        let (start, found) = partition.offsets(Consistency::Linearizable).await.unwrap();
+        assert_eq!(found, end);
+        if let Some(before) = start.checked_sub(1) {
+            let refused = partition.read(before, 1, 1, Consistency::Stale).await;
+            assert_eq!(refused, Err(LogError::Trimmed { partition: format!("{topic}/0"), start }));
+        }
+        let records = partition.read(start, u64::MAX, u32::MAX, Consistency::Stale).await.unwrap().records;
+        assert!(
+            records
+                .iter()
+                .map(|found| (found.offset, found.value.clone()))
+                .eq((start..end).map(|at| (at, record(at).value)))
+        );
+        start
+    };
+    cluster.on(node, check).await.unwrap()
+}
+
+fn files(sim: &Sim, node: NodeId, extension: &str) -> Vec<PathBuf> {
+    let image = sim.copy_disk(node);
+    let paths = image.files().map(|(path, _)| path.to_owned());
+    paths.filter(|path| path.extension().is_some_and(|found| found == extension)).collect()
+}
+
+/// The index of the last entry that a node has durably purged.
+fn purged(cluster: &SimCluster, node: NodeId, id: PartitionId) -> Option<u64> {
+    let wal = read_offline(&cluster.sim().durable_disk(node), Path::new("/data")).unwrap();
+    wal.partitions().into_iter().find(|found| found.id == id)?.purged.map(|purged| purged.index)
+}
+
+fn id_of(cluster: &SimCluster, topic: &str) -> PartitionId {
+    let log = cluster.log(cluster.running()[0]).unwrap();
+    PartitionId::new(log.topic(topic).unwrap().id, 0)
+}
+
+async fn power_cut_all(cluster: &SimCluster) {
+    cluster.nodes().into_iter().for_each(|node| cluster.power_cut(node));
+    for node in cluster.nodes() {
+        cluster.restart(node).await.unwrap();
+    }
+    cluster.ready().await;
+}
+
+#[test]
+fn disk_use_is_bounded_beside_a_topic_that_keeps_all() {
+    let sim = Sim::seed(1);
+    sim.run(async {
+        let cluster = start(&sim, 3, NewTopic::new("audit", 1)).await;
+        append(&cluster, "audit", 0..1).await;
+        cluster.create_topic(retaining(TOPIC, BY_SIZE)).await.unwrap();
+        for from in (0..600).step_by(10) {
+            append(&cluster, TOPIC, from..from + 10).await;
+            for node in cluster.nodes() {
+                assert!(sim.disk_used(node) < MAX_DISK, "{} bytes after offset {from}", sim.disk_used(node));
+            }
+        }
+        power_cut_all(&cluster).await;
+        sim.sleep(5 * SECOND).await;
+        for node in cluster.nodes() {
+            let kept = 600 - check_records(&cluster, node, TOPIC, 600).await;
+            assert!((96..150).contains(&kept), "{kept} records of about 4150 bytes");
+            assert_eq!(check_records(&cluster, node, "audit", 1).await, 0);
+            assert!(bounds(&cluster, node, CLUSTER_TOPIC).start > 0, "the events of the map are trimmed, too");
+        }
+        let start = bounds(&cluster, 1, TOPIC).start;
+        let dumped = dump(&sim.durable_disk(1), Path::new("/data"), TOPIC, 0, DumpEnd::Written).unwrap();
+        let dumped: Vec<Record> = dumped.map(Result::unwrap).collect();
+        assert!((1..=start).contains(&dumped[0].offset) && dumped.last().unwrap().offset == 599);
+        assert!(dumped.iter().all(|found| found.value == record(found.offset).value));
+    });
+}
+
+#[test]
+fn quiet_topic_loses_its_records_only_after_their_age() {
+    let sim = Sim::seed(2);
+    sim.run(async {
+        let cluster = start(&sim, 3, retaining(TOPIC, Retention { age: Some(40 * SECOND), bytes: None })).await;
+        append(&cluster, TOPIC, 0..100).await;
+        let mut subscription = cluster.log(2).unwrap().subscribe(TOPIC, 0, 0).unwrap();
+        let reading = cluster.on(2, async move |_| {
+            while subscription.next_offset() < 100 {
+                subscription.next().await.unwrap();
+            }
+            subscription
+        });
+        let mut subscription = reading.await.unwrap();
+        sim.sleep(28 * SECOND).await;
+        assert_eq!(bounds(&cluster, 1, TOPIC), 0..100);
+        wait_until(&sim, "all is deleted", || {
+            cluster.nodes().into_iter().all(|node| files(&sim, node, "seg").len() <= 2)
+        })
+        .await;
+        assert_eq!(check_records(&cluster, 2, TOPIC, 100).await, 100);
+
+        append(&cluster, TOPIC, 100..101).await;
+        let next = cluster.on(2, async move |_| subscription.next().await).await.unwrap().unwrap();
+        assert_eq!(next[0].offset, 100, "a subscriber at the end has missed nothing");
+    });
+}
+
+#[test]
+fn new_retention_frees_a_full_disk() {
+    let sim = Sim::seed(3);
+    sim.run(async {
+        let cluster = start(&sim, 1, NewTopic::new(TOPIC, 1)).await;
+        sim.set_disk_capacity(1, Some(5 * RETAINED));
+        let try_append = async |offset| {
+            let appended = cluster.on(1, async move |log| log.partition(TOPIC, 0)?.append(vec![record(offset)]).await);
+            sim.sleep(100 * MS).await;
+            appended.await.unwrap()
+        };
+        let mut end = 0;
+        while let Ok(ack) = try_append(end).await {
+            end = ack.first_offset + 1;
+        }
+        assert!(matches!(try_append(end).await, Err(LogError::Full { .. })));
+        cluster.on(1, async |log| log.set_retention(TOPIC, BY_SIZE).await).await.unwrap().unwrap();
+        wait_until(&sim, "space is free", || sim.disk_used(1) < MAX_DISK).await;
+        append(&cluster, TOPIC, end..end + 1).await;
+        assert!(check_records(&cluster, 1, TOPIC, end + 1).await > 0);
+    });
+}
+
+#[test]
+fn subscribers_and_lookups_begin_at_the_start() {
+    let sim = Sim::seed(4);
+    sim.run(async {
+        let cluster = start(&sim, 4, NewTopic { key_index: true, ..retaining(TOPIC, BY_SIZE) }).await;
+        append(&cluster, TOPIC, 0..400).await;
+        sim.sleep(5 * SECOND).await;
+        let leader = cluster.await_leader(TOPIC, 0).await;
+        let start = bounds(&cluster, leader, TOPIC).start;
+        assert!((250..310).contains(&start), "{start}");
+        // One of the nodes has no replica.
+        for node in cluster.nodes() {
+            let subscribe = async move |log: Log<SimWorld>| {
+                let mut subscription = log.subscribe(TOPIC, 0, 7).unwrap();
+                assert_eq!(subscription.next().await, Err(LogError::Trimmed { partition: "clicks/0".into(), start }));
+                subscription.skip_to(start);
+                assert_eq!(subscription.next().await.unwrap()[0].offset, start);
+            };
+            cluster.on(node, subscribe).await.unwrap();
+        }
+        let look_up = async move |log: Log<SimWorld>| {
+            let partition = log.partition(TOPIC, 0).unwrap();
+            assert_eq!(partition.offset_at(Timestamp(0), Consistency::Stale).await.unwrap().offset, start);
+            let page = partition.read_key(b"key-90", 0, u64::MAX, u32::MAX, Consistency::Stale).await.unwrap();
+            assert_eq!(page.records.iter().map(|found| found.offset).collect::<Vec<_>>(), [390]);
+            let all = (Bound::Unbounded, Bound::Unbounded);
+            let keys = move |view: &ViewReader<'_>| view.range("keys", all, Direction::Ascending, usize::MAX);
+            partition.read_view("topics", Consistency::Stale, keys).await.unwrap().len() as u64
+        };
+        let keys = cluster.on(leader, look_up).await.unwrap();
+        assert!((400 - start..2 * (400 - start)).contains(&keys), "the view has {keys} keys");
+    });
+}
+
+/// The machine checks its state with every record.
+#[test]
+fn lagging_replica_gets_the_base_with_its_table_despite_power_cuts() {
+    let sim = Sim::seed(5);
+    sim.run(async {
+        let cluster = start(&sim, 3, retaining(TABLE, BY_SIZE)).await;
+        let (leader, id) = (cluster.await_leader(TABLE, 0).await, id_of(&cluster, TABLE));
+        let lagging = leader % 3 + 1;
+        append(&cluster, TABLE, 0..20).await;
+        cluster.kill(lagging);
+        append(&cluster, TABLE, 20..450).await;
+        sim.sleep(5 * SECOND).await;
+        assert!(purged(&cluster, leader, id) > Some(KEYS), "the table of the base has all keys");
+
+        // Each start continues where the last one was cut, and lives a little longer.
+        let mut outcomes = [0, 0];
+        for operation in (1..).step_by(rounds(3, 1) as usize) {
+            cluster.restart(lagging).await.unwrap();
+            sim.power_cut_at(lagging, operation);
+            let is_complete = || bounds(&cluster, lagging, TABLE).end == 450;
+            wait_until(&sim, "the power is cut", || !sim.is_alive(lagging) || is_complete()).await;
+            assert_eq!(sim.halted(lagging), None);
+            outcomes[usize::from(purged(&cluster, lagging, id) > Some(KEYS))] += 1;
+            if is_complete() {
+                break;
+            }
+        }
+        assert!(outcomes[0] > 2 && outcomes[1] > 0, "starts without and with the base: {outcomes:?}");
+        // The last power cut may still be pending.
+        sim.power_cut_at(lagging, u32::MAX.into());
+        cluster.restart(lagging).await.unwrap();
+        cluster.ready().await;
+        append(&cluster, TABLE, 450..451).await;
+        sim.sleep(5 * SECOND).await;
+        assert_eq!(
+            check_records(&cluster, lagging, TABLE, 451).await,
+            check_records(&cluster, leader, TABLE, 451).await
+        );
+    });
+}
+
+/// The transfer takes longer than the time between two purges.
+#[test]
+fn slow_snapshot_ends_while_appends_continue() {
+    let sim = Sim::seed(12);
+    sim.run(async {
+        let cluster = SimCluster::with_config(&sim, 3, |config| {
+            adjust(config);
+            config.limits.move_bytes_per_second = 50_000;
+        });
+        cluster.start().await;
+        cluster.create_topic(retaining(TABLE, BY_SIZE)).await.unwrap();
+        let lagging = cluster.await_leader(TABLE, 0).await % 3 + 1;
+        cluster.kill(lagging);
+        append(&cluster, TABLE, 0..350).await;
+        cluster.restart(lagging).await.unwrap();
+        append(&cluster, TABLE, 350..400).await;
+        assert_eq!(bounds(&cluster, lagging, TABLE).end, 0, "the transfer is slow");
+        append(&cluster, TABLE, 400..600).await;
+        assert_eq!(bounds(&cluster, lagging, TABLE).end, 600);
+    });
+}
+
+#[test]
+fn node_that_joins_gets_the_bases_of_the_map_and_of_a_topic() {
+    let sim = Sim::seed(6);
+    sim.run(async {
+        let cluster = start(&sim, 2, retaining(TOPIC, BY_SIZE)).await;
+        append(&cluster, TOPIC, 0..500).await;
+        assert!([1, 2].iter().all(|node| purged(&cluster, *node, PartitionId::CLUSTER).is_some()));
+        cluster.join(3).await.unwrap();
+        wait_until(&sim, "the third replica is there", || bounds(&cluster, 3, TOPIC).end == 500).await;
+        cluster.ready().await;
+        cluster.kill(cluster.await_leader(TOPIC, 0).await % 2 + 1);
+        sim.sleep(5 * SECOND).await;
+        append(&cluster, TOPIC, 500..501).await;
+        assert!(check_records(&cluster, 3, TOPIC, 501).await > 300);
+    });
+}
+
+/// Flips a bit in the checkpoints of a partition.
+fn damage_checkpoints(sim: &Sim, node: NodeId, id: PartitionId, is_wanted: impl Fn(u64) -> bool) -> usize {
+    let index = |path: &Path| path.file_stem()?.to_str()?.strip_prefix(&format!("{:016x}-", id.0))?.parse().ok();
+    let paths = files(sim, node, "ckpt").into_iter().filter(|path| index(path).is_some_and(&is_wanted));
+    paths.map(|path| sim.corrupt_file(node, &path, Corruption::FlipBit { offset: 110, bit: 1 }).unwrap()).count()
+}
+
+#[test]
+fn damaged_checkpoint_never_becomes_the_base() {
+    let sim = Sim::seed(7);
+    sim.run(async {
+        let cluster = start(&sim, 1, NewTopic::new(TOPIC, 1)).await;
+        let id = id_of(&cluster, TOPIC);
+        append(&cluster, TOPIC, 0..300).await;
+        assert!(damage_checkpoints(&sim, 1, id, |index| (120..280).contains(&index)) > 1);
+        cluster.on(1, async |log| log.set_retention(TOPIC, BY_SIZE).await).await.unwrap().unwrap();
+        sim.sleep(10 * SECOND).await;
+        power_cut_all(&cluster).await;
+        assert!(purged(&cluster, 1, id).is_some_and(|index| index < 120), "an older checkpoint is the base");
+        assert!(check_records(&cluster, 1, TOPIC, 300).await > 120);
+    });
+}
+
+#[test]
+fn leader_with_a_damaged_base_halts_and_another_one_sends_its_own() {
+    let sim = Sim::seed(8);
+    sim.run(async {
+        let cluster = start(&sim, 5, NewTopic { replication: Some(5), ..retaining(TOPIC, BY_SIZE) }).await;
+        let (leader, id) = (cluster.await_leader(TOPIC, 0).await, id_of(&cluster, TOPIC));
+        let lagging = leader % 5 + 1;
+        cluster.kill(lagging);
+        append(&cluster, TOPIC, 0..200).await;
+        sim.sleep(10 * SECOND).await;
+        let base = purged(&cluster, leader, id);
+        assert_eq!(damage_checkpoints(&sim, leader, id, |index| Some(index) == base), 1);
+        cluster.restart(lagging).await.unwrap();
+        wait_until(&sim, "the replica has caught up", || bounds(&cluster, lagging, TOPIC).end == 200).await;
+        assert!(matches!(sim.halted(leader), Some(Halt::Corrupt(why)) if why.contains(".ckpt")));
+        assert!(check_records(&cluster, lagging, TOPIC, 200).await > 0);
+    });
+}
+
+#[test]
+fn records_are_kept_until_a_listening_service_has_read_them() {
+    let sim = Sim::seed(9);
+    sim.run(async {
+        let cluster = start(&sim, 3, NewTopic { replication: Some(1), ..retaining(TOPIC, BY_SIZE) }).await;
+        let (leader, source) = (cluster.await_leader(TOPIC, 0).await, id_of(&cluster, TOPIC));
+        // One of its partitions is on each node.
+        let listener = NewTopic { service: Some(LISTENER.into()), replication: Some(1), ..NewTopic::new(LISTENER, 3) };
+        let replicas = cluster.create_topic(listener).await.unwrap().partitions;
+        let read = async |number: usize, range: Range<Offset>| {
+            let write = async move |log: Log<SimWorld>| {
+                let partition = log.partition(LISTENER, number as u32).unwrap();
+                let mut writer = partition.command_writer(partition.await_leadership().await.unwrap()).await;
+                let batch = CommandBatch {
+                    sources: [(source, range)].into(),
+                    time: partition.log_time(),
+                    ..CommandBatch::default()
+                };
+                writer.write(batch).await.unwrap().await.unwrap();
+            };
+            cluster.on(replicas[number][0], write).await.unwrap();
+        };
+        let state = async || {
+            sim.sleep(5 * SECOND).await;
+            let partition = cluster.log(leader).unwrap().partition(TOPIC, 0).unwrap();
+            (partition.info().start, partition.trim_waits_for())
+        };
+        append(&cluster, TOPIC, 0..300).await;
+        assert_eq!(state().await, (0, Some("report/0 has read up to offset 0".into())));
+
+        let slow = replicas.iter().position(|replicas| replicas[0] != leader).unwrap();
+        for number in 0..3 {
+            read(number, 0..if number == slow { 33 } else { 300 }).await;
+        }
+        assert_eq!(state().await, (33, Some(format!("report/{slow} has read up to offset 33"))));
+        assert_eq!(check_records(&cluster, leader, TOPIC, 300).await, 33);
+
+        cluster.kill(replicas[slow][0]);
+        assert_eq!(state().await, (33, Some(format!("no replica of report/{slow} says how far it has read"))));
+        cluster.restart(replicas[slow][0]).await.unwrap();
+        cluster.ready().await;
+        read(slow, 33..300).await;
+        assert!(matches!(state().await, (150.., None)));
+    });
+}
+
+#[test]
+fn deleted_topic_frees_its_segments_and_checkpoints() {
+    let sim = Sim::seed(10);
+    sim.run(async {
+        let cluster = start(&sim, 3, NewTopic::new(TABLE, 1)).await;
+        append(&cluster, TABLE, 0..200).await;
+        assert!(files(&sim, 3, "seg").len() > 25 && !files(&sim, 3, "rows").is_empty());
+        cluster.kill(3);
+        cluster.await_leader(CLUSTER_TOPIC, 0).await;
+        cluster.on(1, async |log| log.delete_topic(TABLE).await).await.unwrap().unwrap();
+        cluster.restart(3).await.unwrap();
+        let is_free = |node| files(&sim, node, "seg").len() <= 4 && files(&sim, node, "rows").is_empty();
+        wait_until(&sim, "the space is free", || cluster.nodes().into_iter().all(is_free)).await;
+        power_cut_all(&cluster).await;
+    });
+}
+
+/// Plans the replicas of a partition, as the cluster does when a node leaves. `replaces` is the last plan, or 0.
+async fn plan(cluster: &SimCluster, id: PartitionId, replicas: Vec<NodeId>, replaces: Offset) -> Offset {
+    let planned = PartitionPlanned { topic_id: id.topic(), partition: id.partition(), replicas, replaces };
+    let event = ClusterEvent { event: Some(Event::PartitionPlanned(planned)) }.encode_to_vec();
+    cluster.append(CLUSTER_TOPIC, 0, vec![NewRecord::new(event)]).await.unwrap().first_offset
+}
+
+/// The replica copies the first membership again, in which it is the only voter.
+#[test]
+fn replica_that_returns_keeps_its_vote_and_does_not_elect_itself() {
+    let sim = Sim::seed(11);
+    sim.run(async {
+        let cluster = start(&sim, 3, NewTopic { replication: Some(1), ..NewTopic::new(TOPIC, 1) }).await;
+        let (first, id) = (cluster.await_leader(TOPIC, 0).await, id_of(&cluster, TOPIC));
+        let second = first % 3 + 1;
+        let probe = |node| cluster.log(node)?.partitions().into_iter().find(|found| found.id() == id).map(Probe::new);
+        append(&cluster, TOPIC, 0..200).await;
+        let vote = probe(first).unwrap().vote();
+
+        let away = plan(&cluster, id, vec![second], 0).await;
+        wait_until(&sim, "the old replica has freed its space", || files(&sim, first, "seg").len() <= 4).await;
+        cluster.power_cut(first);
+        cluster.restart(first).await.unwrap();
+        cluster.ready().await;
+
+        sim.set_link(second, first, SimLink { bytes_per_second: Some(1_000_000), ..SimLink::default() });
+        plan(&cluster, id, vec![first], away).await;
+        wait_until(&sim, "the copy has begun", || probe(first).is_some_and(|probe| probe.last().is_some())).await;
+        sim.cut(first, second);
+        for _ in 0..300 {
+            let probe = probe(first).unwrap();
+            assert!(probe.vote() >= vote && probe.membership().is_none_or(|(_, voters)| voters == [[first]]));
+            assert_eq!(probe.status().leader_term, None, "node {second} leads");
+            sim.sleep(10 * MS).await;
+        }
+        sim.heal_all();
+        wait_until(&sim, "the replica is back", || cluster.leader(TOPIC, 0) == Some(first)).await;
+        append(&cluster, TOPIC, 200..201).await;
+        assert_eq!(check_records(&cluster, first, TOPIC, 201).await, 0);
+    });
+}
