@@ -28,6 +28,7 @@ const ELEMENT: &str = "element-6066-11e4-a52e-4f735466cecf";
 /// A running headless browser. Closed when dropped.
 pub struct Browser {
     driver: Child,
+    port: u16,
     http: HttpClient,
     /// URL path of the WebDriver session.
     session: String,
@@ -41,7 +42,7 @@ impl Browser {
         let mut driver = driver.unwrap_or_else(|error| panic!("{program}: {error}; install chromium-driver"));
         let lines = BufReader::new(driver.stdout.as_mut().expect("it is piped")).lines().map_while(Result::ok);
         let port = |line: String| line.split("successfully on port ").nth(1)?.trim_end_matches('.').parse().ok();
-        let http = HttpClient::at(lines.filter_map(port).next().expect("chromedriver prints its port"));
+        let port = lines.filter_map(port).next().expect("chromedriver prints its port");
         let mut arguments = CHROMIUM_FLAGS.to_vec();
         if rustix::process::geteuid().is_root() {
             arguments.push("--no-sandbox");
@@ -51,7 +52,7 @@ impl Browser {
             "goog:chromeOptions": { "args": arguments },
             "goog:loggingPrefs": { "browser": "ALL" },
         });
-        let mut browser = Browser { driver, http, session: "/session".into() };
+        let mut browser = Browser { driver, port, http: HttpClient::at(port), session: "/session".into() };
         let created = browser.command("", json!({ "capabilities": { "alwaysMatch": wanted } })).await;
         browser.session = format!("/session/{}", created["sessionId"].as_str().expect("an id"));
         browser
@@ -151,7 +152,8 @@ impl Browser {
 
 impl Drop for Browser {
     fn drop(&mut self) {
-        // After SIGTERM the driver closes its browser. After SIGKILL the browser would keep running.
+        // This closes the browser. After a signal alone it would keep running.
+        let _ = super::http_get(self.port, "/shutdown");
         let pid = i32::try_from(self.driver.id()).ok().and_then(rustix::process::Pid::from_raw);
         let signalled = pid.map(|pid| rustix::process::kill_process(pid, rustix::process::Signal::TERM));
         if !matches!(signalled, Some(Ok(()))) {
