@@ -151,7 +151,10 @@ impl Settings {
         let is_possible = self.limits.segment_bytes <= 64 << 10 && self.partitions <= 4;
         // A damaged node would never have all records.
         let has_damage = self.kinds.iter().any(|kind| kind.is_damage());
-        self.has_retention = is_possible && !has_damage && SeededRng::named(self.seed, "retention").percent(70);
+        // Packets that were sent over a narrow link stay slow after it is healed. The topic would queue a minute of them.
+        let is_narrow = self.kinds.contains(&FaultKind::NarrowLinks);
+        let is_drawn = SeededRng::named(self.seed, "retention").percent(70);
+        self.has_retention = is_possible && !has_damage && !is_narrow && is_drawn;
     }
 
     /// Number of machines, with the spare ones.
