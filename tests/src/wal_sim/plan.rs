@@ -59,7 +59,7 @@ pub enum Step {
     },
     /// Empty the log, as for a replica that has moved away.
     Reset {
-        /// Partition.
+        /// Number of the partition whose log is emptied.
         partition: u8,
     },
     /// Save a vote with a higher term.

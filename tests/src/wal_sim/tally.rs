@@ -36,7 +36,7 @@ tally! {
     truncations,
     /// Purges and installed snapshots.
     purges,
-    /// Resets.
+    /// Logs that were emptied, as when a replica moves away.
     resets,
     /// Segments that a running WAL has deleted.
     deletions,
