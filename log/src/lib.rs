@@ -23,6 +23,7 @@
 //! - `join`: how a new node joins a running cluster.
 //! - `health`: reactions to slow and full disks, dead processes and wrong clocks.
 //! - `refusals`: limits the warnings about refused connections.
+//! - [`backup`]: copies a running cluster into a directory, and restores a new cluster from it.
 //! - [`offline`]: reads the records of a node that is not running.
 //! - [`world`]: disk, network, clock, randomness, tasks and stores for views. Everything above is a function of these.
 pub mod batch;
@@ -57,6 +58,7 @@ mod health;
 
 mod refusals;
 
+pub mod backup;
 pub mod offline;
 
 pub mod world;

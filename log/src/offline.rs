@@ -4,7 +4,7 @@
 //! that are not known to be committed; they are left out by default.
 use crate::{
     batch::Batch,
-    cluster::{CLUSTER_TOPIC, Map, cluster_events},
+    cluster::{CLUSTER_TOPIC, Map, MapReplay},
     error::{LogError, OpenError},
     partition::{
         Owner, checkpoint,
@@ -16,9 +16,7 @@ use crate::{
     wal::{EntryKind, Identity, OfflinePartition, OfflineWal, read_offline},
     world::Disk,
 };
-use bytes::Bytes;
 use corduroy_proto::v1 as pb;
-use prost::Message as _;
 use std::{collections::VecDeque, fmt, path::Path};
 
 /// Bytes of entries read at once.
@@ -78,7 +76,8 @@ pub fn dump<D: Disk>(disk: &D, dir: &Path, topic: &str, partition: u32, upto: Du
     let next_index = |last: Option<crate::topic::LogId>| last.map_or(0, |id| id.index + 1);
     let written = next_index(found.and_then(|found| found.last));
     let committed = next_index(found.and_then(|found| found.committed)).min(written);
-    let (fold, _) = read_base(&wal, (disk, dir), partition, options).map_err(unreadable(&name))?;
+    let base = read_base(&wal, (disk, dir), partition).map_err(unreadable(&name))?;
+    let fold = base.map_or(Ok(Fold::new(options)), |base| Fold::restore(&base, options)).map_err(unreadable(&name))?;
     let index = next_index(fold.last);
     let end_index = if upto == DumpEnd::Committed { committed.max(index) } else { written };
     Ok(Dump { wal, partition, name, index, end_index, written, fold, ready: VecDeque::new(), failed: false })
@@ -88,19 +87,16 @@ fn find_partition<D: Disk>(wal: &OfflineWal<D>, partition: PartitionId) -> Optio
     wal.partitions().into_iter().find(|found| found.id == partition)
 }
 
-/// The fold before the first entry of a log, and the state of its machine. Both are empty unless the log was purged.
+/// The checkpoint after which a log begins. `None` unless the log was purged.
 fn read_base<D: Disk>(
     wal: &OfflineWal<D>,
     (disk, dir): (&D, &Path),
     partition: PartitionId,
-    options: FoldOptions,
-) -> Result<(Fold, Bytes), String> {
-    let Some(purged) = find_partition(wal, partition).and_then(|found| found.purged) else {
-        return Ok((Fold::new(options), Bytes::new()));
-    };
+) -> Result<Option<pb::PartitionSnapshot>, String> {
     let Identity { cluster, node, incarnation, .. } = *wal.identity();
-    let base = checkpoint::read_offline(disk, dir, Owner { cluster, node, incarnation }, partition, purged.index)?;
-    Ok((Fold::restore(&base, options).map_err(|error| error.to_string())?, base.machine))
+    let purged = find_partition(wal, partition).and_then(|found| found.purged);
+    let owner = Owner { cluster, node, incarnation };
+    purged.map(|purged| checkpoint::read_offline(disk, dir, owner, partition, purged.index)).transpose()
 }
 
 /// The partition's id and its fold options, according to the cluster map in the same directory.
@@ -133,26 +129,14 @@ fn locate<D: Disk>(
 
 /// The cluster map from all entries of `_cluster/0`, committed or not: it is only used to find names.
 fn cluster_map<D: Disk>(wal: &OfflineWal<D>, data: (&D, &Path)) -> Result<Map, LogError> {
-    let base = read_base(wal, data, PartitionId::CLUSTER, FoldOptions::default());
-    let (mut fold, state) = base.map_err(unreadable("_cluster/0"))?;
-    let mut map = Map::from(pb::ClusterState::decode(state).map_err(unreadable("_cluster/0"))?);
-    let mut index = fold.last.map_or(0, |last| last.index + 1);
+    let base = read_base(wal, data, PartitionId::CLUSTER).map_err(unreadable("_cluster/0"))?;
+    let replay = base.as_ref().map(MapReplay::from_base).transpose().map_err(unreadable("_cluster/0"))?;
+    let (mut replay, mut index) = (replay.unwrap_or_default(), 0);
     loop {
         let entries = wal.entries(PartitionId::CLUSTER, index..u64::MAX, CHUNK).map_err(unreadable("_cluster/0"))?;
-        if entries.is_empty() {
-            return Ok(map);
-        }
-        for entry in entries {
-            index = entry.id.index + 1;
-            if entry.kind == EntryKind::Batch {
-                let batch = Batch::from_verified(entry.payload, entry.crc).map_err(unreadable("_cluster/0"))?;
-                let ApplyResult { base, end, .. } = fold.apply(entry.id, &batch);
-                if end > base {
-                    let facts = cluster_events(base, &batch).map_err(unreadable("_cluster/0"))?;
-                    facts.into_iter().for_each(|(offset, event)| map.apply(offset, event));
-                }
-            }
-        }
+        let Some(last) = entries.last() else { return Ok(replay.map) };
+        index = last.id.index + 1;
+        entries.into_iter().try_for_each(|entry| replay.apply(entry)).map_err(unreadable("_cluster/0"))?;
     }
 }
 

@@ -19,18 +19,18 @@ use std::{
     time::Duration,
 };
 
-const TOPIC: &str = "clicks";
+pub const TOPIC: &str = "clicks";
 /// A topic whose machine keeps the newest value of each key in a table.
-const TABLE: &str = "table";
+pub const TABLE: &str = "table";
 /// The topic of a service that listens to [`TOPIC`].
-const LISTENER: &str = "report";
+pub const LISTENER: &str = "report";
 const MS: Duration = Duration::from_millis(1);
-const SECOND: Duration = Duration::from_secs(1);
+pub const SECOND: Duration = Duration::from_secs(1);
 const SEGMENT: u64 = 32 << 10;
 const RETAINED: u64 = 400_000;
 /// Twice the retention, and the headers and empty ends of the files, which are a third of such small ones.
 const MAX_DISK: u64 = 3 * RETAINED;
-const BY_SIZE: Retention = Retention { bytes: Some(RETAINED), age: None };
+pub const BY_SIZE: Retention = Retention { bytes: Some(RETAINED), age: None };
 /// Bytes of the value of each record.
 const VALUE: usize = 4000;
 
@@ -95,26 +95,26 @@ fn record(offset: Offset) -> NewRecord {
     NewRecord::new(value).with_key(format!("key-{}", offset % KEYS))
 }
 
-async fn start(sim: &Sim, nodes: u64, topic: NewTopic) -> SimCluster {
+pub async fn start(sim: &Sim, nodes: u64, topic: NewTopic) -> SimCluster {
     let cluster = SimCluster::with_config(sim, nodes, adjust);
     cluster.start().await;
     cluster.create_topic(topic).await.unwrap();
     cluster
 }
 
-fn retaining(name: &str, retention: Retention) -> NewTopic {
+pub fn retaining(name: &str, retention: Retention) -> NewTopic {
     NewTopic { retention, ..NewTopic::new(name, 1) }
 }
 
 /// Appends 40 KB per second.
-async fn append(cluster: &SimCluster, topic: &str, offsets: Range<Offset>) {
+pub async fn append(cluster: &SimCluster, topic: &str, offsets: Range<Offset>) {
     for offset in offsets {
         assert_eq!(cluster.append(topic, 0, vec![record(offset)]).await.unwrap().first_offset, offset);
         cluster.sim().sleep(100 * MS).await;
     }
 }
 
-async fn wait_until(sim: &Sim, what: &str, is_so: impl Fn() -> bool) {
+pub async fn wait_until(sim: &Sim, what: &str, is_so: impl Fn() -> bool) {
     let deadline = sim.elapsed() + 60 * SECOND;
     while !is_so() {
         assert!(sim.elapsed() < deadline, "waited a minute until {what}");
@@ -123,13 +123,13 @@ async fn wait_until(sim: &Sim, what: &str, is_so: impl Fn() -> bool) {
 }
 
 /// The offsets that a replica can read.
-fn bounds(cluster: &SimCluster, node: NodeId, topic: &str) -> Range<Offset> {
+pub fn bounds(cluster: &SimCluster, node: NodeId, topic: &str) -> Range<Offset> {
     let info = cluster.log(node).and_then(|log| log.partition(topic, 0).ok()).map(|partition| partition.info());
     info.map_or(0..0, |info| info.start..info.end)
 }
 
 /// Checks that a replica has exactly the records from its start up to `end`. Returns the start.
-async fn check_records(cluster: &SimCluster, node: NodeId, topic: &'static str, end: Offset) -> Offset {
+pub async fn check_records(cluster: &SimCluster, node: NodeId, topic: &'static str, end: Offset) -> Offset {
     let check = async move |log: Log<SimWorld>| {
         let partition = log.partition(topic, 0).unwrap();
         let (start, found) = partition.offsets(Consistency::Linearizable).await.unwrap();
@@ -162,7 +162,7 @@ fn purged(cluster: &SimCluster, node: NodeId, id: PartitionId) -> Option<u64> {
     wal.partitions().into_iter().find(|found| found.id == id)?.purged.map(|purged| purged.index)
 }
 
-fn id_of(cluster: &SimCluster, topic: &str) -> PartitionId {
+pub fn id_of(cluster: &SimCluster, topic: &str) -> PartitionId {
     let log = cluster.log(cluster.running()[0]).unwrap();
     PartitionId::new(log.topic(topic).unwrap().id, 0)
 }

@@ -366,6 +366,14 @@ impl Admin {
         .map(drop)
     }
 
+    /// Reads a part of a partition's log as it is stored. `corduroy_log::backup::back_up` sends these requests.
+    ///
+    /// # Errors
+    /// `Unreachable`, `Timeout`, `NotAllowed`.
+    pub async fn read_replica(&self, request: v1::ReadReplicaRequest) -> Result<v1::ReadReplicaResponse, Error> {
+        self.call(CallKind::Read, |mut node| async move { Ok(node.read_replica(request).await?.into_inner()) }).await
+    }
+
     /// Returns the status of the nodes that answer, and the errors of the others.
     async fn ask_all(&self, addresses: &[String]) -> (Vec<v1::NodeStatusResponse>, Vec<Error>) {
         let asked = addresses.iter().map(|address| self.node_status(address));

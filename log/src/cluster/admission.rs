@@ -139,7 +139,7 @@ impl<W: World> Controller<W> {
     }
 
     /// Waits until this node's map has everything that was decided before.
-    pub(super) async fn refresh_map(&self) -> Result<(), LogError> {
+    pub(crate) async fn refresh_map(&self) -> Result<(), LogError> {
         let starting = || LogError::Unavailable("the member that was asked is starting".into());
         let cluster = self.hosted.partition(PartitionId::CLUSTER).ok_or_else(starting)?;
         cluster.offsets(Consistency::Linearizable).await.map(drop)

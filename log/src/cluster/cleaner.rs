@@ -7,7 +7,7 @@
 //!
 //! **Invariant**: nothing is deleted because of an old map. After a restart the map may lack that a retention was
 //! removed, or that a replica has come back.
-use super::{CLUSTER_TOPIC, Controller, Map, PartitionPlan, TopicPlan};
+use super::{CLUSTER_TOPIC, Controller, TopicPlan};
 use crate::{
     partition::Partition,
     retention::Retention,
@@ -101,7 +101,7 @@ impl<W: World> Cleaner<W> {
             return Ok(());
         }
         // A new replica that gets the base must still find the entries after it.
-        if plan_of(&self.controller.map.get(), id).is_some_and(|plan| plan.target.is_some()) {
+        if self.controller.map.get().plan_of(id).is_some_and(|plan| plan.target.is_some()) {
             return Err("its replicas are being moved".into());
         }
         let slowest = self.slowest_listener(&partition.info().topic, id).await?.filter(|(read, _)| *read < expired);
@@ -153,7 +153,7 @@ impl<W: World> Cleaner<W> {
         let Controller { host, hosted, map, .. } = &*self.controller;
         let checkpoints = host.checkpoints.checkpoints();
         let has_left = |id: &PartitionId| {
-            let is_host = || plan_of(&map.get(), *id).is_some_and(|plan| plan.hosts.contains(&host.node));
+            let is_host = || map.get().plan_of(*id).is_some_and(|plan| plan.hosts.contains(&host.node));
             *id != PartitionId::CLUSTER && hosted.partition(*id).is_none() && !is_host()
         };
         let has_log = |id: &PartitionId| host.wal.partition(*id).last().is_some();
@@ -173,9 +173,4 @@ impl<W: World> Cleaner<W> {
         }
         Ok(())
     }
-}
-
-/// The plan of a partition. `None` for `_cluster/0` and for deleted topics.
-fn plan_of(map: &Map, id: PartitionId) -> Option<&PartitionPlan> {
-    map.topics.values().find(|topic| topic.id == id.topic())?.partitions.get(id.partition() as usize)
 }

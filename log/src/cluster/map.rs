@@ -5,7 +5,7 @@ use crate::{
     batch::Batch,
     partition::{CommittedEntry, Machine, MachineImage, Table},
     record::Record,
-    topic::{Format, NodeId, Offset},
+    topic::{Format, NodeId, Offset, PartitionId},
     world::{Halt, Tasks, Timestamp, World},
 };
 use bytes::Bytes;
@@ -22,9 +22,11 @@ use std::{
 use tokio::sync::{Notify, futures::Notified};
 
 mod plan;
+mod replay;
 mod state;
 
 pub(crate) use plan::{PartitionPlan, TopicPlan};
+pub(crate) use replay::MapReplay;
 
 /// Why the partitions of a node are being moved away.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -36,7 +38,7 @@ pub(crate) enum Departure {
 }
 
 /// The map as of some offset. Deterministic: the same records give the same map on every node.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq)]
 pub(crate) struct Map {
     pub nodes: BTreeMap<NodeId, pb::NodeRegistered>,
     pub topics: BTreeMap<String, TopicPlan>,
@@ -51,6 +53,8 @@ pub(crate) struct Map {
     pub removed_incarnations: BTreeMap<NodeId, Bytes>,
     /// Nodes that joined the running cluster. Only they get partitions from others to even out the load.
     pub joined: BTreeSet<NodeId>,
+    /// Each time that the cluster was restored from another one, oldest first.
+    pub restores: Vec<pb::ClusterRestored>,
     /// First offset that is not applied yet.
     pub next: Offset,
 }
@@ -106,7 +110,39 @@ impl Map {
                     topic.retention = retention.map_or(topic.retention, Into::into);
                 }
             }
+            Event::ClusterRestored(restored) => self.restore(restored, offset),
         }
+    }
+
+    /// Replaces all nodes by the first one of a new cluster.
+    fn restore(&mut self, restored: pb::ClusterRestored, offset: Offset) {
+        for (id, old) in std::mem::take(&mut self.nodes) {
+            self.removed.insert(id, Timestamp(restored.time));
+            self.removed_incarnations.insert(id, old.incarnation);
+        }
+        let (id, incarnation) = (restored.node, restored.incarnation.clone());
+        self.nodes.insert(id, pb::NodeRegistered { id, incarnation, ..pb::NodeRegistered::default() });
+        for plan in self.topics.values_mut().flat_map(|topic| &mut topic.partitions) {
+            plan.set_target(vec![id], offset);
+            plan.reach_target(offset);
+        }
+        self.departing.clear();
+        self.joined.clear();
+        // The backup lacks later revocations.
+        self.access = AccessGrants::default();
+        self.restores.push(restored);
+    }
+
+    /// All partitions except `_cluster/0`, each with the name of its topic.
+    pub(crate) fn partitions(&self) -> impl Iterator<Item = (PartitionId, &str, &PartitionPlan)> {
+        self.topics.iter().flat_map(|(name, topic)| {
+            (0..).zip(&topic.partitions).map(|(number, plan)| (PartitionId::new(topic.id, number), name.as_str(), plan))
+        })
+    }
+
+    /// The plan of a partition. `None` for `_cluster/0` and for deleted topics.
+    pub(crate) fn plan_of(&self, id: PartitionId) -> Option<&PartitionPlan> {
+        self.topics.values().find(|topic| topic.id == id.topic())?.partitions.get(id.partition() as usize)
     }
 
     fn register(&mut self, node: pb::NodeRegistered) {

@@ -45,7 +45,9 @@ pub(crate) use balance::LeadershipBalancer;
 pub(crate) use cleaner::Cleaner;
 pub(crate) use controller::{Controller, DataDir, RUNNING};
 pub(crate) use hosted::HostedPartitions;
-pub(crate) use map::{ClusterMap, Departure, Map, PartitionPlan, TopicPlan, cluster_events};
+#[cfg(feature = "testing")]
+pub(crate) use map::cluster_events;
+pub(crate) use map::{ClusterMap, Departure, Map, MapReplay, PartitionPlan, TopicPlan};
 pub(crate) use members::Members;
 pub(crate) use mover::Mover;
 pub(crate) use placement::{REPLICATION, candidates, check_topic, place, runs_service};

@@ -10,6 +10,7 @@ use crate::{
     raft::ApplyResult,
     topic::{LogId, Offset, PartitionId, Term},
     view::IndexedState,
+    wal::LogHash,
     world::Timestamp,
 };
 use bytes::Bytes;
@@ -155,6 +156,12 @@ impl AppliedState {
     pub(crate) fn position(&self) -> (Option<LogId>, Offset) {
         let state = self.state();
         (state.fold.last, state.fold.end)
+    }
+
+    /// The index after the last applied entry, and the log hash there.
+    pub(crate) fn log_end(&self) -> (u64, LogHash) {
+        let state = self.state();
+        (state.fold.last.map_or(0, |last| last.index + 1), state.fold.hash)
     }
 
     /// The machine's state as input for its index, if it has one.

@@ -15,6 +15,7 @@
 //! in the order in which they were submitted, and get ascending offsets in that order.
 mod append;
 mod applied;
+mod backup;
 pub(crate) mod checkpoint;
 mod command_writer;
 mod copy_limit;
@@ -109,6 +110,8 @@ pub(crate) struct Core<W: World> {
     newest_writer: tokio::sync::Mutex<u64>,
     /// Locked while a chunk of a snapshot is handled, and after the last one until the snapshot is installed.
     receiving: tokio::sync::Mutex<()>,
+    /// Keeps the log from being purged while a backup reads it.
+    backup: tokio::sync::Mutex<Option<backup::BackupLease<W>>>,
     /// At the leader: why records that the retention lets go are still kept.
     trim_waits_for: Mutex<Option<String>>,
     /// Number of committed entries that were applied on top of the checkpoint when the partition opened.
@@ -181,6 +184,7 @@ impl<W: World> Partition<W> {
             leadership,
             newest_writer,
             receiving: tokio::sync::Mutex::default(),
+            backup: tokio::sync::Mutex::default(),
             trim_waits_for: Mutex::default(),
             replayed,
             restored,

@@ -81,6 +81,7 @@ impl<W: World> Partition<W> {
     pub(crate) async fn purge(&self) -> io::Result<()> {
         let core = &self.core;
         let (log, checkpoints) = (core.log.wal(), core.host.checkpoints.checkpoints());
+        self.expire_backup_lease();
         let after_base = core.applied.base().map(|base| base.index);
         // A leader postpones a purge while a follower is being sent these entries. With ever later bases it might never be done.
         let is_postponed =

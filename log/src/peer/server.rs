@@ -525,6 +525,9 @@ async fn handle_request<W: World>(
         peer_request::Body::Snapshot(chunk) => {
             Box::pin(partition.receive_snapshot(chunk)).await.map(peer_response::Body::Snapshot)
         }
+        peer_request::Body::ReadReplica(request) => {
+            Ok(peer_response::Body::ReadReplica(Box::pin(partition.read_replica(request.part)).await))
+        }
         peer_request::Body::SourceOffset(pb::SourceOffsetRequest { source, topic }) => {
             let offset = partition.listener_offset(&topic, PartitionId(source))?;
             Ok(peer_response::Body::SourceOffset(pb::SourceOffsetResponse { offset }))

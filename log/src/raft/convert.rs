@@ -108,7 +108,10 @@ pub(crate) fn vote_from_wire(vote: Option<&pb::Vote>) -> Vote {
 }
 
 pub(crate) fn entry_to_wire<W: World>(entry: &EntryOf<TypeConfig<W>>) -> pb::Entry {
-    let WalEntry { id, kind, payload, crc } = entry_to_wal::<W>(entry);
+    wal_entry_to_wire(entry_to_wal::<W>(entry))
+}
+
+pub(crate) fn wal_entry_to_wire(WalEntry { id, kind, payload, crc }: WalEntry) -> pb::Entry {
     let kind = match kind {
         EntryKind::Blank => pb::EntryKind::Blank,
         EntryKind::Membership => pb::EntryKind::Membership,
@@ -117,8 +120,12 @@ pub(crate) fn entry_to_wire<W: World>(entry: &EntryOf<TypeConfig<W>>) -> pb::Ent
     pb::Entry { term: id.term, index: id.index, kind: kind.into(), payload, crc }
 }
 
-/// Converts an entry from a peer, and verifies its checksum.
 fn entry_from_wire<W: World>(entry: pb::Entry) -> Result<EntryOf<TypeConfig<W>>, EntryError> {
+    entry_from_wal::<W>(wal_entry_from_wire(entry)?)
+}
+
+/// Converts an entry from a peer or a backup, and verifies its checksum.
+pub(crate) fn wal_entry_from_wire(entry: pb::Entry) -> Result<WalEntry, EntryError> {
     let id = LogId { term: entry.term, index: entry.index };
     let kind = match pb::EntryKind::try_from(entry.kind) {
         Ok(pb::EntryKind::Blank) => EntryKind::Blank,
@@ -130,7 +137,7 @@ fn entry_from_wire<W: World>(entry: pb::Entry) -> Result<EntryOf<TypeConfig<W>>,
     if actual != entry.crc {
         return Err(EntryError::Checksum(id, actual, entry.crc));
     }
-    entry_from_wal::<W>(WalEntry { id, kind, payload: entry.payload, crc: entry.crc })
+    Ok(WalEntry { id, kind, payload: entry.payload, crc: entry.crc })
 }
 
 pub(crate) fn append_to_wire<W: World>(stream: u64, request: &AppendEntriesRequest<TypeConfig<W>>) -> pb::AppendBatch {
@@ -189,6 +196,17 @@ pub(crate) fn decode_membership(bytes: &[u8]) -> Result<Membership<NodeId, Empty
     let configs: Vec<BTreeSet<NodeId>> = wire.configs.into_iter().map(|set| set.voters.into_iter().collect()).collect();
     let nodes: BTreeMap<NodeId, EmptyNode> = wire.nodes.into_iter().map(|id| (id, EmptyNode::default())).collect();
     Ok(Membership::new_with_defaults(configs, nodes.into_keys()))
+}
+
+/// The highest id in an encoded membership; 0 if it is empty.
+pub(crate) fn last_member(membership: &[u8]) -> Result<NodeId, String> {
+    let membership = pb::Membership::decode(membership).map_err(|error| format!("invalid membership: {error}"))?;
+    Ok(membership.nodes.into_iter().max().unwrap_or_default())
+}
+
+/// The encoded membership of a group with one member.
+pub(crate) fn sole_member(node: NodeId) -> Bytes {
+    encode_membership(&Membership::new_with_defaults(vec![BTreeSet::from([node])], [node]))
 }
 
 pub(crate) fn transfer_to_wire<W: World>(request: &TransferLeaderRequest<TypeConfig<W>>) -> pb::TransferLeader {

@@ -7,11 +7,8 @@ use crate::{
     world::World,
 };
 use corduroy_proto::v1::{self as pb, peer_request, peer_response};
-use openraft_rt::AsyncRuntime;
 use std::time::Duration;
 
-/// Maximum size of a chunk in bytes.
-const CHUNK_BYTES: u64 = 512 << 10;
 /// Time limit for the ack of a chunk. After the last one, the receiver syncs and reads the whole table.
 const ACK_TIMEOUT: Duration = Duration::from_secs(300);
 /// Pause after a transfer has failed.
@@ -47,21 +44,12 @@ impl<W: World> SnapshotSender<'_, W> {
     async fn send_chunks(&self, first: pb::SnapshotChunk) -> Result<Vote, String> {
         let _held = self.checkpoints.hold_base(self.partition);
         let index = first.last.as_ref().map_or(0, |last| last.index);
-        let (state, table) =
-            self.checkpoints.read_base(self.partition, index).await.map_err(|error| error.to_string())?;
-        let (state_bytes, table_bytes) = (state.len() as u64, table.as_ref().map_or(0, |table| table.bytes()));
+        let base = self.checkpoints.read_base(self.partition, index).await.map_err(|error| error.to_string())?;
         let mut offset = 0;
-        while offset < state_bytes + table_bytes {
-            let data = match offset.checked_sub(state_bytes).zip(table.clone()) {
-                None => state.slice(offset as usize..state_bytes.min(offset + CHUNK_BYTES) as usize),
-                Some((at, table)) => {
-                    let read = move || table.read_file(at, CHUNK_BYTES.min(table_bytes - at) as usize);
-                    let read = <W::Tasks as AsyncRuntime>::spawn_blocking(read).await;
-                    read.and_then(|read| read).map_err(|error| error.to_string())?
-                }
-            };
-            W::sleep(self.copy_limit.take(data.len())).await;
-            let chunk = pb::SnapshotChunk { state_bytes, table_bytes, offset, data, ..first.clone() };
+        while offset < base.len() {
+            let chunk = base.read_chunk::<W>(offset).await.map_err(|error| error.to_string())?;
+            W::sleep(self.copy_limit.take(chunk.data.len())).await;
+            let chunk = pb::SnapshotChunk { vote: first.vote, ..chunk };
             offset += chunk.data.len() as u64;
             if let Some(vote) = self.request(chunk).await.map_err(|error| error.to_string())? {
                 return Ok(vote);

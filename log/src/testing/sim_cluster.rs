@@ -1,4 +1,6 @@
 //! A cluster of simulated nodes, for tests of code that uses the log.
+mod backup;
+
 use super::{Sim, SimTasks, SimWorld, TaskError, TaskHandle, lock};
 use crate::{
     config::{Config, JoinedNode, NodeAddress},
@@ -64,10 +66,13 @@ pub struct SimCluster {
     inner: Arc<Inner>,
 }
 
-type Adjustment = Box<dyn Fn(&mut Config) + Send + Sync>;
+type Adjustment = Arc<dyn Fn(&mut Config) + Send + Sync>;
 
 struct Inner {
     sim: Sim,
+    id: ClusterId,
+    /// The data directory on each machine.
+    dir: &'static str,
     addresses: Vec<NodeAddress>,
     adjust: Adjustment,
     /// By machine.
@@ -107,7 +112,8 @@ impl SimCluster {
     pub fn with_config(sim: &Sim, nodes: u64, adjust: impl Fn(&mut Config) + Send + Sync + 'static) -> Self {
         let addresses = (1..=nodes).map(|id| NodeAddress::new(id, address(id))).collect();
         let (logs, joined) = (Mutex::default(), Mutex::default());
-        let inner = Inner { sim: sim.clone(), addresses, adjust: Box::new(adjust), logs, joined };
+        let inner =
+            Inner { sim: sim.clone(), id: CLUSTER, dir: DIR, addresses, adjust: Arc::new(adjust), logs, joined };
         SimCluster { inner: Arc::new(inner) }
     }
 
@@ -196,7 +202,7 @@ impl SimCluster {
     }
 
     fn joined_config(&self, machine: NodeId, node: JoinedNode) -> Config {
-        self.adjusted(Config::joined(DIR, CLUSTER, node, NodeAddress::new(0, address(machine))))
+        self.adjusted(Config::joined(self.inner.dir, self.inner.id, node, NodeAddress::new(0, address(machine))))
     }
 
     fn adjusted(&self, mut config: Config) -> Config {

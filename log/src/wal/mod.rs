@@ -326,6 +326,11 @@ impl<W: World> Wal<W> {
         PartitionLog::new(self.clone(), core.clone())
     }
 
+    /// The cluster that the WAL belongs to.
+    pub(crate) fn cluster(&self) -> ClusterId {
+        self.inner.options.cluster
+    }
+
     /// All partitions that were recovered or opened, in order.
     pub fn partitions(&self) -> Vec<PartitionId> {
         self.inner.shared.partitions().keys().copied().collect()

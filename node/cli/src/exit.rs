@@ -1,7 +1,7 @@
 //! Exit codes, and the error with which a command ends.
 use crate::output::escape_control;
 use corduroy_client::Error;
-use corduroy_log::{error::OpenError, world::Halt};
+use corduroy_log::{backup::BackupError, error::OpenError, world::Halt};
 use std::{fmt, process::ExitCode};
 
 /// The request was refused, or failed without any effect. Or the output could not be written.
@@ -141,6 +141,18 @@ impl From<OpenError> for Failure {
             OpenError::Locked(_) | OpenError::Listen { .. } | OpenError::Io { .. } => START,
         };
         Failure::new(code, error.to_string())
+    }
+}
+
+impl From<BackupError> for Failure {
+    fn from(error: BackupError) -> Self {
+        match error {
+            BackupError::Source(error) => match error.downcast::<Error>() {
+                Ok(error) => (*error).into(),
+                Err(error) => Failure::refused(error.to_string()),
+            },
+            error => Failure::refused(error.to_string()),
+        }
     }
 }
 

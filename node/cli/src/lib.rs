@@ -12,7 +12,9 @@ mod audit;
 mod cluster_key;
 mod console;
 
+mod backup;
 mod members;
+mod restore;
 mod status;
 mod topics;
 
@@ -90,6 +92,8 @@ enum Command {
     Node(node::Args),
     Status(status::Args),
     Members(members::Args),
+    Backup(backup::Args),
+    Restore(restore::Args),
     Console(console::Args),
     Cluster(cluster_key::Args),
     Access(access::Args),
@@ -117,7 +121,7 @@ enum Command {
 
 /// The commands in groups, as `corduroy --help` lists them.
 const GROUPS: [(&str, &[&str]); 5] = [
-    ("Cluster", &["up", "node", "status", "members", "console", "cluster", "access", "audit"]),
+    ("Cluster", &["up", "node", "status", "members", "backup", "restore", "console", "cluster", "access", "audit"]),
     ("Log", &["topics", "append", "read", "cursors", "dump"]),
     ("Operations", &["inspect", "dead-letters", "saga", "webhook"]),
     ("Demo shop", &["demo", "order", "payment", "stock", "voucher", "account", "campaign"]),
@@ -195,6 +199,8 @@ fn run(cli: Cli) -> Result<(), Failure> {
         Command::Node(args) => node::run(args),
         Command::Status(args) => status::run(&args, format),
         Command::Members(args) => members::run(&args, format),
+        Command::Backup(args) => backup::run(&args, format),
+        Command::Restore(args) => restore::run(&args, format),
         Command::Console(args) => console::run(&args, format),
         Command::Cluster(args) => cluster_key::run(&args, format),
         Command::Access(args) => access::run(&args, format),

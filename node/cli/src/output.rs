@@ -109,6 +109,11 @@ pub(crate) fn count(number: u32, noun: &str) -> String {
     format!("{number} {noun}{plural}")
 }
 
+/// A size such as `48.1 GB`.
+pub(crate) fn show_size(bytes: u64) -> String {
+    bytesize::ByteSize(bytes).display().si().to_string()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

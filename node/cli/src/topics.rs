@@ -6,7 +6,7 @@ use crate::{
     connect::AdminArgs,
     exit::Failure,
     members::refusal,
-    output::{Format, Output, count, table},
+    output::{Format, Output, count, show_size, table},
     status::partitions_table,
 };
 use corduroy_client::{Admin, Error, NewTopic, PartitionView, Retention, TopicInfo};
@@ -248,7 +248,7 @@ async fn describe(out: &mut Output, admin: &Admin, name: &str, format: Format) -
             out.line(&summary(&topic))?;
             out.line(&partitions_table(partitions.iter().copied()))?;
             let bytes = partitions.iter().map(|partition| partition.bytes).sum();
-            out.line(&format!("size of one replica: {}", retention::show_size(bytes)))?;
+            out.line(&format!("size of one replica: {}", show_size(bytes)))?;
             partitions.iter().try_for_each(|PartitionView { partition, trim_waits_for, .. }| match trim_waits_for {
                 Some(reason) => out.line(&format!("{name}/{partition} cannot delete more: {reason}")),
                 None => Ok(()),

@@ -6,10 +6,10 @@
 //!   the result of each checkout ────┐
 //! ShopData (credit, stock, orders) ── read all when no checkout is in progress ──▶ nothing is lost or created
 //! ```
-mod concurrent_checkouts;
+pub mod concurrent_checkouts;
 mod partition_counts;
 mod separate_nodes;
-mod shop_data;
+pub mod shop_data;
 mod up_layout;
 
 use crate::harness::{Cluster, HttpClient};

@@ -7,6 +7,7 @@ mod harness;
 
 mod accounts;
 mod activities;
+mod backup;
 mod bad_disks;
 mod campaigns;
 mod checkout;

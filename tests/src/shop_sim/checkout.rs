@@ -4,7 +4,10 @@ use super::{
     run::{AnsweredCommand, Run},
     tally::Event,
 };
-use corduroy_log::testing::{SimTasks, SimWorld};
+use corduroy_log::{
+    testing::{SimTasks, SimWorld},
+    topic::NodeId,
+};
 use corduroy_node::{
     client::{CommandError, CommandOptions, Services},
     registry::Registry,
@@ -107,6 +110,19 @@ pub async fn create_accounts_and_items(shop: &SimServices, money: i64, pieces: i
     });
     let seeded = seeded.await.ok_or("node 1 does not run")?;
     seeded.map_err(|error| format!("cannot create users and items: {error}"))
+}
+
+/// The states of all services on a node.
+pub(super) async fn books(shop: &SimServices, node: NodeId) -> Books {
+    Books {
+        orders: shop.aggregates::<Order>(node).await,
+        payments: shop.aggregates::<Payment>(node).await,
+        paid_otherwise: BTreeMap::new(),
+        stock: shop.aggregates::<Stock>(node).await,
+        vouchers: shop.aggregates::<Voucher>(node).await,
+        days: shop.aggregates::<Activity>(node).await,
+        customers: shop.aggregates::<Account>(node).await,
+    }
 }
 
 impl Checkouts {
@@ -246,15 +262,7 @@ impl Checkouts {
     /// Checks the state of every node, and compares it with the answers.
     pub(super) async fn judge(&self, run: &Run) {
         for node in run.nodes() {
-            let books = Books {
-                orders: run.shop.aggregates::<Order>(node).await,
-                payments: run.shop.aggregates::<Payment>(node).await,
-                paid_otherwise: BTreeMap::new(),
-                stock: run.shop.aggregates::<Stock>(node).await,
-                vouchers: run.shop.aggregates::<Voucher>(node).await,
-                days: run.shop.aggregates::<Activity>(node).await,
-                customers: run.shop.aggregates::<Account>(node).await,
-            };
+            let books = books(&run.shop, node).await;
             run.record_many(Event::VoucherIssued, books.vouchers.len() as u64);
             if let Some(error) = books.error() {
                 run.fail(format_args!("on node {node} {error}"));

@@ -30,6 +30,7 @@ mod receivers;
 mod deliveries;
 mod history;
 
+mod backup;
 mod changes;
 mod faults;
 mod retention;
@@ -230,6 +231,10 @@ async fn run_cluster(sim: &Sim, seed: u64, loads: &[Load], plan: &Plan) -> Resul
     check_progress(&run, "before the first fault").await?;
     let began = run.sim().elapsed();
     drop(SimTasks::spawn(changes::make(run.clone(), plan.changes.clone())));
+    let has_backups = seed % 3 == 1;
+    if has_backups {
+        clients.push(SimTasks::spawn(backup::work(run.clone())));
+    }
     for fault in &plan.faults {
         sim.sleep(fault.after).await;
         faults::inject(&run, fault).await?;
@@ -239,6 +244,9 @@ async fn run_cluster(sim: &Sim, seed: u64, loads: &[Load], plan: &Plan) -> Resul
     run.shop.ready().await;
     check_progress(&run, "after the last fault").await?;
     run.end();
+    if has_backups {
+        backup::stop(&run);
+    }
     for client in clients {
         client.await.map_err(|error| format!("a client ended early: {error}"))?;
     }
@@ -267,6 +275,7 @@ async fn run_cluster(sim: &Sim, seed: u64, loads: &[Load], plan: &Plan) -> Resul
     }
     retention::count(&run);
     run.result()?;
+    backup::check(&run, checkout).await?;
     check_not_vacuous(&run.tally(), plan)?;
     Ok(run.tally())
 }

@@ -72,11 +72,16 @@ pub enum Event {
     Trimmed,
     /// The log of such a replica begins after a checkpoint.
     Purged,
+    /// A backup was completed.
+    BackedUp,
+    /// A restore left an entry out, because its service had read beyond the copy of a source.
+    LeftOut,
 }
 
 impl Event {
     /// Events of every load.
-    const ALWAYS: [Event; 9] = [
+    const ALWAYS: [Event; 10] = [
+        Event::BackedUp,
         Event::Interrupted,
         Event::Answered,
         Event::Repeated,
@@ -90,7 +95,8 @@ impl Event {
     /// Events with tills.
     const TILLS: [Event; 5] = [Event::SentTwice, Event::Forbidden, Event::TimerFired, Event::Trimmed, Event::Purged];
     /// Events with the checkout.
-    const CHECKOUT: [Event; 6] = [
+    const CHECKOUT: [Event; 7] = [
+        Event::LeftOut,
         Event::Confirmed,
         Event::OutOfCredit,
         Event::OutOfStock,

@@ -29,6 +29,7 @@ mod plan;
 
 mod run;
 
+mod backup;
 mod clients;
 mod producers;
 mod retention;
@@ -181,5 +182,6 @@ async fn run_phases(sim: &Sim, settings: &Settings, plan: &Plan) -> Result<Tally
         retention::check(&run).await?;
     }
     let logs = verdict::dump(&run).await?;
+    backup::check(&run).await?;
     verdict::judge(&run, logs, &watch, plan)
 }

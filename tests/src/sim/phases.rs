@@ -1,5 +1,6 @@
 //! The phases of a run: faults, a majority that must make progress, then recovery of all nodes.
 use super::{
+    backup,
     clients::Client,
     faults, members, nodes,
     plan::{NonCoreState, Plan, SAFETY},
@@ -44,6 +45,7 @@ pub(super) async fn safety(run: &Arc<Run>, plan: &Plan, watch: &mut Watch) -> Ch
     let changes = plan.changes.clone();
     let operator = (!changes.is_empty()).then(|| SimTasks::spawn(members::change(run.clone(), changes)));
     let retaining = run.settings.has_retention.then(|| SimTasks::spawn(retention::work(run.clone())));
+    let backing_up = backup::is_planned(run).then(|| SimTasks::spawn(backup::work(run.clone())));
     let mut read_disks = DISK_CHECK_INTERVAL;
     while run.now() < SAFETY {
         advance(run, watch).await?;
@@ -52,8 +54,11 @@ pub(super) async fn safety(run: &Arc<Run>, plan: &Plan, watch: &mut Watch) -> Ch
             read_disks += DISK_CHECK_INTERVAL;
         }
     }
+    if backing_up.is_some() {
+        backup::stop(run);
+    }
     // Tasks that still run end by themselves, because all of their waits are bounded.
-    for task in faults.into_iter().chain(clients).chain(operator).chain(retaining) {
+    for task in faults.into_iter().chain(clients).chain(operator).chain(retaining).chain(backing_up) {
         let mut task = std::pin::pin!(task);
         while SimTasks::timeout(CHECK_INTERVAL, &mut task).await.is_err() {
             advance(run, watch).await?;

@@ -119,11 +119,15 @@ pub enum Event {
     Deleted,
     /// Snapshots installed.
     Installed,
+    /// Complete backups.
+    BackedUp,
+    /// Backups that were restored, and compared with the final logs.
+    BackupRestored,
 }
 
 impl Event {
     /// All events.
-    pub const ALL: [Event; 38] = [
+    pub const ALL: [Event; 40] = [
         Event::Acknowledged,
         Event::Refused,
         Event::Unknown,
@@ -162,6 +166,8 @@ impl Event {
         Event::Purged,
         Event::Deleted,
         Event::Installed,
+        Event::BackedUp,
+        Event::BackupRestored,
     ];
 
     /// Changes of the members. Only some runs have them.

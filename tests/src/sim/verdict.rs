@@ -66,7 +66,7 @@ fn check_keys(run: &Run, records: &[Entry]) -> Result<(), String> {
     Ok(())
 }
 
-async fn read_all(log: &Log<SimWorld>, topic: &str, partition: u32) -> Result<Vec<Entry>, LogError> {
+pub(super) async fn read_all(log: &Log<SimWorld>, topic: &str, partition: u32) -> Result<Vec<Entry>, LogError> {
     let partition = log.partition(topic, partition)?;
     let mut records: Vec<Entry> = Vec::new();
     loop {

@@ -43,6 +43,8 @@ pub enum Invariant {
     Views,
     /// All replicas of a topic with a retention refuse reads before its start, and have all records from there on.
     Retention,
+    /// A backup has all records from before it began, and no others than the cluster.
+    Backup,
     /// A rule of the log checker.
     Log(Rule),
     /// Enough happened in the run.

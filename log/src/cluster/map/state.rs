@@ -25,6 +25,7 @@ impl From<&Map> for pb::ClusterState {
             departing: departing.collect(),
             removed: removed.collect(),
             joined: map.joined.iter().copied().collect(),
+            restores: map.restores.clone(),
         }
     }
 }
@@ -36,6 +37,7 @@ impl From<pb::ClusterState> for Map {
             topics: state.topics.into_iter().filter_map(TopicPlan::restore).collect(),
             format: Format(state.format).max(Format::FIRST),
             joined: state.joined.into_iter().collect(),
+            restores: state.restores,
             next: state.next_offset,
             ..Map::default()
         };

@@ -13,8 +13,61 @@ use crate::{
 };
 use bytes::Bytes;
 use corduroy_proto::v1 as pb;
+use openraft_rt::AsyncRuntime;
 use prost::Message as _;
 use std::{io, path::Path, sync::Arc};
+
+/// Maximum size of a chunk in bytes.
+const CHUNK_BYTES: u64 = 512 << 10;
+
+/// A verified base, to be sent in chunks: its encoded state, and then the file of its table.
+#[derive(Clone)]
+pub(crate) struct BaseImage {
+    last: Option<pb::LogId>,
+    state: Bytes,
+    table: Option<Table>,
+}
+
+impl BaseImage {
+    fn read<D: Disk>(store: &Store<D>, partition: PartitionId, index: u64) -> Result<Self, ReadError> {
+        let state = store.verify(partition, index)?;
+        let table = state.table.as_ref().map(|named| store.open_table(partition, named)).transpose()?;
+        Ok(BaseImage { last: state.last, state: state.encode_to_vec().into(), table })
+    }
+
+    /// Index of its last entry.
+    pub(crate) fn index(&self) -> u64 {
+        self.last.map_or(0, |last| last.index)
+    }
+
+    /// Size of both parts in bytes.
+    pub(crate) fn len(&self) -> u64 {
+        self.state.len() as u64 + self.table.as_ref().map_or(0, Table::bytes)
+    }
+
+    /// The chunk at a position, without a vote. After the end it has no data. May block on a disk.
+    pub(crate) fn chunk(&self, offset: u64) -> io::Result<pb::SnapshotChunk> {
+        let state_bytes = self.state.len() as u64;
+        let table_bytes = self.len() - state_bytes;
+        let data = match (offset.checked_sub(state_bytes), &self.table) {
+            (None, _) => self.state.slice(offset as usize..state_bytes.min(offset + CHUNK_BYTES) as usize),
+            (Some(at), Some(table)) if at < table_bytes => {
+                table.read_file(at, CHUNK_BYTES.min(table_bytes - at) as usize)?
+            }
+            (Some(_), _) => Bytes::new(),
+        };
+        Ok(pb::SnapshotChunk { vote: None, last: self.last, state_bytes, table_bytes, offset, data })
+    }
+
+    /// As [`BaseImage::chunk`], but the table is read on a blocking thread.
+    pub(crate) async fn read_chunk<W: World>(&self, offset: u64) -> io::Result<pb::SnapshotChunk> {
+        if offset < self.state.len() as u64 {
+            return self.chunk(offset);
+        }
+        let image = self.clone();
+        <W::Tasks as AsyncRuntime>::spawn_blocking(move || image.chunk(offset)).await?
+    }
+}
 
 impl<W: World> Checkpoints<W> {
     /// Finds the base of a purged log. `restored` is the checkpoint that `applied` has.
@@ -92,13 +145,10 @@ impl<W: World> Checkpoints<W> {
         self.store.is_base_held(partition)
     }
 
-    /// Reads the base to send it: its encoded state, and its table. Halts the node if it is damaged, so that another replica leads.
-    pub(crate) async fn read_base(&self, partition: PartitionId, index: u64) -> io::Result<(Bytes, Option<Table>)> {
+    /// Reads the base to send it. Halts the node if it is damaged, so that another replica leads.
+    pub(crate) async fn read_base(&self, partition: PartitionId, index: u64) -> io::Result<BaseImage> {
         self.run(move |store| {
-            let read = store.verify(partition, index).and_then(|state| {
-                let table = state.table.as_ref().map(|named| store.open_table(partition, named)).transpose()?;
-                Ok((state.encode_to_vec().into(), table))
-            });
+            let read = BaseImage::read(store, partition, index);
             read.map_err(|error| match lost_base(store, partition, index, error) {
                 Ok(halt) if store.is_base(partition, index) => {
                     let error = io::Error::new(io::ErrorKind::InvalidData, halt.to_string());
@@ -176,4 +226,17 @@ pub(crate) fn read_offline<D: Disk>(
 ) -> Result<pb::PartitionSnapshot, String> {
     let store = Store::new(disk.clone(), data_dir, owner, drop);
     store.read(partition, index).map_err(|error| format!("{}: {error}", store.path(partition, index).display()))
+}
+
+/// As [`read_offline`], with the table.
+pub(crate) fn read_image_offline<D: Disk>(
+    disk: &D,
+    data_dir: &Path,
+    owner: Owner,
+    partition: PartitionId,
+    index: u64,
+) -> Result<BaseImage, String> {
+    let store = Store::new(disk.clone(), data_dir, owner, drop);
+    let image = BaseImage::read(&store, partition, index);
+    image.map_err(|error| format!("{}: {error}", store.path(partition, index).display()))
 }

@@ -1,4 +1,5 @@
 //! The retention of a topic as text: `7d`, `50GB`, `7d,50GB` or `all`.
+use crate::output::show_size;
 use bytesize::ByteSize;
 use corduroy_client::Retention;
 use std::time::Duration;
@@ -34,10 +35,6 @@ pub(super) fn show(Retention { age, bytes }: Retention) -> String {
         (None, Some(size)) => format!("keeps at least {size}"),
         (Some(age), Some(size)) => format!("keeps at least {age} or {size}, whichever is less"),
     }
-}
-
-pub(super) fn show_size(bytes: u64) -> String {
-    ByteSize(bytes).display().si().to_string()
 }
 
 #[cfg(test)]

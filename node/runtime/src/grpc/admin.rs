@@ -16,7 +16,7 @@ use corduroy_log::{
     wal::DiskSpace,
     world::{Clock as _, Timestamp},
 };
-use corduroy_proto::v1::{self, admin_server};
+use corduroy_proto::v1::{self, admin_server, read_replica_request::Part};
 use corduroy_tls::Token;
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
@@ -175,6 +175,18 @@ impl admin_server::Admin for AdminApi {
         caller.record(format!("keep node {id}")).await?;
         self.log()?.keep_node(id).await.map_err(|error| self.status(&error))?;
         Ok(Response::new(v1::KeepNodeResponse {}))
+    }
+
+    async fn read_replica(
+        &self,
+        request: Request<v1::ReadReplicaRequest>,
+    ) -> Result<Response<v1::ReadReplicaResponse>, Status> {
+        let (caller, request) = Caller::split(&self.shared, request)?;
+        // Each pass of a backup begins with this request.
+        if request.partition == PartitionId::CLUSTER.0 && request.part == Some(Part::End(true)) {
+            caller.record("back up the cluster".into()).await?;
+        }
+        Ok(Response::new(Box::pin(self.log()?.read_replica(request)).await))
     }
 
     async fn create_access(

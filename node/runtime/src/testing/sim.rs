@@ -190,6 +190,17 @@ impl SimServices {
         Ok(id)
     }
 
+    /// Starts the same services on a cluster that [`SimCluster::restore`] has created, and waits until it is ready. Tasks
+    /// of [`SimServices::background_task`] are not started there. Kill the old cluster first.
+    pub async fn start_restored(&self, cluster: SimCluster) -> SimServices {
+        let restored = SimServices { cluster, task: Arc::default(), ..self.clone() };
+        for node in restored.cluster.nodes() {
+            restored.restart(node).await;
+        }
+        restored.ready().await;
+        restored
+    }
+
     /// The services of a node. `None`: it was never started.
     fn registry(&self, node: NodeId) -> Option<Registry<SimWorld>> {
         lock(&self.registries).get(&self.cluster.node_on(node)).cloned()

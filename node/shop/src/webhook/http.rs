@@ -248,7 +248,8 @@ async fn cursors(call: &Call, topics: &[String], from_earliest: bool) -> Result<
         async move {
             let ends = log.offsets(&name, partition, Consistency::Linearizable).await;
             let (first, end) = ends.map_err(|error| Problem::of_read(&error, &format!("{name}/{partition}")))?;
-            Ok(pb::Cursor { topic: name, partition, offset: if from_earliest { first } else { end }, topic_id })
+            let offset = if from_earliest { first } else { end };
+            Ok(pb::Cursor { topic: name, partition, offset, topic_id, restored_at: 0 })
         }
     };
     future::try_join_all(partitions.into_iter().map(cursor)).await

@@ -29,9 +29,9 @@ pub(crate) fn report(
             return Err(Refusal::new("cursor-moved", why));
         }
     }
-    let is_outdated = |new: &&pb::Cursor| {
-        subscription.cursors.iter().any(|old| old.topic == new.topic && old.topic_id >= new.topic_id)
-    };
+    let origin = |cursor: &pb::Cursor| (cursor.topic_id, cursor.restored_at);
+    let is_outdated =
+        |new: &&pb::Cursor| subscription.cursors.iter().any(|old| old.topic == new.topic && origin(old) >= origin(new));
     if let Some(new) = report.recreated.iter().find(is_outdated) {
         let why = format!("the cursors of {} already belong to topic {} or a later one", new.topic, new.topic_id);
         return Err(Refusal::new("cursor-moved", why));

@@ -268,7 +268,7 @@ fn lane_of_a_long_key_has_a_short_name() {
 #[test]
 fn recreated_topic_replaces_the_cursors_of_the_old_one_once() {
     let mut rules = subscribed(false);
-    let cursor = |partition, topic_id| Cursor { topic: "order".into(), partition, offset: 0, topic_id };
+    let cursor = |partition, topic_id| Cursor { topic: "order".into(), partition, topic_id, ..Cursor::default() };
     let recreated = |id| Report { recreated: vec![cursor(0, id), cursor(1, id)], ..Report::default() };
     send(&mut rules, Command::Report(read(0, 3)));
     assert!(send(&mut rules, Command::Report(recreated(7))).refusal().is_none());

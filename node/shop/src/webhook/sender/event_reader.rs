@@ -1,7 +1,11 @@
 //! Reads the topics of a subscription: all partitions at once, each in order, from its cursors on.
 use crate::streams;
-use corduroy_log::{Log, LogError, Record, Topic, world::World};
-use corduroy_proto::webhook::{Cursor, Range};
+use corduroy_log::{
+    Log, LogError, Record, Topic,
+    topic::PartitionId,
+    world::{Timestamp, World},
+};
+use corduroy_proto::webhook::{Cursor, Range, Subscription};
 use futures::{
     FutureExt as _, StreamExt as _,
     stream::{self, BoxStream},
@@ -23,10 +27,23 @@ pub(crate) fn recreated<W: World>(log: &Log<W>, cursors: &[Cursor]) -> Vec<Curso
     let first = cursors.iter().filter(|cursor| cursor.partition == 0);
     let topics = first.filter_map(|cursor| successor(log, &cursor.topic, cursor.topic_id));
     let all = |Topic { name, id, partitions, .. }| {
-        let cursor = move |partition| Cursor { topic: name.clone(), partition, offset: 0, topic_id: id };
+        let cursor = move |partition| Cursor { topic: name.clone(), partition, topic_id: id, ..Cursor::default() };
         (0..partitions.len() as u32).map(cursor)
     };
     topics.flat_map(all).collect()
+}
+
+/// The cursors of a subscription that is older than the last restore of the cluster, unless they were replaced since. The
+/// old cluster may have sent events that were not restored, and new events have their offsets.
+pub(crate) fn restored<W: World>(log: &Log<W>, subscription: &Subscription) -> Vec<Cursor> {
+    let restored_at = log.restore_times().last().map_or(0, |time| time.0);
+    let set_back = |cursor: &Cursor| {
+        let topic = log.topic(&cursor.topic).map_or(cursor.topic_id, |topic| topic.id);
+        let since = Timestamp(subscription.created_at.max(cursor.restored_at));
+        let end = log.restored_end(PartitionId::new(topic, cursor.partition), since)?;
+        Some(Cursor { offset: cursor.offset.min(end), restored_at, ..cursor.clone() })
+    };
+    subscription.cursors.iter().filter_map(set_back).collect()
 }
 
 /// Index of a cursor, and the next record of its partition.

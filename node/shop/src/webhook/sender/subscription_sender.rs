@@ -138,7 +138,10 @@ impl<'a, W: World> SubscriptionSender<'a, W> {
         let lanes = state::lanes(self.context.services, self.id, self.min_offset).await?;
         let events = reader.get_or_insert_with(|| EventReader::new(self.context.log, &subscription.cursors));
         // Checked after the reader has found the topics. So it does not read a later topic from an old cursor.
-        let recreated = event_reader::recreated(self.context.log, &subscription.cursors);
+        let mut recreated = event_reader::recreated(self.context.log, &subscription.cursors);
+        if recreated.is_empty() {
+            recreated = event_reader::restored(self.context.log, &subscription);
+        }
         if !recreated.is_empty() {
             *reader = None;
             if !self.report(Report { recreated, ..Report::default() }).await {
@@ -238,7 +241,7 @@ impl<'a, W: World> SubscriptionSender<'a, W> {
 
     /// The event of a new record. `None`: the subscription excludes it.
     fn to_send(&self, subscription: &Subscription, at: &Cursor, record: &Record) -> Option<OutgoingEvent> {
-        let Cursor { topic, partition, offset, topic_id } = at.clone();
+        let Cursor { topic, partition, offset, topic_id, .. } = at.clone();
         let call = Call { topic, partition, offset, time: record.time.0, topic_id, ..Call::default() };
         let body = message::body_of(&self.context.log.cluster(), subscription, &call, record)?;
         Some(OutgoingEvent { call, body: Some(body) })
@@ -301,7 +304,7 @@ impl<'a, W: World> SubscriptionSender<'a, W> {
             Ok(body) => {
                 let request = WebhookRequest {
                     url: subscription.url.clone(),
-                    id: id_of(call),
+                    id: self.message_id(call),
                     timestamp: self.context.log.env().clock.now().0 / 1_000_000,
                     secrets: subscription.secrets.clone(),
                     content_type: message::media_type_of(subscription, &call.topic),
@@ -314,6 +317,19 @@ impl<'a, W: World> SubscriptionSender<'a, W> {
                 WebhookResponse { outcome: Outcome::Failed, said, retry_after: Duration::ZERO }
             }
         }
+    }
+
+    /// The id that the receiver sees. Events after a restore may have offsets that it has seen from the old cluster.
+    fn message_id(&self, call: &Call) -> String {
+        match self.restore_before(call.time) {
+            Some(restore) => format!("{}~{}", id_of(call), restore / 1_000_000),
+            None => id_of(call),
+        }
+    }
+
+    /// The time of the last restore of the cluster before an event with this log time.
+    fn restore_before(&self, time: u64) -> Option<u64> {
+        self.context.log.restore_times().into_iter().map(|restore| restore.0).rfind(|restore| *restore <= time)
     }
 
     /// Reads the event of a retry again, and returns its body.
@@ -331,7 +347,9 @@ impl<'a, W: World> SubscriptionSender<'a, W> {
         )?;
         let (_, record) = records.next().await.ok_or_else(none)??;
         let body = message::body_of(&self.context.log.cluster(), subscription, call, &record);
-        body.filter(|_| record.offset == call.offset).ok_or_else(none)
+        let is_same =
+            record.offset == call.offset && self.restore_before(record.time.0) == self.restore_before(call.time);
+        body.filter(|_| is_same).ok_or_else(none)
     }
 
     /// Sends a report to the webhook service until it is answered. `false`: it was refused, because another node has

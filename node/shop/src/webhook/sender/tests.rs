@@ -3,7 +3,8 @@ use super::{Transport, WebhookResponse};
 use crate::{settings::Settings, webhook::rules::Webhook};
 use corduroy_log::{
     NewRecord, NewTopic,
-    testing::{Sim as World, SimTasks},
+    backup::RestoreSource,
+    testing::{Sim as World, SimCluster, SimTasks},
 };
 use corduroy_node::{
     client::CommandError,
@@ -314,5 +315,36 @@ fn recreated_topic_is_delivered_from_its_beginning() {
         assert_eq!(called, events.map(|(event, topic)| format!("news-{event}@{topic}")));
         let states = cluster.aggregates::<Webhook>(1).await;
         assert!(states.values().all(|state| !matches!(state.state, Some(State::Lane(_)))), "{states:?}");
+    });
+}
+
+/// F46. The restored subscription is ahead of its topic, as if the old cluster had sent events that the backup lacks.
+#[test]
+fn webhook_goes_back_to_the_end_of_a_restored_topic() {
+    Sim::seed(1).run(async |sim| {
+        let receiver = Receiver::new(sim, true);
+        let old = cluster(sim, &receiver, false).await;
+        command(&old, Command::Delete(pb::Delete {})).await.expect("it exists");
+        append(&old, "restored").await;
+        let cursors = vec![Cursor { topic: TOPIC.into(), offset: 3, ..Cursor::default() }];
+        command_for(&old, "ahead", Command::Create(pb::Subscription { cursors, ..wanted(&[TOPIC]) }))
+            .await
+            .expect("created");
+        old.logs().back_up(9).await.expect("the cluster runs");
+        (1..=3).for_each(|node| old.kill(node));
+        let restored = old.logs().restore(9, RestoreSource::Backup(SimCluster::BACKUP_DIR.into()), &[]).await;
+        let new = old.start_restored(restored.expect("the backup is complete").0).await;
+        // Before a sender runs.
+        for _ in 0..4 {
+            append(&new, "new").await;
+        }
+        crate::testing::call_webhooks(&new, receiver.transport());
+        sim.sleep(5 * SECOND).await;
+        new.restart(9).await;
+        sim.sleep(5 * SECOND).await;
+        let time = new.logs().log(9).expect("it runs").restore_times()[0].0 / 1_000_000;
+        let mut ids: Vec<String> = receiver.calls().into_iter().map(|(id, _)| id).collect();
+        ids.sort();
+        assert_eq!(ids, (1..5).map(|offset| format!("points-0-{offset}~{time}")).collect::<Vec<_>>());
     });
 }

@@ -1,0 +1,388 @@
+//! Copies a running cluster into a backup directory.
+//!
+//! A *pass* copies what is new in the map, and then in each partition of that map. Passes are repeated until one needs no
+//! new base and misses no topic. Then every copy begins before the start of that pass and ends after it. So the backup
+//! contains the state of the whole cluster at that moment.
+use super::{
+    BackupError, Progress, failed,
+    file::{self, LogChain, LogFile, LogPart, LogReader},
+    manifest::{self, Manifest},
+    source::read_map,
+};
+use crate::{
+    cluster::{CLUSTER_TOPIC, Map},
+    log::Log,
+    topic::{ClusterId, PartitionId},
+    wal::lock_offline,
+    world::{Clock as _, Disk, DiskFile as _, Env, InstantOf, Timestamp, World},
+};
+use bytes::Bytes;
+use corduroy_proto::v1::{
+    self as pb, ReadReplicaRequest, ReadReplicaResponse, read_replica_request::Part as Wanted,
+    read_replica_response::Part,
+};
+use futures::future::BoxFuture;
+use openraft_rt::Instant as _;
+use prost::Message as _;
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    path::Path,
+    time::Duration,
+};
+
+/// Passes after which a backup gives up.
+const MAX_PASSES: u32 = 10;
+/// How long a partition may be unavailable.
+const TIMEOUT: Duration = Duration::from_secs(60);
+const RETRY_PAUSE: Duration = Duration::from_millis(250);
+
+/// A way to reach [`Log::read_replica`] on some node of a cluster.
+pub trait BackupSource: Sync {
+    /// Sends a request. An error ends the backup, so try other nodes first.
+    fn read(&self, request: ReadReplicaRequest) -> BoxFuture<'_, Result<ReadReplicaResponse, BackupError>>;
+}
+
+impl<W: World> BackupSource for Log<W> {
+    fn read(&self, request: ReadReplicaRequest) -> BoxFuture<'_, Result<ReadReplicaResponse, BackupError>> {
+        Box::pin(async move { Ok(self.read_replica(request).await) })
+    }
+}
+
+/// A complete backup.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct BackupSummary {
+    /// The cluster that was copied.
+    pub cluster: ClusterId,
+    /// The backup has everything that was acknowledged before this time, by the clock of its machine.
+    pub as_of: Timestamp,
+    /// Number of topics, without `_cluster`.
+    pub topics: u32,
+    /// Number of their partitions.
+    pub partitions: u32,
+    /// Size of the backup in bytes.
+    pub bytes: u64,
+    /// Bytes that were read from the cluster.
+    pub new_bytes: u64,
+    /// What was wrong with files of the earlier backup. Their partitions were copied again.
+    pub damaged: Vec<String>,
+}
+
+/// Copies a running cluster into a directory, which is created if it is missing. If it has a backup already, that one is
+/// verified and brought up to date. Records that the cluster has deleted eventually leave the backup, too.
+///
+/// Blocks its thread while it reads and writes files, so do not run it on the runtime of a log.
+///
+/// # Errors
+/// See [`BackupError`]. [`BackupError::Refused`] if the directory has other files, or a backup of another cluster.
+pub async fn back_up<W: World>(
+    source: &dyn BackupSource,
+    env: &Env<W>,
+    dir: &Path,
+    progress: Progress<'_>,
+) -> Result<BackupSummary, BackupError> {
+    let disk = &env.disk;
+    disk.create_dir_all(dir).map_err(failed("cannot create", dir))?;
+    claim(disk, dir)?;
+    let _lock = lock_offline(disk, dir)?;
+    let mut backup = Backup::<W>::open(source, disk, dir, progress)?;
+    for pass in 1..=MAX_PASSES {
+        let as_of = env.clock.now();
+        // The first pass may take hours, and the second one is short.
+        if backup.pass(pass == 1).await? && pass > 1 {
+            return backup.finish(as_of);
+        }
+    }
+    Err(BackupError::Refused(format!(
+        "the backup did not catch up in {MAX_PASSES} passes: records or topics are deleted faster than they are copied"
+    )))
+}
+
+/// Marks an empty directory as that of a backup. Refuses one that has other files, because some could be removed.
+fn claim<D: Disk>(disk: &D, dir: &Path) -> Result<(), BackupError> {
+    let names = disk.list(dir).map_err(failed("cannot list", dir))?;
+    if names.iter().any(|name| name == manifest::FILE || name == manifest::SIDE_FILE) {
+        return Ok(());
+    }
+    if let Some(other) = names.iter().find(|name| *name != "lost+found") {
+        let dir = dir.display();
+        return Err(BackupError::Refused(format!(
+            "{dir} is no backup, and has other files, such as {other}: name an empty directory"
+        )));
+    }
+    let mark = dir.join(manifest::SIDE_FILE);
+    disk.create_new(&mark).and_then(|_| disk.sync_dir(dir)).map_err(failed("cannot create", &mark))
+}
+
+/// The copy of one partition.
+struct LogCopy {
+    file: LogFile,
+    chain: LogChain,
+}
+
+/// A backup in progress.
+struct Backup<'a, W: World> {
+    source: &'a dyn BackupSource,
+    disk: &'a W::Disk,
+    dir: &'a Path,
+    progress: Progress<'a>,
+    /// `None`: the directory has no backup, and no node has answered yet.
+    cluster: Option<ClusterId>,
+    /// As in the manifest.
+    incarnation: Option<String>,
+    copies: BTreeMap<PartitionId, LogCopy>,
+    unsynced: BTreeSet<PartitionId>,
+    /// The highest serial number of a file.
+    serial: u64,
+    /// This pass has copied no base and has missed no topic.
+    is_stable: bool,
+    /// When this partition was begun, or its last part came.
+    advanced: InstantOf<W>,
+    new_bytes: u64,
+    damaged: Vec<String>,
+}
+
+/// Why an attempt to copy a partition has ended early.
+enum Interruption {
+    Retry(String),
+    Deleted,
+    Failed(BackupError),
+}
+
+impl From<BackupError> for Interruption {
+    fn from(error: BackupError) -> Self {
+        Interruption::Failed(error)
+    }
+}
+
+impl<'a, W: World> Backup<'a, W> {
+    /// Verifies the earlier backup, if there is one.
+    fn open(
+        source: &'a dyn BackupSource,
+        disk: &'a W::Disk,
+        dir: &'a Path,
+        progress: Progress<'a>,
+    ) -> Result<Self, BackupError> {
+        let earlier = Manifest::read(disk, dir)?;
+        let names = disk.list(dir).map_err(failed("cannot list", dir))?;
+        let mut backup = Backup {
+            source,
+            disk,
+            dir,
+            progress,
+            cluster: earlier.as_ref().map(|earlier| earlier.cluster),
+            incarnation: earlier.as_ref().map(|earlier| earlier.incarnation.clone()).filter(|known| !known.is_empty()),
+            copies: BTreeMap::new(),
+            unsynced: BTreeSet::new(),
+            serial: names.iter().filter_map(|name| LogFile::serial_of(name)).max().unwrap_or(0),
+            is_stable: true,
+            advanced: W::now(),
+            new_bytes: 0,
+            damaged: Vec::new(),
+        };
+        let files = earlier.map(|earlier| earlier.logs).unwrap_or_default();
+        // An interrupted backup may have left files as large as the cluster.
+        backup.remove_unnamed(&files)?;
+        for file in files {
+            backup.serial = backup.serial.max(file.serial);
+            match LogReader::new(disk, dir, &file).verify() {
+                Ok(chain) => drop(backup.copies.insert(file.id(), LogCopy { file, chain })),
+                Err(error) => backup.damaged.push(error.to_string()),
+            }
+        }
+        Ok(backup)
+    }
+
+    /// Copies what is new. Returns whether the pass needed no base and missed no topic.
+    async fn pass(&mut self, may_shorten: bool) -> Result<bool, BackupError> {
+        self.is_stable = true;
+        self.copy(PartitionId::CLUSTER, &format!("{CLUSTER_TOPIC}/0"), may_shorten).await?;
+        let no_map = || BackupError::Refused("the node says that the cluster has no map".into());
+        let file = &self.copies.get(&PartitionId::CLUSTER).ok_or_else(no_map)?.file;
+        let mut reader = LogReader::new(self.disk, self.dir, file);
+        let map = read_map(&mut || reader.read(), &self.dir.join(file.file_name()))?.map;
+        self.check_incarnation(&map)?;
+        self.copies.retain(|id, _| *id == PartitionId::CLUSTER || map.plan_of(*id).is_some());
+        let names: Vec<_> =
+            map.partitions().map(|(id, topic, _)| (id, format!("{topic}/{}", id.partition()))).collect();
+        for (id, name) in names {
+            self.copy(id, &name, may_shorten).await?;
+        }
+        Ok(self.is_stable)
+    }
+
+    async fn copy(&mut self, id: PartitionId, name: &str, may_shorten: bool) -> Result<(), BackupError> {
+        self.advanced = W::now();
+        loop {
+            match self.try_copy(id, name, may_shorten).await {
+                Ok(()) => return Ok(()),
+                Err(Interruption::Deleted) => {
+                    self.is_stable = false;
+                    return Ok(());
+                }
+                Err(Interruption::Retry(reason)) if self.advanced.elapsed() > TIMEOUT => {
+                    return Err(BackupError::Unavailable { partition: name.to_owned(), reason });
+                }
+                Err(Interruption::Retry(_)) => W::sleep(RETRY_PAUSE).await,
+                Err(Interruption::Failed(error)) => return Err(error),
+            }
+        }
+    }
+
+    /// Copies from one replica, up to its present end.
+    async fn try_copy(&mut self, id: PartitionId, name: &str, may_shorten: bool) -> Result<(), Interruption> {
+        let (node, Part::End(end)) = self.read(id, 0, Wanted::End(true)).await? else { return Err(unexpected()) };
+        self.check_cluster(&end)?;
+        let held = self.copies.get(&id).map(|copy| copy.chain.first..copy.chain.next);
+        if held.as_ref().is_some_and(|held| held.end > end.next) {
+            return Err(self.differs(name).into());
+        }
+        // A copy is started again if the cluster has purged entries that it lacks, or more than half of those it has.
+        let is_usable = |held: std::ops::Range<u64>| {
+            end.first <= if may_shorten { held.start.midpoint(held.end) } else { held.end }
+        };
+        if !held.is_some_and(is_usable) {
+            let copy = self.begin(id, name, node, end.first > 0).await?;
+            self.copies.insert(id, copy);
+            self.unsynced.insert(id);
+        }
+        self.copy_entries(id, node, end.next).await?;
+        let chain = &self.copies[&id].chain;
+        // A base that is newer than the end has its own hash.
+        if chain.next == end.next && chain.hash[..] != end.log_hash[..] {
+            return Err(self.differs(name).into());
+        }
+        Ok(())
+    }
+
+    /// Creates a file, and copies the base into it if the replica has one.
+    async fn begin(&mut self, id: PartitionId, name: &str, node: u64, has_base: bool) -> Result<LogCopy, Interruption> {
+        self.serial += 1;
+        let mut copy = LogCopy { file: LogFile::new(name, id, self.serial), chain: LogChain::default() };
+        let path = self.dir.join(copy.file.file_name());
+        let file = self.disk.create_new(&path).map_err(failed("cannot create", &path))?;
+        while has_base && copy.chain.first == 0 {
+            self.is_stable = false;
+            let wanted = Wanted::BaseOffset(copy.chain.base_offset());
+            let (_, Part::Base(chunk)) = self.read(id, node, wanted).await? else { return Err(unexpected()) };
+            let content = chunk.encode_to_vec();
+            copy.chain.add(&LogPart::Base(chunk)).map_err(Interruption::Retry)?;
+            copy.file.append(&file, (file::BASE, &content), &copy.chain).map_err(failed("cannot write", &path))?;
+            self.count(content.len());
+        }
+        Ok(copy)
+    }
+
+    async fn copy_entries(&mut self, id: PartitionId, node: u64, to: u64) -> Result<(), Interruption> {
+        let LogFile { bytes, next: mut from, .. } = self.copies[&id].file;
+        if from >= to {
+            return Ok(());
+        }
+        let path = self.dir.join(self.copies[&id].file.file_name());
+        let file = self.disk.open(&path).map_err(failed("cannot open", &path))?;
+        file.truncate(bytes).map_err(failed("cannot write", &path))?;
+        self.unsynced.insert(id);
+        while from < to {
+            let wanted = Wanted::Entries(pb::EntryRange { from, to });
+            let (_, Part::Entries(content)) = self.read(id, node, wanted).await? else { return Err(unexpected()) };
+            let copy = self.copies.get_mut(&id).expect("the caller has added it");
+            copy.chain = add_entries(copy.chain.clone(), &content).map_err(Interruption::Retry)?;
+            copy.file.append(&file, (file::ENTRIES, &content), &copy.chain).map_err(failed("cannot write", &path))?;
+            from = copy.chain.next;
+            self.count(content.len());
+        }
+        Ok(())
+    }
+
+    /// Sends a request. Returns the node that has the replica, and the part.
+    async fn read(&mut self, id: PartitionId, node: u64, wanted: Wanted) -> Result<(u64, Part), Interruption> {
+        let response = self.source.read(ReadReplicaRequest { partition: id.0, node, part: Some(wanted) }).await?;
+        match response.part.ok_or_else(unexpected)? {
+            Part::Retry(why) => Err(Interruption::Retry(why)),
+            Part::Deleted(_) => Err(Interruption::Deleted),
+            part => Ok((response.node, part)),
+        }
+    }
+
+    fn count(&mut self, bytes: usize) {
+        self.advanced = W::now();
+        self.new_bytes += bytes as u64;
+        (self.progress)(bytes as u64);
+    }
+
+    fn check_cluster(&mut self, end: &pb::ReplicaEnd) -> Result<(), Interruption> {
+        let found = ClusterId(end.cluster_id[..].try_into().map_err(|_| unexpected())?);
+        let expected = *self.cluster.get_or_insert(found);
+        if found == expected {
+            return Ok(());
+        }
+        let dir = self.dir.display();
+        Err(Interruption::Failed(BackupError::Refused(format!(
+            "{dir} has a backup of cluster {expected}, and this is cluster {found}: name another directory"
+        ))))
+    }
+
+    /// Refuses a map that never had the node of the manifest. Log hashes do not show that if the map's log is purged.
+    fn check_incarnation(&mut self, map: &Map) -> Result<(), BackupError> {
+        let all = map.nodes.values().map(|node| &node.incarnation).chain(map.removed_incarnations.values());
+        let mut all = all.filter(|incarnation| !incarnation.is_empty()).map(|incarnation| file::hex(incarnation));
+        match &self.incarnation {
+            Some(known) if !all.any(|found| found == *known) => return Err(self.differs("_cluster/0")),
+            Some(_) => {}
+            None => self.incarnation = all.next(),
+        }
+        Ok(())
+    }
+
+    fn differs(&self, name: &str) -> BackupError {
+        BackupError::Refused(format!(
+            "the cluster has another log of {name} than the backup in {}. Was it started again on empty disks? Keep \
+             this backup, and name another directory",
+            self.dir.display()
+        ))
+    }
+
+    fn finish(self, as_of: Timestamp) -> Result<BackupSummary, BackupError> {
+        for copy in self.unsynced.iter().filter_map(|id| self.copies.get(id)) {
+            let path = self.dir.join(copy.file.file_name());
+            self.disk.open(&path).and_then(|file| file.sync_all()).map_err(failed("cannot write", &path))?;
+        }
+        let cluster = self.cluster.expect("a node has answered");
+        let manifest = Manifest {
+            cluster,
+            incarnation: self.incarnation.clone().unwrap_or_default(),
+            as_of,
+            logs: self.copies.values().map(|copy| copy.file.clone()).collect(),
+        };
+        manifest.write(self.disk, self.dir)?;
+        self.remove_unnamed(&manifest.logs)?;
+        let partitions = || manifest.logs.iter().filter(|file| file.id() != PartitionId::CLUSTER);
+        Ok(BackupSummary {
+            cluster,
+            as_of,
+            topics: partitions().filter(|file| file.partition == 0).count() as u32,
+            partitions: partitions().count() as u32,
+            bytes: manifest.logs.iter().map(|file| file.bytes).sum(),
+            new_bytes: self.new_bytes,
+            damaged: self.damaged,
+        })
+    }
+
+    fn remove_unnamed(&self, named: &[LogFile]) -> Result<(), BackupError> {
+        let named: BTreeSet<String> = named.iter().map(LogFile::file_name).collect();
+        for name in self.disk.list(self.dir).map_err(failed("cannot list", self.dir))? {
+            if LogFile::serial_of(&name).is_some() && !named.contains(&name) {
+                let path = self.dir.join(name);
+                self.disk.remove_file(&path).map_err(failed("cannot remove", &path))?;
+            }
+        }
+        Ok(())
+    }
+}
+
+fn add_entries(mut chain: LogChain, content: &Bytes) -> Result<LogChain, String> {
+    chain.add(&LogPart::decode(file::ENTRIES, content.clone())?).map(|_| chain)
+}
+
+fn unexpected() -> Interruption {
+    Interruption::Failed(BackupError::Refused("a node sent an unexpected answer: it may run another build".into()))
+}

@@ -1,0 +1,234 @@
+//! The file with the log of one partition: blocks with the chunks of its base, if it has one, and then with its entries.
+//!
+//! ```text
+//!   block:  CRC32C u32 │ length u32 │ kind u8 │ content        the checksum covers all that follows it
+//! ```
+use super::{BackupError, damaged, failed};
+use crate::{
+    raft,
+    topic::PartitionId,
+    wal::{LogHash, WalEntry, log_hash},
+    world::{Disk, DiskFile},
+};
+use bytes::Bytes;
+use corduroy_proto::v1 as pb;
+use prost::Message as _;
+use serde::{Deserialize, Serialize};
+use std::path::{Path, PathBuf};
+
+const HEADER_LEN: usize = 9;
+/// A block with an encoded `SnapshotChunk`.
+pub(super) const BASE: u8 = 1;
+/// A block with an encoded `EntryList`.
+pub(super) const ENTRIES: u8 = 2;
+/// A longer block is damaged: it came in one message.
+const MAX_BLOCK: u64 = 64 << 20;
+
+/// A piece of a partition's log. All chunks of the base come before the first entry.
+#[derive(Debug)]
+pub(super) enum LogPart {
+    Base(pb::SnapshotChunk),
+    Entries(Vec<WalEntry>),
+}
+
+impl LogPart {
+    /// Decodes the content of a block, and verifies the checksums of its entries.
+    pub(super) fn decode(kind: u8, content: Bytes) -> Result<Self, String> {
+        match kind {
+            BASE => pb::SnapshotChunk::decode(content).map(LogPart::Base).map_err(|error| error.to_string()),
+            ENTRIES => {
+                let entries = pb::EntryList::decode(content).map_err(|error| error.to_string())?.entries.into_iter();
+                let entries: Result<_, _> = entries.map(raft::wal_entry_from_wire).collect();
+                entries.map(LogPart::Entries).map_err(|error| error.to_string())
+            }
+            _ => Err(format!("unknown kind of block {kind}")),
+        }
+    }
+}
+
+/// Follows the parts of a log: checks that none is missing, and computes the log hash.
+#[derive(Clone, Debug, Default)]
+pub(super) struct LogChain {
+    /// Index of the first entry.
+    pub first: u64,
+    /// Index after the last entry.
+    pub next: u64,
+    pub hash: LogHash,
+    /// The next chunk of an incomplete base, without its data.
+    expected: Option<pb::SnapshotChunk>,
+    state: Vec<u8>,
+}
+
+impl LogChain {
+    /// Adds a part. Returns the state of the base after its last chunk.
+    pub(super) fn add(&mut self, part: &LogPart) -> Result<Option<pb::PartitionSnapshot>, String> {
+        match part {
+            LogPart::Base(chunk) => self.add_chunk(chunk),
+            LogPart::Entries(entries) if entries.is_empty() => Err("a block has no entries".into()),
+            LogPart::Entries(entries) => entries.iter().try_for_each(|entry| self.add_entry(entry)).map(|()| None),
+        }
+    }
+
+    fn add_entry(&mut self, WalEntry { id, crc, .. }: &WalEntry) -> Result<(), String> {
+        if self.expected.is_some() || id.index != self.next {
+            return Err(format!("expected entry {} or the rest of the base, found entry {id}", self.next));
+        }
+        (self.next, self.hash) = (id.index.saturating_add(1), log_hash(&self.hash, id.index, id.term, *crc));
+        Ok(())
+    }
+
+    fn add_chunk(&mut self, chunk: &pb::SnapshotChunk) -> Result<Option<pb::PartitionSnapshot>, String> {
+        let mut header = pb::SnapshotChunk { data: Bytes::new(), ..chunk.clone() };
+        let is_next = self.expected.take().map_or(chunk.offset == 0 && self.next == 0, |expected| expected == header);
+        if !is_next || chunk.data.is_empty() {
+            return Err(format!("unexpected chunk at byte {} of a base", chunk.offset));
+        }
+        if chunk.offset < chunk.state_bytes {
+            self.state.extend_from_slice(&chunk.data);
+        }
+        header.offset += chunk.data.len() as u64;
+        if header.offset < chunk.state_bytes.saturating_add(chunk.table_bytes) {
+            self.expected = Some(header);
+            return Ok(None);
+        }
+        let state = pb::PartitionSnapshot::decode(Bytes::from(std::mem::take(&mut self.state)));
+        let state = state.map_err(|error| format!("invalid base: {error}"))?;
+        self.first = state.last.ok_or("the base has no last entry")?.index.saturating_add(1);
+        self.next = self.first;
+        self.hash = state.log_hash[..].try_into().map_err(|_| "the base has no log hash")?;
+        Ok(Some(state))
+    }
+
+    /// Position of the next chunk of the base.
+    pub(super) fn base_offset(&self) -> u64 {
+        self.expected.as_ref().map_or(0, |expected| expected.offset)
+    }
+}
+
+/// What the manifest says about a file.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct LogFile {
+    /// `topic/partition`, for people.
+    pub name: String,
+    pub topic_id: u32,
+    pub partition: u32,
+    /// Makes the file name unique: the old file of a partition stays until the manifest names the new one.
+    pub serial: u64,
+    /// Valid length. An interrupted backup may have left more.
+    pub bytes: u64,
+    /// Index of the first entry.
+    pub first: u64,
+    /// Index after the last entry.
+    pub next: u64,
+    /// Log hash after the last entry, in hexadecimal.
+    pub log_hash: String,
+}
+
+impl LogFile {
+    /// An empty file.
+    pub(super) fn new(name: &str, id: PartitionId, serial: u64) -> Self {
+        let (name, topic_id, partition) = (name.to_owned(), id.topic(), id.partition());
+        LogFile { name, topic_id, partition, serial, bytes: 0, first: 0, next: 0, log_hash: hex(&[0; 16]) }
+    }
+
+    pub(super) fn id(&self) -> PartitionId {
+        PartitionId::new(self.topic_id, self.partition)
+    }
+
+    pub(super) fn file_name(&self) -> String {
+        format!("{}-{}.{}.log", self.topic_id, self.partition, self.serial)
+    }
+
+    /// The serial number in a file name. `None`: it is not the name of such a file.
+    pub(super) fn serial_of(name: &str) -> Option<u64> {
+        let (id, serial) = name.strip_suffix(".log")?.split_once('.')?;
+        let (topic, partition) = id.split_once('-')?;
+        topic.parse::<u32>().and(partition.parse::<u32>()).and(serial.parse()).ok()
+    }
+
+    /// Appends a block. `chain` must have it already.
+    pub(super) fn append(
+        &mut self,
+        file: &impl DiskFile,
+        (kind, content): (u8, &[u8]),
+        chain: &LogChain,
+    ) -> std::io::Result<()> {
+        let mut header = [0; HEADER_LEN];
+        header[4..8].copy_from_slice(&(content.len() as u32).to_le_bytes());
+        header[8] = kind;
+        let crc = block_crc(&header, content);
+        header[..4].copy_from_slice(&crc.to_le_bytes());
+        file.write_all_at(self.bytes, &[&header, content])?;
+        self.bytes += (HEADER_LEN + content.len()) as u64;
+        (self.first, self.next, self.log_hash) = (chain.first, chain.next, hex(&chain.hash));
+        Ok(())
+    }
+}
+
+fn block_crc(header: &[u8; HEADER_LEN], content: &[u8]) -> u32 {
+    crc32c::crc32c_append(crc32c::crc32c(&header[4..]), content)
+}
+
+pub(super) fn hex(bytes: &[u8]) -> String {
+    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
+}
+
+/// Reads and verifies a file. It is opened for each block, because a restore reads all files at once.
+pub(super) struct LogReader<D: Disk> {
+    disk: D,
+    path: PathBuf,
+    expected: LogFile,
+    offset: u64,
+    chain: LogChain,
+}
+
+impl<D: Disk> LogReader<D> {
+    pub(super) fn new(disk: &D, dir: &Path, file: &LogFile) -> Self {
+        let path = dir.join(file.file_name());
+        LogReader { disk: disk.clone(), path, expected: file.clone(), offset: 0, chain: LogChain::default() }
+    }
+
+    /// Reads the whole file, and returns its chain.
+    pub(super) fn verify(mut self) -> Result<LogChain, BackupError> {
+        while self.read()?.is_some() {}
+        Ok(self.chain)
+    }
+
+    /// The next part. `None`: the file has ended, with the log hash that the manifest says.
+    pub(super) fn read(&mut self) -> Result<Option<LogPart>, BackupError> {
+        let (LogChain { first, next, hash, expected: chunk, .. }, expected) = (&self.chain, &self.expected);
+        if self.offset >= expected.bytes {
+            let is_equal = (*first, *next, &hex(hash)) == (expected.first, expected.next, &expected.log_hash);
+            let differs = "it does not end with the entry and the log hash that backup.toml says";
+            return if is_equal && chunk.is_none() { Ok(None) } else { Err(damaged(&self.path)(differs)) };
+        }
+        let offset = self.offset;
+        let block = self.read_block().map_err(failed("cannot read", &self.path))?;
+        let part = block.and_then(|(kind, content)| LogPart::decode(kind, content));
+        let part = part.and_then(|part| self.chain.add(&part).map(|_| part));
+        part.map(Some).map_err(|why| damaged(&self.path)(format!("at byte {offset}: {why}")))
+    }
+
+    /// The kind and the content of the next block. The inner error says what is wrong with it.
+    fn read_block(&mut self) -> std::io::Result<Result<(u8, Bytes), String>> {
+        let file = self.disk.open_read(&self.path)?;
+        let (len, begin) = (file.len()?, self.offset + HEADER_LEN as u64);
+        if len < self.expected.bytes.max(begin) {
+            return Ok(Err(format!("the file has {len} bytes, expected {}", self.expected.bytes)));
+        }
+        let mut header = [0; HEADER_LEN];
+        file.read_exact_at(self.offset, &mut header)?;
+        let [a, b, c, d, e, f, g, h, kind] = header;
+        let size = u64::from(u32::from_le_bytes([e, f, g, h]));
+        if size > MAX_BLOCK || begin + size > self.expected.bytes {
+            return Ok(Err(format!("a block has an invalid length of {size} bytes")));
+        }
+        let mut content = vec![0; size as usize];
+        file.read_exact_at(begin, &mut content)?;
+        if block_crc(&header, &content) != u32::from_le_bytes([a, b, c, d]) {
+            return Ok(Err("the checksum of a block does not match".into()));
+        }
+        self.offset = begin + size;
+        Ok(Ok((kind, content.into())))
+    }
+}

@@ -1,0 +1,93 @@
+//! `backup.toml`, which names the files of a backup and says how far each is valid.
+use super::{BackupError, damaged, failed, file::LogFile};
+use crate::{
+    topic::ClusterId,
+    world::{Disk, DiskFile, Timestamp},
+};
+use serde::{Deserialize, Serialize};
+use std::path::Path;
+
+pub(super) const FILE: &str = "backup.toml";
+/// The next manifest. It also marks a directory whose first backup is not complete.
+pub(super) const SIDE_FILE: &str = "backup.toml.new";
+const VERSION: u32 = 1;
+/// A longer file is damaged.
+const MAX_LEN: u64 = 64 << 20;
+
+/// The description of a complete backup.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) struct Manifest {
+    pub cluster: ClusterId,
+    /// The incarnation of a node, in hexadecimal. A cluster that begins again with the same id does not know it.
+    pub incarnation: String,
+    pub as_of: Timestamp,
+    pub logs: Vec<LogFile>,
+}
+
+/// A manifest as it is written.
+#[derive(Serialize, Deserialize)]
+struct ManifestToml {
+    version: u32,
+    cluster: String,
+    incarnation: String,
+    as_of: String,
+    logs: Vec<LogFile>,
+}
+
+/// The part that every version has.
+#[derive(Deserialize)]
+struct VersionToml {
+    version: u32,
+}
+
+impl Manifest {
+    /// Reads the manifest of a directory. `None`: it has no complete backup.
+    pub(super) fn read<D: Disk>(disk: &D, dir: &Path) -> Result<Option<Self>, BackupError> {
+        let path = dir.join(FILE);
+        if !disk.exists(&path).map_err(failed("cannot look for", &path))? {
+            return Ok(None);
+        }
+        let read = || {
+            let file = disk.open_read(&path)?;
+            let mut bytes = vec![0; file.len()?.min(MAX_LEN) as usize];
+            file.read_exact_at(0, &mut bytes).map(|()| bytes)
+        };
+        let text = String::from_utf8(read().map_err(failed("cannot read", &path))?).map_err(damaged(&path))?;
+        let VersionToml { version } = toml::from_str(&text).map_err(damaged(&path))?;
+        if version != VERSION {
+            let path = path.display();
+            return Err(BackupError::Refused(format!("{path} has version {version}, which this build does not know")));
+        }
+        let ManifestToml { cluster, incarnation, as_of, logs, .. } = toml::from_str(&text).map_err(damaged(&path))?;
+        let as_of: jiff::Timestamp = as_of.parse().map_err(damaged(&path))?;
+        let as_of = Timestamp(as_of.as_microsecond().try_into().map_err(damaged(&path))?);
+        Ok(Some(Manifest { cluster: cluster.parse().map_err(damaged(&path))?, incarnation, as_of, logs }))
+    }
+
+    /// Replaces the manifest of a directory. Durable when it returns.
+    pub(super) fn write<D: Disk>(&self, disk: &D, dir: &Path) -> Result<(), BackupError> {
+        let (path, side) = (dir.join(FILE), dir.join(SIDE_FILE));
+        let as_of = jiff::Timestamp::from_microsecond(self.as_of.0 as i64).unwrap_or_default().to_string();
+        let toml = ManifestToml {
+            version: VERSION,
+            cluster: self.cluster.to_string(),
+            incarnation: self.incarnation.clone(),
+            as_of,
+            logs: self.logs.clone(),
+        };
+        let write = || {
+            let text = toml::to_string(&toml).map_err(std::io::Error::other)?;
+            if disk.exists(&side)? {
+                disk.remove_file(&side)?;
+            }
+            let file = disk.create_new(&side)?;
+            file.write_all_at(0, &[text.as_bytes()])?;
+            file.sync_all()?;
+            // The names of new files must be durable before the manifest that needs them.
+            disk.sync_dir(dir)?;
+            disk.rename(&side, &path)?;
+            disk.sync_dir(dir)
+        };
+        write().map_err(failed("cannot write", &path))
+    }
+}

@@ -1,0 +1,395 @@
+//! Writes the data directory of the first node of a new cluster, with the ordinary code for the WAL and checkpoints.
+//!
+//! Each log gets its entries up to the cut, and then a membership with the new node alone. The map also gets the event
+//! `ClusterRestored`. The identity says *joined* only after that, so a node refuses an unfinished directory.
+use super::{
+    BackupError, Progress,
+    cut::{Cut, take_trim},
+    damaged, failed,
+    file::LogPart,
+    source::{OpenSource, RestoreSource, SourceLog, read_map},
+};
+use crate::{
+    batch::{Batch, CursorChange, seal_cursors},
+    cluster::{CLUSTER_TOPIC, Map},
+    config::{Config, JoinedNode, Limits},
+    log::wal_options,
+    partition::{AppliedState, Checkpoints, FoldOptions, Owner},
+    raft,
+    record::NewRecord,
+    topic::{ClusterId, LogId, NodeId, Offset, PartitionId, Vote},
+    wal::{EntryKind, Identity, PartitionLog, Wal, WalEntry, WalOptions, frame::HEADER_LEN},
+    world::{Clock as _, Disk, Env, Rng as _, Timestamp, World},
+};
+use corduroy_proto::v1::{self as pb, cluster_event::Event};
+use prost::Message as _;
+use std::{
+    collections::{BTreeMap, BTreeSet, VecDeque},
+    path::{Path, PathBuf},
+    sync::Arc,
+};
+
+/// Bytes of entries that may wait for the writer of the WAL.
+const MAX_UNFLUSHED: u64 = 32 << 20;
+
+/// What to restore, and where.
+#[derive(Clone, Debug)]
+pub struct RestoreRequest {
+    /// The backup, or the data directories.
+    pub source: RestoreSource,
+    /// The new data directory. It must be empty or missing.
+    pub dir: PathBuf,
+    /// Id of the new cluster. It must differ from that of the old one.
+    pub cluster: ClusterId,
+    /// Topics to leave out. They are deleted in the new cluster.
+    pub without: Vec<String>,
+    /// The limits of the new node, for the size of its files.
+    pub limits: Limits,
+}
+
+/// A restored data directory.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct RestoreSummary {
+    /// The cluster that it was restored from.
+    pub old_cluster: ClusterId,
+    /// It has everything that was acknowledged before this time. `None`: it was restored from data directories.
+    pub as_of: Option<Timestamp>,
+    /// The only node of the new cluster. Start it with [`Config::joined()`], and let further nodes join it.
+    pub node: JoinedNode,
+    /// Number of topics, without `_cluster`.
+    pub topics: u32,
+    /// Number of their partitions.
+    pub partitions: u32,
+    /// Entries that were left out, because they depend on something that the source lacks.
+    pub left_out: u64,
+    /// Partitions of services that cannot continue if they still listen to a source, each as a sentence.
+    pub warnings: Vec<String>,
+}
+
+/// Restores a new cluster with one node. All ids of the old nodes stay used, and all access grants are revoked.
+///
+/// Blocks its thread while it reads files.
+///
+/// # Errors
+/// See [`BackupError`]. The source is never changed. The new directory may be left unfinished, and must then be deleted.
+pub async fn restore<W: World>(
+    request: &RestoreRequest,
+    env: &Env<W>,
+    progress: Progress<'_>,
+) -> Result<RestoreSummary, BackupError> {
+    let (disk, dir, cluster) = (&env.disk, &request.dir, request.cluster);
+    refuse_used(disk, dir)?;
+    let source = OpenSource::open(disk, &request.source)?;
+    let old_cluster = source.cluster();
+    if old_cluster == cluster {
+        return Err(BackupError::Refused(format!(
+            "{cluster} is the id of the old cluster. The new one needs another id and key, so that old nodes cannot reach it"
+        )));
+    }
+    let map_log = || {
+        let missing = || BackupError::Refused("there is no cluster map to restore".into());
+        source.log(PartitionId::CLUSTER, |_| true).ok_or_else(missing)
+    };
+    let mut log = map_log()?;
+    let replay = read_map(&mut log.read, &log.path)?;
+    let (last_node, mut map) = (replay.last_node(), replay.map);
+    for topic in &request.without {
+        let unknown = || BackupError::Refused(format!("there is no topic named {topic:?} to leave out"));
+        map.topics.remove(topic).ok_or_else(unknown)?;
+    }
+    let mut logs = find_logs(&source, &map)?;
+    logs.push((PartitionId::CLUSTER, CLUSTER_TOPIC, map_log()?));
+    disk.create_dir_all(dir).map_err(failed("cannot create", dir))?;
+    check_space(disk, dir, source.restored_bytes().saturating_add(2 * request.limits.segment_bytes))?;
+
+    let node = JoinedNode { id: last_node + 1, incarnation: env.rng.next_id(), nodes: Vec::new() };
+    let (mut identity, _lock) = Identity::open(disk, dir, cluster, node.id, node.incarnation)?;
+    let config = Config { limits: request.limits.clone(), ..Config::new(dir, cluster, node.id, Vec::new()) };
+    let owner = Owner { cluster, node: node.id, incarnation: node.incarnation };
+    let checkpoints = Checkpoints::<W>::open(disk.clone(), dir, owner)?;
+    let wal = Wal::<W>::open(disk, WalOptions { hot_tail_bytes: 0, supply: None, ..wal_options(&config) })?;
+    let replica = |(id, topic, source): (PartitionId, &str, SourceLog)| {
+        let options = map.topics.get(topic).map(|plan| plan.options()).unwrap_or_default();
+        Replica::new(format!("{topic}/{}", id.partition()), source, wal.partition(id), options)
+    };
+    let replicas = logs.into_iter().map(replica).collect();
+    let cut = Cut::new(&map, last_node);
+    let writer = Writer { dir, checkpoints: &checkpoints, cut, unflushed: 0, progress };
+    let written = writer.run(replicas, request, &node, env.clock.now()).await;
+    checkpoints.close().await;
+    wal.close().await;
+    let (left_out, warnings) = written?;
+    identity.set_joined(disk, dir).map_err(failed("cannot write the identity in", dir))?;
+    let (topics, partitions) = (map.topics.len() as u32, map.partitions().count() as u32);
+    Ok(RestoreSummary { old_cluster, as_of: source.as_of(), node, topics, partitions, left_out, warnings })
+}
+
+fn refuse_used<D: Disk>(disk: &D, dir: &Path) -> Result<(), BackupError> {
+    let exists = disk.exists(dir).map_err(failed("cannot look for", dir))?;
+    if exists && disk.list(dir).map_err(failed("cannot list", dir))?.iter().any(|name| name != "lost+found") {
+        return Err(BackupError::Refused(format!("{} is not empty: name a new directory", dir.display())));
+    }
+    Ok(())
+}
+
+fn check_space<D: Disk>(disk: &D, dir: &Path, needed: u64) -> Result<(), BackupError> {
+    match disk.free_bytes(dir).map_err(failed("cannot look at", dir))? {
+        free if free < needed => Err(BackupError::Refused(format!(
+            "the restore needs about {needed} bytes in {}, and {free} are free",
+            dir.display()
+        ))),
+        _ => Ok(()),
+    }
+}
+
+/// The logs of all partitions of the map, each with its id and its topic.
+fn find_logs<'a, D: Disk>(
+    source: &OpenSource<D>,
+    map: &'a Map,
+) -> Result<Vec<(PartitionId, &'a str, SourceLog)>, BackupError> {
+    let (mut logs, mut missing) = (Vec::new(), BTreeMap::<&str, BTreeSet<NodeId>>::new());
+    for (id, topic, plan) in map.partitions() {
+        match source.log(id, |node| plan.replicas.contains(&node)) {
+            Some(log) => logs.push((id, topic, log)),
+            None => missing.entry(topic).or_default().extend(&plan.replicas),
+        }
+    }
+    if missing.is_empty() {
+        return Ok(logs);
+    }
+    let missing: Vec<String> = missing.iter().map(|(topic, nodes)| format!("{topic} (on nodes {nodes:?})")).collect();
+    Err(BackupError::Refused(format!(
+        "partitions of these topics are missing: {}. Add the directories of other nodes, or leave the topics out with \
+         --without",
+        missing.join(", ")
+    )))
+}
+
+/// The log of one partition, on its way from the source to the new WAL.
+struct Replica<W: World> {
+    name: String,
+    source: SourceLog,
+    /// Entries that were read, of which the first one waits.
+    waiting: VecDeque<WalEntry>,
+    is_complete: bool,
+    log: PartitionLog<W>,
+    /// The state after the written entries, without that of a service.
+    applied: Arc<AppliedState>,
+    /// The highest trim that was taken out.
+    trim: Offset,
+}
+
+impl<W: World> Replica<W> {
+    fn new(name: String, source: SourceLog, log: PartitionLog<W>, options: FoldOptions) -> Self {
+        let applied = Arc::new(AppliedState::new(options, None));
+        Replica { name, source, waiting: VecDeque::new(), is_complete: false, log, applied, trim: 0 }
+    }
+
+    /// Applies the next entry, and returns it as it must be written. `None`: it waits, or none was read.
+    fn replay(&mut self, cut: &Cut) -> Result<Option<WalEntry>, String> {
+        let Some(mut entry) = self.waiting.front().cloned() else { return Ok(None) };
+        match entry.kind {
+            EntryKind::Blank => drop(self.applied.apply_empty(entry.id, entry.crc)),
+            EntryKind::Membership if !cut.allows_member(raft::last_member(&entry.payload)?) => return Ok(None),
+            EntryKind::Membership => drop(self.applied.change_membership(entry.id, entry.payload.clone())),
+            EntryKind::Batch => {
+                let mut batch = Batch::from_verified(entry.payload, entry.crc).map_err(|error| error.to_string())?;
+                if !cut.allows(&batch) {
+                    return Ok(None);
+                }
+                self.trim = self.trim.max(take_trim(&mut batch).unwrap_or_default());
+                self.applied.apply(entry.id, &batch);
+                (entry.payload, entry.crc) = (batch.bytes().clone(), batch.crc());
+            }
+        }
+        self.waiting.pop_front();
+        Ok(Some(entry))
+    }
+
+    /// Counts the entries that are left out. This also verifies the rest of the source.
+    fn count_rest(&mut self) -> Result<u64, BackupError> {
+        let mut rest = self.waiting.len();
+        while let Some(LogPart::Entries(entries)) = (self.source.read)()? {
+            rest += entries.len();
+        }
+        Ok(rest as u64)
+    }
+
+    /// Appends the batches and then the new membership, in a new term, and marks everything as committed.
+    async fn finish(&self, node: NodeId, batches: Vec<Batch>) -> std::io::Result<()> {
+        let (term, first) = (self.applied.term() + 1, self.applied.next_index());
+        self.log.save_vote(Vote { term, node, committed: false }).await?;
+        let batches = batches.into_iter().map(|batch| (EntryKind::Batch, batch.bytes().clone()));
+        let contents = batches.chain([(EntryKind::Membership, raft::sole_member(node))]);
+        let entry = |(index, (kind, payload)): (u64, (EntryKind, bytes::Bytes))| WalEntry {
+            id: LogId { term, index },
+            kind,
+            crc: crc32c::crc32c(&payload),
+            payload,
+        };
+        self.log.append((first..).zip(contents).map(entry).collect(), Box::new(drop));
+        self.log.save_committed(self.log.last());
+        self.log.flushed().await
+    }
+}
+
+/// Writes all replicas.
+struct Writer<'a, W: World> {
+    dir: &'a Path,
+    checkpoints: &'a Checkpoints<W>,
+    cut: Cut,
+    unflushed: u64,
+    progress: Progress<'a>,
+}
+
+impl<W: World> Writer<'_, W> {
+    /// Returns the number of entries that were left out, and warnings. `_cluster/0` must be the last replica.
+    async fn run(
+        mut self,
+        mut replicas: Vec<Replica<W>>,
+        request: &RestoreRequest,
+        node: &JoinedNode,
+        now: Timestamp,
+    ) -> Result<(u64, Vec<String>), BackupError> {
+        let mut has_advanced = true;
+        while std::mem::take(&mut has_advanced) {
+            for replica in replicas.iter_mut().filter(|replica| !replica.is_complete) {
+                has_advanced |= self.advance(replica).await?;
+            }
+        }
+        let left_out = replicas.iter_mut().map(Replica::count_rest).sum::<Result<u64, _>>()?;
+        let mut warnings = Vec::new();
+        let listeners = self.slowest_listeners(&replicas, &mut warnings)?;
+        let latest = replicas.iter().map(|replica| replica.applied.time()).max().unwrap_or_default();
+        let time = now.max(Timestamp(latest.0.saturating_add(1)));
+        for replica in &replicas {
+            let id = replica.log.id();
+            let offset = listeners.get(&id).map_or(replica.trim, |read| replica.trim.min(*read));
+            // Even without a trim, because the batch sets the log time.
+            let trim = seal_cursors(&[CursorChange::Trim { offset }], time);
+            let events = (id == PartitionId::CLUSTER).then(|| map_events(&replicas, request, node, time));
+            let batches = [trim].into_iter().chain(events.transpose()?).collect();
+            replica.finish(node.id, batches).await.map_err(failed("cannot write to", self.dir))?;
+        }
+        Ok((left_out, warnings))
+    }
+
+    /// Writes a replica until an entry must wait. Returns whether anything was written.
+    async fn advance(&mut self, replica: &mut Replica<W>) -> Result<bool, BackupError> {
+        let before = replica.applied.next_index();
+        loop {
+            let mut entries = Vec::new();
+            while let Some(entry) = replica.replay(&self.cut).map_err(damaged(&replica.source.path))? {
+                // Other nodes may have had other records at the offsets of uncommitted entries.
+                if entry.id.index < replica.source.committed {
+                    self.cut.advance(replica.log.id(), replica.applied.end());
+                }
+                entries.push(entry);
+            }
+            self.write(&replica.log, entries).await?;
+            if !replica.waiting.is_empty() || replica.is_complete {
+                return Ok(replica.applied.next_index() > before);
+            }
+            match (replica.source.read)()? {
+                Some(LogPart::Base(chunk)) => self.write_base(replica, chunk).await?,
+                Some(LogPart::Entries(entries)) => replica.waiting = entries.into(),
+                None => replica.is_complete = true,
+            }
+        }
+    }
+
+    async fn write(&mut self, log: &PartitionLog<W>, entries: Vec<WalEntry>) -> Result<(), BackupError> {
+        if entries.is_empty() {
+            return Ok(());
+        }
+        let bytes = entries.iter().map(|entry| (HEADER_LEN + entry.payload.len()) as u64).sum();
+        (self.progress)(bytes);
+        self.unflushed += bytes;
+        // An error stops the writer, so the next flush has it, too.
+        log.append(entries, Box::new(drop));
+        if self.unflushed > MAX_UNFLUSHED {
+            self.unflushed = 0;
+            log.flushed().await.map_err(failed("cannot write to", self.dir))?;
+        }
+        Ok(())
+    }
+
+    async fn write_base(&mut self, replica: &Replica<W>, chunk: pb::SnapshotChunk) -> Result<(), BackupError> {
+        let Replica { log, applied, .. } = replica;
+        (self.progress)(chunk.data.len() as u64);
+        let received = self.checkpoints.receive(log.id(), applied, chunk).await;
+        if let Some(received) = received.map_err(failed("cannot restore a base from", &replica.source.path))? {
+            if !raft::last_member(&received.state.membership).is_ok_and(|last| self.cut.allows_member(last)) {
+                return Err(too_far_apart(&replica.name, "_cluster/0"));
+            }
+            self.checkpoints.install(log, applied, received).await.map_err(failed("cannot write to", self.dir))?;
+            self.checkpoints.end_transfer(log.id());
+            self.cut.advance(log.id(), applied.end());
+        }
+        Ok(())
+    }
+
+    /// For each partition that services read: the lowest offset up to which one of their partitions has read it.
+    ///
+    /// # Errors
+    /// A base is too new for another log. Bases cannot be cut, and only a backup makes sure that they fit.
+    fn slowest_listeners(
+        &self,
+        replicas: &[Replica<W>],
+        warnings: &mut Vec<String>,
+    ) -> Result<BTreeMap<PartitionId, Offset>, BackupError> {
+        let topics_read = |listener: &Replica<W>| {
+            let service = listener.log.id().topic();
+            listener.applied.source_offsets().into_iter().map(move |(source, _)| (service, source.topic()))
+        };
+        let listens: BTreeSet<(u32, u32)> = replicas.iter().flat_map(topics_read).collect();
+        let mut slowest = BTreeMap::new();
+        for listener in replicas {
+            let service = listener.log.id().topic();
+            if let Some((id, _)) =
+                listener.applied.source_offsets().into_iter().find(|(id, read)| !self.cut.has_records(*id, *read))
+            {
+                let source = replicas.iter().find(|source| source.log.id() == id);
+                return Err(too_far_apart(&listener.name, source.map_or("_cluster/0", |source| &source.name)));
+            }
+            for source in replicas.iter().filter(|source| listens.contains(&(service, source.log.id().topic()))) {
+                let read = listener.applied.source_offset(source.log.id());
+                // No error, because a service keeps its offsets of topics that it does not listen to any more.
+                if read < source.applied.start() {
+                    let (listener, start, source) = (&listener.name, source.applied.start(), &source.name);
+                    warnings.push(format!("{source} begins at offset {start}, and {listener} has read up to {read}: it cannot continue if it still listens to it"));
+                }
+                slowest
+                    .entry(source.log.id())
+                    .and_modify(|least: &mut Offset| *least = read.min(*least))
+                    .or_insert(read);
+            }
+        }
+        Ok(slowest)
+    }
+}
+
+fn too_far_apart(ahead: &str, behind: &str) -> BackupError {
+    BackupError::Refused(format!(
+        "the log of {ahead} begins after that of {behind} ends, so they do not fit together. Add the directories of other \
+         nodes, restore a backup, or leave a topic out with --without"
+    ))
+}
+
+/// The batch that makes the map that of the new cluster.
+fn map_events<W: World>(
+    replicas: &[Replica<W>],
+    request: &RestoreRequest,
+    node: &JoinedNode,
+    time: Timestamp,
+) -> Result<Batch, BackupError> {
+    let end = |replica: &Replica<W>| pb::PartitionEnd { partition: replica.log.id().0, offset: replica.applied.end() };
+    let ends = replicas.iter().map(end).filter(|end| end.offset > 0).collect();
+    let restored =
+        pb::ClusterRestored { node: node.id, incarnation: node.incarnation.to_vec().into(), time: time.0, ends };
+    let deleted = |name: &String| Event::TopicDeleted(pb::TopicDeleted { name: name.clone(), ..Default::default() });
+    let events = request.without.iter().map(deleted).chain([Event::ClusterRestored(restored)]);
+    let record = |event| NewRecord::new(pb::ClusterEvent { event: Some(event) }.encode_to_vec());
+    let batch = Batch::encode(&events.map(record).collect::<Vec<_>>(), &Limits::default(), time);
+    batch.map_err(|error| BackupError::Refused(format!("cannot write the cluster map: {error}")))
+}

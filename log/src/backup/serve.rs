@@ -1,0 +1,72 @@
+//! What a running node does for backups, and what it knows of its restore.
+use crate::{
+    log::Log,
+    topic::{NodeId, Offset, PartitionId},
+    world::{Timestamp, World},
+};
+use corduroy_proto::v1::{
+    ClusterRestored, ReadReplicaRequest, ReadReplicaResponse, peer_request, peer_response, read_replica_response::Part,
+};
+
+impl<W: World> Log<W> {
+    /// Answers a request of [`back_up`](super::back_up), from this node's replica or that of another node. The answer
+    /// has all data of the partition, so only administrators may ask. Failures are part of the response.
+    pub async fn read_replica(&self, request: ReadReplicaRequest) -> ReadReplicaResponse {
+        let answer = |part| ReadReplicaResponse { node: self.node(), part: Some(part) };
+        let id = PartitionId(request.partition);
+        // This node may not know a new topic yet.
+        if self.replicas_of(id).is_none()
+            && let Err(error) = self.controller().refresh_map().await
+        {
+            return answer(Part::Retry(error.to_string()));
+        }
+        let Some(mut nodes) = self.replicas_of(id) else { return answer(Part::Deleted(true)) };
+        nodes.retain(|node| request.node == 0 || *node == request.node);
+        nodes.sort_by_key(|node| *node != self.node());
+        let mut reasons = Vec::new();
+        for node in nodes {
+            match self.read_replica_at(node, request).await {
+                Err(why) | Ok(ReadReplicaResponse { part: Some(Part::Retry(why)), .. }) => reasons.push(why),
+                Ok(response) => return response,
+            }
+        }
+        answer(Part::Retry(if reasons.is_empty() { "the replica has moved".into() } else { reasons.join("; ") }))
+    }
+
+    fn replicas_of(&self, id: PartitionId) -> Option<Vec<NodeId>> {
+        match id {
+            PartitionId::CLUSTER => Some(self.controller().members.active()),
+            _ => self.controller().map.get().plan_of(id).map(|plan| plan.replicas.clone()),
+        }
+    }
+
+    async fn read_replica_at(&self, node: NodeId, request: ReadReplicaRequest) -> Result<ReadReplicaResponse, String> {
+        let id = PartitionId(request.partition);
+        if node == self.node() {
+            let partition = self.controller().hosted.partition(id);
+            let partition = partition.ok_or_else(|| format!("it is not open on node {node}"))?;
+            return Ok(partition.read_replica(request.part).await);
+        }
+        let link = self.peers().bulk(node).ok_or_else(|| format!("node {node} is not connected"))?;
+        match link.request(id, peer_request::Body::ReadReplica(request), self.timing().read_timeout).await {
+            Ok(peer_response::Body::ReadReplica(response)) => Ok(response),
+            Ok(_) => Err(format!("node {node} sent an unexpected answer")),
+            Err(error) => Err(error.to_string()),
+        }
+    }
+
+    /// When this cluster was restored from another one, oldest first. Restored records have an earlier log time, and new
+    /// ones have no earlier one.
+    pub fn restore_times(&self) -> Vec<Timestamp> {
+        self.controller().map.get().restores.iter().map(|restore| Timestamp(restore.time)).collect()
+    }
+
+    /// The lowest end of a partition at a restore after `since`. `None`: there was no such restore. A reader that has kept
+    /// its offset elsewhere since then must go back to it: from there on, this cluster has other records than the old one.
+    pub fn restored_end(&self, partition: PartitionId, since: Timestamp) -> Option<Offset> {
+        let end = |restore: &ClusterRestored| {
+            restore.ends.iter().find(|end| end.partition == partition.0).map_or(0, |end| end.offset)
+        };
+        self.controller().map.get().restores.iter().filter(|restore| restore.time > since.0).map(end).min()
+    }
+}

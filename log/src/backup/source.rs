@@ -1,0 +1,215 @@
+//! What a restore reads: a backup, or the data directories of stopped nodes.
+use super::{
+    BackupError, damaged,
+    file::{LogChain, LogPart, LogReader},
+    manifest::{self, Manifest},
+};
+use crate::{
+    cluster::MapReplay,
+    partition::{
+        Owner,
+        checkpoint::{BaseImage, read_image_offline},
+    },
+    topic::{ClusterId, NodeId, PartitionId},
+    wal::{Identity, OfflinePartition, OfflineWal, frame::HEADER_LEN, lock_offline, read_offline},
+    world::{Disk, DiskFile as _, Timestamp},
+};
+use std::{
+    path::{Path, PathBuf},
+    sync::Arc,
+};
+
+/// Approximate bytes of entries to read from a data directory at once.
+const READ_BYTES: u64 = 1 << 20;
+
+/// What a cluster is restored from. It is not changed.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum RestoreSource {
+    /// A directory that [`back_up`](super::back_up) has written.
+    Backup(PathBuf),
+    /// Data directories of stopped nodes of one cluster. Of each partition the newest replica is used. Acknowledged
+    /// records are lost if only other nodes had them.
+    Nodes(Vec<PathBuf>),
+}
+
+/// Returns the next part of a log, or `None` at its end.
+pub(super) type ReadPart<'a> = dyn FnMut() -> Result<Option<LogPart>, BackupError> + Send + Sync + 'a;
+
+/// The log of one partition in a source.
+pub(super) struct SourceLog {
+    /// The file or the directory, for errors.
+    pub path: PathBuf,
+    pub read: Box<ReadPart<'static>>,
+    /// Entries below this index are known to be committed.
+    pub committed: u64,
+}
+
+/// An open source, which stays locked.
+pub(super) enum OpenSource<D: Disk> {
+    Backup { disk: D, dir: PathBuf, manifest: Manifest, _lock: Option<D::Lock> },
+    Nodes(Vec<Arc<StoppedNode<D>>>),
+}
+
+pub(super) struct StoppedNode<D: Disk> {
+    disk: D,
+    dir: PathBuf,
+    wal: OfflineWal<D>,
+}
+
+impl<D: Disk> OpenSource<D> {
+    pub(super) fn open(disk: &D, source: &RestoreSource) -> Result<Self, BackupError> {
+        match source {
+            RestoreSource::Backup(dir) => Self::open_backup(disk, dir),
+            RestoreSource::Nodes(dirs) => Self::open_nodes(disk, dirs),
+        }
+    }
+
+    fn open_backup(disk: &D, dir: &Path) -> Result<Self, BackupError> {
+        let missing = || {
+            let path = dir.join(manifest::FILE);
+            BackupError::Refused(format!("{} is no complete backup: {} is missing", dir.display(), path.display()))
+        };
+        Manifest::read(disk, dir)?.ok_or_else(missing)?;
+        let lock = match lock_offline(disk, dir) {
+            // The directory may be read-only. Then no backup is being written to it, either.
+            Err(crate::error::OpenError::Io { .. }) => None,
+            locked => locked?,
+        };
+        let manifest = Manifest::read(disk, dir)?.ok_or_else(missing)?;
+        Ok(OpenSource::Backup { disk: disk.clone(), dir: dir.to_owned(), manifest, _lock: lock })
+    }
+
+    fn open_nodes(disk: &D, dirs: &[PathBuf]) -> Result<Self, BackupError> {
+        let mut nodes: Vec<Arc<StoppedNode<D>>> = Vec::new();
+        for dir in dirs {
+            let node = StoppedNode { disk: disk.clone(), dir: dir.clone(), wal: read_offline(disk, dir)? };
+            if let Some(first) = nodes.first().filter(|first| first.cluster() != node.cluster()) {
+                let (first, dir) = (first.dir.display(), dir.display());
+                return Err(BackupError::Refused(format!("{first} and {dir} belong to different clusters")));
+            }
+            nodes.push(Arc::new(node));
+        }
+        match nodes.is_empty() {
+            true => Err(BackupError::Refused("name at least one data directory".into())),
+            false => Ok(OpenSource::Nodes(nodes)),
+        }
+    }
+
+    pub(super) fn cluster(&self) -> ClusterId {
+        match self {
+            OpenSource::Backup { manifest, .. } => manifest.cluster,
+            OpenSource::Nodes(nodes) => nodes[0].cluster(),
+        }
+    }
+
+    /// The source has everything that was acknowledged before this time. `None`: there is no such promise.
+    pub(super) fn as_of(&self) -> Option<Timestamp> {
+        match self {
+            OpenSource::Backup { manifest, .. } => Some(manifest.as_of),
+            OpenSource::Nodes(_) => None,
+        }
+    }
+
+    /// Approximate size of the restored WAL in bytes.
+    pub(super) fn restored_bytes(&self) -> u64 {
+        match self {
+            OpenSource::Backup { manifest, .. } => {
+                let headers = |first: u64, next: u64| next.saturating_sub(first).saturating_mul(HEADER_LEN as u64);
+                let sizes = manifest.logs.iter().map(|file| file.bytes.saturating_add(headers(file.first, file.next)));
+                sizes.fold(0, u64::saturating_add)
+            }
+            OpenSource::Nodes(nodes) => nodes.iter().map(|node| node.wal_bytes()).max().unwrap_or(0),
+        }
+    }
+
+    /// The log of a partition. `None`: the source lacks it. `is_replica`: whether a node had a complete replica.
+    pub(super) fn log(&self, id: PartitionId, is_replica: impl Fn(NodeId) -> bool) -> Option<SourceLog> {
+        match self {
+            OpenSource::Backup { disk, dir, manifest, .. } => {
+                let file = manifest.logs.iter().find(|file| file.id() == id)?;
+                let mut reader = LogReader::new(disk, dir, file);
+                let path = dir.join(file.file_name());
+                Some(SourceLog { path, read: Box::new(move || reader.read()), committed: u64::MAX })
+            }
+            OpenSource::Nodes(nodes) => {
+                let replicas = nodes.iter().filter(|node| is_replica(node.wal.identity().node));
+                let replicas = replicas.filter_map(|node| Some((node, node.replica(id)?)));
+                // As in an election.
+                let (node, replica) = replicas.max_by_key(|(_, replica)| (replica.last, replica.committed))?;
+                Some(node.clone().log(replica))
+            }
+        }
+    }
+}
+
+impl<D: Disk> StoppedNode<D> {
+    fn cluster(&self) -> ClusterId {
+        self.wal.identity().cluster
+    }
+
+    fn wal_bytes(&self) -> u64 {
+        let dir = crate::wal::segment::wal_dir(&self.dir);
+        let len = |name: String| self.disk.open_read(&dir.join(name)).and_then(|file| file.len()).unwrap_or(0);
+        self.disk.list(&dir).unwrap_or_default().into_iter().map(len).sum()
+    }
+
+    /// `None`: the node never ran the partition, or has removed entries because its replica moved away.
+    fn replica(&self, id: PartitionId) -> Option<OfflinePartition> {
+        let found = self.wal.partitions().into_iter().find(|found| found.id == id)?;
+        (found.last >= found.last_before_reset).then_some(found)
+    }
+
+    fn log(self: Arc<Self>, replica: OfflinePartition) -> SourceLog {
+        let committed = replica.committed.max(replica.purged).map_or(0, |id| id.index + 1);
+        let path = self.dir.clone();
+        let mut reader = ReplicaReader { node: self, replica, base: None, base_offset: 0, next: 0 };
+        SourceLog { path, read: Box::new(move || reader.read().map_err(damaged(&reader.node.dir))), committed }
+    }
+}
+
+/// Reads the replica of a stopped node.
+struct ReplicaReader<D: Disk> {
+    node: Arc<StoppedNode<D>>,
+    replica: OfflinePartition,
+    /// The base, while it is being read.
+    base: Option<BaseImage>,
+    base_offset: u64,
+    next: u64,
+}
+
+impl<D: Disk> ReplicaReader<D> {
+    fn read(&mut self) -> Result<Option<LogPart>, String> {
+        let (StoppedNode { disk, dir, wal }, id) = (&*self.node, self.replica.id);
+        if let Some(purged) = self.replica.purged.take() {
+            let Identity { cluster, node, incarnation, .. } = *wal.identity();
+            self.base = Some(read_image_offline(disk, dir, Owner { cluster, node, incarnation }, id, purged.index)?);
+        }
+        self.base.take_if(|base| self.base_offset >= base.len());
+        if let Some(base) = &self.base {
+            let chunk = base.chunk(self.base_offset).map_err(|error| error.to_string())?;
+            self.base_offset += chunk.data.len() as u64;
+            return Ok(Some(LogPart::Base(chunk)));
+        }
+        let entries = wal.entries(id, self.next..u64::MAX, READ_BYTES).map_err(|error| error.to_string())?;
+        let Some(last) = entries.last() else { return Ok(None) };
+        self.next = last.id.index + 1;
+        Ok(Some(LogPart::Entries(entries)))
+    }
+}
+
+/// Computes the map from the log of `_cluster/0`, which is in `path`.
+pub(super) fn read_map(read: &mut ReadPart<'_>, path: &Path) -> Result<MapReplay, BackupError> {
+    let (mut chain, mut replay) = (LogChain::default(), MapReplay::default());
+    let unknown = |why: String| {
+        BackupError::Refused(format!("cannot read the cluster map in {}: {why}. Use a newer build", path.display()))
+    };
+    while let Some(part) = read()? {
+        if let Some(base) = chain.add(&part).map_err(damaged(path))? {
+            replay = MapReplay::from_base(&base).map_err(unknown)?;
+        }
+        if let LogPart::Entries(entries) = part {
+            entries.into_iter().try_for_each(|entry| replay.apply(entry)).map_err(unknown)?;
+        }
+    }
+    Ok(replay)
+}

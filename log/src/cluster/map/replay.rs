@@ -1,0 +1,49 @@
+//! Computes the map from the entries of `_cluster/0` outside of a running node, for tools.
+use super::{Map, cluster_events};
+use crate::{
+    batch::Batch,
+    partition::fold::{Fold, FoldOptions},
+    raft::{self, ApplyResult},
+    topic::NodeId,
+    wal::{EntryKind, WalEntry},
+};
+use corduroy_proto::v1 as pb;
+use prost::Message as _;
+
+/// The map after some entries. Errors say which one this build cannot read.
+#[derive(Debug, Default)]
+pub(crate) struct MapReplay {
+    fold: Fold,
+    pub map: Map,
+    /// The highest id in a membership. The map lacks first nodes that have never registered.
+    last_member: NodeId,
+}
+
+impl MapReplay {
+    /// Starts after a checkpoint.
+    pub(crate) fn from_base(base: &pb::PartitionSnapshot) -> Result<Self, String> {
+        let fold = Fold::restore(base, FoldOptions::default()).map_err(|error| error.to_string())?;
+        let state = pb::ClusterState::decode(base.machine.clone()).map_err(|error| error.to_string())?;
+        Ok(MapReplay { fold, map: state.into(), last_member: raft::last_member(&base.membership)? })
+    }
+
+    pub(crate) fn apply(&mut self, WalEntry { id, kind, payload, crc }: WalEntry) -> Result<(), String> {
+        match kind {
+            EntryKind::Blank => {}
+            EntryKind::Membership => self.last_member = self.last_member.max(raft::last_member(&payload)?),
+            EntryKind::Batch => {
+                let batch = Batch::from_verified(payload, crc).map_err(|error| error.to_string())?;
+                let ApplyResult { base, end, .. } = self.fold.apply(id, &batch);
+                if end > base {
+                    cluster_events(base, &batch)?.into_iter().for_each(|(offset, event)| self.map.apply(offset, event));
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// The highest id that a node has or had.
+    pub(crate) fn last_node(&self) -> NodeId {
+        self.map.nodes.keys().chain(self.map.removed.keys()).copied().fold(self.last_member, NodeId::max)
+    }
+}

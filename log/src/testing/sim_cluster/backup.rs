@@ -1,0 +1,105 @@
+//! Backups and restores of a simulated cluster.
+use super::{Inner, SimCluster};
+use crate::{
+    backup::{self, BackupError, BackupSource, BackupSummary, RestoreRequest, RestoreSource, RestoreSummary},
+    config::{Config, JoinedNode},
+    log::Log,
+    testing::{SimTasks, SimWorld, TaskError},
+    topic::{ClusterId, NodeId},
+};
+use corduroy_proto::v1::{ReadReplicaRequest, ReadReplicaResponse, read_replica_response::Part};
+use futures::future::BoxFuture;
+use openraft_rt::AsyncRuntime as _;
+use std::{
+    collections::BTreeMap,
+    path::Path,
+    sync::{
+        Arc, Mutex,
+        atomic::{AtomicUsize, Ordering},
+    },
+    time::Duration,
+};
+
+const RESTORED_CLUSTER: ClusterId = ClusterId([10; 16]);
+const RESTORED_DIR: &str = "/restored";
+/// Time for a request to reach its node. So the cluster changes while it is copied.
+const LATENCY: Duration = Duration::from_millis(20);
+/// Time limit for the answer of a node, which may be suspended.
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// Sends each request to another one of the running nodes.
+struct AnyNode {
+    cluster: SimCluster,
+    turn: AtomicUsize,
+}
+
+impl BackupSource for AnyNode {
+    fn read(&self, request: ReadReplicaRequest) -> BoxFuture<'_, Result<ReadReplicaResponse, BackupError>> {
+        Box::pin(async move {
+            SimTasks::sleep(LATENCY).await;
+            let (running, turn) = (self.cluster.running(), self.turn.fetch_add(1, Ordering::Relaxed));
+            let node = running.get(turn % running.len().max(1)).copied().unwrap_or_default();
+            let answer = self.cluster.on(node, async move |log: Log<SimWorld>| log.read_replica(request).await);
+            Ok(match SimTasks::timeout(ANSWER_TIMEOUT, answer).await {
+                Ok(Ok(response)) => response,
+                Ok(Err(TaskError::Panicked(message))) => panic!("{message}"),
+                _ => ReadReplicaResponse { node, part: Some(Part::Retry(format!("node {node} does not answer"))) },
+            })
+        })
+    }
+}
+
+impl SimCluster {
+    /// The directory in which [`SimCluster::back_up`] keeps its backup.
+    pub const BACKUP_DIR: &str = "/backup";
+    /// The data directory on each machine, unless the cluster was restored.
+    pub const DATA_DIR: &str = super::DIR;
+
+    /// Backs the cluster up on a machine that has no node, into [`SimCluster::BACKUP_DIR`].
+    ///
+    /// # Errors
+    /// Those of [`back_up`](backup::back_up); [`BackupError::Source`] if the machine dies.
+    pub async fn back_up(&self, machine: NodeId) -> Result<BackupSummary, BackupError> {
+        let (env, source) = (self.sim().restart(machine), AnyNode { cluster: self.clone(), turn: AtomicUsize::new(0) });
+        let copying = async move { backup::back_up(&source, &env, Path::new(Self::BACKUP_DIR), &mut |_| {}).await };
+        self.sim().spawn_on(machine, copying).await.unwrap_or_else(|error| Err(ended(error)))
+    }
+
+    /// Restores a new cluster from files of a machine, and kills the node there if it has one. The only node of the new
+    /// cluster is on that machine, and does not run yet. It has the settings of this cluster.
+    ///
+    /// # Errors
+    /// Those of [`restore`](backup::restore); [`BackupError::Source`] if the machine dies.
+    pub async fn restore(
+        &self,
+        machine: NodeId,
+        source: RestoreSource,
+        without: &[&str],
+    ) -> Result<(SimCluster, RestoreSummary), BackupError> {
+        self.forget(machine);
+        let env = self.sim().restart(machine);
+        let unknown = JoinedNode { id: 0, incarnation: [0; 16], nodes: Vec::new() };
+        let Config { limits, .. } = self.joined_config(machine, unknown);
+        let without = without.iter().map(|topic| (*topic).to_owned()).collect();
+        let request = RestoreRequest { source, dir: RESTORED_DIR.into(), cluster: RESTORED_CLUSTER, without, limits };
+        let restoring = async move { backup::restore(&request, &env, &mut |_| {}).await };
+        let summary = self.sim().spawn_on(machine, restoring).await.unwrap_or_else(|error| Err(ended(error)))?;
+        let inner = Inner {
+            sim: self.sim().clone(),
+            id: RESTORED_CLUSTER,
+            dir: RESTORED_DIR,
+            addresses: Vec::new(),
+            adjust: self.inner.adjust.clone(),
+            logs: Mutex::default(),
+            joined: Mutex::new(BTreeMap::from([(machine, summary.node.clone())])),
+        };
+        Ok((SimCluster { inner: Arc::new(inner) }, summary))
+    }
+}
+
+fn ended(error: TaskError) -> BackupError {
+    match error {
+        TaskError::Cancelled => BackupError::Source("the machine has died".into()),
+        TaskError::Panicked(message) => panic!("{message}"),
+    }
+}

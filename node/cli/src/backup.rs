@@ -1,0 +1,123 @@
+//! `corduroy backup`: copies a running cluster into a directory.
+use crate::{
+    block_on,
+    connect::AdminArgs,
+    exit::Failure,
+    output::{Format, Output, count, show_size},
+    records::rfc3339,
+};
+use bytesize::ByteSize;
+use corduroy_client::Admin;
+use corduroy_log::{
+    backup::{BackupError, BackupSource, BackupSummary, back_up},
+    world::Timestamp,
+};
+use corduroy_proto::v1::{ReadReplicaRequest, ReadReplicaResponse};
+use futures::future::BoxFuture;
+use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
+use prost::Message as _;
+use serde_json::json;
+use std::{
+    io::{self, IsTerminal as _},
+    path::PathBuf,
+    time::{Duration, Instant, UNIX_EPOCH},
+};
+
+/// Time between two lines of progress if standard error is no terminal.
+const LINE_INTERVAL: Duration = Duration::from_secs(10);
+
+/// Copy all topics of a running cluster into a directory.
+///
+/// The cluster continues to work. The backup has everything that was acknowledged before the time that is printed. If the directory has a backup
+/// already, it is verified, and only what is new is copied. An interrupted run leaves the earlier backup complete.
+///
+/// A backup follows its cluster: deleted topics and records leave it, too. Use several directories to keep older states. The files are not
+/// encrypted.
+#[derive(Debug, clap::Args)]
+#[command(after_help = "\
+Examples:
+  corduroy backup /mnt/backup
+  corduroy backup /mnt/backup --limit 50MB       at most 50 MB per second
+  corduroy restore --help                        how to use it
+
+JSON: {\"cluster\",\"asOf\",\"topics\",\"partitions\",\"bytes\",\"newBytes\"}.")]
+pub(super) struct Args {
+    /// Directory of the backup. Created if needed.
+    dir: PathBuf,
+    /// Maximum bytes per second, such as 50MB. Default: no limit.
+    #[arg(long, value_name = "SIZE", value_parser = parse_limit)]
+    limit: Option<u64>,
+    #[command(flatten)]
+    admin: AdminArgs,
+}
+
+fn parse_limit(text: &str) -> Result<u64, String> {
+    let size = text.parse::<ByteSize>().ok().filter(|size| size >= &ByteSize::mb(1));
+    size.map(|size| size.0).ok_or_else(|| "expected a size of at least 1MB, such as 50MB".into())
+}
+
+/// Reads a cluster through its admin ports.
+struct AdminSource {
+    admin: Admin,
+    /// Bytes per second.
+    limit: Option<u64>,
+}
+
+impl BackupSource for AdminSource {
+    fn read(&self, request: ReadReplicaRequest) -> BoxFuture<'_, Result<ReadReplicaResponse, BackupError>> {
+        Box::pin(async move {
+            let began = tokio::time::Instant::now();
+            let response = self.admin.read_replica(request).await.map_err(|error| BackupError::Source(error.into()))?;
+            if let Some(limit) = self.limit {
+                tokio::time::sleep_until(began + Duration::from_secs_f64(response.encoded_len() as f64 / limit as f64))
+                    .await;
+            }
+            Ok(response)
+        })
+    }
+}
+
+pub(super) fn run(args: &Args, format: Option<Format>) -> Result<(), Failure> {
+    block_on(args.admin.run(async |admin| {
+        let (source, env) = (AdminSource { admin, limit: args.limit }, corduroy_node::world::environment());
+        let BackupSummary { cluster, as_of, topics, partitions, bytes, new_bytes, damaged } =
+            back_up(&source, &env, &args.dir, &mut progress("copied")).await?;
+        for damage in damaged {
+            eprintln!("warning: {damage}. It was copied again; check the disk of the backup");
+        }
+        let (mut out, as_of) = (Output::new(), show_time(as_of));
+        match format.unwrap_or(Format::Text) {
+            Format::Json => out.json(&json!({
+                "cluster": cluster.to_string(), "asOf": as_of, "topics": topics, "partitions": partitions,
+                "bytes": bytes, "newBytes": new_bytes,
+            }))?,
+            Format::Text => out.line(&format!(
+                "{} has {}, {}, {} ({} new), as of {as_of}. Every log hash is verified",
+                args.dir.display(),
+                count(topics, "topic"),
+                count(partitions, "partition"),
+                show_size(bytes),
+                show_size(new_bytes),
+            ))?,
+        }
+        out.flush()
+    }))
+}
+
+pub(super) fn show_time(time: Timestamp) -> String {
+    rfc3339(UNIX_EPOCH + Duration::from_micros(time.0))
+}
+
+/// Counts bytes, and shows them on standard error: on a terminal in a line that changes, elsewhere now and then.
+pub(super) fn progress(verb: &'static str) -> impl FnMut(u64) + Send {
+    let style = ProgressStyle::with_template("{spinner} {decimal_bytes} {msg}, {decimal_bytes_per_sec}");
+    let bar = ProgressBar::new_spinner().with_style(style.expect("the template is well-formed"));
+    let (bar, mut printed) = (bar.with_message(verb).with_finish(ProgressFinish::AndClear), Instant::now());
+    move |bytes| {
+        bar.inc(bytes);
+        if printed.elapsed() >= LINE_INTERVAL && !io::stderr().is_terminal() {
+            printed = Instant::now();
+            eprintln!("{} {verb}", show_size(bar.position()));
+        }
+    }
+}

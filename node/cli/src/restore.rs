@@ -1,0 +1,124 @@
+//! `corduroy restore`: creates the first node of a new cluster from a backup, or from stopped nodes.
+use crate::{
+    backup::{progress, show_time},
+    block_on,
+    exit::Failure,
+    output::{Format, Output, count},
+    up::program_name,
+};
+use corduroy_log::{
+    backup::{RestoreRequest, RestoreSource, RestoreSummary, restore},
+    config::Limits,
+    topic::ClusterId,
+};
+use corduroy_tls::ClusterKey;
+use serde_json::json;
+use std::path::PathBuf;
+use uuid::Uuid;
+
+/// Create the first node of a new cluster from a backup, or from stopped nodes.
+///
+/// This writes a new data directory, and changes nothing else. Start a node with it, and let others join: they get their replicas by themselves.
+///
+/// The new cluster needs a new cluster key, so that no old node can reach it. All credentials must be created again. Records after the end of the
+/// backup are gone, and new ones get their offsets: clients that keep offsets outside of the cluster must check them.
+///
+/// If a majority of the disks is lost and there is no recent backup, restore from the data directories that are left, with --folder. Acknowledged
+/// records are lost if only the other nodes had them, and so is all that a service has written after it read them.
+#[derive(Debug, clap::Args)]
+#[command(
+    group = clap::ArgGroup::new("source").required(true),
+    group = clap::ArgGroup::new("security").required(true),
+    after_help = "\
+Examples:
+  corduroy cluster new new.key
+  corduroy restore /mnt/backup --data data --cluster-key new.key
+  corduroy restore --folder old-data --data data --cluster-key new.key --yes
+
+JSON: {\"oldCluster\",\"asOf\",\"cluster\",\"node\",\"topics\",\"partitions\",\"leftOut\"}. asOf is null with --folder. leftOut counts \
+entries that depend on something that the source lacks."
+)]
+pub(super) struct Args {
+    /// Directory that `corduroy backup` has written.
+    #[arg(group = "source")]
+    backup: Option<PathBuf>,
+    /// Data directory of a stopped node, instead of a backup. Repeat it for each one that is left.
+    #[arg(long, value_name = "DIR", group = "source")]
+    folder: Vec<PathBuf>,
+    /// New data directory. It must be empty or missing.
+    #[arg(long, value_name = "DIR")]
+    data: PathBuf,
+    /// Key file of the new cluster, which `corduroy cluster new` creates.
+    #[arg(long, value_name = "FILE", group = "security")]
+    cluster_key: Option<PathBuf>,
+    /// The new cluster runs without security, on this machine. It gets a random id.
+    #[arg(long, group = "security")]
+    insecure_dev: bool,
+    /// Topics to leave out.
+    #[arg(long, value_name = "TOPIC,...", value_delimiter = ',')]
+    without: Vec<String>,
+    /// Confirm that --folder may lose acknowledged records.
+    #[arg(long)]
+    yes: bool,
+}
+
+pub(super) fn run(args: &Args, format: Option<Format>) -> Result<(), Failure> {
+    let source = match &args.backup {
+        Some(backup) => RestoreSource::Backup(backup.clone()),
+        None if args.yes => RestoreSource::Nodes(args.folder.clone()),
+        None => {
+            return Err(Failure::refused(
+                "acknowledged records are lost if only the other nodes had them. If a majority of the disks works, start \
+                 their nodes instead. Otherwise confirm with --yes",
+            ));
+        }
+    };
+    let cluster = ClusterId(match &args.cluster_key {
+        Some(file) => ClusterKey::load(file).map_err(|error| Failure::usage(error.to_string()))?.cluster(),
+        None => Uuid::now_v7().into_bytes(),
+    });
+    let (dir, without) = (args.data.clone(), args.without.clone());
+    let request = RestoreRequest { source, dir, cluster, without, limits: Limits::default() };
+    block_on(async {
+        let restored = restore(&request, &corduroy_node::world::environment(), &mut progress("restored")).await?;
+        restored.warnings.iter().for_each(|warning| eprintln!("warning: {warning}"));
+        let mut out = Output::new();
+        match format.unwrap_or(Format::Text) {
+            Format::Json => out.json(&json!({
+                "oldCluster": restored.old_cluster.to_string(), "asOf": restored.as_of.map(show_time),
+                "cluster": cluster.to_string(), "node": restored.node.id, "topics": restored.topics,
+                "partitions": restored.partitions, "leftOut": restored.left_out,
+            }))?,
+            Format::Text => out.line(&describe(args, cluster, &restored))?,
+        }
+        out.flush()
+    })
+}
+
+/// What was restored, and how to start the new cluster.
+fn describe(args: &Args, cluster: ClusterId, restored: &RestoreSummary) -> String {
+    let RestoreSummary { old_cluster, as_of, node, topics, partitions, left_out, .. } = restored;
+    let (address, second, security) = match &args.cluster_key {
+        Some(key) => ("THIS_HOST:7100", " --address ITS_HOST:7100", format!("--cluster-key {}", key.display())),
+        None => ("127.0.0.1:7101", "", format!("--insecure-dev --cluster-id {cluster}")),
+    };
+    let lost = match as_of {
+        Some(time) => format!("Records after {} may be missing.", show_time(*time)),
+        None if *left_out == 0 => "Records that only other nodes had are missing.".into(),
+        None => format!(
+            "Records that only other nodes had are missing, and so are {left_out} later entries of services that had read them."
+        ),
+    };
+    let (program, data) = (program_name(), args.data.display());
+    format!(
+        "\
+restored {}, {} of cluster {old_cluster}. {lost}
+{data} is node {} of the new cluster {cluster}. Start it:
+  {program} node --join {address} --address {address} --data {data} {security}
+Then start two more, each with an empty directory:
+  {program} node --join {address}{second} --data DIR {security}",
+        count(*topics, "topic"),
+        count(*partitions, "partition"),
+        node.id,
+    )
+}

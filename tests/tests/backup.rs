@@ -1,0 +1,244 @@
+//! Backups and restores, in virtual time.
+use crate::retention::{
+    BY_SIZE, LISTENER, SECOND, TABLE, TOPIC, append, bounds, check_records, id_of, retaining, start, wait_until,
+};
+use corduroy_log::{
+    AccessGrant, CommandBatch, Log, MemberState, NewTopic,
+    backup::{BackupError, RestoreSource, RestoreSummary},
+    testing::{Corruption, Sim, SimCluster, SimTasks, SimWorld},
+    topic::{NodeId, Offset, PartitionId},
+};
+use openraft_rt::AsyncRuntime as _;
+use std::{
+    ops::Range,
+    path::{Path, PathBuf},
+};
+
+/// The machine with the backup.
+const VAULT: NodeId = 10;
+
+/// Restores the backup on its machine, and starts the new node.
+async fn restore(cluster: &SimCluster) -> (SimCluster, RestoreSummary) {
+    let restored = try_restore(cluster).await.unwrap();
+    restored.0.start().await;
+    restored
+}
+
+async fn try_restore(cluster: &SimCluster) -> Result<(SimCluster, RestoreSummary), BackupError> {
+    cluster.restore(VAULT, RestoreSource::Backup(SimCluster::BACKUP_DIR.into()), &[]).await
+}
+
+fn own_directory() -> RestoreSource {
+    RestoreSource::Nodes(vec![SimCluster::DATA_DIR.into()])
+}
+
+/// The largest file of the backup.
+fn largest_file(sim: &Sim) -> (PathBuf, u64) {
+    let image = sim.copy_disk(VAULT);
+    image.files().map(|(path, bytes)| (path.to_owned(), bytes.len() as u64)).max_by_key(|(_, len)| *len).unwrap()
+}
+
+/// Lets the listening service record that it has read these offsets.
+async fn listen(cluster: &SimCluster, source: PartitionId, read: Range<Offset>) {
+    let leader = cluster.await_leader(LISTENER, 0).await;
+    let write = async move |log: Log<SimWorld>| {
+        let partition = log.partition(LISTENER, 0).unwrap();
+        let mut writer = partition.command_writer(partition.await_leadership().await.unwrap()).await;
+        let batch = CommandBatch { sources: [(source, read)].into(), time: partition.log_time(), ..Default::default() };
+        writer.write(batch).await.unwrap().await.unwrap();
+    };
+    cluster.on(leader, write).await.unwrap();
+}
+
+fn listened(cluster: &SimCluster, node: NodeId, source: PartitionId) -> Offset {
+    cluster.log(node).unwrap().partition(LISTENER, 0).unwrap().source_offset(source)
+}
+
+#[test]
+fn restored_cluster_has_all_records_and_grows_to_three_nodes() {
+    let sim = Sim::seed(1);
+    sim.run(async {
+        // With five nodes, some requests reach one without a replica.
+        let cluster = start(&sim, 5, retaining(TABLE, BY_SIZE)).await;
+        let grant = AccessGrant { name: "ada".into(), token_hash: [1; 32], rules: Vec::new(), expires: None };
+        cluster.on(1, async |log| log.grant_access(grant).await).await.unwrap().unwrap();
+        append(&cluster, TABLE, 0..400).await;
+        sim.sleep(10 * SECOND).await;
+        let old_start = bounds(&cluster, cluster.await_leader(TABLE, 0).await, TABLE).start;
+        let backup = cluster.back_up(VAULT).await.unwrap();
+        assert!(old_start > 150 && backup.bytes < 1_400_000, "it has a base with a table: {old_start}, {backup:?}");
+        append(&cluster, TABLE, 400..410).await;
+
+        let (restored, summary) = restore(&cluster).await;
+        assert_eq!((summary.node.id, summary.topics, summary.left_out), (6, 1, 0));
+        assert_eq!(check_records(&restored, VAULT, TABLE, 400).await, old_start);
+        let log = restored.log(VAULT).unwrap();
+        assert_eq!(
+            (log.access_grants(), log.restored_end(id_of(&restored, TABLE), Default::default())),
+            (Vec::new(), Some(400))
+        );
+        assert_eq!((restored.join(11).await.unwrap(), restored.join(12).await.unwrap()), (7, 8));
+        wait_until(&sim, "there are three replicas", || log.topic(TABLE).unwrap().partitions[0].len() == 3).await;
+        assert!(
+            log.members()
+                .iter()
+                .map(|node| (node.address.id, node.state))
+                .eq((6..9).map(|id| (id, MemberState::Active)))
+        );
+        restored.power_cut(VAULT);
+        append(&restored, TABLE, 400..600).await;
+        restored.start().await;
+        for node in restored.nodes() {
+            assert!(check_records(&restored, node, TABLE, 600).await > old_start, "the retention works again");
+        }
+    });
+}
+
+#[test]
+fn later_backup_copies_only_new_entries_and_damaged_files() {
+    let sim = Sim::seed(2);
+    sim.run(async {
+        let cluster = start(&sim, 3, NewTopic::new(TOPIC, 1)).await;
+        cluster.create_topic(NewTopic::new("deleted", 2)).await.unwrap();
+        append(&cluster, TOPIC, 0..100).await;
+        assert_eq!(cluster.back_up(VAULT).await.unwrap().partitions, 3);
+        append(&cluster, TOPIC, 100..110).await;
+        cluster.on(1, async |log| log.delete_topic("deleted").await).await.unwrap().unwrap();
+        let second = cluster.back_up(VAULT).await.unwrap();
+        assert!((40_000..50_000).contains(&second.new_bytes) && second.partitions == 1, "{second:?}");
+        assert_eq!(
+            sim.copy_disk(VAULT).files().filter(|(path, _)| path.extension() == Some("log".as_ref())).count(),
+            2
+        );
+
+        let (path, len) = largest_file(&sim);
+        sim.corrupt_file(VAULT, &path, Corruption::FlipBit { offset: len - 9, bit: 0 }).unwrap();
+        let third = cluster.back_up(VAULT).await.unwrap();
+        assert!(third.new_bytes > 440_000 && third.damaged[0].contains(path.to_str().unwrap()), "{third:?}");
+        check_records(&restore(&cluster).await.0, VAULT, TOPIC, 110).await;
+    });
+}
+
+#[test]
+fn damaged_backup_is_refused_with_the_name_of_its_file() {
+    let sim = Sim::seed(3);
+    sim.run(async {
+        let cluster = start(&sim, 1, NewTopic::new(TOPIC, 1)).await;
+        let missing = try_restore(&cluster).await.unwrap_err().to_string();
+        assert!(missing.contains("is no complete backup"), "{missing}");
+        append(&cluster, TOPIC, 0..10).await;
+        cluster.back_up(VAULT).await.unwrap();
+        let (path, len) = largest_file(&sim);
+        sim.corrupt_file(VAULT, &path, Corruption::FlipBit { offset: len / 2, bit: 3 }).unwrap();
+        let refused = try_restore(&cluster).await.unwrap_err();
+        assert!(matches!(&refused, BackupError::Damaged { path: named, .. } if *named == path), "{refused}");
+        let again = try_restore(&cluster).await.unwrap_err().to_string();
+        assert!(again.contains("is not empty"), "{again}");
+    });
+}
+
+#[test]
+fn cluster_on_empty_disks_does_not_replace_the_backup() {
+    let sim = Sim::seed(7);
+    sim.run(async {
+        let cluster = start(&sim, 1, NewTopic::new(TOPIC, 1)).await;
+        append(&cluster, TOPIC, 0..10).await;
+        cluster.back_up(VAULT).await.unwrap();
+        cluster.wipe(1);
+        cluster.start().await;
+        let is_refused =
+            async || cluster.back_up(VAULT).await.is_err_and(|error| error.to_string().contains("empty disks"));
+        assert!(is_refused().await);
+        // Now no log hash can be compared.
+        let (map, flip) = (Path::new("/backup/0-0.1.log"), Corruption::FlipBit { offset: 20, bit: 0 });
+        sim.corrupt_file(VAULT, map, flip).unwrap();
+        assert!(is_refused().await);
+        sim.corrupt_file(VAULT, map, flip).unwrap();
+        check_records(&restore(&cluster).await.0, VAULT, TOPIC, 10).await;
+    });
+}
+
+/// The power fails at each operation of the disk in turn.
+#[test]
+fn interrupted_backup_leaves_a_complete_one() {
+    for operations in 1.. {
+        let sim = Sim::seed(operations);
+        let is_done = sim.run(async {
+            let cluster = start(&sim, 1, NewTopic::new(TOPIC, 1)).await;
+            append(&cluster, TOPIC, 0..3).await;
+            cluster.back_up(VAULT).await.unwrap();
+            append(&cluster, TOPIC, 3..6).await;
+            cluster.create_topic(NewTopic::new("later", 1)).await.unwrap();
+            let copying = cluster.clone();
+            let copying = SimTasks::spawn(async move { copying.back_up(VAULT).await.is_ok() });
+            sim.sleep(SECOND / 1000).await;
+            sim.power_cut_at(VAULT, operations);
+            let is_done = copying.await.unwrap();
+            sim.power_cut(VAULT);
+            let (restored, summary) = restore(&cluster).await;
+            assert!(summary.topics == 2 || !is_done);
+            check_records(&restored, VAULT, TOPIC, 3 * u64::from(summary.topics)).await;
+            is_done
+        });
+        if is_done {
+            return assert!(operations > 8, "only {operations} operations were interrupted");
+        }
+    }
+}
+
+/// F46. The source is copied before its listener, and both go on meanwhile.
+#[test]
+fn restored_service_has_not_read_beyond_the_end_of_its_source() {
+    let sim = Sim::seed(4);
+    sim.run(async {
+        let cluster = start(&sim, 3, NewTopic::new(TOPIC, 1)).await;
+        cluster.create_topic(NewTopic::new("other", 8)).await.unwrap();
+        cluster.create_topic(NewTopic::new(LISTENER, 1)).await.unwrap();
+        let (source, working) = (id_of(&cluster, TOPIC), cluster.clone());
+        let work = SimTasks::spawn(async move {
+            for offset in 0..40 {
+                append(&working, TOPIC, offset..offset + 1).await;
+                listen(&working, source, offset..offset + 1).await;
+            }
+        });
+        sim.sleep(SECOND).await;
+        let before = listened(&cluster, 1, source);
+        cluster.back_up(VAULT).await.unwrap();
+        work.await.unwrap();
+        let (restored, summary) = restore(&cluster).await;
+        let (read, end) = (listened(&restored, VAULT, source), bounds(&restored, VAULT, TOPIC).end);
+        assert!(0 < before && before <= read && read <= end, "{before} were read before, {read} of {end} now");
+        assert!(summary.left_out > 0, "the listener was not ahead");
+    });
+}
+
+#[test]
+fn directory_of_one_node_of_three_is_enough_to_go_on() {
+    let sim = Sim::seed(5);
+    sim.run(async {
+        let cluster = start(&sim, 3, retaining(TABLE, BY_SIZE)).await;
+        append(&cluster, TABLE, 0..400).await;
+        let leader = cluster.await_leader(TABLE, 0).await;
+        cluster.nodes().into_iter().for_each(|node| cluster.power_cut(node));
+        let (restored, summary) = cluster.restore(leader, own_directory(), &[]).await.unwrap();
+        assert_eq!((summary.node.id, summary.as_of), (4, None));
+        restored.start().await;
+        append(&restored, TABLE, 400..401).await;
+        assert!(check_records(&restored, leader, TABLE, 401).await > 150);
+    });
+}
+
+#[test]
+fn topic_without_a_replica_must_be_left_out() {
+    let sim = Sim::seed(6);
+    sim.run(async {
+        let cluster = start(&sim, 3, NewTopic::new(TOPIC, 1)).await;
+        cluster.create_topic(NewTopic { replication: Some(1), ..NewTopic::new("single", 3) }).await.unwrap();
+        sim.sleep(SECOND).await;
+        let refused = cluster.restore(1, own_directory(), &[]).await.unwrap_err().to_string();
+        assert!(refused.contains("missing: single (on nodes {2, 3})"), "{refused}");
+        let (restored, _) = cluster.restore(1, own_directory(), &["single"]).await.unwrap();
+        restored.start().await;
+        assert!(restored.log(1).unwrap().topics().iter().map(|topic| &topic.name).eq([TOPIC]));
+    });
+}
