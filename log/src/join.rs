@@ -13,7 +13,7 @@
 use crate::{
     config::{JoinedNode, NodeAddress},
     error::OpenError,
-    peer::{self, JoinFailure, PROTOCOL},
+    peer::{self, JoinFailure, PROTOCOL, PROTOCOL_MAX},
     topic::{ClusterId, Format},
     wal::{
         Identity,
@@ -116,7 +116,12 @@ pub async fn join<W: World>(
     let cluster_id = bytes::Bytes::from(request.cluster.0.to_vec());
     save(disk, dir, &JoiningNode { cluster_id: cluster_id.clone(), node: Some(node.clone()), nodes: Vec::new() })?;
 
-    let question = pb::JoinRequest { protocol: PROTOCOL, cluster_id: cluster_id.clone(), node: Some(node.clone()) };
+    let question = pb::JoinRequest {
+        protocol: PROTOCOL,
+        protocol_max: PROTOCOL_MAX,
+        cluster_id: cluster_id.clone(),
+        node: Some(node.clone()),
+    };
     let asking = ask_contacts::<W>(&env.net, &request.contacts, &question, &mut waiting);
     let answering = peer::answer_checks::<W>(incoming, node.incarnation.clone());
     let pb::Joined { node: id, nodes } = match W::select2(pin!(asking), pin!(answering)).await {

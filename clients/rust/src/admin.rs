@@ -92,6 +92,10 @@ pub struct NodeView {
     pub replaced_by: Option<u64>,
     /// Number of partitions that have a replica on this node.
     pub partitions: u32,
+    /// The latest event format that its build knows. The cluster uses the lowest one of all members. 0: unknown.
+    pub format: u32,
+    /// Version of its program. Empty if it does not answer.
+    pub version: String,
     /// Address for other nodes (`host:port`).
     pub peer: String,
     /// HTTP address (`host:port`).
@@ -451,6 +455,7 @@ pub(crate) fn merge(answers: &[v1::NodeStatusResponse]) -> ClusterStatus {
         if let Some(view) = nodes.get_mut(&answer.node) {
             view.pid = Some(answer.pid);
             view.ready = answer.ready;
+            view.version.clone_from(&answer.version);
             let failing = answer.checks.iter().filter(|check| !check.ok);
             view.disk = answer.disk.as_ref().map(|disk| DiskView {
                 space: disk.space.clone(),
@@ -481,6 +486,7 @@ fn node_view(node: &v1::Node) -> NodeView {
         state: node.state.clone(),
         replaced_by: node.replaced_by,
         partitions: node.partitions,
+        format: node.format,
         peer: node.peer.clone(),
         http: node.http.clone(),
         grpc: node.grpc.clone(),

@@ -6,7 +6,7 @@ use crate::{
     config::NodeAddress,
     error::LogError,
     partition::Consistency,
-    topic::NodeId,
+    topic::{Format, NodeId},
     world::World,
 };
 use corduroy_proto::v1::{NodeLeaves, NodeStays, cluster_event::Event};
@@ -21,6 +21,8 @@ pub struct Member {
     pub state: MemberState,
     /// Partitions that have a replica there.
     pub partitions: u32,
+    /// The latest event format that its build knows. [`Log::format`] waits for the lowest one.
+    pub format: Format,
 }
 
 /// Whether a node stays in the cluster.
@@ -76,7 +78,12 @@ impl<W: World> Log<W> {
                 Some(Departure::Leaving) => MemberState::Leaving,
                 Some(Departure::Replaced(successor)) => MemberState::Replaced { by: *successor },
             };
-            Member { state, partitions: map.partitions_on(address.id), address }
+            Member {
+                state,
+                partitions: map.partitions_on(address.id),
+                format: map.common_format([address.id]),
+                address,
+            }
         });
         members.collect()
     }

@@ -42,8 +42,11 @@ use std::{
     sync::{Arc, Mutex},
 };
 
-/// Version of the protocol between nodes.
+/// The oldest version of the protocol between nodes that this build speaks. Raise it only when no supported build
+/// needs it, because that ends rolling upgrades from those.
 pub(crate) const PROTOCOL: u32 = 1;
+/// The newest version. 2 adds the requests for backups and repairs, which nodes of version 1 answer as unknown.
+pub(crate) const PROTOCOL_MAX: u32 = 2;
 
 /// How many more frames a peer must confirm before that number is saved again. Saving it writes a frame, too, which the
 /// peer in turn remembers; with a small interval idle nodes would never stop writing.
@@ -129,6 +132,7 @@ impl<W: World> PeerDirectory<W> {
         let LocalIdentity { cluster, identity, run, joined } = &self.me;
         Handshake {
             protocol: PROTOCOL,
+            protocol_max: PROTOCOL_MAX,
             cluster_id: cluster.0.to_vec().into(),
             node: identity.node,
             incarnation: identity.incarnation.to_vec().into(),
@@ -245,6 +249,19 @@ pub(crate) fn refused(refusal: Refusal, detail: String) -> Refused {
     Refused { refusal: refusal.into(), detail, ..Refused::default() }
 }
 
+/// Refuses a caller that has no version of the protocol in common with this build.
+pub(super) fn check_protocol(caller: &str, oldest: u32, newest: u32) -> Result<(), Refused> {
+    let newest = newest.max(oldest);
+    if oldest <= PROTOCOL_MAX && PROTOCOL <= newest {
+        return Ok(());
+    }
+    let detail = format!(
+        "{caller} speaks protocol versions {oldest} to {newest}, and its peer {PROTOCOL} to {PROTOCOL_MAX}: upgrade \
+         through a build between them"
+    );
+    Err(refused(Refusal::WrongProtocol, detail))
+}
+
 /// Decides whether to accept a peer. Remembers new facts and returns them, to be written to disk before the peer is
 /// accepted.
 fn check_identity(
@@ -253,12 +270,8 @@ fn check_identity(
     known: &Mutex<BTreeMap<NodeId, PeerRecord>>,
     handshake: &Handshake,
 ) -> Result<Option<PeerIdentity>, Refused> {
-    let Handshake { protocol, ref cluster_id, node: from, ref incarnation, boot_epoch, confirmed, run, joined } =
-        *handshake;
-    if protocol != PROTOCOL {
-        let detail = format!("node {from} uses protocol version {protocol}, this node uses {PROTOCOL}");
-        return Err(refused(Refusal::WrongProtocol, detail));
-    }
+    let Handshake { ref cluster_id, node: from, ref incarnation, boot_epoch, confirmed, run, joined, .. } = *handshake;
+    check_protocol(&format!("node {from}"), handshake.protocol, handshake.protocol_max)?;
     if cluster_id[..] != me.cluster.0 {
         let id = <[u8; 16]>::try_from(&cluster_id[..]);
         let theirs = id.map_or_else(|_| format!("{:02x?}", &cluster_id[..]), |id| ClusterId(id).to_string());

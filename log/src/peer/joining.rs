@@ -2,7 +2,7 @@
 //!
 //! The newcomer has no id yet, so these connections have no handshake. Each has one question and one answer.
 use super::{
-    handshake::{PROTOCOL, PeerDirectory, refused},
+    handshake::{PeerDirectory, check_protocol, refused},
     link::{first_message, handshake_packet},
     server::ServerContext,
 };
@@ -110,11 +110,8 @@ async fn admit<W: World>(serving: &ServerContext<W>, request: JoinRequest) -> Re
 
 /// Checks what does not depend on the cluster map, and returns the node.
 fn check<W: World>(directory: &PeerDirectory<W>, request: JoinRequest) -> Result<NodeRegistered, Refused> {
-    let JoinRequest { protocol, cluster_id, node } = request;
-    if protocol != PROTOCOL {
-        let detail = format!("this node uses protocol version {protocol}, and the cluster uses {PROTOCOL}");
-        return Err(refused(Refusal::WrongProtocol, detail));
-    }
+    let JoinRequest { protocol, protocol_max, cluster_id, node } = request;
+    check_protocol("the new node", protocol, protocol_max)?;
     if cluster_id[..] != directory.cluster().0 {
         return Err(refused(Refusal::WrongCluster, "the member that was asked belongs to another cluster".into()));
     }

@@ -31,7 +31,7 @@ mod peers;
 mod server;
 mod session;
 
-pub(crate) use handshake::{PROTOCOL, PeerDirectory, refused};
+pub(crate) use handshake::{PROTOCOL, PROTOCOL_MAX, PeerDirectory, refused};
 pub(crate) use joining::{JoinFailure, answer_checks, ask_to_join, identify};
 pub(crate) use link::{PeerError, connect};
 pub(crate) use outbox::{Outbox, append_size};

@@ -10,7 +10,7 @@ use corduroy_log::CLUSTER_TOPIC;
 use corduroy_node::status::{Member, Move};
 use humantime::format_duration;
 use serde_json::{Value, json};
-use std::time::Duration;
+use std::{collections::BTreeSet, time::Duration};
 
 /// Show the members of the cluster and moving partitions, or remove a member.
 ///
@@ -24,7 +24,7 @@ Examples:
   corduroy status --wait                     wait until no partition moves
 
 JSON: {\"nodes\":[{\"id\",\"state\",\"replacedBy\",\"partitions\",\"peer\",\"http\",\"grpc\",\"pid\",\"ready\", \
-\"disk\":{\"space\",\"freeBytes\",\"totalBytes\"},\"leads\"}], \
+\"disk\":{\"space\",\"freeBytes\",\"totalBytes\"},\"leads\",\"version\",\"format\"}], \
 \"pendingMoves\", \"moves\":[{\"topic\",\"partition\",\"from\",\"to\",\"copied\",\"entries\",\"sinceMillis\",\"waitsFor\"}]}. \
 pid, replacedBy, disk and waitsFor may be null. state is active, leaving or replaced. from and to are the old and the new replicas. \
 copied counts the entries that the slowest new replica has.")]
@@ -96,6 +96,7 @@ fn to_json(cluster: &ClusterStatus) -> Value {
     let node = |node: &NodeView| {
         let mut member = json!(Member::from(node));
         member["leads"] = leads(cluster, node).into();
+        (member["version"], member["format"]) = (node.version.clone().into(), node.format.into());
         member
     };
     json!({
@@ -118,6 +119,9 @@ fn to_text(cluster: &ClusterStatus) -> String {
         ]
     });
     let mut text = table(&["node", "state", "partitions", "leads", "disk", "address"], nodes);
+    if let Some(upgrade) = describe_upgrade(cluster) {
+        text.push_str(&format!("\n\n{upgrade}"));
+    }
     if let Some(moving) = describe_moves(cluster) {
         text.push_str(&format!("\n\n{moving}"));
     }
@@ -126,6 +130,21 @@ fn to_text(cluster: &ClusterStatus) -> String {
         text.push_str(&format!(":\n{moves}"));
     }
     text
+}
+
+/// Which nodes run which version, and for which ones a new event format waits. `None`: all run the same build.
+fn describe_upgrade(cluster: &ClusterStatus) -> Option<String> {
+    let nodes = || cluster.nodes.iter().filter(|node| node.replaced_by.is_none());
+    let list = |is_listed: &dyn Fn(&NodeView) -> bool| {
+        nodes().filter(|node| is_listed(node)).map(|node| format!("node {}", node.id)).collect::<Vec<_>>().join(", ")
+    };
+    let versions: BTreeSet<&str> = nodes().map(|node| &*node.version).filter(|version| !version.is_empty()).collect();
+    let runs = |version: &&str| format!("version {version}: {}", list(&|node| node.version == *version));
+    let mut lines: Vec<String> = versions.iter().filter(|_| versions.len() > 1).map(runs).collect();
+    let latest = nodes().map(|node| node.format).max().unwrap_or_default();
+    let older = list(&|node| (1..latest).contains(&node.format));
+    lines.extend((!older.is_empty()).then(|| format!("event format {latest} waits for an upgrade of {older}")));
+    (!lines.is_empty()).then(|| lines.join("\n"))
 }
 
 /// How many partitions move, such as `4 partitions move`. `None`: none does.
@@ -245,13 +264,26 @@ order/1    3     5   0 %     12s, waits: node 5 does not answer";
     }
 
     #[test]
+    fn text_names_the_nodes_that_an_upgrade_waits_for() {
+        let mut cluster = cluster();
+        for (node, (version, format)) in
+            cluster.nodes.iter_mut().zip([("0.2.0", 2), ("0.1.0", 1), ("", 1), ("0.2.0", 2)])
+        {
+            (node.version, node.format) = (version.into(), format);
+        }
+        let expected =
+            "version 0.1.0: node 2\nversion 0.2.0: node 1, node 5\nevent format 2 waits for an upgrade of node 2";
+        assert!(to_text(&cluster).contains(expected), "{}", to_text(&cluster));
+    }
+
+    #[test]
     fn json_has_the_documented_fields() {
         let json = to_json(&cluster());
         assert_eq!(
             json["nodes"][2],
             json!({
                 "id": 3, "pid": null, "ready": false, "state": "replaced", "replacedBy": 5, "partitions": 9,
-                "leads": 0, "disk": null, "peer": "127.0.0.1:7103", "http": "", "grpc": "",
+                "leads": 0, "disk": null, "peer": "127.0.0.1:7103", "http": "", "grpc": "", "version": "", "format": 0,
             })
         );
         assert_eq!(

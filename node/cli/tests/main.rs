@@ -37,6 +37,7 @@ mod runtime;
 mod security;
 mod state_tables;
 mod streams;
+mod upgrade;
 mod views;
 mod void_before_hold;
 mod vouchers;

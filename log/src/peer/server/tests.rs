@@ -5,7 +5,7 @@ use crate::{
     calls::Calls,
     cluster::Members,
     config::{Config, DiskTimeouts, Limits, NodeAddress},
-    peer::{PROTOCOL, connect},
+    peer::{PROTOCOL, PROTOCOL_MAX, connect},
     record::NewRecord,
     refusals::WARNING_INTERVAL,
     testing::{Sim, SimWorld},
@@ -218,14 +218,14 @@ fn member_answers_a_join_check_and_admits_nobody_while_it_starts() {
         assert_eq!(check, Body::JoinCheck(JoinCheck { node: 1, ..JoinCheck::default() }));
         let refusal = async |protocol, cluster: u8, incarnation: &'static [u8]| {
             let node = Some(NodeRegistered { incarnation: incarnation.into(), ..NodeRegistered::default() });
-            let request = pb::JoinRequest { protocol, cluster_id: vec![cluster; 16].into(), node };
+            let request = pb::JoinRequest { protocol, protocol_max: 0, cluster_id: vec![cluster; 16].into(), node };
             match answer_to(&serving, Body::Join(request), None).await {
                 Body::Refused(refused) => refused.refusal(),
                 other => panic!("expected a refusal, got {other:?}"),
             }
         };
         assert_eq!(refusal(PROTOCOL, 1, &[5; 16]).await, pb::Refusal::Unavailable);
-        assert_eq!(refusal(PROTOCOL + 1, 1, &[5; 16]).await, pb::Refusal::WrongProtocol);
+        assert_eq!(refusal(PROTOCOL_MAX + 1, 1, &[5; 16]).await, pb::Refusal::WrongProtocol);
         assert_eq!(refusal(PROTOCOL, 2, &[5; 16]).await, pb::Refusal::WrongCluster);
         assert_eq!(refusal(PROTOCOL, 1, &[5; 15]).await, pb::Refusal::NotAdmitted);
     });

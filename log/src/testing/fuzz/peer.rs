@@ -49,7 +49,7 @@ pub fn peer(data: &[u8]) {
         _ => (0, Handshake::default()),
     };
     let valid = to == 1
-        && welcome.protocol == PROTOCOL
+        && (PROTOCOL..=crate::peer::PROTOCOL_MAX).contains(&welcome.protocol)
         && welcome.cluster_id[..] == CLUSTER.0
         && [2, 3].contains(&welcome.node)
         && welcome.incarnation.len() == 16;
@@ -131,6 +131,7 @@ pub fn peer(data: &[u8]) {
 fn first_message(input: &mut Unstructured<'_>) -> Body {
     let mut handshake = Handshake {
         protocol: PROTOCOL,
+        protocol_max: 0,
         cluster_id: CLUSTER.0.to_vec().into(),
         node: 2,
         incarnation: vec![5; 16].into(),
@@ -150,7 +151,12 @@ fn first_message(input: &mut Unstructured<'_>) -> Body {
         7 => {
             let protocol = number(input, 4) as u32;
             let node = NodeRegistered { incarnation: blob(input, 40).into(), ..NodeRegistered::default() };
-            return Body::Join(JoinRequest { protocol, cluster_id: handshake.cluster_id, node: Some(node) });
+            return Body::Join(JoinRequest {
+                protocol,
+                protocol_max: 0,
+                cluster_id: handshake.cluster_id,
+                node: Some(node),
+            });
         }
         8 => return Body::JoinCheck(JoinCheck { incarnation: blob(input, 40).into(), node: 0 }),
         _ => {}

@@ -87,6 +87,8 @@ pub struct NodeProcess {
     pub cluster_key: Option<PathBuf>,
     /// Program to start instead of `corduroy node`; see [`example`].
     pub program: Option<PathBuf>,
+    /// Another build of `corduroy` to start instead of the one under test.
+    pub build: Option<PathBuf>,
     /// Flags with which it joins a running cluster. `None`: it starts the cluster with the others.
     pub join: Option<Vec<String>>,
 }
@@ -97,7 +99,20 @@ impl NodeProcess {
         let (data, log) = (dir.join(format!("node-{id}")), dir.join(format!("node-{id}.log")));
         let (config, environment) = (config.to_owned(), Vec::new());
         let (log_start, child, cluster_key, program, join) = (0, None, None, None, None);
-        NodeProcess { id, ports, data, config, log, log_start, child, environment, cluster_key, program, join }
+        NodeProcess {
+            id,
+            ports,
+            data,
+            config,
+            log,
+            log_start,
+            child,
+            environment,
+            cluster_key,
+            program,
+            build: None,
+            join,
+        }
     }
 
     /// Starts the process, without waiting until it is ready.
@@ -110,7 +125,8 @@ impl NodeProcess {
         assert!(self.child.is_none(), "node {} is already running", self.id);
         let log: File = OpenOptions::new().create(true).append(true).open(&self.log).expect("a log file");
         self.log_start = log.metadata().expect("its size").len();
-        let (id, mut command) = (self.id.to_string(), self.program.as_ref().map_or_else(corduroy, clean_command));
+        let (id, mut command) =
+            (self.id.to_string(), self.program.as_ref().or(self.build.as_ref()).map_or_else(corduroy, clean_command));
         match &self.program {
             Some(_) => command.arg(&self.config).arg(&id).arg(&self.data),
             None => {

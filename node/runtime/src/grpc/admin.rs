@@ -366,13 +366,13 @@ fn wire_node(node: NodeAddress) -> v1::Node {
 }
 
 fn wire_member(member: Member) -> v1::Node {
-    let Member { address, state, partitions } = member;
+    let Member { address, state, partitions, format } = member;
     let (state, replaced_by) = match state {
         MemberState::Active => ("active", None),
         MemberState::Leaving => ("leaving", None),
         MemberState::Replaced { by } => ("replaced", Some(by)),
     };
-    v1::Node { state: state.to_owned(), replaced_by, partitions, ..wire_node(address) }
+    v1::Node { state: state.to_owned(), replaced_by, partitions, format: format.0, ..wire_node(address) }
 }
 
 fn wire_move(status: Move) -> v1::Move {
@@ -388,7 +388,12 @@ mod tests {
     #[test]
     fn replaced_member_is_reported_with_its_successor() {
         let address = NodeAddress::new(3, "c:7100");
-        let node = wire_member(Member { address, state: MemberState::Replaced { by: 5 }, partitions: 9 });
+        let node = wire_member(Member {
+            address,
+            state: MemberState::Replaced { by: 5 },
+            partitions: 9,
+            format: Default::default(),
+        });
         assert_eq!((&*node.state, node.replaced_by, node.partitions), ("replaced", Some(5), 9));
         assert_eq!((node.id, &*node.peer), (3, "c:7100"));
     }
