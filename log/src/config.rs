@@ -182,6 +182,8 @@ pub struct Limits {
     /// Bytes per second of old entries that this node sends to new replicas, for all partitions together. Entries that
     /// are appended during the copy do not count.
     pub move_bytes_per_second: u64,
+    /// Bytes per second that the scrub reads, at most.
+    pub scrub_bytes_per_second: u64,
     /// Read cache of each view. 0: this node keeps no views, so it cannot look up records by key or by time.
     pub view_cache_bytes: u64,
     /// A partition gets a checkpoint after at most this many bytes of batches.
@@ -211,6 +213,7 @@ impl Default for Limits {
             hot_tail_total_bytes: 256 << 20,
             index_cache_bytes: 32 << 20,
             move_bytes_per_second: 50 << 20,
+            scrub_bytes_per_second: 20 << 20,
             view_cache_bytes: 16 << 20,
             checkpoint_bytes: 256 << 20,
             partitions: 1024,
@@ -236,6 +239,8 @@ pub struct Timing {
     pub read_timeout: Duration,
     /// A partition that has changed gets a checkpoint after at most this time.
     pub checkpoint_interval: Duration,
+    /// The scrub reads and verifies all stored data once in this time.
+    pub scrub_interval: Duration,
     /// When a slow disk is treated as overdue, stuck and failed.
     pub disk: DiskTimeouts,
 }
@@ -273,6 +278,7 @@ impl Default for Timing {
             read_timeout: Duration::from_secs(5),
             disk: DiskTimeouts::default(),
             checkpoint_interval: Duration::from_secs(600),
+            scrub_interval: Duration::from_secs(7 * 86_400),
         }
     }
 }

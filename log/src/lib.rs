@@ -22,6 +22,7 @@
 //! - `cluster`: the cluster map, which is itself a partition, and what is derived from it. `access`: the tokens in it.
 //! - `join`: how a new node joins a running cluster.
 //! - `health`: reactions to slow and full disks, dead processes and wrong clocks.
+//! - `repair`: scrubs the disk, and repairs damaged entries from other nodes.
 //! - `refusals`: limits the warnings about refused connections.
 //! - [`backup`]: copies a running cluster into a directory, and restores a new cluster from it.
 //! - [`offline`]: reads the records of a node that is not running.
@@ -55,6 +56,7 @@ mod cluster;
 mod join;
 
 mod health;
+mod repair;
 
 mod refusals;
 

@@ -8,6 +8,7 @@ mod disks;
 mod failover;
 mod isolation;
 mod members;
+mod repair;
 mod retention;
 mod simulation;
 mod tidy;

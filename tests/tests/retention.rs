@@ -34,7 +34,7 @@ pub const BY_SIZE: Retention = Retention { bytes: Some(RETAINED), age: None };
 /// Bytes of the value of each record.
 const VALUE: usize = 4000;
 
-fn adjust(config: &mut Config) {
+pub fn adjust(config: &mut Config) {
     let limits = &mut config.limits;
     (limits.segment_bytes, limits.batch_bytes, limits.record_bytes) = (SEGMENT, SEGMENT / 2, SEGMENT / 4);
     (limits.reserve_bytes, limits.hot_tail_bytes) = (0, 8 << 10);
@@ -150,7 +150,7 @@ pub async fn check_records(cluster: &SimCluster, node: NodeId, topic: &'static s
     cluster.on(node, check).await.unwrap()
 }
 
-fn files(sim: &Sim, node: NodeId, extension: &str) -> Vec<PathBuf> {
+pub fn files(sim: &Sim, node: NodeId, extension: &str) -> Vec<PathBuf> {
     let image = sim.copy_disk(node);
     let paths = image.files().map(|(path, _)| path.to_owned());
     paths.filter(|path| path.extension().is_some_and(|found| found == extension)).collect()

@@ -16,11 +16,13 @@ use crate::{
     world::{Disk, Halt, World},
 };
 use corduroy_proto::v1::{FormatRaised, NodeRegistered, cluster_event::Event};
+use openraft_rt::Select2;
 use std::{
     collections::{BTreeMap, BTreeSet},
     convert::Infallible,
     io,
     path::PathBuf,
+    pin::pin,
     sync::{Arc, Mutex, MutexGuard},
     time::Duration,
 };
@@ -56,6 +58,8 @@ pub(crate) struct Controller<W: World> {
     format: Format,
     data: Mutex<DataDir<W>>,
     step: Mutex<&'static str>,
+    /// Partitions that cannot be opened until an entry is repaired, each with its name and the reason.
+    damaged: Mutex<BTreeMap<PartitionId, (String, String)>>,
     /// Locked while partitions are opened and closed, and while the cleaner works on the files of one.
     pub(super) files: tokio::sync::Mutex<()>,
 }
@@ -116,6 +120,7 @@ impl<W: World> Controller<W> {
             format: config.format,
             data: Mutex::new(data),
             step: Mutex::new("starting"),
+            damaged: Mutex::default(),
             files: tokio::sync::Mutex::default(),
         })
     }
@@ -128,6 +133,22 @@ impl<W: World> Controller<W> {
     fn set_step(&self, step: &'static str) {
         tracing::debug!(step, "controller");
         *self.step.lock().expect("copying does not panic") = step;
+    }
+
+    /// The partitions that wait for the repair of an entry, each with its name and the reason.
+    pub(crate) fn damaged(&self) -> MutexGuard<'_, BTreeMap<PartitionId, (String, String)>> {
+        self.damaged.lock().expect("bookkeeping does not panic")
+    }
+
+    /// Resolves when one of these partitions may open, because more than `resolved` damaged entries are resolved.
+    async fn repaired(&self, resolved: u64) {
+        loop {
+            let changed = self.host.wal.damage().changed();
+            if !self.damaged().is_empty() && self.host.wal.damage().resolved() > resolved {
+                return;
+            }
+            changed.await;
+        }
     }
 
     fn data(&self) -> MutexGuard<'_, DataDir<W>> {
@@ -166,10 +187,16 @@ impl<W: World> Controller<W> {
         self.announce_opened();
         drop(W::spawn(self.clone().register()));
         drop(W::spawn(self.clone().raise_format()));
-        let mut seen = None;
+        let (mut seen, mut resolved) = (None, 0);
         loop {
             let changed = self.map.wait(|map| (seen != Some(map.next)).then(|| self.view(map)));
-            let MapView { next, format, is_removed, plans } = changed.await;
+            let MapView { next, format, is_removed, plans } =
+                match W::select2(pin!(changed), pin!(self.repaired(resolved))).await {
+                    Select2::First(view) => view,
+                    Select2::Second(()) => self.view(&self.map.get()),
+                };
+            let resolved_before = std::mem::replace(&mut resolved, self.host.wal.damage().resolved());
+            self.damaged().retain(|id, _| plans.contains_key(id) && resolved == resolved_before);
             seen = Some(next);
             if is_removed {
                 return Err(Halt::removed(self.host.node));
@@ -240,10 +267,23 @@ impl<W: World> Controller<W> {
         }
         let mut opened = false;
         for (id, plan) in plans {
-            if self.hosted.partition(id).is_none() {
-                let machine = machines.make(&plan.topic, id);
-                self.open(id, plan, machine).await?;
-                opened = true;
+            if self.hosted.partition(id).is_none() && !self.damaged().contains_key(&id) {
+                let (name, machine) = (format!("{}/{}", plan.topic, id.partition()), machines.make(&plan.topic, id));
+                let (damage, resolved) = (self.host.wal.damage(), self.host.wal.damage().resolved());
+                match self.open(id, plan, machine).await {
+                    Ok(()) => opened = true,
+                    // Other nodes may have the same damage, so they cannot all halt (P5).
+                    Err(Halt::Corrupt(why)) if damage.has_payload_of(id) || damage.resolved() > resolved => {
+                        tracing::error!(
+                            partition = name,
+                            why,
+                            "a partition stays closed until another node has its damaged entry"
+                        );
+                        self.host.checkpoints.unwatch(id);
+                        self.damaged().insert(id, (name, why));
+                    }
+                    Err(halt) => return Err(halt),
+                }
             }
         }
         if opened {

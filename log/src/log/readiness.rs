@@ -63,6 +63,15 @@ impl<W: World> Log<W> {
             |view: ViewStatus| Readiness { name: format!("view {}", view.name), ok: true, detail: view.to_string() };
         checks.extend(self.views().into_iter().map(view));
         checks.extend(self.partitions().iter().map(|partition| check_partition(partition, self.node(), &connected)));
+        let closed = |(name, why): &(String, String)| Readiness {
+            name: name.clone(),
+            ok: false,
+            detail: format!("waits for a repair: {why}"),
+        };
+        checks.extend(self.inner.controller.damaged().values().map(closed));
+        // Everything else can still be read.
+        let damage = self.damage().unrepaired.into_iter().next();
+        checks.extend(damage.map(|detail| Readiness { name: "damage".into(), ok: true, detail }));
         checks
     }
 }

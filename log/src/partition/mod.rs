@@ -137,7 +137,8 @@ impl<W: World> Partition<W> {
     /// may have been closed on this node before, even by the same process.
     ///
     /// # Errors
-    /// The reason for which the node must halt. Opening the WAL reads little of the log, so damage in other places is found here.
+    /// The reason for which the node must halt, unless the WAL waits for the repair of an entry. Opening the WAL reads little of the log, so
+    /// damage in other places is found here.
     pub(crate) async fn open(
         host: Arc<NodeContext<W>>,
         id: PartitionId,

@@ -361,7 +361,19 @@ impl<W: World> Core<W> {
         }
         let core = self.clone();
         let read = <W::Tasks as AsyncRuntime>::spawn_blocking(move || core.read_entries(at, bytes)).await;
-        read.unwrap_or_else(|error| Err(LogError::Stopped(format!("{}: {error}", self.name()))))
+        match read.unwrap_or_else(|error| Err(LogError::Stopped(format!("{}: {error}", self.name())))) {
+            Err(LogError::Unavailable(_)) if self.host.wal.damage().was_found() => {
+                Box::pin(self.read_after_repair(at, bytes)).await
+            }
+            read => read,
+        }
+    }
+
+    /// Repeats a failed read, when the entries that it needs are repaired.
+    async fn read_after_repair(&self, at: LogPosition, bytes: u64) -> Result<Vec<AppliedEntry>, LogError> {
+        let upto = self.applied.next_index();
+        self.log.read_in_background(at.index..upto, bytes).await.map_err(|error| self.damaged(error.to_string()))?;
+        self.read_range(at, upto, bytes)
     }
 
     /// Reads applied entries from `at` on, at least one; there must be one at `at`. May block on a disk.

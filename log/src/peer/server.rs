@@ -14,6 +14,7 @@ use crate::{
     partition::Partition,
     raft::{self, TypeConfig},
     refusals::{RefusalCounter, RefusedConnections},
+    repair::read_payload,
     topic::{NodeId, PartitionId},
     wal::Space,
     world::{Connection, InstantOf, Timestamp, World},
@@ -464,6 +465,15 @@ async fn answer<W: World>(serving: Arc<ServerContext<W>>, request: PeerRequest, 
             Ok(answer) => peer_response::Body::Answer(answer),
             Err(why) => peer_response::Body::Unavailable(why),
         },
+        Some(peer_request::Body::Payload(id)) => {
+            let read = match serving.controller.get() {
+                Some(controller) => {
+                    Box::pin(read_payload(&controller.host.wal, partition, raft::log_id_from_wire(&id))).await
+                }
+                None => Err("this node is starting".into()),
+            };
+            read.map_or_else(peer_response::Body::Unavailable, peer_response::Body::Payload)
+        }
         // The sender may not know this node's condition yet.
         Some(peer_request::Body::Transfer(transfer))
             if transfer.to == serving.directory.me() && !serving.vitals.trusts_clock() =>
@@ -532,7 +542,7 @@ async fn handle_request<W: World>(
             let offset = partition.listener_offset(&topic, PartitionId(source))?;
             Ok(peer_response::Body::SourceOffset(pb::SourceOffsetResponse { offset }))
         }
-        peer_request::Body::Call(_) => unreachable!("calls are handled before"),
+        peer_request::Body::Call(_) | peer_request::Body::Payload(_) => unreachable!("these are handled before"),
         peer_request::Body::Append(append) => Ok(peer_response::Body::Append(partition.answer_append(append).await)),
     }
 }

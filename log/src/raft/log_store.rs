@@ -49,14 +49,35 @@ impl<W: World> LogStore<W> {
         entries.into_iter().map(|entry| entry_from_wal::<W>(entry).map_err(unusable::<W>)).collect()
     }
 
-    /// As [`LogStore::read`], but entries that are not in memory are read on a blocking thread. A new replica gets the
-    /// log from its first entry, and its leader has heartbeats to send meanwhile.
-    async fn read_in_background(&self, range: Range<u64>, max_bytes: u64) -> io::Result<Vec<EntryOf<TypeConfig<W>>>> {
-        if self.wal.is_in_memory(range.start) {
-            return self.read(range, max_bytes);
+    /// As [`LogStore::read`], but waits for the repair of damaged entries.
+    pub(super) async fn read_repaired(
+        &self,
+        range: Range<u64>,
+        max_bytes: u64,
+    ) -> io::Result<Vec<EntryOf<TypeConfig<W>>>> {
+        loop {
+            match self.read(range.clone(), max_bytes) {
+                Err(error) => self.wal.await_repair(error).await?,
+                entries => return entries,
+            }
         }
-        let store = self.clone();
-        <W::Tasks as AsyncRuntime>::spawn_blocking(move || store.read(range, max_bytes)).await?
+    }
+
+    /// As [`LogStore::read_repaired`], but entries that are not in memory are read on a blocking thread. A new replica gets
+    /// the log from its first entry, and its leader has heartbeats to send meanwhile.
+    pub(crate) async fn read_in_background(
+        &self,
+        range: Range<u64>,
+        max_bytes: u64,
+    ) -> io::Result<Vec<EntryOf<TypeConfig<W>>>> {
+        while !self.wal.is_in_memory(range.start) {
+            let (store, range) = (self.clone(), range.clone());
+            match <W::Tasks as AsyncRuntime>::spawn_blocking(move || store.read(range, max_bytes)).await? {
+                Err(error) => self.wal.await_repair(error).await?,
+                entries => return entries,
+            }
+        }
+        self.read_repaired(range, max_bytes).await
     }
 
     /// The index after the last entry known to be committed.
@@ -115,7 +136,7 @@ impl<W: World> RaftLogReader<TypeConfig<W>> for LogStore<W> {
     where
         RB: RangeBounds<u64> + Clone + Debug + Send,
     {
-        self.read(self.clamp(&range), u64::MAX)
+        self.read_repaired(self.clamp(&range), u64::MAX).await
     }
 
     async fn limited_get_log_entries(
@@ -142,7 +163,7 @@ impl<W: World> RaftLogReader<TypeConfig<W>> for LogStore<W> {
             if rest.is_empty() {
                 return Ok(None);
             }
-            buffered = store.read(rest.clone(), READ_BYTES)?.into_iter();
+            buffered = store.read_repaired(rest.clone(), READ_BYTES).await?.into_iter();
             rest.start += buffered.len() as u64;
             Ok(buffered.next().map(|entry| (entry, (store, rest, buffered))))
         }))

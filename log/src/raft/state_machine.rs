@@ -75,7 +75,7 @@ impl<W: World> StateMachine<W> {
     async fn read(&self, range: Range<u64>, mut take: impl FnMut(EntryOf<TypeConfig<W>>)) -> io::Result<()> {
         let mut next = range.start;
         while next < range.end {
-            let entries = self.log.read(next..range.end, READ_BYTES)?;
+            let entries = self.log.read_repaired(next..range.end, READ_BYTES).await?;
             if entries.first().is_none_or(|first| first.log_id.index() != next) {
                 return Err(invalid(format!("entry {next} is not in the log")));
             }

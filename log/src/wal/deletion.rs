@@ -42,6 +42,7 @@ impl<W: World> Writer<W> {
         disk_timer.stop();
         let deleted: Vec<u64> = gaps.iter().flat_map(|gap| gap.first..=gap.last).collect();
         tracing::debug!(?deleted, "deleting segments");
+        *shared.manifest() = self.manifest.get().clone();
         shared.stats.lock().expect("nothing panics while it holds the statistics").deleted_segments +=
             deleted.len() as u64;
         supply.remove_later(segments, deleted);

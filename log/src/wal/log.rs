@@ -11,6 +11,7 @@ use crate::{
     topic::{LogId, PartitionId, Vote},
     world::World,
 };
+use futures::future::BoxFuture;
 use std::{fmt, future::Future, io, ops::Range, sync::Arc};
 use tokio::sync::oneshot;
 
@@ -225,10 +226,17 @@ impl<W: World> PartitionLog<W> {
     /// Reads the entries in `range` that are in the log, in order: at least one if there is any, and at most about
     /// `max_bytes` of payload. Recent entries come from memory. Others are read from disk and verified.
     pub fn entries(&self, range: Range<u64>, max_bytes: u64) -> io::Result<Vec<WalEntry>> {
-        Self::read_again_if_deleted(|| {
+        let read = Self::read_again_if_deleted(|| {
             let located = self.core.lock().locate(range.clone(), max_bytes);
             self.reader().entries(located, max_bytes)
-        })
+        });
+        read.inspect_err(|error| self.wal.damage().report(error))
+    }
+
+    /// Waits until the damage that a read has failed with is repaired, for a few seconds. Otherwise returns the error.
+    pub(crate) fn await_repair(&self, error: io::Error) -> BoxFuture<'_, io::Result<()>> {
+        // Boxed, because it is rare.
+        Box::pin(self.wal.await_repair(error))
     }
 
     /// Repeats a read whose entries were removed, and their segment deleted, after it had located them.
@@ -250,6 +258,7 @@ impl<W: World> PartitionLog<W> {
             };
             at.map(|at| self.reader().hash(at, index)).transpose()
         })
+        .inspect_err(|error| self.wal.damage().report(error))
     }
 
     /// Resolves when all earlier appends to this log are durable on this node.
@@ -260,7 +269,7 @@ impl<W: World> PartitionLog<W> {
     }
 
     fn hash_at(&self, state: &State, index: u64) -> io::Result<LogHash> {
-        self.reader().hash(state.hash_at(index), index)
+        self.reader().hash(state.hash_at(index), index).inspect_err(|error| self.wal.damage().report(error))
     }
 
     fn reader(&self) -> Reader<'_, W::Disk> {

@@ -28,7 +28,7 @@
 //! of a partition run in the order of its calls.
 //! **Invariant** (R4): operations on a partition reach the disk in the order of the calls. A vote is on disk before any
 //! entry that is appended after it.
-//! **Invariant** (R6, R13): synced bytes never change. A conflict in a Raft log is resolved by a truncation frame. A
+//! **Invariant** (R6, R13): synced bytes never change, but a damaged payload is written again as it was (`damage`). A conflict in a Raft log is resolved by a truncation frame. A
 //! file is cut only in recovery, only after its last valid batch, and is never appended to afterwards.
 //! **Invariant** (R9): only unacknowledged data is ever cut. If durable data is damaged, the WAL does not open and
 //! leaves every byte as it is.
@@ -38,7 +38,7 @@
 //! **Invariant** (R14): a segment is deleted only when none of its entries is in a log any more. Votes need no segment,
 //! because every footer repeats them.
 //!
-//! Not implemented yet: scrubbing, and repair from peers. `docs/disk-format.md` describes the files.
+//! `docs/disk-format.md` describes the files.
 
 mod identity;
 
@@ -92,13 +92,20 @@ pub(crate) mod repair;
 
 pub(crate) mod read;
 
+mod damage;
+
+mod scrub;
+
 mod offline;
 
+pub use damage::DamageReport;
+pub(crate) use damage::DamagedPayload;
 pub use frame::LogHash;
 pub(crate) use frame::log_hash;
 pub use identity::Identity;
 pub use log::PartitionLog;
 pub use offline::{OfflinePartition, OfflineWal, lock_offline, read_offline};
+pub(crate) use scrub::ScrubPosition;
 pub use space::Space;
 pub use supply::{DiskSpace, SupplyOptions};
 
@@ -284,6 +291,8 @@ impl<W: World> Wal<W> {
             hot,
             peers: Mutex::new(recovered.replay.peers),
             stats: Mutex::new(stats),
+            manifest: Mutex::new(ready.manifest.get().clone()),
+            damage: Default::default(),
             room: AtomicU64::new(0),
             lock: Mutex::default(),
         });

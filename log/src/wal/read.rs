@@ -1,6 +1,6 @@
 //! Reads entries from segments, and verifies them every time.
 use super::{
-    EntryKind, WalEntry,
+    DamagedPayload, EntryKind, WalEntry,
     footer::decode_table,
     frame::{HEADER_LEN, Header, Kind, LogHash, frame_len},
     index::{EntryLocation, Extent, FrameLocation, Slot, Table, TableBlock, TableSource},
@@ -169,7 +169,10 @@ impl<D: Disk> Reader<'_, D> {
         }
         let payload = frame.slice(HEADER_LEN..HEADER_LEN + header.len as usize);
         if crc32c::crc32c(&payload) != header.crc {
-            return Err(self.damaged(location, format!("the checksum of the payload of entry {id} does not match")));
+            let what = self.damaged(location, format!("the checksum of the payload of entry {id} does not match"));
+            let damaged =
+                DamagedPayload { partition: self.partition, id, crc: header.crc, location, what: what.to_string() };
+            return Err(io::Error::new(io::ErrorKind::InvalidData, damaged));
         }
         Ok(WalEntry { id, kind, payload, crc: header.crc })
     }

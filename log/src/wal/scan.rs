@@ -239,7 +239,7 @@ impl<'a, F: DiskFile> Scan<'a, F> {
     }
 
     /// Reads the frame at `offset`, which must have the sequence number `sequence`.
-    fn frame(&mut self, offset: u64, sequence: u64) -> Result<ScannedFrame, ScanError> {
+    pub(super) fn frame(&mut self, offset: u64, sequence: u64) -> Result<ScannedFrame, ScanError> {
         let (header, header_bytes) = self.header(offset, sequence)?;
         let Some(rest) = self.bytes(offset + HEADER_LEN as u64, header.frame_len() - HEADER_LEN as u64)? else {
             return Err(damage(offset, format!("the file ends inside frame {sequence}")));
@@ -257,7 +257,7 @@ impl<'a, F: DiskFile> Scan<'a, F> {
     }
 
     /// Reads the header of the frame at `offset`, which must have the sequence number `sequence`.
-    fn header(&mut self, offset: u64, sequence: u64) -> Result<(Header, [u8; HEADER_LEN]), ScanError> {
+    pub(super) fn header(&mut self, offset: u64, sequence: u64) -> Result<(Header, [u8; HEADER_LEN]), ScanError> {
         let origin = self.origin;
         let Some(bytes) = self.bytes(offset, HEADER_LEN as u64)? else {
             return Err(damage(offset, "the file ends where a frame header should be"));

@@ -12,10 +12,11 @@
 use super::{
     PeerIdentity, WalStats,
     batch::{BATCH_HEADER_LEN, Change, EncodedBatch, Frame, Op, Tail},
+    damage::DamageList,
     disk_timer::DiskTimer,
     fair_queue::FairQueue,
     index::{Slot, TableCache},
-    manifest::ManifestStore,
+    manifest::{Manifest, ManifestStore},
     memory::{Core, HotBudget},
     payload::{Mark, Position},
     queue::{Queue, TakeResult, Urgency},
@@ -52,6 +53,9 @@ pub(crate) struct Shared<D: Disk> {
     pub hot: HotBudget,
     pub peers: Mutex<BTreeMap<NodeId, PeerIdentity>>,
     pub stats: Mutex<WalStats>,
+    /// The manifest as of the last deletion, for the scrub.
+    pub manifest: Mutex<Manifest>,
+    pub damage: DamageList,
     /// Bytes left for entries in the current segment.
     pub room: AtomicU64,
     /// Lock of the data directory, released when the writer and the supplier have ended.
@@ -59,6 +63,10 @@ pub(crate) struct Shared<D: Disk> {
 }
 
 impl<D: Disk> Shared<D> {
+    pub(crate) fn manifest(&self) -> MutexGuard<'_, Manifest> {
+        self.manifest.lock().expect("nothing panics while it holds the manifest")
+    }
+
     pub(crate) fn partitions(&self) -> MutexGuard<'_, BTreeMap<PartitionId, Arc<Core>>> {
         self.partitions.lock().expect("nothing panics while it holds the partitions")
     }

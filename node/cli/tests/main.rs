@@ -32,6 +32,7 @@ mod overload;
 mod power_cut;
 mod random_requests;
 mod refusals;
+mod repair;
 mod retention;
 mod runtime;
 mod security;

@@ -261,6 +261,15 @@ fn find_unopened(run: &Run, node: NodeId) -> Option<String> {
     let log = run.cluster.log(node)?;
     all_partitions(run).into_iter().find_map(|(name, _, partition)| match log.partition(&name, partition) {
         Ok(_) | Err(LogError::NotHosted { .. }) => None,
+        // No other node has its damaged entry, which was never committed or is purged there.
+        Err(_)
+            if log
+                .readiness()
+                .iter()
+                .any(|check| check.name == format!("{name}/{partition}") && check.detail.contains("/data/wal/")) =>
+        {
+            None
+        }
         Err(error) => Some(format!("node {node}: {error}")),
     })
 }

@@ -165,7 +165,7 @@ impl Settings {
     /// Applies the settings to the configuration of a node.
     pub(super) fn apply(&self, config: &mut Config) {
         config.limits = self.limits.clone();
-        config.timing = self.timing.clone();
+        config.timing = Timing { scrub_interval: Duration::from_secs(30), ..self.timing.clone() };
     }
 }
 

@@ -123,11 +123,13 @@ pub enum Event {
     BackedUp,
     /// Backups that were restored, and compared with the final logs.
     BackupRestored,
+    /// Damaged entries that were fetched from other nodes.
+    Repaired,
 }
 
 impl Event {
     /// All events.
-    pub const ALL: [Event; 40] = [
+    pub const ALL: [Event; 41] = [
         Event::Acknowledged,
         Event::Refused,
         Event::Unknown,
@@ -168,6 +170,7 @@ impl Event {
         Event::Installed,
         Event::BackedUp,
         Event::BackupRestored,
+        Event::Repaired,
     ];
 
     /// Changes of the members. Only some runs have them.
@@ -178,6 +181,7 @@ impl Event {
     fn needed_runs(self) -> Option<u64> {
         match self {
             Event::Deposed => None,
+            Event::Repaired => Some(10 * MANY),
             event if Event::CHANGES.contains(&event) => Some(10 * MANY),
             _ => Some(MANY),
         }

@@ -46,6 +46,8 @@ struct ObservedNode {
     bytes: u64,
     /// Segments deleted until then.
     deleted: u64,
+    /// Entries repaired until then.
+    repaired: u64,
     replicas: Vec<(Probe, Replica)>,
 }
 
@@ -142,6 +144,8 @@ impl Watch {
         let before = self.nodes.remove(&node).filter(|watched| watched.boot_epoch == boot_epoch);
         let (segment, bytes) = before.as_ref().map_or((stats.segment, 0), |watched| (watched.segment, watched.bytes));
         let deleted = before.as_ref().map_or(0, |watched| watched.deleted);
+        let (repaired_before, repaired) =
+            (before.as_ref().map_or(0, |watched| watched.repaired), log.damage().repaired);
         // A replica that has moved away and back begins again.
         let is_open = |(probe, _): &&(Probe, Replica)| !probe.is_closed();
         let mut known: BTreeMap<PartitionId, Replica> = before
@@ -152,6 +156,7 @@ impl Watch {
         let mut state = self.run.state();
         state.tally.note(Event::Rotation, stats.segment - segment);
         state.tally.note(Event::Deleted, stats.deleted_segments - deleted);
+        state.tally.note(Event::Repaired, repaired - repaired_before);
         let much = 2 * self.run.settings.limits.segment_bytes;
         if bytes <= much && stats.bytes > much {
             state.tally.note(Event::Outgrown, 1);
@@ -171,7 +176,7 @@ impl Watch {
         }
         drop(state);
         let (segment, bytes, deleted) = (stats.segment, stats.bytes, stats.deleted_segments);
-        self.nodes.insert(node, ObservedNode { boot_epoch, segment, bytes, deleted, replicas });
+        self.nodes.insert(node, ObservedNode { boot_epoch, segment, bytes, deleted, repaired, replicas });
     }
 
     fn check_replica(&mut self, log: &Log<SimWorld>, probe: &Probe, replica: &mut Replica) -> CheckResult {

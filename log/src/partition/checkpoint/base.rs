@@ -162,6 +162,15 @@ impl<W: World> Checkpoints<W> {
         .await
     }
 
+    /// Reads the base of a log, if it has one. Returns the reason to halt if it is damaged.
+    pub(crate) async fn verify_base(&self, partition: PartitionId) -> io::Result<Option<Halt>> {
+        self.run(move |store| {
+            let Some(index) = store.base(partition) else { return Ok(None) };
+            store.verify(partition, index).err().map(|error| lost_base(store, partition, index, error)).transpose()
+        })
+        .await
+    }
+
     /// Adds a chunk to the snapshot that is being received. After the last one, returns the snapshot, which is verified and on disk. Its
     /// files stay until [`Checkpoints::end_transfer`].
     pub(crate) async fn receive(

@@ -2,8 +2,7 @@ use super::*;
 use crate::{
     log::NewTopic,
     record::NewRecord,
-    testing::{Corruption, Probe, SimCluster, TaskError},
-    world::Halt,
+    testing::{Probe, SimCluster, TaskError},
 };
 use corduroy_proto::v1::{Packet, PeerMessage, Refusal, Refused, peer_message::Body};
 use std::sync::{
@@ -102,41 +101,5 @@ fn refusal_by_unknown_node_does_not_halt_node() {
             cluster.restart(node).await.expect("its data directory is intact");
         }
         cluster.ready().await;
-    });
-}
-
-/// A start reads only the footers of old segments. Corruption in such a segment is found when a partition is applied
-/// from it.
-#[test]
-fn corrupt_segment_halts_node_when_partition_opens() {
-    let sim = Sim::seed(3);
-    sim.run(async {
-        let cluster = SimCluster::with_config(&sim, 3, |config| {
-            config.limits.segment_bytes = 16 << 10;
-            config.limits.batch_bytes = 8 << 10;
-            config.limits.record_bytes = 4 << 10;
-            config.limits.hot_tail_bytes = 1;
-            // No checkpoints, so that the whole log is applied.
-            config.timing.checkpoint_interval = Duration::from_secs(600);
-        });
-        cluster.start().await;
-        cluster.create_topic(topic()).await.unwrap();
-        for _ in 0..12 {
-            cluster.append("order", 0, vec![NewRecord::new(vec![b'x'; 3 << 10])]).await.unwrap();
-        }
-        sim.sleep(Duration::from_millis(100)).await;
-        cluster.kill(1);
-        let image = sim.copy_disk(1);
-        assert!(image.files().all(|(path, _)| path.extension().is_none_or(|extension| extension != "ckpt")));
-        let first = image.files().find(|(_, bytes)| bytes.windows(64).any(|window| window == [b'x'; 64]));
-        let (path, bytes) = first.expect("a segment has the records");
-        let payload = bytes.windows(64).position(|window| window == [b'x'; 64]).expect("just found") as u64;
-        sim.corrupt_file(1, path, Corruption::FlipBit { offset: payload, bit: 0 }).unwrap();
-
-        cluster.restart(1).await.expect("the data that a start reads first is intact");
-        sim.sleep(Duration::from_secs(10)).await;
-        let halt = sim.halted(1).expect("corruption halts the node");
-        assert!(matches!(&halt, Halt::Corrupt(what) if what.contains(path.to_str().unwrap())), "{halt}");
-        cluster.append("order", 0, vec![NewRecord::new("the others go on")]).await.unwrap();
     });
 }

@@ -63,6 +63,11 @@ fn limits(reader: &mut SettingsReader) -> Limits {
         hot_tail_total_bytes: reader.size("limits.hot_tail_total", default.hot_tail_total_bytes, 0..=64 * GIB),
         index_cache_bytes: reader.size("limits.index_cache", default.index_cache_bytes, 0..=64 * GIB),
         move_bytes_per_second: reader.size("limits.move_per_second", default.move_bytes_per_second, MIB..=1024 * GIB),
+        scrub_bytes_per_second: reader.size(
+            "limits.scrub_per_second",
+            default.scrub_bytes_per_second,
+            MIB..=1024 * GIB,
+        ),
         view_cache_bytes: reader.size("limits.view_cache", default.view_cache_bytes, 0..=64 * GIB),
         checkpoint_bytes: reader.size("limits.checkpoint", default.checkpoint_bytes, MIB..=1024 * GIB),
         partitions: reader.number("limits.partitions", default.partitions, 1..=4096),
@@ -85,6 +90,7 @@ fn timing(reader: &mut SettingsReader) -> Timing {
         election_max: reader.time("timing.election_max", default.election_max, election_min + ms(1)..=ms(120_000)),
         append_timeout: reader.time("timing.append_timeout", default.append_timeout, ms(100)..=ms(600_000)),
         read_timeout: reader.time("timing.read_timeout", default.read_timeout, ms(100)..=ms(600_000)),
+        scrub_interval: reader.time("timing.scrub_interval", default.scrub_interval, ms(10_000)..=YEAR),
         disk: DiskTimeouts { overdue, stuck, failed },
         checkpoint_interval: reader.time(
             "timing.checkpoint_interval",

@@ -1,7 +1,7 @@
 //! `GET /metrics`.
 use super::Gateway;
 use crate::{
-    observe::{render_replicas, render_services},
+    observe::{render_damage, render_replicas, render_services},
     world::Log,
 };
 use axum::{
@@ -23,6 +23,7 @@ pub(super) async fn metrics(State(gateway): State<Gateway>) -> ([(HeaderName, &'
     let gauges = future::join_all(gateway.gauges.iter().map(|gauges| gauges(shared.services()))).await.concat();
     let (loops, letters) = (shared.registry().loops(), shared.registry().dead_letters());
     let replicas = shared.opened().map(|log| render_replicas(log.node(), log.pending_moves(), missing_replicas(log)));
+    let text = text + &shared.opened().map(|log| render_damage(log.node(), &log.damage())).unwrap_or_default();
     let text = text + &replicas.unwrap_or_default() + &render_services(shared.node(), &loops, &letters, gauges);
     ([(CONTENT_TYPE, "text/plain; version=0.0.4; charset=utf-8")], text)
 }

@@ -7,7 +7,7 @@ use corduroy_log::{
     partition::PartitionInfo,
     topic::NodeId,
     view::{RebuildReason, ViewState, ViewStatus},
-    wal::{DiskSpace, Space},
+    wal::{DamageReport, DiskSpace, Space},
 };
 use metrics::{Counter, Histogram, Unit};
 use metrics_exporter_prometheus::{Matcher, PrometheusBuilder, PrometheusRecorder};
@@ -172,6 +172,29 @@ pub(crate) fn render_replicas(node: NodeId, pending_moves: usize, missing: u32) 
     let help = "Replicas of the cluster on nodes that this node does not reach.";
     gauge("corduroy_missing_replicas", help, u64::from(missing));
     text
+}
+
+/// The metrics of corruption on this node's disk.
+pub(crate) fn render_damage(node: NodeId, damage: &DamageReport) -> String {
+    let metrics = [
+        (
+            "corduroy_repaired_entries_total",
+            "counter",
+            "Damaged entries that were fetched from other nodes.",
+            damage.repaired,
+        ),
+        (
+            "corduroy_unrepaired_damage",
+            "gauge",
+            "Damaged places on the disk that are not repaired.",
+            damage.unrepaired.len() as u64,
+        ),
+        ("corduroy_scrubbed_bytes_total", "counter", "Bytes that the scrub has verified.", damage.scrubbed_bytes),
+    ];
+    let render = |(name, kind, help, value)| {
+        format!("# HELP {name} {help}\n# TYPE {name} {kind}\n{name}{{node=\"{node}\"}} {value}\n")
+    };
+    metrics.map(render).concat()
 }
 
 /// The metrics of the views.

@@ -1,0 +1,173 @@
+//! Finds corruption on this node's disk, and repairs it from other nodes.
+//!
+//! ```text
+//!   any read ──┐                       ┌─ payload of an entry ──▶ ask the other nodes ──▶ write it again, in place
+//!              ├──▶ Wal::damage() ─────┤
+//!   scrub ─────┘                       └─ anything else ──▶ transfer leadership and halt, when the others can spare this node
+//! ```
+//!
+//! **Invariant** (R10): a repair writes only bytes that have the term, the index, the length and the checksum in the intact
+//! header. So a log never changes by a repair.
+//! **Invariant** (P5): these tasks do not halt a node for damage while a partition needs it for a majority.
+use crate::{
+    cluster::{Controller, LeadershipBalancer, RUNNING},
+    partition::{CopyLimit, NodeContext},
+    raft,
+    topic::{LogId, NodeId, PartitionId},
+    wal::{DamagedPayload, ScrubPosition, Wal},
+    world::{Clock as _, Halt, Tasks, World},
+};
+use bytes::Bytes;
+use corduroy_proto::v1::{BoundsRequest, bounds_request::Consistency, peer_request, peer_response};
+use futures::{StreamExt as _, stream::FuturesUnordered};
+use openraft_rt::{AsyncRuntime, Instant as _};
+use std::{io, sync::Arc, time::Duration};
+
+/// Pause after a round that has left damage.
+const RETRY_PAUSE: Duration = Duration::from_millis(500);
+/// Time limit for the answer of a node.
+const ASK_TIMEOUT: Duration = Duration::from_secs(4);
+/// The scrub interval has this many slots: by default one per hour. Each segment and each base belongs to one.
+const SLOTS: u32 = 168;
+
+/// Repairs the damage that was found, until it is dropped.
+pub(crate) async fn run_repairs<W: World>(controller: Arc<Controller<W>>, balancer: Arc<LeadershipBalancer<W>>) {
+    let (host, damage) = (&controller.host, controller.host.wal.damage());
+    loop {
+        let changed = damage.changed();
+        let (payloads, fatal) = (damage.payloads(), damage.fatal());
+        if payloads.is_empty() && fatal.is_none() {
+            changed.await;
+            continue;
+        }
+        let mut is_done = fatal.is_none();
+        for damaged in &payloads {
+            match repair(host, damaged).await {
+                Ok(is_gone) => is_done &= is_gone,
+                Err(error) => {
+                    return W::Tasks::halt(Halt::DiskFailed(format!("cannot repair {}: {error}", damaged.what)));
+                }
+            }
+        }
+        if let Some(reason) = fatal
+            && can_be_spared(&controller).await
+        {
+            host.vitals.leave();
+            host.peers.announce(host.vitals.own_condition());
+            balancer.transfer_all().await;
+            return W::Tasks::halt(reason);
+        }
+        if !is_done {
+            W::sleep(RETRY_PAUSE).await;
+        }
+    }
+}
+
+/// Whether a majority of every partition runs on other nodes. Those that are about to stop do not count.
+async fn can_be_spared<W: World>(controller: &Controller<W>) -> bool {
+    let host = &controller.host;
+    if controller.step() != RUNNING {
+        return false;
+    }
+    for partition in controller.hosted.all() {
+        let (voters, mut running) = (partition.voters(), Vec::new());
+        for other in
+            host.vitals.replicas(|node| voters.contains(node)).into_iter().filter(|other| !other.condition.leaving)
+        {
+            let Some(link) = host.peers.link(other.node) else { continue };
+            let question = peer_request::Body::Bounds(BoundsRequest { consistency: Some(Consistency::Stale(true)) });
+            if let Ok(peer_response::Body::Bounds(_)) = link.request(partition.id(), question, ASK_TIMEOUT).await {
+                running.push(other.node);
+            }
+        }
+        if voters.contains(host.node) && !voters.has_majority(|node| running.contains(&node)) {
+            return false;
+        }
+    }
+    true
+}
+
+/// Asks all nodes for a payload. Returns the first answer with the right bytes, and its node.
+async fn fetch<W: World>(host: &NodeContext<W>, damaged: &DamagedPayload) -> Option<(NodeId, Bytes)> {
+    let ask = async |node: NodeId| {
+        let question = peer_request::Body::Payload(raft::log_id_to_wire(damaged.id));
+        match host.peers.bulk(node)?.request(damaged.partition, question, ASK_TIMEOUT).await {
+            Ok(peer_response::Body::Payload(payload)) if damaged.is_payload(&payload) => Some((node, payload)),
+            _ => None,
+        }
+    };
+    // A node that has no replica according to the map may still have the entry.
+    let mut answers = FuturesUnordered::new();
+    for (node, _) in host.peers.health() {
+        answers.push(ask(node));
+    }
+    loop {
+        if let Some(found) = answers.next().await? {
+            return Some(found);
+        }
+    }
+}
+
+/// Fetches a payload, and writes it. Returns whether the entry does not wait any more.
+async fn repair<W: World>(host: &NodeContext<W>, damaged: &DamagedPayload) -> io::Result<bool> {
+    let (wal, DamagedPayload { partition, id, .. }) = (&host.wal, damaged);
+    if let Some((node, payload)) = fetch(host, damaged).await {
+        let (writer, entry) = (wal.clone(), damaged.clone());
+        if <W::Tasks as AsyncRuntime>::spawn_blocking(move || writer.rewrite(&entry, &payload)).await?? {
+            tracing::warn!(damage = damaged.what, from = node, "repaired a damaged entry; check this node's disk");
+            wal.damage().remove(damaged, true);
+            return Ok(true);
+        }
+    }
+    let log = wal.partition(*partition);
+    let is_removed = log.log_id(id.index) != Some(*id) || log.purged() == Some(*id);
+    if is_removed {
+        wal.damage().remove(damaged, false);
+    }
+    Ok(is_removed)
+}
+
+/// Reads the payload of an entry for another node. The partition need not be open.
+pub(crate) async fn read_payload<W: World>(wal: &Wal<W>, partition: PartitionId, id: LogId) -> Result<Bytes, String> {
+    let missing = || format!("this node lacks entry {id} of partition {partition}");
+    let log = wal.partitions().contains(&partition).then(|| wal.partition(partition)).ok_or_else(missing)?;
+    let read = <W::Tasks as AsyncRuntime>::spawn_blocking(move || log.entries(id.index..id.index.saturating_add(1), 1));
+    let entries = read.await.and_then(|read| read).map_err(|error| error.to_string())?;
+    entries.into_iter().find(|entry| entry.id == id).map(|entry| entry.payload).ok_or_else(missing)
+}
+
+/// Reads every segment and every base once per interval, until it is dropped (R20).
+///
+/// The first slot follows from the wall clock. So a restart continues where the last run was, and nothing is stored.
+pub(crate) async fn run_scrubs<W: World>(host: Arc<NodeContext<W>>) {
+    let (length, began) = ((host.timing.scrub_interval / SLOTS).max(Duration::from_micros(1)), W::now());
+    let (now, micros) = (host.env.clock.now().0, u64::try_from(length.as_micros()).unwrap_or(u64::MAX));
+    let (limit, mut due) =
+        (CopyLimit::<W>::new(host.limits.scrub_bytes_per_second), length - Duration::from_micros(now % micros));
+    for slot in now / micros.. {
+        W::sleep(due.saturating_sub(began.elapsed())).await;
+        due = due.saturating_add(length);
+        let is_due = |number: u64| number % u64::from(SLOTS) == slot % u64::from(SLOTS);
+        for segment in host.wal.segments().into_iter().filter(|segment| is_due(*segment)) {
+            scrub_segment(&host.wal, segment, &limit).await;
+        }
+        let checkpoints = host.checkpoints.checkpoints();
+        let number = |id: &PartitionId| u64::from(id.topic()) + u64::from(id.partition());
+        for partition in checkpoints.partitions().into_iter().filter(|id| is_due(number(id))) {
+            match checkpoints.verify_base(partition).await {
+                Ok(None) => {}
+                Ok(Some(reason)) => host.wal.damage().report_fatal(reason),
+                Err(error) => tracing::warn!(%partition, %error, "cannot scrub the base of a log"),
+            }
+        }
+    }
+}
+
+async fn scrub_segment<W: World>(wal: &Wal<W>, segment: u64, limit: &CopyLimit<W>) {
+    let mut next = Some(ScrubPosition::start_of(segment));
+    while let Some(from) = next {
+        let wal = wal.clone();
+        next = <W::Tasks as AsyncRuntime>::spawn_blocking(move || wal.scrub(from)).await.ok().flatten();
+        W::sleep(limit.take(next.map_or(0, |next| next.offset - from.offset) as usize)).await;
+    }
+}

@@ -1,0 +1,195 @@
+//! Corruption on the disks of running and starting nodes, in virtual time.
+use crate::retention::{BY_SIZE, SECOND, TOPIC, adjust, append, bounds, check_records, files, retaining, wait_until};
+use corduroy_log::{
+    Consistency, LogError, NewTopic,
+    testing::{Corruption, Sim, SimCluster},
+    topic::{NodeId, Offset},
+    wal::read_offline,
+    world::Halt,
+};
+use std::{path::Path, time::Duration};
+
+const NEVER: Duration = Duration::from_secs(365 * 86_400);
+const OFTEN: Duration = Duration::from_secs(20);
+/// Records of the topic. They fill five segments.
+const RECORDS: Offset = 30;
+/// The damaged record. A start does not read its segment.
+const DAMAGED: Offset = 9;
+/// Where [`flip`] damages a payload, and where the header before it.
+const PAYLOAD: i64 = 8;
+const HEADER: i64 = -100;
+
+/// Three nodes with two topics.
+async fn start(sim: &Sim, scrub_interval: Duration) -> SimCluster {
+    let cluster = SimCluster::with_config(sim, 3, move |config| {
+        adjust(config);
+        config.timing.scrub_interval = scrub_interval;
+    });
+    cluster.start().await;
+    cluster.create_topic(NewTopic::new(TOPIC, 1)).await.unwrap();
+    cluster.create_topic(NewTopic::new("other", 1)).await.unwrap();
+    append(&cluster, TOPIC, 0..RECORDS).await;
+    cluster
+}
+
+/// Flips a bit this far from the value of a record. Returns the name of the file.
+fn flip(sim: &Sim, node: NodeId, offset: Offset, distance: i64) -> String {
+    let (image, value) = (sim.copy_disk(node), offset.to_le_bytes().repeat(8));
+    let find =
+        |(path, bytes): (&Path, &[u8])| Some((path.to_owned(), bytes.windows(64).position(|found| found == value)?));
+    let (path, at) = image.files().find_map(find).expect("a segment has the record");
+    let corruption = Corruption::FlipBit { offset: (at as u64).saturating_add_signed(distance), bit: 7 };
+    sim.corrupt_file(node, &path, corruption).unwrap();
+    path.display().to_string()
+}
+
+/// Kills a node, and damages its checkpoints, so that its next start applies the whole log.
+fn kill_without_checkpoints(cluster: &SimCluster, node: NodeId) {
+    cluster.kill(node);
+    for path in files(cluster.sim(), node, "ckpt") {
+        cluster.sim().corrupt_file(node, &path, Corruption::FlipBit { offset: 120, bit: 0 }).unwrap();
+    }
+}
+
+fn is_intact(sim: &Sim, node: NodeId) -> bool {
+    read_offline(&sim.durable_disk(node), Path::new("/data")).is_ok()
+}
+
+fn repaired(cluster: &SimCluster, node: NodeId) -> u64 {
+    cluster.log(node).unwrap().damage().repaired
+}
+
+async fn read(cluster: &SimCluster, node: NodeId, offset: Offset) -> Result<(), LogError> {
+    let read = cluster.on(node, async move |log| log.partition(TOPIC, 0)?.read(offset, 1, 1, Consistency::Stale).await);
+    read.await.unwrap().map(drop)
+}
+
+/// F13.
+#[test]
+fn read_of_damaged_entry_waits_for_its_repair() {
+    let sim = Sim::seed(1);
+    sim.run(async {
+        let cluster = start(&sim, NEVER).await;
+        // Every node has lost another record, and node 2 also the one of node 1.
+        for (node, offset) in [(1, DAMAGED), (2, DAMAGED), (2, DAMAGED + 1), (3, DAMAGED + 2)] {
+            flip(&sim, node, offset, PAYLOAD);
+        }
+        assert!((1..=3).all(|node| !is_intact(&sim, node)));
+        for node in 1..=3 {
+            check_records(&cluster, node, TOPIC, RECORDS).await;
+        }
+        assert_eq!([1, 2, 3].map(|node| repaired(&cluster, node)), [1, 2, 1]);
+        assert!((1..=3).all(|node| is_intact(&sim, node)), "the repairs are durable");
+    });
+}
+
+/// F14.
+#[test]
+fn scrub_repairs_entries_that_nobody_reads() {
+    let sim = Sim::seed(2);
+    sim.run(async {
+        let cluster = start(&sim, OFTEN).await;
+        // The last one is in the newest segment, and still in memory.
+        [DAMAGED, RECORDS - 1].into_iter().for_each(|offset| drop(flip(&sim, 1, offset, PAYLOAD)));
+        sim.sleep(OFTEN + SECOND).await;
+        let damage = cluster.log(1).unwrap().damage();
+        assert!(damage.repaired == 2 && damage.unrepaired.is_empty() && is_intact(&sim, 1), "{damage:?}");
+        assert!(cluster.log(2).unwrap().damage().scrubbed_bytes > 4000 * RECORDS);
+    });
+}
+
+#[test]
+fn leader_repairs_entry_that_a_new_replica_needs() {
+    let sim = Sim::seed(3);
+    sim.run(async {
+        let cluster = start(&sim, NEVER).await;
+        let leader = cluster.await_leader(TOPIC, 0).await;
+        flip(&sim, leader, DAMAGED, PAYLOAD);
+        cluster.join(4).await.unwrap();
+        cluster.on(1, async |log| log.set_replication(TOPIC, 4).await).await.unwrap().unwrap();
+        wait_until(&sim, "node 4 has the records", || bounds(&cluster, 4, TOPIC).end == RECORDS).await;
+        assert_eq!((repaired(&cluster, leader), cluster.leader(TOPIC, 0)), (1, Some(leader)));
+    });
+}
+
+/// F11.
+#[test]
+fn partition_opens_when_a_node_with_its_damaged_entry_is_back() {
+    let sim = Sim::seed(4);
+    sim.run(async {
+        let cluster = start(&sim, NEVER).await;
+        (1..=3).for_each(|node| kill_without_checkpoints(&cluster, node));
+        let file = flip(&sim, 1, DAMAGED, PAYLOAD);
+        flip(&sim, 2, DAMAGED, PAYLOAD);
+        for node in [1, 2] {
+            cluster.restart(node).await.unwrap();
+        }
+        sim.sleep(20 * SECOND).await;
+        let failing: Vec<_> = cluster.log(1).unwrap().readiness().into_iter().filter(|check| !check.ok).collect();
+        assert!(
+            matches!(&failing[..], [check] if check.name == "clicks/0" && check.detail.contains(&file)),
+            "{failing:?}"
+        );
+        append(&cluster, "other", 0..1).await;
+
+        cluster.start().await;
+        append(&cluster, TOPIC, RECORDS..RECORDS + 1).await;
+        for node in [1, 2] {
+            check_records(&cluster, node, TOPIC, RECORDS + 1).await;
+            assert_eq!(repaired(&cluster, node), 1);
+        }
+    });
+}
+
+/// P5.
+#[test]
+fn entry_that_is_damaged_everywhere_fails_only_its_reads() {
+    let sim = Sim::seed(5);
+    sim.run(async {
+        let cluster = start(&sim, OFTEN).await;
+        let names = [1, 2, 3].map(|node| flip(&sim, node, DAMAGED, PAYLOAD));
+        sim.sleep(2 * OFTEN).await;
+        append(&cluster, TOPIC, RECORDS..RECORDS + 1).await;
+        for (node, file) in (1..).zip(names) {
+            let failed = read(&cluster, node, DAMAGED).await.unwrap_err().to_string();
+            assert!(failed.contains("clicks/0") && failed.contains(&file), "{failed}");
+            assert_eq!(cluster.log(node).unwrap().damage().unrepaired.len(), 1);
+        }
+    });
+}
+
+#[test]
+fn damaged_header_halts_node_when_the_others_can_spare_it() {
+    let sim = Sim::seed(6);
+    sim.run(async {
+        let cluster = start(&sim, OFTEN).await;
+        cluster.kill(3);
+        let file = flip(&sim, 1, DAMAGED, HEADER);
+        sim.sleep(2 * OFTEN).await;
+        assert!(cluster.log(1).unwrap().damage().unrepaired[0].contains(&file));
+        append(&cluster, TOPIC, RECORDS..RECORDS + 1).await;
+
+        cluster.restart(3).await.unwrap();
+        wait_until(&sim, "node 1 halts", || sim.halted(1).is_some()).await;
+        assert!(matches!(sim.halted(1), Some(Halt::Corrupt(what)) if what.contains(&file)));
+        append(&cluster, TOPIC, RECORDS + 1..RECORDS + 2).await;
+    });
+}
+
+#[test]
+fn scrub_finds_a_damaged_base_and_nothing_beside_deleted_segments() {
+    let sim = Sim::seed(7);
+    sim.run(async {
+        let cluster = start(&sim, OFTEN).await;
+        cluster.create_topic(retaining("short", BY_SIZE)).await.unwrap();
+        append(&cluster, "short", 0..400).await;
+        sim.sleep(OFTEN).await;
+        let log = cluster.log(1).unwrap();
+        assert!(log.wal_stats().deleted_segments > 0 && log.damage().unrepaired.is_empty(), "{:?}", log.damage());
+        for path in files(&sim, 1, "ckpt") {
+            sim.corrupt_file(1, &path, Corruption::FlipBit { offset: 120, bit: 0 }).unwrap();
+        }
+        wait_until(&sim, "node 1 halts", || sim.halted(1).is_some()).await;
+        assert!(matches!(sim.halted(1), Some(Halt::Corrupt(what)) if what.contains(".ckpt")));
+    });
+}
