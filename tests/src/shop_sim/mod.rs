@@ -231,7 +231,8 @@ async fn run_cluster(sim: &Sim, seed: u64, loads: &[Load], plan: &Plan) -> Resul
     check_progress(&run, "before the first fault").await?;
     let began = run.sim().elapsed();
     drop(SimTasks::spawn(changes::make(run.clone(), plan.changes.clone())));
-    let has_backups = seed % 3 == 1;
+    // Independent of the retention and the capacity.
+    let has_backups = matches!(seed % 5, 0 | 2);
     if has_backups {
         clients.push(SimTasks::spawn(backup::work(run.clone())));
     }
