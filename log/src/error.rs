@@ -194,6 +194,19 @@ pub enum LogError {
         /// The first offset that is kept.
         start: Offset,
     },
+    /// The cluster was restored, and may have lost records that the reader has read. Other records get their offsets.
+    /// Discard what was read from `end` on, and continue there.
+    #[error(
+        "the cluster was restored, and {topic}/{partition} may have changed from offset {end} on: read again from there"
+    )]
+    Restored {
+        /// Name of the topic.
+        topic: String,
+        /// Number of the partition.
+        partition: u32,
+        /// The records before this offset are unchanged.
+        end: Offset,
+    },
     /// The request is invalid, for the reason given.
     #[error("{0}")]
     Invalid(String),

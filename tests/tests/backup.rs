@@ -3,7 +3,7 @@ use crate::retention::{
     BY_SIZE, LISTENER, SECOND, TABLE, TOPIC, append, bounds, check_records, id_of, retaining, start, wait_until,
 };
 use corduroy_log::{
-    AccessGrant, CommandBatch, Log, MemberState, NewTopic,
+    AccessGrant, CommandBatch, Log, LogError, MemberState, NewRecord, NewTopic,
     backup::{BackupError, RestoreSource, RestoreSummary},
     testing::{Corruption, Sim, SimCluster, SimTasks, SimWorld},
     topic::{NodeId, Offset, PartitionId},
@@ -240,5 +240,64 @@ fn topic_without_a_replica_must_be_left_out() {
         let (restored, _) = cluster.restore(1, own_directory(), &["single"]).await.unwrap();
         restored.start().await;
         assert!(restored.log(1).unwrap().topics().iter().map(|topic| &topic.name).eq([TOPIC]));
+    });
+}
+
+/// Where a reader must read again, if it has stored this offset and restore id. `None`: it can continue.
+fn lost_from(cluster: &SimCluster, node: NodeId, offset: Offset, restore_id: u64) -> Option<Offset> {
+    match cluster.log(node).unwrap().check_offset(TOPIC, 0, offset, restore_id) {
+        Ok(()) => None,
+        Err(LogError::Restored { end, .. }) => Some(end),
+        Err(error) => panic!("{error}"),
+    }
+}
+
+#[test]
+fn stored_offsets_are_checked_against_every_later_restore() {
+    let sim = Sim::seed(8);
+    sim.run(async {
+        let cluster = start(&sim, 1, NewTopic::new(TOPIC, 1)).await;
+        append(&cluster, TOPIC, 0..10).await;
+        cluster.back_up(VAULT).await.unwrap();
+        append(&cluster, TOPIC, 10..15).await;
+        assert_eq!((cluster.log(1).unwrap().restore_id().unwrap(), lost_from(&cluster, 1, 15, 0)), (0, None));
+        cluster.power_cut(1);
+
+        let (first, _) = restore(&cluster).await;
+        append(&first, TOPIC, 10..20).await;
+        let first_id = first.log(VAULT).unwrap().restore_id().unwrap();
+        assert_eq!([10, 11].map(|offset| lost_from(&first, VAULT, offset, 0)), [None, Some(10)]);
+        assert_eq!(lost_from(&first, VAULT, 20, first_id), None);
+
+        first.back_up(VAULT + 1).await.unwrap();
+        first.power_cut(VAULT);
+        let backup = RestoreSource::Backup(SimCluster::BACKUP_DIR.into());
+        let (second, _) = first.restore(VAULT + 1, backup, &[]).await.unwrap();
+        second.start().await;
+        assert_eq!([20, 21].map(|offset| lost_from(&second, VAULT + 1, offset, first_id)), [None, Some(20)]);
+        assert_eq!(lost_from(&second, VAULT + 1, 15, 0), Some(10), "this reader has missed both restores");
+        assert_eq!(lost_from(&second, VAULT + 1, 5, first_id + 1), Some(0), "this one has read another cluster");
+    });
+}
+
+/// The leader has a record that the others lack. They could commit another one at its offset.
+#[test]
+fn restored_uncommitted_record_does_not_count_as_read() {
+    let sim = Sim::seed(9);
+    sim.run(async {
+        let cluster = start(&sim, 3, NewTopic::new(TOPIC, 1)).await;
+        append(&cluster, TOPIC, 0..10).await;
+        sim.sleep(SECOND).await;
+        let leader = cluster.await_leader(TOPIC, 0).await;
+        cluster.nodes().into_iter().filter(|node| *node != leader).for_each(|node| cluster.pause(node));
+        let write =
+            async |log: Log<SimWorld>| log.partition(TOPIC, 0).unwrap().append(vec![NewRecord::new("lost")]).await;
+        assert!(cluster.on(leader, write).await.unwrap().is_err());
+        cluster.nodes().into_iter().for_each(|node| cluster.power_cut(node));
+
+        let (restored, _) = cluster.restore(leader, own_directory(), &[]).await.unwrap();
+        restored.start().await;
+        restored.await_leader(TOPIC, 0).await;
+        assert_eq!((bounds(&restored, leader, TOPIC).end, lost_from(&restored, leader, 11, 0)), (11, Some(10)));
     });
 }

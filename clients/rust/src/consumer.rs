@@ -49,6 +49,7 @@ pub struct ConsumerBuilder {
     topic: String,
     partition: Option<u32>,
     start: StartAt,
+    restore_id: Option<u64>,
     cursor: Option<String>,
     commit_every: Option<Duration>,
     credit: u64,
@@ -78,6 +79,23 @@ impl ConsumerBuilder {
     /// ```
     pub fn start_at(mut self, start: StartAt) -> Self {
         self.start = start;
+        self
+    }
+
+    /// Sets the [`Records::restore_id`] that was stored with the offset of [`StartAt::Offset`]. If the cluster was
+    /// restored since then, and has lost records before the offset, the consumer ends with [`Error::Restored`]. It has no
+    /// effect with a cursor, which is restored with its partition.
+    ///
+    /// ```
+    #[doc = include_str!("../doc/topic.rs")]
+    /// # use corduroy_client::StartAt;
+    /// let (offset, restore_id) = (0, 0); // From your database.
+    /// let builder = client.consumer("orders").partition(1).start_at(StartAt::Offset(offset));
+    /// let consumer = builder.restore_id(restore_id).open().await?;
+    /// # Ok(()) }) }
+    /// ```
+    pub fn restore_id(mut self, restore_id: u64) -> Self {
+        self.restore_id = Some(restore_id);
         self
     }
 
@@ -154,7 +172,10 @@ impl ConsumerBuilder {
         let mut positions = BTreeMap::new();
         let mut fences = BTreeMap::new();
         for (partition, (offset, fence)) in partitions.into_iter().zip(starts) {
-            let subscription = self.client.subscribe(&self.topic, partition, offset).credit(share);
+            let mut subscription = self.client.subscribe(&self.topic, partition, offset).credit(share);
+            if let (Some(id), StartAt::Offset(_), None) = (self.restore_id, self.start, &self.cursor) {
+                subscription = subscription.with_restore_id(id);
+            }
             tasks.spawn(forward_records(partition, subscription, records.clone()));
             positions.insert(partition, offset);
             fences.insert(partition, (offset, fence));
@@ -166,7 +187,7 @@ impl ConsumerBuilder {
             tasks.spawn(committer.clone().commit_periodically(interval, fenced));
             failure = Some(failed);
         }
-        Ok(Consumer { incoming, positions, committer, failure, ended: false, _tasks: tasks })
+        Ok(Consumer { incoming, positions, committer, failure, ended: false, tasks })
     }
 
     /// Returns the start offset of a partition, and the fence of its cursor (0 without a cursor).
@@ -210,6 +231,9 @@ pub struct Records {
     pub end_offset: u64,
     /// Number of records before these that the consumer has missed, because the retention of the topic deleted them.
     pub missed: u64,
+    /// Identifies the last restore of the cluster from a backup; 0 if there was none. If you store `next_offset`
+    /// yourself, store this with it, for [`ConsumerBuilder::restore_id`].
+    pub restore_id: u64,
 }
 
 /// Reads the records of a topic as they become readable: in order within each partition, each once, without gaps, also
@@ -227,7 +251,7 @@ pub struct Consumer {
     failure: Option<oneshot::Receiver<Error>>,
     ended: bool,
     /// Aborted when the consumer is dropped.
-    _tasks: JoinSet<()>,
+    tasks: JoinSet<()>,
 }
 
 impl Client {
@@ -252,6 +276,7 @@ impl Client {
             topic: topic.to_owned(),
             partition: None,
             start: StartAt::default(),
+            restore_id: None,
             cursor: None,
             commit_every: Some(Duration::from_secs(1)),
             credit: 0,
@@ -265,8 +290,8 @@ impl Consumer {
     ///
     /// # Errors
     /// Final errors end the consumer: [`Error::CursorFenced`] if another consumer has taken over the cursor,
-    /// `UnknownTopic` if the topic was deleted, `NotSignedIn`, `NotAllowed`, and errors of invalid arguments. After
-    /// other errors, such as `Unreachable`, call it again.
+    /// `UnknownTopic` if the topic was deleted, [`Error::Restored`], `NotSignedIn`, `NotAllowed`, and errors of invalid
+    /// arguments. After other errors, such as `Unreachable`, call it again.
     ///
     /// ```
     #[doc = include_str!("../doc/topic.rs")]
@@ -361,6 +386,11 @@ impl Stream for Consumer {
         };
         match &item {
             Ok(records) => drop(this.positions.insert(partition, records.next_offset)),
+            // The cursor was restored with its partition. A commit would move it past new records.
+            Err(Error::Restored { .. }) => {
+                this.tasks.abort_all();
+                (this.committer, this.ended) = (None, true);
+            }
             Err(error) => this.ended = is_final(error),
         }
         Poll::Ready(Some(item))
@@ -374,6 +404,7 @@ fn is_final(error: &Error) -> bool {
         Error::UnknownTopic(_)
             | Error::PartitionOutOfRange(_)
             | Error::OffsetOutOfRange(_)
+            | Error::Restored { .. }
             | Error::Invalid(_)
             | Error::CursorFenced { .. }
     );
@@ -397,8 +428,15 @@ async fn forward_records(
             continue;
         }
         let (next_offset, end_offset) = (subscription.next_offset(), subscription.end_offset());
-        let item =
-            item.map(|records| Records { partition, records, next_offset, end_offset, missed: take(&mut missed) });
+        let restore_id = subscription.restore_id().unwrap_or_default();
+        let item = item.map(|records| Records {
+            partition,
+            records,
+            next_offset,
+            end_offset,
+            missed: take(&mut missed),
+            restore_id,
+        });
         let (failed, last) = (item.is_err(), item.as_ref().is_err_and(is_final));
         if records.send((partition, item)).await.is_err() || last {
             return;

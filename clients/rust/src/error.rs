@@ -140,6 +140,17 @@ pub enum Error {
         /// The first offset that is kept.
         start: u64,
     },
+    /// The cluster was restored, and may have lost records that the reader has read. Other records get their offsets.
+    /// Discard what was read from `end` on, and start again there.
+    #[error("{message}")]
+    Restored {
+        /// Message from the node.
+        message: String,
+        /// Number of the partition.
+        partition: u32,
+        /// The records before this offset are unchanged.
+        end: u64,
+    },
     /// A service refused the request. This is final: a retry with the same idempotency key is refused again.
     #[error("{name}: {message}")]
     Refused {
@@ -213,13 +224,16 @@ impl Error {
         let data = |name: &str| info.metadata.get(name).filter(|value| !value.is_empty());
         let leader = data("leader").and_then(|id| id.parse().ok());
         let addresses = data("replicas_grpc").map(|list| list.split(',').map(str::to_owned).collect());
-        let found =
-            ["actual", "expected", "current", "start"].into_iter().find_map(data).and_then(|value| value.parse().ok());
+        let found = ["actual", "expected", "current", "start", "end"]
+            .into_iter()
+            .find_map(data)
+            .and_then(|value| value.parse().ok());
         let hint = Hint {
             leader,
             leader_grpc: data("leader_grpc").cloned(),
             replicas_grpc: addresses.unwrap_or_default(),
             found,
+            partition: data("partition").and_then(|number| number.parse().ok()).unwrap_or_default(),
         };
         Self::from_reason(&info.reason, message, hint, retry_after)
     }
@@ -270,6 +284,7 @@ impl Error {
             "BATCH_TOO_LARGE" => Error::BatchTooLarge(message),
             "OFFSET_OUT_OF_RANGE" => Error::OffsetOutOfRange(message),
             "TRIMMED" => Error::Trimmed { message, start: hint.found.unwrap_or_default() },
+            "RESTORED" => Error::Restored { message, partition: hint.partition, end: hint.found.unwrap_or_default() },
             "NOT_SIGNED_IN" => Error::NotSignedIn(message),
             "NOT_ALLOWED" => Error::NotAllowed(message),
             "INVALID_ARGUMENT" => Error::Invalid(message),
@@ -310,6 +325,7 @@ pub(crate) struct Hint {
     pub(crate) replicas_grpc: Vec<String>,
     /// The actual offset, sequence number, epoch or fence, where another one was expected.
     pub(crate) found: Option<u64>,
+    pub(crate) partition: u32,
 }
 
 /// Whether connecting failed, so that the request was never sent.

@@ -41,6 +41,8 @@ pub struct ReadOptions {
     pub max_records: Option<u32>,
     /// gRPC address of the only node to ask. `None`: the leader, or for non-linearizable reads also other replicas.
     pub node: Option<String>,
+    /// For [`Client::read`]: the [`Page::restore_id`] that was stored with the offset. `None`: the offset is not checked.
+    pub restore_id: Option<u64>,
 }
 
 /// A page of records, and the bounds of the partition at the time of the read.
@@ -52,6 +54,8 @@ pub struct Page {
     pub start_offset: u64,
     /// First offset that is not readable yet, at the replica that answered.
     pub end_offset: u64,
+    /// Identifies the last restore of the cluster from a backup; 0 if there was none. Store it with the offset.
+    pub restore_id: u64,
 }
 
 /// The bounds of a partition: offsets in `start..end` are readable.
@@ -67,9 +71,9 @@ impl Client {
     /// Reads one page of records, starting at `offset`.
     ///
     /// # Errors
-    /// `OffsetOutOfRange` if the offset is beyond the end; `Trimmed` if it is before the start;
-    /// `UnknownTopic`, `PartitionOutOfRange`, and retryable errors
-    /// if the timeout expires.
+    /// `OffsetOutOfRange` if the offset is beyond the end; `Trimmed` if it is before the start; `Restored` if
+    /// records before it were lost since [`ReadOptions::restore_id`]; `UnknownTopic`, `PartitionOutOfRange`, and retryable
+    /// errors if the timeout expires.
     ///
     /// ```
     #[doc = include_str!("../doc/topic.rs")]
@@ -89,6 +93,7 @@ impl Client {
             max_records: options.max_records,
             consistency,
             session_offset,
+            restore_id: options.restore_id,
         };
         let answer = self
             .ask_replica((topic, partition), options, |mut node| {
@@ -100,6 +105,7 @@ impl Client {
             records: answer.records.into_iter().map(Into::into).collect(),
             start_offset: answer.start_offset,
             end_offset: answer.end_offset,
+            restore_id: answer.restore_id,
         })
     }
 

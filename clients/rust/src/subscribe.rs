@@ -34,6 +34,8 @@ pub struct Subscription {
     topic: String,
     /// Tells the topic from a later one with the same name. 0 before the first response.
     topic_id: u32,
+    /// The restore that `next` belongs to. `None`: unknown.
+    restore_id: Option<u64>,
     partition: u32,
     next: u64,
     end: u64,
@@ -81,6 +83,7 @@ impl Client {
             client: self.clone(),
             topic: topic.to_owned(),
             topic_id: 0,
+            restore_id: None,
             partition,
             next: offset,
             end: 0,
@@ -122,6 +125,36 @@ impl Subscription {
     pub fn credit(mut self, bytes: u64) -> Self {
         self.credit = bytes.max(1);
         self
+    }
+
+    /// Sets the [`Subscription::restore_id`] that was stored with the offset. If the cluster was restored since then, and
+    /// has lost records before the offset, [`Subscription::next`] fails with [`Error::Restored`].
+    ///
+    /// ```
+    #[doc = include_str!("../doc/topic.rs")]
+    /// let (offset, restore_id) = (7, 0); // From your database.
+    /// let subscription = client.subscribe("orders", 0, offset).with_restore_id(restore_id);
+    /// # Ok(()) }) }
+    /// ```
+    pub fn with_restore_id(mut self, restore_id: u64) -> Self {
+        self.restore_id = Some(restore_id);
+        self
+    }
+
+    /// Identifies the last restore of the cluster from a backup; 0 if there was none. Store it with
+    /// [`Subscription::next_offset`]. `None` before the first response, unless it was set.
+    ///
+    /// ```
+    #[doc = include_str!("../doc/topic.rs")]
+    /// # use corduroy_client::Record;
+    /// client.append("orders", Some(0), vec![Record::new("placed")]).await?;
+    /// let mut subscription = client.subscribe("orders", 0, 0);
+    /// subscription.next().await?;
+    /// assert_eq!(subscription.restore_id(), Some(0));
+    /// # Ok(()) }) }
+    /// ```
+    pub fn restore_id(&self) -> Option<u64> {
+        self.restore_id
     }
 
     /// Returns the offset of the next record: where to resume after dropping the subscription.
@@ -173,8 +206,8 @@ impl Subscription {
     /// # Errors
     /// `UnknownTopic`, also if the topic was deleted and created again; `PartitionOutOfRange`; `Protocol` if a node
     /// skips an offset or sends a corrupt batch; and retryable errors if no node accepts the subscription within the
-    /// client's timeout. `Trimmed` if the next record is no longer kept: see [`Subscription::skip_to`]. It can be
-    /// called again after an error.
+    /// client's timeout. `Trimmed` if the next record is no longer kept: see [`Subscription::skip_to`]. `Restored`
+    /// if records that it has returned were lost: subscribe again. It can be called again after other errors.
     ///
     /// ```
     #[doc = include_str!("../doc/topic.rs")]
@@ -314,6 +347,7 @@ impl Subscription {
             credit_bytes: self.credit,
             batches: true,
             topic_id: self.topic_id,
+            restore_id: self.restore_id,
         };
         let message = Some(Message::Start(start));
         requests.send(v1::SubscribeRequest { message }).expect("the receiver is still open");
@@ -344,6 +378,7 @@ impl Subscription {
         self.next += records.len() as u64;
         self.end = answer.end_offset.max(self.next);
         self.topic_id = answer.topic_id;
+        self.restore_id = Some(answer.restore_id);
         self.received_any |= !records.is_empty();
         Ok(records)
     }

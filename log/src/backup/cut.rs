@@ -35,10 +35,15 @@ impl Cut {
         self.ends.insert(partition, end);
     }
 
+    /// The end of the committed records of a partition so far.
+    pub(super) fn end(&self, partition: PartitionId) -> Offset {
+        self.ends.get(&partition).copied().unwrap_or_default()
+    }
+
     /// Whether the records of a source below `end` are replayed. Those of a deleted topic are not needed.
     pub(super) fn has_records(&self, source: PartitionId, end: Offset) -> bool {
         let is_deleted = u64::from(source.topic()) <= self.last_topic && !self.topics.contains(&source.topic());
-        is_deleted || end <= self.ends.get(&source).copied().unwrap_or_default()
+        is_deleted || end <= self.end(source)
     }
 
     /// Whether a batch may be replayed.

@@ -258,20 +258,21 @@ impl<W: World> Writer<'_, W> {
             }
         }
         let left_out = replicas.iter_mut().map(Replica::count_rest).sum::<Result<u64, _>>()?;
-        let mut warnings = Vec::new();
-        let listeners = self.slowest_listeners(&replicas, &mut warnings)?;
+        self.check_bases(&replicas)?;
+        let listeners = Listener::all(&replicas);
         let latest = replicas.iter().map(|replica| replica.applied.time()).max().unwrap_or_default();
         let time = now.max(Timestamp(latest.0.saturating_add(1)));
         for replica in &replicas {
             let id = replica.log.id();
-            let offset = listeners.get(&id).map_or(replica.trim, |read| replica.trim.min(*read));
+            let own = listeners.iter().filter(|listener| listener.source.log.id() == id);
+            let offset = own.map(|listener| listener.read).fold(replica.trim, Offset::min);
             // Even without a trim, because the batch sets the log time.
             let trim = seal_cursors(&[CursorChange::Trim { offset }], time);
-            let events = (id == PartitionId::CLUSTER).then(|| map_events(&replicas, request, node, time));
+            let events = (id == PartitionId::CLUSTER).then(|| map_events(&replicas, &self.cut, request, node, time));
             let batches = [trim].into_iter().chain(events.transpose()?).collect();
             replica.finish(node.id, batches).await.map_err(failed("cannot write to", self.dir))?;
         }
-        Ok((left_out, warnings))
+        Ok((left_out, listeners.iter().filter_map(Listener::warning).collect()))
     }
 
     /// Writes a replica until an entry must wait. Returns whether anything was written.
@@ -329,43 +330,58 @@ impl<W: World> Writer<'_, W> {
         Ok(())
     }
 
-    /// For each partition that services read: the lowest offset up to which one of their partitions has read it.
-    ///
-    /// # Errors
-    /// A base is too new for another log. Bases cannot be cut, and only a backup makes sure that they fit.
-    fn slowest_listeners(
-        &self,
-        replicas: &[Replica<W>],
-        warnings: &mut Vec<String>,
-    ) -> Result<BTreeMap<PartitionId, Offset>, BackupError> {
-        let topics_read = |listener: &Replica<W>| {
-            let service = listener.log.id().topic();
-            listener.applied.source_offsets().into_iter().map(move |(source, _)| (service, source.topic()))
-        };
-        let listens: BTreeSet<(u32, u32)> = replicas.iter().flat_map(topics_read).collect();
-        let mut slowest = BTreeMap::new();
+    /// Refuses a base that is too new for another log. Bases cannot be cut, and only a backup makes sure that they fit.
+    fn check_bases(&self, replicas: &[Replica<W>]) -> Result<(), BackupError> {
         for listener in replicas {
-            let service = listener.log.id().topic();
-            if let Some((id, _)) =
-                listener.applied.source_offsets().into_iter().find(|(id, read)| !self.cut.has_records(*id, *read))
-            {
+            let mut offsets = listener.applied.source_offsets().into_iter();
+            if let Some((id, _)) = offsets.find(|(id, read)| !self.cut.has_records(*id, *read)) {
                 let source = replicas.iter().find(|source| source.log.id() == id);
                 return Err(too_far_apart(&listener.name, source.map_or("_cluster/0", |source| &source.name)));
             }
-            for source in replicas.iter().filter(|source| listens.contains(&(service, source.log.id().topic()))) {
-                let read = listener.applied.source_offset(source.log.id());
-                // No error, because a service keeps its offsets of topics that it does not listen to any more.
-                if read < source.applied.start() {
-                    let (listener, start, source) = (&listener.name, source.applied.start(), &source.name);
-                    warnings.push(format!("{source} begins at offset {start}, and {listener} has read up to {read}: it cannot continue if it still listens to it"));
-                }
-                slowest
-                    .entry(source.log.id())
-                    .and_modify(|least: &mut Offset| *least = read.min(*least))
-                    .or_insert(read);
+        }
+        Ok(())
+    }
+}
+
+/// A partition of a service, and how far it has read one of its sources.
+struct Listener<'a, W: World> {
+    name: &'a str,
+    source: &'a Replica<W>,
+    read: Offset,
+}
+
+impl<'a, W: World> Listener<'a, W> {
+    /// A service listens to a topic if any of its partitions has read from it.
+    fn all(replicas: &'a [Replica<W>]) -> Vec<Self> {
+        let topic = |replica: &Replica<W>| replica.log.id().topic();
+        let topics_read = |listener: &Replica<W>| {
+            let service = topic(listener);
+            listener.applied.source_offsets().into_iter().map(move |(source, _)| (service, source.topic()))
+        };
+        let listens: BTreeSet<(u32, u32)> = replicas.iter().flat_map(topics_read).collect();
+        let mut all = Vec::new();
+        for listener in replicas {
+            for source in replicas.iter().filter(|source| listens.contains(&(topic(listener), topic(source)))) {
+                all.push(Listener {
+                    name: &listener.name,
+                    source,
+                    read: listener.applied.source_offset(source.log.id()),
+                });
             }
         }
-        Ok(slowest)
+        all
+    }
+
+    /// Says that its next record is deleted. That is no error, because a service keeps its offsets of topics that it
+    /// does not listen to any more.
+    fn warning(&self) -> Option<String> {
+        let (Listener { name, read, .. }, source, start) = (self, &self.source.name, self.source.applied.start());
+        (*read < start).then(|| {
+            format!(
+                "{source} begins at offset {start}, and {name} has read up to {read}: it cannot continue if it still \
+                 listens to it"
+            )
+        })
     }
 }
 
@@ -379,12 +395,14 @@ fn too_far_apart(ahead: &str, behind: &str) -> BackupError {
 /// The batch that makes the map that of the new cluster.
 fn map_events<W: World>(
     replicas: &[Replica<W>],
+    cut: &Cut,
     request: &RestoreRequest,
     node: &JoinedNode,
     time: Timestamp,
 ) -> Result<Batch, BackupError> {
-    let end = |replica: &Replica<W>| pb::PartitionEnd { partition: replica.log.id().0, offset: replica.applied.end() };
-    let ends = replicas.iter().map(end).filter(|end| end.offset > 0).collect();
+    // Uncommitted records are restored, too. But readers may have got other records at their offsets.
+    let end = |id: PartitionId| pb::PartitionEnd { partition: id.0, offset: cut.end(id) };
+    let ends = replicas.iter().map(|replica| end(replica.log.id())).filter(|end| end.offset > 0).collect();
     let restored =
         pb::ClusterRestored { node: node.id, incarnation: node.incarnation.to_vec().into(), time: time.0, ends };
     let deleted = |name: &String| Event::TopicDeleted(pb::TopicDeleted { name: name.clone(), ..Default::default() });

@@ -1,5 +1,7 @@
 //! What a running node does for backups, and what it knows of its restore.
 use crate::{
+    cluster::CLUSTER_TOPIC,
+    error::LogError,
     log::Log,
     topic::{NodeId, Offset, PartitionId},
     world::{Timestamp, World},
@@ -64,9 +66,52 @@ impl<W: World> Log<W> {
     /// The lowest end of a partition at a restore after `since`. `None`: there was no such restore. A reader that has kept
     /// its offset elsewhere since then must go back to it: from there on, this cluster has other records than the old one.
     pub fn restored_end(&self, partition: PartitionId, since: Timestamp) -> Option<Offset> {
-        let end = |restore: &ClusterRestored| {
-            restore.ends.iter().find(|end| end.partition == partition.0).map_or(0, |end| end.offset)
-        };
-        self.controller().map.get().restores.iter().filter(|restore| restore.time > since.0).map(end).min()
+        lowest_end(&self.controller().map.get().restores, partition, since)
     }
+
+    /// Identifies the last restore of this cluster; 0 if there was none. A reader that stores offsets outside of the log
+    /// stores this with them, for [`Log::check_offset`].
+    ///
+    /// # Errors
+    /// [`LogError::Unavailable`] while a new node has not copied the cluster map.
+    pub fn restore_id(&self) -> Result<u64, LogError> {
+        let (map, node) = (self.controller().map.get(), self.node());
+        // A restore removes all nodes. So a map that knows this node has all restores.
+        if self.controller().members.has_joined() && !map.nodes.contains_key(&node) && !map.removed.contains_key(&node)
+        {
+            return Err(LogError::Unavailable(format!("node {node} does not have the cluster map yet")));
+        }
+        Ok(map.restores.last().map_or(0, |restore| restore.time))
+    }
+
+    /// Checks that a reader can continue at the offset that it has stored with this [`Log::restore_id`]. If so, it
+    /// stores the current id from then on.
+    ///
+    /// # Errors
+    /// [`LogError::Restored`] if some of the records before `offset` may be lost; [`LogError::UnknownTopic`]; and as
+    /// [`Log::restore_id`].
+    pub fn check_offset(&self, topic: &str, partition: u32, offset: Offset, restore_id: u64) -> Result<(), LogError> {
+        if self.restore_id()? == restore_id {
+            return Ok(());
+        }
+        let map = self.controller().map.get();
+        let id = match map.topics.get(topic) {
+            Some(plan) => PartitionId::new(plan.id, partition),
+            None if topic == CLUSTER_TOPIC => PartitionId::CLUSTER,
+            None => return Err(LogError::UnknownTopic(topic.into())),
+        };
+        let is_known = restore_id == 0 || map.restores.iter().any(|restore| restore.time == restore_id);
+        let end = lowest_end(&map.restores, id, Timestamp(restore_id));
+        // An unknown restore has created another cluster, which may have no record in common with this one.
+        let end = end.filter(|_| is_known).unwrap_or_default();
+        if offset <= end { Ok(()) } else { Err(LogError::Restored { topic: topic.into(), partition, end }) }
+    }
+}
+
+/// As [`Log::restored_end`].
+fn lowest_end(restores: &[ClusterRestored], partition: PartitionId, since: Timestamp) -> Option<Offset> {
+    let end = |restore: &ClusterRestored| {
+        restore.ends.iter().find(|end| end.partition == partition.0).map_or(0, |end| end.offset)
+    };
+    restores.iter().filter(|restore| restore.time > since.0).map(end).min()
 }

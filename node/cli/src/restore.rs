@@ -21,7 +21,7 @@ use uuid::Uuid;
 /// This writes a new data directory, and changes nothing else. Start a node with it, and let others join: they get their replicas by themselves.
 ///
 /// The new cluster needs a new cluster key, so that no old node can reach it. All credentials must be created again. Records after the end of the
-/// backup are gone, and new ones get their offsets: clients that keep offsets outside of the cluster must check them.
+/// backup are gone, and new ones get their offsets: readers that resume with their restore id, event id or position get an error.
 ///
 /// If a majority of the disks is lost and there is no recent backup, restore from the data directories that are left, with --folder. Acknowledged
 /// records are lost if only the other nodes had them, and so is all that a service has written after it read them.

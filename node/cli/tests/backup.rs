@@ -1,11 +1,15 @@
 //! Backups and restores of real nodes, with their commands and texts.
 use crate::{
     checkout_failover::{concurrent_checkouts::ConcurrentCheckouts, shop_data::ShopData},
-    harness::{Cluster, HttpClient, run},
+    harness::{Cluster, HttpClient, TEST_TIMEOUT, run},
     members::command,
 };
+use corduroy_client::{Error, ReadOptions, Record, StartAt};
+use http_body_util::BodyExt as _;
 use serde_json::Value;
 use std::{path::Path, time::Instant};
+use tokio::time::timeout;
+use tokio_tungstenite::{connect_async, tungstenite};
 
 /// Runs `corduroy restore`, and asserts its exit code. Returns its output and its messages.
 #[track_caller]
@@ -88,4 +92,84 @@ async fn directory_of_one_of_three_nodes_restores_the_shop() {
     assert!(results.values().any(|result| result.status == 200), "{results:?}");
     let state = shop.read_settled(&cluster, &callers).await;
     shop.check(&callers, &state).await;
+}
+
+/// Opens the event stream of `clicks`, and returns its first id.
+async fn first_event_id(http: &HttpClient, headers: &[(&str, &str)]) -> String {
+    let mut events = http.open(0, "GET", "/streams/clicks", headers, None).await.unwrap().into_body();
+    let frame = timeout(TEST_TIMEOUT, events.frame()).await.unwrap().unwrap().unwrap();
+    let text = std::str::from_utf8(frame.data_ref().unwrap()).unwrap();
+    text.lines().find_map(|line| line.strip_prefix("id: ")).expect(text).to_owned()
+}
+
+/// Connects to the notifications. Returns the first position, or the refusal.
+async fn notification_position(cluster: &Cluster, query: &str) -> Result<String, String> {
+    match connect_async(format!("ws://127.0.0.1:{}/notifications?{query}", cluster.nodes[0].ports.http)).await {
+        Ok((_, response)) => Ok(response.headers()["corduroy-position"].to_str().unwrap().to_owned()),
+        Err(tungstenite::Error::Http(response)) => Err(response.status().to_string()),
+        Err(error) => panic!("{error}"),
+    }
+}
+
+/// The restored partitions grow beyond the old offsets. So only the restore id shows that they have other records.
+#[tokio::test(flavor = "multi_thread")]
+async fn reader_of_records_lost_in_a_restore_gets_an_error() {
+    let mut cluster = Cluster::shop("");
+    let (client, http) = (cluster.client().await, HttpClient::of(&cluster));
+    command(&cluster, 0, &["topics", "create", "clicks", "--partitions", "2"]);
+    client.append("clicks", Some(1), vec![Record::new("kept"); 2]).await.unwrap();
+    let user = http.user(100).await;
+    let kept = (first_event_id(&http, &[]).await, notification_position(&cluster, "").await.unwrap());
+    let backup = cluster.dir().join("backup").to_str().unwrap().to_owned();
+    command(&cluster, 0, &["backup", &backup]);
+    client.append("clicks", Some(1), vec![Record::new("lost")]).await.unwrap();
+    http.order(&user, &[]).await;
+    cluster.settle().await;
+    let lost = (first_event_id(&http, &[]).await, notification_position(&cluster, "").await.unwrap());
+    let mut running = client.subscribe("clicks", 1, 2);
+    assert_eq!((running.next().await.unwrap().len(), running.restore_id()), (1, Some(0)));
+    let mut mailer = client.consumer("clicks").partition(1).cursor("mailer").commit_every(None).open().await.unwrap();
+    while mailer.next().await.unwrap().unwrap().next_offset < 3 {}
+    (1..=3).for_each(|id| cluster.node(id).kill());
+
+    tokio::task::block_in_place(|| start_restored(&mut cluster, &[&backup]));
+    client.append("clicks", Some(1), vec![Record::new("new"); 3]).await.unwrap();
+    let assert_restored =
+        |error: Error| assert!(matches!(error, Error::Restored { partition: 1, end: 2, .. }), "{error}");
+    assert_restored(running.next().await.unwrap_err());
+    let since = |id| ReadOptions { restore_id: Some(id), ..ReadOptions::default() };
+    assert_restored(client.read("clicks", 1, 3, &since(0)).await.unwrap_err());
+    let consumer =
+        |offset| client.consumer("clicks").partition(1).start_at(StartAt::Offset(offset)).restore_id(0).open();
+    let mut refused = consumer(3).await.unwrap();
+    assert_restored(refused.next().await.unwrap().unwrap_err());
+    assert!(refused.next().await.is_none());
+    // It reports that it could not connect meanwhile.
+    while let Some(item) = mailer.next().await {
+        assert!(item.is_err(), "{item:?}");
+    }
+    mailer.close().await.unwrap();
+    assert_eq!(client.cursor("clicks", 1, "mailer", &ReadOptions::default()).await.unwrap(), None);
+
+    let records = consumer(2).await.unwrap().next().await.unwrap().unwrap();
+    assert_eq!(&records.records[0].value[..], b"new");
+    let page = client.read("clicks", 1, 3, &since(records.restore_id)).await.unwrap();
+    assert_eq!((page.records.len(), page.restore_id), (2, records.restore_id));
+
+    let refused = http.ask(0, "GET", "/streams/clicks", &[("last-event-id", &lost.0)], None).await.unwrap();
+    assert_eq!((refused.status, &refused.body["end"]), (422, &2.into()), "{refused:?}");
+    let suffix = format!("_{}", records.restore_id);
+    assert_eq!(first_event_id(&http, &[("last-event-id", &kept.0)]).await, format!("{}{suffix}", kept.0));
+    let new = first_event_id(&http, &[]).await;
+    assert_eq!(first_event_id(&http, &[("last-event-id", &new)]).await, new);
+
+    // Orders are spread over the partitions by their random ids.
+    let after = async |position: &str| notification_position(&cluster, &format!("after={position}")).await;
+    let has_grown = async || {
+        http.order(&user, &[]).await;
+        after(&format!("{}{suffix}", lost.1)).await
+    };
+    cluster.wait_until("new orders have the offsets of the lost one", has_grown).await;
+    assert_eq!(after(&lost.1).await, Err("422 Unprocessable Entity".into()));
+    assert_eq!(after(&kept.1).await, Ok(format!("{}{suffix}", kept.1)));
 }

@@ -66,7 +66,7 @@ impl AppendStream {
 /// Converts a failure that a node sent on the stream.
 pub(super) fn failure(failed: v1::AppendFailure) -> Error {
     let leader_grpc = Some(failed.leader_grpc).filter(|address| !address.is_empty());
-    let hint = Hint { leader: failed.leader, leader_grpc, replicas_grpc: Vec::new(), found: failed.found };
+    let hint = Hint { leader: failed.leader, leader_grpc, found: failed.found, ..Hint::default() };
     let retry_after = failed.retry_after_ms.map(Duration::from_millis);
     Error::from_reason(&failed.reason, failed.message, hint, retry_after)
 }

@@ -20,7 +20,6 @@ use std::{
     time::Duration,
 };
 
-const RESTORED_CLUSTER: ClusterId = ClusterId([10; 16]);
 const RESTORED_DIR: &str = "/restored";
 /// Time for a request to reach its node. So the cluster changes while it is copied.
 const LATENCY: Duration = Duration::from_millis(20);
@@ -81,12 +80,13 @@ impl SimCluster {
         let unknown = JoinedNode { id: 0, incarnation: [0; 16], nodes: Vec::new() };
         let Config { limits, .. } = self.joined_config(machine, unknown);
         let without = without.iter().map(|topic| (*topic).to_owned()).collect();
-        let request = RestoreRequest { source, dir: RESTORED_DIR.into(), cluster: RESTORED_CLUSTER, without, limits };
+        let cluster = ClusterId(self.inner.id.0.map(|byte| byte.wrapping_add(1)));
+        let request = RestoreRequest { source, dir: RESTORED_DIR.into(), cluster, without, limits };
         let restoring = async move { backup::restore(&request, &env, &mut |_| {}).await };
         let summary = self.sim().spawn_on(machine, restoring).await.unwrap_or_else(|error| Err(ended(error)))?;
         let inner = Inner {
             sim: self.sim().clone(),
-            id: RESTORED_CLUSTER,
+            id: cluster,
             dir: RESTORED_DIR,
             addresses: Vec::new(),
             adjust: self.inner.adjust.clone(),

@@ -26,6 +26,7 @@
 //! | `BatchTooLarge` | INVALID_ARGUMENT | BATCH_TOO_LARGE | send smaller batches |
 //! | `OffsetOutOfRange` | OUT_OF_RANGE | OFFSET_OUT_OF_RANGE | correct the request, or wait |
 //! | `Trimmed` | OUT_OF_RANGE | TRIMMED | continue at offset `start` |
+//! | `Restored` | OUT_OF_RANGE | RESTORED | read again from offset `end` |
 //! | `Invalid` | INVALID_ARGUMENT | INVALID_ARGUMENT | correct the request |
 //! | `NotSignedIn` | UNAUTHENTICATED | NOT_SIGNED_IN | send a valid token as `authorization: Bearer cdy_...` |
 //! | `AccessDenied` | PERMISSION_DENIED | NOT_ALLOWED | ask an administrator for the right that the text names |
@@ -79,6 +80,8 @@ pub struct Failure {
     replicas: Vec<(NodeId, Option<String>)>,
     /// Name and value of the number that the partition has, or expects.
     found: Option<(&'static str, u64)>,
+    /// Number of the partition, for readers of several.
+    partition: Option<u32>,
     retry_after: Option<Duration>,
 }
 
@@ -101,6 +104,9 @@ impl Failure {
             LogError::OffsetMismatch { actual, .. } => failure.found = Some(("actual", *actual)),
             LogError::KeyMismatch { actual, .. } => failure.found = actual.map(|actual| ("actual", actual)),
             LogError::Trimmed { start, .. } => failure.found = Some(("start", *start)),
+            LogError::Restored { partition, end, .. } => {
+                (failure.partition, failure.found) = (Some(*partition), Some(("end", *end)))
+            }
             LogError::OutOfSequence { expected, .. } => failure.found = Some(("expected", *expected)),
             LogError::ProducerFenced { current, .. } => failure.found = Some(("current", (*current).into())),
             LogError::CursorFenced { current, .. } => failure.found = Some(("current", *current)),
@@ -152,7 +158,16 @@ impl Failure {
     }
 
     fn plain(code: Code, reason: &'static str, message: String) -> Self {
-        Failure { code, reason, message, leader: None, replicas: Vec::new(), found: None, retry_after: None }
+        Failure {
+            code,
+            reason,
+            message,
+            leader: None,
+            replicas: Vec::new(),
+            found: None,
+            partition: None,
+            retry_after: None,
+        }
     }
 
     /// Converts it to the status of a call.
@@ -169,6 +184,7 @@ impl Failure {
             metadata.insert("replicas_grpc".to_owned(), addresses.join(","));
         }
         metadata.extend(self.found.map(|(name, value)| (name.to_owned(), value.to_string())));
+        metadata.extend(self.partition.map(|number| ("partition".to_owned(), number.to_string())));
         let mut details = ErrorDetails::with_error_info(self.reason, DOMAIN, metadata);
         if self.retry_after.is_some() {
             details.set_retry_info(self.retry_after);
@@ -254,6 +270,7 @@ fn classify(error: &LogError) -> (Code, &'static str) {
         LogError::BatchTooLarge { .. } => (Code::InvalidArgument, "BATCH_TOO_LARGE"),
         LogError::OffsetOutOfRange { .. } => (Code::OutOfRange, "OFFSET_OUT_OF_RANGE"),
         LogError::Trimmed { .. } => (Code::OutOfRange, "TRIMMED"),
+        LogError::Restored { .. } => (Code::OutOfRange, "RESTORED"),
         LogError::Invalid(_) => (Code::InvalidArgument, "INVALID_ARGUMENT"),
     }
 }

@@ -11,7 +11,7 @@ use crate::{
 };
 use corduroy_log::{AppendOptions, CLUSTER_TOPIC, LogError};
 use corduroy_proto::v1::{self, log_server};
-use futures::stream::BoxStream;
+use futures::{StreamExt as _, TryStreamExt as _, stream::BoxStream};
 use std::time::Instant;
 use tonic::{Request, Response, Status, Streaming};
 
@@ -63,6 +63,13 @@ impl LogApi {
     fn partition(&self, caller: &Caller, topic: &str, partition: u32) -> Result<Partition, Status> {
         caller.require(Right::Read(topic))?;
         self.log()?.partition(topic, partition).map_err(|error| self.status(&error))
+    }
+
+    /// Checks the offset of a reader that has sent a restore id. Returns the current one.
+    fn check_offset(&self, topic: &str, partition: u32, offset: u64, restore_id: Option<u64>) -> Result<u64, Status> {
+        let log = self.log()?;
+        let checked = restore_id.map_or(Ok(()), |id| log.check_offset(topic, partition, offset, id));
+        checked.and_then(|()| log.restore_id()).map_err(|error| self.status(&error))
     }
 }
 
@@ -132,6 +139,7 @@ impl log_server::Log for LogApi {
     async fn read(&self, request: Request<v1::ReadRequest>) -> Result<Response<v1::ReadResponse>, Status> {
         let (caller, request) = self.split(request)?;
         let partition = self.partition(&caller, &request.topic, request.partition)?;
+        let restore_id = self.check_offset(&request.topic, request.partition, request.offset, request.restore_id)?;
         let max_bytes = request.max_bytes.unwrap_or(DEFAULT_PAGE).min(MAX_PAGE);
         let max_records = request.max_records.unwrap_or(u32::MAX);
         let consistency = convert::consistency(request.consistency, request.session_offset);
@@ -141,7 +149,7 @@ impl log_server::Log for LogApi {
         // The client continues after the last record of the response, so it requests these again.
         drop(message_size::split_off_excess(&mut records));
         self.shared.metrics().sent(records.len() as u64, convert::stored_bytes(&records));
-        Ok(Response::new(v1::ReadResponse { records, start_offset: page.start, end_offset: page.end }))
+        Ok(Response::new(v1::ReadResponse { records, start_offset: page.start, end_offset: page.end, restore_id }))
     }
 
     type SubscribeStream = BoxStream<'static, Result<v1::SubscribeResponse, Status>>;
@@ -157,7 +165,9 @@ impl log_server::Log for LogApi {
         if start.topic_id != 0 && start.topic_id != partition.id().topic() {
             return Err(self.status(&LogError::UnknownTopic(start.topic)));
         }
-        Ok(Response::new(subscribe::serve(self.shared.clone(), caller, partition, start, requests, memory)))
+        let restore_id = self.check_offset(&start.topic, start.partition, start.offset, start.restore_id)?;
+        let responses = subscribe::serve(self.shared.clone(), caller, partition, start, requests, memory);
+        Ok(Response::new(responses.map_ok(move |response| v1::SubscribeResponse { restore_id, ..response }).boxed()))
     }
 
     async fn commit_cursor(

@@ -104,6 +104,7 @@ fn every_error() -> Vec<(LogError, Code, &'static str)> {
             "OFFSET_OUT_OF_RANGE",
         ),
         (LogError::Trimmed { partition: partition(), start: 5 }, Code::OutOfRange, "TRIMMED"),
+        (LogError::Restored { topic: "order".into(), partition: 0, end: 5 }, Code::OutOfRange, "RESTORED"),
         (LogError::Invalid("no".into()), Code::InvalidArgument, "INVALID_ARGUMENT"),
     ];
     let kinds: BTreeSet<_> = errors.iter().map(|(error, ..)| kind(error)).collect();
@@ -113,7 +114,7 @@ fn every_error() -> Vec<(LogError, Code, &'static str)> {
 
 /// Number of variants of [`LogError`]. A new variant does not compile until [`kind`] has it, and then needs an entry in
 /// [`every_error`].
-const KINDS: usize = 22;
+const KINDS: usize = 23;
 
 fn kind(error: &LogError) -> usize {
     match error {
@@ -139,6 +140,7 @@ fn kind(error: &LogError) -> usize {
         LogError::CursorFenced { .. } => 19,
         LogError::TooMany { .. } => 20,
         LogError::Trimmed { .. } => 21,
+        LogError::Restored { .. } => 22,
     }
 }
 

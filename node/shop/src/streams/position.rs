@@ -1,5 +1,5 @@
 //! The position of a client in the partitions of a topic, as text: `17` for a single partition, `0:17,1:20` for
-//! several.
+//! several. In a cluster that was restored, clients get it with the id of the restore: `0:17,1:20_1798273711000000`.
 use std::collections::BTreeMap;
 
 /// The text of a position before all records.
@@ -67,6 +67,16 @@ impl Position {
     pub(crate) fn advance(&mut self, partition: u32, offset: u64) {
         self.0.insert(partition, offset);
     }
+}
+
+/// Adds the id of the cluster's last restore to the text of a position, if there was one.
+pub(crate) fn with_restore_id(text: String, restore_id: u64) -> String {
+    if restore_id == 0 { text } else { format!("{text}_{restore_id}") }
+}
+
+/// The reverse of [`with_restore_id`].
+pub(crate) fn split_restore_id(text: &str) -> (&str, u64) {
+    text.split_once('_').and_then(|(position, id)| Some((position, id.parse().ok()?))).unwrap_or((text, 0))
 }
 
 #[cfg(test)]

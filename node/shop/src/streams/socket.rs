@@ -2,9 +2,9 @@
 use super::{
     access_lost, follow, node_stopping,
     notification::{Filter, Notification},
-    position::Position,
+    position::{Position, split_restore_id, with_restore_id},
     refused_orders::{RefusedOrder, RefusedOrders},
-    sse::{check_not_past_end, ends},
+    sse::{check_not_lost, check_not_past_end, ends},
 };
 use crate::order::rules::subjects;
 use axum::extract::ws::{CloseFrame, Message, Utf8Bytes, WebSocket, close_code};
@@ -39,6 +39,8 @@ struct NotificationStream {
     filter: Filter,
     position: Position,
     partial: PartialRecord,
+    /// The last restore of the cluster.
+    restore_id: u64,
     /// Notifications about records that were read, but not sent yet.
     waiting: VecDeque<Notification>,
 }
@@ -48,7 +50,7 @@ pub(crate) async fn notifications(request: Arc<HttpCall>) -> Result<Answer, Prob
     let stream = open_stream(&request, &log).await?;
     let upgrade = request.upgrade().ok_or_else(|| Problem::malformed("Upgrade", "expected a WebSocket request"))?;
     // A client that disconnects before the first notification can resume here, too.
-    let begin = stream.position.show(None);
+    let begin = stream.show_position();
     let refused = request.call.shared::<RefusedOrders>().cloned().unwrap_or_default().subscribe();
     let upgrade = upgrade.max_message_size(MAX_MESSAGE).max_frame_size(MAX_MESSAGE);
     let lost = access_lost(request, stream.topic.to_owned());
@@ -85,8 +87,17 @@ async fn open_stream(request: &HttpCall, log: &RealLog) -> Result<NotificationSt
     let (position, partial) = match request.query("after") {
         None => (ends(log, topic, &partitions).await?, None),
         Some(text) => {
+            let (text, restore_id) = split_restore_id(text);
             let (position, partial) = after(text, &partitions)
                 .ok_or_else(|| Problem::malformed("after", "expected a position, or an id if `customer` is given"))?;
+            // The id of a notification has no colon, and does not say which restore it belongs to.
+            if text.contains(':') {
+                let mut received = position.clone();
+                if let Some((partition, offset, _)) = partial {
+                    received.advance(partition, offset);
+                }
+                check_not_lost(log, topic, &partitions, &received, restore_id, "after")?;
+            }
             check_not_past_end(log, topic, &partitions, &position, "after").await?;
             check_kept(log, topic, &partitions, &position).await?;
             (position, partial)
@@ -94,7 +105,8 @@ async fn open_stream(request: &HttpCall, log: &RealLog) -> Result<NotificationSt
     };
     let records = follow::follow(log, topic, &partitions, &position, follow::OnTrim::Fail);
     let records = records.map_err(|error| Problem::of_read(&error, topic))?;
-    Ok(NotificationStream { topic, records, filter, position, partial, waiting: VecDeque::new() })
+    let restore_id = log.restore_id().map_err(|error| Problem::of_read(&error, topic))?;
+    Ok(NotificationStream { topic, records, filter, position, partial, restore_id, waiting: VecDeque::new() })
 }
 
 /// Refuses a position before the start of a partition, because the client would miss notifications.
@@ -137,6 +149,11 @@ fn after(text: &str, partitions: &[u32]) -> Option<(Position, PartialRecord)> {
 }
 
 impl NotificationStream {
+    /// The position after the records that were read, as a client gets it.
+    fn show_position(&self) -> String {
+        with_restore_id(self.position.show(None), self.restore_id)
+    }
+
     /// The next notification. Waits for new events. `None`: the log cannot be read any more.
     async fn next(&mut self) -> Option<Notification> {
         while self.waiting.is_empty() {
@@ -156,11 +173,11 @@ impl NotificationStream {
             for (index, mut notification) in notifications.into_iter().enumerate() {
                 notification.position = if index == last {
                     self.position.advance(partition, record.offset);
-                    self.position.show(None)
+                    self.show_position()
                 } else {
                     let number = notification.id.rsplit('-').next().unwrap_or_default();
                     let here = format!("{partition}:{}-{number}", record.offset);
-                    if before.is_empty() { here } else { format!("{before},{here}") }
+                    with_restore_id(if before.is_empty() { here } else { format!("{before},{here}") }, self.restore_id)
                 };
                 self.waiting.push_back(notification);
             }
@@ -178,7 +195,7 @@ async fn serve(
     access_lost: impl Future<Output = ()>,
 ) {
     // What the client has received. The stream may have read further.
-    let mut position = stream.position.show(None);
+    let mut position = stream.show_position();
     let welcome = json!({ "message": "connected to notification service" });
     if !send(&mut socket, Message::text(welcome.to_string())).await {
         return;

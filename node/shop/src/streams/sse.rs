@@ -1,5 +1,8 @@
 //! `/streams/{topic}`: the records of a topic as server-sent events.
-use super::{access_lost, follow, node_stopping, position::Position};
+use super::{
+    access_lost, follow, node_stopping,
+    position::{Position, split_restore_id, with_restore_id},
+};
 use crate::operations::describe;
 use axum::{
     http::{HeaderName, header},
@@ -44,7 +47,8 @@ pub(crate) async fn topic(request: Arc<HttpCall>) -> Result<Answer, Problem> {
     let log = request.call.log()?.clone();
     let topic = request.param("topic").to_owned();
     let StreamRequest { partitions, only, topic_id, mut position, key } = read_request(&request, &log, &topic).await?;
-    let id_of = move |position: &Position| format!("{}@{topic_id}", position.show(only));
+    let restore_id = log.restore_id().map_err(|error| of_topic(&topic, &error))?;
+    let id_of = move |position: &Position| with_restore_id(format!("{}@{topic_id}", position.show(only)), restore_id);
     let records = follow::follow(&log, &topic, &partitions, &position, follow::OnTrim::Skip);
     let records = records.map_err(|error| of_topic(&topic, &error))?;
     // A client that disconnects before the first record can resume here, too.
@@ -103,13 +107,18 @@ async fn read_request(request: &HttpCall, log: &RealLog, topic: &str) -> Result<
     let seen = request.header("last-event-id").filter(|seen| !seen.is_empty());
     let position = match (seen, request.query("from")) {
         (Some(seen), _) => {
-            // A client that stores only offsets sends no topic id.
+            let (seen, restore_id) = split_restore_id(seen);
+            // A client that stores only offsets sends no topic id, and no restore id.
             let (seen, id) = seen.split_once('@').map_or((seen, None), |(seen, id)| (seen, Some(id)));
             if id.is_some_and(|id| id != topic_id.to_string()) {
                 let why = format!("it is a position in another topic, or in a deleted one with the name {topic}");
                 return Err(Problem::rule("Last-Event-ID", why));
             }
-            read("Last-Event-ID", seen)?
+            let position = read("Last-Event-ID", seen)?;
+            if id.is_some() {
+                check_not_lost(log, topic, &partitions, &position, restore_id, "Last-Event-ID")?;
+            }
+            position
         }
         (None, Some("earliest")) => Position::default(),
         (None, None | Some("latest")) => ends(log, topic, &partitions).await?,
@@ -126,6 +135,24 @@ async fn read_request(request: &HttpCall, log: &RealLog, topic: &str) -> Result<
     let field = if seen.is_some() { "Last-Event-ID" } else { "from" };
     check_not_past_end(log, topic, &partitions, &position, field).await?;
     Ok(StreamRequest { partitions, only, topic_id, position, key })
+}
+
+/// Refuses a position after records that a restore has lost. The client would miss the new records at their offsets.
+pub(crate) fn check_not_lost(
+    log: &RealLog,
+    topic: &str,
+    partitions: &[u32],
+    position: &Position,
+    restore_id: u64,
+    field: &str,
+) -> Result<(), Problem> {
+    let check = |partition: &u32| log.check_offset(topic, *partition, position.next(*partition), restore_id);
+    partitions.iter().try_for_each(check).map_err(|error| match &error {
+        LogError::Restored { partition, end, .. } => {
+            Problem::rule(field, error.to_string()).with("partition", format!("{topic}/{partition}")).with("end", *end)
+        }
+        other => of_topic(topic, other),
+    })
 }
 
 /// Refuses a position past the end of a partition. It comes from an earlier topic with the same name, or from another
