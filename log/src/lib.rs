@@ -76,7 +76,7 @@ pub use config::{Config, JoinedNode};
 pub use error::{LogError, OpenError};
 pub use feed::Subscription;
 pub use join::{JoinError, JoinRequest, join, saved_address};
-pub use log::{Log, Member, MemberState, Move, NewTopic, Removal, Topic};
+pub use log::{Log, Member, MemberState, Move, NewTopic, PinnedSpace, Removal, Topic};
 pub use partition::{
     Ack, AppendOptions, CommandWriter, CommittedEntry, Consistency, Cursor, Expect, KeyPage, Machine, MachineFactory,
     MachineImage, Partition, PlacedBatch, Table, TableImage, TimeOffset, WriteOutcome,

@@ -205,6 +205,34 @@ fn disk_use_is_bounded_beside_a_topic_that_keeps_all() {
 }
 
 #[test]
+fn topic_that_pins_segments_is_named_until_it_has_a_retention() {
+    let sim = Sim::seed(1);
+    sim.run(async {
+        let cluster = start(&sim, 1, NewTopic::new("audit", 1)).await;
+        cluster.create_topic(NewTopic::new(TOPIC, 1)).await.unwrap();
+        for offset in 0..100 {
+            append(&cluster, TOPIC, 3 * offset..3 * offset + 3).await;
+            let audit =
+                async |log: Log<SimWorld>| log.partition("audit", 0)?.append(vec![NewRecord::new("small")]).await;
+            cluster.on(1, audit).await.unwrap().unwrap();
+        }
+        let log = cluster.log(1).unwrap();
+        assert_eq!(log.pinned_space().bytes, 0, "no record is deleted yet");
+
+        let before = sim.disk_used(1);
+        cluster.on(1, async |log| log.set_retention(TOPIC, BY_SIZE).await).await.unwrap().unwrap();
+        sim.sleep(10 * SECOND).await;
+        let pinned = log.pinned_space();
+        assert!(pinned.topics == ["audit"] && pinned.bytes > RETAINED && sim.disk_used(1) >= before, "{pinned:?}");
+
+        let second = Retention { age: Some(SECOND), bytes: None };
+        cluster.on(1, async move |log| log.set_retention("audit", second).await).await.unwrap().unwrap();
+        wait_until(&sim, "the space is free", || sim.disk_used(1) < before - pinned.bytes * 9 / 10).await;
+        assert_eq!(log.pinned_space().bytes, 0);
+    });
+}
+
+#[test]
 fn quiet_topic_loses_its_records_only_after_their_age() {
     let sim = Sim::seed(2);
     sim.run(async {

@@ -207,6 +207,11 @@ impl Index {
         self.sealed.binary_search_by_key(&segment, |extent| extent.segment).is_ok()
     }
 
+    /// The sealed segments that have entries, ascending.
+    pub(crate) fn sealed_segments(&self) -> Vec<u64> {
+        self.sealed.iter().map(|extent| extent.segment).collect()
+    }
+
     /// Index of the first entry, if it is in a sealed segment.
     pub(crate) fn first_sealed(&self) -> Option<u64> {
         self.sealed.front().map(|extent| extent.range.start)

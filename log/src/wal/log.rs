@@ -218,6 +218,11 @@ impl<W: World> PartitionLog<W> {
         self.core.lock().durable().last_before_reset
     }
 
+    /// The sealed segments that have entries of this log, ascending.
+    pub(crate) fn sealed_segments(&self) -> Vec<u64> {
+        self.core.lock().durable().index.sealed_segments()
+    }
+
     /// Whether the entry at `index`, or one before it, is in a sealed segment.
     pub(crate) fn is_sealed_up_to(&self, index: u64) -> bool {
         self.core.lock().durable().index.first_sealed().is_some_and(|first| first <= index)

@@ -3,7 +3,7 @@ use crate::{
     block_on,
     connect::AdminArgs,
     exit::Failure,
-    output::{Format, Output, count, table},
+    output::{Format, Output, count, show_size, table},
 };
 use corduroy_client::{ClusterStatus, DiskView, Error, MoveView, NodeView};
 use corduroy_log::CLUSTER_TOPIC;
@@ -11,6 +11,9 @@ use corduroy_node::status::{Member, Move};
 use humantime::format_duration;
 use serde_json::{Value, json};
 use std::{collections::BTreeSet, time::Duration};
+
+/// Number of topics that are named for pinned space.
+const MAX_PINNING: usize = 5;
 
 /// Show the members of the cluster and moving partitions, or remove a member.
 ///
@@ -24,7 +27,7 @@ Examples:
   corduroy status --wait                     wait until no partition moves
 
 JSON: {\"nodes\":[{\"id\",\"state\",\"replacedBy\",\"partitions\",\"peer\",\"http\",\"grpc\",\"pid\",\"ready\", \
-\"disk\":{\"space\",\"freeBytes\",\"totalBytes\"},\"leads\",\"version\",\"format\"}], \
+\"disk\":{\"space\",\"freeBytes\",\"totalBytes\",\"pinnedBytes\",\"pinnedBy\"},\"leads\",\"version\",\"format\"}], \
 \"pendingMoves\", \"moves\":[{\"topic\",\"partition\",\"from\",\"to\",\"copied\",\"entries\",\"sinceMillis\",\"waitsFor\"}]}. \
 pid, replacedBy, disk and waitsFor may be null. state is active, leaving or replaced. from and to are the old and the new replicas. \
 copied counts the entries that the slowest new replica has.")]
@@ -119,17 +122,28 @@ fn to_text(cluster: &ClusterStatus) -> String {
         ]
     });
     let mut text = table(&["node", "state", "partitions", "leads", "disk", "address"], nodes);
-    if let Some(upgrade) = describe_upgrade(cluster) {
-        text.push_str(&format!("\n\n{upgrade}"));
-    }
-    if let Some(moving) = describe_moves(cluster) {
-        text.push_str(&format!("\n\n{moving}"));
+    for paragraph in [describe_pinned(cluster), describe_upgrade(cluster), describe_moves(cluster)].iter().flatten() {
+        text.push_str(&format!("\n\n{paragraph}"));
     }
     if !cluster.moves.is_empty() {
         let moves = table(&["partition", "from", "to", "copied", "since"], cluster.moves.iter().map(move_cells));
         text.push_str(&format!(":\n{moves}"));
     }
     text
+}
+
+/// Which topics keep the nodes from freeing the space of deleted records. `None`: none does.
+fn describe_pinned(cluster: &ClusterStatus) -> Option<String> {
+    let line = |node: &NodeView| {
+        let disk = node.disk.as_ref().filter(|disk| disk.pinned_bytes > 0)?;
+        let (named, others) = disk.pinned_by.split_at(disk.pinned_by.len().min(MAX_PINNING));
+        let more = if others.is_empty() { String::new() } else { format!(" and {} more", others.len()) };
+        let size = show_size(disk.pinned_bytes);
+        Some(format!("node {}: {size} of deleted records are pinned by {}{more}\n", node.id, named.join(", ")))
+    };
+    let lines: String = cluster.nodes.iter().filter_map(line).collect();
+    let remedy = "These topics keep all records, and share files with the deleted ones. Set a retention for them";
+    (!lines.is_empty()).then(|| lines + remedy)
 }
 
 /// Which nodes run which version, and for which ones a new event format waits. `None`: all run the same build.
@@ -167,6 +181,7 @@ fn describe_state(node: &NodeView) -> String {
     let running = match (node.pid, node.ready) {
         (None, _) => "no answer",
         (Some(_), false) => "not ready",
+        (Some(_), true) if has_low_disk(node) => "disk low",
         (Some(_), true) => "ready",
     };
     match (&*node.state, node.replaced_by) {
@@ -174,6 +189,11 @@ fn describe_state(node: &NodeView) -> String {
         ("leaving", None) => format!("{running}, being emptied"),
         _ => running.to_owned(),
     }
+}
+
+/// Whether a node refuses appends for lack of space.
+pub(super) fn has_low_disk(node: &NodeView) -> bool {
+    node.disk.as_ref().is_some_and(|disk| disk.space != "plenty")
 }
 
 /// Used and total space, such as `41 of 252 GB`.
@@ -207,7 +227,12 @@ mod tests {
             peer: format!("127.0.0.1:{}", 7100 + id),
             pid: Some(7),
             ready: true,
-            disk: Some(DiskView { space: "plenty".into(), free_bytes: 211_000_000_000, total_bytes: 252_000_000_000 }),
+            disk: Some(DiskView {
+                space: "plenty".into(),
+                free_bytes: 211_000_000_000,
+                total_bytes: 252_000_000_000,
+                ..DiskView::default()
+            }),
             ..NodeView::default()
         };
         let lost = NodeView { replaced_by: Some(5), pid: None, ready: false, disk: None, ..node(3, "replaced") };
@@ -261,6 +286,18 @@ order/1    3     5   0 %     12s, waits: node 5 does not answer";
         assert_eq!(to_text(&cluster()), expected);
         let settled = ClusterStatus { moves: Vec::new(), pending_moves: 0, ..cluster() };
         assert!(!to_text(&settled).contains("move"));
+    }
+
+    #[test]
+    fn text_names_a_low_disk_and_the_topics_that_pin_it() {
+        let mut cluster = cluster();
+        assert!(!to_text(&cluster).contains("pinned"));
+        let pinned_by = ["a", "b", "c", "d", "e", "f", "g"].map(String::from).into();
+        let disk = DiskView { space: "low".into(), pinned_bytes: 12_500_000_000, pinned_by, ..DiskView::default() };
+        cluster.nodes[0].disk = Some(disk);
+        let text = to_text(&cluster);
+        assert!(text.contains("\n1     disk low  "), "{text}");
+        assert!(text.contains("node 1: 12.5 GB of deleted records are pinned by a, b, c, d, e and 2 more\n"), "{text}");
     }
 
     #[test]

@@ -29,7 +29,7 @@ Examples:
   corduroy status --format json | jq '.partitions[] | select(.leader == null)'
 
 JSON: {\"nodes\":[{\"id\",\"state\",\"replacedBy\",\"partitions\",\"peer\",\"http\",\"grpc\",\"pid\",\"ready\", \
-\"disk\":{\"space\",\"freeBytes\",\"totalBytes\"}, \"clock\":{\"aheadMillis\",\"wrong\"}, \
+\"disk\":{\"space\",\"freeBytes\",\"totalBytes\",\"pinnedBytes\",\"pinnedBy\"}, \"clock\":{\"aheadMillis\",\"wrong\"}, \
 \"views\":[{\"view\",\"state\",\"behind\",\"rebuilds\"}]}], \
 \"partitions\":[{\"topic\",\"partition\",\"leader\",\"term\",\"replicas\",\"startOffset\",\"endOffset\"}], \
 \"subscriptions\":[{\"service\",\"partition\",\"topic\",\"source\",\"offset\",\"lag\"}], \"pendingMoves\", \"moves\"}. \
@@ -38,7 +38,7 @@ aheadMillis is the difference between the clock of the node and the median of th
 A partition of a service has processed the records below offset in partition source of topic. space is plenty, low (appends are refused) \
 or full. The state of a view is opening, rebuilding, following or failing; behind counts records.")]
 pub(super) struct Args {
-    /// Wait until every node is ready, every partition has a leader, and no partition moves. At most for TIME, if it is given.
+    /// Wait until every node is ready and has disk space, every partition has a leader, and no partition moves. At most for TIME, if it is given.
     #[arg(long, value_name = "TIME", value_parser = humantime::parse_duration)]
     wait: Option<Option<Duration>>,
     #[command(flatten)]

@@ -2,7 +2,7 @@
 use super::reasons_not_ready;
 use crate::{
     exit::{FAILED, Failure, UNREACHABLE},
-    members::describe_moves,
+    members::{describe_moves, has_low_disk},
     up::wait::ProgressLine,
 };
 use corduroy_client::{Admin, ClusterStatus};
@@ -18,7 +18,7 @@ const SETTLED_FOR: Duration = Duration::from_millis(500);
 /// Number of partitions without a leader that are named.
 const MAX_LEADERLESS: usize = 5;
 
-/// Waits until every node answers and is ready, every partition has a leader, and nothing moves. Returns the last
+/// Waits until every node is ready and has space, every partition has a leader, and nothing moves. Returns the last
 /// status.
 ///
 /// # Errors
@@ -66,6 +66,7 @@ fn reasons(cluster: &ClusterStatus) -> Vec<String> {
             ("leaving", None) => reasons.push(format!("node {} is being emptied", node.id)),
             _ if node.pid.is_none() => reasons.push(format!("node {} does not answer", node.id)),
             _ if !node.ready && node.waiting_for.is_empty() => reasons.push(format!("node {} is not ready", node.id)),
+            _ if has_low_disk(node) => reasons.push(format!("node {} refuses appends: its disk is low", node.id)),
             _ => {}
         }
     }
@@ -86,7 +87,7 @@ fn reasons(cluster: &ClusterStatus) -> Vec<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use corduroy_client::{MoveView, NodeView, PartitionView};
+    use corduroy_client::{DiskView, MoveView, NodeView, PartitionView};
 
     #[test]
     fn reasons_name_nodes_partitions_and_moves() {
@@ -107,6 +108,9 @@ mod tests {
             ..ClusterStatus::default()
         };
         assert!(reasons(&settled).is_empty());
+        let mut full = settled.clone();
+        full.nodes[1].disk = Some(DiskView { space: "low".into(), ..DiskView::default() });
+        assert_eq!(reasons(&full), ["node 2 refuses appends: its disk is low"]);
         let waiting = MoveView {
             topic: "order".into(),
             partition: 1,

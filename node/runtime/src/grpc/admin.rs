@@ -276,7 +276,7 @@ fn node_status(shared: &Shared) -> v1::NodeStatusResponse {
         partitions: log.map(|log| log.partitions().iter().map(convert::partition_status).collect()).unwrap_or_default(),
         version: env!("CARGO_PKG_VERSION").to_owned(),
         boot_epoch: log.map_or(0, Log::boot_epoch),
-        disk: log.map(|log| wire_disk(log.disk_space())),
+        disk: log.map(wire_disk),
         clock: log.map(|log| v1::ClockStatus { ahead: log.clock_ahead(), wrong: !log.trusts_clock() }),
         views: log.map(|log| log.views().iter().map(wire_view).collect()).unwrap_or_default(),
         subscriptions: Vec::new(),
@@ -332,9 +332,16 @@ async fn await_leaders(log: &Log, topic: &Topic) {
     }
 }
 
-fn wire_disk(disk: DiskSpace) -> v1::Disk {
-    let DiskSpace { space, free, total, low, .. } = disk;
-    v1::Disk { space: space.to_string(), free_bytes: free, total_bytes: total, low_bytes: low }
+fn wire_disk(log: &Log) -> v1::Disk {
+    let (DiskSpace { space, free, total, low, .. }, pinned) = (log.disk_space(), log.pinned_space());
+    v1::Disk {
+        space: space.to_string(),
+        free_bytes: free,
+        total_bytes: total,
+        low_bytes: low,
+        pinned_bytes: pinned.bytes,
+        pinned_by: pinned.topics,
+    }
 }
 
 fn wire_view(view: &ViewStatus) -> v1::ViewStatus {

@@ -22,7 +22,8 @@ const RECORDS: &[(&str, &str)] = &[
 ];
 
 const CLUSTER: &str = r#"{"nodes":[{"id":1,"http":"127.0.0.1:8000","grpc":"127.0.0.1:7000","pid":4711,"ready":true,
-    "disk":{"space":"plenty","freeBytes":9000000000,"totalBytes":10000000000},"clock":{"aheadMillis":0,"wrong":false},
+    "disk":{"space":"plenty","freeBytes":9000000000,"totalBytes":10000000000,"pinnedBytes":0,"pinnedBy":[]},
+    "clock":{"aheadMillis":0,"wrong":false},
     "views":[{"view":"topics","state":"following","behind":0,"rebuilds":0}]},
     {"id":2,"http":"127.0.0.1:8001","grpc":"127.0.0.1:7001","pid":4712,"ready":false,"disk":null,
     "clock":{"aheadMillis":null,"wrong":false},"views":[]},
