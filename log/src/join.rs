@@ -180,7 +180,8 @@ fn known_member(identity: Option<&Identity>, saved: Option<&JoiningNode>) -> Res
     let Some(&Identity { node: id, incarnation, joined: has_joined, .. }) = identity else { return Ok(joined) };
     match joined.filter(|joined| (joined.id, joined.incarnation) == (id, incarnation)) {
         None if !has_joined => Err(format!(
-            "belongs to node {id}, which was never part of its cluster: delete the directory to get a new id"
+            "belongs to node {id}, which was never part of its cluster. Delete the directory. If a restore was writing it, \
+             restore again; otherwise the node gets a new id"
         )),
         None => Ok(Some(JoinedNode { id, incarnation, nodes: Vec::new() })),
         joined => Ok(joined),

@@ -66,6 +66,9 @@ struct Predecessor {
     leaderless: Vec<String>,
 }
 
+/// The remedy if the old directories cannot be started.
+const IF_LOST: &str = "If the data is permanently lost, see `corduroy restore --help`";
+
 /// Decides whether a node may join. Returns the node that it replaces. The error says what to do.
 fn decide(facts: Facts) -> Result<Option<NodeId>, String> {
     let Facts { address, owner, predecessor, members } = facts;
@@ -92,7 +95,7 @@ fn decide(facts: Facts) -> Result<Option<NodeId>, String> {
     let more = if others.is_empty() { String::new() } else { format!(" and {} more", others.len()) };
     Err(format!(
         "without node {node} nobody leads {first}{more}. \
-         Its old folder may hold the only copy of acknowledged records: keep it, and start it"
+         Its old folder may hold the only copy of acknowledged records: keep it, and start it. {IF_LOST}"
     ))
 }
 
@@ -101,13 +104,14 @@ fn explain_missing(members: &[NodeId]) -> String {
     let Some((last, others)) = members.split_last().filter(|(_, others)| !others.is_empty()) else {
         let node = members.first().copied().unwrap_or_default();
         return format!(
-            "the cluster has no majority, because node {node} does not answer. Keep its old directory, and start it"
+            "the cluster has no majority, because node {node} does not answer. Keep its old directory, and start it. \
+             {IF_LOST}"
         );
     };
     let others: Vec<String> = others.iter().map(NodeId::to_string).collect();
     format!(
         "the cluster has no majority, because nodes {} and {last} do not answer. Keep their old directories, and start \
-         one of them",
+         one of them. {IF_LOST}",
         others.join(", ")
     )
 }
@@ -303,11 +307,11 @@ mod tests {
             ),
             (
                 Facts { predecessor: predecessor(&["order/2"]), ..facts() },
-                format!("without node 3 nobody leads order/2. {copy}"),
+                format!("without node 3 nobody leads order/2. {copy}. {IF_LOST}"),
             ),
             (
                 Facts { predecessor: predecessor(&["order/2", "a/0", "a/1", "b/0"]), ..facts() },
-                format!("without node 3 nobody leads order/2 and 3 more. {copy}"),
+                format!("without node 3 nobody leads order/2 and 3 more. {copy}. {IF_LOST}"),
             ),
             (
                 Facts { members: 9, ..facts() },
@@ -327,7 +331,7 @@ mod tests {
             (&[2, 3], format!("{why} nodes 2 and 3 {several}")),
             (&[2, 3, 5], format!("{why} nodes 2, 3 and 5 {several}")),
         ] {
-            assert_eq!(explain_missing(members), expected);
+            assert_eq!(explain_missing(members), format!("{expected}. {IF_LOST}"));
         }
     }
 }

@@ -178,7 +178,7 @@ fn newcomer_without_majority_is_told_which_nodes_to_start() {
         });
         let reports = waiting.await.expect("it ends");
         let expected = "the cluster has no majority, because nodes 2 and 3 do not answer. Keep their old directories, \
-                        and start one of them";
+                        and start one of them. If the data is permanently lost, see `corduroy restore --help`";
         assert_eq!(reports.last().map(String::as_str), Some(expected), "{reports:?}");
     });
 }
