@@ -36,7 +36,7 @@ pub(crate) enum Refusal {
     OtherCluster,
     #[error("its cluster key has an authority that is not trusted here: copy the same cluster key to both")]
     OtherAuthority,
-    #[error("the credentials are for another cluster")]
+    #[error("the credentials are for another cluster. After a restore, create new ones")]
     OtherCredentials,
     #[error("the credentials do not have its authority: if the cluster key was replaced, create new credentials")]
     OldCredentials,

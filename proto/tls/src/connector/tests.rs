@@ -65,6 +65,9 @@ async fn error_names_address_and_reason() {
     let accept = async { other.accept_client(listener.accept().await?.0, Protocol::Grpc).await };
     let (connected, accepted) = tokio::join!(connect(TIMEOUT), accept);
     let error = connected.expect_err("a node of another cluster");
-    assert_eq!(error.to_string(), format!("{address}: the credentials are for another cluster"));
+    assert_eq!(
+        error.to_string(),
+        format!("{address}: the credentials are for another cluster. After a restore, create new ones")
+    );
     assert!(accepted.is_err());
 }
