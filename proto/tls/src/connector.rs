@@ -6,10 +6,12 @@ use hyper_util::{
     rt::TokioIo,
 };
 use std::{
+    collections::HashMap,
     fmt, io,
     pin::Pin,
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
     task::{Context, Poll},
-    time::Duration,
+    time::{Duration, Instant},
 };
 use tokio::{
     io::{AsyncRead, AsyncWrite},
@@ -18,27 +20,51 @@ use tokio::{
 };
 use tower::Service;
 
+/// Pause after TLS has refused a handshake. Nodes close all connections of a machine that fails many handshakes in a
+/// second. Quick retries would lock out its other programs, and hide the reason.
+const REFUSAL_PAUSE: Duration = Duration::from_secs(1);
+
 /// Connects clients of hyper and tonic to the host and port of a URI. Its scheme does not matter.
+///
+/// For a second after a refused handshake, connections to that address fail at once, with the same error.
 #[derive(Clone, Debug)]
 pub struct Connector {
     tls: Option<ClientTls>,
     protocol: Protocol,
     timeout: Duration,
+    refusals: Arc<Mutex<Refusals>>,
 }
+
+/// Time and reason of recently refused handshakes, by address.
+type Refusals = HashMap<String, (Instant, String)>;
 
 impl Connector {
     /// `tls`: `None` for connections that are not encrypted. `timeout`: time limit for a connection with its handshake.
     pub fn new(tls: Option<ClientTls>, protocol: Protocol, timeout: Duration) -> Self {
-        Connector { tls, protocol, timeout }
+        Connector { tls, protocol, timeout, refusals: Arc::default() }
+    }
+
+    fn recent_refusals(&self) -> MutexGuard<'_, Refusals> {
+        let mut refusals = self.refusals.lock().unwrap_or_else(PoisonError::into_inner);
+        refusals.retain(|_, (at, _)| at.elapsed() < REFUSAL_PAUSE);
+        refusals
     }
 
     async fn connect(&self, address: &str) -> io::Result<Box<dyn ByteStream>> {
+        if let Some((_, reason)) = self.recent_refusals().get(address) {
+            return Err(io::Error::new(io::ErrorKind::InvalidData, reason.clone()));
+        }
         let stream = TcpStream::connect(address).await?;
         stream.set_nodelay(true)?;
-        match &self.tls {
-            Some(tls) => Ok(Box::new(tls.connect(stream, self.protocol).await?)),
-            None => Ok(Box::new(stream)),
+        let Some(tls) = &self.tls else { return Ok(Box::new(stream)) };
+        let connected = tls.connect(stream, self.protocol).await;
+        // Errors of the network have other kinds.
+        if let Err(error) = &connected
+            && error.kind() == io::ErrorKind::InvalidData
+        {
+            self.recent_refusals().insert(address.to_owned(), (Instant::now(), error.to_string()));
         }
+        Ok(Box::new(connected?))
     }
 }
 

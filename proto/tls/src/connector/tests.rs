@@ -71,3 +71,28 @@ async fn error_names_address_and_reason() {
     );
     assert!(accepted.is_err());
 }
+
+#[tokio::test]
+async fn refused_handshake_is_repeated_only_after_a_pause() {
+    let (listener, uri) = listener().await;
+    let mut connector = Connector::new(Some(client(&ClusterKey::generate([7; 16]))), Protocol::Grpc, TIMEOUT);
+    let other = NodeTls::new(&ClusterKey::generate([8; 16]), 1, &[]).expect("a valid key");
+    let began = Instant::now();
+    let refuse_twice = async {
+        for _ in 0..2 {
+            let (stream, _) = listener.accept().await.expect("a connection");
+            assert!(other.accept_client(stream, Protocol::Grpc).await.is_err());
+        }
+    };
+    let retry = async {
+        loop {
+            let error = connector.call(uri.clone()).await.expect_err("a node of another cluster");
+            assert!(error.to_string().contains("another cluster"), "{error}");
+            tokio::time::sleep(Duration::from_millis(2)).await;
+        }
+    };
+    tokio::select! {
+        () = refuse_twice => assert!(began.elapsed() >= REFUSAL_PAUSE),
+        () = retry => {}
+    }
+}
