@@ -284,6 +284,26 @@ fn new_retention_frees_a_full_disk() {
 }
 
 #[test]
+fn burst_without_a_checkpoint_is_reported_and_deleted_by_age() {
+    let sim = Sim::seed(3);
+    sim.run(async {
+        let cluster = start(&sim, 1, NewTopic::new(TOPIC, 1)).await;
+        append(&cluster, TOPIC, 0..12).await;
+        sim.sleep(10 * SECOND).await;
+        let retain = async |retention| cluster.on(1, async move |log| log.set_retention(TOPIC, retention).await).await;
+        let partition = cluster.log(1).unwrap().partition(TOPIC, 0).unwrap();
+        retain(Retention { bytes: Some(2 * VALUE as u64), age: None }).await.unwrap().unwrap();
+        let is_reported = || partition.trim_waits_for().is_some_and(|why| why.contains("up to a checkpoint"));
+        wait_until(&sim, "the reason is reported", is_reported).await;
+        assert_eq!(partition.info().start, 0);
+
+        retain(Retention { bytes: Some(2 * VALUE as u64), age: Some(SECOND) }).await.unwrap().unwrap();
+        sim.sleep(5 * SECOND).await;
+        assert_eq!((partition.info().start, partition.trim_waits_for()), (12, None));
+    });
+}
+
+#[test]
 fn subscribers_and_lookups_begin_at_the_start() {
     let sim = Sim::seed(4);
     sim.run(async {

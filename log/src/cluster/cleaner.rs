@@ -94,7 +94,7 @@ impl<W: World> Cleaner<W> {
     /// Trims as far as possible. The error says why that is less than the retention allows.
     async fn trim(&self, partition: &Partition<W>, retention: Retention) -> Result<(), String> {
         let expired = partition.expired_offset(retention).await.map_err(|error| error.to_string())?;
-        let Some(expired) = expired else { return Ok(()) };
+        let Some(expired) = expired else { return check_size(partition, retention).await };
         self.controller.refresh_map().await.map_err(|error| error.to_string())?;
         let id = partition.id();
         if self.retentions().get(&id.topic()) != Some(&retention) {
@@ -173,4 +173,13 @@ impl<W: World> Cleaner<W> {
         }
         Ok(())
     }
+}
+
+/// For a partition that cannot be trimmed: says why, if it has more than twice its retention.
+async fn check_size<W: World>(partition: &Partition<W>, retention: Retention) -> Result<(), String> {
+    let Some(limit) = retention.bytes else { return Ok(()) };
+    if partition.kept_bytes().await.map_err(|error| error.to_string())? / 2 <= limit {
+        return Ok(());
+    }
+    Err("records are deleted up to a checkpoint, and the next one would leave too few. A time as retention deletes them".into())
 }

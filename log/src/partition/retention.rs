@@ -57,6 +57,13 @@ impl<W: World> Partition<W> {
         Ok(checkpoints.iter().rfind(is_expired).map(|at| at.end).filter(|end| *end > core.applied.start()))
     }
 
+    /// Size of the log from its start on, or more if the start is between two checkpoints.
+    pub(crate) async fn kept_bytes(&self) -> io::Result<u64> {
+        let checkpoints = self.core.host.checkpoints.checkpoints().summaries(self.id()).await?;
+        let at_start = checkpoints.iter().rfind(|at| at.end <= self.core.applied.start());
+        Ok(at_start.map_or(self.log_bytes(), |at| self.total_bytes().saturating_sub(at.log_bytes)))
+    }
+
     /// At the leader: moves the start to `offset`, unless it is there already.
     ///
     /// # Errors

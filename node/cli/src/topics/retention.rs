@@ -29,12 +29,20 @@ pub(super) fn parse(text: &str) -> Result<Retention, String> {
 
 /// What a topic keeps, as the end of a sentence.
 pub(super) fn show(Retention { age, bytes }: Retention) -> String {
-    match (age.map(humantime::format_duration), bytes.map(show_size)) {
+    match (age.map(show_age), bytes.map(show_size)) {
         (None, None) => "keeps all records".into(),
         (Some(age), None) => format!("keeps at least {age}"),
         (None, Some(size)) => format!("keeps at least {size}"),
         (Some(age), Some(size)) => format!("keeps at least {age} or {size}, whichever is less"),
     }
+}
+
+/// A time in its largest whole unit, up to days. Months and years have no whole number of them.
+fn show_age(age: Duration) -> String {
+    let units = [(86_400, "d"), (3600, "h"), (60, "min")];
+    let (seconds, unit) =
+        units.into_iter().find(|(seconds, _)| age.as_secs().is_multiple_of(*seconds)).unwrap_or((1, "s"));
+    format!("{}{unit}", age.as_secs() / seconds)
 }
 
 #[cfg(test)]
@@ -47,7 +55,10 @@ mod tests {
         assert_eq!((parse("7d,50GB"), parse("50 GB, 7 days")), (Ok(both), Ok(both)));
         assert_eq!(parse("1MiB"), Ok(Retention { bytes: Some(1 << 20), age: None }));
         assert_eq!(parse("all"), Ok(Retention::ALL));
-        assert_eq!(show(both), "keeps at least 7days or 50.0 GB, whichever is less");
+        assert_eq!(show(both), "keeps at least 7d or 50.0 GB, whichever is less");
+        for age in ["365d", "36h", "90min", "61s"] {
+            assert_eq!(parse(age).map(show), Ok(format!("keeps at least {age}")));
+        }
     }
 
     #[test]
