@@ -337,6 +337,27 @@ fn subscribers_and_lookups_begin_at_the_start() {
     });
 }
 
+/// It applies the whole log within a moment, and needs checkpoints in it to purge it step by step.
+#[test]
+fn replica_that_has_caught_up_purges_in_step_with_the_leader() {
+    let sim = Sim::seed(5);
+    sim.run(async {
+        let cluster = start(&sim, 3, retaining(TOPIC, BY_SIZE)).await;
+        let leader = cluster.await_leader(TOPIC, 0).await;
+        let lagging = leader % 3 + 1;
+        cluster.kill(lagging);
+        append(&cluster, TOPIC, 0..300).await;
+        cluster.start().await;
+        append(&cluster, TOPIC, 300..310).await;
+        let id = id_of(&cluster, TOPIC);
+        for offset in 310..450 {
+            append(&cluster, TOPIC, offset..offset + 1).await;
+            let [at_leader, at_lagging] = [leader, lagging].map(|node| purged(&cluster, node, id).unwrap());
+            assert!(at_leader < at_lagging + 40, "purged up to {at_leader} and {at_lagging} at offset {offset}");
+        }
+    });
+}
+
 /// The machine checks its state with every record.
 #[test]
 fn lagging_replica_gets_the_base_with_its_table_despite_power_cuts() {

@@ -159,7 +159,8 @@ impl<W: World> Partition<W> {
         let restored = checkpoints.restore(&wal, &applied).map_err(|error| error.into_halt(&name))?;
         host.checkpoints.watch(applied.clone(), wal.clone());
         let log = LogStore::<W>::new(wal);
-        let machine = StateMachine::<W>::new(applied.clone(), log.clone(), checkpoints.clone());
+        let machine = StateMachine::<W>::new(applied.clone(), log.clone(), checkpoints.clone())
+            .with_scheduler(host.checkpoints.clone());
         let replayed = machine.catch_up().await.map_err(|error| unreadable(&name, &error))?;
         let voters = machine.check_tail().await.map_err(|error| unreadable(&name, &error))?;
         let voters = Arc::new(Voters::new(voters));

@@ -340,6 +340,11 @@ impl<W: World> Wal<W> {
         self.inner.options.cluster
     }
 
+    /// The usual size of a segment.
+    pub(crate) fn segment_bytes(&self) -> u64 {
+        self.inner.options.segment_bytes
+    }
+
     /// All partitions that were recovered or opened, in order.
     pub fn partitions(&self) -> Vec<PartitionId> {
         self.inner.shared.partitions().keys().copied().collect()

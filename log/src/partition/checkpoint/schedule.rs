@@ -3,6 +3,9 @@
 //! A restart has to apply all entries after the last checkpoint. So a partition gets a new one after a number of bytes, after some time,
 //! when the WAL begins a new segment, and when the node stops, but never without a change. A retention needs more of them, because a log
 //! can only be purged up to a checkpoint. Checkpoints are written one at a time, with pauses that are much longer than the writing, to leave the disk to the WAL.
+//!
+//! A follower that catches up applies several segments between two checks. So it waits for a checkpoint after each one, or it could purge
+//! its log only in large steps.
 use super::Checkpoints;
 use crate::{
     partition::AppliedState,
@@ -16,12 +19,14 @@ use std::{
     collections::BTreeMap,
     io,
     ops::Bound,
+    pin::pin,
     sync::{
         Arc, Mutex, MutexGuard,
         atomic::{AtomicBool, Ordering},
     },
     time::Duration,
 };
+use tokio::sync::{Notify, oneshot};
 
 /// How often to check whether a checkpoint is due.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -33,6 +38,8 @@ const PER_RETENTION: u32 = 8;
 /// Minimum pause after a checkpoint of any partition, and the pause as a multiple of the time that the checkpoint took.
 const PAUSE: Duration = Duration::from_millis(5);
 const IDLE_FACTOR: u32 = 9;
+/// Longest time that a follower waits for a checkpoint.
+const MAX_WAIT: Duration = Duration::from_secs(1);
 /// Time for checkpoints on a clean stop. For partitions that get none, the next start has to apply more entries.
 const SHUTDOWN_LIMIT: Duration = Duration::from_secs(2);
 
@@ -76,6 +83,10 @@ struct WatchedPartition<W: World> {
     segment: u64,
     at: InstantOf<W>,
     retention: Retention,
+    /// Set while the partition waits for a checkpoint. Dropped after the attempt.
+    waiter: Option<oneshot::Sender<()>>,
+    /// The last attempt has failed, or has taken longer than [`MAX_WAIT`]. The partition then keeps the usual pauses.
+    is_slow: bool,
 }
 
 impl<W: World> WatchedPartition<W> {
@@ -101,6 +112,8 @@ struct Inner<W: World> {
     policy: Policy,
     watched: Mutex<BTreeMap<PartitionId, WatchedPartition<W>>>,
     closed: AtomicBool,
+    /// Ends the pause, because a partition waits.
+    wake: Notify,
 }
 
 impl<W: World> Clone for Scheduler<W> {
@@ -113,7 +126,8 @@ impl<W: World> Scheduler<W> {
     /// Starts the scheduler, without partitions.
     pub(crate) fn start(checkpoints: Checkpoints<W>, wal: Wal<W>, policy: Policy) -> Self {
         let (watched, closed) = (Mutex::default(), AtomicBool::new(false));
-        let scheduler = Scheduler { inner: Arc::new(Inner { checkpoints, wal, policy, watched, closed }) };
+        let scheduler =
+            Scheduler { inner: Arc::new(Inner { checkpoints, wal, policy, watched, closed, wake: Notify::new() }) };
         drop(W::spawn(scheduler.clone().run()));
         scheduler
     }
@@ -132,7 +146,8 @@ impl<W: World> Scheduler<W> {
         let segment = self.inner.wal.stats().segment;
         let at = W::now();
         let (index, retention) = (last.map(|id| id.index), Retention::ALL);
-        let watched = WatchedPartition { index, bytes, segment, at, applied, log, retention };
+        let watched =
+            WatchedPartition { index, bytes, segment, at, applied, log, retention, waiter: None, is_slow: false };
         self.watched().insert(watched.log.id(), watched);
     }
 
@@ -151,6 +166,27 @@ impl<W: World> Scheduler<W> {
             watched.retention = retention;
             self.inner.checkpoints.store.set_has_retention(partition, retention != Retention::ALL);
         }
+    }
+
+    /// Bytes that a follower may apply between two calls of [`Scheduler::wait_if_overdue`].
+    pub(crate) fn check_bytes(&self) -> u64 {
+        self.inner.wal.segment_bytes() / 4
+    }
+
+    /// Waits for a checkpoint of a partition, if it has applied the size of a segment since its last one. Does not wait
+    /// twice for the same checkpoint, or for slow ones.
+    pub(crate) async fn wait_if_overdue(&self, partition: PartitionId) {
+        let (waiter, attempted) = oneshot::channel();
+        let is_overdue = |watched: &&mut WatchedPartition<W>| {
+            watched.since(0).bytes >= self.inner.wal.segment_bytes() && watched.waiter.is_none() && !watched.is_slow
+        };
+        match self.watched().get_mut(&partition).filter(is_overdue) {
+            Some(watched) => watched.waiter = Some(waiter),
+            None => return,
+        }
+        self.inner.wake.notify_one();
+        // Without a checkpoint the log only takes more space.
+        drop(W::timeout(MAX_WAIT, attempted).await);
     }
 
     /// Writes a last checkpoint of every changed partition, as far as time allows. The partitions must have stopped.
@@ -176,7 +212,7 @@ impl<W: World> Scheduler<W> {
         let mut last = None;
         let mut pause = CHECK_INTERVAL;
         loop {
-            W::sleep(pause).await;
+            W::select2(pin!(self.inner.wake.notified()), pin!(W::sleep(pause))).await;
             if self.inner.closed.load(Ordering::Acquire) {
                 return;
             }
@@ -190,13 +226,20 @@ impl<W: World> Scheduler<W> {
                 }
                 None => CHECK_INTERVAL,
             };
+            // One notification may stand for several partitions.
+            if self.watched().values().any(|watched| watched.waiter.is_some()) {
+                pause = PAUSE;
+            }
         }
     }
 
-    /// The next partition that is due, in the order of ids from `last` on, starting over at the end.
+    /// The next partition that waits. Otherwise the next one that is due, in the order of ids from `last` on, starting over at the end.
     fn next_due(&self, last: Option<PartitionId>) -> Option<PartitionId> {
         let segment = self.inner.wal.stats().segment;
         let watched = self.watched();
+        if let Some((id, _)) = watched.iter().find(|(_, watched)| watched.waiter.is_some()) {
+            return Some(*id);
+        }
         let behind = last.map_or(Bound::Unbounded, Bound::Excluded);
         let upto = last.map_or(Bound::Excluded(PartitionId(0)), Bound::Included);
         let mut circle = watched.range((behind, Bound::Unbounded)).chain(watched.range((Bound::Unbounded, upto)));
@@ -214,13 +257,14 @@ impl<W: World> Scheduler<W> {
         else {
             return false;
         };
-        let segment = self.inner.wal.stats().segment;
+        let (segment, began) = (self.inner.wal.stats().segment, W::now());
         let taken = self.take(&applied, &log).await;
         if let Err(error) = &taken {
             tracing::debug!(%partition, %error, "no checkpoint");
         }
         if let Some(watched) = self.watched().get_mut(&partition) {
-            watched.at = W::now();
+            (watched.at, watched.waiter) = (W::now(), None);
+            watched.is_slow = taken.is_err() || began.elapsed() > MAX_WAIT;
             if let Ok((index, bytes)) = taken {
                 (watched.index, watched.bytes, watched.segment) = (Some(index), bytes, segment);
             }
