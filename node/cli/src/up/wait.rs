@@ -1,6 +1,6 @@
 //! Waits until a cluster is ready, and shows the progress on standard error.
 use super::layout::{Layout, Member};
-use crate::{exit::Failure, output::table};
+use crate::{exit::Failure, members::has_low_disk, output::table};
 use corduroy_client::{ClusterStatus, NodeView};
 use indicatif::{ProgressBar, ProgressStyle};
 use std::{
@@ -49,20 +49,15 @@ fn summary(cluster: &ClusterStatus, nodes: usize) -> String {
     let answering = cluster.nodes.iter().filter(|node| node.pid.is_some()).count();
     let ready = cluster.nodes.iter().filter(|node| node.ready).count();
     let (all, led) = (cluster.partitions.len(), cluster.partitions.iter().filter(|p| p.leader.is_some()).count());
-    let is_full = cluster.nodes.iter().any(has_little_space);
+    let is_full = cluster.nodes.iter().any(has_low_disk);
     let disk = if is_full { "; the disk is nearly full: free some space" } else { "" };
     format!("{answering} of {nodes} nodes answer, {ready} are ready, {led} of {all} partitions have a leader{disk}")
-}
-
-/// Whether a node refuses appends because its disk is nearly full. A new cluster cannot start then.
-fn has_little_space(node: &NodeView) -> bool {
-    node.disk.as_ref().is_some_and(|disk| disk.space != "plenty")
 }
 
 /// Why a node is not ready. A full disk comes first: the failing checks only show its consequences.
 fn explain(node: &NodeView) -> String {
     match &node.disk {
-        Some(disk) if has_little_space(node) => {
+        Some(disk) if has_low_disk(node) => {
             format!("refuses appends, because its disk has only {} MiB of free space", disk.free_bytes >> 20)
         }
         _ if node.pid.is_none() => "does not answer".to_owned(),
