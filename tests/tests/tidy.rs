@@ -251,6 +251,22 @@ fn cargo_targets_named_in_documents_exist() {
     assert!(found > 10, "only {found} were found");
 }
 
+/// Programs that embed the log do not get our lock file, so it cannot do the pinning.
+#[test]
+fn log_pins_every_crate_of_openraft() {
+    let repository = Repository::read();
+    let lock = fs::read_to_string(repository.root.join("Cargo.lock")).expect("the lock file is committed");
+    let names = lock.lines().filter_map(|line| line.strip_prefix("name = \"")?.strip_suffix('"'));
+    let crates: Vec<&str> = names.filter(|name| name.starts_with("openraft")).collect();
+    assert!(crates.len() > 3, "only {crates:?} were found");
+    let has_line = |path: &str, start: String| repository.files[path].lines().any(|line| line.starts_with(&start));
+    for name in crates {
+        assert!(has_line("Cargo.toml", format!("{name} = {{ version = \"=")), "{name} has no exact version");
+        let is_used = [" ", "."].iter().any(|next| has_line("log/Cargo.toml", format!("{name}{next}")));
+        assert!(is_used, "corduroy-log does not depend on {name}, so its users may get any version");
+    }
+}
+
 #[test]
 fn code_has_no_markers_of_unfinished_work() {
     let repository = Repository::read();
