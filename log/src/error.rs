@@ -41,7 +41,7 @@ pub enum LogError {
         node: NodeId,
         /// `topic/partition`.
         partition: String,
-        /// Free and required space. `None`: the disk is another node's.
+        /// Free and required space. `None`: the disk is not the leader's.
         room: Option<FreeSpace>,
         /// How long to wait before the next attempt.
         retry_after: Duration,

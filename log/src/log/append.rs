@@ -3,6 +3,9 @@
 //! While an append is in progress it has a producer id of its own, and it is the first append of a new epoch. So the
 //! partition recognizes repeated attempts, and concurrent appends need no order. An append that is given up is fenced
 //! by the next one with the same id. Ids are reused, because a partition remembers each of them for a day.
+mod outcome;
+
+use self::outcome::ForwardedAppend;
 use super::{Log, StopSignal};
 use crate::{
     batch::{Batch, BatchError, Conditions, EncodedRecords, seal},
@@ -15,7 +18,7 @@ use crate::{
     topic::{NodeId, Offset, PartitionId},
     world::{Rng, Timestamp, World},
 };
-use corduroy_proto::v1::{self as pb, peer_request, peer_response, records_appended::Outcome};
+use corduroy_proto::v1::{self as pb, peer_request, peer_response};
 use openraft_rt::Instant as _;
 use std::{
     collections::BTreeMap,
@@ -105,12 +108,11 @@ impl<W: World> Log<W> {
     /// an entry of its own.
     ///
     /// # Errors
-    /// After [`LogError::UnknownOutcome`] the records may have been appended, or may still be, but only once. After
-    /// every other error they were not appended:
+    /// They are the same on every node. After [`LogError::UnknownOutcome`] the records may have been appended, or may
+    /// still be, but only once. After every other error they were not appended:
     /// - [`LogError::UnknownTopic`], [`LogError::RecordTooLarge`], [`LogError::BatchTooLarge`], [`LogError::TooMany`],
     ///   [`LogError::Invalid`]: another attempt would fail, too. `Invalid` means that there are no records, that their
-    ///   keys belong to different partitions, that only a service writes the topic, or that a leader on another node
-    ///   refused them for the reason given.
+    ///   keys belong to different partitions, or that only a service writes the topic.
     /// - All others: until the timeout there was no leader, or it was busy or full.
     ///
     /// # Example
@@ -145,8 +147,7 @@ impl<W: World> Log<W> {
     /// there. If several callers expect the same end, on any nodes, one of them succeeds.
     ///
     /// # Errors
-    /// As [`Log::append_to`]. If the partition has another end: [`LogError::OffsetMismatch`], or from a leader on another
-    /// node [`LogError::Invalid`].
+    /// As [`Log::append_to`]. If the partition has another end: [`LogError::OffsetMismatch`].
     pub async fn append_if(
         &self,
         topic: &str,
@@ -218,7 +219,10 @@ impl<W: World> Appender<W> {
         };
         let leased = pool.lease(&self.host.env.rng);
         let conditions = Conditions { end, producer: Some(leased.stamp), ..Conditions::default() };
-        let (mut hint, mut pause, mut attempts, mut in_doubt) = (None, PAUSES.0, 0, false);
+        let mut hint = None;
+        let mut pause = PAUSES.0;
+        let mut attempts = 0;
+        let mut in_doubt = false;
         loop {
             let leader = hint.or_else(|| self.hosted.partition(id)?.info().leader);
             let node = leader.unwrap_or_else(|| pool.likely_leader(&self.replicas(topic, id, replicas), attempts));
@@ -304,20 +308,7 @@ impl<W: World> Appender<W> {
             }
             Err(error) => return Err(LogError::UnknownOutcome(error.to_string())),
         };
-        match outcome {
-            Some(Outcome::Appended(pb::AppendedAt { first_offset, term, time })) => {
-                let (partition, count) = (id.partition(), batch.records());
-                Ok(Ack { partition, first_offset, count, term, time: Timestamp(time) })
-            }
-            Some(Outcome::NotLeader(leader)) => {
-                let leader = Some(leader).filter(|leader| *leader != 0);
-                Err(LogError::NotLeader { asked: node, partition: format!("{topic}/{}", id.partition()), leader })
-            }
-            Some(Outcome::Unavailable(why)) => Err(LogError::Unavailable(why)),
-            Some(Outcome::Refused(why)) => Err(LogError::Invalid(why)),
-            Some(Outcome::Unknown(why)) => Err(LogError::UnknownOutcome(why)),
-            None => Err(LogError::UnknownOutcome(format!("unexpected response from node {node}"))),
-        }
+        ForwardedAppend { node, topic, partition: id.partition(), count: batch.records(), conditions }.decode(outcome)
     }
 }
 
@@ -342,16 +333,7 @@ impl<W: World> Partition<W> {
             // Damaged on the way. The sender still has the records.
             Err(damage) => Err(LogError::Unavailable(damage.to_string())),
         };
-        let outcome = match appended {
-            Ok(Ack { first_offset, term, time, .. }) => {
-                Outcome::Appended(pb::AppendedAt { first_offset, term, time: time.0 })
-            }
-            Err(LogError::NotLeader { leader, .. }) => Outcome::NotLeader(leader.unwrap_or(0)),
-            Err(LogError::UnknownOutcome(why)) => Outcome::Unknown(why),
-            Err(error) if is_temporary(&error) => Outcome::Unavailable(error.to_string()),
-            Err(error) => Outcome::Refused(error.to_string()),
-        };
-        pb::RecordsAppended { outcome: Some(outcome) }
+        pb::RecordsAppended { outcome: Some(outcome::encode(appended)) }
     }
 }
 

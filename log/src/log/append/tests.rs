@@ -2,6 +2,8 @@
 use super::*;
 use crate::{
     cluster::CLUSTER_TOPIC,
+    config::Config,
+    error::{FreeSpace, Scope},
     log::NewTopic,
     partition::Consistency,
     testing::{Sim, SimCluster, SimWorld},
@@ -120,6 +122,98 @@ fn one_of_several_nodes_appends_at_an_expected_end() {
             assert_eq!(appended.map(|ack| ack.first_offset).collect::<Vec<_>>(), [end]);
         }
     });
+}
+
+/// The error of an append, which must be the same at the leader, at both followers and at the node without a replica.
+async fn error_on_all_nodes(cluster: &SimCluster, end: Option<Offset>, records: Vec<NewRecord>) -> LogError {
+    let append = |node: NodeId| {
+        let records = records.clone();
+        cluster.on(node, async move |log: Log<SimWorld>| log.append_expecting(TOPIC, 0, end, &records).await)
+    };
+    let results = future::join_all(cluster.nodes().into_iter().map(append)).await.into_iter();
+    let errors: Vec<LogError> = results.map(|result| result.expect("the node runs").unwrap_err()).collect();
+    assert!(errors.iter().all(|error| *error == errors[0]), "{errors:#?}");
+    errors[0].clone()
+}
+
+#[test]
+fn append_has_the_same_errors_on_every_node() {
+    let sim = Sim::seed(0);
+    sim.run(async {
+        let cluster = SimCluster::with_config(&sim, 4, |config: &mut Config| {
+            config.limits.keys = 1;
+            config.limits.record_bytes = 10_000;
+            config.limits.batch_bytes = 20_000;
+            config.limits.in_flight_bytes = 5_000;
+            config.timing.append_timeout = Duration::from_secs(1);
+            // A leader stays one while the disks of its followers are slow.
+            config.timing.election_min = Duration::from_secs(2);
+            config.timing.election_max = Duration::from_secs(3);
+            config.timing.disk.overdue = Duration::from_millis(1900);
+        });
+        cluster.start().await;
+        cluster.create_topic(NewTopic { key_index: true, ..NewTopic::new(TOPIC, 1) }).await.unwrap();
+        let record = |bytes: usize| NewRecord::new(vec![0; bytes]).with_key("a");
+        cluster.append(TOPIC, 0, vec![record(1)]).await.unwrap();
+
+        let error = error_on_all_nodes(&cluster, Some(0), vec![record(1)]).await;
+        assert_eq!(error, LogError::OffsetMismatch { partition: "order/0".into(), expected: 0, actual: 1 });
+        let error = error_on_all_nodes(&cluster, None, vec![record(1).with_key("b")]).await;
+        assert_eq!(error, LogError::TooMany { what: "keys", partition: "order/0".into(), limit: 1 });
+        let error = error_on_all_nodes(&cluster, None, Vec::new()).await;
+        assert!(matches!(error, LogError::Invalid(_)), "{error:?}");
+        let error = error_on_all_nodes(&cluster, None, vec![record(1), record(10_000)]).await;
+        assert!(matches!(error, LogError::RecordTooLarge { index: 1, .. }), "{error:?}");
+        let error = error_on_all_nodes(&cluster, None, vec![record(9_000); 3]).await;
+        assert!(matches!(error, LogError::BatchTooLarge { .. }), "{error:?}");
+
+        // An append that waits for slow disks uses up the limit on bytes in flight.
+        let leader = cluster.await_leader(TOPIC, 0).await;
+        let others = || cluster.nodes().into_iter().filter(|node| *node != leader);
+        others().for_each(|node| sim.set_sync_delay(node, Duration::from_millis(1500)..=Duration::from_millis(1500)));
+        let submit = async move |log: Log<SimWorld>| log.partition(TOPIC, 0)?.submit(&[record(6_000)]).map(drop);
+        cluster.on(leader, submit).await.expect("the node runs").unwrap();
+        let error = error_on_all_nodes(&cluster, None, vec![record(1)]).await;
+        assert!(matches!(error, LogError::Busy { scope: Scope::Partition, .. }), "{error:?}");
+        others().for_each(|node| sim.set_sync_delay(node, Duration::ZERO..=Duration::ZERO));
+
+        for node in cluster.nodes() {
+            sim.set_disk_capacity(node, Some(sim.disk_used(node) + (100 << 20)));
+        }
+        sim.sleep(Duration::from_secs(3)).await;
+        let error = error_on_all_nodes(&cluster, None, vec![record(1)]).await;
+        assert!(matches!(error, LogError::Full { room: Some(_), .. }), "{error:?}");
+    });
+}
+
+/// Also those that a cluster produces only rarely, or if its nodes have different limits.
+#[test]
+fn every_error_of_a_forwarded_append_survives_the_wire() {
+    let stamp = ProducerStamp { producer: ProducerId([7; 16]), epoch: 1, sequence: 2 };
+    let conditions = Conditions { end: Some(5), producer: Some(stamp), ..Conditions::default() };
+    let append = ForwardedAppend { node: 2, topic: TOPIC, partition: 3, count: 1, conditions };
+    let partition = || "order/3".to_owned();
+    let retry_after = Duration::from_millis(20);
+    for error in [
+        LogError::NotLeader { asked: 2, partition: partition(), leader: None },
+        LogError::NotLeader { asked: 2, partition: partition(), leader: Some(1) },
+        LogError::Busy { partition: partition(), scope: Scope::Node, in_flight: 9, limit: 8, retry_after },
+        LogError::Full { node: 1, partition: partition(), room: None, retry_after },
+        LogError::Full { node: 2, partition: partition(), room: Some(FreeSpace { free: 0, needed: 4 }), retry_after },
+        LogError::OffsetMismatch { partition: partition(), expected: 5, actual: 0 },
+        LogError::AlreadyAppended { partition: partition(), producer: stamp.producer, sequence: 2 },
+        LogError::TooMany { what: "keys", partition: partition(), limit: 6 },
+        LogError::TooMany { what: "producers", partition: partition(), limit: 7 },
+        LogError::RecordTooLarge { index: 0, size: 9, limit: 8 },
+        LogError::BatchTooLarge { size: 9, limit: 8 },
+        LogError::Invalid("no records".into()),
+        LogError::Unavailable("no majority".into()),
+        LogError::UnknownOutcome("not committed in time".into()),
+    ] {
+        assert_eq!(append.decode(Some(outcome::encode(Err(error.clone())))), Err(error));
+    }
+    let stopped = append.decode(Some(outcome::encode(Err(LogError::Stopped("order/3 has stopped".into())))));
+    assert!(matches!(stopped, Err(LogError::Unavailable(_))), "the node of the caller runs: {stopped:?}");
 }
 
 #[test]
