@@ -236,17 +236,16 @@ impl<S: Service> Executor<S> {
                     }
                 }
             }
-            // Every partition of this service reads the event. The one that owns the key keeps the dead letter.
-            Err(why) if self.place.has(key) => {
+            // Each partition keeps a dead letter: it is not known which of them a later build routes the event to.
+            Err(why) => {
                 let input = pb::Input {
                     key: key.to_owned(),
                     source: Some(source.clone()),
-                    event: record.value.clone(),
+                    event: Some(record.value.clone()),
                     ..pb::Input::default()
                 };
                 self.add_dead_letter(Cause::Source(source.clone()), input, "invalid", why, None);
             }
-            Err(_) => {}
         }
         StepResult::Added
     }
@@ -429,11 +428,9 @@ fn call_route<'a, S: Service>(
     key: &str,
     event: &Bytes,
 ) -> Result<Routes<'a, S>, String> {
-    let mut routes = Routes::new(place);
     let event = PeerEvent { source, key, event };
-    match catch_unwind(AssertUnwindSafe(|| service.route(&event, &mut routes))) {
-        Ok(Ok(())) => Ok(routes),
-        Ok(Err(unreadable)) => Err(unreadable.0),
+    match catch_unwind(AssertUnwindSafe(|| Routes::of(service, place, &event))) {
+        Ok(routes) => routes.map_err(|unreadable| unreadable.0),
         Err(panic) => Err(format!("a rule panicked: {}", panic_message(&*panic))),
     }
 }

@@ -135,7 +135,7 @@ fn answer_from_state<S: Service>(
 
 /// Copies a dead letter without its command and event, so that a thousand fit into one answer.
 fn without_payload(letter: &pb::DeadLetter) -> pb::DeadLetter {
-    let without_payload = |input: &pb::Input| pb::Input { command: Bytes::new(), event: Bytes::new(), ..input.clone() };
+    let without_payload = |input: &pb::Input| pb::Input { command: Bytes::new(), event: None, ..input.clone() };
     pb::DeadLetter { input: letter.input.as_ref().map(without_payload), ..letter.clone() }
 }
 

@@ -86,9 +86,10 @@ use std::{collections::BTreeMap, time::Duration};
 /// versions. So they must not use clocks, randomness, I/O, floats, or the order of unordered maps. Settings belong in
 /// `self`. They may change between restarts, so only `decide` and `route` can use them.
 pub trait Service: Send + Sync + Sized + 'static {
-    /// Name of the service and of its topic.
+    /// Name of the service and of its topic: up to 63 of a-z, 0-9, '.', '_' and '-'. `none` and `alerts` are reserved.
     const NAME: &'static str;
-    /// Names of the services whose events this one reads ([`Service::route`]).
+    /// Names of the services whose events this one reads ([`Service::route`]). It waits for those that do not exist yet,
+    /// and `/readyz?verbose` lists them.
     const LISTENS: &'static [&'static str] = &[];
     /// Default number of partitions, used when the topic is created and fixed from then on. More partitions share the
     /// work among more cores, but each one reads all events of the services in [`Service::LISTENS`].
@@ -113,7 +114,11 @@ pub trait Service: Send + Sync + Sized + 'static {
     type Reply: Message + Default + Clone + std::fmt::Debug;
 
     /// Processes one input: emits events, replies, sets timers ([`Decide`]). `Err` refuses it for a business reason,
-    /// and nothing else happens.
+    /// and discards these effects.
+    ///
+    /// A client gets the refusal as its answer. An event of another service and a timer have nobody to answer, so a
+    /// refused one becomes a dead letter (`refused`), and later ones with its key wait ([`Service::PARKS`]). If the other
+    /// service has to learn of it, emit an event instead. To drop the input, call [`Decide::ignore`].
     ///
     /// `head` contains all earlier decisions of this leader, committed or not.
     fn decide(&self, head: &Head<'_, Self>, input: Input<'_, Self>, cx: &mut Decide<'_, Self>) -> Result<(), Refusal>;
@@ -155,7 +160,7 @@ pub trait Service: Send + Sync + Sized + 'static {
 
     /// Turns an event of another service into commands for aggregates of this one. Every partition of this service
     /// reads every event, and [`Routes`] keeps only the commands for its own aggregates. An error stores the event as a
-    /// dead letter.
+    /// dead letter, in each partition.
     fn route(&self, _event: &PeerEvent<'_>, _to: &mut Routes<'_, Self>) -> Result<(), Unreadable> {
         Ok(())
     }
@@ -310,12 +315,26 @@ pub struct Routes<'a, S: Service> {
     pub(crate) place: &'a Place,
     pub(crate) commands: Vec<(String, S::Command)>,
     pub(crate) can_wait: bool,
+    /// A partition that a command was sent to, and that does not exist.
+    missing: Option<u32>,
 }
 
 impl<'a, S: Service> Routes<'a, S> {
     /// Creates an empty collection for a partition.
     pub fn new(place: &'a Place) -> Self {
-        Routes { place, commands: Vec::new(), can_wait: false }
+        Routes { place, commands: Vec::new(), can_wait: false, missing: None }
+    }
+
+    /// Calls [`Service::route`], and returns what it has collected.
+    pub(crate) fn of(service: &S, place: &'a Place, event: &PeerEvent<'_>) -> Result<Self, Unreadable> {
+        let mut routes = Routes::new(place);
+        service.route(event, &mut routes)?;
+        let Some(missing) = routes.missing else { return Ok(routes) };
+        Err(Unreadable(format!(
+            "routed to {}/{missing}, but the last partition is {}",
+            S::NAME,
+            place.partitions.saturating_sub(1)
+        )))
     }
 
     /// Sends a command to an aggregate of this service.
@@ -327,10 +346,12 @@ impl<'a, S: Service> Routes<'a, S> {
     }
 
     /// Sends a command to one partition of this service. If it becomes a dead letter, later inputs with the same `key`
-    /// wait behind it.
+    /// wait behind it. If the service has no such partition, the event becomes a dead letter (`invalid`).
     pub fn to_partition(&mut self, partition: u32, key: impl Into<String>, command: S::Command) {
         if self.place.partition == partition {
             self.commands.push((key.into(), command));
+        } else if partition >= self.place.partitions {
+            self.missing = Some(partition);
         }
     }
 
@@ -401,7 +422,7 @@ pub(crate) enum Reply<S: Service> {
 /// Why an input becomes a dead letter.
 #[derive(Debug)]
 pub(crate) struct Fault {
-    /// Kind of the dead letter: `fault`, `invalid` or `exhausted`.
+    /// Kind of the dead letter: `refused`, `fault`, `invalid` or `exhausted`.
     pub reason: &'static str,
     /// Explanation for people.
     pub why: String,
@@ -422,6 +443,7 @@ pub(crate) struct Outcome<S: Service> {
     pub timers: Vec<pb::Timer>,
     pub cancelled: Vec<u64>,
     pub deferred: bool,
+    pub ignored: bool,
     pub retry: Option<Duration>,
     pub fault: Option<Fault>,
     pub buried: Vec<pb::DeadLetter>,
@@ -436,6 +458,7 @@ impl<S: Service> Default for Outcome<S> {
             timers: Vec::new(),
             cancelled: Vec::new(),
             deferred: false,
+            ignored: false,
             retry: None,
             fault: None,
             buried: Vec::new(),
@@ -446,7 +469,7 @@ impl<S: Service> Default for Outcome<S> {
 /// The effects of a decision, as an argument of [`Service::decide`].
 ///
 /// They apply together, after `decide` has returned `Ok`. None of them applies if `decide` refuses, or calls
-/// [`Decide::fault`], [`Decide::invalid`], [`Decide::exhaust`] or [`Decide::retry`].
+/// [`Decide::ignore`], [`Decide::retry`], [`Decide::fault`], [`Decide::invalid`] or [`Decide::exhaust`].
 pub struct Decide<'a, S: Service> {
     pub(crate) place: &'a Place,
     pub(crate) now: Timestamp,
@@ -534,6 +557,15 @@ impl<S: Service> Decide<'_, S> {
     /// Cancels a timer. Has no effect if the timer has fired already.
     pub fn cancel(&mut self, timer: u64) {
         self.outcome.cancelled.push(timer);
+    }
+
+    /// Discards this decision and drops the input on purpose, such as a timer that has become pointless. It does not
+    /// become a dead letter, even if `decide` then returns a refusal.
+    ///
+    /// A client still gets its answer: that refusal, or else the default value of [`Service::Reply`]. So one rule can
+    /// refuse a command of a client, and drop the same command if it comes from another service.
+    pub fn ignore(&mut self) {
+        self.outcome.ignored = true;
     }
 
     /// Discards this decision and executes the input again after this much log time. Use it if the problem will resolve

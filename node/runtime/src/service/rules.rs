@@ -63,6 +63,7 @@ pub struct Then<S: Service> {
     answers: Vec<(Ticket, Result<S::Reply, Refusal>)>,
     positions: Vec<pb::Position>,
     deferred: bool,
+    ignored: bool,
     fault: Option<(&'static str, String)>,
     retry: Option<Duration>,
     buried: Vec<pb::DeadLetter>,
@@ -121,11 +122,8 @@ impl<S: Service> Rules<S> {
     ) -> Result<Vec<Then<S>>, Unreadable> {
         let source = pb::SourceCause { topic: topic.into(), partition, offset, time: self.now.0 };
         let event: Bytes = event.encode_to_vec().into();
-        let commands = {
-            let mut routes = Routes::new(&self.place);
-            self.service.route(&PeerEvent { source: &source, key, event: &event }, &mut routes)?;
-            routes.commands
-        };
+        let event = PeerEvent { source: &source, key, event: &event };
+        let commands = Routes::of(&self.service, &self.place, &event)?.commands;
         let mut thens = Vec::new();
         for (key, command) in commands {
             thens.push(self.decide(&key, &command, Origin::Peer(&source), 0, None, &pb::Step::default()));
@@ -261,6 +259,7 @@ impl<S: Service> Rules<S> {
             answers,
             positions: outcome.positions,
             deferred: outcome.deferred,
+            ignored: outcome.ignored,
             fault: outcome.fault.map(|fault| (fault.reason, fault.why)),
             retry: outcome.retry,
             buried,
@@ -305,12 +304,17 @@ impl<S: Service> Then<S> {
         self.deferred.then_some(self.ticket)
     }
 
+    /// Whether the input was dropped with [`Decide::ignore`](super::Decide::ignore).
+    pub fn is_ignored(&self) -> bool {
+        self.ignored
+    }
+
     /// Why the input became a dead letter.
     pub fn fault(&self) -> Option<&str> {
         self.fault.as_ref().map(|(_, why)| why.as_str())
     }
 
-    /// The kind of the dead letter: `fault`, `invalid` or `exhausted`.
+    /// The kind of the dead letter: `refused`, `fault`, `invalid` or `exhausted`.
     pub fn fault_reason(&self) -> Option<&'static str> {
         self.fault.as_ref().map(|(reason, _)| *reason)
     }

@@ -214,11 +214,10 @@ pub(crate) async fn find(call: &Call, id: &str) -> Result<(DeadLetter, pb::Input
 
 pub(crate) async fn one(request: Arc<HttpCall>) -> Result<Answer, Problem> {
     let (letter, input) = find(&request.call, request.param("id")).await?;
-    let (kind, message) = if input.event.is_empty() {
-        ("command", describe::command(&letter.service, &input.command))
-    } else {
-        let topic = letter.source.as_ref().map_or("", |source| source.topic.as_str());
-        ("event", describe::event(topic, &input.event))
+    let topic = letter.source.as_ref().map_or("", |source| source.topic.as_str());
+    let (kind, message) = match &input.event {
+        Some(event) => ("event", describe::event(topic, event)),
+        None => ("command", describe::command(&letter.service, &input.command)),
     };
     Ok(Answer::json(&DeadLetterDetail { letter, input: Input { kind, name: message.name, data: message.data } }))
 }

@@ -194,8 +194,8 @@ fn letter(found: DeadLetter) -> pb::DeadLetter {
 
 /// The input of a dead letter, with its type.
 fn packed_input(letter: &DeadLetter, input: &Input) -> prost_types::Any {
-    match &letter.source {
-        Some(source) if !input.event.is_empty() => describe::to_any(&source.topic, "Event", &input.event),
+    match (&letter.source, &input.event) {
+        (Some(source), Some(event)) => describe::to_any(&source.topic, "Event", event),
         _ => describe::to_any(&letter.service, "Command", &input.command),
     }
 }

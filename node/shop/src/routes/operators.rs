@@ -12,7 +12,7 @@ const LETTERS: &[(&str, &str)] = &[
     PAGE[0],
     PAGE[1],
     ("service", "only those of this service"),
-    ("reason", "invalid, fault, exhausted, expired or undeliverable"),
+    ("reason", "refused, invalid, fault, exhausted, expired or undeliverable"),
     ("state", "only `parked`: settled dead letters are not kept"),
     ("key", "only those with this event key"),
 ];

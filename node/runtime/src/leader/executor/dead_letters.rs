@@ -98,11 +98,9 @@ impl<S: Service> Executor<S> {
         ticket: Option<Ticket>,
         letter: Option<&pb::DeadLetter>,
     ) -> StepResult {
-        if input.event.is_empty() {
-            return self.execute(cause, input, ticket, letter);
-        }
+        let Some(event) = &input.event else { return self.execute(cause, input, ticket, letter) };
         let source = input.source.clone().unwrap_or_default();
-        match self.route(&source, &input.key, &input.event) {
+        match self.route(&source, &input.key, event) {
             Ok(routed) => {
                 // The first command takes the event's place. The others wait if their keys are blocked.
                 let mut inputs = routed.into_iter().map(|(key, command)| pb::Input {

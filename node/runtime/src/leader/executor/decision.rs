@@ -17,7 +17,8 @@ pub(crate) struct Decision<S: Service> {
     pub refusal: Option<Refusal>,
 }
 
-/// Calls [`Service::decide`]. Changes no state. A panic, or too many events, becomes a fault.
+/// Calls [`Service::decide`]. Changes no state. `ticket` is that of the client who waits for the answer. A panic, too many
+/// events, or a refusal that no client gets, becomes a fault.
 pub(crate) fn call_decide<S: Service>(
     service: &S,
     head: &State<S>,
@@ -33,7 +34,9 @@ pub(crate) fn call_decide<S: Service>(
     let refusal = match result {
         Ok(Ok(())) => None,
         Ok(Err(refusal)) => {
-            outcome = Outcome::default();
+            let is_dead_letter = ticket.is_none() && !outcome.ignored;
+            let fault = is_dead_letter.then(|| Fault { reason: "refused", why: refusal.to_string() });
+            outcome = Outcome { fault, ignored: outcome.ignored, ..Outcome::default() };
             Some(refusal)
         }
         Err(panic) => {
@@ -52,6 +55,8 @@ pub(crate) fn call_decide<S: Service>(
         outcome = Outcome { fault: outcome.fault, ..Outcome::default() };
     } else if outcome.retry.is_some() {
         outcome = Outcome { retry: outcome.retry, ..Outcome::default() };
+    } else if outcome.ignored {
+        outcome = Outcome { ignored: true, ..Outcome::default() };
     }
     Decision { outcome, refusal }
 }

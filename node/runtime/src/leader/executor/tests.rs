@@ -292,3 +292,191 @@ fn answer_too_large_for_a_batch_is_a_fault() {
     let refused = |answer: pb::Answer| matches!(answer.outcome, Some(answer::Outcome::Refusal(_)));
     assert_eq!(answers.map(refused).collect::<Vec<_>>(), [true, false]);
 }
+
+/// Commands of [`Picky`].
+const REFUSED: u64 = 1;
+const IGNORED: u64 = 2;
+const IGNORED_AND_REFUSED: u64 = 3;
+/// Postponed at its first attempt, and refused at the second.
+const REFUSED_LATER: u64 = 4;
+const FAULTY: u64 = 5;
+
+/// Emits an event for each command, and then discards it as the command says.
+struct Picky;
+
+impl Service for Picky {
+    const NAME: &'static str = "picky";
+    type State = u64;
+    type Partition = ();
+    type Event = u64;
+    type Command = u64;
+    type Reply = ();
+
+    fn decide(&self, _: &Head<'_, Self>, input: Input<'_, Self>, cx: &mut Decide<'_, Self>) -> Result<(), Refusal> {
+        cx.emit(input.key, 1);
+        let refused = Err(Refusal::new("no-funds", "the account is empty"));
+        match *input.command {
+            IGNORED => cx.ignore(),
+            IGNORED_AND_REFUSED => {
+                cx.ignore();
+                return refused;
+            }
+            REFUSED_LATER if input.tries == 0 => cx.retry(Duration::ZERO),
+            FAULTY => cx.fault("a defect"),
+            _ => return refused,
+        }
+        Ok(())
+    }
+
+    fn evolve(state: &mut Option<u64>, _: &str, event: &u64, _: At) {
+        *state = Some(*event);
+    }
+
+    fn route(&self, event: &PeerEvent<'_>, to: &mut Routes<'_, Self>) -> Result<(), Unreadable> {
+        to.to("key", event.decode::<u64>()?);
+        Ok(())
+    }
+}
+
+fn client(id: u8) -> pb::CommandCause {
+    pb::CommandCause { id: Ticket([id; 16]).to_bytes(), key: "key".into(), ..pb::CommandCause::default() }
+}
+
+fn deliver<S: Service>(executor: &mut Executor<S>, record: &Record) {
+    let source = pb::SourceCause { topic: "peer".into(), offset: record.offset, ..pb::SourceCause::default() };
+    assert_eq!(executor.execute_event(&source, record), StepResult::Added);
+}
+
+/// Stores an input as a dead letter without executing it.
+fn store(executor: &mut Executor<Picky>, input: pb::Input) {
+    let input = pb::Input { key: "key".into(), ..input };
+    executor.add_dead_letter(Cause::Source(pb::SourceCause::default()), input, "expired", String::new(), None);
+}
+
+fn encoded(command: u64) -> Bytes {
+    command.encode_to_vec().into()
+}
+
+/// Executes a command.
+type Delivery = fn(&mut Executor<Picky>, u64);
+
+/// All ways in which a command reaches `decide` without a client that waits for its reply.
+const WITHOUT_CLIENT: [(&str, Delivery); 6] = [
+    ("event", |executor, command| deliver(executor, &record(0, command))),
+    ("timer", |executor, command| {
+        let timer = pb::Timer { key: "key".into(), command: encoded(command), ..pb::Timer::default() };
+        executor.add(pb::Step { timers: vec![timer], ..pb::Step::default() });
+    }),
+    ("parked event", |executor, command| {
+        deliver(executor, &record(0, FAULTY));
+        deliver(executor, &record(1, command));
+        executor.discard(client(1), 1, "no longer needed".into());
+        executor.execute_unblocked().expect("an event waits");
+    }),
+    ("redrive", |executor, command| {
+        store(executor, pb::Input { command: encoded(command), ..pb::Input::default() });
+        executor.redrive(client(1), 1);
+    }),
+    ("redrive of an unreadable event", |executor, command| {
+        store(executor, pb::Input { event: Some(encoded(command)), ..pb::Input::default() });
+        executor.redrive(client(1), 1);
+    }),
+    ("automatic redrive", |executor, command| {
+        executor.auto_redrive = vec![Duration::ZERO];
+        store(executor, pb::Input { command: encoded(command), ..pb::Input::default() });
+        executor.redrive_due(Timestamp(1)).expect("it is due");
+    }),
+];
+
+/// The reasons and errors of the dead letters after a command, and after the timers that it has set.
+fn dead_letters_after(delivery: Delivery, command: u64) -> Vec<String> {
+    let mut executor = executor_of(Picky);
+    executor.set_time(Timestamp(1));
+    delivery(&mut executor, command);
+    while let Some(timer) = executor.state().due_timer(Timestamp(1)) {
+        executor.execute_timer(&timer);
+    }
+    assert_eq!(executor.state().get("key"), None, "the event of the decision is discarded");
+    executor.state().letters().map(|letter| format!("{}: {}", letter.reason, letter.error)).collect()
+}
+
+#[test]
+fn refusal_that_no_client_gets_becomes_a_dead_letter() {
+    let refused = ["refused: no-funds: the account is empty"];
+    for (name, delivery) in WITHOUT_CLIENT {
+        assert_eq!(dead_letters_after(delivery, REFUSED), refused, "{name}");
+    }
+    assert_eq!(dead_letters_after(WITHOUT_CLIENT[0].1, REFUSED_LATER), refused, "postponed event");
+}
+
+#[test]
+fn ignored_input_has_no_effect_and_no_dead_letter() {
+    for (name, delivery) in WITHOUT_CLIENT {
+        for command in [IGNORED, IGNORED_AND_REFUSED] {
+            assert_eq!(dead_letters_after(delivery, command), [""; 0], "{name}, command {command}");
+        }
+    }
+}
+
+#[test]
+fn client_gets_its_refusal_without_a_dead_letter() {
+    let mut executor = executor_of(Picky);
+    executor.set_time(Timestamp(1));
+    for (id, command) in (1..).zip([REFUSED, IGNORED_AND_REFUSED, IGNORED]) {
+        executor.execute_command(client(id), &encoded(command));
+    }
+    let answers = executor.draft.steps.iter().flat_map(|step| &step.answers);
+    let is_refusal = |answer: &pb::Answer| matches!(answer.outcome, Some(answer::Outcome::Refusal(_)));
+    assert_eq!(answers.map(is_refusal).collect::<Vec<_>>(), [true, true, false]);
+    assert_eq!((executor.state().letters().count(), executor.state().get("key")), (0, None));
+}
+
+/// Routes each event to one partition. `None`: it cannot read events.
+struct Forwarding(Option<u32>);
+
+impl Service for Forwarding {
+    const NAME: &'static str = "forward";
+    type State = u64;
+    type Partition = ();
+    type Event = u64;
+    type Command = u64;
+    type Reply = ();
+
+    fn decide(&self, _: &Head<'_, Self>, input: Input<'_, Self>, cx: &mut Decide<'_, Self>) -> Result<(), Refusal> {
+        cx.emit(input.key, *input.command);
+        Ok(())
+    }
+
+    fn evolve(state: &mut Option<u64>, _: &str, event: &u64, _: At) {
+        *state = Some(*event);
+    }
+
+    fn route(&self, _: &PeerEvent<'_>, to: &mut Routes<'_, Self>) -> Result<(), Unreadable> {
+        to.to_partition(self.0.ok_or_else(|| Unreadable("a later format".into()))?, "routed", 7);
+        Ok(())
+    }
+}
+
+/// The key of the event does not say which partition needs it. And an event without bytes is still no command.
+#[test]
+fn unreadable_event_reaches_any_partition_after_a_redrive() {
+    for partition in 0..2 {
+        for event in [record(0, 1), record(0, 0)] {
+            let mut executor = executor_of(Forwarding(None));
+            executor.place = Place { partition, partitions: 2, ..Place::default() };
+            deliver(&mut executor, &event);
+            executor.service = Arc::new(Forwarding(Some(partition)));
+            executor.redrive(client(1), 1);
+            let state = executor.state();
+            assert_eq!((state.get("routed"), state.letters().count()), (Some(7), 0), "{partition}: {event:?}");
+        }
+    }
+}
+
+#[test]
+fn event_for_a_missing_partition_becomes_a_dead_letter() {
+    let mut executor = executor_of(Forwarding(Some(1)));
+    deliver(&mut executor, &record(0, 1));
+    let errors: Vec<_> = executor.state().letters().map(|letter| letter.error.as_str()).collect();
+    assert_eq!(errors, ["routed to forward/1, but the last partition is 0"]);
+}

@@ -96,6 +96,7 @@ impl Service for Order {
             (_, Some(order)) => order,
             // These come from participants and timers, so no client waits. For a missing order there is nothing to do.
             (Command::Answer(_) | Command::Deadline(_) | Command::ReleaseWait(_) | Command::LinkVoucher(_), None) => {
+                cx.ignore();
                 return Ok(());
             }
             (_, None) => return Err(refusals::unknown_order(input.key)),

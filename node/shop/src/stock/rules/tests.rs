@@ -9,6 +9,11 @@ use std::time::Duration;
 
 const DAY: Duration = Duration::from_secs(24 * 60 * 60);
 
+/// Partition 0 of two. The events of these tests concern both.
+fn first_partition() -> Rules<Stock> {
+    Rules::new(Stock).at(Place { partition: 0, partitions: 2, ..Place::default() })
+}
+
 /// Puts a command into its protobuf message.
 fn wrap(command: Command) -> pb::Command {
     pb::Command { command: Some(command) }
@@ -91,7 +96,7 @@ fn hold(rules: &Rules<Stock>, order: &str, attempt: u32) -> Option<pb::Hold> {
 
 /// A service with the items "apple" and "pear", at a price of 5 each.
 fn shop(apples: i64, pears: i64) -> Rules<Stock> {
-    let mut rules = Rules::new(Stock);
+    let mut rules = first_partition();
     for (item, stock) in [("apple", apples), ("pear", pears)] {
         rules.when(item, &create(5));
         rules.when(item, &wrap(Command::Add(stock)));
@@ -121,7 +126,7 @@ fn pairs(lines: &[(&str, i64)]) -> Vec<(String, i64)> {
 
 #[test]
 fn item_is_created_once_without_stock() {
-    let mut rules = Rules::new(Stock);
+    let mut rules = first_partition();
     let then = rules.when("apple", &create(5));
     assert_eq!((then.events().len(), then.reply()), (1, Some(pb::Reply { item: "apple".into(), free: 0, price: 5 })));
     rules.when("apple", &wrap(Command::Add(3)));
@@ -296,7 +301,7 @@ fn reseeding_orders_releases_their_holds() {
 
 #[test]
 fn seed_creates_exactly_the_numbered_items() {
-    let mut rules = Rules::new(Stock);
+    let mut rules = first_partition();
     let then = rules.when("", &seed(3, 100, 5));
     assert_eq!((then.events().len(), then.reply()), (1, Some(pb::Reply::default())));
     for key in ["0", "1", "2"] {
@@ -312,7 +317,7 @@ fn seed_creates_exactly_the_numbered_items() {
 
 #[test]
 fn reseeded_item_ignores_its_earlier_holds() {
-    let mut rules = Rules::new(Stock);
+    let mut rules = first_partition();
     rules.when("1", &create(9));
     rules.when("", &seed(3, 100, 5));
     assert_eq!(free(&rules, "1"), 100, "the seed replaces the created item");
@@ -348,7 +353,7 @@ fn line_of_an_earlier_seed_changes_nothing() {
 
 #[test]
 fn seeds_covered_by_a_later_one_are_dropped() {
-    let mut rules = Rules::new(Stock);
+    let mut rules = first_partition();
     [(5, 1), (9, 2), (3, 3), (3, 4), (0, 5)].iter().for_each(|(items, stock)| {
         rules.when("", &seed(*items, *stock, 1));
     });
