@@ -9,22 +9,22 @@ use corduroy_node::{
     axum::{Router, http::Method},
     config::{Flags, Sources},
     http::{Answer, HttpCall, Problem, Route, router},
+    observe::{LogFormat, logs},
 };
 use loyalty::{Change, Loyalty, Points};
 use serde_json::json;
-use std::{error::Error, io, sync::Arc};
+use std::{error::Error, sync::Arc};
 
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn Error>> {
     let [file, id, data] =
         std::env::args().skip(1).collect::<Vec<_>>().try_into().map_err(|_| "usage: loyalty CONFIG ID DATA")?;
-    // While a node is down, openraft warns about each heartbeat.
-    tracing_subscriber::fmt().with_writer(io::stderr).with_env_filter("warn,openraft=error").init();
     let flags =
         Flags { node_id: Some(id.parse()?), data: Some(data.into()), insecure_dev: Some(true), ..Flags::default() };
-    let (config, shop) =
-        corduroy_shop::config::load(&Sources { file: Some(file.into()), flags, ..Sources::default() })?;
-    let builder = corduroy_shop::with_services(Node::builder(), &config, &shop);
+    let sources = Sources { file: Some(file.into()), flags, ..Sources::default() }.with_process_environment();
+    let (config, shop) = corduroy_shop::config::load(&sources)?;
+    logs::init(LogFormat::Auto, logs::DEFAULT_FILTER, config.log_file.as_ref())?;
+    let builder = corduroy_shop::with_services(Node::builder(), &shop);
     Ok(builder.config(config).service::<Loyalty>().routes(routes).run().await?)
 }
 

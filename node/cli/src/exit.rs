@@ -2,6 +2,7 @@
 use crate::output::escape_control;
 use corduroy_client::Error;
 use corduroy_log::{backup::BackupError, error::OpenError, world::Halt};
+use corduroy_node::{StartError, config::ConfigError};
 use std::{fmt, process::ExitCode};
 
 /// The request was refused, or failed without any effect. Or the output could not be written.
@@ -156,10 +157,17 @@ impl From<BackupError> for Failure {
     }
 }
 
-impl From<corduroy_node::node::StartError> for Failure {
-    fn from(error: corduroy_node::node::StartError) -> Self {
+impl From<ConfigError> for Failure {
+    fn from(error: ConfigError) -> Self {
+        Failure::usage(error.to_string())
+    }
+}
+
+impl From<StartError> for Failure {
+    fn from(error: StartError) -> Self {
         match error {
-            corduroy_node::node::StartError::Open(error) => error.into(),
+            StartError::Config(error) => error.into(),
+            StartError::Open(error) => error.into(),
             other => Failure::start(other.to_string()),
         }
     }

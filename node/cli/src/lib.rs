@@ -243,6 +243,7 @@ pub fn block_on(command: impl Future<Output = Result<(), Failure>>) -> Result<()
 #[cfg(test)]
 mod tests {
     use super::*;
+    use corduroy_node::config::{NodeConfig, Sources};
     use std::collections::BTreeSet;
 
     #[test]
@@ -278,13 +279,20 @@ mod tests {
         check(&Cli::command());
     }
 
+    fn is_read_by_configuration(variable: &str) -> bool {
+        let environment = vec![(variable.to_owned(), char::REPLACEMENT_CHARACTER.into())];
+        let loaded = NodeConfig::load(&Sources { environment, ..Sources::default() });
+        loaded.is_err_and(|error| error.to_string().contains(variable))
+    }
+
     fn check(command: &clap::Command) {
         const CONNECTION: [&str; 6] = ["admin", "credentials", "format", "grpc", "http", "timeout"];
         let name = command.get_name();
         for flag in command.get_arguments().filter(|arg| arg.get_long().is_some() && !arg.is_hide_set()) {
             let (long, env) = (flag.get_long().expect("filtered"), flag.get_env().and_then(|env| env.to_str()));
             let variable = format!("CORDUROY_{}", long.replace('-', "_").to_uppercase());
-            let expected = (name == "node" || CONNECTION.contains(&long)).then_some(variable.as_str());
+            let is_setting = name == "node" && is_read_by_configuration(&variable);
+            let expected = (name == "node" && !is_setting || CONNECTION.contains(&long)).then_some(variable.as_str());
             assert_eq!(env, expected, "{name} --{long}");
             assert!(flag.get_help().is_some(), "{name} --{long} has no help text");
         }

@@ -2,7 +2,6 @@
 pub(crate) mod replacement;
 
 use crate::{block_on, exit::Failure};
-use clap::builder::BoolishValueParser;
 use corduroy_log::world::real::set_halt_advice;
 use corduroy_node::{
     config::{Flags, LogFile, NodeEntry, Sources},
@@ -24,55 +23,54 @@ pub(super) struct Args {
     #[arg(long, value_name = "FILE", env = "CORDUROY_CONFIG")]
     config: Option<PathBuf>,
     /// Id of this node, from 1. Never reuse the id of a node whose data is lost.
-    #[arg(long, value_name = "N", env = "CORDUROY_ID")]
+    #[arg(long, value_name = "N")]
     id: Option<u64>,
     /// File with the cluster key, which `corduroy cluster new` creates. The same on all nodes.
-    #[arg(long, value_name = "FILE", env = "CORDUROY_CLUSTER_KEY")]
+    #[arg(long, value_name = "FILE")]
     cluster_key: Option<PathBuf>,
     /// Cluster id, a UUID. The same on all nodes. Only with --insecure-dev: a cluster key contains it.
-    #[arg(long, value_name = "UUID", env = "CORDUROY_CLUSTER_ID")]
+    #[arg(long, value_name = "UUID")]
     cluster_id: Option<String>,
     /// Data directory. Created if needed, and locked while the node runs.
-    #[arg(long, value_name = "DIR", env = "CORDUROY_DATA")]
+    #[arg(long, value_name = "DIR")]
     data: Option<PathBuf>,
     /// Peer addresses of all nodes, including this one.
-    #[arg(long, value_name = "ID=ADDR,...", value_delimiter = ',', env = "CORDUROY_PEERS", value_parser = parse_peer)]
+    #[arg(long, value_name = "ID=ADDR,...", value_delimiter = ',')]
     peers: Option<Vec<NodeEntry>>,
     /// Join a running cluster: peer addresses of one or more of its nodes. The cluster chooses the id. Can stay set for later starts.
     #[arg(
         long,
         value_name = "ADDR,...",
         value_delimiter = ',',
-        env = "CORDUROY_JOIN",
         conflicts_with_all = ["id", "peers"]
     )]
     join: Option<Vec<String>>,
     /// Address at which other nodes reach this one. Only with --join. A new node takes the place of a dead one with the same address.
-    #[arg(long, value_name = "ADDR", env = "CORDUROY_ADDRESS")]
+    #[arg(long, value_name = "ADDR")]
     address: Option<String>,
     /// Services to run on this node, or `none` for the log alone. Default: all.
-    #[arg(long, value_name = "NAME,...", value_delimiter = ',', env = "CORDUROY_SERVICES")]
+    #[arg(long, value_name = "NAME,...", value_delimiter = ',')]
     services: Option<Vec<String>>,
     /// Address for HTTP.
-    #[arg(long, value_name = "ADDR", env = "CORDUROY_LISTEN_HTTP")]
+    #[arg(long, value_name = "ADDR")]
     listen_http: Option<String>,
     /// Address for gRPC clients.
-    #[arg(long, value_name = "ADDR", env = "CORDUROY_LISTEN_GRPC")]
+    #[arg(long, value_name = "ADDR")]
     listen_grpc: Option<String>,
     /// Address for other nodes.
-    #[arg(long, value_name = "ADDR", env = "CORDUROY_LISTEN_PEER")]
+    #[arg(long, value_name = "ADDR")]
     listen_peer: Option<String>,
     /// Address for the admin API.
-    #[arg(long, value_name = "ADDR", env = "CORDUROY_LISTEN_ADMIN")]
+    #[arg(long, value_name = "ADDR")]
     listen_admin: Option<String>,
     /// Run without encryption and authentication, for development. Only on loopback addresses.
-    #[arg(long, env = "CORDUROY_INSECURE_DEV", value_parser = BoolishValueParser::new())]
+    #[arg(long)]
     insecure_dev: bool,
     /// Format of log lines on standard error.
     #[arg(long, value_enum, default_value = "auto", env = "CORDUROY_LOG_FORMAT")]
     log_format: LogFormat,
     /// Level of log lines, or directives such as info,corduroy_log=debug.
-    #[arg(long, value_name = "FILTER", default_value = "info,openraft=error", env = "CORDUROY_LOG_LEVEL")]
+    #[arg(long, value_name = "FILTER", default_value = logs::DEFAULT_FILTER, env = "CORDUROY_LOG_LEVEL")]
     log_level: String,
     /// Shut down when standard input ends: the parent is gone.
     #[arg(long, hide = true)]
@@ -117,16 +115,6 @@ peer port is the one in --peers."
     )
 }
 
-/// Parses `ID=HOST:PORT`.
-fn parse_peer(text: &str) -> Result<NodeEntry, String> {
-    let wrong = || format!("{text:?} is not ID=HOST:PORT");
-    let (id, address) = text.split_once('=').ok_or_else(wrong)?;
-    let id = id.trim().parse().map_err(|_| wrong())?;
-    let peer = address.trim().to_owned();
-    let (grpc, http, admin) = (String::new(), String::new(), String::new());
-    Ok(NodeEntry { id, peer, grpc, http, admin, services: None })
-}
-
 pub(super) fn run(args: Args) -> Result<(), Failure> {
     if let Some(path) = args.output.clone() {
         let file = LogFile { path, size: MAX_OUTPUT };
@@ -136,8 +124,8 @@ pub(super) fn run(args: Args) -> Result<(), Failure> {
     let file = args.config.clone();
     let sources = Sources { file: file.clone(), ..Sources::default() }.with_process_environment();
     let config = corduroy_shop::config::load(&Sources { flags: flags(args), ..sources });
-    let (config, shop) = config.map_err(|error| Failure::usage(error.to_string()))?;
-    let lines = logs::init(log_format, &log_level, config.log_file.as_ref()).map_err(Failure::usage)?;
+    let (config, shop) = config?;
+    logs::init(log_format, &log_level, config.log_file.as_ref())?;
     os::raise_file_limit().map_err(Failure::start)?;
     let advice = replacement::advice(file.as_deref(), &config);
     let at_halt = advice.clone();
@@ -149,12 +137,10 @@ pub(super) fn run(args: Args) -> Result<(), Failure> {
                 () = parent_gone(), if with_parent => tracing::warn!("the parent process has ended; shutting down"),
             }
         };
-        let node = corduroy_shop::with_services(Node::builder(), &config, &shop);
+        let node = corduroy_shop::with_services(Node::builder(), &shop);
         node.config(config).run_until(end).await.map_err(Failure::from)
     });
-    if let Some(lines) = lines {
-        lines.flush();
-    }
+    logs::flush();
     outcome.map_err(|failure| match replacement::is_needed(failure.code()) {
         true => Failure::new(failure.code(), format!("{failure}\n{advice}")),
         false => failure,

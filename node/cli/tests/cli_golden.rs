@@ -67,7 +67,7 @@ fn switch_variable_is_a_word_or_a_number_and_named_if_invalid() {
     for (values, says) in [
         (&["1", "yes", "on", "true"][..], "is not a loopback address"),
         (&["0", "no", "off", "false", ""], "give --insecure-dev"),
-        (&["maybe"], "invalid value 'maybe' for 'CORDUROY_INSECURE_DEV'"),
+        (&["maybe"], "insecure_dev = \"maybe\" (from CORDUROY_INSECURE_DEV): must be true or false"),
     ] {
         for value in values {
             assert!(start(value).contains(says), "{value:?}: {}", start(value));

@@ -5,7 +5,7 @@
 use corduroy_log::{AccessGrant, Consistency, NewRecord, NewTopic, topic::NodeId, world::Timestamp};
 use corduroy_node::{
     client::{CommandAnswer, CommandError, CommandOptions, Services},
-    registry::Retention,
+    config::{Retention, ServiceConfig},
     service::{At, Decide, Head, Input, Origin, PeerEvent, Refusal, Routes, Service, Ticket, Unreadable, partition_of},
     testing::{Sim, SimServices},
 };
@@ -152,7 +152,8 @@ async fn set_bell(
 fn idempotency_key_is_kept_until_expiry_despite_full_quota() {
     Sim::seed(4).run(async |sim| {
         let keep = Retention { client_keys: 100 * SECOND, quota: 3, ..Retention::default() };
-        let bells = sim.cluster(3, move |node| node.retention(keep).service(Bells)).await;
+        let config = ServiceConfig { keep, ..ServiceConfig::default() };
+        let bells = sim.cluster(3, move |node| node.service(Bells).config(config.clone())).await;
         let retry_after = |result: &Result<CommandAnswer<()>, CommandError>| match result {
             Err(CommandError::Quota(_, after)) => Some(*after),
             _ => None,

@@ -7,6 +7,7 @@ use corduroy_log::{
 };
 use corduroy_node::{
     client::{CommandError, CommandOptions, Services},
+    config::ServiceConfig,
     service::{At, Consistency, Decide, Head, Input, Refusal, Service, Ticket, partition_of},
     testing::{Sim, SimServices},
 };
@@ -393,7 +394,7 @@ fn service_without_events_asks_next_replica_after_backoff() {
                 config.services = vec![if config.node == 4 { "ledger" } else { "till" }.to_owned()];
             };
             let services = move |node: corduroy_node::registry::Registry<SimWorld>| {
-                node.backoff(backoff).service(Till).service(Ledger)
+                node.service(Till).service(Ledger).config(ServiceConfig { backoff, ..ServiceConfig::default() })
             };
             let shop = sim.cluster_with(4, services, carried).await;
             let booked = async |expected: usize| {

@@ -5,11 +5,11 @@ use crate::{
     alerts,
     audit::{self, AuditQueue},
     client::Services,
-    config::{NodeConfig, ServiceConfig},
+    config::{ConfigError, NodeConfig},
     grpc, http,
     join::{self, Ports},
-    observe::{self, Gauge},
-    registry::{Registry, Retention},
+    observe::{self, Gauge, logs},
+    registry::Registry,
     security::{self, Security},
     service::Service,
     shared::Shared,
@@ -52,6 +52,9 @@ pub enum StartError {
         /// The error of the operating system.
         source: io::Error,
     },
+    /// The configuration does not fit the services of this program, or cannot be applied.
+    #[error(transparent)]
+    Config(#[from] ConfigError),
     /// The log cannot be opened.
     #[error(transparent)]
     Open(#[from] OpenError),
@@ -88,7 +91,7 @@ type AddGrpc = Box<dyn FnOnce(NodeServices, &mut RoutesBuilder) + Send>;
 
 pub(crate) type MakeGauges = Box<dyn Fn(NodeServices) -> BoxFuture<'static, Vec<Gauge>> + Send + Sync>;
 
-/// Configures and starts a [`Node`]; see [`Node::builder`].
+/// Configures and starts a [`Node`]; see [`Node::builder`]. Its methods can be called in any order.
 #[derive(Default)]
 pub struct Builder {
     config: Option<NodeConfig>,
@@ -110,8 +113,9 @@ impl fmt::Debug for Builder {
 }
 
 impl Builder {
-    /// Sets the configuration. Required.
+    /// Sets the configuration, which applies to all services. Required.
     pub fn config(mut self, config: NodeConfig) -> Self {
+        self.services = self.services.config(config.services.clone());
         self.config = Some(config);
         self
     }
@@ -128,38 +132,10 @@ impl Builder {
         self
     }
 
-    /// Sets what partitions keep, for services that are added after this call.
-    pub fn retention(mut self, retention: Retention) -> Self {
-        self.services = self.services.retention(retention);
-        self
-    }
-
     /// Sets the maximum age of events that a service reads, in log time. An event that is older when it is executed
-    /// becomes a dead letter (`expired`), which can be redriven. Default: no maximum. Call it before the service is
-    /// added.
+    /// becomes a dead letter (`expired`), which can be redriven. Default: no maximum.
     pub fn max_age(mut self, service: &'static str, max_age: Duration) -> Self {
         self.services = self.services.max_age(service, max_age);
-        self
-    }
-
-    /// Sets the delays, in log time, before automatic retries of dead letters: before the first retry, the second, and
-    /// so on. After the last one they wait for an operator. Default: no automatic retries. Applies to services that are
-    /// added after this call.
-    pub fn auto_redrive(mut self, delays: Vec<Duration>) -> Self {
-        self.services = self.services.auto_redrive(delays);
-        self
-    }
-
-    /// Sets the default time that callers wait for an answer. 30 s unless set.
-    pub fn command_timeout(mut self, timeout: Duration) -> Self {
-        self.services = self.services.command_timeout(timeout);
-        self
-    }
-
-    /// Sets how long a service waits for events of a source before it asks the next replica. Doubles up to 256 times
-    /// this. 50 ms unless set. Applies to services that are added after this call.
-    pub fn backoff(mut self, backoff: Duration) -> Self {
-        self.services = self.services.backoff(backoff);
         self
     }
 
@@ -216,18 +192,21 @@ impl Builder {
         self
     }
 
-    /// Applies the settings for services from the configuration, to services that are added after this call.
-    pub fn service_config(self, config: &ServiceConfig) -> Self {
-        let ServiceConfig { keep, auto_redrive, timeout, backoff } = config.clone();
-        self.retention(keep).auto_redrive(auto_redrive).command_timeout(timeout).backoff(backoff)
+    /// Checks a value of the setting `services`, as [`Builder::start`] does.
+    ///
+    /// # Errors
+    /// It is not `none`, and has a name that none of the added services has.
+    pub fn check_services(&self, names: &[String]) -> Result<(), ConfigError> {
+        self.services.check_selection(names)
     }
 
     /// Starts the node and returns when its log is recovered. The node may not be ready yet, because that needs a
     /// leader for every partition, and so other nodes. If it joins a running cluster, this waits for a member.
     ///
     /// # Errors
-    /// A port is in use, the data directory is locked or belongs to another node, or the log is damaged. The cluster
-    /// does not accept the node.
+    /// The configuration does not fit the services ([`Registry::install`]), or its log file cannot be written
+    /// ([`logs`]). A port is in use, the data directory is locked or belongs to another node, or the log is damaged. The
+    /// cluster does not accept the node.
     pub fn start(mut self) -> BoxFuture<'static, Result<Node, StartError>> {
         Box::pin(async move {
             let ports = self.open_ports().await?;
@@ -282,10 +261,11 @@ impl Builder {
         })
     }
 
-    /// Opens the ports, and joins a running cluster if the configuration says so.
+    /// Applies the configuration, opens the ports, and joins a running cluster if the configuration says so.
     async fn open_ports(&mut self) -> Result<Ports, StartError> {
         let config = self.config.as_mut().ok_or(StartError::NoConfig)?;
-        self.services.install(&mut config.log);
+        self.services.install(&mut config.log)?;
+        config.log_file.as_ref().map_or(Ok(()), logs::write_to)?;
         join::open_ports(config).await
     }
 }
@@ -427,6 +407,7 @@ impl Node {
         }
         ManuallyDrop::into_inner(self.threads).shutdown_background();
         tracing::info!(node = self.shared.node(), "stopped");
+        logs::flush();
     }
 }
 
@@ -446,3 +427,6 @@ async fn watch_health(shared: Shared, health: tonic_health::server::HealthReport
     grpc::report_health(&health, false).await;
     Ok(())
 }
+
+#[cfg(test)]
+mod tests;

@@ -27,6 +27,11 @@ impl Shared {
             if log.topic(name).is_none() {
                 checks.push(check(&format!("service {name}"), false, "its topic does not exist yet"));
             }
+            // The service answers commands meanwhile, and a source may be created later, or never.
+            for source in self.registry().listens(name).iter().filter(|source| log.topic(source).is_none()) {
+                let detail = format!("waiting: there is no topic named {source:?}");
+                checks.push(check(&format!("{name} reads {source}"), true, &detail));
+            }
         }
         let loops = self.registry().loops().into_iter();
         checks.extend(

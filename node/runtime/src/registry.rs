@@ -1,11 +1,19 @@
 //! The services of a node.
 use crate::{
-    config::ServiceConfig,
-    leader::loops::{LoopMonitor, LoopStatus},
+    alerts,
+    config::{ConfigError, NO_SERVICES, ServiceConfig},
+    leader::{
+        LeaderSettings,
+        loops::{LoopMonitor, LoopStatus},
+    },
     server::{AnyHost, DeadLetters, ServiceHost, answer_call},
     service::Service,
 };
-use corduroy_log::{Calls, Config, Log, LogError, MachineFactory, NewTopic, topic::Format, world::World};
+use corduroy_log::{
+    Calls, Config, Log, LogError, MachineFactory, NewTopic,
+    topic::{Format, check_name},
+    world::World,
+};
 use std::{
     collections::BTreeMap,
     fmt,
@@ -13,15 +21,16 @@ use std::{
     time::Duration,
 };
 
-pub use crate::config::Retention;
-
 /// Pause before the next attempt to create a topic.
 const TOPIC_RETRY: Duration = Duration::from_millis(100);
 
 /// The services of a node. Clones share them. Each start of a node needs a new registry.
+///
+/// **Invariant**: settings are read when the services start, so the order of the calls that build it does not matter.
 pub struct Registry<W: World> {
     hosts: BTreeMap<&'static str, Arc<dyn AnyHost<W>>>,
-    /// Applies to services that are added later. The timeout is that of all callers.
+    /// A name under which more than one service was added.
+    duplicate: Option<&'static str>,
     config: ServiceConfig,
     max_ages: BTreeMap<&'static str, Duration>,
     format: Format,
@@ -35,6 +44,7 @@ impl<W: World> Clone for Registry<W> {
     fn clone(&self) -> Self {
         Registry {
             hosts: self.hosts.clone(),
+            duplicate: self.duplicate,
             config: self.config.clone(),
             max_ages: self.max_ages.clone(),
             format: self.format,
@@ -49,6 +59,7 @@ impl<W: World> Default for Registry<W> {
     fn default() -> Self {
         Registry {
             hosts: BTreeMap::new(),
+            duplicate: None,
             config: ServiceConfig::default(),
             max_ages: BTreeMap::new(),
             format: Format::FIRST,
@@ -66,38 +77,15 @@ impl<W: World> fmt::Debug for Registry<W> {
 }
 
 impl<W: World> Registry<W> {
-    /// Sets what partitions keep, for services that are added after this call.
-    pub fn retention(mut self, retention: Retention) -> Self {
-        self.config.keep = retention;
+    /// Sets the settings of all services.
+    pub fn config(mut self, config: ServiceConfig) -> Self {
+        self.config = config;
         self
     }
 
-    /// Sets the maximum age of events that a service reads, in log time. An event that is older when it is executed
-    /// becomes a dead letter (`expired`), which can be redriven. Default: no maximum. Call it before the service is
-    /// added.
+    /// Sets the maximum age of events that a service reads: see [`Builder::max_age`](crate::Builder::max_age).
     pub fn max_age(mut self, service: &'static str, max_age: Duration) -> Self {
         self.max_ages.insert(service, max_age);
-        self
-    }
-
-    /// Sets the delays, in log time, before automatic retries of dead letters: before the first retry, the second, and
-    /// so on. After the last one they wait for an operator. Default: no automatic retries. Applies to services that are
-    /// added after this call.
-    pub fn auto_redrive(mut self, delays: Vec<Duration>) -> Self {
-        self.config.auto_redrive = delays;
-        self
-    }
-
-    /// Sets the default time that callers wait for an answer. 30 s unless set.
-    pub fn command_timeout(mut self, command_timeout: Duration) -> Self {
-        self.config.timeout = command_timeout;
-        self
-    }
-
-    /// Sets how long a service waits for events of a source before it asks the next replica. Doubles up to 256 times
-    /// this. 50 ms unless set. Applies to services that are added after this call.
-    pub fn backoff(mut self, backoff: Duration) -> Self {
-        self.config.backoff = backoff;
         self
     }
 
@@ -119,11 +107,49 @@ impl<W: World> Registry<W> {
 
     /// Adds a service. Its topic is created with this number of partitions. An existing topic keeps its own.
     pub fn service_with<S: Service>(mut self, service: S, partitions: u32) -> Self {
-        let max_age = self.max_ages.get(S::NAME).copied();
-        let (loops, log) = (self.loops.clone(), self.log.clone());
-        let host = ServiceHost::new(service, partitions, &self.config, max_age, loops, log);
-        self.hosts.insert(S::NAME, Arc::new(host));
+        let host = ServiceHost::new(service, partitions, self.loops.clone(), self.log.clone());
+        if self.hosts.insert(S::NAME, Arc::new(host)).is_some() {
+            self.duplicate = Some(S::NAME);
+        }
         self
+    }
+
+    /// Checks a value of the setting `services`: it is `none`, or names services of this registry.
+    pub(crate) fn check_selection(&self, names: &[String]) -> Result<(), ConfigError> {
+        let is_known = |name: &&String| self.hosts.contains_key(name.as_str());
+        match names.iter().find(|name| !is_known(name)) {
+            Some(name) if name != NO_SERVICES => Err(ConfigError::unknown_service(name, &self.names())),
+            Some(_) if names.iter().any(|name| name != NO_SERVICES) => Err(ConfigError::Services(format!(
+                "services {names:?}: {NO_SERVICES:?} cannot be combined with others"
+            ))),
+            _ => Ok(()),
+        }
+    }
+
+    /// Checks that each service can run with this configuration, and that each setting finds its service.
+    fn check(&self, config: &Config) -> Result<(), ConfigError> {
+        let refuse = |text: String| Err(ConfigError::Services(text));
+        if let Some(name) = self.duplicate {
+            return refuse(format!("two services are named {name:?}: add each once, and give each a name of its own"));
+        }
+        for (name, host) in &self.hosts {
+            if [NO_SERVICES, alerts::TOPIC].contains(name) {
+                return refuse(format!("a service cannot be named {name:?}: that name is reserved"));
+            }
+            if let Err(error) = check_name(name) {
+                return refuse(format!("invalid name of a service: {error}"));
+            }
+            let (partitions, limit) = (host.partitions(), config.limits.partitions);
+            if !(1..=limit).contains(&partitions) {
+                return refuse(format!(
+                    "service {name:?} has {partitions} partitions: expected 1 to {limit} (limits.partitions)"
+                ));
+            }
+        }
+        if let Some(name) = self.max_ages.keys().find(|name| self.listens(name).is_empty()) {
+            return refuse(format!("max_age is set for {name:?}, but no service with this name listens to a topic"));
+        }
+        self.check_selection(&config.services)
     }
 
     /// The names of all services in this registry.
@@ -182,10 +208,15 @@ impl<W: World> Registry<W> {
     }
 
     /// Configures a log, before it is opened, to store the state of these services and to pass on calls to them.
-    pub fn install(&self, config: &mut Config) {
+    ///
+    /// # Errors
+    /// The configuration names a service that is not in this registry. Two services have the same name. A service has an
+    /// invalid name or number of partitions. [`Registry::max_age`] is set for a service that reads no events.
+    pub fn install(&self, config: &mut Config) -> Result<(), ConfigError> {
+        self.check(config)?;
         config.format = self.format;
         if self.hosts.is_empty() {
-            return;
+            return Ok(());
         }
         let enabled: BTreeMap<_, _> = self
             .hosts
@@ -197,10 +228,13 @@ impl<W: World> Registry<W> {
             unreachable!("a registry is used for one start of a node");
         }
         if !enabled.is_empty() {
-            config.machines = MachineFactory::new(move |topic, id| Some(enabled.get(topic)?.machine(id.partition())));
+            let changed_bytes = self.config.keep.changed_bytes;
+            config.machines =
+                MachineFactory::new(move |topic, id| Some(enabled.get(topic)?.machine(id.partition(), changed_bytes)));
         }
         let registry = self.clone();
         config.calls = Calls::new(move |call| Box::pin(answer_call(registry.clone(), call)));
+        Ok(())
     }
 
     /// Starts the services of this node: creates missing topics, and leads partitions until the log stops.
@@ -209,9 +243,9 @@ impl<W: World> Registry<W> {
             unreachable!("a registry is used for one start of a node");
         }
         for host in self.enabled_services().filter_map(|name| self.hosts.get(name)) {
-            host.clone().start(log.clone());
-            let (name, partitions) = (host.name(), host.partitions());
-            drop(W::spawn(create_topic(log.clone(), name, partitions)));
+            let max_age = self.max_ages.get(host.name()).copied();
+            host.clone().start(log.clone(), LeaderSettings { config: self.config.clone(), max_age });
+            drop(W::spawn(create_topic(log.clone(), host.name(), host.partitions())));
         }
     }
 }

@@ -6,13 +6,14 @@
 use corduroy_node::{
     Node,
     config::{Flags, Sources},
+    observe::{LogFormat, logs},
 };
 use corduroy_proto::voucher::{Facts, Kind};
 use corduroy_shop::{
     voucher::rules::{Strategy, Verdict},
     with_services,
 };
-use std::{error::Error, io};
+use std::error::Error;
 
 /// Each strategy decides on every delivered order, independently of the others.
 const STRATEGIES: [Strategy; 2] = [
@@ -34,12 +35,12 @@ fn one_euro_for_known_customer(order: &Facts) -> Verdict {
 async fn main() -> Result<(), Box<dyn Error>> {
     let [file, id, data] =
         std::env::args().skip(1).collect::<Vec<_>>().try_into().map_err(|_| "usage: strategies CONFIG ID DATA")?;
-    tracing_subscriber::fmt().with_writer(io::stderr).with_env_filter("warn,openraft=error").init();
     let flags =
         Flags { node_id: Some(id.parse()?), data: Some(data.into()), insecure_dev: Some(true), ..Flags::default() };
     let (config, mut shop) =
         corduroy_shop::config::load(&Sources { file: Some(file.into()), flags, ..Sources::default() })?;
+    logs::init(LogFormat::Auto, logs::DEFAULT_FILTER, config.log_file.as_ref())?;
     shop.settings.voucher_strategies = STRATEGIES.into();
-    let builder = with_services(Node::builder(), &config, &shop);
+    let builder = with_services(Node::builder(), &shop);
     Ok(builder.config(config).run().await?)
 }

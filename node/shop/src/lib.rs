@@ -57,7 +57,7 @@ pub use config::ShopConfig;
 use account::rules::Account;
 use activity::rules::Activity;
 use campaign::rules::Campaign;
-use corduroy_node::{Builder, config::NodeConfig, console, http::HandlerState, service::Service as _};
+use corduroy_node::{Builder, console, http::HandlerState, service::Service as _};
 use delivery::rules::Delivery;
 use order::rules::Order;
 use payment::rules::Payment;
@@ -67,7 +67,7 @@ use voucher::rules::Voucher;
 use webhook::rules::Webhook;
 
 /// Adds all services of the shop to a node, with their HTTP routes, gRPC methods and console pages.
-pub fn with_services(builder: Builder, node: &NodeConfig, config: &ShopConfig) -> Builder {
+pub fn with_services(builder: Builder, config: &ShopConfig) -> Builder {
     let (settings, shop, webhook) = (&config.settings, config.clone(), config.webhook.clone());
     let grpc_webhook = webhook.clone();
     // HTTP and gRPC share the offsets that this node has answered from, and the subscribers to refused orders.
@@ -75,7 +75,6 @@ pub fn with_services(builder: Builder, node: &NodeConfig, config: &ShopConfig) -
     let grpc_served = served.clone();
     let builder = config.max_ages.iter().fold(builder, |builder, (service, age)| builder.max_age(service, *age));
     builder
-        .service_config(&node.services)
         .service_with(Order::new(settings.clone()), config.partitions)
         .service_with(Payment, config.payment_partitions)
         .service_with(Stock, config.stock_partitions)

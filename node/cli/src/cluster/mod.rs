@@ -165,7 +165,7 @@ impl Cluster {
         (config.services.keep.client_keys, config.services.keep.gateway_keys) = (keep, keep);
         // This process continues after the shutdown. If the shutdown timed out, its data directory would stay locked.
         config.shutdown_timeout = CHECKPOINT_TIMEOUT;
-        let builder = corduroy_shop::with_services(Node::builder(), &config, &shop);
+        let builder = corduroy_shop::with_services(Node::builder(), &shop);
         let node = builder.config(config).start().await?;
         let services = node.services();
         self.embedded = Some(node);
@@ -184,9 +184,7 @@ impl Cluster {
         let (data, cluster_key) = (Some(self.data_of(id)), self.layout.key_file());
         let insecure_dev = Some(cluster_key.is_none());
         let flags = Flags { node_id: Some(id), data, cluster_key, insecure_dev, ..Flags::default() };
-        let config =
-            corduroy_shop::config::load(&Sources { file: Some(self.layout.file()), flags, ..Sources::default() });
-        config.map_err(|error| Failure::usage(error.to_string()))
+        Ok(corduroy_shop::config::load(&Sources { file: Some(self.layout.file()), flags, ..Sources::default() })?)
     }
 
     /// Resolves when every partition has a leader.

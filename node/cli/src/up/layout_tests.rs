@@ -39,6 +39,21 @@ fn refusal(args: &Args) -> String {
     Layout::prepare(args).expect_err("refused").to_string()
 }
 
+/// Otherwise `cluster.toml` would keep the name, and `--fresh` would have deleted the cluster for nothing.
+#[test]
+fn unknown_service_is_refused_before_anything_changes() {
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let data = dir.path().join("data");
+    let cluster = Layout::prepare(&args(&data, 3)).expect("a new directory").cluster;
+    let services = Some(vec!["order".into(), "paymnet".into()]);
+    let layout = Some("order=1,2,3;paymnet=3".into());
+    for wrong in [Args { services, ..args(&data, 3) }, Args { layout, ..args(&data, 3) }] {
+        let text = refusal(&Args { fresh: true, ..wrong });
+        assert!(text.starts_with(r#"unknown service "paymnet"; did you mean "payment"?"#), "{text}");
+    }
+    assert_eq!(Layout::prepare(&args(&data, 3)).expect("the same directory").cluster, cluster);
+}
+
 #[test]
 fn next_run_resumes_the_cluster() {
     let dir = tempfile::tempdir().expect("a temporary directory");

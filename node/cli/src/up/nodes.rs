@@ -14,6 +14,8 @@ use super::{
     layout::Member,
 };
 use crate::exit::Failure;
+use corduroy_node::{Node, config::NO_SERVICES};
+use corduroy_shop::ShopConfig;
 use std::{collections::BTreeMap, fs, path::Path};
 
 /// Number of nodes of a new cluster, unless it is given.
@@ -27,11 +29,15 @@ pub(super) struct Nodes {
     pub(super) members: Vec<Member>,
 }
 
-/// The nodes of a new cluster.
+/// The nodes of a new cluster. Fails if one of them would refuse its services: `cluster.toml` keeps them for good.
 pub(super) fn create(args: &Args) -> Result<Vec<Member>, Failure> {
     let services = args.layout.as_deref().map(parse_layout).transpose()?;
     let count = services.as_ref().map_or(args.nodes.unwrap_or(DEFAULT_NODES), |services| services.len() as u64);
     let services_of = |id: u64| services.as_ref().map_or(args.services.clone(), |services| services.get(&id).cloned());
+    let node = corduroy_shop::with_services(Node::builder(), &ShopConfig::default());
+    for services in (1..=count).filter_map(services_of) {
+        node.check_services(&services)?;
+    }
     (1..=count).map(|id| member(args, id, services_of(id))).collect()
 }
 
@@ -160,7 +166,7 @@ fn parse_layout(layout: &str) -> Result<BTreeMap<u64, Vec<String>>, Failure> {
     }
     let Some(last) = services.keys().next_back().copied() else { return Err(wrong("it names no service")) };
     for id in 1..=last {
-        services.entry(id).or_insert_with(|| vec!["none".into()]);
+        services.entry(id).or_insert_with(|| vec![NO_SERVICES.into()]);
     }
     Ok(services)
 }

@@ -235,7 +235,7 @@ fn read_finds_records_by_key_and_time_and_explains_errors() {
 
 #[test]
 fn topics_are_created_listed_described_and_deleted() {
-    let up = Up::start_with(&["--services", "billing"]);
+    let up = Up::start();
     assert_eq!(up.ok(&["topics", "list"]), "no topics yet; try: corduroy topics create orders --partitions 4\n");
     let created = up.ok(&["topics", "create", "orders", "--partitions", "2", "--format", "json"]);
     assert_eq!(
@@ -275,13 +275,15 @@ fn topics_are_created_listed_described_and_deleted() {
         up.ok(&["topics", "describe", "audit"])
             .starts_with("audit: 1 partition, 1 replica of each, with a key index\n")
     );
-    let bills = up.ok(&["topics", "create", "bills", "--service", "billing"]);
-    assert_eq!(
-        bills, "created bills: 1 partition, 3 replicas of each, on nodes that run \"billing\"\n",
-        "all nodes run it"
-    );
-    assert_eq!(up.answer(&["topics", "delete", "bills", "--yes"], "n"), Some(0));
     assert_eq!(up.answer(&["topics", "delete", "audit"], "y"), Some(0));
+}
+
+#[test]
+fn topic_is_placed_on_the_nodes_of_a_service() {
+    let up = Up::start_with(&["--layout", "stock=1,2;payment=3"]);
+    let created = up.ok(&["topics", "create", "shelves", "--service", "stock"]);
+    assert_eq!(created, "created shelves: 1 partition, 2 replicas of each, on nodes that run \"stock\"\n");
+    assert_eq!(up.answer(&["topics", "delete", "shelves", "--yes"], "n"), Some(0));
 }
 
 #[test]

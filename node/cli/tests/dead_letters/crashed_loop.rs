@@ -120,7 +120,7 @@ fn error_with(port: u16, text: &str) -> Result<Value, String> {
 async fn crashed_loop_is_reported_and_restarts() {
     let (dir, ports) = (tempfile::tempdir().unwrap(), Ports::free());
     let (config, shop) = corduroy_shop::config::load(&settings(dir.path(), &ports)).unwrap();
-    let builder = with_services(Node::builder(), &config, &shop);
+    let builder = with_services(Node::builder(), &shop);
     let node = builder.config(config).service::<Counter>().start().await.unwrap();
     let http = ports.http;
     let readiness = || json_at(http, "/readiness");

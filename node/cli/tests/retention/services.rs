@@ -69,7 +69,9 @@ fn kept(cluster: &SimServices, topic: &str) -> (u64, u64) {
 fn repeated_command_gets_its_answer_after_its_events_were_trimmed() {
     Sim::seed(1).run(async |sim| {
         let keep = config::Retention { client_keys: 40 * SECOND, ..config::Retention::default() };
-        let cluster = sim.cluster_with(3, move |node| node.retention(keep).service(Counter), small_segments).await;
+        let config = config::ServiceConfig { keep, ..config::ServiceConfig::default() };
+        let cluster =
+            sim.cluster_with(3, move |node| node.service(Counter).config(config.clone()), small_segments).await;
         cluster.logs().create_topic(NewTopic::new(NEWS, 1)).await.unwrap();
         let retain = async |log: Log<SimWorld>| log.set_retention(Counter::NAME, SHORT).await;
         cluster.logs().on(1, retain).await.unwrap().unwrap();

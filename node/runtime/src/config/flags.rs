@@ -1,6 +1,6 @@
 //! The settings that have flags: the identity of a node, and its addresses.
 use serde::{Deserialize, Serialize};
-use std::path::PathBuf;
+use std::{path::PathBuf, str::FromStr};
 
 /// The keys of [`Flags`] in a configuration file. `nodes` is a list of tables with the keys of [`NodeEntry`].
 pub(super) const FLAG_KEYS: &[&str] = &[
@@ -97,4 +97,22 @@ pub struct NodeEntry {
     /// Services that the node runs. Missing or empty: all. The setting `services` overrides it on the node itself.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub services: Option<Vec<String>>,
+}
+
+/// Parses `ID=HOST:PORT`, an element of `--peers`.
+impl FromStr for NodeEntry {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        let wrong = || format!("{text:?} is not ID=HOST:PORT");
+        let (id, peer) = text.split_once('=').ok_or_else(wrong)?;
+        Ok(NodeEntry {
+            id: id.trim().parse().map_err(|_| wrong())?,
+            peer: peer.trim().to_owned(),
+            grpc: String::new(),
+            http: String::new(),
+            admin: String::new(),
+            services: None,
+        })
+    }
 }

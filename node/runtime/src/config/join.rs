@@ -24,6 +24,14 @@ impl SettingsReader {
             let problem = "a node that joins a running cluster (--join) gets its id from there: omit this setting";
             return Err(self.wrong("node_id", id, problem));
         }
+        // All nodes may share a file with the list.
+        if self.is_set("nodes") && self.file_of("nodes").is_none() {
+            return Err(self.wrong(
+                "nodes",
+                "[...]",
+                "a node that joins a running cluster (--join) gets the list from there: omit --peers",
+            ));
+        }
         for contact in &contacts {
             self.check_address("join", contact)?;
         }

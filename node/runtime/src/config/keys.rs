@@ -1,5 +1,5 @@
 //! The settings of a node: keys, defaults and ranges. The fields explain them; for users, `docs/configuration.md`.
-use super::{ConfigError, LogFile, NodeConfig, Retention, ServiceConfig, SettingsReader};
+use super::{ConfigError, LogFile, NodeConfig, Retention, ServiceConfig, SettingsReader, units::Size};
 use corduroy_log::config::{Config, DiskTimeouts, Limits, NodeAddress, Timing};
 use std::{path::PathBuf, time::Duration};
 
@@ -130,7 +130,12 @@ fn host_names(reader: &mut SettingsReader) -> Vec<String> {
 
 fn log_file(reader: &mut SettingsReader) -> Option<LogFile> {
     let size = reader.size("logs.size", 64 * MIB, 64 * KIB..=64 * GIB);
-    let path: PathBuf = reader.get("logs.file")?;
+    let Some(path) = reader.get::<PathBuf>("logs.file") else {
+        if reader.is_set("logs.size") {
+            reader.refuse("logs.size", Size(size), "is the size of logs.file: set that, too, or omit this setting");
+        }
+        return None;
+    };
     if path.file_name().is_none() {
         reader.refuse("logs.file", format!("{path:?}"), "is not the path of a file");
     }

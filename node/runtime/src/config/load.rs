@@ -1,7 +1,8 @@
 //! Reads the sources of the configuration and merges them.
 use super::{
     AppConfig, ConfigError, NodeConfig, SettingsReader,
-    flags::{FLAG_KEYS, Flags},
+    flags::{FLAG_KEYS, Flags, NodeEntry},
+    units::{Names, Switch},
 };
 use figment::{
     Figment, Metadata, Profile, Provider,
@@ -55,13 +56,10 @@ impl NodeConfig {
             refuse_unknown_keys(&keys, &text, &path.display().to_string())?;
             figment = figment.merge(File { path, text });
         }
-        for (key, variable, value) in from_environment(&keys, &sources.environment) {
-            // The value is not shown, because it may be a secret.
-            if value.contains(char::REPLACEMENT_CHARACTER) {
-                let (key, value, origin) = (key.to_owned(), "?".to_owned(), format!("from {variable}"));
-                return Err(ConfigError::Value { key, value, origin, problem: "is not valid UTF-8".into() });
+        for key in &keys {
+            if let Some(variable) = Variable::find(key, &sources.environment)? {
+                figment = figment.merge(variable);
             }
-            figment = figment.merge(Variable { key, variable, value });
         }
         let mut reader = SettingsReader::new(figment.merge(FlagSource(Serialized::defaults(&sources.flags))));
         let Flags { cluster_key, data, .. } = &sources.flags;
@@ -75,8 +73,9 @@ impl NodeConfig {
     }
 }
 
-/// The keys of a node and of its application in a configuration file, such as `limits.record`. Keys without a flag are
-/// also read from the environment: `limits.record` is `CORDUROY_LIMITS_RECORD`. Secrets are refused there.
+/// The keys of a node and of its application in a configuration file, such as `limits.record`. They are also read from
+/// the environment: `limits.record` is `CORDUROY_LIMITS_RECORD`, and `node_id` and `nodes` are named like their flags,
+/// `CORDUROY_ID` and `CORDUROY_PEERS`. Secrets are refused there.
 pub fn keys<A: AppConfig>() -> Vec<&'static str> {
     let mut reader = SettingsReader::new(Figment::new());
     // This configuration is empty, so it is not valid. But all settings are read.
@@ -87,18 +86,6 @@ pub fn keys<A: AppConfig>() -> Vec<&'static str> {
 fn read(path: &PathBuf) -> Result<String, ConfigError> {
     std::fs::read_to_string(path)
         .map_err(|error| ConfigError::Unreadable { path: path.display().to_string(), reason: error.to_string() })
-}
-
-/// The environment variables that are set for `keys`: (key, variable, value). Flags read their own variables.
-fn from_environment(keys: &[&'static str], environment: &[(String, String)]) -> Vec<(&'static str, String, String)> {
-    keys.iter()
-        .filter(|key| !FLAG_KEYS.contains(key))
-        .filter_map(|key| {
-            let variable = format!("CORDUROY_{}", key.replace('.', "_").to_uppercase());
-            let value = environment.iter().find(|(name, _)| *name == variable)?.1.clone();
-            Some((*key, variable, value))
-        })
-        .collect()
 }
 
 /// Refuses a file with a key that is not in `known`.
@@ -145,8 +132,8 @@ fn collect_keys(known: &[&str], prefix: &str, dict: &Dict, found: &mut Vec<Strin
     }
 }
 
-/// The known key that is most similar, if it differs by at most three changed letters.
-fn similar(known: &[&str], key: &str) -> Option<String> {
+/// The known name that is most similar, if it differs by at most three changed letters.
+pub(super) fn similar(known: &[&str], key: &str) -> Option<String> {
     let best = known.iter().map(|known| (distance(key, known), *known)).min()?;
     (best.0 <= 3).then(|| best.1.to_owned())
 }
@@ -185,7 +172,53 @@ impl Provider for File<'_> {
 struct Variable {
     key: &'static str,
     variable: String,
-    value: String,
+    value: Value,
+}
+
+impl Variable {
+    /// The variable of a key. `None`: it is not set. That of a flag may also be empty.
+    fn find(key: &'static str, environment: &[(String, String)]) -> Result<Option<Self>, ConfigError> {
+        let variable = match key {
+            "node_id" => "CORDUROY_ID".to_owned(),
+            "nodes" => "CORDUROY_PEERS".to_owned(),
+            // These are fields of the elements of a list.
+            _ if key.starts_with("nodes.") => return Ok(None),
+            _ => format!("CORDUROY_{}", key.replace('.', "_").to_uppercase()),
+        };
+        let Some((_, text)) = environment.iter().find(|(name, _)| *name == variable) else { return Ok(None) };
+        if text.is_empty() && FLAG_KEYS.contains(&key) {
+            return Ok(None);
+        }
+        let refuse = |value: String, problem: String| {
+            Err(ConfigError::Value { key: key.to_owned(), value, origin: format!("from {variable}"), problem })
+        };
+        if text.contains(char::REPLACEMENT_CHARACTER) {
+            // The value is not shown, because it may be a secret.
+            return refuse("?".into(), "is not valid UTF-8".into());
+        }
+        match parse_variable(key, text) {
+            Ok(value) => Ok(Some(Variable { key, variable, value })),
+            Err(problem) => refuse(format!("{text:?}"), problem),
+        }
+    }
+}
+
+/// Converts the text of a variable to the value that the key has in a file.
+fn parse_variable(key: &str, text: &str) -> Result<Value, String> {
+    let string = Value::from(text);
+    let problem = |error: figment::Error| error.kind.to_string();
+    let names = || string.deserialize().map(|Names(names)| names).map_err(problem);
+    match key {
+        "services" | "join" => Ok(names()?.into()),
+        "nodes" => {
+            let nodes: Vec<NodeEntry> = names()?.iter().map(|node| node.parse()).collect::<Result<_, _>>()?;
+            Value::serialize(nodes).map_err(problem)
+        }
+        "insecure_dev" => string.deserialize().map(|Switch(on)| on.unwrap_or_default().into()).map_err(problem),
+        // A path may look like a number.
+        "data" | "cluster_key" | "logs.file" => Ok(string),
+        _ => Ok(text.parse::<u64>().map(Value::from).or(text.parse::<bool>().map(Value::from)).unwrap_or(string)),
+    }
 }
 
 impl Provider for Variable {
@@ -193,15 +226,10 @@ impl Provider for Variable {
         Metadata::named(format!("from {}", self.variable))
     }
     fn data(&self) -> Result<Map<Profile, Dict>, figment::Error> {
-        let value = match (self.value.parse::<u64>(), self.value.parse::<bool>()) {
-            (Ok(number), _) => Value::from(number),
-            (_, Ok(flag)) => Value::from(flag),
-            _ => Value::from(self.value.as_str()),
-        };
         let (tables, key) = self.key.rsplit_once('.').map_or((None, self.key), |(tables, key)| (Some(tables), key));
         let tables = tables.into_iter().flat_map(|tables| tables.rsplit('.'));
         let inside = |dict: Dict, table: &str| Dict::from([(table.to_owned(), Value::from(dict))]);
-        let dict = tables.fold(Dict::from([(key.to_owned(), value)]), inside);
+        let dict = tables.fold(Dict::from([(key.to_owned(), self.value.clone())]), inside);
         Ok(Map::from([(Profile::Default, dict)]))
     }
 }

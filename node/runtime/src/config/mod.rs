@@ -12,7 +12,8 @@
 //! Sizes and times have units (`"4MiB"`, `"250ms"`). An invalid value is refused with one sentence that names the key,
 //! the value and its source.
 //!
-//! **Invariant**: a key that is not in [`keys`] is refused, never ignored.
+//! **Invariant**: a key that is not in [`keys`] is refused, never ignored. Each key that is in it has an effect in any program
+//! that starts a node (`every_setting_has_an_effect`).
 
 mod flags;
 mod join;
@@ -34,6 +35,9 @@ pub use self::{
     reader::SettingsReader,
     validate::{ADMIN_PORT, GRPC_PORT, HTTP_PORT, PEER_PORT},
 };
+
+/// The value of the setting `services` for a node that runs the log alone.
+pub const NO_SERVICES: &str = "none";
 
 /// The validated configuration of a node. [`NodeConfig::load`] creates it.
 #[derive(Clone, Debug)]
@@ -209,6 +213,24 @@ pub enum ConfigError {
     /// The cluster key cannot be used, or it is not clear whether the node has one.
     #[error("{0}")]
     ClusterKey(String),
+    /// The services of the program do not fit the configuration, or each other.
+    #[error("{0}")]
+    Services(String),
+    /// Log lines cannot be written as configured.
+    #[error("{0}")]
+    Logs(String),
+}
+
+impl ConfigError {
+    /// The error for a name in the setting `services` that is not among the `known` ones.
+    pub(crate) fn unknown_service(name: &str, known: &[&str]) -> Self {
+        let advice =
+            load::similar(known, name).map_or(".".to_owned(), |similar| format!("; did you mean {similar:?}?"));
+        let known = if known.is_empty() { "no services".to_owned() } else { known.join(", ") };
+        ConfigError::Services(format!(
+            "unknown service {name:?}{advice} This program has {known}; {NO_SERVICES:?} runs the log alone"
+        ))
+    }
 }
 
 #[cfg(test)]

@@ -5,9 +5,9 @@ use super::{
     secrets,
     units::{Names, Size, Span, Switch},
 };
-use figment::{Figment, Source, value::Value};
+use figment::{Figment, value::Value};
 use serde::de::DeserializeOwned;
-use std::{fmt::Display, ops::RangeInclusive, time::Duration};
+use std::{fmt::Display, ops::RangeInclusive, path::Path, time::Duration};
 
 /// Reads the settings of a node or an application, and remembers their keys.
 ///
@@ -36,6 +36,16 @@ impl SettingsReader {
         self.keys.push(key);
         let value = self.figment.find_value(key).ok()?;
         value.deserialize().inspect_err(|error| self.refuse_type(key, error)).ok()
+    }
+
+    /// Whether a source has a value for this key.
+    pub(super) fn is_set(&self, key: &str) -> bool {
+        self.figment.contains(key)
+    }
+
+    /// The file that has the value of this key. `None`: it is not set, or has another source.
+    pub(super) fn file_of(&self, key: &str) -> Option<&Path> {
+        self.figment.find_metadata(key)?.source.as_ref()?.file_path()
     }
 
     /// A number.
@@ -71,15 +81,19 @@ impl SettingsReader {
         self.optional(key, spans(&range)).map(|time| time.0)
     }
 
-    /// A list of times such as `["5s", "25s"]`, each within the range.
+    /// A list of times such as `["5s", "25s"]` or `"5s, 25s"`, each within the range.
     pub fn times(
         &mut self,
         key: &'static str,
         default: Vec<Duration>,
         range: RangeInclusive<Duration>,
     ) -> Vec<Duration> {
-        let Some(times) = self.get::<Vec<Span>>(key) else { return default };
-        times.into_iter().filter_map(|time| self.check(key, time, &spans(&range))).map(|time| time.0).collect()
+        let Some(Names(times)) = self.get(key) else { return default };
+        let parse = |text: String| {
+            let time = text.parse().map_err(|problem| self.refuse(key, format!("{text:?}"), problem)).ok()?;
+            self.check(key, time, &spans(&range)).map(|Span(time)| time)
+        };
+        times.into_iter().filter_map(parse).collect()
     }
 
     /// A list of names: `"A, B"` or `["A", "B"]`.
@@ -91,10 +105,9 @@ impl SettingsReader {
     /// can neither read nor change.
     pub fn secrets(&mut self, key: &'static str) -> Vec<String> {
         let values = self.names(key, Vec::new());
-        let source = self.figment.find_metadata(key).and_then(|found| found.source.as_ref());
         // An empty variable has no secrets.
         if !values.is_empty()
-            && let Some(problem) = secrets::refusal(source.and_then(Source::file_path))
+            && let Some(problem) = secrets::refusal(self.file_of(key))
         {
             // The secrets are not shown.
             self.refuse(key, "...", problem);

@@ -153,6 +153,45 @@ fn operator_settings_are_read_from_file_and_environment() {
     assert_eq!(config.log_file.map(|file| file.path), Some("/tmp/node.log".into()));
 }
 
+fn load_variables(variables: &[(&str, &str)], flags: Flags) -> Result<NodeConfig, String> {
+    let environment = variables.iter().map(|(name, value)| (format!("CORDUROY_{name}"), value.to_string())).collect();
+    NodeConfig::load(&Sources { environment, flags, file: None }).map_err(|error| error.to_string())
+}
+
+#[test]
+fn variables_of_flags_are_read_without_a_command_line() {
+    let mut variables = vec![
+        ("CLUSTER_ID", CLUSTER),
+        ("INSECURE_DEV", "yes"),
+        ("DATA", "2027"),
+        ("SERVICES", "booking, billing"),
+        ("ID", "2"),
+        ("PEERS", "1=127.0.0.1:7101,2=127.0.0.1:7102"),
+        ("JOIN", ""),
+    ];
+    let config = load_variables(&variables, Flags::default()).expect("valid").log;
+    assert_eq!((config.node, config.nodes.len(), config.dir), (2, 2, "2027".into()));
+    assert_eq!(config.services, ["billing", "booking"]);
+    let config = load_variables(&variables, flags()).expect("valid").log;
+    assert_eq!((config.nodes.len(), config.dir), (3, "data".into()), "flags override variables");
+
+    variables[5].1 = "1=127.0.0.1:7101,2";
+    let refusal = load_variables(&variables, Flags::default()).expect_err("no address");
+    assert_eq!(refusal, r#"nodes = "1=127.0.0.1:7101,2" (from CORDUROY_PEERS): "2" is not ID=HOST:PORT"#);
+}
+
+#[test]
+fn setting_that_could_have_no_effect_is_refused() {
+    let refusal = load_variables(&[("LOGS_SIZE", "1MiB")], flags()).expect_err("no file");
+    assert!(
+        refusal.starts_with("logs.size = 1.0 MiB (from CORDUROY_LOGS_SIZE): is the size of logs.file"),
+        "{refusal}"
+    );
+    let newcomer = joining("127.0.0.1:7101", flags());
+    let refusal = load_variables(&[("PEERS", "1=127.0.0.1:7101")], newcomer).expect_err("the cluster has the list");
+    assert!(refusal.starts_with("nodes = [...] (from CORDUROY_PEERS): a node that joins"), "{refusal}");
+}
+
 #[test]
 fn environment_overrides_the_file() {
     let mut file = tempfile::NamedTempFile::new().expect("a temporary file");

@@ -81,7 +81,7 @@ struct NamesVisitor;
 impl<'de> de::Visitor<'de> for NamesVisitor {
     type Value = Names;
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("names, like \"A, B\" or [\"A\", \"B\"]")
+        f.write_str("a list, like \"A, B\" or [\"A\", \"B\"]")
     }
     fn visit_str<E: de::Error>(self, text: &str) -> Result<Names, E> {
         let names = text.split(',').map(str::trim).filter(|name| !name.is_empty());

@@ -24,6 +24,7 @@ use self::{
     time::LeaderClock,
 };
 use crate::{
+    config::{Retention, ServiceConfig},
     replica::{CommandStatus, Replica, Waiter, commands::hash_principal, state::State, stored_answer},
     server::ServiceHost,
     service::{Place, Service, Ticket},
@@ -65,6 +66,15 @@ const REFRESH_EVERY: u64 = 10_000;
 /// halts (R59).
 const HASH_EVERY: u64 = 1_000;
 
+/// The settings with which the leaders of a service decide.
+#[derive(Clone)]
+pub(crate) struct LeaderSettings {
+    /// Those of all services.
+    pub(crate) config: ServiceConfig,
+    /// Maximum age of an event of a source when it is executed.
+    pub(crate) max_age: Option<Duration>,
+}
+
 /// A message to the leader of a partition.
 pub(crate) enum LeaderMessage {
     Command { call: pb::CommandCall, waiter: Waiter, permit: OwnedSemaphorePermit },
@@ -83,11 +93,13 @@ pub(crate) async fn run_leader<W: World, S: Service>(
     host: Arc<ServiceHost<W, S>>,
     replica: Arc<Replica<S, LeaderMessage>>,
     log: Log<W>,
+    settings: LeaderSettings,
 ) {
-    let mut pause = host.backoff;
+    let backoff = settings.config.backoff;
+    let mut pause = backoff;
     let clock = TermClock::<W>::default();
     loop {
-        let leading = W::spawn(lead(host.clone(), replica.clone(), log.clone(), clock.clone()));
+        let leading = W::spawn(lead(host.clone(), replica.clone(), log.clone(), settings.clone(), clock.clone()));
         let Err(ended) = leading.await else { return };
         if !<W::Tasks as AsyncRuntime>::is_panic(&ended) {
             return;
@@ -96,7 +108,7 @@ pub(crate) async fn run_leader<W: World, S: Service>(
         replica.close_mailbox();
         host.loops.record_panic(loop_name::<S>(replica.partition), ended.to_string());
         W::sleep(pause).await;
-        pause = (pause * 2).min(STALL_TIMEOUT.max(host.backoff));
+        pause = (pause * 2).min(STALL_TIMEOUT.max(backoff));
     }
 }
 
@@ -110,14 +122,15 @@ async fn lead<W: World, S: Service>(
     host: Arc<ServiceHost<W, S>>,
     replica: Arc<Replica<S, LeaderMessage>>,
     log: Log<W>,
+    LeaderSettings { config, max_age }: LeaderSettings,
     clock: TermClock<W>,
 ) {
     let mut clock = clock.lock().await;
     let rng = log.env().rng.clone();
     let draw = move || rng.next_u64();
     let mut executor = Executor::new(host.service.clone(), Place::default(), State::default(), log.limits(), draw)
-        .max_age(host.max_age)
-        .auto_redrive(host.auto_redrive.clone());
+        .max_age(max_age)
+        .auto_redrive(config.auto_redrive.clone());
     while !log.is_stopping() && host.is_current(&replica) {
         W::sleep(RETRY_PAUSE).await;
         let partition = match log.partition(S::NAME, replica.partition) {
@@ -136,7 +149,7 @@ async fn lead<W: World, S: Service>(
         if !host.is_current(&replica) {
             return;
         }
-        let reason = lead_term(&host, &replica, &log, &partition, term, &mut executor, &mut clock).await;
+        let reason = lead_term(&host, &config, &replica, &log, (&partition, term), &mut executor, &mut clock).await;
         replica.close_mailbox();
         // Free the old state. It holds on to tables that newer checkpoints have replaced.
         executor.replace_state(State::default());
@@ -146,10 +159,10 @@ async fn lead<W: World, S: Service>(
 
 async fn lead_term<W: World, S: Service>(
     host: &ServiceHost<W, S>,
+    config: &ServiceConfig,
     replica: &Arc<Replica<S, LeaderMessage>>,
     log: &Log<W>,
-    partition: &Partition<W>,
-    term: Term,
+    (partition, term): (&Partition<W>, Term),
     executor: &mut Executor<S>,
     clock: &mut Option<(Term, LeaderClock<W>)>,
 ) -> TermEnd {
@@ -166,11 +179,11 @@ async fn lead_term<W: World, S: Service>(
         _ => LeaderClock::new(log, executor.state().time()),
     };
     let time = &mut clock.insert((term, time)).1;
-    let (name, loops, backoff) = (partition.name(), host.loops.clone(), host.backoff);
-    let timers = loops.register(format!("{name} timers"), false);
-    let context = ReaderContext { name, log: log.clone(), mailbox, loops, backoff };
+    let name = partition.name();
+    let timers = host.loops.register(format!("{name} timers"), false);
+    let context = ReaderContext { name, log: log.clone(), mailbox, loops: host.loops.clone(), backoff: config.backoff };
     let mut leader = Leader {
-        host,
+        keep: config.keep,
         replica,
         log,
         partition,
@@ -269,7 +282,8 @@ async fn next_result(in_flight: &mut InFlight) -> BatchResult {
 
 /// The leader of a partition, in one term.
 struct Leader<'a, W: World, S: Service> {
-    host: &'a ServiceHost<W, S>,
+    /// How many idempotency keys the partition keeps, and for how long.
+    keep: Retention,
     replica: &'a Arc<Replica<S, LeaderMessage>>,
     log: &'a Log<W>,
     partition: &'a Partition<W>,
@@ -462,8 +476,7 @@ impl<W: World, S: Service> Leader<'_, W, S> {
                 return StepResult::Added;
             }
         }
-        let retention =
-            if cause.by_client { self.host.retention.client_keys } else { self.host.retention.gateway_keys };
+        let retention = if cause.by_client { self.keep.client_keys } else { self.keep.gateway_keys };
         cause.expires = now.0.saturating_add(retention.as_micros() as u64);
         match what {
             Some(command_call::What::Command(command)) => executor.execute_command(cause, &command),
@@ -476,7 +489,7 @@ impl<W: World, S: Service> Leader<'_, W, S> {
     /// If the principal's quota of idempotency keys is used up: the microseconds until the first of them expires. No
     /// key is dropped early to make room, because its command could then take effect twice.
     fn over_quota(&self, executor: &Executor<S>, id: &Ticket, cause: &pb::CommandCause, now: Timestamp) -> Option<u64> {
-        let quota = self.host.retention.quota;
+        let quota = self.keep.quota;
         if quota == 0 || !cause.by_client || executor.fingerprint(id).is_some() {
             return None;
         }

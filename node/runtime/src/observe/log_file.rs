@@ -32,7 +32,7 @@ const OUTPUT_CHECK: Duration = Duration::from_secs(1);
 
 /// The queue of lines for a log file. Clones write to the same file.
 #[derive(Clone, Debug)]
-pub struct LogQueue(SyncSender<Line>);
+pub(super) struct LogQueue(SyncSender<Line>);
 
 #[derive(Debug)]
 struct Line {
@@ -43,7 +43,7 @@ struct Line {
 
 /// Adds one line to a [`LogQueue`].
 #[derive(Debug)]
-pub struct LineWriter<'a> {
+pub(super) struct LineWriter<'a> {
     queue: &'a LogQueue,
     /// Wait until the line is written.
     flush: bool,
@@ -54,7 +54,7 @@ impl LogQueue {
     ///
     /// # Errors
     /// The file cannot be opened or created, or there is no thread.
-    pub fn open(file: &LogFile) -> io::Result<Self> {
+    pub(super) fn open(file: &LogFile) -> io::Result<Self> {
         let mut file = RotatingFile::open(file)?;
         let (queue, lines) = sync_channel::<Line>(QUEUE_LENGTH);
         thread::Builder::new().name("logs".to_owned()).spawn(move || {
@@ -68,7 +68,7 @@ impl LogQueue {
     }
 
     /// Waits until all previous lines are written, but not longer than 100 ms.
-    pub fn flush(&self) {
+    pub(super) fn flush(&self) {
         self.send(&[], true);
     }
 

@@ -1,9 +1,18 @@
 //! Sets up logging: to standard error, as text on a terminal and as JSON lines otherwise. If configured, also as JSON
 //! lines to a file.
+//!
+//! A node writes its `logs.file` through the `tracing` subscriber of this module, and installs that if the process has
+//! none. With a subscriber of the program's own it cannot, and refuses to start with that setting.
 use super::log_file::LogQueue;
-use crate::config::LogFile;
-use std::io::IsTerminal as _;
+use crate::config::{ConfigError, LogFile};
+use std::{io::IsTerminal as _, sync::OnceLock};
 use tracing_subscriber::{EnvFilter, Layer as _, fmt::layer, layer::SubscriberExt as _, util::SubscriberInitExt as _};
+
+/// The default filter. While a node is down, openraft warns about each heartbeat.
+pub const DEFAULT_FILTER: &str = "info,openraft=error";
+
+/// The log file of this process.
+static FILE: OnceLock<(LogFile, LogQueue)> = OnceLock::new();
 
 /// Format of the log lines on standard error.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, clap::ValueEnum)]
@@ -17,16 +26,16 @@ pub enum LogFormat {
     Json,
 }
 
-/// Sets up logging for this process. `filter` is a level or a list of directives (`info,corduroy_log=debug`). Returns
-/// the queue of the log file, if there is one.
+/// Sets up logging for this process. `filter` is a level or a list of directives (`info,corduroy_log=debug`). If the
+/// process has a subscriber already, that one stays.
 ///
 /// # Errors
-/// An invalid filter, or a file that cannot be opened, described in one sentence.
-pub fn init(format: LogFormat, filter: &str, file: Option<&LogFile>) -> Result<Option<LogQueue>, String> {
-    let filter = EnvFilter::try_new(filter).map_err(|error| format!("--log-level {filter:?}: {error}"))?;
-    let open = |file: &LogFile| {
-        LogQueue::open(file).map_err(|error| format!("logs.file = {:?}: cannot open the file: {error}", file.path))
-    };
+/// The filter is invalid. The file cannot be opened, or it would get no lines because another subscriber stays.
+pub fn init(format: LogFormat, filter: &str, file: Option<&LogFile>) -> Result<(), ConfigError> {
+    let filter =
+        EnvFilter::try_new(filter).map_err(|error| ConfigError::Logs(format!("--log-level {filter:?}: {error}")))?;
+    let refuse = |file: &LogFile, why: &str| ConfigError::Logs(format!("logs.file = {:?}: {why}", file.path));
+    let open = |file| LogQueue::open(file).map_err(|error| refuse(file, &format!("cannot open the file: {error}")));
     let queue = file.map(open).transpose()?;
     let is_terminal = std::io::stderr().is_terminal();
     let human = match format {
@@ -40,8 +49,27 @@ pub fn init(format: LogFormat, filter: &str, file: Option<&LogFile>) -> Result<O
     } else {
         stderr.json().flatten_event(true).boxed()
     };
-    let file = queue.clone().map(|queue| layer().json().flatten_event(true).with_writer(queue));
-    // Fails if the process already has a subscriber, which then stays.
-    let _ = tracing_subscriber::registry().with(filter).with(stderr).with(file).try_init();
-    Ok(queue)
+    let lines = queue.clone().map(|queue| layer().json().flatten_event(true).with_writer(queue));
+    let installed = tracing_subscriber::registry().with(filter).with(stderr).with(lines).try_init();
+    let Some((file, queue)) = file.zip(queue) else { return Ok(()) };
+    let why = "this program has a tracing subscriber of its own. Omit this setting, or let \
+               corduroy_node::observe::logs::init set up logging with this file";
+    installed.map_err(|_| refuse(file, why))?;
+    FILE.get_or_init(|| (file.clone(), queue));
+    Ok(())
+}
+
+/// Makes sure that the log lines of this process go to a file.
+pub(crate) fn write_to(file: &LogFile) -> Result<(), ConfigError> {
+    match FILE.get() {
+        Some((open, _)) if open == file => Ok(()),
+        _ => init(LogFormat::Auto, DEFAULT_FILTER, Some(file)),
+    }
+}
+
+/// Waits until the log file has all earlier lines, but not longer than 100 ms.
+pub fn flush() {
+    if let Some((_, queue)) = FILE.get() {
+        queue.flush();
+    }
 }

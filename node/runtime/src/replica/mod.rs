@@ -27,7 +27,7 @@ pub(crate) type Waiter = oneshot::Sender<pb::ServiceAnswer>;
 pub(crate) struct Replica<S: Service, M> {
     pub(crate) partition: u32,
     /// Bytes of changed aggregates to keep in memory
-    /// ([`Retention::changed_bytes`](crate::registry::Retention::changed_bytes)).
+    /// ([`Retention::changed_bytes`](crate::config::Retention::changed_bytes)).
     memory_limit: u64,
     inner: Mutex<Inner<S, M>>,
 }

@@ -1,8 +1,7 @@
 //! A service on this node, with its replicas.
 use crate::{
     client::replay::{Replay, ServiceReplay},
-    config::{Retention, ServiceConfig},
-    leader::{LeaderMessage, MAX_WAITING_COMMANDS, loops::LoopMonitor, run_leader},
+    leader::{LeaderMessage, LeaderSettings, MAX_WAITING_COMMANDS, loops::LoopMonitor, run_leader},
     replica::{Replica, ReplicaMachine, state::State},
     service::Service,
 };
@@ -13,17 +12,12 @@ use imbl::OrdMap;
 use std::{
     collections::BTreeMap,
     sync::{Arc, Mutex, MutexGuard, OnceLock},
-    time::Duration,
 };
 use tokio::sync::{Notify, Semaphore};
 
 /// A service on this node.
 pub(crate) struct ServiceHost<W: World, S: Service> {
     pub(crate) service: Arc<S>,
-    pub(crate) retention: Retention,
-    pub(crate) max_age: Option<Duration>,
-    pub(crate) auto_redrive: Vec<Duration>,
-    pub(crate) backoff: Duration,
     pub(crate) loops: LoopMonitor<W>,
     partitions: u32,
     replicas: Arc<LocalReplicas<S>>,
@@ -70,20 +64,9 @@ impl<S: Service> Drop for OpenReplica<S> {
 impl<W: World, S: Service> ServiceHost<W, S> {
     /// Creates a service without replicas. `partitions` is used when its topic is created. `log` is set later, when the
     /// services of the node start.
-    pub(crate) fn new(
-        service: S,
-        partitions: u32,
-        config: &ServiceConfig,
-        max_age: Option<Duration>,
-        loops: LoopMonitor<W>,
-        log: Arc<OnceLock<Log<W>>>,
-    ) -> Self {
+    pub(crate) fn new(service: S, partitions: u32, loops: LoopMonitor<W>, log: Arc<OnceLock<Log<W>>>) -> Self {
         ServiceHost {
             service: Arc::new(service),
-            retention: config.keep,
-            max_age,
-            auto_redrive: config.auto_redrive.clone(),
-            backoff: config.backoff,
             loops,
             partitions,
             replicas: Arc::new(LocalReplicas { open: Mutex::default(), changed: Notify::new() }),
@@ -114,11 +97,12 @@ pub(crate) trait AnyHost<W: World>: Send + Sync {
     fn name(&self) -> &'static str;
     fn partitions(&self) -> u32;
     fn listens(&self) -> &'static [&'static str];
-    fn machine(&self, partition: u32) -> Box<dyn Machine>;
+    /// The state of a partition on this node. It keeps up to `changed_bytes` of changed aggregates in memory.
+    fn machine(&self, partition: u32, changed_bytes: u64) -> Box<dyn Machine>;
     /// An empty aggregate, to which events from the log can be applied again.
     fn new_replay(&self, key: &str) -> Box<dyn Replay>;
     /// Starts the leader loops of all partitions that are opened on this node.
-    fn start(self: Arc<Self>, log: Log<W>);
+    fn start(self: Arc<Self>, log: Log<W>, settings: LeaderSettings);
     fn command(self: Arc<Self>, partition: u32, call: pb::CommandCall) -> BoxFuture<'static, pb::ServiceAnswer>;
     fn query(self: Arc<Self>, partition: u32, call: pb::QueryCall) -> BoxFuture<'static, pb::ServiceAnswer>;
     /// The dead letters of each partition that this node leads.
@@ -144,8 +128,8 @@ impl<W: World, S: Service> AnyHost<W> for ServiceHost<W, S> {
         S::LISTENS
     }
 
-    fn machine(&self, partition: u32) -> Box<dyn Machine> {
-        let replica = Arc::new(Replica::new(partition, self.retention.changed_bytes));
+    fn machine(&self, partition: u32, changed_bytes: u64) -> Box<dyn Machine> {
+        let replica = Arc::new(Replica::new(partition, changed_bytes));
         let local = Arc::new((replica.clone(), Arc::new(Semaphore::new(MAX_WAITING_COMMANDS))));
         self.replicas.lock().insert(partition, local.clone());
         self.replicas.changed.notify_one();
@@ -157,7 +141,7 @@ impl<W: World, S: Service> AnyHost<W> for ServiceHost<W, S> {
         Box::new(ServiceReplay::<S>::new(key))
     }
 
-    fn start(self: Arc<Self>, log: Log<W>) {
+    fn start(self: Arc<Self>, log: Log<W>, settings: LeaderSettings) {
         drop(W::spawn(async move {
             let mut led: BTreeMap<u32, Arc<Replica<S, LeaderMessage>>> = BTreeMap::new();
             while !log.is_stopping() {
@@ -165,7 +149,7 @@ impl<W: World, S: Service> AnyHost<W> for ServiceHost<W, S> {
                 let before = std::mem::replace(&mut led, open);
                 for (partition, replica) in &led {
                     if before.get(partition).is_none_or(|before| !Arc::ptr_eq(before, replica)) {
-                        drop(W::spawn(run_leader(self.clone(), replica.clone(), log.clone())));
+                        drop(W::spawn(run_leader(self.clone(), replica.clone(), log.clone(), settings.clone())));
                     }
                 }
                 // While this waits, it must not keep the replicas of closed partitions in memory.
@@ -217,12 +201,11 @@ mod tests {
 
     #[test]
     fn replica_is_freed_when_its_partition_is_closed() {
-        let (config, loops) = (ServiceConfig::default(), LoopMonitor::default());
-        let host = ServiceHost::<RealWorld, Idle>::new(Idle, 1, &config, None, loops, Arc::default());
-        let closing = host.machine(0);
+        let host = ServiceHost::<RealWorld, Idle>::new(Idle, 1, LoopMonitor::default(), Arc::default());
+        let closing = host.machine(0, 0);
         let replica = Arc::downgrade(&host.local_replica(0).expect("it is open").0);
         // The partition comes back before its old machine is dropped.
-        let machine = host.machine(0);
+        let machine = host.machine(0, 0);
         drop(closing);
         assert!(replica.upgrade().is_none());
         assert!(host.local_replica(0).is_some(), "the new replica stays");

@@ -38,7 +38,7 @@ const READY_TIMEOUT: Duration = Duration::from_secs(60);
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// Adds the services to the builder of a node.
-type AddServices = Box<dyn Fn(Builder, &NodeConfig) -> Builder + Send + Sync>;
+type AddServices = Box<dyn Fn(Builder) -> Builder + Send + Sync>;
 
 /// A cluster of the nodes 1 to n in this process. Dropping it stops the nodes and deletes their data.
 pub struct Cluster {
@@ -60,7 +60,7 @@ impl Cluster {
     /// # Errors
     /// There is no temporary directory or no free port, or a node does not start or is not ready within a minute.
     pub async fn start(nodes: u64) -> Result<Self, Box<dyn Error>> {
-        Cluster::with(nodes, |builder, _| builder).await
+        Cluster::with(nodes, |builder| builder).await
     }
 
     /// As [`Cluster::start`]. `services` adds services to each node.
@@ -69,7 +69,7 @@ impl Cluster {
     /// As [`Cluster::start`].
     pub async fn with(
         nodes: u64,
-        services: impl Fn(Builder, &NodeConfig) -> Builder + Send + Sync + 'static,
+        services: impl Fn(Builder) -> Builder + Send + Sync + 'static,
     ) -> Result<Self, Box<dyn Error>> {
         let dir = tempfile::tempdir()?;
         let listens = (1..=nodes).map(|id| Ok((id, free_ports()?))).collect::<io::Result<BTreeMap<_, _>>>()?;
@@ -117,7 +117,7 @@ impl Cluster {
     /// As [`crate::node::Builder::start`]; [`StartError::NoConfig`] if the cluster has no such node.
     pub async fn start_node(&mut self, id: NodeId) -> Result<(), StartError> {
         let config = self.configs.get(&id).cloned().ok_or(StartError::NoConfig)?;
-        let builder = (self.services)(Node::builder(), &config);
+        let builder = (self.services)(Node::builder());
         self.running.insert(id, builder.config(config).start().await?);
         Ok(())
     }

@@ -2,7 +2,8 @@
 //! missing.
 use crate::{
     client::{CommandAnswer, CommandError, CommandOptions, Services},
-    registry::{Registry, Retention},
+    config::{Retention, ServiceConfig},
+    registry::Registry,
     server::AnyHost,
     service::{Service, Ticket},
 };
@@ -113,7 +114,7 @@ impl Sim {
     /// Starts a cluster and waits until it is ready. `services` adds the services of each node to an empty registry.
     ///
     /// # Panics
-    /// The cluster is not ready within a virtual minute.
+    /// The services are [invalid](Registry::install), or the cluster is not ready within a virtual minute.
     pub async fn cluster(
         &self,
         nodes: u64,
@@ -137,8 +138,8 @@ impl Sim {
         let cluster = SimCluster::with_config(&self.0, nodes, move |config| {
             adjust(config);
             let keep = Retention { changed_bytes: CHANGES, ..Retention::default() };
-            let registry = services(Registry::default().retention(keep));
-            registry.install(config);
+            let registry = services(Registry::default().config(ServiceConfig { keep, ..ServiceConfig::default() }));
+            registry.install(config).unwrap_or_else(|error| panic!("node {}: {error}", config.node));
             lock(&created).insert(config.node, registry);
         });
         let cluster = SimServices { cluster, registries, task: Arc::default(), ids: Arc::new(AtomicU64::new(1)) };

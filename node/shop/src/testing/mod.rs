@@ -23,7 +23,7 @@ pub async fn cluster(nodes: u64) -> Result<Cluster, Box<dyn Error>> {
         account_partitions: 4,
         ..ShopConfig::default()
     };
-    Cluster::with(nodes, move |builder, node| with_services(builder, node, &config)).await
+    Cluster::with(nodes, move |builder| with_services(builder, &config)).await
 }
 
 /// Starts to call webhooks, from the leader of their service. `transport` receives the calls.
