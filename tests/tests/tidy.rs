@@ -251,6 +251,52 @@ fn cargo_targets_named_in_documents_exist() {
     assert!(found > 10, "only {found} were found");
 }
 
+/// A known defect: the pages that must warn of it, with words of the warning, and promises that no page may make. Delete
+/// its row with the fix.
+type Defect = (&'static [(&'static str, &'static str)], &'static [&'static str]);
+
+const DEFECTS: [Defect; 7] = [
+    (
+        &[("README.md", "often frees no disk space"), ("docs/operations.md", "cannot get a retention")],
+        &["plan for twice the size on disk", "give every busy topic a retention"],
+    ),
+    (
+        &[("README.md", "more space from outside"), ("docs/operations.md", "neither changed nor deleted")],
+        &["works while appends are refused"],
+    ),
+    (&[("docs/operations.md", "a minimum, not a deadline")], &["records are deleted as soon as"]),
+    (&[("docs/operations.md", "cursor can be ahead")], &["Cursors and services are restored"]),
+    (
+        &[("README.md", "untrusted networks"), ("SECURITY.md", "gigabytes of a node's memory")],
+        &["take up connections", "their memory are limited"],
+    ),
+    (
+        &[("README.md", "revoked token can keep working"), ("SECURITY.md", "revoked token keeps working")],
+        &["Nothing can be changed there", "sessions end at once", "checks the rules again"],
+    ),
+    (
+        &[("SECURITY.md", "recorded as allowed")],
+        &["administrators, and the requests and connections that were refused"],
+    ),
+];
+
+#[test]
+fn documents_warn_of_known_defects_and_promise_nothing_else() {
+    let repository = Repository::read();
+    let one_line = |text: &str| text.split_whitespace().collect::<Vec<_>>().join(" ");
+    let pages: BTreeMap<&str, String> = repository.of_kind("md").map(|(path, text)| (path, one_line(text))).collect();
+    let mut wrong = Vec::new();
+    for (warnings, promises) in DEFECTS {
+        let missing = warnings.iter().filter(|(path, words)| !pages[path].contains(words));
+        wrong.extend(missing.map(|(path, words)| format!("{path} lacks the warning {words:?}")));
+        for (path, text) in &pages {
+            let made = promises.iter().filter(|words| text.contains(*words));
+            wrong.extend(made.map(|words| format!("{path} promises {words:?}")));
+        }
+    }
+    assert!(wrong.is_empty(), "{}", wrong.join("\n"));
+}
+
 /// Programs that embed the log do not get our lock file, so it cannot do the pinning.
 #[test]
 fn log_pins_every_crate_of_openraft() {

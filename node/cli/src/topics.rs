@@ -73,7 +73,8 @@ enum Command {
     /// Replicas are created or removed in the background. `corduroy members` shows the progress.
     ///
     /// The size of a retention counts one replica of all partitions, and each partition has an equal share. Records are
-    /// deleted in steps, so up to twice as many are on disk. Records that a service has not read yet are never deleted.
+    /// deleted in steps, so a topic keeps up to twice as many. Their space is freed only when no other topic needs the same
+    /// files. Records that a service has not read yet are never deleted.
     #[command(group = clap::ArgGroup::new("change").required(true).multiple(true))]
     Alter {
         /// Topic to change.
