@@ -34,6 +34,8 @@ pub(crate) use decision::{Decision, call_decide};
 const FULL_BYTES: u64 = 256 << 10;
 /// A batch with this many inputs is full.
 const FULL_INPUTS: usize = 1024;
+/// Bytes of a step beside its input, at most.
+const STEP_BYTES: usize = 64;
 /// How often an input is tried before it becomes a dead letter, if it asks to be retried every time.
 const MAX_ATTEMPTS: u32 = 10;
 
@@ -45,6 +47,9 @@ pub(crate) type CanWait = Arc<dyn Fn(&pb::SourceCause, &Record) -> bool + Send +
 ///
 /// **Invariant**: the leader state equals that of a replica which has applied everything this leader has decided,
 /// because the same code changes both.
+///
+/// **Invariant**: the draft fits into a log entry. An input is executed only while the draft is below a quarter of that.
+/// It adds at most a quarter each of events and timers, of answers, and of commands that wait for the next batch.
 pub(crate) struct Executor<S: Service> {
     service: Arc<S>,
     pub(crate) place: Place,
@@ -227,15 +232,7 @@ impl<S: Service> Executor<S> {
     pub(crate) fn execute_event(&mut self, source: &pb::SourceCause, record: &Record) -> StepResult {
         let key = key_of(record);
         match self.route(source, key, &record.value) {
-            Ok(routed) => {
-                for (key, command) in routed {
-                    let command = command.encode_to_vec().into();
-                    let input = pb::Input { key, command, source: Some(source.clone()), ..pb::Input::default() };
-                    if self.execute_or_park(Cause::Source(source.clone()), input) == StepResult::Poison {
-                        return StepResult::Poison;
-                    }
-                }
-            }
+            Ok(inputs) => return self.execute_routed(source, inputs),
             // Each partition keeps a dead letter: it is not known which of them a later build routes the event to.
             Err(why) => {
                 let input = pb::Input {
@@ -250,8 +247,39 @@ impl<S: Service> Executor<S> {
         StepResult::Added
     }
 
-    fn route(&self, source: &pb::SourceCause, key: &str, event: &Bytes) -> Result<Vec<(String, S::Command)>, String> {
-        call_route(&*self.service, &self.place, source, key, event).map(|routes| routes.commands)
+    /// The commands that an event is routed to. The error says why there are none.
+    fn route(&self, source: &pb::SourceCause, key: &str, event: &Bytes) -> Result<Vec<pb::Input>, String> {
+        let input = |(key, command): (String, S::Command)| {
+            let command = command.encode_to_vec().into();
+            pb::Input { key, command, source: Some(source.clone()), ..pb::Input::default() }
+        };
+        let routes = call_route(&*self.service, &self.place, source, key, event)?;
+        let inputs: Vec<pb::Input> = routes.commands.into_iter().map(input).collect();
+        let bytes: usize = inputs.iter().map(|input| input.encoded_len() + STEP_BYTES).sum();
+        let limit = if inputs.len() == 1 { self.largest_input() } else { self.limits.1 };
+        if bytes as u64 > limit {
+            return Err(format!("routed to {} commands of {bytes} bytes: the limit is {limit}", inputs.len()));
+        }
+        Ok(inputs)
+    }
+
+    /// Bytes of the largest input that can be parked or become a dead letter.
+    fn largest_input(&self) -> u64 {
+        3 * self.limits.1
+    }
+
+    /// Executes the commands of one event. Those for which the draft has no room are parked, and so come first in the
+    /// next one.
+    fn execute_routed(&mut self, source: &pb::SourceCause, inputs: impl IntoIterator<Item = pb::Input>) -> StepResult {
+        for input in inputs {
+            let cause = Cause::Source(source.clone());
+            if self.draft.bytes as u64 >= self.limits.1 {
+                self.park(cause, input);
+            } else if self.execute_or_park(cause, input) == StepResult::Poison {
+                return StepResult::Poison;
+            }
+        }
+        StepResult::Added
     }
 
     /// Tells the readers of sources which events can wait.
@@ -364,7 +392,8 @@ impl<S: Service> Executor<S> {
             ..NewRecord::new(event.encode_to_vec())
         };
         let mut records: Vec<NewRecord> = outcome.events.iter().map(record).collect();
-        let sizes = records.iter().map(|record| (record.value.len() + input.key.len()) as u64);
+        let size = |record: &NewRecord| record.value.len() + record.key.as_ref().map_or(0, Bytes::len);
+        let sizes = records.iter().map(|record| size(record) as u64);
         // The step already contains its timers and dead letters.
         let others = step.encoded_len() as u64;
         let (largest, all) = sizes.fold((0, others), |(largest, all), size| (largest.max(size), all + size));
@@ -400,7 +429,7 @@ impl<S: Service> Executor<S> {
             step.answers.push(pb::Answer { id: id.to_bytes(), outcome: Some(done), positions: Vec::new() });
         }
         step.cause = Some(cause);
-        self.draft.bytes += records.iter().map(|record| record.value.len() + 64).sum::<usize>();
+        self.draft.bytes += records.iter().map(|record| size(record) + 64).sum::<usize>();
         self.draft.events.append(&mut records);
         self.add(step);
         StepResult::Added
@@ -410,7 +439,7 @@ impl<S: Service> Executor<S> {
     fn add(&mut self, step: pb::Step) {
         self.start_batch();
         self.state.apply_step(&step);
-        self.draft.bytes += step.encoded_len() + 64;
+        self.draft.bytes += step.encoded_len() + STEP_BYTES;
         self.draft.steps.push(step);
     }
 }

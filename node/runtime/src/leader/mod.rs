@@ -519,6 +519,9 @@ impl<W: World, S: Service> Leader<'_, W, S> {
             Err(error) => {
                 // Nothing was written, so the commands have had no effect.
                 self.replica.refuse(&commands, &refusal(&error));
+                // Another attempt would decide the same batch. The panic is reported, and slows the attempts down.
+                let is_too_large = matches!(error, LogError::BatchTooLarge { .. } | LogError::RecordTooLarge { .. });
+                assert!(!is_too_large, "the effects of an input do not fit into the log: {error}");
                 Err(TermEnd(error.to_string()))
             }
         }

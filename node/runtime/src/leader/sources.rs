@@ -40,6 +40,9 @@ pub(crate) struct SourceEvents {
     source: PartitionId,
     topic: Arc<str>,
     range: Range<u64>,
+    /// The rest of the batch that is being executed. Its effects may need several command batches.
+    records: VecDeque<Record>,
+    /// The batches after that one.
     batches: VecDeque<PlacedBatch>,
     _permit: OwnedSemaphorePermit,
 }
@@ -108,7 +111,7 @@ impl<W: World> Sources<W> {
         while !executor.is_full() {
             let Some(mut events) = self.events.pop_front() else { break };
             let result = self.execute_events(executor, &mut events);
-            if !events.batches.is_empty() {
+            if !events.records.is_empty() || !events.batches.is_empty() {
                 self.events.push_front(events);
             }
             if result == StepResult::Poison {
@@ -121,19 +124,20 @@ impl<W: World> Sources<W> {
     /// Executes events of one source until the draft is full.
     fn execute_events<S: Service>(&mut self, executor: &mut Executor<S>, events: &mut SourceEvents) -> StepResult {
         while !executor.is_full() {
-            let Some(placed) = events.batches.pop_front() else {
-                // No events are left in this range.
-                self.advance(events.source, events.range.end);
-                break;
-            };
-            let from = self.read.get(&events.source).copied().unwrap_or_default();
-            for record in decode_records(&events.topic, events.source, &placed, from) {
+            if let Some(record) = events.records.pop_front() {
                 let source = cause_of(&events.topic, events.source, &record);
                 if executor.execute_event(&source, &record) == StepResult::Poison {
                     return StepResult::Poison;
                 }
+                self.advance(events.source, record.offset + 1);
+            } else if let Some(placed) = events.batches.pop_front() {
+                let from = self.read.get(&events.source).copied().unwrap_or_default();
+                events.records = decode_records(&events.topic, events.source, &placed, from).into();
+            } else {
+                // No events are left in this range.
+                self.advance(events.source, events.range.end);
+                break;
             }
-            self.advance(events.source, placed.end());
         }
         StepResult::Added
     }
@@ -244,8 +248,14 @@ async fn read_source<W: World>(
         let read = W::select2(pin!(mailbox.closed()), pin!(reading)).await;
         let Select2::Second(Some((batches, permit))) = read else { return };
         let end = subscription.next_offset();
-        let events =
-            SourceEvents { source, topic: topic.clone(), range: at..end, batches: batches.into(), _permit: permit };
+        let events = SourceEvents {
+            source,
+            topic: topic.clone(),
+            range: at..end,
+            records: VecDeque::new(),
+            batches: batches.into(),
+            _permit: permit,
+        };
         if mailbox.send(LeaderMessage::Events(events)).is_err() {
             return;
         }

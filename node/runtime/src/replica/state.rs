@@ -179,9 +179,9 @@ impl<S: Service> State<S> {
         self.blocked.contains_key(key)
     }
 
-    /// The next parked input whose key has no dead letter any more.
+    /// The next parked input that need not wait for a dead letter.
     pub(crate) fn next_unblocked(&self) -> Option<Arc<pb::Input>> {
-        let (_, inputs) = self.parked.iter().find(|(key, _)| !self.has_letter(key))?;
+        let (_, inputs) = self.parked.iter().find(|(key, _)| !S::PARKS || !self.has_letter(key))?;
         inputs.front().cloned()
     }
 

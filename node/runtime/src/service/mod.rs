@@ -160,7 +160,8 @@ pub trait Service: Send + Sync + Sized + 'static {
 
     /// Turns an event of another service into commands for aggregates of this one. Every partition of this service
     /// reads every event, and [`Routes`] keeps only the commands for its own aggregates. An error stores the event as a
-    /// dead letter, in each partition.
+    /// dead letter, in each partition. So do commands that together exceed a quarter of `limits.batch`: by default
+    /// 1 MiB, or about 10,000 small ones.
     fn route(&self, _event: &PeerEvent<'_>, _to: &mut Routes<'_, Self>) -> Result<(), Unreadable> {
         Ok(())
     }

@@ -4,11 +4,13 @@ use super::{Executor, StepResult};
 use crate::service::{Refusal, Service, Ticket};
 use corduroy_log::world::Timestamp;
 use corduroy_proto::runtime::{self as pb, answer, step::Cause};
-use prost::Message;
+use prost::Message as _;
 use std::time::Duration;
 
 /// Number of poison inputs to remember. Each is executed again soon after it failed.
 const MAX_POISON: usize = 1024;
+/// Bytes of an error that a dead letter keeps.
+const MAX_ERROR: usize = 2048;
 
 /// The part of a cause that stays the same when its input is executed again. The expiry time of a command does not.
 pub(crate) fn identity(cause: &Cause) -> Cause {
@@ -84,10 +86,15 @@ impl<S: Service> Executor<S> {
     /// Executes an input, or parks it if its key has dead letters and the service wants order ([`Service::PARKS`]).
     pub(crate) fn execute_or_park(&mut self, cause: Cause, input: pb::Input) -> StepResult {
         if S::PARKS && self.state.is_blocked(&input.key) {
-            self.add(pb::Step { cause: Some(cause), parks: Some(input), ..pb::Step::default() });
+            self.park(cause, input);
             return StepResult::Added;
         }
         self.execute(cause, &input, None, None)
+    }
+
+    /// Stores an input, to execute it after the earlier ones of its key.
+    pub(crate) fn park(&mut self, cause: Cause, input: pb::Input) {
+        self.add(pb::Step { cause: Some(cause), parks: Some(input), ..pb::Step::default() });
     }
 
     /// Executes a stored input again. An event that could not be routed is routed again.
@@ -101,25 +108,14 @@ impl<S: Service> Executor<S> {
         let Some(event) = &input.event else { return self.execute(cause, input, ticket, letter) };
         let source = input.source.clone().unwrap_or_default();
         match self.route(&source, &input.key, event) {
-            Ok(routed) => {
+            Ok(inputs) => {
                 // The first command takes the event's place. The others wait if their keys are blocked.
-                let mut inputs = routed.into_iter().map(|(key, command)| pb::Input {
-                    key,
-                    command: command.encode_to_vec().into(),
-                    source: Some(source.clone()),
-                    ..pb::Input::default()
-                });
+                let mut inputs = inputs.into_iter();
                 let Some(first) = inputs.next() else { return self.answer_only(cause, ticket, Ok(())) };
-                let rest: Vec<_> = inputs.collect();
-                if self.execute(cause, &first, ticket, letter) == StepResult::Poison {
-                    return StepResult::Poison;
+                match self.execute(cause, &first, ticket, letter) {
+                    StepResult::Added => self.execute_routed(&source, inputs),
+                    StepResult::Poison => StepResult::Poison,
                 }
-                for input in rest {
-                    if self.execute_or_park(Cause::Source(source.clone()), input) == StepResult::Poison {
-                        return StepResult::Poison;
-                    }
-                }
-                StepResult::Added
             }
             Err(why) => {
                 self.add_dead_letter(cause, input.clone(), "invalid", why, letter);
@@ -152,7 +148,7 @@ impl<S: Service> Executor<S> {
         cause: Cause,
         input: pb::Input,
         reason: &str,
-        error: String,
+        mut error: String,
         before: Option<&pb::DeadLetter>,
     ) {
         self.start_batch();
@@ -161,6 +157,12 @@ impl<S: Service> Executor<S> {
             Cause::Redrive(redrive) => redrive.command.as_ref().and_then(|command| Ticket::from_bytes(&command.id)),
             _ => None,
         };
+        error.truncate(error.floor_char_boundary(MAX_ERROR));
+        if matches!(cause, Cause::Command(_)) && input.encoded_len() as u64 > self.largest_input() {
+            let why = format!("the service failed: {error}. The request is too large to be stored as a dead letter");
+            self.answer_only(cause, ticket, Err(Refusal::new("fault", why)));
+            return;
+        }
         let id = before.map_or(0, |letter| letter.id);
         let number = if id == 0 { self.state.next_letter() } else { id };
         let refusal = Refusal::new(

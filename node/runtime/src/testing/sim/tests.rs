@@ -1,15 +1,17 @@
-//! Partitions of a service that move between nodes while commands arrive, and nodes that end.
+//! Partitions of a service that move between nodes while commands arrive, nodes that end, and inputs whose effects
+//! are too large for one log entry.
 use super::{Sim, SimServices};
 use crate::{
-    client::Services,
-    service::{At, Consistency, Decide, Head, Input, Refusal, Service},
+    client::{CommandError, Services},
+    service::{At, Consistency, Decide, Head, Input, PeerEvent, Refusal, Routes, Service, Unreadable},
 };
 use corduroy_log::{
-    Log,
+    Log, NewRecord, NewTopic,
     testing::{SimWorld, rounds},
     topic::NodeId,
 };
 use futures::future::join_all;
+use prost::Message as _;
 use std::{cell::Cell, sync::Arc, time::Duration};
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -143,5 +145,114 @@ fn services_are_freed_when_their_node_ends() {
         cluster.restart(1).await;
         assert_eq!(count(&cluster).await, 2);
         assert_eq!(service.strong_count(), 0);
+    });
+}
+
+/// Answers small events with events or refusals of any size. The state of its partition counts its events.
+struct Amplifier;
+
+/// An event of the source of [`Amplifier`], and the command that it is routed to.
+#[derive(Clone, PartialEq, prost::Message)]
+struct Work {
+    /// Number of commands that the event is routed to.
+    #[prost(uint32, tag = "1")]
+    commands: u32,
+    /// Size of the event of each command, of its key, or of its refusal.
+    #[prost(uint32, tag = "2")]
+    bytes: u32,
+    /// `key`, `refusal`, or empty for the event.
+    #[prost(string, tag = "3")]
+    place: String,
+    #[prost(bytes = "vec", tag = "4")]
+    padding: Vec<u8>,
+}
+
+impl Service for Amplifier {
+    const NAME: &'static str = "amplifier";
+    const LISTENS: &'static [&'static str] = &["work"];
+    const PARKS: bool = false;
+    type State = u64;
+    type Partition = u64;
+    type Event = String;
+    type Command = Work;
+    type Reply = ();
+
+    fn decide(&self, _: &Head<'_, Self>, input: Input<'_, Self>, cx: &mut Decide<'_, Self>) -> Result<(), Refusal> {
+        let text = "a".repeat(input.command.bytes as usize);
+        match &*input.command.place {
+            "refusal" => return Err(Refusal::new("no", text)),
+            "key" => cx.emit(text, String::new()),
+            _ => cx.emit(input.key, text),
+        }
+        Ok(())
+    }
+
+    fn evolve(_: &mut Option<u64>, _: &str, _: &String, _: At) {}
+
+    fn evolve_partition(count: &mut u64, _: &str, _: &String, _: At) {
+        *count += 1;
+    }
+
+    fn route(&self, event: &PeerEvent<'_>, to: &mut Routes<'_, Self>) -> Result<(), Unreadable> {
+        let work: Work = event.decode()?;
+        (0..work.commands).for_each(|_| to.to("key", work.clone()));
+        Ok(())
+    }
+}
+
+/// The log refuses a batch that is too large. The leader would decide the same one again and again.
+#[test]
+fn effects_too_large_for_one_entry_do_not_stop_a_service() {
+    let work = |commands, bytes, place: &str| Work { commands, bytes, place: place.into(), padding: Vec::new() };
+    // The records of one append, and the events and dead letters that they cause. An entry has at most 64 KiB.
+    let cases = [
+        ("many events", vec![work(1, 5_000, ""); 40], 40, 0),
+        ("long keys", vec![work(1, 5_000, "key"); 40], 40, 0),
+        ("key above the limit", vec![work(1, 100_000, "key")], 0, 1),
+        ("many refusals", vec![work(1, 3_000, "refusal"); 40], 0, 40),
+        ("long refusal", vec![work(1, 100_000, "refusal")], 0, 1),
+        ("many commands of one event", vec![work(40, 5_000, "")], 40, 0),
+        ("commands above the limit", vec![Work { padding: vec![0; 5_000], ..work(40, 1, "") }], 0, 1),
+    ];
+    Sim::seed(1).run(async |sim| {
+        let small = |config: &mut corduroy_log::Config| {
+            config.limits.batch_bytes = 64 << 10;
+            config.limits.record_bytes = 16 << 10;
+        };
+        let cluster = sim.cluster_with(3, |node| node.service(Amplifier), small).await;
+        cluster.logs().create_topic(NewTopic::new("work", 1)).await.expect("created");
+        let totals = async || {
+            let totals = async |services: Services<SimWorld>| {
+                let events = services.partition_state::<Amplifier>(0, Consistency::Linearizable).await.ok()?.value;
+                Some((events, services.registry.dead_letters().first()?.2.len()))
+            };
+            cluster.on(cluster.leader::<Amplifier>("key").await, totals).await.flatten()
+        };
+        let mut expected = (0, 0);
+        let mut interrupted = 0;
+        for (name, works, events, letters) in cases {
+            let records = works.iter().map(|work| NewRecord::new(work.encode_to_vec())).collect();
+            let ack = cluster.logs().append("work", 0, records).await.expect("appended");
+            let leader = cluster.leader::<Amplifier>("key").await;
+            let partition = cluster.logs().log(leader).expect("it runs").partition("amplifier", 0).expect("it leads");
+            let offset = || partition.source_offsets().into_iter().next().map_or(0, |(_, offset)| offset);
+            let deadline = sim.world().elapsed() + SECOND;
+            while offset() == ack.first_offset && sim.world().elapsed() < deadline {
+                sim.sleep(MS / 20).await;
+            }
+            interrupted += u32::from(offset() < ack.first_offset + u64::from(ack.count));
+            cluster.restart(leader).await;
+            expected = (expected.0 + events, expected.1 + letters);
+            wait_until(sim, name, async || totals().await == Some(expected)).await;
+        }
+        assert!(interrupted > 0, "no leader was killed in the middle of an append");
+        let command = Work { padding: vec![0; 100_000], ..work(0, 100_000, "") };
+        let refused = cluster.command::<Amplifier>("key", &command).await;
+        assert!(
+            matches!(&refused, Err(CommandError::Refused(answer)) if answer.value.name() == "fault"),
+            "{refused:?}"
+        );
+        cluster.rest().await;
+        assert_eq!(totals().await, Some(expected), "nothing takes effect twice");
     });
 }
