@@ -139,7 +139,14 @@ impl<W: World> Registry<W> {
             if let Err(error) = check_name(name) {
                 return refuse(format!("invalid name of a service: {error}"));
             }
-            let (partitions, limit) = (host.partitions(), config.limits.partitions);
+            for source in host.listens() {
+                // The topics of the nodes begin with an underscore.
+                if let Err(error) = check_name(source.strip_prefix('_').unwrap_or(source)) {
+                    return refuse(format!("service {name:?} cannot listen to {source:?}: {error}"));
+                }
+            }
+            let partitions = host.partitions();
+            let limit = config.limits.partitions;
             if !(1..=limit).contains(&partitions) {
                 return refuse(format!(
                     "service {name:?} has {partitions} partitions: expected 1 to {limit} (limits.partitions)"
@@ -211,7 +218,7 @@ impl<W: World> Registry<W> {
     ///
     /// # Errors
     /// The configuration names a service that is not in this registry. Two services have the same name. A service has an
-    /// invalid name or number of partitions. [`Registry::max_age`] is set for a service that reads no events.
+    /// invalid name, source or number of partitions. [`Registry::max_age`] is set for a service that reads no events.
     pub fn install(&self, config: &mut Config) -> Result<(), ConfigError> {
         self.check(config)?;
         config.format = self.format;

@@ -8,7 +8,8 @@ const MIB: u64 = 1 << 20;
 const GIB: u64 = 1 << 30;
 
 const HOUR: Duration = Duration::from_secs(3_600);
-const YEAR: Duration = Duration::from_secs(365 * 86_400);
+/// 365.25 days, which errors show as `1year`.
+const YEAR: Duration = Duration::from_secs(31_557_600);
 
 fn ms(millis: u64) -> Duration {
     Duration::from_millis(millis)

@@ -177,7 +177,11 @@ fn to_toml(value: &Value) -> String {
     match value {
         Value::String(_, text) => format!("{text:?}"),
         Value::Bool(_, flag) => flag.to_string(),
-        Value::Num(_, number) => number.to_i128().map_or_else(|| format!("{number:?}"), |n| n.to_string()),
+        Value::Num(_, number) => match (number.to_u128(), number.to_i128()) {
+            (Some(whole), _) => whole.to_string(),
+            (_, Some(whole)) => whole.to_string(),
+            _ => number.to_f64().unwrap_or_default().to_string(),
+        },
         Value::Dict(..) => "{...}".to_owned(),
         Value::Array(..) => "[...]".to_owned(),
         other => format!("{other:?}"),

@@ -263,6 +263,8 @@ fn value_of_wrong_type_is_refused_with_an_example() {
     let refusal = load_file("[timing]\nheartbeat = 100\n", flags()).expect_err("no unit");
     assert!(refusal.starts_with("timing.heartbeat = 100 (in FILE): "), "{refusal}");
     assert!(refusal.contains("like \"250ms\""), "{refusal}");
+    let refusal = load_variables(&[("TIMING_HEARTBEAT", "100")], flags()).expect_err("no unit");
+    assert!(refusal.starts_with("timing.heartbeat = 100 (from CORDUROY_TIMING_HEARTBEAT): "), "{refusal}");
     let refusal = load_file("[limits]\nrecord = \"big\"\n", flags()).expect_err("no size");
     assert!(refusal.contains("\"big\" is not a size; write it like \"4MiB\""), "{refusal}");
 }

@@ -35,8 +35,12 @@ struct Notes<const N: usize = 0>;
 type Reader = Notes<1>;
 
 impl<const N: usize> Service for Notes<N> {
-    const NAME: &'static str = ["notes", "reader", "Notes", "none", "alerts", "other"][N];
-    const LISTENS: &'static [&'static str] = if N == 1 { &["notes", "signups"] } else { &[] };
+    const NAME: &'static str = ["notes", "reader", "Notes", "none", "alerts", "other", "lost"][N];
+    const LISTENS: &'static [&'static str] = match N {
+        1 => &["notes", "signups"],
+        6 => &["Bad Name"],
+        _ => &[],
+    };
     type State = String;
     type Partition = ();
     type Event = String;
@@ -354,7 +358,7 @@ async fn log_file_is_refused_beside_a_subscriber_of_the_program() {
 #[tokio::test]
 async fn services_that_cannot_run_are_refused_before_any_file_is_made() {
     type Add = fn(Builder) -> Builder;
-    let cases: [(&str, Add, &str); 11] = [
+    let cases: [(&str, Add, &str); 12] = [
         (
             "notes,raeder",
             |node| node,
@@ -366,6 +370,7 @@ async fn services_that_cannot_run_are_refused_before_any_file_is_made() {
         ("", |node| node.service::<Notes<2>>(), r#"invalid name of a service: "Notes""#),
         ("", |node| node.service::<Notes<3>>(), r#"cannot be named "none""#),
         ("", |node| node.service::<Notes<4>>(), r#"cannot be named "alerts""#),
+        ("", |node| node.service::<Notes<6>>(), r#"cannot listen to "Bad Name""#),
         ("", |node| node.service_with(Notes::<5>, 0), "has 0 partitions: expected 1 to 1024"),
         ("", |node| node.service_with(Notes::<5>, 1025), "has 1025 partitions"),
         ("", |node| node.max_age("raeder", DAY), r#"max_age is set for "raeder""#),

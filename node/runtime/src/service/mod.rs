@@ -88,8 +88,8 @@ use std::{collections::BTreeMap, time::Duration};
 pub trait Service: Send + Sync + Sized + 'static {
     /// Name of the service and of its topic: up to 63 of a-z, 0-9, '.', '_' and '-'. `none` and `alerts` are reserved.
     const NAME: &'static str;
-    /// Names of the services whose events this one reads ([`Service::route`]). It waits for those that do not exist yet,
-    /// and `/readyz?verbose` lists them.
+    /// Names of the services, or other topics, whose events this one reads ([`Service::route`]). It waits for those that do
+    /// not exist yet, and `/readyz?verbose` lists them.
     const LISTENS: &'static [&'static str] = &[];
     /// Default number of partitions, used when the topic is created and fixed from then on. More partitions share the
     /// work among more cores, but each one reads all events of the services in [`Service::LISTENS`].
@@ -377,7 +377,7 @@ impl<'a, S: Service> Routes<'a, S> {
 /// A new dead letter for [`Decide::add_dead_letter`].
 #[derive(Clone, Debug)]
 pub struct NewDeadLetter<'a, S: Service> {
-    /// Key of the aggregate. Later inputs with the same key wait behind the dead letter.
+    /// Key of the aggregate. Later events and timers with the same key wait behind the dead letter.
     pub key: &'a str,
     /// The command to execute when the dead letter is redriven.
     pub command: &'a S::Command,
@@ -561,7 +561,8 @@ impl<S: Service> Decide<'_, S> {
     }
 
     /// Discards this decision and drops the input on purpose, such as a timer that has become pointless. It does not
-    /// become a dead letter, even if `decide` then returns a refusal.
+    /// become a dead letter, even if `decide` then returns a refusal. A call of [`Decide::retry`] or [`Decide::fault`] in
+    /// the same decision takes precedence.
     ///
     /// A client still gets its answer: that refusal, or else the default value of [`Service::Reply`]. So one rule can
     /// refuse a command of a client, and drop the same command if it comes from another service.
@@ -570,7 +571,8 @@ impl<S: Service> Decide<'_, S> {
     }
 
     /// Discards this decision and executes the input again after this much log time. Use it if the problem will resolve
-    /// itself. After 10 attempts the input becomes a dead letter (`exhausted`).
+    /// itself. After 10 attempts the input becomes a dead letter (`exhausted`). A redrive is one attempt. Later inputs
+    /// with the same key do not wait meanwhile.
     ///
     /// Only for events and timers. For a command of a client it is a fault, because the client waits for an answer:
     /// refuse the command, or use [`Decide::defer`].

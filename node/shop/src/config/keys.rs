@@ -10,7 +10,8 @@ use std::{ops::RangeInclusive, time::Duration};
 
 const HOUR: Duration = Duration::from_secs(3_600);
 const DAY: Duration = Duration::from_secs(86_400);
-const YEAR: Duration = Duration::from_secs(365 * 86_400);
+/// 365.25 days, which errors show as `1year`.
+const YEAR: Duration = Duration::from_secs(31_557_600);
 
 const PARTITIONS: RangeInclusive<u32> = 1..=256;
 
