@@ -198,8 +198,11 @@ impl Client {
     /// ```
     #[doc = include_str!("../doc/topic.rs")]
     /// let topology = client.topology("orders").await?;
-    /// let leader = topology.partitions[0].leader.expect("a new topic has leaders");
-    /// println!("orders/0 is led by node {leader} at {:?}", topology.address(leader));
+    /// assert_eq!(topology.partitions.len(), 2);
+    /// match topology.partitions[0].leader {
+    ///     Some(leader) => println!("orders/0 is led by node {leader} at {:?}", topology.address(leader)),
+    ///     None => println!("the node that answered knows no leader of orders/0 yet"),
+    /// }
     /// # Ok(()) }) }
     /// ```
     pub async fn topology(&self, topic: &str) -> Result<Topology, Error> {
