@@ -561,8 +561,8 @@ impl<S: Service> Decide<'_, S> {
     }
 
     /// Discards this decision and drops the input on purpose, such as a timer that has become pointless. It does not
-    /// become a dead letter, even if `decide` then returns a refusal. A call of [`Decide::retry`] or [`Decide::fault`] in
-    /// the same decision takes precedence.
+    /// become a dead letter, even if `decide` then returns a refusal. If it returns `Ok`, a call of [`Decide::retry`] or
+    /// [`Decide::fault`] in the same decision takes precedence.
     ///
     /// A client still gets its answer: that refusal, or else the default value of [`Service::Reply`]. So one rule can
     /// refuse a command of a client, and drop the same command if it comes from another service.

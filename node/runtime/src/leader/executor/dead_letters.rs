@@ -1,5 +1,5 @@
 //! Dead letters: inputs that cannot be executed. Later inputs of the same key wait behind them, which is called
-//! *parked* (R58).
+//! *parked* (R58). Commands of an event are also parked if their command batch has no more room.
 use super::{Executor, StepResult};
 use crate::service::{Refusal, Service, Ticket};
 use corduroy_log::world::Timestamp;
@@ -26,7 +26,7 @@ pub(crate) fn identity(cause: &Cause) -> Cause {
 }
 
 impl<S: Service> Executor<S> {
-    /// Executes the first parked input whose key has no dead letter any more. `None`: there is none.
+    /// Executes the first parked input that need not wait for a dead letter. `None`: there is none.
     pub(crate) fn execute_unblocked(&mut self) -> Option<StepResult> {
         let input = self.state.next_unblocked()?;
         Some(self.execute_again(Cause::Parked(input.key.clone()), &input, None, None))
