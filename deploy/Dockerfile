@@ -1,6 +1,7 @@
 # syntax=docker/dockerfile:1
-# One node, with all services. From the root of the repository:
-#   docker build --file deploy/Dockerfile --tag corduroy .
+# One node of a program. From the root of its Cargo workspace, which has this file and deploy/package:
+#   docker build --file deploy/Dockerfile --tag corduroy .                                   the log alone
+#   docker build --file deploy/Dockerfile --build-arg PACKAGE=counter --tag counter .        any other program
 
 # What the program needs of a system: the C library, and the public authorities for webhooks. There is no shell.
 FROM debian:bookworm-slim AS system
@@ -25,11 +26,12 @@ FROM node AS built
 COPY corduroy /usr/local/bin/corduroy
 
 FROM rust:1.95-bookworm AS build
+ARG PACKAGE=corduroy
 WORKDIR /src
 COPY . .
 # What cargo has fetched and built stays in the builder's cache, and not in a layer: so the binary is copied out of it.
 RUN --mount=type=cache,target=/usr/local/cargo/registry --mount=type=cache,target=/src/target \
-    deploy/package /package
+    deploy/package "$PACKAGE" /package
 
 FROM node
 COPY --from=build /package/corduroy /usr/local/bin/corduroy

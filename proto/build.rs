@@ -18,6 +18,8 @@ fn main() -> Result<(), Box<dyn Error>> {
     let out = PathBuf::from(env::var("OUT_DIR")?);
     let descriptors = protox::compile(files, ["."])?;
     fs::write(out.join("descriptors.bin"), descriptors.encode_to_vec())?;
-    configure().bytes(".").compile_fds(descriptors)?;
+    let with_grpc = r#"#[cfg(feature = "grpc")]"#;
+    let generator = configure().client_mod_attribute(".", with_grpc).server_mod_attribute(".", with_grpc);
+    generator.bytes(".").compile_fds(descriptors)?;
     Ok(())
 }

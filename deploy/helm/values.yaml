@@ -25,5 +25,5 @@ resources:
 # Host names under which browsers and other HTTP clients reach the nodes from outside, such as shop.example.com.
 hostNames: []
 
-# Other settings (docs/configuration.md), as variables. Example: { CORDUROY_LIMITS_RECORD: 2MiB }
+# Other settings (docs/operate/configuration.md), as variables. Example: { CORDUROY_LIMITS_RECORD: 2MiB }
 settings: {}

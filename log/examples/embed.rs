@@ -3,8 +3,7 @@
 //!
 //! `cargo run --release -p corduroy-log --example embed`
 #![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "an application has a runtime and a clock")]
-use corduroy_log::{Config, NewRecord, NewTopic, RealLog};
-use corduroy_log::{config::NodeAddress, topic::ClusterId, world::Env};
+use corduroy_log::{Config, Log, NewRecord, NewTopic, config::NodeAddress, topic::ClusterId, world::Env};
 use std::{collections::BTreeMap, error::Error, time::Instant};
 use tokio::runtime::Runtime;
 
@@ -19,7 +18,7 @@ pub fn main() -> Result<(), Box<dyn Error>> {
         let runtime = Runtime::new()?;
         let peers = PEERS.map(|(id, address)| NodeAddress::new(id, address)).into();
         let config = Config::new(dir.path().join(id.to_string()), ClusterId([42; 16]), id, peers);
-        let log = runtime.block_on(RealLog::open(config, Env::real()))?;
+        let log = runtime.block_on(Log::open(config, Env::real()))?;
         nodes.insert(id, (runtime, log));
     }
     Runtime::new()?.block_on(async {

@@ -8,6 +8,7 @@ use std::{fmt, io, path::PathBuf, time::Duration};
 
 /// Why an operation of the log failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
 pub enum LogError {
     /// Another node leads the partition: ask that one. Nothing was appended.
     #[error("node {asked} does not lead {partition}{}", leader.map_or(String::from(" and no leader is known"), |l| format!(", node {l} does")))]
@@ -249,6 +250,7 @@ pub struct FreeSpace {
 
 /// Why a node's log could not be opened.
 #[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
 pub enum OpenError {
     /// Another process uses the data directory.
     #[error("the data directory {} is in use by another process", .0.display())]

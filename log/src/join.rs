@@ -66,6 +66,7 @@ pub struct JoinRequest {
 
 /// Why a node cannot join. The text says what to do.
 #[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
 pub enum JoinError {
     /// The cluster does not admit the node.
     #[error("{0}")]

@@ -15,7 +15,7 @@
 //! - [`partition`]: append, read and subscribe; assigns offsets to records.
 //! - [`view`]: read models that follow the log and are rebuilt from it if anything is wrong with them.
 //! - `raft`: the adapter to openraft.
-//! - [`wal`]: the write-ahead log, one set of segment files per node; `docs/disk-format.md` describes its format.
+//! - [`wal`]: the write-ahead log, one set of segment files per node; `docs/internals/disk-format.md` describes its format.
 //! - `peer`: messages between nodes.
 //! - [`feed`]: subscriptions to partitions without a local replica.
 //! - `calls`: calls between nodes for the application.
@@ -85,6 +85,3 @@ pub use producer::{ProducerId, ProducerStamp};
 pub use record::{Header, NewRecord, Record, partition_for_key};
 pub use refusals::RefusedConnections;
 pub use retention::Retention;
-
-/// The log in the real world: files, TCP connections and tokio.
-pub type RealLog = Log<world::real::RealWorld>;

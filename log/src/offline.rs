@@ -53,6 +53,7 @@ impl<D: Disk> fmt::Debug for Dump<D> {
 
 /// Why a dump cannot start.
 #[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
 pub enum DumpError {
     /// The data directory cannot be opened.
     #[error(transparent)]

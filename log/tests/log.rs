@@ -140,7 +140,7 @@ fn invalid_append_is_refused_and_writes_nothing() {
         let many = vec![NewRecord::new(vec![0; 1024]); 8];
         assert!(matches!(partition.append(many).await, Err(LogError::BatchTooLarge { limit: 8192, .. })));
         assert!(matches!(partition.append(vec![]).await, Err(LogError::Invalid(_))));
-        assert!(matches!(log.partition("stock", 0), Err(LogError::UnknownTopic(name)) if name == "stock"));
+        assert!(matches!(log.partition("seats", 0), Err(LogError::UnknownTopic(name)) if name == "seats"));
         let out_of_range = log.partition("order", 1).err();
         assert!(matches!(out_of_range, Some(LogError::PartitionOutOfRange { count: 1, .. })), "{out_of_range:?}");
         let again = NewTopic::new("order", 1);

@@ -116,11 +116,11 @@ mod tests {
 
     #[test]
     fn token_round_trips() {
-        let original = session(&[("order", 0, 7), ("stock", 3, u64::MAX)]);
+        let original = session(&[("order", 0, 7), ("seats", 3, u64::MAX)]);
         assert_eq!(round_trip(&original), original);
-        assert_eq!(original.offset("stock", 3), Some(u64::MAX));
-        assert_eq!(original.offset("stock", 2), None);
-        assert_eq!(original.describe(), "order/0:7, stock/3:18446744073709551615");
+        assert_eq!(original.offset("seats", 3), Some(u64::MAX));
+        assert_eq!(original.offset("seats", 2), None);
+        assert_eq!(original.describe(), "order/0:7, seats/3:18446744073709551615");
         assert_eq!(Session::default().token(), None);
     }
 

@@ -1,5 +1,5 @@
-//! Checks that the documentation names existing tests. `docs/coverage.md` must have every requirement of the reference
-//! systems once, `docs/scenarios.md` every scenario, and `docs/guarantees.md` the tests of every guarantee and their
+//! Checks that the documentation names existing tests. `docs/shop/coverage.md` must have every requirement of the reference
+//! systems once, `docs/shop/scenarios.md` every scenario, and `docs/use/guarantees.md` the tests of every guarantee and their
 //! files. Requirements and scenarios may also be open.
 use corduroy_tests::pages;
 use std::{collections::BTreeSet, fs, path::Path};
@@ -65,14 +65,14 @@ fn every_requirement_has_existing_tests_or_is_open() {
     let of =
         |(system, count): &(&str, u32)| (1..=*count).map(|number| format!("{system}-{number}")).collect::<Vec<_>>();
     let all: Vec<String> = REQUIREMENTS.iter().flat_map(of).collect();
-    check("docs/coverage.md", "| S", &all);
+    check("docs/shop/coverage.md", "| S", &all);
 }
 
 /// A55: the page of the services names every setting of them, with a test of its effect. Those of the log are on a page
 /// of their own.
 #[test]
 fn every_service_setting_is_documented_with_a_test_of_its_effect() {
-    let text = fs::read_to_string(root().join("docs/services.md")).expect("the page is there");
+    let text = fs::read_to_string(root().join("docs/shop/services.md")).expect("the page is there");
     let functions = functions();
     let quoted = |cell: &str| cell.split('`').skip(1).step_by(2).map(str::to_owned).collect::<Vec<_>>();
     let (mut shown, mut wrong) = (BTreeSet::new(), Vec::new());
@@ -87,17 +87,18 @@ fn every_service_setting_is_documented_with_a_test_of_its_effect() {
         shown.extend(quoted(keys));
     }
     assert!(wrong.is_empty(), "{}", wrong.join("\n"));
-    let text = fs::read_to_string(root().join("docs/configuration.md")).expect("the page is there");
+    let pages = ["docs/operate/configuration.md", "docs/use/webhooks.md"];
+    let text = pages.map(|page| fs::read_to_string(root().join(page)).expect("the page is there")).concat();
     let rows = text.lines().filter(|line| line.starts_with("| `"));
     shown.extend(rows.flat_map(|row| quoted(row.split(" | ").next().unwrap_or_default())));
-    let missing: Vec<_> = corduroy_shop::config::keys().into_iter().filter(|key| !shown.contains(*key)).collect();
-    assert!(missing.is_empty(), "neither docs/services.md nor docs/configuration.md documents {missing:?}");
+    let missing: Vec<_> = corduroy_shop::app().keys().into_iter().filter(|key| !shown.contains(key)).collect();
+    assert!(missing.is_empty(), "neither docs/shop/services.md nor {pages:?} document {missing:?}");
 }
 
 #[test]
 fn every_scenario_has_existing_tests_or_is_open() {
     let all: Vec<String> = (1..=SCENARIOS).map(|number| format!("A{number}")).collect();
-    check("docs/scenarios.md", "| A", &all);
+    check("docs/shop/scenarios.md", "| A", &all);
 }
 
 /// Whether the code has a test of this name: the last attribute before the function must be a test attribute.
@@ -110,7 +111,7 @@ fn has_test(code: &str, name: &str) -> bool {
 
 #[test]
 fn every_guarantee_names_its_tests_and_their_files() {
-    let page = fs::read_to_string(root().join("docs/guarantees.md")).expect("the page is there");
+    let page = fs::read_to_string(root().join("docs/use/guarantees.md")).expect("the page is there");
     let (mut wrong, mut rows) = (Vec::new(), 0);
     let is_row = |line: &&str| line.starts_with("| ") && !line.starts_with("| when |");
     for row in page.lines().filter(is_row) {
@@ -118,7 +119,7 @@ fn every_guarantee_names_its_tests_and_their_files() {
         let shown = row.trim_end_matches('|').rsplit('|').next().unwrap_or_default();
         let files = shown.split("](").skip(1).filter_map(|link| link.split(')').next());
         let code: Vec<String> =
-            files.map(|file| fs::read_to_string(root().join("docs").join(file)).expect("a linked file")).collect();
+            files.map(|file| fs::read_to_string(root().join("docs/use").join(file)).expect("a linked file")).collect();
         let names = pages::quoted(shown);
         if names.is_empty() {
             wrong.push(format!("no test: {row}"));
@@ -126,13 +127,13 @@ fn every_guarantee_names_its_tests_and_their_files() {
         let missing = names.into_iter().filter(|name| !code.iter().any(|code| has_test(code, name)));
         wrong.extend(missing.map(|name| format!("{name} is not a test in the linked files")));
     }
-    // Every promise in `docs/faults.md`, which is for developers, must also be on this page, which is for users.
-    let faults = fs::read_to_string(root().join("docs/faults.md")).expect("the page is there");
+    // Every promise in `docs/internals/faults.md`, which is for developers, must also be on this page, which is for users.
+    let faults = fs::read_to_string(root().join("docs/internals/faults.md")).expect("the page is there");
     let promises =
         faults.lines().filter_map(|line| line.strip_prefix("| P")?.split_once(" |")).map(|(number, _)| number);
     let promises: Vec<&str> = promises.filter(|number| number.bytes().all(|byte| byte.is_ascii_digit())).collect();
-    let missing = promises.iter().filter(|number| !page.contains(&format!("(P{number})")));
-    wrong.extend(missing.map(|number| format!("P{number} of docs/faults.md is missing")));
-    assert!(wrong.is_empty(), "docs/guarantees.md:\n{}", wrong.join("\n"));
+    let missing = promises.iter().filter(|number| !page.contains(&format!("<!-- P{number} -->")));
+    wrong.extend(missing.map(|number| format!("P{number} of docs/internals/faults.md is missing")));
+    assert!(wrong.is_empty(), "docs/use/guarantees.md:\n{}", wrong.join("\n"));
     assert!(rows > 20 && promises.len() > 10, "{rows} guarantees, {promises:?}");
 }

@@ -11,5 +11,6 @@ mod members;
 mod repair;
 mod retention;
 mod simulation;
+mod structure;
 mod tidy;
 mod wal_simulation;

@@ -8,7 +8,7 @@ use std::{
 };
 
 /// Pages that explain ids, each in the first cell of a table row.
-const EXPLAINED_IN: [&str; 2] = ["docs/architecture.md", "docs/faults.md"];
+const EXPLAINED_IN: [&str; 2] = ["docs/internals/architecture.md", "docs/internals/faults.md"];
 /// First letters of ids: rules, decisions, faults and promises.
 const SERIES: [char; 4] = ['R', 'D', 'F', 'P'];
 /// Markers of unfinished code. They are split, so that this file does not match.
@@ -16,13 +16,13 @@ const FORBIDDEN: [&str; 4] =
     [concat!("todo", "!("), concat!("unimplemented", "!("), concat!("FIX", "ME"), concat!("XX", "X:")];
 
 /// The text files of the repository, by path from its root.
-struct Repository {
-    files: BTreeMap<String, String>,
+pub struct Repository {
+    pub files: BTreeMap<String, String>,
     root: PathBuf,
 }
 
 impl Repository {
-    fn read() -> Self {
+    pub fn read() -> Self {
         let root = Path::new(env!("CARGO_MANIFEST_DIR")).parent().expect("the package is a folder of the repository");
         let mut repository = Repository { files: BTreeMap::new(), root: root.into() };
         repository.visit(root);
@@ -257,15 +257,15 @@ type Defect = (&'static [(&'static str, &'static str)], &'static [&'static str])
 
 const DEFECTS: [Defect; 7] = [
     (
-        &[("README.md", "often frees no disk space"), ("docs/operations.md", "cannot get a retention")],
+        &[("README.md", "often frees no disk space"), ("docs/operate/operations.md", "cannot get a retention")],
         &["plan for twice the size on disk", "give every busy topic a retention"],
     ),
     (
-        &[("README.md", "more space from outside"), ("docs/operations.md", "neither changed nor deleted")],
+        &[("README.md", "more space from outside"), ("docs/operate/operations.md", "neither changed nor deleted")],
         &["works while appends are refused"],
     ),
-    (&[("docs/operations.md", "a minimum, not a deadline")], &["records are deleted as soon as"]),
-    (&[("docs/operations.md", "cursor can be ahead")], &["Cursors and services are restored"]),
+    (&[("docs/operate/operations.md", "a minimum, not a deadline")], &["records are deleted as soon as"]),
+    (&[("docs/operate/operations.md", "cursor can be ahead")], &["Cursors and services are restored"]),
     (
         &[("README.md", "untrusted networks"), ("SECURITY.md", "gigabytes of a node's memory")],
         &["take up connections", "their memory are limited"],
@@ -338,7 +338,7 @@ fn protocol_page_lists_every_handshake_refusal() {
     let names = proto.split_whitespace().filter_map(|word| word.strip_prefix("REFUSAL_"));
     let mut expected: Vec<&str> = names.filter(|name| *name != "UNSPECIFIED").collect();
 
-    let page = text("docs/protocol.md");
+    let page = text("docs/internals/protocol.md");
     let table = page.lines().skip_while(|line| !line.starts_with("| refusal |")).skip(2);
     let rows = table.take_while(|line| line.starts_with('|'));
     let mut found: Vec<&str> = rows.filter_map(|row| row.split('`').nth(1)).collect();
@@ -353,13 +353,13 @@ fn protocol_page_lists_every_handshake_refusal() {
 #[test]
 fn retired_words_are_not_used() {
     let repository = Repository::read();
-    let glossary = &repository.files["docs/glossary.md"];
+    let glossary = &repository.files["docs/use/glossary.md"];
     let table = glossary.split_once("| not | but |").expect("the glossary has a table of retired words").1;
     let rows = table.lines().skip(2).take_while(|line| line.starts_with('|'));
     let retired: Vec<&str> = rows.filter_map(|row| row.split('|').nth(1)).flat_map(|cell| cell.split(", ")).collect();
     assert!(retired.len() > 8, "only {retired:?} are retired");
     let mut used = Vec::new();
-    for (path, text) in repository.files.iter().filter(|(path, _)| *path != "docs/glossary.md") {
+    for (path, text) in repository.files.iter().filter(|(path, _)| *path != "docs/use/glossary.md") {
         for (number, line) in (1..).zip(text.lines()) {
             let words: Vec<String> =
                 line.split(|c: char| !c.is_alphanumeric()).map(|word| word.to_lowercase()).collect();
@@ -371,7 +371,7 @@ fn retired_words_are_not_used() {
             used.extend(retired.iter().filter(is_used).map(|word| format!("{path}:{number}: {}", word.trim())));
         }
     }
-    assert!(used.is_empty(), "docs/glossary.md has other words for these:\n{}", used.join("\n"));
+    assert!(used.is_empty(), "docs/use/glossary.md has other words for these:\n{}", used.join("\n"));
 }
 
 /// What a service decides must not depend on the machine: replicas and restarts would disagree (R48).
@@ -392,8 +392,7 @@ fn rules_of_services_use_no_clock_disk_network_or_tasks() {
         "Timestamp::now",
     ];
     let repository = Repository::read();
-    let is_rule =
-        |path: &str| path.starts_with("node/shop/src/") && path.contains("/rules/") && !path.contains("tests");
+    let is_rule = |path: &str| path.starts_with("node/") && path.contains("/rules/") && !path.contains("tests");
     let rules: Vec<(&str, &str)> = repository.of_kind("rs").filter(|(path, _)| is_rule(path)).collect();
     assert!(rules.len() > 20, "only {} files of rules were found", rules.len());
     let mut found = Vec::new();
@@ -408,4 +407,25 @@ fn rules_of_services_use_no_clock_disk_network_or_tasks() {
         }
     }
     assert!(found.is_empty(), "rules must be pure:\n{}", found.join("\n"));
+}
+
+/// Pages for users explain in words. Ids of rules, faults and scenarios are for those who build Corduroy.
+#[test]
+fn pages_for_users_cite_no_ids() {
+    let repository = Repository::read();
+    let is_for_users =
+        |path: &str| path == "README.md" || path.starts_with("docs/use/") || path.starts_with("docs/operate/");
+    let is_id = |word: &&str| {
+        let digits = ["A", "D", "F", "M", "P", "R", "INV-"].iter().find_map(|series| word.strip_prefix(series));
+        digits.is_some_and(|digits| digits.parse::<u8>().is_ok())
+    };
+    let mut found = Vec::new();
+    for (path, text) in repository.of_kind("md").filter(|(path, _)| is_for_users(path)) {
+        for (line, words) in prose(path, text) {
+            let visible = words.split("<!--").map(|part| part.split_once("-->").map_or(part, |(_, rest)| rest));
+            let words = visible.flat_map(|part| part.split(|c: char| !c.is_ascii_alphanumeric() && c != '-'));
+            found.extend(words.filter(is_id).map(|id| format!("{path}:{line}: {id}")));
+        }
+    }
+    assert!(found.is_empty(), "{}", found.join("\n"));
 }

@@ -11,7 +11,7 @@ use super::{
     cpu::{CpuClock, CpuSeconds},
     latencies::{Latencies, rounded},
 };
-use corduroy_cli::exit::Failure;
+use corduroy::cli::Failure;
 use corduroy_client::{Client, ReadOptions};
 use load::{Load, LoadResult, Schedule};
 use serde::Serialize;

@@ -1,9 +1,6 @@
 //! Runs benchmarks in temporary clusters, and stops them at Ctrl-C.
 use super::{DataArgs, cluster::Cluster};
-use corduroy_cli::{
-    exit::{self, Failure},
-    up::Signals,
-};
+use corduroy::cli::{Failure, Signals, exit};
 use std::ops::AsyncFnOnce;
 
 /// Creates clusters, one after the other, and stops them.

@@ -16,7 +16,7 @@ use super::{
     targets,
     values::MIN_VALUE_BYTES,
 };
-use corduroy_cli::{exit::Failure, output::table};
+use corduroy::cli::{Failure, table};
 use corduroy_proto::v1::{CommitCursorRequest, Consistency, ListCursorsRequest, log_client::LogClient};
 use serde::Serialize;
 use std::{

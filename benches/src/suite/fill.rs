@@ -1,6 +1,6 @@
 //! Fills partitions with numbered records, as fast as possible.
 use super::{cluster::Cluster, targets::Target, values::value_of};
-use corduroy_cli::exit::Failure;
+use corduroy::cli::Failure;
 use corduroy_client::{Client, Delivery, Error, ReadOptions, Record};
 use std::{collections::VecDeque, time::Duration};
 use tokio::{task::JoinSet, time::sleep};

@@ -11,10 +11,7 @@ use super::{
     targets::{self, Target},
     values::value_of,
 };
-use corduroy_cli::{
-    exit::{self, Failure},
-    output::table,
-};
+use corduroy::cli::{Failure, exit, table};
 use corduroy_client::{Client, Record};
 use serde::Serialize;
 use std::{

@@ -6,7 +6,7 @@ use super::{
     latencies::rounded,
     memory::{megabytes, resident_of_all},
 };
-use corduroy_cli::exit::Failure;
+use corduroy::cli::Failure;
 use serde::Serialize;
 use std::time::{Duration, Instant};
 

@@ -1,6 +1,6 @@
 //! The leaders of the targets.
 use super::{cluster::Cluster, targets::Target};
-use corduroy_cli::exit::Failure;
+use corduroy::cli::Failure;
 use corduroy_client::{Admin, ClusterStatus};
 use std::{collections::BTreeMap, time::Duration};
 use tokio::time::sleep;

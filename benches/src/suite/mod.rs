@@ -47,12 +47,11 @@ mod cluster_runner;
 
 use self::{cluster_runner::ClusterRunner, machine::Machine};
 use clap::CommandFactory as _;
-use corduroy_cli::{
-    block_on,
-    cluster::{self, DataArgs, elections, gap, latencies},
-    exit::Failure,
-    output::{Format, Output},
+use corduroy::{
+    cli::{Failure, Format, Output, block_on},
+    cluster::{self, DataArgs},
 };
+use corduroy_shop::measure::{elections, gap, latencies};
 use serde::Serialize;
 use std::{ops::AsyncFnOnce, process::ExitCode};
 
@@ -123,9 +122,9 @@ struct ReportJson<'a, R> {
 pub fn main() -> ExitCode {
     // The nodes are processes of this same binary, so that exactly this build is measured.
     if std::env::args_os().nth(1).is_some_and(|command| command == "node") {
-        return corduroy_cli::main();
+        return corduroy_shop::app().main();
     }
-    match run(corduroy_cli::parse(corduroy_cli::with_common_rules(Args::command()))) {
+    match run(corduroy::cli::parse(corduroy::cli::with_common_rules(Args::command()))) {
         Ok(()) => ExitCode::SUCCESS,
         Err(failure) => failure.report(),
     }

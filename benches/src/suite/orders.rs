@@ -1,13 +1,12 @@
 //! Creates delivered orders. Most orders of a real shop are in this state.
-use corduroy_cli::exit::Failure;
+use corduroy::cli::Failure;
 use corduroy_log::world::real::RealWorld;
 use corduroy_node::{
     client::{CommandOptions, Services},
-    node::NodeServices,
     service::Ticket,
 };
-use corduroy_proto::order::{self as pb, Kind, command::Command};
 use corduroy_shop::order::rules::Order;
+use corduroy_shop_proto::order::{self as pb, Kind, command::Command};
 use std::sync::{
     Arc,
     atomic::{AtomicU64, Ordering},
@@ -23,7 +22,7 @@ const PROGRESS_STEP: u64 = 1_000_000;
 const ORDERS_PER_CUSTOMER: u64 = 10;
 
 /// Places this number of orders for an amount, and marks each as delivered.
-pub(super) async fn deliver_orders(services: &NodeServices, orders: u64) -> Result<(), Failure> {
+pub(super) async fn deliver_orders(services: &Services, orders: u64) -> Result<(), Failure> {
     let next = Arc::<AtomicU64>::default();
     let mut callers = JoinSet::<Result<(), Failure>>::new();
     for _ in 0..CONCURRENCY.min(orders) {

@@ -11,7 +11,7 @@ use super::{
     memory::{megabytes, resident},
     orders, targets, values,
 };
-use corduroy_cli::{exit::Failure, output::table};
+use corduroy::cli::{Failure, table};
 use corduroy_client::Admin;
 use serde::Serialize;
 use std::{
@@ -159,7 +159,12 @@ async fn fill_with_records(args: &Args, cluster: &mut Cluster) -> Result<String,
 /// description of the data.
 async fn fill_with_orders(cluster: &mut Cluster, orders: u64) -> Result<String, Failure> {
     eprintln!("creating {orders} orders");
-    let services = cluster.embed_shop(NODE, KEY_RETENTION).await?;
+    let mut config = cluster.config_of(NODE)?;
+    config.services.keep.client_keys = KEY_RETENTION;
+    config.services.keep.gateway_keys = KEY_RETENTION;
+    // This process continues after the shutdown. If that timed out on a large state, the data directory would stay locked.
+    config.shutdown_timeout = Duration::from_secs(1800);
+    let services = cluster.embed_with(corduroy_shop::app().with_default_settings().config(config)).await?.services();
     cluster.until_ready().await?;
     orders::deliver_orders(&services, orders).await?;
     drop(services);

@@ -1,6 +1,6 @@
 //! Targets: the partitions that a benchmark writes to and reads back.
 use super::values::number_of;
-use corduroy_cli::exit::Failure;
+use corduroy::cli::Failure;
 use corduroy_client::{Client, Consistency, ReadOptions};
 
 /// Page size for reading records back. Bytes.

@@ -3,7 +3,7 @@ use super::{
     record_check::ExpectedRecords,
     values::{MIN_VALUE_BYTES, value_of},
 };
-use corduroy_cli::exit::Failure;
+use corduroy::cli::Failure;
 use corduroy_client::{Client, Error, Record};
 use std::{
     sync::{

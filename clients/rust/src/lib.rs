@@ -33,7 +33,7 @@
 //!   cursor stores its progress. [`Subscription`] reads a single partition.
 //! * **Each read has a consistency level** ([`Consistency`]). A [`Session`] reads its own writes from any replica.
 //!
-//! [`Client::shop`] is a typed client for the services of the demo shop.
+//! [`Client::services`] calls the gRPC methods of services, and handles their dead letters.
 //!
 //! ```text
 //! append, read, cursors ─▶ call (deadline, retry rules) ─▶ leaders (find the leader) ─▶ routes, pool
@@ -69,7 +69,7 @@ mod access;
 mod admin;
 mod members;
 
-pub mod shop;
+mod services;
 
 mod error;
 mod pool;
@@ -81,18 +81,21 @@ pub use append::Appended;
 pub use client::{Builder, Client};
 pub use consumer::{Consumer, ConsumerBuilder, Records, StartAt};
 pub use corduroy_proto::batch::partition_for_key;
+/// The requests and responses of [`Services`].
+pub use corduroy_proto::operators;
 pub use corduroy_tls::Credentials;
 pub use cursors::Cursor;
 pub use error::Error;
 pub use lookup::{KeyPage, TimeOffset};
 pub use members::MoveView;
+pub use pool::Channel;
 pub use producer::{Delivery, Keyless, Producer, ProducerBuilder};
 pub use read::{Consistency, Offsets, Page, ReadOptions};
 pub use record::{Header, Record, StoredRecord};
 pub use retention::Retention;
 pub use routes::{NodeEndpoint, PartitionRoute, Topology};
+pub use services::{FirstNode, Services};
 pub use session::Session;
-pub use shop::Shop;
 pub use subscribe::Subscription;
 
 #[cfg(test)]

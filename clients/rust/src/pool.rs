@@ -32,7 +32,7 @@ const KEEPALIVE: Duration = Duration::from_secs(3);
 
 /// A connection to a node. Sends the token of the client, if it has one, with each request.
 #[derive(Clone, Debug)]
-pub(crate) struct Channel {
+pub struct Channel {
     connection: transport::Channel,
     authorization: Option<HeaderValue>,
 }

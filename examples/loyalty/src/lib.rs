@@ -1,15 +1,13 @@
 //! Loyalty points for delivered orders.
 //!
 //! A customer earns one point per whole currency unit of each delivered order, and can spend points. Each order counts
-//! exactly once, and each spend request takes effect once, even if nodes are killed. `docs/writing-a-service.md`
+//! exactly once, and each spend request takes effect once, even if nodes are killed. `docs/use/writing-a-service.md`
 //! explains this file.
-use corduroy_node::{
-    proto::order::{self, event::Event as OrderEvent},
-    service::{At, Decide, Head, Input, PeerEvent, Refusal, Routes, Service, Unreadable},
-};
+use corduroy::{At, Decide, Head, Input, PeerEvent, Refusal, Routes, Service, Unreadable};
+use corduroy_shop_proto::order::{self, event::Event as OrderEvent};
 
 /// State of a customer.
-#[derive(Clone, Copy, PartialEq, prost::Message)]
+#[derive(Clone, Copy, PartialEq, prost::Message, serde::Serialize)]
 pub struct Points {
     /// Points that can be spent.
     #[prost(uint64, tag = "1")]
@@ -20,7 +18,7 @@ pub struct Points {
 }
 
 /// Earns or spends points. This service uses the same message for commands and events.
-#[derive(Clone, Copy, PartialEq, prost::Message)]
+#[derive(Clone, Copy, PartialEq, prost::Message, serde::Serialize)]
 pub struct Change {
     /// `true` earns points, `false` spends them.
     #[prost(bool, tag = "1")]

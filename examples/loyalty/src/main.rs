@@ -1,57 +1,74 @@
-//! A node with the services of the demo shop and the loyalty service. Start three of them for a cluster:
-//!
-//! ```text
-//! loyalty CONFIG ID DATA      e.g. loyalty cluster.toml 1 data/node-1
-//! ```
-use corduroy_node::{
-    Node, NodeServices,
-    access::{Right, RouteAccess},
-    axum::{Router, http::Method},
-    config::{Flags, Sources},
-    http::{Answer, HttpCall, Problem, Route, router},
-    observe::{LogFormat, logs},
+//! The demo shop with one more service, and its routes, command and page: `cargo run -p loyalty -- up`.
+use corduroy::{
+    App, Caller, Http, Problem, ProblemKind, Right,
+    axum::{
+        Json, Router,
+        extract::Path,
+        http::StatusCode,
+        response::Response,
+        routing::{get, post},
+    },
+    cli::{Failure, Format, HttpArgs, Request},
+    console::{Page, PageRequest},
 };
+use corduroy_shop::Shop;
 use loyalty::{Change, Loyalty, Points};
-use serde_json::json;
-use std::{error::Error, sync::Arc};
+use std::process::ExitCode;
 
-#[tokio::main]
-async fn main() -> Result<(), Box<dyn Error>> {
-    let [file, id, data] =
-        std::env::args().skip(1).collect::<Vec<_>>().try_into().map_err(|_| "usage: loyalty CONFIG ID DATA")?;
-    let flags =
-        Flags { node_id: Some(id.parse()?), data: Some(data.into()), insecure_dev: Some(true), ..Flags::default() };
-    let sources = Sources { file: Some(file.into()), flags, ..Sources::default() }.with_process_environment();
-    let (config, shop) = corduroy_shop::config::load(&sources)?;
-    logs::init(LogFormat::Auto, logs::DEFAULT_FILTER, config.log_file.as_ref())?;
-    let builder = corduroy_shop::with_services(Node::builder(), &shop);
-    Ok(builder.config(config).service::<Loyalty>().routes(routes).run().await?)
+fn main() -> ExitCode {
+    App::new("loyalty")
+        .plugin(Shop::default())
+        .service(Loyalty)
+        .http(routes())
+        .problems(&[TOO_FEW_POINTS])
+        .command("Loyalty", "points", points)
+        .page(Page::new("points", get(points_page)).link("Shop", "Points", Right::Read("loyalty")))
+        .main()
 }
 
-const READ: RouteAccess = RouteAccess::Needs(&[Right::Read("loyalty")]);
-const WRITE: RouteAccess = RouteAccess::Needs(&[Right::Write("loyalty")]);
+const TOO_FEW_POINTS: ProblemKind = ProblemKind::new(
+    "too-few-points",
+    StatusCode::PAYMENT_REQUIRED,
+    "Too few points",
+    "The customer has fewer points than the request would spend.",
+    "Spend at most `balance`.",
+);
 
-fn routes(services: NodeServices) -> Router {
-    let table = vec![
-        Route::new(Method::GET, "/loyalty/{customer}", "Show the points of a customer", READ, balance),
-        Route::new(Method::POST, "/loyalty/{customer}/spend/{points}", "Spend points", WRITE, spend),
-    ];
-    router(&services, &Arc::default(), table)
+fn routes() -> Http {
+    let router = Router::new()
+        .route("/loyalty/{customer}", get(balance))
+        .route("/loyalty/{customer}/spend/{points}", post(spend));
+    Http::new(router)
+        .needs("/loyalty/{customer}", Right::Read("loyalty"))
+        .needs("/loyalty/{customer}/spend/{points}", Right::Write("loyalty"))
 }
 
-async fn balance(request: Arc<HttpCall>) -> Result<Answer, Problem> {
-    let customer = request.param("customer");
-    let points = request.call.get::<Loyalty>(customer).await?;
-    Ok(answer(customer, &points.unwrap_or_default()))
+async fn balance(loyalty: Caller<Loyalty>, Path(customer): Path<String>) -> Result<Json<Points>, Problem> {
+    Ok(Json(loyalty.get(&customer).await?.unwrap_or_default()))
 }
 
-async fn spend(request: Arc<HttpCall>) -> Result<Answer, Problem> {
-    let customer = request.param("customer");
-    let points = request.param("points").parse().map_err(|_| Problem::malformed("points", "expected a number"))?;
-    let left = request.call.command::<Loyalty>(customer, &Change { earn: false, points }).await?;
-    Ok(answer(customer, &left))
+async fn spend(
+    loyalty: Caller<Loyalty>,
+    Path((customer, points)): Path<(String, u64)>,
+) -> Result<Json<Points>, Problem> {
+    Ok(Json(loyalty.send(&customer, &Change { earn: false, points }).await?))
 }
 
-fn answer(customer: &str, points: &Points) -> Answer {
-    Answer::json(&json!({ "customer": customer, "balance": points.balance, "orders": points.orders }))
+/// Show the points of a customer
+#[derive(clap::Args)]
+struct PointsArgs {
+    /// Id of the customer.
+    customer: String,
+    #[command(flatten)]
+    http: HttpArgs,
+}
+
+fn points(args: PointsArgs, format: Option<Format>) -> Result<(), Failure> {
+    args.http.send(&Request::get("/loyalty").at(args.customer), format)
+}
+
+async fn points_page(request: PageRequest, loyalty: Caller<Loyalty>) -> Result<Response, Problem> {
+    let (customers, _next) = loyalty.list("", "", 1000).await?;
+    let total: u64 = customers.iter().map(|(_, points)| points.balance).sum();
+    Ok(request.html("Points", &format!("<p>The first {} customers have {total} points.</p>", customers.len())))
 }

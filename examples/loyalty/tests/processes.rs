@@ -1,13 +1,14 @@
 //! Three processes of this binary. Nodes are killed with `kill -9` while orders are delivered; each order earns its
 //! points once.
-use corduroy_cli::{
+use corduroy::{
+    cli::{Failure, HttpClient, HttpRequest, HttpResponse},
     cluster::{Cluster, DataArgs},
-    exit::Failure,
-    http::{HttpClient, HttpRequest, HttpResponse},
 };
-use corduroy_node::config::{Flags, Sources};
 use serde_json::{Value, json};
-use std::time::{Duration, Instant};
+use std::{
+    process::Command,
+    time::{Duration, Instant},
+};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -46,7 +47,7 @@ async fn each_order_earns_points_once_when_nodes_are_killed() -> Result<(), Fail
     }
     // 119.00 gross each.
     let began = Instant::now();
-    let expected = json!({ "customer": "ada", "balance": 119 * delivered, "orders": delivered });
+    let expected = json!({ "balance": 119 * delivered, "orders": delivered });
     loop {
         let found = ask(&http, "GET", "/loyalty/ada", None, "").await.body;
         if found == expected {
@@ -62,24 +63,15 @@ async fn each_order_earns_points_once_when_nodes_are_killed() -> Result<(), Fail
         assert_eq!((left.status, &left.body["balance"]), (200, &json!(119 * delivered - 19)));
     }
     let refused = ask(&http, "POST", "/loyalty/ada/spend/1000000", None, "too-much").await;
-    assert_eq!((refused.status, &refused.body["reason"]), (409, &json!("too-few-points")));
+    assert_eq!((refused.status, &refused.body["type"]), (402, &json!("/_corduroy/problems/too-few-points")));
+
+    let left = 119 * delivered - 19;
+    let arguments = ["points", "ada", "--format", "json", "--http", &cluster.http()[0]];
+    let printed = Command::new(env!("CARGO_BIN_EXE_loyalty")).args(arguments).output().unwrap();
+    assert_eq!(serde_json::from_slice::<Value>(&printed.stdout).unwrap()["balance"], left);
+    let url = format!("http://{}/_corduroy/console/points", cluster.http()[0]);
+    let page = String::from_utf8(Command::new("curl").args(["--silent", &url]).output().unwrap().stdout).unwrap();
+    assert!(page.contains(&format!("1 customers have {left} points")), "{page}");
     cluster.stop().await;
     Ok(())
-}
-
-#[test]
-fn example_configuration_is_valid_for_each_node() {
-    for id in 1..=3 {
-        let flags = Flags {
-            cluster_id: Some("01920000-0000-7000-8000-000000000001".into()),
-            node_id: Some(id),
-            data: Some("data".into()),
-            insecure_dev: Some(true),
-            ..Flags::default()
-        };
-        let file = Some(concat!(env!("CARGO_MANIFEST_DIR"), "/cluster.toml").into());
-        let loaded = corduroy_shop::config::load(&Sources { file, flags, ..Sources::default() });
-        let (config, _) = loaded.expect("a valid configuration");
-        assert_eq!((config.log.node, config.log.nodes.len()), (id, 3));
-    }
 }

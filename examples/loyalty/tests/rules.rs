@@ -1,8 +1,6 @@
 //! Unit tests of the service: given events, when a command arrives, then check the result.
-use corduroy_node::{
-    proto::order::{Event, OrderDelivered, event},
-    testing::Rules,
-};
+use corduroy::testing::Rules;
+use corduroy_shop_proto::order::{Event, OrderDelivered, event};
 use loyalty::{Change, Loyalty, Points};
 
 const fn earned(points: u64) -> Change {

@@ -1,10 +1,10 @@
 //! Simulated clusters: nodes are killed, lose power or are paused while orders are delivered and points are spent.
-use corduroy_node::{
+use corduroy::{
     client::CommandError,
-    proto::order::{Command, Kind, MarkDelivered, Place, command},
     testing::{Sim, SimServices},
 };
 use corduroy_shop::{order::rules::Order, settings::Settings};
+use corduroy_shop_proto::order::{Command, Kind, MarkDelivered, Place, command};
 use loyalty::{Change, Loyalty};
 use std::time::Duration;
 
@@ -25,7 +25,7 @@ async fn deliver(cluster: &SimServices, number: u64) {
 fn each_order_earns_points_once_despite_node_failures() {
     for seed in 0..5 {
         Sim::seed(seed).run(async |sim| {
-            let services = |node: corduroy_node::registry::Registry<_>| {
+            let services = |node: corduroy::Registry<_>| {
                 node.service_with(Order::new(Settings::default()), 4).service_with(Loyalty, 4)
             };
             let cluster = sim.cluster(3, services).await;

@@ -16,7 +16,7 @@
 //! **Invariant** (F46): no service of a restored cluster has read beyond the end of a source.
 //! **Invariant**: a restored cluster has another cluster id, so its nodes and those of the old one refuse each other.
 //!
-//! `docs/decisions/0014-backups.md` has the reasons, and `docs/disk-format.md` describes the files.
+//! `docs/decisions/0014-backups.md` has the reasons, and `docs/internals/disk-format.md` describes the files.
 mod copy;
 mod cut;
 mod file;
@@ -41,6 +41,7 @@ pub type Progress<'a> = &'a mut (dyn FnMut(u64) + Send);
 
 /// Why a backup or a restore failed. An earlier backup in the same directory is still complete.
 #[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
 pub enum BackupError {
     /// The request cannot be carried out. The text says what to do.
     #[error("{0}")]

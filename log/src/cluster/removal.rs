@@ -22,7 +22,7 @@ pub(crate) fn check_removal(
         let left = counted(map.partitions_on(*other) as usize, "partition");
         return Err(format!(
             "node {other} is still being emptied ({left} left), and only one node can leave at a time. To keep it: \
-             corduroy members keep {other}"
+             `corduroy members keep {other}`"
         ));
     }
     let others = members.iter().copied().filter(|other| *other != node && !map.departing.contains_key(other));
@@ -37,7 +37,7 @@ pub(crate) fn check_removal(
     Ok(partitions)
 }
 
-const START_ANOTHER: &str = "Start another one first (corduroy node --join ...)";
+const START_ANOTHER: &str = "Start another one first (`corduroy node --join ...`)";
 
 /// Checks that the other nodes can have all replicas.
 fn check_topics(map: &Map, others: &[NodeId], node: NodeId) -> Result<(), String> {
@@ -53,7 +53,7 @@ fn check_topics(map: &Map, others: &[NodeId], node: NodeId) -> Result<(), String
         let running = topic.service.as_ref().map(|service| format!(" running {service}")).unwrap_or_default();
         reasons.push(format!("{name} needs {needed}, and {}{running} would be left", counted(left, "node")));
         if left > 0 {
-            commands.push(format!("corduroy topics alter {name} --replication {left}"));
+            commands.push(format!("`corduroy topics alter {name} --replication {left}`"));
         }
     }
     if reasons.is_empty() {
@@ -119,14 +119,14 @@ mod tests {
         NodeRegistered { id, incarnation: vec![id as u8; 16].into(), services, ..NodeRegistered::default() }
     }
 
-    /// Nodes 1 to 4. `order` has replicas on the first three, and `stock`, a service of nodes 3 and 4, on these two.
+    /// Nodes 1 to 4. `order` has replicas on the first three, and `seats`, a service of nodes 3 and 4, on these two.
     fn map() -> Map {
         let mut map = Map::default();
         for id in 1..=4 {
-            let services: &[&str] = if id < 3 { &["order"] } else { &["order", "stock"] };
+            let services: &[&str] = if id < 3 { &["order"] } else { &["order", "seats"] };
             map.apply(map.next, Event::NodeRegistered(registered(id, services)));
         }
-        for (name, service, replicas) in [("order", "", vec![1, 2, 3]), ("stock", "stock", vec![3, 4])] {
+        for (name, service, replicas) in [("order", "", vec![1, 2, 3]), ("seats", "seats", vec![3, 4])] {
             let created = TopicCreated {
                 name: name.into(),
                 service: service.into(),
@@ -153,17 +153,17 @@ mod tests {
         );
         assert_eq!(
             check(&full, &all, &[], 4),
-            "node 4 cannot be removed: stock needs 2 replicas, and 1 node running stock would be left. Start another \
-             one first (corduroy node --join ...), or: corduroy topics alter stock --replication 1"
+            "node 4 cannot be removed: seats needs 2 replicas, and 1 node running seats would be left. Start another \
+             one first (`corduroy node --join ...`), or: `corduroy topics alter seats --replication 1`"
         );
         assert_eq!(
             check(&full, &[1, 2, 3], &[], 2),
             "node 2 cannot be removed: order needs 3 replicas, and 2 nodes would be left. Start another one first \
-             (corduroy node --join ...), or: corduroy topics alter order --replication 2"
+             (`corduroy node --join ...`), or: `corduroy topics alter order --replication 2`"
         );
         assert_eq!(
             check(&full, &[1], &[], 1),
-            "node 1 cannot be removed: it is the last one. Start another one first (corduroy node --join ...)"
+            "node 1 cannot be removed: it is the last one. Start another one first (`corduroy node --join ...`)"
         );
 
         let mut leaving = full;
@@ -171,7 +171,7 @@ mod tests {
         assert_eq!(
             check(&leaving, &all, &[], 2),
             "node 1 is still being emptied (2 partitions left), and only one node can leave at a time. To keep it: \
-             corduroy members keep 1"
+             `corduroy members keep 1`"
         );
         leaving.topics.clear();
         leaving.apply(leaving.next, Event::NodeRemoved(NodeRemoved { id: 1, time: 1_796_083_200_000_000 }));
@@ -187,7 +187,7 @@ mod tests {
         map.topics.values_mut().for_each(|topic| topic.replication = 0);
         let refused = check_removal(&map, &[1, 2, 3], &[], 2).unwrap_err();
         assert!(refused.contains("order needs 3 replicas, and 2 nodes would be left"), "{refused}");
-        assert_eq!(check_removal(&map, &[1, 2, 3, 4], &[], 4), Ok(2), "`stock` has two replicas");
+        assert_eq!(check_removal(&map, &[1, 2, 3, 4], &[], 4), Ok(2), "`seats` has two replicas");
     }
 
     #[test]
@@ -203,7 +203,7 @@ mod tests {
     #[test]
     fn replaced_node_blocks_no_removal_and_cannot_stay() {
         let mut map = map();
-        let node = Some(registered(5, &["order", "stock"]));
+        let node = Some(registered(5, &["order", "seats"]));
         map.apply(map.next, Event::NodeJoined(NodeJoined { node, replaces: 1, least_id: 5 }));
         let all = [1, 2, 3, 4, 5];
         assert_eq!(check_removal(&map, &all, &[1], 2), Ok(2), "nodes 3, 4 and 5 are left");

@@ -10,7 +10,7 @@ use crate::{
     partition::{Consistency, PlacedBatch},
     record::Record,
     topic::{NodeId, Offset, PartitionId},
-    world::World,
+    world::{RealWorld, World},
 };
 use corduroy_proto::v1::{FeedBatch, bounds_response, peer_request, peer_response};
 use futures::stream::{self, BoxStream, Stream, StreamExt};
@@ -39,7 +39,7 @@ const OFFSET_TIMEOUT: Duration = Duration::from_millis(500);
 /// It reads from the local replica if there is one, otherwise from another node. If that node dies, stops or lags, it
 /// continues with the next one. Every record comes once and in order, without gaps. At most 4 MiB are sent ahead of the
 /// reader; the rest stays in the log.
-pub struct Subscription<W: World> {
+pub struct Subscription<W: World = RealWorld> {
     log: Log<W>,
     topic: String,
     partition: u32,

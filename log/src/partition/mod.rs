@@ -59,7 +59,7 @@ use crate::{
     topic::{LogId, NodeId, Offset, PartitionId},
     view::{ViewSet, ViewSource},
     wal::Wal,
-    world::{Env, Halt, World},
+    world::{Env, Halt, RealWorld, World},
 };
 use futures::FutureExt as _;
 use openraft::{ServerState, async_runtime::watch::WatchReceiver};
@@ -87,7 +87,7 @@ pub(crate) struct NodeContext<W: World> {
 }
 
 /// This node's replica of a partition. Clones share it.
-pub struct Partition<W: World> {
+pub struct Partition<W: World = RealWorld> {
     core: Arc<Core<W>>,
 }
 

@@ -31,7 +31,7 @@ impl<W: World> Partition<W> {
         last.map_or(0, |last| CheckpointSummary::log_bytes_at(last, bytes))
     }
 
-    /// At the leader: why records are kept although the retention lets them go, such as `payment/2 has read up to offset 120000`.
+    /// At the leader: why records are kept although the retention lets them go, such as `receipt/2 has read up to offset 120000`.
     pub fn trim_waits_for(&self) -> Option<String> {
         self.core.trim_waits_for.lock().expect("no panic while it is locked").clone()
     }

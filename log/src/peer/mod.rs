@@ -21,7 +21,7 @@
 //!
 //! Limits: on a stream, at most 64 appends and 8 MiB wait for an ack. A connection accepts entries while less than 8
 //! MiB wait on it. A node accepts entries while fewer bytes than its budget are not yet on disk. Requests have
-//! deadlines, and a connection has at most 4096 of them in flight. `docs/architecture.md` has the table.
+//! deadlines, and a connection has at most 4096 of them in flight. `docs/internals/architecture.md` has the table.
 mod beats;
 mod handshake;
 mod joining;

@@ -1,6 +1,6 @@
 //! A cluster with real files, sockets and time inside this process, for tests of code that uses the log.
 use crate::{
-    RealLog,
+    Log,
     config::{Config, Limits, NodeAddress, Timing},
     error::OpenError,
     join::{JoinError, JoinRequest, join},
@@ -32,7 +32,7 @@ const PORT_COUNT: u16 = 20_000;
 /// [`SimCluster`](super::SimCluster).
 pub struct Cluster {
     configs: BTreeMap<NodeId, Config>,
-    logs: BTreeMap<NodeId, RealLog>,
+    logs: BTreeMap<NodeId, Log>,
     key: ClusterKey,
     dir: TempDir,
 }
@@ -110,7 +110,7 @@ impl Cluster {
     }
 
     /// The log of a running node.
-    pub fn log(&self, node: NodeId) -> Option<&RealLog> {
+    pub fn log(&self, node: NodeId) -> Option<&Log> {
         self.logs.get(&node)
     }
 
@@ -124,7 +124,7 @@ impl Cluster {
     pub async fn open(&mut self, node: NodeId) -> Result<(), OpenError> {
         let config = self.configs.get(&node).expect("a node of the cluster").clone();
         let tls = NodeTls::new(&self.key, node, &[]).expect("the key is valid");
-        self.logs.insert(node, RealLog::open(config, Env::with_tls(tls)).await?);
+        self.logs.insert(node, Log::open(config, Env::with_tls(tls)).await?);
         Ok(())
     }
 

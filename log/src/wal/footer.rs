@@ -7,7 +7,7 @@
 //! ```
 //!
 //! A start reads only the directory. Tables are loaded when a read needs them. The directory and each table have their
-//! own checksum, because neither reader sees the whole payload. `docs/disk-format.md` has the byte layout.
+//! own checksum, because neither reader sees the whole payload. `docs/internals/disk-format.md` has the byte layout.
 //!
 //! **Invariant**: the bytes depend only on the frames before the footer. A scan of these frames gives the same footer.
 use super::{

@@ -1,6 +1,6 @@
 //! The header of a frame: its fields, encoding and checksums.
 //!
-//! `docs/disk-format.md` has the byte layout. Golden tests compare it with the code.
+//! `docs/internals/disk-format.md` has the byte layout. Golden tests compare it with the code.
 use crate::topic::{ClusterId, NodeId};
 use std::fmt;
 

@@ -22,7 +22,7 @@
 //!   footers, and scan: valid batches ─▶ replay ─▶ recover: torn write or corruption? ─▶ memory      at open, and for tools
 //! ```
 //!
-//! Guarantees, with the ids of their rules in `docs/faults.md`:
+//! Guarantees, with the ids of their rules in `docs/internals/faults.md`:
 //!
 //! **Invariant** (R1, R5): a caller gets `Ok` only after a sync that began after its last byte was written. Callbacks
 //! of a partition run in the order of its calls.
@@ -38,7 +38,7 @@
 //! **Invariant** (R14): a segment is deleted only when none of its entries is in a log any more. Votes need no segment,
 //! because every footer repeats them.
 //!
-//! `docs/disk-format.md` describes the files.
+//! `docs/internals/disk-format.md` describes the files.
 
 mod identity;
 

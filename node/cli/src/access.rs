@@ -1,6 +1,6 @@
 //! `corduroy access`: who may use the cluster, and for what.
 use crate::{
-    block_on,
+    cli::block_on,
     connect::AdminArgs,
     exit::Failure,
     output::{Format, Output, table},
@@ -18,9 +18,9 @@ use std::{io, time::Duration};
 #[command(after_help = "\
 Examples:
   corduroy access new ada --role admin > ada.cred
-  corduroy access new billing --allow read:order,write:payment --valid 90d > billing.cred
+  corduroy access new billing --allow read:orders,write:receipts --valid 90d > billing.cred
   corduroy access token prometheus --role metrics    for the header `Authorization: Bearer TOKEN`
-  corduroy access allow billing write:stock
+  corduroy access allow billing write:seats
   corduroy access revoke billing
 
 Rules:
@@ -57,7 +57,7 @@ enum Command {
     Allow {
         /// Name, as printed by `list`.
         name: String,
-        /// Rules to add, such as write:stock.
+        /// Rules to add, such as write:seats.
         #[arg(required = true, value_name = "RULE")]
         rules: Vec<String>,
         /// Remove all other rules.
@@ -83,7 +83,7 @@ struct NewAccess {
         required_unless_present = "allow"
     )]
     role: Option<String>,
-    /// Rules, such as read:order,write:payment.
+    /// Rules, such as read:orders,write:receipts.
     #[arg(long, value_name = "RULE,...", value_delimiter = ',')]
     allow: Vec<String>,
     /// Time after which the credentials expire, such as 90d. Default: never.
@@ -108,7 +108,7 @@ pub(super) fn run(args: &Args, format: Option<Format>) -> Result<(), Failure> {
                 let all = admin.list_access().await?;
                 match format {
                     Format::Json => out.json(&all.iter().map(access_json).collect::<Vec<_>>())?,
-                    Format::Text if all.is_empty() => out.line("no credentials yet; try: corduroy access new")?,
+                    Format::Text if all.is_empty() => out.hint("no credentials yet; try `corduroy access new`")?,
                     Format::Text => out.line(&table(&["name", "rules", "expires"], all.iter().map(row)))?,
                 }
             }

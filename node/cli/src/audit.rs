@@ -1,6 +1,6 @@
 //! `corduroy audit`: sign-ins, changes by administrators, and refused requests.
 use crate::{
-    block_on,
+    cli::block_on,
     connect::GrpcArgs,
     exit::Failure,
     output::{Format, Output, table},

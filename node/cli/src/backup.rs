@@ -1,6 +1,6 @@
 //! `corduroy backup`: copies a running cluster into a directory.
 use crate::{
-    block_on,
+    cli::block_on,
     connect::AdminArgs,
     exit::Failure,
     output::{Format, Output, count, show_size},
@@ -10,7 +10,7 @@ use bytesize::ByteSize;
 use corduroy_client::Admin;
 use corduroy_log::{
     backup::{BackupError, BackupSource, BackupSummary, back_up},
-    world::Timestamp,
+    world::{Env, Timestamp},
 };
 use corduroy_proto::v1::{ReadReplicaRequest, ReadReplicaResponse};
 use futures::future::BoxFuture;
@@ -79,7 +79,7 @@ impl BackupSource for AdminSource {
 
 pub(super) fn run(args: &Args, format: Option<Format>) -> Result<(), Failure> {
     block_on(args.admin.run(async |admin| {
-        let (source, env) = (AdminSource { admin, limit: args.limit }, corduroy_node::world::environment());
+        let (source, env) = (AdminSource { admin, limit: args.limit }, Env::real());
         let BackupSummary { cluster, as_of, topics, partitions, bytes, new_bytes, damaged } =
             back_up(&source, &env, &args.dir, &mut progress("copied")).await?;
         for damage in damaged {

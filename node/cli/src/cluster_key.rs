@@ -16,13 +16,13 @@ use uuid::Uuid;
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
-  corduroy cluster new shop.key                  once; copy the file to every machine
-  corduroy node --cluster-key shop.key --id 1 --data data --peers 1=a:7100,2=b:7100,3=c:7100
-  corduroy access new ada --role admin --cluster-key shop.key --admin a:7200 > ada.cred
+  corduroy cluster new cluster.key                  once; copy the file to every machine
+  corduroy node --cluster-key cluster.key --id 1 --data data --peers 1=a:7100,2=b:7100,3=c:7100
+  corduroy access new ada --role admin --cluster-key cluster.key --admin a:7200 > ada.cred
 
 To replace a key, for example because a machine was stolen:
-  corduroy cluster rotate shop.key               copy the file to every machine again
-  corduroy cluster rotate shop.key --finish      once all nodes have it; copy the file once more
+  corduroy cluster rotate cluster.key               copy the file to every machine again
+  corduroy cluster rotate cluster.key --finish      once all nodes have it; copy the file once more
 
 A node reads its file again every minute, and at SIGHUP. Clients can keep their credentials, unless the old key was stolen: they still trust it.
 

@@ -16,7 +16,7 @@ pub(super) struct Args {
 
 pub(super) fn run(args: &Args, mut command: clap::Command) -> Result<(), Failure> {
     let mut script = Vec::new();
-    clap_complete::generate(args.shell, &mut command, "corduroy", &mut script);
+    clap_complete::generate(args.shell, &mut command, corduroy_node::program::name(), &mut script);
     let mut out = Output::new();
     out.line(String::from_utf8_lossy(&script).trim_end())?;
     out.flush()

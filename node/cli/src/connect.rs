@@ -1,7 +1,8 @@
 //! Flags that say how to connect to the cluster, and a check that their ports are the right ones.
 use crate::{
     exit::{self, Failure},
-    http::{HttpClient, is_loopback, parse_address},
+    http_client::{HttpClient, is_loopback, parse_address},
+    up,
 };
 use corduroy_client::{Admin, Client, Credentials};
 use corduroy_tls::{Addresses, ClusterKey, KeyError};
@@ -29,7 +30,7 @@ const CHECK_TIMEOUT: Duration = Duration::from_secs(2);
 // Connection to the gRPC ports. No doc comment: clap would print it as the description of commands with these flags.
 #[derive(Clone, Debug, clap::Args)]
 pub(crate) struct GrpcArgs {
-    /// gRPC addresses of nodes. One reachable node is enough. Default: those of the credentials, or ports 7001 to 7003 of this machine.
+    /// gRPC addresses of nodes. One reachable node is enough. Default: those of the credentials, or of `corduroy up` in this directory, or ports 7001 to 7003 of this machine.
     #[arg(
         long,
         help_heading = "Connection",
@@ -49,7 +50,7 @@ pub(crate) struct GrpcArgs {
 // Connection to the admin ports. No doc comment, as above.
 #[derive(Clone, Debug, clap::Args)]
 pub(crate) struct AdminArgs {
-    /// Admin addresses of nodes. One reachable node is enough. Default: those of the credentials, or ports 7201 to 7203 of this machine.
+    /// Admin addresses of nodes. One reachable node is enough. Default: those of the credentials, or of `corduroy up` in this directory, or ports 7201 to 7203 of this machine.
     #[arg(
         long,
         help_heading = "Connection",
@@ -168,7 +169,7 @@ pub(crate) fn default_credentials() -> Option<PathBuf> {
 /// The same for any directory. An open cluster of `corduroy up` there hides the file in `home`, which is for another
 /// cluster.
 fn default_file(dir: &Path, home: Option<&Path>) -> Option<PathBuf> {
-    let up = dir.join(".corduroy");
+    let up = dir.join(up::DIR);
     let own = up.join("me.cred");
     if own.exists() {
         return Some(own);
@@ -177,7 +178,8 @@ fn default_file(dir: &Path, home: Option<&Path>) -> Option<PathBuf> {
     file.exists().then_some(file)
 }
 
-/// The addresses that were given, or else those of the credentials, or else the usual ports of this machine: node N of
+/// The addresses that were given, or else those of the credentials, or else those of `corduroy up` in this directory, or
+/// else the usual ports of this machine: node N of
 /// `corduroy up` has port `base + N`, and a node with a cluster key has port `base`.
 fn addresses(
     given: &[String],
@@ -187,6 +189,7 @@ fn addresses(
 ) -> Vec<String> {
     let known = credentials.map_or(&[][..], |credentials| of(&credentials.addresses));
     match (given, known) {
+        ([], []) if let Some(here) = up::addresses_in(Path::new(up::DIR)) => of(&here).to_vec(),
         ([], []) => {
             let first = if credentials.is_some() { base } else { base + 1 };
             (first..=base + 3).map(|port| format!("127.0.0.1:{port}")).collect()

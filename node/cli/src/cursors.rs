@@ -1,6 +1,6 @@
 //! `corduroy cursors`: lists, sets and deletes the committed offsets of consumers.
 use crate::{
-    block_on,
+    cli::block_on,
     connect::GrpcArgs,
     exit::Failure,
     output::{Format, Output, table},

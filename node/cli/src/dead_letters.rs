@@ -1,18 +1,16 @@
 //! `corduroy dead-letters`: inputs that a service could not process.
-use crate::shop::{self, Request};
+use crate::request::Request;
 use serde_json::json;
-
-pub(super) type Args = shop::Args<Command>;
 
 /// Show, retry and discard events that a service could not process.
 #[derive(Debug, clap::Subcommand)]
 #[command(after_help = "\
 Examples:
-  corduroy dead-letters list --service voucher
-  corduroy dead-letters show voucher-2-17
-  corduroy dead-letters redrive voucher-2-17         retry one, after its cause is fixed
-  corduroy dead-letters redrive --service voucher    retry all of a service
-  corduroy dead-letters discard voucher-2-17 --reason 'a duplicate'
+  corduroy dead-letters list --service billing
+  corduroy dead-letters show billing-2-17
+  corduroy dead-letters redrive billing-2-17         retry one, after its cause is fixed
+  corduroy dead-letters redrive --service billing    retry all of a service
+  corduroy dead-letters discard billing-2-17 --reason 'a duplicate'
 
 A dead letter blocks later events with the same key until it is retried successfully or discarded.")]
 pub(super) enum Command {
@@ -61,16 +59,16 @@ impl From<Command> for Request {
     fn from(command: Command) -> Self {
         match command {
             Command::List { filter: Filter { service, reason, key } } => {
-                Request::get("/dead-letters").query([("service", service), ("reason", reason), ("key", key)])
+                Request::get("/_corduroy/dead-letters").query([("service", service), ("reason", reason), ("key", key)])
             }
-            Command::Show { id } => Request::get("/dead-letters").at(id),
-            Command::Redrive { id: Some(id), .. } => Request::post("/dead-letters").at(id).at("redrive"),
+            Command::Show { id } => Request::get("/_corduroy/dead-letters").at(id),
+            Command::Redrive { id: Some(id), .. } => Request::post("/_corduroy/dead-letters").at(id).at("redrive"),
             Command::Redrive { id: None, filter: Filter { service, reason, key } } => {
                 let body = json!({ "service": service, "reason": reason, "key": key });
-                Request::post("/dead-letters/redrive").body(body)
+                Request::post("/_corduroy/dead-letters/redrive").body(body)
             }
             Command::Discard { id, reason } => {
-                Request::post("/dead-letters").at(id).at("discard").body(json!({ "reason": reason }))
+                Request::post("/_corduroy/dead-letters").at(id).at("discard").body(json!({ "reason": reason }))
             }
         }
     }

@@ -1,5 +1,6 @@
 //! `corduroy dump`: records from the data directory of a stopped node.
 use crate::{
+    App,
     exit::Failure,
     output::{Format, Output},
     read::Target,
@@ -9,7 +10,9 @@ use corduroy_client::{Header, StoredRecord};
 use corduroy_log::{
     offline::{DumpEnd, DumpError, dump},
     record::Record,
+    world::Env,
 };
+use corduroy_node::service::Decoder;
 use std::{
     path::PathBuf,
     time::{Duration, UNIX_EPOCH},
@@ -36,24 +39,28 @@ pub(super) struct Args {
     /// Print entries that are not known to be committed, too.
     #[arg(long)]
     uncommitted: bool,
+    /// Print the events of a service as they are stored, not as JSON.
+    #[arg(long)]
+    raw: bool,
 }
 
-pub(super) fn run(args: &Args, format: Option<Format>) -> Result<(), Failure> {
+pub(super) fn run(args: &Args, app: &App, format: Option<Format>) -> Result<(), Failure> {
     let topic = &args.target.topic;
+    let decoder = if args.raw { Decoder::default() } else { app.decoder(topic) };
     let Some(partition) = args.target.partition else {
         return Err(Failure::usage(format!("name one partition of {topic}, such as {topic}/0")));
     };
     let upto = if args.uncommitted { DumpEnd::Written } else { DumpEnd::Committed };
-    let found = dump(&corduroy_node::world::environment().disk, &args.data, topic, partition, upto);
+    let found = dump(&Env::real().disk, &args.data, topic, partition, upto);
     let found = found.map_err(|error| match error {
         DumpError::Open(error) => Failure::from(error),
-        DumpError::Log(error) => Failure::refused(error.to_string()),
+        error => Failure::refused(error.to_string()),
     })?;
     let left_out = found.uncommitted_entries();
     let (mut out, format) = (Output::new().exit_when_closed(), format.unwrap_or(Format::Json));
     for record in found {
         let record = record.map_err(|error| Failure::refused(error.to_string()))?;
-        records::write(&mut out, format, partition, &stored(record))?;
+        records::write(&mut out, format, &decoder, partition, &stored(record))?;
     }
     out.flush()?;
     if left_out > 0 {

@@ -2,7 +2,7 @@
 use crate::output::escape_control;
 use corduroy_client::Error;
 use corduroy_log::{backup::BackupError, error::OpenError, world::Halt};
-use corduroy_node::{StartError, config::ConfigError};
+use corduroy_node::{StartError, config::ConfigError, program};
 use std::{fmt, process::ExitCode};
 
 /// The request was refused, or failed without any effect. Or the output could not be written.
@@ -55,10 +55,10 @@ pub fn halt_name(code: i32) -> Option<&'static str> {
 /// List the exit codes of all commands.
 #[derive(Debug, clap::Args)]
 #[command(long_about = TABLE, hide = true)]
-pub struct Args {}
+pub(crate) struct Args {}
 
 /// Prints the table of exit codes.
-pub fn print() -> Result<(), Failure> {
+pub(crate) fn print() -> Result<(), Failure> {
     println!("{TABLE}");
     Ok(())
 }
@@ -100,7 +100,7 @@ impl Failure {
     pub fn report(self) -> ExitCode {
         if !self.message.is_empty() {
             // The message may quote a record or another input.
-            eprintln!("error: {}", escape_control(&self.message));
+            eprintln!("error: {}", escape_control(&program::in_hints(&self.message)));
         }
         ExitCode::from(u8::try_from(self.code()).expect("exit codes are below 256"))
     }
@@ -111,6 +111,8 @@ impl fmt::Display for Failure {
         f.write_str(&self.message)
     }
 }
+
+impl std::error::Error for Failure {}
 
 impl From<Error> for Failure {
     fn from(error: Error) -> Self {
@@ -139,7 +141,7 @@ impl From<OpenError> for Failure {
         let code = match &error {
             OpenError::Halt(halt) => Halt::exit_code(halt),
             OpenError::Config(_) => USAGE,
-            OpenError::Locked(_) | OpenError::Listen { .. } | OpenError::Io { .. } => START,
+            _ => START,
         };
         Failure::new(code, error.to_string())
     }

@@ -3,29 +3,29 @@ use crate::{
     exit::Failure,
     moment::parse_time,
     output::{self, Format},
-    shop::{self, HttpArgs, Request},
+    request::{self, HttpArgs, Request},
 };
 use serde_json::Value;
 use std::{str::FromStr, time::SystemTime};
 
-/// Show the state of an order, user or item at a point in time, and the events behind it.
+/// Show the state of an aggregate at a point in time, and the events behind it.
 ///
 /// A node computes the state from the log. That takes as long as reading the whole partition; raise --timeout for a long one.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
-  corduroy inspect order/OS000017-ORD              current state
-  corduroy inspect order/OS000017-ORD --events     with each event and its cause
-  corduroy inspect payment/ada --at 93             state after the event at offset 93
-  corduroy inspect stock/7 --at -5m                state five minutes ago
-  corduroy inspect stock/7 --at 2026-11-27T10:00:00Z
+  corduroy inspect seats/17                        current state
+  corduroy inspect seats/17           --events     with each event and its cause
+  corduroy inspect billing/ada --at 93             state after the event at offset 93
+  corduroy inspect seats/7 --at -5m                state five minutes ago
+  corduroy inspect seats/7 --at 2026-11-27T10:00:00Z
 
 JSON: {\"service\",\"partition\",\"key\",\"offset\",\"at\",\"state\"}, and with --events also \"earlier\" and \"events\": \
-[{\"offset\",\"at\",\"term\",\"event\",\"cause\",\"data\"}]. \"offset\" and \"at\" belong to the last event included. \"state\" omits fields \
-that are 0 or empty; it is null if the aggregate did not exist. At most the latest 1000 events are printed; \"earlier\" counts the others. \
+[{\"offset\",\"at\",\"term\",\"event\",\"cause\",\"data\"}]. \"offset\" and \"at\" belong to the last event included. \"state\" is \
+null if the aggregate did not exist. At most the latest 1000 events are printed; \"earlier\" counts the others. \
 A cause is a command id (the idempotency key, if that is a UUID), an event of another service, a timer or a dead letter.")]
 pub(super) struct Args {
-    /// Service and key, such as order/OS000017-ORD, payment/USER or stock/ITEM.
+    /// Service and key, such as seats/17.
     #[arg(value_name = "SERVICE/KEY")]
     target: Target,
     /// Point in time: the offset of the last event to include, a time (RFC 3339), the start of a day in UTC, or an age such
@@ -51,7 +51,7 @@ impl FromStr for Target {
     fn from_str(text: &str) -> Result<Self, String> {
         let named = text.split_once('/').filter(|(service, key)| !service.is_empty() && !key.is_empty());
         let (service, key) = named
-            .ok_or_else(|| format!("{text:?} is not a service and a key: expected SERVICE/KEY, such as order/17"))?;
+            .ok_or_else(|| format!("{text:?} is not a service and a key: expected SERVICE/KEY, such as seats/17"))?;
         Ok(Target { service: service.to_owned(), key: key.to_owned() })
     }
 }
@@ -66,15 +66,15 @@ fn parse_point(text: &str) -> Result<String, String> {
 }
 
 pub(super) fn run(args: &Args, format: Option<Format>) -> Result<(), Failure> {
-    let request = Request::get("/inspect").at(&args.target.service).at(&args.target.key);
+    let request = Request::get("/_corduroy/inspect").at(&args.target.service).at(&args.target.key);
     let request = request.query([("at", args.at.clone()), ("events", Some(args.events.to_string()))]);
-    shop::run(&args.http, &request, format, text)
+    request::run(&args.http, &request, format, text)
 }
 
 /// Formats the answer as text: partition and offset, the state, and the events.
 fn text(found: &Value) -> String {
     let [service, partition, key, offset, at] =
-        ["service", "partition", "key", "offset", "at"].map(|name| shop::cell(&found[name]));
+        ["service", "partition", "key", "offset", "at"].map(|name| request::cell(&found[name]));
     let head = format!("{key} in {service}/{partition}, after offset {offset} at {at}");
     let state = match &found["state"] {
         Value::Null => "did not exist".to_owned(),
@@ -83,7 +83,7 @@ fn text(found: &Value) -> String {
     let Some(events) = found["events"].as_array() else { return format!("{head}\n{state}") };
     // Without the data of the events, which is long. The JSON output has it.
     const COLUMNS: [&str; 5] = ["offset", "at", "term", "event", "cause"];
-    let rows = events.iter().map(|event| COLUMNS.iter().map(|name| shop::cell(&event[*name])).collect());
+    let rows = events.iter().map(|event| COLUMNS.iter().map(|name| request::cell(&event[*name])).collect());
     let earlier = match found["earlier"].as_u64() {
         None | Some(0) => String::new(),
         Some(earlier) => format!("{earlier} earlier events\n"),
@@ -98,9 +98,9 @@ mod tests {
     #[test]
     fn target_is_a_service_and_a_key_that_may_have_slashes() {
         let target = |service: &str, key: &str| Ok(Target { service: service.into(), key: key.into() });
-        assert_eq!("order/17".parse(), target("order", "17"));
-        assert_eq!("voucher/17/Large".parse(), target("voucher", "17/Large"));
-        for wrong in ["order", "order/", "/17", ""] {
+        assert_eq!("seats/17".parse(), target("seats", "17"));
+        assert_eq!("billing/17/Large".parse(), target("billing", "17/Large"));
+        for wrong in ["seats", "seats/", "/17", ""] {
             assert!(wrong.parse::<Target>().is_err(), "{wrong}");
         }
     }

@@ -1,5 +1,5 @@
-//! The `corduroy` command. Everything is in [`corduroy_cli`].
+//! The `corduroy` command: a program without services, so a replicated log and its tools.
 
 fn main() -> std::process::ExitCode {
-    corduroy_cli::main()
+    corduroy::App::new("corduroy").main()
 }

@@ -1,6 +1,6 @@
 //! `corduroy members`: shows the nodes of the cluster and the partitions that move, and removes nodes.
 use crate::{
-    block_on,
+    cli::block_on,
     connect::AdminArgs,
     exit::Failure,
     output::{Format, Output, count, show_size, table},
@@ -68,9 +68,9 @@ pub(super) fn run(args: &Args, format: Option<Format>) -> Result<(), Failure> {
                 let partitions = admin.remove_node(id).await.map_err(refusal)?;
                 match format {
                     Format::Json => out.json(&json!({ "removing": id, "partitions": partitions }))?,
-                    Format::Text => out.line(&format!(
-                        "node {id} is being emptied: {}. Show the progress: corduroy members. Cancel: corduroy members \
-                         keep {id}",
+                    Format::Text => out.hint(&format!(
+                        "node {id} is being emptied: {}. Show the progress: `corduroy members`. Cancel: `corduroy members \
+                         keep {id}`",
                         count(partitions, "partition")
                     ))?,
                 }

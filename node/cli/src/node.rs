@@ -1,11 +1,10 @@
 //! `corduroy node`: runs one node of a cluster.
 pub(crate) mod replacement;
 
-use crate::{block_on, exit::Failure};
+use crate::{App, cli::block_on, exit::Failure};
 use corduroy_log::world::real::set_halt_advice;
 use corduroy_node::{
     config::{Flags, LogFile, NodeEntry, Sources},
-    node::Node,
     observe::{LogFormat, limit_output, logs, signals},
     os,
 };
@@ -17,7 +16,6 @@ const MAX_OUTPUT: u64 = 64 << 20;
 
 /// Run one node of a cluster, until SIGTERM or Ctrl-C.
 #[derive(Debug, clap::Args)]
-#[command(after_help = after_help())]
 pub(super) struct Args {
     /// Configuration file (TOML).
     #[arg(long, value_name = "FILE", env = "CORDUROY_CONFIG")]
@@ -81,9 +79,9 @@ pub(super) struct Args {
 }
 
 /// Examples, the keys of the configuration file, and default ports.
-fn after_help() -> String {
+pub(super) fn after_help(keys: &[String]) -> String {
     let mut tables = BTreeMap::<_, Vec<_>>::new();
-    for key in corduroy_shop::config::keys() {
+    for key in keys {
         let (table, name) = key.rsplit_once('.').unwrap_or(("", key));
         tables.entry(table).or_default().push(name);
     }
@@ -99,10 +97,10 @@ fn after_help() -> String {
     format!(
         "\
 Examples:
-  corduroy cluster new shop.key      once: copy the file to all machines
-  corduroy node --cluster-key shop.key --id 1 --data data --peers 1=a:7100,2=b:7100,3=c:7100
+  corduroy cluster new cluster.key   once: copy the file to all machines
+  corduroy node --cluster-key cluster.key --id 1 --data data --peers 1=a:7100,2=b:7100,3=c:7100
   corduroy node --config cluster.toml --id 1 --data data
-  corduroy node --cluster-key shop.key --join a:7100,b:7100 --address d:7100 --data data
+  corduroy node --cluster-key cluster.key --join a:7100,b:7100 --address d:7100 --data data
 
 Keys of the configuration file:
 {tables}
@@ -115,16 +113,16 @@ peer port is the one in --peers."
     )
 }
 
-pub(super) fn run(args: Args) -> Result<(), Failure> {
+pub(super) fn run(args: Args, app: &App) -> Result<(), Failure> {
     if let Some(path) = args.output.clone() {
         let file = LogFile { path, size: MAX_OUTPUT };
         limit_output(&file).map_err(|error| Failure::start(format!("cannot open {}: {error}", file.path.display())))?;
     }
-    let (with_parent, log_format, log_level) = (args.exit_with_parent, args.log_format, args.log_level.clone());
+    let Args { exit_with_parent, log_format, .. } = args;
+    let log_level = args.log_level.clone();
     let file = args.config.clone();
     let sources = Sources { file: file.clone(), ..Sources::default() }.with_process_environment();
-    let config = corduroy_shop::config::load(&Sources { flags: flags(args), ..sources });
-    let (config, shop) = config?;
+    let (config, node) = app.load(&Sources { flags: flags(args), ..sources })?;
     logs::init(log_format, &log_level, config.log_file.as_ref())?;
     os::raise_file_limit().map_err(Failure::start)?;
     let advice = replacement::advice(file.as_deref(), &config);
@@ -134,10 +132,9 @@ pub(super) fn run(args: Args) -> Result<(), Failure> {
         let end = async move {
             tokio::select! {
                 () = signals::shutdown_signal() => {}
-                () = parent_gone(), if with_parent => tracing::warn!("the parent process has ended; shutting down"),
+                () = parent_gone(), if exit_with_parent => tracing::warn!("the parent process has ended; shutting down"),
             }
         };
-        let node = corduroy_shop::with_services(Node::builder(), &shop);
         node.config(config).run_until(end).await.map_err(Failure::from)
     });
     logs::flush();
@@ -183,16 +180,18 @@ async fn parent_gone() {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use clap::Args as _;
 
     #[test]
     fn help_lists_every_configuration_key() {
-        let help = Args::augment_args(clap::Command::new("node")).get_after_help().expect("there is help").to_string();
+        let own = |node, settings: &mut corduroy_node::config::SettingsReader| {
+            settings.switch("seats.resale.enabled", true);
+            node
+        };
+        let help = after_help(&App::new("tickets").node(own).keys());
         for keys in [
             "  cluster_key, cluster_id, node_id, data, insecure_dev, services, nodes, join, address, ",
             "  [[nodes]] id, peer, grpc, http, admin, services\n",
-            "  [saga] timeout, async_timeout, release_wait\n",
-            "  [subscription.account] max_age\n",
+            "  [seats.resale] enabled\n",
         ] {
             assert!(help.contains(keys), "{keys:?} is missing in {help}");
         }

@@ -49,6 +49,11 @@ impl Output {
         self.check_write(written)
     }
 
+    /// Writes a line that suggests a command, with the name of this program in it.
+    pub(crate) fn hint(&mut self, text: &str) -> Result<(), Failure> {
+        self.line(&corduroy_node::program::in_hints(text))
+    }
+
     /// Writes a value as one line of JSON.
     pub fn json(&mut self, value: &impl serde::Serialize) -> Result<(), Failure> {
         if self.is_terminal {

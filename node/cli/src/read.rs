@@ -1,6 +1,7 @@
 //! `corduroy read`: prints the records of a topic, and with `--follow` also new ones.
 use crate::{
-    block_on,
+    App,
+    cli::block_on,
     connect::GrpcArgs,
     exit::Failure,
     moment::parse_time,
@@ -8,6 +9,7 @@ use crate::{
     records,
 };
 use corduroy_client::{Client, Consistency, Error, Offsets, ReadOptions, StoredRecord};
+use corduroy_node::{program, service::Decoder};
 use std::{str::FromStr, time::SystemTime};
 use tokio::sync::mpsc;
 
@@ -30,7 +32,8 @@ Examples:
 
 JSON (the default): {\"partition\",\"offset\",\"time\",\"key\",\"value\",\"headers\"} per record. time is RFC 3339 in UTC with \
 microseconds. key is null if there is none. Bytes that are not UTF-8 are printed as \"keyBase64\" and \"valueBase64\" instead of \
-\"key\" and \"value\". headers are {\"name\",\"value\"} or {\"name\",\"valueBase64\"}.
+\"key\" and \"value\". headers are {\"name\",\"value\"} or {\"name\",\"valueBase64\"}. An event of a service of this program has \
+\"event\", its name, and \"data\" instead of \"value\".
 
 Text: partition, offset, time, key and value, with tabs between them. On a terminal, control characters in records are \
 printed as \\u001b and the like, so that records cannot change the display. To get them unchanged, redirect the output to \
@@ -58,6 +61,9 @@ pub(super) struct Args {
     /// Stop after this many records.
     #[arg(long, value_name = "N")]
     max: Option<u64>,
+    /// Print the events of a service as they are stored, not as JSON.
+    #[arg(long)]
+    raw: bool,
     #[command(flatten)]
     grpc: GrpcArgs,
 }
@@ -128,7 +134,8 @@ fn consistency(text: &str) -> Result<Consistency, String> {
     }
 }
 
-pub(super) fn run(args: Args, format: Option<Format>) -> Result<(), Failure> {
+pub(super) fn run(args: Args, app: &App, format: Option<Format>) -> Result<(), Failure> {
+    let decoder = if args.raw { Decoder::default() } else { app.decoder(&args.target.topic) };
     let format = format.unwrap_or(Format::Json);
     block_on(async move {
         let client = args.grpc.client().await?;
@@ -151,7 +158,7 @@ pub(super) fn run(args: Args, format: Option<Format>) -> Result<(), Failure> {
                 args.key.as_ref().map_or(all, |key| vec![by_key::partition_of(key, topology.partitions.len())])
             }
         };
-        let mut sink = Sink { out: Output::new().exit_when_closed(), format, left: args.max };
+        let mut sink = Sink { out: Output::new().exit_when_closed(), format, decoder, left: args.max };
         match (args.follow, &args.key) {
             (true, _) => reader.follow(&partitions, &mut sink).await?,
             (false, None) => reader.read(&partitions, &mut sink).await?,
@@ -172,6 +179,7 @@ async fn address_of(client: &Client, node: u64) -> Result<String, Failure> {
 struct Sink {
     out: Output,
     format: Format,
+    decoder: Decoder,
     /// Records that may still be printed. `None`: no maximum.
     left: Option<u64>,
 }
@@ -186,7 +194,7 @@ impl Sink {
             if self.is_full() {
                 break;
             }
-            records::write(&mut self.out, self.format, partition, record)?;
+            records::write(&mut self.out, self.format, &self.decoder, partition, record)?;
             self.left = self.left.map(|left| left - 1);
         }
         Ok(())
@@ -232,7 +240,8 @@ impl Reader {
     fn report_trimmed(&self, partition: u32, wanted: u64, start: u64) {
         let (topic, missed) = (&self.topic, start.saturating_sub(wanted));
         eprintln!(
-            "corduroy: {topic}/{partition} begins at offset {start}: {missed} earlier records are no longer kept"
+            "{}: {topic}/{partition} begins at offset {start}: {missed} earlier records are no longer kept",
+            program::name()
         );
     }
 

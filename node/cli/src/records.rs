@@ -3,7 +3,7 @@
 //! JSON, one object per line: `{"partition","offset","time","key","value","headers"}`. `time` is RFC 3339, UTC, with
 //! microseconds. `key` is null if the record has none. Bytes that are not UTF-8 are written as `"keyBase64"` and
 //! `"valueBase64"` instead of `"key"` and `"value"`. Headers are an array of `{"name","value"}` or
-//! `{"name","valueBase64"}`.
+//! `{"name","valueBase64"}`. An event of a service of this program has `"event"` and `"data"` instead of `"value"`.
 use crate::{
     exit::Failure,
     output::{Format, Output},
@@ -11,17 +11,28 @@ use crate::{
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use bytes::Bytes;
 use corduroy_client::{Header, Record, StoredRecord};
+use corduroy_node::service::{Content, Decoder};
 use serde::{Deserialize, Serialize, Serializer, de::IgnoredAny, ser::SerializeMap};
 use std::time::{SystemTime, UNIX_EPOCH};
 
-/// Writes one record: as JSON, or as text with tabs between its fields.
-pub(super) fn write(out: &mut Output, format: Format, partition: u32, record: &StoredRecord) -> Result<(), Failure> {
+/// Writes one record: as JSON, or as text with tabs between its fields. `decoder` is that of its topic.
+pub(super) fn write(
+    out: &mut Output,
+    format: Format,
+    decoder: &Decoder,
+    partition: u32,
+    record: &StoredRecord,
+) -> Result<(), Failure> {
+    let event = decoder.complete_event(&record.value);
     match format {
-        Format::Json => out.json(&RecordJson { partition, record }),
+        Format::Json => out.json(&RecordJson { partition, record, event }),
         Format::Text => {
             let key = record.key.as_deref().map_or("-".into(), String::from_utf8_lossy);
-            let (time, value) = (rfc3339(record.time), String::from_utf8_lossy(&record.value));
-            out.line(&format!("{partition}\t{}\t{time}\t{key}\t{value}", record.offset))
+            let value = match event {
+                Some(Content { name, data }) => format!("{name} {data}").into(),
+                None => String::from_utf8_lossy(&record.value),
+            };
+            out.line(&format!("{partition}\t{}\t{}\t{key}\t{value}", record.offset, rfc3339(record.time)))
         }
     }
 }
@@ -30,11 +41,12 @@ pub(super) fn write(out: &mut Output, format: Format, partition: u32, record: &S
 struct RecordJson<'a> {
     partition: u32,
     record: &'a StoredRecord,
+    event: Option<Content>,
 }
 
 impl Serialize for RecordJson<'_> {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        let mut map = serializer.serialize_map(Some(6))?;
+        let mut map = serializer.serialize_map(None)?;
         map.serialize_entry("partition", &self.partition)?;
         map.serialize_entry("offset", &self.record.offset)?;
         map.serialize_entry("time", &rfc3339(self.record.time))?;
@@ -42,7 +54,13 @@ impl Serialize for RecordJson<'_> {
             None => map.serialize_entry("key", &())?,
             Some(key) => bytes(&mut map, "key", "keyBase64", key)?,
         }
-        bytes(&mut map, "value", "valueBase64", &self.record.value)?;
+        match &self.event {
+            Some(Content { name, data }) => {
+                map.serialize_entry("event", name)?;
+                map.serialize_entry("data", data)?;
+            }
+            None => bytes(&mut map, "value", "valueBase64", &self.record.value)?,
+        }
         let headers: Vec<HeaderJson<'_>> = self.record.headers.iter().map(HeaderJson).collect();
         map.serialize_entry("headers", &headers)?;
         map.end()
@@ -74,6 +92,9 @@ pub(super) fn parse(line: &[u8]) -> Result<Record, String> {
     // The line number in this error is always 1.
     let invalid = |error: serde_json::Error| error.to_string().replace(" at line 1 column ", " at column ");
     let line: RecordLine = serde_json::from_slice(line).map_err(invalid)?;
+    if line.event.is_some() {
+        return Err("this is a decoded event: print it with --raw to append it".into());
+    }
     let header = |header: HeaderLine| -> Result<Header, String> {
         let value = parse_bytes("value", header.value, header.value_base64)?;
         let value = value.ok_or_else(|| format!("header {:?} has no value", header.name))?;
@@ -96,6 +117,9 @@ struct RecordLine {
     _offset: Option<IgnoredAny>,
     #[serde(rename = "time")]
     _time: Option<IgnoredAny>,
+    event: Option<IgnoredAny>,
+    #[serde(rename = "data")]
+    _data: Option<IgnoredAny>,
     key: Option<String>,
     key_base64: Option<String>,
     value: Option<String>,
@@ -150,7 +174,7 @@ mod tests {
     }
 
     fn json(record: &StoredRecord) -> String {
-        serde_json::to_string(&RecordJson { partition: 2, record }).expect("serializable")
+        serde_json::to_string(&RecordJson { partition: 2, record, event: None }).expect("serializable")
     }
 
     #[test]

@@ -1,7 +1,7 @@
 //! `corduroy restore`: creates the first node of a new cluster from a backup, or from stopped nodes.
 use crate::{
     backup::{progress, show_time},
-    block_on,
+    cli::block_on,
     exit::Failure,
     output::{Format, Output, count},
     up::program_name,
@@ -10,6 +10,7 @@ use corduroy_log::{
     backup::{RestoreRequest, RestoreSource, RestoreSummary, restore},
     config::Limits,
     topic::ClusterId,
+    world::Env,
 };
 use corduroy_tls::ClusterKey;
 use serde_json::json;
@@ -80,7 +81,7 @@ pub(super) fn run(args: &Args, format: Option<Format>) -> Result<(), Failure> {
     let (dir, without) = (args.data.clone(), args.without.clone());
     let request = RestoreRequest { source, dir, cluster, without, limits: Limits::default() };
     block_on(async {
-        let restored = restore(&request, &corduroy_node::world::environment(), &mut progress("restored")).await?;
+        let restored = restore(&request, &Env::real(), &mut progress("restored")).await?;
         restored.warnings.iter().for_each(|warning| eprintln!("warning: {warning}"));
         let mut out = Output::new();
         match format.unwrap_or(Format::Text) {

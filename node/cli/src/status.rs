@@ -2,10 +2,10 @@
 mod wait;
 
 use crate::{
-    block_on,
+    cli::block_on,
     connect::AdminArgs,
     exit::Failure,
-    http::url_of,
+    http_client::url_of,
     members::describe_moves,
     output::{Format, Output, table},
 };
@@ -91,7 +91,7 @@ fn text(out: &mut Output, report: &ClusterReport) -> Result<(), Failure> {
     out.line("")?;
     out.line(&partitions_table(&report.cluster.partitions))?;
     if let Some(moves) = describe_moves(&report.cluster) {
-        out.line(&format!("\n{moves}: see `corduroy members`"))?;
+        out.hint(&format!("\n{moves}: see `corduroy members`"))?;
     }
     // JSON has one entry for each partition of a service and each partition that it reads. The table has one row for
     // all partitions of the service: the lowest offset and the largest lag.
@@ -161,12 +161,12 @@ mod tests {
             id,
             pid: Some(1),
             ready: checks == 0,
-            waiting_for: (0..checks).map(|check| format!("stock/{check}: no leader")).collect(),
+            waiting_for: (0..checks).map(|check| format!("seats/{check}: no leader")).collect(),
             ..NodeView::default()
         };
         let lines = reasons_not_ready(&[node(1, 0), node(2, 5), node(3, 7)]);
         assert_eq!(lines.len(), 5 + 6, "{lines:?}");
-        assert_eq!((&*lines[4], &*lines[5]), ("node 2: stock/4: no leader", "node 3: stock/0: no leader"));
+        assert_eq!((&*lines[4], &*lines[5]), ("node 2: seats/4: no leader", "node 3: seats/0: no leader"));
         assert_eq!(lines[10], "node 3: and 2 more");
     }
 

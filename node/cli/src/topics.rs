@@ -2,7 +2,7 @@
 mod retention;
 
 use crate::{
-    block_on,
+    cli::block_on,
     connect::AdminArgs,
     exit::Failure,
     members::refusal,
@@ -10,7 +10,7 @@ use crate::{
     status::partitions_table,
 };
 use corduroy_client::{Admin, Error, NewTopic, PartitionView, Retention, TopicInfo};
-use corduroy_node::status::Partition;
+use corduroy_node::{program, status::Partition};
 use serde_json::json;
 use std::io::{self, IsTerminal as _};
 
@@ -168,7 +168,7 @@ async fn alter(
     let (mut altered, mut lines) = (None, Vec::new());
     if let Some(replication) = replication {
         let topic = altered.insert(admin.set_replication(name, replication).await.map_err(refusal)?);
-        lines.push(format!("changed {}. Show the progress: corduroy members", summary(topic)));
+        lines.push(format!("changed {}. Show the progress: {} members", summary(topic), program::name()));
     }
     if let Some(retain) = retain {
         let topic = altered.insert(admin.set_retention(name, retain).await.map_err(refusal)?);
@@ -206,7 +206,7 @@ async fn list(out: &mut Output, admin: &Admin, format: Format) -> Result<(), Fai
     match format {
         Format::Json => out.json(&topics.iter().map(topic_json).collect::<Vec<_>>()),
         Format::Text if topics.is_empty() => {
-            out.line("no topics yet; try: corduroy topics create orders --partitions 4")
+            out.hint("no topics yet; try `corduroy topics create orders --partitions 4`")
         }
         Format::Text => {
             let rows = topics.iter().map(|t| vec![t.name.clone(), t.partitions.to_string(), t.replication.to_string()]);

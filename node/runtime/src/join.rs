@@ -58,7 +58,7 @@ async fn bind(address: SocketAddr, purpose: &'static str, flag: &'static str) ->
 }
 
 /// Opens the ports of a node. If it joins a running cluster, this waits for a member, and completes the configuration.
-pub(crate) async fn open_ports(config: &mut NodeConfig) -> Result<Ports, StartError> {
+pub(crate) async fn open_ports(config: &mut NodeConfig, site: &http::Site) -> Result<Ports, StartError> {
     let Some(JoinConfig { contacts }) = config.join.clone() else { return Ports::open(&config.listen).await };
     let saved = saved_address(&Env::real().disk, &config.log.dir)?;
     let (listen, mut ports) = choose_ports(config.listen, saved.as_ref()).await?;
@@ -84,7 +84,7 @@ pub(crate) async fn open_ports(config: &mut NodeConfig) -> Result<Ports, StartEr
     })?;
     ports.http = http;
     let mut server = JoinSet::new();
-    server.spawn(http::serve_newcomer(probed, config, tls, reason));
+    server.spawn(http::serve_newcomer(probed, config, site, tls, reason));
     let log = &mut config.log;
     let request = JoinRequest {
         dir: log.dir.clone(),

@@ -1,5 +1,8 @@
 //! A node: a replicated log, the services on it, and their HTTP and gRPC servers.
 //!
+//! Most programs use the crate `corduroy` instead, which adds the command line. This one is for a process that has its
+//! own, and starts a node in it:
+//!
 //! ```no_run
 //! use corduroy_node::{Node, config::{NodeConfig, Sources}};
 //!
@@ -21,15 +24,16 @@
 //! | [`access`] | principals, and what they may do |
 //! | [`http`] | the HTTP server: request context, routes and errors |
 //! | [`grpc`] | the Log and Admin services |
-//! | [`console`] | the web console: its layout, and the pages about the cluster |
+//! | [`console`] | the web console: its layout, and the pages of every node |
+//! | `operations`, [`streams`] | dead letters, timers and states for operators; records as server-sent events |
 //! | [`config`] | settings from a file, the environment and flags |
-//! | [`node`] | starts all of these, and shuts them down in order |
+//! | `node` | starts all of these, and shuts them down in order |
 //! | `join` | opens the ports of a node, and joins a running cluster |
 //! | `security` | the cluster key of a running node, and its TLS |
 //! | [`audit`] | the audit log: sign-ins, changes by administrators, refusals |
 //! | `alerts`, [`observe`] | problems of all nodes; metrics, log lines, signals |
 //!
-//! **Invariant**: this crate contains no service. Those of the demo shop are in `corduroy-shop`.
+//! **Invariant**: this crate contains no service.
 
 pub mod service;
 
@@ -43,11 +47,13 @@ pub mod access;
 pub mod console;
 pub mod grpc;
 pub mod http;
+mod operations;
 mod routing;
+pub mod streams;
 
 pub mod config;
 mod join;
-pub mod node;
+mod node;
 mod readiness;
 mod security;
 mod shared;
@@ -56,19 +62,17 @@ mod alerts;
 pub mod audit;
 pub mod observe;
 pub mod os;
+pub mod program;
 pub mod status;
-pub mod world;
 
 #[cfg(feature = "testing")]
 pub mod testing;
 
 pub use axum;
-/// Messages of the demo shop, such as [`order::Event`](corduroy_proto::order::Event), for services that read them.
-pub use corduroy_proto as proto;
 pub use leader::{
     loops::{LoopMonitor, LoopReporter, LoopStatus},
     time::LeaderClock,
 };
-pub use node::{Builder, Node, NodeServices, StartError};
+pub use node::{Builder, Node, NodeHandle, StartError};
 /// The types of a [`Service`](service::Service) implement [`Message`](prost::Message) of this version.
 pub use prost;

@@ -5,27 +5,30 @@ use crate::{
     alerts,
     audit::{self, AuditQueue},
     client::Services,
-    config::{ConfigError, NodeConfig},
-    grpc, http,
+    config::{ConfigError, NodeConfig, SettingsReader},
+    console,
+    grpc::{self, GrpcCalls, OwnServices},
+    http::{self, Call, HandlerState, Http, OwnRoutes, Problem, ProblemKind, Route, Site},
     join::{self, Ports},
     observe::{self, Gauge, logs},
+    operations::KeyLookups,
     registry::Registry,
     security::{self, Security},
     service::Service,
     shared::Shared,
-    world,
 };
+use axum::Router;
 use corduroy_log::{
-    JoinError, RealLog,
+    JoinError, Log,
     error::OpenError,
-    topic::Format,
-    world::{Env, Halt, RealWorld},
+    topic::{Format, NodeId},
+    world::{Env, Halt},
 };
 use corduroy_tls::KeyError;
 use futures::future::BoxFuture;
 use std::{
-    fmt, io, mem::ManuallyDrop, net::SocketAddr, panic::resume_unwind, sync::Arc, thread::available_parallelism,
-    time::Duration,
+    fmt, io, mem::ManuallyDrop, net::SocketAddr, ops::RangeInclusive, panic::resume_unwind, sync::Arc,
+    thread::available_parallelism, time::Duration,
 };
 use tokio::{
     runtime::{self, Runtime},
@@ -39,6 +42,7 @@ const HEALTH_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Why a node did not start, or stopped.
 #[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
 pub enum StartError {
     /// The node cannot listen on a port.
     #[error("cannot listen on {address} for {purpose} (--{flag}): {}", listen_problem(source))]
@@ -82,25 +86,16 @@ fn listen_problem(error: &io::Error) -> String {
     }
 }
 
-/// A client for the services of a cluster, for a node that is not simulated.
-pub type NodeServices = Services<RealWorld>;
-
-type MakeRoutes = Box<dyn FnOnce(NodeServices) -> axum::Router + Send>;
-type MakeTask = Box<dyn FnOnce(NodeServices) -> BoxFuture<'static, ()> + Send>;
-type AddGrpc = Box<dyn FnOnce(NodeServices, &mut RoutesBuilder) + Send>;
-
-pub(crate) type MakeGauges = Box<dyn Fn(NodeServices) -> BoxFuture<'static, Vec<Gauge>> + Send + Sync>;
+type MakeTask = Box<dyn FnOnce(NodeHandle) -> BoxFuture<'static, ()> + Send>;
 
 /// Configures and starts a [`Node`]; see [`Node::builder`]. Its methods can be called in any order.
 #[derive(Default)]
 pub struct Builder {
     config: Option<NodeConfig>,
-    services: Registry<RealWorld>,
-    routes: Vec<MakeRoutes>,
+    services: Registry,
+    site: Site,
+    grpc: OwnServices,
     tasks: Vec<MakeTask>,
-    grpc: Vec<AddGrpc>,
-    grpc_access: Vec<(&'static str, RouteAccess)>,
-    gauges: Vec<MakeGauges>,
 }
 
 impl fmt::Debug for Builder {
@@ -122,14 +117,24 @@ impl Builder {
 
     /// Adds a service. All nodes of a cluster should have the same services. The configuration says which of them this
     /// node runs.
-    pub fn service<S: Service + Default>(self) -> Self {
-        self.service_with(S::default(), S::PARTITIONS)
+    pub fn service<S: Service>(self, service: S) -> Self {
+        self.service_with(service, S::PARTITIONS)
     }
 
-    /// Adds a service that has settings. Its topic is created with this number of partitions.
-    pub fn service_with<S: Service>(mut self, service: S, partitions: u32) -> Self {
-        self.services = self.services.service_with(service, partitions);
+    /// Adds a service whose topic is created with this number of partitions.
+    pub fn service_with<S: Service>(self, service: S, partitions: u32) -> Self {
+        self.shared_service(Arc::new(service), partitions)
+    }
+
+    /// As [`Builder::service_with`], for a service that other builders get, too.
+    pub fn shared_service<S: Service>(mut self, service: Arc<S>, partitions: u32) -> Self {
+        self.services = self.services.shared_service(service, partitions);
         self
+    }
+
+    /// The services that were added.
+    pub fn services(&self) -> &Registry {
+        &self.services
     }
 
     /// Sets the maximum age of events that a service reads, in log time. An event that is older when it is executed
@@ -147,57 +152,118 @@ impl Builder {
         self
     }
 
-    /// Adds HTTP routes to those that every node has. `make` gets a client for the services of the cluster. Responses
-    /// without a `Content-Security-Policy` get a strict one, so pages with scripts or images must set their own.
-    ///
-    /// The routes of [`http::router`] and the pages of [`console::routes`](crate::console::routes) check access. Other
-    /// routes are for everybody, unless their handlers check the [`Principal`](crate::access::Principal) in the extensions
-    /// of the request.
-    pub fn routes(mut self, make: impl FnOnce(NodeServices) -> axum::Router + Send + 'static) -> Self {
-        self.routes.push(Box::new(make));
+    /// Sets the version of the program, which the console and the OpenAPI document show.
+    pub fn version(mut self, version: &'static str) -> Self {
+        self.site.version = Some(version);
         self
     }
 
-    /// Adds a background task. It gets a client for the services of the cluster, and must not end before the node
-    /// stops. Metrics that `make` registers with the crate `metrics` are among the metrics of the node.
-    pub fn background_task<F>(mut self, make: impl FnOnce(NodeServices) -> F + Send + 'static) -> Self
+    /// Serves the router of the program on the HTTP port. Call it once.
+    pub fn http(mut self, http: impl Into<Http>) -> Self {
+        self.site.own.push(http.into());
+        self
+    }
+
+    /// Adds routes to the node's own table. For parts that extend the node, and for programs that want its rules: see
+    /// [`Route`]. They may be under `/_corduroy/`.
+    pub fn routes(mut self, routes: Vec<Route>) -> Self {
+        self.grpc.methods.extend(routes.iter().filter_map(|route| Some((route.grpc?, route.access))));
+        self.site.routes.extend(routes);
+        self
+    }
+
+    /// Serves a route of the node, such as [`LIVENESS`](http::LIVENESS), under a second path. Neither has parameters.
+    pub fn alias(mut self, alias: &'static str, path: &'static str) -> Self {
+        self.site.aliases.push((alias, path));
+        self
+    }
+
+    /// Adds pages to the console.
+    pub fn pages(mut self, pages: impl IntoIterator<Item = console::Page>) -> Self {
+        self.site.pages.extend(pages);
+        self
+    }
+
+    /// Adds kinds of problems: the HTTP statuses of the program's refusals, and the pages that explain them.
+    pub fn problems(mut self, kinds: &[ProblemKind]) -> Self {
+        self.site.problems.0.extend(kinds);
+        self
+    }
+
+    /// Adds a value that the handlers of [`Route`]s and of gRPC methods get by its type, with [`Call::shared`].
+    pub fn share<T: Clone + Send + Sync + 'static>(mut self, value: T) -> Self {
+        self.site.shared.insert(value);
+        self
+    }
+
+    /// Lets `inspect` find the aggregates of a service by other names, too. `lookup` returns the key for a name or a key.
+    pub fn key_lookup<S: Service>(
+        mut self,
+        lookup: for<'a> fn(&'a Call, &'a str) -> BoxFuture<'a, Result<String, Problem>>,
+    ) -> Self {
+        self.site.shared.get_or_insert_default::<KeyLookups>().0.insert(S::NAME, lookup);
+        self
+    }
+
+    /// Adds a background task, which runs on every node. It starts before the log is open, and must not end before the
+    /// node stops. Metrics that `make` registers with the crate `metrics` are among the metrics of the node.
+    pub fn background_task<F>(mut self, make: impl FnOnce(NodeHandle) -> F + Send + 'static) -> Self
     where
         F: Future<Output = ()> + Send + 'static,
     {
-        self.tasks.push(Box::new(move |services| Box::pin(make(services))));
+        self.tasks.push(Box::new(move |node| Box::pin(make(node))));
         self
     }
 
-    /// Adds gRPC services on the port for clients. `add` gets a client for the services of the cluster. Calls of a method
-    /// are refused unless [`Builder::grpc_access`] has it.
-    pub fn grpc(mut self, add: impl FnOnce(NodeServices, &mut RoutesBuilder) + Send + 'static) -> Self {
-        self.grpc.push(Box::new(add));
+    /// Adds gRPC services on the port for clients. `descriptors` is their encoded `FileDescriptorSet`, for reflection; it may
+    /// be empty. Calls of a method are refused unless [`Builder::grpc_access`] or [`Route::grpc`] names it.
+    pub fn grpc(
+        mut self,
+        descriptors: &'static [u8],
+        add: impl FnOnce(GrpcCalls, &mut RoutesBuilder) + Send + 'static,
+    ) -> Self {
+        self.grpc.descriptors.push(descriptors);
+        self.grpc.add.push(Box::new(add));
         self
     }
 
-    /// Sets what the methods of added gRPC services need, by service and method, such as `Orders/AddLine`. If they need
+    /// Sets what the methods of added gRPC services need, by service and method, such as `Seats/Hold`. If they need
     /// [`Right::Operate`](crate::access::Right) or `Admin`, the audit log gets each call, except for methods that read:
     /// those whose names begin with `Get` or `List`.
     pub fn grpc_access(mut self, methods: Vec<(&'static str, RouteAccess)>) -> Self {
-        self.grpc_access.extend(methods);
+        self.grpc.methods.extend(methods);
         self
     }
 
     /// Adds gauges to the metrics of the node. `compute` is called at each scrape.
-    pub fn gauges<F>(mut self, compute: impl Fn(NodeServices) -> F + Send + Sync + 'static) -> Self
+    pub fn gauges<F>(mut self, compute: impl Fn(Services) -> F + Send + Sync + 'static) -> Self
     where
         F: Future<Output = Vec<Gauge>> + Send + 'static,
     {
-        self.gauges.push(Box::new(move |services| Box::pin(compute(services))));
+        self.site.gauges.push(Arc::new(move |services| Box::pin(compute(services))));
         self
     }
 
-    /// Checks a value of the setting `services`, as [`Builder::start`] does.
+    /// Reads the settings that depend on the added services: `subscription.NAME.max_age` ([`Builder::max_age`]).
+    pub fn read_settings(self, settings: &mut SettingsReader) -> Self {
+        /// From a second to ten years.
+        const AGES: RangeInclusive<Duration> = Duration::from_secs(1)..=Duration::from_secs(315_576_000);
+        let mut readers = self.services.names();
+        readers.retain(|name| !self.services.listens(name).is_empty());
+        readers.into_iter().fold(self, |builder, name| {
+            match settings.optional_time(&format!("subscription.{name}.max_age"), AGES) {
+                Some(max_age) => builder.max_age(name, max_age),
+                None => builder,
+            }
+        })
+    }
+
+    /// Checks the routes, the pages and the kinds of problems, as [`Builder::start`] does.
     ///
     /// # Errors
-    /// It is not `none`, and has a name that none of the added services has.
-    pub fn check_services(&self, names: &[String]) -> Result<(), ConfigError> {
-        self.services.check_selection(names)
+    /// [`ConfigError::Http`].
+    pub fn check(&self) -> Result<(), ConfigError> {
+        self.site.paths().map(drop).map_err(ConfigError::Http)
     }
 
     /// Starts the node and returns when its log is recovered. The node may not be ready yet, because that needs a
@@ -263,10 +329,25 @@ impl Builder {
 
     /// Applies the configuration, opens the ports, and joins a running cluster if the configuration says so.
     async fn open_ports(&mut self) -> Result<Ports, StartError> {
+        self.check()?;
         let config = self.config.as_mut().ok_or(StartError::NoConfig)?;
         self.services.install(&mut config.log)?;
         config.log_file.as_ref().map_or(Ok(()), logs::write_to)?;
-        join::open_ports(config).await
+        join::open_ports(config, &self.site).await
+    }
+}
+
+#[cfg(feature = "testing")]
+impl Builder {
+    /// The routes of the HTTP port, without a log behind them: for tests of what handlers answer from the request alone.
+    ///
+    /// # Errors
+    /// As [`Builder::check`].
+    pub fn router_without_log(self) -> Result<Router, StartError> {
+        let config = self.config.ok_or(StartError::NoConfig)?;
+        let security = Security::new(&config)?.map(Arc::new);
+        let shared = Shared::new(config, self.services, security, AuditQueue::new(false).0);
+        Ok(self.site.router(&shared).map_err(ConfigError::Http)?.0)
     }
 }
 
@@ -281,9 +362,46 @@ fn unless_removed(error: StartError) -> Result<(), StartError> {
     }
 }
 
+/// A running node, for its background tasks. Clones are cheap.
+#[derive(Clone)]
+pub struct NodeHandle {
+    shared: Shared,
+    state: Arc<HandlerState>,
+}
+
+impl fmt::Debug for NodeHandle {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("NodeHandle").field("id", &self.id()).finish_non_exhaustive()
+    }
+}
+
+impl NodeHandle {
+    /// The id of the node.
+    pub fn id(&self) -> NodeId {
+        self.shared.node()
+    }
+
+    /// A client for the services of the cluster.
+    pub fn services(&self) -> Services {
+        self.shared.services()
+    }
+
+    /// Connects a router to this node, to serve it on a listener of the program's own. Its rules and its
+    /// [`Caller`](http::Caller)s work as on the HTTP port, but it may have any path, and accepts no sessions of the console.
+    /// Clients send it their tokens, so it needs TLS unless it listens on a loopback address.
+    ///
+    /// # Errors
+    /// A rule names a route that the router does not have.
+    pub fn router(&self, http: impl Into<Http>) -> Result<Router, ConfigError> {
+        OwnRoutes::on_other_port(http.into(), &self.shared, &self.state).map_err(ConfigError::Http)
+    }
+}
+
 /// A running node. Dropping it closes its ports without a clean shutdown; see [`Node::shutdown`].
 pub struct Node {
     shared: Shared,
+    handle: NodeHandle,
+    router: Router,
     servers: JoinSet<Result<(), String>>,
     /// Threads of the log, which serve no client requests. Otherwise a heartbeat could wait behind a thousand requests,
     /// and a leader would lose its leadership. Only a clean shutdown ends them, because clones of the log can outlive
@@ -303,36 +421,46 @@ impl Node {
     }
 
     /// The log of this node, to append and read within this process.
-    pub fn log(&self) -> RealLog {
+    pub fn log(&self) -> Log {
         self.shared.opened().expect("a node is handed out after its log is open").clone()
     }
 
     /// A client for the services of the cluster, to send commands and queries from this process.
-    pub fn services(&self) -> NodeServices {
+    pub fn services(&self) -> Services {
         self.shared.services()
+    }
+
+    /// A handle, as background tasks get it.
+    pub fn handle(&self) -> NodeHandle {
+        self.handle.clone()
+    }
+
+    /// All routes of the HTTP port, to call them within this process. A [`Principal`](crate::access::Principal) in the
+    /// extensions of a request takes the place of its credentials.
+    pub fn http(&self) -> Router {
+        self.router.clone()
     }
 
     /// Starts the servers. Until the log is open, they answer that the node is recovering.
     fn serve(builder: Builder, ports: Ports) -> Result<Self, StartError> {
-        let Builder { config, services, routes, tasks, grpc: add_grpc, grpc_access, gauges } = builder;
+        let Builder { config, services, site, grpc: own_grpc, tasks } = builder;
         let mut config = config.ok_or(StartError::NoConfig)?;
         let Ports { http, grpc, admin } = ports;
         let security = Security::new(&config)?.map(Arc::new);
         let (audit, actions) = AuditQueue::new(security.is_some());
         config.log.refused = audit.refused_connections(config.listen.peer.port());
         let shared = Shared::new(config, services, security.clone(), audit);
-        let routers = routes.into_iter().map(|make| make(shared.services()));
-        let routes = routers.fold(axum::Router::new(), axum::Router::merge);
-        let mut grpc_routes = RoutesBuilder::default();
-        add_grpc.into_iter().for_each(|add| add(shared.services(), &mut grpc_routes));
+        let (router, state) = site.router(&shared).map_err(ConfigError::Http)?;
+        let calls = GrpcCalls { services: shared.services(), state: state.clone() };
+        let handle = NodeHandle { shared: shared.clone(), state };
         let mut servers = JoinSet::new();
         let (health, health_service) = tonic_health::server::health_reporter();
-        servers.spawn(http::serve(http, shared.clone(), routes, gauges));
-        servers.spawn(grpc::serve_clients(grpc, shared.clone(), grpc_routes.routes(), grpc_access, health_service));
+        servers.spawn(http::serve(http, shared.clone(), router.clone()));
+        servers.spawn(grpc::serve_clients(grpc, shared.clone(), calls, own_grpc, health_service));
         servers.spawn(grpc::serve_operators(admin, shared.clone()));
         servers.spawn(watch_health(shared.clone(), health));
         for make in tasks {
-            let task = shared.metrics().with_recorder(|| make(shared.services()));
+            let task = shared.metrics().with_recorder(|| make(handle.clone()));
             let shared = shared.clone();
             servers.spawn(async move {
                 tokio::select! {
@@ -348,7 +476,7 @@ impl Node {
         }
         let threads =
             runtime::Builder::new_multi_thread().worker_threads(log_threads()).thread_name("log").enable_all().build();
-        Ok(Node { shared, servers, threads: ManuallyDrop::new(threads.map_err(StartError::Threads)?) })
+        Ok(Node { shared, handle, router, servers, threads: ManuallyDrop::new(threads.map_err(StartError::Threads)?) })
     }
 
     /// Opens the log and starts the services.
@@ -356,7 +484,7 @@ impl Node {
         let config = self.shared.config();
         tracing::info!(node = config.log.node, cluster = %config.log.cluster, dir = %config.log.dir.display(), "opening the log");
         let environment = self.shared.tls().cloned().map_or_else(Env::real, Env::with_tls);
-        let opened = self.threads.spawn(world::Log::open(config.log.clone(), environment)).await;
+        let opened = self.threads.spawn(Log::open(config.log.clone(), environment)).await;
         let log = opened.unwrap_or_else(|error| resume_unwind(error.into_panic()))?;
         let listen = config.listen;
         tracing::info!(

@@ -7,12 +7,12 @@ use crate::{
         loops::{LoopMonitor, LoopStatus},
     },
     server::{AnyHost, DeadLetters, ServiceHost, answer_call},
-    service::Service,
+    service::{Decoder, Service},
 };
 use corduroy_log::{
     Calls, Config, Log, LogError, MachineFactory, NewTopic,
     topic::{Format, check_name},
-    world::World,
+    world::{RealWorld, World},
 };
 use std::{
     collections::BTreeMap,
@@ -27,12 +27,12 @@ const TOPIC_RETRY: Duration = Duration::from_millis(100);
 /// The services of a node. Clones share them. Each start of a node needs a new registry.
 ///
 /// **Invariant**: settings are read when the services start, so the order of the calls that build it does not matter.
-pub struct Registry<W: World> {
+pub struct Registry<W: World = RealWorld> {
     hosts: BTreeMap<&'static str, Arc<dyn AnyHost<W>>>,
     /// A name under which more than one service was added.
     duplicate: Option<&'static str>,
     config: ServiceConfig,
-    max_ages: BTreeMap<&'static str, Duration>,
+    pub(crate) max_ages: BTreeMap<&'static str, Duration>,
     format: Format,
     pub(super) loops: LoopMonitor<W>,
     /// Names of the services that this node runs.
@@ -106,7 +106,11 @@ impl<W: World> Registry<W> {
     }
 
     /// Adds a service. Its topic is created with this number of partitions. An existing topic keeps its own.
-    pub fn service_with<S: Service>(mut self, service: S, partitions: u32) -> Self {
+    pub fn service_with<S: Service>(self, service: S, partitions: u32) -> Self {
+        self.shared_service(Arc::new(service), partitions)
+    }
+
+    pub(crate) fn shared_service<S: Service>(mut self, service: Arc<S>, partitions: u32) -> Self {
         let host = ServiceHost::new(service, partitions, self.loops.clone(), self.log.clone());
         if self.hosts.insert(S::NAME, Arc::new(host)).is_some() {
             self.duplicate = Some(S::NAME);
@@ -115,7 +119,7 @@ impl<W: World> Registry<W> {
     }
 
     /// Checks a value of the setting `services`: it is `none`, or names services of this registry.
-    pub(crate) fn check_selection(&self, names: &[String]) -> Result<(), ConfigError> {
+    pub fn check_selection(&self, names: &[String]) -> Result<(), ConfigError> {
         let is_known = |name: &&String| self.hosts.contains_key(name.as_str());
         match names.iter().find(|name| !is_known(name)) {
             Some(name) if name != NO_SERVICES => Err(ConfigError::unknown_service(name, &self.names())),
@@ -173,6 +177,11 @@ impl<W: World> Registry<W> {
     /// The topics that a service reads.
     pub(crate) fn listens(&self, service: &str) -> &'static [&'static str] {
         self.hosts.get(service).map_or(&[], |host| host.listens())
+    }
+
+    /// The decoder for the messages of a service. It decodes nothing if there is no such service.
+    pub fn decoder(&self, service: &str) -> Decoder {
+        self.hosts.get(service).map(|host| host.decoder()).unwrap_or_default()
     }
 
     /// Names of the services that this node runs.

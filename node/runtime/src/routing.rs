@@ -1,10 +1,7 @@
 //! Finds the partition for a request, and refuses topics that clients cannot write.
-use crate::{
-    alerts,
-    shared::Shared,
-    world::{Log, Partition},
-};
+use crate::{alerts, shared::Shared};
 use corduroy_log::{
+    Log, Partition,
     error::LogError,
     topic::{NodeId, check_name},
 };

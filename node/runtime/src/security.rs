@@ -6,6 +6,7 @@ use crate::{
     alerts::AlertKind,
     config::{ClusterKeyFile, NodeConfig},
     observe::signals::reload_signal,
+    program,
     shared::Shared,
 };
 use corduroy_tls::{ClusterKey, KeyError, NodeTls};
@@ -89,7 +90,8 @@ impl Security {
             Ok(left) => format!("expires in {} days", days(left)),
             Err(_) => "has expired".to_owned(),
         };
-        Err(format!("the cluster key {expires}: replace it with `corduroy cluster rotate {}`", self.path.display()))
+        let rotate = format!("{} cluster rotate {}", program::name(), self.path.display());
+        Err(format!("the cluster key {expires}: replace it with `{rotate}`"))
     }
 }
 
@@ -151,8 +153,8 @@ pub(crate) mod tests {
         let log = Config::new("data", ClusterId(CLUSTER), 1, nodes);
         let address = SocketAddr::from(([127, 0, 0, 1], 1));
         let listen = Listen { http: address, grpc: address, peer: address, admin: address };
-        let cluster_key = Some(ClusterKeyFile { path: "shop.key".into(), key: key.clone() });
-        NodeConfig { cluster_key, host_names: vec!["shop.example.com".into()], ..NodeConfig::for_tests(log, listen) }
+        let cluster_key = Some(ClusterKeyFile { path: "cluster.key".into(), key: key.clone() });
+        NodeConfig { cluster_key, host_names: vec!["app.example.com".into()], ..NodeConfig::for_tests(log, listen) }
     }
 
     pub(crate) fn security(key: &ClusterKey) -> Security {
@@ -162,7 +164,7 @@ pub(crate) mod tests {
     #[test]
     fn certificate_has_the_names_of_its_node_alone() {
         let names = names(&config(&ClusterKey::generate(CLUSTER)));
-        assert_eq!(names, ["127.0.0.1", "::1", "fd00::1", "localhost", "shop.example.com"]);
+        assert_eq!(names, ["127.0.0.1", "::1", "fd00::1", "localhost", "app.example.com"]);
     }
 
     #[test]
@@ -190,7 +192,7 @@ pub(crate) mod tests {
         let now = SystemTime::now();
         assert!(security.status(now).is_ok());
         let soon = security.status(now + 10 * DAY).expect_err("less than 14 days are left");
-        assert!(soon.contains("expires in ") && soon.contains("`corduroy cluster rotate shop.key`"), "{soon}");
+        assert!(soon.contains("expires in ") && soon.contains("`corduroy cluster rotate cluster.key`"), "{soon}");
         let late = security.status(now + 30 * DAY).expect_err("it has expired");
         assert!(late.contains("has expired"), "{late}");
     }

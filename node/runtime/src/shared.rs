@@ -2,14 +2,14 @@
 use crate::{
     alerts::{ErrorGroups, PendingAlerts},
     audit::AuditQueue,
+    client::Services,
     config::NodeConfig,
-    node::NodeServices,
     observe::Metrics,
     registry::Registry,
     security::Security,
-    world::Log,
 };
 use corduroy_log::{
+    Log,
     error::LogError,
     topic::NodeId,
     world::{RealWorld, real::ClientListener},
@@ -57,22 +57,18 @@ impl Shared {
         security: Option<Arc<Security>>,
         audit: Arc<AuditQueue>,
     ) -> Self {
-        let metrics = Metrics::new(config.log.node);
-        let (log, leaving, stop) = (OnceLock::new(), AtomicBool::new(false), watch::Sender::new(false));
-        let (pending_alerts, errors, knows_access) =
-            (PendingAlerts::default(), Mutex::default(), AtomicBool::new(false));
         Shared(Arc::new(Inner {
+            metrics: Metrics::new(config.log.node),
             config,
-            metrics,
             services,
             security,
             audit,
-            pending_alerts,
-            errors,
-            log,
-            knows_access,
-            leaving,
-            stop,
+            pending_alerts: PendingAlerts::default(),
+            errors: Mutex::default(),
+            log: OnceLock::new(),
+            knows_access: AtomicBool::new(false),
+            leaving: AtomicBool::new(false),
+            stop: watch::Sender::new(false),
         }))
     }
 
@@ -96,6 +92,11 @@ impl Shared {
     /// The TLS of this node. `None`: its connections are not encrypted.
     pub(crate) fn tls(&self) -> Option<&NodeTls> {
         self.security().map(|security| security.tls())
+    }
+
+    /// See [`NodeConfig::is_https`].
+    pub(crate) fn is_https(&self) -> bool {
+        self.config().is_https()
     }
 
     /// The cluster key as it is now. `None`: there is none.
@@ -135,8 +136,8 @@ impl Shared {
     }
 
     /// A client for the services of the cluster.
-    pub(crate) fn services(&self) -> NodeServices {
-        NodeServices::new(&self.0.services)
+    pub(crate) fn services(&self) -> Services {
+        Services::new(&self.0.services)
     }
 
     /// The log, once it is open.

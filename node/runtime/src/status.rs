@@ -1,4 +1,4 @@
-//! The status of the whole cluster: `corduroy status --format json` prints it, and `GET /cluster` returns it. The help
+//! The status of the whole cluster: `corduroy status --format json` prints it, and `GET /_corduroy/cluster` returns it. The help
 //! of the command documents the fields.
 use corduroy_client::{Admin, ClusterStatus, Error, MoveView, NodeView, PartitionView};
 use corduroy_proto::v1::{ClockStatus, Subscription, ViewStatus};
@@ -264,7 +264,7 @@ mod tests {
     #[test]
     fn partition_without_reachable_replicas_has_no_leader() {
         let topic = TopicInfo {
-            name: "voucher".into(),
+            name: "ticket".into(),
             partitions: 2,
             replication: 1,
             key_index: false,
@@ -272,7 +272,7 @@ mod tests {
             retention: Default::default(),
         };
         let known = PartitionView {
-            topic: "voucher".into(),
+            topic: "ticket".into(),
             partition: 1,
             leader: Some(3),
             term: 7,
@@ -331,7 +331,7 @@ mod tests {
             ..ViewStatus::default()
         };
         let read = Subscription {
-            service: "payment".into(),
+            service: "receipt".into(),
             partition: 1,
             topic: "order".into(),
             source: 2,
@@ -355,7 +355,7 @@ mod tests {
                 r#""views":[{"view":"topics","state":"rebuilding","behind":7,"rebuilds":1}]}],"#,
                 r#""partitions":[{"topic":"_cluster","partition":0,"leader":2,"term":3,"replicas":[1,2],"#,
                 r#""startOffset":0,"endOffset":5}],"#,
-                r#""subscriptions":[{"service":"payment","partition":1,"topic":"order","source":2,"#,
+                r#""subscriptions":[{"service":"receipt","partition":1,"topic":"order","source":2,"#,
                 r#""offset":5,"lag":2}],"#,
                 r#""pendingMoves":3,"moves":[{"topic":"order","partition":2,"from":[1,2],"to":[4,2],"copied":70,"#,
                 r#""entries":100,"sinceMillis":1500,"waitsFor":"the disk of node 4 is full"}]}"#

@@ -1,19 +1,14 @@
-//! A node of the shop with its own voucher strategies. Start three of them for a cluster:
+//! The shop with its own voucher strategies:
 //!
 //! ```text
-//! cargo run --example strategies -- CONFIG ID DATA      e.g. cluster.toml 1 data/node-1
+//! cargo run --example strategies -- up
 //! ```
-use corduroy_node::{
-    Node,
-    config::{Flags, Sources},
-    observe::{LogFormat, logs},
-};
-use corduroy_proto::voucher::{Facts, Kind};
 use corduroy_shop::{
+    Shop,
     voucher::rules::{Strategy, Verdict},
-    with_services,
 };
-use std::error::Error;
+use corduroy_shop_proto::voucher::{Facts, Kind};
+use std::process::ExitCode;
 
 /// Each strategy decides on every delivered order, independently of the others.
 const STRATEGIES: [Strategy; 2] = [
@@ -31,16 +26,7 @@ fn one_euro_for_known_customer(order: &Facts) -> Verdict {
     if order.customer.is_empty() { Verdict::Later } else { Verdict::Voucher(Kind::Absolute, 100) }
 }
 
-#[tokio::main]
-async fn main() -> Result<(), Box<dyn Error>> {
-    let [file, id, data] =
-        std::env::args().skip(1).collect::<Vec<_>>().try_into().map_err(|_| "usage: strategies CONFIG ID DATA")?;
-    let flags =
-        Flags { node_id: Some(id.parse()?), data: Some(data.into()), insecure_dev: Some(true), ..Flags::default() };
-    let (config, mut shop) =
-        corduroy_shop::config::load(&Sources { file: Some(file.into()), flags, ..Sources::default() })?;
-    logs::init(LogFormat::Auto, logs::DEFAULT_FILTER, config.log_file.as_ref())?;
-    shop.settings.voucher_strategies = STRATEGIES.into();
-    let builder = with_services(Node::builder(), &shop);
-    Ok(builder.config(config).run().await?)
+fn main() -> ExitCode {
+    let shop = Shop { configure: Some(|config| config.settings.voucher_strategies = STRATEGIES.into()) };
+    corduroy::App::new("strategies").plugin(shop).main()
 }

@@ -8,7 +8,7 @@ use corduroy_node::{
     http::{Answer, Call, HttpCall, Problem, idempotency, partition_name},
     service::Service,
 };
-use corduroy_proto::{order, payment, stock};
+use corduroy_shop_proto::{order, payment, stock};
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use order::Status;
 use serde::{Deserialize, Serialize};

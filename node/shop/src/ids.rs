@@ -1,41 +1,14 @@
 //! Checks and parses ids, numbers and names. `path` names the checked field in the error.
 use corduroy_node::http::{HttpCall, Problem};
 
-/// Maximum length of an id, in characters.
-const MAX: usize = 64;
+pub(crate) use corduroy_node::http::names::{id, is_id, one_of};
+
 /// Maximum number of users, items or orders that a batch init creates.
 const MAX_SEED: i64 = 1_000_000_000;
-
-/// Whether a text is a valid id: 1 to 64 characters of `A-Z a-z 0-9 . _ ~ -`.
-pub(crate) fn is_id(text: &str) -> bool {
-    let allowed = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'.' | b'_' | b'~' | b'-');
-    (1..=MAX).contains(&text.len()) && text.bytes().all(allowed)
-}
-
-/// Checks an id.
-pub(crate) fn id<'a>(path: &str, text: &'a str) -> Result<&'a str, Problem> {
-    if is_id(text) {
-        return Ok(text);
-    }
-    Err(Problem::malformed(path, "an id has 1 to 64 characters of A-Z a-z 0-9 . _ ~ -"))
-}
 
 /// Checks an optional id. An empty text means that there is none.
 pub(crate) fn id_or_none<'a>(path: &str, text: &'a str) -> Result<&'a str, Problem> {
     if text.is_empty() { Ok(text) } else { id(path, text) }
-}
-
-/// Reads an id from the path of a request.
-pub(crate) fn param<'a>(request: &'a HttpCall, name: &str) -> Result<&'a str, Problem> {
-    id(name, request.param(name))
-}
-
-/// Checks an optional filter by name. Case is ignored. A misspelled name would find nothing.
-pub(crate) fn one_of(path: &str, name: Option<&str>, allowed: &[&str]) -> Result<(), Problem> {
-    if name.is_none_or(|name| allowed.iter().any(|allowed| allowed.eq_ignore_ascii_case(name))) {
-        return Ok(());
-    }
-    Err(Problem::malformed(path, format!("expected one of: {}", allowed.join(", "))))
 }
 
 /// Reads a whole number from the path of a request.
@@ -85,19 +58,6 @@ fn integer(path: &str, text: &str) -> Result<i64, Problem> {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn id_with_other_characters_or_length_is_refused() {
-        let longest = "x".repeat(64);
-        for good in ["0", "PRODUCT_001", "a.b~c-d_E", &longest] {
-            assert!(is_id(good), "{good}");
-        }
-        let longer = "x".repeat(65);
-        for bad in ["", " ", "a b", "ref/1", "\u{e4}", "a%20", "a:b", &longer] {
-            assert!(!is_id(bad), "{bad}");
-        }
-        assert_eq!(id("user", "a b").expect_err("a space").name(), "malformed");
-    }
 
     #[test]
     fn decimal_has_no_sign_and_no_leading_zeros() {

@@ -1,11 +1,11 @@
 //! Lists of recently changed aggregates, newest first. Other lists are sorted by key.
 //!
 //! The last events of each partition tell which aggregates changed. Then their current state is read.
-use crate::streams;
 use corduroy_log::Consistency;
 use corduroy_node::{
     http::{Call, HttpCall, Problem},
     service::Service,
+    streams,
 };
 use futures::{StreamExt as _, TryStreamExt as _, future, stream};
 use prost::Message as _;

@@ -1,5 +1,5 @@
 //! The services of the demo shop, one folder per service. Together they cover the features of the reference systems
-//! (`docs/coverage.md`).
+//! (`docs/shop/coverage.md`).
 //!
 //! ```text
 //!   order ──CheckoutStarted──▶ payment ──held──▶ order ──StockRequested──▶ stock ──held──▶ order ──▶ OrderConfirmed
@@ -8,16 +8,17 @@
 //!
 //! The checkout saga is the order itself: there is no coordinator. Each arrow is an event that a partition reads by its
 //! cursor. Beside the saga, `activity` counts what happens to orders, `account` keeps the history of each customer,
-//! `voucher` rewards large orders, `campaign` keeps marketing campaigns, and `webhook` calls URLs for events.
+//! `voucher` rewards large orders, and `campaign` keeps marketing campaigns.
 //!
 //! In the folder of a service:
 //!
 //! - `rules`: what it decides. Pure: no tasks, clocks, disks, networks or HTTP (`tests/tests/tidy.rs` checks it).
 //! - `http`, `grpc`: how a request is read and answered. Both call the same functions.
-//! - `page`: its page in the console.
+//! - `page`: its page in the console. `command`: its subcommand.
 //!
-//! `routes` lists every HTTP route. `streams` sends events and notifications to clients. `operations` is for operators
-//! of any service: dead letters, timers, sagas. What each service promises is in `docs/services.md`.
+//! `routes` lists every HTTP route. `notifications` sends messages about orders to browsers, and `sagas` shows checkouts.
+//! [`client`] calls the shop from other programs. `demo` runs it under load. What each service promises is in
+//! `docs/shop/services.md`.
 
 pub mod account;
 pub mod activity;
@@ -27,10 +28,9 @@ pub mod order;
 pub mod payment;
 pub mod stock;
 pub mod voucher;
-pub mod webhook;
 
-mod operations;
-mod streams;
+mod notifications;
+mod sagas;
 
 mod automation;
 mod latest;
@@ -38,13 +38,17 @@ mod seeds;
 
 mod grpc;
 mod pages;
+mod problems;
 mod routes;
 
 mod dates;
 mod ids;
 mod money;
 
+pub mod client;
 pub mod config;
+mod demo;
+pub mod measure;
 pub mod settings;
 
 #[cfg(feature = "testing")]
@@ -57,25 +61,58 @@ pub use config::ShopConfig;
 use account::rules::Account;
 use activity::rules::Activity;
 use campaign::rules::Campaign;
-use corduroy_node::{Builder, console, http::HandlerState, service::Service as _};
+use corduroy::{
+    App, Builder, Plugin,
+    cli::Requests,
+    http::{LIVENESS, READINESS},
+};
+use corduroy_webhooks::Webhooks;
 use delivery::rules::Delivery;
 use order::rules::Order;
 use payment::rules::Payment;
-use std::sync::Arc;
 use stock::rules::Stock;
 use voucher::rules::Voucher;
-use webhook::rules::Webhook;
+
+/// The program `shop`.
+pub fn app() -> App {
+    App::new("shop").about("A demo shop whose services run on a replicated event log.").plugin(Shop::default())
+}
+
+/// Adds the shop to a program: its services, routes, pages and commands, and webhooks.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Shop {
+    /// Changes the configuration after it is read, for example to add voucher strategies.
+    pub configure: Option<fn(&mut ShopConfig)>,
+}
+
+impl Plugin for Shop {
+    fn add_to(self, app: App) -> App {
+        const SHOP: &str = "Shop";
+        app.node(move |node, settings| {
+            let mut config = ShopConfig::read(settings);
+            self.configure.into_iter().for_each(|configure| configure(&mut config));
+            with_services(node, &config)
+        })
+        .command(SHOP, "demo", demo::run)
+        .command(SHOP, "order", Requests::<order::command::Command>::run)
+        .command(SHOP, "payment", Requests::<payment::command::Command>::run)
+        .command(SHOP, "stock", Requests::<stock::command::Command>::run)
+        .command(SHOP, "voucher", Requests::<voucher::command::Command>::run)
+        .command(SHOP, "account", Requests::<account::command::Command>::run)
+        .command(SHOP, "campaign", Requests::<campaign::command::Command>::run)
+        .command(SHOP, "saga", Requests::<sagas::command::Command>::run)
+        .plugin(webhooks())
+    }
+}
+
+fn webhooks() -> Webhooks {
+    Webhooks::default().format(order::webhook::ORDER_UPDATE)
+}
 
 /// Adds all services of the shop to a node, with their HTTP routes, gRPC methods and console pages.
-pub fn with_services(builder: Builder, config: &ShopConfig) -> Builder {
-    let (settings, shop, webhook) = (&config.settings, config.clone(), config.webhook.clone());
-    let grpc_webhook = webhook.clone();
-    // HTTP and gRPC share the offsets that this node has answered from, and the subscribers to refused orders.
-    let served = Arc::new(HandlerState::default().with(streams::RefusedOrders::default()));
-    let grpc_served = served.clone();
-    let builder = config.max_ages.iter().fold(builder, |builder, (service, age)| builder.max_age(service, *age));
-    builder
-        .service_with(Order::new(settings.clone()), config.partitions)
+pub fn with_services(node: Builder, config: &ShopConfig) -> Builder {
+    let settings = &config.settings;
+    node.service_with(Order::new(settings.clone()), config.partitions)
         .service_with(Payment, config.payment_partitions)
         .service_with(Stock, config.stock_partitions)
         .service_with(Delivery::new(settings.clone()), config.delivery_partitions)
@@ -83,13 +120,14 @@ pub fn with_services(builder: Builder, config: &ShopConfig) -> Builder {
         .service_with(Activity::new(settings.clone()), config.activity_partitions)
         .service_with(Account, config.account_partitions)
         .service_with(Campaign, config.campaign_partitions)
-        .service_with(Webhook::new(settings.clone()), Webhook::PARTITIONS)
-        .routes(move |services| {
-            let api = routes::routes(services.clone(), &served, &shop);
-            console::routes(services, api.clone(), &pages::SECTIONS, pages::pages()).merge(api)
+        .routes(routes::table(config))
+        .alias("/liveness", LIVENESS)
+        .alias("/readiness", READINESS)
+        .pages(pages::pages())
+        .problems(problems::KINDS)
+        .grpc(corduroy_shop_proto::FILE_DESCRIPTOR_SET, grpc::add)
+        .share(notifications::RefusedOrders::default())
+        .key_lookup::<Order>(|call, name| {
+            Box::pin(async move { order::lookup::order_id_of(call, ids::id("key", name)?).await })
         })
-        .grpc(move |services, to| grpc::add(services, grpc_served, grpc_webhook, to))
-        .grpc_access(routes::grpc_access(config))
-        .gauges(webhook::sender::gauges)
-        .background_task(move |services| webhook::sender::run(services, webhook))
 }

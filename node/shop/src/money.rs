@@ -102,14 +102,14 @@ mod tests {
     fn json_amount_is_parsed_without_rounding() {
         let of = |text: &str| {
             let raw: Box<RawValue> = serde_json::from_str(text).expect("valid JSON");
-            of_json("net", &raw).map_err(|problem| problem.name())
+            of_json("net", &raw).map_err(|problem| problem.name().to_owned())
         };
         assert_eq!(of("84.03"), Ok(8403));
         assert_eq!(of("\"84.03\""), Ok(8403));
         assert_eq!(of("\"8\\u0034\""), Ok(8400));
-        assert_eq!(of("0.1000000000000000055"), Err("malformed"), "although a float would take it for 0.1");
+        assert_eq!(of("0.1000000000000000055"), Err("malformed".into()), "although a float would take it for 0.1");
         for other in ["true", "[]", "{}", "\"x\""] {
-            assert_eq!(of(other), Err("malformed"), "{other}");
+            assert_eq!(of(other), Err("malformed".into()), "{other}");
         }
     }
 

@@ -8,7 +8,7 @@ use corduroy_node::{
     http::{Answer, Call, HttpCall, Problem, idempotency, partition_name},
     service::Service,
 };
-use corduroy_proto::{order, payment, stock};
+use corduroy_shop_proto::{order, payment, stock};
 use futures::future;
 use serde_json::json;
 use std::sync::Arc;
@@ -99,14 +99,14 @@ mod tests {
                 Some(error) => Err((u32::try_from(at).expect("a few"), error.clone())),
             };
             let outcomes: Vec<_> = outcomes.iter().enumerate().map(outcome).collect();
-            combine::<Payment>(&outcomes).map_err(|problem| problem.name())
+            combine::<Payment>(&outcomes).map_err(|problem| problem.name().to_owned())
         };
         let (none, busy) = (CommandError::NoQuorum("x".into()), CommandError::Busy("x".into()));
         let unknown = CommandError::Unknown("x".into());
         assert_eq!(of(&[None, None]), Ok(()));
-        assert_eq!(of(&[Some(none.clone()), Some(busy)]), Err("no-quorum"));
-        assert_eq!(of(&[Some(none.clone()), None]), Err("outcome-unknown"));
-        assert_eq!(of(&[Some(none), Some(unknown.clone())]), Err("outcome-unknown"));
-        assert_eq!(of(&[Some(unknown), Some(CommandError::Mismatch)]), Err("idempotency-mismatch"));
+        assert_eq!(of(&[Some(none.clone()), Some(busy)]), Err("no-quorum".into()));
+        assert_eq!(of(&[Some(none.clone()), None]), Err("outcome-unknown".into()));
+        assert_eq!(of(&[Some(none), Some(unknown.clone())]), Err("outcome-unknown".into()));
+        assert_eq!(of(&[Some(unknown), Some(CommandError::Mismatch)]), Err("idempotency-mismatch".into()));
     }
 }

@@ -29,8 +29,6 @@ pub struct Settings {
     pub voucher_retry: Vec<Duration>,
     /// How long a voucher can be redeemed. `None`: forever.
     pub voucher_valid_for: Option<Duration>,
-    /// Pauses before a failed webhook call is repeated. After the last one the event becomes a dead letter.
-    pub webhook_retry: Vec<Duration>,
     /// Codes of the activity types that are counted.
     pub activity_types: Vec<String>,
     /// Value added tax: pairs of a start (microseconds since 1970) and the rate from then on in basis points, oldest
@@ -55,7 +53,6 @@ impl Default for Settings {
             voucher_strategies: STRATEGIES.into(),
             voucher_retry: vec![Duration::from_secs(5), Duration::from_secs(25)],
             voucher_valid_for: None,
-            webhook_retry: [5, 25, 125, 625, 3125].map(|minutes| Duration::from_secs(60 * minutes)).into(),
             activity_types: crate::activity::rules::TYPES.map(|known| known.code.to_owned()).into(),
             tax: vec![(0, 1900), LOWERED, RAISED],
         }

@@ -2,28 +2,22 @@
 #[cfg(feature = "testing")]
 mod live;
 
-use crate::{
-    config::ShopConfig,
-    operations::describe,
-    routes::{grpc_access, routes, table},
-};
+use crate::{config::ShopConfig, routes::table, with_services};
 use axum::{
     Extension, Router,
     body::{Body, to_bytes},
     http::{HeaderMap, Method, Request, StatusCode},
 };
+use corduroy_log::config::{Config, NodeAddress};
 use corduroy_node::{
+    Node,
     access::{NotSignedIn, Principal, Right, RouteAccess},
-    http::{NODE_ROUTES, Route, application, openapi, problem},
-    node::NodeServices,
-    registry::Registry,
+    config::{Listen, NodeConfig},
+    http::{Route, html},
 };
 use prost_reflect::{DescriptorPool, MethodDescriptor};
 use serde_json::Value;
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    sync::Arc,
-};
+use std::collections::{BTreeMap, BTreeSet};
 use tower::ServiceExt;
 
 struct Reply {
@@ -42,7 +36,7 @@ impl Reply {
 
     fn name(&self) -> String {
         let problem = self.problem();
-        let name = problem["type"].as_str().and_then(|kind| kind.strip_prefix("/problems/"));
+        let name = problem["type"].as_str().and_then(|kind| kind.strip_prefix("/_corduroy/problems/"));
         name.expect("a kind of problem").to_owned()
     }
 }
@@ -58,8 +52,14 @@ fn node() -> Router {
 
 /// A node for requests of one sender: a [`Principal`], or [`NotSignedIn`].
 fn node_for(config: &ShopConfig, sender: impl Clone + Send + Sync + 'static) -> Router {
-    let shop = routes(NodeServices::new(&Registry::default()), &Arc::default(), config);
-    application(3, ["node".to_owned()].into(), shop.fallback(problem::not_found).layer(Extension(sender)))
+    let address = ([127, 0, 0, 1], 1).into();
+    let listen = Listen { http: address, grpc: address, peer: address, admin: address };
+    let log = Config::new("data", Default::default(), 3, vec![NodeAddress::new(3, "127.0.0.1:1")]);
+    let node = NodeConfig { host_names: vec!["node".into()], ..NodeConfig::for_tests(log, listen) };
+    with_services(Node::builder().config(node), config)
+        .router_without_log()
+        .expect("no collision")
+        .layer(Extension(sender))
 }
 
 /// The path of a route, with `1` for each parameter.
@@ -92,44 +92,23 @@ const HTTP_ONLY: [(&str, &str); 5] = [
     ("/automation-testing/", "for tests of HTTP clients"),
 ];
 
-/// The names of all gRPC methods: those of the shop, and those of every node.
-fn grpc_methods() -> (BTreeSet<String>, BTreeSet<String>) {
-    let pool = DescriptorPool::decode(corduroy_proto::FILE_DESCRIPTOR_SET).expect("generated descriptors");
-    let methods = pool.services().flat_map(|service| service.methods().collect::<Vec<_>>());
-    let (shop, others): (Vec<_>, Vec<_>) =
-        methods.partition(|method| method.parent_service().package_name() == "corduroy.shop.v1");
-    let name = |method: &MethodDescriptor| format!("{}/{}", method.parent_service().name(), method.name());
-    (shop.iter().map(name).collect(), others.iter().map(name).collect())
+fn grpc_methods() -> Vec<MethodDescriptor> {
+    let pool = DescriptorPool::decode(corduroy_shop_proto::FILE_DESCRIPTOR_SET).expect("generated descriptors");
+    pool.services().flat_map(|service| service.methods().collect::<Vec<_>>()).collect()
 }
 
+/// A method gets its rights from the routes that name it.
 #[test]
 fn http_routes_and_grpc_methods_correspond() {
-    let (mut unused, others) = grpc_methods();
-    let known = unused.clone();
+    let mut access = BTreeMap::new();
     for route in table(&with_automation()) {
-        let about_http = ["/openapi.json", "/docs", "/problems/{name}"].contains(&route.path);
         let http_only = HTTP_ONLY.iter().any(|(part, _)| route.path.contains(part));
-        match route.grpc {
-            None => assert!(about_http || http_only, "{route:?} has no gRPC method, and is not in HTTP_ONLY"),
-            Some(method) => {
-                assert!(!http_only && (known.contains(method) || others.contains(method)), "{route:?} names {method}");
-                unused.remove(method);
-            }
-        }
+        assert_eq!(route.grpc.is_none(), http_only, "{route:?} must have a gRPC method or be in HTTP_ONLY");
+        let other = route.grpc.and_then(|method| access.insert(method.to_owned(), route.access));
+        assert!(other.is_none_or(|other| other == route.access), "{route:?} needs other rights");
     }
-    assert!(unused.is_empty(), "gRPC methods without a route: {unused:?}");
-}
-
-#[test]
-fn grpc_methods_need_what_their_routes_need() {
-    let access: BTreeMap<_, _> = grpc_access(&ShopConfig::default()).into_iter().collect();
-    for method in grpc_methods().0 {
-        assert!(access.contains_key(method.as_str()), "{method} is refused to everybody");
-    }
-    for route in table(&ShopConfig::default()) {
-        let of_method = route.grpc.and_then(|method| access.get(method));
-        assert!(of_method.is_none_or(|of_method| *of_method == route.access), "{route:?} needs other rights");
-    }
+    let name = |method: &MethodDescriptor| format!("{}/{}", method.parent_service().name(), method.name());
+    assert_eq!(access.into_keys().collect::<BTreeSet<_>>(), grpc_methods().iter().map(name).collect());
 }
 
 #[test]
@@ -140,14 +119,17 @@ fn changes_need_more_than_reads_and_rights_name_services() {
         assert!(route.method.is_safe() || allows_changes, "{route:?}");
         for right in rights {
             if let Right::Read(service) | Right::Write(service) = right {
-                assert!(!describe::event_names(service).is_empty(), "{route:?}: there is no service {service}");
+                assert!(
+                    !corduroy_shop_proto::event_names(service).is_empty(),
+                    "{route:?}: there is no service {service}"
+                );
             }
         }
     }
 }
 
 #[tokio::test]
-async fn only_documents_and_signed_messages_need_no_credentials() {
+async fn only_signed_messages_need_no_credentials() {
     let node = node_for(&with_automation(), NotSignedIn::NoCredentials);
     let mut public = Vec::new();
     for route in table(&with_automation()) {
@@ -156,25 +138,22 @@ async fn only_documents_and_signed_messages_need_no_credentials() {
             public.push(route.path);
         }
     }
-    assert_eq!(public, ["/inbox/order-events", "/openapi.json", "/docs", "/problems/{name}"]);
+    assert_eq!(public, ["/inbox/order-events"]);
 }
 
 #[test]
 fn rust_client_calls_every_grpc_method() {
-    let client = concat!(env!("CARGO_MANIFEST_DIR"), "/../../clients/rust/src/shop");
+    let client = concat!(env!("CARGO_MANIFEST_DIR"), "/src/client");
     let files = std::fs::read_dir(client).expect("the folder of the client");
     let files = files.map(|file| std::fs::read_to_string(file.expect("a file").path()).expect("a text"));
     let code: String = files.collect();
-    let pool = DescriptorPool::decode(corduroy_proto::FILE_DESCRIPTOR_SET).expect("generated descriptors");
-    for service in pool.services().filter(|service| service.package_name() == "corduroy.shop.v1") {
-        for method in service.methods() {
-            let snake = method.name().chars().fold(String::new(), |name, letter| match letter {
-                'A'..='Z' if !name.is_empty() => format!("{name}_{}", letter.to_ascii_lowercase()),
-                letter => format!("{name}{}", letter.to_ascii_lowercase()),
-            });
-            let call = format!("{}Client::{snake}", service.name());
-            assert!(code.contains(&call), "the client does not call {call}");
-        }
+    for method in grpc_methods() {
+        let snake = method.name().chars().fold(String::new(), |name, letter| match letter {
+            'A'..='Z' if !name.is_empty() => format!("{name}_{}", letter.to_ascii_lowercase()),
+            letter => format!("{name}{}", letter.to_ascii_lowercase()),
+        });
+        let call = format!("{}Client::{snake}", method.parent_service().name());
+        assert!(code.contains(&call), "the client does not call {call}");
     }
 }
 
@@ -198,7 +177,7 @@ async fn wrong_method_is_refused_with_the_allowed_ones() {
 
 #[tokio::test]
 async fn unknown_path_is_not_found() {
-    for path in ["/nothing", "/Orders/detail/1/2", "/problems/none"] {
+    for path in ["/nothing", "/Orders/detail/1/2", "/_corduroy/problems/none"] {
         let reply = ask(Method::GET, path, &[], "").await;
         assert_eq!((reply.status, reply.name().as_str()), (StatusCode::NOT_FOUND, "not-found"), "{path}");
         assert_eq!(reply.headers["corduroy-node"], "3");
@@ -219,7 +198,7 @@ async fn invalid_input_is_refused_with_its_path() {
         (Method::GET, "/orders?status=lost", "", "malformed", "status"),
         (Method::GET, "/deliveries?state=lost", "", "malformed", "state"),
         (Method::GET, "/sagas?state=open", "", "malformed", "state"),
-        (Method::GET, "/dead-letters?state=settled", "", "malformed", "state"),
+        (Method::GET, "/_corduroy/dead-letters?state=settled", "", "malformed", "state"),
         (Method::GET, "/campaign-events/x", "", "malformed", "id"),
         (Method::GET, "/event-campaigns/live?to=2024-11-29", "", "malformed", "to"),
         (Method::GET, "/events?campaignEventId=-1", "", "malformed", "campaignEventId"),
@@ -311,7 +290,7 @@ async fn compressed_body_is_refused_with_the_accepted_encoding() {
 
 #[tokio::test]
 async fn every_response_has_security_headers() {
-    for path in ["/docs", "/problems/out-of-stock", "/openapi.json", "/orders", "/nothing"] {
+    for path in ["/_corduroy/docs", "/_corduroy/problems/out-of-stock", "/openapi.json", "/orders", "/nothing"] {
         let reply = ask(Method::GET, path, &[], "").await;
         assert_eq!(reply.headers["x-content-type-options"], "nosniff", "{path}");
         let policy = reply.headers["content-security-policy"].to_str().expect("text");
@@ -328,7 +307,7 @@ async fn session_token_is_returned() {
 }
 
 #[tokio::test]
-async fn openapi_lists_exactly_the_served_routes() {
+async fn openapi_lists_the_routes_of_the_shop_and_of_the_node() {
     let reply = ask(Method::GET, "/openapi.json", &[], "").await;
     let document: Value = serde_json::from_slice(&reply.body).expect("JSON");
     let paths = document["paths"].as_object().expect("paths");
@@ -338,18 +317,20 @@ async fn openapi_lists_exactly_the_served_routes() {
     };
     let described: BTreeSet<String> = paths.iter().flat_map(operations).collect();
     let served = table(&ShopConfig::default()).iter().map(|route| format!("{route:?}")).collect::<Vec<_>>();
-    let node = NODE_ROUTES.iter().map(|(path, ..)| format!("GET {path}"));
-    assert_eq!(described, served.into_iter().chain(node).collect());
+    let others = ["/", "/livez", "/liveness", "/readyz", "/readiness", "/metrics", "/openapi.json"]
+        .map(|path| format!("GET {path}"));
+    let described: BTreeSet<_> = described.into_iter().filter(|route| !route.contains(" /_corduroy/")).collect();
+    assert_eq!(described, served.into_iter().chain(others).collect());
 }
 
 #[tokio::test]
 async fn docs_page_shows_every_route_with_an_example() {
-    let reply = ask(Method::GET, "/docs", &[("host", "node:8001")], "").await;
+    let reply = ask(Method::GET, "/_corduroy/docs", &[("host", "node:8001")], "").await;
     assert_eq!(reply.status, StatusCode::OK);
     assert_eq!(reply.headers["content-type"], "text/html; charset=utf-8");
     let page = String::from_utf8(reply.body).expect("text");
     for route in table(&ShopConfig::default()) {
-        let shown = format!("<b>{}</b> <code>{}</code> {}", route.method, route.path, route.summary);
+        let shown = format!("<b>{}</b> <code>{}</code> {}", route.method, route.path, html(route.summary));
         assert!(page.contains(&shown), "{route:?} is not shown");
     }
     assert!(page.contains("curl -X POST http://node:8001/orders/checkout/7"));
@@ -362,15 +343,15 @@ async fn request_with_a_rebound_host_is_refused() {
     let of_page =
         [("host", "evil.example:8001"), ("origin", "http://evil.example:8001"), ("sec-fetch-site", "same-origin")];
     for (method, path) in
-        [(Method::GET, "/orders/latest"), (Method::POST, "/payment/add_funds/ada/5"), (Method::GET, "/docs")]
+        [(Method::GET, "/orders/latest"), (Method::POST, "/payment/add_funds/ada/5"), (Method::GET, "/_corduroy/docs")]
     {
         let reply = ask(method, path, &of_page, "").await;
         assert_eq!((reply.status, reply.name().as_str()), (StatusCode::MISDIRECTED_REQUEST, "unknown-host"), "{path}");
     }
 }
 
-#[test]
-fn route_examples_are_json_and_errors_are_documented() {
+#[tokio::test]
+async fn route_examples_are_json_and_errors_are_documented() {
     for route in table(&with_automation()) {
         for success in &route.successes {
             let is_json = |example: &&str| serde_json::from_str::<Value>(example).is_ok();
@@ -379,8 +360,8 @@ fn route_examples_are_json_and_errors_are_documented() {
         assert!(!route.successes.is_empty(), "{route:?} has no successful reply");
         assert!(route.body.is_none_or(|body| serde_json::from_str::<Value>(body).is_ok()), "{route:?}");
         for name in route.problems {
-            assert!(problem::page(name).is_some(), "{route:?}: {name}");
+            let page = ask(Method::GET, &format!("/_corduroy/problems/{name}"), &[], "").await;
+            assert_eq!(page.status, StatusCode::OK, "{route:?}: {name}");
         }
     }
-    assert_eq!(openapi::document(&table(&with_automation()))["openapi"], "3.1.0");
 }

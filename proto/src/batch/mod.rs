@@ -2,7 +2,7 @@
 //!
 //! The leader encodes a batch when it accepts it, and computes its checksum once. The same bytes and checksum go to
 //! disks, followers and subscribers, and are verified on each arrival. This module has only the format; `corduroy_log`
-//! gives it its meaning. `docs/disk-format.md` documents every byte, and golden tests enforce it.
+//! gives it its meaning. `docs/internals/disk-format.md` documents every byte, and golden tests enforce it.
 //!
 //! ```text
 //! header       version u8 = 1 │ kind u8 │ flags u16 │ count u32 │ log time u64 (µs since 1970)

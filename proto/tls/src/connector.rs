@@ -1,5 +1,5 @@
 //! Connections for HTTP and gRPC clients.
-use crate::{ClientTls, Protocol};
+use crate::{ByteStream, ClientTls, Protocol};
 use http::Uri;
 use hyper_util::{
     client::legacy::connect::{Connected, Connection},
@@ -7,17 +7,13 @@ use hyper_util::{
 };
 use std::{
     collections::HashMap,
-    fmt, io,
+    io,
     pin::Pin,
     sync::{Arc, Mutex, MutexGuard, PoisonError},
     task::{Context, Poll},
     time::{Duration, Instant},
 };
-use tokio::{
-    io::{AsyncRead, AsyncWrite},
-    net::TcpStream,
-    time::timeout,
-};
+use tokio::{net::TcpStream, time::timeout};
 use tower::Service;
 
 /// Pause after TLS has refused a handshake. Nodes close all connections of a machine that fails many handshakes in a
@@ -91,11 +87,6 @@ impl Service<Uri> for Connector {
         })
     }
 }
-
-/// The bytes of a connection, encrypted or not.
-pub trait ByteStream: AsyncRead + AsyncWrite + fmt::Debug + Send + Unpin {}
-
-impl<S: AsyncRead + AsyncWrite + fmt::Debug + Send + Unpin> ByteStream for S {}
 
 impl Connection for Box<dyn ByteStream> {
     fn connected(&self) -> Connected {

@@ -4,6 +4,7 @@ use thiserror::Error;
 
 /// Why a cluster key or credentials cannot be used. The text says what to do.
 #[derive(Debug, Error)]
+#[non_exhaustive]
 pub enum KeyError {
     /// The file cannot be read.
     #[error("cannot read {}: {error}", file.display())]

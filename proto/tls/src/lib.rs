@@ -8,7 +8,7 @@
 //! ```
 //!
 //! A cluster key holds an authority. Each node makes its own certificate from it, in memory and for 30 days, so no
-//! certificate has to be copied or renewed by hand. [`Connector`] connects HTTP and gRPC clients.
+//! certificate has to be copied or renewed by hand. `Connector` (feature `connector`) connects HTTP and gRPC clients.
 //!
 //! **Invariant:** a node is accepted for what its certificate says (`corduroy://CLUSTER/node/2`), never for its address
 //! or host name. Standard clients, such as browsers, compare the host name instead.
@@ -17,8 +17,10 @@
 //!
 //! Not here: what a token allows. Nodes decide that.
 
+mod byte_stream;
 mod certificate;
 mod client;
+#[cfg(feature = "connector")]
 mod connector;
 mod credentials;
 mod error;
@@ -29,8 +31,10 @@ mod token;
 mod values;
 mod verifier;
 
+pub use byte_stream::ByteStream;
 pub use client::{ClientTls, Protocol};
-pub use connector::{ByteStream, Connector};
+#[cfg(feature = "connector")]
+pub use connector::Connector;
 pub use credentials::{Addresses, Credentials};
 pub use error::KeyError;
 pub use files::chmod_command;

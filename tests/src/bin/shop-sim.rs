@@ -11,7 +11,7 @@ use std::{process::ExitCode, time::Instant};
 ///
 /// Each seed is one reproducible run: the same faults, packets and result. Clients pay into tills, check out orders and
 /// change campaigns, webhook receivers get the events, and leaders fail. At the end the states of all nodes must be
-/// correct. See docs/simulation.md.
+/// correct. See docs/internals/simulation.md.
 #[derive(Parser)]
 #[command(
     name = "shop-sim",

@@ -10,7 +10,7 @@ use std::{process::ExitCode, time::Instant};
 ///
 /// Each seed is one reproducible run: the same faults, packets and result. A run takes about a minute of virtual time:
 /// a safety phase with faults, a liveness phase in which a healed majority must serve, and a check of everything the
-/// clients saw. See docs/simulation.md.
+/// clients saw. See docs/internals/simulation.md.
 #[derive(Parser)]
 #[command(
     name = "sim",

@@ -1,4 +1,4 @@
-//! Writes the table of planted bugs in `docs/simulation.md`.
+//! Writes the table of planted bugs in `docs/internals/simulation.md`.
 use super::{Catch, Catcher};
 use std::collections::BTreeMap;
 

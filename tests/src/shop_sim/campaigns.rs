@@ -1,5 +1,5 @@
 //! Clients that create and change campaigns and their events. At the end the log must match the answers that they got
-//! (INV-29 to INV-32 of `docs/services.md`).
+//! (INV-29 to INV-32 of `docs/shop/services.md`).
 use super::{
     history::{History, key_of},
     run::{AnsweredCommand, Run},
@@ -11,8 +11,8 @@ use corduroy_node::{
     client::{CommandError, Services},
     service::Service as _,
 };
-use corduroy_proto::campaign::{self as pb, Phase, command::Command, event::Event};
 use corduroy_shop::campaign::rules::Campaign;
+use corduroy_shop_proto::campaign::{self as pb, Phase, command::Command, event::Event};
 use prost::Message as _;
 use std::sync::{Arc, Mutex, MutexGuard};
 

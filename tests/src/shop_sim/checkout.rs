@@ -1,5 +1,5 @@
 //! Customers that order all the time. The answers they got must match the final state (INV-4 and INV-7 of
-//! `docs/services.md`). [`Books`] checks that the services agree with each other.
+//! `docs/shop/services.md`). [`Books`] checks that the services agree with each other.
 use super::{
     run::{AnsweredCommand, Run},
     tally::Event,
@@ -14,11 +14,11 @@ use corduroy_node::{
     service::Ticket,
     testing::SimServices,
 };
-use corduroy_proto::{order, payment, stock};
 use corduroy_shop::{
     account::rules::Account, activity::rules::Activity, delivery::rules::Delivery, order::rules::Order,
     payment::rules::Payment, settings::Settings, stock::rules::Stock, testing::Books, voucher::rules::Voucher,
 };
+use corduroy_shop_proto::{order, payment, stock};
 use openraft_rt::AsyncRuntime as _;
 use std::{
     collections::BTreeMap,

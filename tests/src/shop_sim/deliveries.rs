@@ -1,5 +1,5 @@
 //! Checks webhook deliveries with the log of subscriptions: each event is settled once, as delivered or as a dead
-//! letter (INV-35 to INV-37 of `docs/services.md`), and the receivers must have answered accordingly.
+//! letter (INV-35 to INV-37 of `docs/shop/services.md`), and the receivers must have answered accordingly.
 use super::{
     receivers::{DEAF, RETRY, Receivers, STRICT, letters},
     run::Run,
@@ -7,13 +7,11 @@ use super::{
 };
 use corduroy_log::Record;
 use corduroy_node::service::Service as _;
-use corduroy_proto::{
-    campaign,
-    webhook::{self as pb, Call, Outcome, event::Event, state::State},
-};
-use corduroy_shop::{
-    campaign::rules::Campaign,
-    webhook::rules::{Webhook, id_of, subscription_of},
+use corduroy_shop::campaign::rules::Campaign;
+use corduroy_shop_proto::campaign;
+use corduroy_webhooks::{
+    proto::{self as pb, Call, Outcome, event::Event, state::State},
+    rules::{Webhook, id_of, subscription_of},
 };
 use prost::Message as _;
 use std::{

@@ -1,7 +1,7 @@
 //! Replays the log of campaigns, and checks that it is a valid history.
 use super::run::AnsweredCommand;
-use corduroy_proto::campaign::{self as pb, Phase, command::Command, event::Event};
 use corduroy_shop::campaign::rules::{Campaign, campaign_key, event_key};
+use corduroy_shop_proto::campaign::{self as pb, Phase, command::Command, event::Event};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The state after the replayed events. Each command sets a different name, so a command that took effect twice is

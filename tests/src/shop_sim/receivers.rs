@@ -8,16 +8,12 @@ use corduroy_node::{
     registry::Registry,
     service::{Consistency, Service as _},
 };
-use corduroy_proto::{
-    runtime::{DeadLetter, query_call},
-    webhook::{self as pb, Cursor, Outcome, Status, command::Command},
-};
-use corduroy_shop::{
-    campaign::rules::Campaign,
-    order::rules::Order,
-    settings::Settings,
+use corduroy_proto::runtime::{DeadLetter, query_call};
+use corduroy_shop::{campaign::rules::Campaign, order::rules::Order};
+use corduroy_webhooks::{
+    proto::{self as pb, Cursor, Outcome, Status, command::Command},
+    rules::{Webhook, subscription_of},
     testing::{Transport, WebhookRequest, WebhookResponse},
-    webhook::rules::{Webhook, subscription_of},
 };
 use openraft_rt::AsyncRuntime as _;
 use std::{
@@ -63,8 +59,7 @@ pub(super) struct ReceivedCalls {
 
 /// Adds the services for campaigns and webhooks.
 pub(super) fn services(node: Registry<SimWorld>) -> Registry<SimWorld> {
-    let settings = Settings { webhook_retry: RETRY.into(), ..Settings::default() };
-    node.service(Campaign).service(Webhook::new(settings))
+    node.service(Campaign).service(Webhook::new(RETRY.into()))
 }
 
 impl Receivers {
@@ -74,7 +69,7 @@ impl Receivers {
 
     /// Subscribes all receivers to campaigns, and one also to orders if there are any.
     pub(super) async fn subscribe(self: &Arc<Self>, run: &Run, has_orders: bool) -> Result<(), String> {
-        corduroy_shop::testing::call_webhooks(&run.shop, self.webhook_sender());
+        corduroy_webhooks::testing::call_webhooks(&run.shop, self.webhook_sender());
         for name in [MOODY, STRICT, DEAF, LEAVING] {
             let mut partitions = vec![(Campaign::NAME, 0)];
             if name == MOODY && has_orders {

@@ -8,7 +8,7 @@ use corduroy_node::service::{At, Decide, Head, Input, PeerEvent, Refusal, Routes
 use std::time::Duration;
 
 /// State of a till.
-#[derive(Clone, PartialEq, prost::Message)]
+#[derive(Clone, PartialEq, prost::Message, serde::Serialize)]
 pub struct TillState {
     /// Sum of all payments.
     #[prost(uint64, tag = "1")]
@@ -28,7 +28,7 @@ pub struct TillState {
 }
 
 /// The event of a till: an amount was paid.
-#[derive(Clone, PartialEq, prost::Message)]
+#[derive(Clone, PartialEq, prost::Message, serde::Serialize)]
 pub struct Payment {
     /// Amount.
     #[prost(uint64, tag = "1")]
@@ -39,7 +39,7 @@ pub struct Payment {
 }
 
 /// The command of a till: pay an amount.
-#[derive(Clone, PartialEq, prost::Message)]
+#[derive(Clone, PartialEq, prost::Message, serde::Serialize)]
 pub struct Pay {
     /// Amount.
     #[prost(uint64, tag = "1")]
@@ -100,7 +100,7 @@ impl TillState {
 }
 
 /// Command and event of the ledger: a payment was booked, or its timer fired.
-#[derive(Clone, PartialEq, prost::Message)]
+#[derive(Clone, PartialEq, prost::Message, serde::Serialize)]
 pub struct LedgerEntry {
     /// Amount.
     #[prost(uint64, tag = "1")]
@@ -117,7 +117,7 @@ pub struct LedgerEntry {
 }
 
 /// The ledger's state of a till.
-#[derive(Clone, PartialEq, prost::Message)]
+#[derive(Clone, PartialEq, prost::Message, serde::Serialize)]
 pub struct TillSummary {
     /// Sum of all payments.
     #[prost(uint64, tag = "1")]
@@ -134,7 +134,7 @@ pub struct TillSummary {
 }
 
 /// The timers of one partition of the ledger.
-#[derive(Clone, PartialEq, prost::Message)]
+#[derive(Clone, PartialEq, prost::Message, serde::Serialize)]
 pub struct TimerOrder {
     /// Due time of the last timer that fired.
     #[prost(uint64, tag = "1")]

@@ -1,7 +1,7 @@
 //! Damages durable data in a node's WAL, and checks the consequences.
 //!
 //! Only data below a durable mark is damaged: behind the last mark damage cannot be told from a torn write
-//! (`docs/disk-format.md`). At most one node of a run is damaged, so every partition has a majority without it. The
+//! (`docs/internals/disk-format.md`). At most one node of a run is damaged, so every partition has a majority without it. The
 //! node must open with everything that was committed there, or refuse to start, name the damage, and stay down.
 use super::{run::Run, tally::Event, violation::Invariant};
 use crate::wal_sim::marks;

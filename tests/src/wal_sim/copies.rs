@@ -1,5 +1,5 @@
 //! The two files that a node stores in three copies, identity and manifest: damage to the copies, and which of them a
-//! start may use. Written from `docs/disk-format.md`, not from the product's code.
+//! start may use. Written from `docs/internals/disk-format.md`, not from the product's code.
 use super::marks::{self, crc, read_u32, read_u64};
 use corduroy_log::{
     testing::{Corruption, DiskImage, Sim},

@@ -1,4 +1,4 @@
-//! Reads from the bytes of a WAL how far it is marked as durable. Written from `docs/disk-format.md`, not from the
+//! Reads from the bytes of a WAL how far it is marked as durable. Written from `docs/internals/disk-format.md`, not from the
 //! product's code.
 use corduroy_log::testing::DiskImage;
 use std::path::Path;

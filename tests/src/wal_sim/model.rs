@@ -342,7 +342,7 @@ impl Model {
     }
 }
 
-/// The log hash as defined in `docs/disk-format.md`.
+/// The log hash as defined in `docs/internals/disk-format.md`.
 fn log_hash(before: &LogHash, entry: &WalEntry) -> LogHash {
     let mut bytes = before.to_vec();
     bytes.extend(entry.id.index.to_le_bytes());

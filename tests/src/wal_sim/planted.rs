@@ -1,4 +1,4 @@
-//! Planted bugs of the simulated disk, which the simulator must notice: the switches in `docs/wal-simulation.md`.
+//! Planted bugs of the simulated disk, which the simulator must notice: the switches in `docs/internals/wal-simulation.md`.
 use corduroy_log::testing::PlantedBug;
 
 /// Number, defect and switch of each bug.

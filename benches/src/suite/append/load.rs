@@ -1,6 +1,6 @@
 //! The load on one partition.
 use crate::suite::latencies::Latencies;
-use corduroy_cli::exit::Failure;
+use corduroy::cli::Failure;
 use corduroy_client::{Client, Delivery, Error, Producer, Record};
 use std::{
     collections::VecDeque,

@@ -1,6 +1,6 @@
 //! The load: checkouts at a fixed rate, or as fast as possible.
 use crate::suite::{latencies::Latencies, pace::Pace};
-use corduroy_cli::http::{HttpClient, HttpRequest};
+use corduroy::cli::{HttpClient, HttpRequest};
 use std::{
     sync::{
         Arc,

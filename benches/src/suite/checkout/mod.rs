@@ -21,7 +21,7 @@ use super::{
     cpu::{CpuClock, CpuMillis},
     latencies::Latencies,
 };
-use corduroy_cli::exit::Failure;
+use corduroy::cli::Failure;
 use serde::Serialize;
 use std::time::Duration;
 

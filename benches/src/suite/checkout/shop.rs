@@ -1,10 +1,7 @@
 //! Creates users, items and orders, and checks the sums at the end.
 use super::load::Results;
 use crate::suite::cluster::Cluster;
-use corduroy_cli::{
-    exit::Failure,
-    http::{HttpClient, HttpRequest},
-};
+use corduroy::cli::{Failure, HttpClient, HttpRequest};
 use std::time::Duration;
 
 /// Initial credit of each user in cents, initial stock of each item, and price of an item in cents.

@@ -24,7 +24,7 @@ use super::{
     targets::{self, read_back},
     writer::Writers,
 };
-use corduroy_cli::exit::Failure;
+use corduroy::cli::Failure;
 use serde::Serialize;
 
 /// Number of nodes. The cluster must survive the loss of one.

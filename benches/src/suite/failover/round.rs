@@ -1,7 +1,7 @@
 //! One failover: stops a node, measures the interruption, and restarts the node.
 use super::StopMethod;
 use crate::suite::{cluster::Cluster, elections, gap, leaders::Leaders, targets, writer::Writers};
-use corduroy_cli::exit::Failure;
+use corduroy::cli::Failure;
 use corduroy_client::Admin;
 use std::{
     collections::BTreeSet,

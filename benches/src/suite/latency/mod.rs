@@ -22,8 +22,8 @@ use super::{
     leaders::create_topic_led_by,
 };
 use bytes::Bytes;
-use corduroy_cli::exit::Failure;
-use corduroy_log::{LogError, RealLog};
+use corduroy::cli::Failure;
+use corduroy_log::{Log, LogError};
 use serde::Serialize;
 use std::time::Duration;
 use tokio::{
@@ -148,7 +148,7 @@ pub(super) async fn measure(args: &Args, cluster: &mut Cluster) -> Result<Latenc
 }
 
 /// Waits until the embedded node knows the leader of a topic, and returns it.
-async fn known_leader(log: &RealLog, topic: &str) -> Result<u64, Failure> {
+async fn known_leader(log: &Log, topic: &str) -> Result<u64, Failure> {
     let known = async {
         loop {
             match leader_of(log, topic) {
@@ -162,7 +162,7 @@ async fn known_leader(log: &RealLog, topic: &str) -> Result<u64, Failure> {
         .map_err(|_| Failure::refused(format!("node {EMBEDDED} does not know the leader of {topic}")))
 }
 
-fn leader_of(log: &RealLog, topic: &str) -> Result<u64, Failure> {
+fn leader_of(log: &Log, topic: &str) -> Result<u64, Failure> {
     let leader = log.partition(topic, PARTITION).map_err(failed)?.info().leader;
     leader.ok_or_else(|| Failure::refused(format!("{topic}/{PARTITION} has no leader")))
 }

@@ -1,10 +1,10 @@
 //! The transports of the benchmark, with their measured latencies.
 use crate::suite::{latencies::Latencies, pace::Pace};
 use bytes::Bytes;
-use corduroy_cli::exit::Failure;
+use corduroy::cli::Failure;
 use corduroy_client::{Client, Record};
 use corduroy_log::NewRecord;
-use corduroy_node::world;
+use corduroy_log::Partition;
 use std::time::{Duration, Instant};
 use tokio::task::JoinSet;
 
@@ -14,7 +14,7 @@ pub(super) const PARTITION: u32 = 0;
 /// How an append reaches the leader.
 #[derive(Clone)]
 pub(super) enum Transport {
-    InProcess(world::Partition),
+    InProcess(Partition),
     Grpc { client: Client, topic: String },
 }
 

@@ -1,6 +1,6 @@
 //! Node processes that join a running cluster.
 use crate::suite::cluster::Cluster;
-use corduroy_cli::exit::Failure;
+use corduroy::cli::Failure;
 use corduroy_client::Admin;
 use std::{
     env, fs, io,

@@ -7,7 +7,7 @@ use crate::suite::{
     targets::{self, read_back},
     writer::Writers,
 };
-use corduroy_cli::{exit::Failure, output::table};
+use corduroy::cli::{Failure, table};
 use corduroy_client::Client;
 use serde::Serialize;
 use std::time::{Duration, Instant};

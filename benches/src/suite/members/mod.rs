@@ -19,7 +19,7 @@ use self::{
 use super::{
     DataArgs, Report, cluster::Cluster, cluster_runner::ClusterRunner, fill::fill, latencies::rounded, targets,
 };
-use corduroy_cli::exit::Failure;
+use corduroy::cli::Failure;
 use corduroy_client::Admin;
 use serde::Serialize;
 use std::time::{Duration, Instant};

@@ -1,6 +1,6 @@
 //! Waits for the end of changes.
 use super::load::TOPIC;
-use corduroy_cli::exit::Failure;
+use corduroy::cli::Failure;
 use corduroy_client::{Admin, ClusterStatus};
 use std::time::{Duration, Instant};
 use tokio::time::sleep;

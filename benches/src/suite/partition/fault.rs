@@ -2,9 +2,9 @@
 //!
 //! **Invariant**: the run fails if the fault did not happen. Otherwise a broken benchmark would look like a cluster that
 //! survives everything.
-use super::scenario::Scenario;
+use super::{mesh::Mesh, scenario::Scenario};
 use crate::suite::{cluster::Cluster, leaders::Leaders, targets::Target};
-use corduroy_cli::exit::Failure;
+use corduroy::cli::Failure;
 use serde::Serialize;
 use std::time::{Duration, Instant};
 use tokio::time::{sleep, sleep_until, timeout};
@@ -71,13 +71,18 @@ impl Fault {
     }
 
     /// Causes the fault for this duration, and ends it.
-    pub(super) async fn inject(&self, cluster: &mut Cluster, time: Duration) -> Result<InjectedFault, Failure> {
+    pub(super) async fn inject(
+        &self,
+        cluster: &mut Cluster,
+        mesh: &Mesh,
+        time: Duration,
+    ) -> Result<InjectedFault, Failure> {
         let from = Instant::now();
         let proofs = match (self.scenario, self.victim) {
             (Scenario::LeaderKilled, Some(victim)) => kill(cluster, victim, time).await?,
-            (Scenario::LeaderReset, Some(victim)) => reset(cluster, victim, time).await?,
+            (Scenario::LeaderReset, Some(victim)) => reset(cluster, mesh, victim, time).await?,
             (Scenario::Rolling, _) => restart_all(cluster).await?,
-            (scenario, Some(victim)) => cut(cluster, scenario, victim, time).await?,
+            (scenario, Some(victim)) => cut(cluster, mesh, scenario, victim, time).await?,
             (_, None) => {
                 wait_undisturbed(cluster, time).await?;
                 Vec::new()
@@ -101,13 +106,18 @@ pub(super) async fn wait_undisturbed(cluster: &mut Cluster, time: Duration) -> R
 }
 
 /// Cuts the links of the victim, in one direction or in both.
-async fn cut(cluster: &mut Cluster, scenario: Scenario, victim: u64, time: Duration) -> Result<Vec<Proof>, Failure> {
+async fn cut(
+    cluster: &mut Cluster,
+    mesh: &Mesh,
+    scenario: Scenario,
+    victim: u64,
+    time: Duration,
+) -> Result<Vec<Proof>, Failure> {
     let is_cut = |from: u64, to: u64| match scenario {
         Scenario::LeaderDeaf => to == victim,
         Scenario::LeaderMute => from == victim,
         _ => from == victim || to == victim,
     };
-    let mesh = cluster.mesh();
     let near = mesh.directions().into_iter().filter(|(from, to)| *from == victim || *to == victim);
     let links: Vec<LinkTraffic> = near
         .map(|(from, to)| {
@@ -119,8 +129,7 @@ async fn cut(cluster: &mut Cluster, scenario: Scenario, victim: u64, time: Durat
     links.iter().filter(|link| link.cut).for_each(|link| mesh.cut(link.from, link.to));
     let with_clients = scenario.cuts_clients() && mesh.cut_clients(victim);
     let outcome = wait_undisturbed(cluster, time).await;
-    let mesh = cluster.mesh();
-    let mut proofs: Vec<Proof> = links.iter().map(|link| link.proof(cluster)).collect();
+    let mut proofs: Vec<Proof> = links.iter().map(|link| link.proof(mesh)).collect();
     if scenario.cuts_clients() {
         let held = mesh.client_traffic(victim).held - clients;
         let what = format!("clients and node {victim}: {held} bytes held");
@@ -132,8 +141,8 @@ async fn cut(cluster: &mut Cluster, scenario: Scenario, victim: u64, time: Durat
 
 impl LinkTraffic {
     /// A proxy must have held data in a cut direction. In any other direction it must have passed data and held none.
-    fn proof(&self, cluster: &Cluster) -> Proof {
-        let traffic = cluster.mesh().traffic(self.from, self.to);
+    fn proof(&self, mesh: &Mesh) -> Proof {
+        let traffic = mesh.traffic(self.from, self.to);
         let (passed, held) = (traffic.passed - self.before.0, traffic.held - self.before.1);
         let (state, shown) = if self.cut { ("cut", held > 0) } else { ("whole", passed > 0 && held == 0) };
         let what = format!("node {} to {}, {state}: {held} bytes held, {passed} passed", self.from, self.to);
@@ -142,17 +151,17 @@ impl LinkTraffic {
 }
 
 /// Resets the connections of the victim repeatedly.
-async fn reset(cluster: &mut Cluster, victim: u64, time: Duration) -> Result<Vec<Proof>, Failure> {
-    let before = cluster.mesh().connections_reset();
+async fn reset(cluster: &mut Cluster, mesh: &Mesh, victim: u64, time: Duration) -> Result<Vec<Proof>, Failure> {
+    let before = mesh.connections_reset();
     let end = tokio::time::Instant::now() + time;
     let mut rounds = 0;
     while tokio::time::Instant::now() < end {
-        cluster.mesh().reset(victim);
+        mesh.reset(victim);
         rounds += 1;
         wait_undisturbed(cluster, RESET_INTERVAL.min(end.saturating_duration_since(tokio::time::Instant::now())))
             .await?;
     }
-    let count = cluster.mesh().connections_reset() - before;
+    let count = mesh.connections_reset() - before;
     // At least once for both connections to each other node.
     let least = 2 * (cluster.ids().len() as u64 - 1);
     let what = format!("node {victim}: {count} connections reset in {rounds} rounds");

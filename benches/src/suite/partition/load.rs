@@ -6,7 +6,7 @@ use crate::suite::{
     targets::Target,
     values::value_of,
 };
-use corduroy_cli::exit::Failure;
+use corduroy::cli::Failure;
 use corduroy_client::{Client, Error, Record};
 use std::{
     sync::{

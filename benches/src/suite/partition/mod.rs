@@ -18,6 +18,8 @@ mod scenario;
 mod fault;
 mod ledger;
 mod load;
+mod mesh;
+mod proxy;
 
 mod replicas;
 
@@ -27,6 +29,7 @@ mod report;
 use self::{
     fault::{Fault, wait_undisturbed},
     load::{Load, LoadOptions},
+    mesh::Mesh,
     outcome::{ScenarioResult, Times},
     report::PartitionReport,
     scenario::Scenario,
@@ -39,7 +42,7 @@ use super::{
     targets::{self, Target},
     values,
 };
-use corduroy_cli::exit::Failure;
+use corduroy::cli::Failure;
 use std::time::{Duration, Instant};
 
 const TOPIC: &str = "bench";
@@ -134,7 +137,7 @@ pub(super) async fn measure(args: &Args, runner: &mut ClusterRunner) -> Result<P
 /// Runs one scenario in a cluster that is not started yet.
 async fn run(args: &Args, scenario: Scenario, cluster: &mut Cluster) -> Result<ScenarioResult, Failure> {
     let seconds = Duration::from_secs;
-    cluster.add_proxies(scenario.cuts_clients()).await?;
+    let mesh = Mesh::start(cluster, scenario.cuts_clients()).await?;
     cluster.start_all().await?;
     let targets = create_targets(args, scenario, cluster).await?;
     let load = Load::start(cluster, &targets, args.load_options()).await?;
@@ -144,7 +147,7 @@ async fn run(args: &Args, scenario: Scenario, cluster: &mut Cluster) -> Result<S
     wait_undisturbed(cluster, seconds(args.baseline)).await?;
     let cpu = before.zip(CpuClock::read(&pids)).map(|(before, after)| after.since(before));
     let fault = Fault::choose(scenario, cluster, &targets).await?;
-    let injected = fault.inject(cluster, seconds(args.fault)).await?;
+    let injected = fault.inject(cluster, &mesh, seconds(args.fault)).await?;
     // A rolling restart can be shorter than the other faults. The recovery is then longer, so that all runs take
     // equally long.
     let left = seconds(args.fault).saturating_sub(injected.until - injected.from);

@@ -11,7 +11,7 @@ use crate::suite::{
     latencies::{Latencies, rounded},
     timeline::Timeline,
 };
-use corduroy_cli::exit::Failure;
+use corduroy::cli::Failure;
 use serde::Serialize;
 use std::time::{Duration, Instant};
 

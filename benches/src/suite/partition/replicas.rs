@@ -5,7 +5,7 @@ use crate::suite::{
     record_check::{RecordErrors, check_records},
     targets::{Target, read_back},
 };
-use corduroy_cli::exit::Failure;
+use corduroy::cli::Failure;
 use corduroy_client::Admin;
 use serde::Serialize;
 use std::time::Duration;

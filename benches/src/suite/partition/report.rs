@@ -1,7 +1,7 @@
 //! The report: a table as text, or one JSON object.
 use super::{Args, outcome::ScenarioResult};
 use crate::suite::Report;
-use corduroy_cli::{exit::Failure, output::table};
+use corduroy::cli::{Failure, table};
 use serde::Serialize;
 
 /// The result of `partition`: all scenarios.

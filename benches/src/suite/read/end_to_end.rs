@@ -8,7 +8,7 @@ use crate::suite::{
     targets::Target,
     values::{number_of, value_of},
 };
-use corduroy_cli::exit::Failure;
+use corduroy::cli::Failure;
 use corduroy_client::{Client, Record, Subscription};
 use std::{
     sync::Arc,

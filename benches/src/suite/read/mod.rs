@@ -22,8 +22,8 @@ use super::{
     targets::{self, Target},
     values,
 };
-use corduroy_cli::{exit::Failure, output::table};
-use corduroy_log::RealLog;
+use corduroy::cli::{Failure, table};
+use corduroy_log::Log;
 use serde::Serialize;
 use std::time::{Duration, Instant};
 use subscriber::{Source, Subscriber, Transport};
@@ -139,7 +139,7 @@ pub(super) async fn measure(args: &Args, cluster: &mut Cluster) -> Result<ReadRe
 }
 
 /// Resolves when the replicas to read from have all records.
-async fn wait_for_replicas(cluster: &mut Cluster, log: &RealLog, targets: &[Target], end: u64) -> Result<(), Failure> {
+async fn wait_for_replicas(cluster: &mut Cluster, log: &Log, targets: &[Target], end: u64) -> Result<(), Failure> {
     let (admin, other) = (cluster.admin()?, cluster.admin_of(OTHER));
     let reached = async {
         loop {
@@ -167,7 +167,7 @@ async fn wait_for_replicas(cluster: &mut Cluster, log: &RealLog, targets: &[Targ
 async fn row(
     args: &Args,
     cluster: &mut Cluster,
-    log: &RealLog,
+    log: &Log,
     targets: &[Target],
     transport: Transport,
     source: Source,

@@ -1,9 +1,9 @@
 //! A subscriber that reads its partition repeatedly, and checks each record.
 use crate::suite::{cluster::Cluster, targets::Target, values::number_of};
-use corduroy_cli::exit::Failure;
+use corduroy::cli::Failure;
 use corduroy_client::Client;
-use corduroy_log::RealLog;
-use corduroy_node::world;
+use corduroy_log::Log;
+use corduroy_log::Partition;
 use futures::StreamExt as _;
 use serde::Serialize;
 use std::{
@@ -65,14 +65,14 @@ pub(super) struct Subscriber {
 
 /// The replica that a subscriber reads from. `address` is the gRPC address of its node.
 enum Connection {
-    InProcess(world::Partition),
+    InProcess(Partition),
     Grpc { client: Client, address: String },
 }
 
 impl Subscriber {
     pub(super) async fn new(
         cluster: &Cluster,
-        log: &RealLog,
+        log: &Log,
         target: Target,
         transport: Transport,
         address: &str,
@@ -100,7 +100,7 @@ impl Subscriber {
         Ok(ReadResult { records, time: begin.elapsed() })
     }
 
-    async fn in_process(&self, partition: &world::Partition, range: Range<u64>, end: Instant) -> Result<u64, Failure> {
+    async fn in_process(&self, partition: &Partition, range: Range<u64>, end: Instant) -> Result<u64, Failure> {
         let mut next = range.start;
         let mut pages = partition.subscribe(next, PAGE);
         while next < range.end && Instant::now() < end {

@@ -58,7 +58,7 @@ async fn refused_client_does_not_retry() {
     client.topology("orders").await.expect("the node answers");
     node.require_token("another");
     // The client knows the leader of the first topic, and has to search for that of the second one.
-    for topic in ["orders", "payments"] {
+    for topic in ["orders", "receipts"] {
         let error = client.append(topic, Some(0), vec![Record::new("placed")]).await.expect_err("refused");
         assert!(matches!(error, Error::NotSignedIn(_)), "{error:?}");
     }

@@ -200,7 +200,7 @@ fn replication_of_topic_is_altered() {
     let altered = |name: &str, replication| {
         Event::TopicAltered(pb::TopicAltered { name: name.into(), replication, retention: None })
     };
-    let map = map_after([altered("order", 2), altered("order", 0), altered("stock", 1)]);
+    let map = map_after([altered("order", 2), altered("order", 0), altered("seats", 1)]);
     assert_eq!((map.topics["order"].replication, map.topics.len()), (2, 1));
 }
 

@@ -102,7 +102,7 @@ fn registrations(nodes: &[(NodeId, &[&str])]) -> BTreeMap<NodeId, NodeRegistered
 
 #[test]
 fn topic_without_service_may_use_any_node() {
-    let known = registrations(&[(1, &["payment"])]);
+    let known = registrations(&[(1, &["receipt"])]);
     assert_eq!(candidates(&wanted(None, None), &[1, 2, 3, 4], &known), Ok((vec![1, 2, 3, 4], 3)));
     assert_eq!(candidates(&wanted(None, None), &[1], &known), Ok((vec![1], 1)));
     let refusal = candidates(&wanted(Some(4), None), &[1, 2, 3], &known).unwrap_err().to_string();
@@ -113,23 +113,23 @@ fn topic_without_service_may_use_any_node() {
 
 #[test]
 fn topic_of_service_uses_nodes_that_run_the_service() {
-    let known = registrations(&[(1, &["order", "payment"]), (2, &["payment"]), (3, &[]), (4, &["order"])]);
+    let known = registrations(&[(1, &["order", "receipt"]), (2, &["receipt"]), (3, &[]), (4, &["order"])]);
     let nodes = [1, 2, 3, 4];
     assert_eq!(candidates(&wanted(None, Some("order")), &nodes, &known), Ok((vec![1, 3, 4], 3)));
-    assert_eq!(candidates(&wanted(Some(2), Some("payment")), &nodes, &known), Ok((vec![1, 2, 3], 2)));
-    assert_eq!(candidates(&wanted(None, Some("stock")), &nodes, &known), Ok((vec![3], 1)));
+    assert_eq!(candidates(&wanted(Some(2), Some("receipt")), &nodes, &known), Ok((vec![1, 2, 3], 2)));
+    assert_eq!(candidates(&wanted(None, Some("seats")), &nodes, &known), Ok((vec![3], 1)));
 }
 
 #[test]
 fn too_few_nodes_for_service_is_refused_with_their_ids() {
-    let known = registrations(&[(1, &["order"]), (2, &["payment"]), (3, &["order"])]);
+    let known = registrations(&[(1, &["order"]), (2, &["receipt"]), (3, &["order"])]);
     let refusal = |replication, service| {
         candidates(&wanted(replication, Some(service)), &[1, 2, 3], &known).unwrap_err().to_string()
     };
     let few = refusal(Some(3), "order");
     assert!(few.contains("3 replicas requested, service \"order\" runs on 2 nodes ([1, 3])"), "{few}");
-    let none = refusal(None, "stock");
-    assert!(none.contains("service \"stock\" runs on 0 nodes"), "{none}");
+    let none = refusal(None, "seats");
+    assert!(none.contains("service \"seats\" runs on 0 nodes"), "{none}");
 }
 
 /// A node that has not registered yet may run any service. The default number of replicas depends on it.

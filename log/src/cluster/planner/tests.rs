@@ -140,7 +140,7 @@ fn default_replication_grows_with_nodes_up_to_three() {
     }
     // Fewer nodes that run the service remove no replica. Only a departure does.
     map.topics.get_mut("order").unwrap().service = Some("order".into());
-    (2..=4).for_each(|node| map.nodes.get_mut(&node).unwrap().services = vec!["stock".into()]);
+    (2..=4).for_each(|node| map.nodes.get_mut(&node).unwrap().services = vec!["seats".into()]);
     assert_eq!((pending_moves(&map), next_plans(&map, &running(1..=4))), (0, Vec::new()));
     map.departing.extend([(2, Departure::Leaving), (3, Departure::Leaving), (4, Departure::Leaving)]);
     settle(&mut map, &running(1..=4));
@@ -170,7 +170,7 @@ fn partition_without_plan_has_a_reason() {
         map.departing.extend(departing.iter().copied());
         let service = (!hosts.is_empty()).then(|| "order".to_owned());
         for (id, node) in map.nodes.iter_mut().filter(|_| service.is_some()) {
-            let runs = if hosts.contains(id) { "order" } else { "stock" };
+            let runs = if hosts.contains(id) { "order" } else { "seats" };
             node.services = vec![runs.into()];
         }
         map.topics.insert("order".into(), TopicPlan { service, ..topic(1, 3, vec![vec![1, 2, 3]]) });
@@ -264,14 +264,14 @@ fn replicas_of_service_move_only_to_its_nodes() {
     let mut map = fixed_cluster(3, 2, 3);
     add_nodes(&mut map, 4..=6);
     map.topics.get_mut("order").unwrap().service = Some("order".into());
-    map.nodes.get_mut(&4).unwrap().services = vec!["stock".into()];
+    map.nodes.get_mut(&4).unwrap().services = vec!["seats".into()];
     map.nodes.get_mut(&5).unwrap().incarnation = Default::default();
     map.departing.insert(3, Departure::Replaced(4));
     settle(&mut map, &running([1, 2, 4, 5, 6]));
     assert_eq!(loads(&map).into_keys().collect::<Vec<_>>(), [1, 2, 6]);
 }
 
-const SERVICES: [&str; 2] = ["order", "stock"];
+const SERVICES: [&str; 2] = ["order", "seats"];
 
 /// A node: which services it runs, how it departs, whether it joined, whether it is dead if possible.
 type RandomNode = ([bool; 2], u8, bool, bool);

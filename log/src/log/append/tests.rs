@@ -264,8 +264,8 @@ fn keys_select_the_partition_and_must_agree() {
         let refused = append(TOPIC, &["customer-7", "a"]).await.expect("the node runs");
         assert!(matches!(&refused, Err(LogError::Invalid(why)) if why.contains("record 1")), "{refused:?}");
         assert!(matches!(append(TOPIC, &[]).await.expect("the node runs"), Err(LogError::Invalid(_))));
-        let unknown = append("stock", &["a"]).await.expect("the node runs");
-        assert_eq!(unknown, Err(LogError::UnknownTopic("stock".into())));
+        let unknown = append("seats", &["a"]).await.expect("the node runs");
+        assert_eq!(unknown, Err(LogError::UnknownTopic("seats".into())));
     });
 }
 

@@ -1,4 +1,4 @@
-//! The format of checkpoint files, as documented in `docs/disk-format.md`. Pure.
+//! The format of checkpoint files, as documented in `docs/internals/disk-format.md`. Pure.
 use crate::topic::{ClusterId, NodeId, PartitionId};
 use bytes::Bytes;
 

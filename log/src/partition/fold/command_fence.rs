@@ -94,7 +94,7 @@ mod tests {
     use proptest::prelude::*;
 
     const ORDERS: PartitionId = PartitionId::new(1, 0);
-    const STOCK: PartitionId = PartitionId::new(2, 3);
+    const SEATS: PartitionId = PartitionId::new(2, 3);
 
     fn batch(term: Term, sequence: u64, events: usize, sources: &[(PartitionId, Offset, Offset)]) -> CommandBatch {
         CommandBatch {
@@ -144,17 +144,17 @@ mod tests {
     fn sources_are_read_without_gaps_or_duplicates() {
         let mut log = Folding::new();
         let source = |partition, at| Verdict::Rejected(Rejection::Source { partition, at });
-        assert_eq!(log.add(1, &batch(1, 0, 1, &[(ORDERS, 0, 5), (STOCK, 0, 1)])), Verdict::Accepted);
+        assert_eq!(log.add(1, &batch(1, 0, 1, &[(ORDERS, 0, 5), (SEATS, 0, 1)])), Verdict::Accepted);
         assert_eq!(log.add(1, &batch(1, 1, 1, &[(ORDERS, 4, 6)])), source(ORDERS, 5), "4 was read already");
         assert_eq!(log.add(1, &batch(1, 1, 1, &[(ORDERS, 6, 7)])), source(ORDERS, 5), "5 was not");
         assert_eq!(
-            log.add(1, &batch(1, 1, 1, &[(ORDERS, 5, 6), (STOCK, 0, 2)])),
-            source(STOCK, 1),
+            log.add(1, &batch(1, 1, 1, &[(ORDERS, 5, 6), (SEATS, 0, 2)])),
+            source(SEATS, 1),
             "a batch is rejected as a whole"
         );
         assert_eq!(log.add(1, &batch(1, 1, 1, &[(ORDERS, 5, 4)])), source(ORDERS, 5));
-        assert_eq!(log.add(1, &batch(1, 1, 0, &[(ORDERS, 5, 9), (STOCK, 1, 1)])), Verdict::Accepted);
-        assert_eq!(log.0.command_fence.source_offsets().collect::<Vec<_>>(), [(ORDERS, 9), (STOCK, 1)]);
+        assert_eq!(log.add(1, &batch(1, 1, 0, &[(ORDERS, 5, 9), (SEATS, 1, 1)])), Verdict::Accepted);
+        assert_eq!(log.0.command_fence.source_offsets().collect::<Vec<_>>(), [(ORDERS, 9), (SEATS, 1)]);
         assert_eq!(log.add(2, &batch(2, 0, 1, &[(ORDERS, 9, 10)])), Verdict::Accepted, "also in the next term");
     }
 
@@ -162,10 +162,10 @@ mod tests {
     #[test]
     fn command_batch_with_duplicate_source_is_rejected() {
         let mut log = Folding::new();
-        let sealed = batch(1, 0, 0, &[(ORDERS, 0, 5), (STOCK, 0, 0)]).seal(&Limits::default()).expect("it is small");
+        let sealed = batch(1, 0, 0, &[(ORDERS, 0, 5), (SEATS, 0, 0)]).seal(&Limits::default()).expect("it is small");
         let mut bytes = sealed.bytes().to_vec();
-        let stock = STOCK.0.to_le_bytes();
-        let at = bytes.windows(8).position(|window| window == stock).expect("it is stated");
+        let seats = SEATS.0.to_le_bytes();
+        let at = bytes.windows(8).position(|window| window == seats).expect("it is stated");
         bytes[at..at + 8].copy_from_slice(&ORDERS.0.to_le_bytes());
         let twice = Batch::from_verified(bytes.into(), 0).expect("the header is whole");
         assert!(matches!(

@@ -16,7 +16,6 @@ use tokio::{
     io::{AsyncRead, AsyncWrite, ReadBuf},
     time::{Sleep, sleep},
 };
-use tonic::transport::server::Connected;
 
 /// Bytes with which every HTTP/2 connection begins. A gRPC server would wait for them for ever. After that, its pings
 /// detect silent clients.
@@ -46,6 +45,11 @@ struct ConnectionState {
 }
 
 impl ClientStream {
+    /// What the handlers of its requests know of the connection.
+    pub fn connection(&self) -> ClientConnection {
+        self.connection.clone()
+    }
+
     /// `start_timeout`: time for the client to send its first byte or, for gRPC, the preface of HTTP/2.
     pub(super) fn new(
         stream: Box<dyn ByteStream>,
@@ -123,13 +127,5 @@ impl AsyncWrite for ClientStream {
 
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         Pin::new(&mut self.stream).poll_shutdown(cx)
-    }
-}
-
-impl Connected for ClientStream {
-    type ConnectInfo = ClientConnection;
-
-    fn connect_info(&self) -> ClientConnection {
-        self.connection.clone()
     }
 }

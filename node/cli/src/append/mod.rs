@@ -15,7 +15,7 @@ use self::{
     progress::Progress,
 };
 use crate::{
-    block_on,
+    cli::block_on,
     connect::GrpcArgs,
     exit::{self, Failure},
     output::{Format, Output},

@@ -36,8 +36,12 @@ const NODE_VARIABLES: &[&str] = &[
     "CORDUROY_LISTEN_PEER",
     "CORDUROY_LISTEN_ADMIN",
     "CORDUROY_INSECURE_DEV",
-    "CORDUROY_FORMAT",
 ];
+
+/// Those of the [`NODE_VARIABLES`] that are set in this process.
+pub(super) fn ignored_variables() -> impl Iterator<Item = &'static str> {
+    NODE_VARIABLES.iter().copied().filter(|variable| std::env::var_os(variable).is_some_and(|value| !value.is_empty()))
+}
 
 /// Number of bytes at the end of a log file that are searched.
 const TAIL: u64 = 16 << 10;
@@ -141,21 +145,19 @@ impl Children {
 
 /// Starts the process of a node.
 ///
-/// A node of this program writes to its log file, ends when this process does, and does not see a Ctrl-C in the
-/// terminal, as it has a process group of its own. A node of another program is like any child process.
+/// It writes to its log file, ends when this process does, and does not see a Ctrl-C in the terminal, as it has a
+/// process group of its own.
 fn start(layout: &Layout, member: &Member) -> std::io::Result<Child> {
     let mut command = Command::new(layout.program.clone().map_or_else(std::env::current_exe, Ok)?);
     command.args(layout.arguments(member)).stdin(Stdio::piped());
-    if layout.program.is_none() {
-        let path = layout.log_of(member);
-        let log = folder::append(&path)?;
-        command.args(["--exit-with-parent", "--log-format", "json", "--output"]).arg(path).process_group(0);
-        command.stdout(Stdio::from(log.try_clone()?)).stderr(Stdio::from(log));
-    }
+    let path = layout.log_of(member);
+    let log = folder::append(&path)?;
+    command.args(["--exit-with-parent", "--log-format", "json", "--output"]).arg(path).process_group(0);
+    command.stdout(Stdio::from(log.try_clone()?)).stderr(Stdio::from(log));
     for variable in NODE_VARIABLES {
         command.env_remove(variable);
     }
-    command.kill_on_drop(true).spawn()
+    command.env_remove("CORDUROY_FORMAT").kill_on_drop(true).spawn()
 }
 
 impl NodeExit {

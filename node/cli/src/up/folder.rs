@@ -10,10 +10,9 @@ use crate::exit::Failure;
 use corduroy_log::{
     error::OpenError,
     wal::{Identity, lock_offline},
-    world::Disk as _,
+    world::{Disk as _, Env, real::RealLock},
 };
-use corduroy_node::world::{Lock, environment};
-use corduroy_tls::ClusterKey;
+use corduroy_tls::{Addresses, ClusterKey};
 use figment::{
     Figment,
     providers::{Format as _, Toml},
@@ -35,7 +34,7 @@ pub(super) const FILE: &str = "cluster.toml";
 /// [`FILE`] or the credentials while they are written.
 pub(super) const NEW_FILE: &str = "cluster.toml.new";
 /// Line of [`FILE`] before the settings that its user has added. They are kept.
-pub(super) const SETTINGS: &str = "# Add settings of all nodes below this line, such as [webhook]. They are kept.\n";
+pub(super) const SETTINGS: &str = "# Add settings of all nodes below this line, such as [limits]. They are kept.\n";
 /// Lock file of the `corduroy up` that uses the directory.
 const LOCK: &str = "up.lock";
 /// Key file of a cluster with `--secure`. It is written before [`FILE`].
@@ -49,13 +48,43 @@ pub(super) struct SavedCluster {
     /// The text after [`SETTINGS`].
     #[serde(skip)]
     pub(super) settings: String,
+    /// Name of the program that wrote the file.
+    #[serde(skip)]
+    pub(super) program: String,
 }
 
 #[derive(Debug, Deserialize)]
 pub(super) struct SavedNode {
     pub(super) id: u64,
     pub(super) peer: String,
+    pub(super) grpc: String,
+    pub(super) http: String,
+    pub(super) admin: String,
     pub(super) services: Option<Vec<String>>,
+}
+
+impl SavedNode {
+    /// The port of one of its addresses, minus its id.
+    pub(super) fn base_port(&self, of: fn(&Self) -> &str) -> Option<u16> {
+        of(self).rsplit_once(':')?.1.parse::<u16>().ok()?.checked_sub(self.id.try_into().ok()?)
+    }
+}
+
+/// The addresses of the members of the cluster in a directory. `None`: there is none, or it cannot be read.
+pub(crate) fn addresses_in(dir: &Path) -> Option<Addresses> {
+    let saved = load(dir).ok()??;
+    let first = saved.nodes.first()?;
+    let all = &saved.nodes.iter().map(|node| node.id).collect::<BTreeSet<_>>() | &numbers_of(dir, config_of);
+    let members = &all - &numbers_of(dir, left_of);
+    let of_members = |of| {
+        let base = u64::from(first.base_port(of)?);
+        Some(members.iter().map(|id| format!("127.0.0.1:{}", base.saturating_add(*id))).collect())
+    };
+    Some(Addresses {
+        grpc: of_members(|node| &node.grpc)?,
+        admin: of_members(|node| &node.admin)?,
+        http: of_members(|node| &node.http)?,
+    })
 }
 
 /// Loads the cluster of an earlier run. `None` if the directory is empty or missing.
@@ -80,20 +109,20 @@ pub(super) fn load(dir: &Path) -> Result<Option<SavedCluster>, Failure> {
     }
     let unreadable = |error: &dyn Display| Failure::start(format!("cannot read {}: {error}", file.display()));
     let text = fs::read_to_string(&file).map_err(|error| unreadable(&error))?;
-    if !is_own(&text) {
+    let Some(program) = program_of(&text) else {
         return Err(Failure::start(format!(
             "{} was not written by `corduroy up`, which would overwrite it: choose another --data",
             file.display()
         )));
-    }
+    };
     let saved: SavedCluster = Figment::from(Toml::string(&text)).extract().map_err(|error| unreadable(&error))?;
     let settings = text.split_once(SETTINGS).map_or(String::new(), |(_, settings)| settings.to_owned());
-    Ok(Some(SavedCluster { settings, ..saved }))
+    Ok(Some(SavedCluster { settings, program: program.to_owned(), ..saved }))
 }
 
-/// Whether a `cluster.toml` was written by `corduroy up`: all its versions name themselves in a comment in the first line.
-fn is_own(text: &str) -> bool {
-    text.lines().next().is_some_and(|line| line.starts_with('#') && line.contains("`corduroy up`"))
+/// The program whose `up` wrote a `cluster.toml`, by the comment in its first line. `None`: it is another file.
+fn program_of(text: &str) -> Option<&str> {
+    Some(text.lines().next()?.strip_prefix("# Written by `")?.split_once(" up`")?.0)
 }
 
 /// Key file of a cluster with `--secure`. Other clusters have none.
@@ -144,7 +173,7 @@ pub(super) fn left_of(dir: &Path, id: u64) -> PathBuf {
 
 /// The identity of the node that uses a data directory. `None`: there is none yet, or it cannot be read.
 pub(super) fn identity_of(dir: &Path, id: u64) -> Option<Identity> {
-    Identity::read(&environment().disk, &data_of(dir, id)).ok()
+    Identity::read(&Env::real().disk, &data_of(dir, id)).ok()
 }
 
 /// The numbers N of the files `node-N...` of one kind, such as [`config_of`].
@@ -161,8 +190,8 @@ fn number_of(path: &Path) -> Option<u64> {
 
 /// Locks a directory against any other `corduroy up`. Creates the directory if needed. Fails if other users can change
 /// it.
-pub(super) fn lock(dir: &Path) -> Result<Lock, Failure> {
-    let disk = environment().disk;
+pub(super) fn lock(dir: &Path) -> Result<RealLock, Failure> {
+    let disk = Env::real().disk;
     let failed = |error: io::Error| match error.kind() {
         io::ErrorKind::WouldBlock => in_use(dir),
         _ => Failure::start(format!("cannot lock {}: {error}", dir.display())),
@@ -202,8 +231,8 @@ fn open(options: &mut OpenOptions, path: &Path) -> io::Result<File> {
 
 /// Locks the data directories of all nodes, so that none can start until the locks are dropped. Fails if a node runs:
 /// it may have been started by hand.
-pub(super) fn lock_nodes(dir: &Path) -> Result<Vec<Option<Lock>>, Failure> {
-    let disk = environment().disk;
+pub(super) fn lock_nodes(dir: &Path) -> Result<Vec<Option<RealLock>>, Failure> {
+    let disk = Env::real().disk;
     let entries =
         own_entries(dir).map_err(|error| Failure::start(format!("cannot read {}: {error}", dir.display())))?;
     let lock = |data: &PathBuf| {

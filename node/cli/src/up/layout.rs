@@ -2,14 +2,15 @@
 use super::{
     Args,
     folder::{
-        self, FILE, SETTINGS, config_of, data_of, delete_cluster, identity_of, key_of, left_of, load, lock, lock_nodes,
-        log_of, open_key,
+        self, FILE, SETTINGS, SavedCluster, SavedNode, config_of, data_of, delete_cluster, identity_of, key_of,
+        left_of, load, lock, lock_nodes, log_of, open_key,
     },
     nodes::{self, Nodes},
 };
-use crate::{exit::Failure, http::HttpClient};
+use crate::{exit::Failure, http_client::HttpClient};
 use corduroy_client::{Admin, Credentials};
-use corduroy_node::world::Lock;
+use corduroy_log::world::real::RealLock;
+use corduroy_node::program;
 use corduroy_tls::{Addresses, ClusterKey};
 use std::{
     collections::BTreeSet,
@@ -23,7 +24,7 @@ use uuid::Uuid;
 
 /// A cluster on this machine.
 #[derive(Debug)]
-pub struct Layout {
+pub(crate) struct Layout {
     pub(crate) dir: PathBuf,
     pub(super) cluster: String,
     /// `None`: the cluster runs without security.
@@ -37,7 +38,7 @@ pub struct Layout {
     /// Program of the nodes, if it is not this one. See [`Cluster::use_program`](crate::cluster::Cluster::use_program).
     pub(crate) program: Option<PathBuf>,
     /// Lock on `dir`. `None` for a temporary cluster.
-    _lock: Option<Lock>,
+    _lock: Option<RealLock>,
 }
 
 /// A node of a layout.
@@ -94,13 +95,15 @@ fn address(port: u16) -> String {
 impl Layout {
     /// Loads or creates the layout, checks that its ports are free, and writes `cluster.toml`.
     pub(super) fn prepare(args: &Args) -> Result<Self, Failure> {
-        let created = nodes::create(args)?;
-        check_distinct_ports(&created)?;
         // Change nothing before the directory is known to be one of `corduroy up` that no process uses.
         let saved = load(&args.data)?;
+        let args = &with_saved_ports(args, saved.as_ref());
+        let created = nodes::create(args)?;
+        check_distinct_ports(&created)?;
         let lock = lock(&args.data)?;
         let _nodes = lock_nodes(&args.data)?;
         if !args.fresh {
+            check_program(args, saved.as_ref())?;
             check_security(args, saved.is_some())?;
         }
         let settings = saved.as_ref().map_or(String::new(), |saved| saved.settings.clone());
@@ -117,9 +120,16 @@ impl Layout {
         }
         let key = args.secure.then(|| open_key(&args.data)).transpose()?;
         let cluster = cluster_id(key.as_ref(), cluster);
-        let dir = args.data.clone();
-        let (custom, program, _lock) = (BTreeSet::new(), None, Some(lock));
-        let layout = Layout { dir, cluster, key, first, members, custom, program, _lock };
+        let layout = Layout {
+            dir: args.data.clone(),
+            cluster,
+            key,
+            first,
+            members,
+            custom: BTreeSet::new(),
+            program: None,
+            _lock: Some(lock),
+        };
         layout.write(&settings)?;
         Ok(layout)
     }
@@ -138,8 +148,16 @@ impl Layout {
         let members = (1..=nodes).map(&mut member).collect::<Result<Vec<_>, Failure>>()?;
         let key = secure.then(|| open_key(&dir)).transpose()?;
         let cluster = cluster_id(key.as_ref(), None);
-        let (first, custom, program, _lock) = (members.clone(), BTreeSet::new(), None, None);
-        let layout = Layout { dir, cluster, key, first, members, custom, program, _lock };
+        let layout = Layout {
+            dir,
+            cluster,
+            key,
+            first: members.clone(),
+            members,
+            custom: BTreeSet::new(),
+            program: None,
+            _lock: None,
+        };
         layout.write("")?;
         Ok(layout)
     }
@@ -237,9 +255,6 @@ impl Layout {
     pub(super) fn arguments(&self, member: &Member) -> Vec<OsString> {
         let (file, data) = (self.file_of(member).into_os_string(), self.data_of(member).into_os_string());
         let id = member.id.to_string().into();
-        if self.program.is_some() {
-            return vec![file, id, data];
-        }
         let mut arguments: Vec<OsString> = vec!["node".into(), "--config".into(), file];
         if !member.joins {
             arguments.extend(["--id".into(), id]);
@@ -261,11 +276,12 @@ impl Layout {
             Some(file) => format!(" --credentials {}", file.display()),
             None => " --credentials none".to_owned(),
         };
-        let usual = |member: &Member| {
-            u64::from(base) + member.id <= u64::from(base) + 3 && of(member) == address(base + member.id as u16)
+        let is_found = |member: &Member| match folder::addresses_in(Path::new(super::DIR)) {
+            Some(here) => [here.grpc, here.admin].concat().contains(&of(member)),
+            None => member.id <= 3 && of(member) == address(base + member.id as u16),
         };
         // Credentials contain the addresses.
-        if own.is_some() || self.members.first().is_some_and(usual) {
+        if own.is_some() || self.members.first().is_some_and(is_found) {
             return credentials;
         }
         let addresses: Vec<String> = self.members.iter().map(of).collect();
@@ -304,6 +320,31 @@ fn cluster_id(key: Option<&ClusterKey>, saved: Option<String>) -> String {
     of_key.or(saved).unwrap_or_else(|| Uuid::now_v7().to_string())
 }
 
+/// Completes the flags with the ports of the last run.
+fn with_saved_ports(args: &Args, saved: Option<&SavedCluster>) -> Args {
+    let first = saved.and_then(|saved| saved.nodes.first());
+    let base = |of: fn(&SavedNode) -> &str| first.and_then(|node| node.base_port(of));
+    Args {
+        http_port: args.http_port.or(base(|node| &node.http)),
+        grpc_port: args.grpc_port.or(base(|node| &node.grpc)),
+        peer_port: args.peer_port.or(base(|node| &node.peer)),
+        admin_port: args.admin_port.or(base(|node| &node.admin)),
+        ..args.clone()
+    }
+}
+
+/// Fails if the cluster is that of another program, which has other services.
+fn check_program(args: &Args, saved: Option<&SavedCluster>) -> Result<(), Failure> {
+    let Some(other) = saved.map(|saved| &saved.program).filter(|other| *other != program::name()) else {
+        return Ok(());
+    };
+    Err(Failure::usage(format!(
+        "{} holds a cluster of the program {other}: choose another --data, or use --fresh to delete the cluster and start \
+         a new one",
+        args.data.display()
+    )))
+}
+
 /// Fails if the directory has a cluster with a key, and `--secure` is missing, or the other way round.
 fn check_security(args: &Args, has_cluster: bool) -> Result<(), Failure> {
     let (dir, has_key) = (args.data.display(), key_of(&args.data).exists());
@@ -320,8 +361,9 @@ fn check_security(args: &Args, has_cluster: bool) -> Result<(), Failure> {
 
 /// The text of `cluster.toml`. `settings`: those of a node that has a file of its own.
 fn cluster_toml(cluster: &str, settings: &str, members: &[Member]) -> String {
+    let program = program::name();
     let mut text = format!(
-        "# Written by `corduroy up`, which resumes this cluster. `corduroy node --config` can read it, too.\n\
+        "# Written by `{program} up`, which resumes this cluster. `{program} node --config` can read it, too.\n\
          cluster_id = {cluster:?}\n{settings}"
     );
     for member in members {
@@ -345,7 +387,7 @@ fn listen_toml(member: &Member) -> String {
 
 /// Unused ports from 10000 to 29999, each once. They are below the range that the kernel uses for outgoing connections,
 /// so they are still free when a node that was killed starts again.
-pub(crate) fn unused_ports() -> impl Iterator<Item = u16> {
+pub fn unused_ports() -> impl Iterator<Item = u16> {
     const FROM: u16 = 10_000;
     const COUNT: u16 = 20_000;
     let start = rand::random_range(0..COUNT);

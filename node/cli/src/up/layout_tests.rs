@@ -3,11 +3,9 @@ use super::*;
 use corduroy_log::{
     topic::ClusterId,
     wal::{Identity, lock_offline},
+    world::Env,
 };
-use corduroy_node::{
-    config::{Flags, NodeConfig, Sources},
-    world::environment,
-};
+use corduroy_node::config::{Flags, NodeConfig, Sources};
 use std::{
     ffi::OsStr,
     fs,
@@ -20,7 +18,7 @@ fn args(dir: &Path, nodes: u64) -> Args {
     static NEXT: AtomicU16 = AtomicU16::new(0);
     let base = 30_000 + NEXT.fetch_add(40, Ordering::Relaxed);
     let data = dir.to_owned();
-    let [http_port, grpc_port, peer_port, admin_port] = [base, base + 10, base + 20, base + 30];
+    let [http_port, grpc_port, peer_port, admin_port] = [base, base + 10, base + 20, base + 30].map(Some);
     Args {
         nodes: Some(nodes),
         layout: None,
@@ -45,11 +43,13 @@ fn unknown_service_is_refused_before_anything_changes() {
     let dir = tempfile::tempdir().expect("a temporary directory");
     let data = dir.path().join("data");
     let cluster = Layout::prepare(&args(&data, 3)).expect("a new directory").cluster;
-    let services = Some(vec!["order".into(), "paymnet".into()]);
-    let layout = Some("order=1,2,3;paymnet=3".into());
+    let services = Some(vec!["seats".into()]);
+    let layout = Some("seats=1,2,3".into());
     for wrong in [Args { services, ..args(&data, 3) }, Args { layout, ..args(&data, 3) }] {
-        let text = refusal(&Args { fresh: true, ..wrong });
-        assert!(text.starts_with(r#"unknown service "paymnet"; did you mean "payment"?"#), "{text}");
+        let text = crate::up::prepare(&Args { fresh: true, ..wrong }, &crate::App::new("corduroy"))
+            .expect_err("refused")
+            .to_string();
+        assert!(text.starts_with(r#"unknown service "seats". This program has no services"#), "{text}");
     }
     assert_eq!(Layout::prepare(&args(&data, 3)).expect("the same directory").cluster, cluster);
 }
@@ -100,7 +100,10 @@ fn more_nodes_join_the_cluster_and_fewer_are_refused() {
     let config = config.expect("valid");
     let contacts = [1, 2, 3].map(|id| layout.member(id).peer());
     assert_eq!(config.join.expect("it joins").contacts, contacts);
-    assert_eq!((config.listen.http.port(), config.log.services), (args_of_five.http_port + 4, vec!["none".to_owned()]));
+    assert_eq!(
+        (config.listen.http.port(), config.log.services),
+        (args_of_five.http_port.expect("set") + 4, vec!["none".to_owned()])
+    );
 
     layout.mark_left(new).expect("written");
     drop(layout);
@@ -121,7 +124,7 @@ fn node_without_its_data_joins_again_unless_the_cluster_is_new() {
     let dir = tempfile::tempdir().expect("a temporary directory");
     let data = dir.path().join("data");
     let start = |number: u64, id: u64| {
-        let (disk, node) = (environment().disk, data.join(format!("node-{number}")));
+        let (disk, node) = (Env::real().disk, data.join(format!("node-{number}")));
         let opened = Identity::open(&disk, &node, ClusterId([7; 16]), id, [7; 16]);
         let (mut identity, _lock) = opened.expect("a new directory");
         identity.set_joined(&disk, &node).expect("written");
@@ -148,27 +151,27 @@ fn layout_assigns_services_to_nodes_and_is_kept() {
     let dir = tempfile::tempdir().expect("a temporary directory");
     let data = dir.path().join("data");
     let with_layout = |layout: &str| Args { layout: Some(layout.into()), ..args(&data, 3) };
-    let layout = Layout::prepare(&with_layout("order=1,2,3;payment=3,5; stock = 1")).expect("a new directory");
+    let layout = Layout::prepare(&with_layout("seats=1,2,3;billing=3,5; mail = 1")).expect("a new directory");
     let services_of = |layout: &Layout, id: u64| {
         let flags = Flags { node_id: Some(id), data: Some("d".into()), insecure_dev: Some(true), ..Flags::default() };
         let sources = Sources { file: Some(layout.file()), flags, ..Sources::default() };
         NodeConfig::load(&sources).expect("valid").log.services
     };
-    let expected: [&[&str]; 5] = [&["order", "stock"], &["order"], &["order", "payment"], &["none"], &["payment"]];
+    let expected: [&[&str]; 5] = [&["mail", "seats"], &["seats"], &["billing", "seats"], &["none"], &["billing"]];
     for (id, expected) in (1..).zip(expected) {
         assert_eq!(services_of(&layout, id), expected, "node {id}");
     }
     drop(layout);
     // The next run only needs the number of nodes.
     let next = Layout::prepare(&args(&data, 5)).expect("the same directory");
-    assert_eq!(services_of(&next, 3), ["order", "payment"]);
+    assert_eq!(services_of(&next, 3), ["billing", "seats"]);
     drop(next);
-    let text = refusal(&with_layout("order=1,2,3;payment=4,5"));
+    let text = refusal(&with_layout("seats=1,2,3;billing=4,5"));
     assert!(text.contains("has another layout, which cannot change"), "{text}");
     for (layout, says) in [
-        ("order", "names no nodes"),
-        ("order=1,x", "\"x\" is not a node id"),
-        ("order=10", "not from 1 to 9"),
+        ("seats", "names no nodes"),
+        ("seats=1,x", "\"x\" is not a node id"),
+        ("seats=10", "not from 1 to 9"),
         (";", "names no service"),
     ] {
         let text = refusal(&with_layout(layout));
@@ -298,7 +301,7 @@ fn directory_in_use_is_not_changed() {
     // One of the cluster, and one that joined it by hand.
     for node in [node, data.join("node-7")] {
         fs::create_dir_all(&node).expect("created");
-        let running = lock_offline(&environment().disk, &node).expect("not locked").expect("the directory exists");
+        let running = lock_offline(&Env::real().disk, &node).expect("not locked").expect("the directory exists");
         assert_refused(&node);
         drop(running);
     }
@@ -333,8 +336,8 @@ fn cluster_toml_is_a_valid_node_configuration() {
     let flags = Flags { node_id: Some(2), data: Some("d".into()), insecure_dev: Some(true), ..Flags::default() };
     let config = NodeConfig::load(&Sources { file: Some(layout.file()), flags, ..Sources::default() }).expect("valid");
     assert_eq!(config.log.nodes.len(), 3);
-    assert_eq!(config.listen.http.port(), args.http_port + 2);
-    assert_eq!(config.listen.admin.port(), args.admin_port + 2);
+    assert_eq!(config.listen.http.port(), args.http_port.expect("set") + 2);
+    assert_eq!(config.listen.admin.port(), args.admin_port.expect("set") + 2);
 }
 
 #[test]
@@ -350,10 +353,10 @@ fn colliding_ports_are_refused() {
     let dir = tempfile::tempdir().expect("a temporary directory");
     let args_of = |dir: &tempfile::TempDir| args(&dir.path().join("data"), 3);
     let overlapping = args_of(&dir);
-    let grpc_port = overlapping.http_port + 1;
-    let text = refusal(&Args { grpc_port, ..overlapping });
+    let grpc_port = overlapping.http_port.expect("set") + 1;
+    let text = refusal(&Args { grpc_port: Some(grpc_port), ..overlapping });
     assert!(text.starts_with(&format!("port {} is assigned twice", grpc_port + 1)), "{text}");
-    let text = refusal(&Args { http_port: 65_534, ..args_of(&dir) });
+    let text = refusal(&Args { http_port: Some(65_534), ..args_of(&dir) });
     assert!(text.contains("--http-port 65534 is too high"), "{text}");
 }
 
@@ -362,7 +365,7 @@ fn busy_ports_are_reported_with_node_and_flag() {
     let dir = tempfile::tempdir().expect("a temporary directory");
     let taken = TcpListener::bind("127.0.0.1:0").expect("a free port");
     let port = taken.local_addr().expect("bound").port();
-    let text = refusal(&Args { http_port: port - 1, ..args(&dir.path().join("data"), 1) });
+    let text = refusal(&Args { http_port: Some(port - 1), ..args(&dir.path().join("data"), 1) });
     assert!(text.starts_with(&format!("port {port} (node 1, HTTP, --http-port) is in use")), "{text}");
 }
 
@@ -385,4 +388,26 @@ fn node_config_changes_other_ports_but_not_listening_ports() {
     assert_eq!(custom.log.nodes[2].peer, layout.member(3).peer());
     assert_eq!(custom.listen.grpc.to_string(), layout.member(3).grpc());
     assert_eq!(other.log.nodes[0].peer, layout.member(1).peer());
+}
+
+#[test]
+fn resumed_cluster_keeps_its_ports_and_commands_find_them() {
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let data = dir.path().join("data");
+    let first = Layout::prepare(&args(&data, 3)).expect("a new directory").addresses();
+    let unset = Args { http_port: None, grpc_port: None, peer_port: None, admin_port: None, ..args(&data, 4) };
+    let resumed = Layout::prepare(&unset).expect("resumed").addresses();
+    assert_eq!((&resumed.http[..3], &resumed.admin[..3]), (&first.http[..], &first.admin[..]));
+    assert_eq!(folder::addresses_in(&data), Some(resumed), "with the node that joins");
+}
+
+#[test]
+fn cluster_of_another_program_is_not_resumed() {
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let data = dir.path().join("data");
+    let file = Layout::prepare(&args(&data, 3)).expect("a new directory").file();
+    fs::write(&file, fs::read_to_string(&file).expect("written").replace("`corduroy up`", "`tickets up`"))
+        .expect("written");
+    assert!(refusal(&args(&data, 3)).contains("holds a cluster of the program tickets"));
+    Layout::prepare(&Args { fresh: true, ..args(&data, 3) }).expect("it may be deleted");
 }

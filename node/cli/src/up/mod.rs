@@ -12,22 +12,26 @@
 
 pub(super) mod child;
 mod folder;
-pub mod layout;
+pub(super) mod layout;
 mod nodes;
 pub(super) mod wait;
+
+pub(crate) use folder::addresses_in;
 
 use self::{
     child::Children,
     layout::{Layout, Member},
 };
 use crate::{
-    block_on,
+    App,
+    cli::block_on,
     connect::default_credentials,
-    console,
+    console_link,
     exit::{self, Failure},
     output::{Format, Output},
 };
 use corduroy_client::Credentials;
+use corduroy_node::program;
 use serde_json::json;
 use std::{
     collections::VecDeque,
@@ -40,6 +44,8 @@ use tokio::{
     time::sleep,
 };
 
+/// The default data directory.
+pub(crate) const DIR: &str = ".corduroy";
 /// Time for the nodes to shut down before they are killed. Their own deadline is shorter.
 const STOP_TIMEOUT: Duration = Duration::from_secs(15);
 /// Timeout of a request to the new cluster.
@@ -53,14 +59,14 @@ const ME: &str = "me";
 ///
 /// Each node is a process. `up` resumes the cluster in the data directory, if there is one. A node that dies is reported and not restarted:
 /// the others elect new leaders. Everybody on this machine can use the cluster, unless it was started with --secure.
-#[derive(Debug, clap::Args)]
+#[derive(Clone, Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
   corduroy up
   corduroy up --nodes 5                      two more nodes join the three in .corduroy
   corduroy up --fresh                        delete the cluster in .corduroy, and start a new one
   corduroy up --fresh --secure               the same, with encryption and sign-in
-  corduroy up --layout 'order=1,2,3;payment=4,5,6;stock=7,8,9;delivery=1,2,3'
+  corduroy up --layout 'seats=1,2,3;billing=4,5,6'
 
 Node N keeps its data in DATA/node-N and its log lines in DATA/node-N.log. To start one node by hand:
   corduroy node --config DATA/cluster.toml --id 2 --data DATA/node-2 --insecure-dev
@@ -68,7 +74,7 @@ A node that has joined has a configuration of its own, DATA/node-N.toml, and nee
 
 To run fewer nodes, remove some with `corduroy members remove ID`. To replace a node, stop the cluster and rename DATA/node-N.
 
-Settings of all nodes, such as [webhook], can be added at the end of DATA/cluster.toml.
+Settings of all nodes, such as [limits], can be added at the end of DATA/cluster.toml.
 
 With --secure, DATA/cluster.key is the cluster key, and DATA/me.cred has your credentials. Commands in the same directory find them. A node that \
 is started by hand needs --cluster-key DATA/cluster.key instead of --insecure-dev.
@@ -79,27 +85,27 @@ pub(super) struct Args {
     /// Number of nodes. If the cluster has fewer, new ones join it. Default: as many as it has, or 3.
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..=9))]
     nodes: Option<u64>,
-    /// Nodes of each service, such as order=1,2,3;payment=4,5,6. Default: all services on all nodes. It cannot be changed later.
+    /// Nodes of each service, such as seats=1,2,3;billing=4,5,6. Default: all services on all nodes. It cannot be changed later.
     #[arg(long, value_name = "SERVICE=IDS;...", conflicts_with = "nodes")]
     layout: Option<String>,
     /// Services to run on every node, or `none` for the log alone. Default: all. It cannot be changed later.
     #[arg(long, value_name = "NAME,...", value_delimiter = ',', conflicts_with = "layout")]
     services: Option<Vec<String>>,
     /// Directory for data and log files.
-    #[arg(long, value_name = "DIR", default_value = ".corduroy")]
+    #[arg(long, value_name = "DIR", default_value = DIR)]
     data: PathBuf,
-    /// Node N serves HTTP on this port plus N.
-    #[arg(long, value_name = "PORT", default_value_t = 8000)]
-    http_port: u16,
-    /// Node N serves gRPC clients on this port plus N.
-    #[arg(long, value_name = "PORT", default_value_t = 7000)]
-    grpc_port: u16,
-    /// Node N serves other nodes on this port plus N.
-    #[arg(long, value_name = "PORT", default_value_t = 7100)]
-    peer_port: u16,
-    /// Node N serves the admin API on this port plus N.
-    #[arg(long, value_name = "PORT", default_value_t = 7200)]
-    admin_port: u16,
+    /// Node N serves HTTP on this port plus N. Default: as in the last run, or 8000.
+    #[arg(long, value_name = "PORT")]
+    http_port: Option<u16>,
+    /// Node N serves gRPC clients on this port plus N. Default: as in the last run, or 7000.
+    #[arg(long, value_name = "PORT")]
+    grpc_port: Option<u16>,
+    /// Node N serves other nodes on this port plus N. Default: as in the last run, or 7100.
+    #[arg(long, value_name = "PORT")]
+    peer_port: Option<u16>,
+    /// Node N serves the admin API on this port plus N. Default: as in the last run, or 7200.
+    #[arg(long, value_name = "PORT")]
+    admin_port: Option<u16>,
     /// Encrypt connections, and let clients sign in. It cannot be changed later.
     #[arg(long)]
     secure: bool,
@@ -108,9 +114,22 @@ pub(super) struct Args {
     fresh: bool,
 }
 
-pub(super) fn run(args: Args, format: Option<Format>) -> Result<(), Failure> {
+/// Refuses what the nodes would refuse, before anything changes, and then prepares the directory.
+fn prepare(args: &Args, app: &App) -> Result<Layout, Failure> {
+    let node = app.with_default_settings();
+    node.check()?;
+    for services in nodes::create(args)?.into_iter().filter_map(|member| member.services) {
+        node.services().check_selection(&services)?;
+    }
+    Layout::prepare(args)
+}
+
+pub(super) fn run(args: Args, app: &App, format: Option<Format>) -> Result<(), Failure> {
     let format = format.unwrap_or(Format::Text);
-    let layout = Layout::prepare(&args)?;
+    let layout = prepare(&args, app)?;
+    for variable in child::ignored_variables() {
+        eprintln!("warning: {variable} is ignored: `{} up` sets it for each node", program::name());
+    }
     block_on(async move {
         let signals = Signals::listen()?;
         let mut children = Children::spawn(&layout)?;
@@ -133,7 +152,7 @@ async fn run_cluster(
             Some(_) => "with encryption and sign-in",
             None => "without security: everybody on this machine can use them. `corduroy up --secure` changes that",
         };
-        eprintln!("starting {} nodes {security}", layout.members.len());
+        eprintln!("starting {} nodes {}", layout.members.len(), program::in_hints(security));
     }
     let running = AtomicUsize::new(layout.members.len());
     let ready = wait::until_ready(layout, &running);
@@ -212,9 +231,10 @@ async fn announce(layout: &Layout, children: &Children, format: Format) -> Resul
             let admin = layout.flags(found.as_deref(), "--admin", 7200, Member::admin);
             let me = program_name();
             out.line("")?;
-            let console = console::link(&layout.http_client(credentials.as_ref())?).await;
+            let console = console_link::link(&layout.http_client(credentials.as_ref())?).await;
             // The cluster runs, also if there is no link.
             out.line(&format!("Console: {}", console.unwrap_or_else(|error| error.to_string())))?;
+            out.line(&format!("Routes:  http://{}/_corduroy/docs", layout.members[0].http()))?;
             out.line("")?;
             out.line("Try in another terminal:")?;
             out.line(&format!("  {me} topics create orders --partitions 4{admin}"))?;
@@ -227,7 +247,7 @@ async fn announce(layout: &Layout, children: &Children, format: Format) -> Resul
                 // Other users of this machine can see the arguments of curl.
                 let (file, http) = (layout.credentials_file(), layout.members[0].http());
                 let header = format!("sed -n 's/^token:/Authorization: Bearer/p' '{}'", file.display());
-                out.line(&format!("  {header} | curl -H @- http://{http}/cluster"))?;
+                out.line(&format!("  {header} | curl -H @- http://{http}/_corduroy/cluster"))?;
             }
             out.line("")?;
             out.line("Press Ctrl-C to stop the cluster. Its data is kept.")?;
@@ -263,7 +283,7 @@ async fn own_credentials(layout: &Layout) -> Result<Credentials, Failure> {
 
 /// This program as it was typed, for commands that people can copy.
 pub(super) fn program_name() -> String {
-    std::env::args_os().next().map_or_else(|| "corduroy".into(), |name| name.to_string_lossy().into_owned())
+    std::env::args_os().next().map_or_else(|| program::name().into(), |name| name.to_string_lossy().into_owned())
 }
 
 /// Stops all nodes with SIGTERM. Kills them after [`STOP_TIMEOUT`], or at a second signal.

@@ -14,8 +14,7 @@ use super::{
     layout::Member,
 };
 use crate::exit::Failure;
-use corduroy_node::{Node, config::NO_SERVICES};
-use corduroy_shop::ShopConfig;
+use corduroy_node::config::{ADMIN_PORT, GRPC_PORT, HTTP_PORT, NO_SERVICES, PEER_PORT};
 use std::{collections::BTreeMap, fs, path::Path};
 
 /// Number of nodes of a new cluster, unless it is given.
@@ -29,15 +28,11 @@ pub(super) struct Nodes {
     pub(super) members: Vec<Member>,
 }
 
-/// The nodes of a new cluster. Fails if one of them would refuse its services: `cluster.toml` keeps them for good.
+/// The nodes of a new cluster.
 pub(super) fn create(args: &Args) -> Result<Vec<Member>, Failure> {
     let services = args.layout.as_deref().map(parse_layout).transpose()?;
     let count = services.as_ref().map_or(args.nodes.unwrap_or(DEFAULT_NODES), |services| services.len() as u64);
     let services_of = |id: u64| services.as_ref().map_or(args.services.clone(), |services| services.get(&id).cloned());
-    let node = corduroy_shop::with_services(Node::builder(), &ShopConfig::default());
-    for services in (1..=count).filter_map(services_of) {
-        node.check_services(&services)?;
-    }
     (1..=count).map(|id| member(args, id, services_of(id))).collect()
 }
 
@@ -87,10 +82,10 @@ fn member(args: &Args, id: u64, services: Option<Vec<String>>) -> Result<Member,
     };
     Ok(Member {
         id,
-        http: port("--http-port", args.http_port)?,
-        grpc: port("--grpc-port", args.grpc_port)?,
-        peer: port("--peer-port", args.peer_port)?,
-        admin: port("--admin-port", args.admin_port)?,
+        http: port("--http-port", args.http_port.unwrap_or(HTTP_PORT))?,
+        grpc: port("--grpc-port", args.grpc_port.unwrap_or(GRPC_PORT))?,
+        peer: port("--peer-port", args.peer_port.unwrap_or(PEER_PORT))?,
+        admin: port("--admin-port", args.admin_port.unwrap_or(ADMIN_PORT))?,
         services,
         joins: false,
     })
@@ -148,11 +143,11 @@ fn check_peer_ports(dir: &Path, saved: &SavedCluster, first: &[Member], members:
     )))
 }
 
-/// Parses `--layout`, such as `order=1,2,3;payment=4,5,6`, into the services of each node. Ids that are left out below
+/// Parses `--layout`, such as `seats=1,2,3;billing=4,5,6`, into the services of each node. Ids that are left out below
 /// the highest one are nodes without services.
 fn parse_layout(layout: &str) -> Result<BTreeMap<u64, Vec<String>>, Failure> {
     let wrong =
-        |why: &str| Failure::usage(format!("--layout {layout:?}: {why}; expected it as order=1,2,3;payment=4,5,6"));
+        |why: &str| Failure::usage(format!("--layout {layout:?}: {why}; expected it as seats=1,2,3;billing=4,5,6"));
     let mut services: BTreeMap<u64, Vec<String>> = BTreeMap::new();
     for part in layout.split(';').filter(|part| !part.trim().is_empty()) {
         let (service, nodes) = part.split_once('=').ok_or_else(|| wrong(&format!("{part:?} names no nodes")))?;

@@ -1,6 +1,6 @@
 //! Finds the sender of a request by its token, or by the session of a browser.
 use super::{CLUSTER_KEY, MAP_DELAY, Principal};
-use crate::shared::Shared;
+use crate::{program, shared::Shared};
 use axum::http::{HeaderMap, header};
 use corduroy_log::{
     CLUSTER_TOPIC, Consistency,
@@ -15,14 +15,15 @@ use tokio::time::timeout;
 pub enum NotSignedIn {
     /// The request has neither a token nor a session.
     #[error(
-        "the request has no credentials: `corduroy access new` creates some, `corduroy access token` a token for curl"
+        "the request has no credentials: `{program} access new` creates some, `{program} access token` a token for curl",
+        program = program::name()
     )]
     NoCredentials,
     /// No grant has this token. Another node may have created it just now.
     #[error("the token is not valid: it was revoked, or it belongs to another cluster")]
     UnknownToken,
     /// The grant or the session has expired.
-    #[error("the credentials have expired: `corduroy access new` creates others")]
+    #[error("the credentials have expired: `{} access new` creates others", program::name())]
     Expired,
     /// This node may not know all tokens: it is starting, or has no connection to a majority of the nodes. Another
     /// attempt may succeed, or another node.
@@ -117,9 +118,9 @@ fn principal_of_session(shared: &Shared, headers: &HeaderMap) -> Result<Principa
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{config::NodeConfig, security::tests::config, world::Log};
+    use crate::{config::NodeConfig, security::tests::config};
     use axum::http::{HeaderName, HeaderValue};
-    use corduroy_log::{config::Config, testing::quick_config, world::Env};
+    use corduroy_log::{Log, config::Config, testing::quick_config, world::Env};
     use corduroy_tls::ClusterKey;
 
     fn headers(name: HeaderName, value: &str) -> HeaderMap {

@@ -48,7 +48,6 @@ pub enum RouteAccess {
 impl RouteAccess {
     /// Whether only operators and administrators have access. What they change is recorded in the audit log.
     pub(crate) fn is_for_operators(self) -> bool {
-        let is_operator = |right: &Right<'_>| matches!(right, Right::Operate | Right::Admin);
-        matches!(self, RouteAccess::Needs(rights) if rights.iter().any(is_operator))
+        matches!(self, RouteAccess::Needs(rights) if rights.iter().any(Right::is_of_operators))
     }
 }

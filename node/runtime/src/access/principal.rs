@@ -1,6 +1,6 @@
 //! The sender of a request, and its rules.
 use super::{CLUSTER_KEY, MAP_DELAY, Right, Rules};
-use crate::security::Security;
+use crate::{program, security::Security};
 use corduroy_log::{
     AccessGrant, Log,
     topic::check_name,
@@ -125,7 +125,8 @@ impl Principal {
         } else {
             format!(
                 "{name} may not {right}; it may: {rules}. An administrator changes that with \
-                 `corduroy access allow {name} {}`",
+                 `{} access allow {name} {}`",
+                program::name(),
                 right.rule()
             )
         }))
@@ -206,13 +207,13 @@ mod tests {
 
     #[test]
     fn refusal_names_the_rules_and_the_command_that_changes_them() {
-        let billing = grant("billing", &["read:orders", "write:payments"], None);
+        let billing = grant("billing", &["read:orders", "write:receipts"], None);
         let billing = Principal::of_grant(&billing, Timestamp(0)).expect("it does not expire");
         assert_eq!(billing.require(Right::Read("orders")), Ok(()));
         let refusal = |right: Right<'_>| billing.require(right).expect_err("it has no such rule").to_string();
         assert_eq!(
             refusal(Right::Write("orders")),
-            "billing may not write orders; it may: read orders, write payments. An administrator changes that with \
+            "billing may not write orders; it may: read orders, write receipts. An administrator changes that with \
              `corduroy access allow billing write:orders`"
         );
         let audit = refusal(Right::Read("_audit"));

@@ -42,6 +42,11 @@ impl<'a> Right<'a> {
         }
     }
 
+    /// Whether only operators and administrators have it.
+    pub(crate) fn is_of_operators(&self) -> bool {
+        matches!(self, Right::Operate | Right::Admin)
+    }
+
     /// The rule that gives this right, and no more than necessary.
     pub(super) fn rule(self) -> String {
         match self {
@@ -186,14 +191,14 @@ mod tests {
 
     #[test]
     fn star_stands_for_the_end_of_a_name() {
-        let rules = rules(&["read:order*", "write:payments"]);
+        let rules = rules(&["read:order*", "write:receipts"]);
         for (name, read, write) in [
             ("order", true, false),
             ("orders", true, false),
             ("reorder", false, false),
-            ("payments", false, true),
+            ("receipts", false, true),
             ("payments2", false, false),
-            ("payment", false, false),
+            ("receipt", false, false),
             ("", false, false),
         ] {
             assert_eq!((rules.allow(Right::Read(name)), rules.allow(Right::Write(name))), (read, write), "{name:?}");

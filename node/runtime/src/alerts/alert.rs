@@ -48,7 +48,7 @@ pub(crate) struct Alert {
 /// The dead letters that an alert counts: those of one partition that have its fingerprint, by their numbers.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct DeadLetterRange {
-    /// Service and partition, as in the ids of dead letters: `voucher-2`.
+    /// Service and partition, as in the ids of dead letters: `ticket-2`.
     #[serde(rename = "of")]
     pub partition: String,
     /// The range begins after this number. Earlier alerts count the dead letters up to it.
@@ -109,13 +109,13 @@ mod tests {
 
     #[test]
     fn fingerprint_ignores_numbers_and_ids() {
-        let of = |text| fingerprint(AlertKind::DeadLetter, "voucher", text);
+        let of = |text| fingerprint(AlertKind::DeadLetter, "ticket", text);
         let text = "the event was 3.2s old (order 0193a1-7f, offset 17)";
         assert_eq!(without_numbers(text), "the event was # old (order #, offset #)");
         assert_eq!(of(text), of("the event was 4m old (order 9, offset 1800)"));
         assert_ne!(of(text), of("the event was lost"));
-        assert_ne!(of(text), fingerprint(AlertKind::DeadLetter, "stock", text));
-        assert_ne!(of(text), fingerprint(AlertKind::Loop, "voucher", text));
+        assert_ne!(of(text), fingerprint(AlertKind::DeadLetter, "seats", text));
+        assert_ne!(of(text), fingerprint(AlertKind::Loop, "ticket", text));
         assert_eq!(without_numbers(""), "");
     }
 
@@ -124,18 +124,18 @@ mod tests {
         let alert = Alert {
             fingerprint: "1".into(),
             kind: AlertKind::DeadLetter,
-            service: "voucher".into(),
+            service: "ticket".into(),
             text: "no".into(),
             count: 2,
             first_at: to_timestamp(1_593_561_600_000_000),
             last_at: to_timestamp(1_593_561_601_500_000),
             node: 3,
-            letters: Some(DeadLetterRange { partition: "voucher-2".into(), after: 0, last: 17 }),
+            letters: Some(DeadLetterRange { partition: "ticket-2".into(), after: 0, last: 17 }),
         };
         let json = serde_json::to_string(&alert).expect("JSON");
-        let expected = r#"{"fingerprint":"1","kind":"dead-letter","service":"voucher","text":"no","count":2,
+        let expected = r#"{"fingerprint":"1","kind":"dead-letter","service":"ticket","text":"no","count":2,
             "firstAt":"2020-07-01T00:00:00Z","lastAt":"2020-07-01T00:00:01.5Z","node":3,
-            "letters":{"of":"voucher-2","behind":0,"last":17}}"#;
+            "letters":{"of":"ticket-2","behind":0,"last":17}}"#;
         assert_eq!(json, expected.split("\n            ").collect::<String>());
         assert_eq!(serde_json::from_str::<Alert>(&json).expect("an alert"), alert);
     }

@@ -3,8 +3,8 @@ use super::{
     TOPIC,
     alert::{Alert, AlertKind, DeadLetterRange, fingerprint, instant, to_timestamp, truncated},
 };
-use crate::{server::DeadLetters, world::Log};
-use corduroy_log::{Consistency, LogError, topic::NodeId};
+use crate::server::DeadLetters;
+use corduroy_log::{Consistency, Log, LogError, topic::NodeId};
 use jiff::Timestamp;
 use serde::Serialize;
 use std::{
@@ -21,7 +21,7 @@ const MAX_GROUPS: usize = 1000;
 /// The text of the shared groups. It is part of the fingerprints of stored alerts: don't change it.
 const OTHERS: &str = "others: there are more kinds of faults than are told apart";
 
-/// All errors of the cluster with the same fingerprint, as `GET /errors` returns them.
+/// All errors of the cluster with the same fingerprint, as `GET /_corduroy/errors` returns them.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct ErrorGroup {
@@ -198,7 +198,7 @@ mod tests {
     }
 
     fn new_alerts(errors: &ErrorGroups, node: NodeId, partition: u32, letters: &DeadLetters) -> Vec<Alert> {
-        errors.new_alerts(node, ("stock", partition), letters, 0).0
+        errors.new_alerts(node, ("seats", partition), letters, 0).0
     }
 
     fn counts(errors: &ErrorGroups) -> Vec<(String, u64)> {
@@ -218,8 +218,8 @@ mod tests {
         assert_eq!(counts(&errors), [("fault: order 7 is lost".into(), 4), ("fault: order 6 is late".into(), 3)]);
         assert_eq!(new_alerts(&errors, 1, 0, &letters(1..8)), []);
         // Counted dead letters are skipped, later ones are not.
-        assert_eq!(errors.new_alerts(1, ("stock", 0), &letters(1..8), 0).1, 7);
-        let (later, counted) = errors.new_alerts(1, ("stock", 0), &letters(1..10), 7);
+        assert_eq!(errors.new_alerts(1, ("seats", 0), &letters(1..8), 0).1, 7);
+        let (later, counted) = errors.new_alerts(1, ("seats", 0), &letters(1..10), 7);
         assert_eq!((later.iter().map(|alert| alert.count).sum::<u64>(), counted), (2, 7));
         // Each partition has its own numbers.
         new_alerts(&errors, 1, 1, &letters(2..3)).into_iter().for_each(|alert| errors.add(alert));

@@ -5,7 +5,7 @@
 //!   loops of services ended by a defect ──┤
 //!   cluster keys that need attention ─────┤
 //!   requests answered with 500 ───────────┼─ every second ─▶ topic `alerts` ─▶ subscribers
-//!   unreachable nodes, reported by the  ──┘                        └─▶ ErrorGroups ─▶ GET /errors, on any node
+//!   unreachable nodes, reported by the  ──┘                        └─▶ ErrorGroups ─▶ GET /_corduroy/errors, on any node
 //!   leader of the cluster map
 //! ```
 //!
@@ -17,7 +17,7 @@
 //! The topic is created with the first alert. Repeated errors become one record per second with a count. Nodes without
 //! services publish nothing.
 //!
-//! **Invariant**: `/errors` shows only what is in the topic, and only nodes write it.
+//! **Invariant**: `/_corduroy/errors` shows only what is in the topic, and only nodes write it.
 mod alert;
 mod errors;
 mod pending;

@@ -3,9 +3,9 @@ use super::{
     TOPIC,
     alert::{Alert, AlertKind},
 };
-use crate::{shared::Shared, world::Log};
+use crate::shared::Shared;
 use corduroy_log::{
-    LogError, NewRecord, NewTopic,
+    Log, LogError, NewRecord, NewTopic,
     topic::{NodeId, PartitionId},
 };
 use std::{

@@ -55,6 +55,7 @@ pub struct CommandAnswer<T> {
 /// Why a command has no reply. "Not executed" applies to this call only: an earlier one with the same idempotency key
 /// and an unknown outcome may still take effect.
 #[derive(Clone, Debug, PartialEq)]
+#[non_exhaustive]
 pub enum CommandError {
     /// The service refused the command for a business reason. This answer is final.
     Refused(CommandAnswer<Refusal>),

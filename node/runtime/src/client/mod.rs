@@ -16,8 +16,12 @@ pub use self::{
 };
 pub(crate) use queries::decode_error;
 
-use crate::{leader::loops::LoopMonitor, registry::Registry, server};
-use corduroy_log::{CallError as NodeCallError, Log, LogError, topic::NodeId, world::World};
+use crate::{leader::loops::LoopMonitor, registry::Registry, server, service::Decoder};
+use corduroy_log::{
+    CallError as NodeCallError, Log, LogError,
+    topic::NodeId,
+    world::{RealWorld, World},
+};
 use corduroy_proto::runtime::{self as pb, service_answer::Outcome, service_call};
 use futures::{FutureExt as _, future::BoxFuture};
 use prost::Message;
@@ -30,7 +34,7 @@ const QUORUM_TIMEOUT: Duration = Duration::from_millis(1500);
 const ELECTION_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A client for the services of a cluster, inside one of its nodes. Clones are cheap and equivalent.
-pub struct Services<W: World> {
+pub struct Services<W: World = RealWorld> {
     pub(crate) registry: Registry<W>,
 }
 
@@ -65,6 +69,12 @@ impl<W: World> Services<W> {
     /// Names of all services of this build, including those that the cluster does not run.
     pub fn names(&self) -> Vec<&'static str> {
         self.registry.names()
+    }
+
+    /// The decoder for the messages in a topic. It decodes nothing unless the topic belongs to a service of this build.
+    pub fn decoder(&self, topic: &str) -> Decoder {
+        let is_plain = self.log().is_ok_and(|log| !self.registry.is_service_topic(log, topic));
+        if is_plain { Decoder::default() } else { self.registry.decoder(topic) }
     }
 
     /// The background loops of this node. Register loops of your own here to have them monitored.

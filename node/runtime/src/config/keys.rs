@@ -1,4 +1,4 @@
-//! The settings of a node: keys, defaults and ranges. The fields explain them; for users, `docs/configuration.md`.
+//! The settings of a node: keys, defaults and ranges. The fields explain them; for users, `docs/operate/configuration.md`.
 use super::{ConfigError, LogFile, NodeConfig, Retention, ServiceConfig, SettingsReader, units::Size};
 use corduroy_log::config::{Config, DiskTimeouts, Limits, NodeAddress, Timing};
 use std::{path::PathBuf, time::Duration};
@@ -36,9 +36,9 @@ impl NodeConfig {
                 (listen, reader.nodes(own.id, &listen)?)
             }
         };
-        let (listen_peer, carried) = (Some(listen.peer.to_string()), reader.services(&own)?);
+        let (listen_peer, hosted) = (Some(listen.peer.to_string()), reader.services(&own)?);
         let log = Config::new(data, cluster, own.id, nodes);
-        let log = Config { listen: listen_peer, services: carried, limits, timing, ..log };
+        let log = Config { listen: listen_peer, services: hosted, limits, timing, ..log };
         Ok(NodeConfig { log, join, cluster_key, listen, shutdown_timeout, services, host_names, alert_at, log_file })
     }
 }
@@ -123,7 +123,7 @@ fn host_names(reader: &mut SettingsReader) -> Vec<String> {
     };
     let names = reader.names("gateway.names", Vec::new());
     if let Some(wrong) = names.iter().find(|name| !is_name(name)) {
-        let problem = "is not a host name such as \"shop.example.com\" (without port)";
+        let problem = "is not a host name such as \"app.example.com\" (without port)";
         reader.refuse("gateway.names", format!("{wrong:?}"), problem);
     }
     names.iter().map(|name| name.trim_end_matches('.').to_ascii_lowercase()).collect()

@@ -1,6 +1,6 @@
 //! Reads the sources of the configuration and merges them.
 use super::{
-    AppConfig, ConfigError, NodeConfig, SettingsReader,
+    ConfigError, NodeConfig, SettingsReader,
     flags::{FLAG_KEYS, Flags, NodeEntry},
     units::{Names, Switch},
 };
@@ -41,15 +41,20 @@ impl NodeConfig {
     /// # Errors
     /// The first problem, in one sentence with the key, the value and its source.
     pub fn load(sources: &Sources) -> Result<Self, ConfigError> {
-        Ok(NodeConfig::load_with::<()>(sources)?.0)
+        Ok(NodeConfig::load_with(sources, |_| ())?.0)
     }
 
-    /// As [`NodeConfig::load`]. Also returns the configuration of an application from the same sources.
+    /// As [`NodeConfig::load`]. `read_own` reads the settings of a program from the same sources. It must read each of
+    /// them in any case, because all other keys are refused.
     ///
     /// # Errors
     /// As [`NodeConfig::load`].
-    pub fn load_with<A: AppConfig>(sources: &Sources) -> Result<(Self, A), ConfigError> {
-        let keys = keys::<A>();
+    pub fn load_with<A>(
+        sources: &Sources,
+        read_own: impl Fn(&mut SettingsReader) -> A,
+    ) -> Result<(Self, A), ConfigError> {
+        let keys = keys(&read_own);
+        let keys: Vec<&str> = keys.iter().map(String::as_str).collect();
         let mut figment = Figment::new();
         if let Some(path) = &sources.file {
             let text = read(path)?;
@@ -65,10 +70,11 @@ impl NodeConfig {
         let Flags { cluster_key, data, .. } = &sources.flags;
         reader.flags.cluster_key = cluster_key.clone().or(reader.flags.cluster_key);
         reader.flags.data = data.clone().or(reader.flags.data);
-        let (node, app) = (NodeConfig::read(&mut reader), A::read(&mut reader));
+        let node = NodeConfig::read(&mut reader);
+        let own = read_own(&mut reader);
         match reader.errors.into_iter().next() {
             Some(first) => Err(first),
-            None => Ok((node?, app)),
+            None => Ok((node?, own)),
         }
     }
 }
@@ -76,10 +82,10 @@ impl NodeConfig {
 /// The keys of a node and of its application in a configuration file, such as `limits.record`. They are also read from
 /// the environment: `limits.record` is `CORDUROY_LIMITS_RECORD`, and `node_id` and `nodes` are named like their flags,
 /// `CORDUROY_ID` and `CORDUROY_PEERS`. Secrets are refused there.
-pub fn keys<A: AppConfig>() -> Vec<&'static str> {
-    let mut reader = SettingsReader::new(Figment::new());
+pub fn keys<A>(read_own: impl Fn(&mut SettingsReader) -> A) -> Vec<String> {
+    let mut reader = SettingsReader::default();
     // This configuration is empty, so it is not valid. But all settings are read.
-    let _ = (NodeConfig::read(&mut reader), A::read(&mut reader));
+    let _ = (NodeConfig::read(&mut reader), read_own(&mut reader));
     reader.keys
 }
 
@@ -169,15 +175,15 @@ impl Provider for File<'_> {
 }
 
 /// One environment variable.
-struct Variable {
-    key: &'static str,
+struct Variable<'a> {
+    key: &'a str,
     variable: String,
     value: Value,
 }
 
-impl Variable {
+impl<'a> Variable<'a> {
     /// The variable of a key. `None`: it is not set. That of a flag may also be empty.
-    fn find(key: &'static str, environment: &[(String, String)]) -> Result<Option<Self>, ConfigError> {
+    fn find(key: &'a str, environment: &[(String, String)]) -> Result<Option<Self>, ConfigError> {
         let variable = match key {
             "node_id" => "CORDUROY_ID".to_owned(),
             "nodes" => "CORDUROY_PEERS".to_owned(),
@@ -221,7 +227,7 @@ fn parse_variable(key: &str, text: &str) -> Result<Value, String> {
     }
 }
 
-impl Provider for Variable {
+impl Provider for Variable<'_> {
     fn metadata(&self) -> Metadata {
         Metadata::named(format!("from {}", self.variable))
     }

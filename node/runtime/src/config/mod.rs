@@ -114,7 +114,7 @@ impl Default for ServiceConfig {
         ServiceConfig {
             keep: Retention::default(),
             auto_redrive: Vec::new(),
-            // Enough for a checkout with its compensations, even if a leader is lost meanwhile.
+            // Enough for a saga with its compensations, even if a leader is lost meanwhile.
             timeout: Duration::from_secs(30),
             backoff: Duration::from_millis(50),
         }
@@ -142,17 +142,6 @@ impl Default for Retention {
     }
 }
 
-/// Configuration of an application. It comes from the same file and environment as that of the node.
-pub trait AppConfig {
-    /// Reads the settings. It must read each of them in any case, because all other keys are refused.
-    fn read(reader: &mut SettingsReader) -> Self;
-}
-
-/// An application without settings.
-impl AppConfig for () {
-    fn read(_: &mut SettingsReader) {}
-}
-
 /// The addresses on which a node listens. With a cluster key all of them use TLS, except HTTP on a loopback address.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Listen {
@@ -168,6 +157,7 @@ pub struct Listen {
 
 /// Why a configuration was refused. The text is one sentence.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
 pub enum ConfigError {
     /// The file cannot be read.
     #[error("cannot read the configuration file {path}: {reason}")]
@@ -216,6 +206,9 @@ pub enum ConfigError {
     /// The services of the program do not fit the configuration, or each other.
     #[error("{0}")]
     Services(String),
+    /// A route, a page or a kind of problem of the program is invalid, or collides with another one.
+    #[error("{0}")]
+    Http(String),
     /// Log lines cannot be written as configured.
     #[error("{0}")]
     Logs(String),

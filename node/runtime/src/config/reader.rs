@@ -15,14 +15,21 @@ use std::{fmt::Display, ops::RangeInclusive, path::Path, time::Duration};
 pub struct SettingsReader {
     figment: Figment,
     pub(super) flags: Flags,
-    pub(super) keys: Vec<&'static str>,
+    pub(super) keys: Vec<String>,
     pub(super) errors: Vec<ConfigError>,
+}
+
+/// A reader without sources: every setting has its default.
+impl Default for SettingsReader {
+    fn default() -> Self {
+        SettingsReader::new(Figment::new())
+    }
 }
 
 impl SettingsReader {
     pub(super) fn new(figment: Figment) -> Self {
         let flags = figment.extract();
-        let keys = FLAG_KEYS.to_vec();
+        let keys = FLAG_KEYS.iter().map(ToString::to_string).collect();
         let mut reader = SettingsReader { figment, flags: Flags::default(), keys, errors: Vec::new() };
         match flags {
             Ok(flags) => reader.flags = flags,
@@ -31,9 +38,15 @@ impl SettingsReader {
         reader
     }
 
+    /// A reader with the default settings of a node that runs with `insecure_dev`.
+    #[cfg(feature = "testing")]
+    pub fn without_security() -> Self {
+        SettingsReader::new(Figment::from(("insecure_dev", true)))
+    }
+
     /// A value of any type. `None`: it is not set, or invalid.
-    pub fn get<T: DeserializeOwned>(&mut self, key: &'static str) -> Option<T> {
-        self.keys.push(key);
+    pub fn get<T: DeserializeOwned>(&mut self, key: &str) -> Option<T> {
+        self.keys.push(key.to_owned());
         let value = self.figment.find_value(key).ok()?;
         value.deserialize().inspect_err(|error| self.refuse_type(key, error)).ok()
     }
@@ -49,7 +62,7 @@ impl SettingsReader {
     }
 
     /// A number.
-    pub fn number<T>(&mut self, key: &'static str, default: T, range: RangeInclusive<T>) -> T
+    pub fn number<T>(&mut self, key: &str, default: T, range: RangeInclusive<T>) -> T
     where
         T: Copy + DeserializeOwned + Display + PartialOrd,
     {
@@ -58,7 +71,7 @@ impl SettingsReader {
     }
 
     /// A number that has no default.
-    pub fn optional<T>(&mut self, key: &'static str, range: RangeInclusive<T>) -> Option<T>
+    pub fn optional<T>(&mut self, key: &str, range: RangeInclusive<T>) -> Option<T>
     where
         T: Copy + DeserializeOwned + Display + PartialOrd,
     {
@@ -67,27 +80,22 @@ impl SettingsReader {
     }
 
     /// A number of bytes, such as `"4MiB"`.
-    pub fn size(&mut self, key: &'static str, default: u64, range: RangeInclusive<u64>) -> u64 {
+    pub fn size(&mut self, key: &str, default: u64, range: RangeInclusive<u64>) -> u64 {
         self.number(key, Size(default), Size(*range.start())..=Size(*range.end())).0
     }
 
     /// A time such as `"250ms"`.
-    pub fn time(&mut self, key: &'static str, default: Duration, range: RangeInclusive<Duration>) -> Duration {
+    pub fn time(&mut self, key: &str, default: Duration, range: RangeInclusive<Duration>) -> Duration {
         self.number(key, Span(default), spans(&range)).0
     }
 
     /// A time that has no default.
-    pub fn optional_time(&mut self, key: &'static str, range: RangeInclusive<Duration>) -> Option<Duration> {
+    pub fn optional_time(&mut self, key: &str, range: RangeInclusive<Duration>) -> Option<Duration> {
         self.optional(key, spans(&range)).map(|time| time.0)
     }
 
     /// A list of times such as `["5s", "25s"]` or `"5s, 25s"`, each within the range.
-    pub fn times(
-        &mut self,
-        key: &'static str,
-        default: Vec<Duration>,
-        range: RangeInclusive<Duration>,
-    ) -> Vec<Duration> {
+    pub fn times(&mut self, key: &str, default: Vec<Duration>, range: RangeInclusive<Duration>) -> Vec<Duration> {
         let Some(Names(times)) = self.get(key) else { return default };
         let parse = |text: String| {
             let time = text.parse().map_err(|problem| self.refuse(key, format!("{text:?}"), problem)).ok()?;
@@ -97,13 +105,13 @@ impl SettingsReader {
     }
 
     /// A list of names: `"A, B"` or `["A", "B"]`.
-    pub fn names(&mut self, key: &'static str, default: Vec<String>) -> Vec<String> {
+    pub fn names(&mut self, key: &str, default: Vec<String>) -> Vec<String> {
         self.get(key).map_or(default, |names: Names| names.0)
     }
 
     /// Secrets, written like [`names`](SettingsReader::names). They are refused unless they are in a file that other users
     /// can neither read nor change.
-    pub fn secrets(&mut self, key: &'static str) -> Vec<String> {
+    pub fn secrets(&mut self, key: &str) -> Vec<String> {
         let values = self.names(key, Vec::new());
         // An empty variable has no secrets.
         if !values.is_empty()
@@ -116,7 +124,7 @@ impl SettingsReader {
     }
 
     /// Whether something is enabled. In an environment variable `1`, `yes`, `on` and their opposites are valid, too.
-    pub fn switch(&mut self, key: &'static str, default: bool) -> bool {
+    pub fn switch(&mut self, key: &str, default: bool) -> bool {
         self.get(key).and_then(|switch: Switch| switch.0).unwrap_or(default)
     }
 
@@ -126,12 +134,12 @@ impl SettingsReader {
     }
 
     /// Whether any node of the cluster runs a service, according to this configuration.
-    pub fn is_carried(&self, service: &str) -> bool {
-        let carries = |services: &[String]| services.is_empty() || services.iter().any(|name| name == service);
+    pub fn is_hosted(&self, service: &str) -> bool {
+        let hosts = |services: &[String]| services.is_empty() || services.iter().any(|name| name == service);
         let own = self.flags.services.as_deref().unwrap_or_default();
         let by_node = |node: &NodeEntry| match &node.services {
-            _ if Some(node.id) == self.flags.node_id && !own.is_empty() => carries(own),
-            Some(services) => carries(services),
+            _ if Some(node.id) == self.flags.node_id && !own.is_empty() => hosts(own),
+            Some(services) => hosts(services),
             None => true,
         };
         let nodes = self.flags.nodes.as_deref().unwrap_or_default();

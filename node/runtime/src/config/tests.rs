@@ -12,7 +12,7 @@ use tempfile::TempDir;
 
 const CLUSTER: &str = "01920000-0000-7000-8000-000000000001";
 /// The page that explains these settings to users.
-const DOCUMENTATION: &str = include_str!("../../../../docs/configuration.md");
+const DOCUMENTATION: &str = include_str!("../../../../docs/operate/configuration.md");
 
 fn flags() -> Flags {
     Flags {
@@ -29,10 +29,10 @@ fn entry(id: u64, peer: &str) -> NodeEntry {
     NodeEntry { id, peer: peer.into(), grpc: String::new(), http: String::new(), admin: String::new(), services: None }
 }
 
-/// The flags of a node with a cluster key, and the directory with `shop.key`.
+/// The flags of a node with a cluster key, and the directory with `cluster.key`.
 fn secured() -> (TempDir, Flags) {
     let dir = tempfile::tempdir().expect("a temporary directory");
-    let (cluster, path) = (CLUSTER.parse::<ClusterId>().expect("a UUID"), dir.path().join("shop.key"));
+    let (cluster, path) = (CLUSTER.parse::<ClusterId>().expect("a UUID"), dir.path().join("cluster.key"));
     ClusterKey::generate(cluster.0).create(&path).expect("a new file");
     let nodes = vec![entry(1, "a.invalid:7100"), entry(2, "b.invalid:7105")];
     let (cluster_key, nodes) = (Some(path), Some(nodes));
@@ -80,7 +80,7 @@ fn file_accepts_units_and_flags_override_the_file() {
 #[test]
 fn every_limit_and_time_can_be_set_in_file_and_environment() {
     let mut tested = 0;
-    for key in keys::<()>().iter().filter(|key| key.starts_with("limits.") || key.starts_with("timing.")) {
+    for key in keys(|_| ()).iter().filter(|key| key.starts_with("limits.") || key.starts_with("timing.")) {
         let variable = format!("CORDUROY_{}", key.replace('.', "_").to_uppercase());
         let environment = vec![(variable.clone(), "?".into())];
         let refusal = NodeConfig::load(&Sources { environment, flags: flags(), ..Sources::default() });
@@ -107,14 +107,17 @@ fn documented_defaults_of_limits_and_times_are_correct() {
         format!("{:#?}", (config.log.limits, config.log.timing, config.services.keep, config.shutdown_timeout))
     };
     let actual = load(Vec::new());
-    for key in keys::<()>() {
+    for key in keys(|_| ()) {
         if !key.starts_with("limits.") && !key.starts_with("timing.") && key != "shutdown_timeout" {
             continue;
         }
         let row = DOCUMENTATION.lines().find_map(|line| line.strip_prefix(&format!("| `{key}` | `")));
-        let default = row.and_then(|row| row.split('`').next()).expect(key);
+        let default = row.and_then(|row| row.split('`').next()).expect(&key);
         let documented = load(vec![(format!("CORDUROY_{}", key.replace('.', "_").to_uppercase()), default.to_owned())]);
-        assert!(documented == actual, "{default} is not the default of {key}: correct docs/configuration.md\n{actual}");
+        assert!(
+            documented == actual,
+            "{default} is not the default of {key}: correct docs/operate/configuration.md\n{actual}"
+        );
     }
 }
 
@@ -122,7 +125,7 @@ fn documented_defaults_of_limits_and_times_are_correct() {
 fn documented_configuration_file_is_valid() {
     let file = DOCUMENTATION.split("```").nth(1).and_then(|block| block.strip_prefix("toml\n")).expect("an example");
     let (dir, flags) = secured();
-    let file = file.replace("shop.key", &dir.path().join("shop.key").display().to_string());
+    let file = file.replace("cluster.key", &dir.path().join("cluster.key").display().to_string());
     let config = load_file(&file, Flags { cluster_key: None, nodes: None, ..flags }).expect("valid");
     assert_eq!((config.log.nodes.len(), config.log.limits.record_bytes), (3, 2 << 20));
 }
@@ -130,8 +133,8 @@ fn documented_configuration_file_is_valid() {
 #[test]
 fn host_name_with_port_or_scheme_is_refused() {
     let names = |names: &str| load_file(&format!("[gateway]\nnames = {names:?}\n"), flags());
-    assert_eq!(names("Shop.example.com., node-1").expect("valid").host_names, ["shop.example.com", "node-1"]);
-    for wrong in ["shop.example.com:8001", "http://shop", "*.example.com"] {
+    assert_eq!(names("App.example.com., node-1").expect("valid").host_names, ["app.example.com", "node-1"]);
+    for wrong in ["app.example.com:8001", "http://app", "*.example.com"] {
         let refusal = names(wrong).expect_err("not a host name");
         assert!(refusal.contains("gateway.names") && refusal.contains("is not a host name"), "{refusal}");
     }
@@ -206,16 +209,12 @@ fn environment_overrides_the_file() {
 
 #[test]
 fn secrets_are_read_only_from_a_private_file() {
-    struct Secrets(Vec<String>);
-    impl AppConfig for Secrets {
-        fn read(reader: &mut SettingsReader) -> Self {
-            Secrets(reader.secrets("webhook.secrets"))
-        }
-    }
     let mut file = tempfile::NamedTempFile::new().expect("a temporary file, which only this user can read");
     file.write_all(b"[webhook]\nsecrets = \"a=1, b=2\"\n").expect("written");
     let mut sources = Sources { file: Some(file.path().to_owned()), flags: flags(), ..Sources::default() };
-    let load = |sources: &Sources| NodeConfig::load_with::<Secrets>(sources).map(|(_, secrets)| secrets.0);
+    let load = |sources: &Sources| {
+        NodeConfig::load_with(sources, |reader| reader.secrets("webhook.secrets")).map(|(_, secrets)| secrets)
+    };
     assert_eq!(load(&sources), Ok(vec!["a=1".into(), "b=2".into()]));
     sources.environment = vec![("CORDUROY_WEBHOOK_SECRETS".into(), "a=1".into())];
     let refusal = load(&sources).expect_err("other processes can read it").to_string();
@@ -291,7 +290,7 @@ fn node_needs_either_a_cluster_key_or_insecure_dev() {
     let (dir, secured) = secured();
     let refusal = |flags: Flags| load(flags).expect_err("not valid").to_string();
     let neither = refusal(Flags { cluster_key: None, ..secured.clone() });
-    assert!(neither.contains("cluster new shop.key") && neither.contains("give --insecure-dev"), "{neither}");
+    assert!(neither.contains("cluster new cluster.key") && neither.contains("give --insecure-dev"), "{neither}");
     let both = refusal(Flags { insecure_dev: Some(true), ..secured.clone() });
     assert!(both.contains("omit one of them"), "{both}");
 
@@ -299,7 +298,7 @@ fn node_needs_either_a_cluster_key_or_insecure_dev() {
     let other = refusal(Flags { cluster_id: Some(CLUSTER.replace('1', "2")), ..secured.clone() });
     assert!(other.starts_with("cluster_id = ") && other.contains(CLUSTER), "{other}");
 
-    fs::set_permissions(dir.path().join("shop.key"), Permissions::from_mode(0o644)).expect("changed");
+    fs::set_permissions(dir.path().join("cluster.key"), Permissions::from_mode(0o644)).expect("changed");
     let public = refusal(secured);
     assert!(public.contains("chmod 600"), "{public}");
 }

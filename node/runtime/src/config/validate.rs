@@ -34,8 +34,8 @@ impl SettingsReader {
                 "there is a cluster key, and --insecure-dev, which runs a node without security: omit one of them",
             ),
             (None, false) => refuse(
-                "this node has no cluster key: make one with `corduroy cluster new shop.key` and give --cluster-key \
-                 shop.key, or give --insecure-dev to run without security on this machine",
+                "this node has no cluster key: make one with `corduroy cluster new cluster.key` and give --cluster-key \
+                 cluster.key, or give --insecure-dev to run without security on this machine",
             ),
         }
     }

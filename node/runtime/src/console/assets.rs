@@ -12,14 +12,14 @@ const JS: &str = "text/javascript; charset=utf-8";
 
 /// Path, media type, content.
 const FILES: [(&str, &str, &[u8]); 8] = [
-    ("/console/assets/console.css", CSS, include_bytes!("assets/console.css")),
-    ("/console/assets/console.js", JS, include_bytes!("assets/console.js")),
-    ("/console/assets/htmx.min.js", JS, include_bytes!("assets/htmx.min.js")),
-    ("/console/assets/icon.svg", "image/svg+xml", include_bytes!("assets/icon.svg")),
-    ("/console/assets/idiomorph-ext.min.js", JS, include_bytes!("assets/idiomorph-ext.min.js")),
-    ("/console/assets/sign-in.js", JS, include_bytes!("assets/sign-in.js")),
-    ("/console/assets/uPlot.iife.min.js", JS, include_bytes!("assets/uPlot.iife.min.js")),
-    ("/console/assets/uPlot.min.css", CSS, include_bytes!("assets/uPlot.min.css")),
+    ("/_corduroy/console/assets/console.css", CSS, include_bytes!("assets/console.css")),
+    ("/_corduroy/console/assets/console.js", JS, include_bytes!("assets/console.js")),
+    ("/_corduroy/console/assets/htmx.min.js", JS, include_bytes!("assets/htmx.min.js")),
+    ("/_corduroy/console/assets/icon.svg", "image/svg+xml", include_bytes!("assets/icon.svg")),
+    ("/_corduroy/console/assets/idiomorph-ext.min.js", JS, include_bytes!("assets/idiomorph-ext.min.js")),
+    ("/_corduroy/console/assets/sign-in.js", JS, include_bytes!("assets/sign-in.js")),
+    ("/_corduroy/console/assets/uPlot.iife.min.js", JS, include_bytes!("assets/uPlot.iife.min.js")),
+    ("/_corduroy/console/assets/uPlot.min.css", CSS, include_bytes!("assets/uPlot.min.css")),
 ];
 
 /// A hash of all files. Links to assets contain it, so browsers can cache each version forever.
@@ -34,4 +34,8 @@ pub(super) fn routes() -> Router {
         let headers = [(header::CONTENT_TYPE, HeaderValue::from_static(media)), (header::CACHE_CONTROL, caching)];
         router.route(path, get(move || async move { (headers, content) }))
     })
+}
+
+pub(crate) fn paths() -> [&'static str; 8] {
+    FILES.map(|(path, ..)| path)
 }

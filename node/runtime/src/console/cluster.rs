@@ -8,7 +8,7 @@ use humantime::{FormattedDuration, format_duration};
 use serde::{Deserialize, de::IgnoredAny};
 use std::{collections::BTreeMap, time::Duration};
 
-/// The parts of the response of `GET /cluster` that pages show.
+/// The parts of the response of `GET /_corduroy/cluster` that pages show.
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub(super) struct Cluster {
@@ -137,12 +137,16 @@ struct Replica {
 pub(super) async fn page(request: PageRequest) -> Response {
     let content = async {
         // Without this question, each update of the page would be a refused request in the audit log.
-        let shows_dead_letters = request.may(Method::GET, "/dead-letters").await;
+        let shows_dead_letters = request.may(Method::GET, "/_corduroy/dead-letters").await;
         let dead_letters = async {
             // Fails while a node that has some of them is unreachable.
-            if shows_dead_letters { request.get_stale::<Vec<IgnoredAny>>("/dead-letters").await.ok() } else { None }
+            if shows_dead_letters {
+                request.get_stale::<Vec<IgnoredAny>>("/_corduroy/dead-letters").await.ok()
+            } else {
+                None
+            }
         };
-        let (cluster, dead_letters) = future::join(request.get("/cluster"), dead_letters).await;
+        let (cluster, dead_letters) = future::join(request.get("/_corduroy/cluster"), dead_letters).await;
         Ok(Page::new(cluster?, shows_dead_letters, dead_letters.map(|letters| letters.len())))
     };
     request.show("Nodes", content.await)

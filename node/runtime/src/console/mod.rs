@@ -25,20 +25,23 @@ mod page_request;
 mod sign_in_page;
 
 mod cluster;
+mod dead_letters;
+mod states;
 mod subscriptions;
+mod timers;
 mod topics;
 
+pub(crate) use self::{assets::paths as asset_paths, sign_in_page::sign_in_page};
 pub use self::{
     format::{Count, RelativeTime},
     page_error::PageError,
     page_request::{List, PageRequest, ROWS, field},
 };
-pub(crate) use sign_in_page::sign_in_page;
 
 use crate::{
     access::Right,
-    http::{BODY_TIMEOUT, MAX_BODY},
-    node::NodeServices,
+    client::Services,
+    http::{BODY_TIMEOUT, HandlerState, MAX_BODY},
 };
 use axum::{
     Router,
@@ -46,33 +49,82 @@ use axum::{
     http::{HeaderValue, header},
     middleware::{self, Next},
     response::Response,
-    routing::get,
+    routing::{MethodRouter, get, post},
 };
 use std::{fmt, sync::Arc};
 
-/// Path of the first page.
-pub(crate) const HOME: &str = "/console";
+/// Path of the first page. The others are below it.
+pub const HOME: &str = "/_corduroy/console";
+/// The group of links to the tools for operators.
+pub const OPERATIONS: &str = "Operations";
 
-/// A group of links in the navigation, which every page has.
-#[derive(Clone, Copy, Debug)]
-pub struct Section {
-    /// Heading of the group.
-    pub title: &'static str,
-    /// Path and name of each page, and the right to see it. A principal without it gets no link.
-    pub pages: &'static [(&'static str, &'static str, Right<'static>)],
-    /// Show the group only if the topic of this service exists. `None`: always.
-    pub service: Option<&'static str>,
+/// A page of the console, or the target of a form.
+///
+/// Its handlers take a [`PageRequest`], and may take [`Caller`](crate::http::Caller)s. They run for everybody who is signed
+/// in, and both of these check the rights to the data.
+///
+/// ```
+/// # use corduroy_node::{access::Right, axum::routing::get, console::{Page, PageRequest}};
+/// let hello = async |request: PageRequest| request.html("Hello", "<p>Hello, operator.</p>");
+/// Page::new("hello", get(hello)).link("Tickets", "Hello", Right::Metrics);
+/// ```
+#[derive(Clone, Debug)]
+pub struct Page {
+    path: String,
+    handlers: MethodRouter<Console>,
+    link: Option<Link>,
 }
 
-const CLUSTER: Section = Section {
-    title: "Cluster",
-    pages: &[
-        (HOME, "Nodes", Right::Metrics),
-        ("/console/topics", "Topics", Right::Metrics),
-        ("/console/subscriptions", "Subscriptions", Right::Metrics),
-    ],
-    service: None,
-};
+/// A link in the navigation.
+#[derive(Clone, Debug)]
+struct Link {
+    group: &'static str,
+    name: &'static str,
+    right: Right<'static>,
+    path: String,
+}
+
+impl Page {
+    /// Creates a page. A path such as `shows/{id}` is below [`HOME`]. One that begins with a slash is not.
+    pub fn new(path: &str, handlers: MethodRouter<Console>) -> Self {
+        let path = if path.starts_with('/') { path.to_owned() } else { format!("{HOME}/{path}") };
+        Page { path, handlers, link: None }
+    }
+
+    /// Adds a link to the page to a group in the navigation, for principals with this right. If that is the right to read
+    /// a topic, the link is shown only while the topic exists.
+    pub fn link(self, group: &'static str, name: &'static str, right: Right<'static>) -> Self {
+        Page { link: Some(Link { group, name, right, path: self.path.clone() }), ..self }
+    }
+
+    pub(crate) fn path(&self) -> &str {
+        &self.path
+    }
+}
+
+/// The pages whose links are above those of the program.
+pub(crate) fn first_pages() -> Vec<Page> {
+    vec![
+        Page::new(HOME, get(cluster::page)).link("Cluster", "Nodes", Right::Metrics),
+        Page::new("topics", get(topics::page)).link("Cluster", "Topics", Right::Metrics),
+        Page::new("topics/{topic}/{partition}", get(topics::records)),
+        Page::new("states", get(states::page)).link("Cluster", "States", Right::Metrics),
+        Page::new("states/{service}/{key}", get(states::history)),
+        Page::new("subscriptions", get(subscriptions::page)).link("Cluster", "Subscriptions", Right::Metrics),
+    ]
+}
+
+/// The pages whose links are below those of the program.
+pub(crate) fn last_pages() -> Vec<Page> {
+    vec![
+        Page::new("timers", get(timers::page)).link(OPERATIONS, "Timers", Right::Operate),
+        Page::new("dead-letters", get(dead_letters::page)).link(OPERATIONS, "Dead letters", Right::Operate),
+        Page::new("dead-letters/redrive", post(dead_letters::redrive_all)),
+        Page::new("dead-letters/{id}", get(dead_letters::one)),
+        Page::new("dead-letters/{id}/redrive", post(dead_letters::redrive)),
+        Page::new("dead-letters/{id}/discard", post(dead_letters::discard)),
+    ]
+}
 
 /// Content security policy: everything comes from this node, without inline scripts, and pages cannot be framed.
 const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; \
@@ -81,29 +133,33 @@ const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; i
 /// State of the console's routes. The handler of a page takes a [`PageRequest`], which is extracted with it.
 #[derive(Clone)]
 pub struct Console {
-    services: NodeServices,
+    services: Services,
     /// The JSON routes that pages call.
     api: Router,
-    sections: Arc<[Section]>,
+    state: Arc<HandlerState>,
+    links: Arc<[Link]>,
+    /// Version of the program.
+    version: &'static str,
 }
 
 impl fmt::Debug for Console {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Console").field("sections", &self.sections).finish_non_exhaustive()
+        f.debug_struct("Console").field("links", &self.links).finish_non_exhaustive()
     }
 }
 
-/// The routes of the console: the pages about the cluster, and the `pages` of an application. `sections`: the links to
-/// these. `api`: the JSON routes that pages call.
-pub fn routes(services: NodeServices, api: Router, sections: &[Section], pages: Router<Console>) -> Router {
-    let sections = [&[CLUSTER], sections].concat().into();
-    let own = Router::new()
-        .route(HOME, get(cluster::page))
-        .route("/console/topics", get(topics::page))
-        .route("/console/topics/{topic}/{partition}", get(topics::records))
-        .route("/console/subscriptions", get(subscriptions::page));
-    let console = Console { services, api, sections };
-    let pages = own.merge(pages).with_state(console.clone());
+/// The routes of the console. `api`: the JSON routes that pages call. `version`: that of the program.
+pub(crate) fn routes(
+    services: Services,
+    state: &Arc<HandlerState>,
+    api: Router,
+    version: &'static str,
+    pages: Vec<Page>,
+) -> Router {
+    let links = pages.iter().filter_map(|page| page.link.clone()).collect();
+    let console = Console { services, api, state: state.clone(), links, version };
+    let pages = pages.into_iter().fold(Router::new(), |router, page| router.route(&page.path, page.handlers));
+    let pages = pages.with_state(console.clone());
     let receive_form =
         move |request: Request, next: Next| page_request::receive_form(console.clone(), BODY_TIMEOUT, request, next);
     let pages = pages.layer(middleware::from_fn(receive_form)).layer(DefaultBodyLimit::max(MAX_BODY));

@@ -1,5 +1,5 @@
 //! The error of a JSON route, shown instead of a page or as the result of a form.
-use crate::http::DEFECT;
+use crate::http::problem;
 use askama::Template;
 use axum::http::{HeaderMap, StatusCode, header};
 use serde::Deserialize;
@@ -23,6 +23,8 @@ struct Problem {
     kind: String,
     title: String,
     detail: String,
+    /// The name of a refusal without a kind.
+    reason: serde_json::Value,
 }
 
 impl PageError {
@@ -41,16 +43,25 @@ impl PageError {
         tracing::error!(%error, "a page of the console cannot read the response of a route");
         let title = "Unexpected data from this node".into();
         let problem = Problem { title, detail: error.to_string(), ..Problem::default() };
-        PageError { status: DEFECT, is_temporary: false, problem }
+        PageError { status: StatusCode::INTERNAL_SERVER_ERROR, is_temporary: false, problem }
     }
 
     /// Whether the route knows nothing with the requested id (a problem named `unknown-...`).
     pub fn is_unknown(&self) -> bool {
-        self.problem.kind.starts_with("/problems/unknown-")
+        self.name().starts_with("unknown-")
     }
 
     /// Whether this is the problem with a name, such as `no-quorum`.
     pub fn is(&self, name: &str) -> bool {
-        self.problem.kind.strip_prefix("/problems/") == Some(name)
+        self.name() == name
+    }
+
+    fn name(&self) -> &str {
+        match self.problem.kind.strip_prefix(problem::PATH).unwrap_or_default() {
+            "refused" | "not-found" if self.problem.reason.is_string() => {
+                self.problem.reason.as_str().unwrap_or_default()
+            }
+            name => name,
+        }
     }
 }

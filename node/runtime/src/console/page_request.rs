@@ -1,12 +1,13 @@
 //! A request for a page, or a submitted form: calls the JSON routes of this node and renders the result.
-use super::{Console, HOME, Section, assets, page_error::PageError};
+use super::{Console, HOME, Link, assets, page_error::PageError};
 use crate::{
-    access::{Principal, RouteAccess},
+    access::{Principal, Right, RouteAccess},
     http::{
         Problem,
         access::{self, AccessQuery, FormToken},
-        escaped, read_body,
+        escaped, read_body, with_caller,
     },
+    program,
 };
 use askama::Template;
 use axum::{
@@ -33,6 +34,7 @@ pub const ROWS: usize = 50;
 const CURRENT: u64 = u64::MAX;
 
 const KEY: HeaderName = HeaderName::from_static("idempotency-key");
+const CONSISTENCY: HeaderName = HeaderName::from_static("corduroy-consistency");
 const AGE: HeaderName = HeaderName::from_static("corduroy-age-ms");
 /// Field of forms with the [`FormToken`] of the session.
 const FORM_TOKEN: &str = "csrf";
@@ -63,22 +65,23 @@ pub struct List<T> {
 struct Frame<'a> {
     title: &'a str,
     node: Option<u64>,
-    sections: Vec<Links>,
+    sections: Vec<Links<'a>>,
     path: &'a str,
     /// Name of the principal. Empty: nobody signs in to this cluster. `None`: nobody is signed in.
     principal: Option<&'a str>,
     /// Age of the data in seconds. `None`: it is current.
     age: Option<u64>,
     assets: &'a str,
+    program: &'a str,
     version: &'a str,
     content: &'a str,
 }
 
-/// The links of a [`Section`] that the principal may follow.
-struct Links {
-    title: &'static str,
+/// The links of a group that the principal may follow.
+struct Links<'a> {
+    title: &'a str,
     /// Path and name of each page.
-    pages: Vec<(&'static str, &'static str)>,
+    pages: Vec<(&'a str, &'a str)>,
 }
 
 impl Frame<'_> {
@@ -112,6 +115,13 @@ impl PageRequest {
         let others = self.query.iter().filter(|(other, _)| other != name);
         let others = others.map(|(name, value)| format!("{}={}&", escaped(name), escaped(value)));
         format!("{}?{}{name}={}", self.path, others.collect::<String>(), escaped(value))
+    }
+
+    /// The services that exist and that the principal may read.
+    pub(super) fn readable_services(&self) -> Vec<&'static str> {
+        let services = &self.console.services;
+        let may_read = |name| self.client.get::<Principal>().is_some_and(|principal| principal.may(Right::Read(name)));
+        services.names().into_iter().filter(|name| services.partitions(name).is_some() && may_read(name)).collect()
     }
 
     /// Whether the principal may use a JSON route. Pages show a button only if it may use the route behind it.
@@ -166,7 +176,7 @@ impl PageRequest {
     /// # Errors
     /// Any error response.
     pub async fn post(&self, path: &str, key: Option<&str>, body: &Value) -> Result<(), PageError> {
-        let mut headers = HeaderMap::new();
+        let mut headers = HeaderMap::from_iter([(header::CONTENT_TYPE, HeaderValue::from_static("application/json"))]);
         headers.extend(key.and_then(|key| HeaderValue::from_str(key).ok()).map(|key| (KEY, key)));
         self.send(Method::POST, path, headers, body.to_string().into()).await.map(drop)
     }
@@ -187,8 +197,8 @@ impl PageRequest {
     }
 
     async fn read_stale(&self, path: &str) -> Result<(HeaderMap, Bytes), PageError> {
-        let separator = if path.contains('?') { '&' } else { '?' };
-        self.send(Method::GET, &format!("{path}{separator}consistency=stale"), HeaderMap::new(), Body::empty()).await
+        let headers = HeaderMap::from_iter([(CONSISTENCY, HeaderValue::from_static("stale"))]);
+        self.send(Method::GET, path, headers, Body::empty()).await
     }
 
     async fn send(
@@ -199,7 +209,7 @@ impl PageRequest {
         body: Body,
     ) -> Result<(HeaderMap, Bytes), PageError> {
         let mut request = self.request(method, path, body);
-        *request.headers_mut() = headers;
+        request.headers_mut().extend(headers);
         let Ok(response) = self.console.api.clone().oneshot(request).await;
         read_response(response).await
     }
@@ -237,28 +247,39 @@ impl PageRequest {
         }
     }
 
-    /// Renders a page in the frame.
     fn render(&self, title: &str, content: &impl Template) -> Response {
+        // Rendering into a string does not fail.
+        self.html(title, &content.render().unwrap_or_default())
+    }
+
+    /// Shows HTML in the frame of the console. Escape the data in it with [`html`](crate::http::html). It can have neither
+    /// scripts nor styles. An element `<div id="live" hx-get="" hx-trigger="every 2s">` updates itself.
+    pub fn html(&self, title: &str, content: &str) -> Response {
         let principal = self.client.get::<Principal>();
-        let links = |section: &Section| {
-            let exists = section.service.is_none_or(|service| self.console.services.partitions(service).is_some());
-            let pages = section.pages.iter().filter(|_| exists);
-            let pages = pages.filter(|(.., right)| principal.is_some_and(|principal| principal.may(*right)));
-            Links { title: section.title, pages: pages.map(|(path, name, _)| (*path, *name)).collect() }
+        let is_shown = |link: &&Link| {
+            let is_missing =
+                matches!(link.right, Right::Read(topic) if self.console.services.partitions(topic).is_none());
+            !is_missing && principal.is_some_and(|principal| principal.may(link.right))
         };
-        let sections = self.console.sections.iter().map(links).filter(|links| !links.pages.is_empty());
+        let mut sections: Vec<Links<'_>> = Vec::new();
+        for link in self.console.links.iter().filter(is_shown) {
+            match sections.iter_mut().find(|links| links.title == link.group) {
+                Some(links) => links.pages.push((&link.path, link.name)),
+                None => sections.push(Links { title: link.group, pages: vec![(&link.path, link.name)] }),
+            }
+        }
         let age = self.age.load(Ordering::Relaxed);
         let frame = Frame {
             title,
             node: self.console.services.log().ok().map(|log| log.node()),
-            sections: sections.collect(),
+            sections,
             path: &self.path,
             principal: principal.map(Principal::name),
             age: (age != CURRENT).then_some(age / 1000),
             assets: &assets::VERSION,
-            version: env!("CARGO_PKG_VERSION"),
-            // Rendering into a string does not fail.
-            content: &content.render().unwrap_or_default(),
+            program: program::name(),
+            version: self.console.version,
+            content,
         };
         let page = frame.render().unwrap_or_default();
         Html(match &self.form_token {
@@ -297,12 +318,15 @@ fn check_form_token(parts: &Parts, form: Bytes) -> Result<Bytes, Problem> {
 pub(super) async fn receive_form(console: Console, within: Duration, request: Request, next: Next) -> Response {
     let (mut parts, body) = request.into_parts();
     let form = async {
-        access::check(RouteAccess::Needs(&[]), &mut parts).await?;
+        let principal = access::check(RouteAccess::Needs(&[]), &mut parts).await?;
         let form = read_body(Request::from_parts(parts.clone(), body), within).await?;
-        check_form_token(&parts, form)
+        Ok::<_, Problem>((principal, check_form_token(&parts, form)?))
     };
     match form.await {
-        Ok(form) => next.run(Request::from_parts(parts, Body::from(form))).await,
+        Ok((principal, form)) => {
+            let request = Request::from_parts(parts, Body::from(form));
+            with_caller(console.services, console.state, principal, request, |request| next.run(request)).await
+        }
         Err(problem) => {
             let Ok(page) = PageRequest::from_request_parts(&mut parts, &console).await;
             match read_response(problem.into_response()).await {
@@ -338,8 +362,8 @@ mod tests {
     use super::*;
     use crate::{
         access::{NotSignedIn, Right},
-        http::{Answer, HttpCall, Route, router},
-        node::NodeServices,
+        client::Services,
+        http::{Answer, HttpCall, Route, routes::router},
         registry::Registry,
     };
     use axum::{Router, extract::DefaultBodyLimit, http::StatusCode, middleware, routing::post};
@@ -347,7 +371,13 @@ mod tests {
     use std::sync::Arc;
 
     fn console(api: Router) -> Console {
-        Console { services: NodeServices::new(&Registry::default()), api, sections: Arc::default() }
+        Console {
+            services: <Services>::new(&Registry::default()),
+            api,
+            state: Arc::default(),
+            links: Arc::default(),
+            version: "1",
+        }
     }
 
     /// Submits a form to a page that answers with its total.
@@ -422,15 +452,15 @@ mod tests {
         let route = |path, access| Route::new(Method::POST, path, "", access, unexpected);
         let table = vec![
             route("/orders/{id}", RouteAccess::Needs(&[Right::Write("order")])),
-            route("/timers", RouteAccess::Needs(&[Right::Operate])),
+            route("/_corduroy/timers", RouteAccess::Needs(&[Right::Operate])),
         ];
-        let services = NodeServices::new(&Registry::default());
+        let services = <Services>::new(&Registry::default());
         let console = console(router(&services, &Arc::default(), table));
         let (mut parts, ()) = Request::new(()).into_parts();
         parts.extensions.insert(Principal::for_tests(&["write:order"]));
         let Ok(request) = PageRequest::from_request_parts(&mut parts, &console).await;
         assert!(request.may(Method::POST, "/orders/7").await);
-        assert!(!request.may(Method::POST, "/timers").await);
+        assert!(!request.may(Method::POST, "/_corduroy/timers").await);
         assert!(!request.may(Method::GET, "/orders/7").await);
     }
 }

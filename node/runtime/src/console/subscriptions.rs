@@ -27,7 +27,7 @@ struct Service {
 
 pub(super) async fn page(request: PageRequest) -> Response {
     let content = async {
-        let sources = request.get::<Cluster>("/cluster").await?.subscriptions;
+        let sources = request.get::<Cluster>("/_corduroy/cluster").await?.subscriptions;
         let mut by_topic: BTreeMap<(String, String), (u64, usize)> = BTreeMap::new();
         for source in &sources {
             let (lag, unknown) = by_topic.entry((source.service.clone(), source.topic.clone())).or_default();

@@ -52,7 +52,7 @@ struct Records {
     newer: Option<String>,
 }
 
-/// The response of `GET /streams/{topic}/{partition}`.
+/// The response of `GET /_corduroy/streams/{topic}/{partition}`.
 #[derive(Deserialize)]
 struct RecordPage {
     partitions: u32,
@@ -77,7 +77,7 @@ impl Record {
 }
 
 /// Breaks JSON into indented lines. It is not parsed, because that would round numbers and drop repeated members.
-fn indented(json: &str) -> String {
+pub(super) fn indented(json: &str) -> String {
     let (mut text, mut depth, mut before) = (String::new(), 0_usize, ' ');
     let (mut in_string, mut is_escaped) = (false, false);
     for char in json.chars() {
@@ -106,7 +106,7 @@ fn indented(json: &str) -> String {
 
 pub(super) async fn page(request: PageRequest) -> Response {
     let content = async {
-        let cluster: Cluster = request.get("/cluster").await?;
+        let cluster: Cluster = request.get("/_corduroy/cluster").await?;
         let mut topics: BTreeMap<String, Vec<Partition>> = BTreeMap::new();
         for partition in cluster.partitions {
             let records = Count(partition.end_offset.saturating_sub(partition.start_offset));
@@ -131,7 +131,7 @@ pub(super) async fn records(request: PageRequest, Path((topic, partition)): Path
             (at, _) if at.ends_with('Z') => format!("earliest&at={}", escaped(at)),
             (at, _) => format!("earliest&at={}Z", escaped(at)),
         };
-        let path = format!("/streams/{}/{partition}?limit={ROWS}&from={begin}", escaped(&topic));
+        let path = format!("/_corduroy/streams/{}/{partition}?limit={ROWS}&from={begin}", escaped(&topic));
         let RecordPage { partitions, start, end, mut records } = request.get(&path).await?;
         let (first, last) = (records.first().map(|record| record.offset), records.last().map(|record| record.offset));
         let is_live = from.is_empty() && at.is_empty();

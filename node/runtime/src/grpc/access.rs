@@ -16,18 +16,19 @@ use crate::{
     audit::AuditEvent,
     http::access::address,
     shared::Shared,
-    world::Log,
 };
 use axum::{
     extract::Request,
     http::request::Parts,
     middleware::{self, Next},
 };
+use corduroy_log::Log;
 use std::{collections::HashMap, net::IpAddr, sync::Arc};
 use tonic::{Status, service::Routes};
 
 const SIGNED_IN: RouteAccess = Needs(&[]);
 const STATUS: RouteAccess = Needs(&[Right::Metrics]);
+const OPERATE: RouteAccess = Needs(&[Right::Operate]);
 const ADMIN: RouteAccess = Needs(&[Right::Admin]);
 
 /// What the methods of a node need.
@@ -58,6 +59,13 @@ const METHODS: &[(&str, RouteAccess)] = &[
     ("corduroy.v1.Admin/ChangeAccess", ADMIN),
     ("corduroy.v1.Admin/ListAccess", ADMIN),
     ("corduroy.v1.Admin/RevokeAccess", ADMIN),
+    ("corduroy.operators.v1.Operators/ListDeadLetters", OPERATE),
+    ("corduroy.operators.v1.Operators/GetDeadLetter", OPERATE),
+    ("corduroy.operators.v1.Operators/RedriveDeadLetter", OPERATE),
+    ("corduroy.operators.v1.Operators/RedriveDeadLetters", OPERATE),
+    ("corduroy.operators.v1.Operators/DiscardDeadLetter", OPERATE),
+    ("corduroy.operators.v1.Operators/ListTimers", OPERATE),
+    ("corduroy.operators.v1.Operators/Inspect", Topic),
     ("grpc.health.v1.Health/Check", Public),
     ("grpc.health.v1.Health/Watch", Public),
     ("grpc.reflection.v1.ServerReflection/ServerReflectionInfo", SIGNED_IN),
@@ -73,7 +81,7 @@ impl MethodTable {
         MethodTable(others.into_iter().chain(METHODS.iter().copied()).collect())
     }
 
-    /// `method`: such as `corduroy.shop.v1.Orders/AddLine`.
+    /// `method`: such as `tickets.v1.Seats/Hold`.
     fn get(&self, method: &str) -> Option<RouteAccess> {
         let service = method.split('/').next().unwrap_or_default();
         let without_package = &method[service.rfind('.').map_or(0, |dot| dot + 1)..];
@@ -82,7 +90,7 @@ impl MethodTable {
 }
 
 /// Refuses calls whose senders lack a right. The others have their [`Principal`] in their extensions. `others`: what
-/// the methods of the application need, such as `Orders/AddLine`.
+/// the methods of the application need, such as `Seats/Hold`.
 pub(super) fn check(routes: Routes, shared: &Shared, others: Vec<(&'static str, RouteAccess)>) -> Routes {
     let (shared, methods) = (shared.clone(), Arc::new(MethodTable::new(others)));
     let check = move |request: Request, next: Next| {
@@ -216,9 +224,7 @@ mod tests {
             tonic_reflection::pb::v1::FILE_DESCRIPTOR_SET,
             tonic_reflection::pb::v1alpha::FILE_DESCRIPTOR_SET,
         ];
-        // The shop lists its methods itself.
-        let is_of_node = |method: &String| !method.starts_with("corduroy.shop.v1.");
-        let methods: BTreeSet<String> = sets.into_iter().flat_map(methods_of).filter(is_of_node).collect();
+        let methods: BTreeSet<String> = sets.into_iter().flat_map(methods_of).collect();
         let listed: BTreeSet<String> = METHODS.iter().map(|(method, _)| String::from(*method)).collect();
         assert_eq!(methods, listed);
         assert_eq!(listed.len(), METHODS.len(), "a method is listed twice");
@@ -227,9 +233,9 @@ mod tests {
     #[test]
     fn changes_of_operators_are_recorded_once() {
         for (method, recorded) in [
-            ("corduroy.shop.v1.Operators/DiscardDeadLetter", true),
-            ("corduroy.shop.v1.Operators/GetDeadLetter", false),
-            ("corduroy.shop.v1.Webhooks/ListSubscriptions", false),
+            ("corduroy.operators.v1.Operators/DiscardDeadLetter", true),
+            ("corduroy.operators.v1.Operators/GetDeadLetter", false),
+            ("corduroy.webhooks.v1.Webhooks/ListSubscriptions", false),
             ("corduroy.v1.Admin/DeleteTopic", false),
         ] {
             assert_eq!(is_recorded(method), recorded, "{method}");
@@ -240,12 +246,12 @@ mod tests {
 
     #[test]
     fn unlisted_method_has_no_access_and_application_cannot_change_the_node() {
-        let methods = MethodTable::new(vec![("Orders/AddLine", SIGNED_IN), ("corduroy.v1.Admin/CreateAccess", Public)]);
+        let methods = MethodTable::new(vec![("Seats/Hold", SIGNED_IN), ("corduroy.v1.Admin/CreateAccess", Public)]);
         for (method, access) in [
-            ("corduroy.shop.v1.Orders/AddLine", Some(SIGNED_IN)),
-            ("Orders/AddLine", Some(SIGNED_IN)),
-            ("corduroy.shop.v1.Orders/Cancel", None),
-            ("corduroy.shop.v1.MyOrders/AddLine", None),
+            ("tickets.v1.Seats/Hold", Some(SIGNED_IN)),
+            ("Seats/Hold", Some(SIGNED_IN)),
+            ("tickets.v1.Seats/Cancel", None),
+            ("tickets.v1.MySeats/Hold", None),
             ("corduroy.v1.Admin/CreateAccess", Some(ADMIN)),
             ("other.v1.Admin/CreateAccess", None),
             ("grpc.health.v1.Health/Check", Some(Public)),

@@ -4,10 +4,9 @@ use crate::{
     access::{Rules, check_new_name},
     routing,
     shared::Shared,
-    world::Log,
 };
 use corduroy_log::{
-    AccessGrant, CLUSTER_TOPIC, Consistency,
+    AccessGrant, CLUSTER_TOPIC, Consistency, Log,
     config::NodeAddress,
     error::LogError,
     log::{Member, MemberState, Move, NewTopic, Topic},

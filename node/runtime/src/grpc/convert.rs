@@ -107,7 +107,7 @@ pub fn cursor(name: String, cursor: Cursor) -> v1::Cursor {
 }
 
 /// Converts the status of a partition.
-pub fn partition_status(partition: &crate::world::Partition) -> v1::PartitionStatus {
+pub fn partition_status(partition: &corduroy_log::Partition) -> v1::PartitionStatus {
     let info = partition.info();
     v1::PartitionStatus {
         role: role(info.role).to_owned(),

@@ -34,29 +34,13 @@
 //! A request that failed did not append anything, except perhaps with UNKNOWN_OUTCOME.
 //!
 //! A problem that a service reports ([`from_problem`]) has its name as reason, and its fields as metadata.
-//! `/problems/{name}` explains it.
-//!
-//! | problem | code |
-//! |---|---|
-//! | `malformed`, `too-large`, `rule-violated`, `idempotency-mismatch` | INVALID_ARGUMENT |
-//! | `unknown-order` and all others with `unknown-`, `not-found`, `no-undelivered-order` | NOT_FOUND |
-//! | `id-conflict` | ALREADY_EXISTS |
-//! | `precondition-failed` | ABORTED |
-//! | `no-longer-kept` | OUT_OF_RANGE |
-//! | `rate-limited`, `overloaded`, `disk-full` | RESOURCE_EXHAUSTED |
-//! | `no-quorum` | UNAVAILABLE |
-//! | `not-signed-in` | UNAUTHENTICATED |
-//! | `not-allowed` | PERMISSION_DENIED |
-//! | `outcome-unknown` | UNKNOWN |
-//! | `fault` | INTERNAL |
-//! | all others | FAILED_PRECONDITION |
+//! `/_corduroy/problems/{name}` explains it. Its code is that of its [`ProblemKind`](crate::http::ProblemKind).
 use crate::{
     access::{AccessDenied, NotSignedIn},
     http::Problem,
     routing,
-    world::Log,
 };
-use corduroy_log::{error::LogError, topic::NodeId};
+use corduroy_log::{Log, error::LogError, topic::NodeId};
 use corduroy_proto::v1;
 use serde_json::Value;
 use std::{collections::HashMap, time::Duration};
@@ -213,7 +197,7 @@ impl From<Box<Failure>> for Status {
     }
 }
 
-/// The status for a problem that a service reports. The table in the module docs lists the codes.
+/// The status for a problem that a service reports.
 pub fn from_problem(problem: &Problem) -> Status {
     let text = |value: &Value| value.as_str().map_or_else(|| value.to_string(), str::to_owned);
     let (invalid, others): (Vec<_>, Vec<_>) = problem.extras().iter().partition(|(name, _)| *name == "errors");
@@ -226,25 +210,7 @@ pub fn from_problem(problem: &Problem) -> Status {
     if let Some(pause) = problem.retry_after() {
         details.set_retry_info(Some(pause));
     }
-    Status::with_error_details(code_of(problem.name()), problem.detail(), details)
-}
-
-fn code_of(problem: &str) -> Code {
-    match problem {
-        "malformed" | "too-large" | "rule-violated" | "idempotency-mismatch" => Code::InvalidArgument,
-        "not-found" | "no-undelivered-order" => Code::NotFound,
-        unknown if unknown.starts_with("unknown-") => Code::NotFound,
-        "id-conflict" => Code::AlreadyExists,
-        "precondition-failed" => Code::Aborted,
-        "no-longer-kept" => Code::OutOfRange,
-        "rate-limited" | "overloaded" | "disk-full" => Code::ResourceExhausted,
-        "no-quorum" => Code::Unavailable,
-        "not-signed-in" => Code::Unauthenticated,
-        "not-allowed" => Code::PermissionDenied,
-        "outcome-unknown" => Code::Unknown,
-        "fault" => Code::Internal,
-        _ => Code::FailedPrecondition,
-    }
+    Status::with_error_details(problem.grpc_code(), problem.detail(), details)
 }
 
 fn classify(error: &LogError) -> (Code, &'static str) {
@@ -272,5 +238,7 @@ fn classify(error: &LogError) -> (Code, &'static str) {
         LogError::Trimmed { .. } => (Code::OutOfRange, "TRIMMED"),
         LogError::Restored { .. } => (Code::OutOfRange, "RESTORED"),
         LogError::Invalid(_) => (Code::InvalidArgument, "INVALID_ARGUMENT"),
+        // It may have had an effect.
+        _ => (Code::Unknown, "UNKNOWN_OUTCOME"),
     }
 }

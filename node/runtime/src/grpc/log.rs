@@ -3,13 +3,8 @@ use super::{
     access::Caller, append_stream, convert, failure::Failure, lookup, message_memory::ResponseMemory, message_size,
     subscribe,
 };
-use crate::{
-    access::Right,
-    routing,
-    shared::Shared,
-    world::{Log, Partition},
-};
-use corduroy_log::{AppendOptions, CLUSTER_TOPIC, LogError};
+use crate::{access::Right, routing, shared::Shared};
+use corduroy_log::{AppendOptions, CLUSTER_TOPIC, Log, LogError, Partition};
 use corduroy_proto::v1::{self, log_server};
 use futures::{StreamExt as _, TryStreamExt as _, stream::BoxStream};
 use std::time::Instant;

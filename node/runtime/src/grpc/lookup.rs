@@ -4,8 +4,8 @@ use super::{
     log::{DEFAULT_PAGE, MAX_PAGE},
     message_size,
 };
-use crate::{observe::Metrics, world::Partition};
-use corduroy_log::{KeyPage, LogError, world::Timestamp};
+use crate::observe::Metrics;
+use corduroy_log::{KeyPage, LogError, Partition, world::Timestamp};
 use corduroy_proto::v1;
 
 /// The offset of the first record whose log time is the requested one or later.

@@ -340,7 +340,7 @@ mod tests {
         let routes = limit_to(routes.into(), MemoryPool::new(MIB, LONG), responses.clone());
         let server = super::super::server(LONG).add_routes(routes);
         let listener = ClientListener::new(listener, Protocol::Grpc, None);
-        drop(tokio::spawn(server.serve_with_incoming(listener.incoming())));
+        drop(tokio::spawn(server.serve_with_incoming(crate::grpc::connection::incoming(listener))));
 
         let mut client = TcpStream::connect(address).await.expect("the server listens");
         let mut sent = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n".to_vec();

@@ -17,8 +17,10 @@
 mod access;
 mod admin;
 mod append_stream;
-pub mod convert;
-pub mod failure;
+mod calls;
+mod connection;
+mod convert;
+mod failure;
 mod log;
 mod lookup;
 mod message_memory;
@@ -28,12 +30,20 @@ mod subscribe;
 #[cfg(test)]
 mod tests;
 
+pub use calls::{GrpcCalls, MAX_REQUEST, RpcReply, duration, instant, micros, non_empty, reply};
+
 use crate::{access::RouteAccess, shared::Shared};
-use corduroy_proto::v1::{admin_server::AdminServer, log_server::LogServer};
+use corduroy_proto::{
+    operators::operators_server::OperatorsServer,
+    v1::{admin_server::AdminServer, log_server::LogServer},
+};
 use corduroy_tls::Protocol;
 use std::time::Duration;
 use tokio::net::TcpListener;
-use tonic::{service::Routes, transport::Server};
+use tonic::{
+    service::{Routes, RoutesBuilder},
+    transport::Server,
+};
 use tonic_health::server::HealthReporter;
 
 /// Bytes that a request may have beside a batch of the largest size. Within this margin, a refusal can still name the
@@ -50,13 +60,25 @@ const HEADERS: u32 = 16 << 10;
 /// Pause between two pings, and time to answer one. A connection that does not answer is closed.
 const KEEPALIVE: Duration = Duration::from_secs(10);
 
-/// Serves the Log service, health, reflection and the services of the application (`others`) until the node stops.
-/// `methods`: what the methods of the application need, such as `Orders/AddLine`.
+/// Adds gRPC services to a port.
+pub(crate) type AddServices = Box<dyn FnOnce(GrpcCalls, &mut RoutesBuilder) + Send>;
+
+/// The gRPC services of a program.
+#[derive(Default)]
+pub(crate) struct OwnServices {
+    pub(crate) add: Vec<AddServices>,
+    /// Their encoded sets of descriptors, for reflection.
+    pub(crate) descriptors: Vec<&'static [u8]>,
+    /// What their methods need, by names such as `Seats/Hold`.
+    pub(crate) methods: Vec<(&'static str, RouteAccess)>,
+}
+
+/// Serves the Log and Operators services, health, reflection and the services of the program until the node stops.
 pub(crate) async fn serve_clients<H>(
     listener: TcpListener,
     shared: Shared,
-    others: Routes,
-    methods: Vec<(&'static str, RouteAccess)>,
+    calls: GrpcCalls,
+    own: OwnServices,
     health: tonic_health::pb::health_server::HealthServer<H>,
 ) -> Result<(), String>
 where
@@ -64,21 +86,24 @@ where
 {
     let limit = usize::try_from(shared.config().log.limits.batch_bytes).unwrap_or(usize::MAX).saturating_add(SLACK);
     let service = LogServer::new(log::LogApi::new(shared.clone())).max_decoding_message_size(limit);
-    let routes = add_reflection(others.add_service(service).add_service(health))?;
-    let routes = access::check(routes, &shared, methods);
+    let mut routes = RoutesBuilder::default();
+    own.add.into_iter().for_each(|add| add(calls.clone(), &mut routes));
+    let operators = OperatorsServer::new(calls).max_decoding_message_size(MAX_REQUEST);
+    let routes = routes.routes().add_service(service).add_service(operators).add_service(health);
+    let routes = access::check(add_reflection(routes, &own.descriptors)?, &shared, own.methods);
     serve(listener, shared, routes).await.map_err(|error| format!("gRPC: {error}"))
 }
 
 /// Serves the Admin service and reflection until the node stops.
 pub(crate) async fn serve_operators(listener: TcpListener, shared: Shared) -> Result<(), String> {
     let service = AdminServer::new(admin::AdminApi::new(shared.clone()));
-    let routes = access::check(add_reflection(Routes::new(service))?, &shared, Vec::new());
+    let routes = access::check(add_reflection(Routes::new(service), &[])?, &shared, Vec::new());
     serve(listener, shared, routes).await.map_err(|error| format!("admin: {error}"))
 }
 
 /// Serves routes until the node stops, with TLS if the node has a cluster key.
 async fn serve(listener: TcpListener, shared: Shared, routes: Routes) -> Result<(), tonic::transport::Error> {
-    let incoming = shared.accept_clients(listener, Protocol::Grpc, shared.tls()).incoming();
+    let incoming = connection::incoming(shared.accept_clients(listener, Protocol::Grpc, shared.tls()));
     let router = server(KEEPALIVE).add_routes(message_memory::limit(routes));
     router.serve_with_incoming_shutdown(incoming, async move { shared.stopping().await }).await
 }
@@ -103,12 +128,10 @@ fn server(keepalive: Duration) -> Server {
 }
 
 /// Adds server reflection in both versions: many tools know only `v1alpha`.
-fn add_reflection(routes: Routes) -> Result<Routes, String> {
-    let builder = || {
-        tonic_reflection::server::Builder::configure()
-            .register_encoded_file_descriptor_set(corduroy_proto::FILE_DESCRIPTOR_SET)
-            .register_encoded_file_descriptor_set(tonic_health::pb::FILE_DESCRIPTOR_SET)
-    };
+fn add_reflection(routes: Routes, own: &[&'static [u8]]) -> Result<Routes, String> {
+    use tonic_reflection::server::Builder;
+    let sets = [&[corduroy_proto::FILE_DESCRIPTOR_SET, tonic_health::pb::FILE_DESCRIPTOR_SET], own].concat();
+    let builder = || sets.iter().copied().fold(Builder::configure(), Builder::register_encoded_file_descriptor_set);
     let failed = |error: tonic_reflection::server::Error| format!("reflection: {error}");
     let (v1, v1alpha) = (builder().build_v1().map_err(failed)?, builder().build_v1alpha().map_err(failed)?);
     Ok(routes.add_service(v1).add_service(v1alpha))

@@ -7,8 +7,8 @@ use super::{
     message_memory::{Reservation, ResponseMemory},
     message_size,
 };
-use crate::{access::Right, shared::Shared, world::Partition};
-use corduroy_log::{PlacedBatch, error::LogError, record::Record};
+use crate::{access::Right, shared::Shared};
+use corduroy_log::{Partition, PlacedBatch, error::LogError, record::Record};
 use corduroy_proto::v1::{self, subscribe_request::Message};
 use futures::{
     StreamExt as _,

@@ -112,8 +112,7 @@ fn every_error() -> Vec<(LogError, Code, &'static str)> {
     errors
 }
 
-/// Number of variants of [`LogError`]. A new variant does not compile until [`kind`] has it, and then needs an entry in
-/// [`every_error`].
+/// Number of variants of [`LogError`]. Each needs a number in [`kind`], and an entry in [`every_error`].
 const KINDS: usize = 23;
 
 fn kind(error: &LogError) -> usize {
@@ -141,6 +140,7 @@ fn kind(error: &LogError) -> usize {
         LogError::TooMany { .. } => 20,
         LogError::Trimmed { .. } => 21,
         LogError::Restored { .. } => 22,
+        other => unreachable!("{other:?} needs a number"),
     }
 }
 
@@ -215,7 +215,7 @@ fn refused_access_is_final_unless_the_node_cannot_check_it() {
 /// Many tools know only this version.
 #[tokio::test]
 async fn reflection_v1alpha_lists_the_services() {
-    let routes = add_reflection(Routes::default()).expect("the descriptors are valid");
+    let routes = add_reflection(Routes::default(), &[]).expect("the descriptors are valid");
     let message_request = Some(MessageRequest::ListServices(String::new()));
     let request = ServerReflectionRequest { message_request, ..ServerReflectionRequest::default() };
     let answers = ServerReflectionClient::new(routes).server_reflection_info(futures::stream::iter([request])).await;
@@ -234,7 +234,7 @@ async fn client_that_is_silent_after_the_http2_preface_is_disconnected() {
     let address = listener.local_addr().expect("it is bound");
     let server = server(Duration::from_millis(100)).add_routes(Routes::default());
     let listener = ClientListener::new(listener, Protocol::Grpc, None);
-    drop(tokio::spawn(server.serve_with_incoming(listener.incoming())));
+    drop(tokio::spawn(server.serve_with_incoming(super::connection::incoming(listener))));
     let mut client = TcpStream::connect(address).await.expect("the server listens");
     client.write_all(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n").await.expect("sent");
     let mut received = Vec::new();

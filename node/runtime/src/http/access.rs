@@ -2,11 +2,11 @@
 //!
 //! ```text
 //! request ──▶ authenticate ──▶ check, in each route ──▶ handler
-//!                                └▶ 403, or 401; browsers are sent to /sign-in instead
+//!                                └▶ 403, or 401; browsers are sent to /_corduroy/sign-in instead
 //! ```
 //!
 //! **Invariant**: a request without a principal is refused, also if the console sends it within this process.
-use super::{pages::escaped, problem::Problem, sign_in};
+use super::{origin, pages::escaped, problem::Problem, sign_in};
 use crate::{
     access::{self, NotSignedIn, Principal, Right, RouteAccess},
     audit::{self, AuditEvent},
@@ -39,18 +39,28 @@ pub(crate) struct FormToken(pub(crate) Hash);
 #[derive(Clone, Copy)]
 pub(crate) struct AccessQuery;
 
-/// Adds the principal to a request, or the reason why there is none.
-pub(super) async fn authenticate(shared: Shared, request: Request, next: Next) -> Response {
+/// Adds the principal to a request, or the reason why there is none. A request from within this process keeps its own.
+///
+/// A browser sends its session with the requests of other pages, too. It counts only if `accepts_session` is set, and
+/// never for a page of another origin.
+pub(super) async fn authenticate(shared: &Shared, request: Request, accepts_session: bool) -> Request {
+    let accepts_session = accepts_session && !origin::is_cross_origin(&request);
     let (mut parts, body) = request.into_parts();
-    match access::authenticate(&shared, &parts.headers).await {
-        Ok(principal) => _ = parts.extensions.insert(principal),
-        Err(reason) => _ = parts.extensions.insert(reason),
+    if parts.extensions.get::<Principal>().is_none() && parts.extensions.get::<NotSignedIn>().is_none() {
+        let found = match accepts_session {
+            true => access::authenticate(shared, &parts.headers).await,
+            false => access::authenticate_token(shared, access::bearer_token(&parts.headers)).await,
+        };
+        match found {
+            Ok(principal) => _ = parts.extensions.insert(principal),
+            Err(reason) => _ = parts.extensions.insert(reason),
+        }
     }
     if let Some(token) = shared.sessions().and_then(|sessions| sessions.form_token(&parts.headers)) {
         parts.extensions.insert(FormToken(token));
     }
-    parts.extensions.insert(ReceivingNode(shared));
-    next.run(Request::from_parts(parts, body)).await
+    parts.extensions.insert(ReceivingNode(shared.clone()));
+    Request::from_parts(parts, body)
 }
 
 /// Sends browsers that are not signed in to the page for that, which leads back to the requested one.
@@ -80,18 +90,29 @@ pub(super) fn accepts_html(headers: &HeaderMap) -> bool {
 /// the changes of operators and administrators.
 pub(crate) async fn check(access: RouteAccess, parts: &mut Parts) -> Result<Principal, Problem> {
     let outcome = allowed_principal(access, parts).await;
+    let route = parts.extensions.get::<MatchedPath>().map_or("", MatchedPath::as_str);
+    record(outcome, access.is_for_operators(), route, parts).await
+}
+
+/// Records the outcome of a check in the audit log, if it belongs there, and returns it.
+pub(super) async fn record(
+    outcome: Result<Principal, Problem>,
+    is_for_operators: bool,
+    route: &str,
+    parts: &Parts,
+) -> Result<Principal, Problem> {
     let receiving = parts.extensions.get::<ReceivingNode>().filter(|_| !is_query(parts));
     let Some(ReceivingNode(shared)) = receiving.cloned() else { return outcome };
     let event = || AuditEvent {
         principal: parts.extensions.get::<Principal>().map_or("", Principal::name).to_owned(),
         address: address(&parts.extensions),
-        action: format!("{} {}", parts.method, parts.extensions.get::<MatchedPath>().map_or("", MatchedPath::as_str)),
+        action: format!("{} {route}", parts.method),
     };
     match &outcome {
         Err(problem) if problem.is("not-allowed") || problem.is("not-signed-in") => {
             shared.audit().record_refusal(event());
         }
-        Ok(_) if access.is_for_operators() && !parts.method.is_safe() => {
+        Ok(_) if is_for_operators && !parts.method.is_safe() => {
             let recorded = shared.audit().record_action(event()).await;
             recorded.map_err(|error| Problem::of_read(&error, audit::TOPIC))?;
         }
@@ -104,11 +125,7 @@ async fn allowed_principal(access: RouteAccess, parts: &mut Parts) -> Result<Pri
     match access {
         // What the handler of a public route does, it does for everybody.
         RouteAccess::Public => Ok(Principal::anyone()),
-        RouteAccess::Needs(rights) => {
-            let principal = principal(&parts.extensions)?;
-            rights.iter().try_for_each(|right| principal.require(*right))?;
-            Ok(principal)
-        }
+        RouteAccess::Needs(rights) => principal_with(rights, &parts.extensions),
         RouteAccess::Topic => {
             let principal = principal(&parts.extensions)?;
             let params = RawPathParams::from_request_parts(parts, &()).await;
@@ -119,6 +136,13 @@ async fn allowed_principal(access: RouteAccess, parts: &mut Parts) -> Result<Pri
             Ok(principal)
         }
     }
+}
+
+/// The principal of a request, if it has all of these rights.
+pub(super) fn principal_with(rights: &[Right<'_>], extensions: &Extensions) -> Result<Principal, Problem> {
+    let principal = principal(extensions)?;
+    rights.iter().try_for_each(|right| principal.require(*right))?;
+    Ok(principal)
 }
 
 fn principal(extensions: &Extensions) -> Result<Principal, Problem> {
@@ -170,8 +194,8 @@ pub(super) fn cluster_key(extensions: &Extensions) -> Option<Arc<ClusterKey>> {
 mod tests {
     use super::*;
     use crate::{
-        http::{Answer, HttpCall, Route, router},
-        node::NodeServices,
+        client::Services,
+        http::{Answer, HttpCall, Route, routes::router},
         registry::Registry,
         security::tests::config,
     };
@@ -194,11 +218,11 @@ mod tests {
             route("/public", RouteAccess::Public),
             route("/signed-in", RouteAccess::Needs(&[])),
             route("/orders", RouteAccess::Needs(&[Right::Read("order"), Right::Metrics])),
-            route("/streams/{topic}", RouteAccess::Topic),
+            route("/_corduroy/streams/{topic}", RouteAccess::Topic),
             route("/without-topic", RouteAccess::Topic),
             Route::new(Method::POST, "/orders", "", RouteAccess::Needs(&[Right::Write("order")]), answer),
         ];
-        let routes = router(&NodeServices::new(&Registry::default()), &Arc::default(), table);
+        let routes = router(&<Services>::new(&Registry::default()), &Arc::default(), table);
         let request = Request::builder().method(method).uri(path).header(header::ACCEPT, accept).extension(client);
         let request = request.body(Body::empty()).expect("a request");
         let Ok(response) = routes.layer(middleware::from_fn(offer_sign_in)).oneshot(request).await;
@@ -213,9 +237,9 @@ mod tests {
             ("GET /signed-in", 200),
             ("GET /orders", 200),
             ("POST /orders", 403),
-            ("GET /streams/order", 200),
-            ("GET /streams/payment", 403),
-            ("GET /streams/_audit", 403),
+            ("GET /_corduroy/streams/order", 200),
+            ("GET /_corduroy/streams/receipt", 403),
+            ("GET /_corduroy/streams/_audit", 403),
             ("GET /without-topic", 500),
         ] {
             assert_eq!(send(request, "*/*", reader.clone()).await.status().as_u16(), status, "{request}");
@@ -226,14 +250,17 @@ mod tests {
         let refused = send("POST /orders", "*/*", reader).await;
         let body = to_bytes(refused.into_body(), usize::MAX).await.expect("a body");
         let problem: Value = serde_json::from_slice(&body).expect("JSON");
-        assert_eq!((&problem["type"], &problem["instance"]), (&"/problems/not-allowed".into(), &"/orders".into()));
+        assert_eq!(
+            (&problem["type"], &problem["instance"]),
+            (&"/_corduroy/problems/not-allowed".into(), &"/orders".into())
+        );
         let detail = problem["detail"].as_str().expect("a text");
         assert!(detail.contains("ada may not write order") && detail.contains("write:order"), "{detail}");
     }
 
     #[tokio::test]
     async fn request_without_credentials_is_refused_and_without_a_principal_a_defect() {
-        for path in ["/signed-in", "/orders", "/streams/order"] {
+        for path in ["/signed-in", "/orders", "/_corduroy/streams/order"] {
             let refused = send(&format!("GET {path}"), "*/*", NotSignedIn::NoCredentials).await;
             assert_eq!(refused.status(), StatusCode::UNAUTHORIZED, "{path}");
             assert_eq!(refused.headers()["www-authenticate"], "Bearer");
@@ -252,9 +279,9 @@ mod tests {
             let mut config = config(&key);
             config.listen.http = address.parse().expect("an address");
             let receiver = ReceivingNode(Shared::for_tests(config));
-            let table = vec![Route::new(Method::GET, "/docs", "", RouteAccess::Public, base_url)];
-            let routes = router(&NodeServices::new(&Registry::default()), &Arc::default(), table);
-            let request = Request::builder().uri("/docs").header(header::HOST, "a:8000").extension(receiver);
+            let table = vec![Route::new(Method::GET, "/_corduroy/docs", "", RouteAccess::Public, base_url)];
+            let routes = router(&<Services>::new(&Registry::default()), &Arc::default(), table);
+            let request = Request::builder().uri("/_corduroy/docs").header(header::HOST, "a:8000").extension(receiver);
             let Ok(response) = routes.oneshot(request.body(Body::empty()).expect("a request")).await;
             let body = to_bytes(response.into_body(), usize::MAX).await.expect("a body");
             assert_eq!(serde_json::from_slice::<Value>(&body).expect("JSON"), url);
@@ -266,7 +293,7 @@ mod tests {
         let browser = "text/html,application/xhtml+xml,*/*;q=0.8";
         let sent = send("GET /orders?limit=3&status=New", browser, NotSignedIn::Expired).await;
         assert_eq!(sent.status(), StatusCode::SEE_OTHER);
-        assert_eq!(sent.headers()["location"], "/sign-in?next=%2Forders%3Flimit%3D3%26status%3DNew");
+        assert_eq!(sent.headers()["location"], "/_corduroy/sign-in?next=%2Forders%3Flimit%3D3%26status%3DNew");
         assert_eq!(send("POST /orders", browser, NotSignedIn::Expired).await.status(), StatusCode::UNAUTHORIZED);
         let refused = send("POST /orders", browser, Principal::for_tests(&["metrics"])).await;
         assert_eq!(refused.status(), StatusCode::FORBIDDEN);

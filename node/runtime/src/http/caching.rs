@@ -118,8 +118,8 @@ mod tests {
         headers
     }
 
-    fn tags(values: &[&str]) -> Result<Option<ETags>, &'static str> {
-        ETags::of(&headers(&header::IF_MATCH, values), &header::IF_MATCH).map_err(|problem| problem.name())
+    fn tags(values: &[&str]) -> Result<Option<ETags>, String> {
+        ETags::of(&headers(&header::IF_MATCH, values), &header::IF_MATCH).map_err(|problem| problem.name().to_owned())
     }
 
     #[test]
@@ -134,7 +134,7 @@ mod tests {
         }
         assert!(!list.matches(&ETag("7".into())));
         for wrong in ["", "3", "\"3", "\"3\",", "\"3\" \"4\"", "W/3", "w/\"3\""] {
-            assert_eq!(tags(&[wrong]), Err("malformed"), "{wrong}");
+            assert_eq!(tags(&[wrong]), Err("malformed".into()), "{wrong}");
         }
     }
 

@@ -5,21 +5,22 @@
 use super::{
     consistency::{self, Freshness, HandlerState},
     idempotency::{self, IdempotencyKey},
+    pages::{Chunk, Page},
     problem::Problem,
     session::{self, Session},
 };
 use crate::{
     access::{Principal, Right},
     client::{
-        CommandAnswer, CommandError, CommandOptions, QueryResult,
+        CommandAnswer, CommandError, CommandOptions, QueryResult, Services,
         replay::{AggregateHistory, ReplayEnd},
     },
-    node::NodeServices,
     service::{At, FoundPage, IndexKey, Service, Ticket, partition_of},
 };
 use axum::http::{HeaderMap, HeaderName, HeaderValue};
-use corduroy_log::{Consistency, RealLog, error::LogError, world::Timestamp};
-use corduroy_proto::runtime::{Position, QueryAnswer, query_call};
+use bytes::Bytes;
+use corduroy_log::{Consistency, Log, error::LogError, world::Timestamp};
+use corduroy_proto::runtime::{Position, QueryAnswer, ScanCall, query_call};
 use prost::Message;
 use std::{
     fmt,
@@ -35,7 +36,7 @@ const SOURCES_POLL: Duration = Duration::from_millis(20);
 /// A request to the services: sends commands and queries, and collects the headers of the response.
 #[derive(Debug)]
 pub struct Call {
-    services: NodeServices,
+    services: Services,
     freshness: Freshness,
     state: Arc<HandlerState>,
     principal: Principal,
@@ -61,8 +62,8 @@ struct Progress {
 
 impl Call {
     /// Creates a call that only reads.
-    pub fn read(
-        services: NodeServices,
+    pub(crate) fn read(
+        services: Services,
         state: Arc<HandlerState>,
         principal: &Principal,
         headers: &HeaderMap,
@@ -74,8 +75,8 @@ impl Call {
 
     /// Creates a call that changes something. It takes effect once, even if the request is sent again with the same
     /// idempotency key.
-    pub fn mutation(
-        services: NodeServices,
+    pub(crate) fn mutation(
+        services: Services,
         state: Arc<HandlerState>,
         principal: &Principal,
         headers: &HeaderMap,
@@ -95,6 +96,11 @@ impl Call {
     /// The sender of the request.
     pub fn principal(&self) -> &Principal {
         &self.principal
+    }
+
+    /// The client that sends its commands and queries.
+    pub fn services(&self) -> &Services {
+        &self.services
     }
 
     /// The idempotency key for the response. `None` for reads.
@@ -137,13 +143,14 @@ impl Call {
 
     /// Number of partitions of a service.
     pub fn partitions<S: Service>(&self) -> Result<u32, Problem> {
-        let none = || {
-            Problem::new(
-                "no-quorum",
-                format!("service {:?} is not available yet: this node does not know its topic", S::NAME),
-            )
-        };
-        self.services.partitions(S::NAME).filter(|count| *count > 0).ok_or_else(|| none().with("partition", S::NAME))
+        self.partitions_of(S::NAME)
+    }
+
+    fn partitions_of(&self, service: &str) -> Result<u32, Problem> {
+        self.services.partitions(service).filter(|count| *count > 0).ok_or_else(|| {
+            let detail = format!("service {service:?} is not available yet: this node does not know its topic");
+            Problem::new("no-quorum", detail).with("partition", service)
+        })
     }
 
     /// The partition of a key.
@@ -270,6 +277,24 @@ impl Call {
         self.record_read::<S, _>(partition, found)
     }
 
+    /// Reads a page of the aggregates of all partitions whose keys begin with `prefix`, with their encoded states. Also
+    /// returns the key that the next page starts after, if there may be one.
+    pub(crate) async fn list(
+        &self,
+        service: &str,
+        prefix: &str,
+        page: &Page,
+    ) -> Result<(Vec<(String, Bytes)>, Option<String>), Problem> {
+        let fetch = |partition, after, size| async move {
+            let scan = ScanCall { prefix: prefix.to_owned(), after, limit: u32::try_from(size).unwrap_or(u32::MAX) };
+            let found =
+                self.query_partition(&ServicePartition { service, partition }, query_call::What::Scan(scan)).await?;
+            let horizon = found.aggregates.last().filter(|_| found.more).map(|last| last.key.clone());
+            Ok(Chunk { rows: found.aggregates.into_iter().map(|found| (found.key, found.state)).collect(), horizon })
+        };
+        page.collect_with_keys(self.partitions_of(service)?, fetch, |_| true).await
+    }
+
     /// Finds aggregates of a partition by an index, after the key `after`. See
     /// [`Services::find`](crate::client::Services::find).
     pub async fn find<S: Service>(
@@ -314,9 +339,9 @@ impl Call {
         self.record_read_from(&at.to_string(), found)
     }
 
-    /// A value that the handlers of this node share ([`HandlerState::with`]).
+    /// A value that the handlers of this node share ([`Builder::share`](crate::Builder::share)).
     pub fn shared<T: Send + Sync + 'static>(&self) -> Option<&T> {
-        self.state.shared()
+        self.state.shared.get()
     }
 
     /// The first offset of a partition, and its end.
@@ -338,7 +363,7 @@ impl Call {
     }
 
     /// The log of this node.
-    pub fn log(&self) -> Result<&RealLog, Problem> {
+    pub fn log(&self) -> Result<&Log, Problem> {
         self.services.log().map_err(|error| Problem::new("no-quorum", error.to_string()))
     }
 
@@ -414,7 +439,8 @@ impl Call {
     /// The problem for the response. If another command of the request has taken effect, or still may, a problem like
     /// `no-quorum` becomes `outcome-unknown`, so that the client repeats the request with the same key.
     pub fn final_problem(&self, problem: Problem) -> Problem {
-        if self.progress().effects > 0 { problem.executed_in_part() } else { problem }
+        let problem = if self.progress().effects > 0 { problem.executed_in_part() } else { problem };
+        problem.with_kinds(&self.state.problems)
     }
 
     /// The headers that every response has.
@@ -483,7 +509,7 @@ mod tests {
 
     #[test]
     fn partly_executed_request_has_an_unknown_outcome() {
-        let services = NodeServices::new(&Registry::default());
+        let services = <Services>::new(&Registry::default());
         let (state, principal) = (Arc::default(), Principal::anyone());
         let call = Call::mutation(services, state, &principal, &HeaderMap::new(), 1).expect("a valid request");
         let answer = |outcome: Result<CommandAnswer<()>, CommandError>| {

@@ -1,6 +1,15 @@
-//! `GET /cluster`: nodes, leaders, and the lag of services behind their sources, collected from all nodes.
-use super::{answer::Answer, http_call::HttpCall, problem::Problem};
-use crate::status::ClusterReport;
+//! `GET /_corduroy/cluster`: nodes, leaders, and the lag of services behind their sources, collected from all nodes.
+use super::{
+    answer::Answer,
+    http_call::HttpCall,
+    problem::Problem,
+    routes::{Route, get},
+};
+use crate::{
+    access::{Right, RouteAccess},
+    status::ClusterReport,
+};
+use axum::http::StatusCode;
 use corduroy_client::{Admin, Error};
 use corduroy_tls::Addresses;
 use std::{
@@ -14,7 +23,7 @@ const TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Connections to the admin ports of all nodes. Requests share them.
 #[derive(Clone, Debug, Default)]
-pub struct AdminConnection(Arc<Mutex<Option<AdminClient>>>);
+struct AdminConnection(Arc<Mutex<Option<AdminClient>>>);
 
 #[derive(Debug)]
 struct AdminClient {
@@ -50,8 +59,32 @@ impl AdminConnection {
     }
 }
 
-/// Handles `GET /cluster`.
-pub async fn status(request: Arc<HttpCall>, connection: AdminConnection) -> Result<Answer, Problem> {
+const CLUSTER: &str = r#"{"nodes":[{"id":1,"http":"127.0.0.1:8000","grpc":"127.0.0.1:7000","pid":4711,"ready":true,
+    "disk":{"space":"plenty","freeBytes":9000000000,"totalBytes":10000000000,"pinnedBytes":0,"pinnedBy":[]},
+    "clock":{"aheadMillis":0,"wrong":false},
+    "views":[{"view":"topics","state":"following","behind":0,"rebuilds":0}]},
+    {"id":2,"http":"127.0.0.1:8001","grpc":"127.0.0.1:7001","pid":4712,"ready":false,"disk":null,
+    "clock":{"aheadMillis":null,"wrong":false},"views":[]},
+    {"id":3,"http":"127.0.0.1:8002","grpc":"127.0.0.1:7002","pid":null,"ready":false,"disk":null,"clock":null,"views":[]}],
+    "partitions":[{"topic":"seats","partition":0,"leader":1,"term":1,"replicas":[1,2,3],"startOffset":0,"endOffset":17},
+    {"topic":"seats","partition":1,"leader":null,"term":1,"replicas":[1,2,3],"startOffset":0,"endOffset":17}],
+    "subscriptions":[{"service":"billing","partition":0,"topic":"seats","source":0,"offset":17,"lag":0},
+    {"service":"billing","partition":0,"topic":"seats","source":1,"offset":17,"lag":null}]}"#;
+
+pub(super) fn route() -> Route {
+    let connection = AdminConnection::default();
+    let status = move |request| status(request, connection.clone());
+    get(
+        "/_corduroy/cluster",
+        "Get the nodes, the leaders and the lag of services",
+        RouteAccess::Needs(&[Right::Metrics]),
+        status,
+    )
+    .grpc("Admin/NodeStatus")
+    .gives(StatusCode::OK, "the state, gathered from all nodes", CLUSTER)
+}
+
+async fn status(request: Arc<HttpCall>, connection: AdminConnection) -> Result<Answer, Problem> {
     let admin = connection.admin(&request)?;
     Ok(Answer::json(&ClusterReport::collect(&admin).await.map_err(unreachable)?.status()))
 }

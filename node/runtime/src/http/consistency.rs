@@ -1,11 +1,16 @@
 //! The consistency of reads: `?consistency=session` (the default), `linearizable` or `stale`. Routes for cacheable data
 //! have another default: [`Freshness::Nearby`].
-use super::{problem::Problem, session::Session};
-use axum::http::{Extensions, HeaderName};
+use super::{
+    problem::{Problem, ProblemKinds},
+    session::Session,
+};
+use axum::http::{Extensions, HeaderMap, HeaderName};
 use corduroy_log::Consistency;
 use corduroy_proto::runtime::Position;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
+/// Request header for the consistency of a read. The parameter of the node's routes overrides it.
+const HEADER: &str = "corduroy-consistency";
 /// Header with the age of the data in milliseconds.
 pub const AGE: HeaderName = HeaderName::from_static("corduroy-age-ms");
 /// Header with the positions of the data.
@@ -17,26 +22,20 @@ pub const POSITION: HeaderName = HeaderName::from_static("corduroy-position");
 /// A restarted replica can be behind what it returned before the restart. So the first `Nearby` read of a partition
 /// asks a majority. Later ones return nothing older than earlier ones.
 #[derive(Debug, Default)]
-pub struct HandlerState {
+pub(crate) struct HandlerState {
     seen: Mutex<Session>,
     /// Shared values, by type.
-    shared: Extensions,
+    pub(crate) shared: Extensions,
+    pub(crate) problems: ProblemKinds,
 }
 
 impl HandlerState {
-    /// Adds a shared value. Handlers get it by its type, with [`Call::shared`](super::Call::shared).
-    pub fn with<T: Clone + Send + Sync + 'static>(mut self, value: T) -> Self {
-        self.shared.insert(value);
-        self
-    }
-
-    /// The shared value of this type, if [`HandlerState::with`] added one.
-    pub fn shared<T: Send + Sync + 'static>(&self) -> Option<&T> {
-        self.shared.get()
+    pub(crate) fn new(shared: Extensions, problems: ProblemKinds) -> Self {
+        HandlerState { seen: Mutex::default(), shared, problems }
     }
 
     /// Records that this node has returned data up to a position.
-    pub fn record(&self, position: &Position) {
+    pub(crate) fn record(&self, position: &Position) {
         self.seen().observe(std::slice::from_ref(position));
     }
 
@@ -72,9 +71,14 @@ impl Freshness {
         }
     }
 
+    /// Reads the header `corduroy-consistency`.
+    pub(crate) fn of_headers(headers: &HeaderMap, default: Freshness) -> Result<Self, Problem> {
+        Freshness::read(headers.get(HEADER).map(|value| value.to_str().unwrap_or_default()), default)
+    }
+
     /// The consistency for a read from a partition. A client without a session token may have seen anything, so its
     /// `session` reads are linearizable.
-    pub fn of(self, session: &Session, state: &HandlerState, topic: &str, partition: u32) -> Consistency {
+    pub(crate) fn of(self, session: &Session, state: &HandlerState, topic: &str, partition: u32) -> Consistency {
         match (self, session.offset(topic, partition)) {
             (Freshness::Stale, _) => Consistency::Stale,
             (Freshness::Nearby, seen) => match state.seen().offset(topic, partition) {

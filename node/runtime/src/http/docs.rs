@@ -1,11 +1,53 @@
-//! `GET /docs`: the OpenAPI document as one HTML page, without external resources.
+//! The routes that describe the others: the OpenAPI document, the same as one HTML page without external resources, and
+//! a page for each kind of problem.
+use super::{
+    answer::Answer,
+    html as escaped,
+    http_call::HttpCall,
+    openapi::Document,
+    problem::{self, Problem},
+    routes::{Route, get},
+};
+use crate::access::RouteAccess::Public;
+use axum::http::StatusCode;
 use serde_json::{Map, Value};
-use std::{collections::BTreeMap, fmt::Write as _};
+use std::{collections::BTreeMap, fmt::Write as _, sync::Arc};
 
 const STYLE: &str = "body{font:16px/1.5 system-ui,sans-serif;max-width:60rem;margin:2rem auto;padding:0 1rem;color:#222}\
     code,pre{font:14px/1.4 ui-monospace,monospace}pre{background:#f5f5f5;padding:.7rem;overflow:auto;white-space:pre-wrap}\
     details{border-top:1px solid #ddd;padding:.4rem 0}summary{cursor:pointer}summary b{display:inline-block;width:4.5rem}\
     td{padding:.1rem 1rem .1rem 0;vertical-align:top}nav a{margin-right:1rem}";
+
+pub(super) fn routes() -> Vec<Route> {
+    let json = async |request: Arc<HttpCall>| Ok(Answer::json(&document(&request)?.json));
+    let html = async |request: Arc<HttpCall>| Ok(Answer::html(page(&document(&request)?.json, &request.base_url())));
+    vec![
+        get("/openapi.json", "Get this document", Public, json).gives(
+            StatusCode::OK,
+            "this document",
+            r#"{"openapi":"3.1.0"}"#,
+        ),
+        get("/_corduroy/docs", "Read this document as a page", Public, html).media("text/html").gives(
+            StatusCode::OK,
+            "a page",
+            "",
+        ),
+        get("/_corduroy/problems/{name}", "Read about an error and what to do", Public, problem_page)
+            .media("text/html")
+            .gives(StatusCode::OK, "a page", "")
+            .refuses(&["not-found"]),
+    ]
+}
+
+fn document(request: &HttpCall) -> Result<&Document, Problem> {
+    request.call.shared().ok_or_else(|| Problem::new("fault", "this node has no OpenAPI document"))
+}
+
+async fn problem_page(request: Arc<HttpCall>) -> Result<Answer, Problem> {
+    let name = request.param("name");
+    let page = document(&request)?.kinds.find(name).map(|kind| Answer::html(problem::page(&kind)));
+    page.ok_or_else(|| Problem::new("not-found", format!("unknown error {name}")).with("id", name))
+}
 
 /// An operation of the OpenAPI document.
 struct Operation<'d> {
@@ -15,7 +57,7 @@ struct Operation<'d> {
 }
 
 /// Creates the page. `base_url` begins the URLs in the `curl` examples, such as `https://a:8000`.
-pub fn page(document: &Value, base_url: &str) -> String {
+fn page(document: &Value, base_url: &str) -> String {
     let mut by_tag: BTreeMap<&str, Vec<Operation<'_>>> = BTreeMap::new();
     for (path, methods) in fields(&document["paths"]) {
         for (method, spec) in fields(methods) {
@@ -23,9 +65,10 @@ pub fn page(document: &Value, base_url: &str) -> String {
         }
     }
     let links: String = by_tag.keys().map(|tag| format!("<a href=\"#{0}\">{0}</a>", escaped(tag))).collect();
+    let title = escaped(text(&document["info"]["title"]));
     let mut page = format!(
-        "<!doctype html>\n<html lang=\"en\"><head><meta charset=\"utf-8\"><title>Corduroy: routes</title>\
-         <style>{STYLE}</style></head>\n<body>\n<h1>Routes of Corduroy {}</h1>\n<p>{} For programs: \
+        "<!doctype html>\n<html lang=\"en\"><head><meta charset=\"utf-8\"><title>{title}: routes</title>\
+         <style>{STYLE}</style></head>\n<body>\n<h1>Routes of {title} {}</h1>\n<p>{} For programs: \
          <a href=\"/openapi.json\">/openapi.json</a>.</p>\n<nav>{links}</nav>\n",
         escaped(text(&document["info"]["version"])),
         escaped(text(&document["info"]["description"])),
@@ -77,7 +120,7 @@ impl Operation<'_> {
             "get" => String::new(),
             method => format!("-X {} ", method.to_uppercase()),
         };
-        let body = examples(&self.spec["requestBody"]).next().map(|body| format!(" \\\n    -d '{body}'"));
+        let body = examples(&self.spec["requestBody"]).next().map(|body| format!(" \\\n    --json '{body}'"));
         format!("curl {method}{base_url}{path}{}", body.unwrap_or_default())
     }
 }
@@ -88,7 +131,7 @@ fn describe_response(response: &Value) -> String {
     if response["content"].get("application/problem+json").is_none() {
         return escaped(description);
     }
-    let link = |name: &str| format!("<a href=\"/problems/{0}\">{0}</a>", escaped(name));
+    let link = |name: &str| format!("<a href=\"/_corduroy/problems/{0}\">{0}</a>", escaped(name));
     description.split(", ").map(link).collect::<Vec<_>>().join(", ")
 }
 
@@ -102,10 +145,6 @@ fn fields(value: &Value) -> impl Iterator<Item = (&String, &Value)> {
 
 fn text(value: &Value) -> &str {
     value.as_str().unwrap_or_default()
-}
-
-fn escaped(text: &str) -> String {
-    text.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;").replace('"', "&quot;")
 }
 
 #[cfg(test)]
@@ -131,10 +170,10 @@ mod tests {
         for part in [
             "<h2 id=\"items\">items</h2>",
             "<b>POST</b> <code>/items/{id}</code> Makes &lt;one&gt;",
-            "curl -X POST https://node:8001/items/7 \\\n    -d '{&quot;name&quot;:&quot;tea&quot;}'",
+            "curl -X POST https://node:8001/items/7 \\\n    --json &#39;{&quot;name&quot;:&quot;tea&quot;}&#39;",
             "<tr><td><code>fast</code></td><td>how fast</td></tr>",
             "<pre>{\n  &quot;id&quot;: 7\n}</pre>",
-            "<b>404</b> <a href=\"/problems/unknown-item\">unknown-item</a>, <a href=\"/problems/not-found\">not-found</a>",
+            "<b>404</b> <a href=\"/_corduroy/problems/unknown-item\">unknown-item</a>, <a href=\"/_corduroy/problems/not-found\">not-found</a>",
         ] {
             assert!(page.contains(part), "{part} is not in\n{page}");
         }

@@ -1,4 +1,4 @@
-//! `GET /errors`, and the recording of failed requests.
+//! `GET /_corduroy/errors`, and the recording of failed requests.
 use super::{Gateway, problem::Problem};
 use crate::{
     alerts::{AlertKind, ErrorGroup},

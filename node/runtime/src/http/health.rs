@@ -1,7 +1,10 @@
 //! Health checks: liveness and readiness, each under two paths with different formats. Everybody gets the result, but
 //! only principals with the right to see metrics get the checks behind it.
 use super::Gateway;
-use crate::access::{Principal, Right};
+use crate::{
+    access::{Principal, Right},
+    program,
+};
 use axum::{
     Extension, Json,
     extract::{RawQuery, State},
@@ -10,9 +13,6 @@ use axum::{
 use corduroy_log::log::Readiness;
 use serde_json::{Value, json};
 
-/// Name of the application in the JSON responses.
-const APP: &str = "corduroy";
-
 /// Handles `GET /livez`: the process can answer.
 pub(super) async fn live() -> &'static str {
     "ok\n"
@@ -20,7 +20,7 @@ pub(super) async fn live() -> &'static str {
 
 /// Handles `GET /liveness`: the same in JSON.
 pub(super) async fn liveness() -> Json<Value> {
-    Json(json!({ "app": APP, "status": "UP" }))
+    Json(json!({ "app": program::name(), "status": "UP" }))
 }
 
 /// Handles `GET /readyz`: whether this node should get traffic. Lists failed checks, or all with `?verbose`.
@@ -48,7 +48,7 @@ pub(super) async fn readiness(
     principal: Option<Extension<Principal>>,
 ) -> (StatusCode, Json<Value>) {
     let (status, checks) = checks(&gateway);
-    let mut body = json!({ "app": APP, "ready": status.is_success() });
+    let mut body = json!({ "app": program::name(), "ready": status.is_success() });
     if may_see_checks(principal.as_deref()) {
         let to_json = |check: &Readiness| json!({ "name": check.name, "ok": check.ok, "detail": check.detail });
         body["checks"] = checks.iter().map(to_json).collect();

@@ -4,10 +4,10 @@ use super::{
     answer::Answer,
     call::Call,
     consistency::{Freshness, HandlerState},
-    idempotency,
+    idempotency, names,
     problem::Problem,
 };
-use crate::{access::Principal, node::NodeServices};
+use crate::{access::Principal, client::Services};
 use axum::{
     body::Bytes,
     extract::{FromRequest, FromRequestParts, Query, RawPathParams, Request, ws::WebSocketUpgrade},
@@ -44,8 +44,8 @@ pub struct HttpCall {
 
 impl HttpCall {
     /// Reads a request of a principal. `default_freshness` applies to reads without a `consistency` parameter.
-    pub async fn read(
-        services: NodeServices,
+    pub(super) async fn read(
+        services: Services,
         request: Request,
         principal: &Principal,
         default_freshness: Freshness,
@@ -63,7 +63,8 @@ impl HttpCall {
         let upgrade = Mutex::new(WebSocketUpgrade::from_request_parts(&mut parts, &()).await.ok());
         let body = read_body(Request::from_parts(parts, body), BODY_TIMEOUT).await?;
         let call = if method.is_safe() {
-            let freshness = Freshness::read(last(&query, "consistency"), default_freshness)?;
+            let freshness =
+                Freshness::read(last(&query, "consistency"), Freshness::of_headers(&headers, default_freshness)?)?;
             Call::read(services, state, principal, &headers, freshness)
         } else {
             let fingerprint = idempotency::fingerprint(method.as_str(), &path, &body);
@@ -81,6 +82,11 @@ impl HttpCall {
     pub fn param(&self, name: &str) -> &str {
         let found = self.params.iter().find(|(other, _)| other == name);
         found.map_or("", |(_, value)| value)
+    }
+
+    /// A path parameter that is an id ([`names::is_id`]).
+    pub fn id(&self, name: &str) -> Result<&str, Problem> {
+        names::id(name, self.param(name))
     }
 
     /// A query parameter. The last one, if there are several with this name.

@@ -133,7 +133,7 @@ mod tests {
         let id = key.id("ada", "order");
         assert_eq!(derived(id, "1"), derived(id, "1"));
         assert_ne!(derived(id, "1"), derived(id, "2"));
-        assert_ne!(id, key.id("ada", "stock"));
+        assert_ne!(id, key.id("ada", "seats"));
         assert_ne!(id, key.id("bob", "order"), "another principal has other keys");
         assert_eq!(text_of(id).len(), 36);
     }

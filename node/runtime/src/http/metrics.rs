@@ -1,14 +1,14 @@
 //! `GET /metrics`.
 use super::Gateway;
-use crate::{
-    observe::{render_damage, render_replicas, render_services},
-    world::Log,
-};
+use crate::observe::{render_damage, render_replicas, render_services};
 use axum::{
     extract::State,
     http::header::{CONTENT_TYPE, HeaderName},
 };
-use corduroy_log::log::{Member, MemberState};
+use corduroy_log::{
+    Log,
+    log::{Member, MemberState},
+};
 use futures::future;
 
 /// Renders all metrics of this node, and the current state of its partitions.

@@ -1,6 +1,6 @@
 //! The HTTP server of a node that waits until a running cluster admits it. `/livez` answers as always, and everything
 //! else with 503.
-use super::{HEADER_TIMEOUT, application, health, origin, server};
+use super::{HEADER_TIMEOUT, LIVENESS, Site, health, origin, server, site::dispatch, with_node_rules};
 use crate::config::NodeConfig;
 use axum::{Router, http::StatusCode, routing::get};
 use corduroy_log::world::real::ClientListener;
@@ -13,6 +13,7 @@ use tokio::{net::TcpListener, sync::watch};
 pub(crate) fn serve_newcomer(
     listener: TcpListener,
     config: &NodeConfig,
+    site: &Site,
     tls: Option<NodeTls>,
     reason: watch::Receiver<String>,
 ) -> BoxFuture<'static, ()> {
@@ -21,8 +22,9 @@ pub(crate) fn serve_newcomer(
         let reason = if is_secure { "see the log of this node".to_owned() } else { reason.borrow().clone() };
         async move { (StatusCode::SERVICE_UNAVAILABLE, format!("[-] joining the cluster: {reason}\nnot ready\n")) }
     };
-    let routes = Router::new().route("/livez", get(health::live)).route("/liveness", get(health::liveness));
-    let app = application(config.log.node, origin::names(config), routes.fallback(unready));
+    let routes = Router::new().route("/livez", get(health::live)).route(LIVENESS, get(health::liveness));
+    let routes = with_node_rules(origin::names(config), routes.fallback(unready));
+    let app = dispatch(config.log.node, site.aliases.clone(), routes, None);
     let listener = ClientListener::new(listener, Protocol::Http1, tls.filter(|_| config.is_https()));
     Box::pin(server::serve(listener, app, HEADER_TIMEOUT, pending()))
 }

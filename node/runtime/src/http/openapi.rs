@@ -1,8 +1,11 @@
-//! `GET /openapi.json`: the OpenAPI document, generated from the routing table. Schemas are derived from the examples
-//! of the routes.
-use super::{NODE_ROUTES, TEXT, consistency::Freshness, problem::KINDS, routes::Route};
-use crate::access::RouteAccess;
-use axum::http::StatusCode;
+//! `GET /openapi.json`: the OpenAPI document, generated from the routes. Schemas are derived from their examples.
+use super::{
+    consistency::Freshness,
+    problem::{self, ProblemKinds},
+    routes::Route,
+};
+use crate::{access::RouteAccess, program};
+use axum::http::{Method, StatusCode};
 use serde_json::{Map, Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -22,36 +25,78 @@ const MUTATIONS: [&str; 10] = [
 /// Problems that every read can return.
 const READS: [&str; 2] = ["malformed", "no-quorum"];
 
-/// Creates the OpenAPI document for a routing table.
-pub fn document(table: &[Route]) -> Value {
-    let mut paths: Map<String, Value> = Map::new();
-    for route in table {
-        let path = paths.entry(route.path).or_insert_with(|| json!({}));
-        path[route.method.as_str().to_lowercase()] = operation(route);
-    }
-    for (path, summary, media, access) in NODE_ROUTES {
-        let body = json!({ media: { "schema": if media == TEXT { json!({ "type": "string" }) } else { json!({}) } } });
-        let mut responses = problem_responses(access_problems(access));
-        responses.insert("200".into(), json!({ "description": summary, "content": body }));
-        if ["/readyz", "/readiness"].contains(&path) {
-            responses.insert("503".into(), json!({ "description": "not ready, with the reasons", "content": body }));
-        }
-        let get = json!({ "summary": summary, "tags": ["node"], "responses": responses });
-        paths.insert(path.to_owned(), json!({ "get": get }));
-    }
-    json!({
-        "openapi": "3.1.0",
-        "info": {
-            "title": "Corduroy",
-            "version": env!("CARGO_PKG_VERSION"),
-            "description": "Any node answers. Errors are problems (RFC 9457); /problems/{name} explains each.",
-        },
-        "paths": paths,
-        "components": { "schemas": { "Problem": problem_schema() } },
-    })
+/// The OpenAPI document of a node.
+#[derive(Clone)]
+pub(super) struct Document {
+    pub(super) json: Value,
+    pub(super) kinds: ProblemKinds,
 }
 
-fn operation(route: &Route) -> Value {
+impl Document {
+    /// Creates a document without paths. `version`: that of the program.
+    pub(super) fn new(version: &str, kinds: ProblemKinds) -> Self {
+        let description =
+            format!("Any node answers. Errors are problems (RFC 9457); {}{{name}} explains each.", problem::PATH);
+        let json = json!({
+            "openapi": "3.1.0",
+            "info": { "title": program::name(), "version": version, "description": description },
+            "paths": {},
+            "components": { "schemas": { "Problem": problem_schema() } },
+        });
+        Document { json, kinds }
+    }
+
+    /// Adds an operation. Its tag is the first segment of its path, unless it has one.
+    fn add(&mut self, method: &Method, path: &str, mut operation: Value) {
+        if operation["tags"].is_null() {
+            let mut segments = path.split('/').filter(|segment| !["", "_corduroy"].contains(segment));
+            operation["tags"] = json!([segments.next().unwrap_or("/")]);
+        }
+        self.json["paths"][path][method.as_str().to_lowercase()] = operation;
+    }
+
+    /// Adds a route of the table.
+    pub(super) fn add_route(&mut self, route: &Route) {
+        self.add(&route.method, route.path, operation(route, &self.kinds));
+    }
+
+    /// Adds a route that works while the log is not open. `unready`: it can answer with 503.
+    pub(super) fn add_probe(&mut self, path: &str, summary: &str, media: &str, access: RouteAccess, unready: bool) {
+        let body =
+            json!({ media: { "schema": if media == "text/plain" { json!({ "type": "string" }) } else { json!({}) } } });
+        let mut responses = problem_responses(access_problems(access == RouteAccess::Public), &self.kinds);
+        responses.insert("200".into(), json!({ "description": summary, "content": body }));
+        if unready {
+            responses.insert("503".into(), json!({ "description": "not ready, with the reasons", "content": body }));
+        }
+        self.add(&Method::GET, path, json!({ "summary": summary, "tags": ["node"], "responses": responses }));
+    }
+
+    /// Adds a route of the program's router. `described`: a summary, or fields of the operation.
+    pub(super) fn add_own(&mut self, method: &Method, path: &str, is_public: bool, described: Option<&Value>) {
+        let path = path.replace("{*", "{");
+        let parameter = |name| json!({ "name": name, "in": "path", "required": true, "schema": { "type": "string" }, "example": name });
+        let names = path.split('{').skip(1).filter_map(|part| Some(part.split_once('}')?.0));
+        let mut responses = problem_responses(access_problems(is_public), &self.kinds);
+        responses.insert("default".into(), json!({ "description": "the response of the program" }));
+        let mut operation = json!({ "parameters": names.map(parameter).collect::<Vec<_>>(), "responses": responses });
+        match described {
+            Some(Value::Object(fields)) => fields.iter().for_each(|(name, value)| operation[name] = value.clone()),
+            Some(summary) => operation["summary"] = summary.clone(),
+            None => {}
+        }
+        self.add(method, &path, operation);
+    }
+
+    /// Describes `alias` like `path`.
+    pub(super) fn add_alias(&mut self, alias: &str, path: &str) {
+        if let Some(methods) = self.json["paths"].get(path).cloned() {
+            self.json["paths"][alias] = methods;
+        }
+    }
+}
+
+fn operation(route: &Route, kinds: &ProblemKinds) -> Value {
     let mut responses = Map::new();
     for success in &route.successes {
         let mut response = json!({ "description": success.description });
@@ -64,11 +109,9 @@ fn operation(route: &Route) -> Value {
         responses.insert(success.status.as_str().to_owned(), response);
     }
     let common: &[&str] = if route.method.is_safe() { &READS } else { &MUTATIONS };
-    responses.extend(problem_responses(&[common, access_problems(route.access), route.problems].concat()));
-    let tag = route.path.split('/').nth(1).unwrap_or_default();
-    let mut operation = json!({
-        "summary": route.summary, "tags": [tag], "parameters": parameters(route), "responses": responses,
-    });
+    let of_access = access_problems(route.access == RouteAccess::Public);
+    responses.extend(problem_responses(&[common, of_access, route.problems].concat(), kinds));
+    let mut operation = json!({ "summary": route.summary, "parameters": parameters(route), "responses": responses });
     if let Some(method) = route.grpc {
         operation["description"] = format!("Over gRPC: {method}").into();
     }
@@ -90,18 +133,18 @@ fn content(examples: &[Value]) -> Value {
     json!({ "application/json": { "schema": schema, "examples": named } })
 }
 
-fn access_problems(access: RouteAccess) -> &'static [&'static str] {
-    if access == RouteAccess::Public { &[] } else { &["not-signed-in", "not-allowed"] }
+fn access_problems(is_public: bool) -> &'static [&'static str] {
+    if is_public { &[] } else { &["not-signed-in", "not-allowed"] }
 }
 
 /// The responses for these problems, by status.
-fn problem_responses(names: &[&str]) -> Map<String, Value> {
+fn problem_responses(names: &[&str], kinds: &ProblemKinds) -> Map<String, Value> {
     let mut by_status: BTreeMap<StatusCode, Vec<&str>> = BTreeMap::new();
-    for kind in KINDS.iter().filter(|kind| names.contains(&kind.name)) {
+    for kind in kinds.all().filter(|kind| names.contains(&kind.name)) {
         by_status.entry(kind.status).or_default().push(kind.name);
     }
     let response = |(status, names): (StatusCode, Vec<&str>)| {
-        let types: Vec<String> = names.iter().map(|name| format!("/problems/{name}")).collect();
+        let types: Vec<String> = names.iter().map(|name| format!("{}{name}", problem::PATH)).collect();
         let schema = json!({ "$ref": "#/components/schemas/Problem", "properties": { "type": { "enum": types } } });
         let content = json!({ "application/problem+json": { "schema": schema } });
         (status.as_str().to_owned(), json!({ "description": names.join(", "), "content": content }))
@@ -111,7 +154,7 @@ fn problem_responses(names: &[&str]) -> Map<String, Value> {
 
 fn parameters(route: &Route) -> Vec<Value> {
     let parameter = |at: &str, name: &str, description: &str| {
-        let (schema, example) = schema_and_example(route.path, name);
+        let (schema, example) = (route.parameter)(route.path, name).unwrap_or_else(|| schema_and_example(name));
         let mut parameter = json!({ "name": name, "in": at, "schema": schema });
         if !description.is_empty() {
             parameter["description"] = description.into();
@@ -140,30 +183,14 @@ fn parameters(route: &Route) -> Vec<Value> {
     all
 }
 
-/// Schema and example of a parameter. `path` is the path of its route.
-fn schema_and_example(path: &str, name: &str) -> (Value, Value) {
-    let number = |least: i64, most: i64| json!({ "type": "integer", "minimum": least, "maximum": most });
-    let is_counted = ["/campaign-events", "/event-campaigns", "/events"].iter().any(|begins| path.starts_with(begins));
-    let id = json!({ "type": "string", "pattern": "^[A-Za-z0-9._~-]{1,64}$" });
+/// Schema and example of a parameter that its route does not describe.
+fn schema_and_example(name: &str) -> (Value, Value) {
     match name {
-        "id" | "campaignEventId" if is_counted => (number(0, i64::MAX), json!(0)),
-        "quantity" => (number(1, 1_000_000), json!(2)),
-        "amount" | "price" | "item_price" | "starting_money" | "starting_stock" => (number(0, i64::MAX), json!(10)),
-        "n" => (number(0, 1_000_000_000), json!(10)),
-        "n_items" | "n_users" => (number(1, 1_000_000_000), json!(10)),
-        "limit" => (number(1, i64::MAX), json!(10)),
-        "undelivered" | "redeemed" => (json!({ "type": "boolean" }), json!(true)),
+        "limit" => (json!({ "type": "integer", "minimum": 1, "maximum": i64::MAX }), json!(10)),
         "consistency" => (json!({ "enum": ["session", "linearizable", "stale"] }), json!("session")),
-        "date" | "day" => (json!({ "type": "string", "format": "date" }), json!("2024-07-01")),
         "Idempotency-Key" => (json!({ "type": "string", "pattern": "^[!-~]{1,255}$" }), json!("a-key")),
-        "user_id" | "customer" | "customer_ref" if path.contains('{') => (id, json!("1")),
-        "item_id" => (id, json!("3")),
-        "order_id" | "order" | "order_ref" if path.contains('{') => (id, json!("7")),
-        "id" => (id, json!("7")),
-        "code" => (id, json!("0001V4Q8X2ZJ7C5D9N3M")),
-        "topic" => (json!({ "type": "string" }), json!("order")),
-        "name" if path.starts_with("/problems") => (json!({ "type": "string" }), json!("out-of-stock")),
-        _ => (json!({ "type": "string" }), json!("")),
+        "id" => (json!({ "type": "string", "pattern": "^[A-Za-z0-9._~-]{1,64}$" }), json!("7")),
+        _ => (json!({ "type": "string" }), json!(name)),
     }
 }
 
@@ -211,8 +238,8 @@ fn schema(examples: &[&Value]) -> Value {
 fn problem_schema() -> Value {
     let error = json!({ "path": "quantity", "reason": "expected 1 to 1000000" });
     let all = json!({
-        "type": "/problems/rule-violated", "title": "Invalid value", "status": 422,
-        "detail": "quantity: expected 1 to 1000000", "instance": "/orders/addItem/7/3/0", "idempotencyKey": "a-key",
+        "type": "/_corduroy/problems/rule-violated", "title": "Invalid value", "status": 422,
+        "detail": "quantity: expected 1 to 1000000", "instance": "/seats/7", "idempotencyKey": "a-key",
         "errors": [error],
     });
     let least = json!({ "type": "", "title": "", "status": 404, "detail": "" });

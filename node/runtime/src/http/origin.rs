@@ -24,19 +24,31 @@ pub(super) fn names(config: &NodeConfig) -> Arc<[String]> {
     own.into_iter().chain(config.host_names.iter().cloned()).collect()
 }
 
-/// Checks a request before it is routed.
+/// Checks a request for a route of the node, before it is routed.
 pub(super) async fn check_origin(names: Arc<[String]>, request: Request, next: Next) -> Response {
-    let (method, path) = (request.method(), request.uri().path());
-    let refuse = |kind, detail: String| Problem::new(kind, detail).with_request(path, None).into_response();
-    let target = target(&request);
-    if let Some(target) = target.filter(|target| !is_own(target, &names)) {
-        return refuse("unknown-host", format!("{target:?} is not a host name of this node"));
-    }
-    let is_harmless = method.is_safe() && !request.headers().contains_key(header::UPGRADE);
-    if !is_harmless && is_foreign(request.headers(), target) {
-        return refuse("cross-site", format!("a page of another origin sent {method} {path}"));
-    }
-    next.run(request).await
+    let is_harmless = request.method().is_safe() && !request.headers().contains_key(header::UPGRADE);
+    let problem = match check_host(&names, &request) {
+        Err(problem) => problem,
+        Ok(()) if is_harmless || !is_cross_origin(&request) => return next.run(request).await,
+        Ok(()) => Problem::new(
+            "cross-site",
+            format!("a page of another origin sent {} {}", request.method(), request.uri().path()),
+        ),
+    };
+    problem.with_request(request.uri().path(), None).into_response()
+}
+
+/// Refuses a request for a host name that is not among these.
+pub(super) fn check_host(names: &[String], request: &Request) -> Result<(), Problem> {
+    let foreign = target(request).filter(|target| !is_own(target, names));
+    foreign.map_or(Ok(()), |target| {
+        Err(Problem::new("unknown-host", format!("{target:?} is not a host name of this node")))
+    })
+}
+
+/// Whether a page of another origin sent the request.
+pub(super) fn is_cross_origin(request: &Request) -> bool {
+    is_foreign(request.headers(), target(request))
 }
 
 /// Host and port of the requested URL, from the request line if they are there, else from a header. `None`: there are
@@ -99,19 +111,19 @@ mod tests {
 
     #[test]
     fn foreign_host_name_is_refused() {
-        let names = ["shop.example.com".to_owned()];
+        let names = ["app.example.com".to_owned()];
         for (target, own) in [
             ("127.0.0.1:8001", true),
             ("[::1]:8001", true),
             ("10.0.0.7", true),
             ("localhost:8001", true),
             ("LocalHost.", true),
-            ("shop.localhost", true),
-            ("Shop.Example.com:8001", true),
+            ("app.localhost", true),
+            ("App.Example.com:8001", true),
             ("evil.example:8001", false),
             ("localhost.evil.example", false),
             ("127.0.0.1.evil.example:8001", false),
-            ("shop.example.com@evil.example", false),
+            ("app.example.com@evil.example", false),
             ("evil.example@127.0.0.1", true),
             ("not a host", false),
         ] {

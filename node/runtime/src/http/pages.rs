@@ -12,11 +12,15 @@ const MAX_LIMIT: usize = 10_000;
 /// Maximum number of rows to read from a partition at once.
 const CHUNK_ROWS: usize = 1000;
 /// Time limit for collecting a page. The next page continues there. Otherwise a filter that matches nothing could read
-/// all orders.
+/// all aggregates.
 const TIME_LIMIT: Duration = Duration::from_secs(2);
-/// Maximum bytes of the rows of a page, not counting the last row. An order can have a thousand lines. By default, gRPC
+/// Maximum bytes of the rows of a page, not counting the last row. By default, gRPC
 /// clients refuse messages above 4 MiB, and a row can be larger in a response than here.
 const MAX_BYTES: usize = 2 << 20;
+
+/// The query parameters of a list, for [`Route::query`](super::Route::query).
+pub const QUERY: [(&str, &str); 2] =
+    [("limit", "maximum number of rows, up to 10000. Default: 1000"), ("after", "only rows after this key")];
 
 /// The requested page: its size, and the key that it starts after.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -13,7 +13,7 @@ pub(super) async fn normalize(mut request: Request) -> Request {
 }
 
 /// The normalized URI. `None` if it is normalized already.
-fn normalized(uri: &Uri) -> Option<Uri> {
+pub(super) fn normalized(uri: &Uri) -> Option<Uri> {
     let path = uri.path();
     let trimmed = path.strip_suffix('/').filter(|rest| !rest.is_empty()).unwrap_or(path);
     let first = trimmed.get(1..)?.split('/').next()?;
@@ -21,10 +21,14 @@ fn normalized(uri: &Uri) -> Option<Uri> {
         return None;
     }
     let rest = trimmed.get(1 + first.len()..)?;
+    with_path(uri, &format!("/{}{rest}", first.to_ascii_lowercase()))
+}
+
+/// The same URI with another path. `None`: the path is invalid.
+pub(super) fn with_path(uri: &Uri, path: &str) -> Option<Uri> {
     let query = uri.query().map(|query| format!("?{query}")).unwrap_or_default();
-    let text = format!("/{}{rest}{query}", first.to_ascii_lowercase());
     let mut parts = uri.clone().into_parts();
-    parts.path_and_query = Some(PathAndQuery::try_from(text).ok()?);
+    parts.path_and_query = Some(PathAndQuery::try_from(format!("{path}{query}")).ok()?);
     Uri::from_parts(parts).ok()
 }
 
@@ -35,11 +39,11 @@ mod tests {
     #[test]
     fn first_segment_is_lowercased_and_last_slash_removed() {
         for (given, expected) in [
-            ("/Orders", Some("/orders")),
-            ("/ORDERS/OS000001-ORD/", Some("/orders/OS000001-ORD")),
-            ("/orders/?limit=3", Some("/orders?limit=3")),
-            ("/Stock/find/A?consistency=stale", Some("/stock/find/A?consistency=stale")),
-            ("/orders/addItem/a/B", None),
+            ("/Seats", Some("/seats")),
+            ("/SEATS/A-7/", Some("/seats/A-7")),
+            ("/seats/?limit=3", Some("/seats?limit=3")),
+            ("/Halls/find/A?consistency=stale", Some("/halls/find/A?consistency=stale")),
+            ("/seats/holdSeat/a/B", None),
             ("/", None),
             ("//", Some("/")),
             ("/%C3%84/", Some("/%c3%84")),

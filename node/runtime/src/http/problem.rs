@@ -3,41 +3,51 @@
 //! - `kinds`: the list of all problems.
 mod kinds;
 
-pub use kinds::KINDS;
+pub use kinds::ProblemKind;
+pub(crate) use kinds::ProblemKinds;
 
+use super::html;
 use crate::{
     access::{AccessDenied, NotSignedIn},
     client::CommandError,
+    program,
     service::Refusal,
 };
 use axum::{
-    http::{HeaderMap, HeaderValue, Method, StatusCode, Uri, header},
-    response::{Html, IntoResponse, Response},
+    Extension,
+    http::{HeaderMap, HeaderValue, Method, Uri, header},
+    response::{IntoResponse, Response},
 };
 use corduroy_log::error::LogError;
 use corduroy_proto::runtime::extra;
-use kinds::Kind;
 use serde::Serialize;
 use serde_json::{Map, Value, json};
 use std::{fmt, time::Duration};
+use tonic::Code;
 
+/// Start of the path of the page about a kind of problem. The path is the `type` of the problem.
+pub(crate) const PATH: &str = "/_corduroy/problems/";
+/// The fields that every problem has.
+const FIELDS: [&str; 6] = ["type", "title", "status", "detail", "instance", "idempotencyKey"];
 /// Seconds after which a request can be retried by default. Elections are over by then.
 const RETRY_AFTER: u64 = 1;
 /// Maximum length of the reason why a field is refused. Bytes.
 const MAX_REASON: usize = 500;
 
-/// An error response: its kind, an explanation, and further fields.
-#[derive(Debug)]
+/// An error response: its name, an explanation, and further fields. The [`ProblemKind`] with its name has its status.
+#[derive(Clone, Debug)]
 pub struct Problem(Box<Inner>);
 
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 struct Inner {
-    kind: &'static Kind,
+    name: String,
+    /// That of the program only after [`Problem::with_kinds`].
+    kind: ProblemKind,
     detail: String,
     instance: Option<String>,
     key: Option<String>,
     extras: Map<String, Value>,
-    /// Seconds until the request can be retried.
+    /// Seconds until the request can be retried, if that is not the default of its kind.
     retry: Option<u64>,
 }
 
@@ -52,20 +62,30 @@ struct Body<'a> {
     instance: Option<&'a str>,
     #[serde(skip_serializing_if = "Option::is_none")]
     idempotency_key: Option<&'a str>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    reason: Option<&'a str>,
     #[serde(flatten)]
     extras: &'a Map<String, Value>,
 }
 
 impl Problem {
-    /// Creates a problem of the kind `name`. A name without a kind becomes `refused`, with the name as `reason`.
+    /// Creates a problem. If no kind has this name, its `type` is `refused` or `not-found`, and its `reason` is the name.
     pub fn new(name: &str, detail: impl Into<String>) -> Self {
-        let kind = Kind::named(name);
-        let retry = matches!(kind.status, StatusCode::SERVICE_UNAVAILABLE | StatusCode::INSUFFICIENT_STORAGE);
-        let retry = retry || name == "order-busy";
-        let retry = retry.then_some(RETRY_AFTER);
-        let (detail, instance, key) = (detail.into(), None, None);
-        let problem = Problem(Box::new(Inner { kind, detail, instance, key, extras: Map::new(), retry }));
-        if kind.name == name { problem } else { problem.with("reason", name) }
+        Problem(Box::new(Inner {
+            name: name.to_owned(),
+            kind: ProblemKinds::default().named(name),
+            detail: detail.into(),
+            instance: None,
+            key: None,
+            extras: Map::new(),
+            retry: None,
+        }))
+    }
+
+    /// Looks its kind up among those of the program, too.
+    pub(crate) fn with_kinds(mut self, kinds: &ProblemKinds) -> Self {
+        self.0.kind = kinds.named(&self.0.name);
+        self
     }
 
     /// The value at `path` cannot be parsed. `path` names a field or a parameter.
@@ -135,7 +155,7 @@ impl Problem {
 
     /// Whether the problem is of this kind.
     pub fn is(&self, kind: &str) -> bool {
-        self.0.kind.name == kind
+        self.0.name == kind
     }
 
     /// Whether the problem is of this kind and has no field named `extra`.
@@ -152,10 +172,10 @@ impl Problem {
         problem.with("partition", partition)
     }
 
-    /// Adds a field. A field named `status` becomes `orderStatus`, because `status` is the HTTP status.
+    /// Adds a field. `Value` is appended to a name that every problem has, such as `status`.
     pub fn with(mut self, name: &str, value: impl Into<Value>) -> Self {
-        let name = if name == "status" { "orderStatus" } else { name };
-        self.0.extras.insert(name.to_owned(), value.into());
+        let suffix = if FIELDS.contains(&name) { "Value" } else { "" };
+        self.0.extras.insert(format!("{name}{suffix}"), value.into());
         self
     }
 
@@ -183,8 +203,9 @@ impl Problem {
     /// The problem of a request of which other parts may have been executed.
     pub(super) fn executed_in_part(mut self) -> Self {
         if matches!(self.name(), "rate-limited" | "overloaded" | "no-quorum" | "disk-full") {
-            self.0.detail = format!("the request may have been executed in part: {}", self.0.detail);
-            (self.0.kind, self.0.retry) = (Kind::named("outcome-unknown"), None);
+            let detail = format!("the request may have been executed in part: {}", self.0.detail);
+            let unknown = Problem::new("outcome-unknown", detail);
+            *self.0 = Inner { extras: std::mem::take(&mut self.0.extras), ..*unknown.0 };
         }
         self
     }
@@ -196,9 +217,14 @@ impl Problem {
         self
     }
 
-    /// The name of its kind, such as `out-of-stock`.
-    pub fn name(&self) -> &'static str {
-        self.0.kind.name
+    /// Its name, such as `no-quorum`.
+    pub fn name(&self) -> &str {
+        &self.0.name
+    }
+
+    /// The code for gRPC clients.
+    pub(crate) fn grpc_code(&self) -> Code {
+        self.0.kind.code
     }
 
     /// What is wrong with this request.
@@ -213,7 +239,7 @@ impl Problem {
 
     /// The time after which the request can be retried.
     pub fn retry_after(&self) -> Option<Duration> {
-        self.0.retry.map(Duration::from_secs)
+        self.0.retry.or(self.0.kind.is_retryable.then_some(RETRY_AFTER)).map(Duration::from_secs)
     }
 }
 
@@ -221,6 +247,12 @@ impl From<NotSignedIn> for Problem {
     fn from(reason: NotSignedIn) -> Self {
         let name = if reason == NotSignedIn::Unavailable { "no-quorum" } else { "not-signed-in" };
         Problem::new(name, reason.to_string())
+    }
+}
+
+impl From<Refusal> for Problem {
+    fn from(refusal: Refusal) -> Self {
+        Problem::of_refusal(&refusal)
     }
 }
 
@@ -232,58 +264,63 @@ impl From<AccessDenied> for Problem {
 
 impl fmt::Display for Problem {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}: {}", self.0.kind.name, self.0.detail)
+        write!(f, "{}: {}", self.0.name, self.0.detail)
     }
 }
 
+impl std::error::Error for Problem {}
+
+/// The response has the problem in its extensions.
 impl IntoResponse for Problem {
     fn into_response(self) -> Response {
-        let Inner { kind, detail, instance, key, extras, retry } = *self.0;
+        let Inner { name, kind, detail, instance, key, extras, .. } = &*self.0;
         let body = Body {
-            r#type: format!("/problems/{}", kind.name),
+            r#type: format!("{PATH}{}", kind.name),
+            reason: Some(name.as_str()).filter(|name| *name != kind.name && !extras.contains_key("reason")),
             title: kind.title,
             status: kind.status.as_u16(),
-            detail: &detail,
+            detail,
             instance: instance.as_deref(),
             idempotency_key: key.as_deref(),
-            extras: &extras,
+            extras,
         };
         // Serializing cannot fail: the maps have text keys.
         let body = serde_json::to_vec(&body).unwrap_or_default();
         let media = HeaderValue::from_static("application/problem+json");
         let mut headers = HeaderMap::from_iter([(header::CONTENT_TYPE, media)]);
-        if let Some(seconds) = retry {
-            headers.insert(header::RETRY_AFTER, seconds.into());
+        if let Some(pause) = self.retry_after() {
+            headers.insert(header::RETRY_AFTER, pause.as_secs().into());
         }
-        if kind.status == StatusCode::UNSUPPORTED_MEDIA_TYPE {
+        if kind.name == "unsupported-encoding" {
             headers.insert(header::ACCEPT_ENCODING, HeaderValue::from_static("identity"));
         }
         if kind.name == "not-signed-in" {
             headers.insert(header::WWW_AUTHENTICATE, HeaderValue::from_static("Bearer"));
         }
-        (kind.status, headers, body).into_response()
+        (kind.status, headers, Extension(self), body).into_response()
     }
 }
 
-/// The HTML page that explains a kind of problem. `None`: there is no such kind.
-pub fn page(name: &str) -> Option<Html<String>> {
-    let Kind { name, status, title, cause, remedy } = kinds::find(name)?;
-    Some(Html(format!(
+/// The HTML page that explains a kind of problem.
+pub(super) fn page(kind: &ProblemKind) -> String {
+    let [name, title, cause, remedy] =
+        [kind.name, kind.title, kind.cause, kind.remedy].map(|text| html(&program::in_hints(text)));
+    format!(
         "<!doctype html>\n<html lang=\"en\"><head><meta charset=\"utf-8\"><title>{name}</title></head>\n<body>\n\
          <h1>{title}</h1>\n<p><code>{name}</code>, status {}</p>\n<h2>Cause</h2>\n<p>{cause}</p>\n\
          <h2>Remedy</h2>\n<p>{remedy}</p>\n</body></html>\n",
-        status.as_u16()
-    )))
+        kind.status.as_u16()
+    )
 }
 
 /// 404: no route has this path.
-pub async fn not_found(uri: Uri) -> Response {
-    let detail = format!("no route has the path {}; try /, /livez, /readyz?verbose or /metrics", uri.path());
+pub(super) async fn not_found(uri: Uri) -> Response {
+    let detail = format!("no route has the path {}; /openapi.json lists all routes", uri.path());
     Problem::new("not-found", detail).with("id", uri.path()).with_request(uri.path(), None).into_response()
 }
 
 /// 405: the path does not support this method.
-pub async fn method_not_allowed(method: Method, uri: Uri) -> Response {
+pub(super) async fn method_not_allowed(method: Method, uri: Uri) -> Response {
     let detail = format!("{} does not support {method}", uri.path());
     Problem::new("method-not-allowed", detail).with_request(uri.path(), None).into_response()
 }

@@ -6,7 +6,7 @@ use super::{
     http_call::HttpCall,
     problem::{self, Problem},
 };
-use crate::{access::RouteAccess, node::NodeServices};
+use crate::{access::RouteAccess, client::Services};
 use axum::{
     Router,
     extract::{DefaultBodyLimit, Request},
@@ -15,12 +15,16 @@ use axum::{
     routing::{MethodFilter, MethodRouter, on},
 };
 use futures::future::BoxFuture;
+use serde_json::Value;
 use std::{collections::BTreeMap, fmt, sync::Arc};
 
 /// Maximum size of a request body.
 pub(crate) const MAX_BODY: usize = 1024 * 1024;
 
 type Handler = Arc<dyn Fn(Arc<HttpCall>) -> BoxFuture<'static, Result<Answer, Problem>> + Send + Sync>;
+
+/// Returns the JSON schema and an example of a parameter, from the path of its route and its name. `None`: it is a text.
+pub type DescribeParameter = fn(&str, &str) -> Option<(Value, Value)>;
 
 /// A successful response, for the OpenAPI document.
 #[derive(Clone, Debug)]
@@ -34,7 +38,12 @@ pub struct Success {
     pub description: &'static str,
 }
 
-/// An HTTP method of a path, with its handler and documentation.
+/// An HTTP method of a path, with its handler and documentation: an entry of the node's routing table
+/// ([`Builder::routes`](crate::Builder::routes)).
+///
+/// Unlike the routes of [`Http`](super::Http), it follows the rules of the node's own: its path is normalized, pages of
+/// other origins cannot change anything, its body has at most 1 MiB, and reads take the parameter `consistency`. Its
+/// examples give the OpenAPI document its schemas.
 #[derive(Clone)]
 pub struct Route {
     /// HTTP method.
@@ -56,12 +65,13 @@ pub struct Route {
     pub problems: &'static [&'static str],
     /// Media type of the response, if it is not JSON.
     pub media: Option<&'static str>,
-    /// The gRPC method that does the same, such as `Orders/AddLine`.
+    /// The gRPC method that does the same, such as `Seats/Hold`.
     pub grpc: Option<&'static str>,
     /// Request headers that only this route uses: name and description.
     pub headers: &'static [(&'static str, &'static str)],
     /// The consistency of reads without a `consistency` parameter.
     pub default_freshness: Freshness,
+    pub(super) parameter: DescribeParameter,
 }
 
 impl fmt::Debug for Route {
@@ -82,27 +92,30 @@ impl Route {
     where
         F: Future<Output = Result<Answer, Problem>> + Send + 'static,
     {
-        let handler: Handler = Arc::new(move |request| Box::pin(handler(request)));
-        let (query, headers, body, media, grpc) = (&[][..], &[][..], None, None, None);
-        let (successes, problems, default_freshness) = (Vec::new(), &[][..], Freshness::Session);
         Route {
             method,
             path,
             summary,
             access,
-            handler,
-            query,
-            body,
-            successes,
-            problems,
-            media,
-            grpc,
-            headers,
-            default_freshness,
+            handler: Arc::new(move |request| Box::pin(handler(request))),
+            query: &[],
+            body: None,
+            successes: Vec::new(),
+            problems: &[],
+            media: None,
+            grpc: None,
+            headers: &[],
+            default_freshness: Freshness::Session,
+            parameter: |_, _| None,
         }
     }
 
-    /// Sets the gRPC method that does the same.
+    /// Sets the schemas of its parameters.
+    pub fn parameters(self, parameter: DescribeParameter) -> Self {
+        Route { parameter, ..self }
+    }
+
+    /// Sets the gRPC method that does the same. It needs the same rights.
     pub fn grpc(self, method: &'static str) -> Self {
         Route { grpc: Some(method), ..self }
     }
@@ -151,47 +164,28 @@ impl Route {
     }
 }
 
-/// Creates a router for a table of routes, to be added with [`Builder::routes`](crate::Builder::routes).
-///
-/// The handlers get an [`HttpCall`]. With its [`call`](HttpCall::call) they send commands and read states. The rest is
-/// done for them: access, the headers `Idempotency-Key` and `Corduroy-Session`, the parameter `consistency`, retries at
-/// the next leader, and errors as problem details.
-///
-/// ```
-/// use corduroy_node::{
-///     NodeServices,
-///     access::{Right, RouteAccess},
-///     axum::{Router, http::Method},
-///     http::{Answer, HttpCall, Problem, Route, router},
-/// };
-/// use std::sync::Arc;
-/// # use corduroy_node::service::*;
-/// # struct Counter;
-/// # impl Service for Counter {
-/// #     const NAME: &'static str = "counter";
-/// #     type State = u64;
-/// #     type Partition = ();
-/// #     type Event = u64;
-/// #     type Command = u64;
-/// #     type Reply = u64;
-/// #     fn decide(&self, _: &Head<'_, Self>, _: Input<'_, Self>, _: &mut Decide<'_, Self>) -> Result<(), Refusal> {
-/// #         Ok(())
-/// #     }
-/// #     fn evolve(_: &mut Option<u64>, _: &str, _: &u64, _: At) {}
-/// # }
-///
-/// async fn add(request: Arc<HttpCall>) -> Result<Answer, Problem> {
-///     let sum = request.call.command::<Counter>(request.param("name"), &1).await?;
-///     Ok(Answer::json(&sum))
-/// }
-///
-/// fn routes(services: NodeServices) -> Router {
-///     let access = RouteAccess::Needs(&[Right::Write("counter")]);
-///     let add = Route::new(Method::POST, "/counters/{name}", "Add one", access, add);
-///     router(&services, &Arc::default(), vec![add])
-/// }
-/// ```
-pub fn router(services: &NodeServices, state: &Arc<HandlerState>, table: Vec<Route>) -> Router {
+/// Defines a function that creates a route, for each method.
+macro_rules! methods {
+    ($($name:ident: $method:ident),*) => {
+        $(#[doc = concat!("Creates a route for `", stringify!($method), "`: see [`Route::new`].")]
+        pub fn $name<F>(
+            path: &'static str,
+            summary: &'static str,
+            access: RouteAccess,
+            handler: impl Fn(Arc<HttpCall>) -> F + Send + Sync + 'static,
+        ) -> Route
+        where
+            F: Future<Output = Result<Answer, Problem>> + Send + 'static,
+        {
+            Route::new(Method::$method, path, summary, access, handler)
+        })*
+    };
+}
+
+methods!(get: GET, post: POST, put: PUT, patch: PATCH, delete: DELETE);
+
+/// Creates a router for a table of routes, which [`Site::paths`](super::site::Site::paths) has checked.
+pub(crate) fn router(services: &Services, state: &Arc<HandlerState>, table: Vec<Route>) -> Router {
     let mut paths = BTreeMap::<&'static str, MethodRouter>::new();
     for route in table {
         let Ok(filter) = MethodFilter::try_from(route.method.clone()) else {
@@ -207,7 +201,7 @@ pub fn router(services: &NodeServices, state: &Arc<HandlerState>, table: Vec<Rou
     router.method_not_allowed_fallback(problem::method_not_allowed).layer(DefaultBodyLimit::max(MAX_BODY))
 }
 
-async fn serve(services: NodeServices, state: Arc<HandlerState>, route: Arc<Route>, request: Request) -> Response {
+async fn serve(services: Services, state: Arc<HandlerState>, route: Arc<Route>, request: Request) -> Response {
     let path = request.uri().path().to_owned();
     let (mut parts, body) = request.into_parts();
     let call = async {

@@ -9,7 +9,6 @@ use hyper_util::{
 };
 use std::{pin::pin, time::Duration};
 use tokio::task::JoinSet;
-use tonic::transport::server::Connected as _;
 use tower::Layer as _;
 
 /// Maximum bytes of the first line and the headers of a request. Anybody can send them, also without a token.
@@ -33,7 +32,7 @@ pub(super) async fn serve(
             Some(_) = connections.join_next() => continue,
             () = stop.clone() => break,
         };
-        let app = TowerToHyperService::new(Extension(stream.connect_info()).layer(app.clone()));
+        let app = TowerToHyperService::new(Extension(stream.connection()).layer(app.clone()));
         let connection = http.serve_connection(TokioIo::new(stream), app).with_upgrades();
         let stop = stop.clone();
         connections.spawn(async move {

@@ -6,7 +6,7 @@ use super::{BODY_TIMEOUT, Gateway, access, problem::Problem, read_body};
 use crate::{
     access::{authenticate_token, bearer_token},
     audit::AuditEvent,
-    console,
+    console, program,
 };
 use axum::{
     Json,
@@ -24,7 +24,9 @@ use std::{
 use uuid::Uuid;
 
 /// Path of the page.
-pub(super) const PATH: &str = "/sign-in";
+pub(super) const PATH: &str = "/_corduroy/sign-in";
+/// Path of the route that creates codes.
+pub(super) const CODES_PATH: &str = "/_corduroy/sign-in/codes";
 /// How long a code is valid.
 const CODE_LIFETIME: Duration = Duration::from_secs(5 * 60);
 /// Maximum number of codes of a principal. The oldest is dropped for another one.
@@ -66,13 +68,13 @@ impl Codes {
     }
 }
 
-/// Handles `GET /sign-in`.
+/// Handles `GET /_corduroy/sign-in`.
 pub(super) async fn page(RawQuery(query): RawQuery) -> Response {
     let next = console::field(query.unwrap_or_default().as_bytes(), "next");
     console::sign_in_page(local_path(&next), None).await
 }
 
-/// Handles `POST /sign-in`, a form with a token or a code.
+/// Handles `POST /_corduroy/sign-in`, a form with a token or a code.
 pub(super) async fn sign_in(State(gateway): State<Gateway>, request: Request) -> Response {
     let address = access::address(request.extensions());
     let form = match read_body(request, BODY_TIMEOUT).await {
@@ -86,7 +88,9 @@ pub(super) async fn sign_in(State(gateway): State<Gateway>, request: Request) ->
     } else {
         let code = gateway.codes.take(&code, Instant::now());
         let token = code.map(|code| code.token.map(|token| token.as_str().to_owned()));
-        token.ok_or_else(|| "This link was used before, or is too old. Run `corduroy console` again.".to_owned())
+        token.ok_or_else(|| {
+            format!("This link was used before, or is too old. Run `{} console` again.", program::name())
+        })
     };
     let principal = match token {
         Ok(token) => authenticate_token(&gateway.shared, token.as_deref()).await.map_err(|reason| reason.to_string()),
@@ -111,7 +115,7 @@ pub(super) async fn sign_in(State(gateway): State<Gateway>, request: Request) ->
     (cookie.map(|cookie| [(header::SET_COOKIE, cookie)]), Redirect::to(next)).into_response()
 }
 
-/// Handles `POST /sign-in/codes`: creates a code for the principal of the token. A session is not enough, because it
+/// Handles `POST /_corduroy/sign-in/codes`: creates a code for the principal of the token. A session is not enough, because it
 /// could be extended like this.
 pub(super) async fn create_code(State(gateway): State<Gateway>, headers: HeaderMap) -> Response {
     let token = bearer_token(&headers);
@@ -120,11 +124,11 @@ pub(super) async fn create_code(State(gateway): State<Gateway>, headers: HeaderM
             let code = gateway.codes.create(principal.name(), token.and_then(Token::parse), Instant::now());
             Json(json!({ "code": code })).into_response()
         }
-        Err(reason) => Problem::from(reason).with_request("/sign-in/codes", None).into_response(),
+        Err(reason) => Problem::from(reason).with_request(CODES_PATH, None).into_response(),
     }
 }
 
-/// Handles `POST /sign-out`.
+/// Handles `POST /_corduroy/sign-out`.
 pub(super) async fn sign_out(State(gateway): State<Gateway>) -> Response {
     let cookie = gateway.shared.sessions().map(|sessions| [(header::SET_COOKIE, sessions.sign_out())]);
     (cookie, Redirect::to(PATH)).into_response()
@@ -133,7 +137,7 @@ pub(super) async fn sign_out(State(gateway): State<Gateway>) -> Response {
 /// The path to go to after signing in. The first page instead of an address of another site.
 fn local_path(next: &str) -> &str {
     let is_local = next.starts_with('/') && !next[1..].starts_with(['/', '\\']);
-    if is_local && next.bytes().all(|byte| byte.is_ascii_graphic()) { next } else { "/" }
+    if is_local && next.bytes().all(|byte| byte.is_ascii_graphic()) { next } else { console::HOME }
 }
 
 #[cfg(test)]
@@ -146,13 +150,13 @@ mod tests {
 
     #[test]
     fn sign_in_leads_only_to_local_paths() {
-        for next in ["/", "/console/orders?customer=ada&status=New", "/a//b"] {
+        for next in ["/", "/seats?show=7&row=A", "/a//b"] {
             assert_eq!(local_path(next), next);
         }
         let others =
             ["", "console", "//evil.example", "/\\evil.example", "https://evil.example/", "/\t/evil.example", "/ä"];
         for next in others {
-            assert_eq!(local_path(next), "/", "{next:?}");
+            assert_eq!(local_path(next), console::HOME, "{next:?}");
         }
     }
 
@@ -187,7 +191,7 @@ mod tests {
         let gateway = Gateway {
             shared: Shared::for_tests(config(&old)),
             started: Instant::now(),
-            own: Router::new(),
+            console: Router::new(),
             gauges: Default::default(),
             codes: Default::default(),
         };

@@ -2,12 +2,12 @@
 //!
 //! ```text
 //!   leader:   order/0 decides, order/0 timers ─┐
-//!   sources:  order/0 reads payment/1 ─────────┼─▶ LoopReporter ─▶ LoopMonitor ─▶ readiness, metrics, alerts
+//!   sources:  order/0 reads receipt/1 ─────────┼─▶ LoopReporter ─▶ LoopMonitor ─▶ readiness, metrics, alerts
 //!   webhook:  webhook/0 calls ─────────────────┘
 //! ```
 //!
 //! A loop that ends normally is no longer listed, unless it has panicked before. A loop that panicked is restarted.
-use corduroy_log::world::{InstantOf, World, panic_message};
+use corduroy_log::world::{InstantOf, RealWorld, World, panic_message};
 use futures::FutureExt as _;
 use openraft_rt::Instant;
 use std::{
@@ -25,7 +25,7 @@ const RESTART_PAUSE: Duration = Duration::from_millis(250);
 /// Status of a loop.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LoopStatus {
-    /// Name, such as `order/0 reads payment/1`.
+    /// Name, such as `order/0 reads receipt/1`.
     pub name: String,
     /// Whether it makes progress without a problem. `None`: this node does not run it at the moment.
     pub ok: Option<bool>,
@@ -38,7 +38,7 @@ pub struct LoopStatus {
 }
 
 /// Status of all loops of a node. Clones share it.
-pub struct LoopMonitor<W: World> {
+pub struct LoopMonitor<W: World = RealWorld> {
     loops: Arc<Mutex<BTreeMap<String, LoopState<W>>>>,
     /// Reports of missed events that are no alerts yet: the service, and the text.
     missed: Arc<Mutex<Vec<(&'static str, String)>>>,
@@ -63,7 +63,7 @@ struct LastReport<W: World> {
 }
 
 /// Reports the status of one loop to its [`LoopMonitor`]. Dropped when the loop ends.
-pub struct LoopReporter<W: World> {
+pub struct LoopReporter<W: World = RealWorld> {
     loops: LoopMonitor<W>,
     name: String,
     last: Arc<Mutex<LastReport<W>>>,

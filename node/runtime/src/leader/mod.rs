@@ -48,7 +48,7 @@ use std::{
 use tokio::sync::{OwnedSemaphorePermit, mpsc};
 
 /// Command batches in flight. With 1, executor and disk wait for each other. With more, batches get smaller, and each
-/// costs the same. Of 1, 2 and 4, the value 2 gave the most checkouts per second and the lowest latency
+/// costs the same. Of 1, 2 and 4, the value 2 gave the most sagas per second and the lowest latency
 /// (`benches/README.md`).
 const MAX_IN_FLIGHT: usize = 2;
 /// Commands of one partition that may wait to be executed. Any more are refused as busy.

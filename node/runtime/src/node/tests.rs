@@ -1,4 +1,4 @@
-//! A node in a program without the shop: each setting has an effect, and mistakes are refused at the start.
+//! A node in a program of its own: each setting has an effect, and mistakes are refused at the start.
 mod tuning;
 
 use super::*;
@@ -62,7 +62,7 @@ impl<const N: usize> Service for Notes<N> {
 
 /// The services are added before the configuration and after it.
 fn program(config: NodeConfig) -> Builder {
-    Node::builder().service::<Notes>().config(config).service::<Reader>()
+    Node::builder().service(Notes::<0>).config(config).service(Reader::default())
 }
 
 /// The settings of a cluster of one node, as a file and environment variables.
@@ -104,11 +104,14 @@ impl Settings {
         self.dir.path().join(name)
     }
 
-    fn load(&self) -> NodeConfig {
+    fn sources(&self) -> Sources {
         let file = self.path("node.toml");
         fs::write(&file, format!("[[nodes]]\nid = 1\n{}\n", self.entry)).expect("a temporary file");
-        let sources = Sources { file: Some(file), environment: self.variables.clone(), ..Sources::default() };
-        NodeConfig::load(&sources).expect("valid settings")
+        Sources { file: Some(file), environment: self.variables.clone(), ..Sources::default() }
+    }
+
+    fn load(&self) -> NodeConfig {
+        NodeConfig::load(&self.sources()).expect("valid settings")
     }
 
     async fn start(self) -> Running {
@@ -199,7 +202,7 @@ async fn every_setting_has_an_effect() {
     }
     let on_real_nodes = EFFECTS.iter().flat_map(|(keys, _)| keys.iter().copied());
     let shown: Vec<&str> = on_real_nodes.chain(tuning::keys()).collect();
-    let missing: Vec<&str> = keys::<()>().into_iter().filter(|key| !shown.contains(key)).collect();
+    let missing: Vec<String> = keys(|_| ()).into_iter().filter(|key| !shown.contains(&key.as_str())).collect();
     assert!(missing.is_empty(), "no test shows an effect of {missing:?}");
     join_all(EFFECTS.map(|(_, effect)| effect())).await;
 }
@@ -314,7 +317,7 @@ async fn shutdown_timeout() {
         notify.notify_one();
         sleep(Duration::from_secs(4)).await;
     });
-    let with_route = |config| program(config).routes(|_| axum::Router::new().route("/slow", slow));
+    let with_route = |config| program(config).http(axum::Router::new().route("/slow", slow));
     let running = Settings::new().with("shutdown_timeout", "3m").start_with(with_route).await;
     let response = tokio::spawn(running.get("localhost", "/slow"));
     arrived.notified().await;
@@ -366,11 +369,11 @@ async fn services_that_cannot_run_are_refused_before_any_file_is_made() {
         ),
         ("warehouse", |node| node, r#"unknown service "warehouse". This program has notes, reader;"#),
         ("none,notes", |node| node, r#""none" cannot be combined with others"#),
-        ("", |node| node.service::<Notes>(), r#"two services are named "notes""#),
-        ("", |node| node.service::<Notes<2>>(), r#"invalid name of a service: "Notes""#),
-        ("", |node| node.service::<Notes<3>>(), r#"cannot be named "none""#),
-        ("", |node| node.service::<Notes<4>>(), r#"cannot be named "alerts""#),
-        ("", |node| node.service::<Notes<6>>(), r#"cannot listen to "Bad Name""#),
+        ("", |node| node.service(Notes::<0>), r#"two services are named "notes""#),
+        ("", |node| node.service(Notes::<2>), r#"invalid name of a service: "Notes""#),
+        ("", |node| node.service(Notes::<3>), r#"cannot be named "none""#),
+        ("", |node| node.service(Notes::<4>), r#"cannot be named "alerts""#),
+        ("", |node| node.service(Notes::<6>), r#"cannot listen to "Bad Name""#),
         ("", |node| node.service_with(Notes::<5>, 0), "has 0 partitions: expected 1 to 1024"),
         ("", |node| node.service_with(Notes::<5>, 1025), "has 1025 partitions"),
         ("", |node| node.max_age("raeder", DAY), r#"max_age is set for "raeder""#),
@@ -393,4 +396,18 @@ async fn missing_source_is_listed_until_it_is_created() {
     running.node.log().create_topic(NewTopic::new("signups", 1)).await.expect("created");
     assert!(!running.get("localhost", "/readyz?verbose").await.contains("there is no topic"));
     running.stop().await;
+}
+
+#[test]
+fn each_service_that_listens_has_a_setting_for_the_age_of_events() {
+    let read = |settings: &mut SettingsReader| {
+        Node::builder().service(Notes::<0>).service(Reader::default()).read_settings(settings)
+    };
+    assert_eq!(
+        keys(read).into_iter().filter(|key| key.starts_with("subscription")).collect::<Vec<_>>(),
+        ["subscription.reader.max_age"]
+    );
+    let settings = Settings::new().with("subscription.reader.max_age", "1day");
+    let (_, builder) = NodeConfig::load_with(&settings.sources(), read).expect("valid");
+    assert_eq!(builder.services.max_ages, [("reader", DAY)].into());
 }

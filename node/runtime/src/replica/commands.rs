@@ -1,7 +1,7 @@
 //! The executed commands of a partition, by idempotency key. A command that is sent again has one effect and one answer
 //! (R52). Also counts the keys of each principal.
 //!
-//! How long a key is kept must not depend on a clock that jumps, or a repeated payment is taken twice. Log time follows
+//! How long a key is kept must not depend on a clock that jumps, or a repeated command takes effect twice. Log time follows
 //! the wall clock of a leader only when its term begins, so the time between two terms counts as a minute at most.
 //! Within a term log time follows the leader's monotonic clock, and counts in full.
 use crate::service::Ticket;

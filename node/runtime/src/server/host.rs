@@ -3,7 +3,7 @@ use crate::{
     client::replay::{Replay, ServiceReplay},
     leader::{LeaderMessage, LeaderSettings, MAX_WAITING_COMMANDS, loops::LoopMonitor, run_leader},
     replica::{Replica, ReplicaMachine, state::State},
-    service::Service,
+    service::{Decoder, Service},
 };
 use corduroy_log::{Log, Machine, world::World};
 use corduroy_proto::runtime as pb;
@@ -64,9 +64,9 @@ impl<S: Service> Drop for OpenReplica<S> {
 impl<W: World, S: Service> ServiceHost<W, S> {
     /// Creates a service without replicas. `partitions` is used when its topic is created. `log` is set later, when the
     /// services of the node start.
-    pub(crate) fn new(service: S, partitions: u32, loops: LoopMonitor<W>, log: Arc<OnceLock<Log<W>>>) -> Self {
+    pub(crate) fn new(service: Arc<S>, partitions: u32, loops: LoopMonitor<W>, log: Arc<OnceLock<Log<W>>>) -> Self {
         ServiceHost {
-            service: Arc::new(service),
+            service,
             loops,
             partitions,
             replicas: Arc::new(LocalReplicas { open: Mutex::default(), changed: Notify::new() }),
@@ -97,6 +97,7 @@ pub(crate) trait AnyHost<W: World>: Send + Sync {
     fn name(&self) -> &'static str;
     fn partitions(&self) -> u32;
     fn listens(&self) -> &'static [&'static str];
+    fn decoder(&self) -> Decoder;
     /// The state of a partition on this node. It keeps up to `changed_bytes` of changed aggregates in memory.
     fn machine(&self, partition: u32, changed_bytes: u64) -> Box<dyn Machine>;
     /// An empty aggregate, to which events from the log can be applied again.
@@ -126,6 +127,10 @@ impl<W: World, S: Service> AnyHost<W> for ServiceHost<W, S> {
 
     fn listens(&self) -> &'static [&'static str] {
         S::LISTENS
+    }
+
+    fn decoder(&self) -> Decoder {
+        Decoder::of::<S>()
     }
 
     fn machine(&self, partition: u32, changed_bytes: u64) -> Box<dyn Machine> {
@@ -201,7 +206,7 @@ mod tests {
 
     #[test]
     fn replica_is_freed_when_its_partition_is_closed() {
-        let host = ServiceHost::<RealWorld, Idle>::new(Idle, 1, LoopMonitor::default(), Arc::default());
+        let host = ServiceHost::<RealWorld, Idle>::new(Arc::new(Idle), 1, LoopMonitor::default(), Arc::default());
         let closing = host.machine(0, 0);
         let replica = Arc::downgrade(&host.local_replica(0).expect("it is open").0);
         // The partition comes back before its old machine is dropped.

@@ -54,12 +54,14 @@
 //! is accepted or rejected as a whole ([`corduroy_log::CommandBatch`]). So you need no outbox, no table of processed
 //! messages, and no repairs after a crash.
 pub(crate) mod index;
+mod json;
 mod refusal;
 #[cfg(feature = "testing")]
 pub(crate) mod rules;
 
 pub use self::{
     index::{FoundPage, IndexKey},
+    json::{Content, Decoder},
     refusal::Refusal,
 };
 pub use corduroy_log::Consistency;
@@ -69,6 +71,7 @@ use bytes::Bytes;
 use corduroy_log::{topic::Format, world::Timestamp};
 use corduroy_proto::runtime as pb;
 use prost::Message;
+use serde::Serialize;
 use std::{collections::BTreeMap, time::Duration};
 
 /// The rules for one kind of aggregate, such as orders, accounts or items. The [module](self) has an example.
@@ -79,6 +82,9 @@ use std::{collections::BTreeMap, time::Duration};
 /// - [`decide`](Service::decide) runs only on the leader. It can refuse a command.
 /// - [`evolve`](Service::evolve) runs on every replica. It cannot refuse: events are facts.
 /// - [`route`](Service::route) runs on the leader. It turns events of other services into commands.
+///
+/// States, events and commands are stored as Protocol Buffers. They also implement [`Serialize`]: the console, the
+/// command line, event streams and webhooks show them as JSON ([`Content`]).
 ///
 /// Besides the name and the types, only `decide` and `evolve` are required.
 ///
@@ -102,14 +108,14 @@ pub trait Service: Send + Sync + Sized + 'static {
     const INDEX: u32 = 0;
 
     /// State of one aggregate.
-    type State: Message + Default + Clone + std::fmt::Debug;
+    type State: Message + Serialize + Default + Clone + std::fmt::Debug;
     /// State of a partition beside its aggregates, such as counters or ranges of ids. `()` if there is none.
     type Partition: Message + Default + Clone + std::fmt::Debug;
     /// What has happened to an aggregate. Events are stored permanently: add fields, but never change existing ones.
-    type Event: Message + Default + Clone + std::fmt::Debug;
+    type Event: Message + Serialize + Default + Clone + std::fmt::Debug;
     /// A request to change an aggregate. Commands come from clients, from the service's own timers, and from
     /// [`Service::route`].
-    type Command: Message + Default + Clone + std::fmt::Debug;
+    type Command: Message + Serialize + Default + Clone + std::fmt::Debug;
     /// The answer to a command.
     type Reply: Message + Default + Clone + std::fmt::Debug;
 
@@ -132,6 +138,12 @@ pub trait Service: Send + Sync + Sized + 'static {
     /// that knows the event.
     fn knows(_event: &Self::Event) -> bool {
         true
+    }
+
+    /// The names of all events ([`Content::name`]). With them, a filter by a misspelled name is refused. Empty, the
+    /// default: any name is accepted.
+    fn event_names() -> Vec<String> {
+        Vec::new()
     }
 
     /// Applies an event to the state of the partition.
@@ -258,14 +270,6 @@ impl PeerEvent<'_> {
     /// # Errors
     /// The bytes are not a valid `E`, or the event is of a kind that only later builds know. If [`Service::route`]
     /// returns this error, the event becomes a dead letter, which a later build can redrive.
-    ///
-    /// ```
-    /// # use corduroy_node::{proto::order, service::{PeerEvent, Unreadable}};
-    /// fn is_delivered(event: &PeerEvent<'_>) -> Result<bool, Unreadable> {
-    ///     let event = event.decode_oneof(|event: order::Event| event.event)?;
-    ///     Ok(matches!(event, order::event::Event::Delivered(_)))
-    /// }
-    /// ```
     pub fn decode_oneof<E: Message + Default, K>(&self, oneof: impl FnOnce(E) -> Option<K>) -> Result<K, Unreadable> {
         let unknown = || Unreadable(format!("unknown event type in topic {}", self.topic()));
         oneof(self.decode()?).ok_or_else(unknown)

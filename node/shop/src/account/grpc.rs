@@ -6,7 +6,7 @@ use crate::{
     order::rules::{StatusNames, order_ref},
 };
 use corduroy_node::{http::Page, service::At};
-use corduroy_proto::{
+use corduroy_shop_proto::{
     account::{CustomerEvent, Order, Profile, Voucher},
     order::Status,
     shop::{self as pb, accounts_server::Accounts},

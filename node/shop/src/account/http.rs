@@ -1,7 +1,7 @@
 //! HTTP routes of customer accounts and their events.
 use super::rules::Account;
 use crate::{
-    dates, ids, money,
+    dates, money,
     order::rules::{StatusNames, order_ref},
 };
 use axum::http::HeaderName;
@@ -9,7 +9,7 @@ use corduroy_node::{
     http::{Answer, Call, HttpCall, Problem, pages},
     service::At,
 };
-use corduroy_proto::{
+use corduroy_shop_proto::{
     account::{self as pb, command::Command, event::Event},
     order::Status,
 };
@@ -117,7 +117,7 @@ pub(crate) async fn get_account(call: &Call, customer: &str) -> Result<pb::Accou
 }
 
 pub(crate) async fn find(request: Arc<HttpCall>) -> Result<Answer, Problem> {
-    let customer_id = ids::param(&request, "customer")?;
+    let customer_id = request.id("customer")?;
     let account = get_account(&request.call, customer_id).await?;
     let voucher = |pb::Voucher { code, value, redeemed }: &pb::Voucher| json!({ "code": code, "value": money::show(*value), "redeemed": redeemed });
     Ok(Answer::json(&AccountJson {
@@ -143,7 +143,7 @@ pub(crate) async fn events(request: Arc<HttpCall>) -> Result<Answer, Problem> {
         request.query("after").filter(|after| !after.is_empty()).map_or(Some(0), |after| after.parse::<u64>().ok());
     let after = after.ok_or_else(|| Problem::malformed("after", "expected the sequence number of an event"))?;
     let Events { events, first, next } =
-        events_of(&request.call, ids::param(&request, "customer")?, after, pages::limit(&request)?).await?;
+        events_of(&request.call, request.id("customer")?, after, pages::limit(&request)?).await?;
     let json: Vec<_> = events.into_iter().map(|(at, event)| EventJson::of(at, event)).collect();
     Ok(pages::answer(&request, &(json, next.map(|next| next.to_string()))).header(FIRST, &first.to_string()))
 }
@@ -169,7 +169,7 @@ pub(crate) async fn events_of(call: &Call, customer: &str, after: u64, limit: us
 }
 
 pub(crate) async fn set_profile(request: Arc<HttpCall>) -> Result<Answer, Problem> {
-    let customer_id = ids::param(&request, "customer")?;
+    let customer_id = request.id("customer")?;
     let Profile { display_name, contact } = request.json()?;
     let pb::Profile { display_name, contact } =
         update_profile(&request.call, customer_id, pb::Profile { display_name, contact }).await?;

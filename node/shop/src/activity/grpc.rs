@@ -1,7 +1,7 @@
 //! gRPC methods of activity.
 use super::http as activity;
 use crate::grpc::{RpcReply, ShopApi, reply};
-use corduroy_proto::{
+use corduroy_shop_proto::{
     activity::Counter,
     shop::{self as pb, activities_server::Activities},
 };

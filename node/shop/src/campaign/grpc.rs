@@ -5,7 +5,7 @@ use crate::{
     ids,
 };
 use corduroy_node::http::{Page, Problem};
-use corduroy_proto::{
+use corduroy_shop_proto::{
     campaign::{Change, Condition, Create, Entry, Tenant},
     shop::{self as pb, campaigns_server::Campaigns},
 };

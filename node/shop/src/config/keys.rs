@@ -1,11 +1,11 @@
-//! The settings of the shop: keys, defaults and ranges. They are documented in `docs/services.md`.
-use super::{ShopConfig, webhook};
+//! The settings of the shop: keys, defaults and ranges. They are documented in `docs/shop/services.md`.
+use super::ShopConfig;
 use crate::{
     activity::rules::TYPES,
     settings::Settings,
     voucher::rules::{STRATEGIES, Strategy},
 };
-use corduroy_node::config::{AppConfig, SettingsReader};
+use corduroy_node::config::SettingsReader;
 use std::{ops::RangeInclusive, time::Duration};
 
 const HOUR: Duration = Duration::from_secs(3_600);
@@ -15,23 +15,13 @@ const YEAR: Duration = Duration::from_secs(31_557_600);
 
 const PARTITIONS: RangeInclusive<u32> = 1..=256;
 
-/// The services that read events of others, and the keys of their limits.
-const MAX_AGES: [(&str, &str); 7] = [
-    ("order", "subscription.order.max_age"),
-    ("payment", "subscription.payment.max_age"),
-    ("stock", "subscription.stock.max_age"),
-    ("delivery", "subscription.delivery.max_age"),
-    ("voucher", "subscription.voucher.max_age"),
-    ("activity", "subscription.activity.max_age"),
-    ("account", "subscription.account.max_age"),
-];
-
-pub(super) fn ms(millis: u64) -> Duration {
+fn ms(millis: u64) -> Duration {
     Duration::from_millis(millis)
 }
 
-impl AppConfig for ShopConfig {
-    fn read(reader: &mut SettingsReader) -> Self {
+impl ShopConfig {
+    /// Reads the settings of the shop.
+    pub fn read(reader: &mut SettingsReader) -> Self {
         let default = ShopConfig::default();
         let settings = rules(reader, default.settings);
         let delivery_partitions = reader.number("delivery.partitions", default.delivery_partitions, PARTITIONS);
@@ -46,8 +36,6 @@ impl AppConfig for ShopConfig {
             let problem = "must be 1: only one partition can assign the ids of campaigns";
             reader.refuse("campaign.partitions", campaign_partitions, problem);
         }
-        let max_age = |(service, key)| Some((service, reader.optional_time(key, ms(1_000)..=10 * YEAR)?));
-        let max_ages = MAX_AGES.into_iter().filter_map(max_age).collect();
         ShopConfig {
             settings,
             partitions: reader.number("order.partitions", default.partitions, PARTITIONS),
@@ -59,9 +47,7 @@ impl AppConfig for ShopConfig {
             campaign_max_age: reader.time("campaign.max_age", default.campaign_max_age, ms(0)..=ms(100_000)),
             activity_partitions: reader.number("activity.partitions", default.activity_partitions, PARTITIONS),
             account_partitions: reader.number("account.partitions", default.account_partitions, PARTITIONS),
-            webhook: webhook::config(reader, default.webhook),
-            inbox: webhook::secrets(reader, "inbox.secrets"),
-            max_ages,
+            inbox: corduroy_webhooks::read_secrets(reader, "inbox.secrets"),
             automation: reader.switch("automation.enabled", default.automation),
         }
     }
@@ -75,14 +61,13 @@ fn rules(reader: &mut SettingsReader, default: Settings) -> Settings {
         saga_async_timeout: reader.time("saga.async_timeout", default.saga_async_timeout, ms(100)..=DAY),
         saga_release_wait: reader.time("saga.release_wait", default.saga_release_wait, ms(10)..=HOUR),
         max_lines: reader.number("order.max_lines", default.max_lines, 1..=10_000),
-        delivers: reader.is_carried("delivery"),
+        delivers: reader.is_hosted("delivery"),
         delivery_capacity: reader.optional("delivery.capacity_per_day", 0..=1_000_000_000),
         delivery_lead_days: reader.number("delivery.lead_days", default.delivery_lead_days, 0..=3_650),
         delivery_horizon_days: reader.number("delivery.horizon_days", default.delivery_horizon_days, 1..=3_650),
         voucher_strategies: strategies(reader, &default.voucher_strategies),
         voucher_retry: reader.times("voucher.retry", default.voucher_retry, ms(1)..=YEAR),
         voucher_valid_for: reader.optional_time("voucher.valid_for", ms(1_000)..=10 * YEAR),
-        webhook_retry: webhook::retry(reader, default.webhook_retry),
         activity_types: choices(reader, "activity.types", default.activity_types, &types),
         tax: default.tax,
     }

@@ -1,6 +1,6 @@
 //! Tests of the configuration: defaults, valid values, and errors for invalid ones.
 use super::*;
-use corduroy_node::config::{Flags, NodeEntry};
+use corduroy_node::config::{ConfigError, Flags, NodeConfig, NodeEntry, Sources};
 use std::io::Write as _;
 
 const CLUSTER: &str = "01920000-0000-7000-8000-000000000001";
@@ -25,12 +25,14 @@ fn flags() -> Flags {
 }
 
 fn load(flags: Flags) -> Result<ShopConfig, ConfigError> {
-    super::load(&Sources { flags, ..Sources::default() }).map(|(_, shop)| shop)
+    NodeConfig::load_with(&Sources { flags, ..Sources::default() }, ShopConfig::read).map(|(_, shop)| shop)
 }
 
 fn load_environment(variables: &[(&str, &str)]) -> ShopConfig {
     let environment = variables.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect();
-    super::load(&Sources { environment, flags: flags(), ..Sources::default() }).expect("valid").1
+    NodeConfig::load_with(&Sources { environment, flags: flags(), ..Sources::default() }, ShopConfig::read)
+        .expect("valid")
+        .1
 }
 
 /// Loads a configuration file with this content. In errors, `FILE` stands for its path.
@@ -39,24 +41,14 @@ fn load_file(text: &str, flags: Flags) -> Result<ShopConfig, String> {
     file.write_all(text.as_bytes()).expect("written");
     let path = file.path().to_owned();
     let refusal = |error: ConfigError| error.to_string().replace(&path.display().to_string(), "FILE");
-    super::load(&Sources { file: Some(path.clone()), flags, ..Sources::default() })
+    NodeConfig::load_with(&Sources { file: Some(path.clone()), flags, ..Sources::default() }, ShopConfig::read)
         .map(|(_, shop)| shop)
         .map_err(refusal)
 }
 
 #[test]
-fn shop_settings_are_read_from_file_and_environment() {
-    let text = "[subscription.stock]\nmax_age = \"2h\"\n";
-    let shop = load_file(text, flags()).expect("valid");
-    assert_eq!(shop.max_ages, [("stock", Duration::from_secs(7200))].into());
-    let shop =
-        load_environment(&[("CORDUROY_SUBSCRIPTION_DELIVERY_MAX_AGE", "90s"), ("CORDUROY_AUTOMATION_ENABLED", "true")]);
-    assert!(shop.automation);
-    assert_eq!(shop.max_ages, [("delivery", Duration::from_secs(90))].into());
-    let refusal = load_file("[subscription.stock]\nmax_age = \"1ms\"\n", flags()).expect_err("too short");
-    assert!(refusal.contains("subscription.stock.max_age"), "{refusal}");
-    let refusal = load_file("[subscription.stocks]\nmax_age = \"1h\"\n", flags()).expect_err("unknown");
-    assert!(refusal.contains("subscription.stocks"), "{refusal}");
+fn automation_is_enabled_by_a_variable() {
+    assert!(load_environment(&[("CORDUROY_AUTOMATION_ENABLED", "true")]).automation);
 }
 
 #[test]
@@ -134,34 +126,10 @@ fn unknown_voucher_strategy_is_refused() {
 }
 
 #[test]
-fn webhook_settings_are_checked_and_secrets_are_not_shown() {
+fn inbox_secrets_are_checked_and_not_shown() {
     let secret = "whsec_MfKQ9r8GKYqrTwjUPD8ILPZIo2LaLaSw";
-    let text = format!(
-        "[webhook]\nretry_minutes = [5, 0.5]\ntimeout = \"3s\"\ntargets = \"Hooks.example.com, *.shop.example\"\n\
-         secrets = \"main={secret}\"\n[inbox]\nsecrets = [\"partner={secret}\"]\n"
-    );
-    let shop = load_file(&text, flags()).expect("valid");
-    assert_eq!(shop.settings.webhook_retry, [300, 30].map(Duration::from_secs));
-    assert_eq!((shop.webhook.timeout, shop.webhook.loopback), (Duration::from_secs(3), true));
-    assert_eq!(shop.webhook.targets, ["hooks.example.com", "*.shop.example"]);
-    assert!(shop.webhook.secrets.get("main").is_some() && shop.inbox.get("partner").is_some());
-    assert!(format!("{shop:?}").contains("Secret(..)"));
-    let minutes: Vec<u64> =
-        load(flags()).expect("valid").settings.webhook_retry.iter().map(|pause| pause.as_secs() / 60).collect();
-    assert_eq!(minutes, [5, 25, 125, 625, 3125]);
-    for (text, says) in [
-        ("[webhook]\nretry_minutes = [-1]\n", "webhook.retry_minutes = -1"),
-        ("[webhook]\nretry_minutes = [nan]\n", "webhook.retry_minutes = NaN"),
-        ("[webhook]\ntargets = \"http://a/\"\n", "webhook.targets = \"http://a/\""),
-        ("[webhook]\ntargets = \"*\"\n", "webhook.targets = \"*\""),
-        ("[webhook]\ntargets = \"*shop.example\"\n", "webhook.targets = \"*shop.example\""),
-        ("[webhook]\nca_file = \"/dev/null\"\n", "webhook.ca_file = \"/dev/null\" (in FILE): has no certificate"),
-        ("[webhook]\nca_file = \"/nowhere.pem\"\n", "webhook.ca_file = \"/nowhere.pem\" (in FILE): cannot be read"),
-        ("[webhook]\nsecrets = \"a=whsec_hidden\"\n", "webhook.secrets = number 1"),
-        ("[inbox]\nsecrets = \"hidden\"\n", "inbox.secrets = number 1"),
-        (&format!("[inbox]\nsecrets = \"a={secret}, a={secret}\"\n"), "inbox.secrets = number 2"),
-    ] {
-        let refusal = load_file(text, flags()).expect_err(text);
-        assert!(refusal.starts_with(says) && !refusal.contains("hidden"), "{refusal}");
-    }
+    let shop = load_file(&format!("[inbox]\nsecrets = [\"partner={secret}\"]\n"), flags()).expect("valid");
+    assert!(shop.inbox.get("partner").is_some() && format!("{shop:?}").contains("Secret(..)"));
+    let refusal = load_file("[inbox]\nsecrets = \"hidden\"\n", flags()).expect_err("no secret");
+    assert!(refusal.starts_with("inbox.secrets = number 1") && !refusal.contains("hidden"), "{refusal}");
 }

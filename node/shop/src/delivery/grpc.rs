@@ -6,7 +6,7 @@ use crate::{
     ids,
 };
 use corduroy_node::http::Page;
-use corduroy_proto::{
+use corduroy_shop_proto::{
     delivery::{self as internal, Status},
     shop::{self as pb, DeliveryState, deliveries_server::Deliveries},
 };

@@ -5,7 +5,7 @@ use corduroy_node::{
     http::{Answer, Call, Chunk, HttpCall, Page, Problem, pages},
     service::IndexKey,
 };
-use corduroy_proto::delivery as pb;
+use corduroy_shop_proto::delivery as pb;
 use serde::Serialize;
 use std::sync::Arc;
 
@@ -35,7 +35,7 @@ pub(crate) async fn get_by_order(call: &Call, order: &str) -> Result<(String, pb
 }
 
 pub(crate) async fn get(request: Arc<HttpCall>) -> Result<Answer, Problem> {
-    let (id, delivery) = get_by_order(&request.call, ids::param(&request, "order")?).await?;
+    let (id, delivery) = get_by_order(&request.call, request.id("order")?).await?;
     Ok(Answer::json(&DeliveryJson::of(id, delivery)))
 }
 

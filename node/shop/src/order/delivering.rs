@@ -15,13 +15,12 @@ use super::{
     lookup,
     rules::{DUE, Order},
 };
-use crate::ids;
 use corduroy_node::{
     client::CommandError,
     http::{Answer, Call, HttpCall, Problem, idempotency, partition_name},
     service::{Service, Ticket},
 };
-use corduroy_proto::order::{self as pb, command::Command, state::State};
+use corduroy_shop_proto::order::{self as pb, command::Command, state::State};
 use futures::future;
 use std::sync::Arc;
 
@@ -29,7 +28,7 @@ use std::sync::Arc;
 const TRIES: usize = 100;
 
 pub(crate) async fn deliver(request: Arc<HttpCall>) -> Result<Answer, Problem> {
-    Ok(Answer::json(&OrderAmounts::of(&mark_one(&request.call, ids::param(&request, "order")?).await?)))
+    Ok(Answer::json(&OrderAmounts::of(&mark_one(&request.call, request.id("order")?).await?)))
 }
 
 pub(crate) async fn next(request: Arc<HttpCall>) -> Result<Answer, Problem> {

@@ -8,7 +8,7 @@ use crate::{
     ids, seeds,
 };
 use corduroy_node::http::{Call, Page, Problem};
-use corduroy_proto::{
+use corduroy_shop_proto::{
     order::{HoldStatus, Kind, Line, Order, Participant, Place},
     shop::{self as pb, HoldOutcome, OrderStatus, orders_server::Orders},
 };

@@ -9,7 +9,7 @@ use corduroy_node::{
     http::{Answer, Call, HttpCall, Problem, idempotency, partition_name},
     service::{Ticket, partition_of},
 };
-use corduroy_proto::order as pb;
+use corduroy_shop_proto::order as pb;
 use futures::future;
 use pb::{HoldStatus, Line, Participant, command::Command};
 use serde::Serialize;
@@ -64,7 +64,7 @@ pub(crate) async fn place(call: &Call, place: pb::Place) -> Result<pb::Order, Pr
 }
 
 pub(crate) async fn create(request: Arc<HttpCall>) -> Result<Answer, Problem> {
-    let customer = ids::param(&request, "user_id")?.to_owned();
+    let customer = request.id("user_id")?.to_owned();
     let order = place(&request.call, pb::Place { customer, needs_delivery: true, ..pb::Place::default() }).await?;
     Ok(Answer::json(&serde_json::json!({ "order_id": order.id })))
 }
@@ -87,9 +87,9 @@ pub(crate) async fn add_line(call: &Call, order: &str, item: &str, quantity: i64
 }
 
 pub(crate) async fn add_item(request: Arc<HttpCall>) -> Result<Answer, Problem> {
-    let item = ids::param(&request, "item_id")?;
+    let item = request.id("item_id")?;
     let quantity = if request.param("quantity").is_empty() { 1 } else { ids::number(&request, "quantity")? };
-    let order = add_line(&request.call, ids::param(&request, "order_id")?, item, quantity).await?;
+    let order = add_line(&request.call, request.id("order_id")?, item, quantity).await?;
     let changed = LineChange { order_id: &order.id, item_id: item, quantity, total_cost: total(&order) };
     Ok(Answer::json(&changed))
 }
@@ -102,8 +102,8 @@ pub(crate) async fn remove_line(call: &Call, order: &str, item: &str) -> Result<
 }
 
 pub(crate) async fn remove_item(request: Arc<HttpCall>) -> Result<Answer, Problem> {
-    let item = ids::param(&request, "item_id")?;
-    let (order, quantity) = remove_line(&request.call, ids::param(&request, "order_id")?, item).await?;
+    let item = request.id("item_id")?;
+    let (order, quantity) = remove_line(&request.call, request.id("order_id")?, item).await?;
     let changed = LineChange { order_id: &order.id, item_id: item, quantity, total_cost: total(&order) };
     Ok(Answer::json(&changed))
 }
@@ -126,8 +126,7 @@ pub(crate) async fn check_out(call: &Call, order: &str, r#async: bool) -> Result
 }
 
 pub(crate) async fn checkout(request: Arc<HttpCall>) -> Result<Answer, Problem> {
-    let (order, already_paid) =
-        check_out(&request.call, ids::param(&request, "order_id")?, request.prefers_async()).await?;
+    let (order, already_paid) = check_out(&request.call, request.id("order_id")?, request.prefers_async()).await?;
     let (paid, status) = StatusNames::of(&order).s1;
     if !paid {
         return Ok(Answer::accepted_async(&format!("/sagas/{}", order.id)));
@@ -162,7 +161,7 @@ pub(crate) async fn cancel_order(call: &Call, order: &str) -> Result<pb::Order, 
 }
 
 pub(crate) async fn cancel(request: Arc<HttpCall>) -> Result<Answer, Problem> {
-    Ok(Answer::json(&Detail::of(&cancel_order(&request.call, ids::param(&request, "order")?).await?)))
+    Ok(Answer::json(&Detail::of(&cancel_order(&request.call, request.id("order")?).await?)))
 }
 
 pub(crate) async fn payment_status(request: Arc<HttpCall>) -> Result<Answer, Problem> {

@@ -1,7 +1,7 @@
 //! Orders as JSON. Clients rely on exactly these fields.
 use super::rules::{StatusNames, order_ref, total};
 use crate::{dates, money};
-use corduroy_proto::order as pb;
+use corduroy_shop_proto::order as pb;
 use pb::{Kind, Line, Status};
 use serde::{Deserialize, Serialize};
 

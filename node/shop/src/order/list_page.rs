@@ -10,7 +10,7 @@ use serde::Deserialize;
 use serde_json::json;
 use uuid::Uuid;
 
-pub(crate) const PATH: &str = "/console/orders";
+pub(crate) const PATH: &str = "/_corduroy/console/orders";
 
 /// The statuses that the search form offers.
 const STATUSES: [&str; 5] = ["New", "Pending", "Placed", "Fulfilled", "Cancelled"];

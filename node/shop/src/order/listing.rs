@@ -10,7 +10,7 @@ use corduroy_node::{
     http::{Answer, Call, Chunk, HttpCall, Page, Problem, pages},
     service::{Service, partition_of},
 };
-use corduroy_proto::order::{self as pb, Status, state::State};
+use corduroy_shop_proto::order::{self as pb, Status, state::State};
 use futures::future;
 use serde::Serialize;
 use std::{collections::BTreeMap, ops::RangeInclusive, sync::Arc};

@@ -1,16 +1,16 @@
 //! Finds the order or item that a request names. An order has an id, and a reference such as `OS000017-ORD`, which is
 //! read in upper and lower case.
 use super::rules::{Order, parse_ref, partition_of_ref, ref_key};
-use crate::{ids, stock::rules::Stock};
+use crate::stock::rules::Stock;
 use corduroy_node::http::{Call, HttpCall, Problem};
-use corduroy_proto::{
+use corduroy_shop_proto::{
     order::{self as pb, state::State},
     stock,
 };
 
 /// The id of the order that a path parameter names by id or reference. The order may not exist.
 pub(crate) async fn order_id(request: &HttpCall, name: &str) -> Result<String, Problem> {
-    order_id_of(&request.call, ids::param(request, name)?).await
+    order_id_of(&request.call, request.id(name)?).await
 }
 
 /// The id of the order with this id or reference. The order may not exist.
@@ -36,7 +36,7 @@ pub(crate) async fn order_of(call: &Call, id: &str) -> Result<Option<pb::Order>,
 
 /// The order that a path parameter names by id or reference.
 pub(crate) async fn order(request: &HttpCall, name: &str) -> Result<pb::Order, Problem> {
-    order_named(&request.call, ids::param(request, name)?).await
+    order_named(&request.call, request.id(name)?).await
 }
 
 /// The order with this id or reference.

@@ -5,6 +5,7 @@
 //!   marks orders as delivered. `listing`: lists of orders. `json`: orders as JSON. `lookup`: finds an order by id or
 //!   reference.
 //! - `grpc`: the same operations over gRPC. `page`, `list_page`: the pages of the console.
+pub(crate) mod command;
 pub mod rules;
 
 pub(crate) mod delivering;
@@ -16,3 +17,4 @@ pub(crate) mod listing;
 pub(crate) mod lookup;
 pub(crate) mod page;
 pub(crate) mod placing;
+pub(crate) mod webhook;

@@ -69,6 +69,16 @@ impl TimelineEvent {
     fn service(&self) -> &str {
         self.partition.split('/').next().unwrap_or_default()
     }
+
+    /// The color of its service in the console.
+    fn color(&self) -> &str {
+        match self.service() {
+            "order" => "accent",
+            "payment" => "good",
+            "stock" => "warn",
+            _ => "bad",
+        }
+    }
 }
 
 pub(crate) async fn page(request: PageRequest, Path(order): Path<String>) -> Response {

@@ -7,10 +7,10 @@ use super::{
 };
 use crate::{
     dates, ids, money,
-    streams::{RefusedOrder, RefusedOrders},
+    notifications::{RefusedOrder, RefusedOrders},
 };
 use corduroy_node::http::{Answer, Call, HttpCall, Problem};
-use corduroy_proto::order as pb;
+use corduroy_shop_proto::order as pb;
 use pb::{Kind, Line, command::Command};
 use serde::Deserialize;
 use serde_json::{json, value::RawValue};

@@ -4,7 +4,7 @@ use crate::{
     grpc::{RpcReply, ShopApi, reply},
     ids, seeds,
 };
-use corduroy_proto::{
+use corduroy_shop_proto::{
     payment::{Amount, Reply, Seed, command::Command},
     shop::{self as pb, payments_server::Payments},
 };

@@ -2,7 +2,7 @@
 use super::rules::Payment;
 use crate::{ids, latest};
 use corduroy_node::http::{Answer, Call, HttpCall, Problem, idempotency};
-use corduroy_proto::payment::{self as pb, command::Command};
+use corduroy_shop_proto::payment::{self as pb, command::Command};
 use serde_json::json;
 use std::sync::Arc;
 
@@ -27,7 +27,7 @@ pub(crate) async fn create(request: Arc<HttpCall>) -> Result<Answer, Problem> {
 }
 
 pub(crate) async fn find(request: Arc<HttpCall>) -> Result<Answer, Problem> {
-    let user = ids::param(&request, "user_id")?;
+    let user = request.id("user_id")?;
     let account = account(&request.call, user).await?;
     Ok(Answer::json(&json!({ "user_id": user, "credit": account.available })))
 }
@@ -50,6 +50,6 @@ pub(crate) async fn pay(request: Arc<HttpCall>) -> Result<Answer, Problem> {
 }
 
 async fn change(request: &HttpCall, command: Command) -> Result<Answer, Problem> {
-    let reply = execute(&request.call, ids::param(request, "user_id")?, command).await?;
+    let reply = execute(&request.call, request.id("user_id")?, command).await?;
     Ok(Answer::json(&json!({ "user_id": reply.user, "credit": reply.available })))
 }

@@ -1,7 +1,6 @@
 //! The table of all HTTP routes of the shop. The router and `/openapi.json` are both generated from it.
 //!
-//! Most files have the routes of one service. `operators`: dead letters, timers, sagas, states of aggregates.
-//! `monitoring`: the cluster, records, recent changes. `access`: the rights that routes need.
+//! Most files have the routes of one service. `monitoring`: recent changes. `access`: the rights that routes need.
 //!
 //! Every node serves every route, and sends commands to the leader of their partition. A handler takes an
 //! `HttpCall`, which is the HTTP request. It reads ids, numbers and JSON from it, and then passes its `call` to a
@@ -11,36 +10,27 @@ mod accounts;
 mod activities;
 mod campaigns;
 mod deliveries;
+mod inbox;
 mod monitoring;
-mod operators;
 mod orders;
 mod payment;
+mod sagas;
 mod stock;
 mod vouchers;
-mod webhooks;
-
-pub(crate) use self::access::grpc_access;
 
 use self::access::{ADMIN, SIGNED_IN};
-use crate::ShopConfig;
-use crate::{automation, streams};
-use axum::{
-    Router,
-    http::{Method, StatusCode},
+use crate::{ShopConfig, automation, notifications};
+use axum::http::StatusCode;
+use corduroy_node::http::{
+    Route,
+    pages::QUERY as PAGE,
+    routes::{delete, get, patch, post, put},
 };
-use corduroy_node::{
-    NodeServices,
-    access::RouteAccess,
-    http::{Answer, HandlerState, HttpCall, Problem, Route, docs, openapi, problem, router},
-};
-use serde_json::Value;
-use std::sync::Arc;
+use serde_json::{Value, json};
 
 const OK: StatusCode = StatusCode::OK;
 const CREATED: StatusCode = StatusCode::CREATED;
 
-const PAGE: [(&str, &str); 2] =
-    [("limit", "maximum number of rows, up to 10000. Default: 1000"), ("after", "only rows after this key")];
 const ORDERS: &[(&str, &str)] = &[
     PAGE[0],
     PAGE[1],
@@ -59,12 +49,6 @@ const NOTIFICATIONS: &[(&str, &str)] = &[
     ("profile", "`reservation`: only the four messages of a reservation"),
 ];
 
-const STREAM: &[(&str, &str)] = &[
-    ("partition", "only this partition. Default: all"),
-    ("from", "earliest, latest (default), or the first offset: 17 of one partition, 0:17,1:20 of several"),
-    ("key", "only records with this key"),
-];
-
 const UNKNOWN_ORDER: &[&str] = &["unknown-order"];
 const RULE: &[&str] = &["rule-violated"];
 
@@ -76,32 +60,6 @@ const VOUCHER_LIST: &str = r#"[{"code":"0001V4Q8X2ZJ7C5D9N3M","orderId":"7",
     "redeemed":true,"redeemedAt":"2024-07-03T12:00:00Z"}]"#;
 const SEED: &str = r#"{"products":[{"productId":"PRODUCT_001","price":10,"quantity":10}],
     "accounts":[{"customerId":"CUSTOMER_001","credit":1000}]}"#;
-
-/// The router for all routes of the shop. `served`: state that the HTTP and gRPC handlers share.
-pub(crate) fn routes(services: NodeServices, served: &Arc<HandlerState>, config: &ShopConfig) -> Router {
-    router(&services, served, table(config))
-}
-
-/// The OpenAPI document.
-fn document(automation: bool) -> Value {
-    openapi::document(&table(&ShopConfig { automation, ..ShopConfig::default() }))
-}
-
-async fn openapi_json(automation: bool) -> Result<Answer, Problem> {
-    Ok(Answer::json(&document(automation)))
-}
-
-/// The OpenAPI document as an HTML page, with examples for the node that the client has reached.
-async fn docs_page(request: Arc<HttpCall>, automation: bool) -> Result<Answer, Problem> {
-    Ok(Answer::html(docs::page(&document(automation), &request.base_url())))
-}
-
-/// The HTML page that explains an error.
-async fn problem_page(request: Arc<HttpCall>) -> Result<Answer, Problem> {
-    let name = request.param("name");
-    let page = problem::page(name).map(|page| Answer::html(page.0));
-    page.ok_or_else(|| Problem::new("not-found", format!("unknown error {name}")).with("id", name))
-}
 
 /// All routes of the shop.
 pub(crate) fn table(config: &ShopConfig) -> Vec<Route> {
@@ -115,13 +73,13 @@ pub(crate) fn table(config: &ShopConfig) -> Vec<Route> {
         activities::activities(),
         vouchers::vouchers(),
         campaigns::campaigns(config.campaign_max_age),
-        webhooks::webhooks(config),
-        operators::operators(),
+        inbox::inbox(config),
+        sagas::sagas(),
         monitoring::monitoring(),
-        streams_and_documents(config.automation),
+        notification_routes(),
         if config.automation { automation_routes() } else { Vec::new() },
     ];
-    all.into_iter().flatten().collect()
+    all.into_iter().flatten().map(|route| route.parameters(schema_and_example)).collect()
 }
 
 /// Routes that set up automated tests, and clean up after them.
@@ -149,55 +107,43 @@ fn automation_routes() -> Vec<Route> {
     ]
 }
 
-/// Streams, and the documents about the routes themselves. `tests`: they include the routes for automated tests.
-fn streams_and_documents(tests: bool) -> Vec<Route> {
+fn notification_routes() -> Vec<Route> {
     vec![
-        get("/streams/{topic}", "Stream the records of a topic", RouteAccess::Topic, streams::topic)
-            .grpc("Log/Subscribe")
-            .query(STREAM)
-            .media("text/event-stream")
-            .gives(OK, "server-sent events; Last-Event-ID resumes the stream", "")
-            .refuses(&["unknown-topic", "rule-violated"]),
-        get("/notifications", "Stream notifications about orders over a WebSocket", SIGNED_IN, streams::notifications)
+        get(
+            "/notifications",
+            "Stream notifications about orders over a WebSocket",
+            SIGNED_IN,
+            notifications::notifications,
+        )
+        .query(NOTIFICATIONS)
+        .media("application/json")
+        .gives(StatusCode::SWITCHING_PROTOCOLS, "messages; `after` resumes the stream", "")
+        .refuses(&["no-longer-kept", "rule-violated"]),
+        get("/ws", "Alias of /notifications", SIGNED_IN, notifications::notifications)
             .query(NOTIFICATIONS)
             .media("application/json")
             .gives(StatusCode::SWITCHING_PROTOCOLS, "messages; `after` resumes the stream", "")
             .refuses(&["no-longer-kept", "rule-violated"]),
-        get("/ws", "Alias of /notifications", SIGNED_IN, streams::notifications)
-            .query(NOTIFICATIONS)
-            .media("application/json")
-            .gives(StatusCode::SWITCHING_PROTOCOLS, "messages; `after` resumes the stream", "")
-            .refuses(&["no-longer-kept", "rule-violated"]),
-        get("/openapi.json", "Get this document", RouteAccess::Public, move |_| openapi_json(tests)).gives(
-            OK,
-            "this document",
-            r#"{"openapi":"3.1.0"}"#,
-        ),
-        get("/docs", "Read this document as a page", RouteAccess::Public, move |request| docs_page(request, tests))
-            .media("text/html")
-            .gives(OK, "a page", ""),
-        get("/problems/{name}", "Read about an error and what to do", RouteAccess::Public, problem_page)
-            .media("text/html")
-            .gives(OK, "a page", "")
-            .refuses(&["not-found"]),
     ]
 }
 
-/// Defines a function that creates a route, for each method.
-macro_rules! methods {
-    ($($name:ident: $method:ident),*) => {
-        $(fn $name<F>(
-            path: &'static str,
-            summary: &'static str,
-            access: RouteAccess,
-            handler: impl Fn(Arc<HttpCall>) -> F + Send + Sync + 'static,
-        ) -> Route
-        where
-            F: Future<Output = Result<Answer, Problem>> + Send + 'static,
-        {
-            Route::new(Method::$method, path, summary, access, handler)
-        })*
-    };
+/// Schema and example of a parameter. `path` is the path of its route.
+fn schema_and_example(path: &str, name: &str) -> Option<(Value, Value)> {
+    let number = |least: i64, most: i64| json!({ "type": "integer", "minimum": least, "maximum": most });
+    let is_counted = ["/campaign-events", "/event-campaigns", "/events"].iter().any(|begins| path.starts_with(begins));
+    let id = json!({ "type": "string", "pattern": "^[A-Za-z0-9._~-]{1,64}$" });
+    Some(match name {
+        "id" | "campaignEventId" if is_counted => (number(0, i64::MAX), json!(0)),
+        "quantity" => (number(1, 1_000_000), json!(2)),
+        "amount" | "price" | "item_price" | "starting_money" | "starting_stock" => (number(0, i64::MAX), json!(10)),
+        "n" => (number(0, 1_000_000_000), json!(10)),
+        "n_items" | "n_users" => (number(1, 1_000_000_000), json!(10)),
+        "undelivered" | "redeemed" => (json!({ "type": "boolean" }), json!(true)),
+        "date" | "day" => (json!({ "type": "string", "format": "date" }), json!("2024-07-01")),
+        "user_id" | "customer" | "customer_ref" if path.contains('{') => (id, json!("1")),
+        "item_id" => (id, json!("3")),
+        "order_id" | "order" | "order_ref" if path.contains('{') => (id, json!("7")),
+        "code" => (id, json!("0001V4Q8X2ZJ7C5D9N3M")),
+        _ => return None,
+    })
 }
-
-methods!(get: GET, post: POST, put: PUT, patch: PATCH, delete: DELETE);

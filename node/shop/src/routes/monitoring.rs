@@ -1,41 +1,20 @@
-//! The routes for monitoring: the state of the cluster, the records of a partition, and recent changes.
+//! The routes for monitoring: orders in detail, and recent changes.
 use super::{
-    OK, ORDERS, PAGE, VOUCHER_LIST,
-    access::{READ_DELIVERIES, READ_ORDERS, READ_PAYMENTS, READ_STOCK, READ_VOUCHERS, STATUS},
+    OK, ORDERS, VOUCHER_LIST,
+    access::{READ_DELIVERIES, READ_ORDERS, READ_PAYMENTS, READ_STOCK, READ_VOUCHERS},
     get,
 };
 use crate::{
-    delivery::http as delivery, order::listing, payment::http as payment, stock::http as stock, streams,
+    delivery::http as delivery, order::listing, payment::http as payment, stock::http as stock,
     voucher::http as vouchers,
 };
 use corduroy_node::{
     access::RouteAccess,
-    http::{Answer, HttpCall, Problem, Route, cluster},
+    http::{Answer, HttpCall, Problem, Route},
 };
 use std::sync::Arc;
 
 const LIMIT: &[(&str, &str)] = &[("limit", "maximum number of rows, up to 100")];
-const RECORDS: &[(&str, &str)] = &[
-    PAGE[0],
-    ("from", "earliest, latest (default), or the first offset"),
-    ("at", "only records at or after this time"),
-];
-
-const CLUSTER: &str = r#"{"nodes":[{"id":1,"http":"127.0.0.1:8000","grpc":"127.0.0.1:7000","pid":4711,"ready":true,
-    "disk":{"space":"plenty","freeBytes":9000000000,"totalBytes":10000000000,"pinnedBytes":0,"pinnedBy":[]},
-    "clock":{"aheadMillis":0,"wrong":false},
-    "views":[{"view":"topics","state":"following","behind":0,"rebuilds":0}]},
-    {"id":2,"http":"127.0.0.1:8001","grpc":"127.0.0.1:7001","pid":4712,"ready":false,"disk":null,
-    "clock":{"aheadMillis":null,"wrong":false},"views":[]},
-    {"id":3,"http":"127.0.0.1:8002","grpc":"127.0.0.1:7002","pid":null,"ready":false,"disk":null,"clock":null,"views":[]}],
-    "partitions":[{"topic":"order","partition":0,"leader":1,"term":1,"replicas":[1,2,3],"startOffset":0,"endOffset":17},
-    {"topic":"order","partition":1,"leader":null,"term":1,"replicas":[1,2,3],"startOffset":0,"endOffset":17}],
-    "subscriptions":[{"service":"payment","partition":0,"topic":"order","source":0,"offset":17,"lag":0},
-    {"service":"payment","partition":0,"topic":"order","source":1,"offset":17,"lag":null}]}"#;
-const RECORD_PAGE: &str = r#"{"partitions":4,"start":0,"end":18,"records":[{"partition":0,"offset":17,"time":"2024-07-01T12:00:00Z",
-    "key":"7","event":"OrderDelivered","data":{"order":"7"}},{"partition":0,"offset":18,"time":"2024-07-01T12:00:00Z",
-    "key":null,"event":null,"data":{}},{"partition":0,"offset":19,"time":"2024-07-01T12:00:00Z","key":null,"event":null,
-    "data":"some text"}]}"#;
 const DETAILS: &str = r#"[{"orderId":"7","orderRef":"OS000001-ORD","customerId":"ada","kind":"value","status":"confirmed",
     "attempt":0,"lastRefusal":null,"lines":[],"total":"178.50","netTotal":"150.00","vatRate":1900,"grandTotal":"178.50",
     "orderDate":"2024-07-01T12:00:00Z","deliverySent":true,"deliveredAt":"2024-07-02T12:00:00Z",
@@ -54,18 +33,7 @@ const USERS: &str = r#"[{"user_id":"1","credit":10,"held":0,"spent":5}]"#;
 
 /// All routes for monitoring.
 pub(crate) fn monitoring() -> Vec<Route> {
-    let connected = cluster::AdminConnection::default();
     vec![
-        get("/cluster", "Get the nodes, the leaders and the lag of services", STATUS, move |request| {
-            cluster::status(request, connected.clone())
-        })
-        .grpc("Admin/NodeStatus")
-        .gives(OK, "the state, gathered from all nodes", CLUSTER),
-        get("/streams/{topic}/{partition}", "List the records of a partition", RouteAccess::Topic, streams::page)
-            .grpc("Log/Read")
-            .query(RECORDS)
-            .gives(OK, "one page of records, and the range of available offsets", RECORD_PAGE)
-            .refuses(&["unknown-topic"]),
         get("/orders/detail", "List orders with all details", READ_ORDERS, listing::in_detail)
             .grpc("Orders/ListOrders")
             .query(ORDERS)

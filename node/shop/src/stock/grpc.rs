@@ -4,7 +4,7 @@ use crate::{
     grpc::{RpcReply, ShopApi, reply},
     ids, seeds,
 };
-use corduroy_proto::{
+use corduroy_shop_proto::{
     shop::{self as pb, stock_server::Stock},
     stock::{Reply, Seed, command::Command},
 };

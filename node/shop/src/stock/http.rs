@@ -2,7 +2,7 @@
 use super::rules::Stock;
 use crate::{ids, latest, order::lookup};
 use corduroy_node::http::{Answer, Call, HttpCall, Problem, idempotency};
-use corduroy_proto::stock::{self as pb, command::Command, state::State};
+use corduroy_shop_proto::stock::{self as pb, command::Command, state::State};
 use serde_json::json;
 use std::sync::Arc;
 
@@ -28,7 +28,7 @@ pub(crate) async fn create(request: Arc<HttpCall>) -> Result<Answer, Problem> {
 }
 
 pub(crate) async fn find(request: Arc<HttpCall>) -> Result<Answer, Problem> {
-    let item = item(&request.call, ids::param(&request, "item_id")?).await?;
+    let item = item(&request.call, request.id("item_id")?).await?;
     Ok(Answer::json(&json!({ "stock": item.free, "price": item.price })))
 }
 
@@ -51,6 +51,6 @@ pub(crate) async fn subtract(request: Arc<HttpCall>) -> Result<Answer, Problem> 
 }
 
 async fn change(request: &HttpCall, command: Command) -> Result<Answer, Problem> {
-    let reply = execute(&request.call, ids::param(request, "item_id")?, command).await?;
+    let reply = execute(&request.call, request.id("item_id")?, command).await?;
     Ok(Answer::json(&json!({ "item_id": reply.item, "stock": reply.free })))
 }

@@ -1,6 +1,6 @@
 //! Checks that the states of all services agree with each other: money, stock, vouchers, counters and accounts.
 use crate::{activity::rules as activity, order::rules::total_of, voucher::rules::LARGE_DELIVERED};
-use corduroy_proto::{account, activity as days, order, payment, stock, voucher};
+use corduroy_shop_proto::{account, activity as days, order, payment, stock, voucher};
 use order::{Kind, Status};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -30,7 +30,7 @@ pub struct Books {
 }
 
 impl Books {
-    /// The first error once all events have been processed, with the invariant of `docs/services.md` that is violated.
+    /// The first error once all events have been processed, with the invariant of `docs/shop/services.md` that is violated.
     /// `None`: there is none.
     pub fn error(&self) -> Option<String> {
         let checks = [

@@ -13,7 +13,7 @@ use corduroy_node::{
         fuzz::{Target, number},
     },
 };
-use corduroy_proto::{order, payment, stock};
+use corduroy_shop_proto::{order, payment, stock};
 use std::{collections::BTreeMap, time::Duration};
 
 /// The target, with its name in `fuzz/`.

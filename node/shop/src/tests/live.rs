@@ -7,17 +7,22 @@ mod inspect;
 mod monitoring;
 
 use super::{Reply, ask_of};
-use crate::{config::ShopConfig, pages, routes::routes, testing, webhook::rules::Webhook};
+use crate::testing;
 use axum::{
     Extension, Router,
     http::{Method, StatusCode},
 };
 use corduroy_node::{
-    access::Principal, client::CommandOptions, console, http::application, node::NodeServices, testing::Cluster,
+    access::Principal,
+    client::{CommandOptions, Services},
+    testing::Cluster,
 };
-use corduroy_proto::webhook::{self, Call, LaneReport, Report};
+use corduroy_webhooks::{
+    proto::{self as webhook, Call, LaneReport, Report},
+    rules::Webhook,
+};
 use serde_json::{Value, json};
-use std::{sync::Arc, time::Duration};
+use std::time::Duration;
 
 /// Time limit for anything that must happen eventually. Generous, for busy machines.
 const READY: Duration = Duration::from_secs(60);
@@ -25,7 +30,7 @@ const READY: Duration = Duration::from_secs(60);
 /// A node that is a cluster of its own, and its router.
 struct LiveNode {
     cluster: Cluster,
-    services: NodeServices,
+    services: Services,
     routes: Router,
 }
 
@@ -33,7 +38,7 @@ impl LiveNode {
     async fn start() -> Self {
         let cluster = testing::cluster(1).await.expect("the node starts");
         let services = cluster.node(1).expect("it runs").services();
-        let routes = routes_for(&services, Principal::anyone());
+        let routes = routes_for(&cluster, Principal::anyone());
         let live = LiveNode { cluster, services, routes };
         let began = std::time::Instant::now();
         // Topics are created after the start. Wait until each can be read.
@@ -60,10 +65,8 @@ impl LiveNode {
 }
 
 /// The routes and the console of a running node, for requests of a principal.
-fn routes_for(services: &NodeServices, principal: Principal) -> Router {
-    let api = routes(services.clone(), &Arc::default(), &ShopConfig::default());
-    let console = console::routes(services.clone(), api.clone(), &pages::SECTIONS, pages::pages());
-    application(1, Arc::default(), console.merge(api).layer(Extension(principal)))
+fn routes_for(cluster: &Cluster, principal: Principal) -> Router {
+    cluster.node(1).expect("it runs").http().layer(Extension(principal))
 }
 
 impl Reply {
@@ -304,8 +307,8 @@ async fn batch_init_creates_users_items_and_orders(live: &LiveNode) {
 /// More calls than one read returns. The webhook is paused, so none is made.
 async fn webhook_is_shown_with_all_pending_calls(live: &LiveNode) {
     let wanted = json!({ "url": "http://127.0.0.1:9/", "topics": ["order"] }).to_string();
-    let id = text(&live.post("/webhooks", &wanted).await.is(201)["id"]).to_owned();
-    let path = format!("/webhooks/{id}");
+    let id = text(&live.post("/_corduroy/webhooks", &wanted).await.is(201)["id"]).to_owned();
+    let path = format!("/_corduroy/webhooks/{id}");
     ask_of(live.routes.clone(), Method::PATCH, &path, &[], r#"{"state":"paused"}"#).await.is(200);
     let lane = |offset| {
         let call = Call { topic: "order".into(), offset, ..Call::default() };
@@ -321,13 +324,13 @@ async fn webhook_is_shown_with_all_pending_calls(live: &LiveNode) {
 async fn unknown_names_are_refused_with_the_known_ones(live: &LiveNode) {
     for (path, known) in [
         ("/orders/detail?status=shipped", "Fulfilled"),
-        ("/dead-letters?service=vouchers", "voucher"),
-        ("/timers?service=orders", "order"),
+        ("/_corduroy/dead-letters?service=vouchers", "voucher"),
+        ("/_corduroy/timers?service=orders", "order"),
     ] {
         let problem = live.get(path).await.refuses(400, "malformed");
         assert!(text(&problem["detail"]).split([' ', ',']).any(|name| name == known), "{problem}");
     }
-    live.get("/timers?service=Voucher").await.is(200);
+    live.get("/_corduroy/timers?service=Voucher").await.is(200);
 }
 
 /// There are too many orders to search all of them for a customer. The reply is in time, and links to the next page.

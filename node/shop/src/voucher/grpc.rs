@@ -5,7 +5,7 @@ use crate::{
     ids,
 };
 use corduroy_node::http::Page;
-use corduroy_proto::{
+use corduroy_shop_proto::{
     shop::{self as pb, voucher::Worth, vouchers_server::Vouchers},
     voucher::{Kind, Redeem, Voucher},
 };

@@ -5,7 +5,7 @@ use corduroy_node::{
     http::{Answer, Call, Chunk, HttpCall, Page, Problem, pages},
     service::IndexKey,
 };
-use corduroy_proto::voucher as pb;
+use corduroy_shop_proto::voucher as pb;
 use pb::{Kind, command::Command, state::State};
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
@@ -103,11 +103,11 @@ pub(crate) async fn redeem_by_code(call: &Call, code: &str, request: pb::Redeem)
 }
 
 pub(crate) async fn get(request: Arc<HttpCall>) -> Result<Answer, Problem> {
-    Ok(Answer::json(&VoucherJson::of(get_by_code(&request.call, ids::param(&request, "code")?).await?)))
+    Ok(Answer::json(&VoucherJson::of(get_by_code(&request.call, request.id("code")?).await?)))
 }
 
 pub(crate) async fn redeem(request: Arc<HttpCall>) -> Result<Answer, Problem> {
-    let code = ids::param(&request, "code")?;
+    let code = request.id("code")?;
     let Redeem { customer_id, order_id } = request.json_or_default()?;
     let named = |path, id: Option<String>| match id {
         Some(id) => ids::id(path, &id).map(str::to_owned),

@@ -1,17 +1,15 @@
 //! The inbox: messages about orders of other systems. The signature identifies the sender, and is verified before the
 //! message is parsed.
 use super::rules::{InvalidField, Voucher, facts_of_message, key};
-use crate::config::ShopConfig;
-use crate::{dates, ids, money, webhook::signature};
+use crate::{config::ShopConfig, dates, ids, money};
 use corduroy_node::{
     client::CommandError,
     http::{Answer, Call, HttpCall, Problem, idempotency},
     service::Service as _,
 };
-use corduroy_proto::{
-    runtime::extra,
-    voucher::{self as pb, command::Command},
-};
+use corduroy_proto::runtime::extra;
+use corduroy_shop_proto::voucher::{self as pb, command::Command};
+use corduroy_webhooks::signature;
 use serde::Deserialize;
 use serde_json::{json, value::RawValue};
 use std::sync::Arc;

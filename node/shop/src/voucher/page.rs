@@ -8,7 +8,7 @@ use corduroy_node::{
 use serde::Deserialize;
 use serde_json::json;
 
-pub(crate) const PATH: &str = "/console/vouchers";
+pub(crate) const PATH: &str = "/_corduroy/console/vouchers";
 
 #[derive(Template)]
 #[template(path = "vouchers.html")]

@@ -88,7 +88,7 @@ fn client_with_the_old_authority_accepts_nodes_after_it_has_expired() {
 #[test]
 fn key_file_is_private_and_never_overwritten_by_a_new_one() {
     let dir = tempfile::tempdir().expect("a temporary directory");
-    let path = dir.path().join("shop.key");
+    let path = dir.path().join("cluster.key");
     let (first, second) = (ClusterKey::generate(CLUSTER), ClusterKey::generate(CLUSTER));
     let load = || ClusterKey::load(&path).map(|key| key.fingerprint());
 

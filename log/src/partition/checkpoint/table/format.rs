@@ -1,4 +1,4 @@
-//! The format of table files, as documented in `docs/disk-format.md`. Pure.
+//! The format of table files, as documented in `docs/internals/disk-format.md`. Pure.
 use super::super::file::{FileError, Owner, check_owner, damaged, read_u32, read_u64};
 use crate::topic::PartitionId;
 use bytes::{Buf, Bytes};

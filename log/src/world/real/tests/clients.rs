@@ -17,7 +17,6 @@ use tokio::{
     net::{TcpListener, TcpStream},
     time::timeout,
 };
-use tonic::transport::server::Connected as _;
 
 /// A time limit that a test waits for.
 const SHORT: Duration = Duration::from_millis(50);
@@ -127,7 +126,7 @@ async fn client_that_takes_little_stays_connected() {
 async fn closed_connection_wakes_its_reader() {
     let (mut listener, client) = listen(Protocol::Http1, false, ConnectionLimits::default()).await;
     let (_client, mut stream) = pair(&mut listener, &client, b"").await;
-    let connection = stream.connect_info();
+    let connection = stream.connection();
     assert_eq!(connection.address(), Some(Ipv4Addr::LOCALHOST.into()));
     let reader = tokio::spawn(async move { stream.read_u8().await });
     tokio::time::sleep(SHORT).await;

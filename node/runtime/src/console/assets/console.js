@@ -1,4 +1,4 @@
-// Updates of the pages, and the chart of the activity page. Without scripts the pages work too, but do not update.
+// Updates of the pages, and their charts. Without scripts the pages work too, but do not update.
 "use strict";
 
 // A <details> element that the user opened stays open when the part of the page around it is updated.
@@ -20,7 +20,7 @@ document.addEventListener("htmx:afterRequest", (event) => {
   lost.hidden = missing < 2;
 });
 
-// Draws the table of the activity page as a line chart.
+// If a page has an element #chart, draws its table #days there as a line chart.
 const chart = document.getElementById("chart");
 let plot;
 

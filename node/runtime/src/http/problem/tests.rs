@@ -1,6 +1,6 @@
 use super::*;
 use crate::client::CommandAnswer;
-use axum::body::to_bytes;
+use axum::{body::to_bytes, http::StatusCode};
 use std::{collections::BTreeSet, time::Duration};
 
 async fn respond(problem: Problem) -> (HeaderMap, Value) {
@@ -13,49 +13,41 @@ async fn respond(problem: Problem) -> (HeaderMap, Value) {
     (headers, body)
 }
 
+const SOLD_OUT: ProblemKind = ProblemKind::new("sold-out", StatusCode::GONE, "Sold out", "No <seat>.", "Wait.");
+
 #[test]
-fn each_kind_has_its_status_and_a_page() {
-    let of_status = [
-        (400, "malformed"),
-        (401, "not-signed-in not-signed"),
-        (403, "not-allowed cross-site"),
-        (404, "not-found unknown-order unknown-item unknown-user unknown-delivery no-undelivered-order"),
-        (405, "method-not-allowed"),
-        (
-            409,
-            "out-of-stock out-of-credit account-missing item-missing price-changed no-delivery-slot checkout-timeout",
-        ),
-        (409, "checkout-cancelled order-closed order-busy id-conflict not-deliverable dead-letter-settled refused"),
-        (404, "unknown-campaign unknown-event"),
-        (410, "no-longer-kept"),
-        (412, "precondition-failed"),
-        (408, "too-slow"),
-        (413, "too-large"),
-        (415, "unsupported-encoding"),
-        (422, "rule-violated idempotency-mismatch"),
-        (500, "fault"),
-        (503, "no-quorum overloaded"),
-        (504, "outcome-unknown"),
-    ];
-    for (status, names) in of_status {
-        for name in names.split(' ') {
-            let kind = kinds::find(name).unwrap_or_else(|| panic!("there is no {name}"));
-            assert_eq!(kind.status.as_u16(), status, "{name}");
-            assert!(page(name).expect("a page").0.contains(kind.remedy));
-        }
+fn kinds_are_valid_and_unique() {
+    let builtin = ProblemKinds::default();
+    let names: BTreeSet<_> = builtin.all().map(|kind| kind.name).collect();
+    assert_eq!(names.len(), builtin.all().count());
+    assert_eq!(ProblemKinds(vec![SOLD_OUT]).check(), Ok(()));
+    for (kinds, why) in [
+        (vec![SOLD_OUT, SOLD_OUT], "already a problem named \"sold-out\""),
+        (vec![ProblemKind { name: "fault", ..SOLD_OUT }], "already a problem named \"fault\""),
+        (vec![ProblemKind { name: "Sold out", ..SOLD_OUT }], "invalid name"),
+        (vec![ProblemKind { status: StatusCode::OK, ..SOLD_OUT }], "expected 400 to 599"),
+    ] {
+        let refusal = ProblemKinds(kinds).check().expect_err(why);
+        assert!(refusal.contains(why), "{refusal}");
     }
-    let names: BTreeSet<_> = KINDS.iter().map(|kind| kind.name).collect();
-    assert_eq!(names.len(), KINDS.len(), "names are unique");
-    assert!(page("nothing").is_none());
+}
+
+#[tokio::test]
+async fn kind_of_the_program_sets_status_type_and_page() {
+    let kinds = ProblemKinds(vec![SOLD_OUT.retryable()]);
+    let (headers, body) = respond(Problem::new("sold-out", "row 3 is full").with_kinds(&kinds)).await;
+    let expected = json!({ "type": "/_corduroy/problems/sold-out", "title": "Sold out", "status": 410, "detail": "row 3 is full" });
+    assert_eq!(body, expected);
+    assert_eq!(headers["retry-after"], "1");
+    assert!(page(&SOLD_OUT).contains("<p>No &lt;seat&gt;.</p>"));
 }
 
 #[tokio::test]
 async fn problem_has_kind_detail_and_instance() {
-    let problem = Problem::unknown("order", "17").with_request("/orders/find/17", None);
-    let (headers, body) = respond(problem).await;
+    let (headers, body) = respond(Problem::unknown("show", "17").with_request("/shows/17", None)).await;
     let expected = json!({
-        "type": "/problems/unknown-order", "title": "Unknown order", "status": 404,
-        "detail": "order 17 does not exist", "instance": "/orders/find/17", "id": "17",
+        "type": "/_corduroy/problems/not-found", "title": "Not found", "status": 404, "reason": "unknown-show",
+        "detail": "show 17 does not exist", "instance": "/shows/17", "id": "17",
     });
     assert_eq!(body, expected);
     assert!(!headers.contains_key("retry-after"));
@@ -66,7 +58,7 @@ async fn refusal_keeps_its_extra_fields() {
     let refusal = Refusal::new("out-of-credit", "insufficient credit").text("userId", "u").number("requested", 5);
     let refusal = refusal.flag("releasePending", true);
     let answer = CommandAnswer { value: refusal, positions: Vec::new(), replayed: false };
-    let problem = Problem::of_command(&CommandError::Refused(answer), "payment/0").with_request("/x", Some("k"));
+    let problem = Problem::of_command(&CommandError::Refused(answer), "receipt/0").with_request("/x", Some("k"));
     let (_, body) = respond(problem).await;
     assert_eq!(body["status"], 409);
     assert_eq!(body["idempotencyKey"], "k");
@@ -76,10 +68,10 @@ async fn refusal_keeps_its_extra_fields() {
 }
 
 #[tokio::test]
-async fn order_status_does_not_replace_the_http_status() {
-    let refusal = Refusal::new("order-closed", "the order is cancelled").text("status", "cancelled");
+async fn field_named_status_does_not_replace_the_http_status() {
+    let refusal = Refusal::new("closed", "the show is cancelled").text("status", "cancelled");
     let (_, body) = respond(Problem::of_refusal(&refusal)).await;
-    assert_eq!((&body["status"], &body["orderStatus"]), (&json!(409), &json!("cancelled")));
+    assert_eq!((&body["status"], &body["statusValue"]), (&json!(409), &json!("cancelled")));
 }
 
 #[tokio::test]
@@ -116,19 +108,17 @@ async fn unexecuted_command_has_a_retry_time() {
     ];
     for (error, name, waits) in errors {
         let (headers, body) = respond(Problem::of_command(&error, "order/1")).await;
-        assert_eq!(body["type"], format!("/problems/{name}"));
+        assert_eq!(body["type"], format!("/_corduroy/problems/{name}"));
         assert_eq!(body["partition"], "order/1");
         assert_eq!(headers.contains_key("retry-after"), waits);
     }
     let over = CommandError::Quota("x".into(), Duration::from_millis(90_500));
     assert_eq!(respond(Problem::of_command(&over, "order/1")).await.0["retry-after"], "90");
-    let (headers, _) = respond(Problem::new("order-busy", "x").with("attempt", 1)).await;
-    assert_eq!(headers["retry-after"], "1");
 }
 
 #[tokio::test]
 async fn unknown_refusal_becomes_refused() {
     let (_, body) = respond(Problem::of_refusal(&Refusal::new("too-blue", "it is blue"))).await;
-    assert_eq!((&body["status"], &body["type"]), (&json!(409), &json!("/problems/refused")));
+    assert_eq!((&body["status"], &body["type"]), (&json!(409), &json!("/_corduroy/problems/refused")));
     assert_eq!(body["reason"], "too-blue");
 }

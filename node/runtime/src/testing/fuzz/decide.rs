@@ -24,7 +24,7 @@ struct FuzzService;
 const POISON: u64 = 13;
 const KEYS: [&str; 4] = ["a", "b", "c", "d"];
 
-#[derive(Clone, PartialEq, prost::Message)]
+#[derive(Clone, PartialEq, prost::Message, serde::Serialize)]
 struct FuzzCommand {
     /// Selects what the service does.
     #[prost(uint64, tag = "1")]
@@ -35,7 +35,7 @@ struct FuzzCommand {
     other_key: String,
 }
 
-#[derive(Clone, PartialEq, prost::Message)]
+#[derive(Clone, PartialEq, prost::Message, serde::Serialize)]
 struct Total {
     #[prost(uint64, tag = "1")]
     sum: u64,
@@ -45,7 +45,7 @@ struct Total {
 }
 
 /// An event: an amount to add.
-#[derive(Clone, PartialEq, prost::Message)]
+#[derive(Clone, PartialEq, prost::Message, serde::Serialize)]
 struct Addition {
     #[prost(uint64, tag = "1")]
     amount: u64,

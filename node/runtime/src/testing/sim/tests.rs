@@ -152,7 +152,7 @@ fn services_are_freed_when_their_node_ends() {
 struct Amplifier;
 
 /// An event of the source of [`Amplifier`], and the command that it is routed to.
-#[derive(Clone, PartialEq, prost::Message)]
+#[derive(Clone, PartialEq, prost::Message, serde::Serialize)]
 struct Work {
     /// Number of commands that the event is routed to.
     #[prost(uint32, tag = "1")]

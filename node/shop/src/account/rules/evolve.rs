@@ -1,6 +1,6 @@
 //! Applies events to accounts.
 use corduroy_node::service::At;
-use corduroy_proto::account::{self as pb};
+use corduroy_shop_proto::account as pb;
 
 /// Maximum number of orders, and of vouchers, in an account. The oldest ones are dropped.
 pub const MAX_ORDERS: usize = 200;

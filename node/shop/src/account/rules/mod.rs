@@ -24,7 +24,7 @@ mod seeds;
 mod tests;
 
 use corduroy_node::service::{At, Decide, Head, Input, Origin, PeerEvent, Refusal, Routes, Service, Unreadable};
-use corduroy_proto::account::{self as pb, command::Command, event::Event, seed::What};
+use corduroy_shop_proto::account::{self as pb, command::Command, event::Event, seed::What};
 pub use evolve::{MAX_EVENTS, MAX_ORDERS};
 
 /// Maximum number of characters of a display name or contact.
@@ -54,6 +54,10 @@ impl Service for Account {
             None => cx.fault("unknown command type"),
         }
         Ok(())
+    }
+
+    fn event_names() -> Vec<String> {
+        corduroy_shop_proto::event_names(Self::NAME)
     }
 
     fn knows(event: &pb::Event) -> bool {

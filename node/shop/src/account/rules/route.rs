@@ -4,7 +4,7 @@
 use super::{Account, SEED};
 use crate::order::rules::subjects;
 use corduroy_node::service::{PeerEvent, Routes, Unreadable};
-use corduroy_proto::{
+use corduroy_shop_proto::{
     account::{self as pb, command::Command, seed::What},
     order::{self, Kind, Status},
     payment, voucher,

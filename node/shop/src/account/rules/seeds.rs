@@ -2,7 +2,7 @@
 //! ids. It applies to accounts that did not change since.
 use crate::ids;
 use corduroy_node::service::{At, partition_of};
-use corduroy_proto::account::{self as pb, seed::What};
+use corduroy_shop_proto::account::{self as pb, seed::What};
 
 /// Whether a seed creates users (not orders), and how many.
 fn extent(seed: &pb::Seed) -> Option<(bool, u64)> {

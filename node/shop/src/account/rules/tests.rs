@@ -6,7 +6,7 @@ mod world;
 
 use super::*;
 use corduroy_node::testing::{Rules, Then};
-use corduroy_proto::{
+use corduroy_shop_proto::{
     order::{self, Kind, Status},
     payment, voucher,
 };

@@ -20,7 +20,7 @@ mod tests;
 use crate::settings::Settings;
 pub use activity_types::{ActivityType, TYPES, with_code, with_number};
 use corduroy_node::service::{At, Decide, Head, Input, PeerEvent, Refusal, Routes, Service, Unreadable};
-use corduroy_proto::{
+use corduroy_shop_proto::{
     activity::{self as pb, command::Command, event::Event},
     order::{self, event::Event as OrderEvent},
 };
@@ -62,6 +62,10 @@ impl Service for Activity {
             None => cx.fault("unknown command type"),
         }
         Ok(())
+    }
+
+    fn event_names() -> Vec<String> {
+        corduroy_shop_proto::event_names(Self::NAME)
     }
 
     fn knows(event: &pb::Event) -> bool {

@@ -5,7 +5,7 @@ use crate::{
     dates,
 };
 use corduroy_node::http::{Answer, Call, Chunk, ETag, HttpCall, Page, Problem, caching, pages};
-use corduroy_proto::campaign as pb;
+use corduroy_shop_proto::campaign as pb;
 use std::{
     collections::BTreeSet,
     sync::{

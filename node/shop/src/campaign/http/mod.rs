@@ -20,7 +20,7 @@ use super::rules::{Campaign, campaign_key, event_key, next_change};
 use crate::dates;
 use axum::http::header;
 use corduroy_node::http::{Answer, Call, ETag, HttpCall, Problem, caching};
-use corduroy_proto::campaign::{self as pb, command::Command};
+use corduroy_shop_proto::campaign::{self as pb, command::Command};
 use serde::Serialize;
 use std::{sync::Arc, time::Duration};
 

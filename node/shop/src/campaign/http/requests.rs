@@ -3,7 +3,7 @@ use super::Kind;
 use crate::{dates, ids};
 use axum::http::header;
 use corduroy_node::http::{ETags, HttpCall, Problem};
-use corduroy_proto::campaign as pb;
+use corduroy_shop_proto::campaign as pb;
 use serde::Deserialize;
 use serde_json::{Map, Value};
 
@@ -135,9 +135,9 @@ mod tests {
     use super::*;
     use serde_json::json;
 
-    fn patched(kind: Kind, patch: Value) -> Result<pb::Change, &'static str> {
+    fn patched(kind: Kind, patch: Value) -> Result<pb::Change, String> {
         let Value::Object(patch) = patch else { panic!("not an object") };
-        patch_of(&patch, kind, None).map_err(|problem| problem.name())
+        patch_of(&patch, kind, None).map_err(|problem| problem.name().to_owned())
     }
 
     #[test]
@@ -156,11 +156,11 @@ mod tests {
     #[test]
     fn null_for_required_field_is_refused() {
         for field in ["name", "startDate", "endDate", "campaignEventId"] {
-            assert_eq!(patched(Kind::Event, json!({ field: null })), Err("rule-violated"), "{field}");
-            assert_eq!(patched(Kind::Event, json!({ field: [] })), Err("malformed"), "{field}");
+            assert_eq!(patched(Kind::Event, json!({ field: null })), Err("rule-violated".into()), "{field}");
+            assert_eq!(patched(Kind::Event, json!({ field: [] })), Err("malformed".into()), "{field}");
         }
-        assert_eq!(patched(Kind::Campaign, json!({ "tenant": "a b" })), Err("malformed"));
-        assert_eq!(patched(Kind::Campaign, json!({ "tenant": 1 })), Err("malformed"));
+        assert_eq!(patched(Kind::Campaign, json!({ "tenant": "a b" })), Err("malformed".into()));
+        assert_eq!(patched(Kind::Campaign, json!({ "tenant": 1 })), Err("malformed".into()));
     }
 
     #[test]

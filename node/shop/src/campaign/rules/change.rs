@@ -8,7 +8,7 @@ use super::{
     keys, phase,
 };
 use corduroy_node::service::{Decide, Head, Refusal};
-use corduroy_proto::campaign::{self as pb, Phase, event::Event};
+use corduroy_shop_proto::campaign::{self as pb, Phase, event::Event};
 
 /// Maximum number of events of a campaign. A campaign is deleted with all of them in one batch.
 pub const MAX_EVENTS: usize = 1000;

@@ -1,6 +1,6 @@
 //! Checks of campaigns and events.
 use corduroy_node::service::Refusal;
-use corduroy_proto::campaign as pb;
+use corduroy_shop_proto::campaign as pb;
 
 /// Maximum length of a name in characters.
 pub const MAX_NAME: usize = 500;

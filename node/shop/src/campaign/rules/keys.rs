@@ -8,7 +8,7 @@
 //!
 //! An event is stored under both of its keys. Changes of it are emitted with the longer key, which ends with the
 //! shorter one.
-use corduroy_proto::campaign as pb;
+use corduroy_shop_proto::campaign as pb;
 
 /// Prefix of the keys of all campaigns.
 pub const CAMPAIGNS: &str = "c/";

@@ -30,7 +30,7 @@ pub use self::{
     phase::{is_live, next_change},
 };
 use corduroy_node::service::{At, Decide, Head, Input, Refusal, Service};
-use corduroy_proto::campaign::{self as pb, command::Command, event::Event};
+use corduroy_shop_proto::campaign::{self as pb, command::Command, event::Event};
 
 /// The campaign service. It has one partition, because ids are counted per partition.
 #[derive(Clone, Copy, Debug, Default)]
@@ -56,6 +56,10 @@ impl Service for Campaign {
             None => cx.fault("unknown command type"),
         }
         Ok(())
+    }
+
+    fn event_names() -> Vec<String> {
+        corduroy_shop_proto::event_names(Self::NAME)
     }
 
     fn knows(event: &pb::Event) -> bool {

@@ -8,7 +8,7 @@
 //! ignored.
 use super::{Campaign, keys};
 use corduroy_node::service::{Decide, Head};
-use corduroy_proto::campaign::{self as pb, Phase, command::Command, event::Event};
+use corduroy_shop_proto::campaign::{self as pb, Phase, command::Command, event::Event};
 use std::time::Duration;
 
 /// Whether an entry is live: from its start to its end, both included (INV-29). `now` is in microseconds since 1970.

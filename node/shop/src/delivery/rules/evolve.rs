@@ -1,6 +1,6 @@
 //! Applies events to the delivery of an order.
 use corduroy_node::service::At;
-use corduroy_proto::delivery::{self as pb, Status, event::Event};
+use corduroy_shop_proto::delivery::{self as pb, Status, event::Event};
 use std::cmp::Ordering;
 
 /// Orders the checkout attempts of one order: earlier attempts have a lower rank.

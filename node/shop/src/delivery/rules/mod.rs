@@ -23,7 +23,7 @@ mod tests;
 
 use crate::settings::Settings;
 use corduroy_node::service::{At, Decide, Head, IndexKey, Input, PeerEvent, Refusal, Routes, Service, Unreadable};
-use corduroy_proto::{
+use corduroy_shop_proto::{
     delivery::{self as pb, Status, command::Command, event::Event},
     order::{self, event::Event as OrderEvent},
 };
@@ -72,6 +72,10 @@ impl Service for Delivery {
             None => cx.fault("unknown command type"),
         }
         Ok(())
+    }
+
+    fn event_names() -> Vec<String> {
+        corduroy_shop_proto::event_names(Self::NAME)
     }
 
     fn knows(event: &pb::Event) -> bool {

@@ -1,7 +1,7 @@
 //! Handles the answers of participants to requests for holds and for releases.
 use super::{checkout, evolve, release, status, work::Work};
 use crate::settings::Settings;
-use corduroy_proto::order as pb;
+use corduroy_shop_proto::order as pb;
 use pb::{HoldStatus, Participant, Status, event::Event};
 use std::time::Duration;
 

@@ -2,7 +2,7 @@
 use super::{references, refusals, release, work::Work};
 use crate::settings::Settings;
 use corduroy_node::service::Refusal;
-use corduroy_proto::order as pb;
+use corduroy_shop_proto::order as pb;
 use pb::{Kind, Status, event::Event};
 
 /// Cancels an order. A running checkout attempt ends first, and the caller waits until the order is cancelled.

@@ -5,7 +5,7 @@ use super::{
 };
 use crate::settings::Settings;
 use corduroy_node::service::{Refusal, partition_of};
-use corduroy_proto::order as pb;
+use corduroy_shop_proto::order as pb;
 use pb::{HoldStatus, Line, Participant, Status, command::Command, event::Event};
 use std::collections::BTreeMap;
 

@@ -5,7 +5,7 @@ use super::{
 };
 use crate::settings::Settings;
 use corduroy_node::service::Refusal;
-use corduroy_proto::order as pb;
+use corduroy_shop_proto::order as pb;
 use pb::{Kind, Status, event::Event};
 
 /// Marks an order as delivered. Repeating this has no effect. The prices of items include the tax at an unknown rate,

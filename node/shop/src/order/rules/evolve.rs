@@ -2,7 +2,7 @@
 use super::{lines, references, seed};
 use bytes::Bytes;
 use corduroy_node::service::At;
-use corduroy_proto::order as pb;
+use corduroy_shop_proto::order as pb;
 use pb::{Hold, HoldStatus, Kind, Participant, Status, event::Event, state::State};
 
 /// Maximum number of event offsets that an order remembers. Most orders have fewer events.

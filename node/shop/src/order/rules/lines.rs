@@ -5,7 +5,7 @@ use super::{
 };
 use crate::settings::Settings;
 use corduroy_node::service::Refusal;
-use corduroy_proto::order as pb;
+use corduroy_shop_proto::order as pb;
 use pb::{Line, Status, event::Event};
 use std::ops::RangeInclusive;
 

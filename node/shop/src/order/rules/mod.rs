@@ -9,7 +9,7 @@
 //! ```
 //!
 //! The state of the saga is part of the order: which participants were asked for a hold, and what each has answered. So
-//! a new leader continues the saga from there. Until [`OrderConfirmed`](corduroy_proto::order::OrderConfirmed) every
+//! a new leader continues the saga from there. Until [`OrderConfirmed`](corduroy_shop_proto::order::OrderConfirmed) every
 //! hold can be released; after it every hold will be posted.
 //!
 //! - `references`: order references, and the keys of aliases. `status`: the names of a status, the status of holds, and
@@ -51,7 +51,7 @@ pub use self::{
 
 use crate::settings::Settings;
 use corduroy_node::service::{At, Decide, Head, IndexKey, Input, PeerEvent, Refusal, Routes, Service, Unreadable};
-use corduroy_proto::order as pb;
+use corduroy_shop_proto::order as pb;
 use pb::{command::Command, event::Event};
 use work::Work;
 
@@ -115,6 +115,10 @@ impl Service for Order {
             Command::Place(_) | Command::Seed(_) | Command::ChooseNext(_) => {}
         }
         Ok(())
+    }
+
+    fn event_names() -> Vec<String> {
+        corduroy_shop_proto::event_names(Self::NAME)
     }
 
     fn knows(event: &Self::Event) -> bool {

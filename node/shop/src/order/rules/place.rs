@@ -5,7 +5,7 @@ use super::{
 };
 use crate::settings::{self, Settings};
 use corduroy_node::service::{Decide, Head, Refusal};
-use corduroy_proto::order as pb;
+use corduroy_shop_proto::order as pb;
 use pb::{Kind, Line, event::Event};
 use prost::Message;
 use xxhash_rust::xxh3::xxh3_64;

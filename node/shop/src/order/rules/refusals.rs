@@ -1,7 +1,7 @@
 //! The refusals of the order service. Clients rely on their names and fields.
 use super::status::StatusNames;
 use corduroy_node::service::Refusal;
-use corduroy_proto::order as pb;
+use corduroy_shop_proto::order as pb;
 
 pub(crate) fn unknown_order(id: &str) -> Refusal {
     Refusal::new("unknown-order", format!("order {id} does not exist")).text("id", id)
@@ -22,13 +22,13 @@ pub(crate) fn busy(order: &pb::Order) -> Refusal {
 
 pub(crate) fn closed(order: &pb::Order) -> Refusal {
     let status = StatusNames::of(order).own;
-    Refusal::new("order-closed", format!("the order is {status}")).text("status", status)
+    Refusal::new("order-closed", format!("the order is {status}")).text("orderStatus", status)
 }
 
 pub(crate) fn not_deliverable(order: &pb::Order) -> Refusal {
     let status = StatusNames::of(order).own;
     Refusal::new("not-deliverable", format!("the order is {status}: only confirmed orders can be delivered"))
-        .text("status", status)
+        .text("orderStatus", status)
 }
 
 /// A line has no price, because its item does not exist.

@@ -8,7 +8,7 @@ use super::{
     work::{self, Work},
 };
 use crate::settings::Settings;
-use corduroy_proto::order as pb;
+use corduroy_shop_proto::order as pb;
 use pb::{HoldStatus, Participant, Status, command::Command, event::Event};
 
 /// The order of the releases.

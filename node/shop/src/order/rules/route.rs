@@ -1,7 +1,7 @@
 //! Turns events of other services into commands for orders: answers to requests for holds, and issued vouchers.
 use super::{Order, work};
 use corduroy_node::service::{PeerEvent, Routes, Unreadable};
-use corduroy_proto::{delivery, order as pb, payment, stock, voucher};
+use corduroy_shop_proto::{delivery, order as pb, payment, stock, voucher};
 use pb::{HoldStatus, Participant, command::Command};
 
 /// The answer of a participant to a request for a hold or its release.

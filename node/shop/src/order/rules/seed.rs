@@ -5,7 +5,7 @@
 use super::{Order, references, refusals, work};
 use crate::ids;
 use corduroy_node::service::{At, Decide, Head, Refusal, partition_of};
-use corduroy_proto::order as pb;
+use corduroy_shop_proto::order as pb;
 use pb::{Line, Participant, Status, command::Command, event::Event, state::State};
 use std::time::Duration;
 use xxhash_rust::xxh3::xxh3_64_with_seed;

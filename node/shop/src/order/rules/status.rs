@@ -1,8 +1,8 @@
 //! The status of an order: its names, the step of its checkout, and the status of its holds. Also its total.
-use corduroy_proto::{order as pb, shop::OrderStatus};
+use corduroy_shop_proto::{order as pb, shop::OrderStatus};
 use pb::{HoldStatus, Participant, Status};
 
-/// The names of a status. S1, S2 and S3 are reference systems (`docs/coverage.md`). Each has its own names, and the
+/// The names of a status. S1, S2 and S3 are reference systems (`docs/shop/coverage.md`). Each has its own names, and the
 /// routes that were taken from a system use them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct StatusNames {

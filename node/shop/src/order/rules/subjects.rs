@@ -1,5 +1,5 @@
 //! The names of order events in notifications.
-use corduroy_proto::order::event::Event;
+use corduroy_shop_proto::order::event::Event;
 
 /// The name of an event in notifications, with its aliases.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -2,7 +2,8 @@
 use super::Order;
 use bytes::Bytes;
 use corduroy_node::service::{At, Decide, Head, Refusal, Ticket};
-use corduroy_proto::{order as pb, runtime};
+use corduroy_proto::runtime;
+use corduroy_shop_proto::order as pb;
 use pb::{Participant, command::Command, event::Event};
 use std::time::Duration;
 

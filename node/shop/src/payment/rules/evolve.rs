@@ -4,7 +4,7 @@
 //! that are not voided.
 use crate::ids;
 use corduroy_node::service::At;
-use corduroy_proto::payment::{self as pb, event::Event};
+use corduroy_shop_proto::payment::{self as pb, event::Event};
 
 /// How long a voided or refused hold is remembered, in microseconds of log time.
 const TOMBSTONE: u64 = 24 * 60 * 60 * 1_000_000;

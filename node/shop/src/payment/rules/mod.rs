@@ -16,7 +16,7 @@ mod evolve;
 mod tests;
 
 use corduroy_node::service::{At, Decide, Head, Input, PeerEvent, Refusal, Routes, Service, Unreadable};
-use corduroy_proto::{
+use corduroy_shop_proto::{
     order::{self, event::Event as OrderEvent},
     payment::{self as pb, command::Command, event::Event},
 };
@@ -75,6 +75,10 @@ impl Service for Payment {
             None => cx.fault("unknown command type"),
         }
         Ok(())
+    }
+
+    fn event_names() -> Vec<String> {
+        corduroy_shop_proto::event_names(Self::NAME)
     }
 
     fn knows(event: &pb::Event) -> bool {

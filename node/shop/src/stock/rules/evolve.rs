@@ -5,7 +5,7 @@
 use super::{Event, holds::key_of};
 use crate::ids;
 use corduroy_node::service::At;
-use corduroy_proto::stock::{
+use corduroy_shop_proto::stock::{
     self as pb,
     state::State::{Hold, Item},
 };

@@ -19,7 +19,7 @@ mod holds;
 mod tests;
 
 use corduroy_node::service::{At, Decide, Head, Input, PeerEvent, Refusal, Routes, Service, Unreadable};
-use corduroy_proto::{
+use corduroy_shop_proto::{
     order::{self, event::Event as OrderEvent},
     stock::{self as pb, command::Command, event::Event, state},
 };
@@ -70,6 +70,10 @@ impl Service for Stock {
             None => cx.fault("unknown command type"),
         }
         Ok(())
+    }
+
+    fn event_names() -> Vec<String> {
+        corduroy_shop_proto::event_names(Self::NAME)
     }
 
     fn knows(event: &pb::Event) -> bool {

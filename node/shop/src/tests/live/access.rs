@@ -30,7 +30,7 @@ async fn revoke(live: &LiveNode) {
 /// The routes, for requests of the principal. They know its present rules only.
 fn routes_of_principal(live: &LiveNode) -> Router {
     let log = live.services.log().expect("the log is open");
-    routes_for(&live.services, Principal::named(log, NAME).expect("it has a grant"))
+    routes_for(&live.cluster, Principal::named(log, NAME).expect("it has a grant"))
 }
 
 /// Otherwise a route would admit requests that always fail later.
@@ -60,7 +60,7 @@ pub(crate) async fn leader_accepts_commands_of_principals_with_the_rights_of_the
 
 pub(crate) async fn stream_ends_when_access_is_revoked(live: &LiveNode) {
     grant(live, vec!["read:campaign".into()]).await;
-    let request = Request::builder().uri("/streams/campaign").body(Body::empty()).expect("a request");
+    let request = Request::builder().uri("/_corduroy/streams/campaign").body(Body::empty()).expect("a request");
     let response = routes_of_principal(live).oneshot(request).await.expect("routers answer");
     assert_eq!(response.status(), StatusCode::OK);
     let mut events = response.into_body().into_data_stream();
@@ -74,8 +74,8 @@ pub(crate) async fn stream_ends_when_access_is_revoked(live: &LiveNode) {
 
 /// Otherwise a principal could receive the events of a topic that it may not read.
 pub(crate) async fn webhook_is_redirected_only_by_readers_of_its_topics(live: &LiveNode) {
-    let created = live.post("/webhooks", r#"{"url":"http://127.0.0.1:9/","topics":["order"]}"#).await.is(201);
-    let path = format!("/webhooks/{}", text(&created["id"]));
+    let created = live.post("/_corduroy/webhooks", r#"{"url":"http://127.0.0.1:9/","topics":["order"]}"#).await.is(201);
+    let path = format!("/_corduroy/webhooks/{}", text(&created["id"]));
     let rules = ["operate", "write:webhook", "read:order"].map(str::to_owned);
     for (rules, status) in [(&rules[..2], StatusCode::FORBIDDEN), (&rules[..], StatusCode::OK)] {
         grant(live, rules.to_vec()).await;

@@ -14,7 +14,7 @@ pub(crate) async fn replay_of_every_aggregate_equals_its_state(live: &LiveNode) 
     let campaign = json!({ "name": "Sale", "startDate": "2024-11-29T00:00:00Z", "endDate": "2024-12-01T00:00:00Z" });
     live.post("/campaign-events", &campaign.to_string()).await.is(201);
     let webhook = json!({ "url": "http://127.0.0.1:9/", "topics": ["campaign"] });
-    live.post("/webhooks", &webhook.to_string()).await.is(201);
+    live.post("/_corduroy/webhooks", &webhook.to_string()).await.is(201);
     let services = &live.services;
     let mut checked = BTreeSet::new();
     for service in services.names() {
@@ -48,7 +48,7 @@ pub(crate) async fn inspect_shows_a_seeded_user_at_any_time(live: &LiveNode) {
     {
         live.post(path, "").await.is(200);
     }
-    let now = live.get("/inspect/payment/19?events=true").await.is(200);
+    let now = live.get("/_corduroy/inspect/payment/19?events=true").await.is(200);
     let events = now["events"].as_array().expect("a list");
     // The user has older events, too.
     let events = &events[events.len() - 4..];
@@ -60,25 +60,25 @@ pub(crate) async fn inspect_shows_a_seeded_user_at_any_time(live: &LiveNode) {
     );
     for (event, available) in events.iter().zip(["100", "105", "7", "4"]) {
         for at in [event["offset"].to_string(), text(&event["at"]).to_owned()] {
-            let then = live.get(&format!("/inspect/payment/19?at={at}")).await.is(200);
+            let then = live.get(&format!("/_corduroy/inspect/payment/19?at={at}")).await.is(200);
             assert_eq!(then["state"]["available"], available, "at {at}: {then}");
             assert!(then.get("events").is_none());
         }
     }
     let order = live.get("/orders?limit=1&status=delivered").await.is(200)[0]["orderRef"].clone();
-    let found = live.get(&format!("/inspect/order/{}", text(&order))).await.is(200);
+    let found = live.get(&format!("/_corduroy/inspect/order/{}", text(&order))).await.is(200);
     assert_eq!(found["state"]["order"]["status"], "STATUS_DELIVERED", "found by its reference: {found}");
 
     for (path, status, problem) in [
-        ("/inspect/payment/nobody", 404, "unknown-aggregate"),
-        ("/inspect/payment/19?at=1969-12-31", 422, "rule-violated"),
-        ("/inspect/payment/19?at=999999", 422, "rule-violated"),
-        ("/inspect/payment/19?at=soon", 400, "malformed"),
-        ("/inspect/payment/19?events=some", 400, "malformed"),
-        ("/inspect/nothing/19", 404, "unknown-topic"),
+        ("/_corduroy/inspect/payment/nobody", 404, "unknown-aggregate"),
+        ("/_corduroy/inspect/payment/19?at=1969-12-31", 422, "rule-violated"),
+        ("/_corduroy/inspect/payment/19?at=999999", 422, "rule-violated"),
+        ("/_corduroy/inspect/payment/19?at=soon", 400, "malformed"),
+        ("/_corduroy/inspect/payment/19?events=some", 400, "malformed"),
+        ("/_corduroy/inspect/nothing/19", 404, "unknown-topic"),
     ] {
         live.get(path).await.refuses(status, problem);
     }
-    let early = live.get("/inspect/payment/19?at=1980-01-01").await.refuses(404, "unknown-aggregate");
+    let early = live.get("/_corduroy/inspect/payment/19?at=1980-01-01").await.refuses(404, "unknown-aggregate");
     assert_eq!(early["id"], json!("19"));
 }

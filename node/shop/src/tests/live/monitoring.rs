@@ -28,11 +28,11 @@ pub(crate) async fn latest_changes_come_first(live: &LiveNode) {
 }
 
 pub(crate) async fn records_are_found_by_offset_and_time(live: &LiveNode) {
-    let cluster = live.get("/cluster").await.is(200);
+    let cluster = live.get("/_corduroy/cluster").await.is(200);
     assert_eq!((&cluster["nodes"][0]["id"], cluster["nodes"].as_array().map(Vec::len)), (&json!(1), Some(1)));
     let of_orders = cluster["partitions"].as_array().expect("a list").iter().filter(|found| found["topic"] == "order");
     let fullest = of_orders.max_by_key(|found| found["endOffset"].as_u64()).expect("the topic has partitions");
-    let path = format!("/streams/order/{}", fullest["partition"]);
+    let path = format!("/_corduroy/streams/order/{}", fullest["partition"]);
     let all = live.get(&format!("{path}?from=earliest")).await.is(200);
     let (end, records) = (all["end"].as_u64().expect("an offset"), all["records"].as_array().expect("a list"));
     assert_eq!((all["start"].as_u64(), all["partitions"].as_u64()), (Some(0), Some(4)));
@@ -47,18 +47,18 @@ pub(crate) async fn records_are_found_by_offset_and_time(live: &LiveNode) {
         assert_eq!(of(&format!("at={}&limit=1", text(&wanted["time"]))).await, json!([records[since]]));
     }
     assert_eq!(of("at=2999-01-01").await, json!([]));
-    live.get("/streams/order/4").await.refuses(404, "unknown-topic");
-    live.get("/streams/nothing/0").await.refuses(404, "unknown-topic");
-    live.get("/streams/order/x").await.refuses(400, "malformed");
+    live.get("/_corduroy/streams/order/4").await.refuses(404, "unknown-topic");
+    live.get("/_corduroy/streams/nothing/0").await.refuses(404, "unknown-topic");
+    live.get("/_corduroy/streams/order/x").await.refuses(400, "malformed");
 }
 
 pub(crate) async fn console_shows_orders_and_its_forms_take_effect_once(live: &LiveNode) {
-    let page = live.get("/console/orders").await;
+    let page = live.get("/_corduroy/console/orders").await;
     let html = String::from_utf8_lossy(&page.body).into_owned();
     let newest = live.get("/orders/latest").await.is(200)[0]["orderRef"].clone();
     assert!(html.contains(text(&newest)) && html.contains("Grand total"), "{html}");
     assert!(page.header("content-security-policy").contains("default-src 'none'"));
-    let missing = live.get("/console/orders/nothing").await;
+    let missing = live.get("/_corduroy/console/orders/nothing").await;
     assert_eq!((missing.status.as_u16(), missing.header("content-type")), (404, "text/html; charset=utf-8"));
     assert!(String::from_utf8_lossy(&missing.body).contains("Unknown order"));
 
@@ -69,7 +69,7 @@ pub(crate) async fn console_shows_orders_and_its_forms_take_effect_once(live: &L
     let before = count().await;
     for _ in 0..2 {
         let added = send("/add-order", &[], "total=&key=of-the-form").await;
-        assert_eq!((added.status.as_u16(), added.header("location")), (303, "/console/orders"));
+        assert_eq!((added.status.as_u16(), added.header("location")), (303, "/_corduroy/console/orders"));
     }
     assert_eq!(count().await, before.map(|before| before + 1), "the form was sent twice with the same key");
     let added = live.get("/orders/latest").await.is(200)[0].clone();

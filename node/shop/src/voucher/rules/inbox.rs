@@ -2,7 +2,7 @@
 use super::{Voucher, key};
 use crate::settings::gross;
 use corduroy_node::service::Decide;
-use corduroy_proto::voucher as pb;
+use corduroy_shop_proto::voucher as pb;
 use pb::command::Command;
 use std::{fmt, time::Duration};
 

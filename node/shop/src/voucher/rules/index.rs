@@ -1,6 +1,6 @@
 //! Index keys of vouchers.
 use corduroy_node::service::IndexKey;
-use corduroy_proto::voucher as pb;
+use corduroy_shop_proto::voucher as pb;
 use pb::state::State;
 
 /// Increment it when [`of`] returns other keys: then the index is rebuilt.

@@ -32,7 +32,7 @@ pub use self::{
 
 use crate::settings::Settings;
 use corduroy_node::service::{At, Decide, Head, IndexKey, Input, PeerEvent, Refusal, Routes, Service, Unreadable};
-use corduroy_proto::{
+use corduroy_shop_proto::{
     order::{self, event::Event as OrderEvent},
     voucher as pb,
 };
@@ -83,6 +83,10 @@ impl Service for Voucher {
                 Ok(())
             }
         }
+    }
+
+    fn event_names() -> Vec<String> {
+        corduroy_shop_proto::event_names(Self::NAME)
     }
 
     fn knows(event: &pb::Event) -> bool {

@@ -2,7 +2,7 @@
 use super::Voucher;
 use corduroy_log::world::Timestamp;
 use corduroy_node::service::{Decide, Head, Refusal};
-use corduroy_proto::voucher as pb;
+use corduroy_shop_proto::voucher as pb;
 use pb::{event::Event, state::State};
 
 /// Whether a voucher has expired at this log time without being redeemed.

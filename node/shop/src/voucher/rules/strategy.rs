@@ -1,6 +1,6 @@
 //! Strategies: pure functions that decide which orders earn a voucher.
 use corduroy_node::service::Unreadable;
-use corduroy_proto::{order, voucher as pb};
+use corduroy_shop_proto::{order, voucher as pb};
 use pb::Kind;
 
 /// Decides what an order earns. [`Settings::voucher_strategies`](crate::settings::Settings::voucher_strategies) has

@@ -4,7 +4,7 @@ use crate::{
     delivery::rules::Delivery, order::rules::Order, payment::rules::Payment, settings::Settings, stock::rules::Stock,
 };
 use corduroy_node::service::{Place, Service};
-use corduroy_proto::stock;
+use corduroy_shop_proto::stock;
 use std::time::Duration;
 
 /// One partition of a service, and the events it has emitted with their keys.

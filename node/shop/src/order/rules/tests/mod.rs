@@ -11,7 +11,7 @@ use corduroy_node::{
     service::{Place, Ticket, partition_of},
     testing::{Rules, Then},
 };
-use corduroy_proto::{delivery, payment, stock};
+use corduroy_shop_proto::{delivery, payment, stock};
 use pb::{HoldStatus, Kind, Line, Status};
 use std::collections::BTreeMap;
 

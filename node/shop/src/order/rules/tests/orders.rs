@@ -105,7 +105,7 @@ fn lines_cannot_change_after_the_checkout_begins() {
     shop.held();
     let then = shop.ask("a", Command::AddLine(line("i", 1, 1)));
     assert_eq!(name(&then), "order-closed");
-    assert_eq!(extras(&then.refusal().expect("refused"))["status"], "confirmed");
+    assert_eq!(extras(&then.refusal().expect("refused"))["orderStatus"], "confirmed");
 }
 
 #[test]
@@ -115,7 +115,7 @@ fn only_confirmed_orders_are_delivered() {
     assert_eq!(name(&shop.ask("b", deliver())), "unknown-order");
     let then = shop.ask("a", deliver());
     assert_eq!(name(&then), "not-deliverable");
-    assert_eq!(extras(&then.refusal().expect("refused"))["status"], "reserving");
+    assert_eq!(extras(&then.refusal().expect("refused"))["orderStatus"], "reserving");
     shop.held();
     let due = due_key(shop.order("a").order_date, "a");
     assert_eq!(shop.alias(&due).as_deref(), Some("a"));

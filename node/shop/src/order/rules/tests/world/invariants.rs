@@ -1,4 +1,4 @@
-//! Checks the invariants of `docs/services.md`.
+//! Checks the invariants of `docs/shop/services.md`.
 use super::{participants::id, *};
 
 impl World {

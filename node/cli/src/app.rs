@@ -1,0 +1,161 @@
+//! A program: its services, its routes and its command line.
+use crate::{
+    cli::{self, Failure, Format},
+    commands::{self, Subcommand},
+};
+use corduroy_node::{
+    Builder, Node, NodeHandle,
+    config::{self, ConfigError, NodeConfig, SettingsReader, Sources},
+    console::Page,
+    http::{Http, ProblemKind},
+    program,
+    service::{Decoder, Service},
+};
+use std::{fmt, process::ExitCode, sync::Arc};
+
+/// Adds something to a node.
+type Step = Box<dyn Fn(Builder, &mut SettingsReader) -> Builder>;
+
+/// A replicated program. Each of its processes is a node of a cluster, or a command for one.
+///
+/// Without a line of its own it has the commands that start, operate and inspect a cluster, the console, event streams,
+/// metrics and an OpenAPI document. The methods add to that, and can be called in any order. [`App::main`] runs it.
+pub struct App {
+    pub(crate) name: &'static str,
+    pub(crate) version: &'static str,
+    pub(crate) about: Option<&'static str>,
+    pub(crate) commands: Vec<Subcommand>,
+    steps: Vec<Step>,
+}
+
+/// An optional part of a program, such as the crate `corduroy-webhooks`.
+pub trait Plugin {
+    /// Adds its services, routes and commands.
+    fn add_to(self, app: App) -> App;
+}
+
+impl fmt::Debug for App {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("App").field("name", &self.name).finish_non_exhaustive()
+    }
+}
+
+impl App {
+    /// Creates a program without services. `name` is that of its binary: help and hints use it.
+    pub fn new(name: &'static str) -> Self {
+        App { name, version: env!("CARGO_PKG_VERSION"), about: None, commands: commands::builtin(), steps: Vec::new() }
+    }
+
+    /// Sets its version, such as `env!("CARGO_PKG_VERSION")`. Default: that of Corduroy.
+    pub fn version(self, version: &'static str) -> Self {
+        App { version, ..self }
+    }
+
+    /// Sets the first line of its help.
+    pub fn about(self, about: &'static str) -> Self {
+        App { about: Some(about), ..self }
+    }
+
+    /// Adds a service.
+    pub fn service<S: Service>(self, service: S) -> Self {
+        let service = Arc::new(service);
+        self.node(move |node, _| node.shared_service(service.clone(), S::PARTITIONS))
+    }
+
+    /// Serves an axum router, or an [`Http`] with its rules of access, on the HTTP port of every node. Call it once.
+    pub fn http(self, http: impl Into<Http>) -> Self {
+        let http = http.into();
+        self.node(move |node, _| node.http(http.clone()))
+    }
+
+    /// Gives refusals their HTTP statuses.
+    pub fn problems(self, kinds: &[ProblemKind]) -> Self {
+        let kinds = kinds.to_vec();
+        self.node(move |node, _| node.problems(&kinds))
+    }
+
+    /// Adds a page to the console.
+    pub fn page(self, page: Page) -> Self {
+        self.node(move |node, _| node.pages([page.clone()]))
+    }
+
+    /// Runs a task on every node, such as a listener of the program's own ([`NodeHandle::router`]). It starts before the
+    /// log is open, and is dropped when the node stops. If it ends before, the node stops with an error.
+    pub fn task<F>(self, task: impl FnOnce(NodeHandle) -> F + Clone + Send + 'static) -> Self
+    where
+        F: Future<Output = ()> + Send + 'static,
+    {
+        self.node(move |node, _| node.background_task(task.clone()))
+    }
+
+    /// Adds a subcommand, which `--help` lists under the heading `group`. The doc comment of `A` is its help. `run` gets
+    /// its arguments, and the value of `--format`. The module [`cli`] has parts for it.
+    pub fn command<A: clap::Args>(
+        mut self,
+        group: &'static str,
+        name: &'static str,
+        run: impl Fn(A, Option<Format>) -> Result<(), Failure> + 'static,
+    ) -> Self {
+        self.commands.push(Subcommand::new(group, name, move |args, _, format| run(args, format)));
+        self
+    }
+
+    /// Adds an optional part.
+    pub fn plugin(self, plugin: impl Plugin) -> Self {
+        plugin.add_to(self)
+    }
+
+    /// Reads settings of the program, and adds anything to the [`Builder`] of a node: services that have settings, gRPC
+    /// services, gauges. The settings come from the same file and environment as those of the node.
+    ///
+    /// `step` also runs with default settings, to list their keys. So it must read each of them in any case, and have no
+    /// other effect.
+    ///
+    /// ```
+    /// # use std::time::Duration;
+    /// corduroy::App::new("tickets").node(|node, settings| {
+    ///     let minute = Duration::from_secs(60);
+    ///     node.share(settings.time("seats.hold", 10 * minute, minute..=60 * minute))
+    /// });
+    /// ```
+    pub fn node(mut self, step: impl Fn(Builder, &mut SettingsReader) -> Builder + 'static) -> Self {
+        self.steps.push(Box::new(step));
+        self
+    }
+
+    /// Runs the command line of this process, and returns its exit code. Results go to standard output, everything else to
+    /// standard error. It starts its own Tokio runtime, so `main` must not be `async`.
+    pub fn main(self) -> ExitCode {
+        program::set_name(self.name);
+        let outcome = commands::command_line(&self).and_then(|command| commands::run(&self, &cli::matches(command)));
+        outcome.map_or_else(Failure::report, |()| ExitCode::SUCCESS)
+    }
+
+    /// Loads the configuration, and returns it with the builder of a node that runs this program.
+    ///
+    /// # Errors
+    /// As [`NodeConfig::load`].
+    pub fn load(&self, sources: &Sources) -> Result<(NodeConfig, Builder), ConfigError> {
+        NodeConfig::load_with(sources, |settings| self.builder(settings))
+    }
+
+    /// The builder of a node that runs this program with its default settings. It has no configuration yet.
+    pub fn with_default_settings(&self) -> Builder {
+        self.builder(&mut SettingsReader::default())
+    }
+
+    /// All keys of the configuration file: those of every node, and those of this program.
+    pub fn keys(&self) -> Vec<String> {
+        config::keys(|settings| self.builder(settings))
+    }
+
+    fn builder(&self, settings: &mut SettingsReader) -> Builder {
+        let node = self.steps.iter().fold(Node::builder().version(self.version), |node, step| step(node, settings));
+        node.read_settings(settings)
+    }
+
+    /// The decoder for the records of a topic.
+    pub(crate) fn decoder(&self, topic: &str) -> Decoder {
+        self.with_default_settings().services().decoder(topic)
+    }
+}

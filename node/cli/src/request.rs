@@ -1,0 +1,273 @@
+//! Common code of the commands that use the HTTP API: connection flags, requests, and output of the response.
+use crate::{
+    cli::block_on,
+    connect::CredentialsArgs,
+    exit::{self, Failure},
+    http_client::{Effect, HttpClient, HttpRequest, HttpResponse, RequestError, parse_address},
+    output::{self, Format, Output},
+};
+use corduroy_client::Error;
+use corduroy_node::http::escaped;
+use serde_json::{Map, Value};
+use std::{collections::BTreeSet, fmt::Display, ops::AsyncFnOnce, time::Duration};
+
+// A command whose subcommands send one request each. No doc comment: clap would print it instead of the help of `C`.
+#[derive(Debug, clap::Args)]
+#[expect(missing_docs, reason = "see above")]
+pub struct Requests<C: clap::Subcommand> {
+    #[command(flatten)]
+    http: HttpArgs,
+    #[command(subcommand)]
+    command: C,
+}
+
+impl<C: clap::Subcommand + Into<Request>> Requests<C> {
+    /// Sends the request of the subcommand and prints the response.
+    pub fn run(self, format: Option<Format>) -> Result<(), Failure> {
+        self.http.send(&self.command.into(), format)
+    }
+}
+
+// Connection to the HTTP ports. No doc comment: clap would print it as the description of commands with these flags.
+#[derive(Clone, Debug, clap::Args)]
+#[expect(missing_docs, reason = "see above")]
+pub struct HttpArgs {
+    /// HTTP addresses of nodes. One reachable node is enough. Default: those of the credentials, or of `corduroy up` in this directory, or ports 8001 to 8003 of this machine.
+    #[arg(
+        long,
+        help_heading = "Connection",
+        global = true,
+        value_name = "ADDR,...",
+        value_delimiter = ',',
+        env = "CORDUROY_HTTP",
+        value_parser = parse_address
+    )]
+    http: Vec<String>,
+    #[command(flatten)]
+    credentials: CredentialsArgs,
+    /// Idempotency key. Repeating a command with the same key has no further effect. Default: a random key.
+    #[arg(long, help_heading = "Connection", global = true, value_name = "KEY")]
+    idempotency_key: Option<String>,
+    /// Maximum time to wait for an answer, including retries.
+    #[arg(
+        long,
+        help_heading = "Connection",
+        global = true,
+        value_name = "TIME",
+        env = "CORDUROY_TIMEOUT",
+        default_value = "35s",
+        value_parser = humantime::parse_duration
+    )]
+    timeout: Duration,
+}
+
+impl HttpArgs {
+    /// Sends a request to the nodes until one gives a final response, and prints that. All attempts have the same
+    /// idempotency key.
+    ///
+    /// # Errors
+    /// The response is a problem, or there is none in time.
+    pub fn send(&self, request: &Request, format: Option<Format>) -> Result<(), Failure> {
+        run(self, request, format, text)
+    }
+
+    /// Runs a command with a client for the HTTP ports.
+    pub async fn run(&self, command: impl AsyncFnOnce(HttpClient) -> Result<(), Failure>) -> Result<(), Failure> {
+        self.credentials.run_http(&self.http, command).await
+    }
+}
+
+/// The request that a command sends.
+#[derive(Debug)]
+pub struct Request {
+    method: &'static str,
+    path: String,
+    query: String,
+    body: Option<Value>,
+    /// Name of an error, and advice for it.
+    hint: Option<(&'static str, &'static str)>,
+}
+
+impl Request {
+    fn new(method: &'static str, path: &str) -> Self {
+        Request { method, path: path.to_owned(), query: String::new(), body: None, hint: None }
+    }
+
+    /// A `GET` of this path.
+    pub fn get(path: &str) -> Self {
+        Request::new("GET", path)
+    }
+
+    /// A `POST` to this path.
+    pub fn post(path: &str) -> Self {
+        Request::new("POST", path)
+    }
+
+    /// A `PATCH` of this path.
+    pub fn patch(path: &str) -> Self {
+        Request::new("PATCH", path)
+    }
+
+    /// A `DELETE` of this path.
+    pub fn delete(path: &str) -> Self {
+        Request::new("DELETE", path)
+    }
+
+    /// Appends a segment to the path, and escapes it.
+    pub fn at(mut self, segment: impl Display) -> Self {
+        self.path = format!("{}/{}", self.path, escaped(&segment.to_string()));
+        self
+    }
+
+    /// Sets the query string from the values that are present.
+    pub fn query<const N: usize>(mut self, values: [(&str, Option<String>); N]) -> Self {
+        let pairs = values.into_iter().filter_map(|(name, value)| Some(format!("{name}={}", escaped(&value?))));
+        self.query = pairs.collect::<Vec<_>>().join("&");
+        self
+    }
+
+    /// Sets the JSON body.
+    pub fn body(self, body: Value) -> Self {
+        Request { body: Some(body), ..self }
+    }
+
+    /// Adds advice to the error for the problem with this name.
+    pub fn hint(self, refusal: &'static str, hint: &'static str) -> Self {
+        Request { hint: Some((refusal, hint)), ..self }
+    }
+
+    fn uri(&self) -> Result<String, Failure> {
+        // Without an id (from an unset shell variable, say) the path would name another resource.
+        if self.path.ends_with('/') || self.path.contains("//") {
+            return Err(Failure::usage("an argument is empty"));
+        }
+        Ok(if self.query.is_empty() { self.path.clone() } else { format!("{}?{}", self.path, self.query) })
+    }
+}
+
+/// Sends a request to the nodes until one gives a final response, and prints that. `text` formats it for people.
+pub(super) fn run(
+    args: &HttpArgs,
+    request: &Request,
+    format: Option<Format>,
+    text: fn(&Value) -> String,
+) -> Result<(), Failure> {
+    let path = request.uri()?;
+    block_on(args.run(async |client| {
+        let random = uuid::Uuid::now_v7().to_string();
+        let key = args.idempotency_key.as_deref().unwrap_or(&random);
+        let http_request = HttpRequest {
+            method: request.method,
+            path: &path,
+            key: (request.method != "GET").then_some(key),
+            body: request.body.as_ref().map(|body| body.to_string().into()),
+            ..HttpRequest::default()
+        };
+        let failure = |error: RequestError| match error.effect {
+            Effect::NotSent => Error::Unreachable(error.into()).into(),
+            Effect::Unknown if request.method != "GET" => Error::UnknownOutcome(format!(
+                "{error}; to get the result, repeat the command with --idempotency-key {key}"
+            ))
+            .into(),
+            Effect::None | Effect::Unknown => Failure::refused(error),
+        };
+        let (response, _) = client.send(0, &http_request, args.timeout).await.map_err(failure)?;
+        if response.status >= 400 {
+            return Err(refusal(request, &response));
+        }
+        let mut out = Output::new();
+        match format.unwrap_or(Format::Text) {
+            Format::Json => out.json(&response.body)?,
+            // Success without a JSON body.
+            Format::Text if response.body.is_null() => out.line("done")?,
+            Format::Text => out.line(&text(&response.body))?,
+        }
+        out.flush()
+    }))
+}
+
+/// The error for a response with a status of 400 or more. Its body is a problem (RFC 9457).
+pub(super) fn refusal(request: &Request, response: &HttpResponse) -> Failure {
+    let (status, name) = (response.status, response.problem());
+    let Some(detail) = response.body["detail"].as_str() else {
+        return Failure::refused(format!(
+            "HTTP status {status} without a reason: is --http the HTTP address of a node?"
+        ));
+    };
+    if name == "disk-full" {
+        // The same exit code and advice as for `corduroy append`.
+        return Error::Full { message: detail.to_owned(), retry_after: Duration::ZERO }.into();
+    }
+    let hint = request.hint.filter(|(of, _)| *of == name).map_or(String::new(), |(_, hint)| format!(". {hint}"));
+    let code = if matches!(status, 400 | 422) { exit::USAGE } else { exit::FAILED };
+    Failure::new(code, format!("{detail} ({name}){hint}"))
+}
+
+/// Formats JSON as text: one field per line, lists of objects as tables, other lists with one element per line.
+fn text(answer: &Value) -> String {
+    match answer {
+        Value::Object(fields) => {
+            let (lists, plain): (Vec<_>, Vec<_>) = fields.iter().partition(|(_, value)| is_table(value));
+            let lines = plain.iter().map(|(name, value)| format!("{name}  {}", cell(value)));
+            let tables = lists.iter().map(|(name, value)| format!("\n{name}\n{}", text(value)));
+            lines.chain(tables).collect::<Vec<_>>().join("\n")
+        }
+        Value::Array(rows) if is_table(answer) => {
+            // Rows may have different fields.
+            let names = rows.iter().filter_map(Value::as_object).flat_map(Map::keys).map(String::as_str);
+            let headings: Vec<&str> = names.collect::<BTreeSet<_>>().into_iter().collect();
+            let row = |row: &Value| headings.iter().map(|name| cell(&row[name])).collect();
+            output::table(&headings, rows.iter().map(row))
+        }
+        Value::Array(elements) if elements.is_empty() => "none".to_owned(),
+        Value::Array(elements) => elements.iter().map(cell).collect::<Vec<_>>().join("\n"),
+        other => cell(other),
+    }
+}
+
+fn is_table(value: &Value) -> bool {
+    value.as_array().is_some_and(|rows| !rows.is_empty() && rows.iter().all(Value::is_object))
+}
+
+/// Formats a value in one line. `null` and an empty list are `-`.
+pub(super) fn cell(value: &Value) -> String {
+    match value {
+        Value::Null => "-".to_owned(),
+        Value::String(text) => text.clone(),
+        Value::Array(elements) if elements.is_empty() => "-".to_owned(),
+        other => other.to_string(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+
+    #[test]
+    fn argument_is_escaped_as_one_path_segment() {
+        let uri = |request: Request| request.uri().map_err(|failure| failure.code());
+        assert_eq!(uri(Request::get("/a").at("17/A b+\u{e4}?").at(5)), Ok("/a/17%2FA%20b%2B%C3%A4%3F/5".into()));
+        assert_eq!(uri(Request::get("/a").query([("b", Some("c&d".into())), ("e", None)])), Ok("/a?b=c%26d".into()));
+        for empty in [Request::get("/a").at(""), Request::post("/a").at("").at(5)] {
+            assert_eq!(uri(empty), Err(exit::USAGE));
+        }
+    }
+
+    #[test]
+    fn full_disk_has_the_same_exit_code_as_for_an_append() {
+        let body =
+            json!({ "type": "/_corduroy/problems/disk-full", "detail": "no space for order/1 on the disk of node 2" });
+        let response = HttpResponse { status: 507, headers: http::HeaderMap::new(), body };
+        let failure = refusal(&Request::post("/seats"), &response);
+        assert_eq!(failure.code(), exit::FULL);
+        assert!(failure.to_string().starts_with("no space for order/1 on the disk of node 2. Free some space"));
+    }
+
+    #[test]
+    fn response_is_formatted_as_lines_and_tables() {
+        assert_eq!(text(&json!({ "id": "7", "lines": [], "tickets": null })), "id  7\nlines  -\nvouchers  -");
+        assert_eq!(text(&json!([])), "none");
+        assert_eq!(text(&json!([{ "id": 1 }, { "id": 2, "tenant": "mall" }])), "id  tenant\n1   -\n2   mall");
+    }
+}

@@ -1,0 +1,25 @@
+//! The console page with the timers that are due next.
+use crate::console::{List, PageRequest, ROWS, RelativeTime};
+use askama::Template;
+use axum::response::Response;
+use serde::Deserialize;
+
+#[derive(Template)]
+#[template(path = "timers.html")]
+struct Page {
+    list: List<Timer>,
+}
+
+#[derive(Deserialize)]
+struct Timer {
+    id: String,
+    service: String,
+    key: String,
+    due: RelativeTime,
+    purpose: String,
+}
+
+pub(crate) async fn page(request: PageRequest) -> Response {
+    let found = request.list(&format!("/_corduroy/timers?limit={ROWS}")).await;
+    request.show("Timers", found.map(|list| Page { list }))
+}

@@ -1,0 +1,314 @@
+//! The router of a program, and who may use its routes.
+//!
+//! ```text
+//! request ──▶ Host, without a cluster key ──▶ rule of its route ──▶ authenticate ──▶ rights ──▶ router of the program
+//! ```
+//!
+//! **Invariant**: with a cluster key, the router gets only requests that a rule allows, and CORS preflights for paths
+//! that have no handler for `OPTIONS`.
+use super::{
+    HandlerState, access, errors,
+    inventory::{Endpoint, Inventory},
+    openapi::Document,
+    origin,
+    problem::{self, Problem},
+    with_caller,
+};
+use crate::{
+    access::{Principal, Right},
+    shared::Shared,
+};
+use axum::{
+    Router,
+    body::Body,
+    extract::Request,
+    http::{HeaderValue, Method, StatusCode, header, request::Parts},
+    middleware::{self, Next},
+    response::{IntoResponse as _, Response},
+};
+use serde_json::Value;
+use std::{collections::BTreeMap, sync::Arc};
+use tower::ServiceExt as _;
+
+/// The HTTP routes of a program: a plain axum router, and who may use each of its routes.
+///
+/// The router may have `/`, a fallback, and any layers, such as CORS. It may not have `/livez`, `/readyz`, `/metrics`,
+/// `/openapi.json`, or a path under `/_corduroy/`. Its handlers reach the services through a [`Caller`](super::Caller).
+///
+/// **In a cluster with a cluster key, a route without a rule is refused to everybody.** Without one, nobody signs in, and
+/// all routes are open.
+///
+/// ```
+/// # use corduroy_node::{access::Right, axum::{Router, routing::get}, http::Http};
+/// let router = Router::new().route("/", get("welcome")).route("/seats/{id}", get("free").post("held"));
+/// Http::new(router)
+///     .public("GET /")
+///     .needs("GET /seats/{id}", Right::Read("seats"))
+///     .needs("POST /seats/{id}", Right::Write("seats"))
+///     .describe("POST /seats/{id}", "Hold a seat");
+/// ```
+///
+/// A rule names its route by method and path, as the router has it. The first of these that exists applies:
+///
+/// | route | applies to |
+/// |---|---|
+/// | `"POST /seats/{id}"` | this method of the path. `GET` includes `HEAD` |
+/// | `"/seats/{id}"` | all methods of the path, or everything of a nested service |
+/// | [`Http::FALLBACK`] | requests that match no route |
+/// | [`Http::OTHERS`] | everything |
+///
+/// A rule for a route that the router does not have is an error at the start.
+#[derive(Clone, Debug)]
+pub struct Http {
+    router: Router,
+    /// The rights that each route needs. Empty: it is public.
+    rules: BTreeMap<String, Vec<Right<'static>>>,
+    /// A route that is public and needs a right.
+    contradiction: Option<String>,
+    descriptions: BTreeMap<String, Value>,
+}
+
+impl From<Router> for Http {
+    fn from(router: Router) -> Self {
+        Http::new(router)
+    }
+}
+
+impl Http {
+    /// The name of the router's fallback in a rule.
+    pub const FALLBACK: &str = "fallback";
+    /// The name of all routes without a rule of their own, for programs that check access themselves.
+    pub const OTHERS: &str = "*";
+
+    /// Takes a router. It has no rules yet.
+    pub fn new(router: Router) -> Self {
+        Http { router, rules: BTreeMap::new(), contradiction: None, descriptions: BTreeMap::new() }
+    }
+
+    /// Lets principals with this right use a route. After several calls, it needs all of their rights.
+    pub fn needs(self, route: &str, right: Right<'static>) -> Self {
+        self.with_rule(route, Some(right))
+    }
+
+    /// Lets everybody use a route. The node reads no credentials, so the header `Authorization` is the program's own, and
+    /// a [`Caller`](super::Caller) may do everything.
+    pub fn public(self, route: &str) -> Self {
+        self.with_rule(route, None)
+    }
+
+    fn with_rule(mut self, route: &str, right: Option<Right<'static>>) -> Self {
+        if self.rules.get(route).is_some_and(|rights| rights.is_empty() != right.is_none()) {
+            self.contradiction = Some(route.to_owned());
+        }
+        self.rules.entry(route.to_owned()).or_default().extend(right);
+        self
+    }
+
+    /// Describes a route in `/openapi.json`: with a text as its summary, or with a JSON object of the fields of an OpenAPI
+    /// operation, such as `requestBody` and `responses`.
+    pub fn describe(mut self, route: &str, description: impl Into<Value>) -> Self {
+        self.descriptions.insert(route.to_owned(), description.into());
+        self
+    }
+
+    /// Lists the routes, and checks that the rules and descriptions name some of them.
+    pub(super) fn inventory(&self) -> Result<Inventory, String> {
+        if let Some(route) = &self.contradiction {
+            return Err(format!("the route {route:?} is public and needs a right: keep one of these rules"));
+        }
+        let inventory = Inventory::of(&self.router)?;
+        let exists = |route: &str| {
+            let (method, path) = route.split_once(' ').map_or((None, route), |(method, path)| (Some(method), path));
+            let has_method = |endpoint: &Endpoint| match (method, &endpoint.methods) {
+                (None, _) => true,
+                (Some(method), Some(methods)) => methods.iter().any(|known| known == method),
+                (Some(method), None) => method.bytes().all(|byte| byte.is_ascii_uppercase()),
+            };
+            let is_route = inventory.routes.values().any(|endpoint| endpoint.name == path && has_method(endpoint));
+            is_route || route == Http::OTHERS || (route == Http::FALLBACK && inventory.has_fallback())
+        };
+        match self.rules.keys().chain(self.descriptions.keys()).find(|route| !exists(route)) {
+            Some(route) => Err(format!("the router has no route {route:?}. It has: {}", names(&inventory).join(", "))),
+            None => Ok(inventory),
+        }
+    }
+
+    /// The rights for a request. `path`: the name of an [`Endpoint`], or [`Http::FALLBACK`]. `None`: there is no rule.
+    fn rule(&self, method: &Method, path: &str) -> Option<&[Right<'static>]> {
+        let for_method = |method: &Method| self.rules.get(&format!("{method} {path}"));
+        let for_get = || for_method(&Method::GET).filter(|_| method == Method::HEAD);
+        let rule = for_method(method).or_else(for_get).or_else(|| self.rules.get(path));
+        rule.or_else(|| self.rules.get(Http::OTHERS)).map(Vec::as_slice)
+    }
+
+    /// Adds the routes whose methods are known to an OpenAPI document.
+    pub(super) fn add_to(&self, document: &mut Document) -> Result<(), String> {
+        for Endpoint { name, methods } in self.inventory()?.routes.values() {
+            for method in methods.iter().flatten().filter(|method| ![Method::HEAD, Method::CONNECT].contains(method)) {
+                let described = self.descriptions.get(&format!("{method} {name}")).or(self.descriptions.get(name));
+                document.add_own(method, name, self.rule(method, name).is_some_and(<[_]>::is_empty), described);
+            }
+        }
+        Ok(())
+    }
+}
+
+/// The names of all routes, as rules have them.
+fn names(inventory: &Inventory) -> Vec<String> {
+    let of = |Endpoint { name, methods }: &Endpoint| match methods {
+        Some(methods) => {
+            methods.iter().filter(|method| *method != Method::HEAD).map(|method| format!("{method} {name}")).collect()
+        }
+        None => vec![name.clone()],
+    };
+    let mut names: Vec<String> = inventory.routes.values().flat_map(of).collect();
+    names.dedup();
+    names.extend(inventory.has_fallback().then(|| Http::FALLBACK.to_owned()));
+    names
+}
+
+/// Serves the router of a program. Clones are cheap.
+#[derive(Clone)]
+pub(crate) struct OwnRoutes(Arc<Inner>);
+
+struct Inner {
+    http: Http,
+    endpoints: matchit::Router<Endpoint>,
+    has_fallback: bool,
+    shared: Shared,
+    state: Arc<HandlerState>,
+    host_names: Arc<[String]>,
+    accepts_session: bool,
+}
+
+impl OwnRoutes {
+    pub(super) fn on_port_of_node(http: Http, shared: &Shared, state: &Arc<HandlerState>) -> Result<Self, String> {
+        OwnRoutes::new(http, shared, state, true)
+    }
+
+    /// The router for a listener of the program. It accepts no sessions of the console: browsers send them to all ports
+    /// of a host, so the pages of that listener could use them.
+    pub(crate) fn on_other_port(http: Http, shared: &Shared, state: &Arc<HandlerState>) -> Result<Router, String> {
+        let routes = OwnRoutes::new(http, shared, state, false)?;
+        Ok(Router::new().fallback(move |request: Request| async move { routes.serve(request).await }))
+    }
+
+    fn new(mut http: Http, shared: &Shared, state: &Arc<HandlerState>, accepts_session: bool) -> Result<Self, String> {
+        let inventory = http.inventory()?;
+        for route in names(&inventory) {
+            let (method, path) = route.split_once(' ').unwrap_or(("GET", &route));
+            if http.rule(&method.parse().unwrap_or_default(), path).is_none() {
+                tracing::warn!("{}", no_rule(&route));
+            }
+        }
+        let has_fallback = inventory.has_fallback();
+        let mut endpoints = matchit::Router::new();
+        for (path, endpoint) in inventory.routes {
+            endpoints.insert(&path, endpoint).map_err(|error| format!("invalid HTTP path {path}: {error}"))?;
+        }
+        let recorder = shared.clone();
+        let record = move |request: Request, next: Next| errors::record_failures(recorder.clone(), request, next);
+        http.router = http.router.layer(middleware::from_fn(record)).with_state(());
+        let host_names = origin::names(shared.config());
+        let inner = Inner {
+            http,
+            endpoints,
+            has_fallback,
+            shared: shared.clone(),
+            state: state.clone(),
+            host_names,
+            accepts_session,
+        };
+        Ok(OwnRoutes(Arc::new(inner)))
+    }
+
+    pub(super) async fn serve(&self, request: Request) -> Response {
+        let Inner { http, shared, state, .. } = &*self.0;
+        let is_secured = shared.security().is_some();
+        // With a cluster key, a page under a foreign host name has neither a token nor a session.
+        if !is_secured && let Err(problem) = origin::check_host(&self.0.host_names, &request) {
+            return problem.with_request(request.uri().path(), None).into_response();
+        }
+        let endpoint = self.0.endpoints.at(request.uri().path()).ok().map(|found| found.value);
+        let methods = endpoint.and_then(|endpoint| endpoint.methods.as_deref());
+        let has_handler = methods.is_none_or(|methods| methods.contains(request.method()));
+        if !has_handler && request.method() == Method::OPTIONS {
+            // A CORS layer answers, or the router with 405.
+            return self.forward(request).await;
+        }
+        let path = endpoint.map_or(Http::FALLBACK, |endpoint| &endpoint.name);
+        let rule = http.rule(request.method(), path).or((!is_secured).then_some(&[]));
+        match (rule, methods) {
+            (None, _) if endpoint.is_none() && !self.0.has_fallback => {
+                return problem::not_found(request.uri().clone()).await;
+            }
+            (None, Some(methods)) if !has_handler => {
+                let allowed = [(header::ALLOW, methods.iter().map(Method::as_str).collect::<Vec<_>>().join(","))];
+                let refusal = problem::method_not_allowed(request.method().clone(), request.uri().clone());
+                return (allowed, refusal.await).into_response();
+            }
+            _ => {}
+        }
+        let (parts, body) = match rule {
+            Some([]) => request.into_parts(),
+            _ => access::authenticate(shared, request, self.0.accepts_session).await.into_parts(),
+        };
+        match admit(rule, path, &parts).await {
+            Ok(_) if access::is_query(&parts) => StatusCode::NO_CONTENT.into_response(),
+            Ok(principal) => {
+                let request = Request::from_parts(parts, body);
+                with_caller(shared.services(), state.clone(), principal, request, |request| self.forward(request)).await
+            }
+            Err(problem) => {
+                let mut response = problem.with_request(parts.uri.path(), None).into_response();
+                if methods.is_some_and(|methods| !methods.contains(&Method::OPTIONS)) {
+                    self.add_cors_headers(parts, &mut response).await;
+                }
+                response
+            }
+        }
+    }
+
+    async fn forward(&self, request: Request) -> Response {
+        let Ok(response) = self.0.http.router.clone().oneshot(request).await;
+        response
+    }
+
+    /// Lets a page read a refusal if it could read an answer. The CORS layer of the router does not see a refused request,
+    /// so it is asked with a preflight.
+    async fn add_cors_headers(&self, mut parts: Parts, refusal: &mut Response) {
+        let (true, Ok(method)) =
+            (parts.headers.contains_key(header::ORIGIN), HeaderValue::from_str(parts.method.as_str()))
+        else {
+            return;
+        };
+        parts.headers.insert(header::ACCESS_CONTROL_REQUEST_METHOD, method);
+        parts.method = Method::OPTIONS;
+        let preflight = self.forward(Request::from_parts(parts, Body::empty())).await;
+        for name in [header::ACCESS_CONTROL_ALLOW_ORIGIN, header::ACCESS_CONTROL_ALLOW_CREDENTIALS, header::VARY] {
+            for value in preflight.headers().get_all(&name) {
+                refusal.headers_mut().append(&name, value.clone());
+            }
+        }
+    }
+}
+
+/// Returns the principal of a request if the rule of its route allows it. `path` names the route.
+async fn admit(rule: Option<&[Right<'static>]>, path: &str, parts: &Parts) -> Result<Principal, Problem> {
+    let outcome = match rule {
+        Some([]) => return Ok(Principal::anyone()),
+        Some(rights) => access::principal_with(rights, &parts.extensions),
+        None => access::principal_with(&[], &parts.extensions).and_then(|_| {
+            let route = if path == Http::FALLBACK { path.to_owned() } else { format!("{} {path}", parts.method) };
+            Err(Problem::new("not-allowed", no_rule(&route)))
+        }),
+    };
+    access::record(outcome, rule.unwrap_or_default().iter().any(Right::is_of_operators), path, parts).await
+}
+
+fn no_rule(route: &str) -> String {
+    format!(
+        "the route {route:?} has no rule, so a cluster with a cluster key refuses it to everybody: add \
+         .needs({route:?}, RIGHT) or .public({route:?}) to the Http of the program"
+    )
+}

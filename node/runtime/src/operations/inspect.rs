@@ -1,0 +1,189 @@
+//! Shows the state of an aggregate at a point in time, and the events behind it. Both are computed from the log, with
+//! the `evolve` function of the service.
+use super::dead_letters as letters;
+use crate::{
+    access::Right,
+    client::replay::{AggregateHistory, HistoryEvent, ReplayEnd},
+    http::{Answer, Call, HttpCall, Problem, ServicePartition, idempotency, time},
+    service::{Decoder, Ticket, partition_of},
+};
+use corduroy_log::world::Timestamp;
+use corduroy_proto::runtime::step::Cause;
+use futures::future::BoxFuture;
+use serde::Serialize;
+use serde_json::Value;
+use std::{collections::BTreeMap, sync::Arc};
+
+/// For each service whose aggregates have other names beside their keys: the function that finds the key.
+#[derive(Clone, Default)]
+pub(crate) struct KeyLookups(pub(crate) BTreeMap<&'static str, KeyLookup>);
+
+type KeyLookup = for<'a> fn(&'a Call, &'a str) -> BoxFuture<'a, Result<String, Problem>>;
+
+/// The state of an aggregate at a point in time, as JSON.
+#[derive(Debug, Serialize)]
+struct AggregateJson {
+    service: String,
+    partition: u32,
+    key: String,
+    /// The last event of the partition that is included, and its log time.
+    offset: Option<u64>,
+    at: Option<String>,
+    /// `null`: the aggregate did not exist any more.
+    state: Value,
+    #[serde(flatten)]
+    history: Option<History>,
+}
+
+#[derive(Debug, Serialize)]
+struct History {
+    /// Number of earlier events, which are not listed.
+    earlier: u64,
+    events: Vec<Event>,
+}
+
+#[derive(Debug, Serialize)]
+struct Event {
+    offset: u64,
+    at: String,
+    term: Option<u64>,
+    event: String,
+    cause: String,
+    data: Value,
+}
+
+impl Event {
+    fn of(at: &ServicePartition<'_>, decoder: &Decoder, made: &HistoryEvent) -> Self {
+        let message = decoder.event(&made.event);
+        Event {
+            offset: made.offset,
+            at: time::show(made.time.0),
+            term: made.term,
+            event: message.name,
+            cause: made.cause.as_ref().map_or_else(String::new, |cause| cause_text(at, cause)),
+            data: message.data,
+        }
+    }
+}
+
+/// Describes the input that caused an event.
+pub(crate) fn cause_text(at: &ServicePartition<'_>, cause: &Cause) -> String {
+    match cause {
+        Cause::Command(command) => {
+            let id = Ticket::from_bytes(&command.id).map(idempotency::text_of).unwrap_or_default();
+            let by = if command.principal.is_empty() { "" } else { " of " };
+            format!("command {id}{by}{}", command.principal)
+        }
+        Cause::Source(source) => format!("{}/{} at {}", source.topic, source.partition, source.offset),
+        Cause::Timer(id) => format!("timer {}", letters::id_of(at, *id)),
+        Cause::Parked(key) => format!("input that was blocked by a dead letter of {key}"),
+        Cause::Redrive(redrive) => format!("retry of dead letter {}", letters::id_of(at, redrive.letter)),
+        Cause::Discard(discard) => format!("discard of dead letter {}", letters::id_of(at, discard.letter)),
+    }
+}
+
+/// The point in time to show.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Moment {
+    Now,
+    /// Offset of the last event to include.
+    Offset(u64),
+    /// In microseconds since 1970.
+    Time(u64),
+}
+
+impl Moment {
+    fn of(request: &HttpCall) -> Result<Self, Problem> {
+        match request.query("at") {
+            None => Ok(Moment::Now),
+            Some(text) if !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit()) => {
+                Ok(Moment::Offset(text.parse().unwrap_or(u64::MAX)))
+            }
+            Some(text) => Ok(Moment::Time(time::parse("at", text)?)),
+        }
+    }
+}
+
+/// An aggregate at a point in time.
+pub(crate) struct PastAggregate<'s> {
+    pub at: ServicePartition<'s>,
+    /// Its key, also if the request used another name for it.
+    pub key: String,
+    pub replayed: AggregateHistory,
+}
+
+/// Computes the state of an aggregate at a point in time. The caller needs the right to read the service.
+pub(crate) async fn aggregate_at<'s>(
+    call: &Call,
+    service: &'s str,
+    key: &str,
+    moment: Moment,
+) -> Result<PastAggregate<'s>, Problem> {
+    call.principal().require(Right::Read(service))?;
+    let partitions = u32::try_from(call.service_partitions(Some(service)).len()).unwrap_or(u32::MAX);
+    if partitions == 0 {
+        return Err(Problem::unknown("topic", service));
+    }
+    let key = match call.shared::<KeyLookups>().and_then(|lookups| lookups.0.get(service)) {
+        Some(lookup) => lookup(call, key).await?,
+        None => key.to_owned(),
+    };
+    let at = ServicePartition { service, partition: partition_of(&key, partitions) };
+    let replayed = call.replay(&at, &key, replay_end(call, &at, moment).await?).await?;
+    if replayed.state.is_none() && replayed.events.is_empty() {
+        let when = match moment {
+            Moment::Now => String::new(),
+            Moment::Offset(offset) => format!(" up to offset {offset}"),
+            Moment::Time(time) => format!(" up to {}", time::show(time)),
+        };
+        let detail = format!("{key} has no events in {at}{when}");
+        return Err(Problem::new("unknown-aggregate", detail).with("id", key));
+    }
+    Ok(PastAggregate { at, key, replayed })
+}
+
+pub(crate) async fn one(request: Arc<HttpCall>) -> Result<Answer, Problem> {
+    let with_events = match request.query("events") {
+        None | Some("false") => false,
+        Some("true") => true,
+        Some(_) => return Err(Problem::malformed("events", "expected true or false")),
+    };
+    let PastAggregate { at, key, replayed } =
+        aggregate_at(&request.call, request.param("service"), request.param("key"), Moment::of(&request)?).await?;
+    let decoder = request.call.services().decoder(at.service);
+    let history = with_events.then(|| History {
+        earlier: replayed.earlier,
+        events: replayed.events.iter().map(|made| Event::of(&at, &decoder, made)).collect(),
+    });
+    Ok(Answer::json(&AggregateJson {
+        service: at.service.to_owned(),
+        partition: at.partition,
+        key,
+        offset: replayed.last.map(|(offset, _)| offset),
+        at: replayed.last.map(|(_, time)| time::show(time.0)),
+        state: replayed.state.map_or(Value::Null, |state| decoder.state(&state).data),
+        history,
+    }))
+}
+
+/// Where the replay of a partition ends.
+///
+/// # Errors
+/// The first events of the partition have been deleted, or the requested offset does not exist yet.
+async fn replay_end(call: &Call, at: &ServicePartition<'_>, moment: Moment) -> Result<ReplayEnd, Problem> {
+    let (start, end) = call.bounds(at).await?;
+    if start > 0 {
+        let why =
+            format!("the events before offset {start} of {at} are deleted, and states cannot be computed without them");
+        return Err(Problem::new("no-longer-kept", why).with("partition", at.to_string()).with("start", start));
+    }
+    let all = ReplayEnd { end, time: Timestamp(u64::MAX) };
+    match moment {
+        Moment::Now => Ok(all),
+        Moment::Offset(offset) if offset >= end => {
+            Err(Problem::rule("at", format!("offset {offset} is past the end of {at}, which is {end}")))
+        }
+        Moment::Offset(offset) => Ok(ReplayEnd { end: offset + 1, ..all }),
+        Moment::Time(time) => Ok(ReplayEnd { time: Timestamp(time), ..all }),
+    }
+}

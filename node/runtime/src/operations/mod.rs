@@ -1,0 +1,29 @@
+//! Tools for the operators of services, over HTTP (`routes`) and gRPC (`grpc`).
+//!
+//! - `dead_letters` and `timers` of all services.
+//! - `states`: the current states of a service. `inspect`: one aggregate at a point in time.
+mod dead_letters;
+mod grpc;
+mod inspect;
+mod routes;
+mod states;
+mod timers;
+
+pub(crate) use self::{inspect::KeyLookups, routes::routes};
+
+use crate::http::{Call, Problem, ServicePartition, names};
+
+/// The partitions of a service, or of all services. An unknown service is refused.
+fn partitions_of(call: &Call, service: Option<&str>) -> Result<Vec<ServicePartition<'static>>, Problem> {
+    let mut found = call.service_partitions(None);
+    if let Some(name) = service {
+        let mut known: Vec<&str> = found.iter().map(|at| at.service).collect();
+        known.dedup();
+        // A node that is starting does not know any yet.
+        if !known.is_empty() {
+            names::one_of("service", service, &known)?;
+        }
+        found.retain(|at| at.service.eq_ignore_ascii_case(name));
+    }
+    Ok(found)
+}

@@ -1,0 +1,52 @@
+//! Lists the pending timers of all services.
+use super::partitions_of;
+use crate::http::{Answer, Call, HttpCall, Problem, pages};
+use corduroy_proto::runtime::query_call;
+use futures::future;
+use serde::Serialize;
+use std::sync::Arc;
+
+#[derive(Debug, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct Timer {
+    pub id: String,
+    pub service: String,
+    pub key: String,
+    /// Log time at which it fires, in microseconds since 1970.
+    #[serde(serialize_with = "crate::http::time::serialize")]
+    pub due: u64,
+    /// Name of the command that it sends to its service.
+    pub purpose: String,
+}
+
+pub(crate) async fn all(request: Arc<HttpCall>) -> Result<Answer, Problem> {
+    let (service, key) = (request.query("service"), request.query("key"));
+    Ok(Answer::json(&earliest(&request.call, service, key, pages::limit(&request)?).await?))
+}
+
+/// The timers that are due next, earliest first. `service` and `key` are optional filters.
+pub(crate) async fn earliest(
+    call: &Call,
+    service: Option<&str>,
+    key: Option<&str>,
+    limit: usize,
+) -> Result<Vec<Timer>, Problem> {
+    let places = partitions_of(call, service)?;
+    let answers = places.iter().map(|at| call.query_partition(at, query_call::What::Timers(true)));
+    let answers = future::try_join_all(answers).await?;
+    let mut timers: Vec<_> = places
+        .iter()
+        .zip(answers)
+        .flat_map(|(at, answer)| answer.timers.into_iter().map(move |timer| (at, timer)))
+        .collect();
+    timers.retain(|(_, timer)| key.is_none_or(|key| timer.key == key));
+    timers.sort_by_key(|(_, timer)| timer.due);
+    let shown = timers.into_iter().take(limit).map(|(at, timer)| Timer {
+        id: format!("{}-{}-{}", at.service, at.partition, timer.id),
+        service: at.service.to_owned(),
+        due: timer.due,
+        purpose: call.services().decoder(at.service).command(&timer.command).name,
+        key: timer.key,
+    });
+    Ok(shown.collect())
+}

@@ -1,0 +1,178 @@
+//! Shows the stored events, commands and states of a service as JSON.
+use super::Service;
+use base64::{Engine as _, engine::general_purpose::STANDARD};
+use prost::Message;
+use serde::Serialize;
+use serde_json::Value;
+use std::{any::type_name, fmt::Debug};
+
+/// An event, a command or a state as JSON.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Content {
+    /// Of an event or a command: the variant of its `oneof`, such as `SeatHeld`, or else the name of its type. Empty: it
+    /// is a state, or cannot be decoded.
+    pub name: String,
+    /// Its fields, as its [`Serialize`] writes them. If it cannot be decoded: its bytes in base64.
+    pub data: Value,
+}
+
+impl Content {
+    fn undecoded(bytes: &[u8]) -> Self {
+        Content { name: String::new(), data: STANDARD.encode(bytes).into() }
+    }
+
+    /// Splits a message into its name and its data. serde writes the variant of an enum as an object with one member.
+    fn named<M: Serialize + Debug>(message: &M) -> Option<Self> {
+        let data = serde_json::to_value(message).ok()?;
+        let is_variant = |(name, _): &(&String, &Value)| name.starts_with(char::is_uppercase);
+        // prost puts a `oneof` into a field. A map with one entry has the same JSON, but not the same `Debug`.
+        let is_oneof = |(name, _): &(&String, &Value)| format!("{message:?}").contains(&format!("Some({name}("));
+        let in_field = || only_member(only_member(&data)?.1).filter(is_oneof);
+        Some(match only_member(&data).filter(is_variant).or_else(in_field) {
+            Some((name, data)) => Content { name: name.clone(), data: data.clone() },
+            None => Content { name: short_name::<M>().to_owned(), data },
+        })
+    }
+}
+
+fn only_member(value: &Value) -> Option<(&String, &Value)> {
+    value.as_object().filter(|members| members.len() == 1)?.iter().next()
+}
+
+/// The name of a type, without its module and its arguments.
+fn short_name<T>() -> &'static str {
+    let path = type_name::<T>().split('<').next().unwrap_or_default();
+    path.rsplit("::").next().unwrap_or(path)
+}
+
+/// Decodes the messages of one service. [`Decoder::default`] knows none.
+#[derive(Clone, Copy, Debug)]
+pub struct Decoder {
+    event: fn(&[u8]) -> Option<Content>,
+    command: fn(&[u8]) -> Option<Content>,
+    state: fn(&[u8]) -> Option<Value>,
+    is_event: fn(&[u8]) -> bool,
+    event_names: fn() -> Vec<String>,
+}
+
+impl Default for Decoder {
+    fn default() -> Self {
+        Decoder { event: |_| None, command: |_| None, state: |_| None, is_event: |_| false, event_names: Vec::new }
+    }
+}
+
+impl Decoder {
+    /// The decoder for a service.
+    pub fn of<S: Service>() -> Self {
+        Decoder {
+            event: |bytes| Content::named(&S::Event::decode(bytes).ok().filter(S::knows)?),
+            command: |bytes| Content::named(&S::Command::decode(bytes).ok()?),
+            state: |bytes| serde_json::to_value(S::State::decode(bytes).ok()?).ok(),
+            is_event: |bytes| S::Event::decode(bytes).is_ok_and(|event| event.encoded_len() == bytes.len()),
+            event_names: S::event_names,
+        }
+    }
+
+    /// Decodes an event.
+    pub fn event(&self, bytes: &[u8]) -> Content {
+        (self.event)(bytes).unwrap_or_else(|| Content::undecoded(bytes))
+    }
+
+    /// Decodes a record that may be anything. `None`: it is not an event, or has fields that this build does not know.
+    pub fn complete_event(&self, bytes: &[u8]) -> Option<Content> {
+        (self.is_event)(bytes).then(|| (self.event)(bytes))?
+    }
+
+    /// Decodes a command.
+    pub fn command(&self, bytes: &[u8]) -> Content {
+        (self.command)(bytes).unwrap_or_else(|| Content::undecoded(bytes))
+    }
+
+    /// Decodes the state of an aggregate.
+    pub fn state(&self, bytes: &[u8]) -> Content {
+        (self.state)(bytes).map_or_else(|| Content::undecoded(bytes), |data| Content { name: String::new(), data })
+    }
+
+    /// See [`Service::event_names`].
+    pub fn event_names(&self) -> Vec<String> {
+        (self.event_names)()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::service::{At, Decide, Head, Input, Refusal};
+    use serde_json::json;
+    use std::collections::BTreeMap;
+
+    #[derive(Clone, PartialEq, Message, Serialize)]
+    struct Event {
+        #[prost(oneof = "Kind", tags = "1")]
+        kind: Option<Kind>,
+    }
+
+    #[derive(Clone, PartialEq, prost::Oneof, Serialize)]
+    enum Kind {
+        #[prost(message, tag = "1")]
+        Held(Seats),
+    }
+
+    #[derive(Clone, PartialEq, Message, Serialize)]
+    struct Seats {
+        #[prost(btree_map = "string, uint32", tag = "1")]
+        rows: BTreeMap<String, u32>,
+    }
+
+    struct Hall;
+
+    impl Service for Hall {
+        const NAME: &'static str = "hall";
+        type State = u64;
+        type Partition = ();
+        type Event = Event;
+        type Command = Seats;
+        type Reply = ();
+
+        fn decide(&self, _: &Head<'_, Self>, _: Input<'_, Self>, _: &mut Decide<'_, Self>) -> Result<(), Refusal> {
+            Ok(())
+        }
+
+        fn evolve(_: &mut Option<u64>, _: &str, _: &Event, _: At) {}
+
+        fn knows(event: &Event) -> bool {
+            event.kind.is_some()
+        }
+    }
+
+    fn seats() -> Seats {
+        Seats { rows: [("A".to_owned(), 2)].into() }
+    }
+
+    #[test]
+    fn name_is_that_of_the_variant_or_of_the_type() {
+        let decoder = Decoder::of::<Hall>();
+        let content = |name: &str| Content { name: name.into(), data: json!({ "rows": { "A": 2 } }) };
+        assert_eq!(decoder.event(&Event { kind: Some(Kind::Held(seats())) }.encode_to_vec()), content("Held"));
+        assert_eq!(decoder.command(&seats().encode_to_vec()), content("Seats"), "the key of a map is no variant");
+        assert_eq!(decoder.state(&7_u64.encode_to_vec()).data, 7);
+    }
+
+    #[test]
+    fn unknown_message_is_shown_in_base64() {
+        for (decoder, bytes) in
+            [(Decoder::default(), &b"\x0a\x00"[..]), (Decoder::of::<Hall>(), b"\xff"), (Decoder::of::<Hall>(), b"")]
+        {
+            assert_eq!(decoder.event(bytes), Content::undecoded(bytes));
+            assert_eq!(decoder.complete_event(bytes), None);
+        }
+    }
+
+    #[test]
+    fn event_with_an_unknown_field_is_not_complete() {
+        let mut bytes = Event { kind: Some(Kind::Held(seats())) }.encode_to_vec();
+        assert!(Decoder::of::<Hall>().complete_event(&bytes).is_some());
+        bytes.extend(b"\x10\x01");
+        assert_eq!(Decoder::of::<Hall>().complete_event(&bytes), None);
+    }
+}

@@ -1,0 +1,67 @@
+//! Follows partitions of a topic as one stream of records. The records of one partition are in order.
+use super::position::Position;
+use corduroy_log::{Log, LogError, Record, world::World};
+use futures::{
+    StreamExt as _, TryStreamExt as _, future,
+    stream::{self, BoxStream},
+};
+
+/// A stream of records with their partitions. It waits for new records at the end.
+pub type Records = BoxStream<'static, Result<(u32, Record), LogError>>;
+
+/// What a stream does if its next records are no longer kept.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum OnTrim {
+    /// It ends with [`LogError::Trimmed`].
+    Fail,
+    /// It continues at the start of the partition. The caller must report the gap in the offsets.
+    Skip,
+}
+
+/// Follows the committed records of partitions after a position. Reads from the log only when the stream is polled. The
+/// stream ends after its first error, for example when the node stops.
+///
+/// # Errors
+/// The topic or a partition does not exist.
+pub fn follow(
+    log: &Log,
+    topic: &str,
+    partitions: &[u32],
+    from: &Position,
+    on_trim: OnTrim,
+) -> Result<Records, LogError> {
+    let mut streams = Vec::new();
+    for partition in partitions {
+        streams.push(follow_partition(log, topic, *partition, from.next(*partition), on_trim)?);
+    }
+    let until_failed = |failed: &mut bool, next: Result<(u32, Record), LogError>| {
+        let next = (!*failed).then_some(next);
+        *failed |= next.as_ref().is_some_and(Result::is_err);
+        future::ready(next)
+    };
+    Ok(stream::select_all(streams).scan(false, until_failed).boxed())
+}
+
+/// Follows the committed records of one partition from an offset on. The stream is cancel-safe: dropping a pending
+/// `next()` loses no record. Records that were already read are returned without waiting.
+///
+/// # Errors
+/// As [`follow`].
+pub fn follow_partition<W: World>(
+    log: &Log<W>,
+    topic: &str,
+    partition: u32,
+    from: u64,
+    on_trim: OnTrim,
+) -> Result<Records, LogError> {
+    let pages = stream::try_unfold(log.subscribe(topic, partition, from)?, move |mut subscription| async move {
+        loop {
+            match subscription.next().await {
+                Err(LogError::Trimmed { start, .. }) if on_trim == OnTrim::Skip => subscription.skip_to(start),
+                page => return page.map(|page| Some((page, subscription))),
+            }
+        }
+    });
+    let with_partition = move |record: Record| Ok::<_, LogError>((partition, record));
+    Ok(pages.map_ok(move |page| stream::iter(page.into_iter().map(with_partition))).try_flatten().boxed())
+}

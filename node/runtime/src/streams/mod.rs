@@ -1,0 +1,77 @@
+//! Streams of records to clients, and parts from which a program builds its own.
+//!
+//! - `follow`: the partitions of a topic as one stream of records. `position`: a client's offsets as text.
+//! - `sse`: the records of a topic as server-sent events. `page`: one page of a partition's records.
+//!
+//! Clients see committed records only. After a disconnect a client sends its last position, and the stream resumes
+//! there. A stream ends when its client loses the right to read the topic.
+mod follow;
+mod page;
+mod position;
+mod sse;
+
+pub use self::{
+    follow::{OnTrim, Records, follow, follow_partition},
+    page::records,
+    position::{Position, split_restore_id, with_restore_id},
+    sse::{check_not_lost, check_not_past_end, content_of, ends},
+};
+
+use crate::{
+    access::{Right, RouteAccess},
+    http::{HttpCall, Route, pages::QUERY as PAGE, routes::get},
+};
+use axum::http::StatusCode;
+use corduroy_log::Log;
+use std::{sync::Arc, time::Duration};
+
+/// How often to check whether the node is stopping.
+const CHECK_INTERVAL: Duration = Duration::from_millis(200);
+
+/// Resolves when this node begins to stop. Clients then resume their streams at another node.
+pub async fn node_stopping(log: Log) {
+    while !log.is_leaving() && !log.is_stopping() {
+        tokio::time::sleep(CHECK_INTERVAL).await;
+    }
+}
+
+/// Resolves when the client of a request loses the right to read a topic.
+pub async fn access_lost(request: Arc<HttpCall>, topic: String) {
+    request.call.access_lost(Right::Read(&topic)).await;
+}
+
+const STREAM: &[(&str, &str)] = &[
+    ("partition", "only this partition. Default: all"),
+    ("from", "earliest, latest (default), or the first offset: 17 of one partition, 0:17,1:20 of several"),
+    ("key", "only records with this key"),
+];
+const RECORDS: &[(&str, &str)] = &[
+    PAGE[0],
+    ("from", "earliest, latest (default), or the first offset"),
+    ("at", "only records at or after this time"),
+];
+const RECORD_PAGE: &str = r#"{"partitions":4,"start":0,"end":18,"records":[{"partition":0,"offset":17,"time":"2024-07-01T12:00:00Z",
+    "key":"7","event":"SeatHeld","data":{}},{"partition":0,"offset":18,"time":"2024-07-01T12:00:00Z",
+    "key":null,"event":null,"data":{}},{"partition":0,"offset":19,"time":"2024-07-01T12:00:00Z","key":null,"event":null,
+    "data":"some text"}]}"#;
+
+pub(crate) fn routes() -> Vec<Route> {
+    vec![
+        get("/_corduroy/streams/{topic}", "Stream the records of a topic", RouteAccess::Topic, sse::topic)
+            .grpc("Log/Subscribe")
+            .query(STREAM)
+            .media("text/event-stream")
+            .gives(StatusCode::OK, "server-sent events; Last-Event-ID resumes the stream", "")
+            .refuses(&["unknown-topic", "rule-violated"]),
+        get(
+            "/_corduroy/streams/{topic}/{partition}",
+            "List the records of a partition",
+            RouteAccess::Topic,
+            page::page,
+        )
+        .grpc("Log/Read")
+        .query(RECORDS)
+        .gives(StatusCode::OK, "one page of records, and the range of available offsets", RECORD_PAGE)
+        .refuses(&["unknown-topic"]),
+    ]
+}

@@ -1,0 +1,93 @@
+//! `/_corduroy/streams/{topic}/{partition}`: the records of a partition, one page at a time.
+use super::{follow, position::Position, sse};
+use crate::http::{Answer, HttpCall, Problem, pages, time};
+use corduroy_log::{Consistency, Log, LogError, Record};
+use futures::StreamExt as _;
+use serde::Serialize;
+use std::{sync::Arc, time::Duration};
+use tokio::time::timeout;
+
+/// A page ends once its values have this many bytes.
+const PAGE_BYTES: usize = 4 * 1024 * 1024;
+/// Time limit for reading an existing record.
+const READ_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The JSON of a page.
+#[derive(Serialize)]
+struct Page<'r> {
+    /// Number of partitions of the topic.
+    partitions: usize,
+    /// First available offset, and the offset after the last one.
+    start: u64,
+    end: u64,
+    records: Vec<sse::RecordJson<'r>>,
+}
+
+pub(crate) async fn page(request: Arc<HttpCall>) -> Result<Answer, Problem> {
+    let (log, topic, limit) = (request.call.log()?, request.param("topic"), pages::limit(&request)?);
+    let number =
+        |name: &str, text: &str| text.parse::<u64>().map_err(|_| Problem::malformed(name, "expected a number"));
+    let partition = u32::try_from(number("partition", request.param("partition"))?).unwrap_or(u32::MAX);
+    let failed = |error: LogError| match error {
+        LogError::UnknownTopic(_) | LogError::PartitionOutOfRange { .. } => {
+            Problem::unknown("topic", &format!("{topic}/{partition}"))
+        }
+        other => Problem::of_read(&other, &format!("{topic}/{partition}")),
+    };
+    let (start, end) = log.offsets(topic, partition, Consistency::Stale).await.map_err(failed)?;
+    let from: u64 = match (request.query("at"), request.query("from")) {
+        (Some(time), _) => {
+            let time = time::parse("at", time)?;
+            first_offset_at(log, topic, partition, (start, end), time).await.map_err(failed)?
+        }
+        (None, Some("earliest")) => start,
+        (None, None | Some("latest")) => end.saturating_sub(limit as u64),
+        (None, Some(offset)) => number("from", offset)?,
+    };
+    let records = records(log, topic, partition, from.max(start)..end, limit).await.map_err(failed)?;
+    let decoder = request.call.services().decoder(topic);
+    let records = records.iter().map(|record| sse::record_json(&decoder, partition, record)).collect();
+    let partitions = log.topic(topic).map_or(1, |found| found.partitions.len());
+    Ok(Answer::json(&Page { partitions, start, end, records }))
+}
+
+/// Reads up to `limit` records at existing offsets, also of partitions that this node holds no replica of. Stops
+/// earlier after about 4 MiB.
+pub async fn records(
+    log: &Log,
+    topic: &str,
+    partition: u32,
+    offsets: std::ops::Range<u64>,
+    limit: usize,
+) -> Result<Vec<Record>, LogError> {
+    let mut position = Position::default();
+    position.start_at(partition, offsets.start);
+    let mut records = follow::follow(log, topic, &[partition], &position, follow::OnTrim::Fail)?;
+    let (mut found, mut bytes) = (Vec::new(), 0);
+    let mut next = offsets.start;
+    while next < offsets.end && found.len() < limit && bytes < PAGE_BYTES {
+        let missing = || LogError::Unavailable(format!("{topic}/{partition} returned no record at offset {next}"));
+        let record = timeout(READ_TIMEOUT, records.next()).await.map_err(|_| missing())?;
+        let (_, record) = record.ok_or_else(missing)??;
+        next = record.offset + 1;
+        bytes += record.value.len();
+        found.push(record);
+    }
+    Ok(found)
+}
+
+/// The first offset whose log time is at or after `time`. Log time never decreases, so a binary search finds it.
+async fn first_offset_at(
+    log: &Log,
+    topic: &str,
+    partition: u32,
+    (mut low, mut high): (u64, u64),
+    time: u64,
+) -> Result<u64, LogError> {
+    while low < high {
+        let middle = low + (high - low) / 2;
+        let found = records(log, topic, partition, middle..high, 1).await?;
+        if found.first().is_some_and(|record| record.time.0 < time) { low = middle + 1 } else { high = middle }
+    }
+    Ok(low)
+}

@@ -1,0 +1,274 @@
+//! `/_corduroy/streams/{topic}`: the records of a topic as server-sent events.
+use super::{
+    access_lost, follow, node_stopping,
+    position::{Position, split_restore_id, with_restore_id},
+};
+use crate::{
+    http::{Answer, HttpCall, Problem},
+    service::Decoder,
+};
+use axum::{
+    http::{HeaderName, header},
+    response::{
+        IntoResponse as _,
+        sse::{Event, KeepAlive, Sse},
+    },
+};
+use base64::{Engine as _, engine::general_purpose::STANDARD};
+use corduroy_log::{Consistency, Log, LogError, Record};
+use futures::{StreamExt as _, future, stream};
+use serde::Serialize;
+use serde_json::{
+    json,
+    value::{RawValue, to_raw_value},
+};
+use std::{borrow::Cow, convert::Infallible, sync::Arc, time::Duration};
+
+/// Interval of keep-alive comments while there are no events.
+const KEEP_ALIVE: Duration = Duration::from_secs(10);
+
+/// Tells nginx to pass on events at once, instead of buffering them.
+const ACCEL_BUFFERING: HeaderName = HeaderName::from_static("x-accel-buffering");
+
+/// After this many records with other keys the client is sent its position, so that it need not read them again.
+const POSITION_EVERY: u32 = 1000;
+
+/// The parameters of a request.
+struct StreamRequest {
+    partitions: Vec<u32>,
+    /// Set if there is a single partition. Then positions are plain offsets.
+    only: Option<u32>,
+    /// Id of the topic. Event ids include it, because a later topic with the same name has other records at the same
+    /// offsets.
+    topic_id: u32,
+    position: Position,
+    key: Option<String>,
+}
+
+pub(super) async fn topic(request: Arc<HttpCall>) -> Result<Answer, Problem> {
+    let log = request.call.log()?.clone();
+    let topic = request.param("topic").to_owned();
+    let StreamRequest { partitions, only, topic_id, mut position, key } = read_request(&request, &log, &topic).await?;
+    let restore_id = log.restore_id().map_err(|error| of_topic(&topic, &error))?;
+    let id_of = move |position: &Position| with_restore_id(format!("{}@{topic_id}", position.show(only)), restore_id);
+    let records = follow::follow(&log, &topic, &partitions, &position, follow::OnTrim::Skip);
+    let records = records.map_err(|error| of_topic(&topic, &error))?;
+    // A client that disconnects before the first record can resume here, too.
+    let begin = Event::default().id(id_of(&position));
+    let decoder = request.call.services().decoder(&topic);
+    let mut skipped = 0_u32;
+    let records = records.take_until(node_stopping(log)).take_until(access_lost(request, topic.clone()));
+    let events = records.flat_map(move |next| {
+        let mut gap = None;
+        let event = match next {
+            Ok((partition, record)) => {
+                gap = trimmed_event(partition, position.next(partition), record.offset);
+                position.advance(partition, record.offset);
+                let is_match = key.as_ref().is_none_or(|key| record.key.as_deref() == Some(key.as_bytes()));
+                skipped = if is_match { 0 } else { skipped + 1 };
+                if is_match {
+                    Some(event(&decoder, partition, &record, &id_of(&position)))
+                } else {
+                    skipped.is_multiple_of(POSITION_EVERY).then(|| Event::default().id(id_of(&position)))
+                }
+            }
+            Err(error) => Some(Event::default().event("ended").data(error.to_string())),
+        };
+        stream::iter(gap.into_iter().chain(event).map(Ok::<_, Infallible>))
+    });
+    let events = stream::once(future::ready(Ok(begin))).chain(events);
+    let response = Sse::new(events).keep_alive(KeepAlive::new().interval(KEEP_ALIVE)).into_response();
+    // A proxy that compresses the response would hold events back, too.
+    let response = Answer::raw(response).header(header::CACHE_CONTROL, "no-cache, no-transform");
+    Ok(response.header(ACCEL_BUFFERING, "no"))
+}
+
+async fn read_request(request: &HttpCall, log: &Log, topic: &str) -> Result<StreamRequest, Problem> {
+    let found = log.topic(topic).ok_or_else(|| Problem::unknown("topic", topic))?;
+    let (topic_id, count) = (found.id, u32::try_from(found.partitions.len()).unwrap_or(u32::MAX));
+    let partitions = match request.query("partition") {
+        None => (0..count).collect(),
+        Some(text) => {
+            let partition = text.parse().map_err(|_| Problem::malformed("partition", "expected a number"))?;
+            if partition >= count {
+                return Err(Problem::rule("partition", format!("{topic} has {count} partitions, from 0")));
+            }
+            vec![partition]
+        }
+    };
+    let only = match &partitions[..] {
+        [only] => Some(*only),
+        _ => None,
+    };
+    let key = request.query("key").map(str::to_owned);
+    let read = |name: &str, text| {
+        let malformed = || Problem::malformed(name, "expected an offset, or PARTITION:OFFSET pairs such as 0:17,1:20");
+        let is_here = |position: &Position| position.is_within(&partitions);
+        Position::parse(text, only).filter(is_here).ok_or_else(malformed)
+    };
+    // A client that has received nothing yet may send an empty id.
+    let seen = request.header("last-event-id").filter(|seen| !seen.is_empty());
+    let position = match (seen, request.query("from")) {
+        (Some(seen), _) => {
+            let (seen, restore_id) = split_restore_id(seen);
+            // A client that stores only offsets sends no topic id, and no restore id.
+            let (seen, id) = seen.split_once('@').map_or((seen, None), |(seen, id)| (seen, Some(id)));
+            if id.is_some_and(|id| id != topic_id.to_string()) {
+                let why = format!("it is a position in another topic, or in a deleted one with the name {topic}");
+                return Err(Problem::rule("Last-Event-ID", why));
+            }
+            let position = read("Last-Event-ID", seen)?;
+            if id.is_some() {
+                check_not_lost(log, topic, &partitions, &position, restore_id, "Last-Event-ID")?;
+            }
+            position
+        }
+        (None, Some("earliest")) => Position::default(),
+        (None, None | Some("latest")) => ends(log, topic, &partitions).await?,
+        (None, Some(text)) => {
+            let from = read("from", text)?;
+            let mut position = Position::default();
+            for partition in &partitions {
+                // The query names the first offset to send, not the last one received.
+                position.start_at(*partition, from.next(*partition).saturating_sub(1));
+            }
+            position
+        }
+    };
+    let field = if seen.is_some() { "Last-Event-ID" } else { "from" };
+    check_not_past_end(log, topic, &partitions, &position, field).await?;
+    Ok(StreamRequest { partitions, only, topic_id, position, key })
+}
+
+/// Refuses a position after records that a restore has lost. The client would miss the new records at their offsets.
+pub fn check_not_lost(
+    log: &Log,
+    topic: &str,
+    partitions: &[u32],
+    position: &Position,
+    restore_id: u64,
+    field: &str,
+) -> Result<(), Problem> {
+    let check = |partition: &u32| log.check_offset(topic, *partition, position.next(*partition), restore_id);
+    partitions.iter().try_for_each(check).map_err(|error| match &error {
+        LogError::Restored { partition, end, .. } => {
+            Problem::rule(field, error.to_string()).with("partition", format!("{topic}/{partition}")).with("end", *end)
+        }
+        other => of_topic(topic, other),
+    })
+}
+
+/// Refuses a position past the end of a partition. It comes from an earlier topic with the same name, or from another
+/// cluster. The client would wait until the partition is as long, and miss all records before.
+pub async fn check_not_past_end(
+    log: &Log,
+    topic: &str,
+    partitions: &[u32],
+    position: &Position,
+    field: &str,
+) -> Result<(), Problem> {
+    let check = |partition: u32| async move {
+        let next = position.next(partition);
+        if next == 0 || log.offsets(topic, partition, Consistency::Stale).await.is_ok_and(|(_, end)| next <= end) {
+            return Ok(());
+        }
+        // Perhaps this replica only lags. Without a majority that is unknown, and the client waits.
+        match log.offsets(topic, partition, Consistency::Linearizable).await {
+            Ok((_, end)) if next > end => {
+                let why = format!("offset {next} is past the end of {topic}/{partition}, which is {end}");
+                Err(Problem::rule(field, why))
+            }
+            _ => Ok(()),
+        }
+    };
+    future::try_join_all(partitions.iter().copied().map(check)).await.map(drop)
+}
+
+/// The position after the last records of partitions.
+pub async fn ends(log: &Log, topic: &str, partitions: &[u32]) -> Result<Position, Problem> {
+    let ends = partitions.iter().map(|partition| log.offsets(topic, *partition, Consistency::Stale));
+    let ends = future::try_join_all(ends).await.map_err(|error| of_topic(topic, &error))?;
+    let mut position = Position::default();
+    for (partition, (_, end)) in partitions.iter().zip(ends) {
+        position.start_at(*partition, end);
+    }
+    Ok(position)
+}
+
+fn of_topic(topic: &str, error: &LogError) -> Problem {
+    match error {
+        LogError::UnknownTopic(_) => Problem::unknown("topic", topic),
+        other => Problem::of_read(other, topic),
+    }
+}
+
+/// Tells a client that has expected the offset `next` that the partition begins later.
+fn trimmed_event(partition: u32, next: u64, start: u64) -> Option<Event> {
+    let data = || json!({ "partition": partition, "start": start, "missed": start - next }).to_string();
+    (next < start).then(|| Event::default().event("trimmed").data(data()))
+}
+
+fn event(decoder: &Decoder, partition: u32, record: &Record, id: &str) -> Event {
+    // Serializing cannot fail: the fields are texts, numbers and JSON.
+    let json = serde_json::to_string(&record_json(decoder, partition, record)).unwrap_or_default();
+    Event::default().id(id).data(json)
+}
+
+/// The event name and the content of a record as JSON. Records that are not events of a known service have no name, and
+/// their value is JSON, text or `{"base64": ..}`. JSON is passed on as it was appended: a parsed [`serde_json::Value`]
+/// has rounded numbers, and lacks repeated members.
+pub fn content_of(decoder: &Decoder, record: &Record) -> (Option<String>, Box<RawValue>) {
+    let event = decoder.event(&record.value);
+    let (name, json) = if event.name.is_empty() {
+        let json = match std::str::from_utf8(&record.value) {
+            Ok(text) => serde_json::from_str(text).or_else(|_| to_raw_value(text)),
+            Err(_) => to_raw_value(&json!({ "base64": STANDARD.encode(&record.value) })),
+        };
+        (None, json)
+    } else {
+        (Some(event.name), to_raw_value(&event.data))
+    };
+    // Serializing texts and values cannot fail.
+    (name, json.unwrap_or_default())
+}
+
+/// A record as JSON, with its partition and offset.
+#[derive(Serialize)]
+pub(super) struct RecordJson<'r> {
+    partition: u32,
+    offset: u64,
+    time: String,
+    key: Option<Cow<'r, str>>,
+    event: Option<String>,
+    data: Box<RawValue>,
+}
+
+pub(super) fn record_json<'r>(decoder: &Decoder, partition: u32, record: &'r Record) -> RecordJson<'r> {
+    let (event, data) = content_of(decoder, record);
+    RecordJson {
+        partition,
+        offset: record.offset,
+        time: crate::http::time::show(record.time.0),
+        key: record.key.as_deref().map(String::from_utf8_lossy),
+        event,
+        data,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use corduroy_log::world::Timestamp;
+
+    #[test]
+    fn json_record_is_passed_on_unchanged() {
+        let data = |value: &'static [u8]| {
+            let record = Record { offset: 7, time: Timestamp(0), key: None, value: value.into(), headers: Vec::new() };
+            serde_json::to_string(&record_json(&Decoder::default(), 0, &record).data).expect("JSON")
+        };
+        let json = r#"{"id":12345678901234567890123,"price":0.1000000000000000055,"rate":1.10,"a":1,"a":2}"#;
+        assert_eq!(data(json.as_bytes()), json);
+        assert_eq!(data(b"placed"), r#""placed""#);
+        assert_eq!(data(b"\xff"), r#"{"base64":"/w=="}"#);
+    }
+}

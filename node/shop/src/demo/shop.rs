@@ -1,0 +1,102 @@
+//! Users with credit and items with stock, created through the HTTP API.
+use super::{audit::Amounts, stats::Stats};
+use corduroy::cli::{Failure, HttpClient, HttpRequest, HttpResponse};
+use futures::{StreamExt as _, TryStreamExt as _, stream};
+use serde_json::Value;
+use std::{sync::Arc, time::Duration};
+
+/// Timeout of one request, retries included. Longer than any failover.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
+/// Number of concurrent requests that create users and items.
+const CONCURRENCY: usize = 16;
+
+/// Credit of a new user in cents. A user whose credit does not suffice gets the same again.
+const CREDIT: i64 = 50_000;
+/// Prices of the items, in multiples of [`PRICE_STEP`].
+const PRICES: std::ops::RangeInclusive<i64> = 1..=12;
+/// Cents.
+const PRICE_STEP: i64 = 495;
+
+/// An item of the shop.
+#[derive(Clone, Debug)]
+pub(super) struct Item {
+    pub(super) id: String,
+    /// Number of pieces at the start. The same number is added when there are too few.
+    pub(super) restock: i64,
+}
+
+/// The shop. Clones share the same users and items.
+#[derive(Clone)]
+pub(super) struct Shop {
+    http: HttpClient,
+    pub(super) users: Arc<Vec<String>>,
+    pub(super) items: Arc<Vec<Item>>,
+}
+
+impl Shop {
+    /// Creates a user per customer, and the items.
+    pub(super) async fn open(http: HttpClient, customers: u32, stats: &Stats) -> Result<Self, Failure> {
+        let shop = Shop { http, users: Arc::default(), items: Arc::default() };
+        let user = async |number: u32| {
+            let id = shop.create(number as usize, "/payment/create_user", "user_id").await?;
+            shop.add_credit(&id, stats).await.map(|()| id)
+        };
+        let item = async |price: i64| {
+            let path = format!("/stock/item/create/{}", price * PRICE_STEP);
+            let id = shop.create(price as usize, &path, "item_id").await?;
+            // The cheapest item is often out of stock.
+            let item = Item { id, restock: if price == *PRICES.start() { 20 } else { 1000 } };
+            shop.add_pieces(&item, stats).await.map(|()| item)
+        };
+        let users = stream::iter(0..customers).map(user).buffer_unordered(CONCURRENCY).try_collect::<Vec<_>>();
+        let items = stream::iter(PRICES).map(item).buffer_unordered(CONCURRENCY).try_collect::<Vec<_>>();
+        let (users, items) = tokio::try_join!(users, items).map_err(Failure::refused)?;
+        Ok(Shop { users: users.into(), items: items.into(), ..shop })
+    }
+
+    /// Sends a request under a new idempotency key until a node gives a final response. Begins with node number `node`.
+    pub(super) async fn request(
+        &self,
+        node: usize,
+        method: &'static str,
+        path: &str,
+        body: Option<&Value>,
+    ) -> Result<HttpResponse, String> {
+        let key = uuid::Uuid::now_v7().to_string();
+        let (key, body) = ((method != "GET").then_some(&*key), body.map(|body| body.to_string().into()));
+        let request = HttpRequest { method, path, key, body, ..HttpRequest::default() };
+        Ok(self.http.send(node, &request, REQUEST_TIMEOUT).await?.0)
+    }
+
+    /// Like [`Shop::request`], for requests that must succeed. Returns the body.
+    pub(super) async fn request_ok(&self, node: usize, method: &'static str, path: &str) -> Result<Value, String> {
+        self.request(node, method, path, None).await?.success(path)
+    }
+
+    /// Creates something, and returns its id from the field `id` of the response.
+    async fn create(&self, node: usize, path: &str, id: &str) -> Result<String, String> {
+        let created = self.request_ok(node, "POST", path).await?;
+        created[id].as_str().map(str::to_owned).ok_or_else(|| format!("{path}: no {id} in {created}"))
+    }
+
+    pub(super) async fn add_credit(&self, user: &str, stats: &Stats) -> Result<(), String> {
+        self.request_ok(0, "POST", &format!("/payment/add_funds/{user}/{CREDIT}")).await?;
+        stats.record_added(Amounts { money: CREDIT, pieces: 0 });
+        Ok(())
+    }
+
+    pub(super) async fn add_pieces(&self, item: &Item, stats: &Stats) -> Result<(), String> {
+        self.request_ok(0, "POST", &format!("/stock/add/{}/{}", item.id, item.restock)).await?;
+        stats.record_added(Amounts { money: 0, pieces: item.restock });
+        Ok(())
+    }
+
+    /// The credit of all users and the stock of all items, now.
+    pub(super) async fn remaining(&self) -> Result<Amounts, Failure> {
+        let users = self.users.iter().map(|user| format!("/payment/find_user/{user}"));
+        let items = self.items.iter().map(|item| format!("/stock/find/{}", item.id));
+        let money = self.http.sum(users, "credit", REQUEST_TIMEOUT).await.map_err(Failure::refused)?;
+        let pieces = self.http.sum(items, "stock", REQUEST_TIMEOUT).await.map_err(Failure::refused)?;
+        Ok(Amounts { money, pieces })
+    }
+}

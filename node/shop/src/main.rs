@@ -1,0 +1,5 @@
+//! The program `shop`.
+
+fn main() -> std::process::ExitCode {
+    corduroy_shop::app().main()
+}

@@ -1,0 +1,107 @@
+//! Webhooks for a Corduroy program: URLs that are called for each event of some topics, at least once, with retries,
+//! signatures and dead letters.
+//!
+//! ```no_run
+//! corduroy::App::new("tickets").plugin(corduroy_webhooks::Webhooks::default()).main();
+//! ```
+//!
+//! That adds the service `webhook`, the command `webhook`, the routes under `/_corduroy/webhooks`, the gRPC service
+//! [`api`], and the settings in `[webhook]`. `docs/use/webhooks.md` explains them.
+//!
+//! - [`rules`]: the service that stores webhooks and their progress. `sender`: makes the calls, at the leader.
+//! - [`signature`]: Standard Webhooks signatures of outgoing calls and incoming messages.
+mod command;
+mod config;
+mod grpc;
+mod http;
+mod routes;
+pub mod rules;
+mod sender;
+pub mod signature;
+
+/// Package `corduroy.webhook.v1`: commands, events and state of the service.
+pub mod proto {
+    #![allow(clippy::all, missing_docs)]
+    tonic::include_proto!("corduroy.webhook.v1");
+}
+
+/// Package `corduroy.webhooks.v1`: the gRPC API.
+pub mod api {
+    #![allow(clippy::all, missing_docs)]
+    tonic::include_proto!("corduroy.webhooks.v1");
+
+    /// The encoded `FileDescriptorSet` of both packages.
+    pub const FILE_DESCRIPTOR_SET: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/descriptors.bin"));
+}
+
+/// Calls without a network, for simulations.
+#[cfg(feature = "testing")]
+pub mod testing {
+    use crate::sender::leader::send_while_leader;
+    pub use crate::sender::{Transport, WebhookRequest, WebhookResponse};
+    use corduroy_node::testing::SimServices;
+
+    /// Starts to call webhooks, from the leader of their service. `transport` receives the calls.
+    pub fn call_webhooks(cluster: &SimServices, transport: Transport) {
+        cluster.background_task(move |services| Box::pin(send_while_leader(services, transport.clone(), Vec::new())));
+    }
+}
+
+pub use config::read_secrets;
+
+use config::WebhookConfig;
+use corduroy::{App, Builder, Plugin, ProblemKind, SettingsReader, axum::http::StatusCode, cli::Requests};
+use corduroy_log::Record;
+use serde_json::Value;
+
+const UNKNOWN: ProblemKind = ProblemKind::new(
+    "unknown-subscription",
+    StatusCode::NOT_FOUND,
+    "Unknown webhook",
+    "No webhook has this id.",
+    "Check the id.",
+);
+
+/// Adds webhooks to a program.
+#[derive(Clone, Debug, Default)]
+pub struct Webhooks {
+    formats: Vec<BodyFormat>,
+}
+
+/// A format for the bodies of calls, beside CloudEvents.
+#[derive(Clone, Copy, Debug)]
+pub struct BodyFormat {
+    /// The value of `format` in a webhook.
+    pub name: &'static str,
+    /// The only topic that such a webhook can have.
+    pub topic: &'static str,
+    /// The body for a record. `None`: the record causes no call.
+    pub body: fn(&Record) -> Option<Value>,
+}
+
+impl Webhooks {
+    /// Adds a format that webhooks can choose.
+    pub fn format(mut self, format: BodyFormat) -> Self {
+        self.formats.push(format);
+        self
+    }
+
+    /// Adds everything but the command to a node that is not part of an [`App`].
+    pub fn add_to_node(&self, node: Builder, settings: &mut SettingsReader) -> Builder {
+        let config = WebhookConfig::read(settings, self.formats.clone());
+        node.service(rules::Webhook::new(config.retry.clone()))
+            .routes(routes::routes())
+            .problems(&[UNKNOWN])
+            .grpc(api::FILE_DESCRIPTOR_SET, grpc::add)
+            .gauges(sender::gauges)
+            .share(config.clone())
+            .background_task(move |node| sender::run(node.services(), config))
+    }
+}
+
+impl Plugin for Webhooks {
+    fn add_to(self, app: App) -> App {
+        app.command("Operations", "webhook", Requests::<command::Command>::run)
+            .node(move |node, settings| self.add_to_node(node, settings))
+    }
+}

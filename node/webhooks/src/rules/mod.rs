@@ -1,0 +1,188 @@
+//! The webhook service: stores subscriptions, their progress, and the calls to retry.
+//!
+//! ```text
+//!   sender reads topics from a subscription's cursors, calls ──▶ report: ranges read, and calls that failed
+//!                                                                            │
+//!   delivered ◀──2xx── call ◀── 5, 25, 125, 625, 3125 minutes later ◀── lane ◀┘
+//!                                       after the sixth failure: a dead letter ──redrive──▶ lane, for one more call
+//! ```
+//!
+//! An event that is delivered at the first call is not stored here: a subscription has a cursor for each partition it
+//! reads, and reports advance the cursors. A failed call is stored, with a timer for the next attempt.
+//!
+//! Pending calls are in *lanes*. A lane of an ordered subscription has all pending calls with one key; any other lane
+//! has a single call. Only the first call of a lane is made.
+//!
+//! - `subscription`: commands of clients. `retry`: results of calls, retries and dead letters. `evolve`: applies events
+//!   to the state.
+//!
+//! **Invariant** (INV-35): an event before a cursor was delivered or filtered out, is in a lane, or is a dead letter.
+//! **Invariant** (INV-36): a call fails at most six times, and once more after each redrive.
+//! **Invariant** (INV-37): a call in a lane is made only after all earlier ones are settled.
+//!
+//! Secrets are in the configuration of the nodes. A subscription has only their names.
+mod evolve;
+mod retry;
+mod subscription;
+
+#[cfg(all(test, feature = "testing"))]
+mod tests;
+
+pub use subscription::MAX_SUBSCRIPTIONS;
+
+use crate::proto::{self as pb, command::Command, event::Event, state::State};
+use corduroy_node::service::{At, Decide, Head, Input, Refusal, Service};
+use std::time::Duration;
+use xxhash_rust::xxh3::xxh3_64;
+
+/// First character of the keys of lanes. No subscription id begins with it.
+const LANE: char = '~';
+/// Longer keys of events are replaced by a hash in the names of lanes. Bytes.
+const MAX_KEY: usize = 200;
+
+/// The default pauses between failed calls.
+pub(crate) const RETRY: [Duration; 5] = [
+    Duration::from_mins(5),
+    Duration::from_mins(25),
+    Duration::from_mins(125),
+    Duration::from_mins(625),
+    Duration::from_mins(3125),
+];
+
+/// The webhook service.
+#[derive(Clone, Debug)]
+pub struct Webhook {
+    retry: Vec<Duration>,
+}
+
+impl Default for Webhook {
+    fn default() -> Self {
+        Webhook::new(RETRY.into())
+    }
+}
+
+impl Webhook {
+    /// Creates the service. `retry`: the pauses between failed calls.
+    pub fn new(retry: Vec<Duration>) -> Self {
+        Webhook { retry }
+    }
+}
+
+/// Prefix of the keys of a subscription's lanes.
+pub fn lane_prefix(subscription: &str) -> String {
+    format!("{LANE}{subscription}/")
+}
+
+/// Id of the subscription that an aggregate belongs to. `key` is that of the subscription or of one of its lanes.
+pub fn subscription_of(key: &str) -> &str {
+    match key.strip_prefix(LANE) {
+        Some(lane) => lane.split('/').next().unwrap_or(lane),
+        None => key,
+    }
+}
+
+/// Whether `key` is that of a lane, and not of a subscription.
+pub fn is_lane(key: &str) -> bool {
+    key.starts_with(LANE)
+}
+
+/// Id of a call: the topic and the id of its event. Every attempt has the same id, so that receivers can detect
+/// duplicates.
+pub fn id_of(call: &pb::Call) -> String {
+    format!("{}-{}", call.topic, event_id(call))
+}
+
+/// Id of the event of a call within its topic: partition, offset and the id of the topic.
+pub(crate) fn event_id(call: &pb::Call) -> String {
+    format!("{}-{}{}", call.partition, call.offset, topic_tag(call))
+}
+
+/// Name of the lane for events with a key, of an ordered subscription.
+pub(crate) fn lane_of_key(call: &pb::Call, key: &str) -> String {
+    // The name is part of the keys of events, whose size is limited. If two long keys have the same hash, their events
+    // only wait for each other.
+    let hash = (key.len() > MAX_KEY).then(|| format!("{:016x}", xxh3_64(key.as_bytes())));
+    format!("{}{}/{}", call.topic, topic_tag(call), hash.as_deref().unwrap_or(key))
+}
+
+/// The id of the topic of a call, such as `@3`. It distinguishes the topic from a later one with the same name. Empty if
+/// the id is unknown.
+fn topic_tag(call: &pb::Call) -> String {
+    if call.topic_id == 0 { String::new() } else { format!("@{}", call.topic_id) }
+}
+
+impl Service for Webhook {
+    const NAME: &'static str = "webhook";
+    const PARTITIONS: u32 = 1;
+
+    type State = pb::State;
+    type Partition = ();
+    type Event = pb::Event;
+    type Command = pb::Command;
+    type Reply = pb::Reply;
+
+    fn decide(&self, head: &Head<'_, Self>, input: Input<'_, Self>, cx: &mut Decide<'_, Self>) -> Result<(), Refusal> {
+        match &input.command.command {
+            Some(Command::Create(wanted)) => subscription::create(head, input.key, wanted, cx)?,
+            Some(Command::Change(change)) => subscription::change(head, input.key, change, cx)?,
+            Some(Command::Delete(_)) => subscription::delete(head, input.key, cx)?,
+            Some(Command::Test(_)) => subscription::test(head, input.key, cx)?,
+            Some(Command::Report(report)) => retry::report(head, input.key, report, &self.retry, cx)?,
+            Some(Command::Due(due)) => retry::due(head, input.key, due, cx),
+            Some(Command::Release(_)) => retry::release(head, input.key, cx),
+            Some(Command::Again(again)) => retry::again(head, input.key, again, cx),
+            None => cx.fault("unknown command type"),
+        }
+        Ok(())
+    }
+
+    fn knows(event: &pb::Event) -> bool {
+        event.event.is_some()
+    }
+
+    fn evolve(state: &mut Option<pb::State>, key: &str, event: &pb::Event, at: At) {
+        let Some(event) = &event.event else { return };
+        let before = state.take().and_then(|state| state.state);
+        let after = if is_lane(key) {
+            let lane = before.and_then(|state| if let State::Lane(lane) = state { Some(lane) } else { None });
+            evolve::lane(lane, event, at).map(State::Lane)
+        } else {
+            let known =
+                before.and_then(|state| if let State::Subscription(known) = state { Some(known) } else { None });
+            evolve::subscription(known, event).map(State::Subscription)
+        };
+        *state = after.map(|state| pb::State { state: Some(state) });
+    }
+
+    fn concerns<'e>(key: &'e str, event: &'e pb::Event) -> Vec<&'e str> {
+        match &event.event {
+            Some(Event::SubscriptionDeleted(deleted)) => {
+                std::iter::once(key).chain(deleted.lanes.iter().map(String::as_str)).collect()
+            }
+            Some(Event::TestRequested(test)) => vec![&test.lane],
+            _ => vec![key],
+        }
+    }
+}
+
+/// Returns a subscription, or the refusal `unknown-subscription`.
+fn find(head: &Head<'_, Webhook>, key: &str) -> Result<pb::Subscription, Refusal> {
+    match head.get(key).and_then(|state| state.state) {
+        Some(State::Subscription(found)) => Ok(found),
+        Some(State::Lane(_)) | None => {
+            Err(Refusal::new("unknown-subscription", format!("webhook {key} does not exist")).text("id", key))
+        }
+    }
+}
+
+/// Returns a lane. It exists while it has pending calls, or is blocked by a dead letter.
+fn find_lane(head: &Head<'_, Webhook>, key: &str) -> Option<pb::Lane> {
+    match head.get(key)?.state? {
+        State::Lane(lane) => Some(lane),
+        State::Subscription(_) => None,
+    }
+}
+
+fn emit(cx: &mut Decide<'_, Webhook>, key: &str, event: Event) {
+    cx.emit(key, pb::Event { event: Some(event) });
+}

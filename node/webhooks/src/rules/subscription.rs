@@ -1,0 +1,117 @@
+//! Commands of clients: create, change, delete and test a subscription.
+use super::{Webhook, emit, find, is_lane, lane_prefix, subscription_of};
+use crate::proto::{self as pb, Status, command::Command, event::Event, state::State};
+use corduroy_node::service::{Decide, Head, Refusal};
+use std::time::Duration;
+
+/// Maximum number of subscriptions. One node sends for all of them.
+pub const MAX_SUBSCRIPTIONS: usize = 100;
+
+/// Maximum number of lanes that one event deletes. Their names have at most 350 KB, and an event can have 1 MiB.
+const MAX_DELETED_LANES: usize = 1000;
+
+pub(crate) fn create(
+    head: &Head<'_, Webhook>,
+    key: &str,
+    wanted: &pb::Subscription,
+    cx: &mut Decide<'_, Webhook>,
+) -> Result<(), Refusal> {
+    // The id is derived from the idempotency key, so this repeats an earlier request. The subscription keeps its
+    // cursors.
+    if find(head, key).is_ok() {
+        reply(key, cx);
+        return Ok(());
+    }
+    // Subscription ids sort before lanes.
+    let others = head.scan("").take_while(|(other, _)| !is_lane(other)).count();
+    if others >= MAX_SUBSCRIPTIONS {
+        let reason = format!("there are already {MAX_SUBSCRIPTIONS} webhooks, the maximum: delete one first");
+        return Err(Refusal::rule("", reason));
+    }
+    let created = pb::Subscription { id: key.into(), created_at: cx.now().0, ..wanted.clone() };
+    emit(cx, key, Event::SubscriptionCreated(created));
+    reply(key, cx);
+    Ok(())
+}
+
+/// Changes a subscription. Emits no event if nothing changes.
+pub(crate) fn change(
+    head: &Head<'_, Webhook>,
+    key: &str,
+    change: &pb::Change,
+    cx: &mut Decide<'_, Webhook>,
+) -> Result<(), Refusal> {
+    let before = find(head, key)?;
+    let status = change.status.and_then(|status| Status::try_from(status).ok()).unwrap_or(before.status());
+    let secrets = change.secrets.as_ref().map_or(&before.secrets, |secrets| &secrets.names);
+    let after = pb::SubscriptionChanged {
+        status: status.into(),
+        // Only an automatic pause has a reason.
+        reason: if change.status.is_some() { String::new() } else { before.reason.clone() },
+        url: change.url.as_ref().unwrap_or(&before.url).clone(),
+        secrets: secrets.clone(),
+    };
+    let same = (after.status, &after.reason, &after.url, &after.secrets)
+        == (before.status, &before.reason, &before.url, &before.secrets);
+    if !same {
+        emit(cx, key, Event::SubscriptionChanged(after));
+    }
+    // A client that resumes a subscription expects the receiver to work again, so all retries are due now.
+    if change.status == Some(Status::Active.into()) {
+        for (lane, timer) in lanes_with_timer(head, key) {
+            cx.cancel(timer);
+            emit(cx, &lane, Event::CallDue(pb::CallDue {}));
+        }
+    }
+    reply(key, cx);
+    Ok(())
+}
+
+/// The lanes of a subscription that wait for their next attempt, with the timer.
+fn lanes_with_timer(head: &Head<'_, Webhook>, key: &str) -> Vec<(String, u64)> {
+    let timer = |(key, state): (String, pb::State)| match state.state {
+        Some(State::Lane(pb::Lane { timer: timer @ 1.., .. })) => Some((key, timer)),
+        _ => None,
+    };
+    head.scan(&lane_prefix(key)).filter_map(timer).collect()
+}
+
+/// Deletes a subscription and its pending calls. Its dead letters stay, but can only be discarded.
+///
+/// The event lists the deleted lanes. If there are too many, a timer deletes the rest. Its key is the prefix of the
+/// lanes. That is no valid id, so a client cannot delete only the calls.
+pub(crate) fn delete(head: &Head<'_, Webhook>, key: &str, cx: &mut Decide<'_, Webhook>) -> Result<(), Refusal> {
+    let id = subscription_of(key).to_owned();
+    let prefix = lane_prefix(&id);
+    if key != prefix {
+        find(head, key)?;
+    }
+    let mut lanes = Vec::new();
+    for (lane, state) in head.scan(&prefix).take(MAX_DELETED_LANES) {
+        if let Some(State::Lane(pb::Lane { timer: timer @ 1.., .. })) = state.state {
+            cx.cancel(timer);
+        }
+        lanes.push(lane);
+    }
+    if lanes.len() == MAX_DELETED_LANES {
+        cx.after(Duration::ZERO, &prefix, &pb::Command { command: Some(Command::Delete(pb::Delete {})) });
+    }
+    emit(cx, key, Event::SubscriptionDeleted(pb::SubscriptionDeleted { id, lanes }));
+    Ok(())
+}
+
+/// Requests a test call. The event that is sent is the request itself.
+pub(crate) fn test(head: &Head<'_, Webhook>, key: &str, cx: &mut Decide<'_, Webhook>) -> Result<(), Refusal> {
+    let found = find(head, key)?;
+    if found.status() == Status::Paused {
+        return Err(Refusal::rule("state", "the webhook is paused: resume it first"));
+    }
+    let lane = format!("{}test-{:016x}", lane_prefix(key), cx.random());
+    emit(cx, key, Event::TestRequested(pb::TestRequested { subscription: found.id, lane }));
+    Ok(())
+}
+
+fn reply(key: &str, cx: &mut Decide<'_, Webhook>) {
+    let key = key.to_owned();
+    cx.reply_with(move |head| pb::Reply { subscription: find(head, &key).ok() });
+}

@@ -1,0 +1,135 @@
+//! Reads the topics of a subscription: all partitions at once, each in order, from its cursors on.
+use crate::proto::{Cursor, Range, Subscription};
+use corduroy_log::{
+    Log, LogError, Record, Topic,
+    topic::PartitionId,
+    world::{Timestamp, World},
+};
+use corduroy_node::streams;
+use futures::{
+    FutureExt as _, StreamExt as _,
+    stream::{self, BoxStream},
+};
+use std::time::Duration;
+
+/// The reader of a missing topic fails after this time. The sender then creates a new reader, which looks for the topic
+/// again.
+const MISSING_TOPIC_DELAY: Duration = Duration::from_secs(60);
+
+/// The topic with this name, if it was deleted and created again since it had the id `old`. `None` if `old` is 0, which
+/// means unknown.
+pub(crate) fn successor<W: World>(log: &Log<W>, name: &str, old: u32) -> Option<Topic> {
+    log.topic(name).filter(|topic| old != 0 && topic.id != old)
+}
+
+/// The cursors of topics that were deleted and created again. They begin with the first record.
+pub(crate) fn recreated<W: World>(log: &Log<W>, cursors: &[Cursor]) -> Vec<Cursor> {
+    let first = cursors.iter().filter(|cursor| cursor.partition == 0);
+    let topics = first.filter_map(|cursor| successor(log, &cursor.topic, cursor.topic_id));
+    let all = |Topic { name, id, partitions, .. }| {
+        let cursor = move |partition| Cursor { topic: name.clone(), partition, topic_id: id, ..Cursor::default() };
+        (0..partitions.len() as u32).map(cursor)
+    };
+    topics.flat_map(all).collect()
+}
+
+/// The cursors of a subscription that is older than the last restore of the cluster, unless they were replaced since. The
+/// old cluster may have sent events that were not restored, and new events have their offsets.
+pub(crate) fn restored<W: World>(log: &Log<W>, subscription: &Subscription) -> Vec<Cursor> {
+    let restored_at = log.restore_times().last().map_or(0, |time| time.0);
+    let set_back = |cursor: &Cursor| {
+        let topic = log.topic(&cursor.topic).map_or(cursor.topic_id, |topic| topic.id);
+        let since = Timestamp(subscription.created_at.max(cursor.restored_at));
+        let end = log.restored_end(PartitionId::new(topic, cursor.partition), since)?;
+        Some(Cursor { offset: cursor.offset.min(end), restored_at, ..cursor.clone() })
+    };
+    subscription.cursors.iter().filter_map(set_back).collect()
+}
+
+/// Index of a cursor, and the next record of its partition.
+type Next = (usize, Result<(u32, Record), LogError>);
+
+/// Reads the records that a subscription was not called for yet.
+pub(crate) struct EventReader {
+    records: BoxStream<'static, Next>,
+    /// Next offset to report, for each partition.
+    reported: Vec<Cursor>,
+    /// Next offset to read, in the same order.
+    read: Vec<u64>,
+    /// Records that were trimmed before they were read, and that are not reported yet.
+    missed: Vec<Range>,
+}
+
+impl EventReader {
+    /// Starts at the cursors. A topic that was deleted, or that this node does not know yet, does not delay the others.
+    pub(crate) fn new<W: World>(log: &Log<W>, cursors: &[Cursor]) -> Self {
+        let follow = |(at, cursor): (usize, &Cursor)| {
+            let records = match streams::follow_partition(
+                log,
+                &cursor.topic,
+                cursor.partition,
+                cursor.offset,
+                streams::OnTrim::Skip,
+            ) {
+                Ok(records) => records,
+                Err(error) => stream::once(async move {
+                    W::sleep(MISSING_TOPIC_DELAY).await;
+                    Err(error)
+                })
+                .boxed(),
+            };
+            records.map(move |next| (at, next)).boxed()
+        };
+        let records = stream::select_all(cursors.iter().enumerate().map(follow)).boxed();
+        let read = cursors.iter().map(|cursor| cursor.offset).collect();
+        EventReader { records, reported: cursors.to_vec(), read, missed: Vec::new() }
+    }
+
+    /// Waits for the next record. Returns its topic, partition and offset, too. No record is lost if the future is
+    /// dropped.
+    ///
+    /// # Errors
+    /// If a partition cannot be read any further.
+    pub(crate) async fn next(&mut self) -> Result<(Cursor, Record), LogError> {
+        let next = self.records.next().await;
+        let (at, next) = next.ok_or_else(|| LogError::Unavailable("all topics of the webhook have ended".into()))?;
+        let record = next?.1;
+        if record.offset > self.read[at] {
+            let Cursor { topic, partition, .. } = self.reported[at].clone();
+            self.missed.push(Range { topic, partition, from: self.read[at], to: record.offset });
+        }
+        self.read[at] = record.offset + 1;
+        Ok((Cursor { offset: record.offset, ..self.reported[at].clone() }, record))
+    }
+
+    /// The next record, if it is available without waiting.
+    ///
+    /// # Errors
+    /// As [`EventReader::next`].
+    pub(crate) fn ready(&mut self) -> Result<Option<(Cursor, Record)>, LogError> {
+        self.next().now_or_never().transpose()
+    }
+
+    /// Number of records that were read but not reported.
+    pub(crate) fn unreported(&self) -> u64 {
+        self.read.iter().zip(&self.reported).map(|(read, reported)| read - reported.offset).sum()
+    }
+
+    /// Returns the records that were trimmed before they were read, since the last call.
+    pub(crate) fn take_missed(&mut self) -> Vec<Range> {
+        std::mem::take(&mut self.missed)
+    }
+
+    /// Returns the ranges that were read since the last report, and counts them as reported.
+    pub(crate) fn take_unreported(&mut self) -> Vec<Range> {
+        let mut ranges = Vec::new();
+        for (cursor, to) in self.reported.iter_mut().zip(&self.read) {
+            if cursor.offset < *to {
+                let (topic, partition) = (cursor.topic.clone(), cursor.partition);
+                ranges.push(Range { topic, partition, from: cursor.offset, to: *to });
+                cursor.offset = *to;
+            }
+        }
+        ranges
+    }
+}

@@ -1,0 +1,145 @@
+//! Metrics of webhooks: results and durations of calls, and the backlog of each subscription.
+use super::{WebhookResponse, state};
+use crate::{
+    proto::{Cursor, Outcome},
+    rules::Webhook,
+};
+use corduroy_log::LogError;
+use corduroy_node::{
+    client::Services,
+    observe::Gauge,
+    service::{Consistency, Service as _},
+};
+use futures::future;
+use metrics::{Counter, Histogram, Unit};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::{Duration, Instant},
+};
+use tokio::time::timeout;
+
+/// Timeout for reading the end offset of a topic from another node.
+const END_TIMEOUT: Duration = Duration::from_millis(500);
+
+/// Metrics of the calls that this node makes.
+pub(crate) struct CallMetrics {
+    delivered: Counter,
+    failed: Counter,
+    gone: Counter,
+    seconds: Histogram,
+}
+
+impl CallMetrics {
+    /// Registers the metrics for the node whose task is being created
+    /// ([`Builder::background_task`](corduroy_node::Builder::background_task)).
+    pub(crate) fn register() -> Self {
+        const CALLS: &str = "corduroy_webhook_calls_total";
+        metrics::describe_counter!(CALLS, "Webhook calls of this node, by outcome.");
+        metrics::describe_histogram!("corduroy_webhook_call_seconds", Unit::Seconds, "Duration of these calls.");
+        CallMetrics {
+            delivered: metrics::counter!(CALLS, "outcome" => "delivered"),
+            failed: metrics::counter!(CALLS, "outcome" => "failed"),
+            gone: metrics::counter!(CALLS, "outcome" => "gone"),
+            seconds: metrics::histogram!("corduroy_webhook_call_seconds"),
+        }
+    }
+
+    pub(crate) fn record(&self, response: &WebhookResponse, began: Instant) {
+        let counter = match response.outcome {
+            Outcome::Delivered => &self.delivered,
+            Outcome::Gone => &self.gone,
+            Outcome::Failed | Outcome::Expired => &self.failed,
+        };
+        counter.increment(1);
+        self.seconds.record(began.elapsed());
+    }
+}
+
+/// The backlog of each subscription, on the node that makes the calls; other nodes have no rows. Also empty if the
+/// subscriptions cannot be read.
+pub(crate) async fn gauges(services: Services) -> Vec<Gauge> {
+    let backlogs = backlogs(&services).await.unwrap_or_default();
+    let rows = |value: fn(&Backlog) -> Option<u64>| {
+        let row = |backlog: &Backlog| Some((format!("subscription=\"{}\"", backlog.subscription), value(backlog)?));
+        backlogs.iter().filter_map(row).collect()
+    };
+    vec![
+        Gauge {
+            name: "corduroy_webhook_waiting_calls",
+            help: "Retries and blocked calls of a webhook, on the node that makes the calls.",
+            rows: rows(|backlog| Some(backlog.calls)),
+        },
+        Gauge {
+            name: "corduroy_webhook_behind_records",
+            help: "Records of a webhook's topics that are not processed yet, on the node that makes the calls.",
+            rows: rows(|backlog| backlog.records),
+        },
+    ]
+}
+
+/// Work that a subscription is behind.
+struct Backlog {
+    /// Id of the subscription.
+    subscription: String,
+    /// Calls to retry, and calls that wait behind one.
+    calls: u64,
+    /// Records of its topics at and after its cursors. `None`: the end of a topic is unknown.
+    records: Option<u64>,
+}
+
+/// The end of each partition. `None`: it is unknown.
+type Ends<'a> = BTreeMap<(&'a str, u32), Option<u64>>;
+
+async fn backlogs(services: &Services) -> Result<Vec<Backlog>, LogError> {
+    let log = services.log()?;
+    if log.partition(Webhook::NAME, 0).ok().and_then(|partition| partition.leader_term()).is_none() {
+        return Ok(Vec::new());
+    }
+    let known = state::subscriptions(services).await?;
+    let subscriptions = known.value;
+    let cursors = subscriptions.iter().flat_map(|subscription| &subscription.cursors);
+    let read: BTreeSet<(&str, u32)> = cursors.map(|cursor| (cursor.topic.as_str(), cursor.partition)).collect();
+    let end = |(topic, partition)| async move {
+        let end = match timeout(END_TIMEOUT, log.offsets(topic, partition, Consistency::Stale)).await {
+            Ok(Ok((_, end))) => Some(end),
+            // The topic was deleted, so nothing is left to read.
+            Ok(Err(LogError::UnknownTopic(_))) => Some(0),
+            Ok(Err(_)) | Err(_) => None,
+        };
+        ((topic, partition), end)
+    };
+    let ends: Ends<'_> = future::join_all(read.into_iter().map(end)).await.into_iter().collect();
+    let mut backlogs = Vec::new();
+    for subscription in &subscriptions {
+        let lanes = state::lanes(services, &subscription.id, known.position.offset).await?;
+        backlogs.push(Backlog {
+            subscription: subscription.id.clone(),
+            calls: lanes.values().map(|lane| lane.calls.len() as u64).sum(),
+            records: unread(&subscription.cursors, &ends),
+        });
+    }
+    Ok(backlogs)
+}
+
+/// Number of records at and after the cursors. `None`: the end of a partition is unknown.
+fn unread(cursors: &[Cursor], ends: &Ends<'_>) -> Option<u64> {
+    let unread = |cursor: &Cursor| {
+        let end = ends.get(&(cursor.topic.as_str(), cursor.partition)).copied().flatten()?;
+        Some(end.saturating_sub(cursor.offset))
+    };
+    cursors.iter().map(unread).sum()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn backlog_is_unknown_if_the_end_of_a_topic_is_unknown() {
+        let cursor = |topic: &str, offset| Cursor { topic: topic.into(), offset, ..Cursor::default() };
+        let ends = Ends::from([(("a", 0), Some(10)), (("deleted", 0), Some(0)), (("unreachable", 0), None)]);
+        let cursors = [cursor("a", 7), cursor("deleted", 5), cursor("unreachable", 2)];
+        assert_eq!(unread(&cursors[..2], &ends), Some(3));
+        assert_eq!(unread(&cursors, &ends), None);
+    }
+}

@@ -1,0 +1,351 @@
+//! Webhooks on whole clusters in virtual time: all events are delivered and retries are on time, although leaders fail.
+use super::{Transport, WebhookResponse};
+use crate::{
+    proto::{self as pb, Cursor, Outcome, Status, command::Command, state::State},
+    rules::Webhook,
+};
+use corduroy_log::{
+    NewRecord, NewTopic,
+    backup::RestoreSource,
+    testing::{Sim as World, SimCluster, SimTasks},
+};
+use corduroy_node::{
+    client::CommandError,
+    testing::{Sim, SimServices},
+};
+use openraft_rt::AsyncRuntime;
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::{
+        Arc, Mutex,
+        atomic::{AtomicBool, Ordering},
+    },
+    time::Duration,
+};
+
+const TOPIC: &str = "points";
+const ID: &str = "s";
+/// A call of this URL panics.
+const BROKEN: &str = "http://broken/";
+const SECOND: Duration = Duration::from_secs(1);
+/// Pauses between attempts. Long enough for an election.
+const RETRY: [Duration; 5] = [
+    Duration::from_secs(5),
+    Duration::from_secs(10),
+    Duration::from_secs(20),
+    Duration::from_secs(40),
+    Duration::from_secs(80),
+];
+
+/// The receiver of all calls.
+#[derive(Clone)]
+struct Receiver {
+    world: World,
+    /// Event id and virtual time of each call.
+    calls: Arc<Mutex<Vec<(String, Duration)>>>,
+    /// Whether it accepts events.
+    well: Arc<AtomicBool>,
+    /// Duration of a call.
+    pace: Duration,
+}
+
+impl Receiver {
+    fn new(sim: &Sim, well: bool) -> Self {
+        let (calls, pace) = (Arc::default(), Duration::from_millis(2));
+        Receiver { world: sim.world().clone(), calls, well: Arc::new(well.into()), pace }
+    }
+
+    fn transport(&self) -> Transport {
+        let receiver = self.clone();
+        Arc::new(move |request| {
+            let receiver = receiver.clone();
+            Box::pin(async move {
+                assert_ne!(request.url, BROKEN, "planted panic");
+                <SimTasks as AsyncRuntime>::sleep(receiver.pace).await;
+                receiver.calls.lock().expect("no panic while locked").push((request.id, receiver.world.elapsed()));
+                let well = receiver.well.load(Ordering::Relaxed);
+                let outcome = if well { Outcome::Delivered } else { Outcome::Failed };
+                WebhookResponse { outcome, said: String::new(), retry_after: Duration::ZERO }
+            })
+        })
+    }
+
+    fn calls(&self) -> Vec<(String, Duration)> {
+        self.calls.lock().expect("no panic while locked").clone()
+    }
+}
+
+/// Three nodes, a topic with one partition, and a subscription to it.
+async fn cluster(sim: &Sim, receiver: &Receiver, ordered: bool) -> SimServices {
+    let cluster = sim.cluster(3, move |node| node.service(Webhook::new(RETRY.into()))).await;
+    crate::testing::call_webhooks(&cluster, receiver.transport());
+    cluster.logs().create_topic(NewTopic::new(TOPIC, 1)).await.expect("a new topic");
+    command(&cluster, Command::Create(pb::Subscription { ordered, ..wanted(&[TOPIC]) })).await.expect("created");
+    cluster
+}
+
+/// A subscription that reads these topics from the beginning.
+fn wanted(topics: &[&str]) -> pb::Subscription {
+    let cursor = |topic: &&str| Cursor { topic: (*topic).into(), ..Cursor::default() };
+    let (cursors, topics) = (topics.iter().map(cursor).collect(), topics.iter().map(|topic| (*topic).into()).collect());
+    pb::Subscription { topics, cursors, ..pb::Subscription::default() }
+}
+
+async fn command(cluster: &SimServices, command: Command) -> Result<pb::Reply, CommandError> {
+    command_for(cluster, ID, command).await
+}
+
+async fn command_for(cluster: &SimServices, id: &str, command: Command) -> Result<pb::Reply, CommandError> {
+    let command = pb::Command { command: Some(command) };
+    Ok(cluster.command::<Webhook>(id, &command).await?.value)
+}
+
+async fn set(cluster: &SimServices, id: &str, status: Status) {
+    let change = pb::Change { status: Some(status.into()), ..pb::Change::default() };
+    command_for(cluster, id, Command::Change(change)).await.expect("the subscription exists");
+}
+
+async fn append(cluster: &SimServices, key: &str) {
+    let record = NewRecord { key: Some(key.to_owned().into()), ..NewRecord::new("1") };
+    cluster.logs().append(TOPIC, 0, vec![record]).await.expect("a majority runs");
+}
+
+/// A11. Retries are timers in the log, so a new leader makes them at the same times, and with the same id.
+#[test]
+fn leader_failure_between_calls_does_not_shift_retries() {
+    for seed in 0..3 {
+        Sim::seed(seed).run(async |sim| {
+            let receiver = Receiver::new(sim, false);
+            let cluster = cluster(sim, &receiver, false).await;
+            append(&cluster, "a").await;
+            let mut dead = None;
+            while receiver.calls().len() < 6 {
+                let called = receiver.calls().len();
+                while receiver.calls().len() == called {
+                    sim.sleep(SECOND / 10).await;
+                }
+                if let Some(node) = dead.take() {
+                    cluster.restart(node).await;
+                } else {
+                    let leader = cluster.leader::<Webhook>(ID).await;
+                    // Let it report the call first. Otherwise the next leader repeats the call at once.
+                    sim.sleep(SECOND).await;
+                    cluster.kill(leader);
+                    dead = Some(leader);
+                }
+            }
+            sim.sleep(200 * SECOND).await;
+            let calls = receiver.calls();
+            assert_eq!(calls.len(), 6, "seed {seed}: {calls:?}");
+            assert!(calls.iter().all(|(id, _)| id == "points-0-0"), "seed {seed}: {calls:?}");
+            let pauses = calls.windows(2).map(|pair| pair[1].1 - pair[0].1);
+            for (pause, due) in pauses.zip(RETRY) {
+                // The clock of log time may be 10 % slower or faster, and electing a leader takes up to a second.
+                assert!(
+                    pause >= due * 9 / 10 && pause <= due * 11 / 10 + SECOND,
+                    "seed {seed}: the pause was {pause:?} instead of {due:?}"
+                );
+            }
+        });
+    }
+}
+
+/// INV-35 and INV-37, while leaders fail and the receiver refuses events at times.
+#[test]
+fn leader_failures_lose_no_event_and_keep_order() {
+    for seed in 0..4 {
+        Sim::seed(seed).run(async |sim| {
+            let (ordered, receiver) = (seed % 2 == 0, Receiver::new(sim, true));
+            let cluster = cluster(sim, &receiver, ordered).await;
+            for round in 0..4 {
+                receiver.well.store(round % 2 == 0, Ordering::Relaxed);
+                for event in 0..10 {
+                    append(&cluster, ["a", "b", "c"][event % 3]).await;
+                }
+                let leader = cluster.leader::<Webhook>(ID).await;
+                cluster.kill(leader);
+                sim.sleep(2 * SECOND).await;
+                cluster.restart(leader).await;
+            }
+            receiver.well.store(true, Ordering::Relaxed);
+            let from = receiver.calls().len();
+            // Resuming the subscription makes all retries due.
+            set(&cluster, ID, Status::Active).await;
+            sim.sleep(20 * SECOND).await;
+            let delivered: BTreeSet<String> = receiver.calls().into_iter().map(|(id, _)| id).collect();
+            assert_eq!(delivered.len(), 40, "seed {seed}");
+            let node = cluster.leader::<Webhook>(ID).await;
+            let states = cluster.aggregates::<Webhook>(node).await;
+            let left = states.values().filter(|state| matches!(state.state, Some(State::Lane(_)))).count();
+            assert_eq!(left, 0, "seed {seed}: {states:?}");
+            if ordered {
+                let mut last: BTreeMap<u64, u64> = BTreeMap::new();
+                for (id, _) in &receiver.calls()[from..] {
+                    let offset: u64 = id.rsplit('-').next().and_then(|offset| offset.parse().ok()).expect("an offset");
+                    let before = last.insert(offset % 10 % 3, offset);
+                    assert!(before.is_none_or(|before| before <= offset), "seed {seed}: {offset} after {before:?}");
+                }
+            }
+        });
+    }
+}
+
+#[test]
+fn pause_stops_calls_in_the_middle_of_a_lane() {
+    Sim::seed(1).run(async |sim| {
+        let receiver = Receiver { pace: SECOND, ..Receiver::new(sim, true) };
+        let cluster = cluster(sim, &receiver, true).await;
+        set(&cluster, ID, Status::Paused).await;
+        for _ in 0..10 {
+            append(&cluster, "a").await;
+        }
+        set(&cluster, ID, Status::Active).await;
+        sim.sleep(3 * SECOND).await;
+        set(&cluster, ID, Status::Paused).await;
+        sim.sleep(20 * SECOND).await;
+        assert!((2..6).contains(&receiver.calls().len()), "{:?}", receiver.calls());
+        set(&cluster, ID, Status::Active).await;
+        sim.sleep(20 * SECOND).await;
+        let delivered: Vec<String> = receiver.calls().into_iter().map(|(id, _)| id).collect();
+        assert_eq!(delivered, (0..10).map(|offset| format!("points-0-{offset}")).collect::<Vec<_>>());
+    });
+}
+
+#[test]
+fn panic_in_one_sender_is_reported_and_delays_no_other() {
+    Sim::seed(1).run(async |sim| {
+        let receiver = Receiver::new(sim, true);
+        let cluster = cluster(sim, &receiver, false).await;
+        let broken = pb::Subscription { url: BROKEN.into(), ..wanted(&[TOPIC]) };
+        command_for(&cluster, "t", Command::Create(broken)).await.expect("created");
+        for key in ["a", "b", "c"] {
+            append(&cluster, key).await;
+            sim.sleep(2 * SECOND).await;
+        }
+        let delivered: Vec<String> = receiver.calls().into_iter().map(|(id, _)| id).collect();
+        assert_eq!(delivered, ["points-0-0", "points-0-1", "points-0-2"], "each event is delivered once");
+        let leader = cluster.leader::<Webhook>(ID).await;
+        let loops = cluster.on(leader, async |services| services.loops().status()).await.expect("the leader runs");
+        let of = |name: &str| loops.iter().find(|found| found.name == name).unwrap_or_else(|| panic!("{loops:?}"));
+        for well in ["webhook/0 calls", "webhook/0 calls s"] {
+            assert_eq!((of(well).ok, of(well).failures), (Some(true), 0), "{loops:?}");
+        }
+        let broken = of("webhook/0 calls t");
+        assert!(broken.failures > 1 && broken.last_panic.contains("planted panic"), "{broken:?}");
+    });
+}
+
+/// R55, for subscriptions with a maximum age.
+#[test]
+fn clock_jump_does_not_expire_events() {
+    const MONTH: i64 = 30 * 24 * 3600 * 1_000_000;
+    for seed in 0..3 {
+        Sim::seed(seed).run(async |sim| {
+            let receiver = Receiver::new(sim, true);
+            let cluster = cluster(sim, &receiver, false).await;
+            let aging = pb::Subscription { max_age: 3_600_000_000, ..wanted(&[TOPIC]) };
+            command_for(&cluster, "aging", Command::Create(aging)).await.expect("created");
+            set(&cluster, "aging", Status::Paused).await;
+            append(&cluster, "a").await;
+            sim.sleep(2 * SECOND).await;
+            sim.world().set_clock_offset(cluster.leader::<Webhook>(ID).await, MONTH);
+            set(&cluster, "aging", Status::Active).await;
+            sim.sleep(20 * SECOND).await;
+            assert_eq!(receiver.calls().len(), 2, "seed {seed}: {:?}", receiver.calls());
+        });
+    }
+}
+
+#[test]
+fn deleted_topic_does_not_delay_other_topics() {
+    Sim::seed(1).run(async |sim| {
+        let receiver = Receiver::new(sim, true);
+        let cluster = cluster(sim, &receiver, false).await;
+        cluster.logs().create_topic(NewTopic::new("gone", 1)).await.expect("a new topic");
+        command_for(&cluster, "both", Command::Create(wanted(&["gone", TOPIC]))).await.expect("created");
+        set(&cluster, ID, Status::Paused).await;
+        append(&cluster, "a").await;
+        sim.sleep(2 * SECOND).await;
+        let deleted = cluster.logs().on(1, async |log| log.delete_topic("gone").await);
+        deleted.await.expect("the node runs").expect("the topic exists");
+        sim.sleep(2 * SECOND).await;
+        append(&cluster, "a").await;
+        sim.sleep(5 * SECOND).await;
+        let delivered: Vec<String> = receiver.calls().into_iter().map(|(id, _)| id).collect();
+        assert_eq!(delivered, ["points-0-0", "points-0-1"]);
+    });
+}
+
+/// The new topic has the same offsets, and one more partition. A call of the old topic is pending.
+#[test]
+fn recreated_topic_is_delivered_from_its_beginning() {
+    Sim::seed(1).run(async |sim| {
+        let receiver = Receiver::new(sim, true);
+        let cluster = cluster(sim, &receiver, false).await;
+        let create = async |partitions: u32| {
+            let created = cluster.logs().create_topic(NewTopic::new("news", partitions)).await.expect("a new topic");
+            // Until then, other nodes may append to the old topic.
+            sim.sleep(SECOND).await;
+            created.id
+        };
+        let append = async |partition: u32| {
+            cluster.logs().append("news", partition, vec![NewRecord::new("1")]).await.expect("a majority runs");
+            sim.sleep(2 * SECOND).await;
+        };
+        let old = create(1).await;
+        let cursors = vec![Cursor { topic: "news".into(), topic_id: old, ..Cursor::default() }];
+        let subscription = pb::Subscription { cursors, ..wanted(&["news"]) };
+        command_for(&cluster, "news", Command::Create(subscription)).await.expect("created");
+        append(0).await;
+        receiver.well.store(false, Ordering::Relaxed);
+        append(0).await;
+        let deleted = cluster.logs().on(1, async |log| log.delete_topic("news").await);
+        deleted.await.expect("the node runs").expect("the topic exists");
+        receiver.well.store(true, Ordering::Relaxed);
+        let new = create(2).await;
+        // The sender looks for the new topic at least this often.
+        sim.sleep(15 * SECOND).await;
+        // The second record has the offset of the pending call.
+        for partition in [0, 0, 1] {
+            append(partition).await;
+        }
+        // Time for all retries.
+        sim.sleep(200 * SECOND).await;
+        let called: Vec<String> = receiver.calls().into_iter().map(|(id, _)| id).collect();
+        let events = [("0-0", old), ("0-1", old), ("0-0", new), ("0-1", new), ("1-0", new)];
+        assert_eq!(called, events.map(|(event, topic)| format!("news-{event}@{topic}")));
+        let states = cluster.aggregates::<Webhook>(1).await;
+        assert!(states.values().all(|state| !matches!(state.state, Some(State::Lane(_)))), "{states:?}");
+    });
+}
+
+/// F46. The restored subscription is ahead of its topic, as if the old cluster had sent events that the backup lacks.
+#[test]
+fn webhook_goes_back_to_the_end_of_a_restored_topic() {
+    Sim::seed(1).run(async |sim| {
+        let receiver = Receiver::new(sim, true);
+        let old = cluster(sim, &receiver, false).await;
+        command(&old, Command::Delete(pb::Delete {})).await.expect("it exists");
+        append(&old, "restored").await;
+        let cursors = vec![Cursor { topic: TOPIC.into(), offset: 3, ..Cursor::default() }];
+        command_for(&old, "ahead", Command::Create(pb::Subscription { cursors, ..wanted(&[TOPIC]) }))
+            .await
+            .expect("created");
+        old.logs().back_up(9).await.expect("the cluster runs");
+        (1..=3).for_each(|node| old.kill(node));
+        let restored = old.logs().restore(9, RestoreSource::Backup(SimCluster::BACKUP_DIR.into()), &[]).await;
+        let new = old.start_restored(restored.expect("the backup is complete").0).await;
+        // Before a sender runs.
+        for _ in 0..4 {
+            append(&new, "new").await;
+        }
+        crate::testing::call_webhooks(&new, receiver.transport());
+        sim.sleep(5 * SECOND).await;
+        new.restart(9).await;
+        sim.sleep(5 * SECOND).await;
+        let time = new.logs().log(9).expect("it runs").restore_times()[0].0 / 1_000_000;
+        let mut ids: Vec<String> = receiver.calls().into_iter().map(|(id, _)| id).collect();
+        ids.sort();
+        assert_eq!(ids, (1..5).map(|offset| format!("points-0-{offset}~{time}")).collect::<Vec<_>>());
+    });
+}

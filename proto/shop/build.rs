@@ -1,0 +1,23 @@
+//! Compiles all files of `corduroy/v1` with protox, a protobuf compiler in Rust: no `protoc` is needed.
+use prost::Message as _;
+use std::{env, error::Error, fs, path::PathBuf};
+use tonic_prost_build::configure;
+
+const FOLDER: &str = "corduroy/v1";
+
+fn main() -> Result<(), Box<dyn Error>> {
+    println!("cargo:rerun-if-changed={FOLDER}");
+    let mut files = Vec::new();
+    for entry in fs::read_dir(FOLDER)? {
+        files.push(entry?.path());
+    }
+    // Editors may leave other files there.
+    files.retain(|file| file.extension().is_some_and(|kind| kind == "proto"));
+    // The generated code has the order of the files.
+    files.sort();
+    let out = PathBuf::from(env::var("OUT_DIR")?);
+    let descriptors = protox::compile(files, ["."])?;
+    fs::write(out.join("descriptors.bin"), descriptors.encode_to_vec())?;
+    configure().bytes(".").compile_fds(descriptors)?;
+    Ok(())
+}

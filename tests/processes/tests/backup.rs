@@ -1,0 +1,175 @@
+//! Backups and restores of real nodes, with their commands and texts.
+use crate::{
+    checkout_failover::{concurrent_checkouts::ConcurrentCheckouts, shop_data::ShopData},
+    harness::{Cluster, HttpClient, TEST_TIMEOUT, run},
+    members::command,
+};
+use corduroy_client::{Error, ReadOptions, Record, StartAt};
+use http_body_util::BodyExt as _;
+use serde_json::Value;
+use std::{path::Path, time::Instant};
+use tokio::time::timeout;
+use tokio_tungstenite::{connect_async, tungstenite};
+
+/// Runs `corduroy restore`, and asserts its exit code. Returns its output and its messages.
+#[track_caller]
+fn restore(code: i32, source: &[&str], data: &Path) -> String {
+    let output = run(["restore", "--insecure-dev", "--data", data.to_str().unwrap()].iter().chain(source));
+    let text = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
+    assert_eq!(output.status.code(), Some(code), "corduroy restore {source:?}: {text}");
+    text
+}
+
+/// Restores a cluster at the addresses of the old one, which must not run, and lets two empty nodes join it.
+pub fn start_restored(cluster: &mut Cluster, source: &[&str]) {
+    let dir = cluster.dir().to_owned();
+    let restored = restore(0, &[source, &["--format", "json"]].concat(), &dir.join("new-1"));
+    let restored: Value = serde_json::from_str(restored.lines().next().unwrap()).unwrap();
+    assert_eq!((&restored["oldCluster"], &restored["node"]), (&cluster.id.to_string().into(), &4.into()));
+    for id in 1..=3 {
+        let mut flags = cluster.join_flags(cluster.nodes[id as usize - 1].ports);
+        flags.retain(|flag| flag != "--services=none");
+        flags.push(format!("--cluster-id={}", restored["cluster"].as_str().unwrap()));
+        let node = cluster.node(id);
+        (node.data, node.join) = (dir.join(format!("new-{id}")), Some(flags));
+        node.start();
+        node.wait_ready();
+    }
+    command(cluster, 0, &["status", "--wait", "3m"]);
+}
+
+/// A52, F46.
+#[tokio::test(flavor = "multi_thread")]
+async fn backup_under_checkouts_restores_to_balanced_books() {
+    let mut cluster = Cluster::shop("[saga]\ntimeout = \"25s\"\n");
+    let callers = HttpClient::of(&cluster);
+    let shop = ShopData::seed(&callers, 9, 300, 9, 100, 5, 300).await;
+    let backup = cluster.dir().join("backup").to_str().unwrap().to_owned();
+    let first = command(&cluster, 0, &["backup", &backup]);
+    assert!(first.contains(" partitions, ") && first.contains("Every log hash is verified"), "{first}");
+
+    let mut checkouts = ConcurrentCheckouts::of(&callers, &shop.orders, 10);
+    let since = Instant::now();
+    checkouts.release(shop.orders.len());
+    checkouts.wait_for_paid_since(since, 20, &cluster).await;
+    let before = checkouts.results();
+    tokio::task::block_in_place(|| command(&cluster, 0, &["backup", &backup]));
+    println!("{} checkouts before the backup, {} after it", before.len(), checkouts.results().len());
+    checkouts.finish(&cluster).await;
+    (1..=3).for_each(|id| cluster.node(id).kill());
+
+    tokio::task::block_in_place(|| start_restored(&mut cluster, &[&backup]));
+    let other = command(&cluster, 1, &["backup", &backup]);
+    assert!(other.contains(&format!("has a backup of cluster {}", cluster.id)), "{other}");
+    cluster.node(1).kill();
+    let state = shop.read_settled(&cluster, &callers).await;
+    shop.check(&callers, &state).await;
+    for (id, result) in before {
+        assert_eq!(state.orders[&id].paid, result.status == 200, "order {id} was checked out before the backup");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn directory_of_one_of_three_nodes_restores_the_shop() {
+    let mut cluster = Cluster::shop("");
+    let callers = HttpClient::of(&cluster);
+    let shop = ShopData::seed(&callers, 9, 300, 9, 100, 5, 40).await;
+    let (old, new) = (cluster.node(2).data.to_str().unwrap().to_owned(), cluster.dir().join("new-1"));
+    assert!(restore(1, &["--folder", &old, "--yes"], &new).contains("is in use by another process"));
+    assert!(command(&cluster, 1, &["backup", &old]).contains("is no backup, and has other files"));
+    let mut checkouts = ConcurrentCheckouts::of(&callers, &shop.orders[..20], 10);
+    checkouts.release(20);
+    checkouts.wait_for_results(20, &cluster).await;
+    cluster.settle().await;
+    (1..=3).for_each(|id| cluster.node(id).kill());
+    assert!(restore(1, &["--folder", &old], &new).contains("confirm with --yes"));
+    assert!(restore(1, &[&old], &new).contains("is no complete backup"));
+    let text = restore(0, &["--folder", &old, "--yes"], &cluster.dir().join("other"));
+    assert!(text.contains("is node 4 of the new cluster") && text.contains(" node --join 127.0.0.1:7101 "), "{text}");
+
+    tokio::task::block_in_place(|| start_restored(&mut cluster, &["--folder", &old, "--yes"]));
+    let results = ConcurrentCheckouts::of(&callers, &shop.orders[20..], 10).finish(&cluster).await;
+    assert!(results.values().any(|result| result.status == 200), "{results:?}");
+    let state = shop.read_settled(&cluster, &callers).await;
+    shop.check(&callers, &state).await;
+}
+
+/// Opens the event stream of `clicks`, and returns its first id.
+async fn first_event_id(http: &HttpClient, headers: &[(&str, &str)]) -> String {
+    let mut events = http.open(0, "GET", "/_corduroy/streams/clicks", headers, None).await.unwrap().into_body();
+    let frame = timeout(TEST_TIMEOUT, events.frame()).await.unwrap().unwrap().unwrap();
+    let text = std::str::from_utf8(frame.data_ref().unwrap()).unwrap();
+    text.lines().find_map(|line| line.strip_prefix("id: ")).expect(text).to_owned()
+}
+
+/// Connects to the notifications. Returns the first position, or the refusal.
+async fn notification_position(cluster: &Cluster, query: &str) -> Result<String, String> {
+    match connect_async(format!("ws://127.0.0.1:{}/notifications?{query}", cluster.nodes[0].ports.http)).await {
+        Ok((_, response)) => Ok(response.headers()["corduroy-position"].to_str().unwrap().to_owned()),
+        Err(tungstenite::Error::Http(response)) => Err(response.status().to_string()),
+        Err(error) => panic!("{error}"),
+    }
+}
+
+/// The restored partitions grow beyond the old offsets. So only the restore id shows that they have other records.
+#[tokio::test(flavor = "multi_thread")]
+async fn reader_of_records_lost_in_a_restore_gets_an_error() {
+    let mut cluster = Cluster::shop("");
+    let (client, http) = (cluster.client().await, HttpClient::of(&cluster));
+    command(&cluster, 0, &["topics", "create", "clicks", "--partitions", "2"]);
+    client.append("clicks", Some(1), vec![Record::new("kept"); 2]).await.unwrap();
+    let user = http.user(100).await;
+    let kept = (first_event_id(&http, &[]).await, notification_position(&cluster, "").await.unwrap());
+    let backup = cluster.dir().join("backup").to_str().unwrap().to_owned();
+    command(&cluster, 0, &["backup", &backup]);
+    client.append("clicks", Some(1), vec![Record::new("lost")]).await.unwrap();
+    http.order(&user, &[]).await;
+    cluster.settle().await;
+    let lost = (first_event_id(&http, &[]).await, notification_position(&cluster, "").await.unwrap());
+    let mut running = client.subscribe("clicks", 1, 2);
+    assert_eq!((running.next().await.unwrap().len(), running.restore_id()), (1, Some(0)));
+    let mut mailer = client.consumer("clicks").partition(1).cursor("mailer").commit_every(None).open().await.unwrap();
+    while mailer.next().await.unwrap().unwrap().next_offset < 3 {}
+    (1..=3).for_each(|id| cluster.node(id).kill());
+
+    tokio::task::block_in_place(|| start_restored(&mut cluster, &[&backup]));
+    client.append("clicks", Some(1), vec![Record::new("new"); 3]).await.unwrap();
+    let assert_restored =
+        |error: Error| assert!(matches!(error, Error::Restored { partition: 1, end: 2, .. }), "{error}");
+    assert_restored(running.next().await.unwrap_err());
+    let since = |id| ReadOptions { restore_id: Some(id), ..ReadOptions::default() };
+    assert_restored(client.read("clicks", 1, 3, &since(0)).await.unwrap_err());
+    let consumer =
+        |offset| client.consumer("clicks").partition(1).start_at(StartAt::Offset(offset)).restore_id(0).open();
+    let mut refused = consumer(3).await.unwrap();
+    assert_restored(refused.next().await.unwrap().unwrap_err());
+    assert!(refused.next().await.is_none());
+    // It reports that it could not connect meanwhile.
+    while let Some(item) = mailer.next().await {
+        assert!(item.is_err(), "{item:?}");
+    }
+    mailer.close().await.unwrap();
+    assert_eq!(client.cursor("clicks", 1, "mailer", &ReadOptions::default()).await.unwrap(), None);
+
+    let records = consumer(2).await.unwrap().next().await.unwrap().unwrap();
+    assert_eq!(&records.records[0].value[..], b"new");
+    let page = client.read("clicks", 1, 3, &since(records.restore_id)).await.unwrap();
+    assert_eq!((page.records.len(), page.restore_id), (2, records.restore_id));
+
+    let refused = http.ask(0, "GET", "/_corduroy/streams/clicks", &[("last-event-id", &lost.0)], None).await.unwrap();
+    assert_eq!((refused.status, &refused.body["end"]), (422, &2.into()), "{refused:?}");
+    let suffix = format!("_{}", records.restore_id);
+    assert_eq!(first_event_id(&http, &[("last-event-id", &kept.0)]).await, format!("{}{suffix}", kept.0));
+    let new = first_event_id(&http, &[]).await;
+    assert_eq!(first_event_id(&http, &[("last-event-id", &new)]).await, new);
+
+    // Orders are spread over the partitions by their random ids.
+    let after = async |position: &str| notification_position(&cluster, &format!("after={position}")).await;
+    let has_grown = async || {
+        http.order(&user, &[]).await;
+        after(&format!("{}{suffix}", lost.1)).await
+    };
+    cluster.wait_until("new orders have the offsets of the lost one", has_grown).await;
+    assert_eq!(after(&lost.1).await, Err("422 Unprocessable Entity".into()));
+    assert_eq!(after(&kept.1).await, Ok(format!("{}{suffix}", kept.1)));
+}

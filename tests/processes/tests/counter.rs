@@ -1,0 +1,204 @@
+//! `examples/counter`: a program without the shop has all commands and the console, on three secured nodes.
+use crate::harness::{Browser, COUNTER, Ports, Up, clean_command, wait_until};
+use serde_json::{Value, json};
+use std::{
+    fs,
+    path::PathBuf,
+    process::{Command, Stdio},
+};
+
+/// A running `counter up --secure`, and a terminal in its directory.
+struct Terminal {
+    up: Up,
+}
+
+impl Terminal {
+    fn start() -> Self {
+        Terminal { up: Up::of(COUNTER, &["--secure"]) }
+    }
+
+    /// A command without addresses and credentials: it finds those of its directory.
+    fn command(&self, line: &str) -> Command {
+        let mut command = clean_command(COUNTER);
+        command.args(line.split(' ')).current_dir(self.up.dir());
+        command
+    }
+
+    /// Runs a command that must end with this exit code. Returns all that it prints.
+    #[track_caller]
+    fn run(&self, code: i32, line: &str) -> String {
+        let output = self.command(line).output().unwrap();
+        let text = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
+        assert_eq!(output.status.code(), Some(code), "counter {line}: {text}");
+        assert!(!text.contains("corduroy "), "counter {line} names another program: {text}");
+        text
+    }
+
+    /// The first line of the output, as JSON.
+    #[track_caller]
+    fn json(&self, line: &str) -> Value {
+        let text = self.run(0, &format!("{line} --format json"));
+        serde_json::from_str(text.lines().next().unwrap_or_default()).expect(&text)
+    }
+
+    fn token(&self, name: &str, role: &str) -> String {
+        self.run(0, &format!("access token {name} --role {role}")).lines().next().unwrap().to_owned()
+    }
+
+    /// Sends a request with curl. Returns the status and the body.
+    fn curl(&self, node: usize, token: &str, path: &str, more: &[&str]) -> (u16, String) {
+        let url = format!("http://{}{path}", self.up.ready["nodes"][node - 1]["http"].as_str().unwrap());
+        let authorization = format!("Authorization: Bearer {token}");
+        let output =
+            Command::new("curl").args(["-sw", "%{http_code}", "-H", &authorization, &url]).args(more).output().unwrap();
+        let text = String::from_utf8(output.stdout).unwrap();
+        let (body, status) = text.split_at(text.len() - 3);
+        (status.parse().unwrap(), body.to_owned())
+    }
+
+    fn add(&self, token: &str, body: &str) -> (u16, String) {
+        self.curl(2, token, "/counters/visits", &["-H", "Content-Type: application/json", "-d", body])
+    }
+
+    fn wait_for_value(&self, token: &str, value: i64) {
+        let expected = (200, json!({ "value": value }).to_string());
+        wait_until("the value", || match self.curl(3, token, "/counters/visits", &[]) {
+            found if found == expected => Ok(()),
+            found => Err(format!("{found:?}")),
+        });
+    }
+}
+
+#[test]
+fn program_without_the_shop_has_every_command() {
+    let mut terminal = Terminal::start();
+    let (writer, reader) = (terminal.token("app", "writer"), terminal.token("viewer", "reader"));
+    routes_check_rights(&terminal, &writer, &reader);
+    dead_letter_is_released(&terminal, &writer);
+    data_is_shown_as_json(&terminal, &reader);
+    log_commands_work(&terminal);
+    shell_commands_name_the_program(&terminal);
+    node_joins_and_leaves(&terminal);
+
+    terminal.run(0, "backup saved");
+    terminal.run(0, "cluster new restored.key");
+    terminal.run(0, "restore saved --data restored --cluster-key restored.key");
+    assert!(terminal.up.stop().success());
+    assert!(terminal.run(0, "dump --data restored counter/0").contains(r#""event":"Added""#));
+
+    let mut resumed =
+        terminal.command("up --secure --format json").stdout(Stdio::null()).stderr(Stdio::null()).spawn().unwrap();
+    terminal.wait_for_value(&reader, 7);
+    resumed.kill().unwrap();
+    resumed.wait().unwrap();
+}
+
+fn routes_check_rights(terminal: &Terminal, writer: &str, reader: &str) {
+    assert_eq!(terminal.add(writer, r#"{"amount":2}"#), (200, r#"{"value":2}"#.into()));
+    let (status, body) = terminal.add(reader, r#"{"amount":2}"#);
+    assert!(status == 403 && body.contains("`counter access allow viewer write:counter`"), "{body}");
+    assert_eq!(terminal.add("", r#"{"amount":2}"#).0, 401);
+    let (status, body) = terminal.add(writer, r#"{"amount":-3}"#);
+    assert!(status == 409 && body.contains(r#""reason":"out-of-range""#), "{body}");
+    assert_eq!(terminal.curl(1, reader, "/counters/other", &[]).0, 404);
+    let document: Value = serde_json::from_str(&terminal.curl(1, "", "/openapi.json", &[]).1).unwrap();
+    assert!(document["info"]["title"] == "counter" && document["paths"]["/counters/{name}"]["post"].is_object());
+    assert!(terminal.run(0, "access list").contains("viewer"));
+    wait_until("the refusal in the audit log", || {
+        let audit = terminal.run(0, "audit");
+        if audit.contains("POST /counters/{name}") { Ok(()) } else { Err(audit) }
+    });
+}
+
+/// A timer that would make the counter negative is refused, and blocks the next one.
+fn dead_letter_is_released(terminal: &Terminal, writer: &str) {
+    terminal.add(writer, r#"{"amount":1,"after":3600}"#);
+    assert_eq!(terminal.json("timers")[0]["purpose"], "Add");
+    terminal.add(writer, r#"{"amount":-5,"after":1}"#);
+    terminal.add(writer, r#"{"amount":4,"after":1}"#);
+    let letter = wait_until("a dead letter that blocks a timer", || match terminal.json("dead-letters list") {
+        letters if letters[0]["parked"] == 1 => Ok(letters[0]["id"].as_str().unwrap().to_owned()),
+        letters => Err(letters.to_string()),
+    });
+    let shown = terminal.json(&format!("dead-letters show {letter}"));
+    assert_eq!(shown["input"], json!({ "kind": "command", "name": "Add", "data": { "amount": -5, "after": 0 } }));
+    terminal.add(writer, r#"{"amount":6}"#);
+    terminal.run(0, &format!("dead-letters redrive {letter}"));
+    terminal.wait_for_value(writer, 2 + 6 - 5 + 4);
+    assert_eq!(terminal.json("dead-letters list"), json!([]));
+}
+
+fn data_is_shown_as_json(terminal: &Terminal, reader: &str) {
+    let first = terminal.json("read counter");
+    assert_eq!(
+        (&first["key"], &first["event"], &first["data"]),
+        (&json!("visits"), &json!("Added"), &json!({ "amount": 2 }))
+    );
+    assert_eq!(terminal.json("read counter --raw")["value"], "\u{8}\u{2}");
+    let inspected = terminal.json("inspect counter/visits --at 1 --events");
+    assert_eq!(
+        (&inspected["state"], &inspected["events"][1]["data"]),
+        (&json!({ "value": 8 }), &json!({ "amount": 6 }))
+    );
+    let (_, events) = terminal.curl(1, reader, "/_corduroy/streams/counter?from=earliest", &["--max-time", "2"]);
+    assert!(events.contains(r#""event":"Added","data":{"amount":4}"#), "{events}");
+    assert!(terminal.run(0, "console").contains("/_corduroy/sign-in#"));
+}
+
+fn log_commands_work(terminal: &Terminal) {
+    terminal.run(0, "status --wait 1m");
+    terminal.run(0, "topics create notes");
+    fs::write(terminal.up.dir().join("notes.txt"), "a note\n").unwrap();
+    terminal.run(0, "append notes --file notes.txt");
+    assert_eq!(terminal.json("read notes")["value"], "a note");
+    terminal.run(0, "cursors set notes/0 mail 1");
+    assert!(terminal.run(0, "cursors list notes").contains("mail"));
+    assert!(terminal.run(1, "access revoke nobody").contains("`counter access list`"));
+}
+
+fn shell_commands_name_the_program(terminal: &Terminal) {
+    for line in ["--help", "help node", "help up", "completions bash", "man"] {
+        assert!(terminal.run(0, line).contains("counter"), "{line}");
+    }
+}
+
+fn node_joins_and_leaves(terminal: &Terminal) {
+    let ports = Ports::free();
+    let listen = ports.all().map(|(name, port)| format!("--listen-{name}=127.0.0.1:{port}")).join(" ");
+    let member = terminal.up.ready["nodes"][0]["peer"].as_str().unwrap();
+    let line =
+        format!("node --cluster-key .corduroy/cluster.key --data four --join {member} {listen} --exit-with-parent");
+    let mut node = terminal.command(&line).stdin(Stdio::piped()).stderr(Stdio::null()).spawn().unwrap();
+    wait_until("node 4", || match terminal.json("members") {
+        members if members["nodes"][3]["state"] == "active" => Ok(()),
+        members => Err(members.to_string()),
+    });
+    terminal.run(0, "members remove 4");
+    let status = wait_until("node 4 to leave", || node.try_wait().unwrap().ok_or_else(String::new));
+    assert!(status.success());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs Chromium: .ci/run console"]
+async fn console_shows_states_and_events_as_json_in_a_browser() {
+    let terminal = Terminal::start();
+    let writer = terminal.token("app", "writer");
+    terminal.add(&writer, r#"{"amount":2}"#);
+    terminal.add(&writer, r#"{"amount":5}"#);
+    let browser = Browser::start().await;
+    browser.open(terminal.json("console")["url"].as_str().unwrap()).await;
+    browser.wait_for("document.title === 'Nodes · counter'").await;
+    for (link, name, text) in [
+        ("nav a[href$=states]", "states", r#"{"value":7}"#),
+        ("main td a", "history", r#"Added {"amount":5}"#),
+        ("main td a", "records", r#"Added {"amount":5}"#),
+    ] {
+        browser.click(link).await;
+        let is_there = if name == "records" { "location.search" } else { "true" };
+        browser.wait_for(&format!("{is_there} && document.body.innerText.includes({text:?})")).await;
+        if let Some(dir) = std::env::var_os("CORDUROY_PICTURES") {
+            browser.save_screenshot(&PathBuf::from(dir).join(format!("counter-{name}.png"))).await;
+        }
+    }
+    assert_eq!(browser.take_console_errors().await, Vec::<String>::new());
+}

@@ -1,0 +1,175 @@
+//! Processes of the built binary are killed or paused. Afterwards every acknowledged record must be at its offset on
+//! all three nodes.
+//!
+//! Each test asserts that its fault happened, and that appends were acknowledged before and after it, and during it if
+//! a majority ran.
+use crate::harness::{Cluster, NodeProcess, Run, TOPIC, http_get, settle};
+use corduroy_log::{
+    offline::{DumpEnd, dump},
+    record::Record,
+    testing::rounds,
+    world::Env,
+};
+use corduroy_tests::checker::Progress;
+use std::time::Instant;
+
+/// Two partitions have at most two leaders: one of three nodes leads nothing.
+const PARTITIONS: u32 = 2;
+
+#[tokio::test(flavor = "multi_thread")]
+async fn every_record_is_on_every_replica_without_faults() {
+    let report = Run::start(Cluster::start(), PARTITIONS).await.check().await;
+    assert_eq!((report.refused, report.unknown), (0, 0), "nothing was disturbed");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn records_survive_once_and_in_order_when_the_leader_is_killed() {
+    let mut run = Run::start(Cluster::start(), PARTITIONS).await;
+    let leader = run.leader().await;
+    run.begin_fault("kill -9 of the leader", Progress::Throughout);
+    let old = run.cluster.node(leader).pid();
+    run.cluster.node(leader).kill();
+    let leaders = run.cluster.leaders_without(PARTITIONS, leader).await;
+    assert_ne!(leaders[0], leader, "another node must lead the partition");
+    run.faults.mark_fired();
+    run.wait_for_progress().await;
+    restart(&mut run.cluster, leader, old);
+    run.end_fault();
+    run.check().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn records_survive_once_and_in_order_when_a_follower_is_killed() {
+    let mut run = Run::start(Cluster::start(), PARTITIONS).await;
+    let leaders = run.cluster.leaders(PARTITIONS).await;
+    let follower = (1..=3).find(|id| !leaders.contains(id)).expect("three nodes, two partitions");
+    run.begin_fault("kill -9 of a follower", Progress::Throughout);
+    let old = run.cluster.node(follower).pid();
+    run.cluster.node(follower).kill();
+    run.faults.mark_fired();
+    run.wait_for_progress().await;
+    restart(&mut run.cluster, follower, old);
+    run.end_fault();
+    run.check().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn acknowledged_records_survive_killing_all_nodes_at_once() {
+    let mut run = Run::start(Cluster::start(), PARTITIONS).await;
+    run.begin_fault("kill -9 of all three", Progress::BeforeAndAfter);
+    let old: Vec<u32> = run.cluster.nodes.iter().map(NodeProcess::pid).collect();
+    run.cluster.nodes.iter_mut().for_each(NodeProcess::kill);
+    run.faults.mark_fired();
+    run.cluster.start_all();
+    let new: Vec<u32> = run.cluster.nodes.iter().map(NodeProcess::pid).collect();
+    assert!(old.iter().all(|pid| !new.contains(pid)), "new processes: {old:?}, then {new:?}");
+    run.end_fault();
+    run.check().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn frozen_leader_serves_no_stale_reads_and_loses_nothing() {
+    let mut run = Run::start(Cluster::start(), PARTITIONS).await;
+    let leader = run.leader().await;
+    run.begin_fault("SIGSTOP of the leader", Progress::Throughout);
+    run.cluster.node(leader).pause();
+    // First wait for appends, which need the new leader: each status request waits two seconds for the frozen node.
+    run.wait_for_progress().await;
+    let leaders = run.cluster.leaders_without(PARTITIONS, leader).await;
+    assert_ne!(leaders[0], leader, "another node must lead the partition");
+    run.faults.mark_fired();
+    // The frozen node wakes up with outdated leadership.
+    run.cluster.node(leader).resume();
+    run.cluster.node(leader).wait_ready();
+    run.end_fault();
+    run.check().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn acknowledged_records_survive_killing_each_node_in_turn() {
+    let mut run = Run::start(Cluster::start(), PARTITIONS).await;
+    for id in 1..=3 {
+        run.begin_fault(&format!("kill -9 of node {id}"), Progress::Throughout);
+        let old = run.cluster.node(id).pid();
+        run.cluster.node(id).kill();
+        run.faults.mark_fired();
+        run.wait_for_progress().await;
+        restart(&mut run.cluster, id, old);
+        run.end_fault();
+    }
+    run.check().await;
+}
+
+/// The load is stopped during the kills, so the log must be identical after every start.
+#[tokio::test(flavor = "multi_thread")]
+async fn kills_during_startup_leave_the_log_of_a_node_unchanged() {
+    const VICTIM: u64 = 2;
+    let kills_wanted = rounds(5, 50);
+    // The kills are spread over this number of moments between the start and readiness.
+    let moments = kills_wanted.max(15);
+    let mut run = Run::start(Cluster::start(), PARTITIONS).await;
+    // This fills half a dozen segments.
+    run.load.append_large(&run.cluster, 60, 60_000).await;
+    run.load.stop().await;
+    settle(&run.cluster, PARTITIONS).await;
+    run.begin_fault("kill -9 before it is ready, again and again", Progress::BeforeAndAfter);
+    let victim = run.cluster.node(VICTIM);
+    victim.kill();
+    let before = records(victim);
+    assert!(before.iter().all(|records| !records.is_empty()), "every partition must have data");
+
+    let started = Instant::now();
+    victim.start();
+    victim.wait_open();
+    // An estimate of the time until the node is ready, which is mostly recovery.
+    let mut longest = started.elapsed() * 5 / 4;
+    victim.kill();
+    let (mut kills, mut in_recovery, mut early) = (0, 0, 0);
+    for attempt in 0..4 * moments {
+        if kills >= kills_wanted && in_recovery > 0 {
+            break;
+        }
+        victim.start();
+        std::thread::sleep(longest * (attempt * 7 % moments) / moments);
+        let health = http_get(victim.ports.http, "/readyz?verbose");
+        victim.kill();
+        match health {
+            Ok((200, _)) => longest = longest * 9 / 10,
+            Ok((_, checks)) => {
+                kills += 1;
+                in_recovery += u32::from(checks.contains("[-] recovery"));
+            }
+            // The kill came before the ports were open, and so before the node used any file.
+            Err(_) => early += 1,
+        }
+        assert!(records(victim) == before, "the log has changed after {kills} kills");
+    }
+    assert!(kills >= kills_wanted, "only {kills} kills during startup; {early} came before it");
+    assert!(in_recovery > 0, "no kill happened during recovery");
+    println!("{kills} kills during startup, {in_recovery} of them in recovery; {early} before startup");
+    run.faults.mark_fired();
+    victim.start();
+    victim.wait_ready();
+    run.load.resume(&run.cluster).await;
+    run.end_fault();
+    run.check().await;
+}
+
+/// All records of a stopped node, committed or not: those of the cluster map, then those of each partition.
+fn records(node: &NodeProcess) -> Vec<Vec<Record>> {
+    assert!(!node.is_running(), "node {} must be stopped before its data directory is read", node.id);
+    let topics = std::iter::once(("_cluster", 0)).chain((0..PARTITIONS).map(|partition| (TOPIC, partition)));
+    let read = |(topic, partition)| -> Vec<Record> {
+        let found = dump(&Env::real().disk, &node.data, topic, partition, DumpEnd::Written);
+        found.expect("the log can be read").map(|record| record.expect("the log is intact")).collect()
+    };
+    topics.map(read).collect()
+}
+
+/// Starts a killed node again and waits until it is ready, as a new process.
+fn restart(cluster: &mut Cluster, id: u64, old: u32) {
+    let node = cluster.node(id);
+    node.start();
+    assert_ne!(node.pid(), old, "a new process");
+    node.wait_ready();
+}

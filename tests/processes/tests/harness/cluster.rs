@@ -1,0 +1,267 @@
+//! A cluster of real node processes, with its topic and its clients.
+use super::{CORDUROY, NodeProcess, Ports, SHOP, TEST_TIMEOUT};
+use corduroy_client::{Admin, Client, ClusterStatus, Credentials, Error};
+use corduroy_tls::{Addresses, ClusterKey};
+use std::{fmt::Write as _, os::unix::fs::PermissionsExt as _, path::Path, time::Duration};
+use tempfile::TempDir;
+use tokio::time::Instant;
+use uuid::Uuid;
+
+/// Topic that the tests append to.
+pub const TOPIC: &str = "order";
+/// Number of partitions of `order`, `payment`, `stock`, `voucher` and `account`. More than the default of one, so that
+/// tests cover several.
+pub const SHOP_PARTITIONS: u32 = 4;
+
+/// Time limit for a client's call, including its retries. Longer than an election on a busy machine.
+const CALL_TIMEOUT: Duration = Duration::from_secs(15);
+
+/// A cluster of real processes. Node ids start at 1: node `i` is `nodes[i - 1]`, also if it joined later.
+pub struct Cluster {
+    /// The nodes, in the order of their ids.
+    pub nodes: Vec<NodeProcess>,
+    /// `cluster_id` in the configuration of all nodes.
+    pub id: Uuid,
+    /// With these, clients sign in. `None`: the nodes run without security.
+    pub credentials: Option<Credentials>,
+    dir: TempDir,
+}
+
+impl Cluster {
+    /// Starts three nodes without services, and waits until each is ready.
+    pub fn start() -> Self {
+        let mut cluster = Self::configured();
+        cluster.start_all();
+        cluster
+    }
+
+    /// Configures three nodes without services, and starts none.
+    ///
+    /// WAL segments are small, so that every run fills several.
+    pub fn configured() -> Self {
+        Self::without_services(CORDUROY)
+    }
+
+    /// As [`Cluster::configured`], with any program.
+    pub fn without_services(program: &str) -> Self {
+        let none: Option<&[&str]> = Some(&["none"]);
+        Self::of_program(
+            program,
+            &[none; 3],
+            "[limits]\nrecord = \"64KiB\"\nbatch = \"256KiB\"\nin_flight = \"1MiB\"\nsegment = \"1MiB\"\nhot_tail = \"64KiB\"\n",
+        )
+    }
+
+    /// Configures one node of the shop per element of `services`, with these services (`None`: all), and starts none. `lines` are
+    /// added to the configuration file. Services without a table there get [`SHOP_PARTITIONS`].
+    pub fn of(services: &[Option<&[&str]>], lines: &str) -> Self {
+        let mut lines = lines.to_owned();
+        for service in ["order", "payment", "stock", "voucher", "account"] {
+            let table = format!("[{service}]\n");
+            if !lines.contains(&table) {
+                lines.push_str(&format!("\n{table}partitions = {SHOP_PARTITIONS}\n"));
+            }
+        }
+        Self::of_program(SHOP, services, &lines)
+    }
+
+    /// As [`Cluster::of`], for any program.
+    pub fn of_program(program: &str, services: &[Option<&[&str]>], lines: &str) -> Self {
+        let dir = tempfile::tempdir().expect("a temporary directory");
+        let (id, config) = (Uuid::new_v4(), dir.path().join("cluster.toml"));
+        let ports: Vec<Ports> = services.iter().map(|_| Ports::free()).collect();
+        std::fs::write(&config, configuration(id, &ports, services, lines)).expect("a temporary file");
+        // It may have secrets.
+        std::fs::set_permissions(&config, std::fs::Permissions::from_mode(0o600)).expect("this user owns it");
+        let mut nodes: Vec<_> =
+            (1..).zip(ports).map(|(id, ports)| NodeProcess::new(id, ports, &config, dir.path())).collect();
+        nodes.iter_mut().for_each(|node| node.program = program.into());
+        Cluster { nodes, id, credentials: None, dir }
+    }
+
+    /// Gives each node its own copy of a new cluster key, and the clients its credentials. No node may be running.
+    pub fn secure(&mut self) -> ClusterKey {
+        let key = ClusterKey::generate(self.id.into_bytes());
+        for node in &mut self.nodes {
+            let file = self.dir.path().join(format!("node-{}.key", node.id));
+            key.create(&file).expect("a new file");
+            node.cluster_key = Some(file);
+        }
+        self.credentials = Some(key.credentials(Addresses::default()));
+        key
+    }
+
+    /// Temporary directory with the configuration, data and logs of all nodes.
+    pub fn dir(&self) -> &Path {
+        self.dir.path()
+    }
+
+    /// Starts another node without services, which joins the cluster, and waits until it is ready.
+    pub fn join(&mut self) -> &mut NodeProcess {
+        let (id, ports) = (self.nodes.len() as u64 + 1, Ports::free());
+        let mut node = NodeProcess::new(id, ports, &self.dir.path().join("cluster.toml"), self.dir.path());
+        node.cluster_key.clone_from(&self.nodes[0].cluster_key);
+        node.program.clone_from(&self.nodes[0].program);
+        node.join = Some(self.join_flags(ports));
+        node.start();
+        node.wait_ready();
+        self.nodes.push(node);
+        self.nodes.last_mut().expect("it was just added")
+    }
+
+    /// The flags with which a node without services joins this cluster, and listens on these ports.
+    pub fn join_flags(&self, ports: Ports) -> Vec<String> {
+        let address = |port: u16| format!("127.0.0.1:{port}");
+        let members: Vec<String> = self.nodes.iter().map(|node| address(node.ports.peer)).collect();
+        let mut flags = vec![format!("--join={}", members.join(",")), format!("--address={}", address(ports.peer))];
+        flags.extend(ports.all().map(|(name, port)| format!("--listen-{name}={}", address(port))));
+        flags.push("--services=none".into());
+        flags
+    }
+
+    /// Starts the nodes that are not running, and waits until all are ready.
+    pub fn start_all(&mut self) {
+        self.nodes.iter_mut().filter(|node| !node.is_running()).for_each(NodeProcess::start);
+        self.nodes.iter_mut().for_each(NodeProcess::wait_ready);
+    }
+
+    /// Kills a node, calls `work` with the directory of its views, restarts the node, and waits until all are ready.
+    pub fn with_node_down(&mut self, id: u64, work: impl FnOnce(&Path)) {
+        self.node(id).kill();
+        work(&self.node(id).data.join("views"));
+        self.start_all();
+    }
+
+    /// The node with this id.
+    pub fn node(&mut self, id: u64) -> &mut NodeProcess {
+        self.nodes.iter_mut().find(|node| node.id == id).expect("ids are 1, 2, 3")
+    }
+
+    /// gRPC addresses of all nodes.
+    pub fn grpc(&self) -> Vec<String> {
+        self.nodes.iter().map(|node| format!("127.0.0.1:{}", node.ports.grpc)).collect()
+    }
+
+    /// Creates a client with its own connections and its own cache of leaders.
+    pub async fn client(&self) -> Client {
+        self.client_with_timeout(CALL_TIMEOUT).await
+    }
+
+    /// Like [`Cluster::client`], with another time limit for each call, including its retries.
+    pub async fn client_with_timeout(&self, timeout: Duration) -> Client {
+        let mut builder = Client::builder().endpoints(self.grpc()).timeout(timeout);
+        if let Some(credentials) = &self.credentials {
+            builder = builder.credentials(credentials.clone());
+        }
+        builder.connect().await.unwrap_or_else(|error| panic!("cannot connect a client: {error}\n{}", self.logs()))
+    }
+
+    /// Creates a client for the admin API.
+    pub fn admin(&self) -> Admin {
+        let addresses = self.nodes.iter().map(|node| format!("127.0.0.1:{}", node.ports.admin));
+        let admin = match self.credentials.clone() {
+            Some(mut credentials) => {
+                credentials.addresses.admin = addresses.collect();
+                Admin::with_credentials(credentials, CALL_TIMEOUT)
+            }
+            None => Admin::new(addresses, CALL_TIMEOUT),
+        };
+        admin.expect("addresses of this machine")
+    }
+
+    /// Creates [`TOPIC`] with three replicas per partition, and waits until every partition has a leader.
+    pub async fn create_topic(&self, partitions: u32) {
+        let created = self.admin().create_topic(TOPIC, partitions, Some(3)).await;
+        created.unwrap_or_else(|error| panic!("cannot create the topic: {error}\n{}", self.logs()));
+        self.leaders(partitions).await;
+    }
+
+    /// Waits until every partition of [`TOPIC`] has a leader. Returns their node ids, by partition.
+    pub async fn leaders(&self, partitions: u32) -> Vec<u64> {
+        self.leaders_if(partitions, |_| true).await
+    }
+
+    /// Like [`Cluster::leaders`], but also waits until node `gone` leads no partition.
+    pub async fn leaders_without(&self, partitions: u32, gone: u64) -> Vec<u64> {
+        self.leaders_if(partitions, |leaders| !leaders.contains(&gone)).await
+    }
+
+    async fn leaders_if(&self, partitions: u32, wanted: impl Fn(&[u64]) -> bool) -> Vec<u64> {
+        self.wait_until(&format!("leaders of {partitions} partitions"), async || {
+            let status = self.admin().cluster().await.map_err(|error| error.to_string())?;
+            let seen = topic_leaders(&status, TOPIC);
+            let leaders: Option<Vec<u64>> = seen.iter().copied().collect();
+            let leaders = leaders.filter(|leaders| leaders.len() == partitions as usize && wanted(leaders));
+            leaders.ok_or_else(|| format!("{seen:?}"))
+        })
+        .await
+    }
+
+    /// Calls `answer` every 25 ms until it returns `Ok`, and returns its value.
+    ///
+    /// # Panics
+    /// After [`TEST_TIMEOUT`], with `what`, the last error and the logs of the nodes.
+    pub async fn wait_until<T>(&self, what: &str, mut answer: impl AsyncFnMut() -> Result<T, String>) -> T {
+        let deadline = Instant::now() + TEST_TIMEOUT;
+        loop {
+            match answer().await {
+                Ok(value) => return value,
+                Err(seen) => assert!(Instant::now() < deadline, "waited for {what}, saw {seen}\n{}", self.logs()),
+            }
+            tokio::time::sleep(Duration::from_millis(25)).await;
+        }
+    }
+
+    /// End offset of every replica of [`TOPIC`] on the running nodes: (node, partition, end offset).
+    pub async fn end_offsets(&self) -> Result<Vec<(u64, u32, u64)>, Error> {
+        let admin = self.admin();
+        let mut ends = Vec::new();
+        for node in self.nodes.iter().filter(|node| node.is_running()) {
+            let status = admin.node_status(&format!("127.0.0.1:{}", node.ports.admin)).await?;
+            let of_topic = status.partitions.iter().filter(|partition| partition.topic == TOPIC);
+            ends.extend(of_topic.map(|partition| (node.id, partition.partition, partition.end_offset)));
+        }
+        Ok(ends)
+    }
+
+    /// Sends SIGTERM to all running nodes, and asserts that each exits with code 0.
+    pub fn shut_down(&mut self) {
+        self.nodes.iter().filter(|node| node.is_running()).for_each(NodeProcess::terminate);
+        for node in self.nodes.iter_mut().filter(|node| node.is_running()) {
+            node.wait().assert(0, &[]);
+        }
+    }
+
+    /// The last lines of every node's log, for panic messages.
+    pub fn logs(&self) -> String {
+        let mut text = String::new();
+        for node in &self.nodes {
+            // Writing to a String does not fail.
+            let _ = writeln!(text, "--- node {}, last lines of its log:\n{}", node.id, node.log_tail());
+        }
+        text
+    }
+}
+
+/// Leaders of the partitions of a topic, by partition.
+pub fn topic_leaders(status: &ClusterStatus, topic: &str) -> Vec<Option<u64>> {
+    let mut found: Vec<_> = status.partitions.iter().filter(|partition| partition.topic == topic).collect();
+    found.sort_by_key(|partition| partition.partition);
+    found.into_iter().map(|partition| partition.leader).collect()
+}
+
+/// Text of the configuration file.
+fn configuration(cluster: Uuid, ports: &[Ports], services: &[Option<&[&str]>], lines: &str) -> String {
+    let mut text = format!("cluster_id = \"{cluster}\"\n\n{lines}");
+    for ((id, ports), services) in (1u64..).zip(ports).zip(services) {
+        let Ports { http, grpc, peer, admin } = ports;
+        text.push_str(&format!(
+            "\n[[nodes]]\nid = {id}\npeer = \"127.0.0.1:{peer}\"\ngrpc = \"127.0.0.1:{grpc}\"\n\
+             http = \"127.0.0.1:{http}\"\nadmin = \"127.0.0.1:{admin}\"\n",
+        ));
+        if let Some(services) = services {
+            text.push_str(&format!("services = {services:?}\n"));
+        }
+    }
+    text
+}

@@ -1,0 +1,90 @@
+//! Helpers for tests with real clusters: start three node processes, append and read with unique record ids, inject
+//! faults, and check the recorded history.
+//!
+//! ```text
+//! Cluster ── NodeProcess x 3 (corduroy node, own ports, own folder, own log file)
+//!    ▲            ▲ kill -9, SIGSTOP, restart
+//! Load ── writers, producers, readers, subscribers ──▶ Recorder (every append, every read, with times)
+//!                                                         │
+//! settle ▶ stop ▶ corduroy dump of every replica ──────────┴──▶ checker ──▶ no violation
+//! ```
+//!
+//! **Invariant**: a process is signalled only through the `Child` that started it, and is killed when its test ends.
+//!
+//! **Invariant**: nothing here asserts how long something took. Deadlines only end a test that hangs, because other
+//! tests run at the same time, some with their own clusters: as many as the machine has cores.
+
+mod http;
+mod loop_disk;
+mod ports;
+mod process;
+mod small_disk;
+mod trace;
+
+mod browser;
+mod cluster;
+mod up;
+
+mod load;
+mod recorder;
+
+mod check;
+mod dump;
+mod run;
+mod shop;
+pub mod stores;
+
+pub use browser::Browser;
+pub use check::{FaultLog, PassCriteria, settle};
+pub use cluster::{Cluster, SHOP_PARTITIONS, TOPIC, topic_leaders};
+pub use dump::{dump, dump_of};
+pub use http::get as http_get;
+pub use load::Load;
+pub use loop_disk::{FileSystem, LoopDisk, can_cut_power};
+pub use ports::Ports;
+pub use process::{
+    CORDUROY, COUNTER, NodeProcess, ProcessExit, SHOP, clean_command, corduroy, example, resident_bytes, run,
+};
+pub use recorder::Recorder;
+pub use run::Run;
+pub use shop::{HttpClient, wait_ready};
+pub use small_disk::SmallDisk;
+pub use trace::Tracer;
+pub use up::{PORTS, Up, free_base};
+
+pub use corduroy::cli::HttpResponse;
+
+use std::{
+    io::Write as _,
+    time::{Duration, Instant},
+};
+
+/// Time limit for each wait of a test. Generous, because the machine may have two cores and other work.
+pub const TEST_TIMEOUT: Duration = Duration::from_secs(180);
+
+/// Reports on standard error that a test is skipped because this machine lacks something it needs.
+///
+/// # Panics
+/// If the environment variable `required` is set: then the test must run.
+#[track_caller]
+pub fn report_skipped(required: &str, why: &str) {
+    assert!(std::env::var_os(required).is_none(), "{required} is set, but this machine cannot run the test: {why}");
+    // Written past libtest's output capture, so that a skipped test is not mistaken for a passed one.
+    let _ = writeln!(std::io::stderr(), "\n#### SKIPPED, NOT PASSED: {why}\n");
+}
+
+/// Calls `answer` every 25 ms until it returns `Ok`, and returns its value.
+///
+/// # Panics
+/// After [`TEST_TIMEOUT`], with `what` and the last error.
+#[track_caller]
+pub fn wait_until<T>(what: &str, mut answer: impl FnMut() -> Result<T, String>) -> T {
+    let deadline = Instant::now() + TEST_TIMEOUT;
+    loop {
+        match answer() {
+            Ok(value) => return value,
+            Err(state) => assert!(Instant::now() < deadline, "waited {TEST_TIMEOUT:?} for {what}; last seen: {state}"),
+        }
+        std::thread::sleep(Duration::from_millis(25));
+    }
+}

@@ -1,0 +1,46 @@
+//! Integration tests of nodes. They are one binary, because each test binary links the whole node, which takes long.
+//!
+//! Tests with real processes start them with [`harness`]. The others run services in a simulation, in virtual time.
+#![allow(clippy::unwrap_used, reason = "this crate contains only tests")]
+
+mod harness;
+
+mod accounts;
+mod activities;
+mod backup;
+mod bad_disks;
+mod campaigns;
+mod checkout;
+mod checkout_failover;
+mod checkout_replicas;
+mod checkout_simulation;
+mod checkpoints;
+mod cli_golden;
+mod clients;
+mod console;
+mod counter;
+mod dead_letters;
+mod demo;
+mod docs;
+mod failover;
+mod faults;
+mod format_upgrade;
+mod fuzz_corpus;
+mod log_time;
+mod members;
+mod notifications;
+mod overload;
+mod power_cut;
+mod random_requests;
+mod refusals;
+mod repair;
+mod retention;
+mod runtime;
+mod security;
+mod state_tables;
+mod streams;
+mod upgrade;
+mod views;
+mod void_before_hold;
+mod vouchers;
+mod webhooks;

@@ -1,0 +1,227 @@
+//! Event streams over HTTP (server-sent events), on three real nodes.
+use crate::harness::{Cluster, HttpClient};
+use corduroy_client::{Error, Record};
+use http_body_util::BodyExt as _;
+use serde_json::{Value, json};
+use std::{collections::BTreeMap, time::Duration};
+use tokio::time::timeout;
+
+/// Time to wait for the next event.
+const TIMEOUT: Duration = Duration::from_secs(60);
+/// Number of orders placed before the streams are read.
+const ORDERS: usize = 120;
+
+/// An event of a stream: its id and its data.
+#[derive(Clone, Debug, PartialEq)]
+struct StreamEvent {
+    id: String,
+    data: Value,
+}
+
+/// Connects to a node, reads `count` events of a stream after the event with the id `behind`, and disconnects.
+async fn read(callers: &HttpClient, node: usize, path: &str, behind: Option<&str>, count: usize) -> Vec<StreamEvent> {
+    let (client, headers) = (callers.reconnect(), behind.map(|behind| ("last-event-id", behind)));
+    let answer = client.open(node, "GET", path, headers.as_slice(), None).await.unwrap();
+    assert_eq!(
+        (answer.status().as_u16(), answer.headers()["content-type"].as_bytes()),
+        (200, &b"text/event-stream"[..]),
+        "{path}"
+    );
+    assert_eq!(answer.headers()["x-accel-buffering"], "no", "nginx would hold events back");
+    assert_eq!(answer.headers()["cache-control"], "no-cache, no-transform");
+    let (mut body, mut text, mut events) = (answer.into_body(), String::new(), Vec::new());
+    while events.len() < count {
+        let frame =
+            timeout(TIMEOUT, body.frame()).await.unwrap_or_else(|_| panic!("{path} behind {behind:?}: {events:?}"));
+        let frame = frame.expect("the stream does not end").unwrap();
+        text.push_str(std::str::from_utf8(frame.data_ref().unwrap()).unwrap());
+        while let Some((event, rest)) = text.split_once("\n\n") {
+            let field = |name: &str| event.lines().find_map(|line| line.strip_prefix(name)).map(str::trim);
+            if let (Some(id), Some(data), true) = (field("id:"), field("data:"), events.len() < count) {
+                events.push(StreamEvent { id: id.to_owned(), data: serde_json::from_str(data).unwrap() });
+            }
+            text = rest.to_owned();
+        }
+    }
+    events
+}
+
+/// Returns the id that a stream sends before its first event, and disconnects.
+async fn first_id(callers: &HttpClient, node: usize, path: &str) -> String {
+    let mut body = callers.open(node, "GET", path, &[], None).await.unwrap().into_body();
+    let frame = timeout(TIMEOUT, body.frame()).await.expect("the id is sent at once").unwrap().unwrap();
+    let text = String::from_utf8(frame.into_data().unwrap().to_vec()).unwrap();
+    assert!(!text.contains("data:"), "{text}");
+    text.trim().strip_prefix("id:").unwrap().trim().to_owned()
+}
+
+/// Partition and offset of an event.
+fn position(event: &StreamEvent) -> (u64, u64) {
+    (event.data["partition"].as_u64().unwrap(), event.data["offset"].as_u64().unwrap())
+}
+
+async fn place_orders(callers: &HttpClient, count: usize) {
+    for order in 0..count {
+        let body = json!({ "netTotal": "10.00", "customerId": format!("customer-{order}") });
+        let key = format!("order-{order}");
+        let headers = [("idempotency-key", key.as_str())];
+        let placed = callers.ask(order, "POST", "/orders/value", &headers, Some(&body)).await.unwrap();
+        assert_eq!(placed.status, 201, "{placed:?}");
+    }
+}
+
+/// A48. Every reconnect is to another node. One node is killed and restarted meanwhile.
+#[tokio::test(flavor = "multi_thread")]
+async fn reader_with_a_hundred_reconnects_gets_every_event_once() {
+    let mut cluster = Cluster::shop("");
+    let callers = HttpClient::of(&cluster);
+    place_orders(&callers, ORDERS).await;
+
+    // Read over one connection: every order, in order and without gaps in each partition.
+    let whole = read(&callers, 0, "/_corduroy/streams/order?from=earliest", None, ORDERS).await;
+    let mut next: BTreeMap<u64, u64> = BTreeMap::new();
+    for event in &whole {
+        let (partition, offset) = position(event);
+        let expected = next.entry(partition).or_default();
+        assert_eq!(offset, *expected, "{event:?}");
+        *expected += 1;
+        assert_eq!(
+            (&event.data["event"], &event.data["data"]["net"]),
+            (&json!("OrderPlaced"), &json!("1000")),
+            "{event:?}"
+        );
+    }
+    assert!(next.len() > 1, "the orders are in several partitions");
+
+    // Read over a hundred connections.
+    let (mut seen, mut behind): (Vec<StreamEvent>, Option<String>) = (Vec::new(), None);
+    for turn in 0..100 {
+        let count = if turn % 5 == 0 { 2 } else { 1 };
+        if seen.len() + count > ORDERS {
+            break;
+        }
+        if turn == 30 {
+            cluster.nodes[0].kill();
+        }
+        if turn == 60 {
+            cluster.nodes[0].start();
+            cluster.nodes[0].wait_ready();
+        }
+        let node = if (30..60).contains(&turn) { 1 + turn % 2 } else { turn % 3 };
+        let path = "/_corduroy/streams/order?from=earliest";
+        seen.extend(read(&callers, node, path, behind.as_deref(), count).await);
+        behind = seen.last().map(|event| event.id.clone());
+    }
+    assert_eq!(seen.len(), ORDERS, "a hundred reads of one or two events");
+    let by_position = |events: &[StreamEvent]| {
+        events.iter().map(|event| (position(event), event.data.clone())).collect::<BTreeMap<_, _>>()
+    };
+    assert_eq!(by_position(&seen), by_position(&whole), "every event once");
+    let in_order = |partition| {
+        seen.iter().map(position).filter(|(other, _)| *other == partition).map(|(_, offset)| offset).collect::<Vec<_>>()
+    };
+    for (partition, end) in next {
+        assert_eq!(in_order(partition), (0..end).collect::<Vec<_>>(), "order/{partition}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn stream_has_requested_partition_or_key_and_ends_with_its_node() {
+    let mut cluster = Cluster::shop("");
+    let callers = HttpClient::of(&cluster);
+    place_orders(&callers, 20).await;
+    let all = read(&callers, 0, "/_corduroy/streams/order?from=earliest", None, 20).await;
+
+    // One partition: the ids of its events are offsets, and the topic's id.
+    let of_one: Vec<&StreamEvent> = all.iter().filter(|event| position(event).0 == position(&all[0]).0).collect();
+    let partition = position(of_one[0]).0;
+    let path = format!("/_corduroy/streams/order?partition={partition}&from=earliest");
+    let one = read(&callers, 1, &path, None, of_one.len()).await;
+    assert_eq!(
+        one.iter().map(|event| event.id.split_once('@').expect("an id").0.to_owned()).collect::<Vec<_>>(),
+        (0..of_one.len()).map(|id| id.to_string()).collect::<Vec<_>>()
+    );
+    assert_eq!(
+        one.iter().map(|event| &event.data).collect::<Vec<_>>(),
+        of_one.iter().map(|event| &event.data).collect::<Vec<_>>()
+    );
+    let last = of_one.len() - 1;
+    let rest = read(&callers, 2, &format!("/_corduroy/streams/order?partition={partition}&from={last}"), None, 1).await;
+    assert_eq!(rest, one[last..]);
+
+    // Only events with one key.
+    let key = all[7].data["key"].as_str().unwrap();
+    let of_key = read(&callers, 1, &format!("/_corduroy/streams/order?from=earliest&key={key}"), None, 1).await;
+    assert_eq!(of_key[0].data, all[7].data);
+
+    // Without `from`, only new events.
+    let live = tokio::spawn({
+        let callers = callers.clone();
+        async move { read(&callers, 2, "/_corduroy/streams/order", None, 1).await }
+    });
+    tokio::time::sleep(Duration::from_secs(2)).await;
+    let body = json!({ "netTotal": "99.00", "customerId": "late" });
+    let placed = callers.ask(0, "POST", "/orders/value", &[], Some(&body)).await.unwrap();
+    let live = timeout(TIMEOUT, live).await.unwrap().unwrap();
+    assert_eq!(live[0].data["key"], placed.body["orderId"]);
+
+    // A reader that disconnects before the first event can still resume: a stream begins with an id.
+    let begun = first_id(&callers, 1, "/_corduroy/streams/order?key=late").await;
+    let placed = callers.ask(0, "POST", "/orders/value", &[], Some(&body)).await.unwrap();
+    let missed = read(&callers, 2, "/_corduroy/streams/order", Some(&begun), 1).await;
+    assert_eq!(missed[0].data["key"], placed.body["orderId"]);
+
+    for (path, problem) in [
+        ("/_corduroy/streams/nothing", "unknown-topic"),
+        ("/_corduroy/streams/order?partition=99", "rule-violated"),
+        ("/_corduroy/streams/order?partition=x", "malformed"),
+        ("/_corduroy/streams/order?from=yesterday", "malformed"),
+    ] {
+        assert_eq!(callers.get(1, path).await.problem(), problem, "{path}");
+    }
+
+    positions_are_refused_by_a_recreated_topic(&cluster, &callers).await;
+
+    // A node that shuts down does not wait for the readers of streams.
+    let answer = callers.open(0, "GET", "/_corduroy/streams/order", &[], None).await.unwrap();
+    let reader = tokio::spawn(async move { drop(answer.into_body().collect().await) });
+    cluster.nodes[0].terminate();
+    cluster.nodes[0].wait().assert(0, &[]);
+    let log = cluster.nodes[0].log_of_run();
+    assert!(!log.contains("connections are still open"), "{log}");
+    timeout(TIMEOUT, reader).await.expect("the stream ends with its node").unwrap();
+}
+
+/// A topic is deleted and created again with the same name, so old positions are of other records.
+async fn positions_are_refused_by_a_recreated_topic(cluster: &Cluster, callers: &HttpClient) {
+    let (admin, client) = (cluster.admin(), cluster.client_with_timeout(TIMEOUT).await);
+    let append = async |count: usize| {
+        client.append("news", Some(0), vec![Record::new("1"); count]).await.expect("the topic has a leader");
+    };
+    admin.create_topic("news", 1, Some(3)).await.expect("a new topic");
+    append(3).await;
+    let mut subscription = client.subscribe("news", 0, 0);
+    subscription.next().await.expect("records");
+    callers.wait_for(1, "/_corduroy/streams/news/0", |page| page["end"] == 3).await;
+    let old = read(callers, 1, "/_corduroy/streams/news?from=earliest", None, 3).await.remove(2).id;
+    admin.delete_topic("news").await.expect("it exists");
+    admin.create_topic("news", 1, Some(3)).await.expect("a new topic");
+    // A node that does not know of the change yet would append to the old topic.
+    for node in 0..callers.nodes() {
+        callers.wait_for(node, "/_corduroy/streams/news/0", |page| page["end"] == 0).await;
+    }
+
+    let status = async |position: &str| {
+        let answer =
+            callers.reconnect().open(1, "GET", "/_corduroy/streams/news", &[("last-event-id", position)], None).await;
+        answer.expect("the node runs").status().as_u16()
+    };
+    append(1).await;
+    callers.wait_for(1, "/_corduroy/streams/news/0", |page| page["end"] == 1).await;
+    assert_eq!(status("2").await, 422, "the new topic has no offset 2 yet");
+    append(3).await;
+    callers.wait_for(1, "/_corduroy/streams/news/0", |page| page["end"] == 4).await;
+    assert_eq!((status("2").await, status(&old).await), (200, 422), "{old}");
+    let ended = timeout(TIMEOUT, subscription.next()).await.expect("the subscription ends");
+    assert!(matches!(ended, Err(Error::UnknownTopic(_))), "{ended:?}");
+}
