@@ -2,7 +2,7 @@
 #![allow(missing_docs, reason = "criterion's macros generate undocumented items")]
 
 use corduroy_benches::{RECORD, records};
-use corduroy_log::{batch::Batch, config::Limits, world::Timestamp};
+use corduroy_log::{Limits, Timestamp, batch::Batch};
 use criterion::{BenchmarkId, Criterion, Throughput, criterion_group, criterion_main};
 use std::hint::black_box;
 

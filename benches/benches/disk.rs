@@ -127,8 +127,8 @@ mod methods {
             let latencies: Vec<f64> =
                 samples.iter().flat_map(|sample| &sample.latencies).map(|took| took.as_secs_f64() * 1e6).collect();
             let cost = |sample: &Sample| sample.cpu_time.as_secs_f64() * 1e9 / (sample.bytes as f64 / 1024.0);
-            let (p10, cost) =
-                (percentile(&latencies, 10), percentile(&samples.iter().map(cost).collect::<Vec<_>>(), 25));
+            let p10 = percentile(&latencies, 10);
+            let cost = percentile(&samples.iter().map(cost).collect::<Vec<_>>(), 25);
             let (first_p10, first_cost) = *first.get_or_insert((p10, cost));
             println!(
                 "{:26} {p10:8.0} {:8.0} {:8.0} {:5.0} MB/s {:6.2} {cost:8.0} {:6.2}",
@@ -202,8 +202,10 @@ mod methods {
     fn write_for_one_round(file: File, method: WriteMethod, batch: &[u8], start: &Barrier) -> io::Result<Sample> {
         let mut writer = Writer { file, method, end: 0, dropped: 0, memory: vec![0; batch.len() + 3 * BLOCK] };
         start.wait();
-        let (began, cpu_before) = (Instant::now(), cpu_time());
-        let (mut bytes, mut latencies) = (0, Vec::new());
+        let began = Instant::now();
+        let cpu_before = cpu_time();
+        let mut bytes = 0;
+        let mut latencies = Vec::new();
         while began.elapsed() < ROUND_TIME && bytes + (batch.len() as u64) < ROUND_BYTES {
             let before = Instant::now();
             writer.append(batch)?;

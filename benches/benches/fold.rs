@@ -35,12 +35,14 @@ fn batches(c: &mut Criterion) {
     let mut group = c.benchmark_group("apply a batch");
     for count in [1, BATCH] {
         group.throughput(Throughput::Elements(count as u64));
-        let (fold, batch) = (FoldBench::new(false), FoldBench::batch(&records(count, RECORD), None));
+        let fold = FoldBench::new(false);
+        let batch = FoldBench::batch(&records(count, RECORD), None);
         group.bench_function(BenchmarkId::new("records", count), |b| b.iter(|| fold.apply(black_box(&batch))));
     }
     group.throughput(Throughput::Elements(1));
     group.bench_function("with a producer stamp", |b| {
-        let (fold, record) = (FoldBench::new(false), records(1, RECORD));
+        let fold = FoldBench::new(false);
+        let record = records(1, RECORD);
         let mut sequence = 0;
         let mut next = || {
             let stamp = ProducerStamp { producer: ProducerId([7; 16]), epoch: 1, sequence };

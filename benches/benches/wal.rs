@@ -6,8 +6,7 @@
 use bytes::Bytes;
 use corduroy_benches::value;
 use corduroy_log::{
-    config::Limits,
-    topic::{ClusterId, LogId, PartitionId},
+    ClusterId, Limits, LogId, PartitionId,
     wal::{EntryKind, PartitionLog, Wal, WalEntry, WalOptions},
     world::{RealWorld, real::RealDisk},
 };

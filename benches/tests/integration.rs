@@ -22,10 +22,10 @@ fn bench(arguments: &[&str]) -> Value {
     let mut command = corduroy_bench();
     command.args(arguments).args(["--format", "json", "--data"]).arg(dir.path());
     let output = command.output().expect("the binary was built for this test");
-    let said = String::from_utf8_lossy(&output.stderr);
-    assert!(output.status.success(), "bench {arguments:?}: {}\n{said}", output.status);
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    assert!(output.status.success(), "bench {arguments:?}: {}\n{stderr}", output.status);
     assert_empty(dir.path());
-    serde_json::from_slice(&output.stdout).unwrap_or_else(|error| panic!("bench {arguments:?}: {error}\n{said}"))
+    serde_json::from_slice(&output.stdout).unwrap_or_else(|error| panic!("bench {arguments:?}: {error}\n{stderr}"))
 }
 
 fn assert_empty(dir: &Path) {
@@ -105,7 +105,8 @@ fn mute_leader_still_receives() {
 fn append_stores_every_acknowledged_record() {
     let report = bench(&["append", "--seconds", "2", "--partitions", "2", "--batch", "10", "--in-flight", "2"]);
     let number = |value: &Value| value.as_u64().expect("a number");
-    let (records, verified) = (number(&report["records"]), &report["verified"]);
+    let records = number(&report["records"]);
+    let verified = &report["verified"];
     // One latency per batch.
     assert_eq!(records, 10 * number(&report["ackMs"]["count"]), "{report}");
     let (acknowledged, stored) = (number(&verified["acknowledged"]), number(&verified["stored"]));
@@ -117,7 +118,8 @@ fn checkout_benchmark_conserves_money_and_stock() {
     let load = ["--rates", "50", "--callers", "4", "--users", "100", "--no-kill"];
     let report = bench(&[&["checkout", "--seconds", "1"][..], &load].concat());
     let number = |value: &Value| value.as_u64().expect("a number");
-    let (open, closed) = (&report["open"][0]["latencies"]["count"], &report["closed"]["latencies"]["count"]);
+    let open = &report["open"][0]["latencies"]["count"];
+    let closed = &report["closed"]["latencies"]["count"];
     assert_eq!(open, 50, "{report}");
     let (confirmed, refused) = (number(&report["confirmed"]), number(&report["refused"]));
     // The totals include the warm-up.

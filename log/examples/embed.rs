@@ -3,7 +3,7 @@
 //!
 //! `cargo run --release -p corduroy-log --example embed`
 #![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "an application has a runtime and a clock")]
-use corduroy_log::{Config, Log, NewRecord, NewTopic, config::NodeAddress, topic::ClusterId, world::Env};
+use corduroy_log::{ClusterId, Config, Env, Log, NewRecord, NewTopic, NodeAddress};
 use std::{collections::BTreeMap, error::Error, time::Instant};
 use tokio::runtime::Runtime;
 

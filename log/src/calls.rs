@@ -1,14 +1,12 @@
 //! Calls between nodes, for the application that is built on the log. The log transports their payloads without reading
 //! them.
-use crate::{log::Log, peer::PeerError, topic::NodeId, world::World};
 use bytes::Bytes;
-use corduroy_proto::v1::{peer_request, peer_response};
 use futures::future::BoxFuture;
-use std::{fmt, sync::Arc, time::Duration};
+use std::{fmt, sync::Arc};
 
 type CallResult = BoxFuture<'static, Result<Bytes, String>>;
 
-/// Handles calls from other nodes ([`Log::call`]). The default handles none.
+/// Handles calls from other nodes (`Log::call`). The default handles none.
 #[derive(Clone, Default)]
 pub struct Calls(Option<Arc<dyn Fn(Bytes) -> CallResult + Send + Sync>>);
 
@@ -45,23 +43,4 @@ pub enum CallError {
     /// No response came. The call may have had an effect, or may still have one.
     #[error("{0}")]
     NoResponse(String),
-}
-
-impl<W: World> Log<W> {
-    /// Calls another node and waits for the response, for at most `deadline`.
-    ///
-    /// # Errors
-    /// The variant tells whether the call may have had an effect.
-    pub async fn call(&self, node: NodeId, call: Bytes, deadline: Duration) -> Result<Bytes, CallError> {
-        let no_link = || CallError::NotHandled(format!("there is no connection for calls to node {node}"));
-        let link = self.peers().calls(node).ok_or_else(no_link)?;
-        match link.request(Default::default(), peer_request::Body::Call(call), deadline).await {
-            Ok(peer_response::Body::Answer(answer)) => Ok(answer),
-            Ok(_) => Err(CallError::NoResponse(format!("unexpected response from node {node}"))),
-            Err(error @ (PeerError::NotConnected(_) | PeerError::OwnDiskStuck(_) | PeerError::Unavailable(..))) => {
-                Err(CallError::NotHandled(error.to_string()))
-            }
-            Err(error) => Err(CallError::NoResponse(error.to_string())),
-        }
-    }
 }

@@ -1,8 +1,8 @@
 //! Errors, grouped by what the caller should do next.
 use crate::{
+    halt::Halt,
+    id::{NodeId, Offset},
     producer::ProducerId,
-    topic::{NodeId, Offset},
-    world::Halt,
 };
 use std::{fmt, io, path::PathBuf, time::Duration};
 

@@ -11,15 +11,17 @@
 //! **Invariant**: an incarnation is on disk before any member learns of it, and the cluster map gives it one id. So a
 //! crash at any point is followed by the same question, and by the same answer.
 use crate::{
-    config::{JoinedNode, NodeAddress},
+    address::NodeAddress,
+    config::JoinedNode,
     error::OpenError,
+    halt::Halt,
+    id::{ClusterId, Format},
     peer::{self, JoinFailure, PROTOCOL, PROTOCOL_MAX},
-    topic::{ClusterId, Format},
     wal::{
         Identity,
         recover::{disk_failed, io_error},
     },
-    world::{Disk, DiskFile, Env, Halt, InstantOf, Net, Rng, World},
+    world::{Disk, DiskFile, Env, InstantOf, Net, Rng, World},
 };
 use corduroy_proto::v1::{self as pb, JoiningNode, NodeRegistered};
 use openraft_rt::{Instant as _, Select2};
@@ -97,7 +99,8 @@ pub async fn join<W: World>(
     env: &Env<W>,
     mut waiting: impl FnMut(&str) + Send,
 ) -> Result<JoinedNode, JoinError> {
-    let (disk, dir) = (&env.disk, &request.dir);
+    let disk = &env.disk;
+    let dir = &request.dir;
     let _lock = Identity::claim(disk, dir)?;
     let saved = load(disk, dir)?.filter(|saved| saved.cluster_id[..] == request.cluster.0);
     let known = known_member(Identity::find(disk, dir)?.as_ref(), saved.as_ref());
@@ -155,7 +158,8 @@ async fn ask_contacts<W: World>(
 ) -> Result<pb::Joined, JoinError> {
     let mut reported: Option<InstantOf<W>> = None;
     loop {
-        let (mut undecided, mut unreachable) = (None, String::new());
+        let mut undecided = None;
+        let mut unreachable = String::new();
         for contact in contacts {
             match peer::ask_to_join::<W>(net, contact, question).await {
                 Ok(joined) => return Ok(joined),
@@ -191,7 +195,8 @@ fn known_member(identity: Option<&Identity>, saved: Option<&JoiningNode>) -> Res
 
 /// The node of the file. `None`: it has no id yet.
 fn member(saved: &JoiningNode) -> Option<JoinedNode> {
-    let (id, incarnation) = (saved.node.as_ref()?.id, incarnation(saved)?);
+    let id = saved.node.as_ref()?.id;
+    let incarnation = incarnation(saved)?;
     (id != 0).then(|| JoinedNode { id, incarnation, nodes: addresses(saved.nodes.clone()) })
 }
 

@@ -1,9 +1,9 @@
 //! An ordered, replicated, replayable event log inside your own process.
 //!
 //! Three processes that embed this crate form a cluster, without a broker or any other service. An acknowledged append
-//! is on disk on a majority of them. Start with [`Log`]; [`config::Config`] describes the nodes.
+//! is on disk on a majority of them. Start with [`Log`]; [`Config`] describes the nodes.
 //!
-//! The path of a record through the modules:
+//! The path of a record:
 //!
 //! ```text
 //!   Log ─▶ Partition ─▶ raft (openraft) ─▶ wal: one group commit for all partitions of the node ┐
@@ -11,77 +11,117 @@
 //!            └◀── AppliedState: offsets, readers, subscribers ◀── commit ◀──────────────────────────┘
 //! ```
 //!
-//! - [`log`], [`topic`], [`record`], [`producer`], [`batch`], [`config`], [`error`]: the types that callers use.
-//! - [`partition`]: append, read and subscribe; assigns offsets to records.
 //! - [`view`]: read models that follow the log and are rebuilt from it if anything is wrong with them.
-//! - `raft`: the adapter to openraft.
-//! - [`wal`]: the write-ahead log, one set of segment files per node; `docs/internals/disk-format.md` describes its format.
-//! - `peer`: messages between nodes.
-//! - [`feed`]: subscriptions to partitions without a local replica.
-//! - `calls`: calls between nodes for the application.
-//! - `cluster`: the cluster map, which is itself a partition, and what is derived from it. `access`: the tokens in it.
-//! - `join`: how a new node joins a running cluster.
-//! - `health`: reactions to slow and full disks, dead processes and wrong clocks.
-//! - `repair`: scrubs the disk, and repairs damaged entries from other nodes.
-//! - `refusals`: limits the warnings about refused connections.
 //! - [`backup`]: copies a running cluster into a directory, and restores a new cluster from it.
 //! - [`offline`]: reads the records of a node that is not running.
-//! - [`world`]: disk, network, clock, randomness, tasks and stores for views. Everything above is a function of these.
-pub mod batch;
-pub mod config;
-pub mod error;
-pub mod log;
-pub mod producer;
-pub mod record;
-mod retention;
-pub mod topic;
+//! - [`world`]: disk, network, clock, randomness and tasks, for code that also runs in a simulation.
 
-pub mod partition;
+// The modules, from the bottom up. Each uses only those above it in this list; a test keeps that.
 
-pub mod view;
+// Values.
+mod id;
 
-mod raft;
+mod time;
 
-pub mod wal;
+mod address;
 
-mod peer;
+mod limits;
 
-pub mod feed;
+mod halt;
+
+mod producer;
+
+mod record;
+
+mod error;
+
+mod topic;
+
+mod access;
 
 mod calls;
 
-mod access;
+mod refusals;
+
+mod stop;
+
+// Everything below is a function of these interfaces.
+pub mod world;
+
+// The formats of batches, and the write-ahead log: one set of segment files per node.
+#[doc(hidden)]
+pub mod batch;
+
+#[doc(hidden)]
+pub mod wal;
+
+// What a node knows about disks, clocks and processes; its links to the other nodes.
+mod vitals;
+
+mod peer;
+
+// One replica: appends, reads and offsets, the adapter to openraft, and views. These three use each other.
+mod partition;
+
+mod raft;
+
+pub mod view;
+
+// All replicas of a node: the cluster map, subscriptions without a local replica, reactions to faults.
+mod config;
+
 mod cluster;
+
+mod feed;
+
+mod health;
+
+mod repair;
+
+// The port for other nodes, and the entry points.
+mod server;
 
 mod join;
 
-mod health;
-mod repair;
-
-mod refusals;
+mod log;
 
 pub mod backup;
-pub mod offline;
 
-pub mod world;
+pub mod offline;
 
 #[cfg(feature = "testing")]
 pub mod testing;
 
-pub use access::AccessGrant;
-pub use batch::CommandBatch;
-pub use calls::{CallError, Calls};
-pub use cluster::CLUSTER_TOPIC;
-pub use config::{Config, JoinedNode};
-pub use error::{LogError, OpenError};
-pub use feed::Subscription;
-pub use join::{JoinError, JoinRequest, join, saved_address};
-pub use log::{Log, Member, MemberState, Move, NewTopic, PinnedSpace, Removal, Topic};
-pub use partition::{
-    Ack, AppendOptions, CommandWriter, CommittedEntry, Consistency, Cursor, Expect, KeyPage, Machine, MachineFactory,
-    MachineImage, Partition, PlacedBatch, Table, TableImage, TimeOffset, WriteOutcome,
+pub use self::{
+    access::AccessGrant,
+    address::NodeAddress,
+    cluster::{CLUSTER_TOPIC, Move},
+    config::{Config, JoinedNode},
+    error::{FreeSpace, LogError, OpenError, Scope},
+    halt::Halt,
+    id::{ClusterId, Format, LogId, NodeId, Offset, PartitionId, Term, Vote},
+    join::{JoinError, JoinRequest, join, saved_address},
+    limits::{DiskTimeouts, Limits, Timing},
+    log::{Log, Member, MemberState, PinnedSpace, Readiness, Removal, Subscription},
+    partition::{
+        Ack, AppendOptions, CURSOR_NAME_BYTES, Consistency, Cursor, Expect, KeyPage, Partition, PartitionInfo,
+        PlacedBatch, ReadResult, Role, TimeOffset,
+    },
+    producer::{ProducerId, ProducerStamp},
+    record::{Header, NewRecord, Record, partition_for_key},
+    refusals::RefusedConnections,
+    time::Timestamp,
+    topic::{NewTopic, Retention, Topic, check_name},
+    world::Env,
 };
-pub use producer::{ProducerId, ProducerStamp};
-pub use record::{Header, NewRecord, Record, partition_for_key};
-pub use refusals::RefusedConnections;
-pub use retention::Retention;
+
+// For `corduroy-node`, which runs services on the log. Not part of the public API.
+#[doc(hidden)]
+pub use self::{
+    batch::CommandBatch,
+    calls::{CallError, Calls},
+    log::OpenLog,
+    partition::{
+        CommandWriter, CommittedEntry, Machine, MachineFactory, MachineImage, Table, TableImage, WriteOutcome,
+    },
+};

@@ -6,13 +6,13 @@ use crate::{
     batch::Batch,
     cluster::{CLUSTER_TOPIC, Map, MapReplay},
     error::{LogError, OpenError},
+    id::PartitionId,
     partition::{
         Owner, checkpoint,
         fold::{Fold, FoldOptions},
     },
     raft::ApplyResult,
     record::Record,
-    topic::PartitionId,
     wal::{EntryKind, Identity, OfflinePartition, OfflineWal, read_offline},
     world::Disk,
 };
@@ -74,7 +74,7 @@ pub fn dump<D: Disk>(disk: &D, dir: &Path, topic: &str, partition: u32, upto: Du
     let (partition, options) = locate(&wal, (disk, dir), topic, partition)?;
     let name = format!("{topic}/{}", partition.partition());
     let found = find_partition(&wal, partition);
-    let next_index = |last: Option<crate::topic::LogId>| last.map_or(0, |id| id.index + 1);
+    let next_index = |last: Option<crate::id::LogId>| last.map_or(0, |id| id.index + 1);
     let written = next_index(found.and_then(|found| found.last));
     let committed = next_index(found.and_then(|found| found.committed)).min(written);
     let base = read_base(&wal, (disk, dir), partition).map_err(unreadable(&name))?;
@@ -132,7 +132,8 @@ fn locate<D: Disk>(
 fn cluster_map<D: Disk>(wal: &OfflineWal<D>, data: (&D, &Path)) -> Result<Map, LogError> {
     let base = read_base(wal, data, PartitionId::CLUSTER).map_err(unreadable("_cluster/0"))?;
     let replay = base.as_ref().map(MapReplay::from_base).transpose().map_err(unreadable("_cluster/0"))?;
-    let (mut replay, mut index) = (replay.unwrap_or_default(), 0);
+    let mut replay = replay.unwrap_or_default();
+    let mut index = 0;
     loop {
         let entries = wal.entries(PartitionId::CLUSTER, index..u64::MAX, CHUNK).map_err(unreadable("_cluster/0"))?;
         let Some(last) = entries.last() else { return Ok(replay.map) };

@@ -1,5 +1,5 @@
 //! Records, as they are appended and read.
-use crate::{topic::Offset, world::Timestamp};
+use crate::{id::Offset, time::Timestamp};
 use bytes::Bytes;
 
 pub use corduroy_proto::batch::{Header, Record as NewRecord, partition_for_key};

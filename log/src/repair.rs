@@ -11,11 +11,12 @@
 //! **Invariant** (P5): these tasks do not halt a node for damage while a partition needs it for a majority.
 use crate::{
     cluster::{Controller, LeadershipBalancer, RUNNING},
+    halt::Halt,
+    id::{LogId, NodeId, PartitionId},
     partition::{CopyLimit, NodeContext},
     raft,
-    topic::{LogId, NodeId, PartitionId},
     wal::{DamagedPayload, ScrubPosition, Wal},
-    world::{Clock as _, Halt, Tasks, World},
+    world::{Clock as _, Tasks, World},
 };
 use bytes::Bytes;
 use corduroy_proto::v1::{BoundsRequest, bounds_request::Consistency, peer_request, peer_response};
@@ -32,7 +33,8 @@ const SLOTS: u32 = 168;
 
 /// Repairs the damage that was found, until it is dropped.
 pub(crate) async fn run_repairs<W: World>(controller: Arc<Controller<W>>, balancer: Arc<LeadershipBalancer<W>>) {
-    let (host, damage) = (&controller.host, controller.host.wal.damage());
+    let host = &controller.host;
+    let damage = controller.host.wal.damage();
     loop {
         let changed = damage.changed();
         let (payloads, fatal) = (damage.payloads(), damage.fatal());
@@ -70,7 +72,8 @@ async fn can_be_spared<W: World>(controller: &Controller<W>) -> bool {
         return false;
     }
     for partition in controller.hosted.all() {
-        let (voters, mut running) = (partition.voters(), Vec::new());
+        let voters = partition.voters();
+        let mut running = Vec::new();
         for other in
             host.vitals.replicas(|node| voters.contains(node)).into_iter().filter(|other| !other.condition.leaving)
         {
@@ -140,10 +143,12 @@ pub(crate) async fn read_payload<W: World>(wal: &Wal<W>, partition: PartitionId,
 ///
 /// The first slot follows from the wall clock. So a restart continues where the last run was, and nothing is stored.
 pub(crate) async fn run_scrubs<W: World>(host: Arc<NodeContext<W>>) {
-    let (length, began) = ((host.timing.scrub_interval / SLOTS).max(Duration::from_micros(1)), W::now());
-    let (now, micros) = (host.env.clock.now().0, u64::try_from(length.as_micros()).unwrap_or(u64::MAX));
-    let (limit, mut due) =
-        (CopyLimit::<W>::new(host.limits.scrub_bytes_per_second), length - Duration::from_micros(now % micros));
+    let length = (host.timing.scrub_interval / SLOTS).max(Duration::from_micros(1));
+    let began = W::now();
+    let now = host.env.clock.now().0;
+    let micros = u64::try_from(length.as_micros()).unwrap_or(u64::MAX);
+    let limit = CopyLimit::<W>::new(host.limits.scrub_bytes_per_second);
+    let mut due = length - Duration::from_micros(now % micros);
     for slot in now / micros.. {
         W::sleep(due.saturating_sub(began.elapsed())).await;
         due = due.saturating_add(length);

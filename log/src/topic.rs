@@ -1,58 +1,56 @@
-//! Identifiers: nodes, clusters, topics, partitions, offsets and log positions.
-use crate::error::LogError;
-use std::{fmt, str::FromStr};
+//! Topics: their names and settings, and which of their records may be deleted.
+use crate::{error::LogError, id::NodeId, time::Timestamp};
+use corduroy_proto::v1 as pb;
+use std::time::Duration;
 
-/// A node's id in its cluster, from 1. It is never reused after the node's disk is lost.
-pub type NodeId = u64;
-
-/// Position of a record in its partition: dense, from 0.
-pub type Offset = u64;
-
-/// A Raft term. It has at most one leader.
-pub type Term = u64;
-
-/// A version of the event formats of services. A kind of event that older builds do not know belongs to a later format,
-/// and is used only after [`Log::format`](crate::Log::format) has reached it.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct Format(pub u32);
-
-impl Format {
-    /// The format that every build knows.
-    pub const FIRST: Format = Format(1);
+/// A topic of the cluster map.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Topic {
+    /// Name of the topic.
+    pub name: String,
+    /// Id of the topic. It is never reused.
+    pub id: u32,
+    /// Replicas of each partition, the preferred leader first.
+    pub partitions: Vec<Vec<NodeId>>,
+    /// Replicas per partition.
+    pub replication: u32,
+    /// Whether each partition indexes the last record of each key.
+    pub key_index: bool,
+    /// Only nodes that run this service have replicas; `None`: any node.
+    pub service: Option<String>,
+    /// Which records may be deleted.
+    pub retention: Retention,
 }
 
-impl Default for Format {
-    fn default() -> Self {
-        Format::FIRST
-    }
+/// A topic to create.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct NewTopic {
+    /// Up to 63 of a-z, 0-9, '.', '_' and '-', beginning with a letter or a digit. One '_' in front of such a name marks
+    /// a topic of the nodes themselves, which their clients cannot create or write.
+    pub name: String,
+    /// Number of partitions: at least 1, and fixed for the life of the topic.
+    pub partitions: u32,
+    /// Replicas per partition. `None`: 3, or the number of nodes while there are fewer.
+    pub replication: Option<u32>,
+    /// Whether to index the last record of each key, for [`append_if_key`](crate::Partition::append_if_key). This takes memory for every key.
+    pub key_index: bool,
+    /// Only nodes that run this service get replicas; `None`: any node.
+    pub service: Option<String>,
+    /// Which records may be deleted.
+    pub retention: Retention,
 }
 
-impl fmt::Display for Format {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.0.fmt(f)
-    }
-}
-
-/// Id of a cluster. WAL frames, handshakes and snapshots contain it.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
-pub struct ClusterId(pub [u8; 16]);
-
-impl fmt::Display for ClusterId {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        uuid::Uuid::from_bytes(self.0).fmt(f)
-    }
-}
-
-impl fmt::Debug for ClusterId {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        fmt::Display::fmt(self, f)
-    }
-}
-
-impl FromStr for ClusterId {
-    type Err = uuid::Error;
-    fn from_str(text: &str) -> Result<Self, Self::Err> {
-        Ok(ClusterId(*uuid::Uuid::parse_str(text)?.as_bytes()))
+impl NewTopic {
+    /// A topic with this name and number of partitions, and default settings.
+    pub fn new(name: impl Into<String>, partitions: u32) -> Self {
+        NewTopic {
+            name: name.into(),
+            partitions,
+            replication: None,
+            key_index: false,
+            service: None,
+            retention: Retention::ALL,
+        }
     }
 }
 
@@ -77,65 +75,73 @@ pub fn check_name(name: &str) -> Result<(), LogError> {
     )))
 }
 
-/// Id of a partition: the topic's id in the high 32 bits, and the partition's number in the low 32 bits.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
-pub struct PartitionId(pub u64);
+/// When the records of a topic may be deleted: as soon as one of the limits allows it. The default keeps all records.
+///
+/// Records are deleted in steps, so up to twice as many can be on disk.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Retention {
+    /// Keep records for at least this time, in whole seconds.
+    pub age: Option<Duration>,
+    /// Keep at least this many bytes of the newest records, counted for one replica of all partitions together. Each
+    /// partition has an equal share.
+    pub bytes: Option<u64>,
+}
 
-impl PartitionId {
-    /// `_cluster/0`, which has the cluster map.
-    pub const CLUSTER: PartitionId = PartitionId(0);
+impl Retention {
+    /// Keeps all records.
+    pub const ALL: Retention = Retention { age: None, bytes: None };
 
-    /// Partition `partition` of the topic with id `topic`.
-    pub const fn new(topic: u32, partition: u32) -> Self {
-        PartitionId((topic as u64) << 32 | partition as u64)
+    /// Checks that no limit is zero. The error says which one is.
+    pub(crate) fn check(&self) -> Result<(), String> {
+        match *self {
+            Retention { age: Some(age), .. } if age.as_secs() == 0 => {
+                Err(format!("invalid retention {age:?}: the minimum is one second"))
+            }
+            Retention { bytes: Some(0), .. } => Err("invalid retention of 0 bytes: the minimum is one byte".into()),
+            _ => Ok(()),
+        }
     }
 
-    /// The topic's id.
-    pub const fn topic(self) -> u32 {
-        (self.0 >> 32) as u32
+    /// The share of one of `partitions` partitions.
+    pub(crate) fn per_partition(self, partitions: usize) -> Retention {
+        Retention { bytes: self.bytes.map(|bytes| bytes.div_ceil(partitions.max(1) as u64)), ..self }
     }
 
-    /// The partition's number in its topic.
-    pub const fn partition(self) -> u32 {
-        self.0 as u32
+    /// Whether records may be deleted that are not younger than `time`, and after which the log has `bytes_after`. `now`
+    /// is `None` if the clock is wrong.
+    pub(crate) fn may_delete(&self, time: Timestamp, bytes_after: u64, now: Option<Timestamp>) -> bool {
+        let age = now.map(|now| Duration::from_micros(now.0.saturating_sub(time.0)));
+        self.bytes.is_some_and(|limit| bytes_after >= limit)
+            || self.age.zip(age).is_some_and(|(limit, age)| age >= limit)
     }
 }
 
-impl fmt::Display for PartitionId {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}/{}", self.topic(), self.partition())
+impl From<pb::Retention> for Retention {
+    fn from(pb::Retention { seconds, bytes }: pb::Retention) -> Self {
+        Retention { age: (seconds > 0).then(|| Duration::from_secs(seconds)), bytes: (bytes > 0).then_some(bytes) }
     }
 }
 
-impl fmt::Debug for PartitionId {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        fmt::Display::fmt(self, f)
+impl From<Retention> for pb::Retention {
+    fn from(Retention { age, bytes }: Retention) -> Self {
+        pb::Retention { seconds: age.map_or(0, |age| age.as_secs()), bytes: bytes.unwrap_or(0) }
     }
 }
 
-/// A position in a partition's Raft log. Not an offset: blank entries and membership changes have a log id but no
-/// offset.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
-pub struct LogId {
-    /// Term of the leader that created the entry.
-    pub term: Term,
-    /// Index in the Raft log, from 0.
-    pub index: u64,
-}
+#[cfg(test)]
+mod tests {
+    use super::*;
 
-impl fmt::Display for LogId {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}@{}", self.index, self.term)
+    #[test]
+    fn first_limit_that_is_reached_allows_deletion() {
+        let both = Retention { age: Some(Duration::from_secs(1)), bytes: Some(100) };
+        let written = Timestamp(5);
+        let at = |micros| Some(Timestamp(micros));
+        assert!(!both.may_delete(written, 99, at(1_000_004)));
+        assert!(both.may_delete(written, 100, at(1_000_004)));
+        assert!(both.may_delete(written, 99, at(1_000_005)));
+        assert!(!both.may_delete(written, 99, None), "a wrong clock deletes nothing");
+        assert!(!both.may_delete(written, 99, at(0)));
+        assert!(!Retention::ALL.may_delete(written, u64::MAX, at(u64::MAX)));
     }
-}
-
-/// The candidate that a replica voted for in a term; once committed, the leader.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
-pub struct Vote {
-    /// The term of the vote.
-    pub term: Term,
-    /// The candidate that got the vote.
-    pub node: NodeId,
-    /// Whether a majority has granted it, so that the node is the leader of the term.
-    pub committed: bool,
 }

@@ -1,11 +1,8 @@
 //! The public API of the log on one simulated node: append, read, subscribe, errors, restart.
 use corduroy_log::{
-    Config, Consistency, Log, LogError, NewRecord, NewTopic, OpenError, Partition,
-    config::{Limits, NodeAddress},
-    error::Scope,
+    ClusterId, Config, Consistency, Env, Limits, Log, LogError, NewRecord, NewTopic, NodeAddress, OpenError, Partition,
+    Scope,
     testing::{DiskCall, DiskError, Sim, SimWorld},
-    topic::ClusterId,
-    world::Env,
 };
 use futures::StreamExt as _;
 use std::time::Duration;
@@ -46,7 +43,8 @@ where
 {
     let sim = Sim::seed(5);
     sim.run(async {
-        let (inside, env) = (sim.clone(), sim.env(1));
+        let inside = sim.clone();
+        let env = sim.env(1);
         let running = sim.spawn_on(1, async move {
             let log = open(config, inside.clone(), env).await;
             script(inside, log).await;
@@ -237,7 +235,8 @@ fn subscription_sees_each_record_once_until_topic_deletion() {
 fn acknowledged_records_survive_power_cut() {
     let sim = Sim::seed(6);
     sim.run(async {
-        let (inside, env) = (sim.clone(), sim.env(1));
+        let inside = sim.clone();
+        let env = sim.env(1);
         let appended = sim.spawn_on(1, async move {
             let log = open(config(), inside, env).await;
             let partition = log.partition("order", 0).unwrap();
@@ -248,7 +247,8 @@ fn acknowledged_records_survive_power_cut() {
         });
         assert_eq!(appended.await.expect("the node was not killed"), (100, 1));
         sim.power_cut(1);
-        let (inside, env) = (sim.clone(), sim.restart(1));
+        let inside = sim.clone();
+        let env = sim.restart(1);
         let found = sim.spawn_on(1, async move {
             let log = open(config(), inside, env).await;
             let offsets = log.partition("order", 0).unwrap().offsets(Consistency::Linearizable).await;
@@ -262,7 +262,8 @@ fn acknowledged_records_survive_power_cut() {
 fn log_reopens_after_failed_open() {
     let sim = Sim::seed(5);
     sim.run(async {
-        let (inside, env) = (sim.clone(), sim.env(1));
+        let inside = sim.clone();
+        let env = sim.env(1);
         let running = sim.spawn_on(1, async move {
             open(config(), inside.clone(), env.clone()).await.shutdown().await;
             let mut refused = 0;

@@ -66,7 +66,8 @@ fn count(mut message: &[u8], counted: &CountedFields, left: &mut usize) -> Resul
     }
     while !message.is_empty() {
         let key = varint(&mut message)?;
-        let (field, wire_type) = (key >> 3, key & 7);
+        let field = key >> 3;
+        let wire_type = key & 7;
         let value = match wire_type {
             0 => varint(&mut message).map(|_| &[][..])?,
             1 => take(&mut message, 8)?,

@@ -63,7 +63,8 @@ pub fn blocks(text: &str) -> Vec<Block<'_>> {
 
 /// Returns the inline code (text in backticks) outside of code blocks.
 pub fn quoted(text: &str) -> Vec<String> {
-    let (mut fenced, mut prose) = (false, String::new());
+    let mut fenced = false;
+    let mut prose = String::new();
     for line in text.lines() {
         let is_fence = line.trim_start().starts_with("```");
         fenced ^= is_fence;

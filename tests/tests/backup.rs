@@ -3,10 +3,9 @@ use crate::retention::{
     BY_SIZE, LISTENER, SECOND, TABLE, TOPIC, append, bounds, check_records, id_of, retaining, start, wait_until,
 };
 use corduroy_log::{
-    AccessGrant, CommandBatch, Log, LogError, MemberState, NewRecord, NewTopic,
+    AccessGrant, CommandBatch, Log, LogError, MemberState, NewRecord, NewTopic, NodeId, Offset, PartitionId,
     backup::{BackupError, RestoreSource, RestoreSummary},
     testing::{Corruption, Sim, SimCluster, SimTasks, SimWorld},
-    topic::{NodeId, Offset, PartitionId},
 };
 use openraft_rt::AsyncRuntime as _;
 use std::{
@@ -150,7 +149,8 @@ fn cluster_on_empty_disks_does_not_replace_the_backup() {
             async || cluster.back_up(VAULT).await.is_err_and(|error| error.to_string().contains("empty disks"));
         assert!(is_refused().await);
         // Now no log hash can be compared.
-        let (map, flip) = (Path::new("/backup/0-0.1.log"), Corruption::FlipBit { offset: 20, bit: 0 });
+        let map = Path::new("/backup/0-0.1.log");
+        let flip = Corruption::FlipBit { offset: 20, bit: 0 };
         sim.corrupt_file(VAULT, map, flip).unwrap();
         assert!(is_refused().await);
         sim.corrupt_file(VAULT, map, flip).unwrap();
@@ -194,7 +194,8 @@ fn restored_service_has_not_read_beyond_the_end_of_its_source() {
         let cluster = start(&sim, 3, NewTopic::new(TOPIC, 1)).await;
         cluster.create_topic(NewTopic::new("other", 8)).await.unwrap();
         cluster.create_topic(NewTopic::new(LISTENER, 1)).await.unwrap();
-        let (source, working) = (id_of(&cluster, TOPIC), cluster.clone());
+        let source = id_of(&cluster, TOPIC);
+        let working = cluster.clone();
         let work = SimTasks::spawn(async move {
             for offset in 0..40 {
                 append(&working, TOPIC, offset..offset + 1).await;
@@ -206,7 +207,8 @@ fn restored_service_has_not_read_beyond_the_end_of_its_source() {
         cluster.back_up(VAULT).await.unwrap();
         work.await.unwrap();
         let (restored, summary) = restore(&cluster).await;
-        let (read, end) = (listened(&restored, VAULT, source), bounds(&restored, VAULT, TOPIC).end);
+        let read = listened(&restored, VAULT, source);
+        let end = bounds(&restored, VAULT, TOPIC).end;
         assert!(0 < before && before <= read && read <= end, "{before} were read before, {read} of {end} now");
         assert!(summary.left_out > 0, "the listener was not ahead");
     });

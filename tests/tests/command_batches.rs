@@ -6,10 +6,9 @@
 //! even if the final sum is correct.
 use bytes::Bytes;
 use corduroy_log::{
-    CommandBatch, CommittedEntry, Log, LogError, Machine, MachineFactory, MachineImage, NewRecord, NewTopic, Table,
-    WriteOutcome,
+    CommandBatch, CommittedEntry, Log, LogError, Machine, MachineFactory, MachineImage, NewRecord, NewTopic, NodeId,
+    PartitionId, Table, Term, WriteOutcome,
     testing::{Sim, SimCluster, SimTasks, SimWorld, rounds},
-    topic::{NodeId, PartitionId, Term},
 };
 use openraft_rt::AsyncRuntime;
 use std::{
@@ -242,8 +241,10 @@ impl Shop {
     /// Starts the executor of a node. Node 2 has two that do not know of each other.
     fn start_executor(&self, node: NodeId) {
         for _ in 0..if node == 2 { 2 } else { 1 } {
-            let (sim, replicas, counters, seed) =
-                (self.sim.clone(), self.replicas.clone(), self.counters.clone(), self.seed);
+            let sim = self.sim.clone();
+            let replicas = self.replicas.clone();
+            let counters = self.counters.clone();
+            let seed = self.seed;
             drop(self.cluster.on(node, async move |log| executor(sim, log, replicas, counters, seed).await));
         }
     }
@@ -287,12 +288,15 @@ async fn place_orders(cluster: SimCluster, stop: Arc<AtomicBool>, placed: Arc<Mu
 #[test]
 fn every_order_is_counted_once_under_changing_leaders() {
     let seeds = u64::from(rounds(3, 8));
-    let (mut rejected, mut failed, mut terms) = (0, 0, 0);
+    let mut rejected = 0;
+    let mut failed = 0;
+    let mut terms = 0;
     for seed in 0..seeds {
         let sim = Sim::seed(seed);
         let counters = sim.run(async {
             let shop = Shop::open(&sim, seed).await;
-            let (stop, placed) = (Arc::new(AtomicBool::new(false)), Arc::default());
+            let stop = Arc::new(AtomicBool::new(false));
+            let placed = Arc::default();
             let customers = SimTasks::spawn(place_orders(shop.cluster.clone(), stop.clone(), placed));
             sim.sleep(SECOND).await;
             for round in 0..6 {
@@ -344,7 +348,8 @@ fn every_order_is_counted_once_under_changing_leaders() {
             });
             let orders = orders.await.unwrap().unwrap();
             assert!(orders.len() > 300, "seed {seed}: only {} orders in the log", orders.len());
-            let (count, worth) = (orders.len() as u64, orders.iter().sum::<u64>());
+            let count = orders.len() as u64;
+            let worth = orders.iter().sum::<u64>();
             for ledger in shop.settled(count).await {
                 assert_eq!((ledger.orders, ledger.worth), (count, worth), "seed {seed}");
             }
@@ -413,7 +418,8 @@ fn batch_left_by_an_earlier_writer_makes_the_next_writer_start_again() {
             let mut writer = ledger.command_writer(term).await;
             let first = writer.write(decided(5)).await?.await;
             assert!(matches!(first, Ok(WriteOutcome::Accepted { base: 1, .. })), "{first:?}");
-            let (second, third) = (writer.write(decided(6)).await?, writer.write(decided(7)).await?);
+            let second = writer.write(decided(6)).await?;
+            let third = writer.write(decided(7)).await?;
             assert_eq!(
                 (second.await?, third.await?),
                 (WriteOutcome::Accepted { base: 2, end: 3 }, WriteOutcome::Accepted { base: 3, end: 4 })

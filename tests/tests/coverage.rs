@@ -41,7 +41,8 @@ fn visit(folder: &Path, found: &mut BTreeSet<String>) {
 fn check(page: &str, begins: &str, all: &[String]) {
     let text = fs::read_to_string(root().join(page)).expect("the page is there");
     let functions = functions();
-    let (mut wrong, mut seen) = (Vec::new(), Vec::new());
+    let mut wrong = Vec::new();
+    let mut seen = Vec::new();
     for line in text.lines().filter(|line| line.starts_with(begins)) {
         let cells: Vec<&str> = line.trim_matches('|').split('|').map(str::trim).collect();
         // Other tables have other columns.
@@ -75,7 +76,8 @@ fn every_service_setting_is_documented_with_a_test_of_its_effect() {
     let text = fs::read_to_string(root().join("docs/shop/services.md")).expect("the page is there");
     let functions = functions();
     let quoted = |cell: &str| cell.split('`').skip(1).step_by(2).map(str::to_owned).collect::<Vec<_>>();
-    let (mut shown, mut wrong) = (BTreeSet::new(), Vec::new());
+    let mut shown = BTreeSet::new();
+    let mut wrong = Vec::new();
     for line in text.lines().filter(|line| line.starts_with("| `")) {
         let cells: Vec<&str> = line.trim_matches('|').split('|').map(str::trim).collect();
         // Other tables have other columns.
@@ -112,7 +114,8 @@ fn has_test(code: &str, name: &str) -> bool {
 #[test]
 fn every_guarantee_names_its_tests_and_their_files() {
     let page = fs::read_to_string(root().join("docs/use/guarantees.md")).expect("the page is there");
-    let (mut wrong, mut rows) = (Vec::new(), 0);
+    let mut wrong = Vec::new();
+    let mut rows = 0;
     let is_row = |line: &&str| line.starts_with("| ") && !line.starts_with("| when |");
     for row in page.lines().filter(is_row) {
         rows += 1;

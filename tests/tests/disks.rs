@@ -1,12 +1,9 @@
 //! Slow, stuck, full and read-only disks in a cluster in virtual time: which nodes lead, which appends are refused, and
 //! that no acknowledged record is lost.
 use corduroy_log::{
-    Config, Consistency, LogError, NewRecord, NewTopic,
-    config::Limits,
+    Config, Consistency, Halt, Limits, LogError, NewRecord, NewTopic, NodeId,
     testing::{Sim, SimCluster, SimTasks, rounds},
-    topic::NodeId,
     wal::Space,
-    world::Halt,
 };
 use openraft_rt::AsyncRuntime;
 use std::{
@@ -233,7 +230,8 @@ fn leader_with_a_slow_disk_hands_over_once() {
         run(seed, |sim| async move {
             let cluster = LoadedCluster::start(&sim).await;
             let slow = cluster.leader();
-            let (led, terms) = (cluster.led_by(slow) as u64, cluster.terms());
+            let led = cluster.led_by(slow) as u64;
+            let terms = cluster.terms();
             sim.set_sync_delay(slow, 3 * SECOND..=3 * SECOND);
             cluster.wait("others lead", || cluster.led_by(slow) == 0 && cluster.leads().len() == 4).await;
             cluster.progress().await;

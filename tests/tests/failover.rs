@@ -1,9 +1,8 @@
 //! Leaders whose process ends, is suspended, or only seems to be gone, in a cluster in virtual time: which node leads
 //! next, and how soon.
 use corduroy_log::{
-    CLUSTER_TOPIC, Config, Consistency, LogError, NewRecord, NewTopic,
+    CLUSTER_TOPIC, Config, Consistency, LogError, NewRecord, NewTopic, NodeId,
     testing::{Sim, SimCluster, SimLink, SimTasks, rounds},
-    topic::NodeId,
 };
 use openraft_rt::AsyncRuntime;
 use std::{
@@ -543,7 +542,8 @@ fn newly_opened_replica_gets_its_entries_within_30_ms() {
             let slow = SimLink { latency: Some(40 * MS..=40 * MS), ..SimLink::default() };
             sim.set_link(map, victim, slow);
             let packets = Arc::new(AtomicUsize::new(0));
-            let (counter, direction) = (packets.clone(), format!("packet {}.1 -> {victim}.1 ", 6 - map - victim));
+            let counter = packets.clone();
+            let direction = format!("packet {}.1 -> {victim}.1 ", 6 - map - victim);
             sim.listen(move |event| {
                 counter.fetch_add(usize::from(event.contains(&direction)), Ordering::Relaxed);
             });

@@ -1,8 +1,7 @@
 //! Effects of a partition with a very high load on the others, in virtual time.
 use corduroy_log::{
-    Config, NewRecord, NewTopic,
+    Config, NewRecord, NewTopic, NodeId,
     testing::{Sim, SimCluster, SimTasks},
-    topic::NodeId,
 };
 use openraft_rt::AsyncRuntime;
 use std::{
@@ -92,7 +91,9 @@ fn overloaded_partition_delays_others_only_by_its_in_flight_limit() {
             cluster.start().await;
             cluster.create_topic(NewTopic::new(TOPIC, PARTITIONS)).await.unwrap();
             (1..=3).for_each(|node| sim.set_disk_speed(node, Some(SPEED)));
-            let (latencies, flooded, stop) = (Mutex::default(), AtomicU64::new(0), AtomicBool::new(false));
+            let latencies = Mutex::default();
+            let flooded = AtomicU64::new(0);
+            let stop = AtomicBool::new(false);
             let loaded = Arc::new(LoadedCluster { cluster, latencies, flooded, stop });
             for partition in (0..PARTITIONS).filter(|partition| *partition != HOT) {
                 drop(SimTasks::spawn(loaded.clone().trickle(partition)));

@@ -1,9 +1,8 @@
 //! Replicas that move while nodes are cut off or die, and nodes without their disks, in virtual time. Most tests write
 //! the plans themselves.
 use corduroy_log::{
-    CLUSTER_TOPIC, Consistency, Log, NewRecord, NewTopic,
+    CLUSTER_TOPIC, Consistency, Log, NewRecord, NewTopic, NodeId, Offset, PartitionId,
     testing::{Probe, Sim, SimCluster, SimLink, SimTasks, SimWorld, rounds},
-    topic::{NodeId, Offset, PartitionId},
 };
 use corduroy_proto::v1::{ClusterEvent, PartitionPlanned, cluster_event::Event};
 use futures::future::{join, join_all, pending, select};
@@ -61,7 +60,9 @@ impl Group {
     /// Plans other replicas, as the cluster does when a node leaves. `replaces` is the last plan, or 0. Returns the new
     /// one.
     async fn plan(&self, replicas: &[NodeId], replaces: Offset) -> Offset {
-        let (topic_id, partition, replicas) = (self.id.topic(), self.id.partition(), replicas.to_vec());
+        let topic_id = self.id.topic();
+        let partition = self.id.partition();
+        let replicas = replicas.to_vec();
         let planned = PartitionPlanned { topic_id, partition, replicas, replaces };
         let event = ClusterEvent { event: Some(Event::PartitionPlanned(planned)) }.encode_to_vec();
         self.cluster.append(CLUSTER_TOPIC, 0, vec![NewRecord::new(event)]).await.unwrap().first_offset
@@ -103,7 +104,8 @@ impl Group {
 
     /// Plans these replicas, which include the spare node. Returns when that is a learner, and gets no entries.
     async fn add_stalled_learner(&self, replicas: &[NodeId]) {
-        let (sim, leader) = (self.cluster.sim(), self.replicas[0]);
+        let sim = self.cluster.sim();
+        let leader = self.replicas[0];
         for _ in 0..100 {
             self.cluster.append(TOPIC, self.id.partition(), vec![NewRecord::new("x")]).await.unwrap();
         }
@@ -119,7 +121,8 @@ impl Group {
 
     /// Appends 0, 1, 2 and so on. Returns the acknowledged numbers with the times of their acknowledgements.
     async fn append_numbers(&self, is_over: &Cell<bool>) -> Vec<(u64, Duration)> {
-        let (mut acknowledged, mut number) = (Vec::new(), 0_u64);
+        let mut acknowledged = Vec::new();
+        let mut number = 0_u64;
         while !is_over.get() {
             let record = NewRecord::new(number.to_string());
             if self.cluster.append(TOPIC, self.id.partition(), vec![record]).await.is_ok() {
@@ -295,7 +298,9 @@ fn uncommitted_change_of_members_is_not_followed_by_another() {
 /// Moves a replica, and kills a node right after a step. Returns when the move is complete and all records are there.
 async fn move_with_kill(sim: &Sim, step: Step, role: Role, leader_leaves: bool) {
     let group = Group::start(sim).await;
-    let (cluster, partition, from) = (&group.cluster, group.id.partition(), sorted(group.replicas));
+    let cluster = &group.cluster;
+    let partition = group.id.partition();
+    let from = sorted(group.replicas);
     let leaving = group.replicas[if leader_leaves { 0 } else { 2 }];
     let to = group.replicas.map(|node| if node == leaving { group.spare } else { node });
     let what = format!("{role:?} killed after {step:?}, leader leaves: {leader_leaves}");
@@ -349,7 +354,8 @@ fn move_is_completed_when_a_node_is_killed_after_any_step() {
     let steps = [Step::Learner, Step::TwoSets, Step::NewSet, Step::Report];
     let roles = [Role::Leader, Role::Newcomer, Role::Leaving, Role::MapLeader];
     for run in 0..rounds(8, 32) as usize {
-        let (step, role) = (steps[run % 4], roles[(run + run / 4) % 4]);
+        let step = steps[run % 4];
+        let role = roles[(run + run / 4) % 4];
         let sim = Sim::seed(run as u64);
         sim.run(move_with_kill(&sim, step, role, (run / 4 + run / 16) % 2 == 1));
     }

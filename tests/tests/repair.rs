@@ -1,11 +1,9 @@
 //! Corruption on the disks of running and starting nodes, in virtual time.
 use crate::retention::{BY_SIZE, SECOND, TOPIC, adjust, append, bounds, check_records, files, retaining, wait_until};
 use corduroy_log::{
-    Consistency, LogError, NewTopic,
+    Consistency, Halt, LogError, NewTopic, NodeId, Offset,
     testing::{Corruption, Sim, SimCluster},
-    topic::{NodeId, Offset},
     wal::read_offline,
-    world::Halt,
 };
 use std::{path::Path, time::Duration};
 
@@ -34,7 +32,8 @@ async fn start(sim: &Sim, scrub_interval: Duration) -> SimCluster {
 
 /// Flips a bit this far from the value of a record. Returns the name of the file.
 fn flip(sim: &Sim, node: NodeId, offset: Offset, distance: i64) -> String {
-    let (image, value) = (sim.copy_disk(node), offset.to_le_bytes().repeat(8));
+    let image = sim.copy_disk(node);
+    let value = offset.to_le_bytes().repeat(8);
     let find =
         |(path, bytes): (&Path, &[u8])| Some((path.to_owned(), bytes.windows(64).position(|found| found == value)?));
     let (path, at) = image.files().find_map(find).expect("a segment has the record");

@@ -1,14 +1,13 @@
 //! Retention, snapshots and the deletion of segments, in virtual time.
 use bytes::Bytes;
 use corduroy_log::{
-    CLUSTER_TOPIC, CommandBatch, CommittedEntry, Config, Consistency, Log, LogError, Machine, MachineFactory,
-    MachineImage, NewRecord, NewTopic, Record, Retention, Table, TableImage,
+    CLUSTER_TOPIC, CommandBatch, CommittedEntry, Config, Consistency, Halt, Log, LogError, Machine, MachineFactory,
+    MachineImage, NewRecord, NewTopic, NodeId, Offset, PartitionId, Record, Retention, Table, TableImage, Timestamp,
     offline::{DumpEnd, dump},
     testing::{Corruption, Probe, Sim, SimCluster, SimLink, SimWorld, rounds},
-    topic::{NodeId, Offset, PartitionId},
     view::ViewReader,
     wal::read_offline,
-    world::{Direction, Halt, Timestamp},
+    world::Direction,
 };
 use corduroy_proto::v1::{ClusterEvent, PartitionPlanned, cluster_event::Event};
 use prost::Message as _;
@@ -364,7 +363,8 @@ fn lagging_replica_gets_the_base_with_its_table_despite_power_cuts() {
     let sim = Sim::seed(5);
     sim.run(async {
         let cluster = start(&sim, 3, retaining(TABLE, BY_SIZE)).await;
-        let (leader, id) = (cluster.await_leader(TABLE, 0).await, id_of(&cluster, TABLE));
+        let leader = cluster.await_leader(TABLE, 0).await;
+        let id = id_of(&cluster, TABLE);
         let lagging = leader % 3 + 1;
         append(&cluster, TABLE, 0..20).await;
         cluster.kill(lagging);
@@ -466,7 +466,8 @@ fn leader_with_a_damaged_base_halts_and_another_one_sends_its_own() {
     let sim = Sim::seed(8);
     sim.run(async {
         let cluster = start(&sim, 5, NewTopic { replication: Some(5), ..retaining(TOPIC, BY_SIZE) }).await;
-        let (leader, id) = (cluster.await_leader(TOPIC, 0).await, id_of(&cluster, TOPIC));
+        let leader = cluster.await_leader(TOPIC, 0).await;
+        let id = id_of(&cluster, TOPIC);
         let lagging = leader % 5 + 1;
         cluster.kill(lagging);
         append(&cluster, TOPIC, 0..200).await;
@@ -485,7 +486,8 @@ fn records_are_kept_until_a_listening_service_has_read_them() {
     let sim = Sim::seed(9);
     sim.run(async {
         let cluster = start(&sim, 3, NewTopic { replication: Some(1), ..retaining(TOPIC, BY_SIZE) }).await;
-        let (leader, source) = (cluster.await_leader(TOPIC, 0).await, id_of(&cluster, TOPIC));
+        let leader = cluster.await_leader(TOPIC, 0).await;
+        let source = id_of(&cluster, TOPIC);
         // One of its partitions is on each node.
         let listener = NewTopic { service: Some(LISTENER.into()), replication: Some(1), ..NewTopic::new(LISTENER, 3) };
         let replicas = cluster.create_topic(listener).await.unwrap().partitions;
@@ -556,7 +558,8 @@ fn replica_that_returns_keeps_its_vote_and_does_not_elect_itself() {
     let sim = Sim::seed(11);
     sim.run(async {
         let cluster = start(&sim, 3, NewTopic { replication: Some(1), ..NewTopic::new(TOPIC, 1) }).await;
-        let (first, id) = (cluster.await_leader(TOPIC, 0).await, id_of(&cluster, TOPIC));
+        let first = cluster.await_leader(TOPIC, 0).await;
+        let id = id_of(&cluster, TOPIC);
         let second = first % 3 + 1;
         let probe = |node| cluster.log(node)?.partitions().into_iter().find(|found| found.id() == id).map(Probe::new);
         append(&cluster, TOPIC, 0..200).await;

@@ -57,7 +57,8 @@ fn planted_disk_bugs_are_caught() {
 fn failing_run_shrinks_to_a_smaller_one_with_the_same_violation() {
     const RUNS: u32 = 20;
     let failed = (0..20).find_map(|seed| sim::run(seed, Some(Bug::M02)).err()).expect("M02 must be caught");
-    let (whole, invariant) = (failed.plan.clone(), failed.violation.invariant);
+    let whole = failed.plan.clone();
+    let invariant = failed.violation.invariant;
     let mut steps = 0;
     let small = sim::shrink(*failed, RUNS, |_| steps += 1);
     assert!(steps > 0, "nothing was removed");

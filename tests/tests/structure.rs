@@ -1,4 +1,4 @@
-//! Checks what may depend on what: the shop is only a user of the rest, and the log needs no HTTP.
+//! Checks what may depend on what: the shop is only a user of the rest, the log needs no HTTP, and modules form layers.
 use crate::tidy::Repository;
 use std::{collections::BTreeSet, process::Command};
 
@@ -49,4 +49,57 @@ fn log_is_built_without_grpc_and_http() {
     for name in ["tonic", "hyper", "axum"] {
         assert!(of_node.contains(name) && !of_log.contains(name), "{name}");
     }
+}
+
+/// The modules that a file names after `crate::`, outside of comments and tests.
+fn modules_used(text: &str) -> BTreeSet<String> {
+    let code = text.split("mod tests {").next().unwrap_or_default();
+    let code: String = code.lines().flat_map(|line| [line.split("//").next().unwrap_or_default(), " "]).collect();
+    let name = |path: &str| path.trim_start().chars().take_while(|c| c.is_alphanumeric() || *c == '_').collect();
+    let mut used = BTreeSet::new();
+    for path in code.split("crate::").skip(1) {
+        if !path.starts_with('{') {
+            used.insert(name(path));
+        }
+        let mut depth = 0;
+        for (at, c) in path.char_indices() {
+            depth += i32::from(c == '{') - i32::from(c == '}');
+            match (depth, c) {
+                (0, _) => break,
+                (1, '{' | ',') => _ = used.insert(name(&path[at + 1..])),
+                _ => {}
+            }
+        }
+    }
+    used.remove("");
+    used
+}
+
+/// A `lib.rs` lists the modules of its crate from the bottom up.
+#[test]
+fn modules_use_only_those_that_are_listed_before_them() {
+    // Each group is one layer in several folders.
+    const GROUPS: [&[&str]; 3] =
+        [&["partition", "raft", "view"], &["service", "replica"], &["client", "index", "leader", "registry", "server"]];
+    let repository = Repository::read();
+    let mut wrong = Vec::new();
+    for root in ["log/src/", "node/runtime/src/"] {
+        let declarations =
+            repository.files[&format!("{root}lib.rs")].lines().map(|line| line.trim_start_matches("pub "));
+        let order: Vec<&str> = declarations.filter_map(|line| line.strip_prefix("mod ")?.strip_suffix(';')).collect();
+        let mut imports = 0;
+        for (path, text) in repository.files.iter().filter(|(path, _)| !path.contains("test")) {
+            let Some(module) = path.strip_prefix(root).and_then(|path| path.split(['/', '.']).next()) else { continue };
+            let Some(place) = order.iter().position(|listed| *listed == module) else { continue };
+            for used in modules_used(text) {
+                let is_same_layer = GROUPS.iter().any(|group| group.contains(&module) && group.contains(&&*used));
+                imports += 1;
+                if !order[..=place].contains(&&*used) && !is_same_layer && used != "testing" {
+                    wrong.push(format!("{path} uses {used}"));
+                }
+            }
+        }
+        assert!(imports > 100, "only {imports} imports were found in {root}");
+    }
+    assert!(wrong.is_empty(), "{}", wrong.join("\n"));
 }

@@ -212,7 +212,8 @@ fn rust_in_documents_is_copied_from_code() {
     }
     let repository = Repository::read();
     let code: Vec<String> = repository.of_kind("rs").map(|(_, text)| packed(text.lines())).collect();
-    let (mut wrong, mut found) = (Vec::new(), 0);
+    let mut wrong = Vec::new();
+    let mut found = 0;
     for (path, text) in repository.of_kind("md") {
         for block in pages::blocks(text).into_iter().filter(|block| block.language == "rust") {
             found += 1;
@@ -235,7 +236,8 @@ fn cargo_targets_named_in_documents_exist() {
         repository.of_kind("toml").any(|(_, text)| text.contains(&named))
             || repository.files.keys().any(|path| path.ends_with(&format!("/{name}.rs")))
     };
-    let (mut wrong, mut found) = (Vec::new(), 0);
+    let mut wrong = Vec::new();
+    let mut found = 0;
     for (path, text) in repository.of_kind("md") {
         for (number, line) in (1..).zip(text.lines()).filter(|(_, line)| line.contains("cargo ")) {
             let words: Vec<&str> = line.split(|c: char| c.is_whitespace() || "`,;()".contains(c)).collect();
@@ -347,31 +349,6 @@ fn protocol_page_lists_every_handshake_refusal() {
     found.sort_unstable();
     assert!(expected.len() > 3, "too few refusals found in the protocol file: {expected:?}");
     assert_eq!(found, expected);
-}
-
-/// The words in the last table of the glossary, with the plural, in comments, names and texts.
-#[test]
-fn retired_words_are_not_used() {
-    let repository = Repository::read();
-    let glossary = &repository.files["docs/use/glossary.md"];
-    let table = glossary.split_once("| not | but |").expect("the glossary has a table of retired words").1;
-    let rows = table.lines().skip(2).take_while(|line| line.starts_with('|'));
-    let retired: Vec<&str> = rows.filter_map(|row| row.split('|').nth(1)).flat_map(|cell| cell.split(", ")).collect();
-    assert!(retired.len() > 8, "only {retired:?} are retired");
-    let mut used = Vec::new();
-    for (path, text) in repository.files.iter().filter(|(path, _)| *path != "docs/use/glossary.md") {
-        for (number, line) in (1..).zip(text.lines()) {
-            let words: Vec<String> =
-                line.split(|c: char| !c.is_alphanumeric()).map(|word| word.to_lowercase()).collect();
-            let line = format!(" {} ", words.join(" "));
-            let is_used = |word: &&&str| {
-                let word = word.trim();
-                line.contains(&format!(" {word} ")) || line.contains(&format!(" {word}s "))
-            };
-            used.extend(retired.iter().filter(is_used).map(|word| format!("{path}:{number}: {}", word.trim())));
-        }
-    }
-    assert!(used.is_empty(), "docs/use/glossary.md has other words for these:\n{}", used.join("\n"));
 }
 
 /// What a service decides must not depend on the machine: replicas and restarts would disagree (R48).

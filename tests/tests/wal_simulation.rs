@@ -88,7 +88,8 @@ fn damage_at_any_location_is_refused_or_harmless() {
 
 #[test]
 fn many_seeds_have_no_violation_and_every_event() {
-    let (seeds, mut tally) = (seeds(), Tally::default());
+    let seeds = seeds();
+    let mut tally = Tally::default();
     for seed in FROM..FROM + seeds {
         let outcome = run(&Plan::draw(seed), None);
         if let Some(violation) = outcome.violation {
@@ -106,7 +107,8 @@ fn many_seeds_have_no_violation_and_every_event() {
 #[test]
 fn wal_simulation_is_reproducible() {
     for seed in FROM..FROM + 20 {
-        let (once, twice) = (run(&Plan::draw(seed), None), run(&Plan::draw(seed), None));
+        let once = run(&Plan::draw(seed), None);
+        let twice = run(&Plan::draw(seed), None);
         assert_eq!((once.trace_hash, once.tally), (twice.trace_hash, twice.tally), "seed {seed}");
     }
     let hash = |seed| run(&Plan::draw(seed), None).trace_hash;

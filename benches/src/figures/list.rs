@@ -127,7 +127,8 @@ fn times(times: &Value, names: &[&str]) -> Option<String> {
 }
 
 fn append(result: &Value) -> Option<String> {
-    let (records, bytes) = (number(&result["recordsPerSecond"])?, number(&result["megabytesPerSecond"])?);
+    let records = number(&result["recordsPerSecond"])?;
+    let bytes = number(&result["megabytesPerSecond"])?;
     let micros = number(&result["cpuMicrosPerRecord"])?;
     let ack = times(&result["ackMs"], &["p50", "p99"])?;
     Some(format!("{} records/s, {bytes:.0} MB/s; {} us CPU per record; {ack}", short(records), short(micros)))
@@ -160,7 +161,8 @@ fn cursors(result: &Value) -> Option<String> {
 fn failover(result: &Value) -> Option<String> {
     let gap = times(&result["gapMs"], &["p50", "p99", "max"])?;
     let elected = times(&result["electedMs"], &["p50", "max"])?;
-    let (acknowledged, lost) = (number(&result["acknowledged"])?, number(&result["lost"])?);
+    let acknowledged = number(&result["acknowledged"])?;
+    let lost = number(&result["lost"])?;
     Some(format!("{gap}; new leader after {elected}; {lost} of {} lost", short(acknowledged)))
 }
 
@@ -177,7 +179,8 @@ fn restart(result: &Value) -> Option<String> {
 }
 
 fn idle(result: &Value) -> Option<String> {
-    let (percent, resident) = (number(&result["percentOfACore"])?, number(&result["residentMb"])?);
+    let percent = number(&result["percentOfACore"])?;
+    let resident = number(&result["residentMb"])?;
     Some(format!("{percent:.1} %; {} MB resident", short(resident)))
 }
 
@@ -187,7 +190,8 @@ fn growth(result: &Value) -> Option<String> {
         let cells = rows.iter().map(|row| Some(short(number(&row[name])?)));
         Some(cells.collect::<Option<Vec<_>>>()?.join(", "))
     };
-    let (resident, percent) = (column("residentMb")?, column("percentOfACore")?);
+    let resident = column("residentMb")?;
+    let percent = column("percentOfACore")?;
     let failed = result["failed"].as_array()?.iter().filter_map(|failed| failed["partitions"].as_u64());
     let failed: String = failed.map(|count| format!("; {count} partitions failed")).collect();
     Some(format!("{resident} MB; {percent} %; {} records/s{failed}", column("recordsPerSecond")?))
@@ -196,7 +200,8 @@ fn growth(result: &Value) -> Option<String> {
 fn partition(result: &Value) -> Option<String> {
     let scenarios = result["scenarios"].as_array()?;
     let sum = |of: fn(&Value) -> &Value| scenarios.iter().map(|one| number(of(one))).sum::<Option<f64>>();
-    let (acknowledged, lost) = (sum(|one| &one["records"]["acknowledged"])?, sum(|one| &one["checked"]["lost"])?);
+    let acknowledged = sum(|one| &one["records"]["acknowledged"])?;
+    let lost = sum(|one| &one["checked"]["lost"])?;
     Some(format!("{} scenarios; {lost} of {} acknowledged records lost", scenarios.len(), short(acknowledged)))
 }
 

@@ -41,7 +41,8 @@ pub fn svg(run: &Run, theme: &Theme) -> anyhow::Result<String> {
         ensure!(seconds > 0.0, "the run has no timelines");
         let scale = Scale { seconds, highest: run.rate * HIGHEST };
         for (number, scenario) in run.scenarios.iter().enumerate() {
-            let (column, row) = ((number % COLUMNS) as i32, (number / COLUMNS) as i32);
+            let column = (number % COLUMNS) as i32;
+            let row = (number / COLUMNS) as i32;
             let corner = (MARGIN + column * PANEL.0, HEADING + row * PANEL.1);
             panel::draw(&area, &Frame { corner, size: PANEL }, scenario, &scale, theme)
                 .with_context(|| format!("drawing {:?}", scenario.title))?;

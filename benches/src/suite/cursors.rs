@@ -121,7 +121,8 @@ pub(super) async fn measure(args: &Args, cluster: &mut Cluster) -> Result<Cursor
             let begin = Instant::now();
             let until = LoadEnd::Deadline(begin + Duration::from_secs(args.seconds));
             let commit = run(&cursors, *count, args.in_flight, until).await?;
-            let (seconds, cpu) = (begin.elapsed().as_secs_f64(), before.zip(CpuClock::read(&pids)));
+            let seconds = begin.elapsed().as_secs_f64();
+            let cpu = before.zip(CpuClock::read(&pids));
             let commits = commit.count();
             let micros =
                 |(before, after): (CpuClock, CpuClock)| after.since(before).nodes * 1e6 / commits.max(1) as f64;

@@ -123,7 +123,8 @@ async fn row(args: &Args, partitions: u32, cluster: &mut Cluster) -> Result<Row,
     let time = Duration::from_secs(args.seconds);
     tokio::time::sleep(SETTLE).await;
     let idle = idle::measure_idle(cluster, time).await?;
-    let (client, pids) = (cluster.client(8 << 20).await?, cluster.pids());
+    let client = cluster.client(8 << 20).await?;
+    let pids = cluster.pids();
     let worker = Worker {
         targets: targets::of_topic(TOPIC, partitions).into(),
         client,

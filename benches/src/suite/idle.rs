@@ -59,9 +59,11 @@ pub(super) struct IdleCost {
 /// Measures CPU time over this duration, and memory at its end.
 pub(super) async fn measure_idle(cluster: &mut Cluster, time: Duration) -> Result<IdleCost, Failure> {
     let pids = cluster.pids();
-    let (begin, before) = (Instant::now(), CpuClock::read(&pids));
+    let begin = Instant::now();
+    let before = CpuClock::read(&pids);
     cluster.while_healthy(wait(time)).await?;
-    let (seconds, after) = (begin.elapsed().as_secs_f64(), CpuClock::read(&pids));
+    let seconds = begin.elapsed().as_secs_f64();
+    let after = CpuClock::read(&pids);
     let percent = before.zip(after).map(|(before, after)| rounded(after.since(before).nodes / seconds * 100.0));
     Ok(IdleCost { percent_of_a_core: percent, resident_mb: megabytes(resident_of_all(&pids)) })
 }

@@ -100,7 +100,8 @@ fn file_system(dir: &Path) -> Option<String> {
 fn type_of<'a>(mounts: &'a str, dir: &Path) -> Option<&'a str> {
     let mounted = mounts.lines().filter_map(|line| {
         let mut words = line.split(' ').skip(1);
-        let (point, kind) = (words.next()?, words.next()?);
+        let point = words.next()?;
+        let kind = words.next()?;
         dir.starts_with(point).then_some((point.len(), kind))
     });
     mounted.max_by_key(|(length, _)| *length).map(|(_, kind)| kind)

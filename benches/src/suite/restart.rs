@@ -114,7 +114,8 @@ pub(super) async fn measure(args: &Args, cluster: &mut Cluster) -> Result<Restar
         None => fill_with_records(args, cluster).await?,
     };
     sleep(SETTLE).await;
-    let (admin, address) = (cluster.admin()?, cluster.admin_of(NODE));
+    let admin = cluster.admin()?;
+    let address = cluster.admin_of(NODE);
     let ends = ends(&admin, &address).await?;
     let mut rows = Vec::new();
     for _ in 0..args.rounds {

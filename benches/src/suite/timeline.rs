@@ -40,7 +40,8 @@ impl Timeline {
     /// Creates the timeline from `begin` to `end`. An incomplete bin at the end is dropped.
     pub(super) fn of(samples: impl Iterator<Item = Sample>, begin: Instant, end: Instant) -> Self {
         let count = bins_until(begin, end);
-        let (mut acked, mut times) = (vec![0; count], vec![Vec::new(); count]);
+        let mut acked = vec![0; count];
+        let mut times = vec![Vec::new(); count];
         for sample in samples {
             if let Some(acked) = bin_of(begin, sample.answered).and_then(|bin| acked.get_mut(bin)) {
                 *acked += sample.acked;

@@ -31,7 +31,8 @@ impl Admin {
     ) -> Result<Credentials, Error> {
         let no_key = || Error::Invalid("only a client with credentials can create others".into());
         let cluster = self.cluster.ok_or_else(no_key)?;
-        let (name, valid_seconds) = (name.to_owned(), valid_for.map(|time| time.as_secs()));
+        let name = name.to_owned();
+        let valid_seconds = valid_for.map(|time| time.as_secs());
         let request = v1::CreateAccessRequest { name: name.clone(), rules: rules.to_vec(), valid_seconds };
         let created = self
             .call(CallKind::NonIdempotent, |mut node| {

@@ -324,7 +324,8 @@ impl Admin {
     /// ```
     pub async fn create(&self, new: NewTopic) -> Result<TopicInfo, Error> {
         let NewTopic { name, partitions, replication, key_index, service, retention } = new;
-        let (service, retention) = (service.unwrap_or_default(), Some(retention.to_wire()));
+        let service = service.unwrap_or_default();
+        let retention = Some(retention.to_wire());
         let request = v1::CreateTopicRequest { name, partitions, replication, key_index, service, retention };
         let answer = self
             .call(CallKind::NonIdempotent, |mut node| {
@@ -399,7 +400,8 @@ impl Admin {
     {
         let deadline = Instant::now() + self.timeout;
         let endpoints = &self.endpoints;
-        let (mut backoff, mut doubt) = (Backoff::new(), false);
+        let mut backoff = Backoff::new();
+        let mut doubt = false;
         let mut attempts = 0..;
         loop {
             let attempt: usize = attempts.next().expect("the range has no end");

@@ -207,7 +207,9 @@ impl Client {
     /// ```
     pub async fn topology(&self, topic: &str) -> Result<Topology, Error> {
         let deadline = Instant::now() + self.timeout();
-        let (mut backoff, mut unknown, mut failures) = (Backoff::new(), 0, 0);
+        let mut backoff = Backoff::new();
+        let mut unknown = 0;
+        let mut failures = 0;
         loop {
             let address = self.routes().next_endpoint(failures);
             let left = deadline.saturating_duration_since(Instant::now());
@@ -304,8 +306,12 @@ impl Client {
         Fut: Future<Output = Result<T, Status>>,
     {
         let deadline = Instant::now() + self.timeout();
-        let (mut lost, mut hint, mut hints) = (None::<LostLeader>, None, 0);
-        let (mut backoff, mut node_error, mut doubt) = (Backoff::new(), None::<Error>, false);
+        let mut lost = None::<LostLeader>;
+        let mut hint = None;
+        let mut hints = 0;
+        let mut backoff = Backoff::new();
+        let mut node_error = None::<Error>;
+        let mut doubt = false;
         loop {
             let leader = match hint.take() {
                 Some(address) => Leader { address, term: 0 },
@@ -410,7 +416,8 @@ impl Client {
         Fut: Future<Output = Result<T, Status>>,
     {
         let deadline = Instant::now() + self.timeout();
-        let (mut selector, mut doubt) = (NodeSelector::new(self, partition, only), false);
+        let mut selector = NodeSelector::new(self, partition, only);
+        let mut doubt = false;
         loop {
             let address = selector.next();
             let bound = deadline.saturating_duration_since(Instant::now()).min(attempt);

@@ -437,7 +437,8 @@ async fn forward_records(
             missed: take(&mut missed),
             restore_id,
         });
-        let (failed, last) = (item.is_err(), item.as_ref().is_err_and(is_final));
+        let failed = item.is_err();
+        let last = item.as_ref().is_err_and(is_final);
         if records.send((partition, item)).await.is_err() || last {
             return;
         }

@@ -53,7 +53,8 @@ impl Client {
         offset: u64,
         fence: u64,
     ) -> Result<Cursor, Error> {
-        let (topic, name) = (topic.to_owned(), name.to_owned());
+        let topic = topic.to_owned();
+        let name = name.to_owned();
         let request = v1::CommitCursorRequest { topic, partition, name, offset, fence };
         let answer = self.call_leader((&request.topic, partition), CallKind::Idempotent, |mut node| {
             let request = request.clone();
@@ -125,7 +126,8 @@ impl Client {
         options: &ReadOptions,
     ) -> Result<Option<Cursor>, Error> {
         let (consistency, session_offset) = options.consistency.to_wire();
-        let (topic, name) = (topic.to_owned(), name.to_owned());
+        let topic = topic.to_owned();
+        let name = name.to_owned();
         let request = v1::FetchCursorRequest { topic, partition, name, consistency, session_offset };
         let answer = self.ask_replica((&request.topic, partition), options, |mut node| {
             let request = request.clone();
@@ -149,7 +151,8 @@ impl Client {
     /// ```
     pub async fn cursors(&self, topic: &str, partition: u32, options: &ReadOptions) -> Result<Vec<Cursor>, Error> {
         let (consistency, session_offset) = options.consistency.to_wire();
-        let (topic, after) = (topic.to_owned(), String::new());
+        let topic = topic.to_owned();
+        let after = String::new();
         let mut request = v1::ListCursorsRequest { topic, partition, consistency, session_offset, after };
         let mut found: Vec<Cursor> = Vec::new();
         loop {

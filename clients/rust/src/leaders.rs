@@ -61,7 +61,8 @@ impl WaitingCaller {
         let mut started = false;
         let search = searches.entry(topic.to_owned()).or_insert_with(|| {
             started = true;
-            let (errors, asked) = (HashMap::new(), BTreeSet::new());
+            let errors = HashMap::new();
+            let asked = BTreeSet::new();
             LeaderSearch { waiting: BTreeMap::new(), since: Instant::now(), errors, asked }
         });
         search.since = Instant::now();

@@ -313,7 +313,9 @@ impl Subscription {
                 },
                 () = sleep_until(self.last_heard + self.probe_after),
                     if self.only.is_none() && self.probe.is_empty() => {
-                    let (client, topic, partition) = (self.client.clone(), self.topic.clone(), self.partition);
+                    let client = self.client.clone();
+                    let topic = self.topic.clone();
+                    let partition = self.partition;
                     self.probe.spawn(find_replica_ahead(client, topic, partition, address.to_owned(), self.next));
                 }
             }

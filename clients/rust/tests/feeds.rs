@@ -39,7 +39,8 @@ fn subscription_without_local_replica_survives_node_restarts() -> Result<(), Box
         append(0..2_000).await?;
         let log = cluster.node(stranger).expect("the node runs").log();
         assert!(log.partition(TOPIC, 0).is_err(), "the node has a replica");
-        let (mut subscription, mut values) = (log.subscribe(TOPIC, 0, 0)?, Vec::new());
+        let mut subscription = log.subscribe(TOPIC, 0, 0)?;
+        let mut values = Vec::new();
         take!(subscription, values, 2_000);
         let feeder = subscription.source_node().expect("another node sends the records");
         assert!(replicas.contains(&feeder));

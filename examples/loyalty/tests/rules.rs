@@ -31,6 +31,6 @@ fn delivered_order_earns_a_point_per_whole_unit() {
     let mut rules = Rules::new(Loyalty);
     let delivered = OrderDelivered { customer: "ada".into(), gross: 17_850, ..OrderDelivered::default() };
     let delivered = Event { event: Some(event::Event::Delivered(delivered)) };
-    rules.tell("order", 0, 0, "order-1", &delivered).expect("an event of an order");
+    rules.receive("order", 0, 0, "order-1", &delivered).expect("an event of an order");
     assert_eq!(rules.state("ada"), Some(Points { balance: 178, orders: 1 }));
 }

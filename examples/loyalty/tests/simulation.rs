@@ -49,7 +49,8 @@ fn each_order_earns_points_once_despite_node_failures() {
             cluster.rest().await;
             for customer in ["customer-0", "customer-1", "customer-2"] {
                 // Each customer has ten orders. The second, identical request gets the same answer.
-                let (id, spend) = (cluster.id(), Change { earn: false, points: 5 });
+                let id = cluster.id();
+                let spend = Change { earn: false, points: 5 };
                 for _ in 0..2 {
                     let answered =
                         cluster.command_as::<Loyalty>(id, customer, &spend).await.expect("there are 20 points");

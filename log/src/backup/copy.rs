@@ -11,10 +11,11 @@ use super::{
 };
 use crate::{
     cluster::{CLUSTER_TOPIC, Map},
+    id::{ClusterId, PartitionId},
     log::Log,
-    topic::{ClusterId, PartitionId},
+    time::Timestamp,
     wal::lock_offline,
-    world::{Clock as _, Disk, DiskFile as _, Env, InstantOf, Timestamp, World},
+    world::{Clock as _, Disk, DiskFile as _, Env, InstantOf, World},
 };
 use bytes::Bytes;
 use corduroy_proto::v1::{

@@ -7,7 +7,7 @@
 use crate::{
     batch::{Batch, CursorChange, seal_cursors},
     cluster::Map,
-    topic::{NodeId, Offset, PartitionId},
+    id::{NodeId, Offset, PartitionId},
 };
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -61,7 +61,8 @@ impl Cut {
 /// Takes the trims out of a batch, and returns the highest one. A trim relies on how far the listening services had read,
 /// and their logs may be cut before that. The batch stays, because its log time has effects.
 pub(super) fn take_trim(batch: &mut Batch) -> Option<Offset> {
-    let (mut changes, mut highest) = (batch.cursor_changes().ok()?, None);
+    let mut changes = batch.cursor_changes().ok()?;
+    let mut highest = None;
     for change in &mut changes {
         if let CursorChange::Trim { offset } = change {
             highest = highest.max(Some(std::mem::take(offset)));
@@ -76,7 +77,7 @@ pub(super) fn take_trim(batch: &mut Batch) -> Option<Offset> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::world::Timestamp;
+    use crate::time::Timestamp;
     use corduroy_proto::v1::{TopicCreated, TopicDeleted, cluster_event::Event};
 
     #[test]

@@ -5,8 +5,8 @@
 //! ```
 use super::{BackupError, damaged, failed};
 use crate::{
+    id::PartitionId,
     raft,
-    topic::PartitionId,
     wal::{LogHash, WalEntry, log_hash},
     world::{Disk, DiskFile},
 };
@@ -127,7 +127,9 @@ pub(super) struct LogFile {
 impl LogFile {
     /// An empty file.
     pub(super) fn new(name: &str, id: PartitionId, serial: u64) -> Self {
-        let (name, topic_id, partition) = (name.to_owned(), id.topic(), id.partition());
+        let name = name.to_owned();
+        let topic_id = id.topic();
+        let partition = id.partition();
         LogFile { name, topic_id, partition, serial, bytes: 0, first: 0, next: 0, log_hash: hex(&[0; 16]) }
     }
 
@@ -212,7 +214,8 @@ impl<D: Disk> LogReader<D> {
     /// The kind and the content of the next block. The inner error says what is wrong with it.
     fn read_block(&mut self) -> std::io::Result<Result<(u8, Bytes), String>> {
         let file = self.disk.open_read(&self.path)?;
-        let (len, begin) = (file.len()?, self.offset + HEADER_LEN as u64);
+        let len = file.len()?;
+        let begin = self.offset + HEADER_LEN as u64;
         if len < self.expected.bytes.max(begin) {
             return Ok(Err(format!("the file has {len} bytes, expected {}", self.expected.bytes)));
         }

@@ -1,8 +1,9 @@
 //! `backup.toml`, which names the files of a backup and says how far each is valid.
 use super::{BackupError, damaged, failed, file::LogFile};
 use crate::{
-    topic::ClusterId,
-    world::{Disk, DiskFile, Timestamp},
+    id::ClusterId,
+    time::Timestamp,
+    world::{Disk, DiskFile},
 };
 use serde::{Deserialize, Serialize};
 use std::path::Path;

@@ -12,14 +12,16 @@ use super::{
 use crate::{
     batch::{Batch, CursorChange, seal_cursors},
     cluster::{CLUSTER_TOPIC, Map},
-    config::{Config, JoinedNode, Limits},
+    config::{Config, JoinedNode},
+    id::{ClusterId, LogId, NodeId, Offset, PartitionId, Vote},
+    limits::Limits,
     log::wal_options,
     partition::{AppliedState, Checkpoints, FoldOptions, Owner},
     raft,
     record::NewRecord,
-    topic::{ClusterId, LogId, NodeId, Offset, PartitionId, Vote},
+    time::Timestamp,
     wal::{EntryKind, Identity, PartitionLog, Wal, WalEntry, WalOptions, frame::HEADER_LEN},
-    world::{Clock as _, Disk, Env, Rng as _, Timestamp, World},
+    world::{Clock as _, Disk, Env, Rng as _, World},
 };
 use corduroy_proto::v1::{self as pb, cluster_event::Event};
 use prost::Message as _;
@@ -77,7 +79,9 @@ pub async fn restore<W: World>(
     env: &Env<W>,
     progress: Progress<'_>,
 ) -> Result<RestoreSummary, BackupError> {
-    let (disk, dir, cluster) = (&env.disk, &request.dir, request.cluster);
+    let disk = &env.disk;
+    let dir = &request.dir;
+    let cluster = request.cluster;
     refuse_used(disk, dir)?;
     let source = OpenSource::open(disk, &request.source)?;
     let old_cluster = source.cluster();
@@ -120,7 +124,8 @@ pub async fn restore<W: World>(
     wal.close().await;
     let (left_out, warnings) = written?;
     identity.set_joined(disk, dir).map_err(failed("cannot write the identity in", dir))?;
-    let (topics, partitions) = (map.topics.len() as u32, map.partitions().count() as u32);
+    let topics = map.topics.len() as u32;
+    let partitions = map.partitions().count() as u32;
     Ok(RestoreSummary { old_cluster, as_of: source.as_of(), node, topics, partitions, left_out, warnings })
 }
 
@@ -147,7 +152,8 @@ fn find_logs<'a, D: Disk>(
     source: &OpenSource<D>,
     map: &'a Map,
 ) -> Result<Vec<(PartitionId, &'a str, SourceLog)>, BackupError> {
-    let (mut logs, mut missing) = (Vec::new(), BTreeMap::<&str, BTreeSet<NodeId>>::new());
+    let mut logs = Vec::new();
+    let mut missing = BTreeMap::<&str, BTreeSet<NodeId>>::new();
     for (id, topic, plan) in map.partitions() {
         match source.log(id, |node| plan.replicas.contains(&node)) {
             Some(log) => logs.push((id, topic, log)),
@@ -217,7 +223,8 @@ impl<W: World> Replica<W> {
 
     /// Appends the batches and then the new membership, in a new term, and marks everything as committed.
     async fn finish(&self, node: NodeId, batches: Vec<Batch>) -> std::io::Result<()> {
-        let (term, first) = (self.applied.term() + 1, self.applied.next_index());
+        let term = self.applied.term() + 1;
+        let first = self.applied.next_index();
         self.log.save_vote(Vote { term, node, committed: false }).await?;
         let batches = batches.into_iter().map(|batch| (EntryKind::Batch, batch.bytes().clone()));
         let contents = batches.chain([(EntryKind::Membership, raft::sole_member(node))]);

@@ -2,9 +2,11 @@
 use crate::{
     cluster::CLUSTER_TOPIC,
     error::LogError,
+    id::{NodeId, Offset, PartitionId},
     log::Log,
-    topic::{NodeId, Offset, PartitionId},
-    world::{Timestamp, World},
+    peer::MemberList as _,
+    time::Timestamp,
+    world::World,
 };
 use corduroy_proto::v1::{
     ClusterRestored, ReadReplicaRequest, ReadReplicaResponse, peer_request, peer_response, read_replica_response::Part,
@@ -75,7 +77,8 @@ impl<W: World> Log<W> {
     /// # Errors
     /// [`LogError::Unavailable`] while a new node has not copied the cluster map.
     pub fn restore_id(&self) -> Result<u64, LogError> {
-        let (map, node) = (self.controller().map.get(), self.node());
+        let map = self.controller().map.get();
+        let node = self.node();
         // A restore removes all nodes. So a map that knows this node has all restores.
         if self.controller().members.has_joined() && !map.nodes.contains_key(&node) && !map.removed.contains_key(&node)
         {

@@ -6,13 +6,14 @@ use super::{
 };
 use crate::{
     cluster::MapReplay,
+    id::{ClusterId, NodeId, PartitionId},
     partition::{
         Owner,
         checkpoint::{BaseImage, read_image_offline},
     },
-    topic::{ClusterId, NodeId, PartitionId},
+    time::Timestamp,
     wal::{Identity, OfflinePartition, OfflineWal, frame::HEADER_LEN, lock_offline, read_offline},
-    world::{Disk, DiskFile as _, Timestamp},
+    world::{Disk, DiskFile as _},
 };
 use std::{
     path::{Path, PathBuf},
@@ -84,7 +85,8 @@ impl<D: Disk> OpenSource<D> {
         for dir in dirs {
             let node = StoppedNode { disk: disk.clone(), dir: dir.clone(), wal: read_offline(disk, dir)? };
             if let Some(first) = nodes.first().filter(|first| first.cluster() != node.cluster()) {
-                let (first, dir) = (first.dir.display(), dir.display());
+                let first = first.dir.display();
+                let dir = dir.display();
                 return Err(BackupError::Refused(format!("{first} and {dir} belong to different clusters")));
             }
             nodes.push(Arc::new(node));
@@ -199,7 +201,8 @@ impl<D: Disk> ReplicaReader<D> {
 
 /// Computes the map from the log of `_cluster/0`, which is in `path`.
 pub(super) fn read_map(read: &mut ReadPart<'_>, path: &Path) -> Result<MapReplay, BackupError> {
-    let (mut chain, mut replay) = (LogChain::default(), MapReplay::default());
+    let mut chain = LogChain::default();
+    let mut replay = MapReplay::default();
     let unknown = |why: String| {
         BackupError::Refused(format!("cannot read the cluster map in {}: {why}. Use a newer build", path.display()))
     };

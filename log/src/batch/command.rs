@@ -1,11 +1,11 @@
 //! Command batches: what an executor decided in one round.
 use super::{Batch, BatchHeader, Conditions, Kind, layout, records::check_record};
 use crate::{
-    config::Limits,
     error::LogError,
+    id::{Offset, PartitionId, Term},
+    limits::Limits,
     record::NewRecord,
-    topic::{Offset, PartitionId, Term},
-    world::Timestamp,
+    time::Timestamp,
 };
 use bytes::{BufMut, Bytes, BytesMut};
 use corduroy_proto::batch::{CommandHeader, SourceAdvance};
@@ -39,7 +39,8 @@ impl CommandBatch {
         let effects =
             u32::try_from(self.effects.len()).map_err(|_| too_many("bytes of effects", self.effects.len()))?;
         let decided = CommandHeader { term: self.term, sequence: self.sequence, sources, effects };
-        let (kind, conditions) = (Kind::Commands, Conditions::default());
+        let kind = Kind::Commands;
+        let conditions = Conditions::default();
         let header = BatchHeader { kind, count, time: self.time.0, conditions, command: Some(decided) };
         let mut size = (header.len() + decided.prelude()) as u64;
         for (index, event) in self.events.iter().enumerate() {

@@ -1,6 +1,6 @@
 //! The encoding of cursor changes in a batch.
 use super::{Batch, BatchError, BatchHeader, Conditions, Kind, layout};
-use crate::{topic::Offset, world::Timestamp};
+use crate::{id::Offset, time::Timestamp};
 use bytes::{Buf, BufMut, BytesMut};
 
 /// Bytes of an encoded change before its name.

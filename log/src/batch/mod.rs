@@ -25,7 +25,13 @@ pub(crate) use corduroy_proto::batch::{Conditions, KeyExpectation};
 pub(crate) use cursors::{CursorChange, seal_cursors};
 pub(crate) use records::{EncodedRecords, seal};
 
-use crate::{config::Limits, error::LogError, record::NewRecord, record::Record, topic::Offset, world::Timestamp};
+use crate::{
+    error::LogError,
+    id::Offset,
+    limits::Limits,
+    record::{NewRecord, Record},
+    time::Timestamp,
+};
 use bytes::{Bytes, BytesMut};
 use corduroy_proto::batch::{self as layout, BatchHeader, Kind};
 use std::fmt;

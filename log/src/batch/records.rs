@@ -1,6 +1,6 @@
 //! Encodes the records of appends, and joins appends into batches.
 use super::{Batch, BatchHeader, Conditions, Kind, layout};
-use crate::{config::Limits, error::LogError, producer::ProducerStamp, record::NewRecord, world::Timestamp};
+use crate::{error::LogError, limits::Limits, producer::ProducerStamp, record::NewRecord, time::Timestamp};
 use bytes::{BufMut, BytesMut};
 
 /// The checked and encoded records of one append, to be joined with others into a batch.
@@ -75,7 +75,8 @@ pub(crate) fn seal(requests: impl IntoIterator<Item = EncodedRecords>, time: Tim
 
 /// Checks a record against the limits, and returns its encoded size.
 pub(super) fn check_record(index: usize, record: &NewRecord, limits: &Limits) -> Result<u64, LogError> {
-    let (size, count) = (record.size(), record.headers.len());
+    let size = record.size();
+    let count = record.headers.len();
     if let Some(header) = record.headers.iter().find(|header| header.name.len() > usize::from(u16::MAX)) {
         let length = header.name.len();
         return Err(LogError::Invalid(format!(

@@ -1,8 +1,8 @@
 use super::*;
 use crate::{
+    id::PartitionId,
     producer::{KeyDigest, ProducerId, ProducerStamp},
     record::Header,
-    topic::PartitionId,
 };
 
 /// Bytes of a header without conditions.

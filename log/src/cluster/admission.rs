@@ -4,13 +4,13 @@
 //! map, which gives the id. The map knows each incarnation once, so a node that asks again gets the same id.
 use super::{Controller, controller::unknown_format};
 use crate::{
-    config::NodeAddress,
+    address::NodeAddress,
     error::LogError,
-    feed::consistency_to_wire,
-    partition::Consistency,
-    peer::{identify, refused},
-    topic::{Format, NodeId, PartitionId},
-    world::{Halt, World},
+    halt::Halt,
+    id::{Format, NodeId, PartitionId},
+    partition::{Consistency, consistency_to_wire},
+    peer::{MemberList as _, identify, refused},
+    world::World,
 };
 use corduroy_proto::v1::{
     BoundsResponse, JoinCheck, Joined, NodeJoined, NodeRegistered, Refusal, Refused, bounds_response,
@@ -124,7 +124,8 @@ impl<W: World> Controller<W> {
         let refreshed = self.refresh_map().await;
         refreshed.map_err(|error| refused(Refusal::Unavailable, self.explain_old_map(&error)))?;
         if self.id_of(&newcomer).is_none() {
-            let (format, known) = (self.map.get().format, Format(newcomer.format).max(Format::FIRST));
+            let format = self.map.get().format;
+            let known = Format(newcomer.format).max(Format::FIRST);
             if format > known {
                 return Err(refused(Refusal::OutdatedBuild, unknown_format(format, known)));
             }
@@ -165,7 +166,8 @@ impl<W: World> Controller<W> {
     }
 
     async fn facts(&self, newcomer: &NodeRegistered) -> Facts {
-        let (address, owner) = (newcomer.peer.clone(), self.find_owner(newcomer).await);
+        let address = newcomer.peer.clone();
+        let owner = self.find_owner(newcomer).await;
         let (members, active) = (self.members.all(), self.members.active());
         let same_address = members.iter().filter(|member| member.peer == address).map(|member| member.id);
         let predecessor = match same_address.filter(|node| active.contains(node)).max() {

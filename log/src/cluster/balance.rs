@@ -10,9 +10,9 @@ use super::{
     leader_choice::{Candidate, Stability, preferred_leader, successor},
 };
 use crate::{
-    health::Vitals,
+    id::{NodeId, PartitionId},
     partition::Partition,
-    topic::{NodeId, PartitionId},
+    vitals::Vitals,
     world::World,
 };
 use openraft_rt::Instant;

@@ -9,9 +9,9 @@
 //! removed, or that a replica has come back.
 use super::{CLUSTER_TOPIC, Controller, TopicPlan};
 use crate::{
+    id::{NodeId, Offset, PartitionId},
     partition::Partition,
-    retention::Retention,
-    topic::{NodeId, Offset, PartitionId},
+    topic::Retention,
     world::World,
 };
 use corduroy_proto::v1::{self as pb, peer_request, peer_response};

@@ -8,12 +8,15 @@
 //! group adds it: if it started one by itself, that would have another first entry with the same log id.
 use super::{CLUSTER_TOPIC, ClusterMap, HostedPartitions, Map, Members};
 use crate::{
-    config::{Config, NodeAddress},
-    log::Appender,
+    address::NodeAddress,
+    cluster::Appender,
+    config::Config,
+    halt::Halt,
+    id::{Format, NodeId, Offset, PartitionId},
     partition::{FoldOptions, Machine, MachineFactory, NodeContext, Partition},
-    topic::{Format, NodeId, Offset, PartitionId},
+    peer::MemberList as _,
     wal::Identity,
-    world::{Disk, Halt, World},
+    world::{Disk, World},
 };
 use corduroy_proto::v1::{FormatRaised, NodeRegistered, cluster_event::Event};
 use openraft_rt::Select2;
@@ -175,7 +178,8 @@ impl<W: World> Controller<W> {
             joined.map_err(|error| Halt::DiskFailed(error.to_string()))?;
         }
         self.set_step("recovering the cluster map");
-        let (order, founders) = (self.members.active(), self.members.founders().to_vec());
+        let order = self.members.active();
+        let founders = self.members.founders().to_vec();
         let plan = Plan {
             topic: CLUSTER_TOPIC.into(),
             order,
@@ -187,7 +191,8 @@ impl<W: World> Controller<W> {
         self.announce_opened();
         drop(W::spawn(self.clone().register()));
         drop(W::spawn(self.clone().raise_format()));
-        let (mut seen, mut resolved) = (None, 0);
+        let mut seen = None;
+        let mut resolved = 0;
         loop {
             let changed = self.map.wait(|map| (seen != Some(map.next)).then(|| self.view(map)));
             let MapView { next, format, is_removed, plans } =
@@ -230,8 +235,10 @@ impl<W: World> Controller<W> {
         for (name, topic) in &map.topics {
             for (number, partition) in topic.partitions.iter().enumerate() {
                 if partition.hosts.contains(&self.host.node) {
-                    let (order, founders) = (partition.order().to_vec(), partition.founders.clone());
-                    let (options, is_of_service) = (topic.options(), topic.service.as_ref() == Some(name));
+                    let order = partition.order().to_vec();
+                    let founders = partition.founders.clone();
+                    let options = topic.options();
+                    let is_of_service = topic.service.as_ref() == Some(name);
                     let plan = Plan { topic: name.clone(), order, founders, options, is_of_service };
                     plans.insert(PartitionId::new(topic.id, number as u32), plan);
                 }
@@ -268,8 +275,10 @@ impl<W: World> Controller<W> {
         let mut opened = false;
         for (id, plan) in plans {
             if self.hosted.partition(id).is_none() && !self.damaged().contains_key(&id) {
-                let (name, machine) = (format!("{}/{}", plan.topic, id.partition()), machines.make(&plan.topic, id));
-                let (damage, resolved) = (self.host.wal.damage(), self.host.wal.damage().resolved());
+                let name = format!("{}/{}", plan.topic, id.partition());
+                let machine = machines.make(&plan.topic, id);
+                let damage = self.host.wal.damage();
+                let resolved = self.host.wal.damage().resolved();
                 match self.open(id, plan, machine).await {
                     Ok(()) => opened = true,
                     // Other nodes may have the same damage, so they cannot all halt (P5).

@@ -1,8 +1,8 @@
 //! The partitions that run on this node.
-use crate::{partition::Partition, topic::PartitionId, world::World};
+use crate::{id::PartitionId, partition::Partition, peer::OnConnect, world::World};
 use std::{
     collections::BTreeMap,
-    sync::{Mutex, MutexGuard},
+    sync::{Arc, Mutex, MutexGuard},
 };
 
 /// The partitions of this node by id, shared by peers, clients and the controller.
@@ -28,6 +28,16 @@ impl<W: World> HostedPartitions<W> {
 
     pub(crate) fn all(&self) -> Vec<Partition<W>> {
         self.lock().values().cloned().collect()
+    }
+
+    /// Lets replication to a peer resume when the link to it opens. Weak, because partitions hold the links.
+    pub(crate) fn on_connect(self: &Arc<Self>) -> OnConnect {
+        let hosted = Arc::downgrade(self);
+        Arc::new(move |peer| {
+            for partition in hosted.upgrade().map(|hosted| hosted.all()).unwrap_or_default() {
+                partition.replicate_now(peer);
+            }
+        })
     }
 
     pub(crate) fn insert(&self, partition: Partition<W>) {

@@ -4,7 +4,7 @@
 //! leadership only towards the front of that list, to a replica that is alive, caught up and has been healthy for a
 //! while. So leadership cannot bounce, even if the nodes disagree about each other's health. The placement spreads
 //! every position of the list over the nodes, so leadership is spread over the nodes that are alive.
-use crate::topic::NodeId;
+use crate::id::NodeId;
 use std::time::Duration;
 
 /// How many entries a replica may lag behind and still get leadership: about what is in flight.
@@ -164,7 +164,8 @@ mod tests {
 
     #[test]
     fn flapping_node_needs_longer_healthy_period_each_time() {
-        let (mut stability, mut now) = (Stability::default(), Duration::ZERO);
+        let mut stability = Stability::default();
+        let mut now = Duration::ZERO;
         let mut needed = Vec::new();
         for _ in 0..9 {
             stability.observe(true, now);

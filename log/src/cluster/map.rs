@@ -3,10 +3,12 @@ use super::{REPLICATION, runs_service};
 use crate::{
     access::AccessGrants,
     batch::Batch,
+    halt::Halt,
+    id::{Format, NodeId, Offset, PartitionId},
     partition::{CommittedEntry, Machine, MachineImage, Table},
     record::Record,
-    topic::{Format, NodeId, Offset, PartitionId},
-    world::{Halt, Tasks, Timestamp, World},
+    time::Timestamp,
+    world::{Tasks, World},
 };
 use bytes::Bytes;
 use corduroy_proto::v1::{self as pb, ClusterEvent, cluster_event::Event};
@@ -120,7 +122,8 @@ impl Map {
             self.removed.insert(id, Timestamp(restored.time));
             self.removed_incarnations.insert(id, old.incarnation);
         }
-        let (id, incarnation) = (restored.node, restored.incarnation.clone());
+        let id = restored.node;
+        let incarnation = restored.incarnation.clone();
         self.nodes.insert(id, pb::NodeRegistered { id, incarnation, ..pb::NodeRegistered::default() });
         for plan in self.topics.values_mut().flat_map(|topic| &mut topic.partitions) {
             plan.set_target(vec![id], offset);

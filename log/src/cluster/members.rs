@@ -1,10 +1,6 @@
 //! The nodes of the cluster, from all that this node knows about them.
 use super::{ClusterMap, Departure, Map};
-use crate::{
-    config::{Config, NodeAddress},
-    topic::NodeId,
-    world::Timestamp,
-};
+use crate::{address::NodeAddress, config::Config, id::NodeId, peer::MemberList, time::Timestamp};
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::Arc,
@@ -44,18 +40,8 @@ impl Members {
         if self.has_joined { &[] } else { &self.listed }
     }
 
-    /// Whether this node has joined the running cluster.
-    pub(crate) fn has_joined(&self) -> bool {
-        self.has_joined
-    }
-
     /// All members, by id. Addresses of the configuration win over registered ones, and those over the ones from the
     /// time when this node joined.
-    pub(crate) fn all(&self) -> Vec<NodeAddress> {
-        self.all_in(&self.map.get())
-    }
-
-    /// As [`Members::all`].
     pub(crate) fn all_in(&self, map: &Map) -> Vec<NodeAddress> {
         let registered: Vec<NodeAddress> = map.nodes.values().cloned().map(NodeAddress::from_wire).collect();
         let mut members: BTreeMap<NodeId, NodeAddress> = BTreeMap::new();
@@ -67,12 +53,7 @@ impl Members {
         members.into_values().collect()
     }
 
-    /// The ids of all members, ascending.
-    pub(crate) fn ids(&self) -> Vec<NodeId> {
-        self.ids_in(&self.map.get())
-    }
-
-    /// As [`Members::ids`].
+    /// As [`MemberList::ids`].
     pub(crate) fn ids_in(&self, map: &Map) -> Vec<NodeId> {
         let known = self.listed.iter().copied().chain(self.at_join.iter().map(|node| node.id));
         let mut ids: Vec<NodeId> = known.chain(map.nodes.keys().copied()).collect();
@@ -84,22 +65,6 @@ impl Members {
 
     pub(crate) fn get(&self, node: NodeId) -> Option<NodeAddress> {
         self.all().into_iter().find(|member| member.id == node)
-    }
-
-    pub(crate) fn contains(&self, node: NodeId) -> bool {
-        self.ids().contains(&node)
-    }
-
-    /// When the node left the cluster.
-    pub(crate) fn removed(&self, node: NodeId) -> Option<Timestamp> {
-        self.map.get().removed.get(&node).copied()
-    }
-
-    /// The members whose address another node has taken.
-    pub(crate) fn replaced(&self) -> BTreeSet<NodeId> {
-        let map = self.map.get();
-        let departing = map.departing.iter();
-        departing.filter(|(_, how)| matches!(how, Departure::Replaced(_))).map(|(node, _)| *node).collect()
     }
 
     /// The members that vote in `_cluster/0`, ascending: not those that have been replaced, nor leaving ones without
@@ -120,6 +85,30 @@ impl Members {
     }
 }
 
+impl MemberList for Members {
+    fn all(&self) -> Vec<NodeAddress> {
+        self.all_in(&self.map.get())
+    }
+
+    fn ids(&self) -> Vec<NodeId> {
+        self.ids_in(&self.map.get())
+    }
+
+    fn replaced(&self) -> BTreeSet<NodeId> {
+        let map = self.map.get();
+        let departing = map.departing.iter();
+        departing.filter(|(_, how)| matches!(how, Departure::Replaced(_))).map(|(node, _)| *node).collect()
+    }
+
+    fn removed(&self, node: NodeId) -> Option<Timestamp> {
+        self.map.get().removed.get(&node).copied()
+    }
+
+    fn has_joined(&self) -> bool {
+        self.has_joined
+    }
+}
+
 /// Adds the addresses that are missing.
 fn complete(known: &mut NodeAddress, other: &NodeAddress) {
     let addresses = [
@@ -136,7 +125,7 @@ fn complete(known: &mut NodeAddress, other: &NodeAddress) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{config::JoinedNode, topic::ClusterId};
+    use crate::{config::JoinedNode, id::ClusterId};
     use corduroy_proto::v1::{
         NodeJoined, NodeLeaves, NodeRegistered, NodeRemoved, PartitionPlacement, TopicCreated, TopicDeleted,
         cluster_event::Event,

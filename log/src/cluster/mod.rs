@@ -28,6 +28,7 @@
 //! - [`members`] are the nodes of the cluster. A cluster begins with the configured ones. Before such a node starts any
 //!   Raft group, it asks every other one whether its id is free ([`controller`]). After that it needs only a majority.
 mod admission;
+mod appender;
 mod balance;
 mod cleaner;
 mod controller;
@@ -41,6 +42,9 @@ mod planner;
 mod removal;
 mod topics;
 
+pub use mover::Move;
+
+pub(crate) use appender::Appender;
 pub(crate) use balance::LeadershipBalancer;
 pub(crate) use cleaner::Cleaner;
 pub(crate) use controller::{Controller, DataDir, RUNNING};

@@ -4,9 +4,9 @@
 //! leader continues. `_cluster/0` has no plan in the map; all active members vote in it, and the others follow.
 use super::Controller;
 use crate::{
-    log::Move,
-    partition::{Consistency, GroupMembership, Partition},
-    topic::{NodeId, Offset, PartitionId},
+    id::{NodeId, Offset, PartitionId},
+    partition::{Consistency, Partition},
+    vitals::GroupMembership,
     wal::Space,
     world::{InstantOf, World},
 };
@@ -21,6 +21,27 @@ use std::{
 use step::{Follower, GroupPlan, GroupView, Step, next_step};
 
 mod step;
+
+/// A partition whose replicas are being moved, as its leader sees it, or should be moved.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Move {
+    /// Name of the topic.
+    pub topic: String,
+    /// Number of the partition.
+    pub partition: u32,
+    /// The nodes with a replica, the preferred leader first.
+    pub from: Vec<NodeId>,
+    /// The nodes that will have one.
+    pub to: Vec<NodeId>,
+    /// Entries that the slowest new replica has.
+    pub copied: u64,
+    /// Entries of the partition. 0: unknown, because its leader does not move it yet.
+    pub entries: u64,
+    /// How long this leader has been moving it.
+    pub since: Duration,
+    /// Why nothing moves. `None`: it moves.
+    pub waits_for: Option<String>,
+}
 
 /// Pause between two rounds.
 const INTERVAL: Duration = Duration::from_secs(1);
@@ -186,7 +207,8 @@ impl<W: World> Mover<W> {
         let others = host.vitals.replicas(|node| membership.nodes.contains(&node) || plan.voters.contains(&node));
         let followers = others.into_iter().map(|other| {
             let is_healthy = other.connected && other.condition.is_healthy() && partition.takes_entries(other.node);
-            let (matched, answers) = (matched.get(&other.node).copied(), answering.contains(&other.node));
+            let matched = matched.get(&other.node).copied();
+            let answers = answering.contains(&other.node);
             let is_full = other.condition.space == Space::Full;
             (other.node, Follower { matched, answers, is_full, is_healthy })
         });

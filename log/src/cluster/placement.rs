@@ -10,8 +10,8 @@
 use super::CLUSTER_TOPIC;
 use crate::{
     error::LogError,
-    log::NewTopic,
-    topic::{NodeId, check_name},
+    id::NodeId,
+    topic::{NewTopic, check_name},
 };
 use corduroy_proto::v1::NodeRegistered;
 use std::{

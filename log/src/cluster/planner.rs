@@ -4,10 +4,12 @@
 //! continues where the last one stopped. The leader of each partition then moves its replicas ([`super::mover`]).
 use super::{Controller, Map};
 use crate::{
+    cluster::Move,
     error::LogError,
-    log::Move,
-    partition::{GroupMembership, Partition},
-    topic::{NodeId, PartitionId},
+    id::{NodeId, PartitionId},
+    partition::Partition,
+    peer::MemberList as _,
+    vitals::GroupMembership,
     world::{Clock, World},
 };
 use corduroy_proto::v1::{NodeRemoved, cluster_event::Event};

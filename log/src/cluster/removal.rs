@@ -1,6 +1,6 @@
 //! Whether an operator may remove a node from the cluster, or keep it after all. Pure functions.
 use super::{Departure, Map, TopicPlan};
-use crate::{topic::NodeId, world::Timestamp};
+use crate::{id::NodeId, time::Timestamp};
 
 /// Number of partitions that have to move before a node has left. `members` are the ids of all members, and
 /// `unreachable` those of them that do not answer. The node itself may be one of these.
@@ -41,7 +41,8 @@ const START_ANOTHER: &str = "Start another one first (`corduroy node --join ...`
 
 /// Checks that the other nodes can have all replicas.
 fn check_topics(map: &Map, others: &[NodeId], node: NodeId) -> Result<(), String> {
-    let (mut reasons, mut commands) = (Vec::new(), Vec::new());
+    let mut reasons = Vec::new();
+    let mut commands = Vec::new();
     for (name, topic) in &map.topics {
         let left = others.iter().filter(|other| map.may_host(topic, **other)).count();
         let is_host = topic.partitions.iter().any(|plan| plan.hosts.contains(&node));
@@ -192,7 +193,8 @@ mod tests {
 
     #[test]
     fn removal_is_possible_while_enough_nodes_are_left() {
-        let (mut map, all) = (map(), [1, 2, 3, 4]);
+        let mut map = map();
+        let all = [1, 2, 3, 4];
         assert_eq!(check_removal(&map, &all, &[], 2), Ok(2));
         assert_eq!(check_removal(&map, &all, &[2], 2), Ok(2), "the node itself may be dead");
         map.apply(map.next, Event::NodeLeaves(NodeLeaves { id: 2 }));

@@ -2,10 +2,9 @@
 use super::{CLUSTER_TOPIC, Controller, Map, TopicPlan, candidates, check_topic, place};
 use crate::{
     error::LogError,
-    log::{NewTopic, Topic},
+    id::PartitionId,
     record::NewRecord,
-    retention::Retention,
-    topic::PartitionId,
+    topic::{NewTopic, Retention, Topic},
     world::{Rng, World},
 };
 use bytes::Bytes;
@@ -72,7 +71,8 @@ impl<W: World> Controller<W> {
         {
             let map = self.map.get();
             let plan = map.topics.get(name).ok_or_else(unknown)?;
-            let (partitions, service) = (plan.partitions.len() as u32, plan.service.clone());
+            let partitions = plan.partitions.len() as u32;
+            let service = plan.service.clone();
             let wanted = NewTopic { replication: Some(replication), service, ..NewTopic::new(name, partitions) };
             candidates(&wanted, &nodes, &map.nodes)?;
         }

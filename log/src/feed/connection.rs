@@ -1,10 +1,10 @@
 //! Connections to the nodes from which this one subscribes to remote partitions.
 use super::WINDOW_BYTES;
 use crate::{
+    address::NodeAddress,
     cluster::Members,
-    config::NodeAddress,
+    id::{NodeId, Offset, PartitionId},
     peer::{self, Outbox, PeerDirectory},
-    topic::{NodeId, Offset, PartitionId},
     world::{Connection, Purpose, World},
 };
 use corduroy_proto::v1::{FeedBatch, FeedClose, FeedCredit, FeedOpen, peer_message::Body};
@@ -38,7 +38,7 @@ struct PeerSlot {
 }
 
 /// An open connection. It closes with its last feed.
-pub(super) struct FeedConnection {
+pub(crate) struct FeedConnection {
     node: NodeId,
     outbox: Outbox,
     next: AtomicU64,
@@ -53,7 +53,7 @@ struct OpenFeeds {
 }
 
 /// A message for one feed.
-pub(super) enum FeedMessage {
+pub(crate) enum FeedMessage {
     Batches(Vec<FeedBatch>),
     /// The feed has ended for this reason.
     End(String),
@@ -74,7 +74,7 @@ impl<W: World> FeedConnections<W> {
     }
 
     /// Opens a feed of a partition at a node, starting at `offset`. The error is the reason as text.
-    pub(super) async fn open(
+    pub(crate) async fn open(
         self: &Arc<Self>,
         node: NodeId,
         partition: PartitionId,
@@ -112,7 +112,9 @@ impl<W: World> FeedConnections<W> {
             next: AtomicU64::new(1),
             open: Mutex::new(Some(OpenFeeds { feeds: BTreeMap::new(), _keep_open: keep_open })),
         });
-        let (weak, directory, node) = (Arc::downgrade(&connection), self.directory.clone(), to.id);
+        let weak = Arc::downgrade(&connection);
+        let directory = self.directory.clone();
+        let node = to.id;
         drop(W::spawn(async move {
             loop {
                 let packet = match W::select2(pin!(&mut closed), incoming.next()).await {
@@ -184,24 +186,24 @@ impl FeedConnection {
 }
 
 /// An open feed. Dropping it closes it on both ends.
-pub(super) struct Feed {
+pub(crate) struct Feed {
     connection: Arc<FeedConnection>,
     id: u64,
     messages: mpsc::UnboundedReceiver<FeedMessage>,
 }
 
 impl Feed {
-    pub(super) fn node(&self) -> NodeId {
+    pub(crate) fn node(&self) -> NodeId {
         self.connection.node
     }
 
     /// Waits for the next message. `None`: the connection is lost.
-    pub(super) async fn next(&mut self) -> Option<FeedMessage> {
+    pub(crate) async fn next(&mut self) -> Option<FeedMessage> {
         self.messages.recv().await
     }
 
     /// Allows the sender this many more bytes.
-    pub(super) fn grant(&self, bytes: u64) {
+    pub(crate) fn grant(&self, bytes: u64) {
         // If the connection is lost, `next` tells.
         self.connection.outbox.send(Body::FeedCredit(FeedCredit { feed: self.id, bytes }));
     }

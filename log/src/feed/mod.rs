@@ -23,19 +23,14 @@
 //!
 //! Not provided: filters, and a choice of the replica. Sagas need all records, and operators place replicas near their
 //! subscribers.
-mod connection;
+pub(crate) mod connection;
 
 mod serve;
-
-mod subscription;
-
-pub use subscription::Subscription;
 
 pub(crate) use connection::FeedConnections;
 pub(crate) use serve::FeedServer;
 
-use crate::partition::{Consistency, PlacedBatch};
-use corduroy_proto::v1::{self as pb, bounds_request};
+use crate::partition::PlacedBatch;
 
 /// Bytes of batches that may be in flight to a subscriber.
 const WINDOW_BYTES: u64 = 4 << 20;
@@ -45,27 +40,8 @@ const MESSAGE_BYTES: u64 = 256 << 10;
 const BATCH_OVERHEAD: u64 = 64;
 
 /// The part of the window that these batches use, in bytes.
-fn cost(batches: &[PlacedBatch]) -> u64 {
+pub(crate) fn cost(batches: &[PlacedBatch]) -> u64 {
     batches.iter().map(|placed| placed.batch.bytes().len() as u64 + BATCH_OVERHEAD).sum()
-}
-
-/// The request for the offsets of a partition with this consistency.
-pub(crate) fn consistency_to_wire(consistency: Consistency) -> pb::BoundsRequest {
-    let consistency = match consistency {
-        Consistency::Linearizable => bounds_request::Consistency::Linearizable(true),
-        Consistency::Stale => bounds_request::Consistency::Stale(true),
-        Consistency::Session(offset) => bounds_request::Consistency::SessionOffset(offset),
-    };
-    pb::BoundsRequest { consistency: Some(consistency) }
-}
-
-/// An unknown value is read as the strongest consistency.
-pub(crate) fn consistency_from_wire(request: &pb::BoundsRequest) -> Consistency {
-    match request.consistency {
-        Some(bounds_request::Consistency::Stale(_)) => Consistency::Stale,
-        Some(bounds_request::Consistency::SessionOffset(offset)) => Consistency::Session(offset),
-        _ => Consistency::Linearizable,
-    }
 }
 
 #[cfg(test)]

@@ -3,9 +3,9 @@ use super::MESSAGE_BYTES;
 use crate::{
     cluster::HostedPartitions,
     error::LogError,
+    id::PartitionId,
     partition::{Partition, PlacedBatch},
     peer::PeerDirectory,
-    topic::PartitionId,
     world::World,
 };
 use corduroy_proto::v1::{
@@ -81,7 +81,9 @@ impl<W: World> FeedServer<W> {
             Ok(partition)
         });
         let (wire, feeds) = (self.wire.clone(), self.feeds.clone());
-        let (feed, offset, mut credit) = (open.feed, open.offset, Credit::default());
+        let feed = open.feed;
+        let offset = open.offset;
+        let mut credit = Credit::default();
         credit.grant(open.credit);
         drop(W::spawn(async move {
             let end = match from {

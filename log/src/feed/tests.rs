@@ -3,11 +3,11 @@ use super::{MESSAGE_BYTES, WINDOW_BYTES, connection::FeedMessage};
 use crate::{
     NewRecord, NewTopic,
     error::LogError,
+    id::{NodeId, Offset},
     log::Log,
     partition::Consistency,
     record::Record,
     testing::{Sim, SimCluster, SimTasks, SimWorld},
-    topic::{NodeId, Offset},
 };
 use futures::{FutureExt as _, StreamExt as _};
 use openraft_rt::AsyncRuntime as _;
@@ -329,8 +329,8 @@ fn subscription_ends_with_its_topic_or_node() {
 
 #[test]
 fn misplaced_or_corrupt_batches_are_refused() {
-    use super::subscription::accept;
-    use crate::{batch::Batch, config::Limits, world::Timestamp};
+    use crate::log::subscription::accept;
+    use crate::{batch::Batch, limits::Limits, time::Timestamp};
     use corduroy_proto::v1::FeedBatch;
     let batch = |base: Offset, records: usize| {
         let batch = Batch::encode(&vec![NewRecord::new("v"); records], &Limits::default(), Timestamp(1)).unwrap();

@@ -14,17 +14,14 @@
 //!
 //! **Invariant**: the report of a single node has no effect. A lease lifted on one voter changes nothing for the
 //! others.
-use super::{
-    Processes,
-    death_reports::Witnesses,
-    succession::{FailoverCampaign, rank},
-};
+use super::succession::{FailoverCampaign, rank};
 use crate::{
     cluster::HostedPartitions,
+    id::{NodeId, PartitionId},
     partition::Partition,
     peer::Peers,
     raft,
-    topic::{NodeId, PartitionId},
+    vitals::{Processes, death_reports::Witnesses},
     world::World,
 };
 use corduroy_proto::v1::LastLog;
@@ -86,7 +83,8 @@ impl<W: World> Failover<W> {
 
     /// Starts, continues or ends the campaign for one partition.
     async fn advance(&self, partition: &Partition<W>, before: Option<FailoverCampaign>) -> Option<FailoverCampaign> {
-        let (vote, now) = (partition.vote(), self.processes.now());
+        let vote = partition.vote();
+        let now = self.processes.now();
         let mut campaign = match before {
             Some(FailoverCampaign { dead, run, .. }) if self.processes.is_back(dead.node, run) => return None,
             Some(campaign) if campaign.is_over(vote, now) => {

@@ -20,10 +20,10 @@
 //! majority still probes the others (openraft decides that during a heartbeat).
 use crate::{
     cluster::HostedPartitions,
-    config::Timing,
+    id::{NodeId, Vote},
+    limits::Timing,
     partition::Partition,
     peer::Peers,
-    topic::{NodeId, Vote},
     world::World,
 };
 use std::{cmp::Reverse, collections::BTreeMap, sync::Arc, time::Duration};
@@ -96,7 +96,8 @@ pub(crate) async fn run_heartbeats<W: World>(
     loop {
         W::sleep(timing.heartbeat).await;
         starts.refill();
-        let (mut led, mut missing) = (Vec::new(), Vec::new());
+        let mut led = Vec::new();
+        let mut missing = Vec::new();
         for partition in hosted.all() {
             let heard = partition.since_leader_heard();
             let can_campaign = || partition.can_campaign();

@@ -2,13 +2,13 @@
 //! no majority; a process that died; a leader that is not heard; a wrong clock.
 //!
 //! ```text
-//!   wal: free space, time of the current write ──▶ Vitals ◀── disk and clock state of the peers (peer::server)
+//!   wal: free space, time of the current write ──▶ Vitals ◀── disk and clock state of the peers (server)
 //!      clocks: pure ───────────────┤
 //!          judge: pure ────────────┼──▶ silent?   checked by raft::network: neither heartbeats nor entries are sent
 //!                                  │
 //!          watch: a task ──────────┴──▶ informs peers · transfers leadership · stops campaigning · halts
 //!
-//!   links: lost, refused ────────▶ Processes ◀── death reports of the peers (peer::server)
+//!   links: lost, refused ────────▶ Processes ◀── death reports of the peers (server)
 //!                                  │
 //!   death_reports, succession: pure┤
 //!          failover: a task ───────┴──▶ informs peers · lifts leases · asks for votes
@@ -27,28 +27,13 @@
 //! leaders stay and reads continue. Only an attempt shows whether the entries of another node arrive; so leaders make
 //! such attempts less and less often.
 //! **Invariant**: the tasks run on the runtime, never on the WAL's thread, which may be stuck in the kernel.
-mod budget;
-
-mod clocks;
-mod judge;
-
-mod vitals;
-
 mod watch;
 
-mod death_reports;
-mod succession;
-
-mod processes;
-
 mod failover;
+mod succession;
 
 mod heartbeat;
 
-pub(crate) use budget::{Budget, Permit};
 pub(crate) use failover::fail_over;
 pub(crate) use heartbeat::run_heartbeats;
-pub(crate) use judge::Condition;
-pub(crate) use processes::Processes;
-pub(crate) use vitals::Vitals;
 pub(crate) use watch::watch;

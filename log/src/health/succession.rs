@@ -5,8 +5,10 @@
 //! among equals the placement order decides, so that the partitions of the dead node are spread over the others. A
 //! candidate repeats its request soon: a vote that was refused because of a lease is granted as soon as that lease is
 //! lifted.
-use super::death_reports::Witnesses;
-use crate::topic::{LogId, NodeId, Vote};
+use crate::{
+    id::{LogId, NodeId, Vote},
+    vitals::death_reports::Witnesses,
+};
 use std::{cmp::Reverse, time::Duration};
 
 /// Time between two requests of one candidate.

@@ -1,14 +1,15 @@
 //! The task that watches this node's disk, its clock and its replication, and acts on problems.
-use super::{
-    Vitals,
-    judge::{Condition, Fitness, may_campaign, successor},
-};
 use crate::{
     cluster::HostedPartitions,
+    halt::Halt,
+    id::PartitionId,
     partition::Partition,
     peer::Peers,
-    topic::PartitionId,
-    world::{Halt, InstantOf, Tasks, World},
+    vitals::{
+        Vitals,
+        judge::{Condition, Fitness, may_campaign, successor},
+    },
+    world::{InstantOf, Tasks, World},
 };
 use openraft_rt::Instant;
 use std::{
@@ -51,8 +52,12 @@ struct Watch<W: World> {
 /// Watches this node until it stops.
 pub(crate) async fn watch<W: World>(vitals: Arc<Vitals<W>>, peers: Arc<Peers<W>>, hosted: Arc<HostedPartitions<W>>) {
     let now = W::now();
-    let (announced, offered, following) = ((Condition::default(), now), BTreeMap::new(), BTreeMap::new());
-    let (halted, unhealthy, clock_sent) = (BTreeSet::new(), false, now);
+    let announced = (Condition::default(), now);
+    let offered = BTreeMap::new();
+    let following = BTreeMap::new();
+    let halted = BTreeSet::new();
+    let unhealthy = false;
+    let clock_sent = now;
     let mut watch = Watch { vitals, peers, hosted, announced, offered, following, halted, unhealthy, clock_sent };
     loop {
         W::sleep(POLL_INTERVAL).await;
@@ -142,7 +147,9 @@ impl<W: World> Watch<W> {
                 other.connected &= matched.contains_key(&other.node);
                 other.matched = matched.get(&other.node).copied().unwrap_or_default();
             }
-            let (space, stalled, clock_wrong) = (own.space, partition.gives_up(), own.clock_wrong);
+            let space = own.space;
+            let stalled = partition.gives_up();
+            let clock_wrong = own.clock_wrong;
             let me = Fitness { space, stuck, stalled, clock_wrong };
             if let Some(to) = successor(me, &voters, &others) {
                 offers += 1;
@@ -193,7 +200,8 @@ mod tests {
             sim.sleep(15 * SECOND).await;
             assert_eq!(cluster.leader("order", 0), Some(leader));
             let replica = cluster.log(leader).unwrap().partition("order", 0).unwrap();
-            let (term, began) = (replica.info().term, sim.elapsed());
+            let term = replica.info().term;
+            let began = sim.elapsed();
 
             cluster.pause(target);
             if !is_announced {

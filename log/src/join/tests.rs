@@ -1,11 +1,12 @@
 //! Nodes join a simulated cluster.
 use super::*;
 use crate::{
-    log::{Log, NewTopic},
+    id::{NodeId, PartitionId},
+    log::Log,
     partition::Consistency,
     record::NewRecord,
     testing::{Cluster, Sim, SimCluster, SimWorld, rounds},
-    topic::{NodeId, PartitionId},
+    topic::NewTopic,
 };
 
 const CLUSTER: ClusterId = ClusterId([9; 16]);
@@ -282,7 +283,8 @@ fn waiting_newcomer_reports_the_reason_at_once_and_every_ten_seconds() {
 fn member_needs_no_network_and_never_gets_a_second_id() {
     let sim = Sim::seed(7);
     sim.run(async {
-        let (env, dir) = (sim.env(4), Path::new("/data"));
+        let env = sim.env(4);
+        let dir = Path::new("/data");
         let (mut identity, lock) = Identity::open(&env.disk, dir, CLUSTER, 3, [7; 16]).unwrap();
         drop(lock);
         let again = async || join(request("nowhere", "node-4", "node-4"), &env, |_| {}).await;

@@ -1,105 +1,17 @@
-//! Appends on any node: they are sent to the leader, and repeated until it answers.
-//!
-//! While an append is in progress it has a producer id of its own, and it is the first append of a new epoch. So the
-//! partition recognizes repeated attempts, and concurrent appends need no order. An append that is given up is fenced
-//! by the next one with the same id. Ids are reused, because a partition remembers each of them for a day.
-mod outcome;
-
-use self::outcome::ForwardedAppend;
-use super::{Log, StopSignal};
+//! Appends on any node.
+use super::Log;
 use crate::{
-    batch::{Batch, BatchError, Conditions, EncodedRecords, seal},
-    cluster::{ClusterMap, HostedPartitions},
     error::LogError,
-    partition::{Ack, AppendOptions, Expect, NodeContext, Partition},
-    peer::PeerError,
-    producer::{ProducerId, ProducerStamp},
+    id::{Offset, PartitionId},
+    partition::Ack,
     record::{NewRecord, partition_for_key},
-    topic::{NodeId, Offset, PartitionId},
-    world::{Rng, Timestamp, World},
+    world::World,
 };
-use corduroy_proto::v1::{self as pb, peer_request, peer_response};
-use openraft_rt::Instant as _;
-use std::{
-    collections::BTreeMap,
-    sync::{
-        Arc, Mutex,
-        atomic::{AtomicU64, Ordering},
-    },
-    time::Duration,
-};
-use tokio::sync::Semaphore;
-
-/// Appends to one partition that may be in progress on a node. Further ones wait. Each needs a producer id, and a
-/// partition remembers a limited number of those.
-const MAX_APPENDS: usize = 256;
-/// An attempt without an answer is given up after this part of the timeout: the leader may be cut off.
-const ATTEMPTS: u32 = 10;
-/// First and longest pause between attempts. It doubles each time.
-const PAUSES: (Duration, Duration) = (Duration::from_millis(2), Duration::from_millis(50));
-
-/// Appends to partitions at their leaders, for the application and for changes of the cluster map.
-pub(crate) struct Appender<W: World> {
-    host: Arc<NodeContext<W>>,
-    hosted: Arc<HostedPartitions<W>>,
-    map: Arc<ClusterMap>,
-    stopping: Arc<StopSignal>,
-    producers: Mutex<BTreeMap<PartitionId, Arc<ProducerPool>>>,
-}
-
-/// The producer ids for appends to one partition, and its last known leader.
-#[derive(Debug)]
-struct ProducerPool {
-    /// One permit per append that may begin.
-    free: Arc<Semaphore>,
-    /// The ids that no append uses, each with the stamp of its next append.
-    idle: Mutex<Vec<ProducerStamp>>,
-    /// The node that accepted the last append. 0: none yet.
-    leader: AtomicU64,
-}
-
-impl Default for ProducerPool {
-    fn default() -> Self {
-        let free = Arc::new(Semaphore::new(MAX_APPENDS));
-        ProducerPool { free, idle: Mutex::default(), leader: AtomicU64::new(0) }
-    }
-}
-
-/// The stamp of an append in progress. Dropping it returns the producer id.
-struct LeasedStamp<'p> {
-    pool: &'p ProducerPool,
-    stamp: ProducerStamp,
-}
-
-impl ProducerPool {
-    fn lease(&self, rng: &impl Rng) -> LeasedStamp<'_> {
-        let idle = self.idle.lock().expect("no panic while it is locked").pop();
-        let new = || ProducerStamp { producer: ProducerId(rng.next_id()), epoch: 0, sequence: 0 };
-        LeasedStamp { pool: self, stamp: idle.unwrap_or_else(new) }
-    }
-
-    /// The replica to ask when this node does not know the leader: the one that accepted the last append, then the
-    /// others in turn.
-    fn likely_leader(&self, replicas: &[NodeId], attempts: usize) -> NodeId {
-        let last = self.leader.load(Ordering::Relaxed);
-        let first = replicas.iter().position(|replica| *replica == last).unwrap_or(0);
-        replicas[(first + attempts) % replicas.len()]
-    }
-}
-
-impl Drop for LeasedStamp<'_> {
-    fn drop(&mut self) {
-        if let Some(epoch) = self.stamp.epoch.checked_add(1) {
-            let next = ProducerStamp { epoch, ..self.stamp };
-            self.pool.idle.lock().expect("no panic while it is locked").push(next);
-        }
-    }
-}
 
 impl<W: World> Log<W> {
     /// Appends records to a topic, as one batch. Works on every node: it finds the leader, and tries again if there is
     /// none, if too much is in flight or an answer is lost, for up to
-    /// [`Timing::append_timeout`](crate::config::Timing::append_timeout). The records are appended once.
+    /// [`Timing::append_timeout`](crate::limits::Timing::append_timeout). The records are appended once.
     ///
     /// The key of the first record selects the partition ([`partition_for_key`]). Without a key it is partition 0. To
     /// choose it yourself, use [`Log::append_to`].
@@ -158,7 +70,7 @@ impl<W: World> Log<W> {
         self.append_expecting(topic, partition, Some(expected), &records).await
     }
 
-    async fn append_expecting(
+    pub(crate) async fn append_expecting(
         &self,
         topic: &str,
         partition: u32,
@@ -189,163 +101,3 @@ impl<W: World> Log<W> {
         }
     }
 }
-
-impl<W: World> Appender<W> {
-    pub(super) fn new(
-        host: Arc<NodeContext<W>>,
-        hosted: Arc<HostedPartitions<W>>,
-        map: Arc<ClusterMap>,
-        stopping: Arc<StopSignal>,
-    ) -> Self {
-        Appender { host, hosted, map, stopping, producers: Mutex::default() }
-    }
-
-    /// Appends records at the leader of a partition, as one batch and only once. Tries again for up to `timeout` while
-    /// that may help. `replicas`: the nodes with replicas, the preferred leader first. `end`: where the partition must
-    /// end. Errors: as [`Log::append_if`].
-    pub(crate) async fn append(
-        &self,
-        (topic, id): (&str, PartitionId),
-        replicas: &[NodeId],
-        end: Option<Offset>,
-        records: &[NewRecord],
-        timeout: Duration,
-    ) -> Result<Ack, LogError> {
-        let (began, patience, partition) = (W::now(), timeout / ATTEMPTS, id.partition());
-        let pool = self.producers.lock().expect("no panic while it is locked").entry(id).or_default().clone();
-        let Ok(_permit) = W::timeout(timeout, pool.free.clone().acquire_owned()).await else {
-            let text = format!("{topic}/{partition}: {MAX_APPENDS} earlier appends of this node are not answered");
-            return Err(LogError::Unavailable(text));
-        };
-        let leased = pool.lease(&self.host.env.rng);
-        let conditions = Conditions { end, producer: Some(leased.stamp), ..Conditions::default() };
-        let mut hint = None;
-        let mut pause = PAUSES.0;
-        let mut attempts = 0;
-        let mut in_doubt = false;
-        loop {
-            let leader = hint.or_else(|| self.hosted.partition(id)?.info().leader);
-            let node = leader.unwrap_or_else(|| pool.likely_leader(&self.replicas(topic, id, replicas), attempts));
-            let attempt = self.append_at(node, (topic, id), records, conditions);
-            let error = match W::timeout(patience, attempt).await {
-                Ok(Ok(ack)) => {
-                    pool.leader.store(node, Ordering::Relaxed);
-                    return Ok(ack);
-                }
-                Ok(Err(error)) => error,
-                Err(_) => LogError::UnknownOutcome(format!("{topic}/{partition}: no answer within {patience:.1?}")),
-            };
-            attempts += 1;
-            in_doubt |= matches!(error, LogError::UnknownOutcome(_));
-            if let (None, LogError::NotLeader { leader: Some(leader), .. }) = (hint, &error) {
-                hint = Some(*leader);
-                continue;
-            }
-            if !is_temporary(&error) || self.stopping.is_set() || began.elapsed() + patience >= timeout {
-                return Err(match error {
-                    LogError::UnknownOutcome(_) => error,
-                    error if in_doubt => LogError::UnknownOutcome(error.to_string()),
-                    error => error,
-                });
-            }
-            W::sleep(pause).await;
-            (hint, pause) = (None, (pause * 2).min(PAUSES.1));
-        }
-    }
-
-    /// Appends the records at a node, which accepts them if it is the leader.
-    async fn append_at(
-        &self,
-        node: NodeId,
-        (topic, id): (&str, PartitionId),
-        records: &[NewRecord],
-        conditions: Conditions,
-    ) -> Result<Ack, LogError> {
-        if self.is_deleted(topic, id) {
-            return Err(LogError::UnknownTopic(topic.into()));
-        }
-        match self.hosted.partition(id) {
-            Some(here) if node == self.host.node => here.append_with(records, &options(&conditions)).await,
-            _ => self.send_to(node, (topic, id), records, conditions).await,
-        }
-    }
-
-    /// The current replicas of a partition: they may have moved since `known`.
-    fn replicas(&self, topic: &str, id: PartitionId, known: &[NodeId]) -> Vec<NodeId> {
-        let map = self.map.get();
-        let plan = map.topics.get(topic).filter(|plan| plan.id == id.topic());
-        let partition = plan.and_then(|plan| plan.partitions.get(id.partition() as usize));
-        partition.map_or_else(|| known.to_vec(), |partition| partition.replicas.clone())
-    }
-
-    /// Whether the topic was deleted. There may be a new one with its name.
-    fn is_deleted(&self, topic: &str, id: PartitionId) -> bool {
-        id != PartitionId::CLUSTER && self.map.get().topics.get(topic).is_none_or(|plan| plan.id != id.topic())
-    }
-
-    /// Sends the records to another node, which appends them if it is the leader.
-    async fn send_to(
-        &self,
-        node: NodeId,
-        (topic, id): (&str, PartitionId),
-        records: &[NewRecord],
-        conditions: Conditions,
-    ) -> Result<Ack, LogError> {
-        let batch = seal([EncodedRecords::encode(records, conditions, &self.host.limits)?], Timestamp::default());
-        let append = pb::AppendRecords { batch: batch.bytes().clone(), crc: batch.crc() };
-        let not_open = || LogError::Unavailable(format!("{topic}/{} is not open on node {node}", id.partition()));
-        let link = self.host.peers.bulk(node).ok_or_else(not_open)?;
-        if let Some(session) = link.session() {
-            // Otherwise the queue of a slow connection would fill with attempts that were given up.
-            session.wait_for_room().await;
-        }
-        let request = link.request(id, peer_request::Body::Append(append), self.host.timing.append_timeout);
-        let outcome = match request.await {
-            Ok(peer_response::Body::Append(answer)) => answer.outcome,
-            Ok(_) => None,
-            Err(error @ (PeerError::NotConnected(_) | PeerError::OwnDiskStuck(_) | PeerError::Unavailable(..))) => {
-                return Err(LogError::Unavailable(error.to_string()));
-            }
-            Err(error) => return Err(LogError::UnknownOutcome(error.to_string())),
-        };
-        ForwardedAppend { node, topic, partition: id.partition(), count: batch.records(), conditions }.decode(outcome)
-    }
-}
-
-/// Whether another attempt may succeed.
-fn is_temporary(error: &LogError) -> bool {
-    matches!(
-        error,
-        LogError::NotLeader { .. }
-            | LogError::Busy { .. }
-            | LogError::Full { .. }
-            | LogError::Unavailable(_)
-            | LogError::UnknownOutcome(_)
-            | LogError::Stopped(_)
-    )
-}
-
-impl<W: World> Partition<W> {
-    /// Appends records for another node, which believes that this one is the leader.
-    pub(crate) async fn answer_append(&self, append: pb::AppendRecords) -> pb::RecordsAppended {
-        let appended = match decode(append) {
-            Ok((records, options)) => self.append_with(&records, &options).await,
-            // Damaged on the way. The sender still has the records.
-            Err(damage) => Err(LogError::Unavailable(damage.to_string())),
-        };
-        pb::RecordsAppended { outcome: Some(outcome::encode(appended)) }
-    }
-}
-
-fn decode(append: pb::AppendRecords) -> Result<(Vec<NewRecord>, AppendOptions), BatchError> {
-    let batch = Batch::verify(append.batch, append.crc)?;
-    Ok((batch.new_records()?, options(batch.conditions())))
-}
-
-/// The options of an append with these conditions. They have no key.
-fn options(conditions: &Conditions) -> AppendOptions {
-    AppendOptions { producer: conditions.producer, expect: conditions.end.map(Expect::End) }
-}
-
-#[cfg(test)]
-mod tests;

@@ -1,16 +1,15 @@
 //! The members of the cluster, and how an operator changes them.
 use super::{Log, Topic};
 use crate::{
-    CLUSTER_TOPIC,
-    cluster::{Departure, check_keeping, check_removal, pending_moves, waiting_moves},
-    config::NodeAddress,
+    address::NodeAddress,
+    cluster::{CLUSTER_TOPIC, Departure, Move, check_keeping, check_removal, pending_moves, waiting_moves},
     error::LogError,
+    id::{Format, NodeId},
     partition::Consistency,
-    topic::{Format, NodeId},
+    peer::MemberList as _,
     world::World,
 };
 use corduroy_proto::v1::{NodeLeaves, NodeStays, cluster_event::Event};
-use std::time::Duration;
 
 /// A node of the cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -37,27 +36,6 @@ pub enum MemberState {
         /// The other node.
         by: NodeId,
     },
-}
-
-/// A partition whose replicas are being moved, as its leader sees it, or should be moved.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Move {
-    /// Name of the topic.
-    pub topic: String,
-    /// Number of the partition.
-    pub partition: u32,
-    /// The nodes with a replica, the preferred leader first.
-    pub from: Vec<NodeId>,
-    /// The nodes that will have one.
-    pub to: Vec<NodeId>,
-    /// Entries that the slowest new replica has.
-    pub copied: u64,
-    /// Entries of the partition. 0: unknown, because its leader does not move it yet.
-    pub entries: u64,
-    /// How long this leader has been moving it.
-    pub since: Duration,
-    /// Why nothing moves. `None`: it moves.
-    pub waits_for: Option<String>,
 }
 
 /// The removal of a node, which has begun.
@@ -107,7 +85,7 @@ impl<W: World> Log<W> {
     }
 
     /// Removes a node from the cluster, running or not. Returns when this node knows it. Then the replicas of the node
-    /// move to the others, and after that the node halts with [`Halt::Removed`](crate::world::Halt::Removed). Works on
+    /// move to the others, and after that the node halts with [`Halt::Removed`](crate::halt::Halt::Removed). Works on
     /// any node, and has no further effect if it is repeated.
     ///
     /// # Errors

@@ -1,6 +1,6 @@
 //! Finds out why a retention frees no space: all topics share the segments, and one that keeps all records keeps them.
 use super::Log;
-use crate::{CLUSTER_TOPIC, retention::Retention, world::World};
+use crate::{cluster::CLUSTER_TOPIC, topic::Retention, world::World};
 use std::{
     cmp::Reverse,
     collections::{BTreeMap, BTreeSet},
@@ -28,7 +28,9 @@ impl<W: World> Log<W> {
         let keeps_all = self.topics().into_iter().filter(|topic| topic.retention == Retention::ALL);
         let keeps_all: BTreeMap<u32, String> =
             keeps_all.filter(|topic| topic.name != CLUSTER_TOPIC).map(|topic| (topic.id, topic.name)).collect();
-        let (mut by_topic, mut used, mut needed) = (BTreeMap::<&String, BTreeSet<u64>>::new(), BTreeSet::new(), 0);
+        let mut by_topic = BTreeMap::<&String, BTreeSet<u64>>::new();
+        let mut used = BTreeSet::new();
+        let mut needed = 0;
         for partition in self.partitions() {
             let segments = self.inner.wal.partition(partition.id()).sealed_segments();
             match keeps_all.get(&partition.id().topic()) {

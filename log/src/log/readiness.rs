@@ -3,8 +3,8 @@
 use super::Log;
 use crate::{
     cluster::RUNNING,
+    id::NodeId,
     partition::{Partition, Role},
-    topic::NodeId,
     view::ViewStatus,
     wal::DiskSpace,
     world::World,
@@ -106,18 +106,20 @@ fn check_partition<W: World>(partition: &Partition<W>, node: NodeId, connected: 
 mod tests {
     use super::*;
     use crate::{
-        config::{Config, NodeAddress},
+        address::NodeAddress,
+        config::Config,
         error::LogError,
-        log::NewTopic,
+        id::ClusterId,
         record::NewRecord,
         testing::{Cluster, free_port, quick_config},
-        topic::ClusterId,
+        topic::NewTopic,
         world::{Env, RealWorld},
     };
 
     #[tokio::test]
     async fn joining_node_names_its_unreachable_peer() {
-        let (dir, own) = (tempfile::tempdir().unwrap(), free_port().unwrap().to_string());
+        let dir = tempfile::tempdir().unwrap();
+        let own = free_port().unwrap().to_string();
         // Nothing listens at port 1.
         let nodes = vec![NodeAddress::new(1, own), NodeAddress::new(2, "127.0.0.1:1")];
         let config = quick_config(Config::new(dir.path(), ClusterId([7; 16]), 1, nodes));

@@ -6,19 +6,21 @@ use super::{
 };
 use crate::{
     batch::Batch,
+    id::{LogId, Offset, PartitionId, Term},
     producer::{KeyDigest, ProducerId, ProducerStamp},
     raft::ApplyResult,
-    topic::{LogId, Offset, PartitionId, Term},
+    time::Timestamp,
     view::IndexedState,
     wal::LogHash,
-    world::Timestamp,
 };
 use bytes::Bytes;
 use corduroy_proto::v1 as pb;
-use std::ops::Range;
-use std::sync::{
-    Arc, Mutex, MutexGuard,
-    atomic::{AtomicBool, AtomicU64, Ordering},
+use std::{
+    ops::Range,
+    sync::{
+        Arc, Mutex, MutexGuard,
+        atomic::{AtomicBool, AtomicU64, Ordering},
+    },
 };
 use tokio::sync::Notify;
 

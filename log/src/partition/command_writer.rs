@@ -37,9 +37,10 @@ use super::{
 use crate::{
     batch::{Batch, CommandBatch},
     error::LogError,
-    health::Permit,
-    topic::{Offset, PartitionId, Term},
-    world::{Clock, Timestamp, World},
+    id::{Offset, PartitionId, Term},
+    time::Timestamp,
+    vitals::Permit,
+    world::{Clock, World},
 };
 use bytes::Bytes;
 use openraft::impls::ProgressResponder;
@@ -138,7 +139,8 @@ impl<W: World> Partition<W> {
     pub async fn command_writer(&self, term: Term) -> CommandWriter<W> {
         let mut newest = self.core.newest_writer.lock().await;
         *newest += 1;
-        let (core, number) = (self.core.clone(), *newest);
+        let core = self.core.clone();
+        let number = *newest;
         let next = core.applied.next_command_batch(term);
         CommandWriter { core, term, number, first: next, next, is_confirmed: Arc::default() }
     }
@@ -278,7 +280,7 @@ fn rejection_reason<W: World>(core: &Arc<Core<W>>, rejection: Rejection) -> Stri
 
 #[cfg(test)]
 mod tests {
-    use crate::{log::NewTopic, testing::Cluster};
+    use crate::{testing::Cluster, topic::NewTopic};
     use openraft::metrics::MetricsRecorder;
     use std::{
         sync::{
@@ -355,10 +357,12 @@ mod tests {
         for _ in 0..20 {
             let led = || replicas.iter().position(|replica| replica.leader_term().is_some());
             let leader = until(POLLS, led).await.expect("there is a leader");
-            let (next, id) = (replicas[(leader + 1) % 3].clone(), (leader as u64 + 1) % 3 + 1);
+            let next = replicas[(leader + 1) % 3].clone();
+            let id = (leader as u64 + 1) % 3 + 1;
             let machine = Arc::new(BusyMachine { pauses: AtomicU32::new(2) });
             next.raft().set_metrics_recorder(Some(machine.clone())).await.expect("its group runs");
-            let (term, is_woken) = (next.info().term, Arc::new(AtomicBool::new(false)));
+            let term = next.info().term;
+            let is_woken = Arc::new(AtomicBool::new(false));
             let (waiting, woken) = (next.clone(), is_woken.clone());
             let waits = tokio::spawn(async move {
                 while waiting.await_leadership().await.is_none_or(|now| now <= term) {

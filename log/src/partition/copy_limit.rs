@@ -75,7 +75,8 @@ mod tests {
     #[test]
     fn steady_sender_gets_the_whole_rate() {
         let mut bucket = TokenBucket { bytes_per_second: 100 << 20, empty_until: Duration::ZERO };
-        let (mut now, mut sent) = (Duration::from_secs(1), 0);
+        let mut now = Duration::from_secs(1);
+        let mut sent = 0;
         while now < Duration::from_secs(11) {
             now += bucket.take(now, 1 << 20) + Duration::from_millis(1);
             sent += 1;

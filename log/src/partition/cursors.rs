@@ -9,9 +9,7 @@ use super::{
     Core, Partition,
     fold::{Cursor, CursorVerdict},
 };
-use crate::{
-    batch::CursorChange, error::LogError, health::Permit, partition::Consistency, topic::Offset, world::World,
-};
+use crate::{batch::CursorChange, error::LogError, id::Offset, partition::Consistency, vitals::Permit, world::World};
 use tokio::sync::oneshot;
 
 /// Longest name of a cursor, in bytes.

@@ -2,10 +2,11 @@
 //!
 //! While a group hears from its leader, openraft's own timer is off: one task of the node watches all groups (`health::heartbeat`). openraft
 //! still makes every decision. This module only controls when.
-use super::{Core, Partition, VoterSets};
+use super::{Core, Partition};
 use crate::{
+    id::{LogId, NodeId, Term, Vote},
     raft,
-    topic::{LogId, NodeId, Term, Vote},
+    vitals::VoterSets,
     world::{InstantOf, World},
 };
 use corduroy_proto::v1 as pb;
@@ -103,7 +104,7 @@ fn stalled_since<T: Ord + Copy>(lagging: &BTreeMap<NodeId, T>, voters: &VoterSet
 
 /// After which time without progress a leader gives up. Doubles with each term in which nothing was committed, because the leaders of these
 /// terms were no better.
-fn patience(limit: Duration, terms_without_commit: u64) -> Duration {
+fn time_limit(limit: Duration, terms_without_commit: u64) -> Duration {
     limit * 2_u32.pow(terms_without_commit.min(MAX_DOUBLINGS) as u32)
 }
 
@@ -134,7 +135,8 @@ impl<W: World> Partition<W> {
     /// heartbeat lately are missing, and so are learners: they must not lead.
     pub(crate) fn match_indexes(&self) -> Option<BTreeMap<NodeId, u64>> {
         let (matched, _) = self.replicated()?;
-        let (voters, me) = (self.voters(), self.core.host.node);
+        let voters = self.voters();
+        let me = self.core.host.node;
         let answering = self.answering().into_iter().filter(|node| *node != me && voters.contains(*node));
         Some(answering.map(|node| (node, matched.get(&node).copied().unwrap_or(0))).collect())
     }
@@ -216,7 +218,7 @@ impl<W: World> Partition<W> {
     pub(crate) fn gives_up(&self) -> bool {
         let core = &self.core;
         let Ok(leader) = core.raft.as_leader() else { return false };
-        core.stalled_for() > patience(core.stall_limit(), leader.term().saturating_sub(core.applied.term()))
+        core.stalled_for() > time_limit(core.stall_limit(), leader.term().saturating_sub(core.applied.term()))
     }
 
     /// Records that a message of the leader was accepted just now.
@@ -324,7 +326,7 @@ mod tests {
 
     #[test]
     fn leader_waits_longer_after_terms_without_commit() {
-        let seconds = |terms| patience(Duration::from_secs(6), terms).as_secs();
+        let seconds = |terms| time_limit(Duration::from_secs(6), terms).as_secs();
         assert_eq!([0, 1, 2, 3].map(seconds), [6, 12, 24, 48]);
         assert_eq!(seconds(u64::MAX), seconds(MAX_DOUBLINGS));
     }

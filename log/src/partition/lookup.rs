@@ -6,14 +6,15 @@ use super::{
 };
 use crate::{
     error::LogError,
+    id::Offset,
     producer::digest_of,
     record::Record,
-    topic::Offset,
+    time::Timestamp,
     view::{
         ViewReader, states,
         topics::{self, EntryPosition},
     },
-    world::{StoreError, Timestamp, World},
+    world::{StoreError, World},
 };
 use futures::{StreamExt as _, future::ready, stream::BoxStream};
 
@@ -157,7 +158,8 @@ impl<W: World> Partition<W> {
         limit: usize,
         consistency: Consistency,
     ) -> Result<Vec<Vec<u8>>, LogError> {
-        let (place, after) = (place.to_vec(), after.to_vec());
+        let place = place.to_vec();
+        let after = after.to_vec();
         self.read_view(states::NAME, consistency, move |reader| states::keys_at(reader, &place, &after, limit)).await
     }
 

@@ -2,7 +2,7 @@
 use super::Table;
 use crate::{
     batch::Batch,
-    topic::{LogId, Offset, PartitionId},
+    id::{LogId, Offset, PartitionId},
     view::IndexedState,
 };
 use bytes::Bytes;
@@ -48,7 +48,7 @@ pub enum TableImage {
 ///
 /// It must be deterministic: every replica must reach the same state, so it may use neither clock nor randomness. It cannot refuse an entry
 /// and must not panic. If it does not know the kind of an entry, it must stop the node by [`Tasks::halt`](crate::world::Tasks::halt) with
-/// [`Halt::UnknownEntry`](crate::world::Halt::UnknownEntry).
+/// [`Halt::UnknownEntry`](crate::halt::Halt::UnknownEntry).
 pub trait Machine: Send {
     /// Applies an entry. It gets all accepted batches with records, and all accepted command batches.
     fn apply(&mut self, entry: CommittedEntry<'_>);

@@ -1,11 +1,9 @@
 //! The members of a partition's Raft group: who they are, who they should be, and how they change.
-use super::{
-    Partition,
-    voters::{GroupMembership, VoterSets},
-};
+use super::Partition;
 use crate::{
+    id::{LogId, NodeId},
     raft::{self, TypeConfig},
-    topic::{LogId, NodeId},
+    vitals::{GroupMembership, VoterSets},
     world::World,
 };
 use openraft::{EntryPayload, Membership, Precondition, async_runtime::watch::WatchReceiver, impls::EmptyNode};
@@ -92,7 +90,8 @@ impl<W: World> Partition<W> {
 
     /// Whether this replica may become leader by an election: it votes, or did so until a change that is not committed.
     pub(crate) fn can_campaign(&self) -> bool {
-        let (metrics, node) = (self.core.metrics.borrow_watched(), self.core.host.node);
+        let metrics = self.core.metrics.borrow_watched();
+        let node = self.core.host.node;
         let both = [&metrics.membership_config, &metrics.committed_membership_config];
         both.into_iter().any(|membership| membership.get_joint_config().iter().any(|set| set.contains(&node)))
             && self.may_be_elected(self.last())

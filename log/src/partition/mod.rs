@@ -30,7 +30,6 @@ mod retention;
 mod snapshot;
 mod subscribe;
 mod types;
-mod voters;
 
 pub use append::{AppendOptions, Expect};
 pub use checkpoint::Table;
@@ -48,18 +47,19 @@ pub(crate) use applied::{AppliedState, Image};
 pub(crate) use checkpoint::{Checkpoints, Owner, Policy, ReceivedSnapshot, Scheduler};
 pub(crate) use copy_limit::CopyLimit;
 pub(crate) use fold::FoldOptions;
-pub(crate) use voters::{GroupMembership, VoterSets, Voters};
+pub(crate) use types::{consistency_from_wire, consistency_to_wire};
 
 use crate::{
-    config::{Limits, Timing},
     error::LogError,
-    health::{Budget, Vitals},
+    halt::Halt,
+    id::{LogId, NodeId, Offset, PartitionId},
+    limits::{Limits, Timing},
     peer::Peers,
     raft::{self, LogStore, Network, Raft, RaftConfig, StateMachine},
-    topic::{LogId, NodeId, Offset, PartitionId},
     view::{ViewSet, ViewSource},
+    vitals::{Budget, Vitals, Voters},
     wal::Wal,
-    world::{Env, Halt, RealWorld, World},
+    world::{Env, RealWorld, World},
 };
 use futures::FutureExt as _;
 use openraft::{ServerState, async_runtime::watch::WatchReceiver};

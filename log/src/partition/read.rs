@@ -3,9 +3,9 @@ use super::{AppliedState, Consistency, Core, Partition, PlacedBatch, ReadResult,
 use crate::{
     batch::{Batch, BatchError},
     error::LogError,
+    id::{LogId, NodeId, Offset, Term},
     raft,
     record::Record,
-    topic::{LogId, NodeId, Offset, Term},
     world::World,
 };
 use bytes::Bytes;
@@ -337,7 +337,8 @@ impl<W: World> Core<W> {
             Some(mark) => mark,
             None => self.seek(offset)?,
         };
-        let (mut batches, mut bytes) = (Vec::new(), 0);
+        let mut batches = Vec::new();
+        let mut bytes = 0;
         while at.offset < end && (batches.is_empty() || bytes < max_bytes) {
             for placed in self.entries_for(offset.max(at.offset), at, max_bytes.saturating_sub(bytes).max(1)).await? {
                 at = placed.end();

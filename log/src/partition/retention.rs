@@ -13,8 +13,8 @@ use super::{Partition, checkpoint::CheckpointSummary};
 use crate::{
     batch::CursorChange,
     error::LogError,
-    retention::Retention,
-    topic::{Offset, PartitionId},
+    id::{Offset, PartitionId},
+    topic::Retention,
     world::World,
 };
 use std::io;
@@ -51,7 +51,8 @@ impl<W: World> Partition<W> {
     pub(crate) async fn expired_offset(&self, retention: Retention) -> io::Result<Option<Offset>> {
         let core = &self.core;
         let checkpoints = core.host.checkpoints.checkpoints().summaries(core.id).await?;
-        let (size, now) = (self.total_bytes(), core.host.vitals.wall_clock());
+        let size = self.total_bytes();
+        let now = core.host.vitals.wall_clock();
         let is_expired =
             |at: &&CheckpointSummary| retention.may_delete(at.time, size.saturating_sub(at.log_bytes), now);
         Ok(checkpoints.iter().rfind(is_expired).map(|at| at.end).filter(|end| *end > core.applied.start()))
@@ -87,7 +88,8 @@ impl<W: World> Partition<W> {
     /// Purges entries that nobody can read, if some of them keep a sealed segment from being deleted.
     pub(crate) async fn purge(&self) -> io::Result<()> {
         let core = &self.core;
-        let (log, checkpoints) = (core.log.wal(), core.host.checkpoints.checkpoints());
+        let log = core.log.wal();
+        let checkpoints = core.host.checkpoints.checkpoints();
         self.expire_backup_lease();
         let after_base = core.applied.base().map(|base| base.index);
         // A leader postpones a purge while a follower is being sent these entries. With ever later bases it might never be done.

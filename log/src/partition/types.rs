@@ -1,10 +1,11 @@
 //! Results and parameters of the calls on a partition.
 use crate::{
     batch::{Batch, BatchError},
+    id::{NodeId, Offset, PartitionId, Term},
     record::Record,
-    topic::{NodeId, Offset, PartitionId, Term},
-    world::Timestamp,
+    time::Timestamp,
 };
+use corduroy_proto::v1::{BoundsRequest, bounds_request};
 
 /// Confirms an append: it is on disk at a majority of the replicas and applied at the leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -107,4 +108,23 @@ pub struct PartitionInfo {
     pub end: Offset,
     /// Raft role of this node.
     pub role: Role,
+}
+
+/// The request for the offsets of a partition with this consistency.
+pub(crate) fn consistency_to_wire(consistency: Consistency) -> BoundsRequest {
+    let consistency = match consistency {
+        Consistency::Linearizable => bounds_request::Consistency::Linearizable(true),
+        Consistency::Stale => bounds_request::Consistency::Stale(true),
+        Consistency::Session(offset) => bounds_request::Consistency::SessionOffset(offset),
+    };
+    BoundsRequest { consistency: Some(consistency) }
+}
+
+/// An unknown value is read as the strongest consistency.
+pub(crate) fn consistency_from_wire(request: &BoundsRequest) -> Consistency {
+    match request.consistency {
+        Some(bounds_request::Consistency::Stale(_)) => Consistency::Stale,
+        Some(bounds_request::Consistency::SessionOffset(offset)) => Consistency::Session(offset),
+        _ => Consistency::Linearizable,
+    }
 }

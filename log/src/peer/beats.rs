@@ -2,7 +2,7 @@
 //! announces how many will come ([`Beats::hold`]), and they are sent when all are there or when it calls
 //! [`Beats::flush`]. A heartbeat at any other time, such as one for a linearizable read, is sent at once.
 use super::outbox::MAX_LISTED;
-use crate::topic::PartitionId;
+use crate::id::PartitionId;
 use corduroy_proto::v1::{AppendAck, Heartbeat, HeartbeatAcks, Heartbeats};
 use std::collections::BTreeMap;
 use tokio::sync::oneshot;

@@ -29,11 +29,12 @@
 //! that is configured, and still asks whether its id is free, would start a Raft group of its own.
 //!
 //! **Invariant**: what a handshake teaches about a peer is on disk before the peer is accepted.
+use super::MemberList;
 use crate::{
-    cluster::Members,
-    topic::{ClusterId, NodeId},
+    halt::Halt,
+    id::{ClusterId, NodeId},
     wal::{Identity, PeerIdentity, Wal},
-    world::{Halt, World},
+    world::World,
 };
 use corduroy_proto::v1::{Handshake, Hello, Refusal, Refused};
 use std::{
@@ -74,7 +75,7 @@ struct PeerRecord {
 /// The identities of all nodes. Those of the peers are stored in the WAL.
 pub(crate) struct PeerDirectory<W: World> {
     me: LocalIdentity,
-    members: Arc<Members>,
+    members: Arc<dyn MemberList>,
     known: Mutex<BTreeMap<NodeId, PeerRecord>>,
     /// Held from a check until its result is on disk, so that no other handshake relies on that result too early.
     save_lock: tokio::sync::Mutex<()>,
@@ -102,7 +103,7 @@ pub(crate) enum HandshakeError {
 }
 
 impl<W: World> PeerDirectory<W> {
-    pub(crate) fn new(identity: &Identity, run: u64, members: Arc<Members>, wal: Wal<W>) -> Arc<Self> {
+    pub(crate) fn new(identity: &Identity, run: u64, members: Arc<dyn MemberList>, wal: Wal<W>) -> Arc<Self> {
         let known = wal.peers().into_iter().map(|peer| (peer.node, PeerRecord { identity: peer, run: None })).collect();
         let Identity { cluster, node, incarnation, boot_epoch, joined, .. } = *identity;
         let identity = PeerIdentity { node, incarnation, boot_epoch, confirmed: 0 };
@@ -114,12 +115,12 @@ impl<W: World> PeerDirectory<W> {
         self.me.identity.node
     }
 
-    pub(super) fn cluster(&self) -> ClusterId {
+    pub(crate) fn cluster(&self) -> ClusterId {
         self.me.cluster
     }
 
     /// Whether a node has left the cluster.
-    pub(super) fn is_removed(&self, node: NodeId) -> bool {
+    pub(crate) fn is_removed(&self, node: NodeId) -> bool {
         self.members.removed(node).is_some()
     }
 
@@ -250,7 +251,7 @@ pub(crate) fn refused(refusal: Refusal, detail: String) -> Refused {
 }
 
 /// Refuses a caller that has no version of the protocol in common with this build.
-pub(super) fn check_protocol(caller: &str, oldest: u32, newest: u32) -> Result<(), Refused> {
+pub(crate) fn check_protocol(caller: &str, oldest: u32, newest: u32) -> Result<(), Refused> {
     let newest = newest.max(oldest);
     if oldest <= PROTOCOL_MAX && PROTOCOL <= newest {
         return Ok(());

@@ -4,23 +4,24 @@
 //! which may be large. So votes and heartbeats never wait behind entries (R61). If the application calls other nodes
 //! ([`crate::calls`]), a third link carries these calls.
 use super::{
+    OnConnect,
     handshake::{HandshakeError, PeerDirectory, ends_node},
     outbox::Outbox,
     session::Session,
 };
 use crate::{
-    cluster::HostedPartitions,
-    config::NodeAddress,
-    health::{Processes, Vitals},
+    address::NodeAddress,
+    halt::Halt,
+    id::{NodeId, PartitionId},
     refusals::RefusalCounter,
-    topic::{NodeId, PartitionId},
-    world::{Connection, Halt, InstantOf, Net, NetError, Purpose, Tasks, World},
+    vitals::{Processes, Vitals},
+    world::{Connection, InstantOf, Net, NetError, Purpose, Tasks, World},
 };
 use corduroy_proto::v1::{Packet, PeerMessage, Refusal, Refused, peer_message::Body, peer_request, peer_response};
 use futures::StreamExt;
 use openraft_rt::{Instant, Select2};
 use std::{
-    sync::{Arc, Mutex, MutexGuard, Weak},
+    sync::{Arc, Mutex, MutexGuard},
     time::Duration,
 };
 use tokio::sync::Notify;
@@ -59,8 +60,7 @@ pub(super) struct LinkContext<W: World> {
     pub(super) directory: Arc<PeerDirectory<W>>,
     pub(super) vitals: Arc<Vitals<W>>,
     pub(super) processes: Arc<Processes<W>>,
-    /// Replication to the peer resumes when the connection opens. Weak, because partitions hold the links.
-    pub(super) hosted: Weak<HostedPartitions<W>>,
+    pub(super) on_connect: OnConnect,
 }
 
 /// A link to one peer, for one purpose.
@@ -109,7 +109,9 @@ impl From<NetError> for ConnectError {
 
 impl<W: World> Link<W> {
     pub(super) fn start(to: NodeAddress, purpose: Purpose, shared: LinkContext<W>) -> Arc<Self> {
-        let (state, changed, retry_now) = (Mutex::default(), Notify::new(), Notify::new());
+        let state = Mutex::default();
+        let changed = Notify::new();
+        let retry_now = Notify::new();
         let link = Arc::new(Link { to, purpose, shared, state, changed, retry_now });
         drop(W::spawn(link.clone().run()));
         link
@@ -206,7 +208,8 @@ impl<W: World> Link<W> {
     }
 
     async fn run(self: Arc<Self>) {
-        let (mut pause, mut last_early_retry) = (Duration::ZERO, None);
+        let mut pause = Duration::ZERO;
+        let mut last_early_retry = None;
         let mut failures = RefusalCounter::<InstantOf<W>>::default();
         while !self.state().stopped {
             let LinkContext { net, directory, .. } = &self.shared;
@@ -224,7 +227,8 @@ impl<W: World> Link<W> {
                     // The first errors are not worth a warning: a node that restarts causes a few.
                     let is_lasting = pause == RETRY_MAX && !trouble.refused && self.purpose == Purpose::Consensus;
                     if is_lasting && let Some(count) = failures.record() {
-                        let (peer, error) = (self.peer(), &trouble.text);
+                        let peer = self.peer();
+                        let error = &trouble.text;
                         tracing::warn!(count, peer, %error, "cannot connect to a peer (error: the last one)");
                     }
                     trouble.text
@@ -260,7 +264,7 @@ impl<W: World> Link<W> {
     async fn run_session(&self, connection: Connection, run: u64) -> String {
         const STOPPED: &str = "this link has ended";
         let Connection { outgoing, mut incoming, .. } = connection;
-        let LinkContext { directory, vitals, processes, hosted, .. } = &self.shared;
+        let LinkContext { directory, vitals, processes, on_connect, .. } = &self.shared;
         let session = Session::new(Outbox::start::<W>(outgoing, directory.clone()));
         {
             let mut state = self.state();
@@ -282,9 +286,7 @@ impl<W: World> Link<W> {
         self.changed.notify_waiters();
         tracing::info!(peer = self.peer(), address = %self.to.peer, purpose = ?self.purpose, "connected to peer");
         if self.purpose == Purpose::Bulk {
-            for partition in hosted.upgrade().map(|hosted| hosted.all()).unwrap_or_default() {
-                partition.replicate_now(self.peer());
-            }
+            on_connect(self.peer());
         }
         let stopped = self.wait(|state| state.stopped);
         let mut stopped = std::pin::pin!(stopped);
@@ -374,12 +376,12 @@ fn handle_refusal<W: World>(directory: &PeerDirectory<W>, peer: NodeId, refused:
 }
 
 /// A packet with a single message.
-pub(super) fn handshake_packet(body: Body) -> Packet {
+pub(crate) fn handshake_packet(body: Body) -> Packet {
     Packet { messages: vec![PeerMessage { body: Some(body) }], confirmed: 0 }
 }
 
 /// The single message of a handshake packet.
-pub(super) fn first_message(packet: Option<Result<Packet, NetError>>) -> Result<Body, NetError> {
+pub(crate) fn first_message(packet: Option<Result<Packet, NetError>>) -> Result<Body, NetError> {
     let mut messages = packet.unwrap_or_else(|| Err(NetError::Lost("closed during the handshake".into())))?.messages;
     let only = if messages.len() == 1 { messages.pop().and_then(|message| message.body) } else { None };
     only.ok_or_else(|| NetError::Lost("the first packet is not a handshake".into()))

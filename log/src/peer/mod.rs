@@ -23,12 +23,11 @@
 //! MiB wait on it. A node accepts entries while fewer bytes than its budget are not yet on disk. Requests have
 //! deadlines, and a connection has at most 4096 of them in flight. `docs/internals/architecture.md` has the table.
 mod beats;
-mod handshake;
+pub(crate) mod handshake;
 mod joining;
-mod link;
-mod outbox;
-mod peers;
-mod server;
+pub(crate) mod link;
+pub(crate) mod outbox;
+pub(crate) mod peers;
 mod session;
 
 pub(crate) use handshake::{PROTOCOL, PROTOCOL_MAX, PeerDirectory, refused};
@@ -36,5 +35,32 @@ pub(crate) use joining::{JoinFailure, answer_checks, ask_to_join, identify};
 pub(crate) use link::{PeerError, connect};
 pub(crate) use outbox::{Outbox, append_size};
 pub(crate) use peers::Peers;
-pub(crate) use server::{ServerContext, serve};
 pub(crate) use session::AppendStream;
+
+use crate::{address::NodeAddress, id::NodeId, time::Timestamp};
+use std::{collections::BTreeSet, sync::Arc};
+
+/// What links need to know about the members of the cluster.
+pub(crate) trait MemberList: Send + Sync {
+    /// All members, by id.
+    fn all(&self) -> Vec<NodeAddress>;
+
+    /// The ids of all members, ascending.
+    fn ids(&self) -> Vec<NodeId>;
+
+    /// The members whose address another node has taken.
+    fn replaced(&self) -> BTreeSet<NodeId>;
+
+    /// When the node left the cluster.
+    fn removed(&self, node: NodeId) -> Option<Timestamp>;
+
+    /// Whether this node has joined the running cluster.
+    fn has_joined(&self) -> bool;
+
+    fn contains(&self, node: NodeId) -> bool {
+        self.ids().contains(&node)
+    }
+}
+
+/// Called with the id of a peer when the link for entries to it has opened.
+pub(crate) type OnConnect = Arc<dyn Fn(NodeId) + Send + Sync>;

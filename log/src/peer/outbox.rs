@@ -9,7 +9,7 @@
 //! connection delays them instead of filling memory. All other messages are few: an ack per append, and a request per
 //! vote, heartbeat, read or call, whose callers limit how many are in progress.
 use super::handshake::PeerDirectory;
-use crate::{raft::APPEND_ENTRIES, world::World};
+use crate::{limits::APPEND_ENTRIES, world::World};
 use corduroy_proto::{
     packet,
     v1::{AppendBatch, Packet, PeerMessage, peer_message::Body},

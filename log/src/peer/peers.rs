@@ -1,15 +1,16 @@
 //! The links to all other members, which come and go with them.
 use super::{
+    MemberList, OnConnect,
     handshake::PeerDirectory,
     link::{Link, LinkContext},
     session::Session,
 };
 use crate::{
-    cluster::{HostedPartitions, Members},
-    config::NodeAddress,
-    health::{Condition, Processes, Vitals},
-    topic::NodeId,
-    world::{Purpose, Timestamp, World},
+    address::NodeAddress,
+    id::NodeId,
+    time::Timestamp,
+    vitals::{Condition, Processes, Vitals},
+    world::{Purpose, World},
 };
 use corduroy_proto::v1::ProcessesGone;
 use std::{
@@ -20,7 +21,7 @@ use std::{
 /// The links to all other members.
 pub(crate) struct Peers<W: World> {
     shared: LinkContext<W>,
-    members: Arc<Members>,
+    members: Arc<dyn MemberList>,
     /// Whether the application makes calls.
     has_calls: bool,
     current: Mutex<CurrentLinks<W>>,
@@ -57,15 +58,14 @@ impl<W: World> Peers<W> {
         directory: &Arc<PeerDirectory<W>>,
         vitals: &Arc<Vitals<W>>,
         processes: &Arc<Processes<W>>,
-        hosted: &Arc<HostedPartitions<W>>,
-        members: &Arc<Members>,
+        on_connect: OnConnect,
+        members: Arc<dyn MemberList>,
         has_calls: bool,
     ) -> Arc<Self> {
         let (net, directory, vitals) = (net.clone(), directory.clone(), vitals.clone());
-        let (processes, hosted) = (processes.clone(), Arc::downgrade(hosted));
-        let shared = LinkContext { net, directory, vitals, processes, hosted };
+        let shared = LinkContext { net, directory, vitals, processes: processes.clone(), on_connect };
         let current = Mutex::new(CurrentLinks { links: Arc::default(), stopped: false });
-        let peers = Peers { shared, members: members.clone(), has_calls, current };
+        let peers = Peers { shared, members, has_calls, current };
         peers.update();
         Arc::new(peers)
     }

@@ -3,7 +3,7 @@ use super::{
     beats::{BeatId, Beats},
     outbox::Outbox,
 };
-use crate::{health::Condition, topic::PartitionId, wal::Space, world::Timestamp};
+use crate::{id::PartitionId, time::Timestamp, vitals::Condition, wal::Space};
 use corduroy_proto::v1::{
     AppendAck, AppendBatch, AppendClose, AppendOpen, ClockReading, DiskSpace, Heartbeat, HeartbeatAcks, NodeCondition,
     PeerRequest, PeerResponse, ProcessesGone, peer_message::Body, peer_request, peer_response,

@@ -1,11 +1,8 @@
 //! openraft's settings.
 use super::RaftConfig;
-use crate::config::Timing;
+use crate::limits::{APPEND_ENTRIES, Timing};
 use openraft::SnapshotPolicy;
 use std::{sync::Arc, time::Duration};
-
-/// Entries in one append to a follower, at most.
-pub(crate) const APPEND_ENTRIES: usize = 1024;
 
 /// The settings for the Raft groups of all partitions.
 pub(crate) fn config(cluster: String, timing: &Timing) -> Result<Arc<RaftConfig>, String> {

@@ -2,7 +2,7 @@
 use super::types::TypeConfig;
 use crate::{
     batch::{Batch, BatchError},
-    topic::{LogId, NodeId, PartitionId, Vote},
+    id::{LogId, NodeId, PartitionId, Vote},
     wal::{EntryKind, WalEntry},
     world::World,
 };

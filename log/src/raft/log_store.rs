@@ -8,9 +8,10 @@ use super::{
 };
 use crate::{
     batch::BatchError,
-    topic::LogId,
+    halt::Halt,
+    id::LogId,
     wal::PartitionLog,
-    world::{Halt, Tasks, World},
+    world::{Tasks, World},
 };
 use futures::{Stream, stream};
 use openraft::{
@@ -92,7 +93,8 @@ impl<W: World> LogStore<W> {
 
     /// Finds the last entry of the term of `at`, and the entry after it. `last` must be in a later term.
     fn end_of_term(&self, at: LogId, last: LogId) -> io::Result<(LogId, LogId)> {
-        let (mut inside, mut beyond) = (at, last);
+        let mut inside = at;
+        let mut beyond = last;
         while inside.index + 1 < beyond.index {
             let middle = inside.index + (beyond.index - inside.index) / 2;
             let missing = || io::Error::new(io::ErrorKind::NotFound, format!("entry {middle} is not in the log"));
@@ -174,7 +176,8 @@ impl<W: World> RaftLogReader<TypeConfig<W>> for LogStore<W> {
         &mut self,
         range: RangeInclusive<LogIdOf<TypeConfig<W>>>,
     ) -> Result<Vec<LogIdOf<TypeConfig<W>>>, io::Error> {
-        let (mut at, last) = (from_log_id::<W>(range.start()), from_log_id::<W>(range.end()));
+        let mut at = from_log_id::<W>(range.start());
+        let last = from_log_id::<W>(range.end());
         let mut found = Vec::new();
         while at.term != last.term {
             let (end, next) = self.end_of_term(at, last)?;

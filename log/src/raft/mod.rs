@@ -6,7 +6,7 @@
 //!                  └─────▶ Network ──▶ peer::Peers                     streams on the connections between nodes
 //! ```
 //!
-//! `partition` and `peer::server` use openraft's types, too. The rest of the crate uses the aliases below and
+//! `partition` and `server` use openraft's types, too. The rest of the crate uses the aliases below and
 //! our own `LogId` and `Vote`.
 //!
 //! These settings in `config` and `types` are needed for safety. There is one leader per term (`leader_id_std`). A restarted leader does
@@ -21,7 +21,7 @@ mod state_machine;
 mod types;
 mod window;
 
-pub(crate) use config::{APPEND_ENTRIES, config};
+pub(crate) use config::config;
 pub(crate) use convert::{from_log_id, from_vote, to_append_request, to_log_id, to_vote, transfer_request};
 pub(crate) use convert::{heartbeat_request, log_id_from_wire, log_id_to_wire, vote_from_wire, vote_to_wire};
 pub(crate) use convert::{last_member, sole_member, wal_entry_from_wire, wal_entry_to_wire};

@@ -10,10 +10,10 @@ use super::{
     window::Window,
 };
 use crate::{
-    health::Vitals,
-    partition::{Checkpoints, CopyLimit, NodeContext, Voters},
+    id::{NodeId, PartitionId},
+    partition::{Checkpoints, CopyLimit, NodeContext},
     peer::{AppendStream, PeerError, Peers, append_size},
-    topic::{NodeId, PartitionId},
+    vitals::{Vitals, Voters},
     world::World,
 };
 use corduroy_proto::v1::{self as pb, append_ack::Outcome, peer_request, peer_response};
@@ -198,7 +198,8 @@ impl<W: World> RaftNetworkV2<TypeConfig<W>> for PeerClient<W> {
         request: AppendEntriesRequest<TypeConfig<W>>,
         option: RPCOption,
     ) -> Rpc<W, AppendEntriesResponse<TypeConfig<W>>> {
-        let (last, target) = (request.entries.last().map(|entry| entry.log_id).or(request.prev_log_id), self.target);
+        let last = request.entries.last().map(|entry| entry.log_id).or(request.prev_log_id);
+        let target = self.target;
         let mut answers = self.stream_append(stream::iter([request]), option).await?;
         let answer = answers.next().await.unwrap_or_else(|| Err(unreachable(&PeerError::Unexpected(target))));
         Ok(match answer? {

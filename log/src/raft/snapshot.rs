@@ -1,9 +1,9 @@
 //! Sends the base of a log to a replica that lacks purged entries, in chunks.
 use super::convert::{log_id_to_wire, vote_from_wire, vote_to_wire};
 use crate::{
+    id::{LogId, NodeId, PartitionId, Vote},
     partition::{Checkpoints, CopyLimit},
     peer::{PeerError, Peers},
-    topic::{LogId, NodeId, PartitionId, Vote},
     world::World,
 };
 use corduroy_proto::v1::{self as pb, peer_request, peer_response};
@@ -26,7 +26,8 @@ pub(super) struct SnapshotSender<'a, W: World> {
 impl<W: World> SnapshotSender<'_, W> {
     /// Sends the base that ends with `last`. Returns the receiver's vote, or why the transfer failed.
     pub(super) async fn send(&self, vote: Vote, last: LogId) -> Result<Vote, String> {
-        let (vote, last) = (Some(vote_to_wire(vote)), Some(log_id_to_wire(last)));
+        let vote = Some(vote_to_wire(vote));
+        let last = Some(log_id_to_wire(last));
         let first = pb::SnapshotChunk { vote, last, ..pb::SnapshotChunk::default() };
         // Reading the base may take long, so first see whether the replica takes a chunk without data.
         let probe = pb::SnapshotChunk { state_bytes: 1, ..first.clone() };

@@ -7,9 +7,10 @@ use super::{
     types::{ApplyResult, TypeConfig},
 };
 use crate::{
-    partition::{AppliedState, Checkpoints, ReceivedSnapshot, Scheduler, VoterSets},
+    id::LogId,
+    partition::{AppliedState, Checkpoints, ReceivedSnapshot, Scheduler},
     raft::log_id_from_wire,
-    topic::LogId,
+    vitals::VoterSets,
     world::World,
 };
 use bytes::Bytes;

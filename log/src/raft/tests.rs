@@ -1,7 +1,7 @@
 use super::*;
 use crate::{
+    id::{ClusterId, PartitionId},
     partition::{AppliedState, Checkpoints, FoldOptions, Owner, ReceivedSnapshot},
-    topic::{ClusterId, PartitionId},
     wal::{Wal, WalOptions},
     world::{Env, real::RealWorld},
 };
@@ -44,7 +44,7 @@ impl StoreBuilder<Config, LogStore<RealWorld>, SuiteMachine, (tempfile::TempDir,
         let wal = Wal::open(&Env::real().disk, options).unwrap();
         // The other partition, whose frames in the same segments must be ignored.
         wal.partition(PartitionId::new(1, 0))
-            .save_vote(crate::topic::Vote { term: 99, node: 9, committed: true })
+            .save_vote(crate::id::Vote { term: 99, node: 9, committed: true })
             .await
             .unwrap();
         let log = LogStore::new(wal.partition(PartitionId::new(1, 1)));

@@ -2,9 +2,10 @@
 use super::state_machine::StateMachine;
 use crate::{
     batch::Batch,
+    id::{NodeId, Offset, Term},
     partition::fold::Verdict,
-    topic::{NodeId, Offset, Term},
-    world::{Timestamp, World},
+    time::Timestamp,
+    world::World,
 };
 use openraft::{
     RaftMetrics, RaftTypeConfig,

@@ -1,6 +1,6 @@
 //! A node's clocks: an oscillator that may run faster or slower than virtual time, and a wall clock that follows it.
 use super::{lock, tasks::Current, trace};
-use crate::world::{Clock, Timestamp};
+use crate::{time::Timestamp, world::Clock};
 use openraft_rt::instant::Instant;
 use std::{
     fmt,

@@ -1,12 +1,12 @@
 //! The fold of one partition without a log below it, so that benchmarks measure applying alone.
 use crate::{
     batch::{Batch, CommandBatch, Conditions, CursorChange, EncodedRecords, seal, seal_cursors},
-    config::Limits,
+    id::{LogId, Offset},
+    limits::Limits,
     partition::{AppliedState, FoldOptions},
     producer::ProducerStamp,
     record::NewRecord,
-    topic::{LogId, Offset},
-    world::Timestamp,
+    time::Timestamp,
 };
 use prost::Message as _;
 use std::sync::atomic::{AtomicU64, Ordering};

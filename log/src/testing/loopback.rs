@@ -1,10 +1,12 @@
 //! A cluster with real files, sockets and time inside this process, for tests of code that uses the log.
 use crate::{
     Log,
-    config::{Config, Limits, NodeAddress, Timing},
+    address::NodeAddress,
+    config::Config,
     error::OpenError,
+    id::{ClusterId, NodeId},
     join::{JoinError, JoinRequest, join},
-    topic::{ClusterId, NodeId},
+    limits::{Limits, Timing},
     world::Env,
 };
 use corduroy_tls::{ClusterKey, NodeTls};
@@ -98,7 +100,8 @@ impl Cluster {
         let contacts = nodes.into_iter().filter(|node| node.id == *member).map(|node| node.peer).collect();
         let dir = self.dir.path().join(format!("joined-{}", self.configs.len()));
         let address = NodeAddress::new(0, free_port()?.to_string());
-        let (listen, services) = (None, Vec::new());
+        let listen = None;
+        let services = Vec::new();
         let request =
             JoinRequest { dir: dir.clone(), cluster, contacts, address: address.clone(), listen, services, format };
         let env = Env::with_tls(NodeTls::new(&self.key, 0, &[]).expect("the key is valid"));

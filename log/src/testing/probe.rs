@@ -3,9 +3,10 @@ use super::SimWorld;
 use crate::{
     batch::CommandBatch,
     error::LogError,
-    partition::{GroupMembership, Partition, WriteOutcome},
+    id::{LogId, NodeId, Offset, PartitionId, Term, Vote},
+    partition::{Partition, WriteOutcome},
     raft::from_log_id,
-    topic::{LogId, NodeId, Offset, PartitionId, Term, Vote},
+    vitals::GroupMembership,
 };
 use openraft::{ServerState, async_runtime::watch::WatchReceiver as _};
 use std::fmt;

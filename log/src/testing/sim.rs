@@ -5,10 +5,7 @@ use super::{
     trace,
     universe::{Death, Life, Universe},
 };
-use crate::{
-    topic::NodeId,
-    world::{Env, Halt},
-};
+use crate::{halt::Halt, id::NodeId, world::Env};
 use openraft_rt::AsyncRuntime as _;
 use openraft_rt_sim::SimRuntime;
 use std::{

@@ -3,13 +3,15 @@ mod backup;
 
 use super::{Sim, SimTasks, SimWorld, TaskError, TaskHandle, lock};
 use crate::{
-    config::{Config, JoinedNode, NodeAddress},
+    address::NodeAddress,
+    config::{Config, JoinedNode},
     error::{LogError, OpenError},
+    id::{ClusterId, NodeId},
     join::{JoinError, JoinRequest, join},
-    log::{Log, NewTopic, Topic},
+    log::Log,
     partition::Ack,
     record::NewRecord,
-    topic::{ClusterId, NodeId},
+    topic::{NewTopic, Topic},
 };
 use openraft_rt::AsyncRuntime as _;
 use std::{
@@ -111,7 +113,8 @@ impl SimCluster {
     /// before a node joins. It should not change `node`, `joined` and the ids in `nodes`.
     pub fn with_config(sim: &Sim, nodes: u64, adjust: impl Fn(&mut Config) + Send + Sync + 'static) -> Self {
         let addresses = (1..=nodes).map(|id| NodeAddress::new(id, address(id))).collect();
-        let (logs, joined) = (Mutex::default(), Mutex::default());
+        let logs = Mutex::default();
+        let joined = Mutex::default();
         let inner =
             Inner { sim: sim.clone(), id: CLUSTER, dir: DIR, addresses, adjust: Arc::new(adjust), logs, joined };
         SimCluster { inner: Arc::new(inner) }
@@ -340,7 +343,8 @@ impl SimCluster {
         let deadline = self.sim().elapsed() + TIMEOUT;
         loop {
             let leader = self.await_leader(topic, partition).await;
-            let (name, records) = (topic.to_owned(), records.clone());
+            let name = topic.to_owned();
+            let records = records.clone();
             let appended =
                 self.on(leader, async move |log: Log<SimWorld>| log.partition(&name, partition)?.append(records).await);
             match appended.await {

@@ -1,6 +1,6 @@
 //! Counters of the effects of faults, so that a test can tell whether an injected fault did anything.
 use super::{Sim, lock};
-use crate::topic::NodeId;
+use crate::id::NodeId;
 
 /// Effects of faults on one node since the simulation began.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

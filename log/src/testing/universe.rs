@@ -9,10 +9,7 @@ use super::{
     trace::Trace,
     views::{self, StoreSet},
 };
-use crate::{
-    topic::NodeId,
-    world::{Env, Halt},
-};
+use crate::{halt::Halt, id::NodeId, world::Env};
 use std::{
     collections::BTreeMap,
     fmt,
@@ -41,7 +38,9 @@ pub(super) struct Life {
 
 impl Life {
     pub(super) fn begin(node: NodeId, start_number: u32, clock: SimClock) -> Arc<Self> {
-        let (identity, alive, paused) = (AtomicU64::new(node), AtomicBool::new(true), Mutex::new(None));
+        let identity = AtomicU64::new(node);
+        let alive = AtomicBool::new(true);
+        let paused = Mutex::new(None);
         Arc::new(Life { node, start_number, clock, identity, alive, paused })
     }
 

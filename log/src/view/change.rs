@@ -1,7 +1,7 @@
 //! The changes that a view makes, collected until they are applied together with the view's position.
 use super::position::{decode, encode, hash_of, partition_key, seal, unseal};
 use crate::{
-    topic::PartitionId,
+    id::PartitionId,
     world::{StoreChange, StoreError, Tree, ViewStore},
 };
 use bincode::{Decode, Encode};

@@ -1,7 +1,7 @@
 //! Checks whether the position of a view matches the partition's log. Pure functions.
 use super::{RebuildReason, position::Position};
 use crate::{
-    topic::{LogId, PartitionId},
+    id::{LogId, PartitionId},
     wal::{LogHash, PartitionLog},
     world::World,
 };

@@ -66,9 +66,10 @@ pub(crate) use source::ViewSource;
 
 use crate::{
     batch::{Batch, BatchError},
+    id::{Offset, PartitionId},
     record::Record,
-    topic::{Offset, PartitionId},
-    world::{StoreError, Timestamp, Tree},
+    time::Timestamp,
+    world::{StoreError, Tree},
 };
 
 /// A read model that is computed from the records of a partition.

@@ -1,6 +1,6 @@
 //! The metadata in a view's store, and the checksums of its values.
 use crate::{
-    topic::{LogId, Offset, PartitionId},
+    id::{LogId, Offset, PartitionId},
     wal::LogHash,
     world::{StoreChange, StoreError, Tree, ViewStore},
 };

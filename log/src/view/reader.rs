@@ -1,7 +1,7 @@
 //! Reading a view.
 use super::position::{decode, partition_key, unseal};
 use crate::{
-    topic::PartitionId,
+    id::PartitionId,
     world::{Direction, Pair, StoreError, Tree, ViewStore},
 };
 use bincode::Decode;

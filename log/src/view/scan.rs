@@ -1,7 +1,7 @@
 //! Verifies a whole store in steps: every value must match its checksum, and every partition its hash sum.
 use super::position::{POSITIONS, Position, partition_of, unseal};
 use crate::{
-    topic::PartitionId,
+    id::PartitionId,
     world::{Direction, StoreError, Tree, ViewStore},
 };
 use std::{collections::BTreeMap, ops::Bound};

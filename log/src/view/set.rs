@@ -7,7 +7,7 @@ use super::{
 };
 use crate::{
     error::LogError,
-    topic::{Offset, PartitionId},
+    id::{Offset, PartitionId},
     wal::Wal,
     world::{StoreError, Tasks, World},
 };
@@ -173,7 +173,9 @@ impl<W: World> ViewSet<W> {
         let paused = status.paused.then(|| "paused, because the disk is nearly full".to_owned());
         let trouble = paused.or_else(|| progress.and_then(|progress| progress.trouble.clone())).or(status.last);
         let why = trouble.map_or_else(String::new, |why| format!(" ({why})"));
-        let (name, view, state) = (&source.name, status.name, status.state);
+        let name = &source.name;
+        let view = status.name;
+        let state = status.state;
         format!("{name}: view {view:?} is {state} and has {built} of the {upto} records that this read needs{why}")
     }
 }

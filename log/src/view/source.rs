@@ -7,8 +7,8 @@ use super::{
 };
 use crate::{
     batch::Batch,
+    id::{LogId, Offset, PartitionId},
     partition::AppliedState,
-    topic::{LogId, Offset, PartitionId},
     wal::{EntryKind, LogHash, PartitionLog, WalEntry, log_hash},
     world::{StoreError, ViewStore, World, panic_message},
 };

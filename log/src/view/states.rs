@@ -125,7 +125,8 @@ pub(crate) fn keys_at(
     after: &[u8],
     limit: usize,
 ) -> Result<Vec<Vec<u8>>, StoreError> {
-    let (from, to) = ([index_key, after].concat(), prefix_end(index_key));
+    let from = [index_key, after].concat();
+    let to = prefix_end(index_key);
     let from = if after.is_empty() { Bound::Included(&from[..]) } else { Bound::Excluded(&from[..]) };
     let to = to.as_deref().map_or(Bound::Unbounded, Bound::Excluded);
     let pairs = reader.range(PLACES, (from, to), Direction::Ascending, limit)?;

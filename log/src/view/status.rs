@@ -1,7 +1,7 @@
 //! The status of a view: whether it can be read, how far it is, and how often and why it was rebuilt.
 use crate::{
+    id::{Offset, PartitionId},
     partition::AppliedState,
-    topic::{Offset, PartitionId},
 };
 use std::{
     collections::BTreeMap,

@@ -7,7 +7,7 @@ use super::{
     payload::{BatchHeader, Mark, Position},
     segment::Links,
 };
-use crate::topic::{ClusterId, LogId, NodeId, Vote};
+use crate::id::{ClusterId, LogId, NodeId, Vote};
 use bytes::Bytes;
 use std::{collections::HashMap, io, sync::Arc};
 

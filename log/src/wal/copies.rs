@@ -95,7 +95,8 @@ pub(crate) fn write<T: Triplicate, D: Disk>(
     written: &mut dyn FnMut(),
 ) -> io::Result<()> {
     for name in T::FILE_NAMES {
-        let (path, side) = (dir.join(name), dir.join(format!("{name}.new")));
+        let path = dir.join(name);
+        let side = dir.join(format!("{name}.new"));
         if disk.exists(&side)? {
             disk.remove_file(&side)?;
         }

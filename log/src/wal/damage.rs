@@ -9,8 +9,9 @@ use super::{
     index::FrameLocation,
 };
 use crate::{
-    topic::{LogId, PartitionId},
-    world::{Disk, DiskFile, Halt, World},
+    halt::Halt,
+    id::{LogId, PartitionId},
+    world::{Disk, DiskFile, World},
 };
 use std::{
     collections::BTreeMap,

@@ -87,7 +87,8 @@ fn gap_within<D: Disk>(files: Files<'_, D>, manifest: &Manifest, run: &[u64]) ->
 /// Whether a start can read a sealed segment by its footer alone.
 fn has_valid_footer<D: Disk>(files: Files<'_, D>, manifest: &Manifest, number: u64) -> bool {
     let footer = || {
-        let (header, next) = (files.segments.header(number).ok()?.ok()?, successor(files, manifest, number).ok()?);
+        let header = files.segments.header(number).ok()?.ok()?;
+        let next = successor(files, manifest, number).ok()?;
         SealedSegment::new(number, header.first_sequence, &next)?.read_footer(files, &next).ok()
     };
     footer().is_some()

@@ -9,7 +9,7 @@ use super::{
     log_summary::{LogSummary, Terms},
     memory::HashLocation,
 };
-use crate::topic::{LogId, Vote};
+use crate::id::{LogId, Vote};
 
 /// The durable state of a partition. The default is a partition without frames.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

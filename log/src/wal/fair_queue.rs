@@ -1,10 +1,10 @@
 //! The writer's pending operations, split into frames, and the order in which partitions get their turn.
 //!
-//! Each partition has a lane. Every batch takes up to [`QUANTUM`] bytes from each lane in turn (deficit round robin).
+//! Each partition has a flow. Every batch takes up to [`QUANTUM`] bytes from each flow in turn (deficit round robin).
 //! So a partition that floods the log delays another one by at most the current batch and its own share of the next one
 //! (R28).
 //!
-//! **Invariant**: the steps of a lane are taken in their order. There is no order between lanes: a caller that needs
+//! **Invariant**: the steps of a flow are taken in their order. There is no order between flows: a caller that needs
 //! one between two partitions waits for the first operation.
 use super::{
     batch::{Callback, Change, Frame, Op},
@@ -12,17 +12,17 @@ use super::{
     memory::Core,
     payload::{encode_peer, encode_vote},
 };
-use crate::topic::{LogId, PartitionId};
+use crate::id::{LogId, PartitionId};
 use bytes::Bytes;
 use std::{
     collections::{BTreeMap, VecDeque},
     sync::Arc,
 };
 
-/// Bytes that a lane may add per turn. If its next frame is larger, it saves them for its next turn.
+/// Bytes that a flow may add per turn. If its next frame is larger, it saves them for its next turn.
 const QUANTUM: u64 = 16 << 10;
 
-/// A step of the writer: at most one frame, and a callback for when this step and all earlier ones of its lane are on
+/// A step of the writer: at most one frame, and a callback for when this step and all earlier ones of its flow are on
 /// disk.
 pub(crate) struct Step {
     pub frame: Option<Frame>,
@@ -36,18 +36,18 @@ impl Step {
 }
 
 /// The pending steps of one partition.
-struct Lane {
+struct Flow {
     steps: VecDeque<Step>,
-    /// Bytes that the lane may still add in this turn.
+    /// Bytes that the flow may still add in this turn.
     allowed: u64,
 }
 
 /// Pending steps of all partitions, with a fair order between them.
 #[derive(Default)]
 pub(crate) struct FairQueue {
-    /// By raw partition id, as in frames. No lane is empty.
-    lanes: BTreeMap<u64, Lane>,
-    /// Order of the lanes' turns. Each lane is in it once.
+    /// By raw partition id, as in frames. No flow is empty.
+    flows: BTreeMap<u64, Flow>,
+    /// Order of the flows' turns. Each flow is in it once.
     turns: VecDeque<u64>,
     /// The newest committed position of each partition, to be written along with another batch. It replaces older ones.
     deferred: BTreeMap<PartitionId, (Arc<Core>, LogId)>,
@@ -60,12 +60,12 @@ impl FairQueue {
     pub(crate) fn add(&mut self, op: Op) {
         let (frame, done) = match op {
             Op::Append { core, entries, done } => {
-                let lane = core.id().0;
+                let flow = core.id().0;
                 for entry in entries {
-                    self.push(lane, Step { frame: Some(Frame::entry(core.clone(), entry)), done: None });
+                    self.push(flow, Step { frame: Some(Frame::entry(core.clone(), entry)), done: None });
                 }
                 // An append without entries keeps its position in the order, too.
-                return self.push(lane, Step { frame: None, done: Some(done) });
+                return self.push(flow, Step { frame: None, done: Some(done) });
             }
             Op::Committed { core, id } => {
                 self.deferred.insert(core.id(), (core, id));
@@ -96,14 +96,14 @@ impl FairQueue {
                 (Frame::new(None, Change::Peer(peer), LogId::default(), payload), done)
             }
         };
-        let lane = frame.core.as_ref().map_or(PEERS, |core| core.id().0);
-        self.push(lane, Step { frame: Some(frame), done: Some(done) });
+        let flow = frame.core.as_ref().map_or(PEERS, |core| core.id().0);
+        self.push(flow, Step { frame: Some(frame), done: Some(done) });
     }
 
-    fn push(&mut self, lane: u64, step: Step) {
-        let entry = self.lanes.entry(lane).or_insert_with(|| {
-            self.turns.push_back(lane);
-            Lane { steps: VecDeque::new(), allowed: QUANTUM }
+    fn push(&mut self, flow: u64, step: Step) {
+        let entry = self.flows.entry(flow).or_insert_with(|| {
+            self.turns.push_back(flow);
+            Flow { steps: VecDeque::new(), allowed: QUANTUM }
         });
         entry.steps.push_back(step);
     }
@@ -118,23 +118,23 @@ impl FairQueue {
     pub(crate) fn take(&mut self, bytes: u64, batch: &mut Vec<Frame>, waiting: &mut Vec<Callback>) {
         let mut room = bytes;
         while let Some(turn) = self.turns.pop_front() {
-            let lane = self.lanes.get_mut(&turn).expect("each lane with a turn exists");
-            while let Some(step) = lane.steps.pop_front_if(|step| step.len() <= lane.allowed) {
+            let flow = self.flows.get_mut(&turn).expect("each flow with a turn exists");
+            while let Some(step) = flow.steps.pop_front_if(|step| step.len() <= flow.allowed) {
                 let len = step.len();
                 if len > room && !batch.is_empty() {
-                    lane.steps.push_front(step);
+                    flow.steps.push_front(step);
                     self.turns.push_front(turn);
                     return;
                 }
-                lane.allowed -= len;
+                flow.allowed -= len;
                 room = room.saturating_sub(len);
                 batch.extend(step.frame);
                 waiting.extend(step.done);
             }
-            if lane.steps.is_empty() {
-                self.lanes.remove(&turn);
+            if flow.steps.is_empty() {
+                self.flows.remove(&turn);
             } else {
-                lane.allowed += QUANTUM;
+                flow.allowed += QUANTUM;
                 self.turns.push_back(turn);
             }
         }
@@ -148,8 +148,8 @@ impl FairQueue {
     /// Removes all pending steps and returns their callbacks.
     pub(crate) fn take_waiters(&mut self) -> Vec<Callback> {
         self.turns.clear();
-        let lanes = std::mem::take(&mut self.lanes).into_values();
-        lanes.flat_map(|lane| lane.steps).filter_map(|step| step.done).collect()
+        let flows = std::mem::take(&mut self.flows).into_values();
+        flows.flat_map(|flow| flow.steps).filter_map(|step| step.done).collect()
     }
 }
 
@@ -164,18 +164,19 @@ mod tests {
         Frame::new(None, Change::Footer, LogId::default(), payload.into())
     }
 
-    fn push(queue: &mut FairQueue, lane: u64, len: u64) {
-        queue.push(lane, Step { frame: Some(frame(len)), done: None });
+    fn push(queue: &mut FairQueue, flow: u64, len: u64) {
+        queue.push(flow, Step { frame: Some(frame(len)), done: None });
     }
 
     fn take(queue: &mut FairQueue, bytes: u64) -> Vec<u64> {
-        let (mut batch, mut waiting) = (Vec::new(), Vec::new());
+        let mut batch = Vec::new();
+        let mut waiting = Vec::new();
         queue.take(bytes, &mut batch, &mut waiting);
         batch.iter().map(Frame::len).collect()
     }
 
     #[test]
-    fn flooding_lane_leaves_others_their_share_of_next_batch() {
+    fn flooding_flow_leaves_others_their_share_of_next_batch() {
         let mut queue = FairQueue::default();
         (0..1000).for_each(|_| push(&mut queue, 1, 4096));
         assert_eq!(take(&mut queue, 256 << 10), [4096; 64]);
@@ -193,7 +194,7 @@ mod tests {
     }
 
     #[test]
-    fn lanes_with_large_and_small_frames_get_equal_shares() {
+    fn flows_with_large_and_small_frames_get_equal_shares() {
         let mut queue = FairQueue::default();
         (0..10).for_each(|_| push(&mut queue, 1, 200 << 10));
         (0..100_000).for_each(|_| push(&mut queue, 2, 1024));
@@ -207,17 +208,17 @@ mod tests {
     }
 
     #[test]
-    fn steps_are_taken_once_and_in_lane_order() {
+    fn steps_are_taken_once_and_in_flow_order() {
         let mut taken = Vec::new();
         let mut queue = FairQueue::default();
         for number in 0..500_u64 {
-            let lane = number % 7;
+            let flow = number % 7;
             let frame = (number % 11 != 0).then(|| frame(128 + number * 37 % 40_000));
-            queue.push(lane, Step { frame, done: None });
+            queue.push(flow, Step { frame, done: None });
         }
-        let all: u64 = queue.lanes.values().flat_map(|lane| &lane.steps).map(Step::len).sum();
-        let lengths = |lane: &Lane| lane.steps.iter().map(Step::len).collect();
-        let order: Vec<Vec<u64>> = queue.lanes.values().map(lengths).collect();
+        let all: u64 = queue.flows.values().flat_map(|flow| &flow.steps).map(Step::len).sum();
+        let lengths = |flow: &Flow| flow.steps.iter().map(Step::len).collect();
+        let order: Vec<Vec<u64>> = queue.flows.values().map(lengths).collect();
         let mut batches = 0;
         while !queue.is_empty() {
             let batch = take(&mut queue, 100_000);
@@ -225,11 +226,11 @@ mod tests {
             taken.extend(batch);
             batches += 1;
         }
-        assert!(batches > 30 && queue.lanes.is_empty());
+        assert!(batches > 30 && queue.flows.is_empty());
         assert_eq!(taken.iter().sum::<u64>(), all);
-        for lane in order {
+        for flow in order {
             let mut rest = taken.iter();
-            assert!(lane.iter().filter(|len| **len > 0).all(|len| rest.any(|other| other == len)), "out of order");
+            assert!(flow.iter().filter(|len| **len > 0).all(|len| rest.any(|other| other == len)), "out of order");
         }
     }
 

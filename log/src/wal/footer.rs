@@ -19,7 +19,7 @@ use super::{
     log_summary::{LogSummary, Terms},
     payload::{PEER_LEN, Position, decode_peer, encode_peer},
 };
-use crate::topic::{LogId, PartitionId, Vote};
+use crate::id::{LogId, PartitionId, Vote};
 
 /// Number of frames in a footer's batch: the batch header and the footer.
 pub(crate) const FOOTER_FRAMES: u64 = 2;

@@ -1,7 +1,7 @@
 //! The header of a frame: its fields, encoding and checksums.
 //!
 //! `docs/internals/disk-format.md` has the byte layout. Golden tests compare it with the code.
-use crate::topic::{ClusterId, NodeId};
+use crate::id::{ClusterId, NodeId};
 use std::fmt;
 
 /// Length of a frame header in bytes.

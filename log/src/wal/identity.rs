@@ -23,8 +23,9 @@ use super::{
 };
 use crate::{
     error::OpenError,
-    topic::{ClusterId, NodeId},
-    world::{Disk, DiskFile, Halt},
+    halt::Halt,
+    id::{ClusterId, NodeId},
+    world::{Disk, DiskFile},
 };
 use std::{io, path::Path};
 

@@ -7,7 +7,7 @@ use super::{
     frame::{ALIGN, u32_at},
     payload::Position,
 };
-use crate::topic::PartitionId;
+use crate::id::PartitionId;
 use std::{
     collections::{BTreeMap, VecDeque},
     ops::Range,

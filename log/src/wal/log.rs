@@ -8,7 +8,7 @@ use super::{
     read::Reader,
 };
 use crate::{
-    topic::{LogId, PartitionId, Vote},
+    id::{LogId, PartitionId, Vote},
     world::World,
 };
 use futures::future::BoxFuture;
@@ -133,7 +133,8 @@ impl<W: World> PartitionLog<W> {
         let (done, answer) = completion();
         let first_removed = last_kept.map_or(0, |index| index + 1);
         let mut state = self.core.lock();
-        let (purged, next) = (state.log().purged, state.log().next());
+        let purged = state.log().purged;
+        let next = state.log().next();
         let keeps_purged = purged.is_none_or(|purged| first_removed > purged.index);
         assert!(
             keeps_purged,

@@ -1,6 +1,6 @@
 //! The log of a partition without its entries: its bounds, the terms, and the hash over all entries.
 use super::frame::{LogHash, log_hash};
-use crate::topic::LogId;
+use crate::id::LogId;
 use std::{collections::VecDeque, ops::Range};
 
 /// The terms of consecutive entries, as (first index, term) for each change of term.

@@ -10,8 +10,9 @@ use super::{
 };
 use crate::{
     error::OpenError,
-    topic::{ClusterId, NodeId},
-    world::{Disk, Halt},
+    halt::Halt,
+    id::{ClusterId, NodeId},
+    world::Disk,
 };
 use std::{io, path::Path};
 

@@ -14,7 +14,7 @@ use super::{
     index::{EntryLocation, Extent, FrameLocation, Slot, TableBlock},
     log_summary::{LogSummary, Terms},
 };
-use crate::topic::{LogId, PartitionId, Vote};
+use crate::id::{LogId, PartitionId, Vote};
 use std::{
     collections::VecDeque,
     ops::Range,
@@ -190,7 +190,8 @@ impl State {
     /// The payload lengths of entries in sealed segments are not known here. Each counts as the length of a frame
     /// header, so that a read far back does not visit all entries since.
     pub(crate) fn locate(&self, range: Range<u64>, max_bytes: u64) -> Vec<ReadSource> {
-        let (mut index, end) = (range.start.max(self.log.first()), range.end.min(self.log.next()));
+        let mut index = range.start.max(self.log.first());
+        let end = range.end.min(self.log.next());
         let mut found = Vec::new();
         let mut bytes = 0;
         while index < end {

@@ -126,7 +126,7 @@ use self::{
 };
 use crate::{
     error::OpenError,
-    topic::{ClusterId, LogId, NodeId, PartitionId},
+    id::{ClusterId, LogId, NodeId, PartitionId},
     world::{Disk, Tasks, World},
 };
 use bytes::Bytes;
@@ -265,7 +265,7 @@ impl<W: World> Wal<W> {
     /// starts the writer.
     ///
     /// # Errors
-    /// [`Halt`](crate::world::Halt) `Corrupt` if durable bytes do not verify (nothing is changed), `DataLoss` if
+    /// [`Halt`](crate::halt::Halt) `Corrupt` if durable bytes do not verify (nothing is changed), `DataLoss` if
     /// segments are missing, `WrongIdentity` if the files belong to another node, `UnknownEntry` if a newer build wrote
     /// them, `DiskFailed` if a write or sync failed. `Io` if a file cannot be read.
     pub fn open(disk: &W::Disk, options: WalOptions) -> Result<Self, OpenError> {

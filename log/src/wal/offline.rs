@@ -12,7 +12,7 @@ use super::{
 };
 use crate::{
     error::OpenError,
-    topic::{LogId, PartitionId, Vote},
+    id::{LogId, PartitionId, Vote},
     world::Disk,
 };
 use std::{collections::BTreeMap, io, ops::Range, path::Path};

@@ -3,7 +3,7 @@ use super::{
     PeerIdentity,
     frame::{LogHash, id_at, u32_at, u64_at},
 };
-use crate::topic::Vote;
+use crate::id::Vote;
 
 /// A byte position in the WAL.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]

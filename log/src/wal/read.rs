@@ -9,7 +9,7 @@ use super::{
     scan::{Origin, Scan, ScanError, ScannedFrame},
 };
 use crate::{
-    topic::{LogId, PartitionId},
+    id::{LogId, PartitionId},
     world::{Disk, DiskFile},
 };
 use bytes::{Bytes, BytesMut};

@@ -19,10 +19,7 @@ use super::{
     scan::{Batch, FOOTER_WINDOW, Origin, Scan, ScanError, ScannedFooter},
     segment::{Links, SEGMENT_HEADER_LEN, SegmentHeader, SegmentHeaderError, Segments, parse_name},
 };
-use crate::{
-    error::OpenError,
-    world::{Disk, Halt},
-};
+use crate::{error::OpenError, halt::Halt, world::Disk};
 use std::{io, path::Path};
 
 /// How much of the sealed segments to read.
@@ -312,7 +309,8 @@ impl<D: Disk> Recovery<'_, D> {
         let file = self.files.segments.reader(number).map_err(io_error("cannot open", &path))?;
         let mut scan =
             Scan::new(&*file, self.origin(number), self.replay.sequence).map_err(io_error("cannot read", &path))?;
-        let (mut closed, mut footer) = (false, None);
+        let mut closed = false;
+        let mut footer = None;
         let damage = loop {
             let begin = scan.offset();
             match scan.next_batch() {

@@ -18,7 +18,7 @@ use super::{
     segment::{Links, Segments},
 };
 use crate::{
-    topic::{ClusterId, LogId, NodeId, PartitionId},
+    id::{ClusterId, LogId, NodeId, PartitionId},
     world::Disk,
 };
 use std::{
@@ -172,7 +172,9 @@ impl Replay {
         }
         let mut known = self.partitions.len();
         for part in directory.partitions {
-            let (id, link, hash) = (part.id, part.link, part.log.hash);
+            let id = part.id;
+            let link = part.link;
+            let hash = part.log.hash;
             let new = !self.partitions.contains_key(&id);
             let durable = self.partitions.entry(id).or_default();
             durable.restore(range.segment, part);

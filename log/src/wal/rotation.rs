@@ -95,7 +95,8 @@ impl<W: World> Writer<W> {
         self.disk_timer.start();
         // The manifest must list the segment before its first batch counts. Otherwise the loss of the segment would go
         // unnoticed.
-        let (segments, disk_timer) = (&self.shared.segments, &self.disk_timer);
+        let segments = &self.shared.segments;
+        let disk_timer = &self.disk_timer;
         self.manifest.advance(segments.disk(), segments.data_dir(), at.segment, &mut || disk_timer.start())?;
         self.state = SegmentState::Open;
         self.tail.durable = Mark { at: self.tail.at, sequence: self.tail.sequence - 1 };

@@ -7,7 +7,7 @@ use super::{
     segment::SEGMENT_HEADER_LEN,
 };
 use crate::{
-    topic::{ClusterId, NodeId},
+    id::{ClusterId, NodeId},
     world::DiskFile,
 };
 use std::io;

@@ -7,8 +7,9 @@ use super::{
     segment::SEGMENT_HEADER_LEN,
 };
 use crate::{
-    topic::{LogId, PartitionId},
-    world::{Disk, Halt, World},
+    halt::Halt,
+    id::{LogId, PartitionId},
+    world::{Disk, World},
 };
 use std::io;
 
@@ -68,7 +69,8 @@ impl<W: World> Wal<W> {
     }
 
     fn verify_frames(&self, mut at: ScrubPosition) -> Result<Option<ScrubPosition>, ScanError> {
-        let (segments, options) = (&self.inner.shared.segments, &self.inner.options);
+        let segments = &self.inner.shared.segments;
+        let options = &self.inner.options;
         let Some(last) = self.last_sequence(at.segment)? else { return Ok(None) };
         let file = segments.disk().open_read(&segments.path(at.segment))?;
         if at.offset == 0 {
@@ -77,13 +79,14 @@ impl<W: World> Wal<W> {
                 (SEGMENT_HEADER_LEN, segments.header(at.segment)?.map_err(damaged)?.first_sequence);
         }
         let origin = Origin { cluster: options.cluster, node: options.node, segment: at.segment };
-        let (mut scan, begin) = (Scan::at(&file, origin, at.offset, at.sequence, STEP_BYTES as usize)?, at.offset);
+        let mut scan = Scan::at(&file, origin, at.offset, at.sequence, STEP_BYTES as usize)?;
+        let begin = at.offset;
         while at.sequence <= last && at.offset < begin + STEP_BYTES {
             let (header, _) = scan.header(at.offset, at.sequence)?;
             match scan.frame(at.offset, at.sequence) {
                 Err(ScanError::Damage { offset, what }) if header.kind.is_entry() => {
-                    let (partition, id) =
-                        (PartitionId(header.partition), LogId { term: header.term, index: header.index });
+                    let partition = PartitionId(header.partition);
+                    let id = LogId { term: header.term, index: header.index };
                     let location = FrameLocation { segment: at.segment, offset, len: header.len };
                     let what = format!("{} at byte {offset}: {what}", segments.path(at.segment).display());
                     self.damage().report(&io::Error::other(DamagedPayload {
@@ -105,7 +108,8 @@ impl<W: World> Wal<W> {
     /// Sequence number of the last durable frame of a segment. `None`: it was deleted, or the header of the next one is
     /// damaged, which the scrub of that one reports.
     fn last_sequence(&self, segment: u64) -> io::Result<Option<u64>> {
-        let (stats, manifest) = (self.stats(), self.inner.shared.manifest().clone());
+        let stats = self.stats();
+        let manifest = self.inner.shared.manifest().clone();
         Ok(match manifest.gap_of(segment + 1) {
             _ if manifest.gap_of(segment).is_some() => None,
             _ if segment == stats.segment => Some(stats.durable_sequence),

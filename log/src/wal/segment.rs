@@ -5,7 +5,7 @@ use super::{
     supply::is_out_of_space,
 };
 use crate::{
-    topic::{ClusterId, NodeId},
+    id::{ClusterId, NodeId},
     world::{Disk, DiskFile},
 };
 use std::{

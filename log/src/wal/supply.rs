@@ -20,7 +20,10 @@ use super::{
     space::{Gauge, Preallocation, Space, Thresholds, next_space},
     writer::Shared,
 };
-use crate::world::{Disk, DiskFile, Halt, Tasks, World};
+use crate::{
+    halt::Halt,
+    world::{Disk, DiskFile, Tasks, World},
+};
 use std::{
     future, io,
     path::Path,
@@ -144,7 +147,8 @@ impl Supply {
         let (disk, dir) = (segments.disk(), segments.dir());
         let spare = check_file(disk, &dir.join(SPARE), |len| len == self.segment_bytes, true)?;
         let reserve = check_file(disk, &dir.join(RESERVE), |len| len >= options.reserve_bytes, false)?;
-        let (free, total) = (disk.free_bytes(dir)?, disk.total_bytes(dir)?);
+        let free = disk.free_bytes(dir)?;
+        let total = disk.total_bytes(dir)?;
         self.update(|gauge| {
             *gauge = Gauge { free, total, spare, reserve, blocked: false };
             if options.reserve_bytes == 0 {
@@ -347,7 +351,8 @@ fn preallocate<D: Disk>(segments: &Segments<D>, name: &str, len: u64, free: u64)
         return Ok(Preallocation::NoSpace);
     }
     let (disk, dir) = (segments.disk(), segments.dir());
-    let (path, side) = (dir.join(name), dir.join(format!("{name}.new")));
+    let path = dir.join(name);
+    let side = dir.join(format!("{name}.new"));
     match segments.complete(&side, len, &[]) {
         Ok(_) => {}
         Err(error) if is_out_of_space(&error) => return Ok(Preallocation::NoSpace),

@@ -24,8 +24,9 @@ use super::{
     supply::{Supply, VOTE_RESERVE_DIVISOR},
 };
 use crate::{
-    topic::{NodeId, PartitionId},
-    world::{Disk, DiskFile, Halt, InstantOf, Tasks, World},
+    halt::Halt,
+    id::{NodeId, PartitionId},
+    world::{Disk, DiskFile, InstantOf, Tasks, World},
 };
 use openraft_rt::Instant;
 use std::{

@@ -1,5 +1,5 @@
 //! Connections between nodes, at the level of packets.
-use crate::topic::NodeId;
+use crate::id::NodeId;
 use corduroy_proto::v1::Packet;
 use futures::stream::BoxStream;
 use std::{fmt, future::Future, io};

@@ -9,8 +9,8 @@ use crate::{
 use bytesize::ByteSize;
 use corduroy_client::Admin;
 use corduroy_log::{
+    Env, Timestamp,
     backup::{BackupError, BackupSource, BackupSummary, back_up},
-    world::{Env, Timestamp},
 };
 use corduroy_proto::v1::{ReadReplicaRequest, ReadReplicaResponse};
 use futures::future::BoxFuture;
@@ -79,13 +79,15 @@ impl BackupSource for AdminSource {
 
 pub(super) fn run(args: &Args, format: Option<Format>) -> Result<(), Failure> {
     block_on(args.admin.run(async |admin| {
-        let (source, env) = (AdminSource { admin, limit: args.limit }, Env::real());
+        let source = AdminSource { admin, limit: args.limit };
+        let env = Env::real();
         let BackupSummary { cluster, as_of, topics, partitions, bytes, new_bytes, damaged } =
             back_up(&source, &env, &args.dir, &mut progress("copied")).await?;
         for damage in damaged {
             eprintln!("warning: {damage}. It was copied again; check the disk of the backup");
         }
-        let (mut out, as_of) = (Output::new(), show_time(as_of));
+        let mut out = Output::new();
+        let as_of = show_time(as_of);
         match format.unwrap_or(Format::Text) {
             Format::Json => out.json(&json!({
                 "cluster": cluster.to_string(), "asOf": as_of, "topics": topics, "partitions": partitions,
@@ -112,7 +114,8 @@ pub(super) fn show_time(time: Timestamp) -> String {
 pub(super) fn progress(verb: &'static str) -> impl FnMut(u64) + Send {
     let style = ProgressStyle::with_template("{spinner} {decimal_bytes} {msg}, {decimal_bytes_per_sec}");
     let bar = ProgressBar::new_spinner().with_style(style.expect("the template is well-formed"));
-    let (bar, mut printed) = (bar.with_message(verb).with_finish(ProgressFinish::AndClear), Instant::now());
+    let bar = bar.with_message(verb).with_finish(ProgressFinish::AndClear);
+    let mut printed = Instant::now();
     move |bytes| {
         bar.inc(bytes);
         if printed.elapsed() >= LINE_INTERVAL && !io::stderr().is_terminal() {

@@ -183,7 +183,8 @@ impl Cluster {
     /// It cannot be read, or this process may open too few files.
     pub fn config_of(&self, id: u64) -> Result<NodeConfig, Failure> {
         os::raise_file_limit().map_err(Failure::start)?;
-        let (data, cluster_key) = (Some(self.data_of(id)), self.layout.key_file());
+        let data = Some(self.data_of(id));
+        let cluster_key = self.layout.key_file();
         let insecure_dev = Some(cluster_key.is_none());
         let flags = Flags { node_id: Some(id), data, cluster_key, insecure_dev, ..Flags::default() };
         Ok(NodeConfig::load(&Sources { file: Some(self.layout.file()), flags, ..Sources::default() })?)

@@ -244,7 +244,8 @@ mod tests {
         const CONNECTION: [&str; 6] = ["admin", "credentials", "format", "grpc", "http", "timeout"];
         let name = command.get_name();
         for flag in command.get_arguments().filter(|arg| arg.get_long().is_some() && !arg.is_hide_set()) {
-            let (long, env) = (flag.get_long().expect("filtered"), flag.get_env().and_then(|env| env.to_str()));
+            let long = flag.get_long().expect("filtered");
+            let env = flag.get_env().and_then(|env| env.to_str());
             let variable = format!("CORDUROY_{}", long.replace('-', "_").to_uppercase());
             let is_setting = name == "node" && is_read_by_configuration(&variable);
             let expected = (name == "node" && !is_setting || CONNECTION.contains(&long)).then_some(variable.as_str());

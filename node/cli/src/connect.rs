@@ -98,7 +98,8 @@ impl GrpcArgs {
     pub(crate) async fn client(&self) -> Result<Client, Failure> {
         let credentials = self.credentials.load()?;
         let grpc = addresses(&self.grpc, credentials.as_ref(), |known| &known.grpc, 7000);
-        let (mut builder, mut needed) = (Client::builder().timeout(self.timeout.timeout), Protocol::Grpc);
+        let mut builder = Client::builder().timeout(self.timeout.timeout);
+        let mut needed = Protocol::Grpc;
         if let Some(credentials) = credentials {
             (builder, needed) = (builder.credentials(credentials), Protocol::Tls);
         }
@@ -293,7 +294,8 @@ mod tests {
 
     #[test]
     fn credentials_of_the_directory_hide_those_of_the_user() {
-        let (dir, home) = (tempfile::tempdir().expect("a directory"), tempfile::tempdir().expect("a directory"));
+        let dir = tempfile::tempdir().expect("a directory");
+        let home = tempfile::tempdir().expect("a directory");
         let create = |file: PathBuf| {
             fs::create_dir_all(file.parent().expect("it has a folder")).expect("created");
             fs::write(&file, "").expect("written");
@@ -315,7 +317,8 @@ mod tests {
         let find = |given: &[String], credentials: Option<&Credentials>| {
             addresses(given, credentials, |known| &known.grpc, 7000).join(" ")
         };
-        let (flag, grpc) = (["a:1".to_owned()], vec!["b:2".to_owned()]);
+        let flag = ["a:1".to_owned()];
+        let grpc = vec!["b:2".to_owned()];
         let known = key.credentials(Addresses { grpc, ..Addresses::default() });
         assert_eq!(find(&flag, Some(&known)), "a:1");
         assert_eq!(find(&[], Some(&known)), "b:2");

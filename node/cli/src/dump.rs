@@ -8,9 +8,8 @@ use crate::{
 };
 use corduroy_client::{Header, StoredRecord};
 use corduroy_log::{
+    Env, Record,
     offline::{DumpEnd, DumpError, dump},
-    record::Record,
-    world::Env,
 };
 use corduroy_node::service::Decoder;
 use std::{
@@ -57,7 +56,8 @@ pub(super) fn run(args: &Args, app: &App, format: Option<Format>) -> Result<(), 
         error => Failure::refused(error.to_string()),
     })?;
     let left_out = found.uncommitted_entries();
-    let (mut out, format) = (Output::new().exit_when_closed(), format.unwrap_or(Format::Json));
+    let mut out = Output::new().exit_when_closed();
+    let format = format.unwrap_or(Format::Json);
     for record in found {
         let record = record.map_err(|error| Failure::refused(error.to_string()))?;
         records::write(&mut out, format, &decoder, partition, &stored(record))?;

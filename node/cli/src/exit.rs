@@ -1,7 +1,7 @@
 //! Exit codes, and the error with which a command ends.
 use crate::output::escape_control;
 use corduroy_client::Error;
-use corduroy_log::{backup::BackupError, error::OpenError, world::Halt};
+use corduroy_log::{Halt, OpenError, backup::BackupError};
 use corduroy_node::{StartError, config::ConfigError, program};
 use std::{fmt, process::ExitCode};
 

@@ -278,7 +278,8 @@ impl HttpClient {
         request: &HttpRequest<'_>,
         time_limit: Duration,
     ) -> Result<(HttpResponse, u32), RequestError> {
-        let (began, round) = (Instant::now(), self.nodes.len() as u32);
+        let began = Instant::now();
+        let round = self.nodes.len() as u32;
         let why = format!("a timeout of {time_limit:?} is too short");
         let mut error = RequestError { effect: Effect::NotSent, is_answer: false, why };
         for attempt in 0.. {
@@ -360,7 +361,8 @@ mod tests {
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
         let nodes = vec![listener.local_addr().expect("bound").to_string()];
         let key = ClusterKey::generate([7; 16]);
-        let (tls, credentials) = (NodeTls::new(&key, 1, &[]), key.credentials(Addresses::default()));
+        let tls = NodeTls::new(&key, 1, &[]);
+        let credentials = key.credentials(Addresses::default());
         let received = tokio::spawn(async move {
             let (stream, _) = listener.accept().await.expect("a connection");
             let tls = tls.expect("a valid key");
@@ -390,7 +392,8 @@ mod tests {
             client.send(0, &HttpRequest::get("/"), Duration::from_millis(300)).await.expect_err("no node is ready")
         };
         // Nothing listens at port 1.
-        let (answer, failure) = (error_of(&node).await, error_of("127.0.0.1:1").await);
+        let answer = error_of(&node).await;
+        let failure = error_of("127.0.0.1:1").await;
         for error in [answer.clone().after(failure.clone()), failure.after(answer)] {
             assert_eq!(error.to_string(), format!("{node}: no majority"));
         }

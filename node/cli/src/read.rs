@@ -223,7 +223,8 @@ impl Reader {
             from => from.first(bounds),
         };
         if self.is_single && first > bounds.end {
-            let (topic, end) = (&self.topic, bounds.end);
+            let topic = &self.topic;
+            let end = bounds.end;
             return Err(Failure::refused(format!(
                 "offset {first} is past the end of {topic}/{partition}, which is {end}"
             )));
@@ -238,7 +239,8 @@ impl Reader {
 
     /// Says that records are missing in the output, because the retention has deleted them.
     fn report_trimmed(&self, partition: u32, wanted: u64, start: u64) {
-        let (topic, missed) = (&self.topic, start.saturating_sub(wanted));
+        let topic = &self.topic;
+        let missed = start.saturating_sub(wanted);
         eprintln!(
             "{}: {topic}/{partition} begins at offset {start}: {missed} earlier records are no longer kept",
             program::name()

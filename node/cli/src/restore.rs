@@ -7,10 +7,8 @@ use crate::{
     up::program_name,
 };
 use corduroy_log::{
+    ClusterId, Env, Limits,
     backup::{RestoreRequest, RestoreSource, RestoreSummary, restore},
-    config::Limits,
-    topic::ClusterId,
-    world::Env,
 };
 use corduroy_tls::ClusterKey;
 use serde_json::json;
@@ -110,7 +108,8 @@ fn describe(args: &Args, cluster: ClusterId, restored: &RestoreSummary) -> Strin
             "Records that only other nodes had are missing, and so are {left_out} later entries of services that had read them."
         ),
     };
-    let (program, data) = (program_name(), args.data.display());
+    let program = program_name();
+    let data = args.data.display();
     format!(
         "\
 restored {}, {} of cluster {old_cluster}. {lost}

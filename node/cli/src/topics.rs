@@ -165,7 +165,8 @@ async fn alter(
     (replication, retain): (Option<u32>, Option<Retention>),
     format: Format,
 ) -> Result<(), Failure> {
-    let (mut altered, mut lines) = (None, Vec::new());
+    let mut altered = None;
+    let mut lines = Vec::new();
     if let Some(replication) = replication {
         let topic = altered.insert(admin.set_replication(name, replication).await.map_err(refusal)?);
         lines.push(format!("changed {}. Show the progress: {} members", summary(topic), program::name()));

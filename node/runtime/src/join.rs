@@ -10,13 +10,10 @@ use crate::{
     config::{
         ADMIN_PORT, GRPC_PORT, HTTP_PORT, JoinConfig, Listen, NodeConfig, PEER_PORT, reachable_address, split_address,
     },
-    http,
-    node::StartError,
-    security,
+    security, site,
+    start_error::StartError,
 };
-use corduroy_log::{
-    Config, JoinError, JoinRequest, JoinedNode, config::NodeAddress, join, saved_address, topic::ClusterId, world::Env,
-};
+use corduroy_log::{ClusterId, Config, Env, JoinError, JoinRequest, JoinedNode, NodeAddress, join, saved_address};
 use corduroy_tls::NodeTls;
 use std::{
     io,
@@ -58,7 +55,7 @@ async fn bind(address: SocketAddr, purpose: &'static str, flag: &'static str) ->
 }
 
 /// Opens the ports of a node. If it joins a running cluster, this waits for a member, and completes the configuration.
-pub(crate) async fn open_ports(config: &mut NodeConfig, site: &http::Site) -> Result<Ports, StartError> {
+pub(crate) async fn open_ports(config: &mut NodeConfig, site: &site::Site) -> Result<Ports, StartError> {
     let Some(JoinConfig { contacts }) = config.join.clone() else { return Ports::open(&config.listen).await };
     let saved = saved_address(&Env::real().disk, &config.log.dir)?;
     let (listen, mut ports) = choose_ports(config.listen, saved.as_ref()).await?;
@@ -84,7 +81,7 @@ pub(crate) async fn open_ports(config: &mut NodeConfig, site: &http::Site) -> Re
     })?;
     ports.http = http;
     let mut server = JoinSet::new();
-    server.spawn(http::serve_newcomer(probed, config, site, tls, reason));
+    server.spawn(site::serve_newcomer(probed, config, site, tls, reason));
     let log = &mut config.log;
     let request = JoinRequest {
         dir: log.dir.clone(),

@@ -27,6 +27,7 @@
 //! | [`console`] | the web console: its layout, and the pages of every node |
 //! | `operations`, [`streams`] | dead letters, timers and states for operators; records as server-sent events |
 //! | [`config`] | settings from a file, the environment and flags |
+//! | `site` | puts the routes of the node and of its program together |
 //! | `node` | starts all of these, and shuts them down in order |
 //! | `join` | opens the ports of a node, and joins a running cluster |
 //! | `security` | the cluster key of a running node, and its TLS |
@@ -35,35 +36,69 @@
 //!
 //! **Invariant**: this crate contains no service.
 
-pub mod service;
+// The modules, from the bottom up. Each uses only those above it in this list; a test keeps that.
 
-pub mod client;
-mod leader;
-pub mod registry;
-mod replica;
-mod server;
+// The process, its settings and its key.
+pub mod program;
 
-pub mod access;
-pub mod console;
-pub mod grpc;
-pub mod http;
-mod operations;
-mod routing;
-pub mod streams;
+pub mod os;
 
 pub mod config;
-mod join;
-mod node;
-mod readiness;
+
+mod start_error;
+
 mod security;
-mod shared;
+
+pub mod access;
+
+// A service, and its state on each replica. These two use each other.
+pub mod service;
+
+mod replica;
+
+// The way of a command or a query, to the leader of its partition. These five use each other.
+pub mod client;
+mod index;
+mod leader;
+pub mod registry;
+mod server;
+
+// The state of a node, and what keeps it up to date.
+pub mod observe;
 
 mod alerts;
+
 pub mod audit;
-pub mod observe;
-pub mod os;
-pub mod program;
+
+mod shared;
+
+mod tasks;
+
+mod authentication;
+
+mod readiness;
+
+mod routing;
+
 pub mod status;
+
+// Its interfaces.
+pub mod http;
+
+pub mod grpc;
+
+pub mod console;
+
+pub mod streams;
+
+mod operations;
+
+mod site;
+
+// Its start and its end.
+mod join;
+
+mod node;
 
 #[cfg(feature = "testing")]
 pub mod testing;
@@ -73,6 +108,7 @@ pub use leader::{
     loops::{LoopMonitor, LoopReporter, LoopStatus},
     time::LeaderClock,
 };
-pub use node::{Builder, Node, NodeHandle, StartError};
+pub use node::{Builder, Node, NodeHandle};
 /// The types of a [`Service`](service::Service) implement [`Message`](prost::Message) of this version.
 pub use prost;
+pub use start_error::StartError;

@@ -2,33 +2,29 @@
 //! the log. A node that joins a running cluster does so in between. A shutdown goes the other way, within a deadline.
 use crate::{
     access::RouteAccess,
-    alerts,
-    audit::{self, AuditQueue},
+    audit::AuditQueue,
     client::Services,
     config::{ConfigError, NodeConfig, SettingsReader},
     console,
     grpc::{self, GrpcCalls, OwnServices},
-    http::{self, Call, HandlerState, Http, OwnRoutes, Problem, ProblemKind, Route, Site},
+    http::{self, Call, HandlerState, Http, OwnRoutes, Problem, ProblemKind, Route},
     join::{self, Ports},
     observe::{self, Gauge, logs},
     operations::KeyLookups,
     registry::Registry,
-    security::{self, Security},
+    security::Security,
     service::Service,
     shared::Shared,
+    site::Site,
+    start_error::StartError,
+    tasks,
 };
 use axum::Router;
-use corduroy_log::{
-    JoinError, Log,
-    error::OpenError,
-    topic::{Format, NodeId},
-    world::{Env, Halt},
-};
-use corduroy_tls::KeyError;
+use corduroy_log::{Env, Format, Halt, Log, NodeId, OpenError};
 use futures::future::BoxFuture;
 use std::{
-    fmt, io, mem::ManuallyDrop, net::SocketAddr, ops::RangeInclusive, panic::resume_unwind, sync::Arc,
-    thread::available_parallelism, time::Duration,
+    fmt, mem::ManuallyDrop, ops::RangeInclusive, panic::resume_unwind, sync::Arc, thread::available_parallelism,
+    time::Duration,
 };
 use tokio::{
     runtime::{self, Runtime},
@@ -39,52 +35,6 @@ use tonic::service::RoutesBuilder;
 
 /// How often the gRPC health service is updated.
 const HEALTH_INTERVAL: Duration = Duration::from_millis(200);
-
-/// Why a node did not start, or stopped.
-#[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
-pub enum StartError {
-    /// The node cannot listen on a port.
-    #[error("cannot listen on {address} for {purpose} (--{flag}): {}", listen_problem(source))]
-    Listen {
-        /// The address from the configuration.
-        address: SocketAddr,
-        /// Who connects to it: `HTTP`, `gRPC clients`, `operators` or `other nodes`.
-        purpose: &'static str,
-        /// The command-line flag that sets the address, without dashes.
-        flag: &'static str,
-        /// The error of the operating system.
-        source: io::Error,
-    },
-    /// The configuration does not fit the services of this program, or cannot be applied.
-    #[error(transparent)]
-    Config(#[from] ConfigError),
-    /// The log cannot be opened.
-    #[error(transparent)]
-    Open(#[from] OpenError),
-    /// The node cannot join the running cluster.
-    #[error("not joined: {0}")]
-    Join(JoinError),
-    /// No certificate can be made with the cluster key.
-    #[error(transparent)]
-    ClusterKey(#[from] KeyError),
-    /// The operating system refused to create threads.
-    #[error("cannot start the threads of the log: {0}")]
-    Threads(io::Error),
-    /// [`Builder::config`] was not called.
-    #[error("no configuration: call Builder::config first")]
-    NoConfig,
-    /// A server or a background task ended before the node was shut down.
-    #[error("a server of this node failed: {0}")]
-    Server(String),
-}
-
-fn listen_problem(error: &io::Error) -> String {
-    match error.kind() {
-        io::ErrorKind::AddrInUse => "another process uses this port".to_owned(),
-        _ => error.to_string(),
-    }
-}
 
 type MakeTask = Box<dyn FnOnce(NodeHandle) -> BoxFuture<'static, ()> + Send>;
 
@@ -469,10 +419,10 @@ impl Node {
                 }
             });
         }
-        servers.spawn(alerts::watch(shared.clone()));
+        servers.spawn(tasks::alerts::watch(shared.clone()));
         if let Some(security) = security {
-            servers.spawn(security::watch(shared.clone(), security));
-            servers.spawn(audit::write(shared.clone(), actions));
+            servers.spawn(tasks::cluster_key::watch(shared.clone(), security));
+            servers.spawn(tasks::audit::write(shared.clone(), actions));
         }
         let threads =
             runtime::Builder::new_multi_thread().worker_threads(log_threads()).thread_name("log").enable_all().build();

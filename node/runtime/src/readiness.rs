@@ -3,7 +3,7 @@
 //!
 //! Checks of the log itself (leaders, disk, clock, views) are in `Log::readiness`.
 use crate::shared::Shared;
-use corduroy_log::log::Readiness;
+use corduroy_log::Readiness;
 use std::time::SystemTime;
 
 impl Shared {

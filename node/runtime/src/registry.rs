@@ -1,6 +1,5 @@
 //! The services of a node.
 use crate::{
-    alerts,
     config::{ConfigError, NO_SERVICES, ServiceConfig},
     leader::{
         LeaderSettings,
@@ -10,8 +9,7 @@ use crate::{
     service::{Decoder, Service},
 };
 use corduroy_log::{
-    Calls, Config, Log, LogError, MachineFactory, NewTopic,
-    topic::{Format, check_name},
+    Calls, Config, Format, Log, LogError, MachineFactory, NewTopic, check_name,
     world::{RealWorld, World},
 };
 use std::{
@@ -20,6 +18,9 @@ use std::{
     sync::{Arc, OnceLock},
     time::Duration,
 };
+
+/// Name of the topic of alerts, which no service can have.
+pub(crate) const ALERTS: &str = "alerts";
 
 /// Pause before the next attempt to create a topic.
 const TOPIC_RETRY: Duration = Duration::from_millis(100);
@@ -137,7 +138,7 @@ impl<W: World> Registry<W> {
             return refuse(format!("two services are named {name:?}: add each once, and give each a name of its own"));
         }
         for (name, host) in &self.hosts {
-            if [NO_SERVICES, alerts::TOPIC].contains(name) {
+            if [NO_SERVICES, ALERTS].contains(name) {
                 return refuse(format!("a service cannot be named {name:?}: that name is reserved"));
             }
             if let Err(error) = check_name(name) {

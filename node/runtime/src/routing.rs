@@ -1,10 +1,6 @@
 //! Finds the partition for a request, and refuses topics that clients cannot write.
 use crate::{alerts, shared::Shared};
-use corduroy_log::{
-    Log, Partition,
-    error::LogError,
-    topic::{NodeId, check_name},
-};
+use corduroy_log::{Log, LogError, NodeId, Partition, check_name};
 
 /// Refuses invalid topic names, and topics whose names begin with `_`: clients cannot have cursors in them.
 pub(crate) fn check_cursors(topic: &str) -> Result<(), LogError> {

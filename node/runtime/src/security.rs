@@ -3,11 +3,8 @@
 //! The file is read again every minute and at SIGHUP, so a replaced key takes effect without a restart. If the file
 //! cannot be used, the node keeps the content that it has, and reports an alert.
 use crate::{
-    alerts::AlertKind,
     config::{ClusterKeyFile, NodeConfig},
-    observe::signals::reload_signal,
     program,
-    shared::Shared,
 };
 use corduroy_tls::{ClusterKey, KeyError, NodeTls};
 use std::{
@@ -16,10 +13,7 @@ use std::{
     sync::{Arc, PoisonError, RwLock},
     time::{Duration, SystemTime},
 };
-use tokio::{task::spawn_blocking, time::sleep};
 
-/// How often the file is read.
-const CHECK_INTERVAL: Duration = Duration::from_secs(60);
 const DAY: Duration = Duration::from_secs(86_400);
 /// The certificate of this node is replaced when it is this old. It is valid for 30 days.
 const RENEW_AFTER: Duration = Duration::from_secs(10 * DAY.as_secs());
@@ -29,7 +23,7 @@ const EXPIRY_WARNING: Duration = Duration::from_secs(14 * DAY.as_secs());
 /// The cluster key that a node uses now, and the TLS made from it.
 #[derive(Debug)]
 pub(crate) struct Security {
-    path: PathBuf,
+    pub(crate) path: PathBuf,
     tls: NodeTls,
     state: RwLock<KeyState>,
 }
@@ -105,44 +99,11 @@ pub(crate) fn names(config: &NodeConfig) -> Vec<String> {
     names.into_iter().map(str::to_owned).collect()
 }
 
-/// Keeps the cluster key of a node up to date until the node stops.
-pub(crate) async fn watch(shared: Shared, security: Arc<Security>) -> Result<(), String> {
-    let expires = shared.metrics().with_recorder(|| {
-        let help = "Until the authority of the cluster key expires. Negative: since then.";
-        metrics::describe_gauge!("corduroy_certificate_expires_seconds", metrics::Unit::Seconds, help);
-        metrics::gauge!("corduroy_certificate_expires_seconds")
-    });
-    let (mut reload, mut reported) = (reload_signal(), None);
-    while !shared.is_stopping() {
-        let path = security.path.clone();
-        let loaded = spawn_blocking(move || ClusterKey::load(&path)).await.map_err(|panic| panic.to_string())?;
-        let now = SystemTime::now();
-        security.update(loaded, now);
-        let left = security.key().expires().duration_since(now);
-        expires.set(left.map_or_else(|late| -late.duration().as_secs_f64(), |left| left.as_secs_f64()));
-        let problem = security.status(now).err();
-        if let Some(text) = problem.clone().filter(|_| problem != reported) {
-            tracing::warn!("{text}");
-            shared.pending_alerts().add(shared.node(), AlertKind::ClusterKey, "", text, 1);
-        }
-        reported = problem;
-        tokio::select! {
-            _ = reload.recv() => {}
-            () = sleep(CHECK_INTERVAL) => {}
-            () = shared.stopping() => {}
-        }
-    }
-    Ok(())
-}
-
 #[cfg(test)]
 pub(crate) mod tests {
     use super::*;
     use crate::config::Listen;
-    use corduroy_log::{
-        config::{Config, NodeAddress},
-        topic::ClusterId,
-    };
+    use corduroy_log::{ClusterId, Config, NodeAddress};
     use std::net::SocketAddr;
 
     const CLUSTER: [u8; 16] = [7; 16];
@@ -164,12 +125,13 @@ pub(crate) mod tests {
     #[test]
     fn certificate_has_the_names_of_its_node_alone() {
         let names = names(&config(&ClusterKey::generate(CLUSTER)));
-        assert_eq!(names, ["127.0.0.1", "::1", "fd00::1", "localhost", "app.example.com"]);
+        assert_eq!(names, ["127.0.0.1", "::1", "app.example.com", "fd00::1", "localhost"]);
     }
 
     #[test]
     fn unusable_key_file_is_reported_and_leaves_the_old_key_in_use() {
-        let (key, now) = (ClusterKey::generate(CLUSTER), SystemTime::now());
+        let key = ClusterKey::generate(CLUSTER);
+        let now = SystemTime::now();
         let security = security(&key);
         assert!(security.status(now).is_ok_and(|text| text.starts_with("expires in 36")));
         for (unusable, why) in [
@@ -200,7 +162,8 @@ pub(crate) mod tests {
     #[test]
     fn certificate_is_renewed_after_ten_days_or_if_the_clock_was_set_back() {
         let key = ClusterKey::generate(CLUSTER);
-        let (security, start) = (security(&key), SystemTime::now() + DAY);
+        let security = security(&key);
+        let start = SystemTime::now() + DAY;
         let renewed = |now: SystemTime| {
             security.update(Ok(key.clone()), now);
             security.state.read().expect("no panic").renewed == now

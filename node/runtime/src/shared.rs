@@ -9,9 +9,7 @@ use crate::{
     security::Security,
 };
 use corduroy_log::{
-    Log,
-    error::LogError,
-    topic::NodeId,
+    Log, LogError, NodeId,
     world::{RealWorld, real::ClientListener},
 };
 use corduroy_tls::{ClusterKey, NodeTls, Protocol};

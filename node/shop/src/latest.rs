@@ -52,7 +52,8 @@ struct Change {
 
 /// The aggregates that the last [`TAIL`] events of a partition changed, oldest first.
 async fn recent_changes<S: Service>(call: &Call, partition: u32) -> Result<Vec<Change>, Problem> {
-    let (log, end) = (call.log()?, call.end::<S>(partition).await?.offset);
+    let log = call.log()?;
+    let end = call.end::<S>(partition).await?.offset;
     let failed = |error| Problem::of_read(&error, &format!("{}/{partition}", S::NAME));
     let (start, _) = log.offsets(S::NAME, partition, Consistency::Stale).await.map_err(failed)?;
     let offsets = end.saturating_sub(TAIL).max(start)..end;
@@ -61,7 +62,8 @@ async fn recent_changes<S: Service>(call: &Call, partition: u32) -> Result<Vec<C
     for record in records {
         let key = String::from_utf8_lossy(record.key.as_deref().unwrap_or_default());
         let Ok(event) = S::Event::decode(record.value.clone()) else { continue };
-        let (time, offset) = (record.time.0, record.offset);
+        let time = record.time.0;
+        let offset = record.offset;
         let keys = S::concerns(&key, &event).into_iter();
         changes.extend(keys.map(|key| Change { partition, key: key.to_owned(), time, offset }));
     }

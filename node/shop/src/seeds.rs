@@ -18,8 +18,10 @@ const KEY: &str = "seed";
 
 pub(crate) async fn orders(request: Arc<HttpCall>) -> Result<Answer, Problem> {
     let number = |name| ids::number(&request, name);
-    let (items, users) = (ids::nonzero("n_items", number("n_items")?)?, ids::nonzero("n_users", number("n_users")?)?);
-    let (orders, price) = (ids::seed_count("n", number("n")?)?, ids::amount(&request, "item_price")?);
+    let items = ids::nonzero("n_items", number("n_items")?)?;
+    let users = ids::nonzero("n_users", number("n_users")?)?;
+    let orders = ids::seed_count("n", number("n")?)?;
+    let price = ids::amount(&request, "item_price")?;
     new_orders(&request.call, orders, items, users, price).await?;
     Ok(Answer::json(&json!({ "msg": "Batch init for orders successful" })))
 }
@@ -45,7 +47,8 @@ pub(crate) async fn new_users(call: &Call, seed: payment::Seed) -> Result<(), Pr
 
 pub(crate) async fn items(request: Arc<HttpCall>) -> Result<Answer, Problem> {
     let items = ids::seed_count("n", ids::number(&request, "n")?)?;
-    let (stock, price) = (ids::amount(&request, "starting_stock")?, ids::amount(&request, "item_price")?);
+    let stock = ids::amount(&request, "starting_stock")?;
+    let price = ids::amount(&request, "item_price")?;
     new_items(&request.call, stock::Seed { items, stock, price }).await?;
     Ok(Answer::json(&json!({ "msg": "Batch init for stock successful" })))
 }
@@ -57,7 +60,8 @@ pub(crate) async fn new_items(call: &Call, seed: stock::Seed) -> Result<(), Prob
 
 /// Executes a command in every partition of a service, and waits for all answers.
 async fn execute_everywhere<S: Service>(call: &Call, command: S::Command) -> Result<(), Problem> {
-    let (request, command) = (call.command_id(S::NAME), &command);
+    let request = call.command_id(S::NAME);
+    let command = &command;
     let execute = |partition: u32| async move {
         let id = idempotency::derived(request, &partition.to_string());
         let reply = call.command_as::<S>(id, partition, KEY, command).await;
@@ -101,7 +105,8 @@ mod tests {
             let outcomes: Vec<_> = outcomes.iter().enumerate().map(outcome).collect();
             combine::<Payment>(&outcomes).map_err(|problem| problem.name().to_owned())
         };
-        let (none, busy) = (CommandError::NoQuorum("x".into()), CommandError::Busy("x".into()));
+        let none = CommandError::NoQuorum("x".into());
+        let busy = CommandError::Busy("x".into());
         let unknown = CommandError::Unknown("x".into());
         assert_eq!(of(&[None, None]), Ok(()));
         assert_eq!(of(&[Some(none.clone()), Some(busy)]), Err("no-quorum".into()));

@@ -81,7 +81,8 @@ mod tests {
     #[test]
     fn tax_rate_depends_on_the_order_date() {
         const SECOND: u64 = 1_000_000;
-        let (lowered, raised) = (1_593_561_600 * SECOND, 1_609_459_200 * SECOND);
+        let lowered = 1_593_561_600 * SECOND;
+        let raised = 1_609_459_200 * SECOND;
         let settings = Settings::default();
         for (date, bp) in
             [(0, 1900), (lowered - SECOND, 1900), (lowered, 1600), (raised - SECOND, 1600), (raised, 1900)]

@@ -8,7 +8,7 @@ use axum::{
     body::{Body, to_bytes},
     http::{HeaderMap, Method, Request, StatusCode},
 };
-use corduroy_log::config::{Config, NodeAddress};
+use corduroy_log::{Config, NodeAddress};
 use corduroy_node::{
     Node,
     access::{NotSignedIn, Principal, Right, RouteAccess},

@@ -102,7 +102,7 @@ impl Webhooks for Api {
 }
 
 fn to_proto(found: Subscription) -> pb::Subscription {
-    let result = |Attempt { id, at, said }| pb::WebhookResult { event_id: id, at: instant(at), said };
+    let result = |Attempt { id, at, result }| pb::WebhookResult { event_id: id, at: instant(at), result };
     let max_age = (found.max_age > 0).then(|| Duration::from_micros(found.max_age));
     pb::Subscription {
         format: webhooks::format_name(&found.format).to_owned(),
@@ -124,6 +124,6 @@ fn to_proto(found: Subscription) -> pb::Subscription {
     }
 }
 
-fn pending_to_proto(PendingCall { id, failed, due, said }: PendingCall) -> pb::PendingCall {
-    pb::PendingCall { event_id: id, failed, due: instant(due), said: said.unwrap_or_default() }
+fn pending_to_proto(PendingCall { id, failed, due, result }: PendingCall) -> pb::PendingCall {
+    pb::PendingCall { event_id: id, failed, due: instant(due), result: result.unwrap_or_default() }
 }

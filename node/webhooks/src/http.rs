@@ -1,6 +1,6 @@
 //! HTTP routes of webhooks, and what they share with gRPC.
 use super::{
-    rules::{Webhook, id_of, is_lane, lane_prefix},
+    rules::{Webhook, group_prefix, id_of, is_group},
     sender::target,
 };
 use crate::{
@@ -21,7 +21,7 @@ use std::{mem, sync::Arc, time::Duration};
 const CLOUD_EVENTS: &str = "cloudevents";
 /// Maximum number of secrets that sign a call. Two, so that a secret can be rotated.
 const MAX_SECRETS: usize = 2;
-/// Lanes per read.
+/// Groups per read.
 const CHUNK: u32 = 1000;
 /// Maximum length of `filter.key` in bytes. The node that sends webhooks keeps all subscriptions in memory.
 const MAX_KEY: usize = 1000;
@@ -79,7 +79,7 @@ struct SubscriptionJson {
 struct AttemptJson {
     id: String,
     at: String,
-    said: String,
+    result: String,
 }
 
 /// A call that failed, or waits for an earlier one.
@@ -90,13 +90,13 @@ pub(crate) struct PendingCall {
     /// Time of the next attempt, in microseconds since 1970. 0: now, or when the call before it is settled.
     #[serde(serialize_with = "time::serialize_some")]
     pub due: u64,
-    pub said: Option<String>,
+    pub result: Option<String>,
 }
 
 impl SubscriptionJson {
     fn of(found: pb::Subscription) -> Self {
         let result =
-            |attempt: pb::Attempt| AttemptJson { id: attempt.id, at: time::show(attempt.at), said: attempt.said };
+            |attempt: pb::Attempt| AttemptJson { id: attempt.id, at: time::show(attempt.at), result: attempt.result };
         let max_age = (found.max_age > 0).then(|| Duration::from_micros(found.max_age));
         SubscriptionJson {
             format: format_name(&found.format).to_owned(),
@@ -143,15 +143,17 @@ fn check_format(wanted: &pb::Subscription, config: &WebhookConfig) -> Result<(),
     }
 }
 
-/// The pending calls of a lane.
-fn pending(lane: pb::Lane) -> impl Iterator<Item = PendingCall> {
-    // Only the first call was attempted, so the time, failures and result of the lane are its own.
-    let (mut due, mut failed, mut said) = (lane.due, lane.failed, Some(lane.said).filter(|said| !said.is_empty()));
-    lane.calls.into_iter().map(move |call| PendingCall {
+/// The pending calls of a group.
+fn pending(group: pb::Group) -> impl Iterator<Item = PendingCall> {
+    // Only the first call was attempted, so the time, failures and result of the group are its own.
+    let mut due = group.due;
+    let mut failed = group.failed;
+    let mut result = Some(group.result).filter(|result| !result.is_empty());
+    group.calls.into_iter().map(move |call| PendingCall {
         id: id_of(&call),
         failed: mem::take(&mut failed),
         due: mem::take(&mut due),
-        said: said.take(),
+        result: result.take(),
     })
 }
 
@@ -294,11 +296,11 @@ pub(crate) async fn all(request: Arc<HttpCall>) -> Result<Answer, Problem> {
 pub(crate) async fn page_of(call: &Call, page: &Page) -> Result<(Vec<pb::Subscription>, Option<String>), Problem> {
     let limit = u32::try_from(page.limit()).unwrap_or(u32::MAX);
     let (found, more) = call.scan::<Webhook>(0, "", page.after(), limit).await?;
-    // Lanes sort after all subscriptions.
-    let more = found.last().map(|(key, _)| key.clone()).filter(|last| more && !is_lane(last));
+    // Groups sort after all subscriptions.
+    let more = found.last().map(|(key, _)| key.clone()).filter(|last| more && !is_group(last));
     let subscription = |(_, state): (String, pb::State)| match state.state {
         Some(State::Subscription(found)) => Some(found),
-        Some(State::Lane(_)) | None => None,
+        Some(State::Group(_)) | None => None,
     };
     Ok((found.into_iter().filter_map(subscription).collect(), more))
 }
@@ -307,17 +309,19 @@ pub(crate) async fn page_of(call: &Call, page: &Page) -> Result<(Vec<pb::Subscri
 pub(crate) async fn find(call: &Call, id: &str) -> Result<(pb::Subscription, Vec<PendingCall>), Problem> {
     let found = match call.get::<Webhook>(id).await?.and_then(|state| state.state) {
         Some(State::Subscription(found)) => found,
-        Some(State::Lane(_)) | None => return Err(Problem::unknown("subscription", id)),
+        Some(State::Group(_)) | None => return Err(Problem::unknown("subscription", id)),
     };
-    let (prefix, mut after, mut calls) = (lane_prefix(id), String::new(), Vec::new());
+    let prefix = group_prefix(id);
+    let mut after = String::new();
+    let mut calls = Vec::new();
     loop {
-        let (lanes, more) = call.scan::<Webhook>(0, &prefix, &after, CHUNK).await?;
-        after = lanes.last().map(|(key, _)| key.clone()).unwrap_or_default();
-        let lanes = lanes.into_iter().filter_map(|(_, state)| match state.state {
-            Some(State::Lane(lane)) => Some(lane),
+        let (groups, more) = call.scan::<Webhook>(0, &prefix, &after, CHUNK).await?;
+        after = groups.last().map(|(key, _)| key.clone()).unwrap_or_default();
+        let groups = groups.into_iter().filter_map(|(_, state)| match state.state {
+            Some(State::Group(group)) => Some(group),
             Some(State::Subscription(_)) | None => None,
         });
-        calls.extend(lanes.flat_map(pending));
+        calls.extend(groups.flat_map(pending));
         if !more {
             return Ok((found, calls));
         }

@@ -132,7 +132,8 @@ impl Records {
     }
 
     fn read(&mut self) -> Result<Record, BatchError> {
-        let (number, total) = (self.number, self.batch.len());
+        let number = self.number;
+        let total = self.batch.len();
         // Advances `at` by `n` and returns the range.
         let take = |at: &mut usize, n: usize, what: &'static str| {
             let end = at.checked_add(n).filter(|end| *end <= total).ok_or(BatchError::Short(total, what))?;
@@ -151,7 +152,8 @@ impl Records {
         let mut headers = Vec::with_capacity(header_count.into());
         for _ in 0..header_count {
             let mut lengths = &self.batch[take(&mut at, HEADER_FIXED, "header length")?];
-            let (name_len, len) = (lengths.get_u16_le() as usize, lengths.get_u32_le() as usize);
+            let name_len = lengths.get_u16_le() as usize;
+            let len = lengths.get_u32_le() as usize;
             let name = &self.batch[take(&mut at, name_len, "header name")?];
             let name = str::from_utf8(name).map_err(|_| BatchError::HeaderName(number))?.to_owned();
             headers.push(Header { name, value: self.batch.slice(take(&mut at, len, "header value")?) });
@@ -214,7 +216,8 @@ fn split_key(records: &[u8]) -> Option<(Option<&[u8]>, &[u8])> {
     };
     for _ in 0..headers {
         let mut lengths = rest.split_off(..HEADER_FIXED)?;
-        let (name, value) = (lengths.get_u16_le() as usize, lengths.get_u32_le() as usize);
+        let name = lengths.get_u16_le() as usize;
+        let value = lengths.get_u32_le() as usize;
         rest.split_off(..name + value)?;
     }
     rest.split_off(..value_len as usize)?;

@@ -90,7 +90,9 @@ impl Credentials {
         let mut text = Zeroizing::new(String::with_capacity(TEXT_BYTES));
         let cluster = Uuid::from_bytes(self.cluster).to_string();
         let Addresses { grpc, admin, http } = &self.addresses;
-        let (grpc, admin, http) = (grpc.join(", "), admin.join(", "), http.join(", "));
+        let grpc = grpc.join(", ");
+        let admin = admin.join(", ");
+        let http = http.join(", ");
         let values: [&str; 6] = [&self.name, &cluster, self.token.as_str(), &grpc, &admin, &http];
         text.push_str(COMMENT);
         for (name, value) in NAMES.into_iter().zip(values) {

@@ -12,7 +12,8 @@ use zeroize::Zeroizing;
 
 /// The shell command that denies other users access to a file. `None`: only this user and root have access.
 pub fn chmod_command(path: &Path, found: &Metadata) -> Option<String> {
-    let (file, user) = (path.display(), geteuid().as_raw());
+    let file = path.display();
+    let user = geteuid().as_raw();
     let chown = if found.uid() == user { String::new() } else { format!("chown {user} {file} && ") };
     (!is_private(found.uid(), found.mode(), user)).then(|| format!("{chown}chmod 600 {file}"))
 }
@@ -60,7 +61,9 @@ mod tests {
 
     #[test]
     fn private_file_is_only_accessible_to_its_user_and_root() {
-        let (root, user, other) = (0, 1000, 1001);
+        let root = 0;
+        let user = 1000;
+        let other = 1001;
         for (owner, mode, expected) in [
             (user, 0o600, true),
             (user, 0o400, true),

@@ -54,7 +54,8 @@ async fn account_readers_on_all_nodes_see_the_same_gapless_events() {
     let customer = callers.user(1000).await;
     let connections: Vec<HttpClient> = (0..CONNECTIONS).map(|_| callers.reconnect()).collect();
     let order = |turn: usize| {
-        let (callers, customer) = (&connections[turn % CONNECTIONS], &customer);
+        let callers = &connections[turn % CONNECTIONS];
+        let customer = &customer;
         async move {
             let body = json!({ "customerRef": customer, "orderItems": [{ "productId": "p", "quantity": 1 }] });
             let placed = callers.ask(turn, "POST", "/orders", &[], Some(&body)).await.unwrap();

@@ -35,7 +35,8 @@ fn days() -> [String; 3] {
 
 /// Number of activities by type, over [`days`], and the sum of the responses' lags.
 async fn read_counts(callers: &HttpClient, node: usize, query: &str) -> (BTreeMap<String, u64>, u64) {
-    let (mut counts, mut lag) = (BTreeMap::new(), 0);
+    let mut counts = BTreeMap::new();
+    let mut lag = 0;
     for day in days() {
         let answer = callers.get(node, &format!("/activities/{day}{query}")).await;
         assert_eq!(answer.status, 200, "{answer:?}");
@@ -270,7 +271,8 @@ fn uncounted_activity_type_is_retried_and_counts_on_its_own_day() {
             shop.ready().await;
             place_in(&shop, "d").await;
             for (letter, _) in &letters {
-                let (id, letter) = (shop.id(), *letter);
+                let id = shop.id();
+                let letter = *letter;
                 let redriven = shop.on(1, async move |services: Services<SimWorld>| {
                     services.redrive("activity", 0, letter, &CommandOptions::new(id)).await
                 });

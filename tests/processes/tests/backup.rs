@@ -74,7 +74,8 @@ async fn directory_of_one_of_three_nodes_restores_the_shop() {
     let mut cluster = Cluster::shop("");
     let callers = HttpClient::of(&cluster);
     let shop = ShopData::seed(&callers, 9, 300, 9, 100, 5, 40).await;
-    let (old, new) = (cluster.node(2).data.to_str().unwrap().to_owned(), cluster.dir().join("new-1"));
+    let old = cluster.node(2).data.to_str().unwrap().to_owned();
+    let new = cluster.dir().join("new-1");
     assert!(restore(1, &["--folder", &old, "--yes"], &new).contains("is in use by another process"));
     assert!(command(&cluster, 1, &["backup", &old]).contains("is no backup, and has other files"));
     let mut checkouts = ConcurrentCheckouts::of(&callers, &shop.orders[..20], 10);
@@ -115,7 +116,8 @@ async fn notification_position(cluster: &Cluster, query: &str) -> Result<String,
 #[tokio::test(flavor = "multi_thread")]
 async fn reader_of_records_lost_in_a_restore_gets_an_error() {
     let mut cluster = Cluster::shop("");
-    let (client, http) = (cluster.client().await, HttpClient::of(&cluster));
+    let client = cluster.client().await;
+    let http = HttpClient::of(&cluster);
     command(&cluster, 0, &["topics", "create", "clicks", "--partitions", "2"]);
     client.append("clicks", Some(1), vec![Record::new("kept"); 2]).await.unwrap();
     let user = http.user(100).await;

@@ -118,7 +118,8 @@ async fn grpc_and_http_give_the_same_results_when_a_leader_dies() {
 #[tokio::test(flavor = "multi_thread")]
 async fn lists_stay_exact_when_their_views_are_damaged() {
     let mut cluster = start_checkout_services("[order]\npartitions = 2\n");
-    let (callers, shop) = (HttpClient::of(&cluster), lists::PlacedOrders::default());
+    let callers = HttpClient::of(&cluster);
+    let shop = lists::PlacedOrders::default();
     lists::pages_list_every_order_once_while_orders_are_placed(&callers, &shop).await;
     lists::lists_fail_without_views_while_orders_are_placed(&mut cluster, &callers, &shop).await;
     lists::lists_are_right_after_views_are_replaced_or_damaged(&mut cluster, &callers, &shop).await;

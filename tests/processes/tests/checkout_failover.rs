@@ -29,7 +29,8 @@ async fn money_and_stock_are_conserved_while_leaders_are_killed_under_load() {
     let mut cluster = Cluster::shop("[saga]\ntimeout = \"25s\"\n");
     let callers = HttpClient::of(&cluster);
     // Concurrent checkouts, and orders per killed leader.
-    let (at_once, orders) = (rounds(100, 2000) as usize, rounds(600, 3500));
+    let at_once = rounds(100, 2000) as usize;
+    let orders = rounds(600, 3500);
     // An order costs 10. Each user has more than 50 orders, and users 0 to 2 can pay for 10 of them. Of items 0 to 2
     // there are only 20 pieces each.
     let kills = rounds(1, 2);

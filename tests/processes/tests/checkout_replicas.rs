@@ -73,7 +73,9 @@ fn has_checkpoints(shop: &SimServices, node: u64) -> bool {
 /// Counts the dead letters, blocked inputs and timers that a node has in the services of the checkout.
 async fn count_pending(shop: &SimServices, node: u64) -> (usize, usize, usize) {
     let ask = async |services: Services<SimWorld>| {
-        let (mut letters, mut parked, mut timers) = (0, 0, 0);
+        let mut letters = 0;
+        let mut parked = 0;
+        let mut timers = 0;
         for (service, partitions) in
             [("order", 2), ("payment", 2), ("stock", 2), ("delivery", 1), ("activity", 1), ("account", 2)]
         {
@@ -96,7 +98,9 @@ async fn count_pending(shop: &SimServices, node: u64) -> (usize, usize, usize) {
 /// block later events of their keys.
 #[test]
 fn state_from_checkpoint_and_log_tail_equals_full_replay() {
-    let (mut letters, mut parked, mut timers) = (0, 0, 0);
+    let mut letters = 0;
+    let mut parked = 0;
+    let mut timers = 0;
     let kills = u64::from(rounds(3, 6));
     for seed_number in 20..20 + u64::from(rounds(1, 3)) {
         Sim::seed(seed_number).run(async |sim| {

@@ -9,7 +9,8 @@ const SHORT_SEED: u64 = 9352;
 /// Runs the simulation with [`SHORT_SEED`], and in `.ci/nightly` also with this number of seeds from 0. Returns the
 /// number of runs, and the sum of their events.
 pub fn run_seeds(load: Load, nightly: u32) -> (u64, Tally) {
-    let (mut runs, mut all) = (0, Tally::default());
+    let mut runs = 0;
+    let mut all = Tally::default();
     for seed in [SHORT_SEED].into_iter().chain(0..u64::from(rounds(0, nightly))) {
         match shop_sim::run(seed, &[load], None) {
             Ok(passed) => all.add(&passed.tally),

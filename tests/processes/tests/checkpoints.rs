@@ -171,7 +171,8 @@ async fn nodes_restored_from_checkpoints_equal_node_with_full_replay() {
 
     let found = wait_until_equal(&client, &paths(&requests, &users, &item)).await;
     let list = |path: &str| found[&format!("{path}?limit=10000&consistency=stale")].as_array().unwrap().clone();
-    let (timers, letters) = (list("/_corduroy/timers").len(), list("/_corduroy/dead-letters"));
+    let timers = list("/_corduroy/timers").len();
+    let letters = list("/_corduroy/dead-letters");
     let parked: u64 = letters.iter().filter_map(|letter| letter["parked"].as_u64()).sum();
     println!("{} requests, {timers} timers, {} dead letters, {parked} parked", requests.len(), letters.len());
     assert!(timers > 0 && !letters.is_empty() && parked > 0, "{timers} timers, {letters:?}");

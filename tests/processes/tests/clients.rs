@@ -81,7 +81,8 @@ async fn producer_appends_once_and_in_order_despite_leader_kills() {
     let mut cluster = Cluster::start();
     cluster.create_topic(1).await;
     let client = cluster.client_with_timeout(TEST_TIMEOUT).await;
-    let (stop, acked) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicU64::new(0)));
+    let stop = Arc::new(AtomicBool::new(false));
+    let acked = Arc::new(AtomicU64::new(0));
     let answers = produce(&client, stop.clone(), acked.clone());
     for _ in 0..3 {
         let before = acked.load(Ordering::Relaxed);

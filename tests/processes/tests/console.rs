@@ -81,7 +81,9 @@ async fn signed_in_browser_gets_only_permitted_pages_and_buttons() {
     let reader = cluster.admin().create_access("reader", &["reader".to_owned()], None).await;
     let reader = reader.expect("the node is ready").token;
     let port = cluster.nodes[0].ports.http;
-    let (client, node, browser) = (HttpClient::at(port), format!("http://127.0.0.1:{port}"), Browser::start().await);
+    let client = HttpClient::at(port);
+    let node = format!("http://127.0.0.1:{port}");
+    let browser = Browser::start().await;
     let post = async |path: &str, token: &str, body: Value| {
         let authorization = format!("Bearer {token}");
         let headers = [("authorization", authorization.as_str())];
@@ -124,7 +126,8 @@ struct SampleData {
 
 /// Creates data for every page: an item, a user, a paid order, a campaign and an event.
 async fn create_sample_data(client: &HttpClient) -> SampleData {
-    let (item, user) = (client.item(5, 50).await, client.user(100).await);
+    let item = client.item(5, 50).await;
+    let user = client.user(100).await;
     let order = client.order(&user, &[(&item, 3)]).await;
     assert_eq!(client.post(0, &format!("/orders/checkout/{order}")).await.status, 200);
     let campaign = json!({ "name": "Winter", "startDate": "2024-01-01T00:00:00Z", "endDate": "2099-01-01T00:00:00Z" });

@@ -26,7 +26,9 @@ fn demo_with_killed_leaders_loses_no_order_money_or_stock() {
         assert!(!gaps.is_empty(), "{kill}");
         for gap in gaps {
             assert!(gap["leader"] == kill["leader"] && gap["ledBy"] != gap["leader"], "{gap}");
-            let (partition, leader, by) = (gap["partition"].as_str().expect("a name"), &gap["leader"], &gap["ledBy"]);
+            let partition = gap["partition"].as_str().expect("a name");
+            let leader = &gap["leader"];
+            let by = &gap["ledBy"];
             assert!(
                 messages.contains(&format!("{partition}: leader {leader} killed, led by {by} after ")),
                 "{gap}\n{messages}"

@@ -103,7 +103,9 @@ fn is_known(command: &str) -> bool {
 
 #[test]
 fn every_documented_command_runs() {
-    let (mut wrong, mut run, mut used) = (Vec::new(), 0, BTreeSet::new());
+    let mut wrong = Vec::new();
+    let mut run = 0;
+    let mut used = BTreeSet::new();
     for page in all() {
         let mut shell = None;
         for command in commands(&page) {

@@ -21,7 +21,8 @@ async fn killed_leader_is_replaced_when_a_majority_reports_its_death() {
     while reported < rounds(1, 3) {
         let leader = run.leader().await;
         run.begin_fault("kill -9 of a leader", Progress::Throughout);
-        let (others, since) = (others(&run.cluster, leader), run.load.recorder.now());
+        let others = others(&run.cluster, leader);
+        let since = run.load.recorder.now();
         let lines_before: Vec<usize> = others.iter().map(|node| count_in_log(node, LEADER_DIED)).collect();
         run.cluster.node(leader).kill();
         let leaders = run.cluster.leaders_without(PARTITIONS, leader).await;

@@ -5,10 +5,9 @@
 //! a majority ran.
 use crate::harness::{Cluster, NodeProcess, Run, TOPIC, http_get, settle};
 use corduroy_log::{
+    Env, Record,
     offline::{DumpEnd, dump},
-    record::Record,
     testing::rounds,
-    world::Env,
 };
 use corduroy_tests::checker::Progress;
 use std::time::Instant;
@@ -124,7 +123,9 @@ async fn kills_during_startup_leave_the_log_of_a_node_unchanged() {
     // An estimate of the time until the node is ready, which is mostly recovery.
     let mut longest = started.elapsed() * 5 / 4;
     victim.kill();
-    let (mut kills, mut in_recovery, mut early) = (0, 0, 0);
+    let mut kills = 0;
+    let mut in_recovery = 0;
+    let mut early = 0;
     for attempt in 0..4 * moments {
         if kills >= kills_wanted && in_recovery > 0 {
             break;

@@ -3,7 +3,7 @@
 //!
 //! The test service stores notes. Format 2 adds a field to their events, `loud`. Nodes of the old build halt at an
 //! event that uses it.
-use corduroy_log::{Consistency, testing::rounds, topic::Format, world::Halt};
+use corduroy_log::{Consistency, Format, Halt, testing::rounds};
 use corduroy_node::{
     client::Services,
     service::{At, Decide, Head, Input, Refusal, Service},

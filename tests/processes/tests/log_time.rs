@@ -2,10 +2,10 @@
 //! events expire by log time.
 //!
 //! The test service has bells. A command sets one, a timer rings it, and its state has the log times of both.
-use corduroy_log::{AccessGrant, Consistency, NewRecord, NewTopic, topic::NodeId, world::Timestamp};
+use corduroy_log::{AccessGrant, Consistency, NewRecord, NewTopic, NodeId, Timestamp};
 use corduroy_node::{
     client::{CommandAnswer, CommandError, CommandOptions, Services},
-    config::{Retention, ServiceConfig},
+    config::{ServiceConfig, StateLimits},
     service::{At, Decide, Head, Input, Origin, PeerEvent, Refusal, Routes, Service, Ticket, Unreadable, partition_of},
     testing::{Sim, SimServices},
 };
@@ -151,7 +151,7 @@ async fn set_bell(
 #[test]
 fn idempotency_key_is_kept_until_expiry_despite_full_quota() {
     Sim::seed(4).run(async |sim| {
-        let keep = Retention { client_keys: 100 * SECOND, quota: 3, ..Retention::default() };
+        let keep = StateLimits { client_keys: 100 * SECOND, quota: 3, ..StateLimits::default() };
         let config = ServiceConfig { keep, ..ServiceConfig::default() };
         let bells = sim.cluster(3, move |node| node.service(Bells).config(config.clone())).await;
         let retry_after = |result: &Result<CommandAnswer<()>, CommandError>| match result {

@@ -181,7 +181,8 @@ async fn seed_shop(callers: &HttpClient) -> (String, String, String) {
     let seed = |node: usize, body: Option<Value>| async move {
         callers.ask(node, "POST", "/automation-testing/seed", &[], body.as_ref()).await.unwrap()
     };
-    let (products, accounts) = (json!([{ "productId": "PRODUCT_001", "price": 10, "quantity": 90 }]), json!([]));
+    let products = json!([{ "productId": "PRODUCT_001", "price": 10, "quantity": 90 }]);
+    let accounts = json!([]);
     let other = seed(0, Some(json!({ "products": products, "accounts": accounts }))).await;
     assert_eq!((other.status, callers.stock(1, "PRODUCT_001").await), (200, 90), "{other:?}");
     assert_eq!(callers.get(1, "/payment/find_user/CUSTOMER_001").await.status, 404);
@@ -253,7 +254,8 @@ async fn orders_wait_or_roll_back_while_stock_service_is_paused() {
     cluster.start_all();
     let callers = HttpClient::of(&cluster);
     assert_eq!(callers.get(0, "/automation-testing/ready").await.problem(), "not-found", "automation is disabled");
-    let (item, user) = (callers.item(10, 10).await, callers.user(100).await);
+    let item = callers.item(10, 10).await;
+    let user = callers.user(100).await;
     let with_order = callers.without_node(3);
     let mut all = Subscriber::connect(&cluster, 0, "").await;
 
@@ -305,7 +307,8 @@ async fn wait_for_status(callers: &HttpClient, order: &str, status: &str) {
 async fn missing_delivery_slot_notifies_of_every_rollback_step() {
     let cluster = Cluster::shop("[delivery]\ncapacity_per_day = 0\n");
     let callers = HttpClient::of(&cluster);
-    let (item, user) = (callers.item(10, 10).await, callers.user(100).await);
+    let item = callers.item(10, 10).await;
+    let user = callers.user(100).await;
     let mut all = Subscriber::connect(&cluster, 0, "").await;
     let order = post(&callers, 1, &user, &[(&item, 10, 1)]).await;
     let messages = all.subjects(&order, 9).await;
@@ -328,7 +331,8 @@ async fn missing_delivery_slot_notifies_of_every_rollback_step() {
 async fn reconnecting_subscriber_gets_every_notification_once_in_order() {
     let mut cluster = Cluster::shop("");
     let callers = HttpClient::of(&cluster);
-    let (item, user) = (callers.item(1, 1000).await, callers.user(1000).await);
+    let item = callers.item(1, 1000).await;
+    let user = callers.user(1000).await;
     let query = format!("customer={user}");
     let mut subscriber = Subscriber::connect(&cluster, 0, &query).await;
     let mut messages: Vec<Value> = Vec::new();

@@ -149,7 +149,8 @@ async fn power_cut_after_segment_rotation_loses_no_record() {
         for id in [1, 2] {
             cuts.run.begin_fault(&format!("power cut of node {id}, rotating"), Progress::Throughout);
             let wal = cuts.run.cluster.node(id).data.join("wal");
-            let (before, deadline) = (segments(&wal), Instant::now() + TEST_TIMEOUT);
+            let before = segments(&wal);
+            let deadline = Instant::now() + TEST_TIMEOUT;
             // More than a segment, over both partitions.
             cuts.run.load.append_large(&cuts.run.cluster, 12, 60_000).await;
             while segments(&wal).is_subset(&before) {
@@ -199,7 +200,8 @@ fn power_cut_loses_at_most_the_sync_in_progress() {
                 before
             });
             disk.power_on().expect("no file is open");
-            let (found, synced) = (batches(&path), synced.into_inner());
+            let found = batches(&path);
+            let synced = synced.into_inner();
             assert!(found >= before, "{kind:?}: {before} batches were synced before the cut, {found} were found");
             assert!(found + 1 >= synced, "{kind:?}: {synced} batches were synced one by one, {found} were found");
             lost_syncs += u64::from(found < synced);

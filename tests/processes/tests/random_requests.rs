@@ -158,7 +158,8 @@ async fn random_requests_get_only_documented_errors() {
         async move { (route, send(callers, node, route, request).await) }
     });
     let mut answers = stream::iter(answers).buffer_unordered(CONCURRENCY);
-    let (mut wrong, mut good) = (Vec::new(), BTreeMap::new());
+    let mut wrong = Vec::new();
+    let mut good = BTreeMap::new();
     while let Some((route, (is_good, why))) = answers.next().await {
         *good.entry((&route.method, route.path)).or_insert(0) += usize::from(is_good);
         wrong.extend(why);

@@ -49,7 +49,8 @@ fn invalid_value_of_any_setting_is_refused_with_its_name() {
     for (table, name) in settings.filter(|(table, _)| !["listen", "nodes"].contains(table)) {
         // `-1` is no number, time, size, name or boolean. `/` is neither a file nor a host.
         let bad = if ["file", "targets"].contains(&name) { "/" } else { "-1" };
-        let (header, line) = (format!("[{table}]\n"), format!("{name} = {bad:?}\n"));
+        let header = format!("[{table}]\n");
+        let line = format!("{name} = {bad:?}\n");
         let others: String = text.split_inclusive('\n').filter(|old| !old.starts_with(&format!("{name} ="))).collect();
         let with = match others.split_once(&header) {
             Some((before, after)) => format!("{before}{header}{line}{after}"),
@@ -57,7 +58,8 @@ fn invalid_value_of_any_setting_is_refused_with_its_name() {
         };
         fs::write(&file, with).expect("a temporary file");
         // Between these two is the value, or the position of a wrong secret in its list.
-        let (named, place) = (format!("error: {table}.{name} = "), format!(" (in {}): ", file.display()));
+        let named = format!("error: {table}.{name} = ");
+        let place = format!(" (in {}): ", file.display());
         start_and_wait(cluster.node(1)).assert(exit::USAGE, &[&named, &place]);
         refused += 1;
     }
@@ -112,7 +114,8 @@ fn port_in_use_is_refused_with_its_purpose_and_flag() {
 #[test]
 fn low_file_descriptor_limit_is_refused_with_ulimit_command() {
     let mut cluster = Cluster::configured();
-    let (config, data) = (cluster.dir().join("cluster.toml"), cluster.node(1).data.clone());
+    let config = cluster.dir().join("cluster.toml");
+    let data = cluster.node(1).data.clone();
     let mut command = Command::new("sh");
     command.args(["-c", "ulimit -n 200 && exec \"$@\"", "sh", CORDUROY]);
     command.args(["node", "--id", "1", "--insecure-dev", "--config"]).arg(config).arg("--data").arg(&data);

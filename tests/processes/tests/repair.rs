@@ -8,7 +8,8 @@ async fn scrub_repairs_a_flipped_bit_under_load() {
     let mut cluster = Cluster::configured();
     cluster.node(2).environment.push(("CORDUROY_TIMING_SCRUB_INTERVAL", "10s".into()));
     let mut run = Run::start(cluster, 1).await;
-    let (client, value) = (run.cluster.client().await, [b'!'; 64]);
+    let client = run.cluster.client().await;
+    let value = [b'!'; 64];
     run.cluster.admin().create_topic("cold", 1, Some(3)).await.unwrap();
     client.append("cold", Some(0), vec![corduroy_client::Record::new(value.to_vec())]).await.unwrap();
     let wal = run.cluster.node(2).data.join("wal");

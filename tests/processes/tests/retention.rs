@@ -47,7 +47,8 @@ async fn topic_stays_within_twice_its_retention_under_load() {
     const RECORD: usize = 50_000;
     let retained = u64::from(rounds(20, 1000)) * 1_000_000;
     let seconds = std::env::var("CORDUROY_SECONDS").map_or(rounds(25, 3600).into(), |text| text.parse().unwrap());
-    let (duration, per_second) = (Duration::from_secs(seconds), u64::from(rounds(64, 400)));
+    let duration = Duration::from_secs(seconds);
+    let per_second = u64::from(rounds(64, 400));
     let none: Option<&[&str]> = Some(&["none"]);
     let small = "[limits]\nrecord = \"64KiB\"\nbatch = \"256KiB\"\nsegment = \"1MiB\"\n";
     let mut cluster = Cluster::of(&[none; 3], if rounds(0, 1) == 0 { small } else { "" });
@@ -59,7 +60,8 @@ async fn topic_stays_within_twice_its_retention_under_load() {
         folders.map(|folders| folders.iter().map(|folder| size_of(folder)).sum()).collect()
     };
 
-    let (total, began) = (seconds * per_second, Instant::now());
+    let total = seconds * per_second;
+    let began = Instant::now();
     let (mut end, mut largest) = (0, 0);
     while end < total {
         if (total / 5..total / 5 + 4).contains(&end) {
@@ -89,7 +91,8 @@ async fn topic_stays_within_twice_its_retention_under_load() {
     // Node 3 is needed for the majority.
     cluster.node(1).kill();
     client.append_if(TOPIC, 0, end, vec![numbered(end, RECORD)]).await.unwrap();
-    let (mut consumer, mut kept) = (client.consumer(TOPIC).open().await.unwrap(), 0);
+    let mut consumer = client.consumer(TOPIC).open().await.unwrap();
+    let mut kept = 0;
     while consumer.positions()[&0] <= end {
         for record in consumer.next().await.unwrap().unwrap().records {
             assert!(record.value == numbered(record.offset, RECORD).value, "offset {}", record.offset);
@@ -102,7 +105,8 @@ async fn topic_stays_within_twice_its_retention_under_load() {
 #[tokio::test(flavor = "multi_thread")]
 async fn every_reader_is_told_about_deleted_records() {
     let cluster = Cluster::shop(&format!("[webhook]\nsecrets = \"main={PARTNER}\"\n"));
-    let (client, http) = (cluster.client().await, HttpClient::of(&cluster));
+    let client = cluster.client().await;
+    let http = HttpClient::of(&cluster);
     let receiver = Receiver::start(&[("main", PARTNER)]).await;
     command(&cluster, 0, &["topics", "create", TOPIC, "--partitions", "1"]);
     let wanted = json!({ "url": receiver.url("/clicks"), "topics": [TOPIC], "secrets": ["main"] });
@@ -113,7 +117,8 @@ async fn every_reader_is_told_about_deleted_records() {
     client.append(TOPIC, Some(0), vec![Record::new("old")]).await.unwrap();
     http.wait_for(0, webhook, |shown| shown["state"] == "paused").await;
     client.append(TOPIC, Some(0), vec![Record::new("old"); 2]).await.unwrap();
-    let (user, item) = (http.user(100).await, http.item(10, 5).await);
+    let user = http.user(100).await;
+    let item = http.item(10, 5).await;
     let order = http.order(&user, &[(&item, 1)]).await;
     http.change(0, &format!("/orders/checkout/{order}")).await;
 

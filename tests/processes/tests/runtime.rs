@@ -2,9 +2,7 @@
 //! event of another service takes effect once, every timer fires once, and all replicas have the same state.
 use crate::checkout_simulation::run_seeds;
 use bytes::Bytes;
-use corduroy_log::{
-    AccessGrant, Calls, CommandBatch, NewRecord, NewTopic, testing::SimWorld, topic::NodeId, world::Halt,
-};
+use corduroy_log::{AccessGrant, Calls, CommandBatch, Halt, NewRecord, NewTopic, NodeId, testing::SimWorld};
 use corduroy_node::{
     client::{CommandError, CommandOptions, Services},
     config::ServiceConfig,
@@ -138,7 +136,8 @@ fn command_without_quorum_is_answered_within_four_seconds() {
             others.iter().for_each(|node| shop.kill(*node));
             let ids: Vec<_> = (0..COMMANDS).map(|_| shop.id()).collect();
             let asked = ids.iter().zip(0..).map(|(id, turn)| {
-                let (shop, id) = (&shop, *id);
+                let shop = &shop;
+                let id = *id;
                 async move {
                     // Sent at intervals, so that each command is in a batch of its own.
                     sim.sleep(Duration::from_millis(10) * turn).await;
@@ -233,7 +232,8 @@ fn commands_and_reads_wait_for_a_slow_election() {
             sim.sleep(100 * MS).await;
             let id = shop.id();
             let asked = shop.on(caller, async move |services: Services<SimWorld>| {
-                let (pay, options) = (Pay { amount: 1 }, CommandOptions::new(id));
+                let pay = Pay { amount: 1 };
+                let options = CommandOptions::new(id);
                 let paid = services.command::<Till>("till-1", &pay, &options);
                 futures::join!(paid, services.get::<Till>("till-1", Consistency::Linearizable))
             });
@@ -419,7 +419,8 @@ fn service_without_events_asks_next_replica_after_backoff() {
             longest
         })
     };
-    let (soon, late) = (after(Duration::from_millis(10)), after(20 * SECOND));
+    let soon = after(Duration::from_millis(10));
+    let late = after(20 * SECOND);
     assert!(soon < 5 * SECOND && late > 10 * SECOND, "{soon:?} and {late:?}");
 }
 
@@ -462,7 +463,8 @@ fn command_takes_effect_once_when_its_batch_commits_late() {
 fn full_disk_is_reported_and_earlier_answers_are_repeated() {
     Sim::seed(1).run(async |sim| {
         let shop = sim.cluster(3, |node| node.service(Till)).await;
-        let (world, id) = (sim.world(), shop.id());
+        let world = sim.world();
+        let id = shop.id();
         shop.command_as::<Till>(id, "till-1", &Pay { amount: 5 }).await.unwrap();
         (1..=3).for_each(|node| world.set_disk_capacity(node, Some(world.disk_used(node) + (64 << 10))));
         let pay = async |id: Ticket, amount: u64| {
@@ -500,8 +502,8 @@ fn repeated_answer_has_no_offset_that_may_be_lost() {
         let leader = shop.leader::<Till>("till-1").await;
         let others = (1..=3).filter(|node| *node != leader);
         others.clone().for_each(|other| sim.world().cut(leader, other));
-        let pay = async |id: Ticket, amount: u64, patience: Duration| {
-            let options = CommandOptions { is_client_key: true, timeout: patience, ..CommandOptions::new(id) };
+        let pay = async |id: Ticket, amount: u64, time_limit: Duration| {
+            let options = CommandOptions { is_client_key: true, timeout: time_limit, ..CommandOptions::new(id) };
             let pay =
                 async move |services: Services<_>| services.command::<Till>("till-1", &Pay { amount }, &options).await;
             shop.on(leader, pay).await.unwrap()
@@ -594,7 +596,8 @@ fn leader_refuses_commands_for_which_the_principal_lacks_the_right() {
         let shop = shop(sim).await;
         let granted = shop.on(2, async |services: Services<SimWorld>| {
             for (name, token, rule) in [("ada", 1, "write:till"), ("bob", 2, "write:orders")] {
-                let (name, rules) = (name.into(), vec![rule.into()]);
+                let name = name.into();
+                let rules = vec![rule.into()];
                 let grant = AccessGrant { name, token_hash: [token; 32], rules, expires: None };
                 services.log().unwrap().grant_access(grant).await.unwrap();
             }

@@ -21,7 +21,8 @@ use std::time::Duration;
 /// A cluster key with a new authority, which expires after `time`. It trusts the authority of `key`, too. Nodes with
 /// `key` do not trust the new one.
 fn with_new_authority(key: &ClusterKey, time: Duration) -> ClusterKey {
-    let (new, old) = (ClusterKey::generate_valid_for(key.cluster(), time).to_text(), key.to_text());
+    let new = ClusterKey::generate_valid_for(key.cluster(), time).to_text();
+    let old = key.to_text();
     let value = |name: &str| old.lines().find_map(|line| line.strip_prefix(name)).expect("each key file has it");
     let text = format!("{}old_secret = {}\ntrusted = {}\n", *new, value("secret = "), value("authority = "));
     ClusterKey::parse(&text).expect("a key file as during a rotation")

@@ -1,9 +1,9 @@
 //! State that does not fit into memory is kept in table files. It survives kills and power cuts, and a corrupt table is
 //! replaced from the log.
 use corduroy_log::{
-    Consistency,
+    Consistency, Halt,
     testing::{SimDisk, SimWorld},
-    world::{Disk as _, DiskFile as _, Halt},
+    world::{Disk as _, DiskFile as _},
 };
 use corduroy_node::{
     client::Services,

@@ -20,7 +20,8 @@ struct StreamEvent {
 
 /// Connects to a node, reads `count` events of a stream after the event with the id `behind`, and disconnects.
 async fn read(callers: &HttpClient, node: usize, path: &str, behind: Option<&str>, count: usize) -> Vec<StreamEvent> {
-    let (client, headers) = (callers.reconnect(), behind.map(|behind| ("last-event-id", behind)));
+    let client = callers.reconnect();
+    let headers = behind.map(|behind| ("last-event-id", behind));
     let answer = client.open(node, "GET", path, headers.as_slice(), None).await.unwrap();
     assert_eq!(
         (answer.status().as_u16(), answer.headers()["content-type"].as_bytes()),
@@ -29,7 +30,9 @@ async fn read(callers: &HttpClient, node: usize, path: &str, behind: Option<&str
     );
     assert_eq!(answer.headers()["x-accel-buffering"], "no", "nginx would hold events back");
     assert_eq!(answer.headers()["cache-control"], "no-cache, no-transform");
-    let (mut body, mut text, mut events) = (answer.into_body(), String::new(), Vec::new());
+    let mut body = answer.into_body();
+    let mut text = String::new();
+    let mut events = Vec::new();
     while events.len() < count {
         let frame =
             timeout(TIMEOUT, body.frame()).await.unwrap_or_else(|_| panic!("{path} behind {behind:?}: {events:?}"));
@@ -194,7 +197,8 @@ async fn stream_has_requested_partition_or_key_and_ends_with_its_node() {
 
 /// A topic is deleted and created again with the same name, so old positions are of other records.
 async fn positions_are_refused_by_a_recreated_topic(cluster: &Cluster, callers: &HttpClient) {
-    let (admin, client) = (cluster.admin(), cluster.client_with_timeout(TIMEOUT).await);
+    let admin = cluster.admin();
+    let client = cluster.client_with_timeout(TIMEOUT).await;
     let append = async |count: usize| {
         client.append("news", Some(0), vec![Record::new("1"); count]).await.expect("the topic has a leader");
     };

@@ -110,7 +110,8 @@ impl Load {
             let lookups = self.lookups.iter().map(|lookups| lookups.load(Relaxed)).collect::<Vec<u64>>();
             (self.acknowledged.lock().expect("no task panicked").count, lookups)
         };
-        let (before, deadline) = (state(), Instant::now() + TEST_TIMEOUT);
+        let before = state();
+        let deadline = Instant::now() + TEST_TIMEOUT;
         let is_enough = |(records, lookups): (u64, Vec<u64>)| {
             records >= before.0 + 200 && lookups.iter().zip(&before.1).all(|(now, before)| *now >= before + 10)
         };
@@ -235,7 +236,8 @@ async fn look_up(
 
 /// Returns the offsets of a key's records. Panics if a record has another key, or if they are not in order.
 async fn of_key(client: &Client, address: &str, number: u64) -> Result<Vec<u64>, Error> {
-    let (mut offsets, mut next) = (Vec::new(), 0);
+    let mut offsets = Vec::new();
+    let mut next = 0;
     loop {
         let page = client.read_key(TOPIC, 0, &key(number), next, &node_of(address)).await?;
         for record in &page.records {

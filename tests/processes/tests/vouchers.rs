@@ -52,8 +52,8 @@ async fn delivered_order_earns_a_voucher_that_can_be_redeemed_once() {
     let callers = HttpClient::of(&cluster);
 
     // A5: the total with 19 percent tax decides: 100.00 earns a voucher, 99.98 does not.
-    let (large, small) =
-        (deliver_order(&callers, 0, "84.03", "ada").await, deliver_order(&callers, 1, "84.02", "ada").await);
+    let large = deliver_order(&callers, 0, "84.03", "ada").await;
+    let small = deliver_order(&callers, 1, "84.02", "ada").await;
     let vouchers = wait_for_vouchers(&callers, 2, &large).await;
     let [voucher] = &vouchers[..] else { panic!("{vouchers:?}") };
     let code = voucher["code"].as_str().unwrap();
@@ -100,8 +100,8 @@ async fn delivered_order_earns_a_voucher_that_can_be_redeemed_once() {
     // A7: twenty concurrent requests to redeem it.
     let foreign = redeem(&callers, 0, code, "foreign", &json!({ "customerId": "bob" })).await;
     assert_eq!((foreign.status, foreign.problem(), &foreign.body["code"]), (409, "voucher-owner", &json!(code)));
-    let (body, keys) =
-        (json!({ "customerId": "ada", "orderId": small }), (0..20).map(|caller| format!("caller-{caller}")));
+    let body = json!({ "customerId": "ada", "orderId": small });
+    let keys = (0..20).map(|caller| format!("caller-{caller}"));
     let keys: Vec<String> = keys.collect();
     let answers =
         future::join_all(keys.iter().enumerate().map(|(node, key)| redeem(&callers, node, code, key, &body))).await;
@@ -195,7 +195,8 @@ async fn undecided_strategy_is_asked_three_times_despite_leader_failure() {
 async fn saga_shows_the_events_of_an_order_in_all_services() {
     let cluster = Cluster::shop("");
     let callers = HttpClient::of(&cluster);
-    let (item, user) = (callers.item(5, 50).await, callers.user(15).await);
+    let item = callers.item(5, 50).await;
+    let user = callers.user(15).await;
     let order = callers.order(&user, &[(&item, 1)]).await;
     let before = callers.get(0, &format!("/sagas/{order}")).await;
     assert_eq!((before.status, &before.body["state"], &before.body["step"]), (200, &json!("open"), &Value::Null));
@@ -241,7 +242,8 @@ async fn waiting_checkout_is_shown_with_its_timer_until_it_ends() {
     let mut cluster = Cluster::of(&carried, "");
     cluster.start_all();
     let callers = HttpClient::of(&cluster);
-    let (item, user) = (callers.item(5, 50).await, callers.user(15).await);
+    let item = callers.item(5, 50).await;
+    let user = callers.user(15).await;
     let order = callers.order(&user, &[(&item, 1)]).await;
     cluster.nodes[3].kill();
     let others = callers.without_node(3);

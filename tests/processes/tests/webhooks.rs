@@ -59,7 +59,8 @@ async fn deliver(callers: &HttpClient) -> String {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn webhooks_deliver_events_and_inbox_receives_partner_orders() {
-    let (trusted, untrusted) = (tls::Identity::new(), tls::Identity::new());
+    let trusted = tls::Identity::new();
+    let untrusted = tls::Identity::new();
     let authorities = tempfile::NamedTempFile::new().unwrap();
     std::fs::write(&authorities, &trusted.pem).unwrap();
     let mut cluster = Cluster::shop(&configuration(authorities.path()));
@@ -73,7 +74,8 @@ async fn webhooks_deliver_events_and_inbox_receives_partner_orders() {
     inbox_accepts_webhooks_in_order_update_format(&cluster, &callers).await;
     command_line_creates_and_deletes_webhooks(&cluster, &receiver).await;
     invalid_webhooks_are_refused(&callers).await;
-    let (trusted, untrusted) = (trusted.start_receiver(&known).await, untrusted.start_receiver(&known).await);
+    let trusted = trusted.start_receiver(&known).await;
+    let untrusted = untrusted.start_receiver(&known).await;
     unreliable_receivers::tls_receiver_needs_a_trusted_certificate(&callers, &trusted, &untrusted).await;
     unreliable_receivers::missing_response_fails_and_endless_body_does_not(&callers).await;
     unreliable_receivers::nodes_of_the_cluster_are_not_called(&callers, cluster.nodes[1].ports.http).await;
@@ -193,7 +195,7 @@ async fn webhooks_are_paused_changed_tested_and_deleted(callers: &HttpClient, re
     let path = format!("/_corduroy/webhooks/{id}");
     deliver(callers).await;
     let paused = callers.wait_for(0, &path, |shown| shown["state"] == "paused").await;
-    assert_eq!((&paused["results"][0]["said"], &paused["maxAge"]), (&json!("410"), &json!("1h")), "{paused}");
+    assert_eq!((&paused["results"][0]["result"], &paused["maxAge"]), (&json!("410"), &json!("1h")), "{paused}");
     deliver(callers).await;
     receiver.respond("/gone", 200);
     // Two secrets sign each message, so that a secret can be replaced: a receiver accepts either.
@@ -225,7 +227,8 @@ async fn webhooks_are_paused_changed_tested_and_deleted(callers: &HttpClient, re
 /// Here the inbox is that of the same cluster. Another cluster's would do the same. Webhooks call it through a relay,
 /// because they cannot call the ports of their own cluster.
 async fn inbox_accepts_webhooks_in_order_update_format(cluster: &Cluster, callers: &HttpClient) {
-    let (relay, node) = (TcpListener::bind("127.0.0.1:0").await.unwrap(), cluster.nodes[0].ports.http);
+    let relay = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let node = cluster.nodes[0].ports.http;
     let inbox = format!("http://{}/inbox/order-events", relay.local_addr().unwrap());
     drop(tokio::spawn(async move {
         loop {
@@ -240,7 +243,7 @@ async fn inbox_accepts_webhooks_in_order_update_format(cluster: &Cluster, caller
     let id = subscribe(callers, &inbox, wanted).await;
     let order = deliver(callers).await;
     let shown = callers.wait_for(0, &format!("/_corduroy/webhooks/{id}"), |shown| shown["delivered"] == 2).await;
-    assert!(shown["results"].as_array().unwrap().iter().all(|result| result["said"] == "202"), "{shown}");
+    assert!(shown["results"].as_array().unwrap().iter().all(|result| result["result"] == "202"), "{shown}");
     let vouchers = callers.wait_for(0, &format!("/vouchers?order={order}"), |found| *found != json!([])).await;
     assert_eq!(vouchers.as_array().unwrap().len(), 1, "an order has one voucher, although two sources report it");
 }
@@ -320,7 +323,9 @@ async fn calling_node_reports_readiness_and_metrics(cluster: &Cluster, callers: 
         let is = |line: &&str| line.starts_with(&format!("corduroy_webhook_{name}{{")) && line.contains(label);
         metrics.lines().find(is).map(|line| line.rsplit(' ').next().unwrap().parse::<f64>().unwrap())
     };
-    let (port, well, dead) = (calls[0].ports.http, of("/well"), of("/dead"));
+    let port = calls[0].ports.http;
+    let well = of("/well");
+    let dead = of("/dead");
     // The sender reports excluded records at its next call, or after ten seconds. An order without a voucher has no
     // events after its delivery.
     callers.deliver_order(0, &json!({ "customerId": "ada", "netTotal": "10.00" })).await;

@@ -118,7 +118,8 @@ fn prepare(tree: &Tree, bugs: &[Row]) -> io::Result<()> {
 
 /// Runs the catcher of each bug from every start. As many bugs at a time as there are cores.
 fn search(tree: &Tree, options: &Options, bugs: &[Row]) -> io::Result<Vec<Row>> {
-    let (next, rows) = (AtomicUsize::new(0), Mutex::new(Vec::new()));
+    let next = AtomicUsize::new(0);
+    let rows = Mutex::new(Vec::new());
     let work = || -> io::Result<()> {
         while let Some(bug) = bugs.get(next.fetch_add(1, Ordering::Relaxed)) {
             let catch = |start: u64| tree.run(&bug.catcher, Some(&bug.id), 1 + start * 1_000_000, options.seeds);

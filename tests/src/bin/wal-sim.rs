@@ -66,7 +66,8 @@ fn main() -> ExitCode {
     let (from, count) = options.seed.map_or((options.from, options.seeds), |seed| (seed, 1));
     let began = Instant::now();
     let limit = options.seconds.map(Duration::from_secs);
-    let (mut tally, mut done) = (Tally::default(), 0);
+    let mut tally = Tally::default();
+    let mut done = 0;
     for seed in from..from.saturating_add(count) {
         if limit.is_some_and(|limit| began.elapsed() >= limit) {
             break;

@@ -56,7 +56,8 @@ impl Patch {
         let mut comments = text.lines().map_while(|line| line.strip_prefix("# "));
         let first = comments.next().ok_or("the first line must be `# Mnn: what is wrong`")?;
         let (id, title) = first.split_once(": ").ok_or("the first line must be `# Mnn: what is wrong`")?;
-        let (mut catcher, mut package) = (None, None);
+        let mut catcher = None;
+        let mut package = None;
         for line in comments {
             match line.split_once(": ") {
                 Some(("Caught by", name)) => catcher = Some(Catcher::named(name)?),

@@ -167,8 +167,8 @@ fn run(command: &mut Command) -> io::Result<Output> {
     if output.status.success() {
         return Ok(output);
     }
-    let said = String::from_utf8_lossy(&output.stderr);
-    Err(io::Error::other(format!("{command:?} failed ({}):\n{said}", output.status)))
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    Err(io::Error::other(format!("{command:?} failed ({}):\n{stderr}", output.status)))
 }
 
 #[cfg(test)]
@@ -184,7 +184,9 @@ mod tests {
         write(".gitignore", "target\n");
         write("code", "right\n");
         write("M06.patch", "--- a/code\n+++ b/code\n@@ -1 +1 @@\n-right\n+wrong\n");
-        let (id, title, catcher) = ("M06".into(), "wrong".into(), Catcher::Test("any".into()));
+        let id = "M06".into();
+        let title = "wrong".into();
+        let catcher = Catcher::Test("any".into());
         let patch = Patch { path: dir.path().join("M06.patch"), id, title, catcher, package: None };
         let tree = Tree::planted(dir.path(), std::slice::from_ref(&patch)).expect("the patch applies");
         let code = |root: &Path| fs::read_to_string(root.join("code")).expect("it is in both");
@@ -196,7 +198,8 @@ mod tests {
     #[test]
     fn mirror_does_not_touch_equal_files_and_removes_others() {
         let dir = tempfile::tempdir().expect("a temporary directory");
-        let (from, to) = (dir.path().join("from"), dir.path().join("to"));
+        let from = dir.path().join("from");
+        let to = dir.path().join("to");
         let write = |path: PathBuf, text: &str| {
             fs::create_dir_all(path.parent().expect("a file in a folder")).expect("the directory is writable");
             fs::write(&path, text).expect("the directory is writable");

@@ -1,7 +1,7 @@
 //! Backs the cluster up under load and faults, and restores it at the end. Checkouts that were in progress must end in
 //! the new cluster, and its books must be balanced.
 use super::{DEADLINES, checkout, run::Run, tally::Event};
-use corduroy_log::{backup::RestoreSource, testing::SimCluster, topic::NodeId};
+use corduroy_log::{NodeId, backup::RestoreSource, testing::SimCluster};
 use std::{sync::Arc, time::Duration};
 
 /// The machine with the backup. No fault affects it.

@@ -55,7 +55,8 @@ impl Campaigns {
     }
 
     async fn ask(&self, run: &Run, key: String, command: Command, node: u64) {
-        let (id, command) = (run.shop.id(), pb::Command { command: Some(command) });
+        let id = run.shop.id();
+        let command = pb::Command { command: Some(command) };
         let answer = match run.track(run.shop.command_as::<Campaign>(id, &key, &command)).await {
             Ok(answered) => Ok(answered.value),
             Err(CommandError::Refused(refusal)) => Err(refusal.value.name().to_owned()),
@@ -141,8 +142,10 @@ impl ClientView {
         let command = match what {
             2..5 => {
                 // An event within the dates of its campaign, as last seen.
-                let (campaign, part) = (entry.campaign.or(Some(entry.id)), (entry.end - entry.start) / 4);
-                let (start, end) = (entry.start + part, entry.end - part);
+                let campaign = entry.campaign.or(Some(entry.id));
+                let part = (entry.end - entry.start) / 4;
+                let start = entry.start + part;
+                let end = entry.end - part;
                 return ("new".into(), Command::Create(pb::Create { name, start, end, campaign, tenant: None }));
             }
             5 => Command::Delete(pb::Delete { condition }),

@@ -2,12 +2,7 @@
 //! replicas. At the end every partition must be where it belongs.
 use super::{plan::ClusterChange, run::Run, tally::Event};
 use crate::sim::describe_moves;
-use corduroy_log::{
-    Log,
-    log::{Member, MemberState},
-    testing::SimWorld,
-    topic::NodeId,
-};
+use corduroy_log::{Log, Member, MemberState, NodeId, testing::SimWorld};
 use std::{sync::Arc, time::Duration};
 
 /// The machine that joins.
@@ -80,7 +75,8 @@ pub(super) async fn finish(run: &Run, changes: &[ClusterChange]) -> Result<(), S
     }
     let deadline = run.sim().elapsed() + TIMEOUT;
     loop {
-        let (tally, logs) = (run.tally(), run.shop.logs());
+        let tally = run.tally();
+        let logs = run.shop.logs();
         let made = tally.of(Event::Joined) + tally.of(Event::Removed) + tally.of(Event::Replicated);
         let pending: usize = logs.running().into_iter().filter_map(|node| Some(logs.log(node)?.pending_moves())).sum();
         if made == changes.len() as u64 && pending == 0 {

@@ -5,8 +5,8 @@ use super::{
     tally::Event,
 };
 use corduroy_log::{
+    NodeId,
     testing::{SimTasks, SimWorld},
-    topic::NodeId,
 };
 use corduroy_node::{
     client::{CommandError, CommandOptions, Services},

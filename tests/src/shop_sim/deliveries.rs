@@ -39,13 +39,14 @@ struct Deliveries {
     cursors: BTreeMap<(String, String, u32), u64>,
     /// Deliveries of the last report that were not queued since.
     reported: BTreeSet<Delivery>,
-    lanes: BTreeMap<String, VecDeque<Call>>,
+    groups: BTreeMap<String, VecDeque<Call>>,
     failed: BTreeMap<Delivery, usize>,
 }
 
 /// Waits until every event is settled, and compares this with the answers of the receivers.
 pub(super) async fn judge(run: &Run, receivers: &Receivers) {
-    let (mut delivered, mut progressed) = (0, run.sim().elapsed());
+    let mut delivered = 0;
+    let mut progressed = run.sim().elapsed();
     let deliveries = loop {
         receivers.repair_and_redrive(run).await;
         run.sim().sleep(Duration::from_secs(2)).await;
@@ -119,11 +120,11 @@ impl Deliveries {
                         return Err(format!("{wanted:?} is queued, but was settled before"));
                     }
                     self.states.insert(wanted, DeliveryState::Waiting);
-                    self.lanes.entry(key.into()).or_default().push_back(call);
+                    self.groups.entry(key.into()).or_default().push_back(call);
                 }
             }
             Event::CallFailed(_) => {
-                let first = self.lanes.get(key).and_then(VecDeque::front).ok_or("the queue is empty")?;
+                let first = self.groups.get(key).and_then(VecDeque::front).ok_or("the queue is empty")?;
                 let failed = self.failed.entry((receiver, id_of(first))).or_default();
                 *failed += 1;
                 if *failed > RETRY.len() {
@@ -138,7 +139,7 @@ impl Deliveries {
                 if before != Some(DeliveryState::Dead) {
                     return Err(format!("{call:?} is redriven, but was {before:?}"));
                 }
-                self.lanes.entry(key.into()).or_default().push_front(call);
+                self.groups.entry(key.into()).or_default().push_front(call);
             }
             _ => {}
         }
@@ -164,7 +165,7 @@ impl Deliveries {
     }
 
     fn settle(&mut self, receiver: String, key: &str, state: DeliveryState) -> Result<(), String> {
-        let first = self.lanes.get_mut(key).and_then(VecDeque::pop_front).ok_or("the queue is empty")?;
+        let first = self.groups.get_mut(key).and_then(VecDeque::pop_front).ok_or("the queue is empty")?;
         let wanted = (receiver, id_of(&first));
         let failed = self.failed.get(&wanted).copied().unwrap_or_default();
         if state == DeliveryState::Dead && failed < RETRY.len() {
@@ -191,7 +192,8 @@ impl Deliveries {
 
     /// Checks that delivered events were accepted, and that dead letters were refused often enough.
     fn judge_calls(&self, run: &Run, receivers: &Receivers) -> Result<(), String> {
-        let (mut taken, mut refused) = (BTreeSet::new(), BTreeMap::<Delivery, usize>::new());
+        let mut taken = BTreeSet::new();
+        let mut refused = BTreeMap::<Delivery, usize>::new();
         for (receiver, id, outcome) in &receivers.received().calls {
             let wanted = (receiver.clone(), id.clone());
             match outcome {

@@ -6,9 +6,8 @@ use super::{
     tally::Event,
 };
 use corduroy_log::{
-    Log,
+    Log, NodeId,
     testing::{LinkStats, NodeStats, Probe, SimConfig},
-    topic::NodeId,
 };
 use std::time::Duration;
 

@@ -212,8 +212,9 @@ async fn run_cluster(sim: &Sim, seed: u64, loads: &[Load], plan: &Plan) -> Resul
     if has_retention {
         retention::set(&run, loads).await?;
     }
-    let (till_clients, checkout_clients, campaign_clients) =
-        (Arc::<Tills>::default(), Arc::<Checkouts>::default(), Arc::<Campaigns>::default());
+    let till_clients = Arc::<Tills>::default();
+    let checkout_clients = Arc::<Checkouts>::default();
+    let campaign_clients = Arc::<Campaigns>::default();
     let receivers = Arc::<Receivers>::default();
     let mut clients = Vec::new();
     if tills {

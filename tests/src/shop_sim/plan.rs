@@ -1,7 +1,7 @@
 //! The faults of a run and the changes of its cluster, as a function of the seed.
 use super::Load;
 use crate::sim::draw::SeededRng;
-use corduroy_log::topic::NodeId;
+use corduroy_log::NodeId;
 use std::{fmt, time::Duration};
 
 /// A kind of fault.

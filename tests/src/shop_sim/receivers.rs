@@ -111,7 +111,8 @@ impl Receivers {
         let repaired = received.repaired;
         let times = received.times.entry((url.clone(), id.clone())).or_default();
         *times += 1;
-        let (event, call) = (xxh3_64_with_seed(id.as_bytes(), 0), xxh3_64_with_seed(id.as_bytes(), u64::from(*times)));
+        let event = xxh3_64_with_seed(id.as_bytes(), 0);
+        let call = xxh3_64_with_seed(id.as_bytes(), u64::from(*times));
         let (outcome, retry_after) = match url.as_str() {
             DEAF => (Outcome::Failed, Duration::ZERO),
             MOODY if call.is_multiple_of(4) => (Outcome::Failed, (call % 3) as u32 * 100 * MS),
@@ -121,7 +122,7 @@ impl Receivers {
             _ => (Outcome::Delivered, Duration::ZERO),
         };
         received.calls.push((url, id, outcome));
-        WebhookResponse { outcome, said: outcome.as_str_name().into(), retry_after }
+        WebhookResponse { outcome, result: outcome.as_str_name().into(), retry_after }
     }
 
     /// Runs an operator, which resumes the paused subscription all the time.

@@ -1,10 +1,8 @@
 //! State shared by all parts of a run: the cluster, the counters, and the first violation.
 use super::tally::{Event, Tally};
 use corduroy_log::{
-    Consistency, LogError, Record,
+    Consistency, Halt, LogError, NodeId, Record,
     testing::{Sim, SimWorld},
-    topic::NodeId,
-    world::Halt,
 };
 use corduroy_node::{
     client::{CommandAnswer, CommandError, CommandOptions, Services},
@@ -121,7 +119,8 @@ impl Run {
     ) -> Option<Result<CommandAnswer<S::Reply>, CommandError>> {
         let options =
             CommandOptions { is_client_key: true, timeout: Duration::from_secs(20), ..CommandOptions::new(id) };
-        let (key, command) = (key.to_owned(), command.clone());
+        let key = key.to_owned();
+        let command = command.clone();
         let ask = async move |services: Services<SimWorld>| services.command::<S>(&key, &command, &options).await;
         self.shop.on(node, ask).await
     }
@@ -146,8 +145,8 @@ impl Run {
         };
         if let Some((now, replayed)) = now {
             self.check(replayed && now == *answer, || {
-                let said = if replayed { "now" } else { "executed again, and" };
-                format!("{key}: a command that was answered {answer:?} is {said} answered {now:?}")
+                let when = if replayed { "now" } else { "executed again, and" };
+                format!("{key}: a command that was answered {answer:?} is {when} answered {now:?}")
             });
             self.record(Event::Repeated);
         }
@@ -162,9 +161,11 @@ impl Run {
 
     /// Reads the whole log of a partition at its leader.
     pub(super) async fn records(&self, topic: &str, partition: u32) -> Vec<Record> {
-        let (node, name) = (self.shop.logs().await_leader(topic, partition).await, topic.to_owned());
+        let node = self.shop.logs().await_leader(topic, partition).await;
+        let name = topic.to_owned();
         let read = self.shop.logs().on(node, async move |log| {
-            let (partition, mut records) = (log.partition(&name, partition)?, Vec::new());
+            let partition = log.partition(&name, partition)?;
+            let mut records = Vec::new();
             loop {
                 let page = partition.read(records.len() as u64, 1 << 20, 10_000, Consistency::Stale).await?;
                 if page.records.is_empty() {

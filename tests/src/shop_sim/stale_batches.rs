@@ -5,9 +5,8 @@
 //! (R47).
 use super::{run::Run, tally::Event};
 use corduroy_log::{
-    CommandBatch, Log, LogError, WriteOutcome,
+    CommandBatch, Log, LogError, Term, WriteOutcome,
     testing::{Probe, SimWorld, command_batch_in},
-    topic::Term,
 };
 use futures::StreamExt as _;
 
@@ -52,7 +51,8 @@ type Outcome = (CommandBatch, Result<WriteOutcome, LogError>);
 async fn on_leader(log: &Log<SimWorld>, topic: &str, partition: u32) -> Result<Vec<Outcome>, LogError> {
     let partition = log.partition(topic, partition)?;
     let (start, end) = partition.offsets(corduroy_log::Consistency::Stale).await?;
-    let (mut decided, mut at) = (Vec::new(), end.saturating_sub(LOOKBACK).max(start));
+    let mut decided = Vec::new();
+    let mut at = end.saturating_sub(LOOKBACK).max(start);
     let mut batches = partition.subscribe_batches(at, 1 << 20);
     while at < end
         && let Some(some) = batches.next().await
@@ -64,7 +64,8 @@ async fn on_leader(log: &Log<SimWorld>, topic: &str, partition: u32) -> Result<V
     }
     let Some(term) = partition.leader_term() else { return Ok(Vec::new()) };
     // Proposes all batches before it awaits the first outcome. Otherwise the real executor would write in between.
-    let (mut proposed, mut outcomes) = (Vec::new(), Vec::new());
+    let mut proposed = Vec::new();
+    let mut outcomes = Vec::new();
     let probe = Probe::new(partition.clone());
     for batch in stale_batches(&decided, term, partition.next_command_batch(term)) {
         proposed.push((probe.write_unchecked(&batch).await, batch));

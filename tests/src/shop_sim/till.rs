@@ -67,7 +67,8 @@ impl Service for Till {
     type Reply = TillState;
 
     fn decide(&self, head: &Head<'_, Self>, input: Input<'_, Self>, cx: &mut Decide<'_, Self>) -> Result<(), Refusal> {
-        let (amount, before) = (input.command.amount, head.get(input.key).unwrap_or_default().paid);
+        let amount = input.command.amount;
+        let before = head.get(input.key).unwrap_or_default().paid;
         match amount {
             FORBIDDEN => return Err(Refusal::new("forbidden", "this is not taken").number("amount", 13)),
             POISON => panic!("a rule that cannot do this"),

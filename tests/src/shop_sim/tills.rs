@@ -49,7 +49,8 @@ impl Tills {
     }
 
     async fn pay(&self, run: &Arc<Run>, number: u64, count: u64) {
-        let (till, id) = (format!("till-{}", (count + number) % TILLS), run.shop.id());
+        let till = format!("till-{}", (count + number) % TILLS);
+        let id = run.shop.id();
         let amount = if count.is_multiple_of(50) { FORBIDDEN } else { count * 8 + number + 1_000 };
         let pay = Pay { amount };
         // Every seventh command is sent to two nodes at once.
@@ -104,7 +105,8 @@ impl Tills {
     /// once.
     pub(super) async fn judge(&self, run: &Run) {
         for node in run.nodes() {
-            let (tills, pages) = (run.shop.aggregates::<Till>(node).await, run.shop.aggregates::<Ledger>(node).await);
+            let tills = run.shop.aggregates::<Till>(node).await;
+            let pages = run.shop.aggregates::<Ledger>(node).await;
             run.check(tills.len() == pages.len(), || format!("{} tills, {} pages", tills.len(), pages.len()));
             let missing =
                 self.known().taken.iter().map(|taken| taken.key.clone()).find(|till| !tills.contains_key(till));

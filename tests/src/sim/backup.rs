@@ -8,10 +8,9 @@ use super::{
 };
 use crate::checker::Entry;
 use corduroy_log::{
-    Log,
+    Log, NodeId, Offset,
     backup::{BackupError, RestoreSource},
     testing::{SimCluster, SimWorld},
-    topic::{NodeId, Offset},
 };
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -73,7 +72,8 @@ pub(super) async fn check(run: &Arc<Run>) -> CheckResult {
         // A damaged leader may not be able to read its records.
         let Ok(all) = records(&run.cluster, &topic, partition).await else { continue };
         if (found.len() as u64) < before || !all.starts_with(&found) {
-            let (found, all) = (found.len(), all.len());
+            let found = found.len();
+            let all = all.len();
             let what =
                 format!("{topic}/{partition}: {found} records are restored, expected {before} or more of the {all}");
             return Err(fail(what));
@@ -84,7 +84,8 @@ pub(super) async fn check(run: &Arc<Run>) -> CheckResult {
 }
 
 async fn records(cluster: &SimCluster, topic: &str, partition: u32) -> Result<Vec<Entry>, String> {
-    let (leader, name) = (cluster.await_leader(topic, partition).await, topic.to_owned());
+    let leader = cluster.await_leader(topic, partition).await;
+    let name = topic.to_owned();
     let read = cluster.on(leader, async move |log: Log<SimWorld>| read_all(&log, &name, partition).await).await;
     read.map_err(|error| error.to_string())?.map_err(|error| error.to_string())
 }

@@ -7,7 +7,7 @@ use super::{
     violation::Invariant,
 };
 use crate::checker::{Append, Consistency, Entry, Moment, Outcome, Read, RecordId, SessionId, ValueHash};
-use corduroy_log::{Consistency as Ask, Log, LogError, NewRecord, Record, testing::SimTasks, topic::NodeId};
+use corduroy_log::{Consistency as Ask, Log, LogError, NewRecord, NodeId, Record, testing::SimTasks};
 use futures::StreamExt as _;
 use openraft_rt::AsyncRuntime as _;
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
@@ -118,7 +118,8 @@ impl Client {
             }
             let sent: Vec<(RecordId, NewRecord)> = (0..records).map(|_| self.record(bytes)).collect();
             let start = self.run.moment();
-            let (name, values) = (topic.to_owned(), sent.iter().map(|(_, record)| record.clone()).collect());
+            let name = topic.to_owned();
+            let values = sent.iter().map(|(_, record)| record.clone()).collect();
             let called = self
                 .run
                 .call(target, async move |log: Log<_>| log.partition(&name, partition)?.append(values).await)
@@ -175,7 +176,8 @@ impl Client {
         for _ in 0..2 {
             let expected = self.known.get(&partition).copied().unwrap_or(0);
             let (id, sent) = self.record(20);
-            let (start, value) = (self.run.moment(), sent.clone());
+            let start = self.run.moment();
+            let value = sent.clone();
             let called = self
                 .run
                 .call(target, async move |log: Log<_>| {
@@ -276,7 +278,8 @@ impl Client {
         records: &[Record],
         end_offset: u64,
     ) {
-        let (session, end) = (self.session, self.run.moment());
+        let session = self.session;
+        let end = self.run.moment();
         let records = records.iter().map(entry).collect();
         let read = Read { session, start, end, partition, consistency, records, end_offset };
         self.run.state().reads.push(read);
@@ -286,7 +289,8 @@ impl Client {
     async fn subscribe(&mut self, partition: u32, lasts: Duration) -> bool {
         let until = self.run.now() + lasts;
         let nodes = self.run.machines();
-        let (mut next, mut turn) = (0, partition as usize);
+        let mut next = 0;
+        let mut turn = partition as usize;
         while self.run.now() < until && !self.run.is_over() {
             let node = nodes[turn % nodes.len()];
             turn += 1;

@@ -6,10 +6,9 @@
 use super::{run::Run, tally::Event, violation::Invariant};
 use crate::wal_sim::marks;
 use corduroy_log::{
+    Halt, LogId, NodeId, PartitionId, Term,
     testing::{Corruption, DiskImage},
-    topic::{LogId, NodeId, PartitionId, Term},
     wal::read_offline,
-    world::Halt,
 };
 use std::{
     collections::BTreeMap,

@@ -7,8 +7,8 @@ use super::{
     watch::Watch,
 };
 use corduroy_log::{
+    LogId, NodeId, PartitionId,
     testing::SimDisk,
-    topic::{LogId, NodeId, PartitionId},
     wal::{OfflinePartition, OfflineWal, read_offline},
 };
 use std::{
@@ -66,7 +66,8 @@ impl Watch {
 
     /// Checks one partition on a disk. Returns whether the last committed entry is there.
     fn check_partition(&mut self, wal: &OfflineWal<SimDisk>, found: &OfflinePartition) -> bool {
-        let (run, node) = (self.run.clone(), wal.identity().node);
+        let run = self.run.clone();
+        let node = wal.identity().node;
         let group = self.partitions.get_mut(&found.id);
         let name = group.as_ref().map_or("a new partition", |group| &group.name).to_owned();
         if found.last.is_some_and(|last| last.term > found.vote.map_or(0, |vote| vote.term)) {

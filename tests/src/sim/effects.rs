@@ -1,9 +1,8 @@
 //! Measures the effects of a fault: counters of the simulated world before and after it.
 use super::{kind::FaultKind, plan::Fault, run::Run};
 use corduroy_log::{
-    partition::Role,
+    NodeId, Role,
     testing::{LinkStats, NodeStats},
-    topic::NodeId,
 };
 use std::time::Duration;
 

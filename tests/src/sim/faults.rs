@@ -8,7 +8,7 @@ use super::{
     run::{Run, TOPIC},
     tally::Event,
 };
-use corduroy_log::{testing::SimLink, topic::NodeId};
+use corduroy_log::{NodeId, testing::SimLink};
 use std::{io, sync::Arc, time::Duration};
 
 /// Time after a fault during which operations may still fail because of leases, elections and reconnects.
@@ -32,7 +32,8 @@ pub(super) async fn inflict(run: Arc<Run>, fault: Fault) {
         state.windows.len() - 1
     };
     let targets = FaultTargets::of(&run, &fault, &victims);
-    let (before, lively) = (targets.effects(&run, fault.kind), targets.can_take_effect(&run));
+    let before = targets.effects(&run, fault.kind);
+    let lively = targets.can_take_effect(&run);
     let led = (0..run.settings.partitions).any(|partition| run.cluster.leader(TOPIC, partition) == Some(victims[0]));
     run.state().links.extend(&targets.links);
     run_fault(&run, &fault, &victims, &targets).await;

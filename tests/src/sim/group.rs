@@ -3,10 +3,7 @@ use super::{
     quorums::{Candidate, find_loss, find_split},
     violation::{CheckResult, Invariant, Violation},
 };
-use corduroy_log::{
-    topic::{LogId, NodeId, Term},
-    wal::WalEntry,
-};
+use corduroy_log::{LogId, NodeId, Term, wal::WalEntry};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// How many entries a node may lack when it gets a vote. Twice what the product allows, because entries are appended in

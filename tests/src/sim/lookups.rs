@@ -9,9 +9,9 @@ use super::{
     violation::{CheckResult, Invariant, Violation},
 };
 use corduroy_log::{
-    Consistency, Log, LogError, Partition, Record,
+    Consistency, Log, LogError, Partition, Record, Timestamp,
     testing::SimWorld,
-    world::{Direction, Pair, Timestamp},
+    world::{Direction, Pair},
 };
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -68,7 +68,8 @@ async fn check_view(
 ) -> Result<Option<Vec<Pair>>, Violation> {
     let mut last = String::new();
     for _ in 0..ATTEMPTS {
-        let (name, by_key) = (topic.to_owned(), topic == TOPIC && run.settings.key_index);
+        let name = topic.to_owned();
+        let by_key = topic == TOPIC && run.settings.key_index;
         let looked = run.call(node, async move |log: Log<SimWorld>| {
             let partition = log.partition(&name, partition)?;
             let (wrong, compared) = find_mismatch(&partition, by_key).await?;
@@ -129,7 +130,8 @@ async fn find_mismatch(partition: &Partition<SimWorld>, by_key: bool) -> Result<
 }
 
 async fn offsets_of_key(partition: &Partition<SimWorld>, key: &[u8]) -> Result<Vec<u64>, LogError> {
-    let (mut offsets, mut next) = (Vec::new(), 0);
+    let mut offsets = Vec::new();
+    let mut next = 0;
     loop {
         let page = partition.read_key(key, next, 64 << 10, u32::MAX, Consistency::Stale).await?;
         offsets.extend(page.records.iter().map(|record| record.offset));

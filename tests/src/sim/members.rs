@@ -11,11 +11,8 @@ use super::{
     watch::Watch,
 };
 use corduroy_log::{
-    Log, LogError, Partition,
-    log::MemberState,
+    Halt, Log, LogError, MemberState, NodeId, Partition, PartitionId,
     testing::{Probe, SimCluster, SimTasks, SimWorld, StartError},
-    topic::{NodeId, PartitionId},
-    world::Halt,
 };
 use openraft_rt::AsyncRuntime as _;
 use std::{sync::Arc, time::Duration};
@@ -198,7 +195,8 @@ where
     F: Future<Output = Result<(), LogError>> + Send + 'static,
 {
     let until = SAFETY.min(run.now() + OPERATOR_TIMEOUT);
-    let (mut turn, mut certain) = (0, true);
+    let mut turn = 0;
+    let mut certain = true;
     loop {
         let mut machines = run.machines();
         machines.retain(|machine| Some(*machine) != besides);
@@ -282,7 +280,8 @@ fn find_move(log: &Log<SimWorld>, nodes: &[NodeId]) -> Option<String> {
     if known != nodes {
         return Some(format!("the members are {known:?}, not {nodes:?}"));
     }
-    let (pending, moves) = (log.pending_moves(), log.moves().len());
+    let pending = log.pending_moves();
+    let moves = log.moves().len();
     if pending + moves > 0 {
         return Some(format!("{pending} partitions have to move, and {moves} are moving"));
     }

@@ -1,6 +1,6 @@
 //! Restarts and halts nodes for faults, and checks the result.
 use super::{damage, plan::SAFETY, run::Run, tally::Event, violation::Invariant};
-use corduroy_log::{OpenError, testing::StartError, topic::NodeId, world::Halt};
+use corduroy_log::{Halt, NodeId, OpenError, testing::StartError};
 use std::{sync::Arc, time::Duration};
 
 /// Starts a dead node after some time.

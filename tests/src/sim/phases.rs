@@ -12,9 +12,8 @@ use super::{
     watch::Watch,
 };
 use corduroy_log::{
-    LogError,
+    LogError, NodeId,
     testing::{SimLink, SimTasks},
-    topic::NodeId,
 };
 use openraft_rt::AsyncRuntime as _;
 use std::{path::Path, sync::Arc, time::Duration};

@@ -6,7 +6,7 @@ use super::{
     producers::KEYS,
     settings::Settings,
 };
-use corduroy_log::topic::NodeId;
+use corduroy_log::NodeId;
 use std::{fmt, time::Duration};
 
 /// Duration of the safety phase, in which faults may occur.
@@ -312,7 +312,8 @@ fn operations(settings: &Settings) -> Vec<Operation> {
 
 impl fmt::Display for Fault {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (at, lasts) = (self.at.as_secs_f64(), self.lasts.as_secs_f64());
+        let at = self.at.as_secs_f64();
+        let lasts = self.lasts.as_secs_f64();
         write!(f, "fault {}: {:?} of ", self.number, self.kind)?;
         match self.victim {
             Victim::Node(node) => write!(f, "node {node}")?,

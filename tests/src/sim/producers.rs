@@ -8,9 +8,7 @@ use super::{
     violation::Invariant,
 };
 use crate::checker::{Moment, Outcome, RecordId};
-use corduroy_log::{
-    AppendOptions, Consistency, Log, LogError, NewRecord, ProducerId, ProducerStamp, partition::Ack, topic::NodeId,
-};
+use corduroy_log::{Ack, AppendOptions, Consistency, Log, LogError, NewRecord, NodeId, ProducerId, ProducerStamp};
 use std::{collections::BTreeSet, time::Duration};
 
 /// Number of keys. There are few, so that clients conflict.
@@ -93,7 +91,8 @@ impl Client {
                 if let Some((_, again)) = acked.next()
                     && again.first_offset != ack.first_offset
                 {
-                    let (one, two) = (ack.first_offset, again.first_offset);
+                    let one = ack.first_offset;
+                    let two = again.first_offset;
                     self.run.fail(
                         Invariant::Answers,
                         format_args!("one append was acknowledged at offsets {one} and {two}"),
@@ -210,7 +209,8 @@ impl Client {
             let expected = self.keys.get(&(partition, number)).copied().flatten();
             let (id, sent) = self.record(20);
             let sent = sent.with_key(key(number));
-            let (start, value) = (self.run.moment(), sent.clone());
+            let start = self.run.moment();
+            let value = sent.clone();
             let called = self.run.call(target, async move |log: Log<_>| {
                 log.partition(TOPIC, partition)?.append_if_key(key(number), expected, vec![value]).await
             });
@@ -307,7 +307,8 @@ impl Client {
     /// Reads with the client's session token, at any replica.
     pub(super) async fn read_session(&mut self, partition: u32, node: NodeId) -> bool {
         let seen = self.known.get(&partition).copied().unwrap_or(0);
-        let (start, offset) = (self.run.moment(), seen.saturating_sub(10));
+        let start = self.run.moment();
+        let offset = seen.saturating_sub(10);
         let called = self.run.call(node, async move |log: Log<_>| {
             log.partition(TOPIC, partition)?.read(offset, 16 << 10, 50, Consistency::Session(seen)).await
         });

@@ -3,7 +3,7 @@
 //!
 //! A replica votes for a candidate whose last entry is not before its own. Terms do not matter here: a candidate that
 //! loses because of its term can try again.
-use corduroy_log::topic::{LogId, NodeId};
+use corduroy_log::{LogId, NodeId};
 use std::fmt;
 
 /// A replica in an election: what it has on its disk.
@@ -111,7 +111,9 @@ mod tests {
     /// term 3 the old set. Neither entry reaches another node.
     #[test]
     fn opposite_changes_without_barrier_split_the_voters() {
-        let (joint, new, old) = ([vec![1, 2, 3], vec![1, 4, 5]], [vec![1, 4, 5]], [vec![1, 2, 3]]);
+        let joint = [vec![1, 2, 3], vec![1, 4, 5]];
+        let new = [vec![1, 4, 5]];
+        let old = [vec![1, 2, 3]];
         let behind = [1, 3, 5].map(|node| replica(node, (1, 7), &joint));
         let split = |second: Candidate<'_>, first: Candidate<'_>| {
             let replicas: Vec<Candidate<'_>> = behind.into_iter().chain([first, second]).collect();
@@ -132,7 +134,8 @@ mod tests {
 
     #[test]
     fn quorums_of_a_split_are_disjoint() {
-        let (one, two) = ([vec![1, 2, 3]], [vec![1, 2, 4]]);
+        let one = [vec![1, 2, 3]];
+        let two = [vec![1, 2, 4]];
         let replicas =
             [replica(1, (1, 5), &one), replica(2, (1, 5), &two), replica(3, (1, 5), &one), replica(4, (1, 5), &two)];
         let (first, second) = find_split(&replicas).expect("{1, 3} and {2, 4}");
@@ -142,7 +145,8 @@ mod tests {
 
     #[test]
     fn outdated_replica_cannot_be_elected_by_former_voters() {
-        let (before, after) = ([vec![1, 2, 3]], [vec![4, 5, 6]]);
+        let before = [vec![1, 2, 3]];
+        let after = [vec![4, 5, 6]];
         let moved = [1, 2, 4, 5, 6].map(|node| replica(node, (2, 9), &after));
         let outdated = Candidate { is_current: false, ..replica(3, (1, 4), &before) };
         let replicas: Vec<Candidate<'_>> = moved.into_iter().chain([outdated]).collect();
@@ -164,9 +168,11 @@ mod tests {
 
     #[test]
     fn committed_entry_must_be_known_to_every_possible_leader() {
-        let (joint, new) = ([vec![1, 2, 3], vec![1, 2, 4]], [vec![1, 2, 4]]);
+        let joint = [vec![1, 2, 3], vec![1, 2, 4]];
+        let new = [vec![1, 2, 4]];
         let lacking = |node, voters| Candidate { is_current: false, ..replica(node, (1, 5), voters) };
-        let (one, four) = (replica(1, (1, 6), &new), replica(4, (1, 6), &joint));
+        let one = replica(1, (1, 6), &new);
+        let four = replica(4, (1, 6), &joint);
         assert_eq!(find_loss(&[one, lacking(2, &joint), lacking(3, &joint), four]), None, "{{2, 3}} lack {{2, 4}}");
         let lost = find_loss(&[one, lacking(2, &joint), lacking(3, &joint), lacking(4, &joint)]);
         assert_eq!(lost.as_deref(), Some("node 2 could be elected without it"));

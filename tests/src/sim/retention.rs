@@ -9,9 +9,7 @@ use super::{
     violation::{CheckResult, Invariant, Violation},
 };
 use corduroy_log::{
-    Consistency, Log, LogError, NewRecord, NewTopic, Record, Retention,
-    testing::SimWorld,
-    topic::{NodeId, Offset},
+    Consistency, Log, LogError, NewRecord, NewTopic, NodeId, Offset, Record, Retention, testing::SimWorld,
     wal::read_offline,
 };
 use std::{path::Path, sync::Arc, time::Duration};
@@ -39,7 +37,8 @@ fn value(offset: Offset, len: usize) -> Vec<u8> {
 
 /// Appends until the safety phase is over, and reads the whole topic now and then.
 pub(super) async fn work(run: Arc<Run>) {
-    let (mut next, len) = (0, value_len(&run.settings));
+    let mut next = 0;
+    let len = value_len(&run.settings);
     for turn in 0_usize.. {
         run.sim().sleep(PAUSE).await;
         if run.is_over() {
@@ -76,7 +75,8 @@ enum ReadError {
 
 /// Reads all records of a replica, and the one before its start. Returns the start and the end.
 async fn read(run: &Arc<Run>, node: NodeId) -> CallOutcome<Result<(Offset, Offset), ReadError>> {
-    let (len, acknowledged) = (value_len(&run.settings), run.state().retained_end);
+    let len = value_len(&run.settings);
+    let acknowledged = run.state().retained_end;
     let read = async move |log: Log<SimWorld>| {
         let wrong = |what: String| Err(ReadError::Wrong(format!("{TOPIC}/0 on node {node}: {what}")));
         let partition = log.partition(TOPIC, 0).map_err(ReadError::Refused)?;

@@ -8,9 +8,8 @@ use super::{
 };
 use crate::checker::{Append, Moment, Read, RecordId};
 use corduroy_log::{
-    Log,
+    Log, NodeId,
     testing::{Sim, SimCluster, SimTasks, SimWorld, TaskError},
-    topic::NodeId,
 };
 use openraft_rt::AsyncRuntime as _;
 use std::{

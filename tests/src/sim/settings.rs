@@ -1,8 +1,7 @@
 //! The settings of a run, drawn from the seed: sizes, times, and the kinds of faults and operations.
 use super::{draw::SeededRng, kind::FaultKind};
 use corduroy_log::{
-    Config,
-    config::{Limits, Timing},
+    Config, Limits, Timing,
     testing::{PlantedBug, SimConfig},
 };
 use std::{fmt, ops::RangeInclusive, str::FromStr, time::Duration};
@@ -97,7 +96,9 @@ impl Settings {
         let nodes = draw.pick(&[1, 3, 3, 3, 3, 3, 3, 5, 5, 5]);
         let partitions = draw.pick(if nodes < 5 { &[1, 1, 2, 3, 4, 6, 8, 16][..] } else { &[1, 2, 3, 4, 6, 8] });
         let replication = if nodes == 5 && draw.percent(40) { 3 } else { nodes as u32 };
-        let (limits, timing, world) = (limits(&mut draw), timing(&mut draw), world(&mut draw));
+        let limits = limits(&mut draw);
+        let timing = timing(&mut draw);
+        let world = world(&mut draw);
         let allowed: Vec<FaultKind> = FaultKind::ALL.into_iter().filter(|kind| kind.least_nodes() <= nodes).collect();
         // `Ring` needs five nodes, so it is more frequent in these clusters.
         let share = |kind| if kind == FaultKind::Ring { 60 } else { 30 };

@@ -3,9 +3,9 @@ use super::{FailedRun, Plan, run_plan};
 
 /// Removes faults, changes of the members and then operations in smaller and smaller pieces, with at most `runs` runs.
 /// The result breaks the same [`Invariant`](super::Invariant), because a violation of another one may be another
-/// defect, or only show that little is left of the run. `tell` gets a line for every step.
-pub fn shrink(failed: FailedRun, runs: u32, tell: impl FnMut(&str)) -> FailedRun {
-    let mut shrinker = Shrinker { best: failed, runs, tell };
+/// defect, or only show that little is left of the run. `report` gets a line for every step.
+pub fn shrink(failed: FailedRun, runs: u32, report: impl FnMut(&str)) -> FailedRun {
+    let mut shrinker = Shrinker { best: failed, runs, report };
     loop {
         let before = size(&shrinker.best.plan);
         shrinker.thin(|plan| &mut plan.faults);
@@ -25,7 +25,7 @@ struct Shrinker<T> {
     best: FailedRun,
     /// Number of runs left.
     runs: u32,
-    tell: T,
+    report: T,
 }
 
 impl<T: FnMut(&str)> Shrinker<T> {
@@ -62,8 +62,10 @@ impl<T: FnMut(&str)> Shrinker<T> {
         let Plan { faults, changes, operations, .. } = &self.best.plan;
         let violation = self.best.violation.to_string();
         let what = violation.lines().next().unwrap_or_default();
-        let (faults, changes, operations) = (faults.len(), changes.len(), operations.len());
-        (self.tell)(&format!("{faults} faults, {changes} changes of members, {operations} operations: {what}"));
+        let faults = faults.len();
+        let changes = changes.len();
+        let operations = operations.len();
+        (self.report)(&format!("{faults} faults, {changes} changes of members, {operations} operations: {what}"));
         true
     }
 }

@@ -16,10 +16,8 @@ use super::{
     violation::{CheckResult, Invariant, Violation},
 };
 use corduroy_log::{
-    Log,
+    Halt, Log, LogId, NodeId, PartitionId, Term, Vote,
     testing::{Probe, SimWorld},
-    topic::{LogId, NodeId, PartitionId, Term, Vote},
-    world::Halt,
 };
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -144,8 +142,8 @@ impl Watch {
         let before = self.nodes.remove(&node).filter(|watched| watched.boot_epoch == boot_epoch);
         let (segment, bytes) = before.as_ref().map_or((stats.segment, 0), |watched| (watched.segment, watched.bytes));
         let deleted = before.as_ref().map_or(0, |watched| watched.deleted);
-        let (repaired_before, repaired) =
-            (before.as_ref().map_or(0, |watched| watched.repaired), log.damage().repaired);
+        let repaired_before = before.as_ref().map_or(0, |watched| watched.repaired);
+        let repaired = log.damage().repaired;
         // A replica that has moved away and back begins again.
         let is_open = |(probe, _): &&(Probe, Replica)| !probe.is_closed();
         let mut known: BTreeMap<PartitionId, Replica> = before
@@ -205,7 +203,8 @@ impl Watch {
             group.logs.entry(node).or_default().last = Some(last);
         }
         // Purged entries that this replica never had came in a snapshot.
-        let (purged, had) = (probe.purged(), replica.last.replace(probe.last()));
+        let purged = probe.purged();
+        let had = replica.last.replace(probe.last());
         if had.is_some_and(|had| had.map(|id| id.index) < purged.map(|id| id.index)) {
             self.run.state().tally.note(Event::Installed, 1);
         }

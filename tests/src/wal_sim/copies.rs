@@ -2,8 +2,8 @@
 //! start may use. Written from `docs/internals/disk-format.md`, not from the product's code.
 use super::marks::{self, crc, read_u32, read_u64};
 use corduroy_log::{
+    NodeId,
     testing::{Corruption, DiskImage, Sim},
-    topic::NodeId,
 };
 use std::{
     ops::Range,

@@ -4,8 +4,8 @@ use super::{
     marks,
 };
 use corduroy_log::{
+    NodeId,
     testing::{Corruption, DiskImage, Sim},
-    topic::NodeId,
 };
 
 const SECTOR: u64 = 512;
@@ -67,7 +67,8 @@ pub(super) fn transplant(sim: &Sim, node: NodeId, from: &DiskImage, into: &DiskI
 /// Replaces the content of a segment by that of another one.
 fn swap(sim: &Sim, node: NodeId, image: &DiskImage, to: usize, from: usize) -> bool {
     let segments = marks::segments(image);
-    let (path, content) = (segments[to].0, segments[from].1.to_vec());
+    let path = segments[to].0;
+    let content = segments[from].1.to_vec();
     if from == to || sim.is_alive(node) {
         return false;
     }

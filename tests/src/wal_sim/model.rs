@@ -1,6 +1,6 @@
 //! The model of a WAL: the list of all calls of each partition, frame by frame, and the state after any prefix of it.
 use corduroy_log::{
-    topic::{LogId, NodeId, PartitionId, Vote},
+    LogId, NodeId, PartitionId, Vote,
     wal::{Identity, LogHash, PeerIdentity, WalEntry},
 };
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -132,31 +132,31 @@ impl State {
         }
     }
 
-    /// Whether the state of a lane equals the one found in the WAL.
-    fn matches(&self, lane: Lane, found: &WalSummary) -> bool {
-        match lane {
-            Lane::Partition(id) => {
+    /// Whether the state of a flow equals the one found in the WAL.
+    fn matches(&self, flow: Flow, found: &WalSummary) -> bool {
+        match flow {
+            Flow::Partition(id) => {
                 let ours = self.partitions.get(&id).map(Partition::summary).unwrap_or_default();
                 ours == found.partitions.get(&id).copied().unwrap_or_default()
             }
-            Lane::Peers => self.peers == found.peers,
+            Flow::Peers => self.peers == found.peers,
         }
     }
 }
 
-/// A sequence of calls that the WAL keeps in order. Calls of different lanes have no order.
+/// A sequence of calls that the WAL keeps in order. Calls of different flows have no order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Lane {
+pub(super) enum Flow {
     Partition(PartitionId),
     Peers,
 }
 
-/// Number of atoms of each lane.
-pub(super) type Counts = BTreeMap<Lane, usize>;
+/// Number of atoms of each flow.
+pub(super) type Counts = BTreeMap<Flow, usize>;
 
-/// The calls of one lane.
+/// The calls of one flow.
 #[derive(Clone, Debug, Default)]
-struct LaneCalls {
+struct FlowCalls {
     atoms: Vec<Atom>,
     /// Number of atoms after each call.
     ends: Vec<usize>,
@@ -164,16 +164,16 @@ struct LaneCalls {
     floor: usize,
 }
 
-impl LaneCalls {
+impl FlowCalls {
     /// Length of the longest prefix that gives the state found in the WAL and has at least `lowest` atoms.
-    fn longest_prefix(&self, lane: Lane, found: &WalSummary, lowest: usize) -> Option<usize> {
+    fn longest_prefix(&self, flow: Flow, found: &WalSummary, lowest: usize) -> Option<usize> {
         let mut state = State::default();
         let mut prefix = None;
         for count in 0..=self.atoms.len() {
             if count > 0 {
                 state.apply(&self.atoms[count - 1]);
             }
-            if count >= lowest && state.matches(lane, found) {
+            if count >= lowest && state.matches(flow, found) {
                 prefix = Some(count);
             }
         }
@@ -184,7 +184,7 @@ impl LaneCalls {
 /// All calls, and how many of them must survive a crash.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Model {
-    lanes: BTreeMap<Lane, LaneCalls>,
+    flows: BTreeMap<Flow, FlowCalls>,
     /// The state after all calls, which a running WAL shows immediately.
     pub(super) now: State,
     /// Sequence numbers reported as durable, each with the floors at that time.
@@ -219,31 +219,31 @@ pub(super) struct RecoveryOutcome {
 }
 
 impl Model {
-    /// Adds a call, and returns the number of atoms in its lane.
-    pub(super) fn record_call(&mut self, lane: Lane, atoms: Vec<Atom>) -> usize {
+    /// Adds a call, and returns the number of atoms in its flow.
+    pub(super) fn record_call(&mut self, flow: Flow, atoms: Vec<Atom>) -> usize {
         for atom in &atoms {
             self.now.apply(atom);
         }
-        let calls = self.lanes.entry(lane).or_default();
+        let calls = self.flows.entry(flow).or_default();
         calls.atoms.extend(atoms);
         calls.ends.push(calls.atoms.len());
         calls.atoms.len()
     }
 
-    /// Records that the first `atoms` atoms of a lane are durable.
-    pub(super) fn record_ack(&mut self, lane: Lane, atoms: usize) {
-        let calls = self.lanes.entry(lane).or_default();
+    /// Records that the first `atoms` atoms of a flow are durable.
+    pub(super) fn record_ack(&mut self, flow: Flow, atoms: usize) {
+        let calls = self.flows.entry(flow).or_default();
         calls.floor = calls.floor.max(atoms);
     }
 
-    /// A visible vote or peer is durable, and so is every earlier call of its lane.
+    /// A visible vote or peer is durable, and so is every earlier call of its flow.
     pub(super) fn observe_durable(&mut self, found: &WalSummary) {
         let visible = |atom: &Atom| match atom {
             Atom::Vote(id, vote) => found.partitions.get(id).is_some_and(|summary| summary.vote == Some(*vote)),
             Atom::Peer(peer) => found.peers.get(&peer.node) == Some(peer),
             _ => false,
         };
-        for calls in self.lanes.values_mut() {
+        for calls in self.flows.values_mut() {
             if let Some(at) = calls.atoms[calls.floor..].iter().rposition(visible) {
                 calls.floor += at + 1;
             }
@@ -274,7 +274,7 @@ impl Model {
 
     /// The atoms that must survive a crash.
     pub(super) fn floors(&self) -> Counts {
-        self.lanes.iter().map(|(lane, calls)| (*lane, calls.floor)).collect()
+        self.flows.iter().map(|(flow, calls)| (*flow, calls.floor)).collect()
     }
 
     pub(super) fn record_committed(&mut self, id: PartitionId, at: Option<LogId>) {
@@ -310,24 +310,24 @@ impl Model {
         })
     }
 
-    /// Replaces the model by the recovered state: in each lane the longest prefix that gives `found` and has at least
+    /// Replaces the model by the recovered state: in each flow the longest prefix that gives `found` and has at least
     /// `lowest` atoms. Returns `None` if there is none.
     pub(super) fn recover(&mut self, found: &WalSummary, lowest: &Counts) -> Option<RecoveryOutcome> {
         let nothing = PartitionSummary::default();
-        let known = |id: &PartitionId| self.lanes.contains_key(&Lane::Partition(*id));
+        let known = |id: &PartitionId| self.flows.contains_key(&Flow::Partition(*id));
         let foreign = found.partitions.iter().any(|(id, summary)| *summary != nothing && !known(id));
-        if foreign || !found.peers.is_empty() && !self.lanes.contains_key(&Lane::Peers) {
+        if foreign || !found.peers.is_empty() && !self.flows.contains_key(&Flow::Peers) {
             return None;
         }
-        let longest = |(lane, calls): (&Lane, &LaneCalls)| {
-            let lowest = lowest.get(lane).copied().unwrap_or_default().min(calls.floor);
-            Some((*lane, calls.longest_prefix(*lane, found, lowest)?))
+        let longest = |(flow, calls): (&Flow, &FlowCalls)| {
+            let lowest = lowest.get(flow).copied().unwrap_or_default().min(calls.floor);
+            Some((*flow, calls.longest_prefix(*flow, found, lowest)?))
         };
-        let counts = self.lanes.iter().map(longest).collect::<Option<Counts>>()?;
+        let counts = self.flows.iter().map(longest).collect::<Option<Counts>>()?;
         let mut recovered = RecoveryOutcome::default();
         self.now = State::default();
-        for (lane, calls) in &mut self.lanes {
-            let count = counts[lane];
+        for (flow, calls) in &mut self.flows {
+            let count = counts[flow];
             recovered.kept |= count > calls.floor;
             recovered.lost |= count < calls.atoms.len();
             recovered.half |= count > 0 && !calls.ends.contains(&count);
@@ -337,7 +337,7 @@ impl Model {
             calls.floor = count;
             calls.atoms.iter().for_each(|atom| self.now.apply(atom));
         }
-        self.known.retain(|(_, floors)| floors.iter().all(|(lane, floor)| *floor <= counts[lane]));
+        self.known.retain(|(_, floors)| floors.iter().all(|(flow, floor)| *floor <= counts[flow]));
         Some(recovered)
     }
 }

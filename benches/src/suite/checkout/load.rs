@@ -61,7 +61,8 @@ struct CheckoutResult {
 }
 
 async fn check_out(http: HttpClient, order: u64, scheduled: Instant) -> CheckoutResult {
-    let (path, key) = (format!("/orders/checkout/{order}"), format!("bench-{order}"));
+    let path = format!("/orders/checkout/{order}");
+    let key = format!("bench-{order}");
     let answered = http.send(order as usize, &HttpRequest::post(&path, &key), TIMEOUT).await;
     let at = Instant::now();
     let (outcome, retries) = match answered {
@@ -103,7 +104,9 @@ impl Load {
         let began = Instant::now();
         let mut running = JoinSet::new();
         for _ in 0..callers {
-            let (http, next, orders) = (self.http.clone(), self.next.clone(), self.orders);
+            let http = self.http.clone();
+            let next = self.next.clone();
+            let orders = self.orders;
             running.spawn(async move {
                 let mut all = Vec::new();
                 while began.elapsed() < duration {

@@ -129,7 +129,8 @@ async fn run(args: &Args, cluster: &mut Cluster) -> Result<CheckoutReport, Failu
     let mut load = Load::new(shop.http.clone(), orders);
     // Warm-up, until connections, caches and leaders are stable.
     let mut results = load.open(200.0, Duration::from_secs(2)).await.results;
-    let (pids, duration) = (cluster.pids(), Duration::from_secs_f64(args.seconds));
+    let pids = cluster.pids();
+    let duration = Duration::from_secs_f64(args.seconds);
     let mut open = Vec::new();
     for rate in &args.rates {
         tokio::time::sleep(PAUSE).await;
@@ -205,11 +206,13 @@ impl Report for CheckoutReport {
         let mut lines = Vec::new();
         for OpenLoop { per_second, latencies, retried, cpu_millis } in &self.open {
             let retries = if *retried > 0 { format!(", {retried} retried") } else { String::new() };
-            let (latencies, cpu) = (latencies.text(), cpu_text(*cpu_millis));
+            let latencies = latencies.text();
+            let cpu = cpu_text(*cpu_millis);
             lines.push(format!("open loop, {per_second} checkouts/s: {latencies}{retries}{cpu}"));
         }
         let ClosedLoop { callers, per_second, latencies, cpu_millis } = &self.closed;
-        let (latencies, cpu) = (latencies.text(), cpu_text(*cpu_millis));
+        let latencies = latencies.text();
+        let cpu = cpu_text(*cpu_millis);
         lines.push(format!("closed loop, {callers} callers: {per_second} checkouts/s, {latencies}{cpu}"));
         if let Some(LeaderKill { per_second, latencies, longest_gap_ms, retried }) = &self.killed {
             lines.push(format!(

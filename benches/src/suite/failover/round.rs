@@ -54,7 +54,9 @@ impl Round {
         let victim = leaders.busiest_node()?;
         let led: BTreeSet<u32> = leaders.led_by(victim).into_iter().collect();
         let others = cluster.ids().into_iter().filter(|id| *id != victim).map(|id| cluster.admin_of(id)).collect();
-        let (stopped_at, name, watched) = (Instant::now(), topic.to_owned(), led.clone());
+        let stopped_at = Instant::now();
+        let name = topic.to_owned();
+        let watched = led.clone();
         let mut watching = JoinSet::new();
         watching.spawn(async move { elections::watch(admin, others, &name, watched, stopped_at).await });
         match how {

@@ -72,7 +72,9 @@ impl Load {
 
     /// Adds a phase that is over.
     pub(super) fn add_phase(&mut self, what: &'static str, begin: Instant, end: Instant) {
-        let (mut ack, mut acknowledged, mut longest) = (Latencies::new(), 0, Duration::ZERO);
+        let mut ack = Latencies::new();
+        let mut acknowledged = 0;
+        let mut longest = Duration::ZERO;
         for partition in 0..self.writers.partitions() {
             let times: Vec<Instant> = self.writers.history(partition).acks.iter().map(|ack| ack.at).collect();
             longest = longest.max(gap::longest(&times, begin, end));
@@ -93,7 +95,8 @@ impl Load {
     /// Stops the writers, and checks their records.
     pub(super) async fn finish(mut self, cluster: &mut Cluster) -> Result<LoadReport, Failure> {
         let histories = cluster.while_healthy(self.writers.stop()).await?;
-        let (mut errors, partitions) = (RecordErrors::default(), self.writers.partitions());
+        let mut errors = RecordErrors::default();
+        let partitions = self.writers.partitions();
         for (target, history) in targets::of_topic(TOPIC, partitions).iter().zip(&histories) {
             errors.add(&check_records(&history.expected(), &read_back(&self.client, target, None).await?));
         }

@@ -98,7 +98,8 @@ pub(super) async fn measure(args: &Args, runner: &mut ClusterRunner) -> Result<M
 /// Adds two nodes and removes them again. Returns how long each took.
 async fn resize(args: &Args, cluster: &mut Cluster) -> Result<(Duration, Duration, LoadReport), Failure> {
     cluster.start_all().await?;
-    let (admin, steady) = (cluster.admin()?, Duration::from_secs(args.seconds));
+    let admin = cluster.admin()?;
+    let steady = Duration::from_secs(args.seconds);
     let mut load = Load::start(cluster, args.partitions).await?;
     load.measure("three nodes", cluster.while_healthy(pause(steady))).await?;
 
@@ -133,7 +134,8 @@ async fn resize(args: &Args, cluster: &mut Cluster) -> Result<(Duration, Duratio
 /// Replaces a node whose data is lost. `each`: number of records to copy per partition. Returns how long it took.
 async fn replace(args: &Args, each: u64, cluster: &mut Cluster) -> Result<(Duration, LoadReport), Failure> {
     cluster.start_all().await?;
-    let (admin, steady) = (cluster.admin()?, Duration::from_secs(args.seconds));
+    let admin = cluster.admin()?;
+    let steady = Duration::from_secs(args.seconds);
     admin.create_topic(COPIED_TOPIC, args.partitions, Some(NODES as u32)).await?;
     eprintln!("filling {} partitions with {each} records of {RECORD_BYTES} B each", args.partitions);
     fill(cluster, &targets::of_topic(COPIED_TOPIC, args.partitions), each, RECORD_BYTES).await?;

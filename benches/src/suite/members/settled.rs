@@ -14,7 +14,8 @@ const SETTLED_FOR: Duration = Duration::from_secs(3);
 
 /// Waits until the cluster has this number of nodes, each with replicas, and nothing moves. Returns since when.
 pub(super) async fn settled(admin: &Admin, nodes: u64) -> Result<Instant, Failure> {
-    let (begin, mut since) = (Instant::now(), None);
+    let begin = Instant::now();
+    let mut since = None;
     while begin.elapsed() < TIMEOUT {
         // Requests can fail while leaders change.
         if admin.cluster().await.is_ok_and(|status| is_settled(&status, nodes)) {

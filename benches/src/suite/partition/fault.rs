@@ -143,7 +143,8 @@ impl LinkTraffic {
     /// A proxy must have held data in a cut direction. In any other direction it must have passed data and held none.
     fn proof(&self, mesh: &Mesh) -> Proof {
         let traffic = mesh.traffic(self.from, self.to);
-        let (passed, held) = (traffic.passed - self.before.0, traffic.held - self.before.1);
+        let passed = traffic.passed - self.before.0;
+        let held = traffic.held - self.before.1;
         let (state, shown) = if self.cut { ("cut", held > 0) } else { ("whole", passed > 0 && held == 0) };
         let what = format!("node {} to {}, {state}: {held} bytes held, {passed} passed", self.from, self.to);
         Proof { what, shown }
@@ -208,7 +209,8 @@ fn pid_text(pid: Option<u32>) -> String {
 
 /// Resolves when a node reports that it is ready for traffic.
 async fn until_ready(cluster: &mut Cluster, id: u64) -> Result<(), Failure> {
-    let (admin, address) = (cluster.admin()?, cluster.admin_of(id));
+    let admin = cluster.admin()?;
+    let address = cluster.admin_of(id);
     let ready = async {
         while !admin.node_status(&address).await.is_ok_and(|status| status.ready) {
             sleep(POLL_INTERVAL).await;

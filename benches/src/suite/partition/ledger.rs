@@ -99,7 +99,8 @@ impl Ledger {
 
     /// Returns the records that the log of a target must contain.
     pub(super) fn expected(&self, target: u32) -> ExpectedRecords {
-        let (requests, batch) = (self.requests(), u64::from(self.batch));
+        let requests = self.requests();
+        let batch = u64::from(self.batch);
         let of_target = requests.iter().skip(target as usize).step_by(self.targets as usize);
         let mut expected = ExpectedRecords::default();
         for request in of_target {

@@ -142,7 +142,8 @@ async fn run(args: &Args, scenario: Scenario, cluster: &mut Cluster) -> Result<S
     let targets = create_targets(args, scenario, cluster).await?;
     let load = Load::start(cluster, &targets, args.load_options()).await?;
     wait_undisturbed(cluster, seconds(args.warm_up)).await?;
-    let (begin, pids) = (Instant::now(), cluster.pids());
+    let begin = Instant::now();
+    let pids = cluster.pids();
     let before = CpuClock::read(&pids);
     wait_undisturbed(cluster, seconds(args.baseline)).await?;
     let cpu = before.zip(CpuClock::read(&pids)).map(|(before, after)| after.since(before));
@@ -164,7 +165,8 @@ async fn run(args: &Args, scenario: Scenario, cluster: &mut Cluster) -> Result<S
 /// Creates the partitions for the load. For [`Scenario::Follower`] each has its own topic, which the follower does not
 /// lead.
 async fn create_targets(args: &Args, scenario: Scenario, cluster: &Cluster) -> Result<Vec<Target>, Failure> {
-    let (admin, replication) = (cluster.admin()?, u32::try_from(args.nodes).expect("3 or 5"));
+    let admin = cluster.admin()?;
+    let replication = u32::try_from(args.nodes).expect("3 or 5");
     if scenario != Scenario::Follower {
         admin.create_topic(TOPIC, args.partitions, Some(replication)).await?;
         return Ok(targets::of_topic(TOPIC, args.partitions));

@@ -36,7 +36,8 @@ pub(super) async fn measure(
     let leaders = Leaders::find(&cluster.admin()?, std::slice::from_ref(&target)).await?;
     let elsewhere = cluster.ids().into_iter().find(|id| *id != EMBEDDED && leaders.led_by(*id).is_empty());
     let elsewhere = elsewhere.ok_or_else(|| Failure::refused("no node process is a follower"))?;
-    let (reader, writer) = (cluster.client(8 << 20).await?, cluster.client(8 << 20).await?);
+    let reader = cluster.client(8 << 20).await?;
+    let writer = cluster.client(8 << 20).await?;
     let subscription = reader.subscribe(&target.topic, 0, 0).at_node(cluster.grpc_of(elsewhere));
     let pace = Pace { begin: Instant::now() + Duration::from_millis(50), per_second: args.rate.into() };
     let count = (args.seconds + WARM_UP.as_secs()) * u64::from(args.rate);

@@ -33,7 +33,8 @@ impl CursorCommitter {
     pub(super) fn new(client: Client, topic: String, name: String, acquired: BTreeMap<u32, (u64, u64)>) -> Self {
         let progress = |(offset, fence)| Progress { fence, processed: offset, committed: offset };
         let partitions = acquired.into_iter().map(|(partition, acquired)| (partition, progress(acquired))).collect();
-        let (partitions, commit_lock) = (Mutex::new(partitions), tokio::sync::Mutex::default());
+        let partitions = Mutex::new(partitions);
+        let commit_lock = tokio::sync::Mutex::default();
         CursorCommitter { client, topic, name, partitions, commit_lock }
     }
 

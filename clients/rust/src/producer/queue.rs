@@ -198,7 +198,8 @@ impl PartitionQueue {
         }
         let Limits { request_bytes, request_records, .. } = self.limits;
         let Job { mut records, size, deadline, reply } = self.waiting.pop_front()?;
-        let (mut bytes, mut jobs) = (size, vec![(count(&records), reply)]);
+        let mut bytes = size;
+        let mut jobs = vec![(count(&records), reply)];
         while let Some(next) = self.waiting.front()
             && bytes + next.size <= request_bytes
             && records.len() + next.records.len() <= request_records

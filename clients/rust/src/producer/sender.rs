@@ -182,7 +182,9 @@ impl PartitionSender {
     }
 
     fn expire(&mut self) -> bool {
-        let (timeout, topic, partition) = (self.client.timeout(), &self.topic, self.partition);
+        let timeout = self.client.timeout();
+        let topic = &self.topic;
+        let partition = self.partition;
         let otherwise = Error::Timeout(format!("{topic}/{partition} accepted no append within {timeout:?}"));
         self.queue.expire(Instant::now(), &otherwise)
     }
@@ -190,7 +192,9 @@ impl PartitionSender {
     /// Opens a stream. Returns `None` if records expired first.
     async fn open(&mut self, leader: &Leader) -> Result<Option<AppendStream>, StreamEnd> {
         let Some(deadline) = self.queue.deadline() else { return Ok(None) };
-        let (client, topic, partition) = (self.client.clone(), self.topic.clone(), self.partition);
+        let client = self.client.clone();
+        let topic = self.topic.clone();
+        let partition = self.partition;
         tokio::select! {
             biased;
             opened = AppendStream::open(&client, leader) => opened.map(Some).map_err(StreamEnd::Failed),
@@ -207,7 +211,8 @@ impl PartitionSender {
         let mut leader = leader.clone();
         let check = sleep(CHECK_INTERVAL);
         tokio::pin!(check);
-        let (mut last_response, mut idle) = (Instant::now(), false);
+        let mut last_response = Instant::now();
+        let mut idle = false;
         let mut successor: Option<BoxFuture<'static, Leader>> = None;
         let mut lingering: Option<std::pin::Pin<Box<Sleep>>> = None;
         let mut jobs = Vec::with_capacity(MAX_JOBS);

@@ -13,7 +13,8 @@ fn not_leader(leader: Option<&str>) -> Error {
 
 #[test]
 fn call_with_unknown_outcome_is_repeated_only_if_idempotent() {
-    let (lost, slow) = (Error::Lost("reset".into()), Error::Timeout("slow".into()));
+    let lost = Error::Lost("reset".into());
+    let slow = Error::Timeout("slow".into());
     let unknown = Error::UnknownOutcome("?".into());
     for error in [&lost, &slow, &unknown] {
         assert_eq!(next_step(error, CallKind::Read, "a"), NextStep::Elsewhere);

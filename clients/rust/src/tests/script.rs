@@ -192,7 +192,8 @@ impl ScriptedLog {
 
     fn append(&self, append: &v1::AppendRequest) -> Result<v1::AppendResponse, Refusal> {
         let mut shared = self.shared.lock().expect("no panic");
-        let (partition, count) = (append.partition.unwrap_or(0), append.records.len() as u32);
+        let partition = append.partition.unwrap_or(0);
+        let count = append.records.len() as u32;
         let first_offset = shared.partition.append(append)?;
         Ok(v1::AppendResponse { partition, first_offset, count, term: shared.term, time: None })
     }
@@ -203,7 +204,9 @@ impl ScriptedLog {
 }
 
 fn failed(reason: &str, leader: Option<String>, found: Option<u64>) -> Outcome {
-    let (message, reason, leader_grpc) = (reason.to_owned(), reason.to_owned(), leader.unwrap_or_default());
+    let message = reason.to_owned();
+    let reason = reason.to_owned();
+    let leader_grpc = leader.unwrap_or_default();
     Outcome::Failed(v1::AppendFailure { message, reason, leader_grpc, found, ..v1::AppendFailure::default() })
 }
 
@@ -259,7 +262,8 @@ impl Log for ScriptedLog {
         &self,
         request: Request<Streaming<v1::AppendStreamRequest>>,
     ) -> Result<Response<Self::AppendStreamStream>, Status> {
-        let (scripted, mut requests) = (self.clone(), request.into_inner());
+        let scripted = self.clone();
+        let mut requests = request.into_inner();
         let (answers, outgoing) = mpsc::channel(64);
         tokio::spawn(async move {
             let mut broken = false;
@@ -418,7 +422,8 @@ impl Log for ScriptedLog {
             return Err(status("UNKNOWN_TOPIC", None));
         }
         let shared = self.shared.lock().expect("no panic");
-        let (leader, term) = (Some(shared.leader as u64 + 1), shared.term);
+        let leader = Some(shared.leader as u64 + 1);
+        let term = shared.term;
         let nodes = (1..).zip(&shared.addresses).map(|(id, grpc)| v1::Endpoint { id, grpc: grpc.clone() });
         let replicas: Vec<u64> = (1..=shared.addresses.len() as u64).collect();
         let partitions = if request.get_ref().topic.is_empty() { 0 } else { 4 };

@@ -1,8 +1,8 @@
 //! The topics of the map, and where the replicas of their partitions are and should be.
 use crate::{
+    id::{NodeId, Offset},
     partition::FoldOptions,
-    retention::Retention,
-    topic::{NodeId, Offset},
+    topic::Retention,
 };
 use bytes::Bytes;
 use corduroy_proto::v1 as pb;

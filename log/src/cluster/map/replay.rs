@@ -2,9 +2,9 @@
 use super::{Map, cluster_events};
 use crate::{
     batch::Batch,
+    id::NodeId,
     partition::fold::{Fold, FoldOptions},
     raft::{self, ApplyResult},
-    topic::NodeId,
     wal::{EntryKind, WalEntry},
 };
 use corduroy_proto::v1 as pb;

@@ -1,6 +1,6 @@
 //! The map in the checkpoints of `_cluster/0`. It must restore everything that later events depend on.
 use super::{Departure, Map, TopicPlan};
-use crate::{topic::Format, world::Timestamp};
+use crate::{id::Format, time::Timestamp};
 use corduroy_proto::v1 as pb;
 
 impl From<&Map> for pb::ClusterState {

@@ -294,7 +294,8 @@ fn map_snapshot_keeps_format() {
 #[test]
 fn map_snapshot_keeps_access_until_it_is_revoked() {
     let granted = |name: &str, token: u8, expires| {
-        let (token_hash, rules) = (vec![token; 32].into(), vec!["read:order".into(), "metrics".into()]);
+        let token_hash = vec![token; 32].into();
+        let rules = vec!["read:order".into(), "metrics".into()];
         Event::AccessGranted(pb::AccessGranted { name: name.into(), token_hash, rules, expires })
     };
     let map = Arc::new(ClusterMap::default());

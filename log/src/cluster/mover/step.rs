@@ -12,8 +12,8 @@
 //! new plan is then reached from there. If groups could turn back, a plan that changes often would keep them half way.
 use crate::{
     cluster::leader_choice::is_caught_up,
-    partition::GroupMembership,
-    topic::{NodeId, Offset},
+    id::{NodeId, Offset},
+    vitals::GroupMembership,
 };
 use std::collections::{BTreeMap, BTreeSet};
 

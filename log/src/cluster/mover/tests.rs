@@ -3,9 +3,9 @@ use super::report;
 use crate::{
     Consistency, Log, LogError, NewRecord, NewTopic,
     cluster::Map,
-    partition::GroupMembership,
+    id::NodeId,
     testing::{Sim, SimCluster, SimWorld},
-    topic::NodeId,
+    vitals::GroupMembership,
     world::World,
 };
 use corduroy_proto::v1::{PartitionPlanned, cluster_event::Event};
@@ -110,7 +110,8 @@ fn old_entries_are_copied_slowly_and_faster_appends_are_caught_up() {
         for _ in 0..512 {
             append().await;
         }
-        let (began, has_moved) = (sim.elapsed(), Cell::new(false));
+        let began = sim.elapsed();
+        let has_moved = Cell::new(false);
         let moving = async {
             place(&cluster, from, &[1, 2]).await;
             has_moved.set(true);
@@ -150,7 +151,8 @@ fn target_is_not_reported_after_members_have_changed() {
         let (cluster, replicas, _) = start(&sim, 3, 1).await;
         let reported = cluster.on(replicas[0], async |log: Log<SimWorld>| {
             let partition = log.partition("order", 0).unwrap();
-            let (current, old) = (partition.membership(), GroupMembership::default());
+            let current = partition.membership();
+            let old = GroupMembership::default();
             let accepted = report(log.controller(), &partition, &current, 7).await;
             (accepted, report(log.controller(), &partition, &old, 7).await)
         });

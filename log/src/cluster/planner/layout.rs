@@ -12,7 +12,7 @@
 //! Step 3 moves a replica only to a node that has at least two less, which makes the sum of the squares smaller.
 use crate::{
     cluster::{Departure, Map, PartitionPlan, TopicPlan},
-    topic::NodeId,
+    id::NodeId,
 };
 use corduroy_proto::v1::PartitionPlanned;
 use std::{
@@ -83,7 +83,9 @@ impl Partition<'_> {
     }
 
     fn into_event(self) -> Option<PartitionPlanned> {
-        let (topic_id, partition, replaces) = (self.topic.id, self.number, self.plan.version);
+        let topic_id = self.topic.id;
+        let partition = self.number;
+        let replaces = self.plan.version;
         self.next.map(|replicas| PartitionPlanned { topic_id, partition, replicas, replaces })
     }
 }
@@ -311,7 +313,8 @@ impl<'a> Layout<'a> {
     fn find_movable(&self, from: NodeId, to: NodeId) -> Option<usize> {
         let mut surplus: BTreeMap<u32, isize> = BTreeMap::new();
         for partition in &self.partitions {
-            let (gives, has) = (partition.order().contains(&from), partition.order().contains(&to));
+            let gives = partition.order().contains(&from);
+            let has = partition.order().contains(&to);
             *surplus.entry(partition.topic.id).or_default() += isize::from(gives) - isize::from(has);
         }
         let is_movable = |at: &usize| {

@@ -44,7 +44,9 @@ fn apply(map: &mut Map, event: Event) {
 
 /// Applies a plan. Returns the event that says that it was carried out.
 fn begin(map: &mut Map, plan: PartitionPlanned) -> Event {
-    let (topic_id, partition, version) = (plan.topic_id, plan.partition, map.next);
+    let topic_id = plan.topic_id;
+    let partition = plan.partition;
+    let version = map.next;
     apply(map, Event::PartitionPlanned(plan));
     let is_accepted = map.topics.values().flat_map(|topic| &topic.partitions).any(|plan| plan.version == version);
     assert!(is_accepted, "the map ignores the plan");
@@ -103,7 +105,8 @@ fn joined_nodes_get_their_share() {
 
 #[test]
 fn leaving_node_is_emptied_two_partitions_at_a_time() {
-    let (mut map, nodes) = (fixed_cluster(4, 12, 3), running(1..=4));
+    let mut map = fixed_cluster(4, 12, 3);
+    let nodes = running(1..=4);
     apply(&mut map, Event::NodeLeaves(NodeLeaves { id: 4 }));
     let moving: Vec<Event> = next_plans(&map, &nodes).into_iter().map(|plan| begin(&mut map, plan)).collect();
     assert_eq!(moving.len(), 2);
@@ -118,7 +121,8 @@ fn leaving_node_is_emptied_two_partitions_at_a_time() {
 
 #[test]
 fn replication_is_changed_by_one_replica_at_a_time() {
-    let (mut map, nodes) = (fixed_cluster(5, 10, 3), running(1..=5));
+    let mut map = fixed_cluster(5, 10, 3);
+    let nodes = running(1..=5);
     for (replication, moves) in [(5, 20), (1, 40), (2, 10)] {
         apply(&mut map, Event::TopicAltered(TopicAltered { name: "order".into(), replication, retention: None }));
         assert_eq!((pending_moves(&map), settle(&mut map, &nodes)), (10, moves));
@@ -183,7 +187,8 @@ fn partition_without_plan_has_a_reason() {
 
 #[test]
 fn partition_waits_for_moves_of_others_or_an_unhealthy_node() {
-    let (mut map, mut nodes) = (fixed_cluster(4, 12, 3), running(1..=4));
+    let mut map = fixed_cluster(4, 12, 3);
+    let mut nodes = running(1..=4);
     apply(&mut map, Event::NodeLeaves(NodeLeaves { id: 4 }));
     let on_leaving = map.partitions_on(4) as usize;
     let waiting = wait_reasons(&map, &nodes);

@@ -22,12 +22,12 @@ pub(super) use settle::await_outcome;
 use super::{Ack, Core, Partition, cursors::CursorJob};
 use crate::{
     batch::{Conditions, EncodedRecords, KeyExpectation},
-    config::Limits,
     error::{FreeSpace, LogError, Scope},
-    health::{Budget, Permit},
+    id::{Offset, PartitionId},
+    limits::Limits,
     producer::{KeyDigest, ProducerStamp, digest_of},
     record::NewRecord,
-    topic::{Offset, PartitionId},
+    vitals::{Budget, Permit},
     wal::{DiskSpace, Space},
     world::World,
 };
@@ -207,7 +207,8 @@ impl<W: World> Core<W> {
         &self,
         answer: oneshot::Receiver<Result<T, LogError>>,
     ) -> impl Future<Output = Result<T, LogError>> + Send + use<W, T> {
-        let (name, timeout) = (self.name(), self.host.timing.append_timeout);
+        let name = self.name();
+        let timeout = self.host.timing.append_timeout;
         async move {
             match W::timeout(timeout, answer).await {
                 Ok(Ok(answer)) => answer,

@@ -7,9 +7,10 @@ use super::{
 use crate::{
     batch::{self, Batch, Conditions},
     error::LogError,
+    id::Term,
     partition::{Core, cursors::CursorJob, fold::Rejection},
-    topic::Term,
-    world::{Clock, Timestamp, World},
+    time::Timestamp,
+    world::{Clock, World},
 };
 use openraft::impls::ProgressResponder;
 use openraft_rt::Select2;

@@ -6,9 +6,9 @@
 //! **Invariant**: an append is proposed only if it is the next one of its producer after everything applied and in flight. If one fails,
 //! all later ones of the producer will be rejected, so new ones are refused until those in flight are settled.
 use crate::{
+    id::Term,
     partition::fold::{MAX_RUNS, Rejection},
     producer::{ProducerId, ProducerStamp},
-    topic::Term,
 };
 use std::collections::HashMap;
 

@@ -3,13 +3,13 @@ use super::{AppendJob, sequencer::Sequencer};
 use crate::{
     batch::Conditions,
     error::LogError,
+    id::Term,
     partition::{
         Ack, Core,
         cursors::CursorJob,
         fold::{Rejection, Verdict},
     },
     raft::{ApplyResult, TypeConfig},
-    topic::Term,
     world::World,
 };
 use openraft::{
@@ -97,7 +97,8 @@ impl<W: World> Core<W> {
         };
         match verdict {
             Verdict::Accepted => {
-                let (partition, mut first_offset) = (self.id.partition(), base);
+                let partition = self.id.partition();
+                let mut first_offset = base;
                 for job in jobs {
                     let count = job.count;
                     job.reply.send(Ok(Ack { partition, first_offset, count, term, time })).ok();
@@ -126,7 +127,8 @@ impl<W: World> Core<W> {
         let answer = match self.applied.appended_at(&stamp, records) {
             Some(first_offset) => match self.entry_at(first_offset) {
                 Ok((id, batch)) => {
-                    let (partition, time) = (self.id.partition(), batch.time());
+                    let partition = self.id.partition();
+                    let time = batch.time();
                     Ok(Ack { partition, first_offset, count: job.count, term: id.term, time })
                 }
                 Err(LogError::Trimmed { .. }) => Err(already_appended()),
@@ -171,7 +173,8 @@ impl<W: World> Core<W> {
                 LogError::AlreadyAppended { partition, producer: stamp().producer, sequence: stamp().sequence }
             }
             Rejection::Sequence { expected } => {
-                let (producer, sequence) = (stamp().producer, stamp().sequence);
+                let producer = stamp().producer;
+                let sequence = stamp().sequence;
                 LogError::OutOfSequence { partition, producer, sequence, expected }
             }
             Rejection::Epoch { current } => {
@@ -198,9 +201,9 @@ pub(in crate::partition) async fn await_outcome<W: World>(
         let cut_off = || format!("{}: the leader of term {term} is cut off from a majority", core.name());
         // Once no majority answers or takes entries, the remaining batches are given up without waiting again.
         let hopeless = core.stall_reason().or_else(|| core.is_cut_off(term).then(cut_off));
-        let patience = if hopeless.is_some() { Duration::ZERO } else { LEADERSHIP_CHECK };
-        let patience = W::sleep(patience);
-        match W::select2(&mut outcome, std::pin::pin!(patience)).await {
+        let time_limit = if hopeless.is_some() { Duration::ZERO } else { LEADERSHIP_CHECK };
+        let time_limit = W::sleep(time_limit);
+        match W::select2(&mut outcome, std::pin::pin!(time_limit)).await {
             Select2::First(Ok(Ok(response))) => return Ok(response),
             Select2::First(Ok(Err(ClientWriteError::ForwardToLeader(elsewhere)))) => {
                 return Err(core.not_leader(elsewhere.leader_id));

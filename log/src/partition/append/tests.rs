@@ -2,10 +2,10 @@
 use super::*;
 use crate::{
     Consistency, NewTopic,
+    id::NodeId,
     partition::Cursor,
     producer::ProducerId,
     testing::{Sim, SimCluster},
-    topic::NodeId,
 };
 use futures::future::join_all;
 

@@ -6,10 +6,11 @@ use super::{
     writer,
 };
 use crate::{
+    halt::Halt,
+    id::PartitionId,
     partition::AppliedState,
-    topic::PartitionId,
     wal::{LogHash, PartitionLog},
-    world::{Disk, Halt, Tasks, World},
+    world::{Disk, Tasks, World},
 };
 use bytes::Bytes;
 use corduroy_proto::v1 as pb;
@@ -195,7 +196,8 @@ impl<W: World> Checkpoints<W> {
         applied: &Arc<AppliedState>,
         ReceivedSnapshot { state, table }: ReceivedSnapshot,
     ) -> io::Result<()> {
-        let (partition, base) = (log.id(), CheckpointSummary::of(&state));
+        let partition = log.id();
+        let base = CheckpointSummary::of(&state);
         let hash = LogHash::try_from(&state.log_hash[..]).map_err(io::Error::other)?;
         applied.set_base(base.position());
         log.install(base.last, hash).await?;

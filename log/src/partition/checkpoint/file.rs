@@ -1,5 +1,5 @@
 //! The format of checkpoint files, as documented in `docs/internals/disk-format.md`. Pure.
-use crate::topic::{ClusterId, NodeId, PartitionId};
+use crate::id::{ClusterId, NodeId, PartitionId};
 use bytes::Bytes;
 
 const MAGIC: [u8; 4] = *b"CDCP";
@@ -79,7 +79,8 @@ fn body_len(owner: &Owner, partition: PartitionId, header: &[u8; HEADER_LEN]) ->
         return Err(FileError::Newer(header[4]));
     }
     check_owner(owner, partition, header)?;
-    let (len, chunk) = (read_u64(header, 56), read_u32(&header[64..68]));
+    let len = read_u64(header, 56);
+    let chunk = read_u32(&header[64..68]);
     if len > MAX_BODY || chunk as usize != CHUNK || header[5..8] != [0; 3] || header[68..76] != [0; 8] {
         return damaged(format!(
             "the header states {len} bytes in chunks of {chunk}, or its reserved bytes are not zero"

@@ -44,10 +44,11 @@ use self::{
 use super::{AppliedState, Image, unreadable};
 use crate::{
     error::OpenError,
+    halt::Halt,
+    id::{LogId, PartitionId},
     raft::log_id_from_wire,
-    topic::{LogId, PartitionId},
     wal::PartitionLog,
-    world::{Halt, Tasks, World},
+    world::{Tasks, World},
 };
 use corduroy_proto::v1 as pb;
 use std::{fmt, io, path::Path, sync::Arc};

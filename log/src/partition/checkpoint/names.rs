@@ -1,5 +1,5 @@
 //! The file names of checkpoints and their tables. Pure.
-use crate::topic::PartitionId;
+use crate::id::PartitionId;
 use std::{
     fmt,
     path::{Path, PathBuf},

@@ -8,9 +8,9 @@
 //! its log only in large steps.
 use super::Checkpoints;
 use crate::{
+    id::PartitionId,
     partition::AppliedState,
-    retention::Retention,
-    topic::PartitionId,
+    topic::Retention,
     wal::{PartitionLog, Wal},
     world::{InstantOf, World},
 };
@@ -125,7 +125,8 @@ impl<W: World> Clone for Scheduler<W> {
 impl<W: World> Scheduler<W> {
     /// Starts the scheduler, without partitions.
     pub(crate) fn start(checkpoints: Checkpoints<W>, wal: Wal<W>, policy: Policy) -> Self {
-        let (watched, closed) = (Mutex::default(), AtomicBool::new(false));
+        let watched = Mutex::default();
+        let closed = AtomicBool::new(false);
         let scheduler =
             Scheduler { inner: Arc::new(Inner { checkpoints, wal, policy, watched, closed, wake: Notify::new() }) };
         drop(W::spawn(scheduler.clone().run()));
@@ -145,7 +146,8 @@ impl<W: World> Scheduler<W> {
         let (last, bytes) = applied.progress();
         let segment = self.inner.wal.stats().segment;
         let at = W::now();
-        let (index, retention) = (last.map(|id| id.index), Retention::ALL);
+        let index = last.map(|id| id.index);
+        let retention = Retention::ALL;
         let watched =
             WatchedPartition { index, bytes, segment, at, applied, log, retention, waiter: None, is_slow: false };
         self.watched().insert(watched.log.id(), watched);
@@ -257,7 +259,8 @@ impl<W: World> Scheduler<W> {
         else {
             return false;
         };
-        let (segment, began) = (self.inner.wal.stats().segment, W::now());
+        let segment = self.inner.wal.stats().segment;
+        let began = W::now();
         let taken = self.take(&applied, &log).await;
         if let Err(error) = &taken {
             tracing::debug!(%partition, %error, "no checkpoint");

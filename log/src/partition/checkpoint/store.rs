@@ -7,9 +7,10 @@ use super::{
 };
 use crate::{
     error::OpenError,
+    halt::Halt,
+    id::PartitionId,
     partition::fold::SnapshotError,
-    topic::PartitionId,
-    world::{Disk, DiskFile, Halt},
+    world::{Disk, DiskFile},
 };
 use bytes::Bytes;
 use corduroy_proto::v1 as pb;
@@ -333,7 +334,9 @@ impl<D: Disk> Store<D> {
     fn table(&self, partition: PartitionId, index: u64) -> Result<Table, table::OpenError> {
         let path = self.table_path(partition, index);
         let file = self.disk.open_read(&path)?;
-        let (disk, dir, halt) = (self.disk.clone(), self.dir.clone(), self.halt);
+        let disk = self.disk.clone();
+        let dir = self.dir.clone();
+        let halt = self.halt;
         // If several readers fail, only the first one can rename the file.
         let failed = Box::new(move |reason| {
             let aside = FileName::set_aside(&path);

@@ -1,10 +1,10 @@
 //! What retention needs to know of a checkpoint, and which checkpoints are kept for it. Pure.
 use crate::{
+    id::{LogId, Offset},
     partition::fold::LogPosition,
     raft::log_id_from_wire,
-    topic::{LogId, Offset},
+    time::Timestamp,
     wal::frame::HEADER_LEN,
-    world::Timestamp,
 };
 use corduroy_proto::v1 as pb;
 use prost::Message as _;

@@ -5,9 +5,10 @@ use super::{
     table::Table,
 };
 use crate::{
+    halt::Halt,
+    id::PartitionId,
     partition::{AppliedState, Image, TableImage},
-    topic::PartitionId,
-    world::{Disk, Halt, Tasks, World},
+    world::{Disk, Tasks, World},
 };
 use std::{io, sync::Arc};
 use tokio::sync::{mpsc, oneshot};

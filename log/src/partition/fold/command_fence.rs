@@ -6,7 +6,7 @@
 use super::{Rejection, SnapshotError};
 use crate::{
     batch::Batch,
-    topic::{Offset, PartitionId, Term},
+    id::{Offset, PartitionId, Term},
 };
 use corduroy_proto::v1 as pb;
 use std::collections::BTreeMap;
@@ -85,11 +85,11 @@ impl CommandFence {
 mod tests {
     use crate::{
         batch::{Batch, CommandBatch},
-        config::Limits,
+        id::{LogId, Offset, PartitionId, Term},
+        limits::Limits,
         partition::fold::{Fold, FoldOptions, Rejection, Verdict},
         record::NewRecord,
-        topic::{LogId, Offset, PartitionId, Term},
-        world::Timestamp,
+        time::Timestamp,
     };
     use proptest::prelude::*;
 
@@ -184,7 +184,10 @@ mod tests {
             restored in 0..80_usize,
         ) {
             let mut log = Folding::new();
-            let (mut term, mut chain, mut read, mut events) = (1, (0, 0), 0, 0);
+            let mut term = 1;
+            let mut chain = (0, 0);
+            let mut read = 0;
+            let mut events = 0;
             for (number, (later, lag, sequence, count, from, len)) in steps.into_iter().enumerate() {
                 term += later / 2;
                 let decided = batch(term.saturating_sub(lag), sequence, count, &[(ORDERS, from, from + len)]);

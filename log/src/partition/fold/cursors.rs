@@ -1,6 +1,6 @@
 //! The named cursors of a partition, as part of the fold.
 use super::shards::ShardedMap;
-use crate::{batch::CursorChange, topic::Offset, world::Timestamp};
+use crate::{batch::CursorChange, id::Offset, time::Timestamp};
 use corduroy_proto::v1 as pb;
 
 /// Cursors per partition, at most. Part of the format: all replicas must refuse the same changes.

@@ -2,8 +2,8 @@
 use super::{Rejection, SnapshotError, shards::ShardedMap};
 use crate::{
     batch::{Batch, KeyExpectation},
+    id::Offset,
     producer::{KeyDigest, digest_of},
-    topic::Offset,
 };
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 

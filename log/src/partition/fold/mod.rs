@@ -24,11 +24,11 @@ pub(crate) use producers::{Age, MAX_RUNS, MAX_SESSIONS, Producers};
 use self::{producers::Session, shards::ShardedMap};
 use crate::{
     batch::{Batch, Conditions},
+    id::{LogId, Offset, PartitionId, Term},
     producer::ProducerId,
     raft::{ApplyResult, log_id_from_wire, log_id_to_wire},
-    topic::{LogId, Offset, PartitionId, Term},
+    time::Timestamp,
     wal::{LogHash, log_hash},
-    world::Timestamp,
 };
 use bytes::Bytes;
 use corduroy_proto::v1 as pb;
@@ -180,7 +180,8 @@ impl Fold {
     }
 
     fn accept(&mut self, batch: &Batch) -> Verdict {
-        let (base, records) = (self.end, u64::from(batch.records()));
+        let base = self.end;
+        let records = u64::from(batch.records());
         self.end += records;
         if let Some(stamp) = &batch.conditions().producer {
             self.producers.append(stamp, records, base, self.age);

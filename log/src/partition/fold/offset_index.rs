@@ -1,6 +1,6 @@
 //! A sparse index from offsets to positions in the Raft log.
 use super::SnapshotError;
-use crate::topic::Offset;
+use crate::id::Offset;
 use corduroy_proto::v1 as pb;
 
 /// A position in the Raft log, and the end of the partition before it.

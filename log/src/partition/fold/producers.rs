@@ -3,9 +3,9 @@
 //! **Invariant**: for each producer and epoch, the partition has the records 0, 1, 2, ... in this order, each once.
 use super::{Rejection, SnapshotError, shards::ShardedMap};
 use crate::{
+    id::Offset,
     producer::{ProducerId, ProducerStamp},
-    topic::Offset,
-    world::Timestamp,
+    time::Timestamp,
 };
 use corduroy_proto::v1 as pb;
 use std::collections::BTreeSet;
@@ -186,6 +186,8 @@ fn decode(encoded: &pb::ProducerSession) -> Result<(ProducerId, Session), Snapsh
     if runs.len() > MAX_RUNS || !in_order || last {
         return Err(missing);
     }
-    let (epoch, next, at) = (encoded.epoch, encoded.next, Age(encoded.age));
+    let epoch = encoded.epoch;
+    let next = encoded.next;
+    let at = Age(encoded.age);
     Ok((ProducerId(producer), Session { epoch, next, at, runs }))
 }

@@ -1,8 +1,10 @@
-use super::offset_index::{BATCHES_APART, BYTES_APART, MAX_POSITIONS};
-use super::*;
+use super::{
+    offset_index::{BATCHES_APART, BYTES_APART, MAX_POSITIONS},
+    *,
+};
 use crate::{
     batch::{Conditions, CursorChange, EncodedRecords, KeyExpectation, seal, seal_cursors},
-    config::Limits,
+    limits::Limits,
     producer::{ProducerId, ProducerStamp, digest_of},
     record::NewRecord,
 };
@@ -316,7 +318,8 @@ fn producer_is_forgotten_after_a_day_but_not_by_clock_jump() {
     assert_eq!(log.produce(1, 0, 0, 1, 0), Ok(0));
     assert_eq!(log.produce(2, 0, 0, 1, 30 * 24 * HOUR), Ok(1));
     assert_eq!(log.produce(1, 0, 0, 1, 60 * 24 * HOUR), Err(Rejection::Duplicate { first: Some(0) }));
-    let (began, minute) = (90 * 24 * HOUR, HOUR / 60);
+    let began = 90 * 24 * HOUR;
+    let minute = HOUR / 60;
     // 24 hours, minus the three pauses so far and the next one, each of which counts as one minute.
     let last = 24 * 60 - 4;
     for n in 0..=last {

@@ -167,7 +167,8 @@ impl Content {
                 self.damage(sector, |bytes| *bytes = older)
             }
             Corruption::MisdirectedWrite { from, to } => {
-                let (moved, older) = (self.durable(from), self.older(from));
+                let moved = self.durable(from);
+                let older = self.older(from);
                 let left = self.damage(from, |bytes| *bytes = older);
                 self.damage(to, |bytes| *bytes = moved) || left
             }

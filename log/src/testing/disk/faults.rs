@@ -2,8 +2,8 @@
 //! tests must detect.
 use super::{CorruptedFile, Corruption, DiskImage};
 use crate::{
+    id::NodeId,
     testing::{Sim, lock},
-    topic::NodeId,
     wal::frame,
 };
 use rustix::io::Errno;

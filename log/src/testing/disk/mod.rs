@@ -257,7 +257,8 @@ impl DiskFile for SimFile {
             content.write(offset, &bytes[..part as usize]);
             return Err(error);
         }
-        let (len, end) = (content.len(), offset + bytes.len() as u64);
+        let len = content.len();
+        let end = offset + bytes.len() as u64;
         drop(content);
         let room = storage.room(len, end);
         let mut content = lock(&self.content);

@@ -1,11 +1,11 @@
 //! Checkpoint files: intact, damaged, or with arbitrary content and valid checksums.
 use super::{array, damage, number};
 use crate::{
+    id::{ClusterId, PartitionId},
     partition::{
         checkpoint::file::{Owner, decode_body, encode_header},
         fold::{Fold, FoldOptions},
     },
-    topic::{ClusterId, PartitionId},
 };
 use arbitrary::Unstructured;
 use bytes::Bytes;

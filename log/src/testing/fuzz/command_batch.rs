@@ -3,11 +3,11 @@
 use super::{array, number};
 use crate::{
     batch::{Batch, CommandBatch},
-    config::Limits,
+    id::{LogId, Offset, PartitionId, Term},
+    limits::Limits,
     partition::fold::{Fold, FoldOptions, Verdict},
     record::NewRecord,
-    topic::{LogId, Offset, PartitionId, Term},
-    world::Timestamp,
+    time::Timestamp,
 };
 use arbitrary::Unstructured;
 use std::{collections::BTreeMap, ops::Range};
@@ -45,7 +45,9 @@ impl Model {
 /// storing and restoring the fold makes no difference.
 pub fn command_batch(data: &[u8]) {
     let mut input = Unstructured::new(data);
-    let (mut fold, mut model, mut term) = (Fold::new(FoldOptions::default()), Model::default(), 1);
+    let mut fold = Fold::new(FoldOptions::default());
+    let mut model = Model::default();
+    let mut term = 1;
     for index in 1..=1 + number(&mut input, 40) as u64 {
         if number(&mut input, 4) == 0 {
             term += 1 + number(&mut input, 2) as u64;
@@ -87,7 +89,8 @@ fn batch(input: &mut Unstructured<'_>, model: &Model, term: Term) -> CommandBatc
         };
         sources.insert(partition, start..end);
     }
-    let (other_term, other_sequence) = (number(input, 8) == 0, number(input, 8) == 0);
+    let other_term = number(input, 8) == 0;
+    let other_sequence = number(input, 8) == 0;
     let term = if other_term { number(input, 8) as u64 } else { term };
     let sequence = if other_sequence { number(input, 8) as u64 } else { model.next(term) };
     let effects: [u8; 8] = array(input);

@@ -1,7 +1,7 @@
 //! Headers of frames and segments, and the payloads that the WAL itself decodes.
 use super::{array, number};
 use crate::{
-    topic::ClusterId,
+    id::ClusterId,
     wal::{
         frame::{HEADER_LEN, Header, MAGIC},
         payload::{BatchHeader, decode_peer, decode_vote, encode_peer, encode_vote},
@@ -21,7 +21,8 @@ pub fn frame(data: &[u8]) {
 }
 
 fn frame_header(input: &mut Unstructured<'_>) {
-    let (sealed, has_magic) = (number(input, 4) > 0, number(input, 8) > 0);
+    let sealed = number(input, 4) > 0;
+    let has_magic = number(input, 8) > 0;
     let mut bytes: [u8; HEADER_LEN] = array(input);
     if has_magic {
         bytes[..4].copy_from_slice(&MAGIC);

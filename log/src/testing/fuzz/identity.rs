@@ -3,7 +3,7 @@ use super::{
     damage, number,
     wal::{on_node, read_files, write_files},
 };
-use crate::{testing::SimDisk, topic::ClusterId, wal::Identity};
+use crate::{id::ClusterId, testing::SimDisk, wal::Identity};
 use arbitrary::Unstructured;
 use std::{collections::BTreeMap, path::Path, sync::OnceLock};
 
@@ -70,7 +70,8 @@ fn written_copies() -> &'static [WrittenCopy] {
 /// Opens a node's identity repeatedly and returns the copy of each version.
 fn write_copies(node: u64) -> Vec<WrittenCopy> {
     on_node(move |sim| async move {
-        let (disk, dir) = (sim.env(1).disk, Path::new(DIR));
+        let disk = sim.env(1).disk;
+        let dir = Path::new(DIR);
         let open = || Identity::open(&disk, dir, ClusterId([1; 16]), node, [node as u8; 16]).expect("the disk works");
         let mut copies = Vec::new();
         for version in 0..VERSIONS {

@@ -1,14 +1,17 @@
 //! Packets from other nodes: handshakes that are almost valid, requests to join, and arbitrary messages after them.
 use super::{array, number, wal::on_node};
 use crate::{
+    address::NodeAddress,
     calls::Calls,
     cluster::{HostedPartitions, Members},
-    config::{Config, DiskTimeouts, NodeAddress},
-    health::{Budget, Processes, Vitals},
-    peer::{PeerDirectory, Peers, ServerContext, serve},
+    config::Config,
+    id::ClusterId,
+    limits::DiskTimeouts,
+    peer::{PeerDirectory, Peers},
     raft,
+    server::{ServerContext, serve},
     testing::SimWorld,
-    topic::ClusterId,
+    vitals::{Budget, Processes, Vitals},
     wal::{Identity, Wal, WalOptions},
     world::{Connection, NetError},
 };
@@ -81,8 +84,10 @@ pub fn peer(data: &[u8]) {
         let (outgoing, mut answers) = mpsc::channel(1 << 10);
         let vitals = Arc::new(Vitals::new(wal.clone(), sim.env(1).clock, DiskTimeouts::default(), [2, 3].into_iter()));
         let received = Budget::new(1 << 20);
-        let (hosted, processes) = (Arc::new(HostedPartitions::default()), Arc::new(Processes::new(1)));
-        let peers = Peers::start(&sim.env(1).net, &directory, &vitals, &processes, &hosted, &members(&[1]), false);
+        let hosted = Arc::new(HostedPartitions::default());
+        let processes = Arc::new(Processes::new(1));
+        let peers =
+            Peers::start(&sim.env(1).net, &directory, &vitals, &processes, hosted.on_connect(), members(&[1]), false);
         let serving = ServerContext {
             directory: directory.clone(),
             map: map.clone(),

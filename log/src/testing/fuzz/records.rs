@@ -3,11 +3,11 @@ use super::{array, number};
 use crate::{
     batch::{Batch, CommandBatch, EncodedRecords, seal, seal_cursors},
     cluster::{Map, cluster_events},
-    config::Limits,
+    id::LogId,
+    limits::Limits,
     partition::fold::{Fold, FoldOptions},
     record::{Header, NewRecord, Record},
-    topic::LogId,
-    world::Timestamp,
+    time::Timestamp,
 };
 use arbitrary::Unstructured;
 use bytes::Bytes;

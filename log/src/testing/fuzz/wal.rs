@@ -7,8 +7,8 @@
 use super::{damage, number};
 use crate::{
     error::OpenError,
+    id::{ClusterId, LogId, PartitionId, Vote},
     testing::{Sim, SimDisk, SimWorld},
-    topic::{ClusterId, LogId, PartitionId, Vote},
     wal::{
         EntryKind, Identity, LogHash, OfflineWal, PartitionLog, PeerIdentity, SupplyOptions, Wal, WalEntry, WalOptions,
         frame, read_offline,
@@ -71,7 +71,8 @@ struct Recording {
 pub fn wal(data: &[u8]) {
     let mut input = Unstructured::new(data);
     let kind = number(&mut input, 4);
-    let (closed, supplied) = (kind % 2 == 1, kind >= 2);
+    let closed = kind % 2 == 1;
+    let supplied = kind >= 2;
     let recording = recording(closed, supplied);
     let mut files = recording.files.clone();
     let mut forged = false;

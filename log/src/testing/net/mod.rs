@@ -14,7 +14,7 @@ use super::{
     universe::{Death, Life, Universe},
 };
 use crate::{
-    topic::NodeId,
+    id::NodeId,
     world::{Connection, Net, NetError, Purpose},
 };
 use corduroy_proto::v1::Packet;
@@ -164,7 +164,8 @@ impl Universe {
     /// Stops delivery on a connection. The keepalive ends it later.
     fn stall(self: &Arc<Self>, wire: &Wire) {
         wire.stall();
-        let (universe, id) = (self.clone(), wire.id());
+        let universe = self.clone();
+        let id = wire.id();
         self.start(async move {
             SimRuntime::sleep(universe.config.keepalive).await;
             universe.lose(id, "keepalive timed out");
@@ -268,7 +269,9 @@ impl Universe {
 
     /// Ends a connection after the time that a packet takes from `from` to the other side.
     fn lose_later(self: &Arc<Self>, wire: &Wire, from: NodeId, reason: &'static str) {
-        let (universe, id, to) = (self.clone(), wire.id(), wire.other(from));
+        let universe = self.clone();
+        let id = wire.id();
+        let to = wire.other(from);
         let latency = self.latency(from, to);
         let arrival = wire.arrival_after(from, latency);
         self.start(async move {
@@ -364,7 +367,8 @@ impl SimNet {
 impl Net for SimNet {
     async fn connect(&self, _: NodeId, address: &str, purpose: Purpose) -> Result<Connection, NetError> {
         let unreachable = |why: &str| NetError::Unreachable(format!("{address}: {why}"));
-        let (universe, here) = (&self.universe, self.life.node);
+        let universe = &self.universe;
+        let here = self.life.node;
         if !self.life.is_alive() {
             return Err(unreachable("this node is dead"));
         }

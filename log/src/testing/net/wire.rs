@@ -1,12 +1,12 @@
 //! A connection: two directions, each with a task that sends and a task that delivers.
 use super::{arrival, link::Link};
 use crate::{
+    id::NodeId,
     testing::{
         lock,
         tasks::Task,
         universe::{Life, Universe},
     },
-    topic::NodeId,
     world::{Connection, NetError, Purpose},
 };
 use bytes::Bytes;
@@ -170,7 +170,8 @@ impl Wire {
         mut outgoing: mpsc::Receiver<Packet>,
         flight: mpsc::Sender<InFlight>,
     ) {
-        let (from, to) = (self.life(side).node, self.life(side.other()).node);
+        let from = self.life(side).node;
+        let to = self.life(side.other()).node;
         loop {
             let bytes = outgoing.recv().await.map(|packet| Bytes::from(packet.encode_to_vec()));
             let last = bytes.is_none();
@@ -191,7 +192,8 @@ impl Wire {
         mut flight: mpsc::Receiver<InFlight>,
         incoming: mpsc::Sender<Packet>,
     ) {
-        let (sender, receiver) = (self.life(side), self.life(side.other()));
+        let sender = self.life(side);
+        let receiver = self.life(side.other());
         loop {
             let in_flight = match SimRuntime::select2(flight.recv(), incoming.closed()).await {
                 Select2::First(Some(in_flight)) => in_flight,

@@ -3,9 +3,9 @@ use super::{Inner, SimCluster};
 use crate::{
     backup::{self, BackupError, BackupSource, BackupSummary, RestoreRequest, RestoreSource, RestoreSummary},
     config::{Config, JoinedNode},
+    id::{ClusterId, NodeId},
     log::Log,
     testing::{SimTasks, SimWorld, TaskError},
-    topic::{ClusterId, NodeId},
 };
 use corduroy_proto::v1::{ReadReplicaRequest, ReadReplicaResponse, read_replica_response::Part};
 use futures::future::BoxFuture;
@@ -36,7 +36,8 @@ impl BackupSource for AnyNode {
     fn read(&self, request: ReadReplicaRequest) -> BoxFuture<'_, Result<ReadReplicaResponse, BackupError>> {
         Box::pin(async move {
             SimTasks::sleep(LATENCY).await;
-            let (running, turn) = (self.cluster.running(), self.turn.fetch_add(1, Ordering::Relaxed));
+            let running = self.cluster.running();
+            let turn = self.turn.fetch_add(1, Ordering::Relaxed);
             let node = running.get(turn % running.len().max(1)).copied().unwrap_or_default();
             let answer = self.cluster.on(node, async move |log: Log<SimWorld>| log.read_replica(request).await);
             Ok(match SimTasks::timeout(ANSWER_TIMEOUT, answer).await {
@@ -59,7 +60,8 @@ impl SimCluster {
     /// # Errors
     /// Those of [`back_up`](backup::back_up); [`BackupError::Source`] if the machine dies.
     pub async fn back_up(&self, machine: NodeId) -> Result<BackupSummary, BackupError> {
-        let (env, source) = (self.sim().restart(machine), AnyNode { cluster: self.clone(), turn: AtomicUsize::new(0) });
+        let env = self.sim().restart(machine);
+        let source = AnyNode { cluster: self.clone(), turn: AtomicUsize::new(0) };
         let copying = async move { backup::back_up(&source, &env, Path::new(Self::BACKUP_DIR), &mut |_| {}).await };
         self.sim().spawn_on(machine, copying).await.unwrap_or_else(|error| Err(ended(error)))
     }

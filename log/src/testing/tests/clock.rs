@@ -14,7 +14,8 @@ fn node_time_follows_its_clock_rate() {
             let start = sim.elapsed();
             let env = sim.env(1);
             let seen = sim.spawn_on(1, async move {
-                let (began, wall) = (SimTime::now(), env.clock.now());
+                let began = SimTime::now();
+                let wall = env.clock.now();
                 SimTasks::sleep(ms(1000)).await;
                 assert!(SimTasks::timeout(ms(1000), std::future::pending::<()>()).await.is_err());
                 (began.elapsed(), env.clock.now().0 - wall.0)

@@ -1,8 +1,8 @@
 use super::*;
 use crate::{
-    log::NewTopic,
     record::NewRecord,
     testing::{Probe, SimCluster, TaskError},
+    topic::NewTopic,
 };
 use corduroy_proto::v1::{Packet, PeerMessage, Refusal, Refused, peer_message::Body};
 use std::sync::{
@@ -77,7 +77,8 @@ fn refusal_by_unknown_node_does_not_halt_node() {
         cluster.start().await;
         cluster.create_topic(topic()).await.unwrap();
         cluster.kill(3);
-        let (stranger, refused) = (sim.restart(3), Arc::new(AtomicU32::new(0)));
+        let stranger = sim.restart(3);
+        let refused = Arc::new(AtomicU32::new(0));
         let mut callers = stranger.net.listen("node-3").await.unwrap();
         let count = refused.clone();
         drop(sim.spawn_on(3, async move {

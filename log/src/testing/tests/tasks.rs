@@ -1,7 +1,8 @@
 use super::*;
 use crate::{
+    halt::Halt,
     testing::{SimTasks, TaskError},
-    world::{Clock, Halt, Rng, Tasks},
+    world::{Clock, Rng, Tasks},
 };
 use openraft_rt::{AsyncRuntime, testing::Suite};
 use std::{
@@ -40,7 +41,8 @@ fn kill_drops_only_tasks_of_killed_node() {
     let dropped = Arc::new(AtomicU32::new(0));
     let others = Arc::new(AtomicU32::new(0));
     sim.run(async {
-        let (first, second) = (DropCounter(dropped.clone()), DropCounter(dropped.clone()));
+        let first = DropCounter(dropped.clone());
+        let second = DropCounter(dropped.clone());
         let killed = sim.spawn_on(1, async move {
             let _first = first;
             // This task inherits the node.

@@ -63,7 +63,8 @@ fn each_view_damage_has_its_effect() {
 fn view_store_can_get_content_of_other_node() {
     let sim = Sim::seed(4);
     sim.run(async {
-        let (mine, other) = (sim.env(1).views, sim.env(2).views);
+        let mine = sim.env(1).views;
+        let other = sim.env(2).views;
         let store = mine.create(Path::new(STORE), 0).unwrap();
         let mut theirs = other.create(Path::new("/views/a.7"), 0).unwrap();
         theirs.apply(vec![put(1)]).unwrap();

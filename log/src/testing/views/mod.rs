@@ -18,7 +18,7 @@ use super::{
     universe::{Life, Universe},
 };
 use crate::{
-    topic::NodeId,
+    id::NodeId,
     world::{Direction, Pair, StoreChange, StoreError, Tree, ViewStore, Views},
 };
 use std::{

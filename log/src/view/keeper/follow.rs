@@ -1,7 +1,7 @@
 //! Updating a view: new entries of each partition are processed in small steps.
 use super::{FollowedPartition, InstantOf, Keeper, Next, POLL_INTERVAL, Phase, READ_POLL_INTERVAL, Stage};
 use crate::{
-    topic::PartitionId,
+    id::PartitionId,
     view::{
         IndexedState, RebuildReason, View, ViewReader,
         change::{Change, PendingChanges},

@@ -19,8 +19,8 @@ use super::{
     status::{Board, Slot},
 };
 use crate::{
+    id::{Offset, PartitionId},
     raft,
-    topic::{Offset, PartitionId},
     wal::Wal,
     world::{InstantOf, StoreError, ViewStore as _, Views, World},
 };

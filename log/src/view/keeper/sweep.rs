@@ -1,7 +1,7 @@
 //! Deletes the keys of trimmed records from a view, in small steps.
 use super::{FollowedPartition, Keeper, Stage, follow::STEP_KEYS};
 use crate::{
-    topic::{Offset, PartitionId},
+    id::{Offset, PartitionId},
     view::{
         ViewReader,
         change::{Change, PendingChanges},
@@ -33,7 +33,8 @@ impl<W: World> FollowedPartition<W> {
 impl<W: World> Keeper<W> {
     /// Does one step of a sweep. Returns whether there was anything to do.
     pub(super) fn sweep(&mut self) -> Result<bool, StoreError> {
-        let (trees, running) = (self.view.trees_by_offset(), self.sweep.take());
+        let trees = self.view.trees_by_offset();
+        let running = self.sweep.take();
         let next = || {
             let (&partition, followed) = self.followed.iter().find(|(_, followed)| followed.needs_sweep())?;
             Some(Sweep { partition, start: followed.source.applied.start(), tree: 0, after: None })

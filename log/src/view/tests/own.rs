@@ -2,8 +2,8 @@
 use super::*;
 use crate::{
     LogError,
-    config::NodeAddress,
-    topic::ClusterId,
+    address::NodeAddress,
+    id::ClusterId,
     world::{Env, StoreError, Tree},
 };
 use std::sync::Arc;
@@ -30,7 +30,7 @@ impl View for Counts {
     }
 
     fn covers(&self, topic: &str) -> bool {
-        topic != crate::CLUSTER_TOPIC
+        topic != crate::cluster::CLUSTER_TOPIC
     }
 
     fn apply(&self, input: &ViewInput<'_>, change: &mut Change<'_>) -> Result<(), StoreError> {
@@ -97,7 +97,8 @@ fn counting_view_is_right_after_restarts_and_upgrades() {
         sim.protect_views(1, true);
         let mut appended = 0;
         for (life, version) in [1, 1, 1, 2].into_iter().enumerate() {
-            let (inside, env) = (sim.clone(), if life == 0 { sim.env(1) } else { sim.restart(1) });
+            let inside = sim.clone();
+            let env = if life == 0 { sim.env(1) } else { sim.restart(1) };
             let script = async move {
                 let (log, partition) = open(&inside, env, Counts { version, panics_at: None }).await;
                 assert_eq!(status_of(&log).rebuilt(), u64::from(version == 2), "{}", status_of(&log));
@@ -127,7 +128,8 @@ fn counting_view_is_right_after_restarts_and_upgrades() {
 fn panicking_view_stops_alone_and_reports_reason() {
     let sim = Sim::seed(71);
     sim.run(async {
-        let (inside, env) = (sim.clone(), sim.env(1));
+        let inside = sim.clone();
+        let env = sim.env(1);
         let script = async move {
             let (log, partition) = open(&inside, env, Counts { version: 1, panics_at: Some("poison") }).await;
             for value in ["a", "b", "poison", "c"] {

@@ -139,7 +139,9 @@ async fn check_lookups(partition: &Partition<SimWorld>) {
         }
     }
     for (turn, (index_key, keys)) in (0..).zip(expected) {
-        let (mut found, mut after, limit) = (Vec::new(), Vec::new(), [1, 7, 1000][turn % 3]);
+        let mut found = Vec::new();
+        let mut after = Vec::new();
+        let limit = [1, 7, 1000][turn % 3];
         loop {
             let page = partition.find(&index_key, &after, limit, Consistency::Linearizable).await.unwrap();
             let Some(last) = page.last() else { break };

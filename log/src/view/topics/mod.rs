@@ -11,9 +11,10 @@
 //! digests, the keys of the records found are compared.
 use super::{Change, View, ViewInput, ViewReader};
 use crate::{
+    id::Offset,
     producer::{KeyDigest, digest_of},
-    topic::Offset,
-    world::{Direction, Pair, StoreError, Timestamp, Tree},
+    time::Timestamp,
+    world::{Direction, Pair, StoreError, Tree},
 };
 use bincode::{Decode, Encode};
 use std::{collections::BTreeMap, ops::Bound, time::Duration};

@@ -67,7 +67,7 @@ fn concurrent_appends_share_one_sync() {
     on_node(1, |sim| async move {
         let wal = open(&sim).unwrap();
         let waiting: Vec<_> =
-            (0..10).map(|n| append(&wal.partition(crate::topic::PartitionId::new(1, n)), entries(1, 0..1))).collect();
+            (0..10).map(|n| append(&wal.partition(crate::id::PartitionId::new(1, n)), entries(1, 0..1))).collect();
         for durable in waiting {
             durable.await.unwrap();
         }
@@ -109,7 +109,8 @@ fn callbacks_of_partition_run_in_call_order() {
         let wal = open(&sim).unwrap();
         let order = std::sync::Arc::new(std::sync::Mutex::new(Vec::new()));
         for n in 0..50_u32 {
-            let (log, order) = (wal.partition(crate::topic::PartitionId::new(1, n % 7)), order.clone());
+            let log = wal.partition(crate::id::PartitionId::new(1, n % 7));
+            let order = order.clone();
             let first = u64::from(n / 7) * 3;
             log.append(entries(1, first..first + 3), Box::new(move |_| order.lock().unwrap().push(n)));
         }

@@ -1,8 +1,8 @@
 //! Corruption: durable bytes that do not verify. The node must refuse to open and must not change the files.
 use super::*;
 use crate::{
+    id::ClusterId,
     testing::SimWorld,
-    topic::ClusterId,
     wal::{Wal, frame::Header},
 };
 use std::path::Path;
@@ -24,7 +24,9 @@ fn closed() -> Image {
 pub(super) fn footers(image: &Image) -> Vec<(String, std::ops::Range<usize>)> {
     let number = |bytes: &[u8], at: usize| u64::from_le_bytes(bytes[at..at + 8].try_into().unwrap());
     let at = |next: &Vec<u8>| {
-        let (segment, offset, end) = (number(next, 72), number(next, 80) as usize, number(next, 56) as usize);
+        let segment = number(next, 72);
+        let offset = number(next, 80) as usize;
+        let end = number(next, 56) as usize;
         (format!("{segment:020}.seg"), offset..end)
     };
     image.values().skip(1).map(at).collect()
@@ -84,7 +86,8 @@ fn end(bytes: &[u8]) -> usize {
 #[test]
 fn flipped_bit_before_last_mark_is_always_detected() {
     let image = closed();
-    let (footers, good) = (footers(&image), recovered(&image).unwrap());
+    let footers = footers(&image);
+    let good = recovered(&image).unwrap();
     let (mut tried, mut beside) = (0, 0);
     for (i, (name, bytes)) in image.iter().enumerate() {
         let last = i + 1 == image.len();

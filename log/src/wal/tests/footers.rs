@@ -124,7 +124,8 @@ fn start_reads_only_headers_footers_and_newest_segment() {
         let found = views(&wal);
         wal.close().await;
         drop(wal);
-        let (all, newest) = (51 * (64 << 10), 64 << 10);
+        let all = 51 * (64 << 10);
+        let newest = 64 << 10;
         // For each sealed segment: its header, and the first block of its footer, which has the directory of two
         // partitions.
         let few = newest + 51 * 4096 + 50 * 4096 + 1000;

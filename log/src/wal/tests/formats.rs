@@ -260,7 +260,7 @@ fn header() -> impl Strategy<Value = Header> {
     (proptest::sample::select(&KINDS[..]), places, contents, 0..=1_u32 << 30).prop_map(|(kind, place, content, len)| {
         Header {
             kind,
-            cluster: crate::topic::ClusterId(place.0),
+            cluster: crate::id::ClusterId(place.0),
             node: place.1,
             segment: place.2,
             sequence: place.3,

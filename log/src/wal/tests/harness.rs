@@ -1,8 +1,9 @@
 //! Helpers of the tests: a simulated node, files as bytes, and entries with recognizable payloads.
 use crate::{
     error::OpenError,
+    halt::Halt,
+    id::{ClusterId, LogId, PartitionId, Vote},
     testing::{Sim, SimDisk, SimWorld},
-    topic::{ClusterId, LogId, PartitionId, Vote},
     wal::{
         EntryKind, LogHash, PartitionLog, PeerIdentity, SupplyOptions, Wal, WalEntry, WalOptions,
         durable::DurableState,
@@ -13,7 +14,7 @@ use crate::{
         replay::Files,
         segment::{Segments, parse_name},
     },
-    world::{Disk as _, DiskFile as _, Halt},
+    world::{Disk as _, DiskFile as _},
 };
 use bytes::Bytes;
 use std::{

@@ -1,8 +1,8 @@
 //! The identity of a data directory.
 use super::*;
 use crate::{
+    id::ClusterId,
     testing::{DiskCall, DiskError, Sim, SimDisk},
-    topic::ClusterId,
     wal::{
         Identity,
         copies::Triplicate as _,

@@ -1,6 +1,6 @@
 //! Many partitions in one WAL.
 use super::*;
-use crate::topic::PartitionId;
+use crate::id::PartitionId;
 
 const PARTITIONS: u32 = 50;
 

@@ -22,7 +22,7 @@ mod tails;
 use super::{EntryKind, PeerIdentity, WalEntry};
 use crate::{
     error::OpenError,
-    topic::{LogId, Vote},
-    world::Halt,
+    halt::Halt,
+    id::{LogId, Vote},
 };
 use harness::*;

@@ -2,8 +2,8 @@
 //! memory.
 use super::*;
 use crate::{
+    id::PartitionId,
     testing::{DiskError, Sim},
-    topic::PartitionId,
     wal::{WalOptions, supply::CHECK_INTERVAL},
 };
 use proptest::{prelude::*, test_runner::TestRunner};

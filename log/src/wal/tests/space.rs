@@ -192,7 +192,8 @@ fn spare_that_is_already_a_segment_is_never_reused() {
         wal.close().await;
         drop(wal);
         // A power cut during a rename can leave the file under both names.
-        let (disk, dir) = (sim.env(1).disk, Path::new(DIR).join("wal"));
+        let disk = sim.env(1).disk;
+        let dir = Path::new(DIR).join("wal");
         let bytes = read_file(&disk, &dir.join("00000000000000000001.seg"));
         write_file(&disk, &dir.join("spare"), &bytes);
         disk.open(&dir.join("00000000000000000001.seg")).unwrap().write_all_at(12_000, &[b"torn"]).unwrap();

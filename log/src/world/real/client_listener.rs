@@ -40,8 +40,10 @@ impl ClientListener {
         tls: Option<NodeTls>,
         limits: ConnectionLimits,
     ) -> Self {
-        let (listener, start_timeout) = (LimitedListener::new(listener, limits), limits.start_timeout);
-        let (refused, handshakes) = (RefusedConnections::default(), JoinSet::new());
+        let listener = LimitedListener::new(listener, limits);
+        let start_timeout = limits.start_timeout;
+        let refused = RefusedConnections::default();
+        let handshakes = JoinSet::new();
         ClientListener { listener, protocol, tls, start_timeout, refused, handshakes }
     }
 
@@ -55,7 +57,8 @@ impl ClientListener {
     /// other. If this future is dropped, no connection is lost.
     pub async fn accept(&mut self) -> ClientStream {
         let ClientListener { listener, protocol, tls, start_timeout, refused, handshakes } = self;
-        let (protocol, start_timeout) = (*protocol, *start_timeout);
+        let protocol = *protocol;
+        let start_timeout = *start_timeout;
         loop {
             let encrypted = async {
                 while let Some(finished) = handshakes.join_next().await {

@@ -1,5 +1,5 @@
 //! The system's wall clock.
-use crate::world::{Clock, Timestamp};
+use crate::{time::Timestamp, world::Clock};
 use std::time::{SystemTime, UNIX_EPOCH};
 
 /// The system's wall clock, in microseconds.

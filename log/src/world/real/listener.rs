@@ -103,7 +103,8 @@ impl Default for ConnectionLimits {
 
 impl LimitedListener {
     pub(super) fn new(listener: TcpListener, limits: ConnectionLimits) -> Self {
-        let (free, clients) = (Semaphore::new(limits.connections), ClientCounts::new(limits.connections));
+        let free = Semaphore::new(limits.connections);
+        let clients = ClientCounts::new(limits.connections);
         LimitedListener { listener, write_timeout: limits.write_timeout, free: Arc::new(free), clients }
     }
 

@@ -13,8 +13,8 @@
 //! open, since the cluster key may be replaced. Without TLS, nothing is encrypted or proven.
 use super::listener::{ConnectionLimits, LimitedListener, LimitedStream};
 use crate::{
+    id::NodeId,
     refusals::{RefusalCounter, RefusedConnections},
-    topic::NodeId,
     world::{Connection, Net, NetError, Purpose},
 };
 use bytes::{Buf as _, BytesMut};
@@ -69,7 +69,7 @@ const HEADER_LEN: usize = 4;
 pub struct RealNet {
     /// `None`: nothing is encrypted, and no node proves its id.
     pub(super) tls: Option<NodeTls>,
-    pub(super) refused: RefusedConnections,
+    pub(crate) refused: RefusedConnections,
 }
 
 /// The node that has proven to be at the other end of a connection.
@@ -83,7 +83,7 @@ pub(super) struct ProvenPeer {
 struct PeerPort {
     tls: Option<NodeTls>,
     accepted: mpsc::Sender<Connection>,
-    refused: RefusedConnections,
+    pub(crate) refused: RefusedConnections,
     refusals: Mutex<RefusalCounter<std::time::Instant>>,
 }
 

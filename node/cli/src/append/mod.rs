@@ -178,7 +178,8 @@ async fn print(
     format: Format,
     failed: &Notify,
 ) -> (FailureReport, Result<(), Failure>) {
-    let (mut out, mut printed) = (Output::new(), Ok(()));
+    let mut out = Output::new();
+    let mut printed = Ok(());
     let mut progress = Progress::new();
     let mut report = FailureReport::default();
     loop {

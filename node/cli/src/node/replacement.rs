@@ -76,7 +76,8 @@ mod tests {
 
     /// The flags in the advice for a node without security.
     fn flags_for(flags: Flags) -> String {
-        let (cluster_id, data) = (Some(CLUSTER.into()), Some("node-3".into()));
+        let cluster_id = Some(CLUSTER.into());
+        let data = Some("node-3".into());
         let flags = Flags { cluster_id, data, insecure_dev: Some(true), ..flags };
         let config = NodeConfig::load(&Sources { flags, ..Sources::default() }).expect("valid");
         let advice = advice(None, &config);

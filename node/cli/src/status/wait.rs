@@ -24,7 +24,8 @@ const MAX_LEADERLESS: usize = 5;
 /// # Errors
 /// The reasons why it is not so after `limit`; or the cluster refuses the request.
 pub(super) async fn until_settled(admin: &Admin, limit: Option<Duration>) -> Result<ClusterReport, Failure> {
-    let (start, mut settled) = (Instant::now(), None);
+    let start = Instant::now();
+    let mut settled = None;
     let mut progress = ProgressLine::new();
     loop {
         let (code, reasons) = match ClusterReport::collect(admin).await {

@@ -271,7 +271,8 @@ mod tests {
     fn exit_is_described_by_the_previous_log_if_the_newest_is_empty() {
         let dir = tempfile::tempdir().expect("a temporary directory");
         let layout = Layout::temporary(dir.path().to_owned(), 1, &["none"], false).expect("free ports");
-        let (newest, previous) = (dir.path().join("node-1.log"), dir.path().join("node-1.log.1"));
+        let newest = dir.path().join("node-1.log");
+        let previous = dir.path().join("node-1.log.1");
         std::fs::write(newest, "").expect("written");
         std::fs::write(&previous, "{\"message\":\"the disk failed\"}\n").expect("written");
         let text = NodeExit { id: 1, status: None }.describe(&layout);

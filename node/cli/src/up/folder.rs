@@ -8,9 +8,9 @@
 //! which data the nodes use.
 use crate::exit::Failure;
 use corduroy_log::{
-    error::OpenError,
+    Env, OpenError,
     wal::{Identity, lock_offline},
-    world::{Disk as _, Env, real::RealLock},
+    world::{Disk as _, real::RealLock},
 };
 use corduroy_tls::{Addresses, ClusterKey};
 use figment::{

@@ -142,7 +142,10 @@ impl Layout {
         let services =
             Some(services.iter().map(|name| (*name).to_owned()).collect()).filter(|named: &Vec<_>| !named.is_empty());
         let mut member = |id| {
-            let (http, grpc, peer, admin) = (port()?, port()?, port()?, port()?);
+            let http = port()?;
+            let grpc = port()?;
+            let peer = port()?;
+            let admin = port()?;
             Ok(Member { id, http, grpc, peer, admin, services: Clone::clone(&services), joins: false })
         };
         let members = (1..=nodes).map(&mut member).collect::<Result<Vec<_>, Failure>>()?;
@@ -253,7 +256,8 @@ impl Layout {
 
     /// The arguments that start one node.
     pub(super) fn arguments(&self, member: &Member) -> Vec<OsString> {
-        let (file, data) = (self.file_of(member).into_os_string(), self.data_of(member).into_os_string());
+        let file = self.file_of(member).into_os_string();
+        let data = self.data_of(member).into_os_string();
         let id = member.id.to_string().into();
         let mut arguments: Vec<OsString> = vec!["node".into(), "--config".into(), file];
         if !member.joins {
@@ -347,7 +351,8 @@ fn check_program(args: &Args, saved: Option<&SavedCluster>) -> Result<(), Failur
 
 /// Fails if the directory has a cluster with a key, and `--secure` is missing, or the other way round.
 fn check_security(args: &Args, has_cluster: bool) -> Result<(), Failure> {
-    let (dir, has_key) = (args.data.display(), key_of(&args.data).exists());
+    let dir = args.data.display();
+    let has_key = key_of(&args.data).exists();
     let (holds, change) = match (has_key, args.secure) {
         (true, false) => ("a cluster key", "add --secure"),
         (false, true) if has_cluster => ("a cluster without security", "omit --secure"),

@@ -1,9 +1,8 @@
 //! `corduroy up` resumes its own clusters, and changes no other directory.
 use super::*;
 use corduroy_log::{
-    topic::ClusterId,
+    ClusterId, Env,
     wal::{Identity, lock_offline},
-    world::Env,
 };
 use corduroy_node::config::{Flags, NodeConfig, Sources};
 use std::{
@@ -124,7 +123,8 @@ fn node_without_its_data_joins_again_unless_the_cluster_is_new() {
     let dir = tempfile::tempdir().expect("a temporary directory");
     let data = dir.path().join("data");
     let start = |number: u64, id: u64| {
-        let (disk, node) = (Env::real().disk, data.join(format!("node-{number}")));
+        let disk = Env::real().disk;
+        let node = data.join(format!("node-{number}"));
         let opened = Identity::open(&disk, &node, ClusterId([7; 16]), id, [7; 16]);
         let (mut identity, _lock) = opened.expect("a new directory");
         identity.set_joined(&disk, &node).expect("written");
@@ -191,7 +191,8 @@ fn cluster_keeps_its_security() {
     assert!(prepare("data", true, false).is_err_and(|text| text.contains("omit --secure")));
 
     let secure = prepare("data", true, true).expect("a fresh directory");
-    let (cluster, key) = (secure.cluster.clone(), secure.key_file().expect("it has a key").into_os_string());
+    let cluster = secure.cluster.clone();
+    let key = secure.key_file().expect("it has a key").into_os_string();
     assert!(secure.arguments(secure.member(1)).ends_with(&["--cluster-key".into(), key]));
     drop(secure);
     assert!(prepare("data", false, false).is_err_and(|text| text.contains("add --secure")));
@@ -245,7 +246,8 @@ fn foreign_directory_is_not_changed() {
 #[test]
 fn cluster_configured_by_hand_is_not_changed() {
     let dir = tempfile::tempdir().expect("a temporary directory");
-    let (config, record) = (dir.path().join(FILE), dir.path().join("berlin/record"));
+    let config = dir.path().join(FILE);
+    let record = dir.path().join("berlin/record");
     fs::create_dir(dir.path().join("berlin")).and_then(|()| fs::write(&record, "acknowledged")).expect("written");
     let text = "cluster_id = \"018f2d3e-0000-7000-8000-000000000000\"\n[[nodes]]\nid = 1\npeer = \"127.0.0.1:7301\"\n";
     fs::write(&config, text).expect("written");
@@ -285,8 +287,10 @@ fn directory_in_use_is_not_changed() {
     let dir = tempfile::tempdir().expect("a temporary directory");
     let data = dir.path().join("data");
     let layout = Layout::prepare(&args(&data, 3)).expect("a new directory");
-    let (file, node) = (layout.file(), layout.data_of(layout.member(2)));
-    let (record, described) = (node.join("record"), fs::read(&file).expect("readable"));
+    let file = layout.file();
+    let node = layout.data_of(layout.member(2));
+    let record = node.join("record");
+    let described = fs::read(&file).expect("readable");
     fs::create_dir(&node).and_then(|()| fs::write(&record, "acknowledged")).expect("written");
     let assert_refused = |used: &Path| {
         for fresh in [false, true] {

@@ -187,7 +187,8 @@ async fn run_cluster(
                 // Nodes that have not joined yet or have left do not count.
                 let is_voter = |member: &&Member| layout.id_of(member).is_some() && !layout.has_left(member);
                 let voters: Vec<&Member> = layout.members.iter().filter(is_voter).collect();
-                let (all, majority) = (voters.len(), voters.len() / 2 + 1);
+                let all = voters.len();
+                let majority = voters.len() / 2 + 1;
                 let alive = voters.iter().filter(|member| children.pid(member.id).is_some()).count();
                 if alive >= majority {
                     eprintln!("  the other nodes continue");
@@ -245,7 +246,8 @@ async fn announce(layout: &Layout, children: &Children, format: Format) -> Resul
             ))?;
             if credentials.is_some() {
                 // Other users of this machine can see the arguments of curl.
-                let (file, http) = (layout.credentials_file(), layout.members[0].http());
+                let file = layout.credentials_file();
+                let http = layout.members[0].http();
                 let header = format!("sed -n 's/^token:/Authorization: Bearer/p' '{}'", file.display());
                 out.line(&format!("  {header} | curl -H @- http://{http}/_corduroy/cluster"))?;
             }

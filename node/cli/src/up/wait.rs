@@ -48,7 +48,8 @@ fn is_ready(cluster: &ClusterStatus, running: usize, waited: Duration) -> bool {
 fn summary(cluster: &ClusterStatus, nodes: usize) -> String {
     let answering = cluster.nodes.iter().filter(|node| node.pid.is_some()).count();
     let ready = cluster.nodes.iter().filter(|node| node.ready).count();
-    let (all, led) = (cluster.partitions.len(), cluster.partitions.iter().filter(|p| p.leader.is_some()).count());
+    let all = cluster.partitions.len();
+    let led = cluster.partitions.iter().filter(|p| p.leader.is_some()).count();
     let is_full = cluster.nodes.iter().any(has_low_disk);
     let disk = if is_full { "; the disk is nearly full: free some space" } else { "" };
     format!("{answering} of {nodes} nodes answer, {ready} are ready, {led} of {all} partitions have a leader{disk}")

@@ -6,8 +6,7 @@
 //!                            └▶ 401, UNAUTHENTICATED
 //! ```
 //!
-//! - `authenticate`: finds the sender of a request.
-//! - `session`: sessions of browsers.
+//! - The module `authentication` finds the sender of a request.
 //! - `principal`: the sender of a request, and its rules.
 //! - `rules`: rights, rules and roles.
 //!
@@ -15,22 +14,19 @@
 //! them.
 //!
 //! **Invariant**: a request without a [`Principal`] is refused. It is never taken for one of the node itself.
-mod authenticate;
 mod principal;
 mod rules;
-mod session;
 
-pub use authenticate::NotSignedIn;
-pub(crate) use authenticate::{authenticate, authenticate_token, bearer_token};
 pub use corduroy_tls::CLUSTER_KEY;
 pub(crate) use principal::check_new_name;
 pub use principal::{AccessDenied, Principal};
 pub use rules::{Right, Rules};
 
+use crate::program;
 use std::time::Duration;
 
 /// How long a check waits for this node's cluster map, because another node may have changed access just now.
-const MAP_DELAY: Duration = Duration::from_secs(1);
+pub(crate) const MAP_DELAY: Duration = Duration::from_secs(1);
 
 /// What a route or a gRPC method needs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -50,4 +46,25 @@ impl RouteAccess {
     pub(crate) fn is_for_operators(self) -> bool {
         matches!(self, RouteAccess::Needs(rights) if rights.iter().any(Right::is_of_operators))
     }
+}
+
+/// Why the sender of a request is unknown.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum NotSignedIn {
+    /// The request has neither a token nor a session.
+    #[error(
+        "the request has no credentials: `{program} access new` creates some, `{program} access token` a token for curl",
+        program = program::name()
+    )]
+    NoCredentials,
+    /// No grant has this token. Another node may have created it just now.
+    #[error("the token is not valid: it was revoked, or it belongs to another cluster")]
+    UnknownToken,
+    /// The grant or the session has expired.
+    #[error("the credentials have expired: `{} access new` creates others", program::name())]
+    Expired,
+    /// This node may not know all tokens: it is starting, or has no connection to a majority of the nodes. Another
+    /// attempt may succeed, or another node.
+    #[error("this node cannot check credentials now: it is starting, or most nodes are unreachable")]
+    Unavailable,
 }

@@ -2,9 +2,8 @@
 use super::{CLUSTER_KEY, MAP_DELAY, Right, Rules};
 use crate::{program, security::Security};
 use corduroy_log::{
-    AccessGrant, Log,
-    topic::check_name,
-    world::{Clock as _, Timestamp, World},
+    AccessGrant, Log, Timestamp, check_name,
+    world::{Clock as _, World},
 };
 use corduroy_tls::Token;
 use std::{sync::Arc, time::Duration};
@@ -84,12 +83,12 @@ impl Principal {
     }
 
     /// The same, until its session ends.
-    pub(super) fn until(self, session_end: Timestamp) -> Self {
+    pub(crate) fn until(self, session_end: Timestamp) -> Self {
         Principal { session_end: Some(session_end), ..self }
     }
 
     /// Whether its rules come from a grant.
-    pub(super) fn has_grant(&self) -> bool {
+    pub(crate) fn has_grant(&self) -> bool {
         matches!(self.source, Source::Grant(_))
     }
 
@@ -119,7 +118,9 @@ impl Principal {
         if self.may(right) {
             return Ok(());
         }
-        let (name, rules, right) = (&self.name, &self.rules, right.shortened());
+        let name = &self.name;
+        let rules = &self.rules;
+        let right = right.shortened();
         Err(AccessDenied(if *rules == Rules::default() {
             format!("{name} may not {right}: its access was revoked or has expired")
         } else {
@@ -294,7 +295,8 @@ mod tests {
     fn old_cluster_key_loses_access_when_its_rotation_is_finished() {
         let old = ClusterKey::generate([7; 16]);
         let rotated = old.rotated().expect("it is not rotating");
-        let (finished, security) = (rotated.finished().expect("it is rotating"), Arc::new(security(&old)));
+        let finished = rotated.finished().expect("it is rotating");
+        let security = Arc::new(security(&old));
         let mut principal = Principal::of_cluster_key(security.clone(), old.root_token());
         let sim = Sim::seed(1);
         sim.run(async {

@@ -1,5 +1,5 @@
 //! What principals may do. Pure.
-use corduroy_log::topic::check_name;
+use corduroy_log::check_name;
 use std::{collections::BTreeSet, fmt};
 
 /// Maximum length of a name in a message, in bytes. Names in requests can have megabytes.
@@ -48,7 +48,7 @@ impl<'a> Right<'a> {
     }
 
     /// The rule that gives this right, and no more than necessary.
-    pub(super) fn rule(self) -> String {
+    pub(crate) fn rule(self) -> String {
         match self {
             Right::Metrics => "metrics".into(),
             Right::Operate => "operate".into(),
@@ -90,7 +90,7 @@ pub struct Rules(BTreeSet<String>);
 
 impl Rules {
     /// Rules that allow everything.
-    pub(super) fn all() -> Self {
+    pub(crate) fn all() -> Self {
         Rules(BTreeSet::from(["admin".into()]))
     }
 
@@ -119,7 +119,7 @@ impl Rules {
     }
 
     /// The rules of a stored grant. Those that only a later version knows allow nothing.
-    pub(super) fn stored(texts: &[String]) -> Self {
+    pub(crate) fn stored(texts: &[String]) -> Self {
         Rules(texts.iter().filter(|text| Right::of_rule(text).is_some()).cloned().collect())
     }
 
@@ -171,7 +171,9 @@ mod tests {
 
     #[test]
     fn each_role_allows_its_rights_and_no_others() {
-        let (metrics, read, write) = (Right::Metrics, Right::Read("orders"), Right::Write("orders"));
+        let metrics = Right::Metrics;
+        let read = Right::Read("orders");
+        let write = Right::Write("orders");
         let roles: [(&str, &[Right<'_>]); 5] = [
             ("metrics", &[metrics]),
             ("reader", &[metrics, read]),
@@ -197,7 +199,7 @@ mod tests {
             ("orders", true, false),
             ("reorder", false, false),
             ("receipts", false, true),
-            ("payments2", false, false),
+            ("receipts2", false, false),
             ("receipt", false, false),
             ("", false, false),
         ] {

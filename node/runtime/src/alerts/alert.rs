@@ -62,12 +62,12 @@ pub(crate) struct DeadLetterRange {
 const MAX_TEXT: usize = 500;
 
 /// Cuts a text to the maximum length.
-pub(super) fn truncated(text: &str) -> String {
+pub(crate) fn truncated(text: &str) -> String {
     text[..text.floor_char_boundary(MAX_TEXT)].to_owned()
 }
 
 /// A hash of kind, service and text, without the numbers in the text. See [`Alert::fingerprint`].
-pub(super) fn fingerprint(kind: AlertKind, service: &str, text: &str) -> String {
+pub(crate) fn fingerprint(kind: AlertKind, service: &str, text: &str) -> String {
     format!("{:016x}", xxh3_64(format!("{kind:?}\0{service}\0{}", without_numbers(text)).as_bytes()))
 }
 
@@ -84,13 +84,13 @@ fn without_numbers(text: &str) -> String {
 }
 
 /// Converts a log time in microseconds.
-pub(super) fn to_timestamp(micros: u64) -> Timestamp {
+pub(crate) fn to_timestamp(micros: u64) -> Timestamp {
     let instant = i64::try_from(micros).ok().and_then(|micros| Timestamp::from_microsecond(micros).ok());
     instant.unwrap_or(Timestamp::MAX)
 }
 
 /// Stores timestamps as RFC 3339.
-pub(super) mod instant {
+pub(crate) mod instant {
     use jiff::Timestamp;
     use serde::{Deserialize, Deserializer, Serializer, de::Error};
 
@@ -98,7 +98,7 @@ pub(super) mod instant {
         serializer.collect_str(at)
     }
 
-    pub(super) fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Timestamp, D::Error> {
+    pub(crate) fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Timestamp, D::Error> {
         String::deserialize(deserializer)?.parse().map_err(D::Error::custom)
     }
 }

@@ -4,7 +4,7 @@ use super::{
     alert::{Alert, AlertKind, DeadLetterRange, fingerprint, instant, to_timestamp, truncated},
 };
 use crate::server::DeadLetters;
-use corduroy_log::{Consistency, Log, LogError, topic::NodeId};
+use corduroy_log::{Consistency, Log, LogError, NodeId};
 use jiff::Timestamp;
 use serde::Serialize;
 use std::{
@@ -99,7 +99,9 @@ impl ErrorGroups {
         }
         let Alert { fingerprint, kind, service, text, count, first_at, last_at, node, letters } = alert;
         let group = self.groups.entry(fingerprint.clone()).or_insert_with(|| {
-            let (text, nodes, letters) = (text.clone(), BTreeSet::new(), BTreeMap::new());
+            let text = text.clone();
+            let nodes = BTreeSet::new();
+            let letters = BTreeMap::new();
             ErrorGroup { fingerprint, kind, service, text, count: 0, first_at, last_at, nodes, letters }
         });
         if let Some(DeadLetterRange { partition, after, last }) = letters {
@@ -120,7 +122,7 @@ impl ErrorGroups {
 
     /// Creates the alerts for dead letters of a partition that no group counts yet. `counted`: all dead letters up to
     /// this number are known to be counted. Also returns its new value.
-    pub(super) fn new_alerts(
+    pub(crate) fn new_alerts(
         &self,
         node: NodeId,
         (service, partition): (&str, u32),
@@ -128,7 +130,8 @@ impl ErrorGroups {
         mut counted: u64,
     ) -> (Vec<Alert>, u64) {
         let partition = format!("{service}-{partition}");
-        let (mut alerts, mut room) = (BTreeMap::<String, Alert>::new(), MAX_GROUPS.saturating_sub(self.groups.len()));
+        let mut alerts = BTreeMap::<String, Alert>::new();
+        let mut room = MAX_GROUPS.saturating_sub(self.groups.len());
         for (number, letter) in letters.range(counted + 1..) {
             let text = format!("{}: {}", letter.reason, letter.error);
             let mut fingerprint = fingerprint(AlertKind::DeadLetter, service, &text);
@@ -181,7 +184,8 @@ mod tests {
     fn letters(numbers: std::ops::Range<u64>) -> DeadLetters {
         let letter = |number: u64| {
             let error = format!("order {number} is {}", if number.is_multiple_of(2) { "late" } else { "lost" });
-            let (first, last) = (number * 1_000_000, number * 1_000_000);
+            let first = number * 1_000_000;
+            let last = number * 1_000_000;
             (
                 number,
                 Arc::new(DeadLetter {
@@ -231,7 +235,8 @@ mod tests {
         let mut errors = ErrorGroups::default();
         let word = |number: usize| number.to_string().bytes().map(|digit| (digit + 49) as char).collect::<String>();
         let letter = |number: usize| {
-            let (error, id) = (word(number), number as u64);
+            let error = word(number);
+            let id = number as u64;
             (id, Arc::new(DeadLetter { id, reason: "fault".into(), error, ..DeadLetter::default() }))
         };
         let all: DeadLetters = (1..=MAX_GROUPS + 50).map(letter).collect();

@@ -18,17 +18,15 @@
 //! services publish nothing.
 //!
 //! **Invariant**: `/_corduroy/errors` shows only what is in the topic, and only nodes write it.
-mod alert;
+pub(crate) mod alert;
 mod errors;
 mod pending;
-mod watch;
 
 pub(crate) use self::{
     alert::AlertKind,
     errors::{ErrorGroup, ErrorGroups},
     pending::PendingAlerts,
-    watch::watch,
 };
 
 /// Name of the topic.
-pub(crate) const TOPIC: &str = "alerts";
+pub(crate) const TOPIC: &str = crate::registry::ALERTS;

@@ -1,6 +1,6 @@
 //! Errors of this node that are not published yet, counted by fingerprint.
 use super::alert::{Alert, AlertKind, fingerprint, truncated};
-use corduroy_log::topic::NodeId;
+use corduroy_log::NodeId;
 use jiff::Timestamp;
 use std::{
     collections::BTreeMap,
@@ -21,14 +21,18 @@ impl PendingAlerts {
 
     /// Adds `count` errors with the same text. `service`: empty for errors of the node.
     pub(crate) fn add(&self, node: NodeId, kind: AlertKind, service: &str, text: String, count: u64) {
-        let (now, fingerprint) = (Timestamp::now(), fingerprint(kind, service, &text));
-        let (service, text, first_at, last_at) = (service.to_owned(), truncated(&text), now, now);
+        let now = Timestamp::now();
+        let fingerprint = fingerprint(kind, service, &text);
+        let service = service.to_owned();
+        let text = truncated(&text);
+        let first_at = now;
+        let last_at = now;
         let alert = Alert { fingerprint, kind, service, text, count, first_at, last_at, node, letters: None };
         self.put_back(vec![alert]);
     }
 
     /// Removes and returns up to `limit` alerts to publish, the oldest first.
-    pub(super) fn take(&self, limit: usize) -> Vec<Alert> {
+    pub(crate) fn take(&self, limit: usize) -> Vec<Alert> {
         let mut pending = self.lock();
         let mut oldest: Vec<_> = pending.values().map(|alert| (alert.first_at, alert.fingerprint.clone())).collect();
         oldest.sort();
@@ -36,7 +40,7 @@ impl PendingAlerts {
     }
 
     /// Adds alerts that could not be published. Merges them with newer ones that have the same fingerprint.
-    pub(super) fn put_back(&self, alerts: Vec<Alert>) {
+    pub(crate) fn put_back(&self, alerts: Vec<Alert>) {
         let mut pending = self.lock();
         for alert in alerts {
             if let Some(known) = pending.get_mut(&alert.fingerprint) {
@@ -72,7 +76,8 @@ mod tests {
 
     #[test]
     fn every_alert_is_taken_although_new_ones_keep_coming() {
-        let (pending, mut texts) = (PendingAlerts::default(), std::collections::BTreeSet::new());
+        let pending = PendingAlerts::default();
+        let mut texts = std::collections::BTreeSet::new();
         let kinds = ["a", "b", "c", "d"];
         for _ in kinds {
             kinds.iter().for_each(|kind| pending.add(1, AlertKind::Request, "", (*kind).into(), 1));

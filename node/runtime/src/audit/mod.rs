@@ -15,14 +15,10 @@
 //! **Invariant**: an action that the queue cannot take is refused. If the node dies, only its log lines have the
 //! actions that were in the queue.
 mod queue;
-mod record;
-mod writer;
+pub(crate) mod record;
 
+pub(crate) use self::queue::{AuditEvent, AuditQueue};
 pub use self::record::{AuditRecord, verify};
-pub(crate) use self::{
-    queue::{AuditEvent, AuditQueue},
-    writer::write,
-};
 
 /// Name of the topic. Only nodes write it.
 pub const TOPIC: &str = "_audit";

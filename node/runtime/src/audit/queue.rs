@@ -45,7 +45,9 @@ impl AuditQueue {
     /// Returns the other end, too, for the writer. `enabled`: whether there is an audit log.
     pub(crate) fn new(enabled: bool) -> (Arc<Self>, mpsc::Receiver<AuditRecord>) {
         let (sender, receiver) = mpsc::channel(QUEUE_LENGTH);
-        let (actions, refusals, sign_ins) = (enabled.then_some(sender), Mutex::default(), Mutex::default());
+        let actions = enabled.then_some(sender);
+        let refusals = Mutex::default();
+        let sign_ins = Mutex::default();
         (Arc::new(AuditQueue { actions, refusals, sign_ins }), receiver)
     }
 
@@ -63,7 +65,8 @@ impl AuditQueue {
 
     /// Whether there was an equal sign-in in this minute. Then it is counted.
     fn is_repeated(&self, event: &AuditEvent) -> bool {
-        let (mut sign_ins, mut event) = (self.sign_ins.lock().unwrap_or_else(PoisonError::into_inner), event.clone());
+        let mut sign_ins = self.sign_ins.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut event = event.clone();
         if sign_ins.len() >= MAX_REFUSALS && !sign_ins.contains_key(&event) {
             // One client can have very many addresses.
             event.address = None;
@@ -114,7 +117,7 @@ impl AuditQueue {
     }
 
     /// Removes and returns the refusals and repeated sign-ins so far.
-    pub(super) fn take_counted(&self) -> Vec<AuditRecord> {
+    pub(crate) fn take_counted(&self) -> Vec<AuditRecord> {
         let counted = [&self.refusals, &self.sign_ins]
             .into_iter()
             .flat_map(|records| mem::take(&mut *records.lock().unwrap_or_else(PoisonError::into_inner)).into_values());

@@ -1,6 +1,6 @@
 //! Records of the audit log, and the chain that they form.
 use super::AuditEvent;
-use corduroy_log::topic::Offset;
+use corduroy_log::Offset;
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 use std::net::IpAddr;
@@ -29,16 +29,17 @@ pub struct AuditRecord {
 
 impl AuditRecord {
     /// A record of something that happens now. It is not part of the chain yet.
-    pub(super) fn new(event: AuditEvent, allowed: bool) -> Self {
+    pub(crate) fn new(event: AuditEvent, allowed: bool) -> Self {
         let AuditEvent { principal, address, action } = event;
         let short = |text: String| text[..text.floor_char_boundary(MAX_TEXT)].to_owned();
-        let (time, previous) = (Timestamp::now().to_string(), String::new());
+        let time = Timestamp::now().to_string();
+        let previous = String::new();
         AuditRecord { time, principal: short(principal), address, action: short(action), allowed, count: 1, previous }
     }
 }
 
 /// The hash of a record's value, for the record after it.
-pub(super) fn hash(value: &[u8]) -> String {
+pub(crate) fn hash(value: &[u8]) -> String {
     blake3::hash(value).to_hex().to_string()
 }
 
@@ -67,7 +68,8 @@ mod tests {
     fn chain() -> Vec<Vec<u8>> {
         let mut values: Vec<Vec<u8>> = Vec::new();
         for number in 0..5 {
-            let (principal, action) = ("ada".to_owned(), format!("create topic {number}"));
+            let principal = "ada".to_owned();
+            let action = format!("create topic {number}");
             let event = AuditEvent { principal, address: Some([10, 0, 0, 7].into()), action };
             let previous = values.last().map(|value| hash(value)).unwrap_or_default();
             let record = AuditRecord { previous, ..AuditRecord::new(event, true) };
@@ -106,7 +108,8 @@ mod tests {
 
     #[test]
     fn long_texts_are_cut() {
-        let (principal, action) = ("ada".to_owned(), "ä".repeat(1 << 20));
+        let principal = "ada".to_owned();
+        let action = "ä".repeat(1 << 20);
         let record = AuditRecord::new(AuditEvent { principal, address: None, action }, false);
         assert_eq!((record.principal.len(), record.action.len()), (3, MAX_TEXT));
     }

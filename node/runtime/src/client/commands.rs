@@ -189,10 +189,12 @@ impl<W: World> Services<W> {
             by_client: options.is_client_key,
             key: key.to_owned(),
         };
-        let call = pb::CommandCall { cause: Some(cause), what: Some(what), patience: 0 };
+        let call = pb::CommandCall { cause: Some(cause), what: Some(what), time_limit: 0 };
         let now = W::now;
         let began = now();
-        let (mut unknown, mut full, mut why) = (None, None, String::from("no node has answered as the leader"));
+        let mut unknown = None;
+        let mut full = None;
+        let mut why = String::from("no node has answered as the leader");
         // Since when no node has accepted the command.
         let mut unaccepted = began;
         let mut selector = TargetSelector::default();
@@ -217,7 +219,7 @@ impl<W: World> Services<W> {
                 Err(LogError::UnknownTopic(topic)) => break CommandError::NoService(topic),
                 Err(error) => break CommandError::NoQuorum(error.to_string()),
             };
-            let call = pb::CommandCall { patience: left.as_micros() as u64, ..call.clone() };
+            let call = pb::CommandCall { time_limit: left.as_micros() as u64, ..call.clone() };
             let asked = now();
             match self.call_node(node, service, partition, service_call::What::Command(call), left).await {
                 Outcome::Answered(pb::Answered { answer: Some(answer), replayed }) => {

@@ -56,7 +56,8 @@ mod tests {
 
     #[test]
     fn same_key_of_another_principal_or_service_has_another_id() {
-        let (v7, v4) = ("01890a5d-ac96-774b-bcce-b302099a8057", "f47ac10b-58cc-4372-a567-0e02b2c3d479");
+        let v7 = "01890a5d-ac96-774b-bcce-b302099a8057";
+        let v4 = "f47ac10b-58cc-4372-a567-0e02b2c3d479";
         for key in [v7, v4, "mine"] {
             let id = id_of_key("a", "bc", key);
             assert_eq!(id, id_of_key("a", "bc", key));

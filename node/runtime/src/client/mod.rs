@@ -18,8 +18,7 @@ pub(crate) use queries::decode_error;
 
 use crate::{leader::loops::LoopMonitor, registry::Registry, server, service::Decoder};
 use corduroy_log::{
-    CallError as NodeCallError, Log, LogError,
-    topic::NodeId,
+    CallError as NodeCallError, Log, LogError, NodeId,
     world::{RealWorld, World},
 };
 use corduroy_proto::runtime::{self as pb, service_answer::Outcome, service_call};

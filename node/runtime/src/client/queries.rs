@@ -1,10 +1,7 @@
 //! Sends queries to the replicas of a partition.
 use super::{ELECTION_TIMEOUT, QUORUM_TIMEOUT, Services, target::TargetSelector};
 use crate::service::{At, Service, partition_of};
-use corduroy_log::{
-    Consistency, LogError,
-    world::{Timestamp, World},
-};
+use corduroy_log::{Consistency, LogError, Timestamp, world::World};
 use corduroy_proto::runtime::{self as pb, query_call, service_answer::Outcome, service_call};
 use openraft_rt::Instant;
 use prost::Message;

@@ -10,11 +10,7 @@ use crate::{
     service::Service,
 };
 use bytes::Bytes;
-use corduroy_log::{
-    LogError, PlacedBatch,
-    topic::{Offset, Term},
-    world::{Timestamp, World},
-};
+use corduroy_log::{LogError, Offset, PlacedBatch, Term, Timestamp, world::World};
 use corduroy_proto::runtime::{self as pb, step::Cause};
 use prost::Message;
 use std::collections::VecDeque;
@@ -114,8 +110,9 @@ impl<S: Service> Replay for ServiceReplay<S> {
                 history.last = Some((record.offset, record.time));
                 if is_relevant {
                     // Copied, because a record keeps the memory of its whole batch.
-                    let (term, cause, event) =
-                        (batch.term(), step.cause.clone(), Bytes::copy_from_slice(&record.value));
+                    let term = batch.term();
+                    let cause = step.cause.clone();
+                    let event = Bytes::copy_from_slice(&record.value);
                     history.events.push_back(HistoryEvent {
                         offset: record.offset,
                         time: record.time,
@@ -153,7 +150,8 @@ impl<W: World> Services<W> {
         until: ReplayEnd,
     ) -> Result<AggregateHistory, LogError> {
         let host = self.registry.host(service).ok_or_else(|| LogError::UnknownTopic(service.into()))?;
-        let (mut replay, mut events) = (host.new_replay(key), self.log()?.subscribe(service, partition, 0)?);
+        let mut replay = host.new_replay(key);
+        let mut events = self.log()?.subscribe(service, partition, 0)?;
         while events.next_offset() < until.end {
             for placed in events.next_batches().await? {
                 if placed.base >= until.end || placed.batch.time() > until.time {

@@ -1,5 +1,5 @@
 //! Selects the node that a call for a partition is sent to.
-use corduroy_log::{Log, LogError, topic::NodeId, world::World};
+use corduroy_log::{Log, LogError, NodeId, world::World};
 use std::time::Duration;
 
 /// Pause before the second attempt. It doubles with each further attempt, up to `RETRY_MAX`.

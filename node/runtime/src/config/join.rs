@@ -41,7 +41,9 @@ impl SettingsReader {
 
     /// The entry of a node that has not joined yet. Its peer address is empty unless it is configured.
     pub(super) fn newcomer(&self) -> NodeEntry {
-        let (grpc, http, admin) = (String::new(), String::new(), String::new());
+        let grpc = String::new();
+        let http = String::new();
+        let admin = String::new();
         NodeEntry { id: 0, peer: self.flags.address.clone().unwrap_or_default(), grpc, http, admin, services: None }
     }
 

@@ -1,6 +1,6 @@
 //! The settings of a node: keys, defaults and ranges. The fields explain them; for users, `docs/operate/configuration.md`.
-use super::{ConfigError, LogFile, NodeConfig, Retention, ServiceConfig, SettingsReader, units::Size};
-use corduroy_log::config::{Config, DiskTimeouts, Limits, NodeAddress, Timing};
+use super::{ConfigError, LogFile, NodeConfig, ServiceConfig, SettingsReader, StateLimits, units::Size};
+use corduroy_log::{Config, DiskTimeouts, Limits, NodeAddress, Timing};
 use std::{path::PathBuf, time::Duration};
 
 const KIB: u64 = 1 << 10;
@@ -19,10 +19,13 @@ impl NodeConfig {
     /// Reads all settings of a node, and then validates those that have flags. A setting that is read after the first
     /// `?` would be missing in [`keys`](super::keys).
     pub(super) fn read(reader: &mut SettingsReader) -> Result<Self, ConfigError> {
-        let (limits, timing, services) = (limits(reader), timing(reader), services(reader));
+        let limits = limits(reader);
+        let timing = timing(reader);
+        let services = services(reader);
         let shutdown_timeout = reader.time("shutdown_timeout", ms(10_000), ms(100)..=ms(600_000));
         let alert_at = reader.number("dead_letters.alert_at", 1, 1..=1_000_000);
-        let (host_names, log_file) = (host_names(reader), log_file(reader));
+        let host_names = host_names(reader);
+        let log_file = log_file(reader);
 
         let cluster_key = reader.cluster_key()?;
         let cluster = reader.cluster(cluster_key.as_ref())?;
@@ -36,7 +39,8 @@ impl NodeConfig {
                 (listen, reader.nodes(own.id, &listen)?)
             }
         };
-        let (listen_peer, hosted) = (Some(listen.peer.to_string()), reader.services(&own)?);
+        let listen_peer = Some(listen.peer.to_string());
+        let hosted = reader.services(&own)?;
         let log = Config::new(data, cluster, own.id, nodes);
         let log = Config { listen: listen_peer, services: hosted, limits, timing, ..log };
         Ok(NodeConfig { log, join, cluster_key, listen, shutdown_timeout, services, host_names, alert_at, log_file })
@@ -104,7 +108,7 @@ fn timing(reader: &mut SettingsReader) -> Timing {
 fn services(reader: &mut SettingsReader) -> ServiceConfig {
     let ServiceConfig { keep, auto_redrive, timeout, backoff } = ServiceConfig::default();
     ServiceConfig {
-        keep: Retention {
+        keep: StateLimits {
             client_keys: reader.time("idempotency.keep", keep.client_keys, ms(60_000)..=YEAR),
             quota: reader.number("idempotency.quota", keep.quota, 0..=u64::MAX),
             changed_bytes: reader.size("limits.state", keep.changed_bytes, KIB..=256 * MIB),

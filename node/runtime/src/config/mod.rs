@@ -24,7 +24,7 @@ mod secrets;
 mod units;
 mod validate;
 
-use corduroy_log::config::Config;
+use corduroy_log::Config;
 use corduroy_tls::ClusterKey;
 use std::{net::SocketAddr, path::PathBuf, time::Duration};
 
@@ -100,7 +100,7 @@ pub struct LogFile {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ServiceConfig {
     /// How many commands a partition remembers, and for how long, to recognize repetitions.
-    pub keep: Retention,
+    pub keep: StateLimits,
     /// Delays before the first, second and further automatic retries of a dead letter. Empty: there are none.
     pub auto_redrive: Vec<Duration>,
     /// Time limit of a request to a service.
@@ -112,7 +112,7 @@ pub struct ServiceConfig {
 impl Default for ServiceConfig {
     fn default() -> Self {
         ServiceConfig {
-            keep: Retention::default(),
+            keep: StateLimits::default(),
             auto_redrive: Vec::new(),
             // Enough for a saga with its compensations, even if a leader is lost meanwhile.
             timeout: Duration::from_secs(30),
@@ -123,7 +123,7 @@ impl Default for ServiceConfig {
 
 /// What a partition of a service keeps: idempotency keys, and changes in memory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Retention {
+pub struct StateLimits {
     /// How long idempotency keys of clients are kept, in log time.
     pub client_keys: Duration,
     /// How long keys are kept that a gateway has generated for its own retries, in log time.
@@ -135,10 +135,10 @@ pub struct Retention {
     pub changed_bytes: u64,
 }
 
-impl Default for Retention {
+impl Default for StateLimits {
     fn default() -> Self {
         let (client_keys, gateway_keys) = (Duration::from_secs(24 * 3600), Duration::from_secs(600));
-        Retention { client_keys, gateway_keys, quota: 1_000_000, changed_bytes: 16 << 20 }
+        StateLimits { client_keys, gateway_keys, quota: 1_000_000, changed_bytes: 16 << 20 }
     }
 }
 

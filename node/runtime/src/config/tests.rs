@@ -1,6 +1,6 @@
 //! Loading of configurations, and the errors of invalid ones.
 use super::*;
-use corduroy_log::topic::ClusterId;
+use corduroy_log::ClusterId;
 use std::{
     ffi::OsStr,
     fs::{self, Permissions},

@@ -1,9 +1,6 @@
 //! Validates the settings that have flags: the cluster key, the identity of a node, and its addresses.
 use super::{ClusterKeyFile, ConfigError, Listen, SettingsReader, flags::NodeEntry};
-use corduroy_log::{
-    config::NodeAddress,
-    topic::{ClusterId, check_name},
-};
+use corduroy_log::{ClusterId, NodeAddress, check_name};
 use corduroy_tls::ClusterKey;
 use std::{
     net::{IpAddr, SocketAddr, ToSocketAddrs},

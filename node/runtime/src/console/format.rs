@@ -34,7 +34,8 @@ impl RelativeTime {
 
 impl fmt::Display for RelativeTime {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (exact, about) = (self.0, self.relative_to(Timestamp::now()));
+        let exact = self.0;
+        let about = self.relative_to(Timestamp::now());
         write!(f, "<time datetime=\"{exact}\" title=\"{exact}\">{about}</time>")
     }
 }

@@ -96,7 +96,9 @@ impl FromRequestParts<Console> for PageRequest {
 
     async fn from_request_parts(parts: &mut Parts, console: &Console) -> Result<Self, Infallible> {
         let query = Query::<Vec<(String, String)>>::try_from_uri(&parts.uri).map(|Query(query)| query);
-        let (console, path, query) = (console.clone(), parts.uri.path().to_owned(), query.unwrap_or_default());
+        let console = console.clone();
+        let path = parts.uri.path().to_owned();
+        let query = query.unwrap_or_default();
         let client = access::for_same_client(&parts.extensions);
         let form_token = parts.extensions.get::<FormToken>().map(|FormToken(token)| *token);
         Ok(PageRequest { console, path, query, client, form_token, age: AtomicU64::new(CURRENT) })

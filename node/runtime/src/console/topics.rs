@@ -78,15 +78,19 @@ impl Record {
 
 /// Breaks JSON into indented lines. It is not parsed, because that would round numbers and drop repeated members.
 pub(super) fn indented(json: &str) -> String {
-    let (mut text, mut depth, mut before) = (String::new(), 0_usize, ' ');
-    let (mut in_string, mut is_escaped) = (false, false);
+    let mut text = String::new();
+    let mut depth = 0_usize;
+    let mut before = ' ';
+    let mut in_string = false;
+    let mut is_escaped = false;
     for char in json.chars() {
         if in_string {
             (in_string, is_escaped) = (is_escaped || char != '"', !is_escaped && char == '\\');
         } else if char.is_ascii_whitespace() {
             continue;
         } else {
-            let (opened, closes) = (matches!(before, '{' | '['), matches!(char, '}' | ']'));
+            let opened = matches!(before, '{' | '[');
+            let closes = matches!(char, '}' | ']');
             depth -= usize::from(closes);
             if opened != closes || before == ',' {
                 text.push('\n');
@@ -123,7 +127,8 @@ pub(super) async fn page(request: PageRequest) -> Response {
 
 pub(super) async fn records(request: PageRequest, Path((topic, partition)): Path<(String, u32)>) -> Response {
     let content = async {
-        let (from, at) = (request.query("from").unwrap_or_default(), request.query("at").unwrap_or_default());
+        let from = request.query("from").unwrap_or_default();
+        let at = request.query("at").unwrap_or_default();
         let begin = match (at, from) {
             ("", "") => "latest".to_owned(),
             ("", from) => escaped(from),
@@ -133,7 +138,8 @@ pub(super) async fn records(request: PageRequest, Path((topic, partition)): Path
         };
         let path = format!("/_corduroy/streams/{}/{partition}?limit={ROWS}&from={begin}", escaped(&topic));
         let RecordPage { partitions, start, end, mut records } = request.get(&path).await?;
-        let (first, last) = (records.first().map(|record| record.offset), records.last().map(|record| record.offset));
+        let first = records.first().map(|record| record.offset);
+        let last = records.last().map(|record| record.offset);
         let is_live = from.is_empty() && at.is_empty();
         if is_live {
             records.reverse();

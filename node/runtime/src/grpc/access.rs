@@ -11,9 +11,9 @@ use crate::{
     access::{
         NotSignedIn, Principal, Right,
         RouteAccess::{self, Needs, Public, Topic},
-        authenticate_token, bearer_token,
     },
     audit::AuditEvent,
+    authentication::{authenticate_token, bearer_token},
     http::access::address,
     shared::Shared,
 };
@@ -92,7 +92,8 @@ impl MethodTable {
 /// Refuses calls whose senders lack a right. The others have their [`Principal`] in their extensions. `others`: what
 /// the methods of the application need, such as `Seats/Hold`.
 pub(super) fn check(routes: Routes, shared: &Shared, others: Vec<(&'static str, RouteAccess)>) -> Routes {
-    let (shared, methods) = (shared.clone(), Arc::new(MethodTable::new(others)));
+    let shared = shared.clone();
+    let methods = Arc::new(MethodTable::new(others));
     let check = move |request: Request, next: Next| {
         let (shared, methods) = (shared.clone(), methods.clone());
         async move {

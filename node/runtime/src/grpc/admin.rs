@@ -6,14 +6,8 @@ use crate::{
     shared::Shared,
 };
 use corduroy_log::{
-    AccessGrant, CLUSTER_TOPIC, Consistency, Log,
-    config::NodeAddress,
-    error::LogError,
-    log::{Member, MemberState, Move, NewTopic, Topic},
-    topic::PartitionId,
-    view::ViewStatus,
-    wal::DiskSpace,
-    world::{Clock as _, Timestamp},
+    AccessGrant, CLUSTER_TOPIC, Consistency, Log, LogError, Member, MemberState, Move, NewTopic, NodeAddress,
+    PartitionId, Timestamp, Topic, view::ViewStatus, wal::DiskSpace, world::Clock as _,
 };
 use corduroy_proto::v1::{self, admin_server, read_replica_request::Part};
 use corduroy_tls::Token;
@@ -201,7 +195,9 @@ impl admin_server::Admin for AdminApi {
         if valid_seconds.is_some_and(|seconds| seconds == 0 || seconds > MAX_VALIDITY) {
             return Err(self.invalid("credentials can be valid for 1 s to 100 years, or without a limit".into()));
         }
-        let (rules, log, token) = (self.rules(&rules)?, self.log()?, Token::generate());
+        let rules = self.rules(&rules)?;
+        let log = self.log()?;
+        let token = Token::generate();
         let now = log.env().clock.now().0;
         let expires = valid_seconds.map(|seconds| Timestamp(now + seconds * 1_000_000));
         caller.record(format!("create access {name}: {}", rules.join(", "))).await?;
@@ -223,7 +219,8 @@ impl admin_server::Admin for AdminApi {
         request: Request<v1::ChangeAccessRequest>,
     ) -> Result<Response<v1::ChangeAccessResponse>, Status> {
         let (caller, v1::ChangeAccessRequest { name, rules }) = Caller::split(&self.shared, request)?;
-        let (rules, log) = (self.rules(&rules)?, self.log()?);
+        let rules = self.rules(&rules)?;
+        let log = self.log()?;
         caller.record(format!("change access {name}: {}", rules.join(", "))).await?;
         if log.change_access(&name, rules).await.map_err(|error| self.status(&error))? {
             Ok(Response::new(v1::ChangeAccessResponse {}))
@@ -306,7 +303,9 @@ async fn subscriptions(shared: &Shared, log: &Log) -> Vec<v1::Subscription> {
         let sources = sources.flat_map(|topic| (0..topic.partitions.len() as u32).map(move |number| (topic, number)));
         let positions = sources.map(|(topic, source)| {
             let offset = partition.source_offset(PartitionId::new(topic.id, source));
-            let (service, topic, partition) = (info.topic.clone(), topic.name.clone(), info.partition);
+            let service = info.topic.clone();
+            let topic = topic.name.clone();
+            let partition = info.partition;
             async move {
                 let end = timeout(SOURCE_TIMEOUT, log.offsets(&topic, source, Consistency::Stale)).await;
                 let end = end.ok().and_then(Result::ok).map(|(_, end)| end.max(offset));

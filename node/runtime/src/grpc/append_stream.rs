@@ -19,7 +19,7 @@ use super::{
     log::{RoutedAppend, route_append},
 };
 use crate::shared::Shared;
-use corduroy_log::{error::LogError, partition::Ack};
+use corduroy_log::{Ack, LogError};
 use corduroy_proto::v1::{self, append_stream_response::Outcome};
 use failed_targets::{FailedTargets, Target};
 use futures::{StreamExt as _, future::BoxFuture, stream::BoxStream};
@@ -129,7 +129,8 @@ impl Reader {
             self.refuse(id, Failure::preceding()).await;
             return ControlFlow::Continue(());
         }
-        let (count, bytes) = (append.records.len() as u64, convert::payload_bytes(&append.records));
+        let count = append.records.len() as u64;
+        let bytes = convert::payload_bytes(&append.records);
         self.caller.renew();
         match route_append(&self.shared, &self.caller, append) {
             Err(failure) => {

@@ -11,7 +11,6 @@ use crate::{
     client::Services,
     http::{Call, Freshness, HandlerState, Problem, idempotency::fingerprint},
 };
-use corduroy_log::world;
 use prost::Message;
 use prost_types::Timestamp;
 use std::{sync::Arc, time::Duration};
@@ -35,7 +34,8 @@ impl GrpcCalls {
     /// Starts a read. Returns its call and the request message.
     pub fn read<Q>(&self, request: Request<Q>) -> Result<(Call, Q), Status> {
         let (metadata, extensions, asked) = request.into_parts();
-        let (headers, principal) = (metadata.into_headers(), principal(&extensions)?);
+        let headers = metadata.into_headers();
+        let principal = principal(&extensions)?;
         let fresh =
             Freshness::of_headers(&headers, Freshness::Session).map_err(|problem| failure::from_problem(&problem))?;
         Ok((Call::read(self.services.clone(), self.state.clone(), principal, &headers, fresh), asked))
@@ -45,7 +45,8 @@ impl GrpcCalls {
     /// messages.
     pub fn change<Q: Message>(&self, method: &str, request: Request<Q>) -> Result<(Call, Q), Status> {
         let (metadata, extensions, asked) = request.into_parts();
-        let (headers, principal) = (metadata.into_headers(), principal(&extensions)?);
+        let headers = metadata.into_headers();
+        let principal = principal(&extensions)?;
         let fingerprint = fingerprint("gRPC", method, &asked.encode_to_vec());
         let call = Call::mutation(self.services.clone(), self.state.clone(), principal, &headers, fingerprint);
         Ok((call.map_err(|problem| failure::from_problem(&problem))?, asked))
@@ -74,7 +75,7 @@ pub async fn reply<T>(call: &Call, outcome: impl Future<Output = Result<T, Probl
 
 /// Converts microseconds since 1970. 0 means that there is no time.
 pub fn instant(micros: u64) -> Option<Timestamp> {
-    (micros != 0).then(|| convert::timestamp(world::Timestamp(micros)))
+    (micros != 0).then(|| convert::timestamp(corduroy_log::Timestamp(micros)))
 }
 
 /// Converts a time to microseconds since 1970, rounded down. `path` names the field in the error.

@@ -1,10 +1,8 @@
 //! Converts between protobuf messages and the types of the log. Payloads are moved, not copied.
 use bytes::Bytes;
 use corduroy_log::{
-    AppendOptions, Cursor, Expect, LogError, PlacedBatch, ProducerId, ProducerStamp,
-    partition::{Ack, Consistency, Role},
-    record::{Header, NewRecord, Record},
-    world::Timestamp,
+    Ack, AppendOptions, Consistency, Cursor, Expect, Header, LogError, NewRecord, PlacedBatch, ProducerId,
+    ProducerStamp, Record, Role, Timestamp,
 };
 use corduroy_proto::v1::{self, append_request};
 

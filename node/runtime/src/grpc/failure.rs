@@ -40,7 +40,7 @@ use crate::{
     http::Problem,
     routing,
 };
-use corduroy_log::{Log, error::LogError, topic::NodeId};
+use corduroy_log::{Log, LogError, NodeId};
 use corduroy_proto::v1;
 use serde_json::Value;
 use std::{collections::HashMap, time::Duration};

@@ -107,7 +107,8 @@ fn find_partition(shared: &Shared, request: v1::AppendRequest) -> Result<RoutedA
 impl log_server::Log for LogApi {
     async fn append(&self, request: Request<v1::AppendRequest>) -> Result<Response<v1::AppendResponse>, Status> {
         let (since, (caller, request)) = (Instant::now(), self.split(request)?);
-        let (count, bytes) = (request.records.len() as u64, convert::payload_bytes(&request.records));
+        let count = request.records.len() as u64;
+        let bytes = convert::payload_bytes(&request.records);
         match self.append_batch(&caller, request).await {
             Ok(answer) => {
                 self.shared.metrics().appended(count, bytes, since);

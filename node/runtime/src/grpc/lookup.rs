@@ -5,7 +5,7 @@ use super::{
     message_size,
 };
 use crate::observe::Metrics;
-use corduroy_log::{KeyPage, LogError, Partition, world::Timestamp};
+use corduroy_log::{KeyPage, LogError, Partition, Timestamp};
 use corduroy_proto::v1;
 
 /// The offset of the first record whose log time is the requested one or later.

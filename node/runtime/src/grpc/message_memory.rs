@@ -304,7 +304,8 @@ mod tests {
 
     #[tokio::test]
     async fn response_holds_memory_until_its_bytes_are_dropped() {
-        let (pool, connection) = (MemoryPool::new(2 * MIB, LONG), ClientConnection::default());
+        let pool = MemoryPool::new(2 * MIB, LONG);
+        let connection = ClientConnection::default();
         let memory = || ResponseMemory { pool: pool.clone(), connection: connection.clone(), queued: Arc::default() };
         let send = async |memory: ResponseMemory, bytes: usize| {
             let mut body = ResponseBody { body: Body::from(vec![7_u8; bytes]), memory };

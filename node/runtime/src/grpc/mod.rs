@@ -133,6 +133,7 @@ fn add_reflection(routes: Routes, own: &[&'static [u8]]) -> Result<Routes, Strin
     let sets = [&[corduroy_proto::FILE_DESCRIPTOR_SET, tonic_health::pb::FILE_DESCRIPTOR_SET], own].concat();
     let builder = || sets.iter().copied().fold(Builder::configure(), Builder::register_encoded_file_descriptor_set);
     let failed = |error: tonic_reflection::server::Error| format!("reflection: {error}");
-    let (v1, v1alpha) = (builder().build_v1().map_err(failed)?, builder().build_v1alpha().map_err(failed)?);
+    let v1 = builder().build_v1().map_err(failed)?;
+    let v1alpha = builder().build_v1alpha().map_err(failed)?;
     Ok(routes.add_service(v1).add_service(v1alpha))
 }

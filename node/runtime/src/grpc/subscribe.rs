@@ -8,7 +8,7 @@ use super::{
     message_size,
 };
 use crate::{access::Right, shared::Shared};
-use corduroy_log::{Partition, PlacedBatch, error::LogError, record::Record};
+use corduroy_log::{LogError, Partition, PlacedBatch, Record};
 use corduroy_proto::v1::{self, subscribe_request::Message};
 use futures::{
     StreamExt as _,
@@ -86,7 +86,8 @@ type ReservedAnswer = (Answer, Result<Option<Reservation>, Status>);
 impl SubscriptionTask {
     async fn run(mut self, start: v1::SubscribeStart) {
         self.shared.metrics().subscriptions.increment(1.0);
-        let (from, memory) = (start.offset, self.memory.clone());
+        let from = start.offset;
+        let memory = self.memory.clone();
         let outcome = if start.batches {
             let batches = self.partition.subscribe_batches(from, ANSWER_BYTES);
             let answers = move |batches: Vec<PlacedBatch>| encode_batches(&batches, from);
@@ -108,7 +109,8 @@ impl SubscriptionTask {
     ) -> Result<(), Status> {
         let shared = self.shared.clone();
         let stopping = shared.stopping();
-        let (caller, topic) = (self.caller.clone(), self.partition.info().topic);
+        let caller = self.caller.clone();
+        let topic = self.partition.info().topic;
         let log = shared.log().map_err(|error| self.status(&error))?;
         let access_lost = caller.access_lost(log, Right::Read(&topic));
         tokio::pin!(stopping, access_lost);
@@ -208,7 +210,8 @@ fn batch_answer(batches: &[PlacedBatch]) -> Answer {
 }
 
 fn encode_records(records: Vec<Record>) -> Vec<Answer> {
-    let (mut answers, mut records) = (Vec::new(), convert::stored_records(records));
+    let mut answers = Vec::new();
+    let mut records = convert::stored_records(records);
     while !records.is_empty() {
         let excess = message_size::split_off_excess(&mut records);
         answers.push(record_answer(records));
@@ -218,7 +221,8 @@ fn encode_records(records: Vec<Record>) -> Vec<Answer> {
 }
 
 fn record_answer(records: Vec<v1::StoredRecord>) -> Answer {
-    let (next_offset, count) = (records.last().map_or(0, |last| last.offset + 1), records.len() as u64);
+    let next_offset = records.last().map_or(0, |last| last.offset + 1);
+    let count = records.len() as u64;
     // Each record costs one more byte of credit. Otherwise empty records would be unlimited.
     let used_bytes = convert::stored_bytes(&records) + count;
     let response = v1::SubscribeResponse { records, next_offset, used_bytes, ..Default::default() };
@@ -228,13 +232,14 @@ fn record_answer(records: Vec<v1::StoredRecord>) -> Answer {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use corduroy_log::{NewRecord, batch::Batch, config::Limits, world::Timestamp};
+    use corduroy_log::{Limits, NewRecord, Timestamp, batch::Batch};
     use prost::Message as _;
 
     /// Consecutive batches, each with a number of records and the size of their values.
     fn batches(sizes: &[(usize, usize)]) -> Vec<PlacedBatch> {
         let limits = Limits { record_bytes: u64::MAX, batch_bytes: u64::MAX, ..Limits::default() };
-        let (mut base, mut batches) = (0, Vec::new());
+        let mut base = 0;
+        let mut batches = Vec::new();
         for (records, bytes) in sizes {
             let records = vec![NewRecord::new(vec![b'x'; *bytes]); *records];
             let batch = Batch::encode(&records, &limits, Timestamp(1)).expect("there are no limits");

@@ -1,11 +1,7 @@
 //! The gRPC code, reason and details of every error of the log; server reflection; pings.
 use super::{add_reflection, failure::Failure, server};
 use crate::access::{NotSignedIn, Principal, Right};
-use corduroy_log::{
-    ProducerId,
-    error::{FreeSpace, LogError, Scope},
-    world::real::ClientListener,
-};
+use corduroy_log::{FreeSpace, LogError, ProducerId, Scope, world::real::ClientListener};
 use corduroy_tls::Protocol;
 use std::{collections::BTreeSet, time::Duration};
 use tokio::{

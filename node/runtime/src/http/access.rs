@@ -6,10 +6,11 @@
 //! ```
 //!
 //! **Invariant**: a request without a principal is refused, also if the console sends it within this process.
-use super::{origin, pages::escaped, problem::Problem, sign_in};
+use super::{SIGN_IN, origin, pages::escaped, problem::Problem};
 use crate::{
-    access::{self, NotSignedIn, Principal, Right, RouteAccess},
+    access::{NotSignedIn, Principal, Right, RouteAccess},
     audit::{self, AuditEvent},
+    authentication,
     shared::Shared,
 };
 use axum::{
@@ -43,13 +44,13 @@ pub(crate) struct AccessQuery;
 ///
 /// A browser sends its session with the requests of other pages, too. It counts only if `accepts_session` is set, and
 /// never for a page of another origin.
-pub(super) async fn authenticate(shared: &Shared, request: Request, accepts_session: bool) -> Request {
+pub(crate) async fn authenticate(shared: &Shared, request: Request, accepts_session: bool) -> Request {
     let accepts_session = accepts_session && !origin::is_cross_origin(&request);
     let (mut parts, body) = request.into_parts();
     if parts.extensions.get::<Principal>().is_none() && parts.extensions.get::<NotSignedIn>().is_none() {
         let found = match accepts_session {
-            true => access::authenticate(shared, &parts.headers).await,
-            false => access::authenticate_token(shared, access::bearer_token(&parts.headers)).await,
+            true => authentication::authenticate(shared, &parts.headers).await,
+            false => authentication::authenticate_token(shared, authentication::bearer_token(&parts.headers)).await,
         };
         match found {
             Ok(principal) => _ = parts.extensions.insert(principal),
@@ -64,11 +65,11 @@ pub(super) async fn authenticate(shared: &Shared, request: Request, accepts_sess
 }
 
 /// Sends browsers that are not signed in to the page for that, which leads back to the requested one.
-pub(super) async fn offer_sign_in(request: Request, next: Next) -> Response {
+pub(crate) async fn offer_sign_in(request: Request, next: Next) -> Response {
     let is_update = request.headers().contains_key(UPDATE);
     let is_page = request.method() == Method::GET && accepts_html(request.headers());
     let page = request.uri().path_and_query().filter(|_| is_page);
-    let sign_in = page.map(|page| format!("{}?next={}", sign_in::PATH, escaped(page.as_str())));
+    let sign_in = page.map(|page| format!("{}?next={}", SIGN_IN, escaped(page.as_str())));
     let mut response = next.run(request).await;
     if response.status() == StatusCode::UNAUTHORIZED {
         if let Some(sign_in) = sign_in {
@@ -82,7 +83,7 @@ pub(super) async fn offer_sign_in(request: Request, next: Next) -> Response {
 }
 
 /// Whether a browser requests a page.
-pub(super) fn accepts_html(headers: &HeaderMap) -> bool {
+pub(crate) fn accepts_html(headers: &HeaderMap) -> bool {
     headers.get(header::ACCEPT).is_some_and(|value| value.to_str().is_ok_and(|types| types.contains("text/html")))
 }
 
@@ -95,7 +96,7 @@ pub(crate) async fn check(access: RouteAccess, parts: &mut Parts) -> Result<Prin
 }
 
 /// Records the outcome of a check in the audit log, if it belongs there, and returns it.
-pub(super) async fn record(
+pub(crate) async fn record(
     outcome: Result<Principal, Problem>,
     is_for_operators: bool,
     route: &str,
@@ -139,7 +140,7 @@ async fn allowed_principal(access: RouteAccess, parts: &mut Parts) -> Result<Pri
 }
 
 /// The principal of a request, if it has all of these rights.
-pub(super) fn principal_with(rights: &[Right<'_>], extensions: &Extensions) -> Result<Principal, Problem> {
+pub(crate) fn principal_with(rights: &[Right<'_>], extensions: &Extensions) -> Result<Principal, Problem> {
     let principal = principal(extensions)?;
     rights.iter().try_for_each(|right| principal.require(*right))?;
     Ok(principal)
@@ -157,7 +158,7 @@ fn defect(text: &str) -> Problem {
 }
 
 /// Whether a request has an [`AccessQuery`].
-pub(super) fn is_query(parts: &Parts) -> bool {
+pub(crate) fn is_query(parts: &Parts) -> bool {
     parts.extensions.get::<AccessQuery>().is_some()
 }
 
@@ -181,12 +182,12 @@ pub(crate) fn address(extensions: &Extensions) -> Option<IpAddr> {
 }
 
 /// Whether the node has received a request over TLS.
-pub(super) fn is_https(extensions: &Extensions) -> bool {
+pub(crate) fn is_https(extensions: &Extensions) -> bool {
     extensions.get::<ReceivingNode>().is_some_and(|node| node.0.is_https())
 }
 
 /// The cluster key of the node that has received a request.
-pub(super) fn cluster_key(extensions: &Extensions) -> Option<Arc<ClusterKey>> {
+pub(crate) fn cluster_key(extensions: &Extensions) -> Option<Arc<ClusterKey>> {
     extensions.get::<ReceivingNode>()?.0.cluster_key()
 }
 

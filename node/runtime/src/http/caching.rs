@@ -39,7 +39,8 @@ impl ETags {
     /// Parses a header. `None`: the request does not have it.
     pub fn of(headers: &HeaderMap, name: &HeaderName) -> Result<Option<Self>, Problem> {
         let malformed = || Problem::malformed(name.as_str(), "expected * or a list of entity tags such as \"3\"");
-        let (mut tags, mut is_there) = (Vec::new(), false);
+        let mut tags = Vec::new();
+        let mut is_there = false;
         for value in headers.get_all(name) {
             is_there = true;
             let text = value.to_str().map_err(|_| malformed())?.trim();

@@ -19,7 +19,7 @@ use crate::{
 };
 use axum::http::{HeaderMap, HeaderName, HeaderValue};
 use bytes::Bytes;
-use corduroy_log::{Consistency, Log, error::LogError, world::Timestamp};
+use corduroy_log::{Consistency, Log, LogError, Timestamp};
 use corduroy_proto::runtime::{Position, QueryAnswer, ScanCall, query_call};
 use prost::Message;
 use std::{
@@ -69,7 +69,9 @@ impl Call {
         headers: &HeaderMap,
         freshness: Freshness,
     ) -> Self {
-        let (principal, session, progress) = (principal.clone(), session::of(headers), Mutex::default());
+        let principal = principal.clone();
+        let session = session::of(headers);
+        let progress = Mutex::default();
         Call { services, freshness, state, principal, session, fingerprint: None, key: OnceLock::new(), progress }
     }
 
@@ -135,7 +137,7 @@ impl Call {
     }
 
     /// Uses `text` as the idempotency key if the request has no `Idempotency-Key` header.
-    pub fn key_or(&self, text: &str) -> Result<(), Problem> {
+    pub fn set_default_key(&self, text: &str) -> Result<(), Problem> {
         let given = IdempotencyKey::parse(text)?;
         self.key.get_or_init(|| given);
         Ok(())
@@ -510,7 +512,8 @@ mod tests {
     #[test]
     fn partly_executed_request_has_an_unknown_outcome() {
         let services = <Services>::new(&Registry::default());
-        let (state, principal) = (Arc::default(), Principal::anyone());
+        let state = Arc::default();
+        let principal = Principal::anyone();
         let call = Call::mutation(services, state, &principal, &HeaderMap::new(), 1).expect("a valid request");
         let answer = |outcome: Result<CommandAnswer<()>, CommandError>| {
             call.begin_command(call.command_id("order"));

@@ -109,7 +109,8 @@ mod tests {
     }
     #[test]
     fn nearby_read_is_never_older_than_earlier_responses() {
-        let (mut session, state) = (Session::default(), HandlerState::default());
+        let mut session = Session::default();
+        let state = HandlerState::default();
         let at = |offset| Position { topic: "order".into(), partition: 2, offset };
         session.observe(&[at(9)]);
         let nearby = Freshness::read(None, Freshness::Nearby).expect("a valid value");

@@ -18,23 +18,23 @@ const STYLE: &str = "body{font:16px/1.5 system-ui,sans-serif;max-width:60rem;mar
     details{border-top:1px solid #ddd;padding:.4rem 0}summary{cursor:pointer}summary b{display:inline-block;width:4.5rem}\
     td{padding:.1rem 1rem .1rem 0;vertical-align:top}nav a{margin-right:1rem}";
 
-pub(super) fn routes() -> Vec<Route> {
+pub(crate) fn routes() -> Vec<Route> {
     let json = async |request: Arc<HttpCall>| Ok(Answer::json(&document(&request)?.json));
     let html = async |request: Arc<HttpCall>| Ok(Answer::html(page(&document(&request)?.json, &request.base_url())));
     vec![
-        get("/openapi.json", "Get this document", Public, json).gives(
+        get("/openapi.json", "Get this document", Public, json).response(
             StatusCode::OK,
             "this document",
             r#"{"openapi":"3.1.0"}"#,
         ),
-        get("/_corduroy/docs", "Read this document as a page", Public, html).media("text/html").gives(
+        get("/_corduroy/docs", "Read this document as a page", Public, html).media("text/html").response(
             StatusCode::OK,
             "a page",
             "",
         ),
         get("/_corduroy/problems/{name}", "Read about an error and what to do", Public, problem_page)
             .media("text/html")
-            .gives(StatusCode::OK, "a page", "")
+            .response(StatusCode::OK, "a page", "")
             .refuses(&["not-found"]),
     ]
 }
@@ -83,7 +83,8 @@ fn page(document: &Value, base_url: &str) -> String {
 
 impl Operation<'_> {
     fn to_html(&self, base_url: &str) -> String {
-        let (method, summary) = (self.method.to_uppercase(), escaped(text(&self.spec["summary"])));
+        let method = self.method.to_uppercase();
+        let summary = escaped(text(&self.spec["summary"]));
         let mut html = format!(
             "<details><summary><b>{method}</b> <code>{}</code> {summary}</summary>\n<pre>{}</pre>\n<p>{}</p>\n",
             escaped(self.path),

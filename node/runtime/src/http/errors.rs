@@ -1,12 +1,8 @@
-//! `GET /_corduroy/errors`, and the recording of failed requests.
-use super::{Gateway, problem::Problem};
-use crate::{
-    alerts::{AlertKind, ErrorGroup},
-    shared::Shared,
-};
+//! Records failed requests, for `GET /_corduroy/errors`.
+use super::problem::Problem;
+use crate::{alerts::AlertKind, shared::Shared};
 use axum::{
-    Json,
-    extract::{MatchedPath, Request, State},
+    extract::{MatchedPath, Request},
     http::StatusCode,
     middleware::Next,
     response::{IntoResponse as _, Response},
@@ -14,22 +10,12 @@ use axum::{
 use futures::FutureExt as _;
 use std::panic::AssertUnwindSafe;
 
-/// Lists the errors of all nodes, the latest first.
-pub(super) async fn errors(State(gateway): State<Gateway>) -> Json<Vec<ErrorGroup>> {
-    let mut errors = gateway.shared.errors().lock().await;
-    if let Some(log) = gateway.shared.opened()
-        && let Err(error) = errors.catch_up(log).await
-    {
-        tracing::warn!(%error, "the list of errors may be incomplete");
-    }
-    Json(errors.groups())
-}
-
 /// Records requests that are answered with 500. If a handler panics, answers with 500 itself.
-pub(super) async fn record_failures(shared: Shared, request: Request, next: Next) -> Response {
+pub(crate) async fn record_failures(shared: Shared, request: Request, next: Next) -> Response {
     // The route, not the path: paths contain data of clients, such as ids.
     let route = request.extensions().get::<MatchedPath>().map_or("", MatchedPath::as_str).to_owned();
-    let (method, path) = (request.method().clone(), request.uri().path().to_owned());
+    let method = request.method().clone();
+    let path = request.uri().path().to_owned();
     let trace = request.headers().get(super::TRACE).cloned();
     let (response, why) = match AssertUnwindSafe(next.run(request)).catch_unwind().await {
         Ok(response) if response.status() != StatusCode::INTERNAL_SERVER_ERROR => return response,

@@ -36,7 +36,7 @@ pub struct HttpCall {
     headers: HeaderMap,
     is_https: bool,
     /// The cluster key of this node, for requests to other nodes.
-    pub(super) cluster_key: Option<Arc<ClusterKey>>,
+    pub(crate) cluster_key: Option<Arc<ClusterKey>>,
     /// Present if the client requested a WebSocket.
     upgrade: Mutex<Option<WebSocketUpgrade>>,
     body: Bytes,
@@ -44,7 +44,7 @@ pub struct HttpCall {
 
 impl HttpCall {
     /// Reads a request of a principal. `default_freshness` applies to reads without a `consistency` parameter.
-    pub(super) async fn read(
+    pub(crate) async fn read(
         services: Services,
         request: Request,
         principal: &Principal,
@@ -52,13 +52,15 @@ impl HttpCall {
         state: Arc<HandlerState>,
     ) -> Result<Self, Problem> {
         let (mut parts, body) = request.into_parts();
-        let (method, path) = (parts.method.clone(), parts.uri.path().to_owned());
+        let method = parts.method.clone();
+        let path = parts.uri.path().to_owned();
         let params = RawPathParams::from_request_parts(&mut parts, &()).await;
         let params = params.map_err(|rejection| Problem::malformed("path", rejection.to_string()))?;
         let params = params.iter().map(|(name, value)| (name.to_owned(), value.to_owned())).collect();
         let query = Query::<Vec<(String, String)>>::try_from_uri(&parts.uri);
         let Query(query) = query.map_err(|rejection| Problem::malformed("query", rejection.body_text()))?;
-        let (headers, is_https) = (parts.headers.clone(), access::is_https(&parts.extensions));
+        let headers = parts.headers.clone();
+        let is_https = access::is_https(&parts.extensions);
         let cluster_key = access::cluster_key(&parts.extensions);
         let upgrade = Mutex::new(WebSocketUpgrade::from_request_parts(&mut parts, &()).await.ok());
         let body = read_body(Request::from_parts(parts, body), BODY_TIMEOUT).await?;

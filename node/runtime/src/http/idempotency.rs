@@ -122,7 +122,8 @@ mod tests {
         assert!(!made.is_from_client());
         let again = IdempotencyKey::parse(made.text()).expect("a valid key");
         for principal in ["", "ada"] {
-            let (first, second) = (made.id(principal, "order"), again.id(principal, "order"));
+            let first = made.id(principal, "order");
+            let second = again.id(principal, "order");
             assert_eq!(first, second, "the key in the response identifies the same command");
         }
     }

@@ -19,25 +19,25 @@ use tower::ServiceExt as _;
 const NESTED: &str = "/{*__private__axum_nest_tail_param}";
 
 /// The routes of a router.
-pub(super) struct Inventory {
+pub(crate) struct Inventory {
     /// By each path that the router matches.
-    pub(super) routes: BTreeMap<String, Endpoint>,
+    pub(crate) routes: BTreeMap<String, Endpoint>,
     has_root_fallback: bool,
     has_nested_fallback: bool,
 }
 
 /// What a router has at a path.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Endpoint {
+pub(crate) struct Endpoint {
     /// The path as the program has written it. A nested service has one name for its three paths.
-    pub(super) name: String,
+    pub(crate) name: String,
     /// `None`: it takes all methods.
-    pub(super) methods: Option<Vec<Method>>,
+    pub(crate) methods: Option<Vec<Method>>,
 }
 
 impl Inventory {
     /// Lists the routes. No handler and no layer of the router runs.
-    pub(super) fn of(router: &Router) -> Result<Self, String> {
+    pub(crate) fn of(router: &Router) -> Result<Self, String> {
         let unreadable = || "cannot list the routes of the router: this version of axum is not supported".to_owned();
         let text = format!("{router:?}");
         let (paths, fallbacks) = text.split_once("fallback_router: ").ok_or_else(unreadable)?;
@@ -58,16 +58,16 @@ impl Inventory {
         })
     }
 
-    pub(super) fn paths(&self) -> impl Iterator<Item = &str> {
+    pub(crate) fn paths(&self) -> impl Iterator<Item = &str> {
         self.routes.keys().map(String::as_str)
     }
 
-    pub(super) fn has_fallback(&self) -> bool {
+    pub(crate) fn has_fallback(&self) -> bool {
         self.has_root_fallback || self.has_nested_fallback
     }
 
     /// Whether the router answers `/`.
-    pub(super) fn serves_root(&self) -> bool {
+    pub(crate) fn serves_root(&self) -> bool {
         self.has_root_fallback || self.routes.contains_key("/")
     }
 }

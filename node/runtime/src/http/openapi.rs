@@ -27,14 +27,14 @@ const READS: [&str; 2] = ["malformed", "no-quorum"];
 
 /// The OpenAPI document of a node.
 #[derive(Clone)]
-pub(super) struct Document {
-    pub(super) json: Value,
-    pub(super) kinds: ProblemKinds,
+pub(crate) struct Document {
+    pub(crate) json: Value,
+    pub(crate) kinds: ProblemKinds,
 }
 
 impl Document {
     /// Creates a document without paths. `version`: that of the program.
-    pub(super) fn new(version: &str, kinds: ProblemKinds) -> Self {
+    pub(crate) fn new(version: &str, kinds: ProblemKinds) -> Self {
         let description =
             format!("Any node answers. Errors are problems (RFC 9457); {}{{name}} explains each.", problem::PATH);
         let json = json!({
@@ -56,12 +56,12 @@ impl Document {
     }
 
     /// Adds a route of the table.
-    pub(super) fn add_route(&mut self, route: &Route) {
+    pub(crate) fn add_route(&mut self, route: &Route) {
         self.add(&route.method, route.path, operation(route, &self.kinds));
     }
 
     /// Adds a route that works while the log is not open. `unready`: it can answer with 503.
-    pub(super) fn add_probe(&mut self, path: &str, summary: &str, media: &str, access: RouteAccess, unready: bool) {
+    pub(crate) fn add_probe(&mut self, path: &str, summary: &str, media: &str, access: RouteAccess, unready: bool) {
         let body =
             json!({ media: { "schema": if media == "text/plain" { json!({ "type": "string" }) } else { json!({}) } } });
         let mut responses = problem_responses(access_problems(access == RouteAccess::Public), &self.kinds);
@@ -73,7 +73,7 @@ impl Document {
     }
 
     /// Adds a route of the program's router. `described`: a summary, or fields of the operation.
-    pub(super) fn add_own(&mut self, method: &Method, path: &str, is_public: bool, described: Option<&Value>) {
+    pub(crate) fn add_own(&mut self, method: &Method, path: &str, is_public: bool, described: Option<&Value>) {
         let path = path.replace("{*", "{");
         let parameter = |name| json!({ "name": name, "in": "path", "required": true, "schema": { "type": "string" }, "example": name });
         let names = path.split('{').skip(1).filter_map(|part| Some(part.split_once('}')?.0));
@@ -89,7 +89,7 @@ impl Document {
     }
 
     /// Describes `alias` like `path`.
-    pub(super) fn add_alias(&mut self, alias: &str, path: &str) {
+    pub(crate) fn add_alias(&mut self, alias: &str, path: &str) {
         if let Some(methods) = self.json["paths"].get(path).cloned() {
             self.json["paths"][alias] = methods;
         }
@@ -196,7 +196,9 @@ fn schema_and_example(name: &str) -> (Value, Value) {
 
 /// Derives a schema from examples. A field that is missing in one of them is optional.
 fn schema(examples: &[&Value]) -> Value {
-    let (mut types, mut items, mut objects) = (BTreeSet::new(), Vec::new(), Vec::new());
+    let mut types = BTreeSet::new();
+    let mut items = Vec::new();
+    let mut objects = Vec::new();
     for example in examples {
         types.insert(match example {
             Value::Null => "null",
@@ -252,7 +254,8 @@ mod tests {
 
     #[test]
     fn field_missing_in_an_example_is_optional() {
-        let (full, less) = (json!({ "a": 1, "b": [{ "c": "x" }], "d": null }), json!({ "a": null, "d": null }));
+        let full = json!({ "a": 1, "b": [{ "c": "x" }], "d": null });
+        let less = json!({ "a": null, "d": null });
         let expected = json!({
             "type": "object", "required": ["a", "d"], "properties": {
                 "a": { "type": ["integer", "null"], "format": "int64" },

@@ -19,13 +19,13 @@ use std::{net::IpAddr, sync::Arc};
 const FETCH_SITE: HeaderName = HeaderName::from_static("sec-fetch-site");
 
 /// The host names of a node, in lower case.
-pub(super) fn names(config: &NodeConfig) -> Arc<[String]> {
+pub(crate) fn names(config: &NodeConfig) -> Arc<[String]> {
     let own = config.log.nodes.iter().find(|node| node.id == config.log.node).map(|node| host(&node.http));
     own.into_iter().chain(config.host_names.iter().cloned()).collect()
 }
 
 /// Checks a request for a route of the node, before it is routed.
-pub(super) async fn check_origin(names: Arc<[String]>, request: Request, next: Next) -> Response {
+pub(crate) async fn check_origin(names: Arc<[String]>, request: Request, next: Next) -> Response {
     let is_harmless = request.method().is_safe() && !request.headers().contains_key(header::UPGRADE);
     let problem = match check_host(&names, &request) {
         Err(problem) => problem,
@@ -39,7 +39,7 @@ pub(super) async fn check_origin(names: Arc<[String]>, request: Request, next: N
 }
 
 /// Refuses a request for a host name that is not among these.
-pub(super) fn check_host(names: &[String], request: &Request) -> Result<(), Problem> {
+pub(crate) fn check_host(names: &[String], request: &Request) -> Result<(), Problem> {
     let foreign = target(request).filter(|target| !is_own(target, names));
     foreign.map_or(Ok(()), |target| {
         Err(Problem::new("unknown-host", format!("{target:?} is not a host name of this node")))
@@ -47,7 +47,7 @@ pub(super) fn check_host(names: &[String], request: &Request) -> Result<(), Prob
 }
 
 /// Whether a page of another origin sent the request.
-pub(super) fn is_cross_origin(request: &Request) -> bool {
+pub(crate) fn is_cross_origin(request: &Request) -> bool {
     is_foreign(request.headers(), target(request))
 }
 

@@ -112,7 +112,7 @@ impl Http {
     }
 
     /// Lists the routes, and checks that the rules and descriptions name some of them.
-    pub(super) fn inventory(&self) -> Result<Inventory, String> {
+    pub(crate) fn inventory(&self) -> Result<Inventory, String> {
         if let Some(route) = &self.contradiction {
             return Err(format!("the route {route:?} is public and needs a right: keep one of these rules"));
         }
@@ -142,7 +142,7 @@ impl Http {
     }
 
     /// Adds the routes whose methods are known to an OpenAPI document.
-    pub(super) fn add_to(&self, document: &mut Document) -> Result<(), String> {
+    pub(crate) fn add_to(&self, document: &mut Document) -> Result<(), String> {
         for Endpoint { name, methods } in self.inventory()?.routes.values() {
             for method in methods.iter().flatten().filter(|method| ![Method::HEAD, Method::CONNECT].contains(method)) {
                 let described = self.descriptions.get(&format!("{method} {name}")).or(self.descriptions.get(name));
@@ -182,7 +182,7 @@ struct Inner {
 }
 
 impl OwnRoutes {
-    pub(super) fn on_port_of_node(http: Http, shared: &Shared, state: &Arc<HandlerState>) -> Result<Self, String> {
+    pub(crate) fn on_port_of_node(http: Http, shared: &Shared, state: &Arc<HandlerState>) -> Result<Self, String> {
         OwnRoutes::new(http, shared, state, true)
     }
 
@@ -222,7 +222,7 @@ impl OwnRoutes {
         Ok(OwnRoutes(Arc::new(inner)))
     }
 
-    pub(super) async fn serve(&self, request: Request) -> Response {
+    pub(crate) async fn serve(&self, request: Request) -> Response {
         let Inner { http, shared, state, .. } = &*self.0;
         let is_secured = shared.security().is_some();
         // With a cluster key, a page under a foreign host name has neither a token nor a session.

@@ -96,7 +96,10 @@ impl Page {
     where
         F: Future<Output = Result<Chunk<T>, Problem>>,
     {
-        let (mut collected, mut bytes, mut after, began) = (Vec::new(), 0, self.after.clone(), Instant::now());
+        let mut collected = Vec::new();
+        let mut bytes = 0;
+        let mut after = self.after.clone();
+        let began = Instant::now();
         while began.elapsed() < TIME_LIMIT {
             let size = (self.limit + 1).min(CHUNK_ROWS);
             let chunks = (0..partitions).map(|partition| fetch(partition, after.clone(), size));
@@ -197,7 +200,8 @@ mod tests {
     async fn pages_contain_each_row_once_in_order() {
         let partitions: Vec<BTreeSet<u32>> = vec![(0..300).collect(), (300..2500).collect(), [5000].into(), [].into()];
         for limit in [1, 7, 999, 3000] {
-            let (mut seen, mut after) = (Vec::new(), String::new());
+            let mut seen = Vec::new();
+            let mut after = String::new();
             loop {
                 let (rows, next) = page(&partitions, &Page { limit, after }, |row| row % 2 == 0).await;
                 assert!(rows.len() <= limit);

@@ -18,7 +18,7 @@ use axum::{
     http::{HeaderMap, HeaderValue, Method, Uri, header},
     response::{IntoResponse, Response},
 };
-use corduroy_log::error::LogError;
+use corduroy_log::LogError;
 use corduroy_proto::runtime::extra;
 use serde::Serialize;
 use serde_json::{Map, Value, json};
@@ -159,7 +159,7 @@ impl Problem {
     }
 
     /// Whether the problem is of this kind and has no field named `extra`.
-    pub fn is_without(&self, kind: &str, extra: &str) -> bool {
+    pub fn lacks_field(&self, kind: &str, extra: &str) -> bool {
         self.is(kind) && !self.0.extras.contains_key(extra)
     }
 
@@ -201,7 +201,7 @@ impl Problem {
     }
 
     /// The problem of a request of which other parts may have been executed.
-    pub(super) fn executed_in_part(mut self) -> Self {
+    pub(crate) fn executed_in_part(mut self) -> Self {
         if matches!(self.name(), "rate-limited" | "overloaded" | "no-quorum" | "disk-full") {
             let detail = format!("the request may have been executed in part: {}", self.0.detail);
             let unknown = Problem::new("outcome-unknown", detail);
@@ -302,7 +302,7 @@ impl IntoResponse for Problem {
 }
 
 /// The HTML page that explains a kind of problem.
-pub(super) fn page(kind: &ProblemKind) -> String {
+pub(crate) fn page(kind: &ProblemKind) -> String {
     let [name, title, cause, remedy] =
         [kind.name, kind.title, kind.cause, kind.remedy].map(|text| html(&program::in_hints(text)));
     format!(
@@ -314,13 +314,13 @@ pub(super) fn page(kind: &ProblemKind) -> String {
 }
 
 /// 404: no route has this path.
-pub(super) async fn not_found(uri: Uri) -> Response {
+pub(crate) async fn not_found(uri: Uri) -> Response {
     let detail = format!("no route has the path {}; /openapi.json lists all routes", uri.path());
     Problem::new("not-found", detail).with("id", uri.path()).with_request(uri.path(), None).into_response()
 }
 
 /// 405: the path does not support this method.
-pub(super) async fn method_not_allowed(method: Method, uri: Uri) -> Response {
+pub(crate) async fn method_not_allowed(method: Method, uri: Uri) -> Response {
     let detail = format!("{} does not support {method}", uri.path());
     Problem::new("method-not-allowed", detail).with_request(uri.path(), None).into_response()
 }

@@ -71,7 +71,7 @@ pub struct Route {
     pub headers: &'static [(&'static str, &'static str)],
     /// The consistency of reads without a `consistency` parameter.
     pub default_freshness: Freshness,
-    pub(super) parameter: DescribeParameter,
+    pub(crate) parameter: DescribeParameter,
 }
 
 impl fmt::Debug for Route {
@@ -131,7 +131,7 @@ impl Route {
     }
 
     /// Adds a successful response with an example. An empty example means that there is no body.
-    pub fn gives(mut self, status: StatusCode, description: &'static str, example: &'static str) -> Self {
+    pub fn response(mut self, status: StatusCode, description: &'static str, example: &'static str) -> Self {
         let examples = Some(example).filter(|example| !example.is_empty()).into_iter().collect();
         self.successes.push(Success { status, examples, description });
         self
@@ -192,7 +192,9 @@ pub(crate) fn router(services: &Services, state: &Arc<HandlerState>, table: Vec<
             unreachable!("{route:?} has a method that HTTP knows");
         };
         let methods = paths.remove(route.path).unwrap_or_default();
-        let (services, state, path) = (services.clone(), state.clone(), route.path);
+        let services = services.clone();
+        let state = state.clone();
+        let path = route.path;
         let route = Arc::new(route);
         let serve = on(filter, move |request: Request| serve(services.clone(), state.clone(), route.clone(), request));
         paths.insert(path, methods.merge(serve));

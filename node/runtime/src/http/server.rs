@@ -17,7 +17,7 @@ const HEADERS: usize = 16 << 10;
 /// Serves requests until `stop` resolves and those in progress are answered. Closes a connection if the headers of its
 /// next request are not complete within `header_timeout`, so also if it is idle. Requests have their
 /// [`ClientConnection`](corduroy_log::world::real::ClientConnection) in their extensions.
-pub(super) async fn serve(
+pub(crate) async fn serve(
     mut listener: ClientListener,
     app: Router,
     header_timeout: Duration,
@@ -25,7 +25,8 @@ pub(super) async fn serve(
 ) {
     let mut http = http1::Builder::new();
     http.timer(TokioTimer::new()).header_read_timeout(header_timeout).max_header_size(HEADERS);
-    let (stop, mut connections) = (stop.shared(), JoinSet::new());
+    let stop = stop.shared();
+    let mut connections = JoinSet::new();
     loop {
         let stream = tokio::select! {
             stream = listener.accept() => stream,

@@ -1,17 +1,17 @@
 //! Session tokens in HTTP headers.
 use axum::http::{HeaderMap, HeaderName, HeaderValue};
-pub(super) use corduroy_proto::session::Session;
+pub(crate) use corduroy_proto::session::Session;
 
-pub(super) const HEADER: HeaderName = HeaderName::from_static(corduroy_proto::session::HEADER);
+pub(crate) const HEADER: HeaderName = HeaderName::from_static(corduroy_proto::session::HEADER);
 
 /// The positions in the session token of a request. Empty if there is no readable token.
-pub(super) fn of(headers: &HeaderMap) -> Session {
+pub(crate) fn of(headers: &HeaderMap) -> Session {
     let mut session = Session::default();
     headers.get_all(HEADER).iter().for_each(|value| session.read(value.as_bytes()));
     session
 }
 
 /// The session as a header. `None` if it has no positions.
-pub(super) fn header(session: &Session) -> Option<HeaderValue> {
+pub(crate) fn header(session: &Session) -> Option<HeaderValue> {
     HeaderValue::from_str(&session.token()?).ok()
 }

@@ -8,12 +8,7 @@ use crate::{
     service::{Fault, Input, Origin, PeerEvent, Place, Refusal, Routes, Service, Ticket},
 };
 use bytes::Bytes;
-use corduroy_log::{
-    CommandBatch, NewRecord, Record,
-    config::Limits,
-    topic::PartitionId,
-    world::{Timestamp, panic_message},
-};
+use corduroy_log::{CommandBatch, Limits, NewRecord, PartitionId, Record, Timestamp, world::panic_message};
 use corduroy_proto::runtime::{self as pb, answer, step::Cause};
 use prost::Message;
 use std::{
@@ -344,7 +339,8 @@ impl<S: Service> Executor<S> {
             self.add_dead_letter(cause, input.clone(), "expired", why, letter);
             return StepResult::Added;
         }
-        let (now, key) = (self.draft.time, input.key.as_str());
+        let now = self.draft.time;
+        let key = input.key.as_str();
         let principal = match &cause {
             Cause::Command(command) => command.principal.clone(),
             _ => String::new(),
@@ -379,12 +375,12 @@ impl<S: Service> Executor<S> {
             self.add(pb::Step { cause: Some(cause), timers: vec![timer], ..pb::Step::default() });
             return StepResult::Added;
         }
-        let buried = outcome.buried.into_iter().map(|letter| self.with_retry_time(letter));
+        let dead_letters = outcome.dead_letters.into_iter().map(|letter| self.with_retry_time(letter));
         let mut step = pb::Step {
             events: outcome.events.len() as u32,
             timers: outcome.timers,
             cancelled: outcome.cancelled,
-            buried: buried.collect(),
+            dead_letters: dead_letters.collect(),
             ..pb::Step::default()
         };
         let record = |(key, event): &(String, S::Event)| NewRecord {

@@ -218,7 +218,8 @@ mod tests {
     #[test]
     fn silent_loop_is_stalled_unless_idling_is_allowed() {
         let loops = LoopMonitor::<RealWorld>::default();
-        let (busy, idle) = (loops.register("busy".into(), false), loops.register("idle".into(), true));
+        let busy = loops.register("busy".into(), false);
+        let idle = loops.register("idle".into(), true);
         for reporter in [&busy, &idle] {
             let mut last = reporter.last.lock().expect("the lock is not poisoned");
             last.at -= STALL_TIMEOUT;

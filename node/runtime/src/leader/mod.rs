@@ -24,15 +24,14 @@ use self::{
     time::LeaderClock,
 };
 use crate::{
-    config::{Retention, ServiceConfig},
+    config::{ServiceConfig, StateLimits},
     replica::{CommandStatus, Replica, Waiter, commands::hash_principal, state::State, stored_answer},
     server::ServiceHost,
     service::{Place, Service, Ticket},
 };
 use corduroy_log::{
-    CommandWriter, Log, LogError, Partition, WriteOutcome,
-    topic::{PartitionId, Term},
-    world::{InstantOf, Rng, Timestamp, World},
+    CommandWriter, Log, LogError, Partition, PartitionId, Term, Timestamp, WriteOutcome,
+    world::{InstantOf, Rng, World},
 };
 use corduroy_proto::runtime::{self as pb, command_call, service_answer::Outcome};
 use futures::future::{BoxFuture, FutureExt, MaybeDone, maybe_done};
@@ -283,7 +282,7 @@ async fn next_result(in_flight: &mut InFlight) -> BatchResult {
 /// The leader of a partition, in one term.
 struct Leader<'a, W: World, S: Service> {
     /// How many idempotency keys the partition keeps, and for how long.
-    keep: Retention,
+    keep: StateLimits,
     replica: &'a Arc<Replica<S, LeaderMessage>>,
     log: &'a Log<W>,
     partition: &'a Partition<W>,
@@ -444,7 +443,8 @@ impl<W: World, S: Service> Leader<'_, W, S> {
         waiter: Waiter,
         now: Timestamp,
     ) -> StepResult {
-        let (mut cause, what) = (call.cause.unwrap_or_default(), call.what);
+        let mut cause = call.cause.unwrap_or_default();
+        let what = call.what;
         let Some(id) = Ticket::from_bytes(&cause.id) else {
             refuse(waiter, Outcome::Unavailable("the command has no idempotency key".into()));
             return StepResult::Added;
@@ -468,7 +468,8 @@ impl<W: World, S: Service> Leader<'_, W, S> {
             CommandStatus::Answered(index, waiter) => {
                 // Use the applied offset, not the end of the leader state: batches in flight may be lost, and reads
                 // would wait for an offset that never comes.
-                let (partition, end) = (self.partition.clone(), self.replica.with_state(State::end));
+                let partition = self.partition.clone();
+                let end = self.replica.with_state(State::end);
                 drop(W::spawn(async move {
                     let answer = stored_answer(partition.effects(index).await, &id, end);
                     waiter.send(answer).ok();

@@ -6,8 +6,7 @@ use super::{
 };
 use crate::service::Service;
 use corduroy_log::{
-    Log, LogError, PlacedBatch, Record,
-    topic::PartitionId,
+    Log, LogError, PartitionId, PlacedBatch, Record,
     world::{InstantOf, World},
 };
 use corduroy_proto::runtime as pb;
@@ -77,7 +76,8 @@ pub(crate) struct Sources<W: World> {
 impl<W: World> Sources<W> {
     /// Continues at these cursors.
     pub(crate) fn new(context: ReaderContext<W>, cursors: BTreeMap<PartitionId, u64>) -> Self {
-        let (readers, events) = (BTreeMap::new(), VecDeque::new());
+        let readers = BTreeMap::new();
+        let events = VecDeque::new();
         Sources { context, written: cursors.clone(), read: cursors, readers, events, unwritten_since: None }
     }
 
@@ -183,7 +183,8 @@ fn decode_records(topic: &str, source: PartitionId, placed: &PlacedBatch, from: 
 
 /// Names an event of a source.
 fn cause_of(topic: &str, source: PartitionId, record: &Record) -> pb::SourceCause {
-    let (topic, partition) = (topic.to_owned(), source.partition());
+    let topic = topic.to_owned();
+    let partition = source.partition();
     pb::SourceCause { topic, partition, offset: record.offset, time: record.time.0 }
 }
 
@@ -268,10 +269,8 @@ mod tests {
     use super::*;
     use bytes::Bytes;
     use corduroy_log::{
-        NewRecord,
+        Limits, NewRecord, Timestamp,
         batch::{Batch, BatchError},
-        config::Limits,
-        world::Timestamp,
     };
 
     /// A reader that is far behind must not hold more than its reads.

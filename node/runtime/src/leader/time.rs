@@ -1,7 +1,7 @@
 //! The log time of a leader. It follows the monotonic clock; the wall clock only adjusts its speed (R55).
 use corduroy_log::{
-    Log,
-    world::{InstantOf, Timestamp, World},
+    Log, Timestamp,
+    world::{InstantOf, World},
 };
 use openraft_rt::Instant;
 
@@ -23,7 +23,8 @@ impl LogTime {
     /// Advances by `passed` microseconds of the monotonic clock, adjusted towards the wall clock. `wall` is `None` if
     /// that clock is known to be wrong.
     pub fn advance(&mut self, passed: u64, wall: Option<Timestamp>) -> Timestamp {
-        let (expected, room) = (self.0.saturating_add(passed), passed / SLEW);
+        let expected = self.0.saturating_add(passed);
+        let room = passed / SLEW;
         self.0 = wall.map_or(expected, |wall| wall.0.clamp(expected - room, expected.saturating_add(room)));
         Timestamp(self.0)
     }

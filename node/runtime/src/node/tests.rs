@@ -3,6 +3,7 @@ mod tuning;
 
 use super::*;
 use crate::{
+    alerts,
     client::{CommandError, CommandOptions},
     config::{Sources, keys},
     service::{At, Decide, Head, Input, Refusal},
@@ -13,6 +14,7 @@ use corduroy_tls::ClusterKey;
 use futures::future::join_all;
 use std::{
     fs,
+    net::SocketAddr,
     path::{Path, PathBuf},
     process::Command,
 };

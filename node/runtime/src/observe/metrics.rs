@@ -4,8 +4,7 @@
 //! recorder for itself.
 use crate::{leader::loops::LoopStatus, server::DeadLetters};
 use corduroy_log::{
-    partition::PartitionInfo,
-    topic::NodeId,
+    NodeId, PartitionInfo,
     view::{RebuildReason, ViewState, ViewStatus},
     wal::{DamageReport, DiskSpace, Space},
 };
@@ -133,7 +132,8 @@ impl Metrics {
         }
         text.push_str(&render_clock(node, clock));
         text.push_str(&render_views(node, views));
-        let (ready, seconds) = (u8::from(ready), uptime.as_secs_f64());
+        let ready = u8::from(ready);
+        let seconds = uptime.as_secs_f64();
         let _ =
             writeln!(text, "# HELP corduroy_ready 1 while this node should get traffic.\n# TYPE corduroy_ready gauge");
         let _ = writeln!(text, "corduroy_ready{{node=\"{node}\"}} {ready}");

@@ -9,7 +9,8 @@ pub const INTERRUPTED: i32 = 130;
 /// # Panics
 /// Outside of a Tokio runtime with I/O.
 pub async fn shutdown_signal() {
-    let (mut terminate, mut interrupt) = (listen(SignalKind::terminate()), listen(SignalKind::interrupt()));
+    let mut terminate = listen(SignalKind::terminate());
+    let mut interrupt = listen(SignalKind::interrupt());
     either(&mut terminate, &mut interrupt).await;
     tokio::spawn(async move {
         either(&mut terminate, &mut interrupt).await;

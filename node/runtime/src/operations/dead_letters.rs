@@ -208,7 +208,8 @@ pub(crate) async fn page_of(call: &Call, filter: &Filter, page: &Page) -> Result
 }
 
 pub(crate) async fn all(request: Arc<HttpCall>) -> Result<Answer, Problem> {
-    let (filter, page) = (Filter::of_query(&request), Page::of(&request)?);
+    let filter = Filter::of_query(&request);
+    let page = Page::of(&request)?;
     let DeadLetterPage { letters, more, count } = page_of(&request.call, &filter, &page).await?;
     Ok(pages::answer(&request, &(letters, more)).header(COUNT, &count.to_string()))
 }

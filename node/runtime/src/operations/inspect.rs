@@ -7,7 +7,7 @@ use crate::{
     http::{Answer, Call, HttpCall, Problem, ServicePartition, idempotency, time},
     service::{Decoder, Ticket, partition_of},
 };
-use corduroy_log::world::Timestamp;
+use corduroy_log::Timestamp;
 use corduroy_proto::runtime::step::Cause;
 use futures::future::BoxFuture;
 use serde::Serialize;

@@ -60,7 +60,7 @@ pub(crate) fn routes() -> Vec<Route> {
         get("/_corduroy/dead-letters", "List dead letters", OPERATE, letters::all)
             .grpc("Operators/ListDeadLetters")
             .query(LETTERS)
-            .gives(OK, "one page of the list; Corduroy-Count has the total", LETTER_LIST),
+            .response(OK, "one page of the list; Corduroy-Count has the total", LETTER_LIST),
         post(
             "/_corduroy/dead-letters/redrive",
             "Retry all dead letters that match a filter",
@@ -69,15 +69,15 @@ pub(crate) fn routes() -> Vec<Route> {
         )
         .grpc("Operators/RedriveDeadLetters")
         .body(r#"{"service":"billing","reason":"exhausted"}"#)
-        .gives(StatusCode::ACCEPTED, "retried", r#"{"redriven":2,"failed":0}"#),
+        .response(StatusCode::ACCEPTED, "retried", r#"{"redriven":2,"failed":0}"#),
         get("/_corduroy/dead-letters/{id}", "Get a dead letter with its input", OPERATE, letters::one)
             .grpc("Operators/GetDeadLetter")
-            .gives(OK, "the dead letter", LETTER)
+            .response(OK, "the dead letter", LETTER)
             .or(LETTER_NOT_DECODED)
             .refuses(&["unknown-dead-letter"]),
         post("/_corduroy/dead-letters/{id}/redrive", "Retry a dead letter", OPERATE, letters::redrive)
             .grpc("Operators/RedriveDeadLetter")
-            .gives(StatusCode::ACCEPTED, "retried; if it failed again it is still in the list", "")
+            .response(StatusCode::ACCEPTED, "retried; if it failed again it is still in the list", "")
             .refuses(&["unknown-dead-letter", "dead-letter-settled"]),
         post(
             "/_corduroy/dead-letters/{id}/discard",
@@ -87,16 +87,15 @@ pub(crate) fn routes() -> Vec<Route> {
         )
         .grpc("Operators/DiscardDeadLetter")
         .body(r#"{"reason":"a duplicate"}"#)
-        .gives(OK, "discarded", r#"{"id":"billing-2-17","state":"discarded","reason":"a duplicate"}"#)
+        .response(OK, "discarded", r#"{"id":"billing-2-17","state":"discarded","reason":"a duplicate"}"#)
         .refuses(&["unknown-dead-letter", "dead-letter-settled", "rule-violated"]),
-        get("/_corduroy/timers", "List timers", OPERATE, timers::all).grpc("Operators/ListTimers").query(TIMERS).gives(
-            OK,
-            "earliest first",
-            TIMER_LIST,
-        ),
+        get("/_corduroy/timers", "List timers", OPERATE, timers::all)
+            .grpc("Operators/ListTimers")
+            .query(TIMERS)
+            .response(OK, "earliest first", TIMER_LIST),
         get("/_corduroy/states/{topic}", "List the current states of a service", RouteAccess::Topic, states::all)
             .query(STATES)
-            .gives(OK, "one page of the list, ordered by key", r#"[{"key":"7","state":{}}]"#)
+            .response(OK, "one page of the list, ordered by key", r#"[{"key":"7","state":{}}]"#)
             .refuses(&["unknown-topic"]),
         get(
             "/_corduroy/inspect/{service}/{key}",
@@ -106,7 +105,7 @@ pub(crate) fn routes() -> Vec<Route> {
         )
         .grpc("Operators/Inspect")
         .query(INSPECT)
-        .gives(OK, "the state, computed from the log", INSPECTED)
+        .response(OK, "the state, computed from the log", INSPECTED)
         .or(STATE_ONLY)
         .refuses(&["unknown-topic", "unknown-aggregate", "not-found", "no-longer-kept", "rule-violated"]),
     ]

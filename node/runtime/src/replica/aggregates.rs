@@ -77,7 +77,8 @@ impl Layer {
 
     /// The rows from a key on, sorted.
     fn walk(&self, from: &str) -> impl Iterator<Item = (Arc<str>, Option<Row>)> + Send + use<> {
-        let (rows, mut from) = (self.rows.clone(), Bound::Included(Arc::<str>::from(from)));
+        let rows = self.rows.clone();
+        let mut from = Bound::Included(Arc::<str>::from(from));
         std::iter::from_fn(move || {
             let (key, value) = rows.range((from.clone(), Bound::Unbounded)).next()?;
             from = Bound::Excluded(key.clone());
@@ -197,7 +198,8 @@ fn merge<V: Send>(
     upper: impl Iterator<Item = (Arc<str>, V)> + Send,
     lower: impl Iterator<Item = (Arc<str>, V)> + Send,
 ) -> impl Iterator<Item = (Arc<str>, V)> + Send {
-    let (mut upper, mut lower) = (upper.peekable(), lower.peekable());
+    let mut upper = upper.peekable();
+    let mut lower = lower.peekable();
     std::iter::from_fn(move || match (upper.peek(), lower.peek()) {
         (Some((above, _)), Some((below, _))) if above == below => {
             lower.next();

@@ -5,7 +5,7 @@
 //! the wall clock of a leader only when its term begins, so the time between two terms counts as a minute at most.
 //! Within a term log time follows the leader's monotonic clock, and counts in full.
 use crate::service::Ticket;
-use corduroy_log::{topic::Term, world::Timestamp};
+use corduroy_log::{Term, Timestamp};
 use corduroy_proto::runtime as pb;
 use hashbrown::HashTable;
 use imbl::Vector;
@@ -212,8 +212,9 @@ impl CommandHistory {
     /// Copies the commands for a checkpoint. The returned function encodes them. The skipped time is added to their
     /// expiry.
     pub(crate) fn snapshot(&self) -> impl FnOnce() -> Vec<pb::StoredCommand> + Send + use<> {
-        let (clients, gateways, skipped) =
-            (self.by_clients.commands.clone(), self.by_gateways.commands.clone(), self.skipped);
+        let clients = self.by_clients.commands.clone();
+        let gateways = self.by_gateways.commands.clone();
+        let skipped = self.skipped;
         move || {
             let stored = |by_client: bool| {
                 move |past: &PastCommand| pb::StoredCommand {
@@ -284,12 +285,15 @@ mod tests {
         fn commands_are_remembered_until_they_expire(
             steps in proptest::collection::vec((0..20u8, any::<bool>(), 0..3u64), 0..200)
         ) {
-            let (mut commands, mut model, mut now) = (CommandHistory::default(), Vec::<(u8, u64, u64, bool)>::new(), 0);
+            let mut commands = CommandHistory::default();
+            let mut model = Vec::<(u8, u64, u64, bool)>::new();
+            let mut now = 0;
             for (index, (id, by_client, passed)) in steps.into_iter().enumerate() {
                 now += passed;
                 commands.begin_batch(1, Timestamp(now));
                 model.retain(|(_, expires, ..)| *expires > now);
-                let (ticket, index) = (Ticket([id; 16]), index as u64 + 1);
+                let ticket = Ticket([id; 16]);
+                let index = index as u64 + 1;
                 match model.iter_mut().find(|known| known.0 == id) {
                     Some(known) => {
                         known.2 = index;

@@ -6,9 +6,9 @@ use self::{commands::CommandHistory, state::State};
 use crate::service::{Service, Ticket};
 use bytes::Bytes;
 use corduroy_log::{
-    CommittedEntry, LogError, Machine, MachineImage, Record, Table,
+    CommittedEntry, Halt, LogError, Machine, MachineImage, Record, Table,
     view::IndexedState,
-    world::{Halt, Tasks, World},
+    world::{Tasks, World},
 };
 use corduroy_proto::runtime::{self as pb, service_answer, step::Cause};
 use prost::Message;
@@ -27,7 +27,7 @@ pub(crate) type Waiter = oneshot::Sender<pb::ServiceAnswer>;
 pub(crate) struct Replica<S: Service, M> {
     pub(crate) partition: u32,
     /// Bytes of changed aggregates to keep in memory
-    /// ([`Retention::changed_bytes`](crate::config::Retention::changed_bytes)).
+    /// ([`StateLimits::changed_bytes`](crate::config::StateLimits::changed_bytes)).
     memory_limit: u64,
     inner: Mutex<Inner<S, M>>,
 }
@@ -279,7 +279,9 @@ impl<W: World, S: Service, M: Send + 'static> Machine for ReplicaMachine<W, S, M
     fn freeze(&mut self) -> MachineImage {
         let mut inner = self.replica.lock();
         let table = inner.state.freeze(self.replica.memory_limit);
-        let (state, term, commands) = (inner.state.clone(), inner.commands.term(), inner.commands.snapshot());
+        let state = inner.state.clone();
+        let term = inner.commands.term();
+        let commands = inner.commands.snapshot();
         drop(inner);
         let rest = move || pb::ServiceState { commands: commands(), term, ..state.encode() }.encode_to_vec().into();
         MachineImage { rest: Box::new(rest), table }

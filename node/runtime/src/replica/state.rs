@@ -2,7 +2,7 @@
 use super::aggregates::{Aggregates, hash_of};
 use crate::service::{At, Service};
 use bytes::Bytes;
-use corduroy_log::{Table, TableImage, world::Timestamp};
+use corduroy_log::{Table, TableImage, Timestamp};
 use corduroy_proto::runtime::{self as pb, step::Cause};
 use imbl::{OrdMap, OrdSet, Vector};
 use prost::Message;
@@ -103,7 +103,8 @@ impl<S: Service> State<S> {
     pub(crate) fn scan(&self, prefix: &str, after: Option<&str>) -> impl Iterator<Item = (String, S::State)> {
         let after = after.filter(|after| *after > prefix);
         let found = self.aggregates.walk(after.unwrap_or(prefix));
-        let (prefix, after) = (prefix.to_owned(), after.map(str::to_owned));
+        let prefix = prefix.to_owned();
+        let after = after.map(str::to_owned);
         let found = found.take_while(move |(key, _)| key.starts_with(&prefix));
         let found = found.filter(move |(key, _)| after.as_deref().is_none_or(|after| &**key > after));
         found.filter_map(|(key, row)| Some((key.to_string(), self.effective(&key, Some(&row))?)))
@@ -254,7 +255,7 @@ impl<S: Service> State<S> {
         for timer in &step.cancelled {
             self.remove_timer(*timer);
         }
-        for letter in step.dead_letter.iter().chain(&step.buried) {
+        for letter in step.dead_letter.iter().chain(&step.dead_letters) {
             let id = if letter.id == 0 { self.next_letter } else { letter.id };
             self.next_letter = self.next_letter.max(id + 1);
             self.add_letter(pb::DeadLetter { id, ..letter.clone() });

@@ -40,12 +40,13 @@ impl<W: World, S: Service> ServiceHost<W, S> {
             let why = format!("{}/{partition}: the queue of {MAX_WAITING_COMMANDS} commands is full", S::NAME);
             return pb::ServiceAnswer { outcome: Some(Outcome::Busy(why)) };
         };
-        let timeout = Duration::from_micros(call.patience);
+        let timeout = Duration::from_micros(call.time_limit);
         let (waiter, mut answer) = oneshot::channel();
         if local.0.send(LeaderMessage::Command { call, waiter, permit }).is_err() {
             return not_leader();
         }
-        let (began, mut has_led) = (W::now(), true);
+        let began = W::now();
+        let mut has_led = true;
         loop {
             let left = timeout.saturating_sub(began.elapsed());
             return match W::timeout(left.min(LEADERSHIP_CHECK), &mut answer).await {

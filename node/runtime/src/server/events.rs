@@ -30,7 +30,9 @@ pub(crate) async fn read_at<W: World>(
             while wanted.next_if(|offset| *offset < record.offset).is_some() {}
             if wanted.next_if_eq(&record.offset).is_some() {
                 bytes += record.value.len();
-                let (offset, time, event) = (record.offset, record.time.0, record.value.clone());
+                let offset = record.offset;
+                let time = record.time.0;
+                let event = record.value.clone();
                 answer.events.push(pb::StoredEvent { offset, time, event });
             }
         }

@@ -1,12 +1,13 @@
 //! Answers queries from a replica on this node.
 use super::{ServiceHost, events, response_size::take_fitting, unavailable};
 use crate::{
+    index,
     leader::LeaderMessage,
     replica::{Replica, state::State},
-    service::{Service, index},
+    service::Service,
 };
 use bytes::Bytes;
-use corduroy_log::{Consistency, Log, LogError, topic::PartitionId, world::World};
+use corduroy_log::{Consistency, Log, LogError, PartitionId, world::World};
 use corduroy_proto::runtime::{self as pb, query_call, service_answer::Outcome};
 use prost::Message as _;
 use std::sync::Arc;

@@ -11,7 +11,8 @@ pub(crate) fn take_fitting(
     found: &mut impl Iterator<Item = StoredAggregate>,
     limit: usize,
 ) -> (Vec<StoredAggregate>, bool) {
-    let (mut fitting, mut bytes) = (Vec::new(), 0);
+    let mut fitting = Vec::new();
+    let mut bytes = 0;
     while fitting.len() < limit {
         if bytes >= MAX_BYTES {
             return (fitting, true);

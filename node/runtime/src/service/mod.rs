@@ -53,11 +53,9 @@
 //! The result of a decision is in one log entry, together with the position in the source that it came from. The entry
 //! is accepted or rejected as a whole ([`corduroy_log::CommandBatch`]). So you need no outbox, no table of processed
 //! messages, and no repairs after a crash.
-pub(crate) mod index;
+mod index;
 mod json;
 mod refusal;
-#[cfg(feature = "testing")]
-pub(crate) mod rules;
 
 pub use self::{
     index::{FoundPage, IndexKey},
@@ -68,7 +66,7 @@ pub use corduroy_log::Consistency;
 
 use crate::replica::state::State;
 use bytes::Bytes;
-use corduroy_log::{topic::Format, world::Timestamp};
+use corduroy_log::{Format, Timestamp};
 use corduroy_proto::runtime as pb;
 use prost::Message;
 use serde::Serialize;
@@ -451,7 +449,7 @@ pub(crate) struct Outcome<S: Service> {
     pub ignored: bool,
     pub retry: Option<Duration>,
     pub fault: Option<Fault>,
-    pub buried: Vec<pb::DeadLetter>,
+    pub dead_letters: Vec<pb::DeadLetter>,
 }
 
 impl<S: Service> Default for Outcome<S> {
@@ -466,7 +464,7 @@ impl<S: Service> Default for Outcome<S> {
             ignored: false,
             retry: None,
             fault: None,
-            buried: Vec::new(),
+            dead_letters: Vec::new(),
         }
     }
 }
@@ -606,7 +604,7 @@ impl<S: Service> Decide<'_, S> {
             tries: letter.tries,
             ..pb::Input::default()
         };
-        self.outcome.buried.push(pb::DeadLetter {
+        self.outcome.dead_letters.push(pb::DeadLetter {
             id: 0,
             input: Some(input),
             reason: letter.reason.into(),

@@ -61,7 +61,7 @@ pub(crate) fn routes() -> Vec<Route> {
             .grpc("Log/Subscribe")
             .query(STREAM)
             .media("text/event-stream")
-            .gives(StatusCode::OK, "server-sent events; Last-Event-ID resumes the stream", "")
+            .response(StatusCode::OK, "server-sent events; Last-Event-ID resumes the stream", "")
             .refuses(&["unknown-topic", "rule-violated"]),
         get(
             "/_corduroy/streams/{topic}/{partition}",
@@ -71,7 +71,7 @@ pub(crate) fn routes() -> Vec<Route> {
         )
         .grpc("Log/Read")
         .query(RECORDS)
-        .gives(StatusCode::OK, "one page of records, and the range of available offsets", RECORD_PAGE)
+        .response(StatusCode::OK, "one page of records, and the range of available offsets", RECORD_PAGE)
         .refuses(&["unknown-topic"]),
     ]
 }

@@ -24,7 +24,9 @@ struct Page<'r> {
 }
 
 pub(crate) async fn page(request: Arc<HttpCall>) -> Result<Answer, Problem> {
-    let (log, topic, limit) = (request.call.log()?, request.param("topic"), pages::limit(&request)?);
+    let log = request.call.log()?;
+    let topic = request.param("topic");
+    let limit = pages::limit(&request)?;
     let number =
         |name: &str, text: &str| text.parse::<u64>().map_err(|_| Problem::malformed(name, "expected a number"));
     let partition = u32::try_from(number("partition", request.param("partition"))?).unwrap_or(u32::MAX);
@@ -63,7 +65,8 @@ pub async fn records(
     let mut position = Position::default();
     position.start_at(partition, offsets.start);
     let mut records = follow::follow(log, topic, &[partition], &position, follow::OnTrim::Fail)?;
-    let (mut found, mut bytes) = (Vec::new(), 0);
+    let mut found = Vec::new();
+    let mut bytes = 0;
     let mut next = offsets.start;
     while next < offsets.end && found.len() < limit && bytes < PAGE_BYTES {
         let missing = || LogError::Unavailable(format!("{topic}/{partition} returned no record at offset {next}"));

@@ -85,7 +85,8 @@ pub(super) async fn topic(request: Arc<HttpCall>) -> Result<Answer, Problem> {
 
 async fn read_request(request: &HttpCall, log: &Log, topic: &str) -> Result<StreamRequest, Problem> {
     let found = log.topic(topic).ok_or_else(|| Problem::unknown("topic", topic))?;
-    let (topic_id, count) = (found.id, u32::try_from(found.partitions.len()).unwrap_or(u32::MAX));
+    let topic_id = found.id;
+    let count = u32::try_from(found.partitions.len()).unwrap_or(u32::MAX);
     let partitions = match request.query("partition") {
         None => (0..count).collect(),
         Some(text) => {
@@ -258,7 +259,7 @@ pub(super) fn record_json<'r>(decoder: &Decoder, partition: u32, record: &'r Rec
 #[cfg(test)]
 mod tests {
     use super::*;
-    use corduroy_log::world::Timestamp;
+    use corduroy_log::Timestamp;
 
     #[test]
     fn json_record_is_passed_on_unchanged() {

@@ -15,9 +15,10 @@
 //! files are small, so that they start and elect quickly. To test crashes and power cuts, use the simulated cluster of
 //! [`Sim`], or start processes.
 pub mod fuzz;
+mod rules;
 mod sim;
 
-pub use crate::service::rules::{Rules, Then};
+pub use rules::{Rules, Then};
 pub use sim::{Sim, SimServices};
 
 use crate::{
@@ -25,9 +26,8 @@ use crate::{
     config::{Listen, NodeConfig, ServiceConfig},
 };
 use corduroy_log::{
-    config::{Config, NodeAddress},
+    ClusterId, Config, NodeAddress, NodeId,
     testing::{free_port, quick_config},
-    topic::{ClusterId, NodeId},
 };
 use std::{collections::BTreeMap, error::Error, fmt, io, time::Duration};
 use tempfile::TempDir;

@@ -2,15 +2,14 @@
 //! missing.
 use crate::{
     client::{CommandAnswer, CommandError, CommandOptions, Services},
-    config::{Retention, ServiceConfig},
+    config::{ServiceConfig, StateLimits},
     registry::Registry,
     server::AnyHost,
     service::{Service, Ticket},
 };
 use corduroy_log::{
-    Config, Consistency, Log, LogError,
+    Config, Consistency, Log, LogError, NodeId,
     testing::{Sim as World, SimCluster, SimWorld, StartError, TaskError},
-    topic::NodeId,
 };
 use corduroy_proto::runtime::StoredCommand;
 use futures::future::BoxFuture;
@@ -137,7 +136,7 @@ impl Sim {
         let created = registries.clone();
         let cluster = SimCluster::with_config(&self.0, nodes, move |config| {
             adjust(config);
-            let keep = Retention { changed_bytes: CHANGES, ..Retention::default() };
+            let keep = StateLimits { changed_bytes: CHANGES, ..StateLimits::default() };
             let registry = services(Registry::default().config(ServiceConfig { keep, ..ServiceConfig::default() }));
             registry.install(config).unwrap_or_else(|error| panic!("node {}: {error}", config.node));
             lock(&created).insert(config.node, registry);
@@ -334,7 +333,9 @@ impl SimServices {
             let running = self.cluster.running();
             let answer = match running.get((turn + id.0[15] as usize) % running.len().max(1)) {
                 Some(node) => {
-                    let (key, command, options) = (key.to_owned(), command.clone(), options.clone());
+                    let key = key.to_owned();
+                    let command = command.clone();
+                    let options = options.clone();
                     let ask =
                         async move |services: Services<SimWorld>| services.command::<S>(&key, &command, &options).await;
                     self.on(*node, ask).await
@@ -359,7 +360,8 @@ impl SimServices {
     pub async fn rest(&self) -> BTreeMap<PartitionKey, u64> {
         let sim = self.cluster.sim();
         let deadline = sim.elapsed() + TIMEOUT;
-        let (mut before, mut same) = (None, 0);
+        let mut before = None;
+        let mut same = 0;
         loop {
             sim.sleep(Duration::from_millis(250)).await;
             let now = self.states();

@@ -43,7 +43,8 @@ struct DayCounter {
 pub(crate) async fn page(request: PageRequest) -> Response {
     let today = Timestamp::now().to_zoned(TimeZone::UTC).date();
     let day = |before: i64| {
-        let (request, date) = (&request, today.saturating_sub(before.days()));
+        let request = &request;
+        let date = today.saturating_sub(before.days());
         // Slightly old data is enough: past days hardly change, and the page is refreshed regularly.
         async move { Ok((date, request.get_stale::<Vec<DayCounter>>(&format!("/activities/{date}")).await?)) }
     };

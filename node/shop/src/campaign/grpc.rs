@@ -17,7 +17,8 @@ impl Campaigns for ShopApi {
     async fn create_campaign(&self, request: Request<pb::CreateCampaignRequest>) -> RpcReply<pb::Campaign> {
         let (call, asked) = self.change("CreateCampaign", request)?;
         let create = async {
-            let (start, end) = (date("start", asked.start)?, date("end", asked.end)?);
+            let start = date("start", asked.start)?;
+            let end = date("end", asked.end)?;
             let tenant = asked.tenant.as_deref().map(|tenant| ids::id("tenant", tenant)).transpose()?;
             let create = Create { name: asked.name, start, end, tenant: tenant.map(str::to_owned), campaign: None };
             Ok(campaign(campaigns::create_entry(&call, Kind::Campaign, create).await?))
@@ -78,7 +79,8 @@ impl Campaigns for ShopApi {
     async fn create_event(&self, request: Request<pb::CreateEventRequest>) -> RpcReply<pb::Event> {
         let (call, asked) = self.change("CreateEvent", request)?;
         let create = async {
-            let (start, end) = (date("start", asked.start)?, date("end", asked.end)?);
+            let start = date("start", asked.start)?;
+            let end = date("end", asked.end)?;
             let create = Create { name: asked.name, start, end, tenant: None, campaign: Some(asked.campaign_id) };
             let created = campaigns::create_entry(&call, Kind::Event, create).await;
             Ok(event(created.map_err(|problem| problem.with_renamed_path("campaign", "campaign_id"))?))
@@ -146,7 +148,8 @@ fn change(
     start: Option<Timestamp>,
     end: Option<Timestamp>,
 ) -> Result<Change, Problem> {
-    let (start, end) = (micros("start", start)?, micros("end", end)?);
+    let start = micros("start", start)?;
+    let end = micros("end", end)?;
     Ok(Change { condition: condition(version), name, start, end, tenant: None, campaign: None })
 }
 

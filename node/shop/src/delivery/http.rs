@@ -22,7 +22,8 @@ struct DeliveryJson {
 
 impl DeliveryJson {
     fn of(order_id: String, delivery: pb::Delivery) -> Self {
-        let (day, state) = (day_of(&delivery).and_then(dates::show_day), state_name(delivery.status()));
+        let day = day_of(&delivery).and_then(dates::show_day);
+        let state = state_name(delivery.status());
         DeliveryJson { order_id, customer_id: delivery.customer, day, state }
     }
 }

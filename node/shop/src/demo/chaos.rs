@@ -83,7 +83,8 @@ pub(super) async fn kill_leader(cluster: &mut Cluster, stats: &Stats, before: &[
         leaders.iter().filter(|(_, leader)| **leader == victim).map(|(partition, _)| *partition).collect();
     let others = cluster.ids().into_iter().filter(|id| *id != victim).map(|id| cluster.admin_of(id)).collect();
     let counted: u64 = before.iter().map(Kill::paid).sum();
-    let (paid_before, address) = (stats.paid_orders() - counted, cluster.admin_of(victim));
+    let paid_before = stats.paid_orders() - counted;
+    let address = cluster.admin_of(victim);
     stats.start_response_times(leaders.len() as u32);
     let killed_at = Instant::now();
     let electing = timeout(ELECTION_TIMEOUT, elections::watch(admin, others, TOPIC, led, killed_at));
@@ -93,7 +94,8 @@ pub(super) async fn kill_leader(cluster: &mut Cluster, stats: &Stats, before: &[
     let elected = elected.map_err(late)?;
     sleep(MIN_DOWNTIME).await;
     until_checkout(stats, stats.paid_orders()).await?;
-    let (responses, now) = (stats.take_response_times(), Instant::now());
+    let responses = stats.take_response_times();
+    let now = Instant::now();
     let milliseconds = |time: Duration| rounded(time.as_secs_f64() * 1000.0);
     let gap = |(partition, new_leader): (u32, elections::NewLeader)| Gap {
         partition: format!("{TOPIC}/{partition}"),

@@ -14,7 +14,8 @@ const IN_FLIGHT: usize = 1 << 20;
 pub(super) async fn audit(cluster: &Cluster, shop: &Shop, expectation: &Expectation) -> Result<AuditResult, Failure> {
     let nodes: Vec<String> = cluster.ids().into_iter().map(|id| cluster.admin_of(id)).collect();
     until_idle(&cluster.admin()?, &nodes).await?;
-    let (client, mut ledger) = (cluster.client(IN_FLIGHT).await?, Ledger::default());
+    let client = cluster.client(IN_FLIGHT).await?;
+    let mut ledger = Ledger::default();
     for topic in TOPICS {
         for route in client.topology(topic).await?.partitions {
             read(&client, topic, route.partition, &mut ledger).await?;

@@ -117,20 +117,23 @@ async fn run_shop(args: &Args, cluster: &mut Cluster, signals: &mut Signals) -> 
         Ok::<_, Failure>(shop)
     };
     let shop = unless_interrupted(signals, opening).await?;
-    let (status_line, began) = (StatusLine::new(), Instant::now());
+    let status_line = StatusLine::new();
+    let began = Instant::now();
     let mut customers = Customers::start(&shop, &stats);
     let printing = tokio::spawn(status_line.clone().run(stats.clone()));
     let outcome = run_traffic(args, cluster, signals, &mut customers, &stats, &status_line).await;
     printing.abort();
     status_line.finish();
-    let (kills, seconds) = (outcome?, began.elapsed().as_secs());
+    let kills = outcome?;
+    let seconds = began.elapsed().as_secs();
     eprintln!("auditing the logs");
     let closing = async {
         customers.stop().await?;
         log_reader::audit(cluster, &shop, &stats.expectation()).await
     };
     let audit = unless_interrupted(signals, closing).await?;
-    let (total, counted) = (stats.total(), kills.iter().map(Kill::paid).sum::<u64>());
+    let total = stats.total();
+    let counted = kills.iter().map(Kill::paid).sum::<u64>();
     Ok(Report {
         seconds,
         requests: total.requests,

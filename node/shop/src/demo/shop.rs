@@ -63,7 +63,8 @@ impl Shop {
         body: Option<&Value>,
     ) -> Result<HttpResponse, String> {
         let key = uuid::Uuid::now_v7().to_string();
-        let (key, body) = ((method != "GET").then_some(&*key), body.map(|body| body.to_string().into()));
+        let key = (method != "GET").then_some(&*key);
+        let body = body.map(|body| body.to_string().into());
         let request = HttpRequest { method, path, key, body, ..HttpRequest::default() };
         Ok(self.http.send(node, &request, REQUEST_TIMEOUT).await?.0)
     }

@@ -112,7 +112,8 @@ impl Customer {
 
     /// Checks out an order. Returns whether it is paid now.
     async fn check_out(&mut self, order: &str) -> Result<bool, String> {
-        let (path, began) = (format!("/orders/checkout/{order}"), Instant::now());
+        let path = format!("/orders/checkout/{order}");
+        let began = Instant::now();
         let response = self.request("POST", &path, None).await?;
         self.stats.record_response(order);
         let problem = response.problem();
@@ -139,7 +140,8 @@ impl Customer {
         let found = self.request_ok("GET", &format!("/orders/detail/{order}")).await?;
         let codes = found["vouchers"].as_array().into_iter().flatten().filter_map(|voucher| voucher["code"].as_str());
         for code in codes {
-            let (path, body) = (format!("/vouchers/{code}/redeem"), json!({ "customerId": self.user }));
+            let path = format!("/vouchers/{code}/redeem");
+            let body = json!({ "customerId": self.user });
             self.request("POST", &path, Some(&body)).await?.success(&path)?;
             self.stats.record_redeemed();
         }

@@ -17,9 +17,12 @@ const IDLE_POLLS: u32 = 5;
 /// # Errors
 /// The services are still busy after 2 minutes.
 pub async fn until_idle(admin: &Admin, nodes: &[String]) -> Result<(), Failure> {
-    let (began, mut quiet, mut before) = (Instant::now(), 0, Vec::new());
+    let began = Instant::now();
+    let mut quiet = 0;
+    let mut before = Vec::new();
     while quiet < IDLE_POLLS {
-        let (mut now, mut silent) = (Vec::new(), 0);
+        let mut now = Vec::new();
+        let mut silent = 0;
         for node in nodes {
             match admin.node_status(node).await {
                 Ok(status) => now.extend(status.subscriptions),

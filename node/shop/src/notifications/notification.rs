@@ -172,7 +172,7 @@ fn read_customer_event(record: &Record) -> Option<EventContent> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use corduroy_log::world::Timestamp;
+    use corduroy_log::Timestamp;
     use order::event::Event;
 
     fn record(event: Event) -> Record {

@@ -57,7 +57,8 @@ impl Orders for ShopApi {
     async fn add_line(&self, request: Request<pb::AddLineRequest>) -> RpcReply<pb::Order> {
         let (call, asked) = self.change("AddLine", request)?;
         let add = async {
-            let (order, item) = (ids::id("order_id", &asked.order_id)?, ids::id("item_id", &asked.item_id)?);
+            let order = ids::id("order_id", &asked.order_id)?;
+            let item = ids::id("item_id", &asked.item_id)?;
             Ok(proto(&orders::add_line(&call, order, item, asked.quantity).await?))
         };
         reply(&call, add).await
@@ -66,7 +67,8 @@ impl Orders for ShopApi {
     async fn remove_line(&self, request: Request<pb::RemoveLineRequest>) -> RpcReply<pb::Order> {
         let (call, asked) = self.change("RemoveLine", request)?;
         let remove = async {
-            let (order, item) = (ids::id("order_id", &asked.order_id)?, ids::id("item_id", &asked.item_id)?);
+            let order = ids::id("order_id", &asked.order_id)?;
+            let item = ids::id("item_id", &asked.item_id)?;
             Ok(proto(&orders::remove_line(&call, order, item).await?.0))
         };
         reply(&call, remove).await
@@ -110,7 +112,8 @@ impl Orders for ShopApi {
         let list = async {
             let page = Page::new(asked.after, asked.limit)?;
             let customer = non_empty(asked.customer_id);
-            let (from, to) = (micros("from", asked.from)?, micros("to", asked.to)?);
+            let from = micros("from", asked.from)?;
+            let to = micros("to", asked.to)?;
             let filter = listing::OrderFilter {
                 customer: customer.as_deref(),
                 status: state(asked.status, OrderStatus::as_str_name, "ORDER_STATUS_")?,
@@ -127,8 +130,10 @@ impl Orders for ShopApi {
     async fn seed_orders(&self, request: Request<pb::SeedOrdersRequest>) -> RpcReply<pb::SeedOrdersResponse> {
         let (call, asked) = self.change("SeedOrders", request)?;
         let seed = async {
-            let (items, users) = (ids::nonzero("items", asked.items)?, ids::nonzero("users", asked.users)?);
-            let (orders, price) = (ids::seed_count("orders", asked.orders)?, ids::not_negative("price", asked.price)?);
+            let items = ids::nonzero("items", asked.items)?;
+            let users = ids::nonzero("users", asked.users)?;
+            let orders = ids::seed_count("orders", asked.orders)?;
+            let price = ids::not_negative("price", asked.price)?;
             seeds::new_orders(&call, orders, items, users, price).await?;
             Ok(pb::SeedOrdersResponse {})
         };

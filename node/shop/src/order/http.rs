@@ -115,7 +115,7 @@ pub(crate) async fn check_out(call: &Call, order: &str, r#async: bool) -> Result
     let (order, reply) = match send(call, &id, Command::Checkout(pb::Checkout { prices: Vec::new(), r#async })).await {
         // A line has no price yet. This refusal is stored under the key of the request, so the checkout with prices
         // needs another key. It is derived from the request's, so that a repetition sends the same command.
-        Err(problem) if problem.is_without("item-missing", "price") => {
+        Err(problem) if problem.lacks_field("item-missing", "price") => {
             let before = lookup::order_of(call, &id).await?.unwrap_or_default();
             let checkout = Command::Checkout(pb::Checkout { prices: prices(call, &before).await?, r#async });
             send_as(call, idempotency::derived(call.command_id("order"), "priced"), &id, checkout).await?

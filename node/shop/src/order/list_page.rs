@@ -90,7 +90,9 @@ mod tests {
             r#"{"orderId":"7","orderRef":"OS000007-ORD","status":"confirmed","orderDate":"2024-07-01T12:00:00Z"}"#;
         for (may_add, may_deliver) in [(false, false), (true, false), (false, true)] {
             let list = List { rows: vec![serde_json::from_str(order).expect("an order")], next: None };
-            let (customer, status, key) = (String::new(), String::new(), Uuid::nil());
+            let customer = String::new();
+            let status = String::new();
+            let key = Uuid::nil();
             let page = Page { list, is_latest: true, customer, status, may_add, may_deliver, key };
             let page = page.render().expect("a page");
             assert_eq!(page.contains("action=\"/add-order\""), may_add, "{page}");

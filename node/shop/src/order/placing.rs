@@ -40,7 +40,9 @@ pub(crate) fn notify_refusal(call: &Call, problem: &Problem, order: &str, custom
     if problem.is("malformed") || problem.is("rule-violated") {
         // The notification is buffered for slow subscribers. An invalid id is left out: it may be as long as a request.
         let named = |text: &str| if ids::is_id(text) { text.to_owned() } else { String::new() };
-        let (key, order, customer) = (call.key().text().to_owned(), named(order), named(customer));
+        let key = call.key().text().to_owned();
+        let order = named(order);
+        let customer = named(customer);
         if let Some(refused) = call.shared::<RefusedOrders>() {
             refused.publish(RefusedOrder { key, order, customer });
         }
@@ -132,7 +134,10 @@ async fn place_envelope(request: &HttpCall) -> Result<Answer, Problem> {
         EnvelopeRequest { id: None, .. } => return Err(Problem::malformed("", "missing field `id`")),
         EnvelopeRequest { .. } => return Err(Problem::malformed("", "missing field `order`")),
     };
-    request.call.key_or(&id).map_err(|_| Problem::malformed("id", "expected 1 to 255 visible ASCII characters"))?;
+    request
+        .call
+        .set_default_key(&id)
+        .map_err(|_| Problem::malformed("id", "expected 1 to 255 visible ASCII characters"))?;
     ids::id("order.orderId", &order.order_id)?;
     ids::id("order.customerId", &order.customer_id)?;
     check_totals(&order)?;

@@ -20,7 +20,8 @@ impl Payments for ShopApi {
     async fn add_funds(&self, request: Request<pb::AddFundsRequest>) -> RpcReply<pb::User> {
         let (call, request) = self.change("AddFunds", request)?;
         let add = async {
-            let (user, amount) = (ids::id("user_id", &request.user_id)?, ids::not_negative("amount", request.amount)?);
+            let user = ids::id("user_id", &request.user_id)?;
+            let amount = ids::not_negative("amount", request.amount)?;
             Ok(to_proto(payment::execute(&call, user, Command::AddFunds(Amount { amount })).await?))
         };
         reply(&call, add).await
@@ -29,7 +30,8 @@ impl Payments for ShopApi {
     async fn pay(&self, request: Request<pb::PayRequest>) -> RpcReply<pb::User> {
         let (call, request) = self.change("Pay", request)?;
         let pay = async {
-            let (user, amount) = (ids::id("user_id", &request.user_id)?, ids::not_negative("amount", request.amount)?);
+            let user = ids::id("user_id", &request.user_id)?;
+            let amount = ids::not_negative("amount", request.amount)?;
             Ok(to_proto(payment::execute(&call, user, Command::Pay(Amount { amount })).await?))
         };
         reply(&call, pay).await
@@ -48,8 +50,8 @@ impl Payments for ShopApi {
     async fn seed_users(&self, request: Request<pb::SeedUsersRequest>) -> RpcReply<pb::SeedUsersResponse> {
         let (call, request) = self.change("SeedUsers", request)?;
         let seed = async {
-            let (users, money) =
-                (ids::seed_count("users", request.users)?, ids::not_negative("credit", request.credit)?);
+            let users = ids::seed_count("users", request.users)?;
+            let money = ids::not_negative("credit", request.credit)?;
             seeds::new_users(&call, Seed { users, money }).await?;
             Ok(pb::SeedUsersResponse {})
         };

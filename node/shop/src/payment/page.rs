@@ -45,7 +45,8 @@ struct Event {
 pub(crate) async fn page(request: PageRequest) -> Response {
     let content = async {
         let user_id = request.query("user").unwrap_or_default();
-        let (mut account, mut events) = (None, Vec::new());
+        let mut account = None;
+        let mut events = Vec::new();
         if !user_id.is_empty() {
             let path = format!("/accounts/{}", escaped(user_id));
             account = request.find::<Account>(&path).await?;

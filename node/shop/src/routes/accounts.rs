@@ -23,17 +23,21 @@ pub(crate) fn accounts() -> Vec<Route> {
     vec![
         get("/accounts/{customer}", "Get a customer's balance, orders and vouchers", READ_ACCOUNTS, account::find)
             .grpc("Accounts/GetAccount")
-            .gives(OK, "the account; it may lag behind the latest events", ACCOUNT)
+            .response(OK, "the account; it may lag behind the latest events", ACCOUNT)
             .refuses(&["unknown-user"]),
         get("/accounts/{customer}/events", "List a customer's events", READ_ACCOUNTS, account::events)
             .grpc("Accounts/ListCustomerEvents")
             .query(EVENTS)
-            .gives(OK, "one page of the list; Corduroy-First has the first available sequence number", CUSTOMER_EVENTS)
+            .response(
+                OK,
+                "one page of the list; Corduroy-First has the first available sequence number",
+                CUSTOMER_EVENTS,
+            )
             .refuses(&["unknown-user"]),
         put("/accounts/{customer}/profile", "Set a customer's name and contact", WRITE_ACCOUNTS, account::set_profile)
             .grpc("Accounts/SetProfile")
             .body(PROFILE)
-            .gives(OK, "the updated profile", PROFILE_REPLY)
+            .response(OK, "the updated profile", PROFILE_REPLY)
             .or(NO_PROFILE)
             .refuses(&["unknown-user", "rule-violated"]),
     ]

@@ -11,6 +11,6 @@ pub(crate) fn activities() -> Vec<Route> {
     vec![
         get("/activities/{date}", "Get daily event counts (UTC)", READ_ACTIVITY, activity::of_day)
             .grpc("Activities/GetDay")
-            .gives(OK, "the counts; Corduroy-Lag has the number of events not counted yet", ACTIVITIES),
+            .response(OK, "the counts; Corduroy-Lag has the number of events not counted yet", ACTIVITIES),
     ]
 }

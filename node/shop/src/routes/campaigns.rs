@@ -70,7 +70,7 @@ fn campaigns_at([all, live, one, of_campaign]: Paths, max_age: Duration) -> Vec<
                 .grpc("Campaigns/ListCampaigns"),
         )
         .query(CAMPAIGNS)
-        .gives(OK, "one page of the list", CAMPAIGN_LIST),
+        .response(OK, "one page of the list", CAMPAIGN_LIST),
         read(
             get(live, "List the campaigns that are live now", READ_CAMPAIGNS, move |request| {
                 campaigns::live(request, KIND, max_age)
@@ -78,12 +78,12 @@ fn campaigns_at([all, live, one, of_campaign]: Paths, max_age: Duration) -> Vec<
             .grpc("Campaigns/ListCampaigns"),
         )
         .query(CAMPAIGNS)
-        .gives(OK, "one page of the list", CAMPAIGN_LIST),
+        .response(OK, "one page of the list", CAMPAIGN_LIST),
         read(
             get(one, "Get a campaign", READ_CAMPAIGNS, move |request| campaigns::one(request, KIND, max_age))
                 .grpc("Campaigns/GetCampaign"),
         )
-        .gives(OK, "the campaign", CAMPAIGN)
+        .response(OK, "the campaign", CAMPAIGN)
         .or(CAMPAIGN_WITHOUT_TENANT)
         .refuses(&["unknown-campaign"]),
         read(
@@ -93,32 +93,32 @@ fn campaigns_at([all, live, one, of_campaign]: Paths, max_age: Duration) -> Vec<
             .grpc("Campaigns/ListEvents"),
         )
         .query(&PAGE)
-        .gives(OK, "one page of the list", EVENT_LIST)
+        .response(OK, "one page of the list", EVENT_LIST)
         .refuses(&["unknown-campaign"]),
         post(all, "Create a campaign", WRITE_CAMPAIGNS, |request| campaigns::create(request, KIND))
             .grpc("Campaigns/CreateCampaign")
             .body(CAMPAIGN_BODY)
-            .gives(CREATED, "created", CAMPAIGN)
+            .response(CREATED, "created", CAMPAIGN)
             .or(CAMPAIGN_WITHOUT_TENANT)
             .refuses(&["rule-violated"]),
         put(one, "Replace a campaign", WRITE_CAMPAIGNS, |request| campaigns::replace(request, KIND))
             .grpc("Campaigns/UpdateCampaign")
             .headers(IF_MATCH)
             .body(CAMPAIGN_BODY)
-            .gives(OK, "the updated campaign", CAMPAIGN)
+            .response(OK, "the updated campaign", CAMPAIGN)
             .or(CAMPAIGN_WITHOUT_TENANT)
             .refuses(&["unknown-campaign", "precondition-failed", "rule-violated"]),
         patch(one, "Update a campaign by a merge patch", WRITE_CAMPAIGNS, |request| campaigns::patch(request, KIND))
             .grpc("Campaigns/UpdateCampaign")
             .headers(IF_MATCH)
             .body(NAME_PATCH)
-            .gives(OK, "the updated campaign", CAMPAIGN)
+            .response(OK, "the updated campaign", CAMPAIGN)
             .or(CAMPAIGN_WITHOUT_TENANT)
             .refuses(&["unknown-campaign", "precondition-failed", "rule-violated"]),
         delete(one, "Delete a campaign and its events", WRITE_CAMPAIGNS, |request| campaigns::delete(request, KIND))
             .grpc("Campaigns/DeleteCampaign")
             .headers(IF_MATCH)
-            .gives(StatusCode::NO_CONTENT, "deleted", "")
+            .response(StatusCode::NO_CONTENT, "deleted", "")
             .refuses(&["unknown-campaign", "precondition-failed"]),
     ]
 }
@@ -134,7 +134,7 @@ fn events(max_age: Duration) -> Vec<Route> {
             .grpc("Campaigns/ListEvents"),
         )
         .query(EVENTS)
-        .gives(OK, "one page of the list", EVENT_LIST),
+        .response(OK, "one page of the list", EVENT_LIST),
         read(
             get("/events/live", "List the events that are live now", READ_CAMPAIGNS, move |request| {
                 campaigns::live(request, KIND, max_age)
@@ -142,36 +142,36 @@ fn events(max_age: Duration) -> Vec<Route> {
             .grpc("Campaigns/ListEvents"),
         )
         .query(EVENTS)
-        .gives(OK, "one page of the list", EVENT_LIST),
+        .response(OK, "one page of the list", EVENT_LIST),
         read(
             get(one, "Get an event of a campaign", READ_CAMPAIGNS, move |request| {
                 campaigns::one(request, KIND, max_age)
             })
             .grpc("Campaigns/GetEvent"),
         )
-        .gives(OK, "the event", EVENT)
+        .response(OK, "the event", EVENT)
         .refuses(&["unknown-event"]),
         post("/events", "Create an event of a campaign", WRITE_CAMPAIGNS, |request| campaigns::create(request, KIND))
             .grpc("Campaigns/CreateEvent")
             .body(EVENT_BODY)
-            .gives(CREATED, "created", EVENT)
+            .response(CREATED, "created", EVENT)
             .refuses(&["unknown-campaign", "rule-violated"]),
         put(one, "Replace an event", WRITE_CAMPAIGNS, |request| campaigns::replace(request, KIND))
             .grpc("Campaigns/UpdateEvent")
             .headers(IF_MATCH)
             .body(EVENT_BODY)
-            .gives(OK, "the updated event", EVENT)
+            .response(OK, "the updated event", EVENT)
             .refuses(&["unknown-event", "precondition-failed", "rule-violated"]),
         patch(one, "Update an event by a merge patch", WRITE_CAMPAIGNS, |request| campaigns::patch(request, KIND))
             .grpc("Campaigns/UpdateEvent")
             .headers(IF_MATCH)
             .body(NAME_PATCH)
-            .gives(OK, "the updated event", EVENT)
+            .response(OK, "the updated event", EVENT)
             .refuses(&["unknown-event", "precondition-failed", "rule-violated"]),
         delete(one, "Delete an event", WRITE_CAMPAIGNS, |request| campaigns::delete(request, KIND))
             .grpc("Campaigns/DeleteEvent")
             .headers(IF_MATCH)
-            .gives(StatusCode::NO_CONTENT, "deleted", "")
+            .response(StatusCode::NO_CONTENT, "deleted", "")
             .refuses(&["unknown-event", "precondition-failed"]),
     ]
 }
@@ -179,5 +179,5 @@ fn events(max_age: Duration) -> Vec<Route> {
 /// A read that any node answers from its own replica, and that clients may cache.
 fn read(route: Route) -> Route {
     let unchanged = "not changed since the reply that If-None-Match names";
-    route.nearby().headers(IF_NONE_MATCH).gives(StatusCode::NOT_MODIFIED, unchanged, "")
+    route.nearby().headers(IF_NONE_MATCH).response(StatusCode::NOT_MODIFIED, unchanged, "")
 }

@@ -20,10 +20,10 @@ pub(crate) fn deliveries() -> Vec<Route> {
         get("/deliveries", "List deliveries", READ_DELIVERIES, delivery::list)
             .grpc("Deliveries/ListDeliveries")
             .query(DELIVERIES)
-            .gives(OK, "one page of the list", DELIVERY_LIST),
+            .response(OK, "one page of the list", DELIVERY_LIST),
         get("/deliveries/{order}", "Get the delivery of an order", READ_DELIVERIES, delivery::get)
             .grpc("Deliveries/GetDelivery")
-            .gives(OK, "the delivery", DELIVERY)
+            .response(OK, "the delivery", DELIVERY)
             .or(NO_DELIVERY)
             .refuses(&["unknown-delivery"]),
     ]

@@ -24,7 +24,7 @@ pub(crate) fn inbox(config: &ShopConfig) -> Vec<Route> {
         )
         .headers(SIGNATURE_HEADERS)
         .body(MESSAGE)
-        .gives(StatusCode::ACCEPTED, "accepted; the order earns vouchers like any other", r#"{"id":"msg_1"}"#)
+        .response(StatusCode::ACCEPTED, "accepted; the order earns vouchers like any other", r#"{"id":"msg_1"}"#)
         .refuses(&["not-signed", "refused", "rule-violated"]),
     ]
 }

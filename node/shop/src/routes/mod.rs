@@ -86,7 +86,7 @@ pub(crate) fn table(config: &ShopConfig) -> Vec<Route> {
 fn automation_routes() -> Vec<Route> {
     vec![
         get("/automation-testing/ready", "Check that the node is ready for tests", ADMIN, automation::ready)
-            .gives(OK, "ready", r#"{"ready":true}"#)
+            .response(OK, "ready", r#"{"ready":true}"#)
             .refuses(&["not-found"]),
         post(
             "/automation-testing/seed",
@@ -95,7 +95,7 @@ fn automation_routes() -> Vec<Route> {
             automation::seed,
         )
         .body(SEED)
-        .gives(OK, "the new values", SEED)
+        .response(OK, "the new values", SEED)
         .refuses(&["price-changed", "rule-violated"]),
         delete(
             "/automation-testing/all",
@@ -103,7 +103,7 @@ fn automation_routes() -> Vec<Route> {
             ADMIN,
             automation::clear,
         )
-        .gives(OK, "the number of changes", r#"{"orders":1,"accounts":1,"products":2}"#),
+        .response(OK, "the number of changes", r#"{"orders":1,"accounts":1,"products":2}"#),
     ]
 }
 
@@ -117,12 +117,12 @@ fn notification_routes() -> Vec<Route> {
         )
         .query(NOTIFICATIONS)
         .media("application/json")
-        .gives(StatusCode::SWITCHING_PROTOCOLS, "messages; `after` resumes the stream", "")
+        .response(StatusCode::SWITCHING_PROTOCOLS, "messages; `after` resumes the stream", "")
         .refuses(&["no-longer-kept", "rule-violated"]),
         get("/ws", "Alias of /notifications", SIGNED_IN, notifications::notifications)
             .query(NOTIFICATIONS)
             .media("application/json")
-            .gives(StatusCode::SWITCHING_PROTOCOLS, "messages; `after` resumes the stream", "")
+            .response(StatusCode::SWITCHING_PROTOCOLS, "messages; `after` resumes the stream", "")
             .refuses(&["no-longer-kept", "rule-violated"]),
     ]
 }

@@ -37,7 +37,7 @@ pub(crate) fn monitoring() -> Vec<Route> {
         get("/orders/detail", "List orders with all details", READ_ORDERS, listing::in_detail)
             .grpc("Orders/ListOrders")
             .query(ORDERS)
-            .gives(OK, "one page of the list", DETAILS),
+            .response(OK, "one page of the list", DETAILS),
         latest("/orders/latest", "List recently changed orders", READ_ORDERS, listing::latest, DETAILS),
         latest("/vouchers/latest", "List recently changed vouchers", READ_VOUCHERS, vouchers::latest, VOUCHER_LIST),
         latest("/stock/latest", "List recently changed items", READ_STOCK, stock::latest, ITEMS),
@@ -57,5 +57,5 @@ fn latest<F>(
 where
     F: Future<Output = Result<Answer, Problem>> + Send + 'static,
 {
-    get(path, summary, access, handler).query(LIMIT).gives(OK, "latest first", rows)
+    get(path, summary, access, handler).query(LIMIT).response(OK, "latest first", rows)
 }

@@ -64,7 +64,7 @@ pub(crate) fn line_routes() -> Vec<Route> {
     vec![
         post("/orders/create/{user_id}", "Create an order without lines", WRITE_ORDERS, orders::create)
             .grpc("Orders/CreateOrder")
-            .gives(OK, "created", r#"{"order_id":"7"}"#),
+            .response(OK, "created", r#"{"order_id":"7"}"#),
         post(
             "/orders/batch_init/{n}/{n_items}/{n_users}/{item_price}",
             "Create orders 0 to n-1, replacing existing ones",
@@ -72,15 +72,15 @@ pub(crate) fn line_routes() -> Vec<Route> {
             seeds::orders,
         )
         .grpc("Orders/SeedOrders")
-        .gives(OK, "created", r#"{"msg":"Batch init for orders successful"}"#)
+        .response(OK, "created", r#"{"msg":"Batch init for orders successful"}"#)
         .refuses(&["order-busy", "rule-violated"]),
         get("/orders/find/{order_id}", "Get an order", READ_ORDERS, orders::find)
             .grpc("Orders/GetOrder")
-            .gives(OK, "the order", FOUND)
+            .response(OK, "the order", FOUND)
             .refuses(UNKNOWN_ORDER),
         post("/orders/addItem/{order_id}/{item_id}", "Add one piece of an item", WRITE_ORDERS, orders::add_item)
             .grpc("Orders/AddLine")
-            .gives(OK, "added", CHANGED_LINE)
+            .response(OK, "added", CHANGED_LINE)
             .refuses(LINE_ERRORS),
         post(
             "/orders/addItem/{order_id}/{item_id}/{quantity}",
@@ -89,7 +89,7 @@ pub(crate) fn line_routes() -> Vec<Route> {
             orders::add_item,
         )
         .grpc("Orders/AddLine")
-        .gives(OK, "added", CHANGED_LINE)
+        .response(OK, "added", CHANGED_LINE)
         .refuses(LINE_ERRORS),
         delete(
             "/orders/removeItem/{order_id}/{item_id}",
@@ -98,7 +98,7 @@ pub(crate) fn line_routes() -> Vec<Route> {
             orders::remove_item,
         )
         .grpc("Orders/RemoveLine")
-        .gives(OK, "removed", CHANGED_LINE)
+        .response(OK, "removed", CHANGED_LINE)
         .refuses(LINE_ERRORS),
         post(
             "/orders/checkout/{order_id}",
@@ -107,8 +107,8 @@ pub(crate) fn line_routes() -> Vec<Route> {
             orders::checkout,
         )
         .grpc("Orders/Checkout")
-        .gives(OK, "paid", CHECKED_OUT)
-        .gives(StatusCode::ACCEPTED, "started, because of `Prefer: respond-async`", "")
+        .response(OK, "paid", CHECKED_OUT)
+        .response(StatusCode::ACCEPTED, "started, because of `Prefer: respond-async`", "")
         .refuses(CHECKOUT_ERRORS),
         post(
             "/orders/cancel/{order}",
@@ -117,7 +117,7 @@ pub(crate) fn line_routes() -> Vec<Route> {
             orders::cancel,
         )
         .grpc("Orders/CancelOrder")
-        .gives(OK, "cancelled", DETAIL)
+        .response(OK, "cancelled", DETAIL)
         .or(DETAIL_UNPRICED)
         .or(DETAIL_VALUE)
         .refuses(&["unknown-order", "order-closed"]),
@@ -127,7 +127,7 @@ pub(crate) fn line_routes() -> Vec<Route> {
 /// Routes that list orders, place complete ones, and deliver them.
 pub(crate) fn order_routes() -> Vec<Route> {
     vec![
-        get("/orders", "List orders", READ_ORDERS, listing::all).grpc("Orders/ListOrders").query(ORDERS).gives(
+        get("/orders", "List orders", READ_ORDERS, listing::all).grpc("Orders/ListOrders").query(ORDERS).response(
             OK,
             "one page of the list",
             SUMMARIES,
@@ -135,7 +135,7 @@ pub(crate) fn order_routes() -> Vec<Route> {
         post("/orders", "Place an order for items. The checkout sets their prices", WRITE_ORDERS, placing::items)
             .grpc("Orders/CreateOrder")
             .body(r#"{"customerRef":"ada","orderItems":[{"productId":"3","quantity":2}]}"#)
-            .gives(CREATED, "placed", SUMMARY)
+            .response(CREATED, "placed", SUMMARY)
             .refuses(RULE),
         get(
             "/orders/customer/{customer_ref}",
@@ -145,40 +145,40 @@ pub(crate) fn order_routes() -> Vec<Route> {
         )
         .grpc("Orders/ListOrders")
         .query(&PAGE)
-        .gives(OK, "one page of the list", SUMMARIES),
+        .response(OK, "one page of the list", SUMMARIES),
         get("/orders/{order_ref}", "Get the summary of an order", READ_ORDERS, listing::summary)
             .grpc("Orders/GetOrder")
-            .gives(OK, "the order", SUMMARY)
+            .response(OK, "the order", SUMMARY)
             .refuses(UNKNOWN_ORDER),
         get("/orders/detail/{order}", "Get all details of an order", READ_ORDERS, orders::detail)
             .grpc("Orders/GetOrder")
-            .gives(OK, "the order", DETAIL)
+            .response(OK, "the order", DETAIL)
             .or(DETAIL_UNPRICED)
             .or(DETAIL_VALUE)
             .refuses(UNKNOWN_ORDER),
         post("/orders/value", "Place a paid order for an amount. Default: 150.00", WRITE_ORDERS, placing::value)
             .grpc("Orders/CreateValueOrder")
             .body(r#"{"netTotal":"150.00","customerId":"ada","orderDate":"2024-07-01T12:00:00Z"}"#)
-            .gives(CREATED, "placed and confirmed", VALUED)
+            .response(CREATED, "placed and confirmed", VALUED)
             .refuses(RULE),
         post("/orders/deliver/{order}", "Mark a confirmed order as delivered", WRITE_ORDERS, delivering::deliver)
             .grpc("Orders/DeliverOrder")
-            .gives(OK, "delivered", VALUED)
+            .response(OK, "delivered", VALUED)
             .or(DELIVERED)
             .refuses(&["unknown-order", "not-deliverable"]),
         post("/orders/deliver-next", "Mark the oldest undelivered order as delivered", WRITE_ORDERS, delivering::next)
             .grpc("Orders/DeliverNextOrder")
-            .gives(OK, "delivered", VALUED)
+            .response(OK, "delivered", VALUED)
             .or(DELIVERED)
             .refuses(&["no-undelivered-order"]),
         get("/order/{id}", "Get an order with its totals", READ_ORDERS, placing::with_totals)
             .grpc("Orders/GetOrder")
-            .gives(OK, "the order", LEDGER_TOTALS)
+            .response(OK, "the order", LEDGER_TOTALS)
             .refuses(UNKNOWN_ORDER),
         post("/order", "Place an order with prices and start its checkout", WRITE_ORDERS, placing::envelope)
             .grpc("Orders/PlaceOrder")
             .body(ENVELOPE)
-            .gives(OK, "placed; the checkout has started", LEDGER)
+            .response(OK, "placed; the checkout has started", LEDGER)
             .refuses(&["id-conflict", "rule-violated"]),
     ]
 }

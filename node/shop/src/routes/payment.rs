@@ -14,18 +14,18 @@ pub(crate) fn payment() -> Vec<Route> {
     vec![
         post("/payment/create_user", "Create a user", WRITE_PAYMENTS, payment::create)
             .grpc("Payments/CreateUser")
-            .gives(OK, "created", r#"{"user_id":"1"}"#),
+            .response(OK, "created", r#"{"user_id":"1"}"#),
         get("/payment/find_user/{user_id}", "Get a user's credit", READ_PAYMENTS, payment::find)
             .grpc("Payments/GetUser")
-            .gives(OK, "the account", CREDIT)
+            .response(OK, "the account", CREDIT)
             .refuses(&["unknown-user"]),
         post("/payment/add_funds/{user_id}/{amount}", "Add credit to a user", WRITE_PAYMENTS, payment::add_funds)
             .grpc("Payments/AddFunds")
-            .gives(OK, "added", CREDIT)
+            .response(OK, "added", CREDIT)
             .refuses(&["unknown-user", "rule-violated"]),
         post("/payment/pay/{user_id}/{amount}", "Take credit from a user", WRITE_PAYMENTS, payment::pay)
             .grpc("Payments/Pay")
-            .gives(OK, "paid", CREDIT)
+            .response(OK, "paid", CREDIT)
             .refuses(&["unknown-user", "out-of-credit", "rule-violated"]),
         post(
             "/payment/batch_init/{n}/{starting_money}",
@@ -34,10 +34,10 @@ pub(crate) fn payment() -> Vec<Route> {
             seeds::users,
         )
         .grpc("Payments/SeedUsers")
-        .gives(OK, "created", r#"{"msg":"Batch init for users successful"}"#)
+        .response(OK, "created", r#"{"msg":"Batch init for users successful"}"#)
         .refuses(RULE),
         get("/payment/checkid/{order_id}", "Get the payment status of an order", READ_ORDERS, orders::payment_status)
             .grpc("Orders/GetOrder")
-            .gives(OK, "MISSING, PAID, REJECTED or ROLLEDBACK", r#""PAID""#),
+            .response(OK, "MISSING, PAID, REJECTED or ROLLEDBACK", r#""PAID""#),
     ]
 }

@@ -22,14 +22,14 @@ const SAGA_LIST: &str = r#"[{"orderId":"7","attempt":1,"state":"reserving","step
 
 pub(crate) fn sagas() -> Vec<Route> {
     vec![
-        get("/sagas", "List running checkouts", READ_ORDERS, sagas::all).grpc("Sagas/ListSagas").query(SAGAS).gives(
+        get("/sagas", "List running checkouts", READ_ORDERS, sagas::all).grpc("Sagas/ListSagas").query(SAGAS).response(
             OK,
             "one page of the list",
             SAGA_LIST,
         ),
         get("/sagas/{order}", "Get the steps of an order in all services", READ_ORDERS, sagas::one)
             .grpc("Sagas/GetSaga")
-            .gives(OK, "the checkout with its steps", SAGA)
+            .response(OK, "the checkout with its steps", SAGA)
             .or(SAGA_RUNNING)
             .refuses(UNKNOWN_ORDER),
     ]

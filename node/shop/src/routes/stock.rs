@@ -14,15 +14,15 @@ pub(crate) fn stock() -> Vec<Route> {
     vec![
         post("/stock/item/create/{price}", "Create an item without stock", WRITE_STOCK, stock::create)
             .grpc("Stock/CreateItem")
-            .gives(OK, "created", r#"{"item_id":"3"}"#)
+            .response(OK, "created", r#"{"item_id":"3"}"#)
             .refuses(RULE),
         get("/stock/find/{item_id}", "Get the price and free stock of an item", READ_STOCK, stock::find)
             .grpc("Stock/GetItem")
-            .gives(OK, "the item", r#"{"stock":5,"price":10}"#)
+            .response(OK, "the item", r#"{"stock":5,"price":10}"#)
             .refuses(&["unknown-item"]),
         post("/stock/add/{item_id}/{amount}", "Add pieces to the stock of an item", WRITE_STOCK, stock::add)
             .grpc("Stock/AddStock")
-            .gives(OK, "added", FREE_STOCK)
+            .response(OK, "added", FREE_STOCK)
             .refuses(&["unknown-item", "rule-violated"]),
         post(
             "/stock/subtract/{item_id}/{amount}",
@@ -31,7 +31,7 @@ pub(crate) fn stock() -> Vec<Route> {
             stock::subtract,
         )
         .grpc("Stock/SubtractStock")
-        .gives(OK, "removed", FREE_STOCK)
+        .response(OK, "removed", FREE_STOCK)
         .refuses(&["unknown-item", "out-of-stock", "rule-violated"]),
         post(
             "/stock/batch_init/{n}/{starting_stock}/{item_price}",
@@ -40,10 +40,10 @@ pub(crate) fn stock() -> Vec<Route> {
             seeds::items,
         )
         .grpc("Stock/SeedItems")
-        .gives(OK, "created", r#"{"msg":"Batch init for stock successful"}"#)
+        .response(OK, "created", r#"{"msg":"Batch init for stock successful"}"#)
         .refuses(RULE),
         get("/stock/checkid/{order_id}", "Get the stock status of an order", READ_ORDERS, orders::stock_status)
             .grpc("Orders/GetOrder")
-            .gives(OK, "MISSING, PAID, REJECTED or ROLLEDBACK", r#""PAID""#),
+            .response(OK, "MISSING, PAID, REJECTED or ROLLEDBACK", r#""PAID""#),
     ]
 }

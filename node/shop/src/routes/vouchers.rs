@@ -28,16 +28,16 @@ pub(crate) fn vouchers() -> Vec<Route> {
         get("/vouchers", "List vouchers", READ_VOUCHERS, vouchers::list)
             .grpc("Vouchers/ListVouchers")
             .query(VOUCHERS)
-            .gives(OK, "one page of the list", VOUCHER_LIST),
+            .response(OK, "one page of the list", VOUCHER_LIST),
         get("/vouchers/{code}", "Get a voucher", READ_VOUCHERS, vouchers::get)
             .grpc("Vouchers/GetVoucher")
-            .gives(OK, "the voucher", VOUCHER)
+            .response(OK, "the voucher", VOUCHER)
             .or(REDEEMED)
             .refuses(&["unknown-voucher"]),
         post("/vouchers/{code}/redeem", "Redeem a voucher", WRITE_VOUCHERS, vouchers::redeem)
             .grpc("Vouchers/RedeemVoucher")
             .body(r#"{"customerId":"ada","orderId":"8"}"#)
-            .gives(OK, "redeemed", REDEEMED)
+            .response(OK, "redeemed", REDEEMED)
             .or(VOUCHER)
             .refuses(&["unknown-voucher", "voucher-redeemed", "voucher-expired", "voucher-owner"]),
     ]

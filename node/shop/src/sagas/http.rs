@@ -6,7 +6,7 @@ use crate::{
         rules::{Order, StatusNames, of_status, participant_name, step},
     },
 };
-use corduroy_log::error::LogError;
+use corduroy_log::LogError;
 use corduroy_node::{
     client::Services,
     http::{Answer, Call, Chunk, HttpCall, Page, Problem, pages},

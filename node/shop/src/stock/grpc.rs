@@ -22,7 +22,8 @@ impl Stock for ShopApi {
     async fn add_stock(&self, request: Request<pb::AddStockRequest>) -> RpcReply<pb::Item> {
         let (call, request) = self.change("AddStock", request)?;
         let add = async {
-            let (item, amount) = (ids::id("item_id", &request.item_id)?, ids::not_negative("amount", request.amount)?);
+            let item = ids::id("item_id", &request.item_id)?;
+            let amount = ids::not_negative("amount", request.amount)?;
             Ok(to_proto(stock::execute(&call, item, Command::Add(amount)).await?))
         };
         reply(&call, add).await
@@ -31,7 +32,8 @@ impl Stock for ShopApi {
     async fn subtract_stock(&self, request: Request<pb::SubtractStockRequest>) -> RpcReply<pb::Item> {
         let (call, request) = self.change("SubtractStock", request)?;
         let subtract = async {
-            let (item, amount) = (ids::id("item_id", &request.item_id)?, ids::not_negative("amount", request.amount)?);
+            let item = ids::id("item_id", &request.item_id)?;
+            let amount = ids::not_negative("amount", request.amount)?;
             Ok(to_proto(stock::execute(&call, item, Command::Subtract(amount)).await?))
         };
         reply(&call, subtract).await
@@ -50,7 +52,8 @@ impl Stock for ShopApi {
     async fn seed_items(&self, request: Request<pb::SeedItemsRequest>) -> RpcReply<pb::SeedItemsResponse> {
         let (call, request) = self.change("SeedItems", request)?;
         let seed = async {
-            let (items, stock) = (ids::seed_count("items", request.items)?, ids::not_negative("stock", request.stock)?);
+            let items = ids::seed_count("items", request.items)?;
+            let stock = ids::not_negative("stock", request.stock)?;
             seeds::new_items(&call, Seed { items, stock, price: ids::not_negative("price", request.price)? }).await?;
             Ok(pb::SeedItemsResponse {})
         };

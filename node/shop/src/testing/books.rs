@@ -186,7 +186,8 @@ impl Books {
         }
         for (id, customer) in &self.customers {
             if customer.offsets.len() as u64 != customer.seq.min(crate::account::rules::MAX_EVENTS as u64) {
-                let (events, seq) = (customer.offsets.len(), customer.seq);
+                let events = customer.offsets.len();
+                let seq = customer.seq;
                 return Some(format!("customer {id} has {events} events, but sequence number {seq} (INV-20)"));
             }
             if let Some(payment) = self.payments.get(id).filter(|payment| payment.available != customer.balance) {

@@ -71,7 +71,7 @@ impl<S: Service> ServiceSim<S> {
     /// Reads the next event of another service. Returns whether there was one.
     fn read<P: Service>(&mut self, peer: &ServiceSim<P>, cursor: &mut usize) -> bool {
         let Some((key, event)) = peer.log.get(*cursor) else { return false };
-        let thens = self.rules.tell(P::NAME, 0, *cursor as u64, key, event).expect("the event can be decoded");
+        let thens = self.rules.receive(P::NAME, 0, *cursor as u64, key, event).expect("the event can be decoded");
         *cursor += 1;
         self.append(&thens);
         true
@@ -144,7 +144,8 @@ impl Shop {
         match number(input, 11 + READS) {
             0 => {
                 let lines = (0..number(input, 4)).map(|_| line(input)).collect();
-                let (customer, needs_delivery) = (USERS[number(input, USERS.len())].into(), number(input, 2) == 1);
+                let customer = USERS[number(input, USERS.len())].into();
+                let needs_delivery = number(input, 2) == 1;
                 let checkout = number(input, 4) == 0;
                 let place = order::Place { customer, lines, needs_delivery, checkout, ..order::Place::default() };
                 self.order(id, Command::Place(place));
@@ -161,7 +162,8 @@ impl Shop {
             5 => self.order(id, Command::MarkDelivered(order::MarkDelivered {})),
             6 => self.order(id, Command::Cancel(order::Cancel {})),
             7 => {
-                let (user, amount) = (USERS[number(input, USERS.len())], payment::Amount { amount: any(input) });
+                let user = USERS[number(input, USERS.len())];
+                let amount = payment::Amount { amount: any(input) };
                 let command = match number(input, 2) {
                     0 => payment::command::Command::AddFunds(amount),
                     _ => payment::command::Command::Pay(amount),
@@ -169,7 +171,8 @@ impl Shop {
                 self.pay(user, command);
             }
             8 => {
-                let (item, pieces) = (ITEMS[number(input, ITEMS.len())], any(input));
+                let item = ITEMS[number(input, ITEMS.len())];
+                let pieces = any(input);
                 let command = match number(input, 2) {
                     0 => stock::command::Command::Add(pieces),
                     _ => stock::command::Command::Subtract(pieces),
@@ -180,7 +183,8 @@ impl Shop {
             10 => {
                 // One cent too little for a voucher, and just enough.
                 let net = [8_402, 8_403][number(input, 2)];
-                let (customer, kind) = (USERS[number(input, USERS.len())].into(), order::Kind::Value.into());
+                let customer = USERS[number(input, USERS.len())].into();
+                let kind = order::Kind::Value.into();
                 self.order(id, Command::Place(order::Place { customer, kind, net, ..order::Place::default() }));
             }
             reader => drop(self.read(reader - 11)),
@@ -214,7 +218,8 @@ impl Shop {
     }
 
     fn check(&self) {
-        let (payments, stock) = (self.payment.rules.states(), self.stock.rules.states());
+        let payments = self.payment.rules.states();
+        let stock = self.stock.rules.states();
         let money = Books { payments: payments.into_iter().collect(), ..Books::default() };
         assert_eq!(Books { stock: stock.into_iter().collect(), ..money }.imbalance(), None);
     }

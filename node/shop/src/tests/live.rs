@@ -18,7 +18,7 @@ use corduroy_node::{
     testing::Cluster,
 };
 use corduroy_webhooks::{
-    proto::{self as webhook, Call, LaneReport, Report},
+    proto::{self as webhook, Call, GroupReport, Report},
     rules::Webhook,
 };
 use serde_json::{Value, json};
@@ -129,7 +129,8 @@ async fn order_is_built_and_checked_out(live: &LiveNode) {
         assert_eq!(added, json!({ "item_id": item, "stock": stock }));
         item
     };
-    let (many, none) = (item(5, 15).await, item(5, 0).await);
+    let many = item(5, 15).await;
+    let none = item(5, 0).await;
     let order = live.post(&format!("/orders/create/{user}"), "").await;
     let id = text(&order.is(200)["order_id"]).to_owned();
     assert_eq!(order.header("idempotency-key"), id, "the generated key is the id of the order");
@@ -256,7 +257,8 @@ async fn oldest_order_is_delivered_first(live: &LiveNode) {
         assert_eq!(placed["grandTotal"], if date < "2021" { "97.47" } else { "100.00" });
         text(&placed["orderId"]).to_owned()
     };
-    let (later, first) = (place("2021-01-01").await, place("2020-12-31T23:59:59Z").await);
+    let later = place("2021-01-01").await;
+    let first = place("2020-12-31T23:59:59Z").await;
     assert_eq!(live.get("/orders?undelivered=true").await.is(200).as_array().map(Vec::len), Some(2));
     let next = live.keyed("next-1", "/orders/deliver-next", "").await;
     assert_eq!((text(&next.is(200)["orderId"]), &next.is(200)["vatRate"]), (first.as_str(), &json!(1600)));
@@ -288,7 +290,8 @@ async fn batch_init_creates_users_items_and_orders(live: &LiveNode) {
     assert_eq!((&found["total_cost"], found["items"].as_array().map(Vec::len)), (&json!(6), Some(2)));
     live.post("/orders/checkout/7", "").await.is(200);
 
-    let (mut refs, mut path) = (Vec::new(), "/orders?limit=4".to_owned());
+    let mut refs = Vec::new();
+    let mut path = "/orders?limit=4".to_owned();
     loop {
         let page = live.get(&path).await;
         refs.extend(page.is(200).as_array().expect("a list").iter().map(|order| order["orderRef"].clone()));
@@ -310,11 +313,11 @@ async fn webhook_is_shown_with_all_pending_calls(live: &LiveNode) {
     let id = text(&live.post("/_corduroy/webhooks", &wanted).await.is(201)["id"]).to_owned();
     let path = format!("/_corduroy/webhooks/{id}");
     ask_of(live.routes.clone(), Method::PATCH, &path, &[], r#"{"state":"paused"}"#).await.is(200);
-    let lane = |offset| {
+    let group = |offset| {
         let call = Call { topic: "order".into(), offset, ..Call::default() };
-        LaneReport { lane: format!("order-0-{offset}"), calls: vec![call], tried: None }
+        GroupReport { group: format!("order-0-{offset}"), calls: vec![call], tried: None }
     };
-    let report = Report { lanes: (0..1001).map(lane).collect(), ..Report::default() };
+    let report = Report { groups: (0..1001).map(group).collect(), ..Report::default() };
     let command = webhook::Command { command: Some(webhook::command::Command::Report(report)) };
     let options = CommandOptions::new(live.services.new_id());
     live.services.command::<Webhook>(&id, &command, &options).await.expect("the webhook exists");

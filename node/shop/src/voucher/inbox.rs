@@ -61,7 +61,7 @@ pub(crate) async fn order_events(request: Arc<HttpCall>, config: Arc<ShopConfig>
     let issuer = issuer.map_err(|error| Problem::new("not-signed", error.to_string()))?;
     // A signed message has an id. Sent again with the same id, it takes effect once.
     let id = request.header(signature::ID).unwrap_or_default().to_owned();
-    request.call.key_or(&id)?;
+    request.call.set_default_key(&id)?;
     let message = pb::Receive { issuer: issuer.to_owned(), ..request.json::<Message>()?.parse()? };
     // Different issuers may use the same id.
     let id_here = format!("{issuer}/{id}");

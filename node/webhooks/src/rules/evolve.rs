@@ -1,4 +1,4 @@
-//! Applies events to subscriptions and lanes.
+//! Applies events to subscriptions and groups.
 use super::Webhook;
 use crate::proto::{self as pb, Status, event::Event};
 use corduroy_node::service::{At, Service};
@@ -36,7 +36,7 @@ pub(crate) fn subscription(state: Option<pb::Subscription>, event: &Event) -> Op
             known.attempts.drain(..old);
             if reported.gone {
                 known.status = Status::Paused.into();
-                known.reason = "the receiver said that it is gone".into();
+                known.reason = "the receiver answered 410 Gone".into();
             }
         }
         _ => {}
@@ -44,41 +44,41 @@ pub(crate) fn subscription(state: Option<pb::Subscription>, event: &Event) -> Op
     Some(known)
 }
 
-/// Applies an event to a lane. `None`: it has no pending calls and is not blocked by a dead letter, so it is deleted.
-pub(crate) fn lane(state: Option<pb::Lane>, event: &Event, at: At) -> Option<pb::Lane> {
-    let mut lane = state.unwrap_or_default();
+/// Applies an event to a group. `None`: it has no pending calls and is not blocked by a dead letter, so it is deleted.
+pub(crate) fn group(state: Option<pb::Group>, event: &Event, at: At) -> Option<pb::Group> {
+    let mut group = state.unwrap_or_default();
     // The next call starts without failures.
-    let reset = |lane: &mut pb::Lane| {
-        (lane.failed, lane.timer, lane.due) = (0, 0, 0);
-        lane.said.clear();
+    let reset = |group: &mut pb::Group| {
+        (group.failed, group.timer, group.due) = (0, 0, 0);
+        group.result.clear();
     };
     match event {
         Event::SubscriptionDeleted(_) => return None,
         Event::TestRequested(_) => {
             let topic = Webhook::NAME.to_owned();
-            lane.calls.push(pb::Call { topic, offset: at.offset, time: at.time.0, ..pb::Call::default() });
+            group.calls.push(pb::Call { topic, offset: at.offset, time: at.time.0, ..pb::Call::default() });
         }
-        Event::CallsQueued(queued) => lane.calls.extend(queued.calls.iter().cloned()),
+        Event::CallsQueued(queued) => group.calls.extend(queued.calls.iter().cloned()),
         Event::CallFailed(failed) => {
-            lane.failed = lane.failed.saturating_add(1);
-            (lane.timer, lane.due) = (failed.timer, failed.due);
-            lane.said.clone_from(&failed.said);
+            group.failed = group.failed.saturating_add(1);
+            (group.timer, group.due) = (failed.timer, failed.due);
+            group.result.clone_from(&failed.result);
         }
-        Event::CallDue(_) => (lane.timer, lane.due) = (0, 0),
+        Event::CallDue(_) => (group.timer, group.due) = (0, 0),
         Event::CallDelivered(_) | Event::CallGivenUp(_) => {
-            if !lane.calls.is_empty() {
-                lane.calls.remove(0);
+            if !group.calls.is_empty() {
+                group.calls.remove(0);
             }
-            reset(&mut lane);
-            lane.parked = matches!(event, Event::CallGivenUp(pb::CallGivenUp { parks: true, .. }));
+            reset(&mut group);
+            group.parked = matches!(event, Event::CallGivenUp(pb::CallGivenUp { parks: true, .. }));
         }
         Event::CallRedriven(redriven) => {
-            lane.calls.splice(0..0, redriven.call.clone());
-            reset(&mut lane);
-            lane.parked = false;
+            group.calls.splice(0..0, redriven.call.clone());
+            reset(&mut group);
+            group.parked = false;
         }
-        Event::LaneReleased(_) => lane.parked = false,
+        Event::GroupReleased(_) => group.parked = false,
         Event::SubscriptionCreated(_) | Event::SubscriptionChanged(_) | Event::Reported(_) => {}
     }
-    (lane.parked || !lane.calls.is_empty()).then_some(lane)
+    (group.parked || !group.calls.is_empty()).then_some(group)
 }

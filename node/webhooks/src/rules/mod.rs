@@ -3,22 +3,22 @@
 //! ```text
 //!   sender reads topics from a subscription's cursors, calls ──▶ report: ranges read, and calls that failed
 //!                                                                            │
-//!   delivered ◀──2xx── call ◀── 5, 25, 125, 625, 3125 minutes later ◀── lane ◀┘
-//!                                       after the sixth failure: a dead letter ──redrive──▶ lane, for one more call
+//!   delivered ◀──2xx── call ◀── 5, 25, 125, 625, 3125 minutes later ◀── group ◀┘
+//!                                       after the sixth failure: a dead letter ──redrive──▶ group, for one more call
 //! ```
 //!
 //! An event that is delivered at the first call is not stored here: a subscription has a cursor for each partition it
 //! reads, and reports advance the cursors. A failed call is stored, with a timer for the next attempt.
 //!
-//! Pending calls are in *lanes*. A lane of an ordered subscription has all pending calls with one key; any other lane
-//! has a single call. Only the first call of a lane is made.
+//! Pending calls are in *groups*. A group of an ordered subscription has all pending calls with one key; any other group
+//! has a single call. Only the first call of a group is made.
 //!
 //! - `subscription`: commands of clients. `retry`: results of calls, retries and dead letters. `evolve`: applies events
 //!   to the state.
 //!
-//! **Invariant** (INV-35): an event before a cursor was delivered or filtered out, is in a lane, or is a dead letter.
+//! **Invariant** (INV-35): an event before a cursor was delivered or filtered out, is in a group, or is a dead letter.
 //! **Invariant** (INV-36): a call fails at most six times, and once more after each redrive.
-//! **Invariant** (INV-37): a call in a lane is made only after all earlier ones are settled.
+//! **Invariant** (INV-37): a call in a group is made only after all earlier ones are settled.
 //!
 //! Secrets are in the configuration of the nodes. A subscription has only their names.
 mod evolve;
@@ -35,9 +35,9 @@ use corduroy_node::service::{At, Decide, Head, Input, Refusal, Service};
 use std::time::Duration;
 use xxhash_rust::xxh3::xxh3_64;
 
-/// First character of the keys of lanes. No subscription id begins with it.
-const LANE: char = '~';
-/// Longer keys of events are replaced by a hash in the names of lanes. Bytes.
+/// First character of the keys of groups. No subscription id begins with it.
+const GROUP: char = '~';
+/// Longer keys of events are replaced by a hash in the names of groups. Bytes.
 const MAX_KEY: usize = 200;
 
 /// The default pauses between failed calls.
@@ -68,22 +68,22 @@ impl Webhook {
     }
 }
 
-/// Prefix of the keys of a subscription's lanes.
-pub fn lane_prefix(subscription: &str) -> String {
-    format!("{LANE}{subscription}/")
+/// Prefix of the keys of a subscription's groups.
+pub fn group_prefix(subscription: &str) -> String {
+    format!("{GROUP}{subscription}/")
 }
 
-/// Id of the subscription that an aggregate belongs to. `key` is that of the subscription or of one of its lanes.
+/// Id of the subscription that an aggregate belongs to. `key` is that of the subscription or of one of its groups.
 pub fn subscription_of(key: &str) -> &str {
-    match key.strip_prefix(LANE) {
-        Some(lane) => lane.split('/').next().unwrap_or(lane),
+    match key.strip_prefix(GROUP) {
+        Some(group) => group.split('/').next().unwrap_or(group),
         None => key,
     }
 }
 
-/// Whether `key` is that of a lane, and not of a subscription.
-pub fn is_lane(key: &str) -> bool {
-    key.starts_with(LANE)
+/// Whether `key` is that of a group, and not of a subscription.
+pub fn is_group(key: &str) -> bool {
+    key.starts_with(GROUP)
 }
 
 /// Id of a call: the topic and the id of its event. Every attempt has the same id, so that receivers can detect
@@ -97,8 +97,8 @@ pub(crate) fn event_id(call: &pb::Call) -> String {
     format!("{}-{}{}", call.partition, call.offset, topic_tag(call))
 }
 
-/// Name of the lane for events with a key, of an ordered subscription.
-pub(crate) fn lane_of_key(call: &pb::Call, key: &str) -> String {
+/// Name of the group for events with a key, of an ordered subscription.
+pub(crate) fn group_of_key(call: &pb::Call, key: &str) -> String {
     // The name is part of the keys of events, whose size is limited. If two long keys have the same hash, their events
     // only wait for each other.
     let hash = (key.len() > MAX_KEY).then(|| format!("{:016x}", xxh3_64(key.as_bytes())));
@@ -143,9 +143,9 @@ impl Service for Webhook {
     fn evolve(state: &mut Option<pb::State>, key: &str, event: &pb::Event, at: At) {
         let Some(event) = &event.event else { return };
         let before = state.take().and_then(|state| state.state);
-        let after = if is_lane(key) {
-            let lane = before.and_then(|state| if let State::Lane(lane) = state { Some(lane) } else { None });
-            evolve::lane(lane, event, at).map(State::Lane)
+        let after = if is_group(key) {
+            let group = before.and_then(|state| if let State::Group(group) = state { Some(group) } else { None });
+            evolve::group(group, event, at).map(State::Group)
         } else {
             let known =
                 before.and_then(|state| if let State::Subscription(known) = state { Some(known) } else { None });
@@ -157,9 +157,9 @@ impl Service for Webhook {
     fn concerns<'e>(key: &'e str, event: &'e pb::Event) -> Vec<&'e str> {
         match &event.event {
             Some(Event::SubscriptionDeleted(deleted)) => {
-                std::iter::once(key).chain(deleted.lanes.iter().map(String::as_str)).collect()
+                std::iter::once(key).chain(deleted.groups.iter().map(String::as_str)).collect()
             }
-            Some(Event::TestRequested(test)) => vec![&test.lane],
+            Some(Event::TestRequested(test)) => vec![&test.group],
             _ => vec![key],
         }
     }
@@ -169,16 +169,16 @@ impl Service for Webhook {
 fn find(head: &Head<'_, Webhook>, key: &str) -> Result<pb::Subscription, Refusal> {
     match head.get(key).and_then(|state| state.state) {
         Some(State::Subscription(found)) => Ok(found),
-        Some(State::Lane(_)) | None => {
+        Some(State::Group(_)) | None => {
             Err(Refusal::new("unknown-subscription", format!("webhook {key} does not exist")).text("id", key))
         }
     }
 }
 
-/// Returns a lane. It exists while it has pending calls, or is blocked by a dead letter.
-fn find_lane(head: &Head<'_, Webhook>, key: &str) -> Option<pb::Lane> {
+/// Returns a group. It exists while it has pending calls, or is blocked by a dead letter.
+fn find_group(head: &Head<'_, Webhook>, key: &str) -> Option<pb::Group> {
     match head.get(key)?.state? {
-        State::Lane(lane) => Some(lane),
+        State::Group(group) => Some(group),
         State::Subscription(_) => None,
     }
 }

@@ -1,5 +1,5 @@
 //! Results of calls: reports of the sender, retries and dead letters.
-use super::{Webhook, emit, find, find_lane, id_of, lane_prefix, subscription_of};
+use super::{Webhook, emit, find, find_group, group_prefix, id_of, subscription_of};
 use crate::proto::{self as pb, Outcome, command::Command, event::Event};
 use corduroy_node::service::{Decide, Head, NewDeadLetter, Refusal, Service};
 use corduroy_proto::runtime::SourceCause;
@@ -34,22 +34,22 @@ pub(crate) fn report(
         let why = format!("the cursors of {} already belong to topic {} or a later one", new.topic, new.topic_id);
         return Err(Refusal::new("cursor-moved", why));
     }
-    let lanes = report.lanes.iter().map(|pb::LaneReport { lane: name, calls, tried }| {
-        let key = format!("{}{name}", lane_prefix(key));
-        let lane = find_lane(head, &key).unwrap_or_default();
-        let first = lane.calls.first().or(calls.first());
+    let groups = report.groups.iter().map(|pb::GroupReport { group: name, calls, tried }| {
+        let key = format!("{}{name}", group_prefix(key));
+        let group = find_group(head, &key).unwrap_or_default();
+        let first = group.calls.first().or(calls.first());
         // A result of any other attempt comes from an earlier leader, and is ignored.
-        let is_first = |tried: &&pb::Tried| (tried.call.as_ref(), tried.failed) == (first, lane.failed);
+        let is_first = |tried: &&pb::Tried| (tried.call.as_ref(), tried.failed) == (first, group.failed);
         (key, calls, tried.as_ref().filter(is_first))
     });
-    let lanes: Vec<_> = lanes.collect();
+    let groups: Vec<_> = groups.collect();
     let is_delivered = |tried: &&pb::Tried| tried.outcome() == Outcome::Delivered;
-    let all = report.lanes.iter().filter_map(|of_lane| of_lane.tried.as_ref()).filter(is_delivered).count();
-    let counted = lanes.iter().filter_map(|(_, _, tried)| *tried).filter(is_delivered).count();
+    let all = report.groups.iter().filter_map(|of_group| of_group.tried.as_ref()).filter(is_delivered).count();
+    let counted = groups.iter().filter_map(|(_, _, tried)| *tried).filter(is_delivered).count();
     let pb::Report { ranges, delivered, attempts, gone, recreated, .. } = report.clone();
     let delivered = delivered.saturating_sub((all - counted) as u64);
     emit(cx, key, Event::Reported(pb::Reported { ranges, delivered, attempts, gone, recreated }));
-    for (key, calls, tried) in lanes {
+    for (key, calls, tried) in groups {
         if !calls.is_empty() {
             emit(cx, &key, Event::CallsQueued(pb::CallsQueued { calls: calls.clone() }));
         }
@@ -62,7 +62,7 @@ pub(crate) fn report(
     Ok(())
 }
 
-/// Applies the result of the first call of a lane.
+/// Applies the result of the first call of a group.
 fn settle(
     subscription: &pb::Subscription,
     key: &str,
@@ -71,7 +71,7 @@ fn settle(
     retry: &[Duration],
     cx: &mut Decide<'_, Webhook>,
 ) {
-    let said = tried.said.clone();
+    let result = tried.result.clone();
     // Neither a test nor a redriven call is retried.
     let is_test = call.topic == Webhook::NAME;
     let pause = retry.get(tried.failed as usize).filter(|_| !is_test && call.redriven == 0);
@@ -83,19 +83,19 @@ fn settle(
             let due = pb::Due { call: Some(call.clone()), failed: tried.failed + 1 };
             let timer = cx.after(pause, key, &pb::Command { command: Some(Command::Due(due)) });
             let due = cx.now().0.saturating_add(u64::try_from(pause.as_micros()).unwrap_or(u64::MAX));
-            emit(cx, key, Event::CallFailed(pb::CallFailed { said, timer, due }));
+            emit(cx, key, Event::CallFailed(pb::CallFailed { result, timer, due }));
         }
-        (Outcome::Failed, None) if is_test => give_up(key, said, false, cx),
+        (Outcome::Failed, None) if is_test => give_up(key, result, false, cx),
         (Outcome::Failed, None) => {
-            let error = format!("{} was not delivered to {}: {said}", id_of(call), subscription.url);
+            let error = format!("{} was not delivered to {}: {result}", id_of(call), subscription.url);
             add_dead_letter(subscription, key, call, tried.failed, "undeliverable", error, cx);
-            give_up(key, said, subscription.ordered, cx);
+            give_up(key, result, subscription.ordered, cx);
         }
         (Outcome::Expired, _) => {
             let allowed = Duration::from_micros(subscription.max_age);
             let error = format!("event {} expired: it was older than {allowed:?}", id_of(call));
             add_dead_letter(subscription, key, call, 0, "expired", error, cx);
-            give_up(key, said, subscription.ordered, cx);
+            give_up(key, result, subscription.ordered, cx);
         }
     }
 }
@@ -119,33 +119,33 @@ fn add_dead_letter(
     cx.add_dead_letter(NewDeadLetter { key, command, source, reason, error, tries, redriven });
 }
 
-/// Removes the first call of a lane. With `parks` the lane is blocked by its dead letter: the `Release` command has the
-/// lane's key, so the runtime holds it back until the dead letter is settled.
-fn give_up(key: &str, said: String, parks: bool, cx: &mut Decide<'_, Webhook>) {
-    emit(cx, key, Event::CallGivenUp(pb::CallGivenUp { said, parks }));
+/// Removes the first call of a group. With `parks` the group is blocked by its dead letter: the `Release` command has the
+/// group's key, so the runtime holds it back until the dead letter is settled.
+fn give_up(key: &str, result: String, parks: bool, cx: &mut Decide<'_, Webhook>) {
+    emit(cx, key, Event::CallGivenUp(pb::CallGivenUp { result, parks }));
     if parks {
         cx.after(Duration::ZERO, key, &pb::Command { command: Some(Command::Release(pb::Release {})) });
     }
 }
 
-/// Makes the next attempt due, unless the lane has changed since the timer was set.
+/// Makes the next attempt due, unless the group has changed since the timer was set.
 pub(crate) fn due(head: &Head<'_, Webhook>, key: &str, due: &pb::Due, cx: &mut Decide<'_, Webhook>) {
     let waits =
-        |lane: &pb::Lane| lane.timer != 0 && (lane.calls.first(), lane.failed) == (due.call.as_ref(), due.failed);
-    if find_lane(head, key).is_some_and(|lane| waits(&lane)) {
+        |group: &pb::Group| group.timer != 0 && (group.calls.first(), group.failed) == (due.call.as_ref(), due.failed);
+    if find_group(head, key).is_some_and(|group| waits(&group)) {
         emit(cx, key, Event::CallDue(pb::CallDue {}));
     }
 }
 
-/// Unblocks a lane whose dead letter was discarded. After a redrive it is not blocked any more, and the
+/// Unblocks a group whose dead letter was discarded. After a redrive it is not blocked any more, and the
 /// redriven call is the first one.
 pub(crate) fn release(head: &Head<'_, Webhook>, key: &str, cx: &mut Decide<'_, Webhook>) {
-    if find_lane(head, key).is_some_and(|lane| lane.parked) {
-        emit(cx, key, Event::LaneReleased(pb::LaneReleased {}));
+    if find_group(head, key).is_some_and(|group| group.parked) {
+        emit(cx, key, Event::GroupReleased(pb::GroupReleased {}));
     }
 }
 
-/// Puts the call of a redriven dead letter back into its lane, for one more attempt with the same id.
+/// Puts the call of a redriven dead letter back into its group, for one more attempt with the same id.
 pub(crate) fn again(head: &Head<'_, Webhook>, key: &str, again: &pb::Again, cx: &mut Decide<'_, Webhook>) {
     if find(head, subscription_of(key)).is_err() {
         return cx.fault(format!("webhook {} was deleted: discard this dead letter", again.subscription));

@@ -1,5 +1,5 @@
 //! Commands of clients: create, change, delete and test a subscription.
-use super::{Webhook, emit, find, is_lane, lane_prefix, subscription_of};
+use super::{Webhook, emit, find, group_prefix, is_group, subscription_of};
 use crate::proto::{self as pb, Status, command::Command, event::Event, state::State};
 use corduroy_node::service::{Decide, Head, Refusal};
 use std::time::Duration;
@@ -7,8 +7,8 @@ use std::time::Duration;
 /// Maximum number of subscriptions. One node sends for all of them.
 pub const MAX_SUBSCRIPTIONS: usize = 100;
 
-/// Maximum number of lanes that one event deletes. Their names have at most 350 KB, and an event can have 1 MiB.
-const MAX_DELETED_LANES: usize = 1000;
+/// Maximum number of groups that one event deletes. Their names have at most 350 KB, and an event can have 1 MiB.
+const MAX_DELETED_GROUPS: usize = 1000;
 
 pub(crate) fn create(
     head: &Head<'_, Webhook>,
@@ -22,8 +22,8 @@ pub(crate) fn create(
         reply(key, cx);
         return Ok(());
     }
-    // Subscription ids sort before lanes.
-    let others = head.scan("").take_while(|(other, _)| !is_lane(other)).count();
+    // Subscription ids sort before groups.
+    let others = head.scan("").take_while(|(other, _)| !is_group(other)).count();
     if others >= MAX_SUBSCRIPTIONS {
         let reason = format!("there are already {MAX_SUBSCRIPTIONS} webhooks, the maximum: delete one first");
         return Err(Refusal::rule("", reason));
@@ -58,45 +58,45 @@ pub(crate) fn change(
     }
     // A client that resumes a subscription expects the receiver to work again, so all retries are due now.
     if change.status == Some(Status::Active.into()) {
-        for (lane, timer) in lanes_with_timer(head, key) {
+        for (group, timer) in groups_with_timer(head, key) {
             cx.cancel(timer);
-            emit(cx, &lane, Event::CallDue(pb::CallDue {}));
+            emit(cx, &group, Event::CallDue(pb::CallDue {}));
         }
     }
     reply(key, cx);
     Ok(())
 }
 
-/// The lanes of a subscription that wait for their next attempt, with the timer.
-fn lanes_with_timer(head: &Head<'_, Webhook>, key: &str) -> Vec<(String, u64)> {
+/// The groups of a subscription that wait for their next attempt, with the timer.
+fn groups_with_timer(head: &Head<'_, Webhook>, key: &str) -> Vec<(String, u64)> {
     let timer = |(key, state): (String, pb::State)| match state.state {
-        Some(State::Lane(pb::Lane { timer: timer @ 1.., .. })) => Some((key, timer)),
+        Some(State::Group(pb::Group { timer: timer @ 1.., .. })) => Some((key, timer)),
         _ => None,
     };
-    head.scan(&lane_prefix(key)).filter_map(timer).collect()
+    head.scan(&group_prefix(key)).filter_map(timer).collect()
 }
 
 /// Deletes a subscription and its pending calls. Its dead letters stay, but can only be discarded.
 ///
-/// The event lists the deleted lanes. If there are too many, a timer deletes the rest. Its key is the prefix of the
-/// lanes. That is no valid id, so a client cannot delete only the calls.
+/// The event lists the deleted groups. If there are too many, a timer deletes the rest. Its key is the prefix of the
+/// groups. That is no valid id, so a client cannot delete only the calls.
 pub(crate) fn delete(head: &Head<'_, Webhook>, key: &str, cx: &mut Decide<'_, Webhook>) -> Result<(), Refusal> {
     let id = subscription_of(key).to_owned();
-    let prefix = lane_prefix(&id);
+    let prefix = group_prefix(&id);
     if key != prefix {
         find(head, key)?;
     }
-    let mut lanes = Vec::new();
-    for (lane, state) in head.scan(&prefix).take(MAX_DELETED_LANES) {
-        if let Some(State::Lane(pb::Lane { timer: timer @ 1.., .. })) = state.state {
+    let mut groups = Vec::new();
+    for (group, state) in head.scan(&prefix).take(MAX_DELETED_GROUPS) {
+        if let Some(State::Group(pb::Group { timer: timer @ 1.., .. })) = state.state {
             cx.cancel(timer);
         }
-        lanes.push(lane);
+        groups.push(group);
     }
-    if lanes.len() == MAX_DELETED_LANES {
+    if groups.len() == MAX_DELETED_GROUPS {
         cx.after(Duration::ZERO, &prefix, &pb::Command { command: Some(Command::Delete(pb::Delete {})) });
     }
-    emit(cx, key, Event::SubscriptionDeleted(pb::SubscriptionDeleted { id, lanes }));
+    emit(cx, key, Event::SubscriptionDeleted(pb::SubscriptionDeleted { id, groups }));
     Ok(())
 }
 
@@ -106,8 +106,8 @@ pub(crate) fn test(head: &Head<'_, Webhook>, key: &str, cx: &mut Decide<'_, Webh
     if found.status() == Status::Paused {
         return Err(Refusal::rule("state", "the webhook is paused: resume it first"));
     }
-    let lane = format!("{}test-{:016x}", lane_prefix(key), cx.random());
-    emit(cx, key, Event::TestRequested(pb::TestRequested { subscription: found.id, lane }));
+    let group = format!("{}test-{:016x}", group_prefix(key), cx.random());
+    emit(cx, key, Event::TestRequested(pb::TestRequested { subscription: found.id, group }));
     Ok(())
 }
 

@@ -3,7 +3,7 @@ mod properties;
 
 use super::*;
 use corduroy_node::testing::{Rules, Then};
-use pb::{Attempt, Call, Cursor, LaneReport, Outcome, Range, Report, Status, Tried};
+use pb::{Attempt, Call, Cursor, GroupReport, Outcome, Range, Report, Status, Tried};
 use prost::Message as _;
 use std::time::Duration;
 
@@ -18,7 +18,8 @@ fn send(rules: &mut Rules<Webhook>, command: Command) -> Then<Webhook> {
 fn subscribed(ordered: bool) -> Rules<Webhook> {
     let mut rules = Rules::new(Webhook::default());
     let cursors = vec![Cursor { topic: "order".into(), ..Cursor::default() }];
-    let (topics, url) = (vec!["order".into()], "http://here/".into());
+    let topics = vec!["order".into()];
+    let url = "http://here/".into();
     let wanted = pb::Subscription { topics, url, ordered, cursors, ..pb::Subscription::default() };
     assert_eq!(
         send(&mut rules, Command::Create(wanted)).reply().and_then(|reply| reply.subscription).expect("created").id,
@@ -32,10 +33,10 @@ fn call(offset: u64) -> Call {
 }
 
 /// Reports the first call of an event.
-fn first(offset: u64, lane: &str, outcome: Outcome) -> Report {
-    let tried = Tried { call: Some(call(offset)), outcome: outcome.into(), said: "500".into(), ..Tried::default() };
-    let lane = LaneReport { lane: lane.into(), calls: vec![call(offset)], tried: Some(tried) };
-    Report { lanes: vec![lane], ..read(offset, offset + 1) }
+fn first(offset: u64, group: &str, outcome: Outcome) -> Report {
+    let tried = Tried { call: Some(call(offset)), outcome: outcome.into(), result: "500".into(), ..Tried::default() };
+    let group = GroupReport { group: group.into(), calls: vec![call(offset)], tried: Some(tried) };
+    Report { groups: vec![group], ..read(offset, offset + 1) }
 }
 
 /// Reports that `order/0` was read, without failed calls.
@@ -43,10 +44,10 @@ fn read(from: u64, to: u64) -> Report {
     Report { ranges: vec![Range { topic: "order".into(), partition: 0, from, to }], ..Report::default() }
 }
 
-fn lane(rules: &Rules<Webhook>, lane: &str) -> Option<pb::Lane> {
-    match rules.state(&format!("{}{lane}", lane_prefix(ID)))?.state? {
-        State::Lane(lane) => Some(lane),
-        State::Subscription(_) => panic!("a subscription has the key of a lane"),
+fn group(rules: &Rules<Webhook>, group: &str) -> Option<pb::Group> {
+    match rules.state(&format!("{}{group}", group_prefix(ID)))?.state? {
+        State::Group(group) => Some(group),
+        State::Subscription(_) => panic!("a subscription has the key of a group"),
     }
 }
 
@@ -57,14 +58,15 @@ fn subscription(rules: &Rules<Webhook>) -> pb::Subscription {
     }
 }
 
-/// Reports the next call of a lane, which must be due.
+/// Reports the next call of a group, which must be due.
 fn call_next(rules: &mut Rules<Webhook>, name: &str, outcome: Outcome) -> Then<Webhook> {
-    let found = lane(rules, name).expect("the lane has a call");
+    let found = group(rules, name).expect("the group has a call");
     assert!(found.timer == 0 && !found.parked, "no call is due: {found:?}");
-    let (call, failed) = (found.calls.first().cloned(), found.failed);
-    let tried = Tried { call, failed, outcome: outcome.into(), said: "500".into(), retry_after: 0 };
-    let lane = LaneReport { lane: name.into(), calls: Vec::new(), tried: Some(tried) };
-    send(rules, Command::Report(Report { lanes: vec![lane], ..Report::default() }))
+    let call = found.calls.first().cloned();
+    let failed = found.failed;
+    let tried = Tried { call, failed, outcome: outcome.into(), result: "500".into(), retry_after: 0 };
+    let group = GroupReport { group: name.into(), calls: Vec::new(), tried: Some(tried) };
+    send(rules, Command::Report(Report { groups: vec![group], ..Report::default() }))
 }
 
 /// A11 and INV-36, with the default pauses. A12: a redrive makes one more call.
@@ -74,56 +76,60 @@ fn failing_call_is_made_six_times_in_65_hours_then_dead_letter() {
     let began = rules.now().0;
     send(&mut rules, Command::Report(first(0, "order-0-0", Outcome::Failed)));
     let mut times = vec![0];
-    let mut buried = Vec::new();
-    while buried.is_empty() {
-        let due = lane(&rules, "order-0-0").expect("the call is retried").due;
+    let mut dead_letters = Vec::new();
+    while dead_letters.is_empty() {
+        let due = group(&rules, "order-0-0").expect("the call is retried").due;
         let wait = Duration::from_micros(due - rules.now().0);
         assert!(rules.wait(wait - MINUTE).is_empty(), "the pause is not over");
         rules.wait(MINUTE);
         times.push((rules.now().0 - began) / 60_000_000);
-        buried = call_next(&mut rules, "order-0-0", Outcome::Failed).buried().into_iter().map(str::to_owned).collect();
+        dead_letters = call_next(&mut rules, "order-0-0", Outcome::Failed)
+            .added_dead_letters()
+            .into_iter()
+            .map(str::to_owned)
+            .collect();
     }
     assert_eq!(times, [0, 5, 30, 155, 780, 3905]);
-    assert_eq!((buried, lane(&rules, "order-0-0"), rules.timers()), (vec!["undeliverable".into()], None, 0));
+    assert_eq!((dead_letters, group(&rules, "order-0-0"), rules.timers()), (vec!["undeliverable".into()], None, 0));
 
     assert_eq!(rules.redrive(1).expect("dead letter 1 exists").fault(), None);
     assert!(rules.redrive(1).is_none(), "dead letter 1 is settled");
     let redriven = call_next(&mut rules, "order-0-0", Outcome::Failed);
-    assert_eq!(redriven.buried(), ["undeliverable"], "a redrive makes one call");
+    assert_eq!(redriven.added_dead_letters(), ["undeliverable"], "a redrive makes one call");
     rules.redrive(2).expect("dead letter 2 exists");
-    assert!(call_next(&mut rules, "order-0-0", Outcome::Delivered).buried().is_empty());
-    assert_eq!((lane(&rules, "order-0-0"), rules.timers()), (None, 0));
+    assert!(call_next(&mut rules, "order-0-0", Outcome::Delivered).added_dead_letters().is_empty());
+    assert_eq!((group(&rules, "order-0-0"), rules.timers()), (None, 0));
 }
 
 /// INV-37: later calls wait behind a failed call, and behind its dead letter.
 #[test]
-fn ordered_lane_waits_for_failed_call_and_its_dead_letter() {
+fn ordered_group_waits_for_failed_call_and_its_dead_letter() {
     for discards in [false, true] {
         let mut rules = subscribed(true);
         send(&mut rules, Command::Report(first(0, "order/7", Outcome::Failed)));
-        let held = LaneReport { lane: "order/7".into(), calls: vec![call(1), call(2)], tried: None };
-        send(&mut rules, Command::Report(Report { lanes: vec![held], ..read(1, 3) }));
+        let held = GroupReport { group: "order/7".into(), calls: vec![call(1), call(2)], tried: None };
+        send(&mut rules, Command::Report(Report { groups: vec![held], ..read(1, 3) }));
         for _ in 0..5 {
             rules.wait(3125 * MINUTE);
             call_next(&mut rules, "order/7", Outcome::Failed);
         }
         rules.wait(MINUTE);
-        let parked = lane(&rules, "order/7").expect("two calls are left");
+        let parked = group(&rules, "order/7").expect("two calls are left");
         assert!(parked.parked && parked.calls == [call(1), call(2)], "{parked:?}");
         if discards {
             rules.discard(1);
         } else {
             rules.redrive(1).expect("dead letter 1 exists");
-            let first = lane(&rules, "order/7").expect("the lane has three calls").calls[0].clone();
+            let first = group(&rules, "order/7").expect("the group has three calls").calls[0].clone();
             assert_eq!((first.offset, first.redriven), (0, 1));
             call_next(&mut rules, "order/7", Outcome::Delivered);
         }
         rules.wait(MINUTE);
         for offset in [1, 2] {
-            assert_eq!(lane(&rules, "order/7").expect("the lane has calls").calls[0], call(offset));
+            assert_eq!(group(&rules, "order/7").expect("the group has calls").calls[0], call(offset));
             call_next(&mut rules, "order/7", Outcome::Delivered);
         }
-        assert_eq!(lane(&rules, "order/7"), None);
+        assert_eq!(group(&rules, "order/7"), None);
     }
 }
 
@@ -147,17 +153,17 @@ fn report_of_outdated_leader_has_no_effect() {
     assert_eq!((known.cursors[0].offset, known.delivered), (3, 3));
     // A failure that is reported again changes nothing.
     send(&mut rules, Command::Report(first(3, "order-0-3", Outcome::Failed)));
-    let late = LaneReport { calls: Vec::new(), ..first(3, "order-0-3", Outcome::Failed).lanes.remove(0) };
-    let before = lane(&rules, "order-0-3");
-    send(&mut rules, Command::Report(Report { lanes: vec![late], ..Report::default() }));
-    assert_eq!(lane(&rules, "order-0-3"), before);
+    let late = GroupReport { calls: Vec::new(), ..first(3, "order-0-3", Outcome::Failed).groups.remove(0) };
+    let before = group(&rules, "order-0-3");
+    send(&mut rules, Command::Report(Report { groups: vec![late], ..Report::default() }));
+    assert_eq!(group(&rules, "order-0-3"), before);
     // Neither does a delivery that is reported again.
     rules.wait(5 * MINUTE);
     let tried = Tried { call: Some(call(3)), failed: 1, outcome: Outcome::Delivered.into(), ..Tried::default() };
-    let lanes = vec![LaneReport { lane: "order-0-3".into(), calls: Vec::new(), tried: Some(tried) }];
+    let groups = vec![GroupReport { group: "order-0-3".into(), calls: Vec::new(), tried: Some(tried) }];
     for _ in 0..2 {
-        send(&mut rules, Command::Report(Report { lanes: lanes.clone(), delivered: 1, ..Report::default() }));
-        assert_eq!((subscription(&rules).delivered, lane(&rules, "order-0-3")), (4, None));
+        send(&mut rules, Command::Report(Report { groups: groups.clone(), delivered: 1, ..Report::default() }));
+        assert_eq!((subscription(&rules).delivered, group(&rules, "order-0-3")), (4, None));
     }
 }
 
@@ -172,8 +178,8 @@ fn gone_receiver_pauses_subscription_until_resumed() {
     let active = pb::Change { status: Some(Status::Active.into()), ..pb::Change::default() };
     send(&mut rules, Command::Change(active));
     assert_eq!((subscription(&rules).status(), rules.timers()), (Status::Active, 0), "all retries are due");
-    for lane in ["order-0-0", "order-0-1"] {
-        call_next(&mut rules, lane, Outcome::Delivered);
+    for group in ["order-0-0", "order-0-1"] {
+        call_next(&mut rules, group, Outcome::Delivered);
     }
 }
 
@@ -181,7 +187,7 @@ fn gone_receiver_pauses_subscription_until_resumed() {
 fn retry_waits_for_retry_after_of_receiver() {
     let mut rules = subscribed(false);
     let mut report = first(0, "order-0-0", Outcome::Failed);
-    let tried = report.lanes[0].tried.as_mut().expect("a result");
+    let tried = report.groups[0].tried.as_mut().expect("a result");
     tried.retry_after = u64::try_from((7 * MINUTE).as_micros()).expect("small");
     send(&mut rules, Command::Report(report));
     assert!(rules.wait(6 * MINUTE).is_empty());
@@ -193,19 +199,22 @@ fn test_event_is_sent_once_and_leaves_no_state() {
     let mut rules = subscribed(false);
     for outcome in [Outcome::Delivered, Outcome::Failed] {
         send(&mut rules, Command::Test(pb::Test {}));
-        let lanes = rules.states().into_iter().map(|(key, _)| key).filter(|key| is_lane(key)).collect::<Vec<_>>();
-        let [key] = &lanes[..] else { panic!("{lanes:?}") };
-        let name = key.strip_prefix(&lane_prefix(ID)).expect("a lane of the subscription").to_owned();
-        assert_eq!(lane(&rules, &name).expect("the lane exists").calls[0].topic, Webhook::NAME);
-        assert!(call_next(&mut rules, &name, outcome).buried().is_empty());
-        assert_eq!((lane(&rules, &name), rules.timers()), (None, 0));
+        let groups = rules.states().into_iter().map(|(key, _)| key).filter(|key| is_group(key)).collect::<Vec<_>>();
+        let [key] = &groups[..] else { panic!("{groups:?}") };
+        let name = key.strip_prefix(&group_prefix(ID)).expect("a group of the subscription").to_owned();
+        assert_eq!(group(&rules, &name).expect("the group exists").calls[0].topic, Webhook::NAME);
+        assert!(call_next(&mut rules, &name, outcome).added_dead_letters().is_empty());
+        assert_eq!((group(&rules, &name), rules.timers()), (None, 0));
     }
 }
 
 #[test]
 fn expired_event_becomes_dead_letter_that_can_be_delivered() {
     let mut rules = subscribed(false);
-    assert_eq!(send(&mut rules, Command::Report(first(0, "order-0-0", Outcome::Expired))).buried(), ["expired"]);
+    assert_eq!(
+        send(&mut rules, Command::Report(first(0, "order-0-0", Outcome::Expired))).added_dead_letters(),
+        ["expired"]
+    );
     rules.redrive(1).expect("dead letter 1 exists");
     call_next(&mut rules, "order-0-0", Outcome::Delivered);
 }
@@ -225,16 +234,17 @@ fn deleted_subscription_leaves_only_dead_letters() {
     );
 }
 
-/// One event cannot list the lanes of all these calls, because its size is limited.
+/// One event cannot list the groups of all these calls, because its size is limited.
 #[test]
 fn subscription_with_many_pending_calls_is_deleted_in_steps() {
     const CALLS: u64 = 5_000;
     let mut rules = subscribed(true);
     let longest = "k".repeat(MAX_KEY - 4);
     for from in (0..CALLS).step_by(100) {
-        let lane = |offset| lane_of_key(&call(offset), &format!("{longest}{offset:04}"));
-        let lanes = (from..from + 100).flat_map(|offset| first(offset, &lane(offset), Outcome::Failed).lanes).collect();
-        assert!(send(&mut rules, Command::Report(Report { lanes, ..read(from, from + 100) })).refusal().is_none());
+        let group = |offset| group_of_key(&call(offset), &format!("{longest}{offset:04}"));
+        let groups =
+            (from..from + 100).flat_map(|offset| first(offset, &group(offset), Outcome::Failed).groups).collect();
+        assert!(send(&mut rules, Command::Report(Report { groups, ..read(from, from + 100) })).refusal().is_none());
     }
     assert_eq!((rules.states().len() as u64, rules.timers() as u64), (1 + CALLS, CALLS));
     let mut thens = vec![send(&mut rules, Command::Delete(pb::Delete {}))];
@@ -255,13 +265,13 @@ fn pending_calls_cannot_be_deleted_without_their_subscription() {
 }
 
 #[test]
-fn lane_of_a_long_key_has_a_short_name() {
-    let lane = |key: &str| lane_of_key(&call(0), key);
-    assert_eq!((lane("7"), lane(&"a".repeat(MAX_KEY)).len()), ("order/7".to_owned(), "order/".len() + MAX_KEY));
-    let long = ["a", "b"].map(|letter| lane(&letter.repeat(1 << 20)));
+fn group_of_a_long_key_has_a_short_name() {
+    let group = |key: &str| group_of_key(&call(0), key);
+    assert_eq!((group("7"), group(&"a".repeat(MAX_KEY)).len()), ("order/7".to_owned(), "order/".len() + MAX_KEY));
+    let long = ["a", "b"].map(|letter| group(&letter.repeat(1 << 20)));
     assert!(long[0] != long[1] && long[0].len() < MAX_KEY, "{long:?}");
     let recreated = Call { topic_id: 3, ..call(0) };
-    assert_eq!((lane_of_key(&recreated, "7"), id_of(&recreated)), ("order@3/7".to_owned(), "order-0-0@3".to_owned()));
+    assert_eq!((group_of_key(&recreated, "7"), id_of(&recreated)), ("order@3/7".to_owned(), "order-0-0@3".to_owned()));
 }
 
 /// The new topic has more partitions, and the same offsets.

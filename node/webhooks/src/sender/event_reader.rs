@@ -1,10 +1,6 @@
 //! Reads the topics of a subscription: all partitions at once, each in order, from its cursors on.
 use crate::proto::{Cursor, Range, Subscription};
-use corduroy_log::{
-    Log, LogError, Record, Topic,
-    topic::PartitionId,
-    world::{Timestamp, World},
-};
+use corduroy_log::{Log, LogError, PartitionId, Record, Timestamp, Topic, world::World};
 use corduroy_node::streams;
 use futures::{
     FutureExt as _, StreamExt as _,
@@ -125,7 +121,8 @@ impl EventReader {
         let mut ranges = Vec::new();
         for (cursor, to) in self.reported.iter_mut().zip(&self.read) {
             if cursor.offset < *to {
-                let (topic, partition) = (cursor.topic.clone(), cursor.partition);
+                let topic = cursor.topic.clone();
+                let partition = cursor.partition;
                 ranges.push(Range { topic, partition, from: cursor.offset, to: *to });
                 cursor.offset = *to;
             }

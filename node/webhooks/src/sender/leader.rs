@@ -7,7 +7,7 @@ use crate::{
     BodyFormat,
     rules::{Webhook, subscription_of},
 };
-use corduroy_log::{Log, LogError, Partition, topic::Term, world::World};
+use corduroy_log::{Log, LogError, Partition, Term, world::World};
 use corduroy_node::{LeaderClock, client::Services, service::Service as _, streams};
 use futures::{StreamExt as _, future, stream::FuturesUnordered};
 use openraft_rt::Select3;
@@ -103,7 +103,8 @@ async fn run_sender<W: World>(
     id: String,
     changed: watch::Receiver<()>,
 ) -> (String, watch::Receiver<()>) {
-    let (loops, name) = (context.services.loops(), format!("{LOOP_NAME} {id}"));
+    let loops = context.services.loops();
+    let name = format!("{LOOP_NAME} {id}");
     let run = || SubscriptionSender::new(context, &id, loops.register(name.clone(), true)).run(changed.clone());
     let changed = loops.supervise(&name, run).await;
     (id, changed)

@@ -4,7 +4,7 @@ use crate::{
     proto::{Call, Subscription},
     rules::{Webhook, event_id},
 };
-use corduroy_log::{Record, topic::ClusterId};
+use corduroy_log::{ClusterId, Record};
 use corduroy_node::{
     http::time,
     service::{Decoder, Service as _},
@@ -87,7 +87,7 @@ fn cloud_event(cluster: &ClusterId, decoder: &Decoder, call: &Call, record: &Rec
 #[cfg(test)]
 mod tests {
     use super::*;
-    use corduroy_log::world::Timestamp;
+    use corduroy_log::Timestamp;
 
     #[test]
     fn json_record_is_sent_unchanged() {

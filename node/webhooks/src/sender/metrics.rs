@@ -111,10 +111,10 @@ async fn backlogs(services: &Services) -> Result<Vec<Backlog>, LogError> {
     let ends: Ends<'_> = future::join_all(read.into_iter().map(end)).await.into_iter().collect();
     let mut backlogs = Vec::new();
     for subscription in &subscriptions {
-        let lanes = state::lanes(services, &subscription.id, known.position.offset).await?;
+        let groups = state::groups(services, &subscription.id, known.position.offset).await?;
         backlogs.push(Backlog {
             subscription: subscription.id.clone(),
-            calls: lanes.values().map(|lane| lane.calls.len() as u64).sum(),
+            calls: groups.values().map(|group| group.calls.len() as u64).sum(),
             records: unread(&subscription.cursors, &ends),
         });
     }

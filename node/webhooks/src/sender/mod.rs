@@ -66,7 +66,7 @@ pub struct WebhookResponse {
     /// Whether the event was delivered.
     pub outcome: Outcome,
     /// HTTP status or error, for people.
-    pub said: String,
+    pub result: String,
     /// Minimum pause before the next attempt, as requested by the receiver.
     pub retry_after: Duration,
 }

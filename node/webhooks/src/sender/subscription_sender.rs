@@ -1,7 +1,7 @@
 //! Sends events to one subscription, in rounds: first retries that are due, then new events. Each round ends with a
 //! report to the webhook service.
 //!
-//! The lanes of a round are sent concurrently, and the round ends with the slowest one. The calls of a lane are made
+//! The groups of a round are sent concurrently, and the round ends with the slowest one. The calls of a group are made
 //! one after the other, up to the first that fails.
 use super::{
     Transport, WebhookRequest, WebhookResponse,
@@ -11,14 +11,13 @@ use super::{
 use crate::{
     BodyFormat,
     proto::{
-        self as pb, Attempt, Call, Cursor, Lane, LaneReport, Outcome, Range, Report, Status, Subscription, Tried,
+        self as pb, Attempt, Call, Cursor, Group, GroupReport, Outcome, Range, Report, Status, Subscription, Tried,
         command::Command,
     },
-    rules::{Webhook, id_of, lane_of_key},
+    rules::{Webhook, group_of_key, id_of},
 };
 use corduroy_log::{
-    Log, LogError, Record,
-    topic::Offset,
+    Log, LogError, Offset, Record,
     world::{Clock as _, World},
 };
 use corduroy_node::{
@@ -72,7 +71,7 @@ pub(crate) struct SubscriptionSender<'a, W: World> {
     id: &'a str,
     reporter: LoopReporter<W>,
     /// The webhook service has accepted reports of this sender below this offset. Reads wait until this node's replica
-    /// has applied them: with an older state, an event could pass an earlier one that waits in a lane.
+    /// has applied them: with an older state, an event could pass an earlier one that waits in a group.
     min_offset: Offset,
 }
 
@@ -83,10 +82,10 @@ struct OutgoingEvent {
     body: Option<Vec<u8>>,
 }
 
-/// Events of one lane, which are sent one after the other.
-struct LaneQueue {
-    lane: String,
-    /// The events are new: the service has no such lane yet.
+/// Events of one group, which are sent one after the other.
+struct GroupQueue {
+    group: String,
+    /// The events are new: the service has no such group yet.
     is_new: bool,
     /// Number of failed calls for the first event.
     failed: u32,
@@ -95,9 +94,9 @@ struct LaneQueue {
 
 /// The events of a round.
 struct Round {
-    queues: Vec<LaneQueue>,
+    queues: Vec<GroupQueue>,
     /// New events that wait behind pending calls. They are only reported.
-    blocked: Vec<LaneReport>,
+    blocked: Vec<GroupReport>,
 }
 
 impl<W: World> SenderContext<'_, W> {
@@ -142,7 +141,7 @@ impl<'a, W: World> SubscriptionSender<'a, W> {
         let Some(subscription) = subscription.filter(|found| found.status() == Status::Active) else {
             return Ok(false);
         };
-        let lanes = state::lanes(self.context.services, self.id, self.min_offset).await?;
+        let groups = state::groups(self.context.services, self.id, self.min_offset).await?;
         let events = reader.get_or_insert_with(|| EventReader::new(self.context.log, &subscription.cursors));
         // Checked after the reader has found the topics. So it does not read a later topic from an old cursor.
         let mut recreated = event_reader::recreated(self.context.log, &subscription.cursors);
@@ -156,13 +155,13 @@ impl<'a, W: World> SubscriptionSender<'a, W> {
             }
             return Ok(true);
         }
-        let Some(round) = self.collect(&subscription, &lanes, events, changed).await? else { return Ok(true) };
+        let Some(round) = self.collect(&subscription, &groups, events, changed).await? else { return Ok(true) };
         let Round { queues, blocked } = round;
         let sent = queues.into_iter().map(|queue| self.send_queue(&subscription, queue));
         let attempts = events.take_missed().iter().map(|missed| self.record_missed(missed)).collect();
-        let mut report = Report { lanes: blocked, attempts, ..Report::default() };
+        let mut report = Report { groups: blocked, attempts, ..Report::default() };
         for of_queue in future::join_all(sent).await {
-            report.lanes.extend(of_queue.lanes);
+            report.groups.extend(of_queue.groups);
             report.attempts.extend(of_queue.attempts);
             report.delivered += of_queue.delivered;
             report.gone |= of_queue.gone;
@@ -181,9 +180,9 @@ impl<'a, W: World> SubscriptionSender<'a, W> {
     /// Raises an alert for events that the retention of their topic has deleted before they were sent. Returns an entry
     /// for the latest deliveries.
     fn record_missed(&self, Range { topic, partition, from, to }: &Range) -> Attempt {
-        let said = format!("{} events of {topic}/{partition} were deleted before they were sent", to - from);
-        self.context.services.loops().record_missed_events(Webhook::NAME, format!("webhook {}: {said}", self.id));
-        Attempt { id: format!("{partition}-{from}"), at: self.context.now(), said }
+        let result = format!("{} events of {topic}/{partition} were deleted before they were sent", to - from);
+        self.context.services.loops().record_missed_events(Webhook::NAME, format!("webhook {}: {result}", self.id));
+        Attempt { id: format!("{partition}-{from}"), at: self.context.now(), result }
     }
 
     /// Waits until a retry is due or there is a new event, and returns the events of the next round. A round without
@@ -191,16 +190,16 @@ impl<'a, W: World> SubscriptionSender<'a, W> {
     async fn collect(
         &self,
         subscription: &Subscription,
-        lanes: &BTreeMap<String, Lane>,
+        groups: &BTreeMap<String, Group>,
         reader: &mut EventReader,
         changed: &mut watch::Receiver<()>,
     ) -> Result<Option<Round>, LogError> {
-        let due = lanes.iter().filter(|(_, lane)| lane.timer == 0 && !lane.parked).filter_map(|(name, lane)| {
-            let events = VecDeque::from([OutgoingEvent { call: lane.calls.first()?.clone(), body: None }]);
-            Some(LaneQueue { lane: name.clone(), is_new: false, failed: lane.failed, events })
+        let due = groups.iter().filter(|(_, group)| group.timer == 0 && !group.parked).filter_map(|(name, group)| {
+            let events = VecDeque::from([OutgoingEvent { call: group.calls.first()?.clone(), body: None }]);
+            Some(GroupQueue { group: name.clone(), is_new: false, failed: group.failed, events })
         });
         let mut round = Round { queues: due.take(MAX_EVENTS).collect(), blocked: Vec::new() };
-        let waiting: usize = lanes.values().map(|lane| lane.calls.len()).sum();
+        let waiting: usize = groups.values().map(|group| group.calls.len()).sum();
         self.reporter.report(true, format!("{waiting} pending calls"));
         let mut room = MAX_PENDING.saturating_sub(waiting).min(MAX_EVENTS - round.queues.len());
         if round.queues.is_empty() {
@@ -218,13 +217,13 @@ impl<'a, W: World> SubscriptionSender<'a, W> {
             };
             let Some((event, record)) = next else { return Ok(Some(round)) };
             room -= 1;
-            round.add(subscription, lanes, event, &record);
+            round.add(subscription, groups, event, &record);
         }
         while room > 0 && reader.unreported() < MAX_UNREPORTED {
             let Some((at, record)) = reader.ready()? else { break };
             if let Some(event) = self.to_send(subscription, &at, &record) {
                 room -= 1;
-                round.add(subscription, lanes, event, &record);
+                round.add(subscription, groups, event, &record);
             }
         }
         Ok(Some(round))
@@ -254,25 +253,25 @@ impl<'a, W: World> SubscriptionSender<'a, W> {
         Some(OutgoingEvent { call, body: Some(body) })
     }
 
-    /// Sends the events of a lane, up to the first that fails.
-    async fn send_queue(&self, subscription: &Subscription, mut queue: LaneQueue) -> Report {
+    /// Sends the events of a group, up to the first that fails.
+    async fn send_queue(&self, subscription: &Subscription, mut queue: GroupQueue) -> Report {
         let mut report = Report::default();
         while let Some(mut event) = queue.events.pop_front() {
             if !report.attempts.is_empty() && !self.is_active().await {
                 // It was paused or deleted since the last call. The remaining events stay pending.
                 let calls = std::iter::once(event).chain(queue.events).map(|event| event.call).collect();
-                report.lanes.push(LaneReport { lane: queue.lane, calls, tried: None });
+                report.groups.push(GroupReport { group: queue.group, calls, tried: None });
                 break;
             }
             let age = self.context.now().saturating_sub(event.call.time);
             let is_late = subscription.max_age > 0 && age > subscription.max_age;
             let response = if is_late && queue.failed == 0 && event.call.redriven == 0 {
-                WebhookResponse { outcome: Outcome::Expired, said: "too old".into(), retry_after: Duration::ZERO }
+                WebhookResponse { outcome: Outcome::Expired, result: "too old".into(), retry_after: Duration::ZERO }
             } else {
                 self.send(subscription, &event.call, event.body.take()).await
             };
             let id = id_of(&event.call);
-            report.attempts.push(Attempt { id, at: self.context.now(), said: response.said.clone() });
+            report.attempts.push(Attempt { id, at: self.context.now(), result: response.result.clone() });
             report.delivered += u64::from(response.outcome == Outcome::Delivered);
             if queue.is_new && response.outcome == Outcome::Delivered {
                 continue;
@@ -282,12 +281,12 @@ impl<'a, W: World> SubscriptionSender<'a, W> {
                 call: Some(event.call.clone()),
                 failed: queue.failed,
                 outcome: response.outcome.into(),
-                said: response.said,
+                result: response.result,
                 retry_after: u64::try_from(response.retry_after.as_micros()).unwrap_or(u64::MAX),
             };
             let new = std::iter::once(event).chain(queue.events.drain(..)).filter(|_| queue.is_new);
             let calls = new.map(|event| event.call).collect();
-            report.lanes.push(LaneReport { lane: queue.lane, calls, tried: Some(tried) });
+            report.groups.push(GroupReport { group: queue.group, calls, tried: Some(tried) });
             break;
         }
         report
@@ -320,8 +319,8 @@ impl<'a, W: World> SubscriptionSender<'a, W> {
                 (self.context.transport)(request).await
             }
             Err(error) => {
-                let said = format!("the event cannot be read: {error}");
-                WebhookResponse { outcome: Outcome::Failed, said, retry_after: Duration::ZERO }
+                let result = format!("the event cannot be read: {error}");
+                WebhookResponse { outcome: Outcome::Failed, result, retry_after: Duration::ZERO }
             }
         }
     }
@@ -390,26 +389,26 @@ impl<'a, W: World> SubscriptionSender<'a, W> {
 }
 
 impl Round {
-    /// Adds a new event: to the queue of its lane, or to `blocked` if the lane has pending calls.
+    /// Adds a new event: to the queue of its group, or to `blocked` if the group has pending calls.
     fn add(
         &mut self,
         subscription: &Subscription,
-        lanes: &BTreeMap<String, Lane>,
+        groups: &BTreeMap<String, Group>,
         event: OutgoingEvent,
         record: &Record,
     ) {
         let key = record.key.as_deref().map(String::from_utf8_lossy).filter(|_| subscription.ordered);
-        let lane = match key {
-            Some(key) => lane_of_key(&event.call, &key),
+        let group = match key {
+            Some(key) => group_of_key(&event.call, &key),
             None => id_of(&event.call),
         };
-        if lanes.contains_key(&lane) {
-            self.blocked.push(LaneReport { lane, calls: vec![event.call], tried: None });
+        if groups.contains_key(&group) {
+            self.blocked.push(GroupReport { group, calls: vec![event.call], tried: None });
             return;
         }
-        match self.queues.iter_mut().find(|queue| queue.lane == lane) {
+        match self.queues.iter_mut().find(|queue| queue.group == group) {
             Some(queue) => queue.events.push_back(event),
-            None => self.queues.push(LaneQueue { lane, is_new: true, failed: 0, events: [event].into() }),
+            None => self.queues.push(GroupQueue { group, is_new: true, failed: 0, events: [event].into() }),
         }
     }
 }

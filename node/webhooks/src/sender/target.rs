@@ -1,6 +1,6 @@
 //! Checks receivers: their URLs when they are set and before every call, and their addresses before every connection.
 use axum::http::Uri;
-use corduroy_log::config::NodeAddress;
+use corduroy_log::NodeAddress;
 use std::net::{IpAddr, SocketAddr};
 
 /// Maximum length of a URL in bytes.
@@ -52,9 +52,12 @@ pub(crate) fn check_address(
     nodes: &[NodeAddress],
 ) -> Result<(), String> {
     let address = SocketAddr::new(address.ip().to_canonical(), address.port());
-    let (ip, with_port, port) = (address.ip(), address.to_string(), format!(":{}", address.port()));
+    let ip = address.ip();
+    let with_port = address.to_string();
+    let port = format!(":{}", address.port());
     let mut own = nodes.iter().flat_map(|node| [&node.peer, &node.grpc, &node.http, &node.admin]);
-    let (is_local, by_name) = (ip.is_loopback() || ip.is_unspecified(), format!("{host}{port}"));
+    let is_local = ip.is_loopback() || ip.is_unspecified();
+    let by_name = format!("{host}{port}");
     let is_node = |own: &str| own == with_port || own.eq_ignore_ascii_case(&by_name);
     if own.any(|own| is_node(own) || (is_local && own.ends_with(&port))) {
         return Err(format!("{with_port} is a port of this cluster, which webhooks cannot call"));
@@ -166,7 +169,8 @@ mod tests {
     #[test]
     fn node_on_another_machine_is_refused_even_if_allowed() {
         let node = NodeAddress { http: "10.0.0.7:8000".into(), ..NodeAddress::new(1, "node-1:7100") };
-        let (allowed, nodes) = (["10.0.0.7".to_owned()], [node]);
+        let allowed = ["10.0.0.7".to_owned()];
+        let nodes = [node];
         let check = |host, address: &str| check_address(host, address.parse().expect("valid"), &allowed, &nodes);
         for (host, address) in [("hooks.example.com", "10.0.0.7:8000"), ("Node-1", "10.0.0.7:7100")] {
             assert!(check(host, address).is_err_and(|why| why.contains("a port of this cluster")), "{host}");

@@ -51,7 +51,8 @@ struct Receiver {
 
 impl Receiver {
     fn new(sim: &Sim, well: bool) -> Self {
-        let (calls, pace) = (Arc::default(), Duration::from_millis(2));
+        let calls = Arc::default();
+        let pace = Duration::from_millis(2);
         Receiver { world: sim.world().clone(), calls, well: Arc::new(well.into()), pace }
     }
 
@@ -65,7 +66,7 @@ impl Receiver {
                 receiver.calls.lock().expect("no panic while locked").push((request.id, receiver.world.elapsed()));
                 let well = receiver.well.load(Ordering::Relaxed);
                 let outcome = if well { Outcome::Delivered } else { Outcome::Failed };
-                WebhookResponse { outcome, said: String::new(), retry_after: Duration::ZERO }
+                WebhookResponse { outcome, result: String::new(), retry_after: Duration::ZERO }
             })
         })
     }
@@ -87,7 +88,8 @@ async fn cluster(sim: &Sim, receiver: &Receiver, ordered: bool) -> SimServices {
 /// A subscription that reads these topics from the beginning.
 fn wanted(topics: &[&str]) -> pb::Subscription {
     let cursor = |topic: &&str| Cursor { topic: (*topic).into(), ..Cursor::default() };
-    let (cursors, topics) = (topics.iter().map(cursor).collect(), topics.iter().map(|topic| (*topic).into()).collect());
+    let cursors = topics.iter().map(cursor).collect();
+    let topics = topics.iter().map(|topic| (*topic).into()).collect();
     pb::Subscription { topics, cursors, ..pb::Subscription::default() }
 }
 
@@ -155,7 +157,8 @@ fn leader_failure_between_calls_does_not_shift_retries() {
 fn leader_failures_lose_no_event_and_keep_order() {
     for seed in 0..4 {
         Sim::seed(seed).run(async |sim| {
-            let (ordered, receiver) = (seed % 2 == 0, Receiver::new(sim, true));
+            let ordered = seed % 2 == 0;
+            let receiver = Receiver::new(sim, true);
             let cluster = cluster(sim, &receiver, ordered).await;
             for round in 0..4 {
                 receiver.well.store(round % 2 == 0, Ordering::Relaxed);
@@ -176,7 +179,7 @@ fn leader_failures_lose_no_event_and_keep_order() {
             assert_eq!(delivered.len(), 40, "seed {seed}");
             let node = cluster.leader::<Webhook>(ID).await;
             let states = cluster.aggregates::<Webhook>(node).await;
-            let left = states.values().filter(|state| matches!(state.state, Some(State::Lane(_)))).count();
+            let left = states.values().filter(|state| matches!(state.state, Some(State::Group(_)))).count();
             assert_eq!(left, 0, "seed {seed}: {states:?}");
             if ordered {
                 let mut last: BTreeMap<u64, u64> = BTreeMap::new();
@@ -191,7 +194,7 @@ fn leader_failures_lose_no_event_and_keep_order() {
 }
 
 #[test]
-fn pause_stops_calls_in_the_middle_of_a_lane() {
+fn pause_stops_calls_in_the_middle_of_a_group() {
     Sim::seed(1).run(async |sim| {
         let receiver = Receiver { pace: SECOND, ..Receiver::new(sim, true) };
         let cluster = cluster(sim, &receiver, true).await;
@@ -315,7 +318,7 @@ fn recreated_topic_is_delivered_from_its_beginning() {
         let events = [("0-0", old), ("0-1", old), ("0-0", new), ("0-1", new), ("1-0", new)];
         assert_eq!(called, events.map(|(event, topic)| format!("news-{event}@{topic}")));
         let states = cluster.aggregates::<Webhook>(1).await;
-        assert!(states.values().all(|state| !matches!(state.state, Some(State::Lane(_)))), "{states:?}");
+        assert!(states.values().all(|state| !matches!(state.state, Some(State::Group(_)))), "{states:?}");
     });
 }
 

@@ -3,7 +3,7 @@ use super::{WebhookRequest, WebhookResponse, target, tls};
 use crate::{config::WebhookConfig, proto::Outcome, signature};
 use axum::http::{HeaderMap, Request, StatusCode, Uri, header};
 use bytes::Bytes;
-use corduroy_log::{Log, config::NodeAddress};
+use corduroy_log::{Log, NodeAddress};
 use corduroy_node::client::Services;
 use http_body_util::{BodyExt as _, Full, Limited};
 use hyper_rustls::{HttpsConnector, HttpsConnectorBuilder};
@@ -68,7 +68,7 @@ impl HttpTransport {
 
     pub(crate) async fn send(&self, request: WebhookRequest) -> WebhookResponse {
         let limit = self.config.timeout;
-        let failed = |said: String| WebhookResponse { outcome: Outcome::Failed, said, retry_after: Duration::ZERO };
+        let failed = |result: String| WebhookResponse { outcome: Outcome::Failed, result, retry_after: Duration::ZERO };
         match timeout(limit, self.call(request)).await {
             Ok(Ok(response)) => response,
             Ok(Err(why)) => failed(why),
@@ -137,7 +137,7 @@ fn response_of(status: StatusCode, headers: &HeaderMap, now: SystemTime) -> Webh
     let after = headers.get(header::RETRY_AFTER).filter(|_| is_busy).and_then(|value| value.to_str().ok());
     WebhookResponse {
         outcome,
-        said: status.as_u16().to_string(),
+        result: status.as_u16().to_string(),
         retry_after: after.map_or(Duration::ZERO, |text| parse_retry_after(text, now)),
     }
 }
@@ -176,7 +176,7 @@ mod tests {
             let status = StatusCode::from_u16(status).expect("a valid status");
             let response = response_of(status, &after.into_iter().collect(), now);
             assert_eq!((response.outcome, response.retry_after.as_secs()), (outcome, wait), "{status}");
-            assert_eq!(response.said, status.as_u16().to_string());
+            assert_eq!(response.result, status.as_u16().to_string());
         }
     }
 }

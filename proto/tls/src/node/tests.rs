@@ -178,7 +178,8 @@ async fn resumed_session_proves_ids_until_the_key_changes() {
 #[tokio::test]
 async fn clients_reach_nodes_with_credentials_from_before_five_rotations() {
     let old = ClusterKey::generate(CLUSTER);
-    let (client, mut key) = (client(&old), old);
+    let client = client(&old);
+    let mut key = old;
     for _ in 0..=5 {
         let node = node(&key, 1);
         for (protocol, name) in [(Protocol::Http1, &b"http/1.1"[..]), (Protocol::Grpc, &b"h2"[..])] {

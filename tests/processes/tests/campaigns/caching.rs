@@ -30,11 +30,14 @@ pub async fn nodes_show_a_change_soon_and_never_an_older_version(callers: &HttpC
     const CHANGES: u64 = 12;
     let made = create(callers, 0, "/campaign-events", &body("0", None, MAY, AUGUST)).await;
     let path = format!("/campaign-events/{}", made.body["id"]);
-    let (done, path) = (AtomicBool::new(false), &path);
+    let done = AtomicBool::new(false);
+    let path = &path;
     let watch = |node: usize| {
         let done = &done;
         async move {
-            let (mut last, mut seen, mut changes) = (0, 0, 0);
+            let mut last = 0;
+            let mut seen = 0;
+            let mut changes = 0;
             while !done.load(Ordering::Relaxed) || last < CHANGES + 1 {
                 let found = callers.get(node, path).await;
                 // This node may not have applied the new campaign yet.
@@ -78,7 +81,8 @@ pub async fn restarted_node_never_serves_an_older_version(cluster: &mut Cluster,
         assert_eq!(version(&found), 1, "{found:?}");
         cluster.node(id).kill();
         cluster.node(id).start();
-        let (callers, since) = (callers.reconnect(), Instant::now());
+        let callers = callers.reconnect();
+        let since = Instant::now();
         let found = loop {
             match callers.ask(node, "GET", &path, &[], None).await {
                 Ok(found) if found.status != 503 => break found,

@@ -64,11 +64,10 @@ pub async fn put_replaces_all_fields_and_patch_only_named_ones(callers: &HttpCli
     is(&event, &done, json!({ "name": "Closing", "startDate": MAY, "endDate": AUGUST })).await;
 
     // Sent twice with the same idempotency key, the change takes effect once.
-    let (key, patch) = ([("idempotency-key", "rename-once")], json!({ "name": "Once" }));
-    let (one, two) = (
-        ask(callers, 0, "PATCH", &event, &key, Some(&patch)).await,
-        ask(callers, 1, "PATCH", &event, &key, Some(&patch)).await,
-    );
+    let key = [("idempotency-key", "rename-once")];
+    let patch = json!({ "name": "Once" });
+    let one = ask(callers, 0, "PATCH", &event, &key, Some(&patch)).await;
+    let two = ask(callers, 1, "PATCH", &event, &key, Some(&patch)).await;
     assert_eq!((&one.body, one.header("etag")), (&two.body, two.header("etag")));
     assert_eq!(two.header("idempotent-replay"), Some("true"));
 }
@@ -77,7 +76,8 @@ pub async fn put_replaces_all_fields_and_patch_only_named_ones(callers: &HttpCli
 pub async fn outdated_if_match_changes_nothing(callers: &HttpClient) {
     let (campaign, event) = create_campaign_with_event(callers).await;
     let changed = change(callers, 0, "PATCH", &campaign, &json!({ "name": "Summer 2" }), 2).await;
-    let (whole, patch) = (body("Other", None, MAY, AUGUST), json!({ "name": "Other" }));
+    let whole = body("Other", None, MAY, AUGUST);
+    let patch = json!({ "name": "Other" });
     for stale in ["\"1\"", "W/\"2\"", "\"1\", \"3\"", "\"x\""] {
         for (method, body) in [("PUT", Some(&whole)), ("PATCH", Some(&patch)), ("DELETE", None)] {
             let refused = ask(callers, 1, method, &campaign, &[("if-match", stale)], body).await;

@@ -81,9 +81,11 @@ pub async fn created_campaigns_are_the_same_on_every_node(callers: &HttpClient) 
 
 /// A42: events without a campaign or outside its dates, invalid values, and unreadable input.
 pub async fn invalid_requests_are_refused(callers: &HttpClient) {
-    let (long, none) = ("x".repeat(501), json!(99));
+    let long = "x".repeat(501);
+    let none = json!(99);
     let of = |campaign: i64, start, end| body("a", Some(&json!(campaign)), start, end);
-    let (noon, eve) = ("2030-01-01T12:00:00Z", "2030-01-01T11:00:00Z");
+    let noon = "2030-01-01T12:00:00Z";
+    let eve = "2030-01-01T11:00:00Z";
     let cases = [
         ("POST", "/events", body("a", Some(&none), noon, noon), (404, "unknown-campaign"), None),
         ("POST", "/events", of(0, "2019-12-31T23:59:59Z", noon), (422, "rule-violated"), Some("startDate")),
@@ -151,7 +153,8 @@ pub async fn lists_are_filtered_and_paged(callers: &HttpClient) {
             assert_eq!((found.status, &ids(&found.body)[..]), (200, expected), "{path}: {found:?}");
         }
     }
-    let (mut all, mut next) = (Vec::new(), Some("/events?limit=4".to_owned()));
+    let mut all = Vec::new();
+    let mut next = Some("/events?limit=4".to_owned());
     while let Some(path) = next {
         let page = callers.get(all.len(), &path).await;
         all.extend(ids(&page.body));
@@ -174,10 +177,14 @@ pub async fn campaign_is_live_from_start_to_end_inclusive(callers: &HttpClient) 
     /// Microseconds.
     const MAX_CLOCK_DIFFERENCE: i64 = 250_000;
     let begin = micros(SystemTime::now());
-    let (start, end) = (begin + 700_000, begin + 1_700_000);
+    let start = begin + 700_000;
+    let end = begin + 1_700_000;
     let made = create(callers, 0, "/campaign-events", &body("brief", None, &date(start), &date(end))).await;
-    let (id, token) = (made.body["id"].as_u64().unwrap(), token(&made));
-    let (mut before, mut live, mut after) = (0, 0, 0);
+    let id = made.body["id"].as_u64().unwrap();
+    let token = token(&made);
+    let mut before = 0;
+    let mut live = 0;
+    let mut after = 0;
     for turn in 0.. {
         let sent = micros(SystemTime::now());
         let path = if turn % 2 == 0 { "/campaign-events/live" } else { "/event-campaigns/live" };

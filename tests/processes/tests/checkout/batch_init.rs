@@ -91,7 +91,8 @@ pub async fn interrupted_batch_init_can_be_repeated(cluster: &Cluster, callers: 
     ];
     for (topic, path, find, field, expected) in &paths {
         let leaders: BTreeSet<u64> = cluster.leaders_of(topic).await.into_iter().flatten().collect();
-        let (stopped, serving) = (*leaders.first().unwrap(), *leaders.last().unwrap());
+        let stopped = *leaders.first().unwrap();
+        let serving = *leaders.last().unwrap();
         assert_ne!(stopped, serving, "one node leads all partitions of {topic}");
         let node = usize::try_from(serving).unwrap() - 1;
         let stopped = cluster.nodes.iter().find(|node| node.id == stopped).unwrap();

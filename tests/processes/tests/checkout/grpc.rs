@@ -52,7 +52,8 @@ fn column(list: &Value, field: &str) -> Vec<String> {
 
 /// Orders, deliveries, vouchers and customer events in lists and pages are the same over gRPC and HTTP.
 pub async fn grpc_lists_equal_http_lists(shop: &Shop, callers: &HttpClient) {
-    let (user, item) = (shop.create_user().await.unwrap().user_id, shop.create_item(10).await.unwrap().item_id);
+    let user = shop.create_user().await.unwrap().user_id;
+    let item = shop.create_item(10).await.unwrap().item_id;
     shop.add_funds(&user, 100).await.unwrap();
     shop.add_stock(&item, 5).await.unwrap();
     let line = |price| Line { item_id: item.clone(), quantity: 2, price };
@@ -75,7 +76,8 @@ pub async fn grpc_lists_equal_http_lists(shop: &Shop, callers: &HttpClient) {
     for _ in 0..2 {
         shop.create_order(CreateOrderRequest { customer_id: user.clone(), ..Default::default() }).await.unwrap();
     }
-    let (mut ids, mut wanted) = (Vec::new(), ListOrdersRequest { customer_id: user.clone(), ..Default::default() });
+    let mut ids = Vec::new();
+    let mut wanted = ListOrdersRequest { customer_id: user.clone(), ..Default::default() };
     wanted.limit = Some(2);
     loop {
         let page = shop.orders(wanted.clone()).await.unwrap();
@@ -281,7 +283,8 @@ pub async fn operators_can_use_grpc_instead_of_http(shop: &Shop, callers: &HttpC
 
     let order = |at| InspectRequest { service: "order".into(), key: cancelled[0].clone(), at };
     let now = shop.services().inspect(order(None)).await.unwrap();
-    let (first, last) = (now.events.first().unwrap().offset, now.events.last().unwrap());
+    let first = now.events.first().unwrap().offset;
+    let last = now.events.last().unwrap();
     let event = order::Event::decode(&last.event.as_ref().unwrap().encoded[..]).unwrap().event;
     assert!(matches!(event, Some(order::event::Event::Cancelled(_))), "{event:?}");
     let status = |state: Option<Content>| match order::State::decode(&state.unwrap().encoded[..]).unwrap().state {

@@ -82,7 +82,8 @@ pub async fn grpc_errors_name_the_problem(cluster: &Cluster, callers: &HttpClien
     let line = AddLineRequest { order_id: "a b".into(), item_id: "1".into(), quantity: 1 };
     let status = orders.add_line(line.clone()).await.expect_err("the id has a space");
     let details = status.get_error_details();
-    let (info, fields) = (details.error_info().unwrap(), details.bad_request().unwrap());
+    let info = details.error_info().unwrap();
+    let fields = details.bad_request().unwrap();
     assert_eq!((status.code(), &*info.reason, &*info.domain), (Code::InvalidArgument, "malformed", "corduroy"));
     assert_eq!(fields.field_violations[0].field, "order_id");
     let status = orders.add_line(AddLineRequest { order_id: "none".into(), ..line }).await.expect_err("no such order");

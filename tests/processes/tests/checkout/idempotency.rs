@@ -28,9 +28,12 @@ fn is_replay(answer: &HttpResponse) -> bool {
 /// A45: a repeated request gets the first response, success or error, from any node. Another request with the same key
 /// is refused.
 pub async fn repeated_request_gets_the_first_response(callers: &HttpClient) {
-    let (item, user, poor) = (callers.item(3, 100).await, callers.user(100).await, callers.user(0).await);
+    let item = callers.item(3, 100).await;
+    let user = callers.user(100).await;
+    let poor = callers.user(0).await;
     let order = callers.order(&user, &[(&item, 2), (&item, 7)]).await;
-    let (unpaid, gone) = (callers.order(&poor, &[(&item, 1)]).await, callers.order(&user, &[]).await);
+    let unpaid = callers.order(&poor, &[(&item, 1)]).await;
+    let gone = callers.order(&user, &[]).await;
     let placed = json!({ "customerRef": "ada", "orderItems": [{ "productId": item, "quantity": 2 }] });
     let ledger = json!({ "id": "another-key", "order": {
         "orderId": "written-twice", "customerId": user, "totalPrice": 3, "totalQuantity": 1,
@@ -92,7 +95,8 @@ pub async fn repeated_request_gets_the_first_response(callers: &HttpClient) {
 
 /// A45: twenty equal requests at the same time, through all nodes.
 pub async fn concurrent_duplicate_requests_have_one_effect(callers: &HttpClient) {
-    let (item, user) = (callers.item(10, 100).await, callers.user(100).await);
+    let item = callers.item(10, 100).await;
+    let user = callers.user(100).await;
     let order = callers.order(&user, &[(&item, 1)]).await;
     for (at, path) in [
         format!("/payment/add_funds/{user}/7"),
@@ -119,7 +123,8 @@ pub async fn concurrent_duplicate_requests_have_one_effect(callers: &HttpClient)
 
 /// R52: when the quota of stored keys is full, new keys are refused, and stored ones still get their first response.
 pub async fn full_quota_refuses_new_keys(callers: &HttpClient) {
-    let (method, path) = ("POST", "/payment/create_user");
+    let method = "POST";
+    let path = "/payment/create_user";
     let first = ask(callers, 0, method, path, "first", None).await;
     let second = ask(callers, 1, method, path, "second", None).await;
     assert_eq!((first.status, second.status), (200, 200), "{first:?} {second:?}");

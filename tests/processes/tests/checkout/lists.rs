@@ -33,7 +33,8 @@ fn customer(number: usize) -> String {
 
 /// Reads all pages of a list, each from the next node.
 async fn pages(callers: &HttpClient, node: usize, path: &str) -> Vec<Value> {
-    let (mut all, mut next) = (Vec::new(), path.to_owned());
+    let mut all = Vec::new();
+    let mut next = path.to_owned();
     for page in 0.. {
         let answer = callers.get(node + page, &next).await;
         assert_eq!(answer.status, 200, "{next}: {answer:?}");
@@ -61,7 +62,8 @@ impl PlacedOrders {
     /// Places one order per number. Cancels one of five, and delivers one of five.
     async fn fill(&self, callers: &HttpClient, numbers: std::ops::Range<usize>) {
         let order = |number| async move {
-            let (by, node) = (customer(number), number % callers.nodes());
+            let by = customer(number);
+            let node = number % callers.nodes();
             let placed = place(callers, node, &by).await;
             let name = placed.body["orderRef"].as_str().unwrap_or_else(|| panic!("{placed:?}")).to_owned();
             let (path, status) = match number % 5 {
@@ -219,7 +221,8 @@ pub async fn orders_are_found_by_date(callers: &HttpClient, year: u32) {
 
 /// Deliveries are found by day and by state.
 pub async fn deliveries_are_found_by_day_and_state(callers: &HttpClient) {
-    let (user, item) = (callers.user(1000).await, callers.item(1, 100).await);
+    let user = callers.user(1000).await;
+    let item = callers.item(1, 100).await;
     let orders = super::create_orders(callers, 8, &vec![user; 12], &item).await;
     for (turn, order) in orders.iter().enumerate() {
         assert_eq!(callers.post(turn, &format!("/orders/checkout/{order}")).await.status, 200);

@@ -7,9 +7,11 @@ use serde_json::{Value, json};
 /// order is already paid.
 pub async fn lost_reply_is_returned_for_its_idempotency_key(callers: &HttpClient) {
     for node in 0..callers.nodes() {
-        let (item, user) = (callers.item(10, 100).await, callers.user(10).await);
+        let item = callers.item(10, 100).await;
+        let user = callers.user(10).await;
         let order = callers.order(&user, &[(&item, 1)]).await;
-        let (checkout, key) = (format!("/orders/checkout/{order}"), format!("lost-{order}"));
+        let checkout = format!("/orders/checkout/{order}");
+        let key = format!("lost-{order}");
         let connection = callers.send(node, &checkout, &key).await;
         callers.wait_for(node + 1, &format!("/orders/find/{order}"), |found| found["paid"] == true).await;
         drop(connection);
@@ -25,7 +27,8 @@ pub async fn lost_reply_is_returned_for_its_idempotency_key(callers: &HttpClient
 
         // A lost refusal is returned again for its key, although the user has credit now. Another key is a new attempt.
         let order = callers.order(&user, &[(&item, 1)]).await;
-        let (checkout, key) = (format!("/orders/checkout/{order}"), format!("lost-{order}"));
+        let checkout = format!("/orders/checkout/{order}");
+        let key = format!("lost-{order}");
         let connection = callers.send(node, &checkout, &key).await;
         let refused = |found: &Value| found["status"] == "open" && !found["lastRefusal"].is_null();
         callers.wait_for(node + 1, &format!("/orders/detail/{order}"), refused).await;
@@ -42,10 +45,12 @@ pub async fn lost_reply_is_returned_for_its_idempotency_key(callers: &HttpClient
 
 /// A25: the client closes the connection right after the request, and retries with the same key.
 pub async fn clients_that_hang_up_are_charged_once(callers: &HttpClient) {
-    let (item, user) = (callers.item(1, 100).await, callers.user(100).await);
+    let item = callers.item(1, 100).await;
+    let user = callers.user(100).await;
     let orders = create_orders(callers, 8, &vec![user.clone(); 30], &item).await;
     let requests = orders.iter().enumerate().map(|(turn, order)| async move {
-        let (checkout, key) = (format!("/orders/checkout/{order}"), format!("hung-up-{order}"));
+        let checkout = format!("/orders/checkout/{order}");
+        let key = format!("hung-up-{order}");
         drop(callers.send(turn, &checkout, &key).await);
         callers.retry(turn + 1, "POST", &checkout, &key, None).await
     });

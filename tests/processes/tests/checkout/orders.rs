@@ -7,7 +7,8 @@ use serde_json::{Value, json};
 /// A18: a checkout of three pieces takes them from the stock and uses up all credit.
 pub async fn checkout_takes_money_and_stock(callers: &HttpClient) {
     for node in 0..callers.nodes() {
-        let (item, user) = (callers.item(5, 50).await, callers.user(15).await);
+        let item = callers.item(5, 50).await;
+        let user = callers.user(15).await;
         let order = callers.order(&user, &[(&item, 1), (&item, 1), (&item, 1)]).await;
         let paid = callers.post(node, &format!("/orders/checkout/{order}")).await;
         assert_eq!(paid.status, 200, "{paid:?}");
@@ -27,7 +28,9 @@ pub async fn checkout_takes_money_and_stock(callers: &HttpClient) {
 /// attempt took has been given back.
 pub async fn refused_order_can_be_checked_out_again(callers: &HttpClient) {
     for node in 0..callers.nodes() {
-        let (here, none, user) = (callers.item(5, 15).await, callers.item(5, 0).await, callers.user(0).await);
+        let here = callers.item(5, 15).await;
+        let none = callers.item(5, 0).await;
+        let user = callers.user(0).await;
         let order = callers.order(&user, &[(&here, 1), (&none, 1)]).await;
         let checkout = format!("/orders/checkout/{order}");
 
@@ -84,7 +87,8 @@ pub async fn lines_of_one_item_count_as_their_sum(callers: &HttpClient) {
 
 /// A22: fifty checkouts and fifty new lines of one order at the same time cause one charge.
 pub async fn concurrent_checkouts_and_changes_charge_once(callers: &HttpClient) {
-    let (item, user) = (callers.item(1, 1000).await, callers.user(1000).await);
+    let item = callers.item(1, 1000).await;
+    let user = callers.user(1000).await;
     let order = callers.order(&user, &[(&item, 1)]).await;
     let requests = (0..100).map(|turn| {
         let path = match turn % 2 {

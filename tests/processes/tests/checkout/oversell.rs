@@ -31,11 +31,15 @@ pub async fn concurrent_checkouts_sell_exactly_the_stock(callers: &HttpClient) {
 pub async fn killed_leader_causes_no_overselling(cluster: &mut Cluster, callers: &HttpClient) {
     let buyers = Buyers::create(callers).await;
     let leader = cluster.leaders_of("order").await.into_iter().flatten().next().expect("a partition has a leader");
-    let (users, answered, failed) = (buyers.users.len(), AtomicUsize::new(0), AtomicUsize::new(0));
+    let users = buyers.users.len();
+    let answered = AtomicUsize::new(0);
+    let failed = AtomicUsize::new(0);
     let requests = buyers.orders.iter().enumerate().map(|(turn, order)| {
-        let (answered, failed) = (&answered, &failed);
+        let answered = &answered;
+        let failed = &failed;
         async move {
-            let (path, key) = (format!("/orders/checkout/{order}"), format!("crowd-{order}"));
+            let path = format!("/orders/checkout/{order}");
+            let key = format!("crowd-{order}");
             let header = [("idempotency-key", &*key)];
             let first = callers.ask(turn, "POST", &path, &header, None).await;
             let answer = match first {

@@ -54,7 +54,8 @@ async fn unknown_ids_are_404(caller: &Caller<'_>) {
 
 /// Ids, numbers and bodies that cannot be parsed.
 async fn unreadable_input_is_400(caller: &Caller<'_>) {
-    let (user, item) = ("somebody", "something");
+    let user = "somebody";
+    let item = "something";
     for (method, path, body) in [
         ("GET", "/orders/find/a%20b".to_owned(), None),
         ("GET", format!("/orders/find/{}", "x".repeat(65)), None),
@@ -128,7 +129,8 @@ async fn invalid_values_are_422(caller: &Caller<'_>) {
 
 /// Requests that the state of an account, item or order does not allow.
 async fn state_conflicts_are_409(caller: &Caller<'_>) {
-    let (scarce, user) = (caller.create("/stock/item/create/10", "item_id").await, caller.callers.user(10).await);
+    let scarce = caller.create("/stock/item/create/10", "item_id").await;
+    let user = caller.callers.user(10).await;
     for (path, name, of) in [
         (format!("/payment/pay/{user}/11"), "out-of-credit", "userId"),
         (format!("/stock/subtract/{scarce}/1"), "out-of-stock", "itemId"),

@@ -16,7 +16,8 @@ async fn get(callers: &HttpClient, node: usize, path: &str, token: Option<&str>)
 
 /// A46: a write through one node is read at once through all nodes, with and without the session token.
 pub async fn write_is_visible_through_every_node(callers: &HttpClient) {
-    let (item, user) = (callers.item(1, 0).await, callers.user(0).await);
+    let item = callers.item(1, 0).await;
+    let user = callers.user(0).await;
     for turn in 1..=6_usize {
         let writer = turn % callers.nodes();
         let paid = callers.post(writer, &format!("/payment/add_funds/{user}/1")).await;
@@ -38,7 +39,8 @@ pub async fn write_is_visible_through_every_node(callers: &HttpClient) {
     // The session token of a checkout also covers its effects on payment and stock.
     for writer in 0..callers.nodes() {
         let order = callers.order(&user, &[(&item, 1)]).await;
-        let (before, free) = (callers.credit(0, &user).await, callers.stock(0, &item).await);
+        let before = callers.credit(0, &user).await;
+        let free = callers.stock(0, &item).await;
         let paid = callers.post(writer, &format!("/orders/checkout/{order}")).await;
         assert_eq!(paid.status, 200, "{paid:?}");
         let token = paid.header(SESSION).expect("a session token");
@@ -107,7 +109,8 @@ pub async fn write_is_visible_after_its_leader_is_killed(cluster: &mut Cluster, 
     assert_ne!(survivors, leads, "no leadership has moved");
 
     let again = orders.iter().enumerate().map(|(turn, order)| async move {
-        let (path, key) = (format!("/orders/checkout/{order}"), format!("killed-{order}"));
+        let path = format!("/orders/checkout/{order}");
+        let key = format!("killed-{order}");
         callers.retry(at + 1 + turn % 2, "POST", &path, &key, None).await
     });
     for answer in all(8, again).await {
@@ -125,11 +128,14 @@ pub async fn write_is_visible_after_its_leader_is_killed(cluster: &mut Cluster, 
 /// A47: two of three nodes are killed. Writes and consistent reads fail soon and have no effect. Stale reads succeed.
 /// When the nodes are back, retries succeed without further action.
 pub async fn only_stale_reads_are_answered_without_a_quorum(cluster: &mut Cluster, callers: &HttpClient) {
-    let (item, user) = (callers.item(1, 100).await, callers.user(100).await);
-    let (changed, sold) = (callers.order(&user, &[]).await, callers.order(&user, &[(&item, 1)]).await);
+    let item = callers.item(1, 100).await;
+    let user = callers.user(100).await;
+    let changed = callers.order(&user, &[]).await;
+    let sold = callers.order(&user, &[(&item, 1)]).await;
     // Node 1 may learn only with the next heartbeat that these writes are committed, so wait until it has them.
     let reads = [format!("/payment/find_user/{user}"), format!("/stock/find/{item}"), format!("/orders/find/{sold}")];
-    let (deadline, mut applied) = (Instant::now() + PROMPT, 0);
+    let deadline = Instant::now() + PROMPT;
+    let mut applied = 0;
     while applied < reads.len() {
         let found = get(callers, 0, &format!("{}?consistency=stale", reads[applied]), None).await;
         assert!(Instant::now() < deadline, "node 1 has not applied {}: {found:?}", reads[applied]);
@@ -157,7 +163,8 @@ pub async fn only_stale_reads_are_answered_without_a_quorum(cluster: &mut Cluste
     for round in 0..2 {
         // All at once, because each is refused only after a while.
         let written = writes.iter().enumerate().map(|(at, path)| async move {
-            let (since, key) = (Instant::now(), format!("alone-{at}"));
+            let since = Instant::now();
+            let key = format!("alone-{at}");
             let answer = callers.ask(0, "POST", path, &[("idempotency-key", &key)], None).await.expect("node 1 runs");
             println!("round {round}, {path}: {} after {:?}", answer.status, since.elapsed());
             match (answer.status, answer.problem()) {

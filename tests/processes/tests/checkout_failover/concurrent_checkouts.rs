@@ -42,9 +42,11 @@ impl ConcurrentCheckouts {
     /// Starts `at_once` clients for these orders. They wait until orders are released.
     pub fn of(callers: &HttpClient, orders: &[String], at_once: usize) -> Self {
         let (open, gate) = watch::channel(0);
-        let (results, next, started) =
-            (Outcomes::default(), Arc::<AtomicUsize>::default(), Arc::<AtomicUsize>::default());
-        let (orders, mut tasks) = (Arc::new(orders.to_vec()), JoinSet::new());
+        let results = Outcomes::default();
+        let next = Arc::<AtomicUsize>::default();
+        let started = Arc::<AtomicUsize>::default();
+        let orders = Arc::new(orders.to_vec());
+        let mut tasks = JoinSet::new();
         for _ in 0..at_once {
             let (callers, orders, next) = (callers.clone(), orders.clone(), next.clone());
             let (results, mut gate, started) = (results.clone(), gate.clone(), started.clone());

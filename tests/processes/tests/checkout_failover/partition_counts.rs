@@ -65,7 +65,8 @@ async fn run(partitions: u32) -> Results {
 
 /// Checks out 40 orders at once, each for one piece of an item with a stock of 20. Returns the number of successes.
 async fn sell_out(cluster: &Cluster, callers: &HttpClient, shop: &mut ShopData) -> usize {
-    let (user, item) = (shop.user(callers, 200).await, shop.item(callers, 5, 20).await);
+    let user = shop.user(callers, 200).await;
+    let item = shop.item(callers, 5, 20).await;
     let orders = shop.place_orders(callers, &vec![(user.as_str(), vec![(item.as_str(), 1)]); 40]).await;
     let results = ConcurrentCheckouts::of(callers, &orders, orders.len()).finish(cluster).await;
     results.values().filter(|result| result.status == 200).count()
@@ -82,7 +83,8 @@ async fn wait_for_even_leadership(cluster: &Cluster, partitions: u32) {
         assert!(topics.iter().all(|leaders| leaders.len() == partitions as usize), "{topics:?}");
         let even = |leaders: &Vec<Option<u64>>| {
             let of = |node: u64| leaders.iter().filter(|leader| **leader == Some(node)).count();
-            let (most, least) = ((1..=3).map(of).max(), (1..=3).map(of).min());
+            let most = (1..=3).map(of).max();
+            let least = (1..=3).map(of).min();
             leaders.iter().all(Option::is_some) && most <= least.map(|least| least + 1)
         };
         if topics.iter().all(even) { Ok(()) } else { Err(format!("{topics:?}")) }

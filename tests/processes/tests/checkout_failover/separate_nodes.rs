@@ -60,7 +60,8 @@ async fn checkout(callers: &HttpClient, node: usize, order: &str, key: &str) -> 
 
 /// A18: an order of three pieces is paid, and nodes of all services show its effects.
 async fn successful_checkout(callers: &HttpClient, node: usize, shop: &mut ShopData) {
-    let (user, item) = (shop.user(callers, 15).await, shop.item(callers, 5, 50).await);
+    let user = shop.user(callers, 15).await;
+    let item = shop.item(callers, 5, 50).await;
     let order = shop.order(callers, &user, &[(&item, 1), (&item, 1), (&item, 1)]).await;
     let answer = checkout(callers, node, &order, "first").await;
     assert_eq!(
@@ -77,7 +78,8 @@ async fn successful_checkout(callers: &HttpClient, node: usize, shop: &mut ShopD
 /// A19: a checkout is refused without credit, then without stock, and succeeds when there is enough of both.
 async fn refused_checkouts(callers: &HttpClient, node: usize, shop: &mut ShopData) {
     let user = shop.user(callers, 0).await;
-    let (a, b) = (shop.item(callers, 5, 15).await, shop.item(callers, 5, 0).await);
+    let a = shop.item(callers, 5, 15).await;
+    let b = shop.item(callers, 5, 0).await;
     let id = shop.order(callers, &user, &[(&a, 1), (&b, 1)]).await;
     let left = async |reader| {
         (callers.stock(reader, &a).await, callers.stock(reader + 3, &b).await, callers.credit(reader + 6, &user).await)
@@ -141,8 +143,10 @@ async fn kill_leaders_under_load(
     shop: &mut ShopData,
 ) -> BTreeMap<String, CheckoutResult> {
     const ENOUGH: usize = 5;
-    let (rich, poor) = (shop.user(callers, 100_000).await, shop.user(callers, 50).await);
-    let (plenty, scarce) = (shop.item(callers, 5, 10_000).await, shop.item(callers, 5, 10).await);
+    let rich = shop.user(callers, 100_000).await;
+    let poor = shop.user(callers, 50).await;
+    let plenty = shop.item(callers, 5, 10_000).await;
+    let scarce = shop.item(callers, 5, 10).await;
     let wanted = (0..200).map(|turn| {
         let user = if turn % 4 == 1 { &poor } else { &rich };
         let item = if turn % 4 == 2 { &scarce } else { &plenty };
@@ -188,7 +192,8 @@ struct StalledCheckouts {
 impl StalledCheckouts {
     /// Creates the orders, without checking them out.
     async fn prepare(callers: &HttpClient, shop: &mut ShopData) -> Self {
-        let (rich, poor) = (shop.user(callers, 10_000).await, shop.user(callers, 3).await);
+        let rich = shop.user(callers, 10_000).await;
+        let poor = shop.user(callers, 3).await;
         let item = shop.item(callers, 5, 1000).await;
         // Four items without stock, at least one of them in another partition than `item`. Ids are random.
         let mut gone: Vec<String> = Vec::new();
@@ -211,7 +216,8 @@ impl StalledCheckouts {
     /// Starts all checkouts.
     async fn begin(&mut self, callers: &HttpClient) {
         for (turn, id) in self.patient.iter().chain(&self.short).chain(&self.broke).enumerate() {
-            let (path, key) = (format!("/orders/checkout/{id}"), format!("checkout-{id}"));
+            let path = format!("/orders/checkout/{id}");
+            let key = format!("checkout-{id}");
             let headers = [("idempotency-key", key.as_str()), ("prefer", "respond-async")];
             let deadline = Instant::now() + TIMEOUT;
             for node in turn.. {
@@ -237,7 +243,8 @@ impl StalledCheckouts {
         what: &str,
         is: impl Fn(&OrderState) -> bool,
     ) {
-        let (deadline, is) = (Instant::now() + TIMEOUT, &is);
+        let deadline = Instant::now() + TIMEOUT;
+        let is = &is;
         let reached = ids.iter().enumerate().map(|(turn, id)| async move {
             loop {
                 let state = order(callers, turn, id).await;

@@ -174,7 +174,8 @@ impl ShopData {
     /// Asserts what must hold while no checkout is in progress, as far as HTTP shows it: INV-1 to INV-3, INV-5, INV-6,
     /// INV-10 to INV-16 (A29).
     pub async fn check(&self, callers: &HttpClient, state: &ShopState) {
-        let (mut spent, mut sold) = (BTreeMap::<&str, i64>::new(), BTreeMap::<&str, i64>::new());
+        let mut spent = BTreeMap::<&str, i64>::new();
+        let mut sold = BTreeMap::<&str, i64>::new();
         let names: BTreeSet<&str> = state.orders.values().map(|order| order.name.as_str()).collect();
         assert_eq!(names.len(), self.orders.len(), "INV-6: two orders have the same number");
         for (id, order) in &state.orders {
@@ -190,12 +191,14 @@ impl ShopData {
             }
         }
         for (user, deposited) in &self.users {
-            let (left, spent) = (state.credit[user], spent.get(user.as_str()).copied().unwrap_or_default());
+            let left = state.credit[user];
+            let spent = spent.get(user.as_str()).copied().unwrap_or_default();
             assert!(left >= 0, "INV-10: user {user} has {left}");
             assert_eq!(left + spent, *deposited, "INV-3, INV-10, INV-13: user {user} has {left} and spent {spent}");
         }
         for (item, added) in &self.items {
-            let (left, sold) = (state.stock[item], sold.get(item.as_str()).copied().unwrap_or_default());
+            let left = state.stock[item];
+            let sold = sold.get(item.as_str()).copied().unwrap_or_default();
             assert!(left >= 0, "INV-14: the stock of item {item} is {left}");
             assert_eq!(left + sold, *added, "INV-14 to INV-16: item {item} has a stock of {left}, and {sold} sold");
         }
@@ -231,7 +234,8 @@ async fn get(callers: &HttpClient, node: usize, path: &str) -> Value {
 
 /// Returns all orders that match a query, from all pages.
 async fn list_orders(callers: &HttpClient, query: &str) -> Vec<Value> {
-    let (mut rows, mut path) = (Vec::new(), format!("/orders?{query}"));
+    let mut rows = Vec::new();
+    let mut path = format!("/orders?{query}");
     loop {
         let page = callers.retry(rows.len(), "GET", &path, "read", None).await;
         assert_eq!(page.status, 200, "GET {path}: {page:?}");
@@ -252,7 +256,8 @@ pub async fn order(callers: &HttpClient, node: usize, id: &str) -> OrderState {
     let stock = get(callers, node + 3, &format!("/stock/checkid/{id}")).await;
     let number = |value: &Value| value.as_i64().unwrap_or_else(|| panic!("no number: {value} in {detail}"));
     let lines: Vec<(String, i64)> = serde_json::from_value(found["items"].clone()).expect("pairs");
-    let (total, refusal) = (number(&found["total_cost"]), &detail["lastRefusal"]);
+    let total = number(&found["total_cost"]);
+    let refusal = &detail["lastRefusal"];
     let cents = |text: &str| text.replace('.', "").parse::<i64>().expect("an amount");
     let prices = detail["lines"].as_array().expect("lines").iter();
     let sum: i64 = prices.map(|line| cents(text(line, "price")) * number(&line["quantity"])).sum();

@@ -62,7 +62,8 @@ impl Customers {
             |item: u64, quantity| order::Line { item: item.to_string(), quantity, price: Some(PRICE), quoted: false };
         while !self.is_stopped() {
             let count = self.next.fetch_add(1, Ordering::Relaxed);
-            let (id, customer) = (format!("order-{count}"), ((count * 7 + number) % USERS).to_string());
+            let id = format!("order-{count}");
+            let customer = ((count * 7 + number) % USERS).to_string();
             let place = order::command::Command::Place(order::Place {
                 customer: customer.clone(),
                 lines: vec![line(count % ITEMS, 1 + (count % 3) as i64), line((count / 2 + number) % ITEMS, 1)],

@@ -45,7 +45,8 @@ pub async fn read_lists(shop: SimServices, customers: Customers) -> u64 {
         if customers.is_stopped() {
             break;
         }
-        let (user, node) = ((turn % USERS).to_string(), 1 + turn % 3);
+        let user = (turn % USERS).to_string();
+        let node = 1 + turn % 3;
         let before = customers.placed(&user);
         if let Some(found) = find(&shop, node, &of_customer(&user), Consistency::Linearizable).await {
             let unique: BTreeSet<_> = found.iter().cloned().collect();

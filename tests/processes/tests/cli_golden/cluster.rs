@@ -48,7 +48,8 @@ fn up_starts_a_cluster_that_status_shows_and_ctrl_c_stops() {
     );
     assert_eq!(without_changing_fields(&up.ok(&["status", "--format", "json"])), expected);
     for node in status["nodes"].as_array().expect("a list") {
-        let (free, total) = (node["disk"]["freeBytes"].as_u64(), node["disk"]["totalBytes"].as_u64());
+        let free = node["disk"]["freeBytes"].as_u64();
+        let total = node["disk"]["totalBytes"].as_u64();
         assert!(0 < free.expect("bytes") && free <= total, "{node}");
         assert_eq!(node["clock"]["wrong"], false, "{node}");
     }
@@ -162,7 +163,8 @@ fn nodes_exit_when_up_is_killed() {
 #[test]
 fn full_log_file_is_renamed_while_the_node_runs() {
     let up = Up::of(CORDUROY, &["--nodes", "1"]);
-    let (log, previous) = (up.data().join("node-1.log"), up.data().join("node-1.log.1"));
+    let log = up.data().join("node-1.log");
+    let previous = up.data().join("node-1.log.1");
     // Grows the file without using space on the disk.
     let file = fs::OpenOptions::new().write(true).open(log).expect("the node writes to it");
     file.set_len(33 << 20).expect("a longer file");

@@ -123,7 +123,8 @@ fn replace_times(text: &str) -> String {
         at.len() >= FORM.len()
             && at.bytes().zip(FORM.bytes()).all(|(b, form)| if form == b'0' { b.is_ascii_digit() } else { b == form })
     };
-    let (mut replaced, mut rest) = (String::new(), text);
+    let mut replaced = String::new();
+    let mut rest = text;
     while let Some(first) = rest.chars().next() {
         let skip = if matches(rest) {
             replaced.push_str("TIME");

@@ -183,7 +183,8 @@ fn read_finds_records_by_key_and_time_and_explains_errors() {
     assert_eq!(values(&["read", "orders", "--key", "customer-7"]), ["first", "second", "third"]);
     assert_eq!(values(&["read", "orders", "--key", "customer-7", "--max", "2"]), ["first", "second"]);
     assert_eq!(values(&["read", "orders", "--key", "nobody"]), [""; 0]);
-    let (partition, offset) = (&all[1]["partition"], &all[1]["offset"]);
+    let partition = &all[1]["partition"];
+    let offset = &all[1]["offset"];
     let target = format!("orders/{partition}");
     assert_eq!(values(&["read", &target, "--key", "customer-7", "--from", &offset.to_string()]), ["second", "third"]);
     for node in ["1", "2", "3"] {

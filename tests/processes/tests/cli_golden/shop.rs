@@ -40,7 +40,8 @@ fn shop_commands_create_pay_and_deliver_orders() {
 
     let found = up.json(&["inspect", &format!("payment/{user}"), "--events", "--format", "json"]);
     assert_eq!(found["state"], json!({ "available": "15", "deposited": "15" }));
-    let (opened, funded) = (&found["events"][0], &found["events"][1]);
+    let opened = &found["events"][0];
+    let funded = &found["events"][1];
     assert_eq!((&opened["event"], &funded["event"]), (&"AccountOpened".into(), &"FundsAdded".into()), "{found}");
     let text = up.ok(&["inspect", &format!("payment/{user}"), "--events"]);
     assert!(text.contains("\"available\": \"15\"") && text.contains("FundsAdded"), "{text}");

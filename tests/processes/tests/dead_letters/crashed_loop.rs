@@ -116,7 +116,8 @@ fn error_with(port: u16, text: &str) -> Result<Value, String> {
 /// This also tests the settings `dead_letters.alert_at` and `gateway.timeout`.
 #[tokio::test(flavor = "multi_thread")]
 async fn crashed_loop_is_reported_and_restarts() {
-    let (dir, ports) = (tempfile::tempdir().unwrap(), Ports::free());
+    let dir = tempfile::tempdir().unwrap();
+    let ports = Ports::free();
     let (config, builder) = corduroy_shop::app().load(&settings(dir.path(), &ports)).unwrap();
     let node = builder.config(config).service(Counter).start().await.unwrap();
     let http = ports.http;
@@ -185,7 +186,8 @@ async fn crashed_loop_is_reported_and_restarts() {
     });
 
     // The topic has the alerts that `/_corduroy/errors` shows. The first one is about both dead letters.
-    let (mut records, mut alerts) = (node.log().subscribe("alerts", 0, 0).unwrap(), Vec::<Value>::new());
+    let mut records = node.log().subscribe("alerts", 0, 0).unwrap();
+    let mut alerts = Vec::<Value>::new();
     while !alerts.iter().any(|alert| alert["kind"] == "loop") {
         for record in records.next().await.unwrap() {
             alerts.push(serde_json::from_slice(&record.value).unwrap());

@@ -100,7 +100,8 @@ impl Shell {
         bash.stdout(File::create(at("out")).expect("a file")).stderr(File::create(at("err")).expect("a file"));
         let mut child = bash.spawn().expect("bash is there");
         let printed = || fs::metadata(at("out")).is_ok_and(|file| file.len() > 0);
-        let (mut interrupted, deadline) = (false, Instant::now() + TEST_TIMEOUT);
+        let mut interrupted = false;
+        let deadline = Instant::now() + TEST_TIMEOUT;
         let read = |name| String::from_utf8_lossy(&fs::read(at(name)).unwrap_or_default()).into_owned();
         loop {
             if let Some(status) = child.try_wait().expect("it is our child") {

@@ -68,7 +68,8 @@ impl Cluster {
     /// As [`Cluster::of`], for any program.
     pub fn of_program(program: &str, services: &[Option<&[&str]>], lines: &str) -> Self {
         let dir = tempfile::tempdir().expect("a temporary directory");
-        let (id, config) = (Uuid::new_v4(), dir.path().join("cluster.toml"));
+        let id = Uuid::new_v4();
+        let config = dir.path().join("cluster.toml");
         let ports: Vec<Ports> = services.iter().map(|_| Ports::free()).collect();
         std::fs::write(&config, configuration(id, &ports, services, lines)).expect("a temporary file");
         // It may have secrets.
@@ -98,7 +99,8 @@ impl Cluster {
 
     /// Starts another node without services, which joins the cluster, and waits until it is ready.
     pub fn join(&mut self) -> &mut NodeProcess {
-        let (id, ports) = (self.nodes.len() as u64 + 1, Ports::free());
+        let id = self.nodes.len() as u64 + 1;
+        let ports = Ports::free();
         let mut node = NodeProcess::new(id, ports, &self.dir.path().join("cluster.toml"), self.dir.path());
         node.cluster_key.clone_from(&self.nodes[0].cluster_key);
         node.program.clone_from(&self.nodes[0].program);

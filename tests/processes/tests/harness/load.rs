@@ -40,7 +40,8 @@ struct Context {
 impl Load {
     /// Starts all clients.
     pub async fn start(cluster: &Cluster, partitions: u32) -> Self {
-        let (recorder, stop) = (Arc::new(Recorder::new(partitions)), Arc::new(AtomicBool::new(true)));
+        let recorder = Arc::new(Recorder::new(partitions));
+        let stop = Arc::new(AtomicBool::new(true));
         let mut load = Load { recorder, partitions, stop, clients: JoinSet::new() };
         load.resume(cluster).await;
         load
@@ -52,7 +53,8 @@ impl Load {
         let grpc = cluster.grpc();
         for partition in 0..self.partitions {
             // Two client objects per partition, so that each has to find a new leader itself.
-            let (writing, reading) = (cluster.client().await, cluster.client().await);
+            let writing = cluster.client().await;
+            let reading = cluster.client().await;
             let with = |client: &Client| Context {
                 client: client.clone(),
                 recorder: self.recorder.clone(),
@@ -76,7 +78,8 @@ impl Load {
     /// [`Load::stop`] waits until all are sent.
     pub async fn append_large(&mut self, cluster: &Cluster, count: u32, bytes: usize) {
         for partition in 0..self.partitions {
-            let (client, recorder) = (cluster.client().await, self.recorder.clone());
+            let client = cluster.client().await;
+            let recorder = self.recorder.clone();
             self.clients.spawn(async move {
                 let session = recorder.session();
                 for _ in 0..count {
@@ -142,7 +145,8 @@ async fn write(context: Context) {
 async fn produce(context: Context) {
     let Context { ref client, ref recorder, session, partition, .. } = context;
     let producer = client.producer(TOPIC).partition(partition).build();
-    let (mut in_flight, mut last) = (VecDeque::new(), None);
+    let mut in_flight = VecDeque::new();
+    let mut last = None;
     while context.is_running() {
         let (record, sent) = recorder.record(session);
         let start = context.now();
@@ -218,7 +222,8 @@ async fn read_stale(context: Context, node: String) {
 async fn subscribe(context: Context) {
     let Context { ref client, ref recorder, session, partition, .. } = context;
     let mut subscription = client.subscribe(TOPIC, partition, 0);
-    let (start, mut received) = (context.now(), Vec::new());
+    let start = context.now();
+    let mut received = Vec::new();
     while context.is_running() {
         match tokio::time::timeout(Duration::from_millis(200), subscription.next()).await {
             Ok(Ok(records)) => received.extend(records),

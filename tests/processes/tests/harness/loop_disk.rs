@@ -59,7 +59,8 @@ impl LoopDisk {
     /// The message of the tool that failed.
     pub fn new(kind: FileSystem) -> Result<Self, String> {
         let dir = tempfile::tempdir().map_err(|error| error.to_string())?;
-        let (image, mount_point) = (dir.path().join("image"), dir.path().join("disk"));
+        let image = dir.path().join("image");
+        let mount_point = dir.path().join("disk");
         let created = std::fs::create_dir(&mount_point)
             .and_then(|()| std::fs::File::create_new(&image))
             .and_then(|file| file.set_len(BYTES));

@@ -45,7 +45,8 @@ async fn lost_machine_is_replaced_by_the_command_that_started_it() {
 async fn two_empty_nodes_wait_until_an_old_disk_is_back() {
     let mut run = Run::start(Cluster::start(), 1).await;
     run.begin_fault("nodes 2 and 3 lose their disks", Progress::BeforeAndAfter);
-    let (data, unmounted) = (run.cluster.node(3).data.clone(), run.cluster.dir().join("unmounted"));
+    let data = run.cluster.node(3).data.clone();
+    let unmounted = run.cluster.dir().join("unmounted");
     run.cluster.node(3).kill();
     std::fs::rename(&data, &unmounted).expect("no process uses it");
     wipe(&mut run.cluster, 2);

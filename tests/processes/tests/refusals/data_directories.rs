@@ -22,7 +22,8 @@ fn directory_with_other_files_is_refused_and_left_unchanged() {
 fn data_directory_of_another_node_is_refused() {
     let mut cluster = Cluster::configured();
     open_once(cluster.node(1));
-    let (id, foreign) = (cluster.id, cluster.node(1).data.clone());
+    let id = cluster.id;
+    let foreign = cluster.node(1).data.clone();
     let node = cluster.node(2);
     fs::rename(&foreign, &node.data).expect("both are in the same folder");
     let data = node.data.display().to_string();
@@ -34,7 +35,8 @@ fn data_directory_of_another_node_is_refused() {
 fn data_directory_of_another_cluster_is_refused() {
     let mut cluster = Cluster::configured();
     open_once(cluster.node(1));
-    let (id, other) = (cluster.id, Uuid::new_v4());
+    let id = cluster.id;
+    let other = Uuid::new_v4();
     let node = cluster.node(1);
     let data = node.data.display().to_string();
     let ended = start_with_and_wait(node, &["--cluster-id", &other.to_string()]);
@@ -107,7 +109,8 @@ async fn restore_from_copy(times: u32, sentence: &str) {
     cluster.create_topic(2).await;
     append(&cluster, 10).await;
     stop(cluster.node(2));
-    let (data, backup) = (cluster.node(2).data.clone(), cluster.dir().join("backup"));
+    let data = cluster.node(2).data.clone();
+    let backup = cluster.dir().join("backup");
     copy(&data, &backup);
     for _ in 0..times {
         cluster.node(2).start();
@@ -197,7 +200,8 @@ fn names(dir: &Path) -> Vec<String> {
 fn copy(from: &Path, to: &Path) {
     fs::create_dir(to).expect("a new folder");
     for name in names(from) {
-        let (from, to) = (from.join(&name), to.join(&name));
+        let from = from.join(&name);
+        let to = to.join(&name);
         if from.is_dir() {
             copy(&from, &to);
         } else {

@@ -68,7 +68,7 @@ fn kept(cluster: &SimServices, topic: &str) -> (u64, u64) {
 #[test]
 fn repeated_command_gets_its_answer_after_its_events_were_trimmed() {
     Sim::seed(1).run(async |sim| {
-        let keep = config::Retention { client_keys: 40 * SECOND, ..config::Retention::default() };
+        let keep = config::StateLimits { client_keys: 40 * SECOND, ..config::StateLimits::default() };
         let config = config::ServiceConfig { keep, ..config::ServiceConfig::default() };
         let cluster =
             sim.cluster_with(3, move |node| node.service(Counter).config(config.clone()), small_segments).await;

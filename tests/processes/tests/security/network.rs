@@ -43,7 +43,8 @@ impl Network {
     }
 
     fn connect(&self) -> Result<(), String> {
-        let (switch, mut names) = (namespace("switch"), String::from("127.0.0.1 localhost\n"));
+        let switch = namespace("switch");
+        let mut names = String::from("127.0.0.1 localhost\n");
         ip(&format!("netns add {switch}"))?;
         ip(&format!("-n {switch} link add name bridge0 type bridge"))?;
         ip(&format!("-n {switch} link set dev bridge0 up"))?;

@@ -102,7 +102,8 @@ async fn dial(port: u16) -> TcpStream {
 
 /// Sends a request without encryption, and returns the response.
 async fn send_plaintext(port: u16) -> Vec<u8> {
-    let (mut stream, mut response) = (dial(port).await, Vec::new());
+    let mut stream = dial(port).await;
+    let mut response = Vec::new();
     stream.write_all(b"GET / HTTP/1.1\r\nhost: localhost\r\n\r\n").await.expect("it fits into the buffer");
     // The node closes the connection without reading all of it, which is an error here.
     let _ = stream.read_to_end(&mut response).await;
@@ -156,7 +157,8 @@ impl Tokens {
             let created = admin.create_access(name, &["reader".to_owned()], valid_for).await;
             created.expect("a majority runs").token
         };
-        let (reader, revoked) = (create("reader", None).await, create("revoked", None).await);
+        let reader = create("reader", None).await;
+        let revoked = create("revoked", None).await;
         let expired = create("expired", Some(Duration::from_secs(1))).await;
         await_refusals(cluster, Some(&revoked), Code::PermissionDenied, "a valid token").await;
         assert!(admin.revoke_access("revoked").await.expect("a majority runs"), "there was no such token");
@@ -216,7 +218,8 @@ async fn await_refusals(cluster: &Cluster, token: Option<&Token>, expected: Code
 
 /// How node 1 refuses the sender of a change, at each port for clients. `None`: it does not.
 async fn refusals(cluster: &Cluster, token: Option<&Token>) -> [Option<Code>; 3] {
-    let (ports, token) = (cluster.nodes[0].ports, token.map(Token::as_str));
+    let ports = cluster.nodes[0].ports;
+    let token = token.map(Token::as_str);
     let credentials = cluster.credentials.as_ref().expect("the cluster is secured");
     let grpc = async { call(&mut connect(ports.grpc, credentials).await, GRPC, token).await };
     let admin = async { call(&mut connect(ports.admin, credentials).await, ADMIN, token).await };
@@ -242,7 +245,8 @@ fn missing_refusals(cluster: &Cluster) -> Vec<String> {
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     let lines = output.stdout.split(|byte| *byte == b'\n').filter(|line| !line.is_empty());
     let records: Vec<Value> = lines.map(|line| serde_json::from_slice(line).expect("one JSON object")).collect();
-    let (http, ports) = (format!("POST {HTTP}"), cluster.nodes[0].ports);
+    let http = format!("POST {HTTP}");
+    let ports = cluster.nodes[0].ports;
     let requests = [
         ("", GRPC),
         ("", ADMIN),

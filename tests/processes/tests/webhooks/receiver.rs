@@ -103,7 +103,8 @@ async fn take(State(inner): State<Arc<Inner>>, uri: Uri, headers: HeaderMap, bod
     let header = |name: &str| headers.get(name).and_then(|value| value.to_str().ok());
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_secs();
     let issuer = inner.known.issuer(header, &body, now).map(str::to_owned).map_err(|doubt| doubt.to_string());
-    let (path, id) = (uri.path().to_owned(), header("webhook-id").unwrap_or_default().to_owned());
+    let path = uri.path().to_owned();
+    let id = header("webhook-id").unwrap_or_default().to_owned();
     let content_type = header("content-type").unwrap_or_default().to_owned();
     let body = serde_json::from_slice(&body).unwrap();
     let mut statuses = inner.statuses.lock().unwrap();

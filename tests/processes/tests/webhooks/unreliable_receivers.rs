@@ -11,7 +11,7 @@ use tokio::{
 async fn first_result(callers: &HttpClient, id: &str) -> String {
     let is_called = |shown: &Value| shown["results"].as_array().is_some_and(|results| !results.is_empty());
     let shown = callers.wait_for(0, &format!("/_corduroy/webhooks/{id}"), is_called).await;
-    shown["results"][0]["said"].as_str().unwrap().to_owned()
+    shown["results"][0]["result"].as_str().unwrap().to_owned()
 }
 
 /// Two receivers use TLS. Only the certificate of `trusted` is in `webhook.ca_file`.
@@ -47,12 +47,12 @@ pub async fn missing_response_fails_and_endless_body_does_not(callers: &HttpClie
             }));
         }
     }));
-    let (silent_id, endless_id) =
-        (subscribe(callers, &of_silent, json!({})).await, subscribe(callers, &of_endless, json!({})).await);
+    let silent_id = subscribe(callers, &of_silent, json!({})).await;
+    let endless_id = subscribe(callers, &of_endless, json!({})).await;
     deliver(callers).await;
     let shown =
         callers.wait_for(0, &format!("/_corduroy/webhooks/{endless_id}"), |shown| shown["delivered"] == 1).await;
-    assert_eq!((&shown["results"][0]["said"], &shown["results"][1]), (&json!("200"), &Value::Null), "{shown}");
+    assert_eq!((&shown["results"][0]["result"], &shown["results"][1]), (&json!("200"), &Value::Null), "{shown}");
     assert_eq!(first_result(callers, &silent_id).await, "no answer within 2s");
     delete(callers, &silent_id).await;
     delete(callers, &endless_id).await;

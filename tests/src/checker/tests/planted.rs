@@ -249,7 +249,8 @@ fn rule_12_a_dump_is_missing() {
 
 #[track_caller]
 fn vacuous(sentence: &str, change: impl FnOnce(&mut History, &mut Expectation)) {
-    let (mut history, mut expected) = (history(), expectation());
+    let mut history = history();
+    let mut expected = expectation();
     change(&mut history, &mut expected);
     let report = check(&history, expected).expect("a possible history");
     let rules: Vec<Rule> = report.counts.keys().copied().collect();

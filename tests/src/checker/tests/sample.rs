@@ -62,7 +62,9 @@ pub fn history() -> History {
 }
 
 pub fn expectation() -> Expectation {
-    let (name, start, end) = ("the leader is killed".into(), Moment(100), Moment(200));
+    let name = "the leader is killed".into();
+    let start = Moment(100);
+    let end = Moment(200);
     Expectation {
         acked: 6,
         reads: 6,

@@ -1,11 +1,11 @@
 //! Calls the WAL, and records each call in the model.
 use super::{
-    super::model::{Atom, Lane},
+    super::model::{Atom, Flow},
     Run,
 };
 use bytes::Bytes;
 use corduroy_log::{
-    topic::{LogId, PartitionId, Vote},
+    LogId, PartitionId, Vote,
     wal::{EntryKind, PeerIdentity, WalEntry},
 };
 use futures::FutureExt as _;
@@ -17,15 +17,15 @@ type PendingResult = Pin<Box<dyn Future<Output = io::Result<()>> + Send>>;
 /// A call without an answer yet.
 pub(super) struct Call {
     pub(super) what: &'static str,
-    pub(super) lane: Lane,
-    /// Number of atoms in its lane after the call.
+    pub(super) flow: Flow,
+    /// Number of atoms in its flow after the call.
     pub(super) end: usize,
     pub(super) answer: PendingResult,
 }
 
 impl<T: FnMut(&str)> Run<T> {
     /// Records a call, unless it was refused immediately.
-    fn record_call(&mut self, what: &'static str, lane: Lane, atoms: Vec<Atom>, mut answer: PendingResult) {
+    fn record_call(&mut self, what: &'static str, flow: Flow, atoms: Vec<Atom>, mut answer: PendingResult) {
         self.tally.calls += 1;
         let at_once = answer.as_mut().now_or_never();
         if let Some(Err(error)) = &at_once {
@@ -34,9 +34,9 @@ impl<T: FnMut(&str)> Run<T> {
             self.trace(format_args!("refused: {what}: {error}"));
             return;
         }
-        let end = self.model.record_call(lane, atoms);
+        let end = self.model.record_call(flow, atoms);
         let answer = if at_once.is_some() { Box::pin(async { Ok(()) }) } else { answer };
-        self.waiting.push_back(Call { what, lane, end, answer });
+        self.waiting.push_back(Call { what, flow, end, answer });
     }
 
     pub(super) fn append(&mut self, at: usize, sizes: &[u32]) {
@@ -52,10 +52,10 @@ impl<T: FnMut(&str)> Run<T> {
         self.log(at).append(entries.clone(), Box::new(move |result| drop(sender.send(result))));
         let answer = async { receiver.await.unwrap_or_else(|_| Err(io::Error::other("the node died"))) };
         self.tally.entries += entries.len() as u64;
-        let lane = Lane::Partition(id);
+        let flow = Flow::Partition(id);
         self.record_call(
             "append",
-            lane,
+            flow,
             entries.into_iter().map(|entry| Atom::Entry(id, entry)).collect(),
             Box::pin(answer),
         );
@@ -69,7 +69,7 @@ impl<T: FnMut(&str)> Run<T> {
         let answer = self.log(at).truncate_after(first_removed.checked_sub(1));
         self.tally.truncations += u64::from(removed > 0);
         let atoms = if removed > 0 { vec![Atom::Truncate(id, first_removed)] } else { Vec::new() };
-        self.record_call("truncate", Lane::Partition(id), atoms, Box::pin(answer));
+        self.record_call("truncate", Flow::Partition(id), atoms, Box::pin(answer));
     }
 
     pub(super) fn purge(&mut self, at: usize, forget: u8) {
@@ -85,7 +85,7 @@ impl<T: FnMut(&str)> Run<T> {
         let answer = self.log(at).purge(upto);
         self.tally.purges += u64::from(is_new);
         let atoms = if is_new { vec![Atom::Purge(id, upto)] } else { Vec::new() };
-        self.record_call("purge", Lane::Partition(id), atoms, Box::pin(answer));
+        self.record_call("purge", Flow::Partition(id), atoms, Box::pin(answer));
     }
 
     pub(super) fn install(&mut self, at: usize, ahead: u8) {
@@ -95,14 +95,15 @@ impl<T: FnMut(&str)> Run<T> {
         let hash = [self.term as u8; 16];
         let answer = self.log(at).install(upto, hash);
         self.tally.purges += 1;
-        self.record_call("install", Lane::Partition(id), vec![Atom::Install(id, upto, hash)], Box::pin(answer));
+        self.record_call("install", Flow::Partition(id), vec![Atom::Install(id, upto, hash)], Box::pin(answer));
     }
 
     pub(super) fn reset(&mut self, at: usize) {
-        let (id, answer) = (self.ids[at], self.log(at).reset());
+        let id = self.ids[at];
+        let answer = self.log(at).reset();
         self.tally.resets += 1;
         self.model.record_committed(id, None);
-        self.record_call("reset", Lane::Partition(id), vec![Atom::Reset(id)], Box::pin(answer));
+        self.record_call("reset", Flow::Partition(id), vec![Atom::Reset(id)], Box::pin(answer));
     }
 
     pub(super) fn vote(&mut self, at: usize) {
@@ -111,7 +112,7 @@ impl<T: FnMut(&str)> Run<T> {
         let answer = self.log(at).save_vote(vote);
         self.tally.votes += 1;
         let id = self.ids[at];
-        self.record_call("vote", Lane::Partition(id), vec![Atom::Vote(id, vote)], Box::pin(answer));
+        self.record_call("vote", Flow::Partition(id), vec![Atom::Vote(id, vote)], Box::pin(answer));
     }
 
     pub(super) fn peer(&mut self, node: u8) {
@@ -123,7 +124,7 @@ impl<T: FnMut(&str)> Run<T> {
             confirmed: self.term * 10,
         };
         let answer = self.wal.as_ref().expect("a node that is alive has a log").save_peer(peer);
-        self.record_call("peer", Lane::Peers, vec![Atom::Peer(peer)], Box::pin(answer));
+        self.record_call("peer", Flow::Peers, vec![Atom::Peer(peer)], Box::pin(answer));
     }
 
     /// Saves the last entry as committed. The WAL does not report when this is on disk.

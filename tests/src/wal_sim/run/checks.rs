@@ -5,8 +5,8 @@ use super::{
     outcome::{Stop, broken},
 };
 use corduroy_log::{
+    PartitionId,
     testing::{DiskCall, DiskError, SimWorld},
-    topic::PartitionId,
     wal::Wal,
 };
 use futures::FutureExt as _;
@@ -18,31 +18,32 @@ use std::{
 impl<T: FnMut(&str)> Run<T> {
     /// Takes the available answers, and compares the visible state. Must not be called after the node was found dead.
     pub(super) fn observe(&mut self) -> Result<(), Stop> {
-        let (failed_before, mut failed) = (self.failed, BTreeSet::new());
+        let failed_before = self.failed;
+        let mut failed = BTreeSet::new();
         let mut unanswered = BTreeMap::new();
         let mut still = VecDeque::new();
         for mut call in std::mem::take(&mut self.waiting) {
             match call.answer.as_mut().now_or_never() {
                 None => {
-                    unanswered.entry(call.lane).or_insert(call.what);
+                    unanswered.entry(call.flow).or_insert(call.what);
                     still.push_back(call);
                 }
-                Some(Ok(())) if failed_before || failed.contains(&call.lane) => {
+                Some(Ok(())) if failed_before || failed.contains(&call.flow) => {
                     return broken("no call is acknowledged after a failure", call.what);
                 }
                 Some(Ok(())) => {
-                    if let Some(before) = unanswered.get(&call.lane) {
+                    if let Some(before) = unanswered.get(&call.flow) {
                         return broken(
                             "a partition acknowledges calls in order",
                             format_args!("{} was answered before an earlier {before}", call.what),
                         );
                     }
                     self.tally.acknowledged += 1;
-                    self.model.record_ack(call.lane, call.end);
+                    self.model.record_ack(call.flow, call.end);
                 }
                 Some(Err(_)) => {
                     self.failed = true;
-                    failed.insert(call.lane);
+                    failed.insert(call.flow);
                 }
             }
         }

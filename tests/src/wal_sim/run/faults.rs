@@ -116,7 +116,8 @@ impl<T: FnMut(&str)> Run<T> {
         }
         self.reopen().await?;
         self.end(false)?;
-        let (copy, model) = (self.sim.copy_disk(NODE), self.model.clone());
+        let copy = self.sim.copy_disk(NODE);
+        let model = self.model.clone();
         let mut ways = Vec::new();
         for _ in 0..2 {
             if !ways.is_empty() {

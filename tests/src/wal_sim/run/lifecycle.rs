@@ -4,7 +4,7 @@ use super::{
     MAX_CHECKS, NODE, Run,
     outcome::{Stop, broken},
 };
-use corduroy_log::{testing::DiskError, world::Halt};
+use corduroy_log::{Halt, testing::DiskError};
 use futures::FutureExt as _;
 
 impl<T: FnMut(&str)> Run<T> {

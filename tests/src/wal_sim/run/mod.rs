@@ -35,8 +35,8 @@ use super::{
     tally::Tally,
 };
 use corduroy_log::{
+    ClusterId, PartitionId,
     testing::{DiskCall, DiskError, DiskImage, PlantedBug, Sim, SimConfig, SimWorld},
-    topic::{ClusterId, PartitionId},
     wal::{PartitionLog, SupplyOptions, Wal, WalOptions},
     world::panic_message,
 };
@@ -60,20 +60,21 @@ pub fn run(plan: &Plan, bug: Option<PlantedBug>) -> Outcome {
     run_traced(plan, bug, |_| ())
 }
 
-/// As [`run`], and passes a line for every step to `tell`.
-pub fn run_traced(plan: &Plan, bug: Option<PlantedBug>, tell: impl FnMut(&str)) -> Outcome {
+/// As [`run`], and passes a line for every step to `report`.
+pub fn run_traced(plan: &Plan, bug: Option<PlantedBug>, report: impl FnMut(&str)) -> Outcome {
     let shortest = Duration::from_micros(10);
     let config = SimConfig {
         sync_delay: shortest..=shortest.max(Duration::from_micros(plan.config.sync_micros)),
         ..SimConfig::default()
     };
     let sim = Sim::with_config(plan.seed, config);
-    let (mut tally, mut longest_recovery) = (Tally::default(), 0);
+    let mut tally = Tally::default();
+    let mut longest_recovery = 0;
     let result = catch_unwind(AssertUnwindSafe(|| {
         sim.run(async {
             sim.set_sector_size(NODE, plan.config.sector);
             sim.plant_disk_bug(NODE, bug);
-            let mut run = Run::new(plan, sim.clone(), tell);
+            let mut run = Run::new(plan, sim.clone(), report);
             let result = run.all(&plan.steps).await;
             (tally, longest_recovery) = (run.tally.clone(), run.longest_recovery);
             // Otherwise the node's tasks would continue in the next call of `sim.run`.
@@ -103,7 +104,7 @@ struct Run<T> {
     ids: Vec<PartitionId>,
     step_micros: u64,
     sim: Sim,
-    tell: T,
+    report: T,
     tally: Tally,
     model: Model,
     wal: Option<Wal<SimWorld>>,
@@ -130,7 +131,7 @@ struct Run<T> {
 }
 
 impl<T: FnMut(&str)> Run<T> {
-    fn new(plan: &Plan, sim: Sim, tell: T) -> Self {
+    fn new(plan: &Plan, sim: Sim, report: T) -> Self {
         let config = &plan.config;
         let id = |at: u8| match config.spread {
             true => PartitionId::new(u32::from(at % 3) * 1000, u32::from(at) * 7),
@@ -152,7 +153,7 @@ impl<T: FnMut(&str)> Run<T> {
             ids: (0..config.partitions).map(id).collect(),
             step_micros: (config.sync_micros / 4).max(10),
             sim,
-            tell,
+            report,
             tally: Tally::default(),
             model: Model::default(),
             wal: None,
@@ -210,7 +211,7 @@ impl<T: FnMut(&str)> Run<T> {
 
     fn trace(&mut self, what: fmt::Arguments<'_>) {
         let what = what.to_string();
-        (self.tell)(&what);
+        (self.report)(&what);
         self.sim.trace(&what);
     }
 

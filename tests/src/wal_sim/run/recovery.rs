@@ -10,10 +10,9 @@ use super::{
     outcome::{Stop, broken},
 };
 use corduroy_log::{
-    error::OpenError,
+    Halt, OpenError,
     testing::{DiskImage, SimDisk, SimWorld},
     wal::{Identity, Wal, WalOptions},
-    world::Halt,
 };
 use std::path::Path;
 
@@ -61,7 +60,9 @@ impl<T: FnMut(&str)> Run<T> {
             let before = self.sim.copy_disk(NODE);
             let began = self.sim.disk_operations(NODE);
             self.starts = self.starts.wrapping_add(1);
-            let (disk, options, fresh) = (self.sim.env(NODE).disk, self.options.clone(), [self.starts; 16]);
+            let disk = self.sim.env(NODE).disk;
+            let options = self.options.clone();
+            let fresh = [self.starts; 16];
             let opened = self.sim.spawn_on(NODE, async move { open(&disk, options, fresh) }).await;
             let Some(opened) = opened.ok().filter(|_| self.sim.is_alive(NODE)) else {
                 self.tally.recovery_crashes += 1;
@@ -185,7 +186,8 @@ impl<T: FnMut(&str)> Run<T> {
         if closed && recovered.lost {
             return broken("no call is lost after a clean close", format_args!("{found:?}"));
         }
-        let (sequence, highest) = (wal.stats().durable_sequence, self.model.highest_sequence());
+        let sequence = wal.stats().durable_sequence;
+        let highest = self.model.highest_sequence();
         if sequence < highest && self.log_damage.is_some() {
             self.model.forget_sequences_after(sequence);
         } else if sequence < highest {

@@ -2,7 +2,7 @@
 use super::{Layout, NodeStates, Partition, is_misplaced};
 use crate::{
     cluster::{Map, TopicPlan},
-    topic::{NodeId, PartitionId},
+    id::{NodeId, PartitionId},
 };
 use std::collections::BTreeMap;
 
@@ -18,7 +18,8 @@ pub(in crate::cluster::planner) fn wait_reasons(map: &Map, nodes: &NodeStates) -
 impl Layout<'_> {
     /// `None`: the partition is where it should be, or it moves.
     fn reason(&self, Partition { topic, plan, next, .. }: &Partition<'_>) -> Option<String> {
-        let (replicas, has_target) = (&plan.replicas[..], plan.target.is_some());
+        let replicas = &plan.replicas[..];
+        let has_target = plan.target.is_some();
         if next.is_some() || !has_target && !is_misplaced(self.map, topic, plan) {
             return None;
         }

@@ -1,8 +1,8 @@
 //! Puts a snapshot together from its chunks, and writes it as a checkpoint of this node.
 use super::{FileName, Store, Table, WriteError, file, table};
 use crate::{
+    id::PartitionId,
     partition::AppliedState,
-    topic::PartitionId,
     world::{Disk, DiskFile},
 };
 use bytes::Bytes;

@@ -1,6 +1,6 @@
 //! The format of table files, as documented in `docs/internals/disk-format.md`. Pure.
 use super::super::file::{FileError, Owner, check_owner, damaged, read_u32, read_u64};
-use crate::topic::PartitionId;
+use crate::id::PartitionId;
 use bytes::{Buf, Bytes};
 use prost::encoding::{decode_varint, encode_varint};
 use xxhash_rust::xxh3::xxh3_128;
@@ -148,7 +148,8 @@ impl BlockIndex {
 
     /// Number of blocks that begin at or before a key.
     fn at(&self, key: &[u8]) -> usize {
-        let (mut low, mut high) = (0, self.blocks.len());
+        let mut low = 0;
+        let mut high = self.blocks.len();
         while low < high {
             let middle = low + (high - low) / 2;
             if self.first(middle) <= key {
@@ -177,7 +178,8 @@ impl BlockIndex {
             return damaged("the checksum of the table's index does not match");
         }
         let wrong = || FileError::Damaged("the table's index is invalid, although its checksum matches".into());
-        let (mut index, mut at) = (BlockIndex::default(), HEADER_LEN as u64);
+        let mut index = BlockIndex::default();
+        let mut at = HEADER_LEN as u64;
         while at < footer.index_at {
             if bytes.remaining() < 8 {
                 return Err(wrong());

@@ -17,10 +17,7 @@ pub(super) use write::{verify, write};
 
 use self::format::{BlockIndex, FOOTER_LEN, Footer, HEADER_LEN, take_row};
 use super::file::{FileError, Owner};
-use crate::{
-    topic::PartitionId,
-    world::{DiskFile, Halt},
-};
+use crate::{halt::Halt, id::PartitionId, world::DiskFile};
 use bytes::Bytes;
 use corduroy_proto::v1::TableRef;
 use std::{fmt, io, sync::Arc};
@@ -175,7 +172,8 @@ impl Table {
 /// Writes a table with these rows into a new file, with placeholder ids, and opens it.
 #[cfg(any(test, feature = "testing"))]
 pub(crate) fn table_of<F: DiskFile>(file: F, rows: impl Iterator<Item = (Bytes, Bytes)>) -> io::Result<Table> {
-    let (cluster, partition) = (crate::topic::ClusterId([0; 16]), PartitionId::new(1, 0));
+    let cluster = crate::id::ClusterId([0; 16]);
+    let partition = PartitionId::new(1, 0);
     let owner = Owner { cluster, node: 1, incarnation: [0; 16] };
     write(&file, &owner, partition, 1, rows)?;
     Table::open(file, &owner, partition, 1, Box::new(drop)).map_err(io::Error::other)

@@ -3,7 +3,7 @@ use super::{
     OpenError, Owner, Table,
     format::{BLOCK, BlockIndex, Footer, header, put_row, take_row},
 };
-use crate::{topic::PartitionId, world::DiskFile};
+use crate::{id::PartitionId, world::DiskFile};
 use bytes::Bytes;
 use std::io;
 use xxhash_rust::xxh3::xxh3_128;
@@ -20,8 +20,12 @@ pub(in super::super) fn write<F: DiskFile>(
     rows: impl Iterator<Item = (Bytes, Bytes)>,
 ) -> io::Result<()> {
     let mut piece = header(owner, partition, index).to_vec();
-    let (mut written, mut count, mut blocks) = (0, 0, BlockIndex::default());
-    let (mut block, mut first, mut last) = (Vec::with_capacity(2 * BLOCK), Bytes::new(), None::<Bytes>);
+    let mut written = 0;
+    let mut count = 0;
+    let mut blocks = BlockIndex::default();
+    let mut block = Vec::with_capacity(2 * BLOCK);
+    let mut first = Bytes::new();
+    let mut last = None::<Bytes>;
     let mut close = |piece: &mut Vec<u8>, block: &mut Vec<u8>, first: &Bytes, written: &mut u64| {
         blocks.add(first, *written + piece.len() as u64, block);
         piece.append(block);
@@ -64,7 +68,8 @@ pub(in super::super) fn write<F: DiskFile>(
 /// Reads all blocks, and checks their checksums, the order of the keys and the number of rows.
 pub(in super::super) fn verify(table: &Table) -> Result<(), OpenError> {
     let wrong = |what: &str| super::FileError::Damaged(what.into());
-    let (mut count, mut last) = (0, None::<Bytes>);
+    let mut count = 0;
+    let mut last = None::<Bytes>;
     for number in 0..table.0.index.blocks.len() {
         let mut block = table.block(number)?;
         while let Some((key, _)) = take_row(&mut block)? {

@@ -26,7 +26,8 @@ fn frame(disk: &SimDisk, partition: PartitionId, index: u64) -> (PathBuf, u64) {
 fn damage_found_while_partition_opens_halts_node() {
     let sim = Sim::seed(17);
     sim.run(async {
-        let (inside, env) = (sim.clone(), sim.env(1));
+        let inside = sim.clone();
+        let env = sim.env(1);
         let id = on_node(&sim, async move {
             let log = open(&inside, env, config()).await;
             append(&log, 0..300).await;

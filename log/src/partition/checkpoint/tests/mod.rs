@@ -3,14 +3,15 @@ use super::{store::Store, *};
 use crate::{
     batch::Batch,
     cluster::ClusterMap,
-    config::Limits,
+    id::{ClusterId, LogId},
+    limits::Limits,
     partition::fold::{Fold, FoldOptions},
     raft::{LogStore, StateMachine},
     record::NewRecord,
     testing::{Sim, SimDisk, SimWorld},
-    topic::{ClusterId, LogId},
+    time::Timestamp,
     wal::{EntryKind, Wal, WalEntry, WalOptions},
-    world::{Disk as _, DiskFile as _, Timestamp},
+    world::{Disk as _, DiskFile as _},
 };
 use bytes::Bytes;
 use corduroy_proto::v1::{ClusterEvent, TopicCreated, cluster_event::Event};
@@ -83,7 +84,8 @@ impl Replica {
 
     /// Receives a snapshot in chunks of 1000 bytes, and installs it.
     async fn install(&mut self, last: Option<pb::LogId>, state: Bytes) -> io::Result<()> {
-        let (state_bytes, mut received) = (state.len() as u64, None);
+        let state_bytes = state.len() as u64;
+        let mut received = None;
         for (data, offset) in state.chunks(1000).zip((0..).step_by(1000)) {
             let chunk =
                 pb::SnapshotChunk { last, state_bytes, offset, data: state.slice_ref(data), ..Default::default() };

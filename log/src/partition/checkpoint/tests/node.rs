@@ -1,9 +1,7 @@
 //! A whole node: when it writes and removes checkpoints, and how its next start uses them.
 use super::*;
 use crate::{
-    Config, Consistency, Log, LogError, NewTopic, Partition,
-    config::{NodeAddress, Timing},
-    world::Env,
+    Config, Consistency, Log, LogError, NewTopic, Partition, address::NodeAddress, limits::Timing, world::Env,
 };
 use futures::StreamExt as _;
 
@@ -34,7 +32,8 @@ where
 {
     let sim = Sim::seed(13);
     sim.run(async {
-        let (inside, env) = (sim.clone(), sim.env(1));
+        let inside = sim.clone();
+        let env = sim.env(1);
         on_node(&sim, async move {
             let disk = env.disk.clone();
             let log = open(&inside, env, checkpoints_every(seconds)).await;
@@ -90,14 +89,16 @@ fn replayed(log: &Log<SimWorld>) -> Vec<u64> {
 fn clean_stop_leaves_nothing_to_apply() {
     let sim = Sim::seed(11);
     sim.run(async {
-        let (inside, env) = (sim.clone(), sim.env(1));
+        let inside = sim.clone();
+        let env = sim.env(1);
         on_node(&sim, async move {
             let log = open(&inside, env, config()).await;
             append(&log, 0..50).await;
             log.shutdown().await;
         })
         .await;
-        let (inside, env) = (sim.clone(), sim.restart(1));
+        let inside = sim.clone();
+        let env = sim.restart(1);
         on_node(&sim, async move {
             let log = open(&inside, env, config()).await;
             assert_eq!(replayed(&log), [0, 0]);
@@ -113,7 +114,8 @@ fn clean_stop_leaves_nothing_to_apply() {
 fn restart_applies_only_entries_after_last_sealed_segment() {
     let sim = Sim::seed(12);
     sim.run(async {
-        let (inside, env) = (sim.clone(), sim.env(1));
+        let inside = sim.clone();
+        let env = sim.env(1);
         on_node(&sim, async move {
             let log = open(&inside, env, config()).await;
             append(&log, 0..400).await;
@@ -123,7 +125,8 @@ fn restart_applies_only_entries_after_last_sealed_segment() {
         })
         .await;
         sim.power_cut(1);
-        let (inside, env) = (sim.clone(), sim.restart(1));
+        let inside = sim.clone();
+        let env = sim.restart(1);
         on_node(&sim, async move {
             let log = open(&inside, env, config()).await;
             let replayed = replayed(&log)[1];
@@ -157,7 +160,8 @@ fn partition_continues_when_closed_and_opened_in_one_process() {
         append(&log, 0..20).await;
         sim.sleep(Duration::from_secs(10)).await;
         append(&log, 20..30).await;
-        let (host, hosted) = (log.controller().host.clone(), log.controller().hosted.clone());
+        let host = log.controller().host.clone();
+        let hosted = log.controller().hosted.clone();
         let closed = log.partition(TOPIC, 0).unwrap();
         let waiting = closed.clone();
         let read = sim.spawn_on(1, async move { waiting.read(31, 1, 1, Consistency::Session(31)).await });
@@ -168,7 +172,8 @@ fn partition_continues_when_closed_and_opened_in_one_process() {
         let refused = read.await.unwrap().unwrap_err();
         assert!(matches!(&refused, LogError::Unavailable(why) if why.contains("closed")), "{refused}");
 
-        let (id, topic) = (closed.id(), TOPIC.to_owned());
+        let id = closed.id();
+        let topic = TOPIC.to_owned();
         let opened = Partition::open(host, id, topic, vec![1], FoldOptions::default(), None).await.unwrap();
         let (restored, replayed) = (opened.restored(), opened.replayed());
         assert!(restored.is_some() && replayed < 20, "{restored:?}, {replayed}");
@@ -203,7 +208,8 @@ fn full_disk_only_delays_checkpoint() {
 fn checkpoints_of_deleted_topic_are_removed() {
     let sim = Sim::seed(15);
     sim.run(async {
-        let (inside, env) = (sim.clone(), sim.env(1));
+        let inside = sim.clone();
+        let env = sim.env(1);
         let file = on_node(&sim, async move {
             let disk = env.disk.clone();
             let log = open(&inside, env, checkpoints_every(10)).await;
@@ -237,7 +243,8 @@ fn checkpoints_of_deleted_topic_are_removed() {
 fn subscription_continues_inside_batch_without_empty_pages() {
     let sim = Sim::seed(16);
     sim.run(async {
-        let (inside, env) = (sim.clone(), sim.env(1));
+        let inside = sim.clone();
+        let env = sim.env(1);
         on_node(&sim, async move {
             let log = open(&inside, env, config()).await;
             let partition = log.partition(TOPIC, 0).unwrap();

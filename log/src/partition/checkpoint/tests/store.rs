@@ -1,7 +1,7 @@
 use super::*;
 use crate::{
+    id::ClusterId,
     testing::{Sim, SimDisk},
-    topic::ClusterId,
 };
 use std::sync::Arc;
 
@@ -181,7 +181,8 @@ fn power_cut_while_writing_leaves_old_or_new_checkpoint() {
                 sim.power_cut_at(1, operation);
             }
             let returned = Arc::new(Mutex::new(0));
-            let (disk, last) = (sim.env(1).disk, returned.clone());
+            let disk = sim.env(1).disk;
+            let last = returned.clone();
             let ended = sim.spawn_on(1, async move { script(disk, &last).is_ok() }).await;
             match operation {
                 None => assert_eq!(ended, Ok(true), "seed {seed}"),

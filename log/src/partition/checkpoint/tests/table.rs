@@ -1,8 +1,8 @@
 //! Tables compared with a map, with damage at any byte, and with invalid rows.
 use super::{super::store::Store, format::BLOCK, *};
 use crate::{
+    id::ClusterId,
     testing::{Sim, SimDisk},
-    topic::ClusterId,
     world::Disk as _,
 };
 use proptest::prelude::*;

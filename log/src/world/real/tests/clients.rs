@@ -62,7 +62,8 @@ async fn pair(listener: &mut ClientListener, client: &Client, sent: &[u8]) -> (B
 async fn connection_beyond_the_limit_waits_until_another_closes() {
     let limits = ConnectionLimits { connections: 1, start_timeout: SHORT, ..ConnectionLimits::default() };
     let (mut listener, client) = listen(Protocol::Http1, false, limits).await;
-    let (_silent, mut client) = (client.connect(b"").await.unwrap(), client.connect(b"").await.unwrap());
+    let _silent = client.connect(b"").await.unwrap();
+    let mut client = client.connect(b"").await.unwrap();
     let mut first = within(listener.accept()).await;
     timeout(SHORT, listener.accept()).await.expect_err("one connection is open");
     let closed = within(first.read_u8()).await.expect_err("the client sends nothing");
@@ -202,7 +203,8 @@ async fn client_is_closed_unanswered_after_failed_handshakes() {
 
 #[test]
 fn address_is_refused_for_a_second_after_ten_failed_handshakes() {
-    let (mut clients, start) = (ClientCounts::new(100), Instant::now());
+    let mut clients = ClientCounts::new(100);
+    let start = Instant::now();
     let mut add = |address: &str, millis| {
         let now = start + Duration::from_millis(millis);
         clients.add(address.parse().unwrap(), now).map(|client| (client, now))

@@ -1,4 +1,7 @@
-use crate::world::{Halt, Tasks, real::RealTasks};
+use crate::{
+    halt::Halt,
+    world::{Tasks, real::RealTasks},
+};
 use openraft_rt::{AsyncRuntime, testing::Suite};
 use std::time::Duration;
 use tokio::sync::oneshot;

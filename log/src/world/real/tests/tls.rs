@@ -1,7 +1,7 @@
 //! Connections between nodes with TLS.
 use super::{free_address, within};
 use crate::{
-    topic::NodeId,
+    id::NodeId,
     world::{
         Net as _, NetError, Purpose,
         conformance::{self, packet},
@@ -45,7 +45,8 @@ async fn world_contract_holds_with_tls() {
 
 #[tokio::test]
 async fn large_packet_arrives_with_tls() {
-    let (key, address) = (ClusterKey::generate(CLUSTER), free_address("127.0.0.1"));
+    let key = ClusterKey::generate(CLUSTER);
+    let address = free_address("127.0.0.1");
     let mut listener = net(&key, 2).listen(&address).await.unwrap();
     let caller = net(&key, 1).connect(2, &address, Purpose::Bulk).await.unwrap();
     let mut callee = within(listener.recv()).await.unwrap();
@@ -56,7 +57,8 @@ async fn large_packet_arrives_with_tls() {
 
 #[tokio::test]
 async fn strangers_get_nothing_and_the_listener_goes_on() {
-    let (old_key, address) = (ClusterKey::generate(CLUSTER), free_address("127.0.0.1"));
+    let old_key = ClusterKey::generate(CLUSTER);
+    let address = free_address("127.0.0.1");
     let key = old_key.rotated().unwrap().finished().unwrap();
     let mut listener = net(&key, 2).listen(&address).await.unwrap();
     let strangers = [
@@ -92,7 +94,8 @@ async fn strangers_get_nothing_and_the_listener_goes_on() {
 
 #[tokio::test]
 async fn slow_handshake_delays_no_other_node() {
-    let (key, address) = (ClusterKey::generate(CLUSTER), free_address("127.0.0.1"));
+    let key = ClusterKey::generate(CLUSTER);
+    let address = free_address("127.0.0.1");
     let _listener = net(&key, 2).listen(&address).await.unwrap();
     let _silent = TcpStream::connect(&address).await.unwrap();
     net(&key, 1).connect(2, &address, Purpose::Consensus).await.unwrap();
@@ -106,7 +109,8 @@ async fn connection_ends_when_the_key_of_its_node_is_replaced() {
         let (caller, callee) = (tls(&key, 1), tls(&key, 2));
         let (near, far, certificate) = streams(&caller, &callee).await;
         let peer = ProvenPeer { tls: callee.clone(), certificate, next_check: Instant::now() };
-        let (near, mut far) = (connection(near, None), connection(far, Some(peer)));
+        let near = connection(near, None);
+        let mut far = connection(far, Some(peer));
 
         callee.set_key(&new_key).unwrap();
         near.outgoing.send(packet("x")).await.unwrap();

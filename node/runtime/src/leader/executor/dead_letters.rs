@@ -2,7 +2,7 @@
 //! *parked* (R58). Commands of an event are also parked if their command batch has no more room.
 use super::{Executor, StepResult};
 use crate::service::{Refusal, Service, Ticket};
-use corduroy_log::world::Timestamp;
+use corduroy_log::Timestamp;
 use corduroy_proto::runtime::{self as pb, answer, step::Cause};
 use prost::Message as _;
 use std::time::Duration;

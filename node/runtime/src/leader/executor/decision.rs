@@ -3,7 +3,7 @@ use crate::{
     replica::state::State,
     service::{Decide, Fault, Head, Input, Outcome, Place, Refusal, Reply, Service, Ticket},
 };
-use corduroy_log::world::{Timestamp, panic_message};
+use corduroy_log::{Timestamp, world::panic_message};
 use corduroy_proto::runtime::{self as pb, answer};
 use prost::Message;
 use std::panic::{AssertUnwindSafe, catch_unwind};

@@ -52,10 +52,12 @@ fn restored(table: Option<Table>, aggregates: &Aggregates) -> Aggregates {
 
 #[test]
 fn aggregates_equal_a_plain_map_across_checkpoints() {
-    let (mut runner, tables) = (TestRunner::new(ProptestConfig::with_cases(200)), std::cell::Cell::new(0));
+    let mut runner = TestRunner::new(ProptestConfig::with_cases(200));
+    let tables = std::cell::Cell::new(0);
     let steps = proptest::collection::vec(step(), 0..120);
     let run = |steps: Vec<Step>| {
-        let (mut aggregates, mut model) = (Aggregates::default(), Model::new());
+        let mut aggregates = Aggregates::default();
+        let mut model = Model::new();
         let mut frozen: Vec<(u64, Vec<(Bytes, Bytes)>)> = Vec::new();
         let mut clones = Vec::new();
         for step in steps {

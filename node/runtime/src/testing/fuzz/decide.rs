@@ -7,11 +7,9 @@ use crate::{
 };
 use arbitrary::Unstructured;
 use corduroy_log::{
-    CommandBatch, CommittedEntry, Machine as _, Record,
-    config::Limits,
+    CommandBatch, CommittedEntry, Limits, LogId, Machine as _, Record, Timestamp,
     testing::{FoldBench, SimWorld},
-    topic::LogId,
-    world::{Timestamp, panic_message},
+    world::panic_message,
 };
 use corduroy_proto::runtime as pb;
 use prost::Message as _;
@@ -153,7 +151,11 @@ pub fn decide(data: &[u8]) {
         };
         let leader = Executor::new(Arc::new(FuzzService), place, replica.state(), &limits, draw).max_age(max_age);
         let machine = ReplicaMachine::new(replica.clone(), ());
-        let (now, commands, events, sequence, index) = (10_000_000, 0, 0, 0, 0);
+        let now = 10_000_000;
+        let commands = 0;
+        let events = 0;
+        let sequence = 0;
+        let index = 0;
         let mut run = Harness { input: &mut input, leader, replica, machine, now, commands, events, sequence, index };
         for _ in 0..number(run.input, 40) {
             run.batch();
@@ -185,7 +187,8 @@ impl Harness<'_, '_> {
             self.leader.remove_applied(&commands);
             (self.index, self.sequence) = (id.index, self.sequence + 1);
         }
-        let (state, head) = (self.replica.state(), self.leader.state());
+        let state = self.replica.state();
+        let head = self.leader.state();
         assert_eq!((state.hash(), state.end()), (head.hash(), head.end()), "replica and leader differ");
         let sum: u64 = state.scan("", None).map(|(_, state)| state.sum).sum();
         assert_eq!(sum, state.partition().sum, "an input was applied in part");
@@ -217,7 +220,8 @@ impl Harness<'_, '_> {
         self.commands += 1;
         let mut id = [0; 16];
         id[..8].copy_from_slice(&self.commands.to_le_bytes());
-        let (key, expires) = (self.key().into(), self.now + 60_000_000);
+        let key = self.key().into();
+        let expires = self.now + 60_000_000;
         pb::CommandCause { id: Ticket(id).to_bytes(), fingerprint: 1, expires, key, ..pb::CommandCause::default() }
     }
 
@@ -230,23 +234,28 @@ impl Harness<'_, '_> {
                 None => StepResult::Added,
             },
             2 => {
-                let (cause, letter) = (self.cause(), number(self.input, 6) as u64);
+                let cause = self.cause();
+                let letter = number(self.input, 6) as u64;
                 self.leader.redrive(cause, letter)
             }
             3 => {
-                let (cause, letter) = (self.cause(), number(self.input, 6) as u64);
+                let cause = self.cause();
+                let letter = number(self.input, 6) as u64;
                 self.leader.discard(cause, letter, "why not".into())
             }
             4 | 5 => {
-                let (offset, time) = (self.events, self.now.saturating_sub(number(self.input, 10) as u64 * 1_000_000));
+                let offset = self.events;
+                let time = self.now.saturating_sub(number(self.input, 10) as u64 * 1_000_000);
                 self.events += 1;
-                let (key, value) = (Some(self.key().into()), self.encoded().into());
+                let key = Some(self.key().into());
+                let value = self.encoded().into();
                 let record = Record { offset, time: Timestamp(time), key, headers: Vec::new(), value };
                 let source = pb::SourceCause { topic: "peer".into(), partition: 0, offset, time };
                 self.leader.execute_event(&source, &record)
             }
             _ => {
-                let (cause, command) = (self.cause(), self.encoded().into());
+                let cause = self.cause();
+                let command = self.encoded().into();
                 self.leader.execute_command(cause, &command)
             }
         }

@@ -6,9 +6,8 @@ use crate::{
     service::{At, Consistency, Decide, Head, Input, PeerEvent, Refusal, Routes, Service, Unreadable},
 };
 use corduroy_log::{
-    Log, NewRecord, NewTopic,
+    Log, NewRecord, NewTopic, NodeId,
     testing::{SimWorld, rounds},
-    topic::NodeId,
 };
 use futures::future::join_all;
 use prost::Message as _;

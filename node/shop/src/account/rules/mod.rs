@@ -155,7 +155,8 @@ fn set_profile(
     let account = head.get(customer).ok_or_else(unknown)?;
     // An unchanged profile emits no event.
     if account.profile.clone().unwrap_or_default() != *profile {
-        let (name, profile) = ("ProfileChanged".to_owned(), Some(profile.clone()));
+        let name = "ProfileChanged".to_owned();
+        let profile = Some(profile.clone());
         let event = pb::CustomerEvent { name, profile, ..next_event(customer, &account) };
         cx.emit(customer, pb::Event { event: Some(Event::Customer(event)) });
     }

@@ -23,7 +23,8 @@ pub(crate) fn route(event: &PeerEvent<'_>, to: &mut Routes<'_, Account>) -> Resu
         Target::Customer(customer, _) if customer.is_empty() || customer.contains('/') => {}
         Target::Customer(customer, note) => {
             let source = event.source;
-            let (topic, partition) = (source.topic.clone(), source.partition);
+            let topic = source.topic.clone();
+            let partition = source.partition;
             let source = pb::Source { topic, partition, offset: source.offset, time: source.time };
             let note = pb::Note { source: Some(source), ..*note };
             // A client may read the account right after it has created the user.
@@ -93,7 +94,8 @@ fn from_order(event: order::event::Event) -> Result<Target, Unreadable> {
         Event::LineAdded(line) => ("LineAdded", (line.customer.clone(), line.order.clone()), Change::line(&line)),
         Event::LineRemoved(line) => ("LineRemoved", (line.customer.clone(), line.order.clone()), Change::line(&line)),
         Event::CheckoutStarted(started) => {
-            let (number, total) = (started.number, Some(started.total));
+            let number = started.number;
+            let total = Some(started.total);
             ("CheckoutStarted", of(started.attempt)?, Change { number, status: Some(Status::Reserving), total })
         }
         Event::PaymentSecured(secured) => ("PaymentSecured", of(secured.attempt)?, Change::none()),
@@ -113,7 +115,8 @@ fn from_order(event: order::event::Event) -> Result<Target, Unreadable> {
         }
         Event::Completed(completed) => ("OrderCompleted", (completed.customer, completed.order), Change::none()),
         Event::Cancelled(cancelled) => {
-            let (number, total) = (cancelled.number, Some(cancelled.total));
+            let number = cancelled.number;
+            let total = Some(cancelled.total);
             let change = Change { number, status: Some(Status::Cancelled), total };
             ("OrderCancelled", (cancelled.customer, cancelled.order), change)
         }
@@ -162,7 +165,8 @@ fn from_payment(event: payment::event::Event) -> Target {
             Target::customer(posted.user, pb::Note { name: "PaymentPosted".into(), ..pb::Note::default() })
         }
         Event::Voided(voided) => {
-            let (name, returned) = ("PaymentVoided".into(), voided.amount);
+            let name = "PaymentVoided".into();
+            let returned = voided.amount;
             Target::customer(voided.user, pb::Note { name, returned, ..pb::Note::default() })
         }
         Event::Seeded(seeded) => {

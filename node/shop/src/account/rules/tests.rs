@@ -19,7 +19,9 @@ fn attempt(customer: &str) -> Option<order::Attempt> {
 
 fn placed(customer: &str, id: &str) -> OrderEvent {
     let line = order::Line { item: "i".into(), quantity: 2, price: Some(5), quoted: false };
-    let (order, customer, lines) = (id.into(), customer.into(), vec![line]);
+    let order = id.into();
+    let customer = customer.into();
+    let lines = vec![line];
     OrderEvent::Placed(order::OrderPlaced { order, number: 3, customer, lines, ..Default::default() })
 }
 
@@ -35,12 +37,16 @@ fn customer_events(thens: &[Then<Account>]) -> Vec<pb::CustomerEvent> {
 
 /// Sends an event of topic `order` to the service, and returns the customer events that it emits.
 fn send_order(rules: &mut Rules<Account>, event: OrderEvent) -> Vec<pb::CustomerEvent> {
-    customer_events(&rules.tell("order", 2, 17, "o", &order::Event { event: Some(event) }).expect("an event of order"))
+    customer_events(
+        &rules.receive("order", 2, 17, "o", &order::Event { event: Some(event) }).expect("an event of order"),
+    )
 }
 
 /// The same for topic `payment`.
 fn send_payment(rules: &mut Rules<Account>, event: PaymentEvent) -> Vec<pb::CustomerEvent> {
-    customer_events(&rules.tell("payment", 1, 5, "ann", &payment::Event { event: Some(event) }).expect("valid event"))
+    customer_events(
+        &rules.receive("payment", 1, 5, "ann", &payment::Event { event: Some(event) }).expect("valid event"),
+    )
 }
 
 /// The orders in an account: id, number, status and total.
@@ -81,7 +87,8 @@ fn relevant_order_events_become_customer_events() {
     let attempt = || attempt("ann");
     let released = || order::Released { attempt: attempt() };
     let line = || order::LineChanged { order: "o".into(), customer: "ann".into(), number: 3, total: 15, line: None };
-    let (o, ann) = (|| "o".to_owned(), || "ann".to_owned());
+    let o = || "o".to_owned();
+    let ann = || "ann".to_owned();
     let all = [
         (placed("ann", "o"), "OrderPlaced"),
         (E::LineAdded(line()), "LineAdded"),
@@ -204,7 +211,8 @@ fn set(profile: &pb::Profile) -> pb::Command {
 #[test]
 fn profile_is_replaced_and_emits_an_event_only_if_changed() {
     let mut rules = Rules::new(Account);
-    let (ann, other) = (profile(Some("Ann"), Some("ann@example.com")), profile(None, Some("+49")));
+    let ann = profile(Some("Ann"), Some("ann@example.com"));
+    let other = profile(None, Some("+49"));
     assert_eq!(
         rules.when("ann", &set(&ann)).refusal().map(|refusal| refusal.name().to_owned()).as_deref(),
         Some("unknown-user")
@@ -259,10 +267,10 @@ fn unreadable_input_becomes_a_dead_letter() {
         assert!(rules.when("ann", &pb::Command { command }).fault().is_some());
     }
     let nameless = OrderEvent::PaymentSecured(order::PaymentSecured::default());
-    assert!(rules.tell("order", 0, 0, "o", &order::Event { event: Some(nameless) }).is_err());
-    assert!(rules.tell("order", 0, 0, "o", &order::Event::default()).is_err());
-    assert!(rules.tell("payment", 0, 0, "o", &payment::Event::default()).is_err());
-    assert!(rules.tell("stock", 0, 0, "o", &payment::Event::default()).is_err());
+    assert!(rules.receive("order", 0, 0, "o", &order::Event { event: Some(nameless) }).is_err());
+    assert!(rules.receive("order", 0, 0, "o", &order::Event::default()).is_err());
+    assert!(rules.receive("payment", 0, 0, "o", &payment::Event::default()).is_err());
+    assert!(rules.receive("stock", 0, 0, "o", &payment::Event::default()).is_err());
     let mut state = None;
     Account::evolve(&mut state, "ann", &pb::Event::default(), At { offset: 0, time: rules.now() });
     assert_eq!((state, rules.states()), (None, vec![]));
@@ -275,9 +283,10 @@ fn redeemed_voucher_stays_listed_as_redeemed() {
     let mut rules = Rules::new(Account);
     let mut send = |event: VoucherEvent| {
         let event = voucher::Event { event: Some(event) };
-        customer_events(&rules.tell("voucher", 0, 0, "o/large", &event).expect("an event of voucher"))
+        customer_events(&rules.receive("voucher", 0, 0, "o/large", &event).expect("an event of voucher"))
     };
-    let (code, customer) = (|| "CODE".to_owned(), || "ann".to_owned());
+    let code = || "CODE".to_owned();
+    let customer = || "ann".to_owned();
     let issued = voucher::VoucherIssued { code: code(), customer: customer(), value: 500, ..Default::default() };
     assert_eq!(send(VoucherEvent::Issued(issued)).iter().map(|event| event.seq).collect::<Vec<_>>(), [1]);
     let redeemed = voucher::VoucherRedeemed { code: code(), customer: customer(), value: 500, ..Default::default() };

@@ -88,7 +88,8 @@ pub(crate) async fn of_campaign(request: Arc<HttpCall>, max_age: Duration) -> Re
 
 /// The ids of a tenant's campaigns.
 async fn campaigns_of(call: &Call, tenant: &str) -> Result<BTreeSet<u64>, Problem> {
-    let (mut ids, mut after) = (BTreeSet::new(), String::new());
+    let mut ids = BTreeSet::new();
+    let mut after = String::new();
     loop {
         let (campaigns, more) = call.scan::<Campaign>(0, CAMPAIGNS, &after, CHUNK).await?;
         let own = campaigns.iter().filter(|(_, campaign)| campaign.tenant.as_deref() == Some(tenant));
@@ -175,7 +176,9 @@ mod tests {
             ..pb::Entry::default()
         };
         let sale = entry("Summer SALE", 10, 20);
-        let (name, from, to) = (Some("sale".to_owned()), Some(20), Some(10));
+        let name = Some("sale".to_owned());
+        let from = Some(20);
+        let to = Some(10);
         assert!(EntryFilter { name, from, to, ..EntryFilter::default() }.matches(&sale), "both ends are included");
         assert!(!EntryFilter { name: Some("winter".into()), ..EntryFilter::default() }.matches(&sale));
         assert!(!EntryFilter { from: Some(21), ..EntryFilter::default() }.matches(&sale));

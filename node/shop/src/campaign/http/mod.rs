@@ -153,18 +153,21 @@ pub(crate) async fn create(request: Arc<HttpCall>, kind: Kind) -> Result<Answer,
 }
 
 pub(crate) async fn replace(request: Arc<HttpCall>, kind: Kind) -> Result<Answer, Problem> {
-    let (id, change) = (kind.id(&request)?, requests::replace(&request, kind)?);
+    let id = kind.id(&request)?;
+    let change = requests::replace(&request, kind)?;
     let replaced = execute_and_get(&request.call, &kind.key(id), Command::Replace(change)).await;
     Ok(entry_answer(&replaced.map_err(with_json_names)?))
 }
 
 pub(crate) async fn patch(request: Arc<HttpCall>, kind: Kind) -> Result<Answer, Problem> {
-    let (id, change) = (kind.id(&request)?, requests::patch(&request, kind)?);
+    let id = kind.id(&request)?;
+    let change = requests::patch(&request, kind)?;
     Ok(entry_answer(&update_entry(&request.call, kind, id, change).await.map_err(with_json_names)?))
 }
 
 pub(crate) async fn delete(request: Arc<HttpCall>, kind: Kind) -> Result<Answer, Problem> {
-    let (id, condition) = (kind.id(&request)?, requests::condition(&request)?);
+    let id = kind.id(&request)?;
+    let condition = requests::condition(&request)?;
     delete_entry(&request.call, kind, id, condition).await.map_err(with_json_names)?;
     Ok(Answer::no_content())
 }

@@ -145,7 +145,8 @@ mod tests {
         assert_eq!(patched(Kind::Campaign, json!({ "id": 7, "live": true })), Ok(pb::Change::default()));
         let change = patched(Kind::Campaign, json!({ "name": "n", "endDate": "1970/01/01 00:00:01", "tenant": "t" }));
         let tenant = |name: Option<&str>| Some(pb::Tenant { name: name.map(str::to_owned) });
-        let (name, end) = (Some("n".to_owned()), Some(1_000_000));
+        let name = Some("n".to_owned());
+        let end = Some(1_000_000);
         assert_eq!(change, Ok(pb::Change { name, end, tenant: tenant(Some("t")), ..pb::Change::default() }));
         let removed = patched(Kind::Campaign, json!({ "tenant": null }));
         assert_eq!(removed, Ok(pb::Change { tenant: tenant(None), ..pb::Change::default() }));

@@ -64,7 +64,8 @@ pub(crate) fn cancel_timer(entry: &pb::Entry, cx: &mut Decide<'_, Campaign>) {
 /// Emits the events for a start and an end that were not announced yet.
 pub(crate) fn announce(head: &Head<'_, Campaign>, key: &str, due: &pb::Due, cx: &mut Decide<'_, Campaign>) {
     let Some(mut entry) = head.get(key).filter(|entry| entry.version == due.version) else { return };
-    let (announced, current) = (entry.phase(), phase_at(&entry, cx.now().0));
+    let announced = entry.phase();
+    let current = phase_at(&entry, cx.now().0);
     if current <= announced {
         return;
     }

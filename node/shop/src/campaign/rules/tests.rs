@@ -1,7 +1,7 @@
 mod properties;
 
 use super::{Campaign, Command, Event, MAX_EVENTS, MAX_NAME, campaign_key, event_key, is_live, next_change, pb};
-use corduroy_log::world::Timestamp;
+use corduroy_log::Timestamp;
 use corduroy_node::{
     service::{At, Refusal, Service},
     testing::{Rules, Then},
@@ -197,7 +197,8 @@ fn event_outside_its_campaign_is_refused() {
 fn change_of_unknown_entry_is_refused_with_its_id() {
     let mut rules = rules();
     let commands = || {
-        let (change, delete) = (pb::Change { condition: only(1), ..dates(0, 1) }, pb::Delete { condition: only(1) });
+        let change = pb::Change { condition: only(1), ..dates(0, 1) };
+        let delete = pb::Delete { condition: only(1) };
         [Command::Replace(change.clone()), Command::Patch(change), Command::Delete(delete)]
     };
     for command in commands() {
@@ -381,7 +382,8 @@ fn unreadable_command_becomes_dead_letter() {
     let mut state = None;
     Campaign::evolve(&mut state, "c", &pb::Event::default(), At { offset: 0, time: rules.now() });
     assert_eq!((state, Campaign::knows(&pb::Event::default())), (None, false));
-    let (start, end) = (u64::MAX, u64::MAX);
+    let start = u64::MAX;
+    let end = u64::MAX;
     let create = pb::Create { name: "a".into(), start, end, ..pb::Create::default() };
     assert!(execute(&mut rules, "new", Command::Create(create)).is_ok(), "the largest time is valid");
 }

@@ -32,6 +32,8 @@ pub(crate) fn evolve(state: &mut Option<pb::Delivery>, event: &Event, at: At) {
         (Event::Delivered(_), Some(Status::Scheduled)) => Status::Delivered,
         _ => return,
     };
-    let (hold, customer, at) = (hold.clone(), customer.clone(), at.time.0);
+    let hold = hold.clone();
+    let customer = customer.clone();
+    let at = at.time.0;
     *state = Some(pb::Delivery { customer, day, status: after.into(), hold, at });
 }

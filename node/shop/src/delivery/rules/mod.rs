@@ -207,7 +207,9 @@ impl Delivery {
             Ok(day) => Event::Held(attempt.slot(customer, day, true)),
             Err(reason) => {
                 let (from, to) = calendar.days();
-                let (hold, customer, reason) = (Some(attempt.id.clone()), customer.into(), reason.into());
+                let hold = Some(attempt.id.clone());
+                let customer = customer.into();
+                let reason = reason.into();
                 Event::Refused(pb::SlotRefused { hold, customer, from, to, reason })
             }
         };

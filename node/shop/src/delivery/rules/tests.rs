@@ -1,7 +1,7 @@
 mod properties;
 
 use super::{Command, Delivery, Event, OrderEvent, Settings, Status, order, pb};
-use corduroy_log::world::Timestamp;
+use corduroy_log::Timestamp;
 use corduroy_node::{
     service::{At, Service},
     testing::{Rules, Then},
@@ -66,7 +66,8 @@ fn delivered(attempt: Option<order::Attempt>) -> OrderEvent {
 
 /// Sends an event of topic `order` to the service, and returns the events that it emits.
 fn send_all(rules: &mut Rules<Delivery>, event: OrderEvent) -> Vec<Event> {
-    let thens = rules.tell("order", 0, 0, "o", &order::Event { event: Some(event) }).expect("the event can be routed");
+    let thens =
+        rules.receive("order", 0, 0, "o", &order::Event { event: Some(event) }).expect("the event can be routed");
     assert!(thens.iter().all(|then| then.fault().is_none()), "{thens:?}");
     thens.iter().flat_map(Then::events).filter_map(|event| event.event).collect()
 }
@@ -83,7 +84,9 @@ fn slot(number: u32, day: i64, counted: bool) -> pb::Slot {
 }
 
 fn refused(number: u32, reason: &str) -> Option<Event> {
-    let (hold, customer, reason) = (id("o", number), "ann".into(), reason.into());
+    let hold = id("o", number);
+    let customer = "ann".into();
+    let reason = reason.into();
     Some(Event::Refused(pb::SlotRefused { hold, customer, from: TODAY + 1, to: TODAY + 3, reason }))
 }
 
@@ -283,8 +286,8 @@ fn unreadable_input_becomes_a_dead_letter() {
     {
         assert!(rules.when("o", &pb::Command { command }).fault().is_some());
     }
-    assert!(rules.tell("order", 0, 0, "o", &order::Event::default()).is_err());
-    assert!(rules.tell("order", 0, 0, "o", &order::Event { event: Some(release(None)) }).is_err());
+    assert!(rules.receive("order", 0, 0, "o", &order::Event::default()).is_err());
+    assert!(rules.receive("order", 0, 0, "o", &order::Event { event: Some(release(None)) }).is_err());
     assert_eq!((rules.states(), taken(&rules)), (vec![], vec![]));
     let mut state = None;
     Delivery::evolve(&mut state, "o", &pb::Event::default(), At { offset: 0, time: rules.now() });

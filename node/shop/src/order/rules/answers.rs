@@ -43,7 +43,9 @@ fn record(work: &mut Work<'_, '_>, answer: &pb::HoldAnswer) {
 }
 
 fn held(settings: &Settings, work: &mut Work<'_, '_>, answer: &pb::HoldAnswer) {
-    let (attempt, partition, position) = (Some(work.attempt()), answer.partition, answer.position);
+    let attempt = Some(work.attempt());
+    let partition = answer.partition;
+    let position = answer.position;
     match answer.participant() {
         Participant::Payment => {
             let available = answer.available;
@@ -70,7 +72,9 @@ fn held(settings: &Settings, work: &mut Work<'_, '_>, answer: &pb::HoldAnswer) {
 }
 
 fn refused(settings: &Settings, work: &mut Work<'_, '_>, answer: &pb::HoldAnswer) {
-    let (attempt, partition, position) = (Some(work.attempt()), answer.partition, answer.position);
+    let attempt = Some(work.attempt());
+    let partition = answer.partition;
+    let position = answer.position;
     let refusal = answer.refusal.clone().unwrap_or_default();
     let available = refusal.available;
     work.emit(match answer.participant() {

@@ -16,7 +16,8 @@ pub(crate) fn cancel(settings: &Settings, work: &mut Work<'_, '_>) -> Result<(),
         (Status::Confirmed | Status::Delivered, _) => return Err(refusals::closed(&work.order)),
         (Status::Reserving, _) => {
             join(work);
-            let (reason, step) = ("checkout-cancelled".to_owned(), release::current_step(&work.order).to_owned());
+            let reason = "checkout-cancelled".to_owned();
+            let step = release::current_step(&work.order).to_owned();
             release::fail(settings, work, pb::Refusal { reason, step, ..pb::Refusal::default() });
         }
         (Status::Releasing, _) => join(work),

@@ -18,7 +18,8 @@ pub(crate) fn checkout(settings: &Settings, work: &mut Work<'_, '_>, asked: &pb:
         Status::Reserving if asked.r#async => work.reply(),
         Status::Reserving => {
             if let Some(ticket) = work.cx.defer() {
-                let (order, checkout) = (work.key.to_owned(), ticket.to_bytes());
+                let order = work.key.to_owned();
+                let checkout = ticket.to_bytes();
                 work.emit(Event::Joined(pb::CallerJoined { order, checkout, ..pb::CallerJoined::default() }));
             }
         }
@@ -127,7 +128,8 @@ fn confirm(settings: &Settings, work: &mut Work<'_, '_>) {
         slot_held: before.holds.iter().any(|hold| hold.participant() == Participant::Delivery),
     }));
     if !ships(&before) {
-        let (order, customer) = (work.key.to_owned(), before.customer.clone());
+        let order = work.key.to_owned();
+        let customer = before.customer.clone();
         work.emit(Event::Completed(pb::OrderCompleted { order, customer }));
     }
     work.reply_to(&before.checkouts);

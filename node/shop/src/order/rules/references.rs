@@ -43,7 +43,7 @@ pub(crate) fn number(counter: u64, partition: u32, partitions: u32) -> Option<u6
 
 /// The inverse of [`number`]. `None`: the number belongs to another partition.
 pub(crate) fn counter(number: u64, partition: u32, partitions: u32) -> Option<u64> {
-    let (before, partitions) =
-        (number.checked_sub(1)?.checked_sub(u64::from(partition))?, u64::from(partitions.max(1)));
+    let before = number.checked_sub(1)?.checked_sub(u64::from(partition))?;
+    let partitions = u64::from(partitions.max(1));
     before.is_multiple_of(partitions).then_some(before / partitions)
 }

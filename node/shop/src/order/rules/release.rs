@@ -89,7 +89,8 @@ pub(crate) fn deadline(settings: &Settings, work: &mut Work<'_, '_>, timer: &pb:
     if !work.is_of(timer) || work.order.status() != Status::Reserving {
         return;
     }
-    let (reason, step) = ("checkout-timeout".to_owned(), current_step(&work.order).to_owned());
+    let reason = "checkout-timeout".to_owned();
+    let step = current_step(&work.order).to_owned();
     fail(settings, work, pb::Refusal { reason, step, ..pb::Refusal::default() });
 }
 

@@ -36,13 +36,15 @@ pub(crate) fn seed(head: &Head<'_, Order>, seed: &pb::Seed, cx: &mut Decide<'_, 
     if seed.price < 0 {
         return Err(Refusal::rule("price", "the number is negative"));
     }
-    let (partition, partitions) = (cx.place().partition, cx.place().partitions);
+    let partition = cx.place().partition;
+    let partitions = cx.place().partitions;
     let first = head.partition().counter;
     let last = first.checked_add(seed.orders);
     if last.and_then(|last| references::number(last, partition, partitions)).is_none() {
         return Err(Refusal::rule("orders", "there are not enough order numbers left"));
     }
-    let (mut ended, mut replaced) = (Vec::new(), Vec::new());
+    let mut ended = Vec::new();
+    let mut replaced = Vec::new();
     // The first digits of the ids of seeded orders.
     let digits = 0..seed.orders.min(10);
     for (key, state) in digits.flat_map(|digit| head.scan(&digit.to_string()).collect::<Vec<_>>()) {

@@ -41,7 +41,8 @@ pub(crate) fn evolve(state: &mut Option<pb::Account>, event: &Event, at: At) {
             if account.holds.iter().all(|hold| hold.id != held.hold) {
                 subtract(&mut account.available, held.amount);
                 add(&mut account.held, held.amount);
-                let (id, amount) = (held.hold.clone(), held.amount);
+                let id = held.hold.clone();
+                let amount = held.amount;
                 account.holds.push(pb::Hold { id, amount, voided: false, at: 0 });
             }
         }

@@ -39,7 +39,8 @@ impl Service for Payment {
     type Reply = pb::Reply;
 
     fn decide(&self, head: &Head<'_, Self>, input: Input<'_, Self>, cx: &mut Decide<'_, Self>) -> Result<(), Refusal> {
-        let (user, account) = (input.key, head.get(input.key));
+        let user = input.key;
+        let account = head.get(input.key);
         match &input.command.command {
             Some(Command::Open(_)) => {
                 if account.is_none() {
@@ -178,7 +179,9 @@ fn hold(user: &str, account: Option<&pb::Account>, request: &pb::HoldRequest, cx
         return cx.fault(format!("the amount of the hold is negative: {amount}"));
     }
     let refused = |available, reason: &str| {
-        let (user, hold, reason) = (user.into(), Some(id.clone()), reason.into());
+        let user = user.into();
+        let hold = Some(id.clone());
+        let reason = reason.into();
         Event::Refused(pb::PaymentHoldRefused { user, hold, amount, available, reason })
     };
     let event = match account {

@@ -50,7 +50,7 @@ fn ended(attempt: Option<order::Attempt>) -> OrderEvent {
 
 /// Sends an event of topic `order` to the service, and returns the result of each command that it causes.
 fn route(rules: &mut Rules<Payment>, event: OrderEvent) -> Vec<Then<Payment>> {
-    rules.tell("order", 0, 0, "o", &order::Event { event: Some(event) }).expect("the event can be routed")
+    rules.receive("order", 0, 0, "o", &order::Event { event: Some(event) }).expect("the event can be routed")
 }
 
 /// Sends an event of topic `order` to the service, and returns the event that it emits, if any.
@@ -78,7 +78,9 @@ fn held(amount: i64, available: i64) -> Option<Event> {
 }
 
 fn refused(amount: i64, available: i64, reason: &str) -> Option<Event> {
-    let (user, hold, reason) = ("ann".into(), Some(id("o", 1)), reason.into());
+    let user = "ann".into();
+    let hold = Some(id("o", 1));
+    let reason = reason.into();
     Some(Event::Refused(pb::PaymentHoldRefused { user, hold, amount, available, reason }))
 }
 
@@ -327,8 +329,8 @@ fn unreadable_input_becomes_a_dead_letter() {
     assert!(rules.when("ann", &wrap(Command::Hold(pb::HoldRequest::default()))).fault().is_some());
     let negative = pb::HoldRequest { id: Some(id("o", 1)), amount: -1 };
     assert!(rules.when("ann", &wrap(Command::Hold(negative))).fault().is_some());
-    assert!(rules.tell("order", 0, 0, "o", &order::Event::default()).is_err());
-    assert!(rules.tell("order", 0, 0, "o", &order::Event { event: Some(started(None, 1)) }).is_err());
+    assert!(rules.receive("order", 0, 0, "o", &order::Event::default()).is_err());
+    assert!(rules.receive("order", 0, 0, "o", &order::Event { event: Some(started(None, 1)) }).is_err());
     assert_eq!(rules.hash(), hash);
     let mut state = None;
     Payment::evolve(&mut state, "ann", &pb::Event::default(), At { offset: 0, time: rules.now() });

@@ -65,7 +65,7 @@ fn ended(attempt: Option<order::Attempt>) -> OrderEvent {
 
 /// Sends an event of topic `order` to the service, and returns the result of each command that it causes.
 fn route(rules: &mut Rules<Stock>, event: OrderEvent) -> Vec<Then<Stock>> {
-    rules.tell("order", 0, 0, "o", &order::Event { event: Some(event) }).expect("the event can be routed")
+    rules.receive("order", 0, 0, "o", &order::Event { event: Some(event) }).expect("the event can be routed")
 }
 
 /// Sends an event of topic `order` to the service, and returns the event that it emits, if any.
@@ -105,8 +105,10 @@ fn shop(apples: i64, pears: i64) -> Rules<Stock> {
 }
 
 fn refused(item: &str, requested: i64, available: i64, price: i64, reason: &str) -> Option<Event> {
-    let (item, reason) = (item.into(), reason.into());
-    let (hold, partition) = (id("o", 1), 0);
+    let item = item.into();
+    let reason = reason.into();
+    let hold = id("o", 1);
+    let partition = 0;
     Some(Event::Refused(pb::StockHoldRefused { hold, partition, item, requested, available, reason, price }))
 }
 
@@ -342,7 +344,7 @@ fn line_of_an_earlier_seed_changes_nothing() {
     let settled = pb::StockSettled { hold: id("o", 1), lines, partition: 0 };
     for event in [Event::Posted(settled.clone()), Event::Voided(settled)] {
         let event = pb::Event { event: Some(event) };
-        let at = At { offset: 9, time: corduroy_log::world::Timestamp(9) };
+        let at = At { offset: 9, time: corduroy_log::Timestamp(9) };
         let (mut same, mut other) = (state(2), state(7));
         Stock::evolve(&mut same, "1", &event, at);
         Stock::evolve(&mut other, "1", &event, at);
@@ -391,8 +393,8 @@ fn unreadable_input_becomes_a_dead_letter() {
         let thens = route(&mut rules, requested(attempt("o", 1), lines));
         assert!(thens.iter().all(|then| then.fault().is_some()), "{quantities:?}: {thens:?}");
     }
-    assert!(rules.tell("order", 0, 0, "o", &order::Event::default()).is_err());
-    assert!(rules.tell("order", 0, 0, "o", &order::Event { event: Some(release(None)) }).is_err());
+    assert!(rules.receive("order", 0, 0, "o", &order::Event::default()).is_err());
+    assert!(rules.receive("order", 0, 0, "o", &order::Event { event: Some(release(None)) }).is_err());
     assert_eq!(rules.hash(), hash);
     let mut state = None;
     Stock::evolve(&mut state, "apple", &pb::Event::default(), At { offset: 0, time: rules.now() });

@@ -45,7 +45,8 @@ pub(crate) async fn leader_accepts_commands_of_principals_with_the_rights_of_the
             Right::Admin => "admin".to_owned(),
         };
         grant(live, rights.iter().map(rule).chain(["read:*".to_owned()]).collect()).await;
-        let (path, body) = (example_path(route), route.body.unwrap_or_default());
+        let path = example_path(route);
+        let body = route.body.unwrap_or_default();
         let reply = ask_of(routes_of_principal(live), route.method.clone(), &path, &[], body).await;
         assert_ne!(reply.status, StatusCode::FORBIDDEN, "{route:?}: {}", String::from_utf8_lossy(&reply.body));
         revoke(live).await;

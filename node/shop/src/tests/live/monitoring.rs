@@ -9,7 +9,8 @@ pub(crate) async fn latest_changes_come_first(live: &LiveNode) {
     let placed = live.post("/orders/value", r#"{"netTotal":"7.50"}"#).await.is(201);
     let newest = first("/orders/latest").await;
     assert_eq!((&newest["orderId"], &newest["netTotal"]), (&placed["orderId"], &json!("7.50")));
-    let (older, path) = (text(&placed["orderId"]), "/orders/latest?limit=2");
+    let older = text(&placed["orderId"]);
+    let path = "/orders/latest?limit=2";
     let newer = live.post("/orders/value", "").await.is(201);
     assert_eq!(first(path).await["orderId"], newer["orderId"]);
     live.post(&format!("/orders/deliver/{older}"), "").await.is(200);
@@ -34,7 +35,8 @@ pub(crate) async fn records_are_found_by_offset_and_time(live: &LiveNode) {
     let fullest = of_orders.max_by_key(|found| found["endOffset"].as_u64()).expect("the topic has partitions");
     let path = format!("/_corduroy/streams/order/{}", fullest["partition"]);
     let all = live.get(&format!("{path}?from=earliest")).await.is(200);
-    let (end, records) = (all["end"].as_u64().expect("an offset"), all["records"].as_array().expect("a list"));
+    let end = all["end"].as_u64().expect("an offset");
+    let records = all["records"].as_array().expect("a list");
     assert_eq!((all["start"].as_u64(), all["partitions"].as_u64()), (Some(0), Some(4)));
     let offsets: Vec<u64> = records.iter().filter_map(|record| record["offset"].as_u64()).collect();
     assert_eq!(offsets, (0..end).collect::<Vec<_>>());

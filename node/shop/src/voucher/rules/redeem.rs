@@ -1,6 +1,6 @@
 //! Redeems vouchers. A voucher can be redeemed once.
 use super::Voucher;
-use corduroy_log::world::Timestamp;
+use corduroy_log::Timestamp;
 use corduroy_node::service::{Decide, Head, Refusal};
 use corduroy_shop_proto::voucher as pb;
 use pb::{event::Event, state::State};
@@ -36,7 +36,9 @@ pub(crate) fn redeem(
         return Err(refuse("voucher-expired", "has expired"));
     }
     let by = if request.customer.is_empty() { voucher.customer.clone() } else { request.customer.clone() };
-    let (order, customer, value) = (request.order.clone(), voucher.customer, voucher.value);
+    let order = request.order.clone();
+    let customer = voucher.customer;
+    let value = voucher.value;
     let redeemed = pb::VoucherRedeemed { code: code.to_owned(), by, order, customer, value };
     cx.emit(&key, pb::Event { event: Some(Event::Redeemed(redeemed)) });
     cx.reply_with(move |head| pb::Reply { voucher: find(head, &key) });

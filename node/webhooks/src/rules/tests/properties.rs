@@ -34,7 +34,7 @@ struct Expected {
     keys: Vec<u8>,
     /// Offset of the event of each dead letter, by its number.
     letters: BTreeMap<u64, u64>,
-    buried: u64,
+    dead_letters: u64,
     delivered: BTreeSet<u64>,
     discarded: BTreeSet<u64>,
     /// Number of failed calls of each event, and their maximum.
@@ -63,8 +63,8 @@ impl Expected {
         Outcome::Failed
     }
 
-    /// Name of the lane of an event.
-    fn lane_of(&self, offset: u64, ordered: bool) -> String {
+    /// Name of the group of an event.
+    fn group_of(&self, offset: u64, ordered: bool) -> String {
         if ordered { format!("order/{}", self.keys[offset as usize]) } else { id_of(&call(offset)) }
     }
 
@@ -73,28 +73,29 @@ impl Expected {
         let from = self.keys.len() as u64;
         self.keys.extend(new);
         let mut report = read(from, self.keys.len() as u64);
-        let mut lanes = BTreeMap::new();
+        let mut groups = BTreeMap::new();
         for (key, state) in rules.states() {
-            if let (Some(name), Some(State::Lane(lane))) = (key.strip_prefix(&lane_prefix(ID)), state.state) {
-                lanes.insert(name.to_owned(), lane);
+            if let (Some(name), Some(State::Group(group))) = (key.strip_prefix(&group_prefix(ID)), state.state) {
+                groups.insert(name.to_owned(), group);
             }
         }
-        for (lane, waiting) in lanes.iter().filter(|(_, lane)| lane.timer == 0 && !lane.parked) {
+        for (group, waiting) in groups.iter().filter(|(_, group)| group.timer == 0 && !group.parked) {
             let outcome = self.call(waiting.calls[0].offset, ordered, well);
-            let (call, failed) = (waiting.calls.first().cloned(), waiting.failed);
+            let call = waiting.calls.first().cloned();
+            let failed = waiting.failed;
             let tried = Some(Tried { call, failed, outcome: outcome.into(), ..Tried::default() });
-            report.lanes.push(LaneReport { lane: lane.clone(), calls: Vec::new(), tried });
+            report.groups.push(GroupReport { group: group.clone(), calls: Vec::new(), tried });
         }
         for offset in from..self.keys.len() as u64 {
-            let lane = self.lane_of(offset, ordered);
-            let same = report.lanes.iter_mut().find(|other| other.lane == lane && !other.calls.is_empty());
+            let group = self.group_of(offset, ordered);
+            let same = report.groups.iter_mut().find(|other| other.group == group && !other.calls.is_empty());
             if let Some(same) = same {
                 same.calls.push(call(offset));
-            } else if lanes.contains_key(&lane) {
-                report.lanes.push(LaneReport { lane, calls: vec![call(offset)], tried: None });
+            } else if groups.contains_key(&group) {
+                report.groups.push(GroupReport { group, calls: vec![call(offset)], tried: None });
             } else if self.call(offset, ordered, well) == Outcome::Failed {
-                let lane = LaneReport { lane, ..first(offset, "", Outcome::Failed).lanes.remove(0) };
-                report.lanes.push(lane);
+                let group = GroupReport { group, ..first(offset, "", Outcome::Failed).groups.remove(0) };
+                report.groups.push(group);
             }
         }
         report
@@ -103,11 +104,11 @@ impl Expected {
 
 /// Offsets of all events with a pending call.
 fn waiting(rules: &Rules<Webhook>) -> BTreeSet<u64> {
-    let lanes = rules.states().into_iter().filter_map(|(_, state)| match state.state {
-        Some(State::Lane(lane)) => Some(lane.calls),
+    let groups = rules.states().into_iter().filter_map(|(_, state)| match state.state {
+        Some(State::Group(group)) => Some(group.calls),
         _ => None,
     });
-    lanes.flatten().map(|call| call.offset).collect()
+    groups.flatten().map(|call| call.offset).collect()
 }
 
 proptest! {
@@ -118,29 +119,30 @@ proptest! {
         steps in proptest::collection::vec(step(), 1..60),
     ) {
         let mut rules = subscribed(ordered);
-        let (mut expected, mut last) = (Expected::default(), None);
+        let mut expected = Expected::default();
+        let mut last = None;
         for step in &steps {
             match step {
                 Step::Round(keys, well) => {
                     let report = expected.round(&rules, keys, ordered, *well);
-                    let dead = |lane: &&LaneReport| {
-                        let tried = lane.tried.as_ref();
+                    let dead = |group: &&GroupReport| {
+                        let tried = group.tried.as_ref();
                         tried.is_some_and(|tried| {
                             let call = tried.call.clone().unwrap_or_default();
                             tried.outcome() == Outcome::Failed && (tried.failed == 5 || call.redriven > 0)
                         })
                     };
                     let dead: Vec<u64> = report
-                        .lanes
+                        .groups
                         .iter()
                         .filter(dead)
-                        .filter_map(|lane| Some(lane.tried.as_ref()?.call.as_ref()?.offset))
+                        .filter_map(|group| Some(group.tried.as_ref()?.call.as_ref()?.offset))
                         .collect();
                     let then = send(&mut rules, Command::Report(report.clone()));
-                    prop_assert_eq!((then.refusal(), then.buried().len()), (None, dead.len()));
+                    prop_assert_eq!((then.refusal(), then.added_dead_letters().len()), (None, dead.len()));
                     for offset in dead {
-                        expected.buried += 1;
-                        expected.letters.insert(expected.buried, offset);
+                        expected.dead_letters += 1;
+                        expected.letters.insert(expected.dead_letters, offset);
                     }
                     last = Some(report);
                 }
@@ -169,7 +171,7 @@ proptest! {
                     send(&mut rules, Command::Change(active));
                 }
             }
-            // Let the commands run that unblock lanes.
+            // Let the commands run that unblock groups.
             rules.wait(Duration::ZERO);
             let dead: BTreeSet<u64> = expected.letters.values().copied().collect();
             let waiting = waiting(&rules);

@@ -35,7 +35,7 @@ impl<S: Service> TestService<S> {
     /// Processes the next event of another service. `false`: there is none.
     fn read<P: Service>(&mut self, peer: &TestService<P>, cursor: &mut usize) -> bool {
         let Some((key, event)) = peer.log.get(*cursor) else { return false };
-        let thens = self.rules.tell(P::NAME, 0, *cursor as u64, key, event).expect("the event can be routed");
+        let thens = self.rules.receive(P::NAME, 0, *cursor as u64, key, event).expect("the event can be routed");
         *cursor += 1;
         self.record(&thens);
         true
@@ -92,7 +92,9 @@ impl World {
     /// Places an order for some pieces of an item, to be delivered.
     pub fn place(&mut self, id: &str, customer: &str, item: &str, quantity: i64) {
         let line = order::Line { item: item.into(), quantity, price: Some(5), quoted: false };
-        let (customer, lines, needs_delivery) = (customer.into(), vec![line], true);
+        let customer = customer.into();
+        let lines = vec![line];
+        let needs_delivery = true;
         let place = order::Place { customer, lines, needs_delivery, ..order::Place::default() };
         self.order(id, order::command::Command::Place(place));
     }

@@ -66,7 +66,8 @@ proptest! {
         all in proptest::collection::vec(timed_event(), 1..40),
         at in any::<proptest::sample::Index>(),
     ) {
-        let (mut straight, mut stored) = (rules(), rules());
+        let mut straight = rules();
+        let mut stored = rules();
         for (number, one) in all.iter().enumerate() {
             if number == at.index(all.len()) {
                 stored = stored.restored();

@@ -171,7 +171,8 @@ proptest! {
         steps in proptest::collection::vec(step(), 1..80),
         at in any::<proptest::sample::Index>(),
     ) {
-        let (mut straight, mut stored) = (Checked::new(), Checked::new());
+        let mut straight = Checked::new();
+        let mut stored = Checked::new();
         for (number, step) in steps.iter().enumerate() {
             if number == at.index(steps.len()) {
                 stored.rules = stored.rules.restored();

@@ -162,7 +162,7 @@ fn late_answers_do_not_revive_an_attempt() {
         payment::event::Event::Held(payment::PaymentHeld { hold, ..payment::PaymentHeld::default() })
     };
     shop.ask("a", checkout());
-    assert!(shop.tell("payment", 0, &payment::Event { event: Some(old) }).events().is_empty());
+    assert!(shop.receive("payment", 0, &payment::Event { event: Some(old) }).events().is_empty());
     assert_eq!(shop.order("a").holds[0].status(), HoldStatus::Asked);
 }
 

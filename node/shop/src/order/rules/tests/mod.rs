@@ -129,9 +129,9 @@ impl Shop {
     }
 
     /// A participant emits an event, which concerns one order.
-    fn tell(&mut self, topic: &str, partition: u32, event: &impl prost::Message) -> Then<Order> {
+    fn receive(&mut self, topic: &str, partition: u32, event: &impl prost::Message) -> Then<Order> {
         self.offset += 1;
-        let mut thens = self.rules.tell(topic, partition, self.offset, "", event).expect("readable");
+        let mut thens = self.rules.receive(topic, partition, self.offset, "", event).expect("readable");
         assert_eq!(thens.len(), 1, "the event concerns one order");
         thens.pop().expect("one decision")
     }
@@ -141,7 +141,8 @@ impl Shop {
         use payment::event::Event;
         let order = self.order("a");
         let hold = payment::HoldId { order: order.id, incarnation: order.incarnation, attempt: order.attempt };
-        let (user, hold) = ("user".to_owned(), Some(hold));
+        let user = "user".to_owned();
+        let hold = Some(hold);
         let event = match status {
             HoldStatus::Asked => unreachable!("not an answer"),
             HoldStatus::Held => Event::Held(payment::PaymentHeld { user, hold, amount: 70, available: 30 }),
@@ -151,7 +152,7 @@ impl Shop {
             }
             HoldStatus::Voided => Event::Voided(payment::PaymentSettled { user, hold, amount: 70 }),
         };
-        self.tell("payment", 0, &payment::Event { event: Some(event) })
+        self.receive("payment", 0, &payment::Event { event: Some(event) })
     }
 
     /// A partition of stock answers order "a".
@@ -159,7 +160,8 @@ impl Shop {
         use stock::event::Event;
         let order = self.order("a");
         let hold = stock::HoldId { order: order.id, incarnation: order.incarnation, attempt: order.attempt };
-        let (hold, lines) = (Some(hold), Vec::new());
+        let hold = Some(hold);
+        let lines = Vec::new();
         let event = match status {
             HoldStatus::Asked => unreachable!("not an answer"),
             HoldStatus::Held => Event::Held(stock::StockHeld { hold, lines, partition }),
@@ -174,7 +176,7 @@ impl Shop {
             }),
             HoldStatus::Voided => Event::Voided(stock::StockSettled { hold, lines, partition }),
         };
-        self.tell("stock", partition, &stock::Event { event: Some(event) })
+        self.receive("stock", partition, &stock::Event { event: Some(event) })
     }
 
     /// Delivery answers order "a".
@@ -182,7 +184,8 @@ impl Shop {
         use delivery::event::Event;
         let order = self.order("a");
         let hold = delivery::HoldId { order: order.id, incarnation: order.incarnation, attempt: order.attempt };
-        let (customer, hold) = ("user".to_owned(), Some(hold));
+        let customer = "user".to_owned();
+        let hold = Some(hold);
         let event = match status {
             HoldStatus::Asked => unreachable!("not an answer"),
             HoldStatus::Held => {
@@ -196,7 +199,7 @@ impl Shop {
                 Event::Voided(delivery::Slot { hold, customer, day: 20_000, ..delivery::Slot::default() })
             }
         };
-        self.tell("delivery", 0, &delivery::Event { event: Some(event) })
+        self.receive("delivery", 0, &delivery::Event { event: Some(event) })
     }
 
     /// Payment and both partitions of stock answer that they hold what order "a" needs.

@@ -108,7 +108,7 @@ fn seed_replaces_orders_and_ends_their_checkouts() {
         ..payment::PaymentHeld::default()
     });
     let held = payment::Event { event: Some(held) };
-    shop.tell("payment", 0, &held);
+    shop.receive("payment", 0, &held);
     let then = shop.ask("seed", seed(3, 1));
     let Some(Event::Seeded(seeded)) = then.events().remove(0).event else { panic!("{then:?}") };
     let ended = seeded.ended.first().expect("one attempt has ended");
@@ -123,7 +123,7 @@ fn seed_replaces_orders_and_ends_their_checkouts() {
     assert_eq!((shop.alias("ref/1"), shop.alias(&due)), (None, None), "numbers are not used again");
     assert_eq!((shop.alias("ref/2").as_deref(), shop.order("5").number), (Some("5"), 2));
     assert_eq!(shop.order("01").number, 3);
-    assert!(shop.tell("payment", 0, &held).events().is_empty(), "the answer is for another incarnation");
+    assert!(shop.receive("payment", 0, &held).events().is_empty(), "the answer is for another incarnation");
     let ticket = shop.ask("1", checkout()).deferred().expect("the caller waits");
     let cancelled = shop.ask("1", Command::Cancel(pb::Cancel {})).deferred().expect("the caller waits");
     let then = shop.ask("seed", seed(2, 1));

@@ -123,11 +123,12 @@ impl World {
     /// The next answer of a participant arrives. `false`: there is none.
     fn answer(&mut self, participant: usize) -> bool {
         let Participant { topic, partition, answers, sent, .. } = &mut self.participants[participant];
-        let (topic, partition) = (*topic, *partition);
+        let topic = *topic;
+        let partition = *partition;
         let Some((id, held)) = answers.pop_front() else { return false };
         *sent += 1;
         let at = (topic, partition, *sent);
-        let thens = participants::tell(&mut self.rules, at, id, held);
+        let thens = participants::receive(&mut self.rules, at, id, held);
         thens.iter().for_each(|then| self.record(then));
         true
     }
@@ -203,7 +204,8 @@ fn any_command() -> impl Strategy<Value = Command> {
         move |(lines, needs_delivery, checkout, value)| {
             let kind = if value { Kind::Value } else { Kind::Items };
             let lines = if value { Vec::new() } else { lines };
-            let (kind, prices) = (kind.into(), prices());
+            let kind = kind.into();
+            let prices = prices();
             Command::Place(pb::Place {
                 kind,
                 lines,

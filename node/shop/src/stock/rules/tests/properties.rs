@@ -184,7 +184,8 @@ proptest! {
         steps in proptest::collection::vec(step(), 1..60),
         at in any::<proptest::sample::Index>(),
     ) {
-        let (mut straight, mut stored) = (Model::new(), Model::new());
+        let mut straight = Model::new();
+        let mut stored = Model::new();
         for (number, step) in steps.iter().enumerate() {
             if number == at.index(steps.len()) {
                 stored.rules = stored.rules.restored();

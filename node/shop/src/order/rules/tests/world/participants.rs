@@ -100,7 +100,7 @@ pub fn id(attempt: &Option<pb::Attempt>) -> Id {
 }
 
 /// Sends the answer of a participant to the order service. `at`: topic, partition and offset of its event.
-pub fn tell(rules: &mut Rules<Order>, at: (&str, u32, u64), id: Id, held: Hold) -> Vec<Then<Order>> {
+pub fn receive(rules: &mut Rules<Order>, at: (&str, u32, u64), id: Id, held: Hold) -> Vec<Then<Order>> {
     let ((topic, partition, offset), (order, incarnation, attempt)) = (at, id);
     let thens = match topic {
         "payment" => {
@@ -113,7 +113,7 @@ pub fn tell(rules: &mut Rules<Order>, at: (&str, u32, u64), id: Id, held: Hold) 
                 }
                 _ => payment::event::Event::Voided(payment::PaymentSettled { hold, ..Default::default() }),
             };
-            rules.tell(topic, partition, offset, "", &payment::Event { event: Some(event) })
+            rules.receive(topic, partition, offset, "", &payment::Event { event: Some(event) })
         }
         "stock" => {
             let hold = Some(stock::HoldId { order, incarnation, attempt });
@@ -125,7 +125,7 @@ pub fn tell(rules: &mut Rules<Order>, at: (&str, u32, u64), id: Id, held: Hold) 
                 }
                 _ => stock::event::Event::Voided(stock::StockSettled { hold, ..Default::default() }),
             };
-            rules.tell(topic, partition, offset, "", &stock::Event { event: Some(event) })
+            rules.receive(topic, partition, offset, "", &stock::Event { event: Some(event) })
         }
         _ => {
             let hold = Some(delivery::HoldId { order, incarnation, attempt });
@@ -137,7 +137,7 @@ pub fn tell(rules: &mut Rules<Order>, at: (&str, u32, u64), id: Id, held: Hold) 
                 }
                 _ => delivery::event::Event::Voided(delivery::Slot { hold, ..Default::default() }),
             };
-            rules.tell(topic, partition, offset, "", &delivery::Event { event: Some(event) })
+            rules.receive(topic, partition, offset, "", &delivery::Event { event: Some(event) })
         }
     };
     thens.expect("readable")

@@ -1,0 +1,134 @@
+//! Reads and changes the access grants of the cluster.
+use super::Log;
+use crate::{access::AccessGrant, cluster::CLUSTER_TOPIC, error::LogError, partition::Consistency, world::World};
+use corduroy_proto::v1::{AccessChanged, AccessRevoked, cluster_event::Event};
+
+impl<W: World> Log<W> {
+    /// All access grants that this node knows, sorted by name. They include expired ones.
+    pub fn access_grants(&self) -> Vec<AccessGrant> {
+        self.controller().map.get().access.all()
+    }
+
+    /// The access grant with this name.
+    pub fn access_grant(&self, name: &str) -> Option<AccessGrant> {
+        self.controller().map.get().access.named(name).cloned()
+    }
+
+    /// The access grant whose token has this hash.
+    pub fn access_grant_of_token(&self, hash: &[u8; 32]) -> Option<AccessGrant> {
+        self.controller().map.get().access.of_token(hash).cloned()
+    }
+
+    /// Creates an access grant. This and the other changes work on any node, and return when this node knows them.
+    ///
+    /// # Errors
+    /// [`LogError::Invalid`] if there is a grant with this name; [`LogError::Unavailable`] if a majority of the nodes
+    /// cannot be reached; [`LogError::UnknownOutcome`].
+    pub async fn grant_access(&self, grant: AccessGrant) -> Result<(), LogError> {
+        let name = grant.name.clone();
+        let token_hash = grant.token_hash;
+        self.change_map(Event::AccessGranted(grant.into())).await?;
+        match self.access_grant(&name) {
+            Some(known) if known.token_hash != token_hash => {
+                Err(LogError::Invalid(format!("the name {name:?} is in use: revoke its access first")))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Replaces the rules of an access grant. `false`: there is none with this name.
+    ///
+    /// # Errors
+    /// [`LogError::Unavailable`], [`LogError::UnknownOutcome`].
+    pub async fn change_access(&self, name: &str, rules: Vec<String>) -> Result<bool, LogError> {
+        self.change_map(Event::AccessChanged(AccessChanged { name: name.into(), rules })).await?;
+        Ok(self.access_grant(name).is_some())
+    }
+
+    /// Revokes an access grant. `false`: there was none with this name.
+    ///
+    /// # Errors
+    /// As [`Log::change_access`].
+    pub async fn revoke_access(&self, name: &str) -> Result<bool, LogError> {
+        // Another node may have created the grant just now.
+        self.offsets(CLUSTER_TOPIC, 0, Consistency::Linearizable).await?;
+        let existed = self.access_grant(name).is_some();
+        if existed {
+            self.change_map(Event::AccessRevoked(AccessRevoked { name: name.into() })).await?;
+        }
+        Ok(existed)
+    }
+
+    /// Appends an event to the cluster map, and waits until this node has applied it.
+    pub(crate) async fn change_map(&self, event: Event) -> Result<(), LogError> {
+        self.controller().propose(event).await
+    }
+
+    /// Resolves after the next change of the cluster map, counted from this call and not from the first poll. To miss
+    /// no change, call it before you look at the grants.
+    pub fn access_changed(&self) -> impl Future<Output = ()> + Send {
+        self.controller().map.changed()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{
+        access::AccessGrants,
+        testing::{Sim, SimCluster, SimWorld},
+    };
+    use corduroy_proto::v1::AccessGranted;
+
+    fn grant(name: &str, token: u8, rule: &str) -> AccessGrant {
+        AccessGrant { name: name.into(), token_hash: [token; 32], rules: vec![rule.into()], expires: None }
+    }
+
+    #[test]
+    fn grant_is_found_by_its_token_until_it_is_revoked() {
+        let mut grants = AccessGrants::default();
+        grants.grant(grant("billing", 1, "read:orders").into());
+        grants.change("billing", vec!["metrics".into()]);
+        assert_eq!(grants.of_token(&[1; 32]), Some(&grant("billing", 1, "metrics")));
+        grants.revoke("billing");
+        grants.change("billing", vec!["admin".into()]);
+        assert_eq!((grants.of_token(&[1; 32]), grants.named("billing")), (None, None));
+        grants.grant(grant("billing", 2, "metrics").into());
+        assert_eq!(grants.of_token(&[1; 32]), None, "the revoked token is valid again");
+    }
+
+    #[test]
+    fn grant_with_a_used_name_or_token_is_ignored() {
+        let mut grants = AccessGrants::default();
+        grants.grant(grant("ada", 1, "admin").into());
+        grants.grant(grant("ada", 2, "metrics").into());
+        grants.grant(grant("eve", 1, "metrics").into());
+        grants.grant(AccessGranted { name: "bob".into(), ..AccessGranted::default() });
+        assert_eq!(grants.all(), [grant("ada", 1, "admin")]);
+        assert_eq!(grants.of_token(&[2; 32]), None);
+    }
+
+    #[test]
+    fn access_changes_on_any_node_see_earlier_ones() {
+        let sim = Sim::seed(0);
+        sim.run(async {
+            let cluster = SimCluster::new(&sim, 3);
+            cluster.start().await;
+            let create = |node, token| {
+                cluster.on(node, async move |log: Log<SimWorld>| log.grant_access(grant("ada", token, "admin")).await)
+            };
+            assert_eq!(create(1, 1).await.expect("the node runs"), Ok(()));
+            let refused = create(2, 2).await.expect("the node runs");
+            assert!(
+                matches!(&refused, Err(LogError::Invalid(why)) if why.contains("\"ada\" is in use")),
+                "{refused:?}"
+            );
+            for (node, exists) in [(3, true), (1, false)] {
+                let revoke = async |log: Log<SimWorld>| log.revoke_access("ada").await;
+                assert_eq!(cluster.on(node, revoke).await.expect("the node runs"), Ok(exists));
+                let change = async |log: Log<SimWorld>| log.change_access("ada", vec!["metrics".into()]).await;
+                assert_eq!(cluster.on(2, change).await.expect("the node runs"), Ok(false), "it was revoked");
+            }
+        });
+    }
+}

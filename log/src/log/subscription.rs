@@ -1,0 +1,343 @@
+//! The subscribing side of feeds: chooses a replica to read from, and moves to another when that one fails or lags.
+use crate::{
+    batch::Batch,
+    error::LogError,
+    feed::{
+        connection::{Feed, FeedMessage},
+        cost,
+    },
+    id::{NodeId, Offset, PartitionId},
+    log::Log,
+    partition::{Consistency, PlacedBatch, consistency_to_wire},
+    record::Record,
+    world::{RealWorld, World},
+};
+use corduroy_proto::v1::{FeedBatch, bounds_response, peer_request, peer_response};
+use futures::stream::{self, BoxStream, Stream, StreamExt};
+use openraft_rt::Select2;
+use std::{fmt, pin::pin, time::Duration};
+
+/// Approximate bytes returned at once when a local replica is read.
+const LOCAL_BYTES: u64 = 256 << 10;
+/// Pause before the second attempt to find a replica, and the longest one; it doubles. See
+/// [`Subscription::with_retry_pauses`].
+const PAUSES: (Duration, Duration) = (Duration::from_millis(5), Duration::from_millis(320));
+/// How often a pause checks whether a node with a replica has reconnected.
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+/// After this time without data the other replicas are asked whether they are ahead. Doubles up to `LAG_CHECK_MAX`
+/// while none is.
+const LAG_CHECK_MIN: Duration = Duration::from_secs(1);
+const LAG_CHECK_MAX: Duration = Duration::from_secs(8);
+/// How long a replica that is found to lag has to catch up.
+const LAG_GRACE: Duration = Duration::from_millis(200);
+/// Time limit for asking a replica for its applied offset.
+const OFFSET_TIMEOUT: Duration = Duration::from_millis(500);
+
+/// The records of one partition from an offset on, as they become readable. Works on any node of the cluster, with or
+/// without a replica. Created by [`Log::subscribe`].
+///
+/// It reads from the local replica if there is one, otherwise from another node. If that node dies, stops or lags, it
+/// continues with the next one. Every record comes once and in order, without gaps. At most 4 MiB are sent ahead of the
+/// reader; the rest stays in the log.
+pub struct Subscription<W: World = RealWorld> {
+    log: Log<W>,
+    topic: String,
+    partition: u32,
+    /// Tells the topic from a later one with the same name.
+    id: PartitionId,
+    next: Offset,
+    source: Option<Source>,
+    /// Counter that selects the replica to try next.
+    attempt: usize,
+    pauses: (Duration, Duration),
+    retry: Duration,
+    lag_check: Duration,
+}
+
+enum Source {
+    Local(BoxStream<'static, Result<Vec<PlacedBatch>, LogError>>),
+    Remote(PartitionId, Feed),
+}
+
+/// Why a source is given up.
+enum SourceError {
+    /// It ended or could not be opened.
+    Lost(String),
+    /// It lags behind this node.
+    Lagging(NodeId),
+    /// The partition begins at this later offset.
+    Trimmed(Offset),
+}
+
+impl<W: World> fmt::Debug for Subscription<W> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Subscription")
+            .field("topic", &self.topic)
+            .field("partition", &self.partition)
+            .field("next", &self.next)
+            .finish_non_exhaustive()
+    }
+}
+
+impl<W: World> Subscription<W> {
+    pub(crate) fn new(log: Log<W>, topic: String, partition: u32, id: PartitionId, next: Offset) -> Self {
+        // Start at different replicas on different nodes, to spread the load.
+        let attempt = log.node() as usize;
+        let pauses = PAUSES;
+        let retry = PAUSES.0;
+        let source = None;
+        let lag_check = LAG_CHECK_MIN;
+        Subscription { log, topic, partition, id, next, source, attempt, pauses, retry, lag_check }
+    }
+
+    /// Sets the pause before the next replica is tried when none is available: the first pause, which doubles, and the
+    /// longest one. The default is 5 ms and 320 ms. A pause ends early when a node with a replica reconnects.
+    pub fn with_retry_pauses(self, first: Duration, longest: Duration) -> Self {
+        Subscription { pauses: (first, longest), retry: first, ..self }
+    }
+
+    /// The offset of the next record. Subscribe here to resume after dropping this.
+    pub fn next_offset(&self) -> Offset {
+        self.next
+    }
+
+    /// Continues at a later offset, such as the start that [`LogError::Trimmed`] names. An earlier one has no effect.
+    pub fn skip_to(&mut self, offset: Offset) {
+        if offset > self.next {
+            (self.next, self.source) = (offset, None);
+        }
+    }
+
+    /// The remote node that it currently reads from. `None`: it reads the local replica, or has no source.
+    pub fn source_node(&self) -> Option<NodeId> {
+        match &self.source {
+            Some(Source::Remote(_, feed)) => Some(feed.node()),
+            _ => None,
+        }
+    }
+
+    /// Waits for the next records and returns at least one. Cancelling loses nothing. But the check for a lagging
+    /// source runs only during this call, so calls that are always cancelled within a second never find out that the
+    /// source is cut off from the other replicas.
+    ///
+    /// # Errors
+    /// [`LogError::UnknownTopic`] when the topic was deleted, also if there is a new one with its name;
+    /// [`LogError::Stopped`] when this node is stopping; [`LogError::Unavailable`] if this build cannot decode a batch.
+    /// [`LogError::Trimmed`] if the next record is no longer kept: see [`Subscription::skip_to`]. While no replica can be
+    /// reached, it waits.
+    pub async fn next(&mut self) -> Result<Vec<Record>, LogError> {
+        let from = self.next;
+        let batches = self.next_batches().await?;
+        let records: Result<Vec<_>, _> = batches.iter().map(|placed| placed.records(from)).collect();
+        records.map(|records| records.into_iter().flatten().collect()).map_err(|error| {
+            // The next call reads them again.
+            (self.next, self.source) = (from, None);
+            LogError::Unavailable(format!("{} is not readable from offset {from} on: {error}", self.name()))
+        })
+    }
+
+    /// Like [`Subscription::next`], but returns whole batches, without decoding their records. The first batch may
+    /// start before the requested offset: see [`PlacedBatch::records`].
+    ///
+    /// # Errors
+    /// As [`Subscription::next`].
+    pub async fn next_batches(&mut self) -> Result<Vec<PlacedBatch>, LogError> {
+        loop {
+            if self.source.is_none() {
+                match self.open().await? {
+                    Ok(source) => self.source = Some(source),
+                    Err(why) => {
+                        self.give_up(SourceError::Lost(why)).await?;
+                        continue;
+                    }
+                }
+            }
+            let source = self.source.as_mut().expect("it was opened above");
+            let result = match source {
+                Source::Local(batches) => match batches.next().await {
+                    Some(Ok(batches)) => Ok(batches),
+                    Some(Err(LogError::Trimmed { start, .. })) => Err(SourceError::Trimmed(start)),
+                    Some(Err(error)) => Err(SourceError::Lost(error.to_string())),
+                    None => Err(SourceError::Lost("the partition was closed on this node".into())),
+                },
+                Source::Remote(..) => self.next_remote().await,
+            };
+            match result {
+                Ok(batches) if batches.is_empty() => {}
+                Ok(batches) => {
+                    (self.retry, self.lag_check) = (self.pauses.0, LAG_CHECK_MIN);
+                    self.next = batches.last().map_or(self.next, PlacedBatch::end);
+                    return Ok(batches);
+                }
+                Err(trouble) => self.give_up(trouble).await?,
+            }
+        }
+    }
+
+    /// Converts this into a [`Stream`], which ends after the first error.
+    pub fn into_stream(self) -> impl Stream<Item = Result<Vec<Record>, LogError>> + Send {
+        stream::unfold(Some(self), |subscription| async {
+            let mut subscription = subscription?;
+            match subscription.next().await {
+                Ok(records) => Some((Ok(records), Some(subscription))),
+                Err(error) => Some((Err(error), None)),
+            }
+        })
+    }
+
+    /// Opens a source. The inner error is the reason why none is available now.
+    async fn open(&mut self) -> Result<Result<Source, String>, LogError> {
+        if self.log.is_stopping() {
+            return Err(LogError::Stopped(format!("node {} is stopping", self.log.node())));
+        }
+        let (id, replicas) = self.log.find(&self.topic, self.partition)?;
+        if id != self.id {
+            return Err(LogError::UnknownTopic(self.topic.clone()));
+        }
+        if replicas.contains(&self.log.node()) {
+            let here = self.log.partition(&self.topic, self.partition);
+            return Ok(here
+                .map(|here| Source::Local(here.subscribe_batches(self.next, LOCAL_BYTES)))
+                .map_err(|e| e.to_string()));
+        }
+        let node = replicas[self.attempt % replicas.len()];
+        let feed = self.log.feeds().open(node, id, self.next).await;
+        Ok(feed.map(|feed| Source::Remote(id, feed)))
+    }
+
+    /// Drops the source. Pauses before the next attempt, unless another replica is known to be ahead. The error:
+    /// no replica will do.
+    async fn give_up(&mut self, trouble: SourceError) -> Result<(), LogError> {
+        let from = self.source_node();
+        self.source = None;
+        match trouble {
+            SourceError::Lost(why) => {
+                tracing::debug!(partition = %self.name(), node = from, why, "the source of a subscription is gone, trying the next replica");
+                self.attempt = self.attempt.wrapping_add(1);
+                let pause = W::sleep(self.retry);
+                let reconnection = wait_for_reconnection(&self.log, &self.topic, self.partition);
+                let ended = W::select2(pin!(pause), pin!(reconnection)).await;
+                let is_reconnected = matches!(ended, Select2::Second(()));
+                self.retry = if is_reconnected { self.pauses.0 } else { (self.retry * 2).min(self.pauses.1) };
+            }
+            SourceError::Lagging(ahead) => {
+                tracing::info!(partition = %self.name(), node = from, ahead, "a subscription moves from a lagging replica to one that is ahead");
+                self.attempt = self.replica_index(ahead);
+            }
+            SourceError::Trimmed(start) => return Err(LogError::Trimmed { partition: self.name(), start }),
+        }
+        Ok(())
+    }
+
+    fn replica_index(&self, node: NodeId) -> usize {
+        let replicas = self.log.find(&self.topic, self.partition).map(|(_, replicas)| replicas).unwrap_or_default();
+        replicas.iter().position(|replica| *replica == node).unwrap_or(0)
+    }
+
+    /// Waits for batches from the remote source, or until another replica is found to be ahead.
+    async fn next_remote(&mut self) -> Result<Vec<PlacedBatch>, SourceError> {
+        let Some(Source::Remote(id, feed)) = &mut self.source else { return Ok(Vec::new()) };
+        let id = *id;
+        let node = feed.node();
+        let next = self.next;
+        let lag_check = &mut self.lag_check;
+        let (log, topic, partition) = (&self.log, &self.topic, self.partition);
+        let other_is_ahead = async {
+            for asked in 0.. {
+                W::sleep(*lag_check).await;
+                *lag_check = (*lag_check * 2).min(LAG_CHECK_MAX);
+                let replicas = log.find(topic, partition).map(|(_, replicas)| replicas).unwrap_or_default();
+                let others: Vec<NodeId> = replicas.into_iter().filter(|replica| *replica != node).collect();
+                let Some(other) = others.get(asked % others.len().max(1)) else { continue };
+                if log.remote_end(*other, id).await.is_some_and(|end| end > next) {
+                    W::sleep(LAG_GRACE).await;
+                    return *other;
+                }
+            }
+            unreachable!("the range has no end")
+        };
+        let heard = W::select2(pin!(feed.next()), pin!(other_is_ahead)).await;
+        match heard {
+            Select2::First(Some(FeedMessage::Batches(batches))) => {
+                let batches = accept(batches, next).map_err(SourceError::Lost)?;
+                feed.grant(cost(&batches));
+                Ok(batches)
+            }
+            Select2::First(Some(FeedMessage::End(why))) => Err(SourceError::Lost(why)),
+            Select2::First(Some(FeedMessage::Trimmed(start))) => Err(SourceError::Trimmed(start)),
+            Select2::First(None) => Err(SourceError::Lost(format!("the connection to node {node} is lost"))),
+            Select2::Second(ahead) => Err(SourceError::Lagging(ahead)),
+        }
+    }
+
+    fn name(&self) -> String {
+        format!("{}/{}", self.topic, self.partition)
+    }
+}
+
+/// Waits until a node with a replica that is disconnected now has reconnected.
+async fn wait_for_reconnection<W: World>(log: &Log<W>, topic: &str, partition: u32) {
+    let replicas = log.find(topic, partition).map(|(_, replicas)| replicas).unwrap_or_default();
+    let is_disconnected = |node: &NodeId| log.peers().link(*node).is_some_and(|link| link.session().is_none());
+    let disconnected: Vec<NodeId> = replicas.into_iter().filter(is_disconnected).collect();
+    while disconnected.iter().all(is_disconnected) {
+        W::sleep(POLL_INTERVAL).await;
+    }
+}
+
+/// Verifies batches, and that the first one contains offset `next` and the others follow without gaps.
+pub(crate) fn accept(batches: Vec<FeedBatch>, next: Offset) -> Result<Vec<PlacedBatch>, String> {
+    let mut accepted: Vec<PlacedBatch> = Vec::with_capacity(batches.len());
+    for FeedBatch { base, payload, crc } in batches {
+        let batch = Batch::verify(payload, crc).map_err(|error| error.to_string())?;
+        let placed = PlacedBatch { base, batch };
+        let follows = match accepted.last() {
+            Some(before) => base == before.end(),
+            None => (base..base.saturating_add(placed.batch.records().into())).contains(&next),
+        };
+        if !follows || base.checked_add(placed.batch.records().into()).is_none() {
+            return Err(format!("received {} at offset {base}, expected offset {next}", placed.batch));
+        }
+        accepted.push(placed);
+    }
+    Ok(accepted)
+}
+
+impl<W: World> Log<W> {
+    /// The applied offset of a replica on another node. `None` if it does not respond in time.
+    async fn remote_end(&self, node: NodeId, partition: PartitionId) -> Option<Offset> {
+        let request = peer_request::Body::Bounds(consistency_to_wire(Consistency::Stale));
+        match self.peers().link(node)?.request(partition, request, OFFSET_TIMEOUT).await {
+            Ok(peer_response::Body::Bounds(answer)) => match answer.outcome {
+                Some(bounds_response::Outcome::Bounds(bounds)) => Some(bounds.end),
+                _ => None,
+            },
+            _ => None,
+        }
+    }
+
+    /// The first and the end offset of a partition, from the first of its replicas that responds.
+    pub(crate) async fn remote_offsets(
+        &self,
+        name: &str,
+        id: PartitionId,
+        replicas: &[NodeId],
+        consistency: Consistency,
+    ) -> Result<(Offset, Offset), LogError> {
+        let mut reason = format!("none of its replicas is connected (nodes {replicas:?})");
+        for node in replicas {
+            let Some(link) = self.peers().link(*node) else { continue };
+            let request = peer_request::Body::Bounds(consistency_to_wire(consistency));
+            match link.request(id, request, self.timing().read_timeout).await {
+                Ok(peer_response::Body::Bounds(answer)) => match answer.outcome {
+                    Some(bounds_response::Outcome::Bounds(bounds)) => return Ok((bounds.start, bounds.end)),
+                    Some(bounds_response::Outcome::Failed(why)) => reason = why,
+                    None => reason = format!("unexpected response from node {node}"),
+                },
+                Ok(_) => reason = format!("unexpected response from node {node}"),
+                Err(error) => reason = error.to_string(),
+            }
+        }
+        Err(LogError::Unavailable(format!("{name}: {reason}")))
+    }
+}

@@ -1,0 +1,566 @@
+//! The called side of a connection: does the handshake, then serves the peer's requests.
+mod joining;
+
+use crate::{
+    calls::Calls,
+    cluster::{ClusterMap, Controller, HostedPartitions},
+    feed::FeedServer,
+    id::{NodeId, PartitionId},
+    partition::{self, Partition},
+    peer::{
+        handshake::{HandshakeError, PeerDirectory},
+        link::{first_message, handshake_packet},
+        outbox::{MAX_LISTED, Outbox, append_size},
+        peers::Peers,
+    },
+    raft::{self, TypeConfig},
+    refusals::{RefusalCounter, RefusedConnections},
+    repair::read_payload,
+    time::Timestamp,
+    vitals::{Budget, Condition, Permit, Processes, Vitals},
+    wal::Space,
+    world::{Connection, InstantOf, World},
+};
+use corduroy_proto::v1::{
+    self as pb, AppendAck, AppendBatch, Heartbeat, HeartbeatAck, HeartbeatAcks, Heartbeats, JoinCheck, PeerRequest,
+    PeerResponse, append_ack::Outcome, peer_message::Body, peer_request, peer_response,
+};
+use futures::{
+    FutureExt, StreamExt,
+    future::{BoxFuture, MaybeDone, maybe_done},
+    stream::FuturesUnordered,
+};
+use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, VoteRequest};
+use std::{
+    collections::{BTreeMap, VecDeque},
+    future::poll_fn,
+    pin::Pin,
+    sync::{Arc, Mutex, MutexGuard, OnceLock},
+    task::{Context, Poll, Waker},
+    time::Duration,
+};
+use tokio::task::coop::{Unconstrained, unconstrained};
+
+/// Time limit for the caller's handshake.
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// Requests and heartbeats of one caller that may be in progress.
+const MAX_REQUESTS: u64 = 4096;
+/// Replication streams of one caller: more than a node can have partitions (`limits.partitions` is at most 4096).
+const MAX_STREAMS: usize = 8192;
+/// Appends of one stream that may be in progress: more than the caller's window has.
+const MAX_PENDING_APPENDS: u64 = 256;
+
+/// What is needed to serve connections.
+pub(crate) struct ServerContext<W: World> {
+    pub directory: Arc<PeerDirectory<W>>,
+    pub map: Arc<ClusterMap>,
+    pub hosted: Arc<HostedPartitions<W>>,
+    pub vitals: Arc<Vitals<W>>,
+    pub processes: Arc<Processes<W>>,
+    pub peers: Arc<Peers<W>>,
+    /// Bytes of entries received but not yet on disk, over all connections.
+    pub received: Arc<Budget>,
+    /// Handles calls of the application.
+    pub calls: Calls,
+    pub refused: RefusedConnections,
+    pub refusals: Mutex<RefusalCounter<InstantOf<W>>>,
+    /// Admits new nodes. Empty while the log is being opened.
+    pub controller: OnceLock<Arc<Controller<W>>>,
+    /// Held while a node is being admitted: one at a time.
+    pub admission_lock: tokio::sync::Mutex<()>,
+}
+
+impl<W: World> ServerContext<W> {
+    pub(super) fn record_refusal(&self, peer: Option<NodeId>, detail: &str) {
+        let warning = self.refusals.lock().expect("no panic while it is locked").record();
+        if let Some(count) = warning {
+            tracing::warn!(count, peer, detail, "refused connections to the peer port (detail: the last one)");
+        }
+    }
+}
+
+/// Serves one accepted connection until it is lost.
+pub(crate) async fn serve<W: World>(connection: Connection, serving: Arc<ServerContext<W>>) {
+    let ServerContext { directory, map, .. } = &*serving;
+    let Connection { outgoing, mut incoming, peer: proven } = connection;
+    let first = W::timeout(HANDSHAKE_TIMEOUT, incoming.next()).await;
+    let hello = match first.map(first_message) {
+        Ok(Ok(Body::Hello(hello))) => hello,
+        Ok(Ok(Body::Join(request))) => {
+            // Boxed, because it is large and rare.
+            let answer = Box::pin(joining::answer_join(&serving, request)).await;
+            outgoing.send(handshake_packet(answer)).await.ok();
+            return;
+        }
+        Ok(Ok(Body::JoinCheck(_))) => {
+            let check = JoinCheck { node: directory.me(), ..JoinCheck::default() };
+            outgoing.send(handshake_packet(Body::JoinCheck(check))).await.ok();
+            return;
+        }
+        _ => {
+            serving.record_refusal(proven, "it did not start with a handshake");
+            return;
+        }
+    };
+    let mut removals = map.removals();
+    let run = hello.handshake.as_ref().map_or(0, |handshake| handshake.run);
+    let (answer, peer) = match directory.check_hello(&hello, proven).await {
+        Ok(peer) => (Body::Welcome(directory.handshake()), Some(peer)),
+        Err(HandshakeError::Refused(refused)) => {
+            let peer = proven.or(hello.handshake.map(|handshake| handshake.node));
+            serving.record_refusal(peer, &refused.detail);
+            serving.refused.record(None, &refused.detail);
+            (Body::Refused(refused), None)
+        }
+        Err(HandshakeError::Disk(_)) => return,
+    };
+    let sent = outgoing.send(handshake_packet(answer)).await;
+    let (Ok(()), Some(peer)) = (sent, peer) else { return };
+    serving.processes.record_call(peer, run);
+    serving.peers.reconnect_now(peer);
+    let feeder = FeedServer::new(serving.hosted.clone(), directory.clone(), outgoing.clone());
+    let answers = Responder { outbox: Outbox::start::<W>(outgoing, directory.clone()) };
+    let requests = Budget::new(MAX_REQUESTS);
+    let mut caller = Caller { peer, answers, streams: BTreeMap::new(), feeder, requests, serving: serving.clone() };
+    while let Some(Ok(packet)) = incoming.next().await {
+        let before = std::mem::replace(&mut removals, map.removals());
+        if removals != before && directory.is_removed(peer) {
+            tracing::info!(peer, "closing the connection of a node that has left the cluster");
+            return;
+        }
+        directory.record_confirmed(peer, packet.confirmed);
+        packet.messages.into_iter().filter_map(|message| message.body).for_each(|body| caller.handle(body));
+    }
+}
+
+/// The state of one connected caller.
+struct Caller<W: World> {
+    peer: NodeId,
+    answers: Responder,
+    streams: BTreeMap<u64, ReplicationStream<W>>,
+    feeder: FeedServer<W>,
+    /// One unit per request in progress.
+    requests: Arc<Budget>,
+    serving: Arc<ServerContext<W>>,
+}
+
+struct ReplicationStream<W: World> {
+    /// Returns the outcome of an append. Raft gets the append with the first poll.
+    handle: AppendHandler<W>,
+    appends: Arc<PendingAppends>,
+    /// One unit per append that is not on disk yet.
+    pending: Arc<Budget>,
+}
+
+type AppendHandler<W> = Box<dyn Fn(ReceivedAppend<W>) -> BoxFuture<'static, Outcome> + Send>;
+
+impl<W: World> Drop for ReplicationStream<W> {
+    fn drop(&mut self) {
+        self.appends.close();
+    }
+}
+
+struct ReceivedAppend<W: World> {
+    request: AppendEntriesRequest<TypeConfig<W>>,
+    /// Shares of the limits on appends and on bytes, released when the append is on disk.
+    admitted: [Permit; 2],
+}
+
+impl<W: World> Caller<W> {
+    fn handle(&mut self, body: Body) {
+        match body {
+            Body::AppendOpen(open) => self.open(open.stream, PartitionId(open.partition)),
+            Body::Append(append) => self.append(append),
+            Body::AppendClose(close) => drop(self.streams.remove(&close.stream)),
+            Body::Request(request) => self.request(request),
+            Body::FeedOpen(open) => self.feeder.open(&open),
+            Body::FeedCredit(credit) => self.feeder.grant(&credit),
+            Body::FeedClose(close) => self.feeder.close(&close),
+            Body::Heartbeats(heartbeats) => self.heartbeats(heartbeats),
+            Body::Condition(condition) => self.condition(&condition),
+            Body::Clock(reading) => self.serving.vitals.record_clock(self.peer, Timestamp(reading.time)),
+            Body::Gone(gone) => self.serving.processes.record_report(self.peer, &gone),
+            other => tracing::warn!(peer = self.peer, ?other, "ignoring a message that only a called node may send"),
+        }
+    }
+
+    /// Handles a peer's condition. The peer may have opened partitions or have disk space again, so replication to it
+    /// resumes at once.
+    fn condition(&self, condition: &pb::NodeCondition) {
+        self.serving.vitals.record_condition(self.peer, condition_of(condition));
+        for partition in self.serving.hosted.all() {
+            partition.replicate_now(self.peer);
+        }
+    }
+
+    fn open(&mut self, stream: u64, partition: PartitionId) {
+        if self.streams.len() >= MAX_STREAMS {
+            self.answers.fail(stream, format!("busy: {MAX_STREAMS} streams are open on this connection"));
+            return;
+        }
+        let Some(partition) = running(&self.serving.hosted, partition) else {
+            self.answers.fail(stream, format!("partition {partition} is not running here"));
+            return;
+        };
+        let appends = Arc::new(PendingAppends::new());
+        drop(W::spawn(acknowledge(stream, appends.clone(), self.answers.clone())));
+        let handle = Box::new(move |append| handle_append(partition.clone(), append).boxed());
+        let pending = Budget::new(MAX_PENDING_APPENDS);
+        self.streams.insert(stream, ReplicationStream { handle, appends, pending });
+    }
+
+    fn append(&mut self, append: AppendBatch) {
+        let stream = append.stream;
+        // The stream was closed by an error that the caller will see soon.
+        let Some(incoming) = self.streams.get(&stream) else { return };
+        let pending =
+            incoming.pending.take(1).map_err(|pending| format!("busy: {pending} appends are not on disk yet"));
+        let admitted = pending.and_then(|pending| Ok([pending, self.admit(&append)?]));
+        let accepted = match admitted {
+            Ok(admitted) => {
+                let no_ack = append.no_ack;
+                let request = raft::to_append_request::<W>(append);
+                request.map(|request| (ReceivedAppend { request, admitted }, no_ack)).map_err(|damage| {
+                    tracing::warn!(peer = self.peer, %damage, "refused an append");
+                    damage.to_string()
+                })
+            }
+            Err(why) => {
+                // Only at debug level: the leader retries ten times a second, and the log file may be on the disk that
+                // is full.
+                tracing::debug!(peer = self.peer, why, "no room for an append");
+                Err(why)
+            }
+        };
+        let is_open = match accepted {
+            Ok((append, no_ack)) => incoming.appends.push((incoming.handle)(append), no_ack),
+            Err(why) => {
+                self.answers.fail(stream, why);
+                false
+            }
+        };
+        if !is_open {
+            self.streams.remove(&stream);
+        }
+    }
+
+    /// Reserves memory for an append until it is on disk, and checks the free disk space. The leader retries after a
+    /// pause.
+    fn admit(&self, append: &AppendBatch) -> Result<Permit, String> {
+        let ServerContext { received, vitals, .. } = &*self.serving;
+        let bytes = append_size(append) as u64;
+        let records = append.entries.iter().any(|entry| entry.kind() == pb::EntryKind::Batch);
+        if records && !vitals.takes_entries(received.used() + bytes) {
+            return Err("this node's disk is full".into());
+        }
+        received
+            .take(bytes)
+            .map_err(|used| format!("busy: {used} bytes are not on disk yet, the limit is {}", received.limit()))
+    }
+
+    fn request(&self, request: PeerRequest) {
+        match self.requests.take(1) {
+            Ok(permit) => {
+                let answer = answer(self.serving.clone(), request, self.answers.clone());
+                drop(W::spawn(async move {
+                    answer.await;
+                    drop(permit);
+                }));
+            }
+            Err(used) => {
+                let why = format!("busy: {used} requests are in progress");
+                self.answers.respond(request.id, peer_response::Body::Unavailable(why));
+            }
+        }
+    }
+
+    /// Passes heartbeats to their groups. Above the limit they are dropped without a response: their senders time out.
+    fn heartbeats(&self, Heartbeats { id, beats }: Heartbeats) {
+        let Ok(permits) = self.requests.take(beats.len() as u64) else {
+            tracing::debug!(peer = self.peer, "too many requests in progress, dropping heartbeats");
+            return;
+        };
+        let hosted = self.serving.hosted.clone();
+        let acks: FuturesUnordered<_> = beats.into_iter().map(|beat| handle_heartbeat(hosted.clone(), beat)).collect();
+        let answers = self.answers.clone();
+        drop(W::spawn(async move {
+            // Acks that are ready together are sent together. A group that waits for its disk delays no other.
+            let mut acks = acks.ready_chunks(MAX_LISTED);
+            while let Some(acks) = acks.next().await {
+                answers.outbox.send(Body::HeartbeatAcks(HeartbeatAcks { id, acks }));
+            }
+            drop(permits);
+        }));
+    }
+}
+
+/// The replica of a partition on this node, unless it has halted: openraft would log an error for each request.
+fn running<W: World>(hosted: &HostedPartitions<W>, id: PartitionId) -> Option<Partition<W>> {
+    hosted.partition(id).filter(|partition| partition.halt_reason().is_none())
+}
+
+fn condition_of(condition: &pb::NodeCondition) -> Condition {
+    let space = match condition.space() {
+        pb::DiskSpace::Plenty => Space::Plenty,
+        pb::DiskSpace::Low => Space::Low,
+        pb::DiskSpace::Full => Space::Full,
+    };
+    let pb::NodeCondition { writes_overdue, leaving, clock_wrong, .. } = *condition;
+    Condition { space, writes_overdue, leaving, clock_wrong }
+}
+
+/// Sends responses and acks on a connection.
+#[derive(Clone)]
+struct Responder {
+    outbox: Outbox,
+}
+
+impl Responder {
+    /// Sends an ack. `false`: the connection is lost.
+    fn acknowledge(&self, stream: u64, answered: u64, outcome: Outcome) -> bool {
+        self.outbox.send(Body::AppendAck(AppendAck { stream, answered, outcome: Some(outcome) }))
+    }
+
+    fn fail(&self, stream: u64, why: String) {
+        self.acknowledge(stream, 0, Outcome::Failed(why));
+    }
+
+    fn respond(&self, id: u64, body: peer_response::Body) {
+        self.outbox.send(Body::Response(PeerResponse { id, body: Some(body) }));
+    }
+}
+
+/// The appends of one stream that are not acknowledged yet.
+///
+/// The task that receives an append also passes it to Raft. So the task that sends the acks wakes up only for outcomes.
+struct PendingAppends(Mutex<PendingState>);
+
+type PendingOutcome = MaybeDone<Unconstrained<BoxFuture<'static, Outcome>>>;
+
+struct PendingState {
+    /// In the order of their arrival, each with its number in the stream.
+    outcomes: VecDeque<(u64, PendingOutcome)>,
+    /// Number of appends received.
+    received: u64,
+    /// Wakes the task that sends the acks.
+    waker: Waker,
+    /// The caller sends no further appends, or none are accepted, because one has failed.
+    is_closed: bool,
+}
+
+impl PendingAppends {
+    fn new() -> Self {
+        let waker = Waker::noop().clone();
+        PendingAppends(Mutex::new(PendingState { outcomes: VecDeque::new(), received: 0, waker, is_closed: false }))
+    }
+
+    fn lock(&self) -> MutexGuard<'_, PendingState> {
+        self.0.lock().expect("no panic while it is locked")
+    }
+
+    /// Passes an append to Raft, by polling its outcome. With `no_ack` the outcome is then dropped: the next ack also
+    /// answers this append. `false`: the stream has failed.
+    fn push(&self, outcome: BoxFuture<'static, Outcome>, no_ack: bool) -> bool {
+        let mut state = self.lock();
+        if state.is_closed {
+            return false;
+        }
+        state.received += 1;
+        // Exempt from tokio's budget: after 128 messages in one poll, tokio would hold further ones back, and later
+        // appends could overtake them. openraft's queue is never full: it has room for 65,536 messages.
+        let mut outcome = maybe_done(unconstrained(outcome));
+        if outcome.poll_unpin(&mut Context::from_waker(&state.waker)).is_ready() {
+            state.waker.wake_by_ref();
+        }
+        if !no_ack {
+            let number = state.received;
+            state.outcomes.push_back((number, outcome));
+        }
+        true
+    }
+
+    /// Waits for the next outcome, and returns it with the number of appends that it answers. Successes that are ready
+    /// together are answered by the last one. `None`: the stream has ended.
+    fn poll_ack(&self, cx: &mut Context<'_>) -> Poll<Option<(u64, Outcome)>> {
+        let mut state = self.lock();
+        state.waker.clone_from(cx.waker());
+        let mut ack = None;
+        while matches!(ack, None | Some((_, Outcome::Matched(_))))
+            && let Some((number, outcome)) = state.outcomes.front_mut()
+            && outcome.poll_unpin(cx).is_ready()
+        {
+            ack = Pin::new(outcome).take_output().map(|outcome| (*number, outcome));
+            state.outcomes.pop_front();
+        }
+        match ack {
+            None if !state.is_closed || !state.outcomes.is_empty() => Poll::Pending,
+            ack => Poll::Ready(ack),
+        }
+    }
+
+    /// Accepts no further appends. The acks of earlier ones are still sent.
+    fn close(&self) {
+        let mut state = self.lock();
+        state.is_closed = true;
+        state.waker.wake_by_ref();
+    }
+}
+
+/// Sends the acks of one stream, which ends after its first failure.
+async fn acknowledge(stream: u64, appends: Arc<PendingAppends>, answers: Responder) {
+    while let Some((answered, outcome)) = poll_fn(|cx| appends.poll_ack(cx)).await {
+        let has_failed = !matches!(outcome, Outcome::Matched(_));
+        if !answers.acknowledge(stream, answered, outcome) || has_failed {
+            break;
+        }
+    }
+    appends.close();
+    appends.lock().outcomes.clear();
+}
+
+/// Passes an append of a stream to its group.
+async fn handle_append<W: World>(partition: Partition<W>, append: ReceivedAppend<W>) -> Outcome {
+    let _admitted = append.admitted;
+    append_outcome(&partition, append.request).await
+}
+
+/// Passes a heartbeat to its group.
+async fn handle_heartbeat<W: World>(hosted: Arc<HostedPartitions<W>>, beat: Heartbeat) -> HeartbeatAck {
+    let id = PartitionId(beat.partition);
+    let outcome = match running(&hosted, id) {
+        Some(partition) => append_outcome(&partition, raft::heartbeat_request::<W>(&beat)).await,
+        None => Outcome::Failed(format!("partition {id} is not running here")),
+    };
+    HeartbeatAck { partition: id.0, ack: Some(AppendAck { outcome: Some(outcome), ..AppendAck::default() }) }
+}
+
+async fn append_outcome<W: World>(partition: &Partition<W>, request: AppendEntriesRequest<TypeConfig<W>>) -> Outcome {
+    let prev = request.prev_log_id;
+    let last = request.entries.last().map(|entry| entry.log_id).or(prev);
+    let response = partition.raft().append_entries(request).await;
+    let log_id = |id: &_| raft::log_id_to_wire(raft::from_log_id::<W>(id));
+    let matched = |id: Option<_>| Outcome::Matched(pb::Matched { log_id: id.as_ref().map(log_id) });
+    let outcome = match response {
+        Ok(AppendEntriesResponse::Success) => matched(last),
+        Ok(AppendEntriesResponse::PartialSuccess(partial)) => matched(partial),
+        // The sender knows which entry it asked for. Without one there is nothing to conflict with.
+        Ok(AppendEntriesResponse::Conflict) => {
+            prev.map_or_else(|| matched(None), |prev| Outcome::Conflict(log_id(&prev)))
+        }
+        Ok(AppendEntriesResponse::HigherVote(vote)) => {
+            Outcome::HigherVote(raft::vote_to_wire(raft::from_vote::<W>(&vote)))
+        }
+        Err(error) => Outcome::Failed(error.to_string()),
+    };
+    if let Outcome::Matched(_) | Outcome::Conflict(_) = outcome {
+        partition.note_leader_heard();
+    }
+    outcome
+}
+
+/// Handles one request and sends the response.
+async fn answer<W: World>(serving: Arc<ServerContext<W>>, request: PeerRequest, answers: Responder) {
+    let partition = PartitionId(request.partition);
+    let body = match request.body {
+        Some(peer_request::Body::Call(call)) => match serving.calls.answer(call).await {
+            Ok(answer) => peer_response::Body::Answer(answer),
+            Err(why) => peer_response::Body::Unavailable(why),
+        },
+        Some(peer_request::Body::Payload(id)) => {
+            let read = match serving.controller.get() {
+                Some(controller) => {
+                    Box::pin(read_payload(&controller.host.wal, partition, raft::log_id_from_wire(&id))).await
+                }
+                None => Err("this node is starting".into()),
+            };
+            read.map_or_else(peer_response::Body::Unavailable, peer_response::Body::Payload)
+        }
+        // The sender may not know this node's condition yet.
+        Some(peer_request::Body::Transfer(transfer))
+            if transfer.to == serving.directory.me() && !serving.vitals.trusts_clock() =>
+        {
+            let refused = String::from("this node's clock is far from its peers' clocks");
+            peer_response::Body::Transfer(pb::LeaderTransferred { accepted: false, refused })
+        }
+        Some(body) => match handle_request(&serving.hosted, partition, body).await {
+            Ok(body) => body,
+            Err(why) => peer_response::Body::Unavailable(why),
+        },
+        None => peer_response::Body::Unavailable("unknown kind of request: the caller may run a newer build".into()),
+    };
+    answers.respond(request.id, body);
+}
+
+async fn handle_request<W: World>(
+    hosted: &HostedPartitions<W>,
+    partition: PartitionId,
+    body: peer_request::Body,
+) -> Result<peer_response::Body, String> {
+    let missing = || format!("partition {partition} is not running here");
+    let partition = running(hosted, partition).ok_or_else(missing)?;
+    let raft = partition.raft();
+    match body {
+        peer_request::Body::Vote(request) | peer_request::Body::PreVote(request)
+            if !partition.may_be_elected(request.last_log_id.as_ref().map(raft::log_id_from_wire)) =>
+        {
+            Err("the candidate lacks entries that this replica had before it moved away".into())
+        }
+        peer_request::Body::Vote(request) => {
+            // Only a transfer that the leader itself announced overrides its lease (R26).
+            let transfer = request.leadership_transfer && partition.expects_transfer_vote(request.vote.as_ref());
+            let request = VoteRequest { leadership_transfer: transfer, ..vote_request(&request) };
+            let answer = raft.vote(request).await.map_err(|error| error.to_string())?;
+            Ok(peer_response::Body::Vote(vote_response::<W>(&answer)))
+        }
+        peer_request::Body::PreVote(request) => {
+            let answer = raft.pre_vote(vote_request(&request)).await.map_err(|error| error.to_string())?;
+            Ok(peer_response::Body::PreVote(vote_response::<W>(&answer)))
+        }
+        peer_request::Body::Transfer(transfer) => {
+            partition.note_transfer(raft::vote_from_wire(transfer.from.as_ref()), transfer.to);
+            let answer = raft.handle_transfer_leader(raft::transfer_request::<W>(&transfer)).await;
+            let refused = answer.map_err(|fatal| fatal.to_string())?.err().map(|error| error.to_string());
+            let accepted = refused.is_none();
+            let answer = pb::LeaderTransferred { accepted, refused: refused.unwrap_or_default() };
+            Ok(peer_response::Body::Transfer(answer))
+        }
+        peer_request::Body::ReadIndex(_) => Ok(peer_response::Body::ReadIndex(partition.answer_read_index().await)),
+        peer_request::Body::Bounds(request) => {
+            let outcome = match partition.offsets(partition::consistency_from_wire(&request)).await {
+                Ok((start, end)) => pb::bounds_response::Outcome::Bounds(pb::Bounds { start, end }),
+                Err(error) => pb::bounds_response::Outcome::Failed(error.to_string()),
+            };
+            Ok(peer_response::Body::Bounds(pb::BoundsResponse { outcome: Some(outcome) }))
+        }
+        // Boxed, because it is large and rare.
+        peer_request::Body::Snapshot(chunk) => {
+            Box::pin(partition.receive_snapshot(chunk)).await.map(peer_response::Body::Snapshot)
+        }
+        peer_request::Body::ReadReplica(request) => {
+            Ok(peer_response::Body::ReadReplica(Box::pin(partition.read_replica(request.part)).await))
+        }
+        peer_request::Body::SourceOffset(pb::SourceOffsetRequest { source, topic }) => {
+            let offset = partition.listener_offset(&topic, PartitionId(source))?;
+            Ok(peer_response::Body::SourceOffset(pb::SourceOffsetResponse { offset }))
+        }
+        peer_request::Body::Call(_) | peer_request::Body::Payload(_) => unreachable!("these are handled before"),
+        peer_request::Body::Append(append) => Ok(peer_response::Body::Append(partition.answer_append(append).await)),
+    }
+}
+
+fn vote_request<W: World>(request: &pb::VoteRequest) -> VoteRequest<TypeConfig<W>> {
+    let last = request.last_log_id.as_ref().map(|id| raft::to_log_id::<W>(raft::log_id_from_wire(id)));
+    VoteRequest::new(raft::to_vote::<W>(raft::vote_from_wire(request.vote.as_ref())), last)
+}
+
+fn vote_response<W: World>(response: &openraft::raft::VoteResponse<TypeConfig<W>>) -> pb::VoteResponse {
+    pb::VoteResponse {
+        vote: Some(raft::vote_to_wire(raft::from_vote::<W>(&response.vote))),
+        granted: response.vote_granted,
+        last_log_id: response.last_log_id.as_ref().map(|id| raft::log_id_to_wire(raft::from_log_id::<W>(id))),
+    }
+}
+
+#[cfg(test)]
+mod tests;

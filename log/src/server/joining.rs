@@ -1,0 +1,38 @@
+//! The answer of a member to a node that wants to join.
+use super::ServerContext;
+use crate::{
+    peer::{PeerDirectory, handshake::check_protocol, refused},
+    world::World,
+};
+use corduroy_proto::v1::{JoinRequest, Joined, NodeRegistered, Refusal, Refused, peer_message::Body};
+
+/// The answer of this member to a node that wants to join.
+pub(super) async fn answer_join<W: World>(serving: &ServerContext<W>, request: JoinRequest) -> Body {
+    match admit(serving, request).await {
+        Ok(joined) => Body::Joined(joined),
+        Err(refused) => {
+            serving.record_refusal(None, &refused.detail);
+            serving.refused.record(None, &refused.detail);
+            Body::Refused(refused)
+        }
+    }
+}
+
+async fn admit<W: World>(serving: &ServerContext<W>, request: JoinRequest) -> Result<Joined, Refused> {
+    let newcomer = check(&serving.directory, request)?;
+    let starting = || refused(Refusal::Unavailable, "the member that was asked is starting".into());
+    let controller = serving.controller.get().ok_or_else(starting)?;
+    let _turn = serving.admission_lock.lock().await;
+    controller.admit(newcomer).await
+}
+
+/// Checks what does not depend on the cluster map, and returns the node.
+fn check<W: World>(directory: &PeerDirectory<W>, request: JoinRequest) -> Result<NodeRegistered, Refused> {
+    let JoinRequest { protocol, protocol_max, cluster_id, node } = request;
+    check_protocol("the new node", protocol, protocol_max)?;
+    if cluster_id[..] != directory.cluster().0 {
+        return Err(refused(Refusal::WrongCluster, "the member that was asked belongs to another cluster".into()));
+    }
+    let node = node.filter(|node| node.incarnation.len() == 16);
+    node.ok_or_else(|| refused(Refusal::NotAdmitted, "the request has no incarnation of 16 bytes".into()))
+}

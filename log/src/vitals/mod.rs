@@ -1,0 +1,18 @@
+//! What a node knows about itself and its peers: disks, clocks, dead processes, and bytes in flight.
+//!
+//! Links and partitions report to it and ask it. The tasks that react are in `health`, which has a diagram of both.
+mod budget;
+mod voters;
+
+mod clocks;
+pub(crate) mod judge;
+mod node;
+
+pub(crate) mod death_reports;
+mod processes;
+
+pub(crate) use budget::{Budget, Permit};
+pub(crate) use judge::Condition;
+pub(crate) use node::Vitals;
+pub(crate) use processes::Processes;
+pub(crate) use voters::{GroupMembership, VoterSets, Voters};

@@ -1,0 +1,299 @@
+//! What this node knows about its own disk and clock and those of its peers.
+use super::{
+    clocks::Clocks,
+    judge::{Condition, Replica, full_majority, must_be_silent},
+};
+use crate::{
+    id::NodeId,
+    limits::DiskTimeouts,
+    time::Timestamp,
+    vitals::Voters,
+    wal::{DiskSpace, Space, Wal},
+    world::{Clock, InstantOf, World},
+};
+use openraft_rt::Instant;
+use std::{
+    collections::BTreeMap,
+    sync::{
+        Mutex, MutexGuard,
+        atomic::{AtomicBool, Ordering},
+    },
+    time::Duration,
+};
+
+/// How long the writes of a node count as overdue after one was, or after its entries reached no majority. A slow disk
+/// has fast moments; if the node reported each of them, it would gain and lose leadership at random.
+const OVERDUE_FOR: Duration = Duration::from_secs(5);
+
+/// The state of this node's disk and clock, and what the peers reported of theirs.
+pub(crate) struct Vitals<W: World> {
+    wal: Wal<W>,
+    timeouts: DiskTimeouts,
+    others: Mutex<BTreeMap<NodeId, PeerState>>,
+    /// Whether the disk of any peer is full.
+    any_full: AtomicBool,
+    /// See [`Vitals::leave`].
+    leaving: AtomicBool,
+    /// When a write was last found to be overdue, or a leadership was given up ([`Vitals::note_stall`]).
+    overdue: Mutex<Option<InstantOf<W>>>,
+    clock: W::Clock,
+    clocks: Mutex<Clocks>,
+    began: InstantOf<W>,
+}
+
+#[derive(Clone, Copy, Default)]
+struct PeerState {
+    connected: bool,
+    condition: Condition,
+}
+
+impl<W: World> Vitals<W> {
+    pub(crate) fn new(
+        wal: Wal<W>,
+        clock: W::Clock,
+        timeouts: DiskTimeouts,
+        others: impl Iterator<Item = NodeId>,
+    ) -> Self {
+        let others = others.map(|node| (node, PeerState::default())).collect();
+        let any_full = AtomicBool::new(false);
+        let leaving = AtomicBool::new(false);
+        let overdue = Mutex::default();
+        let clocks = Mutex::default();
+        let began = W::now();
+        Vitals { wal, timeouts, others: Mutex::new(others), any_full, leaving, overdue, clock, clocks, began }
+    }
+
+    fn others(&self) -> MutexGuard<'_, BTreeMap<NodeId, PeerState>> {
+        self.others.lock().expect("bookkeeping does not panic")
+    }
+
+    pub(crate) fn timeouts(&self) -> DiskTimeouts {
+        self.timeouts
+    }
+
+    /// For how long the disk has been working on the current write. `None`: it is idle.
+    pub(crate) fn disk_busy_for(&self) -> Option<Duration> {
+        self.wal.disk_busy_time()
+    }
+
+    /// The state of this node's free disk space.
+    pub(crate) fn space(&self) -> Space {
+        self.wal.space()
+    }
+
+    /// Whether this node's disk can take this many more bytes of entries from a leader. A full disk still does while
+    /// they fit into the current segment or the reserve, so that entries in flight can be finished and a new leader can
+    /// start.
+    pub(crate) fn takes_entries(&self, bytes: u64) -> bool {
+        self.space() < Space::Full || bytes <= self.wal.room()
+    }
+
+    /// Free and total disk space.
+    pub(crate) fn disk_space(&self) -> DiskSpace {
+        self.wal.disk_space()
+    }
+
+    /// The condition that this node reports to its peers.
+    pub(crate) fn own_condition(&self) -> Condition {
+        let mut overdue = self.overdue.lock().expect("bookkeeping does not panic");
+        if self.disk_busy_for().is_some_and(|waited| waited > self.timeouts.overdue) {
+            *overdue = Some(W::now());
+        }
+        let writes_overdue = overdue.is_some_and(|seen| seen.elapsed() < OVERDUE_FOR);
+        let leaving = self.leaving.load(Ordering::Relaxed);
+        let clock_wrong = !self.trusts_clock();
+        Condition { space: self.space(), writes_overdue, leaving, clock_wrong }
+    }
+
+    /// Records that this node gives up a leadership because no majority takes its entries (R68). Its writes count as
+    /// overdue for a while, so that it does not get the leadership back at once.
+    pub(crate) fn note_stall(&self) {
+        *self.overdue.lock().expect("bookkeeping does not panic") = Some(W::now());
+    }
+
+    /// The wall clock of this node, right or wrong.
+    pub(crate) fn wall(&self) -> Timestamp {
+        self.clock.now()
+    }
+
+    /// How far this node's clock is ahead of the median of its peers' clocks, in microseconds; see [`Clocks::ahead`].
+    pub(crate) fn clock_ahead(&self) -> Option<i64> {
+        self.clocks.lock().expect("bookkeeping does not panic").ahead(self.clock.now(), self.began.elapsed())
+    }
+
+    /// Whether this node's clock is not known to be wrong.
+    pub(crate) fn trusts_clock(&self) -> bool {
+        !self.clocks.lock().expect("bookkeeping does not panic").is_wrong(self.clock.now(), self.began.elapsed())
+    }
+
+    /// The wall clock that log time may follow: see [`Clocks::reference`].
+    pub(crate) fn wall_clock(&self) -> Option<Timestamp> {
+        self.clocks.lock().expect("bookkeeping does not panic").reference(self.clock.now(), self.began.elapsed())
+    }
+
+    /// Records the clock reading of a peer.
+    pub(crate) fn record_clock(&self, peer: NodeId, wall: Timestamp) {
+        self.clocks.lock().expect("bookkeeping does not panic").record(peer, wall, self.began.elapsed());
+    }
+
+    /// Marks this node as stopping, so that no peer transfers leadership to it. `false`: it was marked before.
+    pub(crate) fn leave(&self) -> bool {
+        !self.leaving.swap(true, Ordering::Relaxed)
+    }
+
+    pub(crate) fn is_leaving(&self) -> bool {
+        self.leaving.load(Ordering::Relaxed)
+    }
+
+    /// Every other node, and whether it is connected and healthy.
+    pub(crate) fn peers_health(&self) -> Vec<(NodeId, bool)> {
+        let others = self.others();
+        others.iter().map(|(node, other)| (*node, other.connected && other.condition.is_healthy())).collect()
+    }
+
+    /// Whether this node must send neither heartbeats nor entries to the other replicas of a partition (R25). Only the
+    /// disks of its voters count, because no other node can take over.
+    pub(crate) fn is_silent(&self, voters: &Voters) -> bool {
+        let waited = self.disk_busy_for();
+        // Called for every message: look at the peers only if the disk is overdue.
+        if waited.is_none_or(|waited| waited <= self.timeouts.overdue) {
+            return false;
+        }
+        let voters = voters.get();
+        must_be_silent(waited, self.timeouts.overdue, &voters, &self.replicas(|node| voters.contains(node)))
+    }
+
+    /// The peers for which `is_wanted` is true.
+    pub(crate) fn replicas(&self, is_wanted: impl Fn(NodeId) -> bool) -> Vec<Replica> {
+        let others = self.others();
+        let wanted = others.iter().filter(|(node, _)| is_wanted(**node));
+        wanted
+            .map(|(&node, &PeerState { connected, condition })| Replica { node, connected, condition, matched: 0 })
+            .collect()
+    }
+
+    /// If the disks of so many voters are full that no majority can take entries, one of these nodes.
+    pub(crate) fn full_majority(&self, voters: &Voters) -> Option<NodeId> {
+        // Called for every append: look at the peers only if one of them is full.
+        if !self.any_full.load(Ordering::Relaxed) {
+            return None;
+        }
+        let voters = voters.get();
+        full_majority(&voters, &self.replicas(|node| voters.contains(node)))
+    }
+
+    /// Forgets the nodes that have left the cluster.
+    pub(crate) fn retain(&self, members: &[NodeId]) {
+        let mut others = self.others();
+        others.retain(|node, _| members.contains(node));
+        self.note_full(&others);
+    }
+
+    /// Records that the connection to a peer was opened or lost.
+    pub(crate) fn set_connected(&self, peer: NodeId, connected: bool) {
+        self.update_peer(peer, |other| other.connected = connected);
+    }
+
+    /// Records the condition that a peer reported.
+    pub(crate) fn record_condition(&self, peer: NodeId, condition: Condition) {
+        let before = self.update_peer(peer, |other| std::mem::replace(&mut other.condition, condition));
+        if before != condition {
+            tracing::info!(peer, ?condition, "the condition of a peer has changed");
+        }
+    }
+
+    fn update_peer<T>(&self, peer: NodeId, change: impl FnOnce(&mut PeerState) -> T) -> T {
+        let mut others = self.others();
+        let result = change(others.entry(peer).or_default());
+        self.note_full(&others);
+        result
+    }
+
+    fn note_full(&self, others: &BTreeMap<NodeId, PeerState>) {
+        let any_full = others.values().any(|other| other.condition.space == Space::Full);
+        self.any_full.store(any_full, Ordering::Relaxed);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{
+        id::{ClusterId, LogId, PartitionId},
+        testing::{Sim, SimWorld},
+        vitals::VoterSets,
+        wal::{EntryKind, WalEntry, WalOptions},
+    };
+    use bytes::Bytes;
+
+    /// The state of node 1 of `nodes`. All others are connected and healthy.
+    fn vitals(sim: &Sim, nodes: NodeId) -> (Wal<SimWorld>, Vitals<SimWorld>) {
+        let options = WalOptions {
+            dir: "/data".into(),
+            cluster: ClusterId([3; 16]),
+            node: 1,
+            segment_bytes: 64 << 10,
+            commit_bytes: 8 << 10,
+            hot_tail_bytes: 0,
+            hot_tail_total_bytes: 0,
+            index_cache_bytes: 0,
+            supply: None,
+        };
+        let wal = Wal::<SimWorld>::open(&sim.env(1).disk, options).expect("opens");
+        let vitals = Vitals::new(wal.clone(), sim.env(1).clock, DiskTimeouts::default(), 2..=nodes);
+        for node in 2..=nodes {
+            vitals.set_connected(node, true);
+        }
+        (wal, vitals)
+    }
+
+    fn voters(nodes: &[NodeId]) -> Voters {
+        Voters::new(VoterSets::new([nodes.to_vec()]))
+    }
+
+    #[test]
+    fn silence_depends_on_replicas_of_the_partition() {
+        let sim = Sim::seed(1);
+        sim.run(async {
+            let inside = sim.clone();
+            let judged = sim.spawn_on(1, async move {
+                let (wal, vitals) = vitals(&inside, 7);
+                vitals.record_condition(4, Condition { writes_overdue: true, ..Condition::default() });
+                vitals.set_connected(5, false);
+                assert!(!vitals.is_silent(&voters(&[1, 2, 3])), "the disk is idle");
+                inside.set_sync_delay(1, Duration::from_secs(5)..=Duration::from_secs(5));
+                let id = LogId { term: 1, index: 0 };
+                let entry = WalEntry { id, kind: EntryKind::Blank, payload: Bytes::new(), crc: 0 };
+                wal.partition(PartitionId::new(1, 0)).append(vec![entry], Box::new(drop));
+                inside.sleep(Duration::from_secs(1)).await;
+                assert!(vitals.is_silent(&voters(&[1, 2, 3])), "nodes 2 and 3 are fast");
+                assert!(!vitals.is_silent(&voters(&[1, 4, 5])), "nodes 4 and 5 are not a fast majority");
+                assert!(!vitals.is_silent(&voters(&[1])), "there is no other replica");
+            });
+            judged.await.expect("the script ends");
+        });
+    }
+
+    #[test]
+    fn full_disks_of_peers_are_tracked() {
+        let sim = Sim::seed(2);
+        sim.run(async {
+            let inside = sim.clone();
+            let judged = sim.spawn_on(1, async move {
+                let (_wal, vitals) = vitals(&inside, 3);
+                let full = Condition { space: Space::Full, ..Condition::default() };
+                assert_eq!(vitals.full_majority(&voters(&[1, 2, 3])), None);
+                vitals.record_condition(2, full);
+                assert_eq!(vitals.full_majority(&voters(&[1, 2, 3])), None, "two of three have room");
+                vitals.record_condition(3, full);
+                assert_eq!(vitals.full_majority(&voters(&[1, 2, 3])), Some(2));
+                assert_eq!(vitals.full_majority(&voters(&[1])), None);
+                vitals.record_condition(2, Condition::default());
+                assert_eq!(vitals.full_majority(&voters(&[1, 2, 3])), None);
+                vitals.retain(&[1, 2]);
+                assert_eq!(vitals.peers_health(), [(2, true)], "node 3 has left the cluster");
+            });
+            judged.await.expect("the script ends");
+        });
+    }
+}

@@ -1,0 +1,207 @@
+//! Signs browsers in and out.
+//!
+//! A person signs in with a token, or with the link that `corduroy console` prints. The link has a code in its
+//! fragment, which browsers do not send, so it is in no log. The page takes it from there.
+use super::Gateway;
+use crate::{
+    audit::AuditEvent,
+    authentication::{authenticate_token, bearer_token},
+    console,
+    http::{BODY_TIMEOUT, SIGN_IN, access, problem::Problem, read_body},
+    program,
+};
+use axum::{
+    Json,
+    extract::{RawQuery, Request, State},
+    http::{HeaderMap, StatusCode, header},
+    response::{IntoResponse as _, Redirect, Response},
+};
+use blake3::Hash;
+use corduroy_tls::Token;
+use serde_json::json;
+use std::{
+    sync::{Mutex, PoisonError},
+    time::{Duration, Instant},
+};
+use uuid::Uuid;
+
+/// Path of the route that creates codes.
+pub(super) const CODES_PATH: &str = "/_corduroy/sign-in/codes";
+/// How long a code is valid.
+const CODE_LIFETIME: Duration = Duration::from_secs(5 * 60);
+/// Maximum number of codes of a principal. The oldest is dropped for another one.
+const CODES: usize = 10;
+
+/// Codes that this node has created. Each signs a browser in once.
+#[derive(Default)]
+pub(super) struct Codes(Mutex<Vec<Code>>);
+
+struct Code {
+    hash: Hash,
+    principal: String,
+    /// The code is worth as much as this token, so it ends with it. `None`: nobody signs in to this cluster.
+    token: Option<Token>,
+    created: Instant,
+}
+
+impl Codes {
+    fn create(&self, principal: &str, token: Option<Token>, now: Instant) -> String {
+        let code = Uuid::new_v4().simple().to_string();
+        let mut codes = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        codes.retain(|code| now.duration_since(code.created) < CODE_LIFETIME);
+        let own: Vec<usize> = (0..codes.len()).filter(|at| codes[*at].principal == principal).collect();
+        if own.len() == CODES {
+            codes.remove(own[0]);
+        }
+        let hash = blake3::hash(code.as_bytes());
+        codes.push(Code { hash, principal: principal.to_owned(), token, created: now });
+        code
+    }
+
+    /// Returns a code, which is not valid any more then.
+    fn take(&self, code: &str, now: Instant) -> Option<Code> {
+        let hash = blake3::hash(code.as_bytes());
+        let mut codes = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        codes.retain(|code| now.duration_since(code.created) < CODE_LIFETIME);
+        let found = codes.iter().position(|code| code.hash == hash)?;
+        Some(codes.remove(found))
+    }
+}
+
+/// Handles `GET /_corduroy/sign-in`.
+pub(super) async fn page(RawQuery(query): RawQuery) -> Response {
+    let next = console::field(query.unwrap_or_default().as_bytes(), "next");
+    console::sign_in_page(local_path(&next), None).await
+}
+
+/// Handles `POST /_corduroy/sign-in`, a form with a token or a code.
+pub(super) async fn sign_in(State(gateway): State<Gateway>, request: Request) -> Response {
+    let address = access::address(request.extensions());
+    let form = match read_body(request, BODY_TIMEOUT).await {
+        Ok(form) => form,
+        Err(problem) => return problem.with_request(SIGN_IN, None).into_response(),
+    };
+    let (next, code) = (console::field(&form, "next"), console::field(&form, "code"));
+    let next = local_path(&next);
+    let token = if code.is_empty() {
+        Ok(Some(console::field(&form, "token")))
+    } else {
+        let code = gateway.codes.take(&code, Instant::now());
+        let token = code.map(|code| code.token.map(|token| token.as_str().to_owned()));
+        token.ok_or_else(|| {
+            format!("This link was used before, or is too old. Run `{} console` again.", program::name())
+        })
+    };
+    let principal = match token {
+        Ok(token) => authenticate_token(&gateway.shared, token.as_deref()).await.map_err(|reason| reason.to_string()),
+        Err(reason) => Err(reason),
+    };
+    let event = |principal: &str| AuditEvent { principal: principal.into(), address, action: "sign in".into() };
+    let principal = match principal {
+        Ok(principal) => principal.name().to_owned(),
+        Err(reason) => {
+            gateway.shared.audit().record_refusal(event(""));
+            let page = console::sign_in_page(next, Some(&reason)).await;
+            return (StatusCode::UNAUTHORIZED, page).into_response();
+        }
+    };
+    let cookie = gateway.shared.sessions().and_then(|sessions| sessions.sign_in(&principal));
+    // Operators need the console most when there is no quorum, so it does not depend on the audit log.
+    if cookie.is_some()
+        && let Err(error) = gateway.shared.audit().record_sign_in(event(&principal)).await
+    {
+        tracing::warn!(principal, %error, "the audit log lacks a sign-in");
+    }
+    (cookie.map(|cookie| [(header::SET_COOKIE, cookie)]), Redirect::to(next)).into_response()
+}
+
+/// Handles `POST /_corduroy/sign-in/codes`: creates a code for the principal of the token. A session is not enough, because it
+/// could be extended like this.
+pub(super) async fn create_code(State(gateway): State<Gateway>, headers: HeaderMap) -> Response {
+    let token = bearer_token(&headers);
+    match authenticate_token(&gateway.shared, token).await {
+        Ok(principal) => {
+            let code = gateway.codes.create(principal.name(), token.and_then(Token::parse), Instant::now());
+            Json(json!({ "code": code })).into_response()
+        }
+        Err(reason) => Problem::from(reason).with_request(CODES_PATH, None).into_response(),
+    }
+}
+
+/// Handles `POST /_corduroy/sign-out`.
+pub(super) async fn sign_out(State(gateway): State<Gateway>) -> Response {
+    let cookie = gateway.shared.sessions().map(|sessions| [(header::SET_COOKIE, sessions.sign_out())]);
+    (cookie, Redirect::to(SIGN_IN)).into_response()
+}
+
+/// The path to go to after signing in. The first page instead of an address of another site.
+fn local_path(next: &str) -> &str {
+    let is_local = next.starts_with('/') && !next[1..].starts_with(['/', '\\']);
+    if is_local && next.bytes().all(|byte| byte.is_ascii_graphic()) { next } else { console::HOME }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{access::CLUSTER_KEY, security::tests::config, shared::Shared};
+    use axum::{Router, body::Body};
+    use corduroy_tls::ClusterKey;
+    use std::time::SystemTime;
+
+    #[test]
+    fn sign_in_leads_only_to_local_paths() {
+        for next in ["/", "/seats?show=7&row=A", "/a//b"] {
+            assert_eq!(local_path(next), next);
+        }
+        let others =
+            ["", "console", "//evil.example", "/\\evil.example", "https://evil.example/", "/\t/evil.example", "/ä"];
+        for next in others {
+            assert_eq!(local_path(next), console::HOME, "{next:?}");
+        }
+    }
+
+    #[test]
+    fn code_is_valid_once_and_for_five_minutes() {
+        let codes = Codes::default();
+        let now = Instant::now();
+        let (ada, bob) = (codes.create("ada", None, now), codes.create("bob", None, now));
+        let take = |code: &str, now| codes.take(code, now).map(|code| code.principal);
+        assert_eq!(take(&bob, now + CODE_LIFETIME / 2).as_deref(), Some("bob"));
+        assert_eq!(take(&bob, now + CODE_LIFETIME / 2), None, "it was used");
+        assert_eq!(take("", now), None);
+        assert_eq!(take(&ada, now + CODE_LIFETIME), None, "it is too old");
+    }
+
+    /// Otherwise a client without any rights could prevent others from signing in.
+    #[test]
+    fn oldest_code_of_the_same_principal_is_dropped_at_the_limit() {
+        let codes = Codes::default();
+        let now = Instant::now();
+        let bob = codes.create("bob", None, now);
+        let all: Vec<String> = (0..=CODES).map(|_| codes.create("ada", None, now)).collect();
+        assert!(codes.take(&all[0], now).is_none());
+        assert!([&bob, &all[1], &all[CODES]].iter().all(|code| codes.take(code, now).is_some()));
+    }
+
+    /// After a theft, people revoke a token and create another one with the same name. Here the cluster key is replaced,
+    /// which has the same effect on its token.
+    #[tokio::test]
+    async fn code_ends_with_its_token() {
+        let old = ClusterKey::generate([7; 16]);
+        let rotated = old.rotated().expect("it is not rotating");
+        let finished = rotated.finished().expect("it is rotating");
+        let gateway = Gateway {
+            shared: Shared::for_tests(config(&old)),
+            started: Instant::now(),
+            console: Router::new(),
+            gauges: Default::default(),
+            codes: Default::default(),
+        };
+        for (key, status) in [(rotated, StatusCode::SEE_OTHER), (finished, StatusCode::UNAUTHORIZED)] {
+            let code = gateway.codes.create(CLUSTER_KEY, Some(old.root_token()), Instant::now());
+            gateway.shared.security().expect("there is a key").update(Ok(key), SystemTime::now());
+            let request = Request::new(Body::from(format!("code={code}")));
+            assert_eq!(sign_in(State(gateway.clone()), request).await.status(), status);
+        }
+    }
+}

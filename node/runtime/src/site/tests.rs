@@ -1,0 +1,283 @@
+//! The router of a program on the port of a node: what it may have, and who may use it.
+use crate::{
+    Builder, Node, StartError,
+    access::{CLUSTER_KEY, Principal, Right, RouteAccess},
+    config::NodeConfig,
+    console::{Page, PageRequest},
+    http::{Answer, Caller, Http, LIVENESS, Problem, ProblemKind, routes},
+    security::tests::config,
+    service::{At, Decide, Head, Input, Refusal, Service},
+    shared::Shared,
+    testing::Cluster,
+};
+use axum::{
+    Json, Router,
+    body::{Body, to_bytes},
+    extract::{Path, Request},
+    http::{HeaderMap, HeaderValue, Method, StatusCode},
+    middleware::{self, Next},
+    response::{IntoResponse as _, Response},
+    routing::{any, get, post},
+};
+use corduroy_tls::ClusterKey;
+use serde_json::{Value, json};
+use tower::ServiceExt as _;
+
+const TOO_MANY: ProblemKind = ProblemKind::new("too-many", StatusCode::GONE, "Too many", "Over 100.", "Add less.");
+
+/// Sums by name, up to 100.
+struct Sums;
+
+impl Service for Sums {
+    const NAME: &'static str = "sums";
+    const PARTITIONS: u32 = 2;
+    type State = u64;
+    type Partition = ();
+    type Event = u64;
+    type Command = u64;
+    type Reply = u64;
+
+    fn decide(&self, head: &Head<'_, Self>, input: Input<'_, Self>, cx: &mut Decide<'_, Self>) -> Result<(), Refusal> {
+        let sum = head.get(input.key).unwrap_or_default() + input.command;
+        if sum > 100 {
+            return Err(Refusal::new("too-many", "over 100"));
+        }
+        cx.emit(input.key, *input.command);
+        cx.reply(sum);
+        Ok(())
+    }
+
+    fn evolve(state: &mut Option<u64>, _: &str, event: &u64, _: At) {
+        *state.get_or_insert_default() += event;
+    }
+}
+
+struct Reply {
+    status: u16,
+    headers: HeaderMap,
+    text: String,
+}
+
+impl Reply {
+    fn json(&self) -> Value {
+        serde_json::from_str(&self.text).expect(&self.text)
+    }
+}
+
+/// Sends a request such as `POST /sums/a 7`.
+async fn ask(router: &Router, request: &str, headers: &[(&str, &str)]) -> Reply {
+    let mut words = request.splitn(3, ' ');
+    let request = Request::builder().method(words.next().expect("a method")).uri(words.next().expect("a path"));
+    let request = headers.iter().fold(request, |request, (name, value)| request.header(*name, *value));
+    let request = request.header("content-type", "application/json").body(Body::from(words.collect::<String>()));
+    let Ok(response) = router.clone().oneshot(request.expect("a request")).await;
+    let (parts, body) = response.into_parts();
+    let text = String::from_utf8(to_bytes(body, usize::MAX).await.expect("a body").into()).expect("a text");
+    Reply { status: parts.status.as_u16(), headers: parts.headers, text }
+}
+
+/// Answers preflights, and lets every page read responses.
+async fn cors(request: Request, next: Next) -> Response {
+    let mut response = if request.method() == Method::OPTIONS { ().into_response() } else { next.run(request).await };
+    response.headers_mut().insert("access-control-allow-origin", HeaderValue::from_static("*"));
+    response
+}
+
+fn website() -> Http {
+    let router = Router::new()
+        .route("/", get("home"))
+        .route("/Seats/", get("seats").post("held"))
+        .route("/forgotten", get("forgotten"))
+        .route("/any", any("any"))
+        .nest_service("/static", any("file"))
+        .fallback("app")
+        .layer(middleware::from_fn(cors));
+    Http::new(router)
+        .public("GET /")
+        .public("GET /Seats/")
+        .needs("POST /Seats/", Right::Write("seats"))
+        .public("/static")
+}
+
+fn router(key: Option<&ClusterKey>, add: impl FnOnce(Builder) -> Builder) -> Result<Router, StartError> {
+    let config = key.map_or_else(|| NodeConfig { cluster_key: None, ..config(&ClusterKey::generate([7; 16])) }, config);
+    add(Node::builder().config(config)).router_without_log()
+}
+
+#[tokio::test]
+async fn program_owns_all_paths_but_those_of_the_node() {
+    let node = router(None, |node| node.http(website())).expect("valid");
+    let foreign = [("origin", "https://app.example"), ("content-encoding", "gzip")];
+    for (request, text) in [
+        ("GET /", "home"),
+        ("POST /Seats/", "held"),
+        ("GET /seats", "app"),
+        ("GET /console", "app"),
+        ("GET /forgotten", "forgotten"),
+    ] {
+        let reply = ask(&node, request, &foreign).await;
+        assert_eq!((reply.status, reply.text.as_str()), (200, text), "{request}");
+        assert!(!reply.headers.contains_key("content-security-policy"));
+    }
+    for (request, status) in
+        [("GET /livez", 200), ("GET /readyz", 503), ("GET /_corduroy/docs", 200), ("GET /_corduroy/none", 404)]
+    {
+        assert_eq!(ask(&node, request, &[]).await.status, status, "{request}");
+    }
+    assert_eq!(ask(&node, "POST /_corduroy/dead-letters/redrive", &foreign[..1]).await.status, 403);
+    assert_eq!(ask(&node, "GET /", &[("host", "evil.example")]).await.status, 421, "DNS rebinding");
+}
+
+#[tokio::test]
+async fn route_without_a_rule_is_refused_if_there_is_a_cluster_key() {
+    let key = ClusterKey::generate([7; 16]);
+    let node = router(Some(&key), |node| node.http(website())).expect("valid");
+    let token = format!("Bearer {}", key.root_token().as_str());
+    for (request, anonymous, administrator) in [
+        ("GET /", 200, 200),
+        ("HEAD /", 200, 200),
+        ("PUT /", 405, 405),
+        ("GET /static/a/b.css", 200, 200),
+        ("POST /Seats/", 401, 200),
+        ("OPTIONS /Seats/", 200, 200),
+        ("GET /forgotten", 401, 403),
+        ("GET /any", 401, 403),
+        ("OPTIONS /any", 401, 403),
+        ("GET /other", 401, 403),
+    ] {
+        assert_eq!(ask(&node, request, &[("host", "tickets.example")]).await.status, anonymous, "{request}");
+        assert_eq!(ask(&node, request, &[("authorization", &token)]).await.status, administrator, "{request}");
+    }
+    let refused = ask(&node, "GET /forgotten", &[("authorization", &token)]).await;
+    assert!(refused.json()["detail"].as_str().expect("a text").contains(r#".public("GET /forgotten")"#));
+    let refused = ask(&node, "POST /Seats/", &[("origin", "https://app.example")]).await;
+    assert_eq!((refused.status, refused.headers["access-control-allow-origin"].as_bytes()), (401, &b"*"[..]));
+    let open = router(Some(&key), |node| node.http(website().public(Http::OTHERS))).expect("valid");
+    assert_eq!((ask(&open, "GET /other", &[]).await.status, ask(&open, "POST /Seats/", &[]).await.status), (200, 401));
+}
+
+#[tokio::test]
+async fn session_never_authorizes_a_request_of_another_origin() {
+    let key = ClusterKey::generate([7; 16]);
+    let cookie =
+        Shared::for_tests(config(&key)).sessions().and_then(|sessions| sessions.sign_in(CLUSTER_KEY)).expect("a key");
+    let node = router(Some(&key), |node| node.http(website().needs("/any", Right::Metrics))).expect("valid");
+    for request in ["POST /Seats/", "GET /any", "GET /metrics"] {
+        for (name, value, status) in [
+            ("sec-fetch-site", "same-origin", 200),
+            ("origin", "http://localhost:8001", 200),
+            ("sec-fetch-site", "same-site", 401),
+            ("origin", "http://localhost:3000", 401),
+            ("origin", "null", 401),
+        ] {
+            let headers = [("host", "localhost:8001"), ("cookie", &cookie), (name, value)];
+            assert_eq!(ask(&node, request, &headers).await.status, status, "{request} {name}: {value}");
+        }
+    }
+}
+
+#[test]
+fn collision_or_mistake_is_an_error_that_names_the_path() {
+    fn at(path: &str) -> Router {
+        Router::new().route(path, get(""))
+    }
+    fn table(path: &'static str) -> Vec<routes::Route> {
+        vec![routes::get(path, "", RouteAccess::Public, async |_| Ok(Answer::no_content()))]
+    }
+    let mistakes: [(fn(Builder) -> Builder, &str); 17] = [
+        (|node| node.http(at("/livez")), "/livez is taken"),
+        (|node| node.http(at("/readyz")), "/readyz is taken"),
+        (|node| node.http(at("/metrics")), "/metrics is taken"),
+        (|node| node.http(at("/openapi.json")), "/openapi.json is taken"),
+        (|node| node.http(at("/_corduroy/mine")), "/_corduroy/mine is taken"),
+        (|node| node.http(at("/seats/{id}")).routes(table("/seats/{row}")), "/seats/{id} is taken"),
+        (|node| node.http(at("/up")).alias("/up", LIVENESS), "/up is taken"),
+        (|node| node.http(at("/a")).http(at("/b")), "more than one router"),
+        (|node| node.http(Http::new(at("/a")).public("GET /b")), r#"no route "GET /b". It has: GET /a"#),
+        (|node| node.http(Http::new(at("/a")).public("POST /a")), r#"no route "POST /a""#),
+        (|node| node.http(Http::new(at("/a")).public(Http::FALLBACK)), r#"no route "fallback""#),
+        (|node| node.http(Http::new(at("/a")).public("/a").needs("/a", Right::Admin)), r#""/a" is public and needs"#),
+        (|node| node.routes(table("/a")).routes(table("/a")), "two routes for GET /a"),
+        (|node| node.routes(table("/seats/:id")), "invalid HTTP path /seats/:id"),
+        (|node| node.pages([Page::new("topics", get(""))]), "/_corduroy/console/topics is taken"),
+        (|node| node.pages([Page::new("a/{", get(""))]), "invalid HTTP path /_corduroy/console/a/{"),
+        (|node| node.alias("/up", "/down"), "/up cannot be an alias of /down"),
+    ];
+    for (mistake, why) in mistakes {
+        let error = router(None, mistake).expect_err(why).to_string();
+        assert!(error.contains(why), "{error}");
+    }
+}
+
+#[tokio::test]
+async fn openapi_document_has_the_routes_of_the_program() {
+    let http = website().describe("GET /", "Home").describe("POST /Seats/", json!({ "operationId": "hold" }));
+    let node = router(None, |node| node.http(http).version("7.1")).expect("valid");
+    let document = ask(&node, "GET /openapi.json", &[]).await.json();
+    let paths = &document["paths"];
+    assert_eq!((&document["info"]["version"], &paths["/"]["get"]["summary"]), (&json!("7.1"), &json!("Home")));
+    assert_eq!(paths["/Seats/"]["post"]["operationId"], "hold");
+    assert!(
+        paths["/Seats/"]["post"]["responses"]["401"].is_object()
+            && paths["/Seats/"]["get"]["responses"]["401"].is_null()
+    );
+    assert!(paths["/forgotten"]["get"].is_object() && paths["/_corduroy/timers"]["get"].is_object());
+}
+
+fn sums() -> Http {
+    async fn add_twice(
+        sums: Caller<Sums>,
+        Path(name): Path<String>,
+        Json(amount): Json<u64>,
+    ) -> Result<Json<u64>, Problem> {
+        sums.send(&name, &amount).await?;
+        Ok(Json(sums.send(&name, &amount).await?))
+    }
+    async fn list(sums: Caller<Sums>) -> Result<Json<Value>, Problem> {
+        Ok(Json(json!(sums.list("", "", 2).await?)))
+    }
+    let own_refusal = async || Problem::new("too-many", "said the handler");
+    let router = Router::new().route("/sums/{name}", post(add_twice)).route("/sums", get(list).put(own_refusal));
+    Http::new(router).needs("/sums", Right::Metrics)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn caller_handles_keys_sessions_rights_and_problems_on_any_listener() {
+    let page = async |request: PageRequest, sums: Caller<Sums>| {
+        let through_route: Result<Value, _> = request.get("/sums").await;
+        request.html("Sums", &format!("{:?} {}", sums.get("a").await.ok(), through_route.is_ok()))
+    };
+    let program = move |node: Builder| {
+        node.service(Sums).http(sums()).problems(&[TOO_MANY]).pages([Page::new("sums", get(page))])
+    };
+    let cluster = Cluster::with(1, program).await.expect("it starts");
+    let node = cluster.node(1).expect("it runs");
+    let own_listener = node.handle().router(sums()).expect("valid");
+    for (router, name) in [(node.http(), "a"), (own_listener, "b")] {
+        let request = format!("POST /sums/{name} 7");
+        let key = [("idempotency-key", name)];
+        let first = ask(&router, &request, &key).await;
+        assert_eq!((first.text.as_str(), first.headers.contains_key("idempotent-replay")), ("14", false));
+        let again = ask(&router, &request, &key).await;
+        assert_eq!((again.text.as_str(), again.headers.contains_key("idempotent-replay")), ("14", true));
+        assert_eq!(ask(&router, &format!("POST /sums/{name} 8"), &key).await.status, 422, "another body");
+
+        let without_key = ask(&router, &request, &[]).await;
+        let generated = without_key.headers["idempotency-key"].to_str().expect("a text");
+        assert_eq!(ask(&router, &request, &[("idempotency-key", generated)]).await.text, "28");
+        assert!(without_key.headers.contains_key("corduroy-session"));
+
+        for request in [&format!("POST /sums/{name} 99"), "PUT /sums"] {
+            let refused = ask(&router, request, &[]).await;
+            assert_eq!((refused.status, &refused.json()["type"]), (410, &json!("/_corduroy/problems/too-many")));
+        }
+        assert_eq!(ask(&router, "GET /sums", &[("host", "evil.example")]).await.status, 421);
+        let monitor = router.layer(axum::Extension(Principal::for_tests(&["metrics"])));
+        assert_eq!(ask(&monitor, "GET /sums", &[]).await.status, 403, "the route admits it, but it may not read");
+    }
+    ask(&node.http(), "POST /sums/c 1", &[]).await;
+    assert_eq!(ask(&node.http(), "GET /sums", &[]).await.json(), json!([[["a", 28], ["b", 28]], "b"]));
+    let states = ask(&node.http(), "GET /_corduroy/states/sums?after=b", &[]).await;
+    assert_eq!(states.json(), json!([{ "key": "c", "state": 2 }]));
+    assert!(ask(&node.http(), "GET /_corduroy/console/sums", &[]).await.text.contains("Some(Some(28)) true"));
+}

@@ -1,0 +1,42 @@
+//! Reads the file with the cluster key again, every minute and at SIGHUP.
+use crate::{alerts::AlertKind, observe::signals::reload_signal, security::Security, shared::Shared};
+use corduroy_tls::ClusterKey;
+use std::{
+    sync::Arc,
+    time::{Duration, SystemTime},
+};
+use tokio::{task::spawn_blocking, time::sleep};
+
+/// How often the file is read.
+const CHECK_INTERVAL: Duration = Duration::from_secs(60);
+
+/// Keeps the cluster key of a node up to date until the node stops.
+pub(crate) async fn watch(shared: Shared, security: Arc<Security>) -> Result<(), String> {
+    let expires = shared.metrics().with_recorder(|| {
+        let help = "Until the authority of the cluster key expires. Negative: since then.";
+        metrics::describe_gauge!("corduroy_certificate_expires_seconds", metrics::Unit::Seconds, help);
+        metrics::gauge!("corduroy_certificate_expires_seconds")
+    });
+    let mut reload = reload_signal();
+    let mut reported = None;
+    while !shared.is_stopping() {
+        let path = security.path.clone();
+        let loaded = spawn_blocking(move || ClusterKey::load(&path)).await.map_err(|panic| panic.to_string())?;
+        let now = SystemTime::now();
+        security.update(loaded, now);
+        let left = security.key().expires().duration_since(now);
+        expires.set(left.map_or_else(|late| -late.duration().as_secs_f64(), |left| left.as_secs_f64()));
+        let problem = security.status(now).err();
+        if let Some(text) = problem.clone().filter(|_| problem != reported) {
+            tracing::warn!("{text}");
+            shared.pending_alerts().add(shared.node(), AlertKind::ClusterKey, "", text, 1);
+        }
+        reported = problem;
+        tokio::select! {
+            _ = reload.recv() => {}
+            () = sleep(CHECK_INTERVAL) => {}
+            () = shared.stopping() => {}
+        }
+    }
+    Ok(())
+}
