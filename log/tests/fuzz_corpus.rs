@@ -1,7 +1,8 @@
-//! Runs each file of `fuzz/corpus` through its fuzz target.
+//! Runs the inputs in `fuzz/inputs` through their fuzz targets.
 #![allow(clippy::disallowed_methods, reason = "a test reads files of the repository")]
 #![allow(missing_docs, reason = "a test")]
 
+use base64::prelude::{BASE64_STANDARD, Engine as _};
 use corduroy_log::testing::fuzz::TARGETS;
 use std::{
     collections::BTreeSet,
@@ -25,13 +26,12 @@ fn names(folder: &Path) -> BTreeSet<String> {
 fn fuzz_corpus_passes_every_target() {
     let mut broken = Vec::new();
     for (name, target) in TARGETS {
-        let corpus = folder("corpus").join(name);
-        let inputs = names(&corpus);
-        assert!(inputs.len() >= 10, "the corpus of {name} has {} inputs", inputs.len());
-        for input in inputs {
-            let data = fs::read(corpus.join(&input)).unwrap();
+        let inputs = fs::read_to_string(folder("inputs").join(format!("{name}.txt"))).unwrap();
+        assert!(inputs.lines().count() >= 10, "{name} has too few inputs");
+        for (line, input) in (1..).zip(inputs.lines()) {
+            let data = BASE64_STANDARD.decode(input).unwrap();
             if catch_unwind(AssertUnwindSafe(|| target(&data))).is_err() {
-                broken.push(format!("{name}/{input}"));
+                broken.push(format!("{name}.txt:{line}"));
             }
         }
     }
@@ -47,6 +47,4 @@ fn fuzz_targets_match_fuzzers_and_corpora() {
     };
     let fuzzers: BTreeSet<String> = names(&folder("fuzz_targets")).into_iter().filter(is_ours).collect();
     assert_eq!(fuzzers, TARGETS.iter().map(|(name, _)| format!("{name}.rs")).collect());
-    let corpora = names(&folder("corpus"));
-    assert!(TARGETS.iter().all(|(name, _)| corpora.contains(*name)), "{corpora:?}");
 }

@@ -1,7 +1,8 @@
-//! Runs the files of `fuzz/corpus` through the fuzz targets of the node and the shop.
+//! Runs the inputs in `fuzz/inputs` through the fuzz targets of the node and the shop.
 #![allow(clippy::disallowed_methods, reason = "a test reads files of the repository")]
 #![allow(missing_docs, reason = "a test")]
 
+use base64::prelude::{BASE64_STANDARD, Engine as _};
 use corduroy_log::testing::rounds;
 use corduroy_node::testing::fuzz::{TARGETS as OF_NODES, Target};
 use corduroy_shop::testing::fuzz::TARGETS as OF_THE_SHOP;
@@ -33,13 +34,12 @@ fn targets() -> impl Iterator<Item = (&'static str, Target)> {
 fn fuzz_corpus_passes_every_target() {
     let mut broken = Vec::new();
     for (name, target) in targets() {
-        let corpus = folder("corpus").join(name);
-        let inputs = names(&corpus);
-        assert!(inputs.len() >= 10, "the corpus of {name} has {} inputs", inputs.len());
-        for input in inputs {
-            let data = fs::read(corpus.join(&input)).expect("a listed file");
+        let inputs = fs::read_to_string(folder("inputs").join(format!("{name}.txt"))).unwrap();
+        assert!(inputs.lines().count() >= 10, "{name} has too few inputs");
+        for (line, input) in (1..).zip(inputs.lines()) {
+            let data = BASE64_STANDARD.decode(input).unwrap();
             if catch_unwind(AssertUnwindSafe(|| target(&data))).is_err() {
-                broken.push(format!("{name}/{input}"));
+                broken.push(format!("{name}.txt:{line}"));
             }
         }
     }
@@ -51,7 +51,7 @@ fn fuzz_targets_match_fuzzers_and_corpora() {
     let fuzzers: BTreeSet<String> = names(&folder("fuzz_targets"));
     let all: BTreeSet<String> = targets().map(|target| target.0).chain(log_targets()).map(str::to_owned).collect();
     assert_eq!(fuzzers, all.iter().map(|name| format!("{name}.rs")).collect());
-    assert_eq!(names(&folder("corpus")), all);
+    assert_eq!(names(&folder("inputs")), all.iter().map(|name| format!("{name}.txt")).collect());
 }
 
 /// Names of the targets of the log, which `log/tests/fuzz_corpus.rs` tests.

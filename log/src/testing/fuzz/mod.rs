@@ -1,7 +1,7 @@
 //! Fuzz targets: one function each, which takes any bytes.
 //!
 //! A target panics only if a guarantee is broken. `fuzz/` runs the targets with libFuzzer and keeps useful inputs in
-//! `fuzz/corpus`. A test of this crate runs these inputs on every change.
+//! `fuzz/inputs`. A test of this crate runs these inputs on every change.
 //!
 //! | target | guarantees that hold for every input |
 //! |---|---|
