@@ -5,5 +5,5 @@ pub mod logs;
 mod metrics;
 pub mod signals;
 
-pub(crate) use self::metrics::{Metrics, render_damage, render_replicas, render_services};
+pub(crate) use self::metrics::Metrics;
 pub use self::{log_file::limit_output, logs::LogFormat, metrics::Gauge};

@@ -58,23 +58,16 @@ impl CallMetrics {
 /// The backlog of each subscription, on the node that makes the calls; other nodes have no rows. Also empty if the
 /// subscriptions cannot be read.
 pub(crate) async fn gauges(services: Services) -> Vec<Gauge> {
-    let backlogs = backlogs(&services).await.unwrap_or_default();
-    let rows = |value: fn(&Backlog) -> Option<u64>| {
-        let row = |backlog: &Backlog| Some((format!("subscription=\"{}\"", backlog.subscription), value(backlog)?));
-        backlogs.iter().filter_map(row).collect()
-    };
-    vec![
-        Gauge {
-            name: "corduroy_webhook_waiting_calls",
-            help: "Retries and blocked calls of a webhook, on the node that makes the calls.",
-            rows: rows(|backlog| Some(backlog.calls)),
-        },
-        Gauge {
-            name: "corduroy_webhook_behind_records",
-            help: "Records of a webhook's topics that are not processed yet, on the node that makes the calls.",
-            rows: rows(|backlog| backlog.records),
-        },
-    ]
+    let mut gauges = Vec::new();
+    for Backlog { subscription, calls, records } in backlogs(&services).await.unwrap_or_default() {
+        let labels = vec![("subscription", subscription)];
+        let gauge = |name, help, value: u64| Gauge { name, help, labels: labels.clone(), value: value as f64 };
+        let help = "Retries and blocked calls of a webhook, on the node that makes the calls.";
+        gauges.push(gauge("corduroy_webhook_waiting_calls", help, calls));
+        let help = "Records of a webhook's topics that are not processed yet, on the node that makes the calls.";
+        gauges.extend(records.map(|records| gauge("corduroy_webhook_behind_records", help, records)));
+    }
+    gauges
 }
 
 /// Work that a subscription is behind.
