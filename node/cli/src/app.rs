@@ -159,3 +159,30 @@ impl App {
         self.with_default_settings().services().decoder(topic)
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use corduroy_node::axum::{self, Extension, Router, routing::get};
+    use std::time::Duration;
+
+    /// Has the examples of `docs/use`.
+    #[test]
+    fn setting_of_the_program_is_a_key_of_its_configuration() {
+        async fn show(Extension(hold): Extension<Duration>) -> String {
+            format!("seats are held for {hold:?}")
+        }
+        let routes = || Http::new(Router::new().route("/hold", get(show))).public("GET /hold");
+        let app = App::new("tickets").node(|node, settings| {
+            let minute = Duration::from_secs(60);
+            node.share(settings.time("seats.hold", 10 * minute, minute..=60 * minute))
+        });
+        let app = app.task(async move |node: NodeHandle| {
+            let router = node.router(routes()).expect("the rules name existing routes");
+            let address = format!("127.0.0.1:{}", 9000 + node.id());
+            let listener = tokio::net::TcpListener::bind(address).await.expect("the port is free");
+            axum::serve(listener, router).await.expect("it serves until the node stops");
+        });
+        assert!(app.keys().contains(&"seats.hold".to_owned()));
+    }
+}

@@ -179,6 +179,7 @@ pub(super) fn run(
         match format.unwrap_or(Format::Text) {
             Format::Json => out.json(&response.body)?,
             // Success without a JSON body.
+            Format::Text if response.body.is_null() && response.status == 202 => out.line("accepted")?,
             Format::Text if response.body.is_null() => out.line("done")?,
             Format::Text => out.line(&text(&response.body))?,
         }
@@ -233,7 +234,8 @@ fn is_table(value: &Value) -> bool {
 pub(super) fn cell(value: &Value) -> String {
     match value {
         Value::Null => "-".to_owned(),
-        Value::String(text) => text.clone(),
+        // Otherwise a line break in the key of a client could forge a row.
+        Value::String(text) if !text.contains(char::is_control) => text.clone(),
         Value::Array(elements) if elements.is_empty() => "-".to_owned(),
         other => other.to_string(),
     }
@@ -266,8 +268,9 @@ mod tests {
 
     #[test]
     fn response_is_formatted_as_lines_and_tables() {
-        assert_eq!(text(&json!({ "id": "7", "lines": [], "tickets": null })), "id  7\nlines  -\nvouchers  -");
+        assert_eq!(text(&json!({ "id": "7", "lines": [], "tickets": null })), "id  7\nlines  -\ntickets  -");
         assert_eq!(text(&json!([])), "none");
+        assert_eq!(text(&json!(["a\nb\u{1b}"])), r#""a\nb\u001b""#);
         assert_eq!(text(&json!([{ "id": 1 }, { "id": 2, "tenant": "mall" }])), "id  tenant\n1   -\n2   mall");
     }
 }

@@ -140,7 +140,8 @@ impl Builder {
         self
     }
 
-    /// Adds a value that the handlers of [`Route`]s and of gRPC methods get by its type, with [`Call::shared`].
+    /// Adds a value that handlers get by its type: those of the program's router and of pages as an
+    /// [`Extension`](axum::Extension), which is a clone; those of [`Route`]s and of gRPC methods with [`Call::shared`].
     pub fn share<T: Clone + Send + Sync + 'static>(mut self, value: T) -> Self {
         self.site.shared.insert(value);
         self
@@ -414,7 +415,7 @@ impl Node {
             let shared = shared.clone();
             servers.spawn(async move {
                 tokio::select! {
-                    () = task => Err("a background task ended".into()),
+                    () = task => Err("a task of the program (`App::task`) has returned. It must run for as long as the node".into()),
                     () = shared.stopping() => Ok(()),
                 }
             });

@@ -1,4 +1,4 @@
-//! `corduroy demo`: customers keep buying while leaders are killed, and the final report finds nothing missing.
+//! `shop demo`: customers keep buying while leaders are killed, and the final report finds nothing missing.
 use crate::harness::{SHOP, clean_command};
 use serde_json::Value;
 use std::fs;

@@ -60,8 +60,8 @@ pub const OPERATIONS: &str = "Operations";
 
 /// A page of the console, or the target of a form.
 ///
-/// Its handlers take a [`PageRequest`], and may take [`Caller`](crate::http::Caller)s. They run for everybody who is signed
-/// in, and both of these check the rights to the data.
+/// Its handlers take a [`PageRequest`], and may take [`Caller`](crate::http::Caller)s. Both of these check the rights to the
+/// data. The handlers themselves run for everybody who is signed in, unless [`Page::needs`] or [`Page::link`] names a right.
 ///
 /// ```
 /// # use corduroy_node::{access::Right, axum::routing::get, console::{Page, PageRequest}};
@@ -73,6 +73,7 @@ pub struct Page {
     path: String,
     handlers: MethodRouter<Console>,
     link: Option<Link>,
+    rights: Vec<Right<'static>>,
 }
 
 /// A link in the navigation.
@@ -88,13 +89,19 @@ impl Page {
     /// Creates a page. A path such as `shows/{id}` is below [`HOME`]. One that begins with a slash is not.
     pub fn new(path: &str, handlers: MethodRouter<Console>) -> Self {
         let path = if path.starts_with('/') { path.to_owned() } else { format!("{HOME}/{path}") };
-        Page { path, handlers, link: None }
+        Page { path, handlers, link: None, rights: Vec::new() }
     }
 
-    /// Adds a link to the page to a group in the navigation, for principals with this right. If that is the right to read
+    /// Refuses the page to principals without this right.
+    pub fn needs(mut self, right: Right<'static>) -> Self {
+        self.rights.push(right);
+        self
+    }
+
+    /// As [`Page::needs`], and adds a link to the page to a group in the navigation. If it is the right to read
     /// a topic, the link is shown only while the topic exists.
     pub fn link(self, group: &'static str, name: &'static str, right: Right<'static>) -> Self {
-        Page { link: Some(Link { group, name, right, path: self.path.clone() }), ..self }
+        Page { link: Some(Link { group, name, right, path: self.path.clone() }), ..self }.needs(right)
     }
 
     pub(crate) fn path(&self) -> &str {
@@ -158,11 +165,15 @@ pub(crate) fn routes(
 ) -> Router {
     let links = pages.iter().filter_map(|page| page.link.clone()).collect();
     let console = Console { services, api, state: state.clone(), links, version };
-    let pages = pages.into_iter().fold(Router::new(), |router, page| router.route(&page.path, page.handlers));
-    let pages = pages.with_state(console.clone());
-    let receive_form =
-        move |request: Request, next: Next| page_request::receive_form(console.clone(), BODY_TIMEOUT, request, next);
-    let pages = pages.layer(middleware::from_fn(receive_form)).layer(DefaultBodyLimit::max(MAX_BODY));
+    let add = |router: Router<Console>, Page { path, handlers, rights, .. }| {
+        let console = console.clone();
+        let receive_form = move |request: Request, next: Next| {
+            page_request::receive_form(console.clone(), rights.clone(), BODY_TIMEOUT, request, next)
+        };
+        router.route(&path, handlers.layer(middleware::from_fn(receive_form)))
+    };
+    let pages = pages.into_iter().fold(Router::new(), add).with_state(console.clone());
+    let pages = pages.layer(DefaultBodyLimit::max(MAX_BODY));
     pages.merge(assets::routes()).layer(middleware::map_response(add_headers))
 }
 

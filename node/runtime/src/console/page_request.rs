@@ -317,10 +317,17 @@ fn check_form_token(parts: &Parts, form: Bytes) -> Result<Bytes, Problem> {
 
 /// Checks that somebody is signed in, and receives the form, before the handler of a page runs. A page tells why a
 /// request is refused.
-pub(super) async fn receive_form(console: Console, within: Duration, request: Request, next: Next) -> Response {
+pub(super) async fn receive_form(
+    console: Console,
+    rights: Vec<Right<'static>>,
+    within: Duration,
+    request: Request,
+    next: Next,
+) -> Response {
     let (mut parts, body) = request.into_parts();
     let form = async {
         let principal = access::check(RouteAccess::Needs(&[]), &mut parts).await?;
+        rights.into_iter().try_for_each(|right| principal.require(right))?;
         let form = read_body(Request::from_parts(parts.clone(), body), within).await?;
         Ok::<_, Problem>((principal, check_form_token(&parts, form)?))
     };
@@ -385,8 +392,9 @@ mod tests {
     /// Submits a form to a page that answers with its total.
     async fn submit(form: Body, client: Extensions) -> (StatusCode, String) {
         let console = console(Router::new());
-        let receive =
-            move |request: Request, next: Next| receive_form(console.clone(), Duration::from_millis(20), request, next);
+        let receive = move |request: Request, next: Next| {
+            receive_form(console.clone(), Vec::new(), Duration::from_millis(20), request, next)
+        };
         let handler = |form: Bytes| async move { field(&form, "total") };
         let pages: Router = Router::new().route("/", post(handler));
         let pages = pages.layer(middleware::from_fn(receive)).layer(DefaultBodyLimit::max(100));

@@ -27,6 +27,7 @@ use std::{
     sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError},
     time::{Duration, Instant, SystemTime, UNIX_EPOCH},
 };
+use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 /// How long a read waits until a service has read its sources up to the client's session token, and how often it
 /// checks.
@@ -186,6 +187,20 @@ impl Call {
         command: &S::Command,
     ) -> Result<CommandAnswer<S::Reply>, CommandError> {
         let options = self.begin_command(id);
+        self.record_answer(self.services.command_to::<S>(partition, key, command, &options).await)
+    }
+
+    /// As [`Call::command_as`], but a repeated request must send it to the same aggregate. Otherwise its handler would take
+    /// the stored reply for one of that other aggregate.
+    pub(crate) async fn command_for_key<S: Service>(
+        &self,
+        id: Ticket,
+        partition: u32,
+        key: &str,
+        command: &S::Command,
+    ) -> Result<CommandAnswer<S::Reply>, CommandError> {
+        let mut options = self.begin_command(id);
+        options.fingerprint = xxh3_64_with_seed(key.as_bytes(), options.fingerprint).max(1);
         self.record_answer(self.services.command_to::<S>(partition, key, command, &options).await)
     }
 

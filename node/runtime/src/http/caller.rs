@@ -17,7 +17,10 @@ use std::{
     collections::BTreeMap,
     fmt,
     marker::PhantomData,
-    sync::{Arc, Mutex, OnceLock, PoisonError},
+    sync::{
+        Arc, Mutex, OnceLock, PoisonError,
+        atomic::{AtomicU32, Ordering},
+    },
 };
 use xxhash_rust::xxh3::Xxh3Default;
 
@@ -28,8 +31,8 @@ use xxhash_rust::xxh3::Xxh3Default;
 /// - **Rights.** Commands need [`Right::Write`] for the service, and reads need [`Right::Read`]. On a public route, the
 ///   caller has all rights.
 /// - **`Idempotency-Key`.** A request that is sent again with the same key, to any node, takes effect once and gets the
-///   same replies. For that, the handler must send the same commands in the same order. Another request with the same
-///   key is refused. The response has the key, which is generated if the request has none.
+///   same replies. For that, the handler runs again, and must send the same commands in the same order. A command
+///   for another aggregate is refused, as is another request with the same key. The response has the key, which is generated if the request has none.
 /// - **Sessions.** Reads are linearizable. With the header `Corduroy-Session` of an earlier response, any replica that has
 ///   reached it can answer. `Corduroy-Consistency: stale` reads the data of this node, even without a quorum.
 ///
@@ -63,6 +66,8 @@ struct Context {
     call: OnceLock<Result<Call, Problem>>,
     /// Number of commands that were sent to each service.
     commands: Mutex<BTreeMap<&'static str, u32>>,
+    /// Number of keys that were made for new aggregates.
+    new_keys: AtomicU32,
 }
 
 impl Context {
@@ -119,7 +124,7 @@ impl<S: Service> Caller<S> {
         let first = call.command_id(S::NAME);
         let id = if earlier == 0 { first } else { idempotency::derived(first, &earlier.to_string()) };
         let partition = call.partition_of::<S>(key)?;
-        let answer = call.command_as::<S>(id, partition, key, command).await;
+        let answer = call.command_for_key::<S>(id, partition, key, command).await;
         Ok(answer.map_err(|error| Problem::of_command(&error, &partition_name::<S>(partition)))?.value)
     }
 
@@ -149,12 +154,15 @@ impl<S: Service> Caller<S> {
         Ok((found.into_iter().map(decode).collect::<Result<_, Problem>>()?, next))
     }
 
-    /// A key for an aggregate that this request creates: a UUID, which is the same if the request is sent again.
+    /// A key for an aggregate that this request creates: a UUID. Each call returns another one, and a request that is sent
+    /// again gets the same ones.
     ///
     /// # Errors
     /// `malformed` if the `Idempotency-Key` is invalid.
     pub fn new_key(&self) -> Result<String, Problem> {
-        Ok(idempotency::text_of(self.context.call()?.command_id(S::NAME)))
+        let number = self.context.new_keys.fetch_add(1, Ordering::Relaxed);
+        let id = idempotency::derived(self.context.call()?.command_id(S::NAME), &format!("key {number}"));
+        Ok(idempotency::text_of(id))
     }
 
     /// The sender of the request.
@@ -190,6 +198,11 @@ pub(crate) async fn with_caller<F: Future<Output = Response>>(
         hasher.update(
             format!("{}\0{}\0", parts.method, parts.uri.path_and_query().map_or("", |url| url.as_str())).as_bytes(),
         );
+        if principal.name().is_empty() {
+            // The program signs its clients in. One of them must not get the reply to another one that has the same key.
+            hasher.update(parts.headers.get(header::AUTHORIZATION).map_or(&[], |value| value.as_bytes()));
+            hasher.update(&[0]);
+        }
         Arc::new(Mutex::new(hasher))
     });
     if let Some(hasher) = fingerprint.clone() {
@@ -200,6 +213,7 @@ pub(crate) async fn with_caller<F: Future<Output = Response>>(
         }));
     }
     let path = parts.uri.path().to_owned();
+    parts.extensions.extend(state.shared.clone());
     let context = Arc::new(Context {
         services,
         state,
@@ -208,6 +222,7 @@ pub(crate) async fn with_caller<F: Future<Output = Response>>(
         fingerprint,
         call: OnceLock::new(),
         commands: Mutex::default(),
+        new_keys: AtomicU32::new(0),
     });
     parts.extensions.insert(context.clone());
     let mut response = handler(Request::from_parts(parts, body)).await;

@@ -40,7 +40,11 @@ pub(crate) fn routes() -> Vec<Route> {
 }
 
 fn document(request: &HttpCall) -> Result<&Document, Problem> {
-    request.call.shared().ok_or_else(|| Problem::new("fault", "this node has no OpenAPI document"))
+    request
+        .call
+        .shared::<Arc<Document>>()
+        .map(Arc::as_ref)
+        .ok_or_else(|| Problem::new("fault", "this node has no OpenAPI document"))
 }
 
 async fn problem_page(request: Arc<HttpCall>) -> Result<Answer, Problem> {

@@ -18,12 +18,16 @@ use tower::ServiceExt as _;
 /// What axum appends to the path of a nested service.
 const NESTED: &str = "/{*__private__axum_nest_tail_param}";
 
+/// What axum appends to the path of a router, for its fallback.
+const FALLBACK: &str = "/{*__private__axum_fallback}";
+
 /// The routes of a router.
 pub(crate) struct Inventory {
     /// By each path that the router matches.
     pub(crate) routes: BTreeMap<String, Endpoint>,
-    has_root_fallback: bool,
-    has_nested_fallback: bool,
+    /// The names of the fallbacks of nested routers, such as `/admin/*`, by each path that they match.
+    pub(crate) nested_fallbacks: BTreeMap<String, String>,
+    pub(crate) has_root_fallback: bool,
 }
 
 /// What a router has at a path.
@@ -50,11 +54,18 @@ impl Inventory {
             let name = if is_nested { prefix } else { path }.to_owned();
             (path.clone(), Endpoint { name, methods: methods(&probe, path) })
         };
+        let nested_fallback = |path: String| {
+            let prefix = path.trim_end_matches(FALLBACK).trim_end_matches('/');
+            (!prefix.is_empty()).then(|| (path.clone(), format!("{prefix}/*")))
+        };
         Ok(Inventory {
             routes: paths.iter().map(endpoint).collect(),
             has_root_fallback: fallbacks.contains("default_fallback: false"),
-            // Every router has two paths for its own.
-            has_nested_fallback: quoted_paths(fallbacks).ok_or_else(unreadable)?.len() > 2,
+            nested_fallbacks: quoted_paths(fallbacks)
+                .ok_or_else(unreadable)?
+                .into_iter()
+                .filter_map(nested_fallback)
+                .collect(),
         })
     }
 
@@ -63,7 +74,7 @@ impl Inventory {
     }
 
     pub(crate) fn has_fallback(&self) -> bool {
-        self.has_root_fallback || self.has_nested_fallback
+        self.has_root_fallback || !self.nested_fallbacks.is_empty()
     }
 
     /// Whether the router answers `/`.

@@ -54,7 +54,8 @@ use tower::ServiceExt as _;
 /// |---|---|
 /// | `"POST /seats/{id}"` | this method of the path. `GET` includes `HEAD` |
 /// | `"/seats/{id}"` | all methods of the path, or everything of a nested service |
-/// | [`Http::FALLBACK`] | requests that match no route |
+/// | `"/admin/*"` | the fallback of the router that is nested at `/admin` |
+/// | [`Http::FALLBACK`] | the fallback of the outermost router |
 /// | [`Http::OTHERS`] | everything |
 ///
 /// A rule for a route that the router does not have is an error at the start.
@@ -125,7 +126,7 @@ impl Http {
                 (Some(method), None) => method.bytes().all(|byte| byte.is_ascii_uppercase()),
             };
             let is_route = inventory.routes.values().any(|endpoint| endpoint.name == path && has_method(endpoint));
-            is_route || route == Http::OTHERS || (route == Http::FALLBACK && inventory.has_fallback())
+            is_route || route == Http::OTHERS || fallback_names(&inventory).any(|name| name == route)
         };
         match self.rules.keys().chain(self.descriptions.keys()).find(|route| !exists(route)) {
             Some(route) => Err(format!("the router has no route {route:?}. It has: {}", names(&inventory).join(", "))),
@@ -162,9 +163,14 @@ fn names(inventory: &Inventory) -> Vec<String> {
         None => vec![name.clone()],
     };
     let mut names: Vec<String> = inventory.routes.values().flat_map(of).collect();
+    names.extend(fallback_names(inventory).map(str::to_owned));
     names.dedup();
-    names.extend(inventory.has_fallback().then(|| Http::FALLBACK.to_owned()));
     names
+}
+
+fn fallback_names(inventory: &Inventory) -> impl Iterator<Item = &str> {
+    let nested = inventory.nested_fallbacks.values().map(String::as_str);
+    nested.chain(inventory.has_root_fallback.then_some(Http::FALLBACK))
 }
 
 /// Serves the router of a program. Clones are cheap.
@@ -174,6 +180,7 @@ pub(crate) struct OwnRoutes(Arc<Inner>);
 struct Inner {
     http: Http,
     endpoints: matchit::Router<Endpoint>,
+    nested_fallbacks: matchit::Router<String>,
     has_fallback: bool,
     shared: Shared,
     state: Arc<HandlerState>,
@@ -201,7 +208,11 @@ impl OwnRoutes {
                 tracing::warn!("{}", no_rule(&route));
             }
         }
-        let has_fallback = inventory.has_fallback();
+        let has_fallback = inventory.has_root_fallback;
+        let mut nested_fallbacks = matchit::Router::new();
+        for (path, name) in inventory.nested_fallbacks {
+            nested_fallbacks.insert(&path, name).map_err(|error| format!("invalid HTTP path {path}: {error}"))?;
+        }
         let mut endpoints = matchit::Router::new();
         for (path, endpoint) in inventory.routes {
             endpoints.insert(&path, endpoint).map_err(|error| format!("invalid HTTP path {path}: {error}"))?;
@@ -213,6 +224,7 @@ impl OwnRoutes {
         let inner = Inner {
             http,
             endpoints,
+            nested_fallbacks,
             has_fallback,
             shared: shared.clone(),
             state: state.clone(),
@@ -236,10 +248,12 @@ impl OwnRoutes {
             // A CORS layer answers, or the router with 405.
             return self.forward(request).await;
         }
-        let path = endpoint.map_or(Http::FALLBACK, |endpoint| &endpoint.name);
+        let nested_fallback = || self.0.nested_fallbacks.at(request.uri().path()).ok().map(|found| found.value);
+        let name = endpoint.map(|endpoint| &endpoint.name).or_else(nested_fallback);
+        let path = name.map_or(Http::FALLBACK, String::as_str);
         let rule = http.rule(request.method(), path).or((!is_secured).then_some(&[]));
         match (rule, methods) {
-            (None, _) if endpoint.is_none() && !self.0.has_fallback => {
+            (None, _) if name.is_none() && !self.0.has_fallback => {
                 return problem::not_found(request.uri().clone()).await;
             }
             (None, Some(methods)) if !has_handler => {
@@ -299,7 +313,8 @@ async fn admit(rule: Option<&[Right<'static>]>, path: &str, parts: &Parts) -> Re
         Some([]) => return Ok(Principal::anyone()),
         Some(rights) => access::principal_with(rights, &parts.extensions),
         None => access::principal_with(&[], &parts.extensions).and_then(|_| {
-            let route = if path == Http::FALLBACK { path.to_owned() } else { format!("{} {path}", parts.method) };
+            let is_fallback = path == Http::FALLBACK || path.ends_with("/*");
+            let route = if is_fallback { path.to_owned() } else { format!("{} {path}", parts.method) };
             Err(Problem::new("not-allowed", no_rule(&route)))
         }),
     };

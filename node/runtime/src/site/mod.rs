@@ -192,7 +192,7 @@ impl Site {
     pub(crate) fn router(mut self, shared: &Shared) -> Result<(Router, Arc<HandlerState>), String> {
         let paths = Arc::new(self.paths()?);
         let table = self.table();
-        self.shared.insert(self.document(&table, &paths)?);
+        self.shared.insert(Arc::new(self.document(&table, &paths)?));
         let state = Arc::new(HandlerState::new(self.shared.clone(), self.problems.clone()));
         let table = routes::router(&shared.services(), &state, table);
         let own = self.own.pop().map(|own| OwnRoutes::on_port_of_node(own, shared, &state)).transpose()?;

@@ -152,6 +152,15 @@ async fn route_without_a_rule_is_refused_if_there_is_a_cluster_key() {
     assert!(refused.json()["detail"].as_str().expect("a text").contains(r#".public("GET /forgotten")"#));
     let refused = ask(&node, "POST /Seats/", &[("origin", "https://app.example")]).await;
     assert_eq!((refused.status, refused.headers["access-control-allow-origin"].as_bytes()), (401, &b"*"[..]));
+    let nested = || Http::new(Router::new().nest("/admin", Router::new().fallback("admin")).fallback("app"));
+    for (public, statuses) in [(Http::FALLBACK, [200, 401, 401]), ("/admin/*", [401, 200, 200])] {
+        let node = router(Some(&key), |node| node.http(nested().public(public))).expect("valid");
+        for (request, status) in ["GET /other", "GET /admin/x/y", "GET /admin"].into_iter().zip(statuses) {
+            assert_eq!(ask(&node, request, &[]).await.status, status, "{public} is public: {request}");
+        }
+        let slash = ask(&node, "GET /admin/", &[]).await;
+        assert_ne!(slash.text, if public == Http::FALLBACK { "admin" } else { "app" });
+    }
     let open = router(Some(&key), |node| node.http(website().public(Http::OTHERS))).expect("valid");
     assert_eq!((ask(&open, "GET /other", &[]).await.status, ask(&open, "POST /Seats/", &[]).await.status), (200, 401));
 }
@@ -184,7 +193,8 @@ fn collision_or_mistake_is_an_error_that_names_the_path() {
     fn table(path: &'static str) -> Vec<routes::Route> {
         vec![routes::get(path, "", RouteAccess::Public, async |_| Ok(Answer::no_content()))]
     }
-    let mistakes: [(fn(Builder) -> Builder, &str); 17] = [
+    type Mistake = (fn(Builder) -> Builder, &'static str);
+    let mistakes: [Mistake; 17] = [
         (|node| node.http(at("/livez")), "/livez is taken"),
         (|node| node.http(at("/readyz")), "/readyz is taken"),
         (|node| node.http(at("/metrics")), "/metrics is taken"),
@@ -280,4 +290,44 @@ async fn caller_handles_keys_sessions_rights_and_problems_on_any_listener() {
     let states = ask(&node.http(), "GET /_corduroy/states/sums?after=b", &[]).await;
     assert_eq!(states.json(), json!([{ "key": "c", "state": 2 }]));
     assert!(ask(&node.http(), "GET /_corduroy/console/sums", &[]).await.text.contains("Some(Some(28)) true"));
+}
+
+#[tokio::test]
+async fn page_needs_the_right_of_its_link() {
+    let page = |path| Page::new(path, get("secret"));
+    let pages = [page("linked").link("Tickets", "Linked", Right::Operate), page("other").needs(Right::Operate)];
+    let node = router(None, |node| node.pages(pages)).expect("valid");
+    for (rule, status) in [("operate", 200), ("metrics", 403)] {
+        let node = node.clone().layer(axum::Extension(Principal::for_tests(&[rule])));
+        for request in ["GET /_corduroy/console/linked", "GET /_corduroy/console/other"] {
+            let reply = ask(&node, request, &[]).await;
+            assert_eq!((reply.status, reply.text == "secret"), (status, status == 200), "{rule}: {request}");
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn repeated_request_never_gets_the_reply_to_another_command() {
+    /// Adds the shared amount to the first of two sums that does not exist.
+    async fn first_free(sums: Caller<Sums>, amount: axum::Extension<u64>) -> Result<Json<u64>, Problem> {
+        let name = if sums.get("a").await?.is_none() { "a" } else { "b" };
+        Ok(Json(sums.send(name, &amount.0).await?))
+    }
+    async fn create_two(sums: Caller<Sums>) -> Result<Json<[String; 2]>, Problem> {
+        let keys = [sums.new_key()?, sums.new_key()?];
+        sums.send(&keys[0], &1).await?;
+        Ok(Json(keys))
+    }
+    let routes = Router::new().route("/first", post(first_free)).route("/two", post(create_two));
+    let program = move |node: Builder| node.service(Sums).share(5u64).http(Http::new(routes.clone()));
+    let cluster = Cluster::with(1, program).await.expect("it starts");
+    let node = cluster.node(1).expect("it runs").http();
+    assert_eq!(ask(&node, "POST /first", &[("idempotency-key", "1")]).await.text, "5");
+    assert_eq!(ask(&node, "POST /first", &[("idempotency-key", "1")]).await.status, 422, "another aggregate");
+
+    let of = |client| [("idempotency-key", "2"), ("authorization", client)];
+    let keys = ask(&node, "POST /two", &of("ada")).await.json();
+    assert_ne!(keys[0], keys[1]);
+    assert_eq!(ask(&node, "POST /two", &of("ada")).await.json(), keys);
+    assert_eq!(ask(&node, "POST /two", &of("bob")).await.status, 422, "another client");
 }

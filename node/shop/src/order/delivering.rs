@@ -49,7 +49,7 @@ pub(crate) async fn mark_next(call: &Call) -> Result<pb::Order, Problem> {
         let chosen = choose(call, idempotency::derived(own, &format!("turn {turn}")), due).await?;
         if chosen.is_empty() {
             let problem = Problem::new("no-undelivered-order", "all confirmed orders are delivered");
-            return Err(problem.with("hint", "create one: POST /orders/value, or corduroy order create"));
+            return Err(problem.with("hint", "create one: POST /orders/value"));
         }
         if let Some(order) = mark(call, idempotency::derived(own, &chosen), &chosen).await? {
             return Ok(order);

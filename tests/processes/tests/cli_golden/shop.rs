@@ -48,7 +48,7 @@ fn shop_commands_create_pay_and_deliver_orders() {
     let first = ["inspect", &format!("payment/{user}"), "--at", &opened["offset"].to_string()];
     assert!(up.ok(&first).contains(&format!("{user} in payment/")), "the account exists since its first event");
     assert!(up.refused(1, &["inspect", &format!("payment/{user}"), "--at", "-1h"]).contains("(unknown-aggregate)"));
-    assert!(up.refused(2, &["inspect", "payment"]).contains("expected SERVICE/KEY, such as order/17"));
+    assert!(up.refused(2, &["inspect", "payment"]).contains("expected SERVICE/KEY, such as seats/17"));
 
     // Orders of items. The checkout pays the first one and refuses the second one.
     let place_order = |pieces: &str| {

@@ -165,11 +165,10 @@ impl<S: Service> Executor<S> {
         }
         let id = before.map_or(0, |letter| letter.id);
         let number = if id == 0 { self.state.next_letter() } else { id };
-        let refusal = Refusal::new(
-            "fault",
-            format!("the service failed: {error}. The request is stored as dead letter {number}"),
-        )
-        .number("deadLetter", number as i64);
+        let name = format!("{}-{}-{number}", S::NAME, self.place.partition);
+        let refusal =
+            Refusal::new("fault", format!("the service failed: {error}. The request is stored as dead letter {name}"))
+                .number("deadLetter", number as i64);
         let answers = ticket.map(|id| pb::Answer {
             id: id.to_bytes(),
             outcome: Some(answer::Outcome::Refusal(refusal.0)),
