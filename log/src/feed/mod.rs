@@ -11,7 +11,7 @@
 //! that serves a feed to this one; it opens with the first feed and closes with the last. Batches travel in the format
 //! of the log. The subscriber verifies their checksums, and that each batch starts where the previous one ended.
 //!
-//! **Invariant**: a [`Subscription`] returns every record once and in order, even if the nodes that serve it fail. Its
+//! **Invariant**: a `Subscription` returns every record once and in order, even if the nodes that serve it fail. Its
 //! whole state is the next offset, and every replica has the same records at the same offsets. A replica sends nothing
 //! at or above its applied offset (R51).
 //!

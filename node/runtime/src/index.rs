@@ -101,7 +101,8 @@ pub(crate) fn answer<S: Service, M: Send>(
     };
     let (aggregates, is_full) = take_fitting(&mut states.filter(matches).map(stored), limit);
     let behind = if is_full { aggregates.last().map(|last| last.key.clone()) } else { last };
-    let (more, behind) = (behind.is_some(), behind.unwrap_or_default());
+    let more = behind.is_some();
+    let behind = behind.unwrap_or_default();
     pb::QueryAnswer { end, time, aggregates, more, behind, ..pb::QueryAnswer::default() }
 }
 

@@ -12,7 +12,7 @@
 //! - `alert`: a record of the topic, and the fingerprint that equal errors share.
 //! - `pending`: errors of this node that are not published yet.
 //! - `errors`: the errors of the cluster, read from the topic.
-//! - `watch`: the task that finds errors and publishes them.
+//! - `crate::tasks::alerts`: the task that finds errors and publishes them.
 //!
 //! The topic is created with the first alert. Repeated errors become one record per second with a count. Nodes without
 //! services publish nothing.

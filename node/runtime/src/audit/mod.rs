@@ -7,7 +7,7 @@
 //!
 //! - `queue`: what this node has not written yet.
 //! - `record`: a record of the topic, and the check of a chain.
-//! - `writer`: the task that appends the records.
+//! - `crate::tasks::audit`: the task that appends the records.
 //!
 //! Each record has the hash of the one before it. So [`verify`] finds a record that is changed, removed or moved later,
 //! unless all records after it are written again, too. A node with `--insecure-dev` has no audit log.

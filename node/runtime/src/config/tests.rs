@@ -32,7 +32,8 @@ fn entry(id: u64, peer: &str) -> NodeEntry {
 /// The flags of a node with a cluster key, and the directory with `cluster.key`.
 fn secured() -> (TempDir, Flags) {
     let dir = tempfile::tempdir().expect("a temporary directory");
-    let (cluster, path) = (CLUSTER.parse::<ClusterId>().expect("a UUID"), dir.path().join("cluster.key"));
+    let cluster = CLUSTER.parse::<ClusterId>().expect("a UUID");
+    let path = dir.path().join("cluster.key");
     ClusterKey::generate(cluster.0).create(&path).expect("a new file");
     let nodes = vec![entry(1, "a.invalid:7100"), entry(2, "b.invalid:7105")];
     let (cluster_key, nodes) = (Some(path), Some(nodes));
