@@ -267,7 +267,7 @@ async fn oldest_order_is_delivered_first(live: &LiveNode) {
     let next = live.keyed("next-2", "/orders/deliver-next", "").await;
     assert_eq!(text(&next.is(200)["orderId"]), later);
     let none = live.keyed("next-3", "/orders/deliver-next", "").await.refuses(404, "no-undelivered-order");
-    assert!(text(&none["hint"]).contains("order create"));
+    assert!(text(&none["hint"]).contains("POST /orders/value"));
     let usual = live.post("/orders/value", "").await.is(201);
     assert_eq!((&usual["netTotal"], &usual["vatRate"]), (&json!("150.00"), &json!(1900)));
     live.keyed("next-3", "/orders/deliver-next", "").await.refuses(404, "no-undelivered-order");
