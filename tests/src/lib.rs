@@ -5,12 +5,13 @@
 //! and by which records. The same checker judges simulated clusters, real processes, and its own planted violations.
 //!
 //! Start at [`checker`]. [`wal_sim`] simulates storage and recovery of one node, [`sim`] the log of a whole cluster,
-//! and [`shop_sim`] services on a cluster. [`pages`] reads the documentation for the tests that check it.
+//! and [`shop_sim`] services on a cluster; [`driver`] runs their seeds. [`pages`] reads
+//! the documentation for the tests that check it.
 
 pub mod checker;
+pub mod driver;
 pub mod mutations;
 pub mod pages;
-pub mod seeds;
 pub mod shop_sim;
 pub mod sim;
 pub mod wal_sim;

@@ -1,25 +1,22 @@
 //! Runs the cluster simulator for some seeds. `corduroy_tests::sim` explains a run, and docs/internals/simulation.md how to
 //! replay one.
 use corduroy_log::testing::rounds;
-use corduroy_tests::sim::{self, Bug, Event};
+use corduroy_tests::{
+    driver::{Bug, Simulator as _, shrink},
+    sim::{Event, LogSim},
+};
 use std::collections::BTreeSet;
 
-#[track_caller]
-fn holds(seed: u64) -> sim::PassedRun {
-    match sim::run(seed, None) {
-        Ok(passed) => passed,
-        Err(failed) => panic!("{failed}"),
-    }
-}
+const SIM: LogSim = LogSim { bug: None };
 
 #[test]
 fn acknowledged_records_survive_all_simulated_faults() {
     // `.ci/run` and `.ci/nightly` run more seeds with the program `sim`.
     let mut traces = BTreeSet::new();
     for seed in 0..u64::from(rounds(2, 10)) {
-        let passed = holds(seed);
-        println!("seed {seed}: {} faults, trace {:016x}", passed.tally.fired(), passed.trace);
-        assert!(traces.insert(passed.trace), "seed {seed} gave the same run as another seed");
+        let (tally, trace) = SIM.holds(seed);
+        println!("seed {seed}: {} faults, trace {trace:016x}", tally.fired());
+        assert!(traces.insert(trace), "seed {seed} gave the same run as another seed");
     }
 }
 
@@ -27,16 +24,16 @@ fn acknowledged_records_survive_all_simulated_faults() {
 fn changing_members_lose_no_acknowledged_record() {
     // A short run with three nodes. Another one joins, a machine loses its disk, and a node leaves.
     const SEED: u64 = 2452;
-    let passed = holds(SEED);
-    println!("{}", passed.tally);
-    assert!(passed.tally.of(Event::Joined) > 0, "no node has joined");
+    let (tally, _) = SIM.holds(SEED);
+    println!("{tally}");
+    assert!(tally.of(Event::Joined) > 0, "no node has joined");
 }
 
 #[test]
 fn cluster_simulation_is_reproducible() {
     // A short run, with three nodes and three partitions.
     const SEED: u64 = 9;
-    assert_eq!(holds(SEED), holds(SEED), "the same seed gave two different runs");
+    assert_eq!(SIM.holds(SEED), SIM.holds(SEED), "the same seed gave two different runs");
 }
 
 /// A disk that lies about syncs must be noticed within a few seeds. M01 is not tested here: a vote becomes durable with
@@ -46,9 +43,9 @@ fn cluster_simulation_is_reproducible() {
 fn planted_disk_bugs_are_caught() {
     const ENOUGH: u64 = 20;
     for bug in [Bug::M02, Bug::M04] {
-        let caught = (0..ENOUGH).find_map(|seed| sim::run(seed, Some(bug)).err());
+        let caught = (0..ENOUGH).find_map(|seed| LogSim { bug: Some(bug) }.failure(seed));
         let caught = caught.unwrap_or_else(|| panic!("{bug:?} was not caught by {ENOUGH} seeds"));
-        println!("{bug:?}: seed {}: {}", caught.settings.seed, caught.violation);
+        println!("{bug:?}: {caught}");
     }
 }
 
@@ -56,25 +53,11 @@ fn planted_disk_bugs_are_caught() {
 #[test]
 fn failing_run_shrinks_to_a_smaller_one_with_the_same_violation() {
     const RUNS: u32 = 20;
-    let failed = (0..20).find_map(|seed| sim::run(seed, Some(Bug::M02)).err()).expect("M02 must be caught");
-    let whole = failed.plan.clone();
-    let invariant = failed.violation.invariant;
-    let mut steps = 0;
-    let small = sim::shrink(*failed, RUNS, |_| steps += 1);
-    assert!(steps > 0, "nothing was removed");
-    assert_eq!(small.violation.invariant, invariant);
-    assert!(
-        small.plan.faults.len() < whole.faults.len(),
-        "{} faults are left of {}",
-        small.plan.faults.len(),
-        whole.faults.len()
-    );
-    assert!(
-        small.plan.operations.len() < whole.operations.len() / 2,
-        "{} operations are left of {}",
-        small.plan.operations.len(),
-        whole.operations.len()
-    );
-    let again = sim::run_plan(&small.settings, &small.plan, None).expect_err("the shrunk plan must fail, too");
-    assert_eq!((again.violation, again.trace), (small.violation, small.trace));
+    let sim = LogSim { bug: Some(Bug::M02) };
+    let (whole, failure) = (0..20).find_map(|seed| Some((sim.draw(seed), sim.failure(seed)?))).expect("M02 is caught");
+    let (small, same) = shrink(&sim, whole.clone(), failure.clone(), RUNS);
+    assert_eq!(same.invariant, failure.invariant);
+    assert!(small.plan.faults.len() < whole.plan.faults.len(), "{small}");
+    assert!(small.plan.operations.len() < whole.plan.operations.len() / 2, "{small}");
+    assert_eq!(sim.run(&small, None).result, Err(same));
 }

@@ -1,12 +1,15 @@
 //! Runs the WAL simulator: fixed scripts with a crash at every disk operation, a batch of seeds, and planted bugs that
 //! must be caught. `CORDUROY_WAL_SEEDS` sets the number of seeds (default: 500).
 use corduroy_log::testing::rounds;
-use corduroy_tests::wal_sim::{
-    DamageKind, Plan, Tally, planted, run,
-    scripts::{self, ScriptReport},
+use corduroy_tests::{
+    driver::{Bug, Simulator as _, shrink},
+    wal_sim::{
+        DamageKind, Plan, Tally, WalSim,
+        scripts::{self, ScriptReport},
+    },
 };
 
-/// First seed of this test. `wal-sim` starts at 0.
+/// First seed of this test. `sim wal` starts at 0.
 const FROM: u64 = 1_000_000;
 
 fn seeds() -> u64 {
@@ -91,11 +94,7 @@ fn many_seeds_have_no_violation_and_every_event() {
     let seeds = seeds();
     let mut tally = Tally::default();
     for seed in FROM..FROM + seeds {
-        let outcome = run(&Plan::draw(seed), None);
-        if let Some(violation) = outcome.violation {
-            panic!("seed {seed}: {violation}\nreplay: cargo run -p tests --bin wal-sim -- --seed {seed} --trace");
-        }
-        tally.add(&outcome.tally);
+        tally.add(&WalSim::default().holds(seed).0);
     }
     println!("{tally}");
     if seeds >= 500 {
@@ -106,30 +105,36 @@ fn many_seeds_have_no_violation_and_every_event() {
 
 #[test]
 fn wal_simulation_is_reproducible() {
+    let sim = WalSim::default();
     for seed in FROM..FROM + 20 {
-        let once = run(&Plan::draw(seed), None);
-        let twice = run(&Plan::draw(seed), None);
-        assert_eq!((once.trace_hash, once.tally), (twice.trace_hash, twice.tally), "seed {seed}");
+        assert_eq!(sim.holds(seed), sim.holds(seed), "seed {seed}");
     }
-    let hash = |seed| run(&Plan::draw(seed), None).trace_hash;
-    assert_ne!(hash(FROM), hash(FROM + 1));
+    assert_ne!(sim.holds(FROM).1, sim.holds(FROM + 1).1);
+}
+
+#[test]
+fn failing_wal_plan_shrinks_to_a_few_steps() {
+    let sim = WalSim { bug: Some(Bug::M02) };
+    let long = (0..200).map(|seed| sim.draw(seed)).filter(|plan| plan.steps.len() > 40);
+    let mut failing = long.filter_map(|plan| Some((sim.run(&plan, None).result.err()?, plan)));
+    let (failure, plan) = failing.next().expect("M02 is caught");
+    let (small, same) = shrink(&sim, plan, failure.clone(), 500);
+    assert!(small.steps.len() < 10 && same.invariant == failure.invariant, "{small}");
 }
 
 #[test]
 fn planted_wal_bugs_are_caught_within_200_seeds() {
     const STARTS: u64 = 9;
     const ENOUGH: u64 = 200;
-    for (id, title, bug) in planted::SWITCHES {
+    for bug in Bug::ALL {
         let caught = |start: u64| {
             let from = start * 10_000;
-            (from..from + ENOUGH).position(|seed| run(&Plan::draw(seed), Some(bug)).violation.is_some())
+            (from..from + ENOUGH).position(|seed| WalSim { bug: Some(bug) }.failure(seed).is_some())
         };
         let mut needed: Vec<usize> = (0..STARTS)
-            .map(|start| {
-                1 + caught(start).unwrap_or_else(|| panic!("{id} ({title}) was not caught from start {start}"))
-            })
+            .map(|start| 1 + caught(start).unwrap_or_else(|| panic!("{bug:?} was not caught from start {start}")))
             .collect();
         needed.sort_unstable();
-        println!("{id} ({title}): median {} seeds of {STARTS} starts", needed[needed.len() / 2]);
+        println!("{bug:?}: median {} seeds of {STARTS} starts", needed[needed.len() / 2]);
     }
 }

@@ -1,6 +1,9 @@
 //! The shop's simulation: its services under load, while nodes, disks and the network fail.
 use corduroy_log::testing::rounds;
-use corduroy_tests::shop_sim::{self, Event, Load, Tally};
+use corduroy_tests::{
+    driver::Simulator as _,
+    shop_sim::{Event, Load, ShopSim, Tally},
+};
 
 /// A seed with a short run. Its faults take four seconds: a leader is cut off, one loses its power during a write, and
 /// stale batches are proposed to two.
@@ -12,10 +15,7 @@ pub fn run_seeds(load: Load, nightly: u32) -> (u64, Tally) {
     let mut runs = 0;
     let mut all = Tally::default();
     for seed in [SHORT_SEED].into_iter().chain(0..u64::from(rounds(0, nightly))) {
-        match shop_sim::run(seed, &[load], None) {
-            Ok(passed) => all.add(&passed.tally),
-            Err(failed) => panic!("{failed}"),
-        }
+        all.add(&ShopSim { only: Some(load) }.holds(seed).0);
         runs += 1;
     }
     (runs, all)

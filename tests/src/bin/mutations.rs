@@ -1,6 +1,9 @@
 //! Plants known bugs, and checks that each is caught.
 use clap::Parser;
-use corduroy_tests::mutations::{Catch, Catcher, Patch, Row, SWITCHES, Tree, table, write_between_markers};
+use corduroy_tests::{
+    driver::Bug,
+    mutations::{Catch, Catcher, Patch, Row, Simulator, Tree, table, write_between_markers},
+};
 use std::{
     fs, io,
     path::PathBuf,
@@ -31,7 +34,7 @@ struct Options {
     /// Searches for each bug, each from another first seed. The table shows the median
     #[arg(long, default_value_t = 5)]
     starts: u64,
-    /// Seeds to run from each start before a bug counts as not caught; wal-sim runs a hundred times as many
+    /// Seeds to run from each start before a bug counts as not caught; `sim wal` runs a hundred times as many
     #[arg(long, default_value_t = 200)]
     seeds: u64,
     /// Page whose table of planted bugs is updated
@@ -81,11 +84,11 @@ fn run(options: &Options) -> io::Result<bool> {
 
 /// All planted bugs, without results.
 fn all_bugs(patches: &[Patch]) -> Vec<Row> {
-    let switched = SWITCHES.into_iter().map(|switch| Row {
-        id: switch.id.into(),
-        title: switch.title.into(),
+    let switched = Bug::ALL.into_iter().map(|bug| Row {
+        id: format!("{bug:?}"),
+        title: bug.title(),
         planted_as: "switch",
-        catcher: Catcher::Simulator(switch.simulator),
+        catcher: Catcher::Simulator(Simulator::Wal),
         catches: Vec::new(),
     });
     let patched = patches.iter().map(|patch| Row {

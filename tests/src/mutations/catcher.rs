@@ -13,13 +13,13 @@ pub enum Catcher {
 /// The simulators.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Simulator {
-    /// Storage and recovery of one node: `wal-sim`.
+    /// Storage and recovery of one node: `sim wal`.
     Wal,
-    /// The log of a whole cluster: `sim`.
+    /// The log of a whole cluster: `sim log`.
     Cluster,
-    /// A cluster with services: `shop-sim`.
+    /// A cluster with services: `sim shop`.
     Shop,
-    /// `shop-sim` with tills only. A seed takes a seventh of the time.
+    /// `sim shop` with tills only. A seed takes a seventh of the time.
     Tills,
 }
 
@@ -27,16 +27,11 @@ impl Simulator {
     /// Program and its arguments besides the seeds.
     pub fn name(self) -> &'static str {
         match self {
-            Simulator::Wal => "wal-sim",
-            Simulator::Cluster => "sim",
-            Simulator::Shop => "shop-sim",
-            Simulator::Tills => "shop-sim --only tills",
+            Simulator::Wal => "sim wal",
+            Simulator::Cluster => "sim log",
+            Simulator::Shop => "sim shop",
+            Simulator::Tills => "sim shop --only tills",
         }
-    }
-
-    /// Name of the program.
-    pub fn program(self) -> &'static str {
-        self.name().split(' ').next().unwrap_or_default()
     }
 
     /// Arguments besides the seeds.

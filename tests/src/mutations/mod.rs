@@ -8,7 +8,7 @@
 //! ```text
 //!   tests/mutations/*.patch ─▶ Patch ─▶ Tree: scratch copy, patched, built ─┐
 //!                                                                           ├─▶ run the catcher ─▶ Catch ─▶ report
-//!   SWITCHES ───────────────────────────────────────────────────────────────┘
+//!   driver::Bug ────────────────────────────────────────────────────────────┘
 //! ```
 //!
 //! A patch that no longer applies is an error, because it tests nothing.
@@ -21,21 +21,3 @@ pub use catcher::{Catch, Catcher, Simulator};
 pub use patch::Patch;
 pub use report::{Row, table, write_between_markers};
 pub use tree::Tree;
-
-/// A planted bug that is a switch of the simulated world.
-#[derive(Clone, Copy, Debug)]
-pub struct Switch {
-    /// Number of the bug, and value of the simulator's `--bug`.
-    pub id: &'static str,
-    /// The defect.
-    pub title: &'static str,
-    /// The simulator that must notice.
-    pub simulator: Simulator,
-}
-
-/// All switches.
-pub const SWITCHES: [Switch; 3] = [
-    Switch { id: "M01", title: "vote reply before the vote frame is synced", simulator: Simulator::Wal },
-    Switch { id: "M02", title: "acknowledgement after the write, before the sync", simulator: Simulator::Wal },
-    Switch { id: "M04", title: "no directory sync at rotation", simulator: Simulator::Wal },
-];

@@ -11,7 +11,7 @@ use std::{
 /// has an effect only if the environment has a variable with the number of the bug:
 /// ```text
 /// # M11: recovery takes a frame with the checksum 0 for empty space
-/// # Caught by: wal-sim
+/// # Caught by: sim wal
 /// --- a/log/src/wal/scan.rs
 /// +++ b/log/src/wal/scan.rs
 /// @@ -276,6 +276,9 @@
@@ -65,7 +65,7 @@ impl Patch {
                 _ => {}
             }
         }
-        let catcher = catcher.ok_or("no line such as `# Caught by: wal-sim`")?;
+        let catcher = catcher.ok_or("no line such as `# Caught by: sim wal`")?;
         if !text.contains(&format!("var_os(\"{id}\")")) {
             return Err(format!("the bug is always on: make it depend on `std::env::var_os(\"{id}\")`"));
         }
@@ -77,7 +77,7 @@ impl Patch {
 mod tests {
     use super::{super::Simulator, *};
 
-    const M06: &str = "# M06: cut anywhere\n# Caught by: wal-sim\n+++ b/x\n+if std::env::var_os(\"M06\").is_none() {\n";
+    const M06: &str = "# M06: cut anywhere\n# Caught by: sim wal\n+++ b/x\n+if std::env::var_os(\"M06\").is_none() {\n";
 
     #[test]
     fn patch_header_has_bug_and_catcher() {
@@ -85,7 +85,7 @@ mod tests {
         let patch = Patch::parse("m06.patch".into(), &text).expect("a complete header");
         assert_eq!((patch.id.as_str(), patch.title.as_str()), ("M06", "cut anywhere"));
         assert_eq!((patch.catcher, patch.package), (Catcher::Simulator(Simulator::Wal), None));
-        let text = M06.replace("wal-sim", "test install");
+        let text = M06.replace("sim wal", "test install");
         let patch = Patch::parse("m06.patch".into(), &text).expect("a complete header");
         assert_eq!(patch.catcher, Catcher::Test("install".into()));
     }
@@ -95,7 +95,7 @@ mod tests {
         let refused = |text: &str| Patch::parse("m.patch".into(), text).expect_err("an incomplete patch");
         assert!(refused("+++ b/x\n").contains("first line"));
         assert!(refused("# M06: cut anywhere\n").contains("Caught by"));
-        assert!(refused(&M06.replace("wal-sim", "luck")).contains("luck"));
+        assert!(refused(&M06.replace("sim wal", "luck")).contains("luck"));
         assert!(refused(&M06.replace("# M06", "# M07")).contains("always on"));
     }
 }

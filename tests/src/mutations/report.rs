@@ -111,7 +111,7 @@ mod tests {
     #[test]
     fn updated_table_keeps_rows_of_other_bugs() {
         let table = table(&[row(&[Some(3)])]);
-        assert!(table.ends_with("| M06 | cut anywhere | patch | `wal-sim` | 3 | a \\| b |\n"));
+        assert!(table.ends_with("| M06 | cut anywhere | patch | `sim wal` | 3 | a \\| b |\n"));
         let page = |rows: &str| format!("before\n{BEGIN}\n{HEAD}{rows}{END}\nafter\n");
         let old = page("| M05 | gone | x |\n| M06 | cut anywhere | x |\n| M07 | stays | x |\n");
         let new = write_between_markers(&old, &[row(&[Some(3)])], &["M06".into(), "M07".into()]);

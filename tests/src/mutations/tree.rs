@@ -1,5 +1,6 @@
 //! The scratch copy of the repository with all planted bugs. The repository itself is never changed.
-use super::{Catch, Catcher, Patch, SWITCHES, Simulator};
+use super::{Catch, Catcher, Patch, Simulator};
+use crate::driver::Bug;
 use std::{
     fs, io,
     path::{Path, PathBuf},
@@ -72,7 +73,7 @@ impl Tree {
     }
 
     /// Runs a catcher with a bug, or with none, until it notices a violation. A simulator runs up to `seeds` seeds from
-    /// `from` on, one after the other; `wal-sim`, whose seeds are short, a hundred times as many.
+    /// `from` on, one after the other; `sim wal`, whose seeds are short, a hundred times as many.
     ///
     /// # Errors
     /// If the simulator does not run to its end, or no test has the name.
@@ -80,13 +81,10 @@ impl Tree {
         let catch = match catcher {
             Catcher::Test(name) => Catch::of_tests(&output_with(bug, self.cargo().args(TESTS).arg(name))?),
             Catcher::Simulator(simulator) => {
+                let seeds = if *simulator == Simulator::Wal { 100 * seeds } else { seeds };
+                let mut program = Command::new(self.build.join("debug/sim"));
                 // The other cores run other bugs.
-                let (option, seeds) = match simulator {
-                    Simulator::Wal => ("--no-shrink", 100 * seeds),
-                    Simulator::Cluster | Simulator::Shop | Simulator::Tills => ("--jobs=1", seeds),
-                };
-                let mut program = Command::new(self.build.join("debug").join(simulator.program()));
-                program.args(simulator.arguments()).arg(option);
+                program.args(simulator.arguments()).arg("--jobs=1");
                 program.arg(format!("--from={from}")).arg(format!("--seeds={seeds}"));
                 Catch::parse(&output_with(bug, &mut program)?)
             }
@@ -98,7 +96,7 @@ impl Tree {
 /// Runs a command with a bug, and returns its standard output. Its exit code does not matter.
 fn output_with(bug: Option<&str>, command: &mut Command) -> io::Result<String> {
     if let Some(bug) = bug {
-        if SWITCHES.iter().any(|switch| switch.id == bug) {
+        if Bug::ALL.iter().any(|switch| format!("{switch:?}") == bug) {
             command.args(["--bug", bug]);
         } else {
             command.env(bug, "1");

@@ -5,7 +5,7 @@ use super::{
     run::{AnsweredCommand, Run},
     tally::Event as TallyEvent,
 };
-use crate::sim::draw::SeededRng;
+use crate::driver::SeededRng;
 use corduroy_log::{Consistency, testing::SimWorld};
 use corduroy_node::{
     client::{CommandError, Services},

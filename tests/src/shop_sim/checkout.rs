@@ -9,8 +9,8 @@ use corduroy_log::{
     testing::{SimTasks, SimWorld},
 };
 use corduroy_node::{
+    Registry,
     client::{CommandError, CommandOptions, Services},
-    registry::Registry,
     service::Ticket,
     testing::SimServices,
 };

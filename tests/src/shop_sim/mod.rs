@@ -40,7 +40,7 @@ pub use checkout::{ITEMS, PRICE, USERS, create_accounts_and_items, services as c
 pub use plan::{ClusterChange, Fault, FaultKind, Plan};
 pub use tally::{Event, MANY, Tally};
 
-use crate::sim::Listener;
+use crate::driver::{Failure, Listener, Outcome, Shrinker, Simulator};
 use campaigns::Campaigns;
 use checkout::Checkouts;
 use corduroy_log::{testing::SimTasks, world::panic_message};
@@ -48,7 +48,7 @@ use corduroy_node::testing::Sim;
 use openraft_rt::AsyncRuntime as _;
 use receivers::Receivers;
 use run::Run;
-use std::{fmt, panic::AssertUnwindSafe, str::FromStr, sync::Arc, time::Duration};
+use std::{panic::AssertUnwindSafe, sync::Arc, time::Duration};
 use till::{Ledger, Till};
 use tills::Tills;
 
@@ -60,7 +60,7 @@ const DEADLINES: Duration = Duration::from_secs(15);
 const ANSWERS: usize = 20;
 
 /// The services of a cluster, and what its clients do.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub enum Load {
     /// Tills and a ledger.
     Tills,
@@ -73,15 +73,6 @@ pub enum Load {
 impl Load {
     /// All loads.
     pub const ALL: [Load; 3] = [Load::Tills, Load::Checkout, Load::Campaigns];
-
-    /// Value of `--only`.
-    pub fn name(self) -> &'static str {
-        match self {
-            Load::Tills => "tills",
-            Load::Checkout => "checkout",
-            Load::Campaigns => "campaigns",
-        }
-    }
 
     /// Topics whose leaders are the targets of faults, and their partition counts.
     fn topics(self) -> &'static [(&'static str, u64)] {
@@ -101,87 +92,76 @@ impl Load {
     }
 }
 
-impl FromStr for Load {
-    type Err = String;
-
-    fn from_str(name: &str) -> Result<Self, String> {
-        let names = Load::ALL.map(Load::name).join(", ");
-        let load = Load::ALL.into_iter().find(|load| load.name() == name);
-        load.ok_or_else(|| format!("unknown load {name:?}: use one of {names}"))
-    }
-}
-
-/// A run without a violation.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct PassedRun {
-    /// Counters.
-    pub tally: Tally,
-    /// [`corduroy_log::testing::Sim::trace_hash`].
-    pub trace: u64,
-}
-
-/// A run with a violation.
-#[derive(Clone, Debug)]
-pub struct FailedRun {
-    /// The loads of the cluster.
-    pub loads: Vec<Load>,
-    /// The seed.
-    pub seed: u64,
-    /// The executed plan.
-    pub plan: Plan,
-    /// The first violation.
-    pub violation: String,
-    /// The last events, oldest first.
-    pub events: Vec<String>,
-    /// [`corduroy_log::testing::Sim::trace_hash`].
-    pub trace: u64,
-}
-
-impl fmt::Display for FailedRun {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let FailedRun { loads, seed, plan, violation, events, .. } = self;
-        write!(f, "seed {seed} failed: {violation}\n{plan}")?;
-        for event in events {
-            writeln!(f, "    {event}")?;
-        }
-        writeln!(f, "violation: {violation}")?;
-        write!(f, "replay: cargo run -p tests --bin shop-sim -- --seed {seed} --trace")?;
-        match loads[..] {
-            [only] => write!(f, " --only {}", only.name()),
-            _ => Ok(()),
-        }
-    }
-}
-
-/// Runs a seed.
+/// Clusters with services
 ///
-/// # Errors
-/// The first violation.
-pub fn run(seed: u64, loads: &[Load], listener: Option<Listener>) -> Result<PassedRun, Box<FailedRun>> {
-    let sim = Sim::seed(seed);
-    if let Some(listener) = listener {
-        sim.world().listen(listener);
+/// Clients pay into tills, check out orders and change campaigns, webhook receivers get the events, and leaders fail. At
+/// the end the states of all nodes must be correct.
+#[derive(Clone, Copy, Debug, Default, clap::Args)]
+pub struct ShopSim {
+    /// Run only this load. Gives other runs than all loads together
+    #[arg(long)]
+    pub only: Option<Load>,
+}
+
+impl ShopSim {
+    fn loads(&self) -> &[Load] {
+        self.only.as_ref().map_or(&Load::ALL, std::slice::from_ref)
     }
-    let plan = Plan::draw(seed, loads);
-    // A panic of the product's code is a violation.
-    let outcome =
-        std::panic::catch_unwind(AssertUnwindSafe(|| sim.run(async |sim| run_cluster(sim, seed, loads, &plan).await)));
-    let outcome = outcome.unwrap_or_else(|payload| Err(panic_message(payload.as_ref())));
-    let trace = sim.world().trace_hash();
-    match outcome {
-        Ok(tally) => Ok(PassedRun { tally, trace }),
-        Err(violation) => {
-            // A halted node is the cause of most other violations.
-            let violation = run::halted(sim.world()).unwrap_or(violation);
-            Err(Box::new(FailedRun {
-                loads: loads.to_vec(),
-                seed,
-                plan,
-                violation,
-                events: sim.world().milestones(),
-                trace,
-            }))
+}
+
+impl Simulator for ShopSim {
+    type Plan = Plan;
+    type Tally = Tally;
+
+    fn arguments(&self) -> String {
+        self.only.map_or("shop".into(), |load| format!("shop --only {load:?}").to_lowercase())
+    }
+
+    fn draw(&self, seed: u64) -> Plan {
+        Plan::draw(seed, self.loads())
+    }
+
+    fn run(&self, plan: &Plan, listener: Option<Listener>) -> Outcome<Tally> {
+        let sim = Sim::seed(plan.seed);
+        if let Some(listener) = listener {
+            sim.world().listen(listener);
         }
+        let run = || sim.run(async |sim| run_cluster(sim, plan.seed, self.loads(), plan).await);
+        let result =
+            std::panic::catch_unwind(AssertUnwindSafe(run)).unwrap_or_else(|panic| Err(panic_message(&*panic)));
+        let failure = |violation| {
+            // A halted node is the cause of most other violations.
+            let violation: String = run::halted(sim.world()).unwrap_or(violation);
+            // A violation begins with its rule or its place. Their numbers differ between runs.
+            let invariant = violation.chars().take_while(|c| *c != ':').filter(|c| !c.is_ascii_digit()).collect();
+            Failure { invariant, violation, events: sim.world().milestones() }
+        };
+        Outcome { result: result.map_err(failure), trace: sim.world().trace_hash() }
+    }
+
+    fn shrink(shrinker: &mut Shrinker<'_, Self>) {
+        shrinker.thin(|plan| &mut plan.faults);
+        shrinker.thin(|plan| &mut plan.changes);
+    }
+
+    fn add(sum: &mut Tally, tally: &Tally) {
+        sum.add(tally);
+    }
+
+    fn summary(tally: &Tally) -> Option<String> {
+        Some(format!(
+            "{} commands answered, {} repeated, {} orders confirmed, {} webhooks delivered, {} faults",
+            tally.of(Event::Answered),
+            tally.of(Event::Repeated),
+            tally.of(Event::Confirmed),
+            tally.of(Event::WebhookDelivered),
+            tally.faults(),
+        ))
+    }
+
+    fn missing(&self, sum: &Tally, runs: u64) -> Vec<String> {
+        let missing = if runs >= MANY { sum.missing(self.loads()) } else { Vec::new() };
+        missing.iter().map(|event| format!("{event:?}")).collect()
     }
 }
 

@@ -1,6 +1,6 @@
 //! The faults of a run and the changes of its cluster, as a function of the seed.
 use super::Load;
-use crate::sim::draw::SeededRng;
+use crate::driver::SeededRng;
 use corduroy_log::NodeId;
 use std::{fmt, time::Duration};
 
@@ -103,6 +103,8 @@ impl ClusterChange {
 /// What happens in a run, beside the work of the clients.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Plan {
+    /// The seed of the plan, and of the simulated world.
+    pub seed: u64,
     /// Faults, one after the other.
     pub faults: Vec<Fault>,
     /// Changes of the cluster, one after the other, while there are faults.
@@ -129,7 +131,7 @@ impl Plan {
         };
         let many = draw.within(4..=7);
         let faults = (0..many).map(|_| fault(&mut draw)).collect();
-        Plan { faults, changes: ClusterChange::draw(seed, &topics), has_retention: seed.is_multiple_of(3) }
+        Plan { seed, faults, changes: ClusterChange::draw(seed, &topics), has_retention: seed.is_multiple_of(3) }
     }
 }
 

@@ -4,8 +4,8 @@
 use super::{run::Run, tally::Event};
 use corduroy_log::testing::{SimTasks, SimWorld};
 use corduroy_node::{
+    Registry,
     client::{CommandOptions, Services},
-    registry::Registry,
     service::{Consistency, Service as _},
 };
 use corduroy_proto::runtime::{DeadLetter, query_call};

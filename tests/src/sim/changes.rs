@@ -1,5 +1,6 @@
 //! Planned changes of the members: nodes join and leave, and machines lose their disks.
-use super::{draw::SeededRng, settings::Settings};
+use super::settings::Settings;
+use crate::driver::SeededRng;
 use std::{fmt, time::Duration};
 
 /// Start of the first change. The cluster works before.

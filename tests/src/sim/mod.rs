@@ -20,7 +20,6 @@
 //!
 //! **Invariant**: a run is a function of its settings, its plan and the code.
 
-pub(crate) mod draw;
 mod kind;
 mod settings;
 
@@ -53,8 +52,6 @@ mod verdict;
 mod tally;
 mod violation;
 
-mod shrink;
-
 #[cfg(test)]
 mod tests;
 
@@ -62,11 +59,11 @@ pub use changes::{MemberChange, MemberChangeKind};
 pub use kind::FaultKind;
 pub(crate) use members::describe_moves;
 pub use plan::{Fault, NonCoreState, Operation, OperationKind, Plan, Victim};
-pub use settings::{Bug, Settings};
-pub use shrink::shrink;
+pub use settings::Settings;
 pub use tally::{Event, FaultCounts, MANY, Tally};
 pub use violation::{Invariant, Violation};
 
+use crate::driver::{Bug, Failure, Listener, Outcome, Shrinker, Simulator};
 use corduroy_log::{
     NewTopic,
     testing::{Sim, SimCluster},
@@ -76,76 +73,78 @@ use run::{Run, TOPIC};
 use std::{fmt, panic::AssertUnwindSafe};
 use watch::Watch;
 
-/// A run without a violation.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct PassedRun {
-    /// Counters.
-    pub tally: Tally,
-    /// [`Sim::trace_hash`].
-    pub trace: u64,
+/// The log of a whole cluster
+///
+/// A run takes about a minute of virtual time: a safety phase with faults, a liveness phase in which a healed majority
+/// must serve, and a check of everything that the clients saw.
+#[derive(Clone, Copy, Debug, Default, clap::Args)]
+pub struct LogSim {
+    /// Plant a bug in the simulated disks, which must be caught
+    #[arg(long)]
+    pub bug: Option<Bug>,
 }
 
-/// A run with a violation.
+/// Everything that a seed decides.
 #[derive(Clone, Debug)]
-pub struct FailedRun {
-    /// Settings, including the seed.
+pub struct Scenario {
+    /// Sizes and times, and the seed.
     pub settings: Settings,
-    /// The executed plan.
+    /// Faults and operations.
     pub plan: Plan,
-    /// The first violation.
-    pub violation: Violation,
-    /// The last events, oldest first.
-    pub events: Vec<String>,
-    /// [`Sim::trace_hash`].
-    pub trace: u64,
 }
 
-impl fmt::Display for FailedRun {
+impl fmt::Display for Scenario {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        writeln!(f, "seed {} failed: {}", self.settings.seed, self.violation)?;
-        writeln!(f, "{}\n{}", self.settings, self.plan)?;
-        for event in &self.events {
-            writeln!(f, "    {event}")?;
-        }
-        let seed = self.settings.seed;
-        writeln!(f, "violation: {}", self.violation)?;
-        writeln!(f, "replay: cargo run -p tests --bin sim -- --seed {seed} --trace")?;
-        write!(f, "shrink: cargo run -p tests --bin sim -- --seed {seed} --shrink")
+        write!(f, "{}\n{}", self.settings, self.plan)
     }
 }
 
-/// Runs the plan of a seed, with a planted bug if one is given.
-pub fn run(seed: u64, bug: Option<Bug>) -> Result<PassedRun, Box<FailedRun>> {
-    let settings = Settings { bug, ..Settings::draw(seed) };
-    let plan = Plan::draw(&settings);
-    run_plan(&settings, &plan, None)
-}
+impl Simulator for LogSim {
+    type Plan = Scenario;
+    type Tally = Tally;
 
-/// Called with a line for every event.
-pub type Listener = Box<dyn FnMut(&str) + Send>;
-
-/// Whether an event is about a packet or a sync. There are thousands of these.
-pub fn is_detail(event: &str) -> bool {
-    event.contains(" packet ") || event.contains(" synced ")
-}
-
-/// Runs a plan.
-pub fn run_plan(settings: &Settings, plan: &Plan, listener: Option<Listener>) -> Result<PassedRun, Box<FailedRun>> {
-    let sim = Sim::with_config(settings.seed, settings.world.clone());
-    if let Some(listener) = listener {
-        sim.listen(listener);
+    fn arguments(&self) -> String {
+        self.bug.map_or("log".into(), |bug| format!("log --bug {bug:?}"))
     }
-    // A panic of the product's code is a violation.
-    let outcome = std::panic::catch_unwind(AssertUnwindSafe(|| sim.run(run_phases(&sim, settings, plan))));
-    let outcome =
-        outcome.unwrap_or_else(|payload| Err(Violation::new(Invariant::NoPanic, panic_message(payload.as_ref()))));
-    let trace = sim.trace_hash();
-    match outcome {
-        Ok(tally) => Ok(PassedRun { tally, trace }),
-        Err(violation) => {
-            let (settings, plan) = (settings.clone(), plan.clone());
-            Err(Box::new(FailedRun { settings, plan, violation, events: sim.milestones(), trace }))
+
+    fn draw(&self, seed: u64) -> Scenario {
+        let settings = Settings { bug: self.bug, ..Settings::draw(seed) };
+        Scenario { plan: Plan::draw(&settings), settings }
+    }
+
+    fn run(&self, Scenario { settings, plan }: &Scenario, listener: Option<Listener>) -> Outcome<Tally> {
+        let sim = Sim::with_config(settings.seed, settings.world.clone());
+        if let Some(listener) = listener {
+            sim.listen(listener);
         }
+        let result = std::panic::catch_unwind(AssertUnwindSafe(|| sim.run(run_phases(&sim, settings, plan))));
+        let result = result.unwrap_or_else(|panic| Err(Violation::new(Invariant::NoPanic, panic_message(&*panic))));
+        let failure = |violation: Violation| Failure {
+            invariant: format!("{:?}", violation.invariant),
+            violation: violation.to_string(),
+            events: sim.milestones(),
+        };
+        Outcome { result: result.map_err(failure), trace: sim.trace_hash() }
+    }
+
+    fn shrink(shrinker: &mut Shrinker<'_, Self>) {
+        shrinker.thin(|scenario| &mut scenario.plan.faults);
+        shrinker.thin(|scenario| &mut scenario.plan.changes);
+        shrinker.thin(|scenario| &mut scenario.plan.operations);
+    }
+
+    fn add(sum: &mut Tally, tally: &Tally) {
+        sum.add(tally);
+    }
+
+    fn summary(tally: &Tally) -> Option<String> {
+        let [acked, read, committed] =
+            [Event::Acknowledged, Event::Read, Event::Committed].map(|event| tally.of(event));
+        Some(format!("{acked} acknowledged, {read} reads, {committed} committed, {} faults", tally.fired()))
+    }
+
+    fn missing(&self, sum: &Tally, _: u64) -> Vec<String> {
+        sum.missing()
     }
 }
 

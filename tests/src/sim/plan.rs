@@ -1,11 +1,11 @@
 //! The plan of a run: a list of faults and operations, from which the shrinker can remove some.
 use super::{
     changes::{MemberChange, changes},
-    draw::SeededRng,
     kind::FaultKind,
     producers::KEYS,
     settings::Settings,
 };
+use crate::driver::SeededRng;
 use corduroy_log::NodeId;
 use std::{fmt, time::Duration};
 

@@ -1,44 +1,8 @@
 //! The settings of a run, drawn from the seed: sizes, times, and the kinds of faults and operations.
-use super::{draw::SeededRng, kind::FaultKind};
-use corduroy_log::{
-    Config, Limits, Timing,
-    testing::{PlantedBug, SimConfig},
-};
-use std::{fmt, ops::RangeInclusive, str::FromStr, time::Duration};
-
-/// A bug planted in the disk of every node.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Bug {
-    /// M01: a vote is answered before it is synced.
-    M01,
-    /// M02: an append is acknowledged before it is synced.
-    M02,
-    /// M04: directories are not synced, so a rotation may lose its segment.
-    M04,
-}
-
-impl Bug {
-    pub(super) fn planted(self) -> PlantedBug {
-        match self {
-            Bug::M01 => PlantedBug::VOTE_SYNC_LIES,
-            Bug::M02 => PlantedBug::SyncDataLies(|_| true),
-            Bug::M04 => PlantedBug::SyncDirLies,
-        }
-    }
-}
-
-impl FromStr for Bug {
-    type Err = String;
-
-    fn from_str(text: &str) -> Result<Self, String> {
-        match text {
-            "M01" => Ok(Bug::M01),
-            "M02" => Ok(Bug::M02),
-            "M04" => Ok(Bug::M04),
-            _ => Err(format!("unknown planted bug {text}: use M01, M02 or M04")),
-        }
-    }
-}
+use super::kind::FaultKind;
+use crate::driver::{Bug, SeededRng};
+use corduroy_log::{Config, Limits, Timing, testing::SimConfig};
+use std::{fmt, ops::RangeInclusive, time::Duration};
 
 /// Sizes and times of a run, and what may happen in it.
 #[derive(Clone, Debug)]

@@ -22,7 +22,6 @@
 //! and names the file. The boot epoch rises with each start.
 //! **Invariant**: a WAL that opened can be appended to, closed and opened again.
 
-mod draw;
 mod fault;
 mod model;
 mod plan;
@@ -33,17 +32,16 @@ mod run;
 mod copies;
 mod damage;
 pub(crate) mod marks;
-mod shrink;
+mod simulator;
 mod tally;
 
-pub mod planted;
 pub mod scripts;
 
 pub use copies::{CopyDamageKind, MetadataFile};
 pub use fault::{Crash, DamageKind, DamageLocation};
 pub use plan::{Config, Plan, Step};
-pub use run::{Outcome, Violation, run, run_traced};
-pub use shrink::shrink;
+pub use run::{Outcome, Violation, run};
+pub use simulator::WalSim;
 pub use tally::Tally;
 
 #[cfg(doc)]

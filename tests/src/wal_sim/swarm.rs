@@ -1,10 +1,10 @@
 //! Draws a plan from a seed by swarm testing: each seed leaves out a random part of the kinds of calls and faults.
 use super::{
     copies::{CopyDamageKind, MetadataFile},
-    draw::SeededRng,
     fault::{Crash, DamageKind, DamageLocation},
     plan::{Config, Plan, Step},
 };
+use crate::driver::SeededRng;
 use corduroy_log::testing::{DiskCall, DiskError};
 
 /// Maximum number of steps of a plan.
@@ -71,12 +71,12 @@ impl Config {
         Config {
             segment_bytes,
             commit_bytes: 512 << draw.below(10),
-            hot_tail_bytes: *draw.pick(&[0, 0, 1 << 10, 8 << 10, 1 << 20]),
+            hot_tail_bytes: draw.pick(&[0, 0, 1 << 10, 8 << 10, 1 << 20]),
             partitions: 1 + draw.small(16) as u8,
-            sector: *draw.pick(&[512, 512, 4096]),
-            sync_micros: *draw.pick(&[50, 500, 20_000]),
-            supply: draw.coin().then(|| draw.below(5)),
-            spread: draw.coin(),
+            sector: draw.pick(&[512, 512, 4096]),
+            sync_micros: draw.pick(&[50, 500, 20_000]),
+            supply: draw.one_in(2).then(|| draw.below(5)),
+            spread: draw.one_in(2),
         }
     }
 }
@@ -130,7 +130,7 @@ fn draw_step(kind: Kind, config: &Config, draw: &mut SeededRng, steps: &mut Vec<
         Kind::Crash => Step::Crash(draw_crash(draw)),
         Kind::CrashAt => Step::CrashAt { operations: 1 + draw.small(60), crash: draw_crash(draw) },
         Kind::Fail => Step::Fail {
-            call: *draw.pick(&[
+            call: draw.pick(&[
                 DiskCall::SyncData,
                 DiskCall::SyncData,
                 DiskCall::Write,
@@ -162,10 +162,10 @@ fn draw_step(kind: Kind, config: &Config, draw: &mut SeededRng, steps: &mut Vec<
             Step::Damage { kind: DamageKind::ALL[nth as usize], place, down }
         }
         Kind::DamageCopies => Step::DamageCopies {
-            file: *draw.pick(&MetadataFile::ALL),
-            kind: *draw.pick(&CopyDamageKind::ALL),
+            file: draw.pick(&MetadataFile::ALL),
+            kind: draw.pick(&CopyDamageKind::ALL),
             // One copy is as likely as several.
-            which: if draw.coin() { 1 << draw.below(3) } else { 1 + draw.below(7) as u8 },
+            which: if draw.one_in(2) { 1 << draw.below(3) } else { 1 + draw.below(7) as u8 },
             noise: draw.next_u64(),
             down: draw_crash(draw),
         },
@@ -178,7 +178,7 @@ fn draw_place(draw: &mut SeededRng) -> DamageLocation {
 }
 
 fn draw_crash(draw: &mut SeededRng) -> Crash {
-    let nested = (0..draw.small(4)).map(|_| (1 + draw.small(60), draw.coin())).collect();
+    let nested = (0..draw.small(4)).map(|_| (1 + draw.small(60), draw.one_in(2))).collect();
     let calls = [
         DiskCall::SyncAll,
         DiskCall::SyncDir,
@@ -190,10 +190,10 @@ fn draw_crash(draw: &mut SeededRng) -> Crash {
         DiskCall::Read,
         DiskCall::List,
     ];
-    let failing = draw.one_in(6).then(|| (*draw.pick(&calls), 1 + draw.small(16), draw_error(draw)));
-    Crash { power: draw.coin(), nested, failing }
+    let failing = draw.one_in(6).then(|| (draw.pick(&calls), 1 + draw.small(16), draw_error(draw)));
+    Crash { power: draw.one_in(2), nested, failing }
 }
 
 fn draw_error(draw: &mut SeededRng) -> DiskError {
-    *draw.pick(&[DiskError::Io, DiskError::Io, DiskError::Full, DiskError::TooManyFiles])
+    draw.pick(&[DiskError::Io, DiskError::Io, DiskError::Full, DiskError::TooManyFiles])
 }

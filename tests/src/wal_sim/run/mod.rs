@@ -61,7 +61,7 @@ pub fn run(plan: &Plan, bug: Option<PlantedBug>) -> Outcome {
 }
 
 /// As [`run`], and passes a line for every step to `report`.
-pub fn run_traced(plan: &Plan, bug: Option<PlantedBug>, report: impl FnMut(&str)) -> Outcome {
+pub(super) fn run_traced(plan: &Plan, bug: Option<PlantedBug>, report: impl FnMut(&str)) -> Outcome {
     let shortest = Duration::from_micros(10);
     let config = SimConfig {
         sync_delay: shortest..=shortest.max(Duration::from_micros(plan.config.sync_micros)),

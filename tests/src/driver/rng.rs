@@ -16,6 +16,10 @@ impl SeededRng {
         SeededRng(ChaCha8Rng::seed_from_u64(xxh3_64_with_seed(name.as_bytes(), seed)))
     }
 
+    pub(crate) fn next_u64(&mut self) -> u64 {
+        self.0.next_u64()
+    }
+
     /// A number below `bound`, which must not be 0. The modulo bias does not matter here.
     pub(crate) fn below(&mut self, bound: u64) -> u64 {
         self.0.next_u64() % bound
@@ -27,6 +31,16 @@ impl SeededRng {
 
     pub(crate) fn percent(&mut self, percent: u64) -> bool {
         self.below(100) < percent
+    }
+
+    pub(crate) fn one_in(&mut self, of: u64) -> bool {
+        self.below(of) == 0
+    }
+
+    /// A number below `bound`, which must not be 0. Small numbers are more likely.
+    pub(crate) fn small(&mut self, bound: u64) -> u64 {
+        let bits = self.below(64 - u64::from(bound.leading_zeros()) + 1);
+        self.below(bound.min(1 << bits))
     }
 
     pub(crate) fn pick<T: Copy>(&mut self, choices: &[T]) -> T {
