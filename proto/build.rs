@@ -20,6 +20,8 @@ fn main() -> Result<(), Box<dyn Error>> {
     fs::write(out.join("descriptors.bin"), descriptors.encode_to_vec())?;
     let with_grpc = r#"#[cfg(feature = "grpc")]"#;
     let generator = configure().client_mod_attribute(".", with_grpc).server_mod_attribute(".", with_grpc);
+    let generator = generator.extern_path(".corduroy.v1.Header", "crate::Header");
+    let generator = generator.extern_path(".corduroy.v1.Record", "crate::NewRecord");
     generator.bytes(".").compile_fds(descriptors)?;
     Ok(())
 }

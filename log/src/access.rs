@@ -1,7 +1,6 @@
 //! Access grants: the tokens of clients, and the rules of their holders. They are part of the cluster map, so every
 //! node knows them.
-use crate::time::Timestamp;
-use corduroy_proto::v1::AccessGranted;
+use corduroy_proto::{Timestamp, v1::AccessGranted};
 use std::collections::BTreeMap;
 
 /// Lets the holder of a token use the cluster. The log stores grants and does not check them: that is up to the servers

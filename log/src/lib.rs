@@ -21,8 +21,6 @@
 // Values.
 mod id;
 
-mod time;
-
 mod address;
 
 mod limits;
@@ -30,8 +28,6 @@ mod limits;
 mod halt;
 
 mod producer;
-
-mod record;
 
 mod error;
 
@@ -103,16 +99,15 @@ pub use self::{
     join::{JoinError, JoinRequest, join, saved_address},
     limits::{DiskTimeouts, Limits, Timing},
     log::{Log, Member, MemberState, PinnedSpace, Readiness, Removal, Subscription},
-    partition::{
-        Ack, AppendOptions, CURSOR_NAME_BYTES, Consistency, Cursor, Expect, KeyPage, Partition, PartitionInfo,
-        PlacedBatch, ReadResult, Role, TimeOffset,
-    },
+    partition::{AppendOptions, CURSOR_NAME_BYTES, Expect, Partition, PartitionInfo, PlacedBatch, ReadResult, Role},
     producer::{ProducerId, ProducerStamp},
-    record::{Header, NewRecord, Record, partition_for_key},
     refusals::RefusedConnections,
-    time::Timestamp,
-    topic::{NewTopic, Retention, Topic, check_name},
+    topic::{Topic, check_name},
     world::Env,
+};
+pub use corduroy_proto::{
+    Ack, Consistency, Cursor, Header, KeyPage, NewRecord, NewTopic, Record, Retention, TimeOffset, Timestamp,
+    partition_for_key,
 };
 
 // For `corduroy-node`, which runs services on the log. Not part of the public API.
@@ -120,6 +115,7 @@ pub use self::{
 pub use self::{
     batch::CommandBatch,
     calls::{CallError, Calls},
+    cluster::LeaderSearch,
     log::OpenLog,
     partition::{
         CommandWriter, CommittedEntry, Machine, MachineFactory, MachineImage, Table, TableImage, WriteOutcome,

@@ -12,11 +12,10 @@ use crate::{
         fold::{Fold, FoldOptions},
     },
     raft::ApplyResult,
-    record::Record,
     wal::{EntryKind, Identity, OfflinePartition, OfflineWal, read_offline},
     world::Disk,
 };
-use corduroy_proto::v1 as pb;
+use corduroy_proto::{Record, v1 as pb};
 use std::{collections::VecDeque, fmt, path::Path};
 
 /// Bytes of entries read at once.

@@ -13,13 +13,16 @@ use crate::{
     cluster::{Controller, LeadershipBalancer, RUNNING},
     halt::Halt,
     id::{LogId, NodeId, PartitionId},
-    partition::{CopyLimit, NodeContext},
+    partition::{CopyLimit, NodeContext, bounds_request},
     raft,
     wal::{DamagedPayload, ScrubPosition, Wal},
     world::{Clock as _, Tasks, World},
 };
 use bytes::Bytes;
-use corduroy_proto::v1::{BoundsRequest, bounds_request::Consistency, peer_request, peer_response};
+use corduroy_proto::{
+    Consistency,
+    v1::{peer_request, peer_response},
+};
 use futures::{StreamExt as _, stream::FuturesUnordered};
 use openraft_rt::{AsyncRuntime, Instant as _};
 use std::{io, sync::Arc, time::Duration};
@@ -78,7 +81,7 @@ async fn can_be_spared<W: World>(controller: &Controller<W>) -> bool {
             host.vitals.replicas(|node| voters.contains(node)).into_iter().filter(|other| !other.condition.leaving)
         {
             let Some(link) = host.peers.link(other.node) else { continue };
-            let question = peer_request::Body::Bounds(BoundsRequest { consistency: Some(Consistency::Stale(true)) });
+            let question = bounds_request(Consistency::Stale, None);
             if let Ok(peer_response::Body::Bounds(_)) = link.request(partition.id(), question, ASK_TIMEOUT).await {
                 running.push(other.node);
             }

@@ -6,7 +6,7 @@ use crate::{
     cluster::{ClusterMap, Controller, HostedPartitions},
     feed::FeedServer,
     id::{NodeId, PartitionId},
-    partition::{self, Partition},
+    partition::Partition,
     peer::{
         handshake::{HandshakeError, PeerDirectory},
         link::{first_message, handshake_packet},
@@ -16,14 +16,16 @@ use crate::{
     raft::{self, TypeConfig},
     refusals::{RefusalCounter, RefusedConnections},
     repair::read_payload,
-    time::Timestamp,
     vitals::{Budget, Condition, Permit, Processes, Vitals},
     wal::Space,
     world::{Connection, InstantOf, World},
 };
-use corduroy_proto::v1::{
-    self as pb, AppendAck, AppendBatch, Heartbeat, HeartbeatAck, HeartbeatAcks, Heartbeats, JoinCheck, PeerRequest,
-    PeerResponse, append_ack::Outcome, peer_message::Body, peer_request, peer_response,
+use corduroy_proto::{
+    Consistency, Timestamp,
+    v1::{
+        self as pb, AppendAck, AppendBatch, Heartbeat, HeartbeatAck, HeartbeatAcks, Heartbeats, JoinCheck, PeerRequest,
+        PeerResponse, append_ack::Outcome, peer_message::Body, peer_request, peer_response,
+    },
 };
 use futures::{
     FutureExt, StreamExt,
@@ -527,7 +529,8 @@ async fn handle_request<W: World>(
         }
         peer_request::Body::ReadIndex(_) => Ok(peer_response::Body::ReadIndex(partition.answer_read_index().await)),
         peer_request::Body::Bounds(request) => {
-            let outcome = match partition.offsets(partition::consistency_from_wire(&request)).await {
+            let consistency = Consistency::from_wire(request.consistency, request.session_offset);
+            let outcome = match partition.offsets_since(request.since.map(Timestamp), consistency).await {
                 Ok((start, end)) => pb::bounds_response::Outcome::Bounds(pb::Bounds { start, end }),
                 Err(error) => pb::bounds_response::Outcome::Failed(error.to_string()),
             };

@@ -1,5 +1,5 @@
 //! Types shared by nodes and clients: the messages and services of `corduroy.v1`, generated from the `.proto` files in
-//! this crate, and the binary format of a batch.
+//! this crate, the binary format of a batch, and the values that `corduroy-log` and `corduroy-client` both export.
 //!
 //! Every `bytes` field is a [`bytes::Bytes`], so that decoding does not copy payloads. The gRPC clients and servers need
 //! the feature `grpc`.
@@ -8,6 +8,8 @@
 pub mod v1 {
     #![allow(clippy::all, missing_docs)]
     include!(concat!(env!("OUT_DIR"), "/corduroy.v1.rs"));
+
+    pub use crate::{Header, NewRecord as Record};
 }
 
 /// Package `corduroy.runtime.v1`: messages and stored state of the service runtime.
@@ -21,6 +23,20 @@ pub mod operators {
     #![allow(clippy::all, missing_docs)]
     include!(concat!(env!("OUT_DIR"), "/corduroy.operators.v1.rs"));
 }
+
+mod backoff;
+mod read;
+mod record;
+mod time;
+mod topic;
+
+pub use self::{
+    backoff::Backoff,
+    read::{Consistency, Cursor, KeyPage, TimeOffset},
+    record::{Ack, Header, NewRecord, Record, partition_for_key},
+    time::Timestamp,
+    topic::{NewTopic, Retention},
+};
 
 pub mod batch;
 

@@ -7,6 +7,7 @@ mod coverage;
 mod disks;
 mod failover;
 mod isolation;
+mod join;
 mod members;
 mod repair;
 mod retention;

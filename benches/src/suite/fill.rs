@@ -1,7 +1,7 @@
 //! Fills partitions with numbered records, as fast as possible.
 use super::{cluster::Cluster, targets::Target, values::value_of};
 use corduroy::cli::Failure;
-use corduroy_client::{Client, Delivery, Error, ReadOptions, Record};
+use corduroy_client::{Client, Delivery, Error, NewRecord, ReadOptions};
 use std::{collections::VecDeque, time::Duration};
 use tokio::{task::JoinSet, time::sleep};
 
@@ -60,7 +60,7 @@ impl Filler {
         while next < *count || !pending.is_empty() {
             if next < *count && pending.len() < IN_FLIGHT {
                 let end = (next + BATCH).min(*count);
-                let records = (next..end).map(|number| Record::new(value_of(target.number, number, *record_bytes)));
+                let records = (next..end).map(|number| NewRecord::new(value_of(target.number, number, *record_bytes)));
                 pending.push_back((next, producer.send_batch(records.collect()).await?));
                 next = end;
             } else if let Some((first, delivery)) = pending.pop_front() {

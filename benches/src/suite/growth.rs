@@ -12,7 +12,7 @@ use super::{
     values::value_of,
 };
 use corduroy::cli::{Failure, exit, table};
-use corduroy_client::{Client, Record};
+use corduroy_client::{Client, NewRecord};
 use serde::Serialize;
 use std::{
     sync::{
@@ -191,7 +191,7 @@ impl Worker {
             let number = self.next.fetch_add(1, Ordering::Relaxed);
             let Target { number: target, topic, partition } =
                 &self.targets[(number % self.targets.len() as u64) as usize];
-            let value = |record| Record::new(value_of(*target, number * batch + record, self.record_bytes));
+            let value = |record| NewRecord::new(value_of(*target, number * batch + record, self.record_bytes));
             let records = (0..batch).map(value).collect();
             let start = Instant::now();
             self.client.append(topic, Some(*partition), records).await?;

@@ -4,7 +4,7 @@ use super::{
     values::{MIN_VALUE_BYTES, value_of},
 };
 use corduroy::cli::Failure;
-use corduroy_client::{Client, Error, Record};
+use corduroy_client::{Client, Error, NewRecord};
 use std::{
     sync::{
         Arc, Mutex, MutexGuard, PoisonError,
@@ -102,7 +102,7 @@ async fn write(client: Client, topic: String, partition: u32, history: Arc<Mutex
             history.sent - 1
         };
         let answer = client
-            .append(&topic, Some(partition), vec![Record::new(value_of(partition, number, MIN_VALUE_BYTES))])
+            .append(&topic, Some(partition), vec![NewRecord::new(value_of(partition, number, MIN_VALUE_BYTES))])
             .await;
         let at = Instant::now();
         let failed = {

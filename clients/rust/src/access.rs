@@ -1,8 +1,8 @@
 //! Credentials of people and programs.
-use crate::{Admin, Credentials, Error, pool::Channel, record::system_time, retry::CallKind};
+use crate::{Admin, Credentials, Error, Timestamp, pool::Channel, retry::CallKind};
 use corduroy_proto::v1::{self, admin_client::AdminClient};
 use corduroy_tls::{Addresses, Token};
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
 /// What a person or a program may do.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -12,7 +12,7 @@ pub struct AccessInfo {
     /// Rules, such as `read:orders`, without roles.
     pub rules: Vec<String>,
     /// Time at which the credentials expire. `None`: never.
-    pub expires: Option<SystemTime>,
+    pub expires: Option<Timestamp>,
 }
 
 impl Admin {
@@ -69,7 +69,7 @@ impl Admin {
             Ok(node.list_access(v1::ListAccessRequest {}).await?.into_inner())
         };
         let info = |v1::Access { name, rules, expires }| {
-            let expires = expires.map(|time| system_time(time.seconds, time.nanos));
+            let expires = expires.map(Timestamp::from);
             AccessInfo { name, rules, expires }
         };
         Ok(self.call(CallKind::Read, list).await?.access.into_iter().map(info).collect())

@@ -1,11 +1,14 @@
 //! The admin client: cluster status and topic management.
 use crate::{
-    Error, MoveView, Retention,
+    Error, MoveView, NewTopic, Retention,
     client::ATTEMPT_TIMEOUT,
     pool::{Channel, Pool},
-    retry::{self, Backoff, CallKind, NextStep, may_have_taken_effect},
+    retry::{self, CallKind, NextStep, may_have_taken_effect},
 };
-use corduroy_proto::v1::{self, admin_client::AdminClient};
+use corduroy_proto::{
+    Backoff,
+    v1::{self, admin_client::AdminClient},
+};
 use corduroy_tls::Credentials;
 use std::{collections::BTreeMap, future::Future, time::Duration};
 use tokio::time::{Instant, sleep, timeout};
@@ -41,43 +44,6 @@ pub struct TopicInfo {
     pub service: Option<String>,
     /// Which records may be deleted.
     pub retention: Retention,
-}
-
-/// Settings of a new topic.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct NewTopic {
-    /// 1 to 63 characters of a-z, 0-9, '.', '_' and '-'. The first must be a letter or a digit.
-    pub name: String,
-    /// Number of partitions, at least 1. It cannot be changed later.
-    pub partitions: u32,
-    /// Replicas per partition. `None`: 3, or the number of nodes while there are fewer.
-    pub replication: Option<u32>,
-    /// Index the last offset of each key, for [`crate::Client::append_if_key`]. Each key uses memory.
-    pub key_index: bool,
-    /// If set, only nodes that run this service get replicas.
-    pub service: Option<String>,
-    /// Which records may be deleted.
-    pub retention: Retention,
-}
-
-impl NewTopic {
-    /// Creates settings with defaults for everything except name and number of partitions.
-    ///
-    /// ```
-    /// # use corduroy_client::NewTopic;
-    /// let accounts = NewTopic { key_index: true, ..NewTopic::new("accounts", 4) };
-    /// assert_eq!((accounts.partitions, accounts.replication), (4, None));
-    /// ```
-    pub fn new(name: impl Into<String>, partitions: u32) -> Self {
-        NewTopic {
-            name: name.into(),
-            partitions,
-            replication: None,
-            key_index: false,
-            service: None,
-            retention: Retention::ALL,
-        }
-    }
 }
 
 /// Status of a node, from the cluster map and the node itself.
@@ -236,6 +202,25 @@ impl Admin {
         Ok(Admin { pool, endpoints, timeout, cluster: credentials.map(|credentials| credentials.cluster) })
     }
 
+    /// Changes which records a topic keeps. The others are deleted in the background, and reads of them fail with
+    /// [`Error::Trimmed`]. Records that a listening service has not read yet are kept in any case.
+    ///
+    /// # Errors
+    /// `UnknownTopic`; `Invalid` for a topic of the nodes; `NotAllowed`, `Unavailable`, `UnknownOutcome`.
+    ///
+    /// ```
+    #[doc = include_str!("../doc/admin.rs")]
+    /// # use corduroy_client::Retention;
+    /// admin.create_topic("clicks", 1, None).await?;
+    /// let retention = Retention { bytes: Some(50_000_000_000), ..Retention::ALL };
+    /// assert_eq!(admin.set_retention("clicks", retention).await?.retention, retention);
+    /// # Ok(()) }) }
+    /// ```
+    pub async fn set_retention(&self, name: &str, retention: Retention) -> Result<TopicInfo, Error> {
+        let retention = Some(retention.into());
+        self.alter(v1::AlterTopicRequest { name: name.to_owned(), replication: 0, retention }).await
+    }
+
     /// Asks every node for its status, and merges the answers. Nodes that do not answer are included as not ready.
     ///
     /// # Errors
@@ -325,7 +310,7 @@ impl Admin {
     pub async fn create(&self, new: NewTopic) -> Result<TopicInfo, Error> {
         let NewTopic { name, partitions, replication, key_index, service, retention } = new;
         let service = service.unwrap_or_default();
-        let retention = Some(retention.to_wire());
+        let retention = Some(retention.into());
         let request = v1::CreateTopicRequest { name, partitions, replication, key_index, service, retention };
         let answer = self
             .call(CallKind::NonIdempotent, |mut node| {
@@ -400,7 +385,7 @@ impl Admin {
     {
         let deadline = Instant::now() + self.timeout;
         let endpoints = &self.endpoints;
-        let mut backoff = Backoff::new();
+        let mut backoff = Backoff::LEADER_SEARCH;
         let mut doubt = false;
         let mut attempts = 0..;
         loop {
@@ -421,7 +406,7 @@ impl Admin {
                 NextStep::Elsewhere | NextStep::Follow(_)
                     if !matches!(error, Error::Unreachable(_) | Error::UnknownTopic(_)) =>
                 {
-                    Some(backoff.next())
+                    Some(retry::pause(&mut backoff))
                 }
                 NextStep::After(pause) => Some(pause),
                 _ => None,
@@ -437,7 +422,7 @@ impl Admin {
 pub(crate) fn topic(topic: v1::Topic) -> TopicInfo {
     let v1::Topic { name, partitions, replication, key_index, service, retention, .. } = topic;
     let service = Some(service).filter(|service| !service.is_empty());
-    let retention = Retention::from_wire(retention.unwrap_or_default());
+    let retention = retention.unwrap_or_default().into();
     TopicInfo { name, partitions, replication, key_index, service, retention }
 }
 

@@ -1,52 +1,10 @@
 //! Single appends, with or without a condition.
-use crate::{Client, Error, Record, client::encode, record::system_time, retry::CallKind};
+use crate::{Ack, Client, Error, NewRecord, retry::CallKind};
 use bytes::Bytes;
 use corduroy_proto::{
-    batch::partition_for_key,
+    partition_for_key,
     v1::{self, append_request::Expect},
 };
-use std::time::SystemTime;
-
-/// The position of appended records.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Appended {
-    /// Partition that has the records.
-    pub partition: u32,
-    /// Offset of the first record. The others follow without gaps.
-    pub first_offset: u64,
-    /// Number of records appended.
-    pub count: u32,
-    /// Raft term in which the batch was committed.
-    pub term: u64,
-    /// Log time of the records.
-    pub time: SystemTime,
-}
-
-impl Appended {
-    /// Returns the offset after the last record: the end of the partition right after the append.
-    ///
-    /// ```
-    #[doc = include_str!("../doc/topic.rs")]
-    /// let appended = client.append("orders", Some(0), vec![corduroy_client::Record::new("placed")]).await?;
-    /// assert_eq!((appended.first_offset, appended.end()), (0, 1));
-    /// # Ok(()) }) }
-    /// ```
-    pub fn end(&self) -> u64 {
-        self.first_offset + u64::from(self.count)
-    }
-}
-
-impl From<v1::AppendResponse> for Appended {
-    fn from(answer: v1::AppendResponse) -> Self {
-        Appended {
-            partition: answer.partition,
-            first_offset: answer.first_offset,
-            count: answer.count,
-            term: answer.term,
-            time: answer.time.map_or(SystemTime::UNIX_EPOCH, |t| system_time(t.seconds, t.nanos)),
-        }
-    }
-}
 
 impl Client {
     /// Appends records to one partition as one batch: all of them, contiguously and in order, or none.
@@ -63,13 +21,13 @@ impl Client {
     ///
     /// ```
     #[doc = include_str!("../doc/topic.rs")]
-    /// # use corduroy_client::Record;
-    /// let placed = Record::new("placed").with_key("customer-7");
+    /// # use corduroy_client::NewRecord;
+    /// let placed = NewRecord::new("placed").with_key("customer-7");
     /// let appended = client.append("orders", None, vec![placed]).await?;
     /// println!("at offset {} of partition {}", appended.first_offset, appended.partition);
     /// # Ok(()) }) }
     /// ```
-    pub async fn append(&self, topic: &str, partition: Option<u32>, records: Vec<Record>) -> Result<Appended, Error> {
+    pub async fn append(&self, topic: &str, partition: Option<u32>, records: Vec<NewRecord>) -> Result<Ack, Error> {
         let partition = match partition {
             Some(partition) => partition,
             None => self.partition_of(topic, records.first()).await?,
@@ -86,9 +44,9 @@ impl Client {
     ///
     /// ```
     #[doc = include_str!("../doc/topic.rs")]
-    /// # use corduroy_client::{Error, Record};
-    /// client.append_if("orders", 0, 0, vec![Record::new("first")]).await?;
-    /// match client.append_if("orders", 0, 0, vec![Record::new("also first?")]).await {
+    /// # use corduroy_client::{Error, NewRecord};
+    /// client.append_if("orders", 0, 0, vec![NewRecord::new("first")]).await?;
+    /// match client.append_if("orders", 0, 0, vec![NewRecord::new("also first?")]).await {
     ///     Err(Error::OffsetMismatch { actual, .. }) => assert_eq!(actual, 1),
     ///     other => panic!("{other:?}"),
     /// }
@@ -99,8 +57,8 @@ impl Client {
         topic: &str,
         partition: u32,
         expected: u64,
-        records: Vec<Record>,
-    ) -> Result<Appended, Error> {
+        records: Vec<NewRecord>,
+    ) -> Result<Ack, Error> {
         self.append_expecting(topic, partition, records, Expect::ExpectedOffset(expected)).await
     }
 
@@ -114,11 +72,11 @@ impl Client {
     ///
     /// ```
     #[doc = include_str!("../doc/keyed.rs")]
-    /// # use corduroy_client::{Error, Record};
-    /// let opened = client.append_if_key("accounts", None, "7", None, vec![Record::new("opened")]).await?;
+    /// # use corduroy_client::{Error, NewRecord};
+    /// let opened = client.append_if_key("accounts", None, "7", None, vec![NewRecord::new("opened")]).await?;
     /// let last = Some(opened.first_offset);
-    /// client.append_if_key("accounts", None, "7", last, vec![Record::new("credited")]).await?;
-    /// let refused = client.append_if_key("accounts", None, "7", last, vec![Record::new("debited")]).await;
+    /// client.append_if_key("accounts", None, "7", last, vec![NewRecord::new("credited")]).await?;
+    /// let refused = client.append_if_key("accounts", None, "7", last, vec![NewRecord::new("debited")]).await;
     /// assert!(matches!(refused, Err(Error::KeyMismatch { actual: Some(1), .. })));
     /// # Ok(()) }) }
     /// ```
@@ -128,8 +86,8 @@ impl Client {
         partition: Option<u32>,
         key: impl Into<Bytes>,
         expected: Option<u64>,
-        mut records: Vec<Record>,
-    ) -> Result<Appended, Error> {
+        mut records: Vec<NewRecord>,
+    ) -> Result<Ack, Error> {
         let key = key.into();
         for record in &mut records {
             record.key.get_or_insert_with(|| key.clone());
@@ -152,14 +110,14 @@ impl Client {
         &self,
         topic: &str,
         partition: u32,
-        records: Vec<Record>,
+        records: Vec<NewRecord>,
         expect: Expect,
-    ) -> Result<Appended, Error> {
+    ) -> Result<Ack, Error> {
         let count = records.len() as u64;
         let mut request = v1::AppendRequest {
             topic: topic.to_owned(),
             partition: Some(partition),
-            records: encode(records),
+            records,
             producer: None,
             expect: Some(expect),
         };
@@ -191,7 +149,7 @@ impl Client {
     }
 
     /// Returns the partition for records whose first one is `first`.
-    pub(crate) async fn partition_of(&self, topic: &str, first: Option<&Record>) -> Result<u32, Error> {
+    pub(crate) async fn partition_of(&self, topic: &str, first: Option<&NewRecord>) -> Result<u32, Error> {
         match first.and_then(|record| record.key.as_deref()) {
             None => Ok(0),
             Some(key) => Ok(partition_for_key(key, self.partitions(topic).await?)),

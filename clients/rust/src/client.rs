@@ -4,11 +4,13 @@ use crate::{
     leaders::LeaderSearches,
     pool::{self, Channel, Pool},
     producer_ids::ProducerIds,
-    record::Record,
-    retry::{self, Backoff, CallKind, NextStep, may_have_taken_effect},
+    retry::{self, CallKind, NextStep, may_have_taken_effect},
     routes::{Leader, LostLeader, PartitionRoute, Routes, Topology},
 };
-use corduroy_proto::v1::{self, log_client::LogClient};
+use corduroy_proto::{
+    Backoff,
+    v1::{self, log_client::LogClient},
+};
 use corduroy_tls::Credentials;
 use std::{
     collections::HashMap,
@@ -207,7 +209,7 @@ impl Client {
     /// ```
     pub async fn topology(&self, topic: &str) -> Result<Topology, Error> {
         let deadline = Instant::now() + self.timeout();
-        let mut backoff = Backoff::new();
+        let mut backoff = Backoff::LEADER_SEARCH;
         let mut unknown = 0;
         let mut failures = 0;
         loop {
@@ -224,7 +226,7 @@ impl Client {
                 _ if unknown >= self.routes().endpoints().len() => None,
                 NextStep::GiveUp => None,
                 NextStep::After(pause) => Some(pause),
-                NextStep::Follow(_) | NextStep::Elsewhere => Some(backoff.next()),
+                NextStep::Follow(_) | NextStep::Elsewhere => Some(retry::pause(&mut backoff)),
             };
             match pause {
                 Some(pause) if Instant::now() + pause + MIN_ATTEMPT < deadline => sleep(pause).await,
@@ -309,7 +311,7 @@ impl Client {
         let mut lost = None::<LostLeader>;
         let mut hint = None;
         let mut hints = 0;
-        let mut backoff = Backoff::new();
+        let mut backoff = Backoff::LEADER_SEARCH;
         let mut node_error = None::<Error>;
         let mut doubt = false;
         loop {
@@ -331,7 +333,7 @@ impl Client {
             }
             let pause = match step {
                 NextStep::GiveUp => return Err(kind.final_error(error, doubt)),
-                NextStep::After(pause) => pause.max(backoff.next()),
+                NextStep::After(pause) => pause.max(retry::pause(&mut backoff)),
                 // Follow only two hints in a row at once: stale nodes can point to each other in a circle.
                 NextStep::Follow(address) if hints < 2 && !is_lost(lost.as_ref(), &address) => {
                     hints += 1;
@@ -342,7 +344,7 @@ impl Client {
                     self.routes().forget(topic, partition, &leader);
                     lost = Some(LostLeader { leader, since: Instant::now() });
                     hints = 0;
-                    backoff.next()
+                    retry::pause(&mut backoff)
                 }
             };
             if Instant::now() + pause + MIN_ATTEMPT >= deadline {
@@ -482,7 +484,7 @@ impl<'a> NodeSelector<'a> {
             leader_tried: false,
             failures: 0,
             unknown_topic: 0,
-            backoff: Backoff::new(),
+            backoff: Backoff::LEADER_SEARCH,
             node_error: None,
         }
     }
@@ -526,14 +528,14 @@ impl<'a> NodeSelector<'a> {
         let only = self.only.is_some();
         match retry::next_step(error, CallKind::Read, address) {
             NextStep::GiveUp => None,
-            NextStep::After(pause) => Some(pause.max(self.backoff.next())),
+            NextStep::After(pause) => Some(pause.max(retry::pause(&mut self.backoff))),
             NextStep::Elsewhere if only && !matches!(error, Error::Unavailable(_)) => None,
-            NextStep::Elsewhere => Some(self.backoff.next()),
+            NextStep::Elsewhere => Some(retry::pause(&mut self.backoff)),
             NextStep::Follow(_) if only => None,
             NextStep::Follow(there) => {
                 self.follow = Some(there);
                 self.followed += 1;
-                Some(if self.followed <= 2 { Duration::ZERO } else { self.backoff.next() })
+                Some(if self.followed <= 2 { Duration::ZERO } else { retry::pause(&mut self.backoff) })
             }
         }
     }
@@ -542,14 +544,4 @@ impl<'a> NodeSelector<'a> {
     pub(crate) fn conclude(&self, error: Error) -> Error {
         prefer_node_error(error, self.node_error.clone())
     }
-}
-
-/// Converts records to their protobuf messages.
-pub(crate) fn encode(records: Vec<Record>) -> Vec<v1::Record> {
-    let header = |header: crate::Header| v1::Header { name: header.name, value: header.value };
-    let record = |Record { key, headers, value }| {
-        let headers = if headers.is_empty() { Vec::new() } else { headers.into_iter().map(header).collect() };
-        v1::Record { key, headers, value }
-    };
-    records.into_iter().map(record).collect()
 }

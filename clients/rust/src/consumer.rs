@@ -9,7 +9,7 @@
 mod committer;
 
 use self::committer::CursorCommitter;
-use crate::{Client, Error, ReadOptions, StoredRecord, subscribe::CREDIT};
+use crate::{Client, Error, ReadOptions, Record, subscribe::CREDIT};
 use futures::{Stream, future::try_join_all};
 use std::{
     collections::BTreeMap,
@@ -104,8 +104,8 @@ impl ConsumerBuilder {
     ///
     /// ```
     #[doc = include_str!("../doc/topic.rs")]
-    /// # use corduroy_client::Record;
-    /// client.append("orders", Some(0), vec![Record::new("placed")]).await?;
+    /// # use corduroy_client::NewRecord;
+    /// client.append("orders", Some(0), vec![NewRecord::new("placed")]).await?;
     /// let mut consumer = client.consumer("orders").cursor("mailer").open().await?;
     /// let placed = consumer.next().await.expect("a consumer does not end by itself")?;
     /// consumer.close().await?;
@@ -224,7 +224,7 @@ pub struct Records {
     /// Number of the partition in its topic, from 0.
     pub partition: u32,
     /// Records in offset order, at least one, without gaps.
-    pub records: Vec<StoredRecord>,
+    pub records: Vec<Record>,
     /// Offset after the last record.
     pub next_offset: u64,
     /// End of the partition when the node sent the records. The difference to `next_offset` is the lag.
@@ -259,8 +259,8 @@ impl Client {
     ///
     /// ```
     #[doc = include_str!("../doc/topic.rs")]
-    /// # use corduroy_client::Record;
-    /// client.append("orders", None, vec![Record::new("placed").with_key("customer-7")]).await?;
+    /// # use corduroy_client::NewRecord;
+    /// client.append("orders", None, vec![NewRecord::new("placed").with_key("customer-7")]).await?;
     /// let mut consumer = client.consumer("orders").open().await?;
     /// while let Some(batch) = consumer.next().await {
     ///     for record in batch?.records {
@@ -295,8 +295,8 @@ impl Consumer {
     ///
     /// ```
     #[doc = include_str!("../doc/topic.rs")]
-    /// # use corduroy_client::Record;
-    /// client.append("orders", Some(1), vec![Record::new("placed")]).await?;
+    /// # use corduroy_client::NewRecord;
+    /// client.append("orders", Some(1), vec![NewRecord::new("placed")]).await?;
     /// let mut consumer = client.consumer("orders").open().await?;
     /// let batch = consumer.next().await.expect("a consumer does not end by itself")?;
     /// assert_eq!((batch.partition, batch.records.len(), batch.next_offset), (1, 1, 1));
@@ -325,8 +325,8 @@ impl Consumer {
     ///
     /// ```
     #[doc = include_str!("../doc/topic.rs")]
-    /// # use corduroy_client::{ReadOptions, Record};
-    /// client.append("orders", Some(0), vec![Record::new("placed")]).await?;
+    /// # use corduroy_client::{ReadOptions, NewRecord};
+    /// client.append("orders", Some(0), vec![NewRecord::new("placed")]).await?;
     /// let mut consumer = client.consumer("orders").cursor("mailer").commit_every(None).open().await?;
     /// consumer.next().await.expect("a consumer does not end by itself")?;
     /// consumer.commit().await?;

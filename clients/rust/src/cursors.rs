@@ -1,31 +1,9 @@
 //! Named cursors: the progress of consumers, stored in the partition.
-use crate::{Client, Error, ReadOptions, record::system_time, retry::CallKind};
+use crate::{Client, Cursor, Error, ReadOptions, retry::CallKind};
 use corduroy_proto::v1;
-use std::time::SystemTime;
-
-/// The progress of a consumer in one partition.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Cursor {
-    /// Name of the cursor.
-    pub name: String,
-    /// Next offset to process. The consumer has processed everything below it.
-    pub offset: u64,
-    /// Fencing token. A commit with a lower one is refused; a higher one becomes the new fence.
-    pub fence: u64,
-    /// Log time of the last change.
-    pub time: SystemTime,
-}
-
-impl Cursor {
-    fn from_wire(cursor: v1::Cursor) -> Self {
-        let v1::Cursor { name, offset, fence, time } = cursor;
-        let time = time.map_or(SystemTime::UNIX_EPOCH, |time| system_time(time.seconds, time.nanos));
-        Cursor { name, offset, fence, time }
-    }
-}
 
 fn changed(answer: v1::CursorResponse) -> Result<Cursor, Error> {
-    answer.cursor.map(Cursor::from_wire).ok_or_else(|| Error::Protocol("the response has no cursor".into()))
+    answer.cursor.as_ref().map(Cursor::from).ok_or_else(|| Error::Protocol("the response has no cursor".into()))
 }
 
 impl Client {
@@ -39,8 +17,8 @@ impl Client {
     ///
     /// ```
     #[doc = include_str!("../doc/topic.rs")]
-    /// # use corduroy_client::Record;
-    /// client.append("orders", Some(0), vec![Record::new("placed")]).await?;
+    /// # use corduroy_client::NewRecord;
+    /// client.append("orders", Some(0), vec![NewRecord::new("placed")]).await?;
     /// let cursor = client.commit_cursor("orders", 0, "mailer", 1, 0).await?;
     /// assert_eq!((cursor.offset, cursor.fence), (1, 0));
     /// # Ok(()) }) }
@@ -133,10 +111,10 @@ impl Client {
             let request = request.clone();
             async move { Ok(node.fetch_cursor(request).await?.into_inner()) }
         });
-        Ok(answer.await?.cursor.map(Cursor::from_wire))
+        Ok(answer.await?.cursor.as_ref().map(Cursor::from))
     }
 
-    /// Returns all cursors of a partition, ordered by name. Uses only `consistency` and `node` of the options.
+    /// Returns all cursors of a partition with their names, in order. Uses only `consistency` and `node` of the options.
     ///
     /// # Errors
     /// As [`Client::read`].
@@ -146,24 +124,29 @@ impl Client {
     /// # use corduroy_client::ReadOptions;
     /// client.acquire_cursor("orders", 0, "mailer").await?;
     /// let cursors = client.cursors("orders", 0, &ReadOptions::default()).await?;
-    /// assert_eq!(cursors[0].name, "mailer");
+    /// assert_eq!(cursors[0].0, "mailer");
     /// # Ok(()) }) }
     /// ```
-    pub async fn cursors(&self, topic: &str, partition: u32, options: &ReadOptions) -> Result<Vec<Cursor>, Error> {
+    pub async fn cursors(
+        &self,
+        topic: &str,
+        partition: u32,
+        options: &ReadOptions,
+    ) -> Result<Vec<(String, Cursor)>, Error> {
         let (consistency, session_offset) = options.consistency.to_wire();
         let topic = topic.to_owned();
         let after = String::new();
         let mut request = v1::ListCursorsRequest { topic, partition, consistency, session_offset, after };
-        let mut found: Vec<Cursor> = Vec::new();
+        let mut found: Vec<(String, Cursor)> = Vec::new();
         loop {
             let answer = self.ask_replica((&request.topic, partition), options, |mut node| {
                 let request = request.clone();
                 async move { Ok(node.list_cursors(request).await?.into_inner()) }
             });
             let v1::ListCursorsResponse { cursors, more } = answer.await?;
-            found.extend(cursors.into_iter().map(Cursor::from_wire));
+            found.extend(cursors.iter().map(|cursor| (cursor.name.clone(), cursor.into())));
             match found.last() {
-                Some(last) if more => request.after.clone_from(&last.name),
+                Some((last, _)) if more => request.after.clone_from(last),
                 _ => return Ok(found),
             }
         }

@@ -2,13 +2,13 @@
 //!
 //! ```
 #![doc = include_str!("../doc/cluster.rs")]
-//! use corduroy_client::{Client, Record};
+//! use corduroy_client::{Client, NewRecord};
 //! # let admin = corduroy_client::Admin::new(cluster.admin(), std::time::Duration::from_secs(15))?;
 //! # admin.create_topic("orders", 4, None).await?;
 //!
 //! let client = Client::builder().endpoints(cluster.grpc()).connect().await?;
 //! let producer = client.producer("orders").build();
-//! let delivery = producer.send(Record::new("placed").with_key("customer-7")).await?;
+//! let delivery = producer.send(NewRecord::new("placed").with_key("customer-7")).await?;
 //! let appended = delivery.await?;
 //! println!("at offset {} of partition {}", appended.first_offset, appended.partition);
 //!
@@ -48,7 +48,6 @@
 
 mod client;
 mod leaders;
-mod retention;
 mod retry;
 mod routes;
 
@@ -73,26 +72,23 @@ mod services;
 
 mod error;
 mod pool;
-mod record;
 
 pub use access::AccessInfo;
-pub use admin::{Admin, ClusterStatus, DiskView, NewTopic, NodeView, PartitionView, TopicInfo};
-pub use append::Appended;
+pub use admin::{Admin, ClusterStatus, DiskView, NodeView, PartitionView, TopicInfo};
 pub use client::{Builder, Client};
 pub use consumer::{Consumer, ConsumerBuilder, Records, StartAt};
-pub use corduroy_proto::batch::partition_for_key;
 /// The requests and responses of [`Services`].
 pub use corduroy_proto::operators;
+pub use corduroy_proto::{
+    Ack, Consistency, Cursor, Header, KeyPage, NewRecord, NewTopic, Record, Retention, TimeOffset, Timestamp,
+    partition_for_key,
+};
 pub use corduroy_tls::Credentials;
-pub use cursors::Cursor;
 pub use error::Error;
-pub use lookup::{KeyPage, TimeOffset};
 pub use members::MoveView;
 pub use pool::Channel;
 pub use producer::{Delivery, Keyless, Producer, ProducerBuilder};
-pub use read::{Consistency, Offsets, Page, ReadOptions};
-pub use record::{Header, Record, StoredRecord};
-pub use retention::Retention;
+pub use read::{Offsets, Page, ReadOptions};
 pub use routes::{NodeEndpoint, PartitionRoute, Topology};
 pub use services::{FirstNode, Services};
 pub use session::Session;

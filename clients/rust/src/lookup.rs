@@ -1,27 +1,6 @@
 //! Lookups by time and by key.
-use crate::{Client, Error, ReadOptions, StoredRecord};
+use crate::{Client, Error, KeyPage, ReadOptions, TimeOffset, Timestamp};
 use corduroy_proto::v1;
-use std::time::SystemTime;
-
-/// The result of a lookup by time.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct TimeOffset {
-    /// Offset of the first record at or after the given log time. Equals `end` if there is none yet.
-    pub offset: u64,
-    /// First offset that is not readable yet, at the replica that answered.
-    pub end: u64,
-}
-
-/// A page of the records of one key.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct KeyPage {
-    /// Records in offset order.
-    pub records: Vec<StoredRecord>,
-    /// Offset for the next page. Equals `end_offset` if there are no more records.
-    pub next_offset: u64,
-    /// First offset that is not readable yet, at the replica that answered.
-    pub end_offset: u64,
-}
 
 impl Client {
     /// Returns the offset of the first record at or after the log time `time`. Uses only `consistency` and `node` of
@@ -33,7 +12,7 @@ impl Client {
         &self,
         topic: &str,
         partition: u32,
-        time: SystemTime,
+        time: Timestamp,
         options: &ReadOptions,
     ) -> Result<TimeOffset, Error> {
         let (consistency, session_offset) = options.consistency.to_wire();
@@ -85,8 +64,8 @@ impl Client {
             .await?;
         Ok(KeyPage {
             records: answer.records.into_iter().map(Into::into).collect(),
-            next_offset: answer.next_offset,
-            end_offset: answer.end_offset,
+            next: answer.next_offset,
+            end: answer.end_offset,
         })
     }
 }

@@ -21,7 +21,7 @@ mod queue;
 
 mod stream;
 
-use crate::{Appended, Client, Error, Record, client::encode, partition_for_key};
+use crate::{Ack, Client, Error, NewRecord, partition_for_key};
 use queue::{Job, Limits, Reply};
 use std::{
     collections::HashMap,
@@ -185,9 +185,9 @@ impl ProducerBuilder {
     ///
     /// ```
     #[doc = include_str!("../doc/topic.rs")]
-    /// # use corduroy_client::Record;
+    /// # use corduroy_client::NewRecord;
     /// let producer = client.producer("orders").build();
-    /// let delivery = producer.send(Record::new("placed").with_key("customer-7")).await?;
+    /// let delivery = producer.send(NewRecord::new("placed").with_key("customer-7")).await?;
     /// let appended = delivery.await?;
     /// println!("at offset {} of partition {}", appended.first_offset, appended.partition);
     /// # Ok(()) }) }
@@ -253,10 +253,10 @@ impl Sticky {
 /// A future of the append result: the partition, and the offset of the (first) record. Dropping it does not cancel the
 /// append.
 #[derive(Debug)]
-pub struct Delivery(oneshot::Receiver<Result<Appended, Error>>);
+pub struct Delivery(oneshot::Receiver<Result<Ack, Error>>);
 
 impl Future for Delivery {
-    type Output = Result<Appended, Error>;
+    type Output = Result<Ack, Error>;
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
         // The sender task answers everything that it accepted, unless its runtime shuts down.
         let lost = || Err(Error::UnknownOutcome("the runtime shut down before the append was acknowledged".into()));
@@ -269,10 +269,10 @@ impl Client {
     ///
     /// ```
     #[doc = include_str!("../doc/topic.rs")]
-    /// # use corduroy_client::Record;
+    /// # use corduroy_client::NewRecord;
     /// let producer = client.producer("orders").build();
     /// for number in 0..100 {
-    ///     producer.send(Record::new(format!("order {number}"))).await?;
+    ///     producer.send(NewRecord::new(format!("order {number}"))).await?;
     /// }
     /// producer.flush().await;
     /// # Ok(()) }) }
@@ -302,13 +302,13 @@ impl Producer {
     ///
     /// ```
     #[doc = include_str!("../doc/topic.rs")]
-    /// # use corduroy_client::Record;
+    /// # use corduroy_client::NewRecord;
     /// let producer = client.producer("orders").partition(0).build();
-    /// let (first, second) = (producer.send(Record::new("a")).await?, producer.send(Record::new("b")).await?);
+    /// let (first, second) = (producer.send(NewRecord::new("a")).await?, producer.send(NewRecord::new("b")).await?);
     /// assert!(first.await?.first_offset < second.await?.first_offset);
     /// # Ok(()) }) }
     /// ```
-    pub async fn send(&self, record: Record) -> Result<Delivery, Error> {
+    pub async fn send(&self, record: NewRecord) -> Result<Delivery, Error> {
         let size = encoded_size(&record);
         if size > MAX_REQUEST_BYTES {
             return Err(Error::RecordTooLarge(format!(
@@ -327,13 +327,13 @@ impl Producer {
     ///
     /// ```
     #[doc = include_str!("../doc/topic.rs")]
-    /// # use corduroy_client::Record;
+    /// # use corduroy_client::NewRecord;
     /// let producer = client.producer("orders").partition(0).build();
-    /// let appended = producer.send_batch(vec![Record::new("a"), Record::new("b")]).await?.await?;
+    /// let appended = producer.send_batch(vec![NewRecord::new("a"), NewRecord::new("b")]).await?.await?;
     /// assert_eq!(appended.count, 2);
     /// # Ok(()) }) }
     /// ```
-    pub async fn send_batch(&self, records: Vec<Record>) -> Result<Delivery, Error> {
+    pub async fn send_batch(&self, records: Vec<NewRecord>) -> Result<Delivery, Error> {
         let Some(first) = records.first() else {
             return Err(Error::Invalid("an append needs at least one record".into()));
         };
@@ -346,7 +346,7 @@ impl Producer {
     }
 
     /// Queues records for a partition, regardless of their keys.
-    pub(crate) async fn send_to(&self, partition: u32, records: Vec<Record>) -> Result<Delivery, Error> {
+    pub(crate) async fn send_to(&self, partition: u32, records: Vec<NewRecord>) -> Result<Delivery, Error> {
         if records.is_empty() {
             return Err(Error::Invalid("an append needs at least one record".into()));
         }
@@ -358,10 +358,10 @@ impl Producer {
     ///
     /// ```
     #[doc = include_str!("../doc/topic.rs")]
-    /// # use corduroy_client::{ReadOptions, Record};
+    /// # use corduroy_client::{ReadOptions, NewRecord};
     /// let producer = client.producer("orders").partition(0).build();
     /// for _ in 0..10 {
-    ///     producer.send(Record::new("placed")).await?;
+    ///     producer.send(NewRecord::new("placed")).await?;
     /// }
     /// producer.flush().await;
     /// assert_eq!(client.offsets("orders", 0, &ReadOptions::default()).await?.end, 10);
@@ -379,9 +379,9 @@ impl Producer {
     ///
     /// ```
     #[doc = include_str!("../doc/topic.rs")]
-    /// # use corduroy_client::Record;
+    /// # use corduroy_client::NewRecord;
     /// let producer = client.producer("orders").build();
-    /// let delivery = producer.send(Record::new("last")).await?;
+    /// let delivery = producer.send(NewRecord::new("last")).await?;
     /// producer.close().await;
     /// delivery.await?;
     /// # Ok(()) }) }
@@ -402,7 +402,7 @@ impl Producer {
     }
 
     /// Returns the partition for a record, or for a batch that starts with it.
-    async fn partition_for(&self, record: &Record, size: usize) -> Result<u32, Error> {
+    async fn partition_for(&self, record: &NewRecord, size: usize) -> Result<u32, Error> {
         let ProducerBuilder { client, topic, partition, keyless, .. } = &self.inner.options;
         if let Some(partition) = partition {
             return Ok(*partition);
@@ -420,10 +420,10 @@ impl Producer {
     }
 
     /// Checks that all keys of a batch belong to this partition.
-    async fn check_keys(&self, partition: u32, records: &[Record]) -> Result<(), Error> {
+    async fn check_keys(&self, partition: u32, records: &[NewRecord]) -> Result<(), Error> {
         let ProducerBuilder { client, topic, .. } = &self.inner.options;
         let partitions = client.partitions(topic).await?;
-        let of = |record: &Record| record.key.as_ref().map(|key| partition_for_key(key, partitions));
+        let of = |record: &NewRecord| record.key.as_ref().map(|key| partition_for_key(key, partitions));
         let other = records.iter().map(of).enumerate().find(|(_, of)| of.is_some_and(|of| of != partition));
         match other {
             Some((number, Some(other))) => Err(Error::Invalid(format!(
@@ -433,13 +433,13 @@ impl Producer {
         }
     }
 
-    async fn enqueue(&self, partition: u32, records: Vec<Record>, size: usize) -> Result<Delivery, Error> {
+    async fn enqueue(&self, partition: u32, records: Vec<NewRecord>, size: usize) -> Result<Delivery, Error> {
         let Inner { options, free_bytes, .. } = &*self.inner;
         let share = u32::try_from(size.min(options.in_flight_bytes)).unwrap_or(u32::MAX);
         let room = Arc::clone(free_bytes).acquire_many_owned(share).await.map_err(|_| closed())?;
         let (reply, answer) = oneshot::channel();
         let deadline = Instant::now() + options.client.timeout();
-        let job = Job { records: encode(records), size, deadline, reply: Reply::Delivery { reply, _room: room } };
+        let job = Job { records, size, deadline, reply: Reply::Delivery { reply, _room: room } };
         self.queue(partition)?.send(job).map_err(|_| closed())?;
         Ok(Delivery(answer))
     }
@@ -471,7 +471,7 @@ fn closed() -> Error {
 }
 
 /// Returns the size of the records of one request, or an error if it exceeds the limit.
-fn checked_size(records: &[Record]) -> Result<usize, Error> {
+fn checked_size(records: &[NewRecord]) -> Result<usize, Error> {
     let size = records.iter().map(encoded_size).sum();
     if size > MAX_REQUEST_BYTES {
         return Err(Error::BatchTooLarge(format!("the records have {size} bytes, the limit is {MAX_REQUEST_BYTES}")));
@@ -480,6 +480,6 @@ fn checked_size(records: &[Record]) -> Result<usize, Error> {
 }
 
 /// Estimates the encoded size of a record in bytes.
-fn encoded_size(record: &Record) -> usize {
+fn encoded_size(record: &NewRecord) -> usize {
     record.size() as usize + RECORD_OVERHEAD * (1 + record.headers.len())
 }

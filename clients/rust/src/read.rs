@@ -1,34 +1,8 @@
 //! Reads of record pages and partition bounds.
-use crate::{Client, Error, StoredRecord, pool::Channel, retry::CallKind};
+use crate::{Client, Consistency, Error, Record, pool::Channel, retry::CallKind};
 use corduroy_proto::v1::{self, log_client::LogClient};
 use std::future::Future;
 use tonic::Status;
-
-/// Consistency level of a read.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Consistency {
-    /// Sees every append that was acknowledged before the read began. Needs a majority.
-    #[default]
-    Linearizable,
-    /// Sees everything below this offset, on any replica. Pass [`crate::Appended::end`], or the offset after the last
-    /// record read, to read your own writes and never go back in time. Needs no majority. A [`crate::Session`] tracks
-    /// the offset.
-    Session(u64),
-    /// Returns the current state of the replica that answers. Needs no majority.
-    Stale,
-}
-
-impl Consistency {
-    /// Returns the `consistency` and `session_offset` fields of a request.
-    pub(crate) fn to_wire(self) -> (i32, u64) {
-        let (consistency, offset) = match self {
-            Consistency::Linearizable => (v1::Consistency::Linearizable, 0),
-            Consistency::Session(offset) => (v1::Consistency::Session, offset),
-            Consistency::Stale => (v1::Consistency::Stale, 0),
-        };
-        (consistency.into(), offset)
-    }
-}
 
 /// Options of a read. The default is a linearizable read at the leader, with pages of about 1 MiB.
 #[derive(Clone, Debug, Default)]
@@ -49,7 +23,7 @@ pub struct ReadOptions {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Page {
     /// Records in offset order, without gaps. Empty if there is no record at the offset yet.
-    pub records: Vec<StoredRecord>,
+    pub records: Vec<Record>,
     /// First offset that is kept.
     pub start_offset: u64,
     /// First offset that is not readable yet, at the replica that answered.
@@ -77,8 +51,8 @@ impl Client {
     ///
     /// ```
     #[doc = include_str!("../doc/topic.rs")]
-    /// # use corduroy_client::{ReadOptions, Record};
-    /// client.append("orders", Some(0), vec![Record::new("placed"), Record::new("paid")]).await?;
+    /// # use corduroy_client::{ReadOptions, NewRecord};
+    /// client.append("orders", Some(0), vec![NewRecord::new("placed"), NewRecord::new("paid")]).await?;
     /// let page = client.read("orders", 0, 1, &ReadOptions::default()).await?;
     /// assert_eq!((&page.records[0].value[..], page.end_offset), (&b"paid"[..], 2));
     /// # Ok(()) }) }
@@ -116,8 +90,8 @@ impl Client {
     ///
     /// ```
     #[doc = include_str!("../doc/topic.rs")]
-    /// # use corduroy_client::{Offsets, ReadOptions, Record};
-    /// client.append("orders", Some(0), vec![Record::new("placed")]).await?;
+    /// # use corduroy_client::{Offsets, ReadOptions, NewRecord};
+    /// client.append("orders", Some(0), vec![NewRecord::new("placed")]).await?;
     /// assert_eq!(client.offsets("orders", 0, &ReadOptions::default()).await?, Offsets { start: 0, end: 1 });
     /// # Ok(()) }) }
     /// ```

@@ -1,11 +1,7 @@
 //! The retry rules, as pure functions.
 use crate::Error;
+use corduroy_proto::Backoff;
 use std::time::Duration;
-
-/// First and longest pause between attempts, unless a node names a pause. They are short, because clients can find a
-/// new leader within milliseconds of its election, and asking a node takes microseconds.
-const FIRST_PAUSE: Duration = Duration::from_millis(2);
-const LONGEST_PAUSE: Duration = Duration::from_millis(50);
 
 /// Whether a call can be repeated.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -81,35 +77,18 @@ pub(crate) fn next_step(error: &Error, kind: CallKind, asked: &str) -> NextStep 
     }
 }
 
-/// Exponential backoff with jitter, so that clients do not retry at the same time.
-#[derive(Debug)]
-pub(crate) struct Backoff {
-    pause: Duration,
-}
-
-impl Backoff {
-    pub(crate) fn new() -> Self {
-        Backoff { pause: FIRST_PAUSE }
-    }
-
-    pub(crate) fn reset(&mut self) {
-        self.pause = FIRST_PAUSE;
-    }
-
-    /// Returns the next pause, and doubles the following one up to the bound. Jitter takes off up to half.
-    pub(crate) fn next(&mut self) -> Duration {
-        let pause = self.pause;
-        self.pause = (pause * 2).min(LONGEST_PAUSE);
-        jittered(pause)
-    }
-}
-
 /// Returns the pause between two rounds of a leader search that has run for `asked_for`. It starts short, because most
 /// elections end soon, and stays a small part of the time that has passed.
 pub(crate) fn between_rounds(asked_for: Duration) -> Duration {
-    jittered((asked_for / 16).clamp(FIRST_PAUSE, LONGEST_PAUSE))
+    jittered(Backoff::LEADER_SEARCH.limit(asked_for / 16))
 }
 
+/// The next pause between attempts.
+pub(crate) fn pause(backoff: &mut Backoff) -> Duration {
+    jittered(backoff.next_pause())
+}
+
+/// Takes off up to half of a pause, so that clients do not retry at the same time.
 fn jittered(pause: Duration) -> Duration {
     pause.mul_f64(rand::random_range(0.5..=1.0))
 }

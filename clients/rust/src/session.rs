@@ -1,5 +1,5 @@
 //! Sessions: read your own writes from any replica.
-use crate::{Appended, Client, Consistency, Error, Offsets, Page, ReadOptions, Record};
+use crate::{Ack, Client, Consistency, Error, NewRecord, Offsets, Page, ReadOptions};
 use std::{
     collections::HashMap,
     sync::{Arc, Mutex, MutexGuard, PoisonError},
@@ -20,9 +20,9 @@ impl Client {
     ///
     /// ```
     #[doc = include_str!("../doc/topic.rs")]
-    /// # use corduroy_client::{ReadOptions, Record};
+    /// # use corduroy_client::{ReadOptions, NewRecord};
     /// let session = client.session();
-    /// session.append("orders", Some(0), vec![Record::new("placed")]).await?;
+    /// session.append("orders", Some(0), vec![NewRecord::new("placed")]).await?;
     /// // Any replica returns the record.
     /// let page = session.read("orders", 0, 0, &ReadOptions::default()).await?;
     /// assert_eq!(page.records.len(), 1);
@@ -42,10 +42,10 @@ impl Session {
     ///
     /// ```
     #[doc = include_str!("../doc/topic.rs")]
-    /// # use corduroy_client::Record;
+    /// # use corduroy_client::NewRecord;
     /// let session = client.session();
     /// assert_eq!(session.seen("orders", 0), 0);
-    /// session.append("orders", Some(0), vec![Record::new("placed")]).await?;
+    /// session.append("orders", Some(0), vec![NewRecord::new("placed")]).await?;
     /// assert_eq!(session.seen("orders", 0), 1);
     /// # Ok(()) }) }
     /// ```
@@ -58,8 +58,8 @@ impl Session {
     ///
     /// ```
     #[doc = include_str!("../doc/topic.rs")]
-    /// # use corduroy_client::Record;
-    /// let appended = client.append("orders", Some(0), vec![Record::new("placed")]).await?;
+    /// # use corduroy_client::NewRecord;
+    /// let appended = client.append("orders", Some(0), vec![NewRecord::new("placed")]).await?;
     /// let session = client.session();
     /// session.observe("orders", 0, appended.end());
     /// assert_eq!(session.seen("orders", 0), 1);
@@ -78,12 +78,12 @@ impl Session {
     ///
     /// ```
     #[doc = include_str!("../doc/topic.rs")]
-    /// # use corduroy_client::Record;
+    /// # use corduroy_client::NewRecord;
     /// let session = client.session();
-    /// session.append("orders", Some(1), vec![Record::new("placed")]).await?;
+    /// session.append("orders", Some(1), vec![NewRecord::new("placed")]).await?;
     /// # Ok(()) }) }
     /// ```
-    pub async fn append(&self, topic: &str, partition: Option<u32>, records: Vec<Record>) -> Result<Appended, Error> {
+    pub async fn append(&self, topic: &str, partition: Option<u32>, records: Vec<NewRecord>) -> Result<Ack, Error> {
         let appended = self.client.append(topic, partition, records).await?;
         self.observe(topic, appended.partition, appended.end());
         Ok(appended)
@@ -96,9 +96,9 @@ impl Session {
     ///
     /// ```
     #[doc = include_str!("../doc/topic.rs")]
-    /// # use corduroy_client::{ReadOptions, Record};
+    /// # use corduroy_client::{ReadOptions, NewRecord};
     /// let session = client.session();
-    /// session.append("orders", Some(0), vec![Record::new("placed")]).await?;
+    /// session.append("orders", Some(0), vec![NewRecord::new("placed")]).await?;
     /// assert_eq!(session.read("orders", 0, 0, &ReadOptions::default()).await?.records.len(), 1);
     /// # Ok(()) }) }
     /// ```
@@ -115,9 +115,9 @@ impl Session {
     ///
     /// ```
     #[doc = include_str!("../doc/topic.rs")]
-    /// # use corduroy_client::{ReadOptions, Record};
+    /// # use corduroy_client::{ReadOptions, NewRecord};
     /// let session = client.session();
-    /// session.append("orders", Some(0), vec![Record::new("placed")]).await?;
+    /// session.append("orders", Some(0), vec![NewRecord::new("placed")]).await?;
     /// assert_eq!(session.offsets("orders", 0, &ReadOptions::default()).await?.end, 1);
     /// # Ok(()) }) }
     /// ```

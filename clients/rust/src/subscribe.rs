@@ -1,6 +1,10 @@
 //! Subscriptions: read one partition from an offset on, and wait for new records.
-use crate::{Client, Consistency, Error, ReadOptions, StoredRecord, client::NodeSelector, record::decode};
-use corduroy_proto::v1::{self, subscribe_request::Message};
+use crate::{Client, Consistency, Error, NewRecord, ReadOptions, Record, Timestamp, client::NodeSelector};
+use corduroy_proto::{
+    Backoff,
+    batch::{Batch, BatchError},
+    v1::{self, subscribe_request::Message},
+};
 use std::time::Duration;
 use tokio::{
     sync::mpsc,
@@ -15,9 +19,8 @@ pub(crate) const CREDIT: u64 = 4 << 20;
 /// Timeout of one attempt to open a stream.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(3);
 /// After this time without a message from the node, the subscription probes another replica for newer records. The time
-/// doubles with each probe that finds none, up to [`PROBE_AFTER_MAX`].
-const PROBE_AFTER_MIN: Duration = Duration::from_secs(1);
-const PROBE_AFTER_MAX: Duration = Duration::from_secs(8);
+/// doubles with each probe that finds none.
+const PROBE_AFTER: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(8));
 /// Time for a node that is behind another replica to catch up, before the subscription leaves it.
 const CATCH_UP_TIME: Duration = Duration::from_millis(200);
 /// Timeout of a probe.
@@ -49,7 +52,7 @@ pub struct Subscription {
     opening: bool,
     /// When the node last sent something, and how long after that another replica is probed.
     last_heard: Instant,
-    probe_after: Duration,
+    probe_after: Backoff,
     /// The running probe, at most one. It continues over several calls of `next`.
     probe: JoinSet<Option<String>>,
     /// Records were received. So the next offset is valid, and a replica that refuses it as out of range is only
@@ -71,8 +74,8 @@ impl Client {
     ///
     /// ```
     #[doc = include_str!("../doc/topic.rs")]
-    /// # use corduroy_client::Record;
-    /// client.append("orders", Some(0), vec![Record::new("placed")]).await?;
+    /// # use corduroy_client::NewRecord;
+    /// client.append("orders", Some(0), vec![NewRecord::new("placed")]).await?;
     /// let mut subscription = client.subscribe("orders", 0, 0);
     /// let records = subscription.next().await?;
     /// assert_eq!((records[0].offset, &records[0].value[..]), (0, &b"placed"[..]));
@@ -93,7 +96,7 @@ impl Client {
             ahead: None,
             opening: false,
             last_heard: Instant::now(),
-            probe_after: PROBE_AFTER_MIN,
+            probe_after: PROBE_AFTER,
             probe: JoinSet::new(),
             received_any: false,
         }
@@ -146,8 +149,8 @@ impl Subscription {
     ///
     /// ```
     #[doc = include_str!("../doc/topic.rs")]
-    /// # use corduroy_client::Record;
-    /// client.append("orders", Some(0), vec![Record::new("placed")]).await?;
+    /// # use corduroy_client::NewRecord;
+    /// client.append("orders", Some(0), vec![NewRecord::new("placed")]).await?;
     /// let mut subscription = client.subscribe("orders", 0, 0);
     /// subscription.next().await?;
     /// assert_eq!(subscription.restore_id(), Some(0));
@@ -173,8 +176,8 @@ impl Subscription {
     ///
     /// ```
     #[doc = include_str!("../doc/topic.rs")]
-    /// # use corduroy_client::Record;
-    /// client.append("orders", Some(0), vec![Record::new("placed")]).await?;
+    /// # use corduroy_client::NewRecord;
+    /// client.append("orders", Some(0), vec![NewRecord::new("placed")]).await?;
     /// let mut subscription = client.subscribe("orders", 0, 0);
     /// subscription.next().await?;
     /// assert_eq!(subscription.end_offset() - subscription.next_offset(), 0);
@@ -188,8 +191,8 @@ impl Subscription {
     ///
     /// ```
     #[doc = include_str!("../doc/topic.rs")]
-    /// # use corduroy_client::Record;
-    /// client.append("orders", Some(0), vec![Record::new("placed"), Record::new("paid")]).await?;
+    /// # use corduroy_client::NewRecord;
+    /// client.append("orders", Some(0), vec![NewRecord::new("placed"), NewRecord::new("paid")]).await?;
     /// let mut subscription = client.subscribe("orders", 0, 0);
     /// subscription.skip_to(1);
     /// assert_eq!(&subscription.next().await?[0].value[..], b"paid");
@@ -211,13 +214,13 @@ impl Subscription {
     ///
     /// ```
     #[doc = include_str!("../doc/topic.rs")]
-    /// # use corduroy_client::Record;
-    /// client.append("orders", Some(0), vec![Record::new("placed"), Record::new("paid")]).await?;
+    /// # use corduroy_client::NewRecord;
+    /// client.append("orders", Some(0), vec![NewRecord::new("placed"), NewRecord::new("paid")]).await?;
     /// let records = client.subscribe("orders", 0, 1).next().await?;
     /// assert_eq!(&records[0].value[..], b"paid");
     /// # Ok(()) }) }
     /// ```
-    pub async fn next(&mut self) -> Result<Vec<StoredRecord>, Error> {
+    pub async fn next(&mut self) -> Result<Vec<Record>, Error> {
         let mut deadline = Instant::now() + self.client.timeout();
         let (client, topic, only) = (self.client.clone(), self.topic.clone(), self.only.clone());
         let mut selector = NodeSelector::new(&client, (&topic, self.partition), only.as_deref());
@@ -238,7 +241,7 @@ impl Subscription {
                     continue;
                 }
                 Ok(records) => {
-                    self.probe_after = PROBE_AFTER_MIN;
+                    self.probe_after.reset();
                     return Ok(records);
                 }
                 Err(error) => error,
@@ -264,14 +267,14 @@ impl Subscription {
     ///
     /// ```
     #[doc = include_str!("../doc/topic.rs")]
-    /// # use corduroy_client::Record;
+    /// # use corduroy_client::NewRecord;
     /// use futures::StreamExt as _;
-    /// client.append("orders", Some(0), vec![Record::new("placed")]).await?;
+    /// client.append("orders", Some(0), vec![NewRecord::new("placed")]).await?;
     /// let mut stream = Box::pin(client.subscribe("orders", 0, 0).into_stream());
     /// assert_eq!(stream.next().await.expect("the stream ends only after an error")?.len(), 1);
     /// # Ok(()) }) }
     /// ```
-    pub fn into_stream(self) -> impl futures::Stream<Item = Result<Vec<StoredRecord>, Error>> + Send {
+    pub fn into_stream(self) -> impl futures::Stream<Item = Result<Vec<Record>, Error>> + Send {
         futures::stream::unfold(Some(self), |subscription| async {
             let mut subscription = subscription?;
             match subscription.next().await {
@@ -283,7 +286,7 @@ impl Subscription {
 
     /// Receives one response, and opens a stream if there is none. Returns no records if the node is alive but has
     /// nothing new.
-    async fn receive(&mut self, address: &str) -> Result<Vec<StoredRecord>, Error> {
+    async fn receive(&mut self, address: &str) -> Result<Vec<Record>, Error> {
         if self.stream.is_none() {
             self.opening = true;
             let opened = self.open(address).await;
@@ -307,11 +310,11 @@ impl Subscription {
                     }
                     None => {
                         self.last_heard = Instant::now();
-                        self.probe_after = (self.probe_after * 2).min(PROBE_AFTER_MAX);
+                        self.probe_after.next_pause();
                         return Ok(Vec::new());
                     }
                 },
-                () = sleep_until(self.last_heard + self.probe_after),
+                () = sleep_until(self.last_heard + self.probe_after.pause()),
                     if self.only.is_none() && self.probe.is_empty() => {
                     let client = self.client.clone();
                     let topic = self.topic.clone();
@@ -364,8 +367,8 @@ impl Subscription {
 
     /// Verifies and decodes a response, checks that it starts at the next offset, and advances that. Nodes without
     /// support for encoded batches send single records.
-    fn accept(&mut self, answer: v1::SubscribeResponse, address: &str) -> Result<Vec<StoredRecord>, Error> {
-        let mut records: Vec<StoredRecord> = answer.records.into_iter().map(Into::into).collect();
+    fn accept(&mut self, answer: v1::SubscribeResponse, address: &str) -> Result<Vec<Record>, Error> {
+        let mut records: Vec<Record> = answer.records.into_iter().map(Into::into).collect();
         for batch in answer.batches {
             let offset = batch.base_offset;
             let damaged =
@@ -410,4 +413,20 @@ async fn find_replica_ahead(
     }
     sleep(CATCH_UP_TIME).await;
     Some(other.clone())
+}
+
+/// Verifies the checksum of a batch, and pushes its records from offset `from` on to `into`.
+fn decode(batch: v1::EncodedBatch, from: u64, into: &mut Vec<Record>) -> Result<(), BatchError> {
+    let v1::EncodedBatch { base_offset, bytes, crc } = batch;
+    let batch = Batch::verify(bytes, crc)?;
+    let time = Timestamp(batch.header().time);
+    let records = batch.records();
+    into.reserve(records.size_hint().0);
+    for (offset, record) in (base_offset..).zip(records) {
+        let NewRecord { key, headers, value } = record?;
+        if offset >= from {
+            into.push(Record { offset, time, key, headers, value });
+        }
+    }
+    Ok(())
 }

@@ -1,5 +1,5 @@
 //! Subscriptions on a node without a replica of the partition, over real sockets between nodes in this process.
-use corduroy_client::{Admin, Client, Record};
+use corduroy_client::{Admin, Client, NewRecord};
 use corduroy_node::testing::{Cluster, block_on};
 use std::time::Duration;
 
@@ -30,7 +30,7 @@ fn subscription_without_local_replica_survives_node_restarts() -> Result<(), Box
         let append = async |numbers: std::ops::Range<u32>| {
             for number in numbers {
                 // `flush` waits for the answers.
-                drop(producer.send(Record::new(number.to_string())).await?);
+                drop(producer.send(NewRecord::new(number.to_string())).await?);
             }
             producer.flush().await;
             Ok::<(), corduroy_client::Error>(())

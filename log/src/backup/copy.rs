@@ -13,14 +13,16 @@ use crate::{
     cluster::{CLUSTER_TOPIC, Map},
     id::{ClusterId, PartitionId},
     log::Log,
-    time::Timestamp,
     wal::lock_offline,
     world::{Clock as _, Disk, DiskFile as _, Env, InstantOf, World},
 };
 use bytes::Bytes;
-use corduroy_proto::v1::{
-    self as pb, ReadReplicaRequest, ReadReplicaResponse, read_replica_request::Part as Wanted,
-    read_replica_response::Part,
+use corduroy_proto::{
+    Timestamp,
+    v1::{
+        self as pb, ReadReplicaRequest, ReadReplicaResponse, read_replica_request::Part as Wanted,
+        read_replica_response::Part,
+    },
 };
 use futures::future::BoxFuture;
 use openraft_rt::Instant as _;

@@ -77,8 +77,10 @@ pub(super) fn take_trim(batch: &mut Batch) -> Option<Offset> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::time::Timestamp;
-    use corduroy_proto::v1::{TopicCreated, TopicDeleted, cluster_event::Event};
+    use corduroy_proto::{
+        Timestamp,
+        v1::{TopicCreated, TopicDeleted, cluster_event::Event},
+    };
 
     #[test]
     fn only_records_of_deleted_topics_are_not_needed() {

@@ -2,9 +2,9 @@
 use super::{BackupError, damaged, failed, file::LogFile};
 use crate::{
     id::ClusterId,
-    time::Timestamp,
     world::{Disk, DiskFile},
 };
+use corduroy_proto::Timestamp;
 use serde::{Deserialize, Serialize};
 use std::path::Path;
 

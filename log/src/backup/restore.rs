@@ -18,12 +18,13 @@ use crate::{
     log::wal_options,
     partition::{AppliedState, Checkpoints, FoldOptions, Owner},
     raft,
-    record::NewRecord,
-    time::Timestamp,
     wal::{EntryKind, Identity, PartitionLog, Wal, WalEntry, WalOptions, frame::HEADER_LEN},
     world::{Clock as _, Disk, Env, Rng as _, World},
 };
-use corduroy_proto::v1::{self as pb, cluster_event::Event};
+use corduroy_proto::{
+    NewRecord, Timestamp,
+    v1::{self as pb, cluster_event::Event},
+};
 use prost::Message as _;
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},

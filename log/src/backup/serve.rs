@@ -5,11 +5,14 @@ use crate::{
     id::{NodeId, Offset, PartitionId},
     log::Log,
     peer::MemberList as _,
-    time::Timestamp,
     world::World,
 };
-use corduroy_proto::v1::{
-    ClusterRestored, ReadReplicaRequest, ReadReplicaResponse, peer_request, peer_response, read_replica_response::Part,
+use corduroy_proto::{
+    Timestamp,
+    v1::{
+        ClusterRestored, ReadReplicaRequest, ReadReplicaResponse, peer_request, peer_response,
+        read_replica_response::Part,
+    },
 };
 
 impl<W: World> Log<W> {

@@ -11,10 +11,10 @@ use crate::{
         Owner,
         checkpoint::{BaseImage, read_image_offline},
     },
-    time::Timestamp,
     wal::{Identity, OfflinePartition, OfflineWal, frame::HEADER_LEN, lock_offline, read_offline},
     world::{Disk, DiskFile as _},
 };
+use corduroy_proto::Timestamp;
 use std::{
     path::{Path, PathBuf},
     sync::Arc,

@@ -4,11 +4,12 @@ use crate::{
     error::LogError,
     id::{Offset, PartitionId, Term},
     limits::Limits,
-    record::NewRecord,
-    time::Timestamp,
 };
 use bytes::{BufMut, Bytes, BytesMut};
-use corduroy_proto::batch::{CommandHeader, SourceAdvance};
+use corduroy_proto::{
+    NewRecord, Timestamp,
+    batch::{CommandHeader, SourceAdvance},
+};
 use std::{collections::BTreeMap, ops::Range};
 
 /// The result of one decision round, written as one entry: events, the progress in their sources, and effects. It is accepted or rejected

@@ -1,7 +1,8 @@
 //! The encoding of cursor changes in a batch.
 use super::{Batch, BatchError, BatchHeader, Conditions, Kind, layout};
-use crate::{id::Offset, time::Timestamp};
+use crate::id::Offset;
 use bytes::{Buf, BufMut, BytesMut};
+use corduroy_proto::Timestamp;
 
 /// Bytes of an encoded change before its name.
 const FIXED: usize = 24;

@@ -25,15 +25,12 @@ pub(crate) use corduroy_proto::batch::{Conditions, KeyExpectation};
 pub(crate) use cursors::{CursorChange, seal_cursors};
 pub(crate) use records::{EncodedRecords, seal};
 
-use crate::{
-    error::LogError,
-    id::Offset,
-    limits::Limits,
-    record::{NewRecord, Record},
-    time::Timestamp,
-};
+use crate::{error::LogError, id::Offset, limits::Limits};
 use bytes::{Bytes, BytesMut};
-use corduroy_proto::batch::{self as layout, BatchHeader, Kind};
+use corduroy_proto::{
+    NewRecord, Record, Timestamp,
+    batch::{self as layout, BatchHeader, Kind},
+};
 use std::fmt;
 
 /// An encoded batch. Cheap to clone.

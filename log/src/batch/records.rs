@@ -1,7 +1,8 @@
 //! Encodes the records of appends, and joins appends into batches.
 use super::{Batch, BatchHeader, Conditions, Kind, layout};
-use crate::{error::LogError, limits::Limits, producer::ProducerStamp, record::NewRecord, time::Timestamp};
+use crate::{error::LogError, limits::Limits, producer::ProducerStamp};
 use bytes::{BufMut, BytesMut};
+use corduroy_proto::{NewRecord, Timestamp};
 
 /// The checked and encoded records of one append, to be joined with others into a batch.
 #[derive(Debug, Default)]

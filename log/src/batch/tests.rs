@@ -2,8 +2,8 @@ use super::*;
 use crate::{
     id::PartitionId,
     producer::{KeyDigest, ProducerId, ProducerStamp},
-    record::Header,
 };
+use corduroy_proto::Header;
 
 /// Bytes of a header without conditions.
 const FIXED: usize = 16;

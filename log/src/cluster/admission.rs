@@ -8,13 +8,16 @@ use crate::{
     error::LogError,
     halt::Halt,
     id::{Format, NodeId, PartitionId},
-    partition::{Consistency, consistency_to_wire},
+    partition::bounds_request,
     peer::{MemberList as _, identify, refused},
     world::World,
 };
-use corduroy_proto::v1::{
-    BoundsResponse, JoinCheck, Joined, NodeJoined, NodeRegistered, Refusal, Refused, bounds_response,
-    cluster_event::Event, peer_request, peer_response,
+use corduroy_proto::{
+    Consistency,
+    v1::{
+        BoundsResponse, JoinCheck, Joined, NodeJoined, NodeRegistered, Refusal, Refused, bounds_response,
+        cluster_event::Event, peer_response,
+    },
 };
 use futures::future::join_all;
 use openraft_rt::Instant as _;
@@ -241,7 +244,7 @@ impl<W: World> Controller<W> {
         }
         for node in hosts {
             let Some(link) = self.host.peers.link(*node) else { continue };
-            let request = peer_request::Body::Bounds(consistency_to_wire(Consistency::Linearizable));
+            let request = bounds_request(Consistency::Linearizable, None);
             let answer = link.request(id, request, LEADER_TIMEOUT).await;
             if let Ok(peer_response::Body::Bounds(BoundsResponse { outcome })) = answer
                 && matches!(outcome, Some(bounds_response::Outcome::Bounds(_)))

@@ -8,18 +8,19 @@ mod outcome;
 use self::outcome::ForwardedAppend;
 use crate::{
     batch::{Batch, BatchError, Conditions, EncodedRecords, seal},
-    cluster::{ClusterMap, HostedPartitions},
+    cluster::{ClusterMap, HostedPartitions, LeaderSearch},
     error::LogError,
     id::{NodeId, Offset, PartitionId},
-    partition::{Ack, AppendOptions, Expect, NodeContext, Partition},
+    partition::{AppendOptions, Expect, NodeContext, Partition},
     peer::PeerError,
     producer::{ProducerId, ProducerStamp},
-    record::NewRecord,
     stop::StopSignal,
-    time::Timestamp,
     world::{Rng, World},
 };
-use corduroy_proto::v1::{self as pb, peer_request, peer_response};
+use corduroy_proto::{
+    Ack, NewRecord, Timestamp,
+    v1::{self as pb, peer_request, peer_response},
+};
 use openraft_rt::Instant as _;
 use std::{
     collections::BTreeMap,
@@ -36,8 +37,6 @@ use tokio::sync::Semaphore;
 const MAX_APPENDS: usize = 256;
 /// An attempt without an answer is given up after this part of the timeout: the leader may be cut off.
 const ATTEMPTS: u32 = 10;
-/// First and longest pause between attempts. It doubles each time.
-const PAUSES: (Duration, Duration) = (Duration::from_millis(2), Duration::from_millis(50));
 
 /// Appends to partitions at their leaders, for the application and for changes of the cluster map.
 pub(crate) struct Appender<W: World> {
@@ -78,14 +77,6 @@ impl ProducerPool {
         let new = || ProducerStamp { producer: ProducerId(rng.next_id()), epoch: 0, sequence: 0 };
         LeasedStamp { pool: self, stamp: idle.unwrap_or_else(new) }
     }
-
-    /// The replica to ask when this node does not know the leader: the one that accepted the last append, then the
-    /// others in turn.
-    fn likely_leader(&self, replicas: &[NodeId], attempts: usize) -> NodeId {
-        let last = self.leader.load(Ordering::Relaxed);
-        let first = replicas.iter().position(|replica| *replica == last).unwrap_or(0);
-        replicas[(first + attempts) % replicas.len()]
-    }
 }
 
 impl Drop for LeasedStamp<'_> {
@@ -108,7 +99,7 @@ impl<W: World> Appender<W> {
     }
 
     /// Appends records at the leader of a partition, as one batch and only once. Tries again for up to `timeout` while
-    /// that may help. `replicas`: the nodes with replicas, the preferred leader first. `end`: where the partition must
+    /// that may help. `replicas`: the nodes with replicas. `end`: where the partition must
     /// end. Errors: as [`Log::append_if`].
     pub(crate) async fn append(
         &self,
@@ -128,13 +119,15 @@ impl<W: World> Appender<W> {
         };
         let leased = pool.lease(&self.host.env.rng);
         let conditions = Conditions { end, producer: Some(leased.stamp), ..Conditions::default() };
-        let mut hint = None;
-        let mut pause = PAUSES.0;
-        let mut attempts = 0;
-        let mut in_doubt = false;
+        let mut search = LeaderSearch::new(None);
         loop {
-            let leader = hint.or_else(|| self.hosted.partition(id)?.info().leader);
-            let node = leader.unwrap_or_else(|| pool.likely_leader(&self.replicas(topic, id, replicas), attempts));
+            let replicas = self.replicas(topic, id, replicas);
+            let last = pool.leader.load(Ordering::Relaxed);
+            let likely = || replicas.iter().find(|replica| **replica == last).or(replicas.first()).copied();
+            let leader = self.hosted.partition(id).and_then(|here| here.info().leader).or_else(likely);
+            let Some(node) = search.next_node(self.host.node, leader, &replicas) else {
+                return Err(LogError::Unavailable(format!("{topic}/{partition} has no replicas")));
+            };
             let attempt = self.append_at(node, (topic, id), records, conditions);
             let error = match W::timeout(attempt_timeout, attempt).await {
                 Ok(Ok(ack)) => {
@@ -146,21 +139,24 @@ impl<W: World> Appender<W> {
                     LogError::UnknownOutcome(format!("{topic}/{partition}: no answer within {attempt_timeout:.1?}"))
                 }
             };
-            attempts += 1;
-            in_doubt |= matches!(error, LogError::UnknownOutcome(_));
-            if let (None, LogError::NotLeader { leader: Some(leader), .. }) = (hint, &error) {
-                hint = Some(*leader);
-                continue;
+            if let LogError::UnknownOutcome(why) = &error {
+                search.set_doubt(why.clone());
             }
-            if !is_temporary(&error) || self.stopping.is_set() || began.elapsed() + attempt_timeout >= timeout {
+            let pause = search.failed(match error {
+                LogError::NotLeader { leader, .. } => leader,
+                // Only a leader says so.
+                LogError::Busy { .. } | LogError::Full { .. } => Some(node),
+                _ => None,
+            });
+            let is_late = self.stopping.is_set() || began.elapsed() + attempt_timeout >= timeout;
+            if !is_temporary(&error) || (is_late && !pause.is_zero()) {
                 return Err(match error {
                     LogError::UnknownOutcome(_) => error,
-                    error if in_doubt => LogError::UnknownOutcome(error.to_string()),
+                    error if search.doubt().is_some() => LogError::UnknownOutcome(error.to_string()),
                     error => error,
                 });
             }
             W::sleep(pause).await;
-            (hint, pause) = (None, (pause * 2).min(PAUSES.1));
         }
     }
 

@@ -11,10 +11,12 @@ use super::{CLUSTER_TOPIC, Controller, TopicPlan};
 use crate::{
     id::{NodeId, Offset, PartitionId},
     partition::Partition,
-    topic::Retention,
     world::World,
 };
-use corduroy_proto::v1::{self as pb, peer_request, peer_response};
+use corduroy_proto::{
+    Retention,
+    v1::{self as pb, peer_request, peer_response},
+};
 use futures::future::{join_all, try_join_all};
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -82,7 +84,10 @@ impl<W: World> Cleaner<W> {
     fn retentions(&self) -> BTreeMap<u32, Retention> {
         let age = self.controller.host.timing.checkpoint_interval.saturating_mul(CLUSTER_RETENTION);
         let cluster = (PartitionId::CLUSTER.topic(), Retention { age: Some(age), bytes: None });
-        let of = |topic: &TopicPlan| (topic.id, topic.retention.per_partition(topic.partitions.len()));
+        let of = |topic: &TopicPlan| {
+            let share = |bytes: u64| bytes.div_ceil(topic.partitions.len().max(1) as u64);
+            (topic.id, Retention { bytes: topic.retention.bytes.map(share), ..topic.retention })
+        };
         self.controller.map.get().topics.values().map(of).chain([cluster]).collect()
     }
 

@@ -6,12 +6,13 @@ use crate::{
     halt::Halt,
     id::{Format, NodeId, Offset, PartitionId},
     partition::{CommittedEntry, Machine, MachineImage, Table},
-    record::Record,
-    time::Timestamp,
     world::{Tasks, World},
 };
 use bytes::Bytes;
-use corduroy_proto::v1::{self as pb, ClusterEvent, cluster_event::Event};
+use corduroy_proto::{
+    Record, Timestamp,
+    v1::{self as pb, ClusterEvent, cluster_event::Event},
+};
 use prost::Message as _;
 use std::{
     collections::{BTreeMap, BTreeSet},

@@ -1,6 +1,7 @@
 //! The nodes of the cluster, from all that this node knows about them.
 use super::{ClusterMap, Departure, Map};
-use crate::{address::NodeAddress, config::Config, id::NodeId, peer::MemberList, time::Timestamp};
+use crate::{address::NodeAddress, config::Config, id::NodeId, peer::MemberList};
+use corduroy_proto::Timestamp;
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::Arc,

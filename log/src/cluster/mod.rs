@@ -34,6 +34,7 @@ mod cleaner;
 mod controller;
 mod hosted;
 mod leader_choice;
+mod leader_search;
 mod map;
 mod members;
 mod mover;
@@ -42,6 +43,7 @@ mod planner;
 mod removal;
 mod topics;
 
+pub use leader_search::LeaderSearch;
 pub use mover::Move;
 
 pub(crate) use appender::Appender;

@@ -5,12 +5,15 @@
 use super::Controller;
 use crate::{
     id::{NodeId, Offset, PartitionId},
-    partition::{Consistency, Partition},
+    partition::Partition,
     vitals::GroupMembership,
     wal::Space,
     world::{InstantOf, World},
 };
-use corduroy_proto::v1::{PartitionPlaced, cluster_event::Event};
+use corduroy_proto::{
+    Consistency,
+    v1::{PartitionPlaced, cluster_event::Event},
+};
 use futures::future::join_all;
 use openraft_rt::Instant;
 use std::{

@@ -8,12 +8,8 @@
 //! The other replicas are listed in the order in which they should succeed the leader. This order is spread as well, so
 //! the partitions of a lost node are taken over evenly by the others.
 use super::CLUSTER_TOPIC;
-use crate::{
-    error::LogError,
-    id::NodeId,
-    topic::{NewTopic, check_name},
-};
-use corduroy_proto::v1::NodeRegistered;
+use crate::{error::LogError, id::NodeId, topic::check_name};
+use corduroy_proto::{NewTopic, v1::NodeRegistered};
 use std::{
     cmp::Reverse,
     collections::{BTreeMap, VecDeque},

@@ -1,6 +1,7 @@
 //! Whether an operator may remove a node from the cluster, or keep it after all. Pure functions.
 use super::{Departure, Map, TopicPlan};
-use crate::{id::NodeId, time::Timestamp};
+use crate::id::NodeId;
+use corduroy_proto::Timestamp;
 
 /// Number of partitions that have to move before a node has left. `members` are the ids of all members, and
 /// `unreachable` those of them that do not answer. The node itself may be one of these.

@@ -3,12 +3,14 @@ use super::{CLUSTER_TOPIC, Controller, Map, TopicPlan, candidates, check_topic, 
 use crate::{
     error::LogError,
     id::PartitionId,
-    record::NewRecord,
-    topic::{NewTopic, Retention, Topic},
+    topic::{Topic, check_retention},
     world::{Rng, World},
 };
 use bytes::Bytes;
-use corduroy_proto::v1::{self as pb, ClusterEvent, cluster_event::Event};
+use corduroy_proto::{
+    NewRecord, NewTopic, Retention,
+    v1::{self as pb, ClusterEvent, cluster_event::Event},
+};
 use prost::Message as _;
 use std::time::Duration;
 
@@ -31,7 +33,7 @@ impl<W: World> Controller<W> {
     /// Creates a topic. Returns when this node has applied it.
     pub(crate) async fn create_topic(&self, new: NewTopic) -> Result<Topic, LogError> {
         check_topic(&new, self.host.limits.partitions)?;
-        new.retention.check().map_err(LogError::Invalid)?;
+        check_retention(new.retention)?;
         let nodes = self.members.staying();
         let (nodes, replicas) = {
             let map = self.map.get();
@@ -81,7 +83,7 @@ impl<W: World> Controller<W> {
 
     /// Changes which records a topic keeps. Returns when this node has applied it.
     pub(crate) async fn set_retention(&self, name: &str, retention: Retention) -> Result<Topic, LogError> {
-        retention.check().map_err(LogError::Invalid)?;
+        check_retention(retention)?;
         if !self.map.get().topics.contains_key(name) {
             return Err(LogError::UnknownTopic(name.into()));
         }

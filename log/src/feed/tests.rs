@@ -5,10 +5,9 @@ use crate::{
     error::LogError,
     id::{NodeId, Offset},
     log::Log,
-    partition::Consistency,
-    record::Record,
     testing::{Sim, SimCluster, SimTasks, SimWorld},
 };
+use corduroy_proto::{Consistency, Record};
 use futures::{FutureExt as _, StreamExt as _};
 use openraft_rt::AsyncRuntime as _;
 use std::{
@@ -329,9 +328,8 @@ fn subscription_ends_with_its_topic_or_node() {
 
 #[test]
 fn misplaced_or_corrupt_batches_are_refused() {
-    use crate::log::subscription::accept;
-    use crate::{batch::Batch, limits::Limits, time::Timestamp};
-    use corduroy_proto::v1::FeedBatch;
+    use crate::{batch::Batch, limits::Limits, log::subscription::accept};
+    use corduroy_proto::{Timestamp, v1::FeedBatch};
     let batch = |base: Offset, records: usize| {
         let batch = Batch::encode(&vec![NewRecord::new("v"); records], &Limits::default(), Timestamp(1)).unwrap();
         FeedBatch { base, payload: batch.bytes().clone(), crc: batch.crc() }

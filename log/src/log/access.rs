@@ -1,7 +1,10 @@
 //! Reads and changes the access grants of the cluster.
 use super::Log;
-use crate::{access::AccessGrant, cluster::CLUSTER_TOPIC, error::LogError, partition::Consistency, world::World};
-use corduroy_proto::v1::{AccessChanged, AccessRevoked, cluster_event::Event};
+use crate::{access::AccessGrant, cluster::CLUSTER_TOPIC, error::LogError, world::World};
+use corduroy_proto::{
+    Consistency,
+    v1::{AccessChanged, AccessRevoked, cluster_event::Event},
+};
 
 impl<W: World> Log<W> {
     /// All access grants that this node knows, sorted by name. They include expired ones.

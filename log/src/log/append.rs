@@ -3,10 +3,9 @@ use super::Log;
 use crate::{
     error::LogError,
     id::{Offset, PartitionId},
-    partition::Ack,
-    record::{NewRecord, partition_for_key},
     world::World,
 };
+use corduroy_proto::{Ack, NewRecord, partition_for_key};
 
 impl<W: World> Log<W> {
     /// Appends records to a topic, as one batch. Works on every node: it finds the leader, and tries again if there is

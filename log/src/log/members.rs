@@ -5,11 +5,13 @@ use crate::{
     cluster::{CLUSTER_TOPIC, Departure, Move, check_keeping, check_removal, pending_moves, waiting_moves},
     error::LogError,
     id::{Format, NodeId},
-    partition::Consistency,
     peer::MemberList as _,
     world::World,
 };
-use corduroy_proto::v1::{NodeLeaves, NodeStays, cluster_event::Event};
+use corduroy_proto::{
+    Consistency,
+    v1::{NodeLeaves, NodeStays, cluster_event::Event},
+};
 
 /// A node of the cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]

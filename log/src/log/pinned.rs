@@ -1,6 +1,7 @@
 //! Finds out why a retention frees no space: all topics share the segments, and one that keeps all records keeps them.
 use super::Log;
-use crate::{cluster::CLUSTER_TOPIC, topic::Retention, world::World};
+use crate::{cluster::CLUSTER_TOPIC, world::World};
+use corduroy_proto::Retention;
 use std::{
     cmp::Reverse,
     collections::{BTreeMap, BTreeSet},

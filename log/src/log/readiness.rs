@@ -110,11 +110,10 @@ mod tests {
         config::Config,
         error::LogError,
         id::ClusterId,
-        record::NewRecord,
-        testing::{Cluster, free_port, quick_config},
-        topic::NewTopic,
+        testing::{free_port, open_logs, quick_config},
         world::{Env, RealWorld},
     };
+    use corduroy_proto::{NewRecord, NewTopic};
 
     #[tokio::test]
     async fn joining_node_names_its_unreachable_peer() {
@@ -131,8 +130,8 @@ mod tests {
 
     #[tokio::test(flavor = "multi_thread")]
     async fn panicked_raft_group_is_reported_as_halted() {
-        let cluster = Cluster::start(1).await.unwrap();
-        let log = cluster.log(1).unwrap();
+        let dir = tempfile::tempdir().unwrap();
+        let log = open_logs(dir.path(), 1).await.remove(0);
         log.create_topic(NewTopic::new("order", 1)).await.unwrap();
         let order = loop {
             match log.partition("order", 0) {

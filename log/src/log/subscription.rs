@@ -8,26 +8,25 @@ use crate::{
     },
     id::{NodeId, Offset, PartitionId},
     log::Log,
-    partition::{Consistency, PlacedBatch, consistency_to_wire},
-    record::Record,
+    partition::{PlacedBatch, bounds_request},
     world::{RealWorld, World},
 };
-use corduroy_proto::v1::{FeedBatch, bounds_response, peer_request, peer_response};
+use corduroy_proto::{
+    Backoff, Consistency, Record, Timestamp,
+    v1::{FeedBatch, bounds_response, peer_response},
+};
 use futures::stream::{self, BoxStream, Stream, StreamExt};
 use openraft_rt::Select2;
 use std::{fmt, pin::pin, time::Duration};
 
 /// Approximate bytes returned at once when a local replica is read.
 const LOCAL_BYTES: u64 = 256 << 10;
-/// Pause before the second attempt to find a replica, and the longest one; it doubles. See
-/// [`Subscription::with_retry_pauses`].
-const PAUSES: (Duration, Duration) = (Duration::from_millis(5), Duration::from_millis(320));
+/// Pauses between attempts to find a replica. See [`Subscription::with_retry_pauses`].
+const PAUSES: Backoff = Backoff::new(Duration::from_millis(5), Duration::from_millis(320));
 /// How often a pause checks whether a node with a replica has reconnected.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
-/// After this time without data the other replicas are asked whether they are ahead. Doubles up to `LAG_CHECK_MAX`
-/// while none is.
-const LAG_CHECK_MIN: Duration = Duration::from_secs(1);
-const LAG_CHECK_MAX: Duration = Duration::from_secs(8);
+/// After such a time without data the other replicas are asked whether they are ahead.
+const LAG_CHECKS: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(8));
 /// How long a replica that is found to lag has to catch up.
 const LAG_GRACE: Duration = Duration::from_millis(200);
 /// Time limit for asking a replica for its applied offset.
@@ -49,9 +48,8 @@ pub struct Subscription<W: World = RealWorld> {
     source: Option<Source>,
     /// Counter that selects the replica to try next.
     attempt: usize,
-    pauses: (Duration, Duration),
-    retry: Duration,
-    lag_check: Duration,
+    pauses: Backoff,
+    lag_checks: Backoff,
 }
 
 enum Source {
@@ -83,17 +81,13 @@ impl<W: World> Subscription<W> {
     pub(crate) fn new(log: Log<W>, topic: String, partition: u32, id: PartitionId, next: Offset) -> Self {
         // Start at different replicas on different nodes, to spread the load.
         let attempt = log.node() as usize;
-        let pauses = PAUSES;
-        let retry = PAUSES.0;
-        let source = None;
-        let lag_check = LAG_CHECK_MIN;
-        Subscription { log, topic, partition, id, next, source, attempt, pauses, retry, lag_check }
+        Subscription { log, topic, partition, id, next, source: None, attempt, pauses: PAUSES, lag_checks: LAG_CHECKS }
     }
 
     /// Sets the pause before the next replica is tried when none is available: the first pause, which doubles, and the
     /// longest one. The default is 5 ms and 320 ms. A pause ends early when a node with a replica reconnects.
     pub fn with_retry_pauses(self, first: Duration, longest: Duration) -> Self {
-        Subscription { pauses: (first, longest), retry: first, ..self }
+        Subscription { pauses: Backoff::new(first, longest), ..self }
     }
 
     /// The offset of the next record. Subscribe here to resume after dropping this.
@@ -165,7 +159,8 @@ impl<W: World> Subscription<W> {
             match result {
                 Ok(batches) if batches.is_empty() => {}
                 Ok(batches) => {
-                    (self.retry, self.lag_check) = (self.pauses.0, LAG_CHECK_MIN);
+                    self.pauses.reset();
+                    self.lag_checks.reset();
                     self.next = batches.last().map_or(self.next, PlacedBatch::end);
                     return Ok(batches);
                 }
@@ -214,11 +209,12 @@ impl<W: World> Subscription<W> {
             SourceError::Lost(why) => {
                 tracing::debug!(partition = %self.name(), node = from, why, "the source of a subscription is gone, trying the next replica");
                 self.attempt = self.attempt.wrapping_add(1);
-                let pause = W::sleep(self.retry);
+                let pause = W::sleep(self.pauses.next_pause());
                 let reconnection = wait_for_reconnection(&self.log, &self.topic, self.partition);
                 let ended = W::select2(pin!(pause), pin!(reconnection)).await;
-                let is_reconnected = matches!(ended, Select2::Second(()));
-                self.retry = if is_reconnected { self.pauses.0 } else { (self.retry * 2).min(self.pauses.1) };
+                if matches!(ended, Select2::Second(())) {
+                    self.pauses.reset();
+                }
             }
             SourceError::Lagging(ahead) => {
                 tracing::info!(partition = %self.name(), node = from, ahead, "a subscription moves from a lagging replica to one that is ahead");
@@ -240,12 +236,12 @@ impl<W: World> Subscription<W> {
         let id = *id;
         let node = feed.node();
         let next = self.next;
-        let lag_check = &mut self.lag_check;
+        let lag_checks = &mut self.lag_checks;
         let (log, topic, partition) = (&self.log, &self.topic, self.partition);
         let other_is_ahead = async {
             for asked in 0.. {
-                W::sleep(*lag_check).await;
-                *lag_check = (*lag_check * 2).min(LAG_CHECK_MAX);
+                W::sleep(lag_checks.pause()).await;
+                lag_checks.next_pause();
                 let replicas = log.find(topic, partition).map(|(_, replicas)| replicas).unwrap_or_default();
                 let others: Vec<NodeId> = replicas.into_iter().filter(|replica| *replica != node).collect();
                 let Some(other) = others.get(asked % others.len().max(1)) else { continue };
@@ -306,7 +302,7 @@ pub(crate) fn accept(batches: Vec<FeedBatch>, next: Offset) -> Result<Vec<Placed
 impl<W: World> Log<W> {
     /// The applied offset of a replica on another node. `None` if it does not respond in time.
     async fn remote_end(&self, node: NodeId, partition: PartitionId) -> Option<Offset> {
-        let request = peer_request::Body::Bounds(consistency_to_wire(Consistency::Stale));
+        let request = bounds_request(Consistency::Stale, None);
         match self.peers().link(node)?.request(partition, request, OFFSET_TIMEOUT).await {
             Ok(peer_response::Body::Bounds(answer)) => match answer.outcome {
                 Some(bounds_response::Outcome::Bounds(bounds)) => Some(bounds.end),
@@ -316,18 +312,23 @@ impl<W: World> Log<W> {
         }
     }
 
-    /// The first and the end offset of a partition, from the first of its replicas that responds.
-    pub(crate) async fn remote_offsets(
+    /// As [`Partition::offsets_since`](crate::Partition::offsets_since), from this node's replica, or else from the first
+    /// one that responds.
+    pub(crate) async fn offsets_since(
         &self,
-        name: &str,
-        id: PartitionId,
-        replicas: &[NodeId],
+        topic: &str,
+        partition: u32,
+        since: Option<Timestamp>,
         consistency: Consistency,
     ) -> Result<(Offset, Offset), LogError> {
+        let (id, replicas) = self.find(topic, partition)?;
+        if replicas.contains(&self.node()) {
+            return self.partition(topic, partition)?.offsets_since(since, consistency).await;
+        }
         let mut reason = format!("none of its replicas is connected (nodes {replicas:?})");
         for node in replicas {
-            let Some(link) = self.peers().link(*node) else { continue };
-            let request = peer_request::Body::Bounds(consistency_to_wire(consistency));
+            let Some(link) = self.peers().link(node) else { continue };
+            let request = bounds_request(consistency, since);
             match link.request(id, request, self.timing().read_timeout).await {
                 Ok(peer_response::Body::Bounds(answer)) => match answer.outcome {
                     Some(bounds_response::Outcome::Bounds(bounds)) => return Ok((bounds.start, bounds.end)),
@@ -338,6 +339,6 @@ impl<W: World> Log<W> {
                 Err(error) => reason = error.to_string(),
             }
         }
-        Err(LogError::Unavailable(format!("{name}: {reason}")))
+        Err(LogError::Unavailable(format!("{topic}/{partition}: {reason}")))
     }
 }

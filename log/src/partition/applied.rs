@@ -1,7 +1,7 @@
 //! The state of a replica after all applied entries, and the applied offset, below which readers see records.
 use super::{
     Table,
-    fold::{Cursor, Fold, FoldImage, FoldOptions, LogPosition, Rejection, SnapshotError, Verdict},
+    fold::{Fold, FoldImage, FoldOptions, LogPosition, Rejection, SnapshotError, Verdict},
     machine::{CommittedEntry, Machine, MachineImage, TableImage},
 };
 use crate::{
@@ -9,12 +9,11 @@ use crate::{
     id::{LogId, Offset, PartitionId, Term},
     producer::{KeyDigest, ProducerId, ProducerStamp},
     raft::ApplyResult,
-    time::Timestamp,
     view::IndexedState,
     wal::LogHash,
 };
 use bytes::Bytes;
-use corduroy_proto::v1 as pb;
+use corduroy_proto::{Cursor, Timestamp, v1 as pb};
 use std::{
     ops::Range,
     sync::{

@@ -1,10 +1,13 @@
 //! Reads this replica for a backup: its end, its base, and its entries as they are stored.
-use super::{Consistency, Partition, checkpoint::BaseImage};
+use super::{Partition, checkpoint::BaseImage};
 use crate::{
     raft,
     world::{InstantOf, World},
 };
-use corduroy_proto::v1::{self as pb, read_replica_request, read_replica_response::Part};
+use corduroy_proto::{
+    Consistency,
+    v1::{self as pb, read_replica_request, read_replica_response::Part},
+};
 use openraft_rt::{AsyncRuntime, Instant as _};
 use prost::Message as _;
 use std::{sync::Arc, time::Duration};

@@ -38,11 +38,11 @@ use crate::{
     batch::{Batch, CommandBatch},
     error::LogError,
     id::{Offset, PartitionId, Term},
-    time::Timestamp,
     vitals::Permit,
     world::{Clock, World},
 };
 use bytes::Bytes;
+use corduroy_proto::Timestamp;
 use openraft::impls::ProgressResponder;
 use std::{
     fmt,
@@ -280,7 +280,8 @@ fn rejection_reason<W: World>(core: &Arc<Core<W>>, rejection: Rejection) -> Stri
 
 #[cfg(test)]
 mod tests {
-    use crate::{testing::Cluster, topic::NewTopic};
+    use crate::testing::open_logs;
+    use corduroy_proto::NewTopic;
     use openraft::metrics::MetricsRecorder;
     use std::{
         sync::{
@@ -347,8 +348,9 @@ mod tests {
     #[tokio::test(flavor = "multi_thread")]
     #[allow(clippy::disallowed_methods, reason = "this cluster lives in the real world")]
     async fn await_leadership_returns_if_raft_reports_it_late() {
-        let cluster = Cluster::start(3).await.expect("it starts");
-        let log = |node| cluster.log(node).expect("it runs");
+        let dir = tempfile::tempdir().expect("a temporary directory");
+        let logs = open_logs(dir.path(), 3).await;
+        let log = |node: usize| &logs[node - 1];
         log(1).create_topic(NewTopic::new("order", 1)).await.expect("it is created");
         let replica =
             async |node| until(POLLS, || log(node).partition("order", 0).ok()).await.expect("it has a replica");

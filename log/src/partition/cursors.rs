@@ -5,11 +5,9 @@
 //!
 //! The *fence* keeps out a consumer that was replaced without knowing it: [`Partition::acquire_cursor`] raises the fence, and commits with
 //! a lower one are refused.
-use super::{
-    Core, Partition,
-    fold::{Cursor, CursorVerdict},
-};
-use crate::{batch::CursorChange, error::LogError, id::Offset, partition::Consistency, vitals::Permit, world::World};
+use super::{Core, Partition, fold::CursorVerdict};
+use crate::{batch::CursorChange, error::LogError, id::Offset, vitals::Permit, world::World};
+use corduroy_proto::{Consistency, Cursor};
 use tokio::sync::oneshot;
 
 /// Longest name of a cursor, in bytes.

@@ -1,6 +1,6 @@
 //! Reads by time and by key: a view tells where in the log to look, and the log provides the records.
 use super::{
-    Consistency, Core, Partition,
+    Core, Partition,
     fold::LogPosition,
     read::{READ_CHUNK, RECORD_OVERHEAD},
 };
@@ -8,40 +8,19 @@ use crate::{
     error::LogError,
     id::Offset,
     producer::digest_of,
-    record::Record,
-    time::Timestamp,
     view::{
         ViewReader, states,
         topics::{self, EntryPosition},
     },
     world::{StoreError, World},
 };
+use corduroy_proto::{Consistency, KeyPage, Record, TimeOffset, Timestamp};
 use futures::{StreamExt as _, future::ready, stream::BoxStream};
 
 /// Number of batches with records of a key that one query of the view returns.
 const KEY_BATCHES: usize = 64;
 /// Approximate bytes of batches to read for one page of a key. A key in many large batches therefore gets more, smaller pages.
 const PAGE_READS: u64 = 16 << 20;
-
-/// The offset at which a time begins in a partition.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct TimeOffset {
-    /// Offset of the first record with this log time or a later one. Equal to `end` if there is none yet.
-    pub offset: Offset,
-    /// First offset that could not be read.
-    pub end: Offset,
-}
-
-/// Records with one key.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct KeyPage {
-    /// In offset order.
-    pub records: Vec<Record>,
-    /// Offset to continue from: all records of the key between the requested offset and this one are in `records`.
-    pub next: Offset,
-    /// First offset that could not be read. The key has no further records below it if `next` is equal to it.
-    pub end: Offset,
-}
 
 impl<W: World> Partition<W> {
     /// The offset of the first record that is kept and whose log time is `time` or later.
@@ -63,6 +42,16 @@ impl<W: World> Partition<W> {
                 found => return Ok(TimeOffset { offset: found?.max(core.applied.start()).min(end), end }),
             }
         }
+    }
+
+    /// As [`Partition::offsets`]. With a time, the first offset is that of [`Partition::offset_at`].
+    pub(crate) async fn offsets_since(
+        &self,
+        since: Option<Timestamp>,
+        consistency: Consistency,
+    ) -> Result<(Offset, Offset), LogError> {
+        let Some(time) = since else { return self.offsets(consistency).await };
+        self.offset_at(time, consistency).await.map(|found| (found.offset, found.end))
     }
 
     /// Reads records of a key from `offset` on, in order: at least one if there is one, about `max_bytes` of keys, values and headers, and

@@ -37,17 +37,15 @@ pub use checkpoint::Table;
 pub(crate) use checkpoint::table_of;
 pub use command_writer::{CommandWriter, WriteOutcome};
 pub use cursors::CURSOR_NAME_BYTES;
-pub use fold::Cursor;
-pub use lookup::{KeyPage, TimeOffset};
 pub use machine::{CommittedEntry, Machine, MachineFactory, MachineImage, TableImage};
-pub use types::{Ack, Consistency, PartitionInfo, PlacedBatch, ReadResult, Role};
+pub use types::{PartitionInfo, PlacedBatch, ReadResult, Role};
 
 pub(crate) use append::AppendQueue;
 pub(crate) use applied::{AppliedState, Image};
 pub(crate) use checkpoint::{Checkpoints, Owner, Policy, ReceivedSnapshot, Scheduler};
 pub(crate) use copy_limit::CopyLimit;
 pub(crate) use fold::FoldOptions;
-pub(crate) use types::{consistency_from_wire, consistency_to_wire};
+pub(crate) use types::bounds_request;
 
 use crate::{
     error::LogError,

@@ -1,15 +1,17 @@
 //! Reads of applied records on this replica, with the requested consistency.
-use super::{AppliedState, Consistency, Core, Partition, PlacedBatch, ReadResult, fold::LogPosition};
+use super::{AppliedState, Core, Partition, PlacedBatch, ReadResult, fold::LogPosition};
 use crate::{
     batch::{Batch, BatchError},
     error::LogError,
     id::{LogId, NodeId, Offset, Term},
     raft,
-    record::Record,
     world::World,
 };
 use bytes::Bytes;
-use corduroy_proto::v1::{self as pb, peer_request, peer_response, read_index_response::Outcome};
+use corduroy_proto::{
+    Consistency, Record,
+    v1::{self as pb, peer_request, peer_response, read_index_response::Outcome},
+};
 use openraft::{
     EntryPayload, ReadPolicy,
     error::{LinearizableReadError, RaftError},

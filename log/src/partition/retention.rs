@@ -14,9 +14,10 @@ use crate::{
     batch::CursorChange,
     error::LogError,
     id::{Offset, PartitionId},
-    topic::Retention,
+    topic::may_delete,
     world::World,
 };
+use corduroy_proto::Retention;
 use std::io;
 
 impl<W: World> Partition<W> {
@@ -54,7 +55,7 @@ impl<W: World> Partition<W> {
         let size = self.total_bytes();
         let now = core.host.vitals.wall_clock();
         let is_expired =
-            |at: &&CheckpointSummary| retention.may_delete(at.time, size.saturating_sub(at.log_bytes), now);
+            |at: &&CheckpointSummary| may_delete(retention, at.time, size.saturating_sub(at.log_bytes), now);
         Ok(checkpoints.iter().rfind(is_expired).map(|at| at.end).filter(|end| *end > core.applied.start()))
     }
 

@@ -3,7 +3,8 @@
 //! Subscriptions are pull-based: nothing is read until the subscriber asks for it, so a slow subscriber holds no memory (R67). Records that
 //! are no longer in memory are read from the segments, page by page.
 use super::{Partition, PlacedBatch, fold::LogPosition, read::Page};
-use crate::{error::LogError, id::Offset, record::Record, world::World};
+use crate::{error::LogError, id::Offset, world::World};
+use corduroy_proto::Record;
 use futures::stream::{self, BoxStream, StreamExt};
 
 /// The position of a subscriber.

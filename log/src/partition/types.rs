@@ -2,38 +2,11 @@
 use crate::{
     batch::{Batch, BatchError},
     id::{NodeId, Offset, PartitionId, Term},
-    record::Record,
-    time::Timestamp,
 };
-use corduroy_proto::v1::{BoundsRequest, bounds_request};
-
-/// Confirms an append: it is on disk at a majority of the replicas and applied at the leader.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Ack {
-    /// Number of the partition in its topic.
-    pub partition: u32,
-    /// Offset of the first record. The others have the next offsets.
-    pub first_offset: Offset,
-    /// Number of records appended.
-    pub count: u32,
-    /// Raft term in which they were appended.
-    pub term: Term,
-    /// Log time of the records.
-    pub time: Timestamp,
-}
-
-/// Which records a read is guaranteed to see.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Consistency {
-    /// All records acknowledged before the read began. Needs a majority of the replicas. While there is no leader, the read waits for the
-    /// length of an election at most.
-    Linearizable,
-    /// All records below this offset. Pass the end of your last append or read to read your own writes, and never older data, on any
-    /// replica. Waits until this replica has applied that far. Needs no majority.
-    Session(Offset),
-    /// The records that this replica has applied, without waiting.
-    Stale,
-}
+use corduroy_proto::{
+    Consistency, Record, Timestamp,
+    v1::{BoundsRequest, peer_request},
+};
 
 /// The records of a read, and the bounds of the partition at that moment.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -110,21 +83,8 @@ pub struct PartitionInfo {
     pub role: Role,
 }
 
-/// The request for the offsets of a partition with this consistency.
-pub(crate) fn consistency_to_wire(consistency: Consistency) -> BoundsRequest {
-    let consistency = match consistency {
-        Consistency::Linearizable => bounds_request::Consistency::Linearizable(true),
-        Consistency::Stale => bounds_request::Consistency::Stale(true),
-        Consistency::Session(offset) => bounds_request::Consistency::SessionOffset(offset),
-    };
-    BoundsRequest { consistency: Some(consistency) }
-}
-
-/// An unknown value is read as the strongest consistency.
-pub(crate) fn consistency_from_wire(request: &BoundsRequest) -> Consistency {
-    match request.consistency {
-        Some(bounds_request::Consistency::Stale(_)) => Consistency::Stale,
-        Some(bounds_request::Consistency::SessionOffset(offset)) => Consistency::Session(offset),
-        _ => Consistency::Linearizable,
-    }
+/// The request for the offsets of a partition. With `since`, the first offset is that of this log time.
+pub(crate) fn bounds_request(consistency: Consistency, since: Option<Timestamp>) -> peer_request::Body {
+    let (consistency, session_offset) = consistency.to_wire();
+    peer_request::Body::Bounds(BoundsRequest { consistency, session_offset, since: since.map(|time| time.0) })
 }

@@ -45,9 +45,9 @@ use std::{
 
 /// The oldest version of the protocol between nodes that this build speaks. Raise it only when no supported build
 /// needs it, because that ends rolling upgrades from those.
-pub(crate) const PROTOCOL: u32 = 1;
-/// The newest version. 2 adds the requests for backups and repairs, which nodes of version 1 answer as unknown.
-pub(crate) const PROTOCOL_MAX: u32 = 2;
+pub(crate) const PROTOCOL: u32 = 3;
+/// The newest version.
+pub(crate) const PROTOCOL_MAX: u32 = 3;
 
 /// How many more frames a peer must confirm before that number is saved again. Saving it writes a frame, too, which the
 /// peer in turn remembers; with a small interval idle nodes would never stop writing.
@@ -252,7 +252,6 @@ pub(crate) fn refused(refusal: Refusal, detail: String) -> Refused {
 
 /// Refuses a caller that has no version of the protocol in common with this build.
 pub(crate) fn check_protocol(caller: &str, oldest: u32, newest: u32) -> Result<(), Refused> {
-    let newest = newest.max(oldest);
     if oldest <= PROTOCOL_MAX && PROTOCOL <= newest {
         return Ok(());
     }

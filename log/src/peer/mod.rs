@@ -37,7 +37,8 @@ pub(crate) use outbox::{Outbox, append_size};
 pub(crate) use peers::Peers;
 pub(crate) use session::AppendStream;
 
-use crate::{address::NodeAddress, id::NodeId, time::Timestamp};
+use crate::{address::NodeAddress, id::NodeId};
+use corduroy_proto::Timestamp;
 use std::{collections::BTreeSet, sync::Arc};
 
 /// What links need to know about the members of the cluster.

@@ -8,11 +8,10 @@ use super::{
 use crate::{
     address::NodeAddress,
     id::NodeId,
-    time::Timestamp,
     vitals::{Condition, Processes, Vitals},
     world::{Purpose, World},
 };
-use corduroy_proto::v1::ProcessesGone;
+use corduroy_proto::{Timestamp, v1::ProcessesGone};
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::{Arc, Mutex, MutexGuard},

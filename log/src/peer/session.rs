@@ -3,10 +3,13 @@ use super::{
     beats::{BeatId, Beats},
     outbox::Outbox,
 };
-use crate::{id::PartitionId, time::Timestamp, vitals::Condition, wal::Space};
-use corduroy_proto::v1::{
-    AppendAck, AppendBatch, AppendClose, AppendOpen, ClockReading, DiskSpace, Heartbeat, HeartbeatAcks, NodeCondition,
-    PeerRequest, PeerResponse, ProcessesGone, peer_message::Body, peer_request, peer_response,
+use crate::{id::PartitionId, vitals::Condition, wal::Space};
+use corduroy_proto::{
+    Timestamp,
+    v1::{
+        AppendAck, AppendBatch, AppendClose, AppendOpen, ClockReading, DiskSpace, Heartbeat, HeartbeatAcks,
+        NodeCondition, PeerRequest, PeerResponse, ProcessesGone, peer_message::Body, peer_request, peer_response,
+    },
 };
 use std::{
     collections::BTreeMap,

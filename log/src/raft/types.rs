@@ -4,9 +4,9 @@ use crate::{
     batch::Batch,
     id::{NodeId, Offset, Term},
     partition::fold::Verdict,
-    time::Timestamp,
     world::World,
 };
+use corduroy_proto::Timestamp;
 use openraft::{
     RaftMetrics, RaftTypeConfig,
     impls::{BoxedErrorSource, EmptyNode, Entry, EntryPayload, InlineBatch, ProgressResponder, leader_id_std},

@@ -9,15 +9,16 @@ use crate::{
     id::ClusterId,
     limits::{DiskTimeouts, Limits},
     peer::{PROTOCOL, PROTOCOL_MAX, connect},
-    record::NewRecord,
     refusals::WARNING_INTERVAL,
     testing::{Sim, SimWorld},
-    time::Timestamp,
     wal::{Identity, Wal, WalOptions},
     world::{Net as _, Purpose},
 };
 use bytes::Bytes;
-use corduroy_proto::v1::{NodeJoined, NodeRegistered, NodeRemoved, Packet, PeerMessage, cluster_event::Event};
+use corduroy_proto::{
+    NewRecord, Timestamp,
+    v1::{NodeJoined, NodeRegistered, NodeRemoved, Packet, PeerMessage, cluster_event::Event},
+};
 use futures::{future, stream};
 use std::path::Path;
 use tokio::sync::mpsc;
@@ -228,7 +229,8 @@ fn member_answers_a_join_check_and_admits_nobody_while_it_starts() {
         assert_eq!(check, Body::JoinCheck(JoinCheck { node: 1, ..JoinCheck::default() }));
         let refusal = async |protocol, cluster: u8, incarnation: &'static [u8]| {
             let node = Some(NodeRegistered { incarnation: incarnation.into(), ..NodeRegistered::default() });
-            let request = pb::JoinRequest { protocol, protocol_max: 0, cluster_id: vec![cluster; 16].into(), node };
+            let request =
+                pb::JoinRequest { protocol, protocol_max: protocol, cluster_id: vec![cluster; 16].into(), node };
             match answer_to(&serving, Body::Join(request), None).await {
                 Body::Refused(refused) => refused.refusal(),
                 other => panic!("expected a refusal, got {other:?}"),

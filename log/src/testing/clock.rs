@@ -1,6 +1,7 @@
 //! A node's clocks: an oscillator that may run faster or slower than virtual time, and a wall clock that follows it.
 use super::{lock, tasks::Current, trace};
-use crate::{time::Timestamp, world::Clock};
+use crate::world::Clock;
+use corduroy_proto::Timestamp;
 use openraft_rt::instant::Instant;
 use std::{
     fmt,

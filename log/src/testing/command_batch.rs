@@ -1,16 +1,14 @@
 //! Reads command batches back from the log, so that tests can check that each took effect once.
-use crate::{batch::CommandBatch, partition::PlacedBatch, record::NewRecord};
+use crate::{batch::CommandBatch, partition::PlacedBatch};
+use corduroy_proto::NewRecord;
 
 /// Decodes a batch of the log as a command batch. `None` if it is another kind of batch, or its records do not decode.
 pub fn command_batch_in(placed: &PlacedBatch) -> Option<CommandBatch> {
     let batch = &placed.batch;
     let header = batch.command_header()?;
     let records = batch.decode(placed.base).ok()?;
-    let event = |record: crate::record::Record| NewRecord {
-        key: record.key,
-        headers: record.headers,
-        ..NewRecord::new(record.value)
-    };
+    let event =
+        |record: crate::Record| NewRecord { key: record.key, headers: record.headers, ..NewRecord::new(record.value) };
     Some(CommandBatch {
         term: header.term,
         sequence: header.sequence,

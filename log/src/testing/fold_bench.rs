@@ -5,9 +5,8 @@ use crate::{
     limits::Limits,
     partition::{AppliedState, FoldOptions},
     producer::ProducerStamp,
-    record::NewRecord,
-    time::Timestamp,
 };
+use corduroy_proto::{NewRecord, Timestamp};
 use prost::Message as _;
 use std::sync::atomic::{AtomicU64, Ordering};
 

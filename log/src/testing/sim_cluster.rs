@@ -9,10 +9,9 @@ use crate::{
     id::{ClusterId, NodeId},
     join::{JoinError, JoinRequest, join},
     log::Log,
-    partition::Ack,
-    record::NewRecord,
-    topic::{NewTopic, Topic},
+    topic::Topic,
 };
+use corduroy_proto::{Ack, NewRecord, NewTopic};
 use openraft_rt::AsyncRuntime as _;
 use std::{
     collections::{BTreeMap, BTreeSet},

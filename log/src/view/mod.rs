@@ -67,10 +67,9 @@ pub(crate) use source::ViewSource;
 use crate::{
     batch::{Batch, BatchError},
     id::{Offset, PartitionId},
-    record::Record,
-    time::Timestamp,
     world::{StoreError, Tree},
 };
+use corduroy_proto::{Record, Timestamp};
 
 /// A read model that is computed from the records of a partition.
 ///

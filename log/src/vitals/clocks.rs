@@ -3,7 +3,8 @@
 //! Every node sends its clock reading to the others once a second. A reading arrives late, never early, so of a peer's
 //! last readings the largest is nearest to the truth. Each is stored as its difference from this node's monotonic
 //! clock, so that a jump of this node's own wall clock shows at once.
-use crate::{id::NodeId, time::Timestamp};
+use crate::id::NodeId;
+use corduroy_proto::Timestamp;
 use std::{
     collections::{BTreeMap, VecDeque},
     time::Duration,

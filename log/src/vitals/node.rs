@@ -6,11 +6,11 @@ use super::{
 use crate::{
     id::NodeId,
     limits::DiskTimeouts,
-    time::Timestamp,
     vitals::Voters,
     wal::{DiskSpace, Space, Wal},
     world::{Clock, InstantOf, World},
 };
+use corduroy_proto::Timestamp;
 use openraft_rt::Instant;
 use std::{
     collections::BTreeMap,

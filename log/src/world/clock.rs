@@ -1,5 +1,5 @@
 //! The wall clock. No safety property depends on it.
-use crate::time::Timestamp;
+use corduroy_proto::Timestamp;
 use std::fmt;
 
 /// A wall clock. It may jump in either direction; callers that need order take the maximum with the last value they

@@ -5,7 +5,7 @@ use crate::{
     exit::Failure,
     output::{Format, Output, table},
 };
-use corduroy_client::{Client, Error, Offsets, ReadOptions, StoredRecord};
+use corduroy_client::{Client, Error, Offsets, ReadOptions, Record};
 use corduroy_node::audit::{AuditRecord, TOPIC, verify};
 use serde::Serialize;
 use serde_json::json;
@@ -68,7 +68,7 @@ pub(super) fn run(args: &Args, format: Option<Format>) -> Result<(), Failure> {
 }
 
 /// Reads the whole topic.
-async fn read(client: &Client) -> Result<Vec<StoredRecord>, Error> {
+async fn read(client: &Client) -> Result<Vec<Record>, Error> {
     let options = ReadOptions::default();
     let Offsets { start: mut next, end } = client.offsets(TOPIC, 0, &options).await?;
     let mut records = Vec::new();
@@ -80,7 +80,7 @@ async fn read(client: &Client) -> Result<Vec<StoredRecord>, Error> {
     Ok(records)
 }
 
-fn check(records: &[StoredRecord]) -> Result<(), Failure> {
+fn check(records: &[Record]) -> Result<(), Failure> {
     verify(records.iter().map(|record| (record.offset, &record.value[..]))).map_err(|offset| {
         Failure::refused(format!(
             "the record at offset {offset} does not follow the one before it: one of them was changed, or records were \
@@ -89,7 +89,7 @@ fn check(records: &[StoredRecord]) -> Result<(), Failure> {
     })
 }
 
-fn parse(stored: &StoredRecord) -> Result<Row, Failure> {
+fn parse(stored: &Record) -> Result<Row, Failure> {
     let offset = stored.offset;
     let record = serde_json::from_slice(&stored.value);
     let record =

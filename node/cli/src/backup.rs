@@ -9,7 +9,7 @@ use crate::{
 use bytesize::ByteSize;
 use corduroy_client::Admin;
 use corduroy_log::{
-    Env, Timestamp,
+    Env,
     backup::{BackupError, BackupSource, BackupSummary, back_up},
 };
 use corduroy_proto::v1::{ReadReplicaRequest, ReadReplicaResponse};
@@ -20,7 +20,7 @@ use serde_json::json;
 use std::{
     io::{self, IsTerminal as _},
     path::PathBuf,
-    time::{Duration, Instant, UNIX_EPOCH},
+    time::{Duration, Instant},
 };
 
 /// Time between two lines of progress if standard error is no terminal.
@@ -87,7 +87,7 @@ pub(super) fn run(args: &Args, format: Option<Format>) -> Result<(), Failure> {
             eprintln!("warning: {damage}. It was copied again; check the disk of the backup");
         }
         let mut out = Output::new();
-        let as_of = show_time(as_of);
+        let as_of = rfc3339(as_of);
         match format.unwrap_or(Format::Text) {
             Format::Json => out.json(&json!({
                 "cluster": cluster.to_string(), "asOf": as_of, "topics": topics, "partitions": partitions,
@@ -104,10 +104,6 @@ pub(super) fn run(args: &Args, format: Option<Format>) -> Result<(), Failure> {
         }
         out.flush()
     }))
-}
-
-pub(super) fn show_time(time: Timestamp) -> String {
-    rfc3339(UNIX_EPOCH + Duration::from_micros(time.0))
 }
 
 /// Counts bytes, and shows them on standard error: on a terminal in a line that changes, elsewhere now and then.

@@ -93,7 +93,7 @@ fn print(out: &mut Output, format: Option<Format>, key: &ClusterKey, text: &str)
         Format::Json => out.json(&json!({
             "cluster": Uuid::from_bytes(key.cluster()).to_string(),
             "authority": key.fingerprint(),
-            "expires": rfc3339(key.expires()),
+            "expires": rfc3339(key.expires().into()),
             "rotating": key.is_rotating(),
         })),
         Format::Text => out.line(text),

@@ -57,6 +57,7 @@ enum Command {
 /// A cursor, and the number of records that its consumer has not processed.
 struct Row {
     partition: u32,
+    name: String,
     cursor: Cursor,
     lag: u64,
 }
@@ -118,7 +119,8 @@ async fn list(client: &Client, target: &Target) -> Result<Vec<Row>, Failure> {
     for partition in partitions {
         let cursors = client.cursors(topic, partition, &options).await?;
         let end = client.offsets(topic, partition, &options).await?.end;
-        let row = |cursor: Cursor| Row { partition, lag: end.saturating_sub(cursor.offset), cursor };
+        let row =
+            |(name, cursor): (String, Cursor)| Row { partition, name, lag: end.saturating_sub(cursor.offset), cursor };
         rows.extend(cursors.into_iter().map(row));
     }
     Ok(rows)
@@ -130,15 +132,15 @@ async fn set(client: &Client, topic: &str, partition: u32, name: &str, offset: u
     let fence = client.cursor(topic, partition, name, &options).await?.map_or(0, |cursor| cursor.fence);
     let cursor = client.commit_cursor(topic, partition, name, offset, fence).await?;
     let end = client.offsets(topic, partition, &options).await?.end;
-    Ok(Row { partition, lag: end.saturating_sub(cursor.offset), cursor })
+    Ok(Row { partition, name: name.to_owned(), lag: end.saturating_sub(cursor.offset), cursor })
 }
 
 impl Row {
     fn json(&self) -> Value {
-        let Cursor { name, offset, fence, time } = &self.cursor;
+        let Cursor { offset, fence, time } = &self.cursor;
         json!({
             "partition": self.partition,
-            "name": name,
+            "name": self.name,
             "offset": offset,
             "lag": self.lag,
             "fence": fence,
@@ -147,10 +149,10 @@ impl Row {
     }
 
     fn cells(&self) -> Vec<String> {
-        let Cursor { name, offset, fence, time } = &self.cursor;
+        let Cursor { offset, fence, time } = &self.cursor;
         vec![
             self.partition.to_string(),
-            name.clone(),
+            self.name.clone(),
             offset.to_string(),
             self.lag.to_string(),
             fence.to_string(),

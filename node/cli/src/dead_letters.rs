@@ -58,9 +58,9 @@ pub(super) struct Filter {
 impl From<Command> for Request {
     fn from(command: Command) -> Self {
         match command {
-            Command::List { filter: Filter { service, reason, key } } => {
-                Request::get("/_corduroy/dead-letters").query([("service", service), ("reason", reason), ("key", key)])
-            }
+            Command::List { filter: Filter { service, reason, key } } => Request::get("/_corduroy/dead-letters")
+                .query([("service", service), ("reason", reason), ("key", key)])
+                .columns(&["id", "key", "reason", "parked", "lastAt", "error"]),
             Command::Show { id } => Request::get("/_corduroy/dead-letters").at(id),
             Command::Redrive { id: Some(id), .. } => Request::post("/_corduroy/dead-letters").at(id).at("redrive"),
             Command::Redrive { id: None, filter: Filter { service, reason, key } } => {

@@ -6,16 +6,12 @@ use crate::{
     read::Target,
     records,
 };
-use corduroy_client::{Header, StoredRecord};
 use corduroy_log::{
-    Env, Record,
+    Env,
     offline::{DumpEnd, DumpError, dump},
 };
 use corduroy_node::service::Decoder;
-use std::{
-    path::PathBuf,
-    time::{Duration, UNIX_EPOCH},
-};
+use std::path::PathBuf;
 
 /// Print records from the data directory of a stopped node.
 ///
@@ -60,22 +56,11 @@ pub(super) fn run(args: &Args, app: &App, format: Option<Format>) -> Result<(), 
     let format = format.unwrap_or(Format::Json);
     for record in found {
         let record = record.map_err(|error| Failure::refused(error.to_string()))?;
-        records::write(&mut out, format, &decoder, partition, &stored(record))?;
+        records::write(&mut out, format, &decoder, partition, &record)?;
     }
     out.flush()?;
     if left_out > 0 {
         eprintln!("{left_out} more entries are not known to be committed; print them with --uncommitted");
     }
     Ok(())
-}
-
-/// Converts a record of the log into one of the client library, which [`records::write`] prints.
-fn stored(record: Record) -> StoredRecord {
-    StoredRecord {
-        offset: record.offset,
-        time: UNIX_EPOCH + Duration::from_micros(record.time.0),
-        key: record.key,
-        headers: record.headers.into_iter().map(|h| Header { name: h.name, value: h.value }).collect(),
-        value: record.value,
-    }
 }

@@ -73,14 +73,13 @@ pub use app::{App, Plugin};
 #[cfg(feature = "testing")]
 pub use corduroy_node::testing;
 pub use corduroy_node::{
-    Builder, NodeHandle,
+    Builder, Gauge, NodeHandle, Registry,
     access::{Principal, Right},
     axum,
     client::{self, Services},
     config::SettingsReader,
     console, grpc,
     http::{self, Caller, Http, Problem, ProblemKind},
-    prost,
-    registry::Registry,
+    prost, schemars,
     service::{self, At, Decide, Head, Input, Origin, PeerEvent, Refusal, Routes, Service, Unreadable},
 };

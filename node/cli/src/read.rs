@@ -8,7 +8,7 @@ use crate::{
     output::{Format, Output},
     records,
 };
-use corduroy_client::{Client, Consistency, Error, Offsets, ReadOptions, StoredRecord};
+use corduroy_client::{Client, Consistency, Error, Offsets, ReadOptions, Record, Timestamp};
 use corduroy_node::{program, service::Decoder};
 use std::{str::FromStr, time::SystemTime};
 use tokio::sync::mpsc;
@@ -95,7 +95,7 @@ enum StartPosition {
     End,
     Offset(u64),
     Last(u64),
-    At(SystemTime),
+    At(Timestamp),
 }
 
 impl FromStr for StartPosition {
@@ -103,7 +103,7 @@ impl FromStr for StartPosition {
     fn from_str(text: &str) -> Result<Self, String> {
         let wrong = |_| format!("{text:?} is not a start position: use start, end, an offset, -N or @TIME");
         if let Some(time) = text.strip_prefix('@') {
-            return parse_time(time, SystemTime::now()).map(StartPosition::At);
+            return parse_time(time, SystemTime::now()).map(|time| StartPosition::At(time.into()));
         }
         match (text, text.strip_prefix('-')) {
             ("start", _) => Ok(StartPosition::Start),
@@ -189,7 +189,7 @@ impl Sink {
         self.left == Some(0)
     }
 
-    fn take(&mut self, partition: u32, batch: &[StoredRecord]) -> Result<(), Failure> {
+    fn take(&mut self, partition: u32, batch: &[Record]) -> Result<(), Failure> {
         for record in batch {
             if self.is_full() {
                 break;
@@ -284,7 +284,7 @@ impl Reader {
             tokio::spawn(async move {
                 loop {
                     let wanted = subscription.next_offset();
-                    let batch: Result<Vec<StoredRecord>, Error> = subscription.next().await;
+                    let batch: Result<Vec<Record>, Error> = subscription.next().await;
                     if let Err(Error::Trimmed { start, .. }) = batch {
                         subscription.skip_to(start);
                     }
@@ -340,7 +340,7 @@ mod tests {
         assert_eq!(first("-5"), Ok(45));
         assert_eq!(first("-500"), Ok(10));
         assert!(first("soon").is_err());
-        assert!(matches!("@-5m".parse(), Ok(StartPosition::At(time)) if time < SystemTime::now()));
+        assert!(matches!("@-5m".parse(), Ok(StartPosition::At(time)) if time < SystemTime::now().into()));
     }
 
     #[test]

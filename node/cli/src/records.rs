@@ -10,10 +10,9 @@ use crate::{
 };
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use bytes::Bytes;
-use corduroy_client::{Header, Record, StoredRecord};
+use corduroy_client::{Header, NewRecord, Record, Timestamp};
 use corduroy_node::service::{Content, Decoder};
 use serde::{Deserialize, Serialize, Serializer, de::IgnoredAny, ser::SerializeMap};
-use std::time::{SystemTime, UNIX_EPOCH};
 
 /// Writes one record: as JSON, or as text with tabs between its fields. `decoder` is that of its topic.
 pub(super) fn write(
@@ -21,7 +20,7 @@ pub(super) fn write(
     format: Format,
     decoder: &Decoder,
     partition: u32,
-    record: &StoredRecord,
+    record: &Record,
 ) -> Result<(), Failure> {
     let event = decoder.complete_event(&record.value);
     match format {
@@ -40,7 +39,7 @@ pub(super) fn write(
 /// A record as a JSON object.
 struct RecordJson<'a> {
     partition: u32,
-    record: &'a StoredRecord,
+    record: &'a Record,
     event: Option<Content>,
 }
 
@@ -88,7 +87,7 @@ fn bytes<M: SerializeMap>(map: &mut M, text: &'static str, base64: &'static str,
 }
 
 /// Parses a record from a line of JSON. Ignores its partition, offset and time.
-pub(super) fn parse(line: &[u8]) -> Result<Record, String> {
+pub(super) fn parse(line: &[u8]) -> Result<NewRecord, String> {
     // The line number in this error is always 1.
     let invalid = |error: serde_json::Error| error.to_string().replace(" at line 1 column ", " at column ");
     let line: RecordLine = serde_json::from_slice(line).map_err(invalid)?;
@@ -100,7 +99,7 @@ pub(super) fn parse(line: &[u8]) -> Result<Record, String> {
         let value = value.ok_or_else(|| format!("header {:?} has no value", header.name))?;
         Ok(Header { name: header.name, value })
     };
-    Ok(Record {
+    Ok(NewRecord {
         key: parse_bytes("key", line.key, line.key_base64)?,
         headers: line.headers.into_iter().map(header).collect::<Result<_, _>>()?,
         value: parse_bytes("value", line.value, line.value_base64)?.ok_or("missing field `value`")?,
@@ -150,9 +149,8 @@ fn parse_bytes(name: &str, text: Option<String>, base64: Option<String>) -> Resu
 }
 
 /// Formats a time as RFC 3339 in UTC, with microseconds: `2026-01-02T03:04:05.000006Z`.
-pub(super) fn rfc3339(time: SystemTime) -> String {
-    let micros = time.duration_since(UNIX_EPOCH).unwrap_or_default().as_micros();
-    let micros = i64::try_from(micros).unwrap_or(i64::MAX);
+pub(super) fn rfc3339(time: Timestamp) -> String {
+    let micros = i64::try_from(time.0).unwrap_or(i64::MAX);
     // Times after the year 9999 have no such form. They are written as microseconds since 1970.
     jiff::Timestamp::from_microsecond(micros)
         .map_or_else(|_| format!("+{micros}us"), |time| time.strftime("%Y-%m-%dT%H:%M:%S%.6fZ").to_string())
@@ -161,19 +159,18 @@ pub(super) fn rfc3339(time: SystemTime) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use std::time::Duration;
 
-    fn record() -> StoredRecord {
-        StoredRecord {
+    fn record() -> Record {
+        Record {
             offset: 7,
-            time: UNIX_EPOCH + Duration::from_micros(1_767_323_045_000_006),
+            time: Timestamp(1_767_323_045_000_006),
             key: None,
             headers: Vec::new(),
             value: Bytes::from_static(b"placed"),
         }
     }
 
-    fn json(record: &StoredRecord) -> String {
+    fn json(record: &Record) -> String {
         serde_json::to_string(&RecordJson { partition: 2, record, event: None }).expect("serializable")
     }
 
@@ -186,9 +183,9 @@ mod tests {
     }
 
     /// A record with headers, and with bytes that are not UTF-8.
-    fn binary_record() -> StoredRecord {
+    fn binary_record() -> Record {
         let header = Header { name: "trace".into(), value: Bytes::from_static(&[0xff]) };
-        StoredRecord {
+        Record {
             key: Some(Bytes::from_static(&[0xff, 0])),
             value: Bytes::from_static(&[0xfe]),
             headers: vec![header, Header { name: "kind".into(), value: Bytes::from_static(b"test") }],
@@ -209,17 +206,17 @@ mod tests {
 
     #[test]
     fn empty_key_differs_from_missing_key() {
-        let record = StoredRecord { key: Some(Bytes::new()), ..record() };
+        let record = Record { key: Some(Bytes::new()), ..record() };
         assert!(json(&record).contains(r#""key":"""#));
     }
 
     #[test]
     fn printed_record_is_parsed_with_key_headers_and_value() {
-        for record in [record(), binary_record(), StoredRecord { key: Some(Bytes::new()), ..record() }] {
+        for record in [record(), binary_record(), Record { key: Some(Bytes::new()), ..record() }] {
             let parsed = parse(json(&record).as_bytes());
-            assert_eq!(parsed, Ok(Record { key: record.key, headers: record.headers, value: record.value }));
+            assert_eq!(parsed, Ok(NewRecord { key: record.key, headers: record.headers, value: record.value }));
         }
-        assert_eq!(parse(br#"{"value":"placed"}"#), Ok(Record::new("placed")));
+        assert_eq!(parse(br#"{"value":"placed"}"#), Ok(NewRecord::new("placed")));
     }
 
     #[test]

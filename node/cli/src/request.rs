@@ -11,6 +11,9 @@ use corduroy_node::http::escaped;
 use serde_json::{Map, Value};
 use std::{collections::BTreeSet, fmt::Display, ops::AsyncFnOnce, time::Duration};
 
+/// Characters of a value in a table, at most. Ids are shorter.
+const MAX_CELL: usize = 100;
+
 // A command whose subcommands send one request each. No doc comment: clap would print it instead of the help of `C`.
 #[derive(Debug, clap::Args)]
 #[expect(missing_docs, reason = "see above")]
@@ -86,11 +89,13 @@ pub struct Request {
     body: Option<Value>,
     /// Name of an error, and advice for it.
     hint: Option<(&'static str, &'static str)>,
+    /// Empty: all fields, in alphabetical order.
+    columns: &'static [&'static str],
 }
 
 impl Request {
     fn new(method: &'static str, path: &str) -> Self {
-        Request { method, path: path.to_owned(), query: String::new(), body: None, hint: None }
+        Request { method, path: path.to_owned(), query: String::new(), body: None, hint: None, columns: &[] }
     }
 
     /// A `GET` of this path.
@@ -134,6 +139,11 @@ impl Request {
     /// Adds advice to the error for the problem with this name.
     pub fn hint(self, refusal: &'static str, hint: &'static str) -> Self {
         Request { hint: Some((refusal, hint)), ..self }
+    }
+
+    /// Shows only these fields of a list as text, in this order. JSON has all of them.
+    pub fn columns(self, columns: &'static [&'static str]) -> Self {
+        Request { columns, ..self }
     }
 
     fn uri(&self) -> Result<String, Failure> {
@@ -181,6 +191,9 @@ pub(super) fn run(
             // Success without a JSON body.
             Format::Text if response.body.is_null() && response.status == 202 => out.line("accepted")?,
             Format::Text if response.body.is_null() => out.line("done")?,
+            Format::Text if !request.columns.is_empty() && is_table(&response.body) => {
+                out.line(&table(request.columns, &response.body))?
+            }
             Format::Text => out.line(&text(&response.body))?,
         }
         out.flush()
@@ -216,14 +229,22 @@ fn text(answer: &Value) -> String {
         Value::Array(rows) if is_table(answer) => {
             // Rows may have different fields.
             let names = rows.iter().filter_map(Value::as_object).flat_map(Map::keys).map(String::as_str);
-            let headings: Vec<&str> = names.collect::<BTreeSet<_>>().into_iter().collect();
-            let row = |row: &Value| headings.iter().map(|name| cell(&row[name])).collect();
-            output::table(&headings, rows.iter().map(row))
+            table(&Vec::from_iter(names.collect::<BTreeSet<_>>()), answer)
         }
         Value::Array(elements) if elements.is_empty() => "none".to_owned(),
         Value::Array(elements) => elements.iter().map(cell).collect::<Vec<_>>().join("\n"),
         other => cell(other),
     }
+}
+
+/// Formats these fields of a list of objects. Long values are cut.
+fn table(columns: &[&str], rows: &Value) -> String {
+    let cut = |text: String| match text.char_indices().nth(MAX_CELL) {
+        Some((end, _)) => format!("{}…", &text[..end]),
+        None => text,
+    };
+    let row = |row: &Value| columns.iter().map(|name| cut(cell(&row[name]))).collect();
+    output::table(columns, rows.as_array().into_iter().flatten().map(row))
 }
 
 fn is_table(value: &Value) -> bool {
@@ -272,5 +293,7 @@ mod tests {
         assert_eq!(text(&json!([])), "none");
         assert_eq!(text(&json!(["a\nb\u{1b}"])), r#""a\nb\u001b""#);
         assert_eq!(text(&json!([{ "id": 1 }, { "id": 2, "tenant": "mall" }])), "id  tenant\n1   -\n2   mall");
+        let long = json!([{ "id": 1, "key": "k".repeat(500), "other": 0 }]);
+        assert!(table(&["key", "id"], &long).ends_with(&format!("id\n{}…  1", "k".repeat(MAX_CELL))));
     }
 }

@@ -1,9 +1,10 @@
 //! `corduroy restore`: creates the first node of a new cluster from a backup, or from stopped nodes.
 use crate::{
-    backup::{progress, show_time},
+    backup::progress,
     cli::block_on,
     exit::Failure,
     output::{Format, Output, count},
+    records::rfc3339,
     up::program_name,
 };
 use corduroy_log::{
@@ -84,7 +85,7 @@ pub(super) fn run(args: &Args, format: Option<Format>) -> Result<(), Failure> {
         let mut out = Output::new();
         match format.unwrap_or(Format::Text) {
             Format::Json => out.json(&json!({
-                "oldCluster": restored.old_cluster.to_string(), "asOf": restored.as_of.map(show_time),
+                "oldCluster": restored.old_cluster.to_string(), "asOf": restored.as_of.map(rfc3339),
                 "cluster": cluster.to_string(), "node": restored.node.id, "topics": restored.topics,
                 "partitions": restored.partitions, "leftOut": restored.left_out,
             }))?,
@@ -102,7 +103,7 @@ fn describe(args: &Args, cluster: ClusterId, restored: &RestoreSummary) -> Strin
         None => ("127.0.0.1:7101", "", format!("--insecure-dev --cluster-id {cluster}")),
     };
     let lost = match as_of {
-        Some(time) => format!("Records after {} may be missing.", show_time(*time)),
+        Some(time) => format!("Records after {} may be missing.", rfc3339(*time)),
         None if *left_out == 0 => "Records that only other nodes had are missing.".into(),
         None => format!(
             "Records that only other nodes had are missing, and so are {left_out} later entries of services that had read them."

@@ -20,7 +20,7 @@
 //! | `server` | answers them there |
 //! | `leader` | the leader loop of a partition: mailbox, executor, timers and sources |
 //! | `replica` | the state of a partition on each of its nodes |
-//! | [`registry`] | the list of the services of a node |
+//! | `registry` | the list of the services of a node |
 //! | [`access`] | principals, and what they may do |
 //! | [`http`] | the HTTP server: request context, routes and errors |
 //! | [`grpc`] | the Log and Admin services |
@@ -31,16 +31,18 @@
 //! | `node` | starts all of these, and shuts them down in order |
 //! | `join` | opens the ports of a node, and joins a running cluster |
 //! | `security` | the cluster key of a running node, and its TLS |
-//! | [`audit`] | the audit log: sign-ins, changes by administrators, refusals |
-//! | `alerts`, [`observe`] | problems of all nodes; metrics, log lines, signals |
+//! | `audit` | the audit log: sign-ins, changes by administrators, refusals |
+//! | `alerts`, `observe` | problems of all nodes; metrics, log lines, signals |
 //!
 //! **Invariant**: this crate contains no service.
 
-// The modules, from the bottom up. Each uses only those above it in this list; a test keeps that.
+// The modules, from the bottom up. Each uses only those above it in this list; a test keeps that. The hidden
+// ones are for the command line, and are not part of the public API.
 
 // The process, its settings and its key.
 pub mod program;
 
+#[doc(hidden)]
 pub mod os;
 
 pub mod config;
@@ -60,14 +62,16 @@ mod replica;
 pub mod client;
 mod index;
 mod leader;
-pub mod registry;
+mod registry;
 mod server;
 
 // The state of a node, and what keeps it up to date.
+#[doc(hidden)]
 pub mod observe;
 
 mod alerts;
 
+#[doc(hidden)]
 pub mod audit;
 
 mod shared;
@@ -80,6 +84,7 @@ mod readiness;
 
 mod routing;
 
+#[doc(hidden)]
 pub mod status;
 
 // Its interfaces.
@@ -109,6 +114,10 @@ pub use leader::{
     time::LeaderClock,
 };
 pub use node::{Builder, Node, NodeHandle};
+pub use observe::Gauge;
 /// The types of a [`Service`](service::Service) implement [`Message`](prost::Message) of this version.
 pub use prost;
+pub use registry::Registry;
+/// The bodies of a [`Route`](http::Route) implement [`JsonSchema`](schemars::JsonSchema) of this version.
+pub use schemars;
 pub use start_error::StartError;

@@ -209,12 +209,15 @@ impl Builder {
         })
     }
 
-    /// Checks the routes, the pages and the kinds of problems, as [`Builder::start`] does.
+    /// Checks the routes, the pages and the kinds of problems, as [`Builder::start`] does. Returns the warnings that the
+    /// node would log.
     ///
     /// # Errors
     /// [`ConfigError::Http`].
-    pub fn check(&self) -> Result<(), ConfigError> {
-        self.site.paths().map(drop).map_err(ConfigError::Http)
+    pub fn check(&self) -> Result<Vec<String>, ConfigError> {
+        self.site.paths().map_err(ConfigError::Http)?;
+        let warnings = self.site.own.first().map_or(Ok(Vec::new()), |own| own.warnings(&self.services().names()));
+        warnings.map_err(ConfigError::Http)
     }
 
     /// Starts the node and returns when its log is recovered. The node may not be ready yet, because that needs a

@@ -2,6 +2,7 @@
 //! of the command documents the fields.
 use corduroy_client::{Admin, ClusterStatus, Error, MoveView, NodeView, PartitionView};
 use corduroy_proto::v1::{ClockStatus, Subscription, ViewStatus};
+use schemars::JsonSchema;
 use serde::Serialize;
 use std::collections::BTreeMap;
 
@@ -19,7 +20,7 @@ pub struct ClusterReport {
 }
 
 /// A [`ClusterReport`] in the documented JSON format.
-#[derive(Serialize)]
+#[derive(Serialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct Status<'a> {
     nodes: Vec<Node<'a>>,
@@ -30,7 +31,7 @@ pub struct Status<'a> {
 }
 
 /// The position of a partition of a service in a partition of a topic that it reads.
-#[derive(Serialize)]
+#[derive(Serialize, JsonSchema)]
 pub struct SourceProgress<'a> {
     /// Name of the reading service.
     pub service: &'a str,
@@ -47,7 +48,7 @@ pub struct SourceProgress<'a> {
 }
 
 /// A partition whose replicas are being moved, as `corduroy status` and `corduroy members` show it in JSON.
-#[derive(Serialize)]
+#[derive(Serialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct Move<'a> {
     topic: &'a str,
@@ -61,7 +62,7 @@ pub struct Move<'a> {
 }
 
 /// A node, as `corduroy status` and `corduroy members` show it in JSON.
-#[derive(Serialize)]
+#[derive(Serialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct Member<'a> {
     id: u64,
@@ -76,7 +77,7 @@ pub struct Member<'a> {
     disk: Option<Disk<'a>>,
 }
 
-#[derive(Serialize)]
+#[derive(Serialize, JsonSchema)]
 struct Node<'a> {
     #[serde(flatten)]
     member: Member<'a>,
@@ -84,7 +85,7 @@ struct Node<'a> {
     views: Vec<View<'a>>,
 }
 
-#[derive(Serialize)]
+#[derive(Serialize, JsonSchema)]
 struct View<'a> {
     view: &'a str,
     state: &'a str,
@@ -92,7 +93,7 @@ struct View<'a> {
     rebuilds: u64,
 }
 
-#[derive(Serialize)]
+#[derive(Serialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 struct Disk<'a> {
     space: &'a str,
@@ -102,7 +103,7 @@ struct Disk<'a> {
     pinned_by: &'a [String],
 }
 
-#[derive(Serialize)]
+#[derive(Serialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 struct Clock {
     ahead_millis: Option<i64>,
@@ -110,7 +111,7 @@ struct Clock {
 }
 
 /// A partition, as `corduroy status` and `corduroy topics describe` show it in JSON.
-#[derive(Serialize)]
+#[derive(Serialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct Partition<'a> {
     topic: &'a str,

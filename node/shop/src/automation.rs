@@ -11,8 +11,8 @@ use corduroy_node::{
 use corduroy_shop_proto::{order, payment, stock};
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use order::Status;
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use serde_json::json;
 use std::sync::Arc;
 
 /// Commands in flight at a time.
@@ -21,15 +21,15 @@ const AT_ONCE: usize = 64;
 const CHUNK: u32 = 1000;
 
 /// Products and accounts that a test needs.
-#[derive(Debug, Serialize, Deserialize)]
-struct Seed {
+#[derive(Debug, Serialize, Deserialize, JsonSchema)]
+pub(crate) struct Seed {
     #[serde(default)]
     products: Vec<Product>,
     #[serde(default)]
     accounts: Vec<Account>,
 }
 
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 struct Product {
     product_id: String,
@@ -37,7 +37,7 @@ struct Product {
     quantity: i64,
 }
 
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 struct Account {
     customer_id: String,
@@ -62,7 +62,7 @@ pub(crate) async fn ready(request: Arc<HttpCall>) -> Result<Answer, Problem> {
         request.call.get::<Order>("any").await
     };
     match reads.await {
-        Ok(_) => Ok(Answer::json(&json!({ "ready": true }))),
+        Ok(_) => Ok(Answer::json(&Ready { ready: true })),
         Err(problem) => Err(Problem::new("not-found", format!("not ready yet: {problem}"))),
     }
 }
@@ -161,7 +161,7 @@ pub(crate) async fn clear(request: Arc<HttpCall>) -> Result<Answer, Problem> {
         let command = stock::command::Command::Subtract(item.free);
         (item.free > 0).then_some((id, stock::Command { command: Some(command) }))
     });
-    Ok(Answer::json(&json!({ "orders": orders, "accounts": users, "products": items.await? })))
+    Ok(Answer::json(&Changes { orders, accounts: users, products: items.await? }))
 }
 
 /// Executes on each aggregate of a service the command that `command` returns for it, if any. Returns their number.
@@ -184,4 +184,16 @@ async fn execute_on_all<S: Service>(
         }
     }
     Ok(count)
+}
+
+#[derive(Serialize, JsonSchema)]
+pub(crate) struct Ready {
+    ready: bool,
+}
+
+#[derive(Serialize, JsonSchema)]
+pub(crate) struct Changes {
+    orders: usize,
+    accounts: usize,
+    products: usize,
 }

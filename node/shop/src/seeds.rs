@@ -10,11 +10,17 @@ use corduroy_node::{
 };
 use corduroy_shop_proto::{order, payment, stock};
 use futures::future;
-use serde_json::json;
+use schemars::JsonSchema;
+use serde::Serialize;
 use std::sync::Arc;
 
 /// Key of the commands. They concern a whole partition, not one aggregate.
 const KEY: &str = "seed";
+
+#[derive(Serialize, JsonSchema)]
+pub(crate) struct Confirmation {
+    msg: &'static str,
+}
 
 pub(crate) async fn orders(request: Arc<HttpCall>) -> Result<Answer, Problem> {
     let number = |name| ids::number(&request, name);
@@ -23,7 +29,7 @@ pub(crate) async fn orders(request: Arc<HttpCall>) -> Result<Answer, Problem> {
     let orders = ids::seed_count("n", number("n")?)?;
     let price = ids::amount(&request, "item_price")?;
     new_orders(&request.call, orders, items, users, price).await?;
-    Ok(Answer::json(&json!({ "msg": "Batch init for orders successful" })))
+    Ok(Answer::json(&Confirmation { msg: "Batch init for orders successful" }))
 }
 
 /// Creates orders `0` to `orders - 1`, replacing existing ones. Each has a random user below `users` and two random
@@ -37,7 +43,7 @@ pub(crate) async fn new_orders(call: &Call, orders: u64, items: u64, users: u64,
 pub(crate) async fn users(request: Arc<HttpCall>) -> Result<Answer, Problem> {
     let users = ids::seed_count("n", ids::number(&request, "n")?)?;
     new_users(&request.call, payment::Seed { users, money: ids::amount(&request, "starting_money")? }).await?;
-    Ok(Answer::json(&json!({ "msg": "Batch init for users successful" })))
+    Ok(Answer::json(&Confirmation { msg: "Batch init for users successful" }))
 }
 
 /// Creates users `0` to `n - 1`, replacing existing ones.
@@ -50,7 +56,7 @@ pub(crate) async fn items(request: Arc<HttpCall>) -> Result<Answer, Problem> {
     let stock = ids::amount(&request, "starting_stock")?;
     let price = ids::amount(&request, "item_price")?;
     new_items(&request.call, stock::Seed { items, stock, price }).await?;
-    Ok(Answer::json(&json!({ "msg": "Batch init for stock successful" })))
+    Ok(Answer::json(&Confirmation { msg: "Batch init for stock successful" }))
 }
 
 /// Creates items `0` to `n - 1`, replacing existing ones.

@@ -15,6 +15,7 @@ use corduroy_node::{
     service::Service as _,
 };
 use futures::future;
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::{mem, sync::Arc, time::Duration};
 
@@ -27,9 +28,9 @@ const CHUNK: u32 = 1000;
 const MAX_KEY: usize = 1000;
 
 /// Body of `POST /_corduroy/webhooks`.
-#[derive(Debug, Deserialize)]
+#[derive(Debug, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
-struct CreateRequest {
+pub(crate) struct CreateRequest {
     url: String,
     topics: Vec<String>,
     #[serde(default)]
@@ -44,7 +45,7 @@ struct CreateRequest {
 }
 
 /// Selects events of the topics. Empty: all.
-#[derive(Debug, Default, Deserialize, Serialize)]
+#[derive(Debug, Default, Deserialize, Serialize, JsonSchema)]
 #[serde(default)]
 struct Filter {
     types: Vec<String>,
@@ -52,9 +53,9 @@ struct Filter {
 }
 
 /// A subscription in responses.
-#[derive(Debug, Serialize)]
+#[derive(Debug, Serialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
-struct SubscriptionJson {
+pub(crate) struct SubscriptionJson {
     id: String,
     url: String,
     topics: Vec<String>,
@@ -75,7 +76,7 @@ struct SubscriptionJson {
 }
 
 /// A call and its result.
-#[derive(Debug, Serialize)]
+#[derive(Debug, Serialize, JsonSchema)]
 struct AttemptJson {
     id: String,
     at: String,
@@ -83,12 +84,13 @@ struct AttemptJson {
 }
 
 /// A call that failed, or waits for an earlier one.
-#[derive(Debug, Serialize)]
+#[derive(Debug, Serialize, JsonSchema)]
 pub(crate) struct PendingCall {
     pub id: String,
     pub failed: u32,
     /// Time of the next attempt, in microseconds since 1970. 0: now, or when the call before it is settled.
     #[serde(serialize_with = "time::serialize_some")]
+    #[schemars(with = "Option<String>")]
     pub due: u64,
     pub result: Option<String>,
 }
@@ -334,8 +336,8 @@ pub(crate) async fn one(request: Arc<HttpCall>) -> Result<Answer, Problem> {
 }
 
 /// Body of `PATCH /_corduroy/webhooks/{id}`.
-#[derive(Debug, Deserialize)]
-struct UpdateRequest {
+#[derive(Debug, Deserialize, JsonSchema)]
+pub(crate) struct UpdateRequest {
     state: Option<String>,
     url: Option<String>,
     secrets: Option<Vec<String>>,

@@ -1,5 +1,6 @@
 //! Encoding and decoding of records.
 use super::{BatchError, Kind};
+use crate::{Header, NewRecord};
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
 /// Bytes of a record before its key.
@@ -8,91 +9,13 @@ const FIXED: usize = 12;
 const HEADER_FIXED: usize = 6;
 const NO_KEY: u32 = u32::MAX;
 
-/// A named value beside a record's payload. Names need not be unique.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Header {
-    /// Name of the header.
-    pub name: String,
-    /// Value of the header, any bytes.
-    pub value: Bytes,
-}
-
-/// A record to append.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Record {
-    /// What the record is about. `None` and empty are different keys.
-    pub key: Option<Bytes>,
-    /// Named values, in order.
-    pub headers: Vec<Header>,
-    /// The payload, any bytes.
-    pub value: Bytes,
-}
-
-impl Record {
-    /// A record with a payload, without key and headers.
-    ///
-    /// ```
-    /// # use corduroy_proto::batch::Record;
-    /// assert_eq!(Record::new("placed").value, "placed");
-    /// ```
-    pub fn new(value: impl Into<Bytes>) -> Self {
-        Record { value: value.into(), ..Record::default() }
-    }
-
-    /// The same record with a key.
-    ///
-    /// ```
-    /// # use corduroy_proto::batch::Record;
-    /// assert_eq!(Record::new("placed").with_key("customer-7").key.unwrap(), "customer-7");
-    /// ```
-    pub fn with_key(mut self, key: impl Into<Bytes>) -> Self {
-        self.key = Some(key.into());
-        self
-    }
-
-    /// The same record with one more header.
-    ///
-    /// ```
-    /// # use corduroy_proto::batch::Record;
-    /// let record = Record::new("placed").with_header("trace", "4bf9");
-    /// assert_eq!((&record.headers[0].name[..], &record.headers[0].value[..]), ("trace", &b"4bf9"[..]));
-    /// ```
-    pub fn with_header(mut self, name: impl Into<String>, value: impl Into<Bytes>) -> Self {
-        self.headers.push(Header { name: name.into(), value: value.into() });
-        self
-    }
-
-    /// Bytes of key, value and headers together. Limits on the size of a record refer to this.
-    ///
-    /// ```
-    /// # use corduroy_proto::batch::Record;
-    /// assert_eq!(Record::new("value").with_key("key").with_header("name", "v").size(), 5 + 3 + 5);
-    /// ```
-    pub fn size(&self) -> u64 {
-        let headers: usize = self.headers.iter().map(|header| header.name.len() + header.value.len()).sum();
-        (self.key.as_ref().map_or(0, Bytes::len) + self.value.len() + headers) as u64
-    }
-}
-
-/// The partition of a key, in a topic with `partitions` partitions (at least 1).
-///
-/// ```
-/// # use corduroy_proto::batch::partition_for_key;
-/// assert!(partition_for_key(b"customer-7", 12) < 12);
-/// ```
-pub fn partition_for_key(key: &[u8], partitions: u32) -> u32 {
-    let hash = xxhash_rust::xxh3::xxh3_64(key);
-    // The remainder is less than `partitions`, so it fits into 32 bits.
-    (hash % u64::from(partitions.max(1))) as u32
-}
-
 /// Bytes a record takes in a batch.
-pub fn record_len(record: &Record) -> u64 {
+pub fn record_len(record: &NewRecord) -> u64 {
     record.size() + (FIXED + HEADER_FIXED * record.headers.len()) as u64
 }
 
 /// Encodes a record. It must have at most 65535 headers, names of at most 65535 bytes, and less than 4 GiB in all.
-pub fn put_record(buffer: &mut BytesMut, record: &Record) {
+pub fn put_record(buffer: &mut BytesMut, record: &NewRecord) {
     buffer.put_u32_le(record.value.len() as u32);
     buffer.put_u32_le(record.key.as_ref().map_or(NO_KEY, |key| key.len() as u32));
     buffer.put_u16_le(record.headers.len() as u16);
@@ -131,7 +54,7 @@ impl Records {
         if self.done { 0 } else { self.count - self.number }
     }
 
-    fn read(&mut self) -> Result<Record, BatchError> {
+    fn read(&mut self) -> Result<NewRecord, BatchError> {
         let number = self.number;
         let total = self.batch.len();
         // Advances `at` by `n` and returns the range.
@@ -161,12 +84,12 @@ impl Records {
         let value = self.batch.slice(take(&mut at, value_len as usize, "record value")?);
         self.at = at;
         self.number += 1;
-        Ok(Record { key, headers, value })
+        Ok(NewRecord { key, headers, value })
     }
 }
 
 impl Iterator for Records {
-    type Item = Result<Record, BatchError>;
+    type Item = Result<NewRecord, BatchError>;
 
     fn next(&mut self) -> Option<Self::Item> {
         if self.done {

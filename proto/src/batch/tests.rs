@@ -1,23 +1,24 @@
 //! Tests of the format. The golden bytes are in the tests of `corduroy_log::batch`.
 use super::*;
+use crate::NewRecord;
 use bytes::BufMut as _;
 
-fn sample() -> Vec<Record> {
+fn sample() -> Vec<NewRecord> {
     vec![
-        Record::new("value").with_key("k").with_header("trace", "\u{1}\u{2}"),
-        Record::new(Bytes::new()).with_key(Bytes::new()),
-        Record::new("last"),
+        NewRecord::new("value").with_key("k").with_header("trace", "\u{1}\u{2}"),
+        NewRecord::new(Bytes::new()).with_key(Bytes::new()),
+        NewRecord::new("last"),
     ]
 }
 
-fn sealed(records: &[Record], conditions: Conditions) -> Batch {
+fn sealed(records: &[NewRecord], conditions: Conditions) -> Batch {
     let header = BatchHeader { kind: Kind::Records, count: records.len() as u32, time: 7, conditions, command: None };
     let mut buffer = BytesMut::zeroed(header.len());
     records.iter().for_each(|record| put_record(&mut buffer, record));
     Batch::seal(header, buffer)
 }
 
-fn read(batch: &Batch) -> Result<Vec<Record>, BatchError> {
+fn read(batch: &Batch) -> Result<Vec<NewRecord>, BatchError> {
     batch.records().collect()
 }
 

@@ -3,8 +3,8 @@
 use crate::harness::{Cluster, HttpClient, http_get};
 use corduroy_log::testing::SimWorld;
 use corduroy_node::{
+    Registry,
     client::{CommandOptions, Services},
-    registry::Registry,
     service::Consistency,
     testing::{Sim, SimServices},
 };

@@ -4,7 +4,7 @@ use crate::{
     harness::{Cluster, HttpClient, TEST_TIMEOUT, run},
     members::command,
 };
-use corduroy_client::{Error, ReadOptions, Record, StartAt};
+use corduroy_client::{Error, NewRecord, ReadOptions, StartAt};
 use http_body_util::BodyExt as _;
 use serde_json::Value;
 use std::{path::Path, time::Instant};
@@ -119,12 +119,12 @@ async fn reader_of_records_lost_in_a_restore_gets_an_error() {
     let client = cluster.client().await;
     let http = HttpClient::of(&cluster);
     command(&cluster, 0, &["topics", "create", "clicks", "--partitions", "2"]);
-    client.append("clicks", Some(1), vec![Record::new("kept"); 2]).await.unwrap();
+    client.append("clicks", Some(1), vec![NewRecord::new("kept"); 2]).await.unwrap();
     let user = http.user(100).await;
     let kept = (first_event_id(&http, &[]).await, notification_position(&cluster, "").await.unwrap());
     let backup = cluster.dir().join("backup").to_str().unwrap().to_owned();
     command(&cluster, 0, &["backup", &backup]);
-    client.append("clicks", Some(1), vec![Record::new("lost")]).await.unwrap();
+    client.append("clicks", Some(1), vec![NewRecord::new("lost")]).await.unwrap();
     http.order(&user, &[]).await;
     cluster.settle().await;
     let lost = (first_event_id(&http, &[]).await, notification_position(&cluster, "").await.unwrap());
@@ -135,7 +135,7 @@ async fn reader_of_records_lost_in_a_restore_gets_an_error() {
     (1..=3).for_each(|id| cluster.node(id).kill());
 
     tokio::task::block_in_place(|| start_restored(&mut cluster, &[&backup]));
-    client.append("clicks", Some(1), vec![Record::new("new"); 3]).await.unwrap();
+    client.append("clicks", Some(1), vec![NewRecord::new("new"); 3]).await.unwrap();
     let assert_restored =
         |error: Error| assert!(matches!(error, Error::Restored { partition: 1, end: 2, .. }), "{error}");
     assert_restored(running.next().await.unwrap_err());

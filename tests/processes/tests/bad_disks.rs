@@ -4,7 +4,7 @@
 //! The tests need root, to mount file systems, or strace. On a machine without these they are skipped, or fail if
 //! [`REQUIRED`] is set.
 use crate::harness::{Cluster, Run, SmallDisk, TEST_TIMEOUT, TOPIC, Tracer, http_get, report_skipped, wait_until};
-use corduroy_client::{Consistency, Error, ReadOptions, Record};
+use corduroy_client::{Consistency, Error, NewRecord, ReadOptions};
 use corduroy_log::testing::rounds;
 use corduroy_tests::checker::Progress;
 use std::time::Duration;
@@ -89,7 +89,8 @@ async fn appends_are_refused_and_reads_served_when_all_disks_are_full() {
     let impatient = run.cluster.client_with_timeout(Duration::from_secs(2)).await;
     let client = run.cluster.client_with_timeout(TEST_TIMEOUT).await;
     for partition in 0..PARTITIONS {
-        let refused = async || match impatient.append(TOPIC, Some(partition), vec![Record::new("for a probe")]).await {
+        let refused = async || match impatient.append(TOPIC, Some(partition), vec![NewRecord::new("for a probe")]).await
+        {
             Err(Error::Full { message, .. }) => Ok(message),
             // On a busy machine the partition may have no leader for a while.
             Err(error) => Err(error.to_string()),

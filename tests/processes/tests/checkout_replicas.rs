@@ -8,8 +8,8 @@ use corduroy_log::{
     testing::{SimTasks, SimWorld, rounds},
 };
 use corduroy_node::{
+    Registry,
     client::Services,
-    registry::Registry,
     testing::{Sim, SimServices},
 };
 use corduroy_proto::runtime::query_call;

@@ -1,7 +1,7 @@
 //! The client library with real nodes that are killed: no record is lost, duplicated or reordered, and an idle consumer
 //! uses no memory of the nodes.
 use crate::harness::{Cluster, NodeProcess, TEST_TIMEOUT, TOPIC, http_get, resident_bytes};
-use corduroy_client::{Client, Error, ReadOptions, Record, StoredRecord};
+use corduroy_client::{Client, Error, NewRecord, ReadOptions, Record};
 use corduroy_proto::v1::{self, log_client::LogClient};
 use std::{
     collections::BTreeMap,
@@ -40,7 +40,7 @@ async fn read_back(client: &Client, partition: u32) -> Vec<String> {
     }
 }
 
-fn text(record: &StoredRecord) -> String {
+fn text(record: &Record) -> String {
     String::from_utf8_lossy(&record.value).into_owned()
 }
 
@@ -55,7 +55,7 @@ fn produce(client: &Client, stop: Arc<AtomicBool>, acked: Arc<AtomicU64>) -> Joi
     let (deliveries, mut answers) = mpsc::unbounded_channel();
     tokio::spawn(async move {
         for number in 0_u64.. {
-            let delivery = producer.send(Record::new(number.to_string())).await.expect("the record is valid");
+            let delivery = producer.send(NewRecord::new(number.to_string())).await.expect("the record is valid");
             deliveries.send(delivery).expect("the receiver exists");
             if stop.load(Ordering::Relaxed) {
                 return;
@@ -105,7 +105,7 @@ async fn producer_appends_once_and_in_order_despite_leader_kills() {
 }
 
 /// The records that a consumer has received, by partition.
-type ReceivedRecords = Arc<Mutex<BTreeMap<u32, Vec<StoredRecord>>>>;
+type ReceivedRecords = Arc<Mutex<BTreeMap<u32, Vec<Record>>>>;
 
 /// A consumer with a cursor, which runs in a task until [`ConsumerTask::close`].
 struct ConsumerTask {
@@ -141,7 +141,7 @@ impl ConsumerTask {
     }
 
     /// Stops the task, and returns the received records.
-    async fn close(self) -> BTreeMap<u32, Vec<StoredRecord>> {
+    async fn close(self) -> BTreeMap<u32, Vec<Record>> {
         self.close.send(()).expect("the task runs");
         self.task.await.expect("no panic");
         std::mem::take(&mut self.received.lock().expect("no panic"))
@@ -157,7 +157,7 @@ async fn consumer_has_no_gap_or_repeat_after_kill_and_full_restart() {
     let producer = client.producer(TOPIC).keyless(corduroy_client::Keyless::RoundRobin).build();
     let append = async |count: usize| {
         for number in 0..count {
-            producer.send(Record::new(number.to_string())).await.expect("the record is valid");
+            producer.send(NewRecord::new(number.to_string())).await.expect("the record is valid");
         }
         producer.flush().await;
     };
@@ -219,7 +219,7 @@ async fn idle_consumer_costs_no_memory_and_reads_everything_later() {
     let client = cluster.client_with_timeout(TEST_TIMEOUT).await;
     let producer = client.producer(TOPIC).partition(0).build();
     for number in 0..RECORDS {
-        producer.send(Record::new(format!("{number:0>BYTES$}"))).await.expect("the record is valid");
+        producer.send(NewRecord::new(format!("{number:0>BYTES$}"))).await.expect("the record is valid");
     }
     producer.flush().await;
 

@@ -4,7 +4,7 @@ mod crashed_loop;
 mod sessions;
 
 use crate::harness::{Cluster, HttpClient, http_get, wait_until};
-use corduroy_client::{Error, Record};
+use corduroy_client::{Error, NewRecord};
 use serde_json::{Value, json};
 use std::time::{Duration, Instant};
 
@@ -50,7 +50,7 @@ async fn check_reports(cluster: &Cluster, client: &HttpClient, log: &std::path::
         assert!(found.body.as_array().unwrap().contains(&expired), "{found:?}");
     }
     // A forged alert could hide real ones.
-    let forged = cluster.client().await.append("alerts", Some(0), vec![Record::new("{}")]).await.unwrap_err();
+    let forged = cluster.client().await.append("alerts", Some(0), vec![NewRecord::new("{}")]).await.unwrap_err();
     assert!(matches!(&forged, Error::Invalid(why) if why.contains("alerts is a topic of the nodes")), "{forged:?}");
     let (_, metrics) = http_get(cluster.nodes[VOUCHERS].ports.http, "/metrics").unwrap();
     let letters = metrics.lines().filter(|line| line.starts_with("corduroy_dead_letters{"));

@@ -3,10 +3,10 @@
 //!
 //! Each test asserts that its fault happened, and that appends were acknowledged before and after it, and during it if
 //! a majority ran.
-use crate::harness::{Cluster, NodeProcess, Run, TOPIC, http_get, settle};
+use crate::harness::{Cluster, NodeProcess, Run, TOPIC, http_get, settle, wait_until};
 use corduroy_log::{
-    Env, Record,
-    offline::{DumpEnd, dump},
+    Env, OpenError, Record,
+    offline::{DumpEnd, DumpError, dump},
     testing::rounds,
 };
 use corduroy_tests::checker::Progress;
@@ -161,7 +161,12 @@ fn records(node: &NodeProcess) -> Vec<Vec<Record>> {
     assert!(!node.is_running(), "node {} must be stopped before its data directory is read", node.id);
     let topics = std::iter::once(("_cluster", 0)).chain((0..PARTITIONS).map(|partition| (TOPIC, partition)));
     let read = |(topic, partition)| -> Vec<Record> {
-        let found = dump(&Env::real().disk, &node.data, topic, partition, DumpEnd::Written);
+        // A process that another test starts shares the lock of an earlier dump until it executes its program.
+        let found =
+            wait_until("the lock", || match dump(&Env::real().disk, &node.data, topic, partition, DumpEnd::Written) {
+                Err(DumpError::Open(locked @ OpenError::Locked(_))) => Err(locked.to_string()),
+                found => Ok(found),
+            });
         found.expect("the log can be read").map(|record| record.expect("the log is intact")).collect()
     };
     topics.map(read).collect()

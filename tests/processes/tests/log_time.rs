@@ -285,7 +285,7 @@ fn events_expired_during_an_outage_are_dead_letters_and_can_be_redriven() {
     Sim::seed(5).run(async |sim| {
         let is_enabled = Arc::new(AtomicBool::new(false));
         let enabled = is_enabled.clone();
-        let node = move |node: corduroy_node::registry::Registry<_>| match enabled.load(Ordering::Relaxed) {
+        let node = move |node: corduroy_node::Registry<_>| match enabled.load(Ordering::Relaxed) {
             true => node.max_age("readers", 48 * 3600 * SECOND).service(Readers),
             false => node,
         };

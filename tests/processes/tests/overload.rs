@@ -121,7 +121,10 @@ async fn overload_is_refused_as_busy_with_bounded_memory() {
 
     // After the overload, appends are accepted again.
     let client = cluster.client().await;
-    client.append(TOPIC, Some(0), vec![corduroy_client::Record::new("at rest")]).await.expect("nothing is in flight");
+    client
+        .append(TOPIC, Some(0), vec![corduroy_client::NewRecord::new("at rest")])
+        .await
+        .expect("nothing is in flight");
     let acked = std::mem::take(&mut *state.acked.lock().expect("no panic"));
     let options = ReadOptions { max_records: Some(RECORDS as u32), ..ReadOptions::default() };
     for (number, offset) in &acked {

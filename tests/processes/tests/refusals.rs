@@ -5,7 +5,7 @@ mod data_directories;
 mod invalid_bytes;
 
 use crate::harness::{CORDUROY, Cluster, NodeProcess, ProcessExit, SHOP, TOPIC, run};
-use corduroy_client::{Error, ReadOptions, Record};
+use corduroy_client::{Error, NewRecord, ReadOptions};
 use std::{
     fs,
     net::TcpListener,
@@ -132,10 +132,10 @@ async fn invalid_requests_are_refused_and_append_nothing() {
     let mut cluster = Cluster::start();
     cluster.create_topic(2).await;
     let client = cluster.client().await;
-    let large = |bytes: usize| Record::new(vec![b'x'; bytes]);
+    let large = |bytes: usize| NewRecord::new(vec![b'x'; bytes]);
 
     // The harness limits records to 64 KiB and batches to 256 KiB. Keys and headers count.
-    let refused = client.append(TOPIC, Some(0), vec![Record::new("fits"), large(65_537)]).await;
+    let refused = client.append(TOPIC, Some(0), vec![NewRecord::new("fits"), large(65_537)]).await;
     assert_refused(
         refused,
         |e| matches!(e, Error::RecordTooLarge(_)),
@@ -226,7 +226,7 @@ fn start_with_and_wait(node: &mut NodeProcess, flags: &[&str]) -> ProcessExit {
 async fn append(cluster: &Cluster, records: usize) {
     let client = cluster.client().await;
     for partition in 0..2 {
-        let records = (0..records).map(|number| Record::new(format!("{number}"))).collect();
+        let records = (0..records).map(|number| NewRecord::new(format!("{number}"))).collect();
         let acked = client.append(TOPIC, Some(partition), records).await;
         acked.unwrap_or_else(|error| panic!("partition {partition}: {error}\n{}", cluster.logs()));
     }

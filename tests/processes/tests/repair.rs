@@ -11,7 +11,7 @@ async fn scrub_repairs_a_flipped_bit_under_load() {
     let client = run.cluster.client().await;
     let value = [b'!'; 64];
     run.cluster.admin().create_topic("cold", 1, Some(3)).await.unwrap();
-    client.append("cold", Some(0), vec![corduroy_client::Record::new(value.to_vec())]).await.unwrap();
+    client.append("cold", Some(0), vec![corduroy_client::NewRecord::new(value.to_vec())]).await.unwrap();
     let wal = run.cluster.node(2).data.join("wal");
     let (path, at) = wait_until("the record to be on node 2", || {
         let paths = fs::read_dir(&wal).unwrap().map(|file| file.unwrap().path());

@@ -8,7 +8,7 @@ use crate::{
     members::command,
     webhooks::{PARTNER, receiver::Receiver},
 };
-use corduroy_client::{Client, Error, ReadOptions, Record};
+use corduroy_client::{Client, Error, NewRecord, ReadOptions};
 use corduroy_log::testing::rounds;
 use http_body_util::BodyExt as _;
 use serde_json::{Value, json};
@@ -36,8 +36,8 @@ fn size_of(folder: &Path) -> u64 {
 }
 
 /// The record at an offset.
-fn numbered(offset: u64, bytes: usize) -> Record {
-    Record::new(offset.to_le_bytes().repeat(bytes / 8))
+fn numbered(offset: u64, bytes: usize) -> NewRecord {
+    NewRecord::new(offset.to_le_bytes().repeat(bytes / 8))
 }
 
 /// A node is down for the second fifth of the time, so that it needs a snapshot. `CORDUROY_THOROUGH` makes it 1 GB for an
@@ -114,9 +114,9 @@ async fn every_reader_is_told_about_deleted_records() {
     let webhook = webhook.header("location").unwrap_or_else(|| panic!("{webhook:?}"));
     // The first call is still pending when its event is deleted.
     receiver.respond("/clicks", 410);
-    client.append(TOPIC, Some(0), vec![Record::new("old")]).await.unwrap();
+    client.append(TOPIC, Some(0), vec![NewRecord::new("old")]).await.unwrap();
     http.wait_for(0, webhook, |shown| shown["state"] == "paused").await;
-    client.append(TOPIC, Some(0), vec![Record::new("old"); 2]).await.unwrap();
+    client.append(TOPIC, Some(0), vec![NewRecord::new("old"); 2]).await.unwrap();
     let user = http.user(100).await;
     let item = http.item(10, 5).await;
     let order = http.order(&user, &[(&item, 1)]).await;
@@ -132,7 +132,7 @@ async fn every_reader_is_told_about_deleted_records() {
     }
     assert_eq!(wait_trimmed(&cluster, &client, TOPIC, 3).await, 3);
     assert_eq!(alter(0, &[TOPIC, "--retain", "all"]), "clicks keeps all records\n");
-    client.append(TOPIC, Some(0), vec![Record::new("new")]).await.unwrap();
+    client.append(TOPIC, Some(0), vec![NewRecord::new("new")]).await.unwrap();
 
     let refused = client.read(TOPIC, 0, 1, &ReadOptions::default()).await;
     assert!(matches!(refused, Err(Error::Trimmed { start: 3, .. })), "{refused:?}");

@@ -393,7 +393,7 @@ fn service_without_events_asks_next_replica_after_backoff() {
             let carried = |config: &mut corduroy_log::Config| {
                 config.services = vec![if config.node == 4 { "ledger" } else { "till" }.to_owned()];
             };
-            let services = move |node: corduroy_node::registry::Registry<SimWorld>| {
+            let services = move |node: corduroy_node::Registry<SimWorld>| {
                 node.service(Till).service(Ledger).config(ServiceConfig { backoff, ..ServiceConfig::default() })
             };
             let shop = sim.cluster_with(4, services, carried).await;

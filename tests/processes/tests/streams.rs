@@ -1,6 +1,6 @@
 //! Event streams over HTTP (server-sent events), on three real nodes.
 use crate::harness::{Cluster, HttpClient};
-use corduroy_client::{Error, Record};
+use corduroy_client::{Error, NewRecord};
 use http_body_util::BodyExt as _;
 use serde_json::{Value, json};
 use std::{collections::BTreeMap, time::Duration};
@@ -200,7 +200,7 @@ async fn positions_are_refused_by_a_recreated_topic(cluster: &Cluster, callers: 
     let admin = cluster.admin();
     let client = cluster.client_with_timeout(TIMEOUT).await;
     let append = async |count: usize| {
-        client.append("news", Some(0), vec![Record::new("1"); count]).await.expect("the topic has a leader");
+        client.append("news", Some(0), vec![NewRecord::new("1"); count]).await.expect("the topic has a leader");
     };
     admin.create_topic("news", 1, Some(3)).await.expect("a new topic");
     append(3).await;

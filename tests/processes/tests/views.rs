@@ -5,7 +5,7 @@ use crate::harness::{
     stores::{copy, corrupt, rebuilds, store},
     wait_until,
 };
-use corduroy_client::{Client, Error, ReadOptions, Record, StoredRecord};
+use corduroy_client::{Client, Error, NewRecord, ReadOptions, Record};
 use corduroy_proto::v1;
 use std::{
     collections::BTreeMap,
@@ -181,7 +181,7 @@ async fn append(client: Client, acknowledged: Arc<Mutex<Acknowledged>>, stop: Ar
     while !stop.load(Relaxed) {
         let numbers: Vec<u64> = (next..next + 20).map(|number| number * 7 % KEYS).collect();
         next += 20;
-        let records = numbers.iter().map(|number| Record::new("x".repeat(100)).with_key(key(*number))).collect();
+        let records = numbers.iter().map(|number| NewRecord::new("x".repeat(100)).with_key(key(*number))).collect();
         match client.append(TOPIC, Some(0), records).await {
             Ok(ack) => {
                 let mut acknowledged = acknowledged.lock().expect("no task panicked");
@@ -218,7 +218,7 @@ async fn look_up(
             }
             Err(error) => assert!(is_unavailable(&error), "{error}"),
         }
-        let time = SystemTime::now() - Duration::from_millis(turn * 37 % 3000);
+        let time = (SystemTime::now() - Duration::from_millis(turn * 37 % 3000)).into();
         match client.offset_for_time(TOPIC, 0, time, &node_of(&address)).await {
             Ok(found) if found.offset < found.end => {
                 let at = found.offset.saturating_sub(1);
@@ -246,15 +246,15 @@ async fn of_key(client: &Client, address: &str, number: u64) -> Result<Vec<u64>,
             next = record.offset + 1;
             offsets.push(record.offset);
         }
-        next = page.next_offset;
-        if next >= page.end_offset {
+        next = page.next;
+        if next >= page.end {
             return Ok(offsets);
         }
     }
 }
 
-async fn read_all(client: &Client, address: &str) -> Vec<StoredRecord> {
-    let mut records: Vec<StoredRecord> = Vec::new();
+async fn read_all(client: &Client, address: &str) -> Vec<Record> {
+    let mut records: Vec<Record> = Vec::new();
     loop {
         let page =
             client.read(TOPIC, 0, records.len() as u64, &node_of(address)).await.expect("a node that is ready answers");

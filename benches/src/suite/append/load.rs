@@ -1,7 +1,7 @@
 //! The load on one partition.
 use crate::suite::latencies::Latencies;
 use corduroy::cli::Failure;
-use corduroy_client::{Client, Delivery, Error, Producer, Record};
+use corduroy_client::{Client, Delivery, Error, NewRecord, Producer};
 use std::{
     collections::VecDeque,
     sync::{
@@ -23,7 +23,7 @@ pub(super) struct Load {
     pub(super) client: Client,
     pub(super) topic: String,
     pub(super) partition: u32,
-    pub(super) batch: Vec<Record>,
+    pub(super) batch: Vec<NewRecord>,
     pub(super) in_flight: usize,
     pub(super) schedule: Schedule,
     /// Number of acknowledged records of all producers.
@@ -59,11 +59,11 @@ impl LoadResult {
 }
 
 /// Creates records with different values. The values share one allocation, so copying them costs little.
-pub(super) fn batch(records: usize, record_bytes: usize) -> Vec<Record> {
+pub(super) fn batch(records: usize, record_bytes: usize) -> Vec<NewRecord> {
     let mut bytes = vec![0; records * record_bytes];
     rand::fill(&mut bytes[..]);
     let bytes = bytes::Bytes::from(bytes);
-    (0..records).map(|n| Record::new(bytes.slice(n * record_bytes..(n + 1) * record_bytes))).collect()
+    (0..records).map(|n| NewRecord::new(bytes.slice(n * record_bytes..(n + 1) * record_bytes))).collect()
 }
 
 impl Load {

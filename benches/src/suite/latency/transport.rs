@@ -2,8 +2,7 @@
 use crate::suite::{latencies::Latencies, pace::Pace};
 use bytes::Bytes;
 use corduroy::cli::Failure;
-use corduroy_client::{Client, Record};
-use corduroy_log::NewRecord;
+use corduroy_client::{Client, NewRecord};
 use corduroy_log::Partition;
 use std::time::{Duration, Instant};
 use tokio::task::JoinSet;
@@ -25,9 +24,11 @@ impl Transport {
                 let appended = partition.append(vec![NewRecord::new(value)]).await;
                 appended.map(drop).map_err(|error| Failure::refused(error.to_string()))
             }
-            Transport::Grpc { client, topic } => {
-                client.append(topic, Some(PARTITION), vec![Record::new(value)]).await.map(drop).map_err(Failure::from)
-            }
+            Transport::Grpc { client, topic } => client
+                .append(topic, Some(PARTITION), vec![NewRecord::new(value)])
+                .await
+                .map(drop)
+                .map_err(Failure::from),
         }
     }
 }

@@ -7,7 +7,7 @@ use crate::suite::{
     values::value_of,
 };
 use corduroy::cli::Failure;
-use corduroy_client::{Client, Error, Record};
+use corduroy_client::{Client, Error, NewRecord};
 use std::{
     sync::{
         Arc,
@@ -99,7 +99,7 @@ impl Sender {
         let (Target { topic, partition, .. }, client) = &self.targets[target as usize];
         let LoadOptions { batch, record_bytes, .. } = self.options;
         let records =
-            (first..first + u64::from(batch)).map(|number| Record::new(value_of(target, number, record_bytes)));
+            (first..first + u64::from(batch)).map(|number| NewRecord::new(value_of(target, number, record_bytes)));
         let outcome = match client.append(topic, Some(*partition), records.collect()).await {
             Ok(appended) => Outcome::Acked(appended.first_offset),
             Err(Error::UnknownOutcome(_)) => Outcome::Unknown,

@@ -9,7 +9,7 @@ use crate::suite::{
     values::{number_of, value_of},
 };
 use corduroy::cli::Failure;
-use corduroy_client::{Client, Record, Subscription};
+use corduroy_client::{Client, NewRecord, Subscription};
 use std::{
     sync::Arc,
     time::{Duration, Instant},
@@ -105,7 +105,7 @@ async fn measure_appends(
         let to = to.clone();
         pending.spawn(async move {
             let (client, topic, record_bytes) = &*to;
-            client.append(topic, Some(0), vec![Record::new(value_of(0, next.number, *record_bytes))]).await?;
+            client.append(topic, Some(0), vec![NewRecord::new(value_of(0, next.number, *record_bytes))]).await?;
             Ok((next, Instant::now()))
         });
         while let Some(done) = pending.try_join_next() {

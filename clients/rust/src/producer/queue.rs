@@ -10,7 +10,7 @@
 //! A request is *in doubt* if an earlier attempt may have been appended, or may still be. It is sent again unchanged.
 //! If it expires before it is answered, its outcome is unknown. If a request is refused and not in doubt, it was not
 //! appended, and neither was any later one, because the partition accepts numbers only in order.
-use crate::{Appended, Error};
+use crate::{Ack, Error};
 use corduroy_proto::v1;
 use std::{collections::VecDeque, mem, sync::Arc};
 use tokio::{
@@ -42,7 +42,7 @@ pub(super) struct Job {
 #[derive(Debug)]
 pub(super) enum Reply {
     Delivery {
-        reply: oneshot::Sender<Result<Appended, Error>>,
+        reply: oneshot::Sender<Result<Ack, Error>>,
         /// Its share of the in-flight bytes, released with the answer.
         _room: OwnedSemaphorePermit,
     },
@@ -51,7 +51,7 @@ pub(super) enum Reply {
 }
 
 impl Reply {
-    fn send(self, answer: Result<Appended, Error>) {
+    fn send(self, answer: Result<Ack, Error>) {
         // Sending fails if the caller no longer waits.
         match self {
             Reply::Delivery { reply, .. } => drop(reply.send(answer)),
@@ -234,11 +234,11 @@ impl PartitionQueue {
     }
 
     /// Handles the acknowledgement of a request.
-    pub(super) fn on_acknowledged(&mut self, id: u64, appended: Appended) -> StreamAction {
+    pub(super) fn on_acknowledged(&mut self, id: u64, appended: Ack) -> StreamAction {
         let Some(request) = self.take_answered(id) else { return self.unexpected_response(id) };
         let mut first_offset = appended.first_offset;
         for (count, reply) in request.jobs {
-            reply.send(Ok(Appended { first_offset, count, ..appended }));
+            reply.send(Ok(Ack { first_offset, count, ..appended }));
             first_offset += u64::from(count);
         }
         self.refusal = None;
@@ -443,8 +443,7 @@ impl PartitionQueue {
 }
 
 /// Placeholder result for flush markers, which ignore it.
-const FLUSHED: Appended =
-    Appended { partition: 0, first_offset: 0, count: 0, term: 0, time: std::time::SystemTime::UNIX_EPOCH };
+const FLUSHED: Ack = Ack { partition: 0, first_offset: 0, count: 0, term: 0, time: crate::Timestamp(0) };
 
 fn count(records: &[v1::Record]) -> u32 {
     u32::try_from(records.len()).expect("a request has fewer than 2^32 records")

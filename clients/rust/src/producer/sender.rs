@@ -7,10 +7,13 @@ use super::{
 use crate::{
     Client, Error,
     client::SILENCE_LIMIT,
-    retry::{self, Backoff, CallKind, NextStep},
+    retry::{self, CallKind, NextStep},
     routes::{Leader, LostLeader},
 };
-use corduroy_proto::v1::{self, append_stream_response::Outcome};
+use corduroy_proto::{
+    Backoff,
+    v1::{self, append_stream_response::Outcome},
+};
 use futures::{FutureExt as _, future::BoxFuture};
 use std::time::Duration;
 use tokio::{
@@ -74,7 +77,7 @@ impl PartitionSender {
             hint: None,
             hints: 0,
             failures: 0,
-            backoff: Backoff::new(),
+            backoff: Backoff::LEADER_SEARCH,
         }
     }
 
@@ -141,7 +144,7 @@ impl PartitionSender {
         }
         self.failures += 1;
         // No pause after the first failure: there may be a new leader already.
-        let pause = if self.failures == 1 { Duration::ZERO } else { self.backoff.next() };
+        let pause = if self.failures == 1 { Duration::ZERO } else { retry::pause(&mut self.backoff) };
         match retry::next_step(error, CallKind::Idempotent, &leader.address) {
             NextStep::After(busy) => self.pause(busy).await,
             NextStep::Follow(address) if self.hints < 2 && !self.is_lost(&address) => {

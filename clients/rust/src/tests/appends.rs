@@ -1,10 +1,10 @@
 //! Single appends and reads: which nodes get requests, how many, and the final result.
 use super::script::{Reply, client, client_within, cluster};
-use crate::{Client, Error, ReadOptions, Record};
+use crate::{Client, Error, NewRecord, ReadOptions};
 use std::time::Duration;
 
-fn one() -> Vec<Record> {
-    vec![Record::new("a")]
+fn one() -> Vec<NewRecord> {
+    vec![NewRecord::new("a")]
 }
 
 #[tokio::test]
@@ -23,7 +23,7 @@ async fn append_is_sent_only_to_the_leader() {
 async fn cursors_of_all_responses_are_listed() {
     let [node] = cluster([vec![]]);
     let cursors = client(&[&node]).await.cursors("orders", 0, &ReadOptions::default()).await.expect("the node answers");
-    assert_eq!(cursors.iter().map(|cursor| &*cursor.name).collect::<Vec<_>>(), ["a", "b", "c"]);
+    assert_eq!(cursors.iter().map(|(name, _)| name).collect::<Vec<_>>(), ["a", "b", "c"]);
 }
 
 #[tokio::test]

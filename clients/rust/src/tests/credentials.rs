@@ -1,6 +1,6 @@
 //! Clients sign in with a token over TLS, and do not retry if they are refused.
 use super::script::{Node, client, cluster};
-use crate::{Admin, Client, Error, Record};
+use crate::{Admin, Client, Error, NewRecord};
 use corduroy_tls::{Addresses, ClusterKey, NodeTls, Protocol, Token};
 use std::time::Duration;
 use tokio::{
@@ -59,7 +59,7 @@ async fn refused_client_does_not_retry() {
     node.require_token("another");
     // The client knows the leader of the first topic, and has to search for that of the second one.
     for topic in ["orders", "receipts"] {
-        let error = client.append(topic, Some(0), vec![Record::new("placed")]).await.expect_err("refused");
+        let error = client.append(topic, Some(0), vec![NewRecord::new("placed")]).await.expect_err("refused");
         assert!(matches!(error, Error::NotSignedIn(_)), "{error:?}");
     }
     assert!(node.log().is_empty());

@@ -1,13 +1,13 @@
 //! Pipelined appends keep their order, and are neither lost nor duplicated.
 use super::script::{Reply, client, client_within, cluster};
-use crate::{Delivery, Error, Producer, Record};
+use crate::{Delivery, Error, NewRecord, Producer};
 use futures::future::join_all;
 use std::{collections::BTreeSet, time::Duration};
 
 async fn send(producer: &Producer, values: std::ops::Range<u32>) -> Vec<Delivery> {
     let mut deliveries = Vec::new();
     for value in values {
-        deliveries.push(producer.send(Record::new(value.to_string())).await.expect("the producer is open"));
+        deliveries.push(producer.send(NewRecord::new(value.to_string())).await.expect("the producer is open"));
     }
     deliveries
 }
@@ -118,11 +118,11 @@ async fn unnumbered_append_with_lost_answer_is_not_retried() {
 async fn too_large_request_is_refused_before_sending() {
     let [node] = cluster([vec![]]);
     let producer = client(&[&node]).await.producer("orders").partition(0).build();
-    let error = producer.send(Record::new(vec![0; 8 << 20])).await.expect_err("too large");
+    let error = producer.send(NewRecord::new(vec![0; 8 << 20])).await.expect_err("too large");
     assert!(matches!(error, Error::RecordTooLarge(_)), "{error:?}");
-    let error = producer.send_batch(vec![Record::new(vec![0; 3 << 20]); 2]).await.expect_err("too large");
+    let error = producer.send_batch(vec![NewRecord::new(vec![0; 3 << 20]); 2]).await.expect_err("too large");
     assert!(matches!(error, Error::BatchTooLarge(_)), "{error:?}");
-    producer.send(Record::new("small")).await.expect("the producer is open").await.expect("acknowledged");
+    producer.send(NewRecord::new("small")).await.expect("the producer is open").await.expect("acknowledged");
     assert_eq!(node.requests(), 1);
 }
 
@@ -131,7 +131,7 @@ async fn full_producer_blocks_until_an_append_is_answered() {
     let [silent, next] = cluster([vec![Reply::Hang; 9], vec![]]);
     let client = client(&[&silent, &next]).await;
     let producer = client.producer("orders").partition(0).in_flight_bytes(3_000).build();
-    let record = || Record::new(vec![b'x'; 1_000]);
+    let record = || NewRecord::new(vec![b'x'; 1_000]);
     let first = [producer.send(record()).await.expect("room"), producer.send(record()).await.expect("room")];
     let third = producer.send(record());
     tokio::pin!(third);
@@ -151,14 +151,14 @@ async fn keyed_records_share_a_partition_and_others_are_spread() {
     let producer = client.producer("orders").keyless(crate::Keyless::RoundRobin).build();
     let mut partitions = BTreeSet::new();
     for _ in 0..8 {
-        partitions.insert(producer.send(Record::new("a")).await.expect("sent").await.expect("taken").partition);
+        partitions.insert(producer.send(NewRecord::new("a")).await.expect("sent").await.expect("taken").partition);
     }
     assert_eq!(partitions, BTreeSet::from([0, 1, 2, 3]));
     for _ in 0..3 {
-        let keyed = producer.send(Record::new("a").with_key("customer-7")).await.expect("sent");
+        let keyed = producer.send(NewRecord::new("a").with_key("customer-7")).await.expect("sent");
         assert_eq!(keyed.await.expect("taken").partition, crate::partition_for_key(b"customer-7", 4));
     }
-    let mixed = vec![Record::new("a").with_key("customer-7"), Record::new("b").with_key("customer-9")];
+    let mixed = vec![NewRecord::new("a").with_key("customer-7"), NewRecord::new("b").with_key("customer-9")];
     let error = producer.send_batch(mixed).await.expect_err("they belong to two partitions");
     assert!(matches!(error, Error::Invalid(_)), "{error:?}");
 }
@@ -172,6 +172,6 @@ async fn close_waits_for_all_appends_and_refuses_new_ones() {
     for delivery in deliveries {
         delivery.await.expect("taken");
     }
-    assert!(matches!(producer.send(Record::new("late")).await, Err(Error::PrecedingFailed(_))));
+    assert!(matches!(producer.send(NewRecord::new("late")).await, Err(Error::PrecedingFailed(_))));
     assert_eq!(node.log(), values(0..20));
 }

@@ -2,7 +2,8 @@
 use super::fold::{Partition, Refusal};
 use crate::Client;
 use corduroy_proto::{
-    batch::{Batch, BatchHeader, Conditions, Kind, Record, put_record},
+    NewRecord,
+    batch::{Batch, BatchHeader, Conditions, Kind, put_record},
     v1::{
         self,
         append_stream_response::Outcome,
@@ -233,7 +234,7 @@ fn batch(base: u64, count: u64) -> v1::EncodedBatch {
         command: None,
     };
     let mut buffer = bytes::BytesMut::zeroed(header.len());
-    (0..count).for_each(|_| put_record(&mut buffer, &Record::default()));
+    (0..count).for_each(|_| put_record(&mut buffer, &NewRecord::default()));
     let batch = Batch::seal(header, buffer);
     v1::EncodedBatch { base_offset: base, bytes: batch.bytes().clone(), crc: batch.crc() }
 }

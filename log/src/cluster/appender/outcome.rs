@@ -3,10 +3,11 @@ use crate::{
     batch::Conditions,
     error::{FreeSpace, LogError, Scope},
     id::NodeId,
-    partition::Ack,
-    time::Timestamp,
 };
-use corduroy_proto::v1::{AppendBusy, AppendTooLarge, AppendedAt, DiskFull, records_appended::Outcome};
+use corduroy_proto::{
+    Ack, Timestamp,
+    v1::{AppendBusy, AppendTooLarge, AppendedAt, DiskFull, records_appended::Outcome},
+};
 use std::time::Duration;
 
 /// An append that was sent to another node. Its outcome leaves out what the sender knows.

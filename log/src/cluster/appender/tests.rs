@@ -5,11 +5,10 @@ use crate::{
     config::Config,
     error::{FreeSpace, Scope},
     log::Log,
-    partition::Consistency,
     testing::{Sim, SimCluster, SimWorld},
-    topic::NewTopic,
 };
 use bytes::Bytes;
+use corduroy_proto::{Consistency, NewTopic};
 use futures::future;
 
 const TOPIC: &str = "order";

@@ -2,10 +2,9 @@
 use crate::{
     id::{NodeId, Offset},
     partition::FoldOptions,
-    topic::Retention,
 };
 use bytes::Bytes;
-use corduroy_proto::v1 as pb;
+use corduroy_proto::{Retention, v1 as pb};
 use std::collections::BTreeSet;
 
 /// A topic of the map.

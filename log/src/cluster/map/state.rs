@@ -1,7 +1,7 @@
 //! The map in the checkpoints of `_cluster/0`. It must restore everything that later events depend on.
 use super::{Departure, Map, TopicPlan};
-use crate::{id::Format, time::Timestamp};
-use corduroy_proto::v1 as pb;
+use crate::id::Format;
+use corduroy_proto::{Timestamp, v1 as pb};
 
 impl From<&Map> for pb::ClusterState {
     fn from(map: &Map) -> Self {

@@ -19,19 +19,19 @@ mod settle;
 pub(super) use propose::start;
 pub(super) use settle::await_outcome;
 
-use super::{Ack, Core, Partition, cursors::CursorJob};
+use super::{Core, Partition, cursors::CursorJob};
 use crate::{
     batch::{Conditions, EncodedRecords, KeyExpectation},
     error::{FreeSpace, LogError, Scope},
     id::{Offset, PartitionId},
     limits::Limits,
     producer::{KeyDigest, ProducerStamp, digest_of},
-    record::NewRecord,
     vitals::{Budget, Permit},
     wal::{DiskSpace, Space},
     world::World,
 };
 use bytes::Bytes;
+use corduroy_proto::{Ack, NewRecord};
 use std::{sync::Arc, time::Duration};
 use tokio::sync::{mpsc, oneshot};
 

@@ -9,9 +9,9 @@ use crate::{
     error::LogError,
     id::Term,
     partition::{Core, cursors::CursorJob, fold::Rejection},
-    time::Timestamp,
     world::{Clock, World},
 };
+use corduroy_proto::Timestamp;
 use openraft::impls::ProgressResponder;
 use openraft_rt::Select2;
 use std::{

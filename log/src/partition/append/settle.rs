@@ -5,13 +5,14 @@ use crate::{
     error::LogError,
     id::Term,
     partition::{
-        Ack, Core,
+        Core,
         cursors::CursorJob,
         fold::{Rejection, Verdict},
     },
     raft::{ApplyResult, TypeConfig},
     world::World,
 };
+use corduroy_proto::Ack;
 use openraft::{
     error::ClientWriteError,
     raft::{ClientWriteResponse, ClientWriteResult},

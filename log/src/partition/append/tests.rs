@@ -3,10 +3,10 @@ use super::*;
 use crate::{
     Consistency, NewTopic,
     id::NodeId,
-    partition::Cursor,
     producer::ProducerId,
     testing::{Sim, SimCluster},
 };
+use corduroy_proto::Cursor;
 use futures::future::join_all;
 
 const MS: Duration = Duration::from_millis(1);

@@ -10,10 +10,10 @@ use super::Checkpoints;
 use crate::{
     id::PartitionId,
     partition::AppliedState,
-    topic::Retention,
     wal::{PartitionLog, Wal},
     world::{InstantOf, World},
 };
+use corduroy_proto::Retention;
 use openraft_rt::Instant;
 use std::{
     collections::BTreeMap,

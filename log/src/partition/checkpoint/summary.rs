@@ -3,10 +3,9 @@ use crate::{
     id::{LogId, Offset},
     partition::fold::LogPosition,
     raft::log_id_from_wire,
-    time::Timestamp,
     wal::frame::HEADER_LEN,
 };
-use corduroy_proto::v1 as pb;
+use corduroy_proto::{Timestamp, v1 as pb};
 use prost::Message as _;
 
 /// Old checkpoints of one partition that are kept, at most. Replicas purge at different ones, so a log may be two of their distances longer

@@ -88,9 +88,8 @@ mod tests {
         id::{LogId, Offset, PartitionId, Term},
         limits::Limits,
         partition::fold::{Fold, FoldOptions, Rejection, Verdict},
-        record::NewRecord,
-        time::Timestamp,
     };
+    use corduroy_proto::{NewRecord, Timestamp};
     use proptest::prelude::*;
 
     const ORDERS: PartitionId = PartitionId::new(1, 0);

@@ -1,21 +1,10 @@
 //! The named cursors of a partition, as part of the fold.
 use super::shards::ShardedMap;
-use crate::{batch::CursorChange, id::Offset, time::Timestamp};
-use corduroy_proto::v1 as pb;
+use crate::{batch::CursorChange, id::Offset};
+use corduroy_proto::{Cursor, Timestamp, v1 as pb};
 
 /// Cursors per partition, at most. Part of the format: all replicas must refuse the same changes.
 const MAX_CURSORS: usize = 100_000;
-
-/// The stored position of a consumer.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Cursor {
-    /// Next offset to process: everything below it is done.
-    pub offset: Offset,
-    /// Commits need at least this fence. A higher one replaces it.
-    pub fence: u64,
-    /// Log time of the last change.
-    pub time: Timestamp,
-}
 
 /// The result of a cursor change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -13,8 +13,6 @@ mod offset_index;
 mod producers;
 mod shards;
 
-pub use cursors::Cursor;
-
 pub(crate) use command_fence::CommandFence;
 pub(crate) use cursors::CursorVerdict;
 pub(crate) use keys::KeyIndex;
@@ -27,11 +25,10 @@ use crate::{
     id::{LogId, Offset, PartitionId, Term},
     producer::ProducerId,
     raft::{ApplyResult, log_id_from_wire, log_id_to_wire},
-    time::Timestamp,
     wal::{LogHash, log_hash},
 };
 use bytes::Bytes;
-use corduroy_proto::v1 as pb;
+use corduroy_proto::{Cursor, Timestamp, v1 as pb};
 use std::{ops::Range, sync::Arc};
 
 /// Why a snapshot cannot be used, although its checksums match.

@@ -5,9 +5,8 @@ use super::{Rejection, SnapshotError, shards::ShardedMap};
 use crate::{
     id::Offset,
     producer::{ProducerId, ProducerStamp},
-    time::Timestamp,
 };
-use corduroy_proto::v1 as pb;
+use corduroy_proto::{Timestamp, v1 as pb};
 use std::collections::BTreeSet;
 
 /// Age of a partition in microseconds, by which producers are forgotten. It advances with log time, but by one minute at most between two

@@ -6,8 +6,8 @@ use crate::{
     batch::{Conditions, CursorChange, EncodedRecords, KeyExpectation, seal, seal_cursors},
     limits::Limits,
     producer::{ProducerId, ProducerStamp, digest_of},
-    record::NewRecord,
 };
+use corduroy_proto::NewRecord;
 use proptest::prelude::*;
 
 fn batch(records: usize, value: usize, time: u64) -> Batch {

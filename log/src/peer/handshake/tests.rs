@@ -106,7 +106,6 @@ fn unknown_peers_are_refused_with_specific_reason() {
 #[test]
 fn builds_need_one_protocol_version_in_common() {
     let accepts = |oldest, newest| check_protocol("node 2", oldest, newest).is_ok();
-    assert!(accepts(PROTOCOL, 0), "earlier builds name one version");
     assert!(accepts(PROTOCOL_MAX, PROTOCOL_MAX + 5) && accepts(0, PROTOCOL));
     assert!(!accepts(PROTOCOL_MAX + 1, PROTOCOL_MAX + 5) && !accepts(0, PROTOCOL - 1));
 }

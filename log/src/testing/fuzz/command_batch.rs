@@ -6,10 +6,9 @@ use crate::{
     id::{LogId, Offset, PartitionId, Term},
     limits::Limits,
     partition::fold::{Fold, FoldOptions, Verdict},
-    record::NewRecord,
-    time::Timestamp,
 };
 use arbitrary::Unstructured;
+use corduroy_proto::{NewRecord, Timestamp};
 use std::{collections::BTreeMap, ops::Range};
 
 /// A minimal model of which command batches are accepted.

@@ -7,7 +7,7 @@ use crate::{
     config::Config,
     id::ClusterId,
     limits::DiskTimeouts,
-    peer::{PeerDirectory, Peers},
+    peer::{PROTOCOL, PROTOCOL_MAX, PeerDirectory, Peers},
     raft,
     server::{ServerContext, serve},
     testing::SimWorld,
@@ -29,7 +29,6 @@ use tokio::sync::mpsc;
 
 const DIR: &str = "/data";
 const CLUSTER: ClusterId = ClusterId([1; 16]);
-const PROTOCOL: u32 = 1;
 /// Maximum size of a packet in the input, in bytes. This value itself selects a packet from [`repeated_piece`].
 const MAX_LEN: usize = 512;
 /// Bytes of a repeated piece. Without a limit, decoding them would need more memory than a fuzzer may allocate.
@@ -52,7 +51,8 @@ pub fn peer(data: &[u8]) {
         _ => (0, Handshake::default()),
     };
     let valid = to == 1
-        && (PROTOCOL..=crate::peer::PROTOCOL_MAX).contains(&welcome.protocol)
+        && welcome.protocol <= PROTOCOL_MAX
+        && welcome.protocol_max >= PROTOCOL
         && welcome.cluster_id[..] == CLUSTER.0
         && [2, 3].contains(&welcome.node)
         && welcome.incarnation.len() == 16;
@@ -136,7 +136,7 @@ pub fn peer(data: &[u8]) {
 fn first_message(input: &mut Unstructured<'_>) -> Body {
     let mut handshake = Handshake {
         protocol: PROTOCOL,
-        protocol_max: 0,
+        protocol_max: PROTOCOL,
         cluster_id: CLUSTER.0.to_vec().into(),
         node: 2,
         incarnation: vec![5; 16].into(),
@@ -147,18 +147,18 @@ fn first_message(input: &mut Unstructured<'_>) -> Body {
     };
     let mut to = 1;
     match number(input, 12) {
-        0 => handshake.protocol = number(input, 4) as u32,
+        0 => handshake.protocol = PROTOCOL - 1 + number(input, 4) as u32,
         1 => handshake.cluster_id = blob(input, 40).into(),
         2 => handshake.node = number(input, 6) as u64,
         3 => handshake.incarnation = blob(input, 40).into(),
         4 => to = number(input, 6) as u64,
         5 => return Body::Hello(Hello { handshake: None, to }),
         7 => {
-            let protocol = number(input, 4) as u32;
+            let protocol = PROTOCOL - 1 + number(input, 4) as u32;
             let node = NodeRegistered { incarnation: blob(input, 40).into(), ..NodeRegistered::default() };
             return Body::Join(JoinRequest {
                 protocol,
-                protocol_max: 0,
+                protocol_max: protocol,
                 cluster_id: handshake.cluster_id,
                 node: Some(node),
             });

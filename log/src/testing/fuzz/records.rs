@@ -6,11 +6,10 @@ use crate::{
     id::LogId,
     limits::Limits,
     partition::fold::{Fold, FoldOptions},
-    record::{Header, NewRecord, Record},
-    time::Timestamp,
 };
 use arbitrary::Unstructured;
 use bytes::Bytes;
+use corduroy_proto::{Header, NewRecord, Record, Timestamp};
 
 /// Decodes a batch: arbitrary bytes with a valid checksum, or records with arbitrary content.
 pub fn records(data: &[u8]) {

@@ -1,10 +1,9 @@
 use super::*;
-use crate::{
-    record::NewRecord,
-    testing::{Probe, SimCluster, TaskError},
-    topic::NewTopic,
+use crate::testing::{Probe, SimCluster, TaskError};
+use corduroy_proto::{
+    NewRecord, NewTopic,
+    v1::{Packet, PeerMessage, Refusal, Refused, peer_message::Body},
 };
-use corduroy_proto::v1::{Packet, PeerMessage, Refusal, Refused, peer_message::Body};
 use std::sync::{
     Arc,
     atomic::{AtomicU32, Ordering},

@@ -254,7 +254,7 @@ impl<W: World> Keeper<W> {
         if let Phase::Following { since, .. } = &self.phase
             && since.elapsed() >= STABLE_AFTER
         {
-            self.failures = 0;
+            self.backoff = None;
         }
         if self.unflushed_since.is_none_or(|since| since.elapsed() < FLUSH_INTERVAL) {
             return;

@@ -24,6 +24,7 @@ use crate::{
     wal::Wal,
     world::{InstantOf, StoreError, ViewStore as _, Views, World},
 };
+use corduroy_proto::Backoff;
 use openraft_rt::Instant as _;
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -132,8 +133,8 @@ pub(super) struct Keeper<W: World> {
     is_deleted: Option<IsDeleted>,
     deleted: BTreeSet<PartitionId>,
     sweep: Option<sweep::Sweep>,
-    /// How many stores in a row have failed.
-    failures: u32,
+    /// `None`: no store has failed lately.
+    backoff: Option<Backoff>,
     /// Since when there are changes that were not flushed.
     unflushed_since: Option<InstantOf<W>>,
 }
@@ -166,7 +167,7 @@ impl<W: World> Keeper<W> {
             is_deleted: None,
             deleted: BTreeSet::new(),
             sweep: None,
-            failures: 0,
+            backoff: None,
             unflushed_since: None,
         }
     }

@@ -8,10 +8,11 @@ use crate::{
     },
     world::{StoreError, ViewStore as _, Views as _, World},
 };
+use corduroy_proto::Backoff;
 use std::{path::Path, time::Duration};
 
-/// Longest pause before a new store is tried after repeated failures.
-const MAX_PAUSE: Duration = Duration::from_secs(60);
+/// Pauses before a new store is tried after repeated failures.
+const PAUSES: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(60));
 
 impl<W: World> Keeper<W> {
     pub(super) fn store(&self) -> Option<&StoreOf<W>> {
@@ -151,11 +152,8 @@ impl<W: World> Keeper<W> {
 
     /// Tries again with a new store: at once the first time, later after a growing pause.
     pub(super) fn retry_later(&mut self, why: &str) {
-        let pause = match self.failures {
-            0 => Duration::ZERO,
-            failures => Duration::from_secs(1 << (failures - 1).min(10)).min(MAX_PAUSE),
-        };
-        self.failures += 1;
+        let pause = self.backoff.as_mut().map_or(Duration::ZERO, Backoff::next_pause);
+        self.backoff.get_or_insert(PAUSES);
         self.board.lock().last = Some(why.to_owned());
         let state = if pause.is_zero() { ViewState::Rebuilding } else { ViewState::Failing };
         self.enter(Phase::Waiting { until: W::now() + pause }, state);

@@ -126,3 +126,23 @@ fn node_without_views_refuses_lookups_and_still_reads() {
         .await;
     });
 }
+
+#[test]
+fn node_without_a_replica_finds_an_offset_by_time() {
+    let sim = Sim::seed(32);
+    sim.run(async {
+        let cluster = SimCluster::new(&sim, 3);
+        cluster.start().await;
+        cluster.create_topic(NewTopic { replication: Some(1), ..NewTopic::new(TOPIC, 1) }).await.expect("created");
+        let mut acks = Vec::new();
+        for _ in 0..3 {
+            acks.push(cluster.append(TOPIC, 0, vec![NewRecord::new("x")]).await.expect("appended"));
+            sim.sleep(Duration::from_secs(1)).await;
+        }
+        let time = acks[1].time;
+        for node in cluster.nodes() {
+            let found = cluster.on(node, async move |log| log.offset_at(TOPIC, 0, time, Consistency::Stale).await);
+            assert_eq!(found.await.expect("it runs"), Ok(TimeOffset { offset: 1, end: 3 }), "node {node}");
+        }
+    });
+}

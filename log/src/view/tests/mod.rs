@@ -2,11 +2,11 @@
 use super::{topics, *};
 use crate::{
     Config, Consistency, KeyPage, Log, NewRecord, NewTopic, Partition,
-    partition::TimeOffset,
     testing::{Sim, SimCluster, SimWorld, ViewDamage},
     world::{Direction, Pair},
 };
 use bytes::Bytes;
+use corduroy_proto::TimeOffset;
 use openraft_rt::AsyncRuntime as _;
 use std::{
     collections::{BTreeMap, BTreeSet},

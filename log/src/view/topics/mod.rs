@@ -13,10 +13,10 @@ use super::{Change, View, ViewInput, ViewReader};
 use crate::{
     id::Offset,
     producer::{KeyDigest, digest_of},
-    time::Timestamp,
     world::{Direction, Pair, StoreError, Tree},
 };
 use bincode::{Decode, Encode};
+use corduroy_proto::Timestamp;
 use std::{collections::BTreeMap, ops::Bound, time::Duration};
 
 /// The name of the view.

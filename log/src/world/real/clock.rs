@@ -1,5 +1,6 @@
 //! The system's wall clock.
-use crate::{time::Timestamp, world::Clock};
+use crate::world::Clock;
+use corduroy_proto::Timestamp;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 /// The system's wall clock, in microseconds.

@@ -1,7 +1,7 @@
 //! Reads records in chunks, as soon as they are available.
 use crate::{exit::Failure, records};
 use bytes::Bytes;
-use corduroy_client::Record;
+use corduroy_client::NewRecord;
 use std::{
     fs::File,
     io::{self, BufRead, BufReader, Read},
@@ -27,9 +27,9 @@ pub(super) enum InputFormat {
 }
 
 impl InputFormat {
-    fn record(self, line: Bytes) -> Result<Record, String> {
+    fn record(self, line: Bytes) -> Result<NewRecord, String> {
         match self {
-            InputFormat::Lines => Ok(Record::new(line)),
+            InputFormat::Lines => Ok(NewRecord::new(line)),
             InputFormat::Json => records::parse(&line).map_err(|error| format!("is not a record in JSON: {error}")),
         }
     }
@@ -40,7 +40,7 @@ impl InputFormat {
 pub(super) struct Chunk {
     /// Number of the first line, from 0.
     pub(super) first_line: u64,
-    pub(super) records: Vec<Record>,
+    pub(super) records: Vec<NewRecord>,
 }
 
 /// Opens the input; `-` is standard input.
@@ -84,7 +84,7 @@ pub(super) fn read(input: Box<dyn Read + Send>, format: InputFormat) -> mpsc::Re
 
 /// Adds the records of the next lines, at least one. Returns whether more lines may follow. An error continues the
 /// sentence "line 7 ...".
-fn fill(records: &mut Vec<Record>, input: &mut BufReader<impl Read>, format: InputFormat) -> Result<bool, String> {
+fn fill(records: &mut Vec<NewRecord>, input: &mut BufReader<impl Read>, format: InputFormat) -> Result<bool, String> {
     let mut bytes = 0;
     while let Some(line) = next_line(input)? {
         bytes += line.len();

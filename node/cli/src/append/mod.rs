@@ -21,7 +21,7 @@ use crate::{
     output::{Format, Output},
 };
 use bytes::Bytes;
-use corduroy_client::{Appended, Client, Delivery, Error, Producer, Record, partition_for_key};
+use corduroy_client::{Ack, Client, Delivery, Error, NewRecord, Producer, partition_for_key};
 use serde::Serialize;
 use std::{ops::RangeInclusive, path::PathBuf};
 use tokio::sync::{Notify, mpsc};
@@ -80,7 +80,7 @@ struct PendingChunk {
 }
 
 #[derive(Serialize)]
-struct Ack {
+struct RecordAck {
     partition: u32,
     offset: u64,
 }
@@ -151,10 +151,10 @@ async fn send(
                 None => return Ok(()),
             },
         };
-        let mut records: Vec<Vec<Record>> = router.producers.iter().map(|_| Vec::new()).collect();
+        let mut records: Vec<Vec<NewRecord>> = router.producers.iter().map(|_| Vec::new()).collect();
         let mut batch_of_line = Vec::with_capacity(chunk.records.len());
         for (line, record) in (chunk.first_line..).zip(chunk.records) {
-            let record = Record { key: key.clone().or(record.key), ..record };
+            let record = NewRecord { key: key.clone().or(record.key), ..record };
             let batch = router.producer_of(line, record.key.as_deref());
             batch_of_line.push(batch);
             records[batch].push(record);
@@ -219,8 +219,8 @@ async fn print(
     (report, printed.and_then(|()| out.flush()))
 }
 
-fn print_ack(out: &mut Output, format: Format, appended: &Appended, index: u64) -> Result<(), Failure> {
-    let ack = Ack { partition: appended.partition, offset: appended.first_offset + index };
+fn print_ack(out: &mut Output, format: Format, appended: &Ack, index: u64) -> Result<(), Failure> {
+    let ack = RecordAck { partition: appended.partition, offset: appended.first_offset + index };
     match format {
         Format::Json => out.json(&ack),
         Format::Text => out.line(&format!("{}\t{}", ack.partition, ack.offset)),

@@ -17,14 +17,14 @@ impl Reader {
                 let page = self.client.read_key(&self.topic, partition, key.as_bytes(), next, &self.options).await?;
                 let wanted = page.records.partition_point(|record| record.offset < bounds.end);
                 sink.take(partition, &page.records[..wanted])?;
-                if page.next_offset >= bounds.end {
+                if page.next >= bounds.end {
                     break;
                 }
-                if page.next_offset <= next {
+                if page.next <= next {
                     let text = format!("{}/{partition} ends at offset {next} on this node", self.topic);
                     return Err(Failure::refused(text));
                 }
-                next = page.next_offset;
+                next = page.next;
             }
         }
         Ok(())

@@ -117,7 +117,7 @@ pub(super) struct Args {
 /// Refuses what the nodes would refuse, before anything changes, and then prepares the directory.
 fn prepare(args: &Args, app: &App) -> Result<Layout, Failure> {
     let node = app.with_default_settings();
-    node.check()?;
+    node.check()?.iter().for_each(|warning| eprintln!("warning: {warning}"));
     for services in nodes::create(args)?.into_iter().filter_map(|member| member.services) {
         node.services().check_selection(&services)?;
     }

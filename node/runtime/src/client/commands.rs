@@ -1,11 +1,11 @@
 //! Sends commands to the leader of a partition.
-use super::{ELECTION_TIMEOUT, QUORUM_TIMEOUT, Services, target::TargetSelector};
+use super::{ELECTION_TIMEOUT, QUORUM_TIMEOUT, Services};
 use crate::{
     config::ServiceConfig,
     service::{Refusal, Service, Ticket, partition_of},
 };
 use bytes::Bytes;
-use corduroy_log::{LogError, world::World};
+use corduroy_log::{LeaderSearch, LogError, world::World};
 use corduroy_proto::runtime::{self as pb, answer, command_call, service_answer::Outcome, service_call};
 use openraft_rt::Instant;
 use prost::Message;
@@ -192,23 +192,19 @@ impl<W: World> Services<W> {
         let call = pb::CommandCall { cause: Some(cause), what: Some(what), time_limit: 0 };
         let now = W::now;
         let began = now();
-        let mut unknown = None;
         let mut full = None;
         let mut why = String::from("no node has answered as the leader");
         // Since when no node has accepted the command.
         let mut unaccepted = began;
-        let mut selector = TargetSelector::default();
+        let mut search = LeaderSearch::new(None);
         // The error if no attempt was executed.
         let failure = loop {
             let left = options.timeout.saturating_sub(began.elapsed());
             // A reachable majority will elect a leader. That does not help with full disks. An unknown outcome is worth
             // all the time that is left, because the next leader knows it.
             let waited = unaccepted.elapsed();
-            let needs_leader = unknown.is_some() || (full.is_none() && waited < ELECTION_TIMEOUT);
-            let is_last_round =
-                waited >= QUORUM_TIMEOUT && !(needs_leader && self.reaches_majority(service, partition));
-            let next = self.registry.log().and_then(|log| selector.next(log, service, partition, is_last_round));
-            let node = match next {
+            let needs_leader = search.doubt().is_some() || (full.is_none() && waited < ELECTION_TIMEOUT);
+            let node = match self.next_node(&mut search, (service, partition), waited, needs_leader) {
                 Ok(Some(node)) if !left.is_zero() => node,
                 Ok(_) => {
                     break match full {
@@ -221,6 +217,7 @@ impl<W: World> Services<W> {
             };
             let call = pb::CommandCall { time_limit: left.as_micros() as u64, ..call.clone() };
             let asked = now();
+            let mut hint = None;
             match self.call_node(node, service, partition, service_call::What::Command(call), left).await {
                 Outcome::Answered(pb::Answered { answer: Some(answer), replayed }) => {
                     let positions = answer.positions;
@@ -242,48 +239,38 @@ impl<W: World> Services<W> {
                 }
                 Outcome::Mismatch(_) => return Err(CommandError::Mismatch),
                 // Not a final answer, because an earlier attempt may have been executed.
-                Outcome::Busy(_) | Outcome::Quota(_) if unknown.is_some() => selector.failed(None),
+                Outcome::Busy(_) | Outcome::Quota(_) if search.doubt().is_some() => {}
                 Outcome::Busy(why) => break CommandError::Busy(why),
                 Outcome::Quota(after) => {
                     let why =
                         format!("{service}/{partition} stores the maximum number of idempotency keys for this caller");
                     break CommandError::Quota(why, Duration::from_micros(after));
                 }
-                Outcome::NotLeader(hint) => {
-                    // If there is a leader, its own answer says more.
-                    if hint == 0 {
-                        why = format!("node {node} is not the leader");
-                    }
-                    selector.failed((hint != 0).then_some(hint));
-                }
+                Outcome::NotLeader(0) => why = format!("node {node} is not the leader"),
+                // The leader's own answer says more.
+                Outcome::NotLeader(leader) => hint = Some(leader),
                 Outcome::Unavailable(reason) => {
                     why = reason;
                     // The node led the partition until now, so there may soon be another leader.
                     if asked.elapsed() >= QUORUM_TIMEOUT {
                         unaccepted = now();
                     }
-                    selector.failed(None);
                 }
                 // The partition may move to replicas that have free space.
-                Outcome::Full(reason) => {
-                    full = Some(reason);
-                    selector.failed(None);
-                }
+                Outcome::Full(reason) => full = Some(reason),
                 Outcome::Unknown(reason) => {
-                    (unknown, unaccepted) = (Some(reason), now());
-                    selector.failed(None);
+                    search.set_doubt(reason);
+                    unaccepted = now();
                 }
                 Outcome::Answered(_) | Outcome::Query(_) => {
-                    unknown = Some(format!("unexpected answer from node {node}"));
-                    selector.failed(None);
+                    search.set_doubt(format!("unexpected answer from node {node}"));
                 }
             }
-            let pause = selector.pause().min(left);
-            W::sleep(pause).await;
+            W::sleep(search.failed(hint).min(left)).await;
         };
         // An attempt without an answer may have been executed, or may be executed later.
-        Err(match unknown {
-            Some(why) => CommandError::Unknown(with_partition(service, partition, why)),
+        Err(match search.doubt() {
+            Some(why) => CommandError::Unknown(with_partition(service, partition, why.to_owned())),
             None => failure,
         })
     }

@@ -1,24 +1,26 @@
 //! A client for the services of a cluster, inside one of its nodes.
 //!
 //! - `commands`: sends commands to the leader of a partition. `idempotency_key`: creates the keys of commands.
-//! - `queries`: sends queries to any replica. [`replay`]: returns an aggregate as it was at some point.
-//! - `target`: selects the node to call. The module `server` answers there.
+//! - `queries`: sends queries to any replica. `replay`: returns an aggregate as it was at some point.
+//!
+//! The module `server` answers at the node that is called.
 mod commands;
 mod idempotency_key;
 mod queries;
-pub mod replay;
-mod target;
+mod replay;
 
 pub use self::{
     commands::{CommandAnswer, CommandError, CommandOptions},
     idempotency_key::id_of_key,
     queries::QueryResult,
+    replay::{AggregateHistory, HistoryEvent, ReplayEnd},
 };
 pub(crate) use queries::decode_error;
+pub(crate) use replay::{Replay, ServiceReplay};
 
 use crate::{leader::loops::LoopMonitor, registry::Registry, server, service::Decoder};
 use corduroy_log::{
-    CallError as NodeCallError, Log, LogError, NodeId,
+    CallError as NodeCallError, LeaderSearch, Log, LogError, NodeId,
     world::{RealWorld, World},
 };
 use corduroy_proto::runtime::{self as pb, service_answer::Outcome, service_call};
@@ -89,13 +91,26 @@ impl<W: World> Services<W> {
         self.registry.log()
     }
 
-    /// Whether this node is connected to a majority of the replicas of a partition.
-    fn reaches_majority(&self, service: &str, partition: u32) -> bool {
-        let Ok(log) = self.registry.log() else { return false };
-        let Ok((_, replicas)) = log.leader_and_replicas(service, partition) else { return false };
-        let away = log.disconnected_peers();
-        let reached = replicas.iter().filter(|replica| away.iter().all(|(node, _)| node != *replica)).count();
-        reached > replicas.len() / 2
+    /// The node to call next, after no node has accepted a call for the time `waited`. `None`: give up. A call that
+    /// `needs_leader` goes on while this node is connected to a majority of the replicas, because they will elect one.
+    fn next_node(
+        &self,
+        search: &mut LeaderSearch,
+        (service, partition): (&str, u32),
+        waited: Duration,
+        needs_leader: bool,
+    ) -> Result<Option<NodeId>, LogError> {
+        let log = self.log()?;
+        let (leader, replicas) = log.leader_and_replicas(service, partition)?;
+        let reaches_majority = || {
+            let away = log.disconnected_peers();
+            let reached = replicas.iter().filter(|replica| away.iter().all(|(node, _)| node != *replica));
+            reached.count() > replicas.len() / 2
+        };
+        Ok(match waited < QUORUM_TIMEOUT || (needs_leader && reaches_majority()) {
+            true => search.next_node(log.node(), leader, &replicas),
+            false => search.next_of_last_round(&replicas),
+        })
     }
 
     /// Calls a node, or handles the call here if it is this node. Boxed because callers are futures that are deeply

@@ -1,7 +1,7 @@
 //! Sends queries to the replicas of a partition.
-use super::{ELECTION_TIMEOUT, QUORUM_TIMEOUT, Services, target::TargetSelector};
+use super::{ELECTION_TIMEOUT, QUORUM_TIMEOUT, Services};
 use crate::service::{At, Service, partition_of};
-use corduroy_log::{Consistency, LogError, Timestamp, world::World};
+use corduroy_log::{Consistency, LeaderSearch, LogError, Timestamp, world::World};
 use corduroy_proto::runtime::{self as pb, query_call, service_answer::Outcome, service_call};
 use openraft_rt::Instant;
 use prost::Message;
@@ -116,17 +116,15 @@ impl<W: World> Services<W> {
         let call = pb::QueryCall { consistency: Some(consistency), what: Some(what) };
         let began = W::now();
         let mut why = String::from("no node was called");
-        let mut selector = TargetSelector::local_first();
+        let log = self.log()?;
+        let mut search = LeaderSearch::new(log.partition(service, partition).ok().map(|_| log.node()));
         loop {
             let waited = began.elapsed();
             let needs_leader = is_linearizable && waited < ELECTION_TIMEOUT;
-            let is_last_round =
-                waited >= QUORUM_TIMEOUT && !(needs_leader && self.reaches_majority(service, partition));
-            let next = self.registry.log().and_then(|log| selector.next(log, service, partition, is_last_round))?;
-            let Some(node) = next else {
+            let Some(node) = self.next_node(&mut search, (service, partition), waited, needs_leader)? else {
                 return Err(LogError::Unavailable(format!("{service}/{partition}: {why}")));
             };
-            let timeout = if is_last_round { QUORUM_TIMEOUT } else { TRY_TIMEOUT };
+            let timeout = if search.is_in_last_round() { QUORUM_TIMEOUT } else { TRY_TIMEOUT };
             match self.call_node(node, service, partition, service_call::What::Query(call.clone()), timeout).await {
                 Outcome::Query(answer) => {
                     let position = pb::Position { topic: service.into(), partition, offset: answer.end };
@@ -135,8 +133,7 @@ impl<W: World> Services<W> {
                 Outcome::Unavailable(reason) | Outcome::Unknown(reason) | Outcome::Busy(reason) => why = reason,
                 _ => why = format!("unexpected answer from node {node}"),
             }
-            selector.failed(None);
-            W::sleep(selector.pause()).await;
+            W::sleep(search.failed(None)).await;
         }
     }
 }

@@ -234,11 +234,8 @@ impl admin_server::Admin for AdminApi {
         // So that the list has all changes that are done, on any node.
         let updated = log.offsets(CLUSTER_TOPIC, 0, Consistency::Linearizable).await;
         updated.map_err(|error| self.status(&error))?;
-        let access = |AccessGrant { name, rules, expires, .. }| v1::Access {
-            name,
-            rules,
-            expires: expires.map(convert::timestamp),
-        };
+        let access =
+            |AccessGrant { name, rules, expires, .. }| v1::Access { name, rules, expires: expires.map(Into::into) };
         Ok(Response::new(v1::ListAccessResponse { access: log.access_grants().into_iter().map(access).collect() }))
     }
 

@@ -82,7 +82,6 @@ struct RequestInfo {
     count: u64,
     bytes: u64,
     since: Instant,
-    partition: u32,
 }
 
 /// A submitted append.
@@ -145,7 +144,7 @@ impl Reader {
             Ok(append) => {
                 let queue = self.queue(target.topic, append.number);
                 let since = Instant::now();
-                let info = RequestInfo { id, count, bytes, since, partition: append.number };
+                let info = RequestInfo { id, count, bytes, since };
                 self.enqueue(queue, append, info).await;
             }
         }
@@ -182,7 +181,6 @@ impl Reader {
     async fn submit(&self, append: RoutedAppend) -> Result<BoxFuture<'static, Result<Ack, LogError>>, LogError> {
         let deadline = Instant::now() + self.shared.append_timeout();
         let RoutedAppend { partition, records, options, .. } = append;
-        let records = convert::new_records(records);
         loop {
             match partition.submit_with(&records, &options) {
                 Ok(answer) => return Ok(Box::pin(answer)),
@@ -211,7 +209,7 @@ fn start_queue(shared: Shared, answers: Answers) -> AnswerQueue {
             let answer = match answer.await {
                 Ok(ack) => {
                     shared.metrics().appended(info.count, info.bytes, info.since);
-                    let ok = convert::append_response(info.partition, ack);
+                    let ok = ack.into();
                     v1::AppendStreamResponse { correlation_id: info.id, outcome: Some(Outcome::Ok(ok)) }
                 }
                 Err(error) => {

@@ -5,7 +5,7 @@
 //! message  ─▶ ids, amounts, times ─────────────┴▶ function of the program ─┬▶ message, metadata
 //!                                                                          └▶ Problem ─▶ gRPC status
 //! ```
-use super::{convert, failure};
+use super::failure;
 use crate::{
     access::Principal,
     client::Services,
@@ -75,7 +75,7 @@ pub async fn reply<T>(call: &Call, outcome: impl Future<Output = Result<T, Probl
 
 /// Converts microseconds since 1970. 0 means that there is no time.
 pub fn instant(micros: u64) -> Option<Timestamp> {
-    (micros != 0).then(|| convert::timestamp(corduroy_log::Timestamp(micros)))
+    (micros != 0).then(|| corduroy_log::Timestamp(micros).into())
 }
 
 /// Converts a time to microseconds since 1970, rounded down. `path` names the field in the error.

@@ -1,73 +1,31 @@
 //! Converts between protobuf messages and the types of the log. Payloads are moved, not copied.
 use bytes::Bytes;
-use corduroy_log::{
-    Ack, AppendOptions, Consistency, Cursor, Expect, Header, LogError, NewRecord, PlacedBatch, ProducerId,
-    ProducerStamp, Record, Role, Timestamp,
-};
+use corduroy_log::{AppendOptions, Expect, LogError, NewRecord, PlacedBatch, ProducerId, ProducerStamp, Record, Role};
 use corduroy_proto::v1::{self, append_request};
-
-/// Converts the records of an append request.
-pub fn new_records(records: Vec<v1::Record>) -> Vec<NewRecord> {
-    records.into_iter().map(new_record).collect()
-}
-
-fn new_record(record: v1::Record) -> NewRecord {
-    let headers = record.headers.into_iter().map(|h| Header { name: h.name, value: h.value }).collect();
-    NewRecord { key: record.key, headers, value: record.value }
-}
 
 /// Total bytes of all keys, values and headers.
 pub fn payload_bytes(records: &[v1::Record]) -> u64 {
-    records.iter().map(|r| content_bytes(r.key.as_ref(), &r.headers, &r.value)).sum()
+    records.iter().map(NewRecord::size).sum()
 }
 
 /// Total bytes of all keys, values and headers.
 pub fn stored_bytes(records: &[v1::StoredRecord]) -> u64 {
-    records.iter().map(|r| content_bytes(r.key.as_ref(), &r.headers, &r.value)).sum()
-}
-
-fn content_bytes(key: Option<&Bytes>, headers: &[v1::Header], value: &Bytes) -> u64 {
-    let headers: usize = headers.iter().map(|h| h.name.len() + h.value.len()).sum();
-    (key.map_or(0, Bytes::len) + headers + value.len()) as u64
+    let size = |record: &v1::StoredRecord| {
+        let headers: usize = record.headers.iter().map(|header| header.name.len() + header.value.len()).sum();
+        (record.key.as_ref().map_or(0, Bytes::len) + headers + record.value.len()) as u64
+    };
+    records.iter().map(size).sum()
 }
 
 /// Converts records for a reader.
 pub fn stored_records(records: Vec<Record>) -> Vec<v1::StoredRecord> {
-    records.into_iter().map(stored_record).collect()
-}
-
-fn stored_record(record: Record) -> v1::StoredRecord {
-    v1::StoredRecord {
-        offset: record.offset,
-        time: Some(timestamp(record.time)),
-        key: record.key,
-        headers: record.headers.into_iter().map(|h| v1::Header { name: h.name, value: h.value }).collect(),
-        value: record.value,
-    }
+    records.into_iter().map(Into::into).collect()
 }
 
 /// Converts a batch without decoding its records.
 pub fn encoded_batch(placed: PlacedBatch) -> v1::EncodedBatch {
     let PlacedBatch { base, batch } = placed;
     v1::EncodedBatch { base_offset: base, bytes: batch.bytes().clone(), crc: batch.crc() }
-}
-
-/// Converts a log time.
-pub fn timestamp(time: Timestamp) -> prost_types::Timestamp {
-    let seconds = i64::try_from(time.0 / 1_000_000).expect("microseconds in 64 bits are fewer than 2^63 seconds");
-    let nanos = i32::try_from(time.0 % 1_000_000 * 1_000).expect("less than a second");
-    prost_types::Timestamp { seconds, nanos }
-}
-
-/// The response to an append to the partition with this number.
-pub fn append_response(partition: u32, ack: Ack) -> v1::AppendResponse {
-    v1::AppendResponse {
-        partition,
-        first_offset: ack.first_offset,
-        count: ack.count,
-        term: ack.term,
-        time: Some(timestamp(ack.time)),
-    }
 }
 
 /// Converts the producer stamp and the condition of an append request.
@@ -87,21 +45,6 @@ pub fn append_options(
         append_request::Expect::ExpectedKey(key) => Expect::LastOfKey(key.last_offset),
     });
     Ok(AppendOptions { producer: producer.map(stamp).transpose()?, expect })
-}
-
-/// Converts a consistency level. Unspecified values, and values of later protocol versions, become linearizable, the
-/// strongest level. `session`: the offset that a session read must include.
-pub fn consistency(wire: i32, session: u64) -> Consistency {
-    match v1::Consistency::try_from(wire) {
-        Ok(v1::Consistency::Stale) => Consistency::Stale,
-        Ok(v1::Consistency::Session) => Consistency::Session(session),
-        _ => Consistency::Linearizable,
-    }
-}
-
-/// Converts a cursor with its name.
-pub fn cursor(name: String, cursor: Cursor) -> v1::Cursor {
-    v1::Cursor { name, offset: cursor.offset, fence: cursor.fence, time: Some(timestamp(cursor.time)) }
 }
 
 /// Converts the status of a partition.

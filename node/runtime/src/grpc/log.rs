@@ -4,7 +4,7 @@ use super::{
     subscribe,
 };
 use crate::{access::Right, routing, shared::Shared};
-use corduroy_log::{AppendOptions, CLUSTER_TOPIC, Log, LogError, Partition};
+use corduroy_log::{AppendOptions, CLUSTER_TOPIC, Consistency, Log, LogError, Partition};
 use corduroy_proto::v1::{self, log_server};
 use futures::{StreamExt as _, TryStreamExt as _, stream::BoxStream};
 use std::time::Instant;
@@ -39,9 +39,9 @@ impl LogApi {
     }
 
     async fn append_batch(&self, caller: &Caller, request: v1::AppendRequest) -> Result<v1::AppendResponse, Status> {
-        let RoutedAppend { number, partition, records, options } = route_append(&self.shared, caller, request)?;
-        let ack = partition.append_with(&convert::new_records(records), &options).await;
-        Ok(convert::append_response(number, ack.map_err(|error| self.status(&error))?))
+        let RoutedAppend { partition, records, options, .. } = route_append(&self.shared, caller, request)?;
+        let ack = partition.append_with(&records, &options).await;
+        Ok(ack.map_err(|error| self.status(&error))?.into())
     }
 
     /// The partition for a change of a cursor. Refused during a shutdown, and in topics of the nodes.
@@ -138,7 +138,7 @@ impl log_server::Log for LogApi {
         let restore_id = self.check_offset(&request.topic, request.partition, request.offset, request.restore_id)?;
         let max_bytes = request.max_bytes.unwrap_or(DEFAULT_PAGE).min(MAX_PAGE);
         let max_records = request.max_records.unwrap_or(u32::MAX);
-        let consistency = convert::consistency(request.consistency, request.session_offset);
+        let consistency = Consistency::from_wire(request.consistency, request.session_offset);
         let page = partition.read(request.offset, max_bytes, max_records, consistency).await;
         let page = page.map_err(|error| self.status(&error))?;
         let mut records = convert::stored_records(page.records);
@@ -174,7 +174,7 @@ impl log_server::Log for LogApi {
         let v1::CommitCursorRequest { topic, partition, name, offset, fence } = request;
         let partition = self.with_cursors(&caller, &topic, partition)?;
         let cursor = partition.commit_cursor(&name, offset, fence).await.map_err(|error| self.status(&error))?;
-        Ok(Response::new(v1::CursorResponse { cursor: Some(convert::cursor(name, cursor)) }))
+        Ok(Response::new(v1::CursorResponse { cursor: Some(cursor.to_wire(name)) }))
     }
 
     async fn acquire_cursor(
@@ -184,7 +184,7 @@ impl log_server::Log for LogApi {
         let (caller, v1::CursorRequest { topic, partition, name }) = self.split(request)?;
         let partition = self.with_cursors(&caller, &topic, partition)?;
         let cursor = partition.acquire_cursor(&name).await.map_err(|error| self.status(&error))?;
-        Ok(Response::new(v1::CursorResponse { cursor: Some(convert::cursor(name, cursor)) }))
+        Ok(Response::new(v1::CursorResponse { cursor: Some(cursor.to_wire(name)) }))
     }
 
     async fn delete_cursor(
@@ -203,9 +203,9 @@ impl log_server::Log for LogApi {
     ) -> Result<Response<v1::FetchCursorResponse>, Status> {
         let (caller, request) = self.split(request)?;
         let partition = self.partition(&caller, &request.topic, request.partition)?;
-        let consistency = convert::consistency(request.consistency, request.session_offset);
+        let consistency = Consistency::from_wire(request.consistency, request.session_offset);
         let cursor = partition.cursor(&request.name, consistency).await.map_err(|error| self.status(&error))?;
-        let cursor = cursor.map(|cursor| convert::cursor(request.name, cursor));
+        let cursor = cursor.map(|cursor| cursor.to_wire(request.name));
         Ok(Response::new(v1::FetchCursorResponse { cursor }))
     }
 
@@ -215,10 +215,10 @@ impl log_server::Log for LogApi {
     ) -> Result<Response<v1::ListCursorsResponse>, Status> {
         let (caller, request) = self.split(request)?;
         let partition = self.partition(&caller, &request.topic, request.partition)?;
-        let consistency = convert::consistency(request.consistency, request.session_offset);
+        let consistency = Consistency::from_wire(request.consistency, request.session_offset);
         let cursors = partition.cursors(consistency).await.map_err(|error| self.status(&error))?;
         let cursors = cursors.into_iter().filter(|(name, _)| *name > request.after);
-        let mut cursors: Vec<v1::Cursor> = cursors.map(|(name, cursor)| convert::cursor(name, cursor)).collect();
+        let mut cursors: Vec<v1::Cursor> = cursors.map(|(name, cursor)| cursor.to_wire(name)).collect();
         let more = !message_size::split_off_excess(&mut cursors).is_empty();
         Ok(Response::new(v1::ListCursorsResponse { cursors, more }))
     }
@@ -243,7 +243,7 @@ impl log_server::Log for LogApi {
     async fn offsets(&self, request: Request<v1::OffsetsRequest>) -> Result<Response<v1::OffsetsResponse>, Status> {
         let (caller, request) = self.split(request)?;
         let partition = self.partition(&caller, &request.topic, request.partition)?;
-        let bounds = partition.offsets(convert::consistency(request.consistency, request.session_offset)).await;
+        let bounds = partition.offsets(Consistency::from_wire(request.consistency, request.session_offset)).await;
         let (start_offset, end_offset) = bounds.map_err(|error| self.status(&error))?;
         Ok(Response::new(v1::OffsetsResponse { start_offset, end_offset }))
     }

@@ -5,7 +5,7 @@ use super::{
     message_size,
 };
 use crate::observe::Metrics;
-use corduroy_log::{KeyPage, LogError, Partition, Timestamp};
+use corduroy_log::{Consistency, KeyPage, LogError, Partition};
 use corduroy_proto::v1;
 
 /// The offset of the first record whose log time is the requested one or later.
@@ -14,8 +14,8 @@ pub(super) async fn offset_for_time(
     request: v1::OffsetForTimeRequest,
 ) -> Result<v1::OffsetForTimeResponse, LogError> {
     let time = request.time.ok_or_else(|| LogError::Invalid("the request has no time".into()))?;
-    let consistency = convert::consistency(request.consistency, request.session_offset);
-    let found = partition.offset_at(microseconds(&time), consistency).await?;
+    let consistency = Consistency::from_wire(request.consistency, request.session_offset);
+    let found = partition.offset_at(time.into(), consistency).await?;
     Ok(v1::OffsetForTimeResponse { offset: found.offset, end_offset: found.end })
 }
 
@@ -27,7 +27,7 @@ pub(super) async fn read_key(
 ) -> Result<v1::ReadKeyResponse, LogError> {
     let max_bytes = request.max_bytes.unwrap_or(DEFAULT_PAGE).min(MAX_PAGE);
     let max_records = request.max_records.unwrap_or(u32::MAX);
-    let consistency = convert::consistency(request.consistency, request.session_offset);
+    let consistency = Consistency::from_wire(request.consistency, request.session_offset);
     let page = partition.read_key(&request.key, request.offset, max_bytes, max_records, consistency).await?;
     let response = encode_page(page);
     metrics.sent(response.records.len() as u64, convert::stored_bytes(&response.records));
@@ -42,17 +42,10 @@ fn encode_page(page: KeyPage) -> v1::ReadKeyResponse {
     v1::ReadKeyResponse { records, next_offset, end_offset: page.end }
 }
 
-/// Rounds a time up to a whole microsecond, the unit of log times. Times before 1970 become 0.
-fn microseconds(time: &prost_types::Timestamp) -> Timestamp {
-    let seconds = u64::try_from(time.seconds).unwrap_or(0);
-    let nanos = if time.seconds < 0 { 0 } else { u64::try_from(time.nanos).unwrap_or(0) };
-    Timestamp(seconds.saturating_mul(1_000_000).saturating_add(nanos.div_ceil(1000)))
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-    use corduroy_log::Record;
+    use corduroy_log::{Record, Timestamp};
     use prost::Message as _;
 
     #[test]
@@ -64,14 +57,5 @@ mod tests {
         let response = encode_page(page);
         assert!(response.encoded_len() < 4 << 20, "{} bytes", response.encoded_len());
         assert_eq!((response.records.len(), response.next_offset, response.end_offset), (4, 50, 90));
-    }
-
-    #[test]
-    fn time_is_rounded_up_to_a_microsecond() {
-        let at = |seconds, nanos| microseconds(&prost_types::Timestamp { seconds, nanos }).0;
-        assert_eq!(at(2, 5000), 2_000_005);
-        assert_eq!(at(2, 5001), 2_000_006);
-        assert_eq!(at(2, 999_999_999), 3_000_000);
-        assert_eq!((at(-1, 999_999_999), at(0, 0), at(i64::MAX, 0)), (0, 0, u64::MAX));
     }
 }

@@ -45,7 +45,7 @@ pub(crate) struct AccessQuery;
 /// A browser sends its session with the requests of other pages, too. It counts only if `accepts_session` is set, and
 /// never for a page of another origin.
 pub(crate) async fn authenticate(shared: &Shared, request: Request, accepts_session: bool) -> Request {
-    let accepts_session = accepts_session && !origin::is_cross_origin(&request);
+    let accepts_session = accepts_session && !origin::is_cross_origin(&request, shared.is_https());
     let (mut parts, body) = request.into_parts();
     if parts.extensions.get::<Principal>().is_none() && parts.extensions.get::<NotSignedIn>().is_none() {
         let found = match accepts_session {

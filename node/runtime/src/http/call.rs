@@ -11,10 +11,7 @@ use super::{
 };
 use crate::{
     access::{Principal, Right},
-    client::{
-        CommandAnswer, CommandError, CommandOptions, QueryResult, Services,
-        replay::{AggregateHistory, ReplayEnd},
-    },
+    client::{AggregateHistory, CommandAnswer, CommandError, CommandOptions, QueryResult, ReplayEnd, Services},
     service::{At, FoundPage, IndexKey, Service, Ticket, partition_of},
 };
 use axum::http::{HeaderMap, HeaderName, HeaderValue};
@@ -178,7 +175,8 @@ impl Call {
         Ok(answered.value)
     }
 
-    /// Executes one of several commands of a request. Each needs its own `id`.
+    /// Executes one of several commands of a request. Each needs its own `id`. A repeated request must send it to the
+    /// same aggregate: otherwise its handler would take the stored reply for one of that other aggregate.
     pub async fn command_as<S: Service>(
         &self,
         id: Ticket,
@@ -186,21 +184,8 @@ impl Call {
         key: &str,
         command: &S::Command,
     ) -> Result<CommandAnswer<S::Reply>, CommandError> {
-        let options = self.begin_command(id);
-        self.record_answer(self.services.command_to::<S>(partition, key, command, &options).await)
-    }
-
-    /// As [`Call::command_as`], but a repeated request must send it to the same aggregate. Otherwise its handler would take
-    /// the stored reply for one of that other aggregate.
-    pub(crate) async fn command_for_key<S: Service>(
-        &self,
-        id: Ticket,
-        partition: u32,
-        key: &str,
-        command: &S::Command,
-    ) -> Result<CommandAnswer<S::Reply>, CommandError> {
         let mut options = self.begin_command(id);
-        options.fingerprint = xxh3_64_with_seed(key.as_bytes(), options.fingerprint).max(1);
+        options.fingerprint = self.fingerprint.map_or(0, |request| xxh3_64_with_seed(key.as_bytes(), request).max(1));
         self.record_answer(self.services.command_to::<S>(partition, key, command, &options).await)
     }
 
@@ -364,7 +349,7 @@ impl Call {
     /// The first offset of a partition, and its end.
     pub async fn bounds(&self, at: &ServicePartition<'_>) -> Result<(u64, u64), Problem> {
         let consistency = self.freshness.of(&self.session, &self.state, at.service, at.partition);
-        let bounds = Box::pin(self.log()?.offsets(at.service, at.partition, consistency)).await;
+        let bounds = self.log()?.offsets(at.service, at.partition, consistency).await;
         bounds.map_err(|error| Problem::of_read(&error, &at.to_string()))
     }
 

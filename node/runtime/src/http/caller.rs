@@ -3,7 +3,7 @@ use super::{Call, Freshness, HandlerState, Page, idempotency, partition_name, pr
 use crate::{
     access::{Principal, Right},
     client::Services,
-    service::Service,
+    service::{Service, Ticket},
 };
 use axum::{
     body::Body,
@@ -32,25 +32,28 @@ use xxhash_rust::xxh3::Xxh3Default;
 ///   caller has all rights.
 /// - **`Idempotency-Key`.** A request that is sent again with the same key, to any node, takes effect once and gets the
 ///   same replies. For that, the handler runs again, and must send the same commands in the same order. A command
-///   for another aggregate is refused, as is another request with the same key. The response has the key, which is generated if the request has none.
+///   for another aggregate is refused, as is another request with the same key.
+///   The response has the key, which is generated if the request has none.
 /// - **Sessions.** Reads are linearizable. With the header `Corduroy-Session` of an earlier response, any replica that has
 ///   reached it can answer. `Corduroy-Consistency: stale` reads the data of this node, even without a quorum.
 ///
 /// Errors are [`Problem`]s, which a handler can return.
 pub struct Caller<S> {
     context: Arc<Context>,
+    /// See [`Caller::for_user`].
+    user: Option<String>,
     service: PhantomData<fn(S)>,
 }
 
 impl<S> Clone for Caller<S> {
     fn clone(&self) -> Self {
-        Caller { context: self.context.clone(), service: PhantomData }
+        Caller { context: self.context.clone(), user: self.user.clone(), service: PhantomData }
     }
 }
 
 impl<S: Service> fmt::Debug for Caller<S> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Caller").field("service", &S::NAME).field("principal", &self.principal().name()).finish()
+        f.debug_struct("Caller").field("service", &S::NAME).field("principal", &self.context.principal.name()).finish()
     }
 }
 
@@ -104,7 +107,7 @@ impl<S: Service, State: Sync> FromRequestParts<State> for Caller<S> {
         if !context.services.names().contains(&S::NAME) {
             return Err(fault(format!("the program has no service {:?}: add it with `service`", S::NAME)));
         }
-        Ok(Caller { context, service: PhantomData })
+        Ok(Caller { context, user: None, service: PhantomData })
     }
 }
 
@@ -121,10 +124,10 @@ impl<S: Service> Caller<S> {
             let count = commands.entry(S::NAME).or_default();
             std::mem::replace(count, *count + 1)
         };
-        let first = call.command_id(S::NAME);
+        let first = self.first_id()?;
         let id = if earlier == 0 { first } else { idempotency::derived(first, &earlier.to_string()) };
         let partition = call.partition_of::<S>(key)?;
-        let answer = call.command_for_key::<S>(id, partition, key, command).await;
+        let answer = call.command_as::<S>(id, partition, key, command).await;
         Ok(answer.map_err(|error| Problem::of_command(&error, &partition_name::<S>(partition)))?.value)
     }
 
@@ -161,13 +164,19 @@ impl<S: Service> Caller<S> {
     /// `malformed` if the `Idempotency-Key` is invalid.
     pub fn new_key(&self) -> Result<String, Problem> {
         let number = self.context.new_keys.fetch_add(1, Ordering::Relaxed);
-        let id = idempotency::derived(self.context.call()?.command_id(S::NAME), &format!("key {number}"));
+        let id = idempotency::derived(self.first_id()?, &format!("key {number}"));
         Ok(idempotency::text_of(id))
     }
 
-    /// The sender of the request.
-    pub fn principal(&self) -> &Principal {
-        &self.context.principal
+    /// Keeps the idempotency keys of this user apart from those of others. For programs that sign their users in
+    /// themselves: otherwise all clients of public routes share one set of keys.
+    pub fn for_user(self, user: impl Into<String>) -> Self {
+        Caller { user: Some(user.into()), ..self }
+    }
+
+    /// The sender of the request. `None`: nobody has signed in, because the route is public or the cluster has no key.
+    pub fn principal(&self) -> Option<&Principal> {
+        Some(&self.context.principal).filter(|principal| !principal.name().is_empty())
     }
 
     /// The request to the services, for all other queries, such as [`Call::find`].
@@ -178,8 +187,14 @@ impl<S: Service> Caller<S> {
         self.call_with(Right::Read(S::NAME))
     }
 
+    /// The id of the first command of the request to this service.
+    fn first_id(&self) -> Result<Ticket, Problem> {
+        let id = self.context.call()?.command_id(S::NAME);
+        Ok(self.user.as_ref().map_or(id, |user| idempotency::derived(id, &format!("user {user}"))))
+    }
+
     fn call_with(&self, right: Right<'_>) -> Result<&Call, Problem> {
-        self.principal().require(right)?;
+        self.context.principal.require(right)?;
         self.context.call()
     }
 }

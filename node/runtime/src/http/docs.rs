@@ -22,19 +22,14 @@ pub(crate) fn routes() -> Vec<Route> {
     let json = async |request: Arc<HttpCall>| Ok(Answer::json(&document(&request)?.json));
     let html = async |request: Arc<HttpCall>| Ok(Answer::html(page(&document(&request)?.json, &request.base_url())));
     vec![
-        get("/openapi.json", "Get this document", Public, json).response(
-            StatusCode::OK,
-            "this document",
-            r#"{"openapi":"3.1.0"}"#,
-        ),
-        get("/_corduroy/docs", "Read this document as a page", Public, html).media("text/html").response(
-            StatusCode::OK,
-            "a page",
-            "",
-        ),
+        get("/openapi.json", "Get this document", Public, json)
+            .json::<Map<String, Value>>(StatusCode::OK, "this document"),
+        get("/_corduroy/docs", "Read this document as a page", Public, html)
+            .media("text/html")
+            .response(StatusCode::OK, "a page"),
         get("/_corduroy/problems/{name}", "Read about an error and what to do", Public, problem_page)
             .media("text/html")
-            .response(StatusCode::OK, "a page", "")
+            .response(StatusCode::OK, "a page")
             .refuses(&["not-found"]),
     ]
 }
@@ -105,8 +100,8 @@ impl Operation<'_> {
         let _ = writeln!(html, "<table>{rows}</table>");
         for (status, response) in fields(&self.spec["responses"]) {
             let _ = writeln!(html, "<p><b>{status}</b> {}</p>", describe_response(response));
-            for example in examples(response) {
-                let _ = writeln!(html, "<pre>{}</pre>", escaped(&format!("{example:#}")));
+            if let Some(schema) = response["content"]["application/json"].get("schema") {
+                let _ = writeln!(html, "<pre>{}</pre>", escaped(&format!("{:#}", outline(schema))));
             }
         }
         html + "</details>\n"
@@ -125,7 +120,9 @@ impl Operation<'_> {
             "get" => String::new(),
             method => format!("-X {} ", method.to_uppercase()),
         };
-        let body = examples(&self.spec["requestBody"]).next().map(|body| format!(" \\\n    --json '{body}'"));
+        let body = self.spec["requestBody"]["content"]["application/json"]
+            .get("example")
+            .map(|body| format!(" \\\n    --json '{body}'"));
         format!("curl {method}{base_url}{path}{}", body.unwrap_or_default())
     }
 }
@@ -140,8 +137,15 @@ fn describe_response(response: &Value) -> String {
     description.split(", ").map(link).collect::<Vec<_>>().join(", ")
 }
 
-fn examples(of: &Value) -> impl Iterator<Item = &Value> {
-    fields(&of["content"]["application/json"]["examples"]).map(|(_, example)| &example["value"])
+/// The form of the values of a schema: objects and lists as they are, with the names of types in place of other values.
+fn outline(schema: &Value) -> Value {
+    match (&schema["properties"], &schema["items"], &schema["type"]) {
+        (Value::Object(fields), ..) => fields.iter().map(|(name, field)| (name.clone(), outline(field))).collect(),
+        (_, items @ Value::Object(_), _) => Value::Array(vec![outline(items)]),
+        (.., Value::Array(types)) => types.iter().map(text).collect::<Vec<_>>().join(" or ").into(),
+        (.., Value::String(name)) => name.as_str().into(),
+        _ => "any".into(),
+    }
 }
 
 fn fields(value: &Value) -> impl Iterator<Item = (&String, &Value)> {
@@ -159,7 +163,8 @@ mod tests {
 
     #[test]
     fn page_shows_routes_with_examples_and_curl_commands() {
-        let example = |value: Value| json!({ "application/json": { "examples": { "1": { "value": value } } } });
+        let example = |value: Value| json!({ "application/json": { "example": value } });
+        let schema = json!({ "type": "object", "properties": { "id": { "type": ["integer", "null"] } } });
         let document = json!({ "info": { "version": "1.2" }, "paths": { "/items/{id}": { "post": {
             "tags": ["items"], "summary": "Makes <one>", "requestBody": { "content": example(json!({ "name": "tea" })) },
             "parameters": [
@@ -167,7 +172,7 @@ mod tests {
                 { "name": "fast", "in": "query", "description": "how fast" },
             ],
             "responses": {
-                "200": { "description": "made", "content": example(json!({ "id": 7 })) },
+                "200": { "description": "made", "content": { "application/json": { "schema": schema } } },
                 "404": { "description": "unknown-item, not-found", "content": { "application/problem+json": {} } },
             },
         } } } });
@@ -177,7 +182,7 @@ mod tests {
             "<b>POST</b> <code>/items/{id}</code> Makes &lt;one&gt;",
             "curl -X POST https://node:8001/items/7 \\\n    --json &#39;{&quot;name&quot;:&quot;tea&quot;}&#39;",
             "<tr><td><code>fast</code></td><td>how fast</td></tr>",
-            "<pre>{\n  &quot;id&quot;: 7\n}</pre>",
+            "<pre>{\n  &quot;id&quot;: &quot;integer or null&quot;\n}</pre>",
             "<b>404</b> <a href=\"/_corduroy/problems/unknown-item\">unknown-item</a>, <a href=\"/_corduroy/problems/not-found\">not-found</a>",
         ] {
             assert!(page.contains(part), "{part} is not in\n{page}");

@@ -20,7 +20,7 @@
 //! - `access` finds the principal of a request, and checks whether it may use the route.
 //! - `call` sends commands and queries to the services, for HTTP and gRPC. `http_call` adds the path, query and body of
 //!   an HTTP request. `idempotency`, `session` and `consistency` handle the headers of the same names.
-//! - `answer` and `problem` are the possible results. `caching` handles conditional requests, and `pages` long lists.
+//! - `answer` and `problem` are the possible results. `pages` handles long lists.
 //!
 //! **Invariant**: only this module maps errors to HTTP status codes. The console passes on the status
 //! that it gets from the routes.
@@ -48,7 +48,6 @@ mod session;
 pub mod time;
 
 pub(crate) mod answer;
-pub mod caching;
 pub(crate) mod problem;
 
 pub(crate) mod docs;
@@ -56,7 +55,6 @@ pub(crate) mod openapi;
 
 pub use self::{
     answer::Answer,
-    caching::{ETag, ETags},
     call::{Call, ServicePartition, partition_name},
     caller::Caller,
     consistency::Freshness,

@@ -1,13 +1,17 @@
-//! `GET /openapi.json`: the OpenAPI document, generated from the routes. Schemas are derived from their examples.
+//! `GET /openapi.json`: the OpenAPI document, generated from the routes. Schemas are derived from the types of their bodies.
 use super::{
     consistency::Freshness,
     problem::{self, ProblemKinds},
-    routes::Route,
+    routes::{MakeSchema, Route},
 };
 use crate::{access::RouteAccess, program};
 use axum::http::{Method, StatusCode};
+use schemars::{
+    SchemaGenerator,
+    generate::{Contract, SchemaSettings},
+};
 use serde_json::{Map, Value, json};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 /// Problems that every mutation can return.
 const MUTATIONS: [&str; 10] = [
@@ -37,11 +41,12 @@ impl Document {
     pub(crate) fn new(version: &str, kinds: ProblemKinds) -> Self {
         let description =
             format!("Any node answers. Errors are problems (RFC 9457); {}{{name}} explains each.", problem::PATH);
+        let problem = schema(SchemaGenerator::into_root_schema_for::<problem::Body<'_>>, Contract::Serialize);
         let json = json!({
             "openapi": "3.1.0",
             "info": { "title": program::name(), "version": version, "description": description },
             "paths": {},
-            "components": { "schemas": { "Problem": problem_schema() } },
+            "components": { "schemas": { "Problem": problem } },
         });
         Document { json, kinds }
     }
@@ -81,7 +86,15 @@ impl Document {
         responses.insert("default".into(), json!({ "description": "the response of the program" }));
         let mut operation = json!({ "parameters": names.map(parameter).collect::<Vec<_>>(), "responses": responses });
         match described {
-            Some(Value::Object(fields)) => fields.iter().for_each(|(name, value)| operation[name] = value.clone()),
+            Some(Value::Object(fields)) => {
+                for (name, value) in fields {
+                    match (operation[name].as_object_mut(), value) {
+                        // The responses of the node stay, such as 401.
+                        (Some(generated), Value::Object(own)) => generated.extend(own.clone()),
+                        _ => operation[name] = value.clone(),
+                    }
+                }
+            }
             Some(summary) => operation["summary"] = summary.clone(),
             None => {}
         }
@@ -100,11 +113,10 @@ fn operation(route: &Route, kinds: &ProblemKinds) -> Value {
     let mut responses = Map::new();
     for success in &route.successes {
         let mut response = json!({ "description": success.description });
-        let examples = parse_examples(&success.examples);
         if let Some(media) = route.media {
             response["content"] = json!({ media: { "schema": { "type": "string" } } });
-        } else if !examples.is_empty() {
-            response["content"] = content(&examples);
+        } else if let Some(make) = success.schema {
+            response["content"] = json!({ "application/json": { "schema": schema(make, Contract::Serialize) } });
         }
         responses.insert(success.status.as_str().to_owned(), response);
     }
@@ -115,22 +127,24 @@ fn operation(route: &Route, kinds: &ProblemKinds) -> Value {
     if let Some(method) = route.grpc {
         operation["description"] = format!("Over gRPC: {method}").into();
     }
-    let body = parse_examples(route.body.as_slice());
-    if !body.is_empty() {
-        operation["requestBody"] = json!({ "content": content(&body) });
+    if let Some((make, example)) = route.body_schema.zip(route.body) {
+        let example: Value = serde_json::from_str(example).unwrap_or_default();
+        let content = json!({ "schema": schema(make, Contract::Deserialize), "example": example });
+        operation["requestBody"] = json!({ "content": { "application/json": content } });
     }
     operation
 }
 
-fn parse_examples(examples: &[&str]) -> Vec<Value> {
-    examples.iter().filter_map(|example| serde_json::from_str(example).ok()).collect()
-}
-
-fn content(examples: &[Value]) -> Value {
-    let named: Map<String, Value> =
-        (1..).zip(examples).map(|(number, example)| (number.to_string(), json!({ "value": example }))).collect();
-    let schema = schema(&examples.iter().collect::<Vec<_>>());
-    json!({ "application/json": { "schema": schema, "examples": named } })
+/// The schema of a type as it is written or read, with those of its fields in place.
+fn schema(make: MakeSchema, contract: Contract) -> Value {
+    let mut settings = SchemaSettings::draft2020_12();
+    settings.contract = contract;
+    settings.inline_subschemas = true;
+    settings.meta_schema = None;
+    let mut schema = make(settings.into_generator());
+    // The name of the Rust type.
+    schema.remove("title");
+    schema.to_value()
 }
 
 fn access_problems(is_public: bool) -> &'static [&'static str] {
@@ -183,89 +197,12 @@ fn parameters(route: &Route) -> Vec<Value> {
     all
 }
 
-/// Schema and example of a parameter that its route does not describe.
+/// Schema and example of a parameter that all routes have, or else of a text.
 fn schema_and_example(name: &str) -> (Value, Value) {
     match name {
         "limit" => (json!({ "type": "integer", "minimum": 1, "maximum": i64::MAX }), json!(10)),
         "consistency" => (json!({ "enum": ["session", "linearizable", "stale"] }), json!("session")),
         "Idempotency-Key" => (json!({ "type": "string", "pattern": "^[!-~]{1,255}$" }), json!("a-key")),
-        "id" => (json!({ "type": "string", "pattern": "^[A-Za-z0-9._~-]{1,64}$" }), json!("7")),
         _ => (json!({ "type": "string" }), json!(name)),
-    }
-}
-
-/// Derives a schema from examples. A field that is missing in one of them is optional.
-fn schema(examples: &[&Value]) -> Value {
-    let mut types = BTreeSet::new();
-    let mut items = Vec::new();
-    let mut objects = Vec::new();
-    for example in examples {
-        types.insert(match example {
-            Value::Null => "null",
-            Value::Bool(_) => "boolean",
-            Value::Number(_) => "integer",
-            Value::String(_) => "string",
-            Value::Array(of) => {
-                items.extend(of);
-                "array"
-            }
-            Value::Object(fields) => {
-                objects.push(fields);
-                "object"
-            }
-        });
-    }
-    let mut schema = match (types.len(), types.first()) {
-        (1, Some(one)) => json!({ "type": one }),
-        _ => json!({ "type": types }),
-    };
-    if types.contains("integer") {
-        schema["format"] = "int64".into();
-    }
-    if !items.is_empty() {
-        schema["items"] = self::schema(&items);
-    }
-    if !objects.is_empty() {
-        let names: BTreeSet<&String> = objects.iter().flat_map(|fields| fields.keys()).collect();
-        let of =
-            |name: &&String| self::schema(&objects.iter().filter_map(|fields| fields.get(*name)).collect::<Vec<_>>());
-        schema["properties"] = names.iter().map(|name| ((*name).clone(), of(name))).collect::<Map<_, _>>().into();
-        let always = names.into_iter().filter(|name| objects.iter().all(|fields| fields.contains_key(*name)));
-        schema["required"] = always.cloned().collect::<Vec<_>>().into();
-    }
-    schema
-}
-
-/// The schema of the fields that every problem can have. Some problems have more.
-fn problem_schema() -> Value {
-    let error = json!({ "path": "quantity", "reason": "expected 1 to 1000000" });
-    let all = json!({
-        "type": "/_corduroy/problems/rule-violated", "title": "Invalid value", "status": 422,
-        "detail": "quantity: expected 1 to 1000000", "instance": "/seats/7", "idempotencyKey": "a-key",
-        "errors": [error],
-    });
-    let least = json!({ "type": "", "title": "", "status": 404, "detail": "" });
-    schema(&[&all, &least])
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn field_missing_in_an_example_is_optional() {
-        let full = json!({ "a": 1, "b": [{ "c": "x" }], "d": null });
-        let less = json!({ "a": null, "d": null });
-        let expected = json!({
-            "type": "object", "required": ["a", "d"], "properties": {
-                "a": { "type": ["integer", "null"], "format": "int64" },
-                "b": { "type": "array", "items": {
-                    "type": "object", "required": ["c"], "properties": { "c": { "type": "string" } },
-                } },
-                "d": { "type": "null" },
-            },
-        });
-        assert_eq!(schema(&[&full, &less]), expected);
-        assert_eq!(schema(&[&json!([["3", 2]])])["items"]["items"]["type"], json!(["integer", "string"]));
     }
 }

@@ -29,7 +29,7 @@ pub(crate) async fn check_origin(names: Arc<[String]>, request: Request, next: N
     let is_harmless = request.method().is_safe() && !request.headers().contains_key(header::UPGRADE);
     let problem = match check_host(&names, &request) {
         Err(problem) => problem,
-        Ok(()) if is_harmless || !is_cross_origin(&request) => return next.run(request).await,
+        Ok(()) if is_harmless || !is_cross_origin(&request, false) => return next.run(request).await,
         Ok(()) => Problem::new(
             "cross-site",
             format!("a page of another origin sent {} {}", request.method(), request.uri().path()),
@@ -46,9 +46,11 @@ pub(crate) fn check_host(names: &[String], request: &Request) -> Result<(), Prob
     })
 }
 
-/// Whether a page of another origin sent the request.
-pub(crate) fn is_cross_origin(request: &Request) -> bool {
-    is_foreign(request.headers(), target(request))
+/// Whether a page of another origin sent the request. `is_https`: the node knows that the requested URL has that scheme.
+/// Otherwise it may have either, because a proxy may have ended TLS.
+pub(crate) fn is_cross_origin(request: &Request, is_https: bool) -> bool {
+    let is_plain = request.headers().get(header::ORIGIN).is_some_and(|origin| origin.as_bytes().starts_with(b"http:"));
+    (is_https && is_plain) || is_foreign(request.headers(), target(request))
 }
 
 /// Host and port of the requested URL, from the request line if they are there, else from a header. `None`: there are
@@ -106,6 +108,17 @@ mod tests {
             ("null", true),
         ] {
             assert_eq!(of(&[(&header::ORIGIN, origin)]), foreign, "{origin}");
+        }
+    }
+
+    #[test]
+    fn page_without_tls_is_another_origin_than_a_port_with_tls() {
+        for (origin, is_https, foreign) in
+            [("http://a", true, true), ("https://a", true, false), ("https://a", false, false)]
+        {
+            let request =
+                Request::builder().header(header::HOST, "a").header(header::ORIGIN, origin).body(Body::empty());
+            assert_eq!(is_cross_origin(&request.expect("a request"), is_https), foreign, "{origin}");
         }
     }
 

@@ -134,6 +134,26 @@ impl Http {
         }
     }
 
+    /// What may be a mistake: routes without a rule, and rights for other names than those of these services.
+    pub(crate) fn warnings(&self, services: &[&str]) -> Result<Vec<String>, String> {
+        let lacks_rule = |route: &String| {
+            let (method, path) = route.split_once(' ').unwrap_or(("GET", route));
+            self.rule(&method.parse().unwrap_or_default(), path).is_none()
+        };
+        let mut warnings: Vec<_> =
+            names(&self.inventory()?).into_iter().filter(lacks_rule).map(|route| no_rule(&route)).collect();
+        for (route, rights) in &self.rules {
+            warnings.extend(rights.iter().filter_map(|right| match right {
+                Right::Read(name) | Right::Write(name) if !services.contains(name) => Some(format!(
+                    "the route {route:?} needs the right to {right}, and the program has no such service: \
+                     unless {name} is a topic, correct the name"
+                )),
+                _ => None,
+            }));
+        }
+        Ok(warnings)
+    }
+
     /// The rights for a request. `path`: the name of an [`Endpoint`], or [`Http::FALLBACK`]. `None`: there is no rule.
     fn rule(&self, method: &Method, path: &str) -> Option<&[Right<'static>]> {
         let for_method = |method: &Method| self.rules.get(&format!("{method} {path}"));
@@ -202,11 +222,8 @@ impl OwnRoutes {
 
     fn new(mut http: Http, shared: &Shared, state: &Arc<HandlerState>, accepts_session: bool) -> Result<Self, String> {
         let inventory = http.inventory()?;
-        for route in names(&inventory) {
-            let (method, path) = route.split_once(' ').unwrap_or(("GET", &route));
-            if http.rule(&method.parse().unwrap_or_default(), path).is_none() {
-                tracing::warn!("{}", no_rule(&route));
-            }
+        for warning in http.warnings(&shared.services().names())? {
+            tracing::warn!("{warning}");
         }
         let has_fallback = inventory.has_root_fallback;
         let mut nested_fallbacks = matchit::Router::new();

@@ -20,6 +20,7 @@ use axum::{
 };
 use corduroy_log::LogError;
 use corduroy_proto::runtime::extra;
+use schemars::JsonSchema;
 use serde::Serialize;
 use serde_json::{Map, Value, json};
 use std::{fmt, time::Duration};
@@ -51,9 +52,9 @@ struct Inner {
     retry: Option<u64>,
 }
 
-#[derive(Serialize)]
+#[derive(Serialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
-struct Body<'a> {
+pub(crate) struct Body<'a> {
     r#type: String,
     title: &'a str,
     status: u16,

@@ -15,6 +15,7 @@ use axum::{
     routing::{MethodFilter, MethodRouter, on},
 };
 use futures::future::BoxFuture;
+use schemars::{JsonSchema, Schema, SchemaGenerator};
 use serde_json::Value;
 use std::{collections::BTreeMap, fmt, sync::Arc};
 
@@ -26,14 +27,16 @@ type Handler = Arc<dyn Fn(Arc<HttpCall>) -> BoxFuture<'static, Result<Answer, Pr
 /// Returns the JSON schema and an example of a parameter, from the path of its route and its name. `None`: it is a text.
 pub type DescribeParameter = fn(&str, &str) -> Option<(Value, Value)>;
 
+/// Creates the JSON schema of a type.
+pub(crate) type MakeSchema = fn(SchemaGenerator) -> Schema;
+
 /// A successful response, for the OpenAPI document.
 #[derive(Clone, Debug)]
 pub struct Success {
     /// HTTP status.
     pub status: StatusCode,
-    /// JSON examples. Together they show every field, and each optional field is missing or null in one of them. Empty:
-    /// there is no body.
-    pub examples: Vec<&'static str>,
+    /// Schema of its JSON body. `None`: there is no such body.
+    pub(crate) schema: Option<MakeSchema>,
     /// Description of the response.
     pub description: &'static str,
 }
@@ -42,8 +45,8 @@ pub struct Success {
 /// ([`Builder::routes`](crate::Builder::routes)).
 ///
 /// Unlike the routes of [`Http`](super::Http), it follows the rules of the node's own: its path is normalized, pages of
-/// other origins cannot change anything, its body has at most 1 MiB, and reads take the parameter `consistency`. Its
-/// examples give the OpenAPI document its schemas.
+/// other origins cannot change anything, its body has at most 1 MiB, and reads take the parameter `consistency`.
+/// The schemas in the OpenAPI document are derived from the types of its bodies, with [`schemars`].
 #[derive(Clone)]
 pub struct Route {
     /// HTTP method.
@@ -59,6 +62,7 @@ pub struct Route {
     pub query: &'static [(&'static str, &'static str)],
     /// Example of the request body, in JSON.
     pub body: Option<&'static str>,
+    pub(crate) body_schema: Option<MakeSchema>,
     /// Successful responses, for the OpenAPI document.
     pub successes: Vec<Success>,
     /// Names of the problems that only this route returns. Those that all routes return are left out.
@@ -100,6 +104,7 @@ impl Route {
             handler: Arc::new(move |request| Box::pin(handler(request))),
             query: &[],
             body: None,
+            body_schema: None,
             successes: Vec::new(),
             problems: &[],
             media: None,
@@ -125,21 +130,20 @@ impl Route {
         Route { query, ..self }
     }
 
-    /// Sets an example of the request body, in JSON.
-    pub fn body(self, example: &'static str) -> Self {
-        Route { body: Some(example), ..self }
+    /// Sets the type of the request body, and an example in JSON.
+    pub fn body<T: JsonSchema>(self, example: &'static str) -> Self {
+        Route { body: Some(example), body_schema: Some(SchemaGenerator::into_root_schema_for::<T>), ..self }
     }
 
-    /// Adds a successful response with an example. An empty example means that there is no body.
-    pub fn response(mut self, status: StatusCode, description: &'static str, example: &'static str) -> Self {
-        let examples = Some(example).filter(|example| !example.is_empty()).into_iter().collect();
-        self.successes.push(Success { status, examples, description });
+    /// Adds a successful response whose body is the JSON of a `T`.
+    pub fn json<T: JsonSchema>(mut self, status: StatusCode, description: &'static str) -> Self {
+        self.successes.push(Success { status, schema: Some(SchemaGenerator::into_root_schema_for::<T>), description });
         self
     }
 
-    /// Adds another example to the last successful response.
-    pub fn or(mut self, example: &'static str) -> Self {
-        self.successes.last_mut().into_iter().for_each(|success| success.examples.push(example));
+    /// Adds a successful response without a body, or with one of the type [`Route::media`].
+    pub fn response(mut self, status: StatusCode, description: &'static str) -> Self {
+        self.successes.push(Success { status, schema: None, description });
         self
     }
 

@@ -398,6 +398,11 @@ impl<S: Service> Executor<S> {
             let why = format!(
                 "{all} bytes of events and timers, {largest} in one event: the limits are {input_limit} and {event}"
             );
+            if own.is_some() {
+                // The client can send less. A dead letter would block the key, and could never be retried.
+                let refusal = Refusal::new("too-large", format!("the command causes {why}"));
+                return self.answer_only(cause, own, Err(refusal));
+            }
             self.add_dead_letter(cause, input.clone(), "fault", why, letter);
             return StepResult::Added;
         }

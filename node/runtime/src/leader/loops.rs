@@ -8,6 +8,7 @@
 //!
 //! A loop that ends normally is no longer listed, unless it has panicked before. A loop that panicked is restarted.
 use corduroy_log::world::{InstantOf, RealWorld, World, panic_message};
+use corduroy_proto::Backoff;
 use futures::FutureExt as _;
 use openraft_rt::Instant;
 use std::{
@@ -121,14 +122,13 @@ impl<W: World> LoopMonitor<W> {
     /// Runs a loop until it ends normally and returns its result. Records each panic and restarts the loop after a
     /// pause.
     pub async fn supervise<T, F: Future<Output = T>>(&self, name: &str, start: impl Fn() -> F) -> T {
-        let mut pause = RESTART_PAUSE;
+        let mut backoff = Backoff::new(RESTART_PAUSE, STALL_TIMEOUT);
         loop {
             match AssertUnwindSafe(start()).catch_unwind().await {
                 Ok(ended) => return ended,
                 Err(panic) => self.record_panic(name.to_owned(), panic_message(&*panic)),
             }
-            W::sleep(pause).await;
-            pause = (pause * 2).min(STALL_TIMEOUT);
+            W::sleep(backoff.next_pause()).await;
         }
     }
 

@@ -33,7 +33,10 @@ use corduroy_log::{
     CommandWriter, Log, LogError, Partition, PartitionId, Term, Timestamp, WriteOutcome,
     world::{InstantOf, Rng, World},
 };
-use corduroy_proto::runtime::{self as pb, command_call, service_answer::Outcome};
+use corduroy_proto::{
+    Backoff,
+    runtime::{self as pb, command_call, service_answer::Outcome},
+};
 use futures::future::{BoxFuture, FutureExt, MaybeDone, maybe_done};
 use openraft_rt::{AsyncRuntime, Instant, Select3};
 use std::{
@@ -94,8 +97,7 @@ pub(crate) async fn run_leader<W: World, S: Service>(
     log: Log<W>,
     settings: LeaderSettings,
 ) {
-    let backoff = settings.config.backoff;
-    let mut pause = backoff;
+    let mut backoff = Backoff::new(settings.config.backoff, STALL_TIMEOUT);
     let clock = TermClock::<W>::default();
     loop {
         let leading = W::spawn(lead(host.clone(), replica.clone(), log.clone(), settings.clone(), clock.clone()));
@@ -106,8 +108,7 @@ pub(crate) async fn run_leader<W: World, S: Service>(
         // The waiting callers get an unknown outcome, and send their commands again.
         replica.close_mailbox();
         host.loops.record_panic(loop_name::<S>(replica.partition), ended.to_string());
-        W::sleep(pause).await;
-        pause = (pause * 2).min(STALL_TIMEOUT.max(backoff));
+        W::sleep(backoff.next_pause()).await;
     }
 }
 

@@ -10,6 +10,7 @@ use crate::{
 use axum::http::HeaderName;
 use corduroy_proto::runtime::{self as pb, query_call};
 use futures::future;
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use std::{collections::BTreeMap, sync::Arc};
@@ -20,7 +21,7 @@ const COUNT: HeaderName = HeaderName::from_static("corduroy-count");
 const PARKED: &str = "parked";
 
 /// A dead letter. Times are microseconds since 1970.
-#[derive(Debug, Serialize)]
+#[derive(Debug, Serialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct DeadLetter {
     pub id: String,
@@ -39,35 +40,39 @@ pub(crate) struct DeadLetter {
     /// Number of inputs that are blocked by this dead letter.
     pub parked: u32,
     #[serde(serialize_with = "time::serialize")]
+    #[schemars(with = "String")]
     pub first_at: u64,
     #[serde(serialize_with = "time::serialize")]
+    #[schemars(with = "String")]
     pub last_at: u64,
     /// Time of the next automatic retry (`dead_letters.auto_redrive`). 0: there is none.
     #[serde(serialize_with = "time::serialize_some")]
+    #[schemars(with = "Option<String>")]
     pub again_at: u64,
     /// Its number within the partition.
     #[serde(skip)]
     number: u64,
 }
 
-#[derive(Debug, Serialize)]
+#[derive(Debug, Serialize, JsonSchema)]
 pub(crate) struct Source {
     pub topic: String,
     pub partition: u32,
     pub offset: u64,
     #[serde(serialize_with = "time::serialize")]
+    #[schemars(with = "String")]
     at: u64,
 }
 
 /// A dead letter with its input.
-#[derive(Debug, Serialize)]
-struct DeadLetterDetail {
+#[derive(Debug, Serialize, JsonSchema)]
+pub(crate) struct DeadLetterDetail {
     #[serde(flatten)]
     letter: DeadLetter,
     input: Input,
 }
 
-#[derive(Debug, Serialize)]
+#[derive(Debug, Serialize, JsonSchema)]
 struct Input {
     /// `event` if it could not be decoded, otherwise `command`.
     kind: &'static str,
@@ -141,7 +146,7 @@ fn unknown(id: &str) -> Problem {
 }
 
 /// Selects dead letters. Fields that are `None` match all.
-#[derive(Clone, Debug, Default, Deserialize)]
+#[derive(Clone, Debug, Default, Deserialize, JsonSchema)]
 #[serde(default)]
 pub(crate) struct Filter {
     pub service: Option<String>,
@@ -250,7 +255,7 @@ async fn retry_at(call: &Call, at: &ServicePartition<'_>, letter: u64) -> Result
 }
 
 /// Result of retrying several dead letters.
-#[derive(Debug, Default, Serialize)]
+#[derive(Debug, Default, Serialize, JsonSchema)]
 pub(crate) struct RedriveResult {
     /// Number of retries that succeeded.
     pub redriven: u64,
@@ -279,16 +284,23 @@ pub(crate) async fn redrive_all(request: Arc<HttpCall>) -> Result<Answer, Proble
 }
 
 /// Body of a request to discard a dead letter.
-#[derive(Debug, Default, Deserialize)]
+#[derive(Debug, Default, Deserialize, JsonSchema)]
 #[serde(default)]
-struct Discard {
+pub(crate) struct Discard {
     reason: String,
+}
+
+#[derive(Serialize, JsonSchema)]
+pub(crate) struct Discarded<'a> {
+    id: &'a str,
+    state: &'static str,
+    reason: &'a str,
 }
 
 pub(crate) async fn discard(request: Arc<HttpCall>) -> Result<Answer, Problem> {
     let (id, Discard { reason }) = (request.param("id"), request.json_or_default()?);
     discard_letter(&request.call, id, reason.trim()).await?;
-    Ok(Answer::json(&serde_json::json!({ "id": id, "state": "discarded", "reason": reason.trim() })))
+    Ok(Answer::json(&Discarded { id, state: "discarded", reason: reason.trim() }))
 }
 
 /// Discards a dead letter. The reason is kept in the log.

@@ -5,7 +5,7 @@ use super::{
     timers,
 };
 use crate::{
-    client::replay::HistoryEvent,
+    client::HistoryEvent,
     grpc::{GrpcCalls, RpcReply, instant, micros, non_empty, reply},
     http::{Page, ServicePartition},
     service::{Content, Decoder},

@@ -3,13 +3,14 @@
 use super::dead_letters as letters;
 use crate::{
     access::Right,
-    client::replay::{AggregateHistory, HistoryEvent, ReplayEnd},
+    client::{AggregateHistory, HistoryEvent, ReplayEnd},
     http::{Answer, Call, HttpCall, Problem, ServicePartition, idempotency, time},
     service::{Decoder, Ticket, partition_of},
 };
 use corduroy_log::Timestamp;
 use corduroy_proto::runtime::step::Cause;
 use futures::future::BoxFuture;
+use schemars::JsonSchema;
 use serde::Serialize;
 use serde_json::Value;
 use std::{collections::BTreeMap, sync::Arc};
@@ -21,8 +22,8 @@ pub(crate) struct KeyLookups(pub(crate) BTreeMap<&'static str, KeyLookup>);
 type KeyLookup = for<'a> fn(&'a Call, &'a str) -> BoxFuture<'a, Result<String, Problem>>;
 
 /// The state of an aggregate at a point in time, as JSON.
-#[derive(Debug, Serialize)]
-struct AggregateJson {
+#[derive(Debug, Serialize, JsonSchema)]
+pub(crate) struct AggregateJson {
     service: String,
     partition: u32,
     key: String,
@@ -35,14 +36,14 @@ struct AggregateJson {
     history: Option<History>,
 }
 
-#[derive(Debug, Serialize)]
+#[derive(Debug, Serialize, JsonSchema)]
 struct History {
     /// Number of earlier events, which are not listed.
     earlier: u64,
     events: Vec<Event>,
 }
 
-#[derive(Debug, Serialize)]
+#[derive(Debug, Serialize, JsonSchema)]
 struct Event {
     offset: u64,
     at: String,

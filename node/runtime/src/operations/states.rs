@@ -1,11 +1,12 @@
 //! Lists the current states of the aggregates of a service.
 use crate::http::{Answer, HttpCall, Page, Problem, pages};
+use schemars::JsonSchema;
 use serde::Serialize;
 use serde_json::Value;
 use std::sync::Arc;
 
-#[derive(Serialize)]
-struct Aggregate {
+#[derive(Serialize, JsonSchema)]
+pub(crate) struct Aggregate {
     key: String,
     state: Value,
 }

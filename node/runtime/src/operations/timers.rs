@@ -3,10 +3,11 @@ use super::partitions_of;
 use crate::http::{Answer, Call, HttpCall, Problem, pages};
 use corduroy_proto::runtime::query_call;
 use futures::future;
+use schemars::JsonSchema;
 use serde::Serialize;
 use std::sync::Arc;
 
-#[derive(Debug, Serialize)]
+#[derive(Debug, Serialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct Timer {
     pub id: String,
@@ -14,6 +15,7 @@ pub(crate) struct Timer {
     pub key: String,
     /// Log time at which it fires, in microseconds since 1970.
     #[serde(serialize_with = "crate::http::time::serialize")]
+    #[schemars(with = "String")]
     pub due: u64,
     /// Name of the command that it sends to its service.
     pub purpose: String,

@@ -374,7 +374,7 @@ impl<S: Service> State<S> {
             }
         }
         if state.table().is_none() {
-            // Builds without tables did not store the sum. It is part of the hash that is compared below.
+            // All rows are here, so the hash that is compared below can cover their content.
             state.aggregates.recompute_sum();
         }
         encoded.timers.iter().for_each(|timer| state.insert_timer(timer.clone()));

@@ -1,6 +1,6 @@
 //! A service on this node, with its replicas.
 use crate::{
-    client::replay::{Replay, ServiceReplay},
+    client::{Replay, ServiceReplay},
     leader::{LeaderMessage, LeaderSettings, MAX_WAITING_COMMANDS, loops::LoopMonitor, run_leader},
     replica::{Replica, ReplicaMachine, state::State},
     service::{Decoder, Service},

@@ -1,13 +1,13 @@
 //! `GET /_corduroy/cluster`: nodes, leaders, and the lag of services behind their sources, collected from all nodes.
-use crate::http::{
-    answer::Answer,
-    http_call::HttpCall,
-    problem::Problem,
-    routes::{Route, get},
-};
 use crate::{
     access::{Right, RouteAccess},
-    status::ClusterReport,
+    http::{
+        answer::Answer,
+        http_call::HttpCall,
+        problem::Problem,
+        routes::{Route, get},
+    },
+    status::{ClusterReport, Status},
 };
 use axum::http::StatusCode;
 use corduroy_client::{Admin, Error};
@@ -59,18 +59,6 @@ impl AdminConnection {
     }
 }
 
-const CLUSTER: &str = r#"{"nodes":[{"id":1,"http":"127.0.0.1:8000","grpc":"127.0.0.1:7000","pid":4711,"ready":true,
-    "disk":{"space":"plenty","freeBytes":9000000000,"totalBytes":10000000000,"pinnedBytes":0,"pinnedBy":[]},
-    "clock":{"aheadMillis":0,"wrong":false},
-    "views":[{"view":"topics","state":"following","behind":0,"rebuilds":0}]},
-    {"id":2,"http":"127.0.0.1:8001","grpc":"127.0.0.1:7001","pid":4712,"ready":false,"disk":null,
-    "clock":{"aheadMillis":null,"wrong":false},"views":[]},
-    {"id":3,"http":"127.0.0.1:8002","grpc":"127.0.0.1:7002","pid":null,"ready":false,"disk":null,"clock":null,"views":[]}],
-    "partitions":[{"topic":"seats","partition":0,"leader":1,"term":1,"replicas":[1,2,3],"startOffset":0,"endOffset":17},
-    {"topic":"seats","partition":1,"leader":null,"term":1,"replicas":[1,2,3],"startOffset":0,"endOffset":17}],
-    "subscriptions":[{"service":"billing","partition":0,"topic":"seats","source":0,"offset":17,"lag":0},
-    {"service":"billing","partition":0,"topic":"seats","source":1,"offset":17,"lag":null}]}"#;
-
 pub(super) fn route() -> Route {
     let connection = AdminConnection::default();
     let status = move |request| status(request, connection.clone());
@@ -81,7 +69,7 @@ pub(super) fn route() -> Route {
         status,
     )
     .grpc("Admin/NodeStatus")
-    .response(StatusCode::OK, "the state, gathered from all nodes", CLUSTER)
+    .json::<Status<'_>>(StatusCode::OK, "the state, gathered from all nodes")
 }
 
 async fn status(request: Arc<HttpCall>, connection: AdminConnection) -> Result<Answer, Problem> {

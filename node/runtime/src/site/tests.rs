@@ -219,14 +219,28 @@ fn collision_or_mistake_is_an_error_that_names_the_path() {
     }
 }
 
+#[test]
+fn route_without_a_rule_and_right_for_an_unknown_name_are_warnings() {
+    let http = sums().needs("/sums", Right::Read("sums")).needs("/sums", Right::Read("summs"));
+    let warnings = Node::builder().service(Sums).http(http).check().expect("no error");
+    let [without_rule, unknown] = &warnings[..] else { panic!("{warnings:?}") };
+    assert!(
+        without_rule.contains(r#""POST /sums/{name}" has no rule"#) && unknown.contains("read summs"),
+        "{warnings:?}"
+    );
+}
+
 #[tokio::test]
 async fn openapi_document_has_the_routes_of_the_program() {
-    let http = website().describe("GET /", "Home").describe("POST /Seats/", json!({ "operationId": "hold" }));
+    let http = website()
+        .describe("GET /", "Home")
+        .describe("POST /Seats/", json!({ "operationId": "hold", "responses": { "201": { "description": "held" } } }));
     let node = router(None, |node| node.http(http).version("7.1")).expect("valid");
     let document = ask(&node, "GET /openapi.json", &[]).await.json();
     let paths = &document["paths"];
     assert_eq!((&document["info"]["version"], &paths["/"]["get"]["summary"]), (&json!("7.1"), &json!("Home")));
     assert_eq!(paths["/Seats/"]["post"]["operationId"], "hold");
+    assert_eq!(paths["/Seats/"]["post"]["responses"]["201"]["description"], "held");
     assert!(
         paths["/Seats/"]["post"]["responses"]["401"].is_object()
             && paths["/Seats/"]["get"]["responses"]["401"].is_null()
@@ -318,7 +332,12 @@ async fn repeated_request_never_gets_the_reply_to_another_command() {
         sums.send(&keys[0], &1).await?;
         Ok(Json(keys))
     }
-    let routes = Router::new().route("/first", post(first_free)).route("/two", post(create_two));
+    async fn of_user(sums: Caller<Sums>, headers: HeaderMap) -> Result<Json<u64>, Problem> {
+        assert!(sums.principal().is_none(), "nobody has signed in");
+        Ok(Json(sums.for_user(format!("{:?}", headers["cookie"])).send("users", &1).await?))
+    }
+    let routes =
+        Router::new().route("/user", post(of_user)).route("/first", post(first_free)).route("/two", post(create_two));
     let program = move |node: Builder| node.service(Sums).share(5u64).http(Http::new(routes.clone()));
     let cluster = Cluster::with(1, program).await.expect("it starts");
     let node = cluster.node(1).expect("it runs").http();
@@ -330,4 +349,8 @@ async fn repeated_request_never_gets_the_reply_to_another_command() {
     assert_ne!(keys[0], keys[1]);
     assert_eq!(ask(&node, "POST /two", &of("ada")).await.json(), keys);
     assert_eq!(ask(&node, "POST /two", &of("bob")).await.status, 422, "another client");
+
+    for (user, sum) in [("ada", "1"), ("bob", "2"), ("ada", "1")] {
+        assert_eq!(ask(&node, "POST /user", &[("idempotency-key", "3"), ("cookie", user)]).await.text, sum, "{user}");
+    }
 }

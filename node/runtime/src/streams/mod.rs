@@ -50,10 +50,6 @@ const RECORDS: &[(&str, &str)] = &[
     ("from", "earliest, latest (default), or the first offset"),
     ("at", "only records at or after this time"),
 ];
-const RECORD_PAGE: &str = r#"{"partitions":4,"start":0,"end":18,"records":[{"partition":0,"offset":17,"time":"2024-07-01T12:00:00Z",
-    "key":"7","event":"SeatHeld","data":{}},{"partition":0,"offset":18,"time":"2024-07-01T12:00:00Z",
-    "key":null,"event":null,"data":{}},{"partition":0,"offset":19,"time":"2024-07-01T12:00:00Z","key":null,"event":null,
-    "data":"some text"}]}"#;
 
 pub(crate) fn routes() -> Vec<Route> {
     vec![
@@ -61,7 +57,7 @@ pub(crate) fn routes() -> Vec<Route> {
             .grpc("Log/Subscribe")
             .query(STREAM)
             .media("text/event-stream")
-            .response(StatusCode::OK, "server-sent events; Last-Event-ID resumes the stream", "")
+            .response(StatusCode::OK, "server-sent events; Last-Event-ID resumes the stream")
             .refuses(&["unknown-topic", "rule-violated"]),
         get(
             "/_corduroy/streams/{topic}/{partition}",
@@ -71,7 +67,7 @@ pub(crate) fn routes() -> Vec<Route> {
         )
         .grpc("Log/Read")
         .query(RECORDS)
-        .response(StatusCode::OK, "one page of records, and the range of available offsets", RECORD_PAGE)
+        .json::<page::Page<'_>>(StatusCode::OK, "one page of records, and the range of available offsets")
         .refuses(&["unknown-topic"]),
     ]
 }

@@ -1,8 +1,9 @@
 //! `/_corduroy/streams/{topic}/{partition}`: the records of a partition, one page at a time.
 use super::{follow, position::Position, sse};
 use crate::http::{Answer, HttpCall, Problem, pages, time};
-use corduroy_log::{Consistency, Log, LogError, Record};
+use corduroy_log::{Consistency, Log, LogError, Record, Timestamp};
 use futures::StreamExt as _;
+use schemars::JsonSchema;
 use serde::Serialize;
 use std::{sync::Arc, time::Duration};
 use tokio::time::timeout;
@@ -13,8 +14,8 @@ const PAGE_BYTES: usize = 4 * 1024 * 1024;
 const READ_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The JSON of a page.
-#[derive(Serialize)]
-struct Page<'r> {
+#[derive(Serialize, JsonSchema)]
+pub(crate) struct Page<'r> {
     /// Number of partitions of the topic.
     partitions: usize,
     /// First available offset, and the offset after the last one.
@@ -39,8 +40,8 @@ pub(crate) async fn page(request: Arc<HttpCall>) -> Result<Answer, Problem> {
     let (start, end) = log.offsets(topic, partition, Consistency::Stale).await.map_err(failed)?;
     let from: u64 = match (request.query("at"), request.query("from")) {
         (Some(time), _) => {
-            let time = time::parse("at", time)?;
-            first_offset_at(log, topic, partition, (start, end), time).await.map_err(failed)?
+            let time = Timestamp(time::parse("at", time)?);
+            log.offset_at(topic, partition, time, Consistency::Stale).await.map_err(failed)?.offset
         }
         (None, Some("earliest")) => start,
         (None, None | Some("latest")) => end.saturating_sub(limit as u64),
@@ -77,20 +78,4 @@ pub async fn records(
         found.push(record);
     }
     Ok(found)
-}
-
-/// The first offset whose log time is at or after `time`. Log time never decreases, so a binary search finds it.
-async fn first_offset_at(
-    log: &Log,
-    topic: &str,
-    partition: u32,
-    (mut low, mut high): (u64, u64),
-    time: u64,
-) -> Result<u64, LogError> {
-    while low < high {
-        let middle = low + (high - low) / 2;
-        let found = records(log, topic, partition, middle..high, 1).await?;
-        if found.first().is_some_and(|record| record.time.0 < time) { low = middle + 1 } else { high = middle }
-    }
-    Ok(low)
 }

@@ -17,6 +17,7 @@ use axum::{
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use corduroy_log::{Consistency, Log, LogError, Record};
 use futures::{StreamExt as _, future, stream};
+use schemars::JsonSchema;
 use serde::Serialize;
 use serde_json::{
     json,
@@ -234,7 +235,7 @@ pub fn content_of(decoder: &Decoder, record: &Record) -> (Option<String>, Box<Ra
 }
 
 /// A record as JSON, with its partition and offset.
-#[derive(Serialize)]
+#[derive(Serialize, JsonSchema)]
 pub(super) struct RecordJson<'r> {
     partition: u32,
     offset: u64,

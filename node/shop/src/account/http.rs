@@ -13,25 +13,25 @@ use corduroy_shop_proto::{
     account::{self as pb, command::Command, event::Event},
     order::Status,
 };
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use serde_json::{Value, json};
 use std::sync::Arc;
 
 /// Sequence number of the first available event of a customer.
 const FIRST: HeaderName = HeaderName::from_static("corduroy-first");
 
 /// An account in JSON. The balance is in cents.
-#[derive(Debug, Serialize)]
+#[derive(Debug, Serialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
-struct AccountJson<'a> {
+pub(crate) struct AccountJson<'a> {
     customer_id: &'a str,
     balance: i64,
     orders: Vec<OrderJson<'a>>,
-    vouchers: Vec<Value>,
+    vouchers: Vec<VoucherJson>,
     seq: u64,
 }
 
-#[derive(Debug, Serialize)]
+#[derive(Debug, Serialize, JsonSchema)]
 struct OrderJson<'a> {
     id: &'a str,
     /// Such as OS000001-ORD. `None`: no event with the number was processed yet.
@@ -53,9 +53,9 @@ impl<'a> OrderJson<'a> {
 }
 
 /// An event in JSON.
-#[derive(Debug, Serialize)]
+#[derive(Debug, Serialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
-struct EventJson {
+pub(crate) struct EventJson {
     customer_id: String,
     seq: u64,
     /// Log time of the source event; for a command to the account itself, of the event.
@@ -68,7 +68,7 @@ struct EventJson {
     balance: Option<i64>,
 }
 
-#[derive(Debug, Serialize)]
+#[derive(Debug, Serialize, JsonSchema)]
 struct Source {
     topic: String,
     partition: u32,
@@ -94,16 +94,16 @@ impl EventJson {
 }
 
 /// The body of a request that sets a profile.
-#[derive(Debug, Default, Deserialize)]
+#[derive(Debug, Default, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
-struct Profile {
+pub(crate) struct Profile {
     display_name: Option<String>,
     contact: Option<String>,
 }
 
-#[derive(Debug, Serialize)]
+#[derive(Debug, Serialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
-struct ProfileJson<'a> {
+pub(crate) struct ProfileJson<'a> {
     customer_id: &'a str,
     display_name: Option<String>,
     contact: Option<String>,
@@ -116,10 +116,21 @@ pub(crate) async fn get_account(call: &Call, customer: &str) -> Result<pb::Accou
     call.get::<Account>(customer).await?.ok_or_else(|| Problem::unknown("user", customer))
 }
 
+#[derive(Debug, Serialize, JsonSchema)]
+struct VoucherJson {
+    code: String,
+    value: String,
+    redeemed: bool,
+}
+
 pub(crate) async fn find(request: Arc<HttpCall>) -> Result<Answer, Problem> {
     let customer_id = request.id("customer")?;
     let account = get_account(&request.call, customer_id).await?;
-    let voucher = |pb::Voucher { code, value, redeemed }: &pb::Voucher| json!({ "code": code, "value": money::show(*value), "redeemed": redeemed });
+    let voucher = |pb::Voucher { code, value, redeemed }: &pb::Voucher| VoucherJson {
+        code: code.clone(),
+        value: money::show(*value),
+        redeemed: *redeemed,
+    };
     Ok(Answer::json(&AccountJson {
         customer_id,
         balance: account.balance,

@@ -6,6 +6,7 @@ use corduroy_node::http::{Answer, Call, HttpCall, Problem};
 use corduroy_proto::runtime::Position;
 use corduroy_shop_proto::activity as pb;
 use futures::future;
+use schemars::JsonSchema;
 use serde::Serialize;
 use std::sync::Arc;
 
@@ -13,9 +14,9 @@ use std::sync::Arc;
 const LAG: HeaderName = HeaderName::from_static("corduroy-lag");
 
 /// A counter in responses.
-#[derive(Debug, Serialize)]
+#[derive(Debug, Serialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
-struct CounterJson<'a> {
+pub(crate) struct CounterJson<'a> {
     activity_date: &'a str,
     activity_type_code: String,
     activity_type_name: String,

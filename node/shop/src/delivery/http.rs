@@ -6,13 +6,14 @@ use corduroy_node::{
     service::IndexKey,
 };
 use corduroy_shop_proto::delivery as pb;
+use schemars::JsonSchema;
 use serde::Serialize;
 use std::sync::Arc;
 
 /// A delivery in JSON.
-#[derive(Debug, Serialize)]
+#[derive(Debug, Serialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
-struct DeliveryJson {
+pub(crate) struct DeliveryJson {
     order_id: String,
     customer_id: String,
     /// Such as 2024-07-02. `None`: no delivery slot was reserved.

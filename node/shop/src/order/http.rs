@@ -12,12 +12,13 @@ use corduroy_node::{
 use corduroy_shop_proto::order as pb;
 use futures::future;
 use pb::{HoldStatus, Line, Participant, command::Command};
+use schemars::JsonSchema;
 use serde::Serialize;
 use std::{collections::BTreeSet, sync::Arc};
 
 /// The reply to adding or removing a line.
-#[derive(Serialize)]
-struct LineChange<'a> {
+#[derive(Serialize, JsonSchema)]
+pub(crate) struct LineChange<'a> {
     order_id: &'a str,
     item_id: &'a str,
     quantity: i64,
@@ -25,8 +26,8 @@ struct LineChange<'a> {
 }
 
 /// The reply to a successful checkout.
-#[derive(Serialize)]
-struct CheckoutResponse<'a> {
+#[derive(Serialize, JsonSchema)]
+pub(crate) struct CheckoutResponse<'a> {
     order_id: &'a str,
     paid: bool,
     status: &'static str,
@@ -66,7 +67,7 @@ pub(crate) async fn place(call: &Call, place: pb::Place) -> Result<pb::Order, Pr
 pub(crate) async fn create(request: Arc<HttpCall>) -> Result<Answer, Problem> {
     let customer = request.id("user_id")?.to_owned();
     let order = place(&request.call, pb::Place { customer, needs_delivery: true, ..pb::Place::default() }).await?;
-    Ok(Answer::json(&serde_json::json!({ "order_id": order.id })))
+    Ok(Answer::json(&NewOrder { order_id: order.id }))
 }
 
 pub(crate) async fn find(request: Arc<HttpCall>) -> Result<Answer, Problem> {
@@ -182,4 +183,9 @@ async fn participant_status(request: &HttpCall, participant: Participant) -> Res
         HoldStatus::Refused => "REJECTED",
         HoldStatus::Voided => "ROLLEDBACK",
     }))
+}
+
+#[derive(Serialize, JsonSchema)]
+pub(crate) struct NewOrder {
+    order_id: String,
 }

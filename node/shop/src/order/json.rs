@@ -3,10 +3,11 @@ use super::rules::{StatusNames, order_ref, total};
 use crate::{dates, money};
 use corduroy_shop_proto::order as pb;
 use pb::{Kind, Line, Status};
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 /// The reply of `/orders/find`.
-#[derive(Debug, Serialize)]
+#[derive(Debug, Serialize, JsonSchema)]
 pub(crate) struct FindResponse<'a> {
     order_id: &'a str,
     paid: bool,
@@ -25,7 +26,7 @@ impl<'a> FindResponse<'a> {
 }
 
 /// A short form of an order, for lists.
-#[derive(Debug, Serialize)]
+#[derive(Debug, Serialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct Summary<'a> {
     order_ref: String,
@@ -47,7 +48,7 @@ impl<'a> Summary<'a> {
 
 /// An order with its amounts, and whether it is delivered. An order for items has neither net total nor VAT rate: its
 /// prices include the tax.
-#[derive(Debug, Serialize)]
+#[derive(Debug, Serialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct OrderAmounts<'a> {
     order_id: &'a str,
@@ -75,7 +76,7 @@ impl<'a> OrderAmounts<'a> {
 }
 
 /// An order with all details.
-#[derive(Debug, Serialize)]
+#[derive(Debug, Serialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct Detail<'a> {
     order_id: &'a str,
@@ -98,7 +99,7 @@ pub(crate) struct Detail<'a> {
     vouchers: Vec<Voucher<'a>>,
 }
 
-#[derive(Debug, Serialize)]
+#[derive(Debug, Serialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 struct DetailLine<'a> {
     item_id: &'a str,
@@ -106,7 +107,7 @@ struct DetailLine<'a> {
     price: Option<String>,
 }
 
-#[derive(Debug, Serialize)]
+#[derive(Debug, Serialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 struct LastRefusal<'a> {
     reason: &'a str,
@@ -117,7 +118,7 @@ struct LastRefusal<'a> {
     available: i64,
 }
 
-#[derive(Debug, Serialize)]
+#[derive(Debug, Serialize, JsonSchema)]
 struct Voucher<'a> {
     code: &'a str,
     strategy: &'a str,
@@ -169,7 +170,7 @@ impl<'a> LastRefusal<'a> {
 }
 
 /// An order with totals over its items. In requests, the client supplies them.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct OrderWithTotals {
     pub order_id: String,
@@ -184,7 +185,7 @@ pub(crate) struct OrderWithTotals {
     pub delivery: Option<String>,
 }
 
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct OrderItem {
     pub product_id: String,

@@ -12,22 +12,23 @@ use crate::{
 use corduroy_node::http::{Answer, Call, HttpCall, Problem};
 use corduroy_shop_proto::order as pb;
 use pb::{Kind, Line, command::Command};
-use serde::Deserialize;
-use serde_json::{json, value::RawValue};
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use serde_json::value::RawValue;
 use std::sync::Arc;
 
 /// Net amount of an order for which the request names none, in cents.
 pub(crate) const DEFAULT_NET: i64 = 15_000;
 
-#[derive(Deserialize)]
+#[derive(Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
-struct ItemsRequest {
+pub(crate) struct ItemsRequest {
     customer_ref: String,
     order_items: Vec<Item>,
     delivery: Option<String>,
 }
 
-#[derive(Deserialize)]
+#[derive(Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 struct Item {
     product_id: String,
@@ -81,9 +82,9 @@ async fn place_items(request: &HttpCall) -> Result<Answer, Problem> {
     Ok(Answer::json(&Summary::of(&order)).created(&location))
 }
 
-#[derive(Default, Deserialize)]
+#[derive(Default, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
-struct ValueRequest {
+pub(crate) struct ValueRequest {
     net_total: Option<Box<RawValue>>,
     customer_id: Option<String>,
     order_date: Option<String>,
@@ -108,15 +109,15 @@ async fn place_value(request: &HttpCall) -> Result<Answer, Problem> {
 }
 
 /// The body of `POST /order`: an envelope, or an object with an envelope as `data`.
-#[derive(Deserialize)]
-struct EnvelopeRequest {
+#[derive(Deserialize, JsonSchema)]
+pub(crate) struct EnvelopeRequest {
     data: Option<Envelope>,
     id: Option<String>,
     order: Option<OrderWithTotals>,
 }
 
-#[derive(Deserialize)]
-struct Envelope {
+#[derive(Deserialize, Serialize, JsonSchema)]
+pub(crate) struct Envelope {
     id: String,
     order: OrderWithTotals,
 }
@@ -150,7 +151,7 @@ async fn place_envelope(request: &HttpCall) -> Result<Answer, Problem> {
     let needs_delivery = is_delivered(order.delivery.as_deref());
     let placed = place_priced(&request.call, &order.order_id, order.customer_id, lines, needs_delivery).await;
     let placed = placed.map_err(|problem| problem.with_renamed_path("lines", "order.items"))?;
-    Ok(Answer::json(&json!({ "id": id, "order": OrderWithTotals::of(&placed) })))
+    Ok(Answer::json(&Envelope { id, order: OrderWithTotals::of(&placed) }))
 }
 
 /// Places an order with an id from the caller and lines with prices, and begins its checkout.
@@ -166,9 +167,14 @@ pub(crate) async fn place_priced(
     Ok(orders::send(call, id, Command::Place(place)).await?.0)
 }
 
+#[derive(Serialize, JsonSchema)]
+pub(crate) struct Wrapped<T> {
+    order: T,
+}
+
 pub(crate) async fn with_totals(request: Arc<HttpCall>) -> Result<Answer, Problem> {
     let order = lookup::order(&request, "id").await?;
-    Ok(Answer::json(&json!({ "order": { "order": OrderWithTotals::of(&order) } })))
+    Ok(Answer::json(&Wrapped { order: Wrapped { order: OrderWithTotals::of(&order) } }))
 }
 
 fn is_delivered(delivery: Option<&str>) -> bool {

@@ -3,7 +3,8 @@ use super::rules::Payment;
 use crate::{ids, latest};
 use corduroy_node::http::{Answer, Call, HttpCall, Problem, idempotency};
 use corduroy_shop_proto::payment::{self as pb, command::Command};
-use serde_json::json;
+use schemars::JsonSchema;
+use serde::Serialize;
 use std::sync::Arc;
 
 /// Executes a command on the account of a user.
@@ -22,19 +23,38 @@ pub(crate) async fn account(call: &Call, user: &str) -> Result<pb::Account, Prob
     call.get::<Payment>(user).await?.ok_or_else(|| Problem::unknown("user", user))
 }
 
+#[derive(Serialize, JsonSchema)]
+pub(crate) struct NewUser {
+    user_id: String,
+}
+
+#[derive(Serialize, JsonSchema)]
+pub(crate) struct Credit {
+    user_id: String,
+    credit: i64,
+}
+
+#[derive(Serialize, JsonSchema)]
+pub(crate) struct UserRow {
+    user_id: String,
+    credit: i64,
+    held: i64,
+    spent: i64,
+}
+
 pub(crate) async fn create(request: Arc<HttpCall>) -> Result<Answer, Problem> {
-    Ok(Answer::json(&json!({ "user_id": open(&request.call).await?.user })))
+    Ok(Answer::json(&NewUser { user_id: open(&request.call).await?.user }))
 }
 
 pub(crate) async fn find(request: Arc<HttpCall>) -> Result<Answer, Problem> {
     let user = request.id("user_id")?;
     let account = account(&request.call, user).await?;
-    Ok(Answer::json(&json!({ "user_id": user, "credit": account.available })))
+    Ok(Answer::json(&Credit { user_id: user.to_owned(), credit: account.available }))
 }
 
 pub(crate) async fn latest(request: Arc<HttpCall>) -> Result<Answer, Problem> {
     let users = latest::latest::<Payment, _>(&request, |id, pb::Account { available, held, spent, .. }| {
-        Some(json!({ "user_id": id, "credit": available, "held": held, "spent": spent }))
+        Some(UserRow { user_id: id, credit: available, held, spent })
     });
     Ok(Answer::json(&users.await?))
 }
@@ -51,5 +71,5 @@ pub(crate) async fn pay(request: Arc<HttpCall>) -> Result<Answer, Problem> {
 
 async fn change(request: &HttpCall, command: Command) -> Result<Answer, Problem> {
     let reply = execute(&request.call, request.id("user_id")?, command).await?;
-    Ok(Answer::json(&json!({ "user_id": reply.user, "credit": reply.available })))
+    Ok(Answer::json(&Credit { user_id: reply.user, credit: reply.available }))
 }

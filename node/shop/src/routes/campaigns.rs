@@ -4,9 +4,10 @@ use super::{
     access::{READ_CAMPAIGNS, WRITE_CAMPAIGNS},
     delete, get, patch, post, put,
 };
-use crate::campaign::http::{self as campaigns, Kind};
+use crate::campaign::http::{self as campaigns, EntryJson, EntryRequest, Kind};
 use axum::http::StatusCode;
 use corduroy_node::http::Route;
+use serde_json::{Map, Value};
 use std::time::Duration;
 
 const CAMPAIGNS: &[(&str, &str)] = &[
@@ -33,19 +34,8 @@ const IF_MATCH: &[(&str, &str)] =
 
 const CAMPAIGN_BODY: &str =
     r#"{"name":"Black Friday","startDate":"2024-11-29T00:00:00Z","endDate":"2024/12/01 23:59:59","tenant":"mall-1"}"#;
-const CAMPAIGN: &str = r#"{"id":0,"name":"Black Friday","startDate":"2024-11-29T00:00:00Z",
-    "endDate":"2024-12-01T23:59:59Z","createdOn":"2024-11-01T12:00:00Z","tenant":"mall-1"}"#;
-const CAMPAIGN_WITHOUT_TENANT: &str = r#"{"id":1,"name":"Sale","startDate":"2024-11-29T00:00:00Z",
-    "endDate":"2024-12-01T23:59:59Z","createdOn":"2024-11-01T12:00:00Z"}"#;
-const CAMPAIGN_LIST: &str = r#"[{"id":0,"name":"Black Friday","startDate":"2024-11-29T00:00:00Z",
-    "endDate":"2024-12-01T23:59:59Z","createdOn":"2024-11-01T12:00:00Z","tenant":"mall-1"},{"id":1,"name":"Sale",
-    "startDate":"2024-11-29T00:00:00Z","endDate":"2024-12-01T23:59:59Z","createdOn":"2024-11-01T12:00:00Z"}]"#;
 const EVENT_BODY: &str = r#"{"name":"Opening","campaignEventId":0,"startDate":"2024-11-29T08:00:00Z",
     "endDate":"2024/11/29 10:00:00"}"#;
-const EVENT: &str = r#"{"id":0,"name":"Opening","startDate":"2024-11-29T08:00:00Z","endDate":"2024-11-29T10:00:00Z",
-    "createdOn":"2024-11-01T12:00:00Z","campaignEventId":0}"#;
-const EVENT_LIST: &str = r#"[{"id":0,"name":"Opening","startDate":"2024-11-29T08:00:00Z",
-    "endDate":"2024-11-29T10:00:00Z","createdOn":"2024-11-01T12:00:00Z","campaignEventId":0}]"#;
 const NAME_PATCH: &str = r#"{"name":"Opening hours"}"#;
 
 /// The paths of campaigns under one name: the list, the live ones, a single one, and its events.
@@ -70,7 +60,7 @@ fn campaigns_at([all, live, one, of_campaign]: Paths, max_age: Duration) -> Vec<
                 .grpc("Campaigns/ListCampaigns"),
         )
         .query(CAMPAIGNS)
-        .response(OK, "one page of the list", CAMPAIGN_LIST),
+        .json::<Vec<EntryJson<'_>>>(OK, "one page of the list"),
         read(
             get(live, "List the campaigns that are live now", READ_CAMPAIGNS, move |request| {
                 campaigns::live(request, KIND, max_age)
@@ -78,13 +68,12 @@ fn campaigns_at([all, live, one, of_campaign]: Paths, max_age: Duration) -> Vec<
             .grpc("Campaigns/ListCampaigns"),
         )
         .query(CAMPAIGNS)
-        .response(OK, "one page of the list", CAMPAIGN_LIST),
+        .json::<Vec<EntryJson<'_>>>(OK, "one page of the list"),
         read(
             get(one, "Get a campaign", READ_CAMPAIGNS, move |request| campaigns::one(request, KIND, max_age))
                 .grpc("Campaigns/GetCampaign"),
         )
-        .response(OK, "the campaign", CAMPAIGN)
-        .or(CAMPAIGN_WITHOUT_TENANT)
+        .json::<EntryJson<'_>>(OK, "the campaign")
         .refuses(&["unknown-campaign"]),
         read(
             get(of_campaign, "List the events of a campaign", READ_CAMPAIGNS, move |request| {
@@ -93,32 +82,29 @@ fn campaigns_at([all, live, one, of_campaign]: Paths, max_age: Duration) -> Vec<
             .grpc("Campaigns/ListEvents"),
         )
         .query(&PAGE)
-        .response(OK, "one page of the list", EVENT_LIST)
+        .json::<Vec<EntryJson<'_>>>(OK, "one page of the list")
         .refuses(&["unknown-campaign"]),
         post(all, "Create a campaign", WRITE_CAMPAIGNS, |request| campaigns::create(request, KIND))
             .grpc("Campaigns/CreateCampaign")
-            .body(CAMPAIGN_BODY)
-            .response(CREATED, "created", CAMPAIGN)
-            .or(CAMPAIGN_WITHOUT_TENANT)
+            .body::<EntryRequest>(CAMPAIGN_BODY)
+            .json::<EntryJson<'_>>(CREATED, "created")
             .refuses(&["rule-violated"]),
         put(one, "Replace a campaign", WRITE_CAMPAIGNS, |request| campaigns::replace(request, KIND))
             .grpc("Campaigns/UpdateCampaign")
             .headers(IF_MATCH)
-            .body(CAMPAIGN_BODY)
-            .response(OK, "the updated campaign", CAMPAIGN)
-            .or(CAMPAIGN_WITHOUT_TENANT)
+            .body::<EntryRequest>(CAMPAIGN_BODY)
+            .json::<EntryJson<'_>>(OK, "the updated campaign")
             .refuses(&["unknown-campaign", "precondition-failed", "rule-violated"]),
         patch(one, "Update a campaign by a merge patch", WRITE_CAMPAIGNS, |request| campaigns::patch(request, KIND))
             .grpc("Campaigns/UpdateCampaign")
             .headers(IF_MATCH)
-            .body(NAME_PATCH)
-            .response(OK, "the updated campaign", CAMPAIGN)
-            .or(CAMPAIGN_WITHOUT_TENANT)
+            .body::<Map<String, Value>>(NAME_PATCH)
+            .json::<EntryJson<'_>>(OK, "the updated campaign")
             .refuses(&["unknown-campaign", "precondition-failed", "rule-violated"]),
         delete(one, "Delete a campaign and its events", WRITE_CAMPAIGNS, |request| campaigns::delete(request, KIND))
             .grpc("Campaigns/DeleteCampaign")
             .headers(IF_MATCH)
-            .response(StatusCode::NO_CONTENT, "deleted", "")
+            .response(StatusCode::NO_CONTENT, "deleted")
             .refuses(&["unknown-campaign", "precondition-failed"]),
     ]
 }
@@ -134,7 +120,7 @@ fn events(max_age: Duration) -> Vec<Route> {
             .grpc("Campaigns/ListEvents"),
         )
         .query(EVENTS)
-        .response(OK, "one page of the list", EVENT_LIST),
+        .json::<Vec<EntryJson<'_>>>(OK, "one page of the list"),
         read(
             get("/events/live", "List the events that are live now", READ_CAMPAIGNS, move |request| {
                 campaigns::live(request, KIND, max_age)
@@ -142,36 +128,36 @@ fn events(max_age: Duration) -> Vec<Route> {
             .grpc("Campaigns/ListEvents"),
         )
         .query(EVENTS)
-        .response(OK, "one page of the list", EVENT_LIST),
+        .json::<Vec<EntryJson<'_>>>(OK, "one page of the list"),
         read(
             get(one, "Get an event of a campaign", READ_CAMPAIGNS, move |request| {
                 campaigns::one(request, KIND, max_age)
             })
             .grpc("Campaigns/GetEvent"),
         )
-        .response(OK, "the event", EVENT)
+        .json::<EntryJson<'_>>(OK, "the event")
         .refuses(&["unknown-event"]),
         post("/events", "Create an event of a campaign", WRITE_CAMPAIGNS, |request| campaigns::create(request, KIND))
             .grpc("Campaigns/CreateEvent")
-            .body(EVENT_BODY)
-            .response(CREATED, "created", EVENT)
+            .body::<EntryRequest>(EVENT_BODY)
+            .json::<EntryJson<'_>>(CREATED, "created")
             .refuses(&["unknown-campaign", "rule-violated"]),
         put(one, "Replace an event", WRITE_CAMPAIGNS, |request| campaigns::replace(request, KIND))
             .grpc("Campaigns/UpdateEvent")
             .headers(IF_MATCH)
-            .body(EVENT_BODY)
-            .response(OK, "the updated event", EVENT)
+            .body::<EntryRequest>(EVENT_BODY)
+            .json::<EntryJson<'_>>(OK, "the updated event")
             .refuses(&["unknown-event", "precondition-failed", "rule-violated"]),
         patch(one, "Update an event by a merge patch", WRITE_CAMPAIGNS, |request| campaigns::patch(request, KIND))
             .grpc("Campaigns/UpdateEvent")
             .headers(IF_MATCH)
-            .body(NAME_PATCH)
-            .response(OK, "the updated event", EVENT)
+            .body::<Map<String, Value>>(NAME_PATCH)
+            .json::<EntryJson<'_>>(OK, "the updated event")
             .refuses(&["unknown-event", "precondition-failed", "rule-violated"]),
         delete(one, "Delete an event", WRITE_CAMPAIGNS, |request| campaigns::delete(request, KIND))
             .grpc("Campaigns/DeleteEvent")
             .headers(IF_MATCH)
-            .response(StatusCode::NO_CONTENT, "deleted", "")
+            .response(StatusCode::NO_CONTENT, "deleted")
             .refuses(&["unknown-event", "precondition-failed"]),
     ]
 }
@@ -179,5 +165,5 @@ fn events(max_age: Duration) -> Vec<Route> {
 /// A read that any node answers from its own replica, and that clients may cache.
 fn read(route: Route) -> Route {
     let unchanged = "not changed since the reply that If-None-Match names";
-    route.nearby().headers(IF_NONE_MATCH).response(StatusCode::NOT_MODIFIED, unchanged, "")
+    route.nearby().headers(IF_NONE_MATCH).response(StatusCode::NOT_MODIFIED, unchanged)
 }

@@ -23,8 +23,8 @@ pub(crate) fn inbox(config: &ShopConfig) -> Vec<Route> {
             move |request| inbox::order_events(request, config.clone()),
         )
         .headers(SIGNATURE_HEADERS)
-        .body(MESSAGE)
-        .response(StatusCode::ACCEPTED, "accepted; the order earns vouchers like any other", r#"{"id":"msg_1"}"#)
+        .body::<inbox::Message>(MESSAGE)
+        .json::<inbox::Accepted>(StatusCode::ACCEPTED, "accepted; the order earns vouchers like any other")
         .refuses(&["not-signed", "refused", "rule-violated"]),
     ]
 }

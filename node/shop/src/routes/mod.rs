@@ -52,12 +52,6 @@ const NOTIFICATIONS: &[(&str, &str)] = &[
 const UNKNOWN_ORDER: &[&str] = &["unknown-order"];
 const RULE: &[&str] = &["rule-violated"];
 
-const VOUCHER_LIST: &str = r#"[{"code":"0001V4Q8X2ZJ7C5D9N3M","orderId":"7",
-    "strategy":"Order.Large-Delivered-Five-Euro","kind":"absolute","value":"5.00","customerId":"ada",
-    "createdAt":"2024-07-02T12:00:00Z","expiresAt":null,"redeemed":false,"redeemedAt":null},
-    {"code":"0002V4Q8X2ZJ7C5D9N3M","orderId":"8","strategy":"Order.Large-Delivered-Five-Euro","kind":"absolute",
-    "value":"5.00","customerId":"ada","createdAt":"2024-07-02T12:00:00Z","expiresAt":"2024-08-01T12:00:00Z",
-    "redeemed":true,"redeemedAt":"2024-07-03T12:00:00Z"}]"#;
 const SEED: &str = r#"{"products":[{"productId":"PRODUCT_001","price":10,"quantity":10}],
     "accounts":[{"customerId":"CUSTOMER_001","credit":1000}]}"#;
 
@@ -86,7 +80,7 @@ pub(crate) fn table(config: &ShopConfig) -> Vec<Route> {
 fn automation_routes() -> Vec<Route> {
     vec![
         get("/automation-testing/ready", "Check that the node is ready for tests", ADMIN, automation::ready)
-            .response(OK, "ready", r#"{"ready":true}"#)
+            .json::<automation::Ready>(OK, "ready")
             .refuses(&["not-found"]),
         post(
             "/automation-testing/seed",
@@ -94,8 +88,8 @@ fn automation_routes() -> Vec<Route> {
             ADMIN,
             automation::seed,
         )
-        .body(SEED)
-        .response(OK, "the new values", SEED)
+        .body::<automation::Seed>(SEED)
+        .json::<automation::Seed>(OK, "the new values")
         .refuses(&["price-changed", "rule-violated"]),
         delete(
             "/automation-testing/all",
@@ -103,7 +97,7 @@ fn automation_routes() -> Vec<Route> {
             ADMIN,
             automation::clear,
         )
-        .response(OK, "the number of changes", r#"{"orders":1,"accounts":1,"products":2}"#),
+        .json::<automation::Changes>(OK, "the number of changes"),
     ]
 }
 
@@ -117,12 +111,12 @@ fn notification_routes() -> Vec<Route> {
         )
         .query(NOTIFICATIONS)
         .media("application/json")
-        .response(StatusCode::SWITCHING_PROTOCOLS, "messages; `after` resumes the stream", "")
+        .response(StatusCode::SWITCHING_PROTOCOLS, "messages; `after` resumes the stream")
         .refuses(&["no-longer-kept", "rule-violated"]),
         get("/ws", "Alias of /notifications", SIGNED_IN, notifications::notifications)
             .query(NOTIFICATIONS)
             .media("application/json")
-            .response(StatusCode::SWITCHING_PROTOCOLS, "messages; `after` resumes the stream", "")
+            .response(StatusCode::SWITCHING_PROTOCOLS, "messages; `after` resumes the stream")
             .refuses(&["no-longer-kept", "rule-violated"]),
     ]
 }
@@ -142,7 +136,7 @@ fn schema_and_example(path: &str, name: &str) -> Option<(Value, Value)> {
         "date" | "day" => (json!({ "type": "string", "format": "date" }), json!("2024-07-01")),
         "user_id" | "customer" | "customer_ref" if path.contains('{') => (id, json!("1")),
         "item_id" => (id, json!("3")),
-        "order_id" | "order" | "order_ref" if path.contains('{') => (id, json!("7")),
+        "id" | "order_id" | "order" | "order_ref" if path.contains('{') => (id, json!("7")),
         "code" => (id, json!("0001V4Q8X2ZJ7C5D9N3M")),
         _ => return None,
     })

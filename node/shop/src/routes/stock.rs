@@ -7,22 +7,20 @@ use super::{
 use crate::{order::http as orders, seeds, stock::http as stock};
 use corduroy_node::http::Route;
 
-const FREE_STOCK: &str = r#"{"item_id":"3","stock":5}"#;
-
 /// All routes of stock.
 pub(crate) fn stock() -> Vec<Route> {
     vec![
         post("/stock/item/create/{price}", "Create an item without stock", WRITE_STOCK, stock::create)
             .grpc("Stock/CreateItem")
-            .response(OK, "created", r#"{"item_id":"3"}"#)
+            .json::<stock::NewItem>(OK, "created")
             .refuses(RULE),
         get("/stock/find/{item_id}", "Get the price and free stock of an item", READ_STOCK, stock::find)
             .grpc("Stock/GetItem")
-            .response(OK, "the item", r#"{"stock":5,"price":10}"#)
+            .json::<stock::Offer>(OK, "the item")
             .refuses(&["unknown-item"]),
         post("/stock/add/{item_id}/{amount}", "Add pieces to the stock of an item", WRITE_STOCK, stock::add)
             .grpc("Stock/AddStock")
-            .response(OK, "added", FREE_STOCK)
+            .json::<stock::FreeStock>(OK, "added")
             .refuses(&["unknown-item", "rule-violated"]),
         post(
             "/stock/subtract/{item_id}/{amount}",
@@ -31,7 +29,7 @@ pub(crate) fn stock() -> Vec<Route> {
             stock::subtract,
         )
         .grpc("Stock/SubtractStock")
-        .response(OK, "removed", FREE_STOCK)
+        .json::<stock::FreeStock>(OK, "removed")
         .refuses(&["unknown-item", "out-of-stock", "rule-violated"]),
         post(
             "/stock/batch_init/{n}/{starting_stock}/{item_price}",
@@ -40,10 +38,10 @@ pub(crate) fn stock() -> Vec<Route> {
             seeds::items,
         )
         .grpc("Stock/SeedItems")
-        .response(OK, "created", r#"{"msg":"Batch init for stock successful"}"#)
+        .json::<seeds::Confirmation>(OK, "created")
         .refuses(RULE),
         get("/stock/checkid/{order_id}", "Get the stock status of an order", READ_ORDERS, orders::stock_status)
             .grpc("Orders/GetOrder")
-            .response(OK, "MISSING, PAID, REJECTED or ROLLEDBACK", r#""PAID""#),
+            .json::<String>(OK, "MISSING, PAID, REJECTED or ROLLEDBACK"),
     ]
 }

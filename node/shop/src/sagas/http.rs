@@ -14,6 +14,7 @@ use corduroy_node::{
 };
 use corduroy_shop_proto::order::{self as pb, Status, state::State};
 use futures::{StreamExt as _, stream};
+use schemars::JsonSchema;
 use serde::Serialize;
 use std::{
     sync::Arc,
@@ -28,9 +29,9 @@ const READ_TIMEOUT: Duration = Duration::from_secs(5);
 const PENDING: &str = "Pending";
 
 /// The checkout of an order, as JSON.
-#[derive(Debug, Serialize)]
+#[derive(Debug, Serialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
-struct Saga {
+pub(crate) struct Saga {
     order_id: String,
     attempt: u32,
     state: &'static str,
@@ -43,7 +44,7 @@ struct Saga {
 }
 
 /// One event of the timeline, as JSON.
-#[derive(Debug, Serialize)]
+#[derive(Debug, Serialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 struct EventJson {
     /// `None`: the event is no longer kept.

@@ -7,6 +7,7 @@ use corduroy_node::{
 };
 use corduroy_shop_proto::voucher as pb;
 use pb::{Kind, command::Command, state::State};
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 
@@ -14,9 +15,9 @@ use std::sync::Arc;
 const FIRST_VOUCHER: &str = "$";
 
 /// A voucher in JSON.
-#[derive(Debug, Serialize)]
+#[derive(Debug, Serialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
-struct VoucherJson {
+pub(crate) struct VoucherJson {
     code: String,
     order_id: String,
     strategy: String,
@@ -49,9 +50,9 @@ impl VoucherJson {
 }
 
 /// The body of a request that redeems a voucher: by which customer and for which order.
-#[derive(Debug, Default, Deserialize)]
+#[derive(Debug, Default, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
-struct Redeem {
+pub(crate) struct Redeem {
     customer_id: Option<String>,
     order_id: Option<String>,
 }

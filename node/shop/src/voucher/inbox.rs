@@ -10,23 +10,29 @@ use corduroy_node::{
 use corduroy_proto::runtime::extra;
 use corduroy_shop_proto::voucher::{self as pb, command::Command};
 use corduroy_webhooks::signature;
-use serde::Deserialize;
-use serde_json::{json, value::RawValue};
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use serde_json::value::RawValue;
 use std::sync::Arc;
 
 /// A message. Missing fields are accepted here: the voucher service refuses them, which leaves a dead letter.
-#[derive(Debug, Deserialize)]
-struct Message {
+#[derive(Debug, Deserialize, JsonSchema)]
+pub(crate) struct Message {
     payload: Option<Payload>,
 }
 
-#[derive(Debug, Default, Deserialize)]
+#[derive(Serialize, JsonSchema)]
+pub(crate) struct Accepted {
+    id: String,
+}
+
+#[derive(Debug, Default, Deserialize, JsonSchema)]
 struct Payload {
     event: Option<String>,
     order: Option<Order>,
 }
 
-#[derive(Debug, Default, Deserialize)]
+#[derive(Debug, Default, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 struct Order {
     id: Option<String>,
@@ -74,7 +80,7 @@ pub(crate) async fn order_events(request: Arc<HttpCall>, config: Arc<ShopConfig>
         let message = pb::Receive { strategy: strategy.name.to_owned(), ..message.clone() };
         receive(&request.call, &id_here, message).await?;
     }
-    Ok(Answer::json(&json!({ "id": id })).accepted_at(&format!("/vouchers?order={order}")))
+    Ok(Answer::json(&Accepted { id: id.to_owned() }).accepted_at(&format!("/vouchers?order={order}")))
 }
 
 /// Sends a message to the partition that would have the voucher of its order. An invalid message becomes a dead letter

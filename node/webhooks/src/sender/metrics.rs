@@ -6,8 +6,8 @@ use crate::{
 };
 use corduroy_log::LogError;
 use corduroy_node::{
+    Gauge,
     client::Services,
-    observe::Gauge,
     service::{Consistency, Service as _},
 };
 use futures::future;

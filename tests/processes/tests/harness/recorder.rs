@@ -1,5 +1,5 @@
 //! Records every append and read of the load with its times, as input for the checker.
-use corduroy_client::{Appended, Error, Record, StoredRecord};
+use corduroy_client::{Ack, Error, NewRecord, Record};
 use corduroy_tests::checker::{
     Append, Consistency, Entry, History, Moment, Outcome, Read, RecordId, SessionId, ValueHash,
 };
@@ -8,7 +8,7 @@ use std::{
         Mutex, MutexGuard, PoisonError,
         atomic::{AtomicU32, AtomicU64, Ordering},
     },
-    time::{Duration, Instant, SystemTime},
+    time::{Duration, Instant},
 };
 
 /// Assigns record ids and sessions, and records the history of a run. All clients of the run share it.
@@ -54,16 +54,16 @@ impl Recorder {
 
     /// Creates a record with a unique id. Some records have a key or headers, and payload lengths vary, so that the
     /// checker compares these as well.
-    pub fn record(&self, session: SessionId) -> (Record, SentRecord) {
+    pub fn record(&self, session: SessionId) -> (NewRecord, SentRecord) {
         let bytes = self.next_id.load(Ordering::Relaxed) * 37 % 601;
         self.record_of(session, usize::try_from(bytes).expect("below 601"))
     }
 
     /// Like [`Recorder::record`], with a payload of about `bytes` bytes.
-    pub fn record_of(&self, session: SessionId, bytes: usize) -> (Record, SentRecord) {
+    pub fn record_of(&self, session: SessionId, bytes: usize) -> (NewRecord, SentRecord) {
         let number = self.next_id.fetch_add(1, Ordering::Relaxed);
         let filler = "x".repeat(bytes);
-        let mut record = Record::new(format!("{number} {filler}"));
+        let mut record = NewRecord::new(format!("{number} {filler}"));
         if number.is_multiple_of(3) {
             record = record.with_key(format!("customer-{}", number % 17));
         }
@@ -77,7 +77,7 @@ impl Recorder {
     }
 
     /// Adds the result of one append request to the history. Its records share their start and end time.
-    pub fn add_append(&self, session: SessionId, sent: &[SentRecord], start: Moment, answer: &Result<Appended, Error>) {
+    pub fn add_append(&self, session: SessionId, sent: &[SentRecord], start: Moment, answer: &Result<Ack, Error>) {
         let end = self.now();
         let mut history = self.history();
         for (sent, index) in sent.iter().zip(0..) {
@@ -101,7 +101,7 @@ impl Recorder {
         partition: u32,
         start: Moment,
         consistency: Consistency,
-        records: &[StoredRecord],
+        records: &[Record],
         end_offset: u64,
     ) {
         let records = records.iter().map(entry).collect();
@@ -140,12 +140,10 @@ impl Recorder {
 }
 
 /// Converts a record that a client received into the checker's form.
-pub fn entry(record: &StoredRecord) -> Entry {
+pub fn entry(record: &Record) -> Entry {
     let headers = record.headers.iter().map(|header| (header.name.as_str(), &header.value[..]));
     let value = ValueHash::of(record.key.as_deref(), headers, &record.value);
-    let since = record.time.duration_since(SystemTime::UNIX_EPOCH).expect("log time is after 1970");
-    let time = u64::try_from(since.as_micros()).expect("log time fits for 500 000 years");
-    Entry { offset: record.offset, id: id_in(&record.value), value, time }
+    Entry { offset: record.offset, id: id_in(&record.value), value, time: record.time.0 }
 }
 
 /// The record id at the start of a payload. `None` if the load did not write it.

@@ -1,9 +1,9 @@
 //! Services whose topics have a retention, in virtual time.
 use corduroy_log::{Config, Log, NewRecord, NewTopic, Retention, testing::SimWorld};
 use corduroy_node::{
+    Registry,
     client::Services,
     config,
-    registry::Registry,
     service::{At, Decide, Head, Input, PeerEvent, Refusal, Routes, Service, Unreadable},
     testing::{Sim, SimServices},
 };

@@ -114,7 +114,7 @@ async fn send_plaintext(port: u16) -> Vec<u8> {
 async fn claim_node_3(stream: &mut (impl AsyncRead + AsyncWrite + Unpin), key: &ClusterKey) -> String {
     let handshake = Handshake {
         protocol: 1,
-        protocol_max: 0,
+        protocol_max: u32::MAX,
         cluster_id: key.cluster().to_vec().into(),
         node: 3,
         incarnation: vec![7; 16].into(),

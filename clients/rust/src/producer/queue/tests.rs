@@ -1,6 +1,6 @@
 //! The queue against a model of a partition, over a simulated network that loses and delays messages.
 use super::*;
-use crate::{Record, client::encode, error::Hint, tests::fold::Partition};
+use crate::{NewRecord, error::Hint, tests::fold::Partition};
 use proptest::prelude::*;
 use std::{ops::Range, time::Duration};
 use tokio::sync::Semaphore;
@@ -12,7 +12,7 @@ const TICK: Duration = Duration::from_secs(1);
 /// Records that were sent together, and the receiver of their result.
 struct SentBatch {
     numbers: Range<usize>,
-    answer: oneshot::Receiver<Result<Appended, Error>>,
+    answer: oneshot::Receiver<Result<Ack, Error>>,
 }
 
 struct Simulation {
@@ -25,7 +25,7 @@ struct Simulation {
     /// Requests on the stream that have not arrived yet.
     wire: VecDeque<Arc<v1::AppendStreamRequest>>,
     /// Answers that have not arrived yet.
-    answers: VecDeque<(u64, Result<Appended, Error>)>,
+    answers: VecDeque<(u64, Result<Ack, Error>)>,
     /// The node refuses everything else on this stream.
     broken: bool,
     /// Requests from earlier streams. They may still arrive.
@@ -36,9 +36,9 @@ fn refusal(reason: &str, found: Option<u64>) -> Error {
     Error::from_reason(reason, reason.to_owned(), Hint { found, ..Hint::default() }, None)
 }
 
-fn appended(first_offset: u64, count: usize) -> Appended {
+fn appended(first_offset: u64, count: usize) -> Ack {
     let count = u32::try_from(count).expect("few");
-    Appended { partition: 0, first_offset, count, term: 1, time: std::time::SystemTime::UNIX_EPOCH }
+    Ack { partition: 0, first_offset, count, term: 1, time: crate::Timestamp(0) }
 }
 
 impl Simulation {
@@ -69,7 +69,7 @@ impl Simulation {
     fn push_of(&mut self, count: usize, size: usize) {
         let numbers = self.numbers..self.numbers + count;
         self.numbers = numbers.end;
-        let records = encode(numbers.clone().map(|number| Record::new(number.to_string())).collect());
+        let records = numbers.clone().map(|number| NewRecord::new(number.to_string())).collect::<Vec<_>>();
         let (reply, answer) = oneshot::channel();
         let room = Arc::new(Semaphore::new(1)).try_acquire_owned().expect("the semaphore is new");
         let deadline = self.now() + TICK * TIMEOUT_TICKS as u32;

@@ -7,14 +7,15 @@ use crate::{
     limits::Limits,
     partition::fold::{Fold, FoldOptions},
     raft::{LogStore, StateMachine},
-    record::NewRecord,
     testing::{Sim, SimDisk, SimWorld},
-    time::Timestamp,
     wal::{EntryKind, Wal, WalEntry, WalOptions},
     world::{Disk as _, DiskFile as _},
 };
 use bytes::Bytes;
-use corduroy_proto::v1::{ClusterEvent, TopicCreated, cluster_event::Event};
+use corduroy_proto::{
+    NewRecord, Timestamp,
+    v1::{ClusterEvent, TopicCreated, cluster_event::Event},
+};
 use openraft::storage::RaftStateMachine as _;
 use prost::Message as _;
 use std::{future::Future, ops::Range, path::PathBuf, time::Duration};

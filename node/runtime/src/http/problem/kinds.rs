@@ -157,7 +157,7 @@ const KINDS: &[ProblemKind] = &[
     ProblemKind::new("too-slow", StatusCode::REQUEST_TIMEOUT, "Request timeout",
         "The body did not arrive within 30 seconds.", "Nothing has changed. Send the request again without delay."),
     ProblemKind::new("too-large", StatusCode::PAYLOAD_TOO_LARGE, "The request is too large",
-        "The maximum size of a body is 1 MiB.", "Split the request."),
+        "A body has at most 1 MiB, and the events of a command at most a quarter of limits.batch. It had no effect.", "Split the request."),
     ProblemKind::new("unsupported-encoding", StatusCode::UNSUPPORTED_MEDIA_TYPE, "Unsupported Content-Encoding",
         "The body of the request is compressed.", "Send it uncompressed, without the header Content-Encoding."),
     ProblemKind::new("rule-violated", StatusCode::UNPROCESSABLE_ENTITY, "Invalid value",

@@ -245,13 +245,17 @@ fn effects_too_large_for_one_entry_do_not_stop_a_service() {
             wait_until(sim, name, async || totals().await == Some(expected)).await;
         }
         assert!(interrupted > 0, "no leader was killed in the middle of an append");
-        let command = Work { padding: vec![0; 100_000], ..work(0, 100_000, "") };
-        let refused = cluster.command::<Amplifier>("key", &command).await;
-        assert!(
-            matches!(&refused, Err(CommandError::Refused(answer)) if answer.value.name() == "fault"),
-            "{refused:?}"
-        );
+        let large = |place| Work { padding: vec![0; 100_000], ..work(0, 100_000, place) };
+        for (command, name) in
+            [(work(0, 20_000, ""), "too-large"), (large(""), "too-large"), (large("refusal"), "fault")]
+        {
+            let refused = cluster.command::<Amplifier>("key", &command).await;
+            assert!(
+                matches!(&refused, Err(CommandError::Refused(answer)) if answer.value.name() == name),
+                "{refused:?}"
+            );
+        }
         cluster.rest().await;
-        assert_eq!(totals().await, Some(expected), "nothing takes effect twice");
+        assert_eq!(totals().await, Some(expected), "nothing takes effect twice, and there is no further dead letter");
     });
 }

@@ -1,10 +1,14 @@
 //! Lists of campaigns and events: filtered, ordered by id, one page at a time.
-use super::{EntryJson, Kind, cache_seconds, requests::digits};
+use super::{
+    EntryJson, Kind, cache_seconds,
+    caching::{self, ETag},
+    requests::digits,
+};
 use crate::{
     campaign::rules::{CAMPAIGNS, Campaign, EVENTS, is_live, next_change, of_campaign as those_of},
     dates,
 };
-use corduroy_node::http::{Answer, Call, Chunk, ETag, HttpCall, Page, Problem, caching, pages};
+use corduroy_node::http::{Answer, Call, Chunk, HttpCall, Page, Problem, pages};
 use corduroy_shop_proto::campaign as pb;
 use std::{
     collections::BTreeSet,

@@ -10,17 +10,21 @@
 //! the data if that is later: a slow clock cannot undo a start that is in the log.
 //!
 //! - `requests`: parses bodies and conditions. `listing`: lists.
+mod caching;
 mod listing;
 mod requests;
 
 pub(crate) use listing::{EntryFilter, folded, page_of};
 pub(crate) use listing::{all, live, of_campaign};
+pub(crate) use requests::EntryRequest;
 
+use self::caching::ETag;
 use super::rules::{Campaign, campaign_key, event_key, next_change};
 use crate::dates;
 use axum::http::header;
-use corduroy_node::http::{Answer, Call, ETag, HttpCall, Problem, caching};
+use corduroy_node::http::{Answer, Call, HttpCall, Problem};
 use corduroy_shop_proto::campaign::{self as pb, command::Command};
+use schemars::JsonSchema;
 use serde::Serialize;
 use std::{sync::Arc, time::Duration};
 
@@ -58,9 +62,9 @@ impl Kind {
 }
 
 /// A campaign or an event in responses.
-#[derive(Debug, Serialize)]
+#[derive(Debug, Serialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
-struct EntryJson<'a> {
+pub(crate) struct EntryJson<'a> {
     id: u64,
     name: &'a str,
     start_date: String,

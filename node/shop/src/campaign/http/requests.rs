@@ -1,16 +1,17 @@
 //! Parses requests that create or change campaigns and events.
-use super::Kind;
+use super::{Kind, caching::ETags};
 use crate::{dates, ids};
 use axum::http::header;
-use corduroy_node::http::{ETags, HttpCall, Problem};
+use corduroy_node::http::{HttpCall, Problem};
 use corduroy_shop_proto::campaign as pb;
+use schemars::JsonSchema;
 use serde::Deserialize;
 use serde_json::{Map, Value};
 
 /// Body of POST and PUT requests.
-#[derive(Debug, Deserialize)]
+#[derive(Debug, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
-struct EntryRequest {
+pub(crate) struct EntryRequest {
     name: String,
     start_date: String,
     end_date: String,

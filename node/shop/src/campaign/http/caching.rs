@@ -1,21 +1,21 @@
 //! HTTP caching: entity tags, conditional requests and `Cache-Control`.
-use super::{answer::Answer, problem::Problem};
 use axum::http::{HeaderMap, HeaderName, header};
+use corduroy_node::http::{Answer, Problem};
 use std::fmt;
 use xxhash_rust::xxh3::xxh3_128;
 
 /// An entity tag: identifies a version of a response.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct ETag(String);
+pub(crate) struct ETag(String);
 
 impl ETag {
     /// The tag of a resource that has versions.
-    pub fn of_version(version: u64) -> Self {
+    pub(crate) fn of_version(version: u64) -> Self {
         ETag(version.to_string())
     }
 
     /// The tag of a response without versions: a hash of its body.
-    pub fn of_content(answer: &Answer) -> Self {
+    pub(crate) fn of_content(answer: &Answer) -> Self {
         ETag(format!("{:032x}", xxh3_128(answer.body())))
     }
 }
@@ -28,7 +28,7 @@ impl fmt::Display for ETag {
 
 /// The value of an `If-Match` or `If-None-Match` header.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum ETags {
+pub(crate) enum ETags {
     /// `*`: matches any existing resource.
     Any,
     /// Tags without their quotes. The boolean is true for weak tags.
@@ -37,7 +37,7 @@ pub enum ETags {
 
 impl ETags {
     /// Parses a header. `None`: the request does not have it.
-    pub fn of(headers: &HeaderMap, name: &HeaderName) -> Result<Option<Self>, Problem> {
+    pub(crate) fn of(headers: &HeaderMap, name: &HeaderName) -> Result<Option<Self>, Problem> {
         let malformed = || Problem::malformed(name.as_str(), "expected * or a list of entity tags such as \"3\"");
         let mut tags = Vec::new();
         let mut is_there = false;
@@ -66,7 +66,7 @@ impl ETags {
     }
 
     /// The versions in the strong tags. Conditional changes use the strong comparison, so weak tags match nothing.
-    pub fn versions(&self) -> Vec<u64> {
+    pub(crate) fn versions(&self) -> Vec<u64> {
         match self {
             ETags::Any => Vec::new(),
             ETags::Of(tags) => {
@@ -95,12 +95,17 @@ fn split_first_tag(list: &str) -> Option<((bool, String), Option<&str>)> {
 ///
 /// `Vary` names the session header: a client that has seen newer data must not get a response that was cached for
 /// others.
-pub fn cacheable(answer: Answer, tag: &ETag, seconds: Option<u64>, headers: &HeaderMap) -> Result<Answer, Problem> {
+pub(crate) fn cacheable(
+    answer: Answer,
+    tag: &ETag,
+    seconds: Option<u64>,
+    headers: &HeaderMap,
+) -> Result<Answer, Problem> {
     let has_credentials = [header::AUTHORIZATION, header::COOKIE].iter().any(|name| headers.contains_key(name));
     let scope = if has_credentials { "private" } else { "public" };
     let control = seconds.map_or_else(|| "no-store".to_owned(), |seconds| format!("{scope}, max-age={seconds}"));
     let answer = answer.header(header::ETAG, &tag.to_string()).header(header::CACHE_CONTROL, &control);
-    let answer = answer.header(header::VARY, super::session::HEADER.as_str());
+    let answer = answer.header(header::VARY, corduroy_proto::session::HEADER);
     let known = ETags::of(headers, &header::IF_NONE_MATCH)?;
     Ok(if known.is_some_and(|known| known.matches(tag)) { answer.not_modified() } else { answer })
 }

@@ -1,0 +1,157 @@
+//! Records as they are appended and read, and the confirmation of an append.
+//!
+//! [`Header`] and [`NewRecord`] are also the messages `Header` and `Record` of `log.proto`.
+use crate::{Timestamp, v1};
+use bytes::Bytes;
+
+/// A named value beside a record's payload. Names need not be unique.
+#[derive(Clone, PartialEq, Eq, Hash, prost::Message)]
+pub struct Header {
+    /// Name of the header.
+    #[prost(string, tag = "1")]
+    pub name: String,
+    /// Value of the header, any bytes.
+    #[prost(bytes = "bytes", tag = "2")]
+    pub value: Bytes,
+}
+
+/// A record to append.
+#[derive(Clone, PartialEq, Eq, Hash, prost::Message)]
+pub struct NewRecord {
+    /// What the record is about. `None` and empty are different keys.
+    #[prost(bytes = "bytes", optional, tag = "1")]
+    pub key: Option<Bytes>,
+    /// Named values, in order.
+    #[prost(message, repeated, tag = "2")]
+    pub headers: Vec<Header>,
+    /// The payload, any bytes.
+    #[prost(bytes = "bytes", tag = "3")]
+    pub value: Bytes,
+}
+
+impl NewRecord {
+    /// A record with a payload, without key and headers.
+    ///
+    /// ```
+    /// # use corduroy_proto::NewRecord;
+    /// assert_eq!(NewRecord::new("placed").value, "placed");
+    /// ```
+    pub fn new(value: impl Into<Bytes>) -> Self {
+        NewRecord { value: value.into(), ..NewRecord::default() }
+    }
+
+    /// The same record with a key.
+    ///
+    /// ```
+    /// # use corduroy_proto::NewRecord;
+    /// assert_eq!(NewRecord::new("placed").with_key("customer-7").key.unwrap(), "customer-7");
+    /// ```
+    pub fn with_key(mut self, key: impl Into<Bytes>) -> Self {
+        self.key = Some(key.into());
+        self
+    }
+
+    /// The same record with one more header.
+    ///
+    /// ```
+    /// # use corduroy_proto::NewRecord;
+    /// let record = NewRecord::new("placed").with_header("trace", "4bf9");
+    /// assert_eq!((&record.headers[0].name[..], &record.headers[0].value[..]), ("trace", &b"4bf9"[..]));
+    /// ```
+    pub fn with_header(mut self, name: impl Into<String>, value: impl Into<Bytes>) -> Self {
+        self.headers.push(Header { name: name.into(), value: value.into() });
+        self
+    }
+
+    /// Bytes of key, value and headers together. Limits on the size of a record refer to this.
+    ///
+    /// ```
+    /// # use corduroy_proto::NewRecord;
+    /// assert_eq!(NewRecord::new("value").with_key("key").with_header("name", "v").size(), 5 + 3 + 5);
+    /// ```
+    pub fn size(&self) -> u64 {
+        let headers: usize = self.headers.iter().map(|header| header.name.len() + header.value.len()).sum();
+        (self.key.as_ref().map_or(0, Bytes::len) + self.value.len() + headers) as u64
+    }
+}
+
+/// The partition of a key, in a topic with `partitions` partitions (at least 1).
+///
+/// ```
+/// # use corduroy_proto::partition_for_key;
+/// assert!(partition_for_key(b"customer-7", 12) < 12);
+/// ```
+pub fn partition_for_key(key: &[u8], partitions: u32) -> u32 {
+    let hash = xxhash_rust::xxh3::xxh3_64(key);
+    // The remainder is less than `partitions`, so it fits into 32 bits.
+    (hash % u64::from(partitions.max(1))) as u32
+}
+
+/// A record of the log.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Record {
+    /// Position in the partition. Offsets start at 0 and have no gaps.
+    pub offset: u64,
+    /// Log time of its batch. It never decreases within a partition.
+    pub time: Timestamp,
+    /// The entity that the record belongs to, if any.
+    pub key: Option<Bytes>,
+    /// Names with values, in order.
+    pub headers: Vec<Header>,
+    /// Content, any bytes. The log does not interpret it.
+    pub value: Bytes,
+}
+
+impl Record {
+    /// Bytes of key, value and headers together.
+    pub fn size(&self) -> u64 {
+        let headers: usize = self.headers.iter().map(|header| header.name.len() + header.value.len()).sum();
+        (self.key.as_ref().map_or(0, Bytes::len) + self.value.len() + headers) as u64
+    }
+}
+
+impl From<v1::StoredRecord> for Record {
+    fn from(v1::StoredRecord { offset, time, key, headers, value }: v1::StoredRecord) -> Self {
+        Record { offset, time: time.unwrap_or_default().into(), key, headers, value }
+    }
+}
+
+impl From<Record> for v1::StoredRecord {
+    fn from(Record { offset, time, key, headers, value }: Record) -> Self {
+        v1::StoredRecord { offset, time: Some(time.into()), key, headers, value }
+    }
+}
+
+/// Confirms an append: it is on disk at a majority of the replicas and applied at the leader.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Ack {
+    /// Number of the partition in its topic.
+    pub partition: u32,
+    /// Offset of the first record. The others have the next offsets.
+    pub first_offset: u64,
+    /// Number of records appended.
+    pub count: u32,
+    /// Raft term in which they were appended.
+    pub term: u64,
+    /// Log time of the records.
+    pub time: Timestamp,
+}
+
+impl Ack {
+    /// The offset after the last record: the end of the partition right after the append.
+    pub fn end(&self) -> u64 {
+        self.first_offset + u64::from(self.count)
+    }
+}
+
+impl From<v1::AppendResponse> for Ack {
+    fn from(v1::AppendResponse { partition, first_offset, count, term, time }: v1::AppendResponse) -> Self {
+        Ack { partition, first_offset, count, term, time: time.unwrap_or_default().into() }
+    }
+}
+
+impl From<Ack> for v1::AppendResponse {
+    fn from(Ack { partition, first_offset, count, term, time }: Ack) -> Self {
+        v1::AppendResponse { partition, first_offset, count, term, time: Some(time.into()) }
+    }
+}
