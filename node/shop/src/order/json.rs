@@ -11,6 +11,9 @@ use serde::{Deserialize, Serialize};
 pub(crate) struct FindResponse<'a> {
     order_id: &'a str,
     paid: bool,
+    /// Pairs of an item id and a quantity.
+    // The schema of a tuple has `prefixItems`, which schemathesis cannot read.
+    #[schemars(with = "Vec<[serde_json::Value; 2]>")]
     items: Vec<(&'a str, i64)>,
     user_id: &'a str,
     total_cost: i64,
