@@ -2,12 +2,18 @@
 //! of them.
 use crate::{
     config::Config,
+    id::NodeId,
     limits::{Limits, Timing},
+    partition::Partition,
 };
+use openraft::metrics::MetricsRecorder;
 use std::{
     io,
     net::{SocketAddr, TcpListener},
-    sync::atomic::{AtomicU16, Ordering},
+    sync::{
+        Arc,
+        atomic::{AtomicU16, Ordering},
+    },
     time::Duration,
 };
 
@@ -43,17 +49,25 @@ pub fn free_port() -> io::Result<SocketAddr> {
     Err(io::Error::other("no free port from 10000 to 29999"))
 }
 
-/// Opens the logs of the nodes 1 to n in a directory, for the tests of this crate that need real threads.
-#[cfg(test)]
-pub(crate) async fn open_logs(dir: &std::path::Path, nodes: u64) -> Vec<crate::Log> {
-    use crate::{ClusterId, Env, Log, NodeAddress};
-    let address = |id| NodeAddress::new(id, free_port().expect("a free port").to_string());
-    let addresses: Vec<_> = (1..=nodes).map(address).collect();
-    let start = async |node: u64| {
-        let config = Config::new(dir.join(node.to_string()), ClusterId([7; 16]), node, addresses.clone());
-        let log = Log::open(quick_config(config), Env::real()).await.expect("it opens");
-        tokio::time::timeout(Duration::from_secs(60), log.ready()).await.expect("it is ready within a minute");
-        log
-    };
-    futures::future::join_all((1..=nodes).map(start)).await
+/// Disturbs the Raft group of a replica, for the tests of this crate that need real threads.
+#[doc(hidden)]
+pub struct RaftHooks<'a>(pub &'a Partition);
+
+impl RaftHooks<'_> {
+    pub async fn panic(&self) {
+        let panicked = self.0.raft().with_raft_state::<_, ()>(|_| panic!("a defect of the group")).await;
+        panicked.expect_err("the group has panicked");
+    }
+
+    pub async fn set_metrics_recorder(&self, recorder: Arc<dyn MetricsRecorder>) {
+        self.0.raft().set_metrics_recorder(Some(recorder)).await.expect("its group runs");
+    }
+
+    pub async fn transfer_leadership(&self, to: NodeId) {
+        self.0.transfer_leadership(to).await;
+    }
+
+    pub fn send_heartbeat(&self) {
+        self.0.send_heartbeat();
+    }
 }
