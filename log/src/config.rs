@@ -5,6 +5,7 @@ use crate::{
     id::{ClusterId, Format, NodeId},
     limits::{DiskTimeouts, Limits, Timing},
     partition::MachineFactory,
+    peer::PROTOCOL_MAX,
     refusals::RefusedConnections,
 };
 use std::path::PathBuf;
@@ -43,6 +44,9 @@ pub struct Config {
     /// The latest event format that this build knows. [`Log::format`](crate::Log::format) rises to it once every node
     /// knows it.
     pub format: Format,
+    /// The latest protocol version that this node registers. Tests change it to play another build.
+    #[doc(hidden)]
+    pub protocol: u32,
     /// Limits on records, memory, files and partitions.
     pub limits: Limits,
     /// Heartbeats, elections, timeouts and checkpoints.
@@ -71,6 +75,7 @@ impl Config {
             listen: None,
             services: Vec::new(),
             format: Format::FIRST,
+            protocol: PROTOCOL_MAX,
             limits: Limits::default(),
             timing: Timing::default(),
             machines: MachineFactory::default(),

@@ -115,6 +115,7 @@ pub async fn join<W: World>(
         incarnation: incarnation.to_vec().into(),
         services: request.services,
         format: request.format.0,
+        protocol: PROTOCOL_MAX,
         ..request.address.to_wire()
     };
     let cluster_id = bytes::Bytes::from(request.cluster.0.to_vec());

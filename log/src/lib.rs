@@ -27,6 +27,8 @@ mod limits;
 
 mod halt;
 
+mod content;
+
 mod producer;
 
 mod error;
@@ -116,6 +118,7 @@ pub use self::{
     batch::CommandBatch,
     calls::{CallError, Calls},
     cluster::LeaderSearch,
+    content::{ContentError, decode_exact},
     log::OpenLog,
     partition::{
         CommandWriter, CommittedEntry, Machine, MachineFactory, MachineImage, Table, TableImage, WriteOutcome,

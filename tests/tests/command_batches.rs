@@ -6,8 +6,8 @@
 //! even if the final sum is correct.
 use bytes::Bytes;
 use corduroy_log::{
-    CommandBatch, CommittedEntry, Log, LogError, Machine, MachineFactory, MachineImage, NewRecord, NewTopic, NodeId,
-    PartitionId, Table, Term, WriteOutcome,
+    CommandBatch, CommittedEntry, ContentError, Log, LogError, Machine, MachineFactory, MachineImage, NewRecord,
+    NewTopic, NodeId, PartitionId, Table, Term, WriteOutcome,
     testing::{Sim, SimCluster, SimTasks, SimWorld, rounds},
 };
 use openraft_rt::AsyncRuntime;
@@ -84,11 +84,11 @@ impl Machine for Replica {
         MachineImage::in_memory(move || ledger.encode().into())
     }
 
-    fn check(&self, state: &[u8], _: Option<&Table>) -> Result<(), String> {
-        Ledger::decode(state).map(drop)
+    fn check(&self, state: &[u8], _: Option<&Table>) -> Result<(), ContentError> {
+        Ok(Ledger::decode(state).map(drop)?)
     }
 
-    fn install(&mut self, state: &[u8], _: Option<Table>) -> Result<(), String> {
+    fn install(&mut self, state: &[u8], _: Option<Table>) -> Result<(), ContentError> {
         *self.0.lock().unwrap() = Ledger::decode(state)?;
         Ok(())
     }

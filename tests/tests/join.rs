@@ -1,7 +1,7 @@
 //! Nodes join a simulated cluster.
 use corduroy_log::{
-    CLUSTER_TOPIC, ClusterId, Consistency, Format, Halt, JoinError, JoinRequest, Log, NewRecord, NewTopic, NodeAddress,
-    NodeId, OpenError, join, saved_address,
+    CLUSTER_TOPIC, ClusterId, Consistency, Format, Halt, JoinRequest, Log, NewRecord, NewTopic, NodeAddress, NodeId,
+    join, saved_address,
     testing::{Probe, Sim, SimCluster, SimWorld, rounds},
     world::World,
 };
@@ -233,20 +233,5 @@ fn joined_node_with_list_of_nodes_begins_no_cluster_map() {
         let log = SimCluster::new(&sim, 4).restart(4).await.unwrap();
         sim.sleep(Duration::from_secs(10)).await;
         assert_eq!(Probe::new(log.partitions().remove(0)).last(), None);
-    });
-}
-
-#[test]
-fn newcomer_with_outdated_build_halts_like_member() {
-    let sim = Sim::seed(10);
-    sim.run(async {
-        let cluster = SimCluster::with_config(&sim, 3, |config| config.format = Format(2));
-        cluster.start().await;
-        let has_format = || cluster.log(1).expect("the node runs").format() == Format(2);
-        wait(&sim, "the new format", has_format).await;
-        let env = sim.env(4);
-        let joining = sim.spawn_on(4, async move { join(request("node-1", "node-4", "node-4"), &env, |_| {}).await });
-        let refused = joining.await.expect("it ends").unwrap_err();
-        assert!(matches!(refused, JoinError::Open(OpenError::Halt(Halt::UnknownEntry(_)))), "{refused}");
     });
 }

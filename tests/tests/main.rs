@@ -14,4 +14,5 @@ mod retention;
 mod simulation;
 mod structure;
 mod tidy;
+mod versions;
 mod wal_simulation;

@@ -1,8 +1,9 @@
 //! Retention, snapshots and the deletion of segments, in virtual time.
 use bytes::Bytes;
 use corduroy_log::{
-    CLUSTER_TOPIC, CommandBatch, CommittedEntry, Config, Consistency, Halt, Log, LogError, Machine, MachineFactory,
-    MachineImage, NewRecord, NewTopic, NodeId, Offset, PartitionId, Record, Retention, Table, TableImage, Timestamp,
+    CLUSTER_TOPIC, CommandBatch, CommittedEntry, Config, Consistency, ContentError, Halt, Log, LogError, Machine,
+    MachineFactory, MachineImage, NewRecord, NewTopic, NodeId, Offset, PartitionId, Record, Retention, Table,
+    TableImage, Timestamp,
     offline::{DumpEnd, dump},
     testing::{Corruption, Probe, Sim, SimCluster, SimLink, SimWorld, rounds},
     view::ViewReader,
@@ -67,12 +68,12 @@ impl Machine for Values {
         MachineImage { rest: Box::new(Bytes::new), table: TableImage::New(0, Box::new(self.rows.clone().into_iter())) }
     }
 
-    fn check(&self, _: &[u8], table: Option<&Table>) -> Result<(), String> {
-        table.map(drop).ok_or_else(|| "there is no table".into())
+    fn check(&self, _: &[u8], table: Option<&Table>) -> Result<(), ContentError> {
+        table.map(drop).ok_or_else(|| "there is no table".to_owned().into())
     }
 
-    fn install(&mut self, _: &[u8], table: Option<Table>) -> Result<(), String> {
-        self.rows = table.ok_or("there is no table")?.range(&[]).collect();
+    fn install(&mut self, _: &[u8], table: Option<Table>) -> Result<(), ContentError> {
+        self.rows = table.ok_or_else(|| "there is no table".to_owned())?.range(&[]).collect();
         Ok(())
     }
 

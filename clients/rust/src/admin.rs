@@ -60,6 +60,8 @@ pub struct NodeView {
     pub partitions: u32,
     /// The latest event format that its build knows. The cluster uses the lowest one of all members. 0: unknown.
     pub format: u32,
+    /// Likewise, the latest protocol version.
+    pub protocol: u32,
     /// Version of its program. Empty if it does not answer.
     pub version: String,
     /// Address for other nodes (`host:port`).
@@ -481,6 +483,7 @@ fn node_view(node: &v1::Node) -> NodeView {
         replaced_by: node.replaced_by,
         partitions: node.partitions,
         format: node.format,
+        protocol: node.protocol,
         peer: node.peer.clone(),
         http: node.http.clone(),
         grpc: node.grpc.clone(),

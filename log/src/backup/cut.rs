@@ -61,7 +61,7 @@ impl Cut {
 /// Takes the trims out of a batch, and returns the highest one. A trim relies on how far the listening services had read,
 /// and their logs may be cut before that. The batch stays, because its log time has effects.
 pub(super) fn take_trim(batch: &mut Batch) -> Option<Offset> {
-    let mut changes = batch.cursor_changes().ok()?;
+    let mut changes = batch.cursor_changes();
     let mut highest = None;
     for change in &mut changes {
         if let CursorChange::Trim { offset } = change {

@@ -5,6 +5,7 @@
 //! ```
 use super::{BackupError, damaged, failed};
 use crate::{
+    content::decode_exact,
     id::PartitionId,
     raft,
     wal::{LogHash, WalEntry, log_hash},
@@ -91,7 +92,7 @@ impl LogChain {
             self.expected = Some(header);
             return Ok(None);
         }
-        let state = pb::PartitionSnapshot::decode(Bytes::from(std::mem::take(&mut self.state)));
+        let state = decode_exact::<pb::PartitionSnapshot>(Bytes::from(std::mem::take(&mut self.state)));
         let state = state.map_err(|error| format!("invalid base: {error}"))?;
         self.first = state.last.ok_or("the base has no last entry")?.index.saturating_add(1);
         self.next = self.first;

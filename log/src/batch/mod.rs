@@ -12,7 +12,7 @@
 //! The header may state `Conditions`. If one of them does not hold, the batch is *rejected*: it stays in the log, but its records get no
 //! offsets. Every replica decides this in the same way (`partition::fold`).
 //!
-//! **Invariant**: a [`Batch`] has a header that this build understands, and at least one record or cursor change, unless it is a command
+//! **Invariant**: a [`Batch`] has a header and cursor changes that this build understands, and at least one record or cursor change, unless it is a command
 //! batch. The content of the records is only checked when they are read. Batches are never rewritten, so nothing else looks inside.
 mod command;
 mod cursors;
@@ -46,14 +46,21 @@ impl Batch {
         Ok(seal([EncodedRecords::encode(records, Conditions::default(), limits)?], time))
     }
 
-    /// Takes bytes from a disk or a peer, and verifies their checksum and header.
+    /// Takes bytes from a disk or a peer, and verifies their checksum, header and cursor changes.
     pub fn verify(bytes: Bytes, crc: u32) -> Result<Self, BatchError> {
-        layout::Batch::verify(bytes, crc).map(Batch)
+        layout::Batch::verify(bytes, crc).and_then(Self::checked)
     }
 
-    /// Takes bytes whose checksum was already verified, and verifies only the header.
+    /// Takes bytes whose checksum was already verified, and verifies the rest as [`Batch::verify`] does.
     pub(crate) fn from_verified(bytes: Bytes, crc: u32) -> Result<Self, BatchError> {
-        layout::Batch::from_verified(bytes, crc).map(Batch)
+        layout::Batch::from_verified(bytes, crc).and_then(Self::checked)
+    }
+
+    fn checked(batch: layout::Batch) -> Result<Self, BatchError> {
+        if batch.header().kind == Kind::Cursors {
+            cursors::decode(&batch)?;
+        }
+        Ok(Batch(batch))
     }
 
     /// Adds the header and the checksum. `buffer` must begin with room for the header.
@@ -114,10 +121,10 @@ impl Batch {
     }
 
     /// Its cursor changes. Empty for a batch of another kind.
-    pub(crate) fn cursor_changes(&self) -> Result<Vec<CursorChange>, BatchError> {
+    pub(crate) fn cursor_changes(&self) -> Vec<CursorChange> {
         match self.0.header().kind {
-            Kind::Records | Kind::Commands => Ok(Vec::new()),
-            Kind::Cursors => cursors::decode(&self.0),
+            Kind::Records | Kind::Commands => Vec::new(),
+            Kind::Cursors => cursors::decode(&self.0).expect("they were encoded or verified here"),
         }
     }
 }

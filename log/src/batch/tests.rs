@@ -156,12 +156,12 @@ fn cursor_changes_are_read_back_and_add_no_records() {
     );
     assert_eq!(hex, expected);
     let read = Batch::verify(batch.bytes().clone(), batch.crc()).unwrap();
-    assert_eq!(read.cursor_changes().unwrap(), changes);
+    assert_eq!(read.cursor_changes(), changes);
     assert_eq!((read.records(), read.added(0), read.decode(0).unwrap()), (0, 0, Vec::new()));
     let mut unknown = batch.bytes().to_vec();
     unknown[16] = 4;
     let crc = crc32c::crc32c(&unknown);
-    let found = Batch::verify(unknown.into(), crc).unwrap().cursor_changes();
+    let found = Batch::verify(unknown.into(), crc);
     assert_eq!(found.unwrap_err(), BatchError::Cursor(0, "unknown kind"));
 }
 
@@ -281,7 +281,7 @@ fn command_batch_is_read_back() {
         let events = found.decode(40).unwrap().into_iter().map(|event| (event.offset, event.key, event.value));
         let expected = (40..).zip(batch.events).map(|(offset, event)| (offset, event.key, event.value));
         assert!(events.eq(expected));
-        assert_eq!((found.cursor_changes(), found.records()), (Ok(Vec::new()), header_count(&found)));
+        assert_eq!((found.cursor_changes(), found.records()), (Vec::new(), header_count(&found)));
     }
     let keys: Vec<_> = decided().seal(&Limits::default()).unwrap().keys().map(|(at, key)| (at, key.to_vec())).collect();
     assert_eq!(keys, [(0, b"k".to_vec())]);

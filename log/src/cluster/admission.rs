@@ -2,12 +2,12 @@
 //!
 //! The member collects what it knows ([`Facts`]), and [`decide`] decides. Then it appends `NodeJoined` to the cluster
 //! map, which gives the id. The map knows each incarnation once, so a node that asks again gets the same id.
-use super::{Controller, controller::unknown_format};
+use super::{Controller, map::Versions};
 use crate::{
     address::NodeAddress,
     error::LogError,
     halt::Halt,
-    id::{Format, NodeId, PartitionId},
+    id::{NodeId, PartitionId},
     partition::bounds_request,
     peer::{MemberList as _, identify, refused},
     world::World,
@@ -127,11 +127,8 @@ impl<W: World> Controller<W> {
         let refreshed = self.refresh_map().await;
         refreshed.map_err(|error| refused(Refusal::Unavailable, self.explain_old_map(&error)))?;
         if self.id_of(&newcomer).is_none() {
-            let format = self.map.get().format;
-            let known = Format(newcomer.format).max(Format::FIRST);
-            if format > known {
-                return Err(refused(Refusal::OutdatedBuild, unknown_format(format, known)));
-            }
+            let used = self.map.get().versions;
+            Versions::of(&newcomer).check(used).map_err(|why| refused(Refusal::OutdatedBuild, why))?;
             let replaces = decide(self.facts(&newcomer).await);
             let replaces = replaces.map_err(|why| refused(Refusal::NotAdmitted, why))?;
             self.add(newcomer.clone(), replaces).await.map_err(undecided)?;

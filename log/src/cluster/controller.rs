@@ -6,19 +6,19 @@
 //!
 //! **Invariant**: only the founders of a Raft group start it, all with the same members. Any other node waits until the
 //! group adds it: if it started one by itself, that would have another first entry with the same log id.
-use super::{CLUSTER_TOPIC, ClusterMap, HostedPartitions, Map, Members};
+use super::{CLUSTER_TOPIC, ClusterMap, HostedPartitions, Map, Members, map::Versions};
 use crate::{
     address::NodeAddress,
     cluster::Appender,
     config::Config,
     halt::Halt,
-    id::{Format, NodeId, Offset, PartitionId},
+    id::{NodeId, Offset, PartitionId},
     partition::{FoldOptions, Machine, MachineFactory, NodeContext, Partition},
     peer::MemberList as _,
     wal::Identity,
     world::{Disk, World},
 };
-use corduroy_proto::v1::{FormatRaised, NodeRegistered, cluster_event::Event};
+use corduroy_proto::v1::{NodeRegistered, VersionsRaised, cluster_event::Event};
 use openraft_rt::Select2;
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -57,8 +57,8 @@ pub(crate) struct Controller<W: World> {
     address: NodeAddress,
     /// The services this node runs; empty: all.
     services: Vec<String>,
-    /// The latest event format that this build knows.
-    format: Format,
+    /// What this build can read.
+    versions: Versions,
     data: Mutex<DataDir<W>>,
     step: Mutex<&'static str>,
     /// Partitions that cannot be opened until an entry is repaired, each with its name and the reason.
@@ -69,14 +69,6 @@ pub(crate) struct Controller<W: World> {
 
 /// The value of [`Controller::step`] once the node is part of the cluster.
 pub(crate) const RUNNING: &str = "running";
-
-/// Why a build that knows formats up to `known` cannot be used in a cluster.
-pub(super) fn unknown_format(format: Format, known: Format) -> String {
-    format!(
-        "the events of this cluster have format {format}, but this build knows only formats up to {known}: run a newer \
-         build"
-    )
-}
 
 type Plans = BTreeMap<PartitionId, Plan>;
 
@@ -95,7 +87,7 @@ struct Plan {
 /// What this node needs of a new version of the map.
 struct MapView {
     next: Offset,
-    format: Format,
+    versions: Versions,
     /// This node has left the cluster.
     is_removed: bool,
     plans: Plans,
@@ -120,7 +112,7 @@ impl<W: World> Controller<W> {
             members,
             address: own.clone(),
             services: config.services.clone(),
-            format: config.format,
+            versions: Versions::new(config.protocol, config.format.0),
             data: Mutex::new(data),
             step: Mutex::new("starting"),
             damaged: Mutex::default(),
@@ -190,12 +182,12 @@ impl<W: World> Controller<W> {
         self.open(PartitionId::CLUSTER, plan, Some(self.map.machine::<W>())).await?;
         self.announce_opened();
         drop(W::spawn(self.clone().register()));
-        drop(W::spawn(self.clone().raise_format()));
+        drop(W::spawn(self.clone().raise_versions()));
         let mut seen = None;
         let mut resolved = 0;
         loop {
             let changed = self.map.wait(|map| (seen != Some(map.next)).then(|| self.view(map)));
-            let MapView { next, format, is_removed, plans } =
+            let MapView { next, versions, is_removed, plans } =
                 match W::select2(pin!(changed), pin!(self.repaired(resolved))).await {
                     Select2::First(view) => view,
                     Select2::Second(()) => self.view(&self.map.get()),
@@ -207,11 +199,9 @@ impl<W: World> Controller<W> {
                 return Err(Halt::removed(self.host.node));
             }
             self.update_members();
-            if format > self.format {
-                return Err(Halt::UnknownEntry(unknown_format(format, self.format)));
-            }
+            self.versions.check(versions).map_err(Halt::UnknownEntry)?;
             if self.is_downgraded() {
-                // Wait until the map has this build's registration. A format raised before that may be unknown to this
+                // Wait until the map has this build's registration. A version raised before that may be unknown to this
                 // build.
                 continue;
             }
@@ -226,7 +216,7 @@ impl<W: World> Controller<W> {
 
     fn view(&self, map: &Map) -> MapView {
         let is_removed = map.removed.contains_key(&self.host.node);
-        MapView { next: map.next, format: map.format, is_removed, plans: self.plans_of(map) }
+        MapView { next: map.next, versions: map.versions, is_removed, plans: self.plans_of(map) }
     }
 
     /// The partitions this node should run, except `_cluster/0`.
@@ -338,14 +328,15 @@ impl<W: World> Controller<W> {
         NodeRegistered {
             incarnation: self.data().identity.incarnation.to_vec().into(),
             services: self.services.clone(),
-            format: self.format.0,
+            format: self.versions.format.0,
+            protocol: self.versions.protocol,
             ..self.address.to_wire()
         }
     }
 
-    /// Whether the map has this node with a later format than this build knows.
+    /// Whether the map has this node with a later version than this build knows.
     fn is_downgraded(&self) -> bool {
-        self.map.get().nodes.get(&self.host.node).is_some_and(|node| Format(node.format) > self.format)
+        self.map.get().nodes.get(&self.host.node).is_some_and(|node| Versions::of(node).exceeds(self.versions))
     }
 
     fn is_registered(&self, map: &Map) -> bool {
@@ -370,19 +361,19 @@ impl<W: World> Controller<W> {
         }
     }
 
-    /// Raises the event format when all nodes know a later one. Only the leader of `_cluster/0` does so.
-    async fn raise_format(self: Arc<Self>) -> Infallible {
+    /// Raises the cluster's versions when all nodes know later ones. Only the leader of `_cluster/0` does so.
+    async fn raise_versions(self: Arc<Self>) -> Infallible {
         loop {
             let later = |map: &Map| {
-                let known = map.common_format(self.members.active_in(map));
-                (known > map.format).then_some(known)
+                let known = map.common_versions(self.members.active_in(map));
+                known.exceeds(map.versions).then_some(known)
             };
-            let format = self.map.wait(later).await;
+            let Versions { protocol, format } = self.map.wait(later).await;
             let leader = self.hosted.partition(PartitionId::CLUSTER).and_then(|cluster| cluster.info().leader);
             if leader == Some(self.host.node) {
-                match self.propose(Event::FormatRaised(FormatRaised { format: format.0 })).await {
-                    Ok(()) => tracing::info!(%format, "event format raised: all nodes know it"),
-                    Err(error) => tracing::debug!(%error, "raising the event format failed, retrying"),
+                match self.propose(Event::VersionsRaised(VersionsRaised { format: format.0, protocol })).await {
+                    Ok(()) => tracing::info!(protocol, %format, "versions raised: all nodes know them"),
+                    Err(error) => tracing::debug!(%error, "raising the versions failed, retrying"),
                 }
             }
             W::sleep(RETRY_PAUSE).await;

@@ -3,8 +3,9 @@ use super::{REPLICATION, runs_service};
 use crate::{
     access::AccessGrants,
     batch::Batch,
+    content::{ContentError, decode_exact},
     halt::Halt,
-    id::{Format, NodeId, Offset, PartitionId},
+    id::{NodeId, Offset, PartitionId},
     partition::{CommittedEntry, Machine, MachineImage, Table},
     world::{Tasks, World},
 };
@@ -27,9 +28,11 @@ use tokio::sync::{Notify, futures::Notified};
 mod plan;
 mod replay;
 mod state;
+mod versions;
 
 pub(crate) use plan::{PartitionPlan, TopicPlan};
 pub(crate) use replay::MapReplay;
+pub(crate) use versions::Versions;
 
 /// Why the partitions of a node are being moved away.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -45,8 +48,8 @@ pub(crate) enum Departure {
 pub(crate) struct Map {
     pub nodes: BTreeMap<NodeId, pb::NodeRegistered>,
     pub topics: BTreeMap<String, TopicPlan>,
-    /// The event format that services may use. It never decreases.
-    pub format: Format,
+    /// What the nodes may write. They never decrease.
+    pub versions: Versions,
     pub access: AccessGrants,
     /// Nodes whose partitions are being moved away.
     pub departing: BTreeMap<NodeId, Departure>,
@@ -79,12 +82,12 @@ impl Map {
                 }
             }
             Event::TopicDeleted(topic) => drop(self.topics.remove(&topic.name)),
-            Event::FormatRaised(raised) => {
+            Event::VersionsRaised(pb::VersionsRaised { format, protocol }) => {
                 // A node with an older build may have registered after this was proposed, so limit it to what all nodes
                 // know now.
                 let active = self.nodes.keys().copied().filter(|node| self.is_active(*node));
-                let known = self.common_format(active);
-                self.format = self.format.max(Format(raised.format).min(known));
+                let known = self.common_versions(active);
+                self.versions = self.versions.max(Versions::new(protocol, format).min(known));
             }
             Event::AccessGranted(granted) => self.access.grant(granted),
             Event::AccessChanged(changed) => self.access.change(&changed.name, changed.rules),
@@ -205,10 +208,10 @@ impl Map {
         }
     }
 
-    /// The latest format that all of these nodes know, according to their registrations.
-    pub(crate) fn common_format(&self, nodes: impl IntoIterator<Item = NodeId>) -> Format {
-        let of = |node| self.nodes.get(&node).map_or(Format::FIRST, |node| Format(node.format).max(Format::FIRST));
-        nodes.into_iter().map(of).min().unwrap_or_default()
+    /// The latest versions that all of these nodes know, according to their registrations.
+    pub(crate) fn common_versions(&self, nodes: impl IntoIterator<Item = NodeId>) -> Versions {
+        let of = |node| self.nodes.get(&node).map(Versions::of).unwrap_or_default();
+        nodes.into_iter().map(of).reduce(Versions::min).unwrap_or_default()
     }
 
     /// The node with this incarnation: a member, or a node that has left.
@@ -340,12 +343,12 @@ impl<W: World> Machine for MapUpdater<W> {
         MachineImage::in_memory(move || state.encode_to_vec().into())
     }
 
-    fn check(&self, state: &[u8], _: Option<&Table>) -> Result<(), String> {
-        pb::ClusterState::decode(state).map(drop).map_err(|error| error.to_string())
+    fn check(&self, state: &[u8], _: Option<&Table>) -> Result<(), ContentError> {
+        decode_exact::<pb::ClusterState>(state).map(drop)
     }
 
-    fn install(&mut self, state: &[u8], _: Option<Table>) -> Result<(), String> {
-        let state = pb::ClusterState::decode(state).map_err(|error| error.to_string())?;
+    fn install(&mut self, state: &[u8], _: Option<Table>) -> Result<(), ContentError> {
+        let state: pb::ClusterState = decode_exact(state)?;
         *self.map.get() = state.into();
         self.map.publish();
         Ok(())
@@ -359,10 +362,10 @@ impl<W: World> Machine for MapUpdater<W> {
 /// The events in a batch of `_cluster/0`. The error names an event that this build does not know.
 pub(crate) fn cluster_events(base: Offset, batch: &Batch) -> Result<Vec<(Offset, Event)>, String> {
     let records = batch.decode(base).map_err(|error| format!("batch at offset {base}: {error}"))?;
-    let fact = |record: Record| match ClusterEvent::decode(&record.value[..]).map(|fact| fact.event) {
+    let fact = |record: Record| match decode_exact::<ClusterEvent>(&record.value[..]).map(|fact| fact.event) {
         Ok(Some(event)) => Ok((record.offset, event)),
-        Ok(None) => Err(format!("unknown cluster event at offset {}", record.offset)),
-        Err(error) => Err(format!("invalid cluster event at offset {}: {error}", record.offset)),
+        Ok(None) => Err(format!("empty cluster event at offset {}", record.offset)),
+        Err(error) => Err(format!("cluster event at offset {}: {error}", record.offset)),
     };
     records.into_iter().map(fact).collect()
 }

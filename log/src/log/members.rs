@@ -24,6 +24,8 @@ pub struct Member {
     pub partitions: u32,
     /// The latest event format that its build knows. [`Log::format`] waits for the lowest one.
     pub format: Format,
+    /// The latest protocol version that its build knows. [`Log::protocol`] waits for the lowest one.
+    pub protocol: u32,
 }
 
 /// Whether a node stays in the cluster.
@@ -58,10 +60,12 @@ impl<W: World> Log<W> {
                 Some(Departure::Leaving) => MemberState::Leaving,
                 Some(Departure::Replaced(successor)) => MemberState::Replaced { by: *successor },
             };
+            let known = map.common_versions([address.id]);
             Member {
                 state,
                 partitions: map.partitions_on(address.id),
-                format: map.common_format([address.id]),
+                format: known.format,
+                protocol: known.protocol,
                 address,
             }
         });

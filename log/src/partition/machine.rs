@@ -2,6 +2,7 @@
 use super::Table;
 use crate::{
     batch::Batch,
+    content::ContentError,
     id::{LogId, Offset, PartitionId},
     view::IndexedState,
 };
@@ -66,14 +67,14 @@ pub trait Machine: Send {
     /// Checks whether [`Machine::install`] would accept this state.
     ///
     /// # Errors
-    /// What is wrong with the state, in one sentence.
-    fn check(&self, state: &[u8], table: Option<&Table>) -> Result<(), String>;
+    /// What is wrong with the state. [`ContentError::Unknown`] halts the node.
+    fn check(&self, state: &[u8], table: Option<&Table>) -> Result<(), ContentError>;
 
     /// Replaces the state. After an error, the old state is unchanged.
     ///
     /// # Errors
-    /// What is wrong with the new state, in one sentence.
-    fn install(&mut self, state: &[u8], table: Option<Table>) -> Result<(), String>;
+    /// As [`Machine::check`].
+    fn install(&mut self, state: &[u8], table: Option<Table>) -> Result<(), ContentError>;
 
     /// Whether the machine may still read an entry up to this Raft index, with [`Partition::effects`](crate::Partition::effects). If not,
     /// the log may purge them once their records are trimmed. The default keeps the whole log.

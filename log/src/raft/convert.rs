@@ -2,6 +2,7 @@
 use super::types::TypeConfig;
 use crate::{
     batch::{Batch, BatchError},
+    content::{ContentError, decode_exact},
     id::{LogId, NodeId, PartitionId, Vote},
     wal::{EntryKind, WalEntry},
     world::World,
@@ -47,7 +48,7 @@ pub(crate) enum EntryError {
     #[error("entry {0}: {1}")]
     Batch(LogId, BatchError),
     #[error("entry {0}: membership does not decode: {1}")]
-    Membership(LogId, prost::DecodeError),
+    Membership(LogId, ContentError),
     #[error("entry {0}: membership of {1} bytes is larger than the limit of 16 KiB")]
     MembershipSize(LogId, usize),
     #[error("entry {0}: payload checksum is {1:#010x}, expected {2:#010x}")]
@@ -191,8 +192,8 @@ pub(crate) fn encode_membership(membership: &Membership<NodeId, EmptyNode>) -> B
     pb::Membership { configs: configs.collect(), nodes: nodes.collect() }.encode_to_vec().into()
 }
 
-pub(crate) fn decode_membership(bytes: &[u8]) -> Result<Membership<NodeId, EmptyNode>, prost::DecodeError> {
-    let wire = pb::Membership::decode(bytes)?;
+pub(crate) fn decode_membership(bytes: &[u8]) -> Result<Membership<NodeId, EmptyNode>, ContentError> {
+    let wire: pb::Membership = decode_exact(bytes)?;
     let configs: Vec<BTreeSet<NodeId>> = wire.configs.into_iter().map(|set| set.voters.into_iter().collect()).collect();
     let nodes: BTreeMap<NodeId, EmptyNode> = wire.nodes.into_iter().map(|id| (id, EmptyNode::default())).collect();
     Ok(Membership::new_with_defaults(configs, nodes.into_keys()))
@@ -200,7 +201,8 @@ pub(crate) fn decode_membership(bytes: &[u8]) -> Result<Membership<NodeId, Empty
 
 /// The highest id in an encoded membership; 0 if it is empty.
 pub(crate) fn last_member(membership: &[u8]) -> Result<NodeId, String> {
-    let membership = pb::Membership::decode(membership).map_err(|error| format!("invalid membership: {error}"))?;
+    let membership =
+        decode_exact::<pb::Membership>(membership).map_err(|error| format!("invalid membership: {error}"))?;
     Ok(membership.nodes.into_iter().max().unwrap_or_default())
 }
 

@@ -7,7 +7,6 @@ use super::{
     types::TypeConfig,
 };
 use crate::{
-    batch::BatchError,
     halt::Halt,
     id::LogId,
     wal::PartitionLog,
@@ -123,11 +122,9 @@ impl<W: World> LogStore<W> {
     }
 }
 
-/// An entry of a later format stops the node. If it were skipped, the replicas would differ.
+/// An intact entry that this build cannot read halts the node. If it were skipped, the replicas would differ.
 fn unusable<W: World>(error: EntryError) -> io::Error {
-    if let EntryError::Batch(_, BatchError::Unknown { .. }) = &error {
-        <W::Tasks as Tasks>::halt(Halt::UnknownEntry(error.to_string()));
-    }
+    <W::Tasks as Tasks>::halt(Halt::UnknownEntry(error.to_string()));
     io::Error::new(io::ErrorKind::InvalidData, error)
 }
 

@@ -27,7 +27,7 @@ Examples:
   corduroy status --wait                     wait until no partition moves
 
 JSON: {\"nodes\":[{\"id\",\"state\",\"replacedBy\",\"partitions\",\"peer\",\"http\",\"grpc\",\"pid\",\"ready\", \
-\"disk\":{\"space\",\"freeBytes\",\"totalBytes\",\"pinnedBytes\",\"pinnedBy\"},\"leads\",\"version\",\"format\"}], \
+\"disk\":{\"space\",\"freeBytes\",\"totalBytes\",\"pinnedBytes\",\"pinnedBy\"},\"leads\",\"version\",\"format\",\"protocol\"}], \
 \"pendingMoves\", \"moves\":[{\"topic\",\"partition\",\"from\",\"to\",\"copied\",\"entries\",\"sinceMillis\",\"waitsFor\"}]}. \
 pid, replacedBy, disk and waitsFor may be null. state is active, leaving or replaced. from and to are the old and the new replicas. \
 copied counts the entries that the slowest new replica has.")]
@@ -99,7 +99,9 @@ fn to_json(cluster: &ClusterStatus) -> Value {
     let node = |node: &NodeView| {
         let mut member = json!(Member::from(node));
         member["leads"] = leads(cluster, node).into();
-        (member["version"], member["format"]) = (node.version.clone().into(), node.format.into());
+        member["version"] = node.version.clone().into();
+        member["format"] = node.format.into();
+        member["protocol"] = node.protocol.into();
         member
     };
     json!({
@@ -146,7 +148,7 @@ fn describe_pinned(cluster: &ClusterStatus) -> Option<String> {
     (!lines.is_empty()).then(|| lines + remedy)
 }
 
-/// Which nodes run which version, and for which ones a new event format waits. `None`: all run the same build.
+/// Which nodes run which version, and for which ones a new format or protocol waits. `None`: all run the same build.
 fn describe_upgrade(cluster: &ClusterStatus) -> Option<String> {
     let nodes = || cluster.nodes.iter().filter(|node| node.replaced_by.is_none());
     let list = |is_listed: &dyn Fn(&NodeView) -> bool| {
@@ -155,9 +157,13 @@ fn describe_upgrade(cluster: &ClusterStatus) -> Option<String> {
     let versions: BTreeSet<&str> = nodes().map(|node| &*node.version).filter(|version| !version.is_empty()).collect();
     let runs = |version: &&str| format!("version {version}: {}", list(&|node| node.version == *version));
     let mut lines: Vec<String> = versions.iter().filter(|_| versions.len() > 1).map(runs).collect();
-    let latest = nodes().map(|node| node.format).max().unwrap_or_default();
-    let older = list(&|node| (1..latest).contains(&node.format));
-    lines.extend((!older.is_empty()).then(|| format!("event format {latest} waits for an upgrade of {older}")));
+    let waits = |what: &str, known: fn(&NodeView) -> u32| {
+        let latest = nodes().map(known).max().unwrap_or_default();
+        let older = list(&|node| (1..latest).contains(&known(node)));
+        (!older.is_empty()).then(|| format!("{what} {latest} waits for an upgrade of {older}"))
+    };
+    lines.extend(waits("event format", |node| node.format));
+    lines.extend(waits("protocol version", |node| node.protocol));
     (!lines.is_empty()).then(|| lines.join("\n"))
 }
 
@@ -306,10 +312,12 @@ order/1    3     5   0 %     12s, waits: node 5 does not answer";
         for (node, (version, format)) in
             cluster.nodes.iter_mut().zip([("0.2.0", 2), ("0.1.0", 1), ("", 1), ("0.2.0", 2)])
         {
-            (node.version, node.format) = (version.into(), format);
+            node.version = version.into();
+            node.format = format;
+            node.protocol = format + 3;
         }
-        let expected =
-            "version 0.1.0: node 2\nversion 0.2.0: node 1, node 5\nevent format 2 waits for an upgrade of node 2";
+        let expected = "version 0.1.0: node 2\nversion 0.2.0: node 1, node 5\nevent format 2 waits for an upgrade of node 2\n\
+             protocol version 5 waits for an upgrade of node 2";
         assert!(to_text(&cluster).contains(expected), "{}", to_text(&cluster));
     }
 
@@ -321,6 +329,7 @@ order/1    3     5   0 %     12s, waits: node 5 does not answer";
             json!({
                 "id": 3, "pid": null, "ready": false, "state": "replaced", "replacedBy": 5, "partitions": 9,
                 "leads": 0, "disk": null, "peer": "127.0.0.1:7103", "http": "", "grpc": "", "version": "", "format": 0,
+                "protocol": 0,
             })
         );
         assert_eq!(

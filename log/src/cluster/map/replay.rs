@@ -2,13 +2,13 @@
 use super::{Map, cluster_events};
 use crate::{
     batch::Batch,
+    content::decode_exact,
     id::NodeId,
     partition::fold::{Fold, FoldOptions},
     raft::{self, ApplyResult},
     wal::{EntryKind, WalEntry},
 };
 use corduroy_proto::v1 as pb;
-use prost::Message as _;
 
 /// The map after some entries. Errors say which one this build cannot read.
 #[derive(Debug, Default)]
@@ -23,7 +23,7 @@ impl MapReplay {
     /// Starts after a checkpoint.
     pub(crate) fn from_base(base: &pb::PartitionSnapshot) -> Result<Self, String> {
         let fold = Fold::restore(base, FoldOptions::default()).map_err(|error| error.to_string())?;
-        let state = pb::ClusterState::decode(base.machine.clone()).map_err(|error| error.to_string())?;
+        let state = decode_exact::<pb::ClusterState>(base.machine.clone()).map_err(|error| error.to_string())?;
         Ok(MapReplay { fold, map: state.into(), last_member: raft::last_member(&base.membership)? })
     }
 

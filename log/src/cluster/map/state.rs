@@ -1,6 +1,5 @@
 //! The map in the checkpoints of `_cluster/0`. It must restore everything that later events depend on.
-use super::{Departure, Map, TopicPlan};
-use crate::id::Format;
+use super::{Departure, Map, TopicPlan, Versions};
 use corduroy_proto::{Timestamp, v1 as pb};
 
 impl From<&Map> for pb::ClusterState {
@@ -20,7 +19,8 @@ impl From<&Map> for pb::ClusterState {
             nodes: map.nodes.values().cloned().collect(),
             topics: map.topics.iter().map(|(name, topic)| topic.state(name)).collect(),
             next_offset: map.next,
-            format: map.format.0,
+            format: map.versions.format.0,
+            protocol: map.versions.protocol,
             access: map.access.all().into_iter().map(Into::into).collect(),
             departing: departing.collect(),
             removed: removed.collect(),
@@ -35,7 +35,7 @@ impl From<pb::ClusterState> for Map {
         let mut map = Map {
             nodes: state.nodes.into_iter().map(|node| (node.id, node)).collect(),
             topics: state.topics.into_iter().filter_map(TopicPlan::restore).collect(),
-            format: Format(state.format).max(Format::FIRST),
+            versions: Versions::new(state.protocol, state.format),
             joined: state.joined.into_iter().collect(),
             restores: state.restores,
             next: state.next_offset,

@@ -46,26 +46,33 @@ fn registered_incarnation_is_kept_but_address_may_change() {
     assert_eq!(map.nodes[&1].peer, "c:1");
 }
 
-fn knows(id: NodeId, format: u32) -> Event {
-    Event::NodeRegistered(pb::NodeRegistered { id, format, ..Default::default() })
+fn knows(id: NodeId, protocol: u32, format: u32) -> Event {
+    Event::NodeRegistered(pb::NodeRegistered { id, protocol, format, ..Default::default() })
+}
+
+fn raised(protocol: u32, format: u32) -> Event {
+    Event::VersionsRaised(pb::VersionsRaised { protocol, format })
 }
 
 #[test]
-fn format_rises_with_slowest_node_and_never_falls() {
+fn versions_rise_with_slowest_node_and_never_fall() {
+    let first = Versions::default();
     let mut map = Map::default();
-    assert_eq!(map.common_format([1, 2]), Format::FIRST, "no node is registered");
-    map.apply(0, knows(1, 3));
-    assert_eq!(map.common_format([1, 2]), Format::FIRST, "node 2 is not registered");
-    map.apply(1, knows(2, 0));
-    assert_eq!(map.common_format([1, 2]), Format::FIRST, "node 2 was registered before formats existed");
-    map.apply(2, knows(2, 2));
-    assert_eq!((map.common_format([1, 2]), map.format), (Format(2), Format::FIRST));
-    for (offset, raised, expected) in [(3, 2, 2), (4, 1, 2), (5, 0, 2), (6, 3, 2)] {
-        map.apply(offset, Event::FormatRaised(pb::FormatRaised { format: raised }));
-        assert_eq!(map.format, Format(expected), "limited to what all nodes know, and never lowered");
+    assert_eq!(map.common_versions([1, 2]), first, "no node is registered");
+    map.apply(0, knows(1, 7, 2));
+    assert_eq!(map.common_versions([1, 2]), first, "node 2 is not registered");
+    map.apply(1, knows(2, 0, 0));
+    assert_eq!(map.common_versions([1, 2]), first, "node 2 is a placeholder");
+    map.apply(2, knows(2, 6, 3));
+    assert_eq!((map.common_versions([1, 2]), map.versions), (Versions::new(6, 2), first));
+    for (event, protocol, format) in
+        [(raised(5, 0), 5, 1), (raised(0, 2), 5, 2), (raised(9, 9), 6, 2), (raised(4, 1), 6, 2)]
+    {
+        map.apply(map.next, event);
+        assert_eq!(map.versions, Versions::new(protocol, format), "limited to what all nodes know, and never lowered");
     }
-    map.apply(7, knows(2, 1));
-    assert_eq!((map.common_format([1, 2]), map.format), (Format::FIRST, Format(2)));
+    map.apply(map.next, knows(2, 4, 1));
+    assert_eq!((map.common_versions([1, 2]), map.versions), (first, Versions::new(6, 2)));
 }
 
 fn joined(incarnation: &'static str, replaces: NodeId) -> Event {
@@ -205,14 +212,15 @@ fn replication_of_topic_is_altered() {
 }
 
 #[test]
-fn replaced_node_does_not_hold_back_format() {
-    let newcomer = pb::NodeRegistered { incarnation: Bytes::from_static(b"four"), format: 3, ..Default::default() };
+fn replaced_node_does_not_hold_back_versions() {
+    let newcomer =
+        pb::NodeRegistered { incarnation: Bytes::from_static(b"four"), protocol: 6, format: 3, ..Default::default() };
     let joined = Event::NodeJoined(pb::NodeJoined { node: Some(newcomer), replaces: 1, least_id: 0 });
     let mut map = Map::default();
-    for event in [knows(1, 2), joined, Event::FormatRaised(pb::FormatRaised { format: 3 })] {
+    for event in [knows(1, 5, 2), joined, raised(6, 3)] {
         map.apply(map.next, event);
     }
-    assert_eq!(map.format, Format(3));
+    assert_eq!(map.versions, Versions::new(6, 3));
 }
 
 #[test]
@@ -281,14 +289,14 @@ proptest! {
 }
 
 #[test]
-fn map_snapshot_keeps_format() {
-    let raised = Arc::new(ClusterMap::default());
-    raised.get().apply(0, knows(1, 4));
-    raised.get().apply(1, Event::FormatRaised(pb::FormatRaised { format: 4 }));
-    let state = (raised.machine::<crate::world::RealWorld>().freeze().rest)();
+fn map_snapshot_keeps_versions() {
+    let map = Arc::new(ClusterMap::default());
+    map.get().apply(0, knows(1, 7, 4));
+    map.get().apply(1, raised(7, 4));
+    let state = (map.machine::<crate::world::RealWorld>().freeze().rest)();
     let restored = Arc::new(ClusterMap::default());
     restored.machine::<crate::world::RealWorld>().install(&state, None).unwrap();
-    assert_eq!(restored.get().format, Format(4));
+    assert_eq!(restored.get().versions, Versions::new(7, 4));
 }
 
 #[test]

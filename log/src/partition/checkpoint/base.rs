@@ -220,7 +220,7 @@ fn lost_base<D: Disk>(store: &Store<D>, partition: PartitionId, index: u64, erro
     let halt = match error {
         ReadError::Io(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
         ReadError::File(FileError::Foreign(_)) => Halt::WrongIdentity,
-        ReadError::File(FileError::Newer(_)) => Halt::UnknownEntry,
+        _ if error.is_newer() => Halt::UnknownEntry,
         _ => Halt::Corrupt,
     };
     let path = store.path(partition, index);

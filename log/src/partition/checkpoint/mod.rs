@@ -120,15 +120,13 @@ impl<W: World> Checkpoints<W> {
         let partition = log.id();
         for index in self.store.candidates(partition) {
             let path = self.store.path(partition, index);
-            let halt = |error: &FileError| format!("{}: {error}", path.display());
+            let halt = |error: ReadError| format!("{}: {error}", path.display());
             let discarded = match self.try_restore(log, index, applied).map_err(RestoreError::Io)? {
                 Ok(snapshot) => return Ok(Some(snapshot)),
-                Err(ReadError::File(error @ FileError::Foreign(_))) => {
-                    return Err(RestoreError::Halt(Halt::WrongIdentity(halt(&error))));
+                Err(error @ ReadError::File(FileError::Foreign(_))) => {
+                    return Err(RestoreError::Halt(Halt::WrongIdentity(halt(error))));
                 }
-                Err(ReadError::File(error @ FileError::Newer(_))) => {
-                    return Err(RestoreError::Halt(Halt::UnknownEntry(halt(&error))));
-                }
+                Err(error) if error.is_newer() => return Err(RestoreError::Halt(Halt::UnknownEntry(halt(error)))),
                 Err(error) => error.to_string(),
             };
             tracing::error!(file = %path.display(), why = discarded, "checkpoint skipped for an older one, or for the log");

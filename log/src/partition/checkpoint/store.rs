@@ -6,6 +6,7 @@ use super::{
     table::{self, Table},
 };
 use crate::{
+    content::decode_exact,
     error::OpenError,
     halt::Halt,
     id::PartitionId,
@@ -35,6 +36,17 @@ pub(crate) enum ReadError {
     File(#[from] FileError),
     #[error(transparent)]
     Snapshot(#[from] SnapshotError),
+}
+
+impl ReadError {
+    /// Whether the checkpoint is intact, but a newer build has written it.
+    pub(super) fn is_newer(&self) -> bool {
+        match self {
+            ReadError::Io(_) => false,
+            ReadError::File(error) => matches!(error, FileError::Newer(_)),
+            ReadError::Snapshot(error) => error.is_newer(),
+        }
+    }
 }
 
 impl From<table::OpenError> for ReadError {
@@ -302,7 +314,7 @@ impl<D: Disk> Store<D> {
         let mut bytes = vec![0; len as usize];
         file.read_exact_at(0, &mut bytes)?;
         let body = file::decode_body(&self.owner, partition, &Bytes::from(bytes))?;
-        let snapshot = pb::PartitionSnapshot::decode(body).map_err(SnapshotError::from)?;
+        let snapshot = decode_exact::<pb::PartitionSnapshot>(body).map_err(SnapshotError::from)?;
         let last = snapshot.last.as_ref().map(|last| last.index);
         if last != Some(index) {
             return Err(FileError::Damaged(format!("ends with entry {last:?}, but its name says {index}")).into());

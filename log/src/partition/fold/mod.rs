@@ -22,6 +22,7 @@ pub(crate) use producers::{Age, MAX_RUNS, MAX_SESSIONS, Producers};
 use self::{producers::Session, shards::ShardedMap};
 use crate::{
     batch::{Batch, Conditions},
+    content::{ContentError, decode_exact},
     id::{LogId, Offset, PartitionId, Term},
     producer::ProducerId,
     raft::{ApplyResult, log_id_from_wire, log_id_to_wire},
@@ -35,13 +36,20 @@ use std::{ops::Range, sync::Arc};
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum SnapshotError {
     #[error("the snapshot does not decode: {0}")]
-    Encoding(#[from] prost::DecodeError),
-    #[error("the state of the machine is invalid: {0}")]
-    Machine(String),
+    Encoding(#[from] ContentError),
+    #[error("the state of the machine does not decode: {0}")]
+    Machine(ContentError),
     #[error("invalid snapshot: {0}")]
     Invalid(&'static str),
     #[error("invalid snapshot: the offset index is not in order at offset {0}")]
     OffsetIndex(Offset),
+}
+
+impl SnapshotError {
+    /// Whether a newer build has written the snapshot.
+    pub(crate) fn is_newer(&self) -> bool {
+        matches!(self, Self::Encoding(ContentError::Unknown) | Self::Machine(ContentError::Unknown))
+    }
 }
 
 /// What the fold of a partition tracks besides offsets. All partitions of a topic have the same options.
@@ -190,8 +198,7 @@ impl Fold {
         if records > 0 || batch.command_header().is_some() {
             return Verdict::Accepted;
         }
-        // Leaders write only valid changes. A batch that does not decode has no changes, on every replica alike.
-        let changes = batch.cursor_changes().unwrap_or_default().into_iter();
+        let changes = batch.cursor_changes().into_iter();
         let change = |change| cursors::change(&mut self.cursors, change, &mut self.start, self.end, self.time);
         let verdicts = changes.map(change).collect();
         self.offset_index.trim(self.start);
@@ -240,6 +247,7 @@ impl Fold {
         let hash = LogHash::try_from(&snapshot.log_hash[..]);
         let hash = hash.map_err(|_| SnapshotError::Invalid("the log hash is missing"))?;
         let membership = snapshot.membership_id.as_ref().map(|id| (log_id_from_wire(id), snapshot.membership.clone()));
+        decode_exact::<pb::Membership>(snapshot.membership.clone())?;
         if !snapshot.voids.is_sorted() {
             return Err(SnapshotError::Invalid("the rejected batches are not in order"));
         }

@@ -93,7 +93,10 @@ fn fold(into: &mut Fold, from: u64, steps: &[Step]) {
         let id = LogId { term: 1 + index / 50, index };
         match step {
             Step::Blank => into.apply_empty(id, 0),
-            Step::Membership(voters) => into.change_membership(id, Bytes::copy_from_slice(&[*voters])),
+            Step::Membership(node) => {
+                let membership = pb::Membership { nodes: vec![u64::from(*node)], ..Default::default() };
+                into.change_membership(id, prost::Message::encode_to_vec(&membership).into())
+            }
             Step::Batch { records, value, time, late } => {
                 let expected = late.map(|late| into.end + late);
                 into.apply(id, &conditional(*records, *value, *time, expected))

@@ -27,9 +27,8 @@ fn bytes(data: &[u8]) {
         events.into_iter().for_each(|(offset, event)| map.apply(offset, event));
     }
     fold(&batch);
-    if let Ok(changes) = batch.cursor_changes()
-        && !changes.is_empty()
-    {
+    let changes = batch.cursor_changes();
+    if !changes.is_empty() {
         assert_eq!(
             seal_cursors(&changes, batch.time()).bytes(),
             &bytes,

@@ -1,7 +1,8 @@
 //! The view of states: lookups must match the state of the machine, even after damage to the view.
 use super::{property::Random, *};
 use crate::{
-    CommittedEntry, LogError, Machine, MachineImage, Table, partition::MachineFactory, testing::rounds, view::states,
+    CommittedEntry, LogError, Machine, MachineImage, Table, content::ContentError, partition::MachineFactory,
+    testing::rounds, view::states,
 };
 use std::sync::{
     Arc, Mutex,
@@ -79,11 +80,11 @@ impl Machine for StateApplier {
         })
     }
 
-    fn check(&self, _state: &[u8], _: Option<&Table>) -> Result<(), String> {
+    fn check(&self, _state: &[u8], _: Option<&Table>) -> Result<(), ContentError> {
         Ok(())
     }
 
-    fn install(&mut self, state: &[u8], _: Option<Table>) -> Result<(), String> {
+    fn install(&mut self, state: &[u8], _: Option<Table>) -> Result<(), ContentError> {
         let pairs = state.split(|byte| *byte == b'\n').filter_map(|line| {
             let at = line.iter().position(|byte| *byte == b'=')?;
             Some((line[..at].to_vec(), line[at + 1..].to_vec()))

@@ -6,7 +6,7 @@ use self::{commands::CommandHistory, state::State};
 use crate::service::{Service, Ticket};
 use bytes::Bytes;
 use corduroy_log::{
-    CommittedEntry, Halt, LogError, Machine, MachineImage, Record, Table,
+    CommittedEntry, ContentError, Halt, LogError, Machine, MachineImage, Record, Table, decode_exact,
     view::IndexedState,
     world::{Tasks, World},
 };
@@ -291,11 +291,11 @@ impl<W: World, S: Service, M: Send + 'static> Machine for ReplicaMachine<W, S, M
         Box::new(self.replica.lock().state.table_written(freeze, table))
     }
 
-    fn check(&self, state: &[u8], table: Option<&Table>) -> Result<(), String> {
+    fn check(&self, state: &[u8], table: Option<&Table>) -> Result<(), ContentError> {
         restore::<S>(state, table.cloned()).map(drop)
     }
 
-    fn install(&mut self, state: &[u8], table: Option<Table>) -> Result<(), String> {
+    fn install(&mut self, state: &[u8], table: Option<Table>) -> Result<(), ContentError> {
         let (state, commands) = restore::<S>(state, table)?;
         let mut inner = self.replica.lock();
         (inner.state, inner.commands) = (state, commands);
@@ -315,8 +315,8 @@ impl<W: World, S: Service, M: Send + 'static> Machine for ReplicaMachine<W, S, M
     }
 }
 
-fn restore<S: Service>(encoded: &[u8], table: Option<Table>) -> Result<(State<S>, CommandHistory), String> {
-    let encoded = pb::ServiceState::decode(encoded).map_err(|error| error.to_string())?;
+fn restore<S: Service>(encoded: &[u8], table: Option<Table>) -> Result<(State<S>, CommandHistory), ContentError> {
+    let encoded: pb::ServiceState = decode_exact(encoded)?;
     let state = State::decode(&encoded, table).map_err(|error| error.to_string())?;
     let commands = CommandHistory::decode(&encoded.commands, encoded.term, state.time())?;
     Ok((state, commands))
@@ -360,6 +360,14 @@ pub(crate) mod tests {
         let why = service_answer::Outcome::Unavailable("the batch was rejected".into());
         replica.refuse(&[Ticket([1; 16])], &why);
         assert_eq!(answers[0].try_recv().ok().and_then(|answer| answer.outcome), Some(why));
+    }
+
+    #[test]
+    fn state_of_a_newer_build_is_not_restored() {
+        let known = pb::ServiceState { term: 7, ..State::<Idle>::default().encode() }.encode_to_vec();
+        let with_field_100 = [&known[..], &[0xa0, 0x06, 1]].concat();
+        assert_eq!(restore::<Idle>(&known, None).err(), None);
+        assert_eq!(restore::<Idle>(&with_field_100, None).err(), Some(ContentError::Unknown));
     }
 
     #[test]

@@ -1,13 +1,14 @@
 //! Puts a snapshot together from its chunks, and writes it as a checkpoint of this node.
 use super::{FileName, Store, Table, WriteError, file, table};
 use crate::{
+    content::decode_exact,
+    halt::Halt,
     id::PartitionId,
-    partition::AppliedState,
+    partition::{AppliedState, fold::SnapshotError},
     world::{Disk, DiskFile},
 };
 use bytes::Bytes;
 use corduroy_proto::v1 as pb;
-use prost::Message as _;
 use std::{collections::BTreeMap, io, path::PathBuf, sync::MutexGuard};
 
 /// A snapshot of another node that is verified and on this node's disk, but not installed yet.
@@ -107,7 +108,17 @@ impl<D: Disk> Store<D> {
         transfer: Transfer<D::File>,
     ) -> Result<ReceivedSnapshot, WriteError> {
         let index = transfer.index();
-        let mut state = pb::PartitionSnapshot::decode(Bytes::from(transfer.state)).map_err(invalid)?;
+        let refused = |error: SnapshotError| {
+            // It may be the only news of a later protocol version that this node ever gets.
+            if error.is_newer() {
+                (self.halt)(Halt::UnknownEntry(format!(
+                    "the leader of partition {partition} has sent a snapshot; {error}"
+                )));
+            }
+            invalid(error)
+        };
+        let state = decode_exact::<pb::PartitionSnapshot>(Bytes::from(transfer.state));
+        let mut state = state.map_err(|error| refused(error.into()))?;
         if state.last != transfer.expected.last || self.newest(partition) >= Some(index) {
             return Err(invalid(format!(
                 "expected a new snapshot up to entry {index}, found one up to {:?}",
@@ -129,7 +140,7 @@ impl<D: Disk> Store<D> {
         if table.as_ref().map(Table::reference) != state.table.as_ref() {
             return Err(invalid("the snapshot names another table than it has"));
         }
-        applied.check(&state, table.as_ref()).map_err(invalid)?;
+        applied.check(&state, table.as_ref()).map_err(refused)?;
         self.write_checkpoint(partition, &state)?;
         let mut files = self.files();
         let files = files.entry(partition).or_default();

@@ -22,6 +22,7 @@ use std::{future::Future, ops::Range, path::PathBuf, time::Duration};
 
 mod corruption;
 mod install;
+mod newer_build;
 mod node;
 mod restart;
 

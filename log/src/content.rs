@@ -1,0 +1,31 @@
+//! Decodes replicated messages without dropping anything.
+use bytes::Buf;
+use prost::Message;
+
+/// Why an entry or a checkpoint cannot be used, although its checksums match.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum ContentError {
+    /// No build writes this.
+    #[error("{0}")]
+    Invalid(String),
+    /// A newer build has written it. This one must halt with [`Halt::UnknownEntry`](crate::Halt::UnknownEntry).
+    #[error("it has fields that this build does not know: run a newer build")]
+    Unknown,
+}
+
+impl From<String> for ContentError {
+    fn from(what: String) -> Self {
+        ContentError::Invalid(what)
+    }
+}
+
+/// Decodes a message that prost has encoded. prost alone ignores unknown fields, so this replica would differ from
+/// those that know them, and its snapshots would pass the difference on.
+///
+/// # Errors
+/// [`ContentError::Unknown`] for an unknown field at any depth.
+pub fn decode_exact<M: Message + Default>(bytes: impl Buf) -> Result<M, ContentError> {
+    let len = bytes.remaining();
+    let message = M::decode(bytes).map_err(|error| error.to_string())?;
+    if message.encoded_len() == len { Ok(message) } else { Err(ContentError::Unknown) }
+}
