@@ -1,16 +1,19 @@
 //! Tests of clusters in virtual time, and of the repository's documentation.
 #![allow(clippy::unwrap_used, reason = "this crate has only tests")]
 
+mod appends;
 mod backup;
 mod command_batches;
 mod coverage;
 mod disks;
 mod failover;
+mod forwarding;
 mod isolation;
 mod join;
 mod members;
 mod repair;
 mod retention;
+mod simulated_views;
 mod simulation;
 mod structure;
 mod tidy;

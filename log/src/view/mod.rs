@@ -53,9 +53,6 @@ mod status;
 pub(crate) mod states;
 pub(crate) mod topics;
 
-#[cfg(test)]
-mod tests;
-
 pub use change::Change;
 pub use reader::ViewReader;
 pub use states::{IndexedKey, IndexedState};

@@ -1,8 +1,7 @@
 //! The view of states: lookups must match the state of the machine, even after damage to the view.
 use super::{property::Random, *};
-use crate::{
-    CommittedEntry, LogError, Machine, MachineImage, Table, content::ContentError, partition::MachineFactory,
-    testing::rounds, view::states,
+use corduroy_log::{
+    CommittedEntry, ContentError, LogError, Machine, MachineFactory, MachineImage, Table, testing::rounds,
 };
 use std::sync::{
     Arc, Mutex,
@@ -157,16 +156,16 @@ async fn check_lookups(partition: &Partition<SimWorld>) {
 async fn contents(partition: &Partition<SimWorld>) -> Vec<Pair> {
     let read = |reader: &ViewReader<'_>| {
         let all = (Bound::Unbounded, Bound::Unbounded);
-        let trees = states::States.trees().iter();
+        let trees = ["places", "keys"].iter();
         let pairs: Result<Vec<_>, _> =
             trees.map(|tree| reader.range(tree, all, Direction::Ascending, usize::MAX)).collect();
         Ok(pairs?.concat())
     };
-    partition.read_view(states::NAME, Consistency::Linearizable, read).await.unwrap()
+    partition.read_view("states", Consistency::Linearizable, read).await.unwrap()
 }
 
 fn status_of(log: &Log<SimWorld>) -> ViewStatus {
-    log.views().into_iter().find(|view| view.name == states::NAME).expect("the view exists")
+    log.views().into_iter().find(|view| view.name == "states").expect("the view exists")
 }
 
 async fn restart(cluster: &SimCluster, node: u64) {

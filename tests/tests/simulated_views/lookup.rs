@@ -1,6 +1,6 @@
 //! Lookups by time and by key.
 use super::*;
-use crate::LogError;
+use corduroy_log::LogError;
 use futures::StreamExt as _;
 
 #[test]
@@ -99,7 +99,7 @@ fn time_index_has_about_one_position_per_second() {
         on(&cluster, 1, async |_, partition| {
             let all = records(&partition, Consistency::Stale).await;
             let seconds = (all.last().unwrap().time.0 - all[0].time.0) / 1_000_000;
-            let times = partition.read_view(topics::NAME, Consistency::Stale, |reader| {
+            let times = partition.read_view("topics", Consistency::Stale, |reader| {
                 reader.range("times", (Bound::Unbounded, Bound::Unbounded), Direction::Ascending, usize::MAX)
             });
             let times = times.await.unwrap().len() as u64;

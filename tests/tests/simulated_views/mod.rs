@@ -1,11 +1,11 @@
 //! Views on whole nodes in the simulated world, compared with the log.
-use super::{topics, *};
-use crate::{
-    Config, Consistency, KeyPage, Log, NewRecord, NewTopic, Partition,
+use bytes::Bytes;
+use corduroy_log::{
+    Config, Consistency, KeyPage, Log, NewRecord, NewTopic, Partition, Record, Timestamp,
     testing::{Sim, SimCluster, SimWorld, ViewDamage},
+    view::*,
     world::{Direction, Pair},
 };
-use bytes::Bytes;
 use corduroy_proto::TimeOffset;
 use openraft_rt::AsyncRuntime as _;
 use std::{
@@ -97,7 +97,7 @@ async fn wait_until_following(log: &Log<SimWorld>) {
     let is_ready =
         |view: &ViewStatus| view.state == ViewState::Following && view.partitions.iter().all(|p| p.trouble.is_none());
     while !log.views().iter().all(is_ready) {
-        crate::testing::SimTasks::sleep(Duration::from_millis(5)).await;
+        corduroy_log::testing::SimTasks::sleep(Duration::from_millis(5)).await;
     }
 }
 
@@ -126,16 +126,16 @@ async fn check_lookups(partition: &Partition<SimWorld>) {
 async fn contents(partition: &Partition<SimWorld>) -> Vec<Pair> {
     let read = |reader: &ViewReader<'_>| {
         let all = (Bound::Unbounded, Bound::Unbounded);
-        let trees = topics::Topics.trees().iter();
+        let trees = ["times", "pace", "keys"].iter();
         let pairs: Result<Vec<_>, _> =
             trees.map(|tree| reader.range(tree, all, Direction::Ascending, usize::MAX)).collect();
         Ok(pairs?.concat())
     };
-    partition.read_view(topics::NAME, Consistency::Linearizable, read).await.unwrap()
+    partition.read_view("topics", Consistency::Linearizable, read).await.unwrap()
 }
 
 fn status(log: &Log<SimWorld>) -> ViewStatus {
-    log.views().into_iter().find(|view| view.name == topics::NAME).expect("the view exists")
+    log.views().into_iter().find(|view| view.name == "topics").expect("the view exists")
 }
 
 fn rebuilds(log: &Log<SimWorld>, reason: RebuildReason) -> u64 {

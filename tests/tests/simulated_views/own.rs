@@ -1,9 +1,7 @@
 //! Views of the application.
 use super::*;
-use crate::{
-    LogError,
-    address::NodeAddress,
-    id::ClusterId,
+use corduroy_log::{
+    ClusterId, LogError, NodeAddress,
     world::{Env, StoreError, Tree},
 };
 use std::sync::Arc;
@@ -30,7 +28,7 @@ impl View for Counts {
     }
 
     fn covers(&self, topic: &str) -> bool {
-        topic != crate::cluster::CLUSTER_TOPIC
+        topic != corduroy_log::CLUSTER_TOPIC
     }
 
     fn apply(&self, input: &ViewInput<'_>, change: &mut Change<'_>) -> Result<(), StoreError> {

@@ -1,7 +1,7 @@
 //! Random scripts of appends, restarts, crashes and damage. Afterwards the view must equal a fresh one, and lookups
 //! must be right.
 use super::*;
-use crate::testing::{SimTasks, rounds};
+use corduroy_log::testing::{SimTasks, rounds};
 
 /// Random choices that depend only on the seed.
 pub(super) struct Random(pub u64);

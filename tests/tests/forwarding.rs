@@ -1,0 +1,240 @@
+//! Appends on followers and on a node without a replica, and changes of the cluster map, which are appends, too.
+use bytes::Bytes;
+use corduroy_log::{
+    CLUSTER_TOPIC, Config, Consistency, Log, LogError, NewRecord, NewTopic, NodeId, Offset, Scope,
+    testing::{Sim, SimCluster, SimWorld},
+};
+use futures::future;
+use std::{collections::BTreeMap, time::Duration};
+
+const TOPIC: &str = "order";
+/// Concurrent callers on each node, and the number of appends of each.
+const CALLERS: u32 = 4;
+const APPENDS: u32 = 20;
+
+/// Appends from several callers. Returns the records with their acknowledged offsets.
+async fn append_all(log: Log<SimWorld>, name: String) -> Vec<(Offset, Bytes)> {
+    let log = &log;
+    let name = &name;
+    let appends = |caller: u32| async move {
+        let mut acknowledged = Vec::new();
+        for number in 0..APPENDS {
+            let value = Bytes::from(format!("{name}/{caller}/{number}"));
+            let ack = log.append(TOPIC, vec![NewRecord::new(value.clone())]).await.expect("a majority runs");
+            acknowledged.push((ack.first_offset, value));
+        }
+        acknowledged
+    };
+    future::join_all((0..CALLERS).map(appends)).await.concat()
+}
+
+/// The leader's answers are lost, and then it is killed. The third replica has its entries, so every append without an
+/// answer is a repetition for the next leader.
+#[test]
+fn append_on_any_node_is_stored_once_when_leader_is_killed() {
+    for seed in 0..4 {
+        let sim = Sim::seed(seed);
+        sim.run(async {
+            let cluster = SimCluster::new(&sim, 4);
+            cluster.start().await;
+            let replicas = cluster.create_topic(NewTopic::new(TOPIC, 1)).await.unwrap().partitions.remove(0);
+            let remote = cluster.nodes().into_iter().find(|node| !replicas.contains(node)).expect("three of four");
+            let follower_of = |leader: NodeId| *replicas.iter().find(|node| **node != leader).expect("two follow");
+            let mut acknowledged = BTreeMap::new();
+            for round in 0..3 {
+                let leader = cluster.await_leader(TOPIC, 0).await;
+                let appending = [follower_of(leader), remote];
+                let appends = appending.map(|at| cluster.on(at, move |log| append_all(log, format!("{round}/{at}"))));
+                sim.sleep(Duration::from_millis(5)).await;
+                appending.iter().for_each(|node| sim.cut_one_way(leader, *node));
+                sim.sleep(Duration::from_millis(5)).await;
+                appending.iter().for_each(|node| sim.reset(leader, *node));
+                cluster.kill(leader);
+                sim.heal_all();
+                for appended in appends {
+                    acknowledged.extend(appended.await.expect("the node runs"));
+                }
+                cluster.restart(leader).await.unwrap();
+                cluster.ready().await;
+            }
+            let read = cluster.on(replicas[0], async |log: Log<SimWorld>| {
+                log.partition(TOPIC, 0)?.read(0, u64::MAX, u32::MAX, Consistency::Linearizable).await
+            });
+            let stored = read.await.expect("the node runs").unwrap().records.into_iter();
+            let stored: BTreeMap<Offset, Bytes> = stored.map(|record| (record.offset, record.value)).collect();
+            assert_eq!(acknowledged.len() as u32, 3 * 2 * CALLERS * APPENDS, "seed {seed}: two records at one offset");
+            assert!(stored == acknowledged, "seed {seed}: {} records are stored", stored.len());
+
+            // Without a majority, the caller gets a certain refusal after the timeout.
+            let leader = cluster.await_leader(TOPIC, 0).await;
+            cluster.kill(follower_of(leader));
+            cluster.kill(leader);
+            sim.sleep(Duration::from_millis(100)).await;
+            let began = sim.elapsed();
+            let append = async |log: Log<SimWorld>| log.append(TOPIC, vec![NewRecord::new("late")]).await;
+            let refused = cluster.on(remote, append).await.expect("the node runs");
+            assert!(matches!(refused, Err(LogError::Unavailable(_) | LogError::NotLeader { .. })), "{refused:?}");
+            let waited = (sim.elapsed() - began).as_secs_f64();
+            assert!((9.0..11.0).contains(&waited), "it waited for {waited} s");
+        });
+    }
+}
+
+#[test]
+fn node_without_replica_remembers_the_leader() {
+    let sim = Sim::seed(0);
+    sim.run(async {
+        let cluster = SimCluster::new(&sim, 4);
+        cluster.start().await;
+        let replicas = cluster.create_topic(NewTopic::new(TOPIC, 1)).await.unwrap().partitions.remove(0);
+        let remote = cluster.nodes().into_iter().find(|node| !replicas.contains(node)).expect("three of four");
+        let append = async || {
+            let append = async |log: Log<SimWorld>| log.append(TOPIC, vec![NewRecord::new("placed")]).await;
+            cluster.on(remote, append).await.expect("the node runs").expect("a majority runs")
+        };
+        // The first append has to find out that this replica does not answer.
+        cluster.pause(replicas[0]);
+        append().await;
+        let began = sim.elapsed();
+        append().await;
+        let waited = sim.elapsed() - began;
+        assert!(waited < Duration::from_millis(500), "it asked the paused replica first, and waited for {waited:?}");
+    });
+}
+
+#[test]
+fn one_of_several_nodes_appends_at_an_expected_end() {
+    let sim = Sim::seed(0);
+    sim.run(async {
+        let cluster = SimCluster::new(&sim, 4);
+        cluster.start().await;
+        cluster.create_topic(NewTopic::new(TOPIC, 1)).await.unwrap();
+        for end in 0..3 {
+            let append = |node: NodeId| {
+                let records = vec![NewRecord::new("placed")];
+                cluster.on(node, async move |log: Log<SimWorld>| log.append_if(TOPIC, 0, end, records).await)
+            };
+            let outcomes = future::join_all(cluster.nodes().into_iter().map(append)).await.into_iter();
+            let appended = outcomes.filter_map(|outcome| outcome.expect("the node runs").ok());
+            assert_eq!(appended.map(|ack| ack.first_offset).collect::<Vec<_>>(), [end]);
+        }
+    });
+}
+
+/// The error of an append, which must be the same at the leader, at both followers and at the node without a replica.
+async fn error_on_all_nodes(cluster: &SimCluster, end: Option<Offset>, records: Vec<NewRecord>) -> LogError {
+    let append = |node: NodeId| {
+        let records = records.clone();
+        cluster.on(node, async move |log: Log<SimWorld>| match end {
+            Some(end) => log.append_if(TOPIC, 0, end, records).await,
+            None => log.append(TOPIC, records).await,
+        })
+    };
+    let results = future::join_all(cluster.nodes().into_iter().map(append)).await.into_iter();
+    let errors: Vec<LogError> = results.map(|result| result.expect("the node runs").unwrap_err()).collect();
+    assert!(errors.iter().all(|error| *error == errors[0]), "{errors:#?}");
+    errors[0].clone()
+}
+
+#[test]
+fn append_has_the_same_errors_on_every_node() {
+    let sim = Sim::seed(0);
+    sim.run(async {
+        let cluster = SimCluster::with_config(&sim, 4, |config: &mut Config| {
+            config.limits.keys = 1;
+            config.limits.record_bytes = 10_000;
+            config.limits.batch_bytes = 20_000;
+            config.limits.in_flight_bytes = 5_000;
+            config.timing.append_timeout = Duration::from_secs(1);
+            // A leader stays one while the disks of its followers are slow.
+            config.timing.election_min = Duration::from_secs(2);
+            config.timing.election_max = Duration::from_secs(3);
+            config.timing.disk.overdue = Duration::from_millis(1900);
+        });
+        cluster.start().await;
+        cluster.create_topic(NewTopic { key_index: true, ..NewTopic::new(TOPIC, 1) }).await.unwrap();
+        let record = |bytes: usize| NewRecord::new(vec![0; bytes]).with_key("a");
+        cluster.append(TOPIC, 0, vec![record(1)]).await.unwrap();
+
+        let error = error_on_all_nodes(&cluster, Some(0), vec![record(1)]).await;
+        assert_eq!(error, LogError::OffsetMismatch { partition: "order/0".into(), expected: 0, actual: 1 });
+        let error = error_on_all_nodes(&cluster, None, vec![record(1).with_key("b")]).await;
+        assert_eq!(error, LogError::TooMany { what: "keys", partition: "order/0".into(), limit: 1 });
+        let error = error_on_all_nodes(&cluster, None, Vec::new()).await;
+        assert!(matches!(error, LogError::Invalid(_)), "{error:?}");
+        let error = error_on_all_nodes(&cluster, None, vec![record(1), record(10_000)]).await;
+        assert!(matches!(error, LogError::RecordTooLarge { index: 1, .. }), "{error:?}");
+        let error = error_on_all_nodes(&cluster, None, vec![record(9_000); 3]).await;
+        assert!(matches!(error, LogError::BatchTooLarge { .. }), "{error:?}");
+
+        // An append that waits for slow disks uses up the limit on bytes in flight.
+        let leader = cluster.await_leader(TOPIC, 0).await;
+        let others = || cluster.nodes().into_iter().filter(|node| *node != leader);
+        others().for_each(|node| sim.set_sync_delay(node, Duration::from_millis(1500)..=Duration::from_millis(1500)));
+        let submit = async move |log: Log<SimWorld>| log.partition(TOPIC, 0)?.submit(&[record(6_000)]).map(drop);
+        cluster.on(leader, submit).await.expect("the node runs").unwrap();
+        let error = error_on_all_nodes(&cluster, None, vec![record(1)]).await;
+        assert!(matches!(error, LogError::Busy { scope: Scope::Partition, .. }), "{error:?}");
+        others().for_each(|node| sim.set_sync_delay(node, Duration::ZERO..=Duration::ZERO));
+
+        for node in cluster.nodes() {
+            sim.set_disk_capacity(node, Some(sim.disk_used(node) + (100 << 20)));
+        }
+        sim.sleep(Duration::from_secs(3)).await;
+        let error = error_on_all_nodes(&cluster, None, vec![record(1)]).await;
+        assert!(matches!(error, LogError::Full { room: Some(_), .. }), "{error:?}");
+    });
+}
+
+#[test]
+fn topic_is_created_although_the_answer_is_lost() {
+    let sim = Sim::seed(0);
+    sim.run(async {
+        let cluster = SimCluster::new(&sim, 3);
+        cluster.start().await;
+        let leader = cluster.await_leader(CLUSTER_TOPIC, 0).await;
+        let follower = cluster.nodes().into_iter().find(|node| *node != leader).expect("two follow");
+        sim.cut_one_way(leader, follower);
+        let create = async |log: Log<SimWorld>| log.create_topic(NewTopic::new(TOPIC, 1)).await;
+        let created = cluster.on(follower, create);
+        sim.sleep(Duration::from_millis(5)).await;
+        sim.reset(leader, follower);
+        sim.heal_all();
+        created.await.expect("the node runs").expect("the next attempt gets the answer of the first");
+    });
+}
+
+#[test]
+fn topic_creation_on_isolated_leader_has_unknown_outcome() {
+    let sim = Sim::seed(0);
+    sim.run(async {
+        let cluster = SimCluster::new(&sim, 3);
+        cluster.start().await;
+        let leader = cluster.await_leader(CLUSTER_TOPIC, 0).await;
+        cluster.nodes().into_iter().filter(|node| *node != leader).for_each(|node| sim.cut(leader, node));
+        let create = async |log: Log<SimWorld>| log.create_topic(NewTopic::new(TOPIC, 1)).await;
+        let created = cluster.on(leader, create).await.expect("the node runs");
+        assert!(matches!(created, Err(LogError::UnknownOutcome(_))), "it may be created later: {created:?}");
+    });
+}
+
+#[test]
+fn keys_select_the_partition_and_must_agree() {
+    let sim = Sim::seed(5);
+    sim.run(async {
+        let cluster = SimCluster::new(&sim, 1);
+        cluster.start().await;
+        cluster.create_topic(NewTopic::new(TOPIC, 12)).await.unwrap();
+        let append = |topic: &'static str, keys: &[&'static str]| {
+            let records = keys.iter().map(|key| NewRecord::new("placed").with_key(*key)).collect();
+            cluster.on(1, async move |log: Log<SimWorld>| log.append(topic, records).await)
+        };
+        let appended = append(TOPIC, &["customer-7", "customer-8"]).await.expect("the node runs").unwrap();
+        assert_eq!((appended.partition, appended.first_offset, appended.count), (8, 0, 2));
+        let refused = append(TOPIC, &["customer-7", "a"]).await.expect("the node runs");
+        assert!(matches!(&refused, Err(LogError::Invalid(why)) if why.contains("record 1")), "{refused:?}");
+        assert!(matches!(append(TOPIC, &[]).await.expect("the node runs"), Err(LogError::Invalid(_))));
+        let unknown = append("seats", &["a"]).await.expect("the node runs");
+        assert_eq!(unknown, Err(LogError::UnknownTopic("seats".into())));
+    });
+}
