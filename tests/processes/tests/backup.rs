@@ -1,7 +1,7 @@
 //! Backups and restores of real nodes, with their commands and texts.
 use crate::{
     checkout_failover::{concurrent_checkouts::ConcurrentCheckouts, shop_data::ShopData},
-    harness::{Cluster, HttpClient, TEST_TIMEOUT, run},
+    harness::{Cluster, HttpClient, SHOP, TEST_TIMEOUT, run},
     members::command,
 };
 use corduroy_client::{Error, NewRecord, ReadOptions, StartAt};
@@ -71,7 +71,8 @@ async fn backup_under_checkouts_restores_to_balanced_books() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn directory_of_one_of_three_nodes_restores_the_shop() {
-    let mut cluster = Cluster::shop("");
+    let mut cluster = Cluster::of_program(SHOP, &[None; 3], "");
+    cluster.start_all();
     let callers = HttpClient::of(&cluster);
     let shop = ShopData::seed(&callers, 9, 300, 9, 100, 5, 40).await;
     let old = cluster.node(2).data.to_str().unwrap().to_owned();
@@ -115,7 +116,8 @@ async fn notification_position(cluster: &Cluster, query: &str) -> Result<String,
 /// The restored partitions grow beyond the old offsets. So only the restore id shows that they have other records.
 #[tokio::test(flavor = "multi_thread")]
 async fn reader_of_records_lost_in_a_restore_gets_an_error() {
-    let mut cluster = Cluster::shop("");
+    let mut cluster = Cluster::of_program(SHOP, &[None; 3], "[order]\npartitions = 4\n");
+    cluster.start_all();
     let client = cluster.client().await;
     let http = HttpClient::of(&cluster);
     command(&cluster, 0, &["topics", "create", "clicks", "--partitions", "2"]);

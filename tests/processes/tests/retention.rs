@@ -4,7 +4,7 @@
 mod services;
 
 use crate::{
-    harness::{Cluster, HttpClient, TEST_TIMEOUT},
+    harness::{CORDUROY, Cluster, HttpClient, TEST_TIMEOUT},
     members::command,
     webhooks::{PARTNER, receiver::Receiver},
 };
@@ -51,7 +51,7 @@ async fn topic_stays_within_twice_its_retention_under_load() {
     let per_second = u64::from(rounds(64, 400));
     let none: Option<&[&str]> = Some(&["none"]);
     let small = "[limits]\nrecord = \"64KiB\"\nbatch = \"256KiB\"\nsegment = \"1MiB\"\n";
-    let mut cluster = Cluster::of(&[none; 3], if rounds(0, 1) == 0 { small } else { "" });
+    let mut cluster = Cluster::of_program(CORDUROY, &[none; 3], if rounds(0, 1) == 0 { small } else { "" });
     cluster.start_all();
     command(&cluster, 0, &["topics", "create", TOPIC, "--partitions", "1", "--retain", &format!("{retained}B")]);
     let client = cluster.client().await;

@@ -55,8 +55,6 @@ impl Tree {
     fn cargo(&self) -> Command {
         let mut cargo = Command::new(env!("CARGO"));
         cargo.arg("--offline").current_dir(&self.copy).env("CARGO_TARGET_DIR", &self.build);
-        // Debug information takes time to build, and nobody reads it here.
-        cargo.env("CARGO_PROFILE_DEV_DEBUG", "0");
         cargo
     }
 
