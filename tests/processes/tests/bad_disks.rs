@@ -143,11 +143,20 @@ async fn slow_sync_moves_leadership_but_halts_no_node() {
     let leader = run.leader().await;
     run.begin_fault("fdatasync takes five seconds, once", Progress::Throughout);
     let pid = run.cluster.node(leader).pid();
-    let tracer = match Tracer::attach(pid, "fdatasync:delay_enter=5000000:when=1", run.cluster.dir()) {
-        Ok(tracer) => tracer,
-        Err(why) => return report_skipped(REQUIRED, &why),
+    let mut slow_peers = 0;
+    let tracer = loop {
+        let tracer = match Tracer::attach(pid, "fdatasync:delay_enter=5000000:when=1", run.cluster.dir()) {
+            Ok(tracer) => tracer,
+            Err(why) => return report_skipped(REQUIRED, &why),
+        };
+        if tokio::time::timeout(TEST_TIMEOUT / 3, run.cluster.leaders_without(PARTITIONS, leader)).await.is_ok() {
+            break tracer;
+        }
+        // All nodes share the disk of this machine. If that was slow, too, there was no better leader.
+        let reports = run.cluster.node(leader).log_of_run().matches("writes_overdue: true").count();
+        assert!((slow_peers + 1..20).contains(&reports), "node {leader} still leads\n{}", run.cluster.logs());
+        slow_peers = reports;
     };
-    run.cluster.leaders_without(PARTITIONS, leader).await;
     run.wait_for_progress().await;
     run.cluster.node(leader).assert_alive();
     wait_until("the slow sync to end", || if tracer.fired() { Ok(()) } else { Err(tracer.output()) });

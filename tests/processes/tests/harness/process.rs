@@ -205,7 +205,7 @@ impl NodeProcess {
 
     /// Continues a paused process with SIGCONT, and waits until it runs.
     pub fn resume(&self) {
-        assert_eq!(state_of(self.pid()), Some('T'), "the process is not paused");
+        assert_eq!(state_of(self.pid()), Some('T'), "node {} is not paused:\n{}", self.id, self.log_tail());
         self.signal(Signal::CONT);
         wait_until("the process to run again", || match state_of(self.pid()) {
             Some('T') | None => Err("still stopped, or gone".into()),
