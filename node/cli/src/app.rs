@@ -164,7 +164,7 @@ impl App {
 mod tests {
     use super::*;
     use corduroy_node::axum::{self, Extension, Router, routing::get};
-    use std::time::Duration;
+    use std::{net::SocketAddr, time::Duration};
 
     /// Has the examples of `docs/use`.
     #[test]
@@ -179,10 +179,22 @@ mod tests {
         });
         let app = app.task(async move |node: NodeHandle| {
             let router = node.router(routes()).expect("the rules name existing routes");
-            let address = format!("127.0.0.1:{}", 9000 + node.id());
+            let address = SocketAddr::from(([127, 0, 0, 1], node.http_port() + 1000));
             let listener = tokio::net::TcpListener::bind(address).await.expect("the port is free");
-            axum::serve(listener, router).await.expect("it serves until the node stops");
+            // With the addresses of clients, for the audit log.
+            let service = router.into_make_service_with_connect_info::<SocketAddr>();
+            axum::serve(listener, service).await.expect("it serves until the node stops");
         });
         assert!(app.keys().contains(&"seats.hold".to_owned()));
+    }
+
+    #[test]
+    fn setting_of_the_program_cannot_have_a_key_of_the_node() {
+        for key in App::new("tickets").keys() {
+            let own = key.clone();
+            let app = App::new("tickets").node(move |node, settings| node.share(settings.switch(&own, false)));
+            let error = app.load(&Sources::default()).expect_err("taken").to_string();
+            assert!(error.contains(&format!("{key:?}, which is a setting of every node")), "{error}");
+        }
     }
 }

@@ -91,13 +91,19 @@ pub(crate) fn builtin() -> Vec<Subcommand> {
     ]
 }
 
-/// The command line of a program. Fails if two subcommands have the same name.
+/// The command line of a program. Fails if two subcommands have the same name, or one has its own `--format`.
 pub(crate) fn command_line(app: &App) -> Result<Command, Failure> {
     let mut names = BTreeSet::from(["help"]);
     if let Some(Subcommand { name, .. }) = app.commands.iter().find(|command| !names.insert(command.name)) {
         return Err(Failure::usage(format!("the program already has a command named {name:?}: choose another name")));
     }
     let subcommands = app.commands.iter().map(|command| (command.add_arguments)(Command::new(command.name)));
+    let subcommands: Vec<Command> = subcommands.collect();
+    if let Some(name) = subcommands.iter().find(|command| has_format(command)).map(Command::get_name) {
+        return Err(Failure::usage(format!(
+            "the command {name:?} has an argument named format, which every command has already: choose another name"
+        )));
+    }
     let mut command = GlobalArgs::augment_args(Command::new(app.name))
         .version(app.version)
         .propagate_version(true)
@@ -111,6 +117,11 @@ pub(crate) fn command_line(app: &App) -> Result<Command, Failure> {
         command = command.about(about).long_about(format!("{about}\n\n{details}"));
     }
     Ok(with_groups(app, with_name(with_common_rules(command), app.name)))
+}
+
+fn has_format(command: &Command) -> bool {
+    command.get_arguments().any(|argument| argument.get_id() == "format" || argument.get_long() == Some("format"))
+        || command.get_subcommands().any(has_format)
 }
 
 /// Runs the subcommand that was given.
@@ -203,6 +214,8 @@ mod tests {
             let app = App::new("tickets").command("Tickets", name, |_: man::Args, _| Ok(()));
             assert!(command_line(&app).expect_err("taken").to_string().contains(&format!("{name:?}")));
         }
+        let app = App::new("tickets").command("Tickets", "print", |_: GlobalArgs, _| Ok(()));
+        assert!(command_line(&app).expect_err("taken").to_string().contains("an argument named format"));
     }
 
     #[test]

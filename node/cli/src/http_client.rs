@@ -30,7 +30,7 @@ pub struct HttpResponse {
     pub status: u16,
     /// All headers.
     pub headers: HeaderMap,
-    /// JSON body. `null` if the body is not JSON.
+    /// JSON body. Any other body is a string, and an empty one `null`.
     pub body: Value,
 }
 
@@ -258,7 +258,9 @@ impl HttpClient {
         let exchange = async {
             let (parts, body) = self.open(node, request).await?.into_parts();
             let body = body.collect().await.map_err(|error| self.error(node, Effect::Unknown, root_cause(&error)))?;
-            let body = serde_json::from_slice(&body.to_bytes()).unwrap_or(Value::Null);
+            let body = body.to_bytes();
+            let text = |_| if body.is_empty() { Value::Null } else { String::from_utf8_lossy(&body).into() };
+            let body = serde_json::from_slice(&body).unwrap_or_else(text);
             Ok(HttpResponse { status: parts.status.as_u16(), headers: parts.headers, body })
         };
         let late = |_| self.error(node, Effect::Unknown, format!("no answer within {time_limit:.0?}"));

@@ -96,12 +96,17 @@ pub(crate) fn escape_control(text: &str) -> String {
     escaped
 }
 
+/// A text as one field of a line. It is quoted as JSON if it has control characters: a client could forge a row with them.
+pub(crate) fn field(text: &str) -> String {
+    if text.contains(char::is_control) { serde_json::Value::from(text).to_string() } else { text.to_owned() }
+}
+
 /// Formats rows as aligned columns below a line of headings.
 pub fn table(headings: &[&str], rows: impl IntoIterator<Item = Vec<String>>) -> String {
     let mut table = comfy_table::Table::new();
     table.load_preset(comfy_table::presets::NOTHING).set_header(headings.to_vec());
     table.set_content_arrangement(comfy_table::ContentArrangement::Disabled);
-    table.add_rows(rows);
+    table.add_rows(rows.into_iter().map(|row| row.into_iter().map(|cell| field(&cell))));
     for column in table.column_iter_mut() {
         column.set_padding((0, 2));
     }
@@ -122,6 +127,11 @@ pub(crate) fn show_size(bytes: u64) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn line_break_in_a_cell_adds_no_row() {
+        assert_eq!(table(&["name"], [vec!["a\nb".to_owned()]]), "name\n\"a\\nb\"");
+    }
 
     #[test]
     fn control_characters_are_escaped_except_tabs_and_line_ends() {

@@ -3,7 +3,7 @@ use crate::{
     App,
     cli::block_on,
     connect::GrpcArgs,
-    exit::Failure,
+    exit::{self, Failure},
     moment::parse_time,
     output::{Format, Output},
     records,
@@ -159,10 +159,20 @@ pub(super) fn run(args: Args, app: &App, format: Option<Format>) -> Result<(), F
             }
         };
         let mut sink = Sink { out: Output::new().exit_when_closed(), format, decoder, left: args.max };
+        let is_service = || app.with_default_settings().services().names().contains(&&*reader.topic);
         match (args.follow, &args.key) {
             (true, _) => reader.follow(&partitions, &mut sink).await?,
             (false, None) => reader.read(&partitions, &mut sink).await?,
-            (false, Some(key)) => reader.read_key(&partitions, key, &mut sink).await?,
+            (false, Some(key)) => match reader.read_key(&partitions, key, &mut sink).await {
+                // The topic of a service has no key index.
+                Err(failure) if failure.code() == exit::USAGE && is_service() => {
+                    let topic = &reader.topic;
+                    return Err(Failure::usage(format!(
+                        "{topic} is a service: show the events of a key with `corduroy inspect {topic}/{key} --events`"
+                    )));
+                }
+                result => result?,
+            },
         }
         sink.out.flush()
     })

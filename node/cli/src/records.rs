@@ -6,7 +6,7 @@
 //! `{"name","valueBase64"}`. An event of a service of this program has `"event"` and `"data"` instead of `"value"`.
 use crate::{
     exit::Failure,
-    output::{Format, Output},
+    output::{Format, Output, field},
 };
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use bytes::Bytes;
@@ -26,9 +26,11 @@ pub(super) fn write(
     match format {
         Format::Json => out.json(&RecordJson { partition, record, event }),
         Format::Text => {
-            let key = record.key.as_deref().map_or("-".into(), String::from_utf8_lossy);
+            let key = record.key.as_deref().map_or("-".into(), |key| field(&String::from_utf8_lossy(key)));
             let value = match event {
                 Some(Content { name, data }) => format!("{name} {data}").into(),
+                None if record.value.contains(&b'\n') => field(&String::from_utf8_lossy(&record.value)).into(),
+                // The last field, so it may have tabs.
                 None => String::from_utf8_lossy(&record.value),
             };
             out.line(&format!("{partition}\t{}\t{}\t{key}\t{value}", record.offset, rfc3339(record.time)))

@@ -188,7 +188,7 @@ pub(super) fn run(
         let mut out = Output::new();
         match format.unwrap_or(Format::Text) {
             Format::Json => out.json(&response.body)?,
-            // Success without a JSON body.
+            // Success without a body.
             Format::Text if response.body.is_null() && response.status == 202 => out.line("accepted")?,
             Format::Text if response.body.is_null() => out.line("done")?,
             Format::Text if !request.columns.is_empty() && is_table(&response.body) => {
@@ -200,20 +200,24 @@ pub(super) fn run(
     }))
 }
 
-/// The error for a response with a status of 400 or more. Its body is a problem (RFC 9457).
+/// The error for a response with a status of 400 or more.
 pub(super) fn refusal(request: &Request, response: &HttpResponse) -> Failure {
     let (status, name) = (response.status, response.problem());
+    let code = if matches!(status, 400 | 422) { exit::USAGE } else { exit::FAILED };
     let Some(detail) = response.body["detail"].as_str() else {
-        return Failure::refused(format!(
-            "HTTP status {status} without a reason: is --http the HTTP address of a node?"
-        ));
+        // The routes of a program need not answer with problems.
+        return match response.header("corduroy-node") {
+            Some(_) => Failure::new(code, format!("HTTP status {status}: {}", cell(&response.body))),
+            None => Failure::refused(format!(
+                "HTTP status {status} without a reason: is --http the HTTP address of a node?"
+            )),
+        };
     };
     if name == "disk-full" {
         // The same exit code and advice as for `corduroy append`.
         return Error::Full { message: detail.to_owned(), retry_after: Duration::ZERO }.into();
     }
     let hint = request.hint.filter(|(of, _)| *of == name).map_or(String::new(), |(_, hint)| format!(". {hint}"));
-    let code = if matches!(status, 400 | 422) { exit::USAGE } else { exit::FAILED };
     Failure::new(code, format!("{detail} ({name}){hint}"))
 }
 
@@ -233,6 +237,7 @@ fn text(answer: &Value) -> String {
         }
         Value::Array(elements) if elements.is_empty() => "none".to_owned(),
         Value::Array(elements) => elements.iter().map(cell).collect::<Vec<_>>().join("\n"),
+        Value::String(text) => text.trim_end().to_owned(),
         other => cell(other),
     }
 }
@@ -255,8 +260,7 @@ fn is_table(value: &Value) -> bool {
 pub(super) fn cell(value: &Value) -> String {
     match value {
         Value::Null => "-".to_owned(),
-        // Otherwise a line break in the key of a client could forge a row.
-        Value::String(text) if !text.contains(char::is_control) => text.clone(),
+        Value::String(text) => output::field(text),
         Value::Array(elements) if elements.is_empty() => "-".to_owned(),
         other => other.to_string(),
     }
@@ -285,6 +289,21 @@ mod tests {
         let failure = refusal(&Request::post("/seats"), &response);
         assert_eq!(failure.code(), exit::FULL);
         assert!(failure.to_string().starts_with("no space for order/1 on the disk of node 2. Free some space"));
+    }
+
+    #[tokio::test]
+    async fn body_that_is_not_json_is_shown() {
+        use corduroy_node::axum::{Router, routing::get, serve};
+        let rejection = (http::StatusCode::UNPROCESSABLE_ENTITY, [("corduroy-node", "1")], "missing field `row`");
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.expect("a free port");
+        let client = HttpClient::new(vec![listener.local_addr().expect("it listens").to_string()]);
+        tokio::spawn(serve(listener, Router::new().route("/", get("two\nlines\n")).fallback(rejection)).into_future());
+        let get = async |path| {
+            client.send_once(0, &HttpRequest::get(path), Duration::from_secs(60)).await.expect("a response")
+        };
+        assert_eq!(text(&get("/").await.body), "two\nlines");
+        let failure = refusal(&Request::get("/seats"), &get("/seats").await);
+        assert_eq!((failure.code(), &*failure.to_string()), (exit::USAGE, "HTTP status 422: missing field `row`"));
     }
 
     #[test]

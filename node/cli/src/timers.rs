@@ -8,7 +8,7 @@ use crate::{
 /// List the timers of the services, the earliest first.
 #[derive(Debug, clap::Args)]
 #[command(
-    after_help = "JSON: [{\"id\",\"service\",\"key\",\"due\",\"purpose\"}]. purpose is the name of the command that the timer sends."
+    after_help = "JSON: [{\"id\",\"service\",\"key\",\"due\",\"command\",\"data\"}]. command and data are the name and the fields of what the timer sends."
 )]
 pub(super) struct Args {
     /// Only timers of this service.
@@ -26,5 +26,8 @@ pub(super) struct Args {
 
 pub(super) fn run(args: Args, format: Option<Format>) -> Result<(), Failure> {
     let filter = [("service", args.service), ("key", args.key), ("limit", Some(args.limit.to_string()))];
-    args.http.send(&Request::get("/_corduroy/timers").query(filter), format)
+    args.http.send(
+        &Request::get("/_corduroy/timers").query(filter).columns(&["id", "due", "key", "command", "data"]),
+        format,
+    )
 }

@@ -209,15 +209,25 @@ impl Builder {
         })
     }
 
-    /// Checks the routes, the pages and the kinds of problems, as [`Builder::start`] does. Returns the warnings that the
-    /// node would log.
+    /// Checks the routes, the pages and the kinds of problems, as [`Builder::start`] does. Returns warnings about what may
+    /// be a mistake.
     ///
     /// # Errors
     /// [`ConfigError::Http`].
     pub fn check(&self) -> Result<Vec<String>, ConfigError> {
         self.site.paths().map_err(ConfigError::Http)?;
-        let warnings = self.site.own.first().map_or(Ok(Vec::new()), |own| own.warnings(&self.services().names()));
-        warnings.map_err(ConfigError::Http)
+        let names = self.services.names();
+        let warnings = self.site.own.first().map_or(Ok(Vec::new()), |own| own.warnings(&names));
+        let mut warnings = warnings.map_err(ConfigError::Http)?;
+        for name in &names {
+            for source in self.services.listens(name).iter().filter(|source| !names.contains(source)) {
+                warnings.push(format!(
+                    "the service {name} listens to {source}, and the program has no such service: unless {source} is a \
+                     topic, correct the name"
+                ));
+            }
+        }
+        Ok(warnings)
     }
 
     /// Starts the node and returns when its log is recovered. The node may not be ready yet, because that needs a
@@ -333,6 +343,11 @@ impl NodeHandle {
     /// The id of the node.
     pub fn id(&self) -> NodeId {
         self.shared.node()
+    }
+
+    /// The number of its HTTP port. It differs between the nodes of a machine, so further ports can be derived from it.
+    pub fn http_port(&self) -> u16 {
+        self.shared.config().listen.http.port()
     }
 
     /// A client for the services of the cluster.

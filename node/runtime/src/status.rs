@@ -47,7 +47,7 @@ pub struct SourceProgress<'a> {
     pub lag: Option<u64>,
 }
 
-/// A partition whose replicas are being moved, as `corduroy status` and `corduroy members` show it in JSON.
+/// A partition whose replicas are being moved.
 #[derive(Serialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct Move<'a> {
@@ -61,7 +61,7 @@ pub struct Move<'a> {
     waits_for: Option<&'a str>,
 }
 
-/// A node, as `corduroy status` and `corduroy members` show it in JSON.
+/// A node.
 #[derive(Serialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct Member<'a> {
@@ -110,7 +110,7 @@ struct Clock {
     wrong: bool,
 }
 
-/// A partition, as `corduroy status` and `corduroy topics describe` show it in JSON.
+/// A partition.
 #[derive(Serialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct Partition<'a> {

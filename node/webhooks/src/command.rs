@@ -34,6 +34,12 @@ pub(crate) enum Command {
         /// Deliver events with the same key in order.
         #[arg(long)]
         ordered: bool,
+        /// Where to begin: with new events, or with the first one that is kept.
+        #[arg(long, value_parser = ["latest", "earliest"], default_value = "latest")]
+        from: String,
+        /// Store events as dead letters if they are older than this when their turn comes, such as 2days.
+        #[arg(long, value_name = "TIME")]
+        max_age: Option<String>,
     },
     /// List webhooks.
     List,
@@ -69,13 +75,17 @@ impl From<Command> for Request {
         let state =
             |id: String, state: &str| Request::patch("/_corduroy/webhooks").at(id).body(json!({ "state": state }));
         match command {
-            Command::Create { url, topics, events, key, secrets, ordered } => {
+            Command::Create { url, topics, events, key, secrets, ordered, from, max_age } => {
                 let filter = json!({ "types": events, "key": key });
-                let body =
-                    json!({ "url": url, "topics": topics, "filter": filter, "secrets": secrets, "ordered": ordered });
+                let body = json!({
+                    "url": url, "topics": topics, "filter": filter, "secrets": secrets, "ordered": ordered,
+                    "from": from, "maxAge": max_age,
+                });
                 Request::post("/_corduroy/webhooks").body(body)
             }
-            Command::List => Request::get("/_corduroy/webhooks"),
+            Command::List => {
+                Request::get("/_corduroy/webhooks").columns(&["id", "url", "topics", "state", "delivered"])
+            }
             Command::Show { id } => Request::get("/_corduroy/webhooks").at(id),
             Command::Pause { id } => state(id, "paused"),
             Command::Resume { id } => state(id, "active"),

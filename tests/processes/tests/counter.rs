@@ -1,5 +1,6 @@
 //! `examples/counter`: a program without the shop has all commands and the console, on three secured nodes.
 use crate::harness::{Browser, COUNTER, Ports, Up, clean_command, wait_until};
+use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
 use std::{
     fs,
@@ -83,11 +84,11 @@ fn program_without_the_shop_has_every_command() {
     terminal.run(0, "backup saved");
     terminal.run(0, "cluster new restored.key");
     terminal.run(0, "restore saved --data restored --cluster-key restored.key");
+    refusal_is_audited(&terminal);
     assert!(terminal.up.stop().success());
     assert!(terminal.run(0, "dump --data restored counter/0").contains(r#""event":"Added""#));
 
-    let mut resumed =
-        terminal.command("up --secure --format json").stdout(Stdio::null()).stderr(Stdio::null()).spawn().unwrap();
+    let mut resumed = terminal.command("up --format json").stdout(Stdio::null()).stderr(Stdio::null()).spawn().unwrap();
     terminal.wait_for_value(&reader, 7);
     resumed.kill().unwrap();
     resumed.wait().unwrap();
@@ -104,6 +105,11 @@ fn routes_check_rights(terminal: &Terminal, writer: &str, reader: &str) {
     let document: Value = serde_json::from_str(&terminal.curl(1, "", "/openapi.json", &[]).1).unwrap();
     assert!(document["info"]["title"] == "counter" && document["paths"]["/counters/{name}"]["post"].is_object());
     assert!(terminal.run(0, "access list").contains("viewer"));
+}
+
+/// A node writes its refusals once a minute, and when it stops.
+fn refusal_is_audited(terminal: &Terminal) {
+    kill_process(Pid::from_raw(terminal.up.pid(2).cast_signed()).unwrap(), Signal::TERM).unwrap();
     wait_until("the refusal in the audit log", || {
         let audit = terminal.run(0, "audit");
         if audit.contains("POST /counters/{name}") { Ok(()) } else { Err(audit) }
@@ -113,7 +119,8 @@ fn routes_check_rights(terminal: &Terminal, writer: &str, reader: &str) {
 /// A timer that would make the counter negative is refused, and blocks the next one.
 fn dead_letter_is_released(terminal: &Terminal, writer: &str) {
     terminal.add(writer, r#"{"amount":1,"after":3600}"#);
-    assert_eq!(terminal.json("timers")[0]["purpose"], "Add");
+    let timer = &terminal.json("timers")[0];
+    assert_eq!((&timer["command"], &timer["data"]["amount"]), (&json!("Add"), &json!(1)));
     terminal.add(writer, r#"{"amount":-5,"after":1}"#);
     terminal.add(writer, r#"{"amount":4,"after":1}"#);
     let letter = wait_until("a dead letter that blocks a timer", || match terminal.json("dead-letters list") {
@@ -135,6 +142,7 @@ fn data_is_shown_as_json(terminal: &Terminal, reader: &str) {
         (&json!("visits"), &json!("Added"), &json!({ "amount": 2 }))
     );
     assert_eq!(terminal.json("read counter --raw")["value"], "\u{8}\u{2}");
+    assert!(terminal.run(2, "read counter --key visits").contains("`counter inspect counter/visits --events`"));
     let inspected = terminal.json("inspect counter/visits --at 1 --events");
     assert_eq!(
         (&inspected["state"], &inspected["events"][1]["data"]),
@@ -185,10 +193,12 @@ async fn console_shows_states_and_events_as_json_in_a_browser() {
     let writer = terminal.token("app", "writer");
     terminal.add(&writer, r#"{"amount":2}"#);
     terminal.add(&writer, r#"{"amount":5}"#);
+    terminal.add(&writer, r#"{"amount":1,"after":3600}"#);
     let browser = Browser::start().await;
     browser.open(terminal.json("console")["url"].as_str().unwrap()).await;
     browser.wait_for("document.title === 'Nodes · counter'").await;
     for (link, name, text) in [
+        ("nav a[href$=timers]", "timers", r#"Add {"after":0,"amount":1}"#),
         ("nav a[href$=states]", "states", r#"{"value":7}"#),
         ("main td a", "history", r#"Added {"amount":5}"#),
         ("main td a", "records", r#"Added {"amount":5}"#),

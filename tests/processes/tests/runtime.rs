@@ -49,11 +49,11 @@ fn failing_command_becomes_dead_letter_and_waits_for_operator() {
             let refused = shop.command::<Till>("till-1", &Pay { amount: POISON }).await;
             let Err(CommandError::Refused(refusal)) = refused else { panic!("{refused:?}") };
             assert_eq!(refusal.value.name(), "fault");
-            assert!(refusal.value.detail().contains("a rule that cannot do this"), "{}", refusal.value);
+            assert!(refusal.value.detail().contains("stored as dead letter till-"), "{}", refusal.value);
             // An event that cannot be applied never reaches a replica, and the leader continues.
             let refused = shop.command::<Till>("till-2", &Pay { amount: POISON_FACT }).await;
             let Err(CommandError::Refused(refusal)) = refused else { panic!("{refused:?}") };
-            assert!(refusal.value.detail().contains("a fact that cannot be taken"), "{}", refusal.value);
+            assert!(refusal.value.detail().contains("stored as dead letter till-"), "{}", refusal.value);
             // A dead letter does not block the commands of other clients.
             assert_eq!(shop.command::<Till>("till-1", &Pay { amount: 5 }).await.unwrap().value.paid, 5);
             let leader = shop.leader::<Till>("till-1").await;
@@ -73,6 +73,9 @@ fn failing_command_becomes_dead_letter_and_waits_for_operator() {
             });
             let letters = letters.await.unwrap();
             assert_eq!(letters.len(), 2, "seed {seed}: {letters:?}");
+            for cause in ["a rule that cannot do this", "a fact that cannot be taken"] {
+                assert!(letters.iter().any(|(_, letter)| letter.error.contains(cause)), "seed {seed}: {letters:?}");
+            }
             for (partition, letter) in letters {
                 assert_eq!(letter.reason, "fault");
                 let (redrive, discard, again) = (shop.id(), shop.id(), shop.id());

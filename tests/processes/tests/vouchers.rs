@@ -262,7 +262,7 @@ async fn waiting_checkout_is_shown_with_its_timer_until_it_ends() {
         assert_eq!(others.get(node, "/sagas?older=1h").await.body, json!([]));
         let timers = others.get(node, &format!("/_corduroy/timers?service=order&key={order}")).await;
         let [timer] = &timers.body.as_array().unwrap()[..] else { panic!("{timers:?}") };
-        assert_eq!((&timer["purpose"], &timer["due"]), (&json!("Deadline"), &saga["deadline"]), "{timer}");
+        assert_eq!((&timer["command"], &timer["due"]), (&json!("Deadline"), &saga["deadline"]), "{timer}");
     }
     assert_eq!(others.get(0, "/sagas?older=soon").await.problem(), "malformed");
 

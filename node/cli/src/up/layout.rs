@@ -118,7 +118,8 @@ impl Layout {
                 Failure::start(format!("cannot delete the cluster in {}: {error}", args.data.display()))
             })?;
         }
-        let key = args.secure.then(|| open_key(&args.data)).transpose()?;
+        let is_secure = args.secure || key_of(&args.data).exists();
+        let key = is_secure.then(|| open_key(&args.data)).transpose()?;
         let cluster = cluster_id(key.as_ref(), cluster);
         let layout = Layout {
             dir: args.data.clone(),
@@ -349,18 +350,15 @@ fn check_program(args: &Args, saved: Option<&SavedCluster>) -> Result<(), Failur
     )))
 }
 
-/// Fails if the directory has a cluster with a key, and `--secure` is missing, or the other way round.
+/// Refuses `--secure` for a cluster that has no key.
 fn check_security(args: &Args, has_cluster: bool) -> Result<(), Failure> {
-    let dir = args.data.display();
-    let has_key = key_of(&args.data).exists();
-    let (holds, change) = match (has_key, args.secure) {
-        (true, false) => ("a cluster key", "add --secure"),
-        (false, true) if has_cluster => ("a cluster without security", "omit --secure"),
-        _ => return Ok(()),
-    };
+    if !args.secure || !has_cluster || key_of(&args.data).exists() {
+        return Ok(());
+    }
     Err(Failure::usage(format!(
-        "{dir} holds {holds}, and that cannot change: {change}, or choose another --data, or use --fresh to delete the \
-         cluster and start a new one"
+        "{} holds a cluster without security, and that cannot change: omit --secure, or choose another --data, or use \
+         --fresh to delete the cluster and start a new one",
+        args.data.display()
     )))
 }
 

@@ -195,7 +195,7 @@ fn cluster_keeps_its_security() {
     let key = secure.key_file().expect("it has a key").into_os_string();
     assert!(secure.arguments(secure.member(1)).ends_with(&["--cluster-key".into(), key]));
     drop(secure);
-    assert!(prepare("data", false, false).is_err_and(|text| text.contains("add --secure")));
+    assert!(prepare("data", false, false).expect("it is resumed").key_file().is_some());
     assert_eq!(prepare("data", true, false).expect("the same cluster").cluster, cluster);
     assert!(prepare("data", false, true).expect("a fresh directory").key_file().is_none());
     prepare("data", false, false).expect("`--fresh` has deleted the key");

@@ -35,6 +35,7 @@ use corduroy_node::program;
 use serde_json::json;
 use std::{
     collections::VecDeque,
+    net::TcpStream,
     path::PathBuf,
     sync::atomic::{AtomicUsize, Ordering},
     time::Duration,
@@ -106,7 +107,7 @@ pub(super) struct Args {
     /// Node N serves the admin API on this port plus N. Default: as in the last run, or 7200.
     #[arg(long, value_name = "PORT")]
     admin_port: Option<u16>,
-    /// Encrypt connections, and let clients sign in. It cannot be changed later.
+    /// Encrypt connections, and let clients sign in. It cannot be changed later, and need not be repeated.
     #[arg(long)]
     secure: bool,
     /// Delete the existing cluster and all its records first.
@@ -182,14 +183,16 @@ async fn run_cluster(
                 }
                 eprintln!("{}", node_exit.describe(layout));
                 if children.alive() == 0 {
-                    return Err(Failure::new(node_exit.exit_code(), "all nodes have ended"));
+                    return Err(Failure::new(node_exit.exit_code(), "all nodes that `corduroy up` has started have ended"));
                 }
                 // Nodes that have not joined yet or have left do not count.
                 let is_voter = |member: &&Member| layout.id_of(member).is_some() && !layout.has_left(member);
                 let voters: Vec<&Member> = layout.members.iter().filter(is_voter).collect();
                 let all = voters.len();
                 let majority = voters.len() / 2 + 1;
-                let alive = voters.iter().filter(|member| children.pid(member.id).is_some()).count();
+                // A node may have been started again by hand.
+                let is_alive = |member: &Member| children.pid(member.id).is_some() || TcpStream::connect(member.http()).is_ok();
+                let alive = voters.iter().filter(|member| is_alive(member)).count();
                 if alive >= majority {
                     eprintln!("  the other nodes continue");
                 } else if is_ready {

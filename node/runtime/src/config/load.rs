@@ -53,7 +53,12 @@ impl NodeConfig {
         sources: &Sources,
         read_own: impl Fn(&mut SettingsReader) -> A,
     ) -> Result<(Self, A), ConfigError> {
+        let of_node = keys(|_| ());
         let keys = keys(&read_own);
+        if let Some(key) = keys[of_node.len()..].iter().find(|key| of_node.contains(key)) {
+            let why = format!("the program reads {key:?}, which is a setting of every node: choose another key");
+            return Err(ConfigError::Services(why));
+        }
         let keys: Vec<&str> = keys.iter().map(String::as_str).collect();
         let mut figment = Figment::new();
         if let Some(path) = &sources.file {

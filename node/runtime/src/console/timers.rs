@@ -16,7 +16,8 @@ struct Timer {
     service: String,
     key: String,
     due: RelativeTime,
-    purpose: String,
+    command: String,
+    data: serde_json::Value,
 }
 
 pub(crate) async fn page(request: PageRequest) -> Response {

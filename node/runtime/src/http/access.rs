@@ -14,7 +14,7 @@ use crate::{
     shared::Shared,
 };
 use axum::{
-    extract::{FromRequestParts as _, MatchedPath, RawPathParams, Request},
+    extract::{ConnectInfo, FromRequestParts as _, MatchedPath, RawPathParams, Request},
     http::{Extensions, HeaderMap, HeaderName, HeaderValue, Method, StatusCode, header, request::Parts},
     middleware::Next,
     response::{IntoResponse as _, Redirect, Response},
@@ -22,7 +22,10 @@ use axum::{
 use blake3::Hash;
 use corduroy_log::world::real::ClientConnection;
 use corduroy_tls::ClusterKey;
-use std::{net::IpAddr, sync::Arc};
+use std::{
+    net::{IpAddr, SocketAddr},
+    sync::Arc,
+};
 
 /// Request header of the updates of a page, and response header that makes the browser load the whole page.
 const UPDATE: HeaderName = HeaderName::from_static("hx-request");
@@ -178,7 +181,8 @@ pub(crate) fn for_same_client(extensions: &Extensions) -> Extensions {
 
 /// The IP address of the client of an HTTP or gRPC request. The servers add its connection to the extensions.
 pub(crate) fn address(extensions: &Extensions) -> Option<IpAddr> {
-    extensions.get::<ClientConnection>()?.address()
+    let of_own_listener = || Some(extensions.get::<ConnectInfo<SocketAddr>>()?.ip());
+    extensions.get::<ClientConnection>().map_or_else(of_own_listener, ClientConnection::address)
 }
 
 /// Whether the node has received a request over TLS.
@@ -228,6 +232,13 @@ mod tests {
         let request = request.body(Body::empty()).expect("a request");
         let Ok(response) = routes.layer(middleware::from_fn(offer_sign_in)).oneshot(request).await;
         response
+    }
+
+    #[test]
+    fn client_of_an_own_listener_has_an_address() {
+        let mut extensions = Extensions::new();
+        extensions.insert(ConnectInfo(SocketAddr::from(([10, 0, 0, 7], 40_000))));
+        assert_eq!(address(&extensions), Some([10, 0, 0, 7].into()));
     }
 
     #[tokio::test]

@@ -35,8 +35,17 @@ pub(crate) struct Inventory {
 pub(crate) struct Endpoint {
     /// The path as the program has written it. A nested service has one name for its three paths.
     pub(crate) name: String,
-    /// `None`: it takes all methods.
-    pub(crate) methods: Option<Vec<Method>>,
+    /// The methods that are known to have handlers of their own.
+    pub(crate) methods: Vec<Method>,
+    /// A handler may get all other methods, too: that of `any`, a fallback for methods, or a nested service.
+    pub(crate) takes_others: bool,
+}
+
+impl Endpoint {
+    /// Whether a handler of the program may get a request with this method.
+    pub(crate) fn takes(&self, method: &Method) -> bool {
+        self.takes_others || self.methods.contains(method)
+    }
 }
 
 impl Inventory {
@@ -44,15 +53,17 @@ impl Inventory {
     pub(crate) fn of(router: &Router) -> Result<Self, String> {
         let unreadable = || "cannot list the routes of the router: this version of axum is not supported".to_owned();
         let text = format!("{router:?}");
-        let (paths, fallbacks) = text.split_once("fallback_router: ").ok_or_else(unreadable)?;
+        let (routes, fallbacks) = text.split_once("fallback_router: ").ok_or_else(unreadable)?;
         let paths =
-            quoted_paths(paths).filter(|paths| paths.is_empty() != router.has_routes()).ok_or_else(unreadable)?;
+            quoted_paths(routes).filter(|paths| paths.is_empty() != router.has_routes()).ok_or_else(unreadable)?;
         let probe = router.clone().layer(middleware::from_fn(async |_: Request, _: Next| ()));
-        let endpoint = |path: &String| {
+        let endpoint = |(path, id): (&String, &&str)| {
             let prefix = path.trim_end_matches(NESTED).trim_end_matches('/');
-            let is_nested = paths.contains(&format!("{prefix}{NESTED}"));
+            let is_nested = paths.contains_key(&format!("{prefix}{NESTED}"));
             let name = if is_nested { prefix } else { path }.to_owned();
-            (path.clone(), Endpoint { name, methods: methods(&probe, path) })
+            let methods = methods(&probe, path);
+            let takes_others = methods.is_none() || !has_default_fallback(routes, id);
+            (path.clone(), Endpoint { name, methods: methods.unwrap_or_default(), takes_others })
         };
         let nested_fallback = |path: String| {
             let prefix = path.trim_end_matches(FALLBACK).trim_end_matches('/');
@@ -63,7 +74,7 @@ impl Inventory {
             has_root_fallback: fallbacks.contains("default_fallback: false"),
             nested_fallbacks: quoted_paths(fallbacks)
                 .ok_or_else(unreadable)?
-                .into_iter()
+                .into_keys()
                 .filter_map(nested_fallback)
                 .collect(),
         })
@@ -83,16 +94,24 @@ impl Inventory {
     }
 }
 
-/// The paths in a text with `paths: {RouteId(1): "/a", RouteId(2): "/b"}`. `None`: it has another form.
-fn quoted_paths(text: &str) -> Option<Vec<String>> {
+/// The paths in a text with `paths: {RouteId(1): "/a", RouteId(2): "/b"}`, with their ids. `None`: it has another form.
+fn quoted_paths(text: &str) -> Option<BTreeMap<String, &str>> {
     let mut rest = text.split_once("paths: {")?.1;
-    let mut paths = Vec::new();
+    let mut paths = BTreeMap::new();
     while let Some(entry) = rest.strip_prefix("RouteId(") {
-        let (path, behind) = entry.split_once("): \"")?.1.split_once('"')?;
-        paths.push(Some(path.to_owned()).filter(|path| !path.contains('\\'))?);
+        let (id, entry) = entry.split_once("): \"")?;
+        let (path, behind) = entry.split_once('"')?;
+        paths.insert(Some(path.to_owned()).filter(|path| !path.contains('\\'))?, id);
         rest = behind.trim_start_matches(", ");
     }
     rest.starts_with('}').then_some(paths)
+}
+
+/// Whether axum itself answers the methods that a route does not have.
+fn has_default_fallback(routes: &str, id: &str) -> bool {
+    let route = routes.split_once(&format!("RouteId({id}): MethodRouter("));
+    let fallback = route.and_then(|(_, route)| route.split_once("fallback: "));
+    fallback.is_some_and(|(_, fallback)| fallback.starts_with("Default("))
 }
 
 /// The methods of a path. `None`: all, or they are unknown.
@@ -124,15 +143,17 @@ mod tests {
             .nest_service("/static", any(unexpected))
             .layer(middleware::from_fn(async |_: Request, _: Next| unexpected().await));
         let inventory = Inventory::of(&router).expect("a supported version of axum");
-        let show = |(path, Endpoint { name, methods }): (&String, &Endpoint)| format!("{path} {name} {methods:?}");
+        let show = |(path, Endpoint { name, methods, takes_others }): (&String, &Endpoint)| {
+            format!("{path} {name} {methods:?} {takes_others}")
+        };
         let expected = [
-            "/ / Some([GET, HEAD])".to_owned(),
-            "/files/{*path} /files/{*path} None".to_owned(),
-            "/seats/{id} /seats/{id} Some([POST, DELETE])".to_owned(),
-            "/static /static None".to_owned(),
-            "/static/ /static None".to_owned(),
-            format!("/static{NESTED} /static None"),
-            "/v2/seats /v2/seats Some([POST])".to_owned(),
+            "/ / [GET, HEAD] false".to_owned(),
+            "/files/{*path} /files/{*path} [] true".to_owned(),
+            "/seats/{id} /seats/{id} [POST, DELETE] false".to_owned(),
+            "/static /static [] true".to_owned(),
+            "/static/ /static [] true".to_owned(),
+            format!("/static{NESTED} /static [] true"),
+            "/v2/seats /v2/seats [POST] false".to_owned(),
         ];
         assert_eq!(inventory.routes.iter().map(show).collect::<Vec<_>>(), expected);
         assert!(!inventory.has_fallback());

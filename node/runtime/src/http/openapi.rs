@@ -39,8 +39,10 @@ pub(crate) struct Document {
 impl Document {
     /// Creates a document without paths. `version`: that of the program.
     pub(crate) fn new(version: &str, kinds: ProblemKinds) -> Self {
-        let description =
-            format!("Any node answers. Errors are problems (RFC 9457); {}{{name}} explains each.", problem::PATH);
+        let description = format!(
+            "Any node answers. Errors of nodes and services are problems (RFC 9457); {}{{name}} explains each.",
+            problem::PATH
+        );
         let problem = schema(SchemaGenerator::into_root_schema_for::<problem::Body<'_>>, Contract::Serialize);
         let json = json!({
             "openapi": "3.1.0",

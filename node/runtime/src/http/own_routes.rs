@@ -120,10 +120,11 @@ impl Http {
         let inventory = Inventory::of(&self.router)?;
         let exists = |route: &str| {
             let (method, path) = route.split_once(' ').map_or((None, route), |(method, path)| (Some(method), path));
-            let has_method = |endpoint: &Endpoint| match (method, &endpoint.methods) {
-                (None, _) => true,
-                (Some(method), Some(methods)) => methods.iter().any(|known| known == method),
-                (Some(method), None) => method.bytes().all(|byte| byte.is_ascii_uppercase()),
+            let has_method = |endpoint: &Endpoint| {
+                method.is_none_or(|name| {
+                    name.bytes().all(|byte| byte.is_ascii_uppercase())
+                        && name.parse().is_ok_and(|method| endpoint.takes(&method))
+                })
             };
             let is_route = inventory.routes.values().any(|endpoint| endpoint.name == path && has_method(endpoint));
             is_route || route == Http::OTHERS || fallback_names(&inventory).any(|name| name == route)
@@ -162,10 +163,12 @@ impl Http {
         rule.or_else(|| self.rules.get(Http::OTHERS)).map(Vec::as_slice)
     }
 
-    /// Adds the routes whose methods are known to an OpenAPI document.
+    /// Adds the routes to an OpenAPI document. One that takes any method has the usual ones.
     pub(crate) fn add_to(&self, document: &mut Document) -> Result<(), String> {
-        for Endpoint { name, methods } in self.inventory()?.routes.values() {
-            for method in methods.iter().flatten().filter(|method| ![Method::HEAD, Method::CONNECT].contains(method)) {
+        let usual = [Method::GET, Method::POST, Method::PUT, Method::PATCH, Method::DELETE];
+        for Endpoint { name, methods, takes_others } in self.inventory()?.routes.values() {
+            let methods = if methods.is_empty() && *takes_others { &usual[..] } else { methods };
+            for method in methods.iter().filter(|method| ![Method::HEAD, Method::CONNECT].contains(method)) {
                 let described = self.descriptions.get(&format!("{method} {name}")).or(self.descriptions.get(name));
                 document.add_own(method, name, self.rule(method, name).is_some_and(<[_]>::is_empty), described);
             }
@@ -176,11 +179,9 @@ impl Http {
 
 /// The names of all routes, as rules have them.
 fn names(inventory: &Inventory) -> Vec<String> {
-    let of = |Endpoint { name, methods }: &Endpoint| match methods {
-        Some(methods) => {
-            methods.iter().filter(|method| *method != Method::HEAD).map(|method| format!("{method} {name}")).collect()
-        }
-        None => vec![name.clone()],
+    let of = |Endpoint { name, methods, .. }: &Endpoint| match &methods[..] {
+        [] => vec![name.clone()],
+        _ => methods.iter().filter(|method| *method != Method::HEAD).map(|method| format!("{method} {name}")).collect(),
     };
     let mut names: Vec<String> = inventory.routes.values().flat_map(of).collect();
     names.extend(fallback_names(inventory).map(str::to_owned));
@@ -259,9 +260,8 @@ impl OwnRoutes {
             return problem.with_request(request.uri().path(), None).into_response();
         }
         let endpoint = self.0.endpoints.at(request.uri().path()).ok().map(|found| found.value);
-        let methods = endpoint.and_then(|endpoint| endpoint.methods.as_deref());
-        let has_handler = methods.is_none_or(|methods| methods.contains(request.method()));
-        if !has_handler && request.method() == Method::OPTIONS {
+        let has_handler = |method: &Method| endpoint.is_none_or(|endpoint| endpoint.takes(method));
+        if request.method() == Method::OPTIONS && !has_handler(&Method::OPTIONS) {
             // A CORS layer answers, or the router with 405.
             return self.forward(request).await;
         }
@@ -269,11 +269,11 @@ impl OwnRoutes {
         let name = endpoint.map(|endpoint| &endpoint.name).or_else(nested_fallback);
         let path = name.map_or(Http::FALLBACK, String::as_str);
         let rule = http.rule(request.method(), path).or((!is_secured).then_some(&[]));
-        match (rule, methods) {
+        match (rule, endpoint) {
             (None, _) if name.is_none() && !self.0.has_fallback => {
                 return problem::not_found(request.uri().clone()).await;
             }
-            (None, Some(methods)) if !has_handler => {
+            (None, Some(Endpoint { methods, .. })) if !has_handler(request.method()) => {
                 let allowed = [(header::ALLOW, methods.iter().map(Method::as_str).collect::<Vec<_>>().join(","))];
                 let refusal = problem::method_not_allowed(request.method().clone(), request.uri().clone());
                 return (allowed, refusal.await).into_response();
@@ -292,7 +292,7 @@ impl OwnRoutes {
             }
             Err(problem) => {
                 let mut response = problem.with_request(parts.uri.path(), None).into_response();
-                if methods.is_some_and(|methods| !methods.contains(&Method::OPTIONS)) {
+                if !has_handler(&Method::OPTIONS) {
                     self.add_cors_headers(parts, &mut response).await;
                 }
                 response

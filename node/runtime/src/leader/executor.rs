@@ -5,7 +5,7 @@
 //! - `dead_letters`: inputs that cannot be executed, and those that wait behind them.
 use crate::{
     replica::{commands::hash_principal, state::State},
-    service::{Fault, Input, Origin, PeerEvent, Place, Refusal, Routes, Service, Ticket},
+    service::{Fault, Head, Input, Origin, PeerEvent, Place, Refusal, Routes, Service, Ticket},
 };
 use bytes::Bytes;
 use corduroy_log::{CommandBatch, Limits, NewRecord, PartitionId, Record, Timestamp, world::panic_message};
@@ -415,7 +415,8 @@ impl<S: Service> Executor<S> {
             // The leader state contains some of the events.
             return self.mark_as_poison(&cause, input, format!("cannot apply an event: {}", panic_message(&*panic)));
         }
-        let encoded = encode_answers(&self.state, own, outcome.answers, outcome.deferred, refusal, outcome.positions);
+        let head = Head { state: &self.state, place: &self.place };
+        let encoded = encode_answers(&head, own, outcome.answers, outcome.deferred, refusal, outcome.positions);
         step.answers = match encoded {
             Ok(answers) => answers,
             Err(why) => return self.mark_as_poison(&cause, input, why),

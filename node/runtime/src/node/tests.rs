@@ -413,3 +413,9 @@ fn each_service_that_listens_has_a_setting_for_the_age_of_events() {
     let (_, builder) = NodeConfig::load_with(&settings.sources(), read).expect("valid");
     assert_eq!(builder.services.max_ages, [("reader", DAY)].into());
 }
+
+#[test]
+fn source_that_is_no_service_is_a_warning() {
+    let warnings = Node::builder().service(Notes::<0>).service(Reader::default()).check().expect("no error");
+    assert!(matches!(&warnings[..], [warning] if warning.contains("reader listens to signups")), "{warnings:?}");
+}

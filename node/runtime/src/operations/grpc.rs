@@ -90,7 +90,7 @@ impl Operators for GrpcCalls {
                 service: found.service,
                 key: found.key,
                 due: instant(found.due),
-                purpose: found.purpose,
+                command: Some(content(Content { name: found.command, data: found.data }, found.encoded)),
             };
             Ok(pb::ListTimersResponse { timers: found.into_iter().map(timer).collect() })
         };

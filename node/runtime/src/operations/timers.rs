@@ -1,10 +1,12 @@
 //! Lists the pending timers of all services.
 use super::partitions_of;
 use crate::http::{Answer, Call, HttpCall, Problem, pages};
+use bytes::Bytes;
 use corduroy_proto::runtime::query_call;
 use futures::future;
 use schemars::JsonSchema;
 use serde::Serialize;
+use serde_json::Value;
 use std::sync::Arc;
 
 #[derive(Debug, Serialize, JsonSchema)]
@@ -18,7 +20,11 @@ pub(crate) struct Timer {
     #[schemars(with = "String")]
     pub due: u64,
     /// Name of the command that it sends to its service.
-    pub purpose: String,
+    pub command: String,
+    /// The fields of the command.
+    pub data: Value,
+    #[serde(skip)]
+    pub encoded: Bytes,
 }
 
 pub(crate) async fn all(request: Arc<HttpCall>) -> Result<Answer, Problem> {
@@ -43,12 +49,17 @@ pub(crate) async fn earliest(
         .collect();
     timers.retain(|(_, timer)| key.is_none_or(|key| timer.key == key));
     timers.sort_by_key(|(_, timer)| timer.due);
-    let shown = timers.into_iter().take(limit).map(|(at, timer)| Timer {
-        id: format!("{}-{}-{}", at.service, at.partition, timer.id),
-        service: at.service.to_owned(),
-        due: timer.due,
-        purpose: call.services().decoder(at.service).command(&timer.command).name,
-        key: timer.key,
+    let shown = timers.into_iter().take(limit).map(|(at, timer)| {
+        let command = call.services().decoder(at.service).command(&timer.command);
+        Timer {
+            id: format!("{}-{}-{}", at.service, at.partition, timer.id),
+            service: at.service.to_owned(),
+            due: timer.due,
+            command: command.name,
+            data: command.data,
+            encoded: timer.command,
+            key: timer.key,
+        }
     });
     Ok(shown.collect())
 }

@@ -97,7 +97,12 @@ pub trait Service: Send + Sync + Sized + 'static {
     const LISTENS: &'static [&'static str] = &[];
     /// Default number of partitions, used when the topic is created and fixed from then on. More partitions share the
     /// work among more cores, but each one reads all events of the services in [`Service::LISTENS`].
+    ///
+    /// A decision can use only the aggregates of its own partition ([`Place::has`]). Any other key is a fault.
     const PARTITIONS: u32 = 1;
+    /// Whether a partition may keep aggregates under any key, such as a sum that each one has for itself. The service then
+    /// has to know where they are: commands and reads by key still go to [`partition_of`].
+    const LOCAL_KEYS: bool = false;
     /// Whether an event or timer waits while there is a dead letter with its key. Commands of clients never wait. Set
     /// it to `false` if the order of inputs does not matter.
     const PARKS: bool = true;
@@ -189,11 +194,14 @@ pub struct At {
 /// The leader state: the state of the partition after everything that this leader has decided, committed or not.
 pub struct Head<'a, S: Service> {
     pub(crate) state: &'a State<S>,
+    pub(crate) place: &'a Place,
 }
 
 impl<S: Service> Head<'_, S> {
     /// The state of an aggregate of this partition. `None` if it does not exist.
+    #[track_caller]
     pub fn get(&self, key: &str) -> Option<S::State> {
+        self.place.assert_has::<S>(key);
         self.state.get(key)
     }
 
@@ -306,6 +314,19 @@ impl Place {
     pub fn has(&self, key: &str) -> bool {
         partition_of(key, self.partitions) == self.partition
     }
+
+    /// Ends a decision that uses an aggregate of another partition, which would get a second state here.
+    #[track_caller]
+    fn assert_has<S: Service>(&self, key: &str) {
+        assert!(
+            S::LOCAL_KEYS || self.partitions <= 1 || self.has(key),
+            "the key {key:?} belongs to {name}/{}, so a decision of {name}/{} cannot use it: let a service react to an \
+             event, or give {name} one partition",
+            partition_of(key, self.partitions),
+            self.partition,
+            name = S::NAME,
+        );
+    }
 }
 
 /// The partition that an aggregate with this key belongs to, of a service with this number of partitions.
@@ -349,7 +370,8 @@ impl<'a, S: Service> Routes<'a, S> {
     }
 
     /// Sends a command to one partition of this service. If it becomes a dead letter, later inputs with the same `key`
-    /// wait behind it. If the service has no such partition, the event becomes a dead letter (`invalid`).
+    /// wait behind it. If the service has no such partition, the event becomes a dead letter (`invalid`). To keep a
+    /// state under `key` there, it needs [`Service::LOCAL_KEYS`].
     pub fn to_partition(&mut self, partition: u32, key: impl Into<String>, command: S::Command) {
         if self.place.partition == partition {
             self.commands.push((key.into(), command));
@@ -359,7 +381,7 @@ impl<'a, S: Service> Routes<'a, S> {
     }
 
     /// Sends a command to every partition of this service. If it becomes a dead letter, later inputs with the same
-    /// `key` wait behind it.
+    /// `key` wait behind it. To keep a state under `key` in each, it needs [`Service::LOCAL_KEYS`].
     pub fn to_each(&mut self, key: impl Into<String>, command: S::Command) {
         self.commands.push((key.into(), command));
     }
@@ -505,8 +527,15 @@ impl<S: Service> Decide<'_, S> {
     }
 
     /// Emits an event for an aggregate of this partition.
+    #[track_caller]
     pub fn emit(&mut self, key: impl Into<String>, event: S::Event) {
-        self.outcome.events.push((key.into(), event));
+        let key = key.into();
+        if !S::LOCAL_KEYS {
+            for changed in S::concerns(&key, &event) {
+                self.place.assert_has::<S>(changed);
+            }
+        }
+        self.outcome.events.push((key, event));
     }
 
     /// Replies to the current command. A command without a reply gets the default value of [`Service::Reply`].
@@ -547,13 +576,16 @@ impl<S: Service> Decide<'_, S> {
         self.outcome.positions.push(position);
     }
 
-    /// Sets a timer: after this much log time, the service executes the command for `key`. Timers are stored in the
-    /// log, so they survive restarts and changes of the leader. Returns the id for [`Decide::cancel`].
+    /// Sets a timer: after this much log time, the service executes the command for an aggregate of this partition. Timers
+    /// are stored in the log, so they survive restarts and changes of the leader. Returns the id for [`Decide::cancel`].
+    #[track_caller]
     pub fn after(&mut self, duration: Duration, key: impl Into<String>, command: &S::Command) -> u64 {
+        let key = key.into();
+        self.place.assert_has::<S>(&key);
         let id = self.next_timer + self.outcome.timers.len() as u64;
         let due = self.now.0.saturating_add(u64::try_from(duration.as_micros()).unwrap_or(u64::MAX));
         let command = command.encode_to_vec().into();
-        self.outcome.timers.push(pb::Timer { id, due, key: key.into(), command, tries: 0, source: None });
+        self.outcome.timers.push(pb::Timer { id, due, key, command, tries: 0, source: None });
         id
     }
 
@@ -596,7 +628,9 @@ impl<S: Service> Decide<'_, S> {
 
     /// Adds a dead letter, besides the other effects of this decision. Use it for an external operation that has
     /// failed. Its command is executed only when the dead letter is redriven.
+    #[track_caller]
     pub fn add_dead_letter(&mut self, letter: NewDeadLetter<'_, S>) {
+        self.place.assert_has::<S>(letter.key);
         let input = pb::Input {
             key: letter.key.to_owned(),
             command: letter.command.encode_to_vec().into(),

@@ -21,6 +21,7 @@ use axum::{
 };
 use corduroy_tls::ClusterKey;
 use serde_json::{Value, json};
+use std::sync::atomic::{AtomicU32, Ordering};
 use tower::ServiceExt as _;
 
 const TOO_MANY: ProblemKind = ProblemKind::new("too-many", StatusCode::GONE, "Too many", "Over 100.", "Add less.");
@@ -166,6 +167,44 @@ async fn route_without_a_rule_is_refused_if_there_is_a_cluster_key() {
 }
 
 #[tokio::test]
+async fn preflight_reaches_no_handler_without_a_rule_for_it() {
+    static CALLS: AtomicU32 = AtomicU32::new(0);
+    async fn secret() {
+        CALLS.fetch_add(1, Ordering::Relaxed);
+    }
+    let key = ClusterKey::generate([7; 16]);
+    let new = || Router::new().route("/other", get(""));
+    for (kind, routes) in [
+        ("options", new().route("/a", get("").options(secret))),
+        ("any", new().route("/a", any(secret))),
+        ("any and get", new().route("/a", any(secret).get(""))),
+        ("fallback of a route", new().route("/a", get("").fallback(secret))),
+        ("fallback service", new().route("/a", get("").fallback_service(any(secret)))),
+        ("fallback of all routes", new().route("/a", get("")).method_not_allowed_fallback(secret)),
+        ("merged", new().route("/a", post("").fallback(secret)).route("/a", get(""))),
+        ("nested router", new().nest("/a", Router::new().route("/", get("").fallback(secret)))),
+        ("service", new().route_service("/a", get("").fallback(secret))),
+        ("nested service", new().nest_service("/a", get("").fallback(secret))),
+    ] {
+        let layer = middleware::from_fn(async |request: Request, next: Next| next.run(request).await);
+        for routes in [routes.clone(), routes.layer(layer).with_state(())] {
+            let http = Http::new(routes).needs("/a", Right::Admin);
+            let node = router(Some(&key), |node| node.http(http.clone())).expect("valid");
+            for request in ["OPTIONS /a", "GET /a"] {
+                let reply = ask(&node, request, &[("origin", "https://app.example")]).await;
+                assert_eq!((reply.status, CALLS.load(Ordering::Relaxed)), (401, 0), "{kind}: {request}");
+            }
+            let node = router(Some(&key), |node| node.http(http.public("OPTIONS /a"))).expect("valid");
+            assert_eq!(
+                (ask(&node, "OPTIONS /a", &[]).await.status, CALLS.swap(0, Ordering::Relaxed)),
+                (200, 1),
+                "{kind}"
+            );
+        }
+    }
+}
+
+#[tokio::test]
 async fn session_never_authorizes_a_request_of_another_origin() {
     let key = ClusterKey::generate([7; 16]);
     let cookie =
@@ -246,6 +285,8 @@ async fn openapi_document_has_the_routes_of_the_program() {
             && paths["/Seats/"]["get"]["responses"]["401"].is_null()
     );
     assert!(paths["/forgotten"]["get"].is_object() && paths["/_corduroy/timers"]["get"].is_object());
+    assert!(paths["/any"]["put"].is_object() && paths["/static"]["get"].is_object());
+    assert!(!document.to_string().contains("`corduroy "), "it would name another program");
 }
 
 fn sums() -> Http {

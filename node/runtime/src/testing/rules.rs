@@ -234,7 +234,7 @@ impl<S: Service> Rules<S> {
         for (key, event) in &outcome.events {
             self.state.apply_event(key, event);
         }
-        let head = Head { state: &self.state };
+        let head = Head { state: &self.state, place: &self.place };
         let answer = |reply| match reply {
             Reply::Now(reply) => Ok(reply),
             Reply::Later(reply) => Ok(reply(&head)),

@@ -97,10 +97,9 @@ async fn receive(call: &Call, id: &str, message: pb::Receive) -> Result<(), Prob
             if refusal.value.name() == "fault" =>
         {
             let letter = refusal.value.extras().find_map(|(name, value)| match value {
-                extra::Value::Number(letter) if name == "deadLetter" => Some(*letter),
+                extra::Value::Text(letter) if name == "deadLetterId" => Some(letter.as_str()),
                 _ => None,
             });
-            let letter = letter.map(|letter| format!("{}-{partition}-{letter}", Voucher::NAME));
             Err(Problem::rule(path, reason).with("deadLetterId", letter))
         }
         (Err(error), _) => Err(Problem::of_command(&error, &format!("{}/{partition}", Voucher::NAME))),

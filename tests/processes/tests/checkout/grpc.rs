@@ -273,7 +273,7 @@ pub async fn operators_can_use_grpc_instead_of_http(shop: &Shop, callers: &HttpC
     shop.create_campaign(campaign).await.unwrap();
     let timers =
         shop.services().timers(ListTimersRequest { service: "campaign".into(), ..Default::default() }).await.unwrap();
-    assert_eq!((timers.len(), timers[0].due, timers[0].purpose.as_str()), (1, start, "Due"));
+    assert_eq!((timers.len(), timers[0].due, timers[0].command.as_ref().unwrap().name.as_str()), (1, start, "Due"));
 
     assert_eq!(shop.sagas(ListSagasRequest::default()).await.unwrap().sagas, [], "no saga is running");
     let saga = shop.saga("grpc-1").await.unwrap();

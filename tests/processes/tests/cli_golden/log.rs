@@ -151,6 +151,8 @@ fn records_do_not_control_the_terminal(up: &Up) {
     assert!(up.raw(&read).ends_with("\tpaid\r\x1b[2Kunpaid\n"));
     let shown = up.on_terminal(&read);
     assert!(shown.ends_with("\tpaid\\u000d\\u001b[2Kunpaid\r\n"), "{shown:?}");
+    up.pipe(&["append", "colors", "--input", "json"], br#"{"key":"a\tb","value":"c\nd"}"#);
+    assert!(up.raw(&read).ends_with("\t\"a\\tb\"\t\"c\\nd\"\n"), "a record is one line of five fields");
     // An error may quote such input, too.
     let error = up.refused(1, &["append", "colors", "--file", "\x1b[2K"]);
     assert!(error.starts_with("error: cannot read \\u001b[2K: "), "{error:?}");

@@ -158,17 +158,23 @@ impl<S: Service> Executor<S> {
             _ => None,
         };
         error.truncate(error.floor_char_boundary(MAX_ERROR));
-        if matches!(cause, Cause::Command(_)) && input.encoded_len() as u64 > self.largest_input() {
-            let why = format!("the service failed: {error}. The request is too large to be stored as a dead letter");
+        let is_of_client = matches!(cause, Cause::Command(_));
+        // The text of a defect, such as a panic, is for operators.
+        let failed = match is_of_client && reason == "fault" {
+            true => "the service failed".to_owned(),
+            false => format!("the service failed: {error}"),
+        };
+        if is_of_client && input.encoded_len() as u64 > self.largest_input() {
+            tracing::error!(service = S::NAME, error, "a command has failed, and is too large for a dead letter");
+            let why = format!("{failed}. The request is too large to be stored as a dead letter");
             self.answer_only(cause, ticket, Err(Refusal::new("fault", why)));
             return;
         }
         let id = before.map_or(0, |letter| letter.id);
         let number = if id == 0 { self.state.next_letter() } else { id };
         let name = format!("{}-{}-{number}", S::NAME, self.place.partition);
-        let refusal =
-            Refusal::new("fault", format!("the service failed: {error}. The request is stored as dead letter {name}"))
-                .number("deadLetter", number as i64);
+        let refusal = Refusal::new("fault", format!("{failed}. The request is stored as dead letter {name}"))
+            .text("deadLetterId", name);
         let answers = ticket.map(|id| pb::Answer {
             id: id.to_bytes(),
             outcome: Some(answer::Outcome::Refusal(refusal.0)),

@@ -29,7 +29,7 @@ pub(crate) fn call_decide<S: Service>(
     input: Input<'_, S>,
 ) -> Decision<S> {
     let mut cx = Decide { place, now, random, ticket, next_timer: head.next_timer(), outcome: Outcome::default() };
-    let result = catch_unwind(AssertUnwindSafe(|| service.decide(&Head { state: head }, input, &mut cx)));
+    let result = catch_unwind(AssertUnwindSafe(|| service.decide(&Head { state: head, place }, input, &mut cx)));
     let mut outcome = cx.outcome;
     let refusal = match result {
         Ok(Ok(())) => None,
@@ -68,7 +68,7 @@ fn faulty<S: Service>(why: String) -> Outcome<S> {
 /// Encodes the answers to an input. `head` is the state after its events. `own` is the key of the command that is
 /// executed: without a reply of its own, it gets an empty one.
 pub(crate) fn encode_answers<S: Service>(
-    head: &State<S>,
+    head: &Head<'_, S>,
     own: Option<Ticket>,
     answers: Vec<(Ticket, Reply<S>)>,
     deferred: bool,
@@ -83,12 +83,11 @@ pub(crate) fn encode_answers<S: Service>(
         }
         _ => {}
     }
-    let head = Head { state: head };
     let encoded = catch_unwind(AssertUnwindSafe(|| {
         let answer = |(ticket, reply): (Ticket, Reply<S>)| {
             let outcome = match reply {
                 Reply::Now(reply) => answer::Outcome::Reply(reply.encode_to_vec().into()),
-                Reply::Later(reply) => answer::Outcome::Reply(reply(&head).encode_to_vec().into()),
+                Reply::Later(reply) => answer::Outcome::Reply(reply(head).encode_to_vec().into()),
                 Reply::No(refusal) => answer::Outcome::Refusal(refusal.0),
             };
             pb::Answer { id: ticket.to_bytes(), outcome: Some(outcome), positions: positions.clone() }

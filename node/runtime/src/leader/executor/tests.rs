@@ -1,6 +1,6 @@
 //! Dead letters, poison inputs, and their retries.
 use super::*;
-use crate::service::{At, Decide, Head, Refusal, Unreadable};
+use crate::service::{At, Decide, NewDeadLetter, Refusal, Unreadable, partition_of};
 
 /// Adds numbers. Panics when it applies a 13.
 struct Sums;
@@ -436,6 +436,7 @@ struct Forwarding(Option<u32>);
 
 impl Service for Forwarding {
     const NAME: &'static str = "forward";
+    const LOCAL_KEYS: bool = true;
     type State = u64;
     type Partition = ();
     type Event = u64;
@@ -479,4 +480,76 @@ fn event_for_a_missing_partition_becomes_a_dead_letter() {
     deliver(&mut executor, &record(0, 1));
     let errors: Vec<_> = executor.state().letters().map(|letter| letter.error.as_str()).collect();
     assert_eq!(errors, ["routed to forward/1, but the last partition is 0"]);
+}
+
+type KeyUse = fn(&Head<'_, Transfers>, &mut Decide<'_, Transfers>, String);
+
+/// Uses the key in its command in some way. An event changes the aggregate that it names, too.
+struct Transfers(KeyUse);
+
+impl Service for Transfers {
+    const NAME: &'static str = "transfers";
+    type State = ();
+    type Partition = ();
+    type Event = String;
+    type Command = String;
+    type Reply = ();
+
+    fn decide(&self, head: &Head<'_, Self>, input: Input<'_, Self>, cx: &mut Decide<'_, Self>) -> Result<(), Refusal> {
+        cx.emit("key", "key".into());
+        self.0(head, cx, input.command.clone());
+        Ok(())
+    }
+
+    fn evolve(state: &mut Option<()>, _: &str, _: &String, _: At) {
+        *state = Some(());
+    }
+
+    fn concerns<'e>(key: &'e str, other: &'e String) -> Vec<&'e str> {
+        vec![key, other]
+    }
+}
+
+#[test]
+fn key_of_another_partition_is_a_fault_that_only_operators_see() {
+    let uses: [(&str, KeyUse); 6] = [
+        ("get", |head, _, key| _ = head.get(&key)),
+        ("emit", |_, cx, key| cx.emit(key, "key".into())),
+        ("concerns", |_, cx, key| cx.emit("key", key)),
+        ("after", |_, cx, key| _ = cx.after(Duration::from_secs(1), &key, &key)),
+        ("reply_with", |_, cx, key| cx.reply_with(move |head| _ = head.get(&key))),
+        ("add_dead_letter", |_, cx, key| {
+            let error = String::new();
+            cx.add_dead_letter(NewDeadLetter {
+                key: &key,
+                command: &key,
+                source: None,
+                reason: "expired",
+                error,
+                tries: 0,
+                redriven: 0,
+            });
+        }),
+    ];
+    let place = Place { partition: partition_of("key", 2), partitions: 2, ..Place::default() };
+    for ((name, key_use), is_own) in uses.into_iter().flat_map(|key_use| [(key_use, true), (key_use, false)]) {
+        let key = ('a'..='z').map(String::from).find(|key| place.has(key) == is_own).expect("both have keys");
+        let mut executor =
+            Executor::new(Arc::new(Transfers(key_use)), place.clone(), State::default(), &Limits::default(), || 0);
+        while executor.execute_command(client(1), &key.encode_to_vec().into()) == StepResult::Poison {
+            executor.replace_state(State::default());
+        }
+        let (batch, _) = executor.seal(BTreeMap::new(), false);
+        assert_eq!(batch.events.is_empty(), !is_own, "{name}");
+        if !is_own {
+            let step = pb::Effects::decode(batch.effects).expect("effects").steps.remove(0);
+            let error = step.dead_letter.expect("a dead letter").error;
+            assert!(
+                error.contains(&format!("{key:?} belongs to transfers/{}", 1 - place.partition)),
+                "{name}: {error}"
+            );
+            let answer = format!("{:?}", step.answers);
+            assert!(answer.contains("dead letter transfers-") && !answer.contains("belongs"), "{name}: {answer}");
+        }
+    }
 }

@@ -38,6 +38,8 @@ pub struct Campaign;
 
 impl Service for Campaign {
     const NAME: &'static str = "campaign";
+    /// A campaign and its events are in one partition.
+    const LOCAL_KEYS: bool = true;
     const PARTITIONS: u32 = 1;
 
     type State = pb::Entry;

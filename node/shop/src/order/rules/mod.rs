@@ -71,6 +71,8 @@ impl Order {
 
 impl Service for Order {
     const NAME: &'static str = "order";
+    /// The aliases of an order are in its partition.
+    const LOCAL_KEYS: bool = true;
     const LISTENS: &'static [&'static str] = &["payment", "stock", "delivery", "voucher"];
     const INDEX: u32 = index::VERSION;
 

@@ -40,10 +40,11 @@ impl Service for Payment {
 
     fn decide(&self, head: &Head<'_, Self>, input: Input<'_, Self>, cx: &mut Decide<'_, Self>) -> Result<(), Refusal> {
         let user = input.key;
-        let account = head.get(input.key);
+        // A seed goes to every partition, and its key is no user.
+        let account = || head.get(user);
         match &input.command.command {
             Some(Command::Open(_)) => {
-                if account.is_none() {
+                if account().is_none() {
                     emit(cx, user, Event::Opened(pb::AccountOpened { user: user.into() }));
                 }
                 reply(cx, user);
@@ -54,23 +55,23 @@ impl Service for Payment {
                 cx.reply(pb::Reply::default());
             }
             Some(Command::AddFunds(pb::Amount { amount })) => {
-                let account = existing(user, account)?;
+                let account = existing(user, account())?;
                 add_funds(user, &account, *amount, cx)?;
                 reply(cx, user);
             }
             Some(Command::Pay(pb::Amount { amount })) => {
-                let account = existing(user, account)?;
+                let account = existing(user, account())?;
                 pay(user, &account, *amount, cx)?;
                 reply(cx, user);
             }
-            Some(Command::Hold(request)) => hold(user, account.as_ref(), request, cx),
+            Some(Command::Hold(request)) => hold(user, account().as_ref(), request, cx),
             Some(Command::Post(id)) => {
-                if let Some(amount) = account.as_ref().and_then(|account| evolve::held(account, id)) {
+                if let Some(amount) = account().as_ref().and_then(|account| evolve::held(account, id)) {
                     emit(cx, user, Event::Posted(settled(user, id, amount)));
                 }
             }
             Some(Command::Void(id)) => {
-                let amount = account.as_ref().and_then(|account| evolve::held(account, id)).unwrap_or(0);
+                let amount = account().as_ref().and_then(|account| evolve::held(account, id)).unwrap_or(0);
                 emit(cx, user, Event::Voided(settled(user, id, amount)));
             }
             None => cx.fault("unknown command type"),

@@ -33,6 +33,8 @@ pub struct Stock;
 
 impl Service for Stock {
     const NAME: &'static str = "stock";
+    /// Each partition has its own hold for an order.
+    const LOCAL_KEYS: bool = true;
     const LISTENS: &'static [&'static str] = &["order"];
 
     type State = pb::State;

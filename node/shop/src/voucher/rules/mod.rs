@@ -58,6 +58,8 @@ pub fn key(order: &str, strategy: &str) -> String {
 
 impl Service for Voucher {
     const NAME: &'static str = "voucher";
+    /// The code of a voucher is in its partition.
+    const LOCAL_KEYS: bool = true;
     const LISTENS: &'static [&'static str] = &["order"];
     const INDEX: u32 = index::VERSION;
 
