@@ -190,11 +190,12 @@ mod tests {
 
     #[test]
     fn setting_of_the_program_cannot_have_a_key_of_the_node() {
-        for key in App::new("tickets").keys() {
+        let similar = ["limits", "limits_record", "config", "http", "id"].map(String::from);
+        for key in App::new("tickets").keys().into_iter().chain(similar) {
             let own = key.clone();
             let app = App::new("tickets").node(move |node, settings| node.share(settings.switch(&own, false)));
             let error = app.load(&Sources::default()).expect_err("taken").to_string();
-            assert!(error.contains(&format!("{key:?}, which is a setting of every node")), "{error}");
+            assert!(error.contains(&format!("{key:?}, which collides with a setting")), "{error}");
         }
     }
 }

@@ -98,7 +98,11 @@ pub(crate) fn escape_control(text: &str) -> String {
 
 /// A text as one field of a line. It is quoted as JSON if it has control characters: a client could forge a row with them.
 pub(crate) fn field(text: &str) -> String {
-    if text.contains(char::is_control) { serde_json::Value::from(text).to_string() } else { text.to_owned() }
+    if text.contains(char::is_control) {
+        escape_control(&serde_json::Value::from(text).to_string())
+    } else {
+        text.to_owned()
+    }
 }
 
 /// Formats rows as aligned columns below a line of headings.
@@ -130,6 +134,7 @@ mod tests {
 
     #[test]
     fn line_break_in_a_cell_adds_no_row() {
+        assert_eq!(field(&field("\n\u{9b}")), r#""\n\u009b""#);
         assert_eq!(table(&["name"], [vec!["a\nb".to_owned()]]), "name\n\"a\\nb\"");
     }
 

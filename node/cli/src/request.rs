@@ -218,7 +218,7 @@ pub(super) fn refusal(request: &Request, response: &HttpResponse) -> Failure {
         return Error::Full { message: detail.to_owned(), retry_after: Duration::ZERO }.into();
     }
     let hint = request.hint.filter(|(of, _)| *of == name).map_or(String::new(), |(_, hint)| format!(". {hint}"));
-    Failure::new(code, format!("{detail} ({name}){hint}"))
+    Failure::new(code, format!("{} ({name}){hint}", output::field(detail)))
 }
 
 /// Formats JSON as text: one field per line, lists of objects as tables, other lists with one element per line.

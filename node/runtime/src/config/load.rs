@@ -55,8 +55,9 @@ impl NodeConfig {
     ) -> Result<(Self, A), ConfigError> {
         let of_node = keys(|_| ());
         let keys = keys(&read_own);
-        if let Some(key) = keys[of_node.len()..].iter().find(|key| of_node.contains(key)) {
-            let why = format!("the program reads {key:?}, which is a setting of every node: choose another key");
+        if let Some(key) = keys[of_node.len()..].iter().find(|key| is_taken(key, &of_node)) {
+            let why =
+                format!("the program reads {key:?}, which collides with a setting of every node: choose another key");
             return Err(ConfigError::Services(why));
         }
         let keys: Vec<&str> = keys.iter().map(String::as_str).collect();
@@ -92,6 +93,14 @@ pub fn keys<A>(read_own: impl Fn(&mut SettingsReader) -> A) -> Vec<String> {
     // This configuration is empty, so it is not valid. But all settings are read.
     let _ = (NodeConfig::read(&mut reader), read_own(&mut reader));
     reader.keys
+}
+
+/// Whether a key of a program has the variable of a node's key or of a flag, or is a table of the node.
+fn is_taken(key: &str, of_node: &[String]) -> bool {
+    const FLAGS: [&str; 9] = ["admin", "config", "credentials", "format", "grpc", "http", "id", "peers", "timeout"];
+    let collides =
+        |other: &str| other.replace('.', "_") == key.replace('.', "_") || other.starts_with(&format!("{key}."));
+    of_node.iter().map(String::as_str).chain(FLAGS).any(collides)
 }
 
 fn read(path: &PathBuf) -> Result<String, ConfigError> {

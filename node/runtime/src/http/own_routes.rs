@@ -185,6 +185,7 @@ fn names(inventory: &Inventory) -> Vec<String> {
     };
     let mut names: Vec<String> = inventory.routes.values().flat_map(of).collect();
     names.extend(fallback_names(inventory).map(str::to_owned));
+    names.sort();
     names.dedup();
     names
 }

@@ -1,5 +1,7 @@
 //! Unit tests for the rules of a service, in the style of *given, when, then*.
-use crate::service::{Head, Input, Origin, PeerEvent, Place, Refusal, Reply, Routes, Service, Ticket, Unreadable};
+use crate::service::{
+    Head, Input, Origin, PeerEvent, Place, Refusal, Reply, Routes, Service, Ticket, Unreadable, partition_of,
+};
 use crate::{
     leader::executor::{Decision, call_decide, retry_timer},
     replica::state::State,
@@ -49,6 +51,8 @@ use std::{fmt, time::Duration};
 pub struct Rules<S: Service> {
     service: S,
     place: Place,
+    /// Whether [`Rules::at`] has chosen the partition.
+    is_placed: bool,
     state: State<S>,
     now: Timestamp,
     random: u64,
@@ -70,15 +74,25 @@ pub struct Then<S: Service> {
 }
 
 impl<S: Service> Rules<S> {
-    /// Creates the only partition of the service, in a cluster without other services.
+    /// Creates the service with all of its aggregates, in a cluster without other services. Each input is decided in the
+    /// partition of its key ([`Service::PARTITIONS`]), so a key of another one is a fault, as in a cluster.
     pub fn new(service: S) -> Self {
         let place = Place { partition: 0, partitions: 1, ..Place::default() };
-        Rules { service, place, state: State::default(), now: Timestamp(1_000_000), random: 1, commands: 0 }
+        Rules {
+            service,
+            place,
+            is_placed: false,
+            state: State::default(),
+            now: Timestamp(1_000_000),
+            random: 1,
+            commands: 0,
+        }
     }
 
     /// Changes the number of the partition, or the sizes of the services in the cluster.
     pub fn at(mut self, place: Place) -> Self {
         self.place = place;
+        self.is_placed = true;
         self
     }
 
@@ -228,13 +242,18 @@ impl<S: Service> Rules<S> {
             mixed ^ (mixed >> 31)
         };
         let input = Input { key, command, origin, tries };
-        let decided = call_decide(&self.service, &self.state, &self.place, self.now, &mut draw, ticket, input);
+        let mut place = self.place.clone();
+        if !self.is_placed && !S::LOCAL_KEYS {
+            place.partitions = S::PARTITIONS;
+            place.partition = partition_of(key, S::PARTITIONS);
+        }
+        let decided = call_decide(&self.service, &self.state, &place, self.now, &mut draw, ticket, input);
         let Decision { outcome, refusal } = decided;
         self.state.set_time(self.now);
         for (key, event) in &outcome.events {
             self.state.apply_event(key, event);
         }
-        let head = Head { state: &self.state, place: &self.place };
+        let head = Head { state: &self.state, place: &place };
         let answer = |reply| match reply {
             Reply::Now(reply) => Ok(reply),
             Reply::Later(reply) => Ok(reply(&head)),

@@ -35,7 +35,9 @@ pub(crate) fn check(url: &str, allowed: &[String], loopback: bool) -> Result<Uri
     if is_allowed || (loopback && is_loopback(&host)) {
         return Ok(uri);
     }
-    Err(format!("host {host} is not in webhook.targets: add it to the configuration of the nodes"))
+    Err(format!(
+        "host {host} is not in webhook.targets, nor is {with_port}: add one of them to the configuration of the nodes"
+    ))
 }
 
 /// Checks an address of the host of a valid URL. The owner of a host name can let it point to this machine or into its

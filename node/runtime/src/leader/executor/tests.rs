@@ -489,6 +489,7 @@ struct Transfers(KeyUse);
 
 impl Service for Transfers {
     const NAME: &'static str = "transfers";
+    const PARTITIONS: u32 = 2;
     type State = ();
     type Partition = ();
     type Event = String;
@@ -541,6 +542,10 @@ fn key_of_another_partition_is_a_fault_that_only_operators_see() {
         }
         let (batch, _) = executor.seal(BTreeMap::new(), false);
         assert_eq!(batch.events.is_empty(), !is_own, "{name}");
+        // There, the closure of a reply panics into the test.
+        let unit_test =
+            catch_unwind(|| crate::testing::Rules::new(Transfers(key_use)).when("key", &key).fault().is_none());
+        assert_eq!(unit_test.unwrap_or(false), is_own, "{name}");
         if !is_own {
             let step = pb::Effects::decode(batch.effects).expect("effects").steps.remove(0);
             let error = step.dead_letter.expect("a dead letter").error;
