@@ -100,7 +100,7 @@ pub use self::{
     id::{ClusterId, Format, LogId, NodeId, Offset, PartitionId, Term, Vote},
     join::{JoinError, JoinRequest, join, saved_address},
     limits::{DiskTimeouts, Limits, Timing},
-    log::{Log, Member, MemberState, PinnedSpace, Readiness, Removal, Subscription},
+    log::{Log, Member, MemberState, Readiness, Removal, Subscription},
     partition::{AppendOptions, CURSOR_NAME_BYTES, Expect, Partition, PartitionInfo, PlacedBatch, ReadResult, Role},
     producer::{ProducerId, ProducerStamp},
     refusals::RefusedConnections,

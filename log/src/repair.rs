@@ -15,7 +15,7 @@ use crate::{
     id::{LogId, NodeId, PartitionId},
     partition::{CopyLimit, NodeContext, bounds_request},
     raft,
-    wal::{DamagedPayload, ScrubPosition, Wal},
+    wal::{DamagedPayload, FileId, ScrubPosition, Wal},
     world::{Clock as _, Tasks, World},
 };
 use bytes::Bytes;
@@ -31,7 +31,7 @@ use std::{io, sync::Arc, time::Duration};
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
 /// Time limit for the answer of a node.
 const ASK_TIMEOUT: Duration = Duration::from_secs(4);
-/// The scrub interval has this many slots: by default one per hour. Each segment and each base belongs to one.
+/// The scrub interval has this many slots: by default one per hour. Each file of the WAL and each base belongs to one.
 const SLOTS: u32 = 168;
 
 /// Repairs the damage that was found, until it is dropped.
@@ -126,7 +126,7 @@ async fn repair<W: World>(host: &NodeContext<W>, damaged: &DamagedPayload) -> io
         }
     }
     let log = wal.partition(*partition);
-    let is_removed = log.log_id(id.index) != Some(*id) || log.purged() == Some(*id);
+    let is_removed = log.log_id(id.index) != Some(*id) || log.purged() == Some(*id) || wal.is_deleted(damaged);
     if is_removed {
         wal.damage().remove(damaged, false);
     }
@@ -142,7 +142,7 @@ pub(crate) async fn read_payload<W: World>(wal: &Wal<W>, partition: PartitionId,
     entries.into_iter().find(|entry| entry.id == id).map(|entry| entry.payload).ok_or_else(missing)
 }
 
-/// Reads every segment and every base once per interval, until it is dropped (R20).
+/// Reads every file of the WAL and every base once per interval, until it is dropped (R20).
 ///
 /// The first slot follows from the wall clock. So a restart continues where the last run was, and nothing is stored.
 pub(crate) async fn run_scrubs<W: World>(host: Arc<NodeContext<W>>) {
@@ -156,8 +156,8 @@ pub(crate) async fn run_scrubs<W: World>(host: Arc<NodeContext<W>>) {
         W::sleep(due.saturating_sub(began.elapsed())).await;
         due = due.saturating_add(length);
         let is_due = |number: u64| number % u64::from(SLOTS) == slot % u64::from(SLOTS);
-        for segment in host.wal.segments().into_iter().filter(|segment| is_due(*segment)) {
-            scrub_segment(&host.wal, segment, &limit).await;
+        for file in host.wal.files().into_iter().filter(|file| is_due(file.number())) {
+            scrub_file(&host.wal, file, &limit).await;
         }
         let checkpoints = host.checkpoints.checkpoints();
         let number = |id: &PartitionId| u64::from(id.topic()) + u64::from(id.partition());
@@ -171,8 +171,8 @@ pub(crate) async fn run_scrubs<W: World>(host: Arc<NodeContext<W>>) {
     }
 }
 
-async fn scrub_segment<W: World>(wal: &Wal<W>, segment: u64, limit: &CopyLimit<W>) {
-    let mut next = Some(ScrubPosition::start_of(segment));
+async fn scrub_file<W: World>(wal: &Wal<W>, file: FileId, limit: &CopyLimit<W>) {
+    let mut next = Some(ScrubPosition::start_of(file));
     while let Some(from) = next {
         let wal = wal.clone();
         next = <W::Tasks as AsyncRuntime>::spawn_blocking(move || wal.scrub(from)).await.ok().flatten();

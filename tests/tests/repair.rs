@@ -1,7 +1,7 @@
 //! Corruption on the disks of running and starting nodes, in virtual time.
 use crate::retention::{BY_SIZE, SECOND, TOPIC, adjust, append, bounds, check_records, files, retaining, wait_until};
 use corduroy_log::{
-    Consistency, Halt, LogError, NewTopic, NodeId, Offset,
+    Consistency, Halt, LogError, NewRecord, NewTopic, NodeId, Offset,
     testing::{Corruption, Sim, SimCluster},
     wal::read_offline,
 };
@@ -94,6 +94,28 @@ fn scrub_repairs_entries_that_nobody_reads() {
         let damage = cluster.log(1).unwrap().damage();
         assert!(damage.repaired == 2 && damage.unrepaired.is_empty() && is_intact(&sim, 1), "{damage:?}");
         assert!(cluster.log(2).unwrap().damage().scrubbed_bytes > 4000 * RECORDS);
+    });
+}
+
+#[test]
+fn damaged_entry_is_repaired_before_and_after_its_relocation() {
+    let sim = Sim::seed(2);
+    sim.run(async {
+        let cluster = start(&sim, NEVER).await;
+        for step in 0..20 {
+            append(&cluster, "other", 5 * step..5 * step + 5).await;
+            let late = NewRecord::new((1000 + step).to_le_bytes().repeat(8));
+            cluster.append(TOPIC, 0, vec![late]).await.unwrap();
+        }
+        assert!(flip(&sim, 1, 1005, PAYLOAD).ends_with(".seg"));
+        cluster.on(1, async |log| log.delete_topic("other").await).await.unwrap().unwrap();
+        wait_until(&sim, "the cleaner has found the damage", || repaired(&cluster, 1) == 1).await;
+        sim.sleep(5 * SECOND).await;
+        assert!(flip(&sim, 2, 1005, PAYLOAD).ends_with(".cold"));
+        cluster.kill(2);
+        cluster.start().await;
+        read(&cluster, 2, RECORDS + 5).await.unwrap();
+        assert_eq!(repaired(&cluster, 2), 1);
     });
 }
 

@@ -205,30 +205,30 @@ fn disk_use_is_bounded_beside_a_topic_that_keeps_all() {
 }
 
 #[test]
-fn topic_that_pins_segments_is_named_until_it_has_a_retention() {
+fn retention_frees_segments_that_are_shared_with_a_slow_topic() {
     let sim = Sim::seed(1);
     sim.run(async {
-        let cluster = start(&sim, 1, NewTopic::new("audit", 1)).await;
+        let cluster = start(&sim, 2, NewTopic::new("audit", 1)).await;
         cluster.create_topic(NewTopic::new(TOPIC, 1)).await.unwrap();
-        for offset in 0..100 {
-            append(&cluster, TOPIC, 3 * offset..3 * offset + 3).await;
-            let audit =
-                async |log: Log<SimWorld>| log.partition("audit", 0)?.append(vec![NewRecord::new("small")]).await;
-            cluster.on(1, audit).await.unwrap().unwrap();
+        for offset in 0..60 {
+            append(&cluster, TOPIC, 5 * offset..5 * offset + 5).await;
+            append(&cluster, "audit", offset..offset + 1).await;
         }
-        let log = cluster.log(1).unwrap();
-        assert_eq!(log.pinned_space().bytes, 0, "no record is deleted yet");
-
-        let before = sim.disk_used(1);
-        cluster.on(1, async |log| log.set_retention(TOPIC, BY_SIZE).await).await.unwrap().unwrap();
-        sim.sleep(10 * SECOND).await;
-        let pinned = log.pinned_space();
-        assert!(pinned.topics == ["audit"] && pinned.bytes > RETAINED && sim.disk_used(1) >= before, "{pinned:?}");
-
         let second = Retention { age: Some(SECOND), bytes: None };
-        cluster.on(1, async move |log| log.set_retention("audit", second).await).await.unwrap().unwrap();
-        wait_until(&sim, "the space is free", || sim.disk_used(1) < before - pinned.bytes * 9 / 10).await;
-        assert_eq!(log.pinned_space().bytes, 0);
+        cluster.on(1, async move |log| log.set_retention(TOPIC, second).await).await.unwrap().unwrap();
+        let is_free = |node| sim.disk_used(node) < 2 * 60 * VALUE as u64 + 5 * SEGMENT;
+        assert!(!is_free(1));
+        wait_until(&sim, "the space is free", || is_free(1) && is_free(2)).await;
+
+        power_cut_all(&cluster).await;
+        cluster.join(3).await.unwrap();
+        wait_until(&sim, "a new replica has the records", || bounds(&cluster, 3, "audit").end == 60).await;
+        cluster.ready().await;
+        for node in cluster.nodes() {
+            assert_eq!(check_records(&cluster, node, "audit", 60).await, 0);
+        }
+        let dumped = dump(&sim.durable_disk(1), Path::new("/data"), "audit", 0, DumpEnd::Written).unwrap();
+        assert!(dumped.map(|found| found.unwrap().value).eq((0..60).map(|offset| record(offset).value)));
     });
 }
 

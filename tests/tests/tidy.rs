@@ -257,11 +257,7 @@ fn cargo_targets_named_in_documents_exist() {
 /// its row with the fix.
 type Defect = (&'static [(&'static str, &'static str)], &'static [&'static str]);
 
-const DEFECTS: [Defect; 7] = [
-    (
-        &[("README.md", "often frees no disk space"), ("docs/operate/operations.md", "cannot get a retention")],
-        &["plan for twice the size on disk", "give every busy topic a retention"],
-    ),
+const DEFECTS: [Defect; 6] = [
     (
         &[("README.md", "more space from outside"), ("docs/operate/operations.md", "neither changed nor deleted")],
         &["works while appends are refused"],

@@ -37,6 +37,7 @@ fn crash_at_every_point(name: &str) {
     let (points, tally) = (report.points, &report.tally);
     println!("{name}: {points} disk operations, {} runs\n{tally}", tally.runs);
     assert!(points >= 30, "{name}: only {points} disk operations");
+    assert!(name != "relocation" || tally.cold_recoveries > tally.runs / 4, "{tally}");
     // One kill, two power cuts, and the second crashes: a recovery has more than 45 operations.
     let least = points * (3 + 45 / u64::from(every));
     assert!(tally.runs > least, "{name}: only {} runs for {points} disk operations", tally.runs);
@@ -75,6 +76,7 @@ crash_tests! {
     crashes_during_raft_log_conflicts: "conflicts in a Raft log",
     crashes_during_votes_and_peers: "votes and peers",
     crashes_during_purges_and_snapshots: "purges and snapshots",
+    crashes_during_relocation: "relocation",
     crashes_during_close_and_open: "closed and opened",
     crashes_during_slow_syncs_with_large_sectors: "syncs that take long, sectors of 4096 bytes",
 }

@@ -91,11 +91,6 @@ pub struct DiskView {
     pub free_bytes: u64,
     /// Size of the file system in bytes.
     pub total_bytes: u64,
-    /// Bytes of deleted records that cannot be freed, because topics without a retention share their files. 0 if that is
-    /// less than a few segments.
-    pub pinned_bytes: u64,
-    /// Names of the topics that keep the files, the one with the most files first.
-    pub pinned_by: Vec<String>,
 }
 
 /// Status of a partition, from its leader, or else from the replica with the newest term.
@@ -455,8 +450,6 @@ pub(crate) fn merge(answers: &[v1::NodeStatusResponse]) -> ClusterStatus {
                 space: disk.space.clone(),
                 free_bytes: disk.free_bytes,
                 total_bytes: disk.total_bytes,
-                pinned_bytes: disk.pinned_bytes,
-                pinned_by: disk.pinned_by.clone(),
             });
             view.waiting_for = failing.map(|check| format!("{}: {}", check.name, check.detail)).collect();
         }

@@ -52,6 +52,10 @@ pub(crate) enum Op {
         peer: PeerIdentity,
         done: Callback,
     },
+    /// Asks for a mark after all frames that are durable now.
+    Mark {
+        done: Callback,
+    },
     /// Sent by the writer's own timer, to check whether a mark is due.
     Alarm,
 }
@@ -65,6 +69,7 @@ impl Op {
             | Op::Truncate { done, .. }
             | Op::Purge { done, .. }
             | Op::Reset { done, .. }
+            | Op::Mark { done }
             | Op::Peer { done, .. } => done(Err(error)),
             Op::Committed { .. } | Op::Alarm => {}
         }
@@ -136,9 +141,7 @@ impl Frame {
 
     fn kind(&self) -> Kind {
         match self.change {
-            Change::Entry(EntryKind::Blank, _) => Kind::Blank,
-            Change::Entry(EntryKind::Membership, _) => Kind::Membership,
-            Change::Entry(EntryKind::Batch, _) => Kind::Entry,
+            Change::Entry(kind, _) => kind.into(),
             Change::Vote(_) => Kind::Vote,
             Change::Truncate(_) => Kind::Truncate,
             Change::Purge(..) => Kind::Purge,
@@ -146,6 +149,16 @@ impl Frame {
             Change::Committed => Kind::Committed,
             Change::Peer(_) => Kind::Peer,
             Change::Footer => Kind::Footer,
+        }
+    }
+}
+
+impl From<EntryKind> for Kind {
+    fn from(kind: EntryKind) -> Self {
+        match kind {
+            EntryKind::Blank => Kind::Blank,
+            EntryKind::Membership => Kind::Membership,
+            EntryKind::Batch => Kind::Entry,
         }
     }
 }

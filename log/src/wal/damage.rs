@@ -213,17 +213,23 @@ impl<W: World> Wal<W> {
         Err(error)
     }
 
-    /// Writes a payload again, with its padding, syncs it and reads it back. Blocks on the disk. `false`: the segment
+    /// Whether the file with the damage was deleted. The entry may be intact in another one.
+    pub(crate) fn is_deleted(&self, damaged: &DamagedPayload) -> bool {
+        self.inner.shared.is_deleted(damaged.location.file)
+    }
+
+    /// Writes a payload again, with its padding, syncs it and reads it back. Blocks on the disk. `false`: the file
     /// cannot be opened now, perhaps because it was deleted.
     ///
     /// # Errors
     /// The disk has failed, so the node must halt.
     pub(crate) fn rewrite(&self, damaged: &DamagedPayload, payload: &[u8]) -> io::Result<bool> {
         assert!(damaged.is_payload(payload), "the caller checks the payload");
-        let (segments, FrameLocation { segment, offset, len }) = (&self.inner.shared.segments, damaged.location);
+        let segments = &self.inner.shared.segments;
+        let FrameLocation { file, offset, len } = damaged.location;
         let mut padded = payload.to_vec();
         padded.resize(frame_len(len.into()) as usize - HEADER_LEN, 0);
-        let Ok(file) = segments.disk().open(&segments.path(segment)) else { return Ok(false) };
+        let Ok(file) = segments.disk().open(&segments.path(file)) else { return Ok(false) };
         file.write_all_at(offset + HEADER_LEN as u64, &[&padded])?;
         file.sync_all()?;
         let mut found = vec![0; padded.len()];

@@ -3,9 +3,10 @@
 //! Recovery and the writer both update it with the functions below: recovery as it reads frames, the writer after it
 //! has synced them. So a footer of the writer equals the one that a scan of the same frames gives.
 use super::{
+    cold::ColdHeader,
     footer::PartitionFooter,
     frame::LogHash,
-    index::{Index, Slot},
+    index::{Extent, Index, Slot},
     log_summary::{LogSummary, Terms},
     memory::HashLocation,
 };
@@ -18,6 +19,8 @@ pub(crate) struct DurableState {
     pub committed: Option<LogId>,
     /// The highest last entry that a reset has removed.
     pub last_before_reset: Option<LogId>,
+    /// Number of resets, which wraps around. It tells the cold files of this log from those of an earlier one.
+    pub resets: u16,
     pub log: LogSummary,
     pub index: Index,
 }
@@ -42,7 +45,23 @@ impl DurableState {
     /// Empties the log, which ends with `last`.
     pub(crate) fn reset(&mut self, last: LogId) {
         let last_before_reset = self.last_before_reset.max(Some(last));
-        *self = DurableState { vote: self.vote, last_before_reset, ..DurableState::default() };
+        let resets = self.resets.wrapping_add(1);
+        *self = DurableState { vote: self.vote, last_before_reset, resets, ..DurableState::default() };
+    }
+
+    /// Locates entries in a cold file from now on, as far as they are still in the log.
+    pub(super) fn relocate(&mut self, cold: &ColdHeader) {
+        let next = self.log.next();
+        let range = cold.table.first.max(self.log.first())..cold.table.range().end;
+        if cold.resets != self.resets || range.is_empty() || range.end > next {
+            return;
+        }
+        // A recovery does not know the terms of entries in deleted segments.
+        self.log.terms.replace(range.clone(), &cold.terms, next);
+        if range.end == next {
+            self.log.last = self.log.log_id(next - 1);
+        }
+        self.index.replace(Extent { range, ..cold.extent() });
     }
 
     /// Where to find the log hash after the entry at `index`.
@@ -52,9 +71,9 @@ impl DurableState {
     }
 
     /// Applies the footer of a segment. Entries of deleted segments get no location, and a wrong term. A later footer
-    /// or frame removes them; [`DurableState::check`] tells whether it has.
+    /// or frame removes them, or a cold file has them; [`DurableState::check`] tells whether that is so.
     pub(crate) fn restore(&mut self, segment: u64, footer: PartitionFooter) {
-        let PartitionFooter { vote, committed, last_before_reset, log, block, .. } = footer;
+        let PartitionFooter { vote, committed, last_before_reset, resets, log, block, .. } = footer;
         let (first, next) = (log.first(), log.next());
         // The segment removed all earlier entries from its own first entry on, or from the end of the log.
         let cut = block.map_or(next, |block| block.first);
@@ -77,14 +96,15 @@ impl DurableState {
             terms = Terms::default();
         }
         let log = LogSummary { terms, ..log };
-        *self = DurableState { vote, committed, last_before_reset, log, index: std::mem::take(&mut self.index) };
+        *self =
+            DurableState { vote, committed, last_before_reset, resets, log, index: std::mem::take(&mut self.index) };
     }
 
     /// Checks that every entry of the log has a location and a term.
     pub(crate) fn check(&self) -> Result<(), String> {
         match self.index.is_contiguous() {
             true => self.check_bounds(),
-            false => Err(format!("some of the entries {}..{} are in no segment", self.log.first(), self.log.next())),
+            false => Err(format!("some of the entries {}..{} are in no file", self.log.first(), self.log.next())),
         }
     }
 

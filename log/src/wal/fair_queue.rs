@@ -53,6 +53,8 @@ pub(crate) struct FairQueue {
     deferred: BTreeMap<PartitionId, (Arc<Core>, LogId)>,
     /// Whether the writer's timer has fired.
     pub alarm: bool,
+    /// Callbacks that wait for a mark.
+    pub marks: Vec<Callback>,
 }
 
 impl FairQueue {
@@ -71,6 +73,7 @@ impl FairQueue {
                 self.deferred.insert(core.id(), (core, id));
                 return;
             }
+            Op::Mark { done } => return self.marks.push(done),
             Op::Alarm => {
                 self.alarm = true;
                 return;
@@ -145,11 +148,18 @@ impl FairQueue {
         std::mem::take(&mut self.deferred).into_values().map(|(core, id)| Frame::committed(core, id))
     }
 
+    /// Makes the committed positions steps of their flows, so that they are written although the queue never gets empty.
+    pub(crate) fn enqueue_deferred(&mut self) {
+        for (partition, (core, id)) in std::mem::take(&mut self.deferred) {
+            self.push(partition.0, Step { frame: Some(Frame::committed(core, id)), done: None });
+        }
+    }
+
     /// Removes all pending steps and returns their callbacks.
     pub(crate) fn take_waiters(&mut self) -> Vec<Callback> {
         self.turns.clear();
         let flows = std::mem::take(&mut self.flows).into_values();
-        flows.flat_map(|flow| flow.steps).filter_map(|step| step.done).collect()
+        flows.flat_map(|flow| flow.steps).filter_map(|step| step.done).chain(self.marks.drain(..)).collect()
     }
 }
 

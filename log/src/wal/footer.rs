@@ -14,7 +14,7 @@ use super::{
     PeerIdentity,
     batch::BATCH_HEADER_LEN,
     durable::DurableState,
-    frame::{HEADER_LEN, id_at, u32_at, u64_at},
+    frame::{ALIGN, HEADER_LEN, id_at, u32_at, u64_at},
     index::{Slot, Table, TableBlock},
     log_summary::{LogSummary, Terms},
     payload::{PEER_LEN, Position, decode_peer, encode_peer},
@@ -78,7 +78,7 @@ impl FooterBuilder {
 
     /// Adds a partition. Partitions must be added in the order of their ids.
     pub(crate) fn add(&mut self, id: PartitionId, link: u64, durable: &DurableState) {
-        let DurableState { vote, committed, last_before_reset, log, index } = durable;
+        let DurableState { vote, committed, last_before_reset, resets, log, index } = durable;
         let table = index.active();
         let slots: Vec<u8> = table.slots.iter().flat_map(|slot| slot.encode()).collect();
         let runs: Vec<(u64, u64)> = log.terms.within(table.range()).collect();
@@ -93,6 +93,7 @@ impl FooterBuilder {
             | flag(PURGED, log.purged.is_some())
             | flag(LAST, log.last.is_some())
             | flag(RESET, last_before_reset.is_some());
+        part[34..36].copy_from_slice(&resets.to_le_bytes());
         part[36..40].copy_from_slice(&u32::try_from(runs.len()).expect("fewer than entries").to_le_bytes());
         let vote = vote.unwrap_or_default();
         part[40..48].copy_from_slice(&vote.term.to_le_bytes());
@@ -107,7 +108,8 @@ impl FooterBuilder {
             part[128..136].copy_from_slice(&table.first.to_le_bytes());
             part[136..140].copy_from_slice(&count.to_le_bytes());
             part[140..144].copy_from_slice(&crc32c::crc32c(&slots).to_le_bytes());
-            part[144..152].copy_from_slice(&(self.tables.len() as u64).to_le_bytes());
+            part[144..148].copy_from_slice(&(self.tables.len() as u32).to_le_bytes());
+            part[148..152].copy_from_slice(&((table.frame_bytes(&table.range()) / ALIGN) as u32).to_le_bytes());
         }
         self.directory.extend(part);
         if let Some(LogId { term, index }) = last_before_reset {
@@ -149,6 +151,7 @@ pub(crate) struct PartitionFooter {
     pub vote: Option<Vote>,
     pub committed: Option<LogId>,
     pub last_before_reset: Option<LogId>,
+    pub resets: u16,
     /// Has only the terms of the entries in this segment.
     pub log: LogSummary,
     /// The table of these entries; `None` if the segment has none.
@@ -232,13 +235,15 @@ struct TableArea {
 }
 
 impl TableArea {
-    /// The table at `offset` from the first one. `None` if it exceeds the payload.
-    fn block(&self, offset: u64, first: u64, count: u32, crc: u32) -> Option<TableBlock> {
-        let begin = self.directory.checked_add(offset)?;
+    /// The table that the fixed part of a partition names. `None` if it exceeds the payload.
+    fn block(&self, part: &[u8]) -> Option<TableBlock> {
+        let first = u64_at(part, 128);
+        let [count, crc, offset, frame_units] = [136, 140, 144, 148].map(|at| u32_at(part, at));
+        let begin = self.directory.checked_add(offset.into())?;
         let end = begin.checked_add(u64::from(count) * Slot::LEN as u64)?;
         let at = Position { offset: self.at.offset + begin, ..self.at };
         let fits = end <= self.payload && first.checked_add(count.into()).is_some();
-        fits.then_some(TableBlock { at, first, count, crc })
+        fits.then_some(TableBlock { at, first, count, crc, bytes: u64::from(frame_units) * ALIGN })
     }
 }
 
@@ -255,7 +260,7 @@ impl<'a> ByteReader<'a> {
 fn decode_partition(bytes: &mut ByteReader<'_>, tables: &TableArea) -> Option<PartitionFooter> {
     let part = bytes.take(PARTITION_LEN)?;
     // An unknown flag may change the meaning of the rest, so read the frames instead.
-    if part[32] & !ALL_FLAGS != 0 || part[33..36] != [0; 3] {
+    if part[32] & !ALL_FLAGS != 0 || part[33] != 0 {
         return None;
     }
     let has = |bit: u8| part[32] & bit != 0;
@@ -264,10 +269,9 @@ fn decode_partition(bytes: &mut ByteReader<'_>, tables: &TableArea) -> Option<Pa
         return None;
     }
     let vote = Vote { term: u64_at(part, 40), node: u64_at(part, 48), committed: has(VOTE_COMMITTED) };
-    let count = u32_at(part, 136);
-    let block = match count {
+    let block = match u32_at(part, 136) {
         0 => None,
-        _ => Some(tables.block(u64_at(part, 144), u64_at(part, 128), count, u32_at(part, 140))?),
+        _ => Some(tables.block(part)?),
     };
     let last_before_reset = match has(RESET) {
         true => Some(bytes.take(LOG_ID_LEN).map(|id| LogId { term: u64_at(id, 0), index: u64_at(id, 8) })?),
@@ -284,6 +288,7 @@ fn decode_partition(bytes: &mut ByteReader<'_>, tables: &TableArea) -> Option<Pa
         vote: has(VOTE).then_some(vote),
         committed: log_id(56, COMMITTED),
         last_before_reset,
+        resets: u16::from_le_bytes([part[34], part[35]]),
         log: LogSummary {
             purged: log_id(72, PURGED),
             purged_hash: id_at(part, 88),

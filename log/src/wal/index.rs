@@ -1,11 +1,12 @@
-//! Locations of a partition's entries. Those in the current segment are in memory. Those in sealed segments are in the
-//! footers, whose tables are loaded when a read needs them.
+//! Locations of a partition's entries. Those in the current segment are in memory. The others are in the tables of
+//! footers and cold files, which are loaded when a read needs them.
 //!
-//! **Invariant**: the memory per sealed segment does not grow with its number of entries. Loaded tables share one
+//! **Invariant**: the memory per file does not grow with its number of entries. Loaded tables share one
 //! budget per node ([`TableCache`]).
 use super::{
-    frame::{ALIGN, u32_at},
+    frame::{ALIGN, frame_len, u32_at},
     payload::Position,
+    segment::FileId,
 };
 use crate::id::PartitionId;
 use std::{
@@ -14,10 +15,10 @@ use std::{
     sync::{Arc, Mutex},
 };
 
-/// Location of an entry's frame within its segment, in compact form.
+/// Location of an entry's frame within its file, in compact form.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Slot {
-    /// Offset in the segment, in units of [`ALIGN`] bytes.
+    /// Offset in the file, in units of [`ALIGN`] bytes.
     at: u32,
     len: u32,
 }
@@ -41,21 +42,21 @@ impl Slot {
         Slot { at: u32_at(bytes, 0), len: u32_at(bytes, 4) }
     }
 
-    pub(crate) fn in_segment(self, segment: u64) -> FrameLocation {
-        FrameLocation { segment, offset: u64::from(self.at) * ALIGN, len: self.len }
+    pub(crate) fn in_file(self, file: FileId) -> FrameLocation {
+        FrameLocation { file, offset: u64::from(self.at) * ALIGN, len: self.len }
     }
 }
 
 /// Location of an entry's frame.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct FrameLocation {
-    pub segment: u64,
+    pub file: FileId,
     pub offset: u64,
     /// Length of the payload in bytes.
     pub len: u32,
 }
 
-/// The slots of consecutive entries of one partition in one segment.
+/// The slots of consecutive entries of one partition in one file.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Table {
     pub first: u64,
@@ -71,21 +72,26 @@ impl Table {
         self.slots.get(usize::try_from(index.checked_sub(self.first)?).ok()?).copied()
     }
 
+    /// Length of the frames of some of its entries.
+    pub(crate) fn frame_bytes(&self, range: &Range<u64>) -> u64 {
+        range.clone().filter_map(|index| self.get(index)).map(|slot| frame_len(slot.len.into())).sum()
+    }
+
     fn bytes(&self) -> u64 {
         (size_of::<Self>() + self.slots.len() * Slot::LEN) as u64
     }
 }
 
-/// Source of the table of a sealed segment.
+/// Source of the table of an extent.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum TableSource {
-    /// The table is in a footer.
-    Footer(TableBlock),
+    /// The table is in a footer or in a cold file.
+    Disk(TableBlock),
     /// The table is in memory, because the segment has no valid footer.
     Memory(Arc<Table>),
 }
 
-/// Position and checksum of a table in a footer.
+/// Position and checksum of a table on disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct TableBlock {
     pub at: Position,
@@ -95,21 +101,46 @@ pub(crate) struct TableBlock {
     pub count: u32,
     /// CRC32C of the slots.
     pub crc: u32,
+    /// Length of the frames of the entries.
+    pub bytes: u64,
 }
 
 impl TableBlock {
+    /// The offset after the table.
+    pub(crate) fn end(&self) -> u64 {
+        self.at.offset + u64::from(self.count) * Slot::LEN as u64
+    }
+
     pub(crate) fn range(&self) -> Range<u64> {
         self.first..self.first + u64::from(self.count)
     }
 }
 
-/// The entries of a partition that lie in one sealed segment.
+/// The entries of a partition that lie in one sealed segment or cold file.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Extent {
-    pub segment: u64,
+    pub file: FileId,
     /// Indexes of the entries that are still in the log. Truncations and purges shorten the range, but not the table.
     pub range: Range<u64>,
     pub source: TableSource,
+}
+
+impl Extent {
+    /// Its table on disk, if all of these entries are still in the log.
+    pub(crate) fn whole_table(&self) -> Option<&TableBlock> {
+        match &self.source {
+            TableSource::Disk(block) if block.range() == self.range => Some(block),
+            _ => None,
+        }
+    }
+
+    /// Length of its frames, or more if it has lost entries.
+    pub(crate) fn max_bytes(&self) -> u64 {
+        match &self.source {
+            TableSource::Disk(block) => block.bytes,
+            TableSource::Memory(table) => table.frame_bytes(&self.range),
+        }
+    }
 }
 
 /// How to find an entry on disk.
@@ -145,7 +176,7 @@ impl Index {
 
     pub(crate) fn get(&self, index: u64) -> Option<EntryLocation<'_>> {
         if let Some(slot) = self.active.get(index) {
-            return Some(EntryLocation::Frame(slot.in_segment(self.segment)));
+            return Some(EntryLocation::Frame(slot.in_file(self.segment.into())));
         }
         let extent = self.sealed.get(self.sealed.partition_point(|extent| extent.range.end <= index))?;
         extent.range.contains(&index).then_some(EntryLocation::Sealed(extent))
@@ -184,35 +215,43 @@ impl Index {
         let table = std::mem::take(&mut self.active);
         let range = table.range();
         if !range.is_empty() {
-            let source = source.map_or_else(|| TableSource::Memory(Arc::new(table)), TableSource::Footer);
-            self.sealed.push_back(Extent { segment: self.segment, range, source });
+            let source = source.map_or_else(|| TableSource::Memory(Arc::new(table)), TableSource::Disk);
+            self.sealed.push_back(Extent { file: self.segment.into(), range, source });
         }
     }
 
     /// Adds the entries of a sealed segment by its footer.
     pub(crate) fn push_sealed(&mut self, segment: u64, block: TableBlock) {
-        self.sealed.push_back(Extent { segment, range: block.range(), source: TableSource::Footer(block) });
+        self.sealed.push_back(Extent { file: segment.into(), range: block.range(), source: TableSource::Disk(block) });
     }
 
-    /// The segment that an entry is in.
+    /// Puts the extent of a cold file in the place of those that have its entries.
+    ///
+    /// A cold file has whole extents. Only a recovery finds others that overlap it in part, because their truncation was
+    /// in a deleted segment.
+    pub(crate) fn replace(&mut self, new: Extent) {
+        let from = self.sealed.partition_point(|extent| extent.range.start < new.range.start);
+        let to = self.sealed.partition_point(|extent| extent.range.start < new.range.end);
+        self.sealed.drain(from..to);
+        if let Some(before) = self.sealed.range_mut(..from).next_back() {
+            before.range.end = before.range.end.min(new.range.start);
+        }
+        self.sealed.insert(from, new);
+    }
+
+    /// The segment that an entry is in. `None` if it is in a cold file.
     pub(crate) fn segment_of(&self, index: u64) -> Option<u64> {
-        self.get(index).map(|found| match found {
-            EntryLocation::Frame(location) => location.segment,
-            EntryLocation::Sealed(extent) => extent.segment,
-        })
+        let (EntryLocation::Frame(FrameLocation { file, .. }) | EntryLocation::Sealed(&Extent { file, .. })) =
+            self.get(index)?;
+        matches!(file, FileId::Segment(_)).then_some(file.number())
     }
 
-    /// Whether a sealed segment has entries.
-    pub(crate) fn uses(&self, segment: u64) -> bool {
-        self.sealed.binary_search_by_key(&segment, |extent| extent.segment).is_ok()
+    /// The entries before the current segment, ascending.
+    pub(crate) fn extents(&self) -> &VecDeque<Extent> {
+        &self.sealed
     }
 
-    /// The sealed segments that have entries, ascending.
-    pub(crate) fn sealed_segments(&self) -> Vec<u64> {
-        self.sealed.iter().map(|extent| extent.segment).collect()
-    }
-
-    /// Index of the first entry, if it is in a sealed segment.
+    /// Index of the first entry, unless it is in the current segment.
     pub(crate) fn first_sealed(&self) -> Option<u64> {
         self.sealed.front().map(|extent| extent.range.start)
     }
@@ -242,8 +281,7 @@ pub(crate) struct TableCache {
     loaded: Mutex<Loaded>,
 }
 
-/// Segment number and partition.
-type TableId = (u64, PartitionId);
+type TableId = (FileId, PartitionId);
 
 #[derive(Debug, Default)]
 struct Loaded {

@@ -15,6 +15,9 @@ use futures::future::BoxFuture;
 use std::{fmt, future::Future, io, ops::Range, sync::Arc};
 use tokio::sync::oneshot;
 
+/// How often a read is tried if its file is gone. Each failure takes a whole round of the cleaner within one attempt.
+const READ_ATTEMPTS: u32 = 8;
+
 /// The log of one partition. Clones share the same log.
 ///
 /// Calls take effect, and reach the disk, in the order in which they are made. [`PartitionLog::last`] and
@@ -125,7 +128,8 @@ impl<W: World> PartitionLog<W> {
     }
 
     /// Removes all entries after `last_kept`, or all entries if it is `None`. The change is visible at once. When the
-    /// future resolves, this and all earlier calls are durable, even if there was nothing to remove.
+    /// future resolves, this and all earlier calls are durable, even if there was nothing to remove. It may fail
+    /// for committed entries, and then changes nothing.
     ///
     /// # Panics
     /// If purged entries would have to be removed.
@@ -148,7 +152,10 @@ impl<W: World> PartitionLog<W> {
             self.fail_refused(refused);
             return answer;
         }
-        let kept_hash = first_removed.checked_sub(1).map_or(Ok([0; 16]), |kept| self.hash_at(&state, kept));
+        let kept_hash = match state.may_truncate_from(first_removed) {
+            true => first_removed.checked_sub(1).map_or(Ok([0; 16]), |kept| self.hash_at(&state, kept)),
+            false => Err(io::Error::other(format!("cannot truncate the committed entry {first_removed}"))),
+        };
         let refused = match kept_hash {
             Ok(hash) => {
                 state.truncate(first_removed, hash);
@@ -219,12 +226,7 @@ impl<W: World> PartitionLog<W> {
         self.core.lock().durable().last_before_reset
     }
 
-    /// The sealed segments that have entries of this log, ascending.
-    pub(crate) fn sealed_segments(&self) -> Vec<u64> {
-        self.core.lock().durable().index.sealed_segments()
-    }
-
-    /// Whether the entry at `index`, or one before it, is in a sealed segment.
+    /// Whether the entry at `index`, or one before it, is in a sealed segment or a cold file.
     pub(crate) fn is_sealed_up_to(&self, index: u64) -> bool {
         self.core.lock().durable().index.first_sealed().is_some_and(|first| first <= index)
     }
@@ -245,9 +247,11 @@ impl<W: World> PartitionLog<W> {
         Box::pin(self.wal.await_repair(error))
     }
 
-    /// Repeats a read whose entries were removed, and their segment deleted, after it had located them.
+    /// Repeats a read whose file was deleted after it had located the entries. They were removed or relocated.
     fn read_again_if_deleted<T>(read: impl Fn() -> io::Result<T>) -> io::Result<T> {
-        read().or_else(|error| if error.kind() == io::ErrorKind::NotFound { read() } else { Err(error) })
+        let is_deleted =
+            |result: &io::Result<T>| matches!(result, Err(error) if error.kind() == io::ErrorKind::NotFound);
+        (1..READ_ATTEMPTS).map(|_| read()).find(|result| !is_deleted(result)).unwrap_or_else(&read)
     }
 
     /// Whether the entry at `index` is in memory now.

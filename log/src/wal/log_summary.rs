@@ -44,6 +44,13 @@ impl Terms {
         runs.map(move |&(first, term)| (first.max(start), term))
     }
 
+    /// Takes the terms of the entries in `range` from `other`. `next` is the index after the last entry.
+    pub(crate) fn replace(&mut self, range: Range<u64>, other: &Terms, next: u64) {
+        let after = self.part(range.end..next);
+        self.truncate(range.start);
+        other.within(range).chain(after.0).for_each(|(index, term)| self.push(LogId { term, index }));
+    }
+
     /// The terms of the entries in `range`.
     pub(crate) fn part(&self, range: Range<u64>) -> Terms {
         Terms(self.within(range).collect())

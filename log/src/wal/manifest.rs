@@ -76,6 +76,11 @@ impl Manifest {
         self.gaps.get(self.gaps.partition_point(|gap| gap.last < segment)).filter(|gap| gap.first <= segment)
     }
 
+    /// The first deleted segment after this one.
+    pub(crate) fn next_deleted(&self, segment: u64) -> Option<u64> {
+        self.gaps.get(self.gaps.partition_point(|gap| gap.first <= segment)).map(|gap| gap.first)
+    }
+
     /// The segments up to `newest` that were not deleted, ascending.
     pub(crate) fn segments(&self, newest: u64) -> impl Iterator<Item = u64> {
         let firsts = std::iter::once(1).chain(self.gaps.iter().map(|gap| gap.last + 1));
@@ -226,13 +231,7 @@ impl ManifestStore {
     }
 
     /// Records that more segments are deleted, as [`ManifestStore::advance`] does, which must have been called before.
-    pub(crate) fn add_gaps<D: Disk>(
-        &mut self,
-        disk: &D,
-        dir: &Path,
-        new: &[Gap],
-        written: &mut dyn FnMut(),
-    ) -> io::Result<()> {
+    pub(crate) fn add_gaps<D: Disk>(&mut self, disk: &D, dir: &Path, new: &[Gap]) -> io::Result<()> {
         let gaps = &mut self.manifest.gaps;
         gaps.extend(new);
         gaps.sort_unstable_by_key(|gap| gap.first);
@@ -244,7 +243,7 @@ impl ManifestStore {
             touches
         });
         self.manifest.revision += 1;
-        copies::write(disk, dir, &self.manifest, written)
+        copies::write(disk, dir, &self.manifest, &mut || ())
     }
 
     #[cfg(test)]

@@ -9,10 +9,12 @@
 //! every entry of the logical log is in the hot tail, or has a slot that refers to this very entry.
 use super::{
     WalEntry,
+    cold::ColdHeader,
     durable::DurableState,
     frame::{HEADER_LEN, LogHash},
     index::{EntryLocation, Extent, FrameLocation, Slot, TableBlock},
     log_summary::{LogSummary, Terms},
+    segment::FileId,
 };
 use crate::id::{LogId, PartitionId, Vote};
 use std::{
@@ -81,7 +83,7 @@ pub(crate) enum HashLocation {
     Known(LogHash),
     /// In the header of the frame at this location.
     Frame(FrameLocation),
-    /// In the header of a frame in a sealed segment.
+    /// In the header of a frame in a sealed segment or a cold file.
     Sealed(Extent),
 }
 
@@ -98,8 +100,8 @@ impl From<EntryLocation<'_>> for HashLocation {
 #[derive(Clone, Debug)]
 pub(crate) enum ReadSource {
     Hot(WalEntry),
-    Cold(LogId, FrameLocation),
-    /// The entries of a sealed segment with these indexes and terms.
+    Frame(LogId, FrameLocation),
+    /// The entries of an extent with these indexes and terms.
     Sealed(Extent, Range<u64>, Terms),
 }
 
@@ -138,12 +140,16 @@ pub(crate) struct State {
     /// index on may refer to entries that are no longer in the log.
     truncating: u32,
     truncating_from: u64,
+    /// End of the entries that are in cold files, or are being copied there. They must not be truncated.
+    relocated_end: u64,
 }
 
 impl State {
     /// Creates the state from what recovery found. The hot tail is empty.
     pub(crate) fn new(durable: DurableState, budget: HotBudget) -> Self {
+        let last_cold = durable.index.extents().iter().rfind(|extent| matches!(extent.file, FileId::Cold(_)));
         State {
+            relocated_end: last_cold.map_or(0, |extent| extent.range.end),
             budget,
             committed: durable.committed,
             log: durable.log.clone(),
@@ -200,7 +206,7 @@ impl State {
                 None => match self.found(index) {
                     EntryLocation::Frame(location) => {
                         let id = self.log.log_id(index).expect("the index is between the first and the next");
-                        (ReadSource::Cold(id, location), location.len.into())
+                        (ReadSource::Frame(id, location), location.len.into())
                     }
                     EntryLocation::Sealed(extent) => {
                         let most = (max_bytes.saturating_sub(bytes) / HEADER_LEN as u64).max(1);
@@ -297,7 +303,28 @@ impl State {
     /// Empties the log, as if it never had an entry.
     pub(crate) fn reset(&mut self) {
         self.truncate(0, [0; 16]);
-        (self.log, self.committed) = (LogSummary::default(), None);
+        self.log = LogSummary::default();
+        self.committed = None;
+        self.relocated_end = 0;
+    }
+
+    // Relocation, by the cleaner.
+
+    /// End of the entries that a restart would find to be committed. Raft never truncates these.
+    pub(super) fn committed_end(&self) -> u64 {
+        self.durable.committed.map_or(0, |id| id.index + 1).min(self.stable_end())
+    }
+
+    pub(super) fn may_truncate_from(&self, index: u64) -> bool {
+        index >= self.relocated_end
+    }
+
+    pub(super) fn forbid_truncation_below(&mut self, index: u64) {
+        self.relocated_end = self.relocated_end.max(index);
+    }
+
+    pub(super) fn relocate(&mut self, cold: &ColdHeader) {
+        self.durable.relocate(cold);
     }
 
     // Changes of the durable log, by the writer after a sync.

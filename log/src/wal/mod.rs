@@ -17,7 +17,8 @@
 //!                                      └─▶ callbacks
 //!
 //!   DIR/wal/00000000000000000001.seg  ┐
-//!   DIR/wal/00000000000000000002.seg  ┘ ◀─ read: verified every time
+//!   DIR/wal/00000000000000000002.seg  │ ◀─ read: verified every time
+//!   DIR/wal/00000000000000000001.cold ┘ ◀─ cleaner: copies the live entries out of old files, and deletes these
 //!                  │
 //!   footers, and scan: valid batches ─▶ replay ─▶ recover: torn write or corruption? ─▶ memory      at open, and for tools
 //! ```
@@ -35,8 +36,8 @@
 //! **Invariant** (R15): the first error of a write, a sync or a rename stops the writer and halts the node.
 //! **Invariant** (R18): data is verified each time it is read from disk.
 //! **Invariant** (R8): a sealed segment has a footer, so a start reads only the newest segment in full.
-//! **Invariant** (R14): a segment is deleted only when none of its entries is in a log any more. Votes need no segment,
-//! because every footer repeats them.
+//! **Invariant** (R14): a segment is deleted only when each of its entries has left its log, or is durable in a cold
+//! file. Votes need no segment, because every footer repeats them.
 //!
 //! `docs/internals/disk-format.md` describes the files.
 
@@ -74,7 +75,9 @@ pub(crate) mod writer;
 
 pub(crate) mod rotation;
 
-mod deletion;
+mod cleaner;
+
+mod cold;
 
 pub(crate) mod segment;
 
@@ -106,11 +109,13 @@ pub use identity::Identity;
 pub use log::PartitionLog;
 pub use offline::{OfflinePartition, OfflineWal, lock_offline, read_offline};
 pub(crate) use scrub::ScrubPosition;
+pub(crate) use segment::FileId;
 pub use space::Space;
 pub use supply::{DiskSpace, SupplyOptions};
 
 use self::{
     batch::Op,
+    cleaner::Cleaner,
     disk_timer::DiskTimer,
     durable::DurableState,
     fair_queue::FairQueue,
@@ -205,7 +210,7 @@ pub struct WalEntry {
     pub crc: u32,
 }
 
-/// Counters of the writer since the WAL was opened.
+/// Counters since the WAL was opened.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct WalStats {
     /// Batches written, including marks.
@@ -218,6 +223,10 @@ pub struct WalStats {
     pub syncs: u64,
     /// Segments deleted.
     pub deleted_segments: u64,
+    /// Bytes of entries that were copied out of old files, so that these could be deleted.
+    pub relocated_bytes: u64,
+    /// Bytes in files that no log needs now, without the two newest segments.
+    pub garbage_bytes: u64,
     /// Number of the current segment, from 1.
     pub segment: u64,
     /// Sequence number of the last durable frame. It has no gaps and never decreases, not even across restarts. So a
@@ -292,6 +301,9 @@ impl<W: World> Wal<W> {
             peers: Mutex::new(recovered.replay.peers),
             stats: Mutex::new(stats),
             manifest: Mutex::new(ready.manifest.get().clone()),
+            manifest_store: Mutex::new(ready.manifest),
+            cold: Mutex::new(recovered.cold.into_iter().collect()),
+            wake_cleaner: Default::default(),
             damage: Default::default(),
             room: AtomicU64::new(0),
             lock: Mutex::default(),
@@ -305,12 +317,10 @@ impl<W: World> Wal<W> {
             capacity: ready.capacity,
             tail: ready.tail,
             state: ready.state,
-            manifest: ready.manifest,
             pending: FairQueue::default(),
             batch: Vec::new(),
             waiting: Vec::new(),
             idle: IdleState::default(),
-            may_delete: true,
         };
         let (stopping, stopped) = oneshot::channel();
         let (ended, supplier) = oneshot::channel();
@@ -318,7 +328,9 @@ impl<W: World> Wal<W> {
             Some(_) => W::Tasks::spawn_dedicated("wal-supply", supply::run::<W>(shared.clone(), ended)),
             None => drop(ended),
         }
-        W::Tasks::spawn_dedicated("wal", writer.run(supplier, stopping));
+        let (ended, cleaner) = oneshot::channel();
+        W::Tasks::spawn_dedicated("wal-cleaner", Cleaner::<W>::new(shared.clone(), options.clone()).run(ended));
+        W::Tasks::spawn_dedicated("wal", writer.run([supplier, cleaner], stopping));
         Ok(Wal { inner: Arc::new(Inner { options, shared, disk_timer, stopped: stopped.shared() }) })
     }
 
@@ -376,9 +388,9 @@ impl<W: World> Wal<W> {
         self.inner.stopped.clone().map(drop)
     }
 
-    /// Counters of the writer since the WAL was opened.
+    /// Counters since the WAL was opened.
     pub fn stats(&self) -> WalStats {
-        *self.inner.shared.stats.lock().expect("nothing panics while it holds the statistics")
+        *self.inner.shared.stats()
     }
 
     /// Marks the data directory as lost or outdated, so that it is never opened again. Durable when it returns.
@@ -424,9 +436,7 @@ impl<W: World> Wal<W> {
     }
 
     fn reader(&self, partition: PartitionId) -> Reader<'_, W::Disk> {
-        let options = &self.inner.options;
-        let Shared { segments, tables, .. } = &*self.inner.shared;
-        Reader { files: Files { segments, tables, cluster: options.cluster, node: options.node }, partition }
+        Reader { files: self.inner.shared.owned_by(&self.inner.options), partition }
     }
 }
 

@@ -1,4 +1,4 @@
-//! Reads entries from segments, and verifies them every time.
+//! Reads entries from segments and cold files, and verifies them every time.
 use super::{
     DamagedPayload, EntryKind, WalEntry,
     footer::decode_table,
@@ -7,6 +7,7 @@ use super::{
     memory::{HashLocation, ReadSource},
     replay::Files,
     scan::{Origin, Scan, ScanError, ScannedFrame},
+    segment::FileId,
 };
 use crate::{
     id::{LogId, PartitionId},
@@ -31,16 +32,16 @@ impl<D: Disk> Reader<'_, D> {
     /// Reads the entries: at least one, and at most about `max_bytes` of payload. Neighbouring frames are read
     /// together.
     pub(crate) fn entries(&self, located: Vec<ReadSource>, max_bytes: u64) -> io::Result<Vec<WalEntry>> {
-        let mut run = Run { reader: self, entries: Vec::new(), cold: Vec::new(), left: max_bytes, full: false };
+        let mut run = Run { reader: self, entries: Vec::new(), frames: Vec::new(), left: max_bytes, full: false };
         for located in located {
             match located {
                 ReadSource::Hot(entry) => run.hot(entry)?,
-                ReadSource::Cold(id, location) => run.cold(id, location)?,
+                ReadSource::Frame(id, location) => run.frame(id, location)?,
                 ReadSource::Sealed(extent, range, terms) => {
                     let table = self.table(&extent)?;
                     for index in range {
                         let term = terms.get(index).expect("every located entry has a term");
-                        run.cold(LogId { term, index }, self.location(&extent, &table, index)?)?;
+                        run.frame(LogId { term, index }, self.location(&extent, &table, index)?)?;
                         if run.full {
                             break;
                         }
@@ -61,9 +62,14 @@ impl<D: Disk> Reader<'_, D> {
             HashLocation::Frame(location) => location,
             HashLocation::Sealed(extent) => self.locate(EntryLocation::Sealed(&extent), index)?,
         };
+        Ok(self.read_header(location, index)?.hash)
+    }
+
+    /// Reads the header of an entry's frame.
+    pub(crate) fn read_header(&self, location: FrameLocation, index: u64) -> io::Result<Header> {
         let mut bytes = [0; HEADER_LEN];
-        self.files.segments.reader(location.segment)?.read_exact_at(location.offset, &mut bytes)?;
-        Ok(self.header(&bytes, location, index)?.hash)
+        self.files.segments.reader(location.file)?.read_exact_at(location.offset, &mut bytes)?;
+        self.header(&bytes, location, index)
     }
 
     /// Resolves the location of an entry, which may need the table of its segment.
@@ -76,37 +82,46 @@ impl<D: Disk> Reader<'_, D> {
 
     fn location(&self, extent: &Extent, table: &Table, index: u64) -> io::Result<FrameLocation> {
         let slot = table.get(index).ok_or_else(|| {
-            let path = self.files.segments.path(extent.segment);
+            let path = self.files.segments.path(extent.file);
             let what = format!("{}: the table of {} has no entry {index}", path.display(), self.partition);
             io::Error::new(io::ErrorKind::InvalidData, what)
         });
-        slot.map(|slot| slot.in_segment(extent.segment))
+        slot.map(|slot| slot.in_file(extent.file))
     }
 
-    /// Returns the table of a sealed segment, from memory or from its footer.
-    fn table(&self, extent: &Extent) -> io::Result<Arc<Table>> {
+    /// Returns the table of an extent, from memory or from disk.
+    pub(crate) fn table(&self, extent: &Extent) -> io::Result<Arc<Table>> {
         match &extent.source {
             TableSource::Memory(table) => Ok(table.clone()),
-            TableSource::Footer(block) => {
-                self.files.tables.get((extent.segment, self.partition), || self.load(extent.segment, block))
+            TableSource::Disk(block) => {
+                self.files.tables.get((extent.file, self.partition), || self.load(extent.file, block))
             }
         }
     }
 
-    /// Loads the table of a segment from its footer. If the table is corrupt, nothing is lost, because it can be
-    /// rebuilt from the frames.
-    fn load(&self, segment: u64, block: &TableBlock) -> io::Result<Table> {
-        let file = self.files.segments.reader(block.at.segment)?;
+    /// Reads a table from the file that has it. `None` if it does not verify.
+    pub(crate) fn read_table(&self, file: FileId, block: &TableBlock) -> io::Result<Option<Table>> {
         let mut bytes = vec![0; block.count as usize * Slot::LEN];
-        file.read_exact_at(block.at.offset, &mut bytes)?;
-        if let Some(table) = decode_table(&bytes, block) {
+        self.files.segments.reader(file)?.read_exact_at(block.at.offset, &mut bytes)?;
+        Ok(decode_table(&bytes, block))
+    }
+
+    /// Loads the table of the entries in a file. If the table is corrupt, nothing is lost, because it can be rebuilt from
+    /// the frames.
+    fn load(&self, file: FileId, block: &TableBlock) -> io::Result<Table> {
+        // The footer of a segment may be in the next one.
+        let holder = if let FileId::Cold(_) = file { file } else { FileId::Segment(block.at.segment) };
+        if let Some(table) = self.read_table(holder, block)? {
             return Ok(table);
         }
-        let path = self.files.segments.path(block.at.segment);
+        let path = self.files.segments.path(holder);
         let what =
             format!("{} at byte {}: the table of {} does not verify", path.display(), block.at.offset, self.partition);
         tracing::warn!(what, "reading the frames instead");
-        let found = self.table_of_frames(segment, block)?;
+        let found = match file {
+            FileId::Segment(segment) => self.table_of_frames(segment, block)?,
+            FileId::Cold(_) => self.table_of_cold_file(file, block)?,
+        };
         found.ok_or_else(|| io::Error::new(io::ErrorKind::InvalidData, format!("{what}, and neither do its frames")))
     }
 
@@ -137,10 +152,22 @@ impl<D: Disk> Reader<'_, D> {
         Ok(decode_table(&bytes, block))
     }
 
+    /// The same for a cold file, whose frames follow the table and each other.
+    fn table_of_cold_file(&self, file: FileId, block: &TableBlock) -> io::Result<Option<Table>> {
+        let mut bytes = Vec::new();
+        let mut offset = block.end();
+        for index in block.range() {
+            let header = self.read_header(FrameLocation { file, offset, len: 0 }, index)?;
+            bytes.extend(Slot::new(offset, header.len).encode());
+            offset += header.frame_len();
+        }
+        Ok(decode_table(&bytes, block))
+    }
+
     fn read_run(&self, run: &[(LogId, FrameLocation)], entries: &mut Vec<WalEntry>) -> io::Result<()> {
         let (Some(&(_, first)), Some(&(_, last))) = (run.first(), run.last()) else { return Ok(()) };
         let mut bytes = BytesMut::zeroed((end(last) - first.offset) as usize);
-        self.files.segments.reader(first.segment)?.read_exact_at(first.offset, &mut bytes)?;
+        self.files.segments.reader(first.file)?.read_exact_at(first.offset, &mut bytes)?;
         let bytes = bytes.freeze();
         for &(id, location) in run {
             let at = (location.offset - first.offset) as usize;
@@ -180,7 +207,7 @@ impl<D: Disk> Reader<'_, D> {
     fn header(&self, bytes: &[u8; HEADER_LEN], location: FrameLocation, index: u64) -> io::Result<Header> {
         let header = Header::decode(bytes).map_err(|error| self.damaged(location, error.to_string()))?;
         let found = (header.cluster, header.node, header.segment, header.partition, header.index);
-        let expected = (self.files.cluster, self.files.node, location.segment, self.partition.0, index);
+        let expected = (self.files.cluster, self.files.node, location.file.number(), self.partition.0, index);
         if found != expected {
             return Err(self.damaged(
                 location,
@@ -191,7 +218,7 @@ impl<D: Disk> Reader<'_, D> {
     }
 
     fn damaged(&self, location: FrameLocation, what: String) -> io::Error {
-        let path = self.files.segments.path(location.segment);
+        let path = self.files.segments.path(location.file);
         io::Error::new(io::ErrorKind::InvalidData, format!("{} at byte {}: {what}", path.display(), location.offset))
     }
 }
@@ -201,7 +228,7 @@ struct Run<'a, D: Disk> {
     reader: &'a Reader<'a, D>,
     entries: Vec<WalEntry>,
     /// Frames to read together, which come after `entries`.
-    cold: Vec<(LogId, FrameLocation)>,
+    frames: Vec<(LogId, FrameLocation)>,
     /// Bytes of payload that may still be added.
     left: u64,
     full: bool,
@@ -216,27 +243,27 @@ impl<D: Disk> Run<'_, D> {
         Ok(())
     }
 
-    fn cold(&mut self, id: LogId, location: FrameLocation) -> io::Result<()> {
+    fn frame(&mut self, id: LogId, location: FrameLocation) -> io::Result<()> {
         if !self.takes(location.len.into()) {
             return Ok(());
         }
-        if !self.cold.last().is_none_or(|&(_, last)| can_join(self.cold[0].1, last, location)) {
+        if !self.frames.last().is_none_or(|&(_, last)| can_join(self.frames[0].1, last, location)) {
             self.flush()?;
         }
-        self.cold.push((id, location));
+        self.frames.push((id, location));
         Ok(())
     }
 
     fn takes(&mut self, bytes: u64) -> bool {
-        let none_yet = self.entries.is_empty() && self.cold.is_empty();
+        let none_yet = self.entries.is_empty() && self.frames.is_empty();
         self.full = bytes > self.left && !none_yet;
         self.left = self.left.saturating_sub(bytes);
         !self.full
     }
 
     fn flush(&mut self) -> io::Result<()> {
-        self.reader.read_run(&self.cold, &mut self.entries)?;
-        self.cold.clear();
+        self.reader.read_run(&self.frames, &mut self.entries)?;
+        self.frames.clear();
         Ok(())
     }
 
@@ -249,7 +276,7 @@ impl<D: Disk> Run<'_, D> {
 /// Whether `next` can be read together with the frames from `first` to `last`.
 fn can_join(first: FrameLocation, last: FrameLocation, next: FrameLocation) -> bool {
     let gap = next.offset.checked_sub(end(last));
-    next.segment == first.segment && gap.is_some_and(|gap| gap <= MAX_GAP) && end(next) - first.offset <= MAX_RUN
+    next.file == first.file && gap.is_some_and(|gap| gap <= MAX_GAP) && end(next) - first.offset <= MAX_RUN
 }
 
 fn end(location: FrameLocation) -> u64 {

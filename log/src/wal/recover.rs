@@ -5,6 +5,7 @@
 //! by frame.
 //!
 //! The manifest lists the segments that were deleted. The first segment after such a gap needs a valid footer.
+//! Entries of deleted segments that are still in a log are found in the cold files.
 //!
 //! The important decision is between a *torn write* and *corruption*. A batch in the newest segment that does not
 //! verify is torn, unless a later mark says that it was durable. No client was told of a torn batch, so it is cut, with
@@ -12,12 +13,13 @@
 //! open: cutting there would lose acknowledged data. The exception is a corrupt footer, because the frames have the
 //! same content.
 use super::{
+    cold,
     footer::{FOOTER_FRAMES, FrameRange},
     manifest::{Manifest, ManifestStore},
     payload::{Mark, Position},
     replay::{Files, FooterLink, Replay, ReplayError},
     scan::{Batch, FOOTER_WINDOW, Origin, Scan, ScanError, ScannedFooter},
-    segment::{Links, SEGMENT_HEADER_LEN, SegmentHeader, SegmentHeaderError, Segments, parse_name},
+    segment::{FileId, Links, SEGMENT_HEADER_LEN, SegmentHeader, SegmentHeaderError, Segments},
 };
 use crate::{error::OpenError, halt::Halt, world::Disk};
 use std::{io, path::Path};
@@ -41,6 +43,8 @@ pub(crate) struct RecoveredWal {
     pub(super) newest: Option<NewestSegment>,
     /// Deleted segments whose files are still there.
     pub(super) deleted: Vec<u64>,
+    /// Numbers of all cold files, needed or not.
+    pub(super) cold: Vec<u64>,
 }
 
 /// The segment with the highest number.
@@ -60,7 +64,7 @@ pub(super) struct NewestSegment {
 /// Reads and verifies the WAL of a node.
 pub(crate) fn recover<D: Disk>(files: Files<'_, D>, depth: Depth) -> Result<RecoveredWal, OpenError> {
     let mut recovery = Recovery { files, depth, replay: Replay::new(), mark: Mark::default(), newest: None };
-    let numbers = segment_numbers(files.segments)?;
+    let [numbers, cold] = file_numbers(files.segments)?;
     let (disk, dir) = (files.segments.disk(), files.segments.data_dir());
     let manifest = ManifestStore::check(disk, dir, files.cluster, files.node, numbers.last().copied().unwrap_or(0))?;
     let listed = manifest.get();
@@ -89,9 +93,18 @@ pub(crate) fn recover<D: Disk>(files: Files<'_, D>, depth: Depth) -> Result<Reco
         };
         previous = Mark { at: Position { segment: number, offset: end }, sequence: recovery.replay.sequence - 1 };
     }
-    let Recovery { replay, mark, newest, .. } = recovery;
-    replay.check().map_err(|what| corrupt(&files.segments.path(highest), previous.at.offset, &what))?;
-    Ok(RecoveredWal { replay, manifest, mark, newest, deleted })
+    let Recovery { mut replay, mark, newest, .. } = recovery;
+    let damaged = cold::recover(files, &cold, &mut replay.partitions)?;
+    replay.check(files, listed).map_err(|error| match error {
+        ReplayError::Io(error) => io_error("cannot read", files.segments.dir())(error),
+        ReplayError::Invalid(what) => damaged.unwrap_or_else(|| {
+            let dir = files.segments.dir().display();
+            OpenError::Halt(Halt::Corrupt(format!(
+                "a file in {dir}/ is missing or damaged: {what}; nothing was changed"
+            )))
+        }),
+    })?;
+    Ok(RecoveredWal { replay, manifest, mark, newest, deleted, cold })
 }
 
 /// The header of the segment after `number`. If that one was deleted, the manifest has what it said about `number`.
@@ -150,15 +163,18 @@ fn read_header<D: Disk>(files: Files<'_, D>, number: u64) -> Result<SegmentHeade
     Ok(header)
 }
 
-/// The numbers of all segments, in order.
-fn segment_numbers<D: Disk>(segments: &Segments<D>) -> Result<Vec<u64>, OpenError> {
+/// The numbers of all segments, and those of all cold files, in order.
+fn file_numbers<D: Disk>(segments: &Segments<D>) -> Result<[Vec<u64>; 2], OpenError> {
     let dir = segments.dir();
     if !segments.disk().exists(dir).map_err(io_error("cannot look for", dir))? {
-        return Ok(Vec::new());
+        return Ok(Default::default());
     }
     let names = segments.disk().list(dir).map_err(io_error("cannot list", dir))?;
-    let mut numbers: Vec<u64> = names.iter().filter_map(|name| parse_name(name)).collect();
-    numbers.sort_unstable();
+    let mut numbers = [Vec::new(), Vec::new()];
+    // The names are sorted, and their numbers have the same length.
+    for file in names.iter().filter_map(|name| FileId::parse(name)) {
+        numbers[usize::from(matches!(file, FileId::Cold(_)))].push(file.number());
+    }
     Ok(numbers)
 }
 
@@ -354,8 +370,8 @@ impl<D: Disk> Recovery<'_, D> {
     }
 }
 
-/// The error for a segment that cannot be read and must not be cut.
-fn stop_error(path: &Path, stop: ScanError) -> OpenError {
+/// The error for a file that cannot be read and must not be cut.
+pub(super) fn stop_error(path: &Path, stop: ScanError) -> OpenError {
     let at = |offset: u64, what: String| format!("{} at byte {offset}: {what}", path.display());
     match stop {
         ScanError::Damage { offset, what } => corrupt(path, offset, &what),

@@ -6,7 +6,7 @@ use super::{
     payload::{Mark, Position},
     recover::{NewestSegment, RecoveredWal, disk_failed, io_error},
     replay::Files,
-    segment::{Links, SEGMENT_HEADER_LEN, SegmentHeader, Segments, is_unfinished},
+    segment::{FileId, Links, SEGMENT_HEADER_LEN, SegmentHeader, Segments, is_unfinished},
     supply::{self, Supply},
     writer::SegmentState,
 };
@@ -57,7 +57,7 @@ impl RecoveredWal {
         // a power cut could still remove the name of the segment.
         self.note(segments, newest.number)?;
         // Only now, because all copies of the manifest must have their gap.
-        segments.remove(&self.deleted);
+        self.deleted.iter().for_each(|number| segments.remove(FileId::Segment(*number)));
         let at = Position { segment: newest.number, offset: newest.end };
         let tail = self.tail(files, Mark { at, sequence: self.replay.sequence - 1 });
         let footer = newest.footer.map(|offset| Position { offset, ..at });
@@ -145,7 +145,7 @@ impl RecoveredWal {
     }
 }
 
-/// Removes segments whose creation a crash interrupted.
+/// Removes files whose creation a crash interrupted.
 fn remove_unfinished<D: Disk>(segments: &Segments<D>) -> Result<(), OpenError> {
     let (disk, dir) = (segments.disk(), segments.dir());
     if !disk.exists(dir).map_err(io_error("cannot look for", dir))? {

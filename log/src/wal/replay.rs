@@ -3,8 +3,8 @@
 //! **Invariant**: a frame must match the frames before it in its link, log hash and index.
 //!
 //! Deleted segments leave gaps. The footer after a gap has the state of all partitions, but the entries of the gap stay
-//! unknown, and so do its truncations. Any entry that this affects was removed later, or its segment would not have been
-//! deleted. So after a gap, replay believes the frames that remove entries, and the logs are checked only at the end.
+//! unknown, and so do its truncations. Any entry that this affects was removed or relocated later, or its segment would
+//! not have been deleted. So after a gap, replay believes the frames that remove entries, and the logs are checked only at the end.
 use super::{
     PeerIdentity,
     batch::{BATCH_HEADER_LEN, Chain},
@@ -12,6 +12,7 @@ use super::{
     footer::{FOOTER_FRAMES, FooterBuilder, FrameRange, segment_of},
     frame::{BATCHES, FOOTERS, Kind, LogHash, PEERS, link, log_hash},
     index::{Slot, TableCache},
+    manifest::Manifest,
     payload::{decode_peer, decode_purge, decode_vote},
     read::Reader,
     scan::{ScannedFooter, ScannedFrame},
@@ -124,10 +125,13 @@ impl Replay {
         (self.after_gap, self.next_footer) = (Some(segment), FooterLink::Any);
     }
 
-    /// Checks that every entry of every log has a location.
-    pub(crate) fn check(&self) -> Result<(), String> {
-        let mut partitions = self.partitions.iter();
-        partitions.try_for_each(|(id, durable)| durable.check().map_err(|what| format!("partition {id}: {what}")))
+    /// Checks that every entry of every log has a location, and that it is the right one.
+    pub(crate) fn check<D: Disk>(&self, files: Files<'_, D>, manifest: &Manifest) -> Result<(), ReplayError> {
+        for (&partition, durable) in &self.partitions {
+            durable.check().map_err(|what| format!("partition {partition}: {what}"))?;
+            check_gaps(&Reader { files, partition }, durable, manifest)?;
+        }
+        Ok(())
     }
 
     pub(crate) fn links(&self) -> Links {
@@ -343,4 +347,26 @@ impl Replay {
             }
         }
     }
+}
+
+/// Checks that the log hash continues across each gap. A deleted segment may have replaced entries before it. If the cold
+/// file with the new ones is lost, the old ones must not take their place. The log has no holes.
+fn check_gaps<D: Disk>(reader: &Reader<'_, D>, durable: &DurableState, manifest: &Manifest) -> Result<(), ReplayError> {
+    let index = &durable.index;
+    let header = |at| index.get(at).map(|found| reader.read_header(reader.locate(found, at)?, at)).transpose();
+    for end in index.extents().iter().map(|extent| extent.range.end) {
+        let gap = index.segment_of(end - 1).and_then(|segment| manifest.next_deleted(segment));
+        if gap.is_none_or(|gap| index.segment_of(end).is_some_and(|next| next < gap)) {
+            continue;
+        }
+        let hash = header(end - 1)?.expect("an extent has entries").hash;
+        let continues = match header(end)? {
+            Some(next) => next.hash == log_hash(&hash, next.index, next.term, next.crc),
+            None => durable.log.hash == hash,
+        };
+        if !continues {
+            return Err(format!("partition {}: entry {} is in no file", reader.partition, end - 1).into());
+        }
+    }
+    Ok(())
 }

@@ -97,13 +97,15 @@ impl<W: World> Writer<W> {
         // unnoticed.
         let segments = &self.shared.segments;
         let disk_timer = &self.disk_timer;
-        self.manifest.advance(segments.disk(), segments.data_dir(), at.segment, &mut || disk_timer.start())?;
+        self.shared
+            .manifest_store()
+            .advance(segments.disk(), segments.data_dir(), at.segment, &mut || disk_timer.start())?;
         self.state = SegmentState::Open;
         self.tail.durable = Mark { at: self.tail.at, sequence: self.tail.sequence - 1 };
         if let Some(directory) = directory {
             self.index_by_footer(&directory);
         }
-        let mut stats = self.shared.stats.lock().expect("nothing panics while it holds the statistics");
+        let mut stats = self.shared.stats();
         stats.segment = at.segment;
         stats.durable_sequence = self.tail.durable.sequence;
         Ok(())
@@ -128,7 +130,7 @@ impl<W: World> Writer<W> {
             }
             supply.set_blocked(true);
             self.disk_timer.stop();
-            if !supply::wait_interval::<W>().await {
+            if !supply::pause::<W>(supply::CHECK_INTERVAL).await {
                 return Err(WriterError::NoRoom(error));
             }
             self.disk_timer.start();

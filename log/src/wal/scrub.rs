@@ -1,10 +1,11 @@
-//! Reads a segment frame by frame and verifies it, to find corruption in data that nobody reads (R20).
+//! Reads a file frame by frame and verifies it, to find corruption in data that nobody reads (R20).
 use super::{
     Wal,
+    cold::ColdHeader,
     damage::{DamagedPayload, is_damage},
     index::FrameLocation,
     scan::{Origin, Scan, ScanError},
-    segment::SEGMENT_HEADER_LEN,
+    segment::{FileId, SEGMENT_HEADER_LEN},
 };
 use crate::{
     halt::Halt,
@@ -19,34 +20,34 @@ const STEP_BYTES: u64 = 1 << 20;
 /// The next frame to verify.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct ScrubPosition {
-    segment: u64,
-    /// Byte offset in the segment. 0: its header.
+    file: FileId,
+    /// Byte offset in the file. 0: its header.
     pub offset: u64,
     sequence: u64,
 }
 
 impl ScrubPosition {
-    pub(crate) fn start_of(segment: u64) -> Self {
-        ScrubPosition { segment, offset: 0, sequence: 0 }
+    pub(crate) fn start_of(file: FileId) -> Self {
+        ScrubPosition { file, offset: 0, sequence: 0 }
     }
 }
 
 impl<W: World> Wal<W> {
-    /// The numbers of all segments that are not deleted.
-    pub(crate) fn segments(&self) -> Vec<u64> {
-        let newest = self.stats().segment;
-        self.inner.shared.manifest().segments(newest).collect()
+    /// All segments and cold files that are not deleted.
+    pub(crate) fn files(&self) -> Vec<FileId> {
+        self.inner.shared.files()
     }
 
-    /// Verifies the next durable frames of a segment, and reports damage to [`Wal::damage`]. Returns where to continue, or
-    /// `None` at the end of the segment, and after damage that hides the next frame. Blocks on the disk.
+    /// Verifies the next durable frames of a file, and reports damage to [`Wal::damage`]. Returns where to continue, or
+    /// `None` at the end of the file, and after damage that hides the next frame. Blocks on the disk.
     pub(crate) fn scrub(&self, from: ScrubPosition) -> Option<ScrubPosition> {
-        let path = self.inner.shared.segments.path(from.segment);
+        let path = self.inner.shared.segments.path(from.file);
         let reason = match self.verify_frames(from) {
             Ok(next) => return next,
-            Err(ScanError::Io(error)) if !is_damage(&error) && !self.is_missing(from.segment) => {
-                // The segment may have been deleted meanwhile, or there are too many open files.
-                tracing::warn!(segment = %path.display(), %error, "cannot scrub a segment");
+            Err(_) if self.inner.shared.is_deleted(from.file) => return None,
+            Err(ScanError::Io(error)) if !is_damage(&error) && !self.is_missing(from.file) => {
+                // There may be too many open files.
+                tracing::warn!(file = %path.display(), %error, "cannot scrub a file");
                 return None;
             }
             Err(ScanError::Io(error)) => Halt::Corrupt(format!("{}: {error}", path.display())),
@@ -60,25 +61,24 @@ impl<W: World> Wal<W> {
         None
     }
 
-    /// Whether the file of a segment is gone although the WAL has not deleted it.
-    fn is_missing(&self, segment: u64) -> bool {
+    /// Whether a file is gone although the WAL has not deleted it.
+    fn is_missing(&self, file: FileId) -> bool {
         let shared = &self.inner.shared;
-        // In this order, because a deletion changes the manifest first.
-        let exists = shared.segments.disk().exists(&shared.segments.path(segment)).unwrap_or(true);
-        !exists && shared.manifest().gap_of(segment).is_none()
+        // In this order, because a deletion removes the file last.
+        let exists = shared.segments.disk().exists(&shared.segments.path(file)).unwrap_or(true);
+        !exists && !shared.is_deleted(file)
     }
 
     fn verify_frames(&self, mut at: ScrubPosition) -> Result<Option<ScrubPosition>, ScanError> {
         let segments = &self.inner.shared.segments;
         let options = &self.inner.options;
-        let Some(last) = self.last_sequence(at.segment)? else { return Ok(None) };
-        let file = segments.disk().open_read(&segments.path(at.segment))?;
-        if at.offset == 0 {
-            let damaged = |_| ScanError::Damage { offset: 0, what: "the segment header does not verify".into() };
-            (at.offset, at.sequence) =
-                (SEGMENT_HEADER_LEN, segments.header(at.segment)?.map_err(damaged)?.first_sequence);
-        }
-        let origin = Origin { cluster: options.cluster, node: options.node, segment: at.segment };
+        let last = match at.file {
+            FileId::Segment(number) => self.enter_segment(number, &mut at)?,
+            FileId::Cold(number) => self.enter_cold_file(number, &mut at)?,
+        };
+        let Some(last) = last else { return Ok(None) };
+        let file = segments.disk().open_read(&segments.path(at.file))?;
+        let origin = Origin { cluster: options.cluster, node: options.node, segment: at.file.number() };
         let mut scan = Scan::at(&file, origin, at.offset, at.sequence, STEP_BYTES as usize)?;
         let begin = at.offset;
         while at.sequence <= last && at.offset < begin + STEP_BYTES {
@@ -87,8 +87,8 @@ impl<W: World> Wal<W> {
                 Err(ScanError::Damage { offset, what }) if header.kind.is_entry() => {
                     let partition = PartitionId(header.partition);
                     let id = LogId { term: header.term, index: header.index };
-                    let location = FrameLocation { segment: at.segment, offset, len: header.len };
-                    let what = format!("{} at byte {offset}: {what}", segments.path(at.segment).display());
+                    let location = FrameLocation { file: at.file, offset, len: header.len };
+                    let what = format!("{} at byte {offset}: {what}", segments.path(at.file).display());
                     self.damage().report(&io::Error::other(DamagedPayload {
                         partition,
                         id,
@@ -103,6 +103,29 @@ impl<W: World> Wal<W> {
         }
         self.damage().count_scrubbed(at.offset - begin);
         Ok((at.sequence <= last).then_some(at))
+    }
+
+    /// Moves a position at the start of a segment past its header, which it verifies. Returns [`Wal::last_sequence`].
+    fn enter_segment(&self, number: u64, at: &mut ScrubPosition) -> Result<Option<u64>, ScanError> {
+        if at.offset == 0 {
+            let damaged = |_| ScanError::Damage { offset: 0, what: "the segment header does not verify".into() };
+            at.sequence = self.inner.shared.segments.header(number)?.map_err(damaged)?.first_sequence;
+            at.offset = SEGMENT_HEADER_LEN;
+        }
+        Ok(self.last_sequence(number)?)
+    }
+
+    /// The same for a cold file with its table. Its frames have their indexes as sequence numbers.
+    fn enter_cold_file(&self, number: u64, at: &mut ScrubPosition) -> Result<Option<u64>, ScanError> {
+        let ColdHeader { partition, table, .. } =
+            ColdHeader::read(self.inner.shared.owned_by(&self.inner.options), number)?;
+        if at.offset == 0 {
+            let damaged = || ScanError::Damage { offset: table.at.offset, what: "the table does not verify".into() };
+            self.reader(partition).read_table(at.file, &table)?.ok_or_else(damaged)?;
+            at.sequence = table.first;
+            at.offset = table.end();
+        }
+        Ok(table.range().next_back())
     }
 
     /// Sequence number of the last durable frame of a segment. `None`: it was deleted, or the header of the next one is

@@ -1,4 +1,4 @@
-//! Segment files: their names, their headers, how they are created, and open handles for reading.
+//! The files of a WAL: their names, open handles for reading, and the headers and the creation of segments.
 use super::{
     frame::{id_at, u32_at, u64_at},
     payload::{Mark, Position},
@@ -105,29 +105,57 @@ pub(crate) fn wal_dir(data_dir: &Path) -> PathBuf {
     data_dir.join("wal")
 }
 
-fn file_name(number: u64) -> String {
-    format!("{number:020}.seg")
+/// A file with entries. Each kind is numbered from 1.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum FileId {
+    Segment(u64),
+    Cold(u64),
+}
+
+/// A plain number is that of a segment.
+impl From<u64> for FileId {
+    fn from(number: u64) -> Self {
+        FileId::Segment(number)
+    }
+}
+
+impl FileId {
+    pub(crate) fn number(self) -> u64 {
+        let (FileId::Segment(number) | FileId::Cold(number)) = self;
+        number
+    }
+
+    fn name(self) -> String {
+        match self {
+            FileId::Segment(number) => format!("{number:020}.seg"),
+            FileId::Cold(number) => format!("{number:020}.cold"),
+        }
+    }
+
+    /// The file with this name. `None` for any other name.
+    pub(crate) fn parse(name: &str) -> Option<Self> {
+        let number = name.split_once('.')?.0.parse().ok()?;
+        [FileId::Segment(number), FileId::Cold(number)].into_iter().find(|file| file.name() == name)
+    }
 }
 
 /// Parses the number in a segment's file name. `None` for any other name.
 pub(crate) fn parse_name(name: &str) -> Option<u64> {
-    let digits = name.strip_suffix(".seg")?;
-    let number = digits.parse().ok()?;
-    (file_name(number) == name).then_some(number)
+    FileId::parse(name).filter(|file| matches!(file, FileId::Segment(_))).map(FileId::number)
 }
 
-/// Whether a file is a segment whose creation a crash interrupted. It never contained a frame.
+/// Whether a crash has interrupted the creation of this file. Nothing depends on it.
 pub(crate) fn is_unfinished(name: &str) -> bool {
-    name.strip_suffix(".new").is_some_and(|name| parse_name(name).is_some())
+    name.strip_suffix(".new").and_then(FileId::parse).is_some()
 }
 
-/// The segment files of one node.
+/// The segments and cold files of one node.
 #[derive(Debug)]
 pub(crate) struct Segments<D: Disk> {
     disk: D,
     dir: PathBuf,
     /// Open handles, by the time of opening.
-    open: Mutex<VecDeque<(u64, Arc<D::File>)>>,
+    open: Mutex<VecDeque<(FileId, Arc<D::File>)>>,
 }
 
 impl<D: Disk> Segments<D> {
@@ -148,8 +176,13 @@ impl<D: Disk> Segments<D> {
         &self.disk
     }
 
-    pub(crate) fn path(&self, number: u64) -> PathBuf {
-        self.dir.join(file_name(number))
+    pub(crate) fn path(&self, file: impl Into<FileId>) -> PathBuf {
+        self.dir.join(file.into().name())
+    }
+
+    /// The path of a file until it is complete.
+    pub(crate) fn side_path(&self, file: FileId) -> PathBuf {
+        self.dir.join(file.name() + ".new")
     }
 
     /// Creates a segment of `len` bytes. `first` is its first batch in pieces, or empty.
@@ -158,9 +191,9 @@ impl<D: Disk> Segments<D> {
     /// written to it. So a segment file always has a header, and a power cut cannot remove a file that has frames. If
     /// the disk has no space, nothing is left behind.
     pub(crate) fn create(&self, header: &SegmentHeader, len: u64, first: &[&[u8]]) -> io::Result<D::File> {
-        let side = self.path(header.number).with_extension("seg.new");
+        let side = self.side_path(header.number.into());
         let file = self.complete(&side, len, &[&[&header.encode()[..]], first].concat())?;
-        self.name(&side, header.number)?;
+        self.name(&side, header.number.into())?;
         Ok(file)
     }
 
@@ -184,11 +217,11 @@ impl<D: Disk> Segments<D> {
         }
     }
 
-    /// Renames a complete file to its segment name, durably. A lack of space is reported as a general failure here,
+    /// Renames a complete file to its final name, durably. A lack of space is reported as a general failure here,
     /// because the file may already have its name.
-    pub(crate) fn name(&self, side: &Path, number: u64) -> io::Result<()> {
-        let named = self.disk.rename(side, &self.path(number)).and_then(|()| self.disk.sync_dir(&self.dir));
-        named.map_err(|error| io::Error::other(format!("cannot rename the file of segment {number}: {error}")))
+    pub(crate) fn name(&self, side: &Path, file: FileId) -> io::Result<()> {
+        let named = self.disk.rename(side, &self.path(file)).and_then(|()| self.disk.sync_dir(&self.dir));
+        named.map_err(|error| io::Error::other(format!("cannot rename a file to {}: {error}", file.name())))
     }
 
     /// Reads and verifies the header of a segment.
@@ -198,33 +231,32 @@ impl<D: Disk> Segments<D> {
         Ok(SegmentHeader::decode(&bytes))
     }
 
-    /// Removes the files of segments that the manifest lists as deleted. If that fails, or a power cut brings a file
-    /// back, the next start removes it.
-    pub(crate) fn remove(&self, numbers: &[u64]) {
-        for &number in numbers {
-            if let Err(error) = self.disk.remove_file(&self.path(number)) {
-                tracing::warn!(segment = %self.path(number).display(), %error, "cannot remove a deleted segment");
-            }
-            // An open file keeps its space. Closing it takes long, so release the lock first.
-            let handle = {
-                let mut open = self.open.lock().expect("nothing panics while it holds the handles");
-                open.iter().position(|(open, _)| *open == number).and_then(|at| open.remove(at))
-            };
-            drop(handle);
+    /// Removes a cold file, or a segment that the manifest lists as deleted. If that fails, or a power cut brings the file
+    /// back, it is removed after the next start.
+    pub(crate) fn remove(&self, file: FileId) {
+        if let Err(error) = self.disk.remove_file(&self.path(file)) {
+            tracing::warn!(file = %self.path(file).display(), %error, "cannot remove an unused file");
         }
+        // An open file keeps its space. Closing it takes long, so release the lock first.
+        let handle = {
+            let mut open = self.open.lock().expect("nothing panics while it holds the handles");
+            open.iter().position(|(open, _)| *open == file).and_then(|at| open.remove(at))
+        };
+        drop(handle);
     }
 
-    /// Returns a handle for reading a segment.
-    pub(crate) fn reader(&self, number: u64) -> io::Result<Arc<D::File>> {
+    /// Returns a handle for reading a file.
+    pub(crate) fn reader(&self, id: impl Into<FileId>) -> io::Result<Arc<D::File>> {
+        let id = id.into();
         let mut open = self.open.lock().expect("nothing panics while it holds the handles");
-        if let Some((_, file)) = open.iter().find(|(open, _)| *open == number) {
+        if let Some((_, file)) = open.iter().find(|(open, _)| *open == id) {
             return Ok(file.clone());
         }
-        let file = Arc::new(self.disk.open_read(&self.path(number))?);
+        let file = Arc::new(self.disk.open_read(&self.path(id))?);
         if open.len() == MAX_OPEN {
             open.pop_front();
         }
-        open.push_back((number, file.clone()));
+        open.push_back((id, file.clone()));
         Ok(file)
     }
 }

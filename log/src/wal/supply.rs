@@ -80,8 +80,6 @@ pub(crate) struct Supply {
 struct State {
     gauge: Gauge,
     space: Space,
-    /// Deleted segments whose files are still to be removed.
-    deleted: Vec<u64>,
     ended: bool,
 }
 
@@ -219,7 +217,7 @@ impl Supply {
             file.sync_all()
         };
         match write() {
-            Ok(()) => segments.name(&path, header.number)?,
+            Ok(()) => segments.name(&path, header.number.into())?,
             // Overwriting needs space on a copy-on-write file system.
             Err(error) if is_out_of_space(&error) => {
                 segments.disk().remove_file(&path)?;
@@ -249,20 +247,25 @@ impl Supply {
         let made = self.options.is_some_and(|options| options.reserve_bytes > 0);
         if made && segments.disk().exists(&reserve)? {
             tracing::error!("no space for the next segment or the manifest: deleting the reserve");
-            segments.disk().remove_file(&reserve)?;
+            match segments.disk().remove_file(&reserve) {
+                // The writer and the cleaner may both need the space.
+                Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+                removed => removed?,
+            }
             segments.disk().sync_dir(segments.dir())?;
             self.update(|gauge| gauge.reserve = Preallocation::NoSpace);
         }
         Ok(())
     }
 
-    /// Removes the files of deleted segments. That is slow, so the supplier does it if there is one.
-    pub(crate) fn remove_later<D: Disk>(&self, segments: &Segments<D>, deleted: Vec<u64>) {
-        if self.options.is_none() {
-            return segments.remove(&deleted);
-        }
-        self.state().deleted.extend(deleted);
+    /// Lets the supplier measure the free space now.
+    pub(crate) fn wake(&self) {
         self.wake.notify_one();
+    }
+
+    /// Whether the writer is waiting for space.
+    pub(crate) fn is_blocked(&self) -> bool {
+        self.state().gauge.blocked
     }
 
     /// Records whether the writer is waiting for space.
@@ -312,28 +315,26 @@ impl Supply {
 pub(crate) async fn run<W: World>(shared: Arc<Shared<W::Disk>>, ended: oneshot::Sender<()>) {
     let Shared { supply, segments, .. } = &*shared;
     while let Some(options) = supply.options.filter(|_| !supply.state().ended) {
-        let deleted = std::mem::take(&mut supply.state().deleted);
-        segments.remove(&deleted);
-        let newest = shared.stats.lock().expect("nothing panics while it holds the statistics").segment;
+        let newest = shared.stats().segment;
         let looked = check_writable(segments, newest).and_then(|()| supply.refill(segments, options));
         if let Err(error) = looked {
             W::Tasks::halt(Halt::DiskFailed(format!("{}: {error}", segments.dir().display())));
             break;
         }
-        let pause = async {
-            if !wait_interval::<W>().await {
+        let timer = async {
+            if !pause::<W>(CHECK_INTERVAL).await {
                 future::pending::<()>().await;
             }
         };
-        W::select2(pin!(supply.wake.notified()), pin!(pause)).await;
+        W::select2(pin!(supply.wake.notified()), pin!(timer)).await;
     }
     let _ = ended.send(());
 }
 
-/// Waits for [`CHECK_INTERVAL`]. Returns false if the runtime has ended, which the calling thread may outlive. For that
+/// Waits for some time. Returns false if the runtime has ended, which the calling thread may outlive. For that
 /// reason the timer runs in a task of its own.
-pub(crate) async fn wait_interval<W: World>() -> bool {
-    W::spawn(W::sleep(CHECK_INTERVAL)).await.is_ok()
+pub(crate) async fn pause<W: World>(time: Duration) -> bool {
+    W::spawn(W::sleep(time)).await.is_ok()
 }
 
 /// Checks that the file system is not read-only, by opening a file for writing. So an idle node notices it, too.

@@ -10,7 +10,7 @@
 //! The only exception is a lack of space for the next segment, before anything is written to it: the writer waits for
 //! space.
 use super::{
-    PeerIdentity, WalStats,
+    PeerIdentity, WalOptions, WalStats,
     batch::{BATCH_HEADER_LEN, Change, EncodedBatch, Frame, Op, Tail},
     damage::DamageList,
     disk_timer::DiskTimer,
@@ -20,7 +20,8 @@ use super::{
     memory::{Core, HotBudget},
     payload::{Mark, Position},
     queue::{Queue, TakeResult, Urgency},
-    segment::Segments,
+    replay::Files,
+    segment::{FileId, Segments},
     supply::{Supply, VOTE_RESERVE_DIVISOR},
 };
 use crate::{
@@ -30,7 +31,7 @@ use crate::{
 };
 use openraft_rt::Instant;
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     io, mem,
     sync::{
         Arc, Mutex, MutexGuard,
@@ -38,7 +39,7 @@ use std::{
     },
     time::Duration,
 };
-use tokio::sync::oneshot;
+use tokio::sync::{Notify, oneshot};
 
 /// Time after the last batch until a mark is written, if no other batch follows.
 const MARK_AFTER: Duration = Duration::from_millis(10);
@@ -54,16 +55,55 @@ pub(crate) struct Shared<D: Disk> {
     pub hot: HotBudget,
     pub peers: Mutex<BTreeMap<NodeId, PeerIdentity>>,
     pub stats: Mutex<WalStats>,
-    /// The manifest as of the last deletion, for the scrub.
+    /// Locked while the manifest is written: by the writer for a new segment, by the cleaner for a gap.
+    pub manifest_store: Mutex<ManifestStore>,
+    /// The manifest as of the last deletion, for those who must not wait for the disk.
     pub manifest: Mutex<Manifest>,
+    /// Numbers of the cold files.
+    pub cold: Mutex<BTreeSet<u64>>,
+    /// Notified when a file may have lost entries, and at the end.
+    pub wake_cleaner: Notify,
     pub damage: DamageList,
     /// Bytes left for entries in the current segment.
     pub room: AtomicU64,
-    /// Lock of the data directory, released when the writer and the supplier have ended.
+    /// Lock of the data directory, released when the writer, the supplier and the cleaner have ended.
     pub lock: Mutex<Option<Arc<D::Lock>>>,
 }
 
 impl<D: Disk> Shared<D> {
+    /// The files, for reading.
+    pub(crate) fn owned_by(&self, options: &WalOptions) -> Files<'_, D> {
+        Files { segments: &self.segments, tables: &self.tables, cluster: options.cluster, node: options.node }
+    }
+
+    /// All segments and cold files that are not deleted.
+    pub(crate) fn files(&self) -> Vec<FileId> {
+        let newest = self.stats().segment;
+        let mut files: Vec<FileId> = self.manifest().segments(newest).map(FileId::Segment).collect();
+        files.extend(self.cold().iter().copied().map(FileId::Cold));
+        files
+    }
+
+    /// Whether the cleaner has removed a file, or is about to.
+    pub(crate) fn is_deleted(&self, file: FileId) -> bool {
+        match file {
+            FileId::Segment(number) => self.manifest().gap_of(number).is_some(),
+            FileId::Cold(number) => !self.cold().contains(&number),
+        }
+    }
+
+    pub(crate) fn stats(&self) -> MutexGuard<'_, WalStats> {
+        self.stats.lock().expect("nothing panics while it holds the statistics")
+    }
+
+    pub(crate) fn cold(&self) -> MutexGuard<'_, BTreeSet<u64>> {
+        self.cold.lock().expect("nothing panics while it holds the cold files")
+    }
+
+    pub(crate) fn manifest_store(&self) -> MutexGuard<'_, ManifestStore> {
+        self.manifest_store.lock().expect("nothing panics while it writes the manifest")
+    }
+
     pub(crate) fn manifest(&self) -> MutexGuard<'_, Manifest> {
         self.manifest.lock().expect("nothing panics while it holds the manifest")
     }
@@ -102,14 +142,11 @@ pub(crate) struct Writer<W: World> {
     pub capacity: u64,
     pub tail: Tail,
     pub state: SegmentState,
-    pub manifest: ManifestStore,
     pub pending: FairQueue,
     /// Frames of the next batch. `waiting` has its callbacks.
     pub batch: Vec<Frame>,
     pub waiting: Vec<super::batch::Callback>,
     pub idle: IdleState<W>,
-    /// Whether a segment may have become unused since the last check.
-    pub may_delete: bool,
 }
 
 /// Whether the current segment accepts another batch.
@@ -143,8 +180,8 @@ fn time_to_mark<W: World>(unmarked: &Mutex<Option<InstantOf<W>>>) -> Option<Dura
 }
 
 impl<W: World> Writer<W> {
-    /// Runs until the queue is closed and empty, or until the disk fails.
-    pub(crate) async fn run(mut self, supplier: oneshot::Receiver<()>, stopped: oneshot::Sender<()>) {
+    /// Runs until the queue is closed and empty, or until the disk fails. `helpers` report the end of the other threads.
+    pub(crate) async fn run(mut self, helpers: [oneshot::Receiver<()>; 2], stopped: oneshot::Sender<()>) {
         self.publish_room();
         match self.write_batches().await {
             Ok(()) => {}
@@ -159,8 +196,11 @@ impl<W: World> Writer<W> {
             }
         }
         self.shared.supply.end();
-        // Release the lock only after the supplier has ended, too.
-        let _ = supplier.await;
+        self.shared.wake_cleaner.notify_one();
+        // Release the lock only after they have ended, too.
+        for helper in helpers {
+            let _ = helper.await;
+        }
         drop(self.shared.lock().take());
         let _ = stopped.send(());
     }
@@ -168,9 +208,6 @@ impl<W: World> Writer<W> {
     async fn write_batches(&mut self) -> Result<(), WriterError> {
         let mut ops = Vec::new();
         loop {
-            if mem::take(&mut self.may_delete) {
-                self.delete_segments().await?;
-            }
             let queue = &self.shared.queue;
             let taken = if self.pending.is_empty() { queue.take(&mut ops).await } else { queue.take_now(&mut ops) };
             for op in ops.drain(..) {
@@ -181,6 +218,10 @@ impl<W: World> Writer<W> {
                 self.batch.extend(self.pending.take_deferred());
             }
             self.commit().await?;
+            if !self.pending.marks.is_empty() {
+                self.mark().await?;
+                self.pending.marks.drain(..).for_each(|done| done(Ok(())));
+            }
             if self.pending.is_empty() {
                 if taken == TakeResult::Last {
                     return Ok(self.mark().await?);
@@ -200,7 +241,9 @@ impl<W: World> Writer<W> {
             let end = self.capacity - footer.min(self.capacity / 4);
             if self.state != SegmentState::Open || self.tail.at.offset + len > end {
                 self.rotate(len + footer).await?;
-                self.may_delete = true;
+                // The cleaner relocates only entries whose commit is durable.
+                self.pending.enqueue_deferred();
+                self.shared.wake_cleaner.notify_one();
             }
             let segment = self.tail.at.segment;
             let offsets = self.write_batch().await?;
@@ -228,7 +271,7 @@ impl<W: World> Writer<W> {
         *self.idle.unmarked.lock().expect("nothing panics while it holds the time") =
             (!self.batch.is_empty()).then(|| began + took);
         self.tail.durable = Mark { at: self.tail.at, sequence: self.tail.sequence - 1 };
-        let mut stats = self.shared.stats.lock().expect("nothing panics while it holds the statistics");
+        let mut stats = self.shared.stats();
         stats.batches += 1;
         stats.frames += 1 + self.batch.len() as u64;
         stats.bytes += encoded.len;
@@ -260,7 +303,9 @@ impl<W: World> Writer<W> {
             while let Some((frame, offset)) =
                 frames.next_if(|(frame, _)| frame.core.as_ref().is_some_and(|c| Arc::ptr_eq(c, &core)))
             {
-                self.may_delete |= matches!(frame.change, Change::Purge(..) | Change::Reset);
+                if matches!(frame.change, Change::Purge(..) | Change::Reset) {
+                    self.shared.wake_cleaner.notify_one();
+                }
                 match frame.change {
                     Change::Entry(..) => {
                         let slot = Slot::new(*offset, frame.payload.len() as u32);
@@ -311,7 +356,7 @@ impl<W: World> Writer<W> {
     }
 
     /// Writes a mark, which states that everything before it is durable. So the next open need not check that.
-    pub(super) async fn mark(&mut self) -> io::Result<()> {
+    async fn mark(&mut self) -> io::Result<()> {
         if self.state == SegmentState::Open && self.tail.at.offset + BATCH_HEADER_LEN <= self.capacity {
             self.disk_timer.start();
             self.write_batch().await?;

@@ -12,9 +12,6 @@ use humantime::format_duration;
 use serde_json::{Value, json};
 use std::{collections::BTreeSet, time::Duration};
 
-/// Number of topics that are named for pinned space.
-const MAX_PINNING: usize = 5;
-
 /// Show the members of the cluster and moving partitions, or remove a member.
 ///
 /// A node that is removed keeps running until other nodes have its partitions. Dead nodes can be removed, too. The id is never used again. To
@@ -27,7 +24,7 @@ Examples:
   corduroy status --wait                     wait until no partition moves
 
 JSON: {\"nodes\":[{\"id\",\"state\",\"replacedBy\",\"partitions\",\"peer\",\"http\",\"grpc\",\"pid\",\"ready\", \
-\"disk\":{\"space\",\"freeBytes\",\"totalBytes\",\"pinnedBytes\",\"pinnedBy\"},\"leads\",\"version\",\"format\",\"protocol\"}], \
+\"disk\":{\"space\",\"freeBytes\",\"totalBytes\"},\"leads\",\"version\",\"format\",\"protocol\"}], \
 \"pendingMoves\", \"moves\":[{\"topic\",\"partition\",\"from\",\"to\",\"copied\",\"entries\",\"sinceMillis\",\"waitsFor\"}]}. \
 pid, replacedBy, disk and waitsFor may be null. state is active, leaving or replaced. from and to are the old and the new replicas. \
 copied counts the entries that the slowest new replica has.")]
@@ -124,7 +121,7 @@ fn to_text(cluster: &ClusterStatus) -> String {
         ]
     });
     let mut text = table(&["node", "state", "partitions", "leads", "disk", "address"], nodes);
-    for paragraph in [describe_pinned(cluster), describe_upgrade(cluster), describe_moves(cluster)].iter().flatten() {
+    for paragraph in [describe_upgrade(cluster), describe_moves(cluster)].iter().flatten() {
         text.push_str(&format!("\n\n{paragraph}"));
     }
     if !cluster.moves.is_empty() {
@@ -132,20 +129,6 @@ fn to_text(cluster: &ClusterStatus) -> String {
         text.push_str(&format!(":\n{moves}"));
     }
     text
-}
-
-/// Which topics keep the nodes from freeing the space of deleted records. `None`: none does.
-fn describe_pinned(cluster: &ClusterStatus) -> Option<String> {
-    let line = |node: &NodeView| {
-        let disk = node.disk.as_ref().filter(|disk| disk.pinned_bytes > 0)?;
-        let (named, others) = disk.pinned_by.split_at(disk.pinned_by.len().min(MAX_PINNING));
-        let more = if others.is_empty() { String::new() } else { format!(" and {} more", others.len()) };
-        let size = show_size(disk.pinned_bytes);
-        Some(format!("node {}: {size} of deleted records are pinned by {}{more}\n", node.id, named.join(", ")))
-    };
-    let lines: String = cluster.nodes.iter().filter_map(line).collect();
-    let remedy = "These topics keep all records, and share files with the deleted ones. Set a retention for them";
-    (!lines.is_empty()).then(|| lines + remedy)
 }
 
 /// Which nodes run which version, and for which ones a new format or protocol waits. `None`: all run the same build.
@@ -295,15 +278,12 @@ order/1    3     5   0 %     12s, waits: node 5 does not answer";
     }
 
     #[test]
-    fn text_names_a_low_disk_and_the_topics_that_pin_it() {
+    fn text_names_a_low_disk() {
         let mut cluster = cluster();
-        assert!(!to_text(&cluster).contains("pinned"));
-        let pinned_by = ["a", "b", "c", "d", "e", "f", "g"].map(String::from).into();
-        let disk = DiskView { space: "low".into(), pinned_bytes: 12_500_000_000, pinned_by, ..DiskView::default() };
+        let disk = DiskView { space: "low".into(), ..DiskView::default() };
         cluster.nodes[0].disk = Some(disk);
         let text = to_text(&cluster);
         assert!(text.contains("\n1     disk low  "), "{text}");
-        assert!(text.contains("node 1: 12.5 GB of deleted records are pinned by a, b, c, d, e and 2 more\n"), "{text}");
     }
 
     #[test]

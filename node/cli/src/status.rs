@@ -29,7 +29,7 @@ Examples:
   corduroy status --format json | jq '.partitions[] | select(.leader == null)'
 
 JSON: {\"nodes\":[{\"id\",\"state\",\"replacedBy\",\"partitions\",\"peer\",\"http\",\"grpc\",\"pid\",\"ready\", \
-\"disk\":{\"space\",\"freeBytes\",\"totalBytes\",\"pinnedBytes\",\"pinnedBy\"}, \"clock\":{\"aheadMillis\",\"wrong\"}, \
+\"disk\":{\"space\",\"freeBytes\",\"totalBytes\"}, \"clock\":{\"aheadMillis\",\"wrong\"}, \
 \"views\":[{\"view\",\"state\",\"behind\",\"rebuilds\"}]}], \
 \"partitions\":[{\"topic\",\"partition\",\"leader\",\"term\",\"replicas\",\"startOffset\",\"endOffset\"}], \
 \"subscriptions\":[{\"service\",\"partition\",\"topic\",\"source\",\"offset\",\"lag\"}], \"pendingMoves\", \"moves\"}. \

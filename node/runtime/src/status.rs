@@ -99,8 +99,6 @@ struct Disk<'a> {
     space: &'a str,
     free_bytes: u64,
     total_bytes: u64,
-    pinned_bytes: u64,
-    pinned_by: &'a [String],
 }
 
 #[derive(Serialize, JsonSchema)]
@@ -209,8 +207,6 @@ impl<'a> From<&'a NodeView> for Member<'a> {
             space: &disk.space,
             free_bytes: disk.free_bytes,
             total_bytes: disk.total_bytes,
-            pinned_bytes: disk.pinned_bytes,
-            pinned_by: &disk.pinned_by,
         });
         Member {
             id: view.id,
@@ -299,7 +295,7 @@ mod tests {
                 peer: "127.0.0.1:7101".into(),
                 http: "127.0.0.1:8001".into(),
                 grpc: "127.0.0.1:7001".into(),
-                disk: Some(DiskView { space: "low".into(), free_bytes: 5, total_bytes: 100, ..DiskView::default() }),
+                disk: Some(DiskView { space: "low".into(), free_bytes: 5, total_bytes: 100 }),
                 ..NodeView::default()
             }],
             partitions: vec![PartitionView {
@@ -351,7 +347,7 @@ mod tests {
             concat!(
                 r#"{"nodes":[{"id":1,"state":"replaced","replacedBy":4,"partitions":1,"peer":"127.0.0.1:7101","#,
                 r#""http":"127.0.0.1:8001","grpc":"127.0.0.1:7001","pid":null,"ready":false,"#,
-                r#""disk":{"space":"low","freeBytes":5,"totalBytes":100,"pinnedBytes":0,"pinnedBy":[]},"#,
+                r#""disk":{"space":"low","freeBytes":5,"totalBytes":100},"#,
                 r#""clock":{"aheadMillis":-2500,"wrong":true},"#,
                 r#""views":[{"view":"topics","state":"rebuilding","behind":7,"rebuilds":1}]}],"#,
                 r#""partitions":[{"topic":"_cluster","partition":0,"leader":2,"term":3,"replicas":[1,2],"#,

@@ -117,6 +117,8 @@ pub enum Event {
     Purged,
     /// Segments deleted.
     Deleted,
+    /// Bytes of entries copied to cold files.
+    Relocated,
     /// Snapshots installed.
     Installed,
     /// Complete backups.
@@ -129,7 +131,7 @@ pub enum Event {
 
 impl Event {
     /// All events.
-    pub const ALL: [Event; 41] = [
+    pub const ALL: [Event; 42] = [
         Event::Acknowledged,
         Event::Refused,
         Event::Unknown,
@@ -167,6 +169,7 @@ impl Event {
         Event::Trimmed,
         Event::Purged,
         Event::Deleted,
+        Event::Relocated,
         Event::Installed,
         Event::BackedUp,
         Event::BackupRestored,

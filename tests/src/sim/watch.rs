@@ -18,6 +18,7 @@ use super::{
 use corduroy_log::{
     Halt, Log, LogId, NodeId, PartitionId, Term, Vote,
     testing::{Probe, SimWorld},
+    wal::WalStats,
 };
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -39,11 +40,8 @@ pub(super) struct Watch {
 /// A node since its last start.
 struct ObservedNode {
     boot_epoch: u64,
-    /// The current segment at the last listing, and the bytes written until then.
-    segment: u64,
-    bytes: u64,
-    /// Segments deleted until then.
-    deleted: u64,
+    /// The counters of its WAL at the last listing.
+    stats: WalStats,
     /// Entries repaired until then.
     repaired: u64,
     replicas: Vec<(Probe, Replica)>,
@@ -140,8 +138,8 @@ impl Watch {
     fn list(&mut self, log: &Log<SimWorld>) {
         let (node, boot_epoch, stats) = (log.node(), log.boot_epoch(), log.wal_stats());
         let before = self.nodes.remove(&node).filter(|watched| watched.boot_epoch == boot_epoch);
-        let (segment, bytes) = before.as_ref().map_or((stats.segment, 0), |watched| (watched.segment, watched.bytes));
-        let deleted = before.as_ref().map_or(0, |watched| watched.deleted);
+        let at_start = WalStats { segment: stats.segment, ..WalStats::default() };
+        let earlier = before.as_ref().map_or(at_start, |watched| watched.stats);
         let repaired_before = before.as_ref().map_or(0, |watched| watched.repaired);
         let repaired = log.damage().repaired;
         // A replica that has moved away and back begins again.
@@ -152,11 +150,12 @@ impl Watch {
             })
             .unwrap_or_default();
         let mut state = self.run.state();
-        state.tally.note(Event::Rotation, stats.segment - segment);
-        state.tally.note(Event::Deleted, stats.deleted_segments - deleted);
+        state.tally.note(Event::Rotation, stats.segment - earlier.segment);
+        state.tally.note(Event::Deleted, stats.deleted_segments - earlier.deleted_segments);
+        state.tally.note(Event::Relocated, stats.relocated_bytes - earlier.relocated_bytes);
         state.tally.note(Event::Repaired, repaired - repaired_before);
         let much = 2 * self.run.settings.limits.segment_bytes;
-        if bytes <= much && stats.bytes > much {
+        if earlier.bytes <= much && stats.bytes > much {
             state.tally.note(Event::Outgrown, 1);
         }
         let mut replicas = Vec::new();
@@ -173,8 +172,7 @@ impl Watch {
             replicas.push((probe, replica.unwrap_or_default()));
         }
         drop(state);
-        let (segment, bytes, deleted) = (stats.segment, stats.bytes, stats.deleted_segments);
-        self.nodes.insert(node, ObservedNode { boot_epoch, segment, bytes, deleted, repaired, replicas });
+        self.nodes.insert(node, ObservedNode { boot_epoch, stats, repaired, replicas });
     }
 
     fn check_replica(&mut self, log: &Log<SimWorld>, probe: &Probe, replica: &mut Replica) -> CheckResult {

@@ -1,4 +1,4 @@
-//! Damages the segments of a WAL.
+//! Damages the segments and cold files of a WAL.
 use super::{
     fault::{DamageKind, DamageLocation},
     marks,
@@ -7,15 +7,21 @@ use corduroy_log::{
     NodeId,
     testing::{Corruption, DiskImage, Sim},
 };
+use std::path::Path;
 
 const SECTOR: u64 = 512;
 /// Bytes of the segment header, before the first frame.
 const HEADER: u64 = 4096;
 
-/// Damages a segment. Returns `false` if nothing could be changed.
+/// The files that can be damaged. The newest segment is the last one.
+fn files(image: &DiskImage) -> Vec<(&Path, &[u8])> {
+    [marks::cold_files(image), marks::segments(image)].concat()
+}
+
+/// Damages a file. Returns `false` if nothing could be changed.
 pub(super) fn inflict(sim: &Sim, node: NodeId, kind: DamageKind, place: DamageLocation) -> bool {
     let image = sim.copy_disk(node);
-    let segments = marks::segments(&image);
+    let segments = files(&image);
     let Some(newest) = segments.len().checked_sub(1) else { return false };
     let at = newest - (place.back as usize % segments.len());
     let (path, bytes) = segments[at];
@@ -66,7 +72,7 @@ pub(super) fn transplant(sim: &Sim, node: NodeId, from: &DiskImage, into: &DiskI
 
 /// Replaces the content of a segment by that of another one.
 fn swap(sim: &Sim, node: NodeId, image: &DiskImage, to: usize, from: usize) -> bool {
-    let segments = marks::segments(image);
+    let segments = files(image);
     let path = segments[to].0;
     let content = segments[from].1.to_vec();
     if from == to || sim.is_alive(node) {

@@ -29,6 +29,11 @@ pub(crate) fn segments(image: &DiskImage) -> Vec<(&Path, &[u8])> {
     image.files().filter(|(path, _)| path.extension().is_some_and(|extension| extension == "seg")).collect()
 }
 
+/// The cold files of a disk, oldest first.
+pub(crate) fn cold_files(image: &DiskImage) -> Vec<(&Path, &[u8])> {
+    image.files().filter(|(path, _)| path.extension().is_some_and(|extension| extension == "cold")).collect()
+}
+
 /// The number in the name of a segment.
 pub(crate) fn number(path: &Path) -> Option<u64> {
     path.file_stem()?.to_str()?.parse().ok()

@@ -26,6 +26,13 @@ fn vote(partition: u8) -> Step {
     Step::Vote { partition }
 }
 
+/// Fills segments in which only a small entry stays, and lets the cleaner work.
+fn mixed(segments: u8) -> Vec<Step> {
+    let segment = |_| [append(1, &[5000]), append(0, &[50]), Step::Committed { partition: 0 }, Step::Wait];
+    let purge = [Step::Purge { partition: 1, forget: segments }, Step::Wait, Step::Pause { micros: 5000 }];
+    (0..segments).flat_map(segment).chain(purge).collect()
+}
+
 /// All scripts, by name.
 pub fn all() -> Vec<(&'static str, Plan)> {
     use Step::{Committed, Install, Pause, Peer, Purge, Reopen, Truncate, Wait};
@@ -107,6 +114,7 @@ pub fn all() -> Vec<(&'static str, Plan)> {
                 Wait,
             ],
         ),
+        script("relocation", [mixed(5), mixed(3), vec![Purge { partition: 0, forget: 8 }, Wait]].concat()),
         script(
             "closed and opened",
             vec![

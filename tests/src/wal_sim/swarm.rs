@@ -15,6 +15,8 @@ const MAX_STEPS: u64 = 80;
 enum Kind {
     Append,
     LargeAppend,
+    /// Commits all logs, and makes garbage of some segments, so that entries are relocated.
+    Garbage,
     Truncate,
     Purge,
     Install,
@@ -39,9 +41,10 @@ enum Kind {
 }
 
 /// Each kind with its weight, and whether it is a fault.
-const KINDS: [(Kind, u64, bool); 23] = [
+const KINDS: [(Kind, u64, bool); 24] = [
     (Kind::Append, 60, false),
     (Kind::LargeAppend, 3, false),
+    (Kind::Garbage, 4, false),
     (Kind::Truncate, 12, false),
     (Kind::Purge, 6, false),
     (Kind::Install, 2, false),
@@ -113,6 +116,11 @@ fn draw_step(kind: Kind, config: &Config, draw: &mut SeededRng, steps: &mut Vec<
         Kind::LargeAppend => {
             let sizes = vec![(config.segment_bytes / 2 + draw.below(config.segment_bytes)).min(300 << 10) as u32];
             Step::Append { partition, sizes }
+        }
+        Kind::Garbage => {
+            steps.extend((0..config.partitions).map(|partition| Step::Committed { partition }));
+            steps.push(Step::Append { partition, sizes: vec![(config.segment_bytes / 2).min(16 << 10) as u32; 2] });
+            Step::Install { partition, ahead: 0 }
         }
         Kind::Truncate => Step::Truncate { partition, remove: draw.small(12) as u8 },
         Kind::Purge => Step::Purge { partition, forget: draw.small(12) as u8 },

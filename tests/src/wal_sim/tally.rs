@@ -42,6 +42,10 @@ tally! {
     deletions,
     /// Recoveries of a WAL with deleted segments between others.
     gaps,
+    /// Bytes of entries that were copied to cold files.
+    relocated,
+    /// Recoveries of a WAL with cold files.
+    cold_recoveries,
     /// Votes.
     votes,
     /// Entries read from a running WAL and compared.

@@ -47,7 +47,7 @@ fn writer_and_supplier_survive_end_of_runtime() {
     static PANICS: AtomicU64 = AtomicU64::new(0);
     let before = panic::take_hook();
     panic::set_hook(Box::new(move |info| {
-        let ours = thread::current().name().is_some_and(|name| ["wal", "wal-supply"].contains(&name));
+        let ours = thread::current().name().is_some_and(|name| ["wal", "wal-supply", "wal-cleaner"].contains(&name));
         PANICS.fetch_add(u64::from(ours), Ordering::Relaxed);
         before(info);
     }));

@@ -1,5 +1,5 @@
-//! Compares the bytes on disk with golden files. Every build must read old files, so the golden files change only
-//! together with the format version.
+//! Compares the bytes on disk with golden files. After the first release, they change only together
+//! with the format version.
 //!
 //! `CORDUROY_UPDATE_GOLDEN=1 cargo test -p corduroy-log golden` rewrites them.
 use super::*;
@@ -46,7 +46,7 @@ const KINDS: [Kind; 10] = [
     Kind::Footer,
 ];
 
-fn golden(name: &str, actual: &str) {
+pub(super) fn golden(name: &str, actual: &str) {
     let path = format!("{}/tests/golden/{name}", env!("CARGO_MANIFEST_DIR"));
     #[allow(clippy::disallowed_methods, reason = "golden files belong to the source, not to a node")]
     if std::env::var_os("CORDUROY_UPDATE_GOLDEN").is_some() {
@@ -68,7 +68,7 @@ fn segment_header_with_reserved_bytes_is_refused() {
     }
 }
 
-fn hex(text: &mut String, bytes: &[u8]) {
+pub(super) fn hex(text: &mut String, bytes: &[u8]) {
     for line in bytes.chunks(32) {
         let line: String = line.iter().map(|byte| format!("{byte:02x}")).collect();
         writeln!(text, "  {line}").unwrap();

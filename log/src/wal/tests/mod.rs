@@ -16,6 +16,7 @@ mod model;
 mod offline;
 mod real;
 mod recovery;
+mod relocation;
 mod space;
 mod tails;
 

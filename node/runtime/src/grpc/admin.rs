@@ -328,15 +328,8 @@ async fn await_leaders(log: &Log, topic: &Topic) {
 }
 
 fn wire_disk(log: &Log) -> v1::Disk {
-    let (DiskSpace { space, free, total, low, .. }, pinned) = (log.disk_space(), log.pinned_space());
-    v1::Disk {
-        space: space.to_string(),
-        free_bytes: free,
-        total_bytes: total,
-        low_bytes: low,
-        pinned_bytes: pinned.bytes,
-        pinned_by: pinned.topics,
-    }
+    let DiskSpace { space, free, total, low, .. } = log.disk_space();
+    v1::Disk { space: space.to_string(), free_bytes: free, total_bytes: total, low_bytes: low }
 }
 
 fn wire_view(view: &ViewStatus) -> v1::ViewStatus {

@@ -77,6 +77,12 @@ fn report_disk_and_clock(log: &Log) {
     let help = "1 while appends are refused for lack of space.";
     set("corduroy_disk_refuses_appends", help, &[], (disk.space != Space::Plenty).into());
 
+    let wal = log.wal_stats();
+    let help = "Space in old files that no partition needs, and that is not freed yet.";
+    set("corduroy_garbage_bytes", help, &[], wal.garbage_bytes as f64);
+    let help = "Bytes that were copied out of old files, so that these could be deleted.";
+    count("corduroy_relocated_bytes_total", help, &[], wal.relocated_bytes);
+
     let damage = log.damage();
     let help = "Damaged entries that were fetched from other nodes.";
     count("corduroy_repaired_entries_total", help, &[], damage.repaired);

@@ -62,6 +62,7 @@ impl<T: FnMut(&str)> Run<T> {
         let stats = wal.stats();
         self.model.durable_sequence(stats.durable_sequence);
         self.tally.deletions += stats.deleted_segments - std::mem::replace(&mut self.deleted, stats.deleted_segments);
+        self.tally.relocated += stats.relocated_bytes - std::mem::replace(&mut self.relocated, stats.relocated_bytes);
         if stats.segment != self.segment {
             self.tally.rotations += 1;
             self.segment = stats.segment;

@@ -116,6 +116,8 @@ struct Run<T> {
     segment: u64,
     /// Segments that this process has deleted.
     deleted: u64,
+    /// Bytes that it has relocated.
+    relocated: u64,
     /// How the next start goes if the node dies because of an earlier step.
     next_crash: Option<Crash>,
     full: bool,
@@ -162,6 +164,7 @@ impl<T: FnMut(&str)> Run<T> {
             failures: 0,
             segment: 0,
             deleted: 0,
+            relocated: 0,
             next_crash: None,
             full: false,
             log_damage: None,

@@ -207,7 +207,10 @@ impl<T: FnMut(&str)> Run<T> {
         self.tally.damage_unmarked += u64::from(recovered.unmarked);
         let numbers: Vec<u64> = marks::segments(before).iter().filter_map(|(path, _)| marks::number(path)).collect();
         self.tally.gaps += u64::from(numbers.windows(2).any(|pair| pair[0] + 1 < pair[1]));
-        (self.segment, self.deleted) = (wal.stats().segment, 0);
+        self.tally.cold_recoveries += u64::from(!marks::cold_files(before).is_empty());
+        self.segment = wal.stats().segment;
+        self.deleted = 0;
+        self.relocated = 0;
         self.wal = Some(wal);
         self.trace(format_args!("opened: {recovered:?}"));
         if let Some(damage) = &mut self.log_damage {

@@ -1,0 +1,148 @@
+//! Deletes files in which no entry is left, wherever they are in the WAL.
+//!
+//! All partitions share the segments. If only the oldest ones could go, one record of a topic that keeps everything
+//! would keep all later segments. So the WAL may have gaps, and the manifest lists them.
+//!
+//! A segment without entries stays if a start needs it:
+//!
+//! - It is the newest segment, or the newest sealed one, whose footer has the state of all partitions.
+//! - It holds the footer of the segment before it, which stays.
+//! - The footer of the next segment is damaged. The frames of that one cannot be replayed after a gap.
+//!
+//! **Invariant**: the frames that removed the entries are durable, then the manifest is, then the files are removed.
+use super::{Cleaner, Survey};
+use crate::{
+    wal::{
+        batch::Op,
+        log::completion,
+        manifest::{Gap, MAX_GAPS, Manifest},
+        queue::Urgency,
+        recover::{SealedSegment, successor},
+        replay::Files,
+        segment::{FileId, SegmentHeader},
+        supply::{CHECK_INTERVAL, pause},
+        writer::Shared,
+    },
+    world::{Disk, World},
+};
+use futures::future::{Either, select};
+use std::{io, pin::pin};
+
+/// With more gaps, the segments between two of them are relocated. So the manifest, which each rotation writes, stays
+/// within one block.
+const FEW_GAPS: usize = 64;
+
+impl<W: World> Cleaner<W> {
+    /// Deletes the files that nothing needs any more, and takes them out of the survey.
+    pub(super) async fn delete_unused(&self, survey: &mut Survey) -> io::Result<()> {
+        let Shared { segments, supply, .. } = &*self.shared;
+        let manifest = self.shared.manifest().clone();
+        let gaps = find_gaps(self.files(), &manifest, &unused_segments(survey));
+        let cold = survey.range(FileId::Cold(0)..).filter(|(_, usage)| usage.live == 0);
+        let mut deleted: Vec<FileId> = cold.map(|(file, _)| *file).collect();
+        if gaps.is_empty() && deleted.is_empty() || !self.await_mark().await {
+            return Ok(());
+        }
+        for file in &deleted {
+            self.shared.cold().remove(&file.number());
+        }
+        if !gaps.is_empty() && supply.make_room(segments, manifest.space_for(gaps.len()))? {
+            let mut store = self.shared.manifest_store();
+            store.add_gaps(segments.disk(), segments.data_dir(), &gaps)?;
+            *self.shared.manifest() = store.get().clone();
+            deleted.extend(gaps.iter().flat_map(|gap| gap.first..=gap.last).map(FileId::Segment));
+        }
+        tracing::debug!(?deleted, "deleting files");
+        for file in deleted {
+            segments.remove(file);
+            survey.remove(&file);
+            self.shared.stats().deleted_segments += u64::from(matches!(file, FileId::Segment(_)));
+        }
+        supply.wake();
+        Ok(())
+    }
+
+    /// Waits for a mark. Without one, damage in the last batch would count as a torn write, and its purges would be
+    /// undone. `false`: the writer has ended.
+    async fn await_mark(&self) -> bool {
+        let (done, marked) = completion();
+        drop(self.shared.queue.push(Op::Mark { done }, Urgency::Now));
+        // A writer that waits for space writes no mark, and needs this deletion.
+        let blocked = async {
+            while !self.shared.supply.is_blocked() {
+                if !pause::<W>(CHECK_INTERVAL).await {
+                    return false;
+                }
+            }
+            true
+        };
+        match select(pin!(marked), pin!(blocked)).await {
+            Either::Left((marked, _)) => marked.is_ok(),
+            Either::Right((is_blocked, _)) => is_blocked,
+        }
+    }
+
+    /// Makes those segments due that keep an unused one from being deleted, or that are between too many gaps.
+    pub(super) fn mark_obstacles(&self, survey: &mut Survey) {
+        let manifest = self.shared.manifest().clone();
+        let mut due = Vec::new();
+        for number in unused_segments(survey) {
+            if matches!(self.shared.segments.header(number), Ok(Ok(header)) if header.footer.segment == number) {
+                due.push(number - 1);
+            }
+            if !may_end_gap(self.files(), &manifest, number) {
+                due.push(number + 1);
+            }
+        }
+        if manifest.gaps.len() > FEW_GAPS {
+            let is_free = |number| survey.get(&FileId::Segment(number)).is_some_and(|usage| !usage.is_blocked);
+            let between = manifest.gaps.windows(2).map(|gaps| gaps[0].last + 1..gaps[1].first);
+            let shortest = between.filter(|run| run.clone().all(is_free)).min_by_key(|run| run.end - run.start);
+            due.extend(shortest.unwrap_or_default());
+        }
+        for number in due {
+            survey.entry(FileId::Segment(number)).and_modify(|usage| usage.is_due = true);
+        }
+    }
+}
+
+fn unused_segments(survey: &Survey) -> Vec<u64> {
+    survey.range(..FileId::Cold(0)).filter(|(_, usage)| usage.live == 0).map(|(file, _)| file.number()).collect()
+}
+
+/// Those of the unused segments that can be deleted.
+fn find_gaps<D: Disk>(files: Files<'_, D>, manifest: &Manifest, unused: &[u64]) -> Vec<Gap> {
+    let runs = unused.chunk_by(|one, next| one + 1 == *next);
+    runs.filter_map(|run| gap_within(files, manifest, run)).take(MAX_GAPS - manifest.gaps.len()).collect()
+}
+
+/// The part of consecutive unused segments that a start does not need. One that cannot be read stays for now.
+fn gap_within<D: Disk>(files: Files<'_, D>, manifest: &Manifest, run: &[u64]) -> Option<Gap> {
+    let is_deleted = |number: u64| manifest.gap_of(number).is_some();
+    let may_be_first = |header: &SegmentHeader| header.footer.segment != header.number || is_deleted(header.number - 1);
+    let header = run.iter().filter_map(|number| files.segments.header(*number).ok()?.ok()).find(may_be_first)?;
+    let may_be_last = |number: &u64| may_end_gap(files, manifest, *number);
+    let last = run.iter().copied().rev().take_while(|number| *number >= header.number).find(may_be_last)?;
+    Some(Gap {
+        first: header.number,
+        last,
+        previous_end: header.previous.at.offset,
+        previous_sequence: header.previous.sequence,
+        previous_footer: header.footer.offset,
+    })
+}
+
+/// Whether a start could continue after this segment without it.
+fn may_end_gap<D: Disk>(files: Files<'_, D>, manifest: &Manifest, number: u64) -> bool {
+    manifest.gap_of(number + 1).is_some() || has_valid_footer(files, manifest, number + 1)
+}
+
+/// Whether a start can read a sealed segment by its footer alone.
+fn has_valid_footer<D: Disk>(files: Files<'_, D>, manifest: &Manifest, number: u64) -> bool {
+    let footer = || {
+        let header = files.segments.header(number).ok()?.ok()?;
+        let next = successor(files, manifest, number).ok()?;
+        SealedSegment::new(number, header.first_sequence, &next)?.read_footer(files, &next).ok()
+    };
+    footer().is_some()
+}

@@ -1,0 +1,182 @@
+//! The cleaner frees the space of entries that have left their logs. It has a thread of its own, so that no work of the
+//! writer grows with the number of files.
+//!
+//! ```text
+//!   survey ──▶ deletion ──────────▶ policy ──────────────▶ relocation ──▶ next round
+//!   live bytes   removes files        chooses files with     copies their live
+//!   per file     without live bytes   much garbage           entries to cold files
+//! ```
+//!
+//! An entry is *live* while it is in its log. All other bytes of a file are *garbage*.
+//!
+//! **Invariant**: only the cleaner removes files from an open WAL. So what it has surveyed stays readable.
+//! **Invariant** (R15): a failed write or sync halts the node. A lack of space, or a failed read, only delays the work.
+mod deletion;
+
+mod policy;
+
+mod relocation;
+
+use self::policy::{FileUsage, Policy};
+use super::{
+    Space, WalOptions, cold::ColdHeader, index::Extent, memory::Core, read::Reader, replay::Files, segment::FileId,
+    supply::pause, writer::Shared,
+};
+use crate::{
+    halt::Halt,
+    id::PartitionId,
+    world::{Disk, DiskFile as _, InstantOf, Tasks, World},
+};
+use openraft_rt::Instant as _;
+use std::{collections::BTreeMap, future, io, mem, ops::Range, pin::pin, sync::Arc, time::Duration};
+use tokio::sync::oneshot;
+
+/// Time between two rounds if nothing wakes the cleaner.
+const INTERVAL: Duration = Duration::from_secs(1);
+/// Minimum pause after a round, as a multiple of the time of its survey.
+const IDLE_FACTOR: u32 = 10;
+/// Time for which a file is left alone after a failed relocation, so that it does not hold up the others.
+const RETRY_AFTER: Duration = Duration::from_secs(10);
+
+/// The files that the cleaner may change: all but the two newest segments.
+type Survey = BTreeMap<FileId, FileUsage>;
+
+/// The cleaner of a WAL.
+pub(super) struct Cleaner<W: World> {
+    shared: Arc<Shared<W::Disk>>,
+    options: WalOptions,
+    /// Number of the last cold file that was found or begun.
+    last_cold: u64,
+    /// [`FileUsage::size`] of the files in the last survey.
+    sizes: BTreeMap<FileId, u64>,
+    /// Live bytes of the extents in the last survey that have lost entries. Finding them needs a table.
+    shortened: BTreeMap<(FileId, PartitionId), (Range<u64>, u64)>,
+    /// When the relocation of a file has failed.
+    failed: BTreeMap<FileId, InstantOf<W>>,
+}
+
+impl<W: World> Cleaner<W> {
+    pub(super) fn new(shared: Arc<Shared<W::Disk>>, options: WalOptions) -> Self {
+        let last_cold = shared.cold().last().copied().unwrap_or(0);
+        Cleaner { shared, options, last_cold, sizes: [].into(), shortened: [].into(), failed: [].into() }
+    }
+
+    /// Runs until the WAL is closed, or the disk fails.
+    pub(super) async fn run(mut self, ended: oneshot::Sender<()>) {
+        while !self.shared.queue.is_closed() {
+            let began = W::now();
+            let survey = self.survey();
+            let rest = began.elapsed() * IDLE_FACTOR;
+            match self.clean(survey).await {
+                Ok(true) => {}
+                Ok(false) => self.wait(rest).await,
+                Err(error) => {
+                    W::Tasks::halt(Halt::DiskFailed(format!("{}: {error}", self.shared.segments.dir().display())));
+                    break;
+                }
+            }
+        }
+        let _ = ended.send(());
+    }
+
+    /// Waits until the writer reports a change, or for [`INTERVAL`]. Unless the WAL is closed, waits at least for `rest`.
+    async fn wait(&self, rest: Duration) {
+        let began = W::now();
+        let mut timer = pin!(async {
+            if !pause::<W>(INTERVAL.max(rest)).await {
+                future::pending::<()>().await;
+            }
+        });
+        let mut woken = pin!(async {
+            self.shared.wake_cleaner.notified().await;
+            while began.elapsed() < rest && !self.shared.queue.is_closed() {
+                self.shared.wake_cleaner.notified().await;
+            }
+        });
+        W::select2(&mut woken, &mut timer).await;
+    }
+
+    /// One round. Returns whether entries were relocated, so that the next round has files to delete.
+    async fn clean(&mut self, mut survey: Survey) -> io::Result<bool> {
+        self.delete_unused(&mut survey).await?;
+        self.shared.stats().garbage_bytes = survey.values().map(FileUsage::garbage).sum();
+        self.mark_obstacles(&mut survey);
+        let Shared { segments, supply, .. } = &*self.shared;
+        let policy = Policy {
+            segment_bytes: self.options.segment_bytes,
+            free: segments.disk().free_bytes(segments.dir()).unwrap_or(0),
+            is_low: supply.space() != Space::Plenty,
+        };
+        let chosen = policy.choose(&survey);
+        if chosen.is_empty() {
+            return Ok(false);
+        }
+        let mut copied = 0;
+        for core in self.partitions() {
+            let before = copied;
+            copied += self.relocate(&core, &chosen, policy).await?;
+            // If many partitions merge their cold files at once, a round is long.
+            if copied / policy.segment_bytes > before / policy.segment_bytes {
+                let mut survey = self.survey();
+                self.delete_unused(&mut survey).await?;
+            }
+        }
+        Ok(copied > 0)
+    }
+
+    /// Finds out how much of each file is live.
+    fn survey(&mut self) -> Survey {
+        // First, because all partitions have sealed a segment before the next one is counted.
+        let newest = self.shared.stats().segment;
+        let is_old = |file: &FileId| !matches!(file, FileId::Segment(number) if number + 1 >= newest);
+        let size = |file: FileId| (file, self.sizes.get(&file).copied().or_else(|| self.read_size(file)));
+        let sizes: Vec<_> = self.shared.files().into_iter().filter(is_old).map(size).collect();
+        self.sizes = sizes.iter().filter_map(|(file, size)| Some((*file, (*size)?))).collect();
+        self.failed.retain(|_, at| at.elapsed() < RETRY_AFTER);
+        let usage = |(file, size): (FileId, Option<u64>)| {
+            let is_blocked = self.failed.contains_key(&file);
+            (file, FileUsage { size: size.unwrap_or(0), is_blocked, ..FileUsage::default() })
+        };
+        let mut survey: Survey = sizes.into_iter().map(usage).collect();
+        let mut known = mem::take(&mut self.shortened);
+        for core in self.partitions() {
+            let state = core.lock();
+            let extents = state.durable().index.extents().clone();
+            let committed = state.committed_end();
+            drop(state);
+            for extent in extents {
+                let Some(usage) = survey.get_mut(&extent.file) else { continue };
+                usage.is_blocked |= extent.range.end > committed;
+                let known = known.remove(&(extent.file, core.id())).filter(|(range, _)| *range == extent.range);
+                usage.live += self.live_bytes(core.id(), &extent, known.map(|(_, bytes)| bytes)).max(1);
+            }
+        }
+        survey
+    }
+
+    fn read_size(&self, file: FileId) -> Option<u64> {
+        match file {
+            FileId::Segment(_) => self.shared.segments.reader(file).and_then(|file| file.len()).ok(),
+            FileId::Cold(number) => ColdHeader::read(self.files(), number).ok().map(|header| header.table.bytes),
+        }
+    }
+
+    /// Length of the frames of an extent. `known` is the result of the last survey.
+    fn live_bytes(&mut self, partition: PartitionId, extent: &Extent, known: Option<u64>) -> u64 {
+        if let Some(whole) = extent.whole_table() {
+            return whole.bytes;
+        }
+        let read = || Some(Reader { files: self.files(), partition }.table(extent).ok()?.frame_bytes(&extent.range));
+        let Some(bytes) = known.or_else(read) else { return extent.max_bytes() };
+        self.shortened.insert((extent.file, partition), (extent.range.clone(), bytes));
+        bytes
+    }
+
+    fn partitions(&self) -> Vec<Arc<Core>> {
+        self.shared.partitions().values().cloned().collect()
+    }
+
+    fn files(&self) -> Files<'_, W::Disk> {
+        self.shared.owned_by(&self.options)
+    }
+}
