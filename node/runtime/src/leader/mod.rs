@@ -59,6 +59,8 @@ pub(crate) const MAX_WAITING_COMMANDS: usize = 4096;
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 /// The same while callers wait, because another leader may have to answer them.
 const CHECK_INTERVAL_WITH_CALLERS: Duration = Duration::from_millis(50);
+/// An idle partition forgets expired idempotency keys this much later, so it needs at most one batch in this time.
+const EXPIRY_DELAY: Duration = Duration::from_secs(60);
 /// Pause before each attempt to lead.
 const RETRY_PAUSE: Duration = Duration::from_millis(5);
 /// After this many batches the leader state is replaced by a copy of the applied state, so that the two share memory
@@ -368,7 +370,7 @@ impl<W: World, S: Service> Leader<'_, W, S> {
             return Err(TermEnd("an input failed, and the leader state with it".into()));
         }
         let late = self.sources.cursors_due_in().is_some_and(|left| left.is_zero());
-        if (executor.is_empty() && !late && !self.needs_empty_batch()) || self.appends_refused.is_some() {
+        if (executor.is_empty() && !late && !self.needs_empty_batch(now)) || self.appends_refused.is_some() {
             return Ok(false);
         }
         self.propose(executor).await?;
@@ -376,11 +378,14 @@ impl<W: World, S: Service> Leader<'_, W, S> {
     }
 
     /// Whether a batch has to be written without any input. Idempotency keys expire by the time that passes within a
-    /// term, so each term needs a first batch.
-    fn needs_empty_batch(&self) -> bool {
+    /// term, so each term needs a first batch. And only a batch forgets them, and lets the log purge their answers.
+    fn needs_empty_batch(&self, now: Timestamp) -> bool {
         let term = self.writer.term();
         self.in_flight.is_empty()
-            && self.replica.with_commands(|commands| !commands.is_empty() && commands.term() != term)
+            && self.replica.with_commands(|commands| {
+                let overdue = commands.age(term, now).saturating_sub(EXPIRY_DELAY.as_micros() as u64);
+                !commands.is_empty() && (commands.term() != term || commands.has_expired(overdue))
+            })
     }
 
     /// Replaces the leader state by the applied state. Nothing may be in flight.

@@ -142,6 +142,12 @@ impl CommandHistory {
         self.by_gateways.expire(now, |_| {});
     }
 
+    /// Whether a batch at this age would forget a command.
+    pub(crate) fn has_expired(&self, age: u64) -> bool {
+        let oldest = [&self.by_clients, &self.by_gateways].map(|queue| queue.commands.front());
+        oldest.into_iter().flatten().any(|past| past.expires <= age)
+    }
+
     /// Number of client-supplied keys that a principal has at this age. Does not count those that the next batch will
     /// forget.
     pub(crate) fn count(&self, principal: u64, age: u64) -> u64 {

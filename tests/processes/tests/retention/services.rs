@@ -68,7 +68,11 @@ fn kept(cluster: &SimServices, topic: &str) -> (u64, u64) {
 #[test]
 fn repeated_command_gets_its_answer_after_its_events_were_trimmed() {
     Sim::seed(1).run(async |sim| {
-        let keep = config::StateLimits { client_keys: 40 * SECOND, ..config::StateLimits::default() };
+        let keep = config::StateLimits {
+            client_keys: 40 * SECOND,
+            gateway_keys: 40 * SECOND,
+            ..config::StateLimits::default()
+        };
         let config = config::ServiceConfig { keep, ..config::ServiceConfig::default() };
         let cluster =
             sim.cluster_with(3, move |node| node.service(Counter).config(config.clone()), small_segments).await;
@@ -87,7 +91,8 @@ fn repeated_command_gets_its_answer_after_its_events_were_trimmed() {
 
         // Node 3 gets the state as a snapshot.
         cluster.kill(3);
-        sim.sleep(60 * SECOND).await;
+        sim.sleep(100 * SECOND).await;
+        assert!(matches!(kept(&cluster, Counter::NAME), (42, ..80_000)), "an idle service forgets its keys, too");
         for _ in 0..40 {
             publish(&cluster, "bob").await;
         }
