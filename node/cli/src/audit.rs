@@ -13,7 +13,7 @@ use serde_json::json;
 /// Show sign-ins, changes by administrators, and refused requests.
 ///
 /// The nodes write them to the topic `_audit`. Each record has the hash of the one before it, so records that were changed or removed later can
-/// be found.
+/// be found. Records are kept for a year; `corduroy topics alter _audit --retain` changes that.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
@@ -41,16 +41,20 @@ struct Row {
 pub(super) fn run(args: &Args, format: Option<Format>) -> Result<(), Failure> {
     let format = format.unwrap_or(Format::Text);
     block_on(async move {
-        let records = match read(&args.grpc.client().await?).await {
-            Err(Error::UnknownTopic(_)) => Vec::new(),
+        let (start, records) = match read(&args.grpc.client().await?).await {
+            Err(Error::UnknownTopic(_)) => (0, Vec::new()),
             records => records?,
         };
         let mut out = Output::new();
         if args.verify {
             check(&records)?;
+            let deleted =
+                if start > 0 { format!(". The retention has deleted {start} earlier ones") } else { String::new() };
             match format {
-                Format::Json => out.json(&json!({ "records": records.len() }))?,
-                Format::Text => out.line(&format!("{} records, each follows the one before it", records.len()))?,
+                Format::Json => out.json(&json!({ "records": records.len(), "start": start }))?,
+                Format::Text => {
+                    out.line(&format!("{} records, each follows the one before it{deleted}", records.len()))?
+                }
             }
             return out.flush();
         }
@@ -67,17 +71,18 @@ pub(super) fn run(args: &Args, format: Option<Format>) -> Result<(), Failure> {
     })
 }
 
-/// Reads the whole topic.
-async fn read(client: &Client) -> Result<Vec<Record>, Error> {
+/// Reads the whole topic. Returns its start, too.
+async fn read(client: &Client) -> Result<(u64, Vec<Record>), Error> {
     let options = ReadOptions::default();
-    let Offsets { start: mut next, end } = client.offsets(TOPIC, 0, &options).await?;
+    let Offsets { start, end } = client.offsets(TOPIC, 0, &options).await?;
+    let mut next = start;
     let mut records = Vec::new();
     while next < end {
         let page = client.read(TOPIC, 0, next, &options).await?;
         next = page.records.last().map_or(end, |last| last.offset + 1);
         records.extend(page.records);
     }
-    Ok(records)
+    Ok((start, records))
 }
 
 fn check(records: &[Record]) -> Result<(), Failure> {

@@ -23,7 +23,7 @@ pub struct AuditRecord {
     pub allowed: bool,
     /// Number of equal refusals, or of repetitions of a sign-in, within a minute. 1 for everything else.
     pub count: u64,
-    /// BLAKE3 hash of the value of the record before this one, in hexadecimal. Empty in the first record.
+    /// BLAKE3 hash of the value of the record before this one, in hexadecimal. Empty if there was none, or no longer.
     pub previous: String,
 }
 
@@ -43,19 +43,24 @@ pub(crate) fn hash(value: &[u8]) -> String {
     blake3::hash(value).to_hex().to_string()
 }
 
-/// Checks the chain of all records of the topic `_audit`, from its beginning. `records`: their offsets and values.
+/// Checks the chain of all records of the topic `_audit`, from the first one that its retention has kept. `records`: their
+/// offsets and values.
 ///
 /// # Errors
 /// The first offset whose record does not follow the one before it: one of these two was changed, or records between
 /// them were removed or moved. Not found are changes at the end, and a chain that was written again after a change.
 pub fn verify<'a>(records: impl IntoIterator<Item = (Offset, &'a [u8])>) -> Result<(), Offset> {
-    let mut expected = String::new();
+    let mut expected = None;
     for (offset, value) in records {
         let record: Result<AuditRecord, _> = serde_json::from_slice(value);
-        if !record.is_ok_and(|record| record.previous == expected) {
+        let follows = |record: AuditRecord| match &expected {
+            Some(expected) => record.previous == *expected,
+            None => offset > 0 || record.previous.is_empty(),
+        };
+        if !record.is_ok_and(follows) {
             return Err(offset);
         }
-        expected = hash(value);
+        expected = Some(hash(value));
     }
     Ok(())
 }

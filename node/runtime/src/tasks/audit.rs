@@ -3,13 +3,15 @@
 use crate::audit::{AuditRecord, TOPIC, record::hash};
 use crate::shared::Shared;
 use bytes::Bytes;
-use corduroy_log::{Consistency, Log, LogError, NewRecord, NewTopic, Offset, world::World};
+use corduroy_log::{Consistency, Log, LogError, NewRecord, NewTopic, Offset, Retention, world::World};
 use std::time::Duration;
 use tokio::{
     sync::mpsc,
     time::{interval, sleep},
 };
 
+/// The retention of a new audit log. It has no size, or strangers could push records out with refused requests.
+const RETENTION: Retention = Retention { age: Some(Duration::from_secs(365 * 86_400)), bytes: None };
 /// How often refusals and repeated sign-ins are written.
 const REFUSAL_INTERVAL: Duration = Duration::from_secs(60);
 /// Maximum number of records in one batch.
@@ -83,7 +85,7 @@ impl ChainEnd {
     /// Reads the last record of the topic, which is created if needed.
     async fn find<W: World>(log: &Log<W>) -> Result<Self, LogError> {
         if log.topic(TOPIC).is_none() {
-            match log.create_topic(NewTopic::new(TOPIC, 1)).await {
+            match log.create_topic(NewTopic { retention: RETENTION, ..NewTopic::new(TOPIC, 1) }).await {
                 Ok(_) => return Ok(ChainEnd::default()),
                 Err(LogError::TopicExists(_)) => {}
                 Err(error) => return Err(error),
@@ -94,10 +96,11 @@ impl ChainEnd {
         Ok(last.follow(log).await?.0)
     }
 
-    /// Reads the records from this offset on. Returns the current end, and the value of the first of these records.
+    /// Reads the kept records from this offset on. Returns the current end, and the value of the first of these records.
     async fn follow<W: World>(&self, log: &Log<W>) -> Result<(Self, Option<Bytes>), LogError> {
-        let (_, current) = log.offsets(TOPIC, 0, Consistency::Linearizable).await?;
-        let mut end = self.clone();
+        let (start, current) = log.offsets(TOPIC, 0, Consistency::Linearizable).await?;
+        let mut end =
+            if self.offset < start { ChainEnd { offset: start, ..ChainEnd::default() } } else { self.clone() };
         let mut first = None;
         let mut subscription = log.subscribe(TOPIC, 0, end.offset)?;
         while end.offset < current {
@@ -134,9 +137,11 @@ impl ChainEnd {
             };
             // Another node has appended, or these records are stored and the answer was lost.
             let (current, first) = self.follow(log).await?;
-            let Some(first) = first else { return Err(error) };
+            if current.offset == self.offset {
+                return Err(error);
+            }
             *self = current;
-            if values.first() == Some(&first) {
+            if values.first() == first.as_ref() {
                 return Ok(());
             }
         }
@@ -151,6 +156,11 @@ mod tests {
 
     const RECORDS: usize = 20;
 
+    async fn write_one(log: &Log<SimWorld>, end: &mut Option<ChainEnd>, action: &str) -> Result<(), LogError> {
+        let event = AuditEvent { principal: "ada".into(), address: None, action: action.into() };
+        append(log, end, &[AuditRecord::new(event, true)]).await
+    }
+
     async fn write_records<W: World>(log: Log<W>) {
         let mut end = None;
         for number in 0..RECORDS {
@@ -162,6 +172,36 @@ mod tests {
             }
             W::sleep(Duration::from_millis(100)).await;
         }
+    }
+
+    #[test]
+    fn chain_continues_after_all_of_its_records_were_deleted() {
+        let sim = Sim::seed(1);
+        let script = async |log: Log<SimWorld>| {
+            // Each kind of writer comes first once: one that knows the end, one that is behind, and a new one.
+            for first in 0..3 {
+                let mut ends = [None, None, None];
+                write_one(&log, &mut ends[1], "first").await?;
+                write_one(&log, &mut ends[0], "second").await?;
+                assert_eq!(log.topic(TOPIC).map(|topic| topic.retention), Some(RETENTION));
+                log.set_retention(TOPIC, Retention { age: Some(Duration::from_secs(1)), bytes: None }).await?;
+                SimWorld::sleep(Duration::from_secs(15)).await;
+                log.set_retention(TOPIC, RETENTION).await?;
+                for (turn, action) in ["a", "b", "c"].into_iter().enumerate() {
+                    write_one(&log, &mut ends[(first + turn) % 3], action).await?;
+                }
+                let partition = log.partition(TOPIC, 0)?;
+                let kept = partition.read(partition.info().start, u64::MAX, 9, Consistency::Stale).await?.records;
+                assert_eq!(kept.len(), 3);
+                assert_eq!(verify(kept.iter().map(|record| (record.offset, &*record.value))), Ok(()));
+            }
+            Ok::<_, LogError>(())
+        };
+        sim.run(async {
+            let cluster = SimCluster::new(&sim, 1);
+            cluster.start().await;
+            cluster.on(1, script).await.expect("the node runs").expect("it is a majority");
+        });
     }
 
     #[test]
