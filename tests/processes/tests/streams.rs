@@ -168,10 +168,11 @@ async fn stream_has_requested_partition_or_key_and_ends_with_its_node() {
     let live = timeout(TIMEOUT, live).await.unwrap().unwrap();
     assert_eq!(live[0].data["key"], placed.body["orderId"]);
 
-    // A reader that disconnects before the first event can still resume: a stream begins with an id.
-    let begun = first_id(&callers, 1, "/_corduroy/streams/order?key=late").await;
+    // A reader that disconnects before the first event can still resume: a stream begins with an id. That is the end
+    // of the node's own replica, so ask the one that has shown the last order.
+    let begun = first_id(&callers, 2, "/_corduroy/streams/order?key=late").await;
     let placed = callers.ask(0, "POST", "/orders/value", &[], Some(&body)).await.unwrap();
-    let missed = read(&callers, 2, "/_corduroy/streams/order", Some(&begun), 1).await;
+    let missed = read(&callers, 1, "/_corduroy/streams/order", Some(&begun), 1).await;
     assert_eq!(missed[0].data["key"], placed.body["orderId"]);
 
     for (path, problem) in [
