@@ -3,7 +3,7 @@ use crate::{
     cli::block_on,
     connect::AdminArgs,
     exit::Failure,
-    output::{Format, Output, count, show_size, table},
+    output::{Format, Output, count, table},
 };
 use corduroy_client::{ClusterStatus, DiskView, Error, MoveView, NodeView};
 use corduroy_log::CLUSTER_TOPIC;
@@ -216,12 +216,7 @@ mod tests {
             peer: format!("127.0.0.1:{}", 7100 + id),
             pid: Some(7),
             ready: true,
-            disk: Some(DiskView {
-                space: "plenty".into(),
-                free_bytes: 211_000_000_000,
-                total_bytes: 252_000_000_000,
-                ..DiskView::default()
-            }),
+            disk: Some(DiskView { space: "plenty".into(), free_bytes: 211_000_000_000, total_bytes: 252_000_000_000 }),
             ..NodeView::default()
         };
         let lost = NodeView { replaced_by: Some(5), pid: None, ready: false, disk: None, ..node(3, "replaced") };

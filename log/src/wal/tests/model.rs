@@ -254,6 +254,11 @@ impl Run<'_> {
             Step::Truncate { partition, keep } => {
                 let keep = keep.min(model(partition).entries.len() as u64);
                 let first = model(partition).first;
+                // Raft never truncates committed entries, and the WAL refuses that once they are relocated.
+                let shared = &self.wal.as_ref().unwrap().inner.shared;
+                if !shared.partitions()[&id(partition.into())].lock().may_truncate_from(first + keep) {
+                    return;
+                }
                 let done = Box::pin(log(partition).truncate_after((first + keep).checked_sub(1)));
                 self.record(partition, |state| state.entries.truncate(keep as usize), done);
             }

@@ -42,7 +42,7 @@ fn files(sim: &Sim, extension: &str) -> Vec<PathBuf> {
     names.iter().filter(|name| name.ends_with(extension)).map(|name| dir.join(name)).collect()
 }
 
-/// A WAL whose partition `P` has six entries in one cold file, and two in segments.
+/// A WAL whose partition `P` has its first entries in one cold file.
 async fn relocated(sim: &Sim) -> (TestWal, PathBuf) {
     let wal = open(sim).unwrap();
     fill(&wal, 8, true).await;
@@ -185,16 +185,17 @@ fn lost_cold_file_does_not_bring_truncated_entries_back() {
         fill(&wal, 8, true).await;
         purge_all(&sim, &wal.partition(Q)).await;
         reopen_unchanged(&sim, wal).await.close().await;
-        let [cold] = files(&sim, "cold").try_into().unwrap();
-        sim.corrupt_file(1, &cold, Corruption::FileLost).unwrap();
-        assert!(matches!(halted(open(&sim)), Halt::Corrupt(what) if what.contains("entry 5 is in no file")));
+        for cold in files(&sim, "cold") {
+            sim.corrupt_file(1, &cold, Corruption::FileLost).unwrap();
+        }
+        assert!(matches!(halted(open(&sim)), Halt::Corrupt(what) if what.contains("is in no file")));
     });
 }
 
 #[test]
 fn scrub_finds_a_flip_anywhere_in_a_cold_file() {
-    // The header, two terms, the table, and the first frame with its padding.
-    for offset in (0..88 + 32 + 48 + 136).step_by(3) {
+    // The header, the terms, the table, and the first frame with its padding.
+    for offset in (0..88 + 32 + 56 + 136).step_by(3) {
         on_node(1, |sim| async move {
             let (wal, cold) = relocated(&sim).await;
             let before = view(&wal.partition(P)).entries;
@@ -209,7 +210,7 @@ fn scrub_finds_a_flip_anywhere_in_a_cold_file() {
             let read = TestWal::open(&sim.env(1).disk, options()).map(|wal| wal.partition(P).entries(0..9, u64::MAX));
             match offset {
                 0..120 => assert!(matches!(halted(read), Halt::Corrupt(what) if what.contains(".cold"))),
-                168..280 => assert!(read.unwrap().is_err()),
+                176..288 => assert!(read.unwrap().is_err()),
                 _ => assert_eq!(read.unwrap().unwrap(), before, "tables are rebuilt, and payloads repaired"),
             }
         });
