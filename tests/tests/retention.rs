@@ -216,9 +216,7 @@ fn retention_frees_segments_that_are_shared_with_a_slow_topic() {
         }
         let second = Retention { age: Some(SECOND), bytes: None };
         cluster.on(1, async move |log| log.set_retention(TOPIC, second).await).await.unwrap().unwrap();
-        // Not in blocks: with such small segments a cold file has one record, which is just over a block.
-        let length = |node| sim.copy_disk(node).files().map(|(_, bytes)| bytes.len() as u64).sum::<u64>();
-        let is_free = |node| length(node) < 2 * 60 * VALUE as u64 + 5 * SEGMENT;
+        let is_free = |node| sim.disk_used(node) < 2 * 60 * VALUE as u64 + 5 * SEGMENT;
         assert!(!is_free(1));
         wait_until(&sim, "the space is free", || is_free(1) && is_free(2)).await;
 

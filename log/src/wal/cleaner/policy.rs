@@ -17,6 +17,8 @@ const LIVE_PER_GARBAGE: u64 = 3;
 const NEARLY: u64 = 16;
 /// Cold files are merged up to this fraction of a segment.
 const COLD_PER_SEGMENT: u64 = 4;
+/// But at least up to this many bytes, because each file wastes a part of its last block.
+const MIN_MERGE_LIMIT: u64 = 64 << 10;
 
 /// What a survey has found out about a file. Sizes are in bytes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -86,7 +88,7 @@ impl Policy {
     /// A group takes in neighbours of up to twice its size. So a partition that gets a few entries in each segment has
     /// few files, and each entry is copied a few times: both grow with the logarithm of its size.
     pub(super) fn group(&self, extents: &[(Action, u64)]) -> Vec<Range<usize>> {
-        let limit = self.segment_bytes / COLD_PER_SEGMENT;
+        let limit = MIN_MERGE_LIMIT.max(self.segment_bytes / COLD_PER_SEGMENT);
         let mut groups = Vec::new();
         let mut done = 0;
         while let Some(first) = (done..extents.len()).find(|at| extents[*at].0 == Action::Copy) {
