@@ -101,7 +101,10 @@ pub use self::{
     join::{JoinError, JoinRequest, join, saved_address},
     limits::{DiskTimeouts, Limits, Timing},
     log::{Log, Member, MemberState, Readiness, Removal, Subscription},
-    partition::{AppendOptions, CURSOR_NAME_BYTES, Expect, Partition, PartitionInfo, PlacedBatch, ReadResult, Role},
+    partition::{
+        AppendOptions, CURSOR_NAME_BYTES, Expect, Partition, PartitionInfo, PlacedBatch, ReadResult, RetentionDelay,
+        Role,
+    },
     producer::{ProducerId, ProducerStamp},
     refusals::RefusedConnections,
     topic::{Topic, check_name},

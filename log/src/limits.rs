@@ -33,12 +33,12 @@ pub struct Limits {
     pub view_cache_bytes: u64,
     /// A partition gets a checkpoint after at most this many bytes of batches.
     pub checkpoint_bytes: u64,
-    /// Maximum number of partitions per topic, and of partitions hosted by a node.
+    /// Maximum number of partitions per topic.
     pub partitions: u32,
     /// Maximum number of keys per partition, for topics with a key index. Each takes about 50 bytes. Appends with
     /// further keys are refused.
     pub keys: u64,
-    /// Size of a file that is deleted when the disk is full, so that votes and entries in flight can still be written.
+    /// Size of a file that is deleted when the disk is full, so that votes, trims and the cluster map can be written.
     /// 0: no such file.
     pub reserve_bytes: u64,
     /// Appends are refused as full if less than this share of the file system is free, and always below two segments.

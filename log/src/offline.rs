@@ -1,6 +1,6 @@
 //! Reads the records of a node that is not running, directly from its data directory.
 //!
-//! Everything is verified as in a recovery, and nothing is written. The log of a stopped replica may end with entries
+//! Everything that is read is verified, and nothing is written. The log of a stopped replica may end with entries
 //! that are not known to be committed; they are left out by default.
 use crate::{
     batch::Batch,
@@ -12,7 +12,7 @@ use crate::{
         fold::{Fold, FoldOptions},
     },
     raft::ApplyResult,
-    wal::{EntryKind, Identity, OfflinePartition, OfflineWal, read_offline},
+    wal::{EntryKind, Identity, OfflinePartition, OfflineWal, open_offline},
     world::Disk,
 };
 use corduroy_proto::{Record, v1 as pb};
@@ -69,7 +69,7 @@ pub enum DumpError {
 /// [`LogError::PartitionOutOfRange`] and [`LogError::NotHosted`] according to the cluster map in the directory.
 /// [`LogError::Unavailable`] if the base of the partition's log, or of the map's, cannot be read.
 pub fn dump<D: Disk>(disk: &D, dir: &Path, topic: &str, partition: u32, upto: DumpEnd) -> Result<Dump<D>, DumpError> {
-    let wal = read_offline(disk, dir)?;
+    let wal = open_offline(disk, dir)?;
     let (partition, options) = locate(&wal, (disk, dir), topic, partition)?;
     let name = format!("{topic}/{}", partition.partition());
     let found = find_partition(&wal, partition);

@@ -2,6 +2,7 @@
 mod joining;
 
 use crate::{
+    batch::Batch,
     calls::Calls,
     cluster::{ClusterMap, Controller, HostedPartitions},
     feed::FeedServer,
@@ -148,6 +149,7 @@ struct Caller<W: World> {
 }
 
 struct ReplicationStream<W: World> {
+    partition: PartitionId,
     /// Returns the outcome of an append. Raft gets the append with the first poll.
     handle: AppendHandler<W>,
     appends: Arc<PendingAppends>,
@@ -207,9 +209,10 @@ impl<W: World> Caller<W> {
         };
         let appends = Arc::new(PendingAppends::new());
         drop(W::spawn(acknowledge(stream, appends.clone(), self.answers.clone())));
+        let id = partition.id();
         let handle = Box::new(move |append| handle_append(partition.clone(), append).boxed());
         let pending = Budget::new(MAX_PENDING_APPENDS);
-        self.streams.insert(stream, ReplicationStream { handle, appends, pending });
+        self.streams.insert(stream, ReplicationStream { partition: id, handle, appends, pending });
     }
 
     fn append(&mut self, append: AppendBatch) {
@@ -218,7 +221,7 @@ impl<W: World> Caller<W> {
         let Some(incoming) = self.streams.get(&stream) else { return };
         let pending =
             incoming.pending.take(1).map_err(|pending| format!("busy: {pending} appends are not on disk yet"));
-        let admitted = pending.and_then(|pending| Ok([pending, self.admit(&append)?]));
+        let admitted = pending.and_then(|pending| Ok([pending, self.admit(incoming.partition, &append)?]));
         let accepted = match admitted {
             Ok(admitted) => {
                 let no_ack = append.no_ack;
@@ -249,11 +252,17 @@ impl<W: World> Caller<W> {
 
     /// Reserves memory for an append until it is on disk, and checks the free disk space. The leader retries after a
     /// pause.
-    fn admit(&self, append: &AppendBatch) -> Result<Permit, String> {
+    fn admit(&self, partition: PartitionId, append: &AppendBatch) -> Result<Permit, String> {
         let ServerContext { received, vitals, .. } = &*self.serving;
         let bytes = append_size(append) as u64;
-        let records = append.entries.iter().any(|entry| entry.kind() == pb::EntryKind::Batch);
-        if records && !vitals.takes_entries(received.used() + bytes) {
+        let batches = || append.entries.iter().filter(|entry| entry.kind() == pb::EntryKind::Batch);
+        // These may use the reserve, or a full disk could never be freed.
+        let is_essential = |entry: &pb::Entry| {
+            let frees_space =
+                || Batch::from_verified(entry.payload.clone(), entry.crc).is_ok_and(|batch| batch.only_frees_space());
+            !vitals.waits_for_space() && (partition == PartitionId::CLUSTER || frees_space())
+        };
+        if !vitals.takes_entries(received.used() + bytes) && !batches().all(is_essential) {
             return Err("this node's disk is full".into());
         }
         received
@@ -543,8 +552,8 @@ async fn handle_request<W: World>(
         peer_request::Body::ReadReplica(request) => {
             Ok(peer_response::Body::ReadReplica(Box::pin(partition.read_replica(request.part)).await))
         }
-        peer_request::Body::SourceOffset(pb::SourceOffsetRequest { source, topic }) => {
-            let offset = partition.listener_offset(&topic, PartitionId(source))?;
+        peer_request::Body::SourceOffset(request) => {
+            let offset = Box::pin(partition.listener_offset(&request)).await?;
             Ok(peer_response::Body::SourceOffset(pb::SourceOffsetResponse { offset }))
         }
         peer_request::Body::Call(_) | peer_request::Body::Payload(_) => unreachable!("these are handled before"),

@@ -5,7 +5,7 @@
 //! and by which records. The same checker judges simulated clusters, real processes, and its own planted violations.
 //!
 //! Start at [`checker`]. [`wal_sim`] simulates storage and recovery of one node, [`sim`] the log of a whole cluster,
-//! and [`shop_sim`] services on a cluster; [`driver`] runs their seeds. [`pages`] reads
+//! [`shop_sim`] services on a cluster, and [`space_sim`] its disk space; [`driver`] runs their seeds. [`pages`] reads
 //! the documentation for the tests that check it.
 
 pub mod checker;
@@ -14,4 +14,5 @@ pub mod mutations;
 pub mod pages;
 pub mod shop_sim;
 pub mod sim;
+pub mod space_sim;
 pub mod wal_sim;

@@ -27,7 +27,7 @@ async fn try_restore(cluster: &SimCluster) -> Result<(SimCluster, RestoreSummary
     cluster.restore(VAULT, RestoreSource::Backup(SimCluster::BACKUP_DIR.into()), &[]).await
 }
 
-fn own_directory() -> RestoreSource {
+pub fn own_directory() -> RestoreSource {
     RestoreSource::Nodes(vec![SimCluster::DATA_DIR.into()])
 }
 
@@ -301,5 +301,69 @@ fn restored_uncommitted_record_does_not_count_as_read() {
         restored.start().await;
         restored.await_leader(TOPIC, 0).await;
         assert_eq!((bounds(&restored, leader, TOPIC).end, lost_from(&restored, leader, 11, 0)), (11, Some(10)));
+    });
+}
+
+/// Node 3 has the only replica of one partition, and one of the two replicas of others.
+#[test]
+fn backup_and_removal_go_on_without_a_lost_partition_if_asked() {
+    let sim = Sim::seed(9);
+    sim.run(async {
+        let cluster = start(&sim, 3, NewTopic { replication: Some(2), ..NewTopic::new("two", 3) }).await;
+        let one = cluster.create_topic(NewTopic { replication: Some(1), ..NewTopic::new("one", 3) }).await.unwrap();
+        let lost = one.partitions.iter().position(|replicas| replicas == &[3]).unwrap();
+        let append_to_all = async |cluster: &SimCluster, topic| {
+            let mut offsets = Vec::new();
+            for partition in 0..3 {
+                offsets.push(cluster.append(topic, partition, vec![NewRecord::new("x")]).await.unwrap().first_offset);
+            }
+            offsets
+        };
+        let all_but_lost: Vec<Offset> = (0..3).map(|partition| u64::from(partition != lost)).collect();
+        let remove = async || cluster.on(1, async |log| log.remove_lost_node(3).await).await.unwrap();
+        append_to_all(&cluster, "one").await;
+        append_to_all(&cluster, "two").await;
+        assert!(remove().await.unwrap_err().to_string().contains("node 3 answers"));
+        cluster.kill(3);
+        sim.sleep(3 * SECOND).await;
+
+        let unknown = cluster.back_up_without(VAULT, vec!["one/3".into()]).await.unwrap_err();
+        assert!(unknown.to_string().contains("no topic or partition"), "{unknown}");
+        let backup = cluster.back_up_without(VAULT, vec!["two".into(), format!("one/{lost}")]).await.unwrap();
+        let (restored, summary) = restore(&cluster).await;
+        assert_eq!((backup.skipped.len(), summary.warnings.len()), (4, 4), "{summary:?}");
+        assert_eq!(append_to_all(&restored, "one").await, all_but_lost);
+        restored.kill(VAULT);
+
+        let forced = remove().await.unwrap().forced;
+        assert!(
+            forced[1].contains("with all its records") && forced[0].starts_with(&format!("one/{lost} has lost all")),
+            "{forced:?}"
+        );
+        wait_until(&sim, "node 3 has left", || {
+            cluster.log(1).is_some_and(|log| log.members().len() == 2 && log.pending_moves() == 0)
+        })
+        .await;
+        assert_eq!(append_to_all(&cluster, "one").await, all_but_lost);
+        assert_eq!(append_to_all(&cluster, "two").await, [1; 3]);
+        for node in 1..=3 {
+            cluster.power_cut(node);
+            cluster.restart(node).await.unwrap();
+        }
+        wait_until(&sim, "node 3 halts", || sim.halted(3).is_some()).await;
+        assert_eq!(append_to_all(&cluster, "two").await, [2; 3]);
+    });
+}
+
+#[test]
+fn source_of_a_service_is_not_emptied_by_force() {
+    let sim = Sim::seed(9);
+    sim.run(async {
+        let cluster = start(&sim, 4, NewTopic { replication: Some(1), ..NewTopic::new(TOPIC, 4) }).await;
+        cluster.create_topic(NewTopic { service: Some(LISTENER.into()), ..NewTopic::new(LISTENER, 1) }).await.unwrap();
+        cluster.kill(4);
+        sim.sleep(3 * SECOND).await;
+        let refused = cluster.on(1, async |log| log.remove_lost_node(4).await).await.unwrap().unwrap_err();
+        assert!(refused.to_string().contains("report/0 listens to it"), "{refused}");
     });
 }

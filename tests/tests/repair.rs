@@ -1,7 +1,9 @@
 //! Corruption on the disks of running and starting nodes, in virtual time.
+use crate::backup::own_directory;
 use crate::retention::{BY_SIZE, SECOND, TOPIC, adjust, append, bounds, check_records, files, retaining, wait_until};
 use corduroy_log::{
     Consistency, Halt, LogError, NewRecord, NewTopic, NodeId, Offset,
+    offline::{DumpEnd, dump},
     testing::{Corruption, Sim, SimCluster},
     wal::read_offline,
 };
@@ -212,5 +214,47 @@ fn scrub_finds_a_damaged_base_and_nothing_beside_deleted_segments() {
         }
         wait_until(&sim, "node 1 halts", || sim.halted(1).is_some()).await;
         assert!(matches!(sim.halted(1), Some(Halt::Corrupt(what)) if what.contains(".ckpt")));
+    });
+}
+
+#[test]
+fn damage_in_another_topic_stops_neither_dump_nor_restore() {
+    let sim = Sim::seed(20);
+    sim.run(async {
+        let cluster = start(&sim, Duration::from_secs(86_400)).await;
+        cluster.append("other", 0, vec![corduroy_log::NewRecord::new("x")]).await.unwrap();
+        sim.sleep(SECOND).await;
+        cluster.kill(1);
+        flip(&sim, 1, DAMAGED, PAYLOAD);
+        let newest = files(&sim, 1, "seg").into_iter().max().unwrap();
+        assert_eq!(Path::new(&flip(&sim, 1, RECORDS - 1, PAYLOAD)), newest);
+        let dumped = |topic| {
+            let records = dump(&sim.durable_disk(1), Path::new("/data"), topic, 0, DumpEnd::Written).unwrap();
+            records.map(|record| record.is_ok()).collect::<Vec<_>>()
+        };
+        assert_eq!(dumped("other"), [true]);
+        assert_eq!(dumped(TOPIC), [vec![true; DAMAGED as usize], vec![false]].concat());
+        let (restored, _) = cluster.restore(1, own_directory(), &[TOPIC]).await.unwrap();
+        restored.start().await;
+        assert_eq!(bounds(&restored, 1, "other"), 0..1);
+    });
+}
+
+#[test]
+fn restore_ends_a_log_before_its_damage_only_if_asked() {
+    let sim = Sim::seed(21);
+    sim.run(async {
+        let cluster = start(&sim, Duration::from_secs(86_400)).await;
+        for node in [1, 2] {
+            cluster.kill(node);
+            flip(&sim, node, DAMAGED, PAYLOAD);
+        }
+        let refused = cluster.restore(1, own_directory(), &[]).await.unwrap_err();
+        assert!(refused.to_string().contains("--truncate-damaged"), "{refused}");
+        let (restored, summary) =
+            cluster.restore_with(2, own_directory(), |request| request.truncate_damaged = true).await.unwrap();
+        assert!(summary.warnings[0].starts_with("clicks/0 ends at offset 9"), "{summary:?}");
+        restored.start().await;
+        assert_eq!(check_records(&restored, 2, TOPIC, DAMAGED).await, 0);
     });
 }

@@ -6,7 +6,7 @@ use corduroy_log::{
     TableImage, Timestamp,
     offline::{DumpEnd, dump},
     testing::{Corruption, Probe, Sim, SimCluster, SimLink, SimWorld, rounds},
-    view::ViewReader,
+    view::{RebuildReason, ViewReader},
     wal::read_offline,
     world::Direction,
 };
@@ -79,6 +79,10 @@ impl Machine for Values {
 
     fn needs_entries_up_to(&self, _: u64) -> bool {
         false
+    }
+
+    fn detached(&self) -> Option<Box<dyn Machine>> {
+        Some(Box::new(Values::new(self.listens)))
     }
 
     fn listens_to(&self, topic: &str) -> bool {
@@ -284,22 +288,87 @@ fn new_retention_frees_a_full_disk() {
 }
 
 #[test]
-fn burst_without_a_checkpoint_is_reported_and_deleted_by_age() {
+fn burst_without_a_checkpoint_is_cut_to_its_size() {
     let sim = Sim::seed(3);
     sim.run(async {
         let cluster = start(&sim, 1, NewTopic::new(TOPIC, 1)).await;
-        append(&cluster, TOPIC, 0..12).await;
-        sim.sleep(10 * SECOND).await;
-        let retain = async |retention| cluster.on(1, async move |log| log.set_retention(TOPIC, retention).await).await;
-        let partition = cluster.log(1).unwrap().partition(TOPIC, 0).unwrap();
-        retain(Retention { bytes: Some(2 * VALUE as u64), age: None }).await.unwrap().unwrap();
-        let is_reported = || partition.trim_waits_for().is_some_and(|why| why.contains("up to a checkpoint"));
-        wait_until(&sim, "the reason is reported", is_reported).await;
-        assert_eq!(partition.info().start, 0);
+        for offset in 0..100 {
+            cluster.append(TOPIC, 0, vec![record(offset)]).await.unwrap();
+        }
+        assert!(files(&sim, 1, "ckpt").is_empty());
+        let retention = Retention { bytes: Some(8 * VALUE as u64), age: None };
+        cluster.on(1, async move |log| log.set_retention(TOPIC, retention).await).await.unwrap().unwrap();
+        wait_until(&sim, "the space is free", || sim.disk_used(1) < 8 * SEGMENT).await;
+        power_cut_all(&cluster).await;
+        assert_eq!(check_records(&cluster, 1, TOPIC, 100).await, 92);
+    });
+}
 
-        retain(Retention { bytes: Some(2 * VALUE as u64), age: Some(SECOND) }).await.unwrap().unwrap();
-        sim.sleep(5 * SECOND).await;
-        assert_eq!((partition.info().start, partition.trim_waits_for()), (12, None));
+/// A restore takes the trim out of the log, and must still accept the append after it.
+#[test]
+fn key_index_forgets_deleted_records_also_after_a_restore() {
+    let sim = Sim::seed(3);
+    sim.run(async {
+        let cluster = SimCluster::with_config(&sim, 1, |config| config.limits.keys = 3);
+        cluster.start().await;
+        cluster.create_topic(NewTopic { key_index: true, ..NewTopic::new(TOPIC, 1) }).await.unwrap();
+        let append_new = async |cluster: &SimCluster, key: &'static str| {
+            let append = async move |log: Log<SimWorld>| {
+                log.partition(TOPIC, 0)?.append_if_key(key, None, vec![NewRecord::new("")]).await
+            };
+            cluster.on(1, append).await.unwrap().map(|ack| ack.first_offset)
+        };
+        append(&cluster, TOPIC, 0..3).await;
+        assert!(matches!(append_new(&cluster, "new").await, Err(LogError::TooMany { .. })));
+        let retention = Retention { bytes: Some(VALUE as u64), age: None };
+        cluster.on(1, async move |log| log.set_retention(TOPIC, retention).await).await.unwrap().unwrap();
+        sim.sleep(3 * SECOND).await;
+        assert_eq!(append_new(&cluster, "key-1").await, Ok(3));
+        assert_eq!(append_new(&cluster, "new").await, Ok(4));
+
+        let (restored, _) = cluster.restore(1, crate::backup::own_directory(), &[]).await.unwrap();
+        restored.start().await;
+        assert_eq!(bounds(&restored, 1, TOPIC), 2..5);
+        assert!(matches!(append_new(&restored, "key-2").await, Err(LogError::KeyMismatch { .. })));
+    });
+}
+
+#[test]
+fn index_is_built_again_when_most_of_its_keys_are_deleted() {
+    let sim = Sim::seed(3);
+    sim.run(async {
+        let cluster = start(&sim, 1, NewTopic { key_index: true, ..NewTopic::new(TOPIC, 1) }).await;
+        let records = (0..400).map(|key| NewRecord::new("").with_key(key.to_string())).collect();
+        cluster.append(TOPIC, 0, records).await.unwrap();
+        sim.sleep(3 * SECOND).await;
+        let rebuilds =
+            || cluster.log(1).unwrap().views().into_iter().flat_map(|view| view.rebuilds).collect::<Vec<_>>();
+        assert_eq!(rebuilds(), []);
+        cluster.on(1, async |log| log.delete_topic(TOPIC).await).await.unwrap().unwrap();
+        sim.sleep(3 * SECOND).await;
+        assert_eq!(rebuilds(), [(RebuildReason::Oversized, 1)]);
+    });
+}
+
+/// The follower lacks too little to get a snapshot, and the trim is behind the entries that it has no room for.
+#[test]
+fn full_follower_deletes_records_before_it_gets_the_trim() {
+    let sim = Sim::seed(3);
+    sim.run(async {
+        let cluster = start(&sim, 3, NewTopic::new(TOPIC, 1)).await;
+        let small = cluster.await_leader(TOPIC, 0).await % 3 + 1;
+        sim.set_disk_capacity(small, Some(3 * RETAINED));
+        let mut end = 0;
+        while end < bounds(&cluster, small, TOPIC).end + 20 {
+            append(&cluster, TOPIC, end..end + 1).await;
+            end += 1;
+        }
+        let stuck_at = bounds(&cluster, small, TOPIC).end;
+        cluster.on(small, async |log| log.set_retention(TOPIC, BY_SIZE).await).await.unwrap().unwrap();
+        wait_until(&sim, "it has caught up", || bounds(&cluster, small, TOPIC).end == end).await;
+        sim.sleep(3 * SECOND).await;
+        let start = check_records(&cluster, small, TOPIC, end).await;
+        assert!(start < stuck_at && start == bounds(&cluster, small % 3 + 1, TOPIC).start);
     });
 }
 
@@ -337,7 +406,7 @@ fn subscribers_and_lookups_begin_at_the_start() {
     });
 }
 
-/// It applies the whole log within a moment, and needs checkpoints in it to purge it step by step.
+/// It applies the whole log within a moment, and so has no checkpoints in it.
 #[test]
 fn replica_that_has_caught_up_purges_in_step_with_the_leader() {
     let sim = Sim::seed(5);
@@ -453,11 +522,15 @@ fn damaged_checkpoint_never_becomes_the_base() {
         let cluster = start(&sim, 1, NewTopic::new(TOPIC, 1)).await;
         let id = id_of(&cluster, TOPIC);
         append(&cluster, TOPIC, 0..300).await;
-        assert!(damage_checkpoints(&sim, 1, id, |index| (120..280).contains(&index)) > 1);
+        let damaged = std::cell::RefCell::new(std::collections::BTreeSet::new());
+        assert!(
+            damage_checkpoints(&sim, 1, id, |index| (120..280).contains(&index) && damaged.borrow_mut().insert(index))
+                > 1
+        );
         cluster.on(1, async |log| log.set_retention(TOPIC, BY_SIZE).await).await.unwrap().unwrap();
         sim.sleep(10 * SECOND).await;
         power_cut_all(&cluster).await;
-        assert!(purged(&cluster, 1, id).is_some_and(|index| index < 120), "an older checkpoint is the base");
+        assert!(purged(&cluster, 1, id).is_some_and(|index| !damaged.borrow().contains(&index)));
         assert!(check_records(&cluster, 1, TOPIC, 300).await > 120);
     });
 }
@@ -508,7 +581,7 @@ fn records_are_kept_until_a_listening_service_has_read_them() {
         let state = async || {
             sim.sleep(5 * SECOND).await;
             let partition = cluster.log(leader).unwrap().partition(TOPIC, 0).unwrap();
-            (partition.info().start, partition.trim_waits_for())
+            (partition.info().start, partition.retention_delay().map(|delay| delay.to_string()))
         };
         append(&cluster, TOPIC, 0..300).await;
         assert_eq!(state().await, (0, Some("report/0 has read up to offset 0".into())));

@@ -257,12 +257,8 @@ fn cargo_targets_named_in_documents_exist() {
 /// its row with the fix.
 type Defect = (&'static [(&'static str, &'static str)], &'static [&'static str]);
 
-const DEFECTS: [Defect; 6] = [
-    (
-        &[("README.md", "more space from outside"), ("docs/operate/operations.md", "neither changed nor deleted")],
-        &["works while appends are refused"],
-    ),
-    (&[("docs/operate/operations.md", "a minimum, not a deadline")], &["records are deleted as soon as"]),
+const DEFECTS: [Defect; 5] = [
+    (&[("README.md", "more space from outside")], &["also if all are full"]),
     (&[("docs/operate/operations.md", "cursor can be ahead")], &["Cursors and services are restored"]),
     (
         &[("README.md", "untrusted networks"), ("SECURITY.md", "gigabytes of a node's memory")],

@@ -113,7 +113,7 @@ pub struct PartitionView {
     /// Size of the log of one replica in bytes.
     pub bytes: u64,
     /// Why records are kept although the retention lets them go.
-    pub trim_waits_for: Option<String>,
+    pub retention_delay: Option<String>,
 }
 
 /// Status of the cluster. The nodes are asked at about the same time.
@@ -494,8 +494,15 @@ fn map_offset(answer: &v1::NodeStatusResponse) -> u64 {
 /// and the most records; its `leader` counts only if that node answered.
 fn merge_partitions(answers: &[v1::NodeStatusResponse]) -> Vec<PartitionView> {
     let mut best: BTreeMap<(&str, u32), (u64, &v1::PartitionStatus)> = BTreeMap::new();
+    let mut delays = BTreeMap::new();
     for answer in answers {
         for status in &answer.partitions {
+            if !status.retention_delay.is_empty() {
+                delays.insert(
+                    (&status.topic, status.partition),
+                    format!("on node {}, {}", answer.node, status.retention_delay),
+                );
+            }
             let rank = |s: &v1::PartitionStatus| (s.term, s.role == "leader", s.end_offset);
             let slot = best.entry((&status.topic, status.partition)).or_insert((answer.node, status));
             if rank(status) > rank(slot.1) {
@@ -514,7 +521,9 @@ fn merge_partitions(answers: &[v1::NodeStatusResponse]) -> Vec<PartitionView> {
             start_offset: status.start_offset,
             end_offset: status.end_offset,
             bytes: status.bytes,
-            trim_waits_for: Some(status.trim_waits_for.clone()).filter(|reason| !reason.is_empty()),
+            retention_delay: Some(status.retention_delay.clone())
+                .filter(|reason| !reason.is_empty())
+                .or_else(|| delays.remove(&(&status.topic, status.partition))),
         })
         .collect()
 }

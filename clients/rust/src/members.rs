@@ -70,9 +70,22 @@ impl Admin {
     /// do. `NotAllowed`, `Unavailable`, `UnknownOutcome`.
     pub async fn remove_node(&self, id: u64) -> Result<u32, Error> {
         let removed = self.call(CallKind::Idempotent, |mut node| async move {
-            Ok(node.remove_node(v1::RemoveNodeRequest { id }).await?.into_inner())
+            Ok(node.remove_node(v1::RemoveNodeRequest { id, force: false }).await?.into_inner())
         });
         Ok(removed.await?.partitions)
+    }
+
+    /// As [`Admin::remove_node`], for a node that is lost for good. **This can lose acknowledged records**: partitions that
+    /// have no majority without it go on with the replica that is left, or begin again empty, at offset 0. Returns a
+    /// sentence about each of them, too.
+    ///
+    /// # Errors
+    /// Also `Invalid` if the node answers, or if a service depends on the records that would be lost.
+    pub async fn remove_lost_node(&self, id: u64) -> Result<(u32, Vec<String>), Error> {
+        let removed = self.call(CallKind::Idempotent, |mut node| async move {
+            Ok(node.remove_node(v1::RemoveNodeRequest { id, force: true }).await?.into_inner())
+        });
+        removed.await.map(|removed| (removed.partitions, removed.forced))
     }
 
     /// Cancels [`Admin::remove_node`]. Replicas that have moved stay where they are.

@@ -3,6 +3,9 @@
 //! A *pass* copies what is new in the map, and then in each partition of that map. Passes are repeated until one needs no
 //! new base and misses no topic. Then every copy begins before the start of that pass and ends after it. So the backup
 //! contains the state of the whole cluster at that moment.
+//!
+//! Before it copies, a pass notes where all logs end. What a consumer had written before a commit up to there is in the
+//! copies. So a restore can trust these commits, without comparing clocks.
 use super::{
     BackupError, Progress, failed,
     file::{self, LogChain, LogFile, LogPart, LogReader},
@@ -68,19 +71,25 @@ pub struct BackupSummary {
     pub new_bytes: u64,
     /// What was wrong with files of the earlier backup. Their partitions were copied again.
     pub damaged: Vec<String>,
+    /// The partitions that were not copied, as asked.
+    pub skipped: Vec<String>,
 }
 
 /// Copies a running cluster into a directory, which is created if it is missing. If it has a backup already, that one is
 /// verified and brought up to date. Records that the cluster has deleted eventually leave the backup, too.
 ///
+/// `without` names topics or partitions, such as `orders/2`, that are lost. Of these the backup keeps what it has.
+///
 /// Blocks its thread while it reads and writes files, so do not run it on the runtime of a log.
 ///
 /// # Errors
-/// See [`BackupError`]. [`BackupError::Refused`] if the directory has other files, or a backup of another cluster.
+/// See [`BackupError`]. [`BackupError::Refused`] if the directory has other files, or a backup of another cluster,
+/// or if a name is unknown.
 pub async fn back_up<W: World>(
     source: &dyn BackupSource,
     env: &Env<W>,
     dir: &Path,
+    without: &[String],
     progress: Progress<'_>,
 ) -> Result<BackupSummary, BackupError> {
     let disk = &env.disk;
@@ -91,7 +100,7 @@ pub async fn back_up<W: World>(
     for pass in 1..=MAX_PASSES {
         let as_of = env.clock.now();
         // The first pass may take hours, and the second one is short.
-        if backup.pass(pass == 1).await? && pass > 1 {
+        if backup.pass(pass == 1, without).await? && pass > 1 {
             return backup.finish(as_of);
         }
     }
@@ -144,10 +153,23 @@ struct Backup<'a, W: World> {
     damaged: Vec<String>,
 }
 
+/// What to do with a partition.
+#[derive(Clone, Copy)]
+enum Task {
+    FindEnd,
+    Copy {
+        may_shorten: bool,
+    },
+    /// Keep its copy, or create an empty one.
+    Skip,
+}
+
 /// Why an attempt to copy a partition has ended early.
 enum Interruption {
     Retry(String),
     Deleted,
+    /// The replica has purged entries that the copy lacks, so the copy was dropped.
+    Overtaken,
     Failed(BackupError),
 }
 
@@ -196,31 +218,63 @@ impl<'a, W: World> Backup<'a, W> {
     }
 
     /// Copies what is new. Returns whether the pass needed no base and missed no topic.
-    async fn pass(&mut self, may_shorten: bool) -> Result<bool, BackupError> {
+    async fn pass(&mut self, is_first: bool, without: &[String]) -> Result<bool, BackupError> {
         self.is_stable = true;
-        self.copy(PartitionId::CLUSTER, &format!("{CLUSTER_TOPIC}/0"), may_shorten).await?;
+        let is_named = |given: &String, name: &str| name == given || name.split('/').next() == Some(given);
+        let is_skipped = |name: &str| without.iter().any(|given| is_named(given, name));
+        let mut partitions = self.copy_map(is_first).await?;
+        if let Some(unknown) = without.iter().find(|given| !partitions.values().any(|name| is_named(given, name))) {
+            return Err(BackupError::Refused(format!("there is no topic or partition {unknown:?} to leave out")));
+        }
+        let mut ends = BTreeMap::new();
+        if !is_first {
+            for (id, name) in &partitions {
+                if !is_skipped(name) {
+                    ends.insert(*id, self.run(*id, name, Task::FindEnd).await?);
+                }
+            }
+            // A consumer may have written to a topic that was created meanwhile.
+            partitions = self.copy_map(is_first).await?;
+        }
+        for (id, name) in partitions {
+            let is_skipped = is_skipped(&name);
+            self.run(id, &name, if is_skipped { Task::Skip } else { Task::Copy { may_shorten: is_first } }).await?;
+            if let Some(LogCopy { file, .. }) = self.copies.get_mut(&id) {
+                file.cursors_end = ends.get(&id).copied().unwrap_or(file.cursors_end);
+                file.is_skipped = is_skipped;
+            }
+        }
+        Ok(self.is_stable)
+    }
+
+    /// Copies `_cluster/0`. Returns the names of the partitions in it.
+    async fn copy_map(&mut self, may_shorten: bool) -> Result<BTreeMap<PartitionId, String>, BackupError> {
+        self.run(PartitionId::CLUSTER, &format!("{CLUSTER_TOPIC}/0"), Task::Copy { may_shorten }).await?;
         let no_map = || BackupError::Refused("the node says that the cluster has no map".into());
         let file = &self.copies.get(&PartitionId::CLUSTER).ok_or_else(no_map)?.file;
         let mut reader = LogReader::new(self.disk, self.dir, file);
         let map = read_map(&mut || reader.read(), &self.dir.join(file.file_name()))?.map;
         self.check_incarnation(&map)?;
         self.copies.retain(|id, _| *id == PartitionId::CLUSTER || map.plan_of(*id).is_some());
-        let names: Vec<_> =
-            map.partitions().map(|(id, topic, _)| (id, format!("{topic}/{}", id.partition()))).collect();
-        for (id, name) in names {
-            self.copy(id, &name, may_shorten).await?;
-        }
-        Ok(self.is_stable)
+        Ok(map.partitions().map(|(id, topic, _)| (id, format!("{topic}/{}", id.partition()))).collect())
     }
 
-    async fn copy(&mut self, id: PartitionId, name: &str, may_shorten: bool) -> Result<(), BackupError> {
+    /// Repeats a task until it is done. Returns the index after the last entry of the partition; 0 if that is unknown.
+    async fn run(&mut self, id: PartitionId, name: &str, task: Task) -> Result<u64, BackupError> {
         self.advanced = W::now();
+        let mut restarts = 0;
         loop {
-            match self.try_copy(id, name, may_shorten).await {
-                Ok(()) => return Ok(()),
+            match self.attempt(id, name, task).await {
+                Ok(end) => return Ok(end),
                 Err(Interruption::Deleted) => {
                     self.is_stable = false;
-                    return Ok(());
+                    return Ok(0);
+                }
+                Err(Interruption::Overtaken) if restarts < MAX_PASSES => restarts += 1,
+                Err(Interruption::Overtaken) => {
+                    return Err(BackupError::Refused(format!(
+                        "the records of {name} are deleted faster than they are copied"
+                    )));
                 }
                 Err(Interruption::Retry(reason)) if self.advanced.elapsed() > TIMEOUT => {
                     return Err(BackupError::Unavailable { partition: name.to_owned(), reason });
@@ -232,9 +286,13 @@ impl<'a, W: World> Backup<'a, W> {
     }
 
     /// Copies from one replica, up to its present end.
-    async fn try_copy(&mut self, id: PartitionId, name: &str, may_shorten: bool) -> Result<(), Interruption> {
+    async fn attempt(&mut self, id: PartitionId, name: &str, task: Task) -> Result<u64, Interruption> {
+        if let Task::Skip = task {
+            return self.begin(id, name, None).await.map(|()| 0);
+        }
         let (node, Part::End(end)) = self.read(id, 0, Wanted::End(true)).await? else { return Err(unexpected()) };
         self.check_cluster(&end)?;
+        let Task::Copy { may_shorten } = task else { return Ok(end.next) };
         let held = self.copies.get(&id).map(|copy| copy.chain.first..copy.chain.next);
         if held.as_ref().is_some_and(|held| held.end > end.next) {
             return Err(self.differs(name).into());
@@ -243,27 +301,32 @@ impl<'a, W: World> Backup<'a, W> {
         let is_usable = |held: std::ops::Range<u64>| {
             end.first <= if may_shorten { held.start.midpoint(held.end) } else { held.end }
         };
-        if !held.is_some_and(is_usable) {
-            let copy = self.begin(id, name, node, end.first > 0).await?;
-            self.copies.insert(id, copy);
-            self.unsynced.insert(id);
+        if !held.is_none_or(is_usable) {
+            self.copies.remove(&id);
+            return Err(Interruption::Overtaken);
         }
+        self.begin(id, name, (end.first > 0).then_some(node)).await?;
         self.copy_entries(id, node, end.next).await?;
         let chain = &self.copies[&id].chain;
         // A base that is newer than the end has its own hash.
         if chain.next == end.next && chain.hash[..] != end.log_hash[..] {
             return Err(self.differs(name).into());
         }
-        Ok(())
+        Ok(end.next)
     }
 
-    /// Creates a file, and copies the base into it if the replica has one.
-    async fn begin(&mut self, id: PartitionId, name: &str, node: u64, has_base: bool) -> Result<LogCopy, Interruption> {
+    /// Creates a copy unless there is one, with the base of this node.
+    async fn begin(&mut self, id: PartitionId, name: &str, base_from: Option<u64>) -> Result<(), Interruption> {
+        if self.copies.contains_key(&id) {
+            return Ok(());
+        }
         self.serial += 1;
         let mut copy = LogCopy { file: LogFile::new(name, id, self.serial), chain: LogChain::default() };
         let path = self.dir.join(copy.file.file_name());
         let file = self.disk.create_new(&path).map_err(failed("cannot create", &path))?;
-        while has_base && copy.chain.first == 0 {
+        while let Some(node) = base_from
+            && copy.chain.first == 0
+        {
             self.is_stable = false;
             let wanted = Wanted::BaseOffset(copy.chain.base_offset());
             let (_, Part::Base(chunk)) = self.read(id, node, wanted).await? else { return Err(unexpected()) };
@@ -272,7 +335,9 @@ impl<'a, W: World> Backup<'a, W> {
             copy.file.append(&file, (file::BASE, &content), &copy.chain).map_err(failed("cannot write", &path))?;
             self.count(content.len());
         }
-        Ok(copy)
+        self.copies.insert(id, copy);
+        self.unsynced.insert(id);
+        Ok(())
     }
 
     async fn copy_entries(&mut self, id: PartitionId, node: u64, to: u64) -> Result<(), Interruption> {
@@ -338,8 +403,8 @@ impl<'a, W: World> Backup<'a, W> {
 
     fn differs(&self, name: &str) -> BackupError {
         BackupError::Refused(format!(
-            "the cluster has another log of {name} than the backup in {}. Was it started again on empty disks? Keep \
-             this backup, and name another directory",
+            "the cluster has another log of {name} than the backup in {}. Was it started again on empty disks, or \
+             was a node removed by force? Keep this backup, and name another directory",
             self.dir.display()
         ))
     }
@@ -367,6 +432,7 @@ impl<'a, W: World> Backup<'a, W> {
             bytes: manifest.logs.iter().map(|file| file.bytes).sum(),
             new_bytes: self.new_bytes,
             damaged: self.damaged,
+            skipped: partitions().filter(|file| file.is_skipped).map(|file| file.name.clone()).collect(),
         })
     }
 

@@ -64,7 +64,7 @@ pub(super) fn take_trim(batch: &mut Batch) -> Option<Offset> {
     let mut changes = batch.cursor_changes();
     let mut highest = None;
     for change in &mut changes {
-        if let CursorChange::Trim { offset } = change {
+        if let CursorChange::Trim { offset, .. } = change {
             highest = highest.max(Some(std::mem::take(offset)));
         }
     }
@@ -72,6 +72,20 @@ pub(super) fn take_trim(batch: &mut Batch) -> Option<Offset> {
         *batch = seal_cursors(&changes, batch.time());
     }
     highest
+}
+
+/// Lets no commit of a batch advance its cursor, because the copies may lack what its consumer had written by then. The
+/// commits stay for their fences. `offset_of` returns the offset of a cursor.
+pub(super) fn hold_cursors(batch: &mut Batch, offset_of: impl Fn(&str) -> Offset) {
+    let mut changes = batch.cursor_changes();
+    for change in &mut changes {
+        if let CursorChange::Commit { name, offset, .. } = change {
+            *offset = offset_of(name).min(*offset);
+        }
+    }
+    if !changes.is_empty() {
+        *batch = seal_cursors(&changes, batch.time());
+    }
 }
 
 #[cfg(test)]
@@ -88,7 +102,7 @@ mod tests {
         for (offset, name) in (0..).zip(["kept", "deleted"]) {
             map.apply(offset, Event::TopicCreated(TopicCreated { name: name.into(), ..TopicCreated::default() }));
         }
-        map.apply(2, Event::TopicDeleted(TopicDeleted { name: "deleted".into(), ..TopicDeleted::default() }));
+        map.apply(2, Event::TopicDeleted(TopicDeleted { topic_id: 2, ..TopicDeleted::default() }));
         let mut cut = Cut::new(&map, 3);
         let [kept, deleted, later] = [1, 2, 4].map(|topic| PartitionId::new(topic, 0));
         cut.advance(kept, 7);
@@ -100,8 +114,8 @@ mod tests {
     #[test]
     fn trim_is_taken_out_and_other_changes_stay() {
         let commit = CursorChange::Commit { name: "reader".into(), offset: 9, fence: 0 };
-        let mut batch = seal_cursors(&[CursorChange::Trim { offset: 5 }, commit.clone()], Timestamp(7));
+        let mut batch = seal_cursors(&[CursorChange::trim(5), commit.clone()], Timestamp(7));
         assert_eq!(take_trim(&mut batch), Some(5));
-        assert_eq!(batch, seal_cursors(&[CursorChange::Trim { offset: 0 }, commit], Timestamp(7)));
+        assert_eq!(batch, seal_cursors(&[CursorChange::Trim { offset: 0, keys_below: 5 }, commit], Timestamp(7)));
     }
 }

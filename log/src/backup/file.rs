@@ -123,6 +123,10 @@ pub(super) struct LogFile {
     pub next: u64,
     /// Log hash after the last entry, in hexadecimal.
     pub log_hash: String,
+    /// The entries below this index were committed before the last pass began to copy.
+    pub cursors_end: u64,
+    /// The last run was asked not to copy it.
+    pub is_skipped: bool,
 }
 
 impl LogFile {
@@ -131,7 +135,18 @@ impl LogFile {
         let name = name.to_owned();
         let topic_id = id.topic();
         let partition = id.partition();
-        LogFile { name, topic_id, partition, serial, bytes: 0, first: 0, next: 0, log_hash: hex(&[0; 16]) }
+        LogFile {
+            name,
+            topic_id,
+            partition,
+            serial,
+            bytes: 0,
+            first: 0,
+            next: 0,
+            log_hash: hex(&[0; 16]),
+            cursors_end: 0,
+            is_skipped: false,
+        }
     }
 
     pub(super) fn id(&self) -> PartitionId {

@@ -11,7 +11,7 @@ use std::path::Path;
 pub(super) const FILE: &str = "backup.toml";
 /// The next manifest. It also marks a directory whose first backup is not complete.
 pub(super) const SIDE_FILE: &str = "backup.toml.new";
-const VERSION: u32 = 1;
+const VERSION: u32 = 2;
 /// A longer file is damaged.
 const MAX_LEN: u64 = 64 << 20;
 

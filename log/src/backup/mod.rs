@@ -14,6 +14,7 @@
 //! **Invariant**: a restored cluster has every record that was acknowledged before [`BackupSummary::as_of`], unless its
 //! retention has deleted it.
 //! **Invariant** (F46): no service of a restored cluster has read beyond the end of a source.
+//! **Invariant**: a cursor from a backup is not ahead of what its consumer had appended before it committed.
 //! **Invariant**: a restored cluster has another cluster id, so its nodes and those of the old one refuse each other.
 //!
 //! `docs/decisions/0014-backups.md` has the reasons, and `docs/internals/disk-format.md` describes the files.
@@ -47,7 +48,7 @@ pub enum BackupError {
     #[error("{0}")]
     Refused(String),
     /// A partition could not be read for a minute.
-    #[error("cannot copy {partition}: {reason}")]
+    #[error("cannot copy {partition}: {reason}. If it is lost for good, go on with --without {partition}")]
     Unavailable {
         /// `topic/partition`.
         partition: String,

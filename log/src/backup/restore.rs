@@ -4,7 +4,7 @@
 //! `ClusterRestored`. The identity says *joined* only after that, so a node refuses an unfinished directory.
 use super::{
     BackupError, Progress,
-    cut::{Cut, take_trim},
+    cut::{Cut, hold_cursors, take_trim},
     damaged, failed,
     file::LogPart,
     source::{OpenSource, RestoreSource, SourceLog, read_map},
@@ -13,7 +13,7 @@ use crate::{
     batch::{Batch, CursorChange, seal_cursors},
     cluster::{CLUSTER_TOPIC, Map},
     config::{Config, JoinedNode},
-    id::{ClusterId, LogId, NodeId, Offset, PartitionId, Vote},
+    id::{ClusterId, NodeId, Offset, PartitionId},
     limits::Limits,
     log::wal_options,
     partition::{AppliedState, Checkpoints, FoldOptions, Owner},
@@ -46,6 +46,8 @@ pub struct RestoreRequest {
     pub cluster: ClusterId,
     /// Topics to leave out. They are deleted in the new cluster.
     pub without: Vec<String>,
+    /// Ends a log before damage that the source has no intact copy of, with a warning. Otherwise that is an error.
+    pub truncate_damaged: bool,
     /// The limits of the new node, for the size of its files.
     pub limits: Limits,
 }
@@ -65,7 +67,7 @@ pub struct RestoreSummary {
     pub partitions: u32,
     /// Entries that were left out, because they depend on something that the source lacks.
     pub left_out: u64,
-    /// Partitions of services that cannot continue if they still listen to a source, each as a sentence.
+    /// What is missing, or needs attention before clients return, each as a sentence.
     pub warnings: Vec<String>,
 }
 
@@ -98,9 +100,11 @@ pub async fn restore<W: World>(
     let mut log = map_log()?;
     let replay = read_map(&mut log.read, &log.path)?;
     let (last_node, mut map) = (replay.last_node(), replay.map);
+    let mut deleted = Vec::new();
     for topic in &request.without {
         let unknown = || BackupError::Refused(format!("there is no topic named {topic:?} to leave out"));
-        map.topics.remove(topic).ok_or_else(unknown)?;
+        let topic_id = map.topics.remove(topic).ok_or_else(unknown)?.id;
+        deleted.push(Event::TopicDeleted(pb::TopicDeleted { name: topic.clone(), topic_id, ..Default::default() }));
     }
     let mut logs = find_logs(&source, &map)?;
     logs.push((PartitionId::CLUSTER, CLUSTER_TOPIC, map_log()?));
@@ -119,8 +123,15 @@ pub async fn restore<W: World>(
     };
     let replicas = logs.into_iter().map(replica).collect();
     let cut = Cut::new(&map, last_node);
-    let writer = Writer { dir, checkpoints: &checkpoints, cut, unflushed: 0, progress };
-    let written = writer.run(replicas, request, &node, env.clock.now()).await;
+    let writer = Writer {
+        dir,
+        checkpoints: &checkpoints,
+        cut,
+        truncate_damaged: request.truncate_damaged,
+        unflushed: 0,
+        progress,
+    };
+    let written = writer.run(replicas, &deleted, &node, env.clock.now()).await;
     checkpoints.close().await;
     wal.close().await;
     let (left_out, warnings) = written?;
@@ -184,12 +195,14 @@ struct Replica<W: World> {
     applied: Arc<AppliedState>,
     /// The highest trim that was taken out.
     trim: Offset,
+    /// The damage before which it was ended.
+    damage: Option<String>,
 }
 
 impl<W: World> Replica<W> {
     fn new(name: String, source: SourceLog, log: PartitionLog<W>, options: FoldOptions) -> Self {
         let applied = Arc::new(AppliedState::new(options, None));
-        Replica { name, source, waiting: VecDeque::new(), is_complete: false, log, applied, trim: 0 }
+        Replica { name, source, waiting: VecDeque::new(), is_complete: false, log, applied, trim: 0, damage: None }
     }
 
     /// Applies the next entry, and returns it as it must be written. `None`: it waits, or none was read.
@@ -205,6 +218,9 @@ impl<W: World> Replica<W> {
                     return Ok(None);
                 }
                 self.trim = self.trim.max(take_trim(&mut batch).unwrap_or_default());
+                if self.source.cursors_end.is_some_and(|end| entry.id.index >= end) {
+                    hold_cursors(&mut batch, |name| self.applied.cursor(name).map_or(0, |cursor| cursor.offset));
+                }
                 self.applied.apply(entry.id, &batch);
                 (entry.payload, entry.crc) = (batch.bytes().clone(), batch.crc());
             }
@@ -213,32 +229,51 @@ impl<W: World> Replica<W> {
         Ok(Some(entry))
     }
 
+    /// Reads the next part of the source. `None`: there is no more.
+    fn read(&mut self, truncate_damaged: bool) -> Result<Option<LogPart>, BackupError> {
+        match (self.source.read)() {
+            Err(error @ BackupError::Damaged { .. }) if truncate_damaged => {
+                self.damage = Some(error.to_string());
+                Ok(None)
+            }
+            Err(BackupError::Damaged { path, reason }) => {
+                let reason = format!("{reason}. To restore {} up to there, add --truncate-damaged", self.name);
+                Err(BackupError::Damaged { path, reason })
+            }
+            read => read,
+        }
+    }
+
     /// Counts the entries that are left out. This also verifies the rest of the source.
-    fn count_rest(&mut self) -> Result<u64, BackupError> {
+    fn count_rest(&mut self, truncate_damaged: bool) -> Result<u64, BackupError> {
         let mut rest = self.waiting.len();
-        while let Some(LogPart::Entries(entries)) = (self.source.read)()? {
+        while !self.is_complete
+            && let Some(LogPart::Entries(entries)) = self.read(truncate_damaged)?
+        {
             rest += entries.len();
         }
         Ok(rest as u64)
     }
 
-    /// Appends the batches and then the new membership, in a new term, and marks everything as committed.
-    async fn finish(&self, node: NodeId, batches: Vec<Batch>) -> std::io::Result<()> {
-        let term = self.applied.term() + 1;
-        let first = self.applied.next_index();
-        self.log.save_vote(Vote { term, node, committed: false }).await?;
-        let batches = batches.into_iter().map(|batch| (EntryKind::Batch, batch.bytes().clone()));
-        let contents = batches.chain([(EntryKind::Membership, raft::sole_member(node))]);
-        let entry = |(index, (kind, payload)): (u64, (EntryKind, bytes::Bytes))| WalEntry {
-            id: LogId { term, index },
-            kind,
-            crc: crc32c::crc32c(&payload),
-            payload,
-        };
-        self.log.append((first..).zip(contents).map(entry).collect(), Box::new(drop));
-        self.log.save_committed(self.log.last());
-        self.log.flushed().await
+    /// Says that it lacks records from before the time of the source.
+    fn warning(&self) -> Option<String> {
+        let why = self.damage.as_deref().or(self.source.is_skipped.then_some("the backup was made without it"))?;
+        Some(format!("{} ends at offset {}, and lacks all later records: {why}", self.name, self.applied.end()))
     }
+}
+
+/// Names the topics with cursors, unless the source is a backup with all records that their consumers had written.
+fn cursor_warning<W: World>(replicas: &[Replica<W>]) -> Option<String> {
+    replicas.iter().find(|replica| replica.source.cursors_end.is_none() || replica.warning().is_some())?;
+    let with_cursors = replicas.iter().filter(|replica| !replica.applied.cursors().is_empty());
+    let topics: BTreeSet<&str> = with_cursors.filter_map(|replica| replica.name.split('/').next()).collect();
+    (!topics.is_empty()).then(|| {
+        format!(
+            "the cursors of {} may be ahead of what their consumers have written, if that is among the lost records. \
+             Before you start them, move the cursors back with `corduroy cursors set`",
+            Vec::from_iter(topics).join(", ")
+        )
+    })
 }
 
 /// Writes all replicas.
@@ -246,6 +281,7 @@ struct Writer<'a, W: World> {
     dir: &'a Path,
     checkpoints: &'a Checkpoints<W>,
     cut: Cut,
+    truncate_damaged: bool,
     unflushed: u64,
     progress: Progress<'a>,
 }
@@ -255,7 +291,7 @@ impl<W: World> Writer<'_, W> {
     async fn run(
         mut self,
         mut replicas: Vec<Replica<W>>,
-        request: &RestoreRequest,
+        deleted: &[Event],
         node: &JoinedNode,
         now: Timestamp,
     ) -> Result<(u64, Vec<String>), BackupError> {
@@ -265,7 +301,8 @@ impl<W: World> Writer<'_, W> {
                 has_advanced |= self.advance(replica).await?;
             }
         }
-        let left_out = replicas.iter_mut().map(Replica::count_rest).sum::<Result<u64, _>>()?;
+        let left_out =
+            replicas.iter_mut().map(|replica| replica.count_rest(self.truncate_damaged)).sum::<Result<u64, _>>()?;
         self.check_bases(&replicas)?;
         let listeners = Listener::all(&replicas);
         let latest = replicas.iter().map(|replica| replica.applied.time()).max().unwrap_or_default();
@@ -275,12 +312,14 @@ impl<W: World> Writer<'_, W> {
             let own = listeners.iter().filter(|listener| listener.source.log.id() == id);
             let offset = own.map(|listener| listener.read).fold(replica.trim, Offset::min);
             // Even without a trim, because the batch sets the log time.
-            let trim = seal_cursors(&[CursorChange::Trim { offset }], time);
-            let events = (id == PartitionId::CLUSTER).then(|| map_events(&replicas, &self.cut, request, node, time));
+            let trim = seal_cursors(&[CursorChange::trim(offset)], time);
+            let events = (id == PartitionId::CLUSTER).then(|| map_events(&replicas, &self.cut, deleted, node, time));
             let batches = [trim].into_iter().chain(events.transpose()?).collect();
-            replica.finish(node.id, batches).await.map_err(failed("cannot write to", self.dir))?;
+            let finished = raft::become_sole_member(&replica.log, node.id, replica.applied.term() + 1, batches).await;
+            finished.map_err(failed("cannot write to", self.dir))?;
         }
-        Ok((left_out, listeners.iter().filter_map(Listener::warning).collect()))
+        let warnings = replicas.iter().filter_map(Replica::warning).chain(cursor_warning(&replicas));
+        Ok((left_out, warnings.chain(listeners.iter().filter_map(Listener::warning)).collect()))
     }
 
     /// Writes a replica until an entry must wait. Returns whether anything was written.
@@ -299,7 +338,7 @@ impl<W: World> Writer<'_, W> {
             if !replica.waiting.is_empty() || replica.is_complete {
                 return Ok(replica.applied.next_index() > before);
             }
-            match (replica.source.read)()? {
+            match replica.read(self.truncate_damaged)? {
                 Some(LogPart::Base(chunk)) => self.write_base(replica, chunk).await?,
                 Some(LogPart::Entries(entries)) => replica.waiting = entries.into(),
                 None => replica.is_complete = true,
@@ -404,7 +443,7 @@ fn too_far_apart(ahead: &str, behind: &str) -> BackupError {
 fn map_events<W: World>(
     replicas: &[Replica<W>],
     cut: &Cut,
-    request: &RestoreRequest,
+    deleted: &[Event],
     node: &JoinedNode,
     time: Timestamp,
 ) -> Result<Batch, BackupError> {
@@ -413,8 +452,7 @@ fn map_events<W: World>(
     let ends = replicas.iter().map(|replica| end(replica.log.id())).filter(|end| end.offset > 0).collect();
     let restored =
         pb::ClusterRestored { node: node.id, incarnation: node.incarnation.to_vec().into(), time: time.0, ends };
-    let deleted = |name: &String| Event::TopicDeleted(pb::TopicDeleted { name: name.clone(), ..Default::default() });
-    let events = request.without.iter().map(deleted).chain([Event::ClusterRestored(restored)]);
+    let events = deleted.iter().cloned().chain([Event::ClusterRestored(restored)]);
     let record = |event| NewRecord::new(pb::ClusterEvent { event: Some(event) }.encode_to_vec());
     let batch = Batch::encode(&events.map(record).collect::<Vec<_>>(), &Limits::default(), time);
     batch.map_err(|error| BackupError::Refused(format!("cannot write the cluster map: {error}")))

@@ -11,7 +11,7 @@ use crate::{
         Owner,
         checkpoint::{BaseImage, read_image_offline},
     },
-    wal::{Identity, OfflinePartition, OfflineWal, frame::HEADER_LEN, lock_offline, read_offline},
+    wal::{Identity, OfflinePartition, OfflineWal, frame::HEADER_LEN, lock_offline, open_offline},
     world::{Disk, DiskFile as _},
 };
 use corduroy_proto::Timestamp;
@@ -43,6 +43,10 @@ pub(super) struct SourceLog {
     pub read: Box<ReadPart<'static>>,
     /// Entries below this index are known to be committed.
     pub committed: u64,
+    /// Cursor commits from this index on may be ahead of the other logs. `None`: any of them may be.
+    pub cursors_end: Option<u64>,
+    /// The last run of the backup has not copied it.
+    pub is_skipped: bool,
 }
 
 /// An open source, which stays locked.
@@ -83,7 +87,7 @@ impl<D: Disk> OpenSource<D> {
     fn open_nodes(disk: &D, dirs: &[PathBuf]) -> Result<Self, BackupError> {
         let mut nodes: Vec<Arc<StoppedNode<D>>> = Vec::new();
         for dir in dirs {
-            let node = StoppedNode { disk: disk.clone(), dir: dir.clone(), wal: read_offline(disk, dir)? };
+            let node = StoppedNode { disk: disk.clone(), dir: dir.clone(), wal: open_offline(disk, dir)? };
             if let Some(first) = nodes.first().filter(|first| first.cluster() != node.cluster()) {
                 let first = first.dir.display();
                 let dir = dir.display();
@@ -131,14 +135,20 @@ impl<D: Disk> OpenSource<D> {
                 let file = manifest.logs.iter().find(|file| file.id() == id)?;
                 let mut reader = LogReader::new(disk, dir, file);
                 let path = dir.join(file.file_name());
-                Some(SourceLog { path, read: Box::new(move || reader.read()), committed: u64::MAX })
+                Some(SourceLog {
+                    path,
+                    read: Box::new(move || reader.read()),
+                    committed: u64::MAX,
+                    cursors_end: Some(file.cursors_end),
+                    is_skipped: file.is_skipped,
+                })
             }
             OpenSource::Nodes(nodes) => {
                 let replicas = nodes.iter().filter(|node| is_replica(node.wal.identity().node));
                 let replicas = replicas.filter_map(|node| Some((node, node.replica(id)?)));
                 // As in an election.
                 let (node, replica) = replicas.max_by_key(|(_, replica)| (replica.last, replica.committed))?;
-                Some(node.clone().log(replica))
+                Some(node.clone().log(replica, nodes.clone()))
             }
         }
     }
@@ -161,17 +171,26 @@ impl<D: Disk> StoppedNode<D> {
         (found.last >= found.last_before_reset).then_some(found)
     }
 
-    fn log(self: Arc<Self>, replica: OfflinePartition) -> SourceLog {
+    fn log(self: Arc<Self>, replica: OfflinePartition, all: Vec<Arc<Self>>) -> SourceLog {
         let committed = replica.committed.max(replica.purged).map_or(0, |id| id.index + 1);
         let path = self.dir.clone();
-        let mut reader = ReplicaReader { node: self, replica, base: None, base_offset: 0, next: 0 };
-        SourceLog { path, read: Box::new(move || reader.read().map_err(damaged(&reader.node.dir))), committed }
+        let next = replica.purged.map_or(0, |purged| purged.index + 1);
+        let mut reader = ReplicaReader { node: self, all, replica, base: None, base_offset: 0, next };
+        SourceLog {
+            path,
+            read: Box::new(move || reader.read().map_err(damaged(&reader.node.dir))),
+            committed,
+            cursors_end: None,
+            is_skipped: false,
+        }
     }
 }
 
 /// Reads the replica of a stopped node.
 struct ReplicaReader<D: Disk> {
     node: Arc<StoppedNode<D>>,
+    /// All nodes of the source. Another one may have an entry that is damaged here.
+    all: Vec<Arc<StoppedNode<D>>>,
     replica: OfflinePartition,
     /// The base, while it is being read.
     base: Option<BaseImage>,
@@ -192,7 +211,12 @@ impl<D: Disk> ReplicaReader<D> {
             self.base_offset += chunk.data.len() as u64;
             return Ok(Some(LogPart::Base(chunk)));
         }
-        let entries = wal.entries(id, self.next..u64::MAX, READ_BYTES).map_err(|error| error.to_string())?;
+        let intact_copy = || {
+            let copies = self.all.iter().filter_map(|node| node.wal.entries(id, self.next..self.next + 1, 1).ok());
+            copies.flatten().find(|entry| Some(entry.id) == wal.log_id(id, self.next))
+        };
+        let entries = wal.entries(id, self.next..u64::MAX, READ_BYTES);
+        let entries = entries.or_else(|error| intact_copy().map(|entry| vec![entry]).ok_or(error.to_string()))?;
         let Some(last) = entries.last() else { return Ok(None) };
         self.next = last.id.index + 1;
         Ok(Some(LogPart::Entries(entries)))

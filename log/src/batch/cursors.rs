@@ -26,10 +26,18 @@ pub(crate) enum CursorChange {
     /// Moves the start of the partition, which has no name: records below the offset cannot be read any more.
     Trim {
         offset: Offset,
+        /// The key index forgets the records below this offset. It differs from `offset` only in a restored log: a
+        /// restore takes trims back, but must not change which batches are accepted.
+        keys_below: Offset,
     },
 }
 
 impl CursorChange {
+    /// Deletes the records below an offset, and their keys.
+    pub(crate) fn trim(offset: Offset) -> Self {
+        CursorChange::Trim { offset, keys_below: offset }
+    }
+
     pub(crate) fn name(&self) -> &str {
         match self {
             CursorChange::Commit { name, .. } | CursorChange::Acquire { name } | CursorChange::Delete { name } => name,
@@ -60,7 +68,7 @@ pub(crate) fn seal_cursors(changes: &[CursorChange], time: Timestamp) -> Batch {
             CursorChange::Commit { offset, fence, .. } => (1, *offset, *fence),
             CursorChange::Acquire { .. } => (2, 0, 0),
             CursorChange::Delete { .. } => (3, 0, 0),
-            CursorChange::Trim { offset } => (4, *offset, 0),
+            CursorChange::Trim { offset, keys_below } => (4, *offset, *keys_below),
         };
         buffer.put_u8(kind);
         buffer.put_u8(0);
@@ -92,7 +100,7 @@ pub(super) fn decode(batch: &layout::Batch) -> Result<Vec<CursorChange>, BatchEr
             (1, offset, fence) => CursorChange::Commit { name, offset, fence },
             (2, 0, 0) => CursorChange::Acquire { name },
             (3, 0, 0) => CursorChange::Delete { name },
-            (4, offset, 0) if name.is_empty() => CursorChange::Trim { offset },
+            (4, offset, keys_below) if name.is_empty() => CursorChange::Trim { offset, keys_below },
             _ => return Err(BatchError::Cursor(number, "unknown kind")),
         });
     }

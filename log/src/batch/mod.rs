@@ -120,6 +120,16 @@ impl Batch {
         layout::keys(records)
     }
 
+    /// Whether it can only free space, so that a full disk takes it: trims, and the empty command batch with which
+    /// idempotency keys expire.
+    pub(crate) fn only_frees_space(&self) -> bool {
+        match self.0.header().kind {
+            Kind::Records => false,
+            Kind::Commands => self.records() == 0 && self.effects().is_empty() && self.sources().next().is_none(),
+            Kind::Cursors => self.cursor_changes().iter().all(|change| matches!(change, CursorChange::Trim { .. })),
+        }
+    }
+
     /// Its cursor changes. Empty for a batch of another kind.
     pub(crate) fn cursor_changes(&self) -> Vec<CursorChange> {
         match self.0.header().kind {

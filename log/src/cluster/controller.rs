@@ -12,9 +12,10 @@ use crate::{
     cluster::Appender,
     config::Config,
     halt::Halt,
-    id::{NodeId, Offset, PartitionId},
+    id::{NodeId, Offset, PartitionId, Term},
     partition::{FoldOptions, Machine, MachineFactory, NodeContext, Partition},
     peer::MemberList as _,
+    raft,
     wal::Identity,
     world::{Disk, World},
 };
@@ -63,7 +64,7 @@ pub(crate) struct Controller<W: World> {
     step: Mutex<&'static str>,
     /// Partitions that cannot be opened until an entry is repaired, each with its name and the reason.
     damaged: Mutex<BTreeMap<PartitionId, (String, String)>>,
-    /// Locked while partitions are opened and closed, and while the cleaner works on the files of one.
+    /// Locked while partitions are opened and closed, and while `retention` works on the files of one.
     pub(super) files: tokio::sync::Mutex<()>,
 }
 
@@ -82,6 +83,8 @@ struct Plan {
     options: FoldOptions,
     /// It is a partition of a service, so it needs a machine.
     is_of_service: bool,
+    /// The term from which this node goes on without the other replicas, which are lost.
+    forced_term: Option<Term>,
 }
 
 /// What this node needs of a new version of the map.
@@ -178,6 +181,7 @@ impl<W: World> Controller<W> {
             founders,
             options: FoldOptions::default(),
             is_of_service: false,
+            forced_term: None,
         };
         self.open(PartitionId::CLUSTER, plan, Some(self.map.machine::<W>())).await?;
         self.announce_opened();
@@ -229,7 +233,8 @@ impl<W: World> Controller<W> {
                     let founders = partition.founders.clone();
                     let options = topic.options();
                     let is_of_service = topic.service.as_ref() == Some(name);
-                    let plan = Plan { topic: name.clone(), order, founders, options, is_of_service };
+                    let forced_term = partition.forced_term(self.host.node);
+                    let plan = Plan { topic: name.clone(), order, founders, options, is_of_service, forced_term };
                     plans.insert(PartitionId::new(topic.id, number as u32), plan);
                 }
             }
@@ -252,12 +257,12 @@ impl<W: World> Controller<W> {
             let id = partition.id();
             match plans.get(&id) {
                 _ if id == PartitionId::CLUSTER => {}
-                Some(plan) => partition.set_order(&plan.order),
-                None => {
-                    tracing::info!(partition = %partition.name(), "closing a partition that was deleted or moved away");
+                Some(plan) if self.pending_force(id, plan).is_none() => partition.set_order(&plan.order),
+                _ => {
+                    tracing::info!(partition = %partition.name(), "closing a partition that was deleted, moved away or forced");
                     self.hosted.remove(id);
                     partition.stop().await;
-                    // The cleaner removes its files, once it knows that the map is current.
+                    // `retention` removes its files, once it knows that the map is current.
                     self.host.checkpoints.unwatch(id);
                 }
             }
@@ -302,8 +307,19 @@ impl<W: World> Controller<W> {
         self.host.views.forget(move |id| id.topic() != 0 && u64::from(id.topic()) <= next && !here.contains(&id));
     }
 
+    /// The term in which this node has yet to make itself the only member of a partition.
+    fn pending_force(&self, id: PartitionId, plan: &Plan) -> Option<Term> {
+        let term = plan.forced_term?;
+        let log = self.host.wal.partition(id);
+        log.last().max(log.last_before_reset()).is_none_or(|last| last.term < term).then_some(term)
+    }
+
     async fn open(&self, id: PartitionId, plan: Plan, machine: Option<Box<dyn Machine>>) -> Result<(), Halt> {
-        let Plan { topic, order, founders, options, is_of_service } = plan;
+        if let Some(term) = self.pending_force(id, &plan) {
+            let forced = raft::become_sole_member(&self.host.wal.partition(id), self.host.node, term, Vec::new()).await;
+            forced.map_err(|error| Halt::DiskFailed(error.to_string()))?;
+        }
+        let Plan { topic, order, founders, options, is_of_service, .. } = plan;
         let lacks_service = is_of_service && machine.is_none();
         let partition = Partition::open(self.host.clone(), id, topic, order, options, machine).await?;
         tracing::info!(partition = %partition.name(), restored = ?partition.restored(), applied = partition.applied_offset(), replayed = partition.replayed(), "opened");

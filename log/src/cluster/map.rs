@@ -81,7 +81,7 @@ impl Map {
                     self.topics.entry(topic.name.clone()).or_insert_with(|| TopicPlan::new(id, topic));
                 }
             }
-            Event::TopicDeleted(topic) => drop(self.topics.remove(&topic.name)),
+            Event::TopicDeleted(deleted) => self.topics.retain(|_, topic| topic.id != deleted.topic_id),
             Event::VersionsRaised(pb::VersionsRaised { format, protocol }) => {
                 // A node with an older build may have registered after this was proposed, so limit it to what all nodes
                 // know now.
@@ -110,12 +110,13 @@ impl Map {
                     plan.reach_target(version);
                 }
             }
-            Event::TopicAltered(pb::TopicAltered { name, replication, retention }) => {
-                if let Some(topic) = self.topics.get_mut(&name) {
+            Event::TopicAltered(pb::TopicAltered { name, topic_id, replication, retention }) => {
+                if let Some(topic) = self.topics.get_mut(&name).filter(|topic| topic.id == topic_id) {
                     topic.replication = if replication > 0 { replication } else { topic.replication };
                     topic.retention = retention.map_or(topic.retention, Into::into);
                 }
             }
+            Event::PartitionForced(forced) => self.force(forced, offset),
             Event::ClusterRestored(restored) => self.restore(restored, offset),
         }
     }
@@ -208,6 +209,20 @@ impl Map {
         }
     }
 
+    fn force(
+        &mut self,
+        pb::PartitionForced { topic_id, partition, node, replaces }: pb::PartitionForced,
+        offset: Offset,
+    ) {
+        let plan = partition_plan(&mut self.topics, topic_id, partition);
+        if let Some(plan) = plan.filter(|plan| plan.version == replaces && self.nodes.contains_key(&node)) {
+            plan.set_target(vec![node], offset);
+            plan.reach_target(offset);
+            plan.founders.clear();
+            plan.forced.push(node);
+        }
+    }
+
     /// The latest versions that all of these nodes know, according to their registrations.
     pub(crate) fn common_versions(&self, nodes: impl IntoIterator<Item = NodeId>) -> Versions {
         let of = |node| self.nodes.get(&node).map(Versions::of).unwrap_or_default();
@@ -260,12 +275,13 @@ impl Map {
     /// Number of replicas that a partition should have if it has these. The default grows with the number of nodes, and
     /// shrinks only if a node departs and no other one may take its place.
     pub(crate) fn wanted_replicas(&self, topic: &TopicPlan, replicas: &[NodeId]) -> usize {
+        let hosts = self.nodes.keys().filter(|node| self.may_host(topic, **node));
         if topic.replication > 0 {
-            return topic.replication as usize;
+            // A restored cluster begins with one node.
+            return hosts.count().max(replicas.len()).min(topic.replication as usize);
         }
-        let hosts = self.nodes.keys().filter(|node| self.may_host(topic, **node)).take(REPLICATION as usize);
         let staying = replicas.iter().filter(|node| !self.departing.contains_key(node));
-        hosts.count().max(staying.count())
+        hosts.take(REPLICATION as usize).count().max(staying.count())
     }
 }
 
@@ -356,6 +372,10 @@ impl<W: World> Machine for MapUpdater<W> {
 
     fn needs_entries_up_to(&self, _: u64) -> bool {
         false
+    }
+
+    fn detached(&self) -> Option<Box<dyn Machine>> {
+        Some(Arc::new(ClusterMap::default()).machine::<W>())
     }
 }
 

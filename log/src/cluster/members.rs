@@ -199,7 +199,7 @@ mod tests {
         map.get().apply(5, Event::TopicCreated(created));
         map.get().apply(6, Event::NodeLeaves(NodeLeaves { id: 2 }));
         assert_eq!((members.active(), members.staying()), (vec![1, 2, 4], vec![1, 4]));
-        map.get().apply(7, Event::TopicDeleted(TopicDeleted { name: "order".into(), ..TopicDeleted::default() }));
+        map.get().apply(7, Event::TopicDeleted(TopicDeleted { topic_id: 6, ..TopicDeleted::default() }));
         assert_eq!(members.active(), [1, 4]);
     }
 }

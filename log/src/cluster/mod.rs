@@ -24,13 +24,12 @@
 //! - Elections decide who leads; afterwards leadership moves back to the preferred nodes ([`balance`]).
 //! - [`planner`] moves replicas away from nodes that leave, and to nodes that have joined; [`removal`] checks whether a
 //!   node may leave; [`admission`] decides whether one may join.
-//! - [`cleaner`] frees disk space: it applies the retention of topics, and removes replicas that have left this node.
+//! - [`retention`] frees disk space: it applies the retention of topics, and removes replicas that have left this node.
 //! - [`members`] are the nodes of the cluster. A cluster begins with the configured ones. Before such a node starts any
 //!   Raft group, it asks every other one whether its id is free ([`controller`]). After that it needs only a majority.
 mod admission;
 mod appender;
 mod balance;
-mod cleaner;
 mod controller;
 mod hosted;
 mod leader_choice;
@@ -41,6 +40,7 @@ mod mover;
 mod placement;
 mod planner;
 mod removal;
+mod retention;
 mod topics;
 
 pub use leader_search::LeaderSearch;
@@ -48,7 +48,6 @@ pub use mover::Move;
 
 pub(crate) use appender::Appender;
 pub(crate) use balance::LeadershipBalancer;
-pub(crate) use cleaner::Cleaner;
 pub(crate) use controller::{Controller, DataDir, RUNNING};
 pub(crate) use hosted::HostedPartitions;
 #[cfg(feature = "testing")]
@@ -58,7 +57,8 @@ pub(crate) use members::Members;
 pub(crate) use mover::Mover;
 pub(crate) use placement::{REPLICATION, candidates, check_topic, place, runs_service};
 pub(crate) use planner::{Planner, pending_moves, waiting_moves};
-pub(crate) use removal::{check_keeping, check_removal};
+pub(crate) use removal::{LostPartition, check_keeping, check_removal, lost_partitions};
+pub(crate) use retention::RetentionTask;
 pub(crate) use topics::topic;
 
 /// Name of the topic that holds the cluster map.

@@ -1,7 +1,7 @@
 //! Whether an operator may remove a node from the cluster, or keep it after all. Pure functions.
 use super::{Departure, Map, TopicPlan};
 use crate::id::NodeId;
-use corduroy_proto::Timestamp;
+use corduroy_proto::{Timestamp, v1::PartitionForced};
 
 /// Number of partitions that have to move before a node has left. `members` are the ids of all members, and
 /// `unreachable` those of them that do not answer. The node itself may be one of these.
@@ -74,6 +74,60 @@ fn needed_replicas(topic: &TopicPlan) -> usize {
         0 => now,
         wanted => wanted,
     }
+}
+
+/// A partition that has lost its majority for good, and how it can go on.
+#[derive(Debug)]
+pub(crate) struct LostPartition {
+    pub topic: String,
+    pub event: PartitionForced,
+    /// Whether acknowledged records may be missing afterwards.
+    pub loses_records: bool,
+    /// What becomes of it, as a sentence.
+    pub outcome: String,
+}
+
+/// The partitions that have no majority without a node, and without the other departing ones that are `unreachable`.
+///
+/// # Errors
+/// Why they cannot go on, and what to do.
+pub(crate) fn lost_partitions(map: &Map, unreachable: &[NodeId], node: NodeId) -> Result<Vec<LostPartition>, String> {
+    if !unreachable.contains(&node) {
+        return Err(format!("node {node} answers, so nothing is lost: remove it without --force"));
+    }
+    let is_left =
+        |other: &NodeId| *other != node && !(unreachable.contains(other) && map.departing.contains_key(other));
+    let mut lost = Vec::new();
+    for (id, topic, plan) in map.partitions() {
+        let replicas = plan.replicas.iter().copied().filter(is_left).count();
+        if !plan.replicas.contains(&node) || 2 * replicas > plan.replicas.len() {
+            continue;
+        }
+        let name = format!("{topic}/{}", id.partition());
+        let loses_records = 2 * replicas < plan.replicas.len();
+        let (survivor, outcome) = match plan.hosts.iter().copied().filter(is_left).collect::<Vec<_>>()[..] {
+            [only] if loses_records => (only, "goes on, possibly without its last records,"),
+            [only] => (only, "goes on with all its records"),
+            [] => {
+                let may_host =
+                    |other: &NodeId| !unreachable.contains(other) && map.may_host(&map.topics[topic], *other);
+                let emptiest = map.nodes.keys().copied().filter(may_host).min_by_key(|other| map.partitions_on(*other));
+                let emptiest = emptiest.ok_or_else(|| format!("no node can take {name}. {START_ANOTHER}"))?;
+                (emptiest, "has lost all records and cursors, and begins again at offset 0")
+            }
+            _ => {
+                return Err(format!(
+                    "{name} has several copies left, which may differ. Delete its topic, or restore a new cluster from \
+                     the nodes: `corduroy restore --folder`"
+                ));
+            }
+        };
+        let event =
+            PartitionForced { topic_id: id.topic(), partition: id.partition(), node: survivor, replaces: plan.version };
+        let outcome = format!("{name} {outcome} on node {survivor}");
+        lost.push(LostPartition { topic: topic.into(), event, loses_records, outcome });
+    }
+    Ok(lost)
 }
 
 /// Checks that a node can stay, although an operator has removed it before.

@@ -78,32 +78,33 @@ impl<W: World> Controller<W> {
             let wanted = NewTopic { replication: Some(replication), service, ..NewTopic::new(name, partitions) };
             candidates(&wanted, &nodes, &map.nodes)?;
         }
-        self.alter(pb::TopicAltered { name: name.into(), replication, retention: None }).await
+        self.alter(name, replication, None).await
     }
 
     /// Changes which records a topic keeps. Returns when this node has applied it.
     pub(crate) async fn set_retention(&self, name: &str, retention: Retention) -> Result<Topic, LogError> {
         check_retention(retention)?;
-        if !self.map.get().topics.contains_key(name) {
-            return Err(LogError::UnknownTopic(name.into()));
-        }
-        self.alter(pb::TopicAltered { name: name.into(), replication: 0, retention: Some(retention.into()) }).await
+        self.alter(name, 0, Some(retention.into())).await
     }
 
-    async fn alter(&self, altered: pb::TopicAltered) -> Result<Topic, LogError> {
-        let name = altered.name.clone();
+    fn topic_id(&self, name: &str) -> Result<u32, LogError> {
+        self.map.get().topics.get(name).map(|plan| plan.id).ok_or_else(|| LogError::UnknownTopic(name.into()))
+    }
+
+    async fn alter(&self, name: &str, replication: u32, retention: Option<pb::Retention>) -> Result<Topic, LogError> {
+        let topic_id = self.topic_id(name)?;
+        let altered = pb::TopicAltered { name: name.into(), topic_id, replication, retention };
         self.propose(Event::TopicAltered(altered)).await?;
         let map = self.map.get();
-        map.topics.get(&name).map(|plan| topic(&map, &name, plan)).ok_or(LogError::UnknownTopic(name))
+        let plan = map.topics.get(name).filter(|plan| plan.id == topic_id);
+        plan.map(|plan| topic(&map, name, plan)).ok_or_else(|| LogError::UnknownTopic(name.into()))
     }
 
     /// Deletes a topic. Returns when this node has applied it.
     pub(crate) async fn delete_topic(&self, name: &str) -> Result<(), LogError> {
-        if !self.map.get().topics.contains_key(name) {
-            return Err(LogError::UnknownTopic(name.into()));
-        }
+        let topic_id = self.topic_id(name)?;
         let request_id = self.host.env.rng.next_id().to_vec().into();
-        let deleted = pb::TopicDeleted { request_id, name: name.into() };
+        let deleted = pb::TopicDeleted { request_id, name: name.into(), topic_id };
         self.propose(Event::TopicDeleted(deleted)).await?;
         Ok(())
     }
@@ -116,7 +117,7 @@ pub(crate) fn topic(map: &Map, name: &str, plan: &TopicPlan) -> Topic {
         name: name.into(),
         id: plan.id,
         partitions: plan.partitions.iter().map(|partition| partition.replicas.clone()).collect(),
-        replication: wanted.max().unwrap_or_default() as u32,
+        replication: plan.replication.max(wanted.max().unwrap_or_default() as u32),
         key_index: plan.key_index,
         service: plan.service.clone(),
         retention: plan.retention,

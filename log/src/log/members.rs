@@ -2,15 +2,18 @@
 use super::{Log, Topic};
 use crate::{
     address::NodeAddress,
-    cluster::{CLUSTER_TOPIC, Departure, Move, check_keeping, check_removal, pending_moves, waiting_moves},
+    cluster::{
+        CLUSTER_TOPIC, Departure, LostPartition, Move, check_keeping, check_removal, lost_partitions, pending_moves,
+        waiting_moves,
+    },
     error::LogError,
-    id::{Format, NodeId},
+    id::{Format, NodeId, PartitionId},
     peer::MemberList as _,
     world::World,
 };
 use corduroy_proto::{
     Consistency,
-    v1::{NodeLeaves, NodeStays, cluster_event::Event},
+    v1::{NodeLeaves, NodeStays, SourceOffsetRequest, cluster_event::Event},
 };
 
 /// A node of the cluster.
@@ -43,10 +46,12 @@ pub enum MemberState {
 }
 
 /// The removal of a node, which has begun.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Removal {
     /// Partitions that have to move before the node has left.
     pub partitions: u32,
+    /// After [`Log::remove_lost_node`]: what became of each partition without a majority, as a sentence.
+    pub forced: Vec<String>,
 }
 
 impl<W: World> Log<W> {
@@ -111,9 +116,58 @@ impl<W: World> Log<W> {
         self.change_map(Event::NodeLeaves(NodeLeaves { id: node })).await?;
         let map = controller.map.get();
         if map.departing.contains_key(&node) || map.removed.contains_key(&node) {
-            return Ok(Removal { partitions });
+            return Ok(Removal { partitions, forced: Vec::new() });
         }
         Err(LogError::Unavailable("another node leaves, too: try again".into()))
+    }
+
+    /// As [`Log::remove_node`], for a node that is lost for good. **This can lose acknowledged records**: partitions that
+    /// have no majority without it go on with the replica that is left, or begin again empty, at offset 0.
+    ///
+    /// # Errors
+    /// Also [`LogError::Invalid`] if the node answers, or if a service depends on the records that would be lost.
+    pub async fn remove_lost_node(&self, node: NodeId) -> Result<Removal, LogError> {
+        self.refresh_members().await?;
+        let controller = self.controller();
+        let ids = controller.members.ids();
+        let is_unreachable = |other: &NodeId| *other != self.node() && !self.peers().is_connected(*other);
+        let unreachable: Vec<NodeId> = ids.iter().copied().filter(is_unreachable).collect();
+        check_removal(&controller.map.get(), &ids, &unreachable, node).map_err(LogError::Invalid)?;
+        let lost = lost_partitions(&controller.map.get(), &unreachable, node).map_err(LogError::Invalid)?;
+        for partition in &lost {
+            self.check_loss(partition).await?;
+        }
+        let mut removal = self.remove_node(node).await?;
+        for LostPartition { event, outcome, .. } in lost {
+            self.change_map(Event::PartitionForced(event)).await?;
+            tracing::warn!(lost = node, "{outcome}");
+            removal.forced.push(outcome);
+        }
+        Ok(removal)
+    }
+
+    /// Refuses to lose records of a service, or of its source: it would skip the new records at their offsets.
+    async fn check_loss(
+        &self,
+        LostPartition { topic, event, loses_records, .. }: &LostPartition,
+    ) -> Result<(), LogError> {
+        if !loses_records {
+            return Ok(());
+        }
+        let source = PartitionId::new(event.topic_id, event.partition).0;
+        let request = SourceOffsetRequest { source, topic: topic.clone(), start: 0 };
+        let why = match self.controller().slowest_listener(request).await {
+            _ if self.topic(topic).is_some_and(|found| found.service.as_ref() == Some(topic)) => {
+                "it has the state of a service".into()
+            }
+            Ok(None) => return Ok(()),
+            Ok(Some((_, listener))) => format!("{listener} listens to it"),
+            Err(why) => why,
+        };
+        Err(LogError::Invalid(format!(
+            "{topic}/{} cannot go on without its records: {why}. Delete its topic, or restore a backup",
+            event.partition
+        )))
     }
 
     /// Cancels [`Log::remove_node`]. Replicas that have moved stay where they are.

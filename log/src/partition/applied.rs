@@ -1,16 +1,16 @@
 //! The state of a replica after all applied entries, and the applied offset, below which readers see records.
 use super::{
     Table,
-    fold::{Fold, FoldImage, FoldOptions, LogPosition, Rejection, SnapshotError, Verdict},
+    fold::{Fold, FoldImage, FoldOptions, LogPosition, Rejection, SnapshotError, TrimPoint, Verdict},
     machine::{CommittedEntry, Machine, MachineImage, TableImage},
 };
 use crate::{
-    batch::Batch,
+    batch::{Batch, BatchError},
     id::{LogId, Offset, PartitionId, Term},
     producer::{KeyDigest, ProducerId, ProducerStamp},
-    raft::ApplyResult,
+    raft::{ApplyResult, yield_now},
     view::IndexedState,
-    wal::LogHash,
+    wal::{EntryKind, LogHash, WalEntry},
 };
 use bytes::Bytes;
 use corduroy_proto::{Cursor, Timestamp, v1 as pb};
@@ -50,13 +50,15 @@ struct State {
     machine: Option<Box<dyn Machine>>,
     /// The position after the base. The log before it may be purged. Replicas have different bases, so it is not in the fold.
     base: Option<LogPosition>,
+    /// The machine has said that it needs no entry below this index. Asking it again may take long.
+    unneeded_below: u64,
 }
 
 impl AppliedState {
     pub(crate) fn new(options: FoldOptions, machine: Option<Box<dyn Machine>>) -> Self {
         AppliedState {
             options,
-            state: Mutex::new(State { fold: Fold::new(options), machine, base: None }),
+            state: Mutex::new(State { fold: Fold::new(options), machine, base: None, unneeded_below: 0 }),
             start: AtomicU64::new(0),
             end: AtomicU64::new(0),
             next_index: AtomicU64::new(0),
@@ -65,6 +67,15 @@ impl AppliedState {
             changed: Notify::new(),
             term_began: Notify::new(),
         }
+    }
+
+    /// A new, empty state of the same kind. `None`: its machine cannot be detached.
+    pub(crate) fn detached(&self) -> Option<Self> {
+        let machine = match &self.state().machine {
+            Some(machine) => Some(machine.detached()?),
+            None => None,
+        };
+        Some(AppliedState::new(self.options, machine))
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
@@ -106,6 +117,18 @@ impl AppliedState {
         applied
     }
 
+    /// Applies an entry as the WAL has it.
+    pub(crate) fn apply_stored(
+        &self,
+        WalEntry { id, kind, payload, crc }: WalEntry,
+    ) -> Result<ApplyResult, BatchError> {
+        Ok(match kind {
+            EntryKind::Blank => self.apply_empty(id, crc),
+            EntryKind::Membership => self.change_membership(id, payload),
+            EntryKind::Batch => self.apply(id, &Batch::from_verified(payload, crc)?),
+        })
+    }
+
     /// Marks the partition as stopped and wakes all waiting tasks.
     pub(crate) fn close(&self) {
         self.closed.store(true, Ordering::Release);
@@ -136,6 +159,47 @@ impl AppliedState {
     /// The first offset that can be read. While a snapshot is being installed, it is above the applied offset.
     pub(crate) fn start(&self) -> Offset {
         self.start.load(Ordering::Acquire)
+    }
+
+    /// The start according to the applied trims, which is equal on all replicas.
+    pub(crate) fn trimmed(&self) -> Offset {
+        self.state().fold.start
+    }
+
+    /// Moves the start of this replica alone, ahead of a trim.
+    pub(crate) fn raise_start(&self, offset: Offset) {
+        self.start.fetch_max(offset, Ordering::AcqRel);
+    }
+
+    /// The last trim point that meets a condition. All earlier ones must meet it, too.
+    pub(crate) fn last_trim_point(&self, condition: impl Fn(&TrimPoint) -> bool) -> Option<TrimPoint> {
+        let state = self.state();
+        let points = state.fold.trim_points.all();
+        points[..points.partition_point(condition)].last().copied()
+    }
+
+    /// Approximate size of the log from its start on.
+    pub(crate) fn kept_bytes(&self) -> u64 {
+        let bytes_below = |offset| self.last_trim_point(|at| at.end <= offset).map_or(0, |at| at.log_bytes);
+        bytes_below(Offset::MAX).saturating_sub(bytes_below(self.start()))
+    }
+
+    /// The last trim point up to which neither readers nor the machine need an entry.
+    pub(crate) fn last_unneeded_point(&self) -> Option<TrimPoint> {
+        let State { fold, machine, unneeded_below, .. } = &mut *self.state();
+        let points = fold.trim_points.all();
+        let is_unneeded =
+            |at: &TrimPoint| at.end <= self.start() && !is_needed(machine.as_deref(), unneeded_below, at.index);
+        points[..points.partition_point(is_unneeded)].last().copied()
+    }
+
+    /// Frees the memory of the keys that trims have forgotten. Entries are applied in between.
+    pub(crate) async fn sweep_keys(&self) {
+        let shards = self.state().fold.keys.as_mut().map(|keys| keys.take_unswept());
+        for shard in shards.unwrap_or_default() {
+            self.state().fold.keys.iter_mut().for_each(|keys| keys.sweep(shard));
+            yield_now().await;
+        }
     }
 
     /// The applied offset.
@@ -282,7 +346,8 @@ impl AppliedState {
 
     /// Whether the machine may still read an entry up to this index.
     pub(crate) fn needs_entries_up_to(&self, index: u64) -> bool {
-        self.state().machine.as_ref().is_some_and(|machine| machine.needs_entries_up_to(index))
+        let State { machine, unneeded_below, .. } = &mut *self.state();
+        is_needed(machine.as_deref(), unneeded_below, index)
     }
 
     /// Whether the machine reads a topic as a source. `None`: there is no machine.
@@ -366,6 +431,14 @@ impl AppliedState {
         self.term_began.notify_waiters();
         Ok(())
     }
+}
+
+/// Asks a machine whether it needs an entry up to this index, and remembers if not.
+fn is_needed(machine: Option<&dyn Machine>, unneeded_below: &mut u64, index: u64) -> bool {
+    if index >= *unneeded_below && !machine.is_some_and(|machine| machine.needs_entries_up_to(index)) {
+        *unneeded_below = index + 1;
+    }
+    index >= *unneeded_below
 }
 
 /// A copy of a partition's state at one entry, to be written as a checkpoint.

@@ -10,21 +10,27 @@ use corduroy_proto::{
 };
 use openraft_rt::{AsyncRuntime, Instant as _};
 use prost::Message as _;
-use std::{sync::Arc, time::Duration};
+use std::{collections::BTreeMap, time::Duration};
 
 /// Approximate bytes of entries in one response.
 const READ_BYTES: u64 = 2 << 20;
 /// Maximum number of entries in one response. Some have no bytes.
 const READ_ENTRIES: u64 = 16 << 10;
-/// How long the log is not purged after a request that others will follow.
+/// How long the entries that a backup needs next are kept after its request.
 const LEASE: Duration = Duration::from_secs(10);
 
-/// Keeps the log from being purged while a backup reads it. It expires, because the backup may die.
-pub(super) struct BackupLease<W: World> {
-    _held: Arc<()>,
-    renewed: InstantOf<W>,
+/// Keeps the entries that backups have not read yet from being purged. Leases expire, because a backup may die.
+pub(super) struct BackupLeases<W: World> {
+    /// The next index of each backup, and the time of its last request.
+    positions: BTreeMap<u64, InstantOf<W>>,
     /// The base that is being read. Verifying it for each chunk would take too long.
     base: Option<BaseImage>,
+}
+
+impl<W: World> Default for BackupLeases<W> {
+    fn default() -> Self {
+        BackupLeases { positions: BTreeMap::new(), base: None }
+    }
 }
 
 impl<W: World> Partition<W> {
@@ -57,15 +63,14 @@ impl<W: World> Partition<W> {
     }
 
     async fn lease_base(&self) -> Result<BaseImage, String> {
-        let mut lease = self.core.backup.lock().await;
-        let lease = self.renew(&mut lease);
-        let index = self.core.applied.base().ok_or("the log has no base")?.index - 1;
-        if let Some(base) = lease.base.as_ref().filter(|base| base.index() == index) {
-            return Ok(base.clone());
-        }
-        let base = self.core.host.checkpoints.checkpoints().read_base(self.id(), index).await;
-        lease.renewed = W::now();
-        Ok(lease.base.insert(base.map_err(|error| error.to_string())?).clone())
+        let mut leases = self.core.backup.lock().await;
+        let next = self.core.applied.base().ok_or("the log has no base")?.index;
+        let base = match leases.base.take().filter(|base| base.index() == next - 1) {
+            Some(base) => Ok(base),
+            None => self.core.host.checkpoints.checkpoints().read_base(self.id(), next - 1).await,
+        };
+        leases.positions.insert(next, W::now());
+        Ok(leases.base.insert(base.map_err(|error| error.to_string())?).clone())
     }
 
     async fn read_stored_entries(&self, pb::EntryRange { from, to }: pb::EntryRange) -> Result<Part, String> {
@@ -76,23 +81,20 @@ impl<W: World> Partition<W> {
         if entries.first().is_none_or(|first| first.id.index != from) {
             return Err(format!("entry {from} is purged, or not applied yet"));
         }
-        if from + (entries.len() as u64) < to {
-            self.renew(&mut *self.core.backup.lock().await);
-        }
+        let mut leases = self.core.backup.lock().await;
+        leases.positions.remove(&from);
+        leases.positions.insert(from + entries.len() as u64, W::now());
         let entries = entries.into_iter().map(raft::wal_entry_to_wire).collect();
         Ok(Part::Entries(pb::EntryList { entries }.encode_to_vec().into()))
     }
 
-    fn renew<'a>(&self, lease: &'a mut Option<BackupLease<W>>) -> &'a mut BackupLease<W> {
-        let held = self.core.host.checkpoints.checkpoints().hold_base(self.id());
-        let base = lease.take().and_then(|lease| lease.base);
-        lease.insert(BackupLease { _held: held, renewed: W::now(), base })
-    }
-
-    /// Ends the lease of a backup that has stopped reading.
-    pub(super) fn expire_backup_lease(&self) {
-        if let Ok(mut lease) = self.core.backup.try_lock() {
-            lease.take_if(|lease| lease.renewed.elapsed() > LEASE);
-        }
+    /// Index of the first entry that a backup is about to read. Ends the leases of those that have stopped reading.
+    pub(super) fn backup_position(&self) -> Option<u64> {
+        // Locked for long only while the base is verified.
+        let Ok(mut leases) = self.core.backup.try_lock() else { return Some(0) };
+        let BackupLeases { positions, base } = &mut *leases;
+        positions.retain(|_, renewed| renewed.elapsed() <= LEASE);
+        base.take_if(|base| !positions.contains_key(&(base.index() + 1)));
+        positions.keys().next().copied()
     }
 }

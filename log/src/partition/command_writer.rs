@@ -44,6 +44,7 @@ use crate::{
 use bytes::Bytes;
 use corduroy_proto::Timestamp;
 use openraft::impls::ProgressResponder;
+use openraft_rt::WatchReceiver as _;
 use std::{
     fmt,
     sync::{
@@ -79,7 +80,9 @@ impl<W: World> Partition<W> {
 
     fn active_term(&self) -> Option<Term> {
         let term = self.core.raft.as_leader().ok()?.term();
-        (self.core.applied.term() >= term && self.core.end_reason().is_none()).then_some(term)
+        // After a restart the metrics still have the stored vote, by which a former leader seems to lead (R21).
+        let leads = self.core.metrics.borrow_watched().state.is_leader();
+        (leads && self.core.applied.term() >= term && self.core.end_reason().is_none()).then_some(term)
     }
 
     /// Waits until [`Partition::leader_term`] returns a term, and returns it. `None`: the partition has stopped, or this leader has lost
@@ -196,7 +199,8 @@ impl<W: World> CommandWriter<W> {
     ///
     /// # Errors
     /// An error of this call means that nothing was written: [`LogError::BatchTooLarge`], [`LogError::RecordTooLarge`] or
-    /// [`LogError::Invalid`]; [`LogError::Full`]; [`LogError::Stopped`]; [`LogError::Unavailable`] if the writer is not ready or a later
+    /// [`LogError::Invalid`]; [`LogError::Full`], unless the batch is empty;
+    /// [`LogError::Stopped`]; [`LogError::Unavailable`] if the writer is not ready or a later
     /// one was opened. The outcome may be [`LogError::NotLeader`]: the batch was not appended; or [`LogError::UnknownOutcome`]: it may
     /// still be accepted. After any error or a rejected batch, open a new writer.
     pub async fn write(
@@ -237,8 +241,11 @@ struct PreparedBatch {
 
 impl<W: World> Core<W> {
     fn prepare(&self, batch: &CommandBatch) -> Result<PreparedBatch, LogError> {
-        self.check_accepts_appends()?;
         let batch = batch.seal(&self.host.limits)?;
+        match self.check_accepts_appends() {
+            Err(LogError::Full { .. }) if batch.only_frees_space() => {}
+            checked => checked?,
+        }
         // This never fails as busy: an executor has only a few batches in flight, and must not starve beside clients that append.
         let admitted = self.appends.charge(batch.bytes().len());
         Ok(PreparedBatch { batch, admitted })

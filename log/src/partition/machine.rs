@@ -82,6 +82,12 @@ pub trait Machine: Send {
         true
     }
 
+    /// A new, empty machine of the same kind, which shares nothing with this one. The log uses it to compute the state at
+    /// an earlier entry, so that it can purge up to there. With the default it can purge only up to its checkpoints.
+    fn detached(&self) -> Option<Box<dyn Machine>> {
+        None
+    }
+
     /// Whether the leader of this partition reads a topic as a source. Retention keeps the records that it has not read.
     fn listens_to(&self, _topic: &str) -> bool {
         false

@@ -38,6 +38,7 @@ pub(crate) use checkpoint::table_of;
 pub use command_writer::{CommandWriter, WriteOutcome};
 pub use cursors::CURSOR_NAME_BYTES;
 pub use machine::{CommittedEntry, Machine, MachineFactory, MachineImage, TableImage};
+pub use retention::RetentionDelay;
 pub use types::{PartitionInfo, PlacedBatch, ReadResult, Role};
 
 pub(crate) use append::AppendQueue;
@@ -45,6 +46,7 @@ pub(crate) use applied::{AppliedState, Image};
 pub(crate) use checkpoint::{Checkpoints, Owner, Policy, ReceivedSnapshot, Scheduler};
 pub(crate) use copy_limit::CopyLimit;
 pub(crate) use fold::FoldOptions;
+pub(crate) use retention::PurgeRules;
 pub(crate) use types::bounds_request;
 
 use crate::{
@@ -53,7 +55,7 @@ use crate::{
     id::{LogId, NodeId, Offset, PartitionId},
     limits::{Limits, Timing},
     peer::Peers,
-    raft::{self, LogStore, Network, Raft, RaftConfig, StateMachine},
+    raft::{self, LogStore, Network, Raft, RaftConfig, StateMachine, StreamFloor},
     view::{ViewSet, ViewSource},
     vitals::{Budget, Vitals, Voters},
     wal::Wal,
@@ -109,9 +111,9 @@ pub(crate) struct Core<W: World> {
     /// Locked while a chunk of a snapshot is handled, and after the last one until the snapshot is installed.
     receiving: tokio::sync::Mutex<()>,
     /// Keeps the log from being purged while a backup reads it.
-    backup: tokio::sync::Mutex<Option<backup::BackupLease<W>>>,
-    /// At the leader: why records that the retention lets go are still kept.
-    trim_waits_for: Mutex<Option<String>>,
+    backup: tokio::sync::Mutex<backup::BackupLeases<W>>,
+    retention: Mutex<retention::RetentionState<W>>,
+    stream_floor: Arc<StreamFloor>,
     /// Number of committed entries that were applied on top of the checkpoint when the partition opened.
     replayed: u64,
     /// Last entry in the checkpoint from which the replica was restored, if any.
@@ -157,12 +159,12 @@ impl<W: World> Partition<W> {
         let restored = checkpoints.restore(&wal, &applied).map_err(|error| error.into_halt(&name))?;
         host.checkpoints.watch(applied.clone(), wal.clone());
         let log = LogStore::<W>::new(wal);
-        let machine = StateMachine::<W>::new(applied.clone(), log.clone(), checkpoints.clone())
-            .with_scheduler(host.checkpoints.clone());
+        let machine = StateMachine::<W>::new(applied.clone(), log.clone(), checkpoints.clone());
         let replayed = machine.catch_up().await.map_err(|error| unreadable(&name, &error))?;
         let voters = machine.check_tail().await.map_err(|error| unreadable(&name, &error))?;
         let voters = Arc::new(Voters::new(voters));
-        let network = Network::<W>::new(id, voters.clone(), &host);
+        let stream_floor = Arc::<StreamFloor>::default();
+        let network = Network::<W>::new(id, voters.clone(), stream_floor.clone(), &host);
         let raft = Raft::<W>::new(host.node, host.raft_config.clone(), network, log.clone(), machine).await;
         // `check_tail` has just read the same entries without an error, so an error of openraft means that they contradict each other.
         let raft = raft.map_err(|fatal| Halt::Corrupt(format!("{name} cannot start: {fatal}")))?;
@@ -185,7 +187,8 @@ impl<W: World> Partition<W> {
             newest_writer,
             receiving: tokio::sync::Mutex::default(),
             backup: tokio::sync::Mutex::default(),
-            trim_waits_for: Mutex::default(),
+            retention: Mutex::default(),
+            stream_floor,
             replayed,
             restored,
         });

@@ -1,119 +1,272 @@
-//! Shortens the log of a partition. `cluster::cleaner` calls this regularly.
+//! Shortens the log of a partition. `cluster::retention` calls this regularly.
 //!
 //! ```text
 //!   purged entries │ base │ trimmed records │ start ... records ... end
 //! ```
 //!
-//! The leader *trims*: it appends an entry that moves the start, and every replica refuses reads below it. Then each replica *purges* by
-//! itself: it makes one of its checkpoints the *base*, and removes the entries up to it. The WAL deletes segments that have no entries left.
+//! The leader *trims*: it appends an entry that moves the start to a trim point, and every replica refuses reads below it. Then each
+//! replica *purges* by itself: it makes a checkpoint the *base*, and removes the entries up to it. If it has no checkpoint near the start,
+//! it computes one by a replay. The WAL then frees the space.
 //!
 //! **Invariant**: the base and the log after it have all records from the start on. So they are all that a new replica needs.
 //! **Invariant** (R37): a checkpoint is read back, with its table, just before it becomes the base.
-use super::{Partition, checkpoint::CheckpointSummary};
+use super::{
+    Partition,
+    checkpoint::CheckpointSummary,
+    fold::{self, SIZE_STEPS, TrimPoint},
+};
 use crate::{
     batch::CursorChange,
     error::LogError,
     id::{Offset, PartitionId},
     topic::may_delete,
-    world::World,
+    wal::is_out_of_space,
+    world::{InstantOf, World},
 };
-use corduroy_proto::Retention;
-use std::io;
+use corduroy_proto::{Consistency, Retention, v1 as pb};
+use openraft_rt::Instant as _;
+use std::{io, ops::Range, sync::MutexGuard, time::Duration};
+
+/// A replay is worth its cost if it purges one byte for this many that stay.
+const KEPT_PER_REPLAYED: u64 = 4;
+/// A slow backup or replica may hold back one byte for this many that stay.
+const KEPT_PER_HELD: u64 = 2;
+
+/// Why a replica keeps records although the retention of their topic lets them go.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum RetentionDelay {
+    /// A service has not read them, or cannot be asked. The text names its partition.
+    #[error("{0}")]
+    Listener(String),
+    /// The partition or the cluster map has no leader with a majority.
+    #[error("{0}")]
+    Unavailable(String),
+    /// Their entries have the answers to commands whose idempotency keys have not expired.
+    #[error("answers to commands stay on disk until their idempotency keys expire (idempotency.keep)")]
+    Idempotency,
+    /// A backup is about to read them.
+    #[error("a backup is reading the deleted records")]
+    Backup,
+    /// A replica that is behind needs them.
+    #[error("a replica that is behind is copying the deleted records")]
+    Replica,
+    /// This node cannot write or rewrite a file. The text says why.
+    #[error("{0}")]
+    Storage(String),
+}
+
+impl RetentionDelay {
+    /// The kind as one word, such as `listener`, for metrics.
+    pub fn cause(&self) -> &'static str {
+        match self {
+            RetentionDelay::Listener(_) => "listener",
+            RetentionDelay::Unavailable(_) => "unavailable",
+            RetentionDelay::Idempotency => "idempotency",
+            RetentionDelay::Backup => "backup",
+            RetentionDelay::Replica => "replica",
+            RetentionDelay::Storage(_) => "storage",
+        }
+    }
+}
+
+/// The circumstances of a purge.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct PurgeRules {
+    /// How long trimmed records may stay in the log. `None`: until their space is worth a purge.
+    pub within: Option<Duration>,
+    /// The disk is low on space. Then every purge is worth its cost, and waits for no backup or replica.
+    pub is_low: bool,
+    /// All partitions together have too many [`Partition::excess_bytes`].
+    pub is_over_budget: bool,
+}
+
+/// What the last rounds have left behind.
+pub(super) struct RetentionState<W: World> {
+    trim_delay: Option<RetentionDelay>,
+    purge_delay: Option<RetentionDelay>,
+    /// When a purge last left no record that could go.
+    caught_up: Option<InstantOf<W>>,
+}
+
+impl<W: World> Default for RetentionState<W> {
+    fn default() -> Self {
+        RetentionState { trim_delay: None, purge_delay: None, caught_up: None }
+    }
+}
 
 impl<W: World> Partition<W> {
     /// Size of this replica's applied log in bytes, with the headers of its entries. It includes trimmed records that are not purged yet.
     pub fn log_bytes(&self) -> u64 {
-        self.total_bytes().saturating_sub(self.core.host.checkpoints.checkpoints().purged_bytes(self.id()))
+        self.total_bytes().saturating_sub(self.base().log_bytes)
     }
 
     /// The same, including purged entries.
     fn total_bytes(&self) -> u64 {
         let (last, bytes) = self.core.applied.progress();
-        last.map_or(0, |last| CheckpointSummary::log_bytes_at(last, bytes))
+        last.map_or(0, |last| fold::log_bytes(last.index, bytes))
     }
 
-    /// At the leader: why records are kept although the retention lets them go, such as `receipt/2 has read up to offset 120000`.
-    pub fn trim_waits_for(&self) -> Option<String> {
-        self.core.trim_waits_for.lock().expect("no panic while it is locked").clone()
+    /// The checkpoint after which the durable log begins. All zeros if the log is complete.
+    fn base(&self) -> CheckpointSummary {
+        self.core.host.checkpoints.checkpoints().base(self.id()).unwrap_or_default()
     }
 
-    pub(crate) fn set_trim_waits_for(&self, reason: Option<String>) {
-        *self.core.trim_waits_for.lock().expect("no panic while it is locked") = reason;
+    /// Why this replica keeps records although the retention lets them go. Only the leader knows of listening services.
+    pub fn retention_delay(&self) -> Option<RetentionDelay> {
+        let overdue = "a file with deleted records is not rewritten yet: the disk is low or slow, or the file has \
+                       damaged or uncommitted entries";
+        let overdue = self.core.log.wal().is_erasure_overdue().then(|| RetentionDelay::Storage(overdue.into()));
+        let state = self.retention_state();
+        state.trim_delay.clone().or(state.purge_delay.clone()).or(overdue)
     }
 
-    /// Tells the scheduler of checkpoints the retention of this partition alone.
-    pub(crate) fn set_retention(&self, retention: Retention) {
-        self.core.host.checkpoints.set_retention(self.id(), retention);
+    fn retention_state(&self) -> MutexGuard<'_, RetentionState<W>> {
+        self.core.retention.lock().expect("no panic while it is locked")
     }
 
-    /// The highest offset below which the retention allows deleting records. `None` unless it is above the start.
-    ///
-    /// It is the end of a checkpoint, because these tell the time and the size of the log at an offset.
-    pub(crate) async fn expired_offset(&self, retention: Retention) -> io::Result<Option<Offset>> {
-        let core = &self.core;
-        let checkpoints = core.host.checkpoints.checkpoints().summaries(core.id).await?;
+    pub(crate) fn set_trim_delay(&self, delay: Option<RetentionDelay>) {
+        self.retention_state().trim_delay = delay;
+    }
+
+    /// The highest offset below which the retention allows deleting records. `None` unless that needs another trim.
+    pub(crate) fn expired_offset(&self, retention: Retention) -> Option<Offset> {
         let size = self.total_bytes();
-        let now = core.host.vitals.wall_clock();
-        let is_expired =
-            |at: &&CheckpointSummary| may_delete(retention, at.time, size.saturating_sub(at.log_bytes), now);
-        Ok(checkpoints.iter().rfind(is_expired).map(|at| at.end).filter(|end| *end > core.applied.start()))
-    }
-
-    /// Size of the log from its start on, or more if the start is between two checkpoints.
-    pub(crate) async fn kept_bytes(&self) -> io::Result<u64> {
-        let checkpoints = self.core.host.checkpoints.checkpoints().summaries(self.id()).await?;
-        let at_start = checkpoints.iter().rfind(|at| at.end <= self.core.applied.start());
-        Ok(at_start.map_or(self.log_bytes(), |at| self.total_bytes().saturating_sub(at.log_bytes)))
+        let now = self.core.host.vitals.wall_clock();
+        let is_expired = |at: &TrimPoint| may_delete(retention, at.time, size.saturating_sub(at.log_bytes), now);
+        Some(self.core.applied.last_trim_point(is_expired)?.end).filter(|end| *end > self.core.applied.trimmed())
     }
 
     /// At the leader: moves the start to `offset`, unless it is there already.
     ///
     /// # Errors
-    /// As [`Partition::append`], but a disk that is nearly full is no error.
+    /// As [`Partition::append`], but a full disk is no error.
     pub(crate) async fn trim(&self, offset: Offset) -> Result<(), LogError> {
-        if offset <= self.core.applied.start() {
+        if offset <= self.core.applied.trimmed() {
             return Ok(());
         }
-        self.core.propose_change(CursorChange::Trim { offset })?.await.map(drop)
+        self.core.propose_change(CursorChange::trim(offset))?.await.map(drop)
     }
 
-    /// The next offset that this partition's service reads of a source. `None`: it does not listen to the topic.
+    /// Moves the start of this replica alone, to `limit` at most. On a full disk the trim may be behind entries that do not fit.
+    pub(crate) fn trim_alone(&self, retention: Retention, limit: Offset) {
+        // One step more, so that the leader's trim goes at least as far.
+        let bytes = retention.bytes.map(|bytes| bytes.saturating_add(bytes.div_ceil(SIZE_STEPS)));
+        let expired = self.expired_offset(Retention { bytes, ..retention });
+        self.core.applied.raise_start(expired.unwrap_or_default().min(limit));
+    }
+
+    /// The next offset that this partition's service reads of a source. `None`: it does not listen to the topic, or that offset is
+    /// deleted, so that it will never read on.
     ///
     /// # Errors
-    /// The service does not run on this node.
-    pub(crate) fn listener_offset(&self, topic: &str, source: PartitionId) -> Result<Option<Offset>, String> {
-        let listens = self.core.applied.listens_to(topic).ok_or("this node does not run the service")?;
-        Ok(listens.then(|| self.source_offset(source)))
+    /// The service does not run on this node, or this replica may be behind.
+    pub(crate) async fn listener_offset(&self, request: &pb::SourceOffsetRequest) -> Result<Option<Offset>, String> {
+        if !self.core.applied.listens_to(&request.topic).ok_or("this node does not run the service")? {
+            return Ok(None);
+        }
+        let offset = || Some(self.source_offset(PartitionId(request.source))).filter(|read| *read >= request.start);
+        if offset().is_none() {
+            self.core.await_consistency(Consistency::Linearizable).await.map_err(|error| error.to_string())?;
+        }
+        Ok(offset())
     }
 
-    /// Purges entries that nobody can read, if some of them keep a sealed segment from being deleted.
-    pub(crate) async fn purge(&self) -> io::Result<()> {
+    /// Bytes that could be purged, beyond those that a slow backup or replica may hold back.
+    pub(crate) fn excess_bytes(&self) -> u64 {
+        let Some(point) = self.core.applied.last_unneeded_point() else { return 0 };
+        let base = self.base();
+        // The log grows while a base is copied.
+        let allowed = self.total_bytes().saturating_sub(point.log_bytes) / KEPT_PER_HELD + base.bytes;
+        point.log_bytes.saturating_sub(base.log_bytes + allowed)
+    }
+
+    /// Purges entries that nobody needs, if that is due.
+    pub(crate) async fn purge(&self, rules: PurgeRules) {
+        self.core.applied.sweep_keys().await;
+        let result = self.try_purge(rules).await;
+        if result.as_ref().is_err_and(is_out_of_space) {
+            self.core.host.wal.request_space();
+        }
+        let delay = result.unwrap_or_else(|error| {
+            tracing::warn!(partition = %self.name(), %error, "cannot purge the log, retrying");
+            Some(RetentionDelay::Storage(format!("cannot purge the log: {error}")))
+        });
+        let has_trimmed_records = self.base().end < self.core.applied.start();
+        self.retention_state().purge_delay = delay.filter(|_| has_trimmed_records);
+    }
+
+    /// Returns what keeps it from purging up to the start.
+    async fn try_purge(&self, rules: PurgeRules) -> io::Result<Option<RetentionDelay>> {
         let core = &self.core;
         let log = core.log.wal();
         let checkpoints = core.host.checkpoints.checkpoints();
-        self.expire_backup_lease();
-        let after_base = core.applied.base().map(|base| base.index);
-        // A leader postpones a purge while a follower is being sent these entries. With ever later bases it might never be done.
-        let is_postponed =
-            after_base != log.purged_durably().map(|purged| purged.index + 1) && self.leader_term().is_some();
-        if is_postponed || checkpoints.is_base_held(core.id) || core.applied.has_stopped_checkpoints() {
-            return Ok(());
+        let backup = self.backup_position();
+        if core.applied.has_stopped_checkpoints() {
+            return Ok(Some(RetentionDelay::Storage("this node does not run the service".into())));
         }
         checkpoints.remove_before_base(log).await?;
-        if !log.is_sealed_up_to(u64::MAX) {
-            return Ok(());
+        let may_wait = !(rules.is_low || rules.is_over_budget && self.excess_bytes() > 0);
+        // A leader postpones a purge while a follower is being sent these entries. With ever later bases it might never be done.
+        let first = core.applied.base().map_or(0, |base| base.index);
+        if first != log.purged_durably().map_or(0, |purged| purged.index + 1) && self.leader_term().is_some() {
+            if !may_wait {
+                core.stream_floor.raise(first);
+            }
+            return Ok(Some(RetentionDelay::Replica));
         }
+        if may_wait && checkpoints.is_base_held(core.id) {
+            return Ok(Some(RetentionDelay::Replica));
+        }
+        let limit = backup.filter(|_| may_wait).unwrap_or(u64::MAX);
         let start = core.applied.start();
-        let frees_segment = |at: &CheckpointSummary| {
-            Some(at.last.index) >= after_base && at.end <= start && log.is_sealed_up_to(at.last.index)
+        let trimmed = core.applied.last_trim_point(|at| at.end <= start);
+        let unneeded = core.applied.last_unneeded_point();
+        let goal =
+            unneeded.and_then(|last| core.applied.last_trim_point(|at| at.index <= last.index && at.index < limit));
+        let [trimmed_end, unneeded_end, goal_end] = [trimmed, unneeded, goal].map(|at| at.map_or(0, |at| at.end));
+        if let Some(base) = self.next_base(rules, first..limit, goal).await? {
+            if base.end >= goal_end {
+                self.retention_state().caught_up = Some(W::now());
+            }
+            core.applied.set_base(base.position());
+            // The base is openraft's snapshot. When it learns of a new one, it purges the log up to there.
+            core.raft.trigger().snapshot().await.map_err(io::Error::other)?;
+        }
+        let for_answers = (unneeded_end < trimmed_end).then_some(RetentionDelay::Idempotency);
+        Ok(for_answers.or((goal_end < unneeded_end).then_some(RetentionDelay::Backup)))
+    }
+
+    /// Prepares a base at one of these entries: a checkpoint that exists, or else a new one at `goal`. `None`: no purge is due.
+    async fn next_base(
+        &self,
+        rules: PurgeRules,
+        entries: Range<u64>,
+        goal: Option<TrimPoint>,
+    ) -> io::Result<Option<CheckpointSummary>> {
+        let (applied, log) = (&self.core.applied, self.core.log.wal());
+        let checkpoints = self.core.host.checkpoints.checkpoints();
+        let base = self.base();
+        let goal = goal.filter(|goal| goal.end > base.end && entries.contains(&goal.index));
+        let caught_up = self.retention_state().caught_up;
+        let is_late =
+            goal.is_some() && rules.within.is_some_and(|time| caught_up.is_none_or(|at| at.elapsed() >= time));
+        if !is_late && !log.has_sealed_entries() {
+            return Ok(None);
+        }
+        let is_usable = |at: &CheckpointSummary| {
+            entries.contains(&at.last.index) && at.end <= applied.start() && !applied.needs_entries_up_to(at.last.index)
         };
-        let candidates = checkpoints.summaries(core.id).await?.into_iter().filter(frees_segment);
-        let Some(base) = candidates.take_while(|at| !core.applied.needs_entries_up_to(at.last.index)).last() else {
-            return Ok(());
+        if let Some(existing) = checkpoints.summaries(self.id()).await?.into_iter().rfind(is_usable) {
+            return checkpoints.prepare_base(log, existing.last.index).await.map(Some);
+        }
+        let is_worth_it = |goal: &TrimPoint| {
+            let kept = self.total_bytes().saturating_sub(goal.log_bytes);
+            is_late || rules.is_low || goal.log_bytes >= base.log_bytes + base.bytes.max(kept / KEPT_PER_REPLAYED)
         };
-        checkpoints.prepare_base(log, base.last.index).await?;
-        core.applied.set_base(base.position());
-        // The base is openraft's snapshot. When it learns of a new one, it purges the log up to there.
-        core.raft.trigger().snapshot().await.map_err(io::Error::other)
+        match goal.filter(is_worth_it).and_then(|goal| Some((goal, applied.detached()?))) {
+            Some((goal, scratch)) => checkpoints.replay_base(log, applied, scratch, goal.index).await.map(Some),
+            None => Ok(None),
+        }
     }
 }

@@ -1,6 +1,6 @@
 //! Receives the base of the leader, which sends it if this replica lacks entries that are purged there.
 use super::Partition;
-use crate::{raft, world::World};
+use crate::{raft, wal::Space, world::World};
 use corduroy_proto::v1 as pb;
 
 impl<W: World> Partition<W> {
@@ -26,7 +26,10 @@ impl<W: World> Partition<W> {
             core.log.wal().flushed().await.map_err(|error| error.to_string())?;
             return done(leader);
         }
-        if core.host.vitals.own_condition().space == crate::wal::Space::Full {
+        // A snapshot frees the whole log, so even a full disk takes one that fits.
+        let disk = core.host.vitals.disk_space();
+        let rest = chunk.state_bytes.saturating_add(chunk.table_bytes).saturating_sub(chunk.offset);
+        if disk.space == Space::Full && rest > disk.free {
             return Err("this node's disk is full".into());
         }
         let checkpoints = core.host.checkpoints.checkpoints();
@@ -35,8 +38,9 @@ impl<W: World> Partition<W> {
         tracing::info!(partition = %self.name(), %last, "installing a snapshot: the leader has purged entries that are missing here");
         let snapshot = raft::to_snapshot::<W>(received).map_err(|error| error.to_string())?;
         let answer = core.raft.install_full_snapshot(raft::to_vote::<W>(leader), snapshot).await;
-        checkpoints.end_transfer(core.id);
+        // After an error the group stops, but its state machine may still install the snapshot. So the files must stay.
         let vote = raft::from_vote::<W>(&answer.map_err(|fatal| fatal.to_string())?.vote);
+        checkpoints.end_transfer(core.id);
         // openraft installs nothing if it has learned meanwhile that its log has these entries.
         core.log.wal().flushed().await.map_err(|error| error.to_string())?;
         if vote == leader {

@@ -45,10 +45,10 @@ use std::{
 
 /// The oldest version of the protocol between nodes that this build speaks. Raise it only when no supported build
 /// needs it, because that ends rolling upgrades from those.
-pub(crate) const PROTOCOL: u32 = 4;
+pub(crate) const PROTOCOL: u32 = 5;
 /// The newest version. Raise it for every new kind or field of an entry or a snapshot, and for every change of how
 /// entries are applied. Write what is new only once `Log::protocol` has reached it.
-pub(crate) const PROTOCOL_MAX: u32 = 4;
+pub(crate) const PROTOCOL_MAX: u32 = 5;
 
 /// How many more frames a peer must confirm before that number is saved again. Saving it writes a frame, too, which the
 /// peer in turn remembers; with a small interval idle nodes would never stop writing.
@@ -126,7 +126,7 @@ impl<W: World> PeerDirectory<W> {
     }
 
     pub(crate) fn hello(&self, to: NodeId) -> Hello {
-        Hello { handshake: Some(self.handshake()), to }
+        Hello { handshake: Some(self.handshake()), to, address: self.address() }
     }
 
     /// This node's part of a handshake.
@@ -183,7 +183,7 @@ impl<W: World> PeerDirectory<W> {
             let detail = format!("this is node {}, not node {}", self.me(), hello.to);
             return refuse(Refusal::WrongNode, detail);
         }
-        match self.check(handshake).await {
+        match self.check(handshake).await.and_then(|()| self.check_address(handshake.node, &hello.address)) {
             Ok(()) => Ok(handshake.node),
             Err(HandshakeError::Refused(refused)) if ends_node(refused.refusal()) => {
                 let proof = proof(&self.me.identity.incarnation, refused.refusal(), handshake);
@@ -191,6 +191,28 @@ impl<W: World> PeerDirectory<W> {
             }
             Err(rejected) => Err(rejected),
         }
+    }
+
+    /// Refuses a replaced node at the address of its successor, where no peer would ever call it. At another address it
+    /// may return, because partitions may still need it.
+    fn check_address(&self, node: NodeId, address: &str) -> Result<(), HandshakeError> {
+        let successor = self.members.all().into_iter().rfind(|other| other.id > node && other.peer == address);
+        match successor.filter(|_| self.members.replaced().contains(&node)) {
+            Some(other) => {
+                refuse(Refusal::Removed, format!("node {} has taken the place of node {node} at {address}", other.id))
+            }
+            None => Ok(()),
+        }
+    }
+
+    /// The peer address of this node.
+    fn address(&self) -> String {
+        self.members.all().into_iter().find(|node| node.id == self.me()).map(|node| node.peer).unwrap_or_default()
+    }
+
+    /// Whether a peer has run before, so that another node at its address is likely its successor.
+    pub(super) fn may_be_replaced(&self, peer: NodeId) -> bool {
+        self.members.has_joined() || self.known.lock().expect("no panic while it is locked").contains_key(&peer)
     }
 
     /// Whether a refusal comes from the peer that this node knows and is meant for this process. Only refusals that end

@@ -361,7 +361,7 @@ fn handle_refusal<W: World>(directory: &PeerDirectory<W>, peer: NodeId, refused:
     if ends_node(refused.refusal()) {
         if directory.is_proven(peer, refused) {
             <W::Tasks as Tasks>::halt(match refused.refusal() {
-                Refusal::Removed => Halt::removed(directory.me()),
+                Refusal::Removed => Halt::Removed(refused.detail.clone()),
                 _ => {
                     directory.mark_lost(&detail);
                     Halt::DataLoss(detail.clone())
@@ -371,7 +371,10 @@ fn handle_refusal<W: World>(directory: &PeerDirectory<W>, peer: NodeId, refused:
         }
         detail += "; the refusal has no valid proof, so this node keeps its data and tries again";
     }
-    tracing::error!(peer, %detail, "a peer refused the handshake");
+    match refused.refusal() == Refusal::WrongNode && directory.may_be_replaced(peer) {
+        true => tracing::debug!(peer, %detail, "another node has the address of a peer"),
+        false => tracing::error!(peer, %detail, "a peer refused the handshake"),
+    }
     detail
 }
 

@@ -55,6 +55,8 @@ pub(crate) enum EntryError {
     Checksum(LogId, u32, u32),
     #[error("entry {0}: unknown kind {1}")]
     Kind(LogId, i32),
+    #[error("entry {0} does not follow the entry before it")]
+    Gap(LogId),
 }
 
 /// Converts an entry of openraft to one of the WAL.
@@ -152,9 +154,21 @@ pub(crate) fn append_to_wire<W: World>(stream: u64, request: &AppendEntriesReque
     }
 }
 
+/// Checks that the entries of an append follow its previous entry, without a gap. openraft does so only in debug builds.
+pub(super) fn check_consecutive(append: &pb::AppendBatch) -> Result<(), EntryError> {
+    let mut before = append.prev.map(|prev| prev.index);
+    for &pb::Entry { term, index, .. } in &append.entries {
+        if before.replace(index) != index.checked_sub(1) {
+            return Err(EntryError::Gap(LogId { term, index }));
+        }
+    }
+    Ok(())
+}
+
 pub(crate) fn to_append_request<W: World>(
     append: pb::AppendBatch,
 ) -> Result<AppendEntriesRequest<TypeConfig<W>>, EntryError> {
+    check_consecutive(&append)?;
     Ok(AppendEntriesRequest {
         vote: to_vote::<W>(vote_from_wire(append.vote.as_ref())),
         prev_log_id: append.prev.as_ref().map(|id| to_log_id::<W>(log_id_from_wire(id))),

@@ -3,13 +3,14 @@
 //! Votes and entries go through the same ordered writer, so a vote is always durable before the entries of its term. An append returns as
 //! soon as the entries are queued and readable from memory. The writer of the WAL tells openraft when they are synced.
 use super::{
-    convert::{EntryError, entry_from_wal, entry_to_wal, from_log_id, from_vote, to_log_id, to_vote},
+    convert::{EntryError, entry_from_wal, entry_to_wal, from_log_id, from_vote, sole_member, to_log_id, to_vote},
     types::TypeConfig,
 };
 use crate::{
+    batch::Batch,
     halt::Halt,
-    id::LogId,
-    wal::PartitionLog,
+    id::{LogId, NodeId, Term, Vote},
+    wal::{EntryKind, PartitionLog, WalEntry},
     world::{Tasks, World},
 };
 use futures::{Stream, stream};
@@ -120,6 +121,28 @@ impl<W: World> LogStore<W> {
         let start = start.max(first);
         start..end.min(next).max(start)
     }
+}
+
+/// Appends batches and a membership with this node alone, in a new term, and marks the whole log as committed. Raft must not be running.
+pub(crate) async fn become_sole_member<W: World>(
+    log: &PartitionLog<W>,
+    node: NodeId,
+    term: Term,
+    batches: Vec<Batch>,
+) -> io::Result<()> {
+    log.save_vote(Vote { term, node, committed: false }).await?;
+    let first = log.last().map_or(0, |last| last.index + 1);
+    let batches = batches.into_iter().map(|batch| (EntryKind::Batch, batch.bytes().clone()));
+    let contents = batches.chain([(EntryKind::Membership, sole_member(node))]);
+    let entry = |(index, (kind, payload)): (u64, (EntryKind, bytes::Bytes))| WalEntry {
+        id: LogId { term, index },
+        kind,
+        crc: crc32c::crc32c(&payload),
+        payload,
+    };
+    log.append((first..).zip(contents).map(entry).collect(), Box::new(drop));
+    log.save_committed(log.last());
+    log.flushed().await
 }
 
 /// An intact entry that this build cannot read halts the node. If it were skipped, the replicas would differ.

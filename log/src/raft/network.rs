@@ -1,8 +1,8 @@
 //! openraft's network, over the connections between nodes.
 use super::{
     convert::{
-        append_to_wire, from_log_id, from_vote, heartbeat_to_wire, log_id_from_wire, log_id_to_wire, to_log_id,
-        to_vote, transfer_to_wire, vote_from_wire, vote_to_wire,
+        append_to_wire, check_consecutive, from_log_id, from_vote, heartbeat_to_wire, log_id_from_wire, log_id_to_wire,
+        to_log_id, to_vote, transfer_to_wire, vote_from_wire, vote_to_wire,
     },
     snapshot::SnapshotSender,
     state_machine::SnapshotData,
@@ -36,18 +36,39 @@ use openraft::{
 use openraft_rt::Select2;
 use std::{
     pin::pin,
-    sync::{Arc, OnceLock},
+    sync::{
+        Arc, OnceLock,
+        atomic::{AtomicU64, Ordering},
+    },
     task::{Context, Poll},
     time::Duration,
 };
+use tokio::sync::Notify;
 
 /// Pause between attempts to replicate to an unreachable peer. An attempt without a connection costs almost nothing.
 const RETRY: Duration = Duration::from_millis(100);
+
+/// Ends the replication streams of a partition that are too far behind. openraft purges nothing that a stream has yet to
+/// send, so a slow replica could fill the disk of its leader. After the end of its stream it gets the base.
+#[derive(Default)]
+pub(crate) struct StreamFloor {
+    index: AtomicU64,
+    raised: Notify,
+}
+
+impl StreamFloor {
+    /// Ends the streams whose replicas lack an entry below this index.
+    pub(crate) fn raise(&self, index: u64) {
+        self.index.fetch_max(index, Ordering::AcqRel);
+        self.raised.notify_waiters();
+    }
+}
 
 /// Creates the network clients of one partition's Raft group.
 pub(crate) struct Network<W: World> {
     partition: PartitionId,
     voters: Arc<Voters>,
+    floor: Arc<StreamFloor>,
     peers: Arc<Peers<W>>,
     vitals: Arc<Vitals<W>>,
     copy_limit: Arc<CopyLimit<W>>,
@@ -55,9 +76,22 @@ pub(crate) struct Network<W: World> {
 }
 
 impl<W: World> Network<W> {
-    pub(crate) fn new(partition: PartitionId, voters: Arc<Voters>, host: &NodeContext<W>) -> Self {
+    pub(crate) fn new(
+        partition: PartitionId,
+        voters: Arc<Voters>,
+        floor: Arc<StreamFloor>,
+        host: &NodeContext<W>,
+    ) -> Self {
         let (peers, vitals, copy_limit) = (host.peers.clone(), host.vitals.clone(), host.copy_limit.clone());
-        Network { partition, voters, peers, vitals, copy_limit, checkpoints: host.checkpoints.checkpoints().clone() }
+        Network {
+            partition,
+            voters,
+            floor,
+            peers,
+            vitals,
+            copy_limit,
+            checkpoints: host.checkpoints.checkpoints().clone(),
+        }
     }
 
     fn client(&self, target: NodeId, heartbeats_only: bool) -> PeerClient<W> {
@@ -65,6 +99,7 @@ impl<W: World> Network<W> {
             target,
             partition: self.partition,
             voters: self.voters.clone(),
+            floor: self.floor.clone(),
             peers: self.peers.clone(),
             vitals: self.vitals.clone(),
             copy_limit: self.copy_limit.clone(),
@@ -94,6 +129,7 @@ pub(crate) struct PeerClient<W: World> {
     target: NodeId,
     partition: PartitionId,
     voters: Arc<Voters>,
+    floor: Arc<StreamFloor>,
     peers: Arc<Peers<W>>,
     vitals: Arc<Vitals<W>>,
     copy_limit: Arc<CopyLimit<W>>,
@@ -129,6 +165,10 @@ impl<W: World> PeerClient<W> {
             return Err(unreachable(&PeerError::OwnDiskStuck(self.target)));
         }
         Ok(())
+    }
+
+    fn too_far_behind(&self) -> RPCError<TypeConfig<W>> {
+        unreachable(&PeerError::Unavailable(self.target, "it lacks entries that are being purged".into()))
     }
 
     /// The time to wait before an append may be sent, because the target has no vote and copies old entries. `None`: it
@@ -300,7 +340,17 @@ fn pump<W: World, S>(client: &PeerClient<W>, input: S, appends: AppendStream) ->
 where
     S: Stream<Item = AppendEntriesRequest<TypeConfig<W>>> + Send + Unpin + 'static,
 {
-    let pump = Pump { client, input: Some(input), appends, delayed: None, window: Window::default(), failed: false };
+    let floor_raised = client.floor.raised.notified().boxed();
+    let pump = Pump {
+        client,
+        floor_raised,
+        unacked: None,
+        input: Some(input),
+        appends,
+        delayed: None,
+        window: Window::default(),
+        failed: false,
+    };
     let answers = stream::unfold(pump, async |mut pump| {
         let item = std::future::poll_fn(|cx| pump.poll(cx)).await?;
         Some((item, pump))
@@ -316,6 +366,9 @@ struct Pump<'c, W: World, S> {
     /// An append that waits for the limit on copies.
     delayed: Option<(BoxFuture<'static, ()>, pb::AppendBatch)>,
     window: Window,
+    /// Index of the first entry that the replica has not confirmed. `None`: the stream has had no append yet.
+    unacked: Option<u64>,
+    floor_raised: BoxFuture<'c, ()>,
     failed: bool,
 }
 
@@ -327,6 +380,13 @@ where
     fn poll(&mut self, cx: &mut Context<'_>) -> Poll<Option<Rpc<W, StreamAppendResult<TypeConfig<W>>>>> {
         if self.failed {
             return Poll::Ready(None);
+        }
+        while self.floor_raised.poll_unpin(cx).is_ready() {
+            self.floor_raised = self.client.floor.raised.notified().boxed();
+            if self.unacked.is_some_and(|index| index < self.client.floor.index.load(Ordering::Acquire)) {
+                self.failed = true;
+                return Poll::Ready(Some(Err(self.client.too_far_behind())));
+            }
         }
         loop {
             let progress = match self.poll_send(cx) {
@@ -345,6 +405,9 @@ where
                         true => append_result(self.client.target, ack.outcome),
                         false => Err(unreachable(&PeerError::Unexpected(self.client.target))),
                     };
+                    if let Ok(Ok(Some(matched))) = &result {
+                        self.unacked = Some(matched.index() + 1);
+                    }
                     self.failed = !matches!(result, Ok(Ok(_)));
                     return Poll::Ready(Some(result));
                 }
@@ -375,6 +438,9 @@ where
         match input.poll_next_unpin(cx) {
             Poll::Ready(Some(request)) => {
                 let append = append_to_wire::<W>(self.appends.id(), &request);
+                // The entries may have been purged while they were read.
+                check_consecutive(&append).map_err(|_| self.client.too_far_behind())?;
+                self.unacked.get_or_insert(append.prev.map_or(0, |prev| prev.index + 1));
                 let Some(pause) = self.client.pause_before(&append) else { return self.send(append) };
                 self.delayed = Some((W::sleep(pause).boxed(), append));
                 Ok(true)

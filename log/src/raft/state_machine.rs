@@ -8,7 +8,7 @@ use super::{
 };
 use crate::{
     id::LogId,
-    partition::{AppliedState, Checkpoints, ReceivedSnapshot, Scheduler},
+    partition::{AppliedState, Checkpoints, ReceivedSnapshot},
     raft::log_id_from_wire,
     vitals::VoterSets,
     world::World,
@@ -27,9 +27,6 @@ pub(crate) struct StateMachine<W: World> {
     applied: Arc<AppliedState>,
     log: LogStore<W>,
     checkpoints: Checkpoints<W>,
-    scheduler: Option<Scheduler<W>>,
-    /// Bytes of batches that a follower has applied since it last asked the scheduler.
-    unchecked_bytes: u64,
 }
 
 /// The content of a snapshot. `None` stands for this replica's base, which is read only while it is sent: any error of the state machine
@@ -39,24 +36,7 @@ type RaftSnapshot<W> = SnapshotOf<TypeConfig<W>, SnapshotData>;
 
 impl<W: World> StateMachine<W> {
     pub(crate) fn new(applied: Arc<AppliedState>, log: LogStore<W>, checkpoints: Checkpoints<W>) -> Self {
-        StateMachine { applied, log, checkpoints, scheduler: None, unchecked_bytes: 0 }
-    }
-
-    /// Lets it wait for the checkpoints of this scheduler when it catches up.
-    pub(crate) fn with_scheduler(self, scheduler: Scheduler<W>) -> Self {
-        StateMachine { scheduler: Some(scheduler), ..self }
-    }
-
-    /// Called after each batch that no client of this node waits for. A log that has a base will be purged again, and needs checkpoints for that.
-    async fn pace(&mut self, bytes: u64) {
-        self.unchecked_bytes += bytes;
-        let is_due = |scheduler: &&Scheduler<W>| self.unchecked_bytes >= scheduler.check_bytes();
-        let Some(scheduler) = self.scheduler.as_ref().filter(is_due) else { return };
-        self.unchecked_bytes = 0;
-        if self.applied.base().is_some() {
-            self.applied.publish();
-            Box::pin(scheduler.wait_if_overdue(self.log.wal().id())).await;
-        }
+        StateMachine { applied, log, checkpoints }
     }
 
     /// The last entry of the base.
@@ -171,11 +151,9 @@ impl<W: World> RaftStateMachine<TypeConfig<W>> for StateMachine<W> {
     {
         while let Some(next) = entries.next().await {
             let (entry, responder) = next?;
-            let bytes = if let EntryPayload::Normal(batch) = &entry.payload { batch.bytes().len() } else { 0 };
             let applied = self.apply_entry(entry);
-            match responder {
-                Some(responder) => responder.send(applied),
-                None => self.pace(bytes as u64).await,
+            if let Some(responder) = responder {
+                responder.send(applied);
             }
         }
         self.applied.publish();

@@ -87,7 +87,7 @@ async fn answer_to(serving: &Arc<ServerContext<SimWorld>>, first: Body, peer: Op
 fn hello(serving: &ServerContext<SimWorld>, incarnation: u8) -> Body {
     let incarnation = vec![incarnation; 16].into();
     let handshake = pb::Handshake { node: 2, incarnation, run: 71, ..serving.directory.handshake() };
-    Body::Hello(pb::Hello { handshake: Some(handshake), to: 1 })
+    Body::Hello(pb::Hello { handshake: Some(handshake), to: 1, address: String::new() })
 }
 
 /// A stream whose appends go to `received`, and are never answered.
@@ -98,7 +98,7 @@ fn stream_to(received: mpsc::UnboundedSender<ReceivedAppend<SimWorld>>) -> Repli
     });
     let appends = Arc::new(PendingAppends::new());
     let pending = Budget::new(MAX_PENDING_APPENDS);
-    ReplicationStream { handle, appends, pending }
+    ReplicationStream { partition: PartitionId::CLUSTER, handle, appends, pending }
 }
 
 /// A connection with one open stream.
@@ -141,7 +141,7 @@ impl TestConnection {
 fn append(bytes: usize) -> AppendBatch {
     let batch = Batch::encode(&[NewRecord::new(vec![b'x'; bytes])], &Limits::default(), Timestamp(1)).unwrap();
     let kind = pb::EntryKind::Batch.into();
-    let entry = pb::Entry { term: 1, index: 1, kind, payload: batch.bytes().clone(), crc: batch.crc() };
+    let entry = pb::Entry { term: 1, index: 0, kind, payload: batch.bytes().clone(), crc: batch.crc() };
     AppendBatch { stream: STREAM, entries: vec![entry], ..AppendBatch::default() }
 }
 
@@ -325,6 +325,19 @@ fn large_responses_are_sent_in_packets_of_their_own() {
 }
 
 /// R65: each connection is far below its own limit.
+#[test]
+fn append_with_a_gap_does_not_reach_raft() {
+    let sim = Sim::seed(0);
+    sim.run(async {
+        let mut connection = TestConnection::new(&node(&sim));
+        connection
+            .caller
+            .handle(Body::Append(AppendBatch { prev: Some(pb::LogId { term: 1, index: 7 }), ..append(1) }));
+        assert!(connection.failure().await.contains("does not follow"));
+        assert!(connection.received.try_recv().is_err());
+    });
+}
+
 #[test]
 fn received_bytes_are_bounded_over_all_connections() {
     let sim = Sim::seed(0);

@@ -32,11 +32,13 @@ pub enum RebuildReason {
     OtherLog,
     /// The entries that the view needs next were purged.
     BehindPurge,
+    /// Most of the store was for records that are deleted now.
+    Oversized,
 }
 
 impl RebuildReason {
     /// All reasons.
-    pub const ALL: [RebuildReason; 10] = [
+    pub const ALL: [RebuildReason; 11] = [
         RebuildReason::Missing,
         RebuildReason::Unopenable,
         RebuildReason::Version,
@@ -47,6 +49,7 @@ impl RebuildReason {
         RebuildReason::AheadOfApplied,
         RebuildReason::OtherLog,
         RebuildReason::BehindPurge,
+        RebuildReason::Oversized,
     ];
 
     /// The label in metrics.
@@ -62,6 +65,7 @@ impl RebuildReason {
             RebuildReason::AheadOfApplied => "ahead_of_applied",
             RebuildReason::OtherLog => "other_log",
             RebuildReason::BehindPurge => "behind_purge",
+            RebuildReason::Oversized => "oversized",
         }
     }
 }

@@ -98,12 +98,14 @@ pub(crate) fn may_campaign(me: Condition, voters: &VoterSets, others: &[Replica]
     is_needed || !(better && blocked)
 }
 
-/// If the disks of so many voters are full that the rest is no majority, the first of these nodes. The leader, which is
+/// If every majority that can be reached has a disk that is low or full, the first of these nodes. The leader, which is
 /// not in `others`, has room.
-pub(crate) fn full_majority(voters: &VoterSets, others: &[Replica]) -> Option<NodeId> {
-    let is_full = |other: &Replica| other.connected && other.condition.space == Space::Full;
-    let first = others.iter().find(|other| is_full(other))?.node;
-    let has_room = |node| !others.iter().any(|other| other.node == node && is_full(other));
+///
+/// A low disk still takes entries. So those in flight are committed, and a trim does not wait behind them.
+pub(crate) fn low_majority(voters: &VoterSets, others: &[Replica]) -> Option<NodeId> {
+    let is_low = |other: &Replica| other.condition.space != Space::Plenty;
+    let first = others.iter().find(|other| other.connected && is_low(other))?.node;
+    let has_room = |node| !others.iter().any(|other| other.node == node && (is_low(other) || !other.connected));
     (!voters.has_majority(has_room)).then_some(first)
 }
 
@@ -156,8 +158,8 @@ mod tests {
         super::may_campaign(me, &voters(others), others, is_needed)
     }
 
-    fn full_majority(others: &[Replica]) -> Option<NodeId> {
-        super::full_majority(&voters(others), others)
+    fn low_majority(others: &[Replica]) -> Option<NodeId> {
+        super::low_majority(&voters(others), others)
     }
 
     const FIT: Fitness = Fitness { space: Space::Plenty, stuck: false, stalled: false, clock_wrong: false };
@@ -233,10 +235,11 @@ mod tests {
 
     #[test]
     fn appends_are_refused_when_majority_is_full() {
-        assert_eq!(full_majority(&[full(2), full(3)]), Some(2));
-        assert_eq!(full_majority(&[full(2), well(3)]), None);
-        assert_eq!(full_majority(&[replica(2, Space::Low, false), full(3)]), None);
-        assert_eq!(full_majority(&[]), None);
+        assert_eq!(low_majority(&[full(2), full(3)]), Some(2));
+        assert_eq!(low_majority(&[full(2), well(3)]), None);
+        assert_eq!(low_majority(&[replica(2, Space::Low, false), full(3)]), Some(2));
+        assert_eq!(low_majority(&[Replica { connected: false, ..well(2) }, full(3)]), Some(3));
+        assert_eq!(low_majority(&[]), None);
     }
 
     /// While the voters change from 1, 2, 3 to 1, 2, 4.
@@ -247,7 +250,7 @@ mod tests {
         assert!(silent(&[well(2), well(3), well(4)]));
         assert!(!silent(&[well(2), well(3), slow(4)]) && !silent(&[well(2), gone(3), well(4)]));
         assert!(!silent(&[well(2), well(3)]), "node 4 was never heard");
-        let refused = |others: &[Replica]| super::full_majority(&joint, others);
+        let refused = |others: &[Replica]| super::low_majority(&joint, others);
         assert_eq!(refused(&[well(2), full(3), full(4)]), None);
         assert_eq!(refused(&[full(2), well(3), full(4)]), Some(2));
     }

@@ -1,7 +1,7 @@
 //! What this node knows about its own disk and clock and those of its peers.
 use super::{
     clocks::Clocks,
-    judge::{Condition, Replica, full_majority, must_be_silent},
+    judge::{Condition, Replica, low_majority, must_be_silent},
 };
 use crate::{
     id::NodeId,
@@ -30,8 +30,8 @@ pub(crate) struct Vitals<W: World> {
     wal: Wal<W>,
     timeouts: DiskTimeouts,
     others: Mutex<BTreeMap<NodeId, PeerState>>,
-    /// Whether the disk of any peer is full.
-    any_full: AtomicBool,
+    /// Whether the disk of any peer is low or full.
+    any_low: AtomicBool,
     /// See [`Vitals::leave`].
     leaving: AtomicBool,
     /// When a write was last found to be overdue, or a leadership was given up ([`Vitals::note_stall`]).
@@ -55,12 +55,12 @@ impl<W: World> Vitals<W> {
         others: impl Iterator<Item = NodeId>,
     ) -> Self {
         let others = others.map(|node| (node, PeerState::default())).collect();
-        let any_full = AtomicBool::new(false);
+        let any_low = AtomicBool::new(false);
         let leaving = AtomicBool::new(false);
         let overdue = Mutex::default();
         let clocks = Mutex::default();
         let began = W::now();
-        Vitals { wal, timeouts, others: Mutex::new(others), any_full, leaving, overdue, clock, clocks, began }
+        Vitals { wal, timeouts, others: Mutex::new(others), any_low, leaving, overdue, clock, clocks, began }
     }
 
     fn others(&self) -> MutexGuard<'_, BTreeMap<NodeId, PeerState>> {
@@ -82,10 +82,14 @@ impl<W: World> Vitals<W> {
     }
 
     /// Whether this node's disk can take this many more bytes of entries from a leader. A full disk still does while
-    /// they fit into the current segment or the reserve, so that entries in flight can be finished and a new leader can
-    /// start.
+    /// they fit into the current segment, so that entries in flight can be finished and a new leader can start.
     pub(crate) fn takes_entries(&self, bytes: u64) -> bool {
-        self.space() < Space::Full || bytes <= self.wal.room()
+        bytes <= self.wal.room()
+    }
+
+    /// Whether the WAL can write nothing at all, because even its reserve is used up.
+    pub(crate) fn waits_for_space(&self) -> bool {
+        self.wal.waits_for_space()
     }
 
     /// Free and total disk space.
@@ -172,21 +176,21 @@ impl<W: World> Vitals<W> {
             .collect()
     }
 
-    /// If the disks of so many voters are full that no majority can take entries, one of these nodes.
-    pub(crate) fn full_majority(&self, voters: &Voters) -> Option<NodeId> {
-        // Called for every append: look at the peers only if one of them is full.
-        if !self.any_full.load(Ordering::Relaxed) {
+    /// If every majority that can be reached has a disk that is low or full, one of these nodes.
+    pub(crate) fn low_majority(&self, voters: &Voters) -> Option<NodeId> {
+        // Called for every append: look at the peers only if one of them is low.
+        if !self.any_low.load(Ordering::Relaxed) {
             return None;
         }
         let voters = voters.get();
-        full_majority(&voters, &self.replicas(|node| voters.contains(node)))
+        low_majority(&voters, &self.replicas(|node| voters.contains(node)))
     }
 
     /// Forgets the nodes that have left the cluster.
     pub(crate) fn retain(&self, members: &[NodeId]) {
         let mut others = self.others();
         others.retain(|node, _| members.contains(node));
-        self.note_full(&others);
+        self.note_low(&others);
     }
 
     /// Records that the connection to a peer was opened or lost.
@@ -205,13 +209,13 @@ impl<W: World> Vitals<W> {
     fn update_peer<T>(&self, peer: NodeId, change: impl FnOnce(&mut PeerState) -> T) -> T {
         let mut others = self.others();
         let result = change(others.entry(peer).or_default());
-        self.note_full(&others);
+        self.note_low(&others);
         result
     }
 
-    fn note_full(&self, others: &BTreeMap<NodeId, PeerState>) {
-        let any_full = others.values().any(|other| other.condition.space == Space::Full);
-        self.any_full.store(any_full, Ordering::Relaxed);
+    fn note_low(&self, others: &BTreeMap<NodeId, PeerState>) {
+        let any_low = others.values().any(|other| other.condition.space != Space::Plenty);
+        self.any_low.store(any_low, Ordering::Relaxed);
     }
 }
 
@@ -282,14 +286,14 @@ mod tests {
             let judged = sim.spawn_on(1, async move {
                 let (_wal, vitals) = vitals(&inside, 3);
                 let full = Condition { space: Space::Full, ..Condition::default() };
-                assert_eq!(vitals.full_majority(&voters(&[1, 2, 3])), None);
+                assert_eq!(vitals.low_majority(&voters(&[1, 2, 3])), None);
                 vitals.record_condition(2, full);
-                assert_eq!(vitals.full_majority(&voters(&[1, 2, 3])), None, "two of three have room");
+                assert_eq!(vitals.low_majority(&voters(&[1, 2, 3])), None, "two of three have room");
                 vitals.record_condition(3, full);
-                assert_eq!(vitals.full_majority(&voters(&[1, 2, 3])), Some(2));
-                assert_eq!(vitals.full_majority(&voters(&[1])), None);
+                assert_eq!(vitals.low_majority(&voters(&[1, 2, 3])), Some(2));
+                assert_eq!(vitals.low_majority(&voters(&[1])), None);
                 vitals.record_condition(2, Condition::default());
-                assert_eq!(vitals.full_majority(&voters(&[1, 2, 3])), None);
+                assert_eq!(vitals.low_majority(&voters(&[1, 2, 3])), None);
                 vitals.retain(&[1, 2]);
                 assert_eq!(vitals.peers_health(), [(2, true)], "node 3 has left the cluster");
             });

@@ -56,6 +56,10 @@ pub(crate) enum Op {
     Mark {
         done: Callback,
     },
+    /// Asks for a new segment, if this is still the current one.
+    Rotate {
+        segment: u64,
+    },
     /// Sent by the writer's own timer, to check whether a mark is due.
     Alarm,
 }
@@ -71,7 +75,7 @@ impl Op {
             | Op::Reset { done, .. }
             | Op::Mark { done }
             | Op::Peer { done, .. } => done(Err(error)),
-            Op::Committed { .. } | Op::Alarm => {}
+            Op::Committed { .. } | Op::Rotate { .. } | Op::Alarm => {}
         }
     }
 }

@@ -232,6 +232,7 @@ impl<W: World> Wal<W> {
         let Ok(file) = segments.disk().open(&segments.path(file)) else { return Ok(false) };
         file.write_all_at(offset + HEADER_LEN as u64, &[&padded])?;
         file.sync_all()?;
+        file.evict(offset, frame_len(len.into()));
         let mut found = vec![0; padded.len()];
         file.read_exact_at(offset + HEADER_LEN as u64, &mut found)?;
         if found == padded { Ok(true) } else { Err(io::Error::other("the disk returns other bytes than were written")) }

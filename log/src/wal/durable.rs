@@ -46,7 +46,10 @@ impl DurableState {
     pub(crate) fn reset(&mut self, last: LogId) {
         let last_before_reset = self.last_before_reset.max(Some(last));
         let resets = self.resets.wrapping_add(1);
+        self.index.purge(u64::MAX);
+        let vacated = std::mem::take(&mut self.index.vacated);
         *self = DurableState { vote: self.vote, last_before_reset, resets, ..DurableState::default() };
+        self.index.vacated = vacated;
     }
 
     /// Locates entries in a cold file from now on, as far as they are still in the log.
@@ -60,6 +63,9 @@ impl DurableState {
         self.log.terms.replace(range.clone(), &cold.terms, next);
         if range.end == next {
             self.log.last = self.log.log_id(next - 1);
+        }
+        if range.start > cold.table.first {
+            self.index.vacated.insert(cold.file());
         }
         self.index.replace(Extent { range, ..cold.extent() });
     }
@@ -77,6 +83,13 @@ impl DurableState {
         let (first, next) = (log.first(), log.next());
         // The segment removed all earlier entries from its own first entry on, or from the end of the log.
         let cut = block.map_or(next, |block| block.first);
+        if resets != self.resets {
+            self.index.purge(u64::MAX);
+        }
+        // A footer does not list the entries that were written and purged within its segment.
+        if resets != self.resets || first > self.log.next() {
+            self.index.vacated.insert(segment.into());
+        }
         self.index.truncate(cut);
         self.index.purge(first);
         let mut terms = std::mem::take(&mut self.log.terms);

@@ -55,6 +55,8 @@ pub(crate) struct FairQueue {
     pub alarm: bool,
     /// Callbacks that wait for a mark.
     pub marks: Vec<Callback>,
+    /// The segment that the cleaner wants to be sealed.
+    pub rotate: Option<u64>,
 }
 
 impl FairQueue {
@@ -74,6 +76,10 @@ impl FairQueue {
                 return;
             }
             Op::Mark { done } => return self.marks.push(done),
+            Op::Rotate { segment } => {
+                self.rotate = Some(segment);
+                return;
+            }
             Op::Alarm => {
                 self.alarm = true;
                 return;

@@ -10,7 +10,7 @@ use super::{
 };
 use crate::id::PartitionId;
 use std::{
-    collections::{BTreeMap, VecDeque},
+    collections::{BTreeMap, BTreeSet, VecDeque},
     ops::Range,
     sync::{Arc, Mutex},
 };
@@ -157,6 +157,8 @@ pub(crate) struct Index {
     /// Number of the current segment. `active` has the entries in it.
     segment: u64,
     active: Table,
+    /// Files with the bytes of entries that were purged or relocated. The cleaner takes them from here.
+    pub(super) vacated: BTreeSet<FileId>,
 }
 
 impl Index {
@@ -195,6 +197,8 @@ impl Index {
 
     pub(crate) fn purge(&mut self, first_kept: u64) {
         let gone = first_kept.saturating_sub(self.active.first).min(self.active.slots.len() as u64);
+        let shortened = self.sealed.iter().take_while(|extent| extent.range.start < first_kept);
+        self.vacated.extend(shortened.map(|extent| extent.file).chain((gone > 0).then_some(self.segment.into())));
         self.active.slots.drain(..gone as usize);
         self.active.first += gone;
         while self.sealed.front().is_some_and(|extent| extent.range.end <= first_kept) {
@@ -232,7 +236,7 @@ impl Index {
     pub(crate) fn replace(&mut self, new: Extent) {
         let from = self.sealed.partition_point(|extent| extent.range.start < new.range.start);
         let to = self.sealed.partition_point(|extent| extent.range.start < new.range.end);
-        self.sealed.drain(from..to);
+        self.vacated.extend(self.sealed.drain(from..to).map(|extent| extent.file));
         if let Some(before) = self.sealed.range_mut(..from).next_back() {
             before.range.end = before.range.end.min(new.range.start);
         }
@@ -249,11 +253,6 @@ impl Index {
     /// The entries before the current segment, ascending.
     pub(crate) fn extents(&self) -> &VecDeque<Extent> {
         &self.sealed
-    }
-
-    /// Index of the first entry, unless it is in the current segment.
-    pub(crate) fn first_sealed(&self) -> Option<u64> {
-        self.sealed.front().map(|extent| extent.range.start)
     }
 
     /// Whether each entry but the first follows another one. Only a recovery over deleted segments leaves holes.

@@ -12,7 +12,7 @@ use crate::{
     world::World,
 };
 use futures::future::BoxFuture;
-use std::{fmt, future::Future, io, ops::Range, sync::Arc};
+use std::{fmt, future::Future, io, ops::Range, sync::Arc, time::Duration};
 use tokio::sync::oneshot;
 
 /// How often a read is tried if its file is gone. Each failure takes a whole round of the cleaner within one attempt.
@@ -226,9 +226,19 @@ impl<W: World> PartitionLog<W> {
         self.core.lock().durable().last_before_reset
     }
 
-    /// Whether the entry at `index`, or one before it, is in a sealed segment or a cold file.
-    pub(crate) fn is_sealed_up_to(&self, index: u64) -> bool {
-        self.core.lock().durable().index.first_sealed().is_some_and(|first| first <= index)
+    /// Whether an entry is in a sealed segment or a cold file.
+    pub(crate) fn has_sealed_entries(&self) -> bool {
+        !self.core.lock().durable().index.extents().is_empty()
+    }
+
+    /// Sets the time within which the bytes of purged entries must leave the disk. `None`: only their space matters.
+    pub(crate) fn erase_within(&self, time: Option<Duration>) {
+        self.core.lock().erase_within = time;
+    }
+
+    /// Whether purged entries are still on the disk, well after that time.
+    pub(crate) fn is_erasure_overdue(&self) -> bool {
+        self.core.lock().is_erasure_overdue
     }
 
     /// Reads the entries in `range` that are in the log, in order: at least one if there is any, and at most about

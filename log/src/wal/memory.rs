@@ -18,12 +18,13 @@ use super::{
 };
 use crate::id::{LogId, PartitionId, Vote};
 use std::{
-    collections::VecDeque,
+    collections::{BTreeSet, VecDeque},
     ops::Range,
     sync::{
         Arc, Mutex, MutexGuard,
         atomic::{AtomicU64, Ordering},
     },
+    time::Duration,
 };
 
 /// Memory that an entry of the hot tail needs besides its payload, in bytes.
@@ -142,6 +143,10 @@ pub(crate) struct State {
     truncating_from: u64,
     /// End of the entries that are in cold files, or are being copied there. They must not be truncated.
     relocated_end: u64,
+    /// Time within which the bytes of purged entries must leave the disk. `None`: there is no deadline.
+    pub(super) erase_within: Option<Duration>,
+    /// The cleaner has missed that deadline.
+    pub(super) is_erasure_overdue: bool,
 }
 
 impl State {
@@ -158,6 +163,8 @@ impl State {
             hot_bytes: 0,
             truncating: 0,
             truncating_from: 0,
+            erase_within: None,
+            is_erasure_overdue: false,
         }
     }
 
@@ -325,6 +332,11 @@ impl State {
 
     pub(super) fn relocate(&mut self, cold: &ColdHeader) {
         self.durable.relocate(cold);
+    }
+
+    /// The files that have lost entries of this log since the last call.
+    pub(super) fn take_vacated(&mut self) -> BTreeSet<FileId> {
+        std::mem::take(&mut self.durable.index.vacated)
     }
 
     // Changes of the durable log, by the writer after a sync.

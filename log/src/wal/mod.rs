@@ -107,10 +107,12 @@ pub use frame::LogHash;
 pub(crate) use frame::log_hash;
 pub use identity::Identity;
 pub use log::PartitionLog;
+pub(crate) use offline::open_offline;
 pub use offline::{OfflinePartition, OfflineWal, lock_offline, read_offline};
 pub(crate) use scrub::ScrubPosition;
 pub(crate) use segment::FileId;
 pub use space::Space;
+pub(crate) use supply::is_out_of_space;
 pub use supply::{DiskSpace, SupplyOptions};
 
 use self::{
@@ -411,10 +413,20 @@ impl<W: World> Wal<W> {
         self.inner.shared.supply.space()
     }
 
-    /// Bytes of entries that still fit on a full disk: in the current segment, or in one that uses the reserve.
+    /// Bytes of entries that still fit: into the current segment, or into further ones.
     pub(crate) fn room(&self) -> u64 {
         let Shared { room, supply, .. } = &*self.inner.shared;
-        room.load(Ordering::Relaxed).max(supply.reserve_room())
+        room.load(Ordering::Relaxed).max(supply.room())
+    }
+
+    /// Whether the writer has no space even for the smallest segment.
+    pub(crate) fn waits_for_space(&self) -> bool {
+        self.inner.shared.supply.is_blocked()
+    }
+
+    /// Gives up a preallocated file soon, for a caller that needs space to free more of it.
+    pub(crate) fn request_space(&self) {
+        self.inner.shared.supply.request_space();
     }
 
     /// How long the disk has been busy with the current batch; `None` if it is idle. Waiting for free space does not

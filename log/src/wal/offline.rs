@@ -62,6 +62,15 @@ pub fn lock_offline<D: Disk>(disk: &D, dir: &Path) -> Result<Option<D::Lock>, Op
 /// [`OpenError::Locked`] if the node is running, and the errors of [`Identity::read`] and
 /// [`Wal::open`](super::Wal::open).
 pub fn read_offline<D: Disk>(disk: &D, dir: &Path) -> Result<OfflineWal<D>, OpenError> {
+    open(disk, dir, Depth::Frames)
+}
+
+/// As [`read_offline`], but an entry is verified only when it is read. So damage in deleted records does no harm.
+pub(crate) fn open_offline<D: Disk>(disk: &D, dir: &Path) -> Result<OfflineWal<D>, OpenError> {
+    open(disk, dir, Depth::Headers)
+}
+
+fn open<D: Disk>(disk: &D, dir: &Path, depth: Depth) -> Result<OfflineWal<D>, OpenError> {
     // Check the identity first, so that no lock file is created in a foreign directory.
     Identity::read(disk, dir)?;
     let lock = identity::lock(disk, dir)?;
@@ -69,7 +78,7 @@ pub fn read_offline<D: Disk>(disk: &D, dir: &Path) -> Result<OfflineWal<D>, Open
     let segments = Segments::new(disk.clone(), dir);
     let tables = TableCache::new(0);
     let files = Files { segments: &segments, tables: &tables, cluster: identity.cluster, node: identity.node };
-    let replay = recover::recover(files, Depth::Frames)?.replay;
+    let replay = recover::recover(files, depth)?.replay;
     let peers = replay.peers.into_values().collect();
     let hot = HotBudget::new(0, 0);
     let state = |(id, durable)| (id, State::new(durable, hot.clone()));
@@ -102,11 +111,19 @@ impl<D: Disk> OfflineWal<D> {
         self.partitions.iter().map(view).collect()
     }
 
+    /// The log id of an entry, without reading it.
+    pub(crate) fn log_id(&self, partition: PartitionId, index: u64) -> Option<LogId> {
+        self.partitions.get(&partition)?.log().log_id(index)
+    }
+
     /// Reads entries as [`PartitionLog::entries`](super::PartitionLog::entries) does. An unknown partition has none.
+    /// Fails only if the first one cannot be read.
     pub fn entries(&self, partition: PartitionId, range: Range<u64>, max_bytes: u64) -> io::Result<Vec<WalEntry>> {
         let Some(state) = self.partitions.get(&partition) else { return Ok(Vec::new()) };
         let OfflineWal { identity: Identity { cluster, node, .. }, segments, tables, .. } = self;
         let reader = Reader { files: Files { segments, tables, cluster: *cluster, node: *node }, partition };
-        reader.entries(state.locate(range, max_bytes), max_bytes)
+        let read = |range| reader.entries(state.locate(range, max_bytes), max_bytes);
+        let first = range.start.max(state.log().first());
+        read(range).or_else(|_| read(first..first + 1))
     }
 }

@@ -29,6 +29,8 @@ use std::{io, path::Path};
 pub(crate) enum Depth {
     /// The footers, if they verify.
     Footers,
+    /// The same, and no payload of an entry that is known to be durable. Each is verified when it is read.
+    Headers,
     /// Every frame. The footers are compared with them.
     Frames,
 }
@@ -265,7 +267,7 @@ impl<D: Disk> Recovery<'_, D> {
         let sealed = SealedSegment::new(number, self.replay.first_sequence, next).ok_or_else(|| {
             corrupt(&self.files.segments.path(next.number), 0, "the segment header contradicts the segment before it")
         })?;
-        if self.depth == Depth::Footers || follows_gap {
+        if self.depth != Depth::Frames || follows_gap {
             let at = sealed.footer;
             match sealed.read_footer(self.files, next) {
                 Ok(footer) => {
@@ -289,6 +291,9 @@ impl<D: Disk> Recovery<'_, D> {
         let file = self.files.segments.reader(number).map_err(io_error("cannot open", &path))?;
         let mut scan =
             Scan::new(&*file, self.origin(number), self.replay.sequence).map_err(io_error("cannot read", &path))?;
+        if self.depth == Depth::Headers {
+            scan.unverified_below = sealed.range.end;
+        }
         while scan.offset() < sealed.range.end {
             let batch = scan.next_batch().map_err(|stop| stop_error(&path, stop))?;
             self.replay_batch(&path, number, batch)?;
@@ -325,6 +330,10 @@ impl<D: Disk> Recovery<'_, D> {
         let file = self.files.segments.reader(number).map_err(io_error("cannot open", &path))?;
         let mut scan =
             Scan::new(&*file, self.origin(number), self.replay.sequence).map_err(io_error("cannot read", &path))?;
+        if self.depth == Depth::Headers {
+            let mark = scan.rest().map_err(io_error("cannot read", &path))?.mark;
+            scan.unverified_below = mark.filter(|mark| mark.at.segment == number).map_or(0, |mark| mark.at.offset);
+        }
         let mut closed = false;
         let mut footer = None;
         let damage = loop {

@@ -105,9 +105,13 @@ impl<W: World> Writer<W> {
         if let Some(directory) = directory {
             self.index_by_footer(&directory);
         }
+        // The cleaner relocates only entries whose commit is durable.
+        self.pending.enqueue_deferred();
         let mut stats = self.shared.stats();
         stats.segment = at.segment;
         stats.durable_sequence = self.tail.durable.sequence;
+        self.shared.wake_cleaner.notify_one();
+        self.shared.supply.wake();
         Ok(())
     }
 

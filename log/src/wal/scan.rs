@@ -115,6 +115,8 @@ pub(crate) struct Scan<'a, F> {
     window_at: u64,
     /// Minimum number of bytes to read at a time.
     read: usize,
+    /// Payloads of entries below this offset are not verified.
+    pub(super) unverified_below: u64,
 }
 
 impl<'a, F: DiskFile> Scan<'a, F> {
@@ -127,7 +129,7 @@ impl<'a, F: DiskFile> Scan<'a, F> {
     /// a time.
     pub(crate) fn at(file: &'a F, origin: Origin, offset: u64, sequence: u64, read: usize) -> io::Result<Self> {
         let len = file.len()?;
-        Ok(Scan { file, len, origin, offset, sequence, window: Vec::new(), window_at: 0, read })
+        Ok(Scan { file, len, origin, offset, sequence, window: Vec::new(), window_at: 0, read, unverified_below: 0 })
     }
 
     /// Reads the footer whose batch is at `offset`, without its tables.
@@ -241,6 +243,9 @@ impl<'a, F: DiskFile> Scan<'a, F> {
     /// Reads the frame at `offset`, which must have the sequence number `sequence`.
     pub(super) fn frame(&mut self, offset: u64, sequence: u64) -> Result<ScannedFrame, ScanError> {
         let (header, header_bytes) = self.header(offset, sequence)?;
+        if header.kind.is_entry() && offset < self.unverified_below {
+            return Ok(ScannedFrame { offset, header, header_bytes, payload: Vec::new() });
+        }
         let Some(rest) = self.bytes(offset + HEADER_LEN as u64, header.frame_len() - HEADER_LEN as u64)? else {
             return Err(damage(offset, format!("the file ends inside frame {sequence}")));
         };

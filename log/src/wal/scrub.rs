@@ -10,7 +10,7 @@ use super::{
 use crate::{
     halt::Halt,
     id::{LogId, PartitionId},
-    world::{Disk, World},
+    world::{Disk, DiskFile as _, World},
 };
 use std::io;
 
@@ -79,6 +79,7 @@ impl<W: World> Wal<W> {
         let Some(last) = last else { return Ok(None) };
         let file = segments.disk().open_read(&segments.path(at.file))?;
         let origin = Origin { cluster: options.cluster, node: options.node, segment: at.file.number() };
+        file.evict(at.offset, STEP_BYTES);
         let mut scan = Scan::at(&file, origin, at.offset, at.sequence, STEP_BYTES as usize)?;
         let begin = at.offset;
         while at.sequence <= last && at.offset < begin + STEP_BYTES {

@@ -11,6 +11,9 @@
 //! batch and its sync. To take the spare, the writer writes its header, renames it and syncs the directory. Without a
 //! spare the writer creates a segment itself, a smaller one if needed.
 //!
+//! Freeing space needs space: for a new base, and for the live entries of a file. So a segment never takes more than half
+//! of what is free. If other programs take the rest, the reserve and then the spare are given up.
+//!
 //! **Invariant** (R15, R66): a lack of space is not a failure while a file has only its side name: it has no
 //! acknowledged data and is removed. Any other error, and any error from the rename on, is a failure of the disk.
 //! **Invariant** (R2): a spare becomes a segment only if its first block is all zeros. A power cut during a rename can
@@ -41,7 +44,7 @@ const RESERVE: &str = "reserve";
 /// Minimum length of a segment in bytes: enough for a vote and a mark.
 const MIN_SEGMENT_LEN: u64 = 2 * SEGMENT_HEADER_LEN;
 
-/// On a full disk, 1/8 of the segment is kept for votes and marks: followers refuse entries that would need it.
+/// On a full disk, 1/8 of the segment is kept for votes, marks, trims and the cluster map.
 pub(super) const VOTE_RESERVE_DIVISOR: u64 = 8;
 
 /// Options of preallocation and of the check for free space.
@@ -74,12 +77,16 @@ pub(crate) struct Supply {
     segment_bytes: u64,
     state: Mutex<State>,
     wake: Notify,
+    /// Locked while the spare is taken or deleted.
+    spare: Mutex<()>,
 }
 
 #[derive(Default)]
 struct State {
     gauge: Gauge,
     space: Space,
+    /// See [`Supply::request_space`].
+    is_space_requested: bool,
     ended: bool,
 }
 
@@ -91,7 +98,13 @@ pub(crate) fn is_out_of_space(error: &io::Error) -> bool {
 impl Supply {
     /// Without options, nothing is preallocated and free space is not checked.
     pub(crate) fn new(options: Option<SupplyOptions>, segment_bytes: u64) -> Self {
-        Supply { options, segment_bytes: round_up(segment_bytes), state: Mutex::default(), wake: Notify::new() }
+        Supply {
+            options,
+            segment_bytes: round_up(segment_bytes),
+            state: Mutex::default(),
+            wake: Notify::new(),
+            spare: Mutex::default(),
+        }
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
@@ -102,11 +115,34 @@ impl Supply {
         self.state().space
     }
 
-    /// Bytes of entries that fit into a segment that uses the reserve, without the part kept for votes.
-    pub(crate) fn reserve_room(&self) -> u64 {
-        let made = self.state().gauge.reserve == Preallocation::Ready;
-        let reserve = self.options.filter(|_| made).map_or(0, |options| options.reserve_bytes);
-        (reserve - reserve / VOTE_RESERVE_DIVISOR).saturating_sub(MIN_SEGMENT_LEN)
+    /// Bytes of entries that fit into further segments, without the space that the cleaner needs.
+    pub(super) fn room(&self) -> u64 {
+        let State { gauge, space, .. } = *self.state();
+        let in_spare = self.segment_bytes - self.segment_bytes / VOTE_RESERVE_DIVISOR;
+        match space {
+            Space::Full => 0,
+            _ if self.options.is_none() => u64::MAX,
+            _ => in_spare.max(gauge.free / 2),
+        }
+    }
+
+    /// Size of the spare and the reserve, as far as they exist.
+    pub(super) fn preallocated_bytes(&self) -> u64 {
+        let Gauge { spare, reserve, .. } = self.state().gauge;
+        let files = [(spare, self.segment_bytes), (reserve, self.options.map_or(0, |options| options.reserve_bytes))];
+        files.into_iter().filter(|(state, _)| *state == Preallocation::Ready).map(|(_, bytes)| bytes).sum()
+    }
+
+    /// Lets the supplier delete the reserve, or else the spare.
+    pub(super) fn request_space(&self) {
+        self.state().is_space_requested = true;
+        self.wake();
+    }
+
+    /// Whether a rotation that no batch needs would leave enough space for clients.
+    pub(super) fn can_spare_segment(&self) -> bool {
+        let Gauge { free, total, spare, .. } = self.state().gauge;
+        self.options.is_none() || spare == Preallocation::Ready && free >= self.thresholds(total).resume
     }
 
     pub(crate) fn report(&self) -> DiskSpace {
@@ -159,7 +195,7 @@ impl Supply {
     /// Creates a segment with space for `need` bytes after its header. `first` is the part of them that is already
     /// known. Returns the file and its length.
     ///
-    /// It tries, in this order: the spare, a new file of the usual length, the same after deleting the reserve, and
+    /// It tries, in this order: the spare, a new file, the same after deleting the reserve, and
     /// smaller files. It fails with an out-of-space error if none of them fits.
     pub(crate) fn new_segment<D: Disk>(
         &self,
@@ -175,10 +211,15 @@ impl Supply {
         {
             return Ok((file, len));
         }
+        let usual = len;
+        let affordable =
+            || self.options.map_or(usual, |_| round_up(self.measure(segments).free / 2).clamp(least, usual));
+        len = affordable();
         match segments.create(header, len, first) {
-            Err(error) if is_out_of_space(&error) => self.release_reserve(segments)?,
+            Err(error) if is_out_of_space(&error) => self.release(segments)?,
             made => return made.map(|file| (file, len)),
         }
+        len = affordable();
         loop {
             match segments.create(header, len, first) {
                 Err(error) if is_out_of_space(&error) && len > least => len = round_up(len / 2).max(least),
@@ -194,6 +235,7 @@ impl Supply {
         header: &SegmentHeader,
         first: &[&[u8]],
     ) -> io::Result<Option<D::File>> {
+        let _spare = self.spare.lock().expect("nothing panics while it holds the spare");
         if self.state().gauge.spare != Preallocation::Ready {
             return Ok(None);
         }
@@ -232,28 +274,26 @@ impl Supply {
         Ok(Some(file))
     }
 
-    /// Whether this many bytes are free. Deletes the reserve if that is needed.
+    /// Whether this many bytes are free. Deletes a preallocated file if that is needed.
     pub(super) fn make_room<D: Disk>(&self, segments: &Segments<D>, bytes: u64) -> io::Result<bool> {
         let is_free = || bytes == 0 || self.measure(segments).free >= bytes;
         if !is_free() {
-            self.release_reserve(segments)?;
+            self.release(segments)?;
         }
         Ok(is_free())
     }
 
-    /// Deletes the reserve, if there is one.
-    fn release_reserve<D: Disk>(&self, segments: &Segments<D>) -> io::Result<()> {
-        let reserve = segments.dir().join(RESERVE);
-        let made = self.options.is_some_and(|options| options.reserve_bytes > 0);
-        if made && segments.disk().exists(&reserve)? {
-            tracing::error!("no space for the next segment or the manifest: deleting the reserve");
-            match segments.disk().remove_file(&reserve) {
-                // The writer and the cleaner may both need the space.
-                Err(error) if error.kind() == io::ErrorKind::NotFound => {}
-                removed => removed?,
-            }
-            segments.disk().sync_dir(segments.dir())?;
+    /// Deletes the reserve. Without one, deletes the spare.
+    fn release<D: Disk>(&self, segments: &Segments<D>) -> io::Result<()> {
+        if segments.disk().exists(&segments.dir().join(RESERVE))? {
+            remove_preallocated(segments, RESERVE)?;
             self.update(|gauge| gauge.reserve = Preallocation::NoSpace);
+            return Ok(());
+        }
+        let _spare = self.spare.lock().expect("nothing panics while it holds the spare");
+        if self.state().gauge.spare == Preallocation::Ready {
+            remove_preallocated(segments, SPARE)?;
+            self.update(|gauge| gauge.spare = Preallocation::NoSpace);
         }
         Ok(())
     }
@@ -280,13 +320,16 @@ impl Supply {
 
     /// Measures the free space, and creates missing files.
     fn refill<D: Disk>(&self, segments: &Segments<D>, options: SupplyOptions) -> io::Result<()> {
+        if std::mem::take(&mut self.state().is_space_requested) {
+            self.release(segments)?;
+        }
         let gauge = self.measure(segments);
         if gauge.blocked {
             return Ok(());
         }
         let low = self.thresholds(gauge.total).low;
         if gauge.spare != Preallocation::Ready {
-            let made = preallocate(segments, SPARE, self.segment_bytes, gauge.free)?;
+            let made = preallocate(segments, SPARE, self.segment_bytes, gauge.free / 2)?;
             self.update(|gauge| gauge.spare = made);
         }
         // A deleted reserve is created again only if `low` bytes stay free beside it.
@@ -362,6 +405,16 @@ fn preallocate<D: Disk>(segments: &Segments<D>, name: &str, len: u64, free: u64)
     disk.rename(&side, &path)?;
     disk.sync_dir(dir)?;
     Ok(Preallocation::Ready)
+}
+
+fn remove_preallocated<D: Disk>(segments: &Segments<D>, name: &str) -> io::Result<()> {
+    tracing::error!(file = name, "the disk has no space left: deleting a preallocated file");
+    match segments.disk().remove_file(&segments.dir().join(name)) {
+        // Several threads may need the space.
+        Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+        removed => removed?,
+    }
+    segments.disk().sync_dir(segments.dir())
 }
 
 /// Checks a preallocated file, and removes it if it is not usable.

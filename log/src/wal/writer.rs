@@ -218,6 +218,12 @@ impl<W: World> Writer<W> {
                 self.batch.extend(self.pending.take_deferred());
             }
             self.commit().await?;
+            if self.pending.rotate.take() == Some(self.tail.at.segment) {
+                self.disk_timer.start();
+                self.rotate(BATCH_HEADER_LEN + self.footer_len()).await?;
+                self.mark().await?;
+                self.publish_room();
+            }
             if !self.pending.marks.is_empty() {
                 self.mark().await?;
                 self.pending.marks.drain(..).for_each(|done| done(Ok(())));
@@ -241,9 +247,6 @@ impl<W: World> Writer<W> {
             let end = self.capacity - footer.min(self.capacity / 4);
             if self.state != SegmentState::Open || self.tail.at.offset + len > end {
                 self.rotate(len + footer).await?;
-                // The cleaner relocates only entries whose commit is durable.
-                self.pending.enqueue_deferred();
-                self.shared.wake_cleaner.notify_one();
             }
             let segment = self.tail.at.segment;
             let offsets = self.write_batch().await?;

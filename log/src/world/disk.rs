@@ -46,6 +46,8 @@ pub trait DiskFile: fmt::Debug + Send + Sync + 'static {
     fn write_all_at(&self, offset: u64, buffers: &[&[u8]]) -> io::Result<()>;
     /// Fills `buffer` from `offset` on. Fails with `UnexpectedEof` where the file is too short.
     fn read_exact_at(&self, offset: u64, buffer: &mut [u8]) -> io::Result<()>;
+    /// Lets the next read of this synced range come from the device and not from memory, where the system can do that.
+    fn evict(&self, _offset: u64, _len: u64) {}
     /// The length of the file.
     fn len(&self) -> io::Result<u64>;
     /// Extends the file to `len` bytes; the new bytes read as zeros. Never shortens.

@@ -40,13 +40,16 @@ Examples:
   corduroy backup /mnt/backup --limit 50MB       at most 50 MB per second
   corduroy restore --help                        how to use it
 
-JSON: {\"cluster\",\"asOf\",\"topics\",\"partitions\",\"bytes\",\"newBytes\"}.")]
+JSON: {\"cluster\",\"asOf\",\"topics\",\"partitions\",\"bytes\",\"newBytes\",\"skipped\"}.")]
 pub(super) struct Args {
     /// Directory of the backup. Created if needed.
     dir: PathBuf,
     /// Maximum bytes per second, such as 50MB. Default: no limit.
     #[arg(long, value_name = "SIZE", value_parser = parse_limit)]
     limit: Option<u64>,
+    /// Topics or partitions not to copy, such as logs or orders/2, because they are lost. An earlier copy of them stays in the backup.
+    #[arg(long, value_name = "NAME,...", value_delimiter = ',')]
+    without: Vec<String>,
     #[command(flatten)]
     admin: AdminArgs,
 }
@@ -81,17 +84,20 @@ pub(super) fn run(args: &Args, format: Option<Format>) -> Result<(), Failure> {
     block_on(args.admin.run(async |admin| {
         let source = AdminSource { admin, limit: args.limit };
         let env = Env::real();
-        let BackupSummary { cluster, as_of, topics, partitions, bytes, new_bytes, damaged } =
-            back_up(&source, &env, &args.dir, &mut progress("copied")).await?;
+        let BackupSummary { cluster, as_of, topics, partitions, bytes, new_bytes, damaged, skipped } =
+            back_up(&source, &env, &args.dir, &args.without, &mut progress("copied")).await?;
         for damage in damaged {
             eprintln!("warning: {damage}. It was copied again; check the disk of the backup");
+        }
+        for name in &skipped {
+            eprintln!("warning: {name} was not copied: the backup has only what earlier runs have copied of it");
         }
         let mut out = Output::new();
         let as_of = rfc3339(as_of);
         match format.unwrap_or(Format::Text) {
             Format::Json => out.json(&json!({
                 "cluster": cluster.to_string(), "asOf": as_of, "topics": topics, "partitions": partitions,
-                "bytes": bytes, "newBytes": new_bytes,
+                "bytes": bytes, "newBytes": new_bytes, "skipped": skipped,
             }))?,
             Format::Text => out.line(&format!(
                 "{} has {}, {}, {} ({} new), as of {as_of}. Every log hash is verified",

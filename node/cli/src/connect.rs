@@ -34,6 +34,7 @@ pub(crate) struct GrpcArgs {
     #[arg(
         long,
         help_heading = "Connection",
+        global = true,
         visible_alias = "server",
         value_name = "ADDR,...",
         value_delimiter = ',',

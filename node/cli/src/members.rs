@@ -41,6 +41,10 @@ enum Command {
     Remove {
         /// Id of the node.
         id: u64,
+        /// The node is lost for good. Partitions that have no majority without it go on with the replica that is left, or begin again empty.
+        /// This can lose acknowledged records.
+        #[arg(long)]
+        force: bool,
     },
     /// Keep a node that is being removed. Partitions that have moved do not return.
     Keep {
@@ -61,8 +65,12 @@ pub(super) fn run(args: &Args, format: Option<Format>) -> Result<(), Failure> {
                     Format::Text => out.line(&to_text(&cluster))?,
                 }
             }
-            Some(Command::Remove { id }) => {
-                let partitions = admin.remove_node(id).await.map_err(refusal)?;
+            Some(Command::Remove { id, force }) => {
+                let (partitions, forced) = match force {
+ true => admin.remove_lost_node(id).await.map_err(refusal)?,
+ false => (admin.remove_node(id).await.map_err(refusal)?, Vec::new()),
+};
+forced.iter().for_each(|partition| eprintln!("warning: {partition}"));
                 match format {
                     Format::Json => out.json(&json!({ "removing": id, "partitions": partitions }))?,
                     Format::Text => out.hint(&format!(
@@ -170,6 +178,7 @@ fn describe_state(node: &NodeView) -> String {
     let running = match (node.pid, node.ready) {
         (None, _) => "no answer",
         (Some(_), false) => "not ready",
+        (Some(_), true) if node.disk.as_ref().is_some_and(|disk| disk.space == "full") => "disk full",
         (Some(_), true) if has_low_disk(node) => "disk low",
         (Some(_), true) => "ready",
     };

@@ -57,6 +57,9 @@ pub(super) struct Args {
     /// Topics to leave out.
     #[arg(long, value_name = "TOPIC,...", value_delimiter = ',')]
     without: Vec<String>,
+    /// End a partition before a damaged entry that no source has intact. Its later records are lost.
+    #[arg(long)]
+    truncate_damaged: bool,
     /// Confirm that --folder may lose acknowledged records.
     #[arg(long)]
     yes: bool,
@@ -78,7 +81,14 @@ pub(super) fn run(args: &Args, format: Option<Format>) -> Result<(), Failure> {
         None => Uuid::now_v7().into_bytes(),
     });
     let (dir, without) = (args.data.clone(), args.without.clone());
-    let request = RestoreRequest { source, dir, cluster, without, limits: Limits::default() };
+    let request = RestoreRequest {
+        source,
+        dir,
+        cluster,
+        without,
+        truncate_damaged: args.truncate_damaged,
+        limits: Limits::default(),
+    };
     block_on(async {
         let restored = restore(&request, &Env::real(), &mut progress("restored")).await?;
         restored.warnings.iter().for_each(|warning| eprintln!("warning: {warning}"));

@@ -28,7 +28,7 @@ Examples:
 
 JSON of `list`: [{\"name\",\"partitions\",\"replication\",\"keyIndex\",\"service\",\"retainSeconds\",\"retainBytes\"}]. \
 `create` and `alter` print one such object. `describe` prints one whose \"partitions\" are as in `corduroy status`, with \
-\"bytes\" and \"trimWaitsFor\".")]
+\"bytes\" and \"retentionDelay\".")]
 pub(super) struct Args {
     #[command(subcommand)]
     command: Command,
@@ -238,7 +238,7 @@ async fn describe(out: &mut Output, admin: &Admin, name: &str, format: Format) -
         Format::Json => {
             let row = |partition: &PartitionView| {
                 let mut row = json!(Partition::from(partition));
-                (row["bytes"], row["trimWaitsFor"]) = (json!(partition.bytes), json!(partition.trim_waits_for));
+                (row["bytes"], row["retentionDelay"]) = (json!(partition.bytes), json!(partition.retention_delay));
                 row
             };
             let rows: Vec<_> = partitions.into_iter().map(row).collect();
@@ -251,7 +251,7 @@ async fn describe(out: &mut Output, admin: &Admin, name: &str, format: Format) -
             out.line(&partitions_table(partitions.iter().copied()))?;
             let bytes = partitions.iter().map(|partition| partition.bytes).sum();
             out.line(&format!("size of one replica: {}", show_size(bytes)))?;
-            partitions.iter().try_for_each(|PartitionView { partition, trim_waits_for, .. }| match trim_waits_for {
+            partitions.iter().try_for_each(|PartitionView { partition, retention_delay, .. }| match retention_delay {
                 Some(reason) => out.line(&format!("{name}/{partition} cannot delete more: {reason}")),
                 None => Ok(()),
             })

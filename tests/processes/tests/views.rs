@@ -21,7 +21,7 @@ use tokio::task::JoinHandle;
 /// Number of different record keys.
 const KEYS: u64 = 40;
 /// Reasons to rebuild a view: values of a label of `corduroy_view_rebuilds_total`.
-const REASONS: [&str; 10] = [
+const REASONS: [&str; 11] = [
     "missing",
     "unopenable",
     "version",
@@ -32,6 +32,7 @@ const REASONS: [&str; 10] = [
     "ahead_of_applied",
     "other_log",
     "behind_purge",
+    "oversized",
 ];
 
 /// Acknowledged records.

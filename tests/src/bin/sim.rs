@@ -1,6 +1,6 @@
 //! `sim`: runs seeds of a simulator, replays one seed with its events, or shrinks a failing one.
 use clap::Parser;
-use corduroy_tests::{driver::Options, shop_sim::ShopSim, sim::LogSim, wal_sim::WalSim};
+use corduroy_tests::{driver::Options, shop_sim::ShopSim, sim::LogSim, space_sim::SpaceSim, wal_sim::WalSim};
 use std::process::ExitCode;
 
 /// Run the product's code against simulated faults, in virtual time
@@ -30,6 +30,7 @@ enum Choice {
     Wal(WalSim),
     Log(LogSim),
     Shop(ShopSim),
+    Space(SpaceSim),
 }
 
 fn main() -> ExitCode {
@@ -40,6 +41,7 @@ fn main() -> ExitCode {
         Choice::Wal(simulator) => options.run(&simulator),
         Choice::Log(simulator) => options.run(&simulator),
         Choice::Shop(simulator) => options.run(&simulator),
+        Choice::Space(simulator) => options.run(&simulator),
     };
     ExitCode::from(u8::from(!has_passed))
 }

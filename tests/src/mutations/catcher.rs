@@ -21,6 +21,8 @@ pub enum Simulator {
     Shop,
     /// `sim shop` with tills only. A seed takes a seventh of the time.
     Tills,
+    /// The disk space of a cluster: `sim space`.
+    Space,
 }
 
 impl Simulator {
@@ -31,6 +33,7 @@ impl Simulator {
             Simulator::Cluster => "sim log",
             Simulator::Shop => "sim shop",
             Simulator::Tills => "sim shop --only tills",
+            Simulator::Space => "sim space",
         }
     }
 
@@ -46,7 +49,7 @@ impl Catcher {
         if let Some(test) = name.strip_prefix("test ") {
             return Ok(Catcher::Test(test.into()));
         }
-        [Simulator::Wal, Simulator::Cluster, Simulator::Shop, Simulator::Tills]
+        [Simulator::Wal, Simulator::Cluster, Simulator::Shop, Simulator::Tills, Simulator::Space]
             .into_iter()
             .find(|simulator| simulator.name() == name)
             .map(Catcher::Simulator)

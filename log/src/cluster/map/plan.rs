@@ -1,11 +1,14 @@
 //! The topics of the map, and where the replicas of their partitions are and should be.
 use crate::{
-    id::{NodeId, Offset},
+    id::{NodeId, Offset, Term},
     partition::FoldOptions,
 };
 use bytes::Bytes;
 use corduroy_proto::{Retention, v1 as pb};
 use std::collections::BTreeSet;
+
+/// More terms than a partition will ever have by elections.
+const TERMS_PER_FORCE: Term = 1_000_000_000;
 
 /// A topic of the map.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -85,18 +88,26 @@ pub(crate) struct PartitionPlan {
     /// Every node that may have a replica: `replicas`, and all targets since these were reached. Such a node runs the
     /// partition.
     pub hosts: BTreeSet<NodeId>,
+    /// The node that went on alone, for each time that the majority was lost for good.
+    pub forced: Vec<NodeId>,
 }
 
 impl PartitionPlan {
     /// A partition whose replicas are where they should be.
     pub(crate) fn new(replicas: Vec<NodeId>) -> Self {
         let hosts = replicas.iter().copied().collect();
-        PartitionPlan { founders: replicas.clone(), replicas, target: None, version: 0, hosts }
+        PartitionPlan { founders: replicas.clone(), replicas, target: None, version: 0, hosts, forced: Vec::new() }
     }
 
     /// The nodes that should have a replica, the preferred leader first: the target, or the replicas if there is none.
     pub(crate) fn order(&self) -> &[NodeId] {
         self.target.as_deref().unwrap_or(&self.replicas)
+    }
+
+    /// The term in which a node has to go on alone, if it was the last one that was told to. It is above all earlier
+    /// terms, so it fences the lost replicas, and a log tells whether it has had this change.
+    pub(crate) fn forced_term(&self, node: NodeId) -> Option<Term> {
+        (self.forced.last() == Some(&node)).then_some(self.forced.len() as Term * TERMS_PER_FORCE)
     }
 
     /// Sets the target. The group may already have members of the last target, so those nodes stay hosts.
@@ -119,6 +130,7 @@ impl PartitionPlan {
         self.replicas = state.replicas;
         self.target = Some(state.target).filter(|target| !target.is_empty());
         self.version = state.version;
+        self.forced = state.forced;
         self.hosts = state.hosts.into_iter().collect();
     }
 
@@ -127,6 +139,7 @@ impl PartitionPlan {
             replicas: self.replicas.clone(),
             target: self.target.clone().unwrap_or_default(),
             version: self.version,
+            forced: self.forced.clone(),
             hosts: self.hosts.iter().copied().collect(),
         }
     }

@@ -30,10 +30,17 @@ fn second_topic_with_same_name_is_ignored() {
 fn recreated_topic_has_new_id() {
     let mut map = Map::default();
     map.apply(0, created("order", "a"));
-    map.apply(1, Event::TopicDeleted(pb::TopicDeleted { request_id: Bytes::new(), name: "order".into() }));
+    let deleted = Event::TopicDeleted(pb::TopicDeleted { name: "order".into(), topic_id: 1, ..Default::default() });
+    map.apply(1, deleted.clone());
     assert!(map.topics.is_empty());
     map.apply(2, created("order", "b"));
+    map.apply(3, deleted);
+    map.apply(
+        4,
+        Event::TopicAltered(pb::TopicAltered { name: "order".into(), topic_id: 1, replication: 7, retention: None }),
+    );
     assert_eq!(map.topics["order"].id, 3);
+    assert_ne!(map.topics["order"].replication, 7, "late events are for the old topic");
 }
 
 #[test]
@@ -197,15 +204,17 @@ fn late_plan_or_placement_is_ignored() {
 
 #[test]
 fn topic_on_removed_node_is_not_created() {
-    let deleted = Event::TopicDeleted(pb::TopicDeleted { name: "order".into(), ..Default::default() });
+    let topic_id = map_after([]).topics["order"].id;
+    let deleted = Event::TopicDeleted(pb::TopicDeleted { topic_id, ..Default::default() });
     let map = map_after([deleted, leaves(3), removed(3), created("order", "b")]);
     assert!(map.removed.contains_key(&3) && map.topics.is_empty());
 }
 
 #[test]
 fn replication_of_topic_is_altered() {
+    let topic_id = map_after([]).topics["order"].id;
     let altered = |name: &str, replication| {
-        Event::TopicAltered(pb::TopicAltered { name: name.into(), replication, retention: None })
+        Event::TopicAltered(pb::TopicAltered { name: name.into(), topic_id, replication, retention: None })
     };
     let map = map_after([altered("order", 2), altered("order", 0), altered("seats", 1)]);
     assert_eq!((map.topics["order"].replication, map.topics.len()), (2, 1));

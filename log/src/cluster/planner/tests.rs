@@ -124,7 +124,10 @@ fn replication_is_changed_by_one_replica_at_a_time() {
     let mut map = fixed_cluster(5, 10, 3);
     let nodes = running(1..=5);
     for (replication, moves) in [(5, 20), (1, 40), (2, 10)] {
-        apply(&mut map, Event::TopicAltered(TopicAltered { name: "order".into(), replication, retention: None }));
+        apply(
+            &mut map,
+            Event::TopicAltered(TopicAltered { name: "order".into(), topic_id: 1, replication, retention: None }),
+        );
         assert_eq!((pending_moves(&map), settle(&mut map, &nodes)), (10, moves));
         let loads = loads(&map);
         let average = 2 * replication as usize;

@@ -57,7 +57,7 @@ pub enum Expect {
     /// The partition ends at this offset, so the first record gets this offset.
     End(Offset),
     /// The last record with the key of these records has this offset; `None`: there is none. All records must have the same key, and the
-    /// topic a key index.
+    /// topic a key index. A key whose records a retention has deleted has none, so it is unique only for that long.
     LastOfKey(Option<Offset>),
 }
 
@@ -263,13 +263,14 @@ impl<W: World> Core<W> {
     }
 
     /// Refuses an append if the disks have no room for it (R66), or if no majority takes entries (R68). Followers do not check this,
-    /// because they refuse with the name of the leader anyway. Changes of the cluster map are small, so they are accepted until the disk is
-    /// completely full.
+    /// because they refuse with the name of the leader anyway. Changes of the cluster map are small, and one may free the disk, so they
+    /// are accepted as long as the WAL can write at all.
     pub(super) fn check_accepts_appends(&self) -> Result<(), LogError> {
         let vitals = &self.host.vitals;
-        let refused = if self.id == PartitionId::CLUSTER { Space::Full } else { Space::Low };
-        let here = (vitals.space() >= refused).then_some(self.host.node);
-        let Some(node) = here.or_else(|| vitals.full_majority(&self.voters)) else {
+        let is_map = self.id == PartitionId::CLUSTER;
+        let lacks_space = if is_map { vitals.waits_for_space() } else { vitals.space() != Space::Plenty };
+        let here = lacks_space.then_some(self.host.node);
+        let Some(node) = here.or_else(|| vitals.low_majority(&self.voters).filter(|_| !is_map)) else {
             return self.stall_reason().map_or(Ok(()), |why| Err(LogError::Unavailable(why)));
         };
         if self.raft.as_leader().is_err() {

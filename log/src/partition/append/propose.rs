@@ -206,6 +206,10 @@ impl<W: World> Proposer<W> {
         }
         let rejection = core.known_rejection(&job.conditions);
         match rejection {
+            // A newer leader may have trimmed the key's last record.
+            Some(rejection @ Rejection::Key { .. }) if job.conditions.key.is_some_and(|key| key.last.is_none()) => {
+                Admission::RefusedIfLeader(core.rejection_error(rejection, &job.conditions))
+            }
             Some(rejection) => Admission::Refused(core.rejection_error(rejection, &job.conditions)),
             None => Admission::Next,
         }

@@ -20,6 +20,10 @@ use std::{io, path::Path, sync::Arc};
 
 /// Maximum size of a chunk in bytes.
 const CHUNK_BYTES: u64 = 512 << 10;
+/// Bytes of entries that a replay reads at once.
+const READ_BYTES: u64 = 1 << 20;
+/// A replay ends after this many bytes, because other checkpoints wait for it, and its changes are in memory.
+const REPLAY_BYTES: u64 = 256 << 20;
 
 /// A verified base, to be sent in chunks: its encoded state, and then the file of its table.
 #[derive(Clone)]
@@ -99,25 +103,52 @@ impl<W: World> Checkpoints<W> {
         }
     }
 
-    /// Size of the log up to the base.
-    pub(crate) fn purged_bytes(&self, partition: PartitionId) -> u64 {
-        self.store.base_summary(partition).map_or(0, |base| base.log_bytes)
+    /// The checkpoint after which the durable log begins.
+    pub(crate) fn base(&self, partition: PartitionId) -> Option<CheckpointSummary> {
+        self.store.base_summary(partition)
     }
 
     /// Verifies a checkpoint with all of its table, and keeps it from now on. Then the log may be purged up to it. One that does not verify
     /// is never used again.
-    pub(crate) async fn prepare_base(&self, log: &PartitionLog<W>, index: u64) -> io::Result<()> {
+    pub(crate) async fn prepare_base(&self, log: &PartitionLog<W>, index: u64) -> io::Result<CheckpointSummary> {
+        let log = log.clone();
+        self.run(move |store| prepare_base(store, &log, index)).await
+    }
+
+    /// As [`Checkpoints::prepare_base`], for an applied entry without a checkpoint. Applies the base and the log to `scratch`,
+    /// which must be empty. If that is much, the result is at an earlier entry.
+    pub(crate) async fn replay_base(
+        &self,
+        log: &PartitionLog<W>,
+        applied: &Arc<AppliedState>,
+        scratch: AppliedState,
+        index: u64,
+    ) -> io::Result<CheckpointSummary> {
+        log.flushed().await?;
         let (partition, log) = (log.id(), log.clone());
-        self.run(move |store| {
-            let verified = match store.verify(partition, index) {
-                Ok(snapshot) => check_log(&log, &snapshot)?,
-                Err(ReadError::Io(error)) if error.kind() != io::ErrorKind::NotFound => return Err(error),
-                Err(error) => Err(error.to_string()),
-            };
-            verified.map(|()| store.set_next_base(partition, index)).map_err(|why| {
-                store.reject(partition, index);
-                io::Error::new(io::ErrorKind::InvalidData, format!("{}: {why}", store.path(partition, index).display()))
-            })
+        self.run_for(applied, move |store, applied| {
+            if let Some(base) = log.purged() {
+                let base = store.read(partition, base.index).map_err(io::Error::other)?;
+                let table = base.table.as_ref().map(|named| store.open_table(partition, named)).transpose();
+                scratch.install(&base, table.map_err(io::Error::other)?).map_err(io::Error::other)?;
+            }
+            let limit = scratch.progress().1 + REPLAY_BYTES;
+            while scratch.next_index() <= index && scratch.progress().1 < limit {
+                let next = scratch.next_index();
+                let entries = log.entries(next..index + 1, READ_BYTES)?;
+                if applied.is_closed() || entries.first().is_none_or(|first| first.id.index != next) {
+                    return Err(io::Error::other("the replica has stopped, or has got a snapshot"));
+                }
+                for entry in entries {
+                    scratch.apply_stored(entry).map_err(io::Error::other)?;
+                }
+            }
+            let image = scratch.image().expect("it has a base or an entry");
+            let index = image.reached().0;
+            if !store.read_summaries(partition)?.iter().any(|at| at.last.index == index) {
+                store.write_replayed(partition, image).map_err(|error| writer::report::<W>(partition, error))?;
+            }
+            prepare_base(store, &log, index)
         })
         .await
     }
@@ -213,6 +244,19 @@ impl<W: World> Checkpoints<W> {
     pub(crate) fn end_transfer(&self, partition: PartitionId) {
         self.store.end_transfer(partition);
     }
+}
+
+fn prepare_base<W: World>(store: &Store<W::Disk>, log: &PartitionLog<W>, index: u64) -> io::Result<CheckpointSummary> {
+    let partition = log.id();
+    let verified = match store.verify(partition, index) {
+        Ok(snapshot) => check_log(log, &snapshot)?.map(|()| CheckpointSummary::of(&snapshot)),
+        Err(ReadError::Io(error)) if error.kind() != io::ErrorKind::NotFound => return Err(error),
+        Err(error) => Err(error.to_string()),
+    };
+    verified.inspect(|_| store.set_next_base(partition, index)).map_err(|why| {
+        store.reject(partition, index);
+        io::Error::new(io::ErrorKind::InvalidData, format!("{}: {why}", store.path(partition, index).display()))
+    })
 }
 
 /// The reason to halt for a base that cannot be read. The error: the disk has failed, and the base may be intact.

@@ -1,11 +1,8 @@
 //! Decides when to write checkpoints.
 //!
 //! A restart has to apply all entries after the last checkpoint. So a partition gets a new one after a number of bytes, after some time,
-//! when the WAL begins a new segment, and when the node stops, but never without a change. A retention needs more of them, because a log
-//! can only be purged up to a checkpoint. Checkpoints are written one at a time, with pauses that are much longer than the writing, to leave the disk to the WAL.
-//!
-//! A follower that catches up applies several segments between two checks. So it waits for a checkpoint after each one, or it could purge
-//! its log only in large steps.
+//! when the WAL begins a new segment, and when the node stops, but never without a change. Checkpoints are written one at a time, with pauses
+//! that are much longer than the writing, to leave the disk to the WAL.
 use super::Checkpoints;
 use crate::{
     id::PartitionId,
@@ -13,33 +10,25 @@ use crate::{
     wal::{PartitionLog, Wal},
     world::{InstantOf, World},
 };
-use corduroy_proto::Retention;
 use openraft_rt::Instant;
 use std::{
     collections::BTreeMap,
     io,
     ops::Bound,
-    pin::pin,
     sync::{
         Arc, Mutex, MutexGuard,
         atomic::{AtomicBool, Ordering},
     },
     time::Duration,
 };
-use tokio::sync::{Notify, oneshot};
 
 /// How often to check whether a checkpoint is due.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Minimum time between two checkpoints of one partition, including failed attempts.
 const MIN_INTERVAL: Duration = Duration::from_secs(5);
-/// A partition with a retention gets this many checkpoints within its size or its age. If the size is the limit, the minimum time between
-/// them is [`CHECK_INTERVAL`].
-const PER_RETENTION: u32 = 8;
 /// Minimum pause after a checkpoint of any partition, and the pause as a multiple of the time that the checkpoint took.
 const PAUSE: Duration = Duration::from_millis(5);
 const IDLE_FACTOR: u32 = 9;
-/// Longest time that a follower waits for a checkpoint.
-const MAX_WAIT: Duration = Duration::from_secs(1);
 /// Time for checkpoints on a clean stop. For partitions that get none, the next start has to apply more entries.
 const SHUTDOWN_LIMIT: Duration = Duration::from_secs(2);
 
@@ -68,12 +57,6 @@ impl Policy {
     }
 }
 
-fn is_due_for(retention: Retention, since: &SinceCheckpoint) -> bool {
-    let by_size = retention.bytes.is_some_and(|bytes| since.bytes >= bytes / u64::from(PER_RETENTION));
-    let by_age = retention.age.is_some_and(|age| since.elapsed >= MIN_INTERVAL.max(age / PER_RETENTION));
-    since.changed && (by_size && since.elapsed >= CHECK_INTERVAL || by_age)
-}
-
 /// A partition, and the state of its last checkpoint.
 struct WatchedPartition<W: World> {
     applied: Arc<AppliedState>,
@@ -82,11 +65,6 @@ struct WatchedPartition<W: World> {
     bytes: u64,
     segment: u64,
     at: InstantOf<W>,
-    retention: Retention,
-    /// Set while the partition waits for a checkpoint. Dropped after the attempt.
-    waiter: Option<oneshot::Sender<()>>,
-    /// The last attempt has failed, or has taken longer than [`MAX_WAIT`]. The partition then keeps the usual pauses.
-    is_slow: bool,
 }
 
 impl<W: World> WatchedPartition<W> {
@@ -112,8 +90,6 @@ struct Inner<W: World> {
     policy: Policy,
     watched: Mutex<BTreeMap<PartitionId, WatchedPartition<W>>>,
     closed: AtomicBool,
-    /// Ends the pause, because a partition waits.
-    wake: Notify,
 }
 
 impl<W: World> Clone for Scheduler<W> {
@@ -127,8 +103,7 @@ impl<W: World> Scheduler<W> {
     pub(crate) fn start(checkpoints: Checkpoints<W>, wal: Wal<W>, policy: Policy) -> Self {
         let watched = Mutex::default();
         let closed = AtomicBool::new(false);
-        let scheduler =
-            Scheduler { inner: Arc::new(Inner { checkpoints, wal, policy, watched, closed, wake: Notify::new() }) };
+        let scheduler = Scheduler { inner: Arc::new(Inner { checkpoints, wal, policy, watched, closed }) };
         drop(W::spawn(scheduler.clone().run()));
         scheduler
     }
@@ -147,9 +122,7 @@ impl<W: World> Scheduler<W> {
         let segment = self.inner.wal.stats().segment;
         let at = W::now();
         let index = last.map(|id| id.index);
-        let retention = Retention::ALL;
-        let watched =
-            WatchedPartition { index, bytes, segment, at, applied, log, retention, waiter: None, is_slow: false };
+        let watched = WatchedPartition { index, bytes, segment, at, applied, log };
         self.watched().insert(watched.log.id(), watched);
     }
 
@@ -160,35 +133,6 @@ impl<W: World> Scheduler<W> {
         if let Some(watched) = watched {
             watched.applied.stop_checkpoints();
         }
-    }
-
-    /// Sets the retention of one partition.
-    pub(crate) fn set_retention(&self, partition: PartitionId, retention: Retention) {
-        if let Some(watched) = self.watched().get_mut(&partition) {
-            watched.retention = retention;
-            self.inner.checkpoints.store.set_has_retention(partition, retention != Retention::ALL);
-        }
-    }
-
-    /// Bytes that a follower may apply between two calls of [`Scheduler::wait_if_overdue`].
-    pub(crate) fn check_bytes(&self) -> u64 {
-        self.inner.wal.segment_bytes() / 4
-    }
-
-    /// Waits for a checkpoint of a partition, if it has applied the size of a segment since its last one. Does not wait
-    /// twice for the same checkpoint, or for slow ones.
-    pub(crate) async fn wait_if_overdue(&self, partition: PartitionId) {
-        let (waiter, attempted) = oneshot::channel();
-        let is_overdue = |watched: &&mut WatchedPartition<W>| {
-            watched.since(0).bytes >= self.inner.wal.segment_bytes() && watched.waiter.is_none() && !watched.is_slow
-        };
-        match self.watched().get_mut(&partition).filter(is_overdue) {
-            Some(watched) => watched.waiter = Some(waiter),
-            None => return,
-        }
-        self.inner.wake.notify_one();
-        // Without a checkpoint the log only takes more space.
-        drop(W::timeout(MAX_WAIT, attempted).await);
     }
 
     /// Writes a last checkpoint of every changed partition, as far as time allows. The partitions must have stopped.
@@ -214,7 +158,7 @@ impl<W: World> Scheduler<W> {
         let mut last = None;
         let mut pause = CHECK_INTERVAL;
         loop {
-            W::select2(pin!(self.inner.wake.notified()), pin!(W::sleep(pause))).await;
+            W::sleep(pause).await;
             if self.inner.closed.load(Ordering::Acquire) {
                 return;
             }
@@ -228,28 +172,17 @@ impl<W: World> Scheduler<W> {
                 }
                 None => CHECK_INTERVAL,
             };
-            // One notification may stand for several partitions.
-            if self.watched().values().any(|watched| watched.waiter.is_some()) {
-                pause = PAUSE;
-            }
         }
     }
 
-    /// The next partition that waits. Otherwise the next one that is due, in the order of ids from `last` on, starting over at the end.
+    /// The next partition that is due, in the order of ids from `last` on, starting over at the end.
     fn next_due(&self, last: Option<PartitionId>) -> Option<PartitionId> {
         let segment = self.inner.wal.stats().segment;
         let watched = self.watched();
-        if let Some((id, _)) = watched.iter().find(|(_, watched)| watched.waiter.is_some()) {
-            return Some(*id);
-        }
         let behind = last.map_or(Bound::Unbounded, Bound::Excluded);
         let upto = last.map_or(Bound::Excluded(PartitionId(0)), Bound::Included);
         let mut circle = watched.range((behind, Bound::Unbounded)).chain(watched.range((Bound::Unbounded, upto)));
-        let is_due = |watched: &WatchedPartition<W>| {
-            let since = watched.since(segment);
-            self.inner.policy.is_due(&since) || is_due_for(watched.retention, &since)
-        };
-        circle.find(|(_, watched)| is_due(watched)).map(|(id, _)| *id)
+        circle.find(|(_, watched)| self.inner.policy.is_due(&watched.since(segment))).map(|(id, _)| *id)
     }
 
     /// Writes a checkpoint of a partition. Returns whether this succeeded.
@@ -260,14 +193,12 @@ impl<W: World> Scheduler<W> {
             return false;
         };
         let segment = self.inner.wal.stats().segment;
-        let began = W::now();
         let taken = self.take(&applied, &log).await;
         if let Err(error) = &taken {
             tracing::debug!(%partition, %error, "no checkpoint");
         }
         if let Some(watched) = self.watched().get_mut(&partition) {
-            (watched.at, watched.waiter) = (W::now(), None);
-            watched.is_slow = taken.is_err() || began.elapsed() > MAX_WAIT;
+            watched.at = W::now();
             if let Ok((index, bytes)) = taken {
                 (watched.index, watched.bytes, watched.segment) = (Some(index), bytes, segment);
             }

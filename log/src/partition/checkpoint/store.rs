@@ -10,7 +10,7 @@ use crate::{
     error::OpenError,
     halt::Halt,
     id::PartitionId,
-    partition::fold::SnapshotError,
+    partition::{Image, TableImage, fold::SnapshotError},
     world::{Disk, DiskFile},
 };
 use bytes::Bytes;
@@ -100,7 +100,8 @@ struct PartitionFiles {
     next_base: Option<u64>,
     /// A received checkpoint and its table, which must stay because they may be installed.
     received: Option<u64>,
-    has_retention: bool,
+    /// The table that the machine uses. Its next checkpoint may name it.
+    table_in_use: Option<u64>,
     /// Each transfer of the base to another node has a clone.
     transfers: Arc<()>,
     /// All tables.
@@ -108,25 +109,33 @@ struct PartitionFiles {
 }
 
 impl PartitionFiles {
-    fn add_newest(&mut self, summary: CheckpointSummary) {
+    fn add(&mut self, summary: CheckpointSummary) {
         let index = summary.last.index;
         self.unused.remove(&index);
         self.checkpoints.insert(index, Some(summary));
-        self.newest = Some(index);
+        self.newest = self.newest.max(Some(index));
+    }
+
+    /// Adds a checkpoint of the applied state itself.
+    fn add_newest(&mut self, summary: CheckpointSummary) {
+        self.add(summary);
+        self.table_in_use = summary.table;
     }
 
     /// Drops the checkpoints that are not needed, and the tables that no other one names. Returns both. `all` are the checkpoints.
     fn drop_unneeded(&mut self, all: &[CheckpointSummary]) -> (BTreeSet<u64>, BTreeSet<u64>) {
         let fixed_end = all.partition_point(|at| Some(at.last.index) <= self.base.max(self.next_base));
         let (fixed, later) = all.split_at(fixed_end);
-        let mut kept = choose_kept(later, fixed.last().map_or(0, |at| at.log_bytes), self.has_retention);
+        let mut kept = choose_kept(later, fixed.last().map_or(0, |at| at.log_bytes));
         kept.extend(fixed.iter().filter(|at| Some(at.last.index) >= self.base));
         let mut checkpoints = std::mem::take(&mut self.unused);
         checkpoints.extend(self.checkpoints.keys());
         self.checkpoints = kept.iter().map(|at| (at.last.index, Some(*at))).collect();
         checkpoints.retain(|index| !self.checkpoints.contains_key(index));
         self.unused.extend(self.received.and_then(|received| checkpoints.take(&received)));
-        let is_named = |table: &u64| Some(*table) == self.received || kept.iter().any(|at| at.table == Some(*table));
+        let is_named = |table: &u64| {
+            [self.received, self.table_in_use].contains(&Some(*table)) || kept.iter().any(|at| at.table == Some(*table))
+        };
         let (named, tables) = self.tables.iter().copied().partition(is_named);
         self.tables = named;
         (checkpoints, tables)
@@ -251,10 +260,6 @@ impl<D: Disk> Store<D> {
 
     pub(crate) fn is_base_held(&self, partition: PartitionId) -> bool {
         self.files().get(&partition).is_some_and(|files| Arc::strong_count(&files.transfers) > 1)
-    }
-
-    pub(crate) fn set_has_retention(&self, partition: PartitionId, has_retention: bool) {
-        self.files().entry(partition).or_default().has_retention = has_retention;
     }
 
     /// Never uses a checkpoint again, because it does not verify.
@@ -392,6 +397,27 @@ impl<D: Disk> Store<D> {
     pub(crate) fn write(&self, partition: PartitionId, snapshot: &pb::PartitionSnapshot) -> Result<(), WriteError> {
         self.write_checkpoint(partition, snapshot)?;
         self.add_newest(partition, snapshot);
+        Ok(())
+    }
+
+    /// Writes a checkpoint of a replayed state, which may be older than others. Removes nothing.
+    pub(super) fn write_replayed(&self, partition: PartitionId, mut image: Image) -> Result<(), WriteError> {
+        let index = image.reached().0;
+        let has_table = self.files().entry(partition).or_default().tables.contains(&index);
+        let table = match image.take_table() {
+            TableImage::None => None,
+            TableImage::Unchanged(table) => Some(table),
+            // There was a checkpoint at this entry before, and later ones may still name its table.
+            TableImage::New(_, rows) if has_table => {
+                let table = self.table(partition, index).map_err(|error| WriteError::ReadBack(error.into()))?;
+                let differs = || WriteError::Refused(io::Error::other("a table with other rows has the same name"));
+                Some(table.range(&[]).eq(rows).then_some(table).ok_or_else(differs)?)
+            }
+            TableImage::New(_, rows) => Some(self.write_table(partition, index, rows)?),
+        };
+        let snapshot = image.encode(table.map(|table| table.reference().clone()));
+        self.write_checkpoint(partition, &snapshot)?;
+        self.files().entry(partition).or_default().add(CheckpointSummary::of(&snapshot));
         Ok(())
     }
 

@@ -1,55 +1,44 @@
 //! What retention needs to know of a checkpoint, and which checkpoints are kept for it. Pure.
 use crate::{
     id::{LogId, Offset},
-    partition::fold::LogPosition,
+    partition::fold::{LogPosition, log_bytes},
     raft::log_id_from_wire,
-    wal::frame::HEADER_LEN,
 };
-use corduroy_proto::{Timestamp, v1 as pb};
+use corduroy_proto::v1 as pb;
 use prost::Message as _;
 
-/// Old checkpoints of one partition that are kept, at most. Replicas purge at different ones, so a log may be two of their distances longer
-/// than its retention.
+/// Old checkpoints of one partition that are kept, at most.
 const MAX_OLD: usize = 16;
 /// An old checkpoint is kept only if the log since the one before it is this many times as large as it.
 const MIN_LOG_RATIO: u64 = 16;
 
-/// The position, time and size of a checkpoint.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+/// The position and size of a checkpoint.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct CheckpointSummary {
     /// The last entry that it covers.
     pub last: LogId,
     /// The applied offset after that entry.
     pub end: Offset,
-    /// No record below `end` has a later log time.
-    pub time: Timestamp,
     /// Size of the log up to `last`, including purged entries.
     pub log_bytes: u64,
     /// The table that it names.
     pub(super) table: Option<u64>,
     /// Size of the checkpoint with its table.
-    bytes: u64,
+    pub bytes: u64,
 }
 
 impl CheckpointSummary {
     pub(crate) fn of(snapshot: &pb::PartitionSnapshot) -> Self {
         let last = snapshot.last.as_ref().map(log_id_from_wire).unwrap_or_default();
-        let (end, time, batches) =
-            snapshot.fold.as_ref().map_or((0, 0, 0), |fold| (fold.end_offset, fold.time, fold.bytes));
+        let (end, batches) = snapshot.fold.as_ref().map_or((0, 0), |fold| (fold.end_offset, fold.bytes));
         let table = snapshot.table.as_ref();
         CheckpointSummary {
             last,
             end,
-            time: Timestamp(time),
-            log_bytes: Self::log_bytes_at(last, batches),
+            log_bytes: log_bytes(last.index, batches),
             table: table.map(|table| table.index),
             bytes: (snapshot.encoded_len() as u64).saturating_add(table.map_or(0, |table| table.bytes)),
         }
-    }
-
-    /// Size of a log up to `last` whose batches have `batch_bytes`. The frame headers count, because they may be larger than the batches.
-    pub(crate) fn log_bytes_at(last: LogId, batch_bytes: u64) -> u64 {
-        batch_bytes.saturating_add(last.index.saturating_mul(HEADER_LEN as u64))
     }
 
     /// The position of the first entry after it.
@@ -61,15 +50,14 @@ impl CheckpointSummary {
 /// Chooses which checkpoints to keep of those after the base, which are in ascending order. `base_bytes` is the size of the log up to the
 /// base.
 ///
-/// The two newest ones stay for restarts. Older ones stay, evenly spread over the log, because only they can become the next base. Topics
-/// without a retention keep them, too, so that a new retention frees space at once.
-pub(super) fn choose_kept(all: &[CheckpointSummary], base_bytes: u64, has_retention: bool) -> Vec<CheckpointSummary> {
+/// The two newest ones stay for restarts. Older ones stay, evenly spread over the log, because a purge up to one of them needs no replay.
+/// Topics without a retention keep them, too, so that a new retention frees space at once.
+pub(super) fn choose_kept(all: &[CheckpointSummary], base_bytes: u64) -> Vec<CheckpointSummary> {
     let (old, newest) = all.split_at(all.len().saturating_sub(2));
     let mut kept: Vec<CheckpointSummary> = Vec::new();
     for checkpoint in old {
         let since = checkpoint.log_bytes.saturating_sub(kept.last().map_or(base_bytes, |before| before.log_bytes));
-        // A retention needs one checkpoint that may grow old, at any cost.
-        if since / MIN_LOG_RATIO >= checkpoint.bytes || has_retention && kept.is_empty() {
+        if since / MIN_LOG_RATIO >= checkpoint.bytes {
             kept.push(*checkpoint);
         }
     }
@@ -89,27 +77,26 @@ mod tests {
 
     fn at(index: u64, bytes: u64) -> CheckpointSummary {
         let last = LogId { term: 1, index };
-        CheckpointSummary { last, end: index, time: Timestamp(0), log_bytes: 1000 * index, table: None, bytes }
+        CheckpointSummary { last, end: index, log_bytes: 1000 * index, table: None, bytes }
     }
 
     /// The checkpoints that are left after each of `count` was added.
-    fn kept_of(count: u64, bytes: u64, has_retention: bool) -> Vec<u64> {
-        let add = |kept: Vec<_>, index| choose_kept(&[kept, vec![at(index, bytes)]].concat(), 0, has_retention);
+    fn kept_of(count: u64, bytes: u64) -> Vec<u64> {
+        let add = |kept: Vec<_>, index| choose_kept(&[kept, vec![at(index, bytes)]].concat(), 0);
         (1..=count).fold(Vec::new(), add).iter().map(|kept| kept.last.index).collect()
     }
 
     #[test]
     fn old_checkpoints_are_spread_over_the_log() {
-        let kept = kept_of(5000, 1, false);
+        let kept = kept_of(5000, 1);
         assert_eq!((kept.len(), &kept[MAX_OLD..]), (MAX_OLD + 2, &[4999, 5000][..]));
         let widest = kept.windows(2).map(|pair| pair[1] - pair[0]).chain([kept[0]]).max();
         assert!(widest <= Some(2 * 5000 / MAX_OLD as u64), "{kept:?}");
     }
 
     #[test]
-    fn large_old_checkpoints_are_kept_only_for_a_retention() {
-        assert_eq!(kept_of(10, 1000, false), [9, 10]);
-        assert_eq!(kept_of(10, 1000, true), [1, 9, 10]);
-        assert_eq!(kept_of(40, 1000, false), [16, 32, 39, 40]);
+    fn large_old_checkpoints_are_kept_only_far_apart() {
+        assert_eq!(kept_of(10, 1000), [9, 10]);
+        assert_eq!(kept_of(40, 1000), [16, 32, 39, 40]);
     }
 }

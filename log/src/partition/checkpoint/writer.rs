@@ -58,7 +58,8 @@ pub(super) fn report<W: World>(partition: PartitionId, error: WriteError) -> io:
         }
         error => {
             tracing::error!(%partition, %error, "no checkpoint was written; the previous one is kept");
-            io::Error::other(error)
+            let kind = if let WriteError::Refused(cause) = &error { cause.kind() } else { io::ErrorKind::Other };
+            io::Error::new(kind, error)
         }
     }
 }

@@ -50,7 +50,7 @@ pub(super) fn change(
             cursors.remove(&name);
             return CursorVerdict::Deleted;
         }
-        CursorChange::Trim { offset } => {
+        CursorChange::Trim { offset, .. } => {
             *start = offset.clamp(*start, end);
             return CursorVerdict::Trimmed;
         }

@@ -1,28 +1,65 @@
 //! The key index: the offset of the last record with each key.
-use super::{Rejection, SnapshotError, shards::ShardedMap};
+//!
+//! A trim forgets keys at once, so all replicas give the same verdicts. Each one frees their memory later, in short steps.
+use super::{
+    Rejection, SnapshotError,
+    shards::{SHARDS, ShardedMap},
+};
 use crate::{
     batch::{Batch, KeyExpectation},
     id::Offset,
     producer::{KeyDigest, digest_of},
 };
 use bytes::{Buf, BufMut, Bytes, BytesMut};
+use std::{mem, ops::Range};
 
 /// Bytes of a key and its offset in a checkpoint.
 const ENCODED: usize = 24;
 
 /// The key index of a partition. Without one, every batch with a condition on a key is rejected.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, Eq)]
 pub(crate) struct KeyIndex {
     last: ShardedMap<KeyDigest, Offset>,
+    /// Keys with a lower offset count as absent.
+    floor: Offset,
+    /// Number of shards that may still have such keys.
+    unswept: usize,
+}
+
+impl PartialEq for KeyIndex {
+    fn eq(&self, other: &Self) -> bool {
+        self.iter().eq(other.iter())
+    }
 }
 
 impl KeyIndex {
     /// The offset of the key's last record.
     pub(crate) fn last(&self, key: &KeyDigest) -> Option<Offset> {
-        self.last.get(key).copied()
+        self.last.get(key).copied().filter(|last| *last >= self.floor)
     }
 
-    /// Number of keys.
+    fn iter(&self) -> impl Iterator<Item = (&KeyDigest, &Offset)> {
+        self.last.iter().filter(|(_, last)| **last >= self.floor)
+    }
+
+    /// Forgets the keys whose last record is below an offset.
+    pub(super) fn forget_below(&mut self, offset: Offset) {
+        if offset > self.floor {
+            (self.floor, self.unswept) = (offset, SHARDS);
+        }
+    }
+
+    /// The shards that need [`KeyIndex::sweep`]. The caller must sweep them.
+    pub(crate) fn take_unswept(&mut self) -> Range<usize> {
+        0..mem::take(&mut self.unswept)
+    }
+
+    /// Frees the memory of the forgotten keys in one shard.
+    pub(crate) fn sweep(&mut self, shard: usize) {
+        self.last.retain_in(shard, |last| *last >= self.floor);
+    }
+
+    /// Number of keys in memory.
     pub(crate) fn len(&self) -> usize {
         self.last.len()
     }
@@ -41,7 +78,7 @@ impl KeyIndex {
 
     pub(super) fn encode(&self) -> Bytes {
         let mut bytes = BytesMut::with_capacity(self.len() * ENCODED);
-        for (key, last) in self.last.iter() {
+        for (key, last) in self.iter() {
             bytes.put_slice(&key.0);
             bytes.put_u64_le(*last);
         }
@@ -58,6 +95,6 @@ impl KeyIndex {
             key.copy_to_slice(&mut digest.0);
             (digest, key.get_u64_le())
         };
-        Ok(KeyIndex { last: keys.map(key).collect() })
+        Ok(KeyIndex { last: keys.map(key).collect(), ..KeyIndex::default() })
     }
 }

@@ -12,21 +12,23 @@ mod keys;
 mod offset_index;
 mod producers;
 mod shards;
+mod trim_points;
 
 pub(crate) use command_fence::CommandFence;
 pub(crate) use cursors::CursorVerdict;
 pub(crate) use keys::KeyIndex;
 pub(crate) use offset_index::{LogPosition, OffsetIndex};
 pub(crate) use producers::{Age, MAX_RUNS, MAX_SESSIONS, Producers};
+pub(crate) use trim_points::{SIZE_STEPS, TrimPoint};
 
-use self::{producers::Session, shards::ShardedMap};
+use self::{producers::Session, shards::ShardedMap, trim_points::TrimPoints};
 use crate::{
-    batch::{Batch, Conditions},
+    batch::{Batch, Conditions, CursorChange},
     content::{ContentError, decode_exact},
     id::{LogId, Offset, PartitionId, Term},
     producer::ProducerId,
     raft::{ApplyResult, log_id_from_wire, log_id_to_wire},
-    wal::{LogHash, log_hash},
+    wal::{LogHash, frame::HEADER_LEN, log_hash},
 };
 use bytes::Bytes;
 use corduroy_proto::{Cursor, Timestamp, v1 as pb};
@@ -112,6 +114,7 @@ pub(crate) struct Fold {
     /// The last membership, encoded, and the entry it came from.
     pub membership: Option<(LogId, Bytes)>,
     pub offset_index: OffsetIndex,
+    pub trim_points: TrimPoints,
     pub producers: Producers,
     /// `None`: the topic has no key index.
     pub keys: Option<KeyIndex>,
@@ -158,6 +161,8 @@ impl Fold {
                 Verdict::Rejected(rejection)
             }
         };
+        let log_bytes = log_bytes(id.index, self.bytes);
+        self.trim_points.push(TrimPoint { index: id.index, end: self.end, time: self.time, log_bytes }, self.start);
         ApplyResult { base, end: self.end, time: batch.time(), verdict }
     }
 
@@ -199,7 +204,12 @@ impl Fold {
             return Verdict::Accepted;
         }
         let changes = batch.cursor_changes().into_iter();
-        let change = |change| cursors::change(&mut self.cursors, change, &mut self.start, self.end, self.time);
+        let change = |change| {
+            if let (CursorChange::Trim { keys_below, .. }, Some(keys)) = (&change, &mut self.keys) {
+                keys.forget_below(self.end.min(*keys_below));
+            }
+            cursors::change(&mut self.cursors, change, &mut self.start, self.end, self.time)
+        };
         let verdicts = changes.map(change).collect();
         self.offset_index.trim(self.start);
         Verdict::Cursors(verdicts)
@@ -233,6 +243,7 @@ impl Fold {
             hash: self.hash,
             membership: self.membership.clone(),
             offset_index: self.offset_index.clone(),
+            trim_points: self.trim_points.clone(),
             producers: self.producers.image(),
             keys: self.keys.clone(),
             cursors: self.cursors.clone(),
@@ -254,6 +265,8 @@ impl Fold {
         if fold.start_offset > fold.end_offset {
             return Err(SnapshotError::Invalid("the start is after the end"));
         }
+        let log_bytes = log_bytes(last.index, fold.bytes);
+        let end = TrimPoint { index: last.index, end: fold.end_offset, time: Timestamp(fold.time), log_bytes };
         Ok(Fold {
             start: fold.start_offset,
             end: fold.end_offset,
@@ -264,6 +277,7 @@ impl Fold {
             hash,
             membership,
             offset_index: OffsetIndex::restore(fold)?,
+            trim_points: TrimPoints::restore(&fold.trim_points, end)?,
             producers: Producers::restore(&snapshot.producers)?,
             keys: options.key_index.then(|| KeyIndex::restore(&snapshot.keys)).transpose()?,
             cursors: cursors::restore(&snapshot.cursors),
@@ -271,6 +285,11 @@ impl Fold {
             rejected: Arc::new(snapshot.voids.clone()),
         })
     }
+}
+
+/// Size of a log up to this index whose batches have `batch_bytes`. The frame headers count, because they may be larger than the batches.
+pub(crate) fn log_bytes(index: u64, batch_bytes: u64) -> u64 {
+    batch_bytes.saturating_add(index.saturating_mul(HEADER_LEN as u64))
 }
 
 /// A copy of a fold at one entry. It shares the maps with the fold until they change.
@@ -284,6 +303,7 @@ pub(crate) struct FoldImage {
     hash: LogHash,
     membership: Option<(LogId, Bytes)>,
     offset_index: OffsetIndex,
+    trim_points: TrimPoints,
     producers: ShardedMap<ProducerId, Session>,
     keys: Option<KeyIndex>,
     cursors: ShardedMap<String, Cursor>,
@@ -310,6 +330,7 @@ impl FoldImage {
             thinned: self.offset_index.thinned,
             batches_since_mark: self.offset_index.batches,
             bytes_since_mark: self.offset_index.bytes,
+            trim_points: self.trim_points.encode(),
         };
         pb::PartitionSnapshot {
             last: Some(log_id_to_wire(self.last)),

@@ -6,7 +6,7 @@ use crate::producer::{KeyDigest, ProducerId};
 use std::{borrow::Borrow, collections::BTreeMap, fmt, sync::Arc};
 use xxhash_rust::xxh3::xxh3_64;
 
-const SHARDS: usize = 256;
+pub(super) const SHARDS: usize = 256;
 
 /// A key that determines its shard.
 pub(super) trait ShardKey {
@@ -101,6 +101,15 @@ impl<K: ShardKey + Ord + Clone, V: Clone> ShardedMap<K, V> {
         }
         let shard = Arc::make_mut(&mut self.shards[usize::from(key.shard())]);
         self.len += usize::from(shard.insert(key, value).is_none());
+    }
+
+    /// Removes the entries of one shard whose values are not wanted.
+    pub(super) fn retain_in(&mut self, shard: usize, is_wanted: impl Fn(&V) -> bool) {
+        if let Some(shard) = self.shards.get_mut(shard).filter(|shard| !shard.values().all(&is_wanted)) {
+            self.len -= shard.len();
+            Arc::make_mut(shard).retain(|_, value| is_wanted(value));
+            self.len += shard.len();
+        }
     }
 
     pub(super) fn remove<Q: ShardKey + Ord + ?Sized>(&mut self, key: &Q) -> Option<V>

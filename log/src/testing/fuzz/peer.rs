@@ -152,7 +152,7 @@ fn first_message(input: &mut Unstructured<'_>) -> Body {
         2 => handshake.node = number(input, 6) as u64,
         3 => handshake.incarnation = blob(input, 40).into(),
         4 => to = number(input, 6) as u64,
-        5 => return Body::Hello(Hello { handshake: None, to }),
+        5 => return Body::Hello(Hello { handshake: None, to, address: String::new() }),
         7 => {
             let protocol = PROTOCOL - 1 + number(input, 4) as u32;
             let node = NodeRegistered { incarnation: blob(input, 40).into(), ..NodeRegistered::default() };
@@ -166,7 +166,7 @@ fn first_message(input: &mut Unstructured<'_>) -> Body {
         8 => return Body::JoinCheck(JoinCheck { incarnation: blob(input, 40).into(), node: 0 }),
         _ => {}
     }
-    Body::Hello(Hello { handshake: Some(handshake), to })
+    Body::Hello(Hello { handshake: Some(handshake), to, address: String::new() })
 }
 
 fn blob(input: &mut Unstructured<'_>, most: usize) -> Vec<u8> {

@@ -60,9 +60,15 @@ impl SimCluster {
     /// # Errors
     /// Those of [`back_up`](backup::back_up); [`BackupError::Source`] if the machine dies.
     pub async fn back_up(&self, machine: NodeId) -> Result<BackupSummary, BackupError> {
+        self.back_up_without(machine, Vec::new()).await
+    }
+
+    /// As [`SimCluster::back_up`], without these topics or partitions.
+    pub async fn back_up_without(&self, machine: NodeId, without: Vec<String>) -> Result<BackupSummary, BackupError> {
         let env = self.sim().restart(machine);
         let source = AnyNode { cluster: self.clone(), turn: AtomicUsize::new(0) };
-        let copying = async move { backup::back_up(&source, &env, Path::new(Self::BACKUP_DIR), &mut |_| {}).await };
+        let copying =
+            async move { backup::back_up(&source, &env, Path::new(Self::BACKUP_DIR), &without, &mut |_| {}).await };
         self.sim().spawn_on(machine, copying).await.unwrap_or_else(|error| Err(ended(error)))
     }
 
@@ -77,13 +83,31 @@ impl SimCluster {
         source: RestoreSource,
         without: &[&str],
     ) -> Result<(SimCluster, RestoreSummary), BackupError> {
+        let without = without.iter().map(|topic| (*topic).to_owned()).collect();
+        self.restore_with(machine, source, |request| request.without = without).await
+    }
+
+    /// As [`SimCluster::restore`], with any change of the request.
+    pub async fn restore_with(
+        &self,
+        machine: NodeId,
+        source: RestoreSource,
+        adjust: impl FnOnce(&mut RestoreRequest),
+    ) -> Result<(SimCluster, RestoreSummary), BackupError> {
         self.forget(machine);
         let env = self.sim().restart(machine);
         let unknown = JoinedNode { id: 0, incarnation: [0; 16], nodes: Vec::new() };
         let Config { limits, .. } = self.joined_config(machine, unknown);
-        let without = without.iter().map(|topic| (*topic).to_owned()).collect();
         let cluster = ClusterId(self.inner.id.0.map(|byte| byte.wrapping_add(1)));
-        let request = RestoreRequest { source, dir: RESTORED_DIR.into(), cluster, without, limits };
+        let mut request = RestoreRequest {
+            source,
+            dir: RESTORED_DIR.into(),
+            cluster,
+            without: Vec::new(),
+            truncate_damaged: false,
+            limits,
+        };
+        adjust(&mut request);
         let restoring = async move { backup::restore(&request, &env, &mut |_| {}).await };
         let summary = self.sim().spawn_on(machine, restoring).await.unwrap_or_else(|error| Err(ended(error)))?;
         let inner = Inner {

@@ -36,6 +36,11 @@ impl<W: World> Keeper<W> {
     }
 
     pub(super) fn follow(&mut self) -> Next {
+        let paused = self.wal.disk_space().space != Space::Plenty;
+        if self.is_oversized(paused) {
+            self.discard(RebuildReason::Oversized, "a new store frees the space of deleted records");
+            return Next::More;
+        }
         if let Some(gone) = self.deleted.first().copied()
             && let Err(error) = self.remove_partition(gone)
         {
@@ -47,7 +52,6 @@ impl<W: World> Keeper<W> {
             return Next::More;
         }
         let idle = if self.reads.is_empty() { POLL_INTERVAL } else { READ_POLL_INTERVAL };
-        let paused = self.wal.disk_space().space != Space::Plenty;
         self.board.lock().paused = paused;
         if paused {
             return if self.deleted.is_empty() { Next::Idle(POLL_INTERVAL) } else { Next::More };

@@ -133,6 +133,8 @@ pub(super) struct Keeper<W: World> {
     is_deleted: Option<IsDeleted>,
     deleted: BTreeSet<PartitionId>,
     sweep: Option<sweep::Sweep>,
+    /// The most records of topics with a key index that this store has had at once.
+    most_keyed: u64,
     /// `None`: no store has failed lately.
     backoff: Option<Backoff>,
     /// Since when there are changes that were not flushed.
@@ -167,6 +169,7 @@ impl<W: World> Keeper<W> {
             is_deleted: None,
             deleted: BTreeSet::new(),
             sweep: None,
+            most_keyed: 0,
             backoff: None,
             unflushed_since: None,
         }

@@ -1,7 +1,10 @@
 //! Deletes the keys of trimmed records from a view, in small steps.
+//!
+//! A store reuses that space, but does not give it back. So one that has lost many keys is built again.
 use super::{FollowedPartition, Keeper, Stage, follow::STEP_KEYS};
 use crate::{
     id::{Offset, PartitionId},
+    partition::AppliedState,
     view::{
         ViewReader,
         change::{Change, PendingChanges},
@@ -10,6 +13,9 @@ use crate::{
     world::{Direction, StoreError, World},
 };
 use std::ops::Bound;
+
+/// Approximate size of a key in a store.
+const KEY_BYTES: u64 = 128;
 
 /// A walk over the keys of one partition.
 pub(super) struct Sweep {
@@ -31,6 +37,23 @@ impl<W: World> FollowedPartition<W> {
 }
 
 impl<W: World> Keeper<W> {
+    /// Whether a new store would save a segment, and enough to be worth reading all logs again. On a low disk it always is.
+    pub(super) fn is_oversized(&mut self, is_low: bool) -> bool {
+        // The node starts or stops.
+        let is_closed = |id| !self.followed.contains_key(id) && !self.deleted.contains(id);
+        if self.view.trees_by_offset().is_empty() || self.positions.keys().any(is_closed) {
+            return false;
+        }
+        let sources = || self.followed.values().map(|followed| &followed.source);
+        let records =
+            |applied: &AppliedState| applied.end().saturating_sub(applied.base().map_or(0, |base| base.offset));
+        let keyed: u64 = sources().filter(|source| source.key_index).map(|source| records(&source.applied)).sum();
+        self.most_keyed = self.most_keyed.max(keyed);
+        let saved = (self.most_keyed - keyed) * KEY_BYTES;
+        let cost = || keyed * KEY_BYTES + sources().map(|source| source.applied.kept_bytes()).sum::<u64>() / 4;
+        saved > self.wal.segment_bytes() && (is_low || saved > cost())
+    }
+
     /// Does one step of a sweep. Returns whether there was anything to do.
     pub(super) fn sweep(&mut self) -> Result<bool, StoreError> {
         let trees = self.view.trees_by_offset();

@@ -7,17 +7,22 @@
 //!   per file     without live bytes   much garbage           entries to cold files
 //! ```
 //!
-//! An entry is *live* while it is in its log. All other bytes of a file are *garbage*.
+//! An entry is *live* while it is in its log. All other bytes of a file are *garbage*. Some garbage has a deadline: see `erasure`.
 //!
 //! **Invariant**: only the cleaner removes files from an open WAL. So what it has surveyed stays readable.
 //! **Invariant** (R15): a failed write or sync halts the node. A lack of space, or a failed read, only delays the work.
 mod deletion;
 
+mod erasure;
+
 mod policy;
 
 mod relocation;
 
-use self::policy::{FileUsage, Policy};
+use self::{
+    erasure::VacatedFile,
+    policy::{FileUsage, Policy},
+};
 use super::{
     Space, WalOptions, cold::ColdHeader, index::Extent, memory::Core, read::Reader, replay::Files, segment::FileId,
     supply::pause, writer::Shared,
@@ -53,12 +58,24 @@ pub(super) struct Cleaner<W: World> {
     shortened: BTreeMap<(FileId, PartitionId), (Range<u64>, u64)>,
     /// When the relocation of a file has failed.
     failed: BTreeMap<FileId, InstantOf<W>>,
+    /// The files with garbage of each partition.
+    vacated: BTreeMap<PartitionId, BTreeMap<FileId, VacatedFile<W>>>,
 }
 
 impl<W: World> Cleaner<W> {
     pub(super) fn new(shared: Arc<Shared<W::Disk>>, options: WalOptions) -> Self {
         let last_cold = shared.cold().last().copied().unwrap_or(0);
-        Cleaner { shared, options, last_cold, sizes: [].into(), shortened: [].into(), failed: [].into() }
+        let mut cleaner = Cleaner {
+            shared,
+            options,
+            last_cold,
+            sizes: [].into(),
+            shortened: [].into(),
+            failed: [].into(),
+            vacated: [].into(),
+        };
+        cleaner.note_vacated(true);
+        cleaner
     }
 
     /// Runs until the WAL is closed, or the disk fails.
@@ -101,6 +118,7 @@ impl<W: World> Cleaner<W> {
         self.delete_unused(&mut survey).await?;
         self.shared.stats().garbage_bytes = survey.values().map(FileUsage::garbage).sum();
         self.mark_obstacles(&mut survey);
+        self.mark_expired(&mut survey);
         let Shared { segments, supply, .. } = &*self.shared;
         let policy = Policy {
             segment_bytes: self.options.segment_bytes,
@@ -109,6 +127,11 @@ impl<W: World> Cleaner<W> {
         };
         let chosen = policy.choose(&survey);
         if chosen.is_empty() {
+            if policy.is_low
+                && !(Policy { free: policy.free + supply.preallocated_bytes(), ..policy }).choose(&survey).is_empty()
+            {
+                supply.request_space();
+            }
             return Ok(false);
         }
         let mut copied = 0;

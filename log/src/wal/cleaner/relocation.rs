@@ -59,6 +59,9 @@ impl<W: World> Cleaner<W> {
                 }
                 Err(CopyError::Target(error)) => (sources.iter().map(|source| source.file).collect(), error),
             };
+            if is_out_of_space(&error) {
+                self.shared.supply.request_space();
+            }
             tracing::warn!(partition = %core.id(), %error, "cannot copy entries out of an old file, retrying later");
             self.failed.extend(failed.into_iter().map(|file| (file, W::now())));
         }
@@ -149,6 +152,7 @@ async fn write_verified(file: &impl DiskFile, parts: &[(u64, &[u8])]) -> Result<
     }
     file.sync_data().await.map_err(CopyError::of_write)?;
     for (offset, bytes) in parts {
+        file.evict(*offset, bytes.len() as u64);
         let mut found = vec![0; bytes.len()];
         file.read_exact_at(*offset, &mut found).map_err(CopyError::Target)?;
         if found != *bytes {

@@ -132,6 +132,16 @@ impl DiskFile for RealFile {
         self.0.read_exact_at(buffer, offset)
     }
 
+    #[cfg(target_os = "linux")]
+    fn evict(&self, offset: u64, len: u64) {
+        // Linux keeps a group of pages that is only partly in the range.
+        const LARGEST_FOLIO: u64 = 2 << 20;
+        let from = offset - offset % LARGEST_FOLIO;
+        let len = std::num::NonZeroU64::new((offset + len).next_multiple_of(LARGEST_FOLIO) - from);
+        // It is only advice.
+        let _ = rustix::fs::fadvise(&self.0, from, len, rustix::fs::Advice::DontNeed);
+    }
+
     fn len(&self) -> io::Result<u64> {
         Ok(self.0.metadata()?.len())
     }

@@ -39,6 +39,8 @@ pub(crate) struct AuditQueue {
     refusals: Mutex<BTreeMap<AuditEvent, AuditRecord>>,
     /// The sign-ins of the current minute, with the number of their repetitions.
     sign_ins: Mutex<BTreeMap<AuditEvent, AuditRecord>>,
+    /// Deletions that did not fit into the queue.
+    deletions: Mutex<BTreeMap<AuditEvent, AuditRecord>>,
 }
 
 impl AuditQueue {
@@ -48,7 +50,7 @@ impl AuditQueue {
         let actions = enabled.then_some(sender);
         let refusals = Mutex::default();
         let sign_ins = Mutex::default();
-        (Arc::new(AuditQueue { actions, refusals, sign_ins }), receiver)
+        (Arc::new(AuditQueue { actions, refusals, sign_ins, deletions: Mutex::default() }), receiver)
     }
 
     /// Records a sign-in. Equal ones within the same minute become one more record: a client without any rights could
@@ -94,6 +96,19 @@ impl AuditQueue {
         })
     }
 
+    /// As [`AuditQueue::record_action`], for an action that deletes records. Full disks fill the queue, and only such an
+    /// action frees them. So it may also wait with the counted records.
+    pub(crate) async fn record_deletion(&self, event: AuditEvent) -> Result<(), LogError> {
+        let Err(error) = self.record_action(event.clone()).await else { return Ok(()) };
+        let mut deletions = self.deletions.lock().unwrap_or_else(PoisonError::into_inner);
+        if deletions.len() >= MAX_REFUSALS {
+            return Err(error);
+        }
+        let counted = deletions.entry(event.clone()).and_modify(|record| record.count += 1);
+        counted.or_insert_with(|| AuditRecord::new(event, true));
+        Ok(())
+    }
+
     /// Counts a refused request. Equal ones become one record per minute.
     pub(crate) fn record_refusal(&self, mut event: AuditEvent) {
         if self.actions.is_none() {
@@ -116,9 +131,9 @@ impl AuditQueue {
         })
     }
 
-    /// Removes and returns the refusals and repeated sign-ins so far.
+    /// Removes and returns the refusals, repeated sign-ins and waiting deletions.
     pub(crate) fn take_counted(&self) -> Vec<AuditRecord> {
-        let counted = [&self.refusals, &self.sign_ins]
+        let counted = [&self.refusals, &self.sign_ins, &self.deletions]
             .into_iter()
             .flat_map(|records| mem::take(&mut *records.lock().unwrap_or_else(PoisonError::into_inner)).into_values());
         counted.filter(|record| record.count > 0).collect()
@@ -186,6 +201,14 @@ mod tests {
         }
         assert_eq!(records, MAX_REFUSALS + 1);
         assert_eq!(queue.take_counted().iter().map(|record| record.count).collect::<Vec<_>>(), [9]);
+    }
+
+    #[tokio::test]
+    async fn deletion_is_recorded_although_the_queue_is_full() {
+        let (queue, _written) = AuditQueue::new(true);
+        while queue.record_action(event("back up the cluster")).await.is_ok() {}
+        queue.record_deletion(event("delete topic clicks")).await.expect("it frees the disk");
+        assert!(matches!(&queue.take_counted()[..], [record] if record.allowed && record.count == 1));
     }
 
     #[tokio::test]

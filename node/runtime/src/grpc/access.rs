@@ -194,6 +194,12 @@ impl Caller {
         recorded.map_err(|error| Failure::new(&error, self.shared.opened()).into_status())
     }
 
+    /// As [`Caller::record`], for an action that may be needed to free a full disk.
+    pub(super) async fn record_deletion(&self, action: String) -> Result<(), Status> {
+        let recorded = self.shared.audit().record_deletion(self.event(action)).await;
+        recorded.map_err(|error| Failure::new(&error, self.shared.opened()).into_status())
+    }
+
     fn event(&self, action: String) -> AuditEvent {
         AuditEvent { principal: self.principal.name().to_owned(), address: self.address, action }
     }

@@ -67,7 +67,9 @@ impl AdminApi {
             altered = Ok(log.set_replication(&name, replication).await.map_err(|error| self.status(&error))?);
         }
         if let Some(retention @ v1::Retention { seconds, bytes }) = retention {
-            caller.record(format!("alter topic {name}: retention of {seconds} s, {bytes} bytes (0: no limit)")).await?;
+            caller
+                .record_deletion(format!("alter topic {name}: retention of {seconds} s, {bytes} bytes (0: no limit)"))
+                .await?;
             altered = log.set_retention(&name, retention.into()).await;
         }
         altered.map_err(|error| self.status(&error))
@@ -138,7 +140,7 @@ impl admin_server::Admin for AdminApi {
     ) -> Result<Response<v1::DeleteTopicResponse>, Status> {
         let (caller, v1::DeleteTopicRequest { name }) = Caller::split(&self.shared, request)?;
         routing::check_writable(&self.shared, &name).map_err(|error| self.status(&error))?;
-        caller.record(format!("delete topic {name}")).await?;
+        caller.record_deletion(format!("delete topic {name}")).await?;
         self.log()?.delete_topic(&name).await.map_err(|error| self.status(&error))?;
         Ok(Response::new(v1::DeleteTopicResponse {}))
     }
@@ -156,10 +158,12 @@ impl admin_server::Admin for AdminApi {
         &self,
         request: Request<v1::RemoveNodeRequest>,
     ) -> Result<Response<v1::RemoveNodeResponse>, Status> {
-        let (caller, v1::RemoveNodeRequest { id }) = Caller::split(&self.shared, request)?;
-        caller.record(format!("remove node {id}")).await?;
-        let removal = self.log()?.remove_node(id).await.map_err(|error| self.status(&error))?;
-        Ok(Response::new(v1::RemoveNodeResponse { partitions: removal.partitions }))
+        let (caller, v1::RemoveNodeRequest { id, force }) = Caller::split(&self.shared, request)?;
+        caller.record(format!("remove node {id}{}", if force { " by force" } else { "" })).await?;
+        let log = self.log()?;
+        let removal = if force { Box::pin(log.remove_lost_node(id)).await } else { log.remove_node(id).await };
+        let removal = removal.map_err(|error| self.status(&error))?;
+        Ok(Response::new(v1::RemoveNodeResponse { partitions: removal.partitions, forced: removal.forced }))
     }
 
     async fn keep_node(&self, request: Request<v1::KeepNodeRequest>) -> Result<Response<v1::KeepNodeResponse>, Status> {
@@ -174,7 +178,7 @@ impl admin_server::Admin for AdminApi {
         request: Request<v1::ReadReplicaRequest>,
     ) -> Result<Response<v1::ReadReplicaResponse>, Status> {
         let (caller, request) = Caller::split(&self.shared, request)?;
-        // Each pass of a backup begins with this request.
+        // Each pass of a backup sends this request.
         if request.partition == PartitionId::CLUSTER.0 && request.part == Some(Part::End(true)) {
             caller.record("back up the cluster".into()).await?;
         }

@@ -353,7 +353,7 @@ impl<W: World, S: Service> Leader<'_, W, S> {
     /// immediately.
     async fn run_round(&mut self, executor: &mut Executor<S>) -> Result<bool, TermEnd> {
         self.appends_refused = self.writer.check_accepts_appends().err();
-        // While appends are refused, nothing is written, but commands are refused without delay.
+        // While appends are refused, commands are refused without delay.
         if !self.may_write() && self.appends_refused.is_none() {
             return Ok(false);
         }
@@ -370,7 +370,13 @@ impl<W: World, S: Service> Leader<'_, W, S> {
             return Err(TermEnd("an input failed, and the leader state with it".into()));
         }
         let late = self.sources.cursors_due_in().is_some_and(|left| left.is_zero());
-        if (executor.is_empty() && !late && !self.needs_empty_batch(now)) || self.appends_refused.is_some() {
+        let is_due = match self.appends_refused {
+            None => !executor.is_empty() || late || self.needs_empty_batch(now),
+            // Keys must expire on a full disk, too: their answers may be what fills it.
+            Some(LogError::Full { .. }) => self.may_write() && self.needs_empty_batch(now),
+            Some(_) => false,
+        };
+        if !is_due {
             return Ok(false);
         }
         self.propose(executor).await?;
@@ -516,7 +522,10 @@ impl<W: World, S: Service> Leader<'_, W, S> {
 
     async fn propose(&mut self, executor: &mut Executor<S>) -> Result<(), TermEnd> {
         let hash = self.writer.next().is_multiple_of(HASH_EVERY);
-        let (batch, commands) = executor.seal(self.sources.take_ranges(), hash);
+        let (batch, commands) = match self.appends_refused {
+            None => executor.seal(self.sources.take_ranges(), hash),
+            Some(_) => executor.seal(BTreeMap::new(), false),
+        };
         let base = executor.state().end() - batch.events.len() as u64;
         match self.writer.write(batch).await {
             Ok(outcome) => {

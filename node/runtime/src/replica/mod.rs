@@ -306,6 +306,10 @@ impl<W: World, S: Service, M: Send + 'static> Machine for ReplicaMachine<W, S, M
         self.replica.lock().commands.has_answer_up_to(index)
     }
 
+    fn detached(&self) -> Option<Box<dyn Machine>> {
+        Some(Box::new(Self::new(Arc::new(Replica::new(self.replica.partition, self.replica.memory_limit)), ())))
+    }
+
     fn listens_to(&self, topic: &str) -> bool {
         S::LISTENS.contains(&topic)
     }

@@ -54,7 +54,8 @@ fn count(name: &'static str, help: &'static str, labels: &Labels, value: u64) {
 }
 
 fn report_partitions(log: &Log) {
-    for info in log.partitions().iter().map(|partition| partition.info()) {
+    for partition in log.partitions() {
+        let info = partition.info();
         let labels = [("topic", info.topic.to_string()), ("partition", info.partition.to_string())];
         let is_leader = info.leader == Some(log.node());
         set("corduroy_partition_start_offset", "First offset in the log.", &labels, info.start as f64);
@@ -62,6 +63,10 @@ fn report_partitions(log: &Log) {
         set("corduroy_partition_term", "Raft term.", &labels, info.term as f64);
         set("corduroy_partition_is_leader", "1 if this node is the leader.", &labels, is_leader.into());
         set("corduroy_partition_has_leader", "1 if a leader is known.", &labels, info.leader.is_some().into());
+        if let Some(delay) = partition.retention_delay() {
+            let help = "1 while this replica keeps records that the retention lets go.";
+            set("corduroy_retention_delayed", help, &[&labels[..], &[("cause", delay.cause().into())]].concat(), 1.0);
+        }
     }
     let help = "Partitions of the cluster whose replicas are not where they should be.";
     set("corduroy_pending_moves", help, &[], log.pending_moves() as f64);

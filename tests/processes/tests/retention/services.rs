@@ -1,5 +1,5 @@
 //! Services whose topics have a retention, in virtual time.
-use corduroy_log::{Config, Log, NewRecord, NewTopic, Retention, testing::SimWorld};
+use corduroy_log::{Config, Log, NewRecord, NewTopic, Retention, RetentionDelay, testing::SimWorld, wal::Space};
 use corduroy_node::{
     Registry,
     client::Services,
@@ -52,6 +52,7 @@ impl Service for Counter {
 fn small_segments(config: &mut Config) {
     let limits = &mut config.limits;
     (limits.segment_bytes, limits.batch_bytes, limits.record_bytes) = (64 << 10, 32 << 10, 16 << 10);
+    limits.reserve_bytes = 32 << 10;
 }
 
 async fn publish(cluster: &SimServices, key: &'static str) {
@@ -87,6 +88,8 @@ fn repeated_command_gets_its_answer_after_its_events_were_trimmed() {
         }
         sim.sleep(20 * SECOND).await;
         assert!(matches!(kept(&cluster, Counter::NAME), (42, 160_000..)));
+        let delay = cluster.logs().log(1).unwrap().partition(Counter::NAME, 0).unwrap().retention_delay();
+        assert_eq!(delay, Some(RetentionDelay::Idempotency));
         assert_eq!(cluster.command_as::<Counter>(id, "ann", &()).await.unwrap().value, 1);
 
         // Node 3 gets the state as a snapshot.
@@ -103,6 +106,28 @@ fn repeated_command_gets_its_answer_after_its_events_were_trimmed() {
         publish(&cluster, "ann").await;
         cluster.rest().await;
         assert_eq!(cluster.aggregates::<Counter>(3).await, [("ann".into(), 3), ("bob".into(), 80)].into());
+    });
+}
+
+#[test]
+fn idempotency_keys_expire_on_a_disk_that_their_answers_have_filled() {
+    Sim::seed(4).run(async |sim| {
+        let keep = config::StateLimits { client_keys: 40 * SECOND, ..config::StateLimits::default() };
+        let config = config::ServiceConfig { keep, ..config::ServiceConfig::default() };
+        let cluster =
+            sim.cluster_with(1, move |node| node.service(Counter).config(config.clone()), small_segments).await;
+        cluster.logs().create_topic(NewTopic::new(NEWS, 1)).await.unwrap();
+        for _ in 0..400 {
+            cluster.command::<Counter>("ann", &()).await.unwrap();
+        }
+        sim.world().set_disk_capacity(1, Some(sim.world().disk_used(1)));
+        cluster.logs().on(1, async |log| log.set_retention(Counter::NAME, SHORT).await).await.unwrap().unwrap();
+        let has_space = || cluster.logs().log(1).unwrap().disk_space().space == Space::Plenty;
+        sim.sleep(20 * SECOND).await;
+        assert!(!has_space());
+        sim.sleep(120 * SECOND).await;
+        assert!(has_space());
+        assert_eq!(cluster.command::<Counter>("ann", &()).await.unwrap().value, 400);
     });
 }
 
@@ -128,6 +153,7 @@ fn service_that_is_added_after_a_trim_says_why_it_cannot_listen() {
         let why = "counter/0 cannot listen to news, because it needs all events from offset 0 on";
         assert!(loops.as_ref().unwrap().contains(why), "{loops:?}");
         assert_eq!(cluster.aggregates::<Counter>(1).await, [].into(), "it skips no event");
+        assert_eq!(kept(&cluster, NEWS).0, 2, "it does not stop the retention");
     });
 }
 
@@ -155,7 +181,8 @@ fn service_that_is_disabled_for_a_while_loses_no_event_and_no_state() {
         cluster.logs().on(1, retain).await.unwrap().unwrap();
         publish(&cluster, "bob").await;
         sim.sleep(30 * SECOND).await;
-        let reason = cluster.logs().log(1).unwrap().partition(NEWS, 0).unwrap().trim_waits_for();
+        let reason =
+            cluster.logs().log(1).unwrap().partition(NEWS, 0).unwrap().retention_delay().map(|delay| delay.to_string());
         assert_eq!(reason.unwrap(), "no replica of counter/0 says how far it has read");
 
         restart(true).await;

@@ -121,7 +121,8 @@ async fn claim_node_3(stream: &mut (impl AsyncRead + AsyncWrite + Unpin), key: &
         boot_epoch: 1000,
         ..Handshake::default()
     };
-    let hello = PeerMessage { body: Some(Body::Hello(Hello { handshake: Some(handshake), to: 1 })) };
+    let hello =
+        PeerMessage { body: Some(Body::Hello(Hello { handshake: Some(handshake), to: 1, address: String::new() })) };
     let packet = Packet { messages: vec![hello], ..Packet::default() }.encode_to_vec();
     let length = u32::try_from(packet.len()).expect("a small packet").to_le_bytes();
     stream.write_all(&[&b"corduroy"[..], &length, &packet].concat()).await.expect("the node reads");

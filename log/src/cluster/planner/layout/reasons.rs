@@ -26,7 +26,11 @@ impl Layout<'_> {
         if !self.has_majority(replicas) {
             let silent = replicas.iter().filter(|node| !self.nodes.connected.contains(node));
             let silent: Vec<String> = silent.map(|node| format!("node {node} does not answer")).collect();
-            return Some(format!("no majority of its replicas: {}", silent.join(", ")));
+            let is_lost =
+                |node: &&NodeId| self.map.departing.contains_key(node) && !self.nodes.connected.contains(node);
+            let remedy = |node| format!(". If node {node} is lost for good: `corduroy members remove {node} --force`");
+            let remedy = replicas.iter().find(is_lost).map(remedy).unwrap_or_default();
+            return Some(format!("no majority of its replicas: {}{remedy}", silent.join(", ")));
         }
         if has_target {
             // The leader of the partition knows more.

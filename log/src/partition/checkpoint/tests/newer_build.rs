@@ -82,7 +82,9 @@ fn assert_halts<F: Future<Output = ()> + Send + 'static>(what: &str, script: imp
 fn entry_of_a_newer_build_halts_the_node() {
     for (what, entry) in newer_entries() {
         // From a leader, it is refused or gets into the log. It is never changed on the way.
-        let append = pb::AppendBatch { entries: vec![raft::wal_entry_to_wire(entry.clone())], ..Default::default() };
+        let prev = Some(pb::LogId { term: 1, index: 9 });
+        let append =
+            pb::AppendBatch { prev, entries: vec![raft::wal_entry_to_wire(entry.clone())], ..Default::default() };
         let is_accepted = raft::to_append_request::<SimWorld>(append).is_ok();
         assert_eq!(is_accepted, what.contains("cluster event") || what.contains("topic"), "{what}");
         assert_halts(what, async move |disk| {

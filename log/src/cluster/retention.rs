@@ -1,0 +1,226 @@
+//! Frees disk space, once a second.
+//!
+//! - Leaders trim their partitions as far as the retention of the topic allows, but never beyond what a listening
+//!   service has read (R39). A replica on a low disk does not wait for its leader.
+//! - Every replica purges the entries that nobody can read. `partition::retention` has both steps.
+//! - Replicas of deleted topics, and replicas that have moved away, lose their logs and checkpoints.
+//!
+//! **Invariant**: nothing is deleted because of an old map. After a restart the map may lack that a retention was
+//! removed, or that a replica has come back.
+use super::{CLUSTER_TOPIC, Controller, TopicPlan};
+use crate::{
+    error::LogError,
+    id::{NodeId, Offset, PartitionId},
+    partition::{Partition, PartitionInfo, PurgeRules, RetentionDelay},
+    wal::Space,
+    world::World,
+};
+use corduroy_proto::{
+    Retention,
+    v1::{self as pb, peer_request, peer_response},
+};
+use futures::future::{join_all, try_join_all};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    io,
+    sync::Arc,
+    time::Duration,
+};
+
+/// Pause between two rounds.
+const INTERVAL: Duration = Duration::from_secs(1);
+/// Time limit for asking a replica of a service how far it has read.
+const ASK_TIMEOUT: Duration = Duration::from_secs(1);
+/// `_cluster/0` keeps its events for this many checkpoint intervals, which is an hour by default. The map has all that
+/// nodes need of them.
+const CLUSTER_RETENTION: u32 = 6;
+/// Trimmed records of a retention by time wait this long to be purged, and again to leave the disk, so that many share the
+/// cost. At most a quarter of the checkpoint interval.
+const ERASE_PAUSE: Duration = Duration::from_secs(150);
+/// Their files may stay for another part in this many of the retention. By then the other partitions of the topic have
+/// left them, too, so nothing needs a copy. With the steps of the trims this is less than a tenth.
+const ERASE_SHARE: u32 = 20;
+/// Segments that slow backups and replicas may hold back on a node, beyond the share of each partition.
+const HELD_SEGMENTS: u64 = 2;
+
+/// Frees disk space.
+pub(crate) struct RetentionTask<W: World> {
+    controller: Arc<Controller<W>>,
+}
+
+impl<W: World> RetentionTask<W> {
+    pub(crate) fn new(controller: Arc<Controller<W>>) -> Self {
+        RetentionTask { controller }
+    }
+
+    /// Trims the partitions that this node leads, until it is dropped. This waits for other nodes.
+    pub(crate) async fn run_trims(self) {
+        loop {
+            W::sleep(INTERVAL).await;
+            let retentions = self.retentions();
+            let trim = async |partition: Partition<W>| {
+                let retention = retentions.get(&partition.id().topic()).copied().unwrap_or_default();
+                let delay = match partition.expired_offset(retention) {
+                    Some(expired) => Box::pin(self.trim(&partition, retention, expired)).await.err(),
+                    None => None,
+                };
+                partition.set_trim_delay(delay);
+            };
+            let mut trims = Vec::new();
+            for partition in self.controller.hosted.all() {
+                trims.push(trim(partition));
+            }
+            join_all(trims).await;
+        }
+    }
+
+    /// Purges logs, and removes replicas that have left, until it is dropped.
+    pub(crate) async fn run_purges(self) {
+        loop {
+            W::sleep(INTERVAL).await;
+            self.purge().await;
+            if let Err(error) = self.remove_replicas().await {
+                tracing::debug!(%error, "cannot remove the files of a replica that has left, retrying");
+            }
+        }
+    }
+
+    async fn purge(&self) {
+        let Controller { host, hosted, files, .. } = &*self.controller;
+        let mut retentions = self.retentions();
+        // Its events have no deadline, or no node would ever be idle.
+        retentions.remove(&PartitionId::CLUSTER.topic());
+        let pause = ERASE_PAUSE.min(host.timing.checkpoint_interval / 4);
+        // Including replicas that have moved away. Those of a deleted topic keep their last deadline.
+        for id in host.wal.partitions() {
+            if let Some(retention) = retentions.get(&id.topic()) {
+                host.wal.partition(id).erase_within(retention.age.map(|age| age / ERASE_SHARE + pause));
+            }
+        }
+        let partitions = hosted.all();
+        let excess: u64 = partitions.iter().map(Partition::excess_bytes).sum();
+        for partition in partitions {
+            let rules = PurgeRules {
+                within: retentions.get(&partition.id().topic()).and_then(|retention| retention.age).map(|_| pause),
+                is_low: host.vitals.space() != Space::Plenty,
+                is_over_budget: excess > HELD_SEGMENTS * host.wal.segment_bytes(),
+            };
+            let _files = files.lock().await;
+            if hosted.partition(partition.id()).is_some_and(|open| open.is(&partition)) {
+                partition.purge(rules).await;
+            }
+        }
+    }
+
+    /// The retention of a partition, by the id of its topic.
+    fn retentions(&self) -> BTreeMap<u32, Retention> {
+        let age = self.controller.host.timing.checkpoint_interval.saturating_mul(CLUSTER_RETENTION);
+        let cluster = (PartitionId::CLUSTER.topic(), Retention { age: Some(age), bytes: None });
+        let of = |topic: &TopicPlan| {
+            let share = |bytes: u64| bytes.div_ceil(topic.partitions.len().max(1) as u64);
+            (topic.id, Retention { bytes: topic.retention.bytes.map(share), ..topic.retention })
+        };
+        self.controller.map.get().topics.values().map(of).chain([cluster]).collect()
+    }
+
+    /// Trims as far as possible. The error says why that is less than the retention allows.
+    async fn trim(
+        &self,
+        partition: &Partition<W>,
+        retention: Retention,
+        expired: Offset,
+    ) -> Result<(), RetentionDelay> {
+        let PartitionInfo { id, topic, start, leader, .. } = partition.info();
+        let leads = partition.leader_term().is_some();
+        let is_low = self.controller.host.vitals.space() != Space::Plenty;
+        if !leads && !is_low {
+            let other = leader.filter(|leader| *leader != self.controller.host.node);
+            return other.map(drop).ok_or_else(|| RetentionDelay::Unavailable("it has no leader".into()));
+        }
+        let unavailable = |error: LogError| RetentionDelay::Unavailable(error.to_string());
+        self.controller.refresh_map().await.map_err(unavailable)?;
+        if self.retentions().get(&id.topic()) != Some(&retention) {
+            return Ok(());
+        }
+        let slowest = self.controller.slowest_listener(pb::SourceOffsetRequest { source: id.0, topic, start }).await;
+        let slowest = slowest.map_err(RetentionDelay::Listener)?.filter(|(read, _)| *read < expired);
+        let offset = slowest.as_ref().map_or(expired, |(read, _)| *read);
+        if is_low {
+            partition.trim_alone(retention, offset);
+        }
+        if leads {
+            partition.trim(offset).await.map_err(unavailable)?;
+        }
+        slowest.map_or(Ok(()), |(read, name)| {
+            Err(RetentionDelay::Listener(format!("{name} has read up to offset {read}")))
+        })
+    }
+
+    /// Removes the logs and checkpoints of partitions that this node does not run any more. Their votes stay.
+    async fn remove_replicas(&self) -> io::Result<()> {
+        let Controller { host, hosted, map, .. } = &*self.controller;
+        let checkpoints = host.checkpoints.checkpoints();
+        let has_left = |id: &PartitionId| {
+            let is_host = || map.get().plan_of(*id).is_some_and(|plan| plan.hosts.contains(&host.node));
+            *id != PartitionId::CLUSTER && hosted.partition(*id).is_none() && !is_host()
+        };
+        let has_log = |id: &PartitionId| host.wal.partition(*id).last().is_some();
+        let stored = host.wal.partitions().into_iter().filter(has_log).chain(checkpoints.partitions());
+        let left: BTreeSet<PartitionId> = stored.filter(has_left).collect();
+        if left.is_empty() {
+            return Ok(());
+        }
+        self.controller.refresh_map().await.map_err(io::Error::other)?;
+        let _files = self.controller.files.lock().await;
+        for id in left.into_iter().filter(has_left) {
+            tracing::info!(partition = %id, "removing the files of a partition that was deleted or moved away");
+            if has_log(&id) {
+                host.wal.partition(id).reset().await?;
+            }
+            checkpoints.forget(id).await?;
+        }
+        Ok(())
+    }
+}
+
+impl<W: World> Controller<W> {
+    /// The lowest offset up to which a partition of a service has read a source, and the name of that partition. `None`: no
+    /// service listens.
+    pub(crate) async fn slowest_listener(
+        &self,
+        request: pb::SourceOffsetRequest,
+    ) -> Result<Option<(Offset, String)>, String> {
+        let mut asks = Vec::new();
+        for (name, plan) in &self.map.get().topics {
+            let may_listen = plan.service.as_ref() == Some(name) && request.topic != CLUSTER_TOPIC;
+            for (partition, number) in plan.partitions.iter().zip(0..).filter(|_| may_listen) {
+                let id = PartitionId::new(plan.id, number);
+                asks.push(self.ask_listener(format!("{name}/{number}"), id, partition.replicas.clone(), &request));
+            }
+        }
+        Ok(try_join_all(asks).await?.into_iter().flatten().min())
+    }
+
+    /// Asks a partition of a service how far it has read, and adds its name. Any replica that runs the service will do, because its answer can
+    /// only be too low.
+    async fn ask_listener(
+        &self,
+        name: String,
+        listener: PartitionId,
+        replicas: Vec<NodeId>,
+        request: &pb::SourceOffsetRequest,
+    ) -> Result<Option<(Offset, String)>, String> {
+        if let Some(here) = self.hosted.partition(listener)
+            && let Ok(Ok(offset)) = W::timeout(ASK_TIMEOUT, here.listener_offset(request)).await
+        {
+            return Ok(offset.zip(Some(name)));
+        }
+        for link in replicas.into_iter().filter_map(|node| self.host.peers.link(node)) {
+            let answer = link.request(listener, peer_request::Body::SourceOffset(request.clone()), ASK_TIMEOUT).await;
+            if let Ok(peer_response::Body::SourceOffset(answer)) = answer {
+                return Ok(answer.offset.zip(Some(name)));
+            }
+        }
+        Err(format!("no replica of {name} says how far it has read"))
+    }
+}

@@ -1,0 +1,121 @@
+//! The places at which a retention can cut a log, each with the time and the size of the log there.
+//!
+//! The fold does not know the retention, which may be set at any time. So the points are dense near the end of the log,
+//! and the further apart the older they are. Their number grows with the logarithm of the log's age and size.
+//!
+//! **Invariant**: two neighbours have one batch between them, or are close compared to the log after them.
+use super::SnapshotError;
+use crate::id::Offset;
+use corduroy_proto::{Timestamp, v1 as pb};
+
+/// A retention by time deletes a record late by at most one part in this many, or by [`MIN_TIME_STEP`].
+const TIME_STEPS: u64 = 24;
+/// In microseconds.
+const MIN_TIME_STEP: u64 = 1_000_000;
+/// A retention by size keeps too much by at most one part in this many, or by one batch.
+pub(crate) const SIZE_STEPS: u64 = 8;
+/// Entries between two searches for points that are not needed.
+const THIN_EVERY: u64 = 32;
+
+/// A partition just after a batch.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct TrimPoint {
+    /// Raft index of the batch.
+    pub index: u64,
+    /// The applied offset.
+    pub end: Offset,
+    /// No record below `end` has a later log time.
+    pub time: Timestamp,
+    /// Size of the log, including purged entries.
+    pub log_bytes: u64,
+}
+
+/// The trim points of a log, ascending. The last one is at its last batch.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct TrimPoints(Vec<TrimPoint>);
+
+impl TrimPoints {
+    pub(crate) fn all(&self) -> &[TrimPoint] {
+        &self.0
+    }
+
+    /// Adds the point after a batch. `start` is that of the partition.
+    pub(super) fn push(&mut self, newest: TrimPoint, start: Offset) {
+        self.0.push(newest);
+        if !newest.index.is_multiple_of(THIN_EVERY) {
+            return;
+        }
+        let are_close = |from: &TrimPoint, to: &TrimPoint| {
+            to.time.0 - from.time.0 <= MIN_TIME_STEP.max((newest.time.0 - to.time.0) / TIME_STEPS)
+                && to.log_bytes - from.log_bytes <= (newest.log_bytes - to.log_bytes) / SIZE_STEPS
+        };
+        let mut kept = Vec::with_capacity(self.0.len());
+        for (point, next) in self.0.iter().zip(&self.0[1..]) {
+            // Replicas purge up to this one.
+            let is_at_start = (point.end..next.end).contains(&start);
+            if is_at_start || !kept.last().is_some_and(|before| are_close(before, next)) {
+                kept.push(*point);
+            }
+        }
+        kept.push(newest);
+        self.0 = kept;
+    }
+
+    pub(super) fn encode(&self) -> Vec<pb::TrimPoint> {
+        let encode = |&TrimPoint { index, end, time, log_bytes }| pb::TrimPoint {
+            index,
+            end_offset: end,
+            time: time.0,
+            log_bytes,
+        };
+        self.0.iter().map(encode).collect()
+    }
+
+    /// `last` is the end of the log.
+    pub(super) fn restore(encoded: &[pb::TrimPoint], last: TrimPoint) -> Result<Self, SnapshotError> {
+        let decode = |&pb::TrimPoint { index, end_offset, time, log_bytes }| TrimPoint {
+            index,
+            end: end_offset,
+            time: Timestamp(time),
+            log_bytes,
+        };
+        let points: Vec<TrimPoint> = encoded.iter().map(decode).collect();
+        let ascend = |a: &&TrimPoint, b: &&TrimPoint| {
+            a.index <= b.index && a.end <= b.end && a.time <= b.time && a.log_bytes <= b.log_bytes
+        };
+        match points.iter().chain([&last]).is_sorted_by(ascend) {
+            true => Ok(TrimPoints(points)),
+            false => Err(SnapshotError::Invalid("the trim points are not in order")),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// A terabyte in a year, with pauses and bursts.
+    #[test]
+    fn few_points_let_every_retention_cut_close_to_its_limit() {
+        let mut points = TrimPoints::default();
+        let mut last = TrimPoint { index: 0, end: 0, time: Timestamp(0), log_bytes: 0 };
+        for index in 1..=50_000 {
+            let (micros, bytes) = if index / 700 % 2 == 0 { (10, 40_000_000) } else { (1_260_000_000, 100) };
+            last = TrimPoint {
+                index,
+                end: index,
+                time: Timestamp(last.time.0 + micros),
+                log_bytes: last.log_bytes + bytes,
+            };
+            points.push(last, index.min(1234));
+            assert!(points.all().len() < 500, "{} points at entry {index}", points.all().len());
+        }
+        for pair in points.all().windows(2).filter(|pair| pair[1].index > pair[0].index + 1) {
+            assert!(pair[1].time.0 - pair[0].time.0 <= 1_000_000.max((last.time.0 - pair[1].time.0) / 24), "{pair:?}");
+            assert!(pair[1].log_bytes - pair[0].log_bytes <= (last.log_bytes - pair[1].log_bytes) / 8, "{pair:?}");
+        }
+        assert!(points.all().iter().any(|point| point.end == 1234), "the point at the start stays");
+        assert_eq!(TrimPoints::restore(&points.encode(), last).unwrap(), points);
+        assert!(TrimPoints::restore(&points.encode(), TrimPoint { log_bytes: 0, ..last }).is_err());
+    }
+}

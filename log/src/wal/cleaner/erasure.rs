@@ -1,0 +1,58 @@
+//! Makes files due that have purged entries of a log with a deadline, however few these are.
+//!
+//! Nothing is stored for this. A recovery finds the files again, but not when they lost their entries, so they are due at
+//! once. Otherwise a node that restarts often would never erase them.
+use super::{Cleaner, Survey};
+use crate::{
+    wal::{batch::Op, queue::Urgency, segment::FileId},
+    world::{InstantOf, World},
+};
+use openraft_rt::Instant as _;
+use std::time::Duration;
+
+/// Time for a file that is due to go, before that counts as a delay.
+const OVERDUE_AFTER: Duration = Duration::from_secs(60);
+
+/// When the cleaner has learned that a file lost entries of a log.
+pub(super) struct VacatedFile<W: World> {
+    noticed: InstantOf<W>,
+    is_from_recovery: bool,
+}
+
+impl<W: World> Cleaner<W> {
+    /// Records the files that have lost entries since the last call.
+    pub(super) fn note_vacated(&mut self, is_from_recovery: bool) {
+        for core in self.partitions() {
+            for file in core.lock().take_vacated() {
+                let files = self.vacated.entry(core.id()).or_default();
+                files.entry(file).or_insert_with(|| VacatedFile { noticed: W::now(), is_from_recovery });
+            }
+        }
+    }
+
+    /// Makes the files due whose deadline has come. Asks for a rotation if one of them is too new to be cleaned.
+    pub(super) fn mark_expired(&mut self, survey: &mut Survey) {
+        self.note_vacated(false);
+        let newest = self.shared.stats().segment;
+        let mut needs_rotation = false;
+        for core in self.partitions() {
+            let Some(files) = self.vacated.get_mut(&core.id()) else { continue };
+            files.retain(|file, _| !self.shared.is_deleted(*file));
+            let within = core.lock().erase_within;
+            let mut is_overdue = false;
+            for (file, vacated) in files {
+                let within = within.map(|within| if vacated.is_from_recovery { Duration::ZERO } else { within });
+                let Some(late) = within.and_then(|within| vacated.noticed.elapsed().checked_sub(within)) else {
+                    continue;
+                };
+                survey.entry(*file).and_modify(|usage| usage.is_due = true);
+                needs_rotation |= matches!(file, FileId::Segment(number) if number + 1 >= newest);
+                is_overdue |= late >= OVERDUE_AFTER;
+            }
+            core.lock().is_erasure_overdue = is_overdue;
+        }
+        if needs_rotation && self.shared.supply.can_spare_segment() {
+            drop(self.shared.queue.push(Op::Rotate { segment: newest }, Urgency::Now));
+        }
+    }
+}
