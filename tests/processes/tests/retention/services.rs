@@ -120,7 +120,11 @@ fn idempotency_keys_expire_on_a_disk_that_their_answers_have_filled() {
         for _ in 0..400 {
             cluster.command::<Counter>("ann", &()).await.unwrap();
         }
-        sim.world().set_disk_capacity(1, Some(sim.world().disk_used(1)));
+        // Twice, because a low disk first gets its garbage back.
+        for _ in 0..2 {
+            sim.world().set_disk_capacity(1, Some(sim.world().disk_used(1) + 100_000));
+            sim.sleep(5 * SECOND).await;
+        }
         cluster.logs().on(1, async |log| log.set_retention(Counter::NAME, SHORT).await).await.unwrap().unwrap();
         let has_space = || cluster.logs().log(1).unwrap().disk_space().space == Space::Plenty;
         sim.sleep(20 * SECOND).await;
