@@ -258,7 +258,8 @@ impl<'a> Run<'a> {
             let is_flooded = |topic: &str| ["clicks", "bulk"].contains(&topic);
             let slow = log.partitions().into_iter().filter(|partition| !is_flooded(&partition.info().topic));
             let bound = 2 * (RETAINED.0 + slow.map(|partition| partition.log_bytes()).sum::<u64>()) + FIXED;
-            let (node, used) = (log.node(), self.sim.disk_used(log.node()));
+            let node = log.node();
+            let used = self.sim.disk_used(node);
             self.tally.peak = self.tally.peak.max(100 * used / bound);
             if used > bound {
                 return Err(format!(
@@ -274,7 +275,8 @@ impl<'a> Run<'a> {
     fn describe(&self) -> String {
         let mut text = String::new();
         for log in (1..=3).filter_map(|node| self.logs.log(node)) {
-            let (node, garbage) = (log.node(), log.wal_stats().garbage_bytes);
+            let node = log.node();
+            let garbage = log.wal_stats().garbage_bytes;
             text += &format!(
                 "\n  node {node}: {} bytes, {garbage} of garbage, {:?}",
                 self.sim.disk_used(node),
@@ -354,7 +356,8 @@ impl<'a> Run<'a> {
 
     async fn backup(&mut self) -> Result<(), String> {
         let before = bill(&self.logs).await?;
-        let (logs, copied) = (self.logs.clone(), self.logs.clone());
+        let logs = self.logs.clone();
+        let copied = self.logs.clone();
         let working = SimTasks::spawn(async move {
             let mut copying = SimTasks::spawn(async move { copied.back_up(VAULT).await });
             loop {

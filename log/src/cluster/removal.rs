@@ -83,7 +83,7 @@ pub(crate) struct LostPartition {
     pub event: PartitionForced,
     /// Whether acknowledged records may be missing afterwards.
     pub loses_records: bool,
-    /// What becomes of it, as a sentence.
+    /// The result, as a sentence for the operator.
     pub outcome: String,
 }
 

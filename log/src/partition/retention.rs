@@ -244,7 +244,8 @@ impl<W: World> Partition<W> {
         entries: Range<u64>,
         goal: Option<TrimPoint>,
     ) -> io::Result<Option<CheckpointSummary>> {
-        let (applied, log) = (&self.core.applied, self.core.log.wal());
+        let applied = &self.core.applied;
+        let log = self.core.log.wal();
         let checkpoints = self.core.host.checkpoints.checkpoints();
         let base = self.base();
         let goal = goal.filter(|goal| goal.end > base.end && entries.contains(&goal.index));
