@@ -256,11 +256,12 @@ impl<W: World> Caller<W> {
         let ServerContext { received, vitals, .. } = &*self.serving;
         let bytes = append_size(append) as u64;
         let batches = || append.entries.iter().filter(|entry| entry.kind() == pb::EntryKind::Batch);
-        // These may use the reserve, or a full disk could never be freed.
+        let frees_space =
+            |batch: Batch| batch.only_frees_space() || batch.command_header().is_some() && vitals.has_headroom();
+        // Without these a full disk could never be freed.
         let is_essential = |entry: &pb::Entry| {
-            let frees_space =
-                || Batch::from_verified(entry.payload.clone(), entry.crc).is_ok_and(|batch| batch.only_frees_space());
-            !vitals.waits_for_space() && (partition == PartitionId::CLUSTER || frees_space())
+            let batch = || Batch::from_verified(entry.payload.clone(), entry.crc);
+            !vitals.waits_for_space() && (partition == PartitionId::CLUSTER || batch().is_ok_and(frees_space))
         };
         if !vitals.takes_entries(received.used() + bytes) && !batches().all(is_essential) {
             return Err("this node's disk is full".into());

@@ -42,7 +42,7 @@ pub struct Retention {
     /// Keep records for at least this time, rounded up to whole seconds.
     pub age: Option<Duration>,
     /// Keep at least this many bytes of the newest records, counted for one replica of all partitions together. Each
-    /// partition has an equal share.
+    /// partition has an equal share. A key index counts for 256 bytes per record.
     pub bytes: Option<u64>,
 }
 

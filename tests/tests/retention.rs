@@ -350,6 +350,59 @@ fn index_is_built_again_when_most_of_its_keys_are_deleted() {
     });
 }
 
+#[test]
+fn key_index_counts_for_a_retention_by_size() {
+    let sim = Sim::seed(3);
+    sim.run(async {
+        let cluster = start(&sim, 1, NewTopic { key_index: true, ..retaining(TOPIC, BY_SIZE) }).await;
+        for batch in 0..30 {
+            let records = (0..100).map(|key| NewRecord::new("").with_key(format!("{batch}-{key}"))).collect();
+            cluster.append(TOPIC, 0, records).await.unwrap();
+        }
+        sim.sleep(3 * SECOND).await;
+        assert!(matches!(bounds(&cluster, 1, TOPIC).count(), 1500..=1700), "{:?}", bounds(&cluster, 1, TOPIC));
+    });
+}
+
+#[test]
+fn expired_record_leaves_a_disk_that_is_low_or_nearly_so() {
+    for free in [SEGMENT * 3 / 2, SEGMENT * 11 / 4] {
+        let sim = Sim::seed(3);
+        sim.run(async {
+            let cluster = start(&sim, 1, retaining(TOPIC, Retention { age: Some(20 * SECOND), bytes: None })).await;
+            cluster.append(TOPIC, 0, vec![NewRecord::new("secret")]).await.unwrap();
+            sim.sleep(15 * SECOND).await;
+            sim.set_disk_capacity(1, Some(sim.disk_used(1) + free));
+            let is_on_disk =
+                || sim.copy_disk(1).files().any(|(_, bytes)| String::from_utf8_lossy(bytes).contains("secret"));
+            assert!(is_on_disk());
+            sim.sleep(20 * SECOND).await;
+            assert!(!is_on_disk(), "with {free} bytes free");
+        });
+    }
+}
+
+/// No trim can be committed before the follower has caught up.
+#[test]
+fn full_follower_that_is_far_behind_recovers_beside_a_dead_one() {
+    for retention in [BY_SIZE, Retention { age: Some(SECOND), bytes: None }] {
+        let sim = Sim::seed(3);
+        sim.run(async {
+            let cluster = start(&sim, 3, NewTopic::new(TOPIC, 1)).await;
+            let small = cluster.await_leader(TOPIC, 0).await % 3 + 1;
+            sim.set_disk_capacity(small, Some(3 * RETAINED));
+            append(&cluster, TOPIC, 0..600).await;
+            cluster.kill(small % 3 + 1);
+            sim.sleep(10 * SECOND).await;
+            assert!(bounds(&cluster, small, TOPIC).end < 300);
+            cluster.on(small, async move |log| log.set_retention(TOPIC, retention).await).await.unwrap().unwrap();
+            wait_until(&sim, "it has caught up", || bounds(&cluster, small, TOPIC).end == 600).await;
+            sim.sleep(10 * SECOND).await;
+            append(&cluster, TOPIC, 600..601).await;
+        });
+    }
+}
+
 /// The follower lacks too little to get a snapshot, and the trim is behind the entries that it has no room for.
 #[test]
 fn full_follower_deletes_records_before_it_gets_the_trim() {

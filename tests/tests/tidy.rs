@@ -257,8 +257,7 @@ fn cargo_targets_named_in_documents_exist() {
 /// its row with the fix.
 type Defect = (&'static [(&'static str, &'static str)], &'static [&'static str]);
 
-const DEFECTS: [Defect; 5] = [
-    (&[("README.md", "more space from outside")], &["also if all are full"]),
+const DEFECTS: [Defect; 4] = [
     (&[("docs/operate/operations.md", "cursor can be ahead")], &["Cursors and services are restored"]),
     (
         &[("README.md", "untrusted networks"), ("SECURITY.md", "gigabytes of a node's memory")],

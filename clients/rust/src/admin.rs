@@ -110,7 +110,7 @@ pub struct PartitionView {
     pub start_offset: u64,
     /// First offset that is not readable yet.
     pub end_offset: u64,
-    /// Size of the log of one replica in bytes.
+    /// Size of the log of one replica in bytes, with its key index.
     pub bytes: u64,
     /// Why records are kept although the retention lets them go.
     pub retention_delay: Option<String>,
@@ -349,7 +349,19 @@ impl Admin {
     /// # Ok(()) }) }
     /// ```
     pub async fn delete_topic(&self, name: &str) -> Result<(), Error> {
-        let request = v1::DeleteTopicRequest { name: name.to_owned() };
+        self.delete(v1::DeleteTopicRequest { name: name.to_owned(), force: false }).await
+    }
+
+    /// Deletes a topic even if it is that of a service, whose state is then lost. A node that starts with this service creates
+    /// the topic again, empty.
+    ///
+    /// # Errors
+    /// As [`Admin::delete_topic`].
+    pub async fn delete_service_topic(&self, name: &str) -> Result<(), Error> {
+        self.delete(v1::DeleteTopicRequest { name: name.to_owned(), force: true }).await
+    }
+
+    async fn delete(&self, request: v1::DeleteTopicRequest) -> Result<(), Error> {
         self.call(CallKind::NonIdempotent, |mut node| {
             let request = request.clone();
             async move { Ok(node.delete_topic(request).await?.into_inner()) }

@@ -258,7 +258,11 @@ impl<W: World> Replica<W> {
     /// Says that it lacks records from before the time of the source.
     fn warning(&self) -> Option<String> {
         let why = self.damage.as_deref().or(self.source.is_skipped.then_some("the backup was made without it"))?;
-        Some(format!("{} ends at offset {}, and lacks all later records: {why}", self.name, self.applied.end()))
+        Some(format!(
+            "{} ends at offset {}, and lacks all later records and cursor commits: {why}",
+            self.name,
+            self.applied.end()
+        ))
     }
 }
 

@@ -9,11 +9,12 @@ use crate::{
     id::{LogId, Offset, PartitionId, Term},
     producer::{KeyDigest, ProducerId, ProducerStamp},
     raft::{ApplyResult, yield_now},
+    topic::may_delete,
     view::IndexedState,
     wal::{EntryKind, LogHash, WalEntry},
 };
 use bytes::Bytes;
-use corduroy_proto::{Cursor, Timestamp, v1 as pb};
+use corduroy_proto::{Cursor, Retention, Timestamp, v1 as pb};
 use std::{
     ops::Range,
     sync::{
@@ -22,6 +23,9 @@ use std::{
     },
 };
 use tokio::sync::Notify;
+
+/// What a record counts for in a key index on disk: its position in the view, and its key in the checkpoints.
+const INDEX_BYTES: u64 = 256;
 
 /// The state of one replica. The Raft state machine updates it; everything else reads it.
 ///
@@ -176,6 +180,11 @@ impl AppliedState {
         let state = self.state();
         let points = state.fold.trim_points.all();
         points[..points.partition_point(condition)].last().copied()
+    }
+
+    /// Approximate size of the key index for the records from this offset on. 0 without one.
+    pub(crate) fn index_bytes(&self, from: Offset) -> u64 {
+        if self.has_key_index() { self.end().saturating_sub(from).saturating_mul(INDEX_BYTES) } else { 0 }
     }
 
     /// Approximate size of the log from its start on.
@@ -348,6 +357,15 @@ impl AppliedState {
     pub(crate) fn needs_entries_up_to(&self, index: u64) -> bool {
         let State { machine, unneeded_below, .. } = &mut *self.state();
         is_needed(machine.as_deref(), unneeded_below, index)
+    }
+
+    /// Counts entries as unneeded that are older than [`Machine::needs_entries_for`].
+    pub(crate) fn release_old_entries(&self, now: Timestamp) {
+        let State { fold, machine, unneeded_below, .. } = &mut *self.state();
+        let needed = Retention { age: machine.as_ref().and_then(|machine| machine.needs_entries_for()), bytes: None };
+        if let Some(last) = fold.trim_points.all().iter().rfind(|at| may_delete(needed, at.time, 0, Some(now))) {
+            *unneeded_below = (last.index + 1).max(*unneeded_below);
+        }
     }
 
     /// Whether the machine reads a topic as a source. `None`: there is no machine.

@@ -133,7 +133,7 @@ impl<W: World> Partition<W> {
         &self,
         batch: &CommandBatch,
     ) -> Result<impl Future<Output = Result<WriteOutcome, LogError>> + Send + use<W>, LogError> {
-        let prepared = self.core.prepare(batch)?;
+        let prepared = self.core.prepare(batch, false)?;
         self.core.propose(batch.term, prepared).await
     }
 
@@ -145,7 +145,7 @@ impl<W: World> Partition<W> {
         let core = self.core.clone();
         let number = *newest;
         let next = core.applied.next_command_batch(term);
-        CommandWriter { core, term, number, first: next, next, is_confirmed: Arc::default() }
+        CommandWriter { core, term, number, first: next, next, is_confirmed: Arc::default(), uses_headroom: false }
     }
 }
 
@@ -160,6 +160,7 @@ pub struct CommandWriter<W: World> {
     /// Number of its next batch.
     next: u64,
     is_confirmed: Arc<AtomicBool>,
+    uses_headroom: bool,
 }
 
 impl<W: World> fmt::Debug for CommandWriter<W> {
@@ -188,6 +189,13 @@ impl<W: World> CommandWriter<W> {
         self.core.check_accepts_appends()
     }
 
+    /// Sets whether the next batches are written even to a low disk, because they read records that can then be deleted. Returns
+    /// whether they are: the last quarter of the space below the low mark is not for them. So call it before each batch.
+    pub fn use_headroom(&mut self, is_wanted: bool) -> bool {
+        self.uses_headroom = is_wanted && self.core.host.vitals.has_headroom();
+        self.uses_headroom
+    }
+
     /// Whether it accepts another batch now. Between the first and the second batch it does not, until the first one was accepted.
     pub fn is_ready(&self) -> bool {
         self.next == self.first || self.is_confirmed.load(Ordering::Acquire)
@@ -199,7 +207,7 @@ impl<W: World> CommandWriter<W> {
     ///
     /// # Errors
     /// An error of this call means that nothing was written: [`LogError::BatchTooLarge`], [`LogError::RecordTooLarge`] or
-    /// [`LogError::Invalid`]; [`LogError::Full`], unless the batch is empty;
+    /// [`LogError::Invalid`]; [`LogError::Full`], unless the batch is empty or may [use the headroom](Self::use_headroom);
     /// [`LogError::Stopped`]; [`LogError::Unavailable`] if the writer is not ready or a later
     /// one was opened. The outcome may be [`LogError::NotLeader`]: the batch was not appended; or [`LogError::UnknownOutcome`]: it may
     /// still be accepted. After any error or a rejected batch, open a new writer.
@@ -213,7 +221,7 @@ impl<W: World> CommandWriter<W> {
             return not_now("the first command batch of this writer has not been accepted yet");
         }
         let batch = CommandBatch { term: self.term, sequence: self.next, ..batch };
-        let prepared = core.prepare(&batch)?;
+        let prepared = core.prepare(&batch, self.uses_headroom)?;
         // Before the first await. If the caller drops this future, the number stays unused, so the following batches are rejected.
         self.next += 1;
         let newest = core.newest_writer.lock().await;
@@ -240,10 +248,10 @@ struct PreparedBatch {
 }
 
 impl<W: World> Core<W> {
-    fn prepare(&self, batch: &CommandBatch) -> Result<PreparedBatch, LogError> {
+    fn prepare(&self, batch: &CommandBatch, uses_headroom: bool) -> Result<PreparedBatch, LogError> {
         let batch = batch.seal(&self.host.limits)?;
         match self.check_accepts_appends() {
-            Err(LogError::Full { .. }) if batch.only_frees_space() => {}
+            Err(LogError::Full { .. }) if uses_headroom || batch.only_frees_space() => {}
             checked => checked?,
         }
         // This never fails as busy: an executor has only a few batches in flight, and must not starve beside clients that append.

@@ -7,7 +7,7 @@ use crate::{
     view::IndexedState,
 };
 use bytes::Bytes;
-use std::{fmt, sync::Arc};
+use std::{fmt, sync::Arc, time::Duration};
 
 /// A committed and accepted entry, as a [`Machine`] gets it.
 #[derive(Clone, Copy, Debug)]
@@ -80,6 +80,12 @@ pub trait Machine: Send {
     /// the log may purge them once their records are trimmed. The default keeps the whole log.
     fn needs_entries_up_to(&self, _index: u64) -> bool {
         true
+    }
+
+    /// On a low disk, trimmed entries of this age are purged even if [`Machine::needs_entries_up_to`] asks for them. Replicas may
+    /// differ in this. `None`: they never are.
+    fn needs_entries_for(&self) -> Option<Duration> {
+        None
     }
 
     /// A new, empty machine of the same kind, which shares nothing with this one. The log uses it to compute the state at

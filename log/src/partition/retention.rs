@@ -43,7 +43,9 @@ pub enum RetentionDelay {
     #[error("{0}")]
     Unavailable(String),
     /// Their entries have the answers to commands whose idempotency keys have not expired.
-    #[error("answers to commands stay on disk until their idempotency keys expire (idempotency.keep)")]
+    #[error(
+        "answers to commands stay on disk until their idempotency keys expire. On a low disk, a shorter idempotency.keep frees them"
+    )]
     Idempotency,
     /// A backup is about to read them.
     #[error("a backup is reading the deleted records")]
@@ -101,7 +103,12 @@ impl<W: World> Partition<W> {
         self.total_bytes().saturating_sub(self.base().log_bytes)
     }
 
-    /// The same, including purged entries.
+    /// Bytes that this replica's key index counts for in a retention by size: 256 per record. 0 without a key index.
+    pub fn index_bytes(&self) -> u64 {
+        self.core.applied.index_bytes(self.core.applied.start())
+    }
+
+    /// Size of the log, including purged entries.
     fn total_bytes(&self) -> u64 {
         let (last, bytes) = self.core.applied.progress();
         last.map_or(0, |last| fold::log_bytes(last.index, bytes))
@@ -133,7 +140,8 @@ impl<W: World> Partition<W> {
     pub(crate) fn expired_offset(&self, retention: Retention) -> Option<Offset> {
         let size = self.total_bytes();
         let now = self.core.host.vitals.wall_clock();
-        let is_expired = |at: &TrimPoint| may_delete(retention, at.time, size.saturating_sub(at.log_bytes), now);
+        let bytes_after = |at: &TrimPoint| size.saturating_sub(at.log_bytes) + self.core.applied.index_bytes(at.end);
+        let is_expired = |at: &TrimPoint| may_delete(retention, at.time, bytes_after(at), now);
         Some(self.core.applied.last_trim_point(is_expired)?.end).filter(|end| *end > self.core.applied.trimmed())
     }
 
@@ -184,6 +192,9 @@ impl<W: World> Partition<W> {
     /// Purges entries that nobody needs, if that is due.
     pub(crate) async fn purge(&self, rules: PurgeRules) {
         self.core.applied.sweep_keys().await;
+        if let Some(now) = self.core.host.vitals.wall_clock().filter(|_| rules.is_low) {
+            self.core.applied.release_old_entries(now);
+        }
         let result = self.try_purge(rules).await;
         if result.as_ref().is_err_and(is_out_of_space) {
             self.core.host.wal.request_space();

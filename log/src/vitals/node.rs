@@ -87,6 +87,11 @@ impl<W: World> Vitals<W> {
         bytes <= self.wal.room()
     }
 
+    /// Whether there is space for a service to catch up with its sources.
+    pub(crate) fn has_headroom(&self) -> bool {
+        self.wal.has_headroom()
+    }
+
     /// Whether the WAL can write nothing at all, because even its reserve is used up.
     pub(crate) fn waits_for_space(&self) -> bool {
         self.wal.waits_for_space()

@@ -157,7 +157,7 @@ pub(crate) struct Index {
     /// Number of the current segment. `active` has the entries in it.
     segment: u64,
     active: Table,
-    /// Files with the bytes of entries that were purged or relocated. The cleaner takes them from here.
+    /// Files with the bytes of entries that were purged, truncated or relocated. The cleaner takes them from here.
     pub(super) vacated: BTreeSet<FileId>,
 }
 
@@ -186,6 +186,9 @@ impl Index {
 
     pub(crate) fn truncate(&mut self, first_removed: u64) {
         let keep = first_removed.saturating_sub(self.active.first);
+        let shortened = self.sealed.iter().rev().take_while(|extent| extent.range.end > first_removed);
+        let active = (keep < self.active.slots.len() as u64).then_some(self.segment.into());
+        self.vacated.extend(shortened.map(|extent| extent.file).chain(active));
         self.active.slots.truncate(usize::try_from(keep).unwrap_or(usize::MAX));
         while self.sealed.back().is_some_and(|extent| extent.range.start >= first_removed) {
             self.sealed.pop_back();

@@ -413,6 +413,11 @@ impl<W: World> Wal<W> {
         self.inner.shared.supply.space()
     }
 
+    /// Whether there is space for writes that lead to deletions, even if clients are refused.
+    pub(crate) fn has_headroom(&self) -> bool {
+        self.inner.shared.supply.has_headroom()
+    }
+
     /// Bytes of entries that still fit: into the current segment, or into further ones.
     pub(crate) fn room(&self) -> u64 {
         let Shared { room, supply, .. } = &*self.inner.shared;

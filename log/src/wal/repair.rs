@@ -86,7 +86,7 @@ impl RecoveredWal {
             links: Links::default(),
         };
         let path = files.segments.path(at.segment);
-        let fresh = supply.new_segment(files.segments, &header, &[], 0);
+        let fresh = supply.new_segment(files.segments, &header, &[], 0, None);
         let (file, capacity) = fresh.map_err(disk_failed("create", &path))?;
         self.note(files.segments, at.segment)?;
         let tail = self.tail(files, Mark { at, ..Mark::default() });

@@ -62,11 +62,11 @@ impl<W: World> Writer<W> {
         Ok(())
     }
 
-    /// Begins a new segment with space for `len` bytes. Everything in the old one is durable.
+    /// Begins a new segment with space for `len` bytes, of the `wanted` or else the usual length. Everything in the old one is durable.
     ///
     /// A segment that recovery cut has no footer. Its footer becomes the first batch of the new segment, and is written
     /// before that gets its name. So no crash can leave the old segment without a footer.
-    pub(super) async fn rotate(&mut self, len: u64) -> Result<(), WriterError> {
+    pub(super) async fn rotate(&mut self, len: u64, wanted: Option<u64>) -> Result<(), WriterError> {
         if self.state == SegmentState::Open {
             self.seal().await?;
             self.disk_timer.start();
@@ -89,7 +89,7 @@ impl<W: World> Writer<W> {
         let need = len + self.tail.at.offset - SEGMENT_HEADER_LEN;
         let fresh = |writer: &mut Self| {
             let Shared { supply, segments, .. } = &*writer.shared;
-            supply.new_segment(segments, &header, &pieces, need)
+            supply.new_segment(segments, &header, &pieces, need, wanted)
         };
         (self.file, self.capacity) = self.retry_until_space(fresh).await?;
         self.disk_timer.start();

@@ -47,6 +47,11 @@ const MIN_SEGMENT_LEN: u64 = 2 * SEGMENT_HEADER_LEN;
 /// On a full disk, 1/8 of the segment is kept for votes, marks, trims and the cluster map.
 pub(super) const VOTE_RESERVE_DIVISOR: u64 = 8;
 
+/// Work that frees space may use it up, until one part in this many of the low mark is left.
+const HEADROOM_DIVISOR: u64 = 4;
+/// A short segment has one part in this many of the usual length.
+const SHORT_SEGMENT_DIVISOR: u64 = 16;
+
 /// Options of preallocation and of the check for free space.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SupplyOptions {
@@ -139,10 +144,19 @@ impl Supply {
         self.wake();
     }
 
-    /// Whether a rotation that no batch needs would leave enough space for clients.
-    pub(super) fn can_spare_segment(&self) -> bool {
+    /// Whether there is space for writes that lead to deletions, even if clients are refused.
+    pub(super) fn has_headroom(&self) -> bool {
+        let Gauge { free, total, blocked, .. } = self.state().gauge;
+        !blocked && (self.options.is_none() || free >= self.thresholds(total).low / HEADROOM_DIVISOR)
+    }
+
+    /// Length of the segment after a rotation that no batch needs. It is short if a whole one could make the disk low.
+    pub(super) fn early_segment_bytes(&self) -> u64 {
         let Gauge { free, total, spare, .. } = self.state().gauge;
-        self.options.is_none() || spare == Preallocation::Ready && free >= self.thresholds(total).resume
+        match self.options.is_none() || spare == Preallocation::Ready && free >= self.thresholds(total).resume {
+            true => self.segment_bytes,
+            false => round_up(self.segment_bytes / SHORT_SEGMENT_DIVISOR),
+        }
     }
 
     pub(crate) fn report(&self) -> DiskSpace {
@@ -193,7 +207,7 @@ impl Supply {
     }
 
     /// Creates a segment with space for `need` bytes after its header. `first` is the part of them that is already
-    /// known. Returns the file and its length.
+    /// known. `wanted` replaces the usual length. Returns the file and its length.
     ///
     /// It tries, in this order: the spare, a new file, the same after deleting the reserve, and
     /// smaller files. It fails with an out-of-space error if none of them fits.
@@ -203,9 +217,10 @@ impl Supply {
         header: &SegmentHeader,
         first: &[&[u8]],
         need: u64,
+        wanted: Option<u64>,
     ) -> io::Result<(D::File, u64)> {
         let least = round_up(SEGMENT_HEADER_LEN + need).max(MIN_SEGMENT_LEN);
-        let mut len = self.segment_bytes.max(least);
+        let mut len = wanted.unwrap_or(self.segment_bytes).max(least);
         if len == self.segment_bytes
             && let Some(file) = self.take_spare(segments, header, first)?
         {

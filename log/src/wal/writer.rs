@@ -220,7 +220,8 @@ impl<W: World> Writer<W> {
             self.commit().await?;
             if self.pending.rotate.take() == Some(self.tail.at.segment) {
                 self.disk_timer.start();
-                self.rotate(BATCH_HEADER_LEN + self.footer_len()).await?;
+                let wanted = self.shared.supply.early_segment_bytes();
+                self.rotate(BATCH_HEADER_LEN + self.footer_len(), Some(wanted)).await?;
                 self.mark().await?;
                 self.publish_room();
             }
@@ -246,7 +247,7 @@ impl<W: World> Writer<W> {
             // If the segment is too small for its footer, it grows when it is sealed.
             let end = self.capacity - footer.min(self.capacity / 4);
             if self.state != SegmentState::Open || self.tail.at.offset + len > end {
-                self.rotate(len + footer).await?;
+                self.rotate(len + footer, None).await?;
             }
             let segment = self.tail.at.segment;
             let offsets = self.write_batch().await?;

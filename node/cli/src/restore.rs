@@ -9,11 +9,14 @@ use crate::{
 };
 use corduroy_log::{
     ClusterId, Env, Limits,
-    backup::{RestoreRequest, RestoreSource, RestoreSummary, restore},
+    backup::{BackupError, RestoreRequest, RestoreSource, RestoreSummary, restore},
 };
 use corduroy_tls::ClusterKey;
 use serde_json::json;
-use std::path::PathBuf;
+use std::{
+    fs, io,
+    path::{Path, PathBuf},
+};
 use uuid::Uuid;
 
 /// Create the first node of a new cluster from a backup, or from stopped nodes.
@@ -90,7 +93,15 @@ pub(super) fn run(args: &Args, format: Option<Format>) -> Result<(), Failure> {
         limits: Limits::default(),
     };
     block_on(async {
-        let restored = restore(&request, &Env::real(), &mut progress("restored")).await?;
+        let restored = restore(&request, &Env::real(), &mut progress("restored")).await;
+        // Damage is found only after the directory was seen to be empty. The next attempt needs it so again.
+        if matches!(restored, Err(BackupError::Damaged { .. }))
+            && args.data.exists()
+            && let Err(error) = clear(&args.data)
+        {
+            eprintln!("warning: cannot empty {}: {error}", args.data.display());
+        }
+        let restored = restored?;
         restored.warnings.iter().for_each(|warning| eprintln!("warning: {warning}"));
         let mut out = Output::new();
         match format.unwrap_or(Format::Text) {
@@ -102,6 +113,15 @@ pub(super) fn run(args: &Args, format: Option<Format>) -> Result<(), Failure> {
             Format::Text => out.line(&describe(args, cluster, &restored))?,
         }
         out.flush()
+    })
+}
+
+/// Removes what a restore has written. The directory stays, because it may be a mount point.
+fn clear(dir: &Path) -> io::Result<()> {
+    fs::read_dir(dir)?.try_for_each(|entry| match entry?.path() {
+        path if path.ends_with("lost+found") => Ok(()),
+        path if path.is_dir() => fs::remove_dir_all(path),
+        path => fs::remove_file(path),
     })
 }
 

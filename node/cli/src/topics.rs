@@ -72,9 +72,9 @@ enum Command {
     ///
     /// Replicas are created or removed in the background. `corduroy members` shows the progress.
     ///
-    /// The size of a retention counts one replica of all partitions, and each partition has an equal share. Records are
-    /// deleted in steps, so a topic keeps up to twice as many. Their space is freed only when no other topic needs the same
-    /// files. Records that a service has not read yet are never deleted.
+    /// The size of a retention counts one replica of all partitions, and each partition has an equal share. A key index counts
+    /// for 256 bytes per record. Records are deleted in steps, so a topic keeps some more. Records that a service has not read
+    /// yet are never deleted.
     #[command(group = clap::ArgGroup::new("change").required(true).multiple(true))]
     Alter {
         /// Topic to change.
@@ -95,6 +95,9 @@ enum Command {
     Delete {
         /// Topic to delete.
         name: String,
+        /// Delete the topic of a service, and its state with it. A node that starts with that service creates it again, empty.
+        #[arg(long)]
+        force: bool,
         /// Do not ask for confirmation.
         #[arg(long)]
         yes: bool,
@@ -103,7 +106,7 @@ enum Command {
 
 pub(super) fn run(args: &Args, format: Option<Format>) -> Result<(), Failure> {
     let format = format.unwrap_or(Format::Text);
-    if let Command::Delete { name, yes: false } = &args.command {
+    if let Command::Delete { name, yes: false, .. } = &args.command {
         confirm(&format!("Delete topic {name} and all its records?"))?;
     }
     block_on(args.admin.run(async |admin| {
@@ -134,8 +137,12 @@ pub(super) fn run(args: &Args, format: Option<Format>) -> Result<(), Failure> {
                 }
                 alter(&mut out, &admin, name, (*replication, *retain), format).await?;
             }
-            Command::Delete { name, .. } => {
-                admin.delete_topic(name).await?;
+            Command::Delete { name, force, .. } => {
+                if *force {
+                    admin.delete_service_topic(name).await?
+                } else {
+                    admin.delete_topic(name).await?
+                }
                 match format {
                     Format::Json => out.json(&json!({ "deleted": name }))?,
                     Format::Text => out.line(&format!("deleted {name}"))?,
@@ -250,7 +257,8 @@ async fn describe(out: &mut Output, admin: &Admin, name: &str, format: Format) -
             out.line(&summary(&topic))?;
             out.line(&partitions_table(partitions.iter().copied()))?;
             let bytes = partitions.iter().map(|partition| partition.bytes).sum();
-            out.line(&format!("size of one replica: {}", show_size(bytes)))?;
+            let index = if topic.key_index { ", with its key index" } else { "" };
+            out.line(&format!("size of one replica{index}: {}", show_size(bytes)))?;
             partitions.iter().try_for_each(|PartitionView { partition, retention_delay, .. }| match retention_delay {
                 Some(reason) => out.line(&format!("{name}/{partition} cannot delete more: {reason}")),
                 None => Ok(()),

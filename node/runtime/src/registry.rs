@@ -245,9 +245,9 @@ impl<W: World> Registry<W> {
             unreachable!("a registry is used for one start of a node");
         }
         if !enabled.is_empty() {
-            let changed_bytes = self.config.keep.changed_bytes;
+            let keep = self.config.keep;
             config.machines =
-                MachineFactory::new(move |topic, id| Some(enabled.get(topic)?.machine(id.partition(), changed_bytes)));
+                MachineFactory::new(move |topic, id| Some(enabled.get(topic)?.machine(id.partition(), keep)));
         }
         let registry = self.clone();
         config.calls = Calls::new(move |call| Box::pin(answer_call(registry.clone(), call)));

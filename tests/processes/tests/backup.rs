@@ -58,6 +58,16 @@ async fn backup_under_checkouts_restores_to_balanced_books() {
     checkouts.finish(&cluster).await;
     (1..=3).for_each(|id| cluster.node(id).kill());
 
+    // A restore that fails leaves its directory ready for the next one.
+    let files = std::fs::read_dir(&backup).unwrap().map(|entry| entry.unwrap().path());
+    let largest = files.max_by_key(|path| path.metadata().unwrap().len()).unwrap();
+    let intact = std::fs::read(&largest).unwrap();
+    let mut damaged = intact.clone();
+    damaged[intact.len() - 20] ^= 1;
+    std::fs::write(&largest, damaged).unwrap();
+    assert!(restore(1, &[&backup], &cluster.dir().join("new-1")).contains("--truncate-damaged"));
+    std::fs::write(&largest, intact).unwrap();
+
     tokio::task::block_in_place(|| start_restored(&mut cluster, &[&backup]));
     let other = command(&cluster, 1, &["backup", &backup]);
     assert!(other.contains(&format!("has a backup of cluster {}", cluster.id)), "{other}");

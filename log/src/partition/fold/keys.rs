@@ -22,8 +22,8 @@ pub(crate) struct KeyIndex {
     last: ShardedMap<KeyDigest, Offset>,
     /// Keys with a lower offset count as absent.
     floor: Offset,
-    /// Number of shards that may still have such keys.
-    unswept: usize,
+    /// Whether such keys may still be in memory.
+    needs_sweep: bool,
 }
 
 impl PartialEq for KeyIndex {
@@ -45,13 +45,14 @@ impl KeyIndex {
     /// Forgets the keys whose last record is below an offset.
     pub(super) fn forget_below(&mut self, offset: Offset) {
         if offset > self.floor {
-            (self.floor, self.unswept) = (offset, SHARDS);
+            self.floor = offset;
+            self.needs_sweep = true;
         }
     }
 
     /// The shards that need [`KeyIndex::sweep`]. The caller must sweep them.
     pub(crate) fn take_unswept(&mut self) -> Range<usize> {
-        0..mem::take(&mut self.unswept)
+        if mem::take(&mut self.needs_sweep) { 0..SHARDS } else { 0..0 }
     }
 
     /// Frees the memory of the forgotten keys in one shard.

@@ -133,7 +133,7 @@ pub(super) struct Keeper<W: World> {
     is_deleted: Option<IsDeleted>,
     deleted: BTreeSet<PartitionId>,
     sweep: Option<sweep::Sweep>,
-    /// The most records of topics with a key index that this store has had at once.
+    /// The most bytes of key indexes that this store has had at once.
     most_keyed: u64,
     /// `None`: no store has failed lately.
     backoff: Option<Backoff>,

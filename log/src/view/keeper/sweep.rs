@@ -14,9 +14,6 @@ use crate::{
 };
 use std::ops::Bound;
 
-/// Approximate size of a key in a store.
-const KEY_BYTES: u64 = 128;
-
 /// A walk over the keys of one partition.
 pub(super) struct Sweep {
     partition: PartitionId,
@@ -45,12 +42,11 @@ impl<W: World> Keeper<W> {
             return false;
         }
         let sources = || self.followed.values().map(|followed| &followed.source);
-        let records =
-            |applied: &AppliedState| applied.end().saturating_sub(applied.base().map_or(0, |base| base.offset));
-        let keyed: u64 = sources().filter(|source| source.key_index).map(|source| records(&source.applied)).sum();
+        let size = |applied: &AppliedState| applied.index_bytes(applied.base().map_or(0, |base| base.offset));
+        let keyed: u64 = sources().map(|source| size(&source.applied)).sum();
         self.most_keyed = self.most_keyed.max(keyed);
-        let saved = (self.most_keyed - keyed) * KEY_BYTES;
-        let cost = || keyed * KEY_BYTES + sources().map(|source| source.applied.kept_bytes()).sum::<u64>() / 4;
+        let saved = self.most_keyed - keyed;
+        let cost = || keyed + sources().map(|source| source.applied.kept_bytes()).sum::<u64>() / 4;
         saved > self.wal.segment_bytes() && (is_low || saved > cost())
     }
 

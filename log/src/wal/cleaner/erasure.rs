@@ -51,7 +51,7 @@ impl<W: World> Cleaner<W> {
             }
             core.lock().is_erasure_overdue = is_overdue;
         }
-        if needs_rotation && self.shared.supply.can_spare_segment() {
+        if needs_rotation && self.shared.supply.has_headroom() {
             drop(self.shared.queue.push(Op::Rotate { segment: newest }, Urgency::Now));
         }
     }

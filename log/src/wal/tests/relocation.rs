@@ -52,6 +52,23 @@ async fn relocated(sim: &Sim) -> (TestWal, PathBuf) {
 }
 
 #[test]
+fn truncated_entry_of_a_log_with_a_deadline_is_erased() {
+    on_node(1, |sim| async move {
+        let wal = open(&sim).unwrap();
+        let log = wal.partition(P);
+        log.erase_within(Some(SETTLE));
+        commit(&log, 20).await;
+        append(&log, vec![payload_entry(1, 1, b"secret".to_vec())]).await.unwrap();
+        log.truncate_after(Some(0)).await.unwrap();
+        let is_on_disk =
+            || sim.copy_disk(1).files().any(|(_, bytes)| String::from_utf8_lossy(bytes).contains("secret"));
+        assert!(is_on_disk());
+        sim.sleep(3 * SETTLE).await;
+        assert!(!is_on_disk());
+    });
+}
+
+#[test]
 fn golden_cold_file() {
     on_node(1, |sim| async move {
         let (_wal, cold) = relocated(&sim).await;

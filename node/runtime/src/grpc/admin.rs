@@ -138,8 +138,14 @@ impl admin_server::Admin for AdminApi {
         &self,
         request: Request<v1::DeleteTopicRequest>,
     ) -> Result<Response<v1::DeleteTopicResponse>, Status> {
-        let (caller, v1::DeleteTopicRequest { name }) = Caller::split(&self.shared, request)?;
-        routing::check_writable(&self.shared, &name).map_err(|error| self.status(&error))?;
+        let (caller, v1::DeleteTopicRequest { name, force }) = Caller::split(&self.shared, request)?;
+        if !self.shared.registry().is_service_topic(self.log()?, &name) {
+            routing::check_writable(&self.shared, &name).map_err(|error| self.status(&error))?;
+        } else if !force {
+            return Err(self.invalid(format!(
+                "{name} is the topic of a service and holds its data: add --force to delete its state, too"
+            )));
+        }
         caller.record_deletion(format!("delete topic {name}")).await?;
         self.log()?.delete_topic(&name).await.map_err(|error| self.status(&error))?;
         Ok(Response::new(v1::DeleteTopicResponse {}))

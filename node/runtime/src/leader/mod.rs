@@ -30,7 +30,7 @@ use crate::{
     service::{Place, Service, Ticket},
 };
 use corduroy_log::{
-    CommandWriter, Log, LogError, Partition, PartitionId, Term, Timestamp, WriteOutcome,
+    CommandWriter, Log, LogError, Partition, PartitionId, Retention, Term, Timestamp, WriteOutcome,
     world::{InstantOf, Rng, World},
 };
 use corduroy_proto::{
@@ -197,6 +197,8 @@ async fn lead_term<W: World, S: Service>(
         commands: VecDeque::new(),
         in_flight: VecDeque::new(),
         appends_refused: None,
+        is_paused: false,
+        holds_retention: false,
         checked_at: now,
         time,
     };
@@ -296,8 +298,12 @@ struct Leader<'a, W: World, S: Service> {
     sources: Sources<W>,
     commands: VecDeque<(pb::CommandCall, Waiter, OwnedSemaphorePermit)>,
     in_flight: InFlight,
-    /// Set while the disks are full, or no majority takes entries. Events and timers wait then, and commands are refused.
+    /// Set while the disks are full, or no majority takes entries. Commands are refused then.
     appends_refused: Option<LogError>,
+    /// Events and timers wait, too, unless reading the events frees the disks.
+    is_paused: bool,
+    /// Whether a source has a retention, which waits for this partition.
+    holds_retention: bool,
     /// When topics and sources were last checked.
     checked_at: InstantOf<W>,
     /// Number of the next batch when the leader state was last replaced.
@@ -325,7 +331,9 @@ impl<W: World, S: Service> Leader<'_, W, S> {
             format: self.log.format(),
         };
         let can_wait = executor.can_wait();
-        for topic in topics.iter().filter(|topic| S::LISTENS.contains(&topic.name.as_str())) {
+        let sources = || topics.iter().filter(|topic| S::LISTENS.contains(&topic.name.as_str()));
+        self.holds_retention = sources().any(|topic| topic.retention != Retention::ALL);
+        for topic in sources() {
             for number in 0..topic.partitions.len() as u32 {
                 self.sources.follow(&topic.name, PartitionId::new(topic.id, number), &can_wait);
             }
@@ -353,15 +361,18 @@ impl<W: World, S: Service> Leader<'_, W, S> {
     /// immediately.
     async fn run_round(&mut self, executor: &mut Executor<S>) -> Result<bool, TermEnd> {
         self.appends_refused = self.writer.check_accepts_appends().err();
+        let is_full = matches!(self.appends_refused, Some(LogError::Full { .. }));
+        let is_behind = !self.sources.is_empty() || self.sources.cursors_due_in().is_some();
+        let catches_up = self.writer.use_headroom(is_full && self.holds_retention && is_behind);
+        let is_old = self.replica.with_state(|state| state.table() != executor.state().table())
+            || self.writer.next() - self.refreshed_at >= REFRESH_EVERY;
+        let must_wait = !self.may_write() || is_old && !self.in_flight.is_empty();
         // While appends are refused, commands are refused without delay.
-        if !self.may_write() && self.appends_refused.is_none() {
+        if must_wait && self.appends_refused.is_none() {
             return Ok(false);
         }
-        let is_old = self.replica.with_state(|state| state.table() != executor.state().table());
-        if self.appends_refused.is_none() && (is_old || self.writer.next() - self.refreshed_at >= REFRESH_EVERY) {
-            if !self.in_flight.is_empty() {
-                return Ok(false);
-            }
+        self.is_paused = self.appends_refused.is_some() && (must_wait || !catches_up);
+        if is_old && !self.is_paused {
             self.refresh_state(executor)?;
         }
         let now = self.time.now(self.log);
@@ -370,11 +381,10 @@ impl<W: World, S: Service> Leader<'_, W, S> {
             return Err(TermEnd("an input failed, and the leader state with it".into()));
         }
         let late = self.sources.cursors_due_in().is_some_and(|left| left.is_zero());
-        let is_due = match self.appends_refused {
-            None => !executor.is_empty() || late || self.needs_empty_batch(now),
+        let is_due = match self.is_paused {
+            false => !executor.is_empty() || late || self.needs_empty_batch(now),
             // Keys must expire on a full disk, too: their answers may be what fills it.
-            Some(LogError::Full { .. }) => self.may_write() && self.needs_empty_batch(now),
-            Some(_) => false,
+            true => is_full && self.may_write() && self.needs_empty_batch(now),
         };
         if !is_due {
             return Ok(false);
@@ -406,7 +416,7 @@ impl<W: World, S: Service> Leader<'_, W, S> {
     }
 
     fn fill(&mut self, executor: &mut Executor<S>, now: Timestamp) -> StepResult {
-        if self.appends_refused.is_none() && self.fill_from_log(executor, now) == StepResult::Poison {
+        if !self.is_paused && self.fill_from_log(executor, now) == StepResult::Poison {
             return StepResult::Poison;
         }
         while !executor.is_full() {
@@ -522,9 +532,9 @@ impl<W: World, S: Service> Leader<'_, W, S> {
 
     async fn propose(&mut self, executor: &mut Executor<S>) -> Result<(), TermEnd> {
         let hash = self.writer.next().is_multiple_of(HASH_EVERY);
-        let (batch, commands) = match self.appends_refused {
-            None => executor.seal(self.sources.take_ranges(), hash),
-            Some(_) => executor.seal(BTreeMap::new(), false),
+        let (batch, commands) = match self.is_paused {
+            false => executor.seal(self.sources.take_ranges(), hash),
+            true => executor.seal(BTreeMap::new(), false),
         };
         let base = executor.state().end() - batch.events.len() as u64;
         match self.writer.write(batch).await {
@@ -564,7 +574,7 @@ impl<W: World, S: Service> Leader<'_, W, S> {
     /// How long to wait for a message or an outcome before there is other work.
     fn idle_time(&mut self, executor: &Executor<S>) -> Duration {
         let mut wake = if self.replica.has_waiting_callers() { CHECK_INTERVAL_WITH_CALLERS } else { CHECK_INTERVAL };
-        if !self.may_write() || self.appends_refused.is_some() {
+        if !self.may_write() || self.is_paused {
             return wake;
         }
         if let Some(left) = self.sources.cursors_due_in() {

@@ -16,6 +16,7 @@ use std::{
     collections::BTreeMap,
     marker::PhantomData,
     sync::{Arc, Mutex, MutexGuard},
+    time::Duration,
 };
 use tokio::sync::{mpsc, oneshot};
 
@@ -156,6 +157,8 @@ impl<S: Service, M> Replica<S, M> {
 /// Applies a partition's log to its [`Replica`]. The log drops it when it closes the partition.
 pub(crate) struct ReplicaMachine<W, S: Service, M> {
     replica: Arc<Replica<S, M>>,
+    /// How long this node is configured to keep answers. Older commands may have been given more time.
+    pub(crate) keeps_answers: Option<Duration>,
     /// Dropped together with this machine.
     _guard: Box<dyn Send>,
     world: PhantomData<W>,
@@ -163,7 +166,7 @@ pub(crate) struct ReplicaMachine<W, S: Service, M> {
 
 impl<W, S: Service, M> ReplicaMachine<W, S, M> {
     pub(crate) fn new(replica: Arc<Replica<S, M>>, guard: impl Send + 'static) -> Self {
-        ReplicaMachine { replica, _guard: Box::new(guard), world: PhantomData }
+        ReplicaMachine { replica, keeps_answers: None, _guard: Box::new(guard), world: PhantomData }
     }
 }
 
@@ -249,7 +252,10 @@ pub(crate) fn stored_answer(effects: Result<Bytes, LogError>, id: &Ticket, end: 
     });
     match found {
         Ok(answer) => with_position(answer, true, end),
-        Err(why) => pb::ServiceAnswer { outcome: Some(service_answer::Outcome::Unknown(why)) },
+        Err(why) => {
+            let why = format!("the command was executed before, but its answer cannot be read: {why}");
+            pb::ServiceAnswer { outcome: Some(service_answer::Outcome::Unknown(why)) }
+        }
     }
 }
 
@@ -304,6 +310,10 @@ impl<W: World, S: Service, M: Send + 'static> Machine for ReplicaMachine<W, S, M
 
     fn needs_entries_up_to(&self, index: u64) -> bool {
         self.replica.lock().commands.has_answer_up_to(index)
+    }
+
+    fn needs_entries_for(&self) -> Option<Duration> {
+        self.keeps_answers
     }
 
     fn detached(&self) -> Option<Box<dyn Machine>> {

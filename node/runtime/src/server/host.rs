@@ -1,6 +1,7 @@
 //! A service on this node, with its replicas.
 use crate::{
     client::{Replay, ServiceReplay},
+    config::StateLimits,
     leader::{LeaderMessage, LeaderSettings, MAX_WAITING_COMMANDS, loops::LoopMonitor, run_leader},
     replica::{Replica, ReplicaMachine, state::State},
     service::{Decoder, Service},
@@ -98,8 +99,8 @@ pub(crate) trait AnyHost<W: World>: Send + Sync {
     fn partitions(&self) -> u32;
     fn listens(&self) -> &'static [&'static str];
     fn decoder(&self) -> Decoder;
-    /// The state of a partition on this node. It keeps up to `changed_bytes` of changed aggregates in memory.
-    fn machine(&self, partition: u32, changed_bytes: u64) -> Box<dyn Machine>;
+    /// The state of a partition on this node.
+    fn machine(&self, partition: u32, keep: StateLimits) -> Box<dyn Machine>;
     /// An empty aggregate, to which events from the log can be applied again.
     fn new_replay(&self, key: &str) -> Box<dyn Replay>;
     /// Starts the leader loops of all partitions that are opened on this node.
@@ -133,13 +134,15 @@ impl<W: World, S: Service> AnyHost<W> for ServiceHost<W, S> {
         Decoder::of::<S>()
     }
 
-    fn machine(&self, partition: u32, changed_bytes: u64) -> Box<dyn Machine> {
-        let replica = Arc::new(Replica::new(partition, changed_bytes));
+    fn machine(&self, partition: u32, keep: StateLimits) -> Box<dyn Machine> {
+        let replica = Arc::new(Replica::new(partition, keep.changed_bytes));
         let local = Arc::new((replica.clone(), Arc::new(Semaphore::new(MAX_WAITING_COMMANDS))));
         self.replicas.lock().insert(partition, local.clone());
         self.replicas.changed.notify_one();
         let guard = OpenReplica { replicas: self.replicas.clone(), local };
-        Box::new(ReplicaMachine::<W, S, LeaderMessage>::new(replica, guard))
+        let mut machine = ReplicaMachine::<W, S, LeaderMessage>::new(replica, guard);
+        machine.keeps_answers = Some(keep.client_keys);
+        Box::new(machine)
     }
 
     fn new_replay(&self, key: &str) -> Box<dyn Replay> {
@@ -207,10 +210,10 @@ mod tests {
     #[test]
     fn replica_is_freed_when_its_partition_is_closed() {
         let host = ServiceHost::<RealWorld, Idle>::new(Arc::new(Idle), 1, LoopMonitor::default(), Arc::default());
-        let closing = host.machine(0, 0);
+        let closing = host.machine(0, StateLimits::default());
         let replica = Arc::downgrade(&host.local_replica(0).expect("it is open").0);
         // The partition comes back before its old machine is dropped.
-        let machine = host.machine(0, 0);
+        let machine = host.machine(0, StateLimits::default());
         drop(closing);
         assert!(replica.upgrade().is_none());
         assert!(host.local_replica(0).is_some(), "the new replica stays");

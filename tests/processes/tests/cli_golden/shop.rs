@@ -80,7 +80,7 @@ fn shop_commands_create_pay_and_deliver_orders() {
 
 /// Deleting such a topic by mistake would delete all accounts.
 #[test]
-fn topics_of_services_cannot_be_created_or_deleted_manually() {
+fn topics_of_services_cannot_be_created_or_deleted_by_mistake() {
     let mut up = Up::of(SHOP, &["--layout", "payment=1,2;order=3"]);
     for node in 1..=3 {
         let admin = format!("127.0.0.1:{}", up.base + 30 + node);
@@ -110,4 +110,6 @@ fn topics_of_services_cannot_be_created_or_deleted_manually() {
     }
     let error = up.refused(2, &["append", "payment", "--file", file.to_str().expect("UTF-8")]);
     assert!(error.contains("payment is the topic of a service"), "{error}");
+    assert_eq!(up.ok(&["topics", "delete", "payment", "--force"]), "deleted payment\n");
+    up.refused(2, &["topics", "delete", "alerts", "--force"]);
 }

@@ -1,5 +1,7 @@
 //! Services whose topics have a retention, in virtual time.
-use corduroy_log::{Config, Log, NewRecord, NewTopic, Retention, RetentionDelay, testing::SimWorld, wal::Space};
+use corduroy_log::{
+    Config, Log, NewRecord, NewTopic, NodeId, Retention, RetentionDelay, testing::SimWorld, wal::Space,
+};
 use corduroy_node::{
     Registry,
     client::Services,
@@ -9,7 +11,7 @@ use corduroy_node::{
 };
 use std::{
     sync::{
-        Arc,
+        Arc, Mutex,
         atomic::{AtomicBool, Ordering},
     },
     time::Duration,
@@ -120,19 +122,100 @@ fn idempotency_keys_expire_on_a_disk_that_their_answers_have_filled() {
         for _ in 0..400 {
             cluster.command::<Counter>("ann", &()).await.unwrap();
         }
-        // Twice, because a low disk first gets its garbage back.
-        for _ in 0..2 {
-            sim.world().set_disk_capacity(1, Some(sim.world().disk_used(1) + 100_000));
-            sim.sleep(5 * SECOND).await;
-        }
-        cluster.logs().on(1, async |log| log.set_retention(Counter::NAME, SHORT).await).await.unwrap().unwrap();
-        let has_space = || cluster.logs().log(1).unwrap().disk_space().space == Space::Plenty;
+        shrink_disks(sim, &cluster).await;
+        retain(&cluster, Counter::NAME).await;
         sim.sleep(20 * SECOND).await;
-        assert!(!has_space());
+        assert!(!has_space(&cluster, 1));
         sim.sleep(120 * SECOND).await;
-        assert!(has_space());
+        assert!(has_space(&cluster, 1));
         assert_eq!(cluster.command::<Counter>("ann", &()).await.unwrap().value, 400);
     });
+}
+
+fn has_space(cluster: &SimServices, node: NodeId) -> bool {
+    cluster.logs().log(node).unwrap().disk_space().space == Space::Plenty
+}
+
+async fn retain(cluster: &SimServices, topic: &'static str) {
+    cluster.logs().on(1, async move |log| log.set_retention(topic, SHORT).await).await.unwrap().unwrap();
+}
+
+/// Leaves too little space for appends on all disks.
+async fn shrink_disks(sim: &Sim, cluster: &SimServices) {
+    // Twice, because a low disk first gets its garbage back.
+    for _ in 0..2 {
+        for node in cluster.logs().nodes() {
+            sim.world().set_disk_capacity(node, Some(sim.world().disk_used(node) + 100_000));
+        }
+        sim.sleep(5 * SECOND).await;
+    }
+}
+
+#[test]
+fn shorter_keep_frees_old_answers_on_a_low_disk_but_not_their_keys() {
+    Sim::seed(4).run(async |sim| {
+        let config = Arc::new(Mutex::new(config::ServiceConfig::default()));
+        let current = config.clone();
+        let node = move |node: Registry<_>| node.service(Counter).config(current.lock().unwrap().clone());
+        let cluster = sim.cluster_with(1, node, small_segments).await;
+        cluster.logs().create_topic(NewTopic::new(NEWS, 1)).await.unwrap();
+        let first = cluster.id();
+        cluster.command_as::<Counter>(first, "ann", &()).await.unwrap();
+        for _ in 1..400 {
+            cluster.command::<Counter>("ann", &()).await.unwrap();
+        }
+        shrink_disks(sim, &cluster).await;
+        retain(&cluster, Counter::NAME).await;
+        sim.sleep(70 * SECOND).await;
+        assert!(!has_space(&cluster, 1));
+        assert_eq!(cluster.command_as::<Counter>(first, "ann", &()).await.unwrap().value, 0);
+
+        cluster.kill(1);
+        config.lock().unwrap().keep.client_keys = 60 * SECOND;
+        cluster.restart(1).await;
+        sim.sleep(20 * SECOND).await;
+        assert!(has_space(&cluster, 1));
+        let repeated = cluster.command_as::<Counter>(first, "ann", &()).await.unwrap_err();
+        assert!(repeated.to_string().contains("was executed before"), "{repeated}");
+        assert_eq!(cluster.command::<Counter>("ann", &()).await.unwrap().value, 400);
+    });
+}
+
+/// The service writes more than it reads, so it gets far only when its own topic has a retention, too.
+#[test]
+fn service_catches_up_with_a_source_that_has_filled_all_disks() {
+    for nodes in [1, 3] {
+        Sim::seed(nodes).run(async |sim| {
+            let is_enabled = Arc::new(AtomicBool::new(true));
+            let enabled = is_enabled.clone();
+            let node =
+                move |node: Registry<_>| if enabled.load(Ordering::Relaxed) { node.service(Counter) } else { node };
+            let cluster = sim.cluster_with(nodes, node, small_segments).await;
+            cluster.logs().create_topic(NewTopic::new(NEWS, 1)).await.unwrap();
+            let stop = |enable| {
+                (1..=nodes).for_each(|node| cluster.kill(node));
+                is_enabled.store(enable, Ordering::Relaxed);
+            };
+            let start = async || futures::future::join_all((1..=nodes).map(|node| cluster.restart(node))).await;
+            stop(false);
+            start().await;
+            cluster.ready().await;
+            for _ in 0..500 {
+                cluster.logs().append(NEWS, 0, vec![NewRecord::new(vec![0; 2000]).with_key("ann")]).await.unwrap();
+            }
+            shrink_disks(sim, &cluster).await;
+            stop(true);
+            start().await;
+            sim.sleep(5 * SECOND).await;
+            retain(&cluster, NEWS).await;
+            sim.sleep(20 * SECOND).await;
+            assert!(!has_space(&cluster, 1) && kept(&cluster, NEWS).0 < 500);
+            retain(&cluster, Counter::NAME).await;
+            sim.sleep(90 * SECOND).await;
+            assert!((1..=nodes).all(|node| has_space(&cluster, node)), "{nodes} nodes: {:?}", kept(&cluster, NEWS));
+            assert_eq!(cluster.command::<Counter>("ann", &()).await.unwrap().value, 500);
+        });
+    }
 }
 
 #[test]
