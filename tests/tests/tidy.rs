@@ -257,15 +257,11 @@ fn cargo_targets_named_in_documents_exist() {
 /// its row with the fix.
 type Defect = (&'static [(&'static str, &'static str)], &'static [&'static str]);
 
-const DEFECTS: [Defect; 4] = [
+const DEFECTS: [Defect; 3] = [
     (&[("docs/operate/operations.md", "cursor can be ahead")], &["Cursors and services are restored"]),
     (
         &[("README.md", "untrusted networks"), ("SECURITY.md", "gigabytes of a node's memory")],
         &["take up connections", "their memory are limited"],
-    ),
-    (
-        &[("README.md", "revoked token can keep working"), ("SECURITY.md", "revoked token keeps working")],
-        &["Nothing can be changed there", "sessions end at once", "checks the rules again"],
     ),
     (
         &[("SECURITY.md", "recorded as allowed")],

@@ -24,7 +24,7 @@ To replace a key, for example because a machine was stolen:
   corduroy cluster rotate cluster.key               copy the file to every machine again
   corduroy cluster rotate cluster.key --finish      once all nodes have it; copy the file once more
 
-A node reads its file again every minute, and at SIGHUP. Clients can keep their credentials, unless the old key was stolen: they still trust it.
+A node reads its file again every two seconds, and at SIGHUP. Clients can keep their credentials, unless the old key was stolen: they still trust it.
 
 JSON of `new` and `rotate`: {\"cluster\",\"authority\",\"expires\",\"rotating\"}.")]
 pub(super) struct Args {

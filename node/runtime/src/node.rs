@@ -442,6 +442,13 @@ impl Node {
         if let Some(security) = security {
             servers.spawn(tasks::cluster_key::watch(shared.clone(), security));
             servers.spawn(tasks::audit::write(shared.clone(), actions));
+            let shared = shared.clone();
+            servers.spawn(async move {
+                tokio::select! {
+                    () = shared.access_lease().keep(|| shared.opened()) => Ok(()),
+                    () = shared.stopping() => Ok(()),
+                }
+            });
         }
         let threads =
             runtime::Builder::new_multi_thread().worker_threads(log_threads()).thread_name("log").enable_all().build();

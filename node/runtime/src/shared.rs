@@ -1,5 +1,6 @@
 //! The state of a node that its HTTP and gRPC handlers and its background tasks share.
 use crate::{
+    access::AccessLease,
     alerts::{ErrorGroups, PendingAlerts},
     audit::AuditQueue,
     client::Services,
@@ -40,8 +41,7 @@ struct Inner {
     errors: Mutex<ErrorGroups>,
     /// Set when recovery is complete.
     log: OnceLock<Log>,
-    /// True when this node has read the changes of access that were made while it did not run.
-    knows_access: AtomicBool,
+    access_lease: Arc<AccessLease>,
     /// Set when a shutdown begins. The node is no longer ready, but still serves requests.
     leaving: AtomicBool,
     /// True when the servers and tasks of the node have to end.
@@ -64,7 +64,7 @@ impl Shared {
             pending_alerts: PendingAlerts::default(),
             errors: Mutex::default(),
             log: OnceLock::new(),
-            knows_access: AtomicBool::new(false),
+            access_lease: Arc::default(),
             leaving: AtomicBool::new(false),
             stop: watch::Sender::new(false),
         }))
@@ -155,13 +155,8 @@ impl Shared {
         }
     }
 
-    /// Whether this node has read the changes of access that were made while it did not run.
-    pub(crate) fn knows_access(&self) -> bool {
-        self.0.knows_access.load(Ordering::Acquire)
-    }
-
-    pub(crate) fn set_knows_access(&self) {
-        self.0.knows_access.store(true, Ordering::Release);
+    pub(crate) fn access_lease(&self) -> &Arc<AccessLease> {
+        &self.0.access_lease
     }
 
     /// Makes the node unready, so that load balancers send new requests elsewhere. Requests that arrive are still

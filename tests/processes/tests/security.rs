@@ -3,7 +3,7 @@
 //! - `strangers`: clients and nodes that do not belong to a cluster, at each of its ports. They send what `calls` and
 //!   `routes` have.
 //! - `rotation`: the cluster key is replaced under load.
-//! - `revocation`: a node restarts and may have missed a revocation.
+//! - `revocation`: a node is alone, and may have missed a revocation.
 //! - `hosts`: a cluster on three hosts of a `network`, started as the README says.
 mod calls;
 mod routes;

@@ -52,7 +52,7 @@ const KEEPALIVE: Duration = Duration::from_secs(2);
 /// How long nothing may arrive.
 const SILENCE: Duration = Duration::from_secs(5);
 /// How often the certificate of the node at the other end is checked again.
-const TRUST_INTERVAL: Duration = Duration::from_secs(60);
+const TRUST_INTERVAL: Duration = Duration::from_secs(2);
 /// How long queued packets are still sent after the connection was dropped.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
 /// Bytes after which no further packet joins a write.

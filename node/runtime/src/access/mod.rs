@@ -7,6 +7,7 @@
 //! ```
 //!
 //! - The module `authentication` finds the sender of a request.
+//! - `lease`: whether this node may rely on its cluster map.
 //! - `principal`: the sender of a request, and its rules.
 //! - `rules`: rights, rules and roles.
 //!
@@ -14,10 +15,12 @@
 //! them.
 //!
 //! **Invariant**: a request without a [`Principal`] is refused. It is never taken for one of the node itself.
+mod lease;
 mod principal;
 mod rules;
 
 pub use corduroy_tls::CLUSTER_KEY;
+pub(crate) use lease::AccessLease;
 pub(crate) use principal::check_new_name;
 pub use principal::{AccessDenied, Principal};
 pub use rules::{Right, Rules};
@@ -65,6 +68,8 @@ pub enum NotSignedIn {
     Expired,
     /// This node may not know all tokens: it is starting, or has no connection to a majority of the nodes. Another
     /// attempt may succeed, or another node.
-    #[error("this node cannot check credentials now: it is starting, or most nodes are unreachable")]
+    #[error(
+        "this node cannot check credentials now: it is starting, or cannot reach the leader of _cluster/0. The cluster key still works"
+    )]
     Unavailable,
 }

@@ -1,5 +1,5 @@
 //! The sender of a request, and its rules.
-use super::{CLUSTER_KEY, MAP_DELAY, Right, Rules};
+use super::{AccessLease, CLUSTER_KEY, MAP_DELAY, NotSignedIn, Right, Rules};
 use crate::{program, security::Security};
 use corduroy_log::{
     AccessGrant, Log, Timestamp, check_name,
@@ -8,8 +8,8 @@ use corduroy_log::{
 use corduroy_tls::Token;
 use std::{sync::Arc, time::Duration};
 
-/// How often a running stream checks whether the access of its principal has expired.
-const EXPIRY_CHECK: Duration = Duration::from_secs(60);
+/// How often a running stream checks whether a token, a session, a cluster key or the lease has expired.
+const EXPIRY_CHECK: Duration = Duration::from_millis(500);
 
 /// The sender of a request: a name and its rules.
 #[derive(Clone, Debug)]
@@ -26,16 +26,20 @@ pub struct Principal {
 enum Source {
     /// They never change.
     Fixed,
-    /// The grant whose token has this hash.
-    Grant([u8; 32]),
+    /// The grant whose token has this hash, and the lease of the node that has authenticated it.
+    Grant([u8; 32], Option<Arc<AccessLease>>),
     /// A token of the cluster key, which is valid until a rotation is finished.
     ClusterKey(Arc<Security>, Token),
 }
 
 /// A principal lacks a right. The text names its rules and the command that changes them.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("{0}")]
-pub struct AccessDenied(String);
+#[error("{text}")]
+pub struct AccessDenied {
+    text: String,
+    /// This node cannot tell whether the principal still has the right. Another one may.
+    pub(crate) is_temporary: bool,
+}
 
 /// Checks the name of a new principal.
 ///
@@ -77,7 +81,7 @@ impl Principal {
         is_valid.then(|| Principal {
             name: grant.name.clone(),
             rules: Rules::stored(&grant.rules),
-            source: Source::Grant(grant.token_hash),
+            source: Source::Grant(grant.token_hash, None),
             session_end: None,
         })
     }
@@ -87,9 +91,27 @@ impl Principal {
         Principal { session_end: Some(session_end), ..self }
     }
 
+    /// The same, while this node can confirm its grant.
+    pub(crate) fn under(mut self, lease: &Arc<AccessLease>) -> Self {
+        if let Source::Grant(_, own) = &mut self.source {
+            *own = Some(lease.clone());
+        }
+        self
+    }
+
+    /// Refuses to go on with a stream if this node may have missed a change of the grant.
+    pub(crate) fn check_lease(&self) -> Result<(), AccessDenied> {
+        match &self.source {
+            Source::Grant(_, Some(lease)) if !lease.is_valid() => {
+                Err(AccessDenied { text: NotSignedIn::Unavailable.to_string(), is_temporary: true })
+            }
+            _ => Ok(()),
+        }
+    }
+
     /// Whether its rules come from a grant.
     pub(crate) fn has_grant(&self) -> bool {
-        matches!(self.source, Source::Grant(_))
+        matches!(self.source, Source::Grant(..))
     }
 
     /// The principal with this name, as this node knows it. `None`: it has no grant, or an expired one.
@@ -121,7 +143,7 @@ impl Principal {
         let name = &self.name;
         let rules = &self.rules;
         let right = right.shortened();
-        Err(AccessDenied(if *rules == Rules::default() {
+        let text = if *rules == Rules::default() {
             format!("{name} may not {right}: its access was revoked or has expired")
         } else {
             format!(
@@ -130,7 +152,8 @@ impl Principal {
                 program::name(),
                 right.rule()
             )
-        }))
+        };
+        Err(AccessDenied { text, is_temporary: false })
     }
 
     /// Updates its rules to those that it has now. If its token was revoked, or its token or session has expired, it has
@@ -142,20 +165,20 @@ impl Principal {
             Source::Fixed => return,
             Source::ClusterKey(security, token) if security.key().is_root_token(token) => return,
             Source::ClusterKey(..) => None,
-            Source::Grant(token) => log.access_grant_of_token(token),
+            Source::Grant(token, _) => log.access_grant_of_token(token),
         };
         let current = grant.and_then(|grant| Principal::of_grant(&grant, log.env().clock.now()));
         self.rules = current.map(|principal| principal.rules).unwrap_or_default();
     }
 
-    /// Resolves when the principal does not have a right any more. Streams end then.
+    /// Resolves when the principal does not have a right any more, or this node cannot confirm it. Streams end then.
     pub async fn access_lost<W: World>(&self, log: &Log<W>, right: Right<'_>) -> AccessDenied {
         let mut principal = self.clone();
         loop {
             // Created before the check, so that it sees every later change.
             let changed = log.access_changed();
             principal.renew(log);
-            if let Err(denied) = principal.require(right) {
+            if let Err(denied) = principal.require(right).and(principal.check_lease()) {
                 return denied;
             }
             let _ = W::timeout(EXPIRY_CHECK, changed).await;
@@ -267,7 +290,7 @@ mod tests {
                 assert!(denied.to_string().contains("it may: see metrics."), "{denied}");
                 let denied = ada.access_lost(&log, Right::Metrics).await;
                 assert_eq!(denied.to_string(), "ada may not see metrics: its access was revoked or has expired");
-                assert!(log.env().clock.now() >= expires, "it ended too early");
+                assert!((expires.0..expires.0 + 1_000_000).contains(&log.env().clock.now().0), "too early or too late");
                 assert!(Principal::named(&log, "ada").is_none());
             });
             streams.await.expect("no assertion fails");

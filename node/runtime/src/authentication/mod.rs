@@ -6,9 +6,8 @@ use crate::{
     shared::Shared,
 };
 use axum::http::{HeaderMap, header};
-use corduroy_log::{CLUSTER_TOPIC, Consistency, Timestamp, world::Clock as _};
+use corduroy_log::{CLUSTER_TOPIC, Timestamp, world::Clock as _};
 use corduroy_tls::Token;
-use futures::FutureExt as _;
 use tokio::time::timeout;
 
 /// Finds the principal of a request by its token or, if it has none, by its session.
@@ -39,34 +38,30 @@ async fn wait_for_map(
     shared: &Shared,
     find: impl Fn() -> Result<Principal, NotSignedIn>,
 ) -> Result<Principal, NotSignedIn> {
+    let lease = shared.access_lease();
     let found = async {
         loop {
             // Created before the search, so that it sees every later change.
             let changed = shared.opened().map(|log| log.access_changed());
             match (find(), changed) {
-                (Ok(principal), _) if principal.has_grant() && !shared.knows_access() => read_access(shared).await?,
-                (Err(NotSignedIn::UnknownToken), Some(_)) if !shared.knows_access() => read_access(shared).await?,
+                (Ok(principal), _) if principal.has_grant() && !lease.is_valid() => read_access(shared).await?,
+                (Err(NotSignedIn::UnknownToken), Some(_)) if !lease.is_valid() => read_access(shared).await?,
                 (Err(NotSignedIn::UnknownToken), Some(changed)) => changed.await,
-                (found, _) => return found,
+                (found, _) => return found.map(|principal| principal.under(lease)),
             }
         }
     };
     timeout(MAP_DELAY, found).await.unwrap_or_else(|_| {
         let map = shared.opened().and_then(|log| log.partition(CLUSTER_TOPIC, 0).ok());
-        let is_current = shared.knows_access() && map.is_some_and(|map| map.info().leader.is_some());
+        let is_current = lease.is_valid() && map.is_some_and(|map| map.info().leader.is_some());
         Err(if is_current { NotSignedIn::UnknownToken } else { NotSignedIn::Unavailable })
     })
 }
 
-/// Reads the changes of access that were made while this node did not run. Before that, a revoked token seems valid.
-/// Needs a majority of the nodes.
+/// Reads the changes of access that this node may have missed.
 async fn read_access(shared: &Shared) -> Result<(), NotSignedIn> {
     let log = shared.opened().ok_or(NotSignedIn::Unavailable)?;
-    // Boxed, because the compiler limits how deep futures are nested.
-    let read = log.offsets(CLUSTER_TOPIC, 0, Consistency::Linearizable).boxed().await;
-    read.map_err(|_| NotSignedIn::Unavailable)?;
-    shared.set_knows_access();
-    Ok(())
+    shared.access_lease().renew(log).await.map_err(|_| NotSignedIn::Unavailable)
 }
 
 fn principal_of_token(shared: &Shared, token: Option<&str>) -> Result<Principal, NotSignedIn> {

@@ -159,7 +159,9 @@ impl Caller {
         let Some(principal) = request.extensions().get::<Principal>().cloned() else {
             return Err(Status::internal("defect: a call without a principal has reached its handler"));
         };
-        let caller = Caller { shared: shared.clone(), principal, address: address(request.extensions()) };
+        let mut caller = Caller { shared: shared.clone(), principal, address: address(request.extensions()) };
+        // A client may send its message long after the headers.
+        caller.renew()?;
         Ok((caller, request.into_inner()))
     }
 
@@ -177,10 +179,11 @@ impl Caller {
     }
 
     /// Updates the rights of the sender, which may have changed since its stream began.
-    pub(super) fn renew(&mut self) {
+    pub(super) fn renew(&mut self) -> Result<(), Box<Failure>> {
         if let Some(log) = self.shared.opened() {
             self.principal.renew(log);
         }
+        self.principal.check_lease().map_err(|denied| Box::new(Failure::not_allowed(&denied)))
     }
 
     /// Resolves when the sender does not have a right any more, with the status that ends its stream.

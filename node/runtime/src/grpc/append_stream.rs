@@ -130,8 +130,7 @@ impl Reader {
         }
         let count = append.records.len() as u64;
         let bytes = convert::payload_bytes(&append.records);
-        self.caller.renew();
-        match route_append(&self.shared, &self.caller, append) {
+        match self.caller.renew().and_then(|()| route_append(&self.shared, &self.caller, append)) {
             Err(failure) => {
                 let remembered = if failure.breaks_order() { self.failed_targets.insert(target) } else { Ok(()) };
                 self.refuse(id, *failure).await;

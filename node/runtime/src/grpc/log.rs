@@ -155,8 +155,9 @@ impl log_server::Log for LogApi {
         request: Request<Streaming<v1::SubscribeRequest>>,
     ) -> Result<Response<Self::SubscribeStream>, Status> {
         let memory = request.extensions().get::<ResponseMemory>().cloned().expect("every call of a server has it");
-        let (caller, mut requests) = self.split(request)?;
+        let (mut caller, mut requests) = self.split(request)?;
         let start = subscribe::first(&mut requests).await?;
+        caller.renew()?;
         let partition = self.partition(&caller, &start.topic, start.partition)?;
         if start.topic_id != 0 && start.topic_id != partition.id().topic() {
             return Err(self.status(&LogError::UnknownTopic(start.topic)));

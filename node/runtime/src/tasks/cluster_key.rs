@@ -1,4 +1,4 @@
-//! Reads the file with the cluster key again, every minute and at SIGHUP.
+//! Reads the file with the cluster key again, every two seconds and at SIGHUP.
 use crate::{alerts::AlertKind, observe::signals::reload_signal, security::Security, shared::Shared};
 use corduroy_tls::ClusterKey;
 use std::{
@@ -8,7 +8,7 @@ use std::{
 use tokio::{task::spawn_blocking, time::sleep};
 
 /// How often the file is read.
-const CHECK_INTERVAL: Duration = Duration::from_secs(60);
+const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Keeps the cluster key of a node up to date until the node stops.
 pub(crate) async fn watch(shared: Shared, security: Arc<Security>) -> Result<(), String> {

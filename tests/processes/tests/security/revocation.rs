@@ -1,14 +1,16 @@
-//! A node that restarts may have missed that a token was revoked.
-use crate::harness::{Cluster, TEST_TIMEOUT};
-use corduroy_client::{Admin, Error};
+//! A node that is cut off or restarts may have missed that a token was revoked.
+use crate::harness::{Cluster, TEST_TIMEOUT, TOPIC};
+use corduroy_client::{Admin, Client, Consistency, Error, NewRecord, ReadOptions};
+use std::time::Duration;
+use tokio::time::timeout;
 
 #[tokio::test(flavor = "multi_thread")]
-async fn restarted_node_accepts_tokens_once_a_majority_confirms_them() {
+async fn node_accepts_tokens_only_while_a_majority_confirms_them() {
     let mut cluster = Cluster::configured();
     cluster.secure();
     cluster.start_all();
     let address = format!("127.0.0.1:{}", cluster.nodes[0].ports.admin);
-    let created = cluster.admin().create_access("ada", &["metrics".to_owned()], None).await;
+    let created = cluster.admin().create_access("ada", &["admin".to_owned()], None).await;
     let ada = created.expect("the nodes are ready");
     let status = async || {
         let client = Admin::with_credentials(ada.clone(), TEST_TIMEOUT).expect("valid credentials");
@@ -16,7 +18,36 @@ async fn restarted_node_accepts_tokens_once_a_majority_confirms_them() {
     };
     cluster.wait_until("node 1 to know ada", async || status().await.map_err(|error| error.to_string())).await;
 
-    cluster.nodes.iter_mut().for_each(|node| node.kill());
+    // With one replica, a partition works without the other nodes.
+    cluster.admin().create_topic(TOPIC, 3, Some(1)).await.unwrap();
+    let partition = cluster.leaders(3).await.iter().position(|leader| *leader == 1).unwrap() as u32;
+    let grpc = cluster.grpc().remove(0);
+    let connect = async || {
+        let builder = Client::builder().endpoints([&grpc]).credentials(ada.clone()).timeout(Duration::from_secs(2));
+        let client = builder.connect().await?;
+        client.append(TOPIC, Some(partition), vec![NewRecord::new("before")]).await?;
+        let mut subscription = client.subscribe(TOPIC, partition, 0).at_node(&grpc);
+        subscription.next().await.map(|_| (client, subscription))
+    };
+    let (client, mut subscription) =
+        cluster.wait_until("open streams", async || connect().await.map_err(|error| error.to_string())).await;
+    cluster.nodes[1..].iter_mut().for_each(|node| node.kill());
+    let ended = loop {
+        if let Err(error) = timeout(TEST_TIMEOUT, subscription.next()).await.expect("the subscription ends") {
+            break error;
+        }
+    };
+    let stale = ReadOptions { consistency: Consistency::Stale, node: Some(grpc.clone()), ..ReadOptions::default() };
+    let (appended, read, shown) = tokio::join!(
+        client.append(TOPIC, Some(partition), vec![NewRecord::new("after")]),
+        client.read(TOPIC, partition, 0, &stale),
+        status()
+    );
+    for refused in [ended, appended.unwrap_err(), read.unwrap_err(), shown.unwrap_err()] {
+        assert!(!matches!(refused, Error::NotSignedIn(_) | Error::NotAllowed(_)), "clients would give up: {refused}");
+    }
+
+    cluster.node(1).kill();
     cluster.node(1).start();
     let root = cluster.admin();
     let is_open = async || {
