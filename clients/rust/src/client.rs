@@ -15,7 +15,7 @@ use corduroy_tls::Credentials;
 use std::{
     collections::HashMap,
     future::Future,
-    sync::{Arc, Mutex, PoisonError},
+    sync::{Arc, Mutex, PoisonError, Weak},
     time::Duration,
 };
 use tokio::time::{Instant, sleep, timeout};
@@ -27,6 +27,8 @@ const MIN_ATTEMPT: Duration = Duration::from_millis(50);
 pub(crate) const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(3);
 /// After this time without an answer from the leader, the client asks the other nodes for a newer leader.
 pub(crate) const SILENCE_LIMIT: Duration = Duration::from_millis(250);
+/// How often a client asks for the nodes of its cluster.
+const REFRESH_INTERVAL: Duration = Duration::from_secs(3);
 
 /// Configures a [`Client`]. Created by [`Client::builder`].
 #[derive(Clone, Debug)]
@@ -147,6 +149,7 @@ impl Builder {
         };
         let client = Client { inner: Arc::new(inner), appenders: Arc::default() };
         client.find_any_node().await?;
+        tokio::spawn(refresh(Arc::downgrade(&client.inner)));
         Ok(client)
     }
 }
@@ -167,6 +170,30 @@ struct Inner {
     routes: Routes,
     searches: LeaderSearches,
     producer_ids: ProducerIds,
+}
+
+/// Keeps the list of nodes current until the client is dropped. When a call fails, all known nodes may have left already.
+async fn refresh(client: Weak<Inner>) {
+    let mut last = None;
+    loop {
+        sleep(REFRESH_INTERVAL).await;
+        let Some(inner) = client.upgrade() else { return };
+        let client = Client { inner, appenders: Arc::default() };
+        let mut addresses = client.routes().all_endpoints();
+        if client.pool().gateway().is_some() {
+            addresses.sort_by_key(|address| !client.inner.options.endpoints.contains(address));
+        } else {
+            // In turns, because a node that is cut off has an old list.
+            let after = addresses.iter().position(|address| Some(address) == last.as_ref());
+            addresses.rotate_left(after.map_or(0, |at| at + 1));
+        }
+        for address in addresses {
+            if client.discover_at(&address, ATTEMPT_TIMEOUT).await.is_ok() {
+                last = Some(address);
+                break;
+            }
+        }
+    }
 }
 
 impl Client {
@@ -208,6 +235,11 @@ impl Client {
     /// # Ok(()) }) }
     /// ```
     pub async fn topology(&self, topic: &str) -> Result<Topology, Error> {
+        self.ask_any_node(Some(topic)).await
+    }
+
+    /// Asks one node after the other about a topic. `None`: about the way to the nodes.
+    async fn ask_any_node(&self, topic: Option<&str>) -> Result<Topology, Error> {
         let deadline = Instant::now() + self.timeout();
         let mut backoff = Backoff::LEADER_SEARCH;
         let mut unknown = 0;
@@ -215,7 +247,11 @@ impl Client {
         loop {
             let address = self.routes().next_endpoint(failures);
             let left = deadline.saturating_duration_since(Instant::now());
-            let error = match self.ask_topology(&address, topic, left.min(ATTEMPT_TIMEOUT)).await {
+            let answer = match topic {
+                Some(topic) => self.ask_topology(&address, topic, left.min(ATTEMPT_TIMEOUT)).await,
+                None => Box::pin(self.discover_at(&address, left.min(ATTEMPT_TIMEOUT))).await,
+            };
+            let error = match answer {
                 Ok(topology) => return Ok(topology),
                 Err(error) => error,
             };
@@ -290,7 +326,7 @@ impl Client {
 
     /// Asks one endpoint after the other until one answers.
     async fn find_any_node(&self) -> Result<(), Error> {
-        self.topology("").await.map(drop).map_err(|error| match error {
+        self.ask_any_node(None).await.map(drop).map_err(|error| match error {
             Error::Timeout(text) | Error::Lost(text) => Error::Unreachable(text),
             other => other,
         })

@@ -5,13 +5,14 @@
 use crate::{
     Client, Error,
     client::route,
+    pool::{self, Channel},
     retry::between_rounds,
     routes::{Leader, LostLeader, NodeEndpoint, Topology},
 };
 use corduroy_proto::v1;
 use std::{
     collections::{BTreeMap, BTreeSet, HashMap},
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex, MutexGuard, PoisonError, atomic::Ordering},
     time::Duration,
 };
 use tokio::{
@@ -21,6 +22,8 @@ use tokio::{
 
 /// Timeout of one request.
 const ANSWER_TIMEOUT: Duration = Duration::from_millis(500);
+/// Time for a node to answer at the address that it announces.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 /// After this time the search asks all nodes and configured addresses, not only the known replicas.
 const ASK_ALL_AFTER: Duration = Duration::from_millis(500);
 
@@ -203,7 +206,35 @@ impl Client {
         topic: &str,
         time_limit: Duration,
     ) -> Result<Topology, Error> {
-        let mut node = self.pool().log(address)?;
+        let answer = self.ask_metadata(self.pool().channel(address)?, address, topic, time_limit).await;
+        answer.map(|(_, topology)| topology)
+    }
+
+    /// Learns of the present nodes, and finds out how to reach them. If the node at a configured address does not answer at its own,
+    /// this is a forwarded port or a load balancer, and all calls go through it.
+    pub(crate) async fn discover_at(&self, address: &str, time_limit: Duration) -> Result<Topology, Error> {
+        let (node, topology) = self.ask_metadata(self.pool().direct(address)?, address, "", time_limit).await?;
+        let is_hidden = match topology.address(node).filter(|own| *own != address) {
+            Some(own) => {
+                let mut direct = pool::log(self.pool().direct(own)?);
+                let answer = timeout(PROBE_TIMEOUT, direct.metadata(v1::MetadataRequest::default())).await;
+                !matches!(answer, Ok(Ok(answer)) if answer.get_ref().node == node)
+            }
+            None => false,
+        };
+        *self.pool().gateway() = is_hidden.then(|| address.to_owned());
+        Ok(topology)
+    }
+
+    /// Returns the id of the node that has answered, too.
+    async fn ask_metadata(
+        &self,
+        channel: Channel,
+        address: &str,
+        topic: &str,
+        time_limit: Duration,
+    ) -> Result<(u64, Topology), Error> {
+        let mut node = pool::log(channel);
         let request = v1::MetadataRequest { topic: topic.to_owned() };
         let answer = match timeout(time_limit, node.metadata(request)).await {
             Ok(Ok(answer)) => answer.into_inner(),
@@ -214,8 +245,9 @@ impl Client {
             nodes: answer.nodes.into_iter().map(|n| NodeEndpoint { id: n.id, grpc: n.grpc }).collect(),
             partitions: answer.partitions.into_iter().map(route).collect(),
         };
+        self.routes().batch_bytes.store(answer.batch_bytes, Ordering::Relaxed);
         self.routes().learn(topic, &topology, address);
-        Ok(topology)
+        Ok((answer.node, topology))
     }
 }
 

@@ -4,7 +4,7 @@ use corduroy_proto::v1::{admin_client::AdminClient, log_client::LogClient};
 use corduroy_tls::{ClientTls, Connector, Credentials, Protocol};
 use std::{
     collections::HashMap,
-    sync::{Mutex, PoisonError},
+    sync::{Mutex, MutexGuard, PoisonError},
     task::{Context, Poll},
     time::Duration,
 };
@@ -30,11 +30,16 @@ const FRAME: u32 = 256 << 10;
 /// Interval of HTTP/2 pings, and the time to wait for the reply before the connection counts as broken.
 const KEEPALIVE: Duration = Duration::from_secs(3);
 
+/// The metadata that lets a node pass a call on to the node with this gRPC address.
+pub const FORWARD_TO: &str = "corduroy-forward-to";
+
 /// A connection to a node. Sends the token of the client, if it has one, with each request.
 #[derive(Clone, Debug)]
 pub struct Channel {
     connection: transport::Channel,
     authorization: Option<HeaderValue>,
+    /// The node that the calls are for, if the connection leads to another one.
+    forward_to: Option<HeaderValue>,
 }
 
 impl Service<http::Request<Body>> for Channel {
@@ -49,6 +54,9 @@ impl Service<http::Request<Body>> for Channel {
     fn call(&mut self, mut request: http::Request<Body>) -> Self::Future {
         if let Some(authorization) = &self.authorization {
             request.headers_mut().insert(AUTHORIZATION, authorization.clone());
+        }
+        if let Some(address) = &self.forward_to {
+            request.headers_mut().insert(FORWARD_TO, address.clone());
         }
         self.connection.call(request)
     }
@@ -66,6 +74,8 @@ pub(crate) struct Pool {
     user_agent: Option<HeaderValue>,
     sign_in: Option<SignIn>,
     channels: Mutex<HashMap<String, Channel>>,
+    /// The address through which all others are reached. `None`: directly.
+    gateway: Mutex<Option<String>>,
 }
 
 /// What a client with credentials needs for its connections. Tokens are only sent over TLS.
@@ -96,7 +106,7 @@ impl Pool {
         let invalid = |_| Error::Invalid(format!("invalid client name {name:?}: use only visible ASCII characters"));
         let user_agent = name.map(|name| HeaderValue::from_str(name).map_err(invalid)).transpose()?;
         let sign_in = credentials.map(|credentials| SignIn::new(credentials, connect_timeout)).transpose()?;
-        Ok(Pool { connect_timeout, user_agent, sign_in, channels: Mutex::default() })
+        Ok(Pool { connect_timeout, user_agent, sign_in, channels: Mutex::default(), gateway: Mutex::default() })
     }
 
     pub(crate) fn log(&self, address: &str) -> Result<LogClient<Channel>, Error> {
@@ -107,7 +117,20 @@ impl Pool {
         Ok(AdminClient::new(self.channel(address)?).max_decoding_message_size(MAX_ANSWER))
     }
 
+    pub(crate) fn gateway(&self) -> MutexGuard<'_, Option<String>> {
+        self.gateway.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
     pub(crate) fn channel(&self, address: &str) -> Result<Channel, Error> {
+        let gateway = self.gateway().clone();
+        match gateway.filter(|gateway| gateway != address) {
+            Some(gateway) => Ok(Channel { forward_to: HeaderValue::from_str(address).ok(), ..self.direct(&gateway)? }),
+            None => self.direct(address),
+        }
+    }
+
+    /// The connection to this address itself.
+    pub(crate) fn direct(&self, address: &str) -> Result<Channel, Error> {
         let mut channels = self.channels.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(channel) = channels.get(address) {
             return Ok(channel.clone());
@@ -118,7 +141,7 @@ impl Pool {
             None => endpoint.connect_lazy(),
         };
         let authorization = self.sign_in.as_ref().map(|sign_in| sign_in.authorization.clone());
-        let channel = Channel { connection, authorization };
+        let channel = Channel { connection, authorization, forward_to: None };
         channels.insert(address.to_owned(), channel.clone());
         Ok(channel)
     }

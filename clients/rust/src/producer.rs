@@ -24,10 +24,10 @@ mod stream;
 use crate::{Ack, Client, Error, NewRecord, partition_for_key};
 use queue::{Job, Limits, Reply};
 use std::{
-    collections::HashMap,
+    collections::{HashMap, HashSet},
     future::Future,
     pin::Pin,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex, MutexGuard, PoisonError, atomic::Ordering},
     task::{Context, Poll},
     time::Duration,
 };
@@ -38,8 +38,9 @@ use tokio::{
 
 /// Estimated overhead of a record and of each header in a request, in bytes.
 const RECORD_OVERHEAD: usize = 24;
-/// Maximum bytes of the records of one request. Larger ones are refused here, because a node would end the whole stream.
-const MAX_REQUEST_BYTES: usize = (4 << 20) + (512 << 10);
+/// By how many bytes a request may exceed the limit of the cluster. Larger ones are refused here, because a node would end the
+/// whole stream.
+const REQUEST_SLACK: u64 = 512 << 10;
 /// Records without a key go to the same partition until it has received this many bytes.
 const STICKY_BYTES: usize = 64 << 10;
 /// Maximum number of requests in flight to one partition. A partition remembers the last 128 of a producer.
@@ -162,7 +163,7 @@ impl ProducerBuilder {
     }
 
     /// After a record fails or has an unknown outcome, appends no later record to the same partition: the partition
-    /// then has a prefix of the sent records. Later deliveries fail with [`Error::PrecedingFailed`]. Default: continue,
+    /// then has a prefix of the sent records. Later sends or their deliveries fail with [`Error::PrecedingFailed`]. Default: continue,
     /// and report the failure only in the delivery of that record.
     ///
     /// ```
@@ -195,7 +196,13 @@ impl ProducerBuilder {
     pub fn build(self) -> Producer {
         let free_bytes = Arc::new(Semaphore::new(self.in_flight_bytes.min(Semaphore::MAX_PERMITS)));
         let sticky = Sticky { partition: rand::random(), bytes: 0 };
-        let state = Mutex::new(State { senders: HashMap::new(), sticky, round_robin: rand::random(), closed: false });
+        let state = Mutex::new(State {
+            senders: HashMap::new(),
+            sticky,
+            round_robin: rand::random(),
+            closed: false,
+            stopped: HashSet::new(),
+        });
         Producer { inner: Arc::new(Inner { id: rand::random(), state, free_bytes, options: self }) }
     }
 }
@@ -231,6 +238,8 @@ struct State {
     sticky: Sticky,
     round_robin: u32,
     closed: bool,
+    /// Partitions that get no more records, because one was refused before it was queued.
+    stopped: HashSet<u32>,
 }
 
 #[derive(Debug)]
@@ -310,12 +319,8 @@ impl Producer {
     /// ```
     pub async fn send(&self, record: NewRecord) -> Result<Delivery, Error> {
         let size = encoded_size(&record);
-        if size > MAX_REQUEST_BYTES {
-            return Err(Error::RecordTooLarge(format!(
-                "the record has {size} bytes, the limit is {MAX_REQUEST_BYTES}"
-            )));
-        }
         let partition = self.partition_for(&record, size).await?;
+        self.check_size(size).map_err(|why| self.refuse(partition, Error::RecordTooLarge(why)))?;
         self.enqueue(partition, vec![record], size).await
     }
 
@@ -337,10 +342,10 @@ impl Producer {
         let Some(first) = records.first() else {
             return Err(Error::Invalid("an append needs at least one record".into()));
         };
-        let size = checked_size(&records)?;
+        let size = records.iter().map(encoded_size).sum();
         let partition = self.partition_for(first, size).await?;
         if self.inner.options.partition.is_none() {
-            self.check_keys(partition, &records).await?;
+            self.check_keys(partition, &records).await.map_err(|error| self.refuse(partition, error))?;
         }
         self.enqueue(partition, records, size).await
     }
@@ -350,7 +355,7 @@ impl Producer {
         if records.is_empty() {
             return Err(Error::Invalid("an append needs at least one record".into()));
         }
-        let size = checked_size(&records)?;
+        let size = records.iter().map(encoded_size).sum();
         self.enqueue(partition, records, size).await
     }
 
@@ -397,6 +402,22 @@ impl Producer {
         }
     }
 
+    fn check_size(&self, size: usize) -> Result<(), String> {
+        let limit = self.inner.options.client.routes().batch_bytes.load(Ordering::Relaxed);
+        match size as u64 > limit + REQUEST_SLACK {
+            true => Err(format!("the request has {size} bytes, and limits.batch of the cluster is {limit}")),
+            false => Ok(()),
+        }
+    }
+
+    /// Counts records that are not queued as a failure of their partition.
+    fn refuse(&self, partition: u32, error: Error) -> Error {
+        if self.inner.options.stop_at_failure {
+            self.state().stopped.insert(partition);
+        }
+        error
+    }
+
     fn state(&self) -> MutexGuard<'_, State> {
         self.inner.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -434,6 +455,7 @@ impl Producer {
     }
 
     async fn enqueue(&self, partition: u32, records: Vec<NewRecord>, size: usize) -> Result<Delivery, Error> {
+        self.check_size(size).map_err(|why| self.refuse(partition, Error::BatchTooLarge(why)))?;
         let Inner { options, free_bytes, .. } = &*self.inner;
         let share = u32::try_from(size.min(options.in_flight_bytes)).unwrap_or(u32::MAX);
         let room = Arc::clone(free_bytes).acquire_many_owned(share).await.map_err(|_| closed())?;
@@ -449,6 +471,9 @@ impl Producer {
         let mut state = self.state();
         if state.closed {
             return Err(closed());
+        }
+        if state.stopped.contains(&partition) {
+            return Err(Error::PrecedingFailed("not appended: an earlier record failed".into()));
         }
         let begin = || {
             let (jobs, incoming) = mpsc::unbounded_channel();
@@ -468,15 +493,6 @@ fn queue_flush(queue: &mpsc::UnboundedSender<Job>) -> Option<oneshot::Receiver<(
 
 fn closed() -> Error {
     Error::PrecedingFailed("not sent: the producer is closed".into())
-}
-
-/// Returns the size of the records of one request, or an error if it exceeds the limit.
-fn checked_size(records: &[NewRecord]) -> Result<usize, Error> {
-    let size = records.iter().map(encoded_size).sum();
-    if size > MAX_REQUEST_BYTES {
-        return Err(Error::BatchTooLarge(format!("the records have {size} bytes, the limit is {MAX_REQUEST_BYTES}")));
-    }
-    Ok(size)
 }
 
 /// Estimates the encoded size of a record in bytes.

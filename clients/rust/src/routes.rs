@@ -10,7 +10,7 @@
 //! The configured addresses are used only if no node of the list answers.
 use std::{
     collections::{BTreeMap, BTreeSet, HashMap},
-    sync::{Mutex, MutexGuard, PoisonError},
+    sync::{Mutex, MutexGuard, PoisonError, atomic::AtomicU64},
 };
 use tokio::{sync::Notify, time::Instant};
 
@@ -80,6 +80,8 @@ pub(crate) struct Routes {
     table: Mutex<RoutingTable>,
     /// Notifies waiting tasks when the table changes.
     pub(crate) changed: Notify,
+    /// `limits.batch` of the node that has answered last.
+    pub(crate) batch_bytes: AtomicU64,
 }
 
 #[derive(Debug, Default)]
@@ -137,7 +139,7 @@ impl RoutingTable {
 impl Routes {
     pub(crate) fn new(endpoints: Vec<String>) -> Self {
         let table = RoutingTable { configured: endpoints.clone(), endpoints, ..RoutingTable::default() };
-        Routes { table: Mutex::new(table), changed: Notify::new() }
+        Routes { table: Mutex::new(table), ..Routes::default() }
     }
 
     /// Returns the addresses of all known nodes.

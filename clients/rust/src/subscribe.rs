@@ -399,11 +399,9 @@ async fn find_replica_ahead(
     address: String,
     next: u64,
 ) -> Option<String> {
+    // The replicas may have moved. Without an answer, those that are known are probed.
+    drop(timeout(PROBE_TIMEOUT, client.topology(&topic)).await);
     let replicas = client.routes().replicas(&topic, &[partition].into());
-    if replicas.is_empty() {
-        // The next probe uses the result.
-        client.topology(&topic).await.ok()?;
-    }
     let others: Vec<String> = replicas.into_iter().filter(|replica| *replica != address).collect();
     let other = others.get(rand::random_range(0..others.len().max(1)))?;
     let options = ReadOptions { consistency: Consistency::Stale, node: Some(other.clone()), ..ReadOptions::default() };

@@ -11,6 +11,7 @@ use crate::{
     address::NodeAddress,
     cluster::Appender,
     config::Config,
+    error::LogError,
     halt::Halt,
     id::{NodeId, Offset, PartitionId, Term},
     partition::{FoldOptions, Machine, MachineFactory, NodeContext, Partition},
@@ -126,6 +127,24 @@ impl<W: World> Controller<W> {
     /// The current step on the way to [`RUNNING`].
     pub(crate) fn step(&self) -> &'static str {
         *self.step.lock().expect("copying does not panic")
+    }
+
+    /// Checks that this node follows the cluster map, so that a topic which it lacks does not exist. The map must not be
+    /// locked.
+    pub(crate) fn check_follows_map(&self) -> Result<(), LogError> {
+        let follows = |cluster: Partition<W>| cluster.leader_term().is_some() || cluster.follows_leader();
+        if self.step() == RUNNING && self.hosted.partition(PartitionId::CLUSTER).is_some_and(follows) {
+            return Ok(());
+        }
+        let node = self.host.node;
+        Err(LogError::Unavailable(format!(
+            "node {node} may not know all topics: it is starting, or _cluster/0 has no leader"
+        )))
+    }
+
+    /// The error for a topic that is not in the map.
+    pub(crate) fn missing_topic(&self, name: &str) -> LogError {
+        self.check_follows_map().err().unwrap_or_else(|| LogError::UnknownTopic(name.into()))
     }
 
     fn set_step(&self, step: &'static str) {

@@ -68,6 +68,7 @@ impl<W: World> Controller<W> {
     /// Changes the number of replicas per partition. Returns when this node has applied it; the planner creates and
     /// removes the replicas.
     pub(crate) async fn set_replication(&self, name: &str, replication: u32) -> Result<Topic, LogError> {
+        self.topic_id(name)?;
         let unknown = || LogError::UnknownTopic(name.into());
         let nodes = self.members.staying();
         {
@@ -88,7 +89,8 @@ impl<W: World> Controller<W> {
     }
 
     fn topic_id(&self, name: &str) -> Result<u32, LogError> {
-        self.map.get().topics.get(name).map(|plan| plan.id).ok_or_else(|| LogError::UnknownTopic(name.into()))
+        let id = self.map.get().topics.get(name).map(|plan| plan.id);
+        id.ok_or_else(|| self.missing_topic(name))
     }
 
     async fn alter(&self, name: &str, replication: u32, retention: Option<pb::Retention>) -> Result<Topic, LogError> {

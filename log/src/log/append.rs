@@ -86,10 +86,8 @@ impl<W: World> Log<W> {
 
     /// The partition that the keys of the records belong to.
     fn partition_of(&self, topic: &str, records: &[NewRecord]) -> Result<u32, LogError> {
-        let partitions = match self.inner.map.get().topics.get(topic) {
-            Some(plan) => plan.partitions.len() as u32,
-            None => return Err(LogError::UnknownTopic(topic.into())),
-        };
+        let partitions = self.inner.map.get().topics.get(topic).map(|plan| plan.partitions.len() as u32);
+        let partitions = partitions.ok_or_else(|| self.controller().missing_topic(topic))?;
         let of = |record: &NewRecord| record.key.as_ref().map(|key| partition_for_key(key, partitions));
         let partition = records.first().and_then(of).unwrap_or(0);
         match records.iter().position(|record| of(record).is_some_and(|other| other != partition)) {

@@ -226,6 +226,12 @@ impl<W: World> Partition<W> {
         *lock(&self.leadership().leader_heard_at) = Some(W::now());
     }
 
+    /// Whether this replica has heard from a leader lately, and has applied the entries of all earlier terms.
+    pub(crate) fn follows_leader(&self) -> bool {
+        let term = self.core.log.wal().vote().unwrap_or_default().term;
+        self.core.applied.term() >= term && self.since_leader_heard().is_some_and(|time| time < self.core.stall_limit())
+    }
+
     /// Time since the last accepted message of the leader.
     pub(crate) fn since_leader_heard(&self) -> Option<Duration> {
         lock(&self.leadership().leader_heard_at).map(|heard| heard.elapsed())

@@ -45,7 +45,7 @@ pub(crate) fn to_append(
 
 /// Number of partitions of a topic.
 pub(crate) fn partitions(log: &Log, topic: &str) -> Result<u32, LogError> {
-    let found = log.topic(topic).ok_or_else(|| LogError::UnknownTopic(topic.to_owned()))?;
+    let found = log.find_topic(topic)?;
     Ok(u32::try_from(found.partitions.len()).expect("a topic has at most Limits::partitions partitions"))
 }
 

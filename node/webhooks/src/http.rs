@@ -265,7 +265,7 @@ async fn cursors(call: &Call, topics: &[String], from_earliest: bool) -> Result<
             return Err(Problem::rule(&format!("topics[{at}]"), "duplicate value"));
         }
         call.principal().require(Right::Read(name))?;
-        let topic = log.topic(name).ok_or_else(|| Problem::unknown("topic", name))?;
+        let topic = log.find_topic(name).map_err(|error| corduroy_node::streams::of_topic(name, &error))?;
         partitions.extend((0..topic.partitions.len() as u32).map(|partition| (name, topic.id, partition)));
     }
     let cursor = |(name, topic_id, partition): (&String, u32, u32)| {

@@ -253,3 +253,31 @@ async fn largest_page_fits_the_default_limit_of_clients(cluster: &Cluster, bytes
     let page = node.read(request).await.expect("the response is not too large").into_inner();
     assert_eq!(page.records.len(), (4 << 20) / bytes);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn node_without_the_map_never_says_that_a_topic_does_not_exist() {
+    let mut cluster = Cluster::configured();
+    cluster.node(1).start();
+    cluster.node(1).wait_open();
+    let ports = cluster.nodes[0].ports;
+    let mut log = LogClient::connect(format!("http://127.0.0.1:{}", ports.grpc)).await.unwrap();
+    let mut admin = v1::admin_client::AdminClient::connect(format!("http://127.0.0.1:{}", ports.admin)).await.unwrap();
+    let topic = || TOPIC.to_owned();
+    let append = |record| v1::AppendRequest { topic: topic(), records: vec![record], ..Default::default() };
+    let refusals = [
+        log.metadata(v1::MetadataRequest { topic: topic() }).await.err(),
+        log.append(append(NewRecord::new("a"))).await.err(),
+        log.append(append(NewRecord::new("a").with_key("a"))).await.err(),
+        log.read(v1::ReadRequest { topic: topic(), ..Default::default() }).await.err(),
+        log.offsets(v1::OffsetsRequest { topic: topic(), ..Default::default() }).await.err(),
+        log.list_cursors(v1::ListCursorsRequest { topic: topic(), ..Default::default() }).await.err(),
+        admin.list_topics(v1::ListTopicsRequest {}).await.err(),
+        admin.describe_topic(v1::DescribeTopicRequest { name: topic() }).await.err(),
+        admin.alter_topic(v1::AlterTopicRequest { name: topic(), replication: 1, retention: None }).await.err(),
+        admin.delete_topic(v1::DeleteTopicRequest { name: topic(), force: false }).await.err(),
+    ];
+    assert_eq!(refusals.map(|status| status.map(|status| status.code())), [Some(tonic::Code::Unavailable); 10]);
+    for path in [format!("/_corduroy/streams/{TOPIC}"), format!("/_corduroy/streams/{TOPIC}/0")] {
+        assert_eq!(http_get(ports.http, &path).unwrap().0, 503, "{path}");
+    }
+}

@@ -105,6 +105,42 @@ async fn stop_at_failure_appends_nothing_after_a_failure() {
 }
 
 #[tokio::test]
+async fn stop_at_failure_counts_records_that_are_refused_before_sending() {
+    let [node] = cluster([vec![]]);
+    node.set_batch_bytes(1 << 10);
+    let client = client(&[&node]).await;
+    let small = NewRecord::new("small").with_key("a");
+    let large = NewRecord::new(vec![0; 1 << 20]).with_key("a");
+    let mixed = ('a'..='z').map(|key| NewRecord::new("").with_key(key.to_string())).collect();
+    for batch in [None, Some(vec![large.clone()]), Some(mixed)] {
+        let producer = client.producer("orders").stop_at_failure().build();
+        let before = producer.send(small.clone()).await.expect("queued");
+        match batch {
+            Some(batch) => producer.send_batch(batch).await.expect_err("refused"),
+            None => producer.send(large.clone()).await.expect_err("refused"),
+        };
+        assert!(matches!(producer.send(small.clone()).await, Err(Error::PrecedingFailed(_))));
+        before.await.expect("acknowledged");
+    }
+    assert_eq!(node.log(), ["small"; 3]);
+}
+
+#[tokio::test]
+async fn idle_client_outlives_the_only_node_that_it_started_with() {
+    let [mut first, second] = cluster([vec![], vec![Reply::Ok]]);
+    first.set_members(1);
+    let client = client(&[&first]).await;
+    first.set_members(2);
+    let learned = client.routes().changed.notified();
+    tokio::time::timeout(std::time::Duration::from_secs(60), learned).await.expect("it asks by itself");
+    first.kill();
+    second.lead(2);
+    client.subscribe("orders", 0, 0).next().await.expect("a record");
+    client.read("orders", 0, 0, &Default::default()).await.expect("a page");
+    client.append("orders", Some(0), vec![NewRecord::new("late")]).await.expect("acknowledged");
+}
+
+#[tokio::test]
 async fn unnumbered_append_with_lost_answer_is_not_retried() {
     let [node] = cluster([vec![Reply::Swallow]]);
     let producer = client(&[&node]).await.producer("orders").partition(0).idempotent(false).build();

@@ -66,6 +66,9 @@ struct Shared {
     leader: usize,
     term: u64,
     addresses: Vec<String>,
+    /// Only the first of them have joined.
+    members: usize,
+    batch_bytes: u64,
 }
 
 /// A node with its own port and threads.
@@ -81,7 +84,8 @@ pub(super) struct Node {
 pub(super) fn cluster<const N: usize>(scripts: [Vec<Reply>; N]) -> [Node; N] {
     let listeners = [(); N].map(|()| TcpListener::bind("127.0.0.1:0").expect("a free port"));
     let addresses = listeners.iter().map(|l| l.local_addr().expect("bound").to_string()).collect::<Vec<_>>();
-    let shared = Shared { partition: Partition::default(), leader: 0, term: 1, addresses };
+    let shared =
+        Shared { partition: Partition::default(), leader: 0, term: 1, addresses, members: N, batch_bytes: 4 << 20 };
     let shared = Arc::new(Mutex::new(shared));
     let mut parts = listeners.into_iter().zip(scripts).enumerate();
     [(); N].map(|()| {
@@ -126,6 +130,14 @@ impl Node {
     pub(super) fn lead(&self, term: u64) {
         let mut shared = self.shared.lock().expect("no panic");
         (shared.leader, shared.term) = (self.number, term);
+    }
+
+    pub(super) fn set_members(&self, members: usize) {
+        self.shared.lock().expect("no panic").members = members;
+    }
+
+    pub(super) fn set_batch_bytes(&self, bytes: u64) {
+        self.shared.lock().expect("no panic").batch_bytes = bytes;
     }
 
     pub(super) fn set_knows_topics(&self, knows_topics: bool) {
@@ -425,11 +437,17 @@ impl Log for ScriptedLog {
         let shared = self.shared.lock().expect("no panic");
         let leader = Some(shared.leader as u64 + 1);
         let term = shared.term;
-        let nodes = (1..).zip(&shared.addresses).map(|(id, grpc)| v1::Endpoint { id, grpc: grpc.clone() });
+        let nodes =
+            (1..).zip(&shared.addresses[..shared.members]).map(|(id, grpc)| v1::Endpoint { id, grpc: grpc.clone() });
         let replicas: Vec<u64> = (1..=shared.addresses.len() as u64).collect();
         let partitions = if request.get_ref().topic.is_empty() { 0 } else { 4 };
         let partition = |partition| v1::PartitionMetadata { partition, leader, term, replicas: replicas.clone() };
         let partitions = (0..partitions).map(partition).collect();
-        Ok(Response::new(v1::MetadataResponse { nodes: nodes.collect(), partitions }))
+        Ok(Response::new(v1::MetadataResponse {
+            nodes: nodes.collect(),
+            partitions,
+            node: self.number as u64 + 1,
+            batch_bytes: shared.batch_bytes,
+        }))
     }
 }

@@ -2,7 +2,7 @@
 use super::{
     ConfigError, JoinConfig, Listen, SettingsReader,
     flags::NodeEntry,
-    validate::{ADMIN_PORT, GRPC_PORT, HTTP_PORT, PEER_PORT, is_loopback, split_address},
+    validate::{ADMIN_PORT, GRPC_PORT, HTTP_PORT, PEER_PORT, all_interfaces, is_loopback, split_address},
 };
 
 /// A port of this machine that the node chooses when it joins.
@@ -54,7 +54,7 @@ impl SettingsReader {
             let peer = if own.peer.is_empty() { CHOSEN } else { &own.peer };
             return self.listen_or([CHOSEN, CHOSEN, peer, CHOSEN].map(str::to_owned));
         }
-        let all = if reached.starts_with('[') { "[::]" } else { "0.0.0.0" };
+        let all = all_interfaces(reached);
         let peer = split_address(&own.peer).map_or(PEER_PORT, |(_, port)| port);
         self.listen_or([HTTP_PORT, GRPC_PORT, peer, ADMIN_PORT].map(|port| format!("{all}:{port}")))
     }

@@ -311,8 +311,8 @@ fn node_with_cluster_key_listens_on_all_interfaces() {
     assert_eq!(config.log.cluster.to_string(), CLUSTER);
     let Listen { http, grpc, peer, admin } = config.listen;
     let listening = [http, grpc, peer, admin].map(|address| address.to_string());
-    assert_eq!(listening, ["0.0.0.0:8000", "0.0.0.0:7000", "0.0.0.0:7105", "0.0.0.0:7200"]);
-    assert_eq!(config.log.listen.as_deref(), Some("0.0.0.0:7105"));
+    assert_eq!(listening, [8000, 7000, 7105, 7200].map(everywhere));
+    assert_eq!(config.log.listen, Some(everywhere(7105)));
     let own = &config.log.nodes[1];
     let told = [&own.http, &own.grpc, &own.peer, &own.admin];
     assert_eq!(told, ["b.invalid:8000", "b.invalid:7000", "b.invalid:7105", "b.invalid:7200"]);
@@ -379,9 +379,24 @@ fn joining_node_with_cluster_key_listens_on_all_interfaces() {
         let Listen { http, grpc, peer, admin } = load(flags).expect("valid").listen;
         [http, grpc, peer, admin].map(|address| address.to_string())
     };
-    assert_eq!(listening(given.clone()), ["0.0.0.0:8000", "0.0.0.0:7000", "0.0.0.0:7100", "0.0.0.0:7200"]);
+    assert_eq!(listening(given.clone()), [8000, 7000, 7100, 7200].map(everywhere));
     let named = Flags { address: Some("d.invalid:7105".into()), ..given };
-    assert_eq!(listening(named)[2], "0.0.0.0:7105");
+    assert_eq!(listening(named)[2], everywhere(7105));
+}
+
+/// The default for a node with a host name.
+fn everywhere(port: u16) -> String {
+    format!("{}:{port}", super::validate::all_interfaces("a.invalid:1"))
+}
+
+#[test]
+fn node_with_a_name_is_reached_by_both_address_families() {
+    use std::net::{TcpListener, TcpStream};
+    let listener = TcpListener::bind(everywhere(0)).expect("a free port");
+    let port = listener.local_addr().expect("it is bound").port();
+    for host in ["127.0.0.1", "::1"].into_iter().filter(|host| TcpListener::bind((*host, 0)).is_ok()) {
+        TcpStream::connect((host, port)).expect(host);
+    }
 }
 
 #[test]

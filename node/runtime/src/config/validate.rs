@@ -3,7 +3,7 @@ use super::{ClusterKeyFile, ConfigError, Listen, SettingsReader, flags::NodeEntr
 use corduroy_log::{ClusterId, NodeAddress, check_name};
 use corduroy_tls::ClusterKey;
 use std::{
-    net::{IpAddr, SocketAddr, ToSocketAddrs},
+    net::{IpAddr, SocketAddr, TcpListener, ToSocketAddrs},
     path::PathBuf,
 };
 
@@ -142,7 +142,7 @@ impl SettingsReader {
             return if listed.is_empty() { format!("127.0.0.1:{port}") } else { listed.to_owned() };
         }
         // All interfaces: the name in `nodes` can have another address on this machine, such as 127.0.1.1.
-        let all = if own.peer.starts_with('[') { "[::]" } else { "0.0.0.0" };
+        let all = all_interfaces(&own.peer);
         let port = split_address(listed).map_or(port, |(_, port)| port);
         format!("{all}:{port}")
     }
@@ -196,6 +196,17 @@ impl SettingsReader {
         }
         Ok(address)
     }
+}
+
+/// The host to listen on, for a node that is reached at `address`. A name may have addresses of either family, and may not resolve yet.
+/// So it gets both, if this machine has IPv6 and one socket can take both.
+pub(super) fn all_interfaces(address: &str) -> &'static str {
+    let has_both = || {
+        let v6_only = std::fs::read_to_string("/proc/sys/net/ipv6/bindv6only").is_ok_and(|flag| flag.trim() != "0");
+        !v6_only && TcpListener::bind("[::1]:0").is_ok()
+    };
+    let is_v6 = address.parse::<SocketAddr>().map_or_else(|_| has_both(), |literal| literal.is_ipv6());
+    if is_v6 { "[::]" } else { "0.0.0.0" }
 }
 
 /// The address at which others reach a port of this machine, whose name or IP address is `host`.

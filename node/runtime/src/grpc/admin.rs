@@ -52,7 +52,7 @@ impl AdminApi {
     }
 
     fn topic(&self, name: &str) -> Result<Topic, Status> {
-        self.log()?.topic(name).ok_or_else(|| self.status(&LogError::UnknownTopic(name.to_owned())))
+        self.log()?.find_topic(name).map_err(|error| self.status(&error))
     }
 
     /// Changes the settings that a request names.
@@ -121,7 +121,7 @@ impl admin_server::Admin for AdminApi {
     }
 
     async fn list_topics(&self, _: Request<v1::ListTopicsRequest>) -> Result<Response<v1::ListTopicsResponse>, Status> {
-        let topics = self.log()?.topics().iter().map(wire_topic).collect();
+        let topics = self.log()?.list_topics().map_err(|error| self.status(&error))?.iter().map(wire_topic).collect();
         Ok(Response::new(v1::ListTopicsResponse { topics }))
     }
 

@@ -256,20 +256,19 @@ impl log_server::Log for LogApi {
         }
         let partitions = if topic.is_empty() { Vec::new() } else { self.routes(log, &topic)? };
         let nodes = log.nodes().into_iter().map(|node| v1::Endpoint { id: node.id, grpc: node.grpc }).collect();
-        Ok(Response::new(v1::MetadataResponse { nodes, partitions }))
+        let batch_bytes = self.shared.config().log.limits.batch_bytes;
+        Ok(Response::new(v1::MetadataResponse { nodes, partitions, node: log.node(), batch_bytes }))
     }
 }
 
 impl LogApi {
     /// The partitions of a topic, with leader and term of those that this node hosts.
     fn routes(&self, log: &Log, name: &str) -> Result<Vec<v1::PartitionMetadata>, Status> {
-        let replicas: Vec<Vec<u64>> = match log.topic(name) {
-            Some(topic) => topic.partitions,
-            None if name == CLUSTER_TOPIC => {
-                vec![log.leader_and_replicas(name, 0).map_err(|error| self.status(&error))?.1]
-            }
-            None => return Err(self.status(&LogError::UnknownTopic(name.to_owned()))),
+        let replicas = match name {
+            CLUSTER_TOPIC => log.leader_and_replicas(name, 0).map(|(_, replicas)| vec![replicas]),
+            _ => log.find_topic(name).map(|topic| topic.partitions),
         };
+        let replicas = replicas.map_err(|error| self.status(&error))?;
         let leader_of = |partition: u32| {
             let info = log.partition(name, partition).ok().map(|hosted| hosted.info());
             info.map_or((None, 0), |info| (info.leader, info.term))

@@ -21,6 +21,7 @@ mod calls;
 mod connection;
 mod convert;
 mod failure;
+mod forward;
 mod log;
 mod lookup;
 mod message_memory;
@@ -90,6 +91,7 @@ where
     own.add.into_iter().for_each(|add| add(calls.clone(), &mut routes));
     let operators = OperatorsServer::new(calls).max_decoding_message_size(MAX_REQUEST);
     let routes = routes.routes().add_service(service).add_service(operators).add_service(health);
+    let routes = forward::to_other_nodes(routes, &shared);
     let routes = access::check(add_reflection(routes, &own.descriptors)?, &shared, own.methods);
     serve(listener, shared, routes).await.map_err(|error| format!("gRPC: {error}"))
 }

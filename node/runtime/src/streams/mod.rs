@@ -14,7 +14,7 @@ pub use self::{
     follow::{OnTrim, Records, follow, follow_partition},
     page::records,
     position::{Position, split_restore_id, with_restore_id},
-    sse::{check_not_lost, check_not_past_end, content_of, ends},
+    sse::{check_not_lost, check_not_past_end, content_of, ends, of_topic},
 };
 
 use crate::{

@@ -85,7 +85,7 @@ pub(super) async fn topic(request: Arc<HttpCall>) -> Result<Answer, Problem> {
 }
 
 async fn read_request(request: &HttpCall, log: &Log, topic: &str) -> Result<StreamRequest, Problem> {
-    let found = log.topic(topic).ok_or_else(|| Problem::unknown("topic", topic))?;
+    let found = log.find_topic(topic).map_err(|error| of_topic(topic, &error))?;
     let topic_id = found.id;
     let count = u32::try_from(found.partitions.len()).unwrap_or(u32::MAX);
     let partitions = match request.query("partition") {
@@ -197,7 +197,8 @@ pub async fn ends(log: &Log, topic: &str, partitions: &[u32]) -> Result<Position
     Ok(position)
 }
 
-fn of_topic(topic: &str, error: &LogError) -> Problem {
+/// The problem for an error of reading a topic, which may not exist.
+pub fn of_topic(topic: &str, error: &LogError) -> Problem {
     match error {
         LogError::UnknownTopic(_) => Problem::unknown("topic", topic),
         other => Problem::of_read(other, topic),
