@@ -471,8 +471,20 @@ pub(crate) fn merge(answers: &[v1::NodeStatusResponse]) -> ClusterStatus {
     let moves = answers.iter().flat_map(|answer| &answer.moves);
     let moves: BTreeMap<(&str, u32), MoveView> =
         moves.map(|found| ((&*found.topic, found.partition), found.into())).collect();
+    let mut partitions = BTreeMap::new();
+    // One of which no replica has answered is listed, too, without a leader.
+    let expected = newest.into_iter().flat_map(|answer| &answer.topics).flat_map(|topic| {
+        (0..topic.partitions).map(|partition| PartitionView {
+            topic: topic.name.clone(),
+            partition,
+            ..PartitionView::default()
+        })
+    });
+    for view in expected.chain(merge_partitions(answers)) {
+        partitions.insert((view.topic.clone(), view.partition), view);
+    }
     ClusterStatus {
-        partitions: merge_partitions(answers),
+        partitions: partitions.into_values().collect(),
         nodes: nodes.into_values().collect(),
         topics: topics.into_values().collect(),
         moves: moves.into_values().collect(),

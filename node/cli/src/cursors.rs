@@ -7,7 +7,7 @@ use crate::{
     read::Target,
     records::rfc3339,
 };
-use corduroy_client::{Client, Cursor, ReadOptions};
+use corduroy_client::{Client, Cursor, Offsets, ReadOptions};
 use serde_json::{Value, json};
 
 /// Manage cursors, the committed offsets of consumers.
@@ -21,7 +21,8 @@ Examples:
   corduroy cursors set orders/0 mailer 0       process all records again
   corduroy cursors delete orders/0 mailer
 
-JSON of a cursor: {\"partition\",\"name\",\"offset\",\"lag\",\"fence\",\"time\"}.")]
+JSON of a cursor: {\"partition\",\"name\",\"offset\",\"lag\",\"missed\",\"fence\",\"time\"}. lag counts the records that its consumer \
+can still read, and missed those that were deleted before it read them.")]
 pub(super) struct Args {
     #[command(subcommand)]
     command: Command,
@@ -60,6 +61,8 @@ struct Row {
     name: String,
     cursor: Cursor,
     lag: u64,
+    /// Records after the cursor that are no longer kept. They are not in `lag`.
+    missed: u64,
 }
 
 pub(super) fn run(args: &Args, format: Option<Format>) -> Result<(), Failure> {
@@ -74,7 +77,7 @@ pub(super) fn run(args: &Args, format: Option<Format>) -> Result<(), Failure> {
                     Format::Json => out.json(&rows.iter().map(Row::json).collect::<Vec<_>>())?,
                     Format::Text if rows.is_empty() => out.line("no cursors yet")?,
                     Format::Text => {
-                        let headings = ["partition", "cursor", "offset", "lag", "fence", "changed"];
+                        let headings = ["partition", "cursor", "offset", "lag", "missed", "fence", "changed"];
                         out.line(&table(&headings, rows.iter().map(Row::cells)))?;
                     }
                 }
@@ -118,10 +121,8 @@ async fn list(client: &Client, target: &Target) -> Result<Vec<Row>, Failure> {
     let mut rows = Vec::new();
     for partition in partitions {
         let cursors = client.cursors(topic, partition, &options).await?;
-        let end = client.offsets(topic, partition, &options).await?.end;
-        let row =
-            |(name, cursor): (String, Cursor)| Row { partition, name, lag: end.saturating_sub(cursor.offset), cursor };
-        rows.extend(cursors.into_iter().map(row));
+        let bounds = client.offsets(topic, partition, &options).await?;
+        rows.extend(cursors.into_iter().map(|(name, cursor)| Row::new(partition, name, cursor, bounds)));
     }
     Ok(rows)
 }
@@ -131,11 +132,28 @@ async fn set(client: &Client, topic: &str, partition: u32, name: &str, offset: u
     let options = ReadOptions::default();
     let fence = client.cursor(topic, partition, name, &options).await?.map_or(0, |cursor| cursor.fence);
     let cursor = client.commit_cursor(topic, partition, name, offset, fence).await?;
-    let end = client.offsets(topic, partition, &options).await?.end;
-    Ok(Row { partition, name: name.to_owned(), lag: end.saturating_sub(cursor.offset), cursor })
+    let bounds = client.offsets(topic, partition, &options).await?;
+    let row = Row::new(partition, name.to_owned(), cursor, bounds);
+    if row.missed > 0 {
+        eprintln!(
+            "warning: {topic}/{partition} begins at offset {}: {} earlier records are no longer kept",
+            bounds.start, row.missed
+        );
+    }
+    Ok(row)
 }
 
 impl Row {
+    fn new(partition: u32, name: String, cursor: Cursor, Offsets { start, end }: Offsets) -> Self {
+        Row {
+            partition,
+            name,
+            cursor,
+            lag: end.saturating_sub(cursor.offset.max(start)),
+            missed: start.saturating_sub(cursor.offset),
+        }
+    }
+
     fn json(&self) -> Value {
         let Cursor { offset, fence, time } = &self.cursor;
         json!({
@@ -143,6 +161,7 @@ impl Row {
             "name": self.name,
             "offset": offset,
             "lag": self.lag,
+            "missed": self.missed,
             "fence": fence,
             "time": rfc3339(*time),
         })
@@ -155,6 +174,7 @@ impl Row {
             self.name.clone(),
             offset.to_string(),
             self.lag.to_string(),
+            self.missed.to_string(),
             fence.to_string(),
             rfc3339(*time),
         ]

@@ -228,6 +228,14 @@ impl Reader {
         let first = match self.from {
             StartPosition::At(time) => {
                 let found = self.client.offset_for_time(&self.topic, partition, time, &self.options).await?;
+                if bounds.start > 0 && found.offset <= bounds.start {
+                    eprintln!(
+                        "{}: {}/{partition} begins at offset {}: earlier records since that time are no longer kept, if there were any",
+                        program::name(),
+                        self.topic,
+                        bounds.start
+                    );
+                }
                 found.offset.min(bounds.end)
             }
             from => from.first(bounds),
@@ -239,9 +247,12 @@ impl Reader {
                 "offset {first} is past the end of {topic}/{partition}, which is {end}"
             )));
         }
-        if let StartPosition::Offset(wanted) = self.from
-            && wanted < bounds.start
-        {
+        let wanted = match self.from {
+            StartPosition::Offset(offset) => offset,
+            StartPosition::Last(count) => bounds.end.saturating_sub(count),
+            _ => first,
+        };
+        if wanted < bounds.start {
             self.report_trimmed(partition, wanted, bounds.start);
         }
         Ok((first, bounds))

@@ -88,8 +88,12 @@ fn bytes<M: SerializeMap>(map: &mut M, text: &'static str, base64: &'static str,
     }
 }
 
-/// Parses a record from a line of JSON. Ignores its partition, offset and time.
-pub(super) fn parse(line: &[u8]) -> Result<NewRecord, String> {
+/// Parses a record from a line of JSON. Returns its partition, too, and ignores its offset and time.
+pub(super) fn parse(line: &[u8]) -> Result<(NewRecord, Option<u32>), String> {
+    // serde would take its elements for the fields.
+    if line.trim_ascii_start().starts_with(b"[") {
+        return Err("expected an object, found an array".into());
+    }
     // The line number in this error is always 1.
     let invalid = |error: serde_json::Error| error.to_string().replace(" at line 1 column ", " at column ");
     let line: RecordLine = serde_json::from_slice(line).map_err(invalid)?;
@@ -101,19 +105,19 @@ pub(super) fn parse(line: &[u8]) -> Result<NewRecord, String> {
         let value = value.ok_or_else(|| format!("header {:?} has no value", header.name))?;
         Ok(Header { name: header.name, value })
     };
-    Ok(NewRecord {
+    let record = NewRecord {
         key: parse_bytes("key", line.key, line.key_base64)?,
-        headers: line.headers.into_iter().map(header).collect::<Result<_, _>>()?,
+        headers: line.headers.into_iter().flatten().map(header).collect::<Result<_, _>>()?,
         value: parse_bytes("value", line.value, line.value_base64)?.ok_or("missing field `value`")?,
-    })
+    };
+    Ok((record, line.partition))
 }
 
 /// A record as [`RecordJson`] writes it. Unknown fields are errors, because they may be misspelled.
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 struct RecordLine {
-    #[serde(rename = "partition")]
-    _partition: Option<IgnoredAny>,
+    partition: Option<u32>,
     #[serde(rename = "offset")]
     _offset: Option<IgnoredAny>,
     #[serde(rename = "time")]
@@ -125,8 +129,7 @@ struct RecordLine {
     key_base64: Option<String>,
     value: Option<String>,
     value_base64: Option<String>,
-    #[serde(default)]
-    headers: Vec<HeaderLine>,
+    headers: Option<Vec<HeaderLine>>,
 }
 
 /// A header as [`HeaderJson`] writes it.
@@ -216,14 +219,18 @@ mod tests {
     fn printed_record_is_parsed_with_key_headers_and_value() {
         for record in [record(), binary_record(), Record { key: Some(Bytes::new()), ..record() }] {
             let parsed = parse(json(&record).as_bytes());
-            assert_eq!(parsed, Ok(NewRecord { key: record.key, headers: record.headers, value: record.value }));
+            assert_eq!(
+                parsed,
+                Ok((NewRecord { key: record.key, headers: record.headers, value: record.value }, Some(2)))
+            );
         }
-        assert_eq!(parse(br#"{"value":"placed"}"#), Ok(NewRecord::new("placed")));
+        assert_eq!(parse(br#"{"value":"placed","headers":null}"#), Ok((NewRecord::new("placed"), None)));
     }
 
     #[test]
     fn invalid_record_is_refused_with_the_reason() {
         for (line, reason) in [
+            ("[0]", "expected an object"),
             ("placed", "expected value at column 1"),
             (r#"{"key":"a"}"#, "missing field `value`"),
             (r#"{"value":"a","keys":"b"}"#, "unknown field `keys`"),

@@ -128,7 +128,6 @@ impl ClusterReport {
     /// No node answers.
     pub async fn collect(admin: &Admin) -> Result<Self, Error> {
         let mut report = ClusterReport { cluster: admin.cluster().await?, ..ClusterReport::default() };
-        add_missing_partitions(&mut report.cluster);
         for node in report.cluster.nodes.iter().filter(|node| node.pid.is_some()) {
             if let Ok(answer) = admin.node_status(&node.admin).await {
                 report.views.insert(node.id, answer.views);
@@ -179,18 +178,6 @@ impl ClusterReport {
             .map(|clock| Clock { ahead_millis: clock.ahead.map(|micros| micros / 1000), wrong: clock.wrong });
         Node { member: node.into(), clock, views: self.views_of(node.id).iter().map(view).collect() }
     }
-}
-
-/// Adds the partitions of which no replica has answered, without a leader. Every node knows the topics.
-fn add_missing_partitions(ClusterStatus { topics, partitions, .. }: &mut ClusterStatus) {
-    for topic in topics {
-        for partition in 0..topic.partitions {
-            if !partitions.iter().any(|found| found.topic == topic.name && found.partition == partition) {
-                partitions.push(PartitionView { topic: topic.name.clone(), partition, ..PartitionView::default() });
-            }
-        }
-    }
-    partitions.sort_by(|one, other| (&one.topic, one.partition).cmp(&(&other.topic, other.partition)));
 }
 
 impl<'a> From<&'a Subscription> for SourceProgress<'a> {
@@ -255,34 +242,8 @@ impl<'a> From<&'a MoveView> for Move<'a> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use corduroy_client::{DiskView, TopicInfo};
+    use corduroy_client::DiskView;
     use std::time::Duration;
-
-    #[test]
-    fn partition_without_reachable_replicas_has_no_leader() {
-        let topic = TopicInfo {
-            name: "ticket".into(),
-            partitions: 2,
-            replication: 1,
-            key_index: false,
-            service: None,
-            retention: Default::default(),
-        };
-        let known = PartitionView {
-            topic: "ticket".into(),
-            partition: 1,
-            leader: Some(3),
-            term: 7,
-            replicas: vec![3],
-            end_offset: 5,
-            ..PartitionView::default()
-        };
-        let mut cluster =
-            ClusterStatus { partitions: vec![known.clone()], topics: vec![topic], ..ClusterStatus::default() };
-        add_missing_partitions(&mut cluster);
-        let [added, other] = &cluster.partitions[..] else { panic!("{cluster:?}") };
-        assert_eq!((added.partition, added.leader, other), (0, None, &known));
-    }
 
     #[test]
     fn json_has_exactly_the_documented_shape() {

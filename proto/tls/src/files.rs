@@ -4,7 +4,7 @@ use rustix::process::geteuid;
 use std::{
     fs::{File, Metadata},
     io::{self, Read as _, Write as _},
-    os::unix::fs::MetadataExt as _,
+    os::unix::fs::{MetadataExt as _, fchown},
     path::Path,
 };
 use tempfile::NamedTempFile;
@@ -37,14 +37,25 @@ pub(crate) fn load<T>(path: &Path, parse: impl FnOnce(&str) -> Result<T, KeyErro
     }
     let mut text = Zeroizing::new(String::new());
     file.read_to_string(&mut text).map_err(unreadable)?;
-    parse(&text).map_err(|error| KeyError::InFile { file: path.into(), error: Box::new(error) })
+    // Some editors begin a file with a byte order mark.
+    parse(text.trim_start_matches('\u{feff}'))
+        .map_err(|error| KeyError::InFile { file: path.into(), error: Box::new(error) })
 }
 
 /// Writes a file that only this user can read. It is durable when this returns, and never there in part. `replaces`:
-/// whether the file may exist already.
+/// whether the file may exist already. Then it keeps its owner, group and mode, and a symbolic link to it stays.
 pub(crate) fn save(path: &Path, text: &str, replaces: bool) -> io::Result<()> {
+    let existing = path.canonicalize().ok().filter(|_| replaces);
+    let path = existing.as_deref().unwrap_or(path);
     let folder = path.parent().filter(|folder| !folder.as_os_str().is_empty()).unwrap_or(Path::new("."));
     let mut file = NamedTempFile::new_in(folder)?;
+    // The secret must not get the mode of a file that others can read.
+    if let Some(old) =
+        existing.as_deref().map(Path::metadata).transpose()?.filter(|old| is_private(old.uid(), old.mode(), old.uid()))
+    {
+        fchown(&file, Some(old.uid()), Some(old.gid()))?;
+        file.as_file().set_permissions(old.permissions())?;
+    }
     file.write_all(text.as_bytes())?;
     file.as_file().sync_all()?;
     if replaces {
@@ -58,6 +69,27 @@ pub(crate) fn save(path: &Path, text: &str, replaces: bool) -> io::Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn replaced_file_keeps_its_link_group_and_mode() {
+        use std::{
+            fs,
+            os::unix::fs::{PermissionsExt as _, chown, symlink},
+        };
+        let dir = tempfile::tempdir().expect("a temporary file");
+        let [file, link] = ["file", "link"].map(|name| dir.path().join(name));
+        save(&file, "old", false).expect("a temporary file");
+        symlink(&file, &link).expect("a temporary file");
+        if geteuid().is_root() {
+            chown(&file, None, Some(1)).expect("a temporary file");
+        }
+        fs::set_permissions(&file, fs::Permissions::from_mode(0o400)).expect("a temporary file");
+        let attributes = || file.metadata().map(|found| (found.gid(), found.mode())).expect("a temporary file");
+        let before = attributes();
+        save(&link, "\u{feff}new", true).expect("a temporary file");
+        assert!(link.is_symlink() && attributes() == before);
+        assert_eq!(load(&file, |text| Ok(text.to_owned())).expect("a temporary file"), "new");
+    }
 
     #[test]
     fn private_file_is_only_accessible_to_its_user_and_root() {

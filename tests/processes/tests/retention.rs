@@ -149,6 +149,17 @@ async fn every_reader_is_told_about_deleted_records() {
     assert!(read.status.success() && output.contains("new") && !output.contains("old"), "{read:?}");
     assert_eq!(warning, "corduroy: clicks/0 begins at offset 3: 2 earlier records are no longer kept\n");
 
+    for arguments in [
+        &["read", TOPIC, "--from", "-4"][..],
+        &["read", TOPIC, "--from", "@-1h"],
+        &["cursors", "set", "clicks/0", "late", "1"],
+    ] {
+        let output = crate::harness::run([arguments, &["--grpc", &grpc]].concat());
+        assert!(String::from_utf8_lossy(&output.stderr).contains("clicks/0 begins at offset 3"), "{output:?}");
+    }
+    let cursors = crate::harness::run(["cursors", "list", TOPIC, "--format", "json", "--grpc", &grpc]);
+    assert!(String::from_utf8_lossy(&cursors.stdout).contains(r#""lag":1,"missed":2"#), "{cursors:?}");
+
     let mut events = http.open(0, "GET", "/_corduroy/streams/clicks?from=1", &[], None).await.unwrap().into_body();
     let mut text = String::new();
     while !text.contains(r#""offset":3"#) {

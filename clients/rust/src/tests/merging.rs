@@ -45,6 +45,14 @@ fn leader_that_does_not_answer_is_not_reported() {
 }
 
 #[test]
+fn partition_without_reachable_replicas_has_no_leader() {
+    let topics = vec![v1::Topic { name: "orders".into(), partitions: 2, ..v1::Topic::default() }];
+    let cluster = merge(&[v1::NodeStatusResponse { topics, ..answer(1, partition("leader", Some(1), 4, 100)) }]);
+    let leaders: Vec<_> = cluster.partitions.iter().map(|found| (found.partition, found.leader)).collect();
+    assert_eq!(leaders, [(0, Some(1)), (1, None)]);
+}
+
+#[test]
 fn leader_of_the_newest_term_wins() {
     let cluster =
         merge(&[answer(1, partition("leader", Some(1), 4, 200)), answer(2, partition("leader", Some(2), 5, 150))]);

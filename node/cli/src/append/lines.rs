@@ -26,11 +26,19 @@ pub(super) enum InputFormat {
     Json,
 }
 
+/// A record, and the partition that it must go to.
+pub(super) type Line = (NewRecord, Option<u32>);
+
 impl InputFormat {
-    fn record(self, line: Bytes) -> Result<NewRecord, String> {
-        match self {
-            InputFormat::Lines => Ok(NewRecord::new(line)),
-            InputFormat::Json => records::parse(&line).map_err(|error| format!("is not a record in JSON: {error}")),
+    fn record(self, line: Bytes, partitions: Option<u32>) -> Result<Line, String> {
+        if self == InputFormat::Lines {
+            return Ok((NewRecord::new(line), None));
+        }
+        let (record, partition) = records::parse(&line).map_err(|error| format!("is not a record in JSON: {error}"))?;
+        match partitions {
+            None => Ok((record, None)),
+            Some(count) if partition.is_some_and(|partition| partition < count) => Ok((record, partition)),
+            Some(count) => Err(format!("names no partition of the topic, which has {count}")),
         }
     }
 }
@@ -40,7 +48,7 @@ impl InputFormat {
 pub(super) struct Chunk {
     /// Number of the first line, from 0.
     pub(super) first_line: u64,
-    pub(super) records: Vec<NewRecord>,
+    pub(super) records: Vec<Line>,
 }
 
 /// Opens the input; `-` is standard input.
@@ -55,14 +63,19 @@ pub(super) fn open(path: &Path) -> Result<Box<dyn Read + Send>, Failure> {
 }
 
 /// Reads records on a separate thread, until the end or an invalid line. Its error comes after the records before it.
-pub(super) fn read(input: Box<dyn Read + Send>, format: InputFormat) -> mpsc::Receiver<Result<Chunk, Failure>> {
+/// With the number of `partitions`, each line must name one.
+pub(super) fn read(
+    input: Box<dyn Read + Send>,
+    format: InputFormat,
+    partitions: Option<u32>,
+) -> mpsc::Receiver<Result<Chunk, Failure>> {
     let (chunks, receiver) = mpsc::channel(READ_AHEAD);
     std::thread::spawn(move || {
         let mut input = BufReader::with_capacity(CHUNK_BYTES, input);
         let mut line = 0;
         loop {
             let mut chunk = Chunk { first_line: line, records: Vec::new() };
-            let filled = fill(&mut chunk.records, &mut input, format);
+            let filled = fill(&mut chunk.records, &mut input, format, partitions);
             line += chunk.records.len() as u64;
             if !chunk.records.is_empty() && chunks.blocking_send(Ok(chunk)).is_err() {
                 return;
@@ -84,11 +97,20 @@ pub(super) fn read(input: Box<dyn Read + Send>, format: InputFormat) -> mpsc::Re
 
 /// Adds the records of the next lines, at least one. Returns whether more lines may follow. An error continues the
 /// sentence "line 7 ...".
-fn fill(records: &mut Vec<NewRecord>, input: &mut BufReader<impl Read>, format: InputFormat) -> Result<bool, String> {
+fn fill(
+    records: &mut Vec<Line>,
+    input: &mut BufReader<impl Read>,
+    format: InputFormat,
+    partitions: Option<u32>,
+) -> Result<bool, String> {
     let mut bytes = 0;
     while let Some(line) = next_line(input)? {
+        // Editors leave an empty last line.
+        if format == InputFormat::Json && line.is_empty() && input.fill_buf().is_ok_and(<[u8]>::is_empty) {
+            break;
+        }
         bytes += line.len();
-        records.push(format.record(line)?);
+        records.push(format.record(line, partitions)?);
         if bytes >= CHUNK_BYTES || records.len() >= CHUNK_LINES || !input.buffer().contains(&b'\n') {
             return Ok(true);
         }
@@ -121,13 +143,13 @@ mod tests {
 
     /// The values of all records, and the error at their end.
     fn read_all(input: &[u8], format: InputFormat) -> (Vec<Bytes>, Option<String>) {
-        let mut chunks = read(Box::new(io::Cursor::new(input.to_vec())), format);
+        let mut chunks = read(Box::new(io::Cursor::new(input.to_vec())), format, None);
         let mut values = Vec::new();
         while let Some(chunk) = chunks.blocking_recv() {
             match chunk {
                 Ok(chunk) => {
                     assert_eq!(chunk.first_line, values.len() as u64);
-                    values.extend(chunk.records.into_iter().map(|record| record.value));
+                    values.extend(chunk.records.into_iter().map(|(record, _)| record.value));
                 }
                 Err(failure) => return (values, Some(failure.to_string())),
             }

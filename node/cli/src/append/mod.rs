@@ -43,10 +43,10 @@ Examples:
   seq 1000 | corduroy append orders
   corduroy append orders --partition 2 --file events.jsonl
   echo 'placed' | corduroy append orders --key customer-7
-  corduroy read orders | corduroy append copies --input json
+  corduroy read orders | corduroy append copies --input json --keep-partitions
 
 --input json takes records as `corduroy read` and `corduroy dump` print them: {\"key\",\"value\",\"headers\"} per \
-line. Only the value is required; partition, offset and time are ignored. An invalid line ends the append: only the \
+line. Only the value is required; offset and time are ignored, and so is partition without --keep-partitions. An invalid line ends the append: only the \
 lines before it are appended.
 
 JSON (the default): {\"partition\",\"offset\"} per record. Text: partition and offset.
@@ -60,6 +60,9 @@ pub(super) struct Args {
     /// Format of the input.
     #[arg(long, value_enum, value_name = "FORMAT", default_value = "lines")]
     input: InputFormat,
+    /// Append each record to the partition that its JSON names, so that a copy has the same order.
+    #[arg(long, conflicts_with = "partition")]
+    keep_partitions: bool,
     /// Key of all records. Chooses the partition, unless --partition is given.
     #[arg(long, value_name = "K")]
     key: Option<String>,
@@ -91,10 +94,13 @@ pub(super) fn run(args: Args, format: Option<Format>) -> Result<(), Failure> {
 }
 
 async fn append(args: Args, format: Format) -> Result<(), Failure> {
+    if args.keep_partitions && args.input != InputFormat::Json {
+        return Err(Failure::usage("--keep-partitions needs --input json"));
+    }
     let input = lines::open(&args.file)?;
     let client = args.grpc.client().await?;
     let router = LineRouter::new(&client, &args).await?;
-    let chunks = lines::read(input, args.input);
+    let chunks = lines::read(input, args.input, args.keep_partitions.then_some(router.producers.len() as u32));
     let (sent, answers) = mpsc::channel(MAX_IN_FLIGHT);
     let failed = Notify::new();
     let key = args.key.map(Bytes::from);
@@ -153,9 +159,10 @@ async fn send(
         };
         let mut records: Vec<Vec<NewRecord>> = router.producers.iter().map(|_| Vec::new()).collect();
         let mut batch_of_line = Vec::with_capacity(chunk.records.len());
-        for (line, record) in (chunk.first_line..).zip(chunk.records) {
+        for (line, (record, partition)) in (chunk.first_line..).zip(chunk.records) {
             let record = NewRecord { key: key.clone().or(record.key), ..record };
-            let batch = router.producer_of(line, record.key.as_deref());
+            let batch =
+                partition.map_or_else(|| router.producer_of(line, record.key.as_deref()), |named| named as usize);
             batch_of_line.push(batch);
             records[batch].push(record);
         }
@@ -206,6 +213,7 @@ async fn print(
                 Ok(appended) => {
                     printed = printed.and_then(|()| print_ack(&mut out, format, appended, taken[batch]));
                     progress.acknowledged();
+                    report.last_possible = line + 1;
                 }
                 Err(error) => {
                     failed.notify_one();
@@ -234,12 +242,17 @@ struct FailureReport {
     refused: Vec<RangeInclusive<u64>>,
     first_unknown: Option<Error>,
     first_refusal: Option<Error>,
+    /// The last line that was appended, or may have been. 0: none.
+    last_possible: u64,
 }
 
 impl FailureReport {
     fn failed(&mut self, line: u64, error: &Error) {
         let (ranges, first) = match error {
-            Error::UnknownOutcome(_) => (&mut self.unknown, &mut self.first_unknown),
+            Error::UnknownOutcome(_) | Error::AlreadyAppended(_) => {
+                self.last_possible = line + 1;
+                (&mut self.unknown, &mut self.first_unknown)
+            }
             _ => (&mut self.refused, &mut self.first_refusal),
         };
         let line = line + 1;
@@ -258,15 +271,22 @@ impl FailureReport {
         // The conversion to `Failure` adds advice, such as to free some disk space.
         let refused =
             |error: &Error| format!("not appended: {}: {}", lines_of(&self.refused), Failure::from(error.clone()));
+        // The rest of the input was not read, so its lines are in no list.
+        let rest = match self.last_possible {
+            0 => "No line was appended".to_owned(),
+            last => format!("No line after line {last} was appended"),
+        };
         match (&self.first_unknown, &self.first_refusal) {
             (None, None) => Ok(()),
-            (None, Some(error)) => Err(Failure::new(Failure::from(error.clone()).code(), refused(error))),
+            (None, Some(error)) => {
+                Err(Failure::new(Failure::from(error.clone()).code(), format!("{}. {rest}", refused(error))))
+            }
             (Some(unknown), refusal) => {
                 let mut text = format!("unknown whether appended: {}: {unknown}", lines_of(&self.unknown));
                 if let Some(refusal) = refusal {
                     text = format!("{text}; {}", refused(refusal));
                 }
-                Err(Failure::new(exit::UNKNOWN_OUTCOME, text))
+                Err(Failure::new(exit::UNKNOWN_OUTCOME, format!("{text}. {rest}")))
             }
         }
     }
@@ -303,7 +323,7 @@ mod tests {
         assert_eq!(
             failure.to_string(),
             "unknown whether appended: lines 3-5, 9: unknown outcome: the connection broke; \
-             not appended: lines 6-7: no majority"
+             not appended: lines 6-7: no majority. No line after line 9 was appended"
         );
         assert_eq!(failure.code(), exit::UNKNOWN_OUTCOME);
     }

@@ -97,6 +97,19 @@ fn printed_records_can_be_appended_again(up: &Up) {
     let of_key = up.raw(&["read", "copies", "--key", "customer-7"]);
     assert_eq!(of_key.lines().count(), 2, "{of_key}");
 
+    up.ok(&["topics", "create", "mirror", "--partitions", "2"]);
+    up.pipe(
+        &["append", "mirror", "--input", "json", "--keep-partitions"],
+        (up.raw(&["read", "orders"]) + "\n").as_bytes(),
+    );
+    assert_eq!(up.ok(&["read", "mirror"]), up.ok(&["read", "orders"]));
+
+    let file = up.dir().join("long");
+    fs::write(&file, format!("a\n{}\nb\nc\n", "x".repeat(5_000_000))).expect("written");
+    let error = up.refused(1, &["append", "mirror", "--partition", "0", "--file", file.to_str().expect("plain")]);
+    assert!(error.ends_with("No line after line 1 was appended\n"), "{error}");
+    assert!(up.ok(&["read", "mirror/0", "--from", "-1"]).contains(r#""value":"a""#));
+
     let file = up.dir().join("invalid.json");
     fs::write(&file, "{\"value\":\"fine\"}\n{\"key\":\"customer-7\"}\n{\"value\":\"late\"}\n").expect("written");
     assert_eq!(
@@ -298,7 +311,7 @@ fn cursors_are_set_listed_and_deleted() {
     assert_eq!(up.ok(&["cursors", "set", "orders/1", "mailer", "2"]), "mailer is at offset 2 of orders/1\n");
     assert_eq!(
         up.ok(&["cursors", "list", "orders", "--format", "json"]),
-        "[{\"fence\":0,\"lag\":1,\"name\":\"mailer\",\"offset\":2,\"partition\":1,\"time\":\"TIME\"}]\n"
+        "[{\"fence\":0,\"lag\":1,\"missed\":0,\"name\":\"mailer\",\"offset\":2,\"partition\":1,\"time\":\"TIME\"}]\n"
     );
     assert!(up.ok(&["cursors", "list", "orders/1"]).contains("mailer"));
     assert_eq!(up.ok(&["cursors", "list", "orders/0"]), "no cursors yet\n");
