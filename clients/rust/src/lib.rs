@@ -86,7 +86,7 @@ pub use corduroy_proto::{
 pub use corduroy_tls::Credentials;
 pub use error::Error;
 pub use members::MoveView;
-pub use pool::Channel;
+pub use pool::{Channel, FORWARD_TO};
 pub use producer::{Delivery, Keyless, Producer, ProducerBuilder};
 pub use read::{Offsets, Page, ReadOptions};
 pub use routes::{NodeEndpoint, PartitionRoute, Topology};

@@ -171,6 +171,13 @@ impl Principal {
         self.rules = current.map(|principal| principal.rules).unwrap_or_default();
     }
 
+    /// Whether it certainly has the same rules as when it was authenticated.
+    pub(crate) fn is_unchanged(&self, log: &Log) -> bool {
+        let mut current = self.clone();
+        current.renew(log);
+        current.rules == self.rules && self.check_lease().is_ok()
+    }
+
     /// Resolves when the principal does not have a right any more, or this node cannot confirm it. Streams end then.
     pub async fn access_lost<W: World>(&self, log: &Log<W>, right: Right<'_>) -> AccessDenied {
         let mut principal = self.clone();

@@ -1,5 +1,8 @@
 //! Finds the sender of a request by its token, or by the session of a browser.
+mod late_body;
 mod session;
+
+pub(crate) use late_body::check_late_body;
 
 use crate::{
     access::{CLUSTER_KEY, MAP_DELAY, NotSignedIn, Principal},

@@ -13,7 +13,7 @@ use crate::{
         RouteAccess::{self, Needs, Public, Topic},
     },
     audit::AuditEvent,
-    authentication::{authenticate_token, bearer_token},
+    authentication::{authenticate_token, bearer_token, check_late_body},
     http::access::address,
     shared::Shared,
 };
@@ -100,6 +100,9 @@ pub(super) fn check(routes: Routes, shared: &Shared, others: Vec<(&'static str, 
             let (mut call, body) = request.into_parts();
             match admit(&shared, &methods, &call).await {
                 Ok(principal) => {
+                    // That service checks each message itself, so that its streams outlast a change of other rights.
+                    let is_log = call.uri.path().starts_with("/corduroy.v1.Log/");
+                    let body = if is_log { body } else { check_late_body(&shared, &principal, body) };
                     call.extensions.insert(principal);
                     next.run(Request::from_parts(call, body)).await
                 }

@@ -49,14 +49,17 @@ pub(crate) struct AccessQuery;
 /// never for a page of another origin.
 pub(crate) async fn authenticate(shared: &Shared, request: Request, accepts_session: bool) -> Request {
     let accepts_session = accepts_session && !origin::is_cross_origin(&request, shared.is_https());
-    let (mut parts, body) = request.into_parts();
+    let (mut parts, mut body) = request.into_parts();
     if parts.extensions.get::<Principal>().is_none() && parts.extensions.get::<NotSignedIn>().is_none() {
         let found = match accepts_session {
             true => authentication::authenticate(shared, &parts.headers).await,
             false => authentication::authenticate_token(shared, authentication::bearer_token(&parts.headers)).await,
         };
         match found {
-            Ok(principal) => _ = parts.extensions.insert(principal),
+            Ok(principal) => {
+                body = authentication::check_late_body(shared, &principal, body);
+                parts.extensions.insert(principal);
+            }
             Err(reason) => _ = parts.extensions.insert(reason),
         }
     }

@@ -63,6 +63,20 @@ fn three_hosts_lose_nothing_to_a_killed_leader_and_a_pulled_cable() {
         });
     }
     shop.assert_books_balance(&hosts, 3);
+    one_reachable_node_is_enough(&hosts);
+}
+
+/// As through a forwarded port: the names of the nodes lead nowhere, and each partition is on another node.
+fn one_reachable_node_is_enough(hosts: &Hosts) {
+    hosts.run("topics create spread --partitions 3 --replication 1");
+    fs::write(hosts.network.names("home"), "127.0.0.1 localhost a b c\n").expect("it exists");
+    fs::write(hosts.network.dir("home").join("lines"), "x\ny\nz\n").expect("the directory exists");
+    hosts.run("append spread --file lines --grpc 10.0.0.1:7000");
+    for read in ["read spread", "read spread --follow --max 3"] {
+        let mut values = hosts.values(&format!("{read} --grpc 10.0.0.1:7000")).expect(read);
+        values.sort();
+        assert_eq!(values, ["x", "y", "z"]);
+    }
 }
 
 /// A process that is killed when this is dropped.

@@ -59,7 +59,7 @@ impl Network {
             names += &format!("10.0.0.{number} {name}\n");
             fs::create_dir(self.dir(name)).map_err(|error| error.to_string())?;
         }
-        fs::write(self.names(), names).map_err(|error| error.to_string())?;
+        HOSTS.iter().try_for_each(|host| fs::write(self.names(host), &names)).map_err(|error| error.to_string())?;
         run(&mut self.corduroy("home", "--version"))
     }
 
@@ -68,14 +68,15 @@ impl Network {
         self.dir.path().join(host)
     }
 
-    fn names(&self) -> PathBuf {
-        self.dir.path().join("names")
+    /// The `/etc/hosts` of a host.
+    pub fn names(&self, host: &str) -> PathBuf {
+        self.dir(host).join("names")
     }
 
     /// A command that runs `corduroy` on a host, in its directory. The process is `corduroy` itself.
     pub fn corduroy(&self, host: &str, arguments: &str) -> Command {
         let mut command = clean_command("ip");
-        command.args(["netns", "exec", &namespace(host), "sh", "-c", WITH_HOST_NAMES]).arg(self.names());
+        command.args(["netns", "exec", &namespace(host), "sh", "-c", WITH_HOST_NAMES]).arg(self.names(host));
         command.arg(SHOP).args(arguments.split_whitespace()).current_dir(self.dir(host));
         command
     }

@@ -2,7 +2,11 @@
 use crate::harness::{Cluster, TEST_TIMEOUT, TOPIC};
 use corduroy_client::{Admin, Client, Consistency, Error, NewRecord, ReadOptions};
 use std::time::Duration;
-use tokio::time::timeout;
+use tokio::{
+    io::{AsyncReadExt as _, AsyncWriteExt as _},
+    net::TcpStream,
+    time::{sleep, timeout},
+};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn node_accepts_tokens_only_while_a_majority_confirms_them() {
@@ -17,6 +21,8 @@ async fn node_accepts_tokens_only_while_a_majority_confirms_them() {
         client.node_status(&address).await
     };
     cluster.wait_until("node 1 to know ada", async || status().await.map_err(|error| error.to_string())).await;
+
+    late_body_is_refused(&cluster).await;
 
     // With one replica, a partition works without the other nodes.
     cluster.admin().create_topic(TOPIC, 3, Some(1)).await.unwrap();
@@ -60,4 +66,25 @@ async fn node_accepts_tokens_only_while_a_majority_confirms_them() {
     assert!(!matches!(refused, Error::NotSignedIn(_)), "clients would give up: {refused}");
     cluster.start_all();
     cluster.wait_until("node 1 to accept ada", async || status().await.map_err(|error| error.to_string())).await;
+}
+
+/// The headers arrive before a revocation, and the body after it.
+async fn late_body_is_refused(cluster: &Cluster) {
+    let eve = cluster.admin().create_access("eve", &["admin".to_owned()], None).await.unwrap();
+    let mut stream = TcpStream::connect(("127.0.0.1", cluster.nodes[0].ports.http)).await.unwrap();
+    let head = format!(
+        "POST /_corduroy/dead-letters/redrive HTTP/1.1\r\nhost: localhost\r\nauthorization: Bearer {}\r\nconnection: close\r\n\
+         content-type: application/json\r\ncontent-length: 2\r\nexpect: 100-continue\r\n\r\n",
+        eve.token.as_str()
+    );
+    stream.write_all(head.as_bytes()).await.unwrap();
+    let mut status = [0; 12];
+    stream.read_exact(&mut status).await.unwrap();
+    assert_eq!(String::from_utf8_lossy(&status), "HTTP/1.1 100");
+    cluster.admin().revoke_access("eve").await.unwrap();
+    sleep(Duration::from_millis(600)).await;
+    stream.write_all(b"{}").await.unwrap();
+    let mut answer = String::new();
+    stream.read_to_string(&mut answer).await.unwrap();
+    assert!(answer.contains("rights of the sender"), "{answer}");
 }

@@ -1,0 +1,53 @@
+//! Rights are checked when the headers of a request arrive. Its client could hold back the body until they are revoked.
+use crate::{access::Principal, shared::Shared};
+use axum::body::{Body, Bytes};
+use hyper::body::{Body as HttpBody, Frame, SizeHint};
+use std::{
+    pin::Pin,
+    task::{Context, Poll, ready},
+    time::{Duration, Instant},
+};
+use tonic::Status;
+
+/// A part of a body that comes this long after the last check needs another one.
+const CHECK_AFTER: Duration = Duration::from_millis(500);
+
+struct CheckedBody {
+    body: Body,
+    shared: Shared,
+    principal: Principal,
+    checked: Instant,
+}
+
+/// Lets a body fail if the rights of its sender change while it arrives.
+pub(crate) fn check_late_body(shared: &Shared, principal: &Principal, body: Body) -> Body {
+    if shared.security().is_none() || body.is_end_stream() {
+        return body;
+    }
+    Body::new(CheckedBody { body, shared: shared.clone(), principal: principal.clone(), checked: Instant::now() })
+}
+
+impl HttpBody for CheckedBody {
+    type Data = Bytes;
+    type Error = axum::Error;
+
+    fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, axum::Error>>> {
+        let frame = ready!(Pin::new(&mut self.body).poll_frame(cx));
+        if self.checked.elapsed() >= CHECK_AFTER {
+            if self.shared.opened().is_some_and(|log| !self.principal.is_unchanged(log)) {
+                let status = Status::unavailable("the rights of the sender may have changed: send the request again");
+                return Poll::Ready(Some(Err(axum::Error::new(status))));
+            }
+            self.checked = Instant::now();
+        }
+        Poll::Ready(frame)
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.body.is_end_stream()
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        self.body.size_hint()
+    }
+}
