@@ -388,17 +388,27 @@ fn full_follower_that_is_far_behind_recovers_beside_a_dead_one() {
     for retention in [BY_SIZE, Retention { age: Some(SECOND), bytes: None }] {
         let sim = Sim::seed(3);
         sim.run(async {
-            let cluster = start(&sim, 3, NewTopic::new(TOPIC, 1)).await;
+            // As on a real node, a message to a follower is smaller than a segment.
+            let cluster = SimCluster::with_config(&sim, 3, |config| {
+                adjust(config);
+                config.limits.segment_bytes = 384 << 10;
+                config.limits.batch_bytes = 128 << 10;
+            });
+            cluster.start().await;
+            cluster.create_topic(NewTopic::new(TOPIC, 1)).await.unwrap();
             let small = cluster.await_leader(TOPIC, 0).await % 3 + 1;
-            sim.set_disk_capacity(small, Some(3 * RETAINED));
-            append(&cluster, TOPIC, 0..600).await;
+            sim.set_disk_capacity(small, Some(5 << 20));
+            for first in (0..3000).step_by(20) {
+                cluster.append(TOPIC, 0, (first..first + 20).map(record).collect()).await.unwrap();
+                sim.sleep(100 * MS).await;
+            }
             cluster.kill(small % 3 + 1);
             sim.sleep(10 * SECOND).await;
-            assert!(bounds(&cluster, small, TOPIC).end < 300);
+            assert!(bounds(&cluster, small, TOPIC).end < 1300);
             cluster.on(small, async move |log| log.set_retention(TOPIC, retention).await).await.unwrap().unwrap();
-            wait_until(&sim, "it has caught up", || bounds(&cluster, small, TOPIC).end == 600).await;
+            wait_until(&sim, "it has caught up", || bounds(&cluster, small, TOPIC).end == 3000).await;
             sim.sleep(10 * SECOND).await;
-            append(&cluster, TOPIC, 600..601).await;
+            append(&cluster, TOPIC, 3000..3001).await;
         });
     }
 }

@@ -146,8 +146,11 @@ impl Supply {
 
     /// Whether there is space for writes that lead to deletions, even if clients are refused.
     pub(super) fn has_headroom(&self) -> bool {
-        let Gauge { free, total, blocked, .. } = self.state().gauge;
-        !blocked && (self.options.is_none() || free >= self.thresholds(total).low / HEADROOM_DIVISOR)
+        let Gauge { free, total, blocked, reserve, .. } = self.state().gauge;
+        // A reserve that was deleted is for the cleaner.
+        let owed = |options: SupplyOptions| if reserve == Preallocation::Ready { 0 } else { options.reserve_bytes };
+        !blocked
+            && self.options.is_none_or(|options| free >= self.thresholds(total).low / HEADROOM_DIVISOR + owed(options))
     }
 
     /// Length of the segment after a rotation that no batch needs. It is short if a whole one could make the disk low.

@@ -173,6 +173,8 @@ fn shorter_keep_frees_old_answers_on_a_low_disk_but_not_their_keys() {
         cluster.kill(1);
         config.lock().unwrap().keep.client_keys = 60 * SECOND;
         cluster.restart(1).await;
+        // The start has cut the last segment.
+        sim.world().set_disk_capacity(1, Some(sim.world().disk_used(1) + 100_000));
         sim.sleep(20 * SECOND).await;
         assert!(has_space(&cluster, 1));
         let repeated = cluster.command_as::<Counter>(first, "ann", &()).await.unwrap_err();
