@@ -1,12 +1,36 @@
 //! Reads and changes the access grants of the cluster.
 use super::Log;
-use crate::{access::AccessGrant, cluster::CLUSTER_TOPIC, error::LogError, world::World};
+use crate::{access::AccessGrant, cluster::CLUSTER_TOPIC, error::LogError, id::PartitionId, world::World};
 use corduroy_proto::{
     Consistency,
     v1::{AccessChanged, AccessRevoked, cluster_event::Event},
 };
+use futures::{FutureExt as _, future::select_ok};
+use std::time::Duration;
+
+/// Time for the leader of the map to answer, before the other nodes are asked.
+const ASK_OTHERS_AFTER: Duration = Duration::from_millis(200);
 
 impl<W: World> Log<W> {
+    /// Makes sure that this node knows every change of access that was made before this call.
+    ///
+    /// # Errors
+    /// [`LogError::Unavailable`] if it does not reach the leader of `_cluster/0`, and no other node confirms that the map is
+    /// unchanged.
+    pub async fn confirm_access(&self) -> Result<(), LogError> {
+        let mut ways = vec![self.controller().refresh_map().boxed()];
+        for node in self.controller().members.active().into_iter().filter(|node| *node != self.node()) {
+            ways.push(Box::pin(async move {
+                W::sleep(ASK_OTHERS_AFTER).await;
+                let offsets = self.offsets_on(node, PartitionId::CLUSTER, None, Consistency::Linearizable).await;
+                let (_, end) = offsets.map_err(LogError::Unavailable)?;
+                let is_current = self.controller().map.get().next >= end;
+                is_current.then_some(()).ok_or_else(|| LogError::Unavailable("the cluster map has changed".into()))
+            }));
+        }
+        select_ok(ways).await.map(drop)
+    }
+
     /// All access grants that this node knows, sorted by name. They include expired ones.
     pub fn access_grants(&self) -> Vec<AccessGrant> {
         self.controller().map.get().access.all()
@@ -109,6 +133,24 @@ mod tests {
         grants.grant(AccessGranted { name: "bob".into(), ..AccessGranted::default() });
         assert_eq!(grants.all(), [grant("ada", 1, "admin")]);
         assert_eq!(grants.of_token(&[2; 32]), None);
+    }
+
+    #[test]
+    fn node_without_a_link_to_the_leader_confirms_only_an_unchanged_map() {
+        let sim = Sim::seed(0);
+        sim.run(async {
+            let cluster = SimCluster::new(&sim, 3);
+            cluster.start().await;
+            sim.sleep(Duration::from_secs(5)).await;
+            let leader = cluster.await_leader(CLUSTER_TOPIC, 0).await;
+            let far = leader % 3 + 1;
+            sim.cut(leader, far);
+            let confirm = || cluster.on(far, async |log: Log<SimWorld>| log.confirm_access().await);
+            assert_eq!(confirm().await.expect("the node runs"), Ok(()));
+            let change = async |log: Log<SimWorld>| log.grant_access(grant("ada", 1, "admin")).await;
+            assert_eq!(cluster.on(leader, change).await.expect("the node runs"), Ok(()));
+            assert!(confirm().await.expect("the node runs").is_err());
+        });
     }
 
     #[test]

@@ -325,20 +325,34 @@ impl<W: World> Log<W> {
         if replicas.contains(&self.node()) {
             return self.partition(topic, partition)?.offsets_since(since, consistency).await;
         }
-        let mut reason = format!("none of its replicas is connected (nodes {replicas:?})");
+        let mut reason = "it has no replica".to_owned();
         for node in replicas {
-            let Some(link) = self.peers().link(node) else { continue };
-            let request = bounds_request(consistency, since);
-            match link.request(id, request, self.timing().read_timeout).await {
-                Ok(peer_response::Body::Bounds(answer)) => match answer.outcome {
-                    Some(bounds_response::Outcome::Bounds(bounds)) => return Ok((bounds.start, bounds.end)),
-                    Some(bounds_response::Outcome::Failed(why)) => reason = why,
-                    None => reason = format!("unexpected response from node {node}"),
-                },
-                Ok(_) => reason = format!("unexpected response from node {node}"),
-                Err(error) => reason = error.to_string(),
+            match self.offsets_on(node, id, since, consistency).await {
+                Ok(offsets) => return Ok(offsets),
+                Err(why) => reason = why,
             }
         }
         Err(LogError::Unavailable(format!("{topic}/{partition}: {reason}")))
+    }
+
+    /// Asks another node for the offsets of its replica.
+    pub(super) async fn offsets_on(
+        &self,
+        node: NodeId,
+        id: PartitionId,
+        since: Option<Timestamp>,
+        consistency: Consistency,
+    ) -> Result<(Offset, Offset), String> {
+        let link = self.peers().link(node).ok_or_else(|| format!("node {node} is not connected"))?;
+        let answer = link.request(id, bounds_request(consistency, since), self.timing().read_timeout).await;
+        let outcome = match answer.map_err(|error| error.to_string())? {
+            peer_response::Body::Bounds(answer) => answer.outcome,
+            _ => None,
+        };
+        match outcome {
+            Some(bounds_response::Outcome::Bounds(bounds)) => Ok((bounds.start, bounds.end)),
+            Some(bounds_response::Outcome::Failed(why)) => Err(why),
+            None => Err(format!("unexpected response from node {node}")),
+        }
     }
 }

@@ -23,11 +23,13 @@ use crate::{
 use bytes::Bytes;
 use corduroy_client::{Ack, Client, Delivery, Error, NewRecord, Producer, partition_for_key};
 use serde::Serialize;
-use std::{ops::RangeInclusive, path::PathBuf};
+use std::{collections::BTreeMap, ops::RangeInclusive, path::PathBuf};
 use tokio::sync::{Notify, mpsc};
 
 /// Maximum number of chunks in flight.
 const MAX_IN_FLIGHT: usize = 512;
+/// Maximum number of ranges of lines that an error lists.
+const MAX_RANGES: usize = 20;
 
 /// Append records to a topic, one per line.
 ///
@@ -217,7 +219,7 @@ async fn print(
                 }
                 Err(error) => {
                     failed.notify_one();
-                    report.failed(line, error);
+                    report.failed(line, batch, error);
                 }
             }
             taken[batch] += 1;
@@ -238,8 +240,8 @@ fn print_ack(out: &mut Output, format: Format, appended: &Ack, index: u64) -> Re
 /// Lines that were not acknowledged, numbered from 1, and the first cause of each kind.
 #[derive(Default)]
 struct FailureReport {
-    unknown: Vec<RangeInclusive<u64>>,
-    refused: Vec<RangeInclusive<u64>>,
+    unknown: LineSet,
+    refused: LineSet,
     first_unknown: Option<Error>,
     first_refusal: Option<Error>,
     /// The last line that was appended, or may have been. 0: none.
@@ -247,19 +249,15 @@ struct FailureReport {
 }
 
 impl FailureReport {
-    fn failed(&mut self, line: u64, error: &Error) {
-        let (ranges, first) = match error {
+    fn failed(&mut self, line: u64, partition: usize, error: &Error) {
+        let (lines, first) = match error {
             Error::UnknownOutcome(_) | Error::AlreadyAppended(_) => {
                 self.last_possible = line + 1;
                 (&mut self.unknown, &mut self.first_unknown)
             }
             _ => (&mut self.refused, &mut self.first_refusal),
         };
-        let line = line + 1;
-        match ranges.last_mut() {
-            Some(last) if *last.end() + 1 == line => *last = *last.start()..=line,
-            _ => ranges.push(line..=line),
-        }
+        lines.add(line + 1, partition);
         // `PrecedingFailed` only refers to an earlier failure. Prefer an error that has a cause.
         match first {
             Some(Error::PrecedingFailed(_)) | None => *first = Some(error.clone()),
@@ -270,7 +268,7 @@ impl FailureReport {
     fn into_result(self) -> Result<(), Failure> {
         // The conversion to `Failure` adds advice, such as to free some disk space.
         let refused =
-            |error: &Error| format!("not appended: {}: {}", lines_of(&self.refused), Failure::from(error.clone()));
+            |error: &Error| format!("not appended: {}: {}", self.refused.show(), Failure::from(error.clone()));
         // The rest of the input was not read, so its lines are in no list.
         let rest = match self.last_possible {
             0 => "No line was appended".to_owned(),
@@ -282,7 +280,7 @@ impl FailureReport {
                 Err(Failure::new(Failure::from(error.clone()).code(), format!("{}. {rest}", refused(error))))
             }
             (Some(unknown), refusal) => {
-                let mut text = format!("unknown whether appended: {}: {unknown}", lines_of(&self.unknown));
+                let mut text = format!("unknown whether appended: {}: {unknown}", self.unknown.show());
                 if let Some(refusal) = refusal {
                     text = format!("{text}; {}", refused(refusal));
                 }
@@ -292,19 +290,47 @@ impl FailureReport {
     }
 }
 
-/// Formats line numbers, at most 20 ranges: `line 3`, `lines 3-7, 9`.
+/// Numbers of lines. Among the lines of one partition they are consecutive, because it takes none after a failure.
+#[derive(Default)]
+struct LineSet {
+    ranges: Vec<RangeInclusive<u64>>,
+    by_partition: BTreeMap<usize, RangeInclusive<u64>>,
+}
+
+impl LineSet {
+    fn add(&mut self, line: u64, partition: usize) {
+        match self.ranges.last_mut() {
+            Some(last) if *last.end() + 1 == line => *last = *last.start()..=line,
+            _ => self.ranges.push(line..=line),
+        }
+        let span = self.by_partition.entry(partition).or_insert(line..=line);
+        *span = *span.start()..=line;
+    }
+
+    /// A long list is replaced by the first and the last line of each partition.
+    fn show(&self) -> String {
+        if self.ranges.len() <= MAX_RANGES {
+            return lines_of(&self.ranges);
+        }
+        let show = |(partition, span)| {
+            format!("all records for partition {partition} in {}", lines_of(std::slice::from_ref(span)))
+        };
+        self.by_partition.iter().map(show).collect::<Vec<_>>().join(", ")
+    }
+}
+
+/// Formats line numbers: `line 3`, `lines 3-7, 9`.
 fn lines_of(ranges: &[RangeInclusive<u64>]) -> String {
     let one = |range: &RangeInclusive<u64>| match range.start() == range.end() {
         true => range.start().to_string(),
         false => format!("{}-{}", range.start(), range.end()),
     };
-    let shown: Vec<String> = ranges.iter().take(20).map(one).collect();
-    let more = if ranges.len() > shown.len() { ", ..." } else { "" };
+    let shown: Vec<String> = ranges.iter().map(one).collect();
     let word = match ranges {
         [only] if only.start() == only.end() => "line",
         _ => "lines",
     };
-    format!("{word} {}{more}", shown.join(", "))
+    format!("{word} {}", shown.join(", "))
 }
 
 #[cfg(test)]
@@ -315,10 +341,10 @@ mod tests {
     fn report_names_the_lines_and_the_first_cause() {
         let mut report = FailureReport::default();
         for line in [2, 3, 4, 8] {
-            report.failed(line, &Error::UnknownOutcome("the connection broke".into()));
+            report.failed(line, 0, &Error::UnknownOutcome("the connection broke".into()));
         }
-        report.failed(5, &Error::PrecedingFailed("not sent".into()));
-        report.failed(6, &Error::Unavailable("no majority".into()));
+        report.failed(5, 0, &Error::PrecedingFailed("not sent".into()));
+        report.failed(6, 0, &Error::Unavailable("no majority".into()));
         let failure = report.into_result().expect_err("lines failed");
         assert_eq!(
             failure.to_string(),
@@ -329,10 +355,17 @@ mod tests {
     }
 
     #[test]
+    fn many_scattered_lines_are_named_by_their_partition() {
+        let mut lines = LineSet::default();
+        (2..3000).step_by(3).for_each(|line| lines.add(line, 1));
+        assert_eq!(lines.show(), "all records for partition 1 in lines 2-2999");
+    }
+
+    #[test]
     fn full_disk_has_its_own_exit_code_and_advice() {
         let mut report = FailureReport::default();
         let message = "no space for order/0 on the disk of node 2".to_owned();
-        report.failed(0, &Error::Full { message, retry_after: std::time::Duration::ZERO });
+        report.failed(0, 0, &Error::Full { message, retry_after: std::time::Duration::ZERO });
         let failure = report.into_result().expect_err("a line failed");
         assert_eq!(failure.code(), exit::FULL);
         let text = failure.to_string();

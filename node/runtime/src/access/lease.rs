@@ -3,7 +3,7 @@
 //! A node that is cut off would never learn of a revocation. So it asks a majority regularly whether its map is current.
 //!
 //! **Invariant**: while the lease is valid, the node knows every change of access that is older than [`DURATION`].
-use corduroy_log::{CLUSTER_TOPIC, Consistency, Log, LogError};
+use corduroy_log::{Log, LogError};
 use futures::FutureExt as _;
 use std::{
     sync::{Mutex, PoisonError},
@@ -16,7 +16,7 @@ const DURATION: Duration = Duration::from_secs(4);
 /// Pause between two renewals.
 const INTERVAL: Duration = Duration::from_millis(500);
 
-/// When this node began the last linearizable read of its map that has succeeded.
+/// When this node began the last confirmation of its map that has succeeded.
 #[derive(Debug, Default)]
 pub(crate) struct AccessLease(Mutex<Option<Instant>>);
 
@@ -29,7 +29,7 @@ impl AccessLease {
     pub(crate) async fn renew(&self, log: &Log) -> Result<(), LogError> {
         let began = Instant::now();
         // Boxed, because the compiler limits how deep futures are nested.
-        log.offsets(CLUSTER_TOPIC, 0, Consistency::Linearizable).boxed().await?;
+        log.confirm_access().boxed().await?;
         let mut last = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         *last = (*last).max(Some(began));
         Ok(())
