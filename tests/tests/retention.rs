@@ -8,7 +8,7 @@ use corduroy_log::{
     testing::{Corruption, Probe, Sim, SimCluster, SimLink, SimWorld, rounds},
     view::{RebuildReason, ViewReader},
     wal::read_offline,
-    world::Direction,
+    world::{Direction, ViewStore as _, Views as _},
 };
 use corduroy_proto::v1::{ClusterEvent, PartitionPlanned, cluster_event::Event};
 use prost::Message as _;
@@ -351,6 +351,20 @@ fn index_is_built_again_when_most_of_its_keys_are_deleted() {
 }
 
 #[test]
+fn store_of_a_view_that_is_gone_is_removed_at_the_start() {
+    let sim = Sim::seed(3);
+    sim.run(async {
+        let cluster = start(&sim, 1, NewTopic::new(TOPIC, 1)).await;
+        let dir = Path::new("/data/views");
+        sim.env(1).views.create(&dir.join("retired.4"), 0).unwrap().close().unwrap();
+        cluster.kill(1);
+        cluster.restart(1).await.unwrap();
+        let stores = sim.env(1).views.list(dir).unwrap();
+        assert!(!stores.is_empty() && !stores.contains(&"retired.4".into()), "{stores:?}");
+    });
+}
+
+#[test]
 fn key_index_counts_for_a_retention_by_size() {
     let sim = Sim::seed(3);
     sim.run(async {
@@ -361,6 +375,27 @@ fn key_index_counts_for_a_retention_by_size() {
         }
         sim.sleep(3 * SECOND).await;
         assert!(matches!(bounds(&cluster, 1, TOPIC).count(), 1500..=1700), "{:?}", bounds(&cluster, 1, TOPIC));
+    });
+}
+
+/// A base has all keys that were not deleted yet at its entry.
+#[test]
+fn base_with_many_keys_takes_the_space_of_an_old_checkpoint() {
+    let sim = Sim::seed(3);
+    sim.run(async {
+        let cluster = start(&sim, 1, NewTopic { key_index: true, ..NewTopic::new(TOPIC, 1) }).await;
+        for batches in [0..5, 5..40] {
+            for batch in batches {
+                let records = (0..500).map(|key| NewRecord::new("").with_key(format!("{batch}-{key}"))).collect();
+                cluster.append(TOPIC, 0, records).await.unwrap();
+            }
+            sim.sleep(7 * SECOND).await;
+        }
+        sim.set_disk_capacity(1, Some(sim.disk_used(1) + 2 * SEGMENT));
+        cluster.on(1, async |log| log.set_retention(TOPIC, BY_SIZE).await).await.unwrap().unwrap();
+        let partition = cluster.log(1).unwrap().partition(TOPIC, 0).unwrap();
+        wait_until(&sim, "the base does not fit", || partition.retention_delay().is_some()).await;
+        wait_until(&sim, "the log is purged", || partition.log_bytes() < 2 * SEGMENT).await;
     });
 }
 

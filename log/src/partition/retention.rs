@@ -195,9 +195,10 @@ impl<W: World> Partition<W> {
         if let Some(now) = self.core.host.vitals.wall_clock().filter(|_| rules.is_low) {
             self.core.applied.release_old_entries(now);
         }
-        let result = self.try_purge(rules).await;
+        let mut result = self.try_purge(rules).await;
         if result.as_ref().is_err_and(is_out_of_space) {
             self.core.host.wal.request_space();
+            result = self.core.host.checkpoints.checkpoints().make_space().await.and(result);
         }
         let delay = result.unwrap_or_else(|error| {
             tracing::warn!(partition = %self.name(), %error, "cannot purge the log, retrying");

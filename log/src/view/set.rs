@@ -9,7 +9,7 @@ use crate::{
     error::LogError,
     id::{Offset, PartitionId},
     wal::Wal,
-    world::{StoreError, Tasks, World},
+    world::{StoreError, Tasks, Views as _, World},
 };
 use std::{
     fmt,
@@ -67,12 +67,30 @@ impl<W: World> ViewSet<W> {
         wal: &Wal<W>,
         is_new: bool,
     ) -> Self {
+        let dir = data_dir.join("views");
+        for name in stores.list(&dir).unwrap_or_default() {
+            // Such as `states.3`, after the last service was switched off.
+            let mut parts = name.split('.');
+            let is_unused = parts.next().is_some_and(|of| !views.iter().any(|view| view.name() == of));
+            if is_unused
+                && parts.next().is_some_and(|generation| generation.parse::<u64>().is_ok())
+                && let Err(error) = stores.remove(&dir.join(&name))
+            {
+                tracing::warn!(name, %error, "cannot remove the store of a view that this node no longer has");
+            }
+        }
         let start = |view: Arc<dyn View>| {
             let (requests, queue) = mpsc::unbounded_channel();
             let board = Arc::new(Board::default());
-            let dir = data_dir.join("views");
-            let keeper =
-                Keeper::<W>::new(view.clone(), stores.clone(), dir, cache_bytes, wal.clone(), is_new, board.clone());
+            let keeper = Keeper::<W>::new(
+                view.clone(),
+                stores.clone(),
+                dir.clone(),
+                cache_bytes,
+                wal.clone(),
+                is_new,
+                board.clone(),
+            );
             W::Tasks::spawn_dedicated(&format!("view-{}", view.name()), keeper.run(queue));
             ViewHandle { view, requests, board, reads: Arc::default() }
         };

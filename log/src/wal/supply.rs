@@ -39,6 +39,9 @@ use tokio::sync::{Notify, oneshot};
 /// Time between two checks of the disk, and between two attempts of a writer that waits for space.
 pub(crate) const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
+/// Space that was requested stays free for this many checks, so that the next attempt of its user finds it.
+const CHECKS_AFTER_REQUEST: u32 = 8;
+
 const SPARE: &str = "spare";
 const RESERVE: &str = "reserve";
 /// Minimum length of a segment in bytes: enough for a vote and a mark.
@@ -92,6 +95,8 @@ struct State {
     space: Space,
     /// See [`Supply::request_space`].
     is_space_requested: bool,
+    /// Checks for which the requested space stays free.
+    checks_to_wait: u32,
     ended: bool,
 }
 
@@ -340,9 +345,12 @@ impl Supply {
     fn refill<D: Disk>(&self, segments: &Segments<D>, options: SupplyOptions) -> io::Result<()> {
         if std::mem::take(&mut self.state().is_space_requested) {
             self.release(segments)?;
+            self.state().checks_to_wait = CHECKS_AFTER_REQUEST;
         }
         let gauge = self.measure(segments);
-        if gauge.blocked {
+        let left = self.state().checks_to_wait.saturating_sub(1);
+        self.state().checks_to_wait = left;
+        if gauge.blocked || left > 0 {
             return Ok(());
         }
         let low = self.thresholds(gauge.total).low;

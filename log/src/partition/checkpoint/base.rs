@@ -167,6 +167,12 @@ impl<W: World> Checkpoints<W> {
         .await
     }
 
+    /// Makes space for a new base, by removing large checkpoints that no partition depends on.
+    pub(crate) async fn make_space(&self) -> io::Result<()> {
+        self.run(|store| store.partitions().into_iter().try_for_each(|partition| store.remove_fallback(partition)))
+            .await
+    }
+
     /// Keeps the log from being purged further until the result is dropped. The receiver of the base needs the entries after it.
     pub(crate) fn hold_base(&self, partition: PartitionId) -> Arc<()> {
         self.store.hold_base(partition)

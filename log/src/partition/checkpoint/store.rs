@@ -2,7 +2,7 @@
 use super::{
     file::{self, FileError, Owner},
     names::{FileKind, FileName},
-    summary::{CheckpointSummary, choose_kept},
+    summary::{CheckpointSummary, MIN_LOG_RATIO, choose_kept},
     table::{self, Table},
 };
 use crate::{
@@ -262,7 +262,20 @@ impl<D: Disk> Store<D> {
         self.files().get(&partition).is_some_and(|files| Arc::strong_count(&files.transfers) > 1)
     }
 
-    /// Never uses a checkpoint again, because it does not verify.
+    /// Removes the checkpoint before the newest one, if it is large compared to the log. Should the newest one be damaged, a start
+    /// then takes longer.
+    pub(crate) fn remove_fallback(&self, partition: PartitionId) -> io::Result<()> {
+        let [.., fallback, _] = self.read_summaries(partition)?[..] else { return Ok(()) };
+        let base = self.files().get(&partition).and_then(|files| files.base.max(files.next_base));
+        let since = fallback.log_bytes.saturating_sub(self.base_summary(partition).map_or(0, |base| base.log_bytes));
+        if Some(fallback.last.index) > base && fallback.bytes > since / MIN_LOG_RATIO {
+            self.reject(partition, fallback.last.index);
+            self.remove_unneeded(partition);
+        }
+        Ok(())
+    }
+
+    /// Never uses a checkpoint again.
     pub(crate) fn reject(&self, partition: PartitionId, index: u64) {
         let mut files = self.files();
         let files = files.entry(partition).or_default();

@@ -10,7 +10,7 @@ use prost::Message as _;
 /// Old checkpoints of one partition that are kept, at most.
 const MAX_OLD: usize = 16;
 /// An old checkpoint is kept only if the log since the one before it is this many times as large as it.
-const MIN_LOG_RATIO: u64 = 16;
+pub(super) const MIN_LOG_RATIO: u64 = 16;
 
 /// The position and size of a checkpoint.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

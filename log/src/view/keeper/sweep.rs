@@ -36,9 +36,14 @@ impl<W: World> FollowedPartition<W> {
 impl<W: World> Keeper<W> {
     /// Whether a new store would save a segment, and enough to be worth reading all logs again. On a low disk it always is.
     pub(super) fn is_oversized(&mut self, is_low: bool) -> bool {
+        if self.view.trees_by_offset().is_empty() {
+            // What a partition takes in such a view is unknown.
+            return is_low
+                && self.deleted.iter().any(|id| self.positions.contains_key(id) && !self.followed.contains_key(id));
+        }
         // The node starts or stops.
         let is_closed = |id| !self.followed.contains_key(id) && !self.deleted.contains(id);
-        if self.view.trees_by_offset().is_empty() || self.positions.keys().any(is_closed) {
+        if self.positions.keys().any(is_closed) {
             return false;
         }
         let sources = || self.followed.values().map(|followed| &followed.source);
