@@ -7,7 +7,7 @@ use corduroy_log::{
     offline::{DumpEnd, dump},
     testing::{Corruption, Probe, Sim, SimCluster, SimLink, SimWorld, rounds},
     view::{RebuildReason, ViewReader},
-    wal::read_offline,
+    wal::{Space, read_offline},
     world::{Direction, ViewStore as _, Views as _},
 };
 use corduroy_proto::v1::{ClusterEvent, PartitionPlanned, cluster_event::Event};
@@ -361,6 +361,26 @@ fn store_of_a_view_that_is_gone_is_removed_at_the_start() {
         cluster.restart(1).await.unwrap();
         let stores = sim.env(1).views.list(dir).unwrap();
         assert!(!stores.is_empty() && !stores.contains(&"retired.4".into()), "{stores:?}");
+    });
+}
+
+#[test]
+fn low_disk_gets_the_space_of_its_newest_segments() {
+    let sim = Sim::seed(3);
+    sim.run(async {
+        let cluster = SimCluster::with_config(&sim, 1, |config| {
+            adjust(config);
+            config.limits.segment_bytes = 8 * SEGMENT;
+        });
+        cluster.start().await;
+        cluster.create_topic(NewTopic::new(TOPIC, 1)).await.unwrap();
+        append(&cluster, TOPIC, 0..80).await;
+        assert_eq!(files(&sim, 1, "seg").len(), 2);
+        sim.set_disk_capacity(1, Some(sim.disk_used(1) + 15 * SEGMENT));
+        let has_space = || cluster.log(1).unwrap().disk_space().space == Space::Plenty;
+        wait_until(&sim, "the disk is low", || !has_space()).await;
+        cluster.on(1, async |log| log.delete_topic(TOPIC).await).await.unwrap().unwrap();
+        wait_until(&sim, "it has space", has_space).await;
     });
 }
 

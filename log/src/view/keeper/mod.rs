@@ -135,6 +135,8 @@ pub(super) struct Keeper<W: World> {
     sweep: Option<sweep::Sweep>,
     /// The most bytes of key indexes that this store has had at once.
     most_keyed: u64,
+    /// Whether a partition has left this store since it was opened.
+    has_lost_partition: bool,
     /// `None`: no store has failed lately.
     backoff: Option<Backoff>,
     /// Since when there are changes that were not flushed.
@@ -170,6 +172,7 @@ impl<W: World> Keeper<W> {
             deleted: BTreeSet::new(),
             sweep: None,
             most_keyed: 0,
+            has_lost_partition: false,
             backoff: None,
             unflushed_since: None,
         }

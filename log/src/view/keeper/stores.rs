@@ -79,6 +79,7 @@ impl<W: World> Keeper<W> {
     pub(super) fn create(&mut self) {
         self.generation += 1;
         self.most_keyed = 0;
+        self.has_lost_partition = false;
         self.path = self.dir.join(format!("{}.{}.new", self.view.name(), self.generation));
         self.positions.clear();
         let created = self.views.create(&self.path, self.cache_bytes).and_then(|mut store| {

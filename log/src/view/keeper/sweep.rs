@@ -38,8 +38,9 @@ impl<W: World> Keeper<W> {
     pub(super) fn is_oversized(&mut self, is_low: bool) -> bool {
         if self.view.trees_by_offset().is_empty() {
             // What a partition takes in such a view is unknown.
-            return is_low
-                && self.deleted.iter().any(|id| self.positions.contains_key(id) && !self.followed.contains_key(id));
+            self.has_lost_partition |=
+                self.deleted.iter().any(|id| self.positions.contains_key(id) && !self.followed.contains_key(id));
+            return is_low && self.has_lost_partition;
         }
         // The node starts or stops.
         let is_closed = |id| !self.followed.contains_key(id) && !self.deleted.contains(id);

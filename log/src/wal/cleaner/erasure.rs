@@ -4,7 +4,7 @@
 //! once. Otherwise a node that restarts often would never erase them.
 use super::{Cleaner, Survey};
 use crate::{
-    wal::{batch::Op, queue::Urgency, segment::FileId},
+    wal::{Space, batch::Op, queue::Urgency, segment::FileId},
     world::{InstantOf, World},
 };
 use openraft_rt::Instant as _;
@@ -30,10 +30,12 @@ impl<W: World> Cleaner<W> {
         }
     }
 
-    /// Makes the files due whose deadline has come. Asks for a rotation if one of them is too new to be cleaned.
+    /// Makes the files due whose deadline has come. Asks for a rotation if one of them is too new to be cleaned. On a low disk any
+    /// garbage is worth that, because no append would ever fill these segments.
     pub(super) fn mark_expired(&mut self, survey: &mut Survey) {
         self.note_vacated(false);
         let newest = self.shared.stats().segment;
+        let is_low = self.shared.supply.space() != Space::Plenty;
         let mut needs_rotation = false;
         for core in self.partitions() {
             let Some(files) = self.vacated.get_mut(&core.id()) else { continue };
@@ -41,12 +43,14 @@ impl<W: World> Cleaner<W> {
             let within = core.lock().erase_within;
             let mut is_overdue = false;
             for (file, vacated) in files {
+                let is_new = matches!(file, FileId::Segment(number) if number + 1 >= newest);
+                needs_rotation |= is_new && is_low;
                 let within = within.map(|within| if vacated.is_from_recovery { Duration::ZERO } else { within });
                 let Some(late) = within.and_then(|within| vacated.noticed.elapsed().checked_sub(within)) else {
                     continue;
                 };
                 survey.entry(*file).and_modify(|usage| usage.is_due = true);
-                needs_rotation |= matches!(file, FileId::Segment(number) if number + 1 >= newest);
+                needs_rotation |= is_new;
                 is_overdue |= late >= OVERDUE_AFTER;
             }
             core.lock().is_erasure_overdue = is_overdue;
