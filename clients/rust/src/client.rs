@@ -183,9 +183,10 @@ async fn refresh(client: Weak<Inner>) {
         if client.pool().gateway().is_some() {
             addresses.sort_by_key(|address| !client.inner.options.endpoints.contains(address));
         } else {
-            // In turns, because a node that is cut off has an old list.
-            let after = addresses.iter().position(|address| Some(address) == last.as_ref());
-            addresses.rotate_left(after.map_or(0, |at| at + 1));
+            // In turns, because a node that is cut off has an old list. Configured addresses of no member stay last.
+            let members = client.routes().endpoints().len().min(addresses.len());
+            let after = addresses[..members].iter().position(|address| Some(address) == last.as_ref());
+            addresses[..members].rotate_left(after.map_or(0, |at| at + 1));
         }
         for address in addresses {
             if client.discover_at(&address, ATTEMPT_TIMEOUT).await.is_ok() {

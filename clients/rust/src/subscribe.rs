@@ -399,18 +399,24 @@ async fn find_replica_ahead(
     address: String,
     next: u64,
 ) -> Option<String> {
-    // The replicas may have moved. Without an answer, those that are known are probed.
-    drop(timeout(PROBE_TIMEOUT, client.topology(&topic)).await);
-    let replicas = client.routes().replicas(&topic, &[partition].into());
-    let others: Vec<String> = replicas.into_iter().filter(|replica| *replica != address).collect();
-    let other = others.get(rand::random_range(0..others.len().max(1)))?;
-    let options = ReadOptions { consistency: Consistency::Stale, node: Some(other.clone()), ..ReadOptions::default() };
-    let offsets = timeout(PROBE_TIMEOUT, client.offsets(&topic, partition, &options)).await.ok()?.ok()?;
+    let probe = async {
+        let replicas = client.routes().replicas(&topic, &[partition].into());
+        let others: Vec<String> = replicas.into_iter().filter(|replica| *replica != address).collect();
+        let other = others.get(rand::random_range(0..others.len().max(1)))?;
+        let options =
+            ReadOptions { consistency: Consistency::Stale, node: Some(other.clone()), ..ReadOptions::default() };
+        Some((other.clone(), timeout(PROBE_TIMEOUT, client.offsets(&topic, partition, &options)).await.ok()?.ok()?))
+    };
+    let Some((other, offsets)) = probe.await else {
+        // The replicas are unknown, or may have moved. The next probe uses the result.
+        drop(timeout(PROBE_TIMEOUT, client.topology(&topic)).await);
+        return None;
+    };
     if offsets.end <= next {
         return None;
     }
     sleep(CATCH_UP_TIME).await;
-    Some(other.clone())
+    Some(other)
 }
 
 /// Verifies the checksum of a batch, and pushes its records from offset `from` on to `into`.
