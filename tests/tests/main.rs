@@ -1,6 +1,7 @@
 //! Tests of clusters in virtual time, and of the repository's documentation.
 #![allow(clippy::unwrap_used, reason = "this crate has only tests")]
 
+mod access;
 mod appends;
 mod backup;
 mod command_batches;

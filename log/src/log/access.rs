@@ -101,10 +101,7 @@ impl<W: World> Log<W> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{
-        access::AccessGrants,
-        testing::{Sim, SimCluster, SimWorld},
-    };
+    use crate::access::AccessGrants;
     use corduroy_proto::v1::AccessGranted;
 
     fn grant(name: &str, token: u8, rule: &str) -> AccessGrant {
@@ -133,47 +130,5 @@ mod tests {
         grants.grant(AccessGranted { name: "bob".into(), ..AccessGranted::default() });
         assert_eq!(grants.all(), [grant("ada", 1, "admin")]);
         assert_eq!(grants.of_token(&[2; 32]), None);
-    }
-
-    #[test]
-    fn node_without_a_link_to_the_leader_confirms_only_an_unchanged_map() {
-        let sim = Sim::seed(0);
-        sim.run(async {
-            let cluster = SimCluster::new(&sim, 3);
-            cluster.start().await;
-            sim.sleep(Duration::from_secs(5)).await;
-            let leader = cluster.await_leader(CLUSTER_TOPIC, 0).await;
-            let far = leader % 3 + 1;
-            sim.cut(leader, far);
-            let confirm = || cluster.on(far, async |log: Log<SimWorld>| log.confirm_access().await);
-            assert_eq!(confirm().await.expect("the node runs"), Ok(()));
-            let change = async |log: Log<SimWorld>| log.grant_access(grant("ada", 1, "admin")).await;
-            assert_eq!(cluster.on(leader, change).await.expect("the node runs"), Ok(()));
-            assert!(confirm().await.expect("the node runs").is_err());
-        });
-    }
-
-    #[test]
-    fn access_changes_on_any_node_see_earlier_ones() {
-        let sim = Sim::seed(0);
-        sim.run(async {
-            let cluster = SimCluster::new(&sim, 3);
-            cluster.start().await;
-            let create = |node, token| {
-                cluster.on(node, async move |log: Log<SimWorld>| log.grant_access(grant("ada", token, "admin")).await)
-            };
-            assert_eq!(create(1, 1).await.expect("the node runs"), Ok(()));
-            let refused = create(2, 2).await.expect("the node runs");
-            assert!(
-                matches!(&refused, Err(LogError::Invalid(why)) if why.contains("\"ada\" is in use")),
-                "{refused:?}"
-            );
-            for (node, exists) in [(3, true), (1, false)] {
-                let revoke = async |log: Log<SimWorld>| log.revoke_access("ada").await;
-                assert_eq!(cluster.on(node, revoke).await.expect("the node runs"), Ok(exists));
-                let change = async |log: Log<SimWorld>| log.change_access("ada", vec!["metrics".into()]).await;
-                assert_eq!(cluster.on(2, change).await.expect("the node runs"), Ok(false), "it was revoked");
-            }
-        });
     }
 }

@@ -1,4 +1,5 @@
 //! Makes files due that have purged entries of a log with a deadline, however few these are.
+//! Asks for rotations, so that the newest segments can be cleaned, too.
 //!
 //! Nothing is stored for this. A recovery finds the files again, but not when they lost their entries, so they are due at
 //! once. Otherwise a node that restarts often would never erase them.
