@@ -23,7 +23,7 @@ impl RefusedConnections {
 
     /// Records a failed handshake, unless the other end has just closed the connection: some health checks do.
     pub(crate) fn record_error(&self, address: IpAddr, error: &io::Error) {
-        if !matches!(error.kind(), io::ErrorKind::UnexpectedEof | io::ErrorKind::ConnectionReset) {
+        if !matches!(error.kind(), io::ErrorKind::UnexpectedEof | io::ErrorKind::ConnectionReset | io::ErrorKind::ConnectionAborted) {
             self.record(Some(address), &error.to_string());
         }
     }

@@ -19,8 +19,7 @@ use tokio::{
     time::{sleep, timeout},
 };
 
-/// Time after which the ports of a request without a response are checked. Soon enough that retries without TLS do not
-/// exhaust the failed handshakes that a node allows per second.
+/// Time after which the ports of a request without a response are checked.
 const CHECK_AFTER: Duration = Duration::from_millis(100);
 /// The same for a request with TLS. To an encrypted port the check is a failed handshake, so it must be rare.
 const TLS_CHECK_AFTER: Duration = Duration::from_secs(2);

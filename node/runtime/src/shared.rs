@@ -1,6 +1,6 @@
 //! The state of a node that its HTTP and gRPC handlers and its background tasks share.
 use crate::{
-    access::AccessLease,
+    access::{AccessLease, Quota},
     alerts::{ErrorGroups, PendingAlerts},
     audit::AuditQueue,
     client::Services,
@@ -11,7 +11,7 @@ use crate::{
 };
 use corduroy_log::{
     Log, LogError, NodeId,
-    world::{RealWorld, real::ClientListener},
+    world::{RealWorld, real::{ClientListener, ConnectionLimits}},
 };
 use corduroy_tls::{ClusterKey, NodeTls, Protocol};
 use std::{
@@ -25,6 +25,9 @@ use tokio::{
     net::TcpListener,
     sync::{Mutex, watch},
 };
+
+/// Memory for the bodies of HTTP requests with credentials, while they arrive.
+const HTTP_BODIES: usize = 256 << 20;
 
 /// Shared state of a node. Clones are cheap and refer to the same state.
 #[derive(Clone)]
@@ -42,6 +45,9 @@ struct Inner {
     /// Set when recovery is complete.
     log: OnceLock<Log>,
     access_lease: Arc<AccessLease>,
+    /// Of each port for clients. They share the memory in it.
+    connection_limits: ConnectionLimits,
+    http_bodies: Quota,
     /// Set when a shutdown begins. The node is no longer ready, but still serves requests.
     leaving: AtomicBool,
     /// True when the servers and tasks of the node have to end.
@@ -57,6 +63,7 @@ impl Shared {
     ) -> Self {
         Shared(Arc::new(Inner {
             metrics: Metrics::new(config.log.node),
+connection_limits: config.connection_limits(), http_bodies: Quota::new(HTTP_BODIES),
             config,
             services,
             security,
@@ -115,8 +122,11 @@ impl Shared {
         tls: Option<&NodeTls>,
     ) -> ClientListener {
         let port = listener.local_addr().map_or(0, |address| address.port());
-        ClientListener::new(listener, protocol, tls.cloned()).refused(self.0.audit.refused_connections(port))
+        ClientListener::with_limits(listener, protocol, tls.cloned(), self.0.connection_limits.clone()).refused(self.0.audit.refused_connections(port))
     }
+
+    /// See [`HTTP_BODIES`].
+    pub(crate) fn http_bodies(&self) -> &Quota { &self.0.http_bodies }
 
     /// Problems of this node that are not published yet.
     pub(crate) fn pending_alerts(&self) -> &PendingAlerts {

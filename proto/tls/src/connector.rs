@@ -16,8 +16,7 @@ use std::{
 use tokio::{net::TcpStream, time::timeout};
 use tower::Service;
 
-/// Pause after TLS has refused a handshake. Nodes close all connections of a machine that fails many handshakes in a
-/// second. Quick retries would lock out its other programs, and hide the reason.
+/// Pause after TLS has refused a handshake. Quick retries would cost the node a signature each.
 const REFUSAL_PAUSE: Duration = Duration::from_secs(1);
 
 /// Connects clients of hyper and tonic to the host and port of a URI. Its scheme does not matter.

@@ -11,10 +11,12 @@ use futures::{
     stream,
 };
 use std::{io, pin::pin, time::Duration};
-use tokio::{net::TcpListener, task::JoinSet};
+use tokio::{net::TcpListener, task::JoinSet, time::timeout};
 
-/// Listens on a port for clients. At the limit of connections, new ones wait until others are closed. A connection from
-/// an address that has too many is closed at once, and so is one from an address whose TLS handshakes keep failing.
+/// Time limit for the TLS handshake of an accepted connection.
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// Listens on a port for clients. At the limit of connections, a new one takes the place of an anonymous one, or waits.
 #[derive(Debug)]
 pub struct ClientListener {
     listener: LimitedListener,
@@ -40,8 +42,8 @@ impl ClientListener {
         tls: Option<NodeTls>,
         limits: ConnectionLimits,
     ) -> Self {
-        let listener = LimitedListener::new(listener, limits);
         let start_timeout = limits.start_timeout;
+        let listener = LimitedListener::new(listener, limits);
         let refused = RefusedConnections::default();
         let handshakes = JoinSet::new();
         ClientListener { listener, protocol, tls, start_timeout, refused, handshakes }
@@ -73,8 +75,8 @@ impl ClientListener {
                 Either::Right((stream, _)) => stream,
             };
             let Some(tls) = tls else {
-                let address = stream.address();
-                return ClientStream::new(Box::new(stream), address, protocol, start_timeout);
+let connection = stream.connection();
+return ClientStream::new(Box::new(stream), connection, protocol, start_timeout);
             };
             handshakes.spawn(encrypt(stream, tls.clone(), protocol, start_timeout, refused.clone()));
         }
@@ -98,8 +100,10 @@ async fn encrypt(
     refused: RefusedConnections,
 ) -> Option<ClientStream> {
     let address = stream.address();
-    match stream.handshake(|stream| tls.accept_client(stream, protocol)).await {
-        Ok(stream) => Some(ClientStream::new(Box::new(stream), address, protocol, start_timeout)),
+    let connection = stream.connection();
+    let encrypted = timeout(HANDSHAKE_TIMEOUT, tls.accept_client(stream, protocol)).await;
+    match encrypted.unwrap_or_else(|elapsed| Err(elapsed.into())) {
+        Ok(stream) => Some(ClientStream::new(Box::new(stream), connection, protocol, start_timeout)),
         Err(error) => {
             refused.record_error(address, &error);
             tracing::debug!(%address, %error, "the TLS handshake of a client failed");

@@ -1,14 +1,9 @@
 //! Connections of clients, which end if the client does not begin in time.
+use super::ClientConnection;
 use corduroy_tls::{ByteStream, Protocol};
-use futures::task::AtomicWaker;
 use std::{
     io::{self, IoSlice},
-    net::IpAddr,
     pin::Pin,
-    sync::{
-        Arc,
-        atomic::{AtomicBool, Ordering},
-    },
     task::{Context, Poll, ready},
     time::Duration,
 };
@@ -31,19 +26,6 @@ pub struct ClientStream {
     start: Pin<Box<Sleep>>,
 }
 
-/// A client's connection, seen from its requests: closes it, and knows the address of the client. gRPC requests have it
-/// in their extensions.
-#[derive(Clone, Debug, Default)]
-pub struct ClientConnection(Arc<ConnectionState>);
-
-#[derive(Debug, Default)]
-struct ConnectionState {
-    address: Option<IpAddr>,
-    closed: AtomicBool,
-    /// The task that reads from the connection.
-    reader: AtomicWaker,
-}
-
 impl ClientStream {
     /// What the handlers of its requests know of the connection.
     pub fn connection(&self) -> ClientConnection {
@@ -53,7 +35,7 @@ impl ClientStream {
     /// `start_timeout`: time for the client to send its first byte or, for gRPC, the preface of HTTP/2.
     pub(super) fn new(
         stream: Box<dyn ByteStream>,
-        address: IpAddr,
+        connection: ClientConnection,
         protocol: Protocol,
         start_timeout: Duration,
     ) -> Self {
@@ -61,36 +43,17 @@ impl ClientStream {
             Protocol::Http1 => 1,
             Protocol::Grpc => HTTP2_PREFACE,
         };
-        let connection = ConnectionState { address: Some(address), ..ConnectionState::default() };
-        let connection = ClientConnection(Arc::new(connection));
+        // Estimates. Those of HTTP/2 include headers that have arrived only in part, and are decompressed.
+        connection.count_server(match protocol {
+            Protocol::Http1 => 24 << 10,
+            Protocol::Grpc => 96 << 10,
+        });
         ClientStream { stream, connection, missing, start: Box::pin(sleep(start_timeout)) }
-    }
-}
-
-impl ClientConnection {
-    /// Closes the connection with all of its requests. The client is not told why.
-    pub fn close(&self) {
-        self.0.closed.store(true, Ordering::Release);
-        self.0.reader.wake();
-    }
-
-    /// Whether the connection was closed by [`ClientConnection::close`].
-    pub fn is_closed(&self) -> bool {
-        self.0.closed.load(Ordering::Acquire)
-    }
-
-    /// The address of the client. `None`: the request did not come over the network.
-    pub fn address(&self) -> Option<IpAddr> {
-        self.0.address
     }
 }
 
 impl AsyncRead for ClientStream {
     fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
-        self.connection.0.reader.register(cx.waker());
-        if self.connection.is_closed() {
-            return Poll::Ready(Err(io::ErrorKind::ConnectionAborted.into()));
-        }
         let before = buffer.filled().len();
         if let Poll::Ready(result) = Pin::new(&mut self.stream).poll_read(cx, buffer) {
             self.missing = self.missing.saturating_sub(buffer.filled().len() - before);

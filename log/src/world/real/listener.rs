@@ -2,21 +2,21 @@
 //! log must always be able to open another one: a node that cannot create a segment halts.
 //!
 //! These limits hold for every port of a node, with any protocol, with and without TLS.
+use super::connection::{AnonymousMemory, ClientConnection, GRACE, Port, Side, network};
 use crate::refusals::RefusalCounter;
 use rustix::process::{Resource, getrlimit};
 use std::{
-    collections::HashMap,
     io::{self, IoSlice},
-    net::{IpAddr, Ipv6Addr},
+    net::IpAddr,
     pin::Pin,
-    sync::{Arc, Mutex, MutexGuard},
+    sync::Arc,
     task::{Context, Poll, ready},
     time::{Duration, Instant},
 };
 use tokio::{
     io::{AsyncRead, AsyncWrite, ReadBuf},
     net::{TcpListener, TcpStream},
-    sync::{OwnedSemaphorePermit, Semaphore},
+    sync::OwnedSemaphorePermit,
     time::{Sleep, timeout},
 };
 
@@ -26,39 +26,34 @@ const RESERVED_FILES: u64 = 512;
 const PORTS: u64 = 4;
 /// Maximum connections of a port if the process may open enough files. It bounds their memory.
 const MAX_CONNECTIONS: u64 = 10_000;
-/// One client may use all connections of a port but a quarter, so that it cannot lock out all others. Not fewer,
-/// because many honest clients have the address of one proxy, or are on this machine.
-const OTHERS: usize = 4;
-/// Time limit for the TLS handshake of an accepted connection.
-const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(3);
-/// Failed handshakes of one client within [`FAILURE_PERIOD`], after which its connections are closed unanswered: a
-/// handshake costs far more than accepting a connection.
-const MAX_FAILURES: u32 = 10;
-/// The period in which failed handshakes are counted.
-const FAILURE_PERIOD: Duration = Duration::from_secs(1);
 /// Pause after the system failed to accept a connection, so that the loop does not spin.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 
 /// Limits of a port. The default follows from the open files that this process may have.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Debug)]
 pub struct ConnectionLimits {
-    /// Maximum number of connections. One address may use three quarters of them.
+    /// Maximum number of connections. One client may use three quarters of them.
     pub connections: usize,
+    /// Memory for connections that have not [signed in](ClientConnection::sign_in). `None`, the default: nobody signs
+    /// in, and each address is a client.
+    pub anonymous: Option<AnonymousMemory>,
     /// Time for a client to begin: to send the first byte or, to a gRPC server, the preface of HTTP/2.
     pub start_timeout: Duration,
     /// Time for a client to accept a part of the data that waits for it.
     pub write_timeout: Duration,
 }
 
-/// Listens on a TCP port. At the limit, new connections wait until others are closed. A connection from an address that
-/// has too many is closed at once.
+/// Listens on a TCP port. At the limit, a new connection takes the place of an anonymous one, or waits.
 #[derive(Debug)]
 pub(super) struct LimitedListener {
     listener: TcpListener,
     write_timeout: Duration,
-    /// One permit for each connection that may still be opened.
-    free: Arc<Semaphore>,
-    clients: ClientCounts,
+    port: Arc<Port>,
+    memory: AnonymousMemory,
+    has_sign_in: bool,
+    /// An accepted connection that waits for its place.
+    waiting: Option<(TcpStream, IpAddr)>,
+    refusals: RefusalCounter<Instant>,
 }
 
 /// A connection of a [`LimitedListener`]. It counts until it is dropped.
@@ -69,32 +64,15 @@ pub(super) struct LimitedStream {
     write_timeout: Duration,
     /// Ends a write that waits for the client. `None`: no write waits.
     blocked: Option<Pin<Box<Sleep>>>,
-    /// Dropped before the permit, so that the next connection finds the count of its client correct.
-    client: Arc<Client>,
+    connection: ClientConnection,
     _permit: OwnedSemaphorePermit,
-}
-
-/// Counts the open connections and the failed handshakes of each client.
-#[derive(Debug)]
-pub(super) struct ClientCounts {
-    /// Maximum of connections for one client.
-    limit: usize,
-    /// By the first address of their networks.
-    clients: HashMap<IpAddr, Arc<Client>>,
-    refusals: RefusalCounter<Instant>,
-}
-
-/// A client. Each of its connections has a clone of the `Arc`.
-#[derive(Debug, Default)]
-pub(super) struct Client {
-    /// When the current [`FAILURE_PERIOD`] began, and the handshakes that failed since then.
-    failures: Mutex<Option<(Instant, u32)>>,
 }
 
 impl Default for ConnectionLimits {
     fn default() -> Self {
         ConnectionLimits {
             connections: max_connections(getrlimit(Resource::Nofile).current),
+            anonymous: None,
             start_timeout: Duration::from_secs(10),
             write_timeout: Duration::from_secs(30),
         }
@@ -103,33 +81,48 @@ impl Default for ConnectionLimits {
 
 impl LimitedListener {
     pub(super) fn new(listener: TcpListener, limits: ConnectionLimits) -> Self {
-        let free = Semaphore::new(limits.connections);
-        let clients = ClientCounts::new(limits.connections);
-        LimitedListener { listener, write_timeout: limits.write_timeout, free: Arc::new(free), clients }
+        LimitedListener {
+            listener,
+            write_timeout: limits.write_timeout,
+            port: Port::new(limits.connections),
+            has_sign_in: limits.anonymous.is_some(),
+            memory: limits.anonymous.unwrap_or_else(|| AnonymousMemory::new(usize::MAX)),
+            waiting: None,
+            refusals: RefusalCounter::default(),
+        }
     }
 
-    /// Waits for the next connection. Continues after errors, because they are temporary.
+    /// Waits for the next connection. If this future is dropped, none is lost.
     pub(super) async fn accept(&mut self) -> LimitedStream {
-        let permit = self.free.clone().acquire_owned().await.expect("the semaphore is never closed");
+        loop {
+            if self.waiting.is_none() {
+                self.waiting = Some(self.next_socket().await);
+            }
+            if self.port.free.available_permits() == 0 {
+                self.memory.make_room(&self.port);
+            }
+            let Ok(Ok(permit)) = timeout(GRACE / 10, self.port.free.clone().acquire_owned()).await else { continue };
+            let Some((stream, address)) = self.waiting.take() else { continue };
+            let connection = ClientConnection::new(Some(address), self.port.clone(), self.memory.clone());
+            let write_timeout = self.write_timeout;
+            let stream = LimitedStream { stream, address, write_timeout, blocked: None, connection, _permit: permit };
+            if self.has_sign_in || stream.connection.sign_in(&network(address).to_string()) {
+                return stream;
+            }
+            if let Some(count) = self.refusals.record() {
+                tracing::warn!(count, %address, "closed new connections of an address that has too many");
+            }
+        }
+    }
+
+    /// Continues after errors, because they are temporary.
+    async fn next_socket(&self) -> (TcpStream, IpAddr) {
         loop {
             match self.listener.accept().await {
-                Ok((stream, address)) => {
-                    let address = address.ip().to_canonical();
-                    let Some(client) = self.clients.add(address, Instant::now()) else { continue };
-                    match stream.set_nodelay(true) {
-                        Ok(()) => {
-                            return LimitedStream {
-                                stream,
-                                address,
-                                write_timeout: self.write_timeout,
-                                blocked: None,
-                                client,
-                                _permit: permit,
-                            };
-                        }
-                        Err(error) => tracing::debug!(%error, "a client left before it was accepted"),
-                    }
-                }
+                Ok((stream, address)) => match stream.set_nodelay(true) {
+                    Ok(()) => return (stream, address.ip().to_canonical()),
+                    Err(error) => tracing::debug!(%error, "a client left before it was accepted"),
+                },
                 Err(error) => {
                     tracing::warn!(%error, "cannot accept a connection");
                     tokio::time::sleep(ACCEPT_PAUSE).await;
@@ -145,18 +138,14 @@ impl LimitedStream {
         self.address
     }
 
-    /// Does a TLS handshake, for a limited time. Counts it if it fails.
-    pub(super) async fn handshake<T, F>(self, accept: impl FnOnce(Self) -> F) -> io::Result<T>
-    where
-        F: Future<Output = io::Result<T>>,
-    {
-        // Weak, because each `Arc` counts as a connection.
-        let client = Arc::downgrade(&self.client);
-        let result = timeout(HANDSHAKE_TIMEOUT, accept(self)).await.unwrap_or_else(|elapsed| Err(elapsed.into()));
-        if let (Err(_), Some(client)) = (&result, client.upgrade()) {
-            client.record_failure(Instant::now());
-        }
-        result
+    pub(super) fn connection(&self) -> ClientConnection {
+        self.connection.clone()
+    }
+}
+
+impl Drop for LimitedStream {
+    fn drop(&mut self) {
+        self.connection.release();
     }
 }
 
@@ -166,64 +155,13 @@ pub(super) fn max_connections(files: Option<u64>) -> usize {
     share.clamp(16, MAX_CONNECTIONS) as usize
 }
 
-impl ClientCounts {
-    /// `connections`: maximum of all clients together.
-    pub(super) fn new(connections: usize) -> Self {
-        let limit = connections - connections / OTHERS;
-        ClientCounts { limit, clients: HashMap::new(), refusals: RefusalCounter::default() }
-    }
-
-    /// Counts a connection until the result is dropped. `None`: its client has too many, or too many of its handshakes
-    /// have just failed.
-    pub(super) fn add(&mut self, address: IpAddr, now: Instant) -> Option<Arc<Client>> {
-        self.clients.retain(|_, client| Arc::strong_count(client) > 1 || client.failures(now) > 0);
-        let client = self.clients.entry(network(address)).or_default();
-        let reason = if client.failures(now) >= MAX_FAILURES {
-            "too many failed TLS handshakes"
-        } else if Arc::strong_count(client) > self.limit {
-            "too many open connections"
-        } else {
-            return Some(client.clone());
-        };
-        if let Some(count) = self.refusals.record() {
-            tracing::warn!(count, %address, reason, "closed new connections to this port (reason: of the last one)");
-        }
-        None
-    }
-}
-
-impl Client {
-    fn lock(&self) -> MutexGuard<'_, Option<(Instant, u32)>> {
-        self.failures.lock().expect("no panic while it is locked")
-    }
-
-    /// Handshakes that failed in the current period.
-    fn failures(&self, now: Instant) -> u32 {
-        let current = self.lock().filter(|(began, _)| now.duration_since(*began) < FAILURE_PERIOD);
-        current.map_or(0, |(_, count)| count)
-    }
-
-    pub(super) fn record_failure(&self, now: Instant) {
-        let mut failures = self.lock();
-        match failures.as_mut().filter(|(began, _)| now.duration_since(*began) < FAILURE_PERIOD) {
-            Some((_, count)) => *count += 1,
-            None => *failures = Some((now, 1)),
-        }
-    }
-}
-
-/// The addresses that count as one client: an IPv4 address, or the /64 network that an IPv6 host usually has for
-/// itself.
-fn network(address: IpAddr) -> IpAddr {
-    match address.to_canonical() {
-        IpAddr::V6(address) => Ipv6Addr::from_bits(address.to_bits() & !u128::from(u64::MAX)).into(),
-        address => address,
-    }
-}
-
 impl AsyncRead for LimitedStream {
     fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.stream).poll_read(cx, buffer)
+        self.connection.check_open(Side::Read, cx)?;
+        let before = buffer.filled().len();
+        ready!(Pin::new(&mut self.stream).poll_read(cx, buffer))?;
+        self.connection.count_read(buffer.filled().len() - before);
+        Poll::Ready(Ok(()))
     }
 }
 
@@ -239,7 +177,10 @@ impl AsyncWrite for LimitedStream {
         cx: &mut Context<'_>,
         parts: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        let result = match Pin::new(&mut self.stream).poll_write_vectored(cx, parts) {
+        self.connection.check_open(Side::Write, cx)?;
+        let written = Pin::new(&mut self.stream).poll_write_vectored(cx, parts);
+        self.connection.count_write(written.is_pending());
+        let result = match written {
             Poll::Ready(result) => result,
             Poll::Pending => {
                 let timeout = self.write_timeout;

@@ -11,7 +11,7 @@
 //!
 //! With TLS, both sides prove which node they are before the preface. This is checked again while the connection is
 //! open, since the cluster key may be replaced. Without TLS, nothing is encrypted or proven.
-use super::listener::{ConnectionLimits, LimitedListener, LimitedStream};
+use super::{AnonymousMemory, listener::{ConnectionLimits, LimitedListener, LimitedStream}};
 use crate::{
     id::NodeId,
     refusals::{RefusalCounter, RefusedConnections},
@@ -45,6 +45,8 @@ const PREFACE: &[u8; 8] = b"corduroy";
 const OUTGOING_PACKETS: usize = 64;
 /// Accepted connections that were not received yet; more are refused.
 const ACCEPTED_CONNECTIONS: usize = 64;
+/// Memory for connections that have not proven a node yet.
+const HANDSHAKES_BYTES: usize = 8 << 20;
 /// Time limit for connecting, with the TLS handshake and the preface.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// How often each side sends a frame without a packet.
@@ -105,7 +107,9 @@ impl Net for RealNet {
     }
 
     async fn listen(&self, address: &str) -> io::Result<mpsc::Receiver<Connection>> {
-        let mut listener = LimitedListener::new(TcpListener::bind(address).await?, ConnectionLimits::default());
+        let anonymous = self.tls.as_ref().map(|_| AnonymousMemory::new(HANDSHAKES_BYTES));
+        let limits = ConnectionLimits { anonymous, ..ConnectionLimits::default() };
+        let mut listener = LimitedListener::new(TcpListener::bind(address).await?, limits);
         let (accepted, connections) = mpsc::channel(ACCEPTED_CONNECTIONS);
         let (tls, refused) = (self.tls.clone(), self.refused.clone());
         let port = Arc::new(PeerPort { tls, accepted, refused, refusals: Mutex::default() });
@@ -134,8 +138,6 @@ impl RealNet {
 
 impl PeerPort {
     /// Hands over an accepted connection, if a node is at the other end.
-    ///
-    /// Failed handshakes do not close this port to their address, because a node may have the same one.
     async fn accept(self: Arc<Self>, stream: LimitedStream) {
         let address = stream.address();
         match timeout(CONNECT_TIMEOUT, self.open(stream)).await.unwrap_or_else(|elapsed| Err(elapsed.into())) {
@@ -158,7 +160,9 @@ impl PeerPort {
         match &self.tls {
             None => exchange_preface(Box::new(stream), None).await,
             Some(tls) => {
+let connection = stream.connection();
                 let (stream, certificate) = tls.accept_node(stream).await?;
+if !connection.sign_in(&certificate.node().to_string()) { return Err(io::Error::other("its node has too many connections")); }
                 exchange_preface(Box::new(stream), Some(ProvenPeer::new(tls.clone(), certificate))).await
             }
         }
@@ -192,7 +196,7 @@ async fn exchange_preface(mut stream: Box<dyn ByteStream>, peer: Option<ProvenPe
         Ok(_) => Err(io::Error::other("the other side is no node")),
         // In TLS 1.3, the handshake ends for the caller before the other node has checked its certificate.
         Err(error) if error.kind() == io::ErrorKind::InvalidData => {
-            Err(io::Error::other(format!("it refused this node ({error}): its log has the reason")))
+            Err(io::Error::other(format!("it refused this node ({error}): do both have the same cluster key? Its log has the reason")))
         }
         Err(error) => Err(error),
     }

@@ -9,6 +9,7 @@
 //! - The module `authentication` finds the sender of a request.
 //! - `lease`: whether this node may rely on its cluster map.
 //! - `principal`: the sender of a request, and its rules.
+//! - `quota`: its share of what all principals need.
 //! - `rules`: rights, rules and roles.
 //!
 //! The cluster map stores the rules of each principal ([`AccessGrant`](corduroy_log::AccessGrant)), so every node knows
@@ -17,12 +18,14 @@
 //! **Invariant**: a request without a [`Principal`] is refused. It is never taken for one of the node itself.
 mod lease;
 mod principal;
+mod quota;
 mod rules;
 
 pub use corduroy_tls::CLUSTER_KEY;
 pub(crate) use lease::AccessLease;
 pub(crate) use principal::check_new_name;
 pub use principal::{AccessDenied, Principal};
+pub(crate) use quota::{Quota, QuotaPermit};
 pub use rules::{Right, Rules};
 
 use crate::program;
@@ -72,4 +75,7 @@ pub enum NotSignedIn {
         "this node cannot check credentials now: it is starting, or cannot reach the leader of _cluster/0. The cluster key still works"
     )]
     Unavailable,
+    /// The credentials are valid, but their holder has its share of the node's connections, calls or memory.
+    #[error("these credentials have too many connections or requests in progress at this node: try again later")]
+    OverQuota,
 }

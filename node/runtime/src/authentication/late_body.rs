@@ -1,5 +1,5 @@
 //! Rights are checked when the headers of a request arrive. Its client could hold back the body until they are revoked.
-use crate::{access::Principal, shared::Shared};
+use crate::{access::{Principal, QuotaPermit}, shared::Shared};
 use axum::body::{Body, Bytes};
 use hyper::body::{Body as HttpBody, Frame, SizeHint};
 use std::{
@@ -17,14 +17,15 @@ struct CheckedBody {
     shared: Shared,
     principal: Principal,
     checked: Instant,
+    _memory: Option<QuotaPermit>,
 }
 
-/// Lets a body fail if the rights of its sender change while it arrives.
-pub(crate) fn check_late_body(shared: &Shared, principal: &Principal, body: Body) -> Body {
+/// Lets a body fail if the rights of its sender change while it arrives. It keeps `memory` for as long.
+pub(crate) fn check_late_body(shared: &Shared, principal: &Principal, body: Body, memory: Option<QuotaPermit>) -> Body {
     if shared.security().is_none() || body.is_end_stream() {
         return body;
     }
-    Body::new(CheckedBody { body, shared: shared.clone(), principal: principal.clone(), checked: Instant::now() })
+    Body::new(CheckedBody { body, shared: shared.clone(), principal: principal.clone(), checked: Instant::now(), _memory: memory })
 }
 
 impl HttpBody for CheckedBody {

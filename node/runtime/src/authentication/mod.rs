@@ -1,4 +1,5 @@
 //! Finds the sender of a request by its token, or by the session of a browser.
+pub(crate) mod anonymous;
 mod late_body;
 mod session;
 
@@ -9,7 +10,7 @@ use crate::{
     shared::Shared,
 };
 use axum::http::{HeaderMap, header};
-use corduroy_log::{CLUSTER_TOPIC, Timestamp, world::Clock as _};
+use corduroy_log::{Timestamp, world::Clock as _};
 use corduroy_tls::Token;
 use tokio::time::timeout;
 
@@ -26,6 +27,10 @@ pub(crate) async fn authenticate(shared: &Shared, headers: &HeaderMap) -> Result
 /// gRPC ports accept nothing else. Browsers send their session to all ports of a host, and only the HTTP port refuses
 /// requests from pages of other sites.
 pub(crate) async fn authenticate_token(shared: &Shared, token: Option<&str>) -> Result<Principal, NotSignedIn> {
+    if token.and_then(Token::parse).is_none() {
+        // No change of the map can make it valid.
+        return principal_of_token(shared, token);
+    }
     wait_for_map(shared, || principal_of_token(shared, token)).await
 }
 
@@ -35,36 +40,23 @@ pub(crate) fn bearer_token(headers: &HeaderMap) -> Option<&str> {
     scheme.eq_ignore_ascii_case("bearer").then(|| token.trim())
 }
 
-/// Returns what `find` returns. If that is an unknown token, waits for up to a second until it is known, because another
+/// Returns what `find` returns. If that is an unknown token, brings the map up to date first, because another
 /// node may have created it just now.
 async fn wait_for_map(
     shared: &Shared,
     find: impl Fn() -> Result<Principal, NotSignedIn>,
 ) -> Result<Principal, NotSignedIn> {
     let lease = shared.access_lease();
-    let found = async {
-        loop {
-            // Created before the search, so that it sees every later change.
-            let changed = shared.opened().map(|log| log.access_changed());
-            match (find(), changed) {
-                (Ok(principal), _) if principal.has_grant() && !lease.is_valid() => read_access(shared).await?,
-                (Err(NotSignedIn::UnknownToken), Some(_)) if !lease.is_valid() => read_access(shared).await?,
-                (Err(NotSignedIn::UnknownToken), Some(changed)) => changed.await,
-                (found, _) => return found.map(|principal| principal.under(lease)),
-            }
-        }
+    let mut found = find();
+    let may_be_outdated = match &found {
+        Ok(principal) => principal.has_grant() && !lease.is_valid(),
+        Err(reason) => *reason == NotSignedIn::UnknownToken,
     };
-    timeout(MAP_DELAY, found).await.unwrap_or_else(|_| {
-        let map = shared.opened().and_then(|log| log.partition(CLUSTER_TOPIC, 0).ok());
-        let is_current = lease.is_valid() && map.is_some_and(|map| map.info().leader.is_some());
-        Err(if is_current { NotSignedIn::UnknownToken } else { NotSignedIn::Unavailable })
-    })
-}
-
-/// Reads the changes of access that this node may have missed.
-async fn read_access(shared: &Shared) -> Result<(), NotSignedIn> {
-    let log = shared.opened().ok_or(NotSignedIn::Unavailable)?;
-    shared.access_lease().renew(log).await.map_err(|_| NotSignedIn::Unavailable)
+    if may_be_outdated {
+        timeout(MAP_DELAY, lease.renewed()).await.map_err(|_| NotSignedIn::Unavailable)?;
+        found = find();
+    }
+    found.map(|principal| principal.under(lease))
 }
 
 fn principal_of_token(shared: &Shared, token: Option<&str>) -> Result<Principal, NotSignedIn> {

@@ -1,5 +1,5 @@
 //! The settings of a node: keys, defaults and ranges. The fields explain them; for users, `docs/operate/configuration.md`.
-use super::{ConfigError, LogFile, NodeConfig, ServiceConfig, SettingsReader, StateLimits, units::Size};
+use super::{ConfigError, LogFile, NodeConfig, SecurityConfig, ServiceConfig, SettingsReader, StateLimits, units::Size};
 use corduroy_log::{Config, DiskTimeouts, Limits, NodeAddress, Timing};
 use std::{path::PathBuf, time::Duration};
 
@@ -26,6 +26,7 @@ impl NodeConfig {
         let alert_at = reader.number("dead_letters.alert_at", 1, 1..=1_000_000);
         let host_names = host_names(reader);
         let log_file = log_file(reader);
+        let security = security(reader);
 
         let cluster_key = reader.cluster_key()?;
         let cluster = reader.cluster(cluster_key.as_ref())?;
@@ -43,7 +44,7 @@ impl NodeConfig {
         let hosted = reader.services(&own)?;
         let log = Config::new(data, cluster, own.id, nodes);
         let log = Config { listen: listen_peer, services: hosted, limits, timing, ..log };
-        Ok(NodeConfig { log, join, cluster_key, listen, shutdown_timeout, services, host_names, alert_at, log_file })
+        Ok(NodeConfig { log, join, cluster_key, security, listen, shutdown_timeout, services, host_names, alert_at, log_file })
     }
 }
 
@@ -118,6 +119,18 @@ fn services(reader: &mut SettingsReader) -> ServiceConfig {
         timeout: reader.time("gateway.timeout", timeout, ms(1_000)..=HOUR),
         backoff: reader.time("ingest.backoff", backoff, ms(1)..=ms(60_000)),
     }
+}
+
+fn security(reader: &mut SettingsReader) -> SecurityConfig {
+    let first = reader.keys.len();
+    let default = SecurityConfig::default();
+    let security = SecurityConfig {
+        anonymous_bytes: reader.size("limits.anonymous", default.anonymous_bytes, 32 * MIB..=64 * GIB),
+    };
+    if reader.is_insecure() && let Some(key) = reader.keys[first..].iter().find(|key| reader.is_set(key)).cloned() {
+        reader.refuse(&key, "...", "needs a cluster key: omit this setting, or --insecure-dev");
+    }
+    security
 }
 
 /// Host names without ports, converted to lower case.

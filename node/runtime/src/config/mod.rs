@@ -24,7 +24,7 @@ mod secrets;
 mod units;
 mod validate;
 
-use corduroy_log::Config;
+use corduroy_log::{Config, world::real::{AnonymousMemory, ConnectionLimits}};
 use corduroy_tls::ClusterKey;
 use std::{net::SocketAddr, path::PathBuf, time::Duration};
 
@@ -49,6 +49,8 @@ pub struct NodeConfig {
     pub join: Option<JoinConfig>,
     /// The cluster key. `None`: the node runs without encryption and authentication (`insecure_dev`).
     pub cluster_key: Option<ClusterKeyFile>,
+    /// Settings that need a cluster key.
+    pub security: SecurityConfig,
     /// Addresses on which this node listens.
     pub listen: Listen,
     /// Time for a clean shutdown. After that, open connections and unfinished work are dropped.
@@ -68,6 +70,27 @@ impl NodeConfig {
     /// Whether the HTTP port is encrypted. On a loopback address it is not: browsers would warn of the certificate.
     pub(crate) fn is_https(&self) -> bool {
         self.cluster_key.is_some() && !self.listen.http.ip().is_loopback()
+    }
+
+    /// The limits of the ports for clients.
+    pub(crate) fn connection_limits(&self) -> ConnectionLimits {
+        // The other half is for the port for nodes, and for what the allocator cannot reuse.
+        let bytes = usize::try_from(self.security.anonymous_bytes / 2).unwrap_or(usize::MAX);
+        let anonymous = self.cluster_key.as_ref().map(|_| AnonymousMemory::new(bytes));
+        ConnectionLimits { anonymous, ..ConnectionLimits::default() }
+    }
+}
+
+/// The settings of a node with a cluster key.
+#[derive(Clone, Debug)]
+pub struct SecurityConfig {
+    /// Bytes of memory that all connections and requests without credentials may add to the node.
+    pub anonymous_bytes: u64,
+}
+
+impl Default for SecurityConfig {
+    fn default() -> Self {
+        SecurityConfig { anonymous_bytes: 64 << 20 }
     }
 }
 

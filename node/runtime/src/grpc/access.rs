@@ -13,7 +13,7 @@ use crate::{
         RouteAccess::{self, Needs, Public, Topic},
     },
     audit::AuditEvent,
-    authentication::{authenticate_token, bearer_token, check_late_body},
+    authentication::{anonymous::{self, AnonymousRequest}, authenticate_token, bearer_token, check_late_body},
     http::access::address,
     shared::Shared,
 };
@@ -21,8 +21,9 @@ use axum::{
     extract::Request,
     http::request::Parts,
     middleware::{self, Next},
+response::Response,
 };
-use corduroy_log::Log;
+use corduroy_log::{Log, world::real::ClientConnection};
 use std::{collections::HashMap, net::IpAddr, sync::Arc};
 use tonic::{Status, service::Routes};
 
@@ -96,21 +97,30 @@ pub(super) fn check(routes: Routes, shared: &Shared, others: Vec<(&'static str, 
     let methods = Arc::new(MethodTable::new(others));
     let check = move |request: Request, next: Next| {
         let (shared, methods) = (shared.clone(), methods.clone());
-        async move {
-            let (mut call, body) = request.into_parts();
-            match admit(&shared, &methods, &call).await {
-                Ok(principal) => {
-                    // That service checks each message itself, so that its streams outlast a change of other rights.
-                    let is_log = call.uri.path().starts_with("/corduroy.v1.Log/");
-                    let body = if is_log { body } else { check_late_body(&shared, &principal, body) };
-                    call.extensions.insert(principal);
-                    next.run(Request::from_parts(call, body)).await
-                }
-                Err(status) => status.into_http(),
-            }
-        }
+        async move { serve(&shared, &methods, request, next).await.unwrap_or_else(Status::into_http) }
     };
     routes.into_axum_router().layer(middleware::from_fn(check)).into()
+}
+
+async fn serve(shared: &Shared, methods: &MethodTable, request: Request, next: Next) -> Result<Response, Status> {
+    let (mut call, body) = request.into_parts();
+    let connection = call.extensions.get::<ClientConnection>().cloned().unwrap_or_default();
+    let count = |call: &Parts| AnonymousRequest::begin(&connection, call).ok_or_else(anonymous::no_memory);
+    // The check may wait for the cluster map. Meanwhile the body is not read.
+    let waiting = if connection.is_signed_in() { None } else { Some((count(&call)?, connection.charge_input())) };
+    let principal = admit(shared, methods, &call).await?;
+    drop(waiting);
+    call.extensions.insert(principal.clone());
+    if shared.security().is_some() && principal.name().is_empty() {
+        let anonymous = count(&call)?;
+        call.extensions.insert(anonymous.clone());
+        let response = next.run(Request::from_parts(call, anonymous.count_request(body))).await;
+        return Ok(response.map(|body| anonymous.count_response(body)));
+    }
+    // That service checks each message itself, so that its streams outlast a change of other rights.
+    let is_log = call.uri.path().starts_with("/corduroy.v1.Log/");
+    let body = if is_log { body } else { check_late_body(shared, &principal, body, None) };
+    Ok(next.run(Request::from_parts(call, body)).await)
 }
 
 /// Checks the sender of a call and returns it.
@@ -127,7 +137,8 @@ async fn admit(shared: &Shared, methods: &MethodTable, call: &Parts) -> Result<P
         Needs(rights) => rights,
     };
     let address = address(&call.extensions);
-    let principal = authenticate_token(shared, bearer_token(&call.headers)).await.map_err(|error| {
+    let principal = authenticate_token(shared, bearer_token(&call.headers)).await;
+ let principal = principal.and_then(|principal| anonymous::sign_in(&call.extensions, principal)).map_err(|error| {
         if error != NotSignedIn::Unavailable {
             shared.audit().record_refusal(AuditEvent { principal: String::new(), address, action: method.to_owned() });
         }

@@ -1,39 +1,99 @@
 //! The connections of clients, as tonic takes them.
+//!
+//! The server of HTTP/2 turns all that it can read into calls, and 13 bytes can be one. So an anonymous connection is read
+//! one frame at a time, which lets each call count its memory first, and not at all while its client takes no answers.
 use corduroy_log::world::real::{ClientConnection, ClientListener, ClientStream};
 use futures::{Stream, TryStreamExt as _};
 use std::{
     io::{self, IoSlice},
+mem,
     pin::Pin,
-    task::{Context, Poll},
+    task::{Context, Poll, ready},
 };
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tonic::transport::server::Connected;
 
+/// Bytes before the first frame, and before the payload of each (RFC 9113).
+const PREFACE_LEN: usize = 24;
+const FRAME_HEADER_LEN: usize = 9;
+
 /// A connection whose requests have its [`ClientConnection`] in their extensions.
-pub(super) struct Connection(ClientStream);
+pub(super) struct Connection {
+    stream: ClientStream,
+    client: ClientConnection,
+    /// What has arrived of the header of the next frame.
+    header: Vec<u8>,
+    /// Bytes that are left before that header.
+    payload: usize,
+    /// A frame is complete, so other tasks run first.
+    must_yield: bool,
+    is_write_blocked: bool,
+}
 
 /// All connections of a listener.
 pub(super) fn incoming(listener: ClientListener) -> impl Stream<Item = io::Result<Connection>> {
-    listener.incoming().map_ok(Connection)
+    listener.incoming().map_ok(|stream| Connection {
+        client: stream.connection(), stream, header: Vec::new(), payload: PREFACE_LEN, must_yield: false, is_write_blocked: false,
+    })
+}
+
+impl Connection {
+    /// Reads no further than to the end of a header or a payload.
+    fn poll_frame(&mut self, cx: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+        let wanted = if self.payload > 0 { self.payload } else { FRAME_HEADER_LEN - self.header.len() };
+        let mut part = ReadBuf::new(buffer.initialize_unfilled_to(wanted.min(buffer.remaining())));
+        ready!(Pin::new(&mut self.stream).poll_read(cx, &mut part))?;
+        let read = part.filled().len();
+        if self.payload > 0 {
+            self.payload -= read;
+        } else {
+            self.header.extend_from_slice(part.filled());
+            if let [a, b, c, _, _, _, _, _, _] = self.header[..] {
+                self.payload = u32::from_be_bytes([0, a, b, c]) as usize;
+                self.header.clear();
+            }
+        }
+        self.must_yield = self.payload == 0 && self.header.is_empty();
+        buffer.advance(read);
+        Poll::Ready(Ok(()))
+    }
+
+    fn note_write<T>(&mut self, cx: &Context<'_>, result: Poll<T>) -> Poll<T> {
+        if mem::replace(&mut self.is_write_blocked, result.is_pending()) && result.is_ready() {
+            cx.waker().wake_by_ref();
+        }
+        result
+    }
 }
 
 impl Connected for Connection {
     type ConnectInfo = ClientConnection;
 
     fn connect_info(&self) -> ClientConnection {
-        self.0.connection()
+        self.client.clone()
     }
 }
 
 impl AsyncRead for Connection {
     fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.0).poll_read(cx, buffer)
+        if self.client.is_signed_in() {
+            return Pin::new(&mut self.stream).poll_read(cx, buffer);
+        }
+        if self.client.is_closed() {
+            return Poll::Ready(Err(io::ErrorKind::ConnectionAborted.into()));
+        }
+        if mem::take(&mut self.must_yield) {
+            cx.waker().wake_by_ref();
+            return Poll::Pending;
+        }
+        if self.is_write_blocked { Poll::Pending } else { self.poll_frame(cx, buffer) }
     }
 }
 
 impl AsyncWrite for Connection {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.0).poll_write(cx, bytes)
+        let result = Pin::new(&mut self.stream).poll_write(cx, bytes);
+self.note_write(cx, result)
     }
 
     fn poll_write_vectored(
@@ -41,18 +101,20 @@ impl AsyncWrite for Connection {
         cx: &mut Context<'_>,
         parts: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.0).poll_write_vectored(cx, parts)
+        let result = Pin::new(&mut self.stream).poll_write_vectored(cx, parts);
+self.note_write(cx, result)
     }
 
     fn is_write_vectored(&self) -> bool {
-        self.0.is_write_vectored()
+        self.stream.is_write_vectored()
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.0).poll_flush(cx)
+        let result = Pin::new(&mut self.stream).poll_flush(cx);
+self.note_write(cx, result)
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.0).poll_shutdown(cx)
+        Pin::new(&mut self.stream).poll_shutdown(cx)
     }
 }

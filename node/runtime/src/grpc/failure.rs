@@ -132,6 +132,7 @@ impl Failure {
                 let failure = Failure::plain(Code::Unavailable, "UNAVAILABLE", error.to_string());
                 Failure { retry_after: Some(SHORT_DELAY), ..failure }
             }
+            NotSignedIn::OverQuota => Failure { message: error.to_string(), ..Failure::no_message_memory() },
             _ => Failure::plain(Code::Unauthenticated, "NOT_SIGNED_IN", error.to_string()),
         }
     }

@@ -38,7 +38,8 @@ const STREAM_WINDOW: u32 = 128 << 10;
 /// The connections to other nodes.
 struct Forwarder {
     shared: Shared,
-    channels: Mutex<HashMap<NodeId, Channel>>,
+    /// Each principal has its own, or it could use up their streams.
+    channels: Mutex<HashMap<(NodeId, String), Channel>>,
 }
 
 /// Forwards the calls that name another node. Their access must have been checked.
@@ -73,13 +74,14 @@ impl Forwarder {
     }
 
     async fn forward(&self, node: &NodeAddress, request: Request) -> Result<Response, Status> {
-        let channel = self.connect(node).await.map_err(|error| {
+        let key = (node.id, request.extensions().get().map_or("", Principal::name).to_owned());
+        let channel = self.connect(node, &key).await.map_err(|error| {
             let why = format!("node {} cannot reach {}: {error}", self.shared.node(), node.grpc);
             Failure::new(&LogError::Unavailable(why), None).into_status()
         })?;
         let response = channel.oneshot(request.map(tonic::body::Body::new)).await.map_err(|error| {
             // The address or the cluster key may have changed.
-            self.channels().remove(&node.id);
+            self.channels().remove(&key);
             lost(&error)
         })?;
         let shared = self.shared.clone();
@@ -91,8 +93,8 @@ impl Forwarder {
         }))
     }
 
-    async fn connect(&self, node: &NodeAddress) -> Result<Channel, Box<dyn Error + Send + Sync>> {
-        if let Some(channel) = self.channels().get(&node.id) {
+    async fn connect(&self, node: &NodeAddress, key: &(NodeId, String)) -> Result<Channel, Box<dyn Error + Send + Sync>> {
+        if let Some(channel) = self.channels().get(key) {
             return Ok(channel.clone());
         }
         let tls = self.shared.cluster_key().map(|key| ClientTls::new(&key.credentials(Addresses::default())));
@@ -103,11 +105,11 @@ impl Forwarder {
             .http2_keep_alive_interval(TIMEOUT)
             .keep_alive_timeout(TIMEOUT);
         let channel = endpoint.connect_with_connector(connector).await?;
-        self.channels().insert(node.id, channel.clone());
+        self.channels().insert(key.clone(), channel.clone());
         Ok(channel)
     }
 
-    fn channels(&self) -> MutexGuard<'_, HashMap<NodeId, Channel>> {
+    fn channels(&self) -> MutexGuard<'_, HashMap<(NodeId, String), Channel>> {
         self.channels.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -8,7 +8,10 @@
 //!
 //! Without free memory, a message is refused with `RESOURCE_EXHAUSTED`, and connections are closed that have delayed
 //! one for [`DELAY`]. As long as there is memory, clients may delay messages: a consumer that pauses does the same.
+//!
+//! Each principal gets only a share of the memory, and of the calls. Anonymous calls have a memory of their own.
 use super::failure::Failure;
+use crate::{access::{NotSignedIn, Principal, Quota, QuotaPermit}, authentication::anonymous::{AnonymousRequest, keep_with}};
 use axum::{
     body::{Body, Bytes},
     extract::Request,
@@ -26,7 +29,7 @@ use std::{
     time::Duration,
 };
 use tokio::{
-    sync::{OwnedSemaphorePermit, Semaphore, oneshot},
+    sync::oneshot,
     time::timeout,
 };
 use tonic::{Status, service::Routes};
@@ -36,6 +39,8 @@ const REQUESTS: usize = 256 << 20;
 /// Memory for responses that are not taken, in bytes per port. A subscription that waits for its client has up to seven
 /// responses of about 512 KiB, or four if memory is scarce, so hundreds of them have enough.
 const RESPONSES: usize = 1 << 30;
+/// Calls in progress, per port.
+const CALLS: usize = 1 << 15;
 /// Responses up to this size in bytes are not counted, and so not refused. The answers to appends are smaller: tonic
 /// sends those of a stream in pieces of 32 KiB.
 const SMALL: u64 = 40 << 10;
@@ -47,16 +52,16 @@ const DELAY: Duration = Duration::from_secs(30);
 /// Memory for messages of all clients in one direction.
 #[derive(Clone, Debug)]
 struct MemoryPool {
-    free: Arc<Semaphore>,
-    /// Bytes if all are free.
-    size: usize,
+    quota: Quota,
+    /// Whose share is used.
+    principal: Arc<str>,
     allowed_delay: Duration,
 }
 
 /// Memory of one message. Free again when this is dropped.
 #[derive(Debug)]
 pub(super) struct Reservation {
-    _bytes: OwnedSemaphorePermit,
+    _bytes: QuotaPermit,
     /// Ends the task that watches the delay.
     _in_use: oneshot::Sender<Infallible>,
 }
@@ -76,26 +81,41 @@ pub(super) fn limit(routes: Routes) -> Routes {
 }
 
 fn limit_to(routes: Routes, requests: MemoryPool, responses: MemoryPool) -> Routes {
+    let calls = Quota::new(CALLS);
     let wrap = move |mut request: Request, next: Next| {
-        let connection = request.extensions().get::<ClientConnection>().cloned().unwrap_or_default();
-        let memory = ResponseMemory { pool: responses.clone(), connection: connection.clone(), queued: Arc::default() };
-        request.extensions_mut().insert(memory.clone());
-        let request = request.map(|body| Body::new(RequestBody::new(body, requests.clone(), connection)));
-        async move { next.run(request).await.map(|body| Body::new(ResponseBody { body, memory })) }
+        let principal: Arc<str> = request.extensions().get().map_or("", Principal::name).into();
+        let call = calls.take(&principal, 1);
+        let [requests, responses] = [&requests, &responses].map(|pool| pool.of(&principal));
+        async move {
+            if request.extensions().get::<AnonymousRequest>().is_some() {
+                return next.run(request).await;
+            }
+            let Some(call) = call else { return Failure::not_signed_in(NotSignedIn::OverQuota).into_status().into_http() };
+            let connection = request.extensions().get::<ClientConnection>().cloned().unwrap_or_default();
+            let memory = ResponseMemory { pool: responses, connection: connection.clone(), queued: Arc::default() };
+            request.extensions_mut().insert(memory.clone());
+            let request = request.map(|body| Body::new(RequestBody::new(body, requests, connection)));
+            next.run(request).await.map(|body| Body::new(ResponseBody { body, memory, call: Some(Arc::new(call)) }))
+        }
     };
     routes.into_axum_router().layer(middleware::from_fn(wrap)).into()
 }
 
 impl MemoryPool {
     fn new(size: usize, allowed_delay: Duration) -> Self {
-        MemoryPool { free: Arc::new(Semaphore::new(size)), size, allowed_delay }
+        MemoryPool { quota: Quota::new(size), principal: "".into(), allowed_delay }
+    }
+
+    /// The same memory, for another principal.
+    fn of(&self, principal: &Arc<str>) -> Self {
+        MemoryPool { principal: principal.clone(), ..self.clone() }
     }
 
     /// Reserves memory for a message that the client of this connection can delay.
     fn reserve(&self, bytes: u64, connection: &ClientConnection) -> Result<Reservation, Status> {
         let bytes = u32::try_from(bytes).unwrap_or(LARGEST).min(LARGEST);
-        let permit = self.free.clone().try_acquire_many_owned(bytes);
-        let permit = permit.map_err(|_| Failure::no_message_memory().into_status())?;
+        let permit = self.quota.take(&self.principal, bytes as usize);
+        let permit = permit.ok_or_else(|| Failure::no_message_memory().into_status())?;
         let (in_use, dropped) = oneshot::channel();
         tokio::spawn(self.clone().watch(dropped, connection.clone()));
         Ok(Reservation { _bytes: permit, _in_use: in_use })
@@ -106,7 +126,7 @@ impl MemoryPool {
         let mut pause = self.allowed_delay;
         while timeout(pause, &mut dropped).await.is_err() {
             // With less, the largest messages may soon be refused.
-            if self.free.available_permits() < self.size / 16 {
+            if self.quota.take(&self.principal, self.quota.limit() / 16).is_none() {
                 tracing::debug!("closed a connection whose client delays large messages");
                 return connection.close();
             }
@@ -123,7 +143,7 @@ impl ResponseMemory {
 
     /// Whether less than half of the memory is free. Then queues have to be short, so that all calls get some.
     pub(super) fn is_scarce(&self) -> bool {
-        self.pool.free.available_permits() < self.pool.size / 2
+        self.pool.quota.free() < self.pool.quota.limit() / 2
     }
 
     /// Keeps the memory of a response that leaves the queue until its client has taken it.
@@ -205,18 +225,7 @@ impl HttpBody for RequestBody {
 struct ResponseBody {
     body: Body,
     memory: ResponseMemory,
-}
-
-/// A part of a response, with its memory.
-struct CountedBytes {
-    data: Bytes,
-    _memory: Vec<Reservation>,
-}
-
-impl AsRef<[u8]> for CountedBytes {
-    fn as_ref(&self) -> &[u8] {
-        &self.data
-    }
+    call: Option<Arc<QuotaPermit>>,
 }
 
 impl ResponseBody {
@@ -225,7 +234,7 @@ impl ResponseBody {
         if memory.is_empty() {
             memory.extend(self.memory.reserve(data.len() as u64)?);
         }
-        Ok(if memory.is_empty() { data } else { Bytes::from_owner(CountedBytes { data, _memory: memory }) })
+        Ok(keep_with(data, (memory, self.call.clone())))
     }
 }
 
@@ -280,7 +289,7 @@ mod tests {
 
     #[tokio::test]
     async fn request_holds_memory_until_its_message_is_complete() {
-        let pool = MemoryPool::new(1000, LONG);
+        let pool = MemoryPool::new(1333, LONG);
         let new_body = || RequestBody::new(Body::empty(), pool.clone(), ClientConnection::default());
         let mut body = new_body();
         // A message of 100 bytes, an empty one, and one of 900 bytes.
@@ -294,28 +303,29 @@ mod tests {
         ];
         for (part, free) in parts {
             body.receive(part).expect("there is memory");
-            assert_eq!(pool.free.available_permits(), free, "after {} bytes", part.len());
+            assert_eq!(pool.quota.free(), 333 + free, "after {} bytes", part.len());
         }
-        let refused = new_body().receive(&[0, 0, 0, 0, 101]).expect_err("100 bytes are free");
+        let refused = new_body().receive(&[0, 0, 0, 0, 101]).expect_err("100 bytes of its share are free");
+        drop(pool.of(&"ada".into()).reserve(200, &ClientConnection::default()).expect("another share"));
         assert_eq!(refused.code(), Code::ResourceExhausted);
         body.receive(&[1]).expect("this needs no more memory");
-        assert_eq!(pool.free.available_permits(), 1000);
+        assert_eq!(pool.quota.free(), 1333);
     }
 
     #[tokio::test]
     async fn response_holds_memory_until_its_bytes_are_dropped() {
-        let pool = MemoryPool::new(2 * MIB, LONG);
+        let pool = MemoryPool::new(3 * MIB, LONG);
         let connection = ClientConnection::default();
         let memory = || ResponseMemory { pool: pool.clone(), connection: connection.clone(), queued: Arc::default() };
         let send = async |memory: ResponseMemory, bytes: usize| {
-            let mut body = ResponseBody { body: Body::from(vec![7_u8; bytes]), memory };
+            let mut body = ResponseBody { body: Body::from(vec![7_u8; bytes]), memory, call: None };
             let frame = std::future::poll_fn(|cx| Pin::new(&mut body).poll_frame(cx)).await;
             frame.expect("a response has a frame").expect("no error").into_data()
         };
         let queued = memory();
         queued.keep(queued.reserve(MIB as u64).expect("there is memory"));
         let first = send(queued, MIB).await.expect("memory was reserved in the queue");
-        assert_eq!((first.len(), pool.free.available_permits()), (MIB, MIB));
+        assert_eq!((first.len(), pool.quota.free()), (MIB, 2 * MIB));
         assert!(!memory().is_scarce(), "half of it is free");
         let second = send(memory(), MIB).await.expect("there is memory");
         assert!(memory().is_scarce());
@@ -323,7 +333,7 @@ mod tests {
         assert_eq!(Status::from_header_map(&refused).map(|status| status.code()), Some(Code::ResourceExhausted));
         send(memory(), 30_000).await.expect("small responses are never refused");
         drop((first, second));
-        assert_eq!(pool.free.available_permits(), 2 * MIB);
+        assert_eq!(pool.quota.free(), 3 * MIB);
     }
 
     /// An HTTP/2 frame.
@@ -337,7 +347,7 @@ mod tests {
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
         let address = listener.local_addr().expect("it is bound");
         let routes = Router::new().route("/", get(|| async { vec![0_u8; MIB] }));
-        let responses = MemoryPool::new(3 * MIB, Duration::from_millis(100));
+        let responses = MemoryPool::new(4 * MIB, Duration::from_millis(100));
         let routes = limit_to(routes.into(), MemoryPool::new(MIB, LONG), responses.clone());
         let server = super::super::server(LONG).add_routes(routes);
         let listener = ClientListener::new(listener, Protocol::Grpc, None);
@@ -356,7 +366,7 @@ mod tests {
         let closed = timeout(LONG, client.read_to_end(&mut Vec::new())).await;
         drop(closed.expect("closed by the server"));
         let all_free = async {
-            while responses.free.available_permits() < 3 * MIB {
+            while responses.quota.free() < 4 * MIB {
                 sleep(Duration::from_millis(1)).await;
             }
         };

@@ -58,6 +58,8 @@ const CONNECTION_WINDOW: u32 = 16 << 20;
 const STREAMS: u32 = 1024;
 /// Total bytes of the headers of a request.
 const HEADERS: u32 = 16 << 10;
+/// Maximum bytes of a health check, which anybody may send.
+const HEALTH_REQUEST: usize = 1 << 10;
 /// Pause between two pings, and time to answer one. A connection that does not answer is closed.
 const KEEPALIVE: Duration = Duration::from_secs(10);
 
@@ -90,23 +92,24 @@ where
     let mut routes = RoutesBuilder::default();
     own.add.into_iter().for_each(|add| add(calls.clone(), &mut routes));
     let operators = OperatorsServer::new(calls).max_decoding_message_size(MAX_REQUEST);
+    let health = health.max_decoding_message_size(HEALTH_REQUEST);
     let routes = routes.routes().add_service(service).add_service(operators).add_service(health);
     let routes = forward::to_other_nodes(routes, &shared);
-    let routes = access::check(add_reflection(routes, &own.descriptors)?, &shared, own.methods);
+    let routes = access::check(message_memory::limit(add_reflection(routes, &own.descriptors)?), &shared, own.methods);
     serve(listener, shared, routes).await.map_err(|error| format!("gRPC: {error}"))
 }
 
 /// Serves the Admin service and reflection until the node stops.
 pub(crate) async fn serve_operators(listener: TcpListener, shared: Shared) -> Result<(), String> {
     let service = AdminServer::new(admin::AdminApi::new(shared.clone()));
-    let routes = access::check(add_reflection(Routes::new(service), &[])?, &shared, Vec::new());
+    let routes = access::check(message_memory::limit(add_reflection(Routes::new(service), &[])?), &shared, Vec::new());
     serve(listener, shared, routes).await.map_err(|error| format!("admin: {error}"))
 }
 
 /// Serves routes until the node stops, with TLS if the node has a cluster key.
 async fn serve(listener: TcpListener, shared: Shared, routes: Routes) -> Result<(), tonic::transport::Error> {
     let incoming = connection::incoming(shared.accept_clients(listener, Protocol::Grpc, shared.tls()));
-    let router = server(KEEPALIVE).add_routes(message_memory::limit(routes));
+    let router = server(KEEPALIVE).add_routes(routes);
     router.serve_with_incoming_shutdown(incoming, async move { shared.stopping().await }).await
 }
 

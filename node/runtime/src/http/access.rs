@@ -6,15 +6,15 @@
 //! ```
 //!
 //! **Invariant**: a request without a principal is refused, also if the console sends it within this process.
-use super::{SIGN_IN, origin, pages::escaped, problem::Problem};
+use super::{MAX_BODY, SIGN_IN, origin, pages::escaped, problem::Problem};
 use crate::{
     access::{NotSignedIn, Principal, Right, RouteAccess},
     audit::{self, AuditEvent},
-    authentication,
+    authentication::{self, anonymous::{self, AnonymousRequest}},
     shared::Shared,
 };
 use axum::{
-    extract::{ConnectInfo, FromRequestParts as _, MatchedPath, RawPathParams, Request},
+    body::HttpBody as _, extract::{ConnectInfo, FromRequestParts as _, MatchedPath, RawPathParams, Request},
     http::{Extensions, HeaderMap, HeaderName, HeaderValue, Method, StatusCode, header, request::Parts},
     middleware::Next,
     response::{IntoResponse as _, Redirect, Response},
@@ -43,6 +43,18 @@ pub(crate) struct FormToken(pub(crate) Hash);
 #[derive(Clone, Copy)]
 pub(crate) struct AccessQuery;
 
+/// Counts a request as anonymous until it is authenticated. The one before it may have had another sender, behind a proxy.
+pub(crate) async fn count_anonymous(request: Request, next: Next) -> Response {
+    let (parts, body) = request.into_parts();
+    let connection = parts.extensions.get::<ClientConnection>().cloned().unwrap_or_default();
+    connection.sign_out();
+    let Some(anonymous) = AnonymousRequest::begin(&connection, &parts) else {
+        return Problem::new("overloaded", anonymous::no_memory().message()).into_response();
+    };
+    let response = next.run(Request::from_parts(parts, anonymous.count_request(body))).await;
+    if connection.is_signed_in() { response } else { response.map(|body| anonymous.count_response(body)) }
+}
+
 /// Adds the principal to a request, or the reason why there is none. A request from within this process keeps its own.
 ///
 /// A browser sends its session with the requests of other pages, too. It counts only if `accepts_session` is set, and
@@ -55,9 +67,16 @@ pub(crate) async fn authenticate(shared: &Shared, request: Request, accepts_sess
             true => authentication::authenticate(shared, &parts.headers).await,
             false => authentication::authenticate_token(shared, authentication::bearer_token(&parts.headers)).await,
         };
-        match found {
-            Ok(principal) => {
-                body = authentication::check_late_body(shared, &principal, body);
+        let admit = |principal| {
+            let principal = anonymous::sign_in(&parts.extensions, principal)?;
+            let bytes = body.size_hint().upper().map_or(MAX_BODY, |bytes| bytes.min(MAX_BODY as u64) as usize);
+            let take = || shared.http_bodies().take(&principal.name().into(), bytes).ok_or(NotSignedIn::OverQuota);
+            let memory = (bytes > 0).then(take).transpose()?;
+            Ok((principal, memory))
+        };
+        match found.and_then(admit) {
+            Ok((principal, memory)) => {
+                body = authentication::check_late_body(shared, &principal, body, memory);
                 parts.extensions.insert(principal);
             }
             Err(reason) => _ = parts.extensions.insert(reason),

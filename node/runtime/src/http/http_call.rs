@@ -169,7 +169,7 @@ pub(crate) async fn read_body(request: Request, within: Duration) -> Result<Byte
     let late = |_| Problem::new("too-slow", format!("the request body did not arrive within {within:?}"));
     let body = timeout(within, Bytes::from_request(request, &())).await.map_err(late)?;
     body.map_err(|rejection| match rejection.status() {
-        StatusCode::PAYLOAD_TOO_LARGE => Problem::new("too-large", "the request body is larger than 1 MiB"),
+        StatusCode::PAYLOAD_TOO_LARGE => Problem::new("too-large", "the request body is larger than 1 MiB, or than the limit of this route"),
         _ => Problem::malformed("body", rejection.body_text()),
     })
 }

@@ -104,6 +104,10 @@ pub(crate) const TEXT: &str = "text/plain";
 /// Serves HTTP until the node stops.
 pub(crate) async fn serve(listener: TcpListener, shared: Shared, router: Router) -> Result<(), String> {
     let listener = shared.accept_clients(listener, Protocol::Http1, shared.tls().filter(|_| shared.is_https()));
+    let router = match shared.security() {
+        Some(_) => router.layer(middleware::from_fn(access::count_anonymous)),
+        None => router,
+    };
     server::serve(listener, router, HEADER_TIMEOUT, async move { shared.stopping().await }).await;
     Ok(())
 }

@@ -15,7 +15,7 @@ use crate::{
 };
 use axum::{
     Extension,
-    http::{HeaderMap, HeaderValue, Method, Uri, header},
+    http::{HeaderMap, HeaderValue, Method, StatusCode, Uri, header},
     response::{IntoResponse, Response},
 };
 use corduroy_log::LogError;
@@ -228,6 +228,10 @@ impl Problem {
         self.0.kind.code
     }
 
+    pub(crate) fn status(&self) -> StatusCode {
+        self.0.kind.status
+    }
+
     /// What is wrong with this request.
     pub fn detail(&self) -> &str {
         &self.0.detail
@@ -246,7 +250,7 @@ impl Problem {
 
 impl From<NotSignedIn> for Problem {
     fn from(reason: NotSignedIn) -> Self {
-        let name = if reason == NotSignedIn::Unavailable { "no-quorum" } else { "not-signed-in" };
+        let name = match reason { NotSignedIn::Unavailable => "no-quorum", NotSignedIn::OverQuota => "overloaded", _ => "not-signed-in" };
         Problem::new(name, reason.to_string())
     }
 }

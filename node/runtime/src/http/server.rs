@@ -13,6 +13,8 @@ use tower::Layer as _;
 
 /// Maximum bytes of the first line and the headers of a request. Anybody can send them, also without a token.
 const HEADERS: usize = 16 << 10;
+/// Maximum bytes that a connection buffers in each direction.
+const BUFFER: usize = 64 << 10;
 
 /// Serves requests until `stop` resolves and those in progress are answered. Closes a connection if the headers of its
 /// next request are not complete within `header_timeout`, so also if it is idle. Requests have their
@@ -24,7 +26,7 @@ pub(crate) async fn serve(
     stop: impl Future<Output = ()> + Send + 'static,
 ) {
     let mut http = http1::Builder::new();
-    http.timer(TokioTimer::new()).header_read_timeout(header_timeout).max_header_size(HEADERS);
+    http.timer(TokioTimer::new()).header_read_timeout(header_timeout).max_header_size(HEADERS).max_buf_size(BUFFER);
     let stop = stop.shared();
     let mut connections = JoinSet::new();
     loop {
@@ -33,7 +35,8 @@ pub(crate) async fn serve(
             Some(_) = connections.join_next() => continue,
             () = stop.clone() => break,
         };
-        let app = TowerToHyperService::new(Extension(stream.connection()).layer(app.clone()));
+        let client = stream.connection();
+        let app = TowerToHyperService::new(Extension(client.clone()).layer(app.clone()));
         let connection = http.serve_connection(TokioIo::new(stream), app).with_upgrades();
         let stop = stop.clone();
         connections.spawn(async move {
@@ -41,6 +44,7 @@ pub(crate) async fn serve(
             // An error is a problem of the client, such as a lost connection.
             tokio::select! {
                 _ = connection.as_mut() => return,
+                () = client.closed() => return,
                 () = stop => connection.as_mut().graceful_shutdown(),
             }
             let _ = connection.await;

@@ -4,7 +4,7 @@ use crate::{
     access::{Right, RouteAccess},
     alerts::ErrorGroup,
     console,
-    http::{LIVENESS, MAX_BODY, READINESS, SIGN_IN, TEXT, access, problem},
+    http::{LIVENESS, READINESS, SIGN_IN, TEXT, access, problem},
     program,
     shared::Shared,
 };
@@ -18,6 +18,9 @@ use axum::{
 };
 use std::{sync::Arc, time::Instant};
 use tower::ServiceExt as _;
+
+/// Maximum bytes of the form for signing in. It has a token and a path.
+const MAX_FORM: usize = 16 << 10;
 
 const ERRORS: &str = "/_corduroy/errors";
 
@@ -57,7 +60,7 @@ pub(super) fn node_routes(gateway: Gateway, with_index: bool) -> Router {
         .route("/metrics", get(metrics::metrics))
         .route(ERRORS, get(errors))
         .route_layer(middleware::from_fn(check_access))
-        .route(SIGN_IN, get(sign_in::page).post(sign_in::sign_in).layer(DefaultBodyLimit::max(MAX_BODY)))
+        .route(SIGN_IN, get(sign_in::page).post(sign_in::sign_in).layer(DefaultBodyLimit::max(MAX_FORM)))
         .route(sign_in::CODES_PATH, post(sign_in::create_code))
         .route(SIGN_OUT, post(sign_in::sign_out));
     let routes = if with_index { routes.route("/", get(index)) } else { routes };

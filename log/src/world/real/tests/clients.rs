@@ -1,8 +1,7 @@
 //! Ports for clients, with and without TLS.
 use super::{HTTP2_PREFACE, within};
 use crate::world::real::{
-    ClientListener, ClientStream, ConnectionLimits,
-    listener::{ClientCounts, max_connections},
+AnonymousMemory, ClientConnection, ClientListener, ClientStream, ConnectionLimits, connection::{Port, network}, listener::max_connections,
 };
 use corduroy_tls::{Addresses, ByteStream, ClientTls, ClusterKey, NodeTls, Protocol};
 use futures::{StreamExt as _, join};
@@ -10,7 +9,7 @@ use std::{
     io,
     net::{Ipv4Addr, SocketAddr},
     pin::pin,
-    time::{Duration, Instant},
+    time::Duration,
 };
 use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _},
@@ -179,58 +178,52 @@ async fn slow_tls_handshake_delays_no_other_client() {
 }
 
 #[tokio::test]
-async fn client_is_closed_unanswered_after_failed_handshakes() {
-    let (mut listener, client) = listen(Protocol::Http1, true, ConnectionLimits::default()).await;
-    let accepting = tokio::spawn(async move {
-        loop {
-            drop(listener.accept().await);
+async fn strangers_do_not_lock_out_a_client_with_their_address() {
+    for (connections, memory) in [(4, usize::MAX), (100, 200 << 10)] {
+        let anonymous = Some(AnonymousMemory::new(memory));
+        let limits = ConnectionLimits { connections, anonymous, ..ConnectionLimits::default() };
+        let (mut listener, client) = listen(Protocol::Http1, false, limits).await;
+        let (_near, signed_in) = pair(&mut listener, &client, b"").await;
+        assert!(signed_in.connection().sign_in("ada"));
+        let mut strangers = Vec::new();
+        for _ in 0..8 {
+            let (near, mut far) = pair(&mut listener, &client, b"").await;
+            strangers.push((near, tokio::spawn(async move { far.read_u8().await })));
         }
-    });
-    let without_tls = Client { tls: None, ..client };
-    within(async {
-        // On a slow machine, the failures may need more than one attempt to happen within a second.
-        while client.connect(b"").await.is_ok() {
-            for _ in 0..20 {
-                if let Ok(mut refused) = without_tls.connect(HTTP2_PREFACE).await {
-                    refused.read_to_end(&mut Vec::new()).await.ok();
-                }
-            }
-        }
-    })
-    .await;
-    assert!(!accepting.is_finished(), "the port goes on");
-}
-
-#[test]
-fn address_is_refused_for_a_second_after_ten_failed_handshakes() {
-    let mut clients = ClientCounts::new(100);
-    let start = Instant::now();
-    let mut add = |address: &str, millis| {
-        let now = start + Duration::from_millis(millis);
-        clients.add(address.parse().unwrap(), now).map(|client| (client, now))
-    };
-    for failure in 0..10 {
-        let (client, now) = add("10.0.0.1", failure).expect("fewer than ten have failed");
-        client.record_failure(now);
+        assert_eq!(within(&mut strangers[0].1).await.unwrap().unwrap_err().kind(), io::ErrorKind::ConnectionAborted);
+        assert!(!signed_in.connection().is_closed());
     }
-    assert!(add("10.0.0.1", 999).is_none());
-    assert!(add("10.0.0.2", 999).is_some());
-    assert!(add("10.0.0.1", 1000).is_some());
 }
 
 #[test]
-fn ipv4_address_or_ipv6_network_counts_as_one_client() {
-    let mut clients = ClientCounts::new(4);
-    let mut add = |address: &str| clients.add(address.parse().unwrap(), Instant::now());
-    let open: Vec<_> = ["10.0.0.1", "::ffff:10.0.0.1", "10.0.0.1"].into_iter().map(&mut add).collect();
-    assert!(open.iter().all(Option::is_some));
-    assert!(add("10.0.0.1").is_none());
-    let others: Vec<_> = ["10.0.0.2", "2001:db8::1", "2001:db8::2", "2001:db8::3"].into_iter().map(&mut add).collect();
-    assert!(others.iter().all(Option::is_some));
-    assert!(add("2001:db8::ffff").is_none());
-    assert!(add("2001:db8:0:1::1").is_some());
-    drop(open);
-    assert!(add("10.0.0.1").is_some());
+fn address_with_the_most_memory_loses_a_connection() {
+    let memory = AnonymousMemory::new(1 << 20);
+    let open = |address: &str| ClientConnection::new(address.parse().ok(), Port::new(9), memory.clone());
+    let all = ["10.0.0.1", "2001:db8::1", "2001:db8::2"].map(open);
+    let _charges = [all[0].charge(400 << 10), all[1].charge(300 << 10), all[2].charge(300 << 10)];
+    assert!(!all[0].is_closed() && all[1].is_closed() != all[2].is_closed());
+    assert_eq!(network("::ffff:10.0.0.1".parse().unwrap()), Ipv4Addr::new(10, 0, 0, 1));
+}
+
+#[test]
+fn anonymous_request_never_closes_the_connection_of_a_proxy() {
+    let proxy = ClientConnection::new(None, Port::new(9), AnonymousMemory::new(1 << 20));
+    assert!(proxy.sign_in("ada"));
+    let first = proxy.charge(100 << 10).expect("an eighth is free");
+    assert!(proxy.charge(100 << 10).is_none() && !first.add(1 << 20) && !proxy.is_closed());
+    drop(first);
+    assert!(proxy.charge(100 << 10).is_some());
+}
+
+#[test]
+fn each_client_leaves_connections_to_others() {
+    let port = Port::new(64);
+    let open = || ClientConnection::new(None, port.clone(), AnonymousMemory::new(usize::MAX));
+    let take_all = |name| std::iter::repeat_with(open).take_while(|new| new.sign_in(name)).collect::<Vec<_>>();
+    let taken = ["ada", "bob", "eve"].map(take_all);
+    assert_eq!(taken.each_ref().map(Vec::len), [48, 12, 3]);
+    taken.iter().flatten().for_each(ClientConnection::release);
+    assert_eq!(take_all("eve").len(), 48);
 }
 
 /// The log needs files at any time: without one for the next segment, the node halts.

@@ -1,0 +1,69 @@
+//! Something that all principals share, such as memory. None can use up what the others need.
+use corduroy_log::world::real::is_fair_share;
+use std::{
+    collections::HashMap,
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+};
+
+/// An amount of which each principal may hold a [share](is_fair_share). Clones refer to the same one.
+#[derive(Clone, Debug)]
+pub(crate) struct Quota {
+    limit: usize,
+    held: Arc<Mutex<Holdings>>,
+}
+
+#[derive(Debug, Default)]
+struct Holdings {
+    total: usize,
+    by_principal: HashMap<Arc<str>, usize>,
+}
+
+/// A part of a [`Quota`]. Free again when this is dropped.
+#[derive(Debug)]
+pub(crate) struct QuotaPermit {
+    quota: Quota,
+    principal: Arc<str>,
+    amount: usize,
+}
+
+impl Quota {
+    pub(crate) fn new(limit: usize) -> Self {
+        Quota { limit, held: Arc::default() }
+    }
+
+    pub(crate) fn limit(&self) -> usize {
+        self.limit
+    }
+
+    /// What no principal holds.
+    pub(crate) fn free(&self) -> usize {
+        self.limit - self.lock().total
+    }
+
+    /// `None`: the principal would have more than its share.
+    pub(crate) fn take(&self, principal: &Arc<str>, amount: usize) -> Option<QuotaPermit> {
+        let mut held = self.lock();
+        let own = held.by_principal.get(principal).unwrap_or(&0) + amount;
+        if !is_fair_share(own, held.total + amount, self.limit) {
+            return None;
+        }
+        held.total += amount;
+        held.by_principal.insert(principal.clone(), own);
+        Some(QuotaPermit { quota: self.clone(), principal: principal.clone(), amount })
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Holdings> {
+        self.held.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Drop for QuotaPermit {
+    fn drop(&mut self) {
+        let mut held = self.quota.lock();
+        held.total -= self.amount;
+        match held.by_principal.get_mut(&self.principal) {
+            Some(own) if *own > self.amount => *own -= self.amount,
+            _ => _ = held.by_principal.remove(&self.principal),
+        }
+    }
+}
