@@ -6,7 +6,7 @@ use crate::{
     limits::{DiskTimeouts, Limits, Timing},
     partition::MachineFactory,
     peer::PROTOCOL_MAX,
-    refusals::RefusedConnections,
+    refusals::ConnectionAudit,
 };
 use std::path::PathBuf;
 
@@ -58,8 +58,8 @@ pub struct Config {
     /// Handles calls from other nodes ([`Log::call`](crate::Log::call)).
     #[doc(hidden)]
     pub calls: Calls,
-    /// Gets the connections that the port for other nodes refuses.
-    pub refused: RefusedConnections,
+    /// Gets the connections that the port for other nodes refuses, and the nodes that it admits.
+    pub audit: ConnectionAudit,
 }
 
 impl Config {
@@ -80,7 +80,7 @@ impl Config {
             timing: Timing::default(),
             machines: MachineFactory::default(),
             calls: Calls::default(),
-            refused: RefusedConnections::default(),
+            audit: ConnectionAudit::default(),
         }
     }
 

@@ -106,7 +106,7 @@ pub use self::{
         Role,
     },
     producer::{ProducerId, ProducerStamp},
-    refusals::RefusedConnections,
+    refusals::{ConnectionAudit, ConnectionEvent},
     topic::{Topic, check_name},
     world::Env,
 };

@@ -1,37 +1,63 @@
-//! Reports refused connections: to the application, and as a limited number of warnings in the log lines of the node.
+//! Reports refused connections and new nodes to the application, and limits the warnings about refusals.
+use crate::id::NodeId;
 use openraft_rt::Instant;
 use std::{fmt, io, net::IpAddr, sync::Arc, time::Duration};
 
-type Record = dyn Fn(Option<IpAddr>, &str) + Send + Sync;
+type Record = dyn Fn(ConnectionEvent<'_>) + Send + Sync;
 
-/// Gets the connections that a node refuses because of what is at the other end, such as a node of another cluster. An
-/// application can write them to an audit log. The default ignores them.
+/// A decision about who is at the other end of a connection.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ConnectionEvent<'a> {
+    /// It was refused, such as a node of another cluster.
+    Refused {
+        /// Its address, if that is known.
+        address: Option<IpAddr>,
+        /// A text for people.
+        reason: &'a str,
+    },
+    /// This node has admitted it to the cluster.
+    Joined {
+        /// The id that it has got.
+        node: NodeId,
+        /// Its address for other nodes.
+        address: &'a str,
+    },
+}
+
+/// Gets the [`ConnectionEvent`]s of a port, so that an application can write them to an audit log. The default ignores them.
 #[derive(Clone, Default)]
-pub struct RefusedConnections(pub(crate) Option<Arc<Record>>);
+pub struct ConnectionAudit(pub(crate) Option<Arc<Record>>);
 
-impl RefusedConnections {
-    /// `record` gets the address of the other end, if it is known, and the reason.
-    pub fn new(record: impl Fn(Option<IpAddr>, &str) + Send + Sync + 'static) -> Self {
-        RefusedConnections(Some(Arc::new(record)))
+impl ConnectionAudit {
+    /// `record` must not block.
+    pub fn new(record: impl Fn(ConnectionEvent<'_>) + Send + Sync + 'static) -> Self {
+        ConnectionAudit(Some(Arc::new(record)))
     }
 
-    pub(crate) fn record(&self, address: Option<IpAddr>, reason: &str) {
+    pub(crate) fn record(&self, event: ConnectionEvent<'_>) {
         if let Some(record) = &self.0 {
-            record(address, reason);
+            record(event);
         }
+    }
+
+    pub(crate) fn record_refusal(&self, address: Option<IpAddr>, reason: &str) {
+        self.record(ConnectionEvent::Refused { address, reason });
     }
 
     /// Records a failed handshake, unless the other end has just closed the connection: some health checks do.
     pub(crate) fn record_error(&self, address: IpAddr, error: &io::Error) {
-        if !matches!(error.kind(), io::ErrorKind::UnexpectedEof | io::ErrorKind::ConnectionReset | io::ErrorKind::ConnectionAborted) {
-            self.record(Some(address), &error.to_string());
+        if !matches!(
+            error.kind(),
+            io::ErrorKind::UnexpectedEof | io::ErrorKind::ConnectionReset | io::ErrorKind::ConnectionAborted
+        ) {
+            self.record_refusal(Some(address), &error.to_string());
         }
     }
 }
 
-impl fmt::Debug for RefusedConnections {
+impl fmt::Debug for ConnectionAudit {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(if self.0.is_some() { "RefusedConnections(..)" } else { "RefusedConnections(ignored)" })
+        f.write_str(if self.0.is_some() { "ConnectionAudit(..)" } else { "ConnectionAudit(ignored)" })
     }
 }
 

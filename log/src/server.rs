@@ -15,7 +15,7 @@ use crate::{
         peers::Peers,
     },
     raft::{self, TypeConfig},
-    refusals::{RefusalCounter, RefusedConnections},
+    refusals::{ConnectionAudit, RefusalCounter},
     repair::read_payload,
     vitals::{Budget, Condition, Permit, Processes, Vitals},
     wal::Space,
@@ -66,7 +66,7 @@ pub(crate) struct ServerContext<W: World> {
     pub received: Arc<Budget>,
     /// Handles calls of the application.
     pub calls: Calls,
-    pub refused: RefusedConnections,
+    pub audit: ConnectionAudit,
     pub refusals: Mutex<RefusalCounter<InstantOf<W>>>,
     /// Admits new nodes. Empty while the log is being opened.
     pub controller: OnceLock<Arc<Controller<W>>>,
@@ -113,7 +113,7 @@ pub(crate) async fn serve<W: World>(connection: Connection, serving: Arc<ServerC
         Err(HandshakeError::Refused(refused)) => {
             let peer = proven.or(hello.handshake.map(|handshake| handshake.node));
             serving.record_refusal(peer, &refused.detail);
-            serving.refused.record(None, &refused.detail);
+            serving.audit.record_refusal(None, &refused.detail);
             (Body::Refused(refused), None)
         }
         Err(HandshakeError::Disk(_)) => return,

@@ -2,6 +2,7 @@
 use super::ServerContext;
 use crate::{
     peer::{PeerDirectory, handshake::check_protocol, refused},
+    refusals::ConnectionEvent,
     world::World,
 };
 use corduroy_proto::v1::{JoinRequest, Joined, NodeRegistered, Refusal, Refused, peer_message::Body};
@@ -12,7 +13,7 @@ pub(super) async fn answer_join<W: World>(serving: &ServerContext<W>, request: J
         Ok(joined) => Body::Joined(joined),
         Err(refused) => {
             serving.record_refusal(None, &refused.detail);
-            serving.refused.record(None, &refused.detail);
+            serving.audit.record_refusal(None, &refused.detail);
             Body::Refused(refused)
         }
     }
@@ -23,7 +24,10 @@ async fn admit<W: World>(serving: &ServerContext<W>, request: JoinRequest) -> Re
     let starting = || refused(Refusal::Unavailable, "the member that was asked is starting".into());
     let controller = serving.controller.get().ok_or_else(starting)?;
     let _turn = serving.admission_lock.lock().await;
-    controller.admit(newcomer).await
+    let address = newcomer.peer.clone();
+    let joined = controller.admit(newcomer).await?;
+    serving.audit.record(ConnectionEvent::Joined { node: joined.node, address: &address });
+    Ok(joined)
 }
 
 /// Checks what does not depend on the cluster map, and returns the node.

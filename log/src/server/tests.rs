@@ -68,7 +68,7 @@ fn node(sim: &Sim) -> Arc<ServerContext<SimWorld>> {
         peers,
         received,
         calls: Calls::default(),
-        refused: RefusedConnections::default(),
+        audit: ConnectionAudit::default(),
         refusals: Mutex::default(),
         controller: OnceLock::new(),
         admission_lock: tokio::sync::Mutex::default(),

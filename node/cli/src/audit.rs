@@ -19,9 +19,10 @@ use serde_json::json;
 Examples:
   corduroy audit
   corduroy audit --verify    exit code 1 if a record was changed or removed
-  corduroy audit --format json | jq 'select(.allowed == false)'
+  corduroy audit --format json | jq 'select(.outcome == \"refused\")'
 
-JSON, one object per record: {\"offset\",\"time\",\"principal\",\"address\",\"action\",\"allowed\",\"count\",\"previous\"}. Refusals within a \
+JSON, one object per record: {\"offset\",\"time\",\"principal\",\"address\",\"action\",\"outcome\",\"reason\",\"count\",\"previous\"}. outcome is succeeded, failed, refused or unknown. \
+Refusals within a \
 minute are one record with their count, and so are repeated sign-ins. principal is empty if nobody was signed in.")]
 pub(super) struct Args {
     /// Check the hashes of all records instead of printing them.
@@ -63,7 +64,7 @@ pub(super) fn run(args: &Args, format: Option<Format>) -> Result<(), Failure> {
             Format::Json => rows.iter().try_for_each(|row| out.json(row))?,
             Format::Text if rows.is_empty() => out.line("no records yet")?,
             Format::Text => {
-                let headings = ["offset", "time", "principal", "address", "action", "result", "count"];
+                let headings = ["offset", "time", "principal", "address", "action", "outcome", "count", "reason"];
                 out.line(&table(&headings, rows.iter().map(Row::cells)))?;
             }
         }
@@ -104,15 +105,16 @@ fn parse(stored: &Record) -> Result<Row, Failure> {
 
 impl Row {
     fn cells(&self) -> Vec<String> {
-        let AuditRecord { time, principal, address, action, allowed, count, .. } = &self.record;
+        let AuditRecord { time, principal, address, action, outcome, reason, count, .. } = &self.record;
         vec![
             self.offset.to_string(),
             time.clone(),
             if principal.is_empty() { "-".to_owned() } else { principal.clone() },
             address.map_or("-".to_owned(), |address| address.to_string()),
             action.clone(),
-            if *allowed { "allowed" } else { "refused" }.to_owned(),
+            format!("{outcome:?}").to_lowercase(),
             count.to_string(),
+            reason.clone(),
         ]
     }
 }

@@ -417,7 +417,7 @@ impl Node {
         let Ports { http, grpc, admin } = ports;
         let security = Security::new(&config)?.map(Arc::new);
         let (audit, actions) = AuditQueue::new(security.is_some());
-        config.log.refused = audit.refused_connections(config.listen.peer.port());
+        config.log.audit = audit.for_port(config.listen.peer.port());
         let shared = Shared::new(config, services, security.clone(), audit);
         let (router, state) = site.router(&shared).map_err(ConfigError::Http)?;
         let calls = GrpcCalls { services: shared.services(), state: state.clone() };

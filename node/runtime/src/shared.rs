@@ -11,7 +11,10 @@ use crate::{
 };
 use corduroy_log::{
     Log, LogError, NodeId,
-    world::{RealWorld, real::{ClientListener, ConnectionLimits}},
+    world::{
+        RealWorld,
+        real::{ClientListener, ConnectionLimits},
+    },
 };
 use corduroy_tls::{ClusterKey, NodeTls, Protocol};
 use std::{
@@ -63,7 +66,8 @@ impl Shared {
     ) -> Self {
         Shared(Arc::new(Inner {
             metrics: Metrics::new(config.log.node),
-connection_limits: config.connection_limits(), http_bodies: Quota::new(HTTP_BODIES),
+            connection_limits: config.connection_limits(),
+            http_bodies: Quota::new(HTTP_BODIES),
             config,
             services,
             security,
@@ -122,11 +126,14 @@ connection_limits: config.connection_limits(), http_bodies: Quota::new(HTTP_BODI
         tls: Option<&NodeTls>,
     ) -> ClientListener {
         let port = listener.local_addr().map_or(0, |address| address.port());
-        ClientListener::with_limits(listener, protocol, tls.cloned(), self.0.connection_limits.clone()).refused(self.0.audit.refused_connections(port))
+        ClientListener::with_limits(listener, protocol, tls.cloned(), self.0.connection_limits.clone())
+            .audit(self.0.audit.for_port(port))
     }
 
     /// See [`HTTP_BODIES`].
-    pub(crate) fn http_bodies(&self) -> &Quota { &self.0.http_bodies }
+    pub(crate) fn http_bodies(&self) -> &Quota {
+        &self.0.http_bodies
+    }
 
     /// Problems of this node that are not published yet.
     pub(crate) fn pending_alerts(&self) -> &PendingAlerts {

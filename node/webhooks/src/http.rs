@@ -159,6 +159,11 @@ fn pending(group: pb::Group) -> impl Iterator<Item = PendingCall> {
     })
 }
 
+/// A URL for the audit log. Its query may have a secret.
+fn without_query(url: &str) -> &str {
+    url.split('?').next().unwrap_or_default()
+}
+
 fn check_url(url: &str, config: &WebhookConfig) -> Result<(), Problem> {
     target::check(url, &config.targets, config.loopback).map(drop).map_err(|why| Problem::rule("url", why))
 }
@@ -237,6 +242,7 @@ pub(crate) async fn subscribe(
     from_earliest: bool,
 ) -> Result<pb::Subscription, Problem> {
     let config = config(call);
+    call.audit_object(&format!("{} to {}", wanted.topics.join(","), without_query(&wanted.url)));
     if wanted.format == CLOUD_EVENTS {
         wanted.format.clear();
     }
@@ -281,6 +287,7 @@ async fn cursors(call: &Call, topics: &[String], from_earliest: bool) -> Result<
 }
 
 async fn execute(call: &Call, id: &str, command: Command) -> Result<pb::Reply, Problem> {
+    call.audit_object(id);
     call.command::<Webhook>(id, &pb::Command { command: Some(command) }).await
 }
 
@@ -361,6 +368,7 @@ pub(crate) async fn change(request: Arc<HttpCall>) -> Result<Answer, Problem> {
 pub(crate) async fn update(call: &Call, id: &str, change: pb::Change) -> Result<pb::Subscription, Problem> {
     let config = config(call);
     if let Some(url) = &change.url {
+        call.audit_object(&format!("to {}", without_query(url)));
         check_url(url, config)?;
         if let Some(State::Subscription(found)) = call.get::<Webhook>(id).await?.and_then(|state| state.state) {
             found.topics.iter().try_for_each(|topic| call.principal().require(Right::Read(topic)))?;

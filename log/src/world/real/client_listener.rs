@@ -3,7 +3,7 @@ use super::{
     client_stream::ClientStream,
     listener::{ConnectionLimits, LimitedListener, LimitedStream},
 };
-use crate::refusals::RefusedConnections;
+use crate::refusals::ConnectionAudit;
 use corduroy_tls::{NodeTls, Protocol};
 use futures::{
     Stream,
@@ -23,7 +23,7 @@ pub struct ClientListener {
     protocol: Protocol,
     tls: Option<NodeTls>,
     start_timeout: Duration,
-    refused: RefusedConnections,
+    audit: ConnectionAudit,
     /// A task for each connection whose handshake is not complete. `None`: it has failed.
     handshakes: JoinSet<Option<ClientStream>>,
 }
@@ -44,21 +44,21 @@ impl ClientListener {
     ) -> Self {
         let start_timeout = limits.start_timeout;
         let listener = LimitedListener::new(listener, limits);
-        let refused = RefusedConnections::default();
+        let audit = ConnectionAudit::default();
         let handshakes = JoinSet::new();
-        ClientListener { listener, protocol, tls, start_timeout, refused, handshakes }
+        ClientListener { listener, protocol, tls, start_timeout, audit, handshakes }
     }
 
     /// Sets what gets the connections whose TLS handshakes fail.
-    pub fn refused(mut self, refused: RefusedConnections) -> Self {
-        self.refused = refused;
+    pub fn audit(mut self, audit: ConnectionAudit) -> Self {
+        self.audit = audit;
         self
     }
 
     /// Waits for the next connection, which is encrypted if the port has TLS. A client with a slow handshake delays no
     /// other. If this future is dropped, no connection is lost.
     pub async fn accept(&mut self) -> ClientStream {
-        let ClientListener { listener, protocol, tls, start_timeout, refused, handshakes } = self;
+        let ClientListener { listener, protocol, tls, start_timeout, audit, handshakes } = self;
         let protocol = *protocol;
         let start_timeout = *start_timeout;
         loop {
@@ -75,10 +75,10 @@ impl ClientListener {
                 Either::Right((stream, _)) => stream,
             };
             let Some(tls) = tls else {
-let connection = stream.connection();
-return ClientStream::new(Box::new(stream), connection, protocol, start_timeout);
+                let connection = stream.connection();
+                return ClientStream::new(Box::new(stream), connection, protocol, start_timeout);
             };
-            handshakes.spawn(encrypt(stream, tls.clone(), protocol, start_timeout, refused.clone()));
+            handshakes.spawn(encrypt(stream, tls.clone(), protocol, start_timeout, audit.clone()));
         }
     }
 
@@ -97,7 +97,7 @@ async fn encrypt(
     tls: NodeTls,
     protocol: Protocol,
     start_timeout: Duration,
-    refused: RefusedConnections,
+    audit: ConnectionAudit,
 ) -> Option<ClientStream> {
     let address = stream.address();
     let connection = stream.connection();
@@ -105,7 +105,7 @@ async fn encrypt(
     match encrypted.unwrap_or_else(|elapsed| Err(elapsed.into())) {
         Ok(stream) => Some(ClientStream::new(Box::new(stream), connection, protocol, start_timeout)),
         Err(error) => {
-            refused.record_error(address, &error);
+            audit.record_error(address, &error);
             tracing::debug!(%address, %error, "the TLS handshake of a client failed");
             None
         }

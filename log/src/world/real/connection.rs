@@ -248,7 +248,15 @@ impl ClientConnection {
             table.last_id += 1;
             table.last_id
         };
-        let state = State { id, address, port, memory, closer: Arc::default(), is_signed_in: false.into(), usage: Mutex::default() };
+        let state = State {
+            id,
+            address,
+            port,
+            memory,
+            closer: Arc::default(),
+            is_signed_in: false.into(),
+            usage: Mutex::default(),
+        };
         let connection = ClientConnection(Arc::new(state));
         connection.update(|_| ());
         connection
@@ -367,7 +375,9 @@ impl ClientConnection {
             closer: closer.clone(),
         });
         table.resize(*id, usage.bytes());
-        while table.used > table.limit && let Some(victim) = table.victim(|_| true) {
+        while table.used > table.limit
+            && let Some(victim) = table.victim(|_| true)
+        {
             table.evict(victim, "they need more memory than limits.anonymous");
         }
     }

@@ -11,10 +11,13 @@
 //!
 //! With TLS, both sides prove which node they are before the preface. This is checked again while the connection is
 //! open, since the cluster key may be replaced. Without TLS, nothing is encrypted or proven.
-use super::{AnonymousMemory, listener::{ConnectionLimits, LimitedListener, LimitedStream}};
+use super::{
+    AnonymousMemory,
+    listener::{ConnectionLimits, LimitedListener, LimitedStream},
+};
 use crate::{
     id::NodeId,
-    refusals::{RefusalCounter, RefusedConnections},
+    refusals::{ConnectionAudit, RefusalCounter},
     world::{Connection, Net, NetError, Purpose},
 };
 use bytes::{Buf as _, BytesMut};
@@ -71,7 +74,7 @@ const HEADER_LEN: usize = 4;
 pub struct RealNet {
     /// `None`: nothing is encrypted, and no node proves its id.
     pub(super) tls: Option<NodeTls>,
-    pub(crate) refused: RefusedConnections,
+    pub(crate) audit: ConnectionAudit,
 }
 
 /// The node that has proven to be at the other end of a connection.
@@ -85,7 +88,7 @@ pub(super) struct ProvenPeer {
 struct PeerPort {
     tls: Option<NodeTls>,
     accepted: mpsc::Sender<Connection>,
-    pub(crate) refused: RefusedConnections,
+    pub(crate) audit: ConnectionAudit,
     refusals: Mutex<RefusalCounter<std::time::Instant>>,
 }
 
@@ -111,8 +114,8 @@ impl Net for RealNet {
         let limits = ConnectionLimits { anonymous, ..ConnectionLimits::default() };
         let mut listener = LimitedListener::new(TcpListener::bind(address).await?, limits);
         let (accepted, connections) = mpsc::channel(ACCEPTED_CONNECTIONS);
-        let (tls, refused) = (self.tls.clone(), self.refused.clone());
-        let port = Arc::new(PeerPort { tls, accepted, refused, refusals: Mutex::default() });
+        let (tls, audit) = (self.tls.clone(), self.audit.clone());
+        let port = Arc::new(PeerPort { tls, accepted, audit, refusals: Mutex::default() });
         tokio::spawn(async move {
             while let Either::Left((stream, _)) = select(pin!(listener.accept()), pin!(port.accepted.closed())).await {
                 tokio::spawn(port.clone().accept(stream));
@@ -147,7 +150,7 @@ impl PeerPort {
                 }
             }
             Err(error) => {
-                self.refused.record_error(address, &error);
+                self.audit.record_error(address, &error);
                 let warning = self.refusals.lock().expect("no panic while it is locked").record();
                 if let Some(count) = warning {
                     tracing::warn!(count, %address, %error, "refused connections without proof of a node (last error)");
@@ -160,9 +163,11 @@ impl PeerPort {
         match &self.tls {
             None => exchange_preface(Box::new(stream), None).await,
             Some(tls) => {
-let connection = stream.connection();
+                let connection = stream.connection();
                 let (stream, certificate) = tls.accept_node(stream).await?;
-if !connection.sign_in(&certificate.node().to_string()) { return Err(io::Error::other("its node has too many connections")); }
+                if !connection.sign_in(&certificate.node().to_string()) {
+                    return Err(io::Error::other("its node has too many connections"));
+                }
                 exchange_preface(Box::new(stream), Some(ProvenPeer::new(tls.clone(), certificate))).await
             }
         }
@@ -195,9 +200,9 @@ async fn exchange_preface(mut stream: Box<dyn ByteStream>, peer: Option<ProvenPe
         Ok(_) if received == *PREFACE => Ok(connection(stream, peer)),
         Ok(_) => Err(io::Error::other("the other side is no node")),
         // In TLS 1.3, the handshake ends for the caller before the other node has checked its certificate.
-        Err(error) if error.kind() == io::ErrorKind::InvalidData => {
-            Err(io::Error::other(format!("it refused this node ({error}): do both have the same cluster key? Its log has the reason")))
-        }
+        Err(error) if error.kind() == io::ErrorKind::InvalidData => Err(io::Error::other(format!(
+            "it refused this node ({error}): do both have the same cluster key? Its log has the reason"
+        ))),
         Err(error) => Err(error),
     }
 }

@@ -6,7 +6,10 @@
 use corduroy_log::Log;
 use futures::FutureExt as _;
 use std::time::{Duration, Instant};
-use tokio::{sync::{Notify, watch}, time::{sleep, timeout}};
+use tokio::{
+    sync::{Notify, watch},
+    time::{sleep, timeout},
+};
 
 /// Long enough for an election. With the checks of streams, a lost right ends within five seconds.
 const DURATION: Duration = Duration::from_secs(4);
@@ -44,7 +47,9 @@ impl AccessLease {
             let began = Instant::now();
             // A leader that does not answer must not use up the lease. Boxed, because the compiler limits how deep
             // futures are nested.
-            if let Some(log) = log() && let Ok(Ok(())) = timeout(DURATION / 3, log.confirm_access().boxed()).await {
+            if let Some(log) = log()
+                && let Ok(Ok(())) = timeout(DURATION / 3, log.confirm_access().boxed()).await
+            {
                 self.confirmed.send_replace(Some(began));
             }
             sleep(MIN_INTERVAL).await;

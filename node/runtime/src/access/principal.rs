@@ -37,8 +37,8 @@ enum Source {
 #[error("{text}")]
 pub struct AccessDenied {
     text: String,
-    /// This node cannot tell whether the principal still has the right. Another one may.
-    pub(crate) is_temporary: bool,
+    /// The rule that it lacks. `None`: this node cannot tell whether it still has it. Another one may.
+    pub(crate) rule: Option<String>,
 }
 
 /// Checks the name of a new principal.
@@ -103,7 +103,7 @@ impl Principal {
     pub(crate) fn check_lease(&self) -> Result<(), AccessDenied> {
         match &self.source {
             Source::Grant(_, Some(lease)) if !lease.is_valid() => {
-                Err(AccessDenied { text: NotSignedIn::Unavailable.to_string(), is_temporary: true })
+                Err(AccessDenied { text: NotSignedIn::Unavailable.to_string(), rule: None })
             }
             _ => Ok(()),
         }
@@ -153,7 +153,7 @@ impl Principal {
                 right.rule()
             )
         };
-        Err(AccessDenied { text, is_temporary: false })
+        Err(AccessDenied { text, rule: Some(right.rule()) })
     }
 
     /// Updates its rules to those that it has now. If its token was revoked, or its token or session has expired, it has

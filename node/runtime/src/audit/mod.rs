@@ -13,12 +13,12 @@
 //! unless all records after it are written again, too. A node with `--insecure-dev` has no audit log.
 //!
 //! **Invariant**: an action that the queue cannot take is refused. If the node dies, only its log lines have the
-//! actions that were in the queue.
+//! actions that were in progress or in the queue.
 mod queue;
 pub(crate) mod record;
 
 pub(crate) use self::queue::{AuditEvent, AuditQueue};
-pub use self::record::{AuditRecord, verify};
+pub use self::record::{AuditRecord, Outcome, verify};
 
 /// Name of the topic. Only nodes write it.
 pub const TOPIC: &str = "_audit";

@@ -1,22 +1,26 @@
 //! Records of this node that are not in the audit log yet.
-use super::AuditRecord;
-use corduroy_log::{LogError, RefusedConnections};
+use super::{AuditRecord, Outcome};
+use corduroy_log::{ConnectionAudit, ConnectionEvent, LogError};
+use corduroy_tls::CLUSTER_KEY;
 use std::{
     collections::BTreeMap,
     mem,
     net::IpAddr,
-    sync::{Arc, Mutex, PoisonError},
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
     time::Duration,
 };
-use tokio::sync::mpsc;
+use tokio::{sync::mpsc, time::timeout};
 
 /// Maximum number of actions that wait.
 const QUEUE_LENGTH: usize = 1000;
 /// How long an action waits for room in the queue.
 const QUEUE_TIMEOUT: Duration = Duration::from_secs(1);
-/// Maximum number of different refusals within a minute. Further ones are counted together, as [`FURTHER`]. Also the
-/// maximum number of different sign-ins. Further ones are counted without their addresses.
-const MAX_REFUSALS: usize = 1000;
+/// Maximum number of different sign-ins within a minute. Further ones are counted without their addresses.
+const MAX_REPEATED: usize = 1000;
+/// Different refusals that a principal may add at once, and in each further minute. Strangers count as one principal.
+/// The others are counted together, as [`FURTHER`], so that nobody fills the disks or hides the refusals of another.
+const REFUSAL_BURST: u32 = 100;
+const REFUSALS_PER_MINUTE: u32 = 2;
 const FURTHER: &str = "further requests";
 
 /// A request or a sign-in, for the audit log.
@@ -35,108 +39,116 @@ pub(crate) struct AuditEvent {
 pub(crate) struct AuditQueue {
     /// `None`: this node has no audit log.
     actions: Option<mpsc::Sender<AuditRecord>>,
-    /// The refusals of the current minute.
-    refusals: Mutex<BTreeMap<AuditEvent, AuditRecord>>,
-    /// The sign-ins of the current minute, with the number of their repetitions.
-    sign_ins: Mutex<BTreeMap<AuditEvent, AuditRecord>>,
-    /// Deletions that did not fit into the queue.
-    deletions: Mutex<BTreeMap<AuditEvent, AuditRecord>>,
+    counted: Mutex<Counts>,
+}
+
+/// What is written once a minute.
+#[derive(Debug, Default)]
+struct Counts {
+    /// By event and reason.
+    refusals: BTreeMap<(AuditEvent, String), AuditRecord>,
+    /// What each principal has used of [`REFUSAL_BURST`].
+    used: BTreeMap<String, u32>,
+    /// Sign-ins and reads, with the number of their repetitions.
+    repeated: BTreeMap<AuditEvent, AuditRecord>,
+    /// Actions that did not fit into the queue when they ended.
+    overflow: Vec<AuditRecord>,
 }
 
 impl AuditQueue {
     /// Returns the other end, too, for the writer. `enabled`: whether there is an audit log.
     pub(crate) fn new(enabled: bool) -> (Arc<Self>, mpsc::Receiver<AuditRecord>) {
         let (sender, receiver) = mpsc::channel(QUEUE_LENGTH);
-        let actions = enabled.then_some(sender);
-        let refusals = Mutex::default();
-        let sign_ins = Mutex::default();
-        (Arc::new(AuditQueue { actions, refusals, sign_ins, deletions: Mutex::default() }), receiver)
+        (Arc::new(AuditQueue { actions: enabled.then_some(sender), counted: Mutex::default() }), receiver)
     }
 
-    /// Records a sign-in. Equal ones within the same minute become one more record: a client without any rights could
-    /// fill the disks with them.
-    ///
-    /// # Errors
-    /// As [`AuditQueue::record_action`].
-    pub(crate) async fn record_sign_in(&self, event: AuditEvent) -> Result<(), LogError> {
-        if self.actions.is_none() || self.is_repeated(&event) {
-            return Ok(());
-        }
-        self.record_action(event).await
+    fn counts(&self) -> MutexGuard<'_, Counts> {
+        self.counted.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Whether there was an equal sign-in in this minute. Then it is counted.
-    fn is_repeated(&self, event: &AuditEvent) -> bool {
-        let mut sign_ins = self.sign_ins.lock().unwrap_or_else(PoisonError::into_inner);
-        let mut event = event.clone();
-        if sign_ins.len() >= MAX_REFUSALS && !sign_ins.contains_key(&event) {
-            // One client can have very many addresses.
-            event.address = None;
-        }
-        if let Some(record) = sign_ins.get_mut(&event) {
-            record.count += 1;
-            return true;
-        }
-        sign_ins.insert(event.clone(), AuditRecord { count: 0, ..AuditRecord::new(event, true) });
-        false
-    }
-
-    /// Records an action of an operator or administrator before it is carried out.
+    /// Must be called before an action of an operator or administrator. `is_urgent`: it may be needed to free the full
+    /// disks that have filled the queue, or to lock out a thief.
     ///
     /// # Errors
     /// [`LogError::Unavailable`] if the queue stays full. The action must be refused then.
-    pub(crate) async fn record_action(&self, event: AuditEvent) -> Result<(), LogError> {
+    pub(crate) async fn admit(&self, event: &AuditEvent, is_urgent: bool) -> Result<(), LogError> {
         let Some(actions) = &self.actions else { return Ok(()) };
-        // The log lines of the node have it, too, if the node ends before the record is written.
-        tracing::info!(?event, "audit");
-        let queued = actions.send_timeout(AuditRecord::new(event, true), QUEUE_TIMEOUT).await;
-        queued.map_err(|_| {
+        let may_overflow = is_urgent && !actions.is_closed() && self.counts().overflow.len() < QUEUE_LENGTH;
+        if !may_overflow && !matches!(timeout(QUEUE_TIMEOUT, actions.reserve()).await, Ok(Ok(_))) {
             let why = "the audit log takes no records, and nothing is done without one: are most nodes running?";
-            LogError::Unavailable(why.into())
-        })
-    }
-
-    /// As [`AuditQueue::record_action`], for an action that deletes records. Full disks fill the queue, and only such an
-    /// action frees them. So it may also wait with the counted records.
-    pub(crate) async fn record_deletion(&self, event: AuditEvent) -> Result<(), LogError> {
-        let Err(error) = self.record_action(event.clone()).await else { return Ok(()) };
-        let mut deletions = self.deletions.lock().unwrap_or_else(PoisonError::into_inner);
-        if deletions.len() >= MAX_REFUSALS {
-            return Err(error);
+            return Err(LogError::Unavailable(why.into()));
         }
-        let counted = deletions.entry(event.clone()).and_modify(|record| record.count += 1);
-        counted.or_insert_with(|| AuditRecord::new(event, true));
+        // The log lines of the node have it, too, if the node ends before the record is written.
+        let AuditEvent { principal, address, action } = event;
+        tracing::info!(principal, address = address.map(tracing::field::display), action, "audit");
         Ok(())
     }
 
-    /// Counts a refused request. Equal ones become one record per minute.
-    pub(crate) fn record_refusal(&self, mut event: AuditEvent) {
+    /// Records an action that was [admitted](AuditQueue::admit), and has ended.
+    pub(crate) fn record(&self, record: AuditRecord) {
+        if let Some(Err(full)) = self.actions.as_ref().map(|actions| actions.try_send(record)) {
+            self.counts().overflow.push(full.into_inner());
+        }
+    }
+
+    /// Records a sign-in or a read. Equal ones within the same minute become one more record: a client without any
+    /// rights could fill the disks with them. So does the first one if the queue is full.
+    pub(crate) fn record_repeated(&self, mut event: AuditEvent) {
+        let Some(actions) = &self.actions else { return };
+        let repeated = &mut self.counts().repeated;
+        if repeated.len() >= MAX_REPEATED && !repeated.contains_key(&event) {
+            // One client can have very many addresses.
+            event.address = None;
+        }
+        repeated.entry(event.clone()).and_modify(|record| record.count += 1).or_insert_with(|| {
+            let record = AuditRecord::new(event, Outcome::Succeeded, "");
+            AuditRecord { count: actions.try_send(record.clone()).is_err().into(), ..record }
+        });
+    }
+
+    /// Counts a refused request. Equal ones become one record per minute. `keeps_reason`: a client cannot make up such
+    /// reasons, so this one is recorded also among the [`FURTHER`] ones.
+    pub(crate) fn record_refusal(&self, event: AuditEvent, reason: &str, keeps_reason: bool) {
         if self.actions.is_none() {
             return;
         }
-        let mut refusals = self.refusals.lock().unwrap_or_else(PoisonError::into_inner);
-        if refusals.len() >= MAX_REFUSALS && !refusals.contains_key(&event) {
-            event = AuditEvent { principal: String::new(), address: None, action: FURTHER.into() };
+        let Counts { refusals, used, .. } = &mut *self.counts();
+        let mut key = (event, reason.to_owned());
+        if !refusals.contains_key(&key) {
+            let used = used.entry(key.0.principal.clone()).or_default();
+            if *used < REFUSAL_BURST {
+                *used += 1;
+            } else {
+                let further = AuditEvent { address: None, action: FURTHER.into(), ..key.0 };
+                key = (further, if keeps_reason { key.1 } else { String::new() });
+            }
         }
-        let counted = refusals.entry(event.clone()).and_modify(|record| record.count += 1);
-        counted.or_insert_with(|| AuditRecord::new(event, false));
+        let counted = refusals.entry(key).and_modify(|record| record.count += 1);
+        counted.or_insert_with_key(|(event, reason)| AuditRecord::new(event.clone(), Outcome::Refused, reason));
     }
 
-    /// Counts the connections that a port refuses, as [`AuditQueue::record_refusal`] does for requests.
-    pub(crate) fn refused_connections(self: &Arc<Self>, port: u16) -> RefusedConnections {
+    /// Records the connections that a port refuses, and the nodes that join there.
+    pub(crate) fn for_port(self: &Arc<Self>, port: u16) -> ConnectionAudit {
         let queue = self.clone();
-        RefusedConnections::new(move |address, reason| {
-            let action = format!("connect to port {port}: {reason}");
-            queue.record_refusal(AuditEvent { principal: String::new(), address, action });
+        ConnectionAudit::new(move |event| match event {
+            ConnectionEvent::Refused { address, reason } => {
+                let action = format!("connect to port {port}");
+                queue.record_refusal(AuditEvent { principal: String::new(), address, action }, reason, false);
+            }
+            ConnectionEvent::Joined { node, address } => {
+                let action = format!("join as node {node} at {address}");
+                queue.record_repeated(AuditEvent { principal: CLUSTER_KEY.into(), address: None, action });
+            }
         })
     }
 
-    /// Removes and returns the refusals, repeated sign-ins and waiting deletions.
+    /// Removes and returns what is written once a minute.
     pub(crate) fn take_counted(&self) -> Vec<AuditRecord> {
-        let counted = [&self.refusals, &self.sign_ins, &self.deletions]
-            .into_iter()
-            .flat_map(|records| mem::take(&mut *records.lock().unwrap_or_else(PoisonError::into_inner)).into_values());
-        counted.filter(|record| record.count > 0).collect()
+        let Counts { refusals, used, repeated, overflow } = &mut *self.counts();
+        used.values_mut().for_each(|used| *used = used.saturating_sub(REFUSALS_PER_MINUTE));
+        used.retain(|_, used| *used > 0);
+        let counted = mem::take(refusals).into_values().chain(mem::take(repeated).into_values());
+        overflow.drain(..).chain(counted).filter(|record| record.count > 0).collect()
     }
 }
 
@@ -147,6 +159,14 @@ mod tests {
 
     fn event(action: impl Into<String>) -> AuditEvent {
         AuditEvent { principal: "ada".into(), address: None, action: action.into() }
+    }
+
+    impl AuditQueue {
+        async fn record_action(&self, event: AuditEvent) -> Result<(), LogError> {
+            self.admit(&event, event.action.starts_with("delete")).await?;
+            self.record(AuditRecord::new(event, Outcome::Succeeded, ""));
+            Ok(())
+        }
     }
 
     #[tokio::test]
@@ -162,31 +182,34 @@ mod tests {
     }
 
     #[test]
-    fn equal_refusals_are_summed_and_their_number_is_limited() {
+    fn flood_of_refusals_is_limited_and_hides_no_other() {
         let (queue, _written) = AuditQueue::new(true);
-        for number in 0..2 * (MAX_REFUSALS + 5) {
-            queue.record_refusal(event((number % (MAX_REFUSALS + 5)).to_string()));
+        for distinct in [REFUSAL_BURST, REFUSALS_PER_MINUTE] {
+            for number in 0..2000 {
+                queue.record_refusal(event("read"), &format!("needs read:{}", number / 2), false);
+            }
+            queue.record_refusal(event("read"), "needs read:secrets", true);
+            queue.record_refusal(AuditEvent { principal: "bob".into(), ..event("revoke") }, "", false);
+            let refusals = queue.take_counted();
+            assert_eq!(refusals.len(), distinct as usize + 3);
+            assert_eq!(refusals.iter().map(|record| record.count).sum::<u64>(), 2002);
+            assert!(refusals.iter().any(|record| record.reason == "needs read:secrets" && record.principal == "ada"));
+            assert!(refusals.iter().any(|record| record.action == "revoke"));
         }
-        let refusals = queue.take_counted();
-        assert_eq!(refusals.len(), MAX_REFUSALS + 1);
-        let further = refusals.iter().find(|record| record.action == FURTHER).expect("five did not fit");
-        assert_eq!((further.count, &*further.principal), (10, ""));
-        assert!(refusals.iter().all(|record| record.count == 2 || record.action == FURTHER));
-        assert!(queue.take_counted().is_empty());
     }
 
     #[tokio::test]
     async fn repeated_sign_ins_are_one_more_record() {
         let (queue, mut written) = AuditQueue::new(true);
         for _ in 0..QUEUE_LENGTH + 10 {
-            queue.record_sign_in(event("sign in")).await.expect("they do not fill the queue");
+            queue.record_repeated(event("sign in"));
         }
         assert_eq!(written.recv().await.map(|record| record.count), Some(1));
         assert!(written.try_recv().is_err(), "the others are counted");
         let counted = queue.take_counted();
         assert_eq!(counted.iter().map(|record| record.count).collect::<Vec<_>>(), [QUEUE_LENGTH as u64 + 9]);
-        assert!(counted[0].allowed);
-        queue.record_sign_in(event("sign in")).await.expect("there is room");
+        assert_eq!(counted[0].outcome, Outcome::Succeeded);
+        queue.record_repeated(event("sign in"));
         assert!(written.try_recv().is_ok() && queue.take_counted().is_empty(), "another minute, one sign-in");
     }
 
@@ -194,12 +217,12 @@ mod tests {
     async fn sign_ins_from_very_many_addresses_are_counted_together() {
         let (queue, mut written) = AuditQueue::new(true);
         let mut records = 0;
-        for number in 0..MAX_REFUSALS as u128 + 10 {
+        for number in 0..MAX_REPEATED as u128 + 10 {
             let address = Some(Ipv6Addr::from(number).into());
-            queue.record_sign_in(AuditEvent { address, ..event("sign in") }).await.expect("there is room");
+            queue.record_repeated(AuditEvent { address, ..event("sign in") });
             records += usize::from(written.try_recv().is_ok());
         }
-        assert_eq!(records, MAX_REFUSALS + 1);
+        assert_eq!(records, MAX_REPEATED + 1);
         assert_eq!(queue.take_counted().iter().map(|record| record.count).collect::<Vec<_>>(), [9]);
     }
 
@@ -207,8 +230,8 @@ mod tests {
     async fn deletion_is_recorded_although_the_queue_is_full() {
         let (queue, _written) = AuditQueue::new(true);
         while queue.record_action(event("back up the cluster")).await.is_ok() {}
-        queue.record_deletion(event("delete topic clicks")).await.expect("it frees the disk");
-        assert!(matches!(&queue.take_counted()[..], [record] if record.allowed && record.count == 1));
+        queue.record_action(event("delete topic clicks")).await.expect("it frees the disk");
+        assert!(matches!(&queue.take_counted()[..], [record] if record.count == 1));
     }
 
     #[tokio::test]
@@ -216,7 +239,7 @@ mod tests {
         let (queue, written) = AuditQueue::new(false);
         drop(written);
         queue.record_action(event("create topic orders")).await.expect("there is nothing to wait for");
-        queue.record_refusal(event("read orders"));
+        queue.record_refusal(event("read orders"), "", false);
         assert!(queue.take_counted().is_empty());
     }
 }

@@ -8,6 +8,20 @@ use std::net::IpAddr;
 /// Maximum bytes of a text in a record.
 const MAX_TEXT: usize = 500;
 
+/// How a request has ended.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Outcome {
+    /// It was carried out.
+    Succeeded,
+    /// Its sender had the rights, but it ended with an error.
+    Failed,
+    /// Its sender lacked credentials or a right.
+    Refused,
+    /// It may have been carried out: it timed out, or its client left.
+    Unknown,
+}
+
 /// A record of the topic `_audit`, stored as JSON.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AuditRecord {
@@ -17,11 +31,13 @@ pub struct AuditRecord {
     pub principal: String,
     /// Address of the client.
     pub address: Option<IpAddr>,
-    /// What was requested.
+    /// What was requested, with its object.
     pub action: String,
-    /// Whether it was allowed.
-    pub allowed: bool,
-    /// Number of equal refusals, or of repetitions of a sign-in, within a minute. 1 for everything else.
+    /// How it has ended.
+    pub outcome: Outcome,
+    /// Why it has not succeeded. Empty otherwise.
+    pub reason: String,
+    /// Number of equal refusals, or of repetitions of a sign-in or a read, within a minute. 1 for everything else.
     pub count: u64,
     /// BLAKE3 hash of the value of the record before this one, in hexadecimal. Empty if there was none, or no longer.
     pub previous: String,
@@ -29,12 +45,21 @@ pub struct AuditRecord {
 
 impl AuditRecord {
     /// A record of something that happens now. It is not part of the chain yet.
-    pub(crate) fn new(event: AuditEvent, allowed: bool) -> Self {
+    pub(crate) fn new(event: AuditEvent, outcome: Outcome, reason: &str) -> Self {
         let AuditEvent { principal, address, action } = event;
         let short = |text: String| text[..text.floor_char_boundary(MAX_TEXT)].to_owned();
         let time = Timestamp::now().to_string();
         let previous = String::new();
-        AuditRecord { time, principal: short(principal), address, action: short(action), allowed, count: 1, previous }
+        AuditRecord {
+            time,
+            principal: short(principal),
+            address,
+            action: short(action),
+            outcome,
+            reason: short(reason.to_owned()),
+            count: 1,
+            previous,
+        }
     }
 }
 
@@ -77,7 +102,7 @@ mod tests {
             let action = format!("create topic {number}");
             let event = AuditEvent { principal, address: Some([10, 0, 0, 7].into()), action };
             let previous = values.last().map(|value| hash(value)).unwrap_or_default();
-            let record = AuditRecord { previous, ..AuditRecord::new(event, true) };
+            let record = AuditRecord { previous, ..AuditRecord::new(event, Outcome::Succeeded, "") };
             values.push(serde_json::to_vec(&record).expect("JSON"));
         }
         values
@@ -115,7 +140,7 @@ mod tests {
     fn long_texts_are_cut() {
         let principal = "ada".to_owned();
         let action = "ä".repeat(1 << 20);
-        let record = AuditRecord::new(AuditEvent { principal, address: None, action }, false);
+        let record = AuditRecord::new(AuditEvent { principal, address: None, action }, Outcome::Refused, "");
         assert_eq!((record.principal.len(), record.action.len()), (3, MAX_TEXT));
     }
 }

@@ -1,5 +1,8 @@
 //! Rights are checked when the headers of a request arrive. Its client could hold back the body until they are revoked.
-use crate::{access::{Principal, QuotaPermit}, shared::Shared};
+use crate::{
+    access::{Principal, QuotaPermit},
+    shared::Shared,
+};
 use axum::body::{Body, Bytes};
 use hyper::body::{Body as HttpBody, Frame, SizeHint};
 use std::{
@@ -25,7 +28,13 @@ pub(crate) fn check_late_body(shared: &Shared, principal: &Principal, body: Body
     if shared.security().is_none() || body.is_end_stream() {
         return body;
     }
-    Body::new(CheckedBody { body, shared: shared.clone(), principal: principal.clone(), checked: Instant::now(), _memory: memory })
+    Body::new(CheckedBody {
+        body,
+        shared: shared.clone(),
+        principal: principal.clone(),
+        checked: Instant::now(),
+        _memory: memory,
+    })
 }
 
 impl HttpBody for CheckedBody {

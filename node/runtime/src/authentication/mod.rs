@@ -1,9 +1,11 @@
 //! Finds the sender of a request by its token, or by the session of a browser.
 pub(crate) mod anonymous;
 mod late_body;
+mod request_audit;
 mod session;
 
 pub(crate) use late_body::check_late_body;
+pub(crate) use request_audit::RequestAudit;
 
 use crate::{
     access::{CLUSTER_KEY, MAP_DELAY, NotSignedIn, Principal},

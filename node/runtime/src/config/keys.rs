@@ -1,7 +1,10 @@
 //! The settings of a node: keys, defaults and ranges. The fields explain them; for users, `docs/operate/configuration.md`.
-use super::{ConfigError, LogFile, NodeConfig, SecurityConfig, ServiceConfig, SettingsReader, StateLimits, units::Size};
+use super::{
+    ConfigError, LogFile, NodeConfig, SecurityConfig, ServiceConfig, SettingsReader, StateLimits, units::Size,
+};
 use corduroy_log::{Config, DiskTimeouts, Limits, NodeAddress, Timing};
-use std::{path::PathBuf, time::Duration};
+use ipnet::IpNet;
+use std::{net::IpAddr, path::PathBuf, time::Duration};
 
 const KIB: u64 = 1 << 10;
 const MIB: u64 = 1 << 20;
@@ -44,7 +47,18 @@ impl NodeConfig {
         let hosted = reader.services(&own)?;
         let log = Config::new(data, cluster, own.id, nodes);
         let log = Config { listen: listen_peer, services: hosted, limits, timing, ..log };
-        Ok(NodeConfig { log, join, cluster_key, security, listen, shutdown_timeout, services, host_names, alert_at, log_file })
+        Ok(NodeConfig {
+            log,
+            join,
+            cluster_key,
+            security,
+            listen,
+            shutdown_timeout,
+            services,
+            host_names,
+            alert_at,
+            log_file,
+        })
     }
 }
 
@@ -126,11 +140,24 @@ fn security(reader: &mut SettingsReader) -> SecurityConfig {
     let default = SecurityConfig::default();
     let security = SecurityConfig {
         anonymous_bytes: reader.size("limits.anonymous", default.anonymous_bytes, 32 * MIB..=64 * GIB),
+        proxies: proxies(reader),
     };
-    if reader.is_insecure() && let Some(key) = reader.keys[first..].iter().find(|key| reader.is_set(key)).cloned() {
+    if reader.is_insecure()
+        && let Some(key) = reader.keys[first..].iter().find(|key| reader.is_set(key)).cloned()
+    {
         reader.refuse(&key, "...", "needs a cluster key: omit this setting, or --insecure-dev");
     }
     security
+}
+
+fn proxies(reader: &mut SettingsReader) -> Vec<IpNet> {
+    let names = reader.names("gateway.proxies", Vec::new());
+    let parse = |text: &String| {
+        let network = text.parse().or_else(|_| text.parse::<IpAddr>().map(IpNet::from));
+        let problem = "is not an IP address, or a network such as \"10.0.0.0/8\"";
+        network.map_err(|_| reader.refuse("gateway.proxies", format!("{text:?}"), problem)).ok()
+    };
+    names.iter().filter_map(parse).collect()
 }
 
 /// Host names without ports, converted to lower case.

@@ -24,8 +24,12 @@ mod secrets;
 mod units;
 mod validate;
 
-use corduroy_log::{Config, world::real::{AnonymousMemory, ConnectionLimits}};
+use corduroy_log::{
+    Config,
+    world::real::{AnonymousMemory, ConnectionLimits},
+};
 use corduroy_tls::ClusterKey;
+use ipnet::IpNet;
 use std::{net::SocketAddr, path::PathBuf, time::Duration};
 
 pub(crate) use self::validate::{reachable_address, split_address};
@@ -86,11 +90,13 @@ impl NodeConfig {
 pub struct SecurityConfig {
     /// Bytes of memory that all connections and requests without credentials may add to the node.
     pub anonymous_bytes: u64,
+    /// Reverse proxies whose header `X-Forwarded-For` the audit log believes.
+    pub proxies: Vec<IpNet>,
 }
 
 impl Default for SecurityConfig {
     fn default() -> Self {
-        SecurityConfig { anonymous_bytes: 64 << 20 }
+        SecurityConfig { anonymous_bytes: 64 << 20, proxies: Vec::new() }
     }
 }
 

@@ -9,23 +9,27 @@
 use super::failure::Failure;
 use crate::{
     access::{
-        NotSignedIn, Principal, Right,
+        Principal, Right,
         RouteAccess::{self, Needs, Public, Topic},
     },
-    audit::AuditEvent,
-    authentication::{anonymous::{self, AnonymousRequest}, authenticate_token, bearer_token, check_late_body},
-    http::access::address,
+    audit::{AuditEvent, Outcome},
+    authentication::{
+        RequestAudit,
+        anonymous::{self, AnonymousRequest},
+        authenticate_token, bearer_token, check_late_body,
+    },
     shared::Shared,
 };
 use axum::{
     extract::Request,
     http::request::Parts,
     middleware::{self, Next},
-response::Response,
+    response::Response,
 };
 use corduroy_log::{Log, world::real::ClientConnection};
-use std::{collections::HashMap, net::IpAddr, sync::Arc};
-use tonic::{Status, service::Routes};
+use std::{collections::HashMap, sync::Arc};
+use tonic::{Code, Status, service::Routes};
+use tonic_types::StatusExt as _;
 
 const SIGNED_IN: RouteAccess = Needs(&[]);
 const STATUS: RouteAccess = Needs(&[Right::Metrics]);
@@ -108,7 +112,7 @@ async fn serve(shared: &Shared, methods: &MethodTable, request: Request, next: N
     let count = |call: &Parts| AnonymousRequest::begin(&connection, call).ok_or_else(anonymous::no_memory);
     // The check may wait for the cluster map. Meanwhile the body is not read.
     let waiting = if connection.is_signed_in() { None } else { Some((count(&call)?, connection.charge_input())) };
-    let principal = admit(shared, methods, &call).await?;
+    let Caller { principal, audit, .. } = admit(shared, methods, &call).await?;
     drop(waiting);
     call.extensions.insert(principal.clone());
     if shared.security().is_some() && principal.name().is_empty() {
@@ -120,36 +124,55 @@ async fn serve(shared: &Shared, methods: &MethodTable, request: Request, next: N
     // That service checks each message itself, so that its streams outlast a change of other rights.
     let is_log = call.uri.path().starts_with("/corduroy.v1.Log/");
     let body = if is_log { body } else { check_late_body(shared, &principal, body, None) };
-    Ok(next.run(Request::from_parts(call, body)).await)
+    call.extensions.insert(audit.clone());
+    let response = next.run(Request::from_parts(call, body)).await;
+    // An error before the first message is in the headers.
+    record_outcome(&audit, &Status::from_header_map(response.headers()).unwrap_or_else(|| Status::ok("")));
+    Ok(response)
+}
+
+fn record_outcome(audit: &RequestAudit, status: &Status) {
+    let outcome = match status.code() {
+        Code::Ok => Outcome::Succeeded,
+        Code::Unauthenticated | Code::PermissionDenied => Outcome::Refused,
+        Code::Unknown | Code::DeadlineExceeded => Outcome::Unknown,
+        _ => Outcome::Failed,
+    };
+    let rule = status.get_details_error_info().and_then(|mut info| info.metadata.remove("rule"));
+    audit.finish(outcome, status.message(), rule.as_deref());
 }
 
 /// Checks the sender of a call and returns it.
-async fn admit(shared: &Shared, methods: &MethodTable, call: &Parts) -> Result<Principal, Status> {
+async fn admit(shared: &Shared, methods: &MethodTable, call: &Parts) -> Result<Caller, Status> {
     let method = call.uri.path().trim_start_matches('/');
     let Some(access) = methods.get(method) else {
         tracing::debug!(method, "refused: `Builder::grpc_access` has no entry for this method");
         // The same answer as for a method that does not exist.
         return Err(Status::unimplemented(""));
     };
+    let caller_of = |principal: Principal| Caller {
+        shared: shared.clone(),
+        audit: RequestAudit::new(shared, call, principal.name(), method),
+        principal,
+    };
     let rights: &[Right<'_>] = match access {
-        Public => return Ok(Principal::anyone()),
+        Public => return Ok(caller_of(Principal::anyone())),
         Topic => &[],
         Needs(rights) => rights,
     };
-    let address = address(&call.extensions);
     let principal = authenticate_token(shared, bearer_token(&call.headers)).await;
- let principal = principal.and_then(|principal| anonymous::sign_in(&call.extensions, principal)).map_err(|error| {
-        if error != NotSignedIn::Unavailable {
-            shared.audit().record_refusal(AuditEvent { principal: String::new(), address, action: method.to_owned() });
-        }
-        Failure::not_signed_in(error).into_status()
-    })?;
-    let caller = Caller { shared: shared.clone(), principal, address };
+    let principal =
+        principal.and_then(|principal| anonymous::sign_in(&call.extensions, principal)).map_err(|error| {
+            let status = Failure::not_signed_in(error).into_status();
+            record_outcome(&caller_of(Principal::anyone()).audit, &status);
+            status
+        })?;
+    let caller = caller_of(principal);
     rights.iter().try_for_each(|right| caller.require(*right))?;
     if access.is_for_operators() && is_recorded(method) {
         caller.record(method.to_owned()).await?;
     }
-    Ok(caller.principal)
+    Ok(caller)
 }
 
 /// Whether the audit log gets the calls of operators and administrators: not those of methods that read. The Admin
@@ -164,16 +187,17 @@ fn is_recorded(method: &str) -> bool {
 pub(super) struct Caller {
     shared: Shared,
     principal: Principal,
-    address: Option<IpAddr>,
+    audit: RequestAudit,
 }
 
 impl Caller {
     /// Splits a request that has passed [`check`] into its sender and its message.
     pub(super) fn split<T>(shared: &Shared, request: tonic::Request<T>) -> Result<(Self, T), Status> {
-        let Some(principal) = request.extensions().get::<Principal>().cloned() else {
+        let (Some(principal), Some(audit)) = (request.extensions().get().cloned(), request.extensions().get().cloned())
+        else {
             return Err(Status::internal("defect: a call without a principal has reached its handler"));
         };
-        let mut caller = Caller { shared: shared.clone(), principal, address: address(request.extensions()) };
+        let mut caller = Caller { shared: shared.clone(), principal, audit };
         // A client may send its message long after the headers.
         caller.renew()?;
         Ok((caller, request.into_inner()))
@@ -187,7 +211,7 @@ impl Caller {
     /// Refuses a call whose sender lacks a right.
     pub(super) fn require(&self, right: Right<'_>) -> Result<(), Box<Failure>> {
         self.principal.require(right).map_err(|denied| {
-            self.shared.audit().record_refusal(self.event(right.shortened().to_string()));
+            self.audit.deny(&right.shortened().rule());
             Box::new(Failure::not_allowed(&denied))
         })
     }
@@ -205,20 +229,30 @@ impl Caller {
         Failure::not_allowed(&self.principal.access_lost(log, right).await).into_status()
     }
 
-    /// Records what an administrator is about to do. If that fails, it must not be done.
+    /// Names what an administrator is about to do. The audit log gets it with its outcome. If this fails, it must not be done.
     pub(super) async fn record(&self, action: String) -> Result<(), Status> {
-        let recorded = self.shared.audit().record_action(self.event(action)).await;
-        recorded.map_err(|error| Failure::new(&error, self.shared.opened()).into_status())
+        self.begin_change(action, false).await
     }
 
-    /// As [`Caller::record`], for an action that may be needed to free a full disk.
-    pub(super) async fn record_deletion(&self, action: String) -> Result<(), Status> {
-        let recorded = self.shared.audit().record_deletion(self.event(action)).await;
-        recorded.map_err(|error| Failure::new(&error, self.shared.opened()).into_status())
+    /// As [`Caller::record`], for an action that may be needed to free a full disk, or to lock out a thief.
+    pub(super) async fn record_urgent(&self, action: String) -> Result<(), Status> {
+        self.begin_change(action, true).await
     }
 
-    fn event(&self, action: String) -> AuditEvent {
-        AuditEvent { principal: self.principal.name().to_owned(), address: self.address, action }
+    async fn begin_change(&self, action: String, is_urgent: bool) -> Result<(), Status> {
+        self.audit.set_action(action);
+        let begun = self.audit.begin_change(is_urgent).await;
+        begun.map_err(|error| Failure::new(&error, self.shared.opened()).into_status())
+    }
+
+    /// Records that the action has failed, although its call succeeds.
+    pub(super) fn record_failure(&self, reason: &str) {
+        self.audit.finish(Outcome::Failed, reason, None);
+    }
+
+    /// Records something that has succeeded, and may be repeated often.
+    pub(super) fn record_repeated(&self, action: String) {
+        self.shared.audit().record_repeated(AuditEvent { action, ..self.audit.event() });
     }
 }
 

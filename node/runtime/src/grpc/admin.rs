@@ -9,7 +9,7 @@ use corduroy_log::{
     AccessGrant, CLUSTER_TOPIC, Consistency, Log, LogError, Member, MemberState, Move, NewTopic, NodeAddress,
     PartitionId, Timestamp, Topic, view::ViewStatus, wal::DiskSpace, world::Clock as _,
 };
-use corduroy_proto::v1::{self, admin_server, read_replica_request::Part};
+use corduroy_proto::v1::{self, admin_server, read_replica_response::Part};
 use corduroy_tls::Token;
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
@@ -57,19 +57,23 @@ impl AdminApi {
 
     /// Changes the settings that a request names.
     async fn alter(&self, caller: &Caller, request: v1::AlterTopicRequest) -> Result<Topic, Status> {
-        let (log, v1::AlterTopicRequest { name, replication, retention }) = (self.log()?, request);
+        let v1::AlterTopicRequest { name, replication, retention } = request;
+        let replicas = (replication > 0).then(|| format!("{replication} replicas"));
+        let kept = retention.map(|kept| format!("retention of {} s, {} bytes (0: no limit)", kept.seconds, kept.bytes));
+        let changes: Vec<String> = replicas.into_iter().chain(kept).collect();
+        caller.record_urgent(format!("alter topic {name}: {}", changes.join("; "))).await?;
+        let log = self.log()?;
+        if name == CLUSTER_TOPIC {
+            return Err(self.invalid(format!("{name} has a replica on every node, and its settings cannot be changed")));
+        }
         if retention.is_some() && name != crate::audit::TOPIC {
             routing::check_cursors(&name).map_err(|error| self.status(&error))?;
         }
         let mut altered = Err(LogError::Invalid("nothing to change: set the replication or the retention".into()));
         if replication > 0 {
-            caller.record(format!("alter topic {name}: {replication} replicas")).await?;
             altered = Ok(log.set_replication(&name, replication).await.map_err(|error| self.status(&error))?);
         }
-        if let Some(retention @ v1::Retention { seconds, bytes }) = retention {
-            caller
-                .record_deletion(format!("alter topic {name}: retention of {seconds} s, {bytes} bytes (0: no limit)"))
-                .await?;
+        if let Some(retention) = retention {
             altered = log.set_retention(&name, retention.into()).await;
         }
         altered.map_err(|error| self.status(&error))
@@ -107,8 +111,11 @@ impl admin_server::Admin for AdminApi {
     ) -> Result<Response<v1::CreateTopicResponse>, Status> {
         let (caller, request) = Caller::split(&self.shared, request)?;
         let v1::CreateTopicRequest { name, partitions, replication, key_index, service, retention } = request;
-        routing::check_writable(&self.shared, &name).map_err(|error| self.status(&error))?;
         caller.record(format!("create topic {name}")).await?;
+        if name.starts_with('_') {
+            return Err(self.invalid("a name that begins with '_' is reserved for a topic of the nodes".into()));
+        }
+        routing::check_writable(&self.shared, &name).map_err(|error| self.status(&error))?;
         let log = self.log()?;
         let service = Some(service).filter(|service| !service.is_empty());
         let retention = retention.unwrap_or_default().into();
@@ -139,6 +146,7 @@ impl admin_server::Admin for AdminApi {
         request: Request<v1::DeleteTopicRequest>,
     ) -> Result<Response<v1::DeleteTopicResponse>, Status> {
         let (caller, v1::DeleteTopicRequest { name, force }) = Caller::split(&self.shared, request)?;
+        caller.record_urgent(format!("delete topic {name}")).await?;
         if !self.shared.registry().is_service_topic(self.log()?, &name) {
             routing::check_writable(&self.shared, &name).map_err(|error| self.status(&error))?;
         } else if !force {
@@ -146,7 +154,6 @@ impl admin_server::Admin for AdminApi {
                 "{name} is the topic of a service and holds its data: add --force to delete its state, too"
             )));
         }
-        caller.record_deletion(format!("delete topic {name}")).await?;
         self.log()?.delete_topic(&name).await.map_err(|error| self.status(&error))?;
         Ok(Response::new(v1::DeleteTopicResponse {}))
     }
@@ -184,11 +191,15 @@ impl admin_server::Admin for AdminApi {
         request: Request<v1::ReadReplicaRequest>,
     ) -> Result<Response<v1::ReadReplicaResponse>, Status> {
         let (caller, request) = Caller::split(&self.shared, request)?;
-        // Each pass of a backup sends this request.
-        if request.partition == PartitionId::CLUSTER.0 && request.part == Some(Part::End(true)) {
-            caller.record("back up the cluster".into()).await?;
+        let log = self.log()?;
+        let topic_id = PartitionId(request.partition).topic();
+        let topic = log.topics().into_iter().find(|topic| topic.id == topic_id);
+        let response = Box::pin(log.read_replica(request)).await;
+        if matches!(response.part, Some(Part::Entries(_) | Part::Base(_))) {
+            let name = topic.as_ref().map_or(CLUSTER_TOPIC, |topic| &topic.name);
+            caller.record_repeated(format!("back up topic {name}"));
         }
-        Ok(Response::new(Box::pin(self.log()?.read_replica(request)).await))
+        Ok(Response::new(response))
     }
 
     async fn create_access(
@@ -253,8 +264,11 @@ impl admin_server::Admin for AdminApi {
         request: Request<v1::RevokeAccessRequest>,
     ) -> Result<Response<v1::RevokeAccessResponse>, Status> {
         let (caller, v1::RevokeAccessRequest { name }) = Caller::split(&self.shared, request)?;
-        caller.record(format!("revoke access {name}")).await?;
+        caller.record_urgent(format!("revoke access {name}")).await?;
         let existed = self.log()?.revoke_access(&name).await.map_err(|error| self.status(&error))?;
+        if !existed {
+            caller.record_failure("there are no credentials with this name");
+        }
         Ok(Response::new(v1::RevokeAccessResponse { existed }))
     }
 }

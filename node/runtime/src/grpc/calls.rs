@@ -49,7 +49,7 @@ impl GrpcCalls {
         let principal = principal(&extensions)?;
         let fingerprint = fingerprint("gRPC", method, &asked.encode_to_vec());
         let call = Call::mutation(self.services.clone(), self.state.clone(), principal, &headers, fingerprint);
-        Ok((call.map_err(|problem| failure::from_problem(&problem))?, asked))
+        Ok((call.map_err(|problem| failure::from_problem(&problem))?.audited(&extensions), asked))
     }
 }
 

@@ -6,7 +6,7 @@ use corduroy_log::world::real::{ClientConnection, ClientListener, ClientStream};
 use futures::{Stream, TryStreamExt as _};
 use std::{
     io::{self, IoSlice},
-mem,
+    mem,
     pin::Pin,
     task::{Context, Poll, ready},
 };
@@ -33,7 +33,12 @@ pub(super) struct Connection {
 /// All connections of a listener.
 pub(super) fn incoming(listener: ClientListener) -> impl Stream<Item = io::Result<Connection>> {
     listener.incoming().map_ok(|stream| Connection {
-        client: stream.connection(), stream, header: Vec::new(), payload: PREFACE_LEN, must_yield: false, is_write_blocked: false,
+        client: stream.connection(),
+        stream,
+        header: Vec::new(),
+        payload: PREFACE_LEN,
+        must_yield: false,
+        is_write_blocked: false,
     })
 }
 
@@ -93,7 +98,7 @@ impl AsyncRead for Connection {
 impl AsyncWrite for Connection {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         let result = Pin::new(&mut self.stream).poll_write(cx, bytes);
-self.note_write(cx, result)
+        self.note_write(cx, result)
     }
 
     fn poll_write_vectored(
@@ -102,7 +107,7 @@ self.note_write(cx, result)
         parts: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
         let result = Pin::new(&mut self.stream).poll_write_vectored(cx, parts);
-self.note_write(cx, result)
+        self.note_write(cx, result)
     }
 
     fn is_write_vectored(&self) -> bool {
@@ -111,7 +116,7 @@ self.note_write(cx, result)
 
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         let result = Pin::new(&mut self.stream).poll_flush(cx);
-self.note_write(cx, result)
+        self.note_write(cx, result)
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {

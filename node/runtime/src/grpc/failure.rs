@@ -139,7 +139,7 @@ impl Failure {
 
     /// The error of a call whose principal lacks a right.
     pub fn not_allowed(denied: &AccessDenied) -> Self {
-        if denied.is_temporary {
+        if denied.rule.is_none() {
             return Failure::not_signed_in(NotSignedIn::Unavailable);
         }
         Failure::plain(Code::PermissionDenied, "NOT_ALLOWED", denied.to_string())

@@ -93,7 +93,11 @@ impl Forwarder {
         }))
     }
 
-    async fn connect(&self, node: &NodeAddress, key: &(NodeId, String)) -> Result<Channel, Box<dyn Error + Send + Sync>> {
+    async fn connect(
+        &self,
+        node: &NodeAddress,
+        key: &(NodeId, String),
+    ) -> Result<Channel, Box<dyn Error + Send + Sync>> {
         if let Some(channel) = self.channels().get(key) {
             return Ok(channel.clone());
         }

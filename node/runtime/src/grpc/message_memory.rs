@@ -11,7 +11,10 @@
 //!
 //! Each principal gets only a share of the memory, and of the calls. Anonymous calls have a memory of their own.
 use super::failure::Failure;
-use crate::{access::{NotSignedIn, Principal, Quota, QuotaPermit}, authentication::anonymous::{AnonymousRequest, keep_with}};
+use crate::{
+    access::{NotSignedIn, Principal, Quota, QuotaPermit},
+    authentication::anonymous::{AnonymousRequest, keep_with},
+};
 use axum::{
     body::{Body, Bytes},
     extract::Request,
@@ -28,10 +31,7 @@ use std::{
     task::{Context, Poll, ready},
     time::Duration,
 };
-use tokio::{
-    sync::oneshot,
-    time::timeout,
-};
+use tokio::{sync::oneshot, time::timeout};
 use tonic::{Status, service::Routes};
 
 /// Memory for incomplete requests, in bytes per port.
@@ -90,7 +90,9 @@ fn limit_to(routes: Routes, requests: MemoryPool, responses: MemoryPool) -> Rout
             if request.extensions().get::<AnonymousRequest>().is_some() {
                 return next.run(request).await;
             }
-            let Some(call) = call else { return Failure::not_signed_in(NotSignedIn::OverQuota).into_status().into_http() };
+            let Some(call) = call else {
+                return Failure::not_signed_in(NotSignedIn::OverQuota).into_status().into_http();
+            };
             let connection = request.extensions().get::<ClientConnection>().cloned().unwrap_or_default();
             let memory = ResponseMemory { pool: responses, connection: connection.clone(), queued: Arc::default() };
             request.extensions_mut().insert(memory.clone());

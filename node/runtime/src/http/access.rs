@@ -1,20 +1,24 @@
 //! Access over HTTP: adds the principal to each request, and checks whether it may use the route.
 //!
 //! ```text
-//! request ──▶ authenticate ──▶ check, in each route ──▶ handler
-//!                                └▶ 403, or 401; browsers are sent to /_corduroy/sign-in instead
+//! request ──▶ authenticate ──▶ audit ──▶ check, in each route ──▶ handler
+//!                                          └▶ 403, or 401; browsers are sent to /_corduroy/sign-in instead
 //! ```
 //!
 //! **Invariant**: a request without a principal is refused, also if the console sends it within this process.
 use super::{MAX_BODY, SIGN_IN, origin, pages::escaped, problem::Problem};
 use crate::{
     access::{NotSignedIn, Principal, Right, RouteAccess},
-    audit::{self, AuditEvent},
-    authentication::{self, anonymous::{self, AnonymousRequest}},
+    audit::{self, Outcome},
+    authentication::{
+        self, RequestAudit,
+        anonymous::{self, AnonymousRequest},
+    },
     shared::Shared,
 };
 use axum::{
-    body::HttpBody as _, extract::{ConnectInfo, FromRequestParts as _, MatchedPath, RawPathParams, Request},
+    body::HttpBody as _,
+    extract::{ConnectInfo, FromRequestParts as _, RawPathParams, Request},
     http::{Extensions, HeaderMap, HeaderName, HeaderValue, Method, StatusCode, header, request::Parts},
     middleware::Next,
     response::{IntoResponse as _, Redirect, Response},
@@ -22,10 +26,7 @@ use axum::{
 use blake3::Hash;
 use corduroy_log::world::real::ClientConnection;
 use corduroy_tls::ClusterKey;
-use std::{
-    net::{IpAddr, SocketAddr},
-    sync::Arc,
-};
+use std::{net::SocketAddr, sync::Arc};
 
 /// Request header of the updates of a page, and response header that makes the browser load the whole page.
 const UPDATE: HeaderName = HeaderName::from_static("hx-request");
@@ -112,39 +113,48 @@ pub(crate) fn accepts_html(headers: &HeaderMap) -> bool {
     headers.get(header::ACCEPT).is_some_and(|value| value.to_str().is_ok_and(|types| types.contains("text/html")))
 }
 
-/// Returns the principal of a request if it may use a route with this access. Refusals go to the audit log, and so do
-/// the changes of operators and administrators.
-pub(crate) async fn check(access: RouteAccess, parts: &mut Parts) -> Result<Principal, Problem> {
-    let outcome = allowed_principal(access, parts).await;
-    let route = parts.extensions.get::<MatchedPath>().map_or("", MatchedPath::as_str);
-    record(outcome, access.is_for_operators(), route, parts).await
+/// Gives the audit log the outcome of an authenticated request, if it is refused or has called [`begin_change`].
+pub(crate) async fn audited<F: Future<Output = Response>>(
+    request: Request,
+    serve: impl FnOnce(Request) -> F,
+) -> Response {
+    let (mut parts, body) = request.into_parts();
+    let receiver = parts.extensions.get::<ReceivingNode>().filter(|node| node.0.security().is_some());
+    let audit = receiver.filter(|_| !is_query(&parts)).map(|ReceivingNode(shared)| {
+        let principal = parts.extensions.get().map_or("", Principal::name);
+        RequestAudit::new(shared, &parts, principal, &format!("{} {}", parts.method, parts.uri.path()))
+    });
+    if let Some(audit) = &audit {
+        parts.extensions.insert(audit.clone());
+    }
+    let response = serve(Request::from_parts(parts, body)).await;
+    let outcome = match response.status().as_u16() {
+        ..400 => Outcome::Succeeded,
+        401 | 403 => Outcome::Refused,
+        504 => Outcome::Unknown,
+        _ => Outcome::Failed,
+    };
+    let problem = response.extensions().get::<Problem>();
+    let rule = problem.and_then(|problem| problem.extras().get("rule")?.as_str());
+    audit.inspect(|audit| audit.finish(outcome, problem.map_or("", Problem::detail), rule));
+    response
 }
 
-/// Records the outcome of a check in the audit log, if it belongs there, and returns it.
-pub(crate) async fn record(
-    outcome: Result<Principal, Problem>,
-    is_for_operators: bool,
-    route: &str,
-    parts: &Parts,
-) -> Result<Principal, Problem> {
-    let receiving = parts.extensions.get::<ReceivingNode>().filter(|_| !is_query(parts));
-    let Some(ReceivingNode(shared)) = receiving.cloned() else { return outcome };
-    let event = || AuditEvent {
-        principal: parts.extensions.get::<Principal>().map_or("", Principal::name).to_owned(),
-        address: address(&parts.extensions),
-        action: format!("{} {route}", parts.method),
-    };
-    match &outcome {
-        Err(problem) if problem.is("not-allowed") || problem.is("not-signed-in") => {
-            shared.audit().record_refusal(event());
-        }
-        Ok(_) if is_for_operators && !parts.method.is_safe() => {
-            let recorded = shared.audit().record_action(event()).await;
-            recorded.map_err(|error| Problem::of_read(&error, audit::TOPIC))?;
-        }
-        _ => {}
+/// Returns the principal of a request if it may use a route with this access.
+pub(crate) async fn check(access: RouteAccess, parts: &mut Parts) -> Result<Principal, Problem> {
+    let principal = allowed_principal(access, parts).await?;
+    if access.is_for_operators() {
+        begin_change(parts).await?;
     }
-    outcome
+    Ok(principal)
+}
+
+/// Must be called before the handler of a route for operators or administrators.
+pub(crate) async fn begin_change(parts: &Parts) -> Result<(), Problem> {
+    match parts.extensions.get::<RequestAudit>().filter(|_| !parts.method.is_safe()) {
+        Some(audit) => audit.begin_change(false).await.map_err(|error| Problem::of_read(&error, audit::TOPIC)),
+        None => Ok(()),
+    }
 }
 
 async fn allowed_principal(access: RouteAccess, parts: &mut Parts) -> Result<Principal, Problem> {
@@ -196,15 +206,11 @@ pub(crate) fn for_same_client(extensions: &Extensions) -> Extensions {
     }
     let mut copied = Extensions::new();
     copy::<Principal>(extensions, &mut copied);
-    copy::<ClientConnection>(extensions, &mut copied);
+    if let Some(address) = extensions.get::<RequestAudit>().and_then(|audit| audit.event().address) {
+        copied.insert(ConnectInfo(SocketAddr::new(address, 0)));
+    }
     copy::<ReceivingNode>(extensions, &mut copied);
     copied
-}
-
-/// The IP address of the client of an HTTP or gRPC request. The servers add its connection to the extensions.
-pub(crate) fn address(extensions: &Extensions) -> Option<IpAddr> {
-    let of_own_listener = || Some(extensions.get::<ConnectInfo<SocketAddr>>()?.ip());
-    extensions.get::<ClientConnection>().map_or_else(of_own_listener, ClientConnection::address)
 }
 
 /// Whether the node has received a request over TLS.
@@ -254,13 +260,6 @@ mod tests {
         let request = request.body(Body::empty()).expect("a request");
         let Ok(response) = routes.layer(middleware::from_fn(offer_sign_in)).oneshot(request).await;
         response
-    }
-
-    #[test]
-    fn client_of_an_own_listener_has_an_address() {
-        let mut extensions = Extensions::new();
-        extensions.insert(ConnectInfo(SocketAddr::from(([10, 0, 0, 7], 40_000))));
-        assert_eq!(address(&extensions), Some([10, 0, 0, 7].into()));
     }
 
     #[tokio::test]

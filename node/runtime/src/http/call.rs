@@ -11,10 +11,11 @@ use super::{
 };
 use crate::{
     access::{Principal, Right},
+    authentication::RequestAudit,
     client::{AggregateHistory, CommandAnswer, CommandError, CommandOptions, QueryResult, ReplayEnd, Services},
     service::{At, FoundPage, IndexKey, Service, Ticket, partition_of},
 };
-use axum::http::{HeaderMap, HeaderName, HeaderValue};
+use axum::http::{Extensions, HeaderMap, HeaderName, HeaderValue};
 use bytes::Bytes;
 use corduroy_log::{Consistency, Log, LogError, Timestamp};
 use corduroy_proto::runtime::{Position, QueryAnswer, ScanCall, query_call};
@@ -38,6 +39,7 @@ pub struct Call {
     freshness: Freshness,
     state: Arc<HandlerState>,
     principal: Principal,
+    audit: Option<RequestAudit>,
     session: Session,
     /// Hash of the request, to detect another one with the same idempotency key. `None` for reads.
     fingerprint: Option<u64>,
@@ -70,7 +72,17 @@ impl Call {
         let principal = principal.clone();
         let session = session::of(headers);
         let progress = Mutex::default();
-        Call { services, freshness, state, principal, session, fingerprint: None, key: OnceLock::new(), progress }
+        Call {
+            services,
+            freshness,
+            state,
+            principal,
+            audit: None,
+            session,
+            fingerprint: None,
+            key: OnceLock::new(),
+            progress,
+        }
     }
 
     /// Creates a call that changes something. It takes effect once, even if the request is sent again with the same
@@ -87,6 +99,16 @@ impl Call {
             call.key.get_or_init(|| given);
         }
         Ok(Call { fingerprint: Some(fingerprint), ..call })
+    }
+
+    /// Connects the call to the audit record of the request with these extensions.
+    pub(crate) fn audited(self, extensions: &Extensions) -> Self {
+        Call { audit: extensions.get().cloned(), ..self }
+    }
+
+    /// Tells the audit log what a [`Route`](super::Route) or a gRPC method changes, if its path does not: an id, a URL.
+    pub fn audit_object(&self, object: &str) {
+        self.audit.iter().for_each(|audit| audit.add_object(object));
     }
 
     fn progress(&self) -> MutexGuard<'_, Progress> {

@@ -63,6 +63,7 @@ impl HttpCall {
         let is_https = access::is_https(&parts.extensions);
         let cluster_key = access::cluster_key(&parts.extensions);
         let upgrade = Mutex::new(WebSocketUpgrade::from_request_parts(&mut parts, &()).await.ok());
+        let extensions = parts.extensions.clone();
         let body = read_body(Request::from_parts(parts, body), BODY_TIMEOUT).await?;
         let call = if method.is_safe() {
             let freshness =
@@ -70,7 +71,7 @@ impl HttpCall {
             Call::read(services, state, principal, &headers, freshness)
         } else {
             let fingerprint = idempotency::fingerprint(method.as_str(), &path, &body);
-            Call::mutation(services, state, principal, &headers, fingerprint)?
+            Call::mutation(services, state, principal, &headers, fingerprint)?.audited(&extensions)
         };
         Ok(HttpCall { call, path, params, query, headers, is_https, cluster_key, upgrade, body })
     }
@@ -169,7 +170,9 @@ pub(crate) async fn read_body(request: Request, within: Duration) -> Result<Byte
     let late = |_| Problem::new("too-slow", format!("the request body did not arrive within {within:?}"));
     let body = timeout(within, Bytes::from_request(request, &())).await.map_err(late)?;
     body.map_err(|rejection| match rejection.status() {
-        StatusCode::PAYLOAD_TOO_LARGE => Problem::new("too-large", "the request body is larger than 1 MiB, or than the limit of this route"),
+        StatusCode::PAYLOAD_TOO_LARGE => {
+            Problem::new("too-large", "the request body is larger than 1 MiB, or than the limit of this route")
+        }
         _ => Problem::malformed("body", rejection.body_text()),
     })
 }

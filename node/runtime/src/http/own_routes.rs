@@ -254,7 +254,7 @@ impl OwnRoutes {
     }
 
     pub(crate) async fn serve(&self, request: Request) -> Response {
-        let Inner { http, shared, state, .. } = &*self.0;
+        let Inner { http, shared, .. } = &*self.0;
         let is_secured = shared.security().is_some();
         // With a cluster key, a page under a foreign host name has neither a token nor a session.
         if !is_secured && let Err(problem) = origin::check_host(&self.0.host_names, &request) {
@@ -281,10 +281,24 @@ impl OwnRoutes {
             }
             _ => {}
         }
-        let (parts, body) = match rule {
-            Some([]) => request.into_parts(),
-            _ => access::authenticate(shared, request, self.0.accepts_session).await.into_parts(),
+        let request = match rule {
+            Some([]) => request,
+            _ => access::authenticate(shared, request, self.0.accepts_session).await,
         };
+        let has_options = has_handler(&Method::OPTIONS);
+        access::audited(request, |request| self.serve_by_rule(request, rule, path, has_options)).await
+    }
+
+    /// `has_options`: whether the path has a handler for `OPTIONS`.
+    async fn serve_by_rule(
+        &self,
+        request: Request,
+        rule: Option<&[Right<'static>]>,
+        path: &str,
+        has_options: bool,
+    ) -> Response {
+        let Inner { shared, state, .. } = &*self.0;
+        let (parts, body) = request.into_parts();
         match admit(rule, path, &parts).await {
             Ok(_) if access::is_query(&parts) => StatusCode::NO_CONTENT.into_response(),
             Ok(principal) => {
@@ -293,7 +307,7 @@ impl OwnRoutes {
             }
             Err(problem) => {
                 let mut response = problem.with_request(parts.uri.path(), None).into_response();
-                if !has_handler(&Method::OPTIONS) {
+                if !has_options {
                     self.add_cors_headers(parts, &mut response).await;
                 }
                 response
@@ -327,7 +341,7 @@ impl OwnRoutes {
 
 /// Returns the principal of a request if the rule of its route allows it. `path` names the route.
 async fn admit(rule: Option<&[Right<'static>]>, path: &str, parts: &Parts) -> Result<Principal, Problem> {
-    let outcome = match rule {
+    let principal = match rule {
         Some([]) => return Ok(Principal::anyone()),
         Some(rights) => access::principal_with(rights, &parts.extensions),
         None => access::principal_with(&[], &parts.extensions).and_then(|_| {
@@ -335,8 +349,11 @@ async fn admit(rule: Option<&[Right<'static>]>, path: &str, parts: &Parts) -> Re
             let route = if is_fallback { path.to_owned() } else { format!("{} {path}", parts.method) };
             Err(Problem::new("not-allowed", no_rule(&route)))
         }),
-    };
-    access::record(outcome, rule.unwrap_or_default().iter().any(Right::is_of_operators), path, parts).await
+    }?;
+    if rule.unwrap_or_default().iter().any(Right::is_of_operators) {
+        access::begin_change(parts).await?;
+    }
+    Ok(principal)
 }
 
 fn no_rule(route: &str) -> String {

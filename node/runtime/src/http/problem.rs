@@ -250,7 +250,11 @@ impl Problem {
 
 impl From<NotSignedIn> for Problem {
     fn from(reason: NotSignedIn) -> Self {
-        let name = match reason { NotSignedIn::Unavailable => "no-quorum", NotSignedIn::OverQuota => "overloaded", _ => "not-signed-in" };
+        let name = match reason {
+            NotSignedIn::Unavailable => "no-quorum",
+            NotSignedIn::OverQuota => "overloaded",
+            _ => "not-signed-in",
+        };
         Problem::new(name, reason.to_string())
     }
 }
@@ -263,7 +267,10 @@ impl From<Refusal> for Problem {
 
 impl From<AccessDenied> for Problem {
     fn from(denied: AccessDenied) -> Self {
-        Problem::new("not-allowed", denied.to_string())
+        match &denied.rule {
+            Some(rule) => Problem::new("not-allowed", denied.to_string()).with("rule", rule.as_str()),
+            None => NotSignedIn::Unavailable.into(),
+        }
     }
 }
 

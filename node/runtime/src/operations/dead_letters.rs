@@ -137,6 +137,7 @@ fn parse_id(id: &str) -> Option<(ServicePartition<'_>, u64)> {
 
 /// The partition and the number in an id, if the partition exists.
 fn locate<'i>(call: &Call, id: &'i str) -> Result<(ServicePartition<'i>, u64), Problem> {
+    call.audit_object(id);
     let (at, letter) = parse_id(id).ok_or_else(|| unknown(id))?;
     if call.service_partitions(Some(at.service)).contains(&at) { Ok((at, letter)) } else { Err(unknown(id)) }
 }
@@ -265,6 +266,7 @@ pub(crate) struct RedriveResult {
 
 /// Retries all dead letters that match a filter, one after the other.
 pub(crate) async fn retry_all(call: &Call, filter: &Filter) -> Result<RedriveResult, Problem> {
+    [&filter.service, &filter.reason, &filter.key].into_iter().flatten().for_each(|text| call.audit_object(text));
     let mut outcome = RedriveResult::default();
     for letter in find_all(call, filter).await? {
         match retry_at(call, &letter.place(), letter.number).await {

@@ -194,11 +194,12 @@ impl Site {
         let table = self.table();
         self.shared.insert(Arc::new(self.document(&table, &paths)?));
         let state = Arc::new(HandlerState::new(self.shared.clone(), self.problems.clone()));
+        let audit = middleware::from_fn(|request, next: Next| access::audited(request, |request| next.run(request)));
         let table = routes::router(&shared.services(), &state, table);
         let own = self.own.pop().map(|own| OwnRoutes::on_port_of_node(own, shared, &state)).transpose()?;
         let own = own.map(|own| (paths.clone(), own));
 
-        let api = dispatch(shared.node(), Vec::new(), table.clone(), own.clone());
+        let api = dispatch(shared.node(), Vec::new(), table.clone().layer(audit.clone()), own.clone());
         let console = console::routes(shared.services(), &state, api, self.version(), self.all_pages());
         let gateway = Gateway {
             shared: shared.clone(),
@@ -215,7 +216,8 @@ impl Site {
             async move { access::authenticate(&receiver, request, true).await }
         };
         let routes = node_routes(gateway, paths.has_index).merge(table).merge(console);
-        let routes = routes.layer(middleware::from_fn(record)).layer(middleware::map_request(authenticate));
+        let routes =
+            routes.layer(middleware::from_fn(record)).layer(audit).layer(middleware::map_request(authenticate));
         let routes = with_node_rules(origin::names(shared.config()), routes);
         Ok((dispatch(shared.node(), self.aliases, routes, own), state))
     }

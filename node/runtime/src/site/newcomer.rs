@@ -28,6 +28,11 @@ pub(crate) fn serve_newcomer(
     let routes = Router::new().route("/livez", get(health::live)).route(LIVENESS, get(health::liveness));
     let routes = with_node_rules(origin::names(config), routes.fallback(unready));
     let app = dispatch(config.log.node, site.aliases.clone(), routes, None);
-    let listener = ClientListener::with_limits(listener, Protocol::Http1, tls.filter(|_| config.is_https()), config.connection_limits());
+    let listener = ClientListener::with_limits(
+        listener,
+        Protocol::Http1,
+        tls.filter(|_| config.is_https()),
+        config.connection_limits(),
+    );
     Box::pin(server::serve(listener, app, HEADER_TIMEOUT, pending()))
 }

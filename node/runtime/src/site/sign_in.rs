@@ -5,15 +5,15 @@
 use super::Gateway;
 use crate::{
     audit::AuditEvent,
-    authentication::{authenticate_token, bearer_token},
+    authentication::{RequestAudit, authenticate_token, bearer_token},
     console,
-    http::{BODY_TIMEOUT, SIGN_IN, access, problem::Problem, read_body},
+    http::{BODY_TIMEOUT, SIGN_IN, problem::Problem, read_body},
     program,
 };
 use axum::{
-    Json,
+    Extension, Json,
     extract::{RawQuery, Request, State},
-    http::{HeaderMap, StatusCode, header},
+    http::{HeaderMap, header},
     response::{IntoResponse as _, Redirect, Response},
 };
 use blake3::Hash;
@@ -76,7 +76,7 @@ pub(super) async fn page(RawQuery(query): RawQuery) -> Response {
 
 /// Handles `POST /_corduroy/sign-in`, a form with a token or a code.
 pub(super) async fn sign_in(State(gateway): State<Gateway>, request: Request) -> Response {
-    let address = access::address(request.extensions());
+    let address = request.extensions().get::<RequestAudit>().and_then(|audit| audit.event().address);
     let form = match read_body(request, BODY_TIMEOUT).await {
         Ok(form) => form,
         Err(problem) => return problem.with_request(SIGN_IN, None).into_response(),
@@ -93,25 +93,18 @@ pub(super) async fn sign_in(State(gateway): State<Gateway>, request: Request) ->
         })
     };
     let principal = match token {
-        Ok(token) => authenticate_token(&gateway.shared, token.as_deref()).await.map_err(|reason| reason.to_string()),
-        Err(reason) => Err(reason),
+        Ok(token) => authenticate_token(&gateway.shared, token.as_deref()).await.map_err(Problem::from),
+        Err(reason) => Err(Problem::new("not-signed-in", reason)),
     };
-    let event = |principal: &str| AuditEvent { principal: principal.into(), address, action: "sign in".into() };
     let principal = match principal {
         Ok(principal) => principal.name().to_owned(),
-        Err(reason) => {
-            gateway.shared.audit().record_refusal(event(""));
-            let page = console::sign_in_page(next, Some(&reason)).await;
-            return (StatusCode::UNAUTHORIZED, page).into_response();
+        Err(problem) => {
+            let page = console::sign_in_page(next, Some(problem.detail())).await;
+            return (problem.status(), Extension(problem), page).into_response();
         }
     };
     let cookie = gateway.shared.sessions().and_then(|sessions| sessions.sign_in(&principal));
-    // Operators need the console most when there is no quorum, so it does not depend on the audit log.
-    if cookie.is_some()
-        && let Err(error) = gateway.shared.audit().record_sign_in(event(&principal)).await
-    {
-        tracing::warn!(principal, %error, "the audit log lacks a sign-in");
-    }
+    gateway.shared.audit().record_repeated(AuditEvent { principal, address, action: "sign in".into() });
     (cookie.map(|cookie| [(header::SET_COOKIE, cookie)]), Redirect::to(next)).into_response()
 }
 
@@ -144,7 +137,7 @@ fn local_path(next: &str) -> &str {
 mod tests {
     use super::*;
     use crate::{access::CLUSTER_KEY, security::tests::config, shared::Shared};
-    use axum::{Router, body::Body};
+    use axum::{Router, body::Body, http::StatusCode};
     use corduroy_tls::ClusterKey;
     use std::time::SystemTime;
 

@@ -151,14 +151,14 @@ impl ChainEnd {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::audit::{AuditEvent, verify};
+    use crate::audit::{AuditEvent, Outcome, verify};
     use corduroy_log::testing::{Sim, SimCluster, SimWorld};
 
     const RECORDS: usize = 20;
 
     async fn write_one(log: &Log<SimWorld>, end: &mut Option<ChainEnd>, action: &str) -> Result<(), LogError> {
         let event = AuditEvent { principal: "ada".into(), address: None, action: action.into() };
-        append(log, end, &[AuditRecord::new(event, true)]).await
+        append(log, end, &[AuditRecord::new(event, Outcome::Succeeded, "")]).await
     }
 
     async fn write_records<W: World>(log: Log<W>) {
@@ -166,7 +166,7 @@ mod tests {
         for number in 0..RECORDS {
             let principal = format!("node/{}", log.node());
             let action = number.to_string();
-            let record = AuditRecord::new(AuditEvent { principal, address: None, action }, true);
+            let record = AuditRecord::new(AuditEvent { principal, address: None, action }, Outcome::Succeeded, "");
             while append(&log, &mut end, std::slice::from_ref(&record)).await.is_err() {
                 W::sleep(Duration::from_millis(50)).await;
             }

@@ -150,7 +150,7 @@ impl NodeConfig {
             log,
             join: None,
             cluster_key: None,
-security: Default::default(),
+            security: Default::default(),
             listen,
             shutdown_timeout: Duration::from_secs(5),
             services: ServiceConfig::default(),

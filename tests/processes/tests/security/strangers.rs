@@ -1,6 +1,5 @@
 //! Strangers at each port of a cluster under load: without encryption, without valid credentials, or as nodes that they
-//! are not. Those whose TLS handshakes fail have an address of their own, 127.0.0.2: a node refuses further connections
-//! from such an address.
+//! are not.
 use super::{
     calls::{call, connect},
     routes, with_new_authority,
@@ -14,7 +13,7 @@ use serde_json::Value;
 use std::{fs, net::SocketAddr, path::Path, time::Duration};
 use tokio::{
     io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _},
-    net::{TcpSocket, TcpStream},
+    net::TcpStream,
     time::timeout,
 };
 use tonic::Code;
@@ -95,9 +94,7 @@ async fn assert_unproven_refused(ports: [u16; 3], key: &ClusterKey) {
 
 /// Connects to a port of node 1.
 async fn dial(port: u16) -> TcpStream {
-    let socket = TcpSocket::new_v4().expect("a socket");
-    socket.bind(SocketAddr::from(([127, 0, 0, 2], 0))).expect("a loopback address");
-    socket.connect(SocketAddr::from(([127, 0, 0, 1], port))).await.expect("the node listens")
+    TcpStream::connect(SocketAddr::from(([127, 0, 0, 1], port))).await.expect("the node listens")
 }
 
 /// Sends a request without encryption, and returns the response.
@@ -252,8 +249,8 @@ fn missing_refusals(cluster: &Cluster) -> Vec<String> {
         ("", GRPC),
         ("", ADMIN),
         ("", http.as_str()),
-        ("reader", "write payment"),
-        ("reader", "administer the cluster"),
+        ("reader", &format!("{GRPC}: needs write:payment")),
+        ("reader", &format!("{ADMIN}: needs admin")),
         ("reader", http.as_str()),
     ];
     let connections = [
@@ -268,8 +265,12 @@ fn missing_refusals(cluster: &Cluster) -> Vec<String> {
     let connections = connections.map(|(port, reason)| ("", format!("connect to port {port}: {reason}")));
     let expected = requests.map(|(principal, action)| (principal, action.to_owned())).into_iter().chain(connections);
     let is_listed = |principal: &str, action: &str| {
-        let begins = |record: &Value| record["action"].as_str().is_some_and(|found| found.starts_with(action));
-        records.iter().any(|record| begins(record) && record["principal"] == principal && record["allowed"] == false)
+        let begins = |record: &Value| {
+            ["action", "reason"].map(|name| record[name].as_str().unwrap()).join(": ").starts_with(action)
+        };
+        records
+            .iter()
+            .any(|record| begins(record) && record["principal"] == principal && record["outcome"] == "refused")
     };
     let missing = expected.filter(|(principal, action)| !is_listed(principal, action));
     missing.map(|(principal, action)| format!("{principal:?}: {action}")).collect()

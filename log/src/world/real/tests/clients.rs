@@ -1,7 +1,9 @@
 //! Ports for clients, with and without TLS.
 use super::{HTTP2_PREFACE, within};
 use crate::world::real::{
-AnonymousMemory, ClientConnection, ClientListener, ClientStream, ConnectionLimits, connection::{Port, network}, listener::max_connections,
+    AnonymousMemory, ClientConnection, ClientListener, ClientStream, ConnectionLimits,
+    connection::{Port, network},
+    listener::max_connections,
 };
 use corduroy_tls::{Addresses, ByteStream, ClientTls, ClusterKey, NodeTls, Protocol};
 use futures::{StreamExt as _, join};

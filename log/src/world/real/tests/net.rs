@@ -1,7 +1,7 @@
 //! Connections between nodes without TLS.
 use super::{HTTP2_PREFACE, free_address, within};
 use crate::{
-    refusals::RefusedConnections,
+    refusals::ConnectionAudit,
     world::{
         Connection, Net, NetError, Purpose,
         conformance::{self, packet},
@@ -16,7 +16,7 @@ use tokio::{
     time::timeout,
 };
 
-static NET: RealNet = RealNet { tls: None, refused: RefusedConnections(None) };
+static NET: RealNet = RealNet { tls: None, refused: ConnectionAudit(None) };
 
 async fn pair(address: &str) -> (mpsc::Receiver<Connection>, Connection, Connection) {
     let mut listener = NET.listen(address).await.unwrap();
