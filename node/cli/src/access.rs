@@ -25,12 +25,13 @@ Examples:
 
 Rules:
   read:NAME, write:NAME   a topic or service; `*` at the end matches any rest
-  operate                 retry and discard dead letters, and see timers and webhooks
+  cursor:NAME             change the cursors NAME and NAME/...; not needed for one's own name
+  operate                 see, retry and discard dead letters with their inputs; see timers and webhooks
   metrics                 metrics, and details of health checks
   admin                   everything, including topics and credentials
 
 Roles:
-  operator   read:*, write:webhook, operate, metrics
+  operator   read:*, write:webhook, cursor:*, operate, metrics
   writer     read:*, write:*, metrics
   reader     read:*, metrics
   metrics, admin: the rules of the same name

@@ -129,7 +129,7 @@ impl Principal {
 
     /// Whether it has a right.
     pub fn may(&self, right: Right<'_>) -> bool {
-        self.rules.allow(right)
+        right == Right::Cursor(&self.name) || self.rules.allow(right)
     }
 
     /// Refuses a request that needs a right which the principal does not have.
@@ -145,6 +145,13 @@ impl Principal {
         let right = right.shortened();
         let text = if *rules == Rules::default() {
             format!("{name} may not {right}: its access was revoked or has expired")
+        } else if let Right::Cursor(_) = right {
+            format!(
+                "{name} may not {right}: name the cursor {name} or {name}/PURPOSE, or ask an administrator for \
+                 `{} access allow {name} {}`",
+                program::name(),
+                right.rule()
+            )
         } else {
             format!(
                 "{name} may not {right}; it may: {rules}. An administrator changes that with \

@@ -7,7 +7,7 @@ const NAME_BYTES: usize = 63;
 
 /// Roles: short names for several rules. `admin` and `metrics` are rules, which are roles by themselves.
 const ROLES: [(&str, &[&str]); 3] = [
-    ("operator", &["read:*", "write:webhook", "operate", "metrics"]),
+    ("operator", &["read:*", "write:webhook", "cursor:*", "operate", "metrics"]),
     ("writer", &["read:*", "write:*", "metrics"]),
     ("reader", &["read:*", "metrics"]),
 ];
@@ -17,11 +17,14 @@ const ROLES: [(&str, &[&str]); 3] = [
 pub enum Right<'a> {
     /// Read metrics, errors, and the status of nodes.
     Metrics,
-    /// Read this topic and keep cursors in it, or query this service. Topics of the nodes, whose names begin with `_`,
+    /// Read this topic, or query this service. Topics of the nodes, whose names begin with `_`,
     /// need [`Right::Admin`].
     Read(&'a str),
     /// Append to this topic, or send commands to this service.
     Write(&'a str),
+    /// Change the cursors of this consumer, in topics that the principal may read: those with its name, and those that
+    /// begin with its name and `/`. Each principal has this right for its own name.
+    Cursor(&'a str),
     /// Handle dead letters, and see timers and webhooks. Commands to a service need [`Right::Write`], too.
     Operate,
     /// Create and delete topics, and change access. Includes all other rights.
@@ -38,6 +41,7 @@ impl<'a> Right<'a> {
             ("admin", _) => Some(Right::Admin),
             (_, Some(("read", names))) if is_valid(names) => Some(Right::Read(names)),
             (_, Some(("write", names))) if is_valid(names) => Some(Right::Write(names)),
+            (_, Some(("cursor", names))) if is_valid(names) => Some(Right::Cursor(names)),
             _ => None,
         }
     }
@@ -55,6 +59,8 @@ impl<'a> Right<'a> {
             Right::Read(name) | Right::Write(name) if name.starts_with('_') => "admin".into(),
             Right::Read(name) => format!("read:{name}"),
             Right::Write(name) => format!("write:{name}"),
+            Right::Cursor(name) if check_name(name).is_err() => "cursor:*".into(),
+            Right::Cursor(name) => format!("cursor:{name}"),
             Right::Admin => "admin".into(),
         }
     }
@@ -65,6 +71,7 @@ impl<'a> Right<'a> {
         match self {
             Right::Read(name) => Right::Read(short(name)),
             Right::Write(name) => Right::Write(short(name)),
+            Right::Cursor(name) => Right::Cursor(short(name)),
             other => other,
         }
     }
@@ -77,6 +84,7 @@ impl fmt::Display for Right<'_> {
             Right::Metrics => f.write_str("see metrics"),
             Right::Read(name) => write!(f, "read {name}"),
             Right::Write(name) => write!(f, "write {name}"),
+            Right::Cursor(name) => write!(f, "change the cursors of {name}"),
             Right::Operate => f.write_str("operate the cluster"),
             Right::Admin => f.write_str("administer the cluster"),
         }
@@ -84,7 +92,7 @@ impl fmt::Display for Right<'_> {
 }
 
 /// The rules of a principal: `read:NAME` and `write:NAME` (a topic or a service; `*` at the end stands for any text),
-/// `metrics`, `operate` and `admin`. Everything else is denied.
+/// `cursor:NAME`, `metrics`, `operate` and `admin`. Everything else is denied.
 #[derive(Clone, Debug, PartialEq, Eq, Default)]
 pub struct Rules(BTreeSet<String>);
 
@@ -99,8 +107,8 @@ impl Rules {
     /// # Errors
     /// A text for people that names the invalid rule and the valid ones, or asks for a rule if there is none.
     pub fn parse(texts: &[String]) -> Result<Self, String> {
-        const VALID: &str = "read:NAME or write:NAME (a topic or a service, such as orders, order* or *), metrics, \
-                             operate, admin, or a role (admin, operator, writer, reader, metrics)";
+        const VALID: &str = "read:NAME or write:NAME (a topic or a service, such as orders, order* or *), \
+                             cursor:NAME, metrics, operate, admin, or a role (admin, operator, writer, reader, metrics)";
         if texts.is_empty() {
             return Err(format!("no rule is given: expected {VALID}"));
         }
@@ -151,7 +159,8 @@ impl fmt::Display for Rules {
 mod tests {
     use super::*;
 
-    const ALL: [Right<'_>; 7] = [
+    const ALL: [Right<'_>; 8] = [
+        Right::Cursor("mailer"),
         Right::Metrics,
         Right::Read("orders"),
         Right::Write("orders"),
@@ -178,7 +187,7 @@ mod tests {
             ("metrics", &[metrics]),
             ("reader", &[metrics, read]),
             ("writer", &[metrics, read, write]),
-            ("operator", &[metrics, read, Right::Operate]),
+            ("operator", &[metrics, read, Right::Cursor("mailer"), Right::Operate]),
             ("admin", &ALL),
         ];
         for (role, allowed) in roles {

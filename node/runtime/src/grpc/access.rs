@@ -203,6 +203,10 @@ impl Caller {
         Ok((caller, request.into_inner()))
     }
 
+    pub(super) fn name(&self) -> &str {
+        self.principal.name()
+    }
+
     /// Whether the sender has a right.
     pub(super) fn may(&self, right: Right<'_>) -> bool {
         self.principal.may(right)

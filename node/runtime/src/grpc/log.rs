@@ -14,6 +14,8 @@ use tonic::{Request, Response, Status, Streaming};
 pub(super) const DEFAULT_PAGE: u64 = 1 << 20;
 /// Largest page in bytes. [`message_size`] has the exact limit of a response.
 pub(super) const MAX_PAGE: u64 = 4 << 20;
+/// Cursors that one consumer may have in a partition, unless its principal may change all cursors.
+const CURSORS_PER_CONSUMER: usize = 1000;
 
 /// The Log service of one node.
 pub(super) struct LogApi {
@@ -45,13 +47,30 @@ impl LogApi {
     }
 
     /// The partition for a change of a cursor. Refused during a shutdown, and in topics of the nodes.
-    fn with_cursors(&self, caller: &Caller, topic: &str, partition: u32) -> Result<Partition, Status> {
+    fn with_cursor(&self, caller: &Caller, topic: &str, partition: u32, name: &str) -> Result<Partition, Status> {
         routing::check_cursors(topic).map_err(|error| self.status(&error))?;
         if self.shared.is_stopping() {
             let error = LogError::Stopped(format!("node {} is shutting down", self.shared.node()));
             return Err(self.status(&error));
         }
-        self.partition(caller, topic, partition)
+        let partition = self.partition(caller, topic, partition)?;
+        caller.require(Right::Cursor(consumer_of(name)))?;
+        Ok(partition)
+    }
+
+    /// Refuses a new cursor of a principal that has its share of those that a partition can have.
+    async fn check_cursor_quota(&self, caller: &Caller, partition: &Partition, name: &str) -> Result<(), Status> {
+        let failed = |error| self.status(&error);
+        if caller.may(Right::Cursor("*")) || partition.cursor(name, Consistency::Stale).await.map_err(failed)?.is_some()
+        {
+            return Ok(());
+        }
+        let all = partition.cursors(Consistency::Stale).await.map_err(failed)?;
+        if all.iter().filter(|(other, _)| consumer_of(other) == consumer_of(name)).count() < CURSORS_PER_CONSUMER {
+            return Ok(());
+        }
+        let limit = CURSORS_PER_CONSUMER as u64;
+        Err(failed(LogError::TooMany { what: "cursors of one consumer", partition: partition.name(), limit }))
     }
 
     /// A partition that the sender of a request may read. Every method gets it here, except for appends.
@@ -65,6 +84,18 @@ impl LogApi {
         let log = self.log()?;
         let checked = restore_id.map_or(Ok(()), |id| log.check_offset(topic, partition, offset, id));
         checked.and_then(|()| log.restore_id()).map_err(|error| self.status(&error))
+    }
+}
+
+/// The consumer that a cursor belongs to.
+fn consumer_of(cursor: &str) -> &str {
+    cursor.split('/').next().unwrap_or_default()
+}
+
+/// Records that a principal has changed a cursor by the right to change all of them.
+fn audit_cursor(caller: &Caller, verb: &str, partition: &Partition, name: &str) {
+    if !caller.name().is_empty() && consumer_of(name) != caller.name() && caller.may(Right::Cursor("*")) {
+        caller.record_repeated(format!("{verb} cursor {} of {}", consumer_of(name), partition.info().topic));
     }
 }
 
@@ -173,8 +204,10 @@ impl log_server::Log for LogApi {
     ) -> Result<Response<v1::CursorResponse>, Status> {
         let (caller, request) = self.split(request)?;
         let v1::CommitCursorRequest { topic, partition, name, offset, fence } = request;
-        let partition = self.with_cursors(&caller, &topic, partition)?;
+        let partition = self.with_cursor(&caller, &topic, partition, &name)?;
+        self.check_cursor_quota(&caller, &partition, &name).await?;
         let cursor = partition.commit_cursor(&name, offset, fence).await.map_err(|error| self.status(&error))?;
+        audit_cursor(&caller, "move", &partition, &name);
         Ok(Response::new(v1::CursorResponse { cursor: Some(cursor.to_wire(name)) }))
     }
 
@@ -183,8 +216,10 @@ impl log_server::Log for LogApi {
         request: Request<v1::CursorRequest>,
     ) -> Result<Response<v1::CursorResponse>, Status> {
         let (caller, v1::CursorRequest { topic, partition, name }) = self.split(request)?;
-        let partition = self.with_cursors(&caller, &topic, partition)?;
+        let partition = self.with_cursor(&caller, &topic, partition, &name)?;
+        self.check_cursor_quota(&caller, &partition, &name).await?;
         let cursor = partition.acquire_cursor(&name).await.map_err(|error| self.status(&error))?;
+        audit_cursor(&caller, "take over", &partition, &name);
         Ok(Response::new(v1::CursorResponse { cursor: Some(cursor.to_wire(name)) }))
     }
 
@@ -193,8 +228,9 @@ impl log_server::Log for LogApi {
         request: Request<v1::CursorRequest>,
     ) -> Result<Response<v1::DeleteCursorResponse>, Status> {
         let (caller, v1::CursorRequest { topic, partition, name }) = self.split(request)?;
-        let partition = self.with_cursors(&caller, &topic, partition)?;
+        let partition = self.with_cursor(&caller, &topic, partition, &name)?;
         partition.delete_cursor(&name).await.map_err(|error| self.status(&error))?;
+        audit_cursor(&caller, "delete", &partition, &name);
         Ok(Response::new(v1::DeleteCursorResponse {}))
     }
 
