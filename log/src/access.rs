@@ -1,11 +1,14 @@
 //! Access grants: the tokens of clients, and the rules of their holders. They are part of the cluster map, so every
 //! node knows them.
-use corduroy_proto::{Timestamp, v1::AccessGranted};
+use corduroy_proto::{
+    Timestamp,
+    v1::{AccessGranted, AccessRenewed, ReplacedToken},
+};
 use std::collections::BTreeMap;
 
 /// Lets the holder of a token use the cluster. The log stores grants and does not check them: that is up to the servers
 /// for clients.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct AccessGrant {
     /// Name of the holder.
     pub name: String,
@@ -15,11 +18,23 @@ pub struct AccessGrant {
     pub rules: Vec<String>,
     /// Log time at which the grant expires. `None`: never.
     pub expires: Option<Timestamp>,
+    /// When the grant was created. It tells the grant from an earlier one with its name.
+    pub created: Timestamp,
+    /// The hashes of the tokens from before renewals, and when each expires.
+    pub replaced: BTreeMap<[u8; 32], Timestamp>,
 }
 
 impl From<AccessGrant> for AccessGranted {
-    fn from(AccessGrant { name, token_hash, rules, expires }: AccessGrant) -> Self {
-        AccessGranted { name, token_hash: token_hash.to_vec().into(), rules, expires: expires.map(|expires| expires.0) }
+    fn from(AccessGrant { name, token_hash, rules, expires, created, replaced }: AccessGrant) -> Self {
+        let replaced = replaced.iter().map(|(hash, end)| ReplacedToken { hash: hash.to_vec().into(), expires: end.0 });
+        AccessGranted {
+            name,
+            token_hash: token_hash.to_vec().into(),
+            rules,
+            expires: expires.map(|expires| expires.0),
+            created: created.0,
+            replaced: replaced.collect(),
+        }
     }
 }
 
@@ -33,14 +48,42 @@ pub(crate) struct AccessGrants {
 
 impl AccessGrants {
     /// Adds a grant, unless another one has its name or its token.
-    pub(crate) fn grant(&mut self, AccessGranted { name, token_hash, rules, expires }: AccessGranted) {
+    pub(crate) fn grant(
+        &mut self,
+        AccessGranted { name, token_hash, rules, expires, created, replaced }: AccessGranted,
+    ) {
         let Ok(token_hash) = <[u8; 32]>::try_from(&token_hash[..]) else { return };
         if self.by_name.contains_key(&name) || self.names.contains_key(&token_hash) {
             return;
         }
-        self.names.insert(token_hash, name.clone());
-        let grant = AccessGrant { name: name.clone(), token_hash, rules, expires: expires.map(Timestamp) };
-        self.by_name.insert(name, grant);
+        let parse = |old: &ReplacedToken| Some((old.hash[..].try_into().ok()?, Timestamp(old.expires)));
+        let replaced = replaced.iter().filter_map(parse).collect();
+        self.insert(AccessGrant {
+            name,
+            token_hash,
+            rules,
+            expires: expires.map(Timestamp),
+            created: Timestamp(created),
+            replaced,
+        });
+    }
+
+    fn insert(&mut self, grant: AccessGrant) {
+        self.names.extend(grant.replaced.keys().chain([&grant.token_hash]).map(|hash| (*hash, grant.name.clone())));
+        self.by_name.insert(grant.name.clone(), grant);
+    }
+
+    /// Gives a grant another token. No token becomes valid for longer by this.
+    pub(crate) fn renew(&mut self, AccessRenewed { token_hash, expires, replaces, time }: AccessRenewed) {
+        let (Ok(token_hash), Some(old)) = (<[u8; 32]>::try_from(&token_hash[..]), replaces) else { return };
+        let found = self.by_name.values().find(|grant| grant.token_hash[..] == old.hash[..]);
+        let Some(mut grant) = found.filter(|_| !self.names.contains_key(&token_hash)).cloned() else { return };
+        let end = Timestamp(old.expires.min(expires.unwrap_or(u64::MAX)));
+        grant.replaced.insert(grant.token_hash, grant.expires.unwrap_or(end));
+        grant.replaced.values_mut().for_each(|expires| *expires = end.min(*expires));
+        grant.replaced.retain(|_, expires| expires.0 > time);
+        self.revoke(&grant.name);
+        self.insert(AccessGrant { token_hash, expires: expires.map(Timestamp), ..grant });
     }
 
     /// Replaces the rules of the grant with this name.
@@ -53,7 +96,9 @@ impl AccessGrants {
     /// Removes the grant with this name.
     pub(crate) fn revoke(&mut self, name: &str) {
         if let Some(grant) = self.by_name.remove(name) {
-            self.names.remove(&grant.token_hash);
+            for hash in grant.replaced.keys().chain([&grant.token_hash]) {
+                self.names.remove(hash);
+            }
         }
     }
 

@@ -6,7 +6,7 @@ use corduroy_log::{
 use std::time::Duration;
 
 fn grant(name: &str, token: u8, rule: &str) -> AccessGrant {
-    AccessGrant { name: name.into(), token_hash: [token; 32], rules: vec![rule.into()], expires: None }
+    AccessGrant { name: name.into(), token_hash: [token; 32], rules: vec![rule.into()], ..AccessGrant::default() }
 }
 
 #[test]

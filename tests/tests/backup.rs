@@ -59,7 +59,8 @@ fn restored_cluster_has_all_records_and_grows_to_three_nodes() {
     sim.run(async {
         // With five nodes, some requests reach one without a replica.
         let cluster = start(&sim, 5, retaining(TABLE, BY_SIZE)).await;
-        let grant = AccessGrant { name: "ada".into(), token_hash: [1; 32], rules: Vec::new(), expires: None };
+        let grant =
+            AccessGrant { name: "ada".into(), token_hash: [1; 32], rules: Vec::new(), ..AccessGrant::default() };
         cluster.on(1, async |log| log.grant_access(grant).await).await.unwrap().unwrap();
         append(&cluster, TABLE, 0..400).await;
         sim.sleep(10 * SECOND).await;

@@ -13,12 +13,16 @@ pub struct AccessInfo {
     pub rules: Vec<String>,
     /// Time at which the credentials expire. `None`: never.
     pub expires: Option<Timestamp>,
+    /// Time at which the name was created.
+    pub created: Timestamp,
+    /// Until when credentials from before a renewal are valid. `None`: there are none.
+    pub overlap_ends: Option<Timestamp>,
 }
 
 impl Admin {
     /// Creates credentials with these rules: `read:NAME` and `write:NAME` for a topic or service (`*` at the end stands
-    /// for any text), `metrics`, `operate`, `admin`, or a role: `operator`, `writer` or `reader`. `valid_for` `None`: the
-    /// credentials do not expire.
+    /// for any text), `cursor:NAME`, `metrics`, `operate`, `admin`, or a role: `operator`, `writer` or `reader`. `valid_for` `None`: the
+    /// credentials do not expire, unless the nodes have the setting `access.max_validity`.
     ///
     /// # Errors
     /// `Invalid` if a rule or the name is invalid, or if this client has no credentials itself; `NotAllowed`,
@@ -29,21 +33,42 @@ impl Admin {
         rules: &[String],
         valid_for: Option<Duration>,
     ) -> Result<Credentials, Error> {
-        let no_key = || Error::Invalid("only a client with credentials can create others".into());
-        let cluster = self.cluster.ok_or_else(no_key)?;
-        let name = name.to_owned();
+        let cluster = self.cluster_id()?;
         let valid_seconds = valid_for.map(|time| time.as_secs());
-        let request = v1::CreateAccessRequest { name: name.clone(), rules: rules.to_vec(), valid_seconds };
+        let request = v1::CreateAccessRequest { name: name.to_owned(), rules: rules.to_vec(), valid_seconds };
         let created = self
             .call(CallKind::NonIdempotent, |mut node| {
                 let request = request.clone();
                 async move { Ok(node.create_access(request).await?.into_inner()) }
             })
             .await?;
-        let v1::CreateAccessResponse { token, authorities_pem, grpc, admin, http } = created;
-        let token = Token::parse(&token).ok_or_else(|| Error::Protocol("the response has no valid token".into()))?;
-        Credentials::new(name, cluster, token, Addresses { grpc, admin, http }, &authorities_pem)
-            .map_err(|error| Error::Protocol(error.to_string()))
+        credentials(name, cluster, created)
+    }
+
+    /// Creates other credentials for a name, with its rules and its idempotency keys. The earlier ones stay valid for
+    /// `overlap`, unless they expire before. `valid_for` is needed if they expire.
+    ///
+    /// # Errors
+    /// As [`Admin::create_access`]. `Invalid` if there is no such name.
+    pub async fn renew_access(
+        &self,
+        name: &str,
+        valid_for: Option<Duration>,
+        overlap: Duration,
+    ) -> Result<Credentials, Error> {
+        let cluster = self.cluster_id()?;
+        let valid_seconds = valid_for.map(|time| time.as_secs());
+        let request =
+            v1::RenewAccessRequest { name: name.to_owned(), valid_seconds, overlap_seconds: overlap.as_secs() };
+        let renewed = self.call(CallKind::NonIdempotent, |mut node| {
+            let request = request.clone();
+            async move { Ok(node.renew_access(request).await?.into_inner()) }
+        });
+        credentials(name, cluster, renewed.await?)
+    }
+
+    fn cluster_id(&self) -> Result<[u8; 16], Error> {
+        self.cluster.ok_or_else(|| Error::Invalid("only a client with credentials can create others".into()))
     }
 
     /// Replaces the rules of a name. Its credentials stay valid.
@@ -68,9 +93,12 @@ impl Admin {
         let list = |mut node: AdminClient<Channel>| async move {
             Ok(node.list_access(v1::ListAccessRequest {}).await?.into_inner())
         };
-        let info = |v1::Access { name, rules, expires }| {
-            let expires = expires.map(Timestamp::from);
-            AccessInfo { name, rules, expires }
+        let info = |v1::Access { name, rules, expires, created, overlap_ends }| AccessInfo {
+            name,
+            rules,
+            expires: expires.map(Timestamp::from),
+            created: created.unwrap_or_default().into(),
+            overlap_ends: overlap_ends.map(Timestamp::from),
         };
         Ok(self.call(CallKind::Read, list).await?.access.into_iter().map(info).collect())
     }
@@ -87,4 +115,11 @@ impl Admin {
         });
         Ok(revoked.await?.existed)
     }
+}
+
+fn credentials(name: &str, cluster: [u8; 16], response: v1::CreateAccessResponse) -> Result<Credentials, Error> {
+    let v1::CreateAccessResponse { token, authorities_pem, grpc, admin, http } = response;
+    let token = Token::parse(&token).ok_or_else(|| Error::Protocol("the response has no valid token".into()))?;
+    Credentials::new(name.to_owned(), cluster, token, Addresses { grpc, admin, http }, &authorities_pem)
+        .map_err(|error| Error::Protocol(error.to_string()))
 }

@@ -90,6 +90,7 @@ impl Map {
                 self.versions = self.versions.max(Versions::new(protocol, format).min(known));
             }
             Event::AccessGranted(granted) => self.access.grant(granted),
+            Event::AccessRenewed(renewed) => self.access.renew(renewed),
             Event::AccessChanged(changed) => self.access.change(&changed.name, changed.rules),
             Event::AccessRevoked(revoked) => self.access.revoke(&revoked.name),
             Event::NodeJoined(joined) => self.join(joined),

@@ -1,9 +1,15 @@
 //! Reads and changes the access grants of the cluster.
 use super::Log;
-use crate::{access::AccessGrant, cluster::CLUSTER_TOPIC, error::LogError, id::PartitionId, world::World};
+use crate::{
+    access::AccessGrant,
+    cluster::CLUSTER_TOPIC,
+    error::LogError,
+    id::PartitionId,
+    world::{Clock as _, World},
+};
 use corduroy_proto::{
-    Consistency,
-    v1::{AccessChanged, AccessRevoked, cluster_event::Event},
+    Consistency, Timestamp,
+    v1::{AccessChanged, AccessRenewed, AccessRevoked, ReplacedToken, cluster_event::Event},
 };
 use futures::{FutureExt as _, future::select_ok};
 use std::time::Duration;
@@ -41,9 +47,11 @@ impl<W: World> Log<W> {
         self.controller().map.get().access.named(name).cloned()
     }
 
-    /// The access grant whose token has this hash.
+    /// The access grant whose token has this hash. If a renewal has replaced that token, the grant has its hash and its
+    /// expiry.
     pub fn access_grant_of_token(&self, hash: &[u8; 32]) -> Option<AccessGrant> {
-        self.controller().map.get().access.of_token(hash).cloned()
+        let grant = self.controller().map.get().access.of_token(hash)?.clone();
+        Some(AccessGrant { token_hash: *hash, expires: grant.replaced.get(hash).copied().or(grant.expires), ..grant })
     }
 
     /// Creates an access grant. This and the other changes work on any node, and return when this node knows them.
@@ -57,10 +65,31 @@ impl<W: World> Log<W> {
         self.change_map(Event::AccessGranted(grant.into())).await?;
         match self.access_grant(&name) {
             Some(known) if known.token_hash != token_hash => {
-                Err(LogError::Invalid(format!("the name {name:?} is in use: revoke its access first")))
+                Err(LogError::Invalid(format!("the name {name:?} is in use: renew its access, or revoke it first")))
             }
             _ => Ok(()),
         }
+    }
+
+    /// Gives a grant another token. Its earlier ones stay valid for `overlap`, unless they expire before.
+    ///
+    /// # Errors
+    /// [`LogError::Invalid`] if it was renewed or revoked since it was read; otherwise as [`Log::change_access`].
+    pub async fn renew_access(
+        &self,
+        grant: &AccessGrant,
+        token_hash: [u8; 32],
+        expires: Option<Timestamp>,
+        overlap: Duration,
+    ) -> Result<(), LogError> {
+        let time = self.env().clock.now().0;
+        let end = time.saturating_add(overlap.as_micros().try_into().unwrap_or(u64::MAX));
+        let replaces = Some(ReplacedToken { hash: grant.token_hash.to_vec().into(), expires: end });
+        let expires = expires.map(|expires| expires.0);
+        let renewed = AccessRenewed { token_hash: token_hash.to_vec().into(), expires, replaces, time };
+        self.change_map(Event::AccessRenewed(renewed)).await?;
+        let changed = || LogError::Invalid(format!("the access of {:?} was renewed or revoked meanwhile", grant.name));
+        self.access_grant_of_token(&token_hash).map(drop).ok_or_else(changed)
     }
 
     /// Replaces the rules of an access grant. `false`: there is none with this name.
@@ -105,7 +134,7 @@ mod tests {
     use corduroy_proto::v1::AccessGranted;
 
     fn grant(name: &str, token: u8, rule: &str) -> AccessGrant {
-        AccessGrant { name: name.into(), token_hash: [token; 32], rules: vec![rule.into()], expires: None }
+        AccessGrant { name: name.into(), token_hash: [token; 32], rules: vec![rule.into()], ..AccessGrant::default() }
     }
 
     #[test]
@@ -119,6 +148,26 @@ mod tests {
         assert_eq!((grants.of_token(&[1; 32]), grants.named("billing")), (None, None));
         grants.grant(grant("billing", 2, "metrics").into());
         assert_eq!(grants.of_token(&[1; 32]), None, "the revoked token is valid again");
+    }
+
+    #[test]
+    fn renewal_keeps_earlier_tokens_and_never_extends_them() {
+        let mut grants = AccessGrants::default();
+        grants.grant(AccessGrant { expires: Some(Timestamp(50)), ..grant("ada", 1, "admin") }.into());
+        // The second one is a repetition.
+        for (old, time, end, expected) in
+            [(1, 0, 99, &[50][..]), (1, 0, 9, &[50]), (2, 0, 99, &[50, 99]), (3, 60, 70, &[70, 70])]
+        {
+            let replaces = Some(ReplacedToken { hash: vec![old; 32].into(), expires: end });
+            grants.renew(AccessRenewed { token_hash: vec![old + 1; 32].into(), expires: None, replaces, time });
+            let ends: Vec<u64> = grants.of_token(&[old; 32]).unwrap().replaced.values().map(|end| end.0).collect();
+            assert_eq!(ends, expected);
+        }
+        let mut restored = AccessGrants::default();
+        restored.grant(grants.all().remove(0).into());
+        assert_eq!(restored, grants);
+        grants.revoke("ada");
+        assert_eq!(grants, AccessGrants::default());
     }
 
     #[test]

@@ -7,9 +7,14 @@ use crate::{
     records::rfc3339,
 };
 use corduroy_client::{AccessInfo, Admin, Credentials};
+use corduroy_tls::save_secret;
 use rustix::fs::{FileType, Mode, fchmod, fstat};
 use serde_json::{Value, json};
-use std::{io, time::Duration};
+use std::{
+    io::{self, Write as _},
+    path::PathBuf,
+    time::Duration,
+};
 
 /// Manage credentials of people and programs.
 ///
@@ -17,8 +22,9 @@ use std::{io, time::Duration};
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
-  corduroy access new ada --role admin > ada.cred
-  corduroy access new billing --allow read:orders,write:receipts --valid 90d > billing.cred
+  corduroy access new ada --role admin --output ada.cred
+  corduroy access new billing --allow read:orders,write:receipts --valid 90d --output billing.cred
+  corduroy access renew billing --valid 90d --output billing.cred
   corduroy access token prometheus --role metrics    for the header `Authorization: Bearer TOKEN`
   corduroy access allow billing write:seats
   corduroy access revoke billing
@@ -38,7 +44,8 @@ Roles:
 
 `curl --cacert` accepts a credentials file, too.
 
-JSON of `list`: [{\"name\",\"rules\",\"expires\"}]. expires is null if the credentials do not expire.")]
+JSON of `list`: [{\"name\",\"rules\",\"created\",\"expires\",\"overlapEnds\"}]. expires is null if the credentials do not expire, \
+and overlapEnds if none from before a renewal are valid.")]
 pub(super) struct Args {
     #[command(subcommand)]
     command: Command,
@@ -52,6 +59,19 @@ enum Command {
     New(NewAccess),
     /// Create credentials, and print only the token.
     Token(NewAccess),
+    /// Create other credentials for a name, while its old ones stay valid for a time.
+    Renew {
+        /// Name, as printed by `list`.
+        name: String,
+        /// How long the old credentials stay valid, unless they expire before. 0s if they were stolen.
+        #[arg(long, value_name = "TIME", default_value = "24h", value_parser = humantime::parse_duration)]
+        overlap: Duration,
+        /// Print only the token.
+        #[arg(long)]
+        token: bool,
+        #[command(flatten)]
+        issue: Issue,
+    },
     /// List the names with their rules.
     List,
     /// Add rules to a name.
@@ -87,7 +107,16 @@ struct NewAccess {
     /// Rules, such as read:orders,write:receipts.
     #[arg(long, value_name = "RULE,...", value_delimiter = ',')]
     allow: Vec<String>,
-    /// Time after which the credentials expire, such as 90d. Default: never.
+    #[command(flatten)]
+    issue: Issue,
+}
+
+#[derive(Debug, clap::Args)]
+struct Issue {
+    /// Write to this file instead of standard output. Unlike `> FILE`, it keeps the old content if the command fails.
+    #[arg(long, value_name = "FILE")]
+    output: Option<PathBuf>,
+    /// Time after which the credentials expire, such as 90d. Default: the setting access.max_validity, or never.
     #[arg(long, value_name = "TIME", value_parser = humantime::parse_duration)]
     valid: Option<Duration>,
 }
@@ -97,20 +126,20 @@ pub(super) fn run(args: &Args, format: Option<Format>) -> Result<(), Failure> {
     block_on(args.admin.run(async |admin| {
         let mut out = Output::new();
         match &args.command {
-            Command::New(new) => {
-                protect_output()?;
-                out.line(new.create(&admin).await?.to_text().trim_end())?;
-            }
-            Command::Token(new) => {
-                protect_output()?;
-                out.line(new.create(&admin).await?.token.as_str())?;
+            Command::New(new) => new.create(&admin, false).await?,
+            Command::Token(new) => new.create(&admin, true).await?,
+            Command::Renew { name, overlap, token, issue } => {
+                let renewed = admin.renew_access(name, issue.valid, *overlap).await?;
+                let old = format!("the old credentials of {name} end within {}", humantime::format_duration(*overlap));
+                issue.write(&renewed, *token).map_err(|why| Failure::refused(format!("{why}. Renew again: {old}")))?;
+                eprintln!("{old}");
             }
             Command::List => {
                 let all = admin.list_access().await?;
                 match format {
                     Format::Json => out.json(&all.iter().map(access_json).collect::<Vec<_>>())?,
                     Format::Text if all.is_empty() => out.hint("no credentials yet; try `corduroy access new`")?,
-                    Format::Text => out.line(&table(&["name", "rules", "expires"], all.iter().map(row)))?,
+                    Format::Text => out.line(&table(&["name", "rules", "created", "expires"], all.iter().map(row)))?,
                 }
             }
             Command::Allow { name, rules, only } => {
@@ -138,20 +167,38 @@ pub(super) fn run(args: &Args, format: Option<Format>) -> Result<(), Failure> {
 }
 
 impl NewAccess {
-    async fn create(&self, admin: &Admin) -> Result<Credentials, Failure> {
+    async fn create(&self, admin: &Admin, only_token: bool) -> Result<(), Failure> {
         let rules: Vec<String> = self.role.iter().chain(&self.allow).cloned().collect();
-        Ok(admin.create_access(&self.name, &rules, self.valid).await?)
+        let created = admin.create_access(&self.name, &rules, self.issue.valid).await?;
+        let Err(why) = self.issue.write(&created, only_token) else { return Ok(()) };
+        // Nobody has the token, and it would block the name.
+        Err(Failure::refused(match admin.revoke_access(&self.name).await {
+            Ok(_) => format!("{why}. The credentials were revoked again"),
+            Err(_) => format!("{why}. Free the name with `corduroy access revoke {}`", self.name),
+        }))
+    }
+}
+
+impl Issue {
+    fn write(&self, credentials: &Credentials, only_token: bool) -> Result<(), String> {
+        let text = if only_token { format!("{}\n", credentials.token.as_str()).into() } else { credentials.to_text() };
+        match &self.output {
+            Some(file) => {
+                save_secret(file, &text, true).map_err(|error| format!("cannot write {}: {error}", file.display()))
+            }
+            None => print_secret(&text).map_err(|error| format!("cannot write to standard output: {error}")),
+        }
     }
 }
 
 /// Makes standard output private if it is a file: a shell creates the file of `> FILE` readable for other users.
-fn protect_output() -> Result<(), Failure> {
-    let stdout = io::stdout();
-    let protected = fstat(&stdout).and_then(|found| match FileType::from_raw_mode(found.st_mode) {
-        FileType::RegularFile => fchmod(&stdout, Mode::RUSR | Mode::WUSR),
-        _ => Ok(()),
-    });
-    protected.map_err(|error| Failure::refused(format!("cannot make standard output private: {error}")))
+fn print_secret(text: &str) -> io::Result<()> {
+    let mut stdout = io::stdout();
+    if FileType::from_raw_mode(fstat(&stdout)?.st_mode) == FileType::RegularFile {
+        fchmod(&stdout, Mode::RUSR | Mode::WUSR)?;
+    }
+    stdout.write_all(text.as_bytes())?;
+    stdout.flush()
 }
 
 async fn rules_of(admin: &Admin, name: &str) -> Result<Vec<String>, Failure> {
@@ -164,9 +211,14 @@ fn unknown(name: &str) -> Failure {
 }
 
 fn access_json(access: &AccessInfo) -> Value {
-    json!({ "name": access.name, "rules": access.rules, "expires": access.expires.map(rfc3339) })
+    json!({
+        "name": access.name, "rules": access.rules, "created": rfc3339(access.created),
+        "expires": access.expires.map(rfc3339), "overlapEnds": access.overlap_ends.map(rfc3339),
+    })
 }
 
 fn row(access: &AccessInfo) -> Vec<String> {
-    vec![access.name.clone(), access.rules.join(" "), access.expires.map_or("never".into(), rfc3339)]
+    let overlap = access.overlap_ends.map(|end| format!("; old credentials: {}", rfc3339(end)));
+    let expires = access.expires.map_or("never".into(), rfc3339) + &overlap.unwrap_or_default();
+    vec![access.name.clone(), access.rules.join(" "), rfc3339(access.created), expires]
 }

@@ -44,9 +44,15 @@ pub(crate) fn load<T>(path: &Path, parse: impl FnOnce(&str) -> Result<T, KeyErro
 
 /// Writes a file that only this user can read. It is durable when this returns, and never there in part. `replaces`:
 /// whether the file may exist already. Then it keeps its owner, group and mode, and a symbolic link to it stays.
-pub(crate) fn save(path: &Path, text: &str, replaces: bool) -> io::Result<()> {
+///
+/// # Errors
+/// Those of the file system. Then an existing file is unchanged.
+pub fn save(path: &Path, text: &str, replaces: bool) -> io::Result<()> {
     let existing = path.canonicalize().ok().filter(|_| replaces);
     let path = existing.as_deref().unwrap_or(path);
+    if replaces && path.symlink_metadata().is_ok_and(|found| !found.is_file()) {
+        return Err(io::Error::other("it is not a regular file, or a link to one"));
+    }
     let folder = path.parent().filter(|folder| !folder.as_os_str().is_empty()).unwrap_or(Path::new("."));
     let mut file = NamedTempFile::new_in(folder)?;
     // The secret must not get the mode of a file that others can read.

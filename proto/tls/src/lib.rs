@@ -37,7 +37,7 @@ pub use client::{ClientTls, Protocol};
 pub use connector::Connector;
 pub use credentials::{Addresses, Credentials};
 pub use error::KeyError;
-pub use files::chmod_command;
+pub use files::{chmod_command, save as save_secret};
 pub use key::{CLUSTER_KEY, ClusterKey};
 pub use node::{NodeTls, PeerCertificate};
 pub use token::Token;

@@ -160,7 +160,7 @@ fn idempotency_key_is_kept_until_expiry_despite_full_quota() {
         };
         for (name, token) in [("ada", 1), ("bob", 2)] {
             let rules = vec!["write:bells".into()];
-            let grant = AccessGrant { name: name.into(), token_hash: [token; 32], rules, expires: None };
+            let grant = AccessGrant { name: name.into(), token_hash: [token; 32], rules, ..AccessGrant::default() };
             let granting = async move |services: Services<_>| services.log()?.grant_access(grant).await;
             bells.on(1, granting).await.expect("the node runs").expect("a majority runs");
         }

@@ -601,7 +601,7 @@ fn leader_refuses_commands_for_which_the_principal_lacks_the_right() {
             for (name, token, rule) in [("ada", 1, "write:till"), ("bob", 2, "write:orders")] {
                 let name = name.into();
                 let rules = vec![rule.into()];
-                let grant = AccessGrant { name, token_hash: [token; 32], rules, expires: None };
+                let grant = AccessGrant { name, token_hash: [token; 32], rules, ..AccessGrant::default() };
                 services.log().unwrap().grant_access(grant).await.unwrap();
             }
         });

@@ -313,7 +313,7 @@ fn map_snapshot_keeps_access_until_it_is_revoked() {
     let granted = |name: &str, token: u8, expires| {
         let token_hash = vec![token; 32].into();
         let rules = vec!["read:order".into(), "metrics".into()];
-        Event::AccessGranted(pb::AccessGranted { name: name.into(), token_hash, rules, expires })
+        Event::AccessGranted(pb::AccessGranted { name: name.into(), token_hash, rules, expires, ..Default::default() })
     };
     let map = Arc::new(ClusterMap::default());
     map.get().apply(0, granted("ada", 1, None));

@@ -67,7 +67,7 @@ pub enum NotSignedIn {
     #[error("the token is not valid: it was revoked, or it belongs to another cluster")]
     UnknownToken,
     /// The grant or the session has expired.
-    #[error("the credentials have expired: `{} access new` creates others", program::name())]
+    #[error("the credentials have expired: `{} access renew` creates others", program::name())]
     Expired,
     /// This node may not know all tokens: it is starting, or has no connection to a majority of the nodes. Another
     /// attempt may succeed, or another node.

@@ -17,6 +17,8 @@ pub struct Principal {
     name: String,
     rules: Rules,
     source: Source,
+    /// When its grant was created. 0: it has none.
+    created: Timestamp,
     /// When its session ends. `None`: it signed in with a token.
     session_end: Option<Timestamp>,
 }
@@ -62,7 +64,13 @@ impl Principal {
     /// The sender of a request to a node with `--insecure-dev`, or to a public route. It may do everything, and has no
     /// name.
     pub fn anyone() -> Self {
-        Principal { name: String::new(), rules: Rules::all(), source: Source::Fixed, session_end: None }
+        Principal {
+            name: String::new(),
+            rules: Rules::all(),
+            source: Source::Fixed,
+            created: Timestamp(0),
+            session_end: None,
+        }
     }
 
     /// The holder of the cluster key: may do everything.
@@ -82,6 +90,7 @@ impl Principal {
             name: grant.name.clone(),
             rules: Rules::stored(&grant.rules),
             source: Source::Grant(grant.token_hash, None),
+            created: grant.created,
             session_end: None,
         })
     }
@@ -107,6 +116,17 @@ impl Principal {
             }
             _ => Ok(()),
         }
+    }
+
+    /// Tells it from an earlier holder of its name.
+    pub(crate) fn created(&self) -> Timestamp {
+        self.created
+    }
+
+    /// Whether a renewal has replaced its token.
+    pub(crate) fn is_replaced(&self, log: &Log) -> bool {
+        let Source::Grant(token, _) = &self.source else { return false };
+        log.access_grant(&self.name).is_none_or(|grant| grant.token_hash != *token)
     }
 
     /// Whether its rules come from a grant.
@@ -240,7 +260,7 @@ mod tests {
 
     fn grant(name: &str, rules: &[&str], expires: Option<Timestamp>) -> AccessGrant {
         let rules = rules.iter().map(|rule| String::from(*rule)).collect();
-        AccessGrant { name: name.into(), token_hash: [1; 32], rules, expires }
+        AccessGrant { name: name.into(), token_hash: [1; 32], rules, expires, ..Default::default() }
     }
 
     #[test]

@@ -141,6 +141,7 @@ fn security(reader: &mut SettingsReader) -> SecurityConfig {
     let security = SecurityConfig {
         anonymous_bytes: reader.size("limits.anonymous", default.anonymous_bytes, 32 * MIB..=64 * GIB),
         proxies: proxies(reader),
+        max_validity: reader.optional_time("access.max_validity", ms(1_000)..=10 * YEAR),
     };
     if reader.is_insecure()
         && let Some(key) = reader.keys[first..].iter().find(|key| reader.is_set(key)).cloned()

@@ -92,11 +92,13 @@ pub struct SecurityConfig {
     pub anonymous_bytes: u64,
     /// Reverse proxies whose header `X-Forwarded-For` the audit log believes.
     pub proxies: Vec<IpNet>,
+    /// How long new credentials are valid at most, and by default. `None`: without a limit.
+    pub max_validity: Option<Duration>,
 }
 
 impl Default for SecurityConfig {
     fn default() -> Self {
-        SecurityConfig { anonymous_bytes: 64 << 20, proxies: Vec::new() }
+        SecurityConfig { anonymous_bytes: 64 << 20, proxies: Vec::new(), max_validity: None }
     }
 }
 

@@ -61,6 +61,7 @@ const METHODS: &[(&str, RouteAccess)] = &[
     ("corduroy.v1.Admin/KeepNode", ADMIN),
     ("corduroy.v1.Admin/ReadReplica", ADMIN),
     ("corduroy.v1.Admin/CreateAccess", ADMIN),
+    ("corduroy.v1.Admin/RenewAccess", ADMIN),
     ("corduroy.v1.Admin/ChangeAccess", ADMIN),
     ("corduroy.v1.Admin/ListAccess", ADMIN),
     ("corduroy.v1.Admin/RevokeAccess", ADMIN),

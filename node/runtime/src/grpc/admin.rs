@@ -51,6 +51,42 @@ impl AdminApi {
         Rules::parse(texts).map(|rules| rules.texts()).map_err(|why| self.invalid(why))
     }
 
+    fn no_access(&self, name: &str) -> Status {
+        self.invalid(format!("{name:?} has no access: `corduroy access list` shows all names"))
+    }
+
+    /// Makes a token. Returns its hash, and all that its holder needs.
+    fn new_credentials(&self) -> Result<([u8; 32], v1::CreateAccessResponse), Status> {
+        let Some(key) = self.shared.cluster_key() else {
+            let why = "nobody signs in to this cluster, because its nodes run without a cluster key";
+            return Err(self.invalid(why.into()));
+        };
+        let token = Token::generate();
+        let nodes = self.log()?.nodes();
+        let addresses = |of: fn(&NodeAddress) -> &String| unique(nodes.iter().map(of));
+        let credentials = v1::CreateAccessResponse {
+            token: token.as_str().to_owned(),
+            authorities_pem: key.authorities_pem(),
+            grpc: addresses(|node| &node.grpc),
+            admin: addresses(|node| &node.admin),
+            http: addresses(|node| &node.http),
+        };
+        Ok((token.hash(), credentials))
+    }
+
+    /// When a new token expires. `None`: never.
+    fn expiry(&self, valid_seconds: Option<u64>) -> Result<Option<Timestamp>, Status> {
+        let max = self.shared.config().security.max_validity;
+        let Some(seconds) = valid_seconds.or(max.map(|max| max.as_secs())) else { return Ok(None) };
+        if let Some(max) = max.filter(|max| seconds > max.as_secs()).map(humantime::format_duration) {
+            return Err(self.invalid(format!("credentials can be valid for at most {max} (access.max_validity)")));
+        }
+        if seconds == 0 || seconds > MAX_VALIDITY {
+            return Err(self.invalid("credentials can be valid for 1 s to 100 years, or without a limit".into()));
+        }
+        Ok(Some(Timestamp(self.log()?.env().clock.now().0 + seconds * 1_000_000)))
+    }
+
     fn topic(&self, name: &str) -> Result<Topic, Status> {
         self.log()?.find_topic(name).map_err(|error| self.status(&error))
     }
@@ -207,31 +243,37 @@ impl admin_server::Admin for AdminApi {
         request: Request<v1::CreateAccessRequest>,
     ) -> Result<Response<v1::CreateAccessResponse>, Status> {
         let (caller, v1::CreateAccessRequest { name, rules, valid_seconds }) = Caller::split(&self.shared, request)?;
-        let Some(key) = self.shared.cluster_key() else {
-            let why = "nobody signs in to this cluster, because its nodes run without a cluster key";
-            return Err(self.invalid(why.into()));
-        };
         check_new_name(&name).map_err(|why| self.invalid(why))?;
-        if valid_seconds.is_some_and(|seconds| seconds == 0 || seconds > MAX_VALIDITY) {
-            return Err(self.invalid("credentials can be valid for 1 s to 100 years, or without a limit".into()));
-        }
         let rules = self.rules(&rules)?;
-        let log = self.log()?;
-        let token = Token::generate();
-        let now = log.env().clock.now().0;
-        let expires = valid_seconds.map(|seconds| Timestamp(now + seconds * 1_000_000));
         caller.record(format!("create access {name}: {}", rules.join(", "))).await?;
-        let grant = AccessGrant { name, token_hash: token.hash(), rules, expires };
+        let log = self.log()?;
+        let (token_hash, credentials) = self.new_credentials()?;
+        let expires = self.expiry(valid_seconds)?;
+        let grant =
+            AccessGrant { name, token_hash, rules, expires, created: log.env().clock.now(), ..AccessGrant::default() };
         log.grant_access(grant).await.map_err(|error| self.status(&error))?;
-        let nodes = log.nodes();
-        let addresses = |of: fn(&NodeAddress) -> &String| unique(nodes.iter().map(of));
-        Ok(Response::new(v1::CreateAccessResponse {
-            token: token.as_str().to_owned(),
-            authorities_pem: key.authorities_pem(),
-            grpc: addresses(|node| &node.grpc),
-            admin: addresses(|node| &node.admin),
-            http: addresses(|node| &node.http),
-        }))
+        Ok(Response::new(credentials))
+    }
+
+    async fn renew_access(
+        &self,
+        request: Request<v1::RenewAccessRequest>,
+    ) -> Result<Response<v1::CreateAccessResponse>, Status> {
+        let (caller, v1::RenewAccessRequest { name, valid_seconds, overlap_seconds }) =
+            Caller::split(&self.shared, request)?;
+        check_new_name(&name).map_err(|why| self.invalid(why))?;
+        caller.record_urgent(format!("renew access {name}: overlap of {overlap_seconds} s")).await?;
+        let log = self.log()?;
+        let (token_hash, credentials) = self.new_credentials()?;
+        let expires = self.expiry(valid_seconds)?;
+        Box::pin(log.confirm_access()).await.map_err(|error| self.status(&error))?;
+        let grant = log.access_grant(&name).ok_or_else(|| self.no_access(&name))?;
+        if grant.expires.is_some() && expires.is_none() {
+            return Err(self.invalid(format!("the credentials of {name} expire: give --valid for the new ones, too")));
+        }
+        let overlap = Duration::from_secs(overlap_seconds.min(MAX_VALIDITY));
+        log.renew_access(&grant, token_hash, expires, overlap).await.map_err(|error| self.status(&error))?;
+        Ok(Response::new(credentials))
     }
 
     async fn change_access(
@@ -245,7 +287,7 @@ impl admin_server::Admin for AdminApi {
         if log.change_access(&name, rules).await.map_err(|error| self.status(&error))? {
             Ok(Response::new(v1::ChangeAccessResponse {}))
         } else {
-            Err(self.invalid(format!("{name:?} has no access: `corduroy access list` shows all names")))
+            Err(self.no_access(&name))
         }
     }
 
@@ -254,8 +296,13 @@ impl admin_server::Admin for AdminApi {
         // So that the list has all changes that are done, on any node.
         let updated = log.offsets(CLUSTER_TOPIC, 0, Consistency::Linearizable).await;
         updated.map_err(|error| self.status(&error))?;
-        let access =
-            |AccessGrant { name, rules, expires, .. }| v1::Access { name, rules, expires: expires.map(Into::into) };
+        let access = |AccessGrant { name, rules, expires, created, replaced, .. }| v1::Access {
+            name,
+            rules,
+            expires: expires.map(Into::into),
+            created: Some(created.into()),
+            overlap_ends: replaced.into_values().max().filter(|end| *end > log.env().clock.now()).map(Into::into),
+        };
         Ok(Response::new(v1::ListAccessResponse { access: log.access_grants().into_iter().map(access).collect() }))
     }
 

@@ -98,7 +98,8 @@ impl Call {
         if let Some(given) = IdempotencyKey::of(headers)? {
             call.key.get_or_init(|| given);
         }
-        Ok(Call { fingerprint: Some(fingerprint), ..call })
+        // A later holder of the name gets neither the stored answer nor a second effect.
+        Ok(Call { fingerprint: Some((fingerprint ^ principal.created().0).max(1)), ..call })
     }
 
     /// Connects the call to the audit record of the request with these extensions.

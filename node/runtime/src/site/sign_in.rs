@@ -96,6 +96,13 @@ pub(super) async fn sign_in(State(gateway): State<Gateway>, request: Request) ->
         Ok(token) => authenticate_token(&gateway.shared, token.as_deref()).await.map_err(Problem::from),
         Err(reason) => Err(Problem::new("not-signed-in", reason)),
     };
+    // A session ends with the current token of its name, so it would outlast an earlier one.
+    let principal = principal.and_then(|principal| match gateway.shared.opened() {
+        Some(log) if principal.is_replaced(log) => {
+            Err(Problem::new("not-signed-in", "this token was renewed: sign in with the new one"))
+        }
+        _ => Ok(principal),
+    });
     let principal = match principal {
         Ok(principal) => principal.name().to_owned(),
         Err(problem) => {

@@ -18,7 +18,7 @@ const NAME: &str = "ada";
 /// Gives a principal these rules.
 async fn grant(live: &LiveNode, rules: Vec<String>) {
     let log = live.services.log().expect("the log is open");
-    let grant = AccessGrant { name: NAME.into(), token_hash: [7; 32], rules, expires: None };
+    let grant = AccessGrant { name: NAME.into(), token_hash: [7; 32], rules, ..AccessGrant::default() };
     log.grant_access(grant).await.expect("the node is a majority");
 }
 
