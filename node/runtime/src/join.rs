@@ -14,7 +14,6 @@ use crate::{
     start_error::StartError,
 };
 use corduroy_log::{ClusterId, Config, Env, JoinError, JoinRequest, JoinedNode, NodeAddress, join, saved_address};
-use corduroy_tls::NodeTls;
 use std::{
     io,
     net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr},
@@ -68,7 +67,7 @@ pub(crate) async fn open_ports(config: &mut NodeConfig, site: &site::Site) -> Re
     (config.listen, config.log.listen) = (listen, Some(listen.peer.to_string()));
     config.log.nodes = vec![address.clone()];
     let tls = match &config.cluster_key {
-        Some(file) => Some(NodeTls::new(&file.key, 0, &security::names(config))?),
+        Some(file) => Some(security::tls(config, &file.key, 0)?),
         None => None,
     };
     let env = tls.clone().map_or_else(Env::real, Env::with_tls);

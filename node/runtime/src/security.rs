@@ -1,6 +1,6 @@
 //! The cluster key of a running node, and its TLS.
 //!
-//! The file is read again every minute and at SIGHUP, so a replaced key takes effect without a restart. If the file
+//! The file is read again every two seconds and at SIGHUP, so a replaced key takes effect without a restart. If the file
 //! cannot be used, the node keeps the content that it has, and reports an alert.
 use crate::{
     config::{ClusterKeyFile, NodeConfig},
@@ -41,7 +41,7 @@ impl Security {
     /// Makes the first certificate of this node. `None`: the node runs without security.
     pub(crate) fn new(config: &NodeConfig) -> Result<Option<Self>, KeyError> {
         let Some(ClusterKeyFile { path, key }) = config.cluster_key.clone() else { return Ok(None) };
-        let tls = NodeTls::new(&key, config.log.node, &names(config))?;
+        let tls = tls(config, &key, config.log.node)?;
         let state = KeyState { key: Arc::new(key), renewed: SystemTime::now(), problem: None };
         Ok(Some(Security { path, tls, state: RwLock::new(state) }))
     }
@@ -89,8 +89,17 @@ impl Security {
     }
 }
 
+/// The TLS of a node with this id.
+pub(crate) fn tls(config: &NodeConfig, key: &ClusterKey, node: u64) -> Result<NodeTls, KeyError> {
+    let tls = NodeTls::new(key, node, &names(config))?;
+    if let Some(certificate) = &config.security.certificate {
+        tls.set_certificate(certificate);
+    }
+    Ok(tls)
+}
+
 /// Host names and IP addresses at which clients reach this node. Its certificate contains them.
-pub(crate) fn names(config: &NodeConfig) -> Vec<String> {
+fn names(config: &NodeConfig) -> Vec<String> {
     let own = config.log.nodes.iter().filter(|node| node.id == config.log.node);
     let addresses = own.flat_map(|node| [&node.peer, &node.grpc, &node.http, &node.admin]);
     let hosts = addresses.filter_map(|address| Some(address.rsplit_once(':')?.0.trim_matches(['[', ']'])));

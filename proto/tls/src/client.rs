@@ -1,6 +1,7 @@
 //! TLS of clients.
 use crate::{
     Credentials, KeyError,
+    own_certificate::KNOWS_CLUSTER,
     verifier::{NodeVerifier, explain, server_name},
 };
 use std::{fmt, io, sync::Arc};
@@ -27,7 +28,8 @@ impl Protocol {
     }
 }
 
-/// The TLS of a client. It accepts every node of the cluster, at any address. Clones share it.
+/// The TLS of a client. It accepts every node of the cluster, at any address. It accepts a proxy if an authority in
+/// the credentials has signed its host name. Clones share it.
 #[derive(Clone)]
 pub struct ClientTls(TlsConnector);
 
@@ -35,9 +37,8 @@ impl ClientTls {
     /// # Errors
     /// If the credentials contain a damaged certificate.
     pub fn new(credentials: &Credentials) -> Result<Self, KeyError> {
-        let verifier = NodeVerifier::new(credentials.cluster, credentials.authorities.clone())?;
-        let mut config = Arc::new(verifier).client_config().with_no_client_auth();
-        config.enable_sni = false;
+        let verifier = NodeVerifier::new(credentials.cluster, credentials.authorities.clone())?.for_client();
+        let config = Arc::new(verifier).client_config().with_no_client_auth();
         Ok(ClientTls(Arc::new(config).into()))
     }
 
@@ -50,7 +51,19 @@ impl ClientTls {
         stream: S,
         protocol: Protocol,
     ) -> io::Result<client::TlsStream<S>> {
-        self.0.with_alpn(protocol.alpn()).connect(server_name(None), stream).await.map_err(explain)
+        self.connect_to("", stream, protocol).await
+    }
+
+    /// As [`ClientTls::connect`], to a node or to a proxy with this host name or IP address.
+    pub(crate) async fn connect_to<S: AsyncRead + AsyncWrite + Unpin>(
+        &self,
+        host: &str,
+        stream: S,
+        protocol: Protocol,
+    ) -> io::Result<client::TlsStream<S>> {
+        let name = host.trim_matches(['[', ']']).to_owned().try_into().unwrap_or_else(|_| server_name(None));
+        let protocols = [protocol.alpn(), vec![KNOWS_CLUSTER.to_vec()]].concat();
+        self.0.with_alpn(protocols).connect(name, stream).await.map_err(explain)
     }
 }
 

@@ -52,7 +52,8 @@ impl Connector {
         let stream = TcpStream::connect(address).await?;
         stream.set_nodelay(true)?;
         let Some(tls) = &self.tls else { return Ok(Box::new(stream)) };
-        let connected = tls.connect(stream, self.protocol).await;
+        let connected =
+            tls.connect_to(address.rsplit_once(':').map_or("", |(host, _)| host), stream, self.protocol).await;
         // Errors of the network have other kinds.
         if let Err(error) = &connected
             && error.kind() == io::ErrorKind::InvalidData

@@ -38,6 +38,12 @@ pub enum KeyError {
     /// A value is missing or malformed.
     #[error("there is no valid `{0}`: the file is incomplete or damaged")]
     Invalid(&'static str),
+    /// A file has no private key that TLS can use.
+    #[error("expected a private key as PEM, without a password: RSA with 2048 to 4096 bits, P-256, P-384 or Ed25519")]
+    UnusableKey,
+    /// A private key does not belong to the certificate in this file.
+    #[error("this is not the key of the first certificate in {}", .0.display())]
+    OtherCertificate(PathBuf),
     /// A rotation has begun already.
     #[error("the last rotation is not finished: type \"corduroy cluster rotate FILE --finish\" first")]
     Rotating,

@@ -11,7 +11,7 @@
 //! certificate has to be copied or renewed by hand. `Connector` (feature `connector`) connects HTTP and gRPC clients.
 //!
 //! **Invariant:** a node is accepted for what its certificate says (`corduroy://CLUSTER/node/2`), never for its address
-//! or host name. Standard clients, such as browsers, compare the host name instead.
+//! or host name. Standard clients, such as browsers, compare the host name instead, and so does [`ClientTls`] at a proxy.
 //!
 //! **Invariant:** no `Debug` output and no error contains a secret.
 //!
@@ -27,6 +27,7 @@ mod error;
 mod files;
 mod key;
 mod node;
+mod own_certificate;
 mod token;
 mod values;
 mod verifier;
@@ -40,4 +41,5 @@ pub use error::KeyError;
 pub use files::{chmod_command, save as save_secret};
 pub use key::{CLUSTER_KEY, ClusterKey};
 pub use node::{NodeTls, PeerCertificate};
+pub use own_certificate::OwnCertificate;
 pub use token::Token;

@@ -1,13 +1,14 @@
 //! TLS of a node: with other nodes, which prove themselves by certificates, and with clients, which do not.
 use crate::{
-    ClusterKey, KeyError, Protocol,
+    ClusterKey, KeyError, OwnCertificate, Protocol,
     certificate::named_node,
+    own_certificate::{CertificateChoice, CertificateSlot},
     verifier::{NodeVerifier, explain, provider, server_name},
 };
 use rustls::{
     CommonState, ServerConfig,
     pki_types::{CertificateDer, UnixTime},
-    server::{NoClientAuth, danger::ClientCertVerifier},
+    server::{NoClientAuth, ResolvesServerCert, danger::ClientCertVerifier},
     sign::{CertifiedKey, SingleCertAndKey},
     version::TLS13,
 };
@@ -30,6 +31,7 @@ struct Shared {
     cluster: [u8; 16],
     node: u64,
     names: Vec<String>,
+    own: CertificateSlot,
     settings: RwLock<Arc<Settings>>,
 }
 
@@ -44,27 +46,34 @@ struct Settings {
 }
 
 impl Settings {
-    fn new(key: &ClusterKey, node: u64, names: &[String], now: SystemTime) -> Result<Self, KeyError> {
+    fn new(
+        key: &ClusterKey,
+        node: u64,
+        names: &[String],
+        slot: &CertificateSlot,
+        now: SystemTime,
+    ) -> Result<Self, KeyError> {
         let verifier = Arc::new(NodeVerifier::new(key.cluster(), key.authorities())?);
         let (chain, private_key) = key.certify(node, names, now)?;
         let own = CertifiedKey::from_der(chain, private_key, &provider()).expect("the certificate is for this key");
+        let for_clients = Arc::new(CertificateChoice { of_cluster: Arc::new(own.clone()), own: slot.clone() });
         let own = Arc::new(SingleCertAndKey::from(own));
 
         let mut to_nodes = verifier.clone().client_config().with_client_cert_resolver(own.clone());
         to_nodes.enable_sni = false;
         to_nodes.alpn_protocols = vec![PEER_PROTOCOL.to_vec()];
-        let acceptor = |clients: Arc<dyn ClientCertVerifier>, protocols| {
+        let acceptor = |clients: Arc<dyn ClientCertVerifier>, certificate: Arc<dyn ResolvesServerCert>, protocols| {
             let builder = ServerConfig::builder_with_provider(provider()).with_protocol_versions(&[&TLS13]);
             let builder = builder.expect("ring supports TLS 1.3").with_client_cert_verifier(clients);
-            let mut config = builder.with_cert_resolver(own.clone());
+            let mut config = builder.with_cert_resolver(certificate);
             config.alpn_protocols = protocols;
             TlsAcceptor::from(Arc::new(config))
         };
         Ok(Settings {
             to_nodes: Arc::new(to_nodes).into(),
-            from_nodes: acceptor(verifier.clone(), vec![PEER_PROTOCOL.to_vec()]),
-            http: acceptor(Arc::new(NoClientAuth), Protocol::Http1.alpn()),
-            grpc: acceptor(Arc::new(NoClientAuth), Protocol::Grpc.alpn()),
+            from_nodes: acceptor(verifier.clone(), own, vec![PEER_PROTOCOL.to_vec()]),
+            http: acceptor(Arc::new(NoClientAuth), for_clients.clone(), Protocol::Http1.alpn()),
+            grpc: acceptor(Arc::new(NoClientAuth), for_clients, Protocol::Grpc.alpn()),
             verifier,
         })
     }
@@ -80,8 +89,9 @@ impl NodeTls {
     }
 
     fn new_at(now: SystemTime, key: &ClusterKey, node: u64, names: &[String]) -> Result<Self, KeyError> {
-        let settings = RwLock::new(Arc::new(Settings::new(key, node, names, now)?));
-        Ok(NodeTls(Arc::new(Shared { cluster: key.cluster(), node, names: names.to_vec(), settings })))
+        let own = CertificateSlot::default();
+        let settings = RwLock::new(Arc::new(Settings::new(key, node, names, &own, now)?));
+        Ok(NodeTls(Arc::new(Shared { cluster: key.cluster(), node, names: names.to_vec(), own, settings })))
     }
 
     /// Uses another content of the key file from now on, and makes a new certificate. Connections stay open; see
@@ -90,13 +100,20 @@ impl NodeTls {
     /// # Errors
     /// As [`NodeTls::new`], and if the key is for another cluster. Then nothing changes.
     pub fn set_key(&self, key: &ClusterKey) -> Result<(), KeyError> {
-        let Shared { cluster, node, names, settings } = &*self.0;
+        let Shared { cluster, node, names, own, settings } = &*self.0;
         if key.cluster() != *cluster {
             return Err(KeyError::OtherCluster);
         }
-        let new = Arc::new(Settings::new(key, *node, names, SystemTime::now())?);
+        let new = Arc::new(Settings::new(key, *node, names, own, SystemTime::now())?);
         *settings.write().unwrap_or_else(PoisonError::into_inner) = new;
         Ok(())
+    }
+
+    /// Shows this certificate to standard clients from now on. Nodes and [`ClientTls`](crate::ClientTls) still get that of
+    /// the cluster. Returns whether it differs from the last one.
+    pub fn set_certificate(&self, OwnCertificate { certified, .. }: &OwnCertificate) -> bool {
+        let old = self.0.own.write().unwrap_or_else(PoisonError::into_inner).replace(certified.clone());
+        old.is_none_or(|old| old.cert != certified.cert)
     }
 
     fn settings(&self) -> Arc<Settings> {

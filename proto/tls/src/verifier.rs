@@ -7,7 +7,7 @@ use rustls::{
     client::{
         WantsClientCert,
         danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier},
-        verify_server_cert_signed_by_trust_anchor,
+        verify_server_cert_signed_by_trust_anchor, verify_server_name,
     },
     crypto::{CryptoProvider, WebPkiSupportedAlgorithms, ring, verify_tls12_signature, verify_tls13_signature},
     pki_types::{CertificateDer, ServerName, UnixTime},
@@ -25,6 +25,8 @@ pub(crate) struct NodeVerifier {
     cluster: [u8; 16],
     authorities: RootCertStore,
     algorithms: WebPkiSupportedAlgorithms,
+    /// It expects no certain node, and accepts proxies, too.
+    is_of_client: bool,
 }
 
 /// Why a certificate is refused. The text continues one that begins with an address.
@@ -32,6 +34,10 @@ pub(crate) struct NodeVerifier {
 pub(crate) enum Refusal {
     #[error("its certificate is not that of a Corduroy node")]
     NoNode,
+    #[error(
+        "its certificate is not that of a Corduroy node. If it is a proxy, append the certificate of its authority to the credentials file"
+    )]
+    UnknownProxy,
     #[error("it belongs to another cluster: copy the same cluster key to both")]
     OtherCluster,
     #[error("its cluster key has an authority that is not trusted here: copy the same cluster key to both")]
@@ -82,7 +88,16 @@ impl NodeVerifier {
         for authority in authorities {
             store.add(authority).map_err(|_| KeyError::Invalid("authority"))?;
         }
-        Ok(NodeVerifier { cluster, authorities: store, algorithms: provider().signature_verification_algorithms })
+        Ok(NodeVerifier {
+            cluster,
+            authorities: store,
+            algorithms: provider().signature_verification_algorithms,
+            is_of_client: false,
+        })
+    }
+
+    pub(crate) fn for_client(self) -> Self {
+        NodeVerifier { is_of_client: true, ..self }
     }
 
     /// Settings for connections to the nodes that this verifier accepts.
@@ -125,9 +140,26 @@ impl ServerCertVerifier for NodeVerifier {
         _: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
+        if self.is_of_client && named_node(certificate).is_none() {
+            let parsed = ParsedCertificate::try_from(certificate)?;
+            match verify_server_cert_signed_by_trust_anchor(
+                &parsed,
+                &self.authorities,
+                intermediates,
+                now,
+                self.algorithms.all,
+            ) {
+                Err(Error::InvalidCertificate(CertificateError::UnknownIssuer)) => Err(Refusal::UnknownProxy)?,
+                verified => verified?,
+            }
+            return verify_server_name(&parsed, name).map(|()| ServerCertVerified::assertion());
+        }
         // Only nodes expect a certain node. Clients have credentials instead of a cluster key.
         let name = name.to_str();
-        let refusal = match (self.verify(certificate, intermediates, now), name.strip_prefix(NODE)) {
+        let refusal = match (
+            self.verify(certificate, intermediates, now),
+            name.strip_prefix(NODE).filter(|_| !self.is_of_client),
+        ) {
             (Ok(found), Some(expected)) if expected != ANY_NODE && expected != found.to_string() => {
                 Refusal::OtherNode { found, expected: expected.to_owned() }
             }
@@ -217,7 +249,9 @@ pub(crate) fn explain(error: io::Error) -> io::Error {
         Some(Error::NoApplicationProtocol | Error::AlertReceived(AlertDescription::NoApplicationProtocol)) => {
             "it uses another protocol: peer, gRPC, admin and HTTP ports are different".to_owned()
         }
-        Some(Error::AlertReceived(alert)) => format!("it refused this side ({alert:?}): its log has the reason"),
+        Some(Error::AlertReceived(alert)) => format!(
+            "it refused this side ({alert:?}): it may have another cluster key, or not trust the authority. Its log has the reason"
+        ),
         None if error.kind() == io::ErrorKind::UnexpectedEof => {
             "it closed the connection during the TLS handshake: does it have a cluster key?".to_owned()
         }

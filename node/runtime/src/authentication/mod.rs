@@ -73,7 +73,7 @@ fn principal_of_token(shared: &Shared, token: Option<&str>) -> Result<Principal,
 }
 
 fn principal_of_session(shared: &Shared, headers: &HeaderMap) -> Result<Principal, NotSignedIn> {
-    let (Some(security), Some(sessions)) = (shared.security(), shared.sessions()) else {
+    let (Some(security), Some(sessions)) = (shared.security(), shared.sessions(headers)) else {
         return Ok(Principal::anyone());
     };
     let log = shared.opened().ok_or(NotSignedIn::Unavailable);
@@ -125,7 +125,10 @@ mod tests {
     #[tokio::test]
     async fn session_of_a_browser_is_no_token() {
         let shared = Shared::for_tests(config(&ClusterKey::generate([7; 16])));
-        let cookie = shared.sessions().and_then(|sessions| sessions.sign_in(CLUSTER_KEY)).expect("there is a key");
+        let cookie = shared
+            .sessions(&HeaderMap::new())
+            .and_then(|sessions| sessions.sign_in(CLUSTER_KEY))
+            .expect("there is a key");
         let headers = headers(header::COOKIE, &cookie);
         assert!(authenticate(&shared, &headers).await.is_ok_and(|principal| principal.name() == CLUSTER_KEY));
         let refused = authenticate_token(&shared, bearer_token(&headers)).await;

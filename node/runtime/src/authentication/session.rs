@@ -110,15 +110,24 @@ fn mac(key: &[u8; 32], token_hash: &[u8; 32], content: &[u8]) -> Hash {
 }
 
 impl Shared {
-    /// The sessions of browsers. `None`: nobody signs in at this node.
-    pub(crate) fn sessions(&self) -> Option<Sessions<impl Fn(&str) -> Option<[u8; 32]>>> {
+    /// Whether a client uses TLS, up to this node or to a proxy. One that lies only gets stricter rules.
+    pub(crate) fn uses_https(&self, headers: &HeaderMap) -> bool {
+        self.is_https()
+            || headers.get("x-forwarded-proto").is_some_and(|scheme| scheme.as_bytes().starts_with(b"https"))
+    }
+
+    /// The sessions of the browser that has sent these headers. `None`: nobody signs in at this node.
+    pub(crate) fn sessions<'a>(
+        &'a self,
+        headers: &HeaderMap,
+    ) -> Option<Sessions<impl Fn(&str) -> Option<[u8; 32]> + use<'a>>> {
         let key = self.cluster_key()?;
         let root = key.root_token().hash();
         let token_hash = move |principal: &str| match principal {
             CLUSTER_KEY => Some(root),
             _ => Some(self.opened()?.access_grant(principal)?.token_hash),
         };
-        Some(Sessions::new(&key, self.is_https(), SystemTime::now(), token_hash))
+        Some(Sessions::new(&key, self.uses_https(headers), SystemTime::now(), token_hash))
     }
 }
 

@@ -3,6 +3,7 @@ use super::{
     ConfigError, LogFile, NodeConfig, SecurityConfig, ServiceConfig, SettingsReader, StateLimits, units::Size,
 };
 use corduroy_log::{Config, DiskTimeouts, Limits, NodeAddress, Timing};
+use corduroy_tls::OwnCertificate;
 use ipnet::IpNet;
 use std::{net::IpAddr, path::PathBuf, time::Duration};
 
@@ -142,6 +143,7 @@ fn security(reader: &mut SettingsReader) -> SecurityConfig {
         anonymous_bytes: reader.size("limits.anonymous", default.anonymous_bytes, 32 * MIB..=64 * GIB),
         proxies: proxies(reader),
         max_validity: reader.optional_time("access.max_validity", ms(1_000)..=10 * YEAR),
+        certificate: certificate(reader),
     };
     if reader.is_insecure()
         && let Some(key) = reader.keys[first..].iter().find(|key| reader.is_set(key)).cloned()
@@ -149,6 +151,20 @@ fn security(reader: &mut SettingsReader) -> SecurityConfig {
         reader.refuse(&key, "...", "needs a cluster key: omit this setting, or --insecure-dev");
     }
     security
+}
+
+fn certificate(reader: &mut SettingsReader) -> Option<OwnCertificate> {
+    let (key, path, problem) = match (reader.get::<PathBuf>("tls.certificate"), reader.get::<PathBuf>("tls.key")) {
+        (None, None) => return None,
+        (Some(chain), None) => ("tls.certificate", chain, "needs tls.key, too".to_owned()),
+        (None, Some(key)) => ("tls.key", key, "needs tls.certificate, too".to_owned()),
+        (Some(chain), Some(key)) => match OwnCertificate::load(&chain, &key) {
+            Ok(certificate) => return Some(certificate),
+            Err(error) => ("tls.certificate", chain, error.to_string()),
+        },
+    };
+    reader.refuse(key, format!("{path:?}"), problem);
+    None
 }
 
 fn proxies(reader: &mut SettingsReader) -> Vec<IpNet> {

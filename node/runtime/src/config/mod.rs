@@ -28,7 +28,7 @@ use corduroy_log::{
     Config,
     world::real::{AnonymousMemory, ConnectionLimits},
 };
-use corduroy_tls::ClusterKey;
+use corduroy_tls::{ClusterKey, OwnCertificate};
 use ipnet::IpNet;
 use std::{net::SocketAddr, path::PathBuf, time::Duration};
 
@@ -71,9 +71,9 @@ pub struct NodeConfig {
 }
 
 impl NodeConfig {
-    /// Whether the HTTP port is encrypted. On a loopback address it is not: browsers would warn of the certificate.
+    /// Whether the HTTP port is encrypted. On a loopback address only with an own certificate: browsers would warn of another.
     pub(crate) fn is_https(&self) -> bool {
-        self.cluster_key.is_some() && !self.listen.http.ip().is_loopback()
+        self.cluster_key.is_some() && (self.security.certificate.is_some() || !self.listen.http.ip().is_loopback())
     }
 
     /// The limits of the ports for clients.
@@ -94,11 +94,13 @@ pub struct SecurityConfig {
     pub proxies: Vec<IpNet>,
     /// How long new credentials are valid at most, and by default. `None`: without a limit.
     pub max_validity: Option<Duration>,
+    /// The certificate for standard clients, as it was when the configuration was loaded. `None`: that of the cluster.
+    pub certificate: Option<OwnCertificate>,
 }
 
 impl Default for SecurityConfig {
     fn default() -> Self {
-        SecurityConfig { anonymous_bytes: 64 << 20, proxies: Vec::new(), max_validity: None }
+        SecurityConfig { anonymous_bytes: 64 << 20, proxies: Vec::new(), max_validity: None, certificate: None }
     }
 }
 

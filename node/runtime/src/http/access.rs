@@ -61,7 +61,7 @@ pub(crate) async fn count_anonymous(request: Request, next: Next) -> Response {
 /// A browser sends its session with the requests of other pages, too. It counts only if `accepts_session` is set, and
 /// never for a page of another origin.
 pub(crate) async fn authenticate(shared: &Shared, request: Request, accepts_session: bool) -> Request {
-    let accepts_session = accepts_session && !origin::is_cross_origin(&request, shared.is_https());
+    let accepts_session = accepts_session && !origin::is_cross_origin(&request, shared.uses_https(request.headers()));
     let (mut parts, mut body) = request.into_parts();
     if parts.extensions.get::<Principal>().is_none() && parts.extensions.get::<NotSignedIn>().is_none() {
         let found = match accepts_session {
@@ -83,7 +83,7 @@ pub(crate) async fn authenticate(shared: &Shared, request: Request, accepts_sess
             Err(reason) => _ = parts.extensions.insert(reason),
         }
     }
-    if let Some(token) = shared.sessions().and_then(|sessions| sessions.form_token(&parts.headers)) {
+    if let Some(token) = shared.sessions(&parts.headers).and_then(|sessions| sessions.form_token(&parts.headers)) {
         parts.extensions.insert(FormToken(token));
     }
     parts.extensions.insert(ReceivingNode(shared.clone()));
@@ -213,9 +213,9 @@ pub(crate) fn for_same_client(extensions: &Extensions) -> Extensions {
     copied
 }
 
-/// Whether the node has received a request over TLS.
-pub(crate) fn is_https(extensions: &Extensions) -> bool {
-    extensions.get::<ReceivingNode>().is_some_and(|node| node.0.is_https())
+/// Whether the client of a request uses TLS.
+pub(crate) fn is_https(parts: &Parts) -> bool {
+    parts.extensions.get::<ReceivingNode>().is_some_and(|node| node.0.uses_https(&parts.headers))
 }
 
 /// The cluster key of the node that has received a request.

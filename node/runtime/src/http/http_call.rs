@@ -60,7 +60,7 @@ impl HttpCall {
         let query = Query::<Vec<(String, String)>>::try_from_uri(&parts.uri);
         let Query(query) = query.map_err(|rejection| Problem::malformed("query", rejection.body_text()))?;
         let headers = parts.headers.clone();
-        let is_https = access::is_https(&parts.extensions);
+        let is_https = access::is_https(&parts);
         let cluster_key = access::cluster_key(&parts.extensions);
         let upgrade = Mutex::new(WebSocketUpgrade::from_request_parts(&mut parts, &()).await.ok());
         let extensions = parts.extensions.clone();

@@ -77,6 +77,7 @@ pub(super) async fn page(RawQuery(query): RawQuery) -> Response {
 /// Handles `POST /_corduroy/sign-in`, a form with a token or a code.
 pub(super) async fn sign_in(State(gateway): State<Gateway>, request: Request) -> Response {
     let address = request.extensions().get::<RequestAudit>().and_then(|audit| audit.event().address);
+    let sessions = gateway.shared.sessions(request.headers());
     let form = match read_body(request, BODY_TIMEOUT).await {
         Ok(form) => form,
         Err(problem) => return problem.with_request(SIGN_IN, None).into_response(),
@@ -110,7 +111,7 @@ pub(super) async fn sign_in(State(gateway): State<Gateway>, request: Request) ->
             return (problem.status(), Extension(problem), page).into_response();
         }
     };
-    let cookie = gateway.shared.sessions().and_then(|sessions| sessions.sign_in(&principal));
+    let cookie = sessions.and_then(|sessions| sessions.sign_in(&principal));
     gateway.shared.audit().record_repeated(AuditEvent { principal, address, action: "sign in".into() });
     (cookie.map(|cookie| [(header::SET_COOKIE, cookie)]), Redirect::to(next)).into_response()
 }
@@ -129,8 +130,8 @@ pub(super) async fn create_code(State(gateway): State<Gateway>, headers: HeaderM
 }
 
 /// Handles `POST /_corduroy/sign-out`.
-pub(super) async fn sign_out(State(gateway): State<Gateway>) -> Response {
-    let cookie = gateway.shared.sessions().map(|sessions| [(header::SET_COOKIE, sessions.sign_out())]);
+pub(super) async fn sign_out(State(gateway): State<Gateway>, headers: HeaderMap) -> Response {
+    let cookie = gateway.shared.sessions(&headers).map(|sessions| [(header::SET_COOKIE, sessions.sign_out())]);
     (cookie, Redirect::to(SIGN_IN)).into_response()
 }
 

@@ -1,4 +1,4 @@
-//! Reads the file with the cluster key again, every two seconds and at SIGHUP.
+//! Reads the files with the cluster key and the own certificate again, every two seconds and at SIGHUP.
 use crate::{alerts::AlertKind, observe::signals::reload_signal, security::Security, shared::Shared};
 use corduroy_tls::ClusterKey;
 use std::{
@@ -26,7 +26,7 @@ pub(crate) async fn watch(shared: Shared, security: Arc<Security>) -> Result<(),
         security.update(loaded, now);
         let left = security.key().expires().duration_since(now);
         expires.set(left.map_or_else(|late| -late.duration().as_secs_f64(), |left| left.as_secs_f64()));
-        let problem = security.status(now).err();
+        let problem = security.status(now).and(reload_certificate(&shared, &security).await).err();
         if let Some(text) = problem.clone().filter(|_| problem != reported) {
             tracing::warn!("{text}");
             shared.pending_alerts().add(shared.node(), AlertKind::ClusterKey, "", text, 1);
@@ -37,6 +37,17 @@ pub(crate) async fn watch(shared: Shared, security: Arc<Security>) -> Result<(),
             () = sleep(CHECK_INTERVAL) => {}
             () = shared.stopping() => {}
         }
+    }
+    Ok(())
+}
+
+/// If the files cannot be used, the node keeps the certificate that it has.
+async fn reload_certificate(shared: &Shared, security: &Security) -> Result<(), String> {
+    let Some(first) = shared.config().security.certificate.clone() else { return Ok(()) };
+    let loaded = spawn_blocking(move || first.reload()).await.map_err(|panic| panic.to_string())?;
+    let certificate = loaded.map_err(|error| format!("tls.certificate cannot be updated: {error}"))?;
+    if security.tls().set_certificate(&certificate) {
+        tracing::info!("tls.certificate has changed and is in use");
     }
     Ok(())
 }
