@@ -14,6 +14,7 @@ use super::{
 };
 use crate::{
     cluster::{CLUSTER_TOPIC, Map},
+    error::OpenError,
     id::{ClusterId, PartitionId},
     log::Log,
     wal::lock_offline,
@@ -54,6 +55,15 @@ impl<W: World> BackupSource for Log<W> {
     }
 }
 
+/// What a run of [`back_up`] leaves out and checks. The default: nothing.
+#[derive(Clone, Debug, Default)]
+pub struct BackupOptions {
+    /// Topics or partitions, such as `orders/2`, that are lost. Of these the backup keeps what it has.
+    pub without: Vec<String>,
+    /// The [digest](BackupSummary::digest) of the last run. Without it, a forged part of that backup can stay in this one.
+    pub last_digest: Option<String>,
+}
+
 /// A complete backup.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct BackupSummary {
@@ -61,6 +71,8 @@ pub struct BackupSummary {
     pub cluster: ClusterId,
     /// The backup has everything that was acknowledged before this time, by the clock of its machine.
     pub as_of: Timestamp,
+    /// A hash of the whole backup, in hexadecimal. If it is kept elsewhere, a restore can check that nobody has changed it.
+    pub digest: String,
     /// Number of topics, without `_cluster`.
     pub topics: u32,
     /// Number of their partitions.
@@ -78,8 +90,6 @@ pub struct BackupSummary {
 /// Copies a running cluster into a directory, which is created if it is missing. If it has a backup already, that one is
 /// verified and brought up to date. Records that the cluster has deleted eventually leave the backup, too.
 ///
-/// `without` names topics or partitions, such as `orders/2`, that are lost. Of these the backup keeps what it has.
-///
 /// Blocks its thread while it reads and writes files, so do not run it on the runtime of a log.
 ///
 /// # Errors
@@ -89,18 +99,25 @@ pub async fn back_up<W: World>(
     source: &dyn BackupSource,
     env: &Env<W>,
     dir: &Path,
-    without: &[String],
+    options: &BackupOptions,
     progress: Progress<'_>,
 ) -> Result<BackupSummary, BackupError> {
     let disk = &env.disk;
     disk.create_dir_all(dir).map_err(failed("cannot create", dir))?;
     claim(disk, dir)?;
-    let _lock = lock_offline(disk, dir)?;
-    let mut backup = Backup::<W>::open(source, disk, dir, progress)?;
+    let _lock = lock_offline(disk, dir).map_err(|error| match error {
+        OpenError::Locked(_) => BackupError::Refused(format!("another backup or a restore is using {}", dir.display())),
+        error => error.into(),
+    })?;
+    let earlier = Manifest::read(disk, dir)?;
+    if let Some((earlier, digest)) = earlier.as_ref().zip(options.last_digest.as_ref()) {
+        earlier.check_digest(dir, digest)?;
+    }
+    let mut backup = Backup::<W>::open(source, disk, dir, earlier, progress)?;
     for pass in 1..=MAX_PASSES {
         let as_of = env.clock.now();
         // The first pass may take hours, and the second one is short.
-        if backup.pass(pass == 1, without).await? && pass > 1 {
+        if backup.pass(pass == 1, &options.without).await? && pass > 1 {
             return backup.finish(as_of);
         }
     }
@@ -109,13 +126,15 @@ pub async fn back_up<W: World>(
     )))
 }
 
-/// Marks an empty directory as that of a backup. Refuses one that has other files, because some could be removed.
+/// Marks an empty directory as that of a backup. Refuses one that has other files, because it is probably the
+/// wrong one. An empty file may be that for the output of this run.
 fn claim<D: Disk>(disk: &D, dir: &Path) -> Result<(), BackupError> {
     let names = disk.list(dir).map_err(failed("cannot list", dir))?;
     if names.iter().any(|name| name == manifest::FILE || name == manifest::SIDE_FILE) {
         return Ok(());
     }
-    if let Some(other) = names.iter().find(|name| *name != "lost+found") {
+    let is_empty = |name: &str| disk.open_read(&dir.join(name)).and_then(|file| file.len()).is_ok_and(|len| len == 0);
+    if let Some(other) = names.iter().find(|name| *name != "lost+found" && !is_empty(name)) {
         let dir = dir.display();
         return Err(BackupError::Refused(format!(
             "{dir} is no backup, and has other files, such as {other}: name an empty directory"
@@ -143,6 +162,8 @@ struct Backup<'a, W: World> {
     incarnation: Option<String>,
     copies: BTreeMap<PartitionId, LogCopy>,
     unsynced: BTreeSet<PartitionId>,
+    /// The files of the earlier backup.
+    earlier: BTreeSet<String>,
     /// The highest serial number of a file.
     serial: u64,
     /// This pass has copied no base and has missed no topic.
@@ -185,10 +206,9 @@ impl<'a, W: World> Backup<'a, W> {
         source: &'a dyn BackupSource,
         disk: &'a W::Disk,
         dir: &'a Path,
+        earlier: Option<Manifest>,
         progress: Progress<'a>,
     ) -> Result<Self, BackupError> {
-        let earlier = Manifest::read(disk, dir)?;
-        let names = disk.list(dir).map_err(failed("cannot list", dir))?;
         let mut backup = Backup {
             source,
             disk,
@@ -198,7 +218,8 @@ impl<'a, W: World> Backup<'a, W> {
             incarnation: earlier.as_ref().map(|earlier| earlier.incarnation.clone()).filter(|known| !known.is_empty()),
             copies: BTreeMap::new(),
             unsynced: BTreeSet::new(),
-            serial: names.iter().filter_map(|name| LogFile::serial_of(name)).max().unwrap_or(0),
+            serial: 0,
+            earlier: earlier.iter().flat_map(|earlier| &earlier.logs).map(LogFile::file_name).collect(),
             is_stable: true,
             advanced: W::now(),
             new_bytes: 0,
@@ -320,10 +341,20 @@ impl<'a, W: World> Backup<'a, W> {
         if self.copies.contains_key(&id) {
             return Ok(());
         }
-        self.serial += 1;
-        let mut copy = LogCopy { file: LogFile::new(name, id, self.serial), chain: LogChain::default() };
-        let path = self.dir.join(copy.file.file_name());
-        let file = self.disk.create_new(&path).map_err(failed("cannot create", &path))?;
+        let (mut copy, path, file) = loop {
+            self.serial += 1;
+            let copy = LogCopy { file: LogFile::new(name, id, self.serial), chain: LogChain::default() };
+            let path = self.dir.join(copy.file.file_name());
+            match self.disk.create_new(&path) {
+                Err(error) if error.kind() == std::io::ErrorKind::AlreadyExists => {}
+                created => break (copy, path.clone(), created.map_err(failed("cannot create", &path))?),
+            }
+        };
+        // Synced, so that the next run recognizes what a power cut leaves of it.
+        let line = file::first_line(&copy.file.file_name());
+        file.write_all_at(0, &[line.as_bytes()])
+            .and_then(|()| file.sync_all())
+            .map_err(failed("cannot write", &path))?;
         while let Some(node) = base_from
             && copy.chain.first == 0
         {
@@ -427,6 +458,7 @@ impl<'a, W: World> Backup<'a, W> {
         Ok(BackupSummary {
             cluster,
             as_of,
+            digest: manifest.digest(),
             topics: partitions().filter(|file| file.partition == 0).count() as u32,
             partitions: partitions().count() as u32,
             bytes: manifest.logs.iter().map(|file| file.bytes).sum(),
@@ -439,7 +471,8 @@ impl<'a, W: World> Backup<'a, W> {
     fn remove_unnamed(&self, named: &[LogFile]) -> Result<(), BackupError> {
         let named: BTreeSet<String> = named.iter().map(LogFile::file_name).collect();
         for name in self.disk.list(self.dir).map_err(failed("cannot list", self.dir))? {
-            if LogFile::serial_of(&name).is_some() && !named.contains(&name) {
+            if !named.contains(&name) && (self.earlier.contains(&name) || file::is_log_file(self.disk, self.dir, &name))
+            {
                 let path = self.dir.join(name);
                 self.disk.remove_file(&path).map_err(failed("cannot remove", &path))?;
             }

@@ -1,4 +1,4 @@
-//! The file with the log of one partition: blocks with the chunks of its base, if it has one, and then with its entries.
+//! The file with the log of one partition: a line with its name, and blocks with the chunks of its base, if it has one, and then with its entries.
 //!
 //! ```text
 //!   block:  CRC32C u32 │ length u32 │ kind u8 │ content        the checksum covers all that follows it
@@ -123,6 +123,8 @@ pub(super) struct LogFile {
     pub next: u64,
     /// Log hash after the last entry, in hexadecimal.
     pub log_hash: String,
+    /// BLAKE3 of the digest before the last block and of that block, in hexadecimal. Unlike checksums it cannot be forged.
+    pub digest: String,
     /// The entries below this index were committed before the last pass began to copy.
     pub cursors_end: u64,
     /// The last run was asked not to copy it.
@@ -130,12 +132,12 @@ pub(super) struct LogFile {
 }
 
 impl LogFile {
-    /// An empty file.
+    /// A file without blocks.
     pub(super) fn new(name: &str, id: PartitionId, serial: u64) -> Self {
         let name = name.to_owned();
         let topic_id = id.topic();
         let partition = id.partition();
-        LogFile {
+        let file = LogFile {
             name,
             topic_id,
             partition,
@@ -145,8 +147,10 @@ impl LogFile {
             next: 0,
             log_hash: hex(&[0; 16]),
             cursors_end: 0,
+            digest: String::new(),
             is_skipped: false,
-        }
+        };
+        LogFile { bytes: first_line(&file.file_name()).len() as u64, ..file }
     }
 
     pub(super) fn id(&self) -> PartitionId {
@@ -155,13 +159,6 @@ impl LogFile {
 
     pub(super) fn file_name(&self) -> String {
         format!("{}-{}.{}.log", self.topic_id, self.partition, self.serial)
-    }
-
-    /// The serial number in a file name. `None`: it is not the name of such a file.
-    pub(super) fn serial_of(name: &str) -> Option<u64> {
-        let (id, serial) = name.strip_suffix(".log")?.split_once('.')?;
-        let (topic, partition) = id.split_once('-')?;
-        topic.parse::<u32>().and(partition.parse::<u32>()).and(serial.parse()).ok()
     }
 
     /// Appends a block. `chain` must have it already.
@@ -177,10 +174,36 @@ impl LogFile {
         let crc = block_crc(&header, content);
         header[..4].copy_from_slice(&crc.to_le_bytes());
         file.write_all_at(self.bytes, &[&header, content])?;
+        self.digest = chain_digest(&self.digest, &header, content);
         self.bytes += (HEADER_LEN + content.len()) as u64;
         (self.first, self.next, self.log_hash) = (chain.first, chain.next, hex(&chain.hash));
         Ok(())
     }
+}
+
+/// What a file begins with. It has the name, so that a copy which somebody has made is not taken for a leftover.
+pub(super) fn first_line(name: &str) -> String {
+    format!("corduroy backup {name}\n")
+}
+
+/// Whether a backup has written this file.
+pub(super) fn is_log_file<D: Disk>(disk: &D, dir: &Path, name: &str) -> bool {
+    disk.open_read(&dir.join(name)).is_ok_and(|file| has_first_line(&file, name))
+}
+
+fn has_first_line(file: &impl DiskFile, name: &str) -> bool {
+    let expected = first_line(name).into_bytes();
+    let mut found = vec![0; expected.len()];
+    file.read_exact_at(0, &mut found).is_ok() && found == expected
+}
+
+fn chain_digest(before: &str, header: &[u8; HEADER_LEN], content: &[u8]) -> String {
+    blake3::Hasher::new()
+        .update(blake3::hash(before.as_bytes()).as_bytes())
+        .update(header)
+        .update(content)
+        .finalize()
+        .to_string()
 }
 
 fn block_crc(header: &[u8; HEADER_LEN], content: &[u8]) -> u32 {
@@ -198,12 +221,20 @@ pub(super) struct LogReader<D: Disk> {
     expected: LogFile,
     offset: u64,
     chain: LogChain,
+    digest: String,
 }
 
 impl<D: Disk> LogReader<D> {
     pub(super) fn new(disk: &D, dir: &Path, file: &LogFile) -> Self {
         let path = dir.join(file.file_name());
-        LogReader { disk: disk.clone(), path, expected: file.clone(), offset: 0, chain: LogChain::default() }
+        LogReader {
+            disk: disk.clone(),
+            path,
+            expected: file.clone(),
+            offset: 0,
+            chain: LogChain::default(),
+            digest: String::new(),
+        }
     }
 
     /// Reads the whole file, and returns its chain.
@@ -214,10 +245,18 @@ impl<D: Disk> LogReader<D> {
 
     /// The next part. `None`: the file has ended, with the log hash that the manifest says.
     pub(super) fn read(&mut self) -> Result<Option<LogPart>, BackupError> {
+        if self.offset == 0 {
+            let name = self.expected.file_name();
+            if !has_first_line(&self.disk.open_read(&self.path).map_err(failed("cannot read", &self.path))?, &name) {
+                return Err(damaged(&self.path)("it does not begin with its name"));
+            }
+            self.offset = first_line(&name).len() as u64;
+        }
         let (LogChain { first, next, hash, expected: chunk, .. }, expected) = (&self.chain, &self.expected);
         if self.offset >= expected.bytes {
-            let is_equal = (*first, *next, &hex(hash)) == (expected.first, expected.next, &expected.log_hash);
-            let differs = "it does not end with the entry and the log hash that backup.toml says";
+            let is_equal = (*first, *next, &hex(hash)) == (expected.first, expected.next, &expected.log_hash)
+                && self.digest == expected.digest;
+            let differs = "it does not end with the entry, the log hash and the digest that backup.toml says";
             return if is_equal && chunk.is_none() { Ok(None) } else { Err(damaged(&self.path)(differs)) };
         }
         let offset = self.offset;
@@ -248,6 +287,7 @@ impl<D: Disk> LogReader<D> {
             return Ok(Err("the checksum of a block does not match".into()));
         }
         self.offset = begin + size;
+        self.digest = chain_digest(&self.digest, &header, &content);
         Ok(Ok((kind, content.into())))
     }
 }

@@ -11,7 +11,7 @@ use std::path::Path;
 pub(super) const FILE: &str = "backup.toml";
 /// The next manifest. It also marks a directory whose first backup is not complete.
 pub(super) const SIDE_FILE: &str = "backup.toml.new";
-const VERSION: u32 = 2;
+const VERSION: u32 = 3;
 /// A longer file is damaged.
 const MAX_LEN: u64 = 64 << 20;
 
@@ -63,6 +63,42 @@ impl Manifest {
         let as_of: jiff::Timestamp = as_of.parse().map_err(damaged(&path))?;
         let as_of = Timestamp(as_of.as_microsecond().try_into().map_err(damaged(&path))?);
         Ok(Some(Manifest { cluster: cluster.parse().map_err(damaged(&path))?, incarnation, as_of, logs }))
+    }
+
+    /// BLAKE3 of the manifest, and so of all files, in hexadecimal.
+    pub(super) fn digest(&self) -> String {
+        let Manifest { cluster, incarnation, as_of, logs } = self;
+        let mut hasher = blake3::Hasher::new();
+        let mut add = |texts: &[&str], numbers: &[u64]| {
+            texts.iter().for_each(|text| _ = hasher.update(blake3::hash(text.as_bytes()).as_bytes()));
+            numbers.iter().for_each(|number| _ = hasher.update(&number.to_le_bytes()));
+        };
+        add(&[&cluster.to_string(), incarnation], &[as_of.0]);
+        for LogFile {
+            name,
+            topic_id,
+            partition,
+            serial,
+            bytes,
+            first,
+            next,
+            log_hash,
+            digest,
+            cursors_end,
+            is_skipped,
+        } in logs
+        {
+            add(&[name, log_hash, digest], &[(*topic_id).into(), (*partition).into(), *serial]);
+            add(&[], &[*bytes, *first, *next, *cursors_end, (*is_skipped).into()]);
+        }
+        hasher.finalize().to_string()
+    }
+
+    /// Refuses a manifest with another digest. The error does not have that one, or people would copy it from there.
+    pub(super) fn check_digest(&self, dir: &Path, expected: &str) -> Result<(), BackupError> {
+        let why = "does not have this digest: it was changed, or the digest is that of another run";
+        let is_equal = self.digest().eq_ignore_ascii_case(expected);
+        if is_equal { Ok(()) } else { Err(BackupError::Refused(format!("the backup in {} {why}", dir.display()))) }
     }
 
     /// Replaces the manifest of a directory. Durable when it returns.

@@ -26,7 +26,7 @@ mod restore;
 mod serve;
 mod source;
 
-pub use copy::{BackupSource, BackupSummary, back_up};
+pub use copy::{BackupOptions, BackupSource, BackupSummary, back_up};
 pub use restore::{RestoreRequest, RestoreSummary, restore};
 pub use source::RestoreSource;
 

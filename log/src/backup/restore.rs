@@ -40,6 +40,8 @@ const MAX_UNFLUSHED: u64 = 32 << 20;
 pub struct RestoreRequest {
     /// The backup, or the data directories.
     pub source: RestoreSource,
+    /// The [digest](super::BackupSummary::digest) that the backup must have. Then any damage is an error.
+    pub digest: Option<String>,
     /// The new data directory. It must be empty or missing.
     pub dir: PathBuf,
     /// Id of the new cluster. It must differ from that of the old one.
@@ -87,6 +89,7 @@ pub async fn restore<W: World>(
     let cluster = request.cluster;
     refuse_used(disk, dir)?;
     let source = OpenSource::open(disk, &request.source)?;
+    request.digest.iter().try_for_each(|digest| source.verify(digest))?;
     let old_cluster = source.cluster();
     if old_cluster == cluster {
         return Err(BackupError::Refused(format!(
@@ -127,7 +130,7 @@ pub async fn restore<W: World>(
         dir,
         checkpoints: &checkpoints,
         cut,
-        truncate_damaged: request.truncate_damaged,
+        truncate_damaged: request.truncate_damaged && request.digest.is_none(),
         unflushed: 0,
         progress,
     };

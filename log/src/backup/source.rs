@@ -101,6 +101,15 @@ impl<D: Disk> OpenSource<D> {
         }
     }
 
+    /// Checks that this is the backup with this digest, and reads all of it.
+    pub(super) fn verify(&self, digest: &str) -> Result<(), BackupError> {
+        let OpenSource::Backup { disk, dir, manifest, .. } = self else {
+            return Err(BackupError::Refused("only a backup has a digest".into()));
+        };
+        manifest.check_digest(dir, digest)?;
+        manifest.logs.iter().try_for_each(|file| LogReader::new(disk, dir, file).verify().map(drop))
+    }
+
     pub(super) fn cluster(&self) -> ClusterId {
         match self {
             OpenSource::Backup { manifest, .. } => manifest.cluster,

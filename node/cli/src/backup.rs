@@ -10,7 +10,7 @@ use bytesize::ByteSize;
 use corduroy_client::Admin;
 use corduroy_log::{
     Env,
-    backup::{BackupError, BackupSource, BackupSummary, back_up},
+    backup::{BackupError, BackupOptions, BackupSource, BackupSummary, back_up},
 };
 use corduroy_proto::v1::{ReadReplicaRequest, ReadReplicaResponse};
 use futures::future::BoxFuture;
@@ -19,6 +19,7 @@ use prost::Message as _;
 use serde_json::json;
 use std::{
     io::{self, IsTerminal as _},
+    os::unix::fs::MetadataExt as _,
     path::PathBuf,
     time::{Duration, Instant},
 };
@@ -40,7 +41,7 @@ Examples:
   corduroy backup /mnt/backup --limit 50MB       at most 50 MB per second
   corduroy restore --help                        how to use it
 
-JSON: {\"cluster\",\"asOf\",\"topics\",\"partitions\",\"bytes\",\"newBytes\",\"skipped\"}.")]
+JSON: {\"cluster\",\"asOf\",\"digest\",\"topics\",\"partitions\",\"bytes\",\"newBytes\",\"skipped\"}.")]
 pub(super) struct Args {
     /// Directory of the backup. Created if needed.
     dir: PathBuf,
@@ -50,8 +51,18 @@ pub(super) struct Args {
     /// Topics or partitions not to copy, such as logs or orders/2, because they are lost. An earlier copy of them stays in the backup.
     #[arg(long, value_name = "NAME,...", value_delimiter = ',')]
     without: Vec<String>,
+    /// Digest that the last run has printed. Refuses to build on a backup that was changed since then.
+    #[arg(long, value_name = "DIGEST", value_parser = parse_digest)]
+    digest: Option<String>,
     #[command(flatten)]
     admin: AdminArgs,
+}
+
+pub(super) fn parse_digest(text: &str) -> Result<String, String> {
+    let is_valid = text.len() == 64 && text.bytes().all(|byte| byte.is_ascii_hexdigit());
+    is_valid
+        .then(|| text.to_owned())
+        .ok_or_else(|| "expected the 64 hexadecimal digits that `backup` has printed".into())
 }
 
 fn parse_limit(text: &str) -> Result<u64, String> {
@@ -84,8 +95,15 @@ pub(super) fn run(args: &Args, format: Option<Format>) -> Result<(), Failure> {
     block_on(args.admin.run(async |admin| {
         let source = AdminSource { admin, limit: args.limit };
         let env = Env::real();
-        let BackupSummary { cluster, as_of, topics, partitions, bytes, new_bytes, damaged, skipped } =
-            back_up(&source, &env, &args.dir, &args.without, &mut progress("copied")).await?;
+        let options = BackupOptions { without: args.without.clone(), last_digest: args.digest.clone() };
+        let BackupSummary { cluster, as_of, digest, topics, partitions, bytes, new_bytes, damaged, skipped } =
+            back_up(&source, &env, &args.dir, &options, &mut progress("copied")).await?;
+        if args.dir.metadata().is_ok_and(|found| found.mode() & 0o002 != 0) {
+            eprintln!(
+                "warning: every user can change {}: type `chmod o-w`, or restore it only with --digest",
+                args.dir.display()
+            );
+        }
         for damage in damaged {
             eprintln!("warning: {damage}. It was copied again; check the disk of the backup");
         }
@@ -97,10 +115,10 @@ pub(super) fn run(args: &Args, format: Option<Format>) -> Result<(), Failure> {
         match format.unwrap_or(Format::Text) {
             Format::Json => out.json(&json!({
                 "cluster": cluster.to_string(), "asOf": as_of, "topics": topics, "partitions": partitions,
-                "bytes": bytes, "newBytes": new_bytes, "skipped": skipped,
+                "bytes": bytes, "newBytes": new_bytes, "skipped": skipped, "digest": digest,
             }))?,
             Format::Text => out.line(&format!(
-                "{} has {}, {}, {} ({} new), as of {as_of}. Every log hash is verified",
+                "{} has {}, {}, {} ({} new), as of {as_of}. Every log hash is verified\ndigest: {digest}",
                 args.dir.display(),
                 count(topics, "topic"),
                 count(partitions, "partition"),

@@ -141,6 +141,12 @@ impl From<OpenError> for Failure {
         let code = match &error {
             OpenError::Halt(halt) => Halt::exit_code(halt),
             OpenError::Config(_) => USAGE,
+            // Another start cannot succeed either.
+            OpenError::Io { source, .. } if source.kind() == std::io::ErrorKind::PermissionDenied => {
+                return Failure::usage(format!(
+                    "{error}. The data directory must belong to this user: after a restore or a start as root, type `chown --recursive USER: DIR`"
+                ));
+            }
             _ => START,
         };
         Failure::new(code, error.to_string())

@@ -1,6 +1,6 @@
 //! `corduroy restore`: creates the first node of a new cluster from a backup, or from stopped nodes.
 use crate::{
-    backup::progress,
+    backup::{parse_digest, progress},
     cli::block_on,
     exit::Failure,
     output::{Format, Output, count},
@@ -48,6 +48,9 @@ pub(super) struct Args {
     /// Data directory of a stopped node, instead of a backup. Repeat it for each one that is left.
     #[arg(long, value_name = "DIR", group = "source")]
     folder: Vec<PathBuf>,
+    /// Digest that `corduroy backup` has printed. Refuses a backup that was changed since then.
+    #[arg(long, value_name = "DIGEST", value_parser = parse_digest, conflicts_with_all = ["folder", "truncate_damaged"])]
+    digest: Option<String>,
     /// New data directory. It must be empty or missing.
     #[arg(long, value_name = "DIR")]
     data: PathBuf,
@@ -86,6 +89,7 @@ pub(super) fn run(args: &Args, format: Option<Format>) -> Result<(), Failure> {
     let (dir, without) = (args.data.clone(), args.without.clone());
     let request = RestoreRequest {
         source,
+        digest: args.digest.clone(),
         dir,
         cluster,
         without,

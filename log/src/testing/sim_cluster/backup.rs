@@ -101,6 +101,7 @@ impl SimCluster {
         let cluster = ClusterId(self.inner.id.0.map(|byte| byte.wrapping_add(1)));
         let mut request = RestoreRequest {
             source,
+            digest: None,
             dir: RESTORED_DIR.into(),
             cluster,
             without: Vec::new(),

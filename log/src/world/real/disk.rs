@@ -1,5 +1,6 @@
 //! Files and directories of the operating system.
 use crate::world::{Disk, DiskFile};
+use rustix::fs::OFlags;
 use std::{
     fs::{self, DirBuilder, File, OpenOptions, TryLockError},
     io,
@@ -8,7 +9,7 @@ use std::{
 };
 
 /// Only the owner may list, enter and change a directory.
-const DIRECTORY_MODE: u32 = 0o700;
+pub(super) const DIRECTORY_MODE: u32 = 0o700;
 /// Only the owner may read and write a file.
 const FILE_MODE: u32 = 0o600;
 
@@ -40,6 +41,9 @@ impl Disk for RealDisk {
         }
         match DirBuilder::new().mode(DIRECTORY_MODE).create(path) {
             Err(error) if error.kind() == io::ErrorKind::AlreadyExists && path.is_dir() => {}
+            Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {
+                return Err(io::Error::new(error.kind(), "it is a file, or a link whose target is missing"));
+            }
             other => other?,
         }
         sync_parent(path)
@@ -62,11 +66,11 @@ impl Disk for RealDisk {
     }
 
     fn open(&self, path: &Path) -> io::Result<RealFile> {
-        OpenOptions::new().read(true).write(true).open(path).map(RealFile)
+        open_regular(OpenOptions::new().read(true).write(true), path).map(RealFile)
     }
 
     fn open_read(&self, path: &Path) -> io::Result<RealFile> {
-        File::open(path).map(RealFile)
+        open_regular(OpenOptions::new().read(true), path).map(RealFile)
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
@@ -82,7 +86,8 @@ impl Disk for RealDisk {
     }
 
     fn lock(&self, path: &Path) -> io::Result<RealLock> {
-        let file = OpenOptions::new().read(true).write(true).create(true).truncate(false).mode(FILE_MODE).open(path)?;
+        let file =
+            open_regular(OpenOptions::new().read(true).write(true).create(true).truncate(false).mode(FILE_MODE), path)?;
         match file.try_lock() {
             Ok(()) => Ok(RealLock { _file: file }),
             Err(TryLockError::WouldBlock) => Err(io::ErrorKind::WouldBlock.into()),
@@ -100,6 +105,15 @@ impl Disk for RealDisk {
         // Blocks reserved for root do not count as available.
         let others = space.f_bfree.saturating_sub(space.f_bavail);
         Ok(space.f_blocks.saturating_sub(others).saturating_mul(space.f_frsize))
+    }
+}
+
+/// Opens a file, but neither a link nor a pipe: root may restore a backup that another user could write.
+fn open_regular(options: &mut OpenOptions, path: &Path) -> io::Result<File> {
+    match options.custom_flags((OFlags::NOFOLLOW | OFlags::NONBLOCK).bits().cast_signed()).open(path) {
+        Ok(file) if file.metadata()?.is_file() => Ok(file),
+        Err(error) if !path.is_symlink() => Err(error),
+        _ => Err(io::Error::new(io::ErrorKind::InvalidInput, "it is not a regular file")),
     }
 }
 

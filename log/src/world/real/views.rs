@@ -11,11 +11,13 @@
 //! Neighboring pairs are stored together, as one value of sled: a *block*. For each value that changes, sled copies a
 //! page and writes to its log, and most pairs that a view changes at once are neighbors. The key of a block is the last
 //! key that belongs to it.
+use super::disk::DIRECTORY_MODE;
 use crate::world::{Direction, Pair, StoreChange, StoreError, Tree, ViewStore, Views, panic_message};
 use std::{
     collections::BTreeMap,
     fs, io,
     ops::{Bound, RangeBounds},
+    os::unix::fs::DirBuilderExt as _,
     panic::{AssertUnwindSafe, catch_unwind},
     path::Path,
     thread,
@@ -135,8 +137,13 @@ impl Views for RealViews {
 
     fn create(&self, path: &Path, cache_bytes: u64) -> Result<RealStore, StoreError> {
         let parent = path.parent().unwrap_or(Path::new("/"));
-        fs::create_dir_all(parent).map_err(|error| io_failure("create", parent, &error))?;
-        fs::create_dir(path).map_err(|error| io_failure("create", path, &error))?;
+        // sled cannot set the modes of its files, so only their directory protects them.
+        fs::DirBuilder::new()
+            .mode(DIRECTORY_MODE)
+            .recursive(true)
+            .create(parent)
+            .map_err(|error| io_failure("create", parent, &error))?;
+        fs::DirBuilder::new().mode(DIRECTORY_MODE).create(path).map_err(|error| io_failure("create", path, &error))?;
         sync_dir(Some(parent));
         open(&sled_config(path, cache_bytes).create_new(true))
     }
