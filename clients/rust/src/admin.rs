@@ -467,7 +467,7 @@ pub(crate) fn merge(answers: &[v1::NodeStatusResponse]) -> ClusterStatus {
         }
     }
     let topics: BTreeMap<String, TopicInfo> =
-        answers.iter().flat_map(|a| &a.topics).map(|t| (t.name.clone(), topic(t.clone()))).collect();
+        newest.iter().flat_map(|a| &a.topics).map(|t| (t.name.clone(), topic(t.clone()))).collect();
     let moves = answers.iter().flat_map(|answer| &answer.moves);
     let moves: BTreeMap<(&str, u32), MoveView> =
         moves.map(|found| ((&*found.topic, found.partition), found.into())).collect();

@@ -8,6 +8,7 @@ use crate::{
     records::rfc3339,
 };
 use corduroy_client::{Client, Cursor, Offsets, ReadOptions};
+use futures::future::{join_all, try_join};
 use serde_json::{Value, json};
 
 /// Manage cursors, the committed offsets of consumers.
@@ -72,14 +73,18 @@ pub(super) fn run(args: &Args, format: Option<Format>) -> Result<(), Failure> {
         let mut out = Output::new();
         match &args.command {
             Command::List { target } => {
-                let rows = list(&client, target).await?;
+                let (rows, missing) = list(&client, target).await?;
                 match format {
                     Format::Json => out.json(&rows.iter().map(Row::json).collect::<Vec<_>>())?,
-                    Format::Text if rows.is_empty() => out.line("no cursors yet")?,
+                    Format::Text if rows.is_empty() && missing.is_empty() => out.line("no cursors yet")?,
                     Format::Text => {
                         let headings = ["partition", "cursor", "offset", "lag", "missed", "fence", "changed"];
                         out.line(&table(&headings, rows.iter().map(Row::cells)))?;
                     }
+                }
+                if !missing.is_empty() {
+                    out.flush()?;
+                    return Err(Failure::refused(format!("the list lacks the cursors of {}", missing.join("; "))));
                 }
             }
             Command::Set { target, name, offset } => {
@@ -92,7 +97,10 @@ pub(super) fn run(args: &Args, format: Option<Format>) -> Result<(), Failure> {
                 }
             }
             Command::Delete { target, name } => {
-                client.delete_cursor(&target.topic, single_partition(target)?, name).await?;
+                let partition = single_partition(target)?;
+                let old = client.cursor(&target.topic, partition, name, &ReadOptions::default()).await?;
+                client.delete_cursor(&target.topic, partition, name).await?;
+                old.inspect(|old| eprintln!("{name} was at offset {}; `cursors set` creates it again", old.offset));
                 match format {
                     Format::Json => out.json(&json!({ "deleted": name }))?,
                     Format::Text => out.line(&format!("deleted {name}"))?,
@@ -111,27 +119,44 @@ fn single_partition(target: &Target) -> Result<u32, Failure> {
     })
 }
 
-async fn list(client: &Client, target: &Target) -> Result<Vec<Row>, Failure> {
+/// Returns the cursors, and the partitions that do not answer, each with the reason.
+async fn list(client: &Client, target: &Target) -> Result<(Vec<Row>, Vec<String>), Failure> {
     let topic = &target.topic;
     let partitions = match target.partition {
         Some(partition) => vec![partition],
         None => client.topology(topic).await?.partitions.iter().map(|route| route.partition).collect(),
     };
     let options = ReadOptions::default();
+    let read = |partition: &u32| {
+        try_join(client.cursors(topic, *partition, &options), client.offsets(topic, *partition, &options))
+    };
+    let answers = join_all(partitions.iter().map(read)).await;
+    let has_answer = answers.iter().any(Result::is_ok);
     let mut rows = Vec::new();
-    for partition in partitions {
-        let cursors = client.cursors(topic, partition, &options).await?;
-        let bounds = client.offsets(topic, partition, &options).await?;
-        rows.extend(cursors.into_iter().map(|(name, cursor)| Row::new(partition, name, cursor, bounds)));
+    let mut missing = Vec::new();
+    for (partition, answer) in partitions.into_iter().zip(answers) {
+        match answer {
+            Ok((cursors, bounds)) => {
+                rows.extend(cursors.into_iter().map(|(name, cursor)| Row::new(partition, name, cursor, bounds)))
+            }
+            Err(error) if has_answer => missing.push(format!("{topic}/{partition}: {error}")),
+            Err(error) => return Err(error.into()),
+        }
     }
-    Ok(rows)
+    Ok((rows, missing))
 }
 
 /// Sets the offset and keeps the fence, so that the consumer that holds the cursor can still commit.
 async fn set(client: &Client, topic: &str, partition: u32, name: &str, offset: u64) -> Result<Row, Failure> {
     let options = ReadOptions::default();
-    let fence = client.cursor(topic, partition, name, &options).await?.map_or(0, |cursor| cursor.fence);
-    let cursor = client.commit_cursor(topic, partition, name, offset, fence).await?;
+    let old = client.cursor(topic, partition, name, &options).await?;
+    let cursor = client.commit_cursor(topic, partition, name, offset, old.map_or(0, |old| old.fence)).await?;
+    if let Some(Cursor { offset, time, .. }) = old {
+        eprintln!(
+            "{name} was at offset {offset} since {}. If its consumer is running, its next commit undoes this change",
+            rfc3339(time)
+        );
+    }
     let bounds = client.offsets(topic, partition, &options).await?;
     let row = Row::new(partition, name.to_owned(), cursor, bounds);
     if row.missed > 0 {

@@ -3,7 +3,7 @@ use crate::{
     cli::block_on,
     connect::AdminArgs,
     exit::Failure,
-    output::{Format, Output, count, table},
+    output::{Format, Output, confirm, count, table},
 };
 use corduroy_client::{ClusterStatus, DiskView, Error, MoveView, NodeView};
 use corduroy_log::CLUSTER_TOPIC;
@@ -45,6 +45,9 @@ enum Command {
         /// This can lose acknowledged records.
         #[arg(long)]
         force: bool,
+        /// Do not ask before --force.
+        #[arg(long)]
+        yes: bool,
     },
     /// Keep a node that is being removed. Partitions that have moved do not return.
     Keep {
@@ -65,12 +68,15 @@ pub(super) fn run(args: &Args, format: Option<Format>) -> Result<(), Failure> {
                     Format::Text => out.line(&to_text(&cluster))?,
                 }
             }
-            Some(Command::Remove { id, force }) => {
+            Some(Command::Remove { id, force, yes }) => {
+                if force && !yes {
+                    confirm(&consequence_of_force(&admin.cluster().await?, id))?;
+                }
                 let (partitions, forced) = match force {
- true => admin.remove_lost_node(id).await.map_err(refusal)?,
- false => (admin.remove_node(id).await.map_err(refusal)?, Vec::new()),
-};
-forced.iter().for_each(|partition| eprintln!("warning: {partition}"));
+                    true => admin.remove_lost_node(id).await.map_err(refusal)?,
+                    false => (admin.remove_node(id).await.map_err(refusal)?, Vec::new()),
+                };
+                forced.iter().for_each(|partition| eprintln!("warning: {partition}"));
                 match format {
                     Format::Json => out.json(&json!({ "removing": id, "partitions": partitions }))?,
                     Format::Text => out.hint(&format!(
@@ -90,6 +96,16 @@ forced.iter().for_each(|partition| eprintln!("warning: {partition}"));
         }
         out.flush()
     }))
+}
+
+fn consequence_of_force(cluster: &ClusterStatus, node: u64) -> String {
+    // The replicas of a partition are unknown if none of them answers.
+    let at_risk = cluster.partitions.iter().filter(|view| {
+        view.replicas.is_empty() || view.replicas.contains(&node) && (view.replicas.len() < 3 || view.leader.is_none())
+    });
+    let names: Vec<String> = at_risk.map(|view| format!("{}/{}", view.topic, view.partition)).collect();
+    let names = if names.is_empty() { "none at the moment".into() } else { names.join(", ") };
+    format!("--force gives up all records that only node {node} has. Partitions that can lose records: {names}")
 }
 
 /// The failure of a command that the cluster refuses in its present state. Its arguments are valid.

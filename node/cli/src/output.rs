@@ -83,6 +83,20 @@ impl Output {
     }
 }
 
+/// Shows what a change destroys, and asks on the terminal. Without one it fails, because scripts must give `--yes`.
+pub(crate) fn confirm(consequence: &str) -> Result<(), Failure> {
+    if !io::stdin().is_terminal() {
+        return Err(Failure::refused(format!("{consequence}. Nothing was changed: confirm with --yes")));
+    }
+    eprint!("{}. Continue? [y/N] ", corduroy_node::program::in_hints(consequence));
+    let mut answer = String::new();
+    io::stdin().read_line(&mut answer).map_err(|error| Failure::refused(format!("cannot read the answer: {error}")))?;
+    match answer.trim().to_lowercase().as_str() {
+        "y" | "yes" => Ok(()),
+        _ => Err(Failure::refused("nothing was changed")),
+    }
+}
+
 /// Escapes control characters as JSON does (`\u001b`), except tabs and line ends. So JSON stays valid and equal.
 pub(crate) fn escape_control(text: &str) -> String {
     let mut escaped = String::with_capacity(text.len());
@@ -118,7 +132,8 @@ pub fn table(headings: &[&str], rows: impl IntoIterator<Item = Vec<String>>) -> 
 }
 
 /// A number with its noun: `1 partition`, `2 partitions`.
-pub(crate) fn count(number: u32, noun: &str) -> String {
+pub(crate) fn count(number: impl Into<u64>, noun: &str) -> String {
+    let number = number.into();
     let plural = if number == 1 { "" } else { "s" };
     format!("{number} {noun}{plural}")
 }

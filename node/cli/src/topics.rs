@@ -1,18 +1,19 @@
 //! `corduroy topics`: lists, creates, describes, alters and deletes topics.
+mod consequences;
 mod retention;
 
+use self::retention::RetentionChange;
 use crate::{
     cli::block_on,
     connect::AdminArgs,
     exit::Failure,
     members::refusal,
-    output::{Format, Output, count, show_size, table},
+    output::{Format, Output, confirm, count, show_size, table},
     status::partitions_table,
 };
-use corduroy_client::{Admin, Error, NewTopic, PartitionView, Retention, TopicInfo};
+use corduroy_client::{Admin, ClusterStatus, Error, NewTopic, PartitionView, Retention, TopicInfo};
 use corduroy_node::{program, status::Partition};
 use serde_json::json;
-use std::io::{self, IsTerminal as _};
 
 /// Manage topics.
 #[derive(Debug, clap::Args)]
@@ -57,8 +58,8 @@ enum Command {
         #[arg(long, value_name = "NAME")]
         service: Option<String>,
         /// Delete records that are older than a time, or beyond a size: 7d, 50GB, 7d,50GB or all.
-        #[arg(long, value_name = "LIMITS", default_value = "all", value_parser = retention::parse)]
-        retain: Retention,
+        #[arg(long, value_name = "LIMITS", default_value = "all", value_parser = RetentionChange::parse)]
+        retain: RetentionChange,
         /// Succeed if the topic exists already, and print it. Its settings may differ.
         #[arg(long)]
         if_not_exists: bool,
@@ -83,15 +84,16 @@ enum Command {
         #[arg(long, group = "change", value_name = "R", value_parser = clap::value_parser!(u32).range(1..))]
         replication: Option<u32>,
         /// Delete records that are older than a time, or beyond a size: 7d, 50GB, 7d,50GB or all.
-        #[arg(long, group = "change", value_name = "LIMITS", value_parser = retention::parse)]
-        retain: Option<Retention>,
-        /// Confirm a retention for the topic of a service.
+        /// A time alone keeps the size that the topic has, and a size its time; all,7d removes the size.
+        #[arg(long, group = "change", value_name = "LIMITS", value_parser = RetentionChange::parse)]
+        retain: Option<RetentionChange>,
+        /// Do not ask before records or replicas are deleted.
         #[arg(long)]
         yes: bool,
     },
     /// Delete a topic and all its records.
     ///
-    /// On a terminal, asks for confirmation first.
+    /// Asks for confirmation first. Scripts need --yes.
     Delete {
         /// Topic to delete.
         name: String,
@@ -106,9 +108,6 @@ enum Command {
 
 pub(super) fn run(args: &Args, format: Option<Format>) -> Result<(), Failure> {
     let format = format.unwrap_or(Format::Text);
-    if let Command::Delete { name, yes: false, .. } = &args.command {
-        confirm(&format!("Delete topic {name} and all its records?"))?;
-    }
     block_on(args.admin.run(async |admin| {
         let mut out = Output::new();
         match &args.command {
@@ -118,7 +117,7 @@ pub(super) fn run(args: &Args, format: Option<Format>) -> Result<(), Failure> {
                     replication: *replication,
                     key_index: *key_index,
                     service: service.clone(),
-                    retention: *retain,
+                    retention: retain.limits,
                     ..NewTopic::new(name, *partitions)
                 };
                 let (result, topic) = match admin.create(new).await {
@@ -132,12 +131,19 @@ pub(super) fn run(args: &Args, format: Option<Format>) -> Result<(), Failure> {
             }
             Command::Describe { name } => describe(&mut out, &admin, name, format).await?,
             Command::Alter { name, replication, retain, yes } => {
-                if retain.is_some_and(|retain| retain != Retention::ALL) && !yes {
-                    check_not_of_service(&admin, name).await?;
+                let (cluster, topic) = look_up(&admin, name).await?;
+                let retain = retain.map(|change| change.apply_to(topic.retention));
+                let lost = consequences::of_change(&cluster, &topic, *replication, retain.unwrap_or(topic.retention));
+                if !yes && !lost.is_empty() {
+                    confirm(&lost.join(". "))?;
                 }
-                alter(&mut out, &admin, name, (*replication, *retain), format).await?;
+                alter(&mut out, &admin, name, (*replication, retain), format).await?;
             }
-            Command::Delete { name, force, .. } => {
+            Command::Delete { name, force, yes } => {
+                if !yes {
+                    let (cluster, topic) = look_up(&admin, name).await?;
+                    confirm(&consequences::of_deletion(&cluster, &topic))?;
+                }
                 if *force {
                     admin.delete_service_topic(name).await?
                 } else {
@@ -153,16 +159,18 @@ pub(super) fn run(args: &Args, format: Option<Format>) -> Result<(), Failure> {
     }))
 }
 
-/// Refuses the topic of a service, whose old events have more uses than an operator may expect.
-async fn check_not_of_service(admin: &Admin, name: &str) -> Result<(), Failure> {
-    let topics = admin.list_topics().await?;
-    if topics.iter().any(|topic| topic.name == name && topic.service.as_deref() == Some(name)) {
-        return Err(Failure::refused(format!(
-            "{name} is the topic of a service. Once events are deleted, no new service can listen to it, and `corduroy \
-             inspect` cannot show earlier states. Add --yes to continue"
-        )));
+/// The status of the cluster, and a topic that is about to be changed.
+async fn look_up(admin: &Admin, name: &str) -> Result<(ClusterStatus, TopicInfo), Failure> {
+    if name == corduroy_log::CLUSTER_TOPIC {
+        return Err(Failure::refused(format!("{name} holds the metadata of the cluster, and cannot be changed")));
     }
-    Ok(())
+    let cluster = admin.cluster().await?;
+    let topic = match cluster.topics.iter().find(|topic| topic.name == name) {
+        Some(topic) => topic.clone(),
+        // This waits for nodes that are starting.
+        None => find(admin, name).await?,
+    };
+    Ok((cluster, topic))
 }
 
 async fn alter(
@@ -181,26 +189,11 @@ async fn alter(
     if let Some(retain) = retain {
         let topic = altered.insert(admin.set_retention(name, retain).await.map_err(refusal)?);
         let more = if retain == Retention::ALL { "" } else { ". Up to twice that is on disk" };
-        lines.push(format!("{name} {}{more}", retention::show(topic.retention)));
+        lines.push(format!("{name} {}{more}", retention::show(topic.retention, topic.partitions)));
     }
     match format {
         Format::Json => out.json(&altered.as_ref().map(topic_json)),
         Format::Text => out.line(&lines.join("\n")),
-    }
-}
-
-/// Asks a question on the terminal, and fails unless the answer is yes. Without a terminal it does not ask, so that
-/// scripts continue.
-fn confirm(question: &str) -> Result<(), Failure> {
-    if !io::stdin().is_terminal() {
-        return Ok(());
-    }
-    eprint!("{question} [y/N] ");
-    let mut answer = String::new();
-    io::stdin().read_line(&mut answer).map_err(|error| Failure::refused(format!("cannot read the answer: {error}")))?;
-    match answer.trim().to_lowercase().as_str() {
-        "y" | "yes" => Ok(()),
-        _ => Err(Failure::refused("nothing was deleted")),
     }
 }
 
@@ -217,8 +210,15 @@ async fn list(out: &mut Output, admin: &Admin, format: Format) -> Result<(), Fai
             out.hint("no topics yet; try `corduroy topics create orders --partitions 4`")
         }
         Format::Text => {
-            let rows = topics.iter().map(|t| vec![t.name.clone(), t.partitions.to_string(), t.replication.to_string()]);
-            out.line(&table(&["topic", "partitions", "replication"], rows))
+            let rows = topics.iter().map(|t| {
+                vec![
+                    t.name.clone(),
+                    t.partitions.to_string(),
+                    t.replication.to_string(),
+                    retention::show_limits(t.retention),
+                ]
+            });
+            out.line(&table(&["topic", "partitions", "replication", "retention"], rows))
         }
     }
 }
@@ -258,7 +258,9 @@ async fn describe(out: &mut Output, admin: &Admin, name: &str, format: Format) -
             out.line(&partitions_table(partitions.iter().copied()))?;
             let bytes = partitions.iter().map(|partition| partition.bytes).sum();
             let index = if topic.key_index { ", with its key index" } else { "" };
-            out.line(&format!("size of one replica{index}: {}", show_size(bytes)))?;
+            let is_trimmed = partitions.iter().any(|partition| partition.start_offset > 0);
+            let deleted = if is_trimmed { " (with deleted records that are still on disk)" } else { "" };
+            out.line(&format!("size of one replica{index}: {}{deleted}", show_size(bytes)))?;
             partitions.iter().try_for_each(|PartitionView { partition, retention_delay, .. }| match retention_delay {
                 Some(reason) => out.line(&format!("{name}/{partition} cannot delete more: {reason}")),
                 None => Ok(()),
@@ -284,7 +286,8 @@ fn summary(topic: &TopicInfo) -> String {
     let keys = if topic.key_index { ", with a key index" } else { "" };
     let service = topic.service.as_ref().map_or_else(String::new, |service| format!(", on nodes that run {service:?}"));
     let keeps = Some(topic.retention).filter(|retention| *retention != Retention::ALL);
-    let keeps = keeps.map_or_else(String::new, |retention| format!("; {}", retention::show(retention)));
+    let keeps =
+        keeps.map_or_else(String::new, |retention| format!("; {}", retention::show(retention, topic.partitions)));
     format!(
         "{}: {}, {} of each{keys}{service}{keeps}",
         topic.name,
