@@ -6,12 +6,15 @@
 //! `{"name","valueBase64"}`. An event of a service of this program has `"event"` and `"data"` instead of `"value"`.
 use crate::{
     exit::Failure,
-    output::{Format, Output, field},
+    output::{Format, Output, escape_control},
 };
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use bytes::Bytes;
 use corduroy_client::{Header, NewRecord, Record, Timestamp};
-use corduroy_node::service::{Content, Decoder};
+use corduroy_node::{
+    service::{Content, Decoder},
+    streams::HeaderJson,
+};
 use serde::{Deserialize, Serialize, Serializer, de::IgnoredAny, ser::SerializeMap};
 
 /// Writes one record: as JSON, or as text with tabs between its fields. `decoder` is that of its topic.
@@ -26,15 +29,28 @@ pub(super) fn write(
     match format {
         Format::Json => out.json(&RecordJson { partition, record, event }),
         Format::Text => {
-            let key = record.key.as_deref().map_or("-".into(), |key| field(&String::from_utf8_lossy(key)));
+            let key = record
+                .key
+                .as_deref()
+                .map_or("-".into(), |key| text_field(key, |key| key == "-" || key.contains(char::is_control)));
             let value = match event {
-                Some(Content { name, data }) => format!("{name} {data}").into(),
-                None if record.value.contains(&b'\n') => field(&String::from_utf8_lossy(&record.value)).into(),
+                Some(Content { name, data }) => format!("{name} {data}"),
                 // The last field, so it may have tabs.
-                None => String::from_utf8_lossy(&record.value),
+                None => text_field(&record.value, |value| value.contains(['\n', '\r'])),
             };
             out.line(&format!("{partition}\t{}\t{}\t{key}\t{value}", record.offset, rfc3339(record.time)))
         }
+    }
+}
+
+/// Bytes as they are, as a JSON string if they would be ambiguous, or as `b"\xff"` if they are not UTF-8.
+fn text_field(bytes: &[u8], needs_quotes: fn(&str) -> bool) -> String {
+    match str::from_utf8(bytes) {
+        Ok(text) if needs_quotes(text) || text.starts_with('"') || text.starts_with("b\"") => {
+            escape_control(&serde_json::Value::from(text).to_string())
+        }
+        Ok(text) => text.to_owned(),
+        Err(_) => format!("b\"{}\"", bytes.escape_ascii()),
     }
 }
 
@@ -62,20 +78,7 @@ impl Serialize for RecordJson<'_> {
             }
             None => bytes(&mut map, "value", "valueBase64", &self.record.value)?,
         }
-        let headers: Vec<HeaderJson<'_>> = self.record.headers.iter().map(HeaderJson).collect();
-        map.serialize_entry("headers", &headers)?;
-        map.end()
-    }
-}
-
-/// A header as a JSON object.
-struct HeaderJson<'a>(&'a Header);
-
-impl Serialize for HeaderJson<'_> {
-    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        let mut map = serializer.serialize_map(Some(2))?;
-        map.serialize_entry("name", &self.0.name)?;
-        bytes(&mut map, "value", "valueBase64", &self.0.value)?;
+        map.serialize_entry("headers", &HeaderJson::all_of(self.record))?;
         map.end()
     }
 }

@@ -62,17 +62,33 @@ struct RecordPage {
 }
 
 #[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
 struct Record {
     offset: u64,
     time: RelativeTime,
     key: Option<String>,
+    key_base64: Option<String>,
     event: Option<String>,
-    data: Box<RawValue>,
+    data: Option<Box<RawValue>>,
+    value: Option<Box<RawValue>>,
+    value_base64: Option<Box<RawValue>>,
+    headers: Vec<Box<RawValue>>,
 }
 
 impl Record {
+    /// The kind of its content, unless that is JSON, and the content as JSON.
+    fn content(&self) -> (&str, &str) {
+        match self {
+            Record { event: Some(event), data: Some(data), .. } => (event, data.get()),
+            Record { value: Some(text), .. } => ("text", text.get()),
+            Record { value_base64: Some(bytes), .. } => ("base64", bytes.get()),
+            Record { data, .. } => ("", data.as_deref().map_or("null", RawValue::get)),
+        }
+    }
+
     fn pretty(&self) -> String {
-        indented(self.data.get())
+        let headers = self.headers.iter().map(|header| format!("\nheader {header}"));
+        indented(self.data.as_deref().map_or(self.content().1, RawValue::get)) + &headers.collect::<String>()
     }
 }
 

@@ -80,7 +80,12 @@ impl Decoder {
 
     /// Decodes a record that may be anything. `None`: it is not an event, or has fields that this build does not know.
     pub fn complete_event(&self, bytes: &[u8]) -> Option<Content> {
-        (self.is_event)(bytes).then(|| (self.event)(bytes))?
+        self.knows_all_of(bytes).then(|| (self.event)(bytes))?
+    }
+
+    /// Whether this is an event without fields that this build does not know.
+    pub(crate) fn knows_all_of(&self, bytes: &[u8]) -> bool {
+        (self.is_event)(bytes)
     }
 
     /// Decodes a command.

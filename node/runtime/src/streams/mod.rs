@@ -1,6 +1,7 @@
 //! Streams of records to clients, and parts from which a program builds its own.
 //!
 //! - `follow`: the partitions of a topic as one stream of records. `position`: a client's offsets as text.
+//! - `record`: a record as JSON.
 //! - `sse`: the records of a topic as server-sent events. `page`: one page of a partition's records.
 //!
 //! Clients see committed records only. After a disconnect a client sends its last position, and the stream resumes
@@ -8,13 +9,15 @@
 mod follow;
 mod page;
 mod position;
+mod record;
 mod sse;
 
 pub use self::{
     follow::{OnTrim, Records, follow, follow_partition},
     page::records,
     position::{Position, split_restore_id, with_restore_id},
-    sse::{check_not_lost, check_not_past_end, content_of, ends, of_topic},
+    record::{HeaderJson, RecordContent},
+    sse::{check_not_lost, check_not_past_end, ends, of_topic},
 };
 
 use crate::{

@@ -1,5 +1,5 @@
 //! `/_corduroy/streams/{topic}/{partition}`: the records of a partition, one page at a time.
-use super::{follow, position::Position, sse};
+use super::{follow, position::Position, record::RecordJson};
 use crate::http::{Answer, HttpCall, Problem, pages, time};
 use corduroy_log::{Consistency, Log, LogError, Record, Timestamp};
 use futures::StreamExt as _;
@@ -8,7 +8,7 @@ use serde::Serialize;
 use std::{sync::Arc, time::Duration};
 use tokio::time::timeout;
 
-/// A page ends once its values have this many bytes.
+/// A page ends once its records have this many bytes.
 const PAGE_BYTES: usize = 4 * 1024 * 1024;
 /// Time limit for reading an existing record.
 const READ_TIMEOUT: Duration = Duration::from_secs(5);
@@ -21,7 +21,7 @@ pub(crate) struct Page<'r> {
     /// First available offset, and the offset after the last one.
     start: u64,
     end: u64,
-    records: Vec<sse::RecordJson<'r>>,
+    records: Vec<RecordJson<'r>>,
 }
 
 pub(crate) async fn page(request: Arc<HttpCall>) -> Result<Answer, Problem> {
@@ -49,7 +49,7 @@ pub(crate) async fn page(request: Arc<HttpCall>) -> Result<Answer, Problem> {
     };
     let records = records(log, topic, partition, from.max(start)..end, limit).await.map_err(failed)?;
     let decoder = request.call.services().decoder(topic);
-    let records = records.iter().map(|record| sse::record_json(&decoder, partition, record)).collect();
+    let records = records.iter().map(|record| RecordJson::new(&decoder, partition, record)).collect();
     let partitions = log.topic(topic).map_or(1, |found| found.partitions.len());
     Ok(Answer::json(&Page { partitions, start, end, records }))
 }
@@ -74,7 +74,7 @@ pub async fn records(
         let record = timeout(READ_TIMEOUT, records.next()).await.map_err(|_| missing())?;
         let (_, record) = record.ok_or_else(missing)??;
         next = record.offset + 1;
-        bytes += record.value.len();
+        bytes += record.size() as usize;
         found.push(record);
     }
     Ok(found)

@@ -2,6 +2,7 @@
 use super::{
     access_lost, follow, node_stopping,
     position::{Position, split_restore_id, with_restore_id},
+    record::RecordJson,
 };
 use crate::{
     http::{Answer, HttpCall, Problem},
@@ -14,16 +15,10 @@ use axum::{
         sse::{Event, KeepAlive, Sse},
     },
 };
-use base64::{Engine as _, engine::general_purpose::STANDARD};
 use corduroy_log::{Consistency, Log, LogError, Record};
 use futures::{StreamExt as _, future, stream};
-use schemars::JsonSchema;
-use serde::Serialize;
-use serde_json::{
-    json,
-    value::{RawValue, to_raw_value},
-};
-use std::{borrow::Cow, convert::Infallible, sync::Arc, time::Duration};
+use serde_json::json;
+use std::{convert::Infallible, sync::Arc, time::Duration};
 
 /// Interval of keep-alive comments while there are no events.
 const KEEP_ALIVE: Duration = Duration::from_secs(10);
@@ -213,65 +208,6 @@ fn trimmed_event(partition: u32, next: u64, start: u64) -> Option<Event> {
 
 fn event(decoder: &Decoder, partition: u32, record: &Record, id: &str) -> Event {
     // Serializing cannot fail: the fields are texts, numbers and JSON.
-    let json = serde_json::to_string(&record_json(decoder, partition, record)).unwrap_or_default();
+    let json = serde_json::to_string(&RecordJson::new(decoder, partition, record)).unwrap_or_default();
     Event::default().id(id).data(json)
-}
-
-/// The event name and the content of a record as JSON. Records that are not events of a known service have no name, and
-/// their value is JSON, text or `{"base64": ..}`. JSON is passed on as it was appended: a parsed [`serde_json::Value`]
-/// has rounded numbers, and lacks repeated members.
-pub fn content_of(decoder: &Decoder, record: &Record) -> (Option<String>, Box<RawValue>) {
-    let event = decoder.event(&record.value);
-    let (name, json) = if event.name.is_empty() {
-        let json = match std::str::from_utf8(&record.value) {
-            Ok(text) => serde_json::from_str(text).or_else(|_| to_raw_value(text)),
-            Err(_) => to_raw_value(&json!({ "base64": STANDARD.encode(&record.value) })),
-        };
-        (None, json)
-    } else {
-        (Some(event.name), to_raw_value(&event.data))
-    };
-    // Serializing texts and values cannot fail.
-    (name, json.unwrap_or_default())
-}
-
-/// A record as JSON, with its partition and offset.
-#[derive(Serialize, JsonSchema)]
-pub(super) struct RecordJson<'r> {
-    partition: u32,
-    offset: u64,
-    time: String,
-    key: Option<Cow<'r, str>>,
-    event: Option<String>,
-    data: Box<RawValue>,
-}
-
-pub(super) fn record_json<'r>(decoder: &Decoder, partition: u32, record: &'r Record) -> RecordJson<'r> {
-    let (event, data) = content_of(decoder, record);
-    RecordJson {
-        partition,
-        offset: record.offset,
-        time: crate::http::time::show(record.time.0),
-        key: record.key.as_deref().map(String::from_utf8_lossy),
-        event,
-        data,
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use corduroy_log::Timestamp;
-
-    #[test]
-    fn json_record_is_passed_on_unchanged() {
-        let data = |value: &'static [u8]| {
-            let record = Record { offset: 7, time: Timestamp(0), key: None, value: value.into(), headers: Vec::new() };
-            serde_json::to_string(&record_json(&Decoder::default(), 0, &record).data).expect("JSON")
-        };
-        let json = r#"{"id":12345678901234567890123,"price":0.1000000000000000055,"rate":1.10,"a":1,"a":2}"#;
-        assert_eq!(data(json.as_bytes()), json);
-        assert_eq!(data(b"placed"), r#""placed""#);
-        assert_eq!(data(b"\xff"), r#"{"base64":"/w=="}"#);
-    }
 }

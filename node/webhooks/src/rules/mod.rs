@@ -87,9 +87,9 @@ pub fn is_group(key: &str) -> bool {
 }
 
 /// Id of a call: the topic and the id of its event. Every attempt has the same id, so that receivers can detect
-/// duplicates.
+/// duplicates. It has no full stop, which separates the parts of a signed message (Standard Webhooks).
 pub fn id_of(call: &pb::Call) -> String {
-    format!("{}-{}", call.topic, event_id(call))
+    format!("{}-{}", call.topic.replace('.', ":"), event_id(call))
 }
 
 /// Id of the event of a call within its topic: partition, offset and the id of the topic.

@@ -4,17 +4,17 @@ use crate::{
     proto::{Call, Subscription},
     rules::{Webhook, event_id},
 };
+use base64::{Engine as _, engine::general_purpose::STANDARD};
 use corduroy_log::{ClusterId, Record};
 use corduroy_node::{
     http::time,
     service::{Decoder, Service as _},
-    streams,
+    streams::{HeaderJson, RecordContent},
 };
 use serde::Serialize;
-use serde_json::value::RawValue;
-use std::borrow::Cow;
+use serde_json::Value;
 
-/// An event as CloudEvents 1.0.
+/// An event as CloudEvents 1.0, without its data.
 #[derive(Serialize)]
 struct CloudEvent<'r> {
     specversion: &'static str,
@@ -22,10 +22,15 @@ struct CloudEvent<'r> {
     source: String,
     r#type: String,
     #[serde(skip_serializing_if = "Option::is_none")]
-    subject: Option<Cow<'r, str>>,
+    subject: Option<&'r str>,
+    /// A key that cannot be a subject: it is empty, binary, or has control characters.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    keybase64: Option<String>,
+    /// JSON in a text, because attributes cannot be lists.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    headers: Option<String>,
     time: String,
     datacontenttype: &'static str,
-    data: Box<RawValue>,
 }
 
 /// The body of the request for a call, as JSON. `record` is its event. `None`: the subscription excludes the event.
@@ -37,16 +42,14 @@ pub(crate) fn body_of(
     call: &Call,
     record: &Record,
 ) -> Option<Vec<u8>> {
-    let key = record.key.as_deref().map(String::from_utf8_lossy);
     // Only test events come from this topic. Filters do not apply to them.
     if call.topic == Webhook::NAME {
         return Some(cloud_event(cluster, decoder, call, record));
     }
-    if subscription.key.as_deref().is_some_and(|wanted| key.as_deref() != Some(wanted)) {
+    if subscription.key.as_deref().is_some_and(|wanted| record.key.as_deref() != Some(wanted.as_bytes())) {
         return None;
     }
-    let name = || streams::content_of(decoder, record).0;
-    if !subscription.types.is_empty() && !name().is_some_and(|name| subscription.types.contains(&name)) {
+    if !subscription.types.is_empty() && !subscription.types.contains(&decoder.event(&record.value).name) {
         return None;
     }
     match format_of(formats, subscription, &call.topic) {
@@ -69,19 +72,28 @@ pub(crate) fn media_type_of(formats: &[BodyFormat], subscription: &Subscription,
 /// Formats an event as CloudEvents 1.0, in structured mode.
 fn cloud_event(cluster: &ClusterId, decoder: &Decoder, call: &Call, record: &Record) -> Vec<u8> {
     let topic = &call.topic;
-    let (name, data) = streams::content_of(decoder, record);
+    let (name, datacontenttype, data) = match RecordContent::of(decoder, record) {
+        RecordContent::Event(name, data) => (Some(name), "application/json", format!(r#""data":{data}"#)),
+        RecordContent::Json(json) => (None, "application/json", format!(r#""data":{json}"#)),
+        RecordContent::Text(text) => (None, "text/plain; charset=utf-8", format!(r#""data":{}"#, Value::from(text))),
+        RecordContent::Binary(base64) => (None, "application/octet-stream", format!(r#""data_base64":"{base64}""#)),
+    };
+    let subject = record.key.as_deref().and_then(|key| str::from_utf8(key).ok());
+    let subject = subject.filter(|key| !key.is_empty() && !key.contains(char::is_control));
     let event = CloudEvent {
         specversion: "1.0",
         id: event_id(call),
         source: format!("/corduroy/{cluster}/{topic}"),
         r#type: name.unwrap_or_else(|| "Record".to_owned()),
-        subject: record.key.as_deref().filter(|key| !key.is_empty()).map(String::from_utf8_lossy),
+        subject,
+        keybase64: record.key.as_ref().filter(|_| subject.is_none()).map(|key| STANDARD.encode(key)),
+        headers: serde_json::to_string(&HeaderJson::all_of(record)).ok().filter(|_| !record.headers.is_empty()),
         time: time::show(record.time.0),
-        datacontenttype: "application/json",
-        data,
+        datacontenttype,
     };
-    // Serializing cannot fail: the fields are texts and JSON.
-    serde_json::to_vec(&event).unwrap_or_default()
+    // Serializing cannot fail: the fields are texts. The data is added as it is, with its white space.
+    let attributes = serde_json::to_string(&event).unwrap_or_default();
+    format!("{},{data}}}", attributes.trim_end_matches('}')).into_bytes()
 }
 
 #[cfg(test)]

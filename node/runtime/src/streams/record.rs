@@ -1,0 +1,129 @@
+//! A record as JSON, for event streams, pages and webhooks.
+//!
+//! **Invariant**: different records have different JSON, and no record makes the JSON around it unreadable.
+use crate::{http::time, service::Decoder};
+use base64::{Engine as _, engine::general_purpose::STANDARD};
+use corduroy_log::Record;
+use schemars::JsonSchema;
+use serde::Serialize;
+use serde_json::{Value, value::RawValue};
+
+/// Levels of nesting that are left to the document around a record, of the 128 that `serde_json` reads.
+const OUTER_LEVELS: usize = 28;
+
+/// The value of a record.
+#[derive(Clone, Debug, PartialEq)]
+pub enum RecordContent<'r> {
+    /// An event of a known service: its name, and its fields.
+    Event(String, Value),
+    /// JSON as it was appended. A parsed [`Value`] would have rounded numbers, and lack repeated members.
+    Json(&'r str),
+    /// Other UTF-8, and JSON that common parsers refuse: with half a surrogate pair, or a hundred levels of nesting.
+    Text(&'r str),
+    /// Anything else, in base64.
+    Binary(String),
+}
+
+impl<'r> RecordContent<'r> {
+    /// `decoder`: that of the topic.
+    pub fn of(decoder: &Decoder, record: &'r Record) -> Self {
+        let event = decoder.event(&record.value);
+        match str::from_utf8(&record.value) {
+            _ if !event.name.is_empty() => RecordContent::Event(event.name, event.data),
+            Ok(text) if is_portable_json(text) => RecordContent::Json(text),
+            Ok(text) => RecordContent::Text(text),
+            Err(_) => RecordContent::Binary(STANDARD.encode(&record.value)),
+        }
+    }
+}
+
+fn is_portable_json(text: &str) -> bool {
+    let nested = || [&"[".repeat(OUTER_LEVELS), text, &"]".repeat(OUTER_LEVELS)].concat();
+    serde_json::from_str::<&RawValue>(text).is_ok() && serde_json::from_str::<Value>(&nested()).is_ok()
+}
+
+/// A record as JSON, with its partition and offset.
+#[derive(Serialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub(super) struct RecordJson<'r> {
+    partition: u32,
+    offset: u64,
+    time: String,
+    /// Null if there is none, or it is not UTF-8.
+    key: Option<&'r str>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    key_base64: Option<String>,
+    event: Option<String>,
+    /// The fields of an event, or a value that is JSON.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    data: Option<Box<RawValue>>,
+    /// Unless `data` has all of it, byte for byte.
+    #[serde(flatten)]
+    value: ValueJson<'r>,
+    headers: Vec<HeaderJson<'r>>,
+}
+
+/// A header of a record as JSON: `name`, and `value` or `valueBase64`.
+#[derive(Debug, Serialize, JsonSchema)]
+pub struct HeaderJson<'r> {
+    name: &'r str,
+    #[serde(flatten)]
+    value: ValueJson<'r>,
+}
+
+#[derive(Debug, Default, Serialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+struct ValueJson<'r> {
+    #[serde(skip_serializing_if = "Option::is_none")]
+    value: Option<&'r str>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    value_base64: Option<String>,
+}
+
+impl<'r> ValueJson<'r> {
+    fn of(bytes: &'r [u8]) -> Self {
+        let value = str::from_utf8(bytes).ok();
+        ValueJson { value, value_base64: value.is_none().then(|| STANDARD.encode(bytes)) }
+    }
+}
+
+impl<'r> HeaderJson<'r> {
+    /// All headers of a record.
+    pub fn all_of(record: &'r Record) -> Vec<Self> {
+        record
+            .headers
+            .iter()
+            .map(|header| HeaderJson { name: &header.name, value: ValueJson::of(&header.value) })
+            .collect()
+    }
+}
+
+impl<'r> RecordJson<'r> {
+    pub(super) fn new(decoder: &Decoder, partition: u32, record: &'r Record) -> Self {
+        let (event, data, is_complete) = match RecordContent::of(decoder, record) {
+            RecordContent::Event(name, data) => {
+                (Some(name), Some(data.to_string()), decoder.knows_all_of(&record.value))
+            }
+            RecordContent::Json(text) => {
+                // An event stream would change line ends. In JSON they are only white space.
+                let line = text.trim().replace(['\r', '\n'], " ");
+                let is_complete = line == text;
+                (None, Some(line), is_complete)
+            }
+            RecordContent::Text(_) | RecordContent::Binary(_) => (None, None, false),
+        };
+        let ValueJson { value: key, value_base64: key_base64 } =
+            record.key.as_deref().map(ValueJson::of).unwrap_or_default();
+        RecordJson {
+            partition,
+            offset: record.offset,
+            time: time::show(record.time.0),
+            key,
+            key_base64,
+            event,
+            data: data.and_then(|data| RawValue::from_string(data).ok()),
+            value: if is_complete { ValueJson::default() } else { ValueJson::of(&record.value) },
+            headers: HeaderJson::all_of(record),
+        }
+    }
+}
