@@ -141,7 +141,7 @@ spec:
               value: 1=corduroy-1.corduroy-nodes.$(NAMESPACE):7100,2=corduroy-2.corduroy-nodes.$(NAMESPACE):7100,3=corduroy-3.corduroy-nodes.$(NAMESPACE):7100
             # Requests for other host names are refused.
             - name: CORDUROY_GATEWAY_NAMES
-              value: corduroy,corduroy.$(NAMESPACE),corduroy.$(NAMESPACE).svc
+              value: corduroy,corduroy.$(NAMESPACE),corduroy.$(NAMESPACE).svc,corduroy.$(NAMESPACE).svc.cluster.local
           ports:
             - { name: grpc, containerPort: 7000 }
             - { name: peer, containerPort: 7100 }

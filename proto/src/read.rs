@@ -40,6 +40,8 @@ impl Consistency {
 pub struct TimeOffset {
     /// Offset of the first record with this log time or a later one. Equal to `end` if there is none yet.
     pub offset: u64,
+    /// First offset that is kept. If it is above 0 and equal to `offset`, records since that time may have been deleted.
+    pub start: u64,
     /// First offset that could not be read.
     pub end: u64,
 }
@@ -51,6 +53,8 @@ pub struct KeyPage {
     pub records: Vec<Record>,
     /// Offset to continue from: all records of the key between the requested offset and this one are in `records`.
     pub next: u64,
+    /// First offset that is kept. Earlier records of the key are deleted.
+    pub start: u64,
     /// First offset that could not be read. The key has no further records below it if `next` is equal to it.
     pub end: u64,
 }

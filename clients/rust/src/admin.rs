@@ -10,23 +10,78 @@ use corduroy_proto::{
     v1::{self, admin_client::AdminClient},
 };
 use corduroy_tls::Credentials;
-use std::{collections::BTreeMap, future::Future, time::Duration};
+use std::{
+    collections::BTreeMap,
+    future::Future,
+    sync::{Arc, Mutex, Once, PoisonError, Weak},
+    time::Duration,
+};
 use tokio::time::{Instant, sleep, timeout};
 use tonic::Status;
 
 /// Timeout of a status request to one node.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
+/// Pause between two requests for the members. The first one comes sooner.
+const REFRESH_INTERVAL: Duration = Duration::from_secs(5);
 /// The topic of the cluster map, of which every node has a replica.
 const CLUSTER_TOPIC: &str = "_cluster";
 
-/// A client of the admin ports. Any node can answer for the cluster.
+/// A client of the admin ports. Any node can answer for the cluster. After its first call it keeps track of the members, so it
+/// outlives the nodes that it started with.
 #[derive(Debug)]
 pub struct Admin {
-    pool: Pool,
-    endpoints: Vec<String>,
+    nodes: Arc<AdminNodes>,
     timeout: Duration,
     /// Id of the cluster, from the credentials.
     pub(crate) cluster: Option<[u8; 16]>,
+}
+
+#[derive(Debug)]
+struct AdminNodes {
+    pool: Pool,
+    configured: Vec<String>,
+    /// The addresses of the other members.
+    learned: Mutex<Vec<String>>,
+    refresher: Once,
+}
+
+impl AdminNodes {
+    /// The configured addresses, and then those of the other members.
+    fn endpoints(self: &Arc<Self>) -> Vec<String> {
+        self.refresher.call_once(|| drop(tokio::spawn(AdminNodes::refresh(Arc::downgrade(self)))));
+        [&self.configured[..], &self.learned.lock().unwrap_or_else(PoisonError::into_inner)].concat()
+    }
+
+    /// Runs until the client is dropped or refused.
+    async fn refresh(nodes: Weak<Self>) {
+        sleep(REFRESH_INTERVAL / 5).await;
+        while let Some(nodes) = nodes.upgrade() {
+            for address in nodes.endpoints() {
+                match nodes.status(&address).await {
+                    Ok(status) if status.ready => {
+                        let members = status.nodes.into_iter().map(|node| node.admin);
+                        let others =
+                            members.filter(|address| !address.is_empty() && !nodes.configured.contains(address));
+                        *nodes.learned.lock().unwrap_or_else(PoisonError::into_inner) = others.collect();
+                        break;
+                    }
+                    Err(error) if error.is_denied() => return,
+                    _ => {}
+                }
+            }
+            drop(nodes);
+            sleep(REFRESH_INTERVAL).await;
+        }
+    }
+
+    async fn status(&self, address: &str) -> Result<v1::NodeStatusResponse, Error> {
+        let mut node = self.pool.admin(address)?;
+        match timeout(STATUS_TIMEOUT, node.node_status(v1::NodeStatusRequest {})).await {
+            Ok(Ok(answer)) => Ok(answer.into_inner()),
+            Ok(Err(status)) => Err(Error::from_status(&status, address)),
+            Err(_) => Err(Error::Timeout(format!("{address} did not answer within {STATUS_TIMEOUT:?}"))),
+        }
+    }
 }
 
 /// Settings of an existing topic.
@@ -196,7 +251,9 @@ impl Admin {
         if endpoints.is_empty() {
             return Err(Error::Invalid("no endpoints: pass at least one admin address (host:port)".into()));
         }
-        Ok(Admin { pool, endpoints, timeout, cluster: credentials.map(|credentials| credentials.cluster) })
+        let nodes =
+            Arc::new(AdminNodes { pool, configured: endpoints, learned: Mutex::default(), refresher: Once::new() });
+        Ok(Admin { nodes, timeout, cluster: credentials.map(|credentials| credentials.cluster) })
     }
 
     /// Changes which records a topic keeps. The others are deleted in the background, and reads of them fail with
@@ -231,7 +288,7 @@ impl Admin {
     /// # Ok(()) }) }
     /// ```
     pub async fn cluster(&self) -> Result<ClusterStatus, Error> {
-        let known = &self.endpoints;
+        let known = &self.nodes.endpoints();
         let (mut answers, errors) = self.ask_all(known).await;
         if answers.is_empty() {
             let is_answer = |error: &&Error| error.is_denied() || matches!(error, Error::Protocol(_));
@@ -263,12 +320,7 @@ impl Admin {
     /// # Ok(()) }) }
     /// ```
     pub async fn node_status(&self, address: &str) -> Result<v1::NodeStatusResponse, Error> {
-        let mut node = self.pool.admin(address)?;
-        match timeout(STATUS_TIMEOUT, node.node_status(v1::NodeStatusRequest {})).await {
-            Ok(Ok(answer)) => Ok(answer.into_inner()),
-            Ok(Err(status)) => Err(Error::from_status(&status, address)),
-            Err(_) => Err(Error::Timeout(format!("{address} did not answer within {STATUS_TIMEOUT:?}"))),
-        }
+        self.nodes.status(address).await
     }
 
     /// Creates a topic with default settings, and waits until each partition has a leader. `replication` `None`: 3, or
@@ -393,9 +445,10 @@ impl Admin {
         Fut: Future<Output = Result<T, Status>>,
     {
         let deadline = Instant::now() + self.timeout;
-        let endpoints = &self.endpoints;
+        let endpoints = self.nodes.endpoints();
         let mut backoff = Backoff::LEADER_SEARCH;
         let mut doubt = false;
+        let mut answer = None;
         let mut attempts = 0..;
         loop {
             let attempt: usize = attempts.next().expect("the range has no end");
@@ -403,20 +456,23 @@ impl Admin {
             let left = deadline.saturating_duration_since(Instant::now());
             // A hanging node must not use up the whole timeout of a call that another node can answer.
             let bound = if kind.may_repeat() { left.min(ATTEMPT_TIMEOUT) } else { left };
-            let error = match timeout(bound, Box::pin(make(self.pool.admin(address)?))).await {
+            let error = match timeout(bound, Box::pin(make(self.nodes.pool.admin(address)?))).await {
                 Ok(Ok(answer)) => return Ok(answer),
                 Ok(Err(status)) => Error::from_status(&status, address),
                 Err(_) => Error::Timeout(format!("{address} did not answer within {bound:.1?}")),
             };
             doubt |= may_have_taken_effect(&error);
+            // The answer of a node says more than the failed connection to another one.
+            let error = match (error, &answer) {
+                (Error::Unreachable(_), Some(answer)) if attempt + 1 >= endpoints.len() => Error::clone(answer),
+                (error @ Error::Unreachable(_), _) => error,
+                (error, _) => answer.insert(error).clone(),
+            };
+            let is_waiting = !matches!(error, Error::Unreachable(_) | Error::UnknownTopic(_));
             let pause = match retry::next_step(&error, kind, address) {
                 // One round is enough to know that all nodes are unreachable, or that none knows the topic.
                 NextStep::Elsewhere | NextStep::Follow(_) if attempt + 1 < endpoints.len() => Some(Duration::ZERO),
-                NextStep::Elsewhere | NextStep::Follow(_)
-                    if !matches!(error, Error::Unreachable(_) | Error::UnknownTopic(_)) =>
-                {
-                    Some(retry::pause(&mut backoff))
-                }
+                NextStep::Elsewhere | NextStep::Follow(_) if is_waiting => Some(retry::pause(&mut backoff)),
                 NextStep::After(pause) => Some(pause),
                 _ => None,
             };

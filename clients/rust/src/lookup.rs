@@ -29,7 +29,7 @@ impl Client {
                 async move { Ok(node.offset_for_time(request).await?.into_inner()) }
             })
             .await?;
-        Ok(TimeOffset { offset: answer.offset, end: answer.end_offset })
+        Ok(TimeOffset { offset: answer.offset, start: answer.start_offset, end: answer.end_offset })
     }
 
     /// Reads a page of the records of a key, starting at `offset`. A page can be shorter than the options allow, even
@@ -65,6 +65,7 @@ impl Client {
         Ok(KeyPage {
             records: answer.records.into_iter().map(Into::into).collect(),
             next: answer.next_offset,
+            start: answer.start_offset,
             end: answer.end_offset,
         })
     }

@@ -61,7 +61,7 @@ spec:
             {{- end }}
             # Requests for other host names are refused.
             - name: CORDUROY_GATEWAY_NAMES
-              value: {{ concat (list $name (print $name ".$(NAMESPACE)") (print $name ".$(NAMESPACE).svc")) .Values.hostNames | join "," }}
+              value: {{ concat (list $name (print $name ".$(NAMESPACE)") (print $name ".$(NAMESPACE).svc") (print $name ".$(NAMESPACE).svc.cluster.local")) .Values.hostNames | join "," }}
             {{- range $variable, $value := .Values.settings }}
             - name: {{ $variable }}
               value: {{ $value | quote }}

@@ -341,7 +341,7 @@ impl<W: World> Controller<W> {
         let Plan { topic, order, founders, options, is_of_service, .. } = plan;
         let lacks_service = is_of_service && machine.is_none();
         let partition = Partition::open(self.host.clone(), id, topic, order, options, machine).await?;
-        tracing::info!(partition = %partition.name(), restored = ?partition.restored(), applied = partition.applied_offset(), replayed = partition.replayed(), "opened");
+        tracing::debug!(partition = %partition.name(), restored = partition.restored().map(|id| id.index), applied = partition.applied_offset(), replayed = partition.replayed(), "opened");
         if lacks_service {
             // They would lack the state of the service, and could become the base.
             tracing::warn!(partition = %partition.name(), "this node does not run the service, so it writes no checkpoints of it");
@@ -389,6 +389,9 @@ impl<W: World> Controller<W> {
                 self.map.wait(|map| (!self.is_registered(map)).then_some(())).await;
             }
             self.set_step("registering with the cluster");
+            if let Some(conflict) = self.members.address_conflict(self.host.node) {
+                tracing::warn!("{conflict}");
+            }
             if let Err(error) = self.propose(Event::NodeRegistered(self.registration())).await {
                 tracing::debug!(%error, "registration failed, retrying");
             }

@@ -68,6 +68,15 @@ impl Members {
         self.all().into_iter().find(|member| member.id == node)
     }
 
+    /// Says so if the configuration has another address for a node than the map. Then it may not be reached.
+    pub(crate) fn address_conflict(&self, node: NodeId) -> Option<String> {
+        let configured = &self.configured.iter().find(|known| known.id == node)?.peer;
+        let registered = self.map.get().nodes.get(&node)?.peer.clone();
+        (!registered.is_empty() && registered != *configured).then(|| format!(
+            "node {node} is {configured} here, but was registered as {registered}: if it has moved, change --peers on all nodes"
+        ))
+    }
+
     /// The members that vote in `_cluster/0`, ascending: not those that have been replaced, nor leaving ones without
     /// partitions.
     pub(crate) fn active(&self) -> Vec<NodeId> {

@@ -62,7 +62,7 @@ impl<W: World> RetentionTask<W> {
                 let retention = retentions.get(&partition.id().topic()).copied().unwrap_or_default();
                 let delay = match partition.expired_offset(retention) {
                     Some(expired) => Box::pin(self.trim(&partition, retention, expired)).await.err(),
-                    None => None,
+                    None => partition.clock_delay(retention),
                 };
                 partition.set_trim_delay(delay);
             };

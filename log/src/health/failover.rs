@@ -88,7 +88,7 @@ impl<W: World> Failover<W> {
         let mut campaign = match before {
             Some(FailoverCampaign { dead, run, .. }) if self.processes.is_back(dead.node, run) => return None,
             Some(campaign) if campaign.is_over(vote, now) => {
-                tracing::info!(partition = %partition.name(), ?vote, "the campaign for a new leader has ended");
+                tracing::info!(partition = %partition.name(), term = vote.term, candidate = vote.node, elected = vote.committed, "the campaign for a new leader has ended");
                 return None;
             }
             Some(campaign) => campaign,

@@ -40,14 +40,22 @@ impl<W: World> Log<W> {
     /// are reported, too, but do not make it unready.
     pub fn readiness(&self) -> Vec<Readiness> {
         let step = self.inner.controller.step();
-        let mut checks = vec![Readiness { name: "cluster".into(), ok: step == RUNNING, detail: step.into() }];
+        let with_conflict = |node, detail: String| match self.inner.controller.members.address_conflict(node) {
+            Some(conflict) => format!("{detail}; {conflict}"),
+            None => detail,
+        };
+        let mut checks = vec![Readiness {
+            name: "cluster".into(),
+            ok: step == RUNNING,
+            detail: with_conflict(self.node(), step.into()),
+        }];
         let mut connected = vec![self.node()];
         for (node, trouble) in self.inner.peers.health() {
             if trouble.is_none() {
                 connected.push(node);
             }
             let detail = match (trouble, self.inner.peers.bulk_trouble(node)) {
-                (Some(trouble), _) => format!("not connected: {trouble}"),
+                (Some(trouble), _) => with_conflict(node, format!("not connected: {trouble}")),
                 (None, Some(trouble)) => format!("connected, but not for entries: {trouble}"),
                 (None, None) => "connected".into(),
             };

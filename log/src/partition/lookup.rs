@@ -39,7 +39,10 @@ impl<W: World> Partition<W> {
             match core.first_offset_at(time, from, end) {
                 // The base has moved meanwhile.
                 Err(LogError::Trimmed { .. }) => {}
-                found => return Ok(TimeOffset { offset: found?.max(core.applied.start()).min(end), end }),
+                found => {
+                    let start = core.applied.start().min(end);
+                    return Ok(TimeOffset { offset: found?.clamp(start, end), start, end });
+                }
             }
         }
     }
@@ -81,7 +84,8 @@ impl<W: World> Partition<W> {
             return Err(LogError::OffsetOutOfRange { partition: self.name(), offset, end });
         }
         let digest = digest_of(key);
-        let mut page = KeyPage { records: Vec::new(), next: offset.max(core.applied.start()).min(end), end };
+        let start = core.applied.start().min(end);
+        let mut page = KeyPage { records: Vec::new(), next: offset.max(start), start, end };
         let (mut bytes, mut read) = (0, 0);
         while page.next < end {
             let from = page.next;

@@ -31,6 +31,8 @@ use std::{io, ops::Range, sync::MutexGuard, time::Duration};
 const KEPT_PER_REPLAYED: u64 = 4;
 /// A slow backup or replica may hold back one byte for this many that stay.
 const KEPT_PER_HELD: u64 = 2;
+/// Log time that is further ahead than this is reported.
+const MAX_AHEAD: Duration = Duration::from_secs(60);
 
 /// Why a replica keeps records although the retention of their topic lets them go.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -53,6 +55,9 @@ pub enum RetentionDelay {
     /// A replica that is behind needs them.
     #[error("a replica that is behind is copying the deleted records")]
     Replica,
+    /// Their log time is ahead of this node's clock by this much, so they do not age yet.
+    #[error("its log time is {:#} ahead, because a clock was wrong: a retention by size still works", jiff::SignedDuration::from_secs(.0.as_secs().cast_signed()))]
+    Clock(Duration),
     /// This node cannot write or rewrite a file. The text says why.
     #[error("{0}")]
     Storage(String),
@@ -67,6 +72,7 @@ impl RetentionDelay {
             RetentionDelay::Idempotency => "idempotency",
             RetentionDelay::Backup => "backup",
             RetentionDelay::Replica => "replica",
+            RetentionDelay::Clock(_) => "clock",
             RetentionDelay::Storage(_) => "storage",
         }
     }
@@ -143,6 +149,17 @@ impl<W: World> Partition<W> {
         let bytes_after = |at: &TrimPoint| size.saturating_sub(at.log_bytes) + self.core.applied.index_bytes(at.end);
         let is_expired = |at: &TrimPoint| may_delete(retention, at.time, bytes_after(at), now);
         Some(self.core.applied.last_trim_point(is_expired)?.end).filter(|end| *end > self.core.applied.trimmed())
+    }
+
+    /// Whether a retention by time waits, because records have a time in the future.
+    pub(crate) fn clock_delay(&self, retention: Retention) -> Option<RetentionDelay> {
+        let applied = &self.core.applied;
+        let now = retention
+            .age
+            .filter(|_| applied.start() < applied.end())
+            .and_then(|_| self.core.host.vitals.wall_clock())?;
+        let ahead = Duration::from_micros(applied.time().0.saturating_sub(now.0));
+        (ahead > MAX_AHEAD).then_some(RetentionDelay::Clock(ahead))
     }
 
     /// At the leader: moves the start to `offset`, unless it is there already.

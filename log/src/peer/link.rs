@@ -284,8 +284,8 @@ impl<W: World> Link<W> {
             processes.record_answer(self.peer(), run);
         }
         self.changed.notify_waiters();
-        tracing::info!(peer = self.peer(), address = %self.to.peer, purpose = ?self.purpose, "connected to peer");
         if self.purpose == Purpose::Bulk {
+            tracing::info!(peer = self.peer(), address = %self.to.peer, "connected to peer");
             on_connect(self.peer());
         }
         let stopped = self.wait(|state| state.stopped);

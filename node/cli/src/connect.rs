@@ -73,7 +73,7 @@ pub(crate) struct CredentialsArgs {
     /// Credentials file from `corduroy access new`, or `none`. Default: those of `corduroy up` in this directory, or else ~/.config/corduroy/me.cred.
     #[arg(long, help_heading = "Connection", global = true, value_name = "FILE", env = "CORDUROY_CREDENTIALS")]
     credentials: Option<PathBuf>,
-    /// Cluster key file, to connect as an administrator without credentials.
+    /// Cluster key file, to connect as an administrator without credentials. Default, if there are none: CORDUROY_CLUSTER_KEY.
     #[arg(long, help_heading = "Connection", global = true, value_name = "FILE")]
     cluster_key: Option<PathBuf>,
 }
@@ -127,7 +127,10 @@ impl AdminArgs {
 impl CredentialsArgs {
     /// Loads the credentials. `None`: the cluster is open.
     fn load(&self) -> Result<Option<Credentials>, Failure> {
-        if let Some(file) = &self.cluster_key {
+        let has_other = self.credentials.is_some() || default_credentials().is_some() || Path::new(up::DIR).exists();
+        let of_node =
+            env::var_os("CORDUROY_CLUSTER_KEY").filter(|file| !has_other && !file.is_empty()).map(PathBuf::from);
+        if let Some(file) = self.cluster_key.as_ref().or(of_node.as_ref()) {
             let key = ClusterKey::load(file).map_err(invalid)?;
             return Ok(Some(key.credentials(Addresses::default())));
         }

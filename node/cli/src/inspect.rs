@@ -78,7 +78,7 @@ fn text(found: &Value) -> String {
     let head = format!("{key} in {service}/{partition}, after offset {offset} at {at}");
     let state = match &found["state"] {
         Value::Null => "did not exist".to_owned(),
-        state => format!("{state:#}"),
+        state => format!("{state:#}").lines().map(with_time).collect::<Vec<_>>().join("\n"),
     };
     let Some(events) = found["events"].as_array() else { return format!("{head}\n{state}") };
     // Without the data of the events, which is long. The JSON output has it.
@@ -89,6 +89,15 @@ fn text(found: &Value) -> String {
         Some(earlier) => format!("{earlier} earlier events\n"),
     };
     format!("{head}\n{state}\n\n{earlier}{}", output::table(&COLUMNS, rows))
+}
+
+/// Adds the date to a line whose value looks like a log time: microseconds between 2020 and 2100.
+fn with_time(line: &str) -> String {
+    let number = line.rsplit_once(": ").and_then(|(_, value)| value.trim_matches(['"', ',']).parse().ok());
+    match number.filter(|micros| (1_577_836_800_000_000..4_102_444_800_000_000).contains(micros)) {
+        Some(micros) => format!("{line}  // {}", crate::records::rfc3339(corduroy_log::Timestamp(micros))),
+        None => line.to_owned(),
+    }
 }
 
 #[cfg(test)]
@@ -103,6 +112,12 @@ mod tests {
         for wrong in ["seats", "seats/", "/17", ""] {
             assert!(wrong.parse::<Target>().is_err(), "{wrong}");
         }
+    }
+
+    #[test]
+    fn log_time_in_a_state_is_shown_as_a_date() {
+        assert!(with_time(r#""at": "1767323045000006","#).ends_with(",  // 2026-01-02T03:04:05.000006Z"));
+        assert_eq!(with_time(r#""count": 7"#), r#""count": 7"#);
     }
 
     #[test]

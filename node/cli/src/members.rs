@@ -144,7 +144,7 @@ fn to_text(cluster: &ClusterStatus) -> String {
             node.peer.clone(),
         ]
     });
-    let mut text = table(&["node", "state", "partitions", "leads", "disk", "address"], nodes);
+    let mut text = table(&["node", "state", "partitions", "leads", "disk free", "address"], nodes);
     for paragraph in [describe_upgrade(cluster), describe_moves(cluster)].iter().flatten() {
         text.push_str(&format!("\n\n{paragraph}"));
     }
@@ -210,11 +210,10 @@ pub(super) fn has_low_disk(node: &NodeView) -> bool {
     node.disk.as_ref().is_some_and(|disk| disk.space != "plenty")
 }
 
-/// Used and total space, such as `41 of 252 GB`.
+/// Free and total space, such as `41 of 252 GB`.
 fn describe_disk(disk: &DiskView) -> String {
     let gigabytes = |bytes: u64| bytes as f64 / 1e9;
-    let used = disk.total_bytes.saturating_sub(disk.free_bytes);
-    format!("{:.0} of {:.0} GB", gigabytes(used), gigabytes(disk.total_bytes))
+    format!("{:.0} of {:.0} GB", gigabytes(disk.free_bytes), gigabytes(disk.total_bytes))
 }
 
 fn move_cells(found: &MoveView) -> Vec<String> {
@@ -241,7 +240,7 @@ mod tests {
             peer: format!("127.0.0.1:{}", 7100 + id),
             pid: Some(7),
             ready: true,
-            disk: Some(DiskView { space: "plenty".into(), free_bytes: 211_000_000_000, total_bytes: 252_000_000_000 }),
+            disk: Some(DiskView { space: "plenty".into(), free_bytes: 41_000_000_000, total_bytes: 252_000_000_000 }),
             ..NodeView::default()
         };
         let lost = NodeView { replaced_by: Some(5), pid: None, ready: false, disk: None, ..node(3, "replaced") };
@@ -282,7 +281,7 @@ mod tests {
     #[test]
     fn text_shows_states_and_moves() {
         let expected = "\
-node  state                         partitions  leads  disk          address
+node  state                         partitions  leads  disk free     address
 1     ready                         9           2      41 of 252 GB  127.0.0.1:7101
 2     ready, being emptied          9           0      41 of 252 GB  127.0.0.1:7102
 3     lost, node 5 takes its place  9           0      -             127.0.0.1:7103

@@ -226,7 +226,8 @@ fn text(answer: &Value) -> String {
     match answer {
         Value::Object(fields) => {
             let (lists, plain): (Vec<_>, Vec<_>) = fields.iter().partition(|(_, value)| is_table(value));
-            let lines = plain.iter().map(|(name, value)| format!("{name}  {}", cell(value)));
+            let width = plain.iter().map(|(name, _)| name.chars().count()).max().unwrap_or(0);
+            let lines = plain.iter().map(|(name, value)| format!("{name:width$}  {}", cell(value)));
             let tables = lists.iter().map(|(name, value)| format!("\n{name}\n{}", text(value)));
             lines.chain(tables).collect::<Vec<_>>().join("\n")
         }
@@ -308,7 +309,7 @@ mod tests {
 
     #[test]
     fn response_is_formatted_as_lines_and_tables() {
-        assert_eq!(text(&json!({ "id": "7", "lines": [], "tickets": null })), "id  7\nlines  -\ntickets  -");
+        assert_eq!(text(&json!({ "id": "7", "lines": [], "tickets": null })), "id       7\nlines    -\ntickets  -");
         assert_eq!(text(&json!([])), "none");
         assert_eq!(text(&json!(["a\nb\u{1b}"])), r#""a\nb\u001b""#);
         assert_eq!(text(&json!([{ "id": 1 }, { "id": 2, "tenant": "mall" }])), "id  tenant\n1   -\n2   mall");

@@ -61,6 +61,10 @@ pub(super) fn run(args: &Args, format: Option<Format>) -> Result<(), Failure> {
 }
 
 fn text(out: &mut Output, report: &ClusterReport) -> Result<(), Failure> {
+    match &wait::reasons(&report.cluster)[..] {
+        [] => out.line("healthy: every node is ready, and every partition has a leader\n")?,
+        reasons => out.line(&format!("not healthy:\n  {}\n", reasons.join("\n  ")))?,
+    }
     let nodes = report.cluster.nodes.iter().map(|node| {
         let pid = node.pid.map_or("-".into(), |pid| pid.to_string());
         let state = match (node.pid, node.ready) {
@@ -83,11 +87,6 @@ fn text(out: &mut Output, report: &ClusterReport) -> Result<(), Failure> {
         vec![node.id.to_string(), state, pid, http, node.grpc.clone(), node.admin.clone()]
     });
     out.line(&table(&["node", "state", "pid", "http", "grpc", "admin"], nodes))?;
-    let reasons = reasons_not_ready(&report.cluster.nodes);
-    if !reasons.is_empty() {
-        out.line("")?;
-        out.line(&reasons.join("\n"))?;
-    }
     out.line("")?;
     out.line(&partitions_table(&report.cluster.partitions))?;
     if let Some(moves) = describe_moves(&report.cluster) {
@@ -139,6 +138,11 @@ pub(super) fn partitions_table<'a>(partitions: impl IntoIterator<Item = &'a Part
     let rows = partitions.into_iter().map(|p| {
         let leader = p.leader.map_or("none".into(), |leader| leader.to_string());
         let replicas: Vec<String> = p.replicas.iter().map(u64::to_string).collect();
+        if replicas.is_empty() {
+            return [&format!("{}/{}", p.topic, p.partition), "none", "-", "no answer", "-", "-"]
+                .map(str::to_owned)
+                .into();
+        }
         vec![
             format!("{}/{}", p.topic, p.partition),
             leader,

@@ -3,8 +3,8 @@
 //!
 //! Checks of the log itself (leaders, disk, clock, views) are in `Log::readiness`.
 use crate::shared::Shared;
-use corduroy_log::Readiness;
-use std::time::SystemTime;
+use corduroy_log::{Log, Readiness, Role};
+use std::{sync::atomic::Ordering, time::SystemTime};
 
 impl Shared {
     /// The readiness checks of this node. It should get traffic only if all of them pass.
@@ -37,10 +37,27 @@ impl Shared {
         checks.extend(
             loops.filter_map(|status| Some(Readiness { name: status.name, ok: status.ok?, detail: status.detail })),
         );
+        if checks.iter().all(|check| check.ok) {
+            self.was_ready().store(true, Ordering::Relaxed);
+        } else if self.was_ready().load(Ordering::Relaxed) {
+            excuse_new_partitions(log, &mut checks);
+        }
         checks
     }
 
     pub(crate) fn is_ready(&self) -> bool {
         self.checks().iter().all(|check| check.ok)
+    }
+}
+
+/// Lets the checks of partitions pass that are in their first election. A new topic would take all nodes out of a load
+/// balancer at once.
+fn excuse_new_partitions(log: &Log, checks: &mut [Readiness]) {
+    for partition in log.partitions() {
+        let info = partition.info();
+        if info.term <= 1 && info.end == 0 && info.role != Role::Halted {
+            let name = partition.name();
+            checks.iter_mut().filter(|check| check.name == name).for_each(|check| check.ok = true);
+        }
     }
 }

@@ -53,6 +53,7 @@ struct Inner {
     http_bodies: Quota,
     /// Set when a shutdown begins. The node is no longer ready, but still serves requests.
     leaving: AtomicBool,
+    was_ready: AtomicBool,
     /// True when the servers and tasks of the node have to end.
     stop: watch::Sender<bool>,
 }
@@ -77,6 +78,7 @@ impl Shared {
             log: OnceLock::new(),
             access_lease: Arc::default(),
             leaving: AtomicBool::new(false),
+            was_ready: AtomicBool::new(false),
             stop: watch::Sender::new(false),
         }))
     }
@@ -174,6 +176,11 @@ impl Shared {
 
     pub(crate) fn access_lease(&self) -> &Arc<AccessLease> {
         &self.0.access_lease
+    }
+
+    /// Whether the node has been ready since its start.
+    pub(crate) fn was_ready(&self) -> &AtomicBool {
+        &self.0.was_ready
     }
 
     /// Makes the node unready, so that load balancers send new requests elsewhere. Requests that arrive are still

@@ -142,7 +142,7 @@ fn node_without_a_replica_finds_an_offset_by_time() {
         let time = acks[1].time;
         for node in cluster.nodes() {
             let found = cluster.on(node, async move |log| log.offset_at(TOPIC, 0, time, Consistency::Stale).await);
-            assert_eq!(found.await.expect("it runs"), Ok(TimeOffset { offset: 1, end: 3 }), "node {node}");
+            assert_eq!(found.await.expect("it runs"), Ok(TimeOffset { offset: 1, start: 0, end: 3 }), "node {node}");
         }
     });
 }

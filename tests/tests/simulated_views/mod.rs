@@ -118,7 +118,7 @@ async fn check_lookups(partition: &Partition<SimWorld>) {
     for time in times {
         let expected = all.iter().position(|record| record.time.0 >= time).unwrap_or(all.len()) as u64;
         let found = partition.offset_at(Timestamp(time), Consistency::Stale).await.unwrap();
-        assert_eq!(found, TimeOffset { offset: expected, end: all.len() as u64 }, "time {time}");
+        assert_eq!(found, TimeOffset { offset: expected, start: 0, end: all.len() as u64 }, "time {time}");
     }
 }
 

@@ -391,7 +391,7 @@ impl PartitionQueue {
     /// Stops the queue after a failure, if `stop_at_failure` is set.
     fn stop_after_failure(&mut self) {
         if self.stop_at_failure && self.stopped.is_none() {
-            let behind = Error::PrecedingFailed("not appended: an earlier record failed".into());
+            let behind = Error::PrecedingFailed("an earlier record failed".into());
             self.stop(&behind);
         }
     }

@@ -67,8 +67,16 @@ impl SimCluster {
     pub async fn back_up_without(&self, machine: NodeId, without: Vec<String>) -> Result<BackupSummary, BackupError> {
         let env = self.sim().restart(machine);
         let source = AnyNode { cluster: self.clone(), turn: AtomicUsize::new(0) };
-        let copying =
-            async move { backup::back_up(&source, &env, Path::new(Self::BACKUP_DIR), &without, &mut |_| {}).await };
+        let copying = async move {
+            backup::back_up(
+                &source,
+                &env,
+                Path::new(Self::BACKUP_DIR),
+                &backup::BackupOptions { without, last_digest: None },
+                &mut |_| {},
+            )
+            .await
+        };
         self.sim().spawn_on(machine, copying).await.unwrap_or_else(|error| Err(ended(error)))
     }
 

@@ -59,7 +59,7 @@ pub(super) async fn until_settled(admin: &Admin, limit: Option<Duration>) -> Res
 }
 
 /// What keeps a cluster from being settled, one line each.
-fn reasons(cluster: &ClusterStatus) -> Vec<String> {
+pub(super) fn reasons(cluster: &ClusterStatus) -> Vec<String> {
     let mut reasons = Vec::new();
     for node in &cluster.nodes {
         match (&*node.state, node.replaced_by) {

@@ -159,11 +159,13 @@ impl Page {
 
     fn new(cluster: Cluster, shows_dead_letters: bool, dead_letters: Option<usize>) -> Self {
         let Cluster { nodes, partitions, subscriptions, pending_moves, moves } = cluster;
+        // As for each node, the cluster map does not count.
+        let counted = || partitions.iter().filter(|partition| partition.topic != corduroy_log::CLUSTER_TOPIC);
         let lag = subscriptions.iter().filter_map(|source| source.lag).max().unwrap_or(0);
         Page {
             ready: nodes.iter().filter(|node| node.ready).count(),
-            with_leader: partitions.iter().filter(|partition| partition.leader.is_some()).count(),
-            partitions: partitions.len(),
+            with_leader: counted().filter(|partition| partition.leader.is_some()).count(),
+            partitions: counted().count(),
             topics: topics(&nodes, partitions),
             nodes,
             pending_moves,

@@ -16,7 +16,7 @@ pub(super) async fn offset_for_time(
     let time = request.time.ok_or_else(|| LogError::Invalid("the request has no time".into()))?;
     let consistency = Consistency::from_wire(request.consistency, request.session_offset);
     let found = partition.offset_at(time.into(), consistency).await?;
-    Ok(v1::OffsetForTimeResponse { offset: found.offset, end_offset: found.end })
+    Ok(v1::OffsetForTimeResponse { offset: found.offset, start_offset: found.start, end_offset: found.end })
 }
 
 /// Reads a page of the records that have a key.
@@ -39,7 +39,7 @@ fn encode_page(page: KeyPage) -> v1::ReadKeyResponse {
     let mut records = convert::stored_records(page.records);
     let excess = message_size::split_off_excess(&mut records);
     let next_offset = excess.first().map_or(page.next, |first| first.offset);
-    v1::ReadKeyResponse { records, next_offset, end_offset: page.end }
+    v1::ReadKeyResponse { records, next_offset, start_offset: page.start, end_offset: page.end }
 }
 
 #[cfg(test)]
@@ -53,7 +53,7 @@ mod tests {
         let value = vec![b'x'; 1_000_000];
         let record =
             |offset| Record { offset, time: Timestamp(0), key: None, headers: Vec::new(), value: value.clone().into() };
-        let page = KeyPage { records: [10, 20, 30, 40, 50].map(record).into(), next: 60, end: 90 };
+        let page = KeyPage { records: [10, 20, 30, 40, 50].map(record).into(), next: 60, start: 0, end: 90 };
         let response = encode_page(page);
         assert!(response.encoded_len() < 4 << 20, "{} bytes", response.encoded_len());
         assert_eq!((response.records.len(), response.next_offset, response.end_offset), (4, 50, 90));

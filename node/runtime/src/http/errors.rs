@@ -25,7 +25,7 @@ pub(crate) async fn record_failures(shared: Shared, request: Request, next: Next
             (problem.with_request(&path, None).into_response(), "panicked")
         }
     };
-    tracing::error!(%method, route, ?trace, "a request {why}");
+    tracing::error!(%method, route, trace = trace.as_ref().and_then(|trace| trace.to_str().ok()), "a request {why}");
     shared.pending_alerts().add(shared.node(), AlertKind::Request, "", format!("{method} {route} {why}"), 1);
     response
 }

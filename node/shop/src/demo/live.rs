@@ -58,9 +58,12 @@ impl StatusLine {
 /// Formats the counters of one second.
 fn text(counters: &Counters) -> String {
     let refused: u64 = counters.refused.values().sum();
-    let (p50, p99) = (counters.checkouts.milliseconds(0.5), counters.checkouts.milliseconds(0.99));
+    let [p50, p99] = [0.5, 0.99].map(|quantile| match counters.checkouts.count() {
+        0 => "-".to_owned(),
+        _ => format!("{:.0} ms", counters.checkouts.milliseconds(quantile)),
+    });
     format!(
-        "{} requests/s, {} checkouts/s, p50 {p50:.0} ms, p99 {p99:.0} ms; refused: {}",
+        "{} requests/s, {} checkouts/s, p50 {p50}, p99 {p99}; refused: {}",
         counters.requests,
         counters.checkouts.count() - refused,
         format_refused(&counters.refused)
@@ -79,7 +82,7 @@ mod tests {
         stats.record_refused("out-of-stock", Duration::from_millis(10));
         let line = text(&stats.take_recent());
         assert_eq!(line, "5 requests/s, 1 checkouts/s, p50 10 ms, p99 20 ms; refused: 1 out-of-stock");
-        assert!(text(&stats.take_recent()).starts_with("0 requests/s, 0 checkouts/s"));
+        assert!(text(&stats.take_recent()).starts_with("0 requests/s, 0 checkouts/s, p50 -, p99 -"));
         assert_eq!((stats.total().requests, stats.paid_orders()), (5, 1));
     }
 }

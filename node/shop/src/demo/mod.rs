@@ -61,7 +61,7 @@ pub(crate) struct Args {
     /// Kill leaders, one after the other, and restart them.
     #[arg(long)]
     chaos: bool,
-    /// Seconds to run. Default: until Ctrl-C.
+    /// Seconds in which new orders are placed. Those in progress are finished after that. Default: until Ctrl-C.
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..=1_000_000))]
     seconds: Option<u64>,
     /// Number of simulated customers.

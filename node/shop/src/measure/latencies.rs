@@ -47,7 +47,11 @@ impl Latencies {
 
     /// All quantiles in one line: `p50 0.281  p90 0.310 ... ms (1000 samples)`.
     pub fn text(&self) -> String {
-        let one = |(name, quantile): &(&str, f64)| format!("{name} {:.3}", self.milliseconds(*quantile));
+        let one = |(name, quantile): &(&str, f64)| match self.milliseconds(*quantile) {
+            time @ ..10.0 => format!("{name} {time:.3}"),
+            time @ ..100.0 => format!("{name} {time:.1}"),
+            time => format!("{name} {time:.0}"),
+        };
         let all: Vec<String> = QUANTILES.iter().map(one).collect();
         format!("{} ms ({} samples)", all.join("  "), self.count())
     }

@@ -45,11 +45,13 @@ pub(crate) enum Command {
 impl From<Command> for Request {
     fn from(command: Command) -> Self {
         match command {
-            Command::List { customer, order, redeemed } => Request::get("/vouchers").query([
-                ("customer", customer),
-                ("order", order),
-                ("redeemed", redeemed.map(|redeemed| redeemed.to_string())),
-            ]),
+            Command::List { customer, order, redeemed } => Request::get("/vouchers")
+                .columns(&["code", "customerId", "orderId", "kind", "value", "redeemed"])
+                .query([
+                    ("customer", customer),
+                    ("order", order),
+                    ("redeemed", redeemed.map(|redeemed| redeemed.to_string())),
+                ]),
             Command::Show { code } => Request::get("/vouchers").at(code),
             Command::Redeem { code, customer, order } => {
                 let body = json!({ "customerId": customer, "orderId": order });
