@@ -779,3 +779,21 @@ fn replica_that_returns_keeps_its_vote_and_does_not_elect_itself() {
         assert_eq!(check_records(&cluster, first, TOPIC, 201).await, 0);
     });
 }
+
+#[test]
+fn log_time_in_the_future_is_reported_as_a_delay() {
+    let sim = Sim::seed(1);
+    sim.run(async {
+        let retention = Retention { age: Some(60 * SECOND), bytes: None };
+        let cluster = start(&sim, 1, NewTopic { retention, ..NewTopic::new(TOPIC, 1) }).await;
+        for (offset, ahead) in [(0, 86_400_000_000), (1, 0)] {
+            cluster.kill(1);
+            sim.set_clock_offset(1, ahead);
+            cluster.start().await;
+            append(&cluster, TOPIC, offset..offset + 1).await;
+        }
+        sim.sleep(5 * SECOND).await;
+        let delay = cluster.log(1).unwrap().partition(TOPIC, 0).unwrap().retention_delay().unwrap();
+        assert!(delay.to_string().starts_with("its log time is 23h 59m"), "{delay}");
+    });
+}

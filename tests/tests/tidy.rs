@@ -257,16 +257,9 @@ fn cargo_targets_named_in_documents_exist() {
 /// its row with the fix.
 type Defect = (&'static [(&'static str, &'static str)], &'static [&'static str]);
 
-const DEFECTS: [Defect; 3] = [
+const DEFECTS: [Defect; 2] = [
     (&[("docs/operate/operations.md", "cursor can be ahead")], &["Cursors and services are restored"]),
-    (
-        &[("README.md", "untrusted networks"), ("SECURITY.md", "gigabytes of a node's memory")],
-        &["take up connections", "their memory are limited"],
-    ),
-    (
-        &[("SECURITY.md", "recorded as allowed")],
-        &["administrators, and the requests and connections that were refused"],
-    ),
+    (&[("README.md", "rate of requests is not limited"), ("SECURITY.md", "A flood slows everybody down")], &[]),
 ];
 
 #[test]

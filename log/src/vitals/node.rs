@@ -207,7 +207,7 @@ impl<W: World> Vitals<W> {
     pub(crate) fn record_condition(&self, peer: NodeId, condition: Condition) {
         let before = self.update_peer(peer, |other| std::mem::replace(&mut other.condition, condition));
         if before != condition {
-            tracing::info!(peer, space = %condition.space, stuck = condition.stuck, stalled = condition.stalled, clock_wrong = condition.clock_wrong, "the condition of a peer has changed");
+            tracing::info!(peer, space = ?condition.space, writes_overdue = condition.writes_overdue, leaving = condition.leaving, clock_wrong = condition.clock_wrong, "the condition of a peer has changed");
         }
     }
 

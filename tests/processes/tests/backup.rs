@@ -1,13 +1,19 @@
 //! Backups and restores of real nodes, with their commands and texts.
 use crate::{
     checkout_failover::{concurrent_checkouts::ConcurrentCheckouts, shop_data::ShopData},
-    harness::{Cluster, HttpClient, SHOP, TEST_TIMEOUT, run},
+    harness::{CORDUROY, Cluster, HttpClient, SHOP, TEST_TIMEOUT, run},
     members::command,
 };
 use corduroy_client::{Error, NewRecord, ReadOptions, StartAt};
 use http_body_util::BodyExt as _;
 use serde_json::Value;
-use std::{path::Path, time::Instant};
+use std::{
+    fs,
+    os::unix::fs::{MetadataExt as _, symlink},
+    path::Path,
+    process::Command,
+    time::Instant,
+};
 use tokio::time::timeout;
 use tokio_tungstenite::{connect_async, tungstenite};
 
@@ -59,14 +65,14 @@ async fn backup_under_checkouts_restores_to_balanced_books() {
     (1..=3).for_each(|id| cluster.node(id).kill());
 
     // A restore that fails leaves its directory ready for the next one.
-    let files = std::fs::read_dir(&backup).unwrap().map(|entry| entry.unwrap().path());
+    let files = fs::read_dir(&backup).unwrap().map(|entry| entry.unwrap().path());
     let largest = files.max_by_key(|path| path.metadata().unwrap().len()).unwrap();
-    let intact = std::fs::read(&largest).unwrap();
+    let intact = fs::read(&largest).unwrap();
     let mut damaged = intact.clone();
     damaged[intact.len() - 20] ^= 1;
-    std::fs::write(&largest, damaged).unwrap();
+    fs::write(&largest, damaged).unwrap();
     assert!(restore(1, &[&backup], &cluster.dir().join("new-1")).contains("--truncate-damaged"));
-    std::fs::write(&largest, intact).unwrap();
+    fs::write(&largest, intact).unwrap();
 
     tokio::task::block_in_place(|| start_restored(&mut cluster, &[&backup]));
     let other = command(&cluster, 1, &["backup", &backup]);
@@ -104,6 +110,59 @@ async fn directory_of_one_of_three_nodes_restores_the_shop() {
     assert!(results.values().any(|result| result.status == 200), "{results:?}");
     let state = shop.read_settled(&cluster, &callers).await;
     shop.check(&callers, &state).await;
+}
+
+#[test]
+fn backup_touches_only_its_own_files_and_notices_changes() {
+    let mut cluster = Cluster::of_program(CORDUROY, &[None], "[limits]\nsegment = \"8MiB\"\n");
+    cluster.start_all();
+    command(&cluster, 0, &["topics", "create", "clicks", "--partitions", "2"]);
+    let dir = cluster.dir().join("backup");
+    let backup = dir.to_str().unwrap();
+    let back_up = |more: &[&str]| {
+        command(&cluster, 0, &[&["backup", backup], more].concat()).split_whitespace().last().unwrap().to_owned()
+    };
+    let first = back_up(&[]);
+    let map = fs::read(dir.join("0-0.1.log")).unwrap();
+    let mine = ["2026-12.1.log", "12-26.18446744073709551615.log", "0-0.2.log"].map(|name| dir.join(name));
+    mine.iter().for_each(|file| fs::write(file, &map).unwrap());
+    fs::write(dir.join("9-9.9.log"), "corduroy backup 9-9.9.log\n").unwrap();
+    let digest = back_up(&["--digest", &first]);
+    assert!(mine.iter().all(|file| file.exists()) && !dir.join("9-9.9.log").exists());
+    assert!(command(&cluster, 1, &["backup", backup, "--digest", &first]).contains("does not have this digest"));
+
+    let new = cluster.dir().join("new");
+    let refusal = || restore(1, &[backup, "--digest", &digest], &new);
+    let manifest = fs::read_to_string(dir.join("backup.toml")).unwrap();
+    for (old, forged) in
+        [("partition = 1", "partition = 0"), ("digest = \"", "digest = \"0"), ("cursors_end = ", "cursors_end = 1")]
+    {
+        fs::write(dir.join("backup.toml"), manifest.replace(old, forged)).unwrap();
+        assert!(refusal().contains("does not have this digest"), "{forged}");
+    }
+    // For a restore, this is the same as records that were forged with equal checksums.
+    fs::write(dir.join("backup.toml"), manifest.replace("digest = \"", "digest = \"0")).unwrap();
+    assert!(restore(1, &[backup], &new).contains("the digest that backup.toml says"));
+    fs::write(dir.join("backup.toml"), manifest).unwrap();
+
+    let elsewhere = cluster.dir().join("elsewhere");
+    for file in ["backup.toml", "0-0.1.log"].map(|name| dir.join(name)) {
+        fs::rename(&file, &elsewhere).unwrap();
+        symlink(&elsewhere, &file).unwrap();
+        assert!(refusal().contains("not a regular file"));
+        fs::remove_file(&file).unwrap();
+        assert!(Command::new("mkfifo").arg(&file).status().unwrap().success());
+        assert!(refusal().contains("not a regular file"));
+        fs::rename(&elsewhere, &file).unwrap();
+    }
+    fs::remove_file(dir.join("LOCK")).unwrap();
+    symlink(&elsewhere, dir.join("LOCK")).unwrap();
+    restore(0, &[backup, "--digest", &digest], &new);
+    assert!(!elsewhere.exists());
+    for entry in [&new, &cluster.nodes[0].data].into_iter().flat_map(|dir| fs::read_dir(dir).unwrap()) {
+        let path = entry.unwrap().path();
+        assert!(path.metadata().ok().is_none_or(|found| found.mode() & 0o077 == 0), "{path:?}");
+    }
 }
 
 /// Opens the event stream of `clicks`, and returns its first id.

@@ -109,7 +109,7 @@ fn routes_check_rights(terminal: &Terminal, writer: &str, reader: &str) {
 
 /// A node writes its refusals once a minute, and when it stops.
 fn refusal_is_audited(terminal: &Terminal) {
-    assert!(terminal.run(0, "topics alter _audit --retain 90d").starts_with("_audit "));
+    assert!(terminal.run(0, "topics alter _audit --retain 90d --yes").starts_with("_audit "));
     kill_process(Pid::from_raw(terminal.up.pid(2).cast_signed()).unwrap(), Signal::TERM).unwrap();
     wait_until("the refusal in the audit log", || {
         let audit = terminal.run(0, "audit");

@@ -32,6 +32,7 @@ mod notifications;
 mod overload;
 mod power_cut;
 mod random_requests;
+mod records;
 mod refusals;
 mod repair;
 mod retention;

@@ -123,7 +123,10 @@ async fn every_reader_is_told_about_deleted_records() {
     http.change(0, &format!("/orders/checkout/{order}")).await;
 
     let alter = |code, arguments: &[&str]| command(&cluster, code, &[&["topics", "alter"], arguments].concat());
-    assert_eq!(alter(0, &[TOPIC, "--retain", "1s"]), "clicks keeps at least 1s. Up to twice that is on disk\n");
+    assert_eq!(
+        alter(0, &[TOPIC, "--retain", "1s", "--yes"]),
+        "clicks keeps at least 1s. Up to twice that is on disk\n"
+    );
     assert!(alter(1, &["payment", "--retain", "1s"]).contains("payment is the topic of a service"));
     assert!(alter(1, &["_cluster", "--retain", "1s"]).contains("_cluster"));
     assert!(alter(2, &[TOPIC, "--retain", "50M"]).contains("is ambiguous"));
@@ -136,6 +139,8 @@ async fn every_reader_is_told_about_deleted_records() {
 
     let refused = client.read(TOPIC, 0, 1, &ReadOptions::default()).await;
     assert!(matches!(refused, Err(Error::Trimmed { start: 3, .. })), "{refused:?}");
+    let found = client.offset_for_time(TOPIC, 0, corduroy_client::Timestamp(0), &ReadOptions::default()).await.unwrap();
+    assert_eq!((found.offset, found.start), (3, 3));
     let mut consumer = client.consumer(TOPIC).start_at(corduroy_client::StartAt::Offset(1)).open().await.unwrap();
     let records = consumer.next().await.unwrap().unwrap();
     assert_eq!((records.missed, records.records[0].offset), (2, 3));

@@ -2,6 +2,7 @@
 //!
 //! - `strangers`: clients and nodes that do not belong to a cluster, at each of its ports. They send what `calls` and
 //!   `routes` have.
+//! - `floods`: what strangers can cost a node. `rights`: cursors, renewals, and what the audit log says.
 //! - `rotation`: the cluster key is replaced under load.
 //! - `revocation`: a node is alone, and may have missed a revocation.
 //! - `hosts`: a cluster on three hosts of a `network`, started as the README says.
@@ -9,7 +10,9 @@ mod calls;
 mod routes;
 mod strangers;
 
+mod floods;
 mod revocation;
+mod rights;
 mod rotation;
 
 mod hosts;

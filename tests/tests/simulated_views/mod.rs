@@ -80,7 +80,7 @@ async fn records_of_key(partition: &Partition<SimWorld>, key: &[u8], max: u32) -
     let mut found: Vec<Record> = Vec::new();
     let mut next = 0;
     loop {
-        let KeyPage { records, next: after, end } =
+        let KeyPage { records, next: after, end, .. } =
             partition.read_key(key, next, u64::MAX, max, Consistency::Stale).await.unwrap();
         assert!(!records.is_empty() || after == end, "an empty page before the end");
         assert!(records.len() <= max as usize, "{} records in a page of {max}", records.len());

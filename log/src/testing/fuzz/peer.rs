@@ -97,7 +97,7 @@ pub fn peer(data: &[u8]) {
             peers,
             received,
             calls: Calls::default(),
-            refused: Default::default(),
+            audit: Default::default(),
             refusals: Default::default(),
             controller: Default::default(),
             admission_lock: Default::default(),

@@ -86,7 +86,9 @@ impl AuditQueue {
 
     /// Records an action that was [admitted](AuditQueue::admit), and has ended.
     pub(crate) fn record(&self, record: AuditRecord) {
-        if let Some(Err(full)) = self.actions.as_ref().map(|actions| actions.try_send(record)) {
+        if let Some(actions) = &self.actions
+            && let Err(full) = actions.try_send(record)
+        {
             self.counts().overflow.push(full.into_inner());
         }
     }

@@ -89,7 +89,7 @@ fn every_limit_and_time_can_be_set_in_file_and_environment() {
         assert!(refusal.starts_with(&format!("{key} = \"?\" (from {variable}): ")), "{refusal}");
         tested += 1;
     }
-    assert_eq!(tested, 28);
+    assert_eq!(tested, 29);
 
     let text = "[limits]\nhot_tail_total = \"1GiB\"\nindex_cache = \"64MiB\"\ncheckpoint = \"8MiB\"\n\
                 [timing]\ncheckpoint_interval = \"20s\"\n";
@@ -104,8 +104,10 @@ fn every_limit_and_time_can_be_set_in_file_and_environment() {
 #[test]
 fn documented_defaults_of_limits_and_times_are_correct() {
     let load = |environment| {
-        let config = NodeConfig::load(&Sources { environment, flags: flags(), ..Sources::default() }).expect("valid");
-        format!("{:#?}", (config.log.limits, config.log.timing, config.services.keep, config.shutdown_timeout))
+        let (_dir, flags) = secured();
+        let config = NodeConfig::load(&Sources { environment, flags, ..Sources::default() }).expect("valid");
+        let node = (config.services.keep, config.shutdown_timeout, config.security.anonymous_bytes);
+        format!("{:#?}", (config.log.limits, config.log.timing, node))
     };
     let actual = load(Vec::new());
     for key in keys(|_| ()) {

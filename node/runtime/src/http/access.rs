@@ -129,7 +129,7 @@ pub(crate) async fn audited<F: Future<Output = Response>>(
     }
     let response = serve(Request::from_parts(parts, body)).await;
     let outcome = match response.status().as_u16() {
-        ..400 => Outcome::Succeeded,
+        ..=399 => Outcome::Succeeded,
         401 | 403 => Outcome::Refused,
         504 => Outcome::Unknown,
         _ => Outcome::Failed,

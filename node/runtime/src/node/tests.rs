@@ -1,4 +1,5 @@
 //! A node in a program of its own: each setting has an effect, and mistakes are refused at the start.
+mod security;
 mod tuning;
 
 use super::*;
@@ -10,7 +11,6 @@ use crate::{
 };
 use axum::routing::get;
 use corduroy_log::{NewTopic, testing::free_port};
-use corduroy_tls::ClusterKey;
 use futures::future::join_all;
 use std::{
     fs,
@@ -180,12 +180,13 @@ async fn until(what: &str, condition: impl Fn() -> bool) {
 /// Shows the effect of some settings on a real node.
 type Effect = (&'static [&'static str], fn() -> BoxFuture<'static, ()>);
 
-const EFFECTS: [Effect; 12] = [
+const EFFECTS: [Effect; 13] = [
     (&["cluster_id", "node_id", "data", "insecure_dev", "nodes", "nodes.id", "nodes.peer"], || Box::pin(identity())),
     (&["listen.http", "listen.grpc", "listen.peer", "listen.admin", "nodes.http", "nodes.grpc", "nodes.admin"], || {
         Box::pin(addresses())
     }),
-    (&["cluster_key"], || Box::pin(cluster_key())),
+    (&["cluster_key", "limits.anonymous", "gateway.proxies", "access.max_validity"], || Box::pin(security::access())),
+    (&["tls.certificate", "tls.key"], || Box::pin(security::own_certificate())),
     (&["join", "address"], || Box::pin(joining())),
     (&["services", "nodes.services"], || Box::pin(selection_of_services())),
     (&["idempotency.keep", "idempotency.quota"], || Box::pin(idempotency())),
@@ -231,15 +232,6 @@ async fn addresses() {
     }
     let told = running.node.log().nodes().remove(0);
     assert_eq!([told.http, told.grpc, told.admin], ["127.0.0.1:1", "127.0.0.1:2", "127.0.0.1:3"]);
-    running.stop().await;
-}
-
-async fn cluster_key() {
-    let settings = Settings::new().with("insecure_dev", "").with("cluster_id", "");
-    let file = settings.path("cluster.key");
-    ClusterKey::generate([7; 16]).create(&file).expect("a new file");
-    let running = settings.with("cluster_key", text(&file)).start().await;
-    assert!(running.get("localhost", "/metrics").await.starts_with("HTTP/1.1 401"));
     running.stop().await;
 }
 

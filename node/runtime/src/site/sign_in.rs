@@ -198,7 +198,8 @@ mod tests {
             gauges: Default::default(),
             codes: Default::default(),
         };
-        for (key, status) in [(rotated, StatusCode::SEE_OTHER), (finished, StatusCode::UNAUTHORIZED)] {
+        // This node has no log, in which it could look for a token that is not its key's.
+        for (key, status) in [(rotated, StatusCode::SEE_OTHER), (finished, StatusCode::SERVICE_UNAVAILABLE)] {
             let code = gateway.codes.create(CLUSTER_KEY, Some(old.root_token()), Instant::now());
             gateway.shared.security().expect("there is a key").update(Ok(key), SystemTime::now());
             let request = Request::new(Body::from(format!("code={code}")));

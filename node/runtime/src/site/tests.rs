@@ -207,8 +207,10 @@ async fn preflight_reaches_no_handler_without_a_rule_for_it() {
 #[tokio::test]
 async fn session_never_authorizes_a_request_of_another_origin() {
     let key = ClusterKey::generate([7; 16]);
-    let cookie =
-        Shared::for_tests(config(&key)).sessions().and_then(|sessions| sessions.sign_in(CLUSTER_KEY)).expect("a key");
+    let cookie = Shared::for_tests(config(&key))
+        .sessions(&Default::default())
+        .and_then(|sessions| sessions.sign_in(CLUSTER_KEY))
+        .expect("a key");
     let node = router(Some(&key), |node| node.http(website().needs("/any", Right::Metrics))).expect("valid");
     for request in ["POST /Seats/", "GET /any", "GET /metrics"] {
         for (name, value, status) in [

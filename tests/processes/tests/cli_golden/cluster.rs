@@ -135,7 +135,7 @@ fn node_without_majority_is_not_ready() {
     });
     assert!(text.starts_with("[-] _cluster/0: ") && text.ends_with("not ready\n"), "{text}");
     let text = up.ok(&["status"]);
-    assert!(text.contains("\nnode 3: _cluster/0: ") && !text.contains("not ready: "), "{text}");
+    assert!(text.contains("\n  node 3: _cluster/0: ") && !text.contains("not ready: "), "{text}");
     assert_eq!(ask("/livez"), Ok((200, "ok\n".to_owned())));
     let (code, problem) = ask("/nothing").expect("it answers");
     let problem: Value = serde_json::from_str(&problem).expect("a problem in JSON");

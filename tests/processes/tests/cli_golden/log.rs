@@ -283,8 +283,8 @@ fn topics_are_created_listed_described_and_deleted() {
 
     assert_eq!(up.answer(&["topics", "delete", "orders"], "n"), Some(1));
     up.ok(&["topics", "describe", "orders"]);
-    // Without a terminal it does not ask.
-    assert_eq!(up.ok(&["topics", "delete", "orders"]), "deleted orders\n");
+    destructive_changes_ask(&up);
+    assert_eq!(up.ok(&["topics", "delete", "orders", "--yes"]), "deleted orders\n");
     let left = up.ok(&["topics", "list", "--format", "json"]);
     assert!(left.contains("audit") && !left.contains("orders"), "{left}");
     assert!(
@@ -292,6 +292,27 @@ fn topics_are_created_listed_described_and_deleted() {
             .starts_with("audit: 1 partition, 1 replica of each, with a key index\n")
     );
     assert_eq!(up.answer(&["topics", "delete", "audit"], "y"), Some(0));
+}
+
+fn destructive_changes_ask(up: &Up) {
+    let words = |line: &'static str| line.split(' ').collect::<Vec<_>>();
+    up.ok(&words("topics alter orders --retain 7d"));
+    assert!(up.ok(&words("topics alter orders --retain 8MB")).contains("7d or 4.0 MB per partition"));
+    up.pipe(&["append", "orders"], b"a\nb\n");
+    let before = up.ok(&["topics", "list"]);
+    for (line, consequence) in [
+        ("topics delete orders", "2 records in "),
+        ("topics alter orders --retain 1min", "older than 1min"),
+        ("topics alter orders --retain 9d,2MB", "Those beyond the newest 1.0 MB"),
+        ("topics alter orders --replication 1", "loses 2 of its 3 replicas"),
+        ("members remove 3 --force", "only node 3 has"),
+    ] {
+        let refusal = up.refused(1, &words(line));
+        assert!(refusal.contains(consequence) && refusal.contains("--yes"), "{line}: {refusal}");
+        assert_eq!(up.answer(&words(line), ""), Some(1), "{line}");
+    }
+    assert_eq!(up.ok(&["topics", "list"]), before);
+    assert!(up.ok(&words("topics alter orders --retain all,1y")).starts_with("orders keeps at least 1y. "));
 }
 
 #[test]

@@ -28,6 +28,13 @@ fn secured_cluster_wants_credentials_that_can_be_limited_and_revoked() {
     let failure = up.refused(1, &["topics", "delete", "orders", "--credentials", billing]);
     assert!(failure.contains("billing may not"), "{failure}");
 
+    up.refused(2, &[&new[..], &["--output", billing]].concat());
+    up.ok(&["read", "orders", "--credentials", billing]);
+    up.ok(&["access", "renew", "billing", "--overlap", "0s", "--output", billing, "--credentials", me]);
+    up.ok(&["read", "orders", "--credentials", billing]);
+    let unwritable = ["access", "new", "ada", "--role", "reader", "--output", "/dev/null/ada", "--credentials", me];
+    assert!(up.refused(1, &unwritable).contains("were revoked again"));
+
     up.ok(&["access", "allow", "billing", "write:orders", "--credentials", me]);
     let list = up.json(&["access", "list", "--format", "json", "--credentials", me]);
     let found = list.as_array().expect("a list").iter().find(|access| access["name"] == "billing");

@@ -84,18 +84,18 @@ fn topics_of_services_cannot_be_created_or_deleted_by_mistake() {
     let mut up = Up::of(SHOP, &["--layout", "payment=1,2;order=3"]);
     for node in 1..=3 {
         let admin = format!("127.0.0.1:{}", up.base + 30 + node);
-        for change in ["create", "delete"] {
-            let error = up.refused(2, &["topics", change, "payment", "--admin", &admin]);
+        for (change, flag) in [("create", "--partitions=1"), ("delete", "--yes")] {
+            let error = up.refused(2, &["topics", change, flag, "payment", "--admin", &admin]);
             assert!(error.contains("payment is the topic of a service and holds its data"), "{error}");
             for topic in ["_cluster", "alerts"] {
-                let error = up.refused(2, &["topics", change, topic, "--admin", &admin]);
-                assert!(error.contains(&format!("{topic} is a topic of the nodes")), "{error}");
+                let error = up.refused(2, &["topics", change, flag, topic, "--admin", &admin]);
+                assert!(error.contains("a topic of the nodes"), "{error}");
             }
         }
     }
     // No node runs the service `stock`, so its topic name is free.
     up.ok(&["topics", "create", "stock"]);
-    up.ok(&["topics", "delete", "stock"]);
+    up.ok(&["topics", "delete", "stock", "--yes"]);
 
     // The accounts are still there when no node runs the service any more.
     up.stop();
@@ -104,12 +104,12 @@ fn topics_of_services_cannot_be_created_or_deleted_by_mistake() {
     assert_eq!(text.matches("\"payment\"").count(), 2, "{text}");
     std::fs::write(&file, text.replace("\"payment\"", "\"none\"")).expect("written");
     up.restart(&[]);
-    for change in ["create", "delete"] {
-        let error = up.refused(2, &["topics", change, "payment"]);
+    for (change, flag) in [("create", "--partitions=1"), ("delete", "--yes")] {
+        let error = up.refused(2, &["topics", change, flag, "payment"]);
         assert!(error.contains("payment is the topic of a service and holds its data"), "{error}");
     }
     let error = up.refused(2, &["append", "payment", "--file", file.to_str().expect("UTF-8")]);
     assert!(error.contains("payment is the topic of a service"), "{error}");
-    assert_eq!(up.ok(&["topics", "delete", "payment", "--force"]), "deleted payment\n");
-    up.refused(2, &["topics", "delete", "alerts", "--force"]);
+    assert_eq!(up.ok(&["topics", "delete", "payment", "--force", "--yes"]), "deleted payment\n");
+    up.refused(2, &["topics", "delete", "alerts", "--force", "--yes"]);
 }

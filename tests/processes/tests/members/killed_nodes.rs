@@ -78,7 +78,7 @@ async fn move_ends_when_any_participant_is_killed_at_any_step() {
 
 /// Changes the number of replicas, and waits until they are in place.
 fn set_replication(cluster: &Cluster, replication: u32) {
-    let altered = command(cluster, 0, &["topics", "alter", TOPIC, "--replication", &replication.to_string()]);
+    let altered = command(cluster, 0, &["topics", "alter", TOPIC, "--yes", "--replication", &replication.to_string()]);
     assert!(altered.contains(&format!("{replication} replicas of each")), "{altered}");
     wait_settled(cluster);
 }

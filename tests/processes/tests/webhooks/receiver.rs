@@ -25,6 +25,8 @@ pub struct ReceivedCall {
     pub issuer: Result<String, String>,
     pub content_type: String,
     pub body: Value,
+    /// The body as it came.
+    pub text: String,
     pub at: Instant,
 }
 
@@ -106,6 +108,7 @@ async fn take(State(inner): State<Arc<Inner>>, uri: Uri, headers: HeaderMap, bod
     let path = uri.path().to_owned();
     let id = header("webhook-id").unwrap_or_default().to_owned();
     let content_type = header("content-type").unwrap_or_default().to_owned();
+    let text = String::from_utf8(body.to_vec()).unwrap();
     let body = serde_json::from_slice(&body).unwrap();
     let mut statuses = inner.statuses.lock().unwrap();
     let status = statuses.get_mut(&path).map_or(200, |planned| {
@@ -113,6 +116,6 @@ async fn take(State(inner): State<Arc<Inner>>, uri: Uri, headers: HeaderMap, bod
         planned.times = planned.times.saturating_sub(1);
         status
     });
-    inner.calls.lock().unwrap().push(ReceivedCall { path, id, issuer, content_type, body, at: Instant::now() });
+    inner.calls.lock().unwrap().push(ReceivedCall { path, id, issuer, content_type, body, text, at: Instant::now() });
     (StatusCode::from_u16(status).unwrap(), [(header::LOCATION, "/elsewhere")]).into_response()
 }

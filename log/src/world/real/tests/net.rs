@@ -16,7 +16,7 @@ use tokio::{
     time::timeout,
 };
 
-static NET: RealNet = RealNet { tls: None, refused: ConnectionAudit(None) };
+static NET: RealNet = RealNet { tls: None, audit: ConnectionAudit(None) };
 
 async fn pair(address: &str) -> (mpsc::Receiver<Connection>, Connection, Connection) {
     let mut listener = NET.listen(address).await.unwrap();

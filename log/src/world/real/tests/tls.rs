@@ -64,7 +64,7 @@ async fn strangers_get_nothing_and_the_listener_goes_on() {
     let strangers = [
         (net(&ClusterKey::generate(CLUSTER), 1), 2, "copy the same cluster key to both"),
         // This node trusts the other one, which refuses it.
-        (net(&old_key, 1), 2, "its log has the reason"),
+        (net(&old_key, 1), 2, "the same cluster key? Its log has the reason"),
         (RealNet::default(), 2, "unreachable"),
         (net(&key, 4), 3, "it is node 2, and not node 3"),
     ];

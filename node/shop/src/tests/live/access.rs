@@ -38,6 +38,7 @@ pub(crate) async fn leader_accepts_commands_of_principals_with_the_rights_of_the
     for route in table(&ShopConfig::default()).iter().filter(|route| !route.method.is_safe()) {
         let RouteAccess::Needs(rights) = route.access else { continue };
         let rule = |right: &Right<'_>| match right {
+            Right::Cursor(name) => format!("cursor:{name}"),
             Right::Metrics => "metrics".to_owned(),
             Right::Read(service) => format!("read:{service}"),
             Right::Write(service) => format!("write:{service}"),
