@@ -264,22 +264,47 @@ fn quiet_topic_loses_its_records_only_after_their_age() {
     });
 }
 
+/// Appends to [`TOPIC`] until the disk of node 1 is low, and returns the number of records.
+async fn fill_disk(cluster: &SimCluster) -> Offset {
+    let mut end = 0;
+    loop {
+        let append = async move |log: Log<SimWorld>| log.partition(TOPIC, 0)?.append(vec![record(end)]).await;
+        match cluster.on(1, append).await.unwrap() {
+            Err(LogError::Full { .. }) => return end,
+            appended => end = appended.unwrap().first_offset + 1,
+        }
+        cluster.sim().sleep(100 * MS).await;
+    }
+}
+
+#[test]
+fn appends_leave_space_for_the_bases_of_a_large_state() {
+    let sim = Sim::seed(3);
+    sim.run(async {
+        let cluster = start(&sim, 1, NewTopic::new(TABLE, 1)).await;
+        for offset in 0..300 {
+            cluster.append(TABLE, 0, vec![record(offset)]).await.unwrap();
+        }
+        cluster.create_topic(NewTopic::new(TOPIC, 1)).await.unwrap();
+        sim.sleep(7 * SECOND).await;
+        assert_eq!(files(&sim, 1, "rows").len(), 1);
+        sim.set_disk_capacity(1, Some(sim.disk_used(1) + 4 * RETAINED));
+        let end = fill_disk(&cluster).await;
+        let partition = cluster.log(1).unwrap().partition(TABLE, 0).unwrap();
+        cluster.on(1, async |log| log.set_retention(TABLE, BY_SIZE).await).await.unwrap().unwrap();
+        wait_until(&sim, "the log is purged", || partition.log_bytes() < 2 * RETAINED).await;
+        wait_until(&sim, "it has space", || cluster.log(1).unwrap().disk_space().space == Space::Plenty).await;
+        append(&cluster, TOPIC, end..end + 1).await;
+    });
+}
+
 #[test]
 fn new_retention_frees_a_full_disk() {
     let sim = Sim::seed(3);
     sim.run(async {
         let cluster = start(&sim, 1, NewTopic::new(TOPIC, 1)).await;
         sim.set_disk_capacity(1, Some(5 * RETAINED));
-        let try_append = async |offset| {
-            let appended = cluster.on(1, async move |log| log.partition(TOPIC, 0)?.append(vec![record(offset)]).await);
-            sim.sleep(100 * MS).await;
-            appended.await.unwrap()
-        };
-        let mut end = 0;
-        while let Ok(ack) = try_append(end).await {
-            end = ack.first_offset + 1;
-        }
-        assert!(matches!(try_append(end).await, Err(LogError::Full { .. })));
+        let end = fill_disk(&cluster).await;
         cluster.on(1, async |log| log.set_retention(TOPIC, BY_SIZE).await).await.unwrap().unwrap();
         wait_until(&sim, "space is free", || sim.disk_used(1) < MAX_DISK).await;
         append(&cluster, TOPIC, end..end + 1).await;

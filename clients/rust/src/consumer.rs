@@ -102,7 +102,7 @@ impl ConsumerBuilder {
     /// Takes over the cursor with this name in each partition, starts there, and commits progress to it. The previous
     /// owner of the cursor gets [`Error::CursorFenced`] at its next commit, and ends.
     ///
-    /// Credentials with the name `mailer` may change the cursors `mailer` and `mailer.*`. Others need a rule `cursor:NAME`.
+    /// Credentials with the name `mailer` may change the cursors `mailer` and `mailer/...`. Others need a rule `cursor:NAME`.
     ///
     /// ```
     #[doc = include_str!("../doc/topic.rs")]

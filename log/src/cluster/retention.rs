@@ -97,6 +97,7 @@ impl<W: World> RetentionTask<W> {
                 host.wal.partition(id).erase_within(retention.age.map(|age| age / ERASE_SHARE + pause));
             }
         }
+        host.wal.keep_free(host.checkpoints.checkpoints().space_for_purges());
         let partitions = hosted.all();
         let excess: u64 = partitions.iter().map(Partition::excess_bytes).sum();
         for partition in partitions {

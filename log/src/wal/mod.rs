@@ -429,6 +429,11 @@ impl<W: World> Wal<W> {
         self.inner.shared.supply.is_blocked()
     }
 
+    /// Refuses writes of clients while they would leave less than this many bytes for checkpoints.
+    pub(crate) fn keep_free(&self, bytes: u64) {
+        self.inner.shared.supply.keep_free(bytes);
+    }
+
     /// Gives up a preallocated file soon, for a caller that needs space to free more of it.
     pub(crate) fn request_space(&self) {
         self.inner.shared.supply.request_space();

@@ -56,6 +56,8 @@ pub(crate) struct Gauge {
     pub reserve: Preallocation,
     /// Whether the writer is waiting for space.
     pub blocked: bool,
+    /// Space that checkpoints need before a log can be purged.
+    pub for_checkpoints: u64,
 }
 
 /// Thresholds of free space, in bytes.
@@ -68,10 +70,10 @@ pub(crate) struct Thresholds {
 }
 
 impl Thresholds {
-    /// Computes the thresholds: a share of the disk, but at least two segments.
-    pub(crate) fn new(total: u64, min_free_percent: u8, segment_bytes: u64) -> Self {
+    /// Computes the thresholds: a share of the disk, but at least two segments and the space for checkpoints.
+    pub(crate) fn new(total: u64, min_free_percent: u8, segment_bytes: u64, for_checkpoints: u64) -> Self {
         let percent = |share: u8| (u128::from(total) * u128::from(share) / 100) as u64;
-        let low = percent(min_free_percent).max(2 * segment_bytes);
+        let low = percent(min_free_percent).max(for_checkpoints.saturating_add(2 * segment_bytes));
         Thresholds { low, resume: low.saturating_add(percent(1).max(segment_bytes)) }
     }
 }
@@ -99,15 +101,17 @@ mod tests {
     const THRESHOLDS: Thresholds = Thresholds { low: 100, resume: 120 };
 
     fn gauge(free: u64, spare: Preallocation, reserve: Preallocation) -> Gauge {
-        Gauge { free, total: 2000, spare, reserve, blocked: false }
+        Gauge { free, total: 2000, spare, reserve, ..Gauge::default() }
     }
 
     #[test]
     fn thresholds_are_disk_share_but_at_least_two_segments() {
-        assert_eq!(Thresholds::new(10_000, 5, 10), Thresholds { low: 500, resume: 600 });
-        assert_eq!(Thresholds::new(10_000, 5, 1000), Thresholds { low: 2000, resume: 3000 });
-        assert_eq!(Thresholds::new(10_000, 0, 10), Thresholds { low: 20, resume: 120 });
-        assert!(Thresholds::new(u64::MAX, 100, 1).resume >= Thresholds::new(u64::MAX, 100, 1).low);
+        assert_eq!(Thresholds::new(10_000, 5, 10, 0), Thresholds { low: 500, resume: 600 });
+        assert_eq!(Thresholds::new(10_000, 5, 1000, 0), Thresholds { low: 2000, resume: 3000 });
+        assert_eq!(Thresholds::new(10_000, 0, 10, 0), Thresholds { low: 20, resume: 120 });
+        assert_eq!(Thresholds::new(10_000, 5, 10, 400).low, 500);
+        assert_eq!(Thresholds::new(10_000, 5, 10, 900).low, 920);
+        assert!(Thresholds::new(u64::MAX, 100, 1, 0).resume >= Thresholds::new(u64::MAX, 100, 1, 0).low);
     }
 
     #[test]

@@ -155,13 +155,17 @@ impl Supply {
         // A reserve that was deleted is for the cleaner.
         let owed = |options: SupplyOptions| if reserve == Preallocation::Ready { 0 } else { options.reserve_bytes };
         !blocked
-            && self.options.is_none_or(|options| free >= self.thresholds(total).low / HEADROOM_DIVISOR + owed(options))
+            && self
+                .options
+                .is_none_or(|options| free >= self.thresholds(total, 0).low / HEADROOM_DIVISOR + owed(options))
     }
 
     /// Length of the segment after a rotation that no batch needs. It is short if a whole one could make the disk low.
     pub(super) fn early_segment_bytes(&self) -> u64 {
-        let Gauge { free, total, spare, .. } = self.state().gauge;
-        match self.options.is_none() || spare == Preallocation::Ready && free >= self.thresholds(total).resume {
+        let Gauge { free, total, spare, for_checkpoints, .. } = self.state().gauge;
+        match self.options.is_none()
+            || spare == Preallocation::Ready && free >= self.thresholds(total, for_checkpoints).resume
+        {
             true => self.segment_bytes,
             false => round_up(self.segment_bytes / SHORT_SEGMENT_DIVISOR),
         }
@@ -169,13 +173,19 @@ impl Supply {
 
     pub(crate) fn report(&self) -> DiskSpace {
         let state = self.state();
-        let Gauge { free, total, .. } = state.gauge;
-        let Thresholds { low, resume } = self.thresholds(total);
+        let Gauge { free, total, for_checkpoints, .. } = state.gauge;
+        let Thresholds { low, resume } = self.thresholds(total, for_checkpoints);
         DiskSpace { space: state.space, free, total, low, resume }
     }
 
-    fn thresholds(&self, total: u64) -> Thresholds {
-        Thresholds::new(total, self.options.map_or(0, |options| options.min_free_percent), self.segment_bytes)
+    fn thresholds(&self, total: u64, for_checkpoints: u64) -> Thresholds {
+        let percent = self.options.map_or(0, |options| options.min_free_percent);
+        Thresholds::new(total, percent, self.segment_bytes, for_checkpoints)
+    }
+
+    /// Raises the thresholds, so that clients leave this many bytes for checkpoints.
+    pub(super) fn keep_free(&self, bytes: u64) {
+        self.update(|gauge| gauge.for_checkpoints = bytes);
     }
 
     /// Changes the measured values and updates the state.
@@ -186,7 +196,8 @@ impl Supply {
             state.space = if state.gauge.blocked { Space::Full } else { Space::Plenty };
             return;
         }
-        let space = next_space(state.space, &state.gauge, &self.thresholds(state.gauge.total));
+        let space =
+            next_space(state.space, &state.gauge, &self.thresholds(state.gauge.total, state.gauge.for_checkpoints));
         if space != state.space {
             let Gauge { free, total, .. } = state.gauge;
             match space {
@@ -206,7 +217,7 @@ impl Supply {
         let free = disk.free_bytes(dir)?;
         let total = disk.total_bytes(dir)?;
         self.update(|gauge| {
-            *gauge = Gauge { free, total, spare, reserve, blocked: false };
+            *gauge = Gauge { free, total, spare, reserve, ..Gauge::default() };
             if options.reserve_bytes == 0 {
                 gauge.reserve = Preallocation::Ready;
             }
@@ -353,7 +364,7 @@ impl Supply {
         if gauge.blocked || left > 0 {
             return Ok(());
         }
-        let low = self.thresholds(gauge.total).low;
+        let low = self.thresholds(gauge.total, gauge.for_checkpoints).low;
         if gauge.spare != Preallocation::Ready {
             let made = preallocate(segments, SPARE, self.segment_bytes, gauge.free / 2)?;
             self.update(|gauge| gauge.spare = made);

@@ -212,8 +212,8 @@ pub(super) fn has_low_disk(node: &NodeView) -> bool {
 
 /// Free and total space, such as `41 of 252 GB`.
 fn describe_disk(disk: &DiskView) -> String {
-    let gigabytes = |bytes: u64| bytes as f64 / 1e9;
-    format!("{:.0} of {:.0} GB", gigabytes(disk.free_bytes), gigabytes(disk.total_bytes))
+    let (unit, name) = if disk.total_bytes < 10_000_000_000 { (1e6, "MB") } else { (1e9, "GB") };
+    format!("{:.0} of {:.0} {name}", disk.free_bytes as f64 / unit, disk.total_bytes as f64 / unit)
 }
 
 fn move_cells(found: &MoveView) -> Vec<String> {

@@ -113,7 +113,7 @@ fn refusal_is_audited(terminal: &Terminal) {
     kill_process(Pid::from_raw(terminal.up.pid(2).cast_signed()).unwrap(), Signal::TERM).unwrap();
     wait_until("the refusal in the audit log", || {
         let audit = terminal.run(0, "audit");
-        if audit.contains("POST /counters/{name}") { Ok(()) } else { Err(audit) }
+        if audit.contains("POST /counters/visits") { Ok(()) } else { Err(audit) }
     });
 }
 

@@ -167,6 +167,11 @@ impl<W: World> Checkpoints<W> {
         .await
     }
 
+    /// Bytes that must stay free, so that every partition can get a new base.
+    pub(crate) fn space_for_purges(&self) -> u64 {
+        self.store.space_for_purges()
+    }
+
     /// Makes space for a new base, by removing large checkpoints that no partition depends on.
     pub(crate) async fn make_space(&self) -> io::Result<()> {
         self.run(|store| store.partitions().into_iter().try_for_each(|partition| store.remove_fallback(partition)))

@@ -2,7 +2,7 @@
 use super::{
     file::{self, FileError, Owner},
     names::{FileKind, FileName},
-    summary::{CheckpointSummary, MIN_LOG_RATIO, choose_kept},
+    summary::{CheckpointSummary, MIN_LOG_RATIO, choose_kept, space_for_purges},
     table::{self, Table},
 };
 use crate::{
@@ -306,6 +306,11 @@ impl<D: Disk> Store<D> {
 
     pub(crate) fn set_summary(&self, partition: PartitionId, summary: CheckpointSummary) {
         self.files().entry(partition).or_default().checkpoints.insert(summary.last.index, Some(summary));
+    }
+
+    /// See [`space_for_purges`].
+    pub(crate) fn space_for_purges(&self) -> u64 {
+        space_for_purges(self.files().values().map(|files| files.checkpoints.values().flatten().copied().collect()))
     }
 
     /// The partitions that have checkpoints.

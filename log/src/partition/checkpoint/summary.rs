@@ -71,6 +71,21 @@ pub(super) fn choose_kept(all: &[CheckpointSummary], base_bytes: u64) -> Vec<Che
     kept
 }
 
+/// The free space that lets all partitions purge again and again, given the checkpoints of each in ascending order.
+///
+/// Each needs two copies of its state: the base and the newest checkpoint. One at a time needs a third, to replace one of them.
+pub(super) fn space_for_purges(partitions: impl IntoIterator<Item = Vec<CheckpointSummary>>) -> u64 {
+    let mut missing = 0;
+    let mut largest = 0;
+    for mut copies in partitions {
+        let size = copies.last().map_or(0, |newest| newest.bytes);
+        copies.dedup_by(|later, earlier| later.table.is_some() && later.table == earlier.table);
+        missing += (2 * size).saturating_sub(copies.iter().map(|copy| copy.bytes).sum());
+        largest = largest.max(size);
+    }
+    missing + largest
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -84,6 +99,14 @@ mod tests {
     fn kept_of(count: u64, bytes: u64) -> Vec<u64> {
         let add = |kept: Vec<_>, index| choose_kept(&[kept, vec![at(index, bytes)]].concat(), 0);
         (1..=count).fold(Vec::new(), add).iter().map(|kept| kept.last.index).collect()
+    }
+
+    #[test]
+    fn purges_need_two_copies_of_each_state_and_a_third_of_the_largest() {
+        let sharing = |index| CheckpointSummary { table: Some(1), ..at(index, 100) };
+        assert_eq!(space_for_purges([vec![], vec![at(1, 100)], vec![at(1, 7)]]), 207);
+        assert_eq!(space_for_purges([vec![at(1, 100), at(2, 100)]]), 100);
+        assert_eq!(space_for_purges([vec![sharing(1), sharing(2)]]), 200);
     }
 
     #[test]

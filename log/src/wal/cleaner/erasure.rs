@@ -42,7 +42,7 @@ impl<W: World> Cleaner<W> {
             let Some(files) = self.vacated.get_mut(&core.id()) else { continue };
             files.retain(|file, _| !self.shared.is_deleted(*file));
             let within = core.lock().erase_within;
-            let mut is_overdue = false;
+            let mut is_overdue = self.lacks_space && !files.is_empty();
             for (file, vacated) in files {
                 let is_new = matches!(file, FileId::Segment(number) if number + 1 >= newest);
                 needs_rotation |= is_new && is_low;

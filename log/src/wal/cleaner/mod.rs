@@ -60,6 +60,8 @@ pub(super) struct Cleaner<W: World> {
     failed: BTreeMap<FileId, InstantOf<W>>,
     /// The files with garbage of each partition.
     vacated: BTreeMap<PartitionId, BTreeMap<FileId, VacatedFile<W>>>,
+    /// In the last round, the disk had no space to copy the live entries of any file.
+    lacks_space: bool,
 }
 
 impl<W: World> Cleaner<W> {
@@ -73,6 +75,7 @@ impl<W: World> Cleaner<W> {
             shortened: [].into(),
             failed: [].into(),
             vacated: [].into(),
+            lacks_space: false,
         };
         cleaner.note_vacated(true);
         cleaner
@@ -126,10 +129,10 @@ impl<W: World> Cleaner<W> {
             is_low: supply.space() != Space::Plenty,
         };
         let chosen = policy.choose(&survey);
+        let would_choose = |free| policy.is_low && !Policy { free, ..policy }.choose(&survey).is_empty();
+        self.lacks_space = chosen.is_empty() && would_choose(u64::MAX);
         if chosen.is_empty() {
-            if policy.is_low
-                && !(Policy { free: policy.free + supply.preallocated_bytes(), ..policy }).choose(&survey).is_empty()
-            {
+            if would_choose(policy.free + supply.preallocated_bytes()) {
                 supply.request_space();
             }
             return Ok(false);

@@ -142,6 +142,24 @@ fn low_disk_gets_back_the_space_of_a_small_partition() {
     });
 }
 
+#[test]
+fn garbage_that_no_space_is_left_to_free_is_reported() {
+    on_node(1, |sim| async move {
+        let wal = open_with(&sim, WalOptions { segment_bytes: 256 << 10, ..supplied() }).unwrap();
+        for _ in 0..250 {
+            commit(&wal.partition(P), 2000).await;
+            commit(&wal.partition(Q), 2000).await;
+        }
+        // As if another program took whatever the node gives up.
+        sim.set_disk_capacity(1, Some(0));
+        purge_all(&sim, &wal.partition(Q)).await;
+        assert!(wal.partition(Q).is_erasure_overdue() && !wal.partition(P).is_erasure_overdue());
+        sim.set_disk_capacity(1, None);
+        sim.sleep(Duration::from_secs(5)).await;
+        assert!(!wal.partition(Q).is_erasure_overdue());
+    });
+}
+
 /// The segment after a cut one has its footer.
 #[test]
 fn crashes_and_many_gaps_leave_no_unused_segments() {

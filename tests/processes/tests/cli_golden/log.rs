@@ -159,11 +159,11 @@ fn append_finishes_without_its_output(up: &Up) {
 /// Control characters are escaped on a terminal, and unchanged elsewhere.
 fn records_do_not_control_the_terminal(up: &Up) {
     up.ok(&["topics", "create", "colors"]);
-    up.pipe(&["append", "colors"], b"paid\r\x1b[2Kunpaid\n");
+    up.pipe(&["append", "colors"], b"paid\x08\x1b[2Kunpaid\n");
     let read = ["read", "colors", "--format", "text"];
-    assert!(up.raw(&read).ends_with("\tpaid\r\x1b[2Kunpaid\n"));
+    assert!(up.raw(&read).ends_with("\tpaid\x08\x1b[2Kunpaid\n"));
     let shown = up.on_terminal(&read);
-    assert!(shown.ends_with("\tpaid\\u000d\\u001b[2Kunpaid\r\n"), "{shown:?}");
+    assert!(shown.ends_with("\tpaid\\u0008\\u001b[2Kunpaid\r\n"), "{shown:?}");
     up.pipe(&["append", "colors", "--input", "json"], br#"{"key":"a\tb","value":"c\nd"}"#);
     assert!(up.raw(&read).ends_with("\t\"a\\tb\"\t\"c\\nd\"\n"), "a record is one line of five fields");
     // An error may quote such input, too.

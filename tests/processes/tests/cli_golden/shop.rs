@@ -30,7 +30,8 @@ fn shop_commands_create_pay_and_deliver_orders() {
 
     let item = up.json(&["stock", "create", "5", "--format", "json"]);
     let item = item["item_id"].as_str().expect("an id");
-    assert!(up.ok(&["stock", "add", item, "50"]).contains("stock  50"));
+    let shows = |args: &[&str], row: [&str; 2]| up.ok(args).lines().any(|line| line.split_whitespace().eq(row));
+    assert!(shows(&["stock", "add", item, "50"], ["stock", "50"]));
     assert!(up.refused(1, &["stock", "subtract", item, "51"]).contains("(out-of-stock)"));
     assert_eq!(up.json(&["stock", "show", item, "--format", "json"])["stock"], Value::from(50));
 
@@ -58,11 +59,11 @@ fn shop_commands_create_pay_and_deliver_orders() {
     let (order, another) = (place_order("3"), place_order("1"));
     let total = |order: &str| up.json(&["order", "show", order, "--format", "json"])["total"].clone();
     assert_eq!(total(&order), Value::Null, "the checkout looks up the prices");
-    assert!(up.ok(&["order", "checkout", &order]).contains("paid  true"));
+    assert!(shows(&["order", "checkout", &order], ["paid", "true"]));
     assert_eq!(total(&order), "0.15");
     assert!(up.ok(&["order", "list", "--status", "placed"]).contains(&order));
     assert!(up.refused(1, &["order", "checkout", &another]).contains("(out-of-credit)"));
-    assert!(up.ok(&["order", "cancel", &another]).contains("status  cancelled"));
+    assert!(shows(&["order", "cancel", &another], ["status", "cancelled"]));
     let text = up.ok(&["order", "list", "--customer", user]);
     assert!(text.contains(&order) && text.contains(&another), "{text}");
     assert_eq!(up.ok(&["order", "list", "--customer", "nobody"]), "none\n");
