@@ -110,8 +110,9 @@ pub async fn back_up<W: World>(
         error => error.into(),
     })?;
     let earlier = Manifest::read(disk, dir)?;
-    if let Some((earlier, digest)) = earlier.as_ref().zip(options.last_digest.as_ref()) {
-        earlier.check_digest(dir, digest)?;
+    if let Some(digest) = &options.last_digest {
+        let missing = || BackupError::Refused(format!("{} has no backup that could have this digest", dir.display()));
+        earlier.as_ref().ok_or_else(missing)?.check_digest(dir, digest)?;
     }
     let mut backup = Backup::<W>::open(source, disk, dir, earlier, progress)?;
     for pass in 1..=MAX_PASSES {

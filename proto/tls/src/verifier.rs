@@ -249,6 +249,7 @@ pub(crate) fn explain(error: io::Error) -> io::Error {
         Some(Error::NoApplicationProtocol | Error::AlertReceived(AlertDescription::NoApplicationProtocol)) => {
             "it uses another protocol: peer, gRPC, admin and HTTP ports are different".to_owned()
         }
+        Some(Error::AlertReceived(AlertDescription::ProtocolVersion)) => "it does not offer TLS 1.3".to_owned(),
         Some(Error::AlertReceived(alert)) => format!(
             "it refused this side ({alert:?}): it may have another cluster key, or not trust the authority. Its log has the reason"
         ),

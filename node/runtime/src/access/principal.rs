@@ -124,7 +124,7 @@ impl Principal {
     }
 
     /// Whether a renewal has replaced its token.
-    pub(crate) fn is_replaced(&self, log: &Log) -> bool {
+    pub(crate) fn is_replaced<W: World>(&self, log: &Log<W>) -> bool {
         let Source::Grant(token, _) = &self.source else { return false };
         log.access_grant(&self.name).is_none_or(|grant| grant.token_hash != *token)
     }
@@ -192,6 +192,7 @@ impl Principal {
             Source::Fixed => return,
             Source::ClusterKey(security, token) if security.key().is_root_token(token) => return,
             Source::ClusterKey(..) => None,
+            Source::Grant(..) if self.session_end.is_some() && self.is_replaced(log) => None,
             Source::Grant(token, _) => log.access_grant_of_token(token),
         };
         let current = grant.and_then(|grant| Principal::of_grant(&grant, log.env().clock.now()));

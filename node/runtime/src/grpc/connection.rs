@@ -9,13 +9,21 @@ use std::{
     mem,
     pin::Pin,
     task::{Context, Poll, ready},
+    time::Duration,
 };
-use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::{
+    io::{AsyncRead, AsyncWrite, ReadBuf},
+    time::{Sleep, sleep},
+};
 use tonic::transport::server::Connected;
 
 /// Bytes before the first frame, and before the payload of each (RFC 9113).
 const PREFACE_LEN: usize = 24;
 const FRAME_HEADER_LEN: usize = 9;
+/// The type of the frame that begins a call.
+const HEADERS: u8 = 1;
+/// Pause before each call but the first. To yield is not enough here: after a new call the server reads again at once.
+const CALL_PAUSE: Duration = Duration::from_millis(1);
 
 /// A connection whose requests have its [`ClientConnection`] in their extensions.
 pub(super) struct Connection {
@@ -27,6 +35,7 @@ pub(super) struct Connection {
     payload: usize,
     /// A frame is complete, so other tasks run first.
     must_yield: bool,
+    pause: Option<Pin<Box<Sleep>>>,
     is_write_blocked: bool,
 }
 
@@ -38,6 +47,7 @@ pub(super) fn incoming(listener: ClientListener) -> impl Stream<Item = io::Resul
         header: Vec::new(),
         payload: PREFACE_LEN,
         must_yield: false,
+        pause: None,
         is_write_blocked: false,
     })
 }
@@ -53,7 +63,9 @@ impl Connection {
             self.payload -= read;
         } else {
             self.header.extend_from_slice(part.filled());
-            if let [a, b, c, _, _, _, _, _, _] = self.header[..] {
+            if let [a, b, c, kind, _flags, d, e, f, g] = self.header[..] {
+                let stream = u32::from_be_bytes([d, e, f, g]);
+                self.pause = (kind == HEADERS && stream > 1).then(|| Box::pin(sleep(CALL_PAUSE)));
                 self.payload = u32::from_be_bytes([0, a, b, c]) as usize;
                 self.header.clear();
             }
@@ -86,6 +98,10 @@ impl AsyncRead for Connection {
         }
         if self.client.is_closed() {
             return Poll::Ready(Err(io::ErrorKind::ConnectionAborted.into()));
+        }
+        if let Some(pause) = &mut self.pause {
+            ready!(pause.as_mut().poll(cx));
+            self.pause = None;
         }
         if mem::take(&mut self.must_yield) {
             cx.waker().wake_by_ref();

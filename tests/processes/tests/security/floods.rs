@@ -11,11 +11,11 @@ const BOUND: u64 = 64 << 20;
 /// The preface of HTTP/2, and empty settings.
 const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0";
 
-/// Calls of a gRPC method, each with a message that announces this many bytes, and has none.
-fn calls(path: &str, token: &str, announced: impl IntoIterator<Item = u32>) -> Vec<u8> {
-    let frame = |kind: u8, flags: u8, stream: u32, payload: &[u8]| {
-        [&[0, 0, u8::try_from(payload.len()).unwrap(), kind, flags][..], &stream.to_be_bytes(), payload].concat()
-    };
+fn frame(kind: u8, flags: u8, stream: u32, payload: &[u8]) -> Vec<u8> {
+    [&(payload.len() as u32).to_be_bytes()[1..], &[kind, flags], &stream.to_be_bytes(), payload].concat()
+}
+
+fn headers(path: &str, token: &str) -> Vec<u8> {
     let mut headers = Vec::new();
     for (name, value) in [
         (":method", "POST"),
@@ -26,6 +26,18 @@ fn calls(path: &str, token: &str, announced: impl IntoIterator<Item = u32>) -> V
     ] {
         headers.extend([&[0, name.len() as u8], name.as_bytes(), &[value.len() as u8], value.as_bytes()].concat());
     }
+    headers
+}
+
+/// Calls without a message, with many headers of one byte each: entry 21 of the static table of HPACK.
+fn calls_with_many_headers() -> Vec<u8> {
+    let headers = [headers("/grpc.health.v1.Health/Watch", ""), vec![0x80 | 21; 440]].concat();
+    PREFACE.iter().copied().chain((1..2000).step_by(2).flat_map(|stream| frame(1, 4, stream, &headers))).collect()
+}
+
+/// Calls of a gRPC method, each with a message that announces this many bytes, and has none.
+fn calls(path: &str, token: &str, announced: impl IntoIterator<Item = u32>) -> Vec<u8> {
+    let headers = headers(path, token);
     let mut sent = PREFACE.to_vec();
     for (stream, bytes) in (1..).step_by(2).zip(announced) {
         sent.extend(frame(1, 4, stream, &headers));
@@ -73,6 +85,7 @@ async fn strangers_cost_a_bounded_amount_and_stop_no_append() {
     let floods = [
         ("announced messages", ports.grpc, 1, calls("/grpc.health.v1.Health/Check", "", all_memory())),
         ("watches", ports.grpc, 12, calls("/grpc.health.v1.Health/Watch", "", [0; 1000])),
+        ("headers", ports.grpc, 12, calls_with_many_headers()),
         ("unknown tokens", ports.admin, 4, calls("/corduroy.v1.Admin/ListAccess", &unknown, [0; 1000])),
         ("forms", ports.http, 100, most_of_a_body("POST /_corduroy/sign-in")),
         ("bodies", ports.http, 100, most_of_a_body("GET /openapi.json")),
