@@ -91,11 +91,21 @@ pub struct Request {
     hint: Option<(&'static str, &'static str)>,
     /// Empty: all fields, in alphabetical order.
     columns: &'static [&'static str],
+    /// What it destroys, if the user has to confirm that.
+    consequence: Option<&'static str>,
 }
 
 impl Request {
     fn new(method: &'static str, path: &str) -> Self {
-        Request { method, path: path.to_owned(), query: String::new(), body: None, hint: None, columns: &[] }
+        Request {
+            method,
+            path: path.to_owned(),
+            query: String::new(),
+            body: None,
+            hint: None,
+            columns: &[],
+            consequence: None,
+        }
     }
 
     /// A `GET` of this path.
@@ -146,6 +156,11 @@ impl Request {
         Request { columns, ..self }
     }
 
+    /// Shows what the request destroys and asks before it is sent, unless the user has given `--yes`.
+    pub fn confirm(self, consequence: &'static str, yes: bool) -> Self {
+        Request { consequence: (!yes).then_some(consequence), ..self }
+    }
+
     fn uri(&self) -> Result<String, Failure> {
         // Without an id (from an unset shell variable, say) the path would name another resource.
         if self.path.ends_with('/') || self.path.contains("//") {
@@ -163,6 +178,7 @@ pub(super) fn run(
     text: fn(&Value) -> String,
 ) -> Result<(), Failure> {
     let path = request.uri()?;
+    request.consequence.map(output::confirm).transpose()?;
     block_on(args.run(async |client| {
         let random = uuid::Uuid::now_v7().to_string();
         let key = args.idempotency_key.as_deref().unwrap_or(&random);

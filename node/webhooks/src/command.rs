@@ -67,6 +67,9 @@ pub(crate) enum Command {
     Delete {
         /// Webhook id, as printed by `list`.
         id: String,
+        /// Do not ask.
+        #[arg(long)]
+        yes: bool,
     },
 }
 
@@ -90,7 +93,9 @@ impl From<Command> for Request {
             Command::Pause { id } => state(id, "paused"),
             Command::Resume { id } => state(id, "active"),
             Command::Test { id } => Request::post("/_corduroy/webhooks").at(id).at("test"),
-            Command::Delete { id } => Request::delete("/_corduroy/webhooks").at(id),
+            Command::Delete { id, yes } => Request::delete("/_corduroy/webhooks")
+                .at(id)
+                .confirm("this deletes the webhook with its secrets and its waiting deliveries", yes),
         }
     }
 }

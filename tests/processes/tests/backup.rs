@@ -122,6 +122,7 @@ fn backup_touches_only_its_own_files_and_notices_changes() {
     let back_up = |more: &[&str]| {
         command(&cluster, 0, &[&["backup", backup], more].concat()).split_whitespace().last().unwrap().to_owned()
     };
+    assert!(command(&cluster, 1, &["backup", backup, "--digest", &"0".repeat(64)]).contains("has no backup"));
     let first = back_up(&[]);
     let map = fs::read(dir.join("0-0.1.log")).unwrap();
     let mine = ["2026-12.1.log", "12-26.18446744073709551615.log", "0-0.2.log"].map(|name| dir.join(name));

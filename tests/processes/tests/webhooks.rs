@@ -272,7 +272,7 @@ async fn command_line_creates_and_deletes_webhooks(cluster: &Cluster, receiver: 
     assert_eq!(command(&["resume", id])["state"], "active");
     assert_eq!(command(&["show", id])["url"], json!(url));
     assert!(command(&["list"]).as_array().unwrap().iter().any(|row| row["id"] == id));
-    command(&["delete", id]);
+    command(&["delete", id, "--yes"]);
 }
 
 async fn invalid_webhooks_are_refused(callers: &HttpClient) {

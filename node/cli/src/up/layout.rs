@@ -7,7 +7,7 @@ use super::{
     },
     nodes::{self, Nodes},
 };
-use crate::{exit::Failure, http_client::HttpClient};
+use crate::{exit::Failure, http_client::HttpClient, output::confirm};
 use corduroy_client::{Admin, Credentials};
 use corduroy_log::world::real::RealLock;
 use corduroy_node::program;
@@ -105,6 +105,8 @@ impl Layout {
         if !args.fresh {
             check_program(args, saved.as_ref())?;
             check_security(args, saved.is_some())?;
+        } else if saved.is_some() && !args.yes {
+            confirm(&format!("--fresh deletes the cluster in {} with all its records", args.data.display()))?;
         }
         let settings = saved.as_ref().map_or(String::new(), |saved| saved.settings.clone());
         let (cluster, Nodes { first, members }) = match saved.filter(|_| !args.fresh) {

@@ -29,6 +29,7 @@ fn args(dir: &Path, nodes: u64) -> Args {
         admin_port,
         secure: false,
         fresh: false,
+        yes: true,
     }
 }
 

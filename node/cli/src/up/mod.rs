@@ -113,6 +113,9 @@ pub(super) struct Args {
     /// Delete the existing cluster and all its records first.
     #[arg(long)]
     fresh: bool,
+    /// Do not ask before --fresh deletes a cluster.
+    #[arg(long, requires = "fresh")]
+    yes: bool,
 }
 
 /// Refuses what the nodes would refuse, before anything changes, and then prepares the directory.

@@ -191,6 +191,9 @@ fn second_up_resumes_cluster_and_refuses_another_size() {
     assert_eq!(other.wait().expect("it ends").code(), Some(2));
     assert!(up.messages().contains("DATA holds a cluster of 3 nodes"), "{}", up.messages());
 
+    assert_eq!(up.spawn(&["--fresh"]).0.wait().expect("it ends").code(), Some(1));
+    assert!(up.messages().contains("confirm with --yes"), "{}", up.messages());
+
     let cluster = up.ready["cluster"].clone();
     up.restart(&[]);
     assert_eq!(up.ready["cluster"], cluster);

@@ -19,6 +19,8 @@ fn shop_commands_create_pay_and_deliver_orders() {
     let error = up.refused(1, &["order", "deliver"]);
     assert!(error.contains("(no-undelivered-order). `shop order create` creates one"), "{error}");
 
+    assert!(up.refused(1, &["webhook", "delete", "1"]).contains("confirm with --yes"));
+
     // A repeated idempotency key returns the same user.
     let user = up.json(&["payment", "create-user", "--idempotency-key", "a-user", "--format", "json"]);
     assert_eq!(up.json(&["payment", "create-user", "--idempotency-key", "a-user", "--format", "json"]), user);
