@@ -87,6 +87,8 @@ impl AdminNodes {
 /// Settings of an existing topic.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TopicInfo {
+    /// Tells it from an earlier or later topic with the same name.
+    pub id: u32,
     /// Name of the topic.
     pub name: String,
     /// Number of partitions. It never changes.
@@ -485,10 +487,10 @@ impl Admin {
 }
 
 pub(crate) fn topic(topic: v1::Topic) -> TopicInfo {
-    let v1::Topic { name, partitions, replication, key_index, service, retention, .. } = topic;
+    let v1::Topic { id, name, partitions, replication, key_index, service, retention } = topic;
     let service = Some(service).filter(|service| !service.is_empty());
     let retention = retention.unwrap_or_default().into();
-    TopicInfo { name, partitions, replication, key_index, service, retention }
+    TopicInfo { id, name, partitions, replication, key_index, service, retention }
 }
 
 /// Merges the answers of several nodes.

@@ -135,14 +135,14 @@ pub(super) fn run(args: &Args, format: Option<Format>) -> Result<(), Failure> {
                 let retain = retain.map(|change| change.apply_to(topic.retention));
                 let lost = consequences::of_change(&cluster, &topic, *replication, retain.unwrap_or(topic.retention));
                 if !yes && !lost.is_empty() {
-                    confirm(&lost.join(". "))?;
+                    confirm_change(&admin, &topic, &lost.join(". ")).await?;
                 }
                 alter(&mut out, &admin, name, (*replication, retain), format).await?;
             }
             Command::Delete { name, force, yes } => {
                 if !yes {
                     let (cluster, topic) = look_up(&admin, name).await?;
-                    confirm(&consequences::of_deletion(&cluster, &topic))?;
+                    confirm_change(&admin, &topic, &consequences::of_deletion(&cluster, &topic)).await?;
                 }
                 if *force {
                     admin.delete_service_topic(name).await?
@@ -157,6 +157,15 @@ pub(super) fn run(args: &Args, format: Option<Format>) -> Result<(), Failure> {
         }
         out.flush()
     }))
+}
+
+/// Asks the user. The answer may come hours later, and holds only for the topic as it was shown.
+async fn confirm_change(admin: &Admin, topic: &TopicInfo, consequence: &str) -> Result<(), Failure> {
+    confirm(consequence)?;
+    match look_up(admin, &topic.name).await?.1 == *topic {
+        true => Ok(()),
+        false => Err(Failure::refused(format!("{} was changed or replaced meanwhile: run this again", topic.name))),
+    }
 }
 
 /// The status of the cluster, and a topic that is about to be changed.
@@ -231,6 +240,7 @@ async fn describe(out: &mut Output, admin: &Admin, name: &str, format: Format) -
         // `_cluster`, the topic of the cluster map, is not in the list of topics.
         None => match partitions.first() {
             Some(first) => TopicInfo {
+                id: corduroy_log::PartitionId::CLUSTER.topic(),
                 name: name.to_owned(),
                 partitions: u32::try_from(partitions.len()).unwrap_or(u32::MAX),
                 replication: u32::try_from(first.replicas.len()).unwrap_or(u32::MAX),

@@ -277,7 +277,9 @@ async fn own_credentials(layout: &Layout) -> Result<Credentials, Failure> {
         None => {
             let admin = layout.admin(REQUEST_TIMEOUT)?;
             // An earlier run may have ended before it wrote the file.
-            admin.revoke_access(ME).await?;
+            if admin.list_access().await?.iter().any(|access| access.name == ME) {
+                admin.revoke_access(ME).await?;
+            }
             admin.create_access(ME, &["admin".to_owned()], None).await?
         }
     };

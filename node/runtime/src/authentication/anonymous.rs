@@ -41,13 +41,18 @@ pub(crate) fn no_memory() -> Status {
     Status::resource_exhausted("too many requests without credentials are in progress (limits.anonymous)")
 }
 
+/// Estimated memory of a request without its body.
+pub(crate) fn request_bytes(parts: &Parts) -> usize {
+    let headers = parts.headers.iter().map(|(name, value)| ELEMENT_BYTES + name.as_str().len() + value.len());
+    let target = parts.uri.path_and_query().map_or(0, |target| target.as_str().len());
+    let host = parts.uri.authority().map_or(0, |host| host.as_str().len());
+    REQUEST_BYTES + 2 * (target + host + headers.sum::<usize>())
+}
+
 impl AnonymousRequest {
     /// `None`: there is no memory for it.
     pub(crate) fn begin(connection: &ClientConnection, parts: &Parts) -> Option<Self> {
-        let headers = parts.headers.iter().map(|(name, value)| ELEMENT_BYTES + name.as_str().len() + value.len());
-        let target = parts.uri.path_and_query().map_or(0, |target| target.as_str().len());
-        let host = parts.uri.authority().map_or(0, |host| host.as_str().len());
-        let charge = connection.charge(REQUEST_BYTES + 2 * (target + host + headers.sum::<usize>()))?;
+        let charge = connection.charge(request_bytes(parts))?;
         Some(AnonymousRequest { charge: Arc::new(charge), is_grpc: parts.version == Version::HTTP_2 })
     }
 

@@ -13,7 +13,7 @@
 use super::failure::Failure;
 use crate::{
     access::{NotSignedIn, Principal, Quota, QuotaPermit},
-    authentication::anonymous::{AnonymousRequest, keep_with},
+    authentication::anonymous::{AnonymousRequest, keep_with, request_bytes},
 };
 use axum::{
     body::{Body, Bytes},
@@ -39,8 +39,8 @@ const REQUESTS: usize = 256 << 20;
 /// Memory for responses that are not taken, in bytes per port. A subscription that waits for its client has up to seven
 /// responses of about 512 KiB, or four if memory is scarce, so hundreds of them have enough.
 const RESPONSES: usize = 1 << 30;
-/// Calls in progress, per port.
-const CALLS: usize = 1 << 15;
+/// Memory for calls in progress, with their headers, in bytes per port. That is about 20,000 usual ones.
+const CALLS: usize = 512 << 20;
 /// Responses up to this size in bytes are not counted, and so not refused. The answers to appends are smaller: tonic
 /// sends those of a stream in pieces of 32 KiB.
 const SMALL: u64 = 40 << 10;
@@ -82,9 +82,11 @@ pub(super) fn limit(routes: Routes) -> Routes {
 
 fn limit_to(routes: Routes, requests: MemoryPool, responses: MemoryPool) -> Routes {
     let calls = Quota::new(CALLS);
-    let wrap = move |mut request: Request, next: Next| {
-        let principal: Arc<str> = request.extensions().get().map_or("", Principal::name).into();
-        let call = calls.take(&principal, 1);
+    let wrap = move |request: Request, next: Next| {
+        let (parts, body) = request.into_parts();
+        let principal: Arc<str> = parts.extensions.get().map_or("", Principal::name).into();
+        let call = calls.take(&principal, request_bytes(&parts));
+        let mut request = Request::from_parts(parts, body);
         let [requests, responses] = [&requests, &responses].map(|pool| pool.of(&principal));
         async move {
             if request.extensions().get::<AnonymousRequest>().is_some() {

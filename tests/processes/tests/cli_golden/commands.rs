@@ -60,6 +60,16 @@ impl Up {
         self.command(arguments).stdin(stdin).output().expect("it runs").status.code()
     }
 
+    /// As [`Up::answer`] with yes, but calls `meanwhile` between the question and the answer.
+    pub fn agree_after(&self, arguments: &[&str], meanwhile: impl FnOnce()) -> Option<i32> {
+        let (mut terminal, stdin) = open_terminal();
+        let mut child = self.command(arguments).stdin(stdin).stderr(Stdio::piped()).spawn().expect("it runs");
+        child.stderr.as_mut().expect("piped").read_exact(&mut [0]).expect("it asks");
+        meanwhile();
+        writeln!(terminal, "y").expect("the line fits into the buffer of the terminal");
+        child.wait().expect("it ends").code()
+    }
+
     /// Runs a command that must fail with this exit code. Returns its normalized standard error.
     #[track_caller]
     pub fn refused(&self, code: i32, arguments: &[&str]) -> String {

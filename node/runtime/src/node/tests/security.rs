@@ -34,6 +34,9 @@ pub(super) async fn access() {
     let send = async |request: String| {
         let mut client = TcpStream::connect(running.node.shared.config().listen.http).await.expect("the port is open");
         drop(client.write_all(request.as_bytes()).await);
+        client
+    };
+    let receive = |mut client: TcpStream| {
         Box::pin(async move {
             let mut response = String::new();
             drop(client.read_to_string(&mut response).await);
@@ -43,7 +46,7 @@ pub(super) async fn access() {
 
     let form = format!("token={}", credentials.token.as_str());
     let headers = format!("x-forwarded-for: 10.1.2.3\r\nx-forwarded-proto: https\r\ncontent-length: {}", form.len());
-    let response = send(format!("POST /_corduroy/sign-in HTTP/1.0\r\n{headers}\r\n\r\n{form}")).await.await;
+    let response = receive(send(format!("POST /_corduroy/sign-in HTTP/1.0\r\n{headers}\r\n\r\n{form}")).await).await;
     assert!(response.contains("set-cookie: __Host-") && response.contains("; Secure"), "{response}");
     until("there is an audit log", || running.node.log().topic(audit::TOPIC).is_some()).await;
     let records = running.node.log().subscribe(audit::TOPIC, 0, 0).expect("it exists").next().await.expect("a record");
@@ -56,7 +59,7 @@ pub(super) async fn access() {
 
     // By default all of these fit, and end with a timeout.
     let unfinished = format!("GET /openapi.json HTTP/1.0\r\ncontent-length: 1000001\r\n\r\n{}", "x".repeat(1_000_000));
-    let responses = join_all((0..10).map(|_| send(unfinished.clone()))).await;
+    let responses = join_all((0..10).map(|_| send(unfinished.clone()))).await.into_iter().map(receive);
     assert_eq!(futures::future::select_all(responses).await.0, "");
     running.stop().await;
 }
