@@ -41,7 +41,8 @@ pub struct Limits {
     /// Size of a file that is deleted when the disk is full, so that votes, trims and the cluster map can be written.
     /// 0: no such file.
     pub reserve_bytes: u64,
-    /// Appends are refused as full if less than this share of the file system is free, and always below two segments.
+    /// Appends are refused as full if less than this share of the file system is free, and always below two segments
+    /// plus the space that checkpoints need before a log can be purged.
     pub min_free_percent: u8,
 }
 

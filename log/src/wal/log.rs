@@ -236,7 +236,7 @@ impl<W: World> PartitionLog<W> {
         self.core.lock().erase_within = time;
     }
 
-    /// Whether purged entries are still on the disk, well after that time.
+    /// Whether purged entries are still on the disk well after that time, or the cleaner has no space to remove them.
     pub(crate) fn is_erasure_overdue(&self) -> bool {
         self.core.lock().is_erasure_overdue
     }

@@ -145,7 +145,7 @@ pub(crate) struct State {
     relocated_end: u64,
     /// Time within which the bytes of purged entries must leave the disk. `None`: there is no deadline.
     pub(super) erase_within: Option<Duration>,
-    /// The cleaner has missed that deadline.
+    /// The cleaner has missed that deadline, or has no space to remove purged entries.
     pub(super) is_erasure_overdue: bool,
 }
 

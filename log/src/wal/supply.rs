@@ -60,7 +60,8 @@ const SHORT_SEGMENT_DIVISOR: u64 = 16;
 pub struct SupplyOptions {
     /// Length of the emergency reserve in bytes; 0 for none.
     pub reserve_bytes: u64,
-    /// Writes of clients are refused below this share of the file system, and in any case below two segments.
+    /// Writes of clients are refused below this share of the file system, and in any case below two segments plus the
+    /// space for checkpoints.
     pub min_free_percent: u8,
 }
 

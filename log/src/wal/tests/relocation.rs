@@ -150,7 +150,7 @@ fn garbage_that_no_space_is_left_to_free_is_reported() {
             commit(&wal.partition(P), 2000).await;
             commit(&wal.partition(Q), 2000).await;
         }
-        // As if another program took whatever the node gives up.
+        // As if another program used all space that the node frees.
         sim.set_disk_capacity(1, Some(0));
         purge_all(&sim, &wal.partition(Q)).await;
         assert!(wal.partition(Q).is_erasure_overdue() && !wal.partition(P).is_erasure_overdue());

@@ -114,7 +114,8 @@ impl Net for RealNet {
         let limits = ConnectionLimits { anonymous, ..ConnectionLimits::default() };
         let mut listener = LimitedListener::new(TcpListener::bind(address).await?, limits);
         let (accepted, connections) = mpsc::channel(ACCEPTED_CONNECTIONS);
-        let (tls, audit) = (self.tls.clone(), self.audit.clone());
+        let tls = self.tls.clone();
+        let audit = self.audit.clone();
         let port = Arc::new(PeerPort { tls, accepted, audit, refusals: Mutex::default() });
         tokio::spawn(async move {
             while let Either::Left((stream, _)) = select(pin!(listener.accept()), pin!(port.accepted.closed())).await {
