@@ -197,7 +197,7 @@ async fn alter(
     }
     if let Some(retain) = retain {
         let topic = altered.insert(admin.set_retention(name, retain).await.map_err(refusal)?);
-        let more = if retain == Retention::ALL { "" } else { ". Up to twice that is on disk" };
+        let more = if retain.bytes.is_none() { "" } else { ". Up to twice that is on disk" };
         lines.push(format!("{name} {}{more}", retention::show(topic.retention, topic.partitions)));
     }
     match format {

@@ -31,6 +31,8 @@ use tokio::{
 
 /// Memory for the bodies of HTTP requests with credentials, while they arrive.
 const HTTP_BODIES: usize = 256 << 20;
+/// Memory for decoded appends, and for what waits behind them in their gRPC streams.
+const BACKLOG: usize = 1 << 30;
 
 /// Shared state of a node. Clones are cheap and refer to the same state.
 #[derive(Clone)]
@@ -51,6 +53,7 @@ struct Inner {
     /// Of each port for clients. They share the memory in it.
     connection_limits: ConnectionLimits,
     http_bodies: Quota,
+    backlog: Quota,
     /// Set when a shutdown begins. The node is no longer ready, but still serves requests.
     leaving: AtomicBool,
     was_ready: AtomicBool,
@@ -69,6 +72,7 @@ impl Shared {
             metrics: Metrics::new(config.log.node),
             connection_limits: config.connection_limits(),
             http_bodies: Quota::new(HTTP_BODIES),
+            backlog: Quota::new(BACKLOG),
             config,
             services,
             security,
@@ -130,6 +134,11 @@ impl Shared {
         let port = listener.local_addr().map_or(0, |address| address.port());
         ClientListener::with_limits(listener, protocol, tls.cloned(), self.0.connection_limits.clone())
             .audit(self.0.audit.for_port(port))
+    }
+
+    /// See [`BACKLOG`].
+    pub(crate) fn backlog(&self) -> &Quota {
+        &self.0.backlog
     }
 
     /// See [`HTTP_BODIES`].

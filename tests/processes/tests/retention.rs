@@ -123,10 +123,7 @@ async fn every_reader_is_told_about_deleted_records() {
     http.change(0, &format!("/orders/checkout/{order}")).await;
 
     let alter = |code, arguments: &[&str]| command(&cluster, code, &[&["topics", "alter"], arguments].concat());
-    assert_eq!(
-        alter(0, &[TOPIC, "--retain", "1s", "--yes"]),
-        "clicks keeps at least 1s. Up to twice that is on disk\n"
-    );
+    assert_eq!(alter(0, &[TOPIC, "--retain", "1s", "--yes"]), "clicks keeps at least 1s\n");
     assert!(alter(1, &["payment", "--retain", "1s"]).contains("payment is the topic of a service"));
     assert!(alter(1, &["_cluster", "--retain", "1s"]).contains("_cluster"));
     assert!(alter(2, &[TOPIC, "--retain", "50M"]).contains("is ambiguous"));

@@ -179,7 +179,7 @@ impl Reader {
     /// client down. Gives up after the append timeout.
     async fn submit(&self, append: RoutedAppend) -> Result<BoxFuture<'static, Result<Ack, LogError>>, LogError> {
         let deadline = Instant::now() + self.shared.append_timeout();
-        let RoutedAppend { partition, records, options, .. } = append;
+        let RoutedAppend { partition, records, options, memory: _memory, .. } = append;
         loop {
             match partition.submit_with(&records, &options) {
                 Ok(answer) => return Ok(Box::pin(answer)),

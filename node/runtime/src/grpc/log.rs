@@ -3,7 +3,11 @@ use super::{
     access::Caller, append_stream, convert, failure::Failure, lookup, message_memory::ResponseMemory, message_size,
     subscribe,
 };
-use crate::{access::Right, routing, shared::Shared};
+use crate::{
+    access::{QuotaPermit, Right},
+    routing,
+    shared::Shared,
+};
 use corduroy_log::{AppendOptions, CLUSTER_TOPIC, Consistency, Log, LogError, Partition};
 use corduroy_proto::v1::{self, log_server};
 use futures::{StreamExt as _, TryStreamExt as _, stream::BoxStream};
@@ -41,7 +45,8 @@ impl LogApi {
     }
 
     async fn append_batch(&self, caller: &Caller, request: v1::AppendRequest) -> Result<v1::AppendResponse, Status> {
-        let RoutedAppend { partition, records, options, .. } = route_append(&self.shared, caller, request)?;
+        let RoutedAppend { partition, records, options, memory: _memory, .. } =
+            route_append(&self.shared, caller, request)?;
         let ack = partition.append_with(&records, &options).await;
         Ok(ack.map_err(|error| self.status(&error))?.into())
     }
@@ -106,6 +111,8 @@ pub(super) struct RoutedAppend {
     pub(super) partition: Partition,
     pub(super) records: Vec<v1::Record>,
     pub(super) options: AppendOptions,
+    /// Counts the records towards the backlog of their sender.
+    pub(super) memory: QuotaPermit,
 }
 
 /// Finds the partition of an append, and refuses requests that no partition would accept, or whose sender may not write
@@ -118,10 +125,18 @@ pub(super) fn route_append(
     let failure = |error: LogError| Box::new(Failure::new(&error, shared.opened()));
     routing::check_writable(shared, &request.topic).map_err(failure)?;
     caller.require(Right::Write(&request.topic))?;
-    find_partition(shared, request).map_err(failure)
+    let memory = shared.backlog().take(&caller.name().into(), decoded_bytes(&request));
+    find_partition(shared, request, memory.ok_or_else(Failure::no_message_memory)?).map_err(failure)
 }
 
-fn find_partition(shared: &Shared, request: v1::AppendRequest) -> Result<RoutedAppend, LogError> {
+/// Memory of a request. That of an empty record is 44 times its size on the wire.
+fn decoded_bytes(request: &v1::AppendRequest) -> usize {
+    let content =
+        |record: &v1::Record| record.headers.capacity() * size_of::<corduroy_proto::Header>() + record.size() as usize;
+    request.records.iter().map(|record| size_of::<v1::Record>() + content(record)).sum()
+}
+
+fn find_partition(shared: &Shared, request: v1::AppendRequest, memory: QuotaPermit) -> Result<RoutedAppend, LogError> {
     if shared.is_stopping() {
         return Err(LogError::Stopped(format!("node {} is shutting down", shared.node())));
     }
@@ -131,7 +146,7 @@ fn find_partition(shared: &Shared, request: v1::AppendRequest) -> Result<RoutedA
     };
     let options = convert::append_options(producer, expect)?;
     let (number, partition) = routing::to_append(shared.log()?, &topic, partition, first.key.as_deref())?;
-    Ok(RoutedAppend { number, partition, records, options })
+    Ok(RoutedAppend { number, partition, records, options, memory })
 }
 
 #[tonic::async_trait]

@@ -9,8 +9,10 @@
 //! Without free memory, a message is refused with `RESOURCE_EXHAUSTED`, and connections are closed that have delayed
 //! one for [`DELAY`]. As long as there is memory, clients may delay messages: a consumer that pauses does the same.
 //!
+//! A call that does not read on has a *backlog*: what HTTP/2 may have received for it, and the append that it has decoded.
+//!
 //! Each principal gets only a share of the memory, and of the calls. Anonymous calls have a memory of their own.
-use super::failure::Failure;
+use super::{STREAM_WINDOW, failure::Failure};
 use crate::{
     access::{NotSignedIn, Principal, Quota, QuotaPermit},
     authentication::anonymous::{AnonymousRequest, keep_with, request_bytes},
@@ -76,11 +78,11 @@ pub(super) struct ResponseMemory {
 }
 
 /// Limits the memory of the messages of all calls.
-pub(super) fn limit(routes: Routes) -> Routes {
-    limit_to(routes, MemoryPool::new(REQUESTS, DELAY), MemoryPool::new(RESPONSES, DELAY))
+pub(super) fn limit(routes: Routes, backlog: &Quota) -> Routes {
+    limit_to(routes, backlog.clone(), MemoryPool::new(REQUESTS, DELAY), MemoryPool::new(RESPONSES, DELAY))
 }
 
-fn limit_to(routes: Routes, requests: MemoryPool, responses: MemoryPool) -> Routes {
+fn limit_to(routes: Routes, backlog: Quota, requests: MemoryPool, responses: MemoryPool) -> Routes {
     let calls = Quota::new(CALLS);
     let wrap = move |request: Request, next: Next| {
         let (parts, body) = request.into_parts();
@@ -88,6 +90,7 @@ fn limit_to(routes: Routes, requests: MemoryPool, responses: MemoryPool) -> Rout
         let call = calls.take(&principal, request_bytes(&parts));
         let mut request = Request::from_parts(parts, body);
         let [requests, responses] = [&requests, &responses].map(|pool| pool.of(&principal));
+        let backlog = backlog.clone();
         async move {
             if request.extensions().get::<AnonymousRequest>().is_some() {
                 return next.run(request).await;
@@ -98,7 +101,7 @@ fn limit_to(routes: Routes, requests: MemoryPool, responses: MemoryPool) -> Rout
             let connection = request.extensions().get::<ClientConnection>().cloned().unwrap_or_default();
             let memory = ResponseMemory { pool: responses, connection: connection.clone(), queued: Arc::default() };
             request.extensions_mut().insert(memory.clone());
-            let request = request.map(|body| Body::new(RequestBody::new(body, requests, connection)));
+            let request = request.map(|body| Body::new(RequestBody::new(body, requests, backlog, connection)));
             next.run(request).await.map(|body| Body::new(ResponseBody { body, memory, call: Some(Arc::new(call)) }))
         }
     };
@@ -167,15 +170,20 @@ struct RequestBody {
     missing: usize,
     /// Memory of the current message.
     reserved: Option<Reservation>,
+    backlog: Quota,
+    /// Memory for what can arrive until the handler waits for more.
+    window: Option<QuotaPermit>,
 }
 
 impl RequestBody {
-    fn new(body: Body, pool: MemoryPool, connection: ClientConnection) -> Self {
-        RequestBody { body, pool, connection, prefix: Vec::new(), missing: 0, reserved: None }
+    fn new(body: Body, pool: MemoryPool, backlog: Quota, connection: ClientConnection) -> Self {
+        RequestBody { body, pool, connection, prefix: Vec::new(), missing: 0, reserved: None, backlog, window: None }
     }
 
     /// Follows the messages in the next bytes. If the last one is incomplete, reserves memory for it.
     fn receive(&mut self, mut data: &[u8]) -> Result<(), Status> {
+        let window = self.window.take().or_else(|| self.backlog.take(&self.pool.principal, STREAM_WINDOW as usize));
+        self.window = Some(window.ok_or_else(|| Failure::no_message_memory().into_status())?);
         while !data.is_empty() {
             let wanted = if self.missing > 0 { self.missing } else { 5 - self.prefix.len() };
             let (part, rest) = data.split_at(wanted.min(data.len()));
@@ -205,14 +213,15 @@ impl HttpBody for RequestBody {
     type Error = axum::Error;
 
     fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, axum::Error>>> {
-        let frame = ready!(Pin::new(&mut self.body).poll_frame(cx));
-        if let Some(Ok(frame)) = &frame
+        let polled = Pin::new(&mut self.body).poll_frame(cx);
+        if let Poll::Ready(Some(Ok(frame))) = &polled
             && let Some(data) = frame.data_ref()
-            && let Err(status) = self.receive(data)
         {
-            return Poll::Ready(Some(Err(axum::Error::new(status))));
+            self.receive(data).map_err(axum::Error::new)?;
+        } else {
+            self.window = None;
         }
-        Poll::Ready(frame)
+        polled
     }
 
     fn is_end_stream(&self) -> bool {
@@ -294,7 +303,8 @@ mod tests {
     #[tokio::test]
     async fn request_holds_memory_until_its_message_is_complete() {
         let pool = MemoryPool::new(1333, LONG);
-        let new_body = || RequestBody::new(Body::empty(), pool.clone(), ClientConnection::default());
+        let new_body =
+            || RequestBody::new(Body::empty(), pool.clone(), Quota::new(64 * MIB), ClientConnection::default());
         let mut body = new_body();
         // A message of 100 bytes, an empty one, and one of 900 bytes.
         let parts: [(&[u8], usize); 6] = [
@@ -314,6 +324,24 @@ mod tests {
         assert_eq!(refused.code(), Code::ResourceExhausted);
         body.receive(&[1]).expect("this needs no more memory");
         assert_eq!(pool.quota.free(), 1333);
+    }
+
+    #[tokio::test]
+    async fn stream_holds_its_window_while_its_handler_does_not_read() {
+        use futures::{FutureExt as _, StreamExt as _, stream};
+        let backlog = Quota::new(10 * MIB);
+        let open = |principal: &str| {
+            let empty_message = stream::iter([Ok::<_, Infallible>(vec![0_u8; 5])]).chain(stream::pending());
+            let pool = MemoryPool::new(MIB, LONG).of(&principal.into());
+            let body = Body::from_stream(empty_message);
+            Body::new(RequestBody::new(body, pool, backlog.clone(), ClientConnection::default())).into_data_stream()
+        };
+        let mut stalled = open("eve");
+        assert!(matches!(stalled.next().await, Some(Ok(_))));
+        assert!(matches!(open("eve").next().await, Some(Err(_))), "her share has one window");
+        assert!(matches!(open("ada").next().await, Some(Ok(_))));
+        assert!(stalled.next().now_or_never().is_none());
+        assert_eq!(backlog.free(), 10 * MIB, "an idle stream holds nothing");
     }
 
     #[tokio::test]
@@ -352,7 +380,7 @@ mod tests {
         let address = listener.local_addr().expect("it is bound");
         let routes = Router::new().route("/", get(|| async { vec![0_u8; MIB] }));
         let responses = MemoryPool::new(4 * MIB, Duration::from_millis(100));
-        let routes = limit_to(routes.into(), MemoryPool::new(MIB, LONG), responses.clone());
+        let routes = limit_to(routes.into(), Quota::new(MIB), MemoryPool::new(MIB, LONG), responses.clone());
         let server = super::super::server(LONG).add_routes(routes);
         let listener = ClientListener::new(listener, Protocol::Grpc, None);
         drop(tokio::spawn(server.serve_with_incoming(crate::grpc::connection::incoming(listener))));

@@ -95,14 +95,22 @@ where
     let health = health.max_decoding_message_size(HEALTH_REQUEST);
     let routes = routes.routes().add_service(service).add_service(operators).add_service(health);
     let routes = forward::to_other_nodes(routes, &shared);
-    let routes = access::check(message_memory::limit(add_reflection(routes, &own.descriptors)?), &shared, own.methods);
+    let routes = access::check(
+        message_memory::limit(add_reflection(routes, &own.descriptors)?, shared.backlog()),
+        &shared,
+        own.methods,
+    );
     serve(listener, shared, routes).await.map_err(|error| format!("gRPC: {error}"))
 }
 
 /// Serves the Admin service and reflection until the node stops.
 pub(crate) async fn serve_operators(listener: TcpListener, shared: Shared) -> Result<(), String> {
     let service = AdminServer::new(admin::AdminApi::new(shared.clone()));
-    let routes = access::check(message_memory::limit(add_reflection(Routes::new(service), &[])?), &shared, Vec::new());
+    let routes = access::check(
+        message_memory::limit(add_reflection(Routes::new(service), &[])?, shared.backlog()),
+        &shared,
+        Vec::new(),
+    );
     serve(listener, shared, routes).await.map_err(|error| format!("admin: {error}"))
 }
 
