@@ -423,9 +423,9 @@ fn key_index_counts_for_a_retention_by_size() {
     });
 }
 
-/// A base has all keys that were not deleted yet at its entry.
+/// Except those that a later condition names: otherwise a replay would reject that append.
 #[test]
-fn base_with_many_keys_takes_the_space_of_an_old_checkpoint() {
+fn keys_of_deleted_records_leave_the_checkpoints_of_a_full_disk() {
     let sim = Sim::seed(3);
     sim.run(async {
         let cluster = start(&sim, 1, NewTopic { key_index: true, ..NewTopic::new(TOPIC, 1) }).await;
@@ -436,11 +436,26 @@ fn base_with_many_keys_takes_the_space_of_an_old_checkpoint() {
             }
             sim.sleep(7 * SECOND).await;
         }
+        let append = async |log: Log<SimWorld>| {
+            log.partition(TOPIC, 0)?.append_if_key("0-7", Some(7), vec![NewRecord::new("")]).await
+        };
+        cluster.on(1, append).await.unwrap().unwrap();
         sim.set_disk_capacity(1, Some(sim.disk_used(1) + 2 * SEGMENT));
         cluster.on(1, async |log| log.set_retention(TOPIC, BY_SIZE).await).await.unwrap().unwrap();
         let partition = cluster.log(1).unwrap().partition(TOPIC, 0).unwrap();
-        wait_until(&sim, "the base does not fit", || partition.retention_delay().is_some()).await;
         wait_until(&sim, "the log is purged", || partition.log_bytes() < 2 * SEGMENT).await;
+        let checkpoints = || {
+            let disk = sim.copy_disk(1);
+            disk.files()
+                .filter(|(path, _)| path.starts_with("/data/checkpoints"))
+                .map(|(_, bytes)| bytes.len())
+                .sum::<usize>()
+        };
+        wait_until(&sim, "20,000 keys of 24 bytes are gone", || (1..120_000).contains(&checkpoints())).await;
+        sim.set_disk_capacity(1, None);
+        let (restored, _) = cluster.restore(1, crate::backup::own_directory(), &[]).await.unwrap();
+        restored.start().await;
+        assert_eq!(bounds(&restored, 1, TOPIC).end, 20_001);
     });
 }
 

@@ -16,6 +16,8 @@ use crate::{
 use bytes::Bytes;
 use corduroy_proto::{Cursor, Retention, Timestamp, v1 as pb};
 use std::{
+    collections::BTreeSet,
+    io,
     ops::Range,
     sync::{
         Arc, Mutex, MutexGuard,
@@ -26,6 +28,8 @@ use tokio::sync::Notify;
 
 /// What a record counts for in a key index on disk: its position in the view, and its key in the checkpoints.
 const INDEX_BYTES: u64 = 256;
+/// Bytes of a checkpoint that are not worth saving.
+const SMALL_CHECKPOINT: u64 = 16 << 10;
 
 /// The state of one replica. The Raft state machine updates it; everything else reads it.
 ///
@@ -185,6 +189,33 @@ impl AppliedState {
     /// Approximate size of the key index for the records from this offset on. 0 without one.
     pub(crate) fn index_bytes(&self, from: Offset) -> u64 {
         if self.has_key_index() { self.end().saturating_sub(from).saturating_mul(INDEX_BYTES) } else { 0 }
+    }
+
+    /// Whether a checkpoint of this size has far more keys than the records that are kept, as after a large trim.
+    pub(crate) fn has_excess_keys(&self, bytes: u64) -> bool {
+        self.has_key_index() && bytes > SMALL_CHECKPOINT + (self.kept_bytes() + self.index_bytes(self.start())) / 8
+    }
+
+    /// For a state that becomes the base of `current`: drops the keys that `current` has forgotten, if they are many.
+    /// `conditions` returns the keys in the conditions of some entries. These stay, so that a replay has the same verdicts.
+    pub(crate) fn drop_forgotten_keys(
+        &self,
+        current: &AppliedState,
+        conditions: impl FnOnce(Range<u64>) -> io::Result<BTreeSet<KeyDigest>>,
+    ) -> io::Result<()> {
+        let bytes = self.state().fold.keys.as_ref().map_or(0, |keys| keys.bytes());
+        if !current.has_excess_keys(bytes) {
+            return Ok(());
+        }
+        let (known, end) = {
+            let fold = &current.state().fold;
+            (fold.keys.clone().unwrap_or_default(), fold.last.map_or(0, |last| last.index + 1))
+        };
+        let named = conditions(self.next_index()..end)?;
+        if let Some(keys) = &mut self.state().fold.keys {
+            keys.retain(|key| known.last(key).is_some() || named.contains(key));
+        }
+        Ok(())
     }
 
     /// Approximate size of the log from its start on.

@@ -235,6 +235,7 @@ impl<W: World> Partition<W> {
             return Ok(Some(RetentionDelay::Storage("this node does not run the service".into())));
         }
         checkpoints.remove_before_base(log).await?;
+        checkpoints.remove_excess_keys(core.id, &core.applied).await?;
         let may_wait = !(rules.is_low || rules.is_over_budget && self.excess_bytes() > 0);
         // A leader postpones a purge while a follower is being sent these entries. With ever later bases it might never be done.
         let first = core.applied.base().map_or(0, |base| base.index);
@@ -287,12 +288,19 @@ impl<W: World> Partition<W> {
         let is_usable = |at: &CheckpointSummary| {
             entries.contains(&at.last.index) && at.end <= applied.start() && !applied.needs_entries_up_to(at.last.index)
         };
-        if let Some(existing) = checkpoints.summaries(self.id()).await?.into_iter().rfind(is_usable) {
+        let existing = checkpoints.summaries(self.id()).await?.into_iter().rfind(is_usable);
+        // Only a replay leaves out the keys that a trim has forgotten.
+        let sheds_keys = goal.is_some_and(|goal| goal.end <= applied.trimmed())
+            && applied.has_excess_keys(existing.unwrap_or(base).bytes);
+        if let Some(existing) = existing.filter(|_| !sheds_keys || applied.detached().is_none()) {
             return checkpoints.prepare_base(log, existing.last.index).await.map(Some);
         }
         let is_worth_it = |goal: &TrimPoint| {
             let kept = self.total_bytes().saturating_sub(goal.log_bytes);
-            is_late || rules.is_low || goal.log_bytes >= base.log_bytes + base.bytes.max(kept / KEPT_PER_REPLAYED)
+            is_late
+                || rules.is_low
+                || sheds_keys
+                || goal.log_bytes >= base.log_bytes + base.bytes.max(kept / KEPT_PER_REPLAYED)
         };
         match goal.filter(is_worth_it).and_then(|goal| Some((goal, applied.detached()?))) {
             Some((goal, scratch)) => checkpoints.replay_base(log, applied, scratch, goal.index).await.map(Some),

@@ -137,7 +137,7 @@ impl ViewInput<'_> {
         self.topic
     }
 
-    /// Whether the topic has a key index.
+    /// Whether these records belong in a key index: the topic has one, and they are not trimmed yet.
     pub fn key_index(&self) -> bool {
         self.key_index
     }

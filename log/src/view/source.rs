@@ -235,7 +235,8 @@ impl<W: World> ViewSource<W> {
         let input = ViewInput {
             partition: self.id,
             topic: &self.topic,
-            key_index: self.key_index,
+            // The keys of trimmed records would only be deleted again, and the store would keep their space.
+            key_index: self.key_index && progress.end + added > self.applied.trimmed(),
             index: entry.id.index,
             base: progress.end,
             added,

@@ -6,17 +6,19 @@ use super::{
     writer,
 };
 use crate::{
+    batch::Batch,
     halt::Halt,
     id::PartitionId,
     partition::AppliedState,
-    wal::{LogHash, PartitionLog},
+    producer::KeyDigest,
+    wal::{EntryKind, LogHash, PartitionLog},
     world::{Disk, Tasks, World},
 };
 use bytes::Bytes;
 use corduroy_proto::v1 as pb;
 use openraft_rt::AsyncRuntime;
 use prost::Message as _;
-use std::{io, path::Path, sync::Arc};
+use std::{collections::BTreeSet, io, ops::Range, path::Path, sync::Arc};
 
 /// Maximum size of a chunk in bytes.
 const CHUNK_BYTES: u64 = 512 << 10;
@@ -143,6 +145,7 @@ impl<W: World> Checkpoints<W> {
                     scratch.apply_stored(entry).map_err(io::Error::other)?;
                 }
             }
+            scratch.drop_forgotten_keys(applied, |entries| keys_in_conditions(&log, entries))?;
             let image = scratch.image().expect("it has a base or an entry");
             let index = image.reached().0;
             if !store.read_summaries(partition)?.iter().any(|at| at.last.index == index) {
@@ -176,6 +179,16 @@ impl<W: World> Checkpoints<W> {
     pub(crate) async fn make_space(&self) -> io::Result<()> {
         self.run(|store| store.partitions().into_iter().try_for_each(|partition| store.remove_fallback(partition)))
             .await
+    }
+
+    /// Removes the checkpoint before the newest one, if most of its keys were forgotten since.
+    pub(crate) async fn remove_excess_keys(&self, partition: PartitionId, applied: &AppliedState) -> io::Result<()> {
+        match self.store.summaries(partition).as_deref() {
+            Some([_base, .., fallback, _]) if applied.has_excess_keys(fallback.bytes) => {
+                self.run(move |store| store.remove_fallback(partition)).await
+            }
+            _ => Ok(()),
+        }
     }
 
     /// Keeps the log from being purged further until the result is dropped. The receiver of the base needs the entries after it.
@@ -255,6 +268,22 @@ impl<W: World> Checkpoints<W> {
     pub(crate) fn end_transfer(&self, partition: PartitionId) {
         self.store.end_transfer(partition);
     }
+}
+
+fn keys_in_conditions<W: World>(log: &PartitionLog<W>, mut rest: Range<u64>) -> io::Result<BTreeSet<KeyDigest>> {
+    let mut keys = BTreeSet::new();
+    while !rest.is_empty() {
+        let entries = log.entries(rest.clone(), READ_BYTES)?;
+        if entries.first().is_none_or(|first| first.id.index != rest.start) {
+            return Err(io::Error::other("the replica has got a snapshot"));
+        }
+        rest.start += entries.len() as u64;
+        for entry in entries.into_iter().filter(|entry| entry.kind == EntryKind::Batch) {
+            let batch = Batch::from_verified(entry.payload, entry.crc).map_err(io::Error::other)?;
+            keys.extend(batch.conditions().key.as_ref().map(|expected| expected.key));
+        }
+    }
+    Ok(keys)
 }
 
 fn prepare_base<W: World>(store: &Store<W::Disk>, log: &PartitionLog<W>, index: u64) -> io::Result<CheckpointSummary> {

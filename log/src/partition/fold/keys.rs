@@ -60,6 +60,15 @@ impl KeyIndex {
         self.last.retain_in(shard, |last| *last >= self.floor);
     }
 
+    /// Size in a checkpoint, at most.
+    pub(crate) fn bytes(&self) -> u64 {
+        (self.len() * ENCODED) as u64
+    }
+
+    pub(crate) fn retain(&mut self, is_needed: impl Fn(&KeyDigest) -> bool) {
+        self.last = self.iter().filter(|(key, _)| is_needed(key)).map(|(key, last)| (*key, *last)).collect();
+    }
+
     /// Number of keys in memory.
     pub(crate) fn len(&self) -> usize {
         self.last.len()

@@ -415,3 +415,24 @@ fn cursor_is_changed_only_with_current_fence() {
         assert_eq!(log.fold.end, 9, "cursor changes use no offsets");
     }
 }
+
+#[test]
+fn base_keeps_only_forgotten_keys_that_a_later_condition_names() {
+    use crate::partition::AppliedState;
+    let keyed = |keys: Range<u32>, key| {
+        let records: Vec<_> = keys.map(|key| NewRecord::new("").with_key(key.to_string())).collect();
+        let conditions = Conditions { key, ..Conditions::default() };
+        seal([EncodedRecords::encode(&records, conditions, &Limits::default()).expect("small")], Timestamp(1))
+    };
+    let id = |index| LogId { term: 1, index };
+    let [base, current] = [(); 2].map(|()| AppliedState::new(FoldOptions { key_index: true }, None));
+    for state in [&base, &current] {
+        state.apply(id(0), &keyed(0..2000, None));
+    }
+    current.apply(id(1), &seal_cursors(&[CursorChange::trim(1999)], Timestamp(1)));
+    base.drop_forgotten_keys(&current, |_| Ok([digest_of(b"7")].into())).expect("nothing is read");
+    for (index, key, last) in [(1, 7, Some(7)), (2, 8, None), (3, 1999, Some(1999))] {
+        let expected = KeyExpectation { key: digest_of(key.to_string().as_bytes()), last };
+        assert_eq!(base.apply(id(index), &keyed(key..key + 1, Some(expected))).verdict, Verdict::Accepted, "{key}");
+    }
+}

@@ -48,7 +48,9 @@ impl<W: World> Keeper<W> {
             return false;
         }
         let sources = || self.followed.values().map(|followed| &followed.source);
-        let size = |applied: &AppliedState| applied.index_bytes(applied.base().map_or(0, |base| base.offset));
+        let size = |applied: &AppliedState| {
+            applied.index_bytes(applied.trimmed().max(applied.base().map_or(0, |base| base.offset)))
+        };
         let keyed: u64 = sources().map(|source| size(&source.applied)).sum();
         self.most_keyed = self.most_keyed.max(keyed);
         let saved = self.most_keyed - keyed;

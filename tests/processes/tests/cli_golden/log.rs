@@ -312,7 +312,7 @@ fn destructive_changes_ask(up: &Up) {
         assert_eq!(up.answer(&words(line), ""), Some(1), "{line}");
     }
     assert_eq!(up.ok(&["topics", "list"]), before);
-    assert!(up.ok(&words("topics alter orders --retain all,1y")).starts_with("orders keeps at least 1y. "));
+    assert!(up.ok(&words("topics alter orders --retain all,1y")).starts_with("orders keeps at least 1y\n"));
     up.ok(&words("topics create twice"));
     let replace = || ["topics delete twice --yes", "topics create twice"].map(|line| up.ok(&words(line)));
     assert_eq!(up.agree_after(&words("topics delete twice"), || drop(replace())), Some(1));
