@@ -199,6 +199,11 @@ impl Principal {
         self.rules = current.map(|principal| principal.rules).unwrap_or_default();
     }
 
+    /// Whether it has no rights at all, as after a revocation.
+    pub(crate) fn has_no_rights(&self) -> bool {
+        self.rules == Rules::default()
+    }
+
     /// Whether it certainly has the same rules as when it was authenticated.
     pub(crate) fn is_unchanged(&self, log: &Log) -> bool {
         let mut current = self.clone();

@@ -3,6 +3,7 @@ use corduroy_log::world::real::is_fair_share;
 use std::{
     collections::HashMap,
     sync::{Arc, Mutex, MutexGuard, PoisonError},
+    time::{Duration, Instant},
 };
 
 /// An amount of which each principal may hold a [share](is_fair_share). Clones refer to the same one.
@@ -16,6 +17,8 @@ pub(crate) struct Quota {
 struct Holdings {
     total: usize,
     by_principal: HashMap<Arc<str>, usize>,
+    /// Until when principals get nothing.
+    suspended: HashMap<Arc<str>, Instant>,
 }
 
 /// A part of a [`Quota`]. Free again when this is dropped.
@@ -40,11 +43,20 @@ impl Quota {
         self.limit - self.lock().total
     }
 
-    /// `None`: the principal would have more than its share.
+    /// Gives a principal nothing more for this long, after the time that it has to wait already.
+    pub(crate) fn suspend(&self, principal: &Arc<str>, duration: Duration) {
+        let now = Instant::now();
+        let mut held = self.lock();
+        held.suspended.retain(|_, until| *until > now);
+        *held.suspended.entry(principal.clone()).or_insert(now) += duration;
+    }
+
+    /// `None`: the principal would have more than its share, or is suspended.
     pub(crate) fn take(&self, principal: &Arc<str>, amount: usize) -> Option<QuotaPermit> {
         let mut held = self.lock();
         let own = held.by_principal.get(principal).unwrap_or(&0) + amount;
-        if !is_fair_share(own, held.total + amount, self.limit) {
+        let is_suspended = held.suspended.get(principal).is_some_and(|until| *until > Instant::now());
+        if is_suspended || !is_fair_share(own, held.total + amount, self.limit) {
             return None;
         }
         held.total += amount;

@@ -229,6 +229,12 @@ impl Caller {
         self.principal.check_lease().map_err(|denied| Box::new(Failure::not_allowed(&denied)))
     }
 
+    /// Refuses a sender that has lost all of its rights.
+    pub(super) fn require_any_right(&mut self) -> Result<(), Box<Failure>> {
+        self.renew()?;
+        if self.principal.has_no_rights() { self.require(Right::Write("*")) } else { Ok(()) }
+    }
+
     /// Resolves when the sender does not have a right any more, with the status that ends its stream.
     pub(super) async fn access_lost(&self, log: &Log, right: Right<'_>) -> Status {
         Failure::not_allowed(&self.principal.access_lost(log, right).await).into_status()

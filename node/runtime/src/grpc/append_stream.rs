@@ -43,6 +43,9 @@ const ANSWERS: usize = 1024;
 /// How long a stopping node still answers requests, with refusals, so that clients know that these were not appended.
 const REFUSAL_PERIOD: Duration = Duration::from_secs(1);
 
+/// How often a stream checks that its token is still valid. Each append checks its own right.
+const ACCESS_CHECK: Duration = Duration::from_secs(1);
+
 type Answers = mpsc::Sender<Result<v1::AppendStreamResponse, Status>>;
 
 /// Answers a stream of appends until the client ends it or the node stops.
@@ -98,10 +101,16 @@ impl Reader {
             tokio::time::sleep(REFUSAL_PERIOD).await;
         };
         tokio::pin!(stopping);
+        let mut checks = tokio::time::interval(ACCESS_CHECK);
+        checks.reset();
         loop {
             let request = tokio::select! {
                 request = requests.message() => request,
                 () = &mut stopping => return,
+                _ = checks.tick() => match self.caller.require_any_right() {
+                    Ok(()) => continue,
+                    Err(failure) => Err(failure.into_status()),
+                },
                 // The client has disconnected.
                 () = self.answers.closed() => return,
             };

@@ -11,7 +11,7 @@ use crate::{
 use corduroy_log::{AppendOptions, CLUSTER_TOPIC, Consistency, Log, LogError, Partition};
 use corduroy_proto::v1::{self, log_server};
 use futures::{StreamExt as _, TryStreamExt as _, stream::BoxStream};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 use tonic::{Request, Response, Status, Streaming};
 
 /// Bytes of a page if the reader gives no limit.
@@ -20,6 +20,11 @@ pub(super) const DEFAULT_PAGE: u64 = 1 << 20;
 pub(super) const MAX_PAGE: u64 = 4 << 20;
 /// Cursors that one consumer may have in a partition, unless its principal may change all cursors.
 const CURSORS_PER_CONSUMER: usize = 1000;
+
+/// A request that is larger when it is decoded has some 200,000 records or headers, and has blocked a thread for long. Its
+/// sender has to pause for about ten times as long.
+const COSTLY_BYTES: usize = 16 << 20;
+const PAUSE_PER_MIB: Duration = Duration::from_millis(10);
 
 /// The Log service of one node.
 pub(super) struct LogApi {
@@ -123,9 +128,14 @@ pub(super) fn route_append(
     request: v1::AppendRequest,
 ) -> Result<RoutedAppend, Box<Failure>> {
     let failure = |error: LogError| Box::new(Failure::new(&error, shared.opened()));
+    let sender = caller.name().into();
+    let bytes = decoded_bytes(&request);
+    let memory = shared.backlog().take(&sender, bytes);
+    if bytes > COSTLY_BYTES && !sender.is_empty() {
+        shared.backlog().suspend(&sender, PAUSE_PER_MIB * (bytes >> 20) as u32);
+    }
     routing::check_writable(shared, &request.topic).map_err(failure)?;
     caller.require(Right::Write(&request.topic))?;
-    let memory = shared.backlog().take(&caller.name().into(), decoded_bytes(&request));
     find_partition(shared, request, memory.ok_or_else(Failure::no_message_memory)?).map_err(failure)
 }
 

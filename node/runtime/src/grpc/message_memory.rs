@@ -342,6 +342,8 @@ mod tests {
         assert!(matches!(open("ada").next().await, Some(Ok(_))));
         assert!(stalled.next().now_or_never().is_none());
         assert_eq!(backlog.free(), 10 * MIB, "an idle stream holds nothing");
+        backlog.suspend(&"eve".into(), LONG);
+        assert!(matches!((open("eve").next().await, open("ada").next().await), (Some(Err(_)), Some(Ok(_)))));
     }
 
     #[tokio::test]

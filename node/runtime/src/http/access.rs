@@ -53,7 +53,12 @@ pub(crate) async fn count_anonymous(request: Request, next: Next) -> Response {
         return Problem::new("overloaded", anonymous::no_memory().message()).into_response();
     };
     let response = next.run(Request::from_parts(parts, anonymous.count_request(body))).await;
-    if connection.is_signed_in() { response } else { response.map(|body| anonymous.count_response(body)) }
+    if connection.is_signed_in() {
+        return response;
+    }
+    // Otherwise a connection with pipelined requests keeps its thread, and others wait for all of them.
+    tokio::task::yield_now().await;
+    response.map(|body| anonymous.count_response(body))
 }
 
 /// Adds the principal to a request, or the reason why there is none. A request from within this process keeps its own.
