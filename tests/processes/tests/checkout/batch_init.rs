@@ -90,7 +90,13 @@ pub async fn interrupted_batch_init_can_be_repeated(cluster: &Cluster, callers: 
         ("order", format!("/orders/batch_init/{N}/{N}/{N}/{NEW_PRICE}"), "/orders/find", "total_cost", 2 * NEW_PRICE),
     ];
     for (topic, path, find, field, expected) in &paths {
-        let leaders: BTreeSet<u64> = cluster.leaders_of(topic).await.into_iter().flatten().collect();
+        // After the pause of the last round, leaders may not have returned yet.
+        let began = Instant::now();
+        let mut leaders = BTreeSet::new();
+        while leaders.len() < 2 && began.elapsed() < Duration::from_mins(1) {
+            tokio::time::sleep(Duration::from_millis(20)).await;
+            leaders = cluster.leaders_of(topic).await.into_iter().flatten().collect();
+        }
         let stopped = *leaders.first().unwrap();
         let serving = *leaders.last().unwrap();
         assert_ne!(stopped, serving, "one node leads all partitions of {topic}");
