@@ -84,6 +84,11 @@ impl Config {
         }
     }
 
+    /// A cluster of one node, for development and tests. It listens on a free loopback port, so no other node can join.
+    pub fn single(dir: impl Into<PathBuf>) -> Self {
+        Config::new(dir, ClusterId(*b"corduroy, single"), 1, vec![NodeAddress::new(1, "127.0.0.1:0")])
+    }
+
     /// As [`Config::new`], for a node that has joined a running cluster. `address`: its addresses, with any id.
     pub fn joined(dir: impl Into<PathBuf>, cluster: ClusterId, node: JoinedNode, address: NodeAddress) -> Self {
         let own = NodeAddress { id: node.id, ..address };

@@ -1,18 +1,28 @@
 //! Points in time. No safety property depends on them.
 use std::{
     fmt,
+    ops::Add,
     time::{Duration, SystemTime},
 };
 
 /// Microseconds since 1970-01-01T00:00:00Z. Converts to and from [`SystemTime`].
 ///
 /// A time between two microseconds becomes the later one, so "at or after" keeps its meaning. A time before 1970 becomes 0.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, serde::Serialize, serde::Deserialize)]
 pub struct Timestamp(pub u64);
 
 impl fmt::Display for Timestamp {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}.{:06}s", self.0 / 1_000_000, self.0 % 1_000_000)
+    }
+}
+
+/// Saturates at the latest time.
+impl Add<Duration> for Timestamp {
+    type Output = Timestamp;
+
+    fn add(self, duration: Duration) -> Timestamp {
+        Timestamp(self.0.saturating_add(u64::try_from(duration.as_micros()).unwrap_or(u64::MAX)))
     }
 }
 

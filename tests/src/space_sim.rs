@@ -19,7 +19,7 @@ use corduroy_log::{
     world::panic_message,
 };
 use corduroy_node::{
-    service::Service as _,
+    service::Contract as _,
     testing::{Sim, SimServices},
 };
 use openraft_rt::AsyncRuntime as _;
@@ -105,8 +105,8 @@ impl Simulator for SpaceSim {
     type Plan = Plan;
     type Tally = Tally;
 
-    fn arguments(&self) -> String {
-        "space".into()
+    fn replay(&self, seed: u64) -> String {
+        crate::driver::replay("space", seed)
     }
 
     fn draw(&self, seed: u64) -> Plan {

@@ -1,19 +1,13 @@
 //! The demo shop with one more service, and its routes, command and page: `cargo run -p loyalty -- up`.
 use corduroy::{
-    App, Caller, Http, Problem, ProblemKind, Right,
-    axum::{
-        Json, Router,
-        extract::Path,
-        http::StatusCode,
-        response::Response,
-        routing::{get, post},
-    },
+    ProblemKind,
+    axum::response::Response,
     cli::{Failure, Format, HttpArgs, Request},
     console::{Page, PageRequest},
+    prelude::*,
 };
 use corduroy_shop::Shop;
 use loyalty::{Change, Loyalty, Points};
-use std::process::ExitCode;
 
 fn main() -> ExitCode {
     App::new("loyalty")
@@ -51,7 +45,7 @@ async fn spend(
     loyalty: Caller<Loyalty>,
     Path((customer, points)): Path<(String, u64)>,
 ) -> Result<Json<Points>, Problem> {
-    Ok(Json(loyalty.send(&customer, &Change { earn: false, points }).await?))
+    Ok(Json(loyalty.send(&customer, &Change::Spend(points)).await?))
 }
 
 /// Show the points of a customer

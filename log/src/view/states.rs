@@ -58,7 +58,7 @@ impl View for States {
     }
 
     fn version(&self) -> u32 {
-        1
+        2
     }
 
     fn trees(&self) -> &'static [Tree] {

@@ -4,14 +4,15 @@ use crate::{
     commands::{self, Subcommand},
 };
 use corduroy_node::{
-    Builder, Node, NodeHandle,
+    Builder, Node, NodeHandle, StartError,
     config::{self, ConfigError, NodeConfig, SettingsReader, Sources},
     console::Page,
     http::{Http, ProblemKind},
     program,
-    service::{Decoder, Service},
+    projection::{DataDir, Projection, ProjectionError},
+    service::{Decoder, Effect, EffectResult, Job, Service},
 };
-use std::{fmt, process::ExitCode, sync::Arc};
+use std::{fmt, net::SocketAddr, path::PathBuf, process::ExitCode, sync::Arc, time::Duration};
 
 /// Adds something to a node.
 type Step = Box<dyn Fn(Builder, &mut SettingsReader) -> Builder>;
@@ -40,6 +41,13 @@ impl fmt::Debug for App {
     }
 }
 
+/// With default settings, as a simulation runs it.
+impl From<App> for Builder {
+    fn from(app: App) -> Self {
+        app.with_default_settings()
+    }
+}
+
 impl App {
     /// Creates a program without services. `name` is that of its binary: help and hints use it.
     pub fn new(name: &'static str) -> Self {
@@ -60,6 +68,22 @@ impl App {
     pub fn service<S: Service>(self, service: S) -> Self {
         let service = Arc::new(service);
         self.node(move |node, _| node.shared_service(service.clone(), S::PARTITIONS))
+    }
+
+    /// Sets the async function that carries out an [`Effect`], or replaces it. Each attempt calls a clone of it.
+    pub fn effect<E: Effect, F>(self, function: impl FnOnce(Job<E>) -> F + Clone + Send + Sync + 'static) -> Self
+    where
+        F: Future<Output = EffectResult<E>> + Send + 'static,
+    {
+        self.node(move |node, _| node.effect(function.clone()))
+    }
+
+    /// Adds a read model. The async function `open` is called whenever it begins on a node, and after each error.
+    pub fn projection<P: Projection, F>(self, open: impl FnOnce(DataDir) -> F + Clone + Send + Sync + 'static) -> Self
+    where
+        F: Future<Output = Result<P, ProjectionError>> + Send + 'static,
+    {
+        self.node(move |node, _| node.projection(open.clone()))
     }
 
     /// Serves an axum router, or an [`Http`] with its rules of access, on the HTTP port of every node. Call it once.
@@ -131,6 +155,30 @@ impl App {
         outcome.map_or_else(Failure::report, |()| ExitCode::SUCCESS)
     }
 
+    /// Starts a cluster of one node in this process, for development and tests, and waits until its services exist. It has
+    /// default settings and no security, and listens on free loopback ports: see [`NodeHandle::http_port`].
+    ///
+    /// # Errors
+    /// As [`Builder::start`].
+    pub fn start_single<D: Into<PathBuf>>(
+        &self,
+        dir: D,
+    ) -> impl Future<Output = Result<Node, StartError>> + Send + use<D> {
+        let any = SocketAddr::from(([127, 0, 0, 1], 0));
+        let listen = config::Listen { http: any, grpc: any, peer: any, admin: any };
+        let builder =
+            self.with_default_settings().config(NodeConfig::for_tests(corduroy_log::Config::single(dir), listen));
+        async {
+            let node = builder.start().await?;
+            let services = node.services();
+            while services.names().iter().any(|name| services.partitions(name).is_none()) {
+                tokio::time::sleep(Duration::from_millis(10)).await;
+            }
+            node.log().ready().await;
+            Ok(node)
+        }
+    }
+
     /// Loads the configuration, and returns it with the builder of a node that runs this program.
     ///
     /// # Errors
@@ -164,7 +212,6 @@ impl App {
 mod tests {
     use super::*;
     use corduroy_node::axum::{self, Extension, Router, routing::get};
-    use std::{net::SocketAddr, time::Duration};
 
     /// Has the examples of `docs/use`.
     #[test]

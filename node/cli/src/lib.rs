@@ -3,18 +3,12 @@
 //! This is the whole `main` of a replicated program:
 //!
 //! ```no_run
-//! # use corduroy::{At, Decide, Head, Input, Refusal, Service, axum::Router};
-//! # use std::process::ExitCode;
+//! # use corduroy::prelude::*;
 //! # struct Counter;
-//! # impl Service for Counter {
-//! #     const NAME: &'static str = "counter";
-//! #     type State = u64;
-//! #     type Partition = ();
-//! #     type Event = u64;
-//! #     type Command = u64;
-//! #     type Reply = u64;
-//! #     fn decide(&self, _: &Head<'_, Self>, _: Input<'_, Self>, _: &mut Decide<'_, Self>) -> Result<(), Refusal> { Ok(()) }
-//! #     fn evolve(_: &mut Option<u64>, _: &str, _: &u64, _: At) {}
+//! # contract!(Counter { name: "counter", command: u64, event: u64, state: u64 });
+//! # impl Aggregate for Counter {
+//! #     fn decide(&self, _: &u64, _: u64, _: &mut Decide<Self>) -> Result<(), Refusal> { Ok(()) }
+//! #     fn evolve(_: &mut u64, _: &u64) {}
 //! # }
 //! # fn routes() -> Router { Router::new() }
 //! fn main() -> ExitCode {
@@ -26,7 +20,8 @@
 //!
 //! | to | see |
 //! |---|---|
-//! | write the rules of a service | [`Service`], and the module [`service`] |
+//! | write the rules of a service | [`Aggregate`], and the module [`service`] |
+//! | call the outside, keep a read model | [`Effect`], [`projection`] |
 //! | serve HTTP | [`Http`] for a plain axum router, [`Caller`] in its handlers, [`ProblemKind`] for statuses |
 //! | add subcommands, console pages, tasks or settings | [`App`], [`cli`], [`console`] |
 //! | test | `testing` (with the feature `testing`) for rules and simulations, [`cluster`] for processes |
@@ -44,14 +39,17 @@ mod append;
 mod audit;
 mod backup;
 mod cluster_key;
+#[cfg(feature = "shell")]
 mod completions;
 mod console_link;
 mod cursors;
 mod dead_letters;
 mod dump;
 mod inspect;
+#[cfg(feature = "shell")]
 mod man;
 mod members;
+mod new;
 mod node;
 mod read;
 mod restore;
@@ -73,13 +71,38 @@ pub use app::{App, Plugin};
 #[cfg(feature = "testing")]
 pub use corduroy_node::testing;
 pub use corduroy_node::{
-    Builder, Gauge, NodeHandle, Registry,
+    Builder, Gauge, Node, NodeHandle, Registry, StartError,
     access::{Principal, Right},
     axum,
     client::{self, Services},
     config::SettingsReader,
     console, grpc,
-    http::{self, Caller, Http, Problem, ProblemKind},
-    prost, schemars,
-    service::{self, At, Decide, Head, Input, Origin, PeerEvent, Refusal, Routes, Service, Unreadable},
+    http::{self, Caller, Http, Json, Problem, ProblemKind},
+    projection, prost, schemars,
+    service::{
+        self, Aggregate, At, Contract, Decide, Effect, EffectError, EffectResult, FoundPage, Head, IndexKey,
+        IndexQuery, Input, Job, Origin, Raw, Received, Refusal, Routes, Service, Sources, Storable, Timestamp,
+        Unreadable, contract, protobuf,
+    },
 };
+#[doc(hidden)]
+pub use new::NewProject;
+/// The runtime of handlers, effects and projections.
+pub use tokio;
+
+/// What most programs need: `use corduroy::prelude::*;`.
+pub mod prelude {
+    pub use crate::{
+        Aggregate, App, Caller, Decide, Effect, EffectError, EffectResult, FoundPage, Http, IndexKey, IndexQuery, Job,
+        Json, Problem, Refusal, Right, Sources, Timestamp,
+        axum::{
+            Extension, Router,
+            extract::{Path, Query},
+            http::StatusCode,
+            routing::{delete, get, post, put},
+        },
+        contract,
+        projection::{Batch, DataDir, Projection, ProjectionError, RunsOn},
+    };
+    pub use std::{process::ExitCode, time::Duration};
+}

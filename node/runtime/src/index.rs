@@ -9,7 +9,7 @@
 //!
 //! **Invariant**: a view only tells which aggregates to look at. Results are read from the state, and are returned only
 //! if they still match there.
-use crate::service::{FoundPage, IndexKey, Service};
+use crate::service::{FoundPage, IndexKey, IndexQuery, Service, Storable as _, encoded, key_of_entry};
 use crate::{
     client::{QueryResult, Services, decode_error},
     replica::{Replica, state::State},
@@ -21,7 +21,10 @@ use corduroy_log::{
     world::World,
 };
 use corduroy_proto::runtime::{self as pb, query_call};
-use prost::Message;
+use futures::future::try_join_all;
+
+/// A page ends after this many bytes of states.
+const PAGE_BYTES: usize = 16 << 20;
 
 fn view_keys<S: Service>(key: &str, state: &S::State) -> Vec<Vec<u8>> {
     S::index(key, state).iter().map(IndexKey::view_key).collect()
@@ -36,7 +39,7 @@ impl<S: Service, M: Send> IndexedState for Replica<S, M> {
         // A batch that does not decode has not changed the state, either.
         let records = input.records().unwrap_or_default().into_iter();
         let changed = records.filter_map(|record| {
-            let event = S::Event::decode(record.value).ok()?;
+            let event = S::Event::from_stored(&record.value).ok()?;
             let key = record.key.unwrap_or_default();
             let concerned = S::concerns(std::str::from_utf8(&key).ok()?, &event);
             Some(concerned.into_iter().map(|key| key.as_bytes().to_vec()).collect::<Vec<_>>())
@@ -69,52 +72,93 @@ impl<S: Service, M: Send> IndexedState for Replica<S, M> {
     }
 }
 
-/// Looks up the keys with an index entry in the view of this node.
-pub(crate) async fn keys<W: World>(
+/// Looks up entries in the view of this node.
+pub(crate) async fn entries<W: World>(
     partition: &Partition<W>,
     call: &pb::FindCall,
     limit: usize,
     consistency: Consistency,
-) -> Result<Vec<String>, LogError> {
-    let keys = partition.find(&call.place, call.after.as_bytes(), limit, consistency).await?;
-    Ok(keys.into_iter().filter_map(|key| String::from_utf8(key).ok()).collect())
+) -> Result<Vec<Vec<u8>>, LogError> {
+    let shared = call.after.iter().zip(&call.before).take_while(|(a, b)| a == b).count();
+    let (prefix, after) = call.after.split_at(shared);
+    let found = partition.find(prefix, after, limit, consistency).await?;
+    Ok(found.iter().map(|rest| [prefix, rest].concat()).take_while(|entry| *entry < call.before).collect())
 }
 
-/// Builds the response for the keys that were found in the index. Leaves out aggregates that no longer have the entry.
-pub(crate) fn answer<S: Service, M: Send>(
-    replica: &Replica<S, M>,
-    call: &pb::FindCall,
-    limit: usize,
-    keys: Vec<String>,
-) -> pb::QueryAnswer {
-    let last = keys.last().filter(|_| keys.len() == limit).cloned();
+/// Builds the response for the entries that were found. Leaves out those that their aggregates no longer have.
+pub(crate) fn answer<S: Service, M: Send>(replica: &Replica<S, M>, limit: usize, found: &[Vec<u8>]) -> pb::QueryAnswer {
     let state = replica.state();
-    let end = state.end();
-    let time = state.time().0;
-    let states = keys.into_iter().filter_map(|key| state.get_stored(&key).map(|state| (key, state)));
-    let matches =
-        |(key, state): &(String, S::State)| view_keys::<S>(key, state).iter().any(|view_key| *view_key == call.place);
-    let stored = |(key, state): (String, S::State)| pb::StoredAggregate {
-        key,
-        state: state.encode_to_vec().into(),
-        removed: false,
-    };
-    let (aggregates, is_full) = take_fitting(&mut states.filter(matches).map(stored), limit);
-    let behind = if is_full { aggregates.last().map(|last| last.key.clone()) } else { last };
-    let more = behind.is_some();
-    let behind = behind.unwrap_or_default();
-    pb::QueryAnswer { end, time, aggregates, more, behind, ..pb::QueryAnswer::default() }
+    let mut answer = pb::QueryAnswer { end: state.end(), time: state.time().0, ..pb::QueryAnswer::default() };
+    let mut current = found.iter().filter_map(|entry| {
+        answer.behind = entry.clone().into();
+        let key = key_of_entry(entry)?;
+        let has_entry = |state: &S::State| view_keys::<S>(key, state).iter().any(|own| entry.starts_with(own));
+        let state = state.get_stored(key).filter(has_entry)?;
+        answer.entries.push(answer.behind.clone());
+        Some(pb::StoredAggregate { key: key.to_owned(), state: encoded(&state).into(), removed: false })
+    });
+    let (aggregates, is_full) = take_fitting(&mut current, limit);
+    pb::QueryAnswer { aggregates, more: is_full || found.len() == limit, ..answer }
+}
+
+fn decoded<S: Service>(aggregates: Vec<pb::StoredAggregate>) -> Result<Vec<(String, S::State)>, LogError> {
+    let decode =
+        |found: pb::StoredAggregate| Ok((found.key, S::State::from_stored(&found.state).map_err(decode_error)?));
+    aggregates.into_iter().map(decode).collect()
 }
 
 impl<W: World> Services<W> {
-    /// Finds the aggregates of a partition whose [`Service::index`] contains `by`, ordered by key and after the key
-    /// `after`. Looks at about `limit` aggregates, so a page can have fewer results and still not be the last one. Any
-    /// replica whose view is recent enough answers.
+    /// Finds aggregates of all partitions by an index. The page is full unless it is the last one, or has 16 MiB. Each
+    /// partition is read at its own moment, with the consistency that `consistency` returns for its number. Also returns
+    /// the positions of these reads.
+    ///
+    /// # Errors
+    /// As [`Services::find_in`]. [`LogError::Invalid`] for a wrong index, limit or cursor.
+    pub async fn find<S: Service>(
+        &self,
+        query: &IndexQuery,
+        consistency: impl Fn(u32) -> Consistency,
+    ) -> Result<(FoundPage<S::State>, Vec<QueryResult<()>>), LogError> {
+        query.check_index::<S>().map_err(LogError::Invalid)?;
+        let (after, before) = query.bounds().map_err(|(name, why)| LogError::Invalid(format!("{name}: {why}")))?;
+        let partitions = self.partitions(S::NAME).ok_or_else(|| LogError::UnknownTopic(S::NAME.into()))?;
+        let mut call = pb::FindCall { after: after.into(), before: before.into(), limit: query.limit + 1 };
+        let mut page = Vec::new();
+        let mut bytes = 0;
+        let mut reads = Vec::new();
+        let next = 'page: loop {
+            let ask = |number| self.query(S::NAME, number, query_call::What::Find(call.clone()), consistency(number));
+            let answers = try_join_all((0..partitions).map(ask).collect::<Vec<_>>()).await?;
+            // After this entry, those of some partition may be missing.
+            let horizon = answers.iter().filter(|found| found.value.more).map(|found| found.value.behind.clone()).min();
+            let mut rows = std::collections::BTreeMap::new();
+            for QueryResult { value, position, time } in answers {
+                rows.extend(value.entries.into_iter().zip(value.aggregates));
+                reads.push(QueryResult { value: (), position, time });
+            }
+            rows.retain(|entry, _| horizon.as_ref().is_none_or(|horizon| entry <= horizon));
+            for (entry, aggregate) in rows {
+                if page.len() == query.limit as usize || bytes >= PAGE_BYTES {
+                    break 'page Some(IndexQuery::cursor_of(&call.after));
+                }
+                call.after = entry;
+                bytes += aggregate.state.len();
+                page.push(aggregate);
+            }
+            let Some(horizon) = horizon else { break None };
+            call.after = horizon;
+        };
+        Ok((FoundPage { aggregates: decoded::<S>(page)?, next }, reads))
+    }
+
+    /// Finds the aggregates of one partition whose [`Service::index`] contains `by`, ordered by key and after the key
+    /// `after`. For lists that merge several of these. Looks at about `limit` aggregates, so a page can have fewer results
+    /// and still not be the last one. Any replica whose view is recent enough answers.
     ///
     /// # Errors
     /// As [`Services::get`]. Also [`LogError::Unavailable`], with the reason, if no replica has a recent enough view in
     /// time.
-    pub async fn find<S: Service>(
+    pub async fn find_in<S: Service>(
         &self,
         partition: u32,
         by: &IndexKey,
@@ -122,14 +166,12 @@ impl<W: World> Services<W> {
         limit: u32,
         consistency: Consistency,
     ) -> Result<QueryResult<FoundPage<S::State>>, LogError> {
-        let find = pb::FindCall { place: by.view_key().into(), after: after.into(), limit };
+        let (after, before) = by.bounds_after(after);
+        let find = pb::FindCall { after: after.into(), before: before.into(), limit };
         let found = self.query(S::NAME, partition, query_call::What::Find(find), consistency).await?;
         let pb::QueryAnswer { aggregates, more, behind, .. } = found.value;
-        let state = |aggregate: pb::StoredAggregate| {
-            Ok((aggregate.key, S::State::decode(aggregate.state).map_err(decode_error)?))
-        };
-        let aggregates = aggregates.into_iter().map(state).collect::<Result<_, LogError>>()?;
-        let value = FoundPage { aggregates, behind: more.then_some(behind) };
+        let next = key_of_entry(&behind).filter(|_| more).map(str::to_owned);
+        let value = FoundPage { aggregates: decoded::<S>(aggregates)?, next };
         Ok(QueryResult { value, position: found.position, time: found.time })
     }
 }

@@ -15,12 +15,13 @@
 //!
 //! | module | what it does |
 //! |---|---|
-//! | [`service`] | the trait [`Service`](service::Service), which the author of a service implements |
+//! | [`service`] | the traits that the author of a service implements |
 //! | [`client`] | sends commands and queries from any node to the nodes of a partition |
 //! | `server` | answers them there |
 //! | `leader` | the leader loop of a partition: mailbox, executor, timers and sources |
 //! | `replica` | the state of a partition on each of its nodes |
 //! | `registry` | the list of the services of a node |
+//! | [`projection`] | read models in databases of the program |
 //! | [`access`] | principals, and what they may do |
 //! | [`http`] | the HTTP server: request context, routes and errors |
 //! | [`grpc`] | the Log and Admin services |
@@ -64,6 +65,8 @@ mod index;
 mod leader;
 mod registry;
 mod server;
+
+pub mod projection;
 
 // The state of a node, and what keeps it up to date.
 #[doc(hidden)]
@@ -109,13 +112,10 @@ mod node;
 pub mod testing;
 
 pub use axum;
-pub use leader::{
-    loops::{LoopMonitor, LoopReporter, LoopStatus},
-    time::LeaderClock,
-};
+pub use leader::loops::{LoopMonitor, LoopReporter, LoopStatus};
 pub use node::{Builder, Node, NodeHandle};
 pub use observe::Gauge;
-/// The types of a [`Service`](service::Service) implement [`Message`](prost::Message) of this version.
+/// The types of [`protobuf!`](service::protobuf) implement [`Message`](prost::Message) of this version.
 pub use prost;
 pub use registry::Registry;
 /// The bodies of a [`Route`](http::Route) implement [`JsonSchema`](schemars::JsonSchema) of this version.

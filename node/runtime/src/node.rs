@@ -11,9 +11,10 @@ use crate::{
     join::{self, Ports},
     observe::{self, Gauge, logs},
     operations::KeyLookups,
+    projection::{self, DataDir, Projection, ProjectionError},
     registry::Registry,
     security::Security,
-    service::Service,
+    service::{Effect, EffectResult, Job, Service},
     shared::Shared,
     site::Site,
     start_error::StartError,
@@ -80,6 +81,24 @@ impl Builder {
     pub fn shared_service<S: Service>(mut self, service: Arc<S>, partitions: u32) -> Self {
         self.services = self.services.shared_service(service, partitions);
         self
+    }
+
+    /// Sets the function that carries out an [`Effect`], or replaces it. Each attempt calls a clone of the function, on
+    /// the Tokio runtime of the node. A panic is a failed attempt.
+    pub fn effect<E: Effect, F>(mut self, function: impl FnOnce(Job<E>) -> F + Clone + Send + Sync + 'static) -> Self
+    where
+        F: Future<Output = EffectResult<E>> + Send + 'static,
+    {
+        self.services = self.services.effect(function);
+        self
+    }
+
+    /// Adds a [`Projection`]. A clone of `open` is called whenever it begins on this node, and after each error.
+    pub fn projection<P: Projection, F>(self, open: impl FnOnce(DataDir) -> F + Clone + Send + Sync + 'static) -> Self
+    where
+        F: Future<Output = Result<P, ProjectionError>> + Send + 'static,
+    {
+        self.background_task(|node| projection::run(node.services(), DataDir::of(node.shared.config()), open))
     }
 
     /// The services that were added.
@@ -209,21 +228,28 @@ impl Builder {
         })
     }
 
-    /// Checks the routes, the pages and the kinds of problems, as [`Builder::start`] does. Returns warnings about what may
+    /// Checks the services, the routes, the pages and the kinds of problems, as [`Builder::start`] does. Returns warnings about what may
     /// be a mistake.
     ///
     /// # Errors
-    /// [`ConfigError::Http`].
+    /// [`ConfigError::Services`], [`ConfigError::Http`].
     pub fn check(&self) -> Result<Vec<String>, ConfigError> {
+        self.services.check_services()?;
         self.site.paths().map_err(ConfigError::Http)?;
         let names = self.services.names();
         let warnings = self.site.own.first().map_or(Ok(Vec::new()), |own| own.warnings(&names));
         let mut warnings = warnings.map_err(ConfigError::Http)?;
         for name in &names {
-            for source in self.services.listens(name).iter().filter(|source| !names.contains(source)) {
+            for source in self
+                .services
+                .host(name)
+                .into_iter()
+                .flat_map(|host| host.peers())
+                .filter(|source| !names.contains(source))
+            {
                 warnings.push(format!(
-                    "the service {name} listens to {source}, and the program has no such service: unless {source} is a \
-                     topic, correct the name"
+                    "the service {name} listens to {source}, and the program has no such service: add it, unless other \
+                     nodes run it"
                 ));
             }
         }
@@ -412,9 +438,12 @@ impl Node {
 
     /// Starts the servers. Until the log is open, they answer that the node is recovering.
     fn serve(builder: Builder, ports: Ports) -> Result<Self, StartError> {
-        let Builder { config, services, site, grpc: own_grpc, tasks } = builder;
+        let Builder { config, services, mut site, grpc: own_grpc, tasks } = builder;
         let mut config = config.ok_or(StartError::NoConfig)?;
+        site.shared.insert(DataDir::of(&config));
         let Ports { http, grpc, admin } = ports;
+        // Port 0 has become a free one.
+        config.listen.http = http.local_addr().unwrap_or(config.listen.http);
         let security = Security::new(&config)?.map(Arc::new);
         let (audit, actions) = AuditQueue::new(security.is_some());
         config.log.audit = audit.for_port(config.listen.peer.port());

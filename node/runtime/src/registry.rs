@@ -1,12 +1,14 @@
 //! The services of a node.
 use crate::{
+    client::Services,
     config::{ConfigError, NO_SERVICES, ServiceConfig},
     leader::{
-        LeaderSettings,
         loops::{LoopMonitor, LoopStatus},
+        time::TimeFloor,
     },
+    replica::Observer,
     server::{AnyHost, DeadLetters, ServiceHost, answer_call},
-    service::{Decoder, Service},
+    service::{Decoder, Effect, EffectFunction, EffectFunctions, EffectResult, Job, Service},
 };
 use corduroy_log::{
     Calls, Config, Format, Log, LogError, MachineFactory, NewTopic, check_name,
@@ -30,9 +32,13 @@ const TOPIC_RETRY: Duration = Duration::from_millis(100);
 /// **Invariant**: settings are read when the services start, so the order of the calls that build it does not matter.
 pub struct Registry<W: World = RealWorld> {
     hosts: BTreeMap<&'static str, Arc<dyn AnyHost<W>>>,
-    /// A name under which more than one service was added.
-    duplicate: Option<&'static str>,
-    config: ServiceConfig,
+    pub(crate) effects: Arc<EffectFunctions>,
+    /// The error for a name that was used twice.
+    duplicate: Option<String>,
+    /// These two are set by simulations.
+    pub(crate) observer: Option<Observer>,
+    pub(crate) time_floor: Option<TimeFloor>,
+    pub(crate) config: ServiceConfig,
     pub(crate) max_ages: BTreeMap<&'static str, Duration>,
     format: Format,
     pub(super) loops: LoopMonitor<W>,
@@ -45,7 +51,10 @@ impl<W: World> Clone for Registry<W> {
     fn clone(&self) -> Self {
         Registry {
             hosts: self.hosts.clone(),
-            duplicate: self.duplicate,
+            effects: self.effects.clone(),
+            duplicate: self.duplicate.clone(),
+            observer: self.observer.clone(),
+            time_floor: self.time_floor.clone(),
             config: self.config.clone(),
             max_ages: self.max_ages.clone(),
             format: self.format,
@@ -60,7 +69,10 @@ impl<W: World> Default for Registry<W> {
     fn default() -> Self {
         Registry {
             hosts: BTreeMap::new(),
+            effects: Arc::default(),
             duplicate: None,
+            observer: None,
+            time_floor: None,
             config: ServiceConfig::default(),
             max_ages: BTreeMap::new(),
             format: Format::FIRST,
@@ -114,9 +126,60 @@ impl<W: World> Registry<W> {
     pub(crate) fn shared_service<S: Service>(mut self, service: Arc<S>, partitions: u32) -> Self {
         let host = ServiceHost::new(service, partitions, self.loops.clone(), self.log.clone());
         if self.hosts.insert(S::NAME, Arc::new(host)).is_some() {
-            self.duplicate = Some(S::NAME);
+            self.duplicate =
+                Some(format!("two services are named {:?}: add each once, and give each a name of its own", S::NAME));
         }
         self
+    }
+
+    /// Sets the function of an effect: see [`Builder::effect`](crate::Builder::effect).
+    pub fn effect<E: Effect, F>(mut self, function: impl FnOnce(Job<E>) -> F + Clone + Send + Sync + 'static) -> Self
+    where
+        F: Future<Output = EffectResult<E>> + Send + 'static,
+    {
+        let service = <E::Service as crate::service::Contract>::NAME;
+        let replaced = Arc::make_mut(&mut self.effects).insert((service, E::NAME), EffectFunction::new(function));
+        if replaced.is_some_and(|other| other.type_name != std::any::type_name::<E>()) {
+            self.duplicate = Some(format!("two effects of {service:?} are named {:?}: rename one", E::NAME));
+        }
+        self
+    }
+
+    pub(crate) fn effect_function(&self, service: &str, effect: &str) -> EffectFunction {
+        self.effects.get(&(service, effect)).cloned().unwrap_or_else(EffectFunction::missing)
+    }
+
+    /// Adds the same services, effects and settings to a simulated node.
+    #[cfg(feature = "testing")]
+    pub(crate) fn add_to(&self, registry: crate::testing::SimRegistry) -> crate::testing::SimRegistry {
+        let Registry { effects, duplicate, max_ages, format, .. } = self.clone();
+        self.hosts().fold(Registry { effects, duplicate, max_ages, format, ..registry }, |all, host| host.add_to(all))
+    }
+
+    /// Checks what does not depend on the configuration.
+    pub(crate) fn check_services(&self) -> Result<(), ConfigError> {
+        let refuse = |text: String| Err(ConfigError::Services(text));
+        for (name, host) in &self.hosts {
+            if [NO_SERVICES, ALERTS].contains(name) {
+                return refuse(format!("a service cannot be named {name:?}: that name is reserved"));
+            }
+            if let Err(error) = check_name(name) {
+                return refuse(format!("invalid name of a service: {error}"));
+            }
+            for source in host.listens() {
+                // The topics of the nodes begin with an underscore.
+                if let Err(error) = check_name(source.strip_prefix('_').unwrap_or(source)) {
+                    return refuse(format!("service {name:?} cannot listen to {source:?}: {error}"));
+                }
+            }
+            if let Err(why) = host.check() {
+                return refuse(format!("service {name:?}: {why}"));
+            }
+        }
+        let orphan = self.effects.keys().find(|(service, _)| !self.hosts.contains_key(service));
+        let orphan =
+            orphan.map(|(service, effect)| format!("the effect {effect:?} needs the service {service:?}: add it"));
+        self.duplicate.clone().or(orphan).map_or(Ok(()), refuse)
     }
 
     /// Checks a value of the setting `services`: it is `none`, or names services of this registry.
@@ -134,22 +197,8 @@ impl<W: World> Registry<W> {
     /// Checks that each service can run with this configuration, and that each setting finds its service.
     fn check(&self, config: &Config) -> Result<(), ConfigError> {
         let refuse = |text: String| Err(ConfigError::Services(text));
-        if let Some(name) = self.duplicate {
-            return refuse(format!("two services are named {name:?}: add each once, and give each a name of its own"));
-        }
+        self.check_services()?;
         for (name, host) in &self.hosts {
-            if [NO_SERVICES, ALERTS].contains(name) {
-                return refuse(format!("a service cannot be named {name:?}: that name is reserved"));
-            }
-            if let Err(error) = check_name(name) {
-                return refuse(format!("invalid name of a service: {error}"));
-            }
-            for source in host.listens() {
-                // The topics of the nodes begin with an underscore.
-                if let Err(error) = check_name(source.strip_prefix('_').unwrap_or(source)) {
-                    return refuse(format!("service {name:?} cannot listen to {source:?}: {error}"));
-                }
-            }
             let partitions = host.partitions();
             let limit = config.limits.partitions;
             if !(1..=limit).contains(&partitions) {
@@ -176,7 +225,7 @@ impl<W: World> Registry<W> {
     }
 
     /// The topics that a service reads.
-    pub(crate) fn listens(&self, service: &str) -> &'static [&'static str] {
+    pub(crate) fn listens(&self, service: &str) -> &[String] {
         self.hosts.get(service).map_or(&[], |host| host.listens())
     }
 
@@ -246,8 +295,10 @@ impl<W: World> Registry<W> {
         }
         if !enabled.is_empty() {
             let keep = self.config.keep;
-            config.machines =
-                MachineFactory::new(move |topic, id| Some(enabled.get(topic)?.machine(id.partition(), keep)));
+            let observer = self.observer.clone();
+            config.machines = MachineFactory::new(move |topic, id| {
+                Some(enabled.get(topic)?.machine(id.partition(), keep, observer.clone()))
+            });
         }
         let registry = self.clone();
         config.calls = Calls::new(move |call| Box::pin(answer_call(registry.clone(), call)));
@@ -260,8 +311,7 @@ impl<W: World> Registry<W> {
             unreachable!("a registry is used for one start of a node");
         }
         for host in self.enabled_services().filter_map(|name| self.hosts.get(name)) {
-            let max_age = self.max_ages.get(host.name()).copied();
-            host.clone().start(log.clone(), LeaderSettings { config: self.config.clone(), max_age });
+            host.clone().start(log.clone(), Arc::new(Services::new(self)));
             drop(W::spawn(create_topic(log.clone(), host.name(), host.partitions())));
         }
     }

@@ -4,11 +4,10 @@
 use corduroy_log::Consistency;
 use corduroy_node::{
     http::{Call, HttpCall, Problem},
-    service::Service,
+    service::{Service, Storable as _},
     streams,
 };
 use futures::{StreamExt as _, TryStreamExt as _, future, stream};
-use prost::Message as _;
 use std::{cmp::Reverse, collections::HashSet};
 
 /// Events that are read at the end of each partition.
@@ -61,7 +60,7 @@ async fn recent_changes<S: Service>(call: &Call, partition: u32) -> Result<Vec<C
     let mut changes = Vec::new();
     for record in records {
         let key = String::from_utf8_lossy(record.key.as_deref().unwrap_or_default());
-        let Ok(event) = S::Event::decode(record.value.clone()) else { continue };
+        let Ok(event) = S::Event::from_stored(&record.value) else { continue };
         let time = record.time.0;
         let offset = record.offset;
         let keys = S::concerns(&key, &event).into_iter();

@@ -6,7 +6,7 @@ use crate::{ids, order::rules::Order, payment::rules::Payment, stock::rules::Sto
 use corduroy_node::{
     client::CommandError,
     http::{Answer, Call, HttpCall, Problem, idempotency, partition_name},
-    service::Service,
+    service::{Contract as _, Service},
 };
 use corduroy_shop_proto::{order, payment, stock};
 use futures::future;

@@ -1,4 +1,4 @@
-//! Settings of the services. Only `decide` and `route` read them, never `evolve`: a changed setting does not change how
+//! Settings of the services. Only `decide` and `sources` read them, never `evolve`: a changed setting does not change how
 //! old events are applied.
 use crate::voucher::rules::{STRATEGIES, Strategy};
 use std::time::Duration;

@@ -1,7 +1,7 @@
 //! HTTP routes of webhooks, and what they share with gRPC.
 use super::{
+    calls::target,
     rules::{Webhook, group_prefix, id_of, is_group},
-    sender::target,
 };
 use crate::{
     BodyFormat,
@@ -12,7 +12,7 @@ use corduroy_log::Consistency;
 use corduroy_node::{
     access::Right,
     http::{Answer, Call, HttpCall, Page, Problem, idempotency, pages, time},
-    service::Service as _,
+    service::Contract as _,
 };
 use futures::future;
 use schemars::JsonSchema;

@@ -8,15 +8,15 @@
 //! That adds the service `webhook`, the command `webhook`, the routes under `/_corduroy/webhooks`, the gRPC service
 //! [`api`], and the settings in `[webhook]`. `docs/use/webhooks.md` explains them.
 //!
-//! - [`rules`]: the service that stores webhooks and their progress. `sender`: makes the calls, at the leader.
+//! - [`rules`]: the service that stores webhooks and their progress. `calls`: the functions of its effects.
 //! - [`signature`]: Standard Webhooks signatures of outgoing calls and incoming messages.
+mod calls;
 mod command;
 mod config;
 mod grpc;
 mod http;
 mod routes;
 pub mod rules;
-mod sender;
 pub mod signature;
 
 /// Package `corduroy.webhook.v1`: commands, events and state of the service.
@@ -37,13 +37,18 @@ pub mod api {
 /// Calls without a network, for simulations.
 #[cfg(feature = "testing")]
 pub mod testing {
-    use crate::sender::leader::send_while_leader;
-    pub use crate::sender::{Transport, WebhookRequest, WebhookResponse};
-    use corduroy_node::testing::SimServices;
+    use crate::calls::effects::Functions;
+    pub use crate::calls::{Transport, WebhookRequest, WebhookResponse};
+    use corduroy_log::testing::SimWorld;
+    use corduroy_node::Registry;
+    use std::sync::Arc;
 
-    /// Starts to call webhooks, from the leader of their service. `transport` receives the calls.
-    pub fn call_webhooks(cluster: &SimServices, transport: Transport) {
-        cluster.background_task(move |services| Box::pin(send_while_leader(services, transport.clone(), Vec::new())));
+    /// Adds the functions of the webhook service's effects to a simulated node. `transport` receives the calls.
+    pub fn call_webhooks(node: Registry<SimWorld>, transport: Transport) -> Registry<SimWorld> {
+        let reads = Arc::new(Functions::new(transport, Vec::new()));
+        let calls = reads.clone();
+        node.effect(async move |job| reads.read::<SimWorld>(job).await)
+            .effect(async move |job| calls.call::<SimWorld>(job).await)
     }
 }
 
@@ -89,13 +94,13 @@ impl Webhooks {
     /// Adds everything but the command to a node that is not part of an [`App`].
     pub fn add_to_node(&self, node: Builder, settings: &mut SettingsReader) -> Builder {
         let config = WebhookConfig::read(settings, self.formats.clone());
-        node.service(rules::Webhook::new(config.retry.clone()))
+        calls::add(node, config.clone())
+            .service(rules::Webhook::new(config.retry.clone()))
             .routes(routes::routes())
             .problems(&[UNKNOWN])
             .grpc(api::FILE_DESCRIPTOR_SET, grpc::add)
-            .gauges(sender::gauges)
-            .share(config.clone())
-            .background_task(move |node| sender::run(node.services(), config))
+            .gauges(calls::gauges)
+            .share(config)
     }
 }
 

@@ -6,48 +6,144 @@
 pub mod order {
     #![allow(clippy::all, missing_docs)]
     tonic::include_proto!("corduroy.order.v1");
+
+    /// The contract of the service.
+    pub struct OrderContract;
+
+    corduroy_contract::contract!(OrderContract {
+        name: "order",
+        command: Command,
+        event: Event,
+        state: State,
+        reply: Reply
+    });
+    corduroy_contract::protobuf!(Command, Event, State, Reply, Partition);
 }
 
 /// Package `corduroy.payment.v1`: commands, events and state of the payment service.
 pub mod payment {
     #![allow(clippy::all, missing_docs)]
     tonic::include_proto!("corduroy.payment.v1");
+
+    /// The contract of the service.
+    pub struct PaymentContract;
+
+    corduroy_contract::contract!(PaymentContract {
+        name: "payment",
+        command: Command,
+        event: Event,
+        state: Account,
+        reply: Reply
+    });
+    corduroy_contract::protobuf!(Command, Event, Account, Reply, Partition);
 }
 
 /// Package `corduroy.stock.v1`: commands, events and state of the stock service.
 pub mod stock {
     #![allow(clippy::all, missing_docs)]
     tonic::include_proto!("corduroy.stock.v1");
+
+    /// The contract of the service.
+    pub struct StockContract;
+
+    corduroy_contract::contract!(StockContract {
+        name: "stock",
+        command: Command,
+        event: Event,
+        state: State,
+        reply: Reply
+    });
+    corduroy_contract::protobuf!(Command, Event, State, Reply, Partition);
 }
 
 /// Package `corduroy.voucher.v1`: commands, events and state of the voucher service.
 pub mod voucher {
     #![allow(clippy::all, missing_docs)]
     tonic::include_proto!("corduroy.voucher.v1");
+
+    /// The contract of the service.
+    pub struct VoucherContract;
+
+    corduroy_contract::contract!(VoucherContract {
+        name: "voucher",
+        command: Command,
+        event: Event,
+        state: State,
+        reply: Reply
+    });
+    corduroy_contract::protobuf!(Command, Event, State, Reply);
 }
 
 /// Package `corduroy.delivery.v1`: commands, events and state of the delivery service.
 pub mod delivery {
     #![allow(clippy::all, missing_docs)]
     tonic::include_proto!("corduroy.delivery.v1");
+
+    /// The contract of the service.
+    pub struct DeliveryContract;
+
+    corduroy_contract::contract!(DeliveryContract {
+        name: "delivery",
+        command: Command,
+        event: Event,
+        state: Delivery,
+        reply: Reply
+    });
+    corduroy_contract::protobuf!(Command, Event, Delivery, Reply, Partition);
 }
 
 /// Package `corduroy.campaign.v1`: commands, events and state of the campaign service.
 pub mod campaign {
     #![allow(clippy::all, missing_docs)]
     tonic::include_proto!("corduroy.campaign.v1");
+
+    /// The contract of the service.
+    pub struct CampaignContract;
+
+    corduroy_contract::contract!(CampaignContract {
+        name: "campaign",
+        command: Command,
+        event: Event,
+        state: Entry,
+        reply: Reply
+    });
+    corduroy_contract::protobuf!(Command, Event, Entry, Reply, Partition);
 }
 
 /// Package `corduroy.activity.v1`: commands, events and state of the activity service.
 pub mod activity {
     #![allow(clippy::all, missing_docs)]
     tonic::include_proto!("corduroy.activity.v1");
+
+    /// The contract of the service.
+    pub struct ActivityContract;
+
+    corduroy_contract::contract!(ActivityContract {
+        name: "activity",
+        command: Command,
+        event: Event,
+        state: Day,
+        reply: Reply
+    });
+    corduroy_contract::protobuf!(Command, Event, Day, Reply);
 }
 
 /// Package `corduroy.account.v1`: commands, events and state of the account service.
 pub mod account {
     #![allow(clippy::all, missing_docs)]
     tonic::include_proto!("corduroy.account.v1");
+
+    /// The contract of the service.
+    pub struct AccountContract;
+
+    corduroy_contract::contract!(AccountContract {
+        name: "account",
+        command: Command,
+        event: Event,
+        state: Account,
+        reply: Reply
+    });
+    corduroy_contract::protobuf!(Command, Event, Account, Reply, Partition);
 }
 
 /// Package `corduroy.shop.v1`: the gRPC API of the shop.

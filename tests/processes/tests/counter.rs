@@ -1,5 +1,5 @@
-//! `examples/counter`: a program without the shop has all commands and the console, on three secured nodes.
-use crate::harness::{Browser, COUNTER, Ports, Up, clean_command, wait_until};
+//! `programs/timed_counter.rs`: a program without the shop has all commands and the console, on three secured nodes.
+use crate::harness::{Browser, Ports, Up, clean_command, wait_until};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
 use std::{
@@ -7,6 +7,8 @@ use std::{
     path::PathBuf,
     process::{Command, Stdio},
 };
+
+const COUNTER: &str = env!("CARGO_BIN_EXE_timed-counter");
 
 /// A running `counter up --secure`, and a terminal in its directory.
 struct Terminal {

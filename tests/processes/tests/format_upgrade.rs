@@ -6,7 +6,7 @@
 use corduroy_log::{Consistency, Format, Halt, testing::rounds};
 use corduroy_node::{
     client::Services,
-    service::{At, Decide, Head, Input, Refusal, Service},
+    service::{At, Decide, Head, Input, Refusal, Service, protobuf},
     testing::{Sim, SimServices},
 };
 use std::{
@@ -27,18 +27,22 @@ struct Note {
 /// The service in a build whose latest format is `FORMAT`.
 struct Notes<const FORMAT: u32>;
 
-impl<const FORMAT: u32> Service for Notes<FORMAT> {
+protobuf!(Note);
+impl<const FORMAT: u32> corduroy_node::service::Contract for Notes<FORMAT> {
     const NAME: &'static str = "notes";
-    const PARTITIONS: u32 = 3;
-    type State = Note;
-    type Partition = ();
-    type Event = Note;
     type Command = ();
+    type Event = Note;
+    type State = Note;
     type Reply = u32;
+}
 
-    fn decide(&self, _: &Head<'_, Self>, input: Input<'_, Self>, cx: &mut Decide<'_, Self>) -> Result<(), Refusal> {
+impl<const FORMAT: u32> Service for Notes<FORMAT> {
+    const PARTITIONS: u32 = 3;
+    type Partition = ();
+
+    fn decide(&self, _: &Head<'_, Self>, _: Input<'_, Self>, cx: &mut Decide<'_, Self>) -> Result<(), Refusal> {
         let loud = u32::from(FORMAT >= 2 && cx.format() >= Format(2));
-        cx.emit(input.key, Note { loud });
+        cx.emit(Note { loud });
         cx.reply(loud);
         Ok(())
     }

@@ -6,7 +6,7 @@ use corduroy_log::{AccessGrant, Consistency, NewRecord, NewTopic, NodeId, Timest
 use corduroy_node::{
     client::{CommandAnswer, CommandError, CommandOptions, Services},
     config::{ServiceConfig, StateLimits},
-    service::{At, Decide, Head, Input, Origin, PeerEvent, Refusal, Routes, Service, Ticket, Unreadable, partition_of},
+    service::{At, Decide, Head, Input, Origin, Refusal, Service, Sources, Ticket, contract, partition_of, protobuf},
     testing::{Sim, SimServices},
 };
 use std::{
@@ -42,21 +42,18 @@ struct Bell {
 #[derive(Clone, Copy)]
 struct Bells;
 
+protobuf!(Set, Bell);
+contract!(Bells { name: "bells", command: Set, event: bool, state: Bell, reply: () });
+
 impl Service for Bells {
-    const NAME: &'static str = "bells";
     const PARTITIONS: u32 = PARTITIONS;
-    type State = Bell;
     type Partition = ();
-    /// `true`: the bell rang. `false`: it was set.
-    type Event = bool;
-    type Command = Set;
-    type Reply = ();
 
     fn decide(&self, _: &Head<'_, Self>, input: Input<'_, Self>, cx: &mut Decide<'_, Self>) -> Result<(), Refusal> {
         let rings = matches!(input.origin, Origin::Timer);
-        cx.emit(input.key, rings);
+        cx.emit(rings);
         if !rings {
-            cx.after(Duration::from_secs(input.command.seconds), input.key, &Set { seconds: 0 });
+            cx.timer("bell").after(Duration::from_secs(input.command.seconds), Set { seconds: 0 });
         }
         Ok(())
     }
@@ -254,18 +251,14 @@ fn key_is_remembered_when_log_time_jumps_between_terms() {
 #[derive(Clone, Copy)]
 struct Readers;
 
-impl Service for Readers {
-    const NAME: &'static str = "readers";
-    const PARTITIONS: u32 = 1;
-    const LISTENS: &'static [&'static str] = &["news"];
-    type State = u64;
-    type Partition = ();
-    type Event = ();
-    type Command = ();
-    type Reply = ();
+contract!(Readers { name: "readers", command: (), event: (), state: u64, reply: () });
 
-    fn decide(&self, _: &Head<'_, Self>, input: Input<'_, Self>, cx: &mut Decide<'_, Self>) -> Result<(), Refusal> {
-        cx.emit(input.key, ());
+impl Service for Readers {
+    const PARTITIONS: u32 = 1;
+    type Partition = ();
+
+    fn decide(&self, _: &Head<'_, Self>, _: Input<'_, Self>, cx: &mut Decide<'_, Self>) -> Result<(), Refusal> {
+        cx.emit(());
         Ok(())
     }
 
@@ -273,9 +266,10 @@ impl Service for Readers {
         *state.get_or_insert_default() += 1;
     }
 
-    fn route(&self, event: &PeerEvent<'_>, to: &mut Routes<'_, Self>) -> Result<(), Unreadable> {
-        to.to(event.key, ());
-        Ok(())
+    fn sources(&self, on: &mut Sources<Self>) {
+        on.topic::<corduroy_node::service::Raw>("news", |event, to| {
+            to.send(event.key, ());
+        });
     }
 }
 

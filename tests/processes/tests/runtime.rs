@@ -6,7 +6,7 @@ use corduroy_log::{AccessGrant, Calls, CommandBatch, Halt, NewRecord, NewTopic, 
 use corduroy_node::{
     client::{CommandError, CommandOptions, Services},
     config::ServiceConfig,
-    service::{At, Consistency, Decide, Head, Input, Refusal, Service, Ticket, partition_of},
+    service::{At, Consistency, Contract as _, Decide, Head, Input, Refusal, Service, Ticket, contract, partition_of},
     testing::{Sim, SimServices},
 };
 use corduroy_proto::runtime::{self as pb, DeadLetter, query_call::What};
@@ -351,13 +351,10 @@ fn effects_that_can_wait_share_log_entries() {
 /// Never replies to a command.
 struct Silent;
 
+contract!(Silent { name: "silent", command: u64, event: (), state: () });
+
 impl Service for Silent {
-    const NAME: &'static str = "silent";
-    type State = ();
     type Partition = ();
-    type Event = ();
-    type Command = u64;
-    type Reply = ();
 
     fn decide(&self, _: &Head<'_, Self>, _: Input<'_, Self>, cx: &mut Decide<'_, Self>) -> Result<(), Refusal> {
         cx.defer();
@@ -531,15 +528,15 @@ fn repeated_answer_has_no_offset_that_may_be_lost() {
 /// new field of a known step.
 #[test]
 fn unknown_step_kind_halts_the_nodes_that_apply_it() {
-    // Steps are field 1, and there is no field 15 yet.
-    let nothing_else = [1 << 3 | 2, 2, 15 << 3, 7];
+    // Steps are field 1, and there is no field 16 yet.
+    let nothing_else = [1 << 3 | 2, 3, 0x80, 1, 7];
     let read = corduroy_proto::runtime::Effects::decode(&nothing_else[..]).unwrap();
     assert_eq!(read.steps, [Default::default()], "it decodes to an empty step");
     let timer = corduroy_proto::runtime::Step {
         cause: Some(corduroy_proto::runtime::step::Cause::Timer(1)),
         ..Default::default()
     };
-    let more = [&[1 << 3 | 2, 4][..], &timer.encode_to_vec(), &[15 << 3, 7]].concat();
+    let more = [&[1 << 3 | 2, 5][..], &timer.encode_to_vec(), &[0x80, 1, 7]].concat();
     let read = corduroy_proto::runtime::Effects::decode(&more[..]).unwrap();
     assert_eq!(read.steps, [timer], "it decodes without the unknown field");
     for effects in [nothing_else.to_vec(), more] {

@@ -7,7 +7,7 @@ use corduroy_log::{
 };
 use corduroy_node::{
     client::Services,
-    service::{At, Decide, Head, Input, Refusal, Service},
+    service::{At, Decide, Head, Input, Refusal, Service, contract, protobuf},
     testing::{Sim, SimServices},
 };
 use std::{
@@ -31,18 +31,16 @@ struct Text {
 #[derive(Clone, Copy, Default)]
 struct Notes;
 
+protobuf!(Text);
+contract!(Notes { name: "notes", command: Text, event: Text, state: Text });
+
 impl Service for Notes {
-    const NAME: &'static str = "notes";
     const PARTITIONS: u32 = 2;
-    type State = Text;
     type Partition = ();
-    type Event = Text;
-    type Command = Text;
-    type Reply = Text;
 
     fn decide(&self, head: &Head<'_, Self>, input: Input<'_, Self>, cx: &mut Decide<'_, Self>) -> Result<(), Refusal> {
         cx.reply(head.get(input.key).unwrap_or_default());
-        cx.emit(input.key, input.command.clone());
+        cx.emit(input.command.clone());
         Ok(())
     }
 

@@ -2,7 +2,7 @@
 //! orders, and the real payment and stock services react to them.
 use corduroy_log::Consistency;
 use corduroy_node::{
-    service::{At, Decide, Head, Input, Refusal, Service, partition_of},
+    service::{At, Decide, Head, Input, Refusal, Service, contract, partition_of},
     testing::{Sim, SimServices},
 };
 use corduroy_shop::{payment::rules::Payment, stock::rules::Stock};
@@ -20,16 +20,13 @@ const ITEM: &str = "thing";
 #[derive(Clone, Copy, Debug)]
 struct ScriptedOrders;
 
+contract!(ScriptedOrders { name: "order", command: order::Event, event: order::Event, state: () });
+
 impl Service for ScriptedOrders {
-    const NAME: &'static str = "order";
-    type State = ();
     type Partition = ();
-    type Event = order::Event;
-    type Command = order::Event;
-    type Reply = ();
 
     fn decide(&self, _: &Head<'_, Self>, input: Input<'_, Self>, cx: &mut Decide<'_, Self>) -> Result<(), Refusal> {
-        cx.emit(input.key, input.command.clone());
+        cx.emit(input.command.clone());
         Ok(())
     }
 

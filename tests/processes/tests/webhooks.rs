@@ -79,7 +79,7 @@ async fn webhooks_deliver_events_and_inbox_receives_partner_orders() {
     unreliable_receivers::tls_receiver_needs_a_trusted_certificate(&callers, &trusted, &untrusted).await;
     unreliable_receivers::missing_response_fails_and_endless_body_does_not(&callers).await;
     unreliable_receivers::nodes_of_the_cluster_are_not_called(&callers, cluster.nodes[1].ports.http).await;
-    calling_node_reports_readiness_and_metrics(&cluster, &callers).await;
+    calling_node_reports_metrics(&cluster, &callers).await;
     no_event_is_lost_when_the_calling_node_dies(&mut cluster, &callers, &receiver).await;
     for node in &cluster.nodes {
         // Each node was started once, so this is all of its output.
@@ -305,13 +305,10 @@ async fn invalid_webhooks_are_refused(callers: &HttpClient) {
     }
 }
 
-/// Only the node that makes the calls has readiness checks and metrics of webhooks.
-async fn calling_node_reports_readiness_and_metrics(cluster: &Cluster, callers: &HttpClient) {
+/// Only the node that makes the calls has metrics of webhooks.
+async fn calling_node_reports_metrics(cluster: &Cluster, callers: &HttpClient) {
     let leader = cluster.leaders_of("webhook").await[0].expect("there is a leader");
     let (calls, others): (Vec<_>, Vec<_>) = cluster.nodes.iter().partition(|node| node.id == leader);
-    let readiness = |port: u16| http_get(port, "/readyz?verbose").unwrap().1;
-    let checks = readiness(calls[0].ports.http);
-    assert!(checks.contains("[+] webhook/0 calls: for ") && checks.contains("[+] webhook/0 calls "), "{checks}");
     // The id of a webhook, by the path of its URL.
     let listed = callers.get(0, "/_corduroy/webhooks").await.body;
     let of = |path: &str| {
@@ -329,17 +326,17 @@ async fn calling_node_reports_readiness_and_metrics(cluster: &Cluster, callers: 
     // The sender reports excluded records at its next call, or after ten seconds. An order without a voucher has no
     // events after its delivery.
     callers.deliver_order(0, &json!({ "customerId": "ada", "netTotal": "10.00" })).await;
-    wait_until("all records to be read", || match metric(port, "behind_records", &well) {
-        Some(0.0) => Ok(()),
-        other => Err(format!("{other:?}")),
+    wait_until("all records to be read", || {
+        match ["behind_records", "waiting_calls"].map(|name| metric(port, name, &well)) {
+            [Some(0.0), Some(0.0)] => Ok(()),
+            other => Err(format!("{other:?}")),
+        }
     });
-    assert_eq!(metric(port, "waiting_calls", &well), Some(0.0));
     assert!(metric(port, "waiting_calls", &dead).is_some());
     for (name, label) in [("calls_total", "delivered"), ("calls_total", "failed"), ("call_seconds_count", "")] {
         assert!(metric(port, name, label) > Some(0.0), "{name} {label}");
     }
     for other in others {
-        assert!(!readiness(other.ports.http).contains("webhook/0 calls"));
         assert_eq!(metric(other.ports.http, "behind_records", ""), None);
     }
 }

@@ -9,7 +9,7 @@ use crate::driver::SeededRng;
 use corduroy_log::{Consistency, testing::SimWorld};
 use corduroy_node::{
     client::{CommandError, Services},
-    service::Service as _,
+    service::Contract as _,
 };
 use corduroy_shop::campaign::rules::Campaign;
 use corduroy_shop_proto::campaign::{self as pb, Phase, command::Command, event::Event};

@@ -6,7 +6,7 @@ use super::{
     tally::Event as TallyEvent,
 };
 use corduroy_log::Record;
-use corduroy_node::service::Service as _;
+use corduroy_node::service::Contract as _;
 use corduroy_shop::campaign::rules::Campaign;
 use corduroy_shop_proto::campaign;
 use corduroy_webhooks::{
@@ -146,7 +146,7 @@ impl Deliveries {
         Ok(())
     }
 
-    /// Marks all matching events of a range as delivered. Those that failed are queued by the next event.
+    /// Marks all matching events of a range as waiting. The next events must queue them.
     fn report(&mut self, receiver: &str, range: &pb::Range) -> Result<(), String> {
         let pb::Range { topic, partition, from, to } = range;
         let read = self.cursors.insert((receiver.into(), topic.clone(), *partition), *to);
@@ -157,7 +157,7 @@ impl Deliveries {
             let call = Call { topic: topic.clone(), partition: *partition, offset, ..Call::default() };
             let wanted = (receiver.to_owned(), id_of(&call));
             if self.wanted.contains(&wanted) {
-                self.states.insert(wanted.clone(), DeliveryState::Delivered);
+                self.states.insert(wanted.clone(), DeliveryState::Waiting);
                 self.reported.insert(wanted);
             }
         }
@@ -197,6 +197,7 @@ impl Deliveries {
         for (receiver, id, outcome) in &receivers.received().calls {
             let wanted = (receiver.clone(), id.clone());
             match outcome {
+                Outcome::Skipped => unreachable!("no receiver answers this"),
                 Outcome::Delivered => {
                     run.record(if taken.insert(wanted) {
                         TallyEvent::WebhookDelivered

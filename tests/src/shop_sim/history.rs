@@ -57,7 +57,7 @@ impl History {
                     Phase::Ended => before.phase() == Phase::Live && entry.end < time,
                     Phase::Unspecified | Phase::Upcoming => false,
                 };
-                let same = pb::Entry { phase: before.phase, timer: before.timer, ..entry.clone() } == *before;
+                let same = pb::Entry { phase: before.phase, ..entry.clone() } == *before;
                 if !is_due || !same {
                     return Err(format!("{before:?} becomes {entry:?} at {time} (INV-29)"));
                 }

@@ -113,8 +113,11 @@ impl Simulator for ShopSim {
     type Plan = Plan;
     type Tally = Tally;
 
-    fn arguments(&self) -> String {
-        self.only.map_or("shop".into(), |load| format!("shop --only {load:?}").to_lowercase())
+    fn replay(&self, seed: u64) -> String {
+        crate::driver::replay(
+            &self.only.map_or("shop".into(), |load| format!("shop --only {load:?}").to_lowercase()),
+            seed,
+        )
     }
 
     fn draw(&self, seed: u64) -> Plan {
@@ -169,6 +172,8 @@ async fn run_cluster(sim: &Sim, seed: u64, loads: &[Load], plan: &Plan) -> Resul
     let [tills, checkout, campaigns] = Load::ALL.map(|load| loads.contains(&load));
     let capacity = (seed % 2 == 1).then_some(20);
     let has_retention = plan.has_retention;
+    let receivers = Arc::<Receivers>::default();
+    let called = receivers.clone();
     let shop = sim.cluster_with(
         3,
         move |mut node| {
@@ -178,7 +183,7 @@ async fn run_cluster(sim: &Sim, seed: u64, loads: &[Load], plan: &Plan) -> Resul
             if checkout {
                 node = checkout::services(node, capacity);
             }
-            if campaigns { receivers::services(node) } else { node }
+            if campaigns { receivers::services(node, &called) } else { node }
         },
         move |config| {
             // Frequent, so that restarted nodes start from a checkpoint.
@@ -195,7 +200,6 @@ async fn run_cluster(sim: &Sim, seed: u64, loads: &[Load], plan: &Plan) -> Resul
     let till_clients = Arc::<Tills>::default();
     let checkout_clients = Arc::<Checkouts>::default();
     let campaign_clients = Arc::<Campaigns>::default();
-    let receivers = Arc::<Receivers>::default();
     let mut clients = Vec::new();
     if tills {
         clients.extend((0..16).map(|number| SimTasks::spawn(till_clients.clone().client(run.clone(), number))));

@@ -6,7 +6,7 @@ use corduroy_log::testing::{SimTasks, SimWorld};
 use corduroy_node::{
     Registry,
     client::{CommandOptions, Services},
-    service::{Consistency, Service as _},
+    service::{Consistency, Contract as _},
 };
 use corduroy_proto::runtime::{DeadLetter, query_call};
 use corduroy_shop::{campaign::rules::Campaign, order::rules::Order};
@@ -58,8 +58,10 @@ pub(super) struct ReceivedCalls {
 }
 
 /// Adds the services for campaigns and webhooks.
-pub(super) fn services(node: Registry<SimWorld>) -> Registry<SimWorld> {
-    node.service(Campaign).service(Webhook::new(RETRY.into()))
+pub(super) fn services(node: Registry<SimWorld>, receivers: &Arc<Receivers>) -> Registry<SimWorld> {
+    corduroy_webhooks::testing::call_webhooks(node, receivers.webhook_sender())
+        .service(Campaign)
+        .service(Webhook::new(RETRY.into()))
 }
 
 impl Receivers {
@@ -69,7 +71,6 @@ impl Receivers {
 
     /// Subscribes all receivers to campaigns, and one also to orders if there are any.
     pub(super) async fn subscribe(self: &Arc<Self>, run: &Run, has_orders: bool) -> Result<(), String> {
-        corduroy_webhooks::testing::call_webhooks(&run.shop, self.webhook_sender());
         for name in [MOODY, STRICT, DEAF, LEAVING] {
             let mut partitions = vec![(Campaign::NAME, 0)];
             if name == MOODY && has_orders {

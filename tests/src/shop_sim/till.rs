@@ -4,7 +4,7 @@
 //! They check themselves on every replica. Each event contains the sum on which it was decided, so a decision on
 //! outdated state is noticed even if the final sums are correct. Log time must never decrease, and timers must fire in
 //! order, and not before they are due.
-use corduroy_node::service::{At, Decide, Head, Input, PeerEvent, Refusal, Routes, Service, Unreadable};
+use corduroy_node::service::{At, Decide, Head, Input, Refusal, Service, Sources, contract, protobuf};
 use std::time::Duration;
 
 /// State of a till.
@@ -57,14 +57,12 @@ pub const POISON: u64 = 666;
 /// An amount for which `evolve` panics.
 pub const POISON_FACT: u64 = 667;
 
+protobuf!(TimerOrder, TillState, Payment, Pay, LedgerEntry, TillSummary);
+contract!(Till { name: "till", command: Pay, event: Payment, state: TillState });
+
 impl Service for Till {
-    const NAME: &'static str = "till";
     const PARTITIONS: u32 = 2;
-    type State = TillState;
     type Partition = TillState;
-    type Event = Payment;
-    type Command = Pay;
-    type Reply = TillState;
 
     fn decide(&self, head: &Head<'_, Self>, input: Input<'_, Self>, cx: &mut Decide<'_, Self>) -> Result<(), Refusal> {
         let amount = input.command.amount;
@@ -74,7 +72,7 @@ impl Service for Till {
             POISON => panic!("a rule that cannot do this"),
             _ => {}
         }
-        cx.emit(input.key, Payment { amount, before });
+        cx.emit(Payment { amount, before });
         let key = input.key.to_owned();
         cx.reply_with(move |head| head.get(&key).unwrap_or_default());
         Ok(())
@@ -149,15 +147,11 @@ pub struct TimerOrder {
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Ledger;
 
+contract!(Ledger { name: "ledger", command: LedgerEntry, event: LedgerEntry, state: TillSummary, reply: () });
+
 impl Service for Ledger {
-    const NAME: &'static str = "ledger";
-    const LISTENS: &'static [&'static str] = &["till"];
     const PARTITIONS: u32 = 2;
-    type State = TillSummary;
     type Partition = TimerOrder;
-    type Event = LedgerEntry;
-    type Command = LedgerEntry;
-    type Reply = ();
 
     fn decide(&self, head: &Head<'_, Self>, input: Input<'_, Self>, cx: &mut Decide<'_, Self>) -> Result<(), Refusal> {
         let before = head.get(input.key).unwrap_or_default().paid;
@@ -165,9 +159,10 @@ impl Service for Ledger {
             // The delay varies, so some later timers are due earlier.
             let wait = Duration::from_millis(150 + input.command.amount % 5 * 80);
             let due = cx.now().0 + wait.as_micros() as u64;
-            cx.after(wait, input.key, &LedgerEntry { audited: true, due, ..*input.command });
+            let name = format!("audit-{:x}", cx.random());
+            cx.timer(name).after(wait, LedgerEntry { audited: true, due, ..*input.command });
         }
-        cx.emit(input.key, LedgerEntry { before, ..*input.command });
+        cx.emit(LedgerEntry { before, ..*input.command });
         Ok(())
     }
 
@@ -188,12 +183,13 @@ impl Service for Ledger {
         }
     }
 
-    fn route(&self, event: &PeerEvent<'_>, to: &mut Routes<'_, Self>) -> Result<(), Unreadable> {
-        let paid: Payment = event.decode()?;
-        to.to(event.key, LedgerEntry { amount: paid.amount, ..LedgerEntry::default() });
-        if paid.amount.is_multiple_of(2) {
-            to.can_wait();
-        }
-        Ok(())
+    fn sources(&self, on: &mut Sources<Self>) {
+        on.events::<Till>(|event, to| {
+            let paid: Payment = event.data;
+            to.send(event.key, LedgerEntry { amount: paid.amount, ..LedgerEntry::default() });
+            if paid.amount.is_multiple_of(2) {
+                to.can_wait();
+            }
+        });
     }
 }

@@ -103,8 +103,8 @@ impl Simulator for LogSim {
     type Plan = Scenario;
     type Tally = Tally;
 
-    fn arguments(&self) -> String {
-        self.bug.map_or("log".into(), |bug| format!("log --bug {bug:?}"))
+    fn replay(&self, seed: u64) -> String {
+        crate::driver::replay(&self.bug.map_or("log".into(), |bug| format!("log --bug {bug:?}")), seed)
     }
 
     fn draw(&self, seed: u64) -> Scenario {

@@ -27,8 +27,8 @@ impl Simulator for WalSim {
     type Plan = Plan;
     type Tally = Tally;
 
-    fn arguments(&self) -> String {
-        self.bug.map_or("wal".into(), |bug| format!("wal --bug {bug:?}"))
+    fn replay(&self, seed: u64) -> String {
+        crate::driver::replay(&self.bug.map_or("wal".into(), |bug| format!("wal --bug {bug:?}")), seed)
     }
 
     fn draw(&self, seed: u64) -> Plan {

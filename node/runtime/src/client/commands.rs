@@ -2,13 +2,12 @@
 use super::{ELECTION_TIMEOUT, QUORUM_TIMEOUT, Services};
 use crate::{
     config::ServiceConfig,
-    service::{Refusal, Service, Ticket, partition_of},
+    service::{Refusal, Service, Storable as _, Ticket, partition_of},
 };
 use bytes::Bytes;
 use corduroy_log::{LeaderSearch, LogError, world::World};
 use corduroy_proto::runtime::{self as pb, answer, command_call, service_answer::Outcome, service_call};
 use openraft_rt::Instant;
-use prost::Message;
 use std::{fmt, time::Duration};
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -126,14 +125,17 @@ impl<W: World> Services<W> {
         command: &S::Command,
         options: &CommandOptions,
     ) -> Result<CommandAnswer<S::Reply>, CommandError> {
-        let command = Bytes::from(command.encode_to_vec());
+        let command = Bytes::from(command.to_stored_checked().map_err(|why| {
+            let value = Refusal::new("malformed", why).text("path", "");
+            CommandError::Refused(CommandAnswer { value, positions: Vec::new(), replayed: false })
+        })?);
         let fingerprint = match options.fingerprint {
             0 => xxh3_64(&command),
             given => given,
         };
         let answered =
             self.send(S::NAME, partition, key, command_call::What::Command(command), fingerprint, options).await?;
-        let value = S::Reply::decode(answered.value).map_err(|error| CommandError::Unknown(error.to_string()))?;
+        let value = S::Reply::from_stored(&answered.value).map_err(CommandError::Unknown)?;
         Ok(CommandAnswer { value, positions: answered.positions, replayed: answered.replayed })
     }
 

@@ -18,7 +18,12 @@ pub use self::{
 pub(crate) use queries::decode_error;
 pub(crate) use replay::{Replay, ServiceReplay};
 
-use crate::{leader::loops::LoopMonitor, registry::Registry, server, service::Decoder};
+use crate::{
+    leader::loops::LoopMonitor,
+    registry::Registry,
+    server,
+    service::{Decoder, Job},
+};
 use corduroy_log::{
     CallError as NodeCallError, LeaderSearch, Log, LogError, NodeId,
     world::{RealWorld, World},
@@ -144,5 +149,13 @@ impl<W: World> Services<W> {
             answer.outcome.unwrap_or_else(|| Outcome::Unknown(format!("the answer of node {node} has no outcome")))
         }
         .boxed()
+    }
+}
+
+impl<E> Job<E> {
+    /// A client for the services of the cluster, to read current states. `None`: the node is not in the world `W`, which is
+    /// [`RealWorld`] outside of simulations.
+    pub fn services<W: World>(&self) -> Option<&Services<W>> {
+        self.node.downcast_ref()
     }
 }

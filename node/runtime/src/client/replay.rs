@@ -7,7 +7,7 @@
 use super::Services;
 use crate::{
     replica::{decode_event, state::State},
-    service::Service,
+    service::{Service, encoded},
 };
 use bytes::Bytes;
 use corduroy_log::{LogError, Offset, PlacedBatch, Term, Timestamp, world::World};
@@ -30,7 +30,7 @@ pub struct ReplayEnd {
 /// The state of an aggregate at some point, and the events that led to it.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct AggregateHistory {
-    /// The state, encoded as [`Service::State`]. `None`: the aggregate did not exist.
+    /// The state, encoded as [`Contract::State`](crate::service::Contract::State). `None`: the aggregate did not exist.
     pub state: Option<Bytes>,
     /// The latest events of the aggregate, in order.
     pub events: VecDeque<HistoryEvent>,
@@ -51,7 +51,7 @@ pub struct HistoryEvent {
     pub term: Option<Term>,
     /// The input that caused the event.
     pub cause: Option<Cause>,
-    /// The event, encoded as [`Service::Event`].
+    /// The event, encoded as [`Contract::Event`](crate::service::Contract::Event).
     pub event: Bytes,
 }
 
@@ -79,7 +79,7 @@ impl<S: Service> ServiceReplay<S> {
     }
 
     fn encoded(&self) -> Option<Bytes> {
-        self.state.get(&self.key).map(|state| state.encode_to_vec().into())
+        self.state.get(&self.key).map(|state| encoded(&state).into())
     }
 
     /// Applies an event. Returns whether it belongs to the history of the aggregate.

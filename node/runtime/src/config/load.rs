@@ -95,6 +95,18 @@ pub fn keys<A>(read_own: impl Fn(&mut SettingsReader) -> A) -> Vec<String> {
     reader.keys
 }
 
+/// Each key of a node with its default and its range, sorted. Both are empty unless the value is a number.
+#[doc(hidden)]
+pub fn reference() -> std::collections::BTreeSet<[String; 3]> {
+    let mut reader = SettingsReader::default();
+    let _ = NodeConfig::read(&mut reader);
+    let row = |key: &String| {
+        let [default, range] = reader.ranges.get(key).cloned().unwrap_or_default();
+        [key.clone(), default, range]
+    };
+    reader.keys.iter().map(row).collect()
+}
+
 /// Whether a key of a program has the variable of a node's key or of a flag, or is a table of the node.
 fn is_taken(key: &str, of_node: &[String]) -> bool {
     const FLAGS: [&str; 9] = ["admin", "config", "credentials", "format", "grpc", "http", "id", "peers", "timeout"];

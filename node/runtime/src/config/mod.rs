@@ -35,7 +35,7 @@ use std::{net::SocketAddr, path::PathBuf, time::Duration};
 pub(crate) use self::validate::{reachable_address, split_address};
 pub use self::{
     flags::{Flags, NodeEntry},
-    load::{Sources, keys},
+    load::{Sources, keys, reference},
     reader::SettingsReader,
     validate::{ADMIN_PORT, GRPC_PORT, HTTP_PORT, PEER_PORT},
 };
@@ -186,6 +186,24 @@ pub struct Listen {
     pub peer: SocketAddr,
     /// gRPC for operators.
     pub admin: SocketAddr,
+}
+
+impl NodeConfig {
+    /// A configuration for development and tests: no security, defaults for services, and at most 5 s for a shutdown.
+    pub fn for_tests(log: Config, listen: Listen) -> Self {
+        NodeConfig {
+            log,
+            join: None,
+            cluster_key: None,
+            security: Default::default(),
+            listen,
+            shutdown_timeout: Duration::from_secs(5),
+            services: ServiceConfig::default(),
+            host_names: Vec::new(),
+            alert_at: 1,
+            log_file: None,
+        }
+    }
 }
 
 /// Why a configuration was refused. The text is one sentence.

@@ -7,7 +7,7 @@ use super::{
 };
 use figment::{Figment, value::Value};
 use serde::de::DeserializeOwned;
-use std::{fmt::Display, ops::RangeInclusive, path::Path, time::Duration};
+use std::{collections::BTreeMap, fmt::Display, ops::RangeInclusive, path::Path, time::Duration};
 
 /// Reads the settings of a node or an application, and remembers their keys.
 ///
@@ -16,6 +16,8 @@ pub struct SettingsReader {
     figment: Figment,
     pub(super) flags: Flags,
     pub(super) keys: Vec<String>,
+    /// The default and the range of each number, as text.
+    pub(super) ranges: BTreeMap<String, [String; 2]>,
     pub(super) errors: Vec<ConfigError>,
 }
 
@@ -30,7 +32,8 @@ impl SettingsReader {
     pub(super) fn new(figment: Figment) -> Self {
         let flags = figment.extract();
         let keys = FLAG_KEYS.iter().map(ToString::to_string).collect();
-        let mut reader = SettingsReader { figment, flags: Flags::default(), keys, errors: Vec::new() };
+        let mut reader =
+            SettingsReader { figment, flags: Flags::default(), keys, ranges: BTreeMap::new(), errors: Vec::new() };
         match flags {
             Ok(flags) => reader.flags = flags,
             Err(error) => reader.refuse_type(&error.path.join("."), &error),
@@ -66,6 +69,7 @@ impl SettingsReader {
     where
         T: Copy + DeserializeOwned + Display + PartialOrd,
     {
+        self.describe(key, default, &range);
         let value = self.get(key).unwrap_or(default);
         self.check(key, value, &range).unwrap_or(default)
     }
@@ -75,8 +79,13 @@ impl SettingsReader {
     where
         T: Copy + DeserializeOwned + Display + PartialOrd,
     {
+        self.describe(key, "none", &range);
         let value = self.get(key)?;
         self.check(key, value, &range)
+    }
+
+    fn describe(&mut self, key: &str, default: impl Display, range: &RangeInclusive<impl Display>) {
+        self.ranges.insert(key.to_owned(), [default.to_string(), format!("{} to {}", range.start(), range.end())]);
     }
 
     /// A number of bytes, such as `"4MiB"`.

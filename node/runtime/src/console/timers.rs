@@ -15,6 +15,7 @@ struct Timer {
     id: String,
     service: String,
     key: String,
+    name: String,
     due: RelativeTime,
     command: String,
     data: serde_json::Value,

@@ -366,7 +366,7 @@ async fn subscriptions(shared: &Shared, log: &Log) -> Vec<v1::Subscription> {
     let positions = led.flat_map(|partition| {
         let info = partition.info();
         let listens = shared.registry().listens(&info.topic);
-        let sources = topics.iter().filter(|topic| listens.contains(&topic.name.as_str()));
+        let sources = topics.iter().filter(|topic| listens.contains(&topic.name));
         let sources = sources.flat_map(|topic| (0..topic.partitions.len() as u32).map(move |number| (topic, number)));
         let positions = sources.map(|(topic, source)| {
             let offset = partition.source_offset(PartitionId::new(topic.id, source));

@@ -13,13 +13,12 @@ use crate::{
     access::{Principal, Right},
     authentication::RequestAudit,
     client::{AggregateHistory, CommandAnswer, CommandError, CommandOptions, QueryResult, ReplayEnd, Services},
-    service::{At, FoundPage, IndexKey, Service, Ticket, partition_of},
+    service::{At, FoundPage, IndexKey, IndexQuery, Service, Storable as _, Ticket, partition_of},
 };
 use axum::http::{Extensions, HeaderMap, HeaderName, HeaderValue};
 use bytes::Bytes;
 use corduroy_log::{Consistency, Log, LogError, Timestamp};
 use corduroy_proto::runtime::{Position, QueryAnswer, ScanCall, query_call};
-use prost::Message;
 use std::{
     fmt,
     sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError},
@@ -284,7 +283,7 @@ impl Call {
     pub async fn get_in<S: Service>(&self, partition: u32, key: &str) -> Result<Option<S::State>, Problem> {
         let at = ServicePartition { service: S::NAME, partition };
         let answer = self.query_partition(&at, query_call::What::Get(key.to_owned())).await?;
-        let state = answer.aggregates.first().map(|found| S::State::decode(found.state.clone())).transpose();
+        let state = answer.aggregates.first().map(|found| S::State::from_stored(&found.state)).transpose();
         state.map_err(|_| Problem::defect("a readable state"))
     }
 
@@ -320,9 +319,18 @@ impl Call {
         page.collect_with_keys(self.partitions_of(service)?, fetch, |_| true).await
     }
 
-    /// Finds aggregates of a partition by an index, after the key `after`. See
-    /// [`Services::find`](crate::client::Services::find).
-    pub async fn find<S: Service>(
+    /// Finds aggregates of all partitions by an index. See [`Services::find`].
+    pub async fn find<S: Service>(&self, query: &IndexQuery) -> Result<FoundPage<S::State>, Problem> {
+        query.check_index::<S>().map_err(|why| Problem::new("fault", why))?;
+        query.bounds().map_err(|(name, why)| Problem::malformed(name, why))?;
+        let found = self.services.find::<S>(query, |partition| self.consistency::<S>(partition)).await;
+        let (page, reads) = found.map_err(|error| Problem::of_read(&error, S::NAME))?;
+        reads.into_iter().try_for_each(|read| self.record_read_from(S::NAME, Ok(read)))?;
+        Ok(page)
+    }
+
+    /// Finds aggregates of a partition by an index, after the key `after`. See [`Services::find_in`].
+    pub async fn find_in<S: Service>(
         &self,
         partition: u32,
         by: &IndexKey,
@@ -330,7 +338,7 @@ impl Call {
         limit: u32,
     ) -> Result<FoundPage<S::State>, Problem> {
         let consistency = self.consistency::<S>(partition);
-        let found = self.services.find::<S>(partition, by, after, limit, consistency).await;
+        let found = self.services.find_in::<S>(partition, by, after, limit, consistency).await;
         self.record_read::<S, _>(partition, found)
     }
 
@@ -414,7 +422,10 @@ impl Call {
     pub async fn wait_for_sources<S: Service>(&self, partition: u32) -> Result<(), Problem> {
         let seen = match self.freshness {
             Freshness::Stale => Vec::new(),
-            Freshness::Nearby | Freshness::Session | Freshness::Linearizable => self.session.of_topics(S::LISTENS),
+            Freshness::Nearby | Freshness::Session | Freshness::Linearizable => {
+                let sources = self.services.registry.listens(S::NAME);
+                self.session.of_topics(&sources.iter().map(String::as_str).collect::<Vec<_>>())
+            }
         };
         let began = Instant::now();
         while !seen.is_empty() {

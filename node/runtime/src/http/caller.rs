@@ -3,7 +3,7 @@ use super::{Call, Freshness, HandlerState, Page, idempotency, partition_name, pr
 use crate::{
     access::{Principal, Right},
     client::Services,
-    service::{Service, Ticket},
+    service::{FoundPage, IndexQuery, Service, Storable as _, Ticket},
 };
 use axum::{
     body::Body,
@@ -12,7 +12,6 @@ use axum::{
     response::{IntoResponse as _, Response},
 };
 use http_body_util::BodyExt as _;
-use prost::Message as _;
 use std::{
     collections::BTreeMap,
     fmt,
@@ -152,9 +151,18 @@ impl<S: Service> Caller<S> {
     ) -> Result<(Vec<(String, S::State)>, Option<String>), Problem> {
         let page = Page::new(after.to_owned(), Some(limit))?;
         let (found, next) = self.call_with(Right::Read(S::NAME))?.list(S::NAME, prefix, &page).await?;
-        let decode =
-            |(key, state)| Ok((key, S::State::decode(state).map_err(|_| Problem::defect("a readable state"))?));
+        let decode = |(key, state): (String, bytes::Bytes)| {
+            Ok((key, S::State::from_stored(&state).map_err(|_| Problem::defect("a readable state"))?))
+        };
         Ok((found.into_iter().map(decode).collect::<Result<_, Problem>>()?, next))
+    }
+
+    /// Finds a page of aggregates by an index, in all partitions.
+    ///
+    /// # Errors
+    /// As [`Caller::get`], also while the index is rebuilt. `malformed` for a wrong limit or cursor.
+    pub async fn find(&self, query: IndexQuery) -> Result<FoundPage<S::State>, Problem> {
+        self.call_with(Right::Read(S::NAME))?.find::<S>(&query).await
     }
 
     /// A key for an aggregate that this request creates: a UUID. Each call returns another one, and a request that is sent
@@ -179,7 +187,7 @@ impl<S: Service> Caller<S> {
         Some(&self.context.principal).filter(|principal| !principal.name().is_empty())
     }
 
-    /// The request to the services, for all other queries, such as [`Call::find`].
+    /// The request to the services, for all other queries, such as [`Call::events`].
     ///
     /// # Errors
     /// `not-allowed` unless the sender may read `S`. The call does not check that for other services.

@@ -130,14 +130,7 @@ impl HttpCall {
 
     /// Parses the body as JSON.
     pub fn json<T: DeserializeOwned>(&self) -> Result<T, Problem> {
-        let mut json = serde_json::Deserializer::from_slice(&self.body);
-        let read = serde_path_to_error::deserialize(&mut json).map_err(|error| {
-            let path = error.path().to_string();
-            let path = if matches!(path.as_str(), "." | "?") { "" } else { &path };
-            Problem::malformed(path, error.inner().to_string())
-        })?;
-        json.end().map_err(|error| Problem::malformed("", error.to_string()))?;
-        Ok(read)
+        super::json::parse(&self.body)
     }
 
     /// Parses the body as JSON. An empty body gives the default value.

@@ -32,6 +32,7 @@ pub(crate) mod origin;
 
 mod caller;
 mod inventory;
+mod json;
 mod own_routes;
 
 pub mod pages;
@@ -59,6 +60,7 @@ pub use self::{
     caller::Caller,
     consistency::Freshness,
     http_call::HttpCall,
+    json::Json,
     own_routes::Http,
     pages::{Chunk, Page, escaped, limit},
     problem::{Problem, ProblemKind},

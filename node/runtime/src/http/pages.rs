@@ -133,8 +133,8 @@ pub async fn fetch_aggregates<S: Service>(
     let limit = u32::try_from(size).unwrap_or(u32::MAX);
     match by {
         Some(by) => {
-            let found = call.find::<S>(partition, by, after, limit).await?;
-            Ok((found.aggregates, found.behind))
+            let found = call.find_in::<S>(partition, by, after, limit).await?;
+            Ok((found.aggregates, found.next))
         }
         None => {
             let (stored, more) = call.scan::<S>(partition, "", after, limit).await?;

@@ -5,7 +5,10 @@
 //! - `dead_letters`: inputs that cannot be executed, and those that wait behind them.
 use crate::{
     replica::{commands::hash_principal, state::State},
-    service::{Fault, Head, Input, Origin, PeerEvent, Place, Refusal, Routes, Service, Ticket},
+    service::{
+        AttemptResult, Fault, Head, Input, Origin, Place, Refusal, Routes, Service, Sources, Storable as _, Ticket,
+        content_of, encoded, next_occurrence, set_schedules, text_key,
+    },
 };
 use bytes::Bytes;
 use corduroy_log::{CommandBatch, Limits, NewRecord, PartitionId, Record, Timestamp, world::panic_message};
@@ -22,7 +25,10 @@ use std::{
 mod dead_letters;
 mod decision;
 
-use self::{dead_letters::identity, decision::encode_answers};
+use self::{
+    dead_letters::{identity, shortened},
+    decision::encode_answers,
+};
 pub(crate) use decision::{Decision, call_decide};
 
 /// A batch with about this many bytes of events and answers is full.
@@ -47,6 +53,7 @@ pub(crate) type CanWait = Arc<dyn Fn(&pb::SourceCause, &Record) -> bool + Send +
 /// It adds at most a quarter each of events and timers, of answers, and of commands that wait for the next batch.
 pub(crate) struct Executor<S: Service> {
     service: Arc<S>,
+    sources: Arc<Sources<S>>,
     pub(crate) place: Place,
     state: State<S>,
     draft: Draft,
@@ -103,6 +110,7 @@ impl<S: Service> Executor<S> {
         random: impl FnMut() -> u64 + Send + 'static,
     ) -> Self {
         Executor {
+            sources: Arc::new(Sources::of(&*service)),
             service,
             place,
             state,
@@ -225,15 +233,15 @@ impl<S: Service> Executor<S> {
 
     /// Executes the commands that an event of a source is routed to.
     pub(crate) fn execute_event(&mut self, source: &pb::SourceCause, record: &Record) -> StepResult {
-        let key = key_of(record);
-        match self.route(source, key, &record.value) {
+        let record = content_of(record);
+        match self.route(source, &record) {
             Ok(inputs) => return self.execute_routed(source, inputs),
             // Each partition keeps a dead letter: it is not known which of them a later build routes the event to.
             Err(why) => {
                 let input = pb::Input {
-                    key: key.to_owned(),
+                    key: text_key(&record).to_owned(),
                     source: Some(source.clone()),
-                    event: Some(record.value.clone()),
+                    event: Some(record),
                     ..pb::Input::default()
                 };
                 self.add_dead_letter(Cause::Source(source.clone()), input, "invalid", why, None);
@@ -243,13 +251,13 @@ impl<S: Service> Executor<S> {
     }
 
     /// The commands that an event is routed to. The error says why there are none.
-    fn route(&self, source: &pb::SourceCause, key: &str, event: &Bytes) -> Result<Vec<pb::Input>, String> {
+    fn route(&self, source: &pb::SourceCause, record: &NewRecord) -> Result<Vec<pb::Input>, String> {
         let input = |(key, command): (String, S::Command)| {
-            let command = command.encode_to_vec().into();
-            pb::Input { key, command, source: Some(source.clone()), ..pb::Input::default() }
+            let command = command.to_stored_checked()?.into();
+            Ok(pb::Input { key, command, source: Some(source.clone()), ..pb::Input::default() })
         };
-        let routes = call_route(&*self.service, &self.place, source, key, event)?;
-        let inputs: Vec<pb::Input> = routes.commands.into_iter().map(input).collect();
+        let routes = call_route(&self.sources, &self.place, source, record)?;
+        let inputs: Vec<pb::Input> = routes.commands.into_iter().map(input).collect::<Result<_, String>>()?;
         let bytes: usize = inputs.iter().map(|input| input.encoded_len() + STEP_BYTES).sum();
         let limit = if inputs.len() == 1 { self.largest_input() } else { self.limits.1 };
         if bytes as u64 > limit {
@@ -279,9 +287,10 @@ impl<S: Service> Executor<S> {
 
     /// Tells the readers of sources which events can wait.
     pub(crate) fn can_wait(&self) -> CanWait {
-        let (service, place) = (self.service.clone(), self.place.clone());
+        let sources = self.sources.clone();
+        let place = self.place.clone();
         Arc::new(move |source: &pb::SourceCause, record: &Record| {
-            let routes = call_route(&*service, &place, source, key_of(record), &record.value);
+            let routes = call_route(&sources, &place, source, &content_of(record));
             routes.is_ok_and(|routes| routes.can_wait || routes.commands.is_empty())
         })
     }
@@ -295,16 +304,62 @@ impl<S: Service> Executor<S> {
             tries: timer.tries,
             ..pb::Input::default()
         };
+        match next_occurrence(timer, self.draft.time) {
+            Ok(Some(step)) => self.add(step),
+            Ok(None) => {}
+            Err(why) => {
+                self.add_dead_letter(
+                    Cause::Timer(timer.id),
+                    input,
+                    "fault",
+                    format!("it does not repeat: {why}"),
+                    None,
+                );
+                return StepResult::Added;
+            }
+        }
         self.execute_or_park(Cause::Timer(timer.id), input)
     }
 
-    fn answer_only(&mut self, cause: Cause, ticket: Option<Ticket>, outcome: Result<(), Refusal>) -> StepResult {
-        let outcome = match outcome {
-            Ok(()) => answer::Outcome::Reply(Bytes::new()),
-            Err(refusal) => answer::Outcome::Refusal(refusal.0),
+    /// Sets and cancels timers, so that the partition has the schedules of this build.
+    pub(crate) fn set_schedules(&mut self) {
+        if let Some(step) = set_schedules(&self.sources, &self.state, &self.place, self.draft.time) {
+            self.add(step);
+        }
+    }
+
+    /// Executes the result of an attempt. The same step deletes its timer, so no second result is executed.
+    pub(crate) fn end_attempt(&mut self, id: u64, result: AttemptResult) -> StepResult {
+        let Some(timer) = self.state.timer(id).cloned() else { return StepResult::Added };
+        let cause = Cause::Effect(id);
+        let effect = timer.effect.clone().unwrap_or_default();
+        let input = pb::Input { key: timer.key.clone(), ..pb::Input::default() };
+        let why = match result {
+            AttemptResult::Command(command) if command.len() as u64 <= self.limits.1 => {
+                // If an earlier result was poison, the next ones may be, too, without being equal to it.
+                let poison = self.poison.iter().find(|(of, ..)| *of == cause).map(|(_, input, _)| input.clone());
+                return self.execute_or_park(cause, poison.unwrap_or(pb::Input { command, ..input }));
+            }
+            AttemptResult::Retry { pause, why } => {
+                let effect = Some(pb::Effect { error: shortened(why), ..effect });
+                let due = (self.draft.time + pause).0;
+                let next = pb::Timer { id: 0, due, tries: timer.tries + 1, effect, ..(*timer).clone() };
+                self.add(pb::Step { cause: Some(cause), timers: vec![next], ..pb::Step::default() });
+                return StepResult::Added;
+            }
+            AttemptResult::Command(command) => {
+                format!("its result has {} bytes: the limit is {}", command.len(), self.limits.1)
+            }
+            AttemptResult::DeadLetter(why) => why,
         };
-        let answers = ticket.map(|id| pb::Answer { id: id.to_bytes(), outcome: Some(outcome), positions: Vec::new() });
-        self.add(pb::Step { cause: Some(cause), answers: answers.into_iter().collect(), ..pb::Step::default() });
+        let why = format!("effect {} has failed: {why}", effect.name);
+        let input = pb::Input { command: timer.command.clone(), tries: timer.tries, effect: Some(effect), ..input };
+        self.add_dead_letter(cause, input, "undeliverable", why, None);
+        StepResult::Added
+    }
+
+    fn answer_only(&mut self, cause: Cause, ticket: Option<Ticket>, outcome: Result<(), Refusal>) -> StepResult {
+        self.add(pb::Step { cause: Some(cause), answers: plain_answer(ticket, outcome), ..pb::Step::default() });
         StepResult::Added
     }
 
@@ -321,7 +376,7 @@ impl<S: Service> Executor<S> {
             self.add_dead_letter(cause, input.clone(), "fault", why, letter);
             return StepResult::Added;
         }
-        let command = match S::Command::decode(input.command.clone()) {
+        let command = match S::Command::from_stored(&input.command) {
             Ok(command) => command,
             Err(error) => {
                 self.add_dead_letter(
@@ -354,8 +409,8 @@ impl<S: Service> Executor<S> {
         // A redrive is answered with its own result, not with the reply of the original command.
         let own = ticket.filter(|_| matches!(cause, Cause::Command(_)));
         let decision = call_decide(&*self.service, &self.state, &self.place, now, &mut *self.random, own, decide_input);
-        let Decision { outcome, refusal } = decision;
-        if let Some(Fault { reason, why }) = outcome.fault {
+        let Decision { outcome, refusal, unstorable } = decision;
+        if let Some(Fault { reason, why }) = unstorable.map(Fault::new).or(outcome.fault) {
             self.add_dead_letter(cause, input.clone(), reason, why, letter);
             return StepResult::Added;
         }
@@ -385,7 +440,7 @@ impl<S: Service> Executor<S> {
         };
         let record = |(key, event): &(String, S::Event)| NewRecord {
             key: Some(key.clone().into()),
-            ..NewRecord::new(event.encode_to_vec())
+            ..NewRecord::new(encoded(event))
         };
         let mut records: Vec<NewRecord> = outcome.events.iter().map(record).collect();
         let size = |record: &NewRecord| record.value.len() + record.key.as_ref().map_or(0, Bytes::len);
@@ -409,14 +464,14 @@ impl<S: Service> Executor<S> {
         // Apply the events first, because answers may be computed from the new state.
         let state = &mut self.state;
         let applied = catch_unwind(AssertUnwindSafe(|| {
-            outcome.events.iter().for_each(|(key, event)| state.apply_event(key, event));
+            outcome.events.iter().for_each(|(key, event)| state.apply_new_event(key, event));
         }));
         if let Err(panic) = applied {
             // The leader state contains some of the events.
             return self.mark_as_poison(&cause, input, format!("cannot apply an event: {}", panic_message(&*panic)));
         }
         let head = Head { state: &self.state, place: &self.place };
-        let encoded = encode_answers(&head, own, outcome.answers, outcome.deferred, refusal, outcome.positions);
+        let encoded = encode_answers(&head, own, key, outcome.answers, outcome.deferred, refusal, outcome.positions);
         step.answers = match encoded {
             Ok(answers) => answers,
             Err(why) => return self.mark_as_poison(&cause, input, why),
@@ -426,9 +481,8 @@ impl<S: Service> Executor<S> {
             let why = format!("{answers} bytes of answers: at most {} are allowed", self.limits.1);
             return self.mark_as_poison(&cause, input, why);
         }
-        if let (Some(id), Cause::Redrive(_)) = (ticket, &cause) {
-            let done = answer::Outcome::Reply(Bytes::new());
-            step.answers.push(pb::Answer { id: id.to_bytes(), outcome: Some(done), positions: Vec::new() });
+        if let Cause::Redrive(_) = cause {
+            step.answers.extend(plain_answer(ticket, Ok(())));
         }
         step.cause = Some(cause);
         self.draft.bytes += records.iter().map(|record| size(record) + 64).sum::<usize>();
@@ -446,21 +500,23 @@ impl<S: Service> Executor<S> {
     }
 }
 
-/// The key of the aggregate that an event of a source was emitted for.
-fn key_of(record: &Record) -> &str {
-    record.key.as_deref().and_then(|key| std::str::from_utf8(key).ok()).unwrap_or_default()
+/// An answer without a reply of the service, if a caller waits for one.
+fn plain_answer(ticket: Option<Ticket>, outcome: Result<(), Refusal>) -> Vec<pb::Answer> {
+    let outcome = match outcome {
+        Ok(()) => answer::Outcome::Reply(Bytes::new()),
+        Err(refusal) => answer::Outcome::Refusal(refusal.0),
+    };
+    Vec::from_iter(ticket.map(|id| pb::Answer { id: id.to_bytes(), outcome: Some(outcome), positions: Vec::new() }))
 }
 
-/// Calls [`Service::route`]. The error says why the event cannot be routed.
+/// Calls the function of a source. The error says why the event cannot be routed.
 fn call_route<'a, S: Service>(
-    service: &S,
+    sources: &Sources<S>,
     place: &'a Place,
     source: &pb::SourceCause,
-    key: &str,
-    event: &Bytes,
+    record: &NewRecord,
 ) -> Result<Routes<'a, S>, String> {
-    let event = PeerEvent { source, key, event };
-    match catch_unwind(AssertUnwindSafe(|| Routes::of(service, place, &event))) {
+    match catch_unwind(AssertUnwindSafe(|| sources.route(place, source, record))) {
         Ok(routes) => routes.map_err(|unreadable| unreadable.0),
         Err(panic) => Err(format!("a rule panicked: {}", panic_message(&*panic))),
     }
@@ -469,12 +525,12 @@ fn call_route<'a, S: Service>(
 /// The timer that executes an input again after a delay.
 pub(crate) fn retry_timer(input: &pb::Input, now: Timestamp, after: Duration) -> pb::Timer {
     pb::Timer {
-        id: 0,
-        due: now.0.saturating_add(u64::try_from(after.as_micros()).unwrap_or(u64::MAX)),
+        due: (now + after).0,
         key: input.key.clone(),
         command: input.command.clone(),
         tries: input.tries + 1,
         source: input.source.clone(),
+        ..pb::Timer::default()
     }
 }
 

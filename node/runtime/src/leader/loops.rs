@@ -3,7 +3,7 @@
 //! ```text
 //!   leader:   order/0 decides, order/0 timers ─┐
 //!   sources:  order/0 reads receipt/1 ─────────┼─▶ LoopReporter ─▶ LoopMonitor ─▶ readiness, metrics, alerts
-//!   webhook:  webhook/0 calls ─────────────────┘
+//!   others:   projection sales ────────────────┘
 //! ```
 //!
 //! A loop that ends normally is no longer listed, unless it has panicked before. A loop that panicked is restarted.

@@ -3,9 +3,9 @@
 //! ```text
 //!   await_leadership ─▶ applied state, cursors, number of the next batch ─▶ read all sources
 //!        ▲            ┌─────────────────────────────────────────────────────────────┐
-//!        │            │ mailbox: events of sources, commands                        │
-//!        │            │ execute, in this order: unblocked inputs, events, timers,   │──▶ write, up to 2 batches in flight
-//!        │            │                         retries of dead letters, commands   │
+//!        │            │ mailbox: events of sources, results of effects, commands    │
+//!        │            │ execute, in this order: unblocked inputs, results, events,  │──▶ write, up to 2 batches in flight
+//!        │            │                 timers, retries of dead letters, commands   │
 //!        │            └──────────────▲──────────────────────────────────────────────┘
 //!        │                           └── outcomes, in order
 //!        └── any outcome but "accepted": stop, wait until nothing is in flight, start again
@@ -13,18 +13,21 @@
 //!
 //! Events come before commands, so that running sagas end before new ones start. Commands wait in a bounded queue;
 //! events wait in the logs of their partitions.
+mod effects;
 pub(crate) mod executor;
 pub(crate) mod loops;
 pub(crate) mod sources;
 pub(crate) mod time;
 use self::{
+    effects::{Effects, EndedAttempt},
     executor::{Executor, StepResult},
     loops::{LoopReporter, STALL_TIMEOUT},
     sources::{ReaderContext, SourceEvents, Sources},
     time::LeaderClock,
 };
 use crate::{
-    config::{ServiceConfig, StateLimits},
+    client::Services,
+    config::StateLimits,
     replica::{CommandStatus, Replica, Waiter, commands::hash_principal, state::State, stored_answer},
     server::ServiceHost,
     service::{Place, Service, Ticket},
@@ -70,19 +73,11 @@ const REFRESH_EVERY: u64 = 10_000;
 /// halts (R59).
 const HASH_EVERY: u64 = 1_000;
 
-/// The settings with which the leaders of a service decide.
-#[derive(Clone)]
-pub(crate) struct LeaderSettings {
-    /// Those of all services.
-    pub(crate) config: ServiceConfig,
-    /// Maximum age of an event of a source when it is executed.
-    pub(crate) max_age: Option<Duration>,
-}
-
 /// A message to the leader of a partition.
 pub(crate) enum LeaderMessage {
     Command { call: pb::CommandCall, waiter: Waiter, permit: OwnedSemaphorePermit },
     Events(SourceEvents),
+    Effect(EndedAttempt),
 }
 
 /// The log time of a term. It survives a restart of the leader loop in the same term, because log time must follow the
@@ -97,12 +92,12 @@ pub(crate) async fn run_leader<W: World, S: Service>(
     host: Arc<ServiceHost<W, S>>,
     replica: Arc<Replica<S, LeaderMessage>>,
     log: Log<W>,
-    settings: LeaderSettings,
+    services: Arc<Services<W>>,
 ) {
-    let mut backoff = Backoff::new(settings.config.backoff, STALL_TIMEOUT);
+    let mut backoff = Backoff::new(services.registry.config.backoff, STALL_TIMEOUT);
     let clock = TermClock::<W>::default();
     loop {
-        let leading = W::spawn(lead(host.clone(), replica.clone(), log.clone(), settings.clone(), clock.clone()));
+        let leading = W::spawn(lead(host.clone(), replica.clone(), log.clone(), services.clone(), clock.clone()));
         let Err(ended) = leading.await else { return };
         if !<W::Tasks as AsyncRuntime>::is_panic(&ended) {
             return;
@@ -124,15 +119,15 @@ async fn lead<W: World, S: Service>(
     host: Arc<ServiceHost<W, S>>,
     replica: Arc<Replica<S, LeaderMessage>>,
     log: Log<W>,
-    LeaderSettings { config, max_age }: LeaderSettings,
+    services: Arc<Services<W>>,
     clock: TermClock<W>,
 ) {
     let mut clock = clock.lock().await;
     let rng = log.env().rng.clone();
     let draw = move || rng.next_u64();
     let mut executor = Executor::new(host.service.clone(), Place::default(), State::default(), log.limits(), draw)
-        .max_age(max_age)
-        .auto_redrive(config.auto_redrive.clone());
+        .max_age(services.registry.max_ages.get(S::NAME).copied())
+        .auto_redrive(services.registry.config.auto_redrive.clone());
     while !log.is_stopping() && host.is_current(&replica) {
         W::sleep(RETRY_PAUSE).await;
         let partition = match log.partition(S::NAME, replica.partition) {
@@ -151,7 +146,7 @@ async fn lead<W: World, S: Service>(
         if !host.is_current(&replica) {
             return;
         }
-        let reason = lead_term(&host, &config, &replica, &log, (&partition, term), &mut executor, &mut clock).await;
+        let reason = lead_term(&host, &services, &replica, &log, (&partition, term), &mut executor, &mut clock).await;
         replica.close_mailbox();
         // Free the old state. It holds on to tables that newer checkpoints have replaced.
         executor.replace_state(State::default());
@@ -161,7 +156,7 @@ async fn lead<W: World, S: Service>(
 
 async fn lead_term<W: World, S: Service>(
     host: &ServiceHost<W, S>,
-    config: &ServiceConfig,
+    services: &Arc<Services<W>>,
     replica: &Arc<Replica<S, LeaderMessage>>,
     log: &Log<W>,
     (partition, term): (&Partition<W>, Term),
@@ -178,11 +173,13 @@ async fn lead_term<W: World, S: Service>(
     let now = W::now();
     let time = match clock.take() {
         Some((of, time)) if of == term => time,
-        _ => LeaderClock::new(log, executor.state().time()),
+        _ => LeaderClock::new(log, executor.state().time(), services.registry.time_floor.clone()),
     };
     let time = &mut clock.insert((term, time)).1;
     let name = partition.name();
     let timers = host.loops.register(format!("{name} timers"), false);
+    let config = &services.registry.config;
+    let effects = Effects::new(services.clone(), mailbox.clone());
     let context = ReaderContext { name, log: log.clone(), mailbox, loops: host.loops.clone(), backoff: config.backoff };
     let mut leader = Leader {
         keep: config.keep,
@@ -193,6 +190,9 @@ async fn lead_term<W: World, S: Service>(
         writer,
         reporter: host.loops.register(loop_name::<S>(replica.partition), false),
         timers,
+        effects,
+        has_set_schedules: false,
+        topics: &host.topics,
         sources: Sources::new(context, cursors),
         commands: VecDeque::new(),
         in_flight: VecDeque::new(),
@@ -295,6 +295,10 @@ struct Leader<'a, W: World, S: Service> {
     /// Reports the status of this loop; `timers` reports whether timers are late.
     reporter: LoopReporter<W>,
     timers: LoopReporter<W>,
+    effects: Effects<W>,
+    has_set_schedules: bool,
+    /// The topics that the service reads.
+    topics: &'a [String],
     sources: Sources<W>,
     commands: VecDeque<(pb::CommandCall, Waiter, OwnedSemaphorePermit)>,
     in_flight: InFlight,
@@ -331,7 +335,7 @@ impl<W: World, S: Service> Leader<'_, W, S> {
             format: self.log.format(),
         };
         let can_wait = executor.can_wait();
-        let sources = || topics.iter().filter(|topic| S::LISTENS.contains(&topic.name.as_str()));
+        let sources = || topics.iter().filter(|topic| self.topics.contains(&topic.name));
         self.holds_retention = sources().any(|topic| topic.retention != Retention::ALL);
         for topic in sources() {
             for number in 0..topic.partitions.len() as u32 {
@@ -354,6 +358,7 @@ impl<W: World, S: Service> Leader<'_, W, S> {
         match message {
             LeaderMessage::Command { call, waiter, permit } => self.commands.push_back((call, waiter, permit)),
             LeaderMessage::Events(events) => self.sources.push(events),
+            LeaderMessage::Effect(attempt) => self.effects.ended.push_back(attempt),
         }
     }
 
@@ -380,6 +385,9 @@ impl<W: World, S: Service> Leader<'_, W, S> {
         if self.fill(executor, now) == StepResult::Poison {
             return Err(TermEnd("an input failed, and the leader state with it".into()));
         }
+        if !self.is_paused {
+            self.effects.start(executor.state(), self.replica, now);
+        }
         let late = self.sources.cursors_due_in().is_some_and(|left| left.is_zero());
         let is_due = match self.is_paused {
             false => !executor.is_empty() || late || self.needs_empty_batch(now),
@@ -390,7 +398,7 @@ impl<W: World, S: Service> Leader<'_, W, S> {
             return Ok(false);
         }
         self.propose(executor).await?;
-        Ok(!self.sources.is_empty() || !self.commands.is_empty())
+        Ok(!self.sources.is_empty() || !self.effects.ended.is_empty() || !self.commands.is_empty())
     }
 
     /// Whether a batch has to be written without any input. Idempotency keys expire by the time that passes within a
@@ -429,9 +437,12 @@ impl<W: World, S: Service> Leader<'_, W, S> {
         StepResult::Added
     }
 
-    /// Executes the inputs that come from the log: unblocked inputs, events, timers, and retries of dead letters that
-    /// are due.
+    /// Executes the inputs that come from the log: unblocked inputs, results of effects, events, timers, and retries of
+    /// dead letters that are due.
     fn fill_from_log(&mut self, executor: &mut Executor<S>, now: Timestamp) -> StepResult {
+        if !std::mem::replace(&mut self.has_set_schedules, true) {
+            executor.set_schedules();
+        }
         while !executor.is_full() {
             match executor.execute_unblocked() {
                 Some(StepResult::Poison) => return StepResult::Poison,
@@ -439,7 +450,7 @@ impl<W: World, S: Service> Leader<'_, W, S> {
                 None => break,
             }
         }
-        if self.sources.fill(executor) == StepResult::Poison {
+        if self.effects.fill(executor) == StepResult::Poison || self.sources.fill(executor) == StepResult::Poison {
             return StepResult::Poison;
         }
         while !executor.is_full() {
@@ -580,7 +591,7 @@ impl<W: World, S: Service> Leader<'_, W, S> {
         if let Some(left) = self.sources.cursors_due_in() {
             wake = wake.min(left);
         }
-        if let Some(due) = executor.state().next_due() {
+        if let Some(due) = executor.state().next_due().into_iter().chain(self.effects.next_due).min() {
             let now = self.time.now(self.log);
             wake = wake.min(Duration::from_micros(due.saturating_sub(now.0)));
         }

@@ -4,6 +4,10 @@ use corduroy_log::{
     world::{InstantOf, World},
 };
 use openraft_rt::Instant;
+use std::sync::Arc;
+
+/// Returns a time that log time must have reached. With it, a simulation skips hours.
+pub(crate) type TimeFloor = Arc<dyn Fn() -> Timestamp + Send + Sync>;
 
 /// Log time may run faster or slower than the monotonic clock by one part in this many (10%) to approach the wall
 /// clock.
@@ -35,12 +39,13 @@ pub struct LeaderClock<W: World> {
     time: LogTime,
     /// When `time` was last advanced.
     advanced_at: InstantOf<W>,
+    floor: Option<TimeFloor>,
 }
 
 impl<W: World> LeaderClock<W> {
     /// Starts at the time of the log's last batch, or at the wall clock if that is later.
-    pub fn new(log: &Log<W>, last: Timestamp) -> Self {
-        LeaderClock { time: LogTime::new(last, log.wall_clock()), advanced_at: W::now() }
+    pub fn new(log: &Log<W>, last: Timestamp, floor: Option<TimeFloor>) -> Self {
+        LeaderClock { time: LogTime::new(last, log.wall_clock()), advanced_at: W::now(), floor }
     }
 
     /// The current log time.
@@ -51,7 +56,10 @@ impl<W: World> LeaderClock<W> {
         // nothing.
         if passed >= 100 {
             self.advanced_at = now;
-            return self.time.advance(passed, log.wall_clock());
+            self.time.advance(passed, log.wall_clock());
+        }
+        if let Some(floor) = &self.floor {
+            self.time.0 = self.time.0.max(floor().0);
         }
         self.time.advance(0, None)
     }

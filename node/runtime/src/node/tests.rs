@@ -36,23 +36,32 @@ struct Notes<const N: usize = 0>;
 /// Reads [`Notes`], and a topic that does not exist.
 type Reader = Notes<1>;
 
-impl<const N: usize> Service for Notes<N> {
+impl<const N: usize> crate::service::Contract for Notes<N> {
     const NAME: &'static str = ["notes", "reader", "Notes", "none", "alerts", "other", "lost"][N];
-    const LISTENS: &'static [&'static str] = match N {
-        1 => &["notes", "signups"],
-        6 => &["Bad Name"],
-        _ => &[],
-    };
-    type State = String;
-    type Partition = ();
-    type Event = String;
     type Command = String;
+    type Event = String;
+    type State = String;
     type Reply = ();
+}
+
+impl<const N: usize> Service for Notes<N> {
+    type Partition = ();
+
+    fn sources(&self, on: &mut crate::service::Sources<Self>) {
+        match N {
+            1 => {
+                on.events::<Notes>(|_, _| {});
+                on.topic::<String>("signups", |_, _| {});
+            }
+            6 => on.topic::<String>("Bad Name", |_, _| {}),
+            _ => {}
+        }
+    }
 
     fn decide(&self, _: &Head<'_, Self>, input: Input<'_, Self>, cx: &mut Decide<'_, Self>) -> Result<(), Refusal> {
         match input.command.is_empty() {
             true => cx.fault("an empty note"),
-            false => cx.emit(input.key, input.command.clone()),
+            false => cx.emit(input.command.clone()),
         }
         Ok(())
     }
@@ -407,7 +416,7 @@ fn each_service_that_listens_has_a_setting_for_the_age_of_events() {
 }
 
 #[test]
-fn source_that_is_no_service_is_a_warning() {
-    let warnings = Node::builder().service(Notes::<0>).service(Reader::default()).check().expect("no error");
-    assert!(matches!(&warnings[..], [warning] if warning.contains("reader listens to signups")), "{warnings:?}");
+fn missing_service_among_the_sources_is_a_warning() {
+    let warnings = Node::builder().service(Reader::default()).check().expect("no error");
+    assert!(matches!(&warnings[..], [warning] if warning.contains("reader listens to notes")), "{warnings:?}");
 }

@@ -74,7 +74,7 @@ pub(crate) struct DeadLetterDetail {
 
 #[derive(Debug, Serialize, JsonSchema)]
 struct Input {
-    /// `event` if it could not be decoded, otherwise `command`.
+    /// `event` if it could not be decoded, otherwise `effect` or `command`.
     kind: &'static str,
     name: String,
     data: Value,
@@ -89,7 +89,7 @@ impl DeadLetter {
             offset: source.offset,
             at: source.time,
         });
-        let parked = parked.get(input.key.as_str()).copied().unwrap_or_default();
+        let parked = parked.get(input.key.as_str()).copied().filter(|_| input.effect.is_none()).unwrap_or_default();
         DeadLetter {
             id: id_of(at, letter.id),
             service: at.service.to_owned(),
@@ -112,8 +112,11 @@ impl DeadLetter {
     /// Decodes its input: the event if it was not turned into a command, otherwise the command.
     pub(crate) fn decode(&self, call: &Call, input: &pb::Input) -> Content {
         let topic = self.source.as_ref().map_or("", |source| source.topic.as_str());
+        if let Some(effect) = &input.effect {
+            return Content::of_effect(&effect.name, &input.command);
+        }
         match &input.event {
-            Some(event) => call.services().decoder(topic).event(event),
+            Some(event) => call.services().decoder(topic).event(&event.value),
             None => call.services().decoder(&self.service).command(&input.command),
         }
     }
@@ -230,7 +233,13 @@ pub(crate) async fn find(call: &Call, id: &str) -> Result<(DeadLetter, pb::Input
 
 pub(crate) async fn one(request: Arc<HttpCall>) -> Result<Answer, Problem> {
     let (letter, input) = find(&request.call, request.param("id")).await?;
-    let kind = if input.event.is_some() { "event" } else { "command" };
+    let kind = if input.event.is_some() {
+        "event"
+    } else if input.effect.is_some() {
+        "effect"
+    } else {
+        "command"
+    };
     let message = letter.decode(&request.call, &input);
     Ok(Answer::json(&DeadLetterDetail { letter, input: Input { kind, name: message.name, data: message.data } }))
 }

@@ -37,7 +37,7 @@ impl Operators for GrpcCalls {
         let (call, asked) = self.read(request)?;
         let get = async {
             let (found, input) = letters::find(&call, &asked.letter_id).await?;
-            let input = content(found.decode(&call, &input), input.event.unwrap_or(input.command));
+            let input = content(found.decode(&call, &input), input.event.map_or(input.command, |event| event.value));
             Ok(pb::DeadLetter { input: Some(input), ..letter(found) })
         };
         reply(&call, get).await
@@ -87,6 +87,7 @@ impl Operators for GrpcCalls {
             let found = timers::earliest(&call, service.as_deref(), key.as_deref(), limit).await?;
             let timer = |found: timers::Timer| pb::Timer {
                 timer_id: found.id,
+                name: found.name,
                 service: found.service,
                 key: found.key,
                 due: instant(found.due),

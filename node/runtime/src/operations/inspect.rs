@@ -77,6 +77,8 @@ pub(crate) fn cause_text(at: &ServicePartition<'_>, cause: &Cause) -> String {
         }
         Cause::Source(source) => format!("{}/{} at {}", source.topic, source.partition, source.offset),
         Cause::Timer(id) => format!("timer {}", letters::id_of(at, *id)),
+        Cause::Effect(id) => format!("effect {}", letters::id_of(at, *id)),
+        Cause::Schedule(_) => "schedule".into(),
         Cause::Parked(key) => format!("input that was blocked by a dead letter of {key}"),
         Cause::Redrive(redrive) => format!("retry of dead letter {}", letters::id_of(at, redrive.letter)),
         Cause::Discard(discard) => format!("discard of dead letter {}", letters::id_of(at, discard.letter)),

@@ -1,8 +1,9 @@
-//! Lists the pending timers of all services.
+//! Lists the pending timers and effects of all services.
 use super::partitions_of;
 use crate::http::{Answer, Call, HttpCall, Problem, pages};
+use crate::service::Content;
 use bytes::Bytes;
-use corduroy_proto::runtime::query_call;
+use corduroy_proto::runtime::{self as pb, query_call};
 use futures::future;
 use schemars::JsonSchema;
 use serde::Serialize;
@@ -15,11 +16,13 @@ pub(crate) struct Timer {
     pub id: String,
     pub service: String,
     pub key: String,
+    /// Its name, its schedule, or the attempts of an effect, for people.
+    pub name: String,
     /// Log time at which it fires, in microseconds since 1970.
     #[serde(serialize_with = "crate::http::time::serialize")]
     #[schemars(with = "String")]
     pub due: u64,
-    /// Name of the command that it sends to its service.
+    /// Name of the command that it sends to its service, or of the effect.
     pub command: String,
     /// The fields of the command.
     pub data: Value,
@@ -50,10 +53,14 @@ pub(crate) async fn earliest(
     timers.retain(|(_, timer)| key.is_none_or(|key| timer.key == key));
     timers.sort_by_key(|(_, timer)| timer.due);
     let shown = timers.into_iter().take(limit).map(|(at, timer)| {
-        let command = call.services().decoder(at.service).command(&timer.command);
+        let command = match &timer.effect {
+            Some(effect) => Content::of_effect(&effect.name, &timer.command),
+            None => call.services().decoder(at.service).command(&timer.command),
+        };
         Timer {
             id: format!("{}-{}-{}", at.service, at.partition, timer.id),
             service: at.service.to_owned(),
+            name: name_of(&timer),
             due: timer.due,
             command: command.name,
             data: command.data,
@@ -62,4 +69,15 @@ pub(crate) async fn earliest(
         }
     });
     Ok(shown.collect())
+}
+
+fn name_of(timer: &pb::Timer) -> String {
+    match &timer.effect {
+        Some(_) if timer.tries == 0 => "effect".into(),
+        Some(effect) => format!("effect, attempt {} after: {}", timer.tries + 1, effect.error),
+        None if timer.name.is_empty() => "retry".into(),
+        None if timer.schedule.is_empty() => timer.name.clone(),
+        None if timer.name.starts_with('_') => timer.schedule.clone(),
+        None => format!("{}: {}", timer.name, timer.schedule),
+    }
 }

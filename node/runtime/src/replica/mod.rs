@@ -3,7 +3,7 @@ pub(crate) mod aggregates;
 pub(crate) mod commands;
 pub(crate) mod state;
 use self::{commands::CommandHistory, state::State};
-use crate::service::{Service, Ticket};
+use crate::service::{Service, Storable as _, Ticket};
 use bytes::Bytes;
 use corduroy_log::{
     CommittedEntry, ContentError, Halt, LogError, Machine, MachineImage, Record, Table, decode_exact,
@@ -154,11 +154,17 @@ impl<S: Service, M> Replica<S, M> {
     }
 }
 
+/// Sees each entry that a replica applies, with its service and partition. For simulations.
+pub(crate) type Observer = Arc<dyn Fn(&'static str, u32, &CommittedEntry<'_>) + Send + Sync>;
+
 /// Applies a partition's log to its [`Replica`]. The log drops it when it closes the partition.
 pub(crate) struct ReplicaMachine<W, S: Service, M> {
     replica: Arc<Replica<S, M>>,
     /// How long this node is configured to keep answers. Older commands may have been given more time.
     pub(crate) keeps_answers: Option<Duration>,
+    /// The topics that the service reads.
+    pub(crate) sources: Vec<String>,
+    pub(crate) observer: Option<Observer>,
     /// Dropped together with this machine.
     _guard: Box<dyn Send>,
     world: PhantomData<W>,
@@ -166,7 +172,14 @@ pub(crate) struct ReplicaMachine<W, S: Service, M> {
 
 impl<W, S: Service, M> ReplicaMachine<W, S, M> {
     pub(crate) fn new(replica: Arc<Replica<S, M>>, guard: impl Send + 'static) -> Self {
-        ReplicaMachine { replica, keeps_answers: None, _guard: Box::new(guard), world: PhantomData }
+        ReplicaMachine {
+            replica,
+            keeps_answers: None,
+            sources: Vec::new(),
+            observer: None,
+            _guard: Box::new(guard),
+            world: PhantomData,
+        }
     }
 }
 
@@ -224,7 +237,7 @@ impl<S: Service, M> Inner<S, M> {
 
 /// Decodes the event in a record, and the key it was emitted for. The error says why this build cannot apply it.
 pub(crate) fn decode_event<S: Service>(record: &Record) -> Result<(&str, S::Event), String> {
-    let event = S::Event::decode(record.value.clone()).map_err(|error| error.to_string())?;
+    let event = S::Event::from_stored(&record.value)?;
     let key = std::str::from_utf8(record.key.as_deref().unwrap_or_default()).map_err(|error| error.to_string())?;
     if !S::knows(&event) {
         return Err(format!("a kind of event that this build does not know, for key {key:?}"));
@@ -238,7 +251,7 @@ fn command_of(step: &pb::Step) -> Option<&pb::CommandCause> {
         Cause::Command(command) => Some(command),
         Cause::Redrive(redrive) => redrive.command.as_ref(),
         Cause::Discard(discard) => discard.command.as_ref(),
-        Cause::Source(_) | Cause::Timer(_) | Cause::Parked(_) => None,
+        Cause::Source(_) | Cause::Timer(_) | Cause::Parked(_) | Cause::Effect(_) | Cause::Schedule(_) => None,
     }
 }
 
@@ -270,6 +283,9 @@ fn with_position(answer: pb::Answer, replayed: bool, end: u64) -> pb::ServiceAns
 
 impl<W: World, S: Service, M: Send + 'static> Machine for ReplicaMachine<W, S, M> {
     fn apply(&mut self, entry: CommittedEntry<'_>) {
+        if let Some(observer) = &self.observer {
+            observer(S::NAME, self.replica.partition, &entry);
+        }
         let applied = self.replica.lock().apply(entry);
         match applied {
             Ok(released) => {
@@ -321,7 +337,7 @@ impl<W: World, S: Service, M: Send + 'static> Machine for ReplicaMachine<W, S, M
     }
 
     fn listens_to(&self, topic: &str) -> bool {
-        S::LISTENS.contains(&topic)
+        self.sources.iter().any(|source| source == topic)
     }
 
     fn indexed_state(&self) -> Option<Arc<dyn IndexedState>> {
@@ -339,19 +355,16 @@ fn restore<S: Service>(encoded: &[u8], table: Option<Table>) -> Result<(State<S>
 #[cfg(test)]
 pub(crate) mod tests {
     use super::*;
-    use crate::service::{At, Decide, Head, Input, Refusal};
+    use crate::service::{At, Decide, Head, Input, Refusal, contract};
     use tokio::sync::oneshot::error::TryRecvError;
 
     /// A service that does nothing.
     pub(crate) struct Idle;
 
+    contract!(Idle { name: "idle", command: (), event: (), state: () });
+
     impl Service for Idle {
-        const NAME: &'static str = "idle";
-        type State = ();
         type Partition = ();
-        type Event = ();
-        type Command = ();
-        type Reply = ();
 
         fn decide(&self, _: &Head<'_, Self>, _: Input<'_, Self>, _: &mut Decide<'_, Self>) -> Result<(), Refusal> {
             Ok(())

@@ -1,6 +1,6 @@
 //! The state of a service's partition: the result of applying its log. Pure. Clones share memory.
 use super::aggregates::{Aggregates, hash_of};
-use crate::service::{At, Service};
+use crate::service::{At, Service, Storable as _, check_unchanged, checked, encoded};
 use bytes::Bytes;
 use corduroy_log::{Table, TableImage, Timestamp};
 use corduroy_proto::runtime::{self as pb, step::Cause};
@@ -8,6 +8,9 @@ use imbl::{OrdMap, OrdSet, Vector};
 use prost::Message;
 use std::sync::Arc;
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
+
+/// The name of an effect, and that of its queue.
+pub(crate) type EffectQueue = (String, String);
 
 /// The state of a partition.
 ///
@@ -21,7 +24,12 @@ pub(crate) struct State<S: Service> {
     end: u64,
     time: Timestamp,
     timers: OrdMap<u64, Arc<pb::Timer>>,
+    /// Log time and id of each timer that is no effect.
     timers_due: OrdSet<(u64, u64)>,
+    /// The same for effects, by their names and queues.
+    effects_due: OrdMap<EffectQueue, OrdSet<(u64, u64)>>,
+    /// Ids of timers, by name and key.
+    timer_ids: OrdMap<(String, String), u64>,
     next_timer: u64,
     letters: OrdMap<u64, Arc<pb::DeadLetter>>,
     /// Automatic retries of dead letters: log time and number of the letter.
@@ -31,6 +39,8 @@ pub(crate) struct State<S: Service> {
     next_letter: u64,
     parked: OrdMap<Arc<str>, Vector<Arc<pb::Input>>>,
     hash: u64,
+    /// In tests: new values must pass [`check_unchanged`], and `evolve` must repeat its result.
+    pub(crate) is_strict: bool,
 }
 
 impl<S: Service> Clone for State<S> {
@@ -42,6 +52,8 @@ impl<S: Service> Clone for State<S> {
             time: self.time,
             timers: self.timers.clone(),
             timers_due: self.timers_due.clone(),
+            effects_due: self.effects_due.clone(),
+            timer_ids: self.timer_ids.clone(),
             next_timer: self.next_timer,
             letters: self.letters.clone(),
             letters_due: self.letters_due.clone(),
@@ -49,6 +61,7 @@ impl<S: Service> Clone for State<S> {
             next_letter: self.next_letter,
             parked: self.parked.clone(),
             hash: self.hash,
+            is_strict: self.is_strict,
         }
     }
 }
@@ -62,6 +75,8 @@ impl<S: Service> Default for State<S> {
             time: Timestamp::default(),
             timers: OrdMap::new(),
             timers_due: OrdSet::new(),
+            effects_due: OrdMap::new(),
+            timer_ids: OrdMap::new(),
             next_timer: 1,
             letters: OrdMap::new(),
             letters_due: OrdSet::new(),
@@ -69,6 +84,7 @@ impl<S: Service> Default for State<S> {
             next_letter: 1,
             parked: OrdMap::new(),
             hash: 0,
+            is_strict: false,
         }
     }
 }
@@ -79,6 +95,11 @@ impl<S: Service> Default for State<S> {
 pub(crate) struct CorruptState(pub String);
 
 impl<S: Service> State<S> {
+    #[cfg(feature = "testing")]
+    pub(crate) fn strict(self) -> Self {
+        State { is_strict: true, ..self }
+    }
+
     /// The state of an aggregate, stored or seeded ([`Service::seeded`]).
     pub(crate) fn get(&self, key: &str) -> Option<S::State> {
         self.effective(key, self.aggregates.get(key).as_deref())
@@ -92,7 +113,7 @@ impl<S: Service> State<S> {
     fn effective(&self, key: &str, encoded: Option<&[u8]>) -> Option<S::State> {
         // This code has encoded the bytes. Those in a checkpoint were decoded once when it was restored, and those in a
         // table are protected by checksums.
-        let stored = encoded.map(|encoded| S::State::decode(encoded).expect("a state that was encoded"));
+        let stored = encoded.map(|encoded| S::State::from_stored(encoded).expect("a state that was encoded"));
         match S::seeded(&self.partition, key, stored.as_ref()) {
             Some(seeded) => Some(seeded),
             None => stored,
@@ -150,6 +171,29 @@ impl<S: Service> State<S> {
         self.timers_due.iter().filter_map(|(_, id)| self.timers.get(id)).map(|timer| &**timer)
     }
 
+    pub(crate) fn timer(&self, id: u64) -> Option<&Arc<pb::Timer>> {
+        self.timers.get(&id)
+    }
+
+    pub(crate) fn timer_id(&self, name: &str, key: &str) -> Option<u64> {
+        self.timer_ids.get(&(name.to_owned(), key.to_owned())).copied()
+    }
+
+    /// The timers whose names begin with a prefix.
+    pub(crate) fn timers_named(&self, prefix: &'static str) -> impl Iterator<Item = &pb::Timer> {
+        let named = self.timer_ids.range((prefix.to_owned(), String::new())..);
+        named.take_while(move |((name, _), _)| name.starts_with(prefix)).map(|(_, id)| &*self.timers[id])
+    }
+
+    /// The next attempts of the effects in each queue, the earliest first.
+    pub(crate) fn effect_queues(&self) -> impl Iterator<Item = (&EffectQueue, impl Iterator<Item = &Arc<pb::Timer>>)> {
+        self.effects_due.iter().map(|(queue, due)| (queue, due.iter().map(|(_, id)| &self.timers[id])))
+    }
+
+    pub(crate) fn effects(&self) -> impl Iterator<Item = &pb::Timer> {
+        self.effect_queues().flat_map(|(_, timers)| timers).map(|timer| &**timer)
+    }
+
     pub(crate) fn letter(&self, id: u64) -> Option<&Arc<pb::DeadLetter>> {
         self.letters.get(&id)
     }
@@ -193,7 +237,7 @@ impl<S: Service> State<S> {
         for (at, number) in [self.time.0, self.next_timer, self.next_letter, sum].into_iter().enumerate() {
             counters[at * 8..at * 8 + 8].copy_from_slice(&number.to_le_bytes());
         }
-        xxh3_64_with_seed(&counters, xxh3_64(&self.partition.encode_to_vec()))
+        xxh3_64_with_seed(&counters, xxh3_64(&encoded(&self.partition)))
     }
 
     /// Applies an event to the aggregates it concerns, and to the state of the partition.
@@ -201,14 +245,40 @@ impl<S: Service> State<S> {
         self.apply_event_to(None, key, event);
     }
 
+    /// Like [`State::apply_event`], for an event that is not in the log yet. Panics if a state cannot be stored.
+    pub(crate) fn apply_new_event(&mut self, key: &str, event: &S::Event) {
+        let twin = (self.is_strict && !S::State::IS_LOSSLESS).then(|| self.clone());
+        self.evolve(None, key, event, checked);
+        if let Some(mut twin) = twin {
+            twin.evolve(None, key, event, |state| {
+                check_unchanged(state).unwrap_or_else(|why| panic!("{why}"));
+                encoded(state)
+            });
+            assert!(
+                twin.hash() == self.hash(),
+                "`evolve` is not deterministic: {event:?} has made {}/{key} {:?}, and {:?}",
+                S::NAME,
+                self.get(key),
+                twin.get(key)
+            );
+        }
+        if !S::Partition::IS_LOSSLESS {
+            checked(&self.partition);
+        }
+    }
+
     /// Like [`State::apply_event`], but if `one` names an aggregate, the others are not changed.
     pub(crate) fn apply_event_to(&mut self, one: Option<&str>, key: &str, event: &S::Event) {
+        self.evolve(one, key, event, encoded);
+    }
+
+    fn evolve(&mut self, one: Option<&str>, key: &str, event: &S::Event, encode: fn(&S::State) -> Vec<u8>) {
         let at = At { offset: self.end, time: self.time };
         for touched in S::concerns(key, event).into_iter().filter(|touched| one.is_none_or(|one| one == *touched)) {
             let before = self.aggregates.get(touched);
             let mut state = self.effective(touched, before.as_deref());
             S::evolve(&mut state, touched, event, at);
-            self.aggregates.replace(touched, before.as_ref(), state.map(|state| state.encode_to_vec()));
+            self.aggregates.replace(touched, before.as_ref(), state.as_ref().map(encode));
         }
         S::evolve_partition(&mut self.partition, key, event, at);
         self.end += 1;
@@ -243,17 +313,18 @@ impl<S: Service> State<S> {
     /// Applies a step, except for its events.
     pub(crate) fn apply_step(&mut self, step: &pb::Step) {
         match step.cause.as_ref() {
-            Some(Cause::Timer(id)) => self.remove_timer(*id),
+            Some(Cause::Timer(id) | Cause::Effect(id)) => self.remove_timer(*id),
             Some(Cause::Parked(key)) => self.pop_parked(key),
             Some(Cause::Redrive(redrive)) => self.remove_letter(redrive.letter),
             Some(Cause::Discard(discard)) => self.remove_letter(discard.letter),
-            Some(Cause::Command(_) | Cause::Source(_)) | None => {}
+            Some(Cause::Command(_) | Cause::Source(_) | Cause::Schedule(_)) | None => {}
+        }
+        // First, because a new timer may have the name of a cancelled one.
+        for timer in &step.cancelled {
+            self.remove_timer(*timer);
         }
         for timer in &step.timers {
             self.add_timer(timer);
-        }
-        for timer in &step.cancelled {
-            self.remove_timer(*timer);
         }
         for letter in step.dead_letter.iter().chain(&step.dead_letters) {
             let id = if letter.id == 0 { self.next_letter } else { letter.id };
@@ -273,7 +344,13 @@ impl<S: Service> State<S> {
 
     fn insert_timer(&mut self, timer: pb::Timer) {
         self.hash = self.hash.wrapping_add(hash_of("timer", &timer.encode_to_vec()));
-        self.timers_due.insert((timer.due, timer.id));
+        match queue_of(&timer) {
+            Some(queue) => self.effects_due.entry(queue).or_default().insert((timer.due, timer.id)),
+            None => self.timers_due.insert((timer.due, timer.id)),
+        };
+        if !timer.name.is_empty() {
+            self.timer_ids.insert((timer.name.clone(), timer.key.clone()), timer.id);
+        }
         self.timers.insert(timer.id, Arc::new(timer));
     }
 
@@ -281,14 +358,22 @@ impl<S: Service> State<S> {
         if let Some(timer) = self.timers.remove(&id) {
             self.hash = self.hash.wrapping_sub(hash_of("timer", &timer.encode_to_vec()));
             self.timers_due.remove(&(timer.due, id));
+            self.timer_ids.remove(&(timer.name.clone(), timer.key.clone()));
+            if let Some(queue) = queue_of(&timer) {
+                let due = &mut self.effects_due[&queue];
+                due.remove(&(timer.due, id));
+                if due.is_empty() {
+                    self.effects_due.remove(&queue);
+                }
+            }
         }
     }
 
     fn add_letter(&mut self, letter: pb::DeadLetter) {
         self.hash = self.hash.wrapping_add(hash_of("letter", &letter.encode_to_vec()));
-        let key: Arc<str> = letter.input.as_ref().map_or("", |input| &input.key).into();
-        let count = self.blocked.get(&key).copied().unwrap_or_default();
-        self.blocked.insert(key, count + 1);
+        if let Some(key) = blocked_key(&letter) {
+            *self.blocked.entry(key).or_default() += 1;
+        }
         if letter.again != 0 {
             self.letters_due.insert((letter.again, letter.id));
         }
@@ -299,7 +384,7 @@ impl<S: Service> State<S> {
         if let Some(letter) = self.letters.remove(&id) {
             self.hash = self.hash.wrapping_sub(hash_of("letter", &letter.encode_to_vec()));
             self.letters_due.remove(&(letter.again, id));
-            let key: Arc<str> = letter.input.as_ref().map_or("", |input| &input.key).into();
+            let Some(key) = blocked_key(&letter) else { return };
             match self.blocked.get(&key).copied() {
                 Some(count) if count > 1 => drop(self.blocked.insert(key, count - 1)),
                 _ => drop(self.blocked.remove(&key)),
@@ -339,7 +424,7 @@ impl<S: Service> State<S> {
             time: self.time.0,
             aggregates: self.aggregates.recent().map(aggregate).collect(),
             sum: self.aggregates.sum(),
-            partition: self.partition.encode_to_vec().into(),
+            partition: encoded(&self.partition).into(),
             timers: self.timers.values().map(|timer| (**timer).clone()).collect(),
             next_timer: self.next_timer,
             letters: self.letters().cloned().collect(),
@@ -359,7 +444,7 @@ impl<S: Service> State<S> {
 
     /// Restores the state from a checkpoint and its table.
     pub(crate) fn decode(encoded: &pb::ServiceState, table: Option<Table>) -> Result<Self, CorruptState> {
-        let partition = S::Partition::decode(encoded.partition.clone());
+        let partition = S::Partition::from_stored(&encoded.partition);
         let mut state = State {
             partition: partition.map_err(|error| CorruptState(format!("state of the partition: {error}")))?,
             end: encoded.end,
@@ -368,7 +453,7 @@ impl<S: Service> State<S> {
             ..State::<S>::default()
         };
         for pb::StoredAggregate { key, state: bytes, removed } in &encoded.aggregates {
-            S::State::decode(bytes.clone()).map_err(|error| CorruptState(format!("aggregate {key:?}: {error}")))?;
+            S::State::from_stored(bytes).map_err(|error| CorruptState(format!("aggregate {key:?}: {error}")))?;
             if !state.aggregates.restore_row(key, (!removed).then_some(bytes)) {
                 return Err(CorruptState(format!("aggregate {key:?} is stored twice")));
             }
@@ -392,4 +477,13 @@ impl<S: Service> State<S> {
         }
         Ok(state)
     }
+}
+
+fn queue_of(timer: &pb::Timer) -> Option<EffectQueue> {
+    timer.effect.as_ref().map(|effect| (effect.name.clone(), effect.queue.clone()))
+}
+
+/// Effects have no order, so their dead letters block nothing.
+fn blocked_key(letter: &pb::DeadLetter) -> Option<Arc<str>> {
+    letter.input.as_ref().filter(|input| input.effect.is_none()).map(|input| input.key.as_str().into())
 }

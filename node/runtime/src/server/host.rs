@@ -1,10 +1,10 @@
 //! A service on this node, with its replicas.
 use crate::{
-    client::{Replay, ServiceReplay},
+    client::{Replay, ServiceReplay, Services},
     config::StateLimits,
-    leader::{LeaderMessage, LeaderSettings, MAX_WAITING_COMMANDS, loops::LoopMonitor, run_leader},
-    replica::{Replica, ReplicaMachine, state::State},
-    service::{Decoder, Service},
+    leader::{LeaderMessage, MAX_WAITING_COMMANDS, loops::LoopMonitor, run_leader},
+    replica::{Observer, Replica, ReplicaMachine, state::State},
+    service::{Decoder, Service, Sources},
 };
 use corduroy_log::{Log, Machine, world::World};
 use corduroy_proto::runtime as pb;
@@ -21,6 +21,8 @@ pub(crate) struct ServiceHost<W: World, S: Service> {
     pub(crate) service: Arc<S>,
     pub(crate) loops: LoopMonitor<W>,
     partitions: u32,
+    /// The topics that it reads.
+    pub(crate) topics: Vec<String>,
     replicas: Arc<LocalReplicas<S>>,
     pub(super) log: Arc<OnceLock<Log<W>>>,
 }
@@ -67,6 +69,7 @@ impl<W: World, S: Service> ServiceHost<W, S> {
     /// services of the node start.
     pub(crate) fn new(service: Arc<S>, partitions: u32, loops: LoopMonitor<W>, log: Arc<OnceLock<Log<W>>>) -> Self {
         ServiceHost {
+            topics: Sources::of(&*service).topics(),
             service,
             loops,
             partitions,
@@ -97,18 +100,25 @@ pub(crate) type DeadLetters = OrdMap<u64, Arc<pb::DeadLetter>>;
 pub(crate) trait AnyHost<W: World>: Send + Sync {
     fn name(&self) -> &'static str;
     fn partitions(&self) -> u32;
-    fn listens(&self) -> &'static [&'static str];
+    fn listens(&self) -> &[String];
+    /// Those of these topics that it expects to be services.
+    fn peers(&self) -> Vec<&'static str>;
+    /// The error says why the service cannot run.
+    fn check(&self) -> Result<(), String>;
     fn decoder(&self) -> Decoder;
     /// The state of a partition on this node.
-    fn machine(&self, partition: u32, keep: StateLimits) -> Box<dyn Machine>;
+    fn machine(&self, partition: u32, keep: StateLimits, observer: Option<Observer>) -> Box<dyn Machine>;
     /// An empty aggregate, to which events from the log can be applied again.
     fn new_replay(&self, key: &str) -> Box<dyn Replay>;
     /// Starts the leader loops of all partitions that are opened on this node.
-    fn start(self: Arc<Self>, log: Log<W>, settings: LeaderSettings);
+    fn start(self: Arc<Self>, log: Log<W>, services: Arc<Services<W>>);
     fn command(self: Arc<Self>, partition: u32, call: pb::CommandCall) -> BoxFuture<'static, pb::ServiceAnswer>;
     fn query(self: Arc<Self>, partition: u32, call: pb::QueryCall) -> BoxFuture<'static, pb::ServiceAnswer>;
     /// The dead letters of each partition that this node leads.
     fn dead_letters(&self) -> Vec<(u32, DeadLetters)>;
+    /// Adds the same service to a simulated node.
+    #[cfg(feature = "testing")]
+    fn add_to(&self, registry: crate::testing::SimRegistry) -> crate::testing::SimRegistry;
     /// Partition, end offset and state hash of each replica on this node.
     #[cfg(feature = "testing")]
     fn state_hashes(&self) -> Vec<(u32, u64, u64)>;
@@ -126,15 +136,23 @@ impl<W: World, S: Service> AnyHost<W> for ServiceHost<W, S> {
         self.partitions
     }
 
-    fn listens(&self) -> &'static [&'static str] {
-        S::LISTENS
+    fn listens(&self) -> &[String] {
+        &self.topics
+    }
+
+    fn peers(&self) -> Vec<&'static str> {
+        Sources::of(&*self.service).services
+    }
+
+    fn check(&self) -> Result<(), String> {
+        Sources::of(&*self.service).check()
     }
 
     fn decoder(&self) -> Decoder {
         Decoder::of::<S>()
     }
 
-    fn machine(&self, partition: u32, keep: StateLimits) -> Box<dyn Machine> {
+    fn machine(&self, partition: u32, keep: StateLimits, observer: Option<Observer>) -> Box<dyn Machine> {
         let replica = Arc::new(Replica::new(partition, keep.changed_bytes));
         let local = Arc::new((replica.clone(), Arc::new(Semaphore::new(MAX_WAITING_COMMANDS))));
         self.replicas.lock().insert(partition, local.clone());
@@ -142,6 +160,8 @@ impl<W: World, S: Service> AnyHost<W> for ServiceHost<W, S> {
         let guard = OpenReplica { replicas: self.replicas.clone(), local };
         let mut machine = ReplicaMachine::<W, S, LeaderMessage>::new(replica, guard);
         machine.keeps_answers = Some(keep.client_keys);
+        machine.sources.clone_from(&self.topics);
+        machine.observer = observer;
         Box::new(machine)
     }
 
@@ -149,7 +169,7 @@ impl<W: World, S: Service> AnyHost<W> for ServiceHost<W, S> {
         Box::new(ServiceReplay::<S>::new(key))
     }
 
-    fn start(self: Arc<Self>, log: Log<W>, settings: LeaderSettings) {
+    fn start(self: Arc<Self>, log: Log<W>, services: Arc<Services<W>>) {
         drop(W::spawn(async move {
             let mut led: BTreeMap<u32, Arc<Replica<S, LeaderMessage>>> = BTreeMap::new();
             while !log.is_stopping() {
@@ -157,7 +177,7 @@ impl<W: World, S: Service> AnyHost<W> for ServiceHost<W, S> {
                 let before = std::mem::replace(&mut led, open);
                 for (partition, replica) in &led {
                     if before.get(partition).is_none_or(|before| !Arc::ptr_eq(before, replica)) {
-                        drop(W::spawn(run_leader(self.clone(), replica.clone(), log.clone(), settings.clone())));
+                        drop(W::spawn(run_leader(self.clone(), replica.clone(), log.clone(), services.clone())));
                     }
                 }
                 // While this waits, it must not keep the replicas of closed partitions in memory.
@@ -180,6 +200,11 @@ impl<W: World, S: Service> AnyHost<W> for ServiceHost<W, S> {
         let is_led = |partition| log.partition(S::NAME, partition).is_ok_and(|here| here.leader_term().is_some());
         let led = self.local_replicas().into_iter().filter(|replica| is_led(replica.partition));
         led.map(|replica| (replica.partition, replica.with_state(State::letter_map))).collect()
+    }
+
+    #[cfg(feature = "testing")]
+    fn add_to(&self, registry: crate::testing::SimRegistry) -> crate::testing::SimRegistry {
+        registry.shared_service(self.service.clone(), self.partitions)
     }
 
     #[cfg(feature = "testing")]
@@ -210,10 +235,10 @@ mod tests {
     #[test]
     fn replica_is_freed_when_its_partition_is_closed() {
         let host = ServiceHost::<RealWorld, Idle>::new(Arc::new(Idle), 1, LoopMonitor::default(), Arc::default());
-        let closing = host.machine(0, StateLimits::default());
+        let closing = host.machine(0, StateLimits::default(), None);
         let replica = Arc::downgrade(&host.local_replica(0).expect("it is open").0);
         // The partition comes back before its old machine is dropped.
-        let machine = host.machine(0, StateLimits::default());
+        let machine = host.machine(0, StateLimits::default(), None);
         drop(closing);
         assert!(replica.upgrade().is_none());
         assert!(host.local_replica(0).is_some(), "the new replica stays");

@@ -1,15 +1,18 @@
 //! Answers queries from a replica on this node.
-use super::{ServiceHost, events, response_size::take_fitting, unavailable};
+use super::{
+    ServiceHost, events,
+    response_size::{MAX_BYTES, take_fitting},
+    unavailable,
+};
 use crate::{
     index,
     leader::LeaderMessage,
     replica::{Replica, state::State},
-    service::Service,
+    service::{Service, encoded},
 };
 use bytes::Bytes;
 use corduroy_log::{Consistency, Log, LogError, PartitionId, world::World};
 use corduroy_proto::runtime::{self as pb, query_call, service_answer::Outcome};
-use prost::Message as _;
 use std::sync::Arc;
 
 /// Default number of aggregates in an answer. The maximum is ten times this.
@@ -59,8 +62,8 @@ impl<W: World, S: Service> ServiceHost<W, S> {
             Some(query_call::What::Events(events)) => events::read_at(&here, &events.offsets, consistency).await,
             Some(query_call::What::Find(find)) => {
                 let limit = page_size(find.limit);
-                let keys = index::keys(&here, &find, limit, consistency).await?;
-                Ok(index::answer(replica()?, &find, limit, keys))
+                let entries = index::entries(&here, &find, limit, consistency).await?;
+                Ok(index::answer(replica()?, limit, &entries))
             }
             what => {
                 here.offsets(consistency).await?;
@@ -97,11 +100,8 @@ fn answer_from_state<S: Service>(
 ) -> pb::QueryAnswer {
     // Use a copy, which is cheap, so that no entry has to wait until the query is done.
     let state = replica.state();
-    let stored = |(key, state): (String, S::State)| pb::StoredAggregate {
-        key,
-        state: state.encode_to_vec().into(),
-        removed: false,
-    };
+    let stored =
+        |(key, state): (String, S::State)| pb::StoredAggregate { key, state: encoded(&state).into(), removed: false };
     let mut answer = pb::QueryAnswer { end: state.end(), time: state.time().0, ..pb::QueryAnswer::default() };
     match what {
         Some(query_call::What::Get(key)) => {
@@ -114,7 +114,7 @@ fn answer_from_state<S: Service>(
             answer.aggregates = take_fitting(&mut found, limit).0;
             answer.more = found.next().is_some();
         }
-        Some(query_call::What::Partition(_)) => answer.partition = state.partition().encode_to_vec().into(),
+        Some(query_call::What::Partition(_)) => answer.partition = encoded(state.partition()).into(),
         Some(query_call::What::Letters(_)) => {
             answer.letters = state.letters().take(MAX_LETTERS).map(without_payload).collect();
             answer.more = state.letters().nth(MAX_LETTERS).is_some();
@@ -125,13 +125,23 @@ fn answer_from_state<S: Service>(
             answer.parked = parked(&state);
         }
         Some(query_call::What::Timers(_)) => {
-            answer.timers = state.timers().take(MAX_TIMERS).cloned().collect();
-            answer.more = state.timers().nth(MAX_TIMERS).is_some();
+            answer.timers = [fitting_timers(state.timers()), fitting_timers(state.effects())].concat();
+            answer.more = state.timers().chain(state.effects()).nth(answer.timers.len()).is_some();
         }
         // These need the log or a view, too.
         Some(query_call::What::Sources(_) | query_call::What::Find(_) | query_call::What::Events(_)) | None => {}
     }
     answer
+}
+
+/// The first timers, up to a number and a size.
+fn fitting_timers<'a>(timers: impl Iterator<Item = &'a pb::Timer>) -> Vec<pb::Timer> {
+    let mut bytes = 0;
+    let fits = |timer: &&pb::Timer| {
+        bytes += prost::Message::encoded_len(*timer);
+        bytes <= MAX_BYTES
+    };
+    timers.take(MAX_TIMERS).take_while(fits).cloned().collect()
 }
 
 /// Copies a dead letter without its command and event, so that a thousand fit into one answer.

@@ -1,7 +1,6 @@
 //! Shows the stored events, commands and states of a service as JSON.
-use super::Service;
+use super::{Service, Storable as _};
 use base64::{Engine as _, engine::general_purpose::STANDARD};
-use prost::Message;
 use serde::Serialize;
 use serde_json::Value;
 use std::{any::type_name, fmt::Debug};
@@ -9,28 +8,46 @@ use std::{any::type_name, fmt::Debug};
 /// An event, a command or a state as JSON.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Content {
-    /// Of an event or a command: the variant of its `oneof`, such as `SeatHeld`, or else the name of its type. Empty: it
+    /// Of an event or a command: the variant of its enum or `oneof`, such as `SeatHeld`, or else the name of its type. Empty: it
     /// is a state, or cannot be decoded.
     pub name: String,
-    /// Its fields, as its [`Serialize`] writes them. If it cannot be decoded: its bytes in base64.
+    /// Its fields, as its [`Serialize`] writes them. If it cannot be decoded: its bytes, as JSON if they are an object, else in base64.
     pub data: Value,
 }
 
 impl Content {
     fn undecoded(bytes: &[u8]) -> Self {
-        Content { name: String::new(), data: STANDARD.encode(bytes).into() }
+        let object = serde_json::from_slice(bytes).ok().filter(Value::is_object);
+        Content { name: String::new(), data: object.unwrap_or_else(|| STANDARD.encode(bytes).into()) }
+    }
+
+    /// An effect, with its stored data.
+    pub(crate) fn of_effect(name: &str, data: &[u8]) -> Self {
+        Content {
+            name: name.into(),
+            data: serde_json::from_slice(data).unwrap_or_else(|_| Content::undecoded(data).data),
+        }
     }
 
     /// Splits a message into its name and its data. serde writes the variant of an enum as an object with one member.
     fn named<M: Serialize + Debug>(message: &M) -> Option<Self> {
         let data = serde_json::to_value(message).ok()?;
-        let is_variant = |(name, _): &(&String, &Value)| name.starts_with(char::is_uppercase);
+        // `Debug` begins with the name of the variant, however serde writes that.
+        let debug = format!("{message:?}");
+        let variant = debug.split([' ', '(']).next().filter(|name| name.starts_with(char::is_uppercase));
+        let variant = variant.filter(|name| *name != short_name::<M>());
+        if let (Some(_), Value::String(name)) = (variant, &data) {
+            return Some(Content { name: name.clone(), data: Value::Object(Default::default()) });
+        }
+        let is_renamed =
+            |name: &str| variant.is_some_and(|own| own.eq_ignore_ascii_case(&name.replace(['_', '-'], "")));
+        let is_variant = |(name, _): &(&String, &Value)| name.starts_with(char::is_uppercase) || is_renamed(name);
         // prost puts a `oneof` into a field. A map with one entry has the same JSON, but not the same `Debug`.
-        let is_oneof = |(name, _): &(&String, &Value)| format!("{message:?}").contains(&format!("Some({name}("));
+        let is_oneof = |(name, _): &(&String, &Value)| debug.contains(&format!("Some({name}("));
         let in_field = || only_member(only_member(&data)?.1).filter(is_oneof);
         Some(match only_member(&data).filter(is_variant).or_else(in_field) {
             Some((name, data)) => Content { name: name.clone(), data: data.clone() },
-            None => Content { name: short_name::<M>().to_owned(), data },
+            None => Content { name: variant.unwrap_or(short_name::<M>()).to_owned(), data },
         })
     }
 }
@@ -65,10 +82,13 @@ impl Decoder {
     /// The decoder for a service.
     pub fn of<S: Service>() -> Self {
         Decoder {
-            event: |bytes| Content::named(&S::Event::decode(bytes).ok().filter(S::knows)?),
-            command: |bytes| Content::named(&S::Command::decode(bytes).ok()?),
-            state: |bytes| serde_json::to_value(S::State::decode(bytes).ok()?).ok(),
-            is_event: |bytes| S::Event::decode(bytes).is_ok_and(|event| event.encoded_len() == bytes.len()),
+            event: |bytes| Content::named(&S::Event::from_stored(bytes).ok().filter(S::knows)?),
+            command: |bytes| Content::named(&S::Command::from_stored(bytes).ok()?),
+            state: |bytes| serde_json::to_value(S::State::from_stored(bytes).ok()?).ok(),
+            is_event: |bytes| {
+                S::Event::from_stored(bytes)
+                    .is_ok_and(|event| event.to_stored().is_ok_and(|again| again.len() == bytes.len()))
+            },
             event_names: S::event_names,
         }
     }
@@ -107,7 +127,8 @@ impl Decoder {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::service::{At, Decide, Head, Input, Refusal};
+    use crate::service::{At, Decide, Head, Input, Refusal, contract, protobuf};
+    use prost::Message;
     use serde_json::json;
     use std::collections::BTreeMap;
 
@@ -131,13 +152,11 @@ mod tests {
 
     struct Hall;
 
+    protobuf!(Event, Seats);
+    contract!(Hall { name: "hall", command: Seats, event: Event, state: u64, reply: () });
+
     impl Service for Hall {
-        const NAME: &'static str = "hall";
-        type State = u64;
         type Partition = ();
-        type Event = Event;
-        type Command = Seats;
-        type Reply = ();
 
         fn decide(&self, _: &Head<'_, Self>, _: Input<'_, Self>, _: &mut Decide<'_, Self>) -> Result<(), Refusal> {
             Ok(())
@@ -160,7 +179,20 @@ mod tests {
         let content = |name: &str| Content { name: name.into(), data: json!({ "rows": { "A": 2 } }) };
         assert_eq!(decoder.event(&Event { kind: Some(Kind::Held(seats())) }.encode_to_vec()), content("Held"));
         assert_eq!(decoder.command(&seats().encode_to_vec()), content("Seats"), "the key of a map is no variant");
-        assert_eq!(decoder.state(&7_u64.encode_to_vec()).data, 7);
+        assert_eq!(decoder.state(b"7").data, 7);
+    }
+
+    #[test]
+    fn variants_of_serde_have_their_names() {
+        #[derive(Debug, Serialize)]
+        #[serde(rename_all = "snake_case")]
+        enum Door {
+            WideOpen { angle: u8 },
+            Shut,
+        }
+        let named = |door| Content::named(&door).map(|content| format!("{} {}", content.name, content.data));
+        assert_eq!(named(Door::WideOpen { angle: 90 }).as_deref(), Some(r#"wide_open {"angle":90}"#));
+        assert_eq!(named(Door::Shut).as_deref(), Some("shut {}"));
     }
 
     #[test]

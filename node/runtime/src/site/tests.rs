@@ -6,7 +6,7 @@ use crate::{
     console::{Page, PageRequest},
     http::{Answer, Caller, Http, LIVENESS, Problem, ProblemKind, routes},
     security::tests::config,
-    service::{At, Decide, Head, Input, Refusal, Service},
+    service::{At, Decide, Head, Input, Refusal, Service, contract},
     shared::Shared,
     testing::Cluster,
 };
@@ -29,21 +29,18 @@ const TOO_MANY: ProblemKind = ProblemKind::new("too-many", StatusCode::GONE, "To
 /// Sums by name, up to 100.
 struct Sums;
 
+contract!(Sums { name: "sums", command: u64, event: u64, state: u64 });
+
 impl Service for Sums {
-    const NAME: &'static str = "sums";
     const PARTITIONS: u32 = 2;
-    type State = u64;
     type Partition = ();
-    type Event = u64;
-    type Command = u64;
-    type Reply = u64;
 
     fn decide(&self, head: &Head<'_, Self>, input: Input<'_, Self>, cx: &mut Decide<'_, Self>) -> Result<(), Refusal> {
         let sum = head.get(input.key).unwrap_or_default() + input.command;
         if sum > 100 {
             return Err(Refusal::new("too-many", "over 100"));
         }
-        cx.emit(input.key, *input.command);
+        cx.emit(*input.command);
         cx.reply(sum);
         Ok(())
     }

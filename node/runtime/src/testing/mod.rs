@@ -1,4 +1,6 @@
-//! A cluster in the test process, with real files, sockets and syncs: for tests of clients and services.
+//! Tests of services: [`Rules`] without a cluster, a [`Simulation`] with faults, and [`Sim`] for faults of your choice.
+//!
+//! [`Cluster`] is a cluster in the test process, with real files, sockets and syncs: for tests of clients and services.
 //!
 //! ```
 //! # fn main() -> Result<(), Box<dyn std::error::Error>> {
@@ -14,16 +16,20 @@
 //! The nodes use loopback addresses and a temporary directory, which is deleted with the cluster. Their timeouts and
 //! files are small, so that they start and elect quickly. To test crashes and power cuts, use the simulated cluster of
 //! [`Sim`], or start processes.
+#[doc(hidden)]
+pub mod driver;
 pub mod fuzz;
 mod rules;
 mod sim;
+mod simulation;
 
 pub use rules::{Rules, Then};
 pub use sim::{Sim, SimServices};
+pub use simulation::{End, Simulation, Workload};
 
 use crate::{
     Builder, Node, StartError,
-    config::{Listen, NodeConfig, ServiceConfig},
+    config::{Listen, NodeConfig},
 };
 use corduroy_log::{
     ClusterId, Config, NodeAddress, NodeId,
@@ -31,6 +37,8 @@ use corduroy_log::{
 };
 use std::{collections::BTreeMap, error::Error, fmt, io, time::Duration};
 use tempfile::TempDir;
+
+pub(crate) type SimRegistry = crate::Registry<corduroy_log::testing::SimWorld>;
 
 /// Time limit until all nodes are ready.
 const READY_TIMEOUT: Duration = Duration::from_secs(60);
@@ -140,24 +148,6 @@ impl Cluster {
             }
         };
         tokio::time::timeout(READY_TIMEOUT, ready).await.map_err(|_| format!("not ready in {READY_TIMEOUT:?}").into())
-    }
-}
-
-impl NodeConfig {
-    /// A configuration for tests: defaults for services, and at most 5 s for a shutdown.
-    pub fn for_tests(log: Config, listen: Listen) -> Self {
-        NodeConfig {
-            log,
-            join: None,
-            cluster_key: None,
-            security: Default::default(),
-            listen,
-            shutdown_timeout: Duration::from_secs(5),
-            services: ServiceConfig::default(),
-            host_names: Vec::new(),
-            alert_at: 1,
-            log_file: None,
-        }
     }
 }
 

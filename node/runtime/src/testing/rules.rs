@@ -1,55 +1,23 @@
 //! Unit tests for the rules of a service, in the style of *given, when, then*.
 use crate::service::{
-    Head, Input, Origin, PeerEvent, Place, Refusal, Reply, Routes, Service, Ticket, Unreadable, partition_of,
+    Contract, Effect, Head, Input, Origin, Place, Refusal, Reply, Service, Sources, Storable, Ticket, Unreadable,
+    check_unchanged, checked, next_occurrence, partition_of, set_schedules,
 };
 use crate::{
     leader::executor::{Decision, call_decide, retry_timer},
     replica::state::State,
 };
-use bytes::Bytes;
-use corduroy_log::Timestamp;
+use corduroy_log::{NewRecord, Timestamp};
 use corduroy_proto::runtime::{self as pb, step::Cause};
-use prost::Message;
 use std::{fmt, time::Duration};
 
-/// One partition of a service, without a log and without other nodes. Effects of a decision apply immediately.
+/// One partition of a service, without a log and without other nodes. A decision applies immediately. The module
+/// [`service`](crate::service) has an example.
 ///
-/// ```
-/// use corduroy_node::{service::*, testing::Rules};
-///
-/// /// Counts.
-/// struct Counter;
-///
-/// impl Service for Counter {
-///     const NAME: &'static str = "counter";
-///     type State = u64;
-///     type Partition = ();
-///     type Event = u64;
-///     type Command = u64;
-///     type Reply = u64;
-///
-///     fn decide(&self, head: &Head<'_, Self>, input: Input<'_, Self>, cx: &mut Decide<'_, Self>) -> Result<(), Refusal> {
-///         if *input.command == 0 {
-///             return Err(Refusal::new("nothing", "adds nothing"));
-///         }
-///         cx.emit(input.key, *input.command);
-///         cx.reply(head.get(input.key).unwrap_or_default() + input.command);
-///         Ok(())
-///     }
-///
-///     fn evolve(state: &mut Option<u64>, _key: &str, event: &u64, _at: At) {
-///         *state = Some(state.unwrap_or_default() + event);
-///     }
-/// }
-///
-/// let mut rules = Rules::new(Counter).given("a", &[2, 3]);
-/// let then = rules.when("a", &4);
-/// assert_eq!((then.events(), then.reply()), (vec![4], Some(9)));
-/// assert_eq!(rules.when("a", &0).refusal().unwrap().name(), "nothing");
-/// assert_eq!(rules.state("a"), Some(9));
-/// ```
+/// Its methods panic if a message or a state cannot be stored.
 pub struct Rules<S: Service> {
     service: S,
+    sources: Sources<S>,
     place: Place,
     /// Whether [`Rules::at`] has chosen the partition.
     is_placed: bool,
@@ -63,7 +31,8 @@ pub struct Rules<S: Service> {
 pub struct Then<S: Service> {
     ticket: Ticket,
     refusal: Option<Refusal>,
-    events: Vec<(String, Bytes)>,
+    events: Vec<(String, S::Event)>,
+    effects: Vec<pb::Timer>,
     answers: Vec<(Ticket, Result<S::Reply, Refusal>)>,
     positions: Vec<pb::Position>,
     deferred: bool,
@@ -78,11 +47,14 @@ impl<S: Service> Rules<S> {
     /// partition of its key ([`Service::PARTITIONS`]), so a key of another one is a fault, as in a cluster.
     pub fn new(service: S) -> Self {
         let place = Place { partition: 0, partitions: 1, ..Place::default() };
+        let sources = Sources::of(&service);
+        sources.check().unwrap_or_else(|why| panic!("{why}"));
         Rules {
+            sources,
             service,
             place,
             is_placed: false,
-            state: State::default(),
+            state: State::default().strict(),
             now: Timestamp(1_000_000),
             random: 1,
             commands: 0,
@@ -109,7 +81,7 @@ impl<S: Service> Rules<S> {
     /// Applies events to an aggregate.
     pub fn given(mut self, key: &str, events: &[S::Event]) -> Self {
         self.state.set_time(self.now);
-        events.iter().for_each(|event| self.state.apply_event(key, event));
+        events.iter().for_each(|event| self.state.apply_new_event(key, &as_stored(event)));
         self
     }
 
@@ -121,23 +93,29 @@ impl<S: Service> Rules<S> {
         self.decide(key, command, Origin::Client { principal: "" }, 0, Some(Ticket(id)), &pb::Step::default())
     }
 
-    /// Delivers an event of another service. Returns the results of the commands that [`Service::route`] makes from it,
-    /// in order. Each command sees the effects of the one before it.
+    /// Delivers an event of the service `C`. Returns the results of the commands that its source makes from it, in order.
+    ///
+    /// # Panics
+    /// `C` is no source of the service, or the event is invalid.
+    pub fn receive<C: Contract>(&mut self, key: &str, event: &C::Event) -> Vec<Then<S>> {
+        self.receive_at(C::NAME, 0, 0, key, event).unwrap_or_else(|why| panic!("{why}"))
+    }
+
+    /// As [`Rules::receive`], for a record at any position of any topic.
     ///
     /// # Errors
-    /// [`Service::route`] cannot read the event.
-    pub fn receive(
+    /// The record would become a dead letter.
+    pub fn receive_at(
         &mut self,
         topic: &str,
         partition: u32,
         offset: u64,
         key: &str,
-        event: &impl Message,
+        event: &impl Storable,
     ) -> Result<Vec<Then<S>>, Unreadable> {
         let source = pb::SourceCause { topic: topic.into(), partition, offset, time: self.now.0 };
-        let event: Bytes = event.encode_to_vec().into();
-        let event = PeerEvent { source: &source, key, event: &event };
-        let commands = Routes::of(&self.service, &self.place, &event)?.commands;
+        let record = NewRecord::new(checked(event)).with_key(key.to_owned());
+        let commands = self.sources.route(&self.place, &source, &record)?.commands;
         let mut thens = Vec::new();
         for (key, command) in commands {
             thens.push(self.decide(&key, &command, Origin::Peer(&source), 0, None, &pb::Step::default()));
@@ -148,7 +126,10 @@ impl<S: Service> Rules<S> {
     /// Advances the log time and executes, in order, the timers that become due. Also executes inputs that waited
     /// behind a dead letter which is settled now.
     pub fn wait(&mut self, duration: Duration) -> Vec<Then<S>> {
-        let until = Timestamp(self.now.0 + duration.as_micros() as u64);
+        let until = self.now + duration;
+        if let Some(step) = set_schedules(&self.sources, &self.state, &self.place, self.now) {
+            self.state.apply_step(&step);
+        }
         let mut thens = Vec::new();
         loop {
             if let Some(input) = self.state.next_unblocked() {
@@ -157,6 +138,9 @@ impl<S: Service> Rules<S> {
             }
             let Some(timer) = self.state.due_timer(until) else { break };
             self.now = self.now.max(Timestamp(timer.due));
+            if let Some(step) = next_occurrence(&timer, self.now).expect("it was valid before") {
+                self.state.apply_step(&step);
+            }
             let key = timer.key.clone();
             let command = timer.command.clone();
             let tries = timer.tries;
@@ -187,7 +171,7 @@ impl<S: Service> Rules<S> {
 
     /// Executes a stored input.
     fn run(&mut self, input: &pb::Input, cause: Cause) -> Then<S> {
-        let command = S::Command::decode(input.command.clone()).expect("encoded by this service");
+        let command = S::Command::from_stored(&input.command).expect("encoded by this service");
         let origin = input.source.as_ref().map_or(Origin::Timer, Origin::Peer);
         let step = pb::Step { cause: Some(cause), ..pb::Step::default() };
         self.decide(&input.key, &command, origin, input.tries, None, &step)
@@ -220,7 +204,7 @@ impl<S: Service> Rules<S> {
 
     /// Encodes the state as a checkpoint and decodes it again.
     pub fn restored(mut self) -> Self {
-        self.state = State::decode(&self.state.encode(), None).expect("encoded above");
+        self.state = State::decode(&self.state.encode(), None).expect("encoded above").strict();
         self
     }
 
@@ -241,22 +225,29 @@ impl<S: Service> Rules<S> {
             let mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
             mixed ^ (mixed >> 31)
         };
-        let input = Input { key, command, origin, tries };
+        let input = Input { key, command: &as_stored(command), origin, tries };
         let mut place = self.place.clone();
         if !self.is_placed && !S::LOCAL_KEYS {
             place.partitions = S::PARTITIONS;
             place.partition = partition_of(key, S::PARTITIONS);
         }
         let decided = call_decide(&self.service, &self.state, &place, self.now, &mut draw, ticket, input);
-        let Decision { outcome, refusal } = decided;
+        let Decision { mut outcome, refusal, unstorable } = decided;
+        if let Some(why) = unstorable {
+            panic!("{why}");
+        }
         self.state.set_time(self.now);
         for (key, event) in &outcome.events {
-            self.state.apply_event(key, event);
+            self.state.apply_new_event(key, event);
         }
         let head = Head { state: &self.state, place: &place };
+        if refusal.is_none() && outcome.fault.is_none() && !outcome.deferred {
+            // After an explicit reply, which is found first.
+            outcome.answers.extend(ticket.zip(S::implicit_reply(&head, key).map(Reply::Now)));
+        }
         let answer = |reply| match reply {
-            Reply::Now(reply) => Ok(reply),
-            Reply::Later(reply) => Ok(reply(&head)),
+            Reply::Now(reply) => Ok(as_stored(&reply)),
+            Reply::Later(reply) => Ok(as_stored(&reply(&head))),
             Reply::No(refusal) => Err(refusal),
         };
         let answers = outcome.answers.into_iter().map(|(ticket, reply)| (ticket, answer(reply))).collect();
@@ -266,7 +257,7 @@ impl<S: Service> Rules<S> {
                 Origin::Peer(source) => Some(source.clone()),
                 Origin::Client { .. } | Origin::Timer => None,
             };
-            let command = command.encode_to_vec().into();
+            let command = checked(command).into();
             let input = pb::Input { key: key.to_owned(), command, source, tries, ..pb::Input::default() };
             timers.push(retry_timer(&input, self.now, after));
         }
@@ -277,7 +268,8 @@ impl<S: Service> Rules<S> {
         Then {
             ticket: ticket.unwrap_or(Ticket([0; 16])),
             refusal,
-            events: outcome.events.iter().map(|(key, event)| (key.clone(), event.encode_to_vec().into())).collect(),
+            events: outcome.events,
+            effects: step.timers,
             answers,
             positions: outcome.positions,
             deferred: outcome.deferred,
@@ -289,7 +281,20 @@ impl<S: Service> Rules<S> {
     }
 }
 
+/// A value as it is read from the log.
+fn as_stored<T: Storable>(value: &T) -> T {
+    check_unchanged(value).unwrap_or_else(|why| panic!("{why}"));
+    T::from_stored(&checked(value)).expect("it was checked")
+}
+
 impl<S: Service> Then<S> {
+    /// The effects of one type that were asked for. No function is called: send their results with [`Rules::when`].
+    pub fn effects<E: Effect<Service = S>>(&self) -> Vec<E> {
+        let own =
+            self.effects.iter().filter(|timer| timer.effect.as_ref().is_some_and(|effect| effect.name == E::NAME));
+        own.map(|timer| E::from_stored(&timer.command).expect("it was checked")).collect()
+    }
+
     /// The emitted events, in order.
     pub fn events(&self) -> Vec<S::Event> {
         self.keyed_events().into_iter().map(|(_, event)| event).collect()
@@ -297,8 +302,7 @@ impl<S: Service> Then<S> {
 
     /// The emitted events, with the keys of their aggregates.
     pub fn keyed_events(&self) -> Vec<(String, S::Event)> {
-        let decode = |bytes: &Bytes| S::Event::decode(bytes.clone()).expect("encoded by this service");
-        self.events.iter().map(|(key, bytes)| (key.clone(), decode(bytes))).collect()
+        self.events.clone()
     }
 
     /// The reply to the command. `None`: there is none, or the command was refused.

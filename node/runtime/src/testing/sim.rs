@@ -12,7 +12,6 @@ use corduroy_log::{
     testing::{Sim as World, SimCluster, SimWorld, StartError, TaskError},
 };
 use corduroy_proto::runtime::StoredCommand;
-use futures::future::BoxFuture;
 use std::{
     collections::BTreeMap,
     fmt,
@@ -37,8 +36,6 @@ type ReplicaHash = (NodeId, u64, u64);
 /// Bytes of changed state after which a replica writes a table. So small that every run has tables.
 const CHANGES: u64 = 1 << 10;
 
-/// A task that runs on every node.
-type NodeTask = Arc<dyn Fn(Services<SimWorld>) -> BoxFuture<'static, ()> + Send + Sync>;
 /// The services of each node, by its id.
 type Registries = Arc<Mutex<BTreeMap<NodeId, Registry<SimWorld>>>>;
 
@@ -47,23 +44,11 @@ type Registries = Arc<Mutex<BTreeMap<NodeId, Registry<SimWorld>>>>;
 ///
 /// ```
 /// # use corduroy_node::{service::*, testing::Sim};
-/// # #[derive(Default)]
 /// # struct Counter;
-/// # impl Service for Counter {
-/// #     const NAME: &'static str = "counter";
-/// #     type State = u64;
-/// #     type Partition = ();
-/// #     type Event = u64;
-/// #     type Command = u64;
-/// #     type Reply = u64;
-/// #     fn decide(&self, head: &Head<'_, Self>, input: Input<'_, Self>, cx: &mut Decide<'_, Self>) -> Result<(), Refusal> {
-/// #         cx.emit(input.key, *input.command);
-/// #         cx.reply(head.get(input.key).unwrap_or_default() + input.command);
-/// #         Ok(())
-/// #     }
-/// #     fn evolve(state: &mut Option<u64>, _key: &str, event: &u64, _at: At) {
-/// #         *state = Some(state.unwrap_or_default() + event);
-/// #     }
+/// # contract!(Counter { name: "counter", command: u64, event: u64, state: u64 });
+/// # impl Aggregate for Counter {
+/// #     fn decide(&self, _: &u64, amount: u64, cx: &mut Decide<Self>) -> Result<(), Refusal> { Ok(cx.emit(amount)) }
+/// #     fn evolve(sum: &mut u64, amount: &u64) { *sum += amount }
 /// # }
 /// Sim::seed(7).run(async |sim| {
 ///     let cluster = sim.cluster(3, |node| node.service(Counter)).await;
@@ -78,8 +63,6 @@ type Registries = Arc<Mutex<BTreeMap<NodeId, Registry<SimWorld>>>>;
 pub struct SimServices {
     cluster: SimCluster,
     registries: Registries,
-    /// Started with each node. See [`SimServices::background_task`].
-    task: Arc<Mutex<Option<NodeTask>>>,
     /// The next command id.
     ids: Arc<AtomicU64>,
 }
@@ -141,7 +124,7 @@ impl Sim {
             registry.install(config).unwrap_or_else(|error| panic!("node {}: {error}", config.node));
             lock(&created).insert(config.node, registry);
         });
-        let cluster = SimServices { cluster, registries, task: Arc::default(), ids: Arc::new(AtomicU64::new(1)) };
+        let cluster = SimServices { cluster, registries, ids: Arc::new(AtomicU64::new(1)) };
         for node in cluster.cluster.nodes() {
             cluster.restart(node).await;
         }
@@ -155,7 +138,7 @@ impl Sim {
     }
 }
 
-fn lock<T>(shared: &Mutex<T>) -> MutexGuard<'_, T> {
+pub(super) fn lock<T>(shared: &Mutex<T>) -> MutexGuard<'_, T> {
     shared.lock().expect("no thread panics while it holds the lock")
 }
 
@@ -190,10 +173,10 @@ impl SimServices {
         Ok(id)
     }
 
-    /// Starts the same services on a cluster that [`SimCluster::restore`] has created, and waits until it is ready. Tasks
-    /// of [`SimServices::background_task`] are not started there. Kill the old cluster first.
+    /// Starts the same services on a cluster that [`SimCluster::restore`] has created, and waits until it is ready. Kill
+    /// the old cluster first.
     pub async fn start_restored(&self, cluster: SimCluster) -> SimServices {
-        let restored = SimServices { cluster, task: Arc::default(), ..self.clone() };
+        let restored = SimServices { cluster, ..self.clone() };
         for node in restored.cluster.nodes() {
             restored.restart(node).await;
         }
@@ -210,20 +193,6 @@ impl SimServices {
         let registry = self.registry(node).expect("created when the node started");
         let started = self.cluster.sim().spawn_on(node, async move { registry.start(&log) });
         drop(started.await);
-        self.run_task(node);
-    }
-
-    /// Runs a task on every node, now and after each restart, as
-    /// [`Builder::background_task`](crate::Builder::background_task) does.
-    pub fn background_task(&self, task: impl Fn(Services<SimWorld>) -> BoxFuture<'static, ()> + Send + Sync + 'static) {
-        *lock(&self.task) = Some(Arc::new(task));
-        self.cluster.running().into_iter().for_each(|node| self.run_task(node));
-    }
-
-    fn run_task(&self, node: NodeId) {
-        let Some(task) = lock(&self.task).clone() else { return };
-        let services = Services::new(&self.registry(node).expect("created when the node started"));
-        drop(self.cluster.sim().spawn_on(node, task(services)));
     }
 
     /// Kills the process of a node. What it has written stays on its disk.

@@ -18,7 +18,7 @@ use super::{
 use corduroy_node::{
     client::CommandError,
     http::{Answer, Call, HttpCall, Problem, idempotency, partition_name},
-    service::{Service, Ticket},
+    service::{Contract as _, Ticket},
 };
 use corduroy_shop_proto::order::{self as pb, command::Command, state::State};
 use futures::future;

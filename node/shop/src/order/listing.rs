@@ -172,9 +172,9 @@ async fn chunk(
         let behind = stored.last().map(|(key, _)| skip_aliases(key)).filter(|_| more);
         (stored, behind)
     } else {
-        let found = by.iter().map(|by| call.find::<Order>(partition, by, &after, limit));
+        let found = by.iter().map(|by| call.find_in::<Order>(partition, by, &after, limit));
         let found = future::try_join_all(found).await?;
-        let behind = found.iter().filter_map(|found| found.behind.clone()).min();
+        let behind = found.iter().filter_map(|found| found.next.clone()).min();
         (found.into_iter().flat_map(|found| found.aggregates).collect(), behind)
     };
     let customer = match lookup {

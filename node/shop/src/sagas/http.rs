@@ -10,7 +10,7 @@ use corduroy_log::LogError;
 use corduroy_node::{
     client::Services,
     http::{Answer, Call, Chunk, HttpCall, Page, Problem, pages},
-    service::{Service, partition_of},
+    service::{Contract as _, partition_of},
 };
 use corduroy_shop_proto::order::{self as pb, Status, state::State};
 use futures::{StreamExt as _, stream};

@@ -7,7 +7,7 @@ use crate::{
 };
 use arbitrary::Unstructured;
 use corduroy_node::{
-    service::{Place, Service},
+    service::{Contract as _, Place, Service},
     testing::{
         Rules, Then,
         fuzz::{Target, number},
@@ -71,7 +71,7 @@ impl<S: Service> ServiceSim<S> {
     /// Reads the next event of another service. Returns whether there was one.
     fn read<P: Service>(&mut self, peer: &ServiceSim<P>, cursor: &mut usize) -> bool {
         let Some((key, event)) = peer.log.get(*cursor) else { return false };
-        let thens = self.rules.receive(P::NAME, 0, *cursor as u64, key, event).expect("the event can be decoded");
+        let thens = self.rules.receive_at(P::NAME, 0, *cursor as u64, key, event).expect("the event can be decoded");
         *cursor += 1;
         self.append(&thens);
         true

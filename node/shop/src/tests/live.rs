@@ -315,7 +315,7 @@ async fn webhook_is_shown_with_all_pending_calls(live: &LiveNode) {
     ask_of(live.routes.clone(), Method::PATCH, &path, &[], r#"{"state":"paused"}"#).await.is(200);
     let group = |offset| {
         let call = Call { topic: "order".into(), offset, ..Call::default() };
-        GroupReport { group: format!("order-0-{offset}"), calls: vec![call], tried: None }
+        GroupReport { group: format!("order-0-{offset}"), calls: vec![call] }
     };
     let report = Report { groups: (0..1001).map(group).collect(), ..Report::default() };
     let command = webhook::Command { command: Some(webhook::command::Command::Report(report)) };

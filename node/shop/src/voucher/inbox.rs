@@ -5,7 +5,7 @@ use crate::{config::ShopConfig, dates, ids, money};
 use corduroy_node::{
     client::CommandError,
     http::{Answer, Call, HttpCall, Problem, idempotency},
-    service::Service as _,
+    service::Contract as _,
 };
 use corduroy_proto::runtime::extra;
 use corduroy_shop_proto::voucher::{self as pb, command::Command};

@@ -1,7 +1,7 @@
 //! Applies events to subscriptions and groups.
 use super::Webhook;
 use crate::proto::{self as pb, Status, event::Event};
-use corduroy_node::service::{At, Service};
+use corduroy_node::service::{At, Contract as _};
 
 /// Number of latest attempts that a subscription keeps.
 const MAX_ATTEMPTS: usize = 10;
@@ -49,7 +49,7 @@ pub(crate) fn group(state: Option<pb::Group>, event: &Event, at: At) -> Option<p
     let mut group = state.unwrap_or_default();
     // The next call starts without failures.
     let reset = |group: &mut pb::Group| {
-        (group.failed, group.timer, group.due) = (0, 0, 0);
+        (group.failed, group.waits, group.due) = (0, false, 0);
         group.result.clear();
     };
     match event {
@@ -61,10 +61,11 @@ pub(crate) fn group(state: Option<pb::Group>, event: &Event, at: At) -> Option<p
         Event::CallsQueued(queued) => group.calls.extend(queued.calls.iter().cloned()),
         Event::CallFailed(failed) => {
             group.failed = group.failed.saturating_add(1);
-            (group.timer, group.due) = (failed.timer, failed.due);
+            (group.waits, group.due) = (true, failed.due);
             group.result.clone_from(&failed.result);
         }
-        Event::CallDue(_) => (group.timer, group.due) = (0, 0),
+        Event::CallDue(_) => (group.waits, group.due) = (false, 0),
+        Event::CallPostponed(_) => group.waits = true,
         Event::CallDelivered(_) | Event::CallGivenUp(_) => {
             if !group.calls.is_empty() {
                 group.calls.remove(0);

@@ -1,14 +1,13 @@
 //! The webhook service: stores subscriptions, their progress, and the calls to retry.
 //!
 //! ```text
-//!   sender reads topics from a subscription's cursors, calls ──▶ report: ranges read, and calls that failed
+//!   effect `read`: waits for events after the cursors ──▶ report: ranges read, and new calls ──▶ `read` again
 //!                                                                            │
-//!   delivered ◀──2xx── call ◀── 5, 25, 125, 625, 3125 minutes later ◀── group ◀┘
+//!   delivered ◀──2xx── effect `call` ◀── now, and 5, 25, 125, 625, 3125 minutes later ◀── group
 //!                                       after the sixth failure: a dead letter ──redrive──▶ group, for one more call
 //! ```
 //!
-//! An event that is delivered at the first call is not stored here: a subscription has a cursor for each partition it
-//! reads, and reports advance the cursors. A failed call is stored, with a timer for the next attempt.
+//! A failed call is a result of its effect, and the rules retry it: they can pause retries, and keep an order.
 //!
 //! Pending calls are in *groups*. A group of an ordered subscription has all pending calls with one key; any other group
 //! has a single call. Only the first call of a group is made.
@@ -16,6 +15,7 @@
 //! - `subscription`: commands of clients. `retry`: results of calls, retries and dead letters. `evolve`: applies events
 //!   to the state.
 //!
+//! **Invariant**: each subscription has one effect `read`, and each group whose first call is due has one effect `call`.
 //! **Invariant** (INV-35): an event before a cursor was delivered or filtered out, is in a group, or is a dead letter.
 //! **Invariant** (INV-36): a call fails at most six times, and once more after each redrive.
 //! **Invariant** (INV-37): a call in a group is made only after all earlier ones are settled.
@@ -31,7 +31,8 @@ mod tests;
 pub use subscription::MAX_SUBSCRIPTIONS;
 
 use crate::proto::{self as pb, command::Command, event::Event, state::State};
-use corduroy_node::service::{At, Decide, Head, Input, Refusal, Service};
+use corduroy_node::service::{At, Decide, Effect, Head, Input, Refusal, Service, contract, protobuf};
+use serde::{Deserialize, Serialize};
 use std::time::Duration;
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -39,6 +40,9 @@ use xxhash_rust::xxh3::xxh3_64;
 const GROUP: char = '~';
 /// Longer keys of events are replaced by a hash in the names of groups. Bytes.
 const MAX_KEY: usize = 200;
+
+/// Name of the timer for the next attempt of a group.
+const RETRY_TIMER: &str = "retry";
 
 /// The default pauses between failed calls.
 pub(crate) const RETRY: [Duration; 5] = [
@@ -111,15 +115,43 @@ fn topic_tag(call: &pb::Call) -> String {
     if call.topic_id == 0 { String::new() } else { format!("@{}", call.topic_id) }
 }
 
+/// Waits for new events of a subscription.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct ReadEvents;
+
+impl Effect for ReadEvents {
+    const NAME: &'static str = "read";
+    const TIMEOUT: Duration = Duration::MAX;
+    const ATTEMPTS: u32 = u32::MAX;
+    const CONCURRENCY: usize = usize::MAX;
+    type Service = Webhook;
+}
+
+/// Makes the first call of the group with this key.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub(crate) struct MakeCall {
+    pub group: String,
+}
+
+impl Effect for MakeCall {
+    const NAME: &'static str = "call";
+    /// The transport has the time limit, which is a setting.
+    const TIMEOUT: Duration = Duration::MAX;
+    const ATTEMPTS: u32 = u32::MAX;
+    type Service = Webhook;
+
+    fn queue(&self) -> String {
+        subscription_of(&self.group).to_owned()
+    }
+}
+
+protobuf!(pb::Command, pb::Event, pb::State, pb::Reply);
+contract!(Webhook { name: "webhook", command: pb::Command, event: pb::Event, state: pb::State, reply: pb::Reply });
+
 impl Service for Webhook {
-    const NAME: &'static str = "webhook";
     const PARTITIONS: u32 = 1;
 
-    type State = pb::State;
     type Partition = ();
-    type Event = pb::Event;
-    type Command = pb::Command;
-    type Reply = pb::Reply;
 
     fn decide(&self, head: &Head<'_, Self>, input: Input<'_, Self>, cx: &mut Decide<'_, Self>) -> Result<(), Refusal> {
         match &input.command.command {
@@ -127,8 +159,11 @@ impl Service for Webhook {
             Some(Command::Change(change)) => subscription::change(head, input.key, change, cx)?,
             Some(Command::Delete(_)) => subscription::delete(head, input.key, cx)?,
             Some(Command::Test(_)) => subscription::test(head, input.key, cx)?,
-            Some(Command::Report(report)) => retry::report(head, input.key, report, &self.retry, cx)?,
-            Some(Command::Due(due)) => retry::due(head, input.key, due, cx),
+            Some(Command::Report(report)) => retry::report(head, input.key, report, cx).inspect_err(|_| cx.ignore())?,
+            Some(Command::Tried(tried)) => {
+                retry::tried(head, input.key, tried, &self.retry, cx).inspect_err(|_| cx.ignore())?
+            }
+            Some(Command::Due(_)) => change_group(head, input.key, Event::CallDue(pb::CallDue {}), cx),
             Some(Command::Release(_)) => retry::release(head, input.key, cx),
             Some(Command::Again(again)) => retry::again(head, input.key, again, cx),
             None => cx.fault("unknown command type"),
@@ -184,5 +219,25 @@ fn find_group(head: &Head<'_, Webhook>, key: &str) -> Option<pb::Group> {
 }
 
 fn emit(cx: &mut Decide<'_, Webhook>, key: &str, event: Event) {
-    cx.emit(key, pb::Event { event: Some(event) });
+    cx.emit_for(key, pb::Event { event: Some(event) });
+}
+
+fn is_due(group: &pb::Group) -> bool {
+    !group.waits && !group.parked
+}
+
+fn call(group: &str, cx: &mut Decide<'_, Webhook>) {
+    cx.effect_for(subscription_of(group), MakeCall { group: group.to_owned() });
+}
+
+/// Emits the only event of this decision for a group. Asks for a call if one has become due.
+fn change_group(head: &Head<'_, Webhook>, key: &str, event: Event, cx: &mut Decide<'_, Webhook>) {
+    let before = find_group(head, key);
+    let has_effect =
+        before.as_ref().is_some_and(is_due) && !matches!(event, Event::CallDelivered(_) | Event::CallGivenUp(_));
+    let after = evolve::group(before, &event, At { offset: 0, time: cx.now() });
+    if !has_effect && after.as_ref().is_some_and(is_due) {
+        call(key, cx);
+    }
+    emit(cx, key, event);
 }

@@ -1,20 +1,22 @@
-//! Results of calls: reports of the sender, retries and dead letters.
-use super::{Webhook, emit, find, find_group, group_prefix, id_of, subscription_of};
+//! Results of effects: new events, calls, retries and dead letters.
+use super::{
+    RETRY_TIMER, ReadEvents, Webhook, change_group, emit, find, find_group, group_prefix, id_of, is_due,
+    subscription_of,
+};
 use crate::proto::{self as pb, Outcome, command::Command, event::Event};
-use corduroy_node::service::{Decide, Head, NewDeadLetter, Refusal, Service};
+use corduroy_node::service::{Contract as _, Decide, Head, NewDeadLetter, Refusal};
 use corduroy_proto::runtime::SourceCause;
 use std::time::Duration;
 
 /// Maximum pause that a receiver can request with `Retry-After`.
 const MAX_RETRY_AFTER: Duration = Duration::from_secs(30 * 24 * 3600);
 
-/// Applies a report of the sender. It must begin where the last one ended, so if two nodes both believe that they are
-/// the leader, only one of them is accepted.
+/// Queues the calls for new events, and reads on. A report that does not fit the cursors is from a deleted subscription
+/// with the same id.
 pub(crate) fn report(
     head: &Head<'_, Webhook>,
     key: &str,
     report: &pb::Report,
-    retry: &[Duration],
     cx: &mut Decide<'_, Webhook>,
 ) -> Result<(), Refusal> {
     let subscription = find(head, key)?;
@@ -34,70 +36,69 @@ pub(crate) fn report(
         let why = format!("the cursors of {} already belong to topic {} or a later one", new.topic, new.topic_id);
         return Err(Refusal::new("cursor-moved", why));
     }
-    let groups = report.groups.iter().map(|pb::GroupReport { group: name, calls, tried }| {
-        let key = format!("{}{name}", group_prefix(key));
-        let group = find_group(head, &key).unwrap_or_default();
-        let first = group.calls.first().or(calls.first());
-        // A result of any other attempt comes from an earlier leader, and is ignored.
-        let is_first = |tried: &&pb::Tried| (tried.call.as_ref(), tried.failed) == (first, group.failed);
-        (key, calls, tried.as_ref().filter(is_first))
-    });
-    let groups: Vec<_> = groups.collect();
-    let is_delivered = |tried: &&pb::Tried| tried.outcome() == Outcome::Delivered;
-    let all = report.groups.iter().filter_map(|of_group| of_group.tried.as_ref()).filter(is_delivered).count();
-    let counted = groups.iter().filter_map(|(_, _, tried)| *tried).filter(is_delivered).count();
-    let pb::Report { ranges, delivered, attempts, gone, recreated, .. } = report.clone();
-    let delivered = delivered.saturating_sub((all - counted) as u64);
-    emit(cx, key, Event::Reported(pb::Reported { ranges, delivered, attempts, gone, recreated }));
-    for (key, calls, tried) in groups {
-        if !calls.is_empty() {
-            emit(cx, &key, Event::CallsQueued(pb::CallsQueued { calls: calls.clone() }));
-        }
-        if let Some(tried) = tried
-            && let Some(call) = &tried.call
-        {
-            settle(&subscription, &key, call, tried, retry, cx);
-        }
+    let pb::Report { ranges, groups, attempts, recreated } = report.clone();
+    emit(cx, key, Event::Reported(pb::Reported { ranges, attempts, recreated, ..pb::Reported::default() }));
+    for pb::GroupReport { group, calls } in groups {
+        change_group(head, &format!("{}{group}", group_prefix(key)), Event::CallsQueued(pb::CallsQueued { calls }), cx);
     }
+    cx.effect(ReadEvents);
     Ok(())
 }
 
 /// Applies the result of the first call of a group.
-fn settle(
-    subscription: &pb::Subscription,
-    key: &str,
-    call: &pb::Call,
+pub(crate) fn tried(
+    head: &Head<'_, Webhook>,
+    id: &str,
     tried: &pb::Tried,
     retry: &[Duration],
     cx: &mut Decide<'_, Webhook>,
-) {
+) -> Result<(), Refusal> {
+    let subscription = find(head, id)?;
+    let key = &tried.group;
+    let Some(group) = find_group(head, key).filter(is_due) else { return Ok(()) };
+    let outcome = tried.outcome();
+    let is_resumed = outcome == Outcome::Skipped && subscription.status() == pb::Status::Active;
+    let Some(call) = group.calls.first().filter(|first| tried.call.as_ref() == Some(*first) && !is_resumed) else {
+        // The state has changed since the effect read it.
+        super::call(key, cx);
+        return Ok(());
+    };
     let result = tried.result.clone();
+    if outcome != Outcome::Skipped {
+        let reported = pb::Reported {
+            attempts: vec![pb::Attempt { id: id_of(call), at: cx.now().0, result: result.clone() }],
+            delivered: u64::from(outcome == Outcome::Delivered),
+            gone: outcome == Outcome::Gone,
+            ..pb::Reported::default()
+        };
+        emit(cx, id, Event::Reported(reported));
+    }
     // Neither a test nor a redriven call is retried.
     let is_test = call.topic == Webhook::NAME;
-    let pause = retry.get(tried.failed as usize).filter(|_| !is_test && call.redriven == 0);
-    match (tried.outcome(), pause) {
-        (Outcome::Delivered, _) => emit(cx, key, Event::CallDelivered(pb::CallDelivered {})),
-        (Outcome::Gone, _) => {}
+    let pause = retry.get(group.failed as usize).filter(|_| !is_test && call.redriven == 0);
+    let event = match (outcome, pause) {
+        (Outcome::Delivered, _) => Event::CallDelivered(pb::CallDelivered {}),
+        (Outcome::Gone | Outcome::Skipped, _) => Event::CallPostponed(pb::CallPostponed {}),
         (Outcome::Failed, Some(pause)) => {
-            let pause = (*pause).max(Duration::from_micros(tried.retry_after).min(MAX_RETRY_AFTER));
-            let due = pb::Due { call: Some(call.clone()), failed: tried.failed + 1 };
-            let timer = cx.after(pause, key, &pb::Command { command: Some(Command::Due(due)) });
-            let due = cx.now().0.saturating_add(u64::try_from(pause.as_micros()).unwrap_or(u64::MAX));
-            emit(cx, key, Event::CallFailed(pb::CallFailed { result, timer, due }));
+            let due = cx.now() + (*pause).max(Duration::from_micros(tried.retry_after).min(MAX_RETRY_AFTER));
+            cx.timer_for(key, RETRY_TIMER).at(due, pb::Command { command: Some(Command::Due(pb::Due {})) });
+            Event::CallFailed(pb::CallFailed { result, due: due.0 })
         }
         (Outcome::Failed, None) if is_test => give_up(key, result, false, cx),
         (Outcome::Failed, None) => {
             let error = format!("{} was not delivered to {}: {result}", id_of(call), subscription.url);
-            add_dead_letter(subscription, key, call, tried.failed, "undeliverable", error, cx);
-            give_up(key, result, subscription.ordered, cx);
+            add_dead_letter(&subscription, key, call, group.failed, "undeliverable", error, cx);
+            give_up(key, result, subscription.ordered, cx)
         }
         (Outcome::Expired, _) => {
             let allowed = Duration::from_micros(subscription.max_age);
             let error = format!("event {} expired: it was older than {allowed:?}", id_of(call));
-            add_dead_letter(subscription, key, call, 0, "expired", error, cx);
-            give_up(key, result, subscription.ordered, cx);
+            add_dead_letter(&subscription, key, call, 0, "expired", error, cx);
+            give_up(key, result, subscription.ordered, cx)
         }
-    }
+    };
+    change_group(head, key, event, cx);
+    Ok(())
 }
 
 /// Adds a dead letter. To redrive it makes one more call.
@@ -121,27 +122,19 @@ fn add_dead_letter(
 
 /// Removes the first call of a group. With `parks` the group is blocked by its dead letter: the `Release` command has the
 /// group's key, so the runtime holds it back until the dead letter is settled.
-fn give_up(key: &str, result: String, parks: bool, cx: &mut Decide<'_, Webhook>) {
-    emit(cx, key, Event::CallGivenUp(pb::CallGivenUp { result, parks }));
+fn give_up(key: &str, result: String, parks: bool, cx: &mut Decide<'_, Webhook>) -> Event {
     if parks {
-        cx.after(Duration::ZERO, key, &pb::Command { command: Some(Command::Release(pb::Release {})) });
+        let release = pb::Command { command: Some(Command::Release(pb::Release {})) };
+        cx.timer_for(key, "release").after(Duration::ZERO, release);
     }
-}
-
-/// Makes the next attempt due, unless the group has changed since the timer was set.
-pub(crate) fn due(head: &Head<'_, Webhook>, key: &str, due: &pb::Due, cx: &mut Decide<'_, Webhook>) {
-    let waits =
-        |group: &pb::Group| group.timer != 0 && (group.calls.first(), group.failed) == (due.call.as_ref(), due.failed);
-    if find_group(head, key).is_some_and(|group| waits(&group)) {
-        emit(cx, key, Event::CallDue(pb::CallDue {}));
-    }
+    Event::CallGivenUp(pb::CallGivenUp { result, parks })
 }
 
 /// Unblocks a group whose dead letter was discarded. After a redrive it is not blocked any more, and the
 /// redriven call is the first one.
 pub(crate) fn release(head: &Head<'_, Webhook>, key: &str, cx: &mut Decide<'_, Webhook>) {
     if find_group(head, key).is_some_and(|group| group.parked) {
-        emit(cx, key, Event::GroupReleased(pb::GroupReleased {}));
+        change_group(head, key, Event::GroupReleased(pb::GroupReleased {}), cx);
     }
 }
 
@@ -150,5 +143,5 @@ pub(crate) fn again(head: &Head<'_, Webhook>, key: &str, again: &pb::Again, cx: 
     if find(head, subscription_of(key)).is_err() {
         return cx.fault(format!("webhook {} was deleted: discard this dead letter", again.subscription));
     }
-    emit(cx, key, Event::CallRedriven(pb::CallRedriven { call: again.call.clone() }));
+    change_group(head, key, Event::CallRedriven(pb::CallRedriven { call: again.call.clone() }), cx);
 }

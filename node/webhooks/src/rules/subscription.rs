@@ -1,5 +1,7 @@
 //! Commands of clients: create, change, delete and test a subscription.
-use super::{Webhook, emit, find, group_prefix, is_group, subscription_of};
+use super::{
+    RETRY_TIMER, ReadEvents, Webhook, call, change_group, emit, find, group_prefix, is_group, subscription_of,
+};
 use crate::proto::{self as pb, Status, command::Command, event::Event, state::State};
 use corduroy_node::service::{Decide, Head, Refusal};
 use std::time::Duration;
@@ -30,6 +32,7 @@ pub(crate) fn create(
     }
     let created = pb::Subscription { id: key.into(), created_at: cx.now().0, ..wanted.clone() };
     emit(cx, key, Event::SubscriptionCreated(created));
+    cx.effect(ReadEvents);
     reply(key, cx);
     Ok(())
 }
@@ -58,22 +61,15 @@ pub(crate) fn change(
     }
     // A client that resumes a subscription expects the receiver to work again, so all retries are due now.
     if change.status == Some(Status::Active.into()) {
-        for (group, timer) in groups_with_timer(head, key) {
-            cx.cancel(timer);
-            emit(cx, &group, Event::CallDue(pb::CallDue {}));
+        for (group, state) in head.scan(&group_prefix(key)) {
+            if let Some(State::Group(pb::Group { waits: true, .. })) = state.state {
+                cx.timer_for(&group, RETRY_TIMER).cancel();
+                change_group(head, &group, Event::CallDue(pb::CallDue {}), cx);
+            }
         }
     }
     reply(key, cx);
     Ok(())
-}
-
-/// The groups of a subscription that wait for their next attempt, with the timer.
-fn groups_with_timer(head: &Head<'_, Webhook>, key: &str) -> Vec<(String, u64)> {
-    let timer = |(key, state): (String, pb::State)| match state.state {
-        Some(State::Group(pb::Group { timer: timer @ 1.., .. })) => Some((key, timer)),
-        _ => None,
-    };
-    head.scan(&group_prefix(key)).filter_map(timer).collect()
 }
 
 /// Deletes a subscription and its pending calls. Its dead letters stay, but can only be discarded.
@@ -87,14 +83,13 @@ pub(crate) fn delete(head: &Head<'_, Webhook>, key: &str, cx: &mut Decide<'_, We
         find(head, key)?;
     }
     let mut groups = Vec::new();
-    for (group, state) in head.scan(&prefix).take(MAX_DELETED_GROUPS) {
-        if let Some(State::Group(pb::Group { timer: timer @ 1.., .. })) = state.state {
-            cx.cancel(timer);
-        }
+    for (group, _) in head.scan(&prefix).take(MAX_DELETED_GROUPS) {
+        cx.timer_for(&group, RETRY_TIMER).cancel();
         groups.push(group);
     }
     if groups.len() == MAX_DELETED_GROUPS {
-        cx.after(Duration::ZERO, &prefix, &pb::Command { command: Some(Command::Delete(pb::Delete {})) });
+        cx.timer_for(&prefix, "delete")
+            .after(Duration::ZERO, pb::Command { command: Some(Command::Delete(pb::Delete {})) });
     }
     emit(cx, key, Event::SubscriptionDeleted(pb::SubscriptionDeleted { id, groups }));
     Ok(())
@@ -107,6 +102,7 @@ pub(crate) fn test(head: &Head<'_, Webhook>, key: &str, cx: &mut Decide<'_, Webh
         return Err(Refusal::rule("state", "the webhook is paused: resume it first"));
     }
     let group = format!("{}test-{:016x}", group_prefix(key), cx.random());
+    call(&group, cx);
     emit(cx, key, Event::TestRequested(pb::TestRequested { subscription: found.id, group }));
     Ok(())
 }

@@ -1,7 +1,8 @@
-//! Tests of the rules without a cluster: subscriptions, and results of calls as the sender reports them.
+//! Tests of the rules without a cluster: subscriptions, and results of calls.
 mod properties;
 
 use super::*;
+use corduroy_node::service::Contract as _;
 use corduroy_node::testing::{Rules, Then};
 use pb::{Attempt, Call, Cursor, GroupReport, Outcome, Range, Report, Status, Tried};
 use prost::Message as _;
@@ -32,14 +33,24 @@ fn call(offset: u64) -> Call {
     Call { topic: "order".into(), offset, ..Call::default() }
 }
 
-/// Reports the first call of an event.
-fn first(offset: u64, group: &str, outcome: Outcome) -> Report {
-    let tried = Tried { call: Some(call(offset)), outcome: outcome.into(), result: "500".into(), ..Tried::default() };
-    let group = GroupReport { group: group.into(), calls: vec![call(offset)], tried: Some(tried) };
-    Report { groups: vec![group], ..read(offset, offset + 1) }
+/// Reports a new event.
+fn queued(offset: u64, group: &str) -> Report {
+    Report { groups: vec![GroupReport { group: group.into(), calls: vec![call(offset)] }], ..read(offset, offset + 1) }
 }
 
-/// Reports that `order/0` was read, without failed calls.
+/// Reports a new event, and its first call.
+fn first(rules: &mut Rules<Webhook>, offset: u64, group: &str, outcome: Outcome) -> Then<Webhook> {
+    let then = send(rules, Command::Report(queued(offset, group)));
+    assert_eq!((then.effects::<ReadEvents>().len(), then.effects::<MakeCall>().len()), (1, 1));
+    call_next(rules, group, outcome)
+}
+
+fn tried(call: Call, group: &str, outcome: Outcome) -> Tried {
+    let group = format!("{}{group}", group_prefix(ID));
+    Tried { call: Some(call), group, outcome: outcome.into(), result: "500".into(), retry_after: 0 }
+}
+
+/// Reports that `order/0` was read, without calls.
 fn read(from: u64, to: u64) -> Report {
     Report { ranges: vec![Range { topic: "order".into(), partition: 0, from, to }], ..Report::default() }
 }
@@ -61,12 +72,8 @@ fn subscription(rules: &Rules<Webhook>) -> pb::Subscription {
 /// Reports the next call of a group, which must be due.
 fn call_next(rules: &mut Rules<Webhook>, name: &str, outcome: Outcome) -> Then<Webhook> {
     let found = group(rules, name).expect("the group has a call");
-    assert!(found.timer == 0 && !found.parked, "no call is due: {found:?}");
-    let call = found.calls.first().cloned();
-    let failed = found.failed;
-    let tried = Tried { call, failed, outcome: outcome.into(), result: "500".into(), retry_after: 0 };
-    let group = GroupReport { group: name.into(), calls: Vec::new(), tried: Some(tried) };
-    send(rules, Command::Report(Report { groups: vec![group], ..Report::default() }))
+    assert!(is_due(&found), "no call is due: {found:?}");
+    send(rules, Command::Tried(tried(found.calls[0].clone(), name, outcome)))
 }
 
 /// A11 and INV-36, with the default pauses. A12: a redrive makes one more call.
@@ -74,7 +81,7 @@ fn call_next(rules: &mut Rules<Webhook>, name: &str, outcome: Outcome) -> Then<W
 fn failing_call_is_made_six_times_in_65_hours_then_dead_letter() {
     let mut rules = subscribed(false);
     let began = rules.now().0;
-    send(&mut rules, Command::Report(first(0, "order-0-0", Outcome::Failed)));
+    first(&mut rules, 0, "order-0-0", Outcome::Failed);
     let mut times = vec![0];
     let mut dead_letters = Vec::new();
     while dead_letters.is_empty() {
@@ -106,8 +113,8 @@ fn failing_call_is_made_six_times_in_65_hours_then_dead_letter() {
 fn ordered_group_waits_for_failed_call_and_its_dead_letter() {
     for discards in [false, true] {
         let mut rules = subscribed(true);
-        send(&mut rules, Command::Report(first(0, "order/7", Outcome::Failed)));
-        let held = GroupReport { group: "order/7".into(), calls: vec![call(1), call(2)], tried: None };
+        first(&mut rules, 0, "order/7", Outcome::Failed);
+        let held = GroupReport { group: "order/7".into(), calls: vec![call(1), call(2)] };
         send(&mut rules, Command::Report(Report { groups: vec![held], ..read(1, 3) }));
         for _ in 0..5 {
             rules.wait(3125 * MINUTE);
@@ -144,39 +151,39 @@ fn repeated_create_keeps_cursors() {
 #[test]
 fn report_of_outdated_leader_has_no_effect() {
     let mut rules = subscribed(false);
-    assert!(send(&mut rules, Command::Report(Report { delivered: 3, ..read(0, 3) })).refusal().is_none());
+    assert!(send(&mut rules, Command::Report(read(0, 3))).refusal().is_none());
     for (from, to) in [(0, 5), (2, 5), (4, 5)] {
         let refused = send(&mut rules, Command::Report(read(from, to))).refusal().expect("another offset");
         assert_eq!(refused.name(), "cursor-moved");
     }
     let known = subscription(&rules);
-    assert_eq!((known.cursors[0].offset, known.delivered), (3, 3));
+    assert_eq!((known.cursors[0].offset, known.delivered), (3, 0));
     // A failure that is reported again changes nothing.
-    send(&mut rules, Command::Report(first(3, "order-0-3", Outcome::Failed)));
-    let late = GroupReport { calls: Vec::new(), ..first(3, "order-0-3", Outcome::Failed).groups.remove(0) };
+    first(&mut rules, 3, "order-0-3", Outcome::Failed);
     let before = group(&rules, "order-0-3");
-    send(&mut rules, Command::Report(Report { groups: vec![late], ..Report::default() }));
+    send(&mut rules, Command::Tried(tried(call(3), "order-0-3", Outcome::Failed)));
     assert_eq!(group(&rules, "order-0-3"), before);
     // Neither does a delivery that is reported again.
     rules.wait(5 * MINUTE);
-    let tried = Tried { call: Some(call(3)), failed: 1, outcome: Outcome::Delivered.into(), ..Tried::default() };
-    let groups = vec![GroupReport { group: "order-0-3".into(), calls: Vec::new(), tried: Some(tried) }];
     for _ in 0..2 {
-        send(&mut rules, Command::Report(Report { groups: groups.clone(), delivered: 1, ..Report::default() }));
-        assert_eq!((subscription(&rules).delivered, group(&rules, "order-0-3")), (4, None));
+        send(&mut rules, Command::Tried(tried(call(3), "order-0-3", Outcome::Delivered)));
+        assert_eq!((subscription(&rules).delivered, group(&rules, "order-0-3")), (1, None));
     }
 }
 
 #[test]
 fn gone_receiver_pauses_subscription_until_resumed() {
     let mut rules = subscribed(false);
-    send(&mut rules, Command::Report(Report { gone: true, ..first(0, "order-0-0", Outcome::Gone) }));
+    first(&mut rules, 0, "order-0-0", Outcome::Gone);
     let paused = subscription(&rules);
     assert_eq!((paused.status(), paused.reason.is_empty()), (Status::Paused, false));
     assert_eq!(send(&mut rules, Command::Test(pb::Test {})).refusal().expect("paused").name(), "rule-violated");
-    send(&mut rules, Command::Report(first(1, "order-0-1", Outcome::Failed)));
+    first(&mut rules, 1, "order-0-1", Outcome::Failed);
     let active = pb::Change { status: Some(Status::Active.into()), ..pb::Change::default() };
-    send(&mut rules, Command::Change(active));
+    first(&mut rules, 2, "order-0-2", Outcome::Skipped);
+    assert_eq!(send(&mut rules, Command::Change(active)).effects::<MakeCall>().len(), 3);
+    let overtaken = call_next(&mut rules, "order-0-2", Outcome::Skipped);
+    assert_eq!(overtaken.effects::<MakeCall>().len(), 1, "its effect had seen the pause");
     assert_eq!((subscription(&rules).status(), rules.timers()), (Status::Active, 0), "all retries are due");
     for group in ["order-0-0", "order-0-1"] {
         call_next(&mut rules, group, Outcome::Delivered);
@@ -186,10 +193,11 @@ fn gone_receiver_pauses_subscription_until_resumed() {
 #[test]
 fn retry_waits_for_retry_after_of_receiver() {
     let mut rules = subscribed(false);
-    let mut report = first(0, "order-0-0", Outcome::Failed);
-    let tried = report.groups[0].tried.as_mut().expect("a result");
-    tried.retry_after = u64::try_from((7 * MINUTE).as_micros()).expect("small");
-    send(&mut rules, Command::Report(report));
+    send(&mut rules, Command::Report(queued(0, "order-0-0")));
+    send(
+        &mut rules,
+        Command::Tried(Tried { retry_after: 7 * 60_000_000, ..tried(call(0), "order-0-0", Outcome::Failed) }),
+    );
     assert!(rules.wait(6 * MINUTE).is_empty());
     assert_eq!(rules.wait(MINUTE).len(), 1);
 }
@@ -211,10 +219,7 @@ fn test_event_is_sent_once_and_leaves_no_state() {
 #[test]
 fn expired_event_becomes_dead_letter_that_can_be_delivered() {
     let mut rules = subscribed(false);
-    assert_eq!(
-        send(&mut rules, Command::Report(first(0, "order-0-0", Outcome::Expired))).added_dead_letters(),
-        ["expired"]
-    );
+    assert_eq!(first(&mut rules, 0, "order-0-0", Outcome::Expired).added_dead_letters(), ["expired"]);
     rules.redrive(1).expect("dead letter 1 exists");
     call_next(&mut rules, "order-0-0", Outcome::Delivered);
 }
@@ -222,8 +227,8 @@ fn expired_event_becomes_dead_letter_that_can_be_delivered() {
 #[test]
 fn deleted_subscription_leaves_only_dead_letters() {
     let mut rules = subscribed(false);
-    send(&mut rules, Command::Report(first(0, "order-0-0", Outcome::Expired)));
-    send(&mut rules, Command::Report(first(1, "order-0-1", Outcome::Failed)));
+    first(&mut rules, 0, "order-0-0", Outcome::Expired);
+    first(&mut rules, 1, "order-0-1", Outcome::Failed);
     assert_eq!(rules.timers(), 1);
     send(&mut rules, Command::Delete(pb::Delete {}));
     assert_eq!((rules.states().len(), rules.timers()), (0, 0));
@@ -240,11 +245,8 @@ fn subscription_with_many_pending_calls_is_deleted_in_steps() {
     const CALLS: u64 = 5_000;
     let mut rules = subscribed(true);
     let longest = "k".repeat(MAX_KEY - 4);
-    for from in (0..CALLS).step_by(100) {
-        let group = |offset| group_of_key(&call(offset), &format!("{longest}{offset:04}"));
-        let groups =
-            (from..from + 100).flat_map(|offset| first(offset, &group(offset), Outcome::Failed).groups).collect();
-        assert!(send(&mut rules, Command::Report(Report { groups, ..read(from, from + 100) })).refusal().is_none());
+    for offset in 0..CALLS {
+        first(&mut rules, offset, &group_of_key(&call(offset), &format!("{longest}{offset:04}")), Outcome::Failed);
     }
     assert_eq!((rules.states().len() as u64, rules.timers() as u64), (1 + CALLS, CALLS));
     let mut thens = vec![send(&mut rules, Command::Delete(pb::Delete {}))];
@@ -258,7 +260,7 @@ fn subscription_with_many_pending_calls_is_deleted_in_steps() {
 #[test]
 fn pending_calls_cannot_be_deleted_without_their_subscription() {
     let mut rules = subscribed(false);
-    send(&mut rules, Command::Report(first(0, "order-0-0", Outcome::Failed)));
+    first(&mut rules, 0, "order-0-0", Outcome::Failed);
     let delete = pb::Command { command: Some(Command::Delete(pb::Delete {})) };
     let refused = rules.when(&format!("~{ID}"), &delete).refusal().expect("no subscription has this id");
     assert_eq!((refused.name(), rules.timers()), ("unknown-subscription", 1));

@@ -23,9 +23,9 @@ async fn find(shop: &SimServices, node: u64, by: &IndexKey, consistency: Consist
         for partition in 0..services.partitions("order")? {
             let mut after = String::new();
             loop {
-                let found = services.find::<Order>(partition, &by, &after, 3, consistency).await.ok()?.value;
+                let found = services.find_in::<Order>(partition, &by, &after, 3, consistency).await.ok()?.value;
                 all.extend(found.aggregates.into_iter().map(|(key, _)| key));
-                match found.behind {
+                match found.next {
                     Some(behind) => after = behind,
                     None => break,
                 }

@@ -3,7 +3,7 @@ use crate::harness::{Ports, TEST_TIMEOUT, http_get, wait_until};
 use corduroy_node::{
     client::{CommandError, CommandOptions},
     config::{Flags, NodeEntry, Sources},
-    service::{At, Decide, Head, Input, Refusal, Service},
+    service::{At, Decide, Head, Input, Refusal, Service, contract},
 };
 use prost::{
     DecodeError, Message,
@@ -53,18 +53,16 @@ const INCREMENT: u64 = 1;
 const FAIL: u64 = 2;
 const WAIT: u64 = 3;
 
+corduroy::protobuf!(Increment);
+contract!(Counter { name: "counter", command: u64, event: Increment, state: u64 });
+
 impl Service for Counter {
-    const NAME: &'static str = "counter";
     const PARTITIONS: u32 = 1;
-    type State = u64;
     type Partition = ();
-    type Event = Increment;
-    type Command = u64;
-    type Reply = u64;
 
     fn decide(&self, _: &Head<'_, Self>, input: Input<'_, Self>, cx: &mut Decide<'_, Self>) -> Result<(), Refusal> {
         match *input.command {
-            INCREMENT => cx.emit(input.key, Increment(1)),
+            INCREMENT => cx.emit(Increment(1)),
             FAIL => cx.fault(format!("this command always fails for {}", input.key)),
             _ => drop(cx.defer()),
         }

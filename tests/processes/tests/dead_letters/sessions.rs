@@ -2,7 +2,7 @@
 use corduroy_log::{Consistency, NewRecord, NewTopic};
 use corduroy_node::{
     client::{CommandOptions, Services},
-    service::{At, Decide, Head, Input, PeerEvent, Refusal, Routes, Service, Ticket, Unreadable},
+    service::{At, Decide, Head, Input, Refusal, Service, Sources, Ticket, contract},
     testing::Sim,
 };
 use corduroy_proto::runtime::query_call::What;
@@ -12,15 +12,11 @@ use std::time::Duration;
 #[derive(Clone, Copy)]
 struct FailingReader;
 
+contract!(FailingReader { name: "unable", command: (), event: (), state: u64, reply: () });
+
 impl Service for FailingReader {
-    const NAME: &'static str = "unable";
     const PARTITIONS: u32 = 1;
-    const LISTENS: &'static [&'static str] = &["news"];
-    type State = u64;
     type Partition = ();
-    type Event = ();
-    type Command = ();
-    type Reply = ();
 
     fn decide(&self, _: &Head<'_, Self>, _: Input<'_, Self>, _: &mut Decide<'_, Self>) -> Result<(), Refusal> {
         Ok(())
@@ -28,8 +24,10 @@ impl Service for FailingReader {
 
     fn evolve(_: &mut Option<u64>, _: &str, (): &(), _: At) {}
 
-    fn route(&self, _: &PeerEvent<'_>, _: &mut Routes<'_, Self>) -> Result<(), Unreadable> {
-        Err(Unreadable("this service can read no event".into()))
+    fn sources(&self, on: &mut Sources<Self>) {
+        on.topic::<corduroy_node::service::Raw>("news", |_, to| {
+            to.invalid("this service can read no event");
+        });
     }
 }
 

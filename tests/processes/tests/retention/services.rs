@@ -6,7 +6,7 @@ use corduroy_node::{
     Registry,
     client::Services,
     config,
-    service::{At, Decide, Head, Input, PeerEvent, Refusal, Routes, Service, Unreadable},
+    service::{At, Contract as _, Decide, Head, Input, Refusal, Service, Sources, contract},
     testing::{Sim, SimServices},
 };
 use std::{
@@ -25,19 +25,15 @@ const NEWS: &str = "news";
 #[derive(Clone, Copy)]
 struct Counter;
 
+contract!(Counter { name: "counter", command: (), event: String, state: u64 });
+
 impl Service for Counter {
-    const NAME: &'static str = "counter";
     const PARTITIONS: u32 = 1;
-    const LISTENS: &'static [&'static str] = &[NEWS];
-    type State = u64;
     type Partition = ();
-    type Event = String;
-    type Command = ();
-    type Reply = u64;
 
     fn decide(&self, head: &Head<'_, Self>, input: Input<'_, Self>, cx: &mut Decide<'_, Self>) -> Result<(), Refusal> {
         cx.reply(head.get(input.key).unwrap_or_default());
-        cx.emit(input.key, "x".repeat(4000));
+        cx.emit("x".repeat(4000));
         Ok(())
     }
 
@@ -45,9 +41,10 @@ impl Service for Counter {
         *state.get_or_insert_default() += 1;
     }
 
-    fn route(&self, event: &PeerEvent<'_>, to: &mut Routes<'_, Self>) -> Result<(), Unreadable> {
-        to.to(event.key, ());
-        Ok(())
+    fn sources(&self, on: &mut Sources<Self>) {
+        on.topic::<corduroy_node::service::Raw>(NEWS, |event, to| {
+            to.send(event.key, ());
+        });
     }
 }
 

@@ -25,6 +25,12 @@ pub(crate) fn identity(cause: &Cause) -> Cause {
     }
 }
 
+/// The part of an error that is stored.
+pub(super) fn shortened(mut error: String) -> String {
+    error.truncate(error.floor_char_boundary(MAX_ERROR));
+    error
+}
+
 impl<S: Service> Executor<S> {
     /// Executes the first parked input that need not wait for a dead letter. `None`: there is none.
     pub(crate) fn execute_unblocked(&mut self) -> Option<StepResult> {
@@ -97,7 +103,7 @@ impl<S: Service> Executor<S> {
         self.add(pb::Step { cause: Some(cause), parks: Some(input), ..pb::Step::default() });
     }
 
-    /// Executes a stored input again. An event that could not be routed is routed again.
+    /// Executes a stored input again. An event that could not be routed is routed again. An effect gets new attempts.
     fn execute_again(
         &mut self,
         cause: Cause,
@@ -105,9 +111,16 @@ impl<S: Service> Executor<S> {
         ticket: Option<Ticket>,
         letter: Option<&pb::DeadLetter>,
     ) -> StepResult {
+        if let Some(effect) = &input.effect {
+            let effect = Some(pb::Effect { redriven: effect.redriven + 1, ..effect.clone() });
+            let timer = pb::Timer { tries: 0, effect, ..super::retry_timer(input, self.draft.time, Duration::ZERO) };
+            let answers = super::plain_answer(ticket, Ok(()));
+            self.add(pb::Step { cause: Some(cause), timers: vec![timer], answers, ..pb::Step::default() });
+            return StepResult::Added;
+        }
         let Some(event) = &input.event else { return self.execute(cause, input, ticket, letter) };
         let source = input.source.clone().unwrap_or_default();
-        match self.route(&source, &input.key, event) {
+        match self.route(&source, event) {
             Ok(inputs) => {
                 // The first command takes the event's place. The others wait if their keys are blocked.
                 let mut inputs = inputs.into_iter();
@@ -148,7 +161,7 @@ impl<S: Service> Executor<S> {
         cause: Cause,
         input: pb::Input,
         reason: &str,
-        mut error: String,
+        error: String,
         before: Option<&pb::DeadLetter>,
     ) {
         self.start_batch();
@@ -157,7 +170,7 @@ impl<S: Service> Executor<S> {
             Cause::Redrive(redrive) => redrive.command.as_ref().and_then(|command| Ticket::from_bytes(&command.id)),
             _ => None,
         };
-        error.truncate(error.floor_char_boundary(MAX_ERROR));
+        let error = shortened(error);
         let is_of_client = matches!(cause, Cause::Command(_));
         // The text of a defect, such as a panic, is for operators.
         let failed = match is_of_client && reason == "fault" {
@@ -181,12 +194,13 @@ impl<S: Service> Executor<S> {
             positions: Vec::new(),
         });
         let now = self.draft.time.0;
+        let redriven = input.effect.as_ref().map_or(0, |effect| effect.redriven);
         let letter = self.with_retry_time(pb::DeadLetter {
             id,
             input: Some(input),
             reason: reason.into(),
             error,
-            redriven: before.map_or(0, |letter| letter.redriven + 1),
+            redriven: before.map_or(redriven, |letter| letter.redriven + 1),
             first: before.map_or(now, |letter| letter.first),
             last: now,
             again: 0,

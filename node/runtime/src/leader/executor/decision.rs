@@ -1,11 +1,10 @@
 //! Calls the rules of a service, and contains their panics.
 use crate::{
     replica::state::State,
-    service::{Decide, Fault, Head, Input, Outcome, Place, Refusal, Reply, Service, Ticket},
+    service::{Decide, Fault, Head, Input, Outcome, Place, Refusal, Reply, Service, Ticket, checked},
 };
 use corduroy_log::{Timestamp, world::panic_message};
 use corduroy_proto::runtime::{self as pb, answer};
-use prost::Message;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 /// Maximum number of events of one input.
@@ -15,6 +14,8 @@ const MAX_EVENTS: usize = 10_000;
 pub(crate) struct Decision<S: Service> {
     pub outcome: Outcome<S>,
     pub refusal: Option<Refusal>,
+    /// Why one of its messages cannot be stored. Then nothing else of it counts.
+    pub unstorable: Option<String>,
 }
 
 /// Calls [`Service::decide`]. Changes no state. `ticket` is that of the client who waits for the answer. A panic, too many
@@ -28,7 +29,9 @@ pub(crate) fn call_decide<S: Service>(
     ticket: Option<Ticket>,
     input: Input<'_, S>,
 ) -> Decision<S> {
-    let mut cx = Decide { place, now, random, ticket, next_timer: head.next_timer(), outcome: Outcome::default() };
+    let Input { key, origin, .. } = input;
+    let mut cx =
+        Decide { place, now, random, ticket, state: head, key, origin, unstorable: None, outcome: Outcome::default() };
     let result = catch_unwind(AssertUnwindSafe(|| service.decide(&Head { state: head, place }, input, &mut cx)));
     let mut outcome = cx.outcome;
     let refusal = match result {
@@ -58,7 +61,7 @@ pub(crate) fn call_decide<S: Service>(
     } else if outcome.ignored {
         outcome = Outcome { ignored: true, ..Outcome::default() };
     }
-    Decision { outcome, refusal }
+    Decision { outcome, refusal, unstorable: cx.unstorable }
 }
 
 fn faulty<S: Service>(why: String) -> Outcome<S> {
@@ -66,10 +69,11 @@ fn faulty<S: Service>(why: String) -> Outcome<S> {
 }
 
 /// Encodes the answers to an input. `head` is the state after its events. `own` is the key of the command that is
-/// executed: without a reply of its own, it gets an empty one.
+/// executed: without a reply of its own, it gets the implicit one for the aggregate `key`.
 pub(crate) fn encode_answers<S: Service>(
     head: &Head<'_, S>,
     own: Option<Ticket>,
+    key: &str,
     answers: Vec<(Ticket, Reply<S>)>,
     deferred: bool,
     refusal: Option<Refusal>,
@@ -79,15 +83,17 @@ pub(crate) fn encode_answers<S: Service>(
     match (own, refusal) {
         (Some(ticket), Some(refusal)) => replies.push((ticket, Reply::No(refusal))),
         (Some(ticket), None) if !deferred && !replies.iter().any(|(other, _)| *other == ticket) => {
-            replies.push((ticket, Reply::Now(S::Reply::default())));
+            let key = key.to_owned();
+            replies
+                .push((ticket, Reply::Later(Box::new(move |head| S::implicit_reply(head, &key).unwrap_or_default()))));
         }
         _ => {}
     }
     let encoded = catch_unwind(AssertUnwindSafe(|| {
         let answer = |(ticket, reply): (Ticket, Reply<S>)| {
             let outcome = match reply {
-                Reply::Now(reply) => answer::Outcome::Reply(reply.encode_to_vec().into()),
-                Reply::Later(reply) => answer::Outcome::Reply(reply(head).encode_to_vec().into()),
+                Reply::Now(reply) => answer::Outcome::Reply(checked(&reply).into()),
+                Reply::Later(reply) => answer::Outcome::Reply(checked(&reply(head)).into()),
                 Reply::No(refusal) => answer::Outcome::Refusal(refusal.0),
             };
             pb::Answer { id: ticket.to_bytes(), outcome: Some(outcome), positions: positions.clone() }

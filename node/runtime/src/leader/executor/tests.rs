@@ -1,20 +1,17 @@
 //! Dead letters, poison inputs, and their retries.
 use super::*;
-use crate::service::{At, Decide, NewDeadLetter, Refusal, Unreadable, partition_of};
+use crate::service::{At, Decide, NewDeadLetter, Refusal, Sources, checked, contract, partition_of};
 
 /// Adds numbers. Panics when it applies a 13.
 struct Sums;
 
+contract!(Sums { name: "sums", command: u64, event: u64, state: u64, reply: () });
+
 impl Service for Sums {
-    const NAME: &'static str = "sums";
-    type State = u64;
     type Partition = ();
-    type Event = u64;
-    type Command = u64;
-    type Reply = ();
 
     fn decide(&self, _: &Head<'_, Self>, input: Input<'_, Self>, cx: &mut Decide<'_, Self>) -> Result<(), Refusal> {
-        cx.emit(input.key, *input.command);
+        cx.emit(*input.command);
         Ok(())
     }
 
@@ -24,12 +21,13 @@ impl Service for Sums {
     }
 
     /// An event is routed to three commands, of which the second has its number.
-    fn route(&self, event: &PeerEvent<'_>, to: &mut Routes<'_, Self>) -> Result<(), Unreadable> {
-        let number: u64 = event.decode()?;
-        to.to("first", 1);
-        to.to(format!("second-{}", event.source.offset), number);
-        to.to("third", 3);
-        Ok(())
+    fn sources(&self, on: &mut Sources<Self>) {
+        on.topic::<u64>("peer", |event, to| {
+            let number: u64 = event.data;
+            to.send("first", 1);
+            to.send(format!("second-{}", event.offset), number);
+            to.send("third", 3);
+        });
     }
 }
 
@@ -40,7 +38,7 @@ fn executor_of<S: Service>(service: S) -> Executor<S> {
 }
 
 fn record(offset: u64, number: u64) -> Record {
-    let value = number.encode_to_vec().into();
+    let value = checked(&number).into();
     Record { offset, time: Timestamp(1), key: None, headers: Vec::new(), value }
 }
 
@@ -118,19 +116,16 @@ fn expired_event_becomes_a_dead_letter_that_can_be_redriven() {
 /// Adds numbers in any order, and fails for 13.
 struct Unordered;
 
+contract!(Unordered { name: "loose", command: u64, event: u64, state: u64, reply: () });
+
 impl Service for Unordered {
-    const NAME: &'static str = "loose";
     const PARKS: bool = false;
-    type State = u64;
     type Partition = ();
-    type Event = u64;
-    type Command = u64;
-    type Reply = ();
 
     fn decide(&self, _: &Head<'_, Self>, input: Input<'_, Self>, cx: &mut Decide<'_, Self>) -> Result<(), Refusal> {
         match *input.command {
             13 => cx.fault("an unlucky number"),
-            number => cx.emit(input.key, number),
+            number => cx.emit(number),
         }
         Ok(())
     }
@@ -139,9 +134,10 @@ impl Service for Unordered {
         *state = Some(state.unwrap_or_default() + event);
     }
 
-    fn route(&self, event: &PeerEvent<'_>, to: &mut Routes<'_, Self>) -> Result<(), Unreadable> {
-        to.to("sum", event.decode::<u64>()?);
-        Ok(())
+    fn sources(&self, on: &mut Sources<Self>) {
+        on.topic::<u64>("peer", |event, to| {
+            to.send("sum", event.data);
+        });
     }
 }
 
@@ -162,13 +158,10 @@ fn dead_letter_blocks_no_inputs_of_an_unordered_service() {
 /// Postpones every input.
 struct Postponing;
 
+contract!(Postponing { name: "later", command: u64, event: u64, state: u64, reply: () });
+
 impl Service for Postponing {
-    const NAME: &'static str = "later";
-    type State = u64;
     type Partition = ();
-    type Event = u64;
-    type Command = u64;
-    type Reply = ();
 
     fn decide(&self, _: &Head<'_, Self>, _: Input<'_, Self>, cx: &mut Decide<'_, Self>) -> Result<(), Refusal> {
         cx.retry(Duration::from_secs(1));
@@ -177,9 +170,10 @@ impl Service for Postponing {
 
     fn evolve(_: &mut Option<u64>, _: &str, _: &u64, _: At) {}
 
-    fn route(&self, event: &PeerEvent<'_>, to: &mut Routes<'_, Self>) -> Result<(), Unreadable> {
-        to.to("key", event.decode::<u64>()?);
-        Ok(())
+    fn sources(&self, on: &mut Sources<Self>) {
+        on.topic::<u64>("peer", |event, to| {
+            to.send("key", event.data);
+        });
     }
 }
 
@@ -189,7 +183,7 @@ fn postponed_command_of_a_client_is_a_fault() {
     let mut executor = executor_of(Postponing);
     executor.set_time(Timestamp(1));
     let cause = pb::CommandCause { id: Ticket([7; 16]).to_bytes(), ..pb::CommandCause::default() };
-    assert_eq!(executor.execute_command(cause, &5_u64.encode_to_vec().into()), StepResult::Added);
+    assert_eq!(executor.execute_command(cause, &checked(&5_u64).into()), StepResult::Added);
     let letters: Vec<_> = executor.state().letters().map(|letter| letter.reason.as_str()).collect();
     assert_eq!((letters, executor.state().timers().count()), (vec!["fault"], 0));
     assert_eq!(executor.draft.steps.iter().flat_map(|step| &step.answers).count(), 1, "the client gets an answer");
@@ -252,13 +246,10 @@ fn dead_letter_is_retried_after_each_delay_and_then_waits() {
 /// Replies with the requested number of bytes.
 struct LargeReplies;
 
+contract!(LargeReplies { name: "talker", command: u64, event: (), state: (), reply: String });
+
 impl Service for LargeReplies {
-    const NAME: &'static str = "talker";
-    type State = ();
     type Partition = ();
-    type Event = ();
-    type Command = u64;
-    type Reply = String;
 
     fn decide(&self, _: &Head<'_, Self>, input: Input<'_, Self>, cx: &mut Decide<'_, Self>) -> Result<(), Refusal> {
         cx.reply("a".repeat(*input.command as usize));
@@ -275,7 +266,7 @@ fn answer_too_large_for_a_batch_is_a_fault() {
     let mut executor = executor_of(LargeReplies);
     let command = |id: u8, bytes: u64| {
         let cause = pb::CommandCause { id: Ticket([id; 16]).to_bytes(), ..pb::CommandCause::default() };
-        (cause, Bytes::from(bytes.encode_to_vec()))
+        (cause, Bytes::from(checked(&bytes)))
     };
     let (cause, large) = command(1, limits.batch_bytes);
     executor.set_time(Timestamp(1));
@@ -304,16 +295,13 @@ const FAULTY: u64 = 5;
 /// Emits an event for each command, and then discards it as the command says.
 struct Picky;
 
+contract!(Picky { name: "picky", command: u64, event: u64, state: u64, reply: () });
+
 impl Service for Picky {
-    const NAME: &'static str = "picky";
-    type State = u64;
     type Partition = ();
-    type Event = u64;
-    type Command = u64;
-    type Reply = ();
 
     fn decide(&self, _: &Head<'_, Self>, input: Input<'_, Self>, cx: &mut Decide<'_, Self>) -> Result<(), Refusal> {
-        cx.emit(input.key, 1);
+        cx.emit(1);
         let refused = Err(Refusal::new("no-funds", "the account is empty"));
         match *input.command {
             IGNORED => cx.ignore(),
@@ -332,9 +320,10 @@ impl Service for Picky {
         *state = Some(*event);
     }
 
-    fn route(&self, event: &PeerEvent<'_>, to: &mut Routes<'_, Self>) -> Result<(), Unreadable> {
-        to.to("key", event.decode::<u64>()?);
-        Ok(())
+    fn sources(&self, on: &mut Sources<Self>) {
+        on.topic::<u64>("peer", |event, to| {
+            to.send("key", event.data);
+        });
     }
 }
 
@@ -354,7 +343,7 @@ fn store(executor: &mut Executor<Picky>, input: pb::Input) {
 }
 
 fn encoded(command: u64) -> Bytes {
-    command.encode_to_vec().into()
+    checked(&command).into()
 }
 
 /// Executes a command.
@@ -378,7 +367,8 @@ const WITHOUT_CLIENT: [(&str, Delivery); 6] = [
         executor.redrive(client(1), 1);
     }),
     ("redrive of an unreadable event", |executor, command| {
-        store(executor, pb::Input { event: Some(encoded(command)), ..pb::Input::default() });
+        let source = Some(pb::SourceCause { topic: "peer".into(), ..pb::SourceCause::default() });
+        store(executor, pb::Input { source, event: Some(NewRecord::new(encoded(command))), ..pb::Input::default() });
         executor.redrive(client(1), 1);
     }),
     ("automatic redrive", |executor, command| {
@@ -434,17 +424,14 @@ fn client_gets_its_refusal_without_a_dead_letter() {
 /// Routes each event to one partition. `None`: it cannot read events.
 struct Forwarding(Option<u32>);
 
+contract!(Forwarding { name: "forward", command: u64, event: u64, state: u64, reply: () });
+
 impl Service for Forwarding {
-    const NAME: &'static str = "forward";
     const LOCAL_KEYS: bool = true;
-    type State = u64;
     type Partition = ();
-    type Event = u64;
-    type Command = u64;
-    type Reply = ();
 
     fn decide(&self, _: &Head<'_, Self>, input: Input<'_, Self>, cx: &mut Decide<'_, Self>) -> Result<(), Refusal> {
-        cx.emit(input.key, *input.command);
+        cx.emit(*input.command);
         Ok(())
     }
 
@@ -452,9 +439,12 @@ impl Service for Forwarding {
         *state = Some(*event);
     }
 
-    fn route(&self, _: &PeerEvent<'_>, to: &mut Routes<'_, Self>) -> Result<(), Unreadable> {
-        to.to_partition(self.0.ok_or_else(|| Unreadable("a later format".into()))?, "routed", 7);
-        Ok(())
+    fn sources(&self, on: &mut Sources<Self>) {
+        let partition = self.0;
+        on.topic::<crate::service::Raw>("peer", move |_, to| match partition {
+            Some(partition) => to.to_partition(partition, "routed", 7),
+            None => to.invalid("a later format"),
+        });
     }
 }
 
@@ -462,11 +452,11 @@ impl Service for Forwarding {
 #[test]
 fn unreadable_event_reaches_any_partition_after_a_redrive() {
     for partition in 0..2 {
-        for event in [record(0, 1), record(0, 0)] {
+        for event in [record(0, 1), Record { value: Bytes::new(), ..record(0, 0) }] {
             let mut executor = executor_of(Forwarding(None));
             executor.place = Place { partition, partitions: 2, ..Place::default() };
             deliver(&mut executor, &event);
-            executor.service = Arc::new(Forwarding(Some(partition)));
+            executor.sources = Arc::new(Sources::of(&Forwarding(Some(partition))));
             executor.redrive(client(1), 1);
             let state = executor.state();
             assert_eq!((state.get("routed"), state.letters().count()), (Some(7), 0), "{partition}: {event:?}");
@@ -487,17 +477,14 @@ type KeyUse = fn(&Head<'_, Transfers>, &mut Decide<'_, Transfers>, String);
 /// Uses the key in its command in some way. An event changes the aggregate that it names, too.
 struct Transfers(KeyUse);
 
+contract!(Transfers { name: "transfers", command: String, event: String, state: () });
+
 impl Service for Transfers {
-    const NAME: &'static str = "transfers";
     const PARTITIONS: u32 = 2;
-    type State = ();
     type Partition = ();
-    type Event = String;
-    type Command = String;
-    type Reply = ();
 
     fn decide(&self, head: &Head<'_, Self>, input: Input<'_, Self>, cx: &mut Decide<'_, Self>) -> Result<(), Refusal> {
-        cx.emit("key", "key".into());
+        cx.emit_for("key", "key".into());
         self.0(head, cx, input.command.clone());
         Ok(())
     }
@@ -515,9 +502,9 @@ impl Service for Transfers {
 fn key_of_another_partition_is_a_fault_that_only_operators_see() {
     let uses: [(&str, KeyUse); 6] = [
         ("get", |head, _, key| _ = head.get(&key)),
-        ("emit", |_, cx, key| cx.emit(key, "key".into())),
-        ("concerns", |_, cx, key| cx.emit("key", key)),
-        ("after", |_, cx, key| _ = cx.after(Duration::from_secs(1), &key, &key)),
+        ("emit", |_, cx, key| cx.emit_for(key, "key".into())),
+        ("concerns", |_, cx, key| cx.emit_for("key", key)),
+        ("after", |_, cx, key| cx.timer_for(&key, "later").after(Duration::from_secs(1), key)),
         ("reply_with", |_, cx, key| cx.reply_with(move |head| _ = head.get(&key))),
         ("add_dead_letter", |_, cx, key| {
             let error = String::new();
@@ -537,7 +524,7 @@ fn key_of_another_partition_is_a_fault_that_only_operators_see() {
         let key = ('a'..='z').map(String::from).find(|key| place.has(key) == is_own).expect("both have keys");
         let mut executor =
             Executor::new(Arc::new(Transfers(key_use)), place.clone(), State::default(), &Limits::default(), || 0);
-        while executor.execute_command(client(1), &key.encode_to_vec().into()) == StepResult::Poison {
+        while executor.execute_command(client(1), &checked(&key).into()) == StepResult::Poison {
             executor.replace_state(State::default());
         }
         let (batch, _) = executor.seal(BTreeMap::new(), false);

@@ -3,7 +3,7 @@ use super::number;
 use crate::{
     leader::executor::{Executor, StepResult},
     replica::{Replica, ReplicaMachine},
-    service::{At, Decide, Head, Input, PeerEvent, Place, Refusal, Routes, Service, Ticket, Unreadable},
+    service::{At, Decide, Head, Input, Place, Refusal, Service, Sources, Ticket, contract, protobuf},
 };
 use arbitrary::Unstructured;
 use corduroy_log::{
@@ -52,13 +52,11 @@ struct Addition {
     deferred: Vec<u8>,
 }
 
+protobuf!(FuzzCommand, Total, Addition);
+contract!(FuzzService { name: "wild", command: FuzzCommand, event: Addition, state: Total });
+
 impl Service for FuzzService {
-    const NAME: &'static str = "wild";
-    type State = Total;
     type Partition = Total;
-    type Event = Addition;
-    type Command = FuzzCommand;
-    type Reply = Total;
 
     fn decide(&self, head: &Head<'_, Self>, input: Input<'_, Self>, cx: &mut Decide<'_, Self>) -> Result<(), Refusal> {
         let FuzzCommand { action, amount, other_key } = input.command;
@@ -66,24 +64,22 @@ impl Service for FuzzService {
         match action {
             0 => return Err(Refusal::new("no", "refused")),
             1 => panic!("decide fails"),
-            2 => cx.emit(input.key, add(POISON)),
+            2 => cx.emit(add(POISON)),
             3 => cx.fault("a fault"),
             4 => cx.retry(Duration::from_secs(1)),
-            5 => cx.cancel(*amount % 8),
-            6 => drop(cx.after(
-                Duration::from_secs(*amount % 4),
-                other_key.as_str(),
-                &FuzzCommand { action: 7, ..input.command.clone() },
-            )),
+            5 => cx.timer((amount % 8).to_string()).cancel(),
+            6 => cx
+                .timer_for(other_key, (amount % 8).to_string())
+                .after(Duration::from_secs(*amount % 4), FuzzCommand { action: 7, ..input.command.clone() }),
             8 => {
                 if let Some(ticket) = cx.defer() {
-                    cx.emit(input.key, Addition { amount: 0, deferred: ticket.0.to_vec() });
+                    cx.emit(Addition { amount: 0, deferred: ticket.0.to_vec() });
                 }
             }
             9 => {
                 let deferred = head.get(input.key).unwrap_or_default().deferred;
                 if let Some(ticket) = Ticket::from_bytes(&deferred) {
-                    cx.emit(input.key, add(*amount % 100));
+                    cx.emit(add(*amount % 100));
                     let key = input.key.to_owned();
                     cx.reply_to(ticket, move |head| head.get(&key).unwrap_or_default());
                 }
@@ -91,9 +87,9 @@ impl Service for FuzzService {
             10 => cx.reply_with(|_| panic!("the reply fails")),
             _ => {
                 // Events of two keys.
-                cx.emit(input.key, add(*amount % 100));
+                cx.emit(add(*amount % 100));
                 let drawn = cx.random() % 3;
-                cx.emit(other_key.as_str(), add(drawn));
+                cx.emit_for(other_key.as_str(), add(drawn));
             }
         }
         Ok(())
@@ -110,12 +106,13 @@ impl Service for FuzzService {
     }
 
     /// Each event becomes two commands.
-    fn route(&self, event: &PeerEvent<'_>, to: &mut Routes<'_, Self>) -> Result<(), Unreadable> {
-        let command: FuzzCommand = event.decode()?;
-        assert_ne!(command.amount, POISON, "route fails");
-        to.to(event.key, command.clone());
-        to.to(command.other_key.clone(), FuzzCommand { action: 7, ..command });
-        Ok(())
+    fn sources(&self, on: &mut Sources<Self>) {
+        on.topic::<FuzzCommand>("peer", |event, to| {
+            let command: FuzzCommand = event.data;
+            assert_ne!(command.amount, POISON, "route fails");
+            to.send(event.key, command.clone());
+            to.send(command.other_key.clone(), FuzzCommand { action: 7, ..command });
+        });
     }
 }
 

@@ -3,7 +3,7 @@
 use super::{Sim, SimServices};
 use crate::{
     client::{CommandError, Services},
-    service::{At, Consistency, Decide, Head, Input, PeerEvent, Refusal, Routes, Service, Unreadable},
+    service::{At, Consistency, Contract as _, Decide, Head, Input, Refusal, Service, Sources, contract, protobuf},
 };
 use corduroy_log::{
     Log, NewRecord, NewTopic, NodeId,
@@ -19,16 +19,14 @@ const MS: Duration = Duration::from_millis(1);
 /// Adds up numbers.
 struct Counter;
 
+protobuf!(Work);
+contract!(Counter { name: "counter", command: u64, event: u64, state: u64 });
+
 impl Service for Counter {
-    const NAME: &'static str = "counter";
-    type State = u64;
     type Partition = ();
-    type Event = u64;
-    type Command = u64;
-    type Reply = u64;
 
     fn decide(&self, head: &Head<'_, Self>, input: Input<'_, Self>, cx: &mut Decide<'_, Self>) -> Result<(), Refusal> {
-        cx.emit(input.key, *input.command);
+        cx.emit(*input.command);
         cx.reply(head.get(input.key).unwrap_or_default() + input.command);
         Ok(())
     }
@@ -166,22 +164,18 @@ struct Work {
     padding: Vec<u8>,
 }
 
+contract!(Amplifier { name: "amplifier", command: Work, event: String, state: u64, reply: () });
+
 impl Service for Amplifier {
-    const NAME: &'static str = "amplifier";
-    const LISTENS: &'static [&'static str] = &["work"];
     const PARKS: bool = false;
-    type State = u64;
     type Partition = u64;
-    type Event = String;
-    type Command = Work;
-    type Reply = ();
 
     fn decide(&self, _: &Head<'_, Self>, input: Input<'_, Self>, cx: &mut Decide<'_, Self>) -> Result<(), Refusal> {
         let text = "a".repeat(input.command.bytes as usize);
         match &*input.command.place {
             "refusal" => return Err(Refusal::new("no", text)),
-            "key" => cx.emit(text, String::new()),
-            _ => cx.emit(input.key, text),
+            "key" => cx.emit_for(text, String::new()),
+            _ => cx.emit(text),
         }
         Ok(())
     }
@@ -192,10 +186,11 @@ impl Service for Amplifier {
         *count += 1;
     }
 
-    fn route(&self, event: &PeerEvent<'_>, to: &mut Routes<'_, Self>) -> Result<(), Unreadable> {
-        let work: Work = event.decode()?;
-        (0..work.commands).for_each(|_| to.to("key", work.clone()));
-        Ok(())
+    fn sources(&self, on: &mut Sources<Self>) {
+        on.topic::<Work>("work", |event, to| {
+            let work: Work = event.data;
+            (0..work.commands).for_each(|_| to.send("key", work.clone()));
+        });
     }
 }
 

@@ -23,7 +23,7 @@ mod seeds;
 #[cfg(all(test, feature = "testing"))]
 mod tests;
 
-use corduroy_node::service::{At, Decide, Head, Input, Origin, PeerEvent, Refusal, Routes, Service, Unreadable};
+use corduroy_node::service::{At, Contract as _, Decide, Head, Input, Origin, Refusal, Service, Sources, contract};
 use corduroy_shop_proto::account::{self as pb, command::Command, event::Event, seed::What};
 pub use evolve::{MAX_EVENTS, MAX_ORDERS};
 
@@ -36,15 +36,10 @@ const SEED: &str = "/seed";
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Account;
 
-impl Service for Account {
-    const NAME: &'static str = "account";
-    const LISTENS: &'static [&'static str] = &["order", "payment", "voucher"];
+contract!(Account = pb::AccountContract);
 
-    type State = pb::Account;
+impl Service for Account {
     type Partition = pb::Partition;
-    type Event = pb::Event;
-    type Command = pb::Command;
-    type Reply = pb::Reply;
 
     fn decide(&self, head: &Head<'_, Self>, input: Input<'_, Self>, cx: &mut Decide<'_, Self>) -> Result<(), Refusal> {
         match &input.command.command {
@@ -91,8 +86,8 @@ impl Service for Account {
         seeds::seeded(partition, key, stored)
     }
 
-    fn route(&self, event: &PeerEvent<'_>, to: &mut Routes<'_, Self>) -> Result<(), Unreadable> {
-        route::route(event, to)
+    fn sources(&self, on: &mut Sources<Self>) {
+        route::sources(on);
     }
 }
 
@@ -109,7 +104,7 @@ fn note(head: &Head<'_, Account>, customer: &str, note: &pb::Note, cx: &mut Deci
         voucher: note.voucher.clone(),
         ..next_event(customer, &account)
     };
-    cx.emit(customer, pb::Event { event: Some(Event::Customer(event)) });
+    cx.emit_for(customer, pb::Event { event: Some(Event::Customer(event)) });
 }
 
 /// The next event of a customer, with only its sequence number set.
@@ -131,7 +126,7 @@ fn seed(seed: &pb::Seed, cx: &mut Decide<'_, Account>) {
         return cx.fault(format!("the number of partitions of topic {topic} is unknown"));
     }
     let seed = pb::Seed { partitions, ..*seed };
-    cx.emit(SEED, pb::Event { event: Some(Event::Seeded(seed)) });
+    cx.emit_for(SEED, pb::Event { event: Some(Event::Seeded(seed)) });
 }
 
 fn set_profile(
@@ -158,7 +153,7 @@ fn set_profile(
         let name = "ProfileChanged".to_owned();
         let profile = Some(profile.clone());
         let event = pb::CustomerEvent { name, profile, ..next_event(customer, &account) };
-        cx.emit(customer, pb::Event { event: Some(Event::Customer(event)) });
+        cx.emit_for(customer, pb::Event { event: Some(Event::Customer(event)) });
     }
     cx.reply(pb::Reply { profile: Some(profile.clone()) });
     Ok(())

@@ -3,26 +3,32 @@
 //! Requests of an order to other services and its internal events are left out. Customers get the results.
 use super::{Account, SEED};
 use crate::order::rules::subjects;
-use corduroy_node::service::{PeerEvent, Routes, Unreadable};
+use corduroy_node::service::{Routes, Sources, Unreadable};
+use corduroy_proto::runtime::SourceCause;
 use corduroy_shop_proto::{
     account::{self as pb, command::Command, seed::What},
     order::{self, Kind, Status},
     payment, voucher,
 };
 
+pub(crate) fn sources(on: &mut Sources<Account>) {
+    on.oneof::<order::OrderContract, _>(|event| event.event, |event, source, to| route(from_order(event)?, source, to));
+    on.oneof::<payment::PaymentContract, _>(
+        |event| event.event,
+        |event, source, to| route(from_payment(event), source, to),
+    );
+    on.oneof::<voucher::VoucherContract, _>(
+        |event| event.event,
+        |event, source, to| route(from_voucher(event), source, to),
+    );
+}
+
 /// Sends an event to the account of its customer, and a seed to all partitions.
-pub(crate) fn route(event: &PeerEvent<'_>, to: &mut Routes<'_, Account>) -> Result<(), Unreadable> {
-    let target = match event.topic() {
-        "order" => from_order(event.decode_oneof(|event: order::Event| event.event)?)?,
-        "payment" => from_payment(event.decode_oneof(|event: payment::Event| event.event)?),
-        "voucher" => from_voucher(event.decode_oneof(|event: voucher::Event| event.event)?),
-        other => return Err(Unreadable(format!("unexpected topic {other}"))),
-    };
+fn route(target: Target, source: &SourceCause, to: &mut Routes<'_, Account>) -> Result<(), Unreadable> {
     match target {
         // Without a customer id there is no account. An id with a slash is invalid.
         Target::Customer(customer, _) if customer.is_empty() || customer.contains('/') => {}
         Target::Customer(customer, note) => {
-            let source = event.source;
             let topic = source.topic.clone();
             let partition = source.partition;
             let source = pb::Source { topic, partition, offset: source.offset, time: source.time };
@@ -31,10 +37,10 @@ pub(crate) fn route(event: &PeerEvent<'_>, to: &mut Routes<'_, Account>) -> Resu
             if note.name != "AccountOpened" {
                 to.can_wait();
             }
-            to.to(customer, pb::Command { command: Some(Command::Note(note)) });
+            to.send(customer, pb::Command { command: Some(Command::Note(note)) });
         }
         Target::AllPartitions(what, partitions) => {
-            let seed = pb::Seed { what: Some(what), partition: event.source.partition, partitions };
+            let seed = pb::Seed { what: Some(what), partition: source.partition, partitions };
             to.to_each(SEED, pb::Command { command: Some(Command::Seed(seed)) });
         }
         Target::Nowhere => {}

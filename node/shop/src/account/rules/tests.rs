@@ -38,14 +38,14 @@ fn customer_events(thens: &[Then<Account>]) -> Vec<pb::CustomerEvent> {
 /// Sends an event of topic `order` to the service, and returns the customer events that it emits.
 fn send_order(rules: &mut Rules<Account>, event: OrderEvent) -> Vec<pb::CustomerEvent> {
     customer_events(
-        &rules.receive("order", 2, 17, "o", &order::Event { event: Some(event) }).expect("an event of order"),
+        &rules.receive_at("order", 2, 17, "o", &order::Event { event: Some(event) }).expect("an event of order"),
     )
 }
 
 /// The same for topic `payment`.
 fn send_payment(rules: &mut Rules<Account>, event: PaymentEvent) -> Vec<pb::CustomerEvent> {
     customer_events(
-        &rules.receive("payment", 1, 5, "ann", &payment::Event { event: Some(event) }).expect("valid event"),
+        &rules.receive_at("payment", 1, 5, "ann", &payment::Event { event: Some(event) }).expect("valid event"),
     )
 }
 
@@ -267,10 +267,10 @@ fn unreadable_input_becomes_a_dead_letter() {
         assert!(rules.when("ann", &pb::Command { command }).fault().is_some());
     }
     let nameless = OrderEvent::PaymentSecured(order::PaymentSecured::default());
-    assert!(rules.receive("order", 0, 0, "o", &order::Event { event: Some(nameless) }).is_err());
-    assert!(rules.receive("order", 0, 0, "o", &order::Event::default()).is_err());
-    assert!(rules.receive("payment", 0, 0, "o", &payment::Event::default()).is_err());
-    assert!(rules.receive("stock", 0, 0, "o", &payment::Event::default()).is_err());
+    assert!(rules.receive_at("order", 0, 0, "o", &order::Event { event: Some(nameless) }).is_err());
+    assert!(rules.receive_at("order", 0, 0, "o", &order::Event::default()).is_err());
+    assert!(rules.receive_at("payment", 0, 0, "o", &payment::Event::default()).is_err());
+    assert!(rules.receive_at("stock", 0, 0, "o", &payment::Event::default()).is_err());
     let mut state = None;
     Account::evolve(&mut state, "ann", &pb::Event::default(), At { offset: 0, time: rules.now() });
     assert_eq!((state, rules.states()), (None, vec![]));
@@ -283,7 +283,7 @@ fn redeemed_voucher_stays_listed_as_redeemed() {
     let mut rules = Rules::new(Account);
     let mut send = |event: VoucherEvent| {
         let event = voucher::Event { event: Some(event) };
-        customer_events(&rules.receive("voucher", 0, 0, "o/large", &event).expect("an event of voucher"))
+        customer_events(&rules.receive_at("voucher", 0, 0, "o/large", &event).expect("an event of voucher"))
     };
     let code = || "CODE".to_owned();
     let customer = || "ann".to_owned();

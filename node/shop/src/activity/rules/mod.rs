@@ -19,7 +19,7 @@ mod tests;
 
 use crate::settings::Settings;
 pub use activity_types::{ActivityType, TYPES, with_code, with_number};
-use corduroy_node::service::{At, Decide, Head, Input, PeerEvent, Refusal, Routes, Service, Unreadable};
+use corduroy_node::service::{At, Contract as _, Decide, Head, Input, Refusal, Service, Sources, contract};
 use corduroy_shop_proto::{
     activity::{self as pb, command::Command, event::Event},
     order::{self, event::Event as OrderEvent},
@@ -38,22 +38,18 @@ impl Activity {
     }
 }
 
+contract!(Activity = pb::ActivityContract);
+
 impl Service for Activity {
-    const NAME: &'static str = "activity";
-    const LISTENS: &'static [&'static str] = &["order"];
     const PARKS: bool = false;
 
-    type State = pb::Day;
     type Partition = ();
-    type Event = pb::Event;
-    type Command = pb::Command;
-    type Reply = pb::Reply;
 
     fn decide(&self, _head: &Head<'_, Self>, input: Input<'_, Self>, cx: &mut Decide<'_, Self>) -> Result<(), Refusal> {
         match &input.command.command {
             Some(Command::Count(count)) if self.counts(count.r#type) => {
                 let counted = pb::ActivityCounted { day: input.key.into(), r#type: count.r#type, n: count.n };
-                cx.emit(input.key, pb::Event { event: Some(Event::Counted(counted)) });
+                cx.emit(pb::Event { event: Some(Event::Counted(counted)) });
             }
             Some(Command::Count(count)) => {
                 let code = activity_types::code_or_number(count.r#type);
@@ -85,20 +81,25 @@ impl Service for Activity {
         }
     }
 
-    fn route(&self, event: &PeerEvent<'_>, to: &mut Routes<'_, Self>) -> Result<(), Unreadable> {
-        let (kind, n) = match event.decode_oneof(|event: order::Event| event.event)? {
-            OrderEvent::Placed(_) => (activity_types::CREATED, 1),
-            OrderEvent::Seeded(seeded) => (activity_types::CREATED, share(&seeded)),
-            OrderEvent::Completed(_) => (activity_types::COMPLETED, 1),
-            OrderEvent::Cancelled(_) => (activity_types::CANCELLED, 1),
-            _ => return Ok(()),
-        };
-        if n > 0 {
-            let count = pb::Count { r#type: kind.number, n };
-            to.to(days::of(event.source.time), pb::Command { command: Some(Command::Count(count)) });
-            to.can_wait();
-        }
-        Ok(())
+    fn sources(&self, on: &mut Sources<Self>) {
+        on.oneof::<order::OrderContract, _>(
+            |event| event.event,
+            |event, source, to| {
+                let (kind, n) = match event {
+                    OrderEvent::Placed(_) => (activity_types::CREATED, 1),
+                    OrderEvent::Seeded(seeded) => (activity_types::CREATED, share(&seeded)),
+                    OrderEvent::Completed(_) => (activity_types::COMPLETED, 1),
+                    OrderEvent::Cancelled(_) => (activity_types::CANCELLED, 1),
+                    _ => return Ok(()),
+                };
+                if n > 0 {
+                    let count = pb::Count { r#type: kind.number, n };
+                    to.send(days::of(source.time), pb::Command { command: Some(Command::Count(count)) });
+                    to.can_wait();
+                }
+                Ok(())
+            },
+        );
     }
 }
 

@@ -32,7 +32,7 @@ fn seeded(orders: u64, partition: u32, partitions: u32) -> OrderEvent {
 /// Processes an order event with this log time, and returns the events that this emits.
 fn process(rules: &mut Rules<Activity>, time: u64, event: OrderEvent) -> Vec<Event> {
     rules.set_now(Timestamp(time));
-    let thens = rules.receive("order", 0, 0, "o", &order::Event { event: Some(event) }).expect("an event of order");
+    let thens = rules.receive_at("order", 0, 0, "o", &order::Event { event: Some(event) }).expect("an event of order");
     assert!(thens.iter().all(|then| then.fault().is_none()), "{thens:?}");
     thens.iter().flat_map(|then| then.events()).filter_map(|event| event.event).collect()
 }
@@ -111,7 +111,8 @@ fn disabled_type_becomes_dead_letter_and_is_not_counted() {
     let settings = Settings { activity_types: vec!["ORDER_CREATED".into()], ..Settings::default() };
     let mut rules = Rules::new(Activity::new(settings));
     rules.set_now(Timestamp(MIDNIGHT));
-    let thens = rules.receive("order", 0, 0, "o", &order::Event { event: Some(cancelled()) }).expect("it can be read");
+    let thens =
+        rules.receive_at("order", 0, 0, "o", &order::Event { event: Some(cancelled()) }).expect("it can be read");
     let faults: Vec<_> = thens.iter().filter_map(|then| then.fault()).collect();
     assert_eq!(faults, ["activity type ORDER_CANCELLED is not in activity.types"]);
     let unknown = pb::Command { command: Some(Command::Count(pb::Count { r#type: 99, n: 1 })) };
@@ -125,7 +126,7 @@ fn disabled_type_becomes_dead_letter_and_is_not_counted() {
 fn unreadable_input_becomes_dead_letter() {
     let mut rules = rules();
     assert!(rules.when("2024-07-01", &pb::Command::default()).fault().is_some());
-    assert!(rules.receive("order", 0, 0, "o", &order::Event::default()).is_err());
+    assert!(rules.receive_at("order", 0, 0, "o", &order::Event::default()).is_err());
     let mut state = None;
     Activity::evolve(&mut state, "2024-07-01", &pb::Event::default(), At { offset: 0, time: rules.now() });
     assert_eq!(state, None);

@@ -40,7 +40,6 @@ pub(crate) fn create(
         version: 1,
         tenant: create.tenant.clone(),
         phase: Phase::Upcoming.into(),
-        timer: 0,
     };
     check(&entry)?;
     if let Some(campaign) = within {
@@ -129,11 +128,11 @@ fn check_inside(event: &pb::Entry, campaign: &pb::Entry) -> Result<(), Refusal> 
 }
 
 /// Stores an entry with the timer for its next start or end, and replies with it.
-fn store(mut entry: pb::Entry, kinds: &EventKinds, cx: &mut Decide<'_, Campaign>) {
-    phase::set_timer(&mut entry, cx);
+fn store(entry: pb::Entry, kinds: &EventKinds, cx: &mut Decide<'_, Campaign>) {
+    phase::set_timer(&entry, cx);
     let key = keys::emit_key(entry.id, entry.campaign);
     let event = if entry.campaign.is_some() { kinds.event } else { kinds.campaign };
-    cx.emit(key, pb::Event { event: Some(event(entry.clone())) });
+    cx.emit_for(key, pb::Event { event: Some(event(entry.clone())) });
     cx.reply(pb::Reply { entry: Some(entry) });
 }
 
@@ -141,5 +140,5 @@ fn remove(entry: &pb::Entry, cx: &mut Decide<'_, Campaign>) {
     phase::cancel_timer(entry, cx);
     let gone = pb::Gone { id: entry.id, campaign: entry.campaign, version: entry.version };
     let event = if entry.campaign.is_some() { Event::EventDeleted } else { Event::CampaignDeleted };
-    cx.emit(keys::emit_key(entry.id, entry.campaign), pb::Event { event: Some(event(gone)) });
+    cx.emit_for(keys::emit_key(entry.id, entry.campaign), pb::Event { event: Some(event(gone)) });
 }

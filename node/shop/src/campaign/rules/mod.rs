@@ -29,24 +29,21 @@ pub use self::{
     keys::{CAMPAIGNS, EVENTS, campaign as campaign_key, event as event_key, of_campaign},
     phase::{is_live, next_change},
 };
-use corduroy_node::service::{At, Decide, Head, Input, Refusal, Service};
+use corduroy_node::service::{At, Contract as _, Decide, Head, Input, Refusal, Service, contract};
 use corduroy_shop_proto::campaign::{self as pb, command::Command, event::Event};
 
 /// The campaign service. It has one partition, because ids are counted per partition.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Campaign;
 
+contract!(Campaign = pb::CampaignContract);
+
 impl Service for Campaign {
-    const NAME: &'static str = "campaign";
     /// A campaign and its events are in one partition.
     const LOCAL_KEYS: bool = true;
     const PARTITIONS: u32 = 1;
 
-    type State = pb::Entry;
     type Partition = pb::Partition;
-    type Event = pb::Event;
-    type Command = pb::Command;
-    type Reply = pb::Reply;
 
     fn decide(&self, head: &Head<'_, Self>, input: Input<'_, Self>, cx: &mut Decide<'_, Self>) -> Result<(), Refusal> {
         match &input.command.command {

@@ -37,28 +37,25 @@ pub(crate) fn reset(entry: &mut pb::Entry, now: u64) {
     }
 }
 
+/// Name of the timer for the next start or end.
+const TIMER: &str = "phase";
+
 /// Replaces the timer of an entry with one for its next start or end.
-pub(crate) fn set_timer(entry: &mut pb::Entry, cx: &mut Decide<'_, Campaign>) {
-    cancel_timer(entry, cx);
+pub(crate) fn set_timer(entry: &pb::Entry, cx: &mut Decide<'_, Campaign>) {
     let due = match entry.phase() {
         Phase::Unspecified | Phase::Upcoming => entry.start,
         // The end itself is included.
         Phase::Live => entry.end.saturating_add(1),
-        Phase::Ended => {
-            entry.timer = 0;
-            return;
-        }
+        Phase::Ended => return cancel_timer(entry, cx),
     };
     let left = Duration::from_micros(due.saturating_sub(cx.now().0));
     let command = Command::Due(pb::Due { version: entry.version });
-    entry.timer = cx.after(left, keys::of(entry), &pb::Command { command: Some(command) });
+    cx.timer_for(keys::of(entry), TIMER).after(left, pb::Command { command: Some(command) });
 }
 
 /// Cancels the timer of an entry, if it has one.
 pub(crate) fn cancel_timer(entry: &pb::Entry, cx: &mut Decide<'_, Campaign>) {
-    if entry.timer != 0 {
-        cx.cancel(entry.timer);
-    }
+    cx.timer_for(keys::of(entry), TIMER).cancel();
 }
 
 /// Emits the events for a start and an end that were not announced yet.
@@ -70,9 +67,9 @@ pub(crate) fn announce(head: &Head<'_, Campaign>, key: &str, due: &pb::Due, cx: 
         return;
     }
     entry.set_phase(current);
-    set_timer(&mut entry, cx);
+    set_timer(&entry, cx);
     let key = keys::emit_key(entry.id, entry.campaign);
-    let mut emit = |event| cx.emit(key.clone(), pb::Event { event: Some(event) });
+    let mut emit = |event| cx.emit_for(key.clone(), pb::Event { event: Some(event) });
     if announced < Phase::Live {
         let started = pb::Entry { phase: Phase::Live.into(), ..entry.clone() };
         let is_event = started.campaign.is_some();

@@ -133,7 +133,6 @@ fn created_campaign_has_requested_fields() {
         version: 1,
         tenant,
         phase: Phase::Upcoming.into(),
-        timer: entry.timer,
     };
     assert_eq!(entry, expected);
     assert_eq!(then.events(), [pb::Event { event: Some(Event::CampaignCreated(expected.clone())) }]);

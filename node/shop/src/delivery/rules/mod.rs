@@ -22,7 +22,9 @@ mod slots;
 mod tests;
 
 use crate::settings::Settings;
-use corduroy_node::service::{At, Decide, Head, IndexKey, Input, PeerEvent, Refusal, Routes, Service, Unreadable};
+use corduroy_node::service::{
+    At, Contract as _, Decide, Head, IndexKey, Input, Refusal, Service, Sources, Unreadable, contract,
+};
 use corduroy_shop_proto::{
     delivery::{self as pb, Status, command::Command, event::Event},
     order::{self, event::Event as OrderEvent},
@@ -43,18 +45,14 @@ impl Delivery {
     }
 }
 
+contract!(Delivery = pb::DeliveryContract);
+
 impl Service for Delivery {
-    const NAME: &'static str = "delivery";
-    const LISTENS: &'static [&'static str] = &["order"];
     /// One partition counts the slots of a day.
     const PARTITIONS: u32 = 1;
     const INDEX: u32 = index::VERSION;
 
-    type State = pb::Delivery;
     type Partition = pb::Partition;
-    type Event = pb::Event;
-    type Command = pb::Command;
-    type Reply = pb::Reply;
 
     fn decide(&self, head: &Head<'_, Self>, input: Input<'_, Self>, cx: &mut Decide<'_, Self>) -> Result<(), Refusal> {
         let state = head.get(input.key);
@@ -98,36 +96,41 @@ impl Service for Delivery {
         index::of(delivery)
     }
 
-    fn route(&self, event: &PeerEvent<'_>, to: &mut Routes<'_, Self>) -> Result<(), Unreadable> {
-        let mut send = |order: String, command| to.to(order, pb::Command { command: Some(command) });
-        let request = |id, customer| pb::Request { id: Some(id), customer };
-        match event.decode_oneof(|event: order::Event| event.event)? {
-            OrderEvent::DeliveryRequested(requested) => {
-                let (id, customer) = hold_of(requested.attempt)?;
-                send(id.order.clone(), Command::Hold(request(id, customer)));
-            }
-            OrderEvent::Confirmed(confirmed) if confirmed.delivery => {
-                let (id, customer) = hold_of(confirmed.attempt)?;
-                send(id.order.clone(), Command::Schedule(request(id, customer)));
-                to.can_wait();
-            }
-            OrderEvent::DeliveryReleaseRequested(release) => {
-                let (id, _) = hold_of(release.attempt)?;
-                send(id.order.clone(), Command::Void(id));
-            }
-            OrderEvent::Delivered(delivered) if delivered.needs_delivery => {
-                let (order, incarnation, attempt) = (delivered.order, delivered.incarnation, delivered.attempt);
-                send(order.clone(), Command::Deliver(pb::HoldId { order, incarnation, attempt }));
-            }
-            OrderEvent::Seeded(seeded) => {
-                for ended in seeded.ended.into_iter().filter(|ended| ended.delivery) {
-                    let (id, _) = hold_of(ended.attempt)?;
-                    send(id.order.clone(), Command::Void(id));
+    fn sources(&self, on: &mut Sources<Self>) {
+        on.oneof::<order::OrderContract, _>(
+            |event| event.event,
+            |event, _, to| {
+                let mut send = |order: String, command| to.send(order, pb::Command { command: Some(command) });
+                let request = |id, customer| pb::Request { id: Some(id), customer };
+                match event {
+                    OrderEvent::DeliveryRequested(requested) => {
+                        let (id, customer) = hold_of(requested.attempt)?;
+                        send(id.order.clone(), Command::Hold(request(id, customer)));
+                    }
+                    OrderEvent::Confirmed(confirmed) if confirmed.delivery => {
+                        let (id, customer) = hold_of(confirmed.attempt)?;
+                        send(id.order.clone(), Command::Schedule(request(id, customer)));
+                        to.can_wait();
+                    }
+                    OrderEvent::DeliveryReleaseRequested(release) => {
+                        let (id, _) = hold_of(release.attempt)?;
+                        send(id.order.clone(), Command::Void(id));
+                    }
+                    OrderEvent::Delivered(delivered) if delivered.needs_delivery => {
+                        let (order, incarnation, attempt) = (delivered.order, delivered.incarnation, delivered.attempt);
+                        send(order.clone(), Command::Deliver(pb::HoldId { order, incarnation, attempt }));
+                    }
+                    OrderEvent::Seeded(seeded) => {
+                        for ended in seeded.ended.into_iter().filter(|ended| ended.delivery) {
+                            let (id, _) = hold_of(ended.attempt)?;
+                            send(id.order.clone(), Command::Void(id));
+                        }
+                    }
+                    _ => {}
                 }
-            }
-            _ => {}
-        }
-        Ok(())
+                Ok(())
+            },
+        );
     }
 }
 
@@ -175,7 +178,7 @@ impl<'a> CheckoutAttempt<'a> {
     }
 
     fn emit(&self, event: Event, cx: &mut Decide<'_, Delivery>) {
-        cx.emit(self.key, pb::Event { event: Some(event) });
+        cx.emit_for(self.key, pb::Event { event: Some(event) });
     }
 
     /// Releases the slot of an earlier attempt. Normally the order has done that before its next attempt. If not, the

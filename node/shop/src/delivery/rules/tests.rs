@@ -67,7 +67,7 @@ fn delivered(attempt: Option<order::Attempt>) -> OrderEvent {
 /// Sends an event of topic `order` to the service, and returns the events that it emits.
 fn send_all(rules: &mut Rules<Delivery>, event: OrderEvent) -> Vec<Event> {
     let thens =
-        rules.receive("order", 0, 0, "o", &order::Event { event: Some(event) }).expect("the event can be routed");
+        rules.receive_at("order", 0, 0, "o", &order::Event { event: Some(event) }).expect("the event can be routed");
     assert!(thens.iter().all(|then| then.fault().is_none()), "{thens:?}");
     thens.iter().flat_map(Then::events).filter_map(|event| event.event).collect()
 }
@@ -286,8 +286,8 @@ fn unreadable_input_becomes_a_dead_letter() {
     {
         assert!(rules.when("o", &pb::Command { command }).fault().is_some());
     }
-    assert!(rules.receive("order", 0, 0, "o", &order::Event::default()).is_err());
-    assert!(rules.receive("order", 0, 0, "o", &order::Event { event: Some(release(None)) }).is_err());
+    assert!(rules.receive_at("order", 0, 0, "o", &order::Event::default()).is_err());
+    assert!(rules.receive_at("order", 0, 0, "o", &order::Event { event: Some(release(None)) }).is_err());
     assert_eq!((rules.states(), taken(&rules)), (vec![], vec![]));
     let mut state = None;
     Delivery::evolve(&mut state, "o", &pb::Event::default(), At { offset: 0, time: rules.now() });

@@ -61,7 +61,7 @@ pub(crate) fn start(settings: &Settings, work: &mut Work<'_, '_>, prices: &[Line
     let prices = used.into_iter().map(price).collect();
     let caller = if waits { work.cx.defer() } else { None };
     let timer = pb::AttemptTimer { incarnation: attempt.incarnation, attempt: attempt.attempt };
-    let deadline_timer = work.after(timeout, Command::Deadline(timer));
+    work.after(timeout, Command::Deadline(timer));
     let micros = u64::try_from(timeout.as_micros()).unwrap_or(u64::MAX);
     work.emit(Event::CheckoutStarted(pb::CheckoutStarted {
         attempt: Some(attempt),
@@ -69,7 +69,6 @@ pub(crate) fn start(settings: &Settings, work: &mut Work<'_, '_>, prices: &[Line
         lines: lines::merge(&priced),
         deadline: work.cx.now().0.saturating_add(micros),
         caller: caller.map(|ticket| ticket.to_bytes()).unwrap_or_default(),
-        deadline_timer,
         prices,
         number: work.order.number,
     }));
@@ -113,7 +112,7 @@ pub(crate) fn confirm_if_held(settings: &Settings, work: &mut Work<'_, '_>) {
 fn confirm(settings: &Settings, work: &mut Work<'_, '_>) {
     let before = work.order.clone();
     let stock = before.holds.iter().filter(|hold| hold.participant() == Participant::Stock);
-    work.cancel_timers();
+    work.cancel_timer();
     work.add_hold_positions();
     let delivery = ships(&before) && settings.delivers;
     work.emit(Event::Confirmed(pb::OrderConfirmed {

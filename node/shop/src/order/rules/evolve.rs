@@ -88,7 +88,6 @@ pub(crate) fn apply(order: &mut pb::Order, event: &Event, at: At) {
         Event::AttemptFailed(failed) => {
             order.set_status(Status::Releasing);
             order.last_refusal = failed.refusal.clone();
-            (order.deadline_timer, order.release_timer) = (0, failed.release_timer);
         }
         Event::CallersTold(_) => order.checkouts.clear(),
         Event::CheckoutRejected(rejected) => {
@@ -146,7 +145,7 @@ fn start(order: &mut pb::Order, started: &pb::CheckoutStarted, at: At) {
     order.set_status(Status::Reserving);
     order.last_refusal = None;
     order.checkouts = non_empty(&started.caller).into_iter().collect();
-    (order.deadline, order.deadline_timer) = (started.deadline, started.deadline_timer);
+    order.deadline = started.deadline;
     for line in order.lines.iter_mut().filter(|line| line.price.is_none()) {
         line.price = lines::price_of(&started.prices, &line.item);
     }
@@ -160,7 +159,7 @@ fn end(order: &mut pb::Order, status: Status) {
     order.set_status(status);
     order.checkouts.clear();
     order.cancels.clear();
-    (order.deadline, order.deadline_timer, order.release_timer) = (0, 0, 0);
+    order.deadline = 0;
     order.cancelling = false;
 }
 

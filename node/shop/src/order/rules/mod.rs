@@ -50,7 +50,7 @@ pub use self::{
 };
 
 use crate::settings::Settings;
-use corduroy_node::service::{At, Decide, Head, IndexKey, Input, PeerEvent, Refusal, Routes, Service, Unreadable};
+use corduroy_node::service::{At, Contract as _, Decide, Head, IndexKey, Input, Refusal, Service, Sources, contract};
 use corduroy_shop_proto::order as pb;
 use pb::{command::Command, event::Event};
 use work::Work;
@@ -69,18 +69,14 @@ impl Order {
     }
 }
 
+contract!(Order = pb::OrderContract);
+
 impl Service for Order {
-    const NAME: &'static str = "order";
     /// The aliases of an order are in its partition.
     const LOCAL_KEYS: bool = true;
-    const LISTENS: &'static [&'static str] = &["payment", "stock", "delivery", "voucher"];
     const INDEX: u32 = index::VERSION;
 
-    type State = pb::State;
     type Partition = pb::Partition;
-    type Event = pb::Event;
-    type Command = pb::Command;
-    type Reply = pb::Reply;
 
     fn decide(&self, head: &Head<'_, Self>, input: Input<'_, Self>, cx: &mut Decide<'_, Self>) -> Result<(), Refusal> {
         let settings = &self.settings;
@@ -155,7 +151,7 @@ impl Service for Order {
         index::of(state)
     }
 
-    fn route(&self, event: &PeerEvent<'_>, to: &mut Routes<'_, Self>) -> Result<(), Unreadable> {
-        route::route(event, to)
+    fn sources(&self, on: &mut Sources<Self>) {
+        route::sources(on);
     }
 }

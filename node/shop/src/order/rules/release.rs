@@ -17,11 +17,10 @@ const STEPS: [Participant; 3] = [Participant::Delivery, Participant::Stock, Part
 /// Ends an attempt that cannot succeed any more.
 pub(crate) fn fail(settings: &Settings, work: &mut Work<'_, '_>, refusal: pb::Refusal) {
     let Some(step) = next_step(&work.order) else { return reject(work, refusal) };
-    work.cancel_timers();
     let timer = pb::AttemptTimer { incarnation: work.order.incarnation, attempt: work.order.attempt };
-    let release_timer = work.after(settings.saga_release_wait, Command::ReleaseWait(timer));
+    work.after(settings.saga_release_wait, Command::ReleaseWait(timer));
     let attempt = Some(work.attempt());
-    work.emit(Event::AttemptFailed(pb::AttemptFailed { attempt, refusal: Some(refusal), release_timer }));
+    work.emit(Event::AttemptFailed(pb::AttemptFailed { attempt, refusal: Some(refusal) }));
     request(work, step);
 }
 
@@ -71,7 +70,7 @@ pub(crate) fn proceed(work: &mut Work<'_, '_>, before: Option<Participant>) {
 /// Ends the attempt when nothing is held any more. The order is open again, or cancelled if a client requested that.
 fn reject(work: &mut Work<'_, '_>, refusal: pb::Refusal) {
     let before = work.order.clone();
-    work.cancel_timers();
+    work.cancel_timer();
     work.add_hold_positions();
     let failure = refusals::attempt_failed(&before, &refusal);
     let attempt = Some(work.attempt());

@@ -1,6 +1,7 @@
 //! Turns events of other services into commands for orders: answers to requests for holds, and issued vouchers.
 use super::{Order, work};
-use corduroy_node::service::{PeerEvent, Routes, Unreadable};
+use corduroy_node::service::{Routes, Sources, Unreadable};
+use corduroy_proto::runtime::SourceCause;
 use corduroy_shop_proto::{delivery, order as pb, payment, stock, voucher};
 use pb::{HoldStatus, Participant, command::Command};
 
@@ -14,33 +15,46 @@ struct ParticipantAnswer {
     available: i64,
 }
 
-/// Routes an event to the order that it concerns.
-pub(crate) fn route(event: &PeerEvent<'_>, to: &mut Routes<'_, Order>) -> Result<(), Unreadable> {
-    let parsed = match event.topic() {
-        "payment" => from_payment(event.decode_oneof(|event: payment::Event| event.event)?),
-        "stock" => from_stock(event.decode_oneof(|event: stock::Event| event.event)?),
-        "delivery" => from_delivery(event.decode_oneof(|event: delivery::Event| event.event)?),
-        "voucher" => {
-            from_voucher(event.decode_oneof(|event: voucher::Event| event.event)?, to);
-            return Ok(());
-        }
-        other => return Err(Unreadable(format!("unexpected topic {other}"))),
-    };
+pub(crate) fn sources(on: &mut Sources<Order>) {
+    on.oneof::<payment::PaymentContract, _>(
+        |event| event.event,
+        |event, source, to| route(from_payment(event), source, to),
+    );
+    on.oneof::<stock::StockContract, _>(|event| event.event, |event, source, to| route(from_stock(event), source, to));
+    on.oneof::<delivery::DeliveryContract, _>(
+        |event| event.event,
+        |event, source, to| route(from_delivery(event), source, to),
+    );
+    on.oneof::<voucher::VoucherContract, _>(
+        |event| event.event,
+        |event, _, to| {
+            from_voucher(event, to);
+            Ok(())
+        },
+    );
+}
+
+/// Routes an answer to the order that it concerns.
+fn route(
+    parsed: Option<ParticipantAnswer>,
+    source: &SourceCause,
+    to: &mut Routes<'_, Order>,
+) -> Result<(), Unreadable> {
     let Some(ParticipantAnswer { participant, status, hold, refusal, available }) = parsed else { return Ok(()) };
     let Some((order, incarnation, attempt)) = hold else {
         return Err(Unreadable(format!("answer of {} without a hold", work::name(participant))));
     };
     let answer = pb::HoldAnswer {
         participant: participant.into(),
-        partition: event.source.partition,
+        partition: source.partition,
         incarnation,
         attempt,
         status: status.into(),
-        position: event.position().offset,
+        position: source.offset + 1,
         refusal,
         available,
     };
-    to.to(order, pb::Command { command: Some(Command::Answer(answer)) });
+    to.send(order, pb::Command { command: Some(Command::Answer(answer)) });
     Ok(())
 }
 
@@ -50,7 +64,7 @@ fn from_voucher(event: voucher::event::Event, to: &mut Routes<'_, Order>) {
         let (code, strategy, value) = (issued.code, issued.strategy, issued.value);
         let voucher = Some(pb::Voucher { code, strategy, relative, value });
         let linked = pb::Linked { order: issued.order.clone(), incarnation: issued.incarnation, voucher };
-        to.to(issued.order, pb::Command { command: Some(Command::LinkVoucher(linked)) });
+        to.send(issued.order, pb::Command { command: Some(Command::LinkVoucher(linked)) });
     }
 }
 

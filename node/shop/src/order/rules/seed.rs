@@ -71,11 +71,11 @@ pub(crate) fn seed(head: &Head<'_, Order>, seed: &pb::Seed, cx: &mut Decide<'_, 
     if replaced.len() > MAX_REPLACED {
         replaced.truncate(MAX_REPLACED);
         let rest = Command::Seed(pb::Seed { items: 1, users: 1, ..pb::Seed::default() });
-        cx.after(Duration::ZERO, REST_KEY, &pb::Command { command: Some(rest) });
+        cx.timer_for(REST_KEY, "rest").after(Duration::ZERO, pb::Command { command: Some(rest) });
     }
     let pb::Seed { orders, items, users, price, seed } = *seed;
     let seeded = pb::OrdersSeeded { orders, items, users, price, seed, ended, replaced, partition, partitions, first };
-    cx.emit(KEY, pb::Event { event: Some(Event::Seeded(seeded)) });
+    cx.emit_for(KEY, pb::Event { event: Some(Event::Seeded(seeded)) });
     cx.reply(pb::Reply::default());
     Ok(())
 }
@@ -97,7 +97,7 @@ fn outdated_aliases(head: &Head<'_, Order>) -> impl Iterator<Item = String> {
 
 /// Ends the running checkout attempt of an order that is replaced.
 fn end_attempt(order: &pb::Order, cx: &mut Decide<'_, Order>) -> pb::EndedAttempt {
-    work::cancel_timers(order, cx);
+    work::cancel_timer(order, cx);
     work::refuse_to(&order.checkouts, &refusals::checkout_cancelled(order.attempt), cx);
     work::refuse_to(&order.cancels, &refusals::unknown_order(&order.id), cx);
     let stock = order.holds.iter().filter(|hold| hold.participant() == Participant::Stock);

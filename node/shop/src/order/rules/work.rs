@@ -26,7 +26,7 @@ impl<'w, 'd> Work<'w, 'd> {
         let at = At { offset: self.end, time: self.cx.now() };
         super::evolve::apply(&mut self.order, &event, at);
         self.end += 1;
-        self.cx.emit(self.key, pb::Event { event: Some(event) });
+        self.cx.emit_for(self.key, pb::Event { event: Some(event) });
     }
 
     /// Identifies the current checkout attempt.
@@ -39,14 +39,14 @@ impl<'w, 'd> Work<'w, 'd> {
         self.order.incarnation == timer.incarnation && self.order.attempt == timer.attempt
     }
 
-    /// Sets a timer that sends a command to the order. Returns its id.
-    pub fn after(&mut self, duration: Duration, command: Command) -> u64 {
-        self.cx.after(duration, self.key, &pb::Command { command: Some(command) })
+    /// Sets the timer of the attempt: first for its deadline, then for the wait for releases.
+    pub fn after(&mut self, duration: Duration, command: Command) {
+        self.cx.timer_for(&self.order.id, TIMER).after(duration, pb::Command { command: Some(command) });
     }
 
-    /// Cancels the timers of the attempt.
-    pub fn cancel_timers(&mut self) {
-        cancel_timers(&self.order, self.cx);
+    /// Cancels the timer of the attempt.
+    pub fn cancel_timer(&mut self) {
+        cancel_timer(&self.order, self.cx);
     }
 
     /// Answers the command with the order after this decision.
@@ -100,12 +100,10 @@ pub(crate) fn reply_for(key: &str, already_paid: bool) -> impl FnOnce(&Head<'_, 
     move |head| pb::Reply { order: find(head, &key), already_paid, ..pb::Reply::default() }
 }
 
-pub(crate) fn cancel_timers(order: &pb::Order, cx: &mut Decide<'_, Order>) {
-    for timer in [order.deadline_timer, order.release_timer] {
-        if timer != 0 {
-            cx.cancel(timer);
-        }
-    }
+const TIMER: &str = "attempt";
+
+pub(crate) fn cancel_timer(order: &pb::Order, cx: &mut Decide<'_, Order>) {
+    cx.timer_for(&order.id, TIMER).cancel();
 }
 
 pub(crate) fn refuse_to(tickets: &[Bytes], refusal: &Refusal, cx: &mut Decide<'_, Order>) {

@@ -15,7 +15,7 @@ mod evolve;
 #[cfg(all(test, feature = "testing"))]
 mod tests;
 
-use corduroy_node::service::{At, Decide, Head, Input, PeerEvent, Refusal, Routes, Service, Unreadable};
+use corduroy_node::service::{At, Contract as _, Decide, Head, Input, Refusal, Service, Sources, Unreadable, contract};
 use corduroy_shop_proto::{
     order::{self, event::Event as OrderEvent},
     payment::{self as pb, command::Command, event::Event},
@@ -28,15 +28,10 @@ const SEED: &str = "seed";
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Payment;
 
-impl Service for Payment {
-    const NAME: &'static str = "payment";
-    const LISTENS: &'static [&'static str] = &["order"];
+contract!(Payment = pb::PaymentContract);
 
-    type State = pb::Account;
+impl Service for Payment {
     type Partition = pb::Partition;
-    type Event = pb::Event;
-    type Command = pb::Command;
-    type Reply = pb::Reply;
 
     fn decide(&self, head: &Head<'_, Self>, input: Input<'_, Self>, cx: &mut Decide<'_, Self>) -> Result<(), Refusal> {
         let user = input.key;
@@ -110,32 +105,37 @@ impl Service for Payment {
         evolve::seeded(partition, key, stored)
     }
 
-    fn route(&self, event: &PeerEvent<'_>, to: &mut Routes<'_, Self>) -> Result<(), Unreadable> {
-        let mut send = |customer: String, command| to.to(customer, pb::Command { command: Some(command) });
-        match event.decode_oneof(|event: order::Event| event.event)? {
-            // An order without lines costs nothing.
-            OrderEvent::CheckoutStarted(started) if !started.lines.is_empty() => {
-                let (customer, id) = hold_of(started.attempt)?;
-                send(customer, Command::Hold(pb::HoldRequest { id: Some(id), amount: started.total }));
-            }
-            OrderEvent::Confirmed(confirmed) if confirmed.payment => {
-                let (customer, id) = hold_of(confirmed.attempt)?;
-                send(customer, Command::Post(id));
-                to.can_wait();
-            }
-            OrderEvent::PaymentReleaseRequested(release) => {
-                let (customer, id) = hold_of(release.attempt)?;
-                send(customer, Command::Void(id));
-            }
-            OrderEvent::Seeded(seeded) => {
-                for ended in seeded.ended {
-                    let (customer, id) = hold_of(ended.attempt)?;
-                    send(customer, Command::Void(id));
+    fn sources(&self, on: &mut Sources<Self>) {
+        on.oneof::<order::OrderContract, _>(
+            |event| event.event,
+            |event, _, to| {
+                let mut send = |customer: String, command| to.send(customer, pb::Command { command: Some(command) });
+                match event {
+                    // An order without lines costs nothing.
+                    OrderEvent::CheckoutStarted(started) if !started.lines.is_empty() => {
+                        let (customer, id) = hold_of(started.attempt)?;
+                        send(customer, Command::Hold(pb::HoldRequest { id: Some(id), amount: started.total }));
+                    }
+                    OrderEvent::Confirmed(confirmed) if confirmed.payment => {
+                        let (customer, id) = hold_of(confirmed.attempt)?;
+                        send(customer, Command::Post(id));
+                        to.can_wait();
+                    }
+                    OrderEvent::PaymentReleaseRequested(release) => {
+                        let (customer, id) = hold_of(release.attempt)?;
+                        send(customer, Command::Void(id));
+                    }
+                    OrderEvent::Seeded(seeded) => {
+                        for ended in seeded.ended {
+                            let (customer, id) = hold_of(ended.attempt)?;
+                            send(customer, Command::Void(id));
+                        }
+                    }
+                    _ => {}
                 }
-            }
-            _ => {}
-        }
-        Ok(())
+                Ok(())
+            },
+        );
     }
 }
 
@@ -203,7 +203,7 @@ fn settled(user: &str, id: &pb::HoldId, amount: i64) -> pb::PaymentSettled {
 }
 
 fn emit(cx: &mut Decide<'_, Payment>, key: &str, event: Event) {
-    cx.emit(key, pb::Event { event: Some(event) });
+    cx.emit_for(key, pb::Event { event: Some(event) });
 }
 
 /// Replies with the credit of the user after the command.

@@ -50,7 +50,7 @@ fn ended(attempt: Option<order::Attempt>) -> OrderEvent {
 
 /// Sends an event of topic `order` to the service, and returns the result of each command that it causes.
 fn route(rules: &mut Rules<Payment>, event: OrderEvent) -> Vec<Then<Payment>> {
-    rules.receive("order", 0, 0, "o", &order::Event { event: Some(event) }).expect("the event can be routed")
+    rules.receive_at("order", 0, 0, "o", &order::Event { event: Some(event) }).expect("the event can be routed")
 }
 
 /// Sends an event of topic `order` to the service, and returns the event that it emits, if any.
@@ -329,8 +329,8 @@ fn unreadable_input_becomes_a_dead_letter() {
     assert!(rules.when("ann", &wrap(Command::Hold(pb::HoldRequest::default()))).fault().is_some());
     let negative = pb::HoldRequest { id: Some(id("o", 1)), amount: -1 };
     assert!(rules.when("ann", &wrap(Command::Hold(negative))).fault().is_some());
-    assert!(rules.receive("order", 0, 0, "o", &order::Event::default()).is_err());
-    assert!(rules.receive("order", 0, 0, "o", &order::Event { event: Some(started(None, 1)) }).is_err());
+    assert!(rules.receive_at("order", 0, 0, "o", &order::Event::default()).is_err());
+    assert!(rules.receive_at("order", 0, 0, "o", &order::Event { event: Some(started(None, 1)) }).is_err());
     assert_eq!(rules.hash(), hash);
     let mut state = None;
     Payment::evolve(&mut state, "ann", &pb::Event::default(), At { offset: 0, time: rules.now() });

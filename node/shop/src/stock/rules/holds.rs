@@ -71,7 +71,7 @@ pub(crate) fn forget(head: &Head<'_, Stock>, id: &pb::HoldId, cx: &mut Decide<'_
 /// Sets the timer that deletes the tombstone of a hold, unless the hold is voided already and has one.
 fn forget_later(head: &Head<'_, Stock>, key: &str, id: &pb::HoldId, cx: &mut Decide<'_, Stock>) {
     if !hold_at(head, key).is_some_and(|hold| hold.voided) {
-        cx.after(TOMBSTONE, key, &pb::Command { command: Some(Command::Forget(id.clone())) });
+        cx.timer_for(key, "forget").after(TOMBSTONE, pb::Command { command: Some(Command::Forget(id.clone())) });
     }
 }
 

@@ -18,7 +18,7 @@ mod holds;
 #[cfg(all(test, feature = "testing"))]
 mod tests;
 
-use corduroy_node::service::{At, Decide, Head, Input, PeerEvent, Refusal, Routes, Service, Unreadable};
+use corduroy_node::service::{At, Contract as _, Decide, Head, Input, Refusal, Service, Sources, Unreadable, contract};
 use corduroy_shop_proto::{
     order::{self, event::Event as OrderEvent},
     stock::{self as pb, command::Command, event::Event, state},
@@ -31,17 +31,13 @@ const SEED: &str = "seed";
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Stock;
 
+contract!(Stock = pb::StockContract);
+
 impl Service for Stock {
-    const NAME: &'static str = "stock";
     /// Each partition has its own hold for an order.
     const LOCAL_KEYS: bool = true;
-    const LISTENS: &'static [&'static str] = &["order"];
 
-    type State = pb::State;
     type Partition = pb::Partition;
-    type Event = pb::Event;
-    type Command = pb::Command;
-    type Reply = pb::Reply;
 
     fn decide(&self, head: &Head<'_, Self>, input: Input<'_, Self>, cx: &mut Decide<'_, Self>) -> Result<(), Refusal> {
         let item = input.key;
@@ -108,37 +104,42 @@ impl Service for Stock {
         evolve::seeded(partition, key, stored)
     }
 
-    fn route(&self, event: &PeerEvent<'_>, to: &mut Routes<'_, Self>) -> Result<(), Unreadable> {
-        // The key is the order. So a dead letter blocks later commands of the same order, but not those of its items.
-        let mut send = |partition, id: &pb::HoldId, command| {
-            to.to_partition(partition, &id.order, pb::Command { command: Some(command) });
-        };
-        match event.decode_oneof(|event: order::Event| event.event)? {
-            OrderEvent::StockRequested(requested) => {
-                let id = hold_of(requested.attempt)?;
-                for part in requested.parts {
-                    let lines = part.lines.into_iter().map(line_of).collect();
-                    send(part.partition, &id, Command::Hold(pb::HoldRequest { id: Some(id.clone()), lines }));
+    fn sources(&self, on: &mut Sources<Self>) {
+        on.oneof::<order::OrderContract, _>(
+            |event| event.event,
+            |event, _, to| {
+                // The key is the order. So a dead letter blocks later commands of the same order, but not those of its items.
+                let mut send = |partition, id: &pb::HoldId, command| {
+                    to.to_partition(partition, &id.order, pb::Command { command: Some(command) });
+                };
+                match event {
+                    OrderEvent::StockRequested(requested) => {
+                        let id = hold_of(requested.attempt)?;
+                        for part in requested.parts {
+                            let lines = part.lines.into_iter().map(line_of).collect();
+                            send(part.partition, &id, Command::Hold(pb::HoldRequest { id: Some(id.clone()), lines }));
+                        }
+                    }
+                    OrderEvent::Confirmed(confirmed) => {
+                        let id = hold_of(confirmed.attempt)?;
+                        confirmed.stock_partitions.iter().for_each(|at| send(*at, &id, Command::Post(id.clone())));
+                        to.can_wait();
+                    }
+                    OrderEvent::StockReleaseRequested(release) => {
+                        let id = hold_of(release.attempt)?;
+                        release.stock_partitions.iter().for_each(|at| send(*at, &id, Command::Void(id.clone())));
+                    }
+                    OrderEvent::Seeded(seeded) => {
+                        for ended in seeded.ended {
+                            let id = hold_of(ended.attempt)?;
+                            ended.stock_partitions.iter().for_each(|at| send(*at, &id, Command::Void(id.clone())));
+                        }
+                    }
+                    _ => {}
                 }
-            }
-            OrderEvent::Confirmed(confirmed) => {
-                let id = hold_of(confirmed.attempt)?;
-                confirmed.stock_partitions.iter().for_each(|at| send(*at, &id, Command::Post(id.clone())));
-                to.can_wait();
-            }
-            OrderEvent::StockReleaseRequested(release) => {
-                let id = hold_of(release.attempt)?;
-                release.stock_partitions.iter().for_each(|at| send(*at, &id, Command::Void(id.clone())));
-            }
-            OrderEvent::Seeded(seeded) => {
-                for ended in seeded.ended {
-                    let id = hold_of(ended.attempt)?;
-                    ended.stock_partitions.iter().for_each(|at| send(*at, &id, Command::Void(id.clone())));
-                }
-            }
-            _ => {}
-        }
-        Ok(())
+                Ok(())
+            },
+        );
     }
 }
 
@@ -204,7 +205,7 @@ fn existing(item: &str, head: &Head<'_, Stock>) -> Result<pb::Item, Refusal> {
 }
 
 fn emit(cx: &mut Decide<'_, Stock>, key: &str, event: Event) {
-    cx.emit(key, pb::Event { event: Some(event) });
+    cx.emit_for(key, pb::Event { event: Some(event) });
 }
 
 /// Replies with the item after the command.

@@ -65,7 +65,7 @@ fn ended(attempt: Option<order::Attempt>) -> OrderEvent {
 
 /// Sends an event of topic `order` to the service, and returns the result of each command that it causes.
 fn route(rules: &mut Rules<Stock>, event: OrderEvent) -> Vec<Then<Stock>> {
-    rules.receive("order", 0, 0, "o", &order::Event { event: Some(event) }).expect("the event can be routed")
+    rules.receive_at("order", 0, 0, "o", &order::Event { event: Some(event) }).expect("the event can be routed")
 }
 
 /// Sends an event of topic `order` to the service, and returns the event that it emits, if any.
@@ -393,8 +393,8 @@ fn unreadable_input_becomes_a_dead_letter() {
         let thens = route(&mut rules, requested(attempt("o", 1), lines));
         assert!(thens.iter().all(|then| then.fault().is_some()), "{quantities:?}: {thens:?}");
     }
-    assert!(rules.receive("order", 0, 0, "o", &order::Event::default()).is_err());
-    assert!(rules.receive("order", 0, 0, "o", &order::Event { event: Some(release(None)) }).is_err());
+    assert!(rules.receive_at("order", 0, 0, "o", &order::Event::default()).is_err());
+    assert!(rules.receive_at("order", 0, 0, "o", &order::Event { event: Some(release(None)) }).is_err());
     assert_eq!(rules.hash(), hash);
     let mut state = None;
     Stock::evolve(&mut state, "apple", &pb::Event::default(), At { offset: 0, time: rules.now() });

@@ -54,7 +54,9 @@ pub(crate) fn receive(message: &pb::Receive, cx: &mut Decide<'_, Voucher>) {
         Ok(facts) => {
             let key = key(&facts.order, &message.strategy);
             let consider = pb::Consider { facts: Some(facts), strategy: message.strategy.clone() };
-            cx.after(Duration::ZERO, key, &pb::Command { command: Some(Command::Consider(consider)) });
+            // A later message must not replace this one.
+            let name = format!("message-{:x}", cx.random());
+            cx.timer_for(key, name).after(Duration::ZERO, pb::Command { command: Some(Command::Consider(consider)) });
         }
         Err(invalid) => cx.invalid(invalid.to_string()),
     }

@@ -31,7 +31,7 @@ pub use self::{
 };
 
 use crate::settings::Settings;
-use corduroy_node::service::{At, Decide, Head, IndexKey, Input, PeerEvent, Refusal, Routes, Service, Unreadable};
+use corduroy_node::service::{At, Contract as _, Decide, Head, IndexKey, Input, Refusal, Service, Sources, contract};
 use corduroy_shop_proto::{
     order::{self, event::Event as OrderEvent},
     voucher as pb,
@@ -56,18 +56,14 @@ pub fn key(order: &str, strategy: &str) -> String {
     format!("{order}/{strategy}")
 }
 
+contract!(Voucher = pb::VoucherContract);
+
 impl Service for Voucher {
-    const NAME: &'static str = "voucher";
     /// The code of a voucher is in its partition.
     const LOCAL_KEYS: bool = true;
-    const LISTENS: &'static [&'static str] = &["order"];
     const INDEX: u32 = index::VERSION;
 
-    type State = pb::State;
     type Partition = ();
-    type Event = pb::Event;
-    type Command = pb::Command;
-    type Reply = pb::Reply;
 
     fn decide(&self, head: &Head<'_, Self>, input: Input<'_, Self>, cx: &mut Decide<'_, Self>) -> Result<(), Refusal> {
         match &input.command.command {
@@ -127,16 +123,22 @@ impl Service for Voucher {
         index::of(state)
     }
 
-    fn route(&self, event: &PeerEvent<'_>, to: &mut Routes<'_, Self>) -> Result<(), Unreadable> {
-        let OrderEvent::Delivered(delivered) = event.decode_oneof(|event: order::Event| event.event)? else {
-            return Ok(());
-        };
-        let facts = strategy::facts(&delivered)?;
-        for strategy in &self.settings.voucher_strategies {
-            let consider = pb::Consider { facts: Some(facts.clone()), strategy: strategy.name.into() };
-            to.to(key(&facts.order, strategy.name), pb::Command { command: Some(Command::Consider(consider)) });
-        }
-        Ok(())
+    fn sources(&self, on: &mut Sources<Self>) {
+        let strategies: Vec<_> = self.settings.voucher_strategies.iter().map(|strategy| strategy.name).collect();
+        on.oneof::<order::OrderContract, _>(
+            |event| event.event,
+            move |event, _, to| {
+                let OrderEvent::Delivered(delivered) = event else {
+                    return Ok(());
+                };
+                let facts = strategy::facts(&delivered)?;
+                for &strategy in &strategies {
+                    let consider = pb::Consider { facts: Some(facts.clone()), strategy: strategy.into() };
+                    to.send(key(&facts.order, strategy), pb::Command { command: Some(Command::Consider(consider)) });
+                }
+                Ok(())
+            },
+        );
     }
 }
 
@@ -173,7 +175,7 @@ impl Voucher {
                     customer: facts.customer.clone(),
                     expires_at,
                 };
-                cx.emit(input.key, pb::Event { event: Some(Event::Issued(issued)) });
+                cx.emit(pb::Event { event: Some(Event::Issued(issued)) });
             }
             Verdict::Later => {
                 let pauses = &self.settings.voucher_retry;

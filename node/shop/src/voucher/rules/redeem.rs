@@ -40,7 +40,7 @@ pub(crate) fn redeem(
     let customer = voucher.customer;
     let value = voucher.value;
     let redeemed = pb::VoucherRedeemed { code: code.to_owned(), by, order, customer, value };
-    cx.emit(&key, pb::Event { event: Some(Event::Redeemed(redeemed)) });
+    cx.emit_for(&key, pb::Event { event: Some(Event::Redeemed(redeemed)) });
     cx.reply_with(move |head| pb::Reply { voucher: find(head, &key) });
     Ok(())
 }

@@ -31,7 +31,7 @@ fn rules() -> Rules<Voucher> {
 
 /// Sends an event of topic `order` to the service, and returns the result of each command that it causes.
 fn route(rules: &mut Rules<Voucher>, event: &order::Event) -> Vec<Then<Voucher>> {
-    rules.receive("order", 0, 0, "o", event).expect("the event can be routed")
+    rules.receive_at("order", 0, 0, "o", event).expect("the event can be routed")
 }
 
 /// The vouchers that were issued.
@@ -91,9 +91,9 @@ fn other_order_events_earn_nothing() {
     let mut rules = rules();
     let completed = OrderEvent::Completed(order::OrderCompleted { order: "o".into(), ..Default::default() });
     assert!(route(&mut rules, &order::Event { event: Some(completed) }).is_empty());
-    assert!(rules.receive("order", 0, 0, "o", &order::Event::default()).is_err(), "unknown event type");
+    assert!(rules.receive_at("order", 0, 0, "o", &order::Event::default()).is_err(), "unknown event type");
     let nameless = delivered("", "ada", 15_000, 1900);
-    assert!(rules.receive("order", 0, 0, "", &nameless).is_err(), "the order has no id");
+    assert!(rules.receive_at("order", 0, 0, "", &nameless).is_err(), "the order has no id");
 }
 
 /// A7, INV-25.

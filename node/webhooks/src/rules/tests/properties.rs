@@ -68,37 +68,29 @@ impl Expected {
         if ordered { format!("order/{}", self.keys[offset as usize]) } else { id_of(&call(offset)) }
     }
 
-    /// Makes the calls of a round, as the sender does, and returns its report.
-    fn round(&mut self, rules: &Rules<Webhook>, new: &[u8], ordered: bool, well: bool) -> Report {
-        let from = self.keys.len() as u64;
-        self.keys.extend(new);
-        let mut report = read(from, self.keys.len() as u64);
-        let mut groups = BTreeMap::new();
-        for (key, state) in rules.states() {
-            if let (Some(name), Some(State::Group(group))) = (key.strip_prefix(&group_prefix(ID)), state.state) {
-                groups.insert(name.to_owned(), group);
+    /// Reports new events, and makes the calls that are due. Returns the last report.
+    fn round(&mut self, rules: &mut Rules<Webhook>, new: &[u8], ordered: bool, well: bool) -> Option<Report> {
+        let mut last = None;
+        for key in new {
+            let offset = self.keys.len() as u64;
+            self.keys.push(*key);
+            let report = last.insert(queued(offset, &self.group_of(offset, ordered)));
+            assert_eq!(send(rules, Command::Report(report.clone())).refusal(), None);
+        }
+        for (key, _) in rules.states() {
+            let Some(name) = key.strip_prefix(&group_prefix(ID)) else { continue };
+            let Some(due) = group(rules, name).filter(is_due) else { continue };
+            let first = &due.calls[0];
+            let then = call_next(rules, name, self.call(first.offset, ordered, well));
+            let is_dead = !well && (due.failed == 5 || first.redriven > 0);
+            assert_eq!(then.added_dead_letters().len(), usize::from(is_dead));
+            assert_eq!(then.effects::<MakeCall>().len(), group(rules, name).into_iter().filter(is_due).count());
+            if is_dead {
+                self.dead_letters += 1;
+                self.letters.insert(self.dead_letters, first.offset);
             }
         }
-        for (group, waiting) in groups.iter().filter(|(_, group)| group.timer == 0 && !group.parked) {
-            let outcome = self.call(waiting.calls[0].offset, ordered, well);
-            let call = waiting.calls.first().cloned();
-            let failed = waiting.failed;
-            let tried = Some(Tried { call, failed, outcome: outcome.into(), ..Tried::default() });
-            report.groups.push(GroupReport { group: group.clone(), calls: Vec::new(), tried });
-        }
-        for offset in from..self.keys.len() as u64 {
-            let group = self.group_of(offset, ordered);
-            let same = report.groups.iter_mut().find(|other| other.group == group && !other.calls.is_empty());
-            if let Some(same) = same {
-                same.calls.push(call(offset));
-            } else if groups.contains_key(&group) {
-                report.groups.push(GroupReport { group, calls: vec![call(offset)], tried: None });
-            } else if self.call(offset, ordered, well) == Outcome::Failed {
-                let group = GroupReport { group, ..first(offset, "", Outcome::Failed).groups.remove(0) };
-                report.groups.push(group);
-            }
-        }
-        report
+        last
     }
 }
 
@@ -123,29 +115,7 @@ proptest! {
         let mut last = None;
         for step in &steps {
             match step {
-                Step::Round(keys, well) => {
-                    let report = expected.round(&rules, keys, ordered, *well);
-                    let dead = |group: &&GroupReport| {
-                        let tried = group.tried.as_ref();
-                        tried.is_some_and(|tried| {
-                            let call = tried.call.clone().unwrap_or_default();
-                            tried.outcome() == Outcome::Failed && (tried.failed == 5 || call.redriven > 0)
-                        })
-                    };
-                    let dead: Vec<u64> = report
-                        .groups
-                        .iter()
-                        .filter(dead)
-                        .filter_map(|group| Some(group.tried.as_ref()?.call.as_ref()?.offset))
-                        .collect();
-                    let then = send(&mut rules, Command::Report(report.clone()));
-                    prop_assert_eq!((then.refusal(), then.added_dead_letters().len()), (None, dead.len()));
-                    for offset in dead {
-                        expected.dead_letters += 1;
-                        expected.letters.insert(expected.dead_letters, offset);
-                    }
-                    last = Some(report);
-                }
+                Step::Round(keys, well) => last = expected.round(&mut rules, keys, ordered, *well),
                 Step::Late => {
                     let Some(report) = last.clone().filter(|report| report.ranges[0].from < report.ranges[0].to) else { continue };
                     let before = rules.states();

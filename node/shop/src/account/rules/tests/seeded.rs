@@ -10,15 +10,16 @@ fn rules() -> Rules<Account> {
 
 fn users(rules: &mut Rules<Account>, partition: u32, users: u64, money: i64) {
     let seeded = PaymentEvent::Seeded(payment::AccountsSeeded { users, money });
-    let thens =
-        rules.receive("payment", partition, 0, "seed", &payment::Event { event: Some(seeded) }).expect("valid event");
+    let thens = rules
+        .receive_at("payment", partition, 0, "seed", &payment::Event { event: Some(seeded) })
+        .expect("valid event");
     assert_eq!(thens.iter().flat_map(|then| then.events()).count(), 1, "one event for all users");
 }
 
 fn orders_seeded(rules: &mut Rules<Account>, orders: u64) {
     let seeded = order::OrdersSeeded { orders, partitions: 1, ..Default::default() };
     let seeded = order::Event { event: Some(OrderEvent::Seeded(seeded)) };
-    let thens = rules.receive("order", 0, 0, "seed", &seeded).expect("valid event");
+    let thens = rules.receive_at("order", 0, 0, "seed", &seeded).expect("valid event");
     assert_eq!(customer_events(&thens), [], "a seed adds no customer events");
 }
 

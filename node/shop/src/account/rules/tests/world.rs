@@ -35,7 +35,7 @@ impl<S: Service> TestService<S> {
     /// Processes the next event of another service. `false`: there is none.
     fn read<P: Service>(&mut self, peer: &TestService<P>, cursor: &mut usize) -> bool {
         let Some((key, event)) = peer.log.get(*cursor) else { return false };
-        let thens = self.rules.receive(P::NAME, 0, *cursor as u64, key, event).expect("the event can be routed");
+        let thens = self.rules.receive_at(P::NAME, 0, *cursor as u64, key, event).expect("the event can be routed");
         *cursor += 1;
         self.record(&thens);
         true

@@ -126,9 +126,8 @@ impl Checked {
         }
         for (_, entry) in campaigns.iter().chain(&events) {
             assert!(entry.start <= entry.end && !entry.name.is_empty(), "{entry:?}");
-            assert!(entry.timer != 0 || entry.phase() == Phase::Ended, "{entry:?}");
         }
-        let armed = campaigns.iter().chain(&events).filter(|(_, entry)| entry.timer != 0).count();
+        let armed = campaigns.iter().chain(&events).filter(|(_, entry)| entry.phase() != Phase::Ended).count();
         assert_eq!(self.rules.timers(), armed, "each entry that has not ended has one timer");
     }
 

@@ -129,9 +129,9 @@ impl Shop {
     }
 
     /// A participant emits an event, which concerns one order.
-    fn receive(&mut self, topic: &str, partition: u32, event: &impl prost::Message) -> Then<Order> {
+    fn receive(&mut self, topic: &str, partition: u32, event: &impl corduroy::Storable) -> Then<Order> {
         self.offset += 1;
-        let mut thens = self.rules.receive(topic, partition, self.offset, "", event).expect("readable");
+        let mut thens = self.rules.receive_at(topic, partition, self.offset, "", event).expect("readable");
         assert_eq!(thens.len(), 1, "the event concerns one order");
         thens.pop().expect("one decision")
     }

@@ -175,11 +175,14 @@ fn order_ref_contains_the_number_and_gives_the_partition() {
 #[test]
 fn invalid_events_of_participants_are_errors() {
     let mut shop = Shop::new(Settings::default());
-    let receive = |rules: &mut Rules<Order>, topic, event| rules.receive(topic, 0, 1, "", &event);
+    let receive = |rules: &mut Rules<Order>, topic, event| rules.receive_at(topic, 0, 1, "", &event);
     assert!(receive(&mut shop.rules, "payment", payment::Event::default()).is_err());
-    assert!(shop.rules.receive("voucher", 0, 1, "", &payment::Event::default()).is_err());
+    assert!(shop.rules.receive_at("voucher", 0, 1, "", &payment::Event::default()).is_err());
     let held = stock::event::Event::Held(stock::StockHeld::default());
-    assert!(shop.rules.receive("stock", 0, 1, "", &stock::Event { event: Some(held) }).is_err(), "the hold is missing");
+    assert!(
+        shop.rules.receive_at("stock", 0, 1, "", &stock::Event { event: Some(held) }).is_err(),
+        "the hold is missing"
+    );
     let funds = payment::event::Event::FundsAdded(payment::Funds::default());
     assert!(
         receive(&mut shop.rules, "payment", payment::Event { event: Some(funds) }).is_ok_and(|thens| thens.is_empty())

@@ -113,7 +113,7 @@ pub fn receive(rules: &mut Rules<Order>, at: (&str, u32, u64), id: Id, held: Hol
                 }
                 _ => payment::event::Event::Voided(payment::PaymentSettled { hold, ..Default::default() }),
             };
-            rules.receive(topic, partition, offset, "", &payment::Event { event: Some(event) })
+            rules.receive_at(topic, partition, offset, "", &payment::Event { event: Some(event) })
         }
         "stock" => {
             let hold = Some(stock::HoldId { order, incarnation, attempt });
@@ -125,7 +125,7 @@ pub fn receive(rules: &mut Rules<Order>, at: (&str, u32, u64), id: Id, held: Hol
                 }
                 _ => stock::event::Event::Voided(stock::StockSettled { hold, ..Default::default() }),
             };
-            rules.receive(topic, partition, offset, "", &stock::Event { event: Some(event) })
+            rules.receive_at(topic, partition, offset, "", &stock::Event { event: Some(event) })
         }
         _ => {
             let hold = Some(delivery::HoldId { order, incarnation, attempt });
@@ -137,7 +137,7 @@ pub fn receive(rules: &mut Rules<Order>, at: (&str, u32, u64), id: Id, held: Hol
                 }
                 _ => delivery::event::Event::Voided(delivery::Slot { hold, ..Default::default() }),
             };
-            rules.receive(topic, partition, offset, "", &delivery::Event { event: Some(event) })
+            rules.receive_at(topic, partition, offset, "", &delivery::Event { event: Some(event) })
         }
     };
     thens.expect("readable")

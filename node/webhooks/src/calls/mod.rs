@@ -1,27 +1,17 @@
 //! Makes the calls of webhooks.
 //!
-//! ```text
-//!   topics ──from the cursors──▶ sender of a subscription ──▶ transport ──HTTP──▶ receiver
-//!                                  ▲            │                                 2xx, 410, other status, no answer
-//!                     retries that are due      └──▶ report: ranges read, and calls that failed ──▶ rules
-//! ```
+//! The [rules](crate::rules) ask for effects, and the runtime carries them out at the leader of `webhook/0`.
 //!
-//! Only the leader of partition `webhook/0` makes calls. The log of that partition tells it when subscriptions change,
-//! so a cluster without subscriptions does no work here. All progress is in the state of the webhook service: the next
-//! leader continues where the last report ended. Calls that were made but not reported are repeated, with the same id.
-//!
-//! - `leader`: runs a sender for each subscription, while this node leads. `subscription_sender`: the sender of one
-//!   subscription. `state`, `event_reader`: what it reads.
+//! - `effects`: their functions. `state`, `event_reader`: what these read.
 //! - `message`: the body of a call. `transport`: sends it over HTTP. `target`: which hosts and addresses may be called.
 //!   `tls`: which certificates are trusted.
 //! - `metrics`: calls and backlogs.
 //!
 //! **Invariant**: a slow receiver delays no other subscription.
-pub(crate) mod leader;
+pub(crate) mod effects;
 
 mod event_reader;
 mod state;
-mod subscription_sender;
 
 mod message;
 pub(crate) mod target;
@@ -36,10 +26,12 @@ pub(crate) use metrics::gauges;
 mod tests;
 
 use crate::{config::WebhookConfig, proto::Outcome};
-use corduroy_node::client::Services;
+use corduroy_log::world::RealWorld;
+use corduroy_node::{Builder, client::Services};
+use effects::{Functions, NO_NODE};
 use futures::future::BoxFuture;
 use std::{
-    sync::Arc,
+    sync::{Arc, OnceLock},
     time::{Duration, Instant},
 };
 
@@ -74,10 +66,22 @@ pub struct WebhookResponse {
 /// Sends a request and returns its result, in bounded time.
 pub type Transport = Arc<dyn Fn(WebhookRequest) -> BoxFuture<'static, WebhookResponse> + Send + Sync>;
 
-/// Makes the calls of all subscriptions while this node leads their partition. Never ends.
-pub(crate) fn run(services: Services, config: WebhookConfig) -> impl Future<Output = ()> + Send {
+/// Adds the functions of the effects to a node.
+pub(crate) fn add(node: Builder, config: WebhookConfig) -> Builder {
+    let shared = Arc::new(OnceLock::<Functions>::new());
+    let [reads, calls] = [shared.clone(), shared.clone()];
+    node.effect(async move |job| reads.get().ok_or(NO_NODE)?.read::<RealWorld>(job).await)
+        .effect(async move |job| calls.get().ok_or(NO_NODE)?.call::<RealWorld>(job).await)
+        // Here their metrics become those of the node.
+        .background_task(move |node| {
+            shared.get_or_init(|| functions(node.services(), config));
+            std::future::pending()
+        })
+}
+
+fn functions(services: Services, config: WebhookConfig) -> Functions {
     let formats = config.formats.clone();
-    let shared = Arc::new((transport::HttpTransport::new(config, services.clone()), metrics::CallMetrics::register()));
+    let shared = Arc::new((transport::HttpTransport::new(config, services), metrics::CallMetrics::register()));
     let transport: Transport = Arc::new(move |request| {
         let shared = shared.clone();
         Box::pin(async move {
@@ -87,5 +91,5 @@ pub(crate) fn run(services: Services, config: WebhookConfig) -> impl Future<Outp
             response
         })
     });
-    leader::send_while_leader(services, transport, formats)
+    Functions::new(transport, formats)
 }

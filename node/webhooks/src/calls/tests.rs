@@ -78,8 +78,10 @@ impl Receiver {
 
 /// Three nodes, a topic with one partition, and a subscription to it.
 async fn cluster(sim: &Sim, receiver: &Receiver, ordered: bool) -> SimServices {
-    let cluster = sim.cluster(3, move |node| node.service(Webhook::new(RETRY.into()))).await;
-    crate::testing::call_webhooks(&cluster, receiver.transport());
+    let transport = receiver.transport();
+    let services =
+        move |node| crate::testing::call_webhooks(node, transport.clone()).service(Webhook::new(RETRY.into()));
+    let cluster = sim.cluster(3, services).await;
     cluster.logs().create_topic(NewTopic::new(TOPIC, 1)).await.expect("a new topic");
     command(&cluster, Command::Create(pb::Subscription { ordered, ..wanted(&[TOPIC]) })).await.expect("created");
     cluster
@@ -228,13 +230,14 @@ fn panic_in_one_sender_is_reported_and_delays_no_other() {
         let delivered: Vec<String> = receiver.calls().into_iter().map(|(id, _)| id).collect();
         assert_eq!(delivered, ["points-0-0", "points-0-1", "points-0-2"], "each event is delivered once");
         let leader = cluster.leader::<Webhook>(ID).await;
-        let loops = cluster.on(leader, async |services| services.loops().status()).await.expect("the leader runs");
-        let of = |name: &str| loops.iter().find(|found| found.name == name).unwrap_or_else(|| panic!("{loops:?}"));
-        for well in ["webhook/0 calls", "webhook/0 calls s"] {
-            assert_eq!((of(well).ok, of(well).failures), (Some(true), 0), "{loops:?}");
-        }
-        let broken = of("webhook/0 calls t");
-        assert!(broken.failures > 1 && broken.last_panic.contains("planted panic"), "{broken:?}");
+        let what = corduroy_proto::runtime::query_call::What::Timers(true);
+        let timers = cluster
+            .on(leader, async |services| services.query("webhook", 0, what, corduroy_log::Consistency::Stale).await);
+        let timers = timers.await.expect("the leader runs").expect("it answers").value.timers;
+        let failing = timers
+            .iter()
+            .filter(|timer| timer.effect.as_ref().is_some_and(|effect| effect.error.contains("planted panic")));
+        assert_eq!(failing.map(|timer| &*timer.key).collect::<Vec<_>>(), ["t"; 3]);
     });
 }
 
@@ -334,15 +337,15 @@ fn webhook_goes_back_to_the_end_of_a_restored_topic() {
         command_for(&old, "ahead", Command::Create(pb::Subscription { cursors, ..wanted(&[TOPIC]) }))
             .await
             .expect("created");
+        set(&old, "ahead", Status::Paused).await;
         old.logs().back_up(9).await.expect("the cluster runs");
         (1..=3).for_each(|node| old.kill(node));
         let restored = old.logs().restore(9, RestoreSource::Backup(SimCluster::BACKUP_DIR.into()), &[]).await;
         let new = old.start_restored(restored.expect("the backup is complete").0).await;
-        // Before a sender runs.
         for _ in 0..4 {
             append(&new, "new").await;
         }
-        crate::testing::call_webhooks(&new, receiver.transport());
+        set(&new, "ahead", Status::Active).await;
         sim.sleep(5 * SECOND).await;
         new.restart(9).await;
         sim.sleep(5 * SECOND).await;

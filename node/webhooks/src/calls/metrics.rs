@@ -8,7 +8,7 @@ use corduroy_log::LogError;
 use corduroy_node::{
     Gauge,
     client::Services,
-    service::{Consistency, Service as _},
+    service::{Consistency, Contract as _},
 };
 use futures::future;
 use metrics::{Counter, Histogram, Unit};
@@ -48,7 +48,7 @@ impl CallMetrics {
         let counter = match response.outcome {
             Outcome::Delivered => &self.delivered,
             Outcome::Gone => &self.gone,
-            Outcome::Failed | Outcome::Expired => &self.failed,
+            Outcome::Failed | Outcome::Expired | Outcome::Skipped => &self.failed,
         };
         counter.increment(1);
         self.seconds.record(began.elapsed());
@@ -62,7 +62,7 @@ pub(crate) async fn gauges(services: Services) -> Vec<Gauge> {
     for Backlog { subscription, calls, records } in backlogs(&services).await.unwrap_or_default() {
         let labels = vec![("subscription", subscription)];
         let gauge = |name, help, value: u64| Gauge { name, help, labels: labels.clone(), value: value as f64 };
-        let help = "Retries and blocked calls of a webhook, on the node that makes the calls.";
+        let help = "Pending calls of a webhook, on the node that makes the calls.";
         gauges.push(gauge("corduroy_webhook_waiting_calls", help, calls));
         let help = "Records of a webhook's topics that are not processed yet, on the node that makes the calls.";
         gauges.extend(records.map(|records| gauge("corduroy_webhook_behind_records", help, records)));
@@ -74,7 +74,7 @@ pub(crate) async fn gauges(services: Services) -> Vec<Gauge> {
 struct Backlog {
     /// Id of the subscription.
     subscription: String,
-    /// Calls to retry, and calls that wait behind one.
+    /// Calls that have no final result yet.
     calls: u64,
     /// Records of its topics at and after its cursors. `None`: the end of a topic is unknown.
     records: Option<u64>,
@@ -104,10 +104,9 @@ async fn backlogs(services: &Services) -> Result<Vec<Backlog>, LogError> {
     let ends: Ends<'_> = future::join_all(read.into_iter().map(end)).await.into_iter().collect();
     let mut backlogs = Vec::new();
     for subscription in &subscriptions {
-        let groups = state::groups(services, &subscription.id, known.position.offset).await?;
         backlogs.push(Backlog {
             subscription: subscription.id.clone(),
-            calls: groups.values().map(|group| group.calls.len() as u64).sum(),
+            calls: state::pending_calls(services, &subscription.id).await? as u64,
             records: unread(&subscription.cursors, &ends),
         });
     }

@@ -8,7 +8,7 @@ use base64::{Engine as _, engine::general_purpose::STANDARD};
 use corduroy_log::{ClusterId, Record};
 use corduroy_node::{
     http::time,
-    service::{Decoder, Service as _},
+    service::{Contract as _, Decoder},
     streams::{HeaderJson, RecordContent},
 };
 use serde::Serialize;

@@ -8,7 +8,7 @@ use futures::{
 };
 use std::time::Duration;
 
-/// The reader of a missing topic fails after this time. The sender then creates a new reader, which looks for the topic
+/// The reader of a missing topic fails after this time. The effect then creates a new reader, which looks for the topic
 /// again.
 const MISSING_TOPIC_DELAY: Duration = Duration::from_secs(60);
 
@@ -79,6 +79,11 @@ impl EventReader {
         let records = stream::select_all(cursors.iter().enumerate().map(follow)).boxed();
         let read = cursors.iter().map(|cursor| cursor.offset).collect();
         EventReader { records, reported: cursors.to_vec(), read, missed: Vec::new() }
+    }
+
+    /// Whether its last report ended at these cursors.
+    pub(crate) fn continues(&self, cursors: &[Cursor]) -> bool {
+        self.reported == cursors
     }
 
     /// Waits for the next record. Returns its topic, partition and offset, too. No record is lost if the future is

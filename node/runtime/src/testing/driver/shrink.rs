@@ -14,7 +14,7 @@ pub fn shrink<S: Simulator>(simulator: &S, plan: S::Plan, failure: Failure, runs
 /// The smallest failing plan so far.
 pub struct Shrinker<'s, S: Simulator> {
     simulator: &'s S,
-    pub(crate) plan: S::Plan,
+    pub plan: S::Plan,
     failure: Failure,
     /// Number of runs left.
     runs: u32,
@@ -23,7 +23,7 @@ pub struct Shrinker<'s, S: Simulator> {
 
 impl<S: Simulator> Shrinker<'_, S> {
     /// Removes pieces of one list: first all of it, then halves, finally single items.
-    pub(crate) fn thin<I>(&mut self, list: impl Fn(&mut S::Plan) -> &mut Vec<I>) {
+    pub fn thin<I>(&mut self, list: impl Fn(&mut S::Plan) -> &mut Vec<I>) {
         let mut piece = list(&mut self.plan).len();
         while piece > 0 && self.runs > 0 {
             let mut start = 0;
@@ -38,7 +38,7 @@ impl<S: Simulator> Shrinker<'_, S> {
     }
 
     /// Changes the plan if it then still breaks the same invariant. Returns whether it does.
-    pub(crate) fn attempt(&mut self, change: impl FnOnce(&mut S::Plan)) -> bool {
+    pub fn attempt(&mut self, change: impl FnOnce(&mut S::Plan)) -> bool {
         let Some(left) = self.runs.checked_sub(1) else { return false };
         self.runs = left;
         let mut plan = self.plan.clone();

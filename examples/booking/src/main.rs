@@ -1,0 +1,3 @@
+fn main() -> std::process::ExitCode {
+    booking::app(booking::seats::Seats { refunds: true }).main()
+}

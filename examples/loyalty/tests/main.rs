@@ -1,0 +1,4 @@
+//! One binary of tests: each links everything below it.
+mod processes;
+mod rules;
+mod simulation;

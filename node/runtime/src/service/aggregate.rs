@@ -1,0 +1,81 @@
+//! The usual kind of service: each decision is about one aggregate.
+use super::{At, Contract, Decide, Head, IndexKey, Input, Refusal, Service, Sources};
+
+/// The rules for one aggregate, such as a seat or an account. The [module](super) has an example.
+///
+/// Before its first event, an aggregate has the default value of its state. The reply to a command is made from the new
+/// state with [`From`], unless the decision calls [`Decide::reply`].
+///
+/// **Functions without `self` must be deterministic**: no clock, randomness or I/O, and no result that depends on the
+/// order of a `HashMap`. Settings belong in `self`.
+pub trait Aggregate: Contract<Reply: From<<Self as Contract>::State>> + Send + Sync + Sized {
+    /// See [`Service::PARTITIONS`].
+    const PARTITIONS: u32 = 1;
+    /// See [`Service::PARKS`].
+    const PARKS: bool = true;
+    /// The names of the indexes in [`Aggregate::index`].
+    const INDEXES: &'static [&'static str] = &[];
+    /// Increase it when [`Aggregate::index`] changes, so that the indexes are rebuilt.
+    const INDEX_VERSION: u16 = 1;
+
+    /// Decides on a command, on the leader: emits events, sets timers and asks for effects.
+    ///
+    /// # Errors
+    /// A refusal discards all of these. A client gets it as its answer. Any other refused command becomes a dead letter.
+    fn decide(&self, state: &Self::State, command: Self::Command, cx: &mut Decide<'_, Self>) -> Result<(), Refusal>;
+
+    /// Applies an event to the state, on every replica.
+    fn evolve(state: &mut Self::State, event: &Self::Event);
+
+    /// Whether an event deletes the state. Timers and effects of the aggregate stay.
+    fn deletes(_event: &Self::Event) -> bool {
+        false
+    }
+
+    /// See [`Service::sources`].
+    fn sources(&self, _on: &mut Sources<Self>) {}
+
+    /// The entries by which an [`IndexQuery`](super::IndexQuery) finds an aggregate. List their names in [`Aggregate::INDEXES`].
+    fn index(_state: &Self::State) -> Vec<IndexKey> {
+        Vec::new()
+    }
+}
+
+impl<A: Aggregate> Service for A {
+    const PARTITIONS: u32 = <A as Aggregate>::PARTITIONS;
+    const PARKS: bool = <A as Aggregate>::PARKS;
+    const INDEXES: &'static [&'static str] = <A as Aggregate>::INDEXES;
+    // A further index is a new version by itself.
+    const INDEX: u32 = match <A as Aggregate>::INDEXES.len() as u32 {
+        0 => 0,
+        count => count << 16 | A::INDEX_VERSION as u32,
+    };
+    type Partition = ();
+
+    fn decide(&self, head: &Head<'_, A>, input: Input<'_, A>, cx: &mut Decide<'_, A>) -> Result<(), Refusal> {
+        if input.key.is_empty() {
+            return Err(Refusal::rule("key", "the key of the aggregate is empty"));
+        }
+        Aggregate::decide(self, &head.get(input.key).unwrap_or_default(), input.command.clone(), cx)
+    }
+
+    fn evolve(state: &mut Option<A::State>, _key: &str, event: &A::Event, _at: At) {
+        if A::deletes(event) {
+            *state = None;
+        } else {
+            <A as Aggregate>::evolve(state.get_or_insert_default(), event);
+        }
+    }
+
+    fn implicit_reply(head: &Head<'_, A>, key: &str) -> Option<A::Reply> {
+        Some(head.get(key).unwrap_or_default().into())
+    }
+
+    fn index(_key: &str, state: &A::State) -> Vec<IndexKey> {
+        <A as Aggregate>::index(state)
+    }
+
+    fn sources(&self, on: &mut Sources<A>) {
+        Aggregate::sources(self, on);
+    }
+}

@@ -1,0 +1,378 @@
+//! What a decision can do.
+use super::{Effect, Head, Origin, Place, Refusal, Service, Storable, schedule};
+use crate::replica::state::State;
+use bytes::Bytes;
+use corduroy_log::{Format, Timestamp};
+use corduroy_proto::runtime as pb;
+use std::time::Duration;
+
+/// A new dead letter for [`Decide::add_dead_letter`].
+#[derive(Clone, Debug)]
+pub struct NewDeadLetter<'a, S: Service> {
+    /// Key of the aggregate. Later events and timers with the same key wait behind the dead letter.
+    pub key: &'a str,
+    /// The command to execute when the dead letter is redriven.
+    pub command: &'a S::Command,
+    /// The event that the dead letter is about.
+    pub source: Option<pb::SourceCause>,
+    /// Kind of the dead letter, such as `undeliverable` or `expired`.
+    pub reason: &'static str,
+    /// What went wrong, for people.
+    pub error: String,
+    /// Number of failed attempts before the last one, without redrives.
+    pub tries: u32,
+    /// How often the dead letter was redriven before. Decides when it is retried automatically.
+    pub redriven: u32,
+}
+
+/// The idempotency key of a command, 16 bytes. It identifies the command also when the reply comes later: store it in
+/// an event, and pass it to [`Decide::reply_to`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, serde::Serialize, serde::Deserialize)]
+pub struct Ticket(pub [u8; 16]);
+
+impl Ticket {
+    /// Encodes the ticket, to store it in an event.
+    pub fn to_bytes(self) -> Bytes {
+        Bytes::copy_from_slice(&self.0)
+    }
+
+    /// Decodes a ticket that was stored in an event. `None`: it does not have 16 bytes.
+    pub fn from_bytes(bytes: &[u8]) -> Option<Self> {
+        Some(Ticket(bytes.try_into().ok()?))
+    }
+}
+
+type Later<S> = Box<dyn FnOnce(&Head<'_, S>) -> <S as super::Contract>::Reply + Send>;
+
+/// The answer to a command.
+pub(crate) enum Reply<S: Service> {
+    Now(S::Reply),
+    /// Computed from the state after the events of the decision.
+    Later(Later<S>),
+    No(Refusal),
+}
+
+/// Why an input becomes a dead letter.
+#[derive(Debug)]
+pub(crate) struct Fault {
+    /// Kind of the dead letter: `refused`, `fault`, `invalid` or `exhausted`.
+    pub reason: &'static str,
+    /// Explanation for people.
+    pub why: String,
+}
+
+impl Fault {
+    /// Creates a fault of kind `fault`: a defect of the input or of the service.
+    pub fn new(why: String) -> Self {
+        Fault { reason: "fault", why }
+    }
+}
+
+/// What a decision has produced. It has no effect until it is added to a command batch.
+pub(crate) struct Outcome<S: Service> {
+    pub events: Vec<(String, S::Event)>,
+    pub answers: Vec<(Ticket, Reply<S>)>,
+    pub positions: Vec<pb::Position>,
+    pub timers: Vec<pb::Timer>,
+    pub cancelled: Vec<u64>,
+    pub deferred: bool,
+    pub ignored: bool,
+    pub retry: Option<Duration>,
+    pub fault: Option<Fault>,
+    pub dead_letters: Vec<pb::DeadLetter>,
+}
+
+impl<S: Service> Default for Outcome<S> {
+    fn default() -> Self {
+        Outcome {
+            events: Vec::new(),
+            answers: Vec::new(),
+            positions: Vec::new(),
+            timers: Vec::new(),
+            cancelled: Vec::new(),
+            deferred: false,
+            ignored: false,
+            retry: None,
+            fault: None,
+            dead_letters: Vec::new(),
+        }
+    }
+}
+
+/// Collects the results of a decision: events, replies, timers and effects.
+///
+/// They apply together, after `decide` has returned `Ok`. None of them applies if `decide` refuses, or calls
+/// [`Decide::ignore`], [`Decide::retry`], [`Decide::fault`], [`Decide::invalid`] or [`Decide::exhaust`].
+pub struct Decide<'a, S: Service> {
+    pub(crate) place: &'a Place,
+    pub(crate) now: Timestamp,
+    pub(crate) random: &'a mut dyn FnMut() -> u64,
+    pub(crate) ticket: Option<Ticket>,
+    pub(crate) state: &'a State<S>,
+    pub(crate) key: &'a str,
+    pub(crate) origin: Origin<'a>,
+    /// Why a message of this decision cannot be stored.
+    pub(crate) unstorable: Option<String>,
+    pub(crate) outcome: Outcome<S>,
+}
+
+impl<'a, S: Service> Decide<'a, S> {
+    /// The key of the aggregate that the command is for.
+    pub fn key(&self) -> &'a str {
+        self.key
+    }
+
+    /// Where the command comes from.
+    pub fn origin(&self) -> Origin<'a> {
+        self.origin
+    }
+
+    /// The log time that the events of this decision get.
+    pub fn now(&self) -> Timestamp {
+        self.now
+    }
+
+    /// A random number. If the decision depends on it, the result must be in an event.
+    pub fn random(&mut self) -> u64 {
+        (self.random)()
+    }
+
+    /// The partition that processes the input.
+    pub fn place(&self) -> &Place {
+        self.place
+    }
+
+    /// The latest format of events that every node of the cluster knows. Do not emit events that were introduced by a
+    /// later format: replicas and subscribers of an older build would halt.
+    pub fn format(&self) -> Format {
+        self.place.format
+    }
+
+    /// Emits an event for the aggregate of the command.
+    #[track_caller]
+    pub fn emit(&mut self, event: S::Event) {
+        self.emit_for(self.key, event);
+    }
+
+    /// Emits an event for any aggregate of this partition.
+    #[track_caller]
+    pub fn emit_for(&mut self, key: impl Into<String>, event: S::Event) {
+        let key = key.into();
+        if !S::LOCAL_KEYS {
+            for changed in S::concerns(&key, &event) {
+                self.place.assert_has::<S>(changed);
+            }
+        }
+        // The leader must apply the event as the other replicas will read it, without fields that are not stored.
+        let event =
+            if S::Event::IS_LOSSLESS { event } else { S::Event::from_stored(&self.store(&event)).unwrap_or(event) };
+        self.outcome.events.push((key, event));
+    }
+
+    /// Encodes a message. If it cannot be stored, the decision is a fault.
+    fn store(&mut self, message: &impl Storable) -> Bytes {
+        let unchanged = if self.state.is_strict { super::check_unchanged(message) } else { Ok(()) };
+        unchanged
+            .and_then(|()| message.to_stored_checked())
+            .map_err(|why| self.unstorable = Some(why))
+            .unwrap_or_default()
+            .into()
+    }
+
+    /// Replies to the current command. Without this call, it gets [`Service::implicit_reply`].
+    pub fn reply(&mut self, reply: S::Reply) {
+        self.answer(self.ticket, Reply::Now(reply));
+    }
+
+    /// Replies to the current command, with a value that is computed from the state after the events of this decision.
+    pub fn reply_with(&mut self, reply: impl FnOnce(&Head<'_, S>) -> S::Reply + Send + 'static) {
+        self.answer(self.ticket, Reply::Later(Box::new(reply)));
+    }
+
+    /// Postpones the reply to the current command. Store the ticket in an event, and reply later with
+    /// [`Decide::reply_to`]. `None`: the input is not a command of a client, so nobody waits for a reply.
+    pub fn defer(&mut self) -> Option<Ticket> {
+        self.outcome.deferred = true;
+        self.ticket
+    }
+
+    /// Replies to a command that was deferred, with a value that is computed from the state after the events of this
+    /// decision.
+    pub fn reply_to(&mut self, ticket: Ticket, reply: impl FnOnce(&Head<'_, S>) -> S::Reply + Send + 'static) {
+        self.answer(Some(ticket), Reply::Later(Box::new(reply)));
+    }
+
+    /// Refuses a command that was deferred.
+    pub fn refuse_to(&mut self, ticket: Ticket, refusal: Refusal) {
+        self.answer(Some(ticket), Reply::No(refusal));
+    }
+
+    fn answer(&mut self, ticket: Option<Ticket>, reply: Reply<S>) {
+        self.outcome.answers.extend(ticket.map(|ticket| (ticket, reply)));
+    }
+
+    /// Adds a position to the session token of the replies. A read with this token sees everything up to that position,
+    /// also in other services.
+    pub fn add_position(&mut self, position: pb::Position) {
+        self.outcome.positions.push(position);
+    }
+
+    /// The timer with this name, of the aggregate of the command. Timers are stored in the log, so they survive restarts
+    /// and changes of the leader, and fire once. An empty name, or one that begins with `_`, is a fault.
+    #[track_caller]
+    pub fn timer(&mut self, name: impl Into<String>) -> Timer<'_, 'a, S> {
+        self.timer_for(self.key, name)
+    }
+
+    /// As [`Decide::timer`], for any aggregate of this partition.
+    #[track_caller]
+    pub fn timer_for(&mut self, key: impl Into<String>, name: impl Into<String>) -> Timer<'_, 'a, S> {
+        let key = key.into();
+        self.place.assert_has::<S>(&key);
+        let name: String = name.into();
+        assert!(
+            !name.is_empty() && !name.starts_with('_'),
+            "invalid timer name {name:?}: it is empty or begins with _"
+        );
+        Timer { cx: self, key, name }
+    }
+
+    /// Asks for a call to the outside. It begins once this decision is committed, and its result comes back as a command
+    /// for the same aggregate.
+    #[track_caller]
+    pub fn effect(&mut self, effect: impl Effect<Service = S>) {
+        self.effect_for(self.key, effect);
+    }
+
+    /// As [`Decide::effect`], for any aggregate of this partition.
+    #[track_caller]
+    pub fn effect_for<E: Effect<Service = S>>(&mut self, key: impl Into<String>, effect: E) {
+        let key = key.into();
+        self.place.assert_has::<S>(&key);
+        let command = self.store(&effect);
+        let idempotency_key = [self.random(), self.random()].map(u64::to_be_bytes).concat().into();
+        let effect =
+            pb::Effect { name: E::NAME.into(), idempotency_key, queue: effect.queue(), ..pb::Effect::default() };
+        let timer = pb::Timer { due: self.now.0, key, command, effect: Some(effect), ..pb::Timer::default() };
+        self.outcome.timers.push(timer);
+    }
+
+    /// Discards this decision and drops the input on purpose, such as a timer that has become pointless. It does not
+    /// become a dead letter, even if `decide` then returns a refusal. If it returns `Ok`, a call of [`Decide::retry`] or
+    /// [`Decide::fault`] in the same decision takes precedence.
+    ///
+    /// A client still gets its answer: that refusal, or else [`Service::implicit_reply`]. So one rule can
+    /// refuse a command of a client, and drop the same command if it comes from another service.
+    pub fn ignore(&mut self) {
+        self.outcome.ignored = true;
+    }
+
+    /// Discards this decision and executes the input again after this much log time. Use it if the problem will resolve
+    /// itself. After 10 attempts the input becomes a dead letter (`exhausted`). A redrive is one attempt. Later inputs
+    /// with the same key do not wait meanwhile.
+    ///
+    /// Only for events and timers. For a command of a client it is a fault, because the client waits for an answer:
+    /// refuse the command, or use [`Decide::defer`].
+    pub fn retry(&mut self, after: Duration) {
+        self.outcome.retry = Some(after);
+    }
+
+    /// Discards this decision and stores the input as a dead letter of kind `exhausted`, because it was retried often
+    /// enough.
+    pub fn exhaust(&mut self, why: impl Into<String>) {
+        self.outcome.fault = Some(Fault { reason: "exhausted", why: why.into() });
+    }
+
+    /// Discards this decision and stores the input as a dead letter of kind `invalid`, because the input is incomplete
+    /// or contradictory.
+    pub fn invalid(&mut self, why: impl Into<String>) {
+        self.outcome.fault = Some(Fault { reason: "invalid", why: why.into() });
+    }
+
+    /// Adds a dead letter, besides the other results of this decision: work that the rules have given up.
+    /// Its command is executed only when the dead letter is redriven.
+    #[track_caller]
+    pub fn add_dead_letter(&mut self, letter: NewDeadLetter<'_, S>) {
+        self.place.assert_has::<S>(letter.key);
+        let input = pb::Input {
+            key: letter.key.to_owned(),
+            command: self.store(letter.command),
+            source: letter.source,
+            tries: letter.tries,
+            ..pb::Input::default()
+        };
+        self.outcome.dead_letters.push(pb::DeadLetter {
+            id: 0,
+            input: Some(input),
+            reason: letter.reason.into(),
+            error: letter.error,
+            redriven: letter.redriven,
+            first: self.now.0,
+            last: self.now.0,
+            again: 0,
+        });
+    }
+
+    /// Discards this decision and stores the input as a dead letter of kind `fault`, because the service cannot process
+    /// it, now or later.
+    pub fn fault(&mut self, why: impl Into<String>) {
+        self.outcome.fault = Some(Fault::new(why.into()));
+    }
+}
+
+/// A timer of an aggregate, from [`Decide::timer`]. To set it replaces an earlier one with its name.
+#[must_use = "set or cancel the timer"]
+pub struct Timer<'c, 'a, S: Service> {
+    cx: &'c mut Decide<'a, S>,
+    key: String,
+    name: String,
+}
+
+impl<S: Service> Timer<'_, '_, S> {
+    /// Executes the command once, after this much log time.
+    pub fn after(self, duration: Duration, command: S::Command) {
+        let due = self.cx.now + duration;
+        self.at(due, command);
+    }
+
+    /// Executes the command once, at this log time. If that is over, it is due now.
+    pub fn at(self, due: Timestamp, command: S::Command) {
+        self.set(due, "", &command);
+    }
+
+    /// Executes the command on a schedule, until the timer is cancelled. See [`Sources::schedule`](super::Sources::schedule).
+    ///
+    /// # Errors
+    /// The refusal `rule-violated`, if the schedule is invalid.
+    pub fn repeat(self, schedule: &str, command: S::Command) -> Result<(), Refusal> {
+        let due = schedule::next_time(schedule, self.cx.now).map_err(|why| Refusal::rule("schedule", why))?;
+        self.set(due, schedule, &command);
+        Ok(())
+    }
+
+    /// Cancels the timer, if it is set. One that has fired and waits behind a dead letter is still executed.
+    pub fn cancel(mut self) {
+        self.remove();
+    }
+
+    fn set(mut self, due: Timestamp, schedule: &str, command: &S::Command) {
+        self.remove();
+        let Timer { cx, key, name } = self;
+        let command = cx.store(command);
+        let due = due.max(cx.now).0;
+        cx.outcome.timers.push(pb::Timer {
+            due,
+            key,
+            name,
+            command,
+            schedule: schedule.into(),
+            ..pb::Timer::default()
+        });
+    }
+
+    fn remove(&mut self) {
+        let Timer { cx, key, name } = self;
+        cx.outcome.timers.retain(|timer| timer.key != *key || timer.name != *name);
+        cx.outcome.cancelled.extend(cx.state.timer_id(name, key));
+    }
+}

@@ -1,0 +1,179 @@
+//! Calls to the outside: their types, and the functions that carry them out. `leader/effects.rs` runs these.
+use super::{Contract, Storable, Timestamp};
+use bytes::Bytes;
+use corduroy_proto::runtime as pb;
+use futures::future::BoxFuture;
+use std::{any::Any, collections::BTreeMap, error::Error, fmt, sync::Arc, time::Duration};
+
+/// A call to the outside, such as the charge of a card. [`Decide::effect`](super::Decide::effect) asks for it, and the
+/// function from [`Builder::effect`](crate::Builder::effect) carries it out.
+///
+/// The leader calls the function **at least once**, after the decision is committed. The command that it returns is
+/// executed **exactly once**. Effects run concurrently, in any order. One that fails for good becomes a dead letter,
+/// which blocks no other input. A redrive begins its attempts again.
+pub trait Effect: Storable {
+    /// Its name in the log, unique within the service. It must stay the same in later builds.
+    const NAME: &'static str;
+    /// An attempt that takes longer is dropped, and has failed. [`Duration::MAX`]: it may wait for ever.
+    const TIMEOUT: Duration = Duration::from_secs(30);
+    /// Number of failed attempts after which it has failed for good.
+    const ATTEMPTS: u32 = 12;
+    /// Pause after the first failure. It doubles with each further one, up to an hour.
+    const BACKOFF: Duration = Duration::from_secs(1);
+    /// Attempts that run at once, for each partition of the service and each [`Effect::queue`].
+    const CONCURRENCY: usize = 16;
+
+    /// The service that asks for it.
+    type Service: Contract;
+
+    /// Effects in different queues do not wait for each other, such as those for different hosts. Use up to some hundred.
+    fn queue(&self) -> String {
+        String::new()
+    }
+
+    /// The command that takes the place of the dead letter, if the effect fails for good. The outside may have acted
+    /// nevertheless.
+    fn fallback(self, _error: &str) -> Option<<Self::Service as Contract>::Command> {
+        None
+    }
+}
+
+/// What the function of an effect returns: a command for the aggregate that has asked for it.
+pub type EffectResult<E> = Result<<<E as Effect>::Service as Contract>::Command, EffectError>;
+
+/// One attempt of an effect.
+#[derive(Debug)]
+pub struct Job<E> {
+    /// The effect.
+    pub data: E,
+    /// Key of the aggregate that has asked for it.
+    pub key: String,
+    /// A UUID that is the same in all attempts, on all nodes. With it, the outside can recognize a repeated call.
+    pub idempotency_key: String,
+    /// Number of this attempt, from 1. One that was interrupted by a change of the leader is not counted.
+    pub attempt: u32,
+    /// Log time at which this attempt began.
+    pub time: Timestamp,
+    /// The `Services` of the node, of any world.
+    pub(crate) node: Arc<dyn Any + Send + Sync>,
+}
+
+/// Why an attempt has failed. `?` converts any error or text into one that is retried.
+#[derive(Debug)]
+pub struct EffectError {
+    why: String,
+    /// Minimum pause before the next attempt. `None`: there is none.
+    retry: Option<Duration>,
+}
+
+impl EffectError {
+    /// Another attempt would not help: the effect has failed for good.
+    pub fn permanent(why: impl fmt::Display) -> Self {
+        EffectError { why: why.to_string(), retry: None }
+    }
+
+    /// The next attempt must wait at least this long, as after a response with `Retry-After`.
+    pub fn retry_after(pause: Duration, why: impl fmt::Display) -> Self {
+        EffectError { why: why.to_string(), retry: Some(pause) }
+    }
+}
+
+impl<E: Into<Box<dyn Error + Send + Sync>>> From<E> for EffectError {
+    fn from(error: E) -> Self {
+        EffectError::retry_after(Duration::ZERO, with_causes(&*error.into()))
+    }
+}
+
+impl fmt::Display for EffectError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.why)
+    }
+}
+
+/// The text of an error, and those of its sources.
+pub(crate) fn with_causes(error: &dyn Error) -> String {
+    error.source().map_or_else(|| error.to_string(), |cause| format!("{error}: {}", with_causes(cause)))
+}
+
+/// The pause between attempts doubles up to this.
+const MAX_BACKOFF: Duration = Duration::from_hours(1);
+
+/// Makes the attempt that a timer stands for, with [`Job::node`], and returns the encoded command.
+type Call =
+    dyn Fn(Arc<pb::Timer>, Arc<dyn Any + Send + Sync>) -> BoxFuture<'static, Result<Bytes, EffectError>> + Send + Sync;
+
+/// The function of an effect of any type, with the constants of that.
+#[derive(Clone)]
+pub(crate) struct EffectFunction {
+    pub(crate) call: Arc<Call>,
+    pub(crate) timeout: Duration,
+    pub(crate) attempts: u32,
+    pub(crate) concurrency: usize,
+    pub(crate) type_name: &'static str,
+    backoff: Duration,
+    fallback: fn(&[u8], &str) -> Option<Bytes>,
+}
+
+/// By the names of the service and of the effect.
+pub(crate) type EffectFunctions = BTreeMap<(&'static str, &'static str), EffectFunction>;
+
+/// What the leader has to write after an attempt.
+#[derive(Debug, PartialEq)]
+pub(crate) enum AttemptResult {
+    Command(Bytes),
+    Retry { pause: Duration, why: String },
+    DeadLetter(String),
+}
+
+impl EffectFunction {
+    pub(crate) fn new<E: Effect, F>(function: impl FnOnce(Job<E>) -> F + Clone + Send + Sync + 'static) -> Self
+    where
+        F: Future<Output = EffectResult<E>> + Send + 'static,
+    {
+        const { assert!(E::ATTEMPTS > 0 && E::CONCURRENCY > 0, "ATTEMPTS and CONCURRENCY must be at least 1") };
+        let call: Arc<Call> = Arc::new(move |timer, node| {
+            let function = function.clone();
+            Box::pin(async move {
+                let data = E::from_stored(&timer.command).map_err(|why| format!("cannot decode it: {why}"))?;
+                let id = timer.effect.as_ref().and_then(|effect| effect.idempotency_key.first_chunk().copied());
+                let idempotency_key = uuid::Builder::from_random_bytes(id.unwrap_or_default()).into_uuid().to_string();
+                let time = Timestamp(timer.due);
+                let job = Job { time, data, key: timer.key.clone(), idempotency_key, attempt: timer.tries + 1, node };
+                function(job).await?.to_stored_checked().map(Bytes::from).map_err(EffectError::permanent)
+            })
+        });
+        EffectFunction {
+            call,
+            timeout: E::TIMEOUT,
+            attempts: E::ATTEMPTS,
+            concurrency: E::CONCURRENCY,
+            type_name: std::any::type_name::<E>(),
+            backoff: E::BACKOFF,
+            fallback: |data, why| Some(E::from_stored(data).ok()?.fallback(why)?.to_stored_checked().ok()?.into()),
+        }
+    }
+
+    /// For an effect that this build has no function for. It is retried, because the next leader may have one.
+    pub(crate) fn missing() -> Self {
+        EffectFunction {
+            call: Arc::new(|_, _| Box::pin(async { Err("it has no function: add one with `App::effect`".into()) })),
+            timeout: Duration::from_secs(1),
+            attempts: 12,
+            concurrency: 16,
+            type_name: "",
+            backoff: Duration::from_secs(1),
+            fallback: |_, _| None,
+        }
+    }
+
+    pub(crate) fn after_failure(&self, timer: &pb::Timer, EffectError { why, retry }: EffectError) -> AttemptResult {
+        if let Some(minimum) = retry.filter(|_| timer.tries + 1 < self.attempts) {
+            let backoff = self.backoff.saturating_mul(2_u32.saturating_pow(timer.tries)).min(MAX_BACKOFF);
+            return AttemptResult::Retry { pause: backoff.max(self.backoff).max(minimum), why };
+        }
+        let fallback = self.fallback;
+        let data = &timer.command[..];
+        let command = std::panic::catch_unwind(|| fallback(data, &why)).unwrap_or_default();
+        command.map_or(AttemptResult::DeadLetter(why), AttemptResult::Command)
+    }
+}

@@ -1,0 +1,208 @@
+//! Where commands come from, beside clients: the events of other services, plain topics, and schedules.
+use super::{Contract, Place, Service, Storable, schedule};
+use bytes::Bytes;
+use corduroy_log::{NewRecord, Timestamp};
+use corduroy_proto::{Header, runtime as pb};
+
+type Route<S> = Box<dyn Fn(&pb::SourceCause, &NewRecord, &mut Routes<'_, S>) -> Result<(), Unreadable> + Send + Sync>;
+
+/// The sources of a service. To declare one subscribes to it.
+///
+/// Every partition of the service reads each record once, from the first one on, and in the order of its partition. It
+/// waits for a topic that does not exist yet. The function of a source turns a record into commands. It may be called
+/// more than once, so it must have no other effect.
+///
+/// A record that does not decode becomes a dead letter. So does one whose commands together exceed a quarter of
+/// `limits.batch`: by default 1 MiB, or about 10,000 small ones.
+pub struct Sources<S: Service> {
+    routes: Vec<(String, Route<S>)>,
+    /// Key, cron expression and command.
+    pub(super) schedules: Vec<(String, String, S::Command)>,
+    /// The topics that belong to services.
+    pub(crate) services: Vec<&'static str>,
+}
+
+impl<S: Service> Sources<S> {
+    pub(crate) fn of(service: &S) -> Self {
+        let mut sources = Sources { routes: Vec::new(), schedules: Vec::new(), services: Vec::new() };
+        service.sources(&mut sources);
+        sources
+    }
+
+    /// Reads the events of a service.
+    pub fn events<C: Contract>(
+        &mut self,
+        route: impl Fn(Received<C::Event>, &mut Routes<'_, S>) + Send + Sync + 'static,
+    ) {
+        self.services.push(C::NAME);
+        self.topic(C::NAME, route);
+    }
+
+    /// Reads a plain topic, whose values are JSON of the type `T`. [`Raw`](super::Raw) takes any bytes.
+    pub fn topic<T: Storable>(
+        &mut self,
+        topic: &str,
+        route: impl Fn(Received<T>, &mut Routes<'_, S>) + Send + Sync + 'static,
+    ) {
+        let route: Route<S> =
+            Box::new(move |source, record, to| Received::decode(source, record).map(|data| route(data, to)));
+        self.routes.push((topic.to_owned(), route));
+    }
+
+    /// Reads the events of a service that are protobuf messages with a `oneof`, which `field` returns. An event of a kind
+    /// that only later builds know becomes a dead letter, as does one for which `route` fails.
+    pub fn oneof<C: Contract, K: 'static>(
+        &mut self,
+        field: fn(C::Event) -> Option<K>,
+        route: impl Fn(K, &pb::SourceCause, &mut Routes<'_, S>) -> Result<(), Unreadable> + Send + Sync + 'static,
+    ) {
+        let route: Route<S> = Box::new(move |source, record, to| {
+            let unknown = || Unreadable(format!("unknown event type in topic {}", C::NAME));
+            route(field(decode(source, record)?).ok_or_else(unknown)?, source, to)
+        });
+        self.services.push(C::NAME);
+        self.routes.push((C::NAME.to_owned(), route));
+    }
+
+    /// Sends a command to an aggregate on a schedule: the five fields of cron and a time zone, such as
+    /// `"30 2 * * MON-FRI Europe/Berlin"`. It needs the feature `cron`. With an invalid one, the node does not start.
+    ///
+    /// Each time fires once, also across failovers. All times that were missed during an outage fire once together.
+    pub fn schedule(&mut self, schedule: &str, key: &str, command: S::Command) {
+        self.schedules.push((key.to_owned(), schedule.to_owned(), command));
+    }
+
+    pub(crate) fn topics(&self) -> Vec<String> {
+        self.routes.iter().map(|(topic, _)| topic.clone()).collect()
+    }
+
+    /// The error says what is wrong with the declarations.
+    pub(crate) fn check(&self) -> Result<(), String> {
+        let topics = self.topics();
+        if let Some((_, topic)) = topics.iter().enumerate().find(|(at, topic)| topics[..*at].contains(topic)) {
+            return Err(format!("the source {topic:?} is declared twice: handle all of its records in one function"));
+        }
+        self.schedules.iter().try_for_each(|(_, schedule, command)| {
+            schedule::next_time(schedule, Timestamp(0)).and(command.to_stored_checked()).map(drop)
+        })
+    }
+
+    /// The commands of a record, for one partition.
+    pub(crate) fn route<'a>(
+        &self,
+        place: &'a Place,
+        source: &pb::SourceCause,
+        record: &NewRecord,
+    ) -> Result<Routes<'a, S>, Unreadable> {
+        let found = self.routes.iter().find(|(topic, _)| *topic == source.topic);
+        let (_, route) = found.ok_or_else(|| Unreadable(format!("{} is no source of {}", source.topic, S::NAME)))?;
+        let mut routes = Routes { place, commands: Vec::new(), can_wait: false, invalid: None };
+        route(source, record, &mut routes)?;
+        routes.invalid.take().map_or(Ok(routes), Err)
+    }
+}
+
+/// An event or a record, decoded, with its position.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct Received<T> {
+    /// The event, or the value of the record.
+    pub data: T,
+    /// The key of the aggregate or of the record. Empty if the record has none, or one that is not UTF-8.
+    pub key: String,
+    /// The key as it was appended.
+    pub raw_key: Option<Bytes>,
+    /// The headers of the record, in order.
+    pub headers: Vec<Header>,
+    /// Number of its partition.
+    pub partition: u32,
+    /// Its offset in that partition.
+    pub offset: u64,
+    /// Its log time.
+    pub time: Timestamp,
+}
+
+impl<T: Storable> Received<T> {
+    pub(crate) fn decode(source: &pb::SourceCause, record: &NewRecord) -> Result<Self, Unreadable> {
+        Ok(Received {
+            data: decode(source, record)?,
+            key: text_key(record).to_owned(),
+            raw_key: record.key.clone(),
+            headers: record.headers.clone(),
+            partition: source.partition,
+            offset: source.offset,
+            time: Timestamp(source.time),
+        })
+    }
+
+    /// The value of the first header with this name, if it is UTF-8.
+    pub fn header(&self, name: &str) -> Option<&str> {
+        std::str::from_utf8(&self.headers.iter().find(|header| header.name == name)?.value).ok()
+    }
+}
+
+fn decode<T: Storable>(source: &pb::SourceCause, record: &NewRecord) -> Result<T, Unreadable> {
+    T::from_stored(&record.value).map_err(|why| Unreadable(format!("not an event of {}: {why}", source.topic)))
+}
+
+/// See [`Received::key`].
+pub(crate) fn text_key(record: &NewRecord) -> &str {
+    record.key.as_deref().and_then(|key| std::str::from_utf8(key).ok()).unwrap_or_default()
+}
+
+/// A record without its position.
+pub(crate) fn content_of(record: &corduroy_log::Record) -> NewRecord {
+    NewRecord { key: record.key.clone(), headers: record.headers.clone(), value: record.value.clone() }
+}
+
+/// An event of a source cannot be decoded or routed. Contains the reason.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{0}")]
+pub struct Unreadable(pub String);
+
+/// Collects the commands that a source makes from an event.
+pub struct Routes<'a, S: Service> {
+    pub(crate) place: &'a Place,
+    pub(crate) commands: Vec<(String, S::Command)>,
+    pub(crate) can_wait: bool,
+    invalid: Option<Unreadable>,
+}
+
+impl<S: Service> Routes<'_, S> {
+    /// Sends a command to an aggregate of this service.
+    pub fn send(&mut self, key: impl Into<String>, command: S::Command) {
+        let key = key.into();
+        if self.place.has(&key) {
+            self.commands.push((key, command));
+        }
+    }
+
+    /// Sends a command to one partition of this service. If it becomes a dead letter, later inputs with the same `key`
+    /// wait behind it. If the service has no such partition, the event becomes a dead letter (`invalid`). To keep a
+    /// state under `key` there, it needs [`Service::LOCAL_KEYS`].
+    pub fn to_partition(&mut self, partition: u32, key: impl Into<String>, command: S::Command) {
+        if self.place.partition == partition {
+            self.commands.push((key.into(), command));
+        } else if partition >= self.place.partitions {
+            let last = self.place.partitions.saturating_sub(1);
+            self.invalid(format!("routed to {}/{partition}, but the last partition is {last}", S::NAME));
+        }
+    }
+
+    /// Sends a command to every partition of this service. If it becomes a dead letter, later inputs with the same
+    /// `key` wait behind it. To keep a state under `key` in each, it needs [`Service::LOCAL_KEYS`].
+    pub fn to_each(&mut self, key: impl Into<String>, command: S::Command) {
+        self.commands.push((key.into(), command));
+    }
+
+    /// Lets the event wait for up to 50 ms, so that its effects share a log entry with those of later events. Use it if
+    /// no client and no other service waits for them.
+    pub fn can_wait(&mut self) {
+        self.can_wait = true;
+    }
+
+    /// Sends no command, and stores the event as a dead letter of kind `invalid`.
+    pub fn invalid(&mut self, why: impl Into<String>) {
+        self.invalid = Some(Unreadable(why.into()));
+    }
+}

@@ -1,0 +1,182 @@
+//! What a seed decides. Actions and faults have fixed times, so that removing one does not move the others.
+use super::Script;
+use crate::{
+    Registry,
+    client::CommandError,
+    service::{Service, Storable, Ticket, checked},
+    testing::{SimServices, driver::SeededRng},
+};
+use corduroy_log::{NewRecord, NodeId};
+use futures::future::LocalBoxFuture;
+use std::{cell::RefCell, fmt, ops::RangeInclusive, rc::Rc, time::Duration};
+
+pub(super) const NODES: [NodeId; 3] = [1, 2, 3];
+/// A longer wait is skipped instead of simulated.
+const LONGEST_SLEEP: Duration = Duration::from_secs(5);
+
+#[derive(Clone)]
+pub(super) struct Plan {
+    pub seed: u64,
+    pub setup: Vec<(Duration, Action)>,
+    /// Both are sorted by their times, which leave out what is skipped.
+    pub actions: Vec<(Duration, Action)>,
+    pub faults: Vec<(Duration, Fault)>,
+}
+
+#[derive(Clone)]
+pub(super) enum Action {
+    Send(SentCommand, Rc<SendCommand>),
+    Append(String, NewRecord),
+    Skip(Duration),
+}
+
+type SendCommand = dyn Fn(SimServices, Ticket) -> LocalBoxFuture<'static, Result<(), CommandError>>;
+
+#[derive(Clone)]
+pub(super) struct SentCommand {
+    pub service: &'static str,
+    pub key: String,
+    pub command: Vec<u8>,
+}
+
+#[derive(Clone, Copy)]
+pub(super) struct Fault {
+    pub kind: FaultKind,
+    /// A fault of one node hits the leader of this partition.
+    pub target: (&'static str, u32),
+    pub lasts: Duration,
+}
+
+#[derive(Clone, Copy, PartialEq)]
+pub(super) enum FaultKind {
+    Kill,
+    PowerCut,
+    Cut,
+    SlowDisk,
+    /// All nodes lose their power, until the next timer is due.
+    Outage,
+    Effects(EffectFault),
+}
+
+/// What happens to the attempts that begin during a fault.
+#[derive(Clone, Copy, PartialEq)]
+pub(super) enum EffectFault {
+    Fail,
+    LoseResult,
+    Delay,
+}
+
+impl Plan {
+    pub(super) fn draw(seed: u64, setup: &[Script], workloads: &[Script], program: &Registry) -> Self {
+        use FaultKind::{Cut, Effects, Kill, Outage, PowerCut, SlowDisk};
+        let write = |name, scripts: &[Script]| {
+            let rng = RefCell::new(SeededRng::named(seed, name));
+            let mut workload = Workload { rng, services: program.names(), now: Duration::ZERO, actions: Vec::new() };
+            scripts.iter().for_each(|script| script(&mut workload));
+            workload.actions
+        };
+        let actions = write("workload", workloads);
+        let targets: Vec<_> =
+            program.hosts().flat_map(|host| (0..host.partitions()).map(|at| (host.name(), at))).collect();
+        assert!(!targets.is_empty(), "the program has no service");
+        let mut rng = SeededRng::named(seed, "faults");
+        let mut faults = Vec::new();
+        let times: Vec<Duration> = actions.iter().map(|(at, _)| *at).chain([Duration::ZERO]).collect();
+        for _ in 0..rng.within(1..=3 + actions.len() as u64 / 20) {
+            // Shortly after a command, while its consequences are under way.
+            let near = rng.pick(&times);
+            let at = near + rng.scaled_millis(1..=100);
+            let kind = rng.pick(&[Kill, PowerCut, Cut, SlowDisk, Outage]);
+            let fault = Fault { kind, target: rng.pick(&targets), lasts: rng.scaled_millis(200..=3000) };
+            faults.push((at, fault));
+            if !program.effects.is_empty() {
+                let kind = Effects(rng.pick(&[EffectFault::Fail, EffectFault::LoseResult, EffectFault::Delay]));
+                let at = if rng.one_in(2) { near } else { rng.pick(&times) }.saturating_sub(rng.millis(0..=300));
+                faults.push((at, Fault { kind, lasts: rng.scaled_millis(400..=4000), ..fault }));
+            }
+        }
+        faults.sort_by_key(|(at, _)| *at);
+        Plan { seed, setup: write("setup", setup), actions, faults }
+    }
+}
+
+impl fmt::Display for Plan {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let counted = |count: usize, noun| format!("{count} {noun}{}", if count == 1 { "" } else { "s" });
+        write!(f, "{} and {}", counted(self.actions.len(), "action"), counted(self.faults.len(), "fault"))
+    }
+}
+
+/// Collects what clients do in one run. Take all random choices from it, so that a seed repeats them.
+pub struct Workload {
+    /// In a cell, so that a choice can be an argument of an action.
+    rng: RefCell<SeededRng>,
+    services: Vec<&'static str>,
+    now: Duration,
+    actions: Vec<(Duration, Action)>,
+}
+
+impl Workload {
+    /// Sends a command, up to 300 ms after the last action. Its client retries with one idempotency key until it has an
+    /// answer, which may be a refusal.
+    ///
+    /// # Panics
+    /// The program has no such service, or the command cannot be stored.
+    pub fn send<S: Service>(&mut self, key: impl Into<String>, command: S::Command) {
+        assert!(self.services.contains(&S::NAME), "the program has no service {:?}: add it with `service`", S::NAME);
+        let key = key.into();
+        let sent = SentCommand { service: S::NAME, key: key.clone(), command: checked(&command) };
+        let call = async move |cluster: SimServices, id| cluster.command_as::<S>(id, &key, &command).await.map(drop);
+        let send: Rc<SendCommand> = Rc::new(move |cluster, id| {
+            let call = call.clone();
+            Box::pin(async move { call(cluster, id).await })
+        });
+        self.push(Action::Send(sent, send));
+    }
+
+    /// Appends a record, exactly once, to a plain topic that a service reads.
+    pub fn append(&mut self, topic: &str, key: impl Into<String>, value: impl Storable) {
+        self.append_with_headers(topic, key, value, &[]);
+    }
+
+    /// As [`Workload::append`], with the names and values of headers.
+    pub fn append_with_headers(
+        &mut self,
+        topic: &str,
+        key: impl Into<String>,
+        value: impl Storable,
+        headers: &[(&str, &str)],
+    ) {
+        assert!(!self.services.contains(&topic), "only the service {topic} appends to its topic: send it a command");
+        let record = NewRecord::new(checked(&value)).with_key(key.into());
+        let record = headers.iter().fold(record, |record, (name, value)| record.with_header(*name, value.to_string()));
+        self.push(Action::Append(topic.to_owned(), record));
+    }
+
+    /// Lets time pass. For more than 5 s, the commands and faults so far end first, and the clock then jumps from timer to
+    /// timer. It makes at most 50 jumps, so a schedule with more times misses some.
+    pub fn wait(&mut self, duration: Duration) {
+        if duration > LONGEST_SLEEP {
+            self.push(Action::Skip(duration));
+        } else {
+            self.now += duration;
+        }
+    }
+
+    /// One of the choices, of which there must be some.
+    pub fn pick<T: Clone>(&self, choices: &[T]) -> T {
+        assert!(!choices.is_empty(), "there is nothing to pick from");
+        choices[self.rng.borrow_mut().below(choices.len() as u64) as usize].clone()
+    }
+
+    /// A number in a range, which must not be empty.
+    pub fn number(&self, range: RangeInclusive<u64>) -> u64 {
+        assert!(!range.is_empty(), "the range {range:?} is empty");
+        if range == (0..=u64::MAX) { self.rng.borrow_mut().next_u64() } else { self.rng.borrow_mut().within(range) }
+    }
+
+    fn push(&mut self, action: Action) {
+        self.now += self.rng.borrow_mut().scaled_millis(2..=300);
+        self.actions.push((self.now, action));
+    }
+}

@@ -1,0 +1,262 @@
+//! The functions of the two effects: one waits for new events, the other makes a call.
+use super::{
+    Transport, WebhookRequest, WebhookResponse,
+    event_reader::{self, EventReader},
+    message, state,
+};
+use crate::{
+    BodyFormat,
+    proto::{
+        self as pb, Attempt, Call, Cursor, GroupReport, Outcome, Range, Report, Status, Subscription, Tried,
+        command::Command,
+    },
+    rules::{MakeCall, ReadEvents, Webhook, group_of_key, id_of},
+};
+use corduroy_log::{
+    Log, LogError, Record,
+    world::{Clock as _, World},
+};
+use corduroy_node::{
+    client::Services,
+    service::{Contract as _, EffectResult, Job},
+    streams,
+};
+use futures::StreamExt as _;
+use openraft_rt::Instant as _;
+use std::{
+    collections::BTreeMap,
+    sync::{Mutex, MutexGuard, PoisonError},
+    time::Duration,
+};
+
+/// Maximum number of calls in a report.
+const MAX_NEW_CALLS: usize = 250;
+/// Maximum number of pending calls. While there are as many, no new events are read; they stay in their topics.
+const MAX_PENDING: usize = 1000;
+/// If the subscription excludes all new records, progress is reported after this number of records, or after this time.
+const MAX_UNREPORTED: u64 = 1000;
+const REPORT_INTERVAL: Duration = Duration::from_secs(10);
+/// How often a reader that waits looks at its subscription.
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+/// Timeout for reading an event again.
+const READ_TIMEOUT: Duration = Duration::from_secs(10);
+/// Number of bodies that are kept for their first call, and the maximum bytes of each.
+const KEPT_BODIES: usize = 4096;
+const KEPT_BYTES: usize = 8 << 10;
+
+pub(super) const NO_NODE: &str = "webhooks cannot be called in this simulation";
+
+/// What the effects on one node share. Both maps only save work.
+pub(crate) struct Functions {
+    transport: Transport,
+    formats: Vec<BodyFormat>,
+    /// By subscription, between two of its reads.
+    readers: Mutex<BTreeMap<String, EventReader>>,
+    /// By subscription and id of the call.
+    bodies: Mutex<BTreeMap<(String, String), Vec<u8>>>,
+}
+
+fn lock<T>(shared: &Mutex<T>) -> MutexGuard<'_, T> {
+    shared.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+impl Functions {
+    pub(crate) fn new(transport: Transport, formats: Vec<BodyFormat>) -> Self {
+        Functions { transport, formats, readers: Mutex::default(), bodies: Mutex::default() }
+    }
+
+    /// Waits until there is something to report for a subscription, or until it is deleted.
+    pub(crate) async fn read<W: World>(&self, job: Job<ReadEvents>) -> EffectResult<ReadEvents> {
+        let services = job.services::<W>().ok_or(NO_NODE)?;
+        loop {
+            match self.next_report(services, &job.key).await {
+                Ok(report) => return Ok(pb::Command { command: Some(Command::Report(report)) }),
+                // Without a growing pause: a deleted topic must not delay the others.
+                Err(error) => {
+                    tracing::warn!(subscription = job.key, %error, "cannot read the events of a webhook; retrying")
+                }
+            }
+            W::sleep(4 * POLL_INTERVAL).await;
+        }
+    }
+
+    async fn next_report<W: World>(&self, services: &Services<W>, id: &str) -> Result<Report, LogError> {
+        let log = services.log()?;
+        let began = W::now();
+        let mut kept = lock(&self.readers).remove(id);
+        while let Some(subscription) = state::subscription(services, id).await? {
+            let reader = kept.take().filter(|reader| reader.continues(&subscription.cursors));
+            let reader = kept.insert(reader.unwrap_or_else(|| EventReader::new(log, &subscription.cursors)));
+            // Checked after the reader has found the topics. So it does not read a later topic from an old cursor.
+            let mut recreated = event_reader::recreated(log, &subscription.cursors);
+            if recreated.is_empty() {
+                recreated = event_reader::restored(log, &subscription);
+            }
+            if !recreated.is_empty() {
+                return Ok(Report { recreated, ..Report::default() });
+            }
+            let room = match subscription.status() {
+                Status::Active => MAX_PENDING.saturating_sub(state::pending_calls(services, id).await?),
+                Status::Paused => 0,
+            };
+            let groups = self.new_calls(services, &subscription, reader, room.min(MAX_NEW_CALLS)).await?;
+            // It may have been paused during the wait. Then its events stay in their topics.
+            if state::subscription(services, id).await?.is_none_or(|now| now.status() == Status::Paused) {
+                kept = None;
+                lock(&self.bodies).retain(|(subscription, _), _| subscription != id);
+                continue;
+            }
+            let enough = if began.elapsed() < REPORT_INTERVAL { MAX_UNREPORTED } else { 1 };
+            if !groups.is_empty() || reader.unreported() >= enough {
+                let at = log.env().clock.now().0;
+                let attempts =
+                    reader.take_missed().iter().map(|missed| record_missed(services, id, missed, at)).collect();
+                let report = Report { ranges: reader.take_unreported(), groups, attempts, recreated };
+                lock(&self.readers).extend(kept.map(|reader| (id.to_owned(), reader)));
+                return Ok(report);
+            }
+        }
+        Ok(Report::default())
+    }
+
+    /// Waits a moment for an event, and returns the calls for up to `room` of those that are there.
+    async fn new_calls<W: World>(
+        &self,
+        services: &Services<W>,
+        subscription: &Subscription,
+        reader: &mut EventReader,
+        mut room: usize,
+    ) -> Result<Vec<GroupReport>, LogError> {
+        if room == 0 {
+            W::sleep(POLL_INTERVAL).await;
+            return Ok(Vec::new());
+        }
+        let mut groups: Vec<GroupReport> = Vec::new();
+        let mut next = W::timeout(POLL_INTERVAL, reader.next()).await.ok().transpose()?;
+        while let Some((Cursor { topic, partition, offset, topic_id, .. }, record)) = next {
+            let call = Call { topic, partition, offset, time: record.time.0, topic_id, ..Call::default() };
+            if let Some(body) = self.body_of(services, subscription, &call, &record)? {
+                self.keep_body(subscription, &call, body);
+                let key = record.key.as_deref().map(String::from_utf8_lossy).filter(|_| subscription.ordered);
+                let group = key.map_or_else(|| id_of(&call), |key| group_of_key(&call, &key));
+                match groups.iter_mut().find(|other| other.group == group) {
+                    Some(same) => same.calls.push(call),
+                    None => groups.push(GroupReport { group, calls: vec![call] }),
+                }
+                room -= 1;
+            }
+            next = if room > 0 && reader.unreported() < MAX_UNREPORTED { reader.ready()? } else { None };
+        }
+        Ok(groups)
+    }
+
+    /// `None`: the subscription excludes the record.
+    fn body_of<W: World>(
+        &self,
+        services: &Services<W>,
+        subscription: &Subscription,
+        call: &Call,
+        record: &Record,
+    ) -> Result<Option<Vec<u8>>, LogError> {
+        let decoder = services.decoder(&call.topic);
+        Ok(message::body_of(&services.log()?.cluster(), &decoder, &self.formats, subscription, call, record))
+    }
+
+    fn keep_body(&self, subscription: &Subscription, call: &Call, body: Vec<u8>) {
+        let mut bodies = lock(&self.bodies);
+        // Some are for calls that another leader has made.
+        if bodies.len() == KEPT_BODIES {
+            bodies.clear();
+        }
+        if body.len() <= KEPT_BYTES {
+            bodies.insert((subscription.id.clone(), id_of(call)), body);
+        }
+    }
+
+    /// Makes the first call of a group, as its subscription is now.
+    pub(crate) async fn call<W: World>(&self, job: Job<MakeCall>) -> EffectResult<MakeCall> {
+        let services = job.services::<W>().ok_or(NO_NODE)?;
+        let subscription =
+            state::subscription(services, &job.key).await?.filter(|found| found.status() == Status::Active);
+        let group = state::group(services, &job.data.group).await?;
+        let call = group.calls.first().cloned();
+        let is_expired = |max_age: u64, call: &Call| {
+            max_age > 0 && job.time.0.saturating_sub(call.time) > max_age && group.failed == 0 && call.redriven == 0
+        };
+        let response = match (&subscription, &call) {
+            (Some(found), Some(call)) if is_expired(found.max_age, call) => no_call(Outcome::Expired, "too old".into()),
+            (Some(found), Some(call)) => match self.request(services, found, call).await {
+                Ok(request) => (self.transport)(request).await,
+                Err(error) => no_call(Outcome::Failed, format!("the event cannot be read: {error}")),
+            },
+            _ => no_call(Outcome::Skipped, String::new()),
+        };
+        let tried = Tried {
+            call,
+            group: job.data.group,
+            outcome: response.outcome.into(),
+            result: response.result,
+            retry_after: u64::try_from(response.retry_after.as_micros()).unwrap_or(u64::MAX),
+        };
+        Ok(pb::Command { command: Some(Command::Tried(tried)) })
+    }
+
+    async fn request<W: World>(
+        &self,
+        services: &Services<W>,
+        subscription: &Subscription,
+        call: &Call,
+    ) -> Result<WebhookRequest, LogError> {
+        let log = services.log()?;
+        let id = id_of(call);
+        let kept = lock(&self.bodies).remove(&(subscription.id.clone(), id.clone()));
+        let body = match kept {
+            Some(body) => Some(body),
+            None => match W::timeout(READ_TIMEOUT, read_again(log, call)).await {
+                Ok(record) => {
+                    record?.map(|record| self.body_of(services, subscription, call, &record)).transpose()?.flatten()
+                }
+                Err(_) => return Err(LogError::Unavailable(format!("reading event {id} timed out"))),
+            },
+        };
+        Ok(WebhookRequest {
+            body: body.ok_or_else(|| LogError::Unavailable(format!("event {id} does not exist any more")))?,
+            // Events after a restore may have offsets that the receiver has seen from the old cluster.
+            id: restore_before(log, call.time).map(|restore| format!("{id}~{}", restore / 1_000_000)).unwrap_or(id),
+            url: subscription.url.clone(),
+            timestamp: log.env().clock.now().0 / 1_000_000,
+            secrets: subscription.secrets.clone(),
+            content_type: message::media_type_of(&self.formats, subscription, &call.topic),
+        })
+    }
+}
+
+fn no_call(outcome: Outcome, result: String) -> WebhookResponse {
+    WebhookResponse { outcome, result, retry_after: Duration::ZERO }
+}
+
+/// Raises an alert for events that the retention of their topic has deleted before they were read. Returns an entry for
+/// the latest deliveries.
+fn record_missed<W: World>(services: &Services<W>, id: &str, missed: &Range, at: u64) -> Attempt {
+    let Range { topic, partition, from, to } = missed;
+    let result = format!("{} events of {topic}/{partition} were deleted before they were sent", to - from);
+    services.loops().record_missed_events(Webhook::NAME, format!("webhook {id}: {result}"));
+    Attempt { id: format!("{partition}-{from}"), at, result }
+}
+
+/// The time of the last restore of the cluster before an event with this log time.
+fn restore_before<W: World>(log: &Log<W>, time: u64) -> Option<u64> {
+    log.restore_times().into_iter().map(|restore| restore.0).rfind(|restore| *restore <= time)
+}
+
+/// The record of a call. `None`: another one has its position.
+async fn read_again<W: World>(log: &Log<W>, call: &Call) -> Result<Option<Record>, LogError> {
+    if event_reader::successor(log, &call.topic, call.topic_id).is_some() {
+        return Ok(None);
+    }
+    let mut records = streams::follow_partition(log, &call.topic, call.partition, call.offset, streams::OnTrim::Fail)?;
+    let record = records.next().await.transpose()?.map(|(_, record)| record);
+    Ok(record.filter(|record| {
+        record.offset == call.offset && restore_before(log, record.time.0) == restore_before(log, call.time)
+    }))
+}

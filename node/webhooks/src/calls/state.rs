@@ -1,0 +1,51 @@
+//! Reads subscriptions and their pending calls from this node's replica of the webhook service.
+//! It has applied the decision that asked for an effect.
+use crate::{
+    proto::{Group, Subscription, state::State},
+    rules::{MAX_SUBSCRIPTIONS, Webhook, group_prefix},
+};
+use corduroy_log::{LogError, world::World};
+use corduroy_node::{
+    client::{QueryResult, Services},
+    service::Consistency,
+};
+
+/// More groups than a subscription has, unless many dead letters were redriven at once.
+const PAGE: u32 = 10_000;
+
+/// All subscriptions, including paused ones.
+pub(crate) async fn subscriptions<W: World>(
+    services: &Services<W>,
+) -> Result<QueryResult<Vec<Subscription>>, LogError> {
+    // Subscription ids sort before groups.
+    let found = services.scan::<Webhook>(0, "", "", MAX_SUBSCRIPTIONS as u32, Consistency::Stale).await?;
+    let subscriptions = found.value.0.into_iter().filter_map(|(_, state)| match state.state {
+        Some(State::Subscription(subscription)) => Some(subscription),
+        Some(State::Group(_)) | None => None,
+    });
+    Ok(QueryResult { value: subscriptions.collect(), position: found.position, time: found.time })
+}
+
+/// The subscription with this id, if it exists.
+pub(crate) async fn subscription<W: World>(services: &Services<W>, id: &str) -> Result<Option<Subscription>, LogError> {
+    let found = services.get::<Webhook>(id, Consistency::Stale).await?.value;
+    Ok(match found.and_then(|state| state.state) {
+        Some(State::Subscription(subscription)) => Some(subscription),
+        Some(State::Group(_)) | None => None,
+    })
+}
+
+fn as_group(state: Option<crate::proto::State>) -> Group {
+    if let Some(State::Group(group)) = state.and_then(|state| state.state) { group } else { Group::default() }
+}
+
+/// The group with this key. Without calls if it does not exist.
+pub(crate) async fn group<W: World>(services: &Services<W>, key: &str) -> Result<Group, LogError> {
+    Ok(as_group(services.get::<Webhook>(key, Consistency::Stale).await?.value))
+}
+
+/// Number of the calls in the groups of a subscription.
+pub(crate) async fn pending_calls<W: World>(services: &Services<W>, id: &str) -> Result<usize, LogError> {
+    let (groups, _) = services.scan::<Webhook>(0, &group_prefix(id), "", PAGE, Consistency::Stale).await?.value;
+    Ok(groups.into_iter().map(|(_, state)| as_group(Some(state)).calls.len()).sum())
+}

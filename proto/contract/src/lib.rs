@@ -1,0 +1,155 @@
+//! The *contract* of a Corduroy service: its name and the types of its messages, without its rules. It is all that
+//! another service needs to read its events.
+//!
+//! ```
+//! use serde::{Deserialize, Serialize};
+//!
+//! #[derive(Clone, Debug, Serialize, Deserialize)]
+//! pub enum Command { Open, Close }
+//!
+//! #[derive(Clone, Debug, Serialize, Deserialize)]
+//! pub enum Event { Opened, Closed }
+//!
+//! pub struct Doors;
+//!
+//! corduroy_contract::contract!(Doors { name: "doors", command: Command, event: Event, state: bool });
+//! ```
+//!
+//! The crate `corduroy` exports all of this. Depend on this one in a crate that has only contracts.
+mod json;
+
+#[cfg(test)]
+mod tests;
+
+#[cfg(feature = "protobuf")]
+#[doc(hidden)]
+pub use prost;
+
+use serde::{Serialize, de::DeserializeOwned};
+use std::{any::type_name, fmt::Debug};
+
+/// The name of a service, and the types of its messages. Implement it with [`contract!`].
+#[diagnostic::on_unimplemented(
+    note = "name its types: `contract!({Self} {{ name: \"..\", command: .., event: .., state: .. }});`"
+)]
+pub trait Contract: 'static {
+    /// Name of the service and of its topic: up to 63 of a-z, 0-9, '.', '_' and '-'. `none` and `alerts` are reserved.
+    const NAME: &'static str;
+    /// A request to change an aggregate. Commands come from clients, timers, effects and sources.
+    type Command: Storable + Serialize;
+    /// What has happened to an aggregate. Events are permanent: later builds must be able to read them.
+    type Event: Storable + Serialize;
+    /// State of one aggregate.
+    type State: Storable + Serialize + Default;
+    /// The answer to a command.
+    type Reply: Storable + Default;
+}
+
+/// Implements [`Contract`] for a type. Without `reply`, the reply has the type of the state.
+///
+/// `contract!(Rules = Doors)` gives the type `Rules` the contract `Doors` of another crate.
+#[macro_export]
+macro_rules! contract {
+    ($service:ty { name: $name:expr, command: $command:ty, event: $event:ty, state: $state:ty $(,)? }) => {
+        $crate::contract!($service { name: $name, command: $command, event: $event, state: $state, reply: $state });
+    };
+    ($service:ty { name: $name:expr, command: $command:ty, event: $event:ty, state: $state:ty, reply: $reply:ty $(,)? }) => {
+        impl $crate::Contract for $service {
+            const NAME: &'static str = $name;
+            type Command = $command;
+            type Event = $event;
+            type State = $state;
+            type Reply = $reply;
+        }
+    };
+    ($service:ty = $contract:ty) => {
+        $crate::contract!($service {
+            name: <$contract as $crate::Contract>::NAME,
+            command: <$contract as $crate::Contract>::Command,
+            event: <$contract as $crate::Contract>::Event,
+            state: <$contract as $crate::Contract>::State,
+            reply: <$contract as $crate::Contract>::Reply,
+        });
+    };
+}
+
+/// A type whose values can be in the log.
+///
+/// Each type with `#[derive(Clone, Debug, Serialize, Deserialize)]` is one, and is stored as JSON. Maps and hash sets are
+/// sorted, so that equal values have equal bytes on all nodes.
+#[diagnostic::on_unimplemented(note = "add `#[derive(Clone, Debug, Serialize, Deserialize)]` to `{Self}`")]
+pub trait Storable: Clone + Debug + Send + Sync + 'static {
+    /// Whether every value can be stored, and is read back unchanged.
+    const IS_LOSSLESS: bool = false;
+
+    /// Encodes a value. Equal values must have equal bytes.
+    ///
+    /// # Errors
+    /// The format cannot express the value. The text says why.
+    fn to_stored(&self) -> Result<Vec<u8>, String>;
+
+    /// Decodes a value.
+    ///
+    /// # Errors
+    /// The bytes are no value of this type. The text names the field.
+    fn from_stored(bytes: &[u8]) -> Result<Self, String>;
+
+    /// Encodes a value, and checks that it can be read again.
+    ///
+    /// # Errors
+    /// It cannot be stored. The text names the type, and says why.
+    fn to_stored_checked(&self) -> Result<Vec<u8>, String> {
+        let check = |bytes: Vec<u8>| {
+            let unreadable = |why| format!("it cannot be read again: {why}");
+            let is_same = Self::IS_LOSSLESS || Self::from_stored(&bytes).map_err(unreadable)?.to_stored()? == bytes;
+            if is_same { Ok(bytes) } else { Err("it is another value when it is read again".to_owned()) }
+        };
+        self.to_stored().and_then(check).map_err(|why| format!("cannot store a {}: {why}", type_name::<Self>()))
+    }
+}
+
+impl<T: Serialize + DeserializeOwned + Clone + Debug + Send + Sync + 'static> Storable for T {
+    fn to_stored(&self) -> Result<Vec<u8>, String> {
+        json::to_vec(self).map_err(|error| error.to_string())
+    }
+
+    fn from_stored(bytes: &[u8]) -> Result<Self, String> {
+        let mut json = serde_json::Deserializer::from_slice(bytes);
+        let value = serde_path_to_error::deserialize(&mut json).map_err(|error| error.to_string())?;
+        json.end().map(|()| value).map_err(|error| error.to_string())
+    }
+}
+
+/// Any bytes, as they are: for a topic whose records are not JSON.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Raw(pub Vec<u8>);
+
+impl Storable for Raw {
+    fn to_stored(&self) -> Result<Vec<u8>, String> {
+        Ok(self.0.clone())
+    }
+
+    fn from_stored(bytes: &[u8]) -> Result<Self, String> {
+        Ok(Raw(bytes.into()))
+    }
+}
+
+/// Stores these types as Protocol Buffers. They implement `prost::Message`, and not `Deserialize`. Their maps must be
+/// `BTreeMap`s.
+#[cfg(feature = "protobuf")]
+#[macro_export]
+macro_rules! protobuf {
+    ($($message:ty),+ $(,)?) => {$(
+        impl $crate::Storable for $message {
+            const IS_LOSSLESS: bool = true;
+
+            fn to_stored(&self) -> ::std::result::Result<Vec<u8>, String> {
+                Ok($crate::prost::Message::encode_to_vec(self))
+            }
+
+            fn from_stored(bytes: &[u8]) -> ::std::result::Result<Self, String> {
+                $crate::prost::Message::decode(bytes).map_err(|error| error.to_string())
+            }
+        }
+    )+};
+}

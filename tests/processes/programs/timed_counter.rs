@@ -1,0 +1,67 @@
+//! `examples/counter` with timers, which can become dead letters, and with protobuf.
+use corduroy::{prelude::*, protobuf};
+use serde::{Deserialize, Serialize};
+
+/// The state of one counter.
+#[derive(Clone, PartialEq, prost::Message, Serialize)]
+struct Count {
+    #[prost(int64, tag = "1")]
+    value: i64,
+}
+
+/// The command: add an amount, now or after some seconds.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+struct Add {
+    amount: i64,
+    #[serde(default)]
+    after: u32,
+}
+
+/// The event.
+#[derive(Clone, PartialEq, prost::Message, Serialize)]
+struct Added {
+    #[prost(int64, tag = "1")]
+    amount: i64,
+}
+
+protobuf!(Count, Added);
+
+/// Counters by name, which never go below zero.
+struct Counter;
+
+contract!(Counter { name: "counter", command: Add, event: Added, state: Count });
+
+impl Aggregate for Counter {
+    fn decide(&self, count: &Count, Add { amount, after }: Add, cx: &mut Decide<Self>) -> Result<(), Refusal> {
+        if after > 0 {
+            cx.timer(format!("add {amount}")).after(Duration::from_secs(after.into()), Add { amount, after: 0 });
+        } else if count.value + amount < 0 {
+            return Err(Refusal::new("out-of-range", format!("cannot add {amount} to {}", count.value)));
+        } else {
+            cx.emit(Added { amount });
+        }
+        Ok(())
+    }
+
+    fn evolve(count: &mut Count, event: &Added) {
+        count.value += event.amount;
+    }
+}
+
+async fn add(counter: Caller<Counter>, Path(name): Path<String>, Json(add): Json<Add>) -> Result<Json<Count>, Problem> {
+    Ok(Json(counter.send(&name, &add).await?))
+}
+
+async fn show(counter: Caller<Counter>, Path(name): Path<String>) -> Result<Json<Count>, Problem> {
+    counter.get(&name).await?.map(Json).ok_or_else(|| Problem::unknown("counter", &name))
+}
+
+fn routes() -> Http {
+    Http::new(Router::new().route("/counters/{name}", get(show).post(add)))
+        .needs("GET /counters/{name}", Right::Read("counter"))
+        .needs("POST /counters/{name}", Right::Write("counter"))
+}
+
+fn main() -> ExitCode {
+    App::new("counter").service(Counter).http(routes()).main()
+}
