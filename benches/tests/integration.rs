@@ -204,7 +204,7 @@ fn interrupted_benchmark_leaves_no_process_and_no_files() {
 fn documented_commands_have_existing_flags() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).parent().expect("the package is a folder of the repository");
     let mut found = 0;
-    for page in ["README.md", "benches/README.md"] {
+    for page in ["docs/use/comparison.md", "benches/README.md"] {
         let text = fs::read_to_string(root.join(page)).expect("the page exists");
         for (_, command) in text.lines().filter_map(|line| line.split_once("corduroy-bench ")) {
             let arguments = command

@@ -14,7 +14,7 @@ const END: &str = "<!-- end of figures -->";
 /// If a page has no markers.
 pub fn write_tables(repository: &Path, results: &[SavedResult<'_>]) -> anyhow::Result<()> {
     let on_front_page: Vec<&SavedResult<'_>> = results.iter().filter(|result| result.figure.on_front_page).collect();
-    write(&repository.join("README.md"), &table(&on_front_page))?;
+    write(&repository.join("docs/use/comparison.md"), &table(&on_front_page))?;
     write(&repository.join("benches/README.md"), &table(&results.iter().collect::<Vec<_>>()))
 }
 
