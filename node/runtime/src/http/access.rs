@@ -48,17 +48,17 @@ pub(crate) struct AccessQuery;
 pub(crate) async fn count_anonymous(request: Request, next: Next) -> Response {
     let (parts, body) = request.into_parts();
     let connection = parts.extensions.get::<ClientConnection>().cloned().unwrap_or_default();
+    let was_anonymous = !connection.is_signed_in();
     connection.sign_out();
     let Some(anonymous) = AnonymousRequest::begin(&connection, &parts) else {
         return Problem::new("overloaded", anonymous::no_memory().message()).into_response();
     };
-    let response = next.run(Request::from_parts(parts, anonymous.count_request(body))).await;
-    if connection.is_signed_in() {
-        return response;
+    if was_anonymous {
+        // Otherwise pipelined requests keep their thread. Not after the handler: a response counts only once it is sent.
+        tokio::task::yield_now().await;
     }
-    // Otherwise a connection with pipelined requests keeps its thread, and others wait for all of them.
-    tokio::task::yield_now().await;
-    response.map(|body| anonymous.count_response(body))
+    let response = next.run(Request::from_parts(parts, anonymous.count_request(body))).await;
+    if connection.is_signed_in() { response } else { response.map(|body| anonymous.count_response(body)) }
 }
 
 /// Adds the principal to a request, or the reason why there is none. A request from within this process keeps its own.

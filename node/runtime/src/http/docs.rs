@@ -11,7 +11,7 @@ use super::{
 use crate::access::RouteAccess::Public;
 use axum::http::StatusCode;
 use serde_json::{Map, Value};
-use std::{collections::BTreeMap, fmt::Write as _, sync::Arc};
+use std::{collections::BTreeMap, fmt::Write as _, sync::Arc, time::Duration};
 
 const STYLE: &str = "body{font:16px/1.5 system-ui,sans-serif;max-width:60rem;margin:2rem auto;padding:0 1rem;color:#222}\
     code,pre{font:14px/1.4 ui-monospace,monospace}pre{background:#f5f5f5;padding:.7rem;overflow:auto;white-space:pre-wrap}\
@@ -19,8 +19,9 @@ const STYLE: &str = "body{font:16px/1.5 system-ui,sans-serif;max-width:60rem;mar
     td{padding:.1rem 1rem .1rem 0;vertical-align:top}nav a{margin-right:1rem}";
 
 pub(crate) fn routes() -> Vec<Route> {
-    let json = async |request: Arc<HttpCall>| Ok(Answer::json(&document(&request)?.json));
-    let html = async |request: Arc<HttpCall>| Ok(Answer::html(page(&document(&request)?.json, &request.base_url())));
+    let json = async |request: Arc<HttpCall>| Ok(Answer::json(&in_turn(&request).await?.json));
+    let html =
+        async |request: Arc<HttpCall>| Ok(Answer::html(page(&in_turn(&request).await?.json, &request.base_url())));
     vec![
         get("/openapi.json", "Get this document", Public, json)
             .json::<Map<String, Value>>(StatusCode::OK, "this document"),
@@ -40,6 +41,14 @@ fn document(request: &HttpCall) -> Result<&Document, Problem> {
         .shared::<Arc<Document>>()
         .map(Arc::as_ref)
         .ok_or_else(|| Problem::new("fault", "this node has no OpenAPI document"))
+}
+
+/// Anybody may ask for the whole document, and to write it takes a millisecond. So these requests come one by one, with pauses.
+async fn in_turn(request: &HttpCall) -> Result<&Document, Problem> {
+    let document = document(request)?;
+    let _turn = document.turn.lock().await;
+    tokio::time::sleep(Duration::from_millis(5)).await;
+    Ok(document)
 }
 
 async fn problem_page(request: Arc<HttpCall>) -> Result<Answer, Problem> {

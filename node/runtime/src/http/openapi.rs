@@ -30,10 +30,11 @@ const MUTATIONS: [&str; 10] = [
 const READS: [&str; 2] = ["malformed", "no-quorum"];
 
 /// The OpenAPI document of a node.
-#[derive(Clone)]
 pub(crate) struct Document {
     pub(crate) json: Value,
     pub(crate) kinds: ProblemKinds,
+    /// Held by the next request for it.
+    pub(super) turn: tokio::sync::Mutex<()>,
 }
 
 impl Document {
@@ -50,7 +51,7 @@ impl Document {
             "paths": {},
             "components": { "schemas": { "Problem": problem } },
         });
-        Document { json, kinds }
+        Document { json, kinds, turn: Default::default() }
     }
 
     /// Adds an operation. Its tag is the first segment of its path, unless it has one.

@@ -95,6 +95,7 @@ async fn strangers_cost_a_bounded_amount_and_stop_no_append() {
             2,
             http("GET /openapi.json", "transfer-encoding: chunked", "1\r\nx\r\n".repeat(50_000)),
         ),
+        ("pipelined requests", ports.http, 300, http("GET /openapi.json", "accept: */*", String::new()).repeat(50)),
         ("idle connections", ports.admin, 300, PREFACE.to_vec()),
         ("closed connections", ports.admin, 100, Vec::new()),
         ("handshakes of clients", ports.grpc, 300, hello.clone()),
