@@ -83,9 +83,9 @@ mod join;
 
 mod log;
 
-pub mod backup;
-
 pub mod offline;
+
+pub mod backup;
 
 #[cfg(feature = "testing")]
 pub mod testing;

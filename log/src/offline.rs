@@ -2,24 +2,22 @@
 //!
 //! Everything that is read is verified, and nothing is written. The log of a stopped replica may end with entries
 //! that are not known to be committed; they are left out by default.
+mod stopped_node;
+
+pub(crate) use stopped_node::{LaterBase, Overlap, READ_BYTES, StoppedNode};
+
 use crate::{
     batch::Batch,
     cluster::{CLUSTER_TOPIC, Map, MapReplay},
     error::{LogError, OpenError},
     id::PartitionId,
-    partition::{
-        Owner, checkpoint,
-        fold::{Fold, FoldOptions},
-    },
+    partition::fold::{Fold, FoldOptions},
     raft::ApplyResult,
-    wal::{EntryKind, Identity, OfflinePartition, OfflineWal, open_offline},
+    wal::EntryKind,
     world::Disk,
 };
-use corduroy_proto::{Record, v1 as pb};
+use corduroy_proto::Record;
 use std::{collections::VecDeque, fmt, path::Path};
-
-/// Bytes of entries read at once.
-const CHUNK: u64 = 1 << 20;
 
 /// Where a [`Dump`] ends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -30,10 +28,12 @@ pub enum DumpEnd {
     Written,
 }
 
-/// The records of one partition that this node still has, in offset order, even if they are trimmed. Ends after the first error.
+/// The records of one partition that this node still has, in offset order, even if they are trimmed. Skips trimmed ones
+/// that are damaged. Ends after the first error.
 pub struct Dump<D: Disk> {
-    wal: OfflineWal<D>,
+    node: StoppedNode<D>,
     partition: PartitionId,
+    options: FoldOptions,
     name: String,
     index: u64,
     end_index: u64,
@@ -41,6 +41,8 @@ pub struct Dump<D: Disk> {
     /// The fold over the entries that were read.
     fold: Fold,
     ready: VecDeque<Record>,
+    overlap: Option<Overlap>,
+    warnings: Vec<String>,
     failed: bool,
 }
 
@@ -69,40 +71,42 @@ pub enum DumpError {
 /// [`LogError::PartitionOutOfRange`] and [`LogError::NotHosted`] according to the cluster map in the directory.
 /// [`LogError::Unavailable`] if the base of the partition's log, or of the map's, cannot be read.
 pub fn dump<D: Disk>(disk: &D, dir: &Path, topic: &str, partition: u32, upto: DumpEnd) -> Result<Dump<D>, DumpError> {
-    let wal = open_offline(disk, dir)?;
-    let (partition, options) = locate(&wal, (disk, dir), topic, partition)?;
+    let node = StoppedNode::open(disk, dir)?;
+    let (partition, options) = locate(&node, topic, partition)?;
     let name = format!("{topic}/{}", partition.partition());
-    let found = find_partition(&wal, partition);
+    let found = node.partition(partition);
     let next_index = |last: Option<crate::id::LogId>| last.map_or(0, |id| id.index + 1);
     let written = next_index(found.and_then(|found| found.last));
     let committed = next_index(found.and_then(|found| found.committed)).min(written);
-    let base = read_base(&wal, (disk, dir), partition).map_err(unreadable(&name))?;
-    let fold = base.map_or(Ok(Fold::new(options)), |base| Fold::restore(&base, options)).map_err(unreadable(&name))?;
-    let index = next_index(fold.last);
+    let index = next_index(found.and_then(|found| found.purged));
     let end_index = if upto == DumpEnd::Committed { committed.max(index) } else { written };
-    Ok(Dump { wal, partition, name, index, end_index, written, fold, ready: VecDeque::new(), failed: false })
-}
-
-fn find_partition<D: Disk>(wal: &OfflineWal<D>, partition: PartitionId) -> Option<OfflinePartition> {
-    wal.partitions().into_iter().find(|found| found.id == partition)
-}
-
-/// The checkpoint after which a log begins. `None` unless the log was purged.
-fn read_base<D: Disk>(
-    wal: &OfflineWal<D>,
-    (disk, dir): (&D, &Path),
-    partition: PartitionId,
-) -> Result<Option<pb::PartitionSnapshot>, String> {
-    let Identity { cluster, node, incarnation, .. } = *wal.identity();
-    let purged = find_partition(wal, partition).and_then(|found| found.purged);
-    let owner = Owner { cluster, node, incarnation };
-    purged.map(|purged| checkpoint::read_offline(disk, dir, owner, partition, purged.index)).transpose()
+    let warnings = node.wal.warning().into_iter().collect();
+    let fold = Fold::new(options);
+    let mut dump = Dump {
+        node,
+        partition,
+        options,
+        name,
+        index,
+        end_index,
+        written,
+        fold,
+        ready: VecDeque::new(),
+        overlap: None,
+        warnings,
+        failed: false,
+    };
+    match dump.node.base(partition) {
+        Ok(Some(base)) => dump.fold = Fold::restore(&base, options).map_err(unreadable(&dump.name))?,
+        Ok(None) => {}
+        Err(damage) => dump.skip_damage(index - 1, &damage)?,
+    }
+    Ok(dump)
 }
 
 /// The partition's id and its fold options, according to the cluster map in the same directory.
 fn locate<D: Disk>(
-    wal: &OfflineWal<D>,
-    data: (&D, &Path),
+    node: &StoppedNode<D>,
     topic: &str,
     partition: u32,
 ) -> Result<(PartitionId, FoldOptions), DumpError> {
@@ -114,12 +118,12 @@ fn locate<D: Disk>(
             Err(out_of_range.into())
         };
     }
-    let map = cluster_map(wal, data)?;
+    let map = cluster_map(node)?;
     let plan = map.topics.get(topic).ok_or_else(|| LogError::UnknownTopic(topic.into()))?;
     let count = plan.partitions.len() as u32;
     let out_of_range = || LogError::PartitionOutOfRange { topic: topic.into(), partition, count };
     let placed = plan.partitions.get(partition as usize).ok_or_else(out_of_range)?;
-    let asked = wal.identity().node;
+    let asked = node.wal.identity().node;
     if !placed.hosts.contains(&asked) {
         let partition = format!("{topic}/{partition}");
         return Err(LogError::NotHosted { asked, partition, replicas: placed.replicas.clone() }.into());
@@ -128,13 +132,14 @@ fn locate<D: Disk>(
 }
 
 /// The cluster map from all entries of `_cluster/0`, committed or not: it is only used to find names.
-fn cluster_map<D: Disk>(wal: &OfflineWal<D>, data: (&D, &Path)) -> Result<Map, LogError> {
-    let base = read_base(wal, data, PartitionId::CLUSTER).map_err(unreadable("_cluster/0"))?;
+fn cluster_map<D: Disk>(node: &StoppedNode<D>) -> Result<Map, LogError> {
+    let base = node.base(PartitionId::CLUSTER).map_err(unreadable("_cluster/0"))?;
     let replay = base.as_ref().map(MapReplay::from_base).transpose().map_err(unreadable("_cluster/0"))?;
     let mut replay = replay.unwrap_or_default();
     let mut index = 0;
     loop {
-        let entries = wal.entries(PartitionId::CLUSTER, index..u64::MAX, CHUNK).map_err(unreadable("_cluster/0"))?;
+        let entries =
+            node.wal.entries(PartitionId::CLUSTER, index..u64::MAX, READ_BYTES).map_err(unreadable("_cluster/0"))?;
         let Some(last) = entries.last() else { return Ok(replay.map) };
         index = last.id.index + 1;
         entries.into_iter().try_for_each(|entry| replay.apply(entry)).map_err(unreadable("_cluster/0"))?;
@@ -151,13 +156,36 @@ impl<D: Disk> Dump<D> {
         self.written - self.end_index
     }
 
+    /// The damage that was skipped so far, each as a sentence.
+    pub fn warnings(&self) -> &[String] {
+        &self.warnings
+    }
+
+    /// Continues after the entry at `index`, if that leaves out only trimmed records.
+    fn skip_damage(&mut self, index: u64, damage: &str) -> Result<(), LogError> {
+        let trimmed = self.node.last_trimmed(self.partition, self.options, self.end_index);
+        let base = trimmed.and_then(|trimmed| self.node.base_after(self.partition, index, trimmed));
+        let LaterBase { state, overlap } = base.ok_or(damage).map_err(unreadable(&self.name))?;
+        self.fold = Fold::restore(&state, self.options).map_err(unreadable(&self.name))?;
+        self.index = self.fold.last.map_or(0, |last| last.index + 1);
+        self.overlap = overlap;
+        self.warnings.push(format!("skipped deleted records below offset {}: {damage}", self.fold.end));
+        Ok(())
+    }
+
     fn read(&mut self) -> Result<(), LogError> {
-        let entries = self.wal.entries(self.partition, self.index..self.end_index, CHUNK);
-        let entries = entries.map_err(unreadable(&self.name))?;
+        let entries = match self.node.wal.entries(self.partition, self.index..self.end_index, READ_BYTES) {
+            Ok(entries) => entries,
+            Err(damage) => return self.skip_damage(self.index, &damage.to_string()),
+        };
         if entries.is_empty() {
             return Err(unreadable(&self.name)(format!("entries {}..{} are missing", self.index, self.end_index)));
         }
-        for entry in entries {
+        for mut entry in entries {
+            self.overlap
+                .iter_mut()
+                .try_for_each(|overlap| overlap.rewrite(&mut entry))
+                .map_err(unreadable(&self.name))?;
             self.index = entry.id.index + 1;
             if entry.kind == EntryKind::Batch {
                 let batch = Batch::from_verified(entry.payload, entry.crc).map_err(unreadable(&self.name))?;

@@ -1,8 +1,11 @@
 //! Corruption on the disks of running and starting nodes, in virtual time.
 use crate::backup::own_directory;
-use crate::retention::{BY_SIZE, SECOND, TOPIC, adjust, append, bounds, check_records, files, retaining, wait_until};
+use crate::retention::{
+    BY_SIZE, SECOND, TOPIC, adjust, append, bounds, check_records, files, record, retaining, wait_until,
+};
 use corduroy_log::{
-    Consistency, Halt, LogError, NewRecord, NewTopic, NodeId, Offset,
+    AppendOptions, Consistency, Halt, LogError, NewRecord, NewTopic, NodeId, Offset, ProducerId, ProducerStamp,
+    Retention,
     offline::{DumpEnd, dump},
     testing::{Corruption, Sim, SimCluster},
     wal::read_offline,
@@ -257,4 +260,94 @@ fn restore_ends_a_log_before_its_damage_only_if_asked() {
         restored.start().await;
         assert_eq!(check_records(&restored, 2, TOPIC, DAMAGED).await, 0);
     });
+}
+
+/// One node with a single segment, in which nothing is purged. [`TOPIC`] has trimmed records, a producer, a cursor and
+/// keys. Between its entries are those of a deleted topic, with values from 1000 on. Returns the start of [`TOPIC`], too.
+async fn stopped_with_deleted_records(sim: &Sim, pause_at: Offset) -> (SimCluster, Offset) {
+    let cluster = SimCluster::with_config(sim, 1, |config| {
+        adjust(config);
+        config.limits.segment_bytes = 256 << 10;
+    });
+    cluster.start().await;
+    cluster.create_topic(NewTopic { key_index: true, ..NewTopic::new(TOPIC, 1) }).await.unwrap();
+    cluster.create_topic(NewTopic::new("other", 1)).await.unwrap();
+    for offset in 0..RECORDS {
+        produce(&cluster, offset).await;
+        cluster.append("other", 0, vec![NewRecord::new((1000 + offset).to_le_bytes().repeat(8))]).await.unwrap();
+        if offset == pause_at {
+            cluster
+                .on(1, async |log| log.partition(TOPIC, 0)?.commit_cursor("mail", 10, 0).await)
+                .await
+                .unwrap()
+                .unwrap();
+            wait_until(sim, "all logs have a checkpoint", || files(sim, 1, "ckpt").len() >= 3).await;
+        }
+    }
+    let retention = Retention { bytes: Some(60_000), age: None };
+    cluster.on(1, async move |log| log.set_retention(TOPIC, retention).await).await.unwrap().unwrap();
+    cluster.on(1, async |log| log.delete_topic("other").await).await.unwrap().unwrap();
+    wait_until(sim, "the trim", || bounds(&cluster, 1, TOPIC).start > DAMAGED + 1).await;
+    sim.sleep(SECOND).await;
+    let start = bounds(&cluster, 1, TOPIC).start;
+    cluster.kill(1);
+    (cluster, start)
+}
+
+/// Appends the record for an offset, unless the partition knows that it has it.
+async fn produce(cluster: &SimCluster, offset: Offset) {
+    let producer = Some(ProducerStamp { producer: ProducerId([1; 16]), epoch: 0, sequence: offset });
+    let options = AppendOptions { producer, ..AppendOptions::default() };
+    let leader = cluster.await_leader(TOPIC, 0).await;
+    let append =
+        cluster.on(leader, async move |log| log.partition(TOPIC, 0)?.append_with(&[record(offset)], &options).await);
+    assert_eq!(append.await.unwrap().unwrap().first_offset, offset);
+}
+
+/// The steps are shorter than a header, and reach the batch header and the frames before it.
+#[test]
+fn damage_around_deleted_records_stops_neither_dump_nor_restore() {
+    // The checkpoint is before the start, or among the kept records.
+    for (value, pause_at) in [(DAMAGED, DAMAGED + 1), (DAMAGED, RECORDS - 3), (1000 + RECORDS - 2, RECORDS - 3)] {
+        let mut warnings = 0;
+        for distance in (-352..=PAYLOAD).step_by(45) {
+            let sim = Sim::seed(22);
+            sim.run(async {
+                let (cluster, start) = stopped_with_deleted_records(&sim, pause_at).await;
+                println!("{distance} from {value} in {}", flip(&sim, 1, value, distance));
+                let mut records = dump(&sim.durable_disk(1), Path::new("/data"), TOPIC, 0, DumpEnd::Written).unwrap();
+                let kept = records.by_ref().map(Result::unwrap).filter(|found| found.offset >= start);
+                assert!(
+                    kept.map(|found| (found.offset, found.value)).eq((start..RECORDS).map(|at| (at, record(at).value)))
+                );
+                warnings += records.warnings().len();
+
+                let (restored, _) = cluster.restore(1, own_directory(), &[]).await.unwrap();
+                restored.start().await;
+                produce(&restored, RECORDS - 1).await;
+                assert_eq!(check_records(&restored, 1, TOPIC, RECORDS).await, start);
+                let cursor =
+                    restored.on(1, async |log| log.partition(TOPIC, 0)?.cursor("mail", Consistency::Stale).await);
+                assert_eq!(cursor.await.unwrap().unwrap().map(|cursor| cursor.offset), Some(10));
+            });
+        }
+        assert!(warnings >= 5, "the damage was noticed {warnings} times");
+    }
+}
+
+#[test]
+fn kept_record_with_a_damaged_header_is_never_skipped() {
+    for offset in [RECORDS - 5, RECORDS - 1] {
+        let sim = Sim::seed(23);
+        sim.run(async {
+            let (cluster, _) = stopped_with_deleted_records(&sim, RECORDS - 3).await;
+            flip(&sim, 1, offset, HEADER - 40);
+            let restored = cluster.restore_with(1, own_directory(), |request| request.truncate_damaged = true).await;
+            let warning = restored.unwrap().1.warnings.remove(0);
+            assert!(
+                warning.starts_with(&format!("clicks/0 ends at offset {offset},")) && warning.contains("frame header"),
+                "{warning}"
+            );
+        });
+    }
 }

@@ -94,7 +94,7 @@ impl Machine for Values {
 const KEYS: u64 = 150;
 
 /// The record that every test appends at an offset.
-fn record(offset: Offset) -> NewRecord {
+pub fn record(offset: Offset) -> NewRecord {
     let value: Vec<u8> = offset.to_le_bytes().into_iter().cycle().take(VALUE).collect();
     NewRecord::new(value).with_key(format!("key-{}", offset % KEYS))
 }

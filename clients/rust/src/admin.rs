@@ -169,6 +169,8 @@ pub struct PartitionView {
     pub end_offset: u64,
     /// Size of the log of one replica in bytes, with its key index.
     pub bytes: u64,
+    /// Approximate size of its checkpoints in bytes. Those of a service have its state, which no retention deletes.
+    pub state_bytes: u64,
     /// Why records are kept although the retention lets them go.
     pub retention_delay: Option<String>,
 }
@@ -603,6 +605,7 @@ fn merge_partitions(answers: &[v1::NodeStatusResponse]) -> Vec<PartitionView> {
             start_offset: status.start_offset,
             end_offset: status.end_offset,
             bytes: status.bytes,
+            state_bytes: status.state_bytes,
             retention_delay: Some(status.retention_delay.clone())
                 .filter(|reason| !reason.is_empty())
                 .or_else(|| delays.remove(&(&status.topic, status.partition))),

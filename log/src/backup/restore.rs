@@ -98,7 +98,7 @@ pub async fn restore<W: World>(
     }
     let map_log = || {
         let missing = || BackupError::Refused("there is no cluster map to restore".into());
-        source.log(PartitionId::CLUSTER, |_| true).ok_or_else(missing)
+        source.log(PartitionId::CLUSTER, FoldOptions::default(), |_| true).ok_or_else(missing)
     };
     let mut log = map_log()?;
     let replay = read_map(&mut log.read, &log.path)?;
@@ -137,7 +137,8 @@ pub async fn restore<W: World>(
     let written = writer.run(replicas, &deleted, &node, env.clock.now()).await;
     checkpoints.close().await;
     wal.close().await;
-    let (left_out, warnings) = written?;
+    let (left_out, mut warnings) = written?;
+    warnings.extend(source.warnings());
     identity.set_joined(disk, dir).map_err(failed("cannot write the identity in", dir))?;
     let topics = map.topics.len() as u32;
     let partitions = map.partitions().count() as u32;
@@ -170,7 +171,7 @@ fn find_logs<'a, D: Disk>(
     let mut logs = Vec::new();
     let mut missing = BTreeMap::<&str, BTreeSet<NodeId>>::new();
     for (id, topic, plan) in map.partitions() {
-        match source.log(id, |node| plan.replicas.contains(&node)) {
+        match source.log(id, map.topics[topic].options(), |node| plan.replicas.contains(&node)) {
             Some(log) => logs.push((id, topic, log)),
             None => missing.entry(topic).or_default().extend(&plan.replicas),
         }

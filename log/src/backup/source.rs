@@ -7,11 +7,9 @@ use super::{
 use crate::{
     cluster::MapReplay,
     id::{ClusterId, NodeId, PartitionId},
-    partition::{
-        Owner,
-        checkpoint::{BaseImage, read_image_offline},
-    },
-    wal::{Identity, OfflinePartition, OfflineWal, frame::HEADER_LEN, lock_offline, open_offline},
+    offline::{LaterBase, Overlap, READ_BYTES, StoppedNode},
+    partition::{FoldOptions, checkpoint::BaseImage},
+    wal::{OfflinePartition, WalEntry, frame::HEADER_LEN, lock_offline},
     world::{Disk, DiskFile as _},
 };
 use corduroy_proto::Timestamp;
@@ -19,9 +17,6 @@ use std::{
     path::{Path, PathBuf},
     sync::Arc,
 };
-
-/// Approximate bytes of entries to read from a data directory at once.
-const READ_BYTES: u64 = 1 << 20;
 
 /// What a cluster is restored from. It is not changed.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -55,12 +50,6 @@ pub(super) enum OpenSource<D: Disk> {
     Nodes(Vec<Arc<StoppedNode<D>>>),
 }
 
-pub(super) struct StoppedNode<D: Disk> {
-    disk: D,
-    dir: PathBuf,
-    wal: OfflineWal<D>,
-}
-
 impl<D: Disk> OpenSource<D> {
     pub(super) fn open(disk: &D, source: &RestoreSource) -> Result<Self, BackupError> {
         match source {
@@ -87,7 +76,7 @@ impl<D: Disk> OpenSource<D> {
     fn open_nodes(disk: &D, dirs: &[PathBuf]) -> Result<Self, BackupError> {
         let mut nodes: Vec<Arc<StoppedNode<D>>> = Vec::new();
         for dir in dirs {
-            let node = StoppedNode { disk: disk.clone(), dir: dir.clone(), wal: open_offline(disk, dir)? };
+            let node = StoppedNode::open(disk, dir)?;
             if let Some(first) = nodes.first().filter(|first| first.cluster() != node.cluster()) {
                 let first = first.dir.display();
                 let dir = dir.display();
@@ -125,6 +114,14 @@ impl<D: Disk> OpenSource<D> {
         }
     }
 
+    /// Damage that may have cost records, each as a sentence.
+    pub(super) fn warnings(&self) -> Vec<String> {
+        match self {
+            OpenSource::Backup { .. } => Vec::new(),
+            OpenSource::Nodes(nodes) => nodes.iter().filter_map(|node| node.wal.warning()).collect(),
+        }
+    }
+
     /// Approximate size of the restored WAL in bytes.
     pub(super) fn restored_bytes(&self) -> u64 {
         match self {
@@ -138,7 +135,12 @@ impl<D: Disk> OpenSource<D> {
     }
 
     /// The log of a partition. `None`: the source lacks it. `is_replica`: whether a node had a complete replica.
-    pub(super) fn log(&self, id: PartitionId, is_replica: impl Fn(NodeId) -> bool) -> Option<SourceLog> {
+    pub(super) fn log(
+        &self,
+        id: PartitionId,
+        options: FoldOptions,
+        is_replica: impl Fn(NodeId) -> bool,
+    ) -> Option<SourceLog> {
         match self {
             OpenSource::Backup { disk, dir, manifest, .. } => {
                 let file = manifest.logs.iter().find(|file| file.id() == id)?;
@@ -157,7 +159,7 @@ impl<D: Disk> OpenSource<D> {
                 let replicas = replicas.filter_map(|node| Some((node, node.replica(id)?)));
                 // As in an election.
                 let (node, replica) = replicas.max_by_key(|(_, replica)| (replica.last, replica.committed))?;
-                Some(node.clone().log(replica, nodes.clone()))
+                Some(node.clone().log(replica, options, nodes.clone()))
             }
         }
     }
@@ -176,15 +178,14 @@ impl<D: Disk> StoppedNode<D> {
 
     /// `None`: the node never ran the partition, or has removed entries because its replica moved away.
     fn replica(&self, id: PartitionId) -> Option<OfflinePartition> {
-        let found = self.wal.partitions().into_iter().find(|found| found.id == id)?;
-        (found.last >= found.last_before_reset).then_some(found)
+        self.partition(id).filter(|found| found.last >= found.last_before_reset)
     }
 
-    fn log(self: Arc<Self>, replica: OfflinePartition, all: Vec<Arc<Self>>) -> SourceLog {
+    fn log(self: Arc<Self>, replica: OfflinePartition, options: FoldOptions, all: Vec<Arc<Self>>) -> SourceLog {
         let committed = replica.committed.max(replica.purged).map_or(0, |id| id.index + 1);
         let path = self.dir.clone();
-        let next = replica.purged.map_or(0, |purged| purged.index + 1);
-        let mut reader = ReplicaReader { node: self, all, replica, base: None, base_offset: 0, next };
+        let mut reader =
+            ReplicaReader { node: self, all, replica, base: None, base_offset: 0, options, overlap: None, next: None };
         SourceLog {
             path,
             read: Box::new(move || reader.read().map_err(damaged(&reader.node.dir))),
@@ -204,31 +205,67 @@ struct ReplicaReader<D: Disk> {
     /// The base, while it is being read.
     base: Option<BaseImage>,
     base_offset: u64,
-    next: u64,
+    options: FoldOptions,
+    overlap: Option<Overlap>,
+    /// Index of the next entry. `None`: the base is not chosen yet.
+    next: Option<u64>,
 }
 
 impl<D: Disk> ReplicaReader<D> {
     fn read(&mut self) -> Result<Option<LogPart>, String> {
-        let (StoppedNode { disk, dir, wal }, id) = (&*self.node, self.replica.id);
-        if let Some(purged) = self.replica.purged.take() {
-            let Identity { cluster, node, incarnation, .. } = *wal.identity();
-            self.base = Some(read_image_offline(disk, dir, Owner { cluster, node, incarnation }, id, purged.index)?);
+        if self.next.is_none() {
+            self.base = self.choose_base()?;
         }
+        let next = *self.next.get_or_insert(self.base.as_ref().map_or(0, |base| base.index() + 1));
         self.base.take_if(|base| self.base_offset >= base.len());
         if let Some(base) = &self.base {
             let chunk = base.chunk(self.base_offset).map_err(|error| error.to_string())?;
             self.base_offset += chunk.data.len() as u64;
             return Ok(Some(LogPart::Base(chunk)));
         }
-        let intact_copy = || {
-            let copies = self.all.iter().filter_map(|node| node.wal.entries(id, self.next..self.next + 1, 1).ok());
-            copies.flatten().find(|entry| Some(entry.id) == wal.log_id(id, self.next))
-        };
-        let entries = wal.entries(id, self.next..u64::MAX, READ_BYTES);
-        let entries = entries.or_else(|error| intact_copy().map(|entry| vec![entry]).ok_or(error.to_string()))?;
+        let mut entries = self.entries(next)?;
+        if let Some(overlap) = &mut self.overlap {
+            entries.iter_mut().try_for_each(|entry| overlap.rewrite(entry)).map_err(|error| error.to_string())?;
+        }
         let Some(last) = entries.last() else { return Ok(None) };
-        self.next = last.id.index + 1;
+        self.next = Some(last.id.index + 1);
         Ok(Some(LogPart::Entries(entries)))
+    }
+
+    /// The base of the log, or a later one if that avoids damage.
+    fn choose_base(&mut self) -> Result<Option<BaseImage>, String> {
+        let OfflinePartition { id, purged, .. } = self.replica;
+        let node = &self.node;
+        let own = purged.map(|purged| node.checkpoints.image(id, purged.index)).transpose();
+        let Some(trimmed) = node.last_trimmed(id, self.options, u64::MAX) else { return own };
+        let mut damaged = purged.filter(|_| own.is_err()).map(|purged| purged.index);
+        let mut next = purged.map_or(0, |purged| purged.index + 1);
+        while next <= trimmed.index {
+            let entries = self.entries(next).inspect_err(|_| damaged = Some(next));
+            next += entries.map_or(1, |entries| entries.len().max(1) as u64);
+        }
+        match damaged.and_then(|damaged| node.base_after(id, damaged, trimmed)) {
+            Some(LaterBase { state, overlap: None }) => {
+                state.last.map(|last| node.checkpoints.image(id, last.index)).transpose()
+            }
+            Some(LaterBase { state, overlap }) if state.machine.is_empty() && state.table.is_none() => {
+                self.overlap = overlap;
+                Ok(Some(BaseImage::new(&state, None)))
+            }
+            _ => own,
+        }
+    }
+
+    /// Reads some entries. Fails if no node has the first one intact.
+    fn entries(&self, first: u64) -> Result<Vec<WalEntry>, String> {
+        let wal = &self.node.wal;
+        let id = self.replica.id;
+        let intact_copy = || {
+            let copies = self.all.iter().filter_map(|node| node.wal.entries(id, first..first + 1, 1).ok());
+            copies.flatten().find(|entry| Some(entry.id) == wal.log_id(id, first))
+        };
+        let entries = wal.entries(id, first..u64::MAX, READ_BYTES);
+        entries.or_else(|error| intact_copy().map(|entry| vec![entry]).ok_or(error.to_string()))
     }
 }
 

@@ -94,6 +94,15 @@ impl Batch {
         if self.conditions().end.is_none_or(|expected| expected == end) { self.records().into() } else { 0 }
     }
 
+    /// A batch with the same records and time, and without conditions or effects.
+    pub(crate) fn only_records(&self) -> Self {
+        let header =
+            BatchHeader { kind: Kind::Records, conditions: Conditions::default(), command: None, ..*self.0.header() };
+        let mut buffer = BytesMut::zeroed(header.len());
+        buffer.extend_from_slice(self.0.record_bytes());
+        Batch::seal(header, buffer)
+    }
+
     /// Log time of its records.
     pub fn time(&self) -> Timestamp {
         Timestamp(self.0.header().time)

@@ -114,6 +114,11 @@ impl<W: World> Partition<W> {
         self.core.applied.index_bytes(self.core.applied.start())
     }
 
+    /// Approximate bytes of this replica's checkpoints. Those of a service have its state, which no retention deletes.
+    pub fn state_bytes(&self) -> u64 {
+        self.core.host.checkpoints.checkpoints().bytes(self.id())
+    }
+
     /// Size of the log, including purged entries.
     fn total_bytes(&self) -> u64 {
         let (last, bytes) = self.core.applied.progress();

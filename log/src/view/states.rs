@@ -40,6 +40,8 @@ pub type IndexedKey = (Vec<u8>, Vec<Vec<u8>>);
 pub trait IndexedState: Send + Sync {
     /// Increase this when the index keys change. Views written by an older build are then rebuilt.
     fn version(&self) -> u32;
+    /// Approximate size of the state in bytes. When most of it is gone, the view is rebuilt to free its space.
+    fn bytes(&self) -> u64;
     /// The keys whose index keys a batch may have changed.
     fn changed_keys(&self, input: &ViewInput<'_>) -> Vec<Vec<u8>>;
     /// These keys with their index keys in the current state; without index keys if the key does not exist.

@@ -91,6 +91,8 @@ pub(crate) mod replay;
 
 pub(crate) mod recover;
 
+mod salvage;
+
 pub(crate) mod repair;
 
 pub(crate) mod read;

@@ -6,8 +6,9 @@ use super::{
     index::TableCache,
     memory::{HotBudget, State},
     read::Reader,
-    recover::{self, Depth},
+    recover::{self, Depth, RecoveredWal},
     replay::Files,
+    salvage::LostFrames,
     segment::Segments,
 };
 use crate::{
@@ -25,6 +26,8 @@ pub struct OfflineWal<D: Disk> {
     tables: TableCache,
     partitions: BTreeMap<PartitionId, State>,
     peers: Vec<super::PeerIdentity>,
+    lost: Option<LostFrames>,
+    unreadable: BTreeMap<PartitionId, String>,
     _lock: D::Lock,
 }
 
@@ -78,12 +81,12 @@ fn open<D: Disk>(disk: &D, dir: &Path, depth: Depth) -> Result<OfflineWal<D>, Op
     let segments = Segments::new(disk.clone(), dir);
     let tables = TableCache::new(0);
     let files = Files { segments: &segments, tables: &tables, cluster: identity.cluster, node: identity.node };
-    let replay = recover::recover(files, depth)?.replay;
+    let RecoveredWal { replay, lost, unreadable, .. } = recover::recover(files, depth)?;
     let peers = replay.peers.into_values().collect();
     let hot = HotBudget::new(0, 0);
     let state = |(id, durable)| (id, State::new(durable, hot.clone()));
     let partitions = replay.partitions.into_iter().map(state).collect();
-    Ok(OfflineWal { identity, segments, tables, partitions, peers, _lock: lock })
+    Ok(OfflineWal { identity, segments, tables, partitions, peers, lost, unreadable, _lock: lock })
 }
 
 impl<D: Disk> OfflineWal<D> {
@@ -111,6 +114,15 @@ impl<D: Disk> OfflineWal<D> {
         self.partitions.iter().map(view).collect()
     }
 
+    /// Says that frames were skipped. No later frame may tell what they were.
+    pub(crate) fn warning(&self) -> Option<String> {
+        let LostFrames { segment, offset, .. } = self.lost.as_ref()?;
+        Some(format!(
+            "{} has unreadable frames from byte {offset} on. If these were the last ones of a partition, it lacks their records",
+            self.segments.path(*segment).display()
+        ))
+    }
+
     /// The log id of an entry, without reading it.
     pub(crate) fn log_id(&self, partition: PartitionId, index: u64) -> Option<LogId> {
         self.partitions.get(&partition)?.log().log_id(index)
@@ -120,6 +132,9 @@ impl<D: Disk> OfflineWal<D> {
     /// Fails only if the first one cannot be read.
     pub fn entries(&self, partition: PartitionId, range: Range<u64>, max_bytes: u64) -> io::Result<Vec<WalEntry>> {
         let Some(state) = self.partitions.get(&partition) else { return Ok(Vec::new()) };
+        if let Some(why) = self.unreadable.get(&partition) {
+            return Err(io::Error::new(io::ErrorKind::InvalidData, why.clone()));
+        }
         let OfflineWal { identity: Identity { cluster, node, .. }, segments, tables, .. } = self;
         let reader = Reader { files: Files { segments, tables, cluster: *cluster, node: *node }, partition };
         let read = |range| reader.entries(state.locate(range, max_bytes), max_bytes);

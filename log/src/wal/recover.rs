@@ -18,18 +18,20 @@ use super::{
     manifest::{Manifest, ManifestStore},
     payload::{Mark, Position},
     replay::{Files, FooterLink, Replay, ReplayError},
+    salvage::LostFrames,
     scan::{Batch, FOOTER_WINDOW, Origin, Scan, ScanError, ScannedFooter},
     segment::{FileId, Links, SEGMENT_HEADER_LEN, SegmentHeader, SegmentHeaderError, Segments},
 };
-use crate::{error::OpenError, halt::Halt, world::Disk};
-use std::{io, path::Path};
+use crate::{error::OpenError, halt::Halt, id::PartitionId, world::Disk};
+use std::{collections::BTreeMap, io, path::Path};
 
 /// How much of the sealed segments to read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Depth {
     /// The footers, if they verify.
     Footers,
-    /// The same, and no payload of an entry that is known to be durable. Each is verified when it is read.
+    /// The same, and no payload of an entry that is known to be durable. Each is verified when it is read. Damage to single logs
+    /// is no error. Only for tools, which write nothing.
     Headers,
     /// Every frame. The footers are compared with them.
     Frames,
@@ -47,6 +49,10 @@ pub(crate) struct RecoveredWal {
     pub(super) deleted: Vec<u64>,
     /// Numbers of all cold files, needed or not.
     pub(super) cold: Vec<u64>,
+    /// With [`Depth::Headers`]: the frames that were skipped.
+    pub(super) lost: Option<LostFrames>,
+    /// With [`Depth::Headers`]: the logs whose entries cannot be located, each with the reason.
+    pub(super) unreadable: BTreeMap<PartitionId, String>,
 }
 
 /// The segment with the highest number.
@@ -65,7 +71,9 @@ pub(super) struct NewestSegment {
 
 /// Reads and verifies the WAL of a node.
 pub(crate) fn recover<D: Disk>(files: Files<'_, D>, depth: Depth) -> Result<RecoveredWal, OpenError> {
-    let mut recovery = Recovery { files, depth, replay: Replay::new(), mark: Mark::default(), newest: None };
+    let mut recovery =
+        Recovery { files, depth, replay: Replay::new(), mark: Mark::default(), newest: None, lost: None };
+    recovery.replay.checks_purges = depth != Depth::Headers;
     let [numbers, cold] = file_numbers(files.segments)?;
     let (disk, dir) = (files.segments.disk(), files.segments.data_dir());
     let manifest = ManifestStore::check(disk, dir, files.cluster, files.node, numbers.last().copied().unwrap_or(0))?;
@@ -95,18 +103,21 @@ pub(crate) fn recover<D: Disk>(files: Files<'_, D>, depth: Depth) -> Result<Reco
         };
         previous = Mark { at: Position { segment: number, offset: end }, sequence: recovery.replay.sequence - 1 };
     }
-    let Recovery { mut replay, mark, newest, .. } = recovery;
+    let Recovery { mut replay, mark, newest, lost, .. } = recovery;
     let damaged = cold::recover(files, &cold, &mut replay.partitions)?;
-    replay.check(files, listed).map_err(|error| match error {
-        ReplayError::Io(error) => io_error("cannot read", files.segments.dir())(error),
-        ReplayError::Invalid(what) => damaged.unwrap_or_else(|| {
-            let dir = files.segments.dir().display();
-            OpenError::Halt(Halt::Corrupt(format!(
-                "a file in {dir}/ is missing or damaged: {what}; nothing was changed"
-            )))
-        }),
-    })?;
-    Ok(RecoveredWal { replay, manifest, mark, newest, deleted, cold })
+    let mut unreadable = BTreeMap::new();
+    for (partition, error) in replay.check(files, listed) {
+        let dir = files.segments.dir();
+        let what = match error {
+            ReplayError::Io(error) => return Err(io_error("cannot read", dir)(error)),
+            ReplayError::Invalid(what) => format!("a file in {}/ is missing or damaged: {what}", dir.display()),
+        };
+        if depth != Depth::Headers {
+            return Err(damaged.unwrap_or_else(|| OpenError::Halt(Halt::Corrupt(what + "; nothing was changed"))));
+        }
+        unreadable.insert(partition, what);
+    }
+    Ok(RecoveredWal { replay, manifest, mark, newest, deleted, cold, lost, unreadable })
 }
 
 /// The header of the segment after `number`. If that one was deleted, the manifest has what it said about `number`.
@@ -186,6 +197,7 @@ struct Recovery<'a, D: Disk> {
     replay: Replay,
     mark: Mark,
     newest: Option<NewestSegment>,
+    lost: Option<LostFrames>,
 }
 
 /// The end of a sealed segment, according to the header of the next one.
@@ -330,9 +342,11 @@ impl<D: Disk> Recovery<'_, D> {
         let file = self.files.segments.reader(number).map_err(io_error("cannot open", &path))?;
         let mut scan =
             Scan::new(&*file, self.origin(number), self.replay.sequence).map_err(io_error("cannot read", &path))?;
+        let mut durable = Mark::default();
         if self.depth == Depth::Headers {
             let mark = scan.rest().map_err(io_error("cannot read", &path))?.mark;
-            scan.unverified_below = mark.filter(|mark| mark.at.segment == number).map_or(0, |mark| mark.at.offset);
+            durable = mark.filter(|mark| mark.at.segment == number).unwrap_or_default();
+            scan.unverified_below = durable.at.offset;
         }
         let mut closed = false;
         let mut footer = None;
@@ -347,10 +361,17 @@ impl<D: Disk> Recovery<'_, D> {
                     self.mark = batch.header.mark;
                     self.replay_batch(&path, number, batch)?;
                 }
+                Err(ScanError::Damage { offset, .. }) if begin < durable.at.offset => {
+                    let lost = self.lost.insert(LostFrames { segment: number, offset, count: 0 });
+                    while let Some(frame) = scan.next_intact_frame(durable).map_err(io_error("cannot read", &path))? {
+                        lost.replay(&mut self.replay, &frame);
+                    }
+                }
                 Err(ScanError::Damage { offset, what }) => break corrupt(&path, offset, &what),
                 Err(stop) => return Err(stop_error(&path, stop)),
             }
         };
+        self.lost.iter().for_each(|lost| lost.finish(&mut self.replay));
         let end = scan.offset();
         // The footer at the start was durable before the file got its name, so it cannot be torn.
         if end == SEGMENT_HEADER_LEN && footer_before.segment == number {
@@ -366,6 +387,10 @@ impl<D: Disk> Recovery<'_, D> {
 
     fn replay_batch(&mut self, path: &Path, segment: u64, batch: Batch) -> Result<(), OpenError> {
         for frame in batch.frames {
+            if let Some(lost) = &mut self.lost {
+                lost.replay(&mut self.replay, &frame);
+                continue;
+            }
             self.replay.frame(self.files, segment, &frame).map_err(|error| match error {
                 ReplayError::Invalid(what) => corrupt(path, frame.offset, &what),
                 ReplayError::Io(error) => io_error("cannot read", self.files.segments.dir())(error),

@@ -41,6 +41,8 @@ pub(crate) struct Replay {
     /// this segment were not read.
     pub carried: Option<Vec<u8>>,
     pub next_footer: FooterLink,
+    /// Whether a purge is compared with the header of the last entry that it removes.
+    pub checks_purges: bool,
     /// The first segment after the last gap. `None`: there was no gap.
     after_gap: Option<u64>,
     /// Whether a truncation after a gap has left an entry as the last one whose term may be wrong.
@@ -115,6 +117,7 @@ impl Replay {
             first_sequence: 1,
             carried: None,
             next_footer: FooterLink::Chain,
+            checks_purges: true,
             after_gap: None,
             has_unknown_term: false,
         }
@@ -125,13 +128,17 @@ impl Replay {
         (self.after_gap, self.next_footer) = (Some(segment), FooterLink::Any);
     }
 
-    /// Checks that every entry of every log has a location, and that it is the right one.
-    pub(crate) fn check<D: Disk>(&self, files: Files<'_, D>, manifest: &Manifest) -> Result<(), ReplayError> {
-        for (&partition, durable) in &self.partitions {
+    /// The logs in which an entry has no location, or not the right one.
+    pub(crate) fn check<D: Disk>(
+        &self,
+        files: Files<'_, D>,
+        manifest: &Manifest,
+    ) -> BTreeMap<PartitionId, ReplayError> {
+        let check = |partition, durable: &DurableState| {
             durable.check().map_err(|what| format!("partition {partition}: {what}"))?;
-            check_gaps(&Reader { files, partition }, durable, manifest)?;
-        }
-        Ok(())
+            check_gaps(&Reader { files, partition }, durable, manifest)
+        };
+        self.partitions.iter().filter_map(|(&id, durable)| Some((id, check(id, durable).err()?))).collect()
     }
 
     pub(crate) fn links(&self) -> Links {
@@ -331,7 +338,7 @@ impl Replay {
                 if id.index + 1 < first {
                     return Err(format!("purge up to {id} is before the log {first}..{next}").into());
                 }
-                let inside = id.index < next && id.index + 1 > first;
+                let inside = self.checks_purges && id.index < next && id.index + 1 > first;
                 if inside && is_known(durable, id.index) && hash_after(durable, id.index)? != upto_hash {
                     return Err(format!("the log hash at {id} differs from the one in the purge").into());
                 }

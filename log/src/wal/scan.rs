@@ -207,6 +207,27 @@ impl<'a, F: DiskFile> Scan<'a, F> {
         Ok(Batch { header, frames })
     }
 
+    /// Reads the next frame before `end` that verifies by itself. After the last one, batches are read from `end` on.
+    pub(super) fn next_intact_frame(&mut self, end: Mark) -> io::Result<Option<ScannedFrame>> {
+        for offset in (self.offset..end.at.offset).step_by(ALIGN as usize) {
+            let head = self.bytes(offset, HEADER_LEN as u64)?.and_then(|head| head.first_chunk());
+            let Some(Ok(Header { sequence, .. })) = head.map(Header::decode) else { continue };
+            let last_possible = end.sequence.min(self.sequence + (offset - self.offset) / HEADER_LEN as u64);
+            match self.frame(offset, sequence) {
+                Ok(frame) if (self.sequence..=last_possible).contains(&sequence) => {
+                    self.offset = offset + frame.header.frame_len();
+                    self.sequence = sequence + 1;
+                    return Ok(Some(frame));
+                }
+                Err(ScanError::Io(error)) => return Err(error),
+                _ => {}
+            }
+        }
+        self.offset = end.at.offset;
+        self.sequence = self.sequence.max(end.sequence.saturating_add(1));
+        Ok(None)
+    }
+
     /// Searches the file from the current position to its end.
     pub(crate) fn rest(&mut self) -> io::Result<Remainder> {
         let mut rest = Remainder { mark: None, zeros: true };

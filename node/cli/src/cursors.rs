@@ -3,7 +3,7 @@ use crate::{
     cli::block_on,
     connect::GrpcArgs,
     exit::Failure,
-    output::{Format, Output, table},
+    output::{Format, Output, confirm, table},
     read::Target,
     records::rfc3339,
 };
@@ -53,6 +53,9 @@ enum Command {
         target: Target,
         /// Name of the consumer.
         name: String,
+        /// Do not ask.
+        #[arg(long)]
+        yes: bool,
     },
 }
 
@@ -96,9 +99,14 @@ pub(super) fn run(args: &Args, format: Option<Format>) -> Result<(), Failure> {
                     }
                 }
             }
-            Command::Delete { target, name } => {
+            Command::Delete { target, name, yes } => {
                 let partition = single_partition(target)?;
                 let old = client.cursor(&target.topic, partition, name, &ReadOptions::default()).await?;
+                if let Some(Cursor { offset, .. }) = old.filter(|_| !yes) {
+                    confirm(&format!(
+                        "{name} loses its offset {offset}, and its consumer begins again like a new one"
+                    ))?;
+                }
                 client.delete_cursor(&target.topic, partition, name).await?;
                 old.inspect(|old| eprintln!("{name} was at offset {}; `cursors set` creates it again", old.offset));
                 match format {

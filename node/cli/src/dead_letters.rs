@@ -39,6 +39,9 @@ pub(super) enum Command {
         /// Reason, for the record.
         #[arg(long, value_name = "TEXT")]
         reason: String,
+        /// Do not ask.
+        #[arg(long)]
+        yes: bool,
     },
 }
 
@@ -60,16 +63,18 @@ impl From<Command> for Request {
         match command {
             Command::List { filter: Filter { service, reason, key } } => Request::get("/_corduroy/dead-letters")
                 .query([("service", service), ("reason", reason), ("key", key)])
-                .columns(&["id", "key", "reason", "parked", "lastAt", "error"]),
+                .columns(&["id", "key", "reason", "blocked", "lastAt", "error"]),
             Command::Show { id } => Request::get("/_corduroy/dead-letters").at(id),
             Command::Redrive { id: Some(id), .. } => Request::post("/_corduroy/dead-letters").at(id).at("redrive"),
             Command::Redrive { id: None, filter: Filter { service, reason, key } } => {
                 let body = json!({ "service": service, "reason": reason, "key": key });
                 Request::post("/_corduroy/dead-letters/redrive").body(body)
             }
-            Command::Discard { id, reason } => {
-                Request::post("/_corduroy/dead-letters").at(id).at("discard").body(json!({ "reason": reason }))
-            }
+            Command::Discard { id, reason, yes } => Request::post("/_corduroy/dead-letters")
+                .at(id)
+                .at("discard")
+                .body(json!({ "reason": reason }))
+                .confirm("the service will never process the input of this dead letter", yes),
         }
     }
 }

@@ -47,18 +47,19 @@ pub(super) fn run(args: &Args, app: &App, format: Option<Format>) -> Result<(), 
     };
     let upto = if args.uncommitted { DumpEnd::Written } else { DumpEnd::Committed };
     let found = dump(&Env::real().disk, &args.data, topic, partition, upto);
-    let found = found.map_err(|error| match error {
+    let mut found = found.map_err(|error| match error {
         DumpError::Open(error) => Failure::from(error),
         error => Failure::refused(error.to_string()),
     })?;
     let left_out = found.uncommitted_entries();
     let mut out = Output::new().exit_when_closed();
     let format = format.unwrap_or(Format::Json);
-    for record in found {
+    for record in &mut found {
         let record = record.map_err(|error| Failure::refused(error.to_string()))?;
         records::write(&mut out, format, &decoder, partition, &record)?;
     }
     out.flush()?;
+    found.warnings().iter().for_each(|warning| eprintln!("warning: {warning}"));
     if left_out > 0 {
         eprintln!("{left_out} more entries are not known to be committed; print them with --uncommitted");
     }

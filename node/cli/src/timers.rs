@@ -8,7 +8,7 @@ use crate::{
 /// List the timers of the services, the earliest first.
 #[derive(Debug, clap::Args)]
 #[command(
-    after_help = "JSON: [{\"id\",\"service\",\"key\",\"name\",\"due\",\"command\",\"data\"}]. command and data are the name and the fields of what the timer sends, or of an effect that has no result yet."
+    after_help = "JSON: [{\"id\",\"service\",\"key\",\"name\",\"due\",\"command\",\"data\",\"error\"}]. command and data are the name and the fields of what the timer sends, or of an effect that has no result yet. error is that of its last attempt."
 )]
 pub(super) struct Args {
     /// Only timers of this service.
@@ -27,7 +27,9 @@ pub(super) struct Args {
 pub(super) fn run(args: Args, format: Option<Format>) -> Result<(), Failure> {
     let filter = [("service", args.service), ("key", args.key), ("limit", Some(args.limit.to_string()))];
     args.http.send(
-        &Request::get("/_corduroy/timers").query(filter).columns(&["id", "due", "key", "name", "command", "data"]),
+        &Request::get("/_corduroy/timers")
+            .query(filter)
+            .columns(&["id", "due", "key", "name", "command", "data", "error"]),
         format,
     )
 }

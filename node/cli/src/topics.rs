@@ -255,7 +255,9 @@ async fn describe(out: &mut Output, admin: &Admin, name: &str, format: Format) -
         Format::Json => {
             let row = |partition: &PartitionView| {
                 let mut row = json!(Partition::from(partition));
-                (row["bytes"], row["retentionDelay"]) = (json!(partition.bytes), json!(partition.retention_delay));
+                row["bytes"] = json!(partition.bytes);
+                row["stateBytes"] = json!(partition.state_bytes);
+                row["retentionDelay"] = json!(partition.retention_delay);
                 row
             };
             let rows: Vec<_> = partitions.into_iter().map(row).collect();
@@ -271,6 +273,12 @@ async fn describe(out: &mut Output, admin: &Admin, name: &str, format: Format) -
             let is_trimmed = partitions.iter().any(|partition| partition.start_offset > 0);
             let deleted = if is_trimmed { " (with deleted records that are still on disk)" } else { "" };
             out.line(&format!("size of one replica{index}: {}{deleted}", show_size(bytes)))?;
+            if topic.service.as_deref() == Some(name) {
+                let state = show_size(partitions.iter().map(|partition| partition.state_bytes).sum());
+                out.line(&format!(
+                    "copies of its state on one node: {state}. They shrink only when the service deletes aggregates"
+                ))?;
+            }
             partitions.iter().try_for_each(|PartitionView { partition, retention_delay, .. }| match retention_delay {
                 Some(reason) => out.line(&format!("{name}/{partition} cannot delete more: {reason}")),
                 None => Ok(()),

@@ -35,6 +35,10 @@ impl<S: Service, M: Send> IndexedState for Replica<S, M> {
         S::INDEX
     }
 
+    fn bytes(&self) -> u64 {
+        self.with_state(State::bytes)
+    }
+
     fn changed_keys(&self, input: &ViewInput<'_>) -> Vec<Vec<u8>> {
         // A batch that does not decode has not changed the state, either.
         let records = input.records().unwrap_or_default().into_iter();

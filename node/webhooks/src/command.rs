@@ -87,7 +87,7 @@ impl From<Command> for Request {
                 Request::post("/_corduroy/webhooks").body(body)
             }
             Command::List => {
-                Request::get("/_corduroy/webhooks").columns(&["id", "url", "topics", "state", "delivered"])
+                Request::get("/_corduroy/webhooks").columns(&["id", "url", "topics", "state", "delivered", "createdBy"])
             }
             Command::Show { id } => Request::get("/_corduroy/webhooks").at(id),
             Command::Pause { id } => state(id, "paused"),

@@ -118,6 +118,7 @@ fn to_proto(found: Subscription) -> pb::Subscription {
         ordered: found.ordered,
         reason: found.reason,
         created_at: instant(found.created_at),
+        created_by: found.created_by,
         delivered: found.delivered,
         results: found.attempts.into_iter().map(result).collect(),
         pending: Vec::new(),

@@ -68,6 +68,8 @@ pub(crate) struct SubscriptionJson {
     state: &'static str,
     reason: Option<String>,
     created_at: String,
+    /// Name of the credentials. Null if nobody signs in to the cluster.
+    created_by: Option<String>,
     delivered: u64,
     results: Vec<AttemptJson>,
     /// Absent in lists.
@@ -109,6 +111,7 @@ impl SubscriptionJson {
             max_age: max_age.map(|age| humantime::format_duration(age).to_string()),
             reason: Some(found.reason).filter(|reason| !reason.is_empty()),
             created_at: time::show(found.created_at),
+            created_by: Some(found.created_by).filter(|name| !name.is_empty()),
             filter: Filter { types: found.types, key: found.key },
             results: found.attempts.into_iter().map(result).collect(),
             id: found.id,
@@ -251,8 +254,9 @@ pub(crate) async fn subscribe(
     check_format(&wanted, config)?;
     let cursors = cursors(call, &wanted.topics, from_earliest).await?;
     check_filter(call, &wanted)?;
+    let created_by = call.principal().name().to_owned();
     let id = idempotency::text_of(call.command_id(Webhook::NAME));
-    execute_and_get(call, &id, Command::Create(pb::Subscription { cursors, ..wanted })).await
+    execute_and_get(call, &id, Command::Create(pb::Subscription { cursors, created_by, ..wanted })).await
 }
 
 /// Offsets from which a new subscription reads. The caller needs the right to read its topics.

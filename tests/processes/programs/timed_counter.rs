@@ -1,4 +1,4 @@
-//! `examples/counter` with timers, which can become dead letters, and with protobuf.
+//! `examples/counter` with timers and a source, which can become dead letters, and with protobuf.
 use corduroy::{prelude::*, protobuf};
 use serde::{Deserialize, Serialize};
 
@@ -41,6 +41,10 @@ impl Aggregate for Counter {
             cx.emit(Added { amount });
         }
         Ok(())
+    }
+
+    fn sources(&self, on: &mut Sources<Self>) {
+        on.topic::<Add>("additions", |add, to| to.send(add.key, add.data));
     }
 
     fn evolve(count: &mut Count, event: &Added) {

@@ -91,7 +91,7 @@ async fn let_events_expire(cluster: &Cluster, client: &HttpClient) {
         leader.resume();
         tokio::time::sleep(Duration::from_millis(500)).await;
         let letters = client.get(0, "/_corduroy/dead-letters").await.body;
-        let blocks_events = |letter: &Value| letter["parked"].as_u64() > Some(0);
+        let blocks_events = |letter: &Value| letter["blocked"].as_u64() > Some(0);
         if letters.as_array().is_some_and(|letters| letters.iter().any(blocks_events)) {
             return;
         }
@@ -173,9 +173,9 @@ async fn nodes_restored_from_checkpoints_equal_node_with_full_replay() {
     let list = |path: &str| found[&format!("{path}?limit=10000&consistency=stale")].as_array().unwrap().clone();
     let timers = list("/_corduroy/timers").len();
     let letters = list("/_corduroy/dead-letters");
-    let parked: u64 = letters.iter().filter_map(|letter| letter["parked"].as_u64()).sum();
-    println!("{} requests, {timers} timers, {} dead letters, {parked} parked", requests.len(), letters.len());
-    assert!(timers > 0 && !letters.is_empty() && parked > 0, "{timers} timers, {letters:?}");
+    let blocked: u64 = letters.iter().filter_map(|letter| letter["blocked"].as_u64()).sum();
+    println!("{} requests, {timers} timers, {} dead letters, {blocked} blocked", requests.len(), letters.len());
+    assert!(timers > 0 && !letters.is_empty() && blocked > 0, "{timers} timers, {letters:?}");
 
     // Each node is stopped once, so leaders change. Every leader must repeat the stored answer to a known key.
     for gone in [3, 1, 2] {

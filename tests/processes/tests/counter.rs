@@ -4,11 +4,12 @@ use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
 use std::{
     fs,
-    path::PathBuf,
+    os::unix::fs::MetadataExt as _,
+    path::{Path, PathBuf},
     process::{Command, Stdio},
 };
 
-const COUNTER: &str = env!("CARGO_BIN_EXE_timed-counter");
+pub const COUNTER: &str = env!("CARGO_BIN_EXE_timed-counter");
 
 /// A running `counter up --secure`, and a terminal in its directory.
 struct Terminal {
@@ -88,12 +89,21 @@ fn program_without_the_shop_has_every_command() {
     terminal.run(0, "restore saved --data restored --cluster-key restored.key");
     refusal_is_audited(&terminal);
     assert!(terminal.up.stop().success());
+    [".corduroy", "four", "saved", "restored"].iter().for_each(|dir| assert_private(&terminal.up.dir().join(dir)));
+    let log = fs::read_to_string(terminal.up.data().join("node-1.log")).unwrap();
+    let has_debug_text = |line: &&str| [" { ", "Some(", "\"None\""].iter().any(|text| line.contains(text));
+    assert_eq!(log.lines().find(has_debug_text), None);
     assert!(terminal.run(0, "dump --data restored counter/0").contains(r#""event":"Added""#));
 
     let mut resumed = terminal.command("up --format json").stdout(Stdio::null()).stderr(Stdio::null()).spawn().unwrap();
     terminal.wait_for_value(&reader, 7);
     resumed.kill().unwrap();
     resumed.wait().unwrap();
+}
+
+fn assert_private(path: &Path) {
+    assert_eq!(path.metadata().unwrap().mode() & 0o077, 0, "others can use {}", path.display());
+    fs::read_dir(path).into_iter().flatten().for_each(|entry| assert_private(&entry.unwrap().path()));
 }
 
 fn routes_check_rights(terminal: &Terminal, writer: &str, reader: &str) {
@@ -127,7 +137,7 @@ fn dead_letter_is_released(terminal: &Terminal, writer: &str) {
     terminal.add(writer, r#"{"amount":-5,"after":1}"#);
     terminal.add(writer, r#"{"amount":4,"after":1}"#);
     let letter = wait_until("a dead letter that blocks a timer", || match terminal.json("dead-letters list") {
-        letters if letters[0]["parked"] == 1 => Ok(letters[0]["id"].as_str().unwrap().to_owned()),
+        letters if letters[0]["blocked"] == 1 => Ok(letters[0]["id"].as_str().unwrap().to_owned()),
         letters => Err(letters.to_string()),
     });
     let shown = terminal.json(&format!("dead-letters show {letter}"));

@@ -106,10 +106,7 @@ async fn orders_continue_without_vouchers_and_expired_events_can_be_redriven() {
     wait_for_vouchers(&client, &after, 1).await;
     let mut ids = Vec::new();
     for letter in letters.as_array().unwrap() {
-        assert_eq!(
-            (&letter["reason"], &letter["state"], &letter["tries"]),
-            (&json!("expired"), &json!("parked"), &json!(1))
-        );
+        assert_eq!((&letter["reason"], &letter["tries"]), (&json!("expired"), &json!(1)));
         let order = letter["key"].as_str().unwrap().split('/').next().unwrap().to_owned();
         assert!(late.contains(&order), "{letter}");
         assert_eq!(letter["source"]["topic"], json!("order"));

@@ -126,3 +126,26 @@ async fn record_leaves_as_it_came_by_every_way_out() {
         "dump"
     );
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn unreadable_record_leaves_as_it_came_in_its_dead_letter() {
+    let mut cluster = Cluster::of_program(crate::counter::COUNTER, &[None], "");
+    cluster.start_all();
+    cluster.admin().create_topic("additions", 1, None).await.unwrap();
+    let mut records = awkward_records();
+    // That is a valid command.
+    records.retain(|record| serde_json::from_slice::<[u8; 1]>(&record.value).is_err());
+    cluster.client().await.append("additions", Some(0), records.clone()).await.unwrap();
+    let http = HttpClient::of(&cluster);
+    for _ in &records {
+        let next = async || {
+            let letters = http.get(0, "/_corduroy/dead-letters").await.body;
+            letters[0]["id"].as_str().map(str::to_owned).ok_or(letters.to_string())
+        };
+        let id = cluster.wait_until("a dead letter", next).await;
+        let path = format!("/_corduroy/dead-letters/{id}");
+        let record = &http.get(0, &path).await.body["record"];
+        assert_eq!(from_json(record), records[record["offset"].as_u64().unwrap() as usize]);
+        http.retry(0, "POST", &format!("{path}/discard"), &id, Some(&json!({ "reason": "seen" }))).await;
+    }
+}

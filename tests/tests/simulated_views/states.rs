@@ -44,6 +44,10 @@ impl IndexedState for Latest {
         1
     }
 
+    fn bytes(&self) -> u64 {
+        self.values.lock().unwrap().iter().map(|(key, value)| (key.len() + value.len()) as u64).sum()
+    }
+
     fn changed_keys(&self, input: &ViewInput<'_>) -> Vec<Vec<u8>> {
         self.calls.fetch_add(1, Ordering::Relaxed);
         input.keys().map(|(_, key)| key.to_vec()).collect()
@@ -297,5 +301,22 @@ fn panicking_state_view_stops_alone() {
         })
         .await;
         put(&cluster, 0..3, |_| "3".into()).await;
+    });
+}
+
+#[test]
+fn index_is_built_again_when_most_of_its_state_is_deleted() {
+    let sim = Sim::seed(1);
+    sim.run(async {
+        let (cluster, _) = cluster(&sim, 1).await;
+        put(&cluster, 0..1000, |key| format!("{:x<50}", key % CLASSES)).await;
+        for (deleted, expected) in [(0..400, 0), (400..700, 1)] {
+            sim.sleep(Duration::from_secs(1)).await;
+            put(&cluster, deleted, |_| "gone".into()).await;
+            sim.sleep(Duration::from_secs(1)).await;
+            let rebuilds = cluster.log(1).unwrap().views().into_iter().flat_map(|view| view.rebuilds);
+            assert_eq!(rebuilds.map(|(_, count)| count).sum::<u64>(), expected);
+        }
+        cluster.on(1, async |log| check_lookups(&log.partition(TOPIC, 0).unwrap()).await).await.unwrap();
     });
 }

@@ -223,7 +223,7 @@ fn replication_of_topic_is_altered() {
 #[test]
 fn replaced_node_does_not_hold_back_versions() {
     let newcomer =
-        pb::NodeRegistered { incarnation: Bytes::from_static(b"four"), protocol: 7, format: 3, ..Default::default() };
+        pb::NodeRegistered { incarnation: Bytes::from_static(b"four"), protocol: 8, format: 3, ..Default::default() };
     let joined = Event::NodeJoined(pb::NodeJoined { node: Some(newcomer), replaces: 1, least_id: 0 });
     let mut map = Map::default();
     for event in [knows(1, 5, 2), joined, raised(6, 3)] {

@@ -18,7 +18,7 @@ pub(crate) struct Versions {
 
 impl Versions {
     /// What every cluster begins with. It must be equal in all builds, because maps depend on it.
-    const FIRST: Versions = Versions { protocol: 7, format: Format::FIRST };
+    const FIRST: Versions = Versions { protocol: 8, format: Format::FIRST };
 
     /// From the fields of a message, where 0 means the first version.
     pub(crate) fn new(protocol: u32, format: u32) -> Self {

@@ -2,6 +2,7 @@
 use super::{
     CheckpointSummary, Checkpoints, Owner, ReceivedSnapshot, RestoreError, Table, check_log,
     file::FileError,
+    names::{FileKind, FileName},
     store::{ReadError, Store},
     writer,
 };
@@ -39,7 +40,11 @@ impl BaseImage {
     fn read<D: Disk>(store: &Store<D>, partition: PartitionId, index: u64) -> Result<Self, ReadError> {
         let state = store.verify(partition, index)?;
         let table = state.table.as_ref().map(|named| store.open_table(partition, named)).transpose()?;
-        Ok(BaseImage { last: state.last, state: state.encode_to_vec().into(), table })
+        Ok(BaseImage::new(&state, table))
+    }
+
+    pub(crate) fn new(state: &pb::PartitionSnapshot, table: Option<Table>) -> Self {
+        BaseImage { last: state.last, state: state.encode_to_vec().into(), table }
     }
 
     /// Index of its last entry.
@@ -168,6 +173,11 @@ impl<W: World> Checkpoints<W> {
             Ok(())
         })
         .await
+    }
+
+    /// Size of all checkpoints of a partition that were read or written, with their tables.
+    pub(crate) fn bytes(&self, partition: PartitionId) -> u64 {
+        self.store.bytes(partition)
     }
 
     /// Bytes that must stay free, so that every partition can get a new base.
@@ -311,27 +321,37 @@ fn lost_base<D: Disk>(store: &Store<D>, partition: PartitionId, index: u64, erro
     Ok(halt(format!("{}: {error}; the log of partition {partition} begins after this checkpoint", path.display())))
 }
 
-/// Reads a checkpoint of a node that is not running. Changes nothing.
-pub(crate) fn read_offline<D: Disk>(
-    disk: &D,
-    data_dir: &Path,
-    owner: Owner,
-    partition: PartitionId,
-    index: u64,
-) -> Result<pb::PartitionSnapshot, String> {
-    let store = Store::new(disk.clone(), data_dir, owner, drop);
-    store.read(partition, index).map_err(|error| format!("{}: {error}", store.path(partition, index).display()))
+/// The checkpoints of a node that is not running. Changes nothing.
+pub(crate) struct OfflineCheckpoints<D: Disk> {
+    store: Store<D>,
+    names: Vec<FileName>,
 }
 
-/// As [`read_offline`], with the table.
-pub(crate) fn read_image_offline<D: Disk>(
-    disk: &D,
-    data_dir: &Path,
-    owner: Owner,
-    partition: PartitionId,
-    index: u64,
-) -> Result<BaseImage, String> {
-    let store = Store::new(disk.clone(), data_dir, owner, drop);
-    let image = BaseImage::read(&store, partition, index);
-    image.map_err(|error| format!("{}: {error}", store.path(partition, index).display()))
+impl<D: Disk> OfflineCheckpoints<D> {
+    pub(crate) fn new(disk: &D, data_dir: &Path, owner: Owner) -> Self {
+        let store = Store::new(disk.clone(), data_dir, owner, drop);
+        // Reading a base reports the error, if one is needed.
+        let names = disk.list(&store.dir).unwrap_or_default().iter().filter_map(|name| FileName::parse(name)).collect();
+        OfflineCheckpoints { store, names }
+    }
+
+    /// The checkpoints of a partition that verify, newest first.
+    pub(crate) fn intact(&self, partition: PartitionId) -> impl Iterator<Item = pb::PartitionSnapshot> {
+        let own =
+            self.names.iter().filter(move |name| name.partition == partition && name.kind == FileKind::Checkpoint);
+        own.rev().filter_map(move |name| self.read(partition, name.index).ok())
+    }
+
+    pub(crate) fn read(&self, partition: PartitionId, index: u64) -> Result<pb::PartitionSnapshot, String> {
+        self.store.read(partition, index).map_err(|error| self.with_path(partition, index, &error))
+    }
+
+    /// Reads a checkpoint with its table.
+    pub(crate) fn image(&self, partition: PartitionId, index: u64) -> Result<BaseImage, String> {
+        BaseImage::read(&self.store, partition, index).map_err(|error| self.with_path(partition, index, &error))
+    }
+
+    fn with_path(&self, partition: PartitionId, index: u64, error: &ReadError) -> String {
+        format!("{}: {error}", self.store.path(partition, index).display())
+    }
 }

@@ -27,7 +27,7 @@ mod summary;
 mod table;
 mod writer;
 
-pub(crate) use base::{BaseImage, read_image_offline, read_offline};
+pub(crate) use base::{BaseImage, OfflineCheckpoints};
 pub(crate) use file::Owner;
 pub(crate) use schedule::{Policy, Scheduler};
 pub(crate) use store::ReceivedSnapshot;

@@ -2,7 +2,7 @@
 use super::{
     file::{self, FileError, Owner},
     names::{FileKind, FileName},
-    summary::{CheckpointSummary, MIN_LOG_RATIO, choose_kept, space_for_purges},
+    summary::{CheckpointSummary, MIN_LOG_RATIO, bytes_on_disk, choose_kept, space_for_purges},
     table::{self, Table},
 };
 use crate::{
@@ -146,7 +146,7 @@ impl PartitionFiles {
 #[derive(Debug)]
 pub(crate) struct Store<D: Disk> {
     disk: D,
-    dir: PathBuf,
+    pub(super) dir: PathBuf,
     owner: Owner,
     /// Halts the node when a table that is in use cannot be read.
     halt: fn(Halt),
@@ -306,6 +306,11 @@ impl<D: Disk> Store<D> {
 
     pub(crate) fn set_summary(&self, partition: PartitionId, summary: CheckpointSummary) {
         self.files().entry(partition).or_default().checkpoints.insert(summary.last.index, Some(summary));
+    }
+
+    pub(crate) fn bytes(&self, partition: PartitionId) -> u64 {
+        let files = self.files();
+        files.get(&partition).map_or(0, |files| bytes_on_disk(files.checkpoints.values().flatten().copied().collect()))
     }
 
     /// See [`space_for_purges`].

@@ -77,13 +77,18 @@ pub(super) fn choose_kept(all: &[CheckpointSummary], base_bytes: u64) -> Vec<Che
 pub(super) fn space_for_purges(partitions: impl IntoIterator<Item = Vec<CheckpointSummary>>) -> u64 {
     let mut missing = 0;
     let mut largest = 0;
-    for mut copies in partitions {
+    for copies in partitions {
         let size = copies.last().map_or(0, |newest| newest.bytes);
-        copies.dedup_by(|later, earlier| later.table.is_some() && later.table == earlier.table);
-        missing += (2 * size).saturating_sub(copies.iter().map(|copy| copy.bytes).sum());
+        missing += (2 * size).saturating_sub(bytes_on_disk(copies));
         largest = largest.max(size);
     }
     missing + largest
+}
+
+/// Approximate size of the checkpoints of a partition, which are in ascending order. Neighbors may share a table.
+pub(super) fn bytes_on_disk(mut all: Vec<CheckpointSummary>) -> u64 {
+    all.dedup_by(|later, earlier| later.table.is_some() && later.table == earlier.table);
+    all.iter().map(|checkpoint| checkpoint.bytes).sum()
 }
 
 #[cfg(test)]

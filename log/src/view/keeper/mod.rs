@@ -133,7 +133,7 @@ pub(super) struct Keeper<W: World> {
     is_deleted: Option<IsDeleted>,
     deleted: BTreeSet<PartitionId>,
     sweep: Option<sweep::Sweep>,
-    /// The most bytes of key indexes that this store has had at once.
+    /// The most bytes of indexes that this store has had at once.
     most_keyed: u64,
     /// Whether a partition has left this store since it was opened.
     has_lost_partition: bool,

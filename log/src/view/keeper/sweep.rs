@@ -4,15 +4,17 @@
 use super::{FollowedPartition, Keeper, Stage, follow::STEP_KEYS};
 use crate::{
     id::{Offset, PartitionId},
-    partition::AppliedState,
     view::{
         ViewReader,
         change::{Change, PendingChanges},
-        source::Progress,
+        source::{Progress, ViewSource},
     },
     world::{Direction, StoreError, World},
 };
 use std::ops::Bound;
+
+/// Bytes that the indexes of a service are assumed to take for each byte of its state.
+const INDEX_PER_STATE: u64 = 4;
 
 /// A walk over the keys of one partition.
 pub(super) struct Sweep {
@@ -37,10 +39,12 @@ impl<W: World> Keeper<W> {
     /// Whether a new store would save a segment, and enough to be worth reading all logs again. On a low disk it always is.
     pub(super) fn is_oversized(&mut self, is_low: bool) -> bool {
         if self.view.trees_by_offset().is_empty() {
-            // What a partition takes in such a view is unknown.
+            // What a partition takes in such a view is not known exactly.
             self.has_lost_partition |=
                 self.deleted.iter().any(|id| self.positions.contains_key(id) && !self.followed.contains_key(id));
-            return is_low && self.has_lost_partition;
+            if is_low && self.has_lost_partition {
+                return true;
+            }
         }
         // The node starts or stops.
         let is_closed = |id| !self.followed.contains_key(id) && !self.deleted.contains(id);
@@ -48,13 +52,16 @@ impl<W: World> Keeper<W> {
             return false;
         }
         let sources = || self.followed.values().map(|followed| &followed.source);
-        let size = |applied: &AppliedState| {
-            applied.index_bytes(applied.trimmed().max(applied.base().map_or(0, |base| base.offset)))
+        let size = |source: &ViewSource<W>| match (source.state_of(&*self.view), &source.applied) {
+            (Some(state), _) => INDEX_PER_STATE * state.bytes(),
+            (None, _) if self.view.trees_by_offset().is_empty() => 0,
+            (None, applied) => applied.index_bytes(applied.trimmed().max(applied.base().map_or(0, |base| base.offset))),
         };
-        let keyed: u64 = sources().map(|source| size(&source.applied)).sum();
+        let keyed: u64 = sources().map(size).sum();
         self.most_keyed = self.most_keyed.max(keyed);
         let saved = self.most_keyed - keyed;
-        let cost = || keyed + sources().map(|source| source.applied.kept_bytes()).sum::<u64>() / 4;
+        let logs = sources().filter(|_| !self.view.indexes_states());
+        let cost = || keyed + logs.map(|source| source.applied.kept_bytes()).sum::<u64>() / 4;
         saved > self.wal.segment_bytes() && (is_low || saved > cost())
     }
 

@@ -11,7 +11,7 @@ use std::{
 /// Only the owner may list, enter and change a directory.
 pub(super) const DIRECTORY_MODE: u32 = 0o700;
 /// Only the owner may read and write a file.
-const FILE_MODE: u32 = 0o600;
+pub(super) const FILE_MODE: u32 = 0o600;
 
 /// The file system of this machine.
 #[derive(Clone, Copy, Debug, Default)]

@@ -11,13 +11,13 @@
 //! Neighboring pairs are stored together, as one value of sled: a *block*. For each value that changes, sled copies a
 //! page and writes to its log, and most pairs that a view changes at once are neighbors. The key of a block is the last
 //! key that belongs to it.
-use super::disk::DIRECTORY_MODE;
+use super::disk::{DIRECTORY_MODE, FILE_MODE};
 use crate::world::{Direction, Pair, StoreChange, StoreError, Tree, ViewStore, Views, panic_message};
 use std::{
     collections::BTreeMap,
     fs, io,
     ops::{Bound, RangeBounds},
-    os::unix::fs::DirBuilderExt as _,
+    os::unix::fs::{DirBuilderExt as _, PermissionsExt as _},
     panic::{AssertUnwindSafe, catch_unwind},
     path::Path,
     thread,
@@ -66,17 +66,34 @@ fn sled_config(path: &Path, cache_bytes: u64) -> sled::Config {
 }
 
 /// Opens a store. If sled's threads still hold it after a recent close, retries until they release it.
-fn open(config: &sled::Config) -> Result<RealStore, StoreError> {
+fn open(path: &Path, config: &sled::Config) -> Result<RealStore, StoreError> {
     let deadline = Instant::now() + RELEASE_TIMEOUT;
     loop {
         match catch_panic("open", || config.open()) {
-            Ok(db) => return Ok(RealStore(Some(db))),
+            Ok(db) => {
+                // Some file systems have no modes.
+                let _ = restrict_modes(path);
+                return Ok(RealStore(Some(db)));
+            }
             Err(StoreError::Failed(why)) if why.contains("could not acquire lock") && Instant::now() < deadline => {
                 thread::sleep(Duration::from_millis(10));
             }
             Err(error) => return Err(error),
         }
     }
+}
+
+/// sled creates its files for everybody to read. Later it adds some only in `blobs`, which protects them.
+fn restrict_modes(store: &Path) -> io::Result<()> {
+    fs::read_dir(store)?.try_for_each(|entry| {
+        let entry = entry?;
+        let mode = match entry.file_type()? {
+            kind if kind.is_dir() => DIRECTORY_MODE,
+            kind if kind.is_file() => FILE_MODE,
+            _ => return Ok(()),
+        };
+        fs::set_permissions(entry.path(), fs::Permissions::from_mode(mode))
+    })
 }
 
 fn full_key(tree: Tree, key: &[u8]) -> Vec<u8> {
@@ -137,7 +154,6 @@ impl Views for RealViews {
 
     fn create(&self, path: &Path, cache_bytes: u64) -> Result<RealStore, StoreError> {
         let parent = path.parent().unwrap_or(Path::new("/"));
-        // sled cannot set the modes of its files, so only their directory protects them.
         fs::DirBuilder::new()
             .mode(DIRECTORY_MODE)
             .recursive(true)
@@ -145,14 +161,14 @@ impl Views for RealViews {
             .map_err(|error| io_failure("create", parent, &error))?;
         fs::DirBuilder::new().mode(DIRECTORY_MODE).create(path).map_err(|error| io_failure("create", path, &error))?;
         sync_dir(Some(parent));
-        open(&sled_config(path, cache_bytes).create_new(true))
+        open(path, &sled_config(path, cache_bytes).create_new(true))
     }
 
     fn open(&self, path: &Path, cache_bytes: u64) -> Result<RealStore, StoreError> {
         // sled would create a missing store.
         let file = path.join("db");
         fs::metadata(&file).map_err(|error| io_failure("open", &file, &error))?;
-        open(&sled_config(path, cache_bytes))
+        open(path, &sled_config(path, cache_bytes))
     }
 
     fn rename(&self, from: &Path, to: &Path) -> Result<(), StoreError> {

@@ -192,7 +192,9 @@ impl NodeExit {
         // The newest file may have just been created.
         let mut logs = [layout.log_of(member), folder::previous_log_of(&layout.dir, self.id)].into_iter();
         let mut text = format!("node {id} {}", self.reason());
-        if let Some((line, log)) = logs.find_map(|log| Some((last_line(&log)?, log))) {
+        // Then the log says nothing about the reason.
+        let was_killed = self.status.and_then(|status| status.signal()) == Some(Signal::KILL.as_raw());
+        if !was_killed && let Some((line, log)) = logs.find_map(|log| Some((last_line(&log)?, log))) {
             text += &format!("\n  last line of {}: {line}", log.display());
         }
         if replacement::is_needed(self.exit_code())
@@ -277,6 +279,8 @@ mod tests {
         std::fs::write(&previous, "{\"message\":\"the disk failed\"}\n").expect("written");
         let text = NodeExit { id: 1, status: None }.describe(&layout);
         assert!(text.contains(&format!("last line of {}: the disk failed\n", previous.display())), "{text}");
+        let killed = NodeExit { id: 1, status: Some(ExitStatus::from_raw(9)) }.describe(&layout);
+        assert!(!killed.contains("last line"), "{killed}");
     }
 
     #[test]

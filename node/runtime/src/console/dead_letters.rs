@@ -38,11 +38,12 @@ struct DeadLetter {
     source: Option<Source>,
     tries: u32,
     /// Number of inputs that are blocked by it.
-    parked: usize,
+    blocked: usize,
     first_at: RelativeTime,
     last_at: RelativeTime,
     #[serde(default)]
     input: Value,
+    record: Option<Value>,
 }
 
 #[derive(Deserialize)]
@@ -63,7 +64,7 @@ pub(crate) async fn one(request: PageRequest, Path(id): Path<String>) -> Respons
     let may_redrive = request.may(Method::POST, &route(&id, "/redrive")).await;
     let may_discard = request.may(Method::POST, &route(&id, "/discard")).await;
     let page = found.map(|letter| {
-        let input = serde_json::to_string_pretty(&letter.input).unwrap_or_default();
+        let input = serde_json::to_string_pretty(letter.record.as_ref().unwrap_or(&letter.input)).unwrap_or_default();
         DetailPage { letter, input, may_redrive, may_discard }
     });
     request.show("Dead letter", page)

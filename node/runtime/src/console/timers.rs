@@ -16,6 +16,7 @@ struct Timer {
     service: String,
     key: String,
     name: String,
+    error: Option<String>,
     due: RelativeTime,
     command: String,
     data: serde_json::Value,

@@ -21,15 +21,22 @@ use crate::{
     shared::Shared,
 };
 use axum::{
+    body::{Body, to_bytes},
     extract::Request,
     http::request::Parts,
     middleware::{self, Next},
     response::Response,
 };
 use corduroy_log::{Log, world::real::ClientConnection};
-use std::{collections::HashMap, sync::Arc};
+use prost::Message as _;
+use std::{collections::HashMap, sync::Arc, time::Duration};
+use tokio::time::timeout;
 use tonic::{Code, Status, service::Routes};
 use tonic_types::StatusExt as _;
+
+/// Time and bytes to spend on the message of a refused call.
+const OBJECT_TIMEOUT: Duration = Duration::from_millis(200);
+const MAX_REFUSED_BODY: usize = 4 << 10;
 
 const SIGNED_IN: RouteAccess = Needs(&[]);
 const STATUS: RouteAccess = Needs(&[Right::Metrics]);
@@ -113,8 +120,10 @@ async fn serve(shared: &Shared, methods: &MethodTable, request: Request, next: N
     let count = |call: &Parts| AnonymousRequest::begin(&connection, call).ok_or_else(anonymous::no_memory);
     // The check may wait for the cluster map. Meanwhile the body is not read.
     let waiting = if connection.is_signed_in() { None } else { Some((count(&call)?, connection.charge_input())) };
-    let Caller { principal, audit, .. } = admit(shared, methods, &call).await?;
+    let (caller, access) = identify(shared, methods, &call).await?;
     drop(waiting);
+    let body = authorize(&caller, access, call.uri.path().trim_start_matches('/'), body).await?;
+    let Caller { principal, audit, .. } = caller;
     call.extensions.insert(principal.clone());
     if shared.security().is_some() && principal.name().is_empty() {
         let anonymous = count(&call)?;
@@ -143,8 +152,8 @@ fn record_outcome(audit: &RequestAudit, status: &Status) {
     audit.finish(outcome, status.message(), rule.as_deref());
 }
 
-/// Checks the sender of a call and returns it.
-async fn admit(shared: &Shared, methods: &MethodTable, call: &Parts) -> Result<Caller, Status> {
+/// Returns the sender of a call, and what its method needs.
+async fn identify(shared: &Shared, methods: &MethodTable, call: &Parts) -> Result<(Caller, RouteAccess), Status> {
     let method = call.uri.path().trim_start_matches('/');
     let Some(access) = methods.get(method) else {
         tracing::debug!(method, "refused: `Builder::grpc_access` has no entry for this method");
@@ -156,11 +165,9 @@ async fn admit(shared: &Shared, methods: &MethodTable, call: &Parts) -> Result<C
         audit: RequestAudit::new(shared, call, principal.name(), method),
         principal,
     };
-    let rights: &[Right<'_>] = match access {
-        Public => return Ok(caller_of(Principal::anyone())),
-        Topic => &[],
-        Needs(rights) => rights,
-    };
+    if access == Public {
+        return Ok((caller_of(Principal::anyone()), access));
+    }
     let principal = authenticate_token(shared, bearer_token(&call.headers)).await;
     let principal =
         principal.and_then(|principal| anonymous::sign_in(&call.extensions, principal)).map_err(|error| {
@@ -168,12 +175,35 @@ async fn admit(shared: &Shared, methods: &MethodTable, call: &Parts) -> Result<C
             record_outcome(&caller_of(Principal::anyone()).audit, &status);
             status
         })?;
-    let caller = caller_of(principal);
-    rights.iter().try_for_each(|right| caller.require(*right))?;
+    Ok((caller_of(principal), access))
+}
+
+/// Checks the rights that a method needs. Gives the body back unless the call is refused.
+async fn authorize(caller: &Caller, access: RouteAccess, method: &str, body: Body) -> Result<Body, Status> {
+    let Needs(rights) = access else { return Ok(body) };
+    for &right in rights {
+        if !caller.may(right) && access.is_for_operators() && method.starts_with("corduroy.") {
+            object_of(body).await.inspect(|object| caller.audit.add_object(object));
+            // Never succeeds without the body, even if the right has come back meanwhile.
+            return Err(caller.require(right).map_or_else(Status::from, |()| Status::unavailable("try again")));
+        }
+        caller.require(right)?;
+    }
     if access.is_for_operators() && is_recorded(method) {
         caller.record(method.to_owned()).await?;
     }
-    Ok(caller)
+    Ok(body)
+}
+
+/// What a refused call concerns. Requests of operators have that name or number in their first field. A URL is left
+/// out, because it may have a secret.
+async fn object_of(body: Body) -> Option<String> {
+    let frame = timeout(OBJECT_TIMEOUT, to_bytes(body, MAX_REFUSED_BODY)).await.ok()?.ok()?;
+    // After the flag for compression, and the length.
+    let message = frame.get(5..)?;
+    let object = String::decode(message).or_else(|_| u64::decode(message).map(|id| id.to_string())).ok()?;
+    let is_name = !object.is_empty() && !object.contains(|c: char| c.is_control() || c == '/');
+    is_name.then_some(object)
 }
 
 /// Whether the audit log gets the calls of operators and administrators: not those of methods that read. The Admin
@@ -270,7 +300,6 @@ impl Caller {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use prost::Message as _;
     use prost_types::FileDescriptorSet;
     use std::collections::BTreeSet;
 

@@ -60,6 +60,7 @@ pub fn partition_status(partition: &corduroy_log::Partition) -> v1::PartitionSta
         start_offset: info.start,
         end_offset: info.end,
         bytes: partition.log_bytes() + partition.index_bytes(),
+        state_bytes: partition.state_bytes(),
         retention_delay: partition.retention_delay().map(|delay| delay.to_string()).unwrap_or_default(),
     }
 }

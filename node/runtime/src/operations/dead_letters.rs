@@ -4,10 +4,12 @@
 use super::partitions_of;
 use crate::{
     client::CommandError,
-    http::{Answer, Call, HttpCall, Page, Problem, ServicePartition, idempotency, names, pages, time},
+    http::{Answer, Call, HttpCall, Page, Problem, ServicePartition, idempotency, pages, time},
     service::Content,
+    streams::RecordJson,
 };
 use axum::http::HeaderName;
+use corduroy_log::{NewRecord, Record, Timestamp};
 use corduroy_proto::runtime::{self as pb, query_call};
 use futures::future;
 use schemars::JsonSchema;
@@ -17,8 +19,6 @@ use std::{collections::BTreeMap, sync::Arc};
 
 /// Header with the number of dead letters on all pages.
 const COUNT: HeaderName = HeaderName::from_static("corduroy-count");
-/// The state of all dead letters. Settled ones are not kept.
-const PARKED: &str = "parked";
 
 /// A dead letter. Times are microseconds since 1970.
 #[derive(Debug, Serialize, JsonSchema)]
@@ -31,14 +31,13 @@ pub(crate) struct DeadLetter {
     pub key: String,
     pub reason: String,
     pub error: String,
-    state: &'static str,
     /// The event that was not processed. `None`: it was a command or a timer.
     pub source: Option<Source>,
     /// Number of attempts, including retries by `redrive`.
     pub tries: u32,
     pub redriven: u32,
-    /// Number of inputs that are blocked by this dead letter.
-    pub parked: u32,
+    /// Number of inputs that wait for its key. Only the oldest dead letter of a key counts them.
+    pub blocked: u32,
     #[serde(serialize_with = "time::serialize")]
     #[schemars(with = "String")]
     pub first_at: u64,
@@ -66,10 +65,13 @@ pub(crate) struct Source {
 
 /// A dead letter with its input.
 #[derive(Debug, Serialize, JsonSchema)]
-pub(crate) struct DeadLetterDetail {
+pub(crate) struct DeadLetterDetail<'r> {
     #[serde(flatten)]
     letter: DeadLetter,
     input: Input,
+    /// The record of the source, unchanged, if it could not be turned into commands.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    record: Option<RecordJson<'r>>,
 }
 
 #[derive(Debug, Serialize, JsonSchema)]
@@ -81,7 +83,7 @@ struct Input {
 }
 
 impl DeadLetter {
-    fn of(at: &ServicePartition<'_>, letter: &pb::DeadLetter, parked: &BTreeMap<&str, usize>) -> Self {
+    fn of(at: &ServicePartition<'_>, letter: &pb::DeadLetter, uncounted: &mut BTreeMap<&str, usize>) -> Self {
         let input = letter.input.clone().unwrap_or_default();
         let source = input.source.map(|source| Source {
             topic: source.topic,
@@ -89,16 +91,16 @@ impl DeadLetter {
             offset: source.offset,
             at: source.time,
         });
-        let parked = parked.get(input.key.as_str()).copied().filter(|_| input.effect.is_none()).unwrap_or_default();
+        let blocked = if input.effect.is_none() { uncounted.remove(input.key.as_str()) } else { None };
         DeadLetter {
             id: id_of(at, letter.id),
             service: at.service.to_owned(),
             partition: at.partition,
-            parked: u32::try_from(parked).unwrap_or(u32::MAX),
+            blocked: u32::try_from(blocked.unwrap_or(0)).unwrap_or(u32::MAX),
             key: input.key,
             reason: letter.reason.clone(),
             error: letter.error.clone(),
-            state: PARKED,
+
             source,
             tries: input.tries.saturating_add(letter.redriven).saturating_add(1),
             redriven: letter.redriven,
@@ -156,13 +158,12 @@ pub(crate) struct Filter {
     pub service: Option<String>,
     pub reason: Option<String>,
     pub key: Option<String>,
-    pub state: Option<String>,
 }
 
 impl Filter {
     fn of_query(request: &HttpCall) -> Self {
         let text = |name| request.query(name).map(str::to_owned);
-        Filter { service: text("service"), reason: text("reason"), key: text("key"), state: text("state") }
+        Filter { service: text("service"), reason: text("reason"), key: text("key") }
     }
 
     fn matches(&self, letter: &DeadLetter) -> bool {
@@ -173,14 +174,13 @@ impl Filter {
 
 /// All dead letters that match a filter, sorted by service, partition and number.
 async fn find_all(call: &Call, filter: &Filter) -> Result<Vec<DeadLetter>, Problem> {
-    names::one_of("state", filter.state.as_deref(), &[PARKED])?;
     let places = partitions_of(call, filter.service.as_deref())?;
     let answers = places.iter().map(|at| call.query_partition(at, query_call::What::Letters(true)));
     let answers = future::try_join_all(answers).await?;
     let mut found = Vec::new();
     for (at, answer) in places.iter().zip(&answers) {
-        let parked = count_blocked(answer);
-        let letters = answer.letters.iter().map(|letter| DeadLetter::of(at, letter, &parked));
+        let mut blocked = count_blocked(answer);
+        let letters = answer.letters.iter().map(|letter| DeadLetter::of(at, letter, &mut blocked));
         found.extend(letters.filter(|letter| filter.matches(letter)));
     }
     Ok(found)
@@ -228,7 +228,7 @@ pub(crate) async fn find(call: &Call, id: &str) -> Result<(DeadLetter, pb::Input
     let (at, letter) = locate(call, id)?;
     let answer = call.query_partition(&at, query_call::What::Letter(letter)).await?;
     let found = answer.letters.first().ok_or_else(|| unknown(id))?;
-    Ok((DeadLetter::of(&at, found, &count_blocked(&answer)), found.input.clone().unwrap_or_default()))
+    Ok((DeadLetter::of(&at, found, &mut count_blocked(&answer)), found.input.clone().unwrap_or_default()))
 }
 
 pub(crate) async fn one(request: Arc<HttpCall>) -> Result<Answer, Problem> {
@@ -241,7 +241,21 @@ pub(crate) async fn one(request: Arc<HttpCall>) -> Result<Answer, Problem> {
         "command"
     };
     let message = letter.decode(&request.call, &input);
-    Ok(Answer::json(&DeadLetterDetail { letter, input: Input { kind, name: message.name, data: message.data } }))
+    let source = input.source.unwrap_or_default();
+    let record = input.event.map(|NewRecord { key, headers, value }| Record {
+        offset: source.offset,
+        time: Timestamp(source.time),
+        key,
+        headers,
+        value,
+    });
+    let decoder = request.call.services().decoder(&source.topic);
+    let record = record.as_ref().map(|record| RecordJson::new(&decoder, source.partition, record));
+    Ok(Answer::json(&DeadLetterDetail {
+        letter,
+        record,
+        input: Input { kind, name: message.name, data: message.data },
+    }))
 }
 
 pub(crate) async fn redrive(request: Arc<HttpCall>) -> Result<Answer, Problem> {

@@ -37,8 +37,9 @@ impl Operators for GrpcCalls {
         let (call, asked) = self.read(request)?;
         let get = async {
             let (found, input) = letters::find(&call, &asked.letter_id).await?;
+            let record = input.event.clone();
             let input = content(found.decode(&call, &input), input.event.map_or(input.command, |event| event.value));
-            Ok(pb::DeadLetter { input: Some(input), ..letter(found) })
+            Ok(pb::DeadLetter { input: Some(input), record, ..letter(found) })
         };
         reply(&call, get).await
     }
@@ -88,6 +89,7 @@ impl Operators for GrpcCalls {
             let timer = |found: timers::Timer| pb::Timer {
                 timer_id: found.id,
                 name: found.name,
+                error: found.error.unwrap_or_default(),
                 service: found.service,
                 key: found.key,
                 due: instant(found.due),
@@ -126,7 +128,7 @@ impl Operators for GrpcCalls {
 
 fn filter(asked: Option<pb::DeadLetterFilter>) -> Filter {
     let pb::DeadLetterFilter { service, reason, key } = asked.unwrap_or_default();
-    Filter { service: non_empty(service), reason: non_empty(reason), key: non_empty(key), state: None }
+    Filter { service: non_empty(service), reason: non_empty(reason), key: non_empty(key) }
 }
 
 fn letter(found: DeadLetter) -> pb::DeadLetter {
@@ -144,11 +146,12 @@ fn letter(found: DeadLetter) -> pb::DeadLetter {
         }),
         tries: found.tries,
         redriven: found.redriven,
-        parked: found.parked,
+        blocked: found.blocked,
         first_at: instant(found.first_at),
         last_at: instant(found.last_at),
         again_at: instant(found.again_at),
         input: None,
+        record: None,
     }
 }
 

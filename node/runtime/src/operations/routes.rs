@@ -21,7 +21,6 @@ const LETTERS: &[(&str, &str)] = &[
     PAGE[1],
     ("service", "only those of this service"),
     ("reason", "refused, invalid, fault, exhausted, expired or undeliverable"),
-    ("state", "only `parked`: settled dead letters are not kept"),
     ("key", "only those with this event key"),
 ];
 const TIMERS: &[(&str, &str)] =

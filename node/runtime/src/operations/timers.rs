@@ -18,6 +18,8 @@ pub(crate) struct Timer {
     pub key: String,
     /// Its name, its schedule, or the attempts of an effect, for people.
     pub name: String,
+    /// Why the last attempt of an effect has failed.
+    pub error: Option<String>,
     /// Log time at which it fires, in microseconds since 1970.
     #[serde(serialize_with = "crate::http::time::serialize")]
     #[schemars(with = "String")]
@@ -58,9 +60,10 @@ pub(crate) async fn earliest(
             None => call.services().decoder(at.service).command(&timer.command),
         };
         Timer {
-            id: format!("{}-{}-{}", at.service, at.partition, timer.id),
+            id: format!("{}-{}-t{}", at.service, at.partition, timer.id),
             service: at.service.to_owned(),
             name: name_of(&timer),
+            error: timer.effect.map(|effect| effect.error).filter(|error| !error.is_empty()),
             due: timer.due,
             command: command.name,
             data: command.data,
@@ -74,7 +77,7 @@ pub(crate) async fn earliest(
 fn name_of(timer: &pb::Timer) -> String {
     match &timer.effect {
         Some(_) if timer.tries == 0 => "effect".into(),
-        Some(effect) => format!("effect, attempt {} after: {}", timer.tries + 1, effect.error),
+        Some(_) => format!("effect, attempt {}", timer.tries + 1),
         None if timer.name.is_empty() => "retry".into(),
         None if timer.schedule.is_empty() => timer.name.clone(),
         None if timer.name.starts_with('_') => timer.schedule.clone(),

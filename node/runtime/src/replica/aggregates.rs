@@ -30,6 +30,8 @@ pub(crate) struct Aggregates {
     freezes: u64,
     recent: Layer,
     sum: u64,
+    /// The sum of [`size_of_row`] of all rows.
+    bytes: u64,
 }
 
 /// A checkpoint without a new table contains the changes since the last table: up to an eighth of that table, but no
@@ -88,9 +90,9 @@ impl Layer {
 }
 
 impl Aggregates {
-    /// Restores the aggregates from the table and the sum of a checkpoint.
-    pub(crate) fn restore(table: Option<Table>, sum: u64) -> Self {
-        Aggregates { table, sum, ..Aggregates::default() }
+    /// Restores the aggregates from the table, the sum and the size of a checkpoint.
+    pub(crate) fn restore(table: Option<Table>, sum: u64, bytes: u64) -> Self {
+        Aggregates { table, sum, bytes, ..Aggregates::default() }
     }
 
     /// Adds a row of a checkpoint, which the sum includes already. `false`: the key was there before.
@@ -114,9 +116,11 @@ impl Aggregates {
     pub(crate) fn replace(&mut self, key: &str, before: Option<&Row>, after: Option<Vec<u8>>) {
         if let Some(before) = before {
             self.sum = self.sum.wrapping_sub(hash_of(key, before));
+            self.bytes = self.bytes.saturating_sub(size_of_row(key, before));
         }
         if let Some(after) = &after {
             self.sum = self.sum.wrapping_add(hash_of(key, after));
+            self.bytes = self.bytes.saturating_add(size_of_row(key, after));
         }
         if after.is_none() && self.table.is_none() && self.frozen.rows.is_empty() {
             // No lower layer has a row that must be hidden.
@@ -142,6 +146,11 @@ impl Aggregates {
         self.sum
     }
 
+    /// Approximate size of a table with all aggregates.
+    pub(crate) fn bytes(&self) -> u64 {
+        self.bytes
+    }
+
     /// The table that contains the unchanged aggregates.
     pub(crate) fn table(&self) -> Option<&Table> {
         self.table.as_ref()
@@ -153,10 +162,13 @@ impl Aggregates {
     }
 
     /// Copies the aggregates for a checkpoint. They go to a new table if at least `limit` bytes have changed, and at
-    /// least an eighth of the table or 256 MiB. So the bytes written stay proportional to the bytes changed.
+    /// least an eighth of the table or 256 MiB. So the bytes written stay proportional to the bytes changed. They also do
+    /// if most of the table is deleted, which takes few bytes of changes.
     pub(crate) fn freeze(&mut self, limit: u64) -> TableImage {
-        let max_carried = (self.table.as_ref().map_or(0, Table::bytes) / 8).min(MAX_CARRIED);
-        if self.frozen.rows.is_empty() && self.recent.bytes < limit.max(max_carried).max(1) {
+        let table_bytes = self.table.as_ref().map_or(0, Table::bytes);
+        let max_carried = (table_bytes / 8).min(MAX_CARRIED);
+        let has_shrunk = table_bytes.saturating_sub(limit) / 2 > self.bytes && self.recent.bytes > 0;
+        if self.frozen.rows.is_empty() && self.recent.bytes < limit.max(max_carried).max(1) && !has_shrunk {
             return self.table.clone().map_or(TableImage::None, TableImage::Unchanged);
         }
         self.freezes += 1;
@@ -186,6 +198,11 @@ impl Aggregates {
         }
         (std::mem::take(&mut self.frozen), self.table.replace(table))
     }
+}
+
+/// Approximate bytes of a row in a table, with its lengths.
+fn size_of_row(key: &str, value: &[u8]) -> u64 {
+    (key.len() + value.len() + 4) as u64
 }
 
 /// Hash of a key and its value.

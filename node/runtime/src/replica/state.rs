@@ -220,6 +220,12 @@ impl<S: Service> State<S> {
         self.parked.contains_key(key) || self.has_letter(key)
     }
 
+    /// Whether this is the oldest of the dead letters that block its key.
+    pub(crate) fn is_first_to_block(&self, letter: &pb::DeadLetter) -> bool {
+        let key = blocked_key(letter);
+        key.is_some() && self.letters.range(..letter.id).all(|(_, older)| blocked_key(older) != key)
+    }
+
     fn has_letter(&self, key: &str) -> bool {
         self.blocked.contains_key(key)
     }
@@ -282,6 +288,11 @@ impl<S: Service> State<S> {
         }
         S::evolve_partition(&mut self.partition, key, event, at);
         self.end += 1;
+    }
+
+    /// Approximate size of all aggregates.
+    pub(crate) fn bytes(&self) -> u64 {
+        self.aggregates.bytes()
     }
 
     /// The table that contains the aggregates which have not changed lately.
@@ -424,6 +435,7 @@ impl<S: Service> State<S> {
             time: self.time.0,
             aggregates: self.aggregates.recent().map(aggregate).collect(),
             sum: self.aggregates.sum(),
+            bytes: self.bytes(),
             partition: encoded(&self.partition).into(),
             timers: self.timers.values().map(|timer| (**timer).clone()).collect(),
             next_timer: self.next_timer,
@@ -449,7 +461,7 @@ impl<S: Service> State<S> {
             partition: partition.map_err(|error| CorruptState(format!("state of the partition: {error}")))?,
             end: encoded.end,
             time: Timestamp(encoded.time),
-            aggregates: Aggregates::restore(table, encoded.sum),
+            aggregates: Aggregates::restore(table, encoded.sum, encoded.bytes),
             ..State::<S>::default()
         };
         for pb::StoredAggregate { key, state: bytes, removed } in &encoded.aggregates {

@@ -122,7 +122,9 @@ fn answer_from_state<S: Service>(
         }
         Some(query_call::What::Letter(id)) => {
             answer.letters = state.letter(id).map(|letter| (**letter).clone()).into_iter().collect();
-            answer.parked = parked(&state);
+            if answer.letters.iter().any(|letter| state.is_first_to_block(letter)) {
+                answer.parked = parked(&state);
+            }
         }
         Some(query_call::What::Timers(_)) => {
             answer.timers = [fitting_timers(state.timers()), fitting_timers(state.effects())].concat();

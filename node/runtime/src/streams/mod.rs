@@ -12,6 +12,7 @@ mod position;
 mod record;
 mod sse;
 
+pub(crate) use self::record::RecordJson;
 pub use self::{
     follow::{OnTrim, Records, follow, follow_partition},
     page::records,

@@ -43,9 +43,9 @@ fn is_portable_json(text: &str) -> bool {
 }
 
 /// A record as JSON, with its partition and offset.
-#[derive(Serialize, JsonSchema)]
+#[derive(Debug, Serialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
-pub(super) struct RecordJson<'r> {
+pub(crate) struct RecordJson<'r> {
     partition: u32,
     offset: u64,
     time: String,
@@ -99,7 +99,7 @@ impl<'r> HeaderJson<'r> {
 }
 
 impl<'r> RecordJson<'r> {
-    pub(super) fn new(decoder: &Decoder, partition: u32, record: &'r Record) -> Self {
+    pub(crate) fn new(decoder: &Decoder, partition: u32, record: &'r Record) -> Self {
         let (event, data, is_complete) = match RecordContent::of(decoder, record) {
             RecordContent::Event(name, data) => {
                 (Some(name), Some(data.to_string()), decoder.knows_all_of(&record.value))

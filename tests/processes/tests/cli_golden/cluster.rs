@@ -1,6 +1,6 @@
 //! `corduroy up` and `corduroy status`, also when nodes or `up` are killed.
 use super::commands::{pid, without_changing_fields};
-use crate::harness::{CORDUROY, Up, http_get, wait_until};
+use crate::harness::{CORDUROY, Up, clean_command, http_get, wait_until};
 use rustix::process::{Signal, kill_process, test_kill_process};
 use serde_json::Value;
 use std::{
@@ -60,6 +60,8 @@ fn up_starts_a_cluster_that_status_shows_and_ctrl_c_stops() {
         let nodes = status["nodes"].as_array().expect("a list");
         if nodes.iter().all(|node| node["views"] == expected) { Ok(()) } else { Err(status.to_string()) }
     });
+    let without_addresses = clean_command(CORDUROY).arg("status").current_dir(up.dir()).output().expect("it runs");
+    assert!(without_addresses.stdout.starts_with(b"healthy: "), "{without_addresses:?}");
     let text = up.ok(&["status"]);
     assert!(text.contains("http://HTTP2") && text.contains("_cluster/0") && text.contains("ready"), "{text}");
 
@@ -98,7 +100,6 @@ fn up_reports_killed_node_and_the_others_continue() {
         if messages.contains("to start it again") { Ok(messages) } else { Err(messages) }
     });
     assert!(messages.contains(&format!("node {leader} was killed by SIGKILL (signal 9)")), "{messages}");
-    assert!(messages.contains(&format!("last line of DATA/node-{leader}.log: ")), "{messages}");
     assert!(
         // With the path of the program, so that the command can be copied.
         messages.contains(&format!(

@@ -299,12 +299,15 @@ fn destructive_changes_ask(up: &Up) {
     up.ok(&words("topics alter orders --retain 7d"));
     assert!(up.ok(&words("topics alter orders --retain 8MB")).contains("7d or 4.0 MB per partition"));
     up.pipe(&["append", "orders"], b"a\nb\n");
+    up.ok(&words("cursors set orders/0 mailer 0"));
     let before = up.ok(&["topics", "list"]);
     for (line, consequence) in [
         ("topics delete orders", "2 records in "),
         ("topics alter orders --retain 1min", "older than 1min"),
         ("topics alter orders --retain 9d,2MB", "Those beyond the newest 1.0 MB"),
         ("topics alter orders --replication 1", "loses 2 of its 3 replicas"),
+        ("cursors delete orders/0 mailer", "loses its offset 0"),
+        ("dead-letters discard a-0-1 --reason b", "never process"),
         ("members remove 3 --force", "only node 3 has"),
     ] {
         let refusal = up.refused(1, &words(line));
@@ -344,6 +347,6 @@ fn cursors_are_set_listed_and_deleted() {
     assert!(beyond.contains("offset 9") && beyond.contains("orders/1"), "{beyond}");
     assert!(up.refused(2, &["cursors", "set", "orders", "mailer", "1"]).contains("one partition"));
     assert_eq!(up.refused(1, &["cursors", "list", "nope"]), "error: no topic named \"nope\"\n");
-    assert_eq!(up.ok(&["cursors", "delete", "orders/1", "mailer"]), "deleted mailer\n");
+    assert_eq!(up.ok(&["cursors", "delete", "orders/1", "mailer", "--yes"]), "deleted mailer\n");
     assert_eq!(up.ok(&["cursors", "list", "orders"]), "no cursors yet\n");
 }

@@ -1,6 +1,6 @@
 //! Commands of the shop: `order`, `payment`, `stock` and `inspect`. They need running services.
 use super::commands::pid;
-use crate::harness::{SHOP, Up};
+use crate::harness::{SHOP, Up, wait_until};
 use rustix::process::{Signal, kill_process};
 use serde_json::{Value, json};
 
@@ -19,6 +19,11 @@ fn shop_commands_create_pay_and_deliver_orders() {
     let error = up.refused(1, &["order", "deliver"]);
     assert!(error.contains("(no-undelivered-order). `shop order create` creates one"), "{error}");
 
+    let vouchers = wait_until("the voucher", || {
+        Some(up.ok(&["voucher", "list"])).filter(|text| text != "none\n").ok_or_else(String::new)
+    });
+    assert!(vouchers.lines().all(|line| line.len() <= 160), "{vouchers}");
+    assert!(up.ok(&["topics", "describe", "order"]).contains("copies of its state"));
     assert!(up.refused(1, &["webhook", "delete", "1"]).contains("confirm with --yes"));
 
     // A repeated idempotency key returns the same user.

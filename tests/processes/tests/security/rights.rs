@@ -1,11 +1,13 @@
 //! What a token may do to others, how it is renewed, and what the audit log says about it.
-use crate::harness::{Cluster, HttpClient, HttpResponse, SHOP};
-use corduroy_client::{Client, Credentials, Error, ReadOptions};
+use crate::harness::{Cluster, HttpClient, HttpResponse, SHOP, TEST_TIMEOUT};
+use corduroy_client::{Admin, Client, Credentials, Error, ReadOptions};
 use corduroy_node::audit::{self, AuditRecord};
-use corduroy_proto::v1::{EntryRange, ReadReplicaRequest, read_replica_request::Part};
-use futures::{StreamExt as _, stream};
+use corduroy_proto::v1::{EntryRange, ReadReplicaRequest, log_client::LogClient, read_replica_request::Part};
+use futures::{StreamExt as _, future::join_all, stream};
+use http_body_util::BodyExt as _;
 use serde_json::{Value, json};
 use std::time::Duration;
+use tokio::time::timeout;
 
 const HOUR: Duration = Duration::from_secs(3600);
 
@@ -28,6 +30,7 @@ async fn tokens_keep_to_their_own_and_are_audited_truthfully() {
     cluster.admin().create_topic("clicks", 1, None).await.unwrap();
     reader_changes_only_its_own_cursors(&cluster).await;
     renewal_has_no_gap_and_keeps_idempotency_keys(&cluster).await;
+    every_stream_ends_with_every_loss_of_its_right(&cluster).await;
     audit_log_has_outcomes_and_objects(&mut cluster).await;
 }
 
@@ -79,6 +82,39 @@ async fn renewal_has_no_gap_and_keeps_idempotency_keys(cluster: &Cluster) {
     ask(cluster, &third, "POST /_corduroy/sign-in/codes", None).await;
 }
 
+async fn every_stream_ends_with_every_loss_of_its_right(cluster: &Cluster) {
+    let admin = cluster.admin();
+    let lose = async |name: &str| {
+        let validity = (name == "expired").then_some(Duration::from_secs(6));
+        let sender = admin.create_access(name, &["writer".to_owned()], validity).await.unwrap();
+        let bearer = format!("Bearer {}", sender.token.as_str());
+        let channel = super::calls::connect(cluster.nodes[0].ports.grpc, &sender).await;
+        let mut log = LogClient::with_interceptor(channel, |mut request: tonic::Request<()>| {
+            request.metadata_mut().insert("authorization", bearer.parse().unwrap());
+            Ok(request)
+        });
+        let mut acks = log.append_stream(stream::pending()).await.unwrap().into_inner();
+        let client = Client::builder().credentials(sender).connect().await.unwrap();
+        client.append("clicks", Some(0), vec![corduroy_client::NewRecord::new(name.to_owned())]).await.unwrap();
+        let mut subscription = client.subscribe("clicks", 0, 0);
+        subscription.next().await.unwrap();
+        let headers = [("authorization", &*bearer)];
+        let events = HttpClient::of(cluster).open(0, "GET", "/_corduroy/streams/clicks", &headers, None).await.unwrap();
+        assert!(events.status().is_success(), "{name}: {events:?}");
+        match name {
+            "revoked" => assert!(admin.revoke_access(name).await.unwrap()),
+            "replaced" => drop(admin.renew_access(name, None, Duration::ZERO).await.unwrap()),
+            _ => {}
+        }
+        acks.message().await.expect_err(name);
+        while subscription.next().await.is_ok() {}
+        drop(events.collect().await);
+    };
+    let losses =
+        ["revoked", "replaced", "expired"].map(async |name| timeout(TEST_TIMEOUT, lose(name)).await.expect(name));
+    join_all(losses).await;
+}
+
 async fn audit_log_has_outcomes_and_objects(cluster: &mut Cluster) {
     let admin = cluster.admin();
     admin.create_topic("clicks", 1, None).await.unwrap_err();
@@ -99,6 +135,25 @@ async fn audit_log_has_outcomes_and_objects(cluster: &mut Cluster) {
     ] {
         ask(cluster, &otto, request, None).await;
     }
+    assert_eq!(
+        ask(cluster, &grant(cluster, "ida", "admin").await, "GET /_corduroy/webhooks", None).await.body[0]["createdBy"],
+        "otto"
+    );
+    let clerk = grant(cluster, "clerk", "read:order read:account write:order write:account").await;
+    assert_eq!(ask(cluster, &clerk, "POST /vouchers/A/redeem", None).await.problem(), "not-allowed");
+    let refused = Admin::with_credentials(otto, TEST_TIMEOUT).unwrap();
+    let rules = ["admin".to_owned()];
+    let calls = [
+        ("CreateTopic a", refused.create_topic("a", 1, None).await.err()),
+        ("AlterTopic b", refused.set_replication("b", 1).await.err()),
+        ("DeleteTopic c", refused.delete_topic("c").await.err()),
+        ("RemoveNode 4", refused.remove_node(4).await.err()),
+        ("KeepNode 5", refused.keep_node(5).await.err()),
+        ("CreateAccess f", refused.create_access("f", &rules, None).await.err()),
+        ("RenewAccess g", refused.renew_access("g", None, HOUR).await.err()),
+        ("ChangeAccess h", refused.change_access("h", &rules).await.err()),
+        ("RevokeAccess i", refused.revoke_access("i").await.err()),
+    ];
     // A node writes refusals once a minute, and when it stops.
     cluster.shut_down();
     cluster.start_all();
@@ -134,5 +189,8 @@ async fn audit_log_has_outcomes_and_objects(cluster: &mut Cluster) {
     let lines = cluster.wait_until("the record of the join", with_the_join).await;
     let missing: Vec<_> = expected.iter().filter(|line| !lines.contains(&format!("\n{line}"))).collect();
     assert!(missing.is_empty(), "{missing:#?} are not in {lines}");
+    for (call, error) in calls {
+        assert!(lines.contains(&format!("otto Refused corduroy.v1.Admin/{call}: needs admin")), "{error:?}: {lines}");
+    }
     assert_eq!(lines.matches("Succeeded POST").count(), 1, "{lines}");
 }

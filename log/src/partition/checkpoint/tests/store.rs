@@ -212,3 +212,17 @@ fn power_cut_while_writing_leaves_old_or_new_checkpoint() {
         }
     }
 }
+
+#[test]
+fn large_fallback_makes_space_unless_it_is_the_base() {
+    on_disk(|_, disk| {
+        let store = open(disk.clone());
+        store.set_base(Q, 3);
+        for partition in [P, Q] {
+            [3, 10].into_iter().for_each(|index| store.write(partition, &snapshot(index)).unwrap());
+            store.remove_fallback(partition).unwrap();
+        }
+        assert_eq!(names(&disk), [name(P, 10), name(Q, 3), name(Q, 10)]);
+        assert_eq!([P, Q].map(|partition| store.bytes(partition) / 2000), [1, 2]);
+    });
+}

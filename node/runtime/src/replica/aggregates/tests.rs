@@ -42,7 +42,7 @@ fn check(aggregates: &Aggregates, model: &Model) {
 
 /// Restores the aggregates from a checkpoint with this table.
 fn restored(table: Option<Table>, aggregates: &Aggregates) -> Aggregates {
-    let mut restored = Aggregates::restore(table, aggregates.sum());
+    let mut restored = Aggregates::restore(table, aggregates.sum(), aggregates.bytes());
     for (key, value) in aggregates.recent() {
         assert!(restored.restore_row(key, value.map(|value| &value[..])));
     }
@@ -104,4 +104,18 @@ fn aggregates_equal_a_plain_map_across_checkpoints() {
     };
     runner.run(&steps, run).unwrap_or_else(|error| panic!("{error}"));
     assert!(tables.get() > 500, "{} tables", tables.get());
+}
+
+#[test]
+fn table_is_written_again_when_most_of_it_is_deleted() {
+    let mut aggregates = Aggregates::default();
+    (0..100).for_each(|key| aggregates.replace(&key.to_string(), None, Some(vec![0; 1000])));
+    let TableImage::New(number, rows) = aggregates.freeze(4000) else { panic!("much has changed") };
+    drop(aggregates.table_written(number, corduroy_log::testing::table(rows.collect::<Vec<_>>())));
+    for (deleted, is_written) in [(0..40, false), (40..60, true)] {
+        for key in deleted.map(|key| key.to_string()) {
+            aggregates.replace(&key, aggregates.get(&key).as_ref(), None);
+        }
+        assert_eq!(matches!(aggregates.freeze(4000), TableImage::New(..)), is_written);
+    }
 }

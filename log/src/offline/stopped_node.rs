@@ -1,0 +1,129 @@
+//! The data directory of a stopped node, and how to read a log that is damaged among its trimmed entries.
+//!
+//! ```text
+//!   base │ trimmed ✗ trimmed │ start ... kept records ... checkpoint ... end
+//! ```
+//!
+//! Later entries depend on the damaged one: for their offsets, and for whether they were accepted. A checkpoint after the
+//! damage knows both. If it is before the start, it becomes the base. Otherwise it is moved back to the start, and the
+//! entries up to its real position are reduced to their accepted records.
+use crate::{
+    batch::{Batch, BatchError},
+    error::OpenError,
+    id::{Offset, PartitionId},
+    partition::{
+        AppliedState, FoldOptions, Owner,
+        checkpoint::{CheckpointSummary, OfflineCheckpoints},
+        fold::TrimPoint,
+    },
+    raft::log_id_to_wire,
+    wal::{EntryKind, Identity, OfflinePartition, OfflineWal, WalEntry, open_offline},
+    world::Disk,
+};
+use bytes::Bytes;
+use corduroy_proto::v1 as pb;
+use std::path::{Path, PathBuf};
+
+/// Approximate bytes of entries to read at once.
+pub(crate) const READ_BYTES: u64 = 1 << 20;
+
+/// An open data directory, which stays locked.
+pub(crate) struct StoppedNode<D: Disk> {
+    pub disk: D,
+    pub dir: PathBuf,
+    pub wal: OfflineWal<D>,
+    pub checkpoints: OfflineCheckpoints<D>,
+}
+
+impl<D: Disk> StoppedNode<D> {
+    pub(crate) fn open(disk: &D, dir: &Path) -> Result<Self, OpenError> {
+        let wal = open_offline(disk, dir)?;
+        let Identity { cluster, node, incarnation, .. } = *wal.identity();
+        let checkpoints = OfflineCheckpoints::new(disk, dir, Owner { cluster, node, incarnation });
+        Ok(StoppedNode { disk: disk.clone(), dir: dir.to_owned(), wal, checkpoints })
+    }
+
+    pub(crate) fn partition(&self, id: PartitionId) -> Option<OfflinePartition> {
+        self.wal.partitions().into_iter().find(|found| found.id == id)
+    }
+
+    /// The checkpoint after which a log begins. `None` unless the log was purged.
+    pub(crate) fn base(&self, id: PartitionId) -> Result<Option<pb::PartitionSnapshot>, String> {
+        let purged = self.partition(id).and_then(|found| found.purged);
+        purged.map(|purged| self.checkpoints.read(id, purged.index)).transpose()
+    }
+
+    /// The intact checkpoints of this very log, newest first, each with the index of its last entry.
+    fn checkpoints_of(&self, id: PartitionId) -> impl Iterator<Item = (u64, pb::PartitionSnapshot)> {
+        self.checkpoints.intact(id).filter_map(move |checkpoint| {
+            let last = CheckpointSummary::of(&checkpoint).last;
+            (self.wal.log_id(id, last.index) == Some(last)).then_some((last.index, checkpoint))
+        })
+    }
+
+    /// The last entry before the start of a partition, according to the entries below `end`. `None`: nothing is trimmed,
+    /// or there is no checkpoint.
+    pub(crate) fn last_trimmed(&self, id: PartitionId, options: FoldOptions, end: u64) -> Option<TrimPoint> {
+        let applied = AppliedState::new(options, None);
+        applied.install(&self.checkpoints_of(id).next()?.1, None).ok()?;
+        while applied.next_index() < end
+            && let Ok(entries) = self.wal.entries(id, applied.next_index()..end, READ_BYTES)
+            && !entries.is_empty()
+        {
+            entries.into_iter().try_for_each(|entry| applied.apply_stored(entry).map(drop)).ok()?;
+        }
+        applied.last_trim_point(|at| at.end <= applied.start()).filter(|at| at.end > 0)
+    }
+
+    /// A base that covers the entry `damaged`, and no entry after `trimmed`. `None`: no checkpoint covers that entry.
+    pub(crate) fn base_after(&self, id: PartitionId, damaged: u64, trimmed: TrimPoint) -> Option<LaterBase> {
+        let usable = || self.checkpoints_of(id).take_while(|(index, _)| damaged <= trimmed.index.min(*index));
+        if let Some((_, state)) = usable().find(|(index, _)| *index <= trimmed.index) {
+            return Some(LaterBase { state, overlap: None });
+        }
+        let (last, mut state) = usable().last()?;
+        let overlap = Overlap { last, end: trimmed.end, rejected: std::mem::take(&mut state.voids) };
+        state.last = Some(log_id_to_wire(self.wal.log_id(id, trimmed.index)?));
+        state.membership_id = state.membership_id.filter(|at| at.index <= trimmed.index).or(state.last);
+        // The times stay, so that producers expire at the same entries as before.
+        let pb::PartitionFold { time, age, bytes, .. } = state.fold?;
+        let fold = pb::PartitionFold { time, age, bytes, ..Default::default() };
+        state.fold = Some(pb::PartitionFold { start_offset: trimmed.end, end_offset: trimmed.end, ..fold });
+        Some(LaterBase { state, overlap: Some(overlap) })
+    }
+}
+
+/// Takes the place of a base and of trimmed entries after it.
+pub(crate) struct LaterBase {
+    pub state: pb::PartitionSnapshot,
+    /// `None`: it is a checkpoint as it was written. Otherwise the state of its machine is too new to be used.
+    pub overlap: Option<Overlap>,
+}
+
+/// The entries after a [`LaterBase`] whose effects on producers, keys and cursors it has already.
+pub(crate) struct Overlap {
+    /// Index of the last one.
+    last: u64,
+    /// The offset of the next record.
+    end: Offset,
+    rejected: Vec<u64>,
+}
+
+impl Overlap {
+    /// Reduces the next entry of the log to its accepted records, if it is one of these.
+    pub(crate) fn rewrite(&mut self, entry: &mut WalEntry) -> Result<(), BatchError> {
+        if entry.id.index > self.last || entry.kind != EntryKind::Batch {
+            return Ok(());
+        }
+        let batch = Batch::from_verified(entry.payload.clone(), entry.crc)?;
+        if self.rejected.binary_search(&entry.id.index).is_ok() || batch.added(self.end) == 0 {
+            entry.kind = EntryKind::Blank;
+            entry.payload = Bytes::new();
+        } else {
+            self.end += u64::from(batch.records());
+            entry.payload = batch.only_records().bytes().clone();
+        }
+        entry.crc = crc32c::crc32c(&entry.payload);
+        Ok(())
+    }
+}
