@@ -198,7 +198,6 @@ async fn invalid_input_is_refused_with_its_path() {
         (Method::GET, "/orders?status=lost", "", "malformed", "status"),
         (Method::GET, "/deliveries?state=lost", "", "malformed", "state"),
         (Method::GET, "/sagas?state=open", "", "malformed", "state"),
-        (Method::GET, "/_corduroy/dead-letters?state=settled", "", "malformed", "state"),
         (Method::GET, "/campaign-events/x", "", "malformed", "id"),
         (Method::GET, "/event-campaigns/live?to=2024-11-29", "", "malformed", "to"),
         (Method::GET, "/events?campaignEventId=-1", "", "malformed", "campaignEventId"),

@@ -100,7 +100,6 @@ impl DeadLetter {
             key: input.key,
             reason: letter.reason.clone(),
             error: letter.error.clone(),
-
             source,
             tries: input.tries.saturating_add(letter.redriven).saturating_add(1),
             redriven: letter.redriven,
