@@ -2,12 +2,13 @@
 use crate::{
     address::NodeAddress,
     calls::Calls,
-    id::{ClusterId, Format, NodeId},
+    id::{ClusterId, NodeId},
     limits::{DiskTimeouts, Limits, Timing},
     partition::MachineFactory,
     peer::PROTOCOL_MAX,
     refusals::ConnectionAudit,
 };
+use corduroy_proto::v1::ServiceBuild;
 use std::path::PathBuf;
 
 /// A node that has joined a running cluster, as [`join`](fn@crate::join) returns it.
@@ -41,9 +42,9 @@ pub struct Config {
     pub listen: Option<String>,
     /// The services this node runs. Topics of other services get no replicas here. Empty: all services.
     pub services: Vec<String>,
-    /// The latest event format that this build knows. [`Log::format`](crate::Log::format) rises to it once every node
-    /// knows it.
-    pub format: Format,
+    /// The code of these services. The runtime sets it.
+    #[doc(hidden)]
+    pub builds: Vec<ServiceBuild>,
     /// The latest protocol version that this node registers. Tests change it to play another build.
     #[doc(hidden)]
     pub protocol: u32,
@@ -74,7 +75,7 @@ impl Config {
             joined: None,
             listen: None,
             services: Vec::new(),
-            format: Format::FIRST,
+            builds: Vec::new(),
             protocol: PROTOCOL_MAX,
             limits: Limits::default(),
             timing: Timing::default(),

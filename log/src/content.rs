@@ -1,4 +1,5 @@
 //! Decodes replicated messages without dropping anything.
+use crate::halt::Halt;
 use bytes::Buf;
 use prost::Message;
 
@@ -11,6 +12,20 @@ pub enum ContentError {
     /// A newer build has written it. This one must halt with [`Halt::UnknownEntry`](crate::Halt::UnknownEntry).
     #[error("it has fields that this build does not know: run a newer build")]
     Unknown,
+    /// Another build of a service has written it, and this one cannot go on from there. The text says what to do.
+    #[error("{0}")]
+    Incompatible(String),
+}
+
+impl ContentError {
+    /// The kind of halt, if the content is intact but of another build.
+    pub(crate) fn halt(&self) -> Option<fn(String) -> Halt> {
+        match self {
+            ContentError::Invalid(_) => None,
+            ContentError::Unknown => Some(Halt::UnknownEntry),
+            ContentError::Incompatible(_) => Some(Halt::IncompatibleBuild),
+        }
+    }
 }
 
 impl From<String> for ContentError {

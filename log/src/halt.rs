@@ -17,6 +17,8 @@ pub enum Halt {
     UnknownEntry(String),
     /// This node's state differs from the leader's at the same entry.
     Diverged(String),
+    /// This build of a service does not fit what another one has written.
+    IncompatibleBuild(String),
     /// The node has left its cluster.
     Removed(String),
 }
@@ -36,6 +38,7 @@ impl Halt {
             Halt::WrongIdentity(_) => "WRONG_IDENTITY",
             Halt::UnknownEntry(_) => "UNKNOWN_ENTRY",
             Halt::Diverged(_) => "DIVERGED",
+            Halt::IncompatibleBuild(_) => "INCOMPATIBLE_BUILD",
             Halt::Removed(_) => "REMOVED",
         }
     }
@@ -49,6 +52,7 @@ impl Halt {
             Halt::WrongIdentity(_) => 73,
             Halt::UnknownEntry(_) => 74,
             Halt::Diverged(_) => 75,
+            Halt::IncompatibleBuild(_) => 76,
             Halt::Removed(_) => 0,
         }
     }
@@ -62,6 +66,7 @@ impl Halt {
             | Halt::WrongIdentity(detail)
             | Halt::UnknownEntry(detail)
             | Halt::Diverged(detail)
+            | Halt::IncompatibleBuild(detail)
             | Halt::Removed(detail) => detail,
         }
     }

@@ -10,28 +10,6 @@ pub type Offset = u64;
 /// A Raft term. It has at most one leader.
 pub type Term = u64;
 
-/// A version of the event formats of services. A kind of event that older builds do not know belongs to a later format,
-/// and is used only after [`Log::format`](crate::Log::format) has reached it.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct Format(pub u32);
-
-impl Format {
-    /// The format that every build knows.
-    pub const FIRST: Format = Format(1);
-}
-
-impl Default for Format {
-    fn default() -> Self {
-        Format::FIRST
-    }
-}
-
-impl fmt::Display for Format {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.0.fmt(f)
-    }
-}
-
 /// Id of a cluster. WAL frames, handshakes and snapshots contain it.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct ClusterId(pub [u8; 16]);

@@ -15,7 +15,7 @@ use crate::{
     config::JoinedNode,
     error::OpenError,
     halt::Halt,
-    id::{ClusterId, Format},
+    id::ClusterId,
     peer::{self, JoinFailure, PROTOCOL, PROTOCOL_MAX},
     wal::{
         Identity,
@@ -62,8 +62,6 @@ pub struct JoinRequest {
     pub listen: Option<String>,
     /// The services this node will run; empty: all.
     pub services: Vec<String>,
-    /// The latest event format that this build knows.
-    pub format: Format,
 }
 
 /// Why a node cannot join. The text says what to do.
@@ -114,7 +112,6 @@ pub async fn join<W: World>(
         id: 0,
         incarnation: incarnation.to_vec().into(),
         services: request.services,
-        format: request.format.0,
         protocol: PROTOCOL_MAX,
         ..request.address.to_wire()
     };

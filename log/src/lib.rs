@@ -35,6 +35,8 @@ mod error;
 
 mod topic;
 
+mod deployment;
+
 mod access;
 
 mod calls;
@@ -97,7 +99,7 @@ pub use self::{
     config::{Config, JoinedNode},
     error::{FreeSpace, LogError, OpenError, Scope},
     halt::Halt,
-    id::{ClusterId, Format, LogId, NodeId, Offset, PartitionId, Term, Vote},
+    id::{ClusterId, LogId, NodeId, Offset, PartitionId, Term, Vote},
     join::{JoinError, JoinRequest, join, saved_address},
     limits::{DiskTimeouts, Limits, Timing},
     log::{Log, Member, MemberState, Readiness, Removal, Subscription},
@@ -112,7 +114,7 @@ pub use self::{
 };
 pub use corduroy_proto::{
     Ack, Consistency, Cursor, Header, KeyPage, NewRecord, NewTopic, Record, Retention, TimeOffset, Timestamp,
-    partition_for_key,
+    partition_for_key, v1::ServiceBuild,
 };
 
 // For `corduroy-node`, which runs services on the log. Not part of the public API.
@@ -122,6 +124,7 @@ pub use self::{
     calls::{CallError, Calls},
     cluster::LeaderSearch,
     content::{ContentError, decode_exact},
+    deployment::Deployment,
     log::OpenLog,
     partition::{
         CommandWriter, CommittedEntry, Machine, MachineFactory, MachineImage, Table, TableImage, WriteOutcome,

@@ -163,7 +163,7 @@ impl<D: Disk> Dump<D> {
 
     /// Continues after the entry at `index`, if that leaves out only trimmed records.
     fn skip_damage(&mut self, index: u64, damage: &str) -> Result<(), LogError> {
-        let trimmed = self.node.last_trimmed(self.partition, self.options, self.end_index);
+        let trimmed = self.node.last_trimmed(self.partition, self.options);
         let base = trimmed.and_then(|trimmed| self.node.base_after(self.partition, index, trimmed));
         let LaterBase { state, overlap } = base.ok_or(damage).map_err(unreadable(&self.name))?;
         self.fold = Fold::restore(&state, self.options).map_err(unreadable(&self.name))?;

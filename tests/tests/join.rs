@@ -1,7 +1,7 @@
 //! Nodes join a simulated cluster.
 use corduroy_log::{
-    CLUSTER_TOPIC, ClusterId, Consistency, Format, Halt, JoinRequest, Log, NewRecord, NewTopic, NodeAddress, NodeId,
-    join, saved_address,
+    CLUSTER_TOPIC, ClusterId, Consistency, Halt, JoinRequest, Log, NewRecord, NewTopic, NodeAddress, NodeId, join,
+    saved_address,
     testing::{Probe, Sim, SimCluster, SimWorld, rounds},
     world::World,
 };
@@ -36,7 +36,6 @@ fn request(contact: &str, peer: &str, listen: &str) -> JoinRequest {
         address: NodeAddress::new(0, peer),
         listen: Some(listen.into()),
         services: Vec::new(),
-        format: Format::FIRST,
     }
 }
 

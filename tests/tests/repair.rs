@@ -321,6 +321,8 @@ fn damage_around_deleted_records_stops_neither_dump_nor_restore() {
                     kept.map(|found| (found.offset, found.value)).eq((start..RECORDS).map(|at| (at, record(at).value)))
                 );
                 warnings += records.warnings().len();
+                let committed = dump(&sim.durable_disk(1), Path::new("/data"), TOPIC, 0, DumpEnd::Committed).unwrap();
+                assert!(committed.map(Result::unwrap).any(|found| found.offset == start));
 
                 let (restored, _) = cluster.restore(1, own_directory(), &[]).await.unwrap();
                 restored.start().await;

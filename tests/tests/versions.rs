@@ -1,7 +1,7 @@
 //! Builds that know different versions, in one simulated cluster.
 use corduroy_log::{
-    ClusterId, Config, Format, Halt, JoinError, JoinRequest, Log, NodeAddress, NodeId, OpenError, join,
-    testing::{Sim, SimCluster, SimWorld},
+    ClusterId, Config, Halt, JoinError, JoinRequest, NodeAddress, NodeId, OpenError, join,
+    testing::{Sim, SimCluster},
 };
 use std::{
     collections::BTreeSet,
@@ -9,38 +9,28 @@ use std::{
     time::Duration,
 };
 
-/// A version in the cluster map.
-#[derive(Clone, Copy)]
-struct Version {
-    name: &'static str,
-    /// Turns a node into a build that knows the next one.
-    raise: fn(&mut Config),
-    used: fn(&Log<SimWorld>) -> u32,
+/// Turns a node into a build that knows the next protocol version.
+fn raise(config: &mut Config) {
+    config.protocol += 1;
 }
-
-const VERSIONS: [Version; 2] = [
-    Version { name: "protocol version", raise: |config| config.protocol += 1, used: Log::protocol },
-    Version { name: "event format", raise: |config| config.format.0 += 1, used: |log| log.format().0 },
-];
 
 /// Three nodes, each of which runs the old or the new build.
 struct Upgrade {
     cluster: SimCluster,
-    version: Version,
     upgraded: Arc<Mutex<BTreeSet<NodeId>>>,
 }
 
 impl Upgrade {
-    async fn start(sim: &Sim, version: Version) -> Self {
+    async fn start(sim: &Sim) -> Self {
         let upgraded = Arc::new(Mutex::new(BTreeSet::new()));
         let nodes = upgraded.clone();
         let cluster = SimCluster::with_config(sim, 3, move |config| {
             if nodes.lock().unwrap().contains(&config.node) {
-                (version.raise)(config);
+                raise(config);
             }
         });
         cluster.start().await;
-        Upgrade { cluster, version, upgraded }
+        Upgrade { cluster, upgraded }
     }
 
     async fn upgrade(&self, node: NodeId) {
@@ -60,60 +50,55 @@ impl Upgrade {
 
     /// The version that each running node uses.
     fn used(&self) -> Vec<u32> {
-        (1..=3).filter_map(|node| self.cluster.log(node)).map(|log| (self.version.used)(&log)).collect()
+        (1..=3).filter_map(|node| self.cluster.log(node)).map(|log| log.protocol()).collect()
     }
 }
 
 #[test]
 fn version_waits_for_every_node_and_then_halts_older_builds() {
-    for version in VERSIONS {
-        let sim = Sim::seed(1);
-        sim.run(async {
-            let nodes = Upgrade::start(&sim, version).await;
-            let old = nodes.used()[0];
-            nodes.upgrade(1).await;
-            nodes.upgrade(2).await;
-            assert_eq!(nodes.used(), [old; 3], "{} waits for node 3", version.name);
-            nodes.downgrade(1).await;
-            nodes.upgrade(3).await;
-            assert_eq!(nodes.used(), [old; 3], "{} waits for node 1, which has gone back", version.name);
-            nodes.upgrade(1).await;
-            assert_eq!(nodes.used(), [old + 1; 3], "{}", version.name);
+    let sim = Sim::seed(1);
+    sim.run(async {
+        let nodes = Upgrade::start(&sim).await;
+        let old = nodes.used()[0];
+        nodes.upgrade(1).await;
+        nodes.upgrade(2).await;
+        assert_eq!(nodes.used(), [old; 3], "it waits for node 3");
+        nodes.downgrade(1).await;
+        nodes.upgrade(3).await;
+        assert_eq!(nodes.used(), [old; 3], "it waits for node 1, which has gone back");
+        nodes.upgrade(1).await;
+        assert_eq!(nodes.used(), [old + 1; 3]);
 
-            nodes.downgrade(2).await;
-            let Some(Halt::UnknownEntry(why)) = sim.halted(2) else { panic!("node 2 ignores the {}", version.name) };
-            assert!(why.contains(&format!("uses {} {}", version.name, old + 1)), "{why}");
-            nodes.upgrade(2).await;
-            nodes.cluster.ready().await;
-            assert_eq!(nodes.used(), [old + 1; 3], "{}", version.name);
-        });
-    }
+        nodes.downgrade(2).await;
+        let Some(Halt::UnknownEntry(why)) = sim.halted(2) else { panic!("node 2 ignores the version") };
+        assert!(why.contains(&format!("uses protocol version {}", old + 1)), "{why}");
+        nodes.upgrade(2).await;
+        nodes.cluster.ready().await;
+        assert_eq!(nodes.used(), [old + 1; 3]);
+    });
 }
 
 #[test]
 fn newcomer_with_outdated_build_halts_like_member() {
-    for version in VERSIONS {
-        let sim = Sim::seed(10);
-        sim.run(async {
-            SimCluster::with_config(&sim, 3, version.raise).start().await;
-            sim.sleep(Duration::from_secs(5)).await;
-            let request = JoinRequest {
-                dir: "/data".into(),
-                cluster: ClusterId([9; 16]),
-                contacts: vec!["node-1".into()],
-                address: NodeAddress::new(0, "node-4"),
-                listen: None,
-                services: Vec::new(),
-                format: Format::FIRST,
-            };
-            let env = sim.env(4);
-            let joining = sim.spawn_on(4, async move { join(request, &env, |_| {}).await });
-            match joining.await.unwrap() {
-                Err(JoinError::Open(OpenError::Halt(Halt::UnknownEntry(why)))) => {
-                    assert!(why.contains(version.name), "{why}");
-                }
-                other => panic!("{}: {other:?}", version.name),
+    let sim = Sim::seed(10);
+    sim.run(async {
+        SimCluster::with_config(&sim, 3, raise).start().await;
+        sim.sleep(Duration::from_secs(5)).await;
+        let request = JoinRequest {
+            dir: "/data".into(),
+            cluster: ClusterId([9; 16]),
+            contacts: vec!["node-1".into()],
+            address: NodeAddress::new(0, "node-4"),
+            listen: None,
+            services: Vec::new(),
+        };
+        let env = sim.env(4);
+        let joining = sim.spawn_on(4, async move { join(request, &env, |_| {}).await });
+        match joining.await.unwrap() {
+            Err(JoinError::Open(OpenError::Halt(Halt::UnknownEntry(why)))) => {
+                assert!(why.contains("protocol version"), "{why}");
             }
-        });
-    }
+            other => panic!("{other:?}"),
+        }
+    });
 }

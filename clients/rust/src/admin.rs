@@ -115,9 +115,9 @@ pub struct NodeView {
     pub replaced_by: Option<u64>,
     /// Number of partitions that have a replica on this node.
     pub partitions: u32,
-    /// The latest event format that its build knows. The cluster uses the lowest one of all members. 0: unknown.
-    pub format: u32,
-    /// Likewise, the latest protocol version.
+    /// Its code of each service, with the versions.
+    pub builds: Vec<v1::ServiceBuild>,
+    /// The latest protocol version that its build knows. The cluster uses the lowest one of all members. 0: unknown.
     pub protocol: u32,
     /// Version of its program. Empty if it does not answer.
     pub version: String,
@@ -559,7 +559,7 @@ fn node_view(node: &v1::Node) -> NodeView {
         state: node.state.clone(),
         replaced_by: node.replaced_by,
         partitions: node.partitions,
-        format: node.format,
+        builds: node.builds.clone(),
         protocol: node.protocol,
         peer: node.peer.clone(),
         http: node.http.clone(),

@@ -6,9 +6,11 @@ use crate::{
     pool::{Channel, MAX_ANSWER},
     retry::CallKind,
 };
+use corduroy_contract::{Contract, Storable as _};
 use corduroy_proto::{
     operators::{self as pb, operators_client::OperatorsClient},
     session::{HEADER, Session},
+    v1::{GetStateRequest, SendCommandRequest, aggregates_client::AggregatesClient},
 };
 use std::{
     sync::{Arc, Mutex, MutexGuard, PoisonError},
@@ -75,6 +77,36 @@ impl Services {
     /// Removes the timeout per attempt, for long calls: a retry at another node would not be faster.
     pub fn without_attempt_timeout(&self) -> Self {
         Services { attempt: Duration::MAX, ..self.clone() }
+    }
+
+    /// Sends a command to an aggregate of the service with the contract `C`, and returns the reply.
+    ///
+    /// # Errors
+    /// `Refused`: with the name that the service gives, `malformed`, or `unknown-topic`. Access is denied unless the service has
+    /// declared the command public. See also [`Services`].
+    pub async fn send<C: Contract>(&self, key: &str, command: &C::Command) -> Result<C::Reply, Error> {
+        let command = command.to_stored_checked().map_err(Error::Invalid)?.into();
+        let message = SendCommandRequest { service: C::NAME.into(), key: key.into(), command };
+        let send = |channel, request| async move { aggregates(channel).send_command(request).await };
+        let answer = self.change(FirstNode::LeaderOf(C::NAME, key), message, send).await?;
+        C::Reply::from_answer(&answer.reply).map_err(|why| {
+            Error::UnknownOutcome(format!(
+                "the command was executed, but its reply does not fit the contract of {}: {why}",
+                C::NAME
+            ))
+        })
+    }
+
+    /// Reads the state of an aggregate of the service with the contract `C`. `None`: it does not exist.
+    ///
+    /// # Errors
+    /// [`Error::Invalid`] if the state does not fit the contract. See also [`Services`].
+    pub async fn get<C: Contract>(&self, key: &str) -> Result<Option<C::State>, Error> {
+        let message = GetStateRequest { service: C::NAME.into(), key: key.into() };
+        let get = |channel, request| async move { aggregates(channel).get_state(request).await };
+        let answer = self.read(FirstNode::LeaderOf(C::NAME, key), message, get).await?;
+        let state = answer.state.map(|state| C::State::from_answer(&state)).transpose();
+        state.map_err(|why| Error::Invalid(format!("the state does not fit the contract of {}: {why}", C::NAME)))
     }
 
     /// Calls a method that changes something. `send` makes one attempt, with a client that tonic has generated.
@@ -147,6 +179,10 @@ impl Services {
     fn take_session_token(&self, metadata: &MetadataMap) {
         metadata.get(HEADER).into_iter().for_each(|token| self.session().read(token.as_bytes()));
     }
+}
+
+fn aggregates(channel: Channel) -> AggregatesClient<Channel> {
+    AggregatesClient::new(channel).max_decoding_message_size(MAX_ANSWER)
 }
 
 /// Creates a function that calls a method of `Operators`. It allows large responses, for lists.

@@ -22,11 +22,14 @@ mod copy;
 mod cut;
 mod file;
 mod manifest;
+mod replay;
 mod restore;
 mod serve;
 mod source;
 
 pub use copy::{BackupOptions, BackupSource, BackupSummary, back_up};
+#[doc(hidden)]
+pub use replay::BackupReplay;
 pub use restore::{RestoreRequest, RestoreSummary, restore};
 pub use source::RestoreSource;
 

@@ -237,7 +237,7 @@ impl<D: Disk> ReplicaReader<D> {
         let OfflinePartition { id, purged, .. } = self.replica;
         let node = &self.node;
         let own = purged.map(|purged| node.checkpoints.image(id, purged.index)).transpose();
-        let Some(trimmed) = node.last_trimmed(id, self.options, u64::MAX) else { return own };
+        let Some(trimmed) = node.last_trimmed(id, self.options) else { return own };
         let mut damaged = purged.filter(|_| own.is_err()).map(|purged| purged.index);
         let mut next = purged.map_or(0, |purged| purged.index + 1);
         while next <= trimmed.index {

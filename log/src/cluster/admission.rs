@@ -2,7 +2,7 @@
 //!
 //! The member collects what it knows ([`Facts`]), and [`decide`] decides. Then it appends `NodeJoined` to the cluster
 //! map, which gives the id. The map knows each incarnation once, so a node that asks again gets the same id.
-use super::{Controller, map::Versions};
+use super::Controller;
 use crate::{
     address::NodeAddress,
     error::LogError,
@@ -127,8 +127,7 @@ impl<W: World> Controller<W> {
         let refreshed = self.refresh_map().await;
         refreshed.map_err(|error| refused(Refusal::Unavailable, self.explain_old_map(&error)))?;
         if self.id_of(&newcomer).is_none() {
-            let used = self.map.get().versions;
-            Versions::of(&newcomer).check(used).map_err(|why| refused(Refusal::OutdatedBuild, why))?;
+            self.map.get().check_protocol(newcomer.protocol).map_err(|why| refused(Refusal::OutdatedBuild, why))?;
             let replaces = decide(self.facts(&newcomer).await);
             let replaces = replaces.map_err(|why| refused(Refusal::NotAdmitted, why))?;
             self.add(newcomer.clone(), replaces).await.map_err(undecided)?;

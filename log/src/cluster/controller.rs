@@ -6,11 +6,12 @@
 //!
 //! **Invariant**: only the founders of a Raft group start it, all with the same members. Any other node waits until the
 //! group adds it: if it started one by itself, that would have another first entry with the same log id.
-use super::{CLUSTER_TOPIC, ClusterMap, HostedPartitions, Map, Members, map::Versions};
+use super::{CLUSTER_TOPIC, ClusterMap, HostedPartitions, Map, Members};
 use crate::{
     address::NodeAddress,
     cluster::Appender,
     config::Config,
+    deployment::Deployment,
     error::LogError,
     halt::Halt,
     id::{NodeId, Offset, PartitionId, Term},
@@ -20,7 +21,7 @@ use crate::{
     wal::Identity,
     world::{Disk, World},
 };
-use corduroy_proto::v1::{NodeRegistered, VersionsRaised, cluster_event::Event};
+use corduroy_proto::v1::{NodeRegistered, ProtocolRaised, ServiceBuild, cluster_event::Event};
 use openraft_rt::Select2;
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -59,8 +60,9 @@ pub(crate) struct Controller<W: World> {
     address: NodeAddress,
     /// The services this node runs; empty: all.
     services: Vec<String>,
-    /// What this build can read.
-    versions: Versions,
+    builds: Vec<ServiceBuild>,
+    /// The latest protocol version that this build knows.
+    protocol: u32,
     data: Mutex<DataDir<W>>,
     step: Mutex<&'static str>,
     /// Partitions that cannot be opened until an entry is repaired, each with its name and the reason.
@@ -84,6 +86,7 @@ struct Plan {
     options: FoldOptions,
     /// It is a partition of a service, so it needs a machine.
     is_of_service: bool,
+    deployment: Deployment,
     /// The term from which this node goes on without the other replicas, which are lost.
     forced_term: Option<Term>,
 }
@@ -91,7 +94,6 @@ struct Plan {
 /// What this node needs of a new version of the map.
 struct MapView {
     next: Offset,
-    versions: Versions,
     /// This node has left the cluster.
     is_removed: bool,
     plans: Plans,
@@ -116,7 +118,8 @@ impl<W: World> Controller<W> {
             members,
             address: own.clone(),
             services: config.services.clone(),
-            versions: Versions::new(config.protocol, config.format.0),
+            builds: config.builds.clone(),
+            protocol: config.protocol,
             data: Mutex::new(data),
             step: Mutex::new("starting"),
             damaged: Mutex::default(),
@@ -200,17 +203,18 @@ impl<W: World> Controller<W> {
             founders,
             options: FoldOptions::default(),
             is_of_service: false,
+            deployment: Deployment::default(),
             forced_term: None,
         };
         self.open(PartitionId::CLUSTER, plan, Some(self.map.machine::<W>())).await?;
         self.announce_opened();
         drop(W::spawn(self.clone().register()));
-        drop(W::spawn(self.clone().raise_versions()));
+        drop(W::spawn(self.clone().raise_protocol()));
         let mut seen = None;
         let mut resolved = 0;
         loop {
             let changed = self.map.wait(|map| (seen != Some(map.next)).then(|| self.view(map)));
-            let MapView { next, versions, is_removed, plans } =
+            let MapView { next, is_removed, plans } =
                 match W::select2(pin!(changed), pin!(self.repaired(resolved))).await {
                     Select2::First(view) => view,
                     Select2::Second(()) => self.view(&self.map.get()),
@@ -222,7 +226,7 @@ impl<W: World> Controller<W> {
                 return Err(Halt::removed(self.host.node));
             }
             self.update_members();
-            self.versions.check(versions).map_err(Halt::UnknownEntry)?;
+            self.map.get().check_protocol(self.protocol).map_err(Halt::UnknownEntry)?;
             if self.is_downgraded() {
                 // Wait until the map has this build's registration. A version raised before that may be unknown to this
                 // build.
@@ -239,7 +243,7 @@ impl<W: World> Controller<W> {
 
     fn view(&self, map: &Map) -> MapView {
         let is_removed = map.removed.contains_key(&self.host.node);
-        MapView { next: map.next, versions: map.versions, is_removed, plans: self.plans_of(map) }
+        MapView { next: map.next, is_removed, plans: self.plans_of(map) }
     }
 
     /// The partitions this node should run, except `_cluster/0`.
@@ -253,7 +257,9 @@ impl<W: World> Controller<W> {
                     let options = topic.options();
                     let is_of_service = topic.service.as_ref() == Some(name);
                     let forced_term = partition.forced_term(self.host.node);
-                    let plan = Plan { topic: name.clone(), order, founders, options, is_of_service, forced_term };
+                    let deployment = map.deployments.get(name).cloned().unwrap_or_default();
+                    let plan =
+                        Plan { topic: name.clone(), order, deployment, founders, options, is_of_service, forced_term };
                     plans.insert(PartitionId::new(topic.id, number as u32), plan);
                 }
             }
@@ -276,7 +282,10 @@ impl<W: World> Controller<W> {
             let id = partition.id();
             match plans.get(&id) {
                 _ if id == PartitionId::CLUSTER => {}
-                Some(plan) if self.pending_force(id, plan).is_none() => partition.set_order(&plan.order),
+                Some(plan) if self.pending_force(id, plan).is_none() => {
+                    partition.set_order(&plan.order);
+                    partition.set_deployment(&plan.deployment);
+                }
                 _ => {
                     tracing::info!(partition = %partition.name(), "closing a partition that was deleted, moved away or forced");
                     self.hosted.remove(id);
@@ -290,7 +299,8 @@ impl<W: World> Controller<W> {
         for (id, plan) in plans {
             if self.hosted.partition(id).is_none() && !self.damaged().contains_key(&id) {
                 let name = format!("{}/{}", plan.topic, id.partition());
-                let machine = machines.make(&plan.topic, id);
+                let mut machine = machines.make(&plan.topic, id);
+                machine.iter_mut().for_each(|machine| machine.set_deployment(&plan.deployment));
                 let damage = self.host.wal.damage();
                 let resolved = self.host.wal.damage().resolved();
                 match self.open(id, plan, machine).await {
@@ -363,15 +373,15 @@ impl<W: World> Controller<W> {
         NodeRegistered {
             incarnation: self.data().identity.incarnation.to_vec().into(),
             services: self.services.clone(),
-            format: self.versions.format.0,
-            protocol: self.versions.protocol,
+            builds: self.builds.clone(),
+            protocol: self.protocol,
             ..self.address.to_wire()
         }
     }
 
     /// Whether the map has this node with a later version than this build knows.
     fn is_downgraded(&self) -> bool {
-        self.map.get().nodes.get(&self.host.node).is_some_and(|node| Versions::of(node).exceeds(self.versions))
+        self.map.get().nodes.get(&self.host.node).is_some_and(|node| node.protocol > self.protocol)
     }
 
     fn is_registered(&self, map: &Map) -> bool {
@@ -399,19 +409,19 @@ impl<W: World> Controller<W> {
         }
     }
 
-    /// Raises the cluster's versions when all nodes know later ones. Only the leader of `_cluster/0` does so.
-    async fn raise_versions(self: Arc<Self>) -> Infallible {
+    /// Raises the cluster's protocol version when all nodes know a later one. Only the leader of `_cluster/0` does so.
+    async fn raise_protocol(self: Arc<Self>) -> Infallible {
         loop {
             let later = |map: &Map| {
-                let known = map.common_versions(self.members.active_in(map));
-                known.exceeds(map.versions).then_some(known)
+                let known = map.common_protocol(self.members.active_in(map));
+                (known > map.protocol()).then_some(known)
             };
-            let Versions { protocol, format } = self.map.wait(later).await;
+            let protocol = self.map.wait(later).await;
             let leader = self.hosted.partition(PartitionId::CLUSTER).and_then(|cluster| cluster.info().leader);
             if leader == Some(self.host.node) {
-                match self.propose(Event::VersionsRaised(VersionsRaised { format: format.0, protocol })).await {
-                    Ok(()) => tracing::info!(protocol, %format, "versions raised: all nodes know them"),
-                    Err(error) => tracing::debug!(%error, "raising the versions failed, retrying"),
+                match self.propose(Event::ProtocolRaised(ProtocolRaised { protocol })).await {
+                    Ok(()) => tracing::info!(protocol, "protocol version raised: all nodes know it"),
+                    Err(error) => tracing::debug!(%error, "raising the protocol version failed, retrying"),
                 }
             }
             W::sleep(RETRY_PAUSE).await;

@@ -4,6 +4,7 @@ use crate::{
     access::AccessGrants,
     batch::Batch,
     content::{ContentError, decode_exact},
+    deployment::Deployment,
     halt::Halt,
     id::{NodeId, Offset, PartitionId},
     partition::{CommittedEntry, Machine, MachineImage, Table},
@@ -32,7 +33,6 @@ mod versions;
 
 pub(crate) use plan::{PartitionPlan, TopicPlan};
 pub(crate) use replay::MapReplay;
-pub(crate) use versions::Versions;
 
 /// Why the partitions of a node are being moved away.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -48,8 +48,10 @@ pub(crate) enum Departure {
 pub(crate) struct Map {
     pub nodes: BTreeMap<NodeId, pb::NodeRegistered>,
     pub topics: BTreeMap<String, TopicPlan>,
-    /// What the nodes may write. They never decrease.
-    pub versions: Versions,
+    /// See [`Map::protocol`]. It never decreases.
+    pub raised_protocol: u32,
+    /// The builds of each service.
+    pub deployments: BTreeMap<String, Deployment>,
     pub access: AccessGrants,
     /// Nodes whose partitions are being moved away.
     pub departing: BTreeMap<NodeId, Departure>,
@@ -82,13 +84,7 @@ impl Map {
                 }
             }
             Event::TopicDeleted(deleted) => self.topics.retain(|_, topic| topic.id != deleted.topic_id),
-            Event::VersionsRaised(pb::VersionsRaised { format, protocol }) => {
-                // A node with an older build may have registered after this was proposed, so limit it to what all nodes
-                // know now.
-                let active = self.nodes.keys().copied().filter(|node| self.is_active(*node));
-                let known = self.common_versions(active);
-                self.versions = self.versions.max(Versions::new(protocol, format).min(known));
-            }
+            Event::ProtocolRaised(pb::ProtocolRaised { protocol }) => self.raise_protocol(protocol),
             Event::AccessGranted(granted) => self.access.grant(granted),
             Event::AccessRenewed(renewed) => self.access.renew(renewed),
             Event::AccessChanged(changed) => self.access.change(&changed.name, changed.rules),
@@ -120,6 +116,7 @@ impl Map {
             Event::PartitionForced(forced) => self.force(forced, offset),
             Event::ClusterRestored(restored) => self.restore(restored, offset),
         }
+        self.update_deployments();
     }
 
     /// Replaces all nodes by the first one of a new cluster.
@@ -222,12 +219,6 @@ impl Map {
             plan.founders.clear();
             plan.forced.push(node);
         }
-    }
-
-    /// The latest versions that all of these nodes know, according to their registrations.
-    pub(crate) fn common_versions(&self, nodes: impl IntoIterator<Item = NodeId>) -> Versions {
-        let of = |node| self.nodes.get(&node).map(Versions::of).unwrap_or_default();
-        nodes.into_iter().map(of).reduce(Versions::min).unwrap_or_default()
     }
 
     /// The node with this incarnation: a member, or a node that has left.

@@ -12,7 +12,6 @@ fn request(contact: &str, peer: &str, listen: &str) -> JoinRequest {
         address: NodeAddress::new(0, peer),
         listen: Some(listen.into()),
         services: Vec::new(),
-        format: Format::FIRST,
     }
 }
 

@@ -7,13 +7,13 @@ use crate::{
         waiting_moves,
     },
     error::LogError,
-    id::{Format, NodeId, PartitionId},
+    id::{NodeId, PartitionId},
     peer::MemberList as _,
     world::World,
 };
 use corduroy_proto::{
     Consistency,
-    v1::{NodeLeaves, NodeStays, SourceOffsetRequest, cluster_event::Event},
+    v1::{NodeLeaves, NodeStays, ServiceBuild, SourceOffsetRequest, cluster_event::Event},
 };
 
 /// A node of the cluster.
@@ -25,8 +25,8 @@ pub struct Member {
     pub state: MemberState,
     /// Partitions that have a replica there.
     pub partitions: u32,
-    /// The latest event format that its build knows. [`Log::format`] waits for the lowest one.
-    pub format: Format,
+    /// Its code of each service, with the versions.
+    pub builds: Vec<ServiceBuild>,
     /// The latest protocol version that its build knows. [`Log::protocol`] waits for the lowest one.
     pub protocol: u32,
 }
@@ -65,12 +65,11 @@ impl<W: World> Log<W> {
                 Some(Departure::Leaving) => MemberState::Leaving,
                 Some(Departure::Replaced(successor)) => MemberState::Replaced { by: *successor },
             };
-            let known = map.common_versions([address.id]);
             Member {
                 state,
                 partitions: map.partitions_on(address.id),
-                format: known.format,
-                protocol: known.protocol,
+                builds: map.nodes.get(&address.id).map(|node| node.builds.clone()).unwrap_or_default(),
+                protocol: map.common_protocol([address.id]),
                 address,
             }
         });

@@ -61,13 +61,12 @@ impl<D: Disk> StoppedNode<D> {
         })
     }
 
-    /// The last entry before the start of a partition, according to the entries below `end`. `None`: nothing is trimmed,
-    /// or there is no checkpoint.
-    pub(crate) fn last_trimmed(&self, id: PartitionId, options: FoldOptions, end: u64) -> Option<TrimPoint> {
+    /// The last entry before the start of a partition. A trim counts even if it is not marked as committed: its
+    /// records had expired. `None`: nothing is trimmed, or there is no checkpoint.
+    pub(crate) fn last_trimmed(&self, id: PartitionId, options: FoldOptions) -> Option<TrimPoint> {
         let applied = AppliedState::new(options, None);
         applied.install(&self.checkpoints_of(id).next()?.1, None).ok()?;
-        while applied.next_index() < end
-            && let Ok(entries) = self.wal.entries(id, applied.next_index()..end, READ_BYTES)
+        while let Ok(entries) = self.wal.entries(id, applied.next_index()..u64::MAX, READ_BYTES)
             && !entries.is_empty()
         {
             entries.into_iter().try_for_each(|entry| applied.apply_stored(entry).map(drop)).ok()?;

@@ -6,6 +6,7 @@ use super::{
 };
 use crate::{
     batch::{Batch, BatchError},
+    deployment::Deployment,
     id::{LogId, Offset, PartitionId, Term},
     producer::{KeyDigest, ProducerId, ProducerStamp},
     raft::{ApplyResult, yield_now},
@@ -397,6 +398,20 @@ impl AppliedState {
         if let Some(last) = fold.trim_points.all().iter().rfind(|at| may_delete(needed, at.time, 0, Some(now))) {
             *unneeded_below = (last.index + 1).max(*unneeded_below);
         }
+    }
+
+    pub(crate) fn set_deployment(&self, deployment: &Deployment) {
+        self.state().machine.iter_mut().for_each(|machine| machine.set_deployment(deployment));
+    }
+
+    /// See [`Machine::is_ahead_of_peers`].
+    pub(crate) fn is_ahead_of_peers(&self) -> bool {
+        self.state().machine.as_ref().is_some_and(|machine| machine.is_ahead_of_peers())
+    }
+
+    /// See [`Machine::prefers_replay`].
+    pub(crate) fn prefers_replay(&self, snapshot: &pb::PartitionSnapshot) -> bool {
+        self.state().machine.as_ref().is_some_and(|machine| machine.prefers_replay(&snapshot.machine))
     }
 
     /// Whether the machine reads a topic as a source. `None`: there is no machine.

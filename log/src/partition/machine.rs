@@ -3,6 +3,7 @@ use super::Table;
 use crate::{
     batch::Batch,
     content::ContentError,
+    deployment::Deployment,
     id::{LogId, Offset, PartitionId},
     view::IndexedState,
 };
@@ -67,7 +68,7 @@ pub trait Machine: Send {
     /// Checks whether [`Machine::install`] would accept this state.
     ///
     /// # Errors
-    /// What is wrong with the state. [`ContentError::Unknown`] halts the node.
+    /// What is wrong with the state. Any error but [`ContentError::Invalid`] halts the node.
     fn check(&self, state: &[u8], table: Option<&Table>) -> Result<(), ContentError>;
 
     /// Replaces the state. After an error, the old state is unchanged.
@@ -75,6 +76,20 @@ pub trait Machine: Send {
     /// # Errors
     /// As [`Machine::check`].
     fn install(&mut self, state: &[u8], table: Option<Table>) -> Result<(), ContentError>;
+
+    /// Whether a start should skip this state, which another build has written, and apply the log instead. The base of a purged log
+    /// is installed in any case.
+    fn prefers_replay(&self, _state: &[u8]) -> bool {
+        false
+    }
+
+    /// Takes the builds of its service: before any other call, and after each change of the cluster map.
+    fn set_deployment(&mut self, _deployment: &Deployment) {}
+
+    /// Whether some node could not install a state of this machine. Then purges wait, because a base may be sent to any node.
+    fn is_ahead_of_peers(&self) -> bool {
+        false
+    }
 
     /// Whether the machine may still read an entry up to this Raft index, with [`Partition::effects`](crate::Partition::effects). If not,
     /// the log may purge them once their records are trimmed. The default keeps the whole log.

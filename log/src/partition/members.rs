@@ -1,6 +1,7 @@
 //! The members of a partition's Raft group: who they are, who they should be, and how they change.
 use super::Partition;
 use crate::{
+    deployment::Deployment,
     id::{LogId, NodeId},
     raft::{self, TypeConfig},
     vitals::{GroupMembership, VoterSets},
@@ -21,6 +22,10 @@ impl<W: World> Partition<W> {
     /// The replicas in the order of the plan: the preferred leader first.
     pub(crate) fn order(&self) -> Arc<[NodeId]> {
         self.core.order.lock().expect("no panic while it is locked").clone()
+    }
+
+    pub(crate) fn set_deployment(&self, deployment: &Deployment) {
+        self.core.applied.set_deployment(deployment);
     }
 
     pub(crate) fn set_order(&self, order: &[NodeId]) {

@@ -55,6 +55,9 @@ pub enum RetentionDelay {
     /// A replica that is behind needs them.
     #[error("a replica that is behind is copying the deleted records")]
     Replica,
+    /// Its service has two state versions, and the older one needs the log.
+    #[error("nodes with an older state version need the deleted records: finish the update of the service, or undo it")]
+    Update,
     /// Their log time is ahead of this node's clock by this much, so they do not age yet.
     #[error("its log time is {:#} ahead, because a clock was wrong: a retention by size still works", jiff::SignedDuration::from_secs(.0.as_secs().cast_signed()))]
     Clock(Duration),
@@ -72,6 +75,7 @@ impl RetentionDelay {
             RetentionDelay::Idempotency => "idempotency",
             RetentionDelay::Backup => "backup",
             RetentionDelay::Replica => "replica",
+            RetentionDelay::Update => "update",
             RetentionDelay::Clock(_) => "clock",
             RetentionDelay::Storage(_) => "storage",
         }
@@ -252,6 +256,9 @@ impl<W: World> Partition<W> {
         }
         if may_wait && checkpoints.is_base_held(core.id) {
             return Ok(Some(RetentionDelay::Replica));
+        }
+        if !rules.is_low && core.applied.is_ahead_of_peers() {
+            return Ok(Some(RetentionDelay::Update));
         }
         let limit = backup.filter(|_| may_wait).unwrap_or(u64::MAX);
         let start = core.applied.start();

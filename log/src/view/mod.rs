@@ -142,6 +142,12 @@ impl ViewInput<'_> {
         self.key_index
     }
 
+    /// The effects of a command batch, even of a rejected one.
+    #[doc(hidden)]
+    pub fn effects(&self) -> bytes::Bytes {
+        self.batch.effects()
+    }
+
     /// Index of the batch in the Raft log.
     pub fn index(&self) -> u64 {
         self.index

@@ -76,7 +76,7 @@ impl View for States {
     }
 
     fn apply(&self, input: &ViewInput<'_>, change: &mut Change<'_>) -> Result<(), StoreError> {
-        let Some(state) = input.state.filter(|_| input.added() > 0) else { return Ok(()) };
+        let Some(state) = input.state else { return Ok(()) };
         let mut keys = state.changed_keys(input);
         // The state already has the effects of all entries that this step processes, so each key is indexed once.
         keys.retain(|key| change.mark_indexed(key));

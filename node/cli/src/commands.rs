@@ -5,8 +5,8 @@
 use crate::{
     App, access, append, audit, backup,
     cli::{Failure, Format, Requests, with_common_rules},
-    cluster_key, console_link, cursors, dead_letters, dump, exit, inspect, members, node, read, restore, status,
-    timers, topics, up,
+    cluster_key, console_link, cursors, dead_letters, dump, exit, inspect, members, node, read, rehearse, restore,
+    status, timers, topics, up,
 };
 #[cfg(feature = "shell")]
 use crate::{completions, man};
@@ -73,6 +73,7 @@ pub(crate) fn builtin() -> Vec<Subcommand> {
         Subcommand::new(CLUSTER, "members", |args, _, format| members::run(&args, format)),
         Subcommand::new(CLUSTER, "backup", |args, _, format| backup::run(&args, format)),
         Subcommand::new(CLUSTER, "restore", |args, _, format| restore::run(&args, format)),
+        Subcommand::new(CLUSTER, "rehearse", |args, app, format| rehearse::run(&args, app, format)),
         Subcommand::new(CLUSTER, "console", |args, _, format| console_link::run(&args, format)),
         Subcommand::new(CLUSTER, "cluster", |args, _, format| cluster_key::run(&args, format)),
         Subcommand::new(CLUSTER, "access", |args, _, format| access::run(&args, format)),

@@ -52,6 +52,7 @@ mod members;
 mod new;
 mod node;
 mod read;
+mod rehearse;
 mod restore;
 mod status;
 mod timers;

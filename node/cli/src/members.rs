@@ -24,7 +24,7 @@ Examples:
   corduroy status --wait                     wait until no partition moves
 
 JSON: {\"nodes\":[{\"id\",\"state\",\"replacedBy\",\"partitions\",\"peer\",\"http\",\"grpc\",\"pid\",\"ready\", \
-\"disk\":{\"space\",\"freeBytes\",\"totalBytes\"},\"leads\",\"version\",\"format\",\"protocol\"}], \
+\"disk\":{\"space\",\"freeBytes\",\"totalBytes\"},\"leads\",\"version\",\"builds\":[{\"service\",\"stateVersion\",\"eventFormat\"}],\"protocol\"}], \
 \"pendingMoves\", \"moves\":[{\"topic\",\"partition\",\"from\",\"to\",\"copied\",\"entries\",\"sinceMillis\",\"waitsFor\"}]}. \
 pid, replacedBy, disk and waitsFor may be null. state is active, leaving or replaced. from and to are the old and the new replicas. \
 copied counts the entries that the slowest new replica has.")]
@@ -121,7 +121,8 @@ fn to_json(cluster: &ClusterStatus) -> Value {
         let mut member = json!(Member::from(node));
         member["leads"] = leads(cluster, node).into();
         member["version"] = node.version.clone().into();
-        member["format"] = node.format.into();
+        let builds = node.builds.iter().map(|build| json!({ "service": build.service, "stateVersion": build.state_version, "eventFormat": build.event_format }));
+        member["builds"] = builds.collect();
         member["protocol"] = node.protocol.into();
         member
     };
@@ -155,7 +156,7 @@ fn to_text(cluster: &ClusterStatus) -> String {
     text
 }
 
-/// Which nodes run which version, and for which ones a new format or protocol waits. `None`: all run the same build.
+/// Which nodes run which version, and for which ones a new version waits. `None`: all run the same build.
 fn describe_upgrade(cluster: &ClusterStatus) -> Option<String> {
     let nodes = || cluster.nodes.iter().filter(|node| node.replaced_by.is_none());
     let list = |is_listed: &dyn Fn(&NodeView) -> bool| {
@@ -164,13 +165,19 @@ fn describe_upgrade(cluster: &ClusterStatus) -> Option<String> {
     let versions: BTreeSet<&str> = nodes().map(|node| &*node.version).filter(|version| !version.is_empty()).collect();
     let runs = |version: &&str| format!("version {version}: {}", list(&|node| node.version == *version));
     let mut lines: Vec<String> = versions.iter().filter(|_| versions.len() > 1).map(runs).collect();
-    let waits = |what: &str, known: fn(&NodeView) -> u32| {
+    let waits = |what: &str, known: &dyn Fn(&NodeView) -> u32| {
         let latest = nodes().map(known).max().unwrap_or_default();
         let older = list(&|node| (1..latest).contains(&known(node)));
         (!older.is_empty()).then(|| format!("{what} {latest} waits for an upgrade of {older}"))
     };
-    lines.extend(waits("event format", |node| node.format));
-    lines.extend(waits("protocol version", |node| node.protocol));
+    let services: BTreeSet<_> = nodes().flat_map(|node| &node.builds).map(|build| &build.service).collect();
+    for service in services {
+        let build =
+            |node: &NodeView| node.builds.iter().find(|build| build.service == *service).cloned().unwrap_or_default();
+        lines.extend(waits(&format!("{service}: state version"), &|node| build(node).state_version));
+        lines.extend(waits(&format!("{service}: event format"), &|node| build(node).event_format));
+    }
+    lines.extend(waits("protocol version", &|node| node.protocol));
     (!lines.is_empty()).then(|| lines.join("\n"))
 }
 
@@ -312,10 +319,15 @@ order/1    3     5   0 %     12s, waits: node 5 does not answer";
             cluster.nodes.iter_mut().zip([("0.2.0", 2), ("0.1.0", 1), ("", 1), ("0.2.0", 2)])
         {
             node.version = version.into();
-            node.format = format;
+            node.builds = vec![corduroy_log::ServiceBuild {
+                service: "seats".into(),
+                id: 0,
+                state_version: 1,
+                event_format: format,
+            }];
             node.protocol = format + 3;
         }
-        let expected = "version 0.1.0: node 2\nversion 0.2.0: node 1, node 5\nevent format 2 waits for an upgrade of node 2\n\
+        let expected = "version 0.1.0: node 2\nversion 0.2.0: node 1, node 5\nseats: event format 2 waits for an upgrade of node 2\n\
              protocol version 5 waits for an upgrade of node 2";
         assert!(to_text(&cluster).contains(expected), "{}", to_text(&cluster));
     }
@@ -327,7 +339,7 @@ order/1    3     5   0 %     12s, waits: node 5 does not answer";
             json["nodes"][2],
             json!({
                 "id": 3, "pid": null, "ready": false, "state": "replaced", "replacedBy": 5, "partitions": 9,
-                "leads": 0, "disk": null, "peer": "127.0.0.1:7103", "http": "", "grpc": "", "version": "", "format": 0,
+                "leads": 0, "disk": null, "peer": "127.0.0.1:7103", "http": "", "grpc": "", "version": "", "builds": [],
                 "protocol": 0,
             })
         );

@@ -22,6 +22,8 @@ use corduroy_log::{
 };
 use corduroy_proto::runtime::{self as pb, query_call};
 use futures::future::try_join_all;
+use prost::Message as _;
+use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 /// A page ends after this many bytes of states.
 const PAGE_BYTES: usize = 16 << 20;
@@ -32,7 +34,8 @@ fn view_keys<S: Service>(key: &str, state: &S::State) -> Vec<Vec<u8>> {
 
 impl<S: Service, M: Send> IndexedState for Replica<S, M> {
     fn version(&self) -> u32 {
-        S::INDEX
+        // Another state version may have other entries, too.
+        xxh3_64_with_seed(&S::INDEX.to_le_bytes(), S::STATE_VERSION.into()) as u32
     }
 
     fn bytes(&self) -> u64 {
@@ -40,10 +43,15 @@ impl<S: Service, M: Send> IndexedState for Replica<S, M> {
     }
 
     fn changed_keys(&self, input: &ViewInput<'_>) -> Vec<Vec<u8>> {
+        if input.added() == 0 {
+            // Aggregates that a copy deletes keep their entries, which queries leave out.
+            let copy = pb::Effects::decode(input.effects()).ok().and_then(|effects| effects.copy);
+            return copy.unwrap_or_default().aggregates.into_iter().map(|row| row.key.into_bytes()).collect();
+        }
         // A batch that does not decode has not changed the state, either.
         let records = input.records().unwrap_or_default().into_iter();
         let changed = records.filter_map(|record| {
-            let event = S::Event::from_stored(&record.value).ok()?;
+            let event = S::read_event(&record.value).ok()?;
             let key = record.key.unwrap_or_default();
             let concerned = S::concerns(std::str::from_utf8(&key).ok()?, &event);
             Some(concerned.into_iter().map(|key| key.as_bytes().to_vec()).collect::<Vec<_>>())
@@ -107,7 +115,7 @@ pub(crate) fn answer<S: Service, M: Send>(replica: &Replica<S, M>, limit: usize,
 
 fn decoded<S: Service>(aggregates: Vec<pb::StoredAggregate>) -> Result<Vec<(String, S::State)>, LogError> {
     let decode =
-        |found: pb::StoredAggregate| Ok((found.key, S::State::from_stored(&found.state).map_err(decode_error)?));
+        |found: pb::StoredAggregate| Ok((found.key, S::State::from_answer(&found.state).map_err(decode_error)?));
     aggregates.into_iter().map(decode).collect()
 }
 

@@ -89,7 +89,6 @@ pub(crate) async fn open_ports(config: &mut NodeConfig, site: &site::Site) -> Re
         address: address.clone(),
         listen: log.listen.clone(),
         services: log.services.clone(),
-        format: log.format,
     };
     let waiting = |why: &str| {
         tracing::warn!("waiting: {why}");

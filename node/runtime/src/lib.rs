@@ -118,6 +118,7 @@ pub use observe::Gauge;
 /// The types of [`protobuf!`](service::protobuf) implement [`Message`](prost::Message) of this version.
 pub use prost;
 pub use registry::Registry;
+pub use replica::rehearsal::RehearsalResult;
 /// The bodies of a [`Route`](http::Route) implement [`JsonSchema`](schemars::JsonSchema) of this version.
 pub use schemars;
 pub use start_error::StartError;

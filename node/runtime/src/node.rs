@@ -21,7 +21,7 @@ use crate::{
     tasks,
 };
 use axum::Router;
-use corduroy_log::{Env, Format, Halt, Log, NodeId, OpenError};
+use corduroy_log::{Env, Halt, Log, NodeId, OpenError};
 use futures::future::BoxFuture;
 use std::{
     fmt, mem::ManuallyDrop, ops::RangeInclusive, panic::resume_unwind, sync::Arc, thread::available_parallelism,
@@ -110,14 +110,6 @@ impl Builder {
     /// becomes a dead letter (`expired`), which can be redriven. Default: no maximum.
     pub fn max_age(mut self, service: &'static str, max_age: Duration) -> Self {
         self.services = self.services.max_age(service, max_age);
-        self
-    }
-
-    /// Sets the latest format of events that the services of this build know
-    /// ([`Decide::format`](crate::service::Decide::format)). Default: 1. A node with an earlier format than the cluster
-    /// uses stops.
-    pub fn format(mut self, format: Format) -> Self {
-        self.services = self.services.format(format);
         self
     }
 

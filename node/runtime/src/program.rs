@@ -1,5 +1,10 @@
-//! The name of the program that this process runs. Hints, help and page titles use it.
-use std::sync::OnceLock;
+//! The program that this process runs: its name, for hints, help and page titles, and the id of its build.
+use std::{
+    fs::File,
+    io::{self, Read as _},
+    sync::{LazyLock, OnceLock},
+};
+use xxhash_rust::xxh3::xxh3_64;
 
 const DEFAULT: &str = "corduroy";
 
@@ -18,4 +23,27 @@ pub fn name() -> &'static str {
 /// Puts the name of the program into the commands that a message suggests, such as `` `corduroy status` ``.
 pub fn in_hints(message: &str) -> String {
     message.replace(&format!("`{DEFAULT} "), &format!("`{} ", name()))
+}
+
+/// A hash of the executable. 0: it cannot be read.
+pub(crate) fn build_id() -> u64 {
+    static ID: LazyLock<u64> = LazyLock::new(|| {
+        let warn =
+            |error: &io::Error| tracing::warn!(%error, "cannot read the executable, so builds cannot be told apart");
+        hash_executable().inspect_err(warn).unwrap_or_default()
+    });
+    *ID
+}
+
+fn hash_executable() -> io::Result<u64> {
+    /// Type and owner of the ELF note in which the linker has put a hash of the whole file.
+    const BUILD_ID_NOTE: &[u8] = b"\x03\0\0\0GNU\0";
+    // The first one works even if the file was replaced meanwhile.
+    let mut file = File::open("/proc/self/exe").or_else(|_| File::open(std::env::current_exe()?))?;
+    let mut bytes = vec![0; 4096];
+    file.read_exact(&mut bytes)?;
+    if !bytes.windows(BUILD_ID_NOTE.len()).any(|bytes| bytes == BUILD_ID_NOTE) {
+        file.read_to_end(&mut bytes)?;
+    }
+    Ok(xxh3_64(&bytes))
 }

@@ -210,7 +210,7 @@ async fn follow<P: Projection>(
             let mut events = Vec::new();
             for record in records {
                 let source = SourceCause { topic: topic.into(), partition, offset: record.offset, time: record.time.0 };
-                let event = Received::decode(&source, &content_of(record));
+                let event = Received::decode(P::Source::read_event, &source, &content_of(record));
                 events.push(event.map_err(|error| format!("{topic}/{partition} at {}: {error}", record.offset))?);
                 position.offsets[partition as usize] = record.offset + 1;
             }

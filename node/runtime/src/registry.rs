@@ -6,17 +6,20 @@ use crate::{
         loops::{LoopMonitor, LoopStatus},
         time::TimeFloor,
     },
-    replica::Observer,
+    replica::{Observer, rehearsal::RehearsalResult},
     server::{AnyHost, DeadLetters, ServiceHost, answer_call},
     service::{Decoder, Effect, EffectFunction, EffectFunctions, EffectResult, Job, Service},
 };
 use corduroy_log::{
-    Calls, Config, Format, Log, LogError, MachineFactory, NewTopic, check_name,
+    Calls, Config, Env, Log, LogError, MachineFactory, NewTopic,
+    backup::{BackupError, BackupReplay, Progress},
+    check_name,
     world::{RealWorld, World},
 };
 use std::{
     collections::BTreeMap,
     fmt,
+    path::Path,
     sync::{Arc, OnceLock},
     time::Duration,
 };
@@ -40,7 +43,6 @@ pub struct Registry<W: World = RealWorld> {
     pub(crate) time_floor: Option<TimeFloor>,
     pub(crate) config: ServiceConfig,
     pub(crate) max_ages: BTreeMap<&'static str, Duration>,
-    format: Format,
     pub(super) loops: LoopMonitor<W>,
     /// Names of the services that this node runs.
     enabled: Arc<OnceLock<Vec<&'static str>>>,
@@ -57,7 +59,6 @@ impl<W: World> Clone for Registry<W> {
             time_floor: self.time_floor.clone(),
             config: self.config.clone(),
             max_ages: self.max_ages.clone(),
-            format: self.format,
             loops: self.loops.clone(),
             enabled: self.enabled.clone(),
             log: self.log.clone(),
@@ -75,7 +76,6 @@ impl<W: World> Default for Registry<W> {
             time_floor: None,
             config: ServiceConfig::default(),
             max_ages: BTreeMap::new(),
-            format: Format::FIRST,
             loops: LoopMonitor::default(),
             enabled: Arc::default(),
             log: Arc::default(),
@@ -99,13 +99,6 @@ impl<W: World> Registry<W> {
     /// Sets the maximum age of events that a service reads: see [`Builder::max_age`](crate::Builder::max_age).
     pub fn max_age(mut self, service: &'static str, max_age: Duration) -> Self {
         self.max_ages.insert(service, max_age);
-        self
-    }
-
-    /// Sets the latest format of events that the services of this build know
-    /// ([`Decide::format`](crate::service::Decide::format)).
-    pub fn format(mut self, format: Format) -> Self {
-        self.format = format;
         self
     }
 
@@ -152,8 +145,17 @@ impl<W: World> Registry<W> {
     /// Adds the same services, effects and settings to a simulated node.
     #[cfg(feature = "testing")]
     pub(crate) fn add_to(&self, registry: crate::testing::SimRegistry) -> crate::testing::SimRegistry {
-        let Registry { effects, duplicate, max_ages, format, .. } = self.clone();
-        self.hosts().fold(Registry { effects, duplicate, max_ages, format, ..registry }, |all, host| host.add_to(all))
+        let Registry { effects, duplicate, max_ages, .. } = self.clone();
+        self.hosts().fold(Registry { effects, duplicate, max_ages, ..registry }, |all, host| host.add_to(all))
+    }
+
+    /// Puts these services in the place of those with the same names on a simulated node.
+    #[cfg(feature = "testing")]
+    pub(crate) fn replace_in(&self, registry: crate::testing::SimRegistry) -> crate::testing::SimRegistry {
+        self.hosts().fold(registry, |mut all, host| {
+            all.hosts.remove(host.name());
+            host.add_to(all)
+        })
     }
 
     /// Checks what does not depend on the configuration.
@@ -280,7 +282,6 @@ impl<W: World> Registry<W> {
     /// invalid name, source or number of partitions. [`Registry::max_age`] is set for a service that reads no events.
     pub fn install(&self, config: &mut Config) -> Result<(), ConfigError> {
         self.check(config)?;
-        config.format = self.format;
         if self.hosts.is_empty() {
             return Ok(());
         }
@@ -293,6 +294,7 @@ impl<W: World> Registry<W> {
         if self.enabled.set(enabled.keys().copied().collect()).is_err() {
             unreachable!("a registry is used for one start of a node");
         }
+        config.builds = enabled.values().map(|host| host.build()).collect();
         if !enabled.is_empty() {
             let keep = self.config.keep;
             let observer = self.observer.clone();
@@ -314,6 +316,34 @@ impl<W: World> Registry<W> {
             host.clone().start(log.clone(), Arc::new(Services::new(self)));
             drop(W::spawn(create_topic(log.clone(), host.name(), host.partitions())));
         }
+    }
+}
+
+impl Registry {
+    /// Applies the logs of a backup to these services, as a new node would, and compares the states with the hashes in the logs.
+    /// It calls neither `decide` nor effects. The state of one partition at a time is in memory. Blocks its thread.
+    ///
+    /// # Errors
+    /// The backup is damaged, or has none of these services.
+    pub async fn rehearse(&self, dir: &Path, progress: Progress<'_>) -> Result<Vec<RehearsalResult>, BackupError> {
+        let scratch = tempfile::tempdir()
+            .map_err(|error| BackupError::Refused(format!("cannot create a temporary directory: {error}")))?;
+        let backup = BackupReplay::open(&Env::real().disk, dir, scratch.path())?;
+        let mut results = Vec::new();
+        for (service, id) in backup.partitions() {
+            if let Some(host) = self.host(service) {
+                results.push(host.rehearsal(id.partition()).run(&backup, (service, id), progress).await?);
+            }
+        }
+        if results.is_empty() {
+            let mut found: Vec<_> = backup.partitions().map(|(service, _)| service).collect();
+            found.dedup();
+            return Err(BackupError::Refused(format!(
+                "nothing to rehearse: the backup has the services {found:?}, and this program {:?}",
+                self.names()
+            )));
+        }
+        Ok(results)
     }
 }
 

@@ -60,7 +60,7 @@ async fn recent_changes<S: Service>(call: &Call, partition: u32) -> Result<Vec<C
     let mut changes = Vec::new();
     for record in records {
         let key = String::from_utf8_lossy(record.key.as_deref().unwrap_or_default());
-        let Ok(event) = S::Event::from_stored(&record.value) else { continue };
+        let Ok(event) = S::read_event(&record.value) else { continue };
         let time = record.time.0;
         let offset = record.offset;
         let keys = S::concerns(&key, &event).into_iter();

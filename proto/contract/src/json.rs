@@ -218,3 +218,11 @@ list!(SerializeTupleVariant: serialize_field() => value);
 list!(SerializeMap: serialize_key() => key, serialize_value() => value);
 list!(SerializeStruct: serialize_field(name) => field);
 list!(SerializeStructVariant: serialize_field(name) => field);
+
+/// An object with the fields of two others. If both have a field, that of `upper` counts.
+pub(crate) fn merge(lower: &[u8], upper: &[u8]) -> Option<Vec<u8>> {
+    let fields = |bytes| serde_json::from_slice::<serde_json::Map<_, _>>(bytes).ok();
+    let mut all = fields(lower)?;
+    all.extend(fields(upper)?);
+    serde_json::to_vec(&all).ok()
+}

@@ -1,5 +1,5 @@
 //! The *contract* of a Corduroy service: its name and the types of its messages, without its rules. It is all that
-//! another service needs to read its events.
+//! another service or a client needs to read its events and states, and to send it commands.
 //!
 //! ```
 //! use serde::{Deserialize, Serialize};
@@ -43,33 +43,55 @@ pub trait Contract: 'static {
     type State: Storable + Serialize + Default;
     /// The answer to a command.
     type Reply: Storable + Default;
+
+    /// Decodes an event, which may have an earlier form: see `upcast` in [`contract!`].
+    ///
+    /// # Errors
+    /// As [`Storable::from_stored`].
+    fn read_event(bytes: &[u8]) -> Result<Self::Event, String> {
+        Self::Event::from_stored(bytes)
+    }
 }
 
 /// Implements [`Contract`] for a type. Without `reply`, the reply has the type of the state.
 ///
+/// `upcast`, which comes last, is a function from an earlier type of the events to the current one. It gets the stored
+/// events that do not decode as the current type.
+///
 /// `contract!(Rules = Doors)` gives the type `Rules` the contract `Doors` of another crate.
 #[macro_export]
 macro_rules! contract {
-    ($service:ty { name: $name:expr, command: $command:ty, event: $event:ty, state: $state:ty $(,)? }) => {
-        $crate::contract!($service { name: $name, command: $command, event: $event, state: $state, reply: $state });
+    ($service:ty { name: $name:expr, command: $command:ty, event: $event:ty, state: $state:ty $(, upcast: $upcast:expr)? $(,)? }) => {
+        $crate::contract!($service { name: $name, command: $command, event: $event, state: $state, reply: $state $(, upcast: $upcast)? });
     };
-    ($service:ty { name: $name:expr, command: $command:ty, event: $event:ty, state: $state:ty, reply: $reply:ty $(,)? }) => {
+    ($service:ty {
+        name: $name:expr, command: $command:ty, event: $event:ty, state: $state:ty, reply: $reply:ty $(, upcast: $upcast:expr)? $(,)?
+    }) => {
         impl $crate::Contract for $service {
             const NAME: &'static str = $name;
             type Command = $command;
             type Event = $event;
             type State = $state;
             type Reply = $reply;
+
+            $(fn read_event(bytes: &[u8]) -> ::std::result::Result<$event, String> {
+                let earlier = |why| $crate::Storable::from_stored(bytes).map($upcast).map_err(|_| why);
+                <$event as $crate::Storable>::from_stored(bytes).or_else(earlier)
+            })?
         }
     };
     ($service:ty = $contract:ty) => {
-        $crate::contract!($service {
-            name: <$contract as $crate::Contract>::NAME,
-            command: <$contract as $crate::Contract>::Command,
-            event: <$contract as $crate::Contract>::Event,
-            state: <$contract as $crate::Contract>::State,
-            reply: <$contract as $crate::Contract>::Reply,
-        });
+        impl $crate::Contract for $service {
+            const NAME: &'static str = <$contract as $crate::Contract>::NAME;
+            type Command = <$contract as $crate::Contract>::Command;
+            type Event = <$contract as $crate::Contract>::Event;
+            type State = <$contract as $crate::Contract>::State;
+            type Reply = <$contract as $crate::Contract>::Reply;
+
+            fn read_event(bytes: &[u8]) -> ::std::result::Result<Self::Event, String> {
+                <$contract as $crate::Contract>::read_event(bytes)
+            }
+        }
     };
 }
 
@@ -93,6 +115,19 @@ pub trait Storable: Clone + Debug + Send + Sync + 'static {
     /// # Errors
     /// The bytes are no value of this type. The text names the field.
     fn from_stored(bytes: &[u8]) -> Result<Self, String>;
+
+    /// Decodes a state or a reply from a node that may run an older build. Missing fields of a struct get their values from
+    /// [`Default`]. Nested structs need `#[serde(default)]` for that.
+    ///
+    /// # Errors
+    /// As [`Storable::from_stored`].
+    fn from_answer(bytes: &[u8]) -> Result<Self, String>
+    where
+        Self: Default,
+    {
+        let completed = || Self::from_stored(&json::merge(&Self::default().to_stored().ok()?, bytes)?).ok();
+        Self::from_stored(bytes).or_else(|why| completed().ok_or(why))
+    }
 
     /// Encodes a value, and checks that it can be read again.
     ///

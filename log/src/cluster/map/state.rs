@@ -1,5 +1,6 @@
 //! The map in the checkpoints of `_cluster/0`. It must restore everything that later events depend on.
-use super::{Departure, Map, TopicPlan, Versions};
+use super::{Departure, Map, TopicPlan};
+use crate::deployment::Deployment;
 use corduroy_proto::{Timestamp, v1 as pb};
 
 impl From<&Map> for pb::ClusterState {
@@ -15,12 +16,15 @@ impl From<&Map> for pb::ClusterState {
             let incarnation = map.removed_incarnations.get(id).cloned().unwrap_or_default();
             pb::RemovedNode { id: *id, time: time.0, incarnation }
         });
+        let services = map.deployments.clone().into_iter().map(|(service, Deployment { builds, state_changes })| {
+            pb::ServiceHistory { service, builds, state_changes }
+        });
         pb::ClusterState {
             nodes: map.nodes.values().cloned().collect(),
             topics: map.topics.iter().map(|(name, topic)| topic.state(name)).collect(),
             next_offset: map.next,
-            format: map.versions.format.0,
-            protocol: map.versions.protocol,
+            services: services.collect(),
+            protocol: map.raised_protocol,
             access: map.access.all().into_iter().map(Into::into).collect(),
             departing: departing.collect(),
             removed: removed.collect(),
@@ -35,13 +39,16 @@ impl From<pb::ClusterState> for Map {
         let mut map = Map {
             nodes: state.nodes.into_iter().map(|node| (node.id, node)).collect(),
             topics: state.topics.into_iter().filter_map(TopicPlan::restore).collect(),
-            versions: Versions::new(state.protocol, state.format),
+            raised_protocol: state.protocol,
             joined: state.joined.into_iter().collect(),
             restores: state.restores,
             next: state.next_offset,
             ..Map::default()
         };
         state.access.into_iter().for_each(|granted| map.access.grant(granted));
+        for pb::ServiceHistory { service, builds, state_changes } in state.services {
+            map.deployments.insert(service, Deployment { builds, state_changes });
+        }
         for pb::DepartingNode { id, replaced_by } in state.departing {
             let departure = if replaced_by == 0 { Departure::Leaving } else { Departure::Replaced(replaced_by) };
             map.departing.insert(id, departure);

@@ -53,33 +53,52 @@ fn registered_incarnation_is_kept_but_address_may_change() {
     assert_eq!(map.nodes[&1].peer, "c:1");
 }
 
-fn knows(id: NodeId, protocol: u32, format: u32) -> Event {
-    Event::NodeRegistered(pb::NodeRegistered { id, protocol, format, ..Default::default() })
+const FIRST: u32 = versions::FIRST_PROTOCOL;
+
+fn knows(id: NodeId, protocol: u32) -> Event {
+    Event::NodeRegistered(pb::NodeRegistered { id, protocol, ..Default::default() })
 }
 
-fn raised(protocol: u32, format: u32) -> Event {
-    Event::VersionsRaised(pb::VersionsRaised { protocol, format })
+fn raised(protocol: u32) -> Event {
+    Event::ProtocolRaised(pb::ProtocolRaised { protocol })
 }
 
 #[test]
-fn versions_rise_with_slowest_node_and_never_fall() {
-    let first = Versions::default();
+fn protocol_rises_with_slowest_node_and_never_falls() {
     let mut map = Map::default();
-    assert_eq!(map.common_versions([1, 2]), first, "no node is registered");
-    map.apply(0, knows(1, 7, 2));
-    assert_eq!(map.common_versions([1, 2]), first, "node 2 is not registered");
-    map.apply(1, knows(2, 0, 0));
-    assert_eq!(map.common_versions([1, 2]), first, "node 2 is a placeholder");
-    map.apply(2, knows(2, 6, 3));
-    assert_eq!((map.common_versions([1, 2]), map.versions), (Versions::new(6, 2), first));
-    for (event, protocol, format) in
-        [(raised(5, 0), 5, 1), (raised(0, 2), 5, 2), (raised(9, 9), 6, 2), (raised(4, 1), 6, 2)]
-    {
-        map.apply(map.next, event);
-        assert_eq!(map.versions, Versions::new(protocol, format), "limited to what all nodes know, and never lowered");
+    assert_eq!(map.common_protocol([1, 2]), FIRST, "no node is registered");
+    map.apply(0, knows(1, FIRST + 3));
+    assert_eq!(map.common_protocol([1, 2]), FIRST, "node 2 is not registered");
+    map.apply(1, knows(2, 0));
+    assert_eq!(map.common_protocol([1, 2]), FIRST, "node 2 is a placeholder");
+    map.apply(2, knows(2, FIRST + 2));
+    assert_eq!((map.common_protocol([1, 2]), map.protocol()), (FIRST + 2, FIRST));
+    for (asked, expected) in [(1, 1), (5, 2), (0, 2)] {
+        map.apply(map.next, raised(FIRST + asked));
+        assert_eq!(map.protocol(), FIRST + expected, "limited to what all nodes know, and never lowered");
     }
-    map.apply(map.next, knows(2, 4, 1));
-    assert_eq!((map.common_versions([1, 2]), map.versions), (first, Versions::new(6, 2)));
+    map.apply(map.next, knows(2, FIRST));
+    assert_eq!((map.common_protocol([1, 2]), map.protocol()), (FIRST, FIRST + 2));
+}
+
+#[test]
+fn build_is_a_canary_until_the_one_before_it_is_gone() {
+    let build = |id, state_version| pb::ServiceBuild { service: "seats".into(), id, state_version, event_format: 1 };
+    let mut map = Map::default();
+    for (id, build, is_canary, state_changes) in [
+        (2, build(7, 1), false, 0),
+        (1, build(8, 1), true, 0),
+        (2, build(8, 1), false, 0),
+        (1, build(7, 1), true, 0),
+        (1, build(9, 2), false, 1),
+        (2, build(9, 2), false, 1),
+    ] {
+        let builds = vec![build.clone()];
+        map.apply(map.next, Event::NodeRegistered(pb::NodeRegistered { id, builds, ..Default::default() }));
+        let seats = &map.deployments["seats"];
+        assert_eq!((seats.is_canary(&build), seats.state_changes), (is_canary, state_changes), "{seats:?}");
+        assert_eq!(Map::from(pb::ClusterState::from(&map)), map);
+    }
 }
 
 fn joined(incarnation: &'static str, replaces: NodeId) -> Event {
@@ -223,13 +242,13 @@ fn replication_of_topic_is_altered() {
 #[test]
 fn replaced_node_does_not_hold_back_versions() {
     let newcomer =
-        pb::NodeRegistered { incarnation: Bytes::from_static(b"four"), protocol: 8, format: 3, ..Default::default() };
+        pb::NodeRegistered { incarnation: Bytes::from_static(b"four"), protocol: FIRST + 2, ..Default::default() };
     let joined = Event::NodeJoined(pb::NodeJoined { node: Some(newcomer), replaces: 1, least_id: 0 });
     let mut map = Map::default();
-    for event in [knows(1, 5, 2), joined, raised(6, 3)] {
+    for event in [knows(1, FIRST), joined, raised(FIRST + 1)] {
         map.apply(map.next, event);
     }
-    assert_eq!(map.versions, Versions::new(6, 3));
+    assert_eq!(map.protocol(), FIRST + 1);
 }
 
 #[test]
@@ -300,12 +319,12 @@ proptest! {
 #[test]
 fn map_snapshot_keeps_versions() {
     let map = Arc::new(ClusterMap::default());
-    map.get().apply(0, knows(1, 7, 4));
-    map.get().apply(1, raised(7, 4));
+    map.get().apply(0, knows(1, FIRST + 1));
+    map.get().apply(1, raised(FIRST + 1));
     let state = (map.machine::<crate::world::RealWorld>().freeze().rest)();
     let restored = Arc::new(ClusterMap::default());
     restored.machine::<crate::world::RealWorld>().install(&state, None).unwrap();
-    assert_eq!(restored.get().versions, Versions::new(7, 4));
+    assert_eq!(restored.get().protocol(), FIRST + 1);
 }
 
 #[test]

@@ -1,69 +1,53 @@
-//! The versions that new kinds of entries wait for.
+//! The versions of the nodes: of the log's protocol, and of each service.
 //!
 //! ```text
-//!   each node registers what its build can read ──▶ the leader of `_cluster/0` raises the cluster's versions to the
-//!   lowest of all nodes ──▶ nodes may write what is new in them, and a build that does not know them halts
+//!   each node registers what its build can read ──▶ the leader of `_cluster/0` raises the cluster's protocol to the
+//!   lowest of all nodes ──▶ nodes may write what is new in it, and a build that does not know it halts
 //! ```
-use crate::id::Format;
-use corduroy_proto::v1::NodeRegistered;
+use super::Map;
+use crate::id::NodeId;
+use corduroy_proto::v1::ServiceBuild;
+use std::collections::BTreeMap;
 
-/// What a build can read, or what the nodes of a cluster may write.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Versions {
-    /// Of the log itself: its entries, its snapshots, and the rules by which it applies entries.
-    pub protocol: u32,
-    /// Of the events of services.
-    pub format: Format,
-}
+/// What every cluster begins with. It must be equal in all builds, because maps depend on it.
+pub(super) const FIRST_PROTOCOL: u32 = 9;
 
-impl Versions {
-    /// What every cluster begins with. It must be equal in all builds, because maps depend on it.
-    const FIRST: Versions = Versions { protocol: 8, format: Format::FIRST };
-
-    /// From the fields of a message, where 0 means the first version.
-    pub(crate) fn new(protocol: u32, format: u32) -> Self {
-        Versions { protocol, format: Format(format) }.max(Self::FIRST)
+impl Map {
+    /// The version of the entries and snapshots that nodes may write, and of the rules by which they apply entries.
+    pub(crate) fn protocol(&self) -> u32 {
+        self.raised_protocol.max(FIRST_PROTOCOL)
     }
 
-    /// What the build of a node can read.
-    pub(crate) fn of(node: &NodeRegistered) -> Self {
-        Self::new(node.protocol, node.format)
+    /// The latest protocol version that all of these nodes know, according to their registrations.
+    pub(crate) fn common_protocol(&self, nodes: impl IntoIterator<Item = NodeId>) -> u32 {
+        let of = |node| self.nodes.get(&node).map_or(0, |node| node.protocol);
+        nodes.into_iter().map(of).min().unwrap_or(0).max(FIRST_PROTOCOL)
     }
 
-    /// The lower of each version.
-    pub(crate) fn min(self, other: Self) -> Self {
-        Versions { protocol: self.protocol.min(other.protocol), format: self.format.min(other.format) }
+    /// A node with an older build may have registered after this was proposed, so it is limited to what all know now.
+    pub(super) fn raise_protocol(&mut self, protocol: u32) {
+        let known = self.common_protocol(self.nodes.keys().copied().filter(|node| self.is_active(*node)));
+        self.raised_protocol = self.raised_protocol.max(protocol.min(known));
     }
 
-    /// The higher of each version.
-    pub(crate) fn max(self, other: Self) -> Self {
-        Versions { protocol: self.protocol.max(other.protocol), format: self.format.max(other.format) }
-    }
-
-    /// Whether any version is higher than in `other`.
-    pub(crate) fn exceeds(self, other: Self) -> bool {
-        self.max(other) != other
-    }
-
-    /// Checks that a build that knows these versions can run in a cluster that uses the others.
-    pub(crate) fn check(self, used: Self) -> Result<(), String> {
-        let outdated = |what: &str, used: u32, known: u32| {
-            Err(format!(
-                "this cluster uses {what} {used}, but this build knows only those up to {known}: run a newer build"
-            ))
-        };
-        if used.protocol > self.protocol {
-            return outdated("protocol version", used.protocol, self.protocol);
+    /// Checks that a build that knows the versions up to this one can run in the cluster.
+    pub(crate) fn check_protocol(&self, known: u32) -> Result<(), String> {
+        match self.protocol() {
+            used if used > known => Err(format!(
+                "this cluster uses protocol version {used}, but this build knows only those up to {known}: run a newer build"
+            )),
+            _ => Ok(()),
         }
-        if used.format > self.format {
-            return outdated("event format", used.format.0, self.format.0);
-        }
-        Ok(())
     }
-}
 
-impl Default for Versions {
-    fn default() -> Self {
-        Self::FIRST
+    /// Makes the deployments of the services match the registrations.
+    pub(super) fn update_deployments(&mut self) {
+        let mut current: BTreeMap<&String, Vec<&ServiceBuild>> = BTreeMap::new();
+        for build in self.nodes.values().filter(|node| self.is_active(node.id)).flat_map(|node| &node.builds) {
+            current.entry(&build.service).or_default().push(build);
+        }
+        for (service, builds) in current {
+            self.deployments.entry(service.clone()).or_default().update(&builds);
+        }
     }
 }

@@ -1,7 +1,6 @@
 //! The base of a log: how a checkpoint becomes it, and how it is sent to other replicas and received from them.
 use super::{
     CheckpointSummary, Checkpoints, Owner, ReceivedSnapshot, RestoreError, Table, check_log,
-    file::FileError,
     names::{FileKind, FileName},
     store::{ReadError, Store},
     writer,
@@ -313,9 +312,7 @@ fn prepare_base<W: World>(store: &Store<W::Disk>, log: &PartitionLog<W>, index: 
 fn lost_base<D: Disk>(store: &Store<D>, partition: PartitionId, index: u64, error: ReadError) -> io::Result<Halt> {
     let halt = match error {
         ReadError::Io(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
-        ReadError::File(FileError::Foreign(_)) => Halt::WrongIdentity,
-        _ if error.is_newer() => Halt::UnknownEntry,
-        _ => Halt::Corrupt,
+        _ => error.halt().unwrap_or(Halt::Corrupt),
     };
     let path = store.path(partition, index);
     Ok(halt(format!("{}: {error}; the log of partition {partition} begins after this checkpoint", path.display())))

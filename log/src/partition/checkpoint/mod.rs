@@ -105,10 +105,16 @@ impl<W: World> Checkpoints<W> {
 
     /// Installs the newest checkpoint that verifies and fits the log into `applied`, which must be new. Returns its last entry.
     pub(crate) fn restore(&self, log: &PartitionLog<W>, applied: &AppliedState) -> Result<Option<LogId>, RestoreError> {
-        let snapshot = self.restore_newest(log, applied)?;
+        let mut is_rebuilt = false;
+        let snapshot = self.restore_newest(log, applied, &mut is_rebuilt)?;
         self.store.set_restored(log.id(), snapshot.as_ref());
         let restored = snapshot.as_ref().map(CheckpointSummary::of);
         self.restore_base(log, applied, restored)?;
+        if is_rebuilt {
+            tracing::info!(partition = %log.id(), "rebuilding the state from the log: its checkpoints are of another version");
+            // Otherwise a later start could make one of them the base.
+            self.store.remove_unneeded(log.id());
+        }
         Ok(restored.map(|restored| restored.last))
     }
 
@@ -116,20 +122,21 @@ impl<W: World> Checkpoints<W> {
         &self,
         log: &PartitionLog<W>,
         applied: &AppliedState,
+        is_rebuilt: &mut bool,
     ) -> Result<Option<pb::PartitionSnapshot>, RestoreError> {
         let partition = log.id();
         for index in self.store.candidates(partition) {
             let path = self.store.path(partition, index);
-            let halt = |error: ReadError| format!("{}: {error}", path.display());
-            let discarded = match self.try_restore(log, index, applied).map_err(RestoreError::Io)? {
+            match self.try_restore(log, index, applied).map_err(RestoreError::Io)? {
                 Ok(snapshot) => return Ok(Some(snapshot)),
-                Err(error @ ReadError::File(FileError::Foreign(_))) => {
-                    return Err(RestoreError::Halt(Halt::WrongIdentity(halt(error))));
+                Err(ReadError::OtherVersion) => *is_rebuilt = true,
+                Err(why) => {
+                    if let Some(halt) = why.halt() {
+                        return Err(RestoreError::Halt(halt(format!("{}: {why}", path.display()))));
+                    }
+                    tracing::error!(file = %path.display(), %why, "checkpoint skipped for an older one, or for the log");
                 }
-                Err(error) if error.is_newer() => return Err(RestoreError::Halt(Halt::UnknownEntry(halt(error)))),
-                Err(error) => error.to_string(),
-            };
-            tracing::error!(file = %path.display(), why = discarded, "checkpoint skipped for an older one, or for the log");
+            }
         }
         match log.purged() {
             None => Ok(None),
@@ -153,6 +160,9 @@ impl<W: World> Checkpoints<W> {
         };
         if let Err(why) = check_log(log, &snapshot)? {
             return Ok(Err(FileError::Damaged(why).into()));
+        }
+        if log.purged().is_none_or(|base| base.index != index) && applied.prefers_replay(&snapshot) {
+            return Ok(Err(ReadError::OtherVersion));
         }
         let table = snapshot.table.as_ref().map(|named| self.store.open_table(partition, named)).transpose();
         let installed = table.and_then(|table| Ok(applied.install(&snapshot, table)?));

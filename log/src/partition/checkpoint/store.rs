@@ -36,15 +36,18 @@ pub(crate) enum ReadError {
     File(#[from] FileError),
     #[error(transparent)]
     Snapshot(#[from] SnapshotError),
+    #[error("another version of the service has written it")]
+    OtherVersion,
 }
 
 impl ReadError {
-    /// Whether the checkpoint is intact, but a newer build has written it.
-    pub(super) fn is_newer(&self) -> bool {
+    /// The kind of halt, if the checkpoint is intact, but of another node or build.
+    pub(super) fn halt(&self) -> Option<fn(String) -> Halt> {
         match self {
-            ReadError::Io(_) => false,
-            ReadError::File(error) => matches!(error, FileError::Newer(_)),
-            ReadError::Snapshot(error) => error.is_newer(),
+            ReadError::File(FileError::Foreign(_)) => Some(Halt::WrongIdentity),
+            ReadError::File(FileError::Newer(_)) => Some(Halt::UnknownEntry),
+            ReadError::Snapshot(error) => error.halt(),
+            ReadError::Io(_) | ReadError::File(_) | ReadError::OtherVersion => None,
         }
     }
 }

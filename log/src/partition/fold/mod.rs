@@ -25,6 +25,7 @@ use self::{producers::Session, shards::ShardedMap, trim_points::TrimPoints};
 use crate::{
     batch::{Batch, Conditions, CursorChange},
     content::{ContentError, decode_exact},
+    halt::Halt,
     id::{LogId, Offset, PartitionId, Term},
     producer::ProducerId,
     raft::{ApplyResult, log_id_from_wire, log_id_to_wire},
@@ -39,7 +40,7 @@ use std::{ops::Range, sync::Arc};
 pub(crate) enum SnapshotError {
     #[error("the snapshot does not decode: {0}")]
     Encoding(#[from] ContentError),
-    #[error("the state of the machine does not decode: {0}")]
+    #[error("cannot use the state: {0}")]
     Machine(ContentError),
     #[error("invalid snapshot: {0}")]
     Invalid(&'static str),
@@ -48,9 +49,12 @@ pub(crate) enum SnapshotError {
 }
 
 impl SnapshotError {
-    /// Whether a newer build has written the snapshot.
-    pub(crate) fn is_newer(&self) -> bool {
-        matches!(self, Self::Encoding(ContentError::Unknown) | Self::Machine(ContentError::Unknown))
+    /// See [`ContentError::halt`].
+    pub(crate) fn halt(&self) -> Option<fn(String) -> Halt> {
+        match self {
+            Self::Encoding(error) | Self::Machine(error) => error.halt(),
+            Self::Invalid(_) | Self::OffsetIndex(_) => None,
+        }
     }
 }
 

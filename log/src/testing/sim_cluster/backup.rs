@@ -6,12 +6,14 @@ use crate::{
     id::{ClusterId, NodeId},
     log::Log,
     testing::{SimTasks, SimWorld, TaskError},
+    world::{Disk as _, DiskFile as _},
 };
 use corduroy_proto::v1::{ReadReplicaRequest, ReadReplicaResponse, read_replica_response::Part};
 use futures::future::BoxFuture;
 use openraft_rt::AsyncRuntime as _;
 use std::{
     collections::BTreeMap,
+    io,
     path::Path,
     sync::{
         Arc, Mutex,
@@ -78,6 +80,24 @@ impl SimCluster {
             .await
         };
         self.sim().spawn_on(machine, copying).await.unwrap_or_else(|error| Err(ended(error)))
+    }
+
+    /// Copies a backup from a real directory to [`SimCluster::BACKUP_DIR`] of a machine.
+    ///
+    /// # Errors
+    /// A file cannot be read, or does not fit on the simulated disk.
+    pub fn import_backup(&self, machine: NodeId, dir: &Path) -> io::Result<()> {
+        let real = crate::Env::real().disk;
+        let disk = self.sim().restart(machine).disk;
+        let target = Path::new(Self::BACKUP_DIR);
+        disk.create_dir_all(target)?;
+        for name in real.list(dir)?.into_iter().filter(|name| name != "lost+found") {
+            let file = real.open_read(&dir.join(&name))?;
+            let mut bytes = vec![0; file.len()? as usize];
+            file.read_exact_at(0, &mut bytes)?;
+            disk.create_new(&target.join(name))?.write_all_at(0, &[&bytes])?;
+        }
+        Ok(())
     }
 
     /// Restores a new cluster from files of a machine, and kills the node there if it has one. The only node of the new

@@ -134,7 +134,7 @@ pub(super) struct Keeper<W: World> {
     deleted: BTreeSet<PartitionId>,
     sweep: Option<sweep::Sweep>,
     /// The most bytes of indexes that this store has had at once.
-    most_keyed: u64,
+    peak_bytes: u64,
     /// Whether a partition has left this store since it was opened.
     has_lost_partition: bool,
     /// `None`: no store has failed lately.
@@ -171,7 +171,7 @@ impl<W: World> Keeper<W> {
             is_deleted: None,
             deleted: BTreeSet::new(),
             sweep: None,
-            most_keyed: 0,
+            peak_bytes: 0,
             has_lost_partition: false,
             backoff: None,
             unflushed_since: None,

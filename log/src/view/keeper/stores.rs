@@ -78,7 +78,7 @@ impl<W: World> Keeper<W> {
     /// Creates an empty store under a temporary name.
     pub(super) fn create(&mut self) {
         self.generation += 1;
-        self.most_keyed = 0;
+        self.peak_bytes = 0;
         self.has_lost_partition = false;
         self.path = self.dir.join(format!("{}.{}.new", self.view.name(), self.generation));
         self.positions.clear();

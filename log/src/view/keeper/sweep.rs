@@ -57,11 +57,11 @@ impl<W: World> Keeper<W> {
             (None, _) if self.view.trees_by_offset().is_empty() => 0,
             (None, applied) => applied.index_bytes(applied.trimmed().max(applied.base().map_or(0, |base| base.offset))),
         };
-        let keyed: u64 = sources().map(size).sum();
-        self.most_keyed = self.most_keyed.max(keyed);
-        let saved = self.most_keyed - keyed;
+        let bytes: u64 = sources().map(size).sum();
+        self.peak_bytes = self.peak_bytes.max(bytes);
+        let saved = self.peak_bytes - bytes;
         let logs = sources().filter(|_| !self.view.indexes_states());
-        let cost = || keyed + logs.map(|source| source.applied.kept_bytes()).sum::<u64>() / 4;
+        let cost = || bytes + logs.map(|source| source.applied.kept_bytes()).sum::<u64>() / 4;
         saved > self.wal.segment_bytes() && (is_low || saved > cost())
     }
 

@@ -2,7 +2,7 @@
 use super::{ELECTION_TIMEOUT, QUORUM_TIMEOUT, Services};
 use crate::{
     config::ServiceConfig,
-    service::{Refusal, Service, Storable as _, Ticket, partition_of},
+    service::{Contract, Refusal, Storable as _, Ticket, partition_of},
 };
 use bytes::Bytes;
 use corduroy_log::{LeaderSearch, LogError, world::World};
@@ -104,7 +104,7 @@ impl<W: World> Services<W> {
     ///
     /// # Errors
     /// [`CommandError`]. Each variant tells whether the command may be retried.
-    pub async fn command<S: Service>(
+    pub async fn command<S: Contract>(
         &self,
         key: &str,
         command: &S::Command,
@@ -118,7 +118,7 @@ impl<W: World> Services<W> {
     ///
     /// # Errors
     /// As [`Services::command`].
-    pub async fn command_to<S: Service>(
+    pub async fn command_to<S: Contract>(
         &self,
         partition: u32,
         key: &str,
@@ -126,7 +126,7 @@ impl<W: World> Services<W> {
         options: &CommandOptions,
     ) -> Result<CommandAnswer<S::Reply>, CommandError> {
         let command = Bytes::from(command.to_stored_checked().map_err(|why| {
-            let value = Refusal::new("malformed", why).text("path", "");
+            let value = Refusal::malformed(why);
             CommandError::Refused(CommandAnswer { value, positions: Vec::new(), replayed: false })
         })?);
         let fingerprint = match options.fingerprint {
@@ -135,7 +135,12 @@ impl<W: World> Services<W> {
         };
         let answered =
             self.send(S::NAME, partition, key, command_call::What::Command(command), fingerprint, options).await?;
-        let value = S::Reply::from_stored(&answered.value).map_err(CommandError::Unknown)?;
+        let value = S::Reply::from_answer(&answered.value).map_err(|why| {
+            CommandError::Unknown(format!(
+                "the command was executed, but its reply does not fit the contract of {}: {why}",
+                S::NAME
+            ))
+        })?;
         Ok(CommandAnswer { value, positions: answered.positions, replayed: answered.replayed })
     }
 
@@ -174,7 +179,7 @@ impl<W: World> Services<W> {
         Ok(CommandAnswer { value: (), positions: answered.positions, replayed: answered.replayed })
     }
 
-    async fn send(
+    pub(crate) async fn send(
         &self,
         service: &str,
         partition: u32,

@@ -72,6 +72,15 @@ impl<W: World> Services<W> {
         self.registry.log().ok()?.topic(service).map(|topic| topic.partitions.len() as u32)
     }
 
+    /// Whether it is certain that no node has or had this service.
+    pub(crate) fn is_unknown(&self, service: &str) -> bool {
+        self.log().is_ok_and(|log| {
+            !log.is_service_topic(service)
+                && !log.has_service(service)
+                && matches!(log.leader_and_replicas(service, 0), Ok(_) | Err(LogError::UnknownTopic(_)))
+        })
+    }
+
     /// Names of all services of this build, including those that the cluster does not run.
     pub fn names(&self) -> Vec<&'static str> {
         self.registry.names()

@@ -1,6 +1,6 @@
 //! Sends queries to the replicas of a partition.
 use super::{ELECTION_TIMEOUT, QUORUM_TIMEOUT, Services};
-use crate::service::{At, Service, Storable as _, partition_of};
+use crate::service::{At, Contract, Service, Storable as _, partition_of};
 use corduroy_log::{Consistency, LeaderSearch, LogError, Timestamp, world::World};
 use corduroy_proto::runtime::{self as pb, query_call, service_answer::Outcome, service_call};
 use openraft_rt::Instant;
@@ -25,7 +25,7 @@ impl<W: World> Services<W> {
     ///
     /// # Errors
     /// [`LogError::UnknownTopic`]. [`LogError::Unavailable`] if no replica answers in time.
-    pub async fn get<S: Service>(
+    pub async fn get<S: Contract>(
         &self,
         key: &str,
         consistency: Consistency,
@@ -33,7 +33,7 @@ impl<W: World> Services<W> {
         let partitions = self.partitions(S::NAME).ok_or_else(|| LogError::UnknownTopic(S::NAME.into()))?;
         let partition = partition_of(key, partitions);
         let found = self.query(S::NAME, partition, query_call::What::Get(key.to_owned()), consistency).await?;
-        let state = |aggregate: &pb::StoredAggregate| S::State::from_stored(&aggregate.state).map_err(decode_error);
+        let state = |aggregate: &pb::StoredAggregate| S::State::from_answer(&aggregate.state).map_err(decode_error);
         let value = found.value.aggregates.first().map(state).transpose()?;
         Ok(QueryResult { value, position: found.position, time: found.time })
     }
@@ -43,7 +43,7 @@ impl<W: World> Services<W> {
     ///
     /// # Errors
     /// As [`Services::get`].
-    pub async fn scan<S: Service>(
+    pub async fn scan<S: Contract>(
         &self,
         partition: u32,
         prefix: &str,
@@ -54,7 +54,7 @@ impl<W: World> Services<W> {
         let scan = pb::ScanCall { prefix: prefix.into(), after: after.into(), limit };
         let found = self.query(S::NAME, partition, query_call::What::Scan(scan), consistency).await?;
         let state = |aggregate: &pb::StoredAggregate| {
-            Ok((aggregate.key.clone(), S::State::from_stored(&aggregate.state).map_err(decode_error)?))
+            Ok((aggregate.key.clone(), S::State::from_answer(&aggregate.state).map_err(decode_error)?))
         };
         let aggregates = found.value.aggregates.iter().map(state).collect::<Result<_, LogError>>()?;
         Ok(QueryResult { value: (aggregates, found.value.more), position: found.position, time: found.time })
@@ -65,7 +65,7 @@ impl<W: World> Services<W> {
     ///
     /// # Errors
     /// As [`Services::get`].
-    pub async fn events<S: Service>(
+    pub async fn events<S: Contract>(
         &self,
         partition: u32,
         offsets: Vec<u64>,
@@ -75,7 +75,7 @@ impl<W: World> Services<W> {
         let found = self.query(S::NAME, partition, what, consistency).await?;
         let event = |stored: &pb::StoredEvent| {
             let at = At { offset: stored.offset, time: Timestamp(stored.time) };
-            Ok((at, S::Event::from_stored(&stored.event).map_err(decode_error)?))
+            Ok((at, S::read_event(&stored.event).map_err(decode_error)?))
         };
         let value = found.value.events.iter().map(event).collect::<Result<_, LogError>>()?;
         Ok(QueryResult { value, position: found.position, time: found.time })
@@ -91,7 +91,7 @@ impl<W: World> Services<W> {
         consistency: Consistency,
     ) -> Result<QueryResult<S::Partition>, LogError> {
         let found = self.query(S::NAME, partition, query_call::What::Partition(true), consistency).await?;
-        let value = S::Partition::from_stored(&found.value.partition).map_err(decode_error)?;
+        let value = S::Partition::from_answer(&found.value.partition).map_err(decode_error)?;
         Ok(QueryResult { value, position: found.position, time: found.time })
     }
 

@@ -58,6 +58,8 @@ const METHODS: &[(&str, RouteAccess)] = &[
     ("corduroy.v1.Log/ReadKey", Topic),
     ("corduroy.v1.Log/Offsets", Topic),
     ("corduroy.v1.Log/Metadata", Topic),
+    ("corduroy.v1.Aggregates/SendCommand", Topic),
+    ("corduroy.v1.Aggregates/GetState", Topic),
     ("corduroy.v1.Admin/NodeStatus", STATUS),
     ("corduroy.v1.Admin/ListTopics", STATUS),
     ("corduroy.v1.Admin/DescribeTopic", STATUS),

@@ -431,13 +431,13 @@ fn wire_node(node: NodeAddress) -> v1::Node {
 }
 
 fn wire_member(member: Member) -> v1::Node {
-    let Member { address, state, partitions, format, protocol } = member;
+    let Member { address, state, partitions, builds, protocol } = member;
     let (state, replaced_by) = match state {
         MemberState::Active => ("active", None),
         MemberState::Leaving => ("leaving", None),
         MemberState::Replaced { by } => ("replaced", Some(by)),
     };
-    v1::Node { state: state.to_owned(), replaced_by, partitions, format: format.0, protocol, ..wire_node(address) }
+    v1::Node { state: state.to_owned(), replaced_by, partitions, builds, protocol, ..wire_node(address) }
 }
 
 fn wire_move(status: Move) -> v1::Move {
@@ -457,7 +457,7 @@ mod tests {
             address,
             state: MemberState::Replaced { by: 5 },
             partitions: 9,
-            format: Default::default(),
+            builds: Vec::new(),
             protocol: 4,
         });
         assert_eq!((&*node.state, node.replaced_by, node.partitions), ("replaced", Some(5), 9));

@@ -16,6 +16,7 @@
 
 mod access;
 mod admin;
+mod aggregates;
 mod append_stream;
 mod calls;
 mod connection;
@@ -36,7 +37,7 @@ pub use calls::{GrpcCalls, MAX_REQUEST, RpcReply, duration, instant, micros, non
 use crate::{access::RouteAccess, shared::Shared};
 use corduroy_proto::{
     operators::operators_server::OperatorsServer,
-    v1::{admin_server::AdminServer, log_server::LogServer},
+    v1::{admin_server::AdminServer, aggregates_server::AggregatesServer, log_server::LogServer},
 };
 use corduroy_tls::Protocol;
 use std::time::Duration;
@@ -76,7 +77,7 @@ pub(crate) struct OwnServices {
     pub(crate) methods: Vec<(&'static str, RouteAccess)>,
 }
 
-/// Serves the Log and Operators services, health, reflection and the services of the program until the node stops.
+/// Serves the Log, Aggregates and Operators services, health, reflection and the services of the program until the node stops.
 pub(crate) async fn serve_clients<H>(
     listener: TcpListener,
     shared: Shared,
@@ -91,9 +92,11 @@ where
     let service = LogServer::new(log::LogApi::new(shared.clone())).max_decoding_message_size(limit);
     let mut routes = RoutesBuilder::default();
     own.add.into_iter().for_each(|add| add(calls.clone(), &mut routes));
+    let aggregates = AggregatesServer::new(calls.clone()).max_decoding_message_size(MAX_REQUEST);
     let operators = OperatorsServer::new(calls).max_decoding_message_size(MAX_REQUEST);
     let health = health.max_decoding_message_size(HEALTH_REQUEST);
-    let routes = routes.routes().add_service(service).add_service(operators).add_service(health);
+    let routes =
+        routes.routes().add_service(service).add_service(aggregates).add_service(operators).add_service(health);
     let routes = forward::to_other_nodes(routes, &shared);
     let routes = access::check(
         message_memory::limit(add_reflection(routes, &own.descriptors)?, shared.backlog()),

@@ -13,12 +13,12 @@ use crate::{
     access::{Principal, Right},
     authentication::RequestAudit,
     client::{AggregateHistory, CommandAnswer, CommandError, CommandOptions, QueryResult, ReplayEnd, Services},
-    service::{At, FoundPage, IndexKey, IndexQuery, Service, Storable as _, Ticket, partition_of},
+    service::{At, Contract, FoundPage, IndexKey, IndexQuery, Service, Storable as _, Ticket, partition_of},
 };
 use axum::http::{Extensions, HeaderMap, HeaderName, HeaderValue};
 use bytes::Bytes;
 use corduroy_log::{Consistency, Log, LogError, Timestamp};
-use corduroy_proto::runtime::{Position, QueryAnswer, ScanCall, query_call};
+use corduroy_proto::runtime::{Position, QueryAnswer, ScanCall, command_call, query_call};
 use std::{
     fmt,
     sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError},
@@ -137,12 +137,12 @@ impl Call {
     }
 
     /// The consistency of reads from a partition.
-    fn consistency<S: Service>(&self, partition: u32) -> Consistency {
+    fn consistency<S: Contract>(&self, partition: u32) -> Consistency {
         self.freshness.of(&self.session, &self.state, S::NAME, partition)
     }
 
     /// Whether reads from a partition are linearizable.
-    pub fn is_linearizable<S: Service>(&self, partition: u32) -> bool {
+    pub fn is_linearizable<S: Contract>(&self, partition: u32) -> bool {
         self.consistency::<S>(partition) == Consistency::Linearizable
     }
 
@@ -164,11 +164,11 @@ impl Call {
     }
 
     /// Number of partitions of a service.
-    pub fn partitions<S: Service>(&self) -> Result<u32, Problem> {
+    pub fn partitions<S: Contract>(&self) -> Result<u32, Problem> {
         self.partitions_of(S::NAME)
     }
 
-    fn partitions_of(&self, service: &str) -> Result<u32, Problem> {
+    pub(crate) fn partitions_of(&self, service: &str) -> Result<u32, Problem> {
         self.services.partitions(service).filter(|count| *count > 0).ok_or_else(|| {
             let detail = format!("service {service:?} is not available yet: this node does not know its topic");
             Problem::new("no-quorum", detail).with("partition", service)
@@ -176,17 +176,17 @@ impl Call {
     }
 
     /// The partition of a key.
-    pub fn partition_of<S: Service>(&self, key: &str) -> Result<u32, Problem> {
+    pub fn partition_of<S: Contract>(&self, key: &str) -> Result<u32, Problem> {
         Ok(partition_of(key, self.partitions::<S>()?))
     }
 
     /// Executes a command with the idempotency key of the request.
-    pub async fn command<S: Service>(&self, key: &str, command: &S::Command) -> Result<S::Reply, Problem> {
+    pub async fn command<S: Contract>(&self, key: &str, command: &S::Command) -> Result<S::Reply, Problem> {
         self.command_in::<S>(self.partition_of::<S>(key)?, key, command).await
     }
 
     /// Like [`Call::command`], for a partition that is given by number.
-    pub async fn command_in<S: Service>(
+    pub async fn command_in<S: Contract>(
         &self,
         partition: u32,
         key: &str,
@@ -199,7 +199,7 @@ impl Call {
 
     /// Executes one of several commands of a request. Each needs its own `id`. A repeated request must send it to the
     /// same aggregate: otherwise its handler would take the stored reply for one of that other aggregate.
-    pub async fn command_as<S: Service>(
+    pub async fn command_as<S: Contract>(
         &self,
         id: Ticket,
         partition: u32,
@@ -209,6 +209,19 @@ impl Call {
         let mut options = self.begin_command(id);
         options.fingerprint = self.fingerprint.map_or(0, |request| xxh3_64_with_seed(key.as_bytes(), request).max(1));
         self.record_answer(self.services.command_to::<S>(partition, key, command, &options).await)
+    }
+
+    /// Executes a command that a client has encoded. Returns the encoded reply.
+    pub(crate) async fn public_command(
+        &self,
+        at: &ServicePartition<'_>,
+        key: &str,
+        command: Bytes,
+    ) -> Result<Bytes, Problem> {
+        let options = self.begin_command(self.command_id(at.service));
+        let what = command_call::What::PublicCommand(command);
+        let answer = self.services.send(at.service, at.partition, key, what, options.fingerprint, &options).await;
+        Ok(self.record_answer(answer).map_err(|error| Problem::of_command(&error, &at.to_string()))?.value)
     }
 
     /// Returns the options of a command. From now on it may take effect, until its answer is recorded.
@@ -275,21 +288,21 @@ impl Call {
     }
 
     /// Reads the state of an aggregate.
-    pub async fn get<S: Service>(&self, key: &str) -> Result<Option<S::State>, Problem> {
+    pub async fn get<S: Contract>(&self, key: &str) -> Result<Option<S::State>, Problem> {
         self.get_in::<S>(self.partition_of::<S>(key)?, key).await
     }
 
     /// Like [`Call::get`], for a partition that is given by number.
-    pub async fn get_in<S: Service>(&self, partition: u32, key: &str) -> Result<Option<S::State>, Problem> {
+    pub async fn get_in<S: Contract>(&self, partition: u32, key: &str) -> Result<Option<S::State>, Problem> {
         let at = ServicePartition { service: S::NAME, partition };
         let answer = self.query_partition(&at, query_call::What::Get(key.to_owned())).await?;
-        let state = answer.aggregates.first().map(|found| S::State::from_stored(&found.state)).transpose();
+        let state = answer.aggregates.first().map(|found| S::State::from_answer(&found.state)).transpose();
         state.map_err(|_| Problem::defect("a readable state"))
     }
 
     /// Reads aggregates of a partition, ordered by key, after the key `after`. The boolean tells whether there are
     /// more.
-    pub async fn scan<S: Service>(
+    pub async fn scan<S: Contract>(
         &self,
         partition: u32,
         prefix: &str,
@@ -401,7 +414,7 @@ impl Call {
     }
 
     /// Reads the events of a partition at these ascending offsets. The result can lack the last ones.
-    pub async fn events<S: Service>(&self, partition: u32, offsets: Vec<u64>) -> Result<Vec<(At, S::Event)>, Problem> {
+    pub async fn events<S: Contract>(&self, partition: u32, offsets: Vec<u64>) -> Result<Vec<(At, S::Event)>, Problem> {
         let seen = offsets.last().map_or(0, |last| last.saturating_add(1));
         // The events exist, so any replica that has applied them can answer.
         let consistency = match self.freshness {
@@ -412,7 +425,7 @@ impl Call {
     }
 
     /// The positions up to which a partition has read its sources.
-    pub async fn source_positions<S: Service>(&self, partition: u32) -> Result<Vec<Position>, Problem> {
+    pub async fn source_positions<S: Contract>(&self, partition: u32) -> Result<Vec<Position>, Problem> {
         let at = ServicePartition { service: S::NAME, partition };
         let answer = self.query_partition(&at, query_call::What::Sources(true)).await?;
         Ok(answer.sources)
@@ -446,13 +459,13 @@ impl Call {
     }
 
     /// The end of a partition.
-    pub async fn end<S: Service>(&self, partition: u32) -> Result<Position, Problem> {
+    pub async fn end<S: Contract>(&self, partition: u32) -> Result<Position, Problem> {
         let at = ServicePartition { service: S::NAME, partition };
         let answer = self.query_partition(&at, query_call::What::Sources(true)).await?;
         Ok(Position { topic: S::NAME.into(), partition, offset: answer.end })
     }
 
-    fn record_read<S: Service, T>(
+    fn record_read<S: Contract, T>(
         &self,
         partition: u32,
         found: Result<QueryResult<T>, LogError>,
@@ -534,7 +547,7 @@ fn clock() -> u64 {
 }
 
 /// The name of a partition, such as `order/2`.
-pub fn partition_name<S: Service>(partition: u32) -> String {
+pub fn partition_name<S: Contract>(partition: u32) -> String {
     format!("{}/{partition}", S::NAME)
 }
 

@@ -3,7 +3,7 @@ use super::{Call, Freshness, HandlerState, Page, idempotency, partition_name, pr
 use crate::{
     access::{Principal, Right},
     client::Services,
-    service::{FoundPage, IndexQuery, Service, Storable as _, Ticket},
+    service::{Contract, FoundPage, IndexQuery, Service, Storable as _, Ticket},
 };
 use axum::{
     body::Body,
@@ -24,7 +24,8 @@ use std::{
 use xxhash_rust::xxh3::Xxh3Default;
 
 /// Sends commands to the service `S` and reads its states, for the sender of a request. An axum extractor, for the
-/// routers of [`Http`](super::Http) and for console pages. A handler can take several, for different services.
+/// routers of [`Http`](super::Http) and for console pages. A handler can take several, for different services. `S` can be
+/// the contract of a service that another program runs.
 ///
 /// - **Any node answers.** A command goes to the leader of its partition, and to the next one if that fails.
 /// - **Rights.** Commands need [`Right::Write`] for the service, and reads need [`Right::Read`]. On a public route, the
@@ -50,7 +51,7 @@ impl<S> Clone for Caller<S> {
     }
 }
 
-impl<S: Service> fmt::Debug for Caller<S> {
+impl<S: Contract> fmt::Debug for Caller<S> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Caller").field("service", &S::NAME).field("principal", &self.context.principal.name()).finish()
     }
@@ -92,7 +93,7 @@ impl Context {
     }
 }
 
-impl<S: Service, State: Sync> FromRequestParts<State> for Caller<S> {
+impl<S: Contract, State: Sync> FromRequestParts<State> for Caller<S> {
     type Rejection = Problem;
 
     async fn from_request_parts(parts: &mut Parts, _: &State) -> Result<Self, Problem> {
@@ -103,14 +104,17 @@ impl<S: Service, State: Sync> FromRequestParts<State> for Caller<S> {
         let no_node =
             || fault("this router is not connected to a node: pass it to `http`, or to `NodeHandle::router`".into());
         let context = parts.extensions.get::<Arc<Context>>().ok_or_else(no_node)?.clone();
-        if !context.services.names().contains(&S::NAME) {
-            return Err(fault(format!("the program has no service {:?}: add it with `service`", S::NAME)));
+        if context.services.is_unknown(S::NAME) && !context.services.names().contains(&S::NAME) {
+            return Err(fault(format!(
+                "no node has the service {:?}: add it with `service`, or start the program that has it",
+                S::NAME
+            )));
         }
         Ok(Caller { context, user: None, service: PhantomData })
     }
 }
 
-impl<S: Service> Caller<S> {
+impl<S: Contract> Caller<S> {
     /// Sends a command to the aggregate with this key, and returns the reply once its effects are on disk at a majority.
     ///
     /// # Errors
@@ -152,7 +156,7 @@ impl<S: Service> Caller<S> {
         let page = Page::new(after.to_owned(), Some(limit))?;
         let (found, next) = self.call_with(Right::Read(S::NAME))?.list(S::NAME, prefix, &page).await?;
         let decode = |(key, state): (String, bytes::Bytes)| {
-            Ok((key, S::State::from_stored(&state).map_err(|_| Problem::defect("a readable state"))?))
+            Ok((key, S::State::from_answer(&state).map_err(|_| Problem::defect("a readable state"))?))
         };
         Ok((found.into_iter().map(decode).collect::<Result<_, Problem>>()?, next))
     }
@@ -161,7 +165,10 @@ impl<S: Service> Caller<S> {
     ///
     /// # Errors
     /// As [`Caller::get`], also while the index is rebuilt. `malformed` for a wrong limit or cursor.
-    pub async fn find(&self, query: IndexQuery) -> Result<FoundPage<S::State>, Problem> {
+    pub async fn find(&self, query: IndexQuery) -> Result<FoundPage<S::State>, Problem>
+    where
+        S: Service,
+    {
         self.call_with(Right::Read(S::NAME))?.find::<S>(&query).await
     }
 

@@ -76,6 +76,8 @@ pub struct Route {
     /// The consistency of reads without a `consistency` parameter.
     pub default_freshness: Freshness,
     pub(crate) parameter: DescribeParameter,
+    /// Query parameters that it does not declare are refused.
+    is_strict: bool,
 }
 
 impl fmt::Debug for Route {
@@ -112,6 +114,7 @@ impl Route {
             headers: &[],
             default_freshness: Freshness::Session,
             parameter: |_, _| None,
+            is_strict: false,
         }
     }
 
@@ -128,6 +131,22 @@ impl Route {
     /// Sets the query parameters: name and description.
     pub fn query(self, query: &'static [(&'static str, &'static str)]) -> Self {
         Route { query, ..self }
+    }
+
+    /// Refuses other query parameters. A misspelled filter would select everything.
+    pub(crate) fn strict(self) -> Self {
+        Route { is_strict: true, ..self }
+    }
+
+    fn check_query(&self, request: &HttpCall) -> Result<(), Problem> {
+        let known = || self.query.iter().map(|(name, _)| *name).chain(self.method.is_safe().then_some("consistency"));
+        match request.queries().iter().find(|(name, _)| self.is_strict && known().all(|known| known != name)) {
+            Some((name, _)) => Err(Problem::malformed(
+                name,
+                format!("unknown parameter: this route takes {:?}", Vec::from_iter(known())),
+            )),
+            None => Ok(()),
+        }
     }
 
     /// Sets the type of the request body, and an example in JSON.
@@ -216,7 +235,8 @@ async fn serve(services: Services, state: Arc<HandlerState>, route: Arc<Route>, 
             return Ok(None);
         }
         let request = Request::from_parts(parts, body);
-        HttpCall::read(services, request, &principal, route.default_freshness, state).await.map(Some)
+        let request = HttpCall::read(services, request, &principal, route.default_freshness, state).await?;
+        route.check_query(&request).map(|()| Some(request))
     };
     match call.await {
         Ok(Some(request)) => {

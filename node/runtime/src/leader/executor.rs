@@ -4,7 +4,7 @@
 //! - `decision`: one call of [`Service::decide`].
 //! - `dead_letters`: inputs that cannot be executed, and those that wait behind them.
 use crate::{
-    replica::{commands::hash_principal, state::State},
+    replica::{builds::Builds, commands::hash_principal, state::State},
     service::{
         AttemptResult, Fault, Head, Input, Origin, Place, Refusal, Routes, Service, Sources, Storable as _, Ticket,
         content_of, encoded, next_occurrence, set_schedules, text_key,
@@ -55,6 +55,7 @@ pub(crate) struct Executor<S: Service> {
     service: Arc<S>,
     sources: Arc<Sources<S>>,
     pub(crate) place: Place,
+    pub(crate) builds: Builds,
     state: State<S>,
     draft: Draft,
     /// Commands executed here that may not be applied yet.
@@ -85,8 +86,9 @@ struct Draft {
     steps: Vec<pb::Step>,
     events: Vec<NewRecord>,
     bytes: usize,
-    /// Hash of the state before it.
-    hash: Option<u64>,
+    copy: Option<pb::StateCopy>,
+    /// The state has its time.
+    is_started: bool,
     /// Idempotency keys of the commands in it.
     commands: Vec<Ticket>,
 }
@@ -113,6 +115,7 @@ impl<S: Service> Executor<S> {
             sources: Arc::new(Sources::of(&*service)),
             service,
             place,
+            builds: Builds::of::<S>(),
             state,
             draft: Draft::default(),
             in_flight: HashMap::new(),
@@ -182,22 +185,34 @@ impl<S: Service> Executor<S> {
         self.draft.bytes as u64 >= FULL_BYTES.min(self.limits.1) || self.draft.steps.len() >= FULL_INPUTS
     }
 
-    /// Returns the batch and the keys of its commands. With `hash`, the batch contains the hash of the state before it.
-    /// The writer adds its term and number.
-    pub(crate) fn seal(
-        &mut self,
-        sources: BTreeMap<PartitionId, Range<u64>>,
-        hash: bool,
-    ) -> (CommandBatch, Vec<Ticket>) {
+    /// Returns the batch and the keys of its commands. The writer adds its term and number.
+    pub(crate) fn seal(&mut self, sources: BTreeMap<PartitionId, Range<u64>>) -> (CommandBatch, Vec<Ticket>) {
         if self.draft.steps.is_empty() {
             self.start_batch();
         }
         let draft = std::mem::take(&mut self.draft);
-        let state_hash = draft.hash.filter(|_| hash);
-        let effects = pb::Effects { steps: draft.steps, state_hash }.encode_to_vec().into();
+        let effects = pb::Effects {
+            steps: draft.steps,
+            state_hash: self.state.exact_hash(),
+            end: self.state.end(),
+            writer: Some(self.builds.writer(self.state.event_format)),
+            copy: draft.copy,
+        };
+        let effects = effects.encode_to_vec().into();
         let batch =
             CommandBatch { time: draft.time, sources, effects, events: draft.events, ..CommandBatch::default() };
         (batch, draft.commands)
+    }
+
+    /// Fills the empty draft with the part of a copy of the state that begins at a key. Returns the first key of the next part.
+    pub(crate) fn copy_state(&mut self, from: String) -> Result<Option<String>, String> {
+        let copy = self.state.copy_from(from, FULL_BYTES.min(self.limits.1) as usize, self.builds.all.state_changes);
+        if copy.encoded_len() as u64 > self.largest_input() {
+            let key = copy.aggregates.first().map_or("", |row| &row.key);
+            return Err(format!("the aggregate {key:?} does not fit into a batch: raise limits.batch"));
+        }
+        self.state.apply_copy(&copy)?;
+        Ok(self.draft.copy.insert(copy).until.clone())
     }
 
     /// Forgets commands that are applied. From then on the replica knows them.
@@ -218,8 +233,7 @@ impl<S: Service> Executor<S> {
 
     /// Prepares the state for the first step of a batch, so that all steps see its log time.
     fn start_batch(&mut self) {
-        if self.draft.hash.is_none() {
-            self.draft.hash = Some(self.state.hash());
+        if !std::mem::replace(&mut self.draft.is_started, true) {
             self.state.set_time(self.draft.time);
         }
     }
@@ -379,13 +393,12 @@ impl<S: Service> Executor<S> {
         let command = match S::Command::from_stored(&input.command) {
             Ok(command) => command,
             Err(error) => {
-                self.add_dead_letter(
-                    cause,
-                    input.clone(),
-                    "invalid",
-                    format!("not a command of {}: {error}", S::NAME),
-                    letter,
-                );
+                let why = format!("not a command of {}: {error}", S::NAME);
+                if matches!(cause, Cause::Command(_)) {
+                    // Its sender has another build. A dead letter would block the key.
+                    return self.answer_only(cause, ticket, Err(Refusal::malformed(why)));
+                }
+                self.add_dead_letter(cause, input.clone(), "invalid", why, letter);
                 return StepResult::Added;
             }
         };
@@ -484,6 +497,7 @@ impl<S: Service> Executor<S> {
         if let Cause::Redrive(_) = cause {
             step.answers.extend(plain_answer(ticket, Ok(())));
         }
+        self.state.event_format = self.state.event_format.max(outcome.event_format);
         step.cause = Some(cause);
         self.draft.bytes += records.iter().map(|record| size(record) + 64).sum::<usize>();
         self.draft.events.append(&mut records);

@@ -28,7 +28,7 @@ use self::{
 use crate::{
     client::Services,
     config::StateLimits,
-    replica::{CommandStatus, Replica, Waiter, commands::hash_principal, state::State, stored_answer},
+    replica::{CommandStatus, Replica, Waiter, builds::Builds, commands::hash_principal, state::State, stored_answer},
     server::ServiceHost,
     service::{Place, Service, Ticket},
 };
@@ -69,9 +69,6 @@ const RETRY_PAUSE: Duration = Duration::from_millis(5);
 /// After this many batches the leader state is replaced by a copy of the applied state, so that the two share memory
 /// again. The same happens when a checkpoint has written a new table.
 const REFRESH_EVERY: u64 = 10_000;
-/// Every batch whose number is a multiple of this contains the hash of the state before it. A replica with another hash
-/// halts (R59).
-const HASH_EVERY: u64 = 1_000;
 
 /// A message to the leader of a partition.
 pub(crate) enum LeaderMessage {
@@ -192,6 +189,7 @@ async fn lead_term<W: World, S: Service>(
         timers,
         effects,
         has_set_schedules: false,
+        copy: CopyProgress::Idle,
         topics: &host.topics,
         sources: Sources::new(context, cursors),
         commands: VecDeque::new(),
@@ -284,6 +282,16 @@ async fn next_result(in_flight: &mut InFlight) -> BatchResult {
     .await
 }
 
+/// How far a leader has copied its state into the log, after a migration. The next leader begins again.
+enum CopyProgress {
+    Idle,
+    /// The next part begins at this key.
+    Due(String),
+    /// As `Due`, but the inputs have a round first.
+    Yielding(String),
+    Failed(String),
+}
+
 /// The leader of a partition, in one term.
 struct Leader<'a, W: World, S: Service> {
     /// How many idempotency keys the partition keeps, and for how long.
@@ -297,6 +305,7 @@ struct Leader<'a, W: World, S: Service> {
     timers: LoopReporter<W>,
     effects: Effects<W>,
     has_set_schedules: bool,
+    copy: CopyProgress,
     /// The topics that the service reads.
     topics: &'a [String],
     sources: Sources<W>,
@@ -325,6 +334,7 @@ impl<W: World, S: Service> Leader<'_, W, S> {
     /// its timers.
     fn refresh_topics(&mut self, executor: &mut Executor<S>) {
         let topics = self.log.topics();
+        executor.builds = self.replica.builds();
         executor.place = Place {
             partition: self.replica.partition,
             partitions: topics
@@ -332,7 +342,7 @@ impl<W: World, S: Service> Leader<'_, W, S> {
                 .find(|topic| topic.name == S::NAME)
                 .map_or(1, |topic| topic.partitions.len() as u32),
             peers: topics.iter().map(|topic| (topic.name.clone(), topic.partitions.len() as u32)).collect(),
-            format: self.log.format(),
+            event_format: Some(executor.builds.all.event_format()),
         };
         let can_wait = executor.can_wait();
         let sources = || topics.iter().filter(|topic| self.topics.contains(&topic.name));
@@ -342,7 +352,19 @@ impl<W: World, S: Service> Leader<'_, W, S> {
                 self.sources.follow(&topic.name, PartitionId::new(topic.id, number), &can_wait);
             }
         }
-        self.reporter.report(true, format!("in term {}", self.writer.term()));
+        let Builds { own, all } = &executor.builds;
+        // The state of a canary may be wrong, and older versions could not use the copy.
+        let may_copy = all.has_only(own.state_version) && all.builds.first() == Some(own);
+        let needs_copy = executor.state().needs_copy(all.state_changes, self.partition.info().start > 0);
+        if matches!(self.copy, CopyProgress::Idle) && may_copy && needs_copy {
+            tracing::info!(partition = %self.partition.name(), "copying the migrated state to the other replicas");
+            self.copy = CopyProgress::Due(String::new());
+        }
+        let detail = match &self.copy {
+            CopyProgress::Failed(why) => format!("its replicas may differ since a migration: {why}"),
+            _ => format!("in term {}", self.writer.term()),
+        };
+        self.reporter.report(true, detail);
         let now = self.time.now(self.log);
         let late = executor.state().next_due().map(|due| Duration::from_micros(now.0.saturating_sub(due)));
         let is_late = late.is_some_and(|late| late >= STALL_TIMEOUT);
@@ -382,6 +404,10 @@ impl<W: World, S: Service> Leader<'_, W, S> {
         }
         let now = self.time.now(self.log);
         executor.set_time(now);
+        if self.appends_refused.is_none() && self.copy_state(executor) {
+            self.propose(executor).await?;
+            return Ok(true);
+        }
         if self.fill(executor, now) == StepResult::Poison {
             return Err(TermEnd("an input failed, and the leader state with it".into()));
         }
@@ -395,10 +421,29 @@ impl<W: World, S: Service> Leader<'_, W, S> {
             true => is_full && self.may_write() && self.needs_empty_batch(now),
         };
         if !is_due {
-            return Ok(false);
+            return Ok(self.appends_refused.is_none() && matches!(self.copy, CopyProgress::Due(_)));
         }
         self.propose(executor).await?;
         Ok(!self.sources.is_empty() || !self.effects.ended.is_empty() || !self.commands.is_empty())
+    }
+
+    /// Fills the draft with the next part of a copy, if it has its turn.
+    fn copy_state(&mut self, executor: &mut Executor<S>) -> bool {
+        match &mut self.copy {
+            CopyProgress::Due(from) if executor.is_empty() => match executor.copy_state(std::mem::take(from)) {
+                Ok(next) => {
+                    self.copy = next.map_or(CopyProgress::Idle, CopyProgress::Yielding);
+                    return true;
+                }
+                Err(why) => {
+                    tracing::error!(partition = %self.partition.name(), why, "cannot copy the migrated state, so replicas may differ");
+                    self.copy = CopyProgress::Failed(why);
+                }
+            },
+            CopyProgress::Yielding(from) => self.copy = CopyProgress::Due(std::mem::take(from)),
+            _ => {}
+        }
+        false
     }
 
     /// Whether a batch has to be written without any input. Idempotency keys expire by the time that passes within a
@@ -513,7 +558,9 @@ impl<W: World, S: Service> Leader<'_, W, S> {
         let retention = if cause.by_client { self.keep.client_keys } else { self.keep.gateway_keys };
         cause.expires = now.0.saturating_add(retention.as_micros() as u64);
         match what {
-            Some(command_call::What::Command(command)) => executor.execute_command(cause, &command),
+            Some(command_call::What::Command(command) | command_call::What::PublicCommand(command)) => {
+                executor.execute_command(cause, &command)
+            }
             Some(command_call::What::Redrive(letter)) => executor.redrive(cause, letter),
             Some(command_call::What::Discard(discard)) => executor.discard(cause, discard.letter, discard.reason),
             None => executor.execute_command(cause, &Default::default()),
@@ -542,10 +589,9 @@ impl<W: World, S: Service> Leader<'_, W, S> {
     }
 
     async fn propose(&mut self, executor: &mut Executor<S>) -> Result<(), TermEnd> {
-        let hash = self.writer.next().is_multiple_of(HASH_EVERY);
         let (batch, commands) = match self.is_paused {
-            false => executor.seal(self.sources.take_ranges(), hash),
-            true => executor.seal(BTreeMap::new(), false),
+            false => executor.seal(self.sources.take_ranges()),
+            true => executor.seal(BTreeMap::new()),
         };
         let base = executor.state().end() - batch.events.len() as u64;
         match self.writer.write(batch).await {

@@ -32,7 +32,7 @@ const INSPECT: &[(&str, &str)] = &[
 
 /// All routes for operators.
 pub(crate) fn routes() -> Vec<Route> {
-    vec![
+    let routes = [
         get("/_corduroy/dead-letters", "List dead letters", OPERATE, letters::all)
             .grpc("Operators/ListDeadLetters")
             .query(LETTERS)
@@ -82,5 +82,6 @@ pub(crate) fn routes() -> Vec<Route> {
         .query(INSPECT)
         .json::<inspect::AggregateJson>(OK, "the state, computed from the log")
         .refuses(&["unknown-topic", "unknown-aggregate", "not-found", "no-longer-kept", "rule-violated"]),
-    ]
+    ];
+    routes.map(Route::strict).into()
 }

@@ -1,20 +1,25 @@
 //! A service's partition on this node: its applied state, and the callers that wait for answers to their commands.
 pub(crate) mod aggregates;
+pub(crate) mod builds;
 pub(crate) mod commands;
+pub(crate) mod rehearsal;
 pub(crate) mod state;
-use self::{commands::CommandHistory, state::State};
-use crate::service::{Service, Storable as _, Ticket};
+use self::{
+    builds::{Builds, Conflict},
+    commands::CommandHistory,
+    state::State,
+};
+use crate::service::{Service, Ticket};
 use bytes::Bytes;
 use corduroy_log::{
-    CommittedEntry, ContentError, Halt, LogError, Machine, MachineImage, Record, Table, decode_exact,
-    view::IndexedState,
-    world::{Tasks, World},
+    CommittedEntry, ContentError, Deployment, Halt, LogError, Machine, MachineImage, Record, Table, decode_exact,
+    view::IndexedState, world::panic_message,
 };
 use corduroy_proto::runtime::{self as pb, service_answer, step::Cause};
 use prost::Message;
 use std::{
     collections::BTreeMap,
-    marker::PhantomData,
+    panic::{AssertUnwindSafe, catch_unwind},
     sync::{Arc, Mutex, MutexGuard},
     time::Duration,
 };
@@ -36,6 +41,7 @@ pub(crate) struct Replica<S: Service, M> {
 struct Inner<S: Service, M> {
     state: State<S>,
     commands: CommandHistory,
+    builds: Builds,
     /// Callers whose commands have no answer yet. Sorted, because dropping them wakes them, and simulated runs need the
     /// same order every time.
     waiting: BTreeMap<Ticket, Vec<Waiter>>,
@@ -60,6 +66,7 @@ impl<S: Service, M> Replica<S, M> {
         let inner = Inner {
             state: State::default(),
             commands: CommandHistory::default(),
+            builds: Builds::of::<S>(),
             waiting: BTreeMap::new(),
             mailbox: None,
         };
@@ -67,7 +74,7 @@ impl<S: Service, M> Replica<S, M> {
     }
 
     fn lock(&self) -> MutexGuard<'_, Inner<S, M>> {
-        self.inner.lock().expect("applying does not panic: the leader has applied the same events before")
+        self.inner.lock().expect("panics of `evolve` are caught")
     }
 
     /// A copy of the applied state. Copies are cheap, because they share memory.
@@ -78,6 +85,10 @@ impl<S: Service, M> Replica<S, M> {
     /// Reads the applied state without a copy. No entry is applied meanwhile.
     pub(crate) fn with_state<T>(&self, read: impl FnOnce(&State<S>) -> T) -> T {
         read(&self.lock().state)
+    }
+
+    pub(crate) fn builds(&self) -> Builds {
+        self.lock().builds.clone()
     }
 
     /// Sets the mailbox when this node starts to lead.
@@ -157,8 +168,11 @@ impl<S: Service, M> Replica<S, M> {
 /// Sees each entry that a replica applies, with its service and partition. For simulations.
 pub(crate) type Observer = Arc<dyn Fn(&'static str, u32, &CommittedEntry<'_>) + Send + Sync>;
 
+/// Acts on a batch that has another result here than at its writer.
+pub(crate) type OnConflict = Arc<dyn Fn(Conflict) + Send + Sync>;
+
 /// Applies a partition's log to its [`Replica`]. The log drops it when it closes the partition.
-pub(crate) struct ReplicaMachine<W, S: Service, M> {
+pub(crate) struct ReplicaMachine<S: Service, M> {
     replica: Arc<Replica<S, M>>,
     /// How long this node is configured to keep answers. Older commands may have been given more time.
     pub(crate) keeps_answers: Option<Duration>,
@@ -167,77 +181,103 @@ pub(crate) struct ReplicaMachine<W, S: Service, M> {
     pub(crate) observer: Option<Observer>,
     /// Dropped together with this machine.
     _guard: Box<dyn Send>,
-    world: PhantomData<W>,
+    on_conflict: OnConflict,
+    /// Not in a replay of entries that this node has applied before.
+    compares_hashes: bool,
 }
 
-impl<W, S: Service, M> ReplicaMachine<W, S, M> {
-    pub(crate) fn new(replica: Arc<Replica<S, M>>, guard: impl Send + 'static) -> Self {
+impl<S: Service, M> ReplicaMachine<S, M> {
+    pub(crate) fn new(replica: Arc<Replica<S, M>>, on_conflict: OnConflict, guard: impl Send + 'static) -> Self {
         ReplicaMachine {
             replica,
             keeps_answers: None,
             sources: Vec::new(),
             observer: None,
             _guard: Box::new(guard),
-            world: PhantomData,
+            on_conflict,
+            compares_hashes: true,
         }
     }
 }
 
 impl<S: Service, M> Inner<S, M> {
-    /// Applies an entry. Returns the answers that are final now, with their callers.
-    fn apply(&mut self, entry: CommittedEntry<'_>) -> Result<Vec<(Waiter, pb::ServiceAnswer)>, Halt> {
-        let unknown = |what: String| Halt::UnknownEntry(format!("{} of {}: {what}", entry.id, S::NAME));
+    /// Applies an entry of the partition with this number. Returns its effects.
+    fn apply(&mut self, partition: u32, entry: CommittedEntry<'_>) -> Result<pb::Effects, Halt> {
+        let at = |what: String| format!("entry {} of {}/{partition}: {what}", entry.id, S::NAME);
+        let unknown = |what| Halt::UnknownEntry(at(what));
+        let incompatible = |what| Halt::IncompatibleBuild(at(what));
         let effects = pb::Effects::decode(entry.batch.effects()).map_err(|error| unknown(error.to_string()))?;
         // Another build has written fields that this one does not know. Ignoring them would make this replica diverge.
         if effects.encoded_len() != entry.batch.effects().len() {
             return Err(unknown("effects that this build does not know".into()));
         }
-        if let Some(hash) = effects.state_hash
-            && hash != self.state.hash()
-        {
-            let own = self.state.hash();
-            let what = format!(
-                "before entry {} of {} the state hash is {own:016x} here, {hash:016x} at the leader",
-                entry.id,
-                S::NAME
-            );
-            return Err(Halt::Diverged(what));
-        }
+        let writer = effects.writer.unwrap_or_default();
+        self.builds.check_format(writer).map_err(incompatible)?;
+        self.state.event_format = self.state.event_format.max(writer.event_format);
         self.state.set_time(entry.batch.time());
         self.commands.begin_batch(entry.id.term, entry.batch.time());
         self.state.set_end(entry.base);
         let records = entry.batch.decode(entry.base).map_err(|error| unknown(error.to_string()))?;
         let mut records = records.into_iter();
-        let mut released = Vec::new();
         for step in &effects.steps {
             if step.cause.is_none() {
                 return Err(unknown("a kind of step that this build does not know".into()));
             }
             for record in records.by_ref().take(step.events as usize) {
-                let (key, event) = decode_event::<S>(&record).map_err(unknown)?;
-                self.state.apply_event(key, &event);
+                let offset = record.offset;
+                let unreadable = |why| unknown(format!("cannot read the event at offset {offset}: {why}"));
+                let (key, event) = decode_event::<S>(&record).map_err(unreadable)?;
+                catch_unwind(AssertUnwindSafe(|| self.state.apply_event(key, &event))).map_err(|panic| {
+                    incompatible(format!("`evolve` panics at offset {offset}: {}", panic_message(&*panic)))
+                })?;
             }
             self.state.apply_step(step);
             if let Some(command) = command_of(step) {
                 self.commands.add(command);
             }
-            for answer in &step.answers {
-                let Some(id) = Ticket::from_bytes(&answer.id) else { continue };
+            for id in step.answers.iter().filter_map(|answer| Ticket::from_bytes(&answer.id)) {
                 self.commands.answer(&id, entry.id.index);
-                released
-                    .extend(self.waiting.remove(&id).unwrap_or_default().into_iter().map(|waiter| (waiter, answer)));
             }
         }
         // Records that were not written by an executor take up offsets and change nothing else.
         self.state.set_end(entry.base + u64::from(entry.batch.records()));
-        let end = self.state.end();
-        Ok(released.into_iter().map(|(waiter, answer)| (waiter, with_position(answer.clone(), false, end))).collect())
+        if let Some(copy) = effects.copy.as_ref().filter(|_| writer.state_version == S::STATE_VERSION) {
+            self.state.apply_copy(copy).map_err(|why| incompatible(self.builds.advice(&why)))?;
+        }
+        Ok(effects)
+    }
+
+    /// Compares the state after an entry with that of its writer (R59).
+    fn compare(&self, partition: u32, entry: CommittedEntry<'_>, effects: &pb::Effects) -> Option<Conflict> {
+        let writer = effects.writer.filter(|writer| writer.state_version == S::STATE_VERSION)?;
+        let written = effects.state_hash.filter(|_| effects.end == self.state.end())?;
+        let own = self.state.exact_hash().filter(|own| *own != written)?;
+        let what = format!(
+            "after entry {} of {}/{partition} (offsets {}..{}) the state hash is {own:016x}, but the leader had {written:016x}",
+            entry.id,
+            S::NAME,
+            entry.base,
+            effects.end
+        );
+        Some(self.builds.blame(writer, &what))
+    }
+
+    /// The callers that wait for the answers in an applied entry.
+    fn release(&mut self, effects: pb::Effects) -> Vec<(Waiter, pb::ServiceAnswer)> {
+        let mut released = Vec::new();
+        for answer in effects.steps.into_iter().flat_map(|step| step.answers) {
+            let waiters = Ticket::from_bytes(&answer.id).and_then(|id| self.waiting.remove(&id)).unwrap_or_default();
+            released.extend(
+                waiters.into_iter().map(|waiter| (waiter, with_position(answer.clone(), false, self.state.end()))),
+            );
+        }
+        released
     }
 }
 
 /// Decodes the event in a record, and the key it was emitted for. The error says why this build cannot apply it.
 pub(crate) fn decode_event<S: Service>(record: &Record) -> Result<(&str, S::Event), String> {
-    let event = S::Event::from_stored(&record.value)?;
+    let event = S::read_event(&record.value)?;
     let key = std::str::from_utf8(record.key.as_deref().unwrap_or_default()).map_err(|error| error.to_string())?;
     if !S::knows(&event) {
         return Err(format!("a kind of event that this build does not know, for key {key:?}"));
@@ -281,20 +321,24 @@ fn with_position(answer: pb::Answer, replayed: bool, end: u64) -> pb::ServiceAns
     pb::ServiceAnswer { outcome: Some(outcome) }
 }
 
-impl<W: World, S: Service, M: Send + 'static> Machine for ReplicaMachine<W, S, M> {
+impl<S: Service, M: Send + 'static> Machine for ReplicaMachine<S, M> {
     fn apply(&mut self, entry: CommittedEntry<'_>) {
         if let Some(observer) = &self.observer {
             observer(S::NAME, self.replica.partition, &entry);
         }
-        let applied = self.replica.lock().apply(entry);
-        match applied {
-            Ok(released) => {
-                for (waiter, answer) in released {
-                    // A caller that no longer waits will send its command again.
-                    waiter.send(answer).ok();
-                }
+        let partition = self.replica.partition;
+        let mut inner = self.replica.lock();
+        let (conflict, released) = match inner.apply(partition, entry) {
+            Ok(effects) => {
+                (inner.compare(partition, entry, &effects).filter(|_| self.compares_hashes), inner.release(effects))
             }
-            Err(halt) => <W::Tasks as Tasks>::halt(halt),
+            Err(halt) => (Some(Conflict::Halt(halt)), Vec::new()),
+        };
+        drop(inner);
+        conflict.into_iter().for_each(&*self.on_conflict);
+        for (waiter, answer) in released {
+            // A caller that no longer waits will send its command again.
+            waiter.send(answer).ok();
         }
     }
 
@@ -303,9 +347,11 @@ impl<W: World, S: Service, M: Send + 'static> Machine for ReplicaMachine<W, S, M
         let table = inner.state.freeze(self.replica.memory_limit);
         let state = inner.state.clone();
         let term = inner.commands.term();
+        let writer = Some(inner.builds.writer(state.event_format));
         let commands = inner.commands.snapshot();
         drop(inner);
-        let rest = move || pb::ServiceState { commands: commands(), term, ..state.encode() }.encode_to_vec().into();
+        let rest =
+            move || pb::ServiceState { commands: commands(), term, writer, ..state.encode() }.encode_to_vec().into();
         MachineImage { rest: Box::new(rest), table }
     }
 
@@ -324,6 +370,19 @@ impl<W: World, S: Service, M: Send + 'static> Machine for ReplicaMachine<W, S, M
         Ok(())
     }
 
+    fn prefers_replay(&self, state: &[u8]) -> bool {
+        let writer = decode_exact::<pb::ServiceState>(state).ok().and_then(|stored| stored.writer);
+        writer.is_some_and(|writer| self.replica.builds().prefers_replay(writer))
+    }
+
+    fn set_deployment(&mut self, deployment: &Deployment) {
+        self.replica.lock().builds.all.clone_from(deployment);
+    }
+
+    fn is_ahead_of_peers(&self) -> bool {
+        self.replica.builds().all.builds.iter().any(|build| build.state_version < S::STATE_VERSION)
+    }
+
     fn needs_entries_up_to(&self, index: u64) -> bool {
         self.replica.lock().commands.has_answer_up_to(index)
     }
@@ -333,7 +392,8 @@ impl<W: World, S: Service, M: Send + 'static> Machine for ReplicaMachine<W, S, M
     }
 
     fn detached(&self) -> Option<Box<dyn Machine>> {
-        Some(Box::new(Self::new(Arc::new(Replica::new(self.replica.partition, self.replica.memory_limit)), ())))
+        let replica = Arc::new(Replica::new(self.replica.partition, self.replica.memory_limit));
+        Some(Box::new(ReplicaMachine { compares_hashes: false, ..Self::new(replica, self.on_conflict.clone(), ()) }))
     }
 
     fn listens_to(&self, topic: &str) -> bool {
@@ -347,7 +407,7 @@ impl<W: World, S: Service, M: Send + 'static> Machine for ReplicaMachine<W, S, M
 
 fn restore<S: Service>(encoded: &[u8], table: Option<Table>) -> Result<(State<S>, CommandHistory), ContentError> {
     let encoded: pb::ServiceState = decode_exact(encoded)?;
-    let state = State::decode(&encoded, table).map_err(|error| error.to_string())?;
+    let state = Builds::of::<S>().restore(&encoded, table)?;
     let commands = CommandHistory::decode(&encoded.commands, encoded.term, state.time())?;
     Ok((state, commands))
 }
@@ -391,7 +451,8 @@ pub(crate) mod tests {
 
     #[test]
     fn state_of_a_newer_build_is_not_restored() {
-        let known = pb::ServiceState { term: 7, ..State::<Idle>::default().encode() }.encode_to_vec();
+        let writer = Some(Builds::of::<Idle>().writer(1));
+        let known = pb::ServiceState { term: 7, writer, ..State::<Idle>::default().encode() }.encode_to_vec();
         let with_field_100 = [&known[..], &[0xa0, 0x06, 1]].concat();
         assert_eq!(restore::<Idle>(&known, None).err(), None);
         assert_eq!(restore::<Idle>(&with_field_100, None).err(), Some(ContentError::Unknown));

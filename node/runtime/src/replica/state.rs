@@ -9,6 +9,8 @@ use prost::Message;
 use std::sync::Arc;
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
+mod migration;
+
 /// The name of an effect, and that of its queue.
 pub(crate) type EffectQueue = (String, String);
 
@@ -39,6 +41,11 @@ pub(crate) struct State<S: Service> {
     next_letter: u64,
     parked: OrdMap<Arc<str>, Vector<Arc<pb::Input>>>,
     hash: u64,
+    /// The highest event format that was used. 0 means 1.
+    pub(crate) event_format: u32,
+    lineage: pb::Lineage,
+    /// See [`pb::ServiceState::copied`].
+    copied: u64,
     /// In tests: new values must pass [`check_unchanged`], and `evolve` must repeat its result.
     pub(crate) is_strict: bool,
 }
@@ -61,6 +68,9 @@ impl<S: Service> Clone for State<S> {
             next_letter: self.next_letter,
             parked: self.parked.clone(),
             hash: self.hash,
+            event_format: self.event_format,
+            lineage: self.lineage,
+            copied: self.copied,
             is_strict: self.is_strict,
         }
     }
@@ -84,6 +94,9 @@ impl<S: Service> Default for State<S> {
             next_letter: 1,
             parked: OrdMap::new(),
             hash: 0,
+            event_format: 0,
+            lineage: pb::Lineage::Exact,
+            copied: 0,
             is_strict: false,
         }
     }
@@ -451,27 +464,52 @@ impl<S: Service> State<S> {
             commands: Vec::new(),
             term: 0,
             hash: self.hash(),
+            writer: None,
+            lineage: self.lineage.into(),
+            copied: self.copied,
         }
     }
 
     /// Restores the state from a checkpoint and its table.
     pub(crate) fn decode(encoded: &pb::ServiceState, table: Option<Table>) -> Result<Self, CorruptState> {
         let partition = S::Partition::from_stored(&encoded.partition);
+        let partition = partition.map_err(|error| CorruptState(format!("state of the partition: {error}")))?;
+        let state = Self::with_stored_rows(encoded, table, partition)?;
+        for pb::StoredAggregate { key, state, .. } in encoded.aggregates.iter().filter(|row| !row.removed) {
+            S::State::from_stored(state).map_err(|error| CorruptState(format!("aggregate {key:?}: {error}")))?;
+        }
+        match state.hash() {
+            hash if hash == encoded.hash => Ok(state),
+            hash => Err(CorruptState(format!(
+                "the state hash is {hash:016x}, but the checkpoint says {:016x}",
+                encoded.hash
+            ))),
+        }
+    }
+
+    /// Restores the state without decoding its aggregates.
+    fn with_stored_rows(
+        encoded: &pb::ServiceState,
+        table: Option<Table>,
+        partition: S::Partition,
+    ) -> Result<Self, CorruptState> {
         let mut state = State {
-            partition: partition.map_err(|error| CorruptState(format!("state of the partition: {error}")))?,
+            partition,
+            event_format: encoded.writer.unwrap_or_default().event_format,
+            lineage: encoded.lineage(),
+            copied: encoded.copied,
             end: encoded.end,
             time: Timestamp(encoded.time),
             aggregates: Aggregates::restore(table, encoded.sum, encoded.bytes),
             ..State::<S>::default()
         };
         for pb::StoredAggregate { key, state: bytes, removed } in &encoded.aggregates {
-            S::State::from_stored(bytes).map_err(|error| CorruptState(format!("aggregate {key:?}: {error}")))?;
             if !state.aggregates.restore_row(key, (!removed).then_some(bytes)) {
                 return Err(CorruptState(format!("aggregate {key:?} is stored twice")));
             }
         }
         if state.table().is_none() {
-            // All rows are here, so the hash that is compared below can cover their content.
+            // All rows are here, so the hash can cover their content.
             state.aggregates.recompute_sum();
         }
         encoded.timers.iter().for_each(|timer| state.insert_timer(timer.clone()));
@@ -480,13 +518,7 @@ impl<S: Service> State<S> {
             parked.inputs.iter().for_each(|input| state.park(input.clone()));
         }
         (state.next_timer, state.next_letter) = (encoded.next_timer, encoded.next_letter);
-        if state.hash() != encoded.hash {
-            return Err(CorruptState(format!(
-                "the state hash is {:016x}, but the checkpoint says {:016x}",
-                state.hash(),
-                encoded.hash
-            )));
-        }
+
         Ok(state)
     }
 }

@@ -3,7 +3,7 @@ use super::ServiceHost;
 use crate::{
     access::{AccessDenied, Principal, Right},
     leader::{LeaderMessage, MAX_WAITING_COMMANDS},
-    service::{Refusal, Service},
+    service::{Refusal, Service, Storable as _},
 };
 use corduroy_log::{Log, world::World};
 use corduroy_proto::runtime::{self as pb, answer, command_call::What, service_answer::Outcome};
@@ -34,7 +34,12 @@ impl<W: World, S: Service> ServiceHost<W, S> {
             return not_leader();
         };
         if let Err(denied) = require_access(log, S::NAME, &call).await {
-            return refused(&denied);
+            return refused(Refusal::new("not-allowed", denied.to_string()));
+        }
+        if let Some(What::PublicCommand(command)) = &call.what
+            && let Err(refusal) = require_public::<S>(command)
+        {
+            return refused(refusal);
         }
         let Ok(permit) = local.1.clone().try_acquire_owned() else {
             let why = format!("{}/{partition}: the queue of {MAX_WAITING_COMMANDS} commands is full", S::NAME);
@@ -79,13 +84,23 @@ async fn require_access<W: World>(log: &Log<W>, service: &str, call: &pb::Comman
     let principal = call.cause.as_ref().map_or("", |cause| cause.principal.as_str());
     let right = match call.what {
         Some(What::Redrive(_) | What::Discard(_)) => Right::Operate,
-        Some(What::Command(_)) | None => Right::Write(service),
+        Some(What::Command(_) | What::PublicCommand(_)) | None => Right::Write(service),
     };
     if principal.is_empty() { Ok(()) } else { Principal::require_again(log, principal, right).await }
 }
 
-fn refused(denied: &AccessDenied) -> pb::ServiceAnswer {
-    let refusal = Refusal::new("not-allowed", denied.to_string());
+fn require_public<S: Service>(command: &[u8]) -> Result<(), Refusal> {
+    match S::Command::from_stored(command) {
+        Ok(command) if S::is_public(&command) => Ok(()),
+        Ok(_) => Err(Refusal::new(
+            "not-allowed",
+            format!("{} does not take this command from clients: see its `is_public`", S::NAME),
+        )),
+        Err(why) => Err(Refusal::malformed(format!("not a command of {}: {why}", S::NAME))),
+    }
+}
+
+fn refused(refusal: Refusal) -> pb::ServiceAnswer {
     let answer = pb::Answer { outcome: Some(answer::Outcome::Refusal(refusal.0)), ..pb::Answer::default() };
     pb::ServiceAnswer { outcome: Some(Outcome::Answered(pb::Answered { answer: Some(answer), replayed: false })) }
 }

@@ -3,18 +3,31 @@ use crate::{
     client::{Replay, ServiceReplay, Services},
     config::StateLimits,
     leader::{LeaderMessage, MAX_WAITING_COMMANDS, loops::LoopMonitor, run_leader},
-    replica::{Observer, Replica, ReplicaMachine, state::State},
+    replica::{
+        Observer, Replica, ReplicaMachine,
+        builds::{Conflict, build_of},
+        rehearsal::Rehearsal,
+        state::State,
+    },
     service::{Decoder, Service, Sources},
 };
-use corduroy_log::{Log, Machine, world::World};
+use corduroy_log::{
+    Halt, Log, Machine, ServiceBuild,
+    world::{Tasks as _, World},
+};
 use corduroy_proto::runtime as pb;
 use futures::future::BoxFuture;
 use imbl::OrdMap;
+use prost::Message as _;
 use std::{
     collections::BTreeMap,
     sync::{Arc, Mutex, MutexGuard, OnceLock},
+    time::Duration,
 };
 use tokio::sync::{Notify, Semaphore};
+
+/// Time limit of an objection. If it is lost, the next batch causes another one.
+const OBJECTION_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A service on this node.
 pub(crate) struct ServiceHost<W: World, S: Service> {
@@ -93,6 +106,16 @@ impl<W: World, S: Service> ServiceHost<W, S> {
     }
 }
 
+/// Sends an objection to the leader of a partition.
+async fn object<W: World>(log: Log<W>, service: &str, partition: u32, objection: pb::Objection) {
+    let leader = log.leader_and_replicas(service, partition).ok().and_then(|(leader, _)| leader);
+    let Some(leader) = leader.filter(|leader| *leader != log.node()) else { return };
+    tracing::warn!(service, partition, "a leader with another build had another state; this replica keeps its own");
+    let what = Some(pb::service_call::What::Objection(objection));
+    let call = pb::ServiceCall { service: service.into(), partition, what };
+    log.call(leader, call.encode_to_vec().into(), OBJECTION_TIMEOUT).await.ok();
+}
+
 /// Dead letters by number. Copies share memory.
 pub(crate) type DeadLetters = OrdMap<u64, Arc<pb::DeadLetter>>;
 
@@ -100,6 +123,11 @@ pub(crate) type DeadLetters = OrdMap<u64, Arc<pb::DeadLetter>>;
 pub(crate) trait AnyHost<W: World>: Send + Sync {
     fn name(&self) -> &'static str;
     fn partitions(&self) -> u32;
+    fn build(&self) -> ServiceBuild;
+    /// Halts this node if it is the canary that another one objects to.
+    fn take_objection(&self, partition: u32, objection: pb::Objection);
+    /// An empty replica, to which the log of a backup is applied.
+    fn rehearsal(&self, partition: u32) -> Rehearsal;
     fn listens(&self) -> &[String];
     /// Those of these topics that it expects to be services.
     fn peers(&self) -> Vec<&'static str>;
@@ -136,6 +164,21 @@ impl<W: World, S: Service> AnyHost<W> for ServiceHost<W, S> {
         self.partitions
     }
 
+    fn build(&self) -> ServiceBuild {
+        build_of::<S>()
+    }
+
+    fn take_objection(&self, partition: u32, pb::Objection { build, why }: pb::Objection) {
+        let builds = self.local_replica(partition).map(|local| local.0.builds());
+        if builds.is_some_and(|builds| builds.own.id == build && builds.is_canary()) {
+            W::Tasks::halt(Halt::IncompatibleBuild(format!("a follower reports: {why}")));
+        }
+    }
+
+    fn rehearsal(&self, partition: u32) -> Rehearsal {
+        Rehearsal::new::<S, LeaderMessage>(partition)
+    }
+
     fn listens(&self) -> &[String] {
         &self.topics
     }
@@ -158,7 +201,16 @@ impl<W: World, S: Service> AnyHost<W> for ServiceHost<W, S> {
         self.replicas.lock().insert(partition, local.clone());
         self.replicas.changed.notify_one();
         let guard = OpenReplica { replicas: self.replicas.clone(), local };
-        let mut machine = ReplicaMachine::<W, S, LeaderMessage>::new(replica, guard);
+        let log = Arc::downgrade(&self.log);
+        let on_conflict = move |conflict| match conflict {
+            Conflict::Halt(halt) => W::Tasks::halt(halt),
+            Conflict::Objection(objection) => {
+                if let Some(log) = log.upgrade().and_then(|log| log.get().cloned()) {
+                    drop(W::spawn(object(log, S::NAME, partition, objection)));
+                }
+            }
+        };
+        let mut machine = ReplicaMachine::new(replica, Arc::new(on_conflict), guard);
         machine.keeps_answers = Some(keep.client_keys);
         machine.sources.clone_from(&self.topics);
         machine.observer = observer;

@@ -36,6 +36,10 @@ pub(crate) async fn execute<W: World>(registry: &Registry<W>, call: pb::ServiceC
     match call.what {
         Some(service_call::What::Command(command)) => host.command(call.partition, command).await,
         Some(service_call::What::Query(query)) => host.query(call.partition, query).await,
+        Some(service_call::What::Objection(objection)) => {
+            host.take_objection(call.partition, objection);
+            pb::ServiceAnswer::default()
+        }
         None => unavailable("the call is empty".into()),
     }
 }

@@ -1,5 +1,5 @@
 //! The usual kind of service: each decision is about one aggregate.
-use super::{At, Contract, Decide, Head, IndexKey, Input, Refusal, Service, Sources};
+use super::{At, Contract, Decide, Head, IndexKey, Input, Refusal, Service, Sources, Storable as _};
 
 /// The rules for one aggregate, such as a seat or an account. The [module](super) has an example.
 ///
@@ -17,6 +17,10 @@ pub trait Aggregate: Contract<Reply: From<<Self as Contract>::State>> + Send + S
     const INDEXES: &'static [&'static str] = &[];
     /// Increase it when [`Aggregate::index`] changes, so that the indexes are rebuilt.
     const INDEX_VERSION: u16 = 1;
+    /// See [`Service::STATE_VERSION`].
+    const STATE_VERSION: u32 = 1;
+    /// See [`Service::EVENT_FORMAT`].
+    const EVENT_FORMAT: u32 = 1;
 
     /// Decides on a command, on the leader: emits events, sets timers and asks for effects.
     ///
@@ -29,6 +33,16 @@ pub trait Aggregate: Contract<Reply: From<<Self as Contract>::State>> + Send + S
 
     /// Whether an event deletes the state. Timers and effects of the aggregate stay.
     fn deletes(_event: &Self::Event) -> bool {
+        false
+    }
+
+    /// See [`Service::migrate`].
+    fn migrate(_version: u32, stored: &[u8]) -> Result<Self::State, String> {
+        Self::State::from_stored(stored)
+    }
+
+    /// See [`Service::is_public`].
+    fn is_public(_command: &Self::Command) -> bool {
         false
     }
 
@@ -50,6 +64,8 @@ impl<A: Aggregate> Service for A {
         0 => 0,
         count => count << 16 | A::INDEX_VERSION as u32,
     };
+    const STATE_VERSION: u32 = <A as Aggregate>::STATE_VERSION;
+    const EVENT_FORMAT: u32 = <A as Aggregate>::EVENT_FORMAT;
     type Partition = ();
 
     fn decide(&self, head: &Head<'_, A>, input: Input<'_, A>, cx: &mut Decide<'_, A>) -> Result<(), Refusal> {
@@ -65,6 +81,14 @@ impl<A: Aggregate> Service for A {
         } else {
             <A as Aggregate>::evolve(state.get_or_insert_default(), event);
         }
+    }
+
+    fn migrate(version: u32, stored: &[u8]) -> Result<A::State, String> {
+        <A as Aggregate>::migrate(version, stored)
+    }
+
+    fn is_public(command: &A::Command) -> bool {
+        <A as Aggregate>::is_public(command)
     }
 
     fn implicit_reply(head: &Head<'_, A>, key: &str) -> Option<A::Reply> {

@@ -2,7 +2,7 @@
 use super::{Effect, Head, Origin, Place, Refusal, Service, Storable, schedule};
 use crate::replica::state::State;
 use bytes::Bytes;
-use corduroy_log::{Format, Timestamp};
+use corduroy_log::Timestamp;
 use corduroy_proto::runtime as pb;
 use std::time::Duration;
 
@@ -75,6 +75,8 @@ pub(crate) struct Outcome<S: Service> {
     pub positions: Vec<pb::Position>,
     pub timers: Vec<pb::Timer>,
     pub cancelled: Vec<u64>,
+    /// The highest format that it has used.
+    pub event_format: u32,
     pub deferred: bool,
     pub ignored: bool,
     pub retry: Option<Duration>,
@@ -90,6 +92,7 @@ impl<S: Service> Default for Outcome<S> {
             positions: Vec::new(),
             timers: Vec::new(),
             cancelled: Vec::new(),
+            event_format: 0,
             deferred: false,
             ignored: false,
             retry: None,
@@ -142,10 +145,20 @@ impl<'a, S: Service> Decide<'a, S> {
         self.place
     }
 
-    /// The latest format of events that every node of the cluster knows. Do not emit events that were introduced by a
-    /// later format: replicas and subscribers of an older build would halt.
-    pub fn format(&self) -> Format {
-        self.place.format
+    /// Whether this decision may use what is new in a [`Service::EVENT_FORMAT`]: events, and the commands of timers. That is so once
+    /// all nodes of the service can read it.
+    ///
+    /// After the first decision that got `true`, builds with an earlier format cannot run this partition any more. So ask only
+    /// where you need it.
+    #[must_use]
+    #[track_caller]
+    pub fn use_format(&mut self, format: u32) -> bool {
+        assert!(format <= S::EVENT_FORMAT, "{} uses format {format}: raise its EVENT_FORMAT", S::NAME);
+        let is_usable = self.place.event_format.is_none_or(|known| format <= known.max(self.state.event_format));
+        if is_usable {
+            self.outcome.event_format = self.outcome.event_format.max(format);
+        }
+        is_usable
     }
 
     /// Emits an event for the aggregate of the command.

@@ -82,9 +82,9 @@ impl Decoder {
     /// The decoder for a service.
     pub fn of<S: Service>() -> Self {
         Decoder {
-            event: |bytes| Content::named(&S::Event::from_stored(bytes).ok().filter(S::knows)?),
+            event: |bytes| Content::named(&S::read_event(bytes).ok().filter(S::knows)?),
             command: |bytes| Content::named(&S::Command::from_stored(bytes).ok()?),
-            state: |bytes| serde_json::to_value(S::State::from_stored(bytes).ok()?).ok(),
+            state: |bytes| serde_json::to_value(S::State::from_answer(bytes).ok()?).ok(),
             is_event: |bytes| {
                 S::Event::from_stored(bytes)
                     .is_ok_and(|event| event.to_stored().is_ok_and(|again| again.len() == bytes.len()))

@@ -73,7 +73,6 @@ pub use corduroy_contract::{Contract, Raw, Storable, contract, protobuf};
 pub use corduroy_log::{Consistency, Timestamp};
 
 use crate::replica::state::State;
-use corduroy_log::Format;
 use corduroy_proto::runtime as pb;
 use std::collections::BTreeMap;
 
@@ -132,6 +131,12 @@ pub trait Service: Contract + Send + Sync + Sized {
     const INDEX: u32 = 0;
     /// The names of the indexes that an [`IndexQuery`] can use.
     const INDEXES: &'static [&'static str] = &[];
+    /// Raise it when the same events give another state than before: after a change of a state's fields, or of `evolve`. A node
+    /// then rebuilds its states from the events when it starts.
+    const STATE_VERSION: u32 = 1;
+    /// The latest format that this build can read. Raise it with new events that older builds cannot read, and emit these only
+    /// if [`Decide::use_format`] allows it.
+    const EVENT_FORMAT: u32 = 1;
 
     /// State of a partition beside its aggregates, such as counters or ranges of ids. `()` if there is none.
     type Partition: Storable + Default;
@@ -149,6 +154,26 @@ pub trait Service: Contract + Send + Sync + Sized {
     /// Applies an event to the state of an aggregate. The state is `None` before the first event. Set it to `None` to
     /// delete the aggregate.
     fn evolve(state: &mut Option<Self::State>, key: &str, event: &Self::Event, at: At);
+
+    /// Converts a state of an earlier [`Service::STATE_VERSION`], if the events before it were deleted. By default it is decoded as
+    /// the current type, which suits new fields with `#[serde(default)]`.
+    ///
+    /// # Errors
+    /// The node stops with this text.
+    fn migrate(_version: u32, stored: &[u8]) -> Result<Self::State, String> {
+        Self::State::from_stored(stored)
+    }
+
+    /// As [`Service::migrate`], for the state of the partition.
+    fn migrate_partition(_version: u32, stored: &[u8]) -> Result<Self::Partition, String> {
+        Self::Partition::from_stored(stored)
+    }
+
+    /// Whether clients that may write to the service can send this command as it is, over gRPC. By default none, because
+    /// commands such as the results of effects must come only from the code of nodes.
+    fn is_public(_command: &Self::Command) -> bool {
+        false
+    }
 
     /// The reply to a command whose decision has given none, from the state after it. `None`: the default value.
     fn implicit_reply(_head: &Head<'_, Self>, _key: &str) -> Option<Self::Reply> {
@@ -272,8 +297,8 @@ pub struct Place {
     pub partitions: u32,
     /// Number of partitions of each other service in the cluster, by name.
     pub peers: BTreeMap<String, u32>,
-    /// The latest format of events that every node of the cluster knows. See [`Decide::format`].
-    pub format: Format,
+    /// The latest event format that all nodes of the service can read ([`Decide::use_format`]). `None`: that of this build.
+    pub event_format: Option<u32>,
 }
 
 impl Place {

@@ -8,6 +8,11 @@ use std::fmt;
 pub struct Refusal(pub(crate) pb::Refusal);
 
 impl Refusal {
+    /// The refusal of a command that cannot be encoded or decoded.
+    pub(crate) fn malformed(why: String) -> Self {
+        Refusal::new("malformed", why).text("path", "")
+    }
+
     /// Creates a refusal. `name` identifies the reason and must stay the same in later versions. `detail` explains it
     /// in a sentence for people.
     pub fn new(name: impl Into<String>, detail: impl Into<String>) -> Self {

@@ -35,7 +35,7 @@ impl<S: Service> Sources<S> {
         route: impl Fn(Received<C::Event>, &mut Routes<'_, S>) + Send + Sync + 'static,
     ) {
         self.services.push(C::NAME);
-        self.topic(C::NAME, route);
+        self.add(C::NAME, C::read_event, route);
     }
 
     /// Reads a plain topic, whose values are JSON of the type `T`. [`Raw`](super::Raw) takes any bytes.
@@ -44,8 +44,17 @@ impl<S: Service> Sources<S> {
         topic: &str,
         route: impl Fn(Received<T>, &mut Routes<'_, S>) + Send + Sync + 'static,
     ) {
+        self.add(topic, T::from_stored, route);
+    }
+
+    fn add<T: 'static>(
+        &mut self,
+        topic: &str,
+        read: Read<T>,
+        route: impl Fn(Received<T>, &mut Routes<'_, S>) + Send + Sync + 'static,
+    ) {
         let route: Route<S> =
-            Box::new(move |source, record, to| Received::decode(source, record).map(|data| route(data, to)));
+            Box::new(move |source, record, to| Received::decode(read, source, record).map(|data| route(data, to)));
         self.routes.push((topic.to_owned(), route));
     }
 
@@ -58,7 +67,7 @@ impl<S: Service> Sources<S> {
     ) {
         let route: Route<S> = Box::new(move |source, record, to| {
             let unknown = || Unreadable(format!("unknown event type in topic {}", C::NAME));
-            route(field(decode(source, record)?).ok_or_else(unknown)?, source, to)
+            route(field(decode(C::read_event, source, record)?).ok_or_else(unknown)?, source, to)
         });
         self.services.push(C::NAME);
         self.routes.push((C::NAME.to_owned(), route));
@@ -122,10 +131,10 @@ pub struct Received<T> {
     pub time: Timestamp,
 }
 
-impl<T: Storable> Received<T> {
-    pub(crate) fn decode(source: &pb::SourceCause, record: &NewRecord) -> Result<Self, Unreadable> {
+impl<T> Received<T> {
+    pub(crate) fn decode(read: Read<T>, source: &pb::SourceCause, record: &NewRecord) -> Result<Self, Unreadable> {
         Ok(Received {
-            data: decode(source, record)?,
+            data: decode(read, source, record)?,
             key: text_key(record).to_owned(),
             raw_key: record.key.clone(),
             headers: record.headers.clone(),
@@ -141,8 +150,11 @@ impl<T: Storable> Received<T> {
     }
 }
 
-fn decode<T: Storable>(source: &pb::SourceCause, record: &NewRecord) -> Result<T, Unreadable> {
-    T::from_stored(&record.value).map_err(|why| Unreadable(format!("not an event of {}: {why}", source.topic)))
+/// Decodes the value of a record.
+type Read<T> = fn(&[u8]) -> Result<T, String>;
+
+fn decode<T>(read: Read<T>, source: &pb::SourceCause, record: &NewRecord) -> Result<T, Unreadable> {
+    read(&record.value).map_err(|why| Unreadable(format!("not an event of {}: {why}", source.topic)))
 }
 
 /// See [`Received::key`].

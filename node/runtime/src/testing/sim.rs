@@ -5,17 +5,20 @@ use crate::{
     config::{ServiceConfig, StateLimits},
     registry::Registry,
     server::AnyHost,
-    service::{Service, Ticket},
+    service::{Contract, Ticket},
 };
 use corduroy_log::{
     Config, Consistency, Log, LogError, NodeId,
+    backup::RestoreSource,
     testing::{Sim as World, SimCluster, SimWorld, StartError, TaskError},
+    world::Clock as _,
 };
 use corduroy_proto::runtime::StoredCommand;
 use std::{
     collections::BTreeMap,
     fmt,
     future::Future,
+    path::Path,
     sync::{
         Arc, Mutex, MutexGuard,
         atomic::{AtomicU64, Ordering},
@@ -30,14 +33,17 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// A partition of a service.
 type PartitionKey = (&'static str, u32);
-/// A replica: its node, its applied offset, and the hash of its state.
-type ReplicaHash = (NodeId, u64, u64);
+/// A replica: its node, its applied offset, and the hash and the version of its state.
+type ReplicaHash = (NodeId, u64, u64, u32);
 
 /// Bytes of changed state after which a replica writes a table. So small that every run has tables.
 const CHANGES: u64 = 1 << 10;
 
 /// The services of each node, by its id.
 type Registries = Arc<Mutex<BTreeMap<NodeId, Registry<SimWorld>>>>;
+
+/// Adds the services of one build to an empty registry.
+type Build = Arc<dyn Fn(Registry<SimWorld>) -> Registry<SimWorld> + Send + Sync>;
 
 /// A simulated cluster that begins with nodes 1 to n, with services. Clones refer to the same cluster. Methods take and
 /// return the numbers of machines, as those of [`SimCluster`] do.
@@ -63,6 +69,8 @@ type Registries = Arc<Mutex<BTreeMap<NodeId, Registry<SimWorld>>>>;
 pub struct SimServices {
     cluster: SimCluster,
     registries: Registries,
+    /// The nodes that have got another build, by id.
+    builds: Arc<Mutex<BTreeMap<NodeId, Build>>>,
     /// The next command id.
     ids: Arc<AtomicU64>,
 }
@@ -115,21 +123,66 @@ impl Sim {
         services: impl Fn(Registry<SimWorld>) -> Registry<SimWorld> + Send + Sync + 'static,
         adjust: impl Fn(&mut Config) + Send + Sync + 'static,
     ) -> SimServices {
+        let cluster = self.stopped_cluster(nodes, Arc::new(services), adjust);
+        cluster.start_all().await;
+        cluster
+    }
+
+    /// As [`Sim::cluster`], with the data of a real backup. The clocks begin at its time, and its pending timers and effects run. All of it is in memory,
+    /// once for each node. Returns when the partitions have their replicas.
+    ///
+    /// # Panics
+    /// The backup cannot be restored, or a node halts.
+    pub async fn cluster_from_backup(
+        &self,
+        backup: impl AsRef<Path>,
+        nodes: u64,
+        services: impl Fn(Registry<SimWorld>) -> Registry<SimWorld> + Send + Sync + 'static,
+    ) -> SimServices {
+        let backup = backup.as_ref();
+        let fail = |error: &dyn fmt::Display| -> ! { panic!("cannot restore {}: {error}", backup.display()) };
+        let empty = self.stopped_cluster(1, Arc::new(services), |_| {});
+        empty.cluster.import_backup(1, backup).unwrap_or_else(|error| fail(&error));
+        let restored = empty.cluster.restore(1, RestoreSource::Backup(SimCluster::BACKUP_DIR.into()), &[]).await;
+        let (logs, summary) = restored.unwrap_or_else(|error| fail(&error));
+        let offset = summary.as_of.unwrap_or_default().0 as i64 - self.0.env(1).clock.now().0 as i64;
+        (1..=nodes).for_each(|machine| self.0.set_clock_offset(machine, offset.max(0)));
+        let cluster = empty.start_restored(logs).await;
+        self.0.halted(1).iter().for_each(|halt| fail(halt));
+        for machine in 2..=nodes {
+            cluster.join(machine).await.unwrap_or_else(|error| fail(&error));
+        }
+        cluster.ready().await;
+        let deadline = self.0.elapsed() + 10 * TIMEOUT;
+        while (1..=nodes).filter_map(|node| cluster.cluster.log(node)).any(|log| log.pending_moves() > 0)
+            && self.0.elapsed() < deadline
+        {
+            self.sleep(POLL_INTERVAL).await;
+        }
+        (1..=nodes).filter_map(|node| self.0.halted(node)).for_each(|halt| fail(&halt));
+        cluster.ready().await;
+        cluster
+    }
+
+    fn stopped_cluster(
+        &self,
+        nodes: u64,
+        services: Build,
+        adjust: impl Fn(&mut Config) + Send + Sync + 'static,
+    ) -> SimServices {
+        let builds = Arc::<Mutex<BTreeMap<NodeId, Build>>>::default();
+        let updated = builds.clone();
         let registries = Registries::default();
         let created = registries.clone();
         let cluster = SimCluster::with_config(&self.0, nodes, move |config| {
             adjust(config);
             let keep = StateLimits { changed_bytes: CHANGES, ..StateLimits::default() };
+            let services = lock(&updated).get(&config.node).unwrap_or(&services).clone();
             let registry = services(Registry::default().config(ServiceConfig { keep, ..ServiceConfig::default() }));
             registry.install(config).unwrap_or_else(|error| panic!("node {}: {error}", config.node));
             lock(&created).insert(config.node, registry);
         });
-        let cluster = SimServices { cluster, registries, ids: Arc::new(AtomicU64::new(1)) };
-        for node in cluster.cluster.nodes() {
-            cluster.restart(node).await;
-        }
-        cluster.ready().await;
-        cluster
+        SimServices { cluster, registries, builds, ids: Arc::new(AtomicU64::new(1)) }
     }
 
     /// Lets virtual time pass.
@@ -160,6 +213,17 @@ impl SimServices {
         self.start_services(node, log).await;
     }
 
+    /// As [`SimServices::restart`], with another build from now on: a step of a rolling update, or of a rollback. Two types with the
+    /// same service name play two builds.
+    pub async fn deploy(
+        &self,
+        node: NodeId,
+        services: impl Fn(Registry<SimWorld>) -> Registry<SimWorld> + Send + Sync + 'static,
+    ) {
+        lock(&self.builds).insert(self.cluster.node_on(node), Arc::new(services));
+        self.restart(node).await;
+    }
+
     /// Adds a node with the same services: the one on this machine joins through the running ones. Returns its id.
     /// Partitions move to it later. See [`SimCluster::join`].
     ///
@@ -177,11 +241,15 @@ impl SimServices {
     /// the old cluster first.
     pub async fn start_restored(&self, cluster: SimCluster) -> SimServices {
         let restored = SimServices { cluster, ..self.clone() };
-        for node in restored.cluster.nodes() {
-            restored.restart(node).await;
-        }
-        restored.ready().await;
+        restored.start_all().await;
         restored
+    }
+
+    async fn start_all(&self) {
+        for node in self.cluster.nodes() {
+            self.restart(node).await;
+        }
+        self.ready().await;
     }
 
     /// The services of a node. `None`: it was never started.
@@ -236,7 +304,7 @@ impl SimServices {
     }
 
     /// Waits for a leader of the partition that has a key, and returns its node.
-    pub async fn leader<S: Service>(&self, key: &str) -> NodeId {
+    pub async fn leader<S: Contract>(&self, key: &str) -> NodeId {
         let partitions = self.any().await.partitions(S::NAME).expect("a service of the cluster");
         self.cluster.await_leader(S::NAME, crate::service::partition_of(key, partitions)).await
     }
@@ -276,7 +344,7 @@ impl SimServices {
     ///
     /// # Errors
     /// The service refuses the command, or the result is still unknown after a virtual minute.
-    pub async fn command<S: Service>(
+    pub async fn command<S: Contract>(
         &self,
         key: &str,
         command: &S::Command,
@@ -288,7 +356,7 @@ impl SimServices {
     ///
     /// # Errors
     /// As [`SimServices::command`].
-    pub async fn command_as<S: Service>(
+    pub async fn command_as<S: Contract>(
         &self,
         id: Ticket,
         key: &str,
@@ -325,7 +393,7 @@ impl SimServices {
     /// partition have the same applied offset. Returns the hash of each partition's state.
     ///
     /// # Panics
-    /// The cluster is not idle within a virtual minute, or the states of two replicas differ.
+    /// The cluster is not idle within a virtual minute, or the states of two replicas differ although all have one state version.
     pub async fn rest(&self) -> BTreeMap<PartitionKey, u64> {
         let sim = self.cluster.sim();
         let deadline = sim.elapsed() + TIMEOUT;
@@ -340,7 +408,12 @@ impl SimServices {
                 let of = |(partition, replicas): (&PartitionKey, &Vec<ReplicaHash>)| {
                     let hash = replicas.first().map_or(0, |replica| replica.2);
                     let equal = replicas.iter().all(|replica| replica.2 == hash);
-                    assert!(equal, "seed {}: the replicas of {partition:?} differ: {replicas:x?}", sim.initial_seed());
+                    let is_updating = replicas.windows(2).any(|pair| pair[0].3 != pair[1].3);
+                    assert!(
+                        equal || is_updating,
+                        "seed {}: the replicas of {partition:?} differ: {replicas:x?}",
+                        sim.initial_seed()
+                    );
                     (*partition, hash)
                 };
                 return now.iter().map(of).collect();
@@ -367,7 +440,12 @@ impl SimServices {
             let Some(registry) = self.registry(node) else { continue };
             for host in registry.hosts() {
                 for (partition, end, hash) in host.state_hashes() {
-                    states.entry((host.name(), partition)).or_default().push((node, end, hash));
+                    states.entry((host.name(), partition)).or_default().push((
+                        node,
+                        end,
+                        hash,
+                        host.build().state_version,
+                    ));
                 }
             }
         }
@@ -394,7 +472,7 @@ impl SimServices {
     ///
     /// # Panics
     /// The node does not answer, or a partition cannot be read.
-    pub async fn aggregates<S: Service>(&self, node: NodeId) -> BTreeMap<String, S::State> {
+    pub async fn aggregates<S: Contract>(&self, node: NodeId) -> BTreeMap<String, S::State> {
         let found = self.on(node, async |services: Services<SimWorld>| {
             let mut all = BTreeMap::new();
             let partitions = services.partitions(S::NAME).ok_or_else(|| LogError::UnknownTopic(S::NAME.into()))?;

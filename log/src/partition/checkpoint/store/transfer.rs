@@ -2,7 +2,6 @@
 use super::{FileName, Store, Table, WriteError, file, table};
 use crate::{
     content::decode_exact,
-    halt::Halt,
     id::PartitionId,
     partition::{AppliedState, fold::SnapshotError},
     world::{Disk, DiskFile},
@@ -110,10 +109,8 @@ impl<D: Disk> Store<D> {
         let index = transfer.index();
         let refused = |error: SnapshotError| {
             // It may be the only news of a later protocol version that this node ever gets.
-            if error.is_newer() {
-                (self.halt)(Halt::UnknownEntry(format!(
-                    "the leader of partition {partition} has sent a snapshot; {error}"
-                )));
+            if let Some(halt) = error.halt() {
+                (self.halt)(halt(format!("the leader of partition {partition} has sent a snapshot; {error}")));
             }
             invalid(error)
         };

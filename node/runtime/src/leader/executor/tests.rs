@@ -76,7 +76,7 @@ fn execute_at(executor: &mut Executor<Sums>, now: u64, time: u64, event: &Record
     executor.set_time(Timestamp(now));
     let source = pb::SourceCause { topic: "peer".into(), partition: 0, offset: event.offset, time };
     assert_eq!(executor.execute_event(&source, event), StepResult::Added);
-    executor.seal(BTreeMap::new(), false);
+    executor.seal(BTreeMap::new());
 }
 
 #[test]
@@ -102,10 +102,10 @@ fn expired_event_becomes_a_dead_letter_that_can_be_redriven() {
     }
     let sums = ["first", "second-1", "third"].map(|key| executor.state().get(key));
     assert_eq!((sums, executor.state().letters().count()), ([Some(2), Some(5), Some(6)], 0), "no maximum age");
-    executor.seal(BTreeMap::new(), false);
+    executor.seal(BTreeMap::new());
     executor.set_time(Timestamp(now + HOUR / 2));
     assert_eq!(executor.execute_unblocked(), Some(StepResult::Added));
-    executor.seal(BTreeMap::new(), false);
+    executor.seal(BTreeMap::new());
     assert_eq!(executor.state().get("first"), Some(3));
     executor.set_time(Timestamp(now + HOUR + 1));
     assert_eq!(executor.execute_unblocked(), Some(StepResult::Added));
@@ -228,7 +228,7 @@ fn dead_letter_is_retried_after_each_delay_and_then_waits() {
     let source = pb::SourceCause { topic: "peer".into(), time: 1, ..pb::SourceCause::default() };
     assert_eq!(executor.execute_event(&source, &record(0, 13)), StepResult::Added);
     for (redriven, due) in [(0, 2 * HOUR), (1, 4 * HOUR)] {
-        executor.seal(BTreeMap::new(), false);
+        executor.seal(BTreeMap::new());
         // The next leader restores the retries from the state.
         let state = State::<Unordered>::decode(&executor.state().encode(), None).expect("a valid state");
         assert_eq!(state.next_due(), Some(due));
@@ -276,7 +276,7 @@ fn answer_too_large_for_a_batch_is_a_fault() {
     assert_eq!(executor.execute_command(cause, &large), StepResult::Added);
     let (cause, small) = command(2, 5);
     assert_eq!(executor.execute_command(cause, &small), StepResult::Added, "other commands are executed");
-    let (batch, commands) = executor.seal(BTreeMap::new(), false);
+    let (batch, commands) = executor.seal(BTreeMap::new());
     assert_eq!(commands.len(), 2);
     assert!((batch.effects.len() as u64) < limits.batch_bytes / 4, "{} bytes", batch.effects.len());
     let answers = pb::Effects::decode(batch.effects).expect("effects").steps.into_iter().flat_map(|step| step.answers);
@@ -527,7 +527,7 @@ fn key_of_another_partition_is_a_fault_that_only_operators_see() {
         while executor.execute_command(client(1), &checked(&key).into()) == StepResult::Poison {
             executor.replace_state(State::default());
         }
-        let (batch, _) = executor.seal(BTreeMap::new(), false);
+        let (batch, _) = executor.seal(BTreeMap::new());
         assert_eq!(batch.events.is_empty(), !is_own, "{name}");
         // There, the closure of a reply panics into the test.
         let unit_test =

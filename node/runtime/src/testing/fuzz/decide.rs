@@ -7,8 +7,7 @@ use crate::{
 };
 use arbitrary::Unstructured;
 use corduroy_log::{
-    CommandBatch, CommittedEntry, Limits, LogId, Machine as _, Record, Timestamp,
-    testing::{FoldBench, SimWorld},
+    CommandBatch, CommittedEntry, Limits, LogId, Machine as _, Record, Timestamp, testing::FoldBench,
     world::panic_message,
 };
 use corduroy_proto::runtime as pb;
@@ -121,7 +120,7 @@ struct Harness<'a, 'b> {
     input: &'a mut Unstructured<'b>,
     leader: Executor<FuzzService>,
     replica: Arc<Replica<FuzzService, ()>>,
-    machine: ReplicaMachine<SimWorld, FuzzService, ()>,
+    machine: ReplicaMachine<FuzzService, ()>,
     now: u64,
     /// Number of commands so far. Gives each its id.
     commands: u64,
@@ -147,7 +146,7 @@ pub fn decide(data: &[u8]) {
             drawn
         };
         let leader = Executor::new(Arc::new(FuzzService), place, replica.state(), &limits, draw).max_age(max_age);
-        let machine = ReplicaMachine::new(replica.clone(), ());
+        let machine = ReplicaMachine::new(replica.clone(), Arc::new(|conflict| panic!("{conflict:?}")), ());
         let now = 10_000_000;
         let commands = 0;
         let events = 0;
@@ -172,7 +171,7 @@ impl Harness<'_, '_> {
                 self.leader.set_time(Timestamp(self.now));
             }
         }
-        let (batch, commands) = self.leader.seal(BTreeMap::new(), true);
+        let (batch, commands) = self.leader.seal(BTreeMap::new());
         let batch = CommandBatch { term: 1, sequence: self.sequence, ..batch };
         if number(self.input, 5) == 0 {
             // The leader was deposed: its batch is fenced, and no replica applies it.

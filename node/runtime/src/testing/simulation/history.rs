@@ -218,6 +218,10 @@ fn decoded<T: Storable>(bytes: &[u8]) -> T {
     T::from_stored(bytes).expect("it was checked before it was stored")
 }
 
+fn event_of<C: Contract>(record: &Record) -> C::Event {
+    C::read_event(&record.value).expect("the nodes have applied it")
+}
+
 impl<O> End<O> {
     /// The states of all aggregates of a service, by key.
     pub fn states<S: Service>(&self) -> BTreeMap<String, S::State> {
@@ -228,7 +232,7 @@ impl<O> End<O> {
     pub fn events<C: Contract>(&self) -> Vec<(String, C::Event)> {
         self.require(C::NAME);
         let own = self.decisions.iter().filter(|decision| decision.service == C::NAME);
-        own.flat_map(|decision| &decision.events).map(|record| (key_of(record), decoded(&record.value))).collect()
+        own.flat_map(|decision| &decision.events).map(|record| (key_of(record), event_of::<C>(record))).collect()
     }
 
     /// The commands of the setup and the workload that a service has not refused, with their keys, in order.
@@ -251,7 +255,7 @@ impl<O> End<O> {
             let mut changed = Vec::new();
             for record in &decision.events {
                 let key = key_of(record);
-                let event = decoded(&record.value);
+                let event = event_of::<S>(record);
                 state.set_time(record.time);
                 state.apply_new_event(&key, &event);
                 changed.extend(S::concerns(&key, &event).into_iter().map(str::to_owned));

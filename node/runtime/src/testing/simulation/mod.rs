@@ -55,6 +55,8 @@ type Invariant<O> = Box<dyn Fn(&End<O>) + Sync>;
 #[must_use = "call `run`"]
 pub struct Simulation<O = ()> {
     program: Registry,
+    /// The build that the nodes begin with.
+    previous: Option<Registry>,
     outside: O,
     fakes: Vec<AddFake<O>>,
     setup: Vec<Script>,
@@ -76,6 +78,7 @@ impl<O: Clone + Send + Sync + 'static> Simulation<O> {
     pub fn with_outside(program: impl Into<Builder>, outside: O) -> Self {
         Simulation {
             program: program.into().services().clone(),
+            previous: None,
             outside,
             fakes: Vec::new(),
             setup: Vec::new(),
@@ -97,6 +100,14 @@ impl<O: Clone + Send + Sync + 'static> Simulation<O> {
             node.effect(async move |job| fake(&mut lock(&outside), job))
         }));
         self
+    }
+
+    /// Tests a rolling update. The nodes begin with the services of an earlier build, and get those of the program one after the
+    /// other during the workload. Keep the earlier rules in a module of the test, or depend on an earlier version of your crate.
+    ///
+    /// The setup runs on the earlier build. Effects and invariants are those of the program.
+    pub fn updated_from(self, previous: impl Into<Builder>) -> Self {
+        Simulation { previous: Some(previous.into().services().clone()), ..self }
     }
 
     /// Adds commands that are sent first, one after the other and without faults. They must be accepted, and shrinking
@@ -194,20 +205,21 @@ impl<O: Clone + Send + Sync + 'static> Simulator for Driven<O> {
     }
 
     fn draw(&self, seed: u64) -> Plan {
-        Plan::draw(seed, &self.0.setup, &self.0.workloads, &self.0.program)
+        let plan = Plan::draw(seed, &self.0.setup, &self.0.workloads, &self.0.program);
+        if self.0.previous.is_some() { plan.with_updates() } else { plan }
     }
 
     fn run(&self, plan: &Plan, listener: Option<Listener>) -> Outcome<usize> {
-        let Simulation { program, outside, fakes, invariants, allows_dead_letters, .. } = &self.0;
+        let Simulation { program, previous, outside, fakes, invariants, allows_dead_letters, .. } = &self.0;
         let sim = Sim::seed(plan.seed);
         let history = Arc::new(Mutex::new(History::new(sim.world(), program)));
         let outside = Arc::new(Mutex::new(outside.clone()));
         let add_fakes = {
             let fakes = fakes.clone();
             let outside = outside.clone();
-            Box::new(move |node| fakes.iter().fold(node, |node, add| add(node, outside.clone())))
+            Arc::new(move |node| fakes.iter().fold(node, |node, add| add(node, outside.clone())))
         };
-        let ended = quietly(|| run::run(&sim, plan, &history, add_fakes, *allows_dead_letters));
+        let ended = quietly(|| run::run(&sim, plan, &history, previous.clone(), add_fakes, *allows_dead_letters));
         let halt = plan::NODES.into_iter().find_map(|node| Some(format!("node {node}: {}", sim.world().halted(node)?)));
         // Their tasks refer to the simulation, which would never be freed.
         let stop = async |sim: &Sim| {

@@ -56,6 +56,8 @@ pub(super) enum FaultKind {
     /// All nodes lose their power, until the next timer is due.
     Outage,
     Effects(EffectFault),
+    /// This node is stopped, and gets the new build.
+    Update(NodeId),
 }
 
 /// What happens to the attempts that begin during a fault.
@@ -97,6 +99,18 @@ impl Plan {
         }
         faults.sort_by_key(|(at, _)| *at);
         Plan { seed, setup: write("setup", setup), actions, faults }
+    }
+
+    /// Adds the steps of a rolling update, spread over the workload.
+    pub(super) fn with_updates(mut self) -> Self {
+        let mut rng = SeededRng::named(self.seed, "updates");
+        let times: Vec<Duration> = self.actions.iter().map(|(at, _)| *at).chain([Duration::ZERO]).collect();
+        for node in NODES {
+            let update = Fault { kind: FaultKind::Update(node), lasts: rng.millis(0..=300), ..self.faults[0].1 };
+            self.faults.push((rng.pick(&times), update));
+        }
+        self.faults.sort_by_key(|(at, _)| *at);
+        self
     }
 }
 

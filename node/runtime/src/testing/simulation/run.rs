@@ -4,12 +4,13 @@ use super::{
     plan::{Action, EffectFault, Fault, FaultKind, NODES, Plan},
 };
 use crate::{
+    Registry,
     client::CommandError,
     service::{Content, EffectError, EffectFunction},
     testing::{Sim, SimRegistry, SimServices, sim::lock},
 };
 use corduroy_log::{
-    Consistency, NewRecord, NewTopic, Timestamp,
+    Consistency, NewRecord, NewTopic, NodeId, Timestamp,
     testing::{SimConfig, SimWorld},
     world::{World as _, panic_message},
 };
@@ -18,6 +19,7 @@ use futures::{
     future::{join_all, join3},
 };
 use std::{
+    cell::RefCell,
     collections::BTreeSet,
     panic::AssertUnwindSafe,
     sync::{Arc, Mutex},
@@ -28,21 +30,25 @@ const MS: Duration = Duration::from_millis(1);
 /// Jumps of the clock in one wait, and at the end.
 const MAX_JUMPS: u32 = 50;
 
-type AddFakes = Box<dyn Fn(SimRegistry) -> SimRegistry + Send + Sync>;
+type AddServices = Arc<dyn Fn(SimRegistry) -> SimRegistry + Send + Sync>;
 
 /// Returns the number of events after the setup. Panics if the run cannot go on.
 pub(super) fn run(
     sim: &Sim,
     plan: &Plan,
     history: &Arc<Mutex<History>>,
-    add_fakes: AddFakes,
+    previous: Option<Registry>,
+    add_fakes: AddServices,
     may_give_up: bool,
 ) -> usize {
     let shared = history.clone();
-    let services = move |node| simulated_node(node, &shared, &add_fakes, may_give_up);
+    let build: AddServices = Arc::new(move |node| simulated_node(node, &shared, &add_fakes, may_give_up));
+    let outdated = RefCell::new(NODES.into_iter().filter(|_| previous.is_some()).collect());
+    let current = build.clone();
+    let services = move |node| previous.iter().fold(current(node), |node, previous| previous.replace_in(node));
     sim.run(async |sim| {
         let cluster = sim.cluster(NODES.len() as u64, services).await;
-        let run = Run { sim, cluster, history, appending: tokio::sync::Mutex::default() };
+        let run = Run { sim, cluster, history, build, outdated, appending: tokio::sync::Mutex::default() };
         run.set_up(plan).await;
         let before = lock(history).events();
         let mut start = Duration::ZERO;
@@ -54,6 +60,10 @@ pub(super) fn run(
             }
         }
         run.play(plan, start..Duration::MAX).await;
+        // Shrinking may have removed some.
+        for node in run.outdated.take() {
+            run.update(node, Duration::ZERO).await;
+        }
         run.finish().await;
         lock(history).events() - before
     })
@@ -63,7 +73,7 @@ pub(super) fn run(
 fn simulated_node(
     node: SimRegistry,
     history: &Arc<Mutex<History>>,
-    add_fakes: &AddFakes,
+    add_fakes: &AddServices,
     may_give_up: bool,
 ) -> SimRegistry {
     let mut node = lock(history).program.add_to(node);
@@ -130,6 +140,9 @@ struct Run<'a> {
     sim: &'a Sim,
     cluster: SimServices,
     history: &'a Mutex<History>,
+    /// The program, and the nodes that still have an earlier build.
+    build: AddServices,
+    outdated: RefCell<BTreeSet<NodeId>>,
     /// Records are appended one after the other.
     appending: tokio::sync::Mutex<()>,
 }
@@ -278,12 +291,23 @@ impl Run<'_> {
                     self.cluster.restart(node).await;
                 }
             }
+            FaultKind::Update(node) => self.update(node, lasts).await,
             FaultKind::Effects(fault) => {
                 lock(self.history).effect_faults.push(fault);
                 world.sleep(lasts).await;
                 lock(self.history).effect_faults.retain(|other| *other != fault);
             }
         }
+    }
+
+    async fn update(&self, node: NodeId, down: Duration) {
+        lock(self.history).note("UPDATE", &format!("node {node} gets the new build"));
+        self.outdated.borrow_mut().remove(&node);
+        self.cluster.kill(node);
+        self.sim.sleep(down).await;
+        let build = self.build.clone();
+        self.cluster.deploy(node, move |node| build(node)).await;
+        self.cluster.ready().await;
     }
 
     fn next_due(&self, counts: impl Fn(&&corduroy_proto::runtime::Timer) -> bool) -> Option<Timestamp> {

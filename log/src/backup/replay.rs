@@ -1,0 +1,84 @@
+//! Applies the logs of a backup to state machines, without a cluster.
+use super::{
+    BackupError, Progress, damaged, failed,
+    file::LogPart,
+    source::{OpenSource, RestoreSource, read_map},
+};
+use crate::{
+    cluster::Map,
+    id::PartitionId,
+    partition::{AppliedState, Checkpoints, FoldOptions, Machine, Owner},
+    world::World,
+};
+use std::{path::Path, sync::Arc};
+
+/// An open backup. Its methods block their thread while they read files.
+pub struct BackupReplay<W: World> {
+    source: OpenSource<W::Disk>,
+    map: Map,
+    /// Holds the table of a base.
+    checkpoints: Checkpoints<W>,
+}
+
+impl<W: World> BackupReplay<W> {
+    /// Opens the backup in `dir`. `scratch` is an empty directory with space for the state of one partition.
+    ///
+    /// # Errors
+    /// It is no complete backup, or its cluster map cannot be read.
+    pub fn open(disk: &W::Disk, dir: &Path, scratch: &Path) -> Result<Self, BackupError> {
+        let source = OpenSource::open(disk, &RestoreSource::Backup(dir.into()))?;
+        let log = source.log(PartitionId::CLUSTER, FoldOptions::default(), |_| true);
+        let mut log = log.ok_or("it has no cluster map").map_err(damaged(dir))?;
+        let map = read_map(&mut log.read, &log.path)?.map;
+        let owner = Owner { cluster: source.cluster(), node: 0, incarnation: [0; 16] };
+        Ok(BackupReplay { source, map, checkpoints: Checkpoints::open(disk.clone(), scratch, owner)? })
+    }
+
+    /// The partitions of all services, each with the name of its service.
+    pub fn partitions(&self) -> impl Iterator<Item = (&str, PartitionId)> {
+        let all = self.map.partitions().map(|(id, topic, _)| (topic, id));
+        all.filter(|(topic, _)| self.map.topics[*topic].service.as_deref() == Some(topic))
+    }
+
+    /// Applies the base and the entries of one of these partitions, until `has_failed`. `Ok(Err(_))`: why the machine cannot begin.
+    ///
+    /// # Errors
+    /// The backup is damaged, or the base cannot be written.
+    pub async fn apply(
+        &self,
+        (topic, id): (&str, PartitionId),
+        machine: Box<dyn Machine>,
+        has_failed: &(dyn Fn() -> bool + Sync),
+        progress: Progress<'_>,
+    ) -> Result<Result<(), String>, BackupError> {
+        let options = self.map.topics[topic].options();
+        let Some(mut log) = self.source.log(id, options, |_| true).filter(|log| !log.is_skipped) else {
+            return Ok(Err("the backup was made without this partition".into()));
+        };
+        let applied = AppliedState::new(options, Some(machine));
+        // Without the machine, whose refusal would halt the process.
+        let receiver = Arc::new(AppliedState::new(options, None));
+        while !has_failed()
+            && let Some(part) = (log.read)()?
+        {
+            match part {
+                LogPart::Base(chunk) => {
+                    progress(chunk.data.len() as u64);
+                    let received = self.checkpoints.receive(id, &receiver, chunk).await;
+                    if let Some(base) = received.map_err(failed("cannot unpack the base of", &log.path))?
+                        && let Err(error) = applied.install(&base.state, base.table)
+                    {
+                        return Ok(Err(error.to_string()));
+                    }
+                }
+                LogPart::Entries(entries) => {
+                    for entry in entries.into_iter().take_while(|_| !has_failed()) {
+                        progress(entry.payload.len() as u64);
+                        applied.apply_stored(entry).map_err(damaged(&log.path))?;
+                    }
+                }
+            }
+        }
+        self.checkpoints.forget(id).await.map(Ok).map_err(failed("cannot remove the base of", &log.path))
+    }
+}

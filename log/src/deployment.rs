@@ -1,0 +1,40 @@
+//! What the cluster map says about the builds that run one service.
+use corduroy_proto::v1::ServiceBuild;
+
+/// The builds of a service on all nodes, running or not.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Deployment {
+    /// In the order in which they came. If no node has the service any more, the last ones stay.
+    pub builds: Vec<ServiceBuild>,
+    /// How often a build has come with another state version.
+    pub state_changes: u64,
+}
+
+impl Deployment {
+    /// Takes the builds that the nodes have now.
+    pub(crate) fn update(&mut self, current: &[&ServiceBuild]) {
+        for build in current {
+            if !self.builds.contains(build) {
+                self.state_changes += u64::from(!self.has_only(build.state_version));
+                self.builds.push((*build).clone());
+            }
+        }
+        self.builds.retain(|build| current.contains(&build));
+    }
+
+    /// The latest event format that all builds can read.
+    pub fn event_format(&self) -> u32 {
+        self.builds.iter().map(|build| build.event_format).min().unwrap_or(1)
+    }
+
+    /// Whether all builds have this state version.
+    pub fn has_only(&self, state_version: u32) -> bool {
+        self.builds.iter().all(|build| build.state_version == state_version)
+    }
+
+    /// Whether another build with the same state version was there first. If their states differ, that one is right.
+    pub fn is_canary(&self, build: &ServiceBuild) -> bool {
+        let first = self.builds.iter().find(|other| other.state_version == build.state_version);
+        first.is_some_and(|first| first.id != build.id)
+    }
+}

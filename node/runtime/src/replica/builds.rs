@@ -1,0 +1,131 @@
+//! What a replica does with batches and checkpoints of other builds (`docs/decisions/0020-versions-of-services.md`).
+//!
+//! | the writer has | batch | checkpoint |
+//! |---|---|---|
+//! | used a later event format | halt | halt |
+//! | another state version | hashes are not compared | skipped. A base is migrated, or halts an earlier version |
+//! | the same one, and is a canary | if the hashes differ, the writer halts | skipped, unless it is the base |
+//! | the same one | if the hashes differ, this node halts | used, if the types are unchanged |
+//!
+//! A *canary* is a build that runs beside an earlier one with the same state version.
+use super::state::State;
+use crate::{program, service::Service};
+use corduroy_log::{ContentError, Deployment, Halt, ServiceBuild, Table, world::panic_message};
+use corduroy_proto::runtime as pb;
+use std::{
+    any::type_name,
+    panic::{AssertUnwindSafe, catch_unwind},
+};
+use xxhash_rust::xxh3::xxh3_64_with_seed;
+
+/// The code of a service in this executable. In tests, two types play two builds.
+pub(crate) fn build_of<S: Service>() -> ServiceBuild {
+    ServiceBuild {
+        service: S::NAME.into(),
+        id: xxh3_64_with_seed(type_name::<S>().as_bytes(), program::build_id()),
+        state_version: S::STATE_VERSION,
+        event_format: S::EVENT_FORMAT,
+    }
+}
+
+/// This build of a service, and the others in the cluster.
+#[derive(Clone, Debug)]
+pub(crate) struct Builds {
+    pub own: ServiceBuild,
+    pub all: Deployment,
+}
+
+/// Why a batch does not have the result that its writer had.
+#[derive(Debug)]
+pub(crate) enum Conflict {
+    /// This node cannot go on.
+    Halt(Halt),
+    /// This replica has applied the batch, and its writer must stop.
+    Objection(pb::Objection),
+}
+
+impl Builds {
+    pub(crate) fn of<S: Service>() -> Self {
+        Builds { own: build_of::<S>(), all: Deployment::default() }
+    }
+
+    pub(crate) fn is_canary(&self) -> bool {
+        self.all.is_canary(&self.own)
+    }
+
+    /// This build, as the writer of a partition that has used this format.
+    pub(crate) fn writer(&self, event_format: u32) -> pb::Writer {
+        pb::Writer {
+            build: self.own.id,
+            state_version: self.own.state_version,
+            event_format,
+            is_canary: self.is_canary(),
+        }
+    }
+
+    pub(super) fn check_format(&self, writer: pb::Writer) -> Result<(), String> {
+        let ServiceBuild { service, event_format: known, .. } = &self.own;
+        match writer.event_format {
+            used if used > *known => Err(format!(
+                "{service} has used event format {used}, and this build knows only those up to {known}: run a newer build"
+            )),
+            _ => Ok(()),
+        }
+    }
+
+    /// Decides who is wrong if a batch of the same state version has another result here. `what` describes the difference.
+    pub(super) fn blame(&self, writer: pb::Writer, what: &str) -> Conflict {
+        match (writer.build == self.own.id, writer.is_canary) {
+            (true, false) => Conflict::Halt(Halt::Diverged(what.into())),
+            (false, true) => Conflict::Objection(pb::Objection { build: writer.build, why: self.advice(what) }),
+            _ => Conflict::Halt(Halt::IncompatibleBuild(self.advice(what))),
+        }
+    }
+
+    /// Adds what to do about a state version that was not raised.
+    pub(super) fn advice(&self, what: &str) -> String {
+        let ServiceBuild { service, state_version, .. } = &self.own;
+        format!(
+            "{what}. This build makes other states of {service} than another one with state version {state_version}. Start the \
+             previous build again, or set `const STATE_VERSION: u32 = {};` in this one",
+            state_version.saturating_add(1)
+        )
+    }
+
+    /// Whether the log gives a better state than a checkpoint of this writer. One with an unknown format must be found, to halt.
+    pub(super) fn prefers_replay(&self, writer: pb::Writer) -> bool {
+        let is_unproven = writer.is_canary && writer.build != self.own.id;
+        self.check_format(writer).is_ok() && (writer.state_version != self.own.state_version || is_unproven)
+    }
+
+    /// Restores the state in a checkpoint of any build.
+    pub(super) fn restore<S: Service>(
+        &self,
+        stored: &pb::ServiceState,
+        table: Option<Table>,
+    ) -> Result<State<S>, ContentError> {
+        let ServiceBuild { service, state_version: own, .. } = &self.own;
+        let writer = stored.writer.ok_or_else(|| "it does not name its writer".to_owned())?;
+        let version = writer.state_version;
+        self.check_format(writer).map_err(ContentError::Incompatible)?;
+        if version > *own {
+            return Err(ContentError::Incompatible(format!(
+                "{service} has state version {version}, and the events before it are deleted, so version {own} cannot be \
+                 rebuilt: run a newer build"
+            )));
+        }
+        if version < *own {
+            let migrated = catch_unwind(AssertUnwindSafe(|| State::migrate(stored, table, version)));
+            return migrated.unwrap_or_else(|panic| Err(panic_message(&*panic))).map_err(|why| {
+                ContentError::Incompatible(format!(
+                    "{why}. Events of {service} were deleted, so its function `migrate` must convert states of version {version}"
+                ))
+            });
+        }
+        if writer.build != self.own.id {
+            State::<S>::check_types(stored, table.clone())
+                .map_err(|why| ContentError::Incompatible(self.advice(&why)))?;
+        }
+        Ok(State::decode(stored, table).map_err(|error| error.0)?)
+    }
+}

@@ -1,0 +1,105 @@
+//! A replica for the log of a backup. It reports what would halt a node.
+use super::{Replica, ReplicaMachine, builds::Conflict, state::State};
+use crate::service::{Service, Storable as _};
+use corduroy_log::{
+    Machine, PartitionId,
+    backup::{BackupError, BackupReplay, Progress},
+    world::RealWorld,
+};
+use corduroy_proto::runtime as pb;
+use prost::Message as _;
+use std::sync::{
+    Arc, OnceLock,
+    atomic::{AtomicU64, Ordering},
+};
+
+/// The result of [`Registry::rehearse`](crate::Registry::rehearse) for one partition.
+#[derive(Clone, Debug, PartialEq, Eq, serde::Serialize)]
+#[non_exhaustive]
+pub struct RehearsalResult {
+    /// Name of the service.
+    pub service: String,
+    /// Number of the partition, from 0.
+    pub partition: u32,
+    /// Number of events that were read.
+    pub events: u64,
+    /// Number of entries whose state hash was compared. Those of other state versions are not.
+    pub compared: u64,
+    /// The first thing that this build cannot read, or computes differently.
+    pub failure: Option<String>,
+}
+
+#[derive(Default)]
+struct Findings {
+    events: AtomicU64,
+    compared: AtomicU64,
+    failure: OnceLock<String>,
+}
+
+/// An empty replica of any service.
+pub(crate) struct Rehearsal {
+    machine: Box<dyn Machine>,
+    findings: Arc<Findings>,
+    check_end: Box<dyn FnOnce() -> Result<(), String> + Send>,
+}
+
+impl Rehearsal {
+    pub(crate) fn new<S: Service, M: Send + 'static>(partition: u32) -> Self {
+        let replica = Arc::new(Replica::<S, M>::new(partition, 0));
+        let findings = Arc::<Findings>::default();
+        let [failing, counting] = [findings.clone(), findings.clone()];
+        let on_conflict = move |conflict| match conflict {
+            Conflict::Halt(halt) => drop(failing.failure.set(halt.detail().into())),
+            // The running build has ignored that hash, too.
+            Conflict::Objection(_) => {}
+        };
+        let mut machine = ReplicaMachine::new(replica.clone(), Arc::new(on_conflict), ());
+        let observed = replica.clone();
+        machine.observer = Some(Arc::new(move |_, _, entry| {
+            let effects = pb::Effects::decode(entry.batch.effects()).unwrap_or_default();
+            let is_binding =
+                effects.writer.is_some_and(|writer| writer.state_version == S::STATE_VERSION && !writer.is_canary);
+            let is_compared = is_binding && effects.state_hash.and(observed.with_state(State::exact_hash)).is_some();
+            counting.events.fetch_add(entry.batch.records().into(), Ordering::Relaxed);
+            counting.compared.fetch_add(is_compared.into(), Ordering::Relaxed);
+        }));
+        Rehearsal {
+            machine: Box::new(machine),
+            findings,
+            check_end: Box::new(move || replica.with_state(check_commands)),
+        }
+    }
+
+    pub(crate) async fn run(
+        self,
+        backup: &BackupReplay<RealWorld>,
+        (service, id): (&str, PartitionId),
+        progress: Progress<'_>,
+    ) -> Result<RehearsalResult, BackupError> {
+        let Findings { events, compared, failure } = &*self.findings;
+        let began = backup.apply((service, id), self.machine, &|| failure.get().is_some(), progress).await?;
+        let partition = id.partition();
+        let other = || began.and_then(|()| (self.check_end)()).err().map(|why| format!("{service}/{partition}: {why}"));
+        Ok(RehearsalResult {
+            service: service.into(),
+            partition,
+            events: events.load(Ordering::Relaxed),
+            compared: compared.load(Ordering::Relaxed),
+            failure: failure.get().cloned().or_else(other),
+        })
+    }
+}
+
+/// Checks that the commands which are still to be executed can be read. They would become dead letters.
+fn check_commands<S: Service>(state: &State<S>) -> Result<(), String> {
+    // A new build sets its schedules again.
+    let timers = state.timers().filter(|timer| timer.schedule.is_empty());
+    let timers = timers.map(|timer| ("timer", &timer.key, &timer.command));
+    let blocked =
+        state.parked().flat_map(|(_, inputs)| inputs).map(|input| ("blocked input", &input.key, &input.command));
+    timers.chain(blocked).try_for_each(|(kind, key, command)| {
+        S::Command::from_stored(command)
+            .map(drop)
+            .map_err(|why| format!("cannot read the command of a {kind} of {key:?}: {why}"))
+    })
+}

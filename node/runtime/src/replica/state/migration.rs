@@ -1,0 +1,93 @@
+//! States that another build has stored.
+//!
+//! If events were deleted, each replica migrates its own base, and applies the log after it. Their bases are at different
+//! entries, so the results may differ. The leader then copies its state into the log, part by part between commands. An
+//! aggregate depends only on its own events and on the state of the partition, so a part that was copied stays equal.
+use super::State;
+use crate::service::{Service, Storable, encoded};
+use corduroy_log::Table;
+use corduroy_proto::runtime::{self as pb, Lineage};
+use prost::Message as _;
+
+impl<S: Service> State<S> {
+    /// Restores a state of an earlier version. Its aggregates are in memory until the next checkpoint.
+    pub(crate) fn migrate(stored: &pb::ServiceState, table: Option<Table>, version: u32) -> Result<Self, String> {
+        let has_events = stored.end > 0;
+        let partition = has_events.then(|| S::migrate_partition(version, &stored.partition)).transpose();
+        let partition = partition.map_err(|why| format!("state of the partition: {why}"))?.unwrap_or_default();
+        partition.to_stored_checked()?;
+        let mut state = Self::with_stored_rows(stored, table, partition).map_err(|error| error.0)?;
+        for (key, row) in std::mem::take(&mut state.aggregates).walk("") {
+            let migrated = S::migrate(version, &row).and_then(|state| state.to_stored_checked());
+            state.aggregates.replace(&key, None, Some(migrated.map_err(|why| format!("aggregate {key:?}: {why}"))?));
+        }
+        state.lineage = if has_events { Lineage::Migrated } else { Lineage::Exact };
+        Ok(state)
+    }
+
+    /// Checks that this build would store the same bytes for each value.
+    pub(crate) fn check_types(stored: &pb::ServiceState, table: Option<Table>) -> Result<(), String> {
+        check_type::<S::Partition>(&stored.partition).map_err(|why| format!("state of the partition: {why}"))?;
+        let state = Self::with_stored_rows(stored, table, S::Partition::default()).map_err(|error| error.0)?;
+        let mut rows = state.aggregates.walk("");
+        rows.try_for_each(|(key, row)| check_type::<S::State>(&row).map_err(|why| format!("aggregate {key:?}: {why}")))
+    }
+
+    /// The hash, if other replicas with this state version must have the same one.
+    pub(crate) fn exact_hash(&self) -> Option<u64> {
+        (self.lineage == Lineage::Exact).then(|| self.hash())
+    }
+
+    /// Whether this replica or another one may have a migrated state.
+    pub(crate) fn needs_copy(&self, state_changes: u64, is_trimmed: bool) -> bool {
+        self.lineage != Lineage::Exact || is_trimmed && self.copied < state_changes
+    }
+
+    /// The part of a copy that begins at a key. It has at most `limit` bytes of aggregates, or only one.
+    pub(crate) fn copy_from(&self, from: String, limit: usize, state_changes: u64) -> pb::StateCopy {
+        let rows = self.aggregates.walk(&from);
+        let partition = from.is_empty().then(|| encoded(&self.partition).into());
+        let mut copy = pb::StateCopy { from, partition, state_changes, ..pb::StateCopy::default() };
+        let mut bytes = 0;
+        for (key, row) in rows {
+            let row = pb::StoredAggregate { key: key.to_string(), state: row.to_vec().into(), removed: false };
+            bytes += row.encoded_len() + 4;
+            if bytes > limit && !copy.aggregates.is_empty() {
+                copy.until = Some(row.key);
+                break;
+            }
+            copy.aggregates.push(row);
+        }
+        copy
+    }
+
+    /// Replaces a part of the state. The error: this build cannot read it.
+    pub(crate) fn apply_copy(&mut self, copy: &pb::StateCopy) -> Result<(), String> {
+        if let Some(partition) = &copy.partition {
+            self.partition = S::Partition::from_stored(partition)?;
+            if self.lineage == Lineage::Migrated {
+                self.lineage = Lineage::Replacing;
+            }
+        }
+        let is_in_part = |key: &str| copy.until.as_deref().is_none_or(|until| key < until);
+        for (key, row) in self.aggregates.walk(&copy.from).take_while(|(key, _)| is_in_part(key)) {
+            self.aggregates.replace(&key, Some(&row), None);
+        }
+        for pb::StoredAggregate { key, state, .. } in &copy.aggregates {
+            check_type::<S::State>(state).map_err(|why| format!("aggregate {key:?}: {why}"))?;
+            self.aggregates.replace(key, None, Some(state.to_vec()));
+        }
+        if copy.until.is_none() && self.lineage != Lineage::Migrated {
+            self.lineage = Lineage::Exact;
+            self.copied = copy.state_changes;
+        }
+        Ok(())
+    }
+}
+
+fn check_type<T: Storable>(stored: &[u8]) -> Result<(), String> {
+    match T::from_stored(stored)?.to_stored()? == stored {
+        true => Ok(()),
+        false => Err("its fields have changed".into()),
+    }
+}

@@ -1,0 +1,291 @@
+//! Two builds of a service side by side, in virtual time (R59, R60).
+use corduroy::{App, Storable as _};
+use corduroy_log::{Consistency, Halt, NodeId, Retention, RetentionDelay};
+use corduroy_node::{
+    config::{ServiceConfig, StateLimits},
+    service::{Aggregate, Contract, Decide, IndexKey, IndexQuery, Refusal},
+    testing::{Sim, SimServices, Simulation},
+};
+use std::{collections::BTreeMap, time::Duration};
+
+const SECOND: Duration = Duration::from_secs(1);
+const NAME: &str = "sums";
+/// Amounts with a meaning: the builds disagree only on the first one, and the second one is new in format 2.
+const RARE: u64 = 13;
+const NEW: u64 = 1000;
+const DELETE: u64 = 0;
+
+/// Adds amounts. `BUILD` 1 is the original. 2 also counts them, with state version 2 and event format 2. 3 gets another sum
+/// for [`RARE`], but still has state version 1.
+struct Sums<const BUILD: u32>;
+
+/// Fields by name, so that all builds have one type.
+type Fields = BTreeMap<String, u64>;
+
+impl<const BUILD: u32> Contract for Sums<BUILD> {
+    const NAME: &'static str = NAME;
+    type Command = u64;
+    type Event = u64;
+    type State = Fields;
+    type Reply = Fields;
+}
+
+impl<const BUILD: u32> Aggregate for Sums<BUILD> {
+    const STATE_VERSION: u32 = if BUILD == 2 { 2 } else { 1 };
+    const EVENT_FORMAT: u32 = <Self as Aggregate>::STATE_VERSION;
+    const INDEXES: &'static [&'static str] = &["count"];
+
+    fn decide(&self, _: &Fields, amount: u64, cx: &mut Decide<Self>) -> Result<(), Refusal> {
+        if amount == NEW && !(BUILD == 2 && cx.use_format(2)) {
+            return Err(Refusal::new("not-yet", "some node has the old build"));
+        }
+        cx.emit(amount);
+        Ok(())
+    }
+
+    fn evolve(fields: &mut Fields, amount: &u64) {
+        *fields.entry("sum".into()).or_default() += amount + u64::from(BUILD == 3 && *amount == RARE);
+        if BUILD == 2 {
+            *fields.entry("count".into()).or_default() += 1;
+        }
+    }
+
+    fn deletes(amount: &u64) -> bool {
+        *amount == DELETE
+    }
+
+    /// The count depends on the entry at which a replica migrates.
+    fn migrate(version: u32, stored: &[u8]) -> Result<Fields, String> {
+        Ok(Fields::from_stored(stored)?.into_iter().chain([("count".into(), 100 * u64::from(version))]).collect())
+    }
+
+    fn index(fields: &Fields) -> Vec<IndexKey> {
+        Vec::from_iter(fields.get("count").map(|count| IndexKey::new("count", *count)))
+    }
+}
+
+/// A build whose state has a new field, but still version 1.
+struct NewField;
+
+#[derive(Clone, Debug, Default, serde::Serialize, serde::Deserialize)]
+struct Wider {
+    sum: u64,
+    #[serde(default)]
+    largest: u64,
+}
+
+corduroy::contract!(NewField { name: NAME, command: u64, event: u64, state: Wider });
+
+impl Aggregate for NewField {
+    fn decide(&self, _: &Wider, amount: u64, cx: &mut Decide<Self>) -> Result<(), Refusal> {
+        cx.emit(amount);
+        Ok(())
+    }
+
+    fn evolve(state: &mut Wider, amount: &u64) {
+        state.sum += amount;
+    }
+}
+
+/// Answers hold up no purge, and there are tables.
+fn config() -> ServiceConfig {
+    ServiceConfig {
+        keep: StateLimits { client_keys: SECOND, changed_bytes: 512, ..StateLimits::default() },
+        ..ServiceConfig::default()
+    }
+}
+
+async fn start(sim: &Sim) -> SimServices {
+    let cluster = sim.cluster_with(
+        3,
+        |node| node.service(Sums::<1>).config(config()),
+        |config| {
+            // A copy of the state has several parts.
+            config.limits.batch_bytes = 4 << 10;
+            config.limits.record_bytes = 1 << 10;
+            config.timing.checkpoint_interval = 20 * SECOND;
+        },
+    );
+    cluster.await
+}
+
+/// Stops a node cleanly, so that it has a checkpoint.
+async fn stop(cluster: &SimServices, node: NodeId) {
+    cluster.logs().on(node, async |log| log.shutdown().await).await.ok();
+    cluster.kill(node);
+}
+
+async fn deploy<const BUILD: u32>(cluster: &SimServices, node: NodeId) {
+    stop(cluster, node).await;
+    cluster.deploy(node, |node| node.service(Sums::<BUILD>).config(config())).await;
+    cluster.logs().sim().sleep(2 * SECOND).await;
+    cluster.ready().await;
+}
+
+/// Restarts leaders until this node leads.
+async fn elect(cluster: &SimServices, node: NodeId) {
+    for _ in 0..30 {
+        let leader = cluster.leader::<Sums<1>>("").await;
+        if leader == node {
+            return;
+        }
+        cluster.kill(leader);
+        cluster.leader::<Sums<1>>("").await;
+        cluster.restart(leader).await;
+        cluster.ready().await;
+    }
+    panic!("node {node} is never elected");
+}
+
+async fn add(cluster: &SimServices, key: &str, amount: u64) -> Option<Fields> {
+    cluster.command::<Sums<1>>(key, &amount).await.ok().map(|answer| answer.value)
+}
+
+#[track_caller]
+fn assert_only_halted(cluster: &SimServices, node: NodeId, text: &str) {
+    let halt = cluster.logs().sim().halted(node);
+    assert!(matches!(&halt, Some(Halt::IncompatibleBuild(why)) if why.contains(text)), "{halt:?}");
+    assert_eq!(cluster.logs().running().len(), 2);
+}
+
+#[test]
+fn new_state_version_is_rebuilt_and_can_be_rolled_back() {
+    Sim::seed(1).run(async |sim| {
+        let cluster = &start(sim).await;
+        for node in 1..=3 {
+            add(cluster, "a", 5).await;
+            deploy::<2>(cluster, node).await;
+            elect(cluster, node).await;
+            assert_eq!(add(cluster, "a", 5).await.unwrap()["count"], 2 * node);
+        }
+        cluster.rest().await;
+        for node in 1..=3 {
+            deploy::<1>(cluster, node).await;
+            add(cluster, "a", 5).await;
+        }
+        cluster.rest().await;
+        assert_eq!(cluster.logs().running(), [1, 2, 3]);
+        assert_eq!(cluster.aggregates::<Sums<1>>(1).await["a"], Fields::from([("sum".into(), 45)]));
+    });
+}
+
+#[test]
+fn new_event_format_is_used_once_every_node_supports_it() {
+    Sim::seed(2).run(async |sim| {
+        let cluster = &start(sim).await;
+        deploy::<2>(cluster, 1).await;
+        deploy::<2>(cluster, 2).await;
+        cluster.kill(3);
+        assert_eq!(add(cluster, "a", NEW).await, None, "node 3 would halt");
+        deploy::<2>(cluster, 3).await;
+        cluster.kill(1);
+        assert_eq!(add(cluster, "a", NEW).await.unwrap()["sum"], NEW);
+        // The first time it finds the event, and the second time a checkpoint.
+        for _ in 0..2 {
+            deploy::<1>(cluster, 1).await;
+            assert_only_halted(cluster, 1, "has used event format 2");
+            deploy::<2>(cluster, 1).await;
+        }
+        cluster.rest().await;
+        assert_eq!(cluster.aggregates::<Sums<2>>(1).await["a"]["sum"], NEW);
+    });
+}
+
+#[test]
+fn build_with_an_unraised_version_halts_as_leader_and_as_follower() {
+    for leader in [1, 2] {
+        Sim::seed(3).run(async |sim| {
+            let cluster = &start(sim).await;
+            add(cluster, "a", 1).await;
+            deploy::<3>(cluster, 1).await;
+            elect(cluster, leader).await;
+            add(cluster, "a", RARE).await;
+            sim.sleep(SECOND).await;
+            assert_only_halted(cluster, 1, "STATE_VERSION: u32 = 2");
+            assert_eq!(sim.world().halted(1).unwrap().detail().starts_with("a follower reports"), leader == 1);
+            assert_eq!(add(cluster, "a", 1).await.unwrap()["sum"], RARE + 2);
+            deploy::<1>(cluster, 1).await;
+            cluster.restart(2).await;
+            cluster.rest().await;
+            assert_eq!(cluster.logs().running(), [1, 2, 3]);
+        });
+    }
+}
+
+#[test]
+fn new_field_without_a_new_version_halts_the_node_at_its_start() {
+    for (has_checkpoint, text) in [(true, "its fields have changed"), (false, "the state hash is")] {
+        Sim::seed(4).run(async |sim| {
+            let cluster = &start(sim).await;
+            add(cluster, "a", 1).await;
+            cluster.rest().await;
+            if has_checkpoint {
+                stop(cluster, 1).await;
+            }
+            cluster.deploy(1, |node| node.service(NewField)).await;
+            sim.sleep(3 * SECOND).await;
+            assert_only_halted(cluster, 1, text);
+            deploy::<1>(cluster, 1).await;
+            assert_eq!(cluster.aggregates::<Sums<1>>(1).await["a"]["sum"], 1);
+        });
+    }
+}
+
+#[test]
+fn replicas_that_migrate_at_different_entries_become_equal() {
+    Sim::seed(5).run(async |sim| {
+        let cluster = &start(sim).await;
+        let short = Retention { age: Some(10 * SECOND), bytes: None };
+        cluster.logs().on(1, async move |log| log.set_retention(NAME, short).await).await.unwrap().unwrap();
+        let add_and_purge = async |keys, amount| {
+            for key in 0..keys {
+                add(cluster, &key.to_string(), amount).await;
+            }
+            // Lets the idempotency keys expire.
+            sim.sleep(3 * SECOND).await;
+            add(cluster, "last", 1).await;
+            sim.sleep(30 * SECOND).await;
+        };
+        add_and_purge(80, 1).await;
+        deploy::<2>(cluster, 1).await;
+        add(cluster, "79", DELETE).await;
+        add_and_purge(10, 1).await;
+        let delay = cluster.logs().log(1).unwrap().partition(NAME, 0).unwrap().retention_delay();
+        assert_eq!(delay, Some(RetentionDelay::Update));
+        deploy::<1>(cluster, 2).await;
+        deploy::<2>(cluster, 2).await;
+        let count_on = async |node| cluster.aggregates::<Sums<2>>(node).await["0"]["count"];
+        assert_eq!([count_on(1).await, count_on(2).await], [101, 100]);
+
+        deploy::<2>(cluster, 3).await;
+        cluster.rest().await;
+        let states = cluster.aggregates::<Sums<2>>(1).await;
+        assert_eq!((states.len(), states["0"]["sum"], states["78"]["sum"]), (80, 2, 1));
+        for node in 1..=3 {
+            let query = IndexQuery::equal("count", states["0"]["count"]);
+            let found =
+                cluster.on(node, async move |services| services.find::<Sums<2>>(&query, |_| Consistency::Stale).await);
+            assert_eq!(found.await.unwrap().unwrap().0.aggregates[0].0, "0", "the index of node {node}");
+            cluster.power_cut(node);
+            cluster.restart(node).await;
+            cluster.ready().await;
+        }
+        add_and_purge(10, 1).await;
+        cluster.rest().await;
+        deploy::<1>(cluster, 3).await;
+        assert_only_halted(cluster, 3, "the events before it are deleted");
+    });
+}
+
+#[test]
+fn simulation_of_an_update_finds_an_unraised_version() {
+    let simulate = |app: App| {
+        Simulation::new(app)
+            .updated_from(App::new("old").service(Sums::<1>))
+            .workload(|clients| (0..6).for_each(|_| clients.send::<Sums<1>>("a", RARE)))
+    };
+    let counts_all = |end: &corduroy_node::testing::End<()>| assert_eq!(end.states::<Sums<2>>()["a"]["count"], 6);
+    simulate(App::new("new").service(Sums::<2>)).invariant("all are counted", counts_all).seeds(3).run();
+    let report = simulate(App::new("new").service(Sums::<3>)).try_run().unwrap_err();
+    assert!(report.contains("INCOMPATIBLE_BUILD") && report.contains("gets the new build"), "{report}");
+}
