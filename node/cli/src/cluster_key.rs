@@ -38,6 +38,9 @@ enum Command {
     New {
         /// File to create. Only you can read it.
         file: PathBuf,
+        /// Keep the file if it exists and has a valid key.
+        #[arg(long)]
+        if_missing: bool,
     },
     /// Replace the key in a key file, in two steps.
     Rotate {
@@ -57,7 +60,10 @@ enum Command {
 pub(super) fn run(args: &Args, format: Option<Format>) -> Result<(), Failure> {
     let mut out = Output::new();
     match &args.command {
-        Command::New { file } => {
+        Command::New { file, if_missing: true } if file.exists() => {
+            print(&mut out, format, &load(file)?, &format!("{} exists, and was not changed", file.display()))?;
+        }
+        Command::New { file, .. } => {
             let key = ClusterKey::generate(Uuid::now_v7().into_bytes());
             key.create(file).map_err(|error| Failure::refused(format!("cannot create {}: {error}", file.display())))?;
             let next = "copy it to every machine of the cluster, and keep it secret";
