@@ -3,7 +3,7 @@ use crate::{
     address::NodeAddress,
     calls::Calls,
     id::{ClusterId, Format, NodeId},
-    limits::{DiskTimeouts, Limits, Timing},
+    limits::{DiskTimeouts, Limits, MAX_MEMBERS, Timing},
     partition::MachineFactory,
     peer::PROTOCOL_MAX,
     refusals::ConnectionAudit,
@@ -39,7 +39,10 @@ pub struct Config {
     /// Address on which this node listens for other nodes (host:port), such as `0.0.0.0:7100`. `None`: its own address
     /// in `nodes`.
     pub listen: Option<String>,
-    /// The services this node runs. Topics of other services get no replicas here. Empty: all services.
+    /// A name for nodes that may fail together, such as a rack. The replicas of a partition are spread over zones. Empty:
+    /// this node shares a zone with no other.
+    pub zone: String,
+    /// The services this node runs. Topics of other services get no replicas here, and lose those that they have.
     pub services: Vec<String>,
     /// The latest event format that this build knows. [`Log::format`](crate::Log::format) rises to it once every node
     /// knows it.
@@ -63,7 +66,7 @@ pub struct Config {
 }
 
 impl Config {
-    /// A node that can host all topics, with default limits and timeouts. `cluster` and `nodes` must be the same on all
+    /// A node without services, with default limits and timeouts. `cluster` and `nodes` must be the same on all
     /// nodes; `dir` must belong to this node alone.
     pub fn new(dir: impl Into<PathBuf>, cluster: ClusterId, node: NodeId, nodes: Vec<NodeAddress>) -> Self {
         Config {
@@ -73,6 +76,7 @@ impl Config {
             nodes,
             joined: None,
             listen: None,
+            zone: String::new(),
             services: Vec::new(),
             format: Format::FIRST,
             protocol: PROTOCOL_MAX,
@@ -103,6 +107,9 @@ impl Config {
         }
         if ids.contains(&0) {
             return Err("node id 0 is invalid: ids start at 1".into());
+        }
+        if ids.len() > MAX_MEMBERS {
+            return Err(format!("{} nodes are configured, and {MAX_MEMBERS} are the maximum", ids.len()));
         }
         ids.sort_unstable();
         if let Some(twice) = ids.windows(2).find(|pair| pair[0] == pair[1]) {

@@ -60,7 +60,9 @@ pub struct JoinRequest {
     pub address: NodeAddress,
     /// Address on which this node listens for other nodes. `None`: `address.peer`.
     pub listen: Option<String>,
-    /// The services this node will run; empty: all.
+    /// As [`Config::zone`](crate::Config::zone).
+    pub zone: String,
+    /// The services this node will run.
     pub services: Vec<String>,
     /// The latest event format that this build knows.
     pub format: Format,
@@ -113,6 +115,7 @@ pub async fn join<W: World>(
     let node = NodeRegistered {
         id: 0,
         incarnation: incarnation.to_vec().into(),
+        zone: request.zone,
         services: request.services,
         format: request.format.0,
         protocol: PROTOCOL_MAX,

@@ -129,5 +129,8 @@ impl Default for Timing {
     }
 }
 
+/// Members of a cluster, at most. Each one is connected to all others.
+pub(crate) const MAX_MEMBERS: usize = 64;
+
 /// Entries in one append to a follower, at most.
 pub(crate) const APPEND_ENTRIES: usize = 1024;

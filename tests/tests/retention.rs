@@ -39,6 +39,7 @@ pub fn adjust(config: &mut Config) {
     (limits.segment_bytes, limits.batch_bytes, limits.record_bytes) = (SEGMENT, SEGMENT / 2, SEGMENT / 4);
     (limits.reserve_bytes, limits.hot_tail_bytes) = (0, 8 << 10);
     config.timing.checkpoint_interval = 5 * SECOND;
+    config.services = vec![LISTENER.into()];
     config.machines = MachineFactory::new(|topic, _| {
         [TABLE, LISTENER].contains(&topic).then(|| Box::new(Values::new(topic == LISTENER)) as _)
     });

@@ -103,6 +103,7 @@ fn newcomer_with_outdated_build_halts_like_member() {
                 contacts: vec!["node-1".into()],
                 address: NodeAddress::new(0, "node-4"),
                 listen: None,
+                zone: String::new(),
                 services: Vec::new(),
                 format: Format::FIRST,
             };

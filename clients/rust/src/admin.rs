@@ -1,7 +1,8 @@
 //! The admin client: cluster status and topic management.
 use crate::{
-    Error, MoveView, NewTopic, Retention,
+    Error, MoveView, NewTopic, Retention, ServiceView,
     client::ATTEMPT_TIMEOUT,
+    members::merge_services,
     pool::{Channel, Pool},
     retry::{self, CallKind, NextStep, may_have_taken_effect},
 };
@@ -113,6 +114,12 @@ pub struct NodeView {
     pub state: String,
     /// Id of the node that has taken its address.
     pub replaced_by: Option<u64>,
+    /// Its zone. Empty: it has none.
+    pub zone: String,
+    /// The services that it has announced.
+    pub services: Vec<String>,
+    /// Whether it votes on the cluster map.
+    pub is_voter: bool,
     /// Number of partitions that have a replica on this node.
     pub partitions: u32,
     /// The latest event format that its build knows. The cluster uses the lowest one of all members. 0: unknown.
@@ -184,6 +191,8 @@ pub struct ClusterStatus {
     pub partitions: Vec<PartitionView>,
     /// All topics, ordered by name.
     pub topics: Vec<TopicInfo>,
+    /// The services that have a topic, or that a node has announced, by name.
+    pub services: Vec<ServiceView>,
     /// Partitions whose replicas are being moved, ordered by topic and number. Those without a leader are missing.
     pub moves: Vec<MoveView>,
     /// Number of partitions whose replicas are being moved, with and without a leader.
@@ -544,6 +553,7 @@ pub(crate) fn merge(answers: &[v1::NodeStatusResponse]) -> ClusterStatus {
         partitions.insert((view.topic.clone(), view.partition), view);
     }
     ClusterStatus {
+        services: merge_services(answers, &nodes, &topics),
         partitions: partitions.into_values().collect(),
         nodes: nodes.into_values().collect(),
         topics: topics.into_values().collect(),
@@ -558,6 +568,9 @@ fn node_view(node: &v1::Node) -> NodeView {
         id: node.id,
         state: node.state.clone(),
         replaced_by: node.replaced_by,
+        zone: node.zone.clone(),
+        services: node.services.clone(),
+        is_voter: node.is_voter,
         partitions: node.partitions,
         format: node.format,
         protocol: node.protocol,

@@ -1,7 +1,44 @@
-//! Members of the cluster: which nodes leave it, and whose replicas are being moved.
-use crate::{Admin, Error, TopicInfo, admin::topic, retry::CallKind};
+//! Members of the cluster: which services they run, which nodes leave, and whose replicas are being moved.
+use crate::{Admin, Error, NodeView, TopicInfo, admin::topic, retry::CallKind};
 use corduroy_proto::v1;
-use std::time::Duration;
+use std::{collections::BTreeMap, time::Duration};
+
+/// A service, and the nodes that run it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ServiceView {
+    /// Name of the service.
+    pub name: String,
+    /// Number of nodes that it needs. 0: unknown, because it has not started and none of its nodes answers.
+    pub replication: u32,
+    /// Ids of the nodes that run it and answer.
+    pub running: Vec<u64>,
+    /// Whether its topic exists. Until then it accepts no commands.
+    pub has_started: bool,
+}
+
+/// The services that have a topic, or that a node has announced.
+pub(crate) fn merge_services(
+    answers: &[v1::NodeStatusResponse],
+    nodes: &BTreeMap<u64, NodeView>,
+    topics: &BTreeMap<String, TopicInfo>,
+) -> Vec<ServiceView> {
+    let announced = nodes.values().flat_map(|node| &node.services).map(|name| (name, 0));
+    let waiting = answers.iter().flat_map(|answer| &answer.waiting_services);
+    let started = topics.values().filter(|topic| topic.service.as_ref() == Some(&topic.name));
+    let mut needed: BTreeMap<&String, u32> = announced.collect();
+    needed.extend(waiting.map(|service| (&service.name, service.replication)));
+    needed.extend(started.map(|topic| (&topic.name, topic.replication)));
+    let view = |(name, replication): (&String, u32)| {
+        let running = nodes.values().filter(|node| node.pid.is_some() && node.services.contains(name));
+        ServiceView {
+            name: name.clone(),
+            replication,
+            running: running.map(|node| node.id).collect(),
+            has_started: topics.contains_key(name),
+        }
+    };
+    needed.into_iter().map(view).collect()
+}
 
 /// A partition whose replicas are being moved, as its leader sees it.
 #[derive(Clone, Debug, PartialEq, Eq)]

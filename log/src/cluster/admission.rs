@@ -8,6 +8,7 @@ use crate::{
     error::LogError,
     halt::Halt,
     id::{NodeId, PartitionId},
+    limits::MAX_MEMBERS,
     partition::bounds_request,
     peer::{MemberList as _, identify, refused},
     world::World,
@@ -23,8 +24,6 @@ use futures::future::join_all;
 use openraft_rt::Instant as _;
 use std::{collections::BTreeSet, time::Duration};
 
-/// Maximum number of members. All of them vote in `_cluster/0`, so each one makes changes of the map slower.
-const MAX_MEMBERS: usize = 9;
 /// How long nobody may answer at the address of a newcomer. Its name may not be known everywhere yet.
 const ADDRESS_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long the connection to a dead machine may look alive.
@@ -43,7 +42,7 @@ struct Facts {
     owner: AddressOwner,
     /// The member that had this address until now.
     predecessor: Option<Predecessor>,
-    /// Number of members that vote in `_cluster/0`.
+    /// Number of members that are active.
     members: usize,
 }
 
@@ -287,8 +286,8 @@ mod tests {
     fn newcomer_replaces_the_dead_member_at_its_address() {
         assert_eq!(decide(facts()), Ok(None));
         assert_eq!(decide(Facts { predecessor: predecessor(&[]), ..facts() }), Ok(Some(3)));
-        assert_eq!(decide(Facts { members: 8, ..facts() }), Ok(None));
-        assert_eq!(decide(Facts { members: 9, predecessor: predecessor(&[]), ..facts() }), Ok(Some(3)));
+        assert_eq!(decide(Facts { members: 63, ..facts() }), Ok(None));
+        assert_eq!(decide(Facts { members: 64, predecessor: predecessor(&[]), ..facts() }), Ok(Some(3)));
     }
 
     #[test]
@@ -316,8 +315,8 @@ mod tests {
                 format!("without node 3 nobody leads order/2 and 3 more. {copy}. {IF_LOST}"),
             ),
             (
-                Facts { members: 9, ..facts() },
-                "the cluster has 9 nodes, and 9 are the maximum: remove one first".to_owned(),
+                Facts { members: 64, ..facts() },
+                "the cluster has 64 nodes, and 64 are the maximum: remove one first".to_owned(),
             ),
         ] {
             assert_eq!(decide(facts), Err(expected));

@@ -6,7 +6,7 @@
 //!
 //! **Invariant**: only the founders of a Raft group start it, all with the same members. Any other node waits until the
 //! group adds it: if it started one by itself, that would have another first entry with the same log id.
-use super::{CLUSTER_TOPIC, ClusterMap, HostedPartitions, Map, Members, map::Versions};
+use super::{CLUSTER_TOPIC, ClusterMap, HostedPartitions, Map, Members, map::Versions, voters::MAX_VOTERS};
 use crate::{
     address::NodeAddress,
     cluster::Appender,
@@ -57,7 +57,8 @@ pub(crate) struct Controller<W: World> {
     pub members: Arc<Members>,
     /// The addresses of this node.
     address: NodeAddress,
-    /// The services this node runs; empty: all.
+    zone: String,
+    /// The services this node runs.
     services: Vec<String>,
     /// What this build can read.
     versions: Versions,
@@ -115,6 +116,7 @@ impl<W: World> Controller<W> {
             appender,
             members,
             address: own.clone(),
+            zone: config.zone.clone(),
             services: config.services.clone(),
             versions: Versions::new(config.protocol, config.format.0),
             data: Mutex::new(data),
@@ -140,6 +142,11 @@ impl<W: World> Controller<W> {
         Err(LogError::Unavailable(format!(
             "node {node} may not know all topics: it is starting, or _cluster/0 has no leader"
         )))
+    }
+
+    /// The members that vote in `_cluster/0`, ascending.
+    pub(crate) fn voters(&self) -> Vec<NodeId> {
+        self.hosted.partition(PartitionId::CLUSTER).map(|cluster| cluster.voters().in_order(&[])).unwrap_or_default()
     }
 
     /// The error for a topic that is not in the map.
@@ -193,7 +200,7 @@ impl<W: World> Controller<W> {
         }
         self.set_step("recovering the cluster map");
         let order = self.members.active();
-        let founders = self.members.founders().to_vec();
+        let founders = self.members.founders().iter().copied().take(MAX_VOTERS).collect();
         let plan = Plan {
             topic: CLUSTER_TOPIC.into(),
             order,
@@ -231,7 +238,7 @@ impl<W: World> Controller<W> {
             let here = plans.keys().copied().collect();
             self.reconcile(plans, &machines).await?;
             self.forget_views(next, here);
-            if self.is_registered(&self.map.get()) {
+            if self.is_known() {
                 self.set_step(RUNNING);
             }
         }
@@ -248,7 +255,7 @@ impl<W: World> Controller<W> {
         for (name, topic) in &map.topics {
             for (number, partition) in topic.partitions.iter().enumerate() {
                 if partition.hosts.contains(&self.host.node) {
-                    let order = partition.order().to_vec();
+                    let order = map.leader_order(topic, partition);
                     let founders = partition.founders.clone();
                     let options = topic.options();
                     let is_of_service = topic.service.as_ref() == Some(name);
@@ -261,7 +268,7 @@ impl<W: World> Controller<W> {
         plans
     }
 
-    /// Connects to new members, forgets those that left, and lets the others vote in `_cluster/0`.
+    /// Connects to new members, and forgets those that left.
     fn update_members(&self) {
         self.host.peers.update();
         self.host.vitals.retain(&self.members.ids());
@@ -340,12 +347,10 @@ impl<W: World> Controller<W> {
         }
         let Plan { topic, order, founders, options, is_of_service, .. } = plan;
         let lacks_service = is_of_service && machine.is_none();
-        let partition = Partition::open(self.host.clone(), id, topic, order, options, machine).await?;
+        let partition = Partition::open(self.host.clone(), id, topic, order, options, machine, lacks_service).await?;
         tracing::debug!(partition = %partition.name(), restored = partition.restored().map(|id| id.index), applied = partition.applied_offset(), replayed = partition.replayed(), "opened");
         if lacks_service {
-            // They would lack the state of the service, and could become the base.
             tracing::warn!(partition = %partition.name(), "this node does not run the service, so it writes no checkpoints of it");
-            self.host.checkpoints.unwatch(id);
         }
         let is_founder = founders.contains(&self.host.node);
         if is_founder {
@@ -362,6 +367,7 @@ impl<W: World> Controller<W> {
     fn registration(&self) -> NodeRegistered {
         NodeRegistered {
             incarnation: self.data().identity.incarnation.to_vec().into(),
+            zone: self.zone.clone(),
             services: self.services.clone(),
             format: self.versions.format.0,
             protocol: self.versions.protocol,
@@ -378,6 +384,16 @@ impl<W: World> Controller<W> {
         map.nodes.get(&self.host.node) == Some(&self.registration())
     }
 
+    /// Whether the map has this node with its addresses and services. Then it can work while the map has no majority.
+    fn is_known(&self) -> bool {
+        let own = self.registration();
+        self.map.get().registration(self.host.node).is_some_and(|known| {
+            known.incarnation == own.incarnation
+                && known.services == own.services
+                && NodeAddress::from_wire(known.clone()) == self.address
+        })
+    }
+
     /// Registers this node whenever the map does not have its current addresses. A proposal of an earlier run may still
     /// be committed and replace them.
     async fn register(self: Arc<Self>) -> Infallible {
@@ -388,7 +404,9 @@ impl<W: World> Controller<W> {
             if W::timeout(pause, found).await.is_ok() {
                 self.map.wait(|map| (!self.is_registered(map)).then_some(())).await;
             }
-            self.set_step("registering with the cluster");
+            if self.step() != RUNNING || !self.is_known() {
+                self.set_step("registering with the cluster");
+            }
             if let Some(conflict) = self.members.address_conflict(self.host.node) {
                 tracing::warn!("{conflict}");
             }

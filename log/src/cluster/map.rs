@@ -6,6 +6,7 @@ use crate::{
     content::{ContentError, decode_exact},
     halt::Halt,
     id::{NodeId, Offset, PartitionId},
+    limits::MAX_MEMBERS,
     partition::{CommittedEntry, Machine, MachineImage, Table},
     world::{Tasks, World},
 };
@@ -174,6 +175,9 @@ impl Map {
         let is_replaced = matches!(self.departing.get(&replaces), Some(Departure::Replaced(_)));
         if self.nodes.contains_key(&replaces) && !is_replaced {
             self.departing.insert(replaces, Departure::Replaced(node.id));
+        } else if self.nodes.keys().filter(|member| self.is_active(**member)).count() >= MAX_MEMBERS {
+            // Several members may admit nodes at the same time.
+            return;
         }
         self.joined.insert(node.id);
         self.nodes.insert(node.id, node);
@@ -254,7 +258,7 @@ impl Map {
         !partitions.any(|plan| plan.hosts.contains(&node))
     }
 
-    /// Whether a member votes in `_cluster/0`. One that nobody needs any more does not: it would count for the majority
+    /// Whether a member may vote in `_cluster/0`. One that nobody needs any more does not: it would count for the majority
     /// that has to remove it.
     pub(crate) fn is_active(&self, member: NodeId) -> bool {
         match self.departing.get(&member) {
@@ -271,6 +275,44 @@ impl Map {
             None => !known.incarnation.is_empty(),
         };
         self.stays(node) && self.nodes.get(&node).is_some_and(runs)
+    }
+
+    /// Whether a node has announced its services, and that of a topic is not among them.
+    pub(crate) fn lacks_service(&self, topic: &TopicPlan, node: NodeId) -> bool {
+        topic
+            .service
+            .as_ref()
+            .zip(self.registration(node))
+            .is_some_and(|(service, known)| !runs_service(known, service))
+    }
+
+    /// Whether a node has to give up its replicas of a topic.
+    pub(crate) fn must_vacate(&self, topic: &TopicPlan, node: NodeId) -> bool {
+        self.departing.contains_key(&node) || self.lacks_service(topic, node)
+    }
+
+    /// As [`PartitionPlan::order`], with nodes that lack the service last. As leaders they cannot execute commands.
+    pub(crate) fn leader_order(&self, topic: &TopicPlan, plan: &PartitionPlan) -> Vec<NodeId> {
+        let mut order = plan.order().to_vec();
+        order.sort_by_key(|node| self.lacks_service(topic, *node));
+        order
+    }
+
+    /// What a node has announced. `None`: it has never started, or is no member.
+    pub(crate) fn registration(&self, node: NodeId) -> Option<&pb::NodeRegistered> {
+        self.nodes.get(&node).filter(|known| !known.incarnation.is_empty())
+    }
+
+    /// How many of `others` are in the zone of a node. The node itself does not count.
+    pub(crate) fn zone_peers(&self, node: NodeId, others: &[NodeId]) -> usize {
+        let zone_of = |node| self.nodes.get(&node).map(|known| &known.zone).filter(|zone| !zone.is_empty());
+        let Some(zone) = zone_of(node) else { return 0 };
+        others.iter().filter(|other| **other != node && zone_of(**other) == Some(zone)).count()
+    }
+
+    /// Number of pairs of these nodes that share a zone. The fewer, the better they are spread.
+    pub(crate) fn zone_conflicts(&self, nodes: &[NodeId]) -> usize {
+        nodes.iter().map(|node| self.zone_peers(*node, nodes)).sum::<usize>() / 2
     }
 
     /// Number of replicas that a partition should have if it has these. The default grows with the number of nodes, and

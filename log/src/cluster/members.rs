@@ -77,7 +77,7 @@ impl Members {
         ))
     }
 
-    /// The members that vote in `_cluster/0`, ascending: not those that have been replaced, nor leaving ones without
+    /// The members that may vote in `_cluster/0`, ascending: not those that have been replaced, nor leaving ones without
     /// partitions.
     pub(crate) fn active(&self) -> Vec<NodeId> {
         self.active_in(&self.map.get())

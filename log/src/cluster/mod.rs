@@ -24,6 +24,7 @@
 //! - Elections decide who leads; afterwards leadership moves back to the preferred nodes ([`balance`]).
 //! - [`planner`] moves replicas away from nodes that leave, and to nodes that have joined; [`removal`] checks whether a
 //!   node may leave; [`admission`] decides whether one may join.
+//! - [`voters`] chooses the members that vote in `_cluster/0`.
 //! - [`retention`] frees disk space: it applies the retention of topics, and removes replicas that have left this node.
 //! - [`members`] are the nodes of the cluster. A cluster begins with the configured ones. Before such a node starts any
 //!   Raft group, it asks every other one whether its id is free ([`controller`]). After that it needs only a majority.
@@ -42,6 +43,7 @@ mod planner;
 mod removal;
 mod retention;
 mod topics;
+mod voters;
 
 pub use leader_search::LeaderSearch;
 pub use mover::Move;

@@ -1,8 +1,11 @@
 //! Brings the Raft groups that this node leads to the members that the cluster map plans.
 //!
 //! [`next_step`] decides, from the group and the plan alone. So nothing has to be remembered: after a crash the next
-//! leader continues. `_cluster/0` has no plan in the map; all active members vote in it, and the others follow.
-use super::Controller;
+//! leader continues. `_cluster/0` has no plan in the map; [`next_voters`] says who votes in it, and the others follow.
+use super::{
+    Controller,
+    voters::{Absences, next_voters},
+};
 use crate::{
     id::{NodeId, Offset, PartitionId},
     partition::Partition,
@@ -60,6 +63,8 @@ const MAP_AGE: Duration = Duration::from_secs(1);
 pub(crate) struct Mover<W: World> {
     controller: Arc<Controller<W>>,
     moves: Mutex<Moves<W>>,
+    /// While this node leads `_cluster/0`: since when members have been unable to take its entries.
+    absent_since: Mutex<BTreeMap<NodeId, InstantOf<W>>>,
 }
 
 /// The partitions that this node leads and whose members are not as planned.
@@ -90,7 +95,7 @@ struct PossibleStep<W: World> {
 
 impl<W: World> Mover<W> {
     pub(crate) fn new(controller: Arc<Controller<W>>) -> Arc<Self> {
-        Arc::new(Mover { controller, moves: Mutex::default() })
+        Arc::new(Mover { controller, moves: Mutex::default(), absent_since: Mutex::default() })
     }
 
     /// Runs until it is dropped.
@@ -130,7 +135,7 @@ impl<W: World> Mover<W> {
         let mut steps = Vec::new();
         for partition in self.controller.hosted.all() {
             let id = partition.id();
-            // Without a plan, the topic was deleted.
+            // Without a plan, the topic was deleted, or another node leads `_cluster/0`.
             let Some(Target { from, plan }) = targets.remove(&id) else { continue };
             let is_placed = plan.version.is_none() && partition.has_members(&plan.voters, &plan.learners);
             if is_placed || partition.leader_term().is_none() {
@@ -165,20 +170,41 @@ impl<W: World> Mover<W> {
     fn targets(&self) -> BTreeMap<PartitionId, Target> {
         let Controller { hosted, map, members, .. } = &*self.controller;
         let voters = hosted.partition(PartitionId::CLUSTER).map(|cluster| cluster.membership().voters);
-        let from = voters.into_iter().flatten().next().unwrap_or_default().into_iter().collect();
+        let from: Vec<NodeId> = voters.into_iter().flatten().next_back().unwrap_or_default().into_iter().collect();
+        let absences = self.observe_absences();
         let map = map.get();
-        let (active, inactive) = members.ids_in(&map).into_iter().partition(|node| map.is_active(*node));
-        let plan = GroupPlan { voters: active, learners: inactive, version: None };
-        let mut targets = BTreeMap::from([(PartitionId::CLUSTER, Target { from, plan })]);
+        let mut targets = BTreeMap::new();
+        if let Some(absences) = absences {
+            let voters = next_voters(&map, &members.active_in(&map), &from, &absences);
+            let learners = members.ids_in(&map).into_iter().filter(|node| !voters.contains(node)).collect();
+            let plan = GroupPlan { voters, learners, version: None };
+            targets.insert(PartitionId::CLUSTER, Target { from, plan });
+        }
         for topic in map.topics.values() {
             for (number, partition) in topic.partitions.iter().enumerate() {
                 let version = partition.target.is_some().then_some(partition.version);
-                let plan = GroupPlan { voters: partition.order().to_vec(), learners: Vec::new(), version };
+                let plan = GroupPlan { voters: map.leader_order(topic, partition), learners: Vec::new(), version };
                 let target = Target { from: partition.replicas.clone(), plan };
                 targets.insert(PartitionId::new(topic.id, number as u32), target);
             }
         }
         targets
+    }
+
+    /// Notes which members do not answer or have a full disk. `None`: this node does not lead `_cluster/0`.
+    fn observe_absences(&self) -> Option<Absences> {
+        let Controller { host, hosted, members, .. } = &*self.controller;
+        let mut since = self.absent_since.lock().expect("no panic while it is locked");
+        let before = std::mem::take(&mut *since);
+        let cluster = hosted.partition(PartitionId::CLUSTER).filter(|cluster| cluster.leader_term().is_some())?;
+        let answering = cluster.answering();
+        let mut present = host.vitals.replicas(|node| answering.contains(&node));
+        present.retain(|other| other.condition.space != Space::Full);
+        let is_absent = |node: &NodeId| *node != host.node && present.iter().all(|other| other.node != *node);
+        for node in members.active().into_iter().filter(is_absent) {
+            since.insert(node, before.get(&node).copied().unwrap_or_else(W::now));
+        }
+        Some(since.iter().map(|(node, since)| (*node, since.elapsed())).collect())
     }
 
     /// Drops the steps that come from an old map.
@@ -264,7 +290,9 @@ async fn report<W: World>(
 /// The state of a move, for operators. `None`: all planned voters vote already, and the map expects no report.
 fn move_status<W: World>(partition: &Partition<W>, from: Vec<NodeId>, view: &GroupView, step: &Step) -> Option<Move> {
     let to = view.plan.voters.clone();
-    if view.plan.version.is_none() && from.len() == to.len() && from.iter().all(|node| to.contains(node)) {
+    let is_reached =
+        view.membership.voters.len() == 1 && from.len() == to.len() && from.iter().all(|node| to.contains(node));
+    if view.plan.version.is_none() && is_reached {
         return None;
     }
     let entries = view.last + 1;

@@ -5,9 +5,11 @@
 //! leader; the numbers per node differ by at most one. If ranking alone leaves a node too few partitions to lead, it
 //! replaces a lower-ranked replica in as few of them as necessary.
 //!
+//! Zones come before ranks: a partition gets a second replica in a zone only after it has one in each.
+//!
 //! The other replicas are listed in the order in which they should succeed the leader. This order is spread as well, so
 //! the partitions of a lost node are taken over evenly by the others.
-use super::CLUSTER_TOPIC;
+use super::{CLUSTER_TOPIC, Map};
 use crate::{error::LogError, id::NodeId, topic::check_name};
 use corduroy_proto::{NewTopic, v1::NodeRegistered};
 use std::{
@@ -38,7 +40,7 @@ pub(crate) fn check_topic(new: &NewTopic, partition_limit: u32) -> Result<(), Lo
 
 /// Whether a node has registered that it runs a service. A placeholder for a node that has never started has not.
 pub(crate) fn runs_service(node: &NodeRegistered, service: &str) -> bool {
-    !node.incarnation.is_empty() && (node.services.is_empty() || node.services.iter().any(|name| name == service))
+    !node.incarnation.is_empty() && node.services.iter().any(|name| name == service)
 }
 
 /// The nodes that may get replicas of a topic, and the number of replicas. `nodes` are the members that are not about
@@ -82,11 +84,11 @@ pub(crate) fn candidates(
 }
 
 /// Replicas of each partition: the preferred leader, then the others in the order in which they should succeed it.
-/// `replication` is at most the number of nodes.
-pub(crate) fn place(topic: &str, partitions: u32, replication: u32, nodes: &[NodeId]) -> Vec<Vec<NodeId>> {
+/// `replication` is at most the number of nodes. `map` has their zones.
+pub(crate) fn place(topic: &str, partitions: u32, replication: u32, nodes: &[NodeId], map: &Map) -> Vec<Vec<NodeId>> {
     let ranked: Vec<Vec<NodeId>> = (0..partitions).map(|partition| ranked(topic, partition, nodes)).collect();
-    let mut sets: Vec<Vec<NodeId>> = ranked.iter().map(|nodes| nodes[..replication as usize].to_vec()).collect();
-    let leaders = LeaderAssignment::choose(nodes, &ranked, &mut sets);
+    let mut sets: Vec<Vec<NodeId>> = ranked.iter().map(|nodes| spread_over_zones(nodes, replication, map)).collect();
+    let leaders = LeaderAssignment::choose(nodes, &ranked, &mut sets, map);
     let mut order = SuccessorOrder::default();
     sets.into_iter().zip(leaders).map(|(set, leader)| order.of(leader, set)).collect()
 }
@@ -96,6 +98,17 @@ fn ranked(topic: &str, partition: u32, nodes: &[NodeId]) -> Vec<NodeId> {
     let mut ranked = nodes.to_vec();
     ranked.sort_by_key(|node| (Reverse(xxh3_64(format!("{topic}/{partition}/{node}").as_bytes())), *node));
     ranked
+}
+
+/// Takes nodes one by one: the highest-ranked one in a zone that has the fewest so far.
+fn spread_over_zones(ranked: &[NodeId], count: u32, map: &Map) -> Vec<NodeId> {
+    let mut set = Vec::new();
+    for _ in 0..count {
+        let others = ranked.iter().copied().filter(|node| !set.contains(node));
+        let next = others.min_by_key(|node| map.zone_peers(*node, &set));
+        set.push(next.expect("there are at least as many nodes as replicas"));
+    }
+    set
 }
 
 /// Assigns the preferred leaders.
@@ -109,7 +122,7 @@ struct LeaderAssignment<'a> {
 
 impl LeaderAssignment<'_> {
     /// Chooses a leader for each set, so that the numbers per node differ by at most one. Changes sets if necessary.
-    fn choose(nodes: &[NodeId], ranked: &[Vec<NodeId>], sets: &mut [Vec<NodeId>]) -> Vec<NodeId> {
+    fn choose(nodes: &[NodeId], ranked: &[Vec<NodeId>], sets: &mut [Vec<NodeId>], map: &Map) -> Vec<NodeId> {
         let mut led: BTreeMap<NodeId, usize> = nodes.iter().map(|node| (*node, 0)).collect();
         let mut leaders = Vec::with_capacity(sets.len());
         for set in sets.iter() {
@@ -121,7 +134,7 @@ impl LeaderAssignment<'_> {
         let mut spread = LeaderAssignment { sets, leaders, led };
         while let Some(idle) = spread.most_idle() {
             if !spread.reassign(idle) {
-                spread.replace(idle, ranked);
+                spread.replace(idle, ranked, map);
             }
         }
         spread.leaders
@@ -171,12 +184,14 @@ impl LeaderAssignment<'_> {
     }
 
     /// Puts `idle` into a set as its leader: of the sets led by a busy node, the one that ranks `idle` highest.
-    fn replace(&mut self, idle: NodeId, ranked: &[Vec<NodeId>]) {
+    fn replace(&mut self, idle: NodeId, ranked: &[Vec<NodeId>], map: &Map) {
         let rank = |partition: usize| ranked[partition].iter().position(|node| *node == idle);
         let led_by_busy = (0..self.sets.len()).filter(|partition| self.is_busy(self.leaders[*partition], idle));
         let partition = led_by_busy.min_by_key(|partition| (rank(*partition), *partition));
         let partition = partition.expect("a node leads two more than the idle one");
-        *self.sets[partition].last_mut().expect("a set has at least one replica") = idle;
+        // A replica in the same zone, or else the last one.
+        let replaced = self.sets[partition].iter_mut().max_by_key(|node| map.zone_peers(idle, &[**node]));
+        *replaced.expect("a set has at least one replica") = idle;
         self.lead(partition, idle);
     }
 

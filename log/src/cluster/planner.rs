@@ -92,7 +92,7 @@ pub(crate) fn waiting_moves<W: World>(controller: &Controller<W>) -> Vec<Move> {
     for (name, topic) in &map.topics {
         for (number, plan) in (0..).zip(&topic.partitions) {
             if let Some(reason) = reasons.remove(&PartitionId::new(topic.id, number)) {
-                let staying = plan.order().iter().copied().filter(|node| !map.departing.contains_key(node));
+                let staying = plan.order().iter().copied().filter(|node| !map.must_vacate(topic, *node));
                 moves.push(Move {
                     topic: name.clone(),
                     partition: number,

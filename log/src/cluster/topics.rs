@@ -43,7 +43,7 @@ impl<W: World> Controller<W> {
             candidates(&new, &nodes, &map.nodes)?
         };
         let request: Bytes = self.host.env.rng.next_id().to_vec().into();
-        let placed = place(&new.name, new.partitions, replicas, &nodes);
+        let placed = place(&new.name, new.partitions, replicas, &nodes, &self.map.get());
         let created = pb::TopicCreated {
             request_id: request.clone(),
             name: new.name.clone(),
@@ -130,7 +130,7 @@ pub(crate) fn topic(map: &Map, name: &str, plan: &TopicPlan) -> Topic {
 fn add_likely_cause(error: LogError) -> LogError {
     match error {
         LogError::NotLeader { .. } | LogError::Unavailable(_) => LogError::Unavailable(format!(
-            "the cluster map cannot change: is a majority of the nodes running? ({error})"
+            "the cluster map cannot change: is a majority of its voters running? ({error})"
         )),
         other => other,
     }

@@ -11,6 +11,7 @@ fn request(contact: &str, peer: &str, listen: &str) -> JoinRequest {
         contacts: vec![contact.into()],
         address: NodeAddress::new(0, peer),
         listen: Some(listen.into()),
+        zone: String::new(),
         services: Vec::new(),
         format: Format::FIRST,
     }

@@ -14,18 +14,18 @@ use corduroy_proto::{
 use futures::{FutureExt as _, future::select_ok};
 use std::time::Duration;
 
-/// Time for the leader of the map to answer, before the other nodes are asked.
+/// Time for the leader of the map to answer, before the other voters are asked.
 const ASK_OTHERS_AFTER: Duration = Duration::from_millis(200);
 
 impl<W: World> Log<W> {
     /// Makes sure that this node knows every change of access that was made before this call.
     ///
     /// # Errors
-    /// [`LogError::Unavailable`] if it does not reach the leader of `_cluster/0`, and no other node confirms that the map is
+    /// [`LogError::Unavailable`] if it does not reach the leader of `_cluster/0`, and no other voter confirms that the map is
     /// unchanged.
     pub async fn confirm_access(&self) -> Result<(), LogError> {
         let mut ways = vec![self.controller().refresh_map().boxed()];
-        for node in self.controller().members.active().into_iter().filter(|node| *node != self.node()) {
+        for node in self.controller().voters().into_iter().filter(|node| *node != self.node()) {
             ways.push(Box::pin(async move {
                 W::sleep(ASK_OTHERS_AFTER).await;
                 let offsets = self.offsets_on(node, PartitionId::CLUSTER, None, Consistency::Linearizable).await;

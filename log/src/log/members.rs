@@ -23,6 +23,12 @@ pub struct Member {
     pub address: NodeAddress,
     /// Whether it stays in the cluster.
     pub state: MemberState,
+    /// Its zone. Empty: it has none.
+    pub zone: String,
+    /// The services that it runs. `None`: it has not announced them yet.
+    pub services: Option<Vec<String>>,
+    /// Whether it votes on the cluster map. At most five members do, and six while one is exchanged.
+    pub is_voter: bool,
     /// Partitions that have a replica there.
     pub partitions: u32,
     /// The latest event format that its build knows. [`Log::format`] waits for the lowest one.
@@ -58,6 +64,7 @@ impl<W: World> Log<W> {
     /// All nodes of the cluster that this node knows, by id.
     pub fn members(&self) -> Vec<Member> {
         let controller = self.controller();
+        let voters = controller.voters();
         let map = controller.map.get();
         let members = controller.members.all_in(&map).into_iter().map(|address| {
             let state = match map.departing.get(&address.id) {
@@ -66,8 +73,12 @@ impl<W: World> Log<W> {
                 Some(Departure::Replaced(successor)) => MemberState::Replaced { by: *successor },
             };
             let known = map.common_versions([address.id]);
+            let registration = map.registration(address.id);
             Member {
                 state,
+                zone: registration.map(|node| node.zone.clone()).unwrap_or_default(),
+                services: registration.map(|node| node.services.clone()),
+                is_voter: voters.contains(&address.id),
                 partitions: map.partitions_on(address.id),
                 format: known.format,
                 protocol: known.protocol,

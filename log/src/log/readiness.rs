@@ -2,14 +2,14 @@
 //! partitions.
 use super::Log;
 use crate::{
-    cluster::RUNNING,
-    id::NodeId,
+    cluster::{RUNNING, TopicPlan},
+    id::{NodeId, PartitionId},
     partition::{Partition, Role},
     view::ViewStatus,
     wal::DiskSpace,
     world::World,
 };
-use std::time::Duration;
+use std::{collections::BTreeSet, time::Duration};
 
 /// How often [`Log::ready`] checks.
 const READINESS_INTERVAL: Duration = Duration::from_millis(5);
@@ -35,9 +35,10 @@ impl<W: World> Log<W> {
         }
     }
 
-    /// The conditions for sending traffic to this node: it is part of the cluster, and every partition with a replica
-    /// here is open and has a leader. A full disk, views, replicas that move and, once the node has joined, lost peers
-    /// are reported, too, but do not make it unready.
+    /// The conditions for sending traffic to this node: it is part of the cluster, and every partition that it serves
+    /// has a leader. A full disk, views, replicas that move and, once the node has joined, lost peers are reported, too, but do
+    /// not make it unready. Neither do partitions of other services. If it runs a service, neither do the cluster map and
+    /// partitions that it shares with nodes of other services.
     pub fn readiness(&self) -> Vec<Readiness> {
         let step = self.inner.controller.step();
         let with_conflict = |node, detail: String| match self.inner.controller.members.address_conflict(node) {
@@ -70,7 +71,14 @@ impl<W: World> Log<W> {
         let view =
             |view: ViewStatus| Readiness { name: format!("view {}", view.name), ok: true, detail: view.to_string() };
         checks.extend(self.views().into_iter().map(view));
-        checks.extend(self.partitions().iter().map(|partition| check_partition(partition, self.node(), &connected)));
+        let optional = self.optional_partitions();
+        for partition in self.partitions() {
+            let mut check = check_partition(&partition, self.node(), &connected);
+            // A halted replica is a fault of this node.
+            check.ok |= optional.contains(&partition.id()) && partition.info().role != Role::Halted;
+            checks.push(check);
+        }
+        checks.extend(self.check_remote_partitions(&connected));
         let closed = |(name, why): &(String, String)| Readiness {
             name: name.clone(),
             ok: false,
@@ -81,6 +89,36 @@ impl<W: World> Log<W> {
         let damage = self.damage().unrepaired.into_iter().next();
         checks.extend(damage.map(|detail| Readiness { name: "damage".into(), ok: true, detail }));
         checks
+    }
+
+    /// The partitions without which this node still does its work.
+    fn optional_partitions(&self) -> BTreeSet<PartitionId> {
+        let map = self.inner.map.get();
+        let runs_service = map.topics.values().any(|topic| self.runs_service_of(topic));
+        let is_foreign = |node: &NodeId| map.registration(*node).is_some_and(|known| known.services != self.services());
+        let optional = map.partitions().filter(|(_, name, plan)| match &map.topics[*name].service {
+            Some(service) => !self.services().contains(service),
+            None => runs_service && plan.hosts.iter().any(is_foreign),
+        });
+        optional.map(|(id, ..)| id).chain(runs_service.then_some(PartitionId::CLUSTER)).collect()
+    }
+
+    /// A failed check for each partition of this node's services that is on other nodes, and out of reach.
+    fn check_remote_partitions(&self, connected: &[NodeId]) -> Vec<Readiness> {
+        let map = self.inner.map.get();
+        let mut checks = Vec::new();
+        for (id, name, plan) in map.partitions().filter(|(_, name, _)| self.runs_service_of(&map.topics[*name])) {
+            let reached = plan.replicas.iter().filter(|node| connected.contains(node)).count();
+            if !plan.replicas.contains(&self.node()) && 2 * reached <= plan.replicas.len() {
+                let detail = format!("this node reaches {reached} of {} replicas", plan.replicas.len());
+                checks.push(Readiness { name: format!("{name}/{}", id.partition()), ok: false, detail });
+            }
+        }
+        checks
+    }
+
+    fn runs_service_of(&self, topic: &TopicPlan) -> bool {
+        topic.service.as_ref().is_some_and(|service| self.services().contains(service))
     }
 }
 
@@ -94,7 +132,9 @@ fn check_partition<W: World>(partition: &Partition<W>, node: NodeId, connected: 
         }
         // Other replicas serve the partition. This one may wait for any time until it is added, filled or closed.
         _ if !info.replicas.contains(&node) => (true, format!("moves away from this node, applied to {}", info.end)),
-        _ if !voters.contains(node) => (true, format!("is copied to this node, applied to {}", info.end)),
+        _ if !voters.contains(node) && info.id != PartitionId::CLUSTER => {
+            (true, format!("is copied to this node, applied to {}", info.end))
+        }
         (_, None) => (false, format!("no leader in term {}", info.term)),
         // Raft remembers the last leader of a term, so check here whether it is still connected.
         (_, Some(leader)) if !connected.contains(&leader) => {

@@ -146,6 +146,7 @@ impl<W: World> Partition<W> {
         order: Vec<NodeId>,
         options: FoldOptions,
         machine: Option<Box<dyn Machine>>,
+        lacks_service: bool,
     ) -> Result<Self, Halt> {
         let applied = Arc::new(AppliedState::new(options, machine));
         let wal = host.wal.partition(id);
@@ -157,7 +158,12 @@ impl<W: World> Partition<W> {
             wal.flushed().await.map_err(|error| unreadable(&name, &error))?;
         }
         let restored = checkpoints.restore(&wal, &applied).map_err(|error| error.into_halt(&name))?;
-        host.checkpoints.watch(applied.clone(), wal.clone());
+        if lacks_service {
+            // They would lack the state of the service, and could become the base.
+            applied.stop_checkpoints();
+        } else {
+            host.checkpoints.watch(applied.clone(), wal.clone());
+        }
         let log = LogStore::<W>::new(wal);
         let machine = StateMachine::<W>::new(applied.clone(), log.clone(), checkpoints.clone());
         let replayed = machine.catch_up().await.map_err(|error| unreadable(&name, &error))?;

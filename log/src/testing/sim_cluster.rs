@@ -192,9 +192,10 @@ impl SimCluster {
         let env = self.sim().restart(machine);
         env.net.set_identity(0);
         let unknown = JoinedNode { id: 0, incarnation: [0; 16], nodes: Vec::new() };
-        let Config { dir, cluster, mut nodes, listen, services, format, .. } = self.joined_config(machine, unknown);
+        let Config { dir, cluster, mut nodes, listen, zone, services, format, .. } =
+            self.joined_config(machine, unknown);
         let address = nodes.remove(0);
-        let request = JoinRequest { dir, cluster, contacts, address, listen, services, format };
+        let request = JoinRequest { dir, cluster, contacts, address, listen, zone, services, format };
         let joining = self.sim().spawn_on(machine, async move { join(request, &env, |_| {}).await });
         let node = joining.await.map_err(|_| StartError::Died)??;
         let id = node.id;

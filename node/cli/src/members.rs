@@ -10,7 +10,10 @@ use corduroy_log::CLUSTER_TOPIC;
 use corduroy_node::status::{Member, Move};
 use humantime::format_duration;
 use serde_json::{Value, json};
-use std::{collections::BTreeSet, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 
 /// Show the members of the cluster and moving partitions, or remove a member.
 ///
@@ -24,9 +27,10 @@ Examples:
   corduroy status --wait                     wait until no partition moves
 
 JSON: {\"nodes\":[{\"id\",\"state\",\"replacedBy\",\"partitions\",\"peer\",\"http\",\"grpc\",\"pid\",\"ready\", \
-\"disk\":{\"space\",\"freeBytes\",\"totalBytes\"},\"leads\",\"version\",\"format\",\"protocol\"}], \
+\"disk\":{\"space\",\"freeBytes\",\"totalBytes\"},\"leads\",\"zone\",\"votes\",\"services\",\"version\",\"format\",\"protocol\"}], \
 \"pendingMoves\", \"moves\":[{\"topic\",\"partition\",\"from\",\"to\",\"copied\",\"entries\",\"sinceMillis\",\"waitsFor\"}]}. \
-pid, replacedBy, disk and waitsFor may be null. state is active, leaving or replaced. from and to are the old and the new replicas. \
+pid, replacedBy, disk and waitsFor may be null. state is active, leaving or replaced. votes says whether the node votes on the cluster map. \
+from and to are the old and the new replicas. \
 copied counts the entries that the slowest new replica has.")]
 pub(super) struct Args {
     #[command(subcommand)]
@@ -120,6 +124,9 @@ fn to_json(cluster: &ClusterStatus) -> Value {
     let node = |node: &NodeView| {
         let mut member = json!(Member::from(node));
         member["leads"] = leads(cluster, node).into();
+        member["zone"] = node.zone.clone().into();
+        member["votes"] = node.is_voter.into();
+        member["services"] = node.services.clone().into();
         member["version"] = node.version.clone().into();
         member["format"] = node.format.into();
         member["protocol"] = node.protocol.into();
@@ -141,11 +148,13 @@ fn to_text(cluster: &ClusterStatus) -> String {
             node.partitions.to_string(),
             leads(cluster, node).to_string(),
             node.disk.as_ref().map_or("-".into(), describe_disk),
+            if node.is_voter { "yes" } else { "no" }.into(),
+            if node.zone.is_empty() { "-".into() } else { node.zone.clone() },
             node.peer.clone(),
         ]
     });
-    let mut text = table(&["node", "state", "partitions", "leads", "disk free", "address"], nodes);
-    for paragraph in [describe_upgrade(cluster), describe_moves(cluster)].iter().flatten() {
+    let mut text = table(&["node", "state", "partitions", "leads", "disk free", "votes", "zone", "address"], nodes);
+    for paragraph in [describe_services(cluster), describe_upgrade(cluster), describe_moves(cluster)].iter().flatten() {
         text.push_str(&format!("\n\n{paragraph}"));
     }
     if !cluster.moves.is_empty() {
@@ -172,6 +181,18 @@ fn describe_upgrade(cluster: &ClusterStatus) -> Option<String> {
     lines.extend(waits("event format", |node| node.format));
     lines.extend(waits("protocol version", |node| node.protocol));
     (!lines.is_empty()).then(|| lines.join("\n"))
+}
+
+/// Which nodes run which services. `None`: all run the same.
+fn describe_services(cluster: &ClusterStatus) -> Option<String> {
+    let mut groups: BTreeMap<&[String], Vec<String>> = BTreeMap::new();
+    for node in &cluster.nodes {
+        groups.entry(&node.services).or_default().push(node.id.to_string());
+    }
+    let rows = groups.iter().map(|(services, nodes)| {
+        vec![nodes.join(","), if services.is_empty() { "none".into() } else { services.join(", ") }]
+    });
+    (groups.len() > 1).then(|| table(&["nodes", "services"], rows))
 }
 
 /// How many partitions move, such as `4 partitions move`. `None`: none does.
@@ -237,6 +258,8 @@ mod tests {
             id,
             state: state.into(),
             partitions: 9,
+            is_voter: id != 3,
+            zone: if id == 5 { "west".into() } else { String::new() },
             peer: format!("127.0.0.1:{}", 7100 + id),
             pid: Some(7),
             ready: true,
@@ -281,11 +304,11 @@ mod tests {
     #[test]
     fn text_shows_states_and_moves() {
         let expected = "\
-node  state                         partitions  leads  disk free     address
-1     ready                         9           2      41 of 252 GB  127.0.0.1:7101
-2     ready, being emptied          9           0      41 of 252 GB  127.0.0.1:7102
-3     lost, node 5 takes its place  9           0      -             127.0.0.1:7103
-5     ready                         9           0      41 of 252 GB  127.0.0.1:7105
+node  state                         partitions  leads  disk free     votes  zone  address
+1     ready                         9           2      41 of 252 GB  yes    -     127.0.0.1:7101
+2     ready, being emptied          9           0      41 of 252 GB  yes    -     127.0.0.1:7102
+3     lost, node 5 takes its place  9           0      -             no     -     127.0.0.1:7103
+5     ready                         9           0      41 of 252 GB  yes    west  127.0.0.1:7105
 
 9 partitions move:
 partition  from  to  copied  since
@@ -294,6 +317,13 @@ order/1    3     5   0 %     12s, waits: node 5 does not answer";
         assert_eq!(to_text(&cluster()), expected);
         let settled = ClusterStatus { moves: Vec::new(), pending_moves: 0, ..cluster() };
         assert!(!to_text(&settled).contains("move"));
+    }
+
+    #[test]
+    fn text_names_services_if_nodes_differ() {
+        let mut cluster = cluster();
+        cluster.nodes[3].services = vec!["billing".into(), "seats".into()];
+        assert!(to_text(&cluster).contains("nodes  services\n1,2,3  none\n5      billing, seats\n"));
     }
 
     #[test]
@@ -327,6 +357,7 @@ order/1    3     5   0 %     12s, waits: node 5 does not answer";
             json["nodes"][2],
             json!({
                 "id": 3, "pid": null, "ready": false, "state": "replaced", "replacedBy": 5, "partitions": 9,
+                "zone": "", "votes": false, "services": [],
                 "leads": 0, "disk": null, "peer": "127.0.0.1:7103", "http": "", "grpc": "", "version": "", "format": 0,
                 "protocol": 0,
             })

@@ -32,13 +32,14 @@ JSON: {\"nodes\":[{\"id\",\"state\",\"replacedBy\",\"partitions\",\"peer\",\"htt
 \"disk\":{\"space\",\"freeBytes\",\"totalBytes\"}, \"clock\":{\"aheadMillis\",\"wrong\"}, \
 \"views\":[{\"view\",\"state\",\"behind\",\"rebuilds\"}]}], \
 \"partitions\":[{\"topic\",\"partition\",\"leader\",\"term\",\"replicas\",\"startOffset\",\"endOffset\"}], \
-\"subscriptions\":[{\"service\",\"partition\",\"topic\",\"source\",\"offset\",\"lag\"}], \"pendingMoves\", \"moves\"}. \
+\"subscriptions\":[{\"service\",\"partition\",\"topic\",\"source\",\"offset\",\"lag\"}], \"pendingMoves\", \"moves\", \
+\"services\":[{\"name\",\"replication\",\"running\",\"started\"}]}. running lists the nodes of a service that answer. \
 moves, and the state of a node, are as in `corduroy members`. replacedBy, pid, disk, clock, aheadMillis, leader and lag may be null. \
 aheadMillis is the difference between the clock of the node and the median of the other nodes; a node whose clock is wrong does not lead. \
 A partition of a service has processed the records below offset in partition source of topic. space is plenty, low (appends are refused) \
 or full. The state of a view is opening, rebuilding, following or failing; behind counts records.")]
 pub(super) struct Args {
-    /// Wait until every node is ready and has disk space, every partition has a leader, and no partition moves. At most for TIME, if it is given.
+    /// Wait until every node is ready and has disk space, every service has enough nodes, every partition has a leader, and no partition moves. At most for TIME, if it is given.
     #[arg(long, value_name = "TIME", value_parser = humantime::parse_duration)]
     wait: Option<Option<Duration>>,
     #[command(flatten)]

@@ -88,6 +88,7 @@ pub(crate) async fn open_ports(config: &mut NodeConfig, site: &site::Site) -> Re
         contacts,
         address: address.clone(),
         listen: log.listen.clone(),
+        zone: log.zone.clone(),
         services: log.services.clone(),
         format: log.format,
     };

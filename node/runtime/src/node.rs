@@ -66,8 +66,7 @@ impl Builder {
         self
     }
 
-    /// Adds a service. All nodes of a cluster should have the same services. The configuration says which of them this
-    /// node runs.
+    /// Adds a service. The node runs it, unless the setting `services` names only others.
     pub fn service<S: Service>(self, service: S) -> Self {
         self.service_with(service, S::PARTITIONS)
     }

@@ -23,10 +23,8 @@ impl Shared {
             checks.push(check("cluster key", true, &detail));
         }
         checks.extend(log.readiness());
+        checks.extend(self.registry().check_waiting_services(log));
         for name in self.registry().enabled_services() {
-            if log.topic(name).is_none() {
-                checks.push(check(&format!("service {name}"), false, "its topic does not exist yet"));
-            }
             // The service answers commands meanwhile, and a source may be created later, or never.
             for source in self.registry().listens(name).iter().filter(|source| log.topic(source).is_none()) {
                 let detail = format!("waiting: there is no topic named {source:?}");

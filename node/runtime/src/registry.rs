@@ -11,7 +11,7 @@ use crate::{
     service::{Decoder, Effect, EffectFunction, EffectFunctions, EffectResult, Job, Service},
 };
 use corduroy_log::{
-    Calls, Config, Format, Log, LogError, MachineFactory, NewTopic, check_name,
+    Calls, Config, Format, Log, LogError, MachineFactory, Member, MemberState, NewTopic, Readiness, check_name,
     world::{RealWorld, World},
 };
 use std::{
@@ -24,6 +24,8 @@ use std::{
 /// Name of the topic of alerts, which no service can have.
 pub(crate) const ALERTS: &str = "alerts";
 
+/// Number of nodes that a new service waits for by default.
+const REPLICATION: u32 = 3;
 /// Pause before the next attempt to create a topic.
 const TOPIC_RETRY: Duration = Duration::from_millis(100);
 
@@ -274,6 +276,7 @@ impl<W: World> Registry<W> {
     }
 
     /// Configures a log, before it is opened, to store the state of these services and to pass on calls to them.
+    /// `config.services` selects them, as the setting `services` does. Afterwards it has their names, which the node announces.
     ///
     /// # Errors
     /// The configuration names a service that is not in this registry. Two services have the same name. A service has an
@@ -282,6 +285,7 @@ impl<W: World> Registry<W> {
         self.check(config)?;
         config.format = self.format;
         if self.hosts.is_empty() {
+            config.services.clear();
             return Ok(());
         }
         let enabled: BTreeMap<_, _> = self
@@ -290,6 +294,7 @@ impl<W: World> Registry<W> {
             .filter(|(name, _)| is_enabled(&config.services, name))
             .map(|(name, host)| (*name, host.clone()))
             .collect();
+        config.services = enabled.keys().map(ToString::to_string).collect();
         if self.enabled.set(enabled.keys().copied().collect()).is_err() {
             unreachable!("a registry is used for one start of a node");
         }
@@ -312,8 +317,63 @@ impl<W: World> Registry<W> {
         }
         for host in self.enabled_services().filter_map(|name| self.hosts.get(name)) {
             host.clone().start(log.clone(), Arc::new(Services::new(self)));
-            drop(W::spawn(create_topic(log.clone(), host.name(), host.partitions())));
+            drop(W::spawn(self.clone().create_topic(log.clone(), host.name(), host.partitions())));
         }
+    }
+
+    /// Creates the topic of a service as soon as enough nodes run it.
+    async fn create_topic(self, log: Log<W>, name: &'static str, partitions: u32) {
+        let new = NewTopic {
+            service: Some(name.into()),
+            replication: self.config.replication,
+            ..NewTopic::new(name, partitions)
+        };
+        while !log.is_stopping() && log.topic(name).is_none() {
+            if count_nodes(&log, name).is_some_and(|nodes| nodes >= self.needed_nodes(&log, name)) {
+                match log.create_topic(new.clone()).await {
+                    Ok(_) | Err(LogError::TopicExists(_)) => return,
+                    Err(error) => tracing::debug!(topic = name, %error, "cannot create the topic yet"),
+                }
+            }
+            W::sleep(TOPIC_RETRY).await;
+        }
+    }
+
+    /// Number of nodes that must run a service before its topic is created.
+    pub(crate) fn needed_nodes(&self, log: &Log<W>, service: &str) -> u32 {
+        let listed = self.config.listed_nodes.get(service).copied().unwrap_or(REPLICATION);
+        let members = staying_members(log).count() as u32;
+        self.config.replication.unwrap_or(REPLICATION.min(listed).min(members))
+    }
+
+    /// For a service without a topic: the explanation, if some nodes run it, but too few.
+    pub(crate) fn describe_shortage(&self, service: &str) -> Option<String> {
+        let log = self.log().ok()?;
+        let needed = self.needed_nodes(log, service);
+        let nodes = count_nodes(log, service).filter(|nodes| (1..needed).contains(nodes))?;
+        Some(format!(
+            "service {service:?} needs {needed} nodes to start, and has {nodes}: start more, or lower the setting `replication`"
+        ))
+    }
+
+    /// The services of this node that have no topic yet.
+    pub(crate) fn waiting_services(&self, log: &Log<W>) -> Vec<&'static str> {
+        self.enabled_services().filter(|name| log.topic(name).is_none()).collect()
+    }
+
+    /// A readiness check for each of these. One that waits for more nodes must not take the traffic from the other services.
+    pub(crate) fn check_waiting_services(&self, log: &Log<W>) -> Vec<Readiness> {
+        let waiting = self.waiting_services(log);
+        let has_others = waiting.len() < self.enabled_services().count();
+        let check = |name: &str| {
+            let shortage = self.describe_shortage(name);
+            Readiness {
+                name: format!("service {name}"),
+                ok: has_others && shortage.is_some(),
+                detail: shortage.unwrap_or_else(|| "its topic does not exist yet".into()),
+            }
+        };
+        waiting.into_iter().map(check).collect()
     }
 }
 
@@ -322,13 +382,11 @@ fn is_enabled(services: &[String], name: &str) -> bool {
     services.is_empty() || services.iter().any(|service| service == name)
 }
 
-async fn create_topic<W: World>(log: Log<W>, name: &'static str, partitions: u32) {
-    while !log.is_stopping() && log.topic(name).is_none() {
-        let new = NewTopic { service: Some(name.into()), ..NewTopic::new(name, partitions) };
-        match log.create_topic(new).await {
-            Ok(_) | Err(LogError::TopicExists(_)) => return,
-            Err(error) => tracing::debug!(topic = name, %error, "cannot create the topic yet"),
-        }
-        W::sleep(TOPIC_RETRY).await;
-    }
+fn staying_members<W: World>(log: &Log<W>) -> impl Iterator<Item = Member> {
+    log.members().into_iter().filter(|member| member.state == MemberState::Active)
+}
+
+/// Number of members that run a service. `None`: not all have announced their services yet.
+fn count_nodes<W: World>(log: &Log<W>, service: &str) -> Option<u32> {
+    staying_members(log).map(|member| Some(u32::from(member.services?.iter().any(|name| name == service)))).sum()
 }

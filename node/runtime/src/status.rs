@@ -1,6 +1,6 @@
 //! The status of the whole cluster: `corduroy status --format json` prints it, and `GET /_corduroy/cluster` returns it. The help
 //! of the command documents the fields.
-use corduroy_client::{Admin, ClusterStatus, Error, MoveView, NodeView, PartitionView};
+use corduroy_client::{Admin, ClusterStatus, Error, MoveView, NodeView, PartitionView, ServiceView};
 use corduroy_proto::v1::{ClockStatus, Subscription, ViewStatus};
 use schemars::JsonSchema;
 use serde::Serialize;
@@ -28,6 +28,16 @@ pub struct Status<'a> {
     subscriptions: Vec<SourceProgress<'a>>,
     pending_moves: u32,
     moves: Vec<Move<'a>>,
+    services: Vec<ServiceNodes<'a>>,
+}
+
+/// The nodes that a service needs, and those that run it.
+#[derive(Serialize, JsonSchema)]
+struct ServiceNodes<'a> {
+    name: &'a str,
+    replication: u32,
+    running: &'a [u64],
+    started: bool,
 }
 
 /// The position of a partition of a service in a partition of a topic that it reads.
@@ -148,6 +158,7 @@ impl ClusterReport {
             subscriptions: self.source_progress().collect(),
             pending_moves: self.cluster.pending_moves,
             moves: self.cluster.moves.iter().map(Move::from).collect(),
+            services: self.cluster.services.iter().map(ServiceNodes::from).collect(),
         }
     }
 
@@ -185,6 +196,17 @@ impl<'a> From<&'a Subscription> for SourceProgress<'a> {
         let Subscription { service, partition, topic, source, offset, end } = read;
         let lag = end.map(|end| end.saturating_sub(*offset));
         SourceProgress { service, partition: *partition, topic, source: *source, offset: *offset, lag }
+    }
+}
+
+impl<'a> From<&'a ServiceView> for ServiceNodes<'a> {
+    fn from(view: &'a ServiceView) -> Self {
+        ServiceNodes {
+            name: &view.name,
+            replication: view.replication,
+            running: &view.running,
+            started: view.has_started,
+        }
     }
 }
 
@@ -269,6 +291,7 @@ mod tests {
                 ..PartitionView::default()
             }],
             topics: Vec::new(),
+            services: vec![ServiceView { name: "receipt".into(), replication: 3, running: vec![2], has_started: true }],
             moves: vec![MoveView {
                 topic: "order".into(),
                 partition: 2,
@@ -316,7 +339,8 @@ mod tests {
                 r#""subscriptions":[{"service":"receipt","partition":1,"topic":"order","source":2,"#,
                 r#""offset":5,"lag":2}],"#,
                 r#""pendingMoves":3,"moves":[{"topic":"order","partition":2,"from":[1,2],"to":[4,2],"copied":70,"#,
-                r#""entries":100,"sinceMillis":1500,"waitsFor":"the disk of node 4 is full"}]}"#
+                r#""entries":100,"sinceMillis":1500,"waitsFor":"the disk of node 4 is full"}],"#,
+                r#""services":[{"name":"receipt","replication":3,"running":[2],"started":true}]}"#
             )
         );
     }

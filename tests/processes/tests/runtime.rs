@@ -394,7 +394,12 @@ fn service_without_events_asks_next_replica_after_backoff() {
                 config.services = vec![if config.node == 4 { "ledger" } else { "till" }.to_owned()];
             };
             let services = move |node: corduroy_node::Registry<SimWorld>| {
-                node.service(Till).service(Ledger).config(ServiceConfig { backoff, ..ServiceConfig::default() })
+                let listed_nodes = [("ledger".into(), 1)].into();
+                node.service(Till).service(Ledger).config(ServiceConfig {
+                    backoff,
+                    listed_nodes,
+                    ..ServiceConfig::default()
+                })
             };
             let shop = sim.cluster_with(4, services, carried).await;
             let booked = async |expected: usize| {

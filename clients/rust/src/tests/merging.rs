@@ -93,3 +93,16 @@ fn move_names_the_nodes_that_change_and_the_progress() {
     let found = crate::MoveView::from(&found);
     assert_eq!((&*found.losing(), &*found.getting(), found.percent()), ("1, 3", "4, 5", 75));
 }
+
+#[test]
+fn services_are_listed_with_their_nodes_that_answer() {
+    let mut only = answer(1, partition("leader", Some(1), 4, 100));
+    only.nodes[0].services = vec!["new".into()];
+    only.nodes[1].services = vec!["down".into(), "new".into()];
+    only.waiting_services = vec![v1::WaitingService { name: "new".into(), replication: 3 }];
+    only.topics = vec![v1::Topic { name: "old".into(), service: "old".into(), replication: 2, ..Default::default() }];
+    let services = merge(&[only]).services;
+    let found: Vec<_> =
+        services.iter().map(|view| (&*view.name, view.replication, view.running.len(), view.has_started)).collect();
+    assert_eq!(found, [("down", 0, 0, false), ("new", 3, 1, false), ("old", 2, 0, true)]);
+}

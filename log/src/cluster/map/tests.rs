@@ -327,3 +327,15 @@ fn map_snapshot_keeps_access_until_it_is_revoked() {
     let known: Vec<_> = restored.get().access.all().into_iter().map(|grant| (grant.name, grant.expires)).collect();
     assert_eq!(known, [("ada".to_owned(), None), ("billing".to_owned(), Some(Timestamp(7)))]);
 }
+
+#[test]
+fn full_cluster_takes_only_a_node_that_replaces_another() {
+    let mut map = Map::default();
+    let mut join = |number: u8, replaces| {
+        let node = Some(pb::NodeRegistered { incarnation: vec![number; 16].into(), ..Default::default() });
+        map.apply(map.next, Event::NodeJoined(pb::NodeJoined { node, replaces, least_id: 1 }));
+        map.node_with(&[number; 16])
+    };
+    assert!((1..=64).all(|number| join(number, 0).is_some()));
+    assert_eq!([join(65, 0), join(65, 7)], [None, Some(65)]);
+}

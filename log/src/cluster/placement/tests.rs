@@ -12,7 +12,7 @@ fn preferred_leaders_per_node_differ_by_at_most_one() {
     for (count, replication) in [(1, 1), (3, 1), (3, 2), (3, 3), (5, 3), (6, 3), (7, 5), (9, 1)] {
         let nodes: Vec<NodeId> = (1..=count).collect();
         for partitions in (1..20).chain([64, 100, 1000]) {
-            let placed = place("order", partitions, replication, &nodes);
+            let placed = place("order", partitions, replication, &nodes, &Map::default());
             for replicas in &placed {
                 let distinct: BTreeSet<_> = replicas.iter().collect();
                 assert_eq!(distinct.len(), replication as usize, "duplicate node in {replicas:?}");
@@ -26,7 +26,7 @@ fn preferred_leaders_per_node_differ_by_at_most_one() {
 #[test]
 fn partitions_of_lost_leader_are_spread_evenly() {
     let nodes = [1, 2, 3];
-    let placed = place("order", 64, 3, &nodes);
+    let placed = place("order", 64, 3, &nodes, &Map::default());
     for gone in nodes {
         let others: Vec<NodeId> = nodes.into_iter().filter(|node| *node != gone).collect();
         let successors = placed.iter().filter(|replicas| replicas[0] == gone).map(|replicas| replicas[1]);
@@ -38,7 +38,7 @@ fn partitions_of_lost_leader_are_spread_evenly() {
 #[test]
 fn replicas_are_spread_evenly() {
     let nodes: Vec<NodeId> = (1..=6).collect();
-    let placed = place("order", 600, 3, &nodes);
+    let placed = place("order", 600, 3, &nodes, &Map::default());
     let (least, most) = spread(&nodes, placed.iter().flatten().copied());
     // 300 each, with some variance from hashing.
     assert!(least > 255 && most < 345, "{least} to {most}");
@@ -50,7 +50,8 @@ fn added_node_takes_its_share_and_nothing_else_moves() {
     const PARTITIONS: u32 = 600;
     let nodes: Vec<NodeId> = (1..=6).collect();
     let more: Vec<NodeId> = (1..=7).collect();
-    let (before, after) = (place("order", PARTITIONS, 3, &nodes), place("order", PARTITIONS, 3, &more));
+    let (before, after) =
+        (place("order", PARTITIONS, 3, &nodes, &Map::default()), place("order", PARTITIONS, 3, &more, &Map::default()));
     let sets = before.iter().zip(&after).map(|(before, after)| {
         let (before, after): (BTreeSet<_>, BTreeSet<_>) = (before.iter().collect(), after.iter().collect());
         (before.difference(&after).count(), after.difference(&before).all(|node| **node == 7))
@@ -65,9 +66,10 @@ fn added_node_takes_its_share_and_nothing_else_moves() {
 #[test]
 fn single_partition_topics_are_spread_over_nodes() {
     let nodes: Vec<NodeId> = (1..=6).collect();
-    let first: BTreeSet<_> = (0..64).map(|n| place(&format!("topic-{n}"), 1, 1, &nodes)[0][0]).collect();
+    let first: BTreeSet<_> =
+        (0..64).map(|n| place(&format!("topic-{n}"), 1, 1, &nodes, &Map::default())[0][0]).collect();
     assert_eq!(first.len(), 6, "single-partition topics are not all led by one node");
-    let one = &place("order", 1, 3, &nodes)[0];
+    let one = &place("order", 1, 3, &nodes, &Map::default())[0];
     assert_eq!(one[0], ranked("order", 0, &nodes)[0]);
 }
 
@@ -113,8 +115,14 @@ fn topic_without_service_may_use_any_node() {
 
 #[test]
 fn topic_of_service_uses_nodes_that_run_the_service() {
-    let known = registrations(&[(1, &["order", "receipt"]), (2, &["receipt"]), (3, &[]), (4, &["order"])]);
-    let nodes = [1, 2, 3, 4];
+    let known = registrations(&[
+        (1, &["order", "receipt"]),
+        (2, &["receipt"]),
+        (3, &["order", "receipt", "seats"]),
+        (4, &["order"]),
+        (5, &[]),
+    ]);
+    let nodes = [1, 2, 3, 4, 5];
     assert_eq!(candidates(&wanted(None, Some("order")), &nodes, &known), Ok((vec![1, 3, 4], 3)));
     assert_eq!(candidates(&wanted(Some(2), Some("receipt")), &nodes, &known), Ok((vec![1, 2, 3], 2)));
     assert_eq!(candidates(&wanted(None, Some("seats")), &nodes, &known), Ok((vec![3], 1)));
@@ -141,4 +149,17 @@ fn unregistered_node_blocks_placement_only_when_needed() {
     assert!(matches!(of(None), Err(LogError::Unavailable(why)) if why.contains("[3]")));
     assert!(matches!(of(Some(3)), Err(LogError::Unavailable(_))));
     assert_eq!(of(Some(2)), Ok((vec![1, 2], 2)), "two nodes are enough, with or without node 3");
+}
+
+#[test]
+fn replicas_are_spread_over_zones_and_leaders_over_nodes() {
+    for (zones, conflicts) in [("aabbcc", 0), ("aaaaaaabc", 0), ("aaabbb", 1), ("aaaa", 3)] {
+        let node = |(id, zone): (NodeId, char)| (id, NodeRegistered { zone: zone.into(), ..NodeRegistered::default() });
+        let map = Map { nodes: (1..).zip(zones.chars()).map(node).collect(), ..Map::default() };
+        let nodes: Vec<NodeId> = map.nodes.keys().copied().collect();
+        let placed = place("order", 18, 3, &nodes, &map);
+        assert!(placed.iter().all(|replicas| map.zone_conflicts(replicas) == conflicts), "{zones}: {placed:?}");
+        let (least, most) = spread(&nodes, placed.iter().map(|replicas| replicas[0]));
+        assert!(most - least <= 1, "{zones}: {placed:?}");
+    }
 }

@@ -1,22 +1,24 @@
 //! The next moves of replicas, as a pure function. In this order:
 //!
-//! 1. away from nodes that leave or have been replaced,
+//! 1. away from nodes that leave, have been replaced, or have lost the service of the topic,
 //! 2. to as many replicas as the topic should have,
-//! 3. to nodes that have joined, until they have their share.
+//! 3. to different zones,
+//! 4. to nodes that have joined, until they have their share.
 //!
 //! A dead node alone moves nothing: it may come back, and copying everything would slow down the others.
 //!
 //! **Invariant**: a plan adds at most one replica to those that a partition has, and removes at most one.
 //!
-//! The plans come to an end. Steps 1 and 2 make the number of wrong replicas smaller, and step 3 never makes it larger.
-//! Step 3 moves a replica only to a node that has at least two less, which makes the sum of the squares smaller.
+//! The plans come to an end. Steps 1 and 2 make the number of wrong replicas smaller, and step 3 the number of replicas
+//! that share a zone. No step undoes an earlier one.
+//! Step 4 moves a replica only to a node that has at least two less, which makes the sum of the squares smaller.
 use crate::{
     cluster::{Departure, Map, PartitionPlan, TopicPlan},
     id::NodeId,
 };
 use corduroy_proto::v1::PartitionPlanned;
 use std::{
-    cmp::Reverse,
+    cmp::{Ordering, Reverse},
     collections::{BTreeMap, BTreeSet},
     iter,
 };
@@ -43,13 +45,29 @@ pub(super) fn next_plans(map: &Map, nodes: &NodeStates) -> Vec<PartitionPlanned>
     Layout::planned(map, nodes).partitions.into_iter().filter_map(Partition::into_event).collect()
 }
 
-/// Whether a partition should have a replica on a departing node, or too few or too many.
+/// Whether one of steps 1 to 3 applies to the replicas that a partition should have.
 pub(super) fn is_misplaced(map: &Map, topic: &TopicPlan, plan: &PartitionPlan) -> bool {
-    plan.order().len() != map.wanted_replicas(topic, plan.order()) || has_departing(map, plan.order())
+    let order = plan.order();
+    order.len() != map.wanted_replicas(topic, order)
+        || has_vacating(map, topic, order)
+        || !zone_moves(map, topic, order).is_empty()
 }
 
-fn has_departing(map: &Map, nodes: &[NodeId]) -> bool {
-    nodes.iter().any(|node| map.departing.contains_key(node))
+fn has_vacating(map: &Map, topic: &TopicPlan, nodes: &[NodeId]) -> bool {
+    nodes.iter().any(|node| map.must_vacate(topic, *node))
+}
+
+/// The moves of one replica, from a node to another, after which fewer replicas share a zone.
+fn zone_moves(map: &Map, topic: &TopicPlan, replicas: &[NodeId]) -> Vec<(NodeId, NodeId)> {
+    let crowded = replicas.iter().filter(|node| map.zone_peers(**node, replicas) > 0);
+    let moves = crowded.flat_map(|from| map.nodes.keys().map(move |to| (*from, *to)));
+    let possible = moves.filter(|(_, to)| !replicas.contains(to) && map.may_host(topic, *to));
+    possible.filter(|(from, to)| zone_change(map, replicas, *from, *to).is_lt()).collect()
+}
+
+/// Whether fewer or more replicas share a zone after a move.
+fn zone_change(map: &Map, replicas: &[NodeId], from: NodeId, to: NodeId) -> Ordering {
+    map.zone_conflicts(&exchange(replicas, from, to)).cmp(&map.zone_conflicts(replicas))
 }
 
 /// The replicas with `to` in the place of `from`.
@@ -132,7 +150,7 @@ impl<'a> Layout<'a> {
         }
         while fits && let Some((at, from, to)) = layout.find_uneven() {
             let even = |layout: &Self, partition: &Partition<'a>| {
-                Some(layout.choose_leader(exchange(partition.order(), from, to)))
+                Some(layout.choose_leader(partition.topic, exchange(partition.order(), from, to)))
             };
             fits = layout.plan(at, even);
         }
@@ -161,12 +179,12 @@ impl<'a> Layout<'a> {
         self.loads.get(&node).copied().unwrap_or_default()
     }
 
-    /// The partitions that may need another plan, those with replicas on departing nodes first.
+    /// The partitions that may need another plan, those of step 1 first.
     fn misplaced(&self) -> Vec<usize> {
         let partitions = self.partitions.iter().enumerate();
         let misplaced = partitions.filter(|(_, partition)| is_misplaced(self.map, partition.topic, partition.plan));
         let mut misplaced: Vec<usize> = misplaced.map(|(at, _)| at).collect();
-        misplaced.sort_by_key(|at| !has_departing(self.map, self.partitions[*at].order()));
+        misplaced.sort_by_key(|at| !has_vacating(self.map, self.partitions[*at].topic, self.partitions[*at].order()));
         misplaced
     }
 
@@ -188,16 +206,16 @@ impl<'a> Layout<'a> {
         fits
     }
 
-    /// Steps 1 and 2. `None`: nothing is wrong, or nothing can be done now.
+    /// Steps 1 to 3. `None`: nothing is wrong, or nothing can be done now.
     fn repair(&self, Partition { topic, plan, .. }: &Partition<'_>) -> Option<Vec<NodeId>> {
         let replicas = &plan.replicas;
         let Some(target) = &plan.target else {
             return if self.has_majority(replicas) { self.step(topic, replicas) } else { None };
         };
         // One move at a time, unless this one leads to a departing node, or is stuck while another replica departs.
-        let is_lost = |node: &NodeId| self.map.departing.contains_key(node) || !self.nodes.connected.contains(node);
+        let is_lost = |node: &NodeId| self.map.must_vacate(topic, *node) || !self.nodes.connected.contains(node);
         let is_obsolete = target.iter().filter(|node| !replicas.contains(node)).any(is_lost);
-        if !is_obsolete || !has_departing(self.map, target) {
+        if !is_obsolete || !has_vacating(self.map, topic, target) {
             return None;
         }
         // Back to where the replicas are, and one step from there.
@@ -214,29 +232,43 @@ impl<'a> Layout<'a> {
     fn step(&self, topic: &TopicPlan, replicas: &[NodeId]) -> Option<Vec<NodeId>> {
         let wanted = self.map.wanted_replicas(topic, replicas);
         if replicas.len() > wanted.max(1) {
-            let removed = self.least_useful(replicas)?;
-            return Some(self.choose_leader(replicas.iter().copied().filter(|node| *node != removed).collect()));
+            let removed = self.least_useful(topic, replicas)?;
+            return Some(self.choose_leader(topic, replicas.iter().copied().filter(|node| *node != removed).collect()));
         }
-        let departing = replicas.iter().copied().filter(|node| self.map.departing.contains_key(node));
+        let departing = replicas.iter().copied().filter(|node| self.map.must_vacate(topic, *node));
         let mut departing: Vec<NodeId> = departing.collect();
         // Lost ones first.
         departing.sort_by_key(|node| self.nodes.connected.contains(node));
         let replaced = departing.into_iter().find_map(|node| self.replace(topic, replicas, node));
-        replaced.or_else(|| {
-            let added = self.least_loaded(topic, replicas).filter(|_| replicas.len() < wanted)?;
-            Some(self.choose_leader([replicas, &[added]].concat()))
-        })
+        if replaced.is_some() {
+            return replaced;
+        }
+        if replicas.len() == wanted {
+            return self.spread(topic, replicas);
+        }
+        let added = self.least_loaded(topic, replicas).filter(|_| replicas.len() < wanted)?;
+        Some(self.choose_leader(topic, [replicas, &[added]].concat()))
+    }
+
+    /// Step 3: the replicas with one of them in another zone.
+    fn spread(&self, topic: &TopicPlan, replicas: &[NodeId]) -> Option<Vec<NodeId>> {
+        let moves = zone_moves(self.map, topic, replicas).into_iter().filter(|(_, to)| self.nodes.healthy.contains(to));
+        let (from, to) =
+            moves.min_by_key(|(from, to)| (self.load(*to).replicas, Reverse(self.load(*from).replicas)))?;
+        Some(self.choose_leader(topic, exchange(replicas, from, to)))
     }
 
     /// The replicas without a departing node. The node that has its address now takes over its place and thus its
     /// leaderships. Without such a node, the load is spread over the others.
     fn replace(&self, topic: &TopicPlan, replicas: &[NodeId], departing: NodeId) -> Option<Vec<NodeId>> {
         let may_host = |node: &NodeId| self.map.may_host(topic, *node) && !replicas.contains(node);
-        match self.successor(departing).filter(may_host) {
+        let keeps_zones = |node: &NodeId| zone_change(self.map, replicas, departing, *node).is_le();
+        match self.successor(departing).filter(may_host).filter(keeps_zones) {
             Some(node) => self.nodes.healthy.contains(&node).then(|| exchange(replicas, departing, node)),
             None => {
-                let node = self.least_loaded(topic, replicas)?;
-                Some(self.choose_leader(exchange(replicas, departing, node)))
+                let staying: Vec<NodeId> = replicas.iter().copied().filter(|node| *node != departing).collect();
+                let node = self.least_loaded(topic, &staying)?;
+                Some(self.choose_leader(topic, exchange(replicas, departing, node)))
             }
         }
     }
@@ -251,28 +283,33 @@ impl<'a> Layout<'a> {
         iter::successors(next(&node), next).last()
     }
 
-    /// Of the nodes that can take another replica of a topic, the one with the fewest replicas.
+    /// Of the nodes that can take another replica of a topic, the one with the fewest replicas in the least used zone.
     fn least_loaded(&self, topic: &TopicPlan, replicas: &[NodeId]) -> Option<NodeId> {
         let healthy = self.nodes.healthy.iter().copied();
         let possible = healthy.filter(|node| self.map.may_host(topic, *node) && !replicas.contains(node));
-        possible.min_by_key(|node| self.load(*node).replicas)
+        possible.min_by_key(|node| (self.map.zone_peers(*node, replicas), self.load(*node).replicas))
     }
 
     /// The replica to remove if there are too many. A lost one first, or the others might be no majority any more; then
-    /// one on a departing node; then one of the node that has most.
-    fn least_useful(&self, replicas: &[NodeId]) -> Option<NodeId> {
+    /// one that has to move; then one that shares a zone; then one of the node that has most.
+    fn least_useful(&self, topic: &TopicPlan, replicas: &[NodeId]) -> Option<NodeId> {
         let rank = |node: &NodeId| {
-            let is_departing = self.map.departing.contains_key(node);
-            (!self.nodes.connected.contains(node), is_departing, self.load(*node).replicas)
+            let must_move = self.map.must_vacate(topic, *node);
+            (
+                !self.nodes.connected.contains(node),
+                must_move,
+                self.map.zone_peers(*node, replicas),
+                self.load(*node).replicas,
+            )
         };
         replicas.iter().copied().max_by_key(rank)
     }
 
     /// Makes the replica that leads the fewest other partitions the preferred leader.
-    fn choose_leader(&self, mut replicas: Vec<NodeId>) -> Vec<NodeId> {
+    fn choose_leader(&self, topic: &TopicPlan, mut replicas: Vec<NodeId>) -> Vec<NodeId> {
         let rank = |at: &usize| {
             let node = replicas[*at];
-            (self.map.departing.contains_key(&node), self.load(node).preferred)
+            (self.map.must_vacate(topic, node), self.load(node).preferred)
         };
         if let Some(first) = (0..replicas.len()).min_by_key(rank) {
             replicas[..=first].rotate_right(1);
@@ -280,7 +317,7 @@ impl<'a> Layout<'a> {
         replicas
     }
 
-    /// Step 3: a partition, and the nodes that should give and take a replica of it.
+    /// Step 4: a partition, and the nodes that should give and take a replica of it.
     fn find_uneven(&self) -> Option<(usize, NodeId, NodeId)> {
         let has_room = |node: &NodeId| self.load(*node).moves < MAX_MOVES_PER_NODE;
         let joined = self.map.joined.intersection(&self.nodes.healthy).copied();
@@ -323,9 +360,10 @@ impl<'a> Layout<'a> {
             order.contains(&from)
                 && !order.contains(&to)
                 && !partition.is_moving()
-                && !has_departing(self.map, order)
+                && !has_vacating(self.map, partition.topic, order)
                 && self.has_majority(order)
                 && self.map.may_host(partition.topic, to)
+                && zone_change(self.map, order, from, to).is_le()
         };
         let movable = (0..self.partitions.len()).filter(is_movable);
         movable.max_by_key(|at| (surplus[&self.partitions[*at].topic.id], Reverse(*at)))

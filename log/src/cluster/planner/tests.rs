@@ -20,7 +20,10 @@ fn topic(id: u32, replication: u32, partitions: Vec<Vec<NodeId>>) -> TopicPlan {
 fn add_nodes(map: &mut Map, nodes: impl IntoIterator<Item = NodeId>) {
     for id in nodes {
         let incarnation = vec![id as u8; 16].into();
-        map.nodes.insert(id, NodeRegistered { id, incarnation, ..NodeRegistered::default() });
+        map.nodes.insert(
+            id,
+            NodeRegistered { id, incarnation, services: vec!["order".into()], ..NodeRegistered::default() },
+        );
     }
 }
 
@@ -28,7 +31,8 @@ fn add_nodes(map: &mut Map, nodes: impl IntoIterator<Item = NodeId>) {
 fn fixed_cluster(nodes: NodeId, partitions: u32, replication: u32) -> Map {
     let ids: Vec<NodeId> = (1..=nodes).collect();
     let mut map = Map { next: 10, ..Map::default() };
-    map.topics.insert("order".into(), topic(1, replication, place("order", partitions, replication, &ids)));
+    map.topics
+        .insert("order".into(), topic(1, replication, place("order", partitions, replication, &ids, &Map::default())));
     add_nodes(&mut map, ids);
     map
 }
@@ -78,7 +82,7 @@ fn fixed_cluster_is_never_planned() {
     for (nodes, partitions, replication) in [(1, 4, 1), (3, 12, 3), (5, 7, 3), (5, 1, 1), (6, 64, 3)] {
         let mut map = fixed_cluster(nodes, partitions, replication);
         let ids: Vec<NodeId> = (1..=nodes).collect();
-        map.topics.insert("small".into(), topic(2, 1, place("small", 1, 1, &ids)));
+        map.topics.insert("small".into(), topic(2, 1, place("small", 1, 1, &ids, &Map::default())));
         for dead in 0..=nodes {
             let others = ids.iter().copied().filter(|node| *node != dead);
             assert!(next_plans(&map, &running(others)).is_empty(), "without node {dead} of {nodes}");
@@ -148,7 +152,7 @@ fn default_replication_grows_with_nodes_up_to_three() {
     // Fewer nodes that run the service remove no replica. Only a departure does.
     map.topics.get_mut("order").unwrap().service = Some("order".into());
     (2..=4).for_each(|node| map.nodes.get_mut(&node).unwrap().services = vec!["seats".into()]);
-    assert_eq!((pending_moves(&map), next_plans(&map, &running(1..=4))), (0, Vec::new()));
+    assert_eq!((pending_moves(&map), next_plans(&map, &running(1..=4))), (4, Vec::new()));
     map.departing.extend([(2, Departure::Leaving), (3, Departure::Leaving), (4, Departure::Leaving)]);
     settle(&mut map, &running(1..=4));
     assert!(map.topics["order"].partitions.iter().all(|plan| plan.replicas == [1]), "{:?}", map.topics);
@@ -279,10 +283,25 @@ fn replicas_of_service_move_only_to_its_nodes() {
     assert_eq!(loads(&map).into_keys().collect::<Vec<_>>(), [1, 2, 6]);
 }
 
+#[test]
+fn replicas_move_to_new_zones_and_stay_spread() {
+    let mut map = fixed_cluster(3, 12, 3);
+    add_nodes(&mut map, 4..=7);
+    map.joined.extend(4..=7);
+    map.nodes.values_mut().zip("aaabbcc".chars()).for_each(|(node, zone)| node.zone = zone.into());
+    let is_spread = |map: &Map| map.partitions().all(|(.., plan)| map.zone_conflicts(&plan.replicas) == 0);
+    settle(&mut map, &running(1..=7));
+    assert!(is_spread(&map) && loads(&map).len() == 7, "{:?}", map.topics);
+    let on_leaving = map.partitions_on(7) as usize;
+    apply(&mut map, Event::NodeLeaves(NodeLeaves { id: 7 }));
+    assert_eq!(settle(&mut map, &running(1..=7)), on_leaving, "each replica moves once");
+    assert!(is_spread(&map) && pending_moves(&map) == 0, "{:?}", map.topics);
+}
+
 const SERVICES: [&str; 2] = ["order", "seats"];
 
-/// A node: which services it runs, how it departs, whether it joined, whether it is dead if possible.
-type RandomNode = ([bool; 2], u8, bool, bool);
+/// A node: which services it runs, how it departs, whether it joined, its zone, whether it is dead if possible.
+type RandomNode = ([bool; 2], u8, bool, usize, bool);
 /// A topic: its service if any, its replication (0: the default) and its replicas.
 type RandomTopic = (usize, u32, Vec<Vec<NodeId>>);
 
@@ -295,10 +314,10 @@ fn random_map(nodes: &[RandomNode], topics: Vec<RandomTopic>) -> Map {
     let mut map = Map { next: 100, ..Map::default() };
     let last = nodes.len() as NodeId;
     add_nodes(&mut map, 1..=last);
-    for (id, (runs, departure, joined, _)) in (1..).zip(nodes) {
-        // A node without a list runs all services.
+    for (id, (runs, departure, joined, zone, _)) in (1..).zip(nodes) {
         let services = SERVICES.into_iter().zip(runs).filter(|(_, runs)| **runs).map(|(service, _)| service.into());
         map.nodes.get_mut(&id).unwrap().services = services.collect();
+        map.nodes.get_mut(&id).unwrap().zone = ["", "a", "b", "c"][*zone].into();
         let departure = match departure {
             0 => Some(Departure::Leaving),
             1 if id < last => Some(Departure::Replaced(id + 1)),
@@ -316,7 +335,9 @@ fn random_map(nodes: &[RandomNode], topics: Vec<RandomTopic>) -> Map {
         let Some(first) = hosts.first() else { continue };
         topic.replication = replication.min(hosts.len() as u32);
         for mut replicas in partitions {
-            replicas.retain(|node| hosts.contains(node) || map.departing.contains_key(node));
+            replicas.retain(|node| {
+                hosts.contains(node) || map.departing.contains_key(node) || (replication > 0 && *node <= last)
+            });
             if replicas.is_empty() {
                 replicas.push(*first);
             }
@@ -344,7 +365,7 @@ proptest! {
     /// stay, and there are no more plans.
     #[test]
     fn plans_converge_from_any_map(
-        nodes in vec((any::<[bool; 2]>(), 0..6_u8, any::<bool>(), any::<bool>()), 3..=8),
+        nodes in vec((any::<[bool; 2]>(), 0..6_u8, any::<bool>(), 0..4_usize, any::<bool>()), 3..=8),
         topics in vec(random_topic(), 1..4),
         speed in 1..=4_usize,
     ) {

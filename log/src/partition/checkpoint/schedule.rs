@@ -126,7 +126,7 @@ impl<W: World> Scheduler<W> {
         self.watched().insert(watched.log.id(), watched);
     }
 
-    /// Stops writing checkpoints of a partition that was closed on this node, or lacks its service. The existing ones stay.
+    /// Stops writing checkpoints of a partition that was closed on this node. The existing ones stay.
     pub(crate) fn unwatch(&self, partition: PartitionId) {
         let watched = self.watched().remove(&partition);
         // Not before the lock is released, because the destructor of a machine may run other code.

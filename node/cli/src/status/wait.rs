@@ -5,10 +5,13 @@ use crate::{
     members::{describe_moves, has_low_disk},
     up::wait::ProgressLine,
 };
-use corduroy_client::{Admin, ClusterStatus};
+use corduroy_client::{Admin, ClusterStatus, ServiceView};
 use corduroy_node::status::ClusterReport;
 use humantime::format_duration;
-use std::time::{Duration, Instant};
+use std::{
+    collections::BTreeMap,
+    time::{Duration, Instant},
+};
 use tokio::time::sleep;
 
 /// How often the status is read.
@@ -71,6 +74,7 @@ pub(super) fn reasons(cluster: &ClusterStatus) -> Vec<String> {
             _ => {}
         }
     }
+    reasons.extend(describe_shortages(&cluster.services));
     reasons.extend(reasons_not_ready(&cluster.nodes));
     let mut leaderless = cluster.partitions.iter().filter(|partition| partition.leader.is_none());
     let named = leaderless.by_ref().take(MAX_LEADERLESS);
@@ -85,10 +89,47 @@ pub(super) fn reasons(cluster: &ClusterStatus) -> Vec<String> {
     reasons
 }
 
+/// The services that have too few running nodes. Those with the same problem share a line.
+fn describe_shortages(services: &[ServiceView]) -> Vec<String> {
+    let mut problems: BTreeMap<String, Vec<&str>> = BTreeMap::new();
+    for ServiceView { name, replication, running, has_started } in services {
+        let problem = match running.len() {
+            0 => "no running node".to_owned(),
+            nodes if nodes >= *replication as usize => continue,
+            nodes if *has_started => format!("only {nodes} of {replication} nodes running"),
+            nodes => format!(
+                "not started, with {nodes} of {replication} nodes: start more, or lower the setting `replication`"
+            ),
+        };
+        problems.entry(problem).or_default().push(name);
+    }
+    let noun = |names: &[&str]| if names.len() == 1 { "service" } else { "services" };
+    problems.iter().map(|(problem, names)| format!("{} {}: {problem}", noun(names), names.join(", "))).collect()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
     use corduroy_client::{DiskView, MoveView, NodeView, PartitionView};
+
+    #[test]
+    fn service_with_too_few_running_nodes_is_a_reason() {
+        let service = |(name, nodes, has_started): (&str, u64, bool)| ServiceView {
+            name: name.into(),
+            replication: 3,
+            running: (1..=nodes).collect(),
+            has_started,
+        };
+        let services = [("a", 0, true), ("b", 0, false), ("c", 1, false), ("d", 2, true), ("e", 3, true)];
+        assert_eq!(
+            reasons(&ClusterStatus { services: services.map(service).into(), ..ClusterStatus::default() }),
+            [
+                "services a, b: no running node",
+                "service c: not started, with 1 of 3 nodes: start more, or lower the setting `replication`",
+                "service d: only 2 of 3 nodes running"
+            ]
+        );
+    }
 
     #[test]
     fn reasons_name_nodes_partitions_and_moves() {

@@ -110,8 +110,15 @@ impl<W: World> Services<W> {
         command: &S::Command,
         options: &CommandOptions,
     ) -> Result<CommandAnswer<S::Reply>, CommandError> {
-        let partitions = self.partitions(S::NAME).ok_or_else(|| CommandError::NoService(S::NAME.into()))?;
+        let partitions = self.partitions(S::NAME).ok_or_else(|| self.missing_service(S::NAME))?;
         self.command_to::<S>(partition_of(key, partitions), key, command, options).await
+    }
+
+    /// The error for a service without a topic.
+    fn missing_service(&self, name: &str) -> CommandError {
+        self.registry
+            .describe_shortage(name)
+            .map_or_else(|| CommandError::NoService(name.into()), CommandError::NoQuorum)
     }
 
     /// Like [`Services::command`], for a partition that is given by number.
@@ -214,7 +221,7 @@ impl<W: World> Services<W> {
                         None => CommandError::NoQuorum(with_partition(service, partition, why)),
                     };
                 }
-                Err(LogError::UnknownTopic(topic)) => break CommandError::NoService(topic),
+                Err(LogError::UnknownTopic(topic)) => break self.missing_service(&topic),
                 Err(error) => break CommandError::NoQuorum(error.to_string()),
             };
             let call = pb::CommandCall { time_limit: left.as_micros() as u64, ..call.clone() };

@@ -5,7 +5,7 @@ use super::{
 use corduroy_log::{Config, DiskTimeouts, Limits, NodeAddress, Timing};
 use corduroy_tls::OwnCertificate;
 use ipnet::IpNet;
-use std::{net::IpAddr, path::PathBuf, time::Duration};
+use std::{collections::BTreeSet, net::IpAddr, path::PathBuf, time::Duration};
 
 const KIB: u64 = 1 << 10;
 const MIB: u64 = 1 << 20;
@@ -31,6 +31,7 @@ impl NodeConfig {
         let host_names = host_names(reader);
         let log_file = log_file(reader);
         let security = security(reader);
+        let zone = zone(reader);
 
         let cluster_key = reader.cluster_key()?;
         let cluster = reader.cluster(cluster_key.as_ref())?;
@@ -47,7 +48,7 @@ impl NodeConfig {
         let listen_peer = Some(listen.peer.to_string());
         let hosted = reader.services(&own)?;
         let log = Config::new(data, cluster, own.id, nodes);
-        let log = Config { listen: listen_peer, services: hosted, limits, timing, ..log };
+        let log = Config { listen: listen_peer, zone, services: hosted, limits, timing, ..log };
         Ok(NodeConfig {
             log,
             join,
@@ -122,7 +123,12 @@ fn timing(reader: &mut SettingsReader) -> Timing {
 }
 
 fn services(reader: &mut SettingsReader) -> ServiceConfig {
-    let ServiceConfig { keep, auto_redrive, timeout, backoff } = ServiceConfig::default();
+    let ServiceConfig { keep, auto_redrive, timeout, backoff, mut listed_nodes, .. } = ServiceConfig::default();
+    for node in reader.flags.nodes.iter().flatten() {
+        for service in node.services.iter().flatten().collect::<BTreeSet<_>>() {
+            *listed_nodes.entry(service.clone()).or_default() += 1;
+        }
+    }
     ServiceConfig {
         keep: StateLimits {
             client_keys: reader.time("idempotency.keep", keep.client_keys, ms(60_000)..=YEAR),
@@ -133,7 +139,21 @@ fn services(reader: &mut SettingsReader) -> ServiceConfig {
         auto_redrive: reader.times("dead_letters.auto_redrive", auto_redrive, ms(100)..=YEAR),
         timeout: reader.time("gateway.timeout", timeout, ms(1_000)..=HOUR),
         backoff: reader.time("ingest.backoff", backoff, ms(1)..=ms(60_000)),
+        replication: reader.optional("replication", 1..=9),
+        listed_nodes,
     }
+}
+
+fn zone(reader: &mut SettingsReader) -> String {
+    let zone: String = reader.get("zone").unwrap_or_default();
+    if zone.len() > 63 || !zone.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-._".contains(&byte)) {
+        reader.refuse(
+            "zone",
+            format!("{zone:?}"),
+            "is not a valid zone: use up to 63 letters, digits, '.', '_' and '-'",
+        );
+    }
+    zone
 }
 
 fn security(reader: &mut SettingsReader) -> SecurityConfig {

@@ -30,7 +30,7 @@ use corduroy_log::{
 };
 use corduroy_tls::{ClusterKey, OwnCertificate};
 use ipnet::IpNet;
-use std::{net::SocketAddr, path::PathBuf, time::Duration};
+use std::{collections::BTreeMap, net::SocketAddr, path::PathBuf, time::Duration};
 
 pub(crate) use self::validate::{reachable_address, split_address};
 pub use self::{
@@ -129,7 +129,7 @@ pub struct LogFile {
     pub size: u64,
 }
 
-/// How a node runs services. Must be equal on all nodes of a cluster.
+/// How a node runs services. Must be equal on all nodes of a service.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ServiceConfig {
     /// How many commands a partition remembers, and for how long, to recognize repetitions.
@@ -140,6 +140,11 @@ pub struct ServiceConfig {
     pub timeout: Duration,
     /// Delay before a service reads a source from another replica. Each failure doubles it, up to 256 times this value.
     pub backoff: Duration,
+    /// Replicas per partition of a new service. It starts when that many nodes run it. `None`: three, or fewer if the cluster
+    /// or `listed_nodes` has fewer nodes.
+    pub replication: Option<u32>,
+    /// For each service that `nodes.services` names: the number of these nodes.
+    pub listed_nodes: BTreeMap<String, u32>,
 }
 
 impl Default for ServiceConfig {
@@ -150,6 +155,8 @@ impl Default for ServiceConfig {
             // Enough for a saga with its compensations, even if a leader is lost meanwhile.
             timeout: Duration::from_secs(30),
             backoff: Duration::from_millis(50),
+            replication: None,
+            listed_nodes: BTreeMap::new(),
         }
     }
 }

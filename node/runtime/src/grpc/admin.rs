@@ -345,7 +345,14 @@ fn node_status(shared: &Shared) -> v1::NodeStatusResponse {
         subscriptions: Vec::new(),
         moves: log.map(|log| log.moves().into_iter().map(wire_move).collect()).unwrap_or_default(),
         pending_moves: log.map_or(0, |log| u32::try_from(log.pending_moves()).unwrap_or(u32::MAX)),
+        waiting_services: log.map(|log| waiting_services(shared, log)).unwrap_or_default(),
     }
+}
+
+fn waiting_services(shared: &Shared, log: &Log) -> Vec<v1::WaitingService> {
+    let registry = shared.registry();
+    let wire = |name: &str| v1::WaitingService { name: name.into(), replication: registry.needed_nodes(log, name) };
+    registry.waiting_services(log).into_iter().map(wire).collect()
 }
 
 /// The known addresses, each once: a node that is being replaced has the addresses of its successor.
@@ -431,13 +438,23 @@ fn wire_node(node: NodeAddress) -> v1::Node {
 }
 
 fn wire_member(member: Member) -> v1::Node {
-    let Member { address, state, partitions, format, protocol } = member;
+    let Member { address, state, zone, services, is_voter, partitions, format, protocol } = member;
     let (state, replaced_by) = match state {
         MemberState::Active => ("active", None),
         MemberState::Leaving => ("leaving", None),
         MemberState::Replaced { by } => ("replaced", Some(by)),
     };
-    v1::Node { state: state.to_owned(), replaced_by, partitions, format: format.0, protocol, ..wire_node(address) }
+    v1::Node {
+        state: state.to_owned(),
+        replaced_by,
+        zone,
+        services: services.unwrap_or_default(),
+        is_voter,
+        partitions,
+        format: format.0,
+        protocol,
+        ..wire_node(address)
+    }
 }
 
 fn wire_move(status: Move) -> v1::Move {
@@ -454,6 +471,9 @@ mod tests {
     fn replaced_member_is_reported_with_its_successor() {
         let address = NodeAddress::new(3, "c:7100");
         let node = wire_member(Member {
+            zone: String::new(),
+            services: None,
+            is_voter: true,
             address,
             state: MemberState::Replaced { by: 5 },
             partitions: 9,

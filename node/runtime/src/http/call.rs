@@ -170,7 +170,9 @@ impl Call {
 
     fn partitions_of(&self, service: &str) -> Result<u32, Problem> {
         self.services.partitions(service).filter(|count| *count > 0).ok_or_else(|| {
-            let detail = format!("service {service:?} is not available yet: this node does not know its topic");
+            let detail = self.services.registry.describe_shortage(service).unwrap_or_else(|| {
+                format!("service {service:?} is not available yet: this node does not know its topic")
+            });
             Problem::new("no-quorum", detail).with("partition", service)
         })
     }

@@ -189,7 +189,7 @@ async fn until(what: &str, condition: impl Fn() -> bool) {
 /// Shows the effect of some settings on a real node.
 type Effect = (&'static [&'static str], fn() -> BoxFuture<'static, ()>);
 
-const EFFECTS: [Effect; 13] = [
+const EFFECTS: [Effect; 14] = [
     (&["cluster_id", "node_id", "data", "insecure_dev", "nodes", "nodes.id", "nodes.peer"], || Box::pin(identity())),
     (&["listen.http", "listen.grpc", "listen.peer", "listen.admin", "nodes.http", "nodes.grpc", "nodes.admin"], || {
         Box::pin(addresses())
@@ -198,6 +198,7 @@ const EFFECTS: [Effect; 13] = [
     (&["tls.certificate", "tls.key"], || Box::pin(security::own_certificate())),
     (&["join", "address"], || Box::pin(joining())),
     (&["services", "nodes.services"], || Box::pin(selection_of_services())),
+    (&["zone", "replication"], || Box::pin(placement())),
     (&["idempotency.keep", "idempotency.quota"], || Box::pin(idempotency())),
     (&["dead_letters.auto_redrive", "dead_letters.alert_at"], || Box::pin(dead_letters())),
     (&["limits.state"], || Box::pin(state_limit())),
@@ -257,12 +258,22 @@ async fn joining() {
 async fn selection_of_services() {
     let mut settings = Settings::new();
     settings.entry += "\nservices = ['notes']";
+    assert_eq!(settings.load().services.listed_nodes, [("notes".into(), 1)].into());
     let topics = |running: &Running| ["notes", "reader"].map(|name| running.node.log().topic(name).is_some());
     let running = settings.start().await;
     assert_eq!(topics(&running), [true, false]);
     running.stop().await;
     let running = Settings::new().with("services", "reader").start().await;
     assert_eq!(topics(&running), [false, true]);
+    running.stop().await;
+}
+
+async fn placement() {
+    let settings = Settings::new().with("zone", 7).with("replication", 2);
+    let running = Running { node: program(settings.load()).start().await.expect("the node starts"), settings };
+    until("the node has announced its zone", || running.node.log().members()[0].zone == "7").await;
+    let refused = running.send("a", "first").await.expect_err("one node is too few").to_string();
+    assert!(refused.contains("needs 2 nodes to start, and has 1") && !running.node.is_ready(), "{refused}");
     running.stop().await;
 }
 

@@ -37,7 +37,8 @@ fn up_starts_a_cluster_that_status_shows_and_ctrl_c_stops() {
     let expected = format!(
         concat!(
             r#"{{"nodes":[{},{},{}],"partitions":[{{"topic":"_cluster","partition":0,"leader":{},"term":{},"#,
-            r#""replicas":[1,2,3],"startOffset":0,"endOffset":3}}],"subscriptions":[],"pendingMoves":0,"moves":[]}}"#,
+            r#""replicas":[1,2,3],"startOffset":0,"endOffset":3}}],"subscriptions":[],"pendingMoves":0,"moves":[],"#,
+            r#""services":[]}}"#,
             "\n"
         ),
         node(1),
@@ -199,4 +200,16 @@ fn second_up_resumes_cluster_and_refuses_another_size() {
     up.restart(&[]);
     assert_eq!(up.ready["cluster"], cluster);
     assert!(up.ok(&["read", "orders"]).contains("kept"));
+}
+
+#[test]
+fn cluster_new_if_missing_keeps_an_existing_key() {
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let file = dir.path().join("cluster.key");
+    let create = |flags: &[&str]| {
+        let output = clean_command(CORDUROY).args(["cluster", "new"]).arg(&file).args(flags).output().expect("it runs");
+        output.status.success().then(|| std::fs::read(&file).expect("it exists"))
+    };
+    let key = create(&["--if-missing"]).expect("it is created");
+    assert_eq!([create(&[]), create(&["--if-missing"])], [None, Some(key)]);
 }

@@ -49,7 +49,7 @@ impl Layout<'_> {
         if let Some((lost, node)) = replicas.iter().find_map(successor) {
             return format!("node {node}, which takes the place of node {lost}, {}", self.trouble(node));
         }
-        let others = self.map.nodes.keys().copied().filter(may_host);
+        let others = self.map.nodes.keys().copied().filter(may_host).filter(|node| !self.nodes.healthy.contains(node));
         let others: Vec<String> = others.map(|node| format!("node {node} {}", self.trouble(node))).collect();
         match &topic.service {
             _ if !others.is_empty() => others.join(", "),

@@ -174,7 +174,7 @@ fn partition_continues_when_closed_and_opened_in_one_process() {
 
         let id = closed.id();
         let topic = TOPIC.to_owned();
-        let opened = Partition::open(host, id, topic, vec![1], FoldOptions::default(), None).await.unwrap();
+        let opened = Partition::open(host, id, topic, vec![1], FoldOptions::default(), None, false).await.unwrap();
         let (restored, replayed) = (opened.restored(), opened.replayed());
         assert!(restored.is_some() && replayed < 20, "{restored:?}, {replayed}");
         hosted.insert(opened.clone());

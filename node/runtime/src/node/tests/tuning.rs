@@ -92,7 +92,8 @@ fn every_limit_and_time_changes_a_simulated_run() {
 /// The hash of all events of a run. Node 3 runs the reader, and the others its source.
 fn trace(scenario: Scenario, config: NodeConfig) -> u64 {
     Sim::seed(1).run(async |sim| {
-        let NodeConfig { services, log, .. } = config;
+        let NodeConfig { mut services, log, .. } = config;
+        services.listed_nodes = [("notes".into(), 2), ("reader".into(), 1)].into();
         let adjust = move |config: &mut Config| {
             config.limits = log.limits.clone();
             config.timing = log.timing.clone();

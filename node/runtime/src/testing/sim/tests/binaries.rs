@@ -1,0 +1,221 @@
+//! Clusters whose nodes run different services.
+use super::{Counter, MS, SECOND, Sim, SimServices, count, wait_until};
+use crate::{
+    client::{CommandOptions, Services},
+    config::{ServiceConfig, StateLimits},
+    service::{Aggregate, Decide, Refusal, contract},
+    testing::{SimRegistry, sim::lock},
+};
+use corduroy_log::{
+    Config, Log, NewTopic, NodeId, Retention,
+    testing::{Probe, SimWorld},
+};
+use futures::future::{join, join_all};
+use std::{
+    cell::Cell,
+    collections::BTreeSet,
+    sync::{Arc, Mutex},
+};
+
+/// The service of another team.
+struct Meter;
+
+contract!(Meter { name: "meter", command: u64, event: u64, state: u64 });
+
+impl Aggregate for Meter {
+    fn decide(&self, _: &u64, amount: u64, cx: &mut Decide<Self>) -> Result<(), Refusal> {
+        cx.emit(amount);
+        Ok(())
+    }
+
+    fn evolve(sum: &mut u64, amount: &u64) {
+        *sum += amount;
+    }
+}
+
+/// A cluster with a binary for each machine. A binary is a text: `c` adds [`Counter`], and `m` adds [`Meter`].
+struct Deployment {
+    cluster: SimServices,
+    binaries: Arc<Mutex<Vec<&'static str>>>,
+}
+
+impl Deployment {
+    async fn start(
+        sim: &Sim,
+        founders: u64,
+        binaries: &[&'static str],
+        partitions: u32,
+        config: ServiceConfig,
+    ) -> Self {
+        let binaries = Arc::new(Mutex::new(binaries.to_vec()));
+        let starting = Arc::new(Mutex::new(""));
+        let adjust = {
+            let binaries = binaries.clone();
+            let starting = starting.clone();
+            move |config: &mut Config| {
+                let own = config.nodes.iter().find(|node| node.id == config.node).unwrap();
+                let machine: usize = own.peer.trim_start_matches("node-").parse().unwrap();
+                *lock(&starting) = lock(&binaries)[machine - 1];
+                config.timing.checkpoint_interval = 2 * SECOND;
+            }
+        };
+        let services = move |node: SimRegistry| {
+            lock(&starting).chars().fold(node.config(config.clone()), |node, service| match service {
+                'c' => node.service_with(Counter, partitions),
+                _ => node.service_with(Meter, partitions),
+            })
+        };
+        Deployment { cluster: sim.cluster_with(founders, services, adjust).await, binaries }
+    }
+
+    async fn update(&self, machine: NodeId, binary: &'static str) {
+        lock(&self.binaries)[machine as usize - 1] = binary;
+        self.cluster.restart(machine).await;
+    }
+
+    fn log(&self, machine: NodeId) -> Log<SimWorld> {
+        self.cluster.logs().log(machine).expect("it runs")
+    }
+
+    fn is_ready(&self, machine: NodeId) -> bool {
+        let log = self.log(machine);
+        let services = self.cluster.registry(machine).unwrap().check_waiting_services(&log);
+        log.readiness().iter().chain(&services).all(|check| check.ok)
+    }
+
+    fn hosts(&self, topic: &str) -> BTreeSet<NodeId> {
+        self.log(1).topic(topic).into_iter().flat_map(|topic| topic.partitions).flatten().collect()
+    }
+
+    fn voters(&self, machine: NodeId) -> Vec<NodeId> {
+        self.log(machine).members().iter().filter(|member| member.is_voter).map(|member| member.address.id).collect()
+    }
+}
+
+/// The first events are deleted, so nodes without the service must hand over its state.
+#[test]
+fn binary_is_split_under_load_and_each_command_counts_once() {
+    for joins_first in [true, false] {
+        Sim::seed(1).run(async |sim| {
+            let keep = StateLimits { changed_bytes: 1, client_keys: 20 * SECOND, ..StateLimits::default() };
+            let config = ServiceConfig { keep, ..ServiceConfig::default() };
+            let nodes = Deployment::start(sim, 3, &["cm", "cm", "cm", "c", "c", "c"], 1, config).await;
+            let cluster = &nodes.cluster;
+            let retention = Retention { age: Some(SECOND), bytes: None };
+            let retain = async move |log: Log<SimWorld>| log.set_retention("counter", retention).await;
+            cluster.logs().on(1, retain).await.unwrap().unwrap();
+            let is_done = Cell::new(false);
+            let load = async {
+                let mut sum = 0;
+                while !is_done.get() {
+                    sum += 1;
+                    assert_eq!(count(cluster).await, sum);
+                    sim.sleep(200 * MS).await;
+                }
+                assert_eq!(count(cluster).await, sum + 1);
+            };
+            let split = async {
+                let is_purged = |node| Probe::new(nodes.log(node).partition("counter", 0).unwrap()).purged().is_some();
+                wait_until(sim, "the log is purged", async || (1..=3).all(is_purged)).await;
+                for machine in if joins_first { [4, 5, 6, 1, 2, 3] } else { [1, 2, 3, 4, 5, 6] } {
+                    if machine > 3 {
+                        cluster.join(machine).await.unwrap();
+                    } else {
+                        nodes.update(machine, "m").await;
+                    }
+                    cluster.ready().await;
+                }
+                wait_until(sim, "the service has moved", async || nodes.hosts("counter") == [4, 5, 6].into()).await;
+                is_done.set(true);
+            };
+            join(load, split).await;
+            assert_eq!(nodes.hosts("meter"), [1, 2, 3].into());
+        });
+    }
+}
+
+#[test]
+fn node_stays_ready_while_the_other_team_and_the_map_are_down() {
+    Sim::seed(2).run(async |sim| {
+        let nodes = Deployment::start(sim, 7, &["m", "m", "m", "c", "c", "c", "c"], 1, ServiceConfig::default()).await;
+        let cluster = &nodes.cluster;
+        cluster.logs().create_topic(NewTopic { replication: Some(2), ..NewTopic::new("plain", 7) }).await.unwrap();
+        count(cluster).await;
+        assert_eq!(nodes.voters(7), [1, 2, 3, 4, 5]);
+        let hosts = nodes.hosts("counter");
+        (1..=3).for_each(|machine| cluster.kill(machine));
+        sim.sleep(2 * SECOND).await;
+        assert!((4..=7).all(|machine| nodes.is_ready(machine)));
+        for machine in 4..=7 {
+            cluster.restart(machine).await;
+            cluster.ready().await;
+        }
+        assert_eq!(count(cluster).await, 2);
+
+        hosts.into_iter().take(2).for_each(|machine| cluster.kill(machine));
+        sim.sleep(2 * SECOND).await;
+        assert!(
+            !cluster.logs().running().into_iter().any(|machine| nodes.is_ready(machine)),
+            "its own service is down"
+        );
+    });
+}
+
+#[test]
+fn voters_that_leave_or_die_are_replaced() {
+    Sim::seed(3).run(async |sim| {
+        let nodes = Deployment::start(sim, 7, &[""; 7], 1, ServiceConfig::default()).await;
+        let logs = nodes.cluster.logs();
+        assert_eq!(nodes.voters(7), [1, 2, 3, 4, 5]);
+        logs.on(7, async |log: Log<SimWorld>| log.remove_node(1).await).await.unwrap().unwrap();
+        wait_until(sim, "node 1 has left", async || logs.log(1).is_none()).await;
+        logs.kill(2);
+        sim.sleep(8 * SECOND).await;
+        assert_eq!(nodes.voters(7), [2, 3, 4, 5, 6]);
+        sim.sleep(6 * SECOND).await;
+        assert_eq!(nodes.voters(7), [3, 4, 5, 6, 7]);
+        (3..=4).for_each(|machine| logs.kill(machine));
+        sim.sleep(2 * SECOND).await;
+        logs.on(7, async |log: Log<SimWorld>| log.confirm_access().await).await.unwrap().unwrap();
+    });
+}
+
+#[test]
+fn new_service_waits_for_three_nodes_which_stay_ready() {
+    Sim::seed(4).run(async |sim| {
+        let nodes = Deployment::start(sim, 3, &["m"; 3], 1, ServiceConfig::default()).await;
+        for machine in 1..=2 {
+            nodes.update(machine, "cm").await;
+            sim.sleep(2 * SECOND).await;
+            let options = CommandOptions::new(nodes.cluster.id());
+            let send = async move |services: Services<SimWorld>| services.command::<Counter>("a", &1, &options).await;
+            let refusal = nodes.cluster.on(machine, send).await.unwrap().unwrap_err().to_string();
+            assert!(refusal.contains(&format!("needs 3 nodes to start, and has {machine}")), "{refusal}");
+            assert!(nodes.is_ready(machine));
+        }
+        nodes.update(3, "cm").await;
+        assert_eq!(count(&nodes.cluster).await, 1);
+        assert_eq!(nodes.hosts("counter"), [1, 2, 3].into());
+    });
+}
+
+#[test]
+fn nodes_that_join_one_founder_together_all_get_leaders() {
+    Sim::seed(5).run(async |sim| {
+        let config = ServiceConfig { replication: Some(3), ..ServiceConfig::default() };
+        let nodes = Deployment::start(sim, 1, &["", "c", "c", "m", "m", "m", "c", "m"], 8, config).await;
+        let cluster = &nodes.cluster;
+        nodes.update(1, "c").await;
+        sim.sleep(SECOND).await;
+        assert!(nodes.hosts("counter").is_empty() && !nodes.is_ready(1));
+        // The last two come after the topics exist.
+        for machines in [2..=6, 7..=8] {
+            assert!(join_all(machines.map(|machine| cluster.join(machine))).await.iter().all(Result::is_ok));
+            cluster.ready().await;
+        }
+        let leaders = |topic| (0..8).filter_map(move |partition| cluster.logs().leader(topic, partition));
+        let all_lead = || leaders("counter").chain(leaders("meter")).collect::<BTreeSet<_>>().len() == 8;
+        wait_until(sim, "every node leads", async || all_lead() && nodes.log(1).pending_moves() == 0).await;
+        assert_eq!([nodes.hosts("counter").len(), nodes.hosts("meter").len(), nodes.voters(1).len()], [4, 4, 5]);
+    });
+}
