@@ -7,7 +7,7 @@ use corduroy_tests::{
 };
 use std::collections::BTreeSet;
 
-const SIM: LogSim = LogSim { bug: None };
+const SIM: LogSim = LogSim { bug: None, nodes: None };
 
 #[test]
 fn acknowledged_records_survive_all_simulated_faults() {
@@ -43,7 +43,7 @@ fn cluster_simulation_is_reproducible() {
 fn planted_disk_bugs_are_caught() {
     const ENOUGH: u64 = 20;
     for bug in [Bug::M02, Bug::M04] {
-        let caught = (0..ENOUGH).find_map(|seed| LogSim { bug: Some(bug) }.failure(seed));
+        let caught = (0..ENOUGH).find_map(|seed| LogSim { bug: Some(bug), nodes: None }.failure(seed));
         let caught = caught.unwrap_or_else(|| panic!("{bug:?} was not caught by {ENOUGH} seeds"));
         println!("{bug:?}: {caught}");
     }
@@ -53,7 +53,7 @@ fn planted_disk_bugs_are_caught() {
 #[test]
 fn failing_run_shrinks_to_a_smaller_one_with_the_same_violation() {
     const RUNS: u32 = 20;
-    let sim = LogSim { bug: Some(Bug::M02) };
+    let sim = LogSim { bug: Some(Bug::M02), nodes: None };
     let (whole, failure) = (0..20).find_map(|seed| Some((sim.draw(seed), sim.failure(seed)?))).expect("M02 is caught");
     let (small, same) = shrink(&sim, whole.clone(), failure.clone(), RUNS);
     assert_eq!(same.invariant, failure.invariant);

@@ -6,6 +6,7 @@ use super::{
     phases::advance,
     plan::SAFETY,
     run::{CallOutcome, Run, TOPIC},
+    settings::MAX_VOTERS,
     tally::Event,
     violation::{CheckResult, Invariant, Violation},
     watch::Watch,
@@ -292,7 +293,13 @@ fn find_move(log: &Log<SimWorld>, nodes: &[NodeId]) -> Option<String> {
 fn find_misplaced(log: &Log<SimWorld>, partition: Partition<SimWorld>, nodes: &[NodeId]) -> Option<String> {
     let (id, name) = (partition.id(), partition.name());
     let mut planned = nodes.to_vec();
-    if id != PartitionId::CLUSTER {
+    if id == PartitionId::CLUSTER {
+        let members = log.members();
+        planned.retain(|node| members.iter().any(|member| member.address.id == *node && member.is_voter));
+        if planned.len() != nodes.len().min(MAX_VOTERS as usize) {
+            return Some(format!("{name} has the voters {planned:?}, of the members {nodes:?}"));
+        }
+    } else {
         // A partition of a deleted topic is about to be closed.
         let topic = log.topics().into_iter().find(|topic| topic.id == id.topic())?;
         planned = topic.partitions.get(id.partition() as usize)?.clone();

@@ -70,6 +70,7 @@ use corduroy_log::{
     world::panic_message,
 };
 use run::{Run, TOPIC};
+use settings::MAX_NODES;
 use std::{fmt, panic::AssertUnwindSafe};
 use watch::Watch;
 
@@ -82,6 +83,9 @@ pub struct LogSim {
     /// Plant a bug in the simulated disks, which must be caught
     #[arg(long)]
     pub bug: Option<Bug>,
+    /// Number of nodes. More than five are in three zones. Default: 1, 3 or 5, by the seed
+    #[arg(long, value_parser = clap::value_parser!(u64).range(3..=MAX_NODES))]
+    pub nodes: Option<u64>,
 }
 
 /// Everything that a seed decides.
@@ -104,11 +108,13 @@ impl Simulator for LogSim {
     type Tally = Tally;
 
     fn replay(&self, seed: u64) -> String {
-        crate::driver::replay(&self.bug.map_or("log".into(), |bug| format!("log --bug {bug:?}")), seed)
+        let bug = self.bug.map(|bug| format!(" --bug {bug:?}")).unwrap_or_default();
+        let nodes = self.nodes.map(|nodes| format!(" --nodes {nodes}")).unwrap_or_default();
+        crate::driver::replay(&format!("log{bug}{nodes}"), seed)
     }
 
     fn draw(&self, seed: u64) -> Scenario {
-        let settings = Settings { bug: self.bug, ..Settings::draw(seed) };
+        let settings = Settings { bug: self.bug, ..Settings::draw(seed, self.nodes) };
         Scenario { plan: Plan::draw(&settings), settings }
     }
 

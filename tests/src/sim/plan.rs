@@ -3,7 +3,7 @@ use super::{
     changes::{MemberChange, changes},
     kind::FaultKind,
     producers::KEYS,
-    settings::Settings,
+    settings::{MAX_VOTERS, Settings},
 };
 use crate::driver::SeededRng;
 use corduroy_log::NodeId;
@@ -238,6 +238,19 @@ fn faults(settings: &Settings) -> Vec<Fault> {
             Fault { number: 0, at, lasts, kind, victim, detail }
         })
         .collect();
+    if settings.has_learners() {
+        // The other faults are too short for a voter of the map to be replaced.
+        let victim = Victim::Node(draw.within(1..=MAX_VOTERS));
+        let lasts = Duration::from_millis(2 * LONGEST_MILLIS);
+        faults.push(Fault {
+            number: 0,
+            at: QUIET + draw.millis(0..=LONGEST_MILLIS),
+            lasts,
+            kind: FaultKind::Kill,
+            victim,
+            detail: 0,
+        });
+    }
     faults.sort_by_key(|fault| fault.at);
     for (number, fault) in faults.iter_mut().enumerate() {
         fault.number = number;

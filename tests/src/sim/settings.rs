@@ -4,12 +4,17 @@ use crate::driver::{Bug, SeededRng};
 use corduroy_log::{Config, Limits, Timing, testing::SimConfig};
 use std::{fmt, ops::RangeInclusive, time::Duration};
 
+/// Members of a cluster, at most.
+pub(super) const MAX_NODES: u64 = 64;
+/// Voters of `_cluster/0`, at most.
+pub(super) const MAX_VOTERS: u64 = 5;
+
 /// Sizes and times of a run, and what may happen in it.
 #[derive(Clone, Debug)]
 pub struct Settings {
     /// The seed.
     pub seed: u64,
-    /// Number of nodes. All of them are voters of `_cluster/0`.
+    /// Number of nodes.
     pub nodes: u64,
     /// Number of partitions of the main topic.
     pub partitions: u32,
@@ -54,12 +59,12 @@ fn micros(range: RangeInclusive<u64>) -> RangeInclusive<Duration> {
 }
 
 impl Settings {
-    /// Draws the settings of a seed.
-    pub fn draw(seed: u64) -> Self {
+    /// Draws the settings of a seed. `nodes` replaces the drawn number of nodes.
+    pub fn draw(seed: u64, nodes: Option<u64>) -> Self {
         let mut draw = SeededRng::named(seed, "settings");
-        let nodes = draw.pick(&[1, 3, 3, 3, 3, 3, 3, 5, 5, 5]);
+        let nodes = nodes.unwrap_or(draw.pick(&[1, 3, 3, 3, 3, 3, 3, 5, 5, 5]));
         let partitions = draw.pick(if nodes < 5 { &[1, 1, 2, 3, 4, 6, 8, 16][..] } else { &[1, 2, 3, 4, 6, 8] });
-        let replication = if nodes == 5 && draw.percent(40) { 3 } else { nodes as u32 };
+        let replication = if nodes >= 5 && draw.percent(40) { 3 } else { nodes.min(5) as u32 };
         let limits = limits(&mut draw);
         let timing = timing(&mut draw);
         let world = world(&mut draw);
@@ -103,7 +108,7 @@ impl Settings {
         if self.nodes < 3 || self.partitions > 4 || self.topics > 1 || !draw.percent(40) {
             return;
         }
-        self.spares = draw.within(1..=3);
+        self.spares = draw.within(1..=3).min(MAX_NODES - self.nodes);
         // A damaged node would never be complete again.
         self.kinds.retain(|kind| !kind.is_damage());
         if self.kinds.is_empty() {
@@ -127,8 +132,16 @@ impl Settings {
         self.nodes + self.spares
     }
 
+    /// Whether some of the first nodes do not vote in `_cluster/0`.
+    pub(super) fn has_learners(&self) -> bool {
+        self.nodes > MAX_VOTERS
+    }
+
     /// Applies the settings to the configuration of a node.
     pub(super) fn apply(&self, config: &mut Config) {
+        if self.has_learners() {
+            config.zone = format!("zone-{}", config.node % 3);
+        }
         config.limits = self.limits.clone();
         config.timing = Timing { scrub_interval: Duration::from_secs(30), ..self.timing.clone() };
     }

@@ -208,7 +208,7 @@ impl Watch {
         }
         // In most runs the members never change.
         let is_known = group.logs.get(&node).is_some_and(|log| log.membership.is_some());
-        if (self.run.settings.spares > 0 || !is_known)
+        if (self.run.settings.spares > 0 || self.run.settings.has_learners() || !is_known)
             && !is_refilling
             && let Some((entry, voters)) = probe.membership()
         {
