@@ -53,8 +53,8 @@ impl Deployment {
             let binaries = binaries.clone();
             let starting = starting.clone();
             move |config: &mut Config| {
-                let own = config.nodes.iter().find(|node| node.id == config.node).unwrap();
-                let machine: usize = own.peer.trim_start_matches("node-").parse().unwrap();
+                let own = config.nodes.iter().find(|node| node.id == config.node).expect("it is listed");
+                let machine: usize = own.peer.trim_start_matches("node-").parse().expect("a number");
                 *lock(&starting) = lock(&binaries)[machine - 1];
                 config.timing.checkpoint_interval = 2 * SECOND;
             }
@@ -79,7 +79,7 @@ impl Deployment {
 
     fn is_ready(&self, machine: NodeId) -> bool {
         let log = self.log(machine);
-        let services = self.cluster.registry(machine).unwrap().check_waiting_services(&log);
+        let services = self.cluster.registry(machine).expect("it runs").check_waiting_services(&log);
         log.readiness().iter().chain(&services).all(|check| check.ok)
     }
 
@@ -103,7 +103,7 @@ fn binary_is_split_under_load_and_each_command_counts_once() {
             let cluster = &nodes.cluster;
             let retention = Retention { age: Some(SECOND), bytes: None };
             let retain = async move |log: Log<SimWorld>| log.set_retention("counter", retention).await;
-            cluster.logs().on(1, retain).await.unwrap().unwrap();
+            cluster.logs().on(1, retain).await.expect("it runs").expect("the map has a majority");
             let is_done = Cell::new(false);
             let load = async {
                 let mut sum = 0;
@@ -115,11 +115,12 @@ fn binary_is_split_under_load_and_each_command_counts_once() {
                 assert_eq!(count(cluster).await, sum + 1);
             };
             let split = async {
-                let is_purged = |node| Probe::new(nodes.log(node).partition("counter", 0).unwrap()).purged().is_some();
+                let is_purged =
+                    |node| Probe::new(nodes.log(node).partition("counter", 0).expect("a replica")).purged().is_some();
                 wait_until(sim, "the log is purged", async || (1..=3).all(is_purged)).await;
                 for machine in if joins_first { [4, 5, 6, 1, 2, 3] } else { [1, 2, 3, 4, 5, 6] } {
                     if machine > 3 {
-                        cluster.join(machine).await.unwrap();
+                        cluster.join(machine).await.expect("it joins");
                     } else {
                         nodes.update(machine, "m").await;
                     }
@@ -139,7 +140,8 @@ fn node_stays_ready_while_the_other_team_and_the_map_are_down() {
     Sim::seed(2).run(async |sim| {
         let nodes = Deployment::start(sim, 7, &["m", "m", "m", "c", "c", "c", "c"], 1, ServiceConfig::default()).await;
         let cluster = &nodes.cluster;
-        cluster.logs().create_topic(NewTopic { replication: Some(2), ..NewTopic::new("plain", 7) }).await.unwrap();
+        let plain = NewTopic { replication: Some(2), ..NewTopic::new("plain", 7) };
+        cluster.logs().create_topic(plain).await.expect("a new topic");
         count(cluster).await;
         assert_eq!(nodes.voters(7), [1, 2, 3, 4, 5]);
         let hosts = nodes.hosts("counter");
@@ -167,7 +169,10 @@ fn voters_that_leave_or_die_are_replaced() {
         let nodes = Deployment::start(sim, 7, &[""; 7], 1, ServiceConfig::default()).await;
         let logs = nodes.cluster.logs();
         assert_eq!(nodes.voters(7), [1, 2, 3, 4, 5]);
-        logs.on(7, async |log: Log<SimWorld>| log.remove_node(1).await).await.unwrap().unwrap();
+        logs.on(7, async |log: Log<SimWorld>| log.remove_node(1).await)
+            .await
+            .expect("it runs")
+            .expect("the map has a majority");
         wait_until(sim, "node 1 has left", async || logs.log(1).is_none()).await;
         logs.kill(2);
         sim.sleep(8 * SECOND).await;
@@ -176,7 +181,10 @@ fn voters_that_leave_or_die_are_replaced() {
         assert_eq!(nodes.voters(7), [3, 4, 5, 6, 7]);
         (3..=4).for_each(|machine| logs.kill(machine));
         sim.sleep(2 * SECOND).await;
-        logs.on(7, async |log: Log<SimWorld>| log.confirm_access().await).await.unwrap().unwrap();
+        logs.on(7, async |log: Log<SimWorld>| log.confirm_access().await)
+            .await
+            .expect("it runs")
+            .expect("the map has a majority");
     });
 }
 
@@ -189,7 +197,8 @@ fn new_service_waits_for_three_nodes_which_stay_ready() {
             sim.sleep(2 * SECOND).await;
             let options = CommandOptions::new(nodes.cluster.id());
             let send = async move |services: Services<SimWorld>| services.command::<Counter>("a", &1, &options).await;
-            let refusal = nodes.cluster.on(machine, send).await.unwrap().unwrap_err().to_string();
+            let refusal =
+                nodes.cluster.on(machine, send).await.expect("it runs").expect_err("too few nodes").to_string();
             assert!(refusal.contains(&format!("needs 3 nodes to start, and has {machine}")), "{refusal}");
             assert!(nodes.is_ready(machine));
         }
