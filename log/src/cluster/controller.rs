@@ -146,7 +146,8 @@ impl<W: World> Controller<W> {
 
     /// The members that vote in `_cluster/0`, ascending.
     pub(crate) fn voters(&self) -> Vec<NodeId> {
-        self.hosted.partition(PartitionId::CLUSTER).map(|cluster| cluster.voters().in_order(&[])).unwrap_or_default()
+        let sets = self.hosted.partition(PartitionId::CLUSTER).map(|cluster| cluster.membership().voters);
+        sets.and_then(|mut sets| sets.pop()).into_iter().flatten().collect()
     }
 
     /// The error for a topic that is not in the map.

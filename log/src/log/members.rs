@@ -27,7 +27,7 @@ pub struct Member {
     pub zone: String,
     /// The services that it runs. `None`: it has not announced them yet.
     pub services: Option<Vec<String>>,
-    /// Whether it votes on the cluster map. At most five members do, and six while one is exchanged.
+    /// Whether it votes on the cluster map. At most five members do.
     pub is_voter: bool,
     /// Partitions that have a replica there.
     pub partitions: u32,
