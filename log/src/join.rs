@@ -60,7 +60,9 @@ pub struct JoinRequest {
     pub address: NodeAddress,
     /// Address on which this node listens for other nodes. `None`: `address.peer`.
     pub listen: Option<String>,
-    /// The services this node will run; empty: all.
+    /// As [`Config::zone`](crate::Config::zone).
+    pub zone: String,
+    /// The services this node will run.
     pub services: Vec<String>,
 }
 
@@ -111,6 +113,7 @@ pub async fn join<W: World>(
     let node = NodeRegistered {
         id: 0,
         incarnation: incarnation.to_vec().into(),
+        zone: request.zone,
         services: request.services,
         protocol: PROTOCOL_MAX,
         ..request.address.to_wire()

@@ -7,10 +7,14 @@ use crate::{
 };
 use corduroy_client::{ClusterStatus, DiskView, Error, MoveView, NodeView};
 use corduroy_log::CLUSTER_TOPIC;
+use corduroy_log::ServiceBuild;
 use corduroy_node::status::{Member, Move};
 use humantime::format_duration;
 use serde_json::{Value, json};
-use std::{collections::BTreeSet, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 
 /// Show the members of the cluster and moving partitions, or remove a member.
 ///
@@ -24,9 +28,10 @@ Examples:
   corduroy status --wait                     wait until no partition moves
 
 JSON: {\"nodes\":[{\"id\",\"state\",\"replacedBy\",\"partitions\",\"peer\",\"http\",\"grpc\",\"pid\",\"ready\", \
-\"disk\":{\"space\",\"freeBytes\",\"totalBytes\"},\"leads\",\"version\",\"builds\":[{\"service\",\"stateVersion\",\"eventFormat\"}],\"protocol\"}], \
+\"disk\":{\"space\",\"freeBytes\",\"totalBytes\"},\"leads\",\"zone\",\"votes\",\"services\",\"version\",\"builds\":[{\"service\",\"stateVersion\",\"eventFormat\"}],\"protocol\"}], \
 \"pendingMoves\", \"moves\":[{\"topic\",\"partition\",\"from\",\"to\",\"copied\",\"entries\",\"sinceMillis\",\"waitsFor\"}]}. \
-pid, replacedBy, disk and waitsFor may be null. state is active, leaving or replaced. from and to are the old and the new replicas. \
+pid, replacedBy, disk and waitsFor may be null. state is active, leaving or replaced. votes says whether the node votes on the cluster map. \
+from and to are the old and the new replicas. \
 copied counts the entries that the slowest new replica has.")]
 pub(super) struct Args {
     #[command(subcommand)]
@@ -120,8 +125,12 @@ fn to_json(cluster: &ClusterStatus) -> Value {
     let node = |node: &NodeView| {
         let mut member = json!(Member::from(node));
         member["leads"] = leads(cluster, node).into();
+        member["zone"] = node.zone.clone().into();
+        member["votes"] = node.is_voter.into();
+        member["services"] = node.services.clone().into();
         member["version"] = node.version.clone().into();
-        let builds = node.builds.iter().map(|build| json!({ "service": build.service, "stateVersion": build.state_version, "eventFormat": build.event_format }));
+        let builds = node.builds.iter().map(|ServiceBuild { service, state_version, event_format, .. }| {
+json!({ "service": service, "stateVersion": state_version, "eventFormat": event_format }) });
         member["builds"] = builds.collect();
         member["protocol"] = node.protocol.into();
         member
@@ -142,11 +151,13 @@ fn to_text(cluster: &ClusterStatus) -> String {
             node.partitions.to_string(),
             leads(cluster, node).to_string(),
             node.disk.as_ref().map_or("-".into(), describe_disk),
+            if node.is_voter { "yes" } else { "no" }.into(),
+            if node.zone.is_empty() { "-".into() } else { node.zone.clone() },
             node.peer.clone(),
         ]
     });
-    let mut text = table(&["node", "state", "partitions", "leads", "disk free", "address"], nodes);
-    for paragraph in [describe_upgrade(cluster), describe_moves(cluster)].iter().flatten() {
+    let mut text = table(&["node", "state", "partitions", "leads", "disk free", "votes", "zone", "address"], nodes);
+    for paragraph in [describe_services(cluster), describe_upgrade(cluster), describe_moves(cluster)].iter().flatten() {
         text.push_str(&format!("\n\n{paragraph}"));
     }
     if !cluster.moves.is_empty() {
@@ -179,6 +190,18 @@ fn describe_upgrade(cluster: &ClusterStatus) -> Option<String> {
     }
     lines.extend(waits("protocol version", &|node| node.protocol));
     (!lines.is_empty()).then(|| lines.join("\n"))
+}
+
+/// Which nodes run which services. `None`: all run the same.
+fn describe_services(cluster: &ClusterStatus) -> Option<String> {
+    let mut groups: BTreeMap<&[String], Vec<String>> = BTreeMap::new();
+    for node in &cluster.nodes {
+        groups.entry(&node.services).or_default().push(node.id.to_string());
+    }
+    let rows = groups.iter().map(|(services, nodes)| {
+        vec![nodes.join(","), if services.is_empty() { "none".into() } else { services.join(", ") }]
+    });
+    (groups.len() > 1).then(|| table(&["nodes", "services"], rows))
 }
 
 /// How many partitions move, such as `4 partitions move`. `None`: none does.
@@ -244,6 +267,8 @@ mod tests {
             id,
             state: state.into(),
             partitions: 9,
+            is_voter: id != 3,
+            zone: if id == 5 { "west".into() } else { String::new() },
             peer: format!("127.0.0.1:{}", 7100 + id),
             pid: Some(7),
             ready: true,
@@ -288,11 +313,11 @@ mod tests {
     #[test]
     fn text_shows_states_and_moves() {
         let expected = "\
-node  state                         partitions  leads  disk free     address
-1     ready                         9           2      41 of 252 GB  127.0.0.1:7101
-2     ready, being emptied          9           0      41 of 252 GB  127.0.0.1:7102
-3     lost, node 5 takes its place  9           0      -             127.0.0.1:7103
-5     ready                         9           0      41 of 252 GB  127.0.0.1:7105
+node  state                         partitions  leads  disk free     votes  zone  address
+1     ready                         9           2      41 of 252 GB  yes    -     127.0.0.1:7101
+2     ready, being emptied          9           0      41 of 252 GB  yes    -     127.0.0.1:7102
+3     lost, node 5 takes its place  9           0      -             no     -     127.0.0.1:7103
+5     ready                         9           0      41 of 252 GB  yes    west  127.0.0.1:7105
 
 9 partitions move:
 partition  from  to  copied  since
@@ -301,6 +326,13 @@ order/1    3     5   0 %     12s, waits: node 5 does not answer";
         assert_eq!(to_text(&cluster()), expected);
         let settled = ClusterStatus { moves: Vec::new(), pending_moves: 0, ..cluster() };
         assert!(!to_text(&settled).contains("move"));
+    }
+
+    #[test]
+    fn text_names_services_if_nodes_differ() {
+        let mut cluster = cluster();
+        cluster.nodes[3].services = vec!["billing".into(), "seats".into()];
+        assert!(to_text(&cluster).contains("nodes  services\n1,2,3  none\n5      billing, seats\n"));
     }
 
     #[test]
@@ -319,12 +351,7 @@ order/1    3     5   0 %     12s, waits: node 5 does not answer";
             cluster.nodes.iter_mut().zip([("0.2.0", 2), ("0.1.0", 1), ("", 1), ("0.2.0", 2)])
         {
             node.version = version.into();
-            node.builds = vec![corduroy_log::ServiceBuild {
-                service: "seats".into(),
-                id: 0,
-                state_version: 1,
-                event_format: format,
-            }];
+            node.builds = vec![ServiceBuild { service: "seats".into(), id: 0, state_version: 1, event_format: format }];
             node.protocol = format + 3;
         }
         let expected = "version 0.1.0: node 2\nversion 0.2.0: node 1, node 5\nseats: event format 2 waits for an upgrade of node 2\n\
@@ -339,6 +366,7 @@ order/1    3     5   0 %     12s, waits: node 5 does not answer";
             json["nodes"][2],
             json!({
                 "id": 3, "pid": null, "ready": false, "state": "replaced", "replacedBy": 5, "partitions": 9,
+                "zone": "", "votes": false, "services": [],
                 "leads": 0, "disk": null, "peer": "127.0.0.1:7103", "http": "", "grpc": "", "version": "", "builds": [],
                 "protocol": 0,
             })

@@ -4,7 +4,7 @@
 use corduroy_log::Consistency;
 use corduroy_node::{
     http::{Call, HttpCall, Problem},
-    service::{Service, Storable as _},
+    service::Service,
     streams,
 };
 use futures::{StreamExt as _, TryStreamExt as _, future, stream};

@@ -148,7 +148,12 @@ impl Sim {
         let offset = summary.as_of.unwrap_or_default().0 as i64 - self.0.env(1).clock.now().0 as i64;
         (1..=nodes).for_each(|machine| self.0.set_clock_offset(machine, offset.max(0)));
         let cluster = empty.start_restored(logs).await;
-        self.0.halted(1).iter().for_each(|halt| fail(halt));
+        let check_halts = || {
+            if let Some(halt) = (1..=nodes).find_map(|node| self.0.halted(node)) {
+                fail(&halt)
+            }
+        };
+        check_halts();
         for machine in 2..=nodes {
             cluster.join(machine).await.unwrap_or_else(|error| fail(&error));
         }
@@ -159,7 +164,7 @@ impl Sim {
         {
             self.sleep(POLL_INTERVAL).await;
         }
-        (1..=nodes).filter_map(|node| self.0.halted(node)).for_each(|halt| fail(&halt));
+        check_halts();
         cluster.ready().await;
         cluster
     }
