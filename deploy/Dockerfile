@@ -1,11 +1,13 @@
-# syntax=docker/dockerfile:1
 # One node of a program. From the root of its Cargo workspace, which has this file and deploy/package:
 #   docker build --file deploy/Dockerfile --tag corduroy .                                   the log alone
 #   docker build --file deploy/Dockerfile --build-arg PACKAGE=counter --tag counter .        any other program
 
+# `node`, or `node-with-shell` for a container that starts with a script.
+ARG BASE=node
+
 # What the program needs of a system: the C library, and the public authorities for webhooks. There is no shell.
 FROM debian:bookworm-slim AS system
-RUN apt-get update && apt-get install --yes --no-install-recommends ca-certificates \
+RUN apt-get update && apt-get install --yes --no-install-recommends busybox-static ca-certificates \
     && mkdir /system && cp --parents --dereference /lib*/ld-linux*.so.* /lib/*-linux-gnu/libc.so.6 /lib/*-linux-gnu/libm.so.6 \
         /lib/*-linux-gnu/libgcc_s.so.1 /etc/nsswitch.conf /etc/ssl/certs/ca-certificates.crt /system \
     && install --directory --mode=700 --owner=10001 --group=10001 /volumes/etc/corduroy /volumes/var/lib/corduroy
@@ -21,8 +23,11 @@ VOLUME /var/lib/corduroy
 ENTRYPOINT ["/usr/local/bin/corduroy"]
 CMD ["node"]
 
+FROM node AS node-with-shell
+COPY --from=system /bin/busybox /bin/sh
+
 # With a program that has been built: docker build --file deploy/Dockerfile --target built DIRECTORY_OF_THE_PROGRAM
-FROM node AS built
+FROM $BASE AS built
 COPY corduroy /usr/local/bin/corduroy
 
 FROM rust:1.95-bookworm AS build
@@ -33,5 +38,5 @@ COPY . .
 RUN --mount=type=cache,target=/usr/local/cargo/registry --mount=type=cache,target=/src/target \
     deploy/package "$PACKAGE" /package
 
-FROM node
+FROM $BASE
 COPY --from=build /package/corduroy /usr/local/bin/corduroy

@@ -1,7 +1,10 @@
-# Three nodes in containers on one machine, and a fourth that can join them. README.md says how to start them.
+# The demo shop on three nodes, and a fourth that can join them. `docker compose up` builds and starts it.
 
 x-node: &node
-  image: ${CORDUROY_IMAGE:-corduroy}
+  image: &image ${CORDUROY_IMAGE:-corduroy-shop}
+  pull_policy: never
+  depends_on:
+    key: { condition: service_completed_successfully }
   environment:
     CORDUROY_PEERS: 1=node-1:7100,2=node-2:7100,3=node-3:7100
   restart: unless-stopped
@@ -44,12 +47,16 @@ services:
       CORDUROY_ADDRESS: node-4:7100
     volumes: ["key:/etc/corduroy:ro", "node-4:/var/lib/corduroy"]
 
-  # Creates the cluster key and replaces it. `up` does not start this service.
+  # Runs before the nodes. Builds their image, and creates the cluster key at the first start.
   key:
-    image: ${CORDUROY_IMAGE:-corduroy}
-    profiles: [key]
+    image: *image
+    pull_policy: never
+    build:
+      context: ..
+      dockerfile: deploy/Dockerfile
+      args: { PACKAGE: corduroy-shop }
     network_mode: none
-    command: cluster new /etc/corduroy/cluster.key
+    command: cluster new --if-missing /etc/corduroy/cluster.key
     volumes: ["key:/etc/corduroy"]
 
 volumes:
