@@ -56,7 +56,7 @@ spec:
     app.kubernetes.io/instance: corduroy
   ports:
     - { name: grpc, port: 7000, targetPort: grpc }
-    - { name: https, port: 8000, targetPort: https }
+    - { name: https, port: 8000, targetPort: https, appProtocol: https }
 ---
 # Source: corduroy/templates/services.yaml
 # Gives each node a name. Nodes need each other before they are ready.
@@ -105,7 +105,7 @@ spec:
       automountServiceAccountToken: false
       enableServiceLinks: false
       # A node hands over what it leads before it ends, and takes 10 s at most.
-      terminationGracePeriodSeconds: 20
+      terminationGracePeriodSeconds: 25
       securityContext:
         runAsNonRoot: true
         runAsUser: 10001
@@ -132,7 +132,10 @@ spec:
       containers:
         - name: node
           image: corduroy:0.1.0
+          args: [node]
           env:
+            - { name: CORDUROY_CLUSTER_KEY, value: /etc/corduroy/cluster.key }
+            - { name: CORDUROY_DATA, value: /var/lib/corduroy }
             - name: NAMESPACE
               valueFrom: { fieldRef: { fieldPath: metadata.namespace } }
             - name: CORDUROY_ID
@@ -155,6 +158,9 @@ spec:
             httpGet: { path: /livez, port: https, scheme: HTTPS }
             timeoutSeconds: 5
             failureThreshold: 6
+          # Keep serving until the Service and the Ingress have stopped sending requests.
+          lifecycle:
+            preStop: { sleep: { seconds: 5 } }
           resources:
             limits:
               memory: 2Gi

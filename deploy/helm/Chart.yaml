@@ -4,5 +4,5 @@ description: A replicated event log, and services that run on it
 type: application
 version: 0.1.0
 appVersion: 0.1.0
-# Pods get the number of their node from a label that older versions do not set.
-kubeVersion: ">=1.28.0-0"
+# Older versions cannot delay the shutdown of a container that has no shell.
+kubeVersion: ">=1.30.0-0"

@@ -1,9 +1,17 @@
-# Image of a node, in a registry that the cluster can reach: `docker build --file deploy/Dockerfile .` builds it.
+# Name of the program, for the label app.kubernetes.io/name. It cannot be changed later.
+app: corduroy
+
+# Any image whose entrypoint is a Corduroy program, in a registry that the cluster can reach. deploy/Dockerfile builds one.
 image: corduroy:0.1.0
+# Example: [{ name: my-registry }]
+imagePullSecrets: []
 
 # Number of nodes. It can be changed later if `join` is set. Before you reduce it, remove the last node: `corduroy members remove ID`.
 # Afterwards delete the volume claim of its pod, or the pod cannot join again later.
 nodes: 3
+
+# Turn this off only for tests: a machine with two pods can take a majority of the replicas with it.
+onePodPerMachine: true
 
 # Set this once the cluster runs, and never for its first start. Then further nodes join, and one whose volume is lost is replaced by itself.
 join: false
@@ -22,8 +30,23 @@ resources:
   requests: { cpu: 500m, memory: 1Gi }
   limits: { memory: 2Gi }
 
-# Host names under which browsers and other HTTP clients reach the nodes from outside, such as shop.example.com.
+# The HTTP API and the console, for clients outside of Kubernetes. There is an Ingress only if `host` is set.
+ingress:
+  host: ""
+  # Empty: the default controller of the cluster.
+  class: ""
+  # The secret with the certificate for `host`. Empty: the default certificate of the controller.
+  tlsSecret: ""
+  annotations: {}
+
+# For the Service of the clients. Some ingress controllers read there how to connect to the pods.
+serviceAnnotations: {}
+
+# Host names under which HTTP clients reach the nodes, besides `ingress.host` and the names of the Service.
 hostNames: []
 
 # Other settings (docs/operate/configuration.md), as variables. Example: { CORDUROY_LIMITS_RECORD: 2MiB }
 settings: {}
+
+# More variables for the program's own code. Example: [{ secretRef: { name: my-database } }]
+envFrom: []

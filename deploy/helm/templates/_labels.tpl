@@ -1,4 +1,4 @@
 {{- define "corduroy.labels" -}}
-app.kubernetes.io/name: corduroy
+app.kubernetes.io/name: {{ .Values.app }}
 app.kubernetes.io/instance: {{ .Release.Name }}
 {{- end }}

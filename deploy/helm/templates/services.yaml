@@ -4,11 +4,14 @@ kind: Service
 metadata:
   name: {{ .Release.Name }}
   labels: {{- include "corduroy.labels" . | nindent 4 }}
+  {{- with .Values.serviceAnnotations }}
+  annotations: {{- toYaml . | nindent 4 }}
+  {{- end }}
 spec:
   selector: {{- include "corduroy.labels" . | nindent 4 }}
   ports:
     - { name: grpc, port: 7000, targetPort: grpc }
-    - { name: https, port: 8000, targetPort: https }
+    - { name: https, port: 8000, targetPort: https, appProtocol: https }
 ---
 # Gives each node a name. Nodes need each other before they are ready.
 apiVersion: v1

@@ -20,7 +20,7 @@ spec:
       automountServiceAccountToken: false
       enableServiceLinks: false
       # A node hands over what it leads before it ends, and takes 10 s at most.
-      terminationGracePeriodSeconds: 20
+      terminationGracePeriodSeconds: 25
       securityContext:
         runAsNonRoot: true
         runAsUser: 10001
@@ -28,12 +28,17 @@ spec:
         fsGroup: 10001
         fsGroupChangePolicy: OnRootMismatch
         seccompProfile: { type: RuntimeDefault }
+      {{- with .Values.imagePullSecrets }}
+      imagePullSecrets: {{- toYaml . | nindent 8 }}
+      {{- end }}
+      {{- if .Values.onePodPerMachine }}
       affinity:
         podAntiAffinity:
           requiredDuringSchedulingIgnoredDuringExecution:
             - topologyKey: kubernetes.io/hostname
               labelSelector:
                 matchLabels: {{- include "corduroy.labels" . | nindent 18 }}
+      {{- end }}
       topologySpreadConstraints:
         - topologyKey: topology.kubernetes.io/zone
           maxSkew: 1
@@ -43,7 +48,13 @@ spec:
       containers:
         - name: node
           image: {{ .Values.image }}
+          args: [node]
+          {{- with .Values.envFrom }}
+          envFrom: {{- toYaml . | nindent 12 }}
+          {{- end }}
           env:
+            - { name: CORDUROY_CLUSTER_KEY, value: /etc/corduroy/cluster.key }
+            - { name: CORDUROY_DATA, value: /var/lib/corduroy }
             - name: NAMESPACE
               valueFrom: { fieldRef: { fieldPath: metadata.namespace } }
             {{- if .Values.join }}
@@ -51,8 +62,9 @@ spec:
               valueFrom: { fieldRef: { fieldPath: metadata.name } }
             - name: CORDUROY_ADDRESS
               value: $(POD).{{ $name }}-nodes.$(NAMESPACE):7100
+            # Only the first three, so that adding a node restarts no pod.
             - name: CORDUROY_JOIN
-              value: {{ range $id := untilStep 1 (add1 .Values.nodes | int) 1 }}{{ if gt $id 1 }},{{ end }}{{ $name }}-{{ $id }}.{{ $name }}-nodes.$(NAMESPACE):7100{{ end }}
+              value: {{ range $id := untilStep 1 (min 3 .Values.nodes | add1 | int) 1 }}{{ if gt $id 1 }},{{ end }}{{ $name }}-{{ $id }}.{{ $name }}-nodes.$(NAMESPACE):7100{{ end }}
             {{- else }}
             - name: CORDUROY_ID
               valueFrom: { fieldRef: { fieldPath: "metadata.labels['apps.kubernetes.io/pod-index']" } }
@@ -61,7 +73,7 @@ spec:
             {{- end }}
             # Requests for other host names are refused.
             - name: CORDUROY_GATEWAY_NAMES
-              value: {{ concat (list $name (print $name ".$(NAMESPACE)") (print $name ".$(NAMESPACE).svc") (print $name ".$(NAMESPACE).svc.cluster.local")) .Values.hostNames | join "," }}
+              value: {{ concat (list $name (print $name ".$(NAMESPACE)") (print $name ".$(NAMESPACE).svc") (print $name ".$(NAMESPACE).svc.cluster.local")) .Values.hostNames (list .Values.ingress.host) | compact | join "," }}
             {{- range $variable, $value := .Values.settings }}
             - name: {{ $variable }}
               value: {{ $value | quote }}
@@ -79,6 +91,9 @@ spec:
             httpGet: { path: /livez, port: https, scheme: HTTPS }
             timeoutSeconds: 5
             failureThreshold: 6
+          # Keep serving until the Service and the Ingress have stopped sending requests.
+          lifecycle:
+            preStop: { sleep: { seconds: 5 } }
           resources: {{- toYaml .Values.resources | nindent 12 }}
           securityContext:
             allowPrivilegeEscalation: false
