@@ -54,6 +54,8 @@ services:
     network_mode: none
     command: cluster new --if-missing /etc/corduroy/cluster.key
     volumes: ["key:/etc/corduroy"]
+    # Otherwise each `down` leaves an empty volume.
+    tmpfs: [/var/lib/corduroy]
 
 volumes:
   key:
