@@ -129,6 +129,7 @@ pub(super) fn run(args: &Args, format: Option<Format>) -> Result<(), Failure> {
             Command::New(new) => new.create(&admin, false).await?,
             Command::Token(new) => new.create(&admin, true).await?,
             Command::Renew { name, overlap, token, issue } => {
+                issue.check_output()?;
                 let renewed = admin.renew_access(name, issue.valid, *overlap).await?;
                 let old = format!("the old credentials of {name} end within {}", humantime::format_duration(*overlap));
                 issue.write(&renewed, *token).map_err(|why| Failure::refused(format!("{why}. Renew again: {old}")))?;
@@ -180,6 +181,15 @@ impl NewAccess {
 }
 
 impl Issue {
+    /// Finds a wrong directory before the old credentials are given up.
+    fn check_output(&self) -> Result<(), Failure> {
+        let Some(file) = self.output.as_ref().filter(|file| !file.exists()) else { return Ok(()) };
+        let dir = file.parent().filter(|dir| !dir.as_os_str().is_empty()).unwrap_or(".".as_ref());
+        let unwritable =
+            |error| Failure::refused(format!("cannot write {}: {error}. Nothing was changed", file.display()));
+        tempfile::tempfile_in(dir).map(drop).map_err(unwritable)
+    }
+
     fn write(&self, credentials: &Credentials, only_token: bool) -> Result<(), String> {
         let text = if only_token { format!("{}\n", credentials.token.as_str()).into() } else { credentials.to_text() };
         match &self.output {
