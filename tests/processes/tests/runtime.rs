@@ -420,6 +420,8 @@ fn service_without_events_asks_next_replica_after_backoff() {
                 longest = longest.max(booked(turn + 2).await);
                 shop.restart(node).await;
                 shop.ready().await;
+                // A later reconnection of node 4 would end its next pause.
+                sim.sleep(2 * SECOND).await;
             }
             longest
         })
@@ -471,7 +473,12 @@ fn full_disk_is_reported_and_earlier_answers_are_repeated() {
         let world = sim.world();
         let id = shop.id();
         shop.command_as::<Till>(id, "till-1", &Pay { amount: 5 }).await.unwrap();
-        (1..=3).for_each(|node| world.set_disk_capacity(node, Some(world.disk_used(node) + (64 << 10))));
+        // The leader's disk is the last one, so that it has nobody to hand over to while the disks fill.
+        let leader = shop.leader::<Till>("till-1").await;
+        for node in (1..=3).filter(|node| *node != leader).chain([leader]) {
+            world.set_disk_capacity(node, Some(world.disk_used(node) + (64 << 10)));
+            sim.sleep(2 * SECOND).await;
+        }
         let pay = async |id: Ticket, amount: u64| {
             let options = CommandOptions { is_client_key: true, ..CommandOptions::new(id) };
             let pay =
