@@ -9,7 +9,7 @@ pub enum ContentError {
     /// No build writes this.
     #[error("{0}")]
     Invalid(String),
-    /// A newer build has written it. This one must halt with [`Halt::UnknownEntry`](crate::Halt::UnknownEntry).
+    /// A newer build has written it. This one must halt with [`Halt::UnknownEntry`].
     #[error("it has fields that this build does not know: run a newer build")]
     Unknown,
     /// Another build of a service has written it, and this one cannot go on from there. The text says what to do.
