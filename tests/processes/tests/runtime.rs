@@ -473,12 +473,7 @@ fn full_disk_is_reported_and_earlier_answers_are_repeated() {
         let world = sim.world();
         let id = shop.id();
         shop.command_as::<Till>(id, "till-1", &Pay { amount: 5 }).await.unwrap();
-        // The leader's disk is the last one, so that it has nobody to hand over to while the disks fill.
-        let leader = shop.leader::<Till>("till-1").await;
-        for node in (1..=3).filter(|node| *node != leader).chain([leader]) {
-            world.set_disk_capacity(node, Some(world.disk_used(node) + (64 << 10)));
-            sim.sleep(2 * SECOND).await;
-        }
+        (1..=3).for_each(|node| world.set_disk_capacity(node, Some(world.disk_used(node) + (64 << 10))));
         let pay = async |id: Ticket, amount: u64| {
             let options = CommandOptions { is_client_key: true, ..CommandOptions::new(id) };
             let pay =
