@@ -198,7 +198,9 @@ impl<S: Service> Executor<S> {
             writer: Some(self.builds.writer(self.state.event_format)),
             copy: draft.copy,
         };
-        let effects = effects.encode_to_vec().into();
+        // A full disk takes only a batch without effects, and idempotency keys expire by it.
+        let is_empty = effects.steps.is_empty() && effects.copy.is_none();
+        let effects = if is_empty { Vec::new() } else { effects.encode_to_vec() }.into();
         let batch =
             CommandBatch { time: draft.time, sources, effects, events: draft.events, ..CommandBatch::default() };
         (batch, draft.commands)
