@@ -131,12 +131,16 @@ fn locate<D: Disk>(
     Ok((PartitionId::new(plan.id, partition), plan.options()))
 }
 
-/// The cluster map from all entries of `_cluster/0`, committed or not: it is only used to find names.
+/// The cluster map after all entries of `_cluster/0`, committed or not: it is only used to find names.
 fn cluster_map<D: Disk>(node: &StoppedNode<D>) -> Result<Map, LogError> {
-    let base = node.base(PartitionId::CLUSTER).map_err(unreadable("_cluster/0"))?;
+    let newest = node.checkpoints_of(PartitionId::CLUSTER).next().map(|(_, checkpoint)| checkpoint);
+    let base = match newest {
+        None => node.base(PartitionId::CLUSTER).map_err(unreadable("_cluster/0"))?,
+        found => found,
+    };
     let replay = base.as_ref().map(MapReplay::from_base).transpose().map_err(unreadable("_cluster/0"))?;
     let mut replay = replay.unwrap_or_default();
-    let mut index = 0;
+    let mut index = base.and_then(|base| base.last).map_or(0, |last| last.index + 1);
     loop {
         let entries =
             node.wal.entries(PartitionId::CLUSTER, index..u64::MAX, READ_BYTES).map_err(unreadable("_cluster/0"))?;

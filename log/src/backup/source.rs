@@ -181,11 +181,25 @@ impl<D: Disk> StoppedNode<D> {
         self.partition(id).filter(|found| found.last >= found.last_before_reset)
     }
 
+    fn base_image(&self, id: PartitionId) -> Result<Option<BaseImage>, String> {
+        let purged = self.partition(id).and_then(|found| found.purged);
+        purged.map(|purged| self.checkpoints.image(id, purged.index)).transpose()
+    }
+
     fn log(self: Arc<Self>, replica: OfflinePartition, options: FoldOptions, all: Vec<Arc<Self>>) -> SourceLog {
         let committed = replica.committed.max(replica.purged).map_or(0, |id| id.index + 1);
         let path = self.dir.clone();
-        let mut reader =
-            ReplicaReader { node: self, all, replica, base: None, base_offset: 0, options, overlap: None, next: None };
+        let mut reader = ReplicaReader {
+            node: self,
+            all,
+            donor: None,
+            replica,
+            base: None,
+            base_offset: 0,
+            options,
+            overlap: None,
+            next: None,
+        };
         SourceLog {
             path,
             read: Box::new(move || reader.read().map_err(damaged(&reader.node.dir))),
@@ -201,6 +215,8 @@ struct ReplicaReader<D: Disk> {
     node: Arc<StoppedNode<D>>,
     /// All nodes of the source. Another one may have an entry that is damaged here.
     all: Vec<Arc<StoppedNode<D>>>,
+    /// The node that has given the base. It also has the entries between that and this replica's log.
+    donor: Option<Arc<StoppedNode<D>>>,
     replica: OfflinePartition,
     /// The base, while it is being read.
     base: Option<BaseImage>,
@@ -232,19 +248,32 @@ impl<D: Disk> ReplicaReader<D> {
         Ok(Some(LogPart::Entries(entries)))
     }
 
-    /// The base of the log, or a later one if that avoids damage.
+    /// The base of the log, or another one if that avoids damage.
     fn choose_base(&mut self) -> Result<Option<BaseImage>, String> {
         let OfflinePartition { id, purged, .. } = self.replica;
-        let node = &self.node;
-        let own = purged.map(|purged| node.checkpoints.image(id, purged.index)).transpose();
-        let Some(trimmed) = node.last_trimmed(id, self.options) else { return own };
+        let node = self.node.clone();
+        let own = node.base_image(id);
+        let trimmed = node.last_trimmed(id, self.options);
+        // Only the result of the map's events is needed.
+        let map =
+            (id == PartitionId::CLUSTER).then(|| node.checkpoints_of(id).next()).flatten().map(|(index, _)| index);
+        let purged_anywhere = self.all.iter().filter_map(|other| Some(other.replica(id)?.purged?.index)).max();
+        let unneeded = trimmed.map(|trimmed| trimmed.index).max(map).max(purged_anywhere);
         let mut damaged = purged.filter(|_| own.is_err()).map(|purged| purged.index);
-        let mut next = purged.map_or(0, |purged| purged.index + 1);
-        while next <= trimmed.index {
+        let mut next = self.first_index();
+        while Some(next) <= unneeded {
             let entries = self.entries(next).inspect_err(|_| damaged = Some(next));
             next += entries.map_or(1, |entries| entries.len().max(1) as u64);
         }
-        match damaged.and_then(|damaged| node.base_after(id, damaged, trimmed)) {
+        let Some(damaged) = damaged else { return own };
+        if let Some(index) = map.filter(|index| *index >= damaged) {
+            return node.checkpoints.image(id, index).map(Some);
+        }
+        if let Some((donor, base)) = self.find_donor(damaged) {
+            self.donor = Some(donor);
+            return Ok(base);
+        }
+        match trimmed.and_then(|trimmed| node.base_after(id, damaged, trimmed)) {
             Some(LaterBase { state, overlap: None }) => {
                 state.last.map(|last| node.checkpoints.image(id, last.index)).transpose()
             }
@@ -256,15 +285,40 @@ impl<D: Disk> ReplicaReader<D> {
         }
     }
 
+    /// A node with an intact base, whose log meets this one at or after the index `damaged`.
+    fn find_donor(&self, damaged: u64) -> Option<(Arc<StoppedNode<D>>, Option<BaseImage>)> {
+        let OfflinePartition { id, purged, .. } = self.replica;
+        self.all.iter().find_map(|other| {
+            let joint = other.replica(id)?.purged.max(purged).filter(|joint| joint.index >= damaged)?;
+            let do_meet = [other, &self.node].iter().all(|node| node.wal.log_id(id, joint.index) == Some(joint));
+            Some((other.clone(), do_meet.then(|| other.base_image(id))?.ok()?))
+        })
+    }
+
+    fn first_index(&self) -> u64 {
+        self.replica.purged.map_or(0, |purged| purged.index + 1)
+    }
+
     /// Reads some entries. Fails if no node has the first one intact.
     fn entries(&self, first: u64) -> Result<Vec<WalEntry>, String> {
-        let wal = &self.node.wal;
+        let (wal, end) = match &self.donor {
+            Some(donor) if first < self.first_index() => (&donor.wal, self.first_index()),
+            _ => (&self.node.wal, u64::MAX),
+        };
         let id = self.replica.id;
         let intact_copy = || {
-            let copies = self.all.iter().filter_map(|node| node.wal.entries(id, first..first + 1, 1).ok());
-            copies.flatten().find(|entry| Some(entry.id) == wal.log_id(id, first))
+            self.all.iter().find_map(|node| {
+                let entry =
+                    node.wal.entries(id, first..first + 1, 1).ok()?.pop().filter(|entry| entry.id.index == first)?;
+                // The terms of the entries in a lost file are unknown.
+                let is_committed = || Some(entry.id) <= node.partition(id).and_then(|found| found.committed);
+                (Some(entry.id) == wal.log_id(id, first) || is_committed()).then_some(entry)
+            })
         };
-        let entries = wal.entries(id, first..u64::MAX, READ_BYTES);
+        if self.replica.last.is_none_or(|last| last.index < first) {
+            return Ok(Vec::new());
+        }
+        let entries = wal.entries(id, first..end, READ_BYTES);
         entries.or_else(|error| intact_copy().map(|entry| vec![entry]).ok_or(error.to_string()))
     }
 }

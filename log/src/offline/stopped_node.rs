@@ -54,7 +54,7 @@ impl<D: Disk> StoppedNode<D> {
     }
 
     /// The intact checkpoints of this very log, newest first, each with the index of its last entry.
-    fn checkpoints_of(&self, id: PartitionId) -> impl Iterator<Item = (u64, pb::PartitionSnapshot)> {
+    pub(crate) fn checkpoints_of(&self, id: PartitionId) -> impl Iterator<Item = (u64, pb::PartitionSnapshot)> {
         self.checkpoints.intact(id).filter_map(move |checkpoint| {
             let last = CheckpointSummary::of(&checkpoint).last;
             (self.wal.log_id(id, last.index) == Some(last)).then_some((last.index, checkpoint))

@@ -16,7 +16,7 @@ use super::{
     index::{Extent, Slot, TableBlock, TableSource},
     log_summary::Terms,
     payload::Position,
-    recover::stop_error,
+    recover::{Depth, stop_error},
     replay::Files,
     scan::ScanError,
     segment::FileId,
@@ -155,6 +155,33 @@ impl ColdHeader {
         let resets = u16::from_le_bytes([fixed[6], fixed[7]]);
         Ok(ColdHeader { partition: PartitionId(u64_at(&fixed, 40)), resets, terms, table })
     }
+
+    /// Computes the header from the frames, beginning at the first intact one. They do not tell `resets`.
+    fn from_frames<D: Disk>(files: Files<'_, D>, number: u64) -> Option<Self> {
+        let file = files.segments.reader(FileId::Cold(number)).ok()?;
+        let mut bytes = vec![0; file.len().ok()? as usize];
+        file.read_exact_at(0, &mut bytes).ok()?;
+        let frame_at = |offset: u64| {
+            let frame = Header::decode(bytes.get(offset as usize..)?.first_chunk()?).ok()?;
+            let is_own = (frame.cluster, frame.node, frame.segment)
+                == (files.cluster, files.node, FileId::Cold(number).number());
+            is_own.then_some((offset, frame))
+        };
+        let (start, first) = (0..bytes.len() as u64).step_by(Slot::LEN).find_map(frame_at)?;
+        let at = Position { segment: number, offset: start };
+        let mut table = TableBlock { at, first: first.index, count: 0, crc: 0, bytes: 0 };
+        let mut terms = Terms::default();
+        while let Some((offset, frame)) =
+            frame_at(start + table.bytes).filter(|(_, frame)| frame.index == table.range().end)
+        {
+            terms.push(LogId { term: frame.term, index: frame.index });
+            table.at.offset = table.at.offset.checked_sub(Slot::LEN as u64)?;
+            table.count += 1;
+            table.crc = crc32c::crc32c_append(table.crc, &Slot::new(offset, frame.len).encode());
+            table.bytes += frame.frame_len();
+        }
+        Some(ColdHeader { partition: PartitionId(first.partition), resets: 0, terms, table })
+    }
 }
 
 /// Lays cold files over the logs that the segments give. `numbers` ascend. Returns the error of the newest damaged
@@ -162,6 +189,7 @@ impl ColdHeader {
 pub(super) fn recover<D: Disk>(
     files: Files<'_, D>,
     numbers: &[u64],
+    depth: Depth,
     partitions: &mut BTreeMap<PartitionId, DurableState>,
 ) -> Result<Option<OpenError>, OpenError> {
     let mut damaged = None;
@@ -169,6 +197,14 @@ pub(super) fn recover<D: Disk>(
         let path = files.segments.path(FileId::Cold(number));
         match ColdHeader::read(files, number) {
             Ok(header) => partitions.get_mut(&header.partition).into_iter().for_each(|log| log.relocate(&header)),
+            Err(ScanError::Damage { .. }) if depth == Depth::Headers => {
+                if let Some(header) = ColdHeader::from_frames(files, number)
+                    && let Some(log) = partitions.get_mut(&header.partition)
+                {
+                    // Even if the log was reset since, these are the committed entries at their indexes.
+                    log.relocate(&ColdHeader { resets: log.resets, ..header });
+                }
+            }
             Err(error @ ScanError::Damage { .. }) => {
                 let error = stop_error(&path, error);
                 tracing::warn!(%error, "trying to start without a damaged cold file");

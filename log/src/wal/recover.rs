@@ -104,7 +104,7 @@ pub(crate) fn recover<D: Disk>(files: Files<'_, D>, depth: Depth) -> Result<Reco
         previous = Mark { at: Position { segment: number, offset: end }, sequence: recovery.replay.sequence - 1 };
     }
     let Recovery { mut replay, mark, newest, lost, .. } = recovery;
-    let damaged = cold::recover(files, &cold, &mut replay.partitions)?;
+    let damaged = cold::recover(files, &cold, depth, &mut replay.partitions)?;
     let mut unreadable = BTreeMap::new();
     for (partition, error) in replay.check(files, listed) {
         let dir = files.segments.dir();

@@ -150,7 +150,7 @@ fn describe(args: &Args, cluster: ClusterId, restored: &RestoreSummary) -> Strin
 restored {}, {} of cluster {old_cluster}. {lost}
 {data} is node {} of the new cluster {cluster}. Start it:
   {program} node --join {address} --address {address} --data {data} {security}
-Then start two more, each with an empty directory:
+Alone, it acknowledges writes that are on one disk only. So before clients return, start two more, each with an empty directory:
   {program} node --join {address}{second} --data DIR {security}",
         count(*topics, "topic"),
         count(*partitions, "partition"),
