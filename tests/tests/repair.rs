@@ -1,16 +1,22 @@
 //! Corruption on the disks of running and starting nodes, in virtual time.
 use crate::backup::own_directory;
 use crate::retention::{
-    BY_SIZE, SECOND, TOPIC, adjust, append, bounds, check_records, files, record, retaining, wait_until,
+    BY_SIZE, SECOND, TOPIC, adjust, append, bounds, check_records, damage_checkpoints, files, id_of, record, retaining,
+    wait_until,
 };
 use corduroy_log::{
     AppendOptions, Consistency, Halt, LogError, NewRecord, NewTopic, NodeId, Offset, ProducerId, ProducerStamp,
     Retention,
+    backup::RestoreSource,
     offline::{DumpEnd, dump},
     testing::{Corruption, Sim, SimCluster},
     wal::read_offline,
+    world::{Disk as _, DiskFile as _},
 };
-use std::{path::Path, time::Duration};
+use std::{
+    path::{Path, PathBuf},
+    time::Duration,
+};
 
 const NEVER: Duration = Duration::from_secs(365 * 86_400);
 const OFTEN: Duration = Duration::from_secs(20);
@@ -37,11 +43,19 @@ async fn start(sim: &Sim, scrub_interval: Duration) -> SimCluster {
 
 /// Flips a bit this far from the value of a record. Returns the name of the file.
 fn flip(sim: &Sim, node: NodeId, offset: Offset, distance: i64) -> String {
+    flip_near(sim, node, &offset.to_le_bytes().repeat(8), distance)
+}
+
+fn flip_near(sim: &Sim, node: NodeId, value: &[u8], distance: i64) -> String {
     let image = sim.copy_disk(node);
-    let value = offset.to_le_bytes().repeat(8);
-    let find =
-        |(path, bytes): (&Path, &[u8])| Some((path.to_owned(), bytes.windows(64).position(|found| found == value)?));
-    let (path, at) = image.files().find_map(find).expect("a segment has the record");
+    let find = |(path, bytes): (&Path, &[u8])| {
+        Some((path.to_owned(), bytes.windows(value.len()).position(|found| found == value)?))
+    };
+    let (path, at) = image
+        .files()
+        .filter(|(path, _)| path.starts_with("/data/wal"))
+        .find_map(find)
+        .expect("a segment has the record");
     let corruption = Corruption::FlipBit { offset: (at as u64).saturating_add_signed(distance), bit: 7 };
     sim.corrupt_file(node, &path, corruption).unwrap();
     path.display().to_string()
@@ -260,6 +274,103 @@ fn restore_ends_a_log_before_its_damage_only_if_asked() {
         restored.start().await;
         assert_eq!(check_records(&restored, 2, TOPIC, DAMAGED).await, 0);
     });
+}
+
+#[test]
+fn damaged_event_of_the_map_stops_neither_dump_nor_restore() {
+    let sim = Sim::seed(24);
+    sim.run(async {
+        let cluster = crate::retention::start(&sim, 1, NewTopic::new(TOPIC, 1)).await;
+        append(&cluster, TOPIC, 0..RECORDS).await;
+        wait_until(&sim, "both logs have a checkpoint", || files(&sim, 1, "ckpt").len() >= 2).await;
+        cluster.kill(1);
+        assert!(flip_near(&sim, 1, TOPIC.as_bytes(), 0).ends_with(".seg") && !is_intact(&sim, 1));
+        check_dump_and_restore(&cluster, RECORDS).await;
+    });
+}
+
+async fn check_dump_and_restore(cluster: &SimCluster, end: Offset) {
+    let records = dump(&cluster.sim().durable_disk(1), Path::new("/data"), TOPIC, 0, DumpEnd::Written).unwrap();
+    assert!(records.map(|found| found.unwrap().offset).eq(0..end));
+    let (restored, _) = cluster.restore(1, own_directory(), &[]).await.unwrap();
+    restored.start().await;
+    assert_eq!(check_records(&restored, 1, TOPIC, end).await, 0);
+}
+
+/// Moves the first five records of [`TOPIC`] to cold files, and returns the first one of node 1.
+async fn relocate(cluster: &SimCluster) -> PathBuf {
+    cluster.create_topic(NewTopic::new("other", 1)).await.unwrap();
+    for step in 0..5 {
+        append(cluster, TOPIC, step..step + 1).await;
+        append(cluster, "other", 5 * step..5 * step + 5).await;
+    }
+    cluster.on(1, async |log| log.delete_topic("other").await).await.unwrap().unwrap();
+    cluster.sim().sleep(10 * SECOND).await;
+    let image = cluster.sim().copy_disk(1);
+    let has_record = |path: &Path, bytes: &[u8]| {
+        path.extension().is_some_and(|kind| kind == "cold") && bytes.windows(5).any(|found| found == b"key-0")
+    };
+    image.files().find(|(path, bytes)| has_record(path, bytes)).unwrap().0.to_owned()
+}
+
+#[test]
+fn damaged_header_of_a_cold_file_stops_neither_dump_nor_restore() {
+    // The magic, the partition, the count, and the terms.
+    for offset in [0, 40, 64, 90] {
+        let sim = Sim::seed(25);
+        sim.run(async {
+            let cluster = crate::retention::start(&sim, 1, NewTopic::new(TOPIC, 1)).await;
+            let cold = relocate(&cluster).await;
+            cluster.kill(1);
+            sim.corrupt_file(1, &cold, Corruption::FlipBit { offset, bit: 1 }).unwrap();
+            assert!(!is_intact(&sim, 1));
+            check_dump_and_restore(&cluster, 5).await;
+        });
+    }
+}
+
+/// Node 1 has the newest replica. Node 2 has stopped earlier, and has the same base, none, or the entries of a cold file.
+#[test]
+fn restore_takes_a_damaged_or_lost_file_from_another_directory() {
+    for case in ["same base", "no base", "cold file"] {
+        let sim = Sim::seed(26);
+        sim.run(async {
+            let cluster = crate::retention::start(&sim, 3, NewTopic::new(TOPIC, 1)).await;
+            let id = id_of(&cluster, TOPIC);
+            let cold = relocate(&cluster).await;
+            append(&cluster, TOPIC, 5..RECORDS).await;
+            if case == "no base" {
+                cluster.kill(2);
+            }
+            if case != "cold file" {
+                sim.sleep(3 * SECOND).await;
+                let retention = Retention { bytes: Some(60_000), age: None };
+                cluster.on(1, async move |log| log.set_retention(TOPIC, retention).await).await.unwrap().unwrap();
+                sim.sleep(10 * SECOND).await;
+            }
+            cluster.kill(2);
+            append(&cluster, TOPIC, RECORDS..RECORDS + 1).await;
+            let start = bounds(&cluster, 1, TOPIC).start;
+            cluster.kill(1);
+            match case {
+                "cold file" => sim.corrupt_file(1, &cold, Corruption::FileLost).unwrap(),
+                _ => assert!(damage_checkpoints(&sim, 1, id, |_| true) > 0),
+            }
+            let alone = cluster.restore_with(1, own_directory(), |request| request.dir = "/alone".into()).await;
+            assert!(alone.is_err(), "{case}");
+
+            let disk = sim.env(1).disk;
+            for (path, bytes) in sim.copy_disk(2).files() {
+                let copy = Path::new("/second").join(path.strip_prefix("/data").unwrap());
+                disk.create_dir_all(copy.parent().unwrap()).unwrap();
+                disk.create_new(&copy).unwrap().write_all_at(0, &[bytes]).unwrap();
+            }
+            let both = RestoreSource::Nodes(vec!["/data".into(), "/second".into()]);
+            let (restored, _) = cluster.restore(1, both, &[]).await.expect(case);
+            restored.start().await;
+            assert_eq!(check_records(&restored, 1, TOPIC, RECORDS + 1).await, start, "{case}");
+        });
+    }
 }
 
 /// One node with a single segment, in which nothing is purged. [`TOPIC`] has trimmed records, a producer, a cursor and

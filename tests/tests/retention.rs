@@ -469,13 +469,38 @@ fn expired_record_leaves_a_disk_that_is_low_or_nearly_so() {
             cluster.append(TOPIC, 0, vec![NewRecord::new("secret")]).await.unwrap();
             sim.sleep(15 * SECOND).await;
             sim.set_disk_capacity(1, Some(sim.disk_used(1) + free));
-            let is_on_disk =
-                || sim.copy_disk(1).files().any(|(_, bytes)| String::from_utf8_lossy(bytes).contains("secret"));
-            assert!(is_on_disk());
+            assert!(has_secret(&sim));
             sim.sleep(20 * SECOND).await;
-            assert!(!is_on_disk(), "with {free} bytes free");
+            assert!(!has_secret(&sim), "with {free} bytes free");
         });
     }
+}
+
+#[test]
+fn deleted_record_leaves_the_disk_after_its_retention_is_gone() {
+    for (is_deleted, restarts) in [(false, false), (false, true), (true, false), (true, true)] {
+        let sim = Sim::seed(3);
+        sim.run(async {
+            let cluster = start(&sim, 1, retaining(TOPIC, Retention { age: Some(50 * SECOND), bytes: None })).await;
+            cluster.append(TOPIC, 0, vec![NewRecord::new("secret")]).await.unwrap();
+            wait_until(&sim, "the trim", || bounds(&cluster, 1, TOPIC).start == 1).await;
+            let change = async move |log: Log<SimWorld>| match is_deleted {
+                true => log.delete_topic(TOPIC).await.map(drop),
+                false => log.set_retention(TOPIC, Retention::ALL).await.map(drop),
+            };
+            cluster.on(1, change).await.unwrap().unwrap();
+            assert!(has_secret(&sim));
+            if restarts {
+                power_cut_all(&cluster).await;
+            }
+            sim.sleep(15 * SECOND).await;
+            assert!(!has_secret(&sim), "deleted: {is_deleted}, restarted: {restarts}");
+        });
+    }
+}
+
+fn has_secret(sim: &Sim) -> bool {
+    sim.copy_disk(1).files().any(|(_, bytes)| String::from_utf8_lossy(bytes).contains("secret"))
 }
 
 /// No trim can be committed before the follower has caught up.
@@ -668,7 +693,7 @@ fn node_that_joins_gets_the_bases_of_the_map_and_of_a_topic() {
 }
 
 /// Flips a bit in the checkpoints of a partition.
-fn damage_checkpoints(sim: &Sim, node: NodeId, id: PartitionId, is_wanted: impl Fn(u64) -> bool) -> usize {
+pub fn damage_checkpoints(sim: &Sim, node: NodeId, id: PartitionId, is_wanted: impl Fn(u64) -> bool) -> usize {
     let index = |path: &Path| path.file_stem()?.to_str()?.strip_prefix(&format!("{:016x}-", id.0))?.parse().ok();
     let paths = files(sim, node, "ckpt").into_iter().filter(|path| index(path).is_some_and(&is_wanted));
     paths.map(|path| sim.corrupt_file(node, &path, Corruption::FlipBit { offset: 110, bit: 1 }).unwrap()).count()

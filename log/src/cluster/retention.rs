@@ -87,22 +87,27 @@ impl<W: World> RetentionTask<W> {
 
     async fn purge(&self) {
         let Controller { host, hosted, files, .. } = &*self.controller;
-        let mut retentions = self.retentions();
-        // Its events have no deadline, or no node would ever be idle.
-        retentions.remove(&PartitionId::CLUSTER.topic());
+        let retentions = self.retentions();
+        // The retention by time that sets the deadline for the deleted records of a partition.
+        let age = |id: PartitionId| match retentions.get(&id.topic()) {
+            // Its events have no deadline, or no node would ever be idle.
+            _ if id == PartitionId::CLUSTER => None,
+            // The retention that has deleted them is not known any more, and may have been short.
+            None => Some(Duration::ZERO),
+            Some(&Retention::ALL) => hosted.partition(id).filter(|open| open.info().start > 0).map(|_| Duration::ZERO),
+            Some(retention) => retention.age,
+        };
         let pause = ERASE_PAUSE.min(host.timing.checkpoint_interval / 4);
-        // Including replicas that have moved away. Those of a deleted topic keep their last deadline.
+        // Including replicas that have moved away, and those of deleted topics.
         for id in host.wal.partitions() {
-            if let Some(retention) = retentions.get(&id.topic()) {
-                host.wal.partition(id).erase_within(retention.age.map(|age| age / ERASE_SHARE + pause));
-            }
+            host.wal.partition(id).erase_within(age(id).map(|age| age / ERASE_SHARE + pause));
         }
         host.wal.keep_free(host.checkpoints.checkpoints().space_for_purges());
         let partitions = hosted.all();
         let excess: u64 = partitions.iter().map(Partition::excess_bytes).sum();
         for partition in partitions {
             let rules = PurgeRules {
-                within: retentions.get(&partition.id().topic()).and_then(|retention| retention.age).map(|_| pause),
+                within: age(partition.id()).map(|_| pause),
                 is_low: host.vitals.space() != Space::Plenty,
                 is_over_budget: excess > HELD_SEGMENTS * host.wal.segment_bytes(),
             };
