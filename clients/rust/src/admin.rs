@@ -483,6 +483,8 @@ impl Admin {
             };
             let is_waiting = !matches!(error, Error::Unreachable(_) | Error::UnknownTopic(_));
             let pause = match retry::next_step(&error, kind, address) {
+                // A node updates its map before it refuses a change, and each attempt is a record in the audit log.
+                _ if kind != CallKind::Read && matches!(error, Error::UnknownTopic(_)) => None,
                 // One round is enough to know that all nodes are unreachable, or that none knows the topic.
                 NextStep::Elsewhere | NextStep::Follow(_) if attempt + 1 < endpoints.len() => Some(Duration::ZERO),
                 NextStep::Elsewhere | NextStep::Follow(_) if is_waiting => Some(retry::pause(&mut backoff)),

@@ -225,8 +225,8 @@ impl Services {
         self.change(FirstNode::Any, message, method!(redrive_dead_letter)).await
     }
 
-    /// Retries all dead letters that match a filter, one after the other, and returns how many succeeded. After a
-    /// timeout, call it again to retry the rest.
+    /// Retries all dead letters that match a filter, one after the other, and returns how many succeeded. An effect
+    /// or a webhook call counts as soon as it is queued again. After a timeout, call it again to retry the rest.
     ///
     /// # Errors
     /// Those of all calls: see [`Services`].

@@ -47,7 +47,7 @@ enum Command {
         /// Offset of the next record to process.
         offset: u64,
     },
-    /// Delete a cursor. Succeeds if it does not exist.
+    /// Delete a cursor.
     Delete {
         /// Partition, such as orders/3.
         target: Target,
@@ -102,13 +102,16 @@ pub(super) fn run(args: &Args, format: Option<Format>) -> Result<(), Failure> {
             Command::Delete { target, name, yes } => {
                 let partition = single_partition(target)?;
                 let old = client.cursor(&target.topic, partition, name, &ReadOptions::default()).await?;
-                if let Some(Cursor { offset, .. }) = old.filter(|_| !yes) {
+                let Some(Cursor { offset, .. }) = old else {
+                    return Err(Failure::refused(format!("no cursor named {name:?} in {}/{partition}", target.topic)));
+                };
+                if !yes {
                     confirm(&format!(
                         "{name} loses its offset {offset}, and its consumer begins again like a new one"
                     ))?;
                 }
                 client.delete_cursor(&target.topic, partition, name).await?;
-                old.inspect(|old| eprintln!("{name} was at offset {}; `cursors set` creates it again", old.offset));
+                eprintln!("{name} was at offset {offset}; `cursors set` creates it again");
                 match format {
                     Format::Json => out.json(&json!({ "deleted": name }))?,
                     Format::Text => out.line(&format!("deleted {name}"))?,

@@ -1,6 +1,6 @@
 //! `corduroy dead-letters`: inputs that a service could not process.
-use crate::request::Request;
-use serde_json::json;
+use crate::{exit::Failure, request::Request};
+use serde_json::{Value, json};
 
 /// Show, retry and discard events that a service could not process.
 #[derive(Debug, clap::Subcommand)]
@@ -65,16 +65,36 @@ impl From<Command> for Request {
                 .query([("service", service), ("reason", reason), ("key", key)])
                 .columns(&["id", "key", "reason", "blocked", "lastAt", "error"]),
             Command::Show { id } => Request::get("/_corduroy/dead-letters").at(id),
-            Command::Redrive { id: Some(id), .. } => Request::post("/_corduroy/dead-letters").at(id).at("redrive"),
+            Command::Redrive { id: Some(id), .. } => {
+                Request::post("/_corduroy/dead-letters").at(id).at("redrive").check(check_redrive)
+            }
             Command::Redrive { id: None, filter: Filter { service, reason, key } } => {
                 let body = json!({ "service": service, "reason": reason, "key": key });
-                Request::post("/_corduroy/dead-letters/redrive").body(body)
+                Request::post("/_corduroy/dead-letters/redrive").body(body).check(check_redrive)
             }
             Command::Discard { id, reason, yes } => Request::post("/_corduroy/dead-letters")
                 .at(id)
+                .confirm(discard_consequence, yes)
                 .at("discard")
-                .body(json!({ "reason": reason }))
-                .confirm("the service will never process the input of this dead letter", yes),
+                .body(json!({ "reason": reason })),
         }
     }
+}
+
+fn check_redrive(counts: &Value) -> Result<(), Failure> {
+    if let Some(queued @ 1..) = counts["queued"].as_u64() {
+        eprintln!("{queued} queued again: a call that fails becomes a new dead letter");
+    }
+    match counts["failed"].as_u64() {
+        Some(failed @ 1..) => Err(Failure::refused(format!("{failed} failed again: `dead-letters list` shows why"))),
+        _ => Ok(()),
+    }
+}
+
+fn discard_consequence(letter: &Value) -> String {
+    let [service, key, error, blocked] = ["service", "key", "error", "blocked"].map(|name| &letter[name]);
+    format!(
+        "service {service} will never process the input for key {key} that failed with {error}. \
+         Inputs that wait behind it: {blocked}"
+    )
 }

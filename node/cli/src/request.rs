@@ -91,9 +91,14 @@ pub struct Request {
     hint: Option<(&'static str, &'static str)>,
     /// Empty: all fields, in alphabetical order.
     columns: &'static [&'static str],
-    /// What it destroys, if the user has to confirm that.
-    consequence: Option<&'static str>,
+    /// The path of what it destroys, and the consequence, if the user has to confirm that.
+    consequence: Option<(String, Describe)>,
+    /// Finds an error in a response whose status is a success.
+    check: fn(&Value) -> Result<(), Failure>,
 }
+
+/// Turns a response into a text for people.
+type Describe = fn(&Value) -> String;
 
 impl Request {
     fn new(method: &'static str, path: &str) -> Self {
@@ -105,6 +110,7 @@ impl Request {
             hint: None,
             columns: &[],
             consequence: None,
+            check: |_| Ok(()),
         }
     }
 
@@ -157,8 +163,14 @@ impl Request {
     }
 
     /// Shows what the request destroys and asks before it is sent, unless the user has given `--yes`.
-    pub fn confirm(self, consequence: &'static str, yes: bool) -> Self {
-        Request { consequence: (!yes).then_some(consequence), ..self }
+    /// `consequence` gets the response to a `GET` of the path so far.
+    pub fn confirm(self, consequence: fn(&Value) -> String, yes: bool) -> Self {
+        Request { consequence: (!yes).then(|| (self.path.clone(), consequence)), ..self }
+    }
+
+    /// Checks the response after it is printed.
+    pub(super) fn check(self, check: fn(&Value) -> Result<(), Failure>) -> Self {
+        Request { check, ..self }
     }
 
     fn uri(&self) -> Result<String, Failure> {
@@ -178,29 +190,12 @@ pub(super) fn run(
     text: fn(&Value) -> String,
 ) -> Result<(), Failure> {
     let path = request.uri()?;
-    request.consequence.map(output::confirm).transpose()?;
     block_on(args.run(async |client| {
-        let random = uuid::Uuid::now_v7().to_string();
-        let key = args.idempotency_key.as_deref().unwrap_or(&random);
-        let http_request = HttpRequest {
-            method: request.method,
-            path: &path,
-            key: (request.method != "GET").then_some(key),
-            body: request.body.as_ref().map(|body| body.to_string().into()),
-            ..HttpRequest::default()
-        };
-        let failure = |error: RequestError| match error.effect {
-            Effect::NotSent => Error::Unreachable(error.into()).into(),
-            Effect::Unknown if request.method != "GET" => Error::UnknownOutcome(format!(
-                "{error}; to get the result, repeat the command with --idempotency-key {key}"
-            ))
-            .into(),
-            Effect::None | Effect::Unknown => Failure::refused(error),
-        };
-        let (response, _) = client.send(0, &http_request, args.timeout).await.map_err(failure)?;
-        if response.status >= 400 {
-            return Err(refusal(request, &response));
+        if let Some((path, consequence)) = &request.consequence {
+            let found = fetch(args, &client, &Request::get(path), path).await?;
+            output::confirm(&output::escape_control(&consequence(&found.body)))?;
         }
+        let response = fetch(args, &client, request, &path).await?;
         let mut out = Output::new();
         match format.unwrap_or(Format::Text) {
             Format::Json => out.json(&response.body)?,
@@ -212,8 +207,35 @@ pub(super) fn run(
             }
             Format::Text => out.line(&text(&response.body))?,
         }
-        out.flush()
+        out.flush()?;
+        (request.check)(&response.body)
     }))
+}
+
+/// Returns the final response to a request, if it is a success.
+async fn fetch(args: &HttpArgs, client: &HttpClient, request: &Request, path: &str) -> Result<HttpResponse, Failure> {
+    let random = uuid::Uuid::now_v7().to_string();
+    let key = args.idempotency_key.as_deref().unwrap_or(&random);
+    let http_request = HttpRequest {
+        method: request.method,
+        path,
+        key: (request.method != "GET").then_some(key),
+        body: request.body.as_ref().map(|body| body.to_string().into()),
+        ..HttpRequest::default()
+    };
+    let failure = |error: RequestError| match error.effect {
+        Effect::NotSent => Error::Unreachable(error.into()).into(),
+        Effect::Unknown if request.method != "GET" => Error::UnknownOutcome(format!(
+            "{error}; to get the result, repeat the command with --idempotency-key {key}"
+        ))
+        .into(),
+        Effect::None | Effect::Unknown => Failure::refused(error),
+    };
+    let (response, _) = client.send(0, &http_request, args.timeout).await.map_err(failure)?;
+    if response.status >= 400 {
+        return Err(refusal(request, &response));
+    }
+    Ok(response)
 }
 
 /// The error for a response with a status of 400 or more.

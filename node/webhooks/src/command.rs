@@ -93,9 +93,10 @@ impl From<Command> for Request {
             Command::Pause { id } => state(id, "paused"),
             Command::Resume { id } => state(id, "active"),
             Command::Test { id } => Request::post("/_corduroy/webhooks").at(id).at("test"),
-            Command::Delete { id, yes } => Request::delete("/_corduroy/webhooks")
-                .at(id)
-                .confirm("this deletes the webhook with its secrets and its waiting deliveries", yes),
+            Command::Delete { id, yes } => Request::delete("/_corduroy/webhooks").at(id).confirm(
+                |found| format!("this deletes the webhook to {} and its waiting deliveries", found["url"]),
+                yes,
+            ),
         }
     }
 }

@@ -371,6 +371,12 @@ pub(crate) async fn change(request: Arc<HttpCall>) -> Result<Answer, Problem> {
 /// right to read its topics.
 pub(crate) async fn update(call: &Call, id: &str, change: pb::Change) -> Result<pb::Subscription, Problem> {
     let config = config(call);
+    if change.status.is_some() {
+        call.audit_object(if change.status() == Status::Active { "resume" } else { "pause" });
+    }
+    if change.secrets.is_some() {
+        call.audit_object("change secrets");
+    }
     if let Some(url) = &change.url {
         call.audit_object(&format!("to {}", without_query(url)));
         check_url(url, config)?;

@@ -242,6 +242,7 @@ async fn detect_dead_node_and_redrive_dead_letter(browser: &Browser, cluster: &m
     browser.wait_for("document.querySelector('pre')?.innerText.includes('Consider')").await;
     save_picture(browser, "dead-letter").await;
     browser.open(&format!("{node}/_corduroy/console/dead-letters")).await;
+    browser.wait_for("getComputedStyle(document.querySelector('[id^=letter-] a')).whiteSpace === 'nowrap'").await;
     browser.click("[id^=redrive-voucher-]").await;
     browser.wait_for("document.querySelector('.empty')").await;
     browser.open(&format!("{node}/_corduroy/console/vouchers?redeemed=false")).await;

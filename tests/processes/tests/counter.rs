@@ -122,10 +122,17 @@ fn routes_check_rights(terminal: &Terminal, writer: &str, reader: &str) {
 /// A node writes its refusals once a minute, and when it stops.
 fn refusal_is_audited(terminal: &Terminal) {
     assert!(terminal.run(0, "topics alter _audit --retain 90d --yes").starts_with("_audit "));
+    terminal.run(0, "access new eve --role reader --output eve.cred");
+    let port = terminal.up.base + 32;
+    terminal.run(1, &format!("access allow viewer admin --credentials eve.cred --admin 127.0.0.1:{port}"));
     kill_process(Pid::from_raw(terminal.up.pid(2).cast_signed()).unwrap(), Signal::TERM).unwrap();
     wait_until("the refusal in the audit log", || {
         let audit = terminal.run(0, "audit");
-        if audit.contains("POST /counters/visits") { Ok(()) } else { Err(audit) }
+        if audit.contains("POST /counters/visits") && audit.contains("Admin/ChangeAccess viewer") {
+            Ok(())
+        } else {
+            Err(audit)
+        }
     });
 }
 
@@ -142,6 +149,21 @@ fn dead_letter_is_released(terminal: &Terminal, writer: &str) {
     });
     let shown = terminal.json(&format!("dead-letters show {letter}"));
     assert_eq!(shown["input"], json!({ "kind": "command", "name": "Add", "data": { "amount": -5, "after": 0 } }));
+    for (line, error) in [
+        (format!("dead-letters redrive {letter}"), "1 failed again"),
+        ("dead-letters redrive --service counter".into(), "1 failed again"),
+        (format!("dead-letters discard {letter} --reason b"), r#"never process the input for key "visits""#),
+        (format!("dead-letters discard {letter} --reason b"), "it: 1. Nothing was changed: confirm with --yes"),
+        ("topics delete nope --yes".into(), "no topic named"),
+    ] {
+        let output = terminal.run(1, &line);
+        assert!(output.contains(error), "{line}: {output}");
+    }
+    wait_until("one record of each failure", || {
+        let audit = terminal.run(0, "audit --format json");
+        let failures = [r#""1 failed again""#, "delete topic nope"].map(|text| audit.matches(text).count());
+        if failures == [2, 1] { Ok(()) } else { Err(audit) }
+    });
     terminal.add(writer, r#"{"amount":6}"#);
     terminal.run(0, &format!("dead-letters redrive {letter}"));
     terminal.wait_for_value(writer, 2 + 6 - 5 + 4);

@@ -154,7 +154,7 @@ async fn orders_continue_without_vouchers_and_expired_events_can_be_redriven() {
     // A filter redrives the remaining one.
     let filter = json!({ "service": "voucher", "reason": "expired" });
     let all = client.ask(1, "POST", "/_corduroy/dead-letters/redrive", &[], Some(&filter)).await.unwrap();
-    assert_eq!((all.status, &all.body), (202, &json!({ "redriven": 1, "failed": 0 })), "{all:?}");
+    assert_eq!((all.status, &all.body), (202, &json!({ "redriven": 1, "queued": 0, "failed": 0 })), "{all:?}");
     wait_for_vouchers(&client, &ids[2].1, 1).await;
     assert_eq!(client.get(2, "/_corduroy/dead-letters").await.body, json!([]));
 }

@@ -69,7 +69,7 @@ async fn webhooks_deliver_events_and_inbox_receives_partner_orders() {
     let receiver = Receiver::start(&known).await;
     inbox::partner_events_earn_vouchers_or_become_dead_letters(&callers).await;
     failing_receiver_delays_no_other_consumer(&callers, &receiver).await;
-    undelivered_event_becomes_dead_letter_and_is_redriven(&callers, &receiver).await;
+    undelivered_event_becomes_dead_letter_and_is_redriven(&callers, &receiver, cluster.nodes[0].ports.http).await;
     webhooks_are_paused_changed_tested_and_deleted(&callers, &receiver).await;
     inbox_accepts_webhooks_in_order_update_format(&cluster, &callers).await;
     command_line_creates_and_deletes_webhooks(&cluster, &receiver).await;
@@ -142,7 +142,7 @@ async fn failing_receiver_delays_no_other_consumer(callers: &HttpClient, receive
 }
 
 /// A11 and A12, with shorter delays.
-async fn undelivered_event_becomes_dead_letter_and_is_redriven(callers: &HttpClient, receiver: &Receiver) {
+async fn undelivered_event_becomes_dead_letter_and_is_redriven(callers: &HttpClient, receiver: &Receiver, port: u16) {
     receiver.respond("/late", 500);
     let id = subscribe(callers, &receiver.url("/late"), json!({})).await;
     let order = deliver(callers).await;
@@ -167,7 +167,12 @@ async fn undelivered_event_becomes_dead_letter_and_is_redriven(callers: &HttpCli
 
     receiver.respond("/late", 200);
     let redrive = format!("/_corduroy/dead-letters/{}/redrive", letter["id"].as_str().unwrap());
-    assert_eq!(callers.post(0, &redrive).await.status, 202);
+    let first = callers.post(0, &redrive).await;
+    assert_eq!((first.status, first.body), (202, json!({ "redriven": 0, "queued": 1, "failed": 0 })));
+    let is_reading = |timer: &Value| timer["command"] == "read" && timer["inProgress"] == true;
+    callers.wait_for(0, "/_corduroy/timers", |timers| timers.as_array().unwrap().iter().any(is_reading)).await;
+    let (_, page) = crate::harness::http_get(port, "/_corduroy/console/timers").unwrap();
+    assert!(page.contains("<td>now</td><td>webhook") && page.contains("<code>read</code>"), "{page}");
     let second = callers.post(1, &redrive).await;
     assert_eq!((second.status, second.problem()), (409, "dead-letter-settled"));
     let got = receiver.wait_for("/late", 8).await;

@@ -41,6 +41,8 @@ pub struct AccessDenied {
     text: String,
     /// The rule that it lacks. `None`: this node cannot tell whether it still has it. Another one may.
     pub(crate) rule: Option<String>,
+    /// Its credentials are no longer valid, so no rule would help.
+    pub(crate) is_revoked: bool,
 }
 
 /// Checks the name of a new principal.
@@ -112,7 +114,7 @@ impl Principal {
     pub(crate) fn check_lease(&self) -> Result<(), AccessDenied> {
         match &self.source {
             Source::Grant(_, Some(lease)) if !lease.is_valid() => {
-                Err(AccessDenied { text: NotSignedIn::Unavailable.to_string(), rule: None })
+                Err(AccessDenied { text: NotSignedIn::Unavailable.to_string(), rule: None, is_revoked: false })
             }
             _ => Ok(()),
         }
@@ -180,7 +182,7 @@ impl Principal {
                 right.rule()
             )
         };
-        Err(AccessDenied { text, rule: Some(right.rule()) })
+        Err(AccessDenied { text, rule: Some(right.rule()), is_revoked: self.has_no_rights() })
     }
 
     /// Updates its rules to those that it has now. If its token was revoked, or its token or session has expired, it has

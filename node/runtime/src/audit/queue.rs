@@ -17,6 +17,8 @@ const QUEUE_LENGTH: usize = 1000;
 const QUEUE_TIMEOUT: Duration = Duration::from_secs(1);
 /// Maximum number of different sign-ins within a minute. Further ones are counted without their addresses.
 const MAX_REPEATED: usize = 1000;
+/// Repetitions of an action that are recorded with their details, in each minute.
+const MAX_DETAILED: u32 = 16;
 /// Different refusals that a principal may add at once, and in each further minute. Strangers count as one principal.
 /// The others are counted together, as [`FURTHER`], so that nobody fills the disks or hides the refusals of another.
 const REFUSAL_BURST: u32 = 100;
@@ -51,6 +53,8 @@ struct Counts {
     used: BTreeMap<String, u32>,
     /// Sign-ins and reads, with the number of their repetitions.
     repeated: BTreeMap<AuditEvent, AuditRecord>,
+    /// What each principal has used of [`MAX_DETAILED`], by action.
+    detailed: BTreeMap<(String, String), u32>,
     /// Actions that did not fit into the queue when they ended.
     overflow: Vec<AuditRecord>,
 }
@@ -102,10 +106,24 @@ impl AuditQueue {
             // One client can have very many addresses.
             event.address = None;
         }
-        repeated.entry(event.clone()).and_modify(|record| record.count += 1).or_insert_with(|| {
-            let record = AuditRecord::new(event, Outcome::Succeeded, "");
-            AuditRecord { count: actions.try_send(record.clone()).is_err().into(), ..record }
-        });
+        let record = AuditRecord::new(event.clone(), Outcome::Succeeded, "");
+        match repeated.get_mut(&event) {
+            // The first repetition has its own time.
+            Some(written) if written.count == 0 => *written = record,
+            Some(counted) => counted.count += 1,
+            None => {
+                let count = actions.try_send(record.clone()).is_err().into();
+                repeated.insert(event, AuditRecord { count, ..record });
+            }
+        }
+    }
+
+    /// As [`AuditQueue::record_repeated`], but the first ones of a minute have a `detailed` action. Not all do, because a
+    /// consumer may commit thousands of offsets.
+    pub(crate) fn record_detailed(&self, event: AuditEvent, detailed: String) {
+        let key = (event.principal.clone(), event.action.clone());
+        let used = *self.counts().detailed.entry(key).and_modify(|used| *used += 1).or_default();
+        self.record_repeated(if used < MAX_DETAILED { AuditEvent { action: detailed, ..event } } else { event });
     }
 
     /// Counts a refused request. Equal ones become one record per minute. `keeps_reason`: a client cannot make up such
@@ -146,7 +164,8 @@ impl AuditQueue {
 
     /// Removes and returns what is written once a minute.
     pub(crate) fn take_counted(&self) -> Vec<AuditRecord> {
-        let Counts { refusals, used, repeated, overflow } = &mut *self.counts();
+        let Counts { refusals, used, repeated, detailed, overflow } = &mut *self.counts();
+        detailed.clear();
         used.values_mut().for_each(|used| *used = used.saturating_sub(REFUSALS_PER_MINUTE));
         used.retain(|_, used| *used > 0);
         let counted = mem::take(refusals).into_values().chain(mem::take(repeated).into_values());
@@ -213,6 +232,18 @@ mod tests {
         assert_eq!(counted[0].outcome, Outcome::Succeeded);
         queue.record_repeated(event("sign in"));
         assert!(written.try_recv().is_ok() && queue.take_counted().is_empty(), "another minute, one sign-in");
+    }
+
+    #[test]
+    fn details_are_limited_and_repetition_has_its_own_time() {
+        let (queue, mut written) = AuditQueue::new(true);
+        (0..=MAX_DETAILED).for_each(|offset| queue.record_detailed(event("move"), format!("move to {offset}")));
+        std::thread::sleep(Duration::from_millis(1));
+        queue.record_detailed(event("move"), "move back".into());
+        let written: Vec<_> = std::iter::from_fn(|| written.try_recv().ok()).collect();
+        let (last, detailed) = written.split_last().expect("records");
+        assert_eq!((detailed.len(), &*detailed[1].action, &*last.action), (MAX_DETAILED as usize, "move to 1", "move"));
+        assert!(matches!(&queue.take_counted()[..], [record] if record.count == 1 && record.time != last.time));
     }
 
     #[tokio::test]

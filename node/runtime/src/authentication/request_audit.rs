@@ -2,6 +2,7 @@
 //!
 //! **Invariant**: a change that has begun gets a record, also if its handler is dropped.
 use crate::{
+    access::AccessDenied,
     audit::{AuditEvent, AuditRecord, Outcome},
     shared::Shared,
 };
@@ -76,12 +77,24 @@ impl RequestAudit {
         Ok(())
     }
 
-    /// Records that the sender lacks a rule. A stream can go on after that.
-    pub(crate) fn deny(&self, rule: &str) {
+    /// Records that the sender lacks a right to an object, or has lost it. A stream can go on after that.
+    pub(crate) fn refuse(&self, denied: &AccessDenied, object: &str) {
+        match &denied.rule {
+            Some(_) if denied.is_revoked => self.record_refusal(object, "its access was revoked or has expired", true),
+            Some(rule) => self.deny(rule, object),
+            None => {}
+        }
+    }
+
+    fn deny(&self, rule: &str, object: &str) {
+        let exists = |(_, name)| self.state().shared.opened().is_some_and(|log| log.topic(name).is_some());
+        self.record_refusal(object, &format!("needs {rule}"), rule.split_once(':').is_none_or(exists));
+    }
+
+    fn record_refusal(&self, object: &str, reason: &str, keeps_reason: bool) {
         let State { shared, event, stage } = &mut *self.state();
-        let exists = |(_, name)| shared.opened().is_some_and(|log| log.topic(name).is_some());
-        let is_real = rule.split_once(':').is_none_or(exists);
-        shared.audit().record_refusal(event.clone(), &format!("needs {rule}"), is_real);
+        let action = format!("{} {}", event.action, short(object)).trim_end().to_owned();
+        shared.audit().record_refusal(AuditEvent { action, ..event.clone() }, reason, keeps_reason);
         *stage = Stage::Recorded;
     }
 
@@ -89,7 +102,7 @@ impl RequestAudit {
     pub(crate) fn finish(&self, outcome: Outcome, reason: &str, rule: Option<&str>) {
         let is_open = self.state().stage != Stage::Recorded;
         match rule {
-            Some(rule) if is_open && outcome == Outcome::Refused => self.deny(short(rule)),
+            Some(rule) if is_open && outcome == Outcome::Refused => self.deny(short(rule), ""),
             _ => self.state().finish(outcome, reason),
         }
     }

@@ -11,6 +11,7 @@ struct Page {
 }
 
 #[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
 struct Timer {
     id: String,
     service: String,
@@ -18,6 +19,7 @@ struct Timer {
     name: String,
     error: Option<String>,
     due: RelativeTime,
+    in_progress: bool,
     command: String,
     data: serde_json::Value,
 }

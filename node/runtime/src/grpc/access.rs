@@ -28,8 +28,9 @@ use axum::{
     response::Response,
 };
 use corduroy_log::{Log, world::real::ClientConnection};
+use corduroy_tls::Token;
 use prost::Message as _;
-use std::{collections::HashMap, sync::Arc, time::Duration};
+use std::{collections::HashMap, fmt::Display, mem, sync::Arc, time::Duration};
 use tokio::time::timeout;
 use tonic::{Code, Status, service::Routes};
 use tonic_types::StatusExt as _;
@@ -117,12 +118,12 @@ pub(super) fn check(routes: Routes, shared: &Shared, others: Vec<(&'static str, 
 }
 
 async fn serve(shared: &Shared, methods: &MethodTable, request: Request, next: Next) -> Result<Response, Status> {
-    let (mut call, body) = request.into_parts();
+    let (mut call, mut body) = request.into_parts();
     let connection = call.extensions.get::<ClientConnection>().cloned().unwrap_or_default();
     let count = |call: &Parts| AnonymousRequest::begin(&connection, call).ok_or_else(anonymous::no_memory);
-    // The check may wait for the cluster map. Meanwhile the body is not read.
+    // The check may wait for the cluster map. Meanwhile the body is not read, except for the object of a refusal.
     let waiting = if connection.is_signed_in() { None } else { Some((count(&call)?, connection.charge_input())) };
-    let (caller, access) = identify(shared, methods, &call).await?;
+    let (caller, access) = identify(shared, methods, &call, &mut body).await?;
     drop(waiting);
     let body = authorize(&caller, access, call.uri.path().trim_start_matches('/'), body).await?;
     let Caller { principal, audit, .. } = caller;
@@ -155,7 +156,12 @@ fn record_outcome(audit: &RequestAudit, status: &Status) {
 }
 
 /// Returns the sender of a call, and what its method needs.
-async fn identify(shared: &Shared, methods: &MethodTable, call: &Parts) -> Result<(Caller, RouteAccess), Status> {
+async fn identify(
+    shared: &Shared,
+    methods: &MethodTable,
+    call: &Parts,
+    body: &mut Body,
+) -> Result<(Caller, RouteAccess), Status> {
     let method = call.uri.path().trim_start_matches('/');
     let Some(access) = methods.get(method) else {
         tracing::debug!(method, "refused: `Builder::grpc_access` has no entry for this method");
@@ -170,21 +176,28 @@ async fn identify(shared: &Shared, methods: &MethodTable, call: &Parts) -> Resul
     if access == Public {
         return Ok((caller_of(Principal::anyone()), access));
     }
-    let principal = authenticate_token(shared, bearer_token(&call.headers)).await;
-    let principal =
-        principal.and_then(|principal| anonymous::sign_in(&call.extensions, principal)).map_err(|error| {
-            let status = Failure::not_signed_in(error).into_status();
-            record_outcome(&caller_of(Principal::anyone()).audit, &status);
-            status
-        })?;
-    Ok((caller_of(principal), access))
+    let token = bearer_token(&call.headers);
+    let principal = authenticate_token(shared, token).await;
+    let status = match principal.and_then(|principal| anonymous::sign_in(&call.extensions, principal)) {
+        Ok(principal) => return Ok((caller_of(principal), access)),
+        Err(error) => Failure::not_signed_in(error).into_status(),
+    };
+    let audit = caller_of(Principal::anyone()).audit;
+    if status.code() == Code::Unauthenticated
+        && token.and_then(Token::parse).is_some()
+        && method.starts_with("corduroy.")
+    {
+        object_of(mem::take(body)).await.inspect(|object| audit.add_object(object));
+    }
+    record_outcome(&audit, &status);
+    Err(status)
 }
 
 /// Checks the rights that a method needs. Gives the body back unless the call is refused.
 async fn authorize(caller: &Caller, access: RouteAccess, method: &str, body: Body) -> Result<Body, Status> {
     let Needs(rights) = access else { return Ok(body) };
     for &right in rights {
-        if !caller.may(right) && access.is_for_operators() && method.starts_with("corduroy.") {
+        if !caller.may(right) && method.starts_with("corduroy.") {
             object_of(body).await.inspect(|object| caller.audit.add_object(object));
             // Never succeeds without the body, even if the right has come back meanwhile.
             return Err(caller.require(right).map_or_else(Status::from, |()| Status::unavailable("try again")));
@@ -197,7 +210,7 @@ async fn authorize(caller: &Caller, access: RouteAccess, method: &str, body: Bod
     Ok(body)
 }
 
-/// What a refused call concerns. Requests of operators have that name or number in their first field. A URL is left
+/// What a refused call concerns. Our own requests have that name or number in their first field. A URL is left
 /// out, because it may have a secret.
 async fn object_of(body: Body) -> Option<String> {
     let frame = timeout(OBJECT_TIMEOUT, to_bytes(body, MAX_REFUSED_BODY)).await.ok()?.ok()?;
@@ -247,8 +260,13 @@ impl Caller {
 
     /// Refuses a call whose sender lacks a right.
     pub(super) fn require(&self, right: Right<'_>) -> Result<(), Box<Failure>> {
+        self.require_for(right, "")
+    }
+
+    /// As [`Caller::require`]. The audit log gets the object of a refusal.
+    pub(super) fn require_for(&self, right: Right<'_>, object: impl Display) -> Result<(), Box<Failure>> {
         self.principal.require(right).map_err(|denied| {
-            self.audit.deny(&right.shortened().rule());
+            self.audit.refuse(&denied, &object.to_string());
             Box::new(Failure::not_allowed(&denied))
         })
     }
@@ -267,9 +285,11 @@ impl Caller {
         if self.principal.has_no_rights() { self.require(Right::Write("*")) } else { Ok(()) }
     }
 
-    /// Resolves when the sender does not have a right any more, with the status that ends its stream.
-    pub(super) async fn access_lost(&self, log: &Log, right: Right<'_>) -> Status {
-        Failure::not_allowed(&self.principal.access_lost(log, right).await).into_status()
+    /// Resolves when the sender may not read a topic any more, with the status that ends its stream.
+    pub(super) async fn access_lost(&self, log: &Log, topic: &str) -> Status {
+        let denied = self.principal.access_lost(log, Right::Read(topic)).await;
+        self.audit.refuse(&denied, topic);
+        Failure::not_allowed(&denied).into_status()
     }
 
     /// Names what an administrator is about to do. The audit log gets it with its outcome. If this fails, it must not be done.
@@ -291,6 +311,11 @@ impl Caller {
     /// Records that the action has failed, although its call succeeds.
     pub(super) fn record_failure(&self, reason: &str) {
         self.audit.finish(Outcome::Failed, reason, None);
+    }
+
+    /// See [`AuditQueue::record_detailed`](crate::audit::AuditQueue::record_detailed).
+    pub(super) fn record_detailed(&self, action: String, detailed: String) {
+        self.shared.audit().record_detailed(AuditEvent { action, ..self.audit.event() }, detailed);
     }
 
     /// Records something that has succeeded, and may be repeated often.

@@ -91,6 +91,16 @@ impl AdminApi {
         self.log()?.find_topic(name).map_err(|error| self.status(&error))
     }
 
+    /// Updates the cluster map if it lacks a topic. So "no such topic" is final, and the client asks no other node.
+    async fn refresh_topic(&self, name: &str) -> Result<(), Status> {
+        let log = self.log()?;
+        if matches!(log.find_topic(name), Err(LogError::UnknownTopic(_))) {
+            let updated = log.offsets(CLUSTER_TOPIC, 0, Consistency::Linearizable).await;
+            updated.map_err(|error| self.status(&error))?;
+        }
+        Ok(())
+    }
+
     /// Changes the settings that a request names.
     async fn alter(&self, caller: &Caller, request: v1::AlterTopicRequest) -> Result<Topic, Status> {
         let v1::AlterTopicRequest { name, replication, retention } = request;
@@ -105,6 +115,7 @@ impl AdminApi {
         if retention.is_some() && name != crate::audit::TOPIC {
             routing::check_cursors(&name).map_err(|error| self.status(&error))?;
         }
+        self.refresh_topic(&name).await?;
         let mut altered = Err(LogError::Invalid("nothing to change: set the replication or the retention".into()));
         if replication > 0 {
             altered = Ok(log.set_replication(&name, replication).await.map_err(|error| self.status(&error))?);
@@ -183,6 +194,7 @@ impl admin_server::Admin for AdminApi {
     ) -> Result<Response<v1::DeleteTopicResponse>, Status> {
         let (caller, v1::DeleteTopicRequest { name, force }) = Caller::split(&self.shared, request)?;
         caller.record_urgent(format!("delete topic {name}")).await?;
+        self.refresh_topic(&name).await?;
         if !self.shared.registry().is_service_topic(self.log()?, &name) {
             routing::check_writable(&self.shared, &name).map_err(|error| self.status(&error))?;
         } else if !force {

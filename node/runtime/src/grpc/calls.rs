@@ -38,7 +38,10 @@ impl GrpcCalls {
         let principal = principal(&extensions)?;
         let fresh =
             Freshness::of_headers(&headers, Freshness::Session).map_err(|problem| failure::from_problem(&problem))?;
-        Ok((Call::read(self.services.clone(), self.state.clone(), principal, &headers, fresh), asked))
+        Ok((
+            Call::read(self.services.clone(), self.state.clone(), principal, &headers, fresh).audited(&extensions),
+            asked,
+        ))
     }
 
     /// Starts a mutation. Returns its call and the request message. `method` distinguishes requests with equal

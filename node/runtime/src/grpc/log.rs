@@ -63,8 +63,10 @@ impl LogApi {
             let error = LogError::Stopped(format!("node {} is shutting down", self.shared.node()));
             return Err(self.status(&error));
         }
+        let object = &format!("{name} of {topic}/{partition}");
+        caller.require_for(Right::Read(topic), object)?;
         let partition = self.partition(caller, topic, partition)?;
-        caller.require(Right::Cursor(consumer_of(name)))?;
+        caller.require_for(Right::Cursor(consumer_of(name)), object)?;
         Ok(partition)
     }
 
@@ -85,7 +87,7 @@ impl LogApi {
 
     /// A partition that the sender of a request may read. Every method gets it here, except for appends.
     fn partition(&self, caller: &Caller, topic: &str, partition: u32) -> Result<Partition, Status> {
-        caller.require(Right::Read(topic))?;
+        caller.require_for(Right::Read(topic), topic)?;
         self.log()?.partition(topic, partition).map_err(|error| self.status(&error))
     }
 
@@ -103,9 +105,10 @@ fn consumer_of(cursor: &str) -> &str {
 }
 
 /// Records that a principal has changed a cursor by the right to change all of them.
-fn audit_cursor(caller: &Caller, verb: &str, partition: &Partition, name: &str) {
+fn audit_cursor(caller: &Caller, verb: &str, partition: &Partition, name: &str, detail: &str) {
     if !caller.name().is_empty() && consumer_of(name) != caller.name() && caller.may(Right::Cursor("*")) {
-        caller.record_repeated(format!("{verb} cursor {} of {}", consumer_of(name), partition.info().topic));
+        let action = format!("{verb} cursor {} of {}", consumer_of(name), partition.info().topic);
+        caller.record_detailed(action, format!("{verb} cursor {name} of {}{detail}", partition.name()));
     }
 }
 
@@ -135,7 +138,7 @@ pub(super) fn route_append(
         shared.backlog().suspend(&sender, PAUSE_PER_MIB * (bytes >> 20) as u32);
     }
     routing::check_writable(shared, &request.topic).map_err(failure)?;
-    caller.require(Right::Write(&request.topic))?;
+    caller.require_for(Right::Write(&request.topic), &request.topic)?;
     find_partition(shared, request, memory.ok_or_else(Failure::no_message_memory)?).map_err(failure)
 }
 
@@ -232,7 +235,7 @@ impl log_server::Log for LogApi {
         let partition = self.with_cursor(&caller, &topic, partition, &name)?;
         self.check_cursor_quota(&caller, &partition, &name).await?;
         let cursor = partition.commit_cursor(&name, offset, fence).await.map_err(|error| self.status(&error))?;
-        audit_cursor(&caller, "move", &partition, &name);
+        audit_cursor(&caller, "move", &partition, &name, &format!(" to offset {offset}"));
         Ok(Response::new(v1::CursorResponse { cursor: Some(cursor.to_wire(name)) }))
     }
 
@@ -244,7 +247,7 @@ impl log_server::Log for LogApi {
         let partition = self.with_cursor(&caller, &topic, partition, &name)?;
         self.check_cursor_quota(&caller, &partition, &name).await?;
         let cursor = partition.acquire_cursor(&name).await.map_err(|error| self.status(&error))?;
-        audit_cursor(&caller, "take over", &partition, &name);
+        audit_cursor(&caller, "take over", &partition, &name, "");
         Ok(Response::new(v1::CursorResponse { cursor: Some(cursor.to_wire(name)) }))
     }
 
@@ -254,8 +257,9 @@ impl log_server::Log for LogApi {
     ) -> Result<Response<v1::DeleteCursorResponse>, Status> {
         let (caller, v1::CursorRequest { topic, partition, name }) = self.split(request)?;
         let partition = self.with_cursor(&caller, &topic, partition, &name)?;
+        let old = partition.cursor(&name, Consistency::Linearizable).await.map_err(|error| self.status(&error))?;
         partition.delete_cursor(&name).await.map_err(|error| self.status(&error))?;
-        audit_cursor(&caller, "delete", &partition, &name);
+        audit_cursor(&caller, "delete", &partition, &name, if old.is_some() { "" } else { ", which did not exist" });
         Ok(Response::new(v1::DeleteCursorResponse {}))
     }
 
@@ -313,7 +317,7 @@ impl log_server::Log for LogApi {
     async fn metadata(&self, request: Request<v1::MetadataRequest>) -> Result<Response<v1::MetadataResponse>, Status> {
         let (log, (caller, v1::MetadataRequest { topic })) = (self.log()?, self.split(request)?);
         if !topic.is_empty() && !caller.may(Right::Write(&topic)) {
-            caller.require(Right::Read(&topic))?;
+            caller.require_for(Right::Read(&topic), &topic)?;
         }
         let partitions = if topic.is_empty() { Vec::new() } else { self.routes(log, &topic)? };
         let nodes = log.nodes().into_iter().map(|node| v1::Endpoint { id: node.id, grpc: node.grpc }).collect();

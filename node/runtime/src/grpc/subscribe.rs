@@ -7,7 +7,7 @@ use super::{
     message_memory::{Reservation, ResponseMemory},
     message_size,
 };
-use crate::{access::Right, shared::Shared};
+use crate::shared::Shared;
 use corduroy_log::{LogError, Partition, PlacedBatch, Record};
 use corduroy_proto::v1::{self, subscribe_request::Message};
 use futures::{
@@ -112,7 +112,7 @@ impl SubscriptionTask {
         let caller = self.caller.clone();
         let topic = self.partition.info().topic;
         let log = shared.log().map_err(|error| self.status(&error))?;
-        let access_lost = caller.access_lost(log, Right::Read(&topic));
+        let access_lost = caller.access_lost(log, &topic);
         tokio::pin!(stopping, access_lost);
         loop {
             tokio::select! {

@@ -11,6 +11,7 @@ use super::{
 };
 use crate::{
     access::{Principal, Right},
+    audit::Outcome,
     authentication::RequestAudit,
     client::{AggregateHistory, CommandAnswer, CommandError, CommandOptions, QueryResult, ReplayEnd, Services},
     service::{At, Contract, FoundPage, IndexKey, IndexQuery, Service, Storable as _, Ticket, partition_of},
@@ -109,6 +110,11 @@ impl Call {
     /// Tells the audit log what a [`Route`](super::Route) or a gRPC method changes, if its path does not: an id, a URL.
     pub fn audit_object(&self, object: &str) {
         self.audit.iter().for_each(|audit| audit.add_object(object));
+    }
+
+    /// Tells the audit log that a change has failed, although its response is no error.
+    pub(crate) fn audit_failure(&self, reason: &str) {
+        self.audit.iter().for_each(|audit| audit.finish(Outcome::Failed, reason, None));
     }
 
     fn progress(&self) -> MutexGuard<'_, Progress> {
@@ -264,7 +270,8 @@ impl Call {
     /// Resolves when the sender of the request loses a right. A stream that needs it ends then.
     pub async fn access_lost(&self, right: Right<'_>) {
         if let Ok(log) = self.services.log() {
-            self.principal.access_lost(log, right).await;
+            let denied = self.principal.access_lost(log, right).await;
+            self.audit.iter().for_each(|audit| audit.refuse(&denied, ""));
         }
     }
 

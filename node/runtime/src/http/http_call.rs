@@ -68,7 +68,7 @@ impl HttpCall {
         let call = if method.is_safe() {
             let freshness =
                 Freshness::read(last(&query, "consistency"), Freshness::of_headers(&headers, default_freshness)?)?;
-            Call::read(services, state, principal, &headers, freshness)
+            Call::read(services, state, principal, &headers, freshness).audited(&extensions)
         } else {
             let fingerprint = idempotency::fingerprint(method.as_str(), &path, &body);
             Call::mutation(services, state, principal, &headers, fingerprint)?.audited(&extensions)

@@ -119,9 +119,10 @@ pub fn html(text: &str) -> String {
     text.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;").replace('"', "&quot;").replace('\'', "&#39;")
 }
 
-/// Wraps routes with the rules for those of the node. `names`: its host names.
-pub(crate) fn with_node_rules(names: Arc<[String]>, routes: Router) -> Router {
-    let check_origin = move |request: Request, next: Next| origin::check_origin(names.clone(), request, next);
+/// Wraps routes with the rules for those of the node. `names`: its host names. `node`: for its audit log, once it has joined.
+pub(crate) fn with_node_rules(names: Arc<[String]>, node: Option<Shared>, routes: Router) -> Router {
+    let check_origin =
+        move |request: Request, next: Next| origin::check_origin(names.clone(), node.clone(), request, next);
     Router::new()
         .fallback_service(routes)
         .layer(middleware::from_fn(access::offer_sign_in))

@@ -6,7 +6,7 @@
 //!   that name resolve to 127.0.0.1 after a browser has loaded a page from there (DNS rebinding), and the browser would
 //!   take this node for the same site. IP addresses and `localhost` cannot be abused like that.
 use super::problem::Problem;
-use crate::config::NodeConfig;
+use crate::{audit::Outcome, authentication::RequestAudit, config::NodeConfig, shared::Shared};
 use axum::{
     extract::Request,
     http::{HeaderMap, HeaderName, header, uri::Authority},
@@ -25,7 +25,7 @@ pub(crate) fn names(config: &NodeConfig) -> Arc<[String]> {
 }
 
 /// Checks a request for a route of the node, before it is routed.
-pub(crate) async fn check_origin(names: Arc<[String]>, request: Request, next: Next) -> Response {
+pub(crate) async fn check_origin(names: Arc<[String]>, node: Option<Shared>, request: Request, next: Next) -> Response {
     let is_harmless = request.method().is_safe() && !request.headers().contains_key(header::UPGRADE);
     let problem = match check_host(&names, &request) {
         Err(problem) => problem,
@@ -35,7 +35,12 @@ pub(crate) async fn check_origin(names: Arc<[String]>, request: Request, next: N
             format!("a page of another origin sent {} {}", request.method(), request.uri().path()),
         ),
     };
-    problem.with_request(request.uri().path(), None).into_response()
+    let (parts, _) = request.into_parts();
+    if let Some(node) = node {
+        let audit = RequestAudit::new(&node, &parts, "", &format!("{} {}", parts.method, parts.uri.path()));
+        audit.finish(Outcome::Refused, problem.detail(), None);
+    }
+    problem.with_request(parts.uri.path(), None).into_response()
 }
 
 /// Refuses a request for a host name that is not among these.

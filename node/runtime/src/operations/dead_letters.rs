@@ -258,48 +258,71 @@ pub(crate) async fn one(request: Arc<HttpCall>) -> Result<Answer, Problem> {
 }
 
 pub(crate) async fn redrive(request: Arc<HttpCall>) -> Result<Answer, Problem> {
-    retry(&request.call, request.param("id")).await?;
-    Ok(Answer::accepted_empty(&format!("/_corduroy/dead-letters/{}", request.param("id"))))
+    let id = request.param("id");
+    Ok(Answer::json(&retry(&request.call, id).await?).accepted_at(&format!("/_corduroy/dead-letters/{id}")))
 }
 
-/// Retries a dead letter. Returns whether that succeeded. Otherwise it stays a dead letter, with one more attempt.
-pub(crate) async fn retry(call: &Call, id: &str) -> Result<bool, Problem> {
+/// Retries a dead letter. If that fails, it stays a dead letter, with one more attempt.
+pub(crate) async fn retry(call: &Call, id: &str) -> Result<RedriveResult, Problem> {
     let (at, letter) = locate(call, id)?;
-    retry_at(call, &at, letter).await
+    let found = call.query_partition(&at, query_call::What::Letter(letter)).await?;
+    let mut result = RedriveResult::default();
+    result.retry(call, &at, letter, found.letters.first().map_or("", |letter| &letter.reason)).await?;
+    Ok(result.audited(call))
 }
 
-async fn retry_at(call: &Call, at: &ServicePartition<'_>, letter: u64) -> Result<bool, Problem> {
-    let id = idempotency::derived(call.command_id("dead-letters"), &id_of(at, letter));
-    match call.redrive(id, at, letter).await {
-        Ok(_) => Ok(true),
-        Err(CommandError::Refused(refusal)) if refusal.value.name() == "fault" => Ok(false),
-        Err(error) => Err(Problem::of_command(&error, &at.to_string())),
-    }
-}
-
-/// Result of retrying several dead letters.
+/// Result of retrying dead letters.
 #[derive(Debug, Default, Serialize, JsonSchema)]
 pub(crate) struct RedriveResult {
-    /// Number of retries that succeeded.
+    /// Number of inputs that were processed.
     pub redriven: u64,
+    /// Number of effects and webhook calls that were queued again. One that fails becomes a new dead letter.
+    pub queued: u64,
     /// Number of retries that failed. These stay dead letters.
     pub failed: u64,
+}
+
+impl RedriveResult {
+    /// Retries a dead letter that has this reason, and counts the result.
+    async fn retry(
+        &mut self,
+        call: &Call,
+        at: &ServicePartition<'_>,
+        letter: u64,
+        reason: &str,
+    ) -> Result<(), Problem> {
+        let id = idempotency::derived(call.command_id("dead-letters"), &id_of(at, letter));
+        match call.redrive(id, at, letter).await {
+            // Webhooks also queue their `expired` calls.
+            Ok(_) if reason == "undeliverable" || at.service == "webhook" => self.queued += 1,
+            Ok(_) => self.redriven += 1,
+            Err(CommandError::Refused(refusal)) if refusal.value.name() == "fault" => self.failed += 1,
+            Err(error) => return Err(Problem::of_command(&error, &at.to_string())),
+        }
+        Ok(())
+    }
+
+    fn audited(self, call: &Call) -> Self {
+        call.audit_object(&format!("({} redriven, {} queued)", self.redriven, self.queued));
+        if self.failed > 0 {
+            call.audit_failure(&format!("{} failed again", self.failed));
+        }
+        self
+    }
 }
 
 /// Retries all dead letters that match a filter, one after the other.
 pub(crate) async fn retry_all(call: &Call, filter: &Filter) -> Result<RedriveResult, Problem> {
     [&filter.service, &filter.reason, &filter.key].into_iter().flatten().for_each(|text| call.audit_object(text));
-    let mut outcome = RedriveResult::default();
+    let mut result = RedriveResult::default();
     for letter in find_all(call, filter).await? {
-        match retry_at(call, &letter.place(), letter.number).await {
-            Ok(true) => outcome.redriven += 1,
-            Ok(false) => outcome.failed += 1,
+        match result.retry(call, &letter.place(), letter.number, &letter.reason).await {
             // Another request has retried or discarded it in the meantime.
             Err(problem) if problem.is("dead-letter-settled") => {}
-            Err(problem) => return Err(problem),
+            other => other?,
         }
     }
-    Ok(outcome)
+    Ok(result.audited(call))
 }
 
 pub(crate) async fn redrive_all(request: Arc<HttpCall>) -> Result<Answer, Problem> {

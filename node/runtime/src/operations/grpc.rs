@@ -49,10 +49,7 @@ impl Operators for GrpcCalls {
         request: Request<pb::RedriveDeadLetterRequest>,
     ) -> RpcReply<pb::RedriveDeadLettersResponse> {
         let (call, asked) = self.change("RedriveDeadLetter", request)?;
-        let redrive = async {
-            let succeeded = letters::retry(&call, &asked.letter_id).await?;
-            Ok(pb::RedriveDeadLettersResponse { redriven: succeeded.into(), failed: (!succeeded).into() })
-        };
+        let redrive = async { letters::retry(&call, &asked.letter_id).await.map(counts) };
         reply(&call, redrive).await
     }
 
@@ -61,10 +58,7 @@ impl Operators for GrpcCalls {
         request: Request<pb::RedriveDeadLettersRequest>,
     ) -> RpcReply<pb::RedriveDeadLettersResponse> {
         let (call, asked) = self.change("RedriveDeadLetters", request)?;
-        let redrive = async {
-            let RedriveResult { redriven, failed } = letters::retry_all(&call, &filter(asked.filter)).await?;
-            Ok(pb::RedriveDeadLettersResponse { redriven, failed })
-        };
+        let redrive = async { letters::retry_all(&call, &filter(asked.filter)).await.map(counts) };
         reply(&call, redrive).await
     }
 
@@ -124,6 +118,10 @@ impl Operators for GrpcCalls {
         };
         reply(&call, inspect).await
     }
+}
+
+fn counts(RedriveResult { redriven, queued, failed }: RedriveResult) -> pb::RedriveDeadLettersResponse {
+    pb::RedriveDeadLettersResponse { redriven: redriven + queued, failed }
 }
 
 fn filter(asked: Option<pb::DeadLetterFilter>) -> Filter {

@@ -52,7 +52,7 @@ pub(crate) fn routes() -> Vec<Route> {
             .refuses(&["unknown-dead-letter"]),
         post("/_corduroy/dead-letters/{id}/redrive", "Retry a dead letter", OPERATE, letters::redrive)
             .grpc("Operators/RedriveDeadLetter")
-            .response(StatusCode::ACCEPTED, "retried; if it failed again it is still in the list")
+            .json::<letters::RedriveResult>(StatusCode::ACCEPTED, "retried; if it failed again it is still in the list")
             .refuses(&["unknown-dead-letter", "dead-letter-settled"]),
         post(
             "/_corduroy/dead-letters/{id}/discard",

@@ -24,6 +24,8 @@ pub(crate) struct Timer {
     #[serde(serialize_with = "crate::http::time::serialize")]
     #[schemars(with = "String")]
     pub due: u64,
+    /// It is an effect that runs now, or waits for its turn.
+    pub in_progress: bool,
     /// Name of the command that it sends to its service, or of the effect.
     pub command: String,
     /// The fields of the command.
@@ -59,10 +61,12 @@ pub(crate) async fn earliest(
             Some(effect) => Content::of_effect(&effect.name, &timer.command),
             None => call.services().decoder(at.service).command(&timer.command),
         };
+        let in_progress = timer.effect.is_some() && timer.due <= call.now();
         Timer {
             id: format!("{}-{}-t{}", at.service, at.partition, timer.id),
             service: at.service.to_owned(),
-            name: name_of(&timer),
+            name: name_of(&timer) + if in_progress { ", in progress" } else { "" },
+            in_progress,
             error: timer.effect.map(|effect| effect.error).filter(|error| !error.is_empty()),
             due: timer.due,
             command: command.name,

@@ -218,7 +218,7 @@ impl Site {
         let routes = node_routes(gateway, paths.has_index).merge(table).merge(console);
         let routes =
             routes.layer(middleware::from_fn(record)).layer(audit).layer(middleware::map_request(authenticate));
-        let routes = with_node_rules(origin::names(shared.config()), routes);
+        let routes = with_node_rules(origin::names(shared.config()), Some(shared.clone()), routes);
         Ok((dispatch(shared.node(), self.aliases, routes, own), state))
     }
 }

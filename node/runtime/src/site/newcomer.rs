@@ -26,7 +26,7 @@ pub(crate) fn serve_newcomer(
         async move { (StatusCode::SERVICE_UNAVAILABLE, format!("[-] joining the cluster: {reason}\nnot ready\n")) }
     };
     let routes = Router::new().route("/livez", get(health::live)).route(LIVENESS, get(health::liveness));
-    let routes = with_node_rules(origin::names(config), routes.fallback(unready));
+    let routes = with_node_rules(origin::names(config), None, routes.fallback(unready));
     let app = dispatch(config.log.node, site.aliases.clone(), routes, None);
     let listener = ClientListener::with_limits(
         listener,

@@ -58,6 +58,9 @@ pub(crate) enum Command {
     Delete {
         /// Campaign id, as printed by `list`.
         campaign: u64,
+        /// Do not ask.
+        #[arg(long)]
+        yes: bool,
     },
 }
 
@@ -78,7 +81,9 @@ impl From<Command> for Request {
             }
             Command::Show { campaign } => Request::get("/campaign-events").at(campaign),
             Command::Events { campaign } => Request::get("/campaign-events").at(campaign).at("events"),
-            Command::Delete { campaign } => Request::delete("/campaign-events").at(campaign),
+            Command::Delete { campaign, yes } => Request::delete("/campaign-events")
+                .at(campaign)
+                .confirm(|found| format!("this deletes the campaign {} and all of its events", found["name"]), yes),
         }
     }
 }

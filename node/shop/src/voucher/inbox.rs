@@ -15,6 +15,9 @@ use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 use std::sync::Arc;
 
+/// Bytes of an invalid message that its dead letter keeps.
+const MAX_KEPT_BODY: usize = 16 << 10;
+
 /// A message. Missing fields are accepted here: the voucher service refuses them, which leaves a dead letter.
 #[derive(Debug, Deserialize, JsonSchema)]
 pub(crate) struct Message {
@@ -68,7 +71,11 @@ pub(crate) async fn order_events(request: Arc<HttpCall>, config: Arc<ShopConfig>
     // A signed message has an id. Sent again with the same id, it takes effect once.
     let id = request.header(signature::ID).unwrap_or_default().to_owned();
     request.call.set_default_key(&id)?;
-    let message = pb::Receive { issuer: issuer.to_owned(), ..request.json::<Message>()?.parse()? };
+    let mut message = pb::Receive { issuer: issuer.to_owned(), ..request.json::<Message>()?.parse()? };
+    if facts_of_message(&message).is_err() {
+        let body = String::from_utf8_lossy(request.body());
+        message.body = body[..body.floor_char_boundary(MAX_KEPT_BODY)].to_owned();
+    }
     // Different issuers may use the same id.
     let id_here = format!("{issuer}/{id}");
     let strategies = &config.settings.voucher_strategies;

@@ -307,7 +307,6 @@ fn destructive_changes_ask(up: &Up) {
         ("topics alter orders --retain 9d,2MB", "Those beyond the newest 1.0 MB"),
         ("topics alter orders --replication 1", "loses 2 of its 3 replicas"),
         ("cursors delete orders/0 mailer", "loses its offset 0"),
-        ("dead-letters discard a-0-1 --reason b", "never process"),
         ("members remove 3 --force", "only node 3 has"),
     ] {
         let refusal = up.refused(1, &words(line));
@@ -348,5 +347,6 @@ fn cursors_are_set_listed_and_deleted() {
     assert!(up.refused(2, &["cursors", "set", "orders", "mailer", "1"]).contains("one partition"));
     assert_eq!(up.refused(1, &["cursors", "list", "nope"]), "error: no topic named \"nope\"\n");
     assert_eq!(up.ok(&["cursors", "delete", "orders/1", "mailer", "--yes"]), "deleted mailer\n");
+    assert!(up.refused(1, &["cursors", "delete", "orders/1", "mailer", "--yes"]).contains("no cursor named"));
     assert_eq!(up.ok(&["cursors", "list", "orders"]), "no cursors yet\n");
 }

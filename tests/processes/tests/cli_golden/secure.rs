@@ -29,6 +29,9 @@ fn secured_cluster_wants_credentials_that_can_be_limited_and_revoked() {
     assert!(failure.contains("billing may not"), "{failure}");
 
     up.refused(2, &[&new[..], &["--output", billing]].concat());
+    let missing = format!("{billing}.d/new");
+    let renew = ["access", "renew", "billing", "--overlap", "0s", "--output", &missing, "--credentials", me];
+    assert!(up.refused(1, &renew).contains("Nothing was changed"));
     up.ok(&["read", "orders", "--credentials", billing]);
     up.ok(&["access", "renew", "billing", "--overlap", "0s", "--output", billing, "--credentials", me]);
     up.ok(&["read", "orders", "--credentials", billing]);

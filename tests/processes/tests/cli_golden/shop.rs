@@ -24,7 +24,7 @@ fn shop_commands_create_pay_and_deliver_orders() {
     });
     assert!(vouchers.lines().all(|line| line.len() <= 160), "{vouchers}");
     assert!(up.ok(&["topics", "describe", "order"]).contains("copies of its state"));
-    assert!(up.refused(1, &["webhook", "delete", "1"]).contains("confirm with --yes"));
+    deletions_look_up_their_object_and_ask(&up);
 
     // A repeated idempotency key returns the same user.
     let user = up.json(&["payment", "create-user", "--idempotency-key", "a-user", "--format", "json"]);
@@ -84,6 +84,19 @@ fn shop_commands_create_pay_and_deliver_orders() {
     let found = up.command(&["stock", "show", item, "--timeout", "9s"]).output().expect("it runs");
     kill_process(pid(up.pid(1)), Signal::CONT).expect("it runs");
     assert!(found.status.success(), "{}", String::from_utf8_lossy(&found.stderr));
+}
+
+fn deletions_look_up_their_object_and_ask(up: &Up) {
+    let hook = up.json(&["webhook", "create", "http://127.0.0.1:9/a", "--topic", "order", "--format", "json"]);
+    up.ok(&["campaign", "create", "Sale", "2096-11-27T00:00:00Z", "2096-11-30T00:00:00Z"]);
+    for (line, object) in
+        [(["webhook", "delete", hook["id"].as_str().expect("an id")], ":9/a"), (["campaign", "delete", "0"], "Sale")]
+    {
+        let refusal = up.refused(1, &line);
+        assert!(refusal.contains(object) && refusal.contains("confirm with --yes"), "{refusal}");
+        assert_eq!([up.answer(&line, ""), up.answer(&line, "y")], [Some(1), Some(0)], "{line:?}");
+    }
+    assert!(up.refused(1, &["dead-letters", "discard", "order-0-1", "--reason", "b"]).contains("does not exist"));
 }
 
 /// Deleting such a topic by mistake would delete all accounts.

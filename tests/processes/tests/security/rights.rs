@@ -80,6 +80,7 @@ async fn renewal_has_no_gap_and_keeps_idempotency_keys(cluster: &Cluster) {
     admin.revoke_access("till").await.unwrap();
     assert_eq!(create_user(&grant(cluster, "till", "writer").await).await.problem(), "idempotency-mismatch");
     ask(cluster, &third, "POST /_corduroy/sign-in/codes", None).await;
+    Admin::with_credentials(third, TEST_TIMEOUT).unwrap().delete_topic("loot").await.unwrap_err();
 }
 
 async fn every_stream_ends_with_every_loss_of_its_right(cluster: &Cluster) {
@@ -141,6 +142,13 @@ async fn audit_log_has_outcomes_and_objects(cluster: &mut Cluster) {
     );
     let clerk = grant(cluster, "clerk", "read:order read:account write:order write:account").await;
     assert_eq!(ask(cluster, &clerk, "POST /vouchers/A/redeem", None).await.problem(), "not-allowed");
+    for state in ["paused", "active"] {
+        ask(cluster, &otto, &format!("PATCH /_corduroy/webhooks/{state}"), Some(json!({ "state": state }))).await;
+    }
+    let foreign = [("sec-fetch-site", "cross-site")];
+    HttpClient::of(cluster).ask(0, "POST", "/_corduroy/webhooks", &foreign, None).await.unwrap();
+    Client::builder().credentials(clerk).connect().await.unwrap().topology("clicks").await.unwrap_err();
+    cluster.client().await.delete_cursor("clicks", 0, "nobody").await.unwrap();
     let refused = Admin::with_credentials(otto, TEST_TIMEOUT).unwrap();
     let rules = ["admin".to_owned()];
     let calls = [
@@ -166,7 +174,17 @@ async fn audit_log_has_outcomes_and_objects(cluster: &mut Cluster) {
         "cluster-key Succeeded back up topic _cluster",
         "cluster-key Succeeded renew access till",
         "cluster-key Succeeded join as node 2 at 127.0.0.1",
-        "bill Refused corduroy.v1.Log/DeleteCursor: needs cursor:billing",
+        "bill Refused corduroy.v1.Log/DeleteCursor billing/mail of clicks/0: needs cursor:billing",
+        "clerk Refused corduroy.v1.Log/Metadata clicks: needs read:clicks",
+        "olga Succeeded move cursor billing/mail of clicks/0 to offset 0",
+        "cluster-key Succeeded delete cursor nobody of clicks/0, which did not exist",
+        "revoked Refused corduroy.v1.Log/AppendStream: its access was revoked",
+        "revoked Refused corduroy.v1.Log/Subscribe clicks: its access was revoked",
+        "revoked Refused GET /_corduroy/streams/clicks: its access was revoked",
+        " Refused corduroy.v1.Admin/DeleteTopic loot: the token is not valid",
+        " Refused POST /_corduroy/webhooks: a page of another origin",
+        "otto Failed PATCH /_corduroy/webhooks/paused pause",
+        "otto Failed PATCH /_corduroy/webhooks/active resume",
         "olga Succeeded take over cursor billing of clicks",
         " Refused POST /_corduroy/sign-in/codes",
         "otto Refused POST /_corduroy/webhooks payment to https://hooks.example/a: needs read:payment",

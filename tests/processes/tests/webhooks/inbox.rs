@@ -50,6 +50,7 @@ pub async fn partner_events_earn_vouchers_or_become_dead_letters(callers: &HttpC
         let shown = callers.wait_for(0, &format!("/_corduroy/dead-letters/{letter}"), |_| true).await;
         assert_eq!((&shown["reason"], &shown["input"]["name"]), (&json!("invalid"), &json!("Receive")), "{shown}");
         assert!(shown["error"].as_str().unwrap().starts_with(path), "{shown}");
+        assert_eq!(shown["input"]["data"]["body"], json!(message.to_string()));
     }
     assert_eq!(callers.get(0, "/vouchers?order=theirs").await.body, json!([]));
 
