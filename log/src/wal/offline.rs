@@ -4,6 +4,7 @@ use super::{
     frame::LogHash,
     identity::{self, Identity},
     index::TableCache,
+    manifest::Manifest,
     memory::{HotBudget, State},
     read::Reader,
     recover::{self, Depth, RecoveredWal},
@@ -26,6 +27,7 @@ pub struct OfflineWal<D: Disk> {
     tables: TableCache,
     partitions: BTreeMap<PartitionId, State>,
     peers: Vec<super::PeerIdentity>,
+    manifest: Manifest,
     lost: Option<LostFrames>,
     unreadable: BTreeMap<PartitionId, String>,
     _lock: D::Lock,
@@ -81,12 +83,22 @@ fn open<D: Disk>(disk: &D, dir: &Path, depth: Depth) -> Result<OfflineWal<D>, Op
     let segments = Segments::new(disk.clone(), dir);
     let tables = TableCache::new(0);
     let files = Files { segments: &segments, tables: &tables, cluster: identity.cluster, node: identity.node };
-    let RecoveredWal { replay, lost, unreadable, .. } = recover::recover(files, depth)?;
+    let RecoveredWal { replay, manifest, lost, unreadable, .. } = recover::recover(files, depth)?;
     let peers = replay.peers.into_values().collect();
     let hot = HotBudget::new(0, 0);
     let state = |(id, durable)| (id, State::new(durable, hot.clone()));
     let partitions = replay.partitions.into_iter().map(state).collect();
-    Ok(OfflineWal { identity, segments, tables, partitions, peers, lost, unreadable, _lock: lock })
+    Ok(OfflineWal {
+        identity,
+        segments,
+        tables,
+        partitions,
+        peers,
+        manifest: manifest.get().clone(),
+        lost,
+        unreadable,
+        _lock: lock,
+    })
 }
 
 impl<D: Disk> OfflineWal<D> {
@@ -130,15 +142,22 @@ impl<D: Disk> OfflineWal<D> {
 
     /// Reads entries as [`PartitionLog::entries`](super::PartitionLog::entries) does. An unknown partition has none.
     /// Fails only if the first one cannot be read.
-    pub fn entries(&self, partition: PartitionId, range: Range<u64>, max_bytes: u64) -> io::Result<Vec<WalEntry>> {
+    pub fn entries(&self, partition: PartitionId, mut range: Range<u64>, max_bytes: u64) -> io::Result<Vec<WalEntry>> {
         let Some(state) = self.partitions.get(&partition) else { return Ok(Vec::new()) };
+        let first = range.start.max(state.log().first());
         if let Some(why) = self.unreadable.get(&partition) {
-            return Err(io::Error::new(io::ErrorKind::InvalidData, why.clone()));
+            let index = &state.durable().index;
+            // A deleted segment may have replaced it by an entry that is lost.
+            let is_doubtful =
+                index.segment_of(first).is_some_and(|segment| self.manifest.next_deleted(segment).is_some());
+            if is_doubtful || index.get(first).and(state.log().log_id(first)).is_none() {
+                return Err(io::Error::new(io::ErrorKind::InvalidData, why.clone()));
+            }
+            range.end = range.end.min(first + 1);
         }
         let OfflineWal { identity: Identity { cluster, node, .. }, segments, tables, .. } = self;
         let reader = Reader { files: Files { segments, tables, cluster: *cluster, node: *node }, partition };
         let read = |range| reader.entries(state.locate(range, max_bytes), max_bytes);
-        let first = range.start.max(state.log().first());
         read(range).or_else(|_| read(first..first + 1))
     }
 }

@@ -35,6 +35,10 @@ pub struct HttpResponse {
 }
 
 impl HttpResponse {
+    fn lacks_route(&self, path: &str) -> bool {
+        self.status == 404 && self.problem() == "not-found" && self.body["id"].as_str() == path.split('?').next()
+    }
+
     /// Name of the problem, such as `no-quorum`. Empty if the body is not a problem.
     pub fn problem(&self) -> &str {
         match self.body["type"].as_str().and_then(|kind| kind.rsplit('/').next()).unwrap_or_default() {
@@ -284,6 +288,7 @@ impl HttpClient {
         let round = self.nodes.len() as u32;
         let why = format!("a timeout of {time_limit:?} is too short");
         let mut error = RequestError { effect: Effect::NotSent, is_answer: false, why };
+        let mut without_route = 0;
         for attempt in 0.. {
             let left = time_limit.saturating_sub(began.elapsed());
             if left.is_zero() || (attempt == round && error.effect == Effect::NotSent) {
@@ -291,6 +296,14 @@ impl HttpClient {
             }
             let node = first + attempt as usize;
             let last = match self.send_once(node, request, left.min(time_limit / round)).await {
+                // The node may run another program.
+                Ok(response) if response.lacks_route(request.path) => {
+                    without_route += 1;
+                    if without_route == round {
+                        return Ok((response, attempt));
+                    }
+                    continue;
+                }
                 Ok(response) => match effect_to_retry(response.status, error.effect) {
                     Some(effect) => {
                         let status = response.status.to_string();
@@ -301,6 +314,7 @@ impl HttpClient {
                 },
                 Err(error) => error,
             };
+            without_route = 0;
             tracing::debug!(path = request.path, error = %last, "retrying the request");
             error = last.after(error);
             tokio::time::sleep(Duration::from_millis(5 * u64::from(attempt.min(10) + 1))).await;
@@ -351,7 +365,10 @@ fn root_cause(error: &dyn Error) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use corduroy_node::axum::{self, Router, http::StatusCode};
+    use corduroy_node::{
+        axum::{self, Router, http::StatusCode},
+        http::Problem,
+    };
     use corduroy_tls::{Addresses, ClusterKey, NodeTls};
     use tokio::{
         io::{AsyncReadExt as _, AsyncWriteExt as _},
@@ -398,6 +415,23 @@ mod tests {
         let failure = error_of("127.0.0.1:1").await;
         for error in [answer.clone().after(failure.clone()), failure.after(answer)] {
             assert_eq!(error.to_string(), format!("{node}: no majority"));
+        }
+    }
+
+    #[tokio::test]
+    async fn node_without_the_route_is_skipped() {
+        let mut nodes = Vec::new();
+        for route in ["/a", "/b"] {
+            let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
+            nodes.push(listener.local_addr().expect("bound").to_string());
+            let missing = async |uri: axum::http::Uri| Problem::new("not-found", "no route").with("id", uri.path());
+            let routes = Router::new().route(route, axum::routing::get(async || "1")).fallback(missing);
+            drop(tokio::spawn(async move { axum::serve(listener, routes).await }));
+        }
+        let client = HttpClient::new(nodes);
+        for (path, status) in [("/a", 200), ("/b?x=1", 200), ("/c", 404)] {
+            let sent = client.send(0, &HttpRequest::get(path), Duration::from_secs(60)).await;
+            assert_eq!(sent.expect("a final response").0.status, status, "{path}");
         }
     }
 

@@ -348,6 +348,16 @@ impl<W: World> Registry<W> {
         self.config.replication.unwrap_or(REPLICATION.min(listed).min(members))
     }
 
+    /// Number of replicas that no node has, although their topics or this node's services ask for them.
+    pub(crate) fn unplaced_replicas(&self, log: &Log<W>) -> u32 {
+        let lacking = log.topics().into_iter().flat_map(|topic| {
+            let is_own = self.enabled_services().any(|name| name == topic.name);
+            let asked = self.config.replication.filter(|_| is_own).unwrap_or(0).max(topic.replication);
+            topic.partitions.into_iter().map(move |replicas| asked.saturating_sub(replicas.len() as u32))
+        });
+        lacking.sum()
+    }
+
     /// For a service without a topic: the explanation, if some nodes run it, but too few.
     pub(crate) fn describe_shortage(&self, service: &str) -> Option<String> {
         let log = self.log().ok()?;

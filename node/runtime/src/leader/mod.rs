@@ -33,7 +33,7 @@ use crate::{
     service::{Place, Service, Ticket},
 };
 use corduroy_log::{
-    CommandWriter, Log, LogError, Partition, PartitionId, Retention, Term, Timestamp, WriteOutcome,
+    CommandWriter, Log, LogError, Partition, PartitionId, Retention, Term, Timestamp, Topic, WriteOutcome,
     world::{InstantOf, Rng, World},
 };
 use corduroy_proto::{
@@ -195,6 +195,7 @@ async fn lead_term<W: World, S: Service>(
         commands: VecDeque::new(),
         in_flight: VecDeque::new(),
         appends_refused: None,
+        shortage: None,
         is_paused: false,
         holds_retention: false,
         checked_at: now,
@@ -313,6 +314,8 @@ struct Leader<'a, W: World, S: Service> {
     in_flight: InFlight,
     /// Set while the disks are full, or no majority takes entries. Commands are refused then.
     appends_refused: Option<LogError>,
+    /// Why commands are refused although the log would take them: too few nodes run the service.
+    shortage: Option<String>,
     /// Events and timers wait, too, unless reading the events frees the disks.
     is_paused: bool,
     /// Whether a source has a retention, which waits for this partition.
@@ -334,13 +337,12 @@ impl<W: World, S: Service> Leader<'_, W, S> {
     /// its timers.
     fn refresh_topics(&mut self, executor: &mut Executor<S>) {
         let topics = self.log.topics();
+        let own = topics.iter().find(|topic| topic.name == S::NAME);
+        self.shortage = own.and_then(|topic| find_shortage(self.log, topic));
         executor.builds = self.replica.builds();
         executor.place = Place {
             partition: self.replica.partition,
-            partitions: topics
-                .iter()
-                .find(|topic| topic.name == S::NAME)
-                .map_or(1, |topic| topic.partitions.len() as u32),
+            partitions: own.map_or(1, |topic| topic.partitions.len() as u32),
             peers: topics.iter().map(|topic| (topic.name.clone(), topic.partitions.len() as u32)).collect(),
             event_format: Some(executor.builds.all.event_format()),
         };
@@ -533,8 +535,9 @@ impl<W: World, S: Service> Leader<'_, W, S> {
         }
         match self.replica.check_command(id, cause.fingerprint, executor.fingerprint(&id), waiter) {
             CommandStatus::New => {
-                if let Some(error) = &self.appends_refused {
-                    self.replica.refuse(&[id], &refusal(error));
+                let shortage = || self.shortage.clone().map(Outcome::Unavailable);
+                if let Some(answer) = self.appends_refused.as_ref().map(refusal).or_else(shortage) {
+                    self.replica.refuse(&[id], &answer);
                     return StepResult::Added;
                 }
             }
@@ -644,6 +647,17 @@ impl<W: World, S: Service> Leader<'_, W, S> {
         // Log time may run slower than the clock that measures this pause.
         wake.max(Duration::from_millis(1))
     }
+}
+
+/// Says that the topic of a service has fewer replicas than it has asked for, and no nodes for more, as after a restore.
+fn find_shortage<W: World>(log: &Log<W>, Topic { name, partitions, replication, .. }: &Topic) -> Option<String> {
+    partitions.iter().find(|replicas| replicas.len() < *replication as usize)?;
+    let nodes = log.members().into_iter().filter_map(|member| member.services).filter(|all| all.contains(name)).count();
+    (nodes < *replication as usize).then(|| {
+        format!(
+            "service {name:?} needs {replication} nodes, and has {nodes}: start more, or run `topics alter {name} --replication {nodes}`"
+        )
+    })
 }
 
 /// The answer to commands whose batch was not written.

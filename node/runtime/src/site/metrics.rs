@@ -26,7 +26,7 @@ pub(super) async fn metrics(State(gateway): State<Gateway>) -> ([(HeaderName, &'
         let uptime = gateway.started.elapsed().as_secs_f64();
         set("corduroy_uptime_seconds", "Since the process started the node.", &[], uptime);
         if let Some(log) = shared.opened() {
-            report_partitions(log);
+            report_partitions(log, shared.registry());
             report_disk_and_clock(log);
             report_views(log);
         }
@@ -53,7 +53,7 @@ fn count(name: &'static str, help: &'static str, labels: &Labels, value: u64) {
     counter!(name, labels).absolute(value);
 }
 
-fn report_partitions(log: &Log) {
+fn report_partitions(log: &Log, registry: &Registry<RealWorld>) {
     for partition in log.partitions() {
         let info = partition.info();
         let labels = [("topic", info.topic.to_string()), ("partition", info.partition.to_string())];
@@ -70,8 +70,8 @@ fn report_partitions(log: &Log) {
     }
     let help = "Partitions of the cluster whose replicas are not where they should be.";
     set("corduroy_pending_moves", help, &[], log.pending_moves() as f64);
-    let help = "Replicas of the cluster on nodes that this node does not reach.";
-    set("corduroy_missing_replicas", help, &[], missing_replicas(log).into());
+    let help = "Replicas of the cluster on nodes that this node does not reach, or on no node.";
+    set("corduroy_missing_replicas", help, &[], (missing_replicas(log) + registry.unplaced_replicas(log)).into());
 }
 
 fn report_disk_and_clock(log: &Log) {

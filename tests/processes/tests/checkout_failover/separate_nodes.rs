@@ -100,6 +100,21 @@ async fn refused_checkouts(callers: &HttpClient, node: usize, shop: &mut ShopDat
 /// Asserts that every service reads the events of the others on its own nodes, and has handled all of them. The cluster
 /// must be idle.
 async fn assert_all_events_handled(cluster: &Cluster) {
+    let expected =
+        [("order", "payment"), ("order", "stock"), ("payment", "order"), ("stock", "order"), ("delivery", "order")];
+    let expected = BTreeSet::from(expected.map(|(service, topic)| (service.to_owned(), topic.to_owned())));
+    let deadline = Instant::now() + TIMEOUT;
+    // Only leaders report, so a partition is missing while its leadership moves.
+    while let read = handled_topics(cluster).await
+        && !read.is_superset(&expected)
+    {
+        assert!(Instant::now() < deadline, "these are not read: {:?}", expected.difference(&read));
+        tokio::time::sleep(Duration::from_millis(100)).await;
+    }
+}
+
+/// The services, each with a topic that it has read to its end.
+async fn handled_topics(cluster: &Cluster) -> BTreeSet<(String, String)> {
     let mut read = BTreeSet::new();
     for node in &cluster.nodes {
         let status = cluster.admin().node_status(&format!("127.0.0.1:{}", node.ports.admin)).await.unwrap();
@@ -116,11 +131,7 @@ async fn assert_all_events_handled(cluster: &Cluster) {
             }
         }
     }
-    for (service, topic) in
-        [("order", "payment"), ("order", "stock"), ("payment", "order"), ("stock", "order"), ("delivery", "order")]
-    {
-        assert!(read.contains(&(service.to_owned(), topic.to_owned())), "{service} does not read {topic}: {read:?}");
-    }
+    read
 }
 
 /// Subscriptions of all nodes and the leaders of all partitions, as text for error messages.

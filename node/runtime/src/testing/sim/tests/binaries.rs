@@ -8,7 +8,8 @@ use crate::{
 };
 use corduroy_log::{
     Config, Log, NewTopic, NodeId, Retention,
-    testing::{Probe, SimWorld},
+    backup::RestoreSource,
+    testing::{Probe, SimCluster, SimWorld},
 };
 use futures::future::{join, join_all};
 use std::{
@@ -160,6 +161,29 @@ fn node_stays_ready_while_the_other_team_and_the_map_are_down() {
             !cluster.logs().running().into_iter().any(|machine| nodes.is_ready(machine)),
             "its own service is down"
         );
+    });
+}
+
+#[test]
+fn restored_service_refuses_commands_until_enough_nodes_run_it() {
+    Sim::seed(4).run(async |sim| {
+        let config = ServiceConfig { replication: Some(3), ..ServiceConfig::default() };
+        let old = sim.cluster(3, move |node| node.config(config.clone()).service_with(Meter, 1)).await;
+        old.command::<Meter>("a", &1).await.expect("three replicas");
+        sim.sleep(SECOND).await;
+        (1..=3).for_each(|machine| old.kill(machine));
+        let source = RestoreSource::Nodes(vec![SimCluster::DATA_DIR.into()]);
+        let cluster = old.start_restored(old.logs().restore(1, source, &[]).await.expect("it is intact").0).await;
+        let refused = cluster.command::<Meter>("a", &10).await.expect_err("one replica");
+        assert!(refused.to_string().contains("needs 3 nodes, and has 1"), "{refused}");
+        let log = cluster.logs().log(1).expect("it runs");
+        assert_eq!(cluster.registry(1).expect("it runs").unplaced_replicas(&log), 2);
+        for machine in [4, 5] {
+            cluster.join(machine).await.expect("it joins");
+        }
+        cluster.command::<Meter>("a", &100).await.expect("three nodes");
+        cluster.rest().await;
+        assert_eq!(cluster.aggregates::<Meter>(1).await["a"], 101);
     });
 }
 
