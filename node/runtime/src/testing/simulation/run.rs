@@ -264,7 +264,7 @@ impl Run<'_> {
                     self.cluster.power_cut(node)
                 }
                 world.sleep(lasts).await;
-                self.cluster.restart(node).await;
+                self.restart(node).await;
             }
             FaultKind::Cut => {
                 let node = hit("is cut off").await;
@@ -288,7 +288,7 @@ impl Run<'_> {
                 world.sleep(lasts).await;
                 note("the power is back");
                 for node in NODES {
-                    self.cluster.restart(node).await;
+                    self.restart(node).await;
                 }
             }
             FaultKind::Update(node) => self.update(node, lasts).await,
@@ -300,11 +300,22 @@ impl Run<'_> {
         }
     }
 
+    /// Ends the run at a halt, which a restart would hide.
+    fn check_halts(&self) {
+        assert!(NODES.into_iter().all(|node| self.sim.world().halted(node).is_none()), "a node has halted");
+    }
+
+    async fn restart(&self, node: NodeId) {
+        self.check_halts();
+        self.cluster.restart(node).await;
+    }
+
     async fn update(&self, node: NodeId, down: Duration) {
         lock(self.history).note("UPDATE", &format!("node {node} gets the new build"));
         self.outdated.borrow_mut().remove(&node);
         self.cluster.kill(node);
         self.sim.sleep(down).await;
+        self.check_halts();
         let build = self.build.clone();
         self.cluster.deploy(node, move |node| build(node)).await;
         self.cluster.ready().await;
