@@ -395,12 +395,14 @@ impl<W: World> Controller<W> {
         map.nodes.get(&self.host.node) == Some(&self.registration())
     }
 
-    /// Whether the map has this node with its addresses and services. Then it can work while the map has no majority.
+    /// Whether the map has this node with its addresses and services, and with no event format that it cannot read. Then it can
+    /// work while the map has no majority.
     fn is_known(&self) -> bool {
         let own = self.registration();
         self.map.get().registration(self.host.node).is_some_and(|known| {
             known.incarnation == own.incarnation
                 && known.services == own.services
+                && known.builds.iter().zip(&own.builds).all(|(known, own)| known.event_format <= own.event_format)
                 && NodeAddress::from_wire(known.clone()) == self.address
         })
     }

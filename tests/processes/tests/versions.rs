@@ -289,3 +289,42 @@ fn simulation_of_an_update_finds_an_unraised_version() {
     let report = simulate(App::new("new").service(Sums::<3>)).try_run().unwrap_err();
     assert!(report.contains("INCOMPATIBLE_BUILD") && report.contains("gets the new build"), "{report}");
 }
+
+/// A build whose events the others cannot read. It does not ask `use_format`.
+struct Signed;
+
+corduroy::contract!(Signed { name: NAME, command: u64, event: i64, state: Fields });
+
+impl Aggregate for Signed {
+    const STATE_VERSION: u32 = 2;
+
+    fn decide(&self, _: &Fields, _: u64, cx: &mut Decide<Self>) -> Result<(), Refusal> {
+        cx.emit(-1);
+        Ok(())
+    }
+
+    fn evolve(_: &mut Fields, _: &i64) {}
+}
+
+#[test]
+fn simulation_of_an_update_finds_an_event_without_its_format() {
+    let simulation = Simulation::new(App::new("new").service(Signed))
+        .updated_from(App::new("old").service(Sums::<1>))
+        .workload(|clients| (0..10).for_each(|_| clients.send::<Signed>("a", 1)));
+    let report = simulation.try_run().unwrap_err();
+    assert!(report.contains("cannot read the event"), "{report}");
+}
+
+#[test]
+fn format_is_not_used_once_a_rolled_back_node_is_ready() {
+    Sim::seed(6).run(async |sim| {
+        let cluster = &start(sim).await;
+        for node in 1..=3 {
+            deploy::<2>(cluster, node).await;
+        }
+        let follower = cluster.leader::<Sums<1>>("a").await % 3 + 1;
+        cluster.deploy(follower, |node| node.service(Sums::<1>).config(config())).await;
+        cluster.ready().await;
+        assert_eq!(add(cluster, "a", NEW).await, None);
+    });
+}

@@ -406,6 +406,10 @@ impl<W: World, S: Service> Leader<'_, W, S> {
         }
         let now = self.time.now(self.log);
         executor.set_time(now);
+        if executor.state().event_format.max(1) < S::EVENT_FORMAT {
+            // Without delay, because its first use ends a rollback that may be under way.
+            executor.place.event_format = Some(self.replica.builds().all.event_format());
+        }
         if self.appends_refused.is_none() && self.copy_state(executor) {
             self.propose(executor).await?;
             return Ok(true);

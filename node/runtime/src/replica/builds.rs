@@ -87,7 +87,7 @@ impl Builds {
         let ServiceBuild { service, state_version, .. } = &self.own;
         format!(
             "{what}. This build makes other states of {service} than another one with state version {state_version}. Start the \
-             previous build again, or set `const STATE_VERSION: u32 = {};` in this one",
+             build that the other nodes run, or set `const STATE_VERSION: u32 = {};` in this one",
             state_version.saturating_add(1)
         )
     }
