@@ -299,7 +299,12 @@ impl<'a, W: World> Backup<'a, W> {
                     )));
                 }
                 Err(Interruption::Retry(reason)) if self.advanced.elapsed() > TIMEOUT => {
-                    return Err(BackupError::Unavailable { partition: name.to_owned(), reason });
+                    return Err(match name {
+                        "_cluster/0" => BackupError::Refused(format!(
+                            "cannot copy the cluster map, which needs a majority of its voters: {reason}"
+                        )),
+                        _ => BackupError::Unavailable { partition: name.to_owned(), reason },
+                    });
                 }
                 Err(Interruption::Retry(_)) => W::sleep(RETRY_PAUSE).await,
                 Err(Interruption::Failed(error)) => return Err(error),

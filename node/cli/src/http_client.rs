@@ -35,8 +35,10 @@ pub struct HttpResponse {
 }
 
 impl HttpResponse {
-    fn lacks_route(&self, path: &str) -> bool {
-        self.status == 404 && self.problem() == "not-found" && self.body["id"].as_str() == path.split('?').next()
+    /// Whether the node lacks the route, or the code of a service.
+    fn is_for_other_program(&self, path: &str) -> bool {
+        let lacks_route = self.body["id"].as_str() == path.split('?').next();
+        self.problem() == "not-found" && (lacks_route || self.body["service"].is_string())
     }
 
     /// Name of the problem, such as `no-quorum`. Empty if the body is not a problem.
@@ -296,8 +298,7 @@ impl HttpClient {
             }
             let node = first + attempt as usize;
             let last = match self.send_once(node, request, left.min(time_limit / round)).await {
-                // The node may run another program.
-                Ok(response) if response.lacks_route(request.path) => {
+                Ok(response) if response.is_for_other_program(request.path) => {
                     without_route += 1;
                     if without_route == round {
                         return Ok((response, attempt));

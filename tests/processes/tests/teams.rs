@@ -116,6 +116,15 @@ async fn teams_update_and_stop_their_nodes_independently() -> Result<(), Failure
     let is_charged = async || client.services().get::<Billing>("0").await.is_ok_and(|account| account.is_some());
     until("the new contract reads an old state", is_charged).await;
 
+    // Node 1 lacks the code of billing.
+    for path in ["states/billing", "dead-letters?service=billing", "timers?service=billing"] {
+        assert_eq!(status_of(cluster, 1, "GET", &format!("/_corduroy/{path}")).await, Some(200), "{path}");
+    }
+    for (nodes, expected) in [(3, "lacks the rules of service billing"), (6, "charges")] {
+        let (_, text) = run(BOOKING, &["inspect", "billing/0", "--http", &cluster.http()[..nodes].join(",")]);
+        assert!(text.contains(expected), "{text}");
+    }
+
     let backup = tempfile::tempdir().unwrap();
     let dir = backup.path().to_str().unwrap();
     let admin = cluster.admin_of(1);

@@ -86,6 +86,13 @@ impl<W: World> Services<W> {
         self.registry.names()
     }
 
+    /// Names of the services that have started in the cluster, sorted. It includes those that other programs run.
+    pub(crate) fn started(&self) -> Vec<String> {
+        let Ok(log) = self.log() else { return Vec::new() };
+        let has_code = |name: &String| self.registry.host(name).is_some() || log.has_service(name);
+        log.topics().into_iter().map(|topic| topic.name).filter(has_code).collect()
+    }
+
     /// The decoder for the messages in a topic. It decodes nothing unless the topic belongs to a service of this build.
     pub fn decoder(&self, topic: &str) -> Decoder {
         let is_plain = self.log().is_ok_and(|log| !self.registry.is_service_topic(log, topic));

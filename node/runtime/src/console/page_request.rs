@@ -120,10 +120,10 @@ impl PageRequest {
     }
 
     /// The services that exist and that the principal may read.
-    pub(super) fn readable_services(&self) -> Vec<&'static str> {
-        let services = &self.console.services;
-        let may_read = |name| self.client.get::<Principal>().is_some_and(|principal| principal.may(Right::Read(name)));
-        services.names().into_iter().filter(|name| services.partitions(name).is_some() && may_read(name)).collect()
+    pub(super) fn readable_services(&self) -> Vec<String> {
+        let may_read =
+            |name: &String| self.client.get::<Principal>().is_some_and(|principal| principal.may(Right::Read(name)));
+        self.console.services.started().into_iter().filter(may_read).collect()
     }
 
     /// Whether the principal may use a JSON route. Pages show a button only if it may use the route behind it.

@@ -13,7 +13,7 @@ use serde_json::value::RawValue;
 #[derive(Template)]
 #[template(path = "states.html")]
 struct States<'a> {
-    services: Vec<&'static str>,
+    services: Vec<&'a str>,
     /// Empty: there are no services.
     service: &'a str,
     prefix: &'a str,
@@ -48,6 +48,7 @@ struct Event {
 
 pub(super) async fn page(request: PageRequest) -> Response {
     let services = request.readable_services();
+    let services: Vec<&str> = services.iter().map(String::as_str).collect();
     let service = request.query("service").or(services.first().copied()).unwrap_or_default();
     let [prefix, after] = ["prefix", "after"].map(|name| request.query(name).unwrap_or_default());
     let path = format!(

@@ -46,6 +46,7 @@ pub struct Call {
     /// Set only for mutations.
     key: OnceLock<IdempotencyKey>,
     progress: Mutex<Progress>,
+    service_names: OnceLock<Vec<String>>,
 }
 
 #[derive(Debug, Default)]
@@ -81,6 +82,7 @@ impl Call {
             session,
             fingerprint: None,
             key: OnceLock::new(),
+            service_names: OnceLock::new(),
             progress,
         }
     }
@@ -370,17 +372,14 @@ impl Call {
         self.record_read::<S, _>(partition, self.services.partition_state::<S>(partition, consistency).await)
     }
 
-    /// The partitions of a service, or of all services.
-    pub fn service_partitions<'s>(&self, service: Option<&'s str>) -> Vec<ServicePartition<'s>> {
-        let names: Vec<&'s str> = match service {
-            Some(service) => vec![service].into_iter().filter(|name| self.services.names().contains(name)).collect(),
-            None => self.services.names(),
-        };
+    /// The partitions of a service, or of all services of the cluster.
+    pub fn service_partitions(&self, service: Option<&str>) -> Vec<ServicePartition<'_>> {
+        let names = self.service_names.get_or_init(|| self.services.started()).iter().map(String::as_str);
         let of = |service| {
             let partitions = 0..self.services.partitions(service).unwrap_or(0);
             partitions.map(move |partition| ServicePartition { service, partition })
         };
-        names.into_iter().flat_map(of).collect()
+        names.filter(|name| service.is_none_or(|service| service == *name)).flat_map(of).collect()
     }
 
     /// Sends any query to a partition.

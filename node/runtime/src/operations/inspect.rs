@@ -127,6 +127,11 @@ pub(crate) async fn aggregate_at<'s>(
     if partitions == 0 {
         return Err(Problem::unknown("topic", service));
     }
+    if !call.services().names().contains(&service) {
+        let detail =
+            format!("this node lacks the rules of service {service}: ask a node that runs it, as `members` shows");
+        return Err(Problem::new("not-found", detail).with("id", service).with("service", service));
+    }
     let key = match call.shared::<KeyLookups>().and_then(|lookups| lookups.0.get(service)) {
         Some(lookup) => lookup(call, key).await?,
         None => key.to_owned(),

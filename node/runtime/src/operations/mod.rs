@@ -14,7 +14,7 @@ pub(crate) use self::{inspect::KeyLookups, routes::routes};
 use crate::http::{Call, Problem, ServicePartition, names};
 
 /// The partitions of a service, or of all services. An unknown service is refused.
-fn partitions_of(call: &Call, service: Option<&str>) -> Result<Vec<ServicePartition<'static>>, Problem> {
+fn partitions_of<'c>(call: &'c Call, service: Option<&str>) -> Result<Vec<ServicePartition<'c>>, Problem> {
     let mut found = call.service_partitions(None);
     if let Some(name) = service {
         let mut known: Vec<&str> = found.iter().map(|at| at.service).collect();

@@ -13,7 +13,8 @@ pub(crate) struct Aggregate {
 
 pub(super) async fn all(request: Arc<HttpCall>) -> Result<Answer, Problem> {
     let service = request.param("topic");
-    if !request.call.services().names().contains(&service) {
+    if !request.call.services().names().contains(&service) && request.call.service_partitions(Some(service)).is_empty()
+    {
         return Err(Problem::new("unknown-topic", format!("service {service} does not exist")).with("id", service));
     }
     let prefix = request.query("prefix").unwrap_or_default();

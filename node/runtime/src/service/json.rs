@@ -23,10 +23,13 @@ impl Content {
 
     /// An effect, with its stored data.
     pub(crate) fn of_effect(name: &str, data: &[u8]) -> Self {
-        Content {
-            name: name.into(),
-            data: serde_json::from_slice(data).unwrap_or_else(|_| Content::undecoded(data).data),
-        }
+        Content { name: name.into(), ..Content::untyped(data) }
+    }
+
+    /// A value that a service has stored, whose type this build lacks.
+    fn untyped(bytes: &[u8]) -> Self {
+        serde_json::from_slice(bytes)
+            .map_or_else(|_| Content::undecoded(bytes), |data| Content { name: String::new(), data })
     }
 
     /// Splits a message into its name and its data. serde writes the variant of an enum as an object with one member.
@@ -110,12 +113,12 @@ impl Decoder {
 
     /// Decodes a command.
     pub fn command(&self, bytes: &[u8]) -> Content {
-        (self.command)(bytes).unwrap_or_else(|| Content::undecoded(bytes))
+        (self.command)(bytes).unwrap_or_else(|| Content::untyped(bytes))
     }
 
     /// Decodes the state of an aggregate.
     pub fn state(&self, bytes: &[u8]) -> Content {
-        (self.state)(bytes).map_or_else(|| Content::undecoded(bytes), |data| Content { name: String::new(), data })
+        (self.state)(bytes).map_or_else(|| Content::untyped(bytes), |data| Content { name: String::new(), data })
     }
 
     /// See [`Service::event_names`].
