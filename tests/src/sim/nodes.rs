@@ -15,6 +15,11 @@ pub(super) async fn restart_after(run: &Arc<Run>, node: NodeId, after: Duration)
 /// Starts a node. This may only fail because of another crash, or a disk that was told to fail.
 pub(super) async fn start(run: &Arc<Run>, node: NodeId) {
     const ATTEMPTS: u32 = 5;
+    /// The runtime takes 100,000 polls at one instant for a busy loop. The connections of 64 nodes need more.
+    const STARTS_PER_INSTANT: NodeId = 16;
+    if node > STARTS_PER_INSTANT {
+        run.sim().sleep(Duration::from_micros(node)).await;
+    }
     for _ in 0..ATTEMPTS {
         {
             let state = run.state();
