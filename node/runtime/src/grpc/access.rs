@@ -21,7 +21,7 @@ use crate::{
     shared::Shared,
 };
 use axum::{
-    body::{Body, to_bytes},
+    body::Body,
     extract::Request,
     http::request::Parts,
     middleware::{self, Next},
@@ -29,7 +29,8 @@ use axum::{
 };
 use corduroy_log::{Log, world::real::ClientConnection};
 use corduroy_tls::Token;
-use prost::Message as _;
+use futures::StreamExt as _;
+use prost::encoding::{WireType, decode_key, decode_varint};
 use std::{collections::HashMap, fmt::Display, mem, sync::Arc, time::Duration};
 use tokio::time::timeout;
 use tonic::{Code, Status, service::Routes};
@@ -187,7 +188,7 @@ async fn identify(
         && token.and_then(Token::parse).is_some()
         && method.starts_with("corduroy.")
     {
-        object_of(mem::take(body)).await.inspect(|object| audit.add_object(object));
+        object_of(method, mem::take(body)).await.inspect(|object| audit.add_object(object));
     }
     record_outcome(&audit, &status);
     Err(status)
@@ -198,7 +199,7 @@ async fn authorize(caller: &Caller, access: RouteAccess, method: &str, body: Bod
     let Needs(rights) = access else { return Ok(body) };
     for &right in rights {
         if !caller.may(right) && method.starts_with("corduroy.") {
-            object_of(body).await.inspect(|object| caller.audit.add_object(object));
+            object_of(method, body).await.inspect(|object| caller.audit.add_object(object));
             // Never succeeds without the body, even if the right has come back meanwhile.
             return Err(caller.require(right).map_or_else(Status::from, |()| Status::unavailable("try again")));
         }
@@ -212,13 +213,43 @@ async fn authorize(caller: &Caller, access: RouteAccess, method: &str, body: Bod
 
 /// What a refused call concerns. Our own requests have that name or number in their first field. A URL is left
 /// out, because it may have a secret.
-async fn object_of(body: Body) -> Option<String> {
-    let frame = timeout(OBJECT_TIMEOUT, to_bytes(body, MAX_REFUSED_BODY)).await.ok()?.ok()?;
-    // After the flag for compression, and the length.
-    let message = frame.get(5..)?;
-    let object = String::decode(message).or_else(|_| u64::decode(message).map(|id| id.to_string())).ok()?;
+async fn object_of(method: &str, body: Body) -> Option<String> {
+    let path: &[u32] = match method {
+        "corduroy.v1.Log/AppendStream" => &[2, 1],
+        "corduroy.v1.Log/Subscribe" => &[1, 1],
+        _ => &[1],
+    };
+    let read = async {
+        let (mut chunks, mut start) = (body.into_data_stream(), Vec::new());
+        while start.len() < MAX_REFUSED_BODY {
+            start.extend(chunks.next().await?.ok()?.into_iter().take(MAX_REFUSED_BODY - start.len()));
+            // After the flag for compression, and the length.
+            if let Some(object) = start.get(5..).and_then(|message| field_at(message, path)) {
+                return Some(object);
+            }
+        }
+        None
+    };
+    let object = timeout(OBJECT_TIMEOUT, read).await.ok()??;
     let is_name = !object.is_empty() && !object.contains(|c: char| c.is_control() || c == '/');
     is_name.then_some(object)
+}
+
+/// A string or number at the start of a message whose end may be missing. `path`: field numbers, from the outermost.
+fn field_at(mut message: &[u8], mut path: &[u32]) -> Option<String> {
+    loop {
+        let (field, wire_type) = decode_key(&mut message).ok()?;
+        let number = decode_varint(&mut message).ok()?;
+        match (wire_type, path.strip_prefix(&[field])) {
+            (WireType::Varint, None) => {}
+            (WireType::Varint, Some([])) => return Some(number.to_string()),
+            (WireType::LengthDelimited, Some([])) => {
+                return String::from_utf8(message.get(..number as usize)?.into()).ok();
+            }
+            (WireType::LengthDelimited, Some(inner)) => path = inner,
+            _ => return None,
+        }
+    }
 }
 
 /// Whether the audit log gets the calls of operators and administrators: not those of methods that read. The Admin
@@ -327,6 +358,9 @@ impl Caller {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use corduroy_proto::v1;
+    use futures::stream;
+    use prost::Message as _;
     use prost_types::FileDescriptorSet;
     use std::collections::BTreeSet;
 
@@ -353,6 +387,30 @@ mod tests {
         let listed: BTreeSet<String> = METHODS.iter().map(|(method, _)| String::from(*method)).collect();
         assert_eq!(methods, listed);
         assert_eq!(listed.len(), METHODS.len(), "a method is listed twice");
+    }
+
+    #[tokio::test]
+    async fn object_is_found_in_large_messages_and_open_streams() {
+        let append = v1::AppendRequest {
+            topic: "loot".into(),
+            records: vec![v1::Record::default(); 9000],
+            ..Default::default()
+        };
+        let start =
+            v1::subscribe_request::Message::Start(v1::SubscribeStart { topic: "loot".into(), ..Default::default() });
+        for (method, message) in [
+            ("Append", append.encode_to_vec()),
+            ("AppendStream", v1::AppendStreamRequest { correlation_id: 7, append: Some(append) }.encode_to_vec()),
+            ("Subscribe", v1::SubscribeRequest { message: Some(start) }.encode_to_vec()),
+        ] {
+            let chunks = [&[0; 5], &message[..3], &message[3..]].map(|chunk| std::io::Result::Ok(chunk.to_vec()));
+            let body = Body::from_stream(stream::iter(chunks).chain(stream::pending()));
+            assert_eq!(
+                object_of(&format!("corduroy.v1.Log/{method}"), body).await.as_deref(),
+                Some("loot"),
+                "{method}"
+            );
+        }
     }
 
     #[test]
