@@ -329,6 +329,53 @@ fn damaged_header_of_a_cold_file_stops_neither_dump_nor_restore() {
     }
 }
 
+#[test]
+fn damaged_segment_headers_stop_neither_dump_nor_restore() {
+    for has_gaps in [false, true] {
+        let sim = Sim::seed(27);
+        sim.run(async {
+            let cluster = crate::retention::start(&sim, 1, NewTopic::new(TOPIC, 1)).await;
+            match has_gaps {
+                true => drop(relocate(&cluster).await),
+                false => append(&cluster, TOPIC, 0..5).await,
+            }
+            append(&cluster, TOPIC, 5..RECORDS).await;
+            cluster.kill(1);
+            for path in files(&sim, 1, "seg") {
+                sim.corrupt_file(1, &path, Corruption::Garble { sector: 0 }).unwrap();
+            }
+            assert!(!is_intact(&sim, 1));
+            check_dump_and_restore(&cluster, RECORDS).await;
+        });
+    }
+}
+
+#[test]
+fn lost_segment_stops_only_the_topics_that_need_it() {
+    for damage in [Corruption::FileLost, Corruption::Truncated { len: 10 }, Corruption::Truncated { len: 9000 }] {
+        let sim = Sim::seed(28);
+        sim.run(async {
+            let cluster = crate::retention::start(&sim, 1, NewTopic::new(TOPIC, 1)).await;
+            cluster.create_topic(NewTopic::new("other", 1)).await.unwrap();
+            append(&cluster, TOPIC, 0..5).await;
+            append(&cluster, "other", 0..RECORDS).await;
+            append(&cluster, TOPIC, 5..RECORDS).await;
+            cluster.kill(1);
+            let lost = files(&sim, 1, "seg").remove(3);
+            sim.corrupt_file(1, &lost, damage).unwrap();
+            let records = dump(&sim.durable_disk(1), Path::new("/data"), TOPIC, 0, DumpEnd::Written).unwrap();
+            assert!(records.map(|found| found.unwrap().offset).eq(0..RECORDS));
+
+            let all = cluster.restore_with(1, own_directory(), |request| request.dir = "/all".into()).await;
+            let error = all.err().expect("the other topic needs the file").to_string();
+            assert!(error.contains(lost.to_str().unwrap()), "{error}");
+            let (restored, _) = cluster.restore(1, own_directory(), &["other"]).await.unwrap();
+            restored.start().await;
+            assert_eq!(check_records(&restored, 1, TOPIC, RECORDS).await, 0);
+        });
+    }
+}
+
 /// Node 1 has the newest replica. Node 2 has stopped earlier, and has the same base, none, or the entries of a cold file.
 #[test]
 fn restore_takes_a_damaged_or_lost_file_from_another_directory() {

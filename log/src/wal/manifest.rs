@@ -7,6 +7,7 @@
 use super::{
     copies::{self, NoValidCopy, Triplicate},
     frame::{id_at, u32_at, u64_at},
+    segment::SegmentHeader,
 };
 use crate::{
     error::OpenError,
@@ -42,6 +43,17 @@ pub(crate) struct Gap {
 }
 
 impl Gap {
+    /// From the segment with this header up to `last`.
+    pub(super) fn new(first: &SegmentHeader, last: u64) -> Gap {
+        Gap {
+            first: first.number,
+            last,
+            previous_end: first.previous.at.offset,
+            previous_sequence: first.previous.sequence,
+            previous_footer: first.footer.offset,
+        }
+    }
+
     fn encode(&self) -> impl Iterator<Item = u8> {
         let Gap { first, last, previous_end, previous_sequence, previous_footer } = *self;
         [first, last, previous_end, previous_sequence, previous_footer].into_iter().flat_map(u64::to_le_bytes)
@@ -86,6 +98,18 @@ impl Manifest {
         let firsts = std::iter::once(1).chain(self.gaps.iter().map(|gap| gap.last + 1));
         let lasts = self.gaps.iter().map(|gap| gap.first - 1).chain([newest]);
         firsts.zip(lasts).flat_map(|(first, last)| first..=last)
+    }
+
+    pub(super) fn add_gaps(&mut self, new: &[Gap]) {
+        self.gaps.extend(new);
+        self.gaps.sort_unstable_by_key(|gap| gap.first);
+        self.gaps.dedup_by(|next, gap| {
+            let touches = gap.last + 1 == next.first;
+            if touches {
+                gap.last = next.last;
+            }
+            touches
+        });
     }
 
     /// The free space that all copies may need for more gaps, in bytes. On a full disk they are overwritten in place.
@@ -232,16 +256,7 @@ impl ManifestStore {
 
     /// Records that more segments are deleted, as [`ManifestStore::advance`] does, which must have been called before.
     pub(crate) fn add_gaps<D: Disk>(&mut self, disk: &D, dir: &Path, new: &[Gap]) -> io::Result<()> {
-        let gaps = &mut self.manifest.gaps;
-        gaps.extend(new);
-        gaps.sort_unstable_by_key(|gap| gap.first);
-        gaps.dedup_by(|next, gap| {
-            let touches = gap.last + 1 == next.first;
-            if touches {
-                gap.last = next.last;
-            }
-            touches
-        });
+        self.manifest.add_gaps(new);
         self.manifest.revision += 1;
         copies::write(disk, dir, &self.manifest, &mut || ())
     }

@@ -83,22 +83,12 @@ fn open<D: Disk>(disk: &D, dir: &Path, depth: Depth) -> Result<OfflineWal<D>, Op
     let segments = Segments::new(disk.clone(), dir);
     let tables = TableCache::new(0);
     let files = Files { segments: &segments, tables: &tables, cluster: identity.cluster, node: identity.node };
-    let RecoveredWal { replay, manifest, lost, unreadable, .. } = recover::recover(files, depth)?;
+    let RecoveredWal { replay, listed, lost, unreadable, .. } = recover::recover(files, depth)?;
     let peers = replay.peers.into_values().collect();
     let hot = HotBudget::new(0, 0);
     let state = |(id, durable)| (id, State::new(durable, hot.clone()));
     let partitions = replay.partitions.into_iter().map(state).collect();
-    Ok(OfflineWal {
-        identity,
-        segments,
-        tables,
-        partitions,
-        peers,
-        manifest: manifest.get().clone(),
-        lost,
-        unreadable,
-        _lock: lock,
-    })
+    Ok(OfflineWal { identity, segments, tables, partitions, peers, manifest: listed, lost, unreadable, _lock: lock })
 }
 
 impl<D: Disk> OfflineWal<D> {

@@ -15,10 +15,10 @@
 use super::{
     cold,
     footer::{FOOTER_FRAMES, FrameRange},
-    manifest::{Manifest, ManifestStore},
+    manifest::{Gap, Manifest, ManifestStore},
     payload::{Mark, Position},
     replay::{Files, FooterLink, Replay, ReplayError},
-    salvage::LostFrames,
+    salvage::{LostFrames, has_first_frame, rebuild_header},
     scan::{Batch, FOOTER_WINDOW, Origin, Scan, ScanError, ScannedFooter},
     segment::{FileId, Links, SEGMENT_HEADER_LEN, SegmentHeader, SegmentHeaderError, Segments},
 };
@@ -49,6 +49,8 @@ pub(crate) struct RecoveredWal {
     pub(super) deleted: Vec<u64>,
     /// Numbers of all cold files, needed or not.
     pub(super) cold: Vec<u64>,
+    /// With [`Depth::Headers`]: the manifest, with unreadable segments as further gaps.
+    pub(super) listed: Manifest,
     /// With [`Depth::Headers`]: the frames that were skipped.
     pub(super) lost: Option<LostFrames>,
     /// With [`Depth::Headers`]: the logs whose entries cannot be located, each with the reason.
@@ -71,42 +73,29 @@ pub(super) struct NewestSegment {
 
 /// Reads and verifies the WAL of a node.
 pub(crate) fn recover<D: Disk>(files: Files<'_, D>, depth: Depth) -> Result<RecoveredWal, OpenError> {
-    let mut recovery =
-        Recovery { files, depth, replay: Replay::new(), mark: Mark::default(), newest: None, lost: None };
-    recovery.replay.checks_purges = depth != Depth::Headers;
     let [numbers, cold] = file_numbers(files.segments)?;
     let (disk, dir) = (files.segments.disk(), files.segments.data_dir());
     let manifest = ManifestStore::check(disk, dir, files.cluster, files.node, numbers.last().copied().unwrap_or(0))?;
-    let listed = manifest.get();
+    let mut listed = manifest.get().clone();
     let (deleted, numbers): (Vec<u64>, Vec<u64>) = numbers.iter().partition(|number| listed.gap_of(**number).is_some());
-    let highest = numbers.last().copied().unwrap_or(0);
-    if let Some((missing, _)) = listed.segments(highest).zip(&numbers).find(|(expected, number)| expected != *number) {
-        return Err(OpenError::Halt(Halt::Corrupt(format!(
-            "{} is missing, and this node cannot start without it: put the file back; nothing was changed",
-            files.segments.path(missing).display()
-        ))));
-    }
-    let mut previous = Mark::default();
-    let mut next: Option<SegmentHeader> = None;
-    for &number in &numbers {
-        let found = next.filter(|next| next.number == number).map_or_else(|| read_header(files, number), Ok)?;
-        let follows_gap = listed.gap_of(number - 1).is_some() && number != highest;
-        match follows_gap {
-            true => recovery.replay.skip_to(number),
-            false => recovery.check_follows(number, &found, previous)?,
+    let mut skipped = String::new();
+    let Recovery { mut replay, mark, newest, lost, .. } = loop {
+        let mut recovery = Recovery::new(files, depth);
+        match recovery.replay_segments(&listed, &numbers) {
+            Ok(()) => break recovery,
+            // As if it were deleted: a later footer has the state, and the check below finds the logs that need it.
+            Err(OpenError::Halt(Halt::Corrupt(why)))
+                if depth == Depth::Headers && numbers.last() > Some(&(recovery.current + 1)) =>
+            {
+                listed.add_gaps(&[Gap::new(&rebuild_header(files, recovery.current), recovery.current)]);
+                skipped = format!(" ({why})");
+            }
+            Err(error) => return Err(error),
         }
-        next = (number != highest).then(|| successor(files, listed, number)).transpose()?;
-        recovery.replay.first_sequence = found.first_sequence;
-        let end = match &next {
-            Some(next) => recovery.recover_sealed(number, next, follows_gap)?,
-            None => recovery.recover_newest(number, found.footer)?,
-        };
-        previous = Mark { at: Position { segment: number, offset: end }, sequence: recovery.replay.sequence - 1 };
-    }
-    let Recovery { mut replay, mark, newest, lost, .. } = recovery;
+    };
     let damaged = cold::recover(files, &cold, depth, &mut replay.partitions)?;
     let mut unreadable = BTreeMap::new();
-    for (partition, error) in replay.check(files, listed) {
+    for (partition, error) in replay.check(files, &listed) {
         let dir = files.segments.dir();
         let what = match error {
             ReplayError::Io(error) => return Err(io_error("cannot read", dir)(error)),
@@ -115,9 +104,9 @@ pub(crate) fn recover<D: Disk>(files: Files<'_, D>, depth: Depth) -> Result<Reco
         if depth != Depth::Headers {
             return Err(damaged.unwrap_or_else(|| OpenError::Halt(Halt::Corrupt(what + "; nothing was changed"))));
         }
-        unreadable.insert(partition, what);
+        unreadable.insert(partition, what + &skipped);
     }
-    Ok(RecoveredWal { replay, manifest, mark, newest, deleted, cold, lost, unreadable })
+    Ok(RecoveredWal { replay, manifest, mark, newest, deleted, cold, listed, lost, unreadable })
 }
 
 /// The header of the segment after `number`. If that one was deleted, the manifest has what it said about `number`.
@@ -194,6 +183,8 @@ fn file_numbers<D: Disk>(segments: &Segments<D>) -> Result<[Vec<u64>; 2], OpenEr
 struct Recovery<'a, D: Disk> {
     files: Files<'a, D>,
     depth: Depth,
+    /// The segment that is being replayed.
+    current: u64,
     replay: Replay,
     mark: Mark,
     newest: Option<NewestSegment>,
@@ -255,7 +246,55 @@ impl SealedSegment {
     }
 }
 
-impl<D: Disk> Recovery<'_, D> {
+impl<'a, D: Disk> Recovery<'a, D> {
+    fn new(files: Files<'a, D>, depth: Depth) -> Self {
+        let mut replay = Replay::new();
+        replay.checks_purges = depth != Depth::Headers;
+        Recovery { files, depth, current: 0, replay, mark: Mark::default(), newest: None, lost: None }
+    }
+
+    /// Replays the listed segments. `numbers`: those that have a file, ascending.
+    fn replay_segments(&mut self, listed: &Manifest, numbers: &[u64]) -> Result<(), OpenError> {
+        let Recovery { files, depth, .. } = *self;
+        let highest = numbers.last().copied().unwrap_or(0);
+        if let Some(missing) = listed.segments(highest).find(|number| numbers.binary_search(number).is_err()) {
+            self.current = missing;
+            return Err(OpenError::Halt(Halt::Corrupt(format!(
+                "{} is missing, and this node cannot start without it: put the file back; nothing was changed",
+                files.segments.path(missing).display()
+            ))));
+        }
+        let or_rebuild = |number, header| match header {
+            // Without a first frame, the newest segment may have lost any number of them.
+            Err(OpenError::Halt(Halt::Corrupt(_)))
+                if depth == Depth::Headers && (number != highest || has_first_frame(files, number)) =>
+            {
+                Ok(rebuild_header(files, number))
+            }
+            header => header,
+        };
+        let mut previous = Mark::default();
+        let mut next: Option<SegmentHeader> = None;
+        for number in listed.segments(highest) {
+            self.current = number;
+            let found = next.filter(|next| next.number == number);
+            let found = or_rebuild(number, found.map_or_else(|| read_header(files, number), Ok))?;
+            let follows_gap = listed.gap_of(number - 1).is_some() && number != highest;
+            match follows_gap {
+                true => self.replay.skip_to(number),
+                false => self.check_follows(number, &found, previous)?,
+            }
+            next = (number != highest).then(|| or_rebuild(number + 1, successor(files, listed, number))).transpose()?;
+            self.replay.first_sequence = found.first_sequence;
+            let end = match &next {
+                Some(next) => self.recover_sealed(number, next, follows_gap)?,
+                None => self.recover_newest(number, found.footer)?,
+            };
+            previous = Mark { at: Position { segment: number, offset: end }, sequence: self.replay.sequence - 1 };
+        }
+        Ok(())
+    }
+
     /// Checks that the header of a segment continues the segments before it.
     fn check_follows(&self, number: u64, found: &SegmentHeader, previous: Mark) -> Result<(), OpenError> {
         let expected = SegmentHeader {

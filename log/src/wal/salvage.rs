@@ -5,15 +5,20 @@
 //!
 //! **Invariant**: an entry that an unreadable frame may have truncated is unreadable, too.
 use super::{
-    batch::Chain,
+    batch::{BATCH_HEADER_LEN, Chain},
     durable::DurableState,
-    frame::{FOOTERS, Kind, link, log_hash},
+    footer::FOOTER_FRAMES,
+    frame::{ALIGN, FOOTERS, HEADER_LEN, Header, Kind, link, log_hash},
     index::Slot,
-    payload::decode_purge,
-    replay::Replay,
-    scan::ScannedFrame,
+    payload::{Mark, Position, decode_purge},
+    replay::{Files, Replay},
+    scan::{Origin, Scan, ScannedFooter, ScannedFrame},
+    segment::{Links, SEGMENT_HEADER_LEN, SegmentHeader},
 };
-use crate::id::{LogId, PartitionId};
+use crate::{
+    id::{LogId, PartitionId},
+    world::{Disk, DiskFile as _},
+};
 
 /// Stands for a log hash that no frame has told yet.
 const UNKNOWN: [u8; 16] = [0xff; 16];
@@ -92,4 +97,59 @@ impl LostFrames {
     fn add_entry(&self, durable: &mut DurableState, id: LogId) {
         durable.entry(id, 0, self.segment, Slot::new(self.offset, 0));
     }
+}
+
+/// Computes the header of a segment from the footer of the one before it. Without that footer, only the first sequence
+/// number is known, which is enough for the first segment and after a gap. Replay verifies the result.
+pub(super) fn rebuild_header<D: Disk>(files: Files<'_, D>, number: u64) -> SegmentHeader {
+    let mut header = SegmentHeader {
+        cluster: files.cluster,
+        node: files.node,
+        number,
+        first_sequence: 1,
+        previous: Mark::default(),
+        footer: Position::default(),
+        links: Links::default(),
+    };
+    if let Some((at, len, ScannedFooter { directory, batches, footers })) = find_footer(files, number - 1) {
+        let (end, last) = (directory.range.end, directory.range.last_sequence);
+        let (offset, sequence, batches, footers) = match at.segment == number {
+            true => (end, last, batches.0, footers.0),
+            false => (at.offset + len, last.saturating_add(FOOTER_FRAMES), batches.1, footers.1),
+        };
+        header.first_sequence = sequence.saturating_add(1);
+        header.previous = Mark { at: Position { segment: number - 1, offset }, sequence };
+        header.footer = at;
+        header.links = Links { batches, footers };
+    } else if let Some((.., own)) = find_footer(files, number) {
+        header.first_sequence = own.directory.range.first_sequence;
+    }
+    header
+}
+
+/// Searches a segment and the next one for its footer. Returns the position and length of its batch, too.
+fn find_footer<D: Disk>(files: Files<'_, D>, number: u64) -> Option<(Position, u64, ScannedFooter)> {
+    // The next segment can have it only in its first batch.
+    let first_batch = SEGMENT_HEADER_LEN + BATCH_HEADER_LEN + HEADER_LEN as u64;
+    [(number + 1, first_batch), (number, u64::MAX)].into_iter().find_map(|(segment, max_len)| {
+        let file = files.segments.reader(segment).ok()?;
+        let mut bytes = vec![0; file.len().ok()?.min(max_len) as usize];
+        file.read_exact_at(0, &mut bytes).ok()?;
+        let origin = Origin { cluster: files.cluster, node: files.node, segment };
+        // From the end, because a record before the footer may look like one.
+        (0..bytes.len()).step_by(ALIGN as usize).rev().find_map(|at| {
+            let frame = Header::decode(bytes[at..].first_chunk()?).ok().filter(|frame| frame.kind == Kind::Footer)?;
+            let offset = (at as u64).checked_sub(BATCH_HEADER_LEN)?;
+            let footer = Scan::footer(&*file, origin, offset, frame.sequence.checked_sub(1)?).ok()?;
+            let len = BATCH_HEADER_LEN + frame.frame_len();
+            (footer.directory.range.segment == number).then_some((Position { segment, offset }, len, footer))
+        })
+    })
+}
+
+/// Whether an intact frame header of this segment follows its header.
+pub(super) fn has_first_frame<D: Disk>(files: Files<'_, D>, number: u64) -> bool {
+    let mut bytes = [0; HEADER_LEN];
+    let read = files.segments.reader(number).and_then(|file| file.read_exact_at(SEGMENT_HEADER_LEN, &mut bytes));
+    read.is_ok() && Header::decode(&bytes).is_ok_and(|frame| frame.segment == number)
 }

@@ -123,13 +123,7 @@ fn gap_within<D: Disk>(files: Files<'_, D>, manifest: &Manifest, run: &[u64]) ->
     let header = run.iter().filter_map(|number| files.segments.header(*number).ok()?.ok()).find(may_be_first)?;
     let may_be_last = |number: &u64| may_end_gap(files, manifest, *number);
     let last = run.iter().copied().rev().take_while(|number| *number >= header.number).find(may_be_last)?;
-    Some(Gap {
-        first: header.number,
-        last,
-        previous_end: header.previous.at.offset,
-        previous_sequence: header.previous.sequence,
-        previous_footer: header.footer.offset,
-    })
+    Some(Gap::new(&header, last))
 }
 
 /// Whether a start could continue after this segment without it.
