@@ -367,7 +367,7 @@ fn lost_segment_stops_only_the_topics_that_need_it() {
             assert!(records.map(|found| found.unwrap().offset).eq(0..RECORDS));
 
             let all = cluster.restore_with(1, own_directory(), |request| request.dir = "/all".into()).await;
-            let error = all.err().expect("the other topic needs the file").to_string();
+            let error = all.expect_err("the other topic needs the file").to_string();
             assert!(error.contains(lost.to_str().unwrap()), "{error}");
             let (restored, _) = cluster.restore(1, own_directory(), &["other"]).await.unwrap();
             restored.start().await;
