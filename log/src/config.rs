@@ -7,6 +7,7 @@ use crate::{
     partition::MachineFactory,
     peer::PROTOCOL_MAX,
     refusals::ConnectionAudit,
+    telemetry::Recorder,
 };
 use corduroy_proto::v1::ServiceBuild;
 use std::path::PathBuf;
@@ -64,6 +65,8 @@ pub struct Config {
     pub calls: Calls,
     /// Gets the connections that the port for other nodes refuses, and the nodes that it admits.
     pub audit: ConnectionAudit,
+    /// Gets the [metrics](crate::telemetry). Default: the global recorder.
+    pub recorder: Recorder,
 }
 
 impl Config {
@@ -86,6 +89,7 @@ impl Config {
             machines: MachineFactory::default(),
             calls: Calls::default(),
             audit: ConnectionAudit::default(),
+            recorder: Recorder::default(),
         }
     }
 

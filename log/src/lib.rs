@@ -45,6 +45,8 @@ mod refusals;
 
 mod stop;
 
+pub mod telemetry;
+
 // Everything below is a function of these interfaces.
 pub mod world;
 
@@ -102,7 +104,7 @@ pub use self::{
     id::{ClusterId, LogId, NodeId, Offset, PartitionId, Term, Vote},
     join::{JoinError, JoinRequest, join, saved_address},
     limits::{DiskTimeouts, Limits, Timing},
-    log::{Log, Member, MemberState, Readiness, Removal, Subscription},
+    log::{Log, Member, MemberState, Readiness, Removal, Subscription, TopicSize},
     partition::{
         AppendOptions, CURSOR_NAME_BYTES, Expect, Partition, PartitionInfo, PlacedBatch, ReadResult, RetentionDelay,
         Role,

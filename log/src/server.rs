@@ -450,6 +450,7 @@ async fn handle_heartbeat<W: World>(hosted: Arc<HostedPartitions<W>>, beat: Hear
 async fn append_outcome<W: World>(partition: &Partition<W>, request: AppendEntriesRequest<TypeConfig<W>>) -> Outcome {
     let prev = request.prev_log_id;
     let last = request.entries.last().map(|entry| entry.log_id).or(prev);
+    let leader = raft::from_vote::<W>(&request.vote);
     let response = partition.raft().append_entries(request).await;
     let log_id = |id: &_| raft::log_id_to_wire(raft::from_log_id::<W>(id));
     let matched = |id: Option<_>| Outcome::Matched(pb::Matched { log_id: id.as_ref().map(log_id) });
@@ -466,7 +467,7 @@ async fn append_outcome<W: World>(partition: &Partition<W>, request: AppendEntri
         Err(error) => Outcome::Failed(error.to_string()),
     };
     if let Outcome::Matched(_) | Outcome::Conflict(_) = outcome {
-        partition.note_leader_heard();
+        partition.note_leader_heard(leader);
     }
     outcome
 }

@@ -5,6 +5,7 @@ use crate::{
     id::PartitionId,
     partition::Partition,
     peer::Peers,
+    telemetry::ROTATION_INTERVAL,
     vitals::{
         Vitals,
         judge::{Condition, Fitness, may_campaign, successor},
@@ -59,8 +60,13 @@ pub(crate) async fn watch<W: World>(vitals: Arc<Vitals<W>>, peers: Arc<Peers<W>>
     let unhealthy = false;
     let clock_sent = now;
     let mut watch = Watch { vitals, peers, hosted, announced, offered, following, halted, unhealthy, clock_sent };
+    let mut rotated = now;
     loop {
         W::sleep(POLL_INTERVAL).await;
+        if rotated.elapsed() >= ROTATION_INTERVAL {
+            watch.vitals.telemetry.rotate();
+            rotated = W::now();
+        }
         let timeouts = watch.vitals.timeouts();
         let waited = watch.vitals.disk_busy_for().unwrap_or_default();
         if waited > timeouts.failed {

@@ -2,7 +2,7 @@
 //!
 //! While a group hears from its leader, openraft's own timer is off: one task of the node watches all groups (`health::heartbeat`). openraft
 //! still makes every decision. This module only controls when.
-use super::{Core, Partition};
+use super::{Core, Partition, leader_changes::LeaderEnd};
 use crate::{
     id::{LogId, NodeId, Term, Vote},
     raft,
@@ -152,6 +152,7 @@ impl<W: World> Partition<W> {
     /// Records that the leader has announced a transfer to another node.
     pub(crate) fn note_transfer(&self, from: Vote, to: NodeId) {
         *lock(&self.leadership().transfer) = Some((from, to));
+        self.note_leader_end(from.term, LeaderEnd::Transferred);
     }
 
     /// Whether the current leader has announced a transfer.
@@ -200,6 +201,7 @@ impl<W: World> Partition<W> {
 
     /// Notes who votes and, at the leader, which followers take entries. Call it several times a second.
     pub(crate) fn observe_replication(&self) {
+        self.observe_own_leadership();
         let (core, leadership) = (&self.core, self.leadership());
         core.voters.update(core.metrics.borrow_watched().membership_config.get_joint_config());
         let mut lagging = lock(&leadership.lagging);
@@ -222,8 +224,10 @@ impl<W: World> Partition<W> {
     }
 
     /// Records that a message of the leader was accepted just now.
-    pub(crate) fn note_leader_heard(&self) {
-        *lock(&self.leadership().leader_heard_at) = Some(W::now());
+    pub(crate) fn note_leader_heard(&self, leader: Vote) {
+        let now = W::now();
+        *lock(&self.leadership().leader_heard_at) = Some(now);
+        self.note_leader_active(leader.node, leader.term, now);
     }
 
     /// Whether this replica has heard from a leader lately, and has applied the entries of all earlier terms.
@@ -246,6 +250,7 @@ impl<W: World> Partition<W> {
     /// changed.
     pub(crate) async fn revoke_lease(&self, dead: Vote) {
         *lock(&self.leadership().revoked_lease) = Some(dead);
+        self.note_leader_end(dead.term, LeaderEnd::Died);
         let to_nobody = TransferLeaderRequest::new(raft::to_vote::<W>(dead), NO_NODE, None);
         if let Err(error) = self.core.raft.handle_transfer_leader(to_nobody).await {
             tracing::debug!(partition = %self.name(), %error, "lease not revoked: the Raft group has stopped");

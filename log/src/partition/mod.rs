@@ -21,6 +21,7 @@ mod command_writer;
 mod copy_limit;
 mod cursors;
 pub(crate) mod fold;
+mod leader_changes;
 mod leadership;
 mod lookup;
 mod machine;
@@ -55,11 +56,11 @@ use crate::{
     id::{LogId, NodeId, Offset, PartitionId},
     limits::{Limits, Timing},
     peer::Peers,
-    raft::{self, LogStore, Network, Raft, RaftConfig, StateMachine, StreamFloor},
+    raft::{self, CommitClock, LogStore, Network, Raft, RaftConfig, StateMachine, StreamFloor},
     view::{ViewSet, ViewSource},
     vitals::{Budget, Vitals, Voters},
     wal::Wal,
-    world::{Env, RealWorld, World},
+    world::{Env, InstantOf, RealWorld, World},
 };
 use futures::FutureExt as _;
 use openraft::{ServerState, async_runtime::watch::WatchReceiver};
@@ -105,6 +106,7 @@ pub(crate) struct Core<W: World> {
     applied: Arc<AppliedState>,
     appends: AppendQueue,
     leadership: leadership::Leadership<W>,
+    last_leader: leader_changes::LastLeader<W>,
     /// Number of the newest [`CommandWriter`]. Locked while a command batch is sent to Raft, so that no batch of an earlier writer can
     /// follow one of a later writer.
     newest_writer: tokio::sync::Mutex<u64>,
@@ -114,6 +116,7 @@ pub(crate) struct Core<W: World> {
     backup: tokio::sync::Mutex<backup::BackupLeases<W>>,
     retention: Mutex<retention::RetentionState<W>>,
     stream_floor: Arc<StreamFloor>,
+    opened: InstantOf<W>,
     /// Number of committed entries that were applied on top of the checkpoint when the partition opened.
     replayed: u64,
     /// Last entry in the checkpoint from which the replica was restored, if any.
@@ -164,7 +167,7 @@ impl<W: World> Partition<W> {
         } else {
             host.checkpoints.watch(applied.clone(), wal.clone());
         }
-        let log = LogStore::<W>::new(wal);
+        let log = LogStore::<W>::new(wal, CommitClock::new(host.node, host.vitals.telemetry.clone()));
         let machine = StateMachine::<W>::new(applied.clone(), log.clone(), checkpoints.clone());
         let replayed = machine.catch_up().await.map_err(|error| unreadable(&name, &error))?;
         let voters = machine.check_tail().await.map_err(|error| unreadable(&name, &error))?;
@@ -190,11 +193,13 @@ impl<W: World> Partition<W> {
             applied,
             appends,
             leadership,
+            last_leader: Mutex::default(),
             newest_writer,
             receiving: tokio::sync::Mutex::default(),
             backup: tokio::sync::Mutex::default(),
             retention: Mutex::default(),
             stream_floor,
+            opened: W::now(),
             replayed,
             restored,
         });

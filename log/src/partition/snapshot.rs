@@ -44,7 +44,7 @@ impl<W: World> Partition<W> {
         // openraft installs nothing if it has learned meanwhile that its log has these entries.
         core.log.wal().flushed().await.map_err(|error| error.to_string())?;
         if vote == leader {
-            self.note_leader_heard();
+            self.note_leader_heard(leader);
         }
         done(vote)
     }

@@ -14,6 +14,7 @@ use crate::{
     halt::Halt,
     id::{NodeId, PartitionId},
     refusals::RefusalCounter,
+    telemetry::catalog::PEER_ROUND_TRIP_SECONDS,
     vitals::{Processes, Vitals},
     world::{Connection, InstantOf, Net, NetError, Purpose, Tasks, World},
 };
@@ -72,6 +73,8 @@ pub(crate) struct Link<W: World> {
     changed: Notify,
     /// Ends the pause before the next attempt.
     retry_now: Notify,
+    /// The message with heartbeats whose round trip is being measured, and when it was sent.
+    timed_beats: Mutex<Option<(u64, InstantOf<W>)>>,
 }
 
 #[derive(Default)]
@@ -112,7 +115,7 @@ impl<W: World> Link<W> {
         let state = Mutex::default();
         let changed = Notify::new();
         let retry_now = Notify::new();
-        let link = Arc::new(Link { to, purpose, shared, state, changed, retry_now });
+        let link = Arc::new(Link { to, purpose, shared, state, changed, retry_now, timed_beats: Mutex::default() });
         drop(W::spawn(link.clone().run()));
         link
     }
@@ -165,6 +168,23 @@ impl<W: World> Link<W> {
             (Some(_), _) => None,
             (None, Some(trouble)) => Some(trouble.clone()),
             (None, None) => Some("connecting".into()),
+        }
+    }
+
+    fn timed_beats(&self) -> MutexGuard<'_, Option<(u64, InstantOf<W>)>> {
+        self.timed_beats.lock().expect("bookkeeping does not panic")
+    }
+
+    /// Begins to measure the round trip of a message with heartbeats, unless another one is measured. The sender cannot do that: it
+    /// does not wait for a late answer.
+    pub(crate) fn time_beats(&self, message: u64) {
+        self.timed_beats().get_or_insert_with(|| (message, W::now()));
+    }
+
+    fn note_beats_answered(&self, message: u64) {
+        if let Some((_, sent)) = self.timed_beats().take_if(|(timed, _)| *timed <= message) {
+            let timer = self.shared.vitals.telemetry.timer(&PEER_ROUND_TRIP_SECONDS, &self.peer().to_string());
+            timer.record(sent.elapsed());
         }
     }
 
@@ -265,6 +285,7 @@ impl<W: World> Link<W> {
         const STOPPED: &str = "this link has ended";
         let Connection { outgoing, mut incoming, .. } = connection;
         let LinkContext { directory, vitals, processes, on_connect, .. } = &self.shared;
+        self.timed_beats().take();
         let session = Session::new(Outbox::start::<W>(outgoing, directory.clone()));
         {
             let mut state = self.state();
@@ -302,7 +323,10 @@ impl<W: World> Link<W> {
                 match body {
                     Body::AppendAck(ack) => session.deliver_ack(ack),
                     Body::Response(response) => session.deliver_response(response),
-                    Body::HeartbeatAcks(acks) => session.deliver_beat_acks(acks),
+                    Body::HeartbeatAcks(acks) => {
+                        self.note_beats_answered(acks.id);
+                        session.deliver_beat_acks(acks);
+                    }
                     other => {
                         tracing::warn!(peer = self.peer(), ?other, "ignoring a message that only a caller may send")
                     }

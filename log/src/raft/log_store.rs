@@ -3,6 +3,7 @@
 //! Votes and entries go through the same ordered writer, so a vote is always durable before the entries of its term. An append returns as
 //! soon as the entries are queued and readable from memory. The writer of the WAL tells openraft when they are synced.
 use super::{
+    CommitClock,
     convert::{EntryError, entry_from_wal, entry_to_wal, from_log_id, from_vote, sole_member, to_log_id, to_vote},
     types::TypeConfig,
 };
@@ -24,6 +25,7 @@ use std::{
     fmt::Debug,
     io,
     ops::{Bound, Range, RangeBounds, RangeInclusive},
+    sync::Arc,
 };
 
 /// Bytes of entries to read at once, to apply them or to send them to a follower.
@@ -33,11 +35,16 @@ pub(super) const READ_BYTES: u64 = 256 << 10;
 #[derive(Clone)]
 pub(crate) struct LogStore<W: World> {
     wal: PartitionLog<W>,
+    clock: Arc<CommitClock<W>>,
 }
 
 impl<W: World> LogStore<W> {
-    pub(crate) fn new(wal: PartitionLog<W>) -> Self {
-        LogStore { wal }
+    pub(crate) fn new(wal: PartitionLog<W>, clock: CommitClock<W>) -> Self {
+        LogStore { wal, clock: Arc::new(clock) }
+    }
+
+    pub(crate) fn clock(&self) -> &CommitClock<W> {
+        &self.clock
     }
 
     pub(crate) fn wal(&self) -> &PartitionLog<W> {
@@ -231,7 +238,9 @@ impl<W: World> RaftLogStorage<TypeConfig<W>> for LogStore<W> {
     }
 
     async fn save_committed(&mut self, committed: Option<LogIdOf<TypeConfig<W>>>) -> Result<(), io::Error> {
-        self.wal.save_committed(committed.as_ref().map(from_log_id::<W>));
+        let committed = committed.as_ref().map(from_log_id::<W>);
+        self.wal.save_committed(committed);
+        committed.inspect(|last| self.clock.committed(*last));
         Ok(())
     }
 
@@ -244,7 +253,10 @@ impl<W: World> RaftLogStorage<TypeConfig<W>> for LogStore<W> {
         I: IntoIterator<Item = EntryOf<TypeConfig<W>>> + Send,
         I::IntoIter: Send,
     {
-        let entries = entries.into_iter().map(|entry| entry_to_wal::<W>(&entry)).collect();
+        let entries: Vec<_> = entries.into_iter().map(|entry| entry_to_wal::<W>(&entry)).collect();
+        if let (Some(last), Some(vote)) = (entries.last(), self.wal.vote()) {
+            self.clock.appended(last.id, vote);
+        }
         self.wal.append(entries, Box::new(move |result| callback.io_completed(result)));
         Ok(())
     }

@@ -12,6 +12,7 @@
 //! These settings in `config` and `types` are needed for safety. There is one leader per term (`leader_id_std`). A restarted leader does
 //! not continue to lead (`enable_leader_restore = false`), because it could reuse a log id whose entry was lost with an unsynced tail.
 //! Pre-vote and the quorum-loss probe are on. There are no lease reads. openraft takes no snapshot by itself.
+mod commit_clock;
 mod config;
 mod convert;
 mod log_store;
@@ -21,6 +22,7 @@ mod state_machine;
 mod types;
 mod window;
 
+pub(crate) use commit_clock::CommitClock;
 pub(crate) use config::config;
 pub(crate) use convert::{from_log_id, from_vote, to_append_request, to_log_id, to_vote, transfer_request};
 pub(crate) use convert::{heartbeat_request, log_id_from_wire, log_id_to_wire, vote_from_wire, vote_to_wire};

@@ -189,10 +189,11 @@ impl<W: World> PeerClient<W> {
     ) -> Rpc<W, StreamAppendResult<TypeConfig<W>>> {
         self.check_silent()?;
         let target = self.target;
-        let session = self.peers.link(target).and_then(|link| link.session());
-        let session = session.ok_or_else(|| unreachable(&PeerError::NotConnected(target)))?;
-        let pending = session.beat(heartbeat_to_wire::<W>(self.partition, &request));
-        let pending = pending.ok_or_else(|| unreachable(&PeerError::NotConnected(target)))?;
+        let not_connected = || unreachable(&PeerError::NotConnected(target));
+        let link = self.peers.link(target).ok_or_else(not_connected)?;
+        let session = link.session().ok_or_else(not_connected)?;
+        let pending = session.beat(heartbeat_to_wire::<W>(self.partition, &request)).ok_or_else(not_connected)?;
+        link.time_beats(pending.message());
         let ack = pending.answer().await.ok_or_else(|| unreachable(&PeerError::Lost(target)))?;
         append_result(target, ack.outcome)
     }

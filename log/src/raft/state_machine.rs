@@ -157,6 +157,7 @@ impl<W: World> RaftStateMachine<TypeConfig<W>> for StateMachine<W> {
             }
         }
         self.applied.publish();
+        self.log.clock().applied(self.applied.next_index());
         Ok(())
     }
 

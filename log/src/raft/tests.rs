@@ -47,7 +47,7 @@ impl StoreBuilder<Config, LogStore<RealWorld>, SuiteMachine, (tempfile::TempDir,
             .save_vote(crate::id::Vote { term: 99, node: 9, committed: true })
             .await
             .unwrap();
-        let log = LogStore::new(wal.partition(PartitionId::new(1, 1)));
+        let log = LogStore::new(wal.partition(PartitionId::new(1, 1)), super::CommitClock::new(1, Arc::default()));
         let owner = Owner { cluster: ClusterId([7; 16]), node: 1, incarnation: [8; 16] };
         let checkpoints = Checkpoints::open(Env::real().disk, dir.path(), owner).unwrap();
         let applied = Arc::new(AppliedState::new(FoldOptions::default(), None));

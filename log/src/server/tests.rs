@@ -53,7 +53,8 @@ fn node(sim: &Sim) -> Arc<ServerContext<SimWorld>> {
     let wal = Wal::open(&disk, options).unwrap();
     let map = Arc::default();
     let directory = PeerDirectory::new(&identity, 70, members(&[1, 2, 3], &map), wal.clone());
-    let vitals = Arc::new(Vitals::new(wal, sim.env(1).clock, DiskTimeouts::default(), [2, 3].into_iter()));
+    let vitals =
+        Arc::new(Vitals::new(wal, sim.env(1).clock, DiskTimeouts::default(), [2, 3].into_iter(), Arc::default()));
     let hosted = Arc::new(HostedPartitions::default());
     let processes = Arc::new(Processes::new(1));
     let received = Budget::new(BUDGET);

@@ -6,6 +6,7 @@ use super::{
 use crate::{
     id::NodeId,
     limits::DiskTimeouts,
+    telemetry::Telemetry,
     vitals::Voters,
     wal::{DiskSpace, Space, Wal},
     world::{Clock, InstantOf, World},
@@ -15,7 +16,7 @@ use openraft_rt::Instant;
 use std::{
     collections::BTreeMap,
     sync::{
-        Mutex, MutexGuard,
+        Arc, Mutex, MutexGuard,
         atomic::{AtomicBool, Ordering},
     },
     time::Duration,
@@ -39,6 +40,7 @@ pub(crate) struct Vitals<W: World> {
     clock: W::Clock,
     clocks: Mutex<Clocks>,
     began: InstantOf<W>,
+    pub telemetry: Arc<Telemetry>,
 }
 
 #[derive(Clone, Copy, Default)]
@@ -53,6 +55,7 @@ impl<W: World> Vitals<W> {
         clock: W::Clock,
         timeouts: DiskTimeouts,
         others: impl Iterator<Item = NodeId>,
+        telemetry: Arc<Telemetry>,
     ) -> Self {
         let others = others.map(|node| (node, PeerState::default())).collect();
         let any_low = AtomicBool::new(false);
@@ -60,7 +63,7 @@ impl<W: World> Vitals<W> {
         let overdue = Mutex::default();
         let clocks = Mutex::default();
         let began = W::now();
-        Vitals { wal, timeouts, others: Mutex::new(others), any_low, leaving, overdue, clock, clocks, began }
+        Vitals { wal, timeouts, others: Mutex::new(others), any_low, leaving, overdue, clock, clocks, began, telemetry }
     }
 
     fn others(&self) -> MutexGuard<'_, BTreeMap<NodeId, PeerState>> {
@@ -152,6 +155,11 @@ impl<W: World> Vitals<W> {
 
     pub(crate) fn is_leaving(&self) -> bool {
         self.leaving.load(Ordering::Relaxed)
+    }
+
+    /// The last condition that a peer has reported. `None`: it is no peer.
+    pub(crate) fn condition_of(&self, peer: NodeId) -> Option<Condition> {
+        self.others().get(&peer).map(|other| other.condition)
     }
 
     /// Every other node, and whether it is connected and healthy.
@@ -249,7 +257,7 @@ mod tests {
             supply: None,
         };
         let wal = Wal::<SimWorld>::open(&sim.env(1).disk, options).expect("opens");
-        let vitals = Vitals::new(wal.clone(), sim.env(1).clock, DiskTimeouts::default(), 2..=nodes);
+        let vitals = Vitals::new(wal.clone(), sim.env(1).clock, DiskTimeouts::default(), 2..=nodes, Arc::default());
         for node in 2..=nodes {
             vitals.set_connected(node, true);
         }

@@ -304,6 +304,7 @@ impl<W: World> Wal<W> {
             hot,
             peers: Mutex::new(recovered.replay.peers),
             stats: Mutex::new(stats),
+            sync_timer: Default::default(),
             manifest: Mutex::new(ready.manifest.get().clone()),
             manifest_store: Mutex::new(ready.manifest),
             cold: Mutex::new(recovered.cold.into_iter().collect()),
@@ -336,6 +337,11 @@ impl<W: World> Wal<W> {
         W::Tasks::spawn_dedicated("wal-cleaner", Cleaner::<W>::new(shared.clone(), options.clone()).run(ended));
         W::Tasks::spawn_dedicated("wal", writer.run([supplier, cleaner], stopping));
         Ok(Wal { inner: Arc::new(Inner { options, shared, disk_timer, stopped: stopped.shared() }) })
+    }
+
+    /// Records the duration of each later sync of a batch.
+    pub(crate) fn time_syncs(&self, timer: Arc<crate::telemetry::Timer>) {
+        self.inner.shared.sync_timer.get_or_init(|| timer);
     }
 
     /// Returns the log of a partition, which is empty if the partition is new.

@@ -27,6 +27,7 @@ use super::{
 use crate::{
     halt::Halt,
     id::{NodeId, PartitionId},
+    telemetry::Timer,
     world::{Disk, DiskFile, InstantOf, Tasks, World},
 };
 use openraft_rt::Instant;
@@ -34,7 +35,7 @@ use std::{
     collections::{BTreeMap, BTreeSet},
     io, mem,
     sync::{
-        Arc, Mutex, MutexGuard,
+        Arc, Mutex, MutexGuard, OnceLock,
         atomic::{AtomicU64, Ordering},
     },
     time::Duration,
@@ -55,6 +56,7 @@ pub(crate) struct Shared<D: Disk> {
     pub hot: HotBudget,
     pub peers: Mutex<BTreeMap<NodeId, PeerIdentity>>,
     pub stats: Mutex<WalStats>,
+    pub sync_timer: OnceLock<Arc<Timer>>,
     /// Locked while the manifest is written: by the writer for a new segment, by the cleaner for a gap.
     pub manifest_store: Mutex<ManifestStore>,
     /// The manifest as of the last deletion, for those who must not wait for the disk.
@@ -275,6 +277,9 @@ impl<W: World> Writer<W> {
         *self.idle.unmarked.lock().expect("nothing panics while it holds the time") =
             (!self.batch.is_empty()).then(|| began + took);
         self.tail.durable = Mark { at: self.tail.at, sequence: self.tail.sequence - 1 };
+        if let Some(timer) = self.shared.sync_timer.get() {
+            timer.record(took);
+        }
         let mut stats = self.shared.stats();
         stats.batches += 1;
         stats.frames += 1 + self.batch.len() as u64;

@@ -32,6 +32,7 @@ use crate::{
 };
 use bytes::Bytes;
 use corduroy_proto::{Ack, NewRecord};
+use openraft_rt::Instant as _;
 use std::{sync::Arc, time::Duration};
 use tokio::sync::{mpsc, oneshot};
 
@@ -84,6 +85,8 @@ pub(crate) struct AppendJob {
     reply: oneshot::Sender<Result<Ack, LogError>>,
     /// Share of the limits on bytes in flight, released when the append is answered.
     _admitted: [Permit; 2],
+    /// When it was queued, since [`Core::opened`].
+    queued_at: Duration,
 }
 
 impl AppendQueue {
@@ -195,7 +198,8 @@ impl<W: World> Partition<W> {
         let admitted = core.appends.admit(|| core.name(), records.size() + size_of::<AppendJob>())?;
         let (reply, answer) = oneshot::channel();
         let count = records.records();
-        let job = AppendJob { records, count, conditions, reply, _admitted: admitted };
+        let job =
+            AppendJob { records, count, conditions, reply, _admitted: admitted, queued_at: core.opened.elapsed() };
         core.appends.queue.send(job).map_err(|_| LogError::Stopped(format!("{} has stopped", core.name())))?;
         Ok(core.await_answer(answer))
     }

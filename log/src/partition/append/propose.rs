@@ -13,7 +13,7 @@ use crate::{
 };
 use corduroy_proto::Timestamp;
 use openraft::impls::ProgressResponder;
-use openraft_rt::Select2;
+use openraft_rt::{Instant as _, Select2};
 use std::{
     collections::VecDeque,
     pin::pin,
@@ -123,6 +123,7 @@ impl<W: World> Proposer<W> {
         }
         let mut jobs = self.take_batch(first, queue, core.host.limits.batch_bytes as usize);
         self.note_proposed(&jobs);
+        core.host.vitals.telemetry.queue.record(core.opened.elapsed().saturating_sub(jobs[0].queued_at));
         let records = jobs.iter_mut().map(|job| std::mem::take(&mut job.records));
         let batch: Batch = batch::seal(records, self.last_time);
         match self.propose(core, term, batch).await {

@@ -82,7 +82,13 @@ pub fn peer(data: &[u8]) {
         let opening = Packet { messages: vec![PeerMessage { body: Some(first.clone()) }], confirmed: 0 };
         let incoming = stream::iter([opening].into_iter().chain(packets).map(Ok::<_, NetError>)).boxed();
         let (outgoing, mut answers) = mpsc::channel(1 << 10);
-        let vitals = Arc::new(Vitals::new(wal.clone(), sim.env(1).clock, DiskTimeouts::default(), [2, 3].into_iter()));
+        let vitals = Arc::new(Vitals::new(
+            wal.clone(),
+            sim.env(1).clock,
+            DiskTimeouts::default(),
+            [2, 3].into_iter(),
+            Arc::default(),
+        ));
         let received = Budget::new(1 << 20);
         let hosted = Arc::new(HostedPartitions::default());
         let processes = Arc::new(Processes::new(1));

@@ -64,7 +64,8 @@ impl Replica {
         let map = Arc::new(ClusterMap::default());
         let applied = Arc::new(AppliedState::new(FoldOptions::default(), Some(map.machine::<SimWorld>())));
         let restored = checkpoints.restore(&log, &applied)?;
-        let machine = StateMachine::new(applied.clone(), LogStore::new(log.clone()), checkpoints.clone());
+        let store = LogStore::new(log.clone(), crate::raft::CommitClock::new(1, Arc::default()));
+        let machine = StateMachine::new(applied.clone(), store, checkpoints.clone());
         let replayed = machine.catch_up().await.map_err(RestoreError::Io)?;
         Ok(Replica { wal, log, map, applied, checkpoints, machine, restored, replayed })
     }

@@ -1,0 +1,108 @@
+//! Notices when a partition has a new leader, and finds the reason.
+use super::Partition;
+use crate::{
+    id::{NodeId, Term},
+    telemetry::{ElectionReason, LeaderChange},
+    vitals::Condition,
+    wal::Space,
+    world::{InstantOf, World},
+};
+use openraft_rt::Instant as _;
+use std::sync::{Mutex, MutexGuard};
+
+/// Index of the entry with which the first leader of a new partition begins. Before it is only the membership.
+const FIRST_LEADER_INDEX: u64 = 1;
+
+/// The last leader that a replica knows of.
+pub(super) type LastLeader<W> = Mutex<Option<Leader<InstantOf<W>>>>;
+
+#[derive(Clone, Copy)]
+pub(super) struct Leader<T> {
+    node: NodeId,
+    term: Term,
+    /// When it was last known to work.
+    active_at: T,
+    end: LeaderEnd,
+}
+
+/// What a replica knows about the end of a leadership.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum LeaderEnd {
+    Unknown,
+    Transferred,
+    Died,
+}
+
+/// `condition`: the last one that the node of the previous leader has reported.
+fn reason(end: LeaderEnd, condition: Condition) -> ElectionReason {
+    match end {
+        LeaderEnd::Died => ElectionReason::ProcessDied,
+        LeaderEnd::Transferred if condition.leaving => ElectionReason::Shutdown,
+        LeaderEnd::Transferred if condition.space != Space::Plenty => ElectionReason::DiskFull,
+        LeaderEnd::Transferred if condition.clock_wrong => ElectionReason::WrongClock,
+        _ if condition.writes_overdue => ElectionReason::SlowWrites,
+        LeaderEnd::Transferred => ElectionReason::Rebalance,
+        LeaderEnd::Unknown => ElectionReason::Timeout,
+    }
+}
+
+impl<W: World> Partition<W> {
+    fn last_leader(&self) -> MutexGuard<'_, Option<Leader<InstantOf<W>>>> {
+        self.core.last_leader.lock().expect("bookkeeping does not panic")
+    }
+
+    /// Records why the leader of a term ends.
+    pub(super) fn note_leader_end(&self, term: Term, end: LeaderEnd) {
+        if let Some(last) = self.last_leader().as_mut().filter(|last| last.term == term) {
+            last.end = end;
+            if end == LeaderEnd::Transferred {
+                last.active_at = W::now();
+            }
+        }
+    }
+
+    /// Records that this replica works as leader, if it does. Call it several times a second.
+    pub(super) fn observe_own_leadership(&self) {
+        let Ok(leader) = self.core.raft.as_leader() else { return };
+        let Some((index, began)) = self.core.log.clock().term_start(leader.term()) else { return };
+        let me = self.core.host.node;
+        if self.note_leader_active(me, leader.term(), began) && index > FIRST_LEADER_INDEX {
+            self.record_change(me, leader.term(), None, began);
+        }
+        if let Some(acked) = leader.last_quorum_acked() {
+            self.note_leader_active(me, leader.term(), acked);
+        }
+    }
+
+    /// Records that a leader was working at a time. Returns whether it is the first one that this replica knows of.
+    pub(super) fn note_leader_active(&self, node: NodeId, term: Term, at: InstantOf<W>) -> bool {
+        let previous = match &mut *self.last_leader() {
+            Some(last) if last.term > term => return false,
+            Some(last) if last.term == term => {
+                last.active_at = last.active_at.max(at);
+                return false;
+            }
+            last => last.replace(Leader { node, term, active_at: at, end: LeaderEnd::Unknown }),
+        };
+        if previous.is_some() {
+            self.record_change(node, term, previous, at);
+        }
+        previous.is_none()
+    }
+
+    fn record_change(&self, leader: NodeId, term: Term, previous: Option<Leader<InstantOf<W>>>, at: InstantOf<W>) {
+        let (me, vitals) = (self.core.host.node, &self.core.host.vitals);
+        let change = LeaderChange {
+            time: vitals.wall(),
+            partition: self.name(),
+            term,
+            leader,
+            previous: previous.map(|previous| previous.node),
+            reason: previous.map_or(ElectionReason::Start, |previous| {
+                reason(previous.end, vitals.condition_of(previous.node).unwrap_or_else(|| vitals.own_condition()))
+            }),
+            leaderless: previous.map(|previous| at.saturating_duration_since(previous.active_at)),
+        };
+        vitals.telemetry.record_leader_change(change, leader == me);
+    }
+}

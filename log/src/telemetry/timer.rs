@@ -1,0 +1,108 @@
+//! Durations of the last minute, so that a node can tell its percentiles without Prometheus.
+use super::lock;
+use hdrhistogram::Histogram;
+use std::{collections::VecDeque, fmt, sync::Mutex, time::Duration};
+
+/// Longer durations count as this many microseconds.
+const MAX_MICROS: u64 = 600_000_000;
+/// Number of the latest durations whose median is [`Latency::current`].
+const LATEST: usize = 5;
+
+/// The durations that a [`Timer`] got in the last 30 to 60 seconds. Percentiles are up to 7 % too high.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Latency {
+    /// Name of the histogram that has the same durations.
+    pub metric: &'static str,
+    /// The value of its label, such as a stage or the id of a peer.
+    pub label: String,
+    /// Number of durations. At least 1.
+    pub count: u64,
+    /// Their median.
+    pub p50: Duration,
+    /// Their 99th percentile.
+    pub p99: Duration,
+    /// The median of the last five. It follows a change at once, however many durations came before.
+    pub current: Duration,
+}
+
+/// Records durations, in a histogram of the crate `metrics` and for [`Latency`].
+pub struct Timer {
+    exported: metrics::Histogram,
+    recent: Mutex<Recent>,
+}
+
+/// In microseconds.
+struct Recent {
+    current: Histogram<u32>,
+    previous: Histogram<u32>,
+    latest: VecDeque<u64>,
+}
+
+impl fmt::Debug for Timer {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Timer").finish_non_exhaustive()
+    }
+}
+
+impl Timer {
+    pub(super) fn new(exported: metrics::Histogram) -> Self {
+        let empty = Histogram::new_with_max(MAX_MICROS, 1).expect("the bounds are valid");
+        let recent = Recent { current: empty.clone(), previous: empty, latest: VecDeque::new() };
+        Timer { exported, recent: Mutex::new(recent) }
+    }
+
+    /// Records one duration.
+    pub fn record(&self, took: Duration) {
+        self.exported.record(took);
+        let micros = took.as_micros().min(MAX_MICROS.into()) as u64;
+        let mut recent = lock(&self.recent);
+        recent.current.saturating_record(micros);
+        if recent.latest.len() == LATEST {
+            recent.latest.pop_front();
+        }
+        recent.latest.push_back(micros);
+    }
+
+    pub(super) fn rotate(&self) {
+        let Recent { current, previous, latest } = &mut *lock(&self.recent);
+        std::mem::swap(current, previous);
+        current.reset();
+        if previous.is_empty() {
+            latest.clear();
+        }
+    }
+
+    /// `None`: there was no duration lately.
+    pub(super) fn latency(&self, metric: &'static str, label: &str) -> Option<Latency> {
+        let recent = lock(&self.recent);
+        let mut latest = Vec::from(recent.latest.clone());
+        latest.sort_unstable();
+        let current = Duration::from_micros(*latest.get(latest.len().checked_sub(1)? / 2)?);
+        let all = recent.current.clone() + &recent.previous;
+        let [p50, p99] = [0.5, 0.99].map(|quantile| Duration::from_micros(all.value_at_quantile(quantile)));
+        Some(Latency { metric, label: label.to_owned(), count: all.len(), p50, p99, current })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn current_latency_follows_a_change_and_old_durations_are_forgotten() {
+        let timer = Timer::new(metrics::Histogram::noop());
+        let millis = || {
+            let Latency { count, p50, p99, current, .. } = timer.latency("", "")?;
+            Some((count, [p50, p99, current].map(|time| time.as_millis())))
+        };
+        assert_eq!(millis(), None);
+        (0..1000).for_each(|_| timer.record(Duration::from_millis(1)));
+        timer.rotate();
+        (0..3).for_each(|_| timer.record(Duration::from_millis(300)));
+        assert_eq!(millis(), Some((1003, [1, 1, 300])));
+        timer.rotate();
+        assert_eq!(millis(), Some((3, [311, 311, 300])));
+        timer.rotate();
+        assert_eq!(millis(), None);
+    }
+}
