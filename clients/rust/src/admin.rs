@@ -12,16 +12,18 @@ use corduroy_proto::{
 };
 use corduroy_tls::Credentials;
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     future::Future,
     sync::{Arc, Mutex, Once, PoisonError, Weak},
     time::Duration,
 };
 use tokio::time::{Instant, sleep, timeout};
-use tonic::Status;
+use tonic::{Response, Status};
 
 /// Timeout of a status request to one node.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
+/// A node takes up to a second to find the lag of its consumers.
+const DIAGNOSTICS_TIMEOUT: Duration = Duration::from_secs(4);
 /// Pause between two requests for the members. The first one comes sooner.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(5);
 /// The topic of the cluster map, of which every node has a replica.
@@ -77,11 +79,20 @@ impl AdminNodes {
 
     async fn status(&self, address: &str) -> Result<v1::NodeStatusResponse, Error> {
         let mut node = self.pool.admin(address)?;
-        match timeout(STATUS_TIMEOUT, node.node_status(v1::NodeStatusRequest {})).await {
-            Ok(Ok(answer)) => Ok(answer.into_inner()),
-            Ok(Err(status)) => Err(Error::from_status(&status, address)),
-            Err(_) => Err(Error::Timeout(format!("{address} did not answer within {STATUS_TIMEOUT:?}"))),
-        }
+        answer_of(address, STATUS_TIMEOUT, node.node_status(v1::NodeStatusRequest {})).await
+    }
+}
+
+/// Waits for the answer of one node.
+async fn answer_of<T>(
+    address: &str,
+    limit: Duration,
+    call: impl Future<Output = Result<Response<T>, Status>>,
+) -> Result<T, Error> {
+    match timeout(limit, call).await {
+        Ok(Ok(answer)) => Ok(answer.into_inner()),
+        Ok(Err(status)) => Err(Error::from_status(&status, address)),
+        Err(_) => Err(Error::Timeout(format!("{address} did not answer within {limit:?}"))),
     }
 }
 
@@ -334,6 +345,35 @@ impl Admin {
     /// ```
     pub async fn node_status(&self, address: &str) -> Result<v1::NodeStatusResponse, Error> {
         self.nodes.status(address).await
+    }
+
+    /// Returns what one node has measured and seen: consumers, latencies, growth, elections and backups.
+    ///
+    /// # Errors
+    /// As [`Admin::node_status`]; `Unavailable` while it recovers its log.
+    pub async fn diagnostics(
+        &self,
+        address: &str,
+        request: v1::GetDiagnosticsRequest,
+    ) -> Result<v1::NodeDiagnostics, Error> {
+        let mut node = self.nodes.pool.admin(address)?;
+        answer_of(address, DIAGNOSTICS_TIMEOUT, node.get_diagnostics(request)).await
+    }
+
+    /// Tells all nodes that answer that a backup has begun or ended, for `corduroy backups` and the metrics.
+    ///
+    /// # Errors
+    /// As [`Admin::cluster`], or the error of one node if none has taken the report.
+    pub async fn report_backup(&self, run: &v1::BackupRun) -> Result<(), Error> {
+        let nodes = self.cluster().await?.nodes.into_iter().filter(|node| node.pid.is_some()).map(|node| node.admin);
+        // The configured addresses may be the only ones that this client reaches.
+        let addresses: BTreeSet<String> = nodes.chain(self.nodes.configured.clone()).collect();
+        let report = async |address: &String| {
+            let mut node = self.nodes.pool.admin(address)?;
+            answer_of(address, STATUS_TIMEOUT, node.report_backup(run.clone())).await.map(drop)
+        };
+        let results = futures::future::join_all(addresses.iter().map(report)).await;
+        results.into_iter().reduce(Result::or).expect("a client has an address")
     }
 
     /// Creates a topic with default settings, and waits until each partition has a leader. `replication` `None`: 3, or

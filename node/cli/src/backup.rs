@@ -12,7 +12,7 @@ use corduroy_log::{
     Env,
     backup::{BackupError, BackupOptions, BackupSource, BackupSummary, back_up},
 };
-use corduroy_proto::v1::{ReadReplicaRequest, ReadReplicaResponse};
+use corduroy_proto::v1::{BackupRun, BackupState, ReadReplicaRequest, ReadReplicaResponse};
 use futures::future::BoxFuture;
 use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
 use prost::Message as _;
@@ -20,7 +20,7 @@ use serde_json::json;
 use std::{
     io::{self, IsTerminal as _},
     os::unix::fs::MetadataExt as _,
-    path::PathBuf,
+    path::{Path, PathBuf},
     time::{Duration, Instant},
 };
 
@@ -39,6 +39,7 @@ const LINE_INTERVAL: Duration = Duration::from_secs(10);
 Examples:
   corduroy backup /mnt/backup
   corduroy backup /mnt/backup --limit 50MB       at most 50 MB per second
+  corduroy backups                               list the last runs
   corduroy restore --help                        how to use it
 
 JSON: {\"cluster\",\"asOf\",\"digest\",\"topics\",\"partitions\",\"bytes\",\"newBytes\",\"skipped\"}.")]
@@ -96,8 +97,14 @@ pub(super) fn run(args: &Args, format: Option<Format>) -> Result<(), Failure> {
         let source = AdminSource { admin, limit: args.limit };
         let env = Env::real();
         let options = BackupOptions { without: args.without.clone(), last_digest: args.digest.clone() };
-        let BackupSummary { cluster, as_of, digest, topics, partitions, bytes, new_bytes, damaged, skipped } =
-            back_up(&source, &env, &args.dir, &options, &mut progress("copied")).await?;
+        let run = BackupRun { id: rand::random(), destination: destination(&args.dir), ..BackupRun::default() };
+        // If this fails, so does the backup, with a better error.
+        source.admin.report_backup(&run).await.ok();
+        let result = back_up(&source, &env, &args.dir, &options, &mut progress("copied")).await;
+        if let (Err(error), Ok(_)) = (source.admin.report_backup(&ended(run, &result)).await, &result) {
+            eprintln!("warning: the backup is done, but no node has recorded it: {error}");
+        }
+        let BackupSummary { cluster, as_of, digest, topics, partitions, bytes, new_bytes, damaged, skipped } = result?;
         if args.dir.metadata().is_ok_and(|found| found.mode() & 0o002 != 0) {
             eprintln!(
                 "warning: every user can change {}: type `chmod o-w`, or restore it only with --digest",
@@ -128,6 +135,29 @@ pub(super) fn run(args: &Args, format: Option<Format>) -> Result<(), Failure> {
         }
         out.flush()
     }))
+}
+
+/// This machine and the directory, as in `scp`.
+fn destination(dir: &Path) -> String {
+    let dir = std::path::absolute(dir).unwrap_or_else(|_| dir.to_owned());
+    shortened(format!("{}:{}", rustix::system::uname().nodename().to_string_lossy(), dir.display()))
+}
+
+/// The report of a run that has ended.
+fn ended(run: BackupRun, result: &Result<BackupSummary, BackupError>) -> BackupRun {
+    let (state, detail) = match result {
+        Ok(summary) if summary.skipped.is_empty() => (BackupState::Complete, String::new()),
+        Ok(summary) => (BackupState::Partial, format!("without {}", summary.skipped.join(", "))),
+        Err(error) => (BackupState::Failed, error.to_string()),
+    };
+    let (bytes, new_bytes) = result.as_ref().map_or((0, 0), |summary| (summary.bytes, summary.new_bytes));
+    BackupRun { state: state.into(), detail: shortened(detail), bytes, new_bytes, ..run }
+}
+
+/// As much of a text as a report takes.
+fn shortened(mut text: String) -> String {
+    text.truncate(text.floor_char_boundary(1000));
+    text
 }
 
 /// Counts bytes, and shows them on standard error: on a terminal in a line that changes, elsewhere now and then.

@@ -5,8 +5,8 @@
 use crate::{
     App, access, append, audit, backup,
     cli::{Failure, Format, Requests, with_common_rules},
-    cluster_key, console_link, cursors, dead_letters, dump, exit, inspect, members, node, read, rehearse, restore,
-    status, timers, topics, up,
+    cluster_key, console_link, cursors, dead_letters, debug, diagnostics, dump, exit, inspect, members, node, read,
+    rehearse, restore, status, timers, topics, up,
 };
 #[cfg(feature = "shell")]
 use crate::{completions, man};
@@ -19,6 +19,7 @@ use std::collections::BTreeSet;
 const CLUSTER: &str = "Cluster";
 const LOG: &str = "Log";
 const OPERATIONS: &str = "Operations";
+const DIAGNOSIS: &str = "Diagnosis";
 const SHELL: &str = "Shell";
 
 /// A replicated event log, and services that run on it.
@@ -88,6 +89,12 @@ pub(crate) fn builtin() -> Vec<Subcommand> {
             args.run(format)
         }),
         Subcommand::new(OPERATIONS, "timers", |args, _, format| timers::run(args, format)),
+        Subcommand::new(DIAGNOSIS, "consumers", |args, _, format| diagnostics::consumers(&args, format)),
+        Subcommand::new(DIAGNOSIS, "latency", |args, _, format| diagnostics::latency(&args, format)),
+        Subcommand::new(DIAGNOSIS, "disks", |args, _, format| diagnostics::disks(&args, format)),
+        Subcommand::new(DIAGNOSIS, "backups", |args, _, format| diagnostics::backups(&args, format)),
+        Subcommand::new(DIAGNOSIS, "elections", |args, _, format| diagnostics::elections(&args, format)),
+        Subcommand::new(DIAGNOSIS, "debug", |args, app, format| debug::run(&args, app, format)),
         #[cfg(feature = "shell")]
         Subcommand::new(SHELL, "completions", |args, app, _| completions::run(&args, command_line(app)?)),
         #[cfg(feature = "shell")]
@@ -144,7 +151,7 @@ fn with_groups(app: &App, command: Command) -> Command {
             groups.push(group);
         }
     }
-    groups.sort_by_key(|group| [CLUSTER, LOG, OPERATIONS, SHELL].contains(group));
+    groups.sort_by_key(|group| [CLUSTER, LOG, OPERATIONS, DIAGNOSIS, SHELL].contains(group));
     let heading = *command.get_styles().get_header();
     let mut list = String::new();
     for group in groups {

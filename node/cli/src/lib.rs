@@ -44,6 +44,8 @@ mod completions;
 mod console_link;
 mod cursors;
 mod dead_letters;
+mod debug;
+mod diagnostics;
 mod dump;
 mod inspect;
 #[cfg(feature = "shell")]

@@ -1,5 +1,6 @@
 //! Output of results: text for people, JSON for programs.
 use crate::exit::Failure;
+pub(crate) use corduroy_node::status::show_size;
 use std::io::{self, BufWriter, IsTerminal as _, StdoutLock, Write};
 
 /// Output format of results.
@@ -136,11 +137,6 @@ pub(crate) fn count(number: impl Into<u64>, noun: &str) -> String {
     let number = number.into();
     let plural = if number == 1 { "" } else { "s" };
     format!("{number} {noun}{plural}")
-}
-
-/// A size such as `48.1 GB`.
-pub(crate) fn show_size(bytes: u64) -> String {
-    bytesize::ByteSize(bytes).display().si().to_string()
 }
 
 #[cfg(test)]

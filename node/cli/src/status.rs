@@ -1,30 +1,32 @@
-//! `corduroy status`: nodes, partitions, leaders, and how far services have read.
+//! `corduroy status`: whether the cluster is healthy, and what is wrong.
 mod wait;
 
 use crate::{
     cli::block_on,
     connect::AdminArgs,
+    diagnostics::show_findings,
     exit::Failure,
     http_client::url_of,
-    members::describe_moves,
-    output::{Format, Output, table},
+    output::{Format, Output, count, table},
 };
 use corduroy_client::{NodeView, PartitionView};
-use corduroy_node::status::{ClusterReport, SourceProgress};
+use corduroy_node::status::{ClusterReport, Finding};
 use corduroy_proto::v1::ClockStatus;
-use std::{collections::BTreeMap, time::Duration};
+use std::time::Duration;
 
 /// Number of failed readiness checks that are printed per node.
 const MAX_REASONS: usize = 5;
 
-/// Show the nodes, partitions and leaders of the cluster.
+/// Show whether the cluster is healthy, what is wrong, and what helps.
 ///
-/// One reachable node is enough. Nodes that cannot be reached have the state `no answer`. A partition without a leader accepts
-/// no appends.
+/// It is healthy if every node is ready and has disk space, and every partition has a leader. Warnings are about slow disks and links,
+/// consumers that are five minutes behind, disks that will be full within a week, a backup that is older than a day, and leaders that have
+/// failed in the last hour. One reachable node is enough.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
   corduroy status
+  corduroy status --all                      with all nodes, partitions and leaders
   corduroy status --wait 5m                  in scripts: exit code 1 if something is still wrong after this time
   corduroy status --format json | jq '.partitions[] | select(.leader == null)'
 
@@ -42,73 +44,79 @@ pub(super) struct Args {
     /// Wait until every node is ready and has disk space, every service has enough nodes, every partition has a leader, and no partition moves. At most for TIME, if it is given.
     #[arg(long, value_name = "TIME", value_parser = humantime::parse_duration)]
     wait: Option<Option<Duration>>,
+    /// Also list all nodes and partitions, as the JSON does.
+    #[arg(long)]
+    all: bool,
     #[command(flatten)]
     admin: AdminArgs,
 }
 
 pub(super) fn run(args: &Args, format: Option<Format>) -> Result<(), Failure> {
     block_on(args.admin.run(async |admin| {
-        let report = match args.wait {
-            Some(limit) => wait::until_settled(&admin, limit).await?,
-            None => ClusterReport::collect(&admin).await?,
-        };
+        if let Some(limit) = args.wait {
+            wait::until_settled(&admin, limit).await?;
+        }
+        let report = ClusterReport::collect(&admin).await?;
         let mut out = Output::new();
         match format.unwrap_or(Format::Text) {
             Format::Json => out.json(&report.status())?,
-            Format::Text => text(&mut out, &report)?,
+            Format::Text if args.all => out.line(&format!("{}\n\n{}", verdict(&report), tables(&report)))?,
+            Format::Text => out.line(&verdict(&report))?,
         }
         out.flush()
     }))
 }
 
-fn text(out: &mut Output, report: &ClusterReport) -> Result<(), Failure> {
-    match &wait::reasons(&report.cluster)[..] {
-        [] => out.line("healthy: every node is ready, and every partition has a leader\n")?,
-        reasons => out.line(&format!("not healthy:\n  {}\n", reasons.join("\n  ")))?,
+/// Whether the cluster is healthy, and then all that is wrong.
+fn verdict(report: &ClusterReport) -> String {
+    let problems = wait::problems(&report.cluster);
+    let warnings = [warnings_of_nodes(report), report.diagnostics.warnings()].concat();
+    let counted = |findings: &[Finding], noun| count(findings.len() as u64, noun);
+    let nodes = count(report.cluster.nodes.len() as u64, "node");
+    let mut text = match &problems[..] {
+        [] => format!("healthy: {nodes} ready, and every partition has a leader\n"),
+        _ => format!("not healthy: {}\n{}", counted(&problems, "problem"), show_findings(&problems)),
+    };
+    if !warnings.is_empty() {
+        text += &format!("\n{}\n{}", counted(&warnings, "warning"), show_findings(&warnings));
     }
+    text.trim_end().to_owned()
+}
+
+fn warnings_of_nodes(report: &ClusterReport) -> Vec<Finding> {
+    let mut warnings = Vec::new();
+    for NodeView { id, .. } in &report.cluster.nodes {
+        if let Some(clock) = report.clock_of(*id).filter(|clock| clock.wrong) {
+            warnings
+                .push(Finding::new(format!("node {id}: {}", describe_wrong_clock(clock)), "check NTP on its machine"));
+        }
+        for view in report.views_of(*id).iter().filter(|view| view.state != "following") {
+            let text = format!("node {id}: view {} is {}, {} records behind", view.name, view.state, view.behind);
+            warnings.push(Finding::new(text, "reads by index are refused there until it has caught up"));
+        }
+    }
+    for partition in &report.cluster.partitions {
+        let PartitionView { topic, partition, retention_delay: Some(why), .. } = partition else { continue };
+        let text = format!("{topic}/{partition} keeps records that its retention lets go: {why}");
+        warnings.push(Finding::new(text, &format!("`corduroy topics describe {topic}` shows its size")));
+    }
+    warnings
+}
+
+fn tables(report: &ClusterReport) -> String {
     let nodes = report.cluster.nodes.iter().map(|node| {
         let pid = node.pid.map_or("-".into(), |pid| pid.to_string());
         let state = match (node.pid, node.ready) {
-            (None, _) => "no answer".to_owned(),
-            (Some(_), true) => "ready".to_owned(),
-            (Some(_), false) => "not ready".to_owned(),
+            (None, _) => "no answer",
+            (Some(_), true) => "ready",
+            (Some(_), false) => "not ready",
         };
-        let short = node.disk.as_ref().filter(|disk| disk.space != "plenty");
-        let state = short.map_or(state.clone(), |disk| {
-            format!("{state}; disk {}, {} bytes free: refuses appends", disk.space, disk.free_bytes)
-        });
-        let wrong = report.clock_of(node.id).filter(|clock| clock.wrong);
-        let state = wrong.map_or(state.clone(), |clock| format!("{state}; {}", describe_wrong_clock(clock)));
-        let views = report.views_of(node.id).iter().filter(|view| view.state != "following");
-        let state = views.fold(state, |state, view| {
-            format!("{state}; view {} is {}, {} records behind", view.name, view.state, view.behind)
-        });
         // The addresses of a node that has never joined are unknown.
         let http = if node.http.is_empty() { String::new() } else { url_of(&node.http) };
-        vec![node.id.to_string(), state, pid, http, node.grpc.clone(), node.admin.clone()]
+        vec![node.id.to_string(), state.into(), pid, http, node.grpc.clone(), node.admin.clone()]
     });
-    out.line(&table(&["node", "state", "pid", "http", "grpc", "admin"], nodes))?;
-    out.line("")?;
-    out.line(&partitions_table(&report.cluster.partitions))?;
-    if let Some(moves) = describe_moves(&report.cluster) {
-        out.hint(&format!("\n{moves}: see `corduroy members`"))?;
-    }
-    // JSON has one entry for each partition of a service and each partition that it reads. The table has one row for
-    // all partitions of the service: the lowest offset and the largest lag.
-    let mut read: BTreeMap<(&str, &str, u32), (u64, Option<u64>)> = BTreeMap::new();
-    for SourceProgress { service, topic, source, offset, lag, .. } in report.source_progress() {
-        let (least, most) = read.entry((service, topic, source)).or_insert((offset, lag));
-        (*least, *most) = (offset.min(*least), most.zip(lag).map(|(most, lag)| most.max(lag)));
-    }
-    if read.is_empty() {
-        return Ok(());
-    }
-    let rows = read.into_iter().map(|((service, topic, source), (offset, lag))| {
-        let lag = lag.map_or("unknown".into(), |lag| lag.to_string());
-        vec![service.to_owned(), format!("{topic}/{source}"), offset.to_string(), lag]
-    });
-    out.line("")?;
-    out.line(&table(&["service", "reads", "offset", "lag"], rows))
+    let nodes = table(&["node", "state", "pid", "http", "grpc", "admin"], nodes);
+    format!("{nodes}\n\n{}", partitions_table(&report.cluster.partitions))
 }
 
 /// Lists why nodes are not ready, one line per failed check.

@@ -34,6 +34,7 @@
 //! | `security` | the cluster key of a running node, and its TLS |
 //! | `audit` | the audit log: sign-ins, changes by administrators, refusals |
 //! | `alerts`, `observe` | problems of all nodes; metrics, log lines, signals |
+//! | `diagnostics`, `status` | what one node knows of consumers, growth, elections and backups; the same for the cluster |
 //!
 //! **Invariant**: this crate contains no service.
 
@@ -47,6 +48,9 @@ pub mod program;
 pub mod os;
 
 pub mod config;
+
+#[doc(hidden)]
+pub mod telemetry;
 
 mod start_error;
 
@@ -77,6 +81,8 @@ mod alerts;
 #[doc(hidden)]
 pub mod audit;
 
+mod diagnostics;
+
 mod shared;
 
 mod tasks;
@@ -89,6 +95,8 @@ mod routing;
 
 #[doc(hidden)]
 pub mod status;
+
+mod scrape;
 
 // Its interfaces.
 pub mod http;

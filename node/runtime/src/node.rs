@@ -11,6 +11,7 @@ use crate::{
     join::{self, Ports},
     observe::{self, Gauge, logs},
     operations::KeyLookups,
+    program,
     projection::{self, DataDir, Projection, ProjectionError},
     registry::Registry,
     security::Security,
@@ -19,6 +20,7 @@ use crate::{
     site::Site,
     start_error::StartError,
     tasks,
+    telemetry::catalog::BUILD_INFO,
 };
 use axum::Router;
 use corduroy_log::{Env, Halt, Log, NodeId, OpenError};
@@ -266,6 +268,8 @@ impl Builder {
     /// Starts the node and runs it until the process gets SIGTERM or SIGINT. Then shuts it down. Also ends, without an
     /// error, if the node has left the cluster.
     ///
+    /// Unless the process has a global recorder of the crate `metrics`, this installs one, whose metrics `/metrics` has, too.
+    ///
     /// # Errors
     /// As [`Builder::start`]. Also if a server or a background task fails later.
     pub fn run(self) -> BoxFuture<'static, Result<(), StartError>> {
@@ -282,6 +286,7 @@ impl Builder {
 
     /// Not generic, so that this is compiled once, and not in every crate that runs a node.
     fn run_until_boxed(mut self, mut end: BoxFuture<'_, ()>) -> BoxFuture<'_, Result<(), StartError>> {
+        observe::install_global_recorder();
         Box::pin(async move {
             let ports = tokio::select! {
                 biased;
@@ -439,6 +444,8 @@ impl Node {
         let (audit, actions) = AuditQueue::new(security.is_some());
         config.log.audit = audit.for_port(config.listen.peer.port());
         let shared = Shared::new(config, services, security.clone(), audit);
+        let build = [program::name(), site.version(), env!("CARGO_PKG_VERSION")];
+        shared.metrics().recorder.gauge(&BUILD_INFO, &build).set(1.0);
         let (router, state) = site.router(&shared).map_err(ConfigError::Http)?;
         let calls = GrpcCalls { services: shared.services(), state: state.clone() };
         let handle = NodeHandle { shared: shared.clone(), state };
@@ -459,6 +466,7 @@ impl Node {
             });
         }
         servers.spawn(tasks::alerts::watch(shared.clone()));
+        servers.spawn(tasks::diagnostics::watch(shared.clone()));
         if let Some(security) = security {
             servers.spawn(tasks::cluster_key::watch(shared.clone(), security));
             servers.spawn(tasks::audit::write(shared.clone(), actions));
@@ -487,6 +495,7 @@ impl Node {
             node = log.node(), boot = log.boot_epoch(), http = %listen.http, grpc = %listen.grpc, peer = %listen.peer,
             admin = %listen.admin, "the node is up"
         );
+        self.shared.observations().history.load(&config.log.dir);
         self.shared.registry().start(&log);
         self.shared.set_log(log);
         Ok(())

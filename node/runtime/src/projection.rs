@@ -13,6 +13,7 @@ use crate::{
     config::NodeConfig,
     leader::loops::LoopReporter,
     service::{Contract, Received, content_of, with_causes},
+    telemetry::catalog::PROJECTION_ERRORS,
 };
 use corduroy_log::{Consistency, Log, world::panic_message};
 use corduroy_proto::{Backoff, runtime::SourceCause};
@@ -144,8 +145,7 @@ pub(crate) fn run<P: Projection, F>(
 where
     F: Future<Output = Result<P, ProjectionError>> + Send,
 {
-    metrics::describe_counter!("corduroy_projection_errors_total", "Errors after which a projection was opened again.");
-    let errors = metrics::counter!("corduroy_projection_errors_total", "projection" => P::NAME);
+    let errors = metrics::counter!(PROJECTION_ERRORS.name, "projection" => P::NAME);
     async move {
         let belongs_here = |log: &&Log| {
             let leads = || log.partition(P::Source::NAME, 0).is_ok_and(|first| first.leader_term().is_some());

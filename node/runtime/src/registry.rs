@@ -7,7 +7,7 @@ use crate::{
         time::TimeFloor,
     },
     replica::{Observer, rehearsal::RehearsalResult},
-    server::{AnyHost, DeadLetters, ServiceHost, answer_call},
+    server::{AnyHost, Backlog, DeadLetters, ServiceHost, answer_call},
     service::{Decoder, Effect, EffectFunction, EffectFunctions, EffectResult, Job, Service},
 };
 use corduroy_log::{
@@ -261,6 +261,12 @@ impl<W: World> Registry<W> {
             host.dead_letters().into_iter().map(move |(partition, letters)| (name, partition, letters))
         };
         enabled.flat_map(of).collect()
+    }
+
+    /// What waits in each partition that this node leads.
+    pub(crate) fn backlogs(&self) -> Vec<Backlog> {
+        let enabled = self.enabled_services().filter_map(|name| self.hosts.get(name));
+        enabled.flat_map(|host| host.backlogs(self.config.keep)).collect()
     }
 
     pub(crate) fn host(&self, service: &str) -> Option<&Arc<dyn AnyHost<W>>> {

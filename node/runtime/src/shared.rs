@@ -5,6 +5,7 @@ use crate::{
     audit::AuditQueue,
     client::Services,
     config::NodeConfig,
+    diagnostics::Observations,
     observe::Metrics,
     registry::Registry,
     security::Security,
@@ -22,7 +23,7 @@ use std::{
         Arc, OnceLock,
         atomic::{AtomicBool, Ordering},
     },
-    time::Duration,
+    time::{Duration, Instant},
 };
 use tokio::{
     net::TcpListener,
@@ -40,7 +41,9 @@ pub(crate) struct Shared(Arc<Inner>);
 
 struct Inner {
     config: NodeConfig,
+    started: Instant,
     metrics: Metrics,
+    observations: Observations,
     services: Registry<RealWorld>,
     /// `None`: the node runs without security.
     security: Option<Arc<Security>>,
@@ -63,13 +66,17 @@ struct Inner {
 
 impl Shared {
     pub(crate) fn new(
-        config: NodeConfig,
+        mut config: NodeConfig,
         services: Registry<RealWorld>,
         security: Option<Arc<Security>>,
         audit: Arc<AuditQueue>,
     ) -> Self {
+        let metrics = Metrics::new(config.log.node);
+        config.log.recorder = metrics.recorder.clone();
         Shared(Arc::new(Inner {
-            metrics: Metrics::new(config.log.node),
+            started: Instant::now(),
+            metrics,
+            observations: Observations::default(),
             connection_limits: config.connection_limits(),
             http_bodies: Quota::new(HTTP_BODIES),
             backlog: Quota::new(BACKLOG),
@@ -97,6 +104,14 @@ impl Shared {
 
     pub(crate) fn metrics(&self) -> &Metrics {
         &self.0.metrics
+    }
+
+    pub(crate) fn uptime(&self) -> Duration {
+        self.0.started.elapsed()
+    }
+
+    pub(crate) fn observations(&self) -> &Observations {
+        &self.0.observations
     }
 
     /// `None`: the node runs without security.

@@ -1,10 +1,26 @@
 //! The status of the whole cluster: `corduroy status --format json` prints it, and `GET /_corduroy/cluster` returns it. The help
 //! of the command documents the fields.
+mod diagnostics;
+mod warnings;
+
+pub(crate) use self::diagnostics::backup_state;
+pub use self::{
+    diagnostics::{Backup, Consumer, ConsumerLag, Diagnostics, DiskUsage, Election, StageLatency, TopicUsage},
+    warnings::{Finding, show_seconds, show_size},
+};
+
 use corduroy_client::{Admin, ClusterStatus, Error, MoveView, NodeView, PartitionView, ServiceView};
-use corduroy_proto::v1::{ClockStatus, Subscription, ViewStatus};
+use corduroy_proto::v1::{ClockStatus, GetDiagnosticsRequest, ViewStatus};
+use futures::future::{join, join_all};
 use schemars::JsonSchema;
 use serde::Serialize;
-use std::collections::BTreeMap;
+use std::{
+    collections::BTreeMap,
+    time::{Duration, SystemTime, UNIX_EPOCH},
+};
+
+/// Elections of this time are part of the status.
+const RECENT: Duration = Duration::from_hours(1);
 
 /// The status of all reachable nodes, collected from each of them.
 #[derive(Default)]
@@ -15,8 +31,8 @@ pub struct ClusterReport {
     views: BTreeMap<u64, Vec<ViewStatus>>,
     /// Clocks by node.
     clocks: BTreeMap<u64, ClockStatus>,
-    /// Sorted by service and topic, with their partitions.
-    subscriptions: Vec<Subscription>,
+    /// Consumers, latencies, disks, backups and elections.
+    pub diagnostics: Diagnostics,
 }
 
 /// A [`ClusterReport`] in the documented JSON format.
@@ -42,19 +58,19 @@ struct ServiceNodes<'a> {
 
 /// The position of a partition of a service in a partition of a topic that it reads.
 #[derive(Serialize, JsonSchema)]
-pub struct SourceProgress<'a> {
+struct SourceProgress<'a> {
     /// Name of the reading service.
-    pub service: &'a str,
+    service: &'a str,
     /// Partition of the reading service.
-    pub partition: u32,
+    partition: u32,
     /// Topic it reads.
-    pub topic: &'a str,
+    topic: &'a str,
     /// Partition of that topic.
-    pub source: u32,
+    source: u32,
     /// Next offset it will read.
-    pub offset: u64,
+    offset: u64,
     /// Number of records that it has not read yet. `None`: the end of the topic is unknown.
-    pub lag: Option<u64>,
+    lag: Option<u64>,
 }
 
 /// A partition whose replicas are being moved.
@@ -137,16 +153,29 @@ impl ClusterReport {
     /// # Errors
     /// No node answers.
     pub async fn collect(admin: &Admin) -> Result<Self, Error> {
+        ClusterReport::collect_since(admin, SystemTime::now() - RECENT, false).await
+    }
+
+    /// As [`ClusterReport::collect`], with the elections since a time. `details`: also the metrics and settings of each node.
+    ///
+    /// # Errors
+    /// No node answers.
+    pub async fn collect_since(admin: &Admin, since: SystemTime, details: bool) -> Result<Self, Error> {
         let mut report = ClusterReport { cluster: admin.cluster().await?, ..ClusterReport::default() };
-        for node in report.cluster.nodes.iter().filter(|node| node.pid.is_some()) {
-            if let Ok(answer) = admin.node_status(&node.admin).await {
-                report.views.insert(node.id, answer.views);
-                report.clocks.extend(answer.clock.map(|clock| (node.id, clock)));
-                report.subscriptions.extend(answer.subscriptions);
+        let micros = |time: SystemTime| time.duration_since(UNIX_EPOCH).map_or(0, |time| time.as_micros() as u64);
+        let request = GetDiagnosticsRequest { elections_since: micros(since), details };
+        let running = report.cluster.nodes.iter().filter(|node| node.pid.is_some());
+        let asked: Vec<_> =
+            running.map(|node| join(admin.node_status(&node.admin), admin.diagnostics(&node.admin, request))).collect();
+        let mut answers = Vec::new();
+        for (status, diagnostics) in join_all(asked).await {
+            if let Ok(status) = status {
+                report.views.insert(status.node, status.views);
+                report.clocks.extend(status.clock.map(|clock| (status.node, clock)));
             }
+            answers.extend(diagnostics);
         }
-        let order = |read: &Subscription| (read.service.clone(), read.partition, read.topic.clone(), read.source);
-        report.subscriptions.sort_by_cached_key(order);
+        report.diagnostics = Diagnostics::merge(&report.cluster, answers, micros(SystemTime::now()));
         Ok(report)
     }
 
@@ -155,7 +184,7 @@ impl ClusterReport {
         Status {
             nodes: self.cluster.nodes.iter().map(|node| self.node(node)).collect(),
             partitions: self.cluster.partitions.iter().map(Partition::from).collect(),
-            subscriptions: self.source_progress().collect(),
+            subscriptions: self.diagnostics.consumers.iter().filter_map(SourceProgress::of).collect(),
             pending_moves: self.cluster.pending_moves,
             moves: self.cluster.moves.iter().map(Move::from).collect(),
             services: self.cluster.services.iter().map(ServiceNodes::from).collect(),
@@ -172,11 +201,6 @@ impl ClusterReport {
         self.clocks.get(&node)
     }
 
-    /// The position of every partition of a service in each partition that it reads.
-    pub fn source_progress(&self) -> impl Iterator<Item = SourceProgress<'_>> {
-        self.subscriptions.iter().map(SourceProgress::from)
-    }
-
     fn node<'a>(&'a self, node: &'a NodeView) -> Node<'a> {
         let view = |view: &'a ViewStatus| View {
             view: &view.name,
@@ -191,11 +215,18 @@ impl ClusterReport {
     }
 }
 
-impl<'a> From<&'a Subscription> for SourceProgress<'a> {
-    fn from(read: &'a Subscription) -> Self {
-        let Subscription { service, partition, topic, source, offset, end } = read;
-        let lag = end.map(|end| end.saturating_sub(*offset));
-        SourceProgress { service, partition: *partition, topic, source: *source, offset: *offset, lag }
+impl<'a> SourceProgress<'a> {
+    /// `None`: it is a cursor.
+    fn of(read: &'a ConsumerLag) -> Option<Self> {
+        let ConsumerLag { name, partition, topic, source, offset, lag, .. } = read;
+        Some(SourceProgress {
+            service: name,
+            partition: (*partition)?,
+            topic,
+            source: *source,
+            offset: *offset,
+            lag: *lag,
+        })
     }
 }
 
@@ -311,20 +342,21 @@ mod tests {
             rebuilds: 1,
             ..ViewStatus::default()
         };
-        let read = Subscription {
-            service: "receipt".into(),
-            partition: 1,
+        let read = corduroy_proto::v1::ConsumerPosition {
+            name: "receipt".into(),
+            partition: Some(1),
             topic: "order".into(),
             source: 2,
             offset: 5,
-            end: Some(7),
+            lag: Some(2),
+            ..Default::default()
         };
         let clock = ClockStatus { ahead: Some(-2_500_000), wrong: true };
         let report = ClusterReport {
             cluster,
             views: [(1, vec![view])].into(),
             clocks: [(1, clock)].into(),
-            subscriptions: vec![read],
+            diagnostics: Diagnostics { consumers: vec![read.into()], ..Diagnostics::default() },
         };
         assert_eq!(
             serde_json::to_string(&report.status()).expect("serializable"),

@@ -34,6 +34,21 @@ pub mod api {
     pub const FILE_DESCRIPTOR_SET: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/descriptors.bin"));
 }
 
+/// The metrics of webhooks.
+#[doc(hidden)]
+pub mod metrics {
+    corduroy_log::declare_metrics! {
+        /// Webhook calls of this node: `delivered`, `failed` or `gone`.
+        CALLS: Counter "corduroy_webhook_calls_total" [outcome];
+        /// Duration of these calls.
+        CALL_SECONDS: Histogram "corduroy_webhook_call_seconds" [];
+        /// Calls of a webhook without a final result, on the node that makes the calls.
+        WAITING_CALLS: Gauge "corduroy_webhook_waiting_calls" [subscription];
+        /// Records of its topics that are not looked at yet, as of some seconds ago. Absent while the end of a topic is unknown.
+        BEHIND_RECORDS: Gauge "corduroy_webhook_behind_records" [subscription];
+    }
+}
+
 /// Calls without a network, for simulations.
 #[cfg(feature = "testing")]
 pub mod testing {

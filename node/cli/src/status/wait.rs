@@ -6,7 +6,7 @@ use crate::{
     up::wait::ProgressLine,
 };
 use corduroy_client::{Admin, ClusterStatus, ServiceView};
-use corduroy_node::status::ClusterReport;
+use corduroy_node::status::Finding;
 use humantime::format_duration;
 use std::{
     collections::BTreeMap,
@@ -21,23 +21,22 @@ const SETTLED_FOR: Duration = Duration::from_millis(500);
 /// Number of partitions without a leader that are named.
 const MAX_LEADERLESS: usize = 5;
 
-/// Waits until every node is ready and has space, every partition has a leader, and nothing moves. Returns the last
-/// status.
+/// Waits until every node is ready and has space, every partition has a leader, and nothing moves.
 ///
 /// # Errors
 /// The reasons why it is not so after `limit`; or the cluster refuses the request.
-pub(super) async fn until_settled(admin: &Admin, limit: Option<Duration>) -> Result<ClusterReport, Failure> {
+pub(super) async fn until_settled(admin: &Admin, limit: Option<Duration>) -> Result<(), Failure> {
     let start = Instant::now();
     let mut settled = None;
     let mut progress = ProgressLine::new();
     loop {
-        let (code, reasons) = match ClusterReport::collect(admin).await {
-            Ok(report) => {
-                let reasons = reasons(&report.cluster);
+        let (code, reasons) = match admin.cluster().await {
+            Ok(cluster) => {
+                let reasons = reasons(&cluster);
                 let since = *settled.get_or_insert_with(Instant::now);
                 if reasons.is_empty() && since.elapsed() >= SETTLED_FOR {
                     progress.finish();
-                    return Ok(report);
+                    return Ok(());
                 }
                 (FAILED, reasons)
             }
@@ -62,31 +61,53 @@ pub(super) async fn until_settled(admin: &Admin, limit: Option<Duration>) -> Res
 }
 
 /// What keeps a cluster from being settled, one line each.
-pub(super) fn reasons(cluster: &ClusterStatus) -> Vec<String> {
-    let mut reasons = Vec::new();
+fn reasons(cluster: &ClusterStatus) -> Vec<String> {
+    problems(cluster).into_iter().map(|problem| problem.text).collect()
+}
+
+/// The same, with advice.
+pub(super) fn problems(cluster: &ClusterStatus) -> Vec<Finding> {
+    const MOVES: &str = "`corduroy members` shows the progress";
+    let mut problems = Vec::new();
     for node in &cluster.nodes {
-        match (&*node.state, node.replaced_by) {
-            (_, Some(successor)) => reasons.push(format!("node {successor} takes the place of node {}", node.id)),
-            ("leaving", None) => reasons.push(format!("node {} is being emptied", node.id)),
-            _ if node.pid.is_none() => reasons.push(format!("node {} does not answer", node.id)),
-            _ if !node.ready && node.waiting_for.is_empty() => reasons.push(format!("node {} is not ready", node.id)),
-            _ if has_low_disk(node) => reasons.push(format!("node {} refuses appends: its disk is low", node.id)),
-            _ => {}
-        }
+        let id = node.id;
+        let (text, advice) = match (&*node.state, node.replaced_by) {
+            (_, Some(successor)) => (format!("node {successor} takes the place of node {id}"), MOVES),
+            ("leaving", None) => (format!("node {id} is being emptied"), MOVES),
+            _ if node.pid.is_none() => (
+                format!("node {id} does not answer"),
+                "start it; its log says why it has stopped. If it is lost for good, see `corduroy help members remove`",
+            ),
+            _ if !node.ready && node.waiting_for.is_empty() => (format!("node {id} is not ready"), "read its log"),
+            _ if has_low_disk(node) => (
+                format!("node {id} refuses appends: its disk is low"),
+                "enlarge the disk, or set a retention. `corduroy disks` shows what takes the space",
+            ),
+            _ => continue,
+        };
+        problems.push(Finding::new(text, advice));
     }
-    reasons.extend(describe_shortages(&cluster.services));
-    reasons.extend(reasons_not_ready(&cluster.nodes));
+    // The advice for each group follows its last line.
+    let mut add = |lines: Vec<String>, advice: &str| {
+        let last = lines.len().saturating_sub(1);
+        problems.extend(
+            lines.into_iter().enumerate().map(|(at, line)| Finding::new(line, if at == last { advice } else { "" })),
+        );
+    };
+    add(describe_shortages(&cluster.services), "`corduroy members` shows which nodes run each service");
+    add(reasons_not_ready(&cluster.nodes), "`/readyz?verbose` on the HTTP port of a node lists all of its checks");
     let mut leaderless = cluster.partitions.iter().filter(|partition| partition.leader.is_none());
     let named = leaderless.by_ref().take(MAX_LEADERLESS);
-    reasons.extend(named.map(|partition| format!("{}/{} has no leader", partition.topic, partition.partition)));
-    match leaderless.count() {
-        0 => {}
-        more => reasons.push(format!("{more} more partitions have no leader")),
-    }
-    reasons.extend(describe_moves(cluster));
+    let mut lines =
+        Vec::from_iter(named.map(|partition| format!("{}/{} has no leader", partition.topic, partition.partition)));
+    lines.extend(
+        Some(leaderless.count()).filter(|more| *more > 0).map(|more| format!("{more} more partitions have no leader")),
+    );
+    add(lines, "start a majority of the replicas, which `corduroy status --all` lists");
     let waiting = cluster.moves.iter().filter_map(|found| Some((found, found.waits_for.as_ref()?)));
-    reasons.extend(waiting.map(|(found, reason)| format!("{}/{} waits: {reason}", found.topic, found.partition)));
-    reasons
+    let waiting = waiting.map(|(found, reason)| format!("{}/{} waits: {reason}", found.topic, found.partition));
+    add(describe_moves(cluster).into_iter().chain(waiting).collect(), MOVES);
+    problems
 }
 
 /// The services that have too few running nodes. Those with the same problem share a line.

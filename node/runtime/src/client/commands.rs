@@ -3,6 +3,7 @@ use super::{ELECTION_TIMEOUT, QUORUM_TIMEOUT, Services};
 use crate::{
     config::ServiceConfig,
     service::{Contract, Refusal, Storable as _, Ticket, partition_of},
+    telemetry::catalog::{COMMAND_SECONDS, COMMANDS},
 };
 use bytes::Bytes;
 use corduroy_log::{LeaderSearch, LogError, world::World};
@@ -186,7 +187,38 @@ impl<W: World> Services<W> {
         Ok(CommandAnswer { value: (), positions: answered.positions, replayed: answered.replayed })
     }
 
+    /// Sends any kind of command, and counts it in the metrics.
     pub(crate) async fn send(
+        &self,
+        service: &str,
+        partition: u32,
+        key: &str,
+        what: command_call::What,
+        fingerprint: u64,
+        options: &CommandOptions,
+    ) -> Result<CommandAnswer<Bytes>, CommandError> {
+        let began = W::now();
+        let answer = self.send_to_leader(service, partition, key, what, fingerprint, options).await;
+        let outcome = match &answer {
+            Ok(_) => "ok",
+            Err(CommandError::Refused(_)) => "refused",
+            Err(CommandError::Mismatch) => "mismatch",
+            Err(CommandError::Busy(_)) => "busy",
+            Err(CommandError::Full(_)) => "full",
+            Err(CommandError::Quota(..)) => "quota",
+            Err(CommandError::NoQuorum(_)) => "no-quorum",
+            Err(CommandError::Unknown(_)) => "unknown",
+            // A client may have made up its name.
+            Err(CommandError::NoService(_)) => return answer,
+        };
+        if let Ok(log) = self.log() {
+            log.recorder().counter(&COMMANDS, &[service, outcome]).increment(1);
+            log.timer(&COMMAND_SECONDS, service).record(began.elapsed());
+        }
+        answer
+    }
+
+    async fn send_to_leader(
         &self,
         service: &str,
         partition: u32,

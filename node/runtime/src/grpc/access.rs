@@ -31,7 +31,13 @@ use corduroy_log::{Log, world::real::ClientConnection};
 use corduroy_tls::Token;
 use futures::StreamExt as _;
 use prost::encoding::{WireType, decode_key, decode_varint};
-use std::{collections::HashMap, fmt::Display, mem, sync::Arc, time::Duration};
+use std::{
+    collections::HashMap,
+    fmt::Display,
+    mem,
+    sync::Arc,
+    time::{Duration, Instant},
+};
 use tokio::time::timeout;
 use tonic::{Code, Status, service::Routes};
 use tonic_types::StatusExt as _;
@@ -63,6 +69,8 @@ const METHODS: &[(&str, RouteAccess)] = &[
     ("corduroy.v1.Aggregates/SendCommand", Topic),
     ("corduroy.v1.Aggregates/GetState", Topic),
     ("corduroy.v1.Admin/NodeStatus", STATUS),
+    ("corduroy.v1.Admin/GetDiagnostics", STATUS),
+    ("corduroy.v1.Admin/ReportBackup", ADMIN),
     ("corduroy.v1.Admin/ListTopics", STATUS),
     ("corduroy.v1.Admin/DescribeTopic", STATUS),
     ("corduroy.v1.Admin/CreateTopic", ADMIN),
@@ -100,9 +108,15 @@ impl MethodTable {
 
     /// `method`: such as `tickets.v1.Seats/Hold`.
     fn get(&self, method: &str) -> Option<RouteAccess> {
+        self.find(method).map(|(_, access)| access)
+    }
+
+    /// As [`MethodTable::get`], with the name under which the method is listed.
+    fn find(&self, method: &str) -> Option<(&'static str, RouteAccess)> {
         let service = method.split('/').next().unwrap_or_default();
         let without_package = &method[service.rfind('.').map_or(0, |dot| dot + 1)..];
-        self.0.get(method).or_else(|| self.0.get(without_package)).copied()
+        let found = self.0.get_key_value(method).or_else(|| self.0.get_key_value(without_package));
+        found.map(|(name, access)| (*name, *access))
     }
 }
 
@@ -113,7 +127,15 @@ pub(super) fn check(routes: Routes, shared: &Shared, others: Vec<(&'static str, 
     let methods = Arc::new(MethodTable::new(others));
     let check = move |request: Request, next: Next| {
         let (shared, methods) = (shared.clone(), methods.clone());
-        async move { serve(&shared, &methods, request, next).await.unwrap_or_else(Status::into_http) }
+        async move {
+            let began = Instant::now();
+            let method = methods.find(request.uri().path().trim_start_matches('/')).map_or("other", |(name, _)| name);
+            let response = serve(&shared, &methods, request, next).await.unwrap_or_else(Status::into_http);
+            let code =
+                response.headers().get(Status::GRPC_STATUS).map_or(Code::Ok, |code| Code::from_bytes(code.as_bytes()));
+            shared.metrics().answered_grpc(method, code, began);
+            response
+        }
     };
     routes.into_axum_router().layer(middleware::from_fn(check)).into()
 }

@@ -2,8 +2,10 @@
 use super::{access::Caller, convert, failure::Failure};
 use crate::{
     access::{Rules, check_new_name},
-    routing,
+    config::NodeConfig,
+    routing, scrape,
     shared::Shared,
+    status::backup_state,
 };
 use corduroy_log::{
     AccessGrant, CLUSTER_TOPIC, Consistency, Log, LogError, Member, MemberState, Move, NewTopic, NodeAddress,
@@ -17,8 +19,8 @@ use tonic::{Request, Response, Status};
 
 /// How long `create_topic` waits until all partitions have leaders. After that it succeeds too: the topic exists.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(10);
-/// Time to ask where a source ends. After that the end is reported as unknown.
-const SOURCE_TIMEOUT: Duration = Duration::from_millis(500);
+/// Maximum bytes of a text in the report of a backup.
+const MAX_BACKUP_TEXT: usize = 1000;
 /// Pause between two checks for leaders.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// Maximum validity of credentials that expire, in seconds: 100 years.
@@ -145,11 +147,45 @@ impl AdminApi {
 #[tonic::async_trait]
 impl admin_server::Admin for AdminApi {
     async fn node_status(&self, _: Request<v1::NodeStatusRequest>) -> Result<Response<v1::NodeStatusResponse>, Status> {
-        let mut status = node_status(&self.shared);
-        if let Some(log) = self.shared.opened() {
-            status.subscriptions = subscriptions(&self.shared, log).await;
+        Ok(Response::new(node_status(&self.shared)))
+    }
+
+    async fn get_diagnostics(
+        &self,
+        request: Request<v1::GetDiagnosticsRequest>,
+    ) -> Result<Response<v1::NodeDiagnostics>, Status> {
+        let v1::GetDiagnosticsRequest { elections_since, details } = request.into_inner();
+        let shared = &self.shared;
+        let mut found =
+            shared.observations().diagnose(self.log()?, shared.registry(), shared.uptime(), elections_since).await;
+        if details {
+            let NodeConfig { log, services, .. } = shared.config();
+            found.settings = format!("{:?}\n{:?}\n{services:?}", log.limits, log.timing);
+            found.metrics = Box::pin(scrape::render(shared, Vec::new())).await;
         }
-        Ok(Response::new(status))
+        Ok(Response::new(found))
+    }
+
+    async fn report_backup(
+        &self,
+        request: Request<v1::BackupRun>,
+    ) -> Result<Response<v1::ReportBackupResponse>, Status> {
+        let (caller, run) = Caller::split(&self.shared, request)?;
+        if run.destination.len().max(run.detail.len()) > MAX_BACKUP_TEXT {
+            return Err(self
+                .invalid(format!("the destination and the detail of a backup have at most {MAX_BACKUP_TEXT} bytes")));
+        }
+        let now = self.log()?.env().clock.now();
+        if run.state() != v1::BackupState::Unfinished {
+            caller.record_repeated(format!(
+                "back up to {}: {}, {} bytes",
+                run.destination,
+                backup_state(&run),
+                run.bytes
+            ));
+        }
+        self.shared.observations().history.add_backup(run, now.0);
+        Ok(Response::new(v1::ReportBackupResponse {}))
     }
 
     async fn create_topic(
@@ -354,7 +390,6 @@ fn node_status(shared: &Shared) -> v1::NodeStatusResponse {
         disk: log.map(wire_disk),
         clock: log.map(|log| v1::ClockStatus { ahead: log.clock_ahead(), wrong: !log.trusts_clock() }),
         views: log.map(|log| log.views().iter().map(wire_view).collect()).unwrap_or_default(),
-        subscriptions: Vec::new(),
         moves: log.map(|log| log.moves().into_iter().map(wire_move).collect()).unwrap_or_default(),
         pending_moves: log.map_or(0, |log| u32::try_from(log.pending_moves()).unwrap_or(u32::MAX)),
         waiting_services: log.map(|log| waiting_services(shared, log)).unwrap_or_default(),
@@ -376,31 +411,6 @@ fn unique<'a>(addresses: impl Iterator<Item = &'a String>) -> Vec<String> {
         }
     }
     unique
-}
-
-/// The position of each partition led by this node in each of its sources.
-async fn subscriptions(shared: &Shared, log: &Log) -> Vec<v1::Subscription> {
-    let topics = log.topics();
-    let led = log.partitions().into_iter().filter(|partition| partition.leader_term().is_some());
-    let positions = led.flat_map(|partition| {
-        let info = partition.info();
-        let listens = shared.registry().listens(&info.topic);
-        let sources = topics.iter().filter(|topic| listens.contains(&topic.name));
-        let sources = sources.flat_map(|topic| (0..topic.partitions.len() as u32).map(move |number| (topic, number)));
-        let positions = sources.map(|(topic, source)| {
-            let offset = partition.source_offset(PartitionId::new(topic.id, source));
-            let service = info.topic.clone();
-            let topic = topic.name.clone();
-            let partition = info.partition;
-            async move {
-                let end = timeout(SOURCE_TIMEOUT, log.offsets(&topic, source, Consistency::Stale)).await;
-                let end = end.ok().and_then(Result::ok).map(|(_, end)| end.max(offset));
-                v1::Subscription { service, partition, topic, source, offset, end }
-            }
-        });
-        positions.collect::<Vec<_>>()
-    });
-    futures::future::join_all(positions).await
 }
 
 /// Resolves when every partition of a topic that this node hosts has a leader.

@@ -83,7 +83,10 @@ use axum::{
     response::{IntoResponse, Response},
 };
 use corduroy_tls::Protocol;
-use std::{sync::Arc, time::Duration};
+use std::{
+    sync::Arc,
+    time::{Duration, Instant},
+};
 use tokio::net::TcpListener;
 
 /// Path of the liveness check in JSON.
@@ -112,6 +115,21 @@ pub(crate) async fn serve(listener: TcpListener, shared: Shared, router: Router)
     };
     server::serve(listener, router, HEADER_TIMEOUT, async move { shared.stopping().await }).await;
     Ok(())
+}
+
+/// Runs the handler of a request, and counts it in the metrics. `route`: the pattern of its path, if it has a route.
+pub(crate) async fn measured<F: Future<Output = Response>>(
+    shared: &Shared,
+    route: Option<&str>,
+    request: Request,
+    handler: impl FnOnce(Request) -> F,
+) -> Response {
+    const METHODS: [&str; 7] = ["GET", "HEAD", "POST", "PUT", "PATCH", "DELETE", "OPTIONS"];
+    let began = Instant::now();
+    let method = METHODS.into_iter().find(|method| *method == request.method()).unwrap_or("other");
+    let response = handler(request).await;
+    shared.metrics().answered_http(method, route.unwrap_or("other"), response.status(), began);
+    response
 }
 
 /// Escapes a text for HTML.

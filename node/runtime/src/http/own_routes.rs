@@ -254,13 +254,19 @@ impl OwnRoutes {
     }
 
     pub(crate) async fn serve(&self, request: Request) -> Response {
+        let endpoint = self.0.endpoints.at(request.uri().path()).ok().map(|found| found.value);
+        let route = endpoint.map(|endpoint| endpoint.name.as_str());
+        super::measured(&self.0.shared, route, request, |request| Box::pin(self.serve_endpoint(request, endpoint)))
+            .await
+    }
+
+    async fn serve_endpoint(&self, request: Request, endpoint: Option<&Endpoint>) -> Response {
         let Inner { http, shared, .. } = &*self.0;
         let is_secured = shared.security().is_some();
         // With a cluster key, a page under a foreign host name has neither a token nor a session.
         if !is_secured && let Err(problem) = origin::check_host(&self.0.host_names, &request) {
             return problem.with_request(request.uri().path(), None).into_response();
         }
-        let endpoint = self.0.endpoints.at(request.uri().path()).ok().map(|found| found.value);
         let has_handler = |method: &Method| endpoint.is_none_or(|endpoint| endpoint.takes(method));
         if request.method() == Method::OPTIONS && !has_handler(&Method::OPTIONS) {
             // A CORS layer answers, or the router with 405.

@@ -34,6 +34,7 @@ use crate::{
 };
 use corduroy_log::{
     CommandWriter, Log, LogError, Partition, PartitionId, Retention, Term, Timestamp, Topic, WriteOutcome,
+    telemetry::{Timer, catalog::COMMIT_STAGE_SECONDS},
     world::{InstantOf, Rng, World},
 };
 use corduroy_proto::{
@@ -193,6 +194,7 @@ async fn lead_term<W: World, S: Service>(
         topics: &host.topics,
         sources: Sources::new(context, cursors),
         commands: VecDeque::new(),
+        queue_timer: log.timer(&COMMIT_STAGE_SECONDS, "queue"),
         in_flight: VecDeque::new(),
         appends_refused: None,
         shortage: None,
@@ -245,7 +247,7 @@ async fn lead_term<W: World, S: Service>(
     let mut in_flight = std::mem::take(&mut leader.in_flight);
     let not_written = Outcome::Unavailable(reason.0.clone());
     replica.refuse(executor.draft_commands(), &not_written);
-    for (_, waiter, _) in leader.commands {
+    for (_, waiter, ..) in leader.commands {
         refuse(waiter, not_written.clone());
     }
     drop((leader.reporter, leader.timers, leader.sources));
@@ -310,7 +312,9 @@ struct Leader<'a, W: World, S: Service> {
     /// The topics that the service reads.
     topics: &'a [String],
     sources: Sources<W>,
-    commands: VecDeque<(pb::CommandCall, Waiter, OwnedSemaphorePermit)>,
+    /// Each with the time at which it was queued.
+    commands: VecDeque<(pb::CommandCall, Waiter, OwnedSemaphorePermit, InstantOf<W>)>,
+    queue_timer: Arc<Timer>,
     in_flight: InFlight,
     /// Set while the disks are full, or no majority takes entries. Commands are refused then.
     appends_refused: Option<LogError>,
@@ -380,7 +384,9 @@ impl<W: World, S: Service> Leader<'_, W, S> {
 
     fn enqueue(&mut self, message: LeaderMessage) {
         match message {
-            LeaderMessage::Command { call, waiter, permit } => self.commands.push_back((call, waiter, permit)),
+            LeaderMessage::Command { call, waiter, permit } => {
+                self.commands.push_back((call, waiter, permit, W::now()))
+            }
             LeaderMessage::Events(events) => self.sources.push(events),
             LeaderMessage::Effect(attempt) => self.effects.ended.push_back(attempt),
         }
@@ -478,8 +484,11 @@ impl<W: World, S: Service> Leader<'_, W, S> {
         if !self.is_paused && self.fill_from_log(executor, now) == StepResult::Poison {
             return StepResult::Poison;
         }
+        if let Some((.., queued)) = self.commands.front().filter(|_| !executor.is_full()) {
+            self.queue_timer.record(queued.elapsed());
+        }
         while !executor.is_full() {
-            let Some((call, waiter, permit)) = self.commands.pop_front() else { break };
+            let Some((call, waiter, permit, _)) = self.commands.pop_front() else { break };
             drop(permit);
             if self.execute_command(executor, call, waiter, now) == StepResult::Poison {
                 return StepResult::Poison;

@@ -1,19 +1,42 @@
-//! The metrics of a node in the Prometheus text format.
+//! The recorders of metrics, and their text for Prometheus.
 //!
-//! Each node has its own recorder. So several nodes can run in one process, and a program that embeds a node can have a
-//! recorder for itself.
-use corduroy_log::NodeId;
-use metrics::{Counter, Histogram, Unit};
-use metrics_exporter_prometheus::{Matcher, PrometheusBuilder, PrometheusRecorder};
-use std::{sync::Arc, time::Instant};
+//! Each node has its own recorder, so that several can run in one process. A program's own metrics go to the global recorder of
+//! the crate `metrics`. Unless the program has installed one, that is ours, and each node serves its metrics, too.
+use crate::telemetry::catalog::{self, *};
+use corduroy_log::{NodeId, telemetry::Recorder};
+use metrics::{Counter, Histogram};
+use metrics_exporter_prometheus::{Matcher, PrometheusBuilder, PrometheusHandle, PrometheusRecorder};
+use std::{
+    sync::{Arc, OnceLock},
+    time::Instant,
+};
 
 /// Upper bounds of latency buckets in seconds: from the sync of a fast disk to the timeout without a majority.
 const LATENCY: &[f64] =
     &[0.0001, 0.0002, 0.0005, 0.001, 0.002, 0.005, 0.01, 0.02, 0.05, 0.1, 0.2, 0.5, 1.0, 2.0, 5.0, 10.0];
 
-/// The recorder of a node and its registered metrics. Updating a metric is one atomic operation.
+/// The global recorder. `None`: the program has its own.
+static GLOBAL: OnceLock<Option<PrometheusHandle>> = OnceLock::new();
+
+fn builder() -> PrometheusBuilder {
+    let builder = PrometheusBuilder::new().set_buckets_for_metric(Matcher::Suffix("_seconds".into()), LATENCY);
+    builder.expect("the list of buckets is not empty")
+}
+
+/// Installs a global recorder, unless the process has one.
+pub(crate) fn install_global_recorder() {
+    GLOBAL.get_or_init(|| builder().install_recorder().ok());
+}
+
+/// Creates a recorder that adds the label `node`.
+pub(crate) fn recorder_of(node: NodeId) -> Arc<PrometheusRecorder> {
+    Arc::new(builder().add_global_label("node", node.to_string()).build_recorder())
+}
+
+/// The recorder of a node, and the metrics that are updated for each append and read. That is one atomic operation.
 pub(crate) struct Metrics {
-    recorder: Arc<PrometheusRecorder>,
+    prometheus: Arc<PrometheusRecorder>,
+    pub(crate) recorder: Recorder,
     appends: Counter,
     append_records: Counter,
     append_bytes: Counter,
@@ -22,38 +45,41 @@ pub(crate) struct Metrics {
     read_records: Counter,
     read_bytes: Counter,
     pub(crate) subscriptions: metrics::Gauge,
+    refused_sign_ins: Counter,
 }
 
 impl Metrics {
     pub(crate) fn new(node: NodeId) -> Self {
-        let builder = PrometheusBuilder::new()
-            .set_buckets_for_metric(Matcher::Suffix("_seconds".into()), LATENCY)
-            .expect("the list of buckets is not empty")
-            .add_global_label("node", node.to_string());
-        let recorder = Arc::new(builder.build_recorder());
-        metrics::with_local_recorder(&*recorder.clone(), || Self::register(recorder))
+        let prometheus = recorder_of(node);
+        let recorder = Recorder::new(prometheus.clone());
+        recorder.describe(catalog::ALL);
+        Metrics {
+            appends: recorder.counter(&APPENDS, &[]),
+            append_records: recorder.counter(&APPEND_RECORDS, &[]),
+            append_bytes: recorder.counter(&APPEND_BYTES, &[]),
+            append_failures: recorder.counter(&APPEND_FAILURES, &[]),
+            append_seconds: recorder.histogram(&APPEND_SECONDS, &[]),
+            read_records: recorder.counter(&READ_RECORDS, &[]),
+            read_bytes: recorder.counter(&READ_BYTES, &[]),
+            subscriptions: recorder.gauge(&SUBSCRIPTIONS, &[]),
+            refused_sign_ins: recorder.counter(&REFUSED_SIGN_INS, &[]),
+            prometheus,
+            recorder,
+        }
     }
 
-    fn register(recorder: Arc<PrometheusRecorder>) -> Self {
-        metrics::describe_counter!("corduroy_appends_total", "Batches acknowledged by this node as leader.");
-        metrics::describe_counter!("corduroy_append_records_total", "Records acknowledged by this node as leader.");
-        metrics::describe_counter!("corduroy_append_bytes_total", Unit::Bytes, "Bytes of those records.");
-        metrics::describe_counter!("corduroy_append_failures_total", "Append requests that were not acknowledged.");
-        metrics::describe_histogram!("corduroy_append_seconds", Unit::Seconds, "From request to acknowledgement.");
-        metrics::describe_counter!("corduroy_read_records_total", "Records sent to readers and subscribers.");
-        metrics::describe_counter!("corduroy_read_bytes_total", Unit::Bytes, "Bytes of those records.");
-        metrics::describe_gauge!("corduroy_subscriptions", "Open subscriptions.");
-        Metrics {
-            recorder,
-            appends: metrics::counter!("corduroy_appends_total"),
-            append_records: metrics::counter!("corduroy_append_records_total"),
-            append_bytes: metrics::counter!("corduroy_append_bytes_total"),
-            append_failures: metrics::counter!("corduroy_append_failures_total"),
-            append_seconds: metrics::histogram!("corduroy_append_seconds"),
-            read_records: metrics::counter!("corduroy_read_records_total"),
-            read_bytes: metrics::counter!("corduroy_read_bytes_total"),
-            subscriptions: metrics::gauge!("corduroy_subscriptions"),
-        }
+    /// `method` and `route` must come from fixed lists: a client could make up any number of them.
+    pub(crate) fn answered_http(&self, method: &str, route: &str, status: http::StatusCode, since: Instant) {
+        self.recorder.counter(&HTTP_REQUESTS, &[method, route, status.as_str()]).increment(1);
+        self.recorder.histogram(&HTTP_REQUEST_SECONDS, &[method, route]).record(since.elapsed());
+        self.refused_sign_ins.increment((status == http::StatusCode::UNAUTHORIZED).into());
+    }
+
+    /// As [`Metrics::answered_http`].
+    pub(crate) fn answered_grpc(&self, method: &str, code: tonic::Code, since: Instant) {
+        self.recorder.counter(&GRPC_CALLS, &[method, &format!("{code:?}")]).increment(1);
+        self.recorder.histogram(&GRPC_CALL_SECONDS, &[method]).record(since.elapsed());
+        self.refused_sign_ins.increment((code == tonic::Code::Unauthenticated).into());
     }
 
     pub(crate) fn appended(&self, records: u64, bytes: u64, since: Instant) {
@@ -74,17 +100,21 @@ impl Metrics {
 
     /// Runs `register`. What it registers with the crate `metrics` becomes part of the metrics of this node.
     pub(crate) fn with_recorder<T>(&self, register: impl FnOnce() -> T) -> T {
-        metrics::with_local_recorder(&*self.recorder, register)
+        metrics::with_local_recorder(&*self.prometheus, register)
     }
 
     /// Aggregates the samples of histograms. Must be called regularly, or memory grows between two scrapes.
     pub(crate) fn run_upkeep(&self) {
-        self.recorder.handle().run_upkeep();
+        self.handles().for_each(|handle| handle.run_upkeep());
     }
 
     /// The counters and histograms in the Prometheus text format.
     pub(crate) fn render(&self) -> String {
-        self.recorder.handle().render()
+        self.handles().map(|handle| handle.render()).collect()
+    }
+
+    fn handles(&self) -> impl Iterator<Item = PrometheusHandle> {
+        [self.prometheus.handle()].into_iter().chain(GLOBAL.get().cloned().flatten())
     }
 }
 

@@ -5,5 +5,5 @@ pub mod logs;
 mod metrics;
 pub mod signals;
 
-pub(crate) use self::metrics::Metrics;
+pub(crate) use self::metrics::{Metrics, install_global_recorder, recorder_of};
 pub use self::{log_file::limit_output, logs::LogFormat, metrics::Gauge};

@@ -4,7 +4,7 @@
 //! How long a key is kept must not depend on a clock that jumps, or a repeated command takes effect twice. Log time follows
 //! the wall clock of a leader only when its term begins, so the time between two terms counts as a minute at most.
 //! Within a term log time follows the leader's monotonic clock, and counts in full.
-use crate::service::Ticket;
+use crate::{config::StateLimits, service::Ticket};
 use corduroy_log::{Term, Timestamp};
 use corduroy_proto::runtime as pb;
 use hashbrown::HashTable;
@@ -197,6 +197,22 @@ impl CommandHistory {
     pub(crate) fn answer(&mut self, id: &Ticket, index: u64) {
         self.by_clients.answer(id, index);
         self.by_gateways.answer(id, index);
+    }
+
+    /// Copies the commands. The returned function finds the log time of the oldest one without an answer, which may take long.
+    pub(crate) fn oldest_unanswered(&self, keep: StateLimits) -> impl FnOnce() -> Option<u64> + use<> {
+        let queues = [
+            (self.by_clients.commands.clone(), keep.client_keys),
+            (self.by_gateways.commands.clone(), keep.gateway_keys),
+        ];
+        let skipped = self.skipped;
+        move || {
+            let oldest = queues.iter().filter_map(|(commands, kept)| {
+                let past = commands.iter().find(|past| past.answered == 0)?;
+                Some(past.expires.saturating_add(skipped).saturating_sub(kept.as_micros() as u64))
+            });
+            oldest.min()
+        }
     }
 
     /// Whether there are no commands.

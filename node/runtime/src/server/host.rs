@@ -12,7 +12,7 @@ use crate::{
     service::{Decoder, Service, Sources},
 };
 use corduroy_log::{
-    Halt, Log, Machine, ServiceBuild,
+    Halt, Log, Machine, ServiceBuild, Timestamp,
     world::{Tasks as _, World},
 };
 use corduroy_proto::runtime as pb;
@@ -100,6 +100,14 @@ impl<W: World, S: Service> ServiceHost<W, S> {
         self.replicas.lock().values().map(|local| local.0.clone()).collect()
     }
 
+    /// The replicas that lead, each with its log time.
+    fn led_replicas(&self) -> impl Iterator<Item = (Arc<Replica<S, LeaderMessage>>, Timestamp)> {
+        self.local_replicas().into_iter().filter_map(|replica| {
+            let here = self.log.get()?.partition(S::NAME, replica.partition).ok()?;
+            here.leader_term().map(|_| (replica, here.log_time()))
+        })
+    }
+
     /// Whether its partition has neither been closed nor opened again since this replica was created.
     pub(crate) fn is_current(&self, replica: &Arc<Replica<S, LeaderMessage>>) -> bool {
         self.local_replica(replica.partition).is_some_and(|local| Arc::ptr_eq(&local.0, replica))
@@ -118,6 +126,16 @@ async fn object<W: World>(log: Log<W>, service: &str, partition: u32, objection:
 
 /// Dead letters by number. Copies share memory.
 pub(crate) type DeadLetters = OrdMap<u64, Arc<pb::DeadLetter>>;
+
+/// What waits in a partition of a service. An age is zero if there is no such thing.
+pub(crate) struct Backlog {
+    pub(crate) service: &'static str,
+    pub(crate) partition: u32,
+    pub(crate) dead_letters: usize,
+    pub(crate) oldest_dead_letter: Duration,
+    pub(crate) oldest_due_timer: Duration,
+    pub(crate) oldest_deferred_reply: Duration,
+}
 
 /// A service of any type, for the rest of the node.
 pub(crate) trait AnyHost<W: World>: Send + Sync {
@@ -144,6 +162,8 @@ pub(crate) trait AnyHost<W: World>: Send + Sync {
     fn query(self: Arc<Self>, partition: u32, call: pb::QueryCall) -> BoxFuture<'static, pb::ServiceAnswer>;
     /// The dead letters of each partition that this node leads.
     fn dead_letters(&self) -> Vec<(u32, DeadLetters)>;
+    /// Of each partition that this node leads.
+    fn backlogs(&self, keep: StateLimits) -> Vec<Backlog>;
     /// Adds the same service to a simulated node.
     #[cfg(feature = "testing")]
     fn add_to(&self, registry: crate::testing::SimRegistry) -> crate::testing::SimRegistry;
@@ -248,10 +268,25 @@ impl<W: World, S: Service> AnyHost<W> for ServiceHost<W, S> {
     }
 
     fn dead_letters(&self) -> Vec<(u32, DeadLetters)> {
-        let Some(log) = self.log.get() else { return Vec::new() };
-        let is_led = |partition| log.partition(S::NAME, partition).is_ok_and(|here| here.leader_term().is_some());
-        let led = self.local_replicas().into_iter().filter(|replica| is_led(replica.partition));
-        led.map(|replica| (replica.partition, replica.with_state(State::letter_map))).collect()
+        self.led_replicas().map(|(replica, _)| (replica.partition, replica.with_state(State::letter_map))).collect()
+    }
+
+    fn backlogs(&self, keep: StateLimits) -> Vec<Backlog> {
+        let backlog = |(replica, now): (Arc<Replica<S, LeaderMessage>>, Timestamp)| {
+            let age = |time: Option<u64>| Duration::from_micros(time.map_or(0, |time| now.0.saturating_sub(time)));
+            let state = replica.state();
+            let effects = state.effect_queues().filter_map(|(_, mut timers)| Some(timers.next()?.due));
+            let oldest_unanswered = replica.with_commands(|commands| commands.oldest_unanswered(keep));
+            Backlog {
+                service: S::NAME,
+                partition: replica.partition,
+                dead_letters: state.letter_map().len(),
+                oldest_dead_letter: age(state.letters().next().map(|letter| letter.first)),
+                oldest_due_timer: age(effects.chain(state.next_due()).min()),
+                oldest_deferred_reply: age(oldest_unanswered()),
+            }
+        };
+        self.led_replicas().map(backlog).collect()
     }
 
     #[cfg(feature = "testing")]

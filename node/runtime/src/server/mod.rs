@@ -14,7 +14,7 @@ mod host;
 mod queries;
 pub(crate) mod response_size;
 
-pub(crate) use host::{AnyHost, DeadLetters, ServiceHost};
+pub(crate) use host::{AnyHost, Backlog, DeadLetters, ServiceHost};
 
 use crate::registry::Registry;
 use bytes::Bytes;

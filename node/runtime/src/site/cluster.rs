@@ -1,4 +1,4 @@
-//! `GET /_corduroy/cluster`: nodes, leaders, and the lag of services behind their sources, collected from all nodes.
+//! `GET /_corduroy/cluster` and `/_corduroy/diagnostics`: the state of the cluster, collected from all nodes.
 use crate::{
     access::{Right, RouteAccess},
     http::{
@@ -6,8 +6,9 @@ use crate::{
         http_call::HttpCall,
         problem::Problem,
         routes::{Route, get},
+        time,
     },
-    status::{ClusterReport, Status},
+    status::{ClusterReport, Diagnostics, Status},
 };
 use axum::http::StatusCode;
 use corduroy_client::{Admin, Error};
@@ -15,7 +16,7 @@ use corduroy_tls::Addresses;
 use std::{
     collections::BTreeSet,
     sync::{Arc, Mutex, PoisonError},
-    time::Duration,
+    time::{Duration, UNIX_EPOCH},
 };
 
 /// Timeout for a node to answer.
@@ -59,17 +60,35 @@ impl AdminConnection {
     }
 }
 
-pub(super) fn route() -> Route {
+pub(super) fn routes() -> Vec<Route> {
+    const METRICS: RouteAccess = RouteAccess::Needs(&[Right::Metrics]);
     let connection = AdminConnection::default();
-    let status = move |request| status(request, connection.clone());
-    get(
-        "/_corduroy/cluster",
-        "Get the nodes, the leaders and the lag of services",
-        RouteAccess::Needs(&[Right::Metrics]),
-        status,
-    )
-    .grpc("Admin/NodeStatus")
-    .json::<Status<'_>>(StatusCode::OK, "the state, gathered from all nodes")
+    let status = {
+        let connection = connection.clone();
+        move |request| status(request, connection.clone())
+    };
+    let diagnostics = move |request| diagnostics(request, connection.clone());
+    vec![
+        get("/_corduroy/cluster", "Get the nodes, the leaders and the lag of services", METRICS, status)
+            .grpc("Admin/NodeStatus")
+            .json::<Status<'_>>(StatusCode::OK, "the state, gathered from all nodes"),
+        get("/_corduroy/diagnostics", "Get consumers, latencies, disks, backups and elections", METRICS, diagnostics)
+            .grpc("Admin/GetDiagnostics")
+            .query(&[("since", "only elections at or after this time. Default: those of the last hour")])
+            .json::<Diagnostics>(StatusCode::OK, "what the nodes have measured and seen")
+            .refuses(&["rule-violated"])
+            .strict(),
+    ]
+}
+
+async fn diagnostics(request: Arc<HttpCall>, connection: AdminConnection) -> Result<Answer, Problem> {
+    let since = request.query("since").map(|text| time::parse("since", text)).transpose()?;
+    let admin = connection.admin(&request)?;
+    let report = match since {
+        Some(since) => ClusterReport::collect_since(&admin, UNIX_EPOCH + Duration::from_micros(since), false).await,
+        None => ClusterReport::collect(&admin).await,
+    };
+    Ok(Answer::json(&report.map_err(unreachable)?.diagnostics))
 }
 
 async fn status(request: Arc<HttpCall>, connection: AdminConnection) -> Result<Answer, Problem> {

@@ -1,22 +1,23 @@
 //! The routes of every node that need no service: probes, metrics, errors, signing in, and `/`.
-use super::{MakeGauges, health, metrics, sign_in};
+use super::{MakeGauges, health, sign_in};
 use crate::{
     access::{Right, RouteAccess},
     alerts::ErrorGroup,
     console,
     http::{LIVENESS, READINESS, SIGN_IN, TEXT, access, problem},
-    program,
+    program, scrape,
     shared::Shared,
 };
 use axum::{
     Json, Router,
     extract::{DefaultBodyLimit, MatchedPath, Request, State},
-    http::Uri,
+    http::{Uri, header::CONTENT_TYPE},
     middleware::{self, Next},
     response::{IntoResponse, Response},
     routing::{get, post},
 };
-use std::{sync::Arc, time::Instant};
+use futures::future::join_all;
+use std::sync::Arc;
 use tower::ServiceExt as _;
 
 /// Maximum bytes of the form for signing in. It has a token and a path.
@@ -44,7 +45,6 @@ const METRICS: RouteAccess = RouteAccess::Needs(&[Right::Metrics]);
 #[derive(Clone)]
 pub(super) struct Gateway {
     pub(super) shared: Shared,
-    pub(super) started: Instant,
     pub(super) console: Router,
     pub(super) gauges: Arc<[MakeGauges]>,
     pub(super) codes: Arc<sign_in::Codes>,
@@ -57,7 +57,7 @@ pub(super) fn node_routes(gateway: Gateway, with_index: bool) -> Router {
         .route(LIVENESS, get(health::liveness))
         .route("/readyz", get(health::ready))
         .route(READINESS, get(health::readiness))
-        .route("/metrics", get(metrics::metrics))
+        .route("/metrics", get(metrics))
         .route(ERRORS, get(errors))
         .route_layer(middleware::from_fn(check_access))
         .route(SIGN_IN, get(sign_in::page).post(sign_in::sign_in).layer(DefaultBodyLimit::max(MAX_FORM)))
@@ -94,6 +94,11 @@ async fn index(State(gateway): State<Gateway>, mut request: Request) -> Response
         gateway.shared.config().listen.grpc,
     );
     line.into_response()
+}
+
+async fn metrics(State(Gateway { shared, gauges, .. }): State<Gateway>) -> impl IntoResponse {
+    let of_program = join_all(gauges.iter().map(|gauges| gauges(shared.services()))).await.concat();
+    ([(CONTENT_TYPE, "text/plain; version=0.0.4; charset=utf-8")], scrape::render(&shared, of_program).await)
 }
 
 /// Lists the errors of all nodes, the latest first.

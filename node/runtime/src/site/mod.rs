@@ -1,11 +1,10 @@
 //! Everything on the HTTP port of a node: checks that the paths fit together, and sends each request to its owner.
 //!
-//! - `gateway`: the routes that need no service, with `health`, `metrics` and `sign_in`. `cluster` shows nodes and leaders.
+//! - `gateway`: the routes that need no service, with `health` and `sign_in`. `cluster` shows nodes and leaders.
 //! - `newcomer` answers while a node waits until a running cluster admits it.
 mod cluster;
 mod gateway;
 mod health;
-mod metrics;
 mod newcomer;
 mod sign_in;
 
@@ -17,8 +16,8 @@ use crate::{
     client::Services,
     console,
     http::{
-        HandlerState, Http, OwnRoutes, READINESS, Route, SIGN_IN, TEXT, TRACE, access, docs, errors, openapi::Document,
-        origin, paths, problem::ProblemKinds, routes, with_node_rules,
+        HandlerState, Http, OwnRoutes, READINESS, Route, SIGN_IN, TEXT, TRACE, access, docs, errors, measured,
+        openapi::Document, origin, paths, problem::ProblemKinds, routes, with_node_rules,
     },
     observe::Gauge,
     operations,
@@ -27,7 +26,7 @@ use crate::{
 };
 use axum::{
     Router,
-    extract::Request,
+    extract::{MatchedPath, Request},
     http::{Extensions, HeaderName, HeaderValue, Uri},
     middleware::{self, Next},
     routing::MethodFilter,
@@ -37,7 +36,6 @@ use futures::future::BoxFuture;
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::Arc,
-    time::Instant,
 };
 use tower::ServiceExt as _;
 
@@ -108,7 +106,7 @@ fn is_reserved(path: &str) -> bool {
 impl Site {
     /// The routes of the node, and those that the program adds to them.
     fn table(&self) -> Vec<Route> {
-        [self.routes.clone(), docs::routes(), vec![cluster::route()], streams::routes(), operations::routes()].concat()
+        [self.routes.clone(), docs::routes(), cluster::routes(), streams::routes(), operations::routes()].concat()
     }
 
     fn all_pages(&self) -> Vec<console::Page> {
@@ -181,7 +179,7 @@ impl Site {
         Ok(document)
     }
 
-    fn version(&self) -> &'static str {
+    pub(crate) fn version(&self) -> &'static str {
         self.version.unwrap_or(env!("CARGO_PKG_VERSION"))
     }
 
@@ -203,7 +201,6 @@ impl Site {
         let console = console::routes(shared.services(), &state, api, self.version(), self.all_pages());
         let gateway = Gateway {
             shared: shared.clone(),
-            started: Instant::now(),
             console: console.clone(),
             gauges: self.gauges.into(),
             codes: Arc::default(),
@@ -215,9 +212,20 @@ impl Site {
             let receiver = receiver.clone();
             async move { access::authenticate(&receiver, request, true).await }
         };
+        let measurer = shared.clone();
+        let measure = move |request: Request, next: Next| {
+            let measurer = measurer.clone();
+            let route = request.extensions().get::<MatchedPath>().cloned();
+            async move {
+                measured(&measurer, route.as_ref().map(MatchedPath::as_str), request, |request| next.run(request)).await
+            }
+        };
         let routes = node_routes(gateway, paths.has_index).merge(table).merge(console);
-        let routes =
-            routes.layer(middleware::from_fn(record)).layer(audit).layer(middleware::map_request(authenticate));
+        let routes = routes
+            .layer(middleware::from_fn(record))
+            .layer(audit)
+            .layer(middleware::map_request(authenticate))
+            .layer(middleware::from_fn(measure));
         let routes = with_node_rules(origin::names(shared.config()), Some(shared.clone()), routes);
         Ok((dispatch(shared.node(), self.aliases, routes, own), state))
     }

@@ -193,7 +193,6 @@ mod tests {
         let finished = rotated.finished().expect("it is rotating");
         let gateway = Gateway {
             shared: Shared::for_tests(config(&old)),
-            started: Instant::now(),
             console: Router::new(),
             gauges: Default::default(),
             codes: Default::default(),

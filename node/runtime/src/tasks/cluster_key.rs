@@ -1,5 +1,8 @@
 //! Reads the files with the cluster key and the own certificate again, every two seconds and at SIGHUP.
-use crate::{alerts::AlertKind, observe::signals::reload_signal, security::Security, shared::Shared};
+use crate::{
+    alerts::AlertKind, observe::signals::reload_signal, security::Security, shared::Shared,
+    telemetry::catalog::CERTIFICATE_EXPIRES,
+};
 use corduroy_tls::ClusterKey;
 use std::{
     sync::Arc,
@@ -12,11 +15,7 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Keeps the cluster key of a node up to date until the node stops.
 pub(crate) async fn watch(shared: Shared, security: Arc<Security>) -> Result<(), String> {
-    let expires = shared.metrics().with_recorder(|| {
-        let help = "Until the authority of the cluster key expires. Negative: since then.";
-        metrics::describe_gauge!("corduroy_certificate_expires_seconds", metrics::Unit::Seconds, help);
-        metrics::gauge!("corduroy_certificate_expires_seconds")
-    });
+    let expires = shared.metrics().recorder.gauge(&CERTIFICATE_EXPIRES, &[]);
     let mut reload = reload_signal();
     let mut reported = None;
     while !shared.is_stopping() {

@@ -2,3 +2,4 @@
 pub(crate) mod alerts;
 pub(crate) mod audit;
 pub(crate) mod cluster_key;
+pub(crate) mod diagnostics;

@@ -1,6 +1,7 @@
 //! Waits until the services have processed all events, so that an audit can compare their states.
 use corduroy::cli::Failure;
 use corduroy_client::Admin;
+use corduroy_proto::v1::GetDiagnosticsRequest;
 use std::time::{Duration, Instant};
 use tokio::time::sleep;
 
@@ -24,17 +25,17 @@ pub async fn until_idle(admin: &Admin, nodes: &[String]) -> Result<(), Failure> 
         let mut now = Vec::new();
         let mut silent = 0;
         for node in nodes {
-            match admin.node_status(node).await {
-                Ok(status) => now.extend(status.subscriptions),
+            match admin.diagnostics(node, GetDiagnosticsRequest { elections_since: u64::MAX, details: false }).await {
+                Ok(found) => now.extend(found.consumers.into_iter().filter(|read| read.partition.is_some())),
                 // A node that is too busy to answer still has work to do.
                 Err(_) => silent += 1,
             }
         }
-        now.sort_by_cached_key(|read| (read.service.clone(), read.partition, read.topic.clone(), read.source));
-        let is_done = silent == 0 && !now.is_empty() && now.iter().all(|read| read.end == Some(read.offset));
+        now.sort_by_cached_key(|read| (read.name.clone(), read.partition, read.topic.clone(), read.source));
+        let is_done = silent == 0 && !now.is_empty() && now.iter().all(|read| read.lag == Some(0));
         quiet = if is_done && now == before { quiet + 1 } else { 0 };
         if began.elapsed() > TIMEOUT {
-            now.retain(|read| read.end != Some(read.offset));
+            now.retain(|read| read.lag != Some(0));
             return Err(Failure::refused(format!(
                 "the services have not processed all events within {TIMEOUT:?}: {silent} nodes are silent, {now:?}"
             )));

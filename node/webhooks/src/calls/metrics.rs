@@ -1,17 +1,21 @@
 //! Metrics of webhooks: results and durations of calls, and the backlog of each subscription.
 use super::{WebhookResponse, state};
 use crate::{
+    metrics::{self as catalog, BEHIND_RECORDS, CALL_SECONDS, CALLS, WAITING_CALLS},
     proto::{Cursor, Outcome},
     rules::Webhook,
 };
-use corduroy_log::LogError;
+use corduroy_log::{
+    LogError,
+    telemetry::{Metric, Recorder},
+};
 use corduroy_node::{
     Gauge,
     client::Services,
     service::{Consistency, Contract as _},
 };
 use futures::future;
-use metrics::{Counter, Histogram, Unit};
+use metrics::{Counter, Histogram};
 use std::{
     collections::{BTreeMap, BTreeSet},
     time::{Duration, Instant},
@@ -33,14 +37,12 @@ impl CallMetrics {
     /// Registers the metrics for the node whose task is being created
     /// ([`Builder::background_task`](corduroy_node::Builder::background_task)).
     pub(crate) fn register() -> Self {
-        const CALLS: &str = "corduroy_webhook_calls_total";
-        metrics::describe_counter!(CALLS, "Webhook calls of this node, by outcome.");
-        metrics::describe_histogram!("corduroy_webhook_call_seconds", Unit::Seconds, "Duration of these calls.");
+        Recorder::default().describe(catalog::ALL);
         CallMetrics {
-            delivered: metrics::counter!(CALLS, "outcome" => "delivered"),
-            failed: metrics::counter!(CALLS, "outcome" => "failed"),
-            gone: metrics::counter!(CALLS, "outcome" => "gone"),
-            seconds: metrics::histogram!("corduroy_webhook_call_seconds"),
+            delivered: metrics::counter!(CALLS.name, "outcome" => "delivered"),
+            failed: metrics::counter!(CALLS.name, "outcome" => "failed"),
+            gone: metrics::counter!(CALLS.name, "outcome" => "gone"),
+            seconds: metrics::histogram!(CALL_SECONDS.name),
         }
     }
 
@@ -61,11 +63,10 @@ pub(crate) async fn gauges(services: Services) -> Vec<Gauge> {
     let mut gauges = Vec::new();
     for Backlog { subscription, calls, records } in backlogs(&services).await.unwrap_or_default() {
         let labels = vec![("subscription", subscription)];
-        let gauge = |name, help, value: u64| Gauge { name, help, labels: labels.clone(), value: value as f64 };
-        let help = "Pending calls of a webhook, on the node that makes the calls.";
-        gauges.push(gauge("corduroy_webhook_waiting_calls", help, calls));
-        let help = "Records of a webhook's topics that are not processed yet, on the node that makes the calls.";
-        gauges.extend(records.map(|records| gauge("corduroy_webhook_behind_records", help, records)));
+        let gauge =
+            |Metric { name, help, .. }, value: u64| Gauge { name, help, labels: labels.clone(), value: value as f64 };
+        gauges.push(gauge(WAITING_CALLS, calls));
+        gauges.extend(records.map(|records| gauge(BEHIND_RECORDS, records)));
     }
     gauges
 }

@@ -117,17 +117,17 @@ async fn assert_all_events_handled(cluster: &Cluster) {
 async fn handled_topics(cluster: &Cluster) -> BTreeSet<(String, String)> {
     let mut read = BTreeSet::new();
     for node in &cluster.nodes {
-        let status = cluster.admin().node_status(&format!("127.0.0.1:{}", node.ports.admin)).await.unwrap();
-        for subscription in status.subscriptions {
-            let carried = match subscription.service.as_str() {
+        let address = format!("127.0.0.1:{}", node.ports.admin);
+        for subscription in cluster.admin().diagnostics(&address, Default::default()).await.unwrap().consumers {
+            let carried = match subscription.name.as_str() {
                 "payment" => PAYMENT.contains(&node.id),
                 "stock" => STOCK.contains(&node.id),
                 _ => node.id <= 3,
             };
             assert!(carried, "node {} reads for {subscription:?}", node.id);
-            assert_eq!(Some(subscription.offset), subscription.end, "events are left to handle: {subscription:?}");
+            assert_eq!(subscription.lag, Some(0), "events are left to handle: {subscription:?}");
             if subscription.offset > 0 {
-                read.insert((subscription.service, subscription.topic));
+                read.insert((subscription.name, subscription.topic));
             }
         }
     }
@@ -138,8 +138,8 @@ async fn handled_topics(cluster: &Cluster) -> BTreeSet<(String, String)> {
 async fn describe_progress(cluster: &Cluster) -> String {
     let mut text = String::new();
     for node in cluster.nodes.iter().filter(|node| node.is_running()) {
-        let status = cluster.admin().node_status(&format!("127.0.0.1:{}", node.ports.admin)).await;
-        let read = status.map(|status| status.subscriptions);
+        let found = cluster.admin().diagnostics(&format!("127.0.0.1:{}", node.ports.admin), Default::default()).await;
+        let read = found.map(|found| found.consumers);
         text.push_str(&format!("node {} reads: {read:?}\n", node.id));
     }
     let leaders = cluster.admin().cluster().await.map(|status| status.partitions);

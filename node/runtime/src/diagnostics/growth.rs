@@ -1,0 +1,110 @@
+//! The growth of the topics of a node, and the time until they fill its disk. Pure.
+use super::micros;
+use corduroy_log::{Retention, TopicSize, wal::DiskSpace};
+use corduroy_proto::v1::{DiskGrowth, TopicGrowth};
+use std::{collections::BTreeMap, time::Duration};
+
+/// Time between two samples. Growth is measured since the one before the last.
+const SAMPLE_INTERVAL: Duration = Duration::from_mins(30);
+/// A shorter time counts as this, so that the first appends of a node do not seem to go on all day.
+const MIN_OBSERVED: Duration = Duration::from_secs(60);
+const DAY: f64 = 86_400.0;
+/// A disk that lasts longer than this many days never fills.
+const MAX_DAYS: f64 = 36_500.0;
+
+type Sizes = BTreeMap<String, TopicSize>;
+
+/// The last two samples, each with the uptime of the node, oldest first.
+#[derive(Default)]
+pub(super) struct Growth(Vec<(Duration, Sizes)>);
+
+fn bytes(size: &TopicSize) -> u64 {
+    size.log_bytes + size.state_bytes
+}
+
+impl Growth {
+    pub(super) fn sample(&mut self, now: Duration, sizes: impl FnOnce() -> Sizes) {
+        if self.0.last().is_none_or(|(at, _)| now >= *at + SAMPLE_INTERVAL) {
+            self.0.drain(..self.0.len().saturating_sub(1));
+            self.0.push((now, sizes()));
+        }
+    }
+
+    /// `retention` returns that of a topic, and its number of partitions. `None`: there is no sample yet.
+    pub(super) fn forecast(
+        &self,
+        now: Duration,
+        sizes: &Sizes,
+        disk: &DiskSpace,
+        retention: impl Fn(&str) -> Option<(Retention, u64)>,
+    ) -> Option<DiskGrowth> {
+        let (at, before) = self.0.first()?;
+        let observed = now.saturating_sub(*at);
+        let growth = |(topic, size): (&String, &TopicSize)| {
+            let grown = bytes(size) as f64 - before.get(topic).map_or(0, bytes) as f64;
+            let per_second = grown / observed.max(MIN_OBSERVED).as_secs_f64();
+            let (Retention { age, bytes: limit }, partitions) = retention(topic).unwrap_or((Retention::ALL, 1));
+            let by_size = limit.map(|limit| (limit / partitions).saturating_mul(size.replicas.into()));
+            let by_age = age.map(|age| (per_second * age.as_secs_f64()) as u64);
+            let limit = by_size.into_iter().chain(by_age).min().map(|limit| limit.saturating_add(size.state_bytes));
+            TopicGrowth { topic: topic.clone(), bytes: bytes(size), bytes_per_day: (per_second * DAY) as i64, limit }
+        };
+        let topics: Vec<TopicGrowth> = sizes.iter().map(growth).collect();
+        let seconds_left = days_left(&topics, disk.free.saturating_sub(disk.low)).map(|days| (days * DAY) as u64);
+        Some(DiskGrowth {
+            free_bytes: disk.free,
+            total_bytes: disk.total,
+            observed: micros(observed),
+            seconds_left,
+            topics,
+        })
+    }
+}
+
+/// Until the topics have grown by `room` bytes, each up to its limit.
+fn days_left(topics: &[TopicGrowth], room: u64) -> Option<f64> {
+    let growing = topics.iter().filter(|topic| topic.bytes_per_day > 0);
+    let rate_and_days = |topic: &TopicGrowth| {
+        let rate = topic.bytes_per_day as f64;
+        (rate, topic.limit.map_or(f64::INFINITY, |limit| limit.saturating_sub(topic.bytes) as f64 / rate))
+    };
+    let mut growing: Vec<(f64, f64)> = growing.map(rate_and_days).collect();
+    growing.sort_by(|(_, one), (_, other)| one.total_cmp(other));
+    let mut room = room as f64;
+    let mut total_rate: f64 = growing.iter().map(|(rate, _)| rate).sum();
+    for (rate, days) in growing {
+        if room / total_rate <= days {
+            return Some(room / total_rate).filter(|days| *days <= MAX_DAYS);
+        }
+        room -= rate * days;
+        total_rate -= rate;
+    }
+    (room <= 0.0).then_some(0.0)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn topics_fill_the_disk_only_up_to_their_limits() {
+        let topic = |bytes_per_day, limit| TopicGrowth { topic: String::new(), bytes: 100, bytes_per_day, limit };
+        assert_eq!(days_left(&[topic(10, None), topic(-50, None), topic(40, None)], 1000), Some(20.0));
+        assert_eq!(days_left(&[topic(10, None), topic(40, Some(500))], 1000), Some(60.0));
+        assert_eq!(days_left(&[topic(10, Some(5000)), topic(40, Some(9000))], 1000), Some(20.0));
+        assert_eq!(days_left(&[topic(10, Some(300)), topic(40, Some(50))], 1000), None);
+        assert_eq!(days_left(&[], 1000), None);
+        assert_eq!(days_left(&[], 0), Some(0.0));
+    }
+
+    #[test]
+    fn growth_is_measured_over_the_last_half_hour_at_least() {
+        let sizes = |log_bytes| Sizes::from([("clicks".into(), TopicSize { replicas: 1, log_bytes, state_bytes: 0 })]);
+        let mut growth = Growth::default();
+        for minute in 0..=89 {
+            growth.sample(Duration::from_mins(minute), || sizes(minute));
+        }
+        let kept: Vec<_> = growth.0.iter().map(|(_, sizes)| sizes["clicks"].log_bytes).collect();
+        assert_eq!(kept, [30, 60]);
+    }
+}

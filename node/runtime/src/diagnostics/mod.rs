@@ -1,0 +1,79 @@
+//! What one node can tell an operator beside its status.
+//!
+//! - `consumers`: the lag of the cursors and services whose partitions it leads.
+//! - `growth`: the growth of its topics, and when its disk will be full.
+//! - `history`: the elections that it has seen and the backups that it was told of, in a file.
+//!
+//! `crate::status` merges the answers of all nodes.
+//!
+//! **Invariant**: nothing here needs a majority or writes to the log, because it is asked for when these fail.
+mod consumers;
+mod growth;
+mod history;
+
+use self::{consumers::Consumers, growth::Growth, history::History};
+use crate::{registry::Registry, telemetry::catalog::COMMAND_SECONDS};
+use corduroy_log::{
+    Log,
+    telemetry::{Latency, catalog::PEER_ROUND_TRIP_SECONDS},
+};
+use corduroy_proto::v1;
+use std::{
+    sync::{Mutex, MutexGuard, PoisonError},
+    time::Duration,
+};
+
+/// What a node remembers between two questions.
+#[derive(Default)]
+pub(crate) struct Observations {
+    consumers: Consumers,
+    growth: Mutex<Growth>,
+    pub(crate) history: History,
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+fn micros(time: Duration) -> u64 {
+    u64::try_from(time.as_micros()).unwrap_or(u64::MAX)
+}
+
+impl Observations {
+    /// Remembers the sizes of the topics, if that is due.
+    pub(crate) fn sample_sizes(&self, log: &Log, uptime: Duration) {
+        lock(&self.growth).sample(uptime, || log.topic_sizes());
+    }
+
+    /// `elections_since`: in microseconds since 1970.
+    pub(crate) async fn diagnose(
+        &self,
+        log: &Log,
+        registry: &Registry,
+        uptime: Duration,
+        elections_since: u64,
+    ) -> v1::NodeDiagnostics {
+        let (consumers, omitted_consumers) = Box::pin(self.consumers.positions(log, registry)).await;
+        let (elections, backups) = self.history.events(log, elections_since);
+        let retention = |topic: &str| log.topic(topic).map(|topic| (topic.retention, topic.partitions.len() as u64));
+        v1::NodeDiagnostics {
+            node: log.node(),
+            consumers,
+            omitted_consumers,
+            latencies: log.latencies().into_iter().map(stage_latency).collect(),
+            disk: lock(&self.growth).forecast(uptime, &log.topic_sizes(), &log.disk_space(), retention),
+            elections,
+            backups,
+            ..v1::NodeDiagnostics::default()
+        }
+    }
+}
+
+fn stage_latency(Latency { metric, label, count, p50, p99, current }: Latency) -> v1::StageLatency {
+    let (stage, subject) = match metric {
+        _ if metric == PEER_ROUND_TRIP_SECONDS.name => ("round-trip".to_owned(), label),
+        _ if metric == COMMAND_SECONDS.name => ("command".to_owned(), label),
+        _ => (label, String::new()),
+    };
+    v1::StageLatency { stage, subject, count, p50: micros(p50), p99: micros(p99), current: micros(current) }
+}

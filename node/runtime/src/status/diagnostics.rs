@@ -1,0 +1,347 @@
+//! Consumers, latencies, disks, backups and elections of the whole cluster, merged from the answers of its nodes. Pure.
+use corduroy_client::ClusterStatus;
+use corduroy_proto::v1::{self, BackupState};
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use std::{cmp::Reverse, collections::BTreeMap};
+
+/// What the nodes have measured and seen.
+#[derive(Debug, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct Diagnostics {
+    /// The nodes that have not answered. What only they know is missing.
+    pub silent_nodes: Vec<u64>,
+    /// The partitions without a leader. Their cursors, and the lag of their services, are missing.
+    pub leaderless: Vec<String>,
+    /// By name, partition and topic.
+    pub consumers: Vec<ConsumerLag>,
+    /// Number of further ones: each node reports the 10,000 that are furthest behind.
+    pub omitted_consumers: u64,
+    /// Of the last 30 to 60 seconds.
+    pub latencies: Vec<StageLatency>,
+    /// By node.
+    pub disks: Vec<DiskUsage>,
+    /// Newest first.
+    pub backups: Vec<Backup>,
+    /// Newest first.
+    pub elections: Vec<Election>,
+    /// The metrics and the settings of each node, if they were requested.
+    #[serde(skip)]
+    pub details: BTreeMap<u64, (String, String)>,
+}
+
+/// How far a cursor, or a partition of a service, has read a partition.
+#[derive(Debug, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct ConsumerLag {
+    /// Name of the cursor or the service.
+    pub name: String,
+    /// The partition of the service. Null for a cursor.
+    pub partition: Option<u32>,
+    /// The topic that it reads.
+    pub topic: String,
+    /// The partition of that topic.
+    pub source: u32,
+    /// First offset that it has not processed.
+    pub offset: u64,
+    /// Records that it can still read. Null: unknown.
+    pub lag: Option<u64>,
+    /// Age of the oldest of them. Null: unknown.
+    pub lag_seconds: Option<f64>,
+    /// Records that were deleted before it read them.
+    pub missed: u64,
+}
+
+/// A cursor or a service in all partitions of a topic.
+#[derive(Debug, PartialEq)]
+pub struct Consumer<'a> {
+    /// `cursor` or `service`.
+    pub kind: &'static str,
+    /// Its name.
+    pub name: &'a str,
+    /// The topic that it reads.
+    pub topic: &'a str,
+    /// Records that it can still read. `None`: unknown for some partition.
+    pub lag: Option<u64>,
+    /// Age of the oldest of them, as far as known.
+    pub lag_seconds: Option<f64>,
+    /// Records that were deleted before it read them.
+    pub missed: u64,
+}
+
+/// The durations of one stage on one node.
+#[derive(Debug, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct StageLatency {
+    /// The node that has measured them.
+    pub node: u64,
+    /// `queue`, `sync`, `majority`, `apply`, `round-trip` or `command`.
+    pub stage: String,
+    /// The id of the peer for `round-trip`, the service for `command`.
+    pub subject: String,
+    /// Number of durations.
+    pub count: u64,
+    /// Their median.
+    pub p50_seconds: f64,
+    /// Their 99th percentile.
+    pub p99_seconds: f64,
+    /// The median of the last five.
+    pub current_seconds: f64,
+}
+
+/// The disk of a node.
+#[derive(Debug, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct DiskUsage {
+    /// Id of the node.
+    pub node: u64,
+    /// Free space of its file system.
+    pub free_bytes: u64,
+    /// Size of its file system.
+    pub total_bytes: u64,
+    /// The time over which the growth was measured: up to an hour.
+    pub observed_seconds: u64,
+    /// Until appends are refused, at this growth. Null: never.
+    pub seconds_left: Option<u64>,
+    /// The fastest growing first.
+    pub topics: Vec<TopicUsage>,
+}
+
+/// The replicas of a topic on one node.
+#[derive(Debug, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct TopicUsage {
+    /// Name of the topic.
+    pub topic: String,
+    /// Their logs, key indexes and checkpoints.
+    pub bytes: u64,
+    /// Their growth.
+    pub bytes_per_day: i64,
+    /// The size at which its retention ends this growth. Null: it has none.
+    pub limit_bytes: Option<u64>,
+}
+
+/// One run of a backup.
+#[derive(Debug, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct Backup {
+    /// When it began.
+    pub at: String,
+    /// Time since then.
+    pub age_seconds: u64,
+    /// Time until its last report.
+    pub took_seconds: f64,
+    /// `complete`, `partial`, `failed`, or `unfinished`: it runs, or was interrupted.
+    pub state: String,
+    /// The machine and the directory.
+    pub destination: String,
+    /// Size of the backup.
+    pub bytes: u64,
+    /// What this run has added.
+    pub new_bytes: u64,
+    /// The error, or what was left out.
+    pub detail: String,
+}
+
+/// A change of leader.
+#[derive(Debug, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct Election {
+    /// When the new leader began.
+    pub at: String,
+    /// Such as `orders/2`.
+    pub partition: String,
+    /// The term of the new leader.
+    pub term: u64,
+    /// The new leader.
+    pub leader: u64,
+    /// The one before it. Null: no replica has known one since it started.
+    pub previous: Option<u64>,
+    /// `timeout`, `process-died`, `slow-writes`, `disk-full`, `wrong-clock`, `shutdown`, `rebalance` or `start`.
+    pub reason: String,
+    /// Time without a leader. Null without `previous`.
+    pub leaderless_seconds: Option<f64>,
+}
+
+fn show_time(micros: u64) -> String {
+    let time = i64::try_from(micros).ok().and_then(|micros| jiff::Timestamp::from_microsecond(micros).ok());
+    format!("{:.3}", time.unwrap_or(jiff::Timestamp::MAX))
+}
+
+fn seconds(micros: u64) -> f64 {
+    micros as f64 / 1e6
+}
+
+/// The state of a run, as [`Backup::state`] has it.
+pub(crate) fn backup_state(run: &v1::BackupRun) -> &'static str {
+    match run.state() {
+        BackupState::Unfinished => "unfinished",
+        BackupState::Complete => "complete",
+        BackupState::Partial => "partial",
+        BackupState::Failed => "failed",
+    }
+}
+
+impl Diagnostics {
+    /// `now`: in microseconds since 1970.
+    pub(super) fn merge(cluster: &ClusterStatus, answers: Vec<v1::NodeDiagnostics>, now: u64) -> Self {
+        let is_silent = |node: &u64| answers.iter().all(|answer| answer.node != *node);
+        let leaderless = cluster.partitions.iter().filter(|partition| partition.leader.is_none());
+        let mut all = Diagnostics {
+            silent_nodes: cluster.nodes.iter().map(|node| node.id).filter(is_silent).collect(),
+            leaderless: leaderless.map(|partition| format!("{}/{}", partition.topic, partition.partition)).collect(),
+            backups: merge_backups(&answers, now),
+            elections: merge_elections(&answers),
+            ..Diagnostics::default()
+        };
+        for v1::NodeDiagnostics { node, consumers, omitted_consumers, latencies, disk, metrics, settings, .. } in
+            answers
+        {
+            all.consumers.extend(consumers.into_iter().map(ConsumerLag::from));
+            all.omitted_consumers += omitted_consumers;
+            all.latencies.extend(latencies.into_iter().map(|latency| StageLatency::new(node, latency)));
+            all.disks.extend(disk.map(|disk| DiskUsage::new(node, disk)));
+            all.details.insert(node, (metrics, settings));
+        }
+        // During a change of leader, two nodes may report the same consumer.
+        let identity = |read: &ConsumerLag| (read.name.clone(), read.partition, read.topic.clone(), read.source);
+        all.consumers.sort_by_cached_key(|read| (identity(read), Reverse(read.offset)));
+        all.consumers.dedup_by_key(|read| identity(read));
+        all
+    }
+}
+
+/// One report of each election: that of the new leader, or else the one with the least time without a leader. A replica that was
+/// away has a longer one.
+fn merge_elections(answers: &[v1::NodeDiagnostics]) -> Vec<Election> {
+    let mut reports: Vec<(u64, &v1::Election)> =
+        answers.iter().flat_map(|answer| answer.elections.iter().map(|election| (answer.node, election))).collect();
+    reports.sort_by_key(|(node, seen)| {
+        (&seen.partition, seen.term, seen.previous.is_none(), *node != seen.leader, seen.leaderless)
+    });
+    reports.dedup_by_key(|(_, seen)| (&seen.partition, seen.term));
+    reports.sort_by_key(|(_, seen)| Reverse(seen.time));
+    let election = |(_, seen): (u64, &v1::Election)| Election {
+        at: show_time(seen.time),
+        partition: seen.partition.clone(),
+        term: seen.term,
+        leader: seen.leader,
+        previous: seen.previous,
+        reason: seen.reason.clone(),
+        leaderless_seconds: seen.leaderless.map(seconds),
+    };
+    reports.into_iter().map(election).collect()
+}
+
+/// The last report of each run. A node that was away has missed the first or the last one.
+fn merge_backups(answers: &[v1::NodeDiagnostics], now: u64) -> Vec<Backup> {
+    let mut runs = BTreeMap::<u64, Vec<&v1::BackupRun>>::new();
+    answers.iter().flat_map(|answer| &answer.backups).for_each(|run| runs.entry(run.id).or_default().push(run));
+    let last = |reports: Vec<_>| {
+        reports.into_iter().min_by_key(|run: &&v1::BackupRun| (run.state() == BackupState::Unfinished, run.began))
+    };
+    let mut runs: Vec<&v1::BackupRun> = runs.into_values().filter_map(last).collect();
+    runs.sort_by_key(|run| Reverse(run.began));
+    let backup = |run: &v1::BackupRun| Backup {
+        at: show_time(run.began),
+        age_seconds: now.saturating_sub(run.began) / 1_000_000,
+        took_seconds: seconds(run.updated.saturating_sub(run.began)),
+        state: backup_state(run).into(),
+        destination: run.destination.clone(),
+        bytes: run.bytes,
+        new_bytes: run.new_bytes,
+        detail: run.detail.clone(),
+    };
+    runs.into_iter().map(backup).collect()
+}
+
+impl From<v1::ConsumerPosition> for ConsumerLag {
+    fn from(position: v1::ConsumerPosition) -> Self {
+        let v1::ConsumerPosition { name, partition, topic, source, offset, lag, lag_time, missed } = position;
+        ConsumerLag { name, partition, topic, source, offset, lag, lag_seconds: lag_time.map(seconds), missed }
+    }
+}
+
+impl<'a> Consumer<'a> {
+    /// Sums up the partitions of each consumer. The one that is longest behind is the first.
+    pub fn all(positions: &'a [ConsumerLag]) -> Vec<Self> {
+        let mut groups = BTreeMap::<_, Vec<&ConsumerLag>>::new();
+        for read in positions {
+            let kind = if read.partition.is_some() { "service" } else { "cursor" };
+            groups.entry((kind, &*read.name, &*read.topic)).or_default().push(read);
+        }
+        let sum = |((kind, name, topic), mut reads): (_, Vec<&ConsumerLag>)| {
+            let lag_seconds = reads.iter().filter_map(|read| read.lag_seconds).reduce(f64::max);
+            // Each partition of a service reads all records, so the slowest one counts.
+            reads.sort_by_key(|read| (read.source, read.offset));
+            reads.dedup_by_key(|read| read.source);
+            let lag = reads.iter().map(|read| read.lag).sum();
+            Consumer { kind, name, topic, lag, lag_seconds, missed: reads.iter().map(|read| read.missed).sum() }
+        };
+        let mut all: Vec<Consumer<'_>> = groups.into_iter().map(sum).collect();
+        all.sort_by_key(|consumer| {
+            Reverse((consumer.lag_seconds.map(|lag| (lag * 1e3) as u64), consumer.lag, consumer.missed))
+        });
+        all
+    }
+}
+
+impl StageLatency {
+    fn new(node: u64, v1::StageLatency { stage, subject, count, p50, p99, current }: v1::StageLatency) -> Self {
+        let [p50_seconds, p99_seconds, current_seconds] = [p50, p99, current].map(seconds);
+        StageLatency { node, stage, subject, count, p50_seconds, p99_seconds, current_seconds }
+    }
+}
+
+impl DiskUsage {
+    fn new(
+        node: u64,
+        v1::DiskGrowth { free_bytes, total_bytes, observed, seconds_left, topics }: v1::DiskGrowth,
+    ) -> Self {
+        let usage = |v1::TopicGrowth { topic, bytes, bytes_per_day, limit }| TopicUsage {
+            topic,
+            bytes,
+            bytes_per_day,
+            limit_bytes: limit,
+        };
+        let mut topics: Vec<TopicUsage> = topics.into_iter().map(usage).collect();
+        topics.sort_by_key(|topic| Reverse((topic.bytes_per_day, topic.bytes)));
+        DiskUsage { node, free_bytes, total_bytes, observed_seconds: observed / 1_000_000, seconds_left, topics }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn lag_of_a_service_is_that_of_its_slowest_partition_in_each_source() {
+        let read = |partition, source, offset: u64| ConsumerLag {
+            name: "billing".into(),
+            partition,
+            topic: "seats".into(),
+            source,
+            offset,
+            lag: Some(10 - offset),
+            lag_seconds: Some((10 - offset) as f64),
+            missed: 0,
+        };
+        let reads = [read(Some(0), 0, 9), read(Some(1), 0, 7), read(Some(0), 1, 6), read(None, 0, 5), read(None, 1, 5)];
+        let sums: Vec<_> = Consumer::all(&reads).iter().map(|sum| (sum.kind, sum.lag, sum.lag_seconds)).collect();
+        assert_eq!(sums, [("cursor", Some(10), Some(5.0)), ("service", Some(7), Some(4.0))]);
+    }
+
+    #[test]
+    fn election_is_listed_once_as_the_best_witness_saw_it() {
+        let saw = |node, previous, leaderless| v1::NodeDiagnostics {
+            node,
+            elections: vec![v1::Election { term: 4, leader: 2, previous, leaderless, ..Default::default() }],
+            ..Default::default()
+        };
+        let merged =
+            |answers: &[_]| Vec::from_iter(merge_elections(answers).iter().map(|seen| seen.leaderless_seconds));
+        let [paused, follower] = [saw(1, Some(1), Some(9_000_000)), saw(3, Some(1), Some(400_000))];
+        assert_eq!(merged(&[paused.clone(), saw(2, Some(1), Some(500_000)), follower.clone()]), [Some(0.5)]);
+        assert_eq!(merged(&[paused, saw(2, None, None), follower]), [Some(0.4)]);
+    }
+}

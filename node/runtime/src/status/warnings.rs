@@ -1,0 +1,210 @@
+//! What needs attention in a cluster that works: slow disks and links, stopped consumers, filling disks, old backups, and elections.
+//!
+//! The limits are those of the alert rules in `deploy/monitoring/alerts.yaml`.
+use super::{Consumer, Diagnostics, DiskUsage, Election};
+use corduroy_log::telemetry::ElectionReason;
+use serde::Serialize;
+use std::collections::BTreeMap;
+
+const SLOW_SYNC: f64 = 0.1;
+const SLOW_ROUND_TRIP: f64 = 0.05;
+const MAX_LAG: f64 = 300.0;
+const DAY: u64 = 86_400;
+const MIN_DISK_TIME: u64 = 7 * DAY;
+/// A daily backup may take two hours.
+const MAX_BACKUP_AGE: u64 = DAY + 7200;
+/// Consumers that are named, at most.
+const MAX_CONSUMERS: usize = 5;
+
+/// Something that is wrong, and what helps.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+pub struct Finding {
+    /// What is wrong, and why.
+    pub text: String,
+    /// What to do, or the command that shows more. Empty: nothing to add.
+    pub advice: String,
+}
+
+impl Finding {
+    /// Creates a finding.
+    pub fn new(text: impl Into<String>, advice: &str) -> Self {
+        Finding { text: text.into(), advice: crate::program::in_hints(advice) }
+    }
+}
+
+/// A duration for people, such as `0.4 ms`, `12 s` or `3.5 days`.
+pub fn show_seconds(seconds: f64) -> String {
+    let (number, unit) = match seconds {
+        0.0 => return "0 s".into(),
+        ..1.0 => (seconds * 1e3, "ms"),
+        ..120.0 => (seconds, "s"),
+        ..7200.0 => (seconds / 60.0, "min"),
+        ..172_800.0 => (seconds / 3600.0, "h"),
+        _ => (seconds / DAY as f64, "days"),
+    };
+    let decimals = usize::from(number < 10.0) + usize::from(number < 0.1);
+    format!("{number:.decimals$} {unit}")
+}
+
+/// A size such as `48.1 GB`.
+pub fn show_size(bytes: u64) -> String {
+    bytesize::ByteSize(bytes).display().si().to_string()
+}
+
+impl Diagnostics {
+    /// All warnings.
+    pub fn warnings(&self) -> Vec<Finding> {
+        [self.slow_parts(), self.late_consumers(), self.filling_disks(), self.old_backup(), self.failed_leaders()]
+            .concat()
+    }
+
+    /// The disks and links that are slow now.
+    pub fn slow_parts(&self) -> Vec<Finding> {
+        let finding = |latency: &super::StageLatency| {
+            let (node, time) = (latency.node, show_seconds(latency.current_seconds));
+            match &*latency.stage {
+                "sync" if latency.current_seconds >= SLOW_SYNC => Some(Finding::new(
+                    format!("the disk of node {node} is slow: a sync takes {time}"),
+                    "check that disk, and what else uses it. `corduroy latency` shows the effect on commits",
+                )),
+                "round-trip" if latency.current_seconds >= SLOW_ROUND_TRIP => Some(Finding::new(
+                    format!("the link from node {node} to node {} is slow: a round trip takes {time}", latency.subject),
+                    "check the network, and whether both nodes get enough processor time. `corduroy latency` shows all links",
+                )),
+                _ => None,
+            }
+        };
+        self.latencies.iter().filter_map(finding).collect()
+    }
+
+    fn late_consumers(&self) -> Vec<Finding> {
+        let finding = |Consumer { kind, name, topic, lag, lag_seconds, missed }: Consumer<'_>| {
+            let text = match (lag, lag_seconds.filter(|seconds| *seconds >= MAX_LAG)) {
+                _ if missed > 0 => format!("{kind} {name:?} has missed {missed} records of {topic}, which are deleted"),
+                (Some(lag), Some(seconds)) => {
+                    format!("{kind} {name:?} is {lag} records and {} behind in {topic}", show_seconds(seconds))
+                }
+                _ => return None,
+            };
+            Some(Finding::new(text, "check that its consumer runs. `corduroy consumers` lists all of them"))
+        };
+        Consumer::all(&self.consumers).into_iter().filter_map(finding).take(MAX_CONSUMERS).collect()
+    }
+
+    /// The disks that will be full within a week.
+    pub fn filling_disks(&self) -> Vec<Finding> {
+        let finding = |disk: &DiskUsage| {
+            let left = disk.seconds_left.filter(|left| (1..MIN_DISK_TIME).contains(left))?;
+            let growth = |topic: &&super::TopicUsage| {
+                let until_full = (topic.bytes_per_day as f64 * left as f64 / DAY as f64) as u64;
+                topic.limit_bytes.map_or(until_full, |limit| limit.saturating_sub(topic.bytes).min(until_full))
+            };
+            let most = disk.topics.iter().max_by_key(growth)?;
+            let text = format!(
+                "the disk of node {} will be full in {}: topic {} grows by {} a day, judging by the last {}",
+                disk.node,
+                show_seconds(left as f64),
+                most.topic,
+                show_size(most.bytes_per_day.unsigned_abs()),
+                show_seconds(disk.observed_seconds as f64)
+            );
+            let advice =
+                format!("limit it with `corduroy topics alter {} --retain SIZE`, or enlarge the disk", most.topic);
+            Some(Finding::new(text, &advice))
+        };
+        self.disks.iter().filter_map(finding).collect()
+    }
+
+    /// That the last complete backup is older than a day, or that a later run has failed.
+    pub fn old_backup(&self) -> Vec<Finding> {
+        let last_ended = self.backups.iter().find(|run| run.state != "unfinished");
+        let text = match (self.backups.iter().find(|run| run.state == "complete"), last_ended) {
+            (None, _) => "there is no complete backup".to_owned(),
+            (Some(run), _) if run.age_seconds > MAX_BACKUP_AGE => {
+                format!("the last complete backup is {} old", show_seconds(run.age_seconds as f64))
+            }
+            (_, Some(run)) if run.state == "failed" => format!("the last backup has failed: {}", run.detail),
+            (_, Some(run)) if run.state == "partial" => format!("the last backup is partial: {}", run.detail),
+            _ => return Vec::new(),
+        };
+        vec![Finding::new(text, "run `corduroy backup DIR` every day. `corduroy backups` lists the runs")]
+    }
+
+    /// The nodes that have lost leaderships by a fault.
+    pub fn failed_leaders(&self) -> Vec<Finding> {
+        let mut faults = BTreeMap::<_, Vec<&Election>>::new();
+        for election in self.elections.iter().filter(|election| election.reason().is_some_and(ElectionReason::is_fault))
+        {
+            faults.entry((election.previous.unwrap_or_default(), &election.reason)).or_default().push(election);
+        }
+        let finding = |((node, _), elections): ((u64, _), Vec<&Election>)| {
+            let longest = elections.iter().filter_map(|election| election.leaderless_seconds).fold(0.0, f64::max);
+            let lost = match &elections[..] {
+                [only] => format!("the leadership of {}", only.partition),
+                all => format!("{} leaderships, the last one", all.len()),
+            };
+            let Election { at, .. } = elections[0];
+            let cause = elections[0].cause();
+            let text = format!(
+                "node {node} lost {lost} at {at}: {cause}. There was no leader for up to {}",
+                show_seconds(longest)
+            );
+            Finding::new(text, &format!("read the log of node {node}. `corduroy elections` lists each change"))
+        };
+        faults.into_iter().map(finding).collect()
+    }
+}
+
+impl Election {
+    fn reason(&self) -> Option<ElectionReason> {
+        ElectionReason::ALL.into_iter().find(|reason| reason.as_str() == self.reason)
+    }
+
+    /// Its reason in words, which are about the previous leader.
+    pub fn cause(&self) -> &str {
+        match self.reason() {
+            Some(ElectionReason::Timeout) => "it stopped answering (paused, overloaded or cut off)",
+            Some(ElectionReason::ProcessDied) => "its process died",
+            Some(ElectionReason::SlowWrites) => "its writes were too slow",
+            Some(ElectionReason::DiskFull) => "its disk was nearly full",
+            Some(ElectionReason::WrongClock) => "its clock was wrong",
+            Some(ElectionReason::Shutdown) => "it was shut down",
+            Some(ElectionReason::Rebalance) => "it handed over, to balance the nodes",
+            Some(ElectionReason::Start) => "the replicas were started",
+            None => &self.reason,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{super::Backup, *};
+
+    #[test]
+    fn durations_have_two_or_three_digits() {
+        let shown = [0.0, 0.00004, 0.0004, 0.3, 1.25, 90.0, 600.0, 9000.0, 300_000.0].map(show_seconds);
+        assert_eq!(shown, ["0 s", "0.04 ms", "0.4 ms", "300 ms", "1.2 s", "90 s", "10 min", "2.5 h", "3.5 days"]);
+    }
+
+    #[test]
+    fn backup_needs_attention_unless_the_last_one_is_complete_and_recent() {
+        let warning = |runs: &[(&str, u64)]| {
+            let backup = |&(state, hours): &(&str, u64)| Backup {
+                at: String::new(),
+                age_seconds: hours * 3600,
+                took_seconds: 0.0,
+                state: state.into(),
+                destination: String::new(),
+                bytes: 0,
+                new_bytes: 0,
+                detail: "no space".into(),
+            };
+            let diagnostics = Diagnostics { backups: runs.iter().map(backup).collect(), ..Diagnostics::default() };
+            diagnostics.old_backup().pop().map(|finding| finding.text).unwrap_or_default()
+        };
+        assert_eq!(warning(&[("unfinished", 0), ("complete", 25)]), "");
+        assert_eq!(warning(&[("partial", 1)]), "there is no complete backup");
+        assert_eq!(warning(&[("unfinished", 1), ("complete", 30)]), "the last complete backup is 30 h old");
+        assert_eq!(warning(&[("failed", 1), ("complete", 2)]), "the last backup has failed: no space");
+    }
+}
