@@ -50,3 +50,13 @@ settings: {}
 
 # More variables for the program's own code. Example: [{ secretRef: { name: my-database } }]
 envFrom: []
+
+# For the Prometheus Operator. There is a ServiceMonitor only if `secret` is set.
+serviceMonitor:
+  # The secret with a token and the authority of the cluster. It has to exist:
+  #   corduroy access token prometheus --role metrics --output token && corduroy cluster authority cluster.key > authority.pem
+  #   kubectl create secret generic corduroy-metrics --from-file=token --from-file=authority.pem
+  secret: ""
+  interval: 15s
+  # The labels by which your Prometheus selects monitors. Example: { release: kube-prometheus-stack }
+  labels: {}

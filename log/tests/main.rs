@@ -5,4 +5,5 @@ mod example;
 mod fuzz_corpus;
 mod log;
 mod queue_models;
+mod telemetry;
 mod threads;

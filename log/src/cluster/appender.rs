@@ -10,7 +10,7 @@ use crate::{
     batch::{Batch, BatchError, Conditions, EncodedRecords, seal},
     cluster::{ClusterMap, HostedPartitions, LeaderSearch},
     error::LogError,
-    id::{NodeId, Offset, PartitionId},
+    id::{NodeId, PartitionId},
     partition::{AppendOptions, Expect, NodeContext, Partition},
     peer::PeerError,
     producer::{ProducerId, ProducerStamp},
@@ -99,13 +99,13 @@ impl<W: World> Appender<W> {
     }
 
     /// Appends records at the leader of a partition, as one batch and only once. Tries again for up to `timeout` while
-    /// that may help. `replicas`: the nodes with replicas. `end`: where the partition must
-    /// end. Errors: as [`Log::append_if`].
+    /// that may help. `replicas`: the nodes with replicas. Without a producer in the `conditions`, it takes
+    /// one of its own. Errors: as [`Log::append_if`].
     pub(crate) async fn append(
         &self,
         (topic, id): (&str, PartitionId),
         replicas: &[NodeId],
-        end: Option<Offset>,
+        conditions: Conditions,
         records: &[NewRecord],
         timeout: Duration,
     ) -> Result<Ack, LogError> {
@@ -118,7 +118,7 @@ impl<W: World> Appender<W> {
             return Err(LogError::Unavailable(text));
         };
         let leased = pool.lease(&self.host.env.rng);
-        let conditions = Conditions { end, producer: Some(leased.stamp), ..Conditions::default() };
+        let conditions = Conditions { producer: conditions.producer.or(Some(leased.stamp)), ..conditions };
         let mut search = LeaderSearch::new(None);
         loop {
             let replicas = self.replicas(topic, id, replicas);

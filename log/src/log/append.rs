@@ -1,8 +1,10 @@
 //! Appends on any node.
 use super::Log;
 use crate::{
+    batch::Conditions,
     error::LogError,
     id::{Offset, PartitionId},
+    producer::{ProducerId, ProducerStamp},
     world::World,
 };
 use corduroy_proto::{Ack, NewRecord, partition_for_key};
@@ -51,7 +53,7 @@ impl<W: World> Log<W> {
     /// # Errors
     /// As [`Log::append`]; [`LogError::PartitionOutOfRange`].
     pub async fn append_to(&self, topic: &str, partition: u32, records: Vec<NewRecord>) -> Result<Ack, LogError> {
-        self.append_expecting(topic, partition, None, &records).await
+        self.append_with(topic, partition, Conditions::default(), &records).await
     }
 
     /// Like [`Log::append_to`], but only if the first record gets the offset `expected`, that is, if the partition ends
@@ -66,14 +68,32 @@ impl<W: World> Log<W> {
         expected: Offset,
         records: Vec<NewRecord>,
     ) -> Result<Ack, LogError> {
-        self.append_expecting(topic, partition, Some(expected), &records).await
+        self.append_with(topic, partition, Conditions { end: Some(expected), ..Conditions::default() }, &records).await
     }
 
-    pub(crate) async fn append_expecting(
+    /// Like [`Log::append_to`], but further calls with the same `id`, on any node, append nothing and return the same [`Ack`].
+    ///
+    /// The id is the producer of this one append, so the partition remembers it for a day. It can remember only a limited number: this is for
+    /// rare appends, such as those of a person.
+    ///
+    /// # Errors
+    /// As [`Log::append_to`]; [`LogError::TooMany`]; [`LogError::AlreadyAppended`] if the records are deleted already.
+    pub async fn append_once(
         &self,
         topic: &str,
         partition: u32,
-        end: Option<Offset>,
+        id: ProducerId,
+        records: Vec<NewRecord>,
+    ) -> Result<Ack, LogError> {
+        let producer = Some(ProducerStamp { producer: id, epoch: 0, sequence: 0 });
+        self.append_with(topic, partition, Conditions { producer, ..Conditions::default() }, &records).await
+    }
+
+    async fn append_with(
+        &self,
+        topic: &str,
+        partition: u32,
+        conditions: Conditions,
         records: &[NewRecord],
     ) -> Result<Ack, LogError> {
         let (id, replicas) = self.find(topic, partition)?;
@@ -81,7 +101,7 @@ impl<W: World> Log<W> {
             return Err(LogError::Invalid(format!("{topic} is written only by its service, or by the cluster")));
         }
         let timeout = self.timing().append_timeout;
-        self.inner.appender.append((topic, id), &replicas, end, records, timeout).await
+        self.inner.appender.append((topic, id), &replicas, conditions, records, timeout).await
     }
 
     /// The partition that the keys of the records belong to.

@@ -47,6 +47,7 @@ use openraft::impls::ProgressResponder;
 use openraft_rt::WatchReceiver as _;
 use std::{
     fmt,
+    ops::Range,
     sync::{
         Arc,
         atomic::{AtomicBool, Ordering},
@@ -105,6 +106,21 @@ impl<W: World> Partition<W> {
     /// [`LogError::Unavailable`] if the entry is no longer stored, or is no command batch.
     pub async fn effects(&self, index: u64) -> Result<Bytes, LogError> {
         self.core.effects_at(index).await
+    }
+
+    /// The Raft indexes of the applied entries that are kept.
+    pub fn applied_indexes(&self) -> Range<u64> {
+        let applied = &self.core.applied;
+        applied.base().map_or(0, |base| base.index)..applied.next_index()
+    }
+
+    /// The accepted command batches from a Raft index on, with their indexes, also those without events. At least one if there is one,
+    /// and about `max_bytes`.
+    ///
+    /// # Errors
+    /// [`LogError::Trimmed`] if the entry is no longer kept; [`LogError::Unavailable`] if it is damaged.
+    pub async fn command_batches(&self, from: u64, max_bytes: u64) -> Result<Vec<(u64, Batch)>, LogError> {
+        self.core.command_batches(from, max_bytes).await
     }
 
     /// Number of the next command batch of a term, according to the applied entries.

@@ -22,6 +22,8 @@ pub(super) struct Leader<T> {
     term: Term,
     /// When it was last known to work.
     active_at: T,
+    /// When its messages began again after a silence. They may be old ones, which waited while this process was paused.
+    resumed_at: Option<T>,
     end: LeaderEnd,
 }
 
@@ -76,13 +78,17 @@ impl<W: World> Partition<W> {
 
     /// Records that a leader was working at a time. Returns whether it is the first one that this replica knows of.
     pub(super) fn note_leader_active(&self, node: NodeId, term: Term, at: InstantOf<W>) -> bool {
+        let timing = &self.core.host.timing;
         let previous = match &mut *self.last_leader() {
             Some(last) if last.term > term => return false,
             Some(last) if last.term == term => {
-                last.active_at = last.active_at.max(at);
+                let was_silent = at.saturating_duration_since(last.active_at) > timing.election_max;
+                if !was_silent || at.saturating_duration_since(*last.resumed_at.get_or_insert(at)) > timing.heartbeat {
+                    (last.active_at, last.resumed_at) = (last.active_at.max(at), None);
+                }
                 return false;
             }
-            last => last.replace(Leader { node, term, active_at: at, end: LeaderEnd::Unknown }),
+            last => last.replace(Leader { node, term, active_at: at, resumed_at: None, end: LeaderEnd::Unknown }),
         };
         if previous.is_some() {
             self.record_change(node, term, previous, at);

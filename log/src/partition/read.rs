@@ -286,6 +286,25 @@ impl<W: World> Core<W> {
         entries.into_iter().next().and_then(|placed| placed.batch).map(|batch| batch.effects()).ok_or_else(missing)
     }
 
+    /// See [`Partition::command_batches`].
+    pub(super) async fn command_batches(
+        self: &Arc<Self>,
+        mut index: u64,
+        bytes: u64,
+    ) -> Result<Vec<(u64, Batch)>, LogError> {
+        let mut batches = Vec::new();
+        while batches.is_empty() && index < self.applied.next_index() {
+            // The offset is not used, so any will do.
+            let entries = self.applied_entries(LogPosition { index, offset: 0 }, bytes).await?;
+            let indexes = index..index + entries.len() as u64;
+            let rejected = self.applied.rejected(indexes.clone());
+            index = indexes.end;
+            let found = entries.into_iter().filter_map(|entry| Some((entry.id.index, entry.batch?)));
+            batches.extend(found.filter(|(index, batch)| batch.term().is_some() && !rejected.contains(index)));
+        }
+        Ok(batches)
+    }
+
     fn seek(&self, offset: Offset) -> Result<LogPosition, LogError> {
         self.applied.seek(offset).ok_or_else(|| match self.check_start(offset) {
             Ok(()) => self.damaged(format!("no entry for offset {offset} below {}", self.applied.end())),

@@ -1,5 +1,5 @@
 //! The metrics of the log.
-crate::declare_metrics! {
+declare_metrics! {
     /// Time of a batch in `queue`, until a `majority` has it, and to `apply` it, at its leader; time of each `sync` of this node's disk.
     COMMIT_STAGE_SECONDS: Histogram "corduroy_commit_stage_seconds" [stage];
     /// From a heartbeat of this node to its answer. Measured while this node leads a partition of that peer.

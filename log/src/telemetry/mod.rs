@@ -11,6 +11,7 @@
 //! it before the log is opened.
 //!
 //! **Invariant**: measuring sends no message, writes nothing and starts no task, so it changes no simulated run.
+#[macro_use]
 mod metric;
 
 pub mod catalog;

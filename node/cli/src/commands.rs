@@ -6,7 +6,7 @@ use crate::{
     App, access, append, audit, backup,
     cli::{Failure, Format, Requests, with_common_rules},
     cluster_key, console_link, cursors, dead_letters, debug, diagnostics, dump, exit, inspect, members, node, read,
-    rehearse, restore, status, timers, topics, up,
+    rehearse, restore, status, timers, topics, up, why,
 };
 #[cfg(feature = "shell")]
 use crate::{completions, man};
@@ -91,6 +91,7 @@ pub(crate) fn builtin() -> Vec<Subcommand> {
         Subcommand::new(OPERATIONS, "timers", |args, _, format| timers::run(args, format)),
         Subcommand::new(DIAGNOSIS, "consumers", |args, _, format| diagnostics::consumers(&args, format)),
         Subcommand::new(DIAGNOSIS, "latency", |args, _, format| diagnostics::latency(&args, format)),
+        Subcommand::new(DIAGNOSIS, "why", |args, _, format| why::run(&args, format)),
         Subcommand::new(DIAGNOSIS, "disks", |args, _, format| diagnostics::disks(&args, format)),
         Subcommand::new(DIAGNOSIS, "backups", |args, _, format| diagnostics::backups(&args, format)),
         Subcommand::new(DIAGNOSIS, "elections", |args, _, format| diagnostics::elections(&args, format)),

@@ -33,7 +33,7 @@ pub(super) struct Args {
 enum Command {
     /// Write the status, diagnostics, metrics and limits of all nodes into one JSON file.
     ///
-    /// It has the names of topics, services, cursors and machines. It has no records, keys, states, tokens or secrets. So it has neither log
+    /// It has the names of topics, services, cursors, machines and backups. It has no records, keys, states, tokens or secrets. So it has neither log
     /// lines nor the texts of errors, which can quote them.
     Bundle {
         /// The file, which must not exist. Default: debug-TIME.json.
@@ -50,7 +50,8 @@ pub(super) fn run(
     block_on(admin.run(async |admin| {
         let now = humantime::format_rfc3339_seconds(SystemTime::now()).to_string();
         let path = output.clone().unwrap_or_else(|| format!("debug-{}.json", now.replace([':', '-'], "")).into());
-        let report = ClusterReport::collect_since(&admin, UNIX_EPOCH, true).await?;
+        let mut report = ClusterReport::collect_since(&admin, UNIX_EPOCH, true).await?;
+        report.diagnostics.backups.iter_mut().for_each(|run| run.detail.clear());
         let bundle = json!({
             "program": app.name,
             "version": app.version,

@@ -262,7 +262,11 @@ pub(super) fn disks(args: &DisksArgs, format: Option<Format>) -> Result<(), Fail
             table(&["node", "free", "topics", "growth a day", "measured over", "full in"], nodes),
             table(&["topic", "largest size on a node", "growth a day", "grows up to"], topics.into_iter().map(row)),
         ];
-        let text = report(&found.filling_disks(), "no disk will be full within a week, at this growth", &tables);
+        let text = report(
+            &found.filling_disks(),
+            "no disk will be full within a week, if each topic grows like this up to its retention",
+            &tables,
+        );
         Ok((json!({ "disks": found.disks }), text))
     })
 }

@@ -2,6 +2,7 @@
 use crate::output::escape_control;
 use corduroy_client::Error;
 use corduroy_log::{Halt, OpenError, backup::BackupError};
+use corduroy_node::access::NotSignedIn;
 use corduroy_node::{StartError, config::ConfigError, program};
 use std::{fmt, process::ExitCode};
 
@@ -128,6 +129,9 @@ impl From<Error> for Failure {
         let advice = match error {
             Error::Full { .. } => {
                 ". Free some space on that disk, or enlarge it. No restart is needed. `corduroy status` shows all disks"
+            }
+            Error::Unreachable(ref why) if why.contains(&NotSignedIn::Unavailable.to_string()) => {
+                ": add --cluster-key FILE. If this lasts, a majority of the nodes is down"
             }
             Error::Unreachable(_) => {
                 ". `corduroy up` starts a cluster on this machine; --help shows how to connect to another one"

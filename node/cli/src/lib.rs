@@ -60,6 +60,7 @@ mod status;
 mod timers;
 mod topics;
 mod up;
+mod why;
 
 // What they share.
 mod connect;

@@ -31,7 +31,7 @@ Examples:
   corduroy status --format json | jq '.partitions[] | select(.leader == null)'
 
 JSON: {\"nodes\":[{\"id\",\"state\",\"replacedBy\",\"partitions\",\"peer\",\"http\",\"grpc\",\"pid\",\"ready\", \
-\"disk\":{\"space\",\"freeBytes\",\"totalBytes\"}, \"clock\":{\"aheadMillis\",\"wrong\"}, \
+\"disk\":{\"space\",\"freeBytes\",\"totalBytes\"}, \"version\",\"zone\",\"voter\", \"clock\":{\"aheadMillis\",\"wrong\"}, \
 \"views\":[{\"view\",\"state\",\"behind\",\"rebuilds\"}]}], \
 \"partitions\":[{\"topic\",\"partition\",\"leader\",\"term\",\"replicas\",\"startOffset\",\"endOffset\"}], \
 \"subscriptions\":[{\"service\",\"partition\",\"topic\",\"source\",\"offset\",\"lag\"}], \"pendingMoves\", \"moves\", \

@@ -22,6 +22,7 @@
 //! | `replica` | the state of a partition on each of its nodes |
 //! | `registry` | the list of the services of a node |
 //! | [`projection`] | read models in databases of the program |
+//! | `story` | the steps of a request in all services, by their causes |
 //! | [`access`] | principals, and what they may do |
 //! | [`http`] | the HTTP server: request context, routes and errors |
 //! | [`grpc`] | the Log and Admin services |
@@ -72,6 +73,8 @@ mod server;
 
 pub mod projection;
 
+mod story;
+
 // The state of a node, and what keeps it up to date.
 #[doc(hidden)]
 pub mod observe;
@@ -103,11 +106,11 @@ pub mod http;
 
 pub mod grpc;
 
-pub mod console;
-
 pub mod streams;
 
 mod operations;
+
+pub mod console;
 
 mod site;
 

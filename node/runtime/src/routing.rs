@@ -1,5 +1,5 @@
 //! Finds the partition for a request, and refuses topics that clients cannot write.
-use crate::{alerts, shared::Shared};
+use crate::{alerts, registry::Registry};
 use corduroy_log::{Log, LogError, NodeId, Partition, check_name};
 
 /// Refuses invalid topic names, and topics whose names begin with `_`: clients cannot have cursors in them.
@@ -11,12 +11,12 @@ pub(crate) fn check_cursors(topic: &str) -> Result<(), LogError> {
 }
 
 /// Refuses topics that clients can only read. They cannot append to them, create them or delete them.
-pub(crate) fn check_writable(shared: &Shared, topic: &str) -> Result<(), LogError> {
+pub(crate) fn check_writable(registry: &Registry, topic: &str) -> Result<(), LogError> {
     check_cursors(topic)?;
     if topic == alerts::TOPIC {
         return Err(written_by_nodes(topic));
     }
-    if shared.registry().is_service_topic(shared.log()?, topic) {
+    if registry.is_service_topic(registry.log()?, topic) {
         let why = "is the topic of a service and holds its data: only commands to the service change it";
         return Err(LogError::Invalid(format!("{topic} {why}")));
     }

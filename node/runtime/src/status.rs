@@ -107,6 +107,10 @@ pub struct Member<'a> {
 struct Node<'a> {
     #[serde(flatten)]
     member: Member<'a>,
+    version: &'a str,
+    zone: &'a str,
+    /// It votes in the cluster map.
+    voter: bool,
     clock: Option<Clock>,
     views: Vec<View<'a>>,
 }
@@ -211,7 +215,8 @@ impl ClusterReport {
         let clock = self
             .clock_of(node.id)
             .map(|clock| Clock { ahead_millis: clock.ahead.map(|micros| micros / 1000), wrong: clock.wrong });
-        Node { member: node.into(), clock, views: self.views_of(node.id).iter().map(view).collect() }
+        let views = self.views_of(node.id).iter().map(view).collect();
+        Node { member: node.into(), version: &node.version, zone: &node.zone, voter: node.is_voter, clock, views }
     }
 }
 
@@ -364,7 +369,7 @@ mod tests {
                 r#"{"nodes":[{"id":1,"state":"replaced","replacedBy":4,"partitions":1,"peer":"127.0.0.1:7101","#,
                 r#""http":"127.0.0.1:8001","grpc":"127.0.0.1:7001","pid":null,"ready":false,"#,
                 r#""disk":{"space":"low","freeBytes":5,"totalBytes":100},"#,
-                r#""clock":{"aheadMillis":-2500,"wrong":true},"#,
+                r#""version":"","zone":"","voter":false,"clock":{"aheadMillis":-2500,"wrong":true},"#,
                 r#""views":[{"view":"topics","state":"rebuilding","behind":7,"rebuilds":1}]}],"#,
                 r#""partitions":[{"topic":"_cluster","partition":0,"leader":2,"term":3,"replicas":[1,2],"#,
                 r#""startOffset":0,"endOffset":5}],"#,

@@ -1,4 +1,4 @@
-//! `examples/counter` with timers and a source, which can become dead letters, and with protobuf.
+//! `examples/counter` with timers and a source, which can become dead letters, with protobuf, and with a metric of its own.
 use corduroy::{prelude::*, protobuf};
 use serde::{Deserialize, Serialize};
 
@@ -53,6 +53,7 @@ impl Aggregate for Counter {
 }
 
 async fn add(counter: Caller<Counter>, Path(name): Path<String>, Json(add): Json<Add>) -> Result<Json<Count>, Problem> {
+    metrics::counter!("additions_total").increment(1);
     Ok(Json(counter.send(&name, &add).await?))
 }
 

@@ -13,13 +13,22 @@ const VOUCHERS: usize = 2;
 /// Maximum age of events in the voucher service. Older ones become dead letters.
 const MAX_AGE: Duration = Duration::from_secs(2);
 
-const PAGES: [&str; 18] = [
+const PAGES: [&str; 26] = [
     "/",
     "/_corduroy/console/topics",
     "/_corduroy/console/topics/order/0",
     "/_corduroy/console/topics/order/0?from=0",
     "/_corduroy/console/topics/order/0?at=2024-01-01T00:00",
-    "/_corduroy/console/subscriptions?service=payment&topic=order",
+    "/_corduroy/console/consumers",
+    "/_corduroy/console/consumers/order?service=payment",
+    "/_corduroy/console/why",
+    "/_corduroy/console/latency",
+    "/_corduroy/console/disks",
+    "/_corduroy/console/elections",
+    "/_corduroy/console/backups",
+    "/_corduroy/console/dead-letters",
+    "/_corduroy/docs",
+    "/_corduroy/console/timers",
     "/_corduroy/console/orders",
     "/_corduroy/console/orders?status=Placed",
     "/_corduroy/console/vouchers",
@@ -29,9 +38,8 @@ const PAGES: [&str; 18] = [
     "/_corduroy/console/campaigns",
     "/_corduroy/console/activity",
     "/_corduroy/console/sagas",
-    "/_corduroy/console/timers",
     "/_corduroy/console/states?service=order",
-    "/_corduroy/console/dead-letters",
+    "/_corduroy/console/states?service=stock",
 ];
 
 /// A3, and the tasks of operators.
@@ -54,6 +62,9 @@ async fn shop_can_be_operated_in_a_browser() {
         .map(|page| (*page).to_owned())
         .chain([
             format!("/_corduroy/console/orders/{}", sample.order),
+            format!("/_corduroy/console/why?key=order/{}", sample.order),
+            format!("/_corduroy/console/states/order/{}", sample.order),
+            format!("/_corduroy/console/topics/order?key={}", sample.order),
             format!("/_corduroy/console/payments?user={}", sample.user),
             format!("/_corduroy/console/stock?item={}", sample.item),
         ])
@@ -61,6 +72,7 @@ async fn shop_can_be_operated_in_a_browser() {
     check_pages_write_nothing(&browser, &client, &node, &pages).await;
     add_and_deliver_order(&browser, &node).await;
     check_updates_keep_focus_and_input(&browser, &node).await;
+    create_topic_append_search_and_reset_a_cursor(&browser, &cluster, &node).await;
     detect_dead_node_and_redrive_dead_letter(&browser, &mut cluster, &node).await;
     // Discards the failed requests from the time in which a node was dead.
     browser.take_console_errors().await;
@@ -150,7 +162,7 @@ async fn check_pages_write_nothing(browser: &Browser, client: &HttpClient, node:
     for page in pages {
         browser.set_screen(390, 800, false).await;
         browser.open(&format!("{node}{page}")).await;
-        browser.wait_for("document.querySelector('main h1') && document.readyState === 'complete'").await;
+        browser.wait_for("document.querySelector('h1') && document.readyState === 'complete'").await;
         assert_eq!(browser.run("return document.querySelector('.trouble')?.innerText").await, Value::Null, "{page}");
         let wide = browser.run("return document.documentElement.scrollWidth - innerWidth").await;
         assert!(wide.as_i64().unwrap() <= 0, "{page} is {wide} pixels wider than a phone");
@@ -201,6 +213,55 @@ async fn deliver(browser: &Browser, order: &str) {
     browser.wait_for(&format!("document.querySelector('[id=\"order-{order}\"] td:last-child time')")).await;
 }
 
+/// Ends with the first page, which shows the appends and the lag of the cursor.
+async fn create_topic_append_search_and_reset_a_cursor(browser: &Browser, cluster: &Cluster, node: &str) {
+    let shows = async |text: &str| {
+        browser.wait_for(&format!("document.querySelector('main')?.innerText.includes({text:?})")).await
+    };
+    browser.open(&format!("{node}/_corduroy/console/topics")).await;
+    browser.click("#new-topic").await;
+    browser.fill("[name=name]", "clicks").await;
+    browser.fill("[name=days]", "7").await;
+    save_picture(browser, "create-topic").await;
+    browser.click("#create").await;
+    browser.wait_for("document.querySelector('#topic-clicks')?.innerText.includes('7.0 days')").await;
+    browser.open(&format!("{node}/_corduroy/console/topics/clicks/0")).await;
+    for (offset, key) in ["ada", "bob", "ada"].into_iter().enumerate() {
+        browser.click("#new-record").await;
+        browser.fill(".panel [name=key]", key).await;
+        browser.fill("[name=value]", "clicked").await;
+        save_picture(browser, "append").await;
+        browser.click("#append").await;
+        browser
+            .wait_for(&format!("document.querySelector('#record-{offset}') && !document.querySelector('.panel').open"))
+            .await;
+    }
+    shows("Offsets 0 to 2.").await;
+    browser.fill("[role=search] input", "ada").await;
+    browser.click("#find").await;
+    browser
+        .wait_for("[...document.querySelectorAll('tbody tr')].map((row) => row.id).join() === 'record-0,record-2'")
+        .await;
+
+    let client = cluster.client().await;
+    let fence = client.acquire_cursor("clicks", 0, "mailer").await.unwrap().fence;
+    client.commit_cursor("clicks", 0, "mailer", 3, fence).await.unwrap();
+    let offset = async || client.cursor("clicks", 0, "mailer", &Default::default()).await.unwrap().unwrap().offset;
+    browser.open(&format!("{node}/_corduroy/console/consumers/clicks?cursor=mailer&to=2024-01-01T00:00")).await;
+    shows("3 \u{2192} 0").await;
+    save_picture(browser, "reset").await;
+    assert_eq!(offset().await, 3, "it asks first");
+    browser.click("#reset").await;
+    browser.wait_for("document.querySelector('#preview') && !document.querySelector('#reset')").await;
+    assert_eq!(offset().await, 0);
+
+    browser.open(&format!("{node}/_corduroy/console/nosuch")).await;
+    shows("There is no such page").await;
+    browser.open(node).await;
+    shows("3 records").await;
+    browser.wait_for("document.querySelector('#rates canvas')").await;
+}
+
 /// Live updates of a page keep the focus and the text that was typed.
 async fn check_updates_keep_focus_and_input(browser: &Browser, node: &str) {
     browser.open(&format!("{node}/_corduroy/console/orders")).await;
@@ -242,7 +303,7 @@ async fn detect_dead_node_and_redrive_dead_letter(browser: &Browser, cluster: &m
     browser.wait_for("document.querySelector('pre')?.innerText.includes('Consider')").await;
     save_picture(browser, "dead-letter").await;
     browser.open(&format!("{node}/_corduroy/console/dead-letters")).await;
-    browser.wait_for("getComputedStyle(document.querySelector('[id^=letter-] a')).whiteSpace === 'nowrap'").await;
+    browser.wait_for("document.querySelector('[id^=letter-] a') && document.readyState === 'complete'").await;
     browser.click("[id^=redrive-voucher-]").await;
     browser.wait_for("document.querySelector('.empty')").await;
     browser.open(&format!("{node}/_corduroy/console/vouchers?redeemed=false")).await;

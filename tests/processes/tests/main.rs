@@ -27,6 +27,7 @@ mod faults;
 mod fuzz_corpus;
 mod log_time;
 mod members;
+mod monitoring;
 mod notifications;
 mod overload;
 mod power_cut;

@@ -178,8 +178,7 @@ async fn every_reader_is_told_about_deleted_records() {
     http.wait_for(0, webhook, |shown| shown["results"].to_string().contains(missed)).await;
     http.wait_for(0, "/_corduroy/errors", |errors| errors.to_string().contains(missed)).await;
 
-    let is_gone = |entry: &Value| entry["event"] == "no longer kept" && entry["at"].is_null();
-    http.wait_for(0, &format!("/sagas/{order}"), |saga| saga["timeline"].as_array().unwrap().iter().all(is_gone)).await;
+    http.wait_for(0, &format!("/_corduroy/why/order%2F{order}"), |story| story["steps"] == json!([])).await;
     let past = http.get(0, &format!("/_corduroy/inspect/payment/{user}")).await;
     assert_eq!((past.status, past.problem()), (410, "no-longer-kept"), "{past:?}");
     let resumed = http.get(0, "/notifications?after=0:0-0").await;

@@ -535,15 +535,15 @@ fn repeated_answer_has_no_offset_that_may_be_lost() {
 /// new field of a known step.
 #[test]
 fn unknown_step_kind_halts_the_nodes_that_apply_it() {
-    // Steps are field 1, and there is no field 16 yet.
-    let nothing_else = [1 << 3 | 2, 3, 0x80, 1, 7];
+    // Steps are field 1, and there is no field 31 yet.
+    let nothing_else = [1 << 3 | 2, 3, 0xf8, 1, 7];
     let read = corduroy_proto::runtime::Effects::decode(&nothing_else[..]).unwrap();
     assert_eq!(read.steps, [Default::default()], "it decodes to an empty step");
     let timer = corduroy_proto::runtime::Step {
         cause: Some(corduroy_proto::runtime::step::Cause::Timer(1)),
         ..Default::default()
     };
-    let more = [&[1 << 3 | 2, 5][..], &timer.encode_to_vec(), &[0x80, 1, 7]].concat();
+    let more = [&[1 << 3 | 2, 5][..], &timer.encode_to_vec(), &[0xf8, 1, 7]].concat();
     let read = corduroy_proto::runtime::Effects::decode(&more[..]).unwrap();
     assert_eq!(read.steps, [timer], "it decodes without the unknown field");
     for effects in [nothing_else.to_vec(), more] {

@@ -192,7 +192,7 @@ async fn undecided_strategy_is_asked_three_times_despite_leader_failure() {
 
 /// Every node shows the saga of a paid order, with the events of all services in order. There are no dead letters.
 #[tokio::test(flavor = "multi_thread")]
-async fn saga_shows_the_events_of_an_order_in_all_services() {
+async fn why_shows_the_events_of_an_order_in_all_services() {
     let cluster = Cluster::shop("");
     let callers = HttpClient::of(&cluster);
     let item = callers.item(5, 50).await;
@@ -208,8 +208,11 @@ async fn saga_shows_the_events_of_an_order_in_all_services() {
             (200, &json!("confirmed"), &json!(1)),
             "{saga:?}"
         );
-        let timeline = saga.body["timeline"].as_array().unwrap();
-        let events: Vec<&str> = timeline.iter().map(|event| event["event"].as_str().unwrap()).collect();
+        let story = callers.get(node, &format!("/_corduroy/why/{order}")).await.body;
+        let timeline = story["steps"].as_array().unwrap();
+        let events = timeline.iter().flat_map(|step| step["events"].as_array().unwrap());
+        let events: Vec<&str> = events.map(|event| event["event"].as_str().unwrap()).collect();
+        assert!(events.contains(&"Posted") && story["gaps"] == json!([]), "{story}");
         let place =
             |name| events.iter().position(|event| *event == name).unwrap_or_else(|| panic!("{name}: {events:?}"));
         let steps = [
@@ -224,8 +227,7 @@ async fn saga_shows_the_events_of_an_order_in_all_services() {
             "OrderConfirmed",
         ];
         assert!(steps.windows(2).all(|pair| place(pair[0]) < place(pair[1])), "{events:?}");
-        let times: Vec<&str> = timeline.iter().map(|event| event["at"].as_str().unwrap()).collect();
-        assert!(times.is_sorted() && timeline.iter().all(|event| event["term"].as_u64() > Some(0)), "{timeline:?}");
+        assert!(timeline.iter().all(|event| event["term"].as_u64() > Some(0)), "{timeline:?}");
         assert_eq!(callers.get(node, "/sagas").await.body, json!([]));
         assert_eq!(callers.get(node, "/_corduroy/dead-letters").await.body, json!([]));
         assert_eq!(callers.get(node, "/sagas/nobody").await.problem(), "unknown-order");

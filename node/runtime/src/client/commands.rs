@@ -3,7 +3,10 @@ use super::{ELECTION_TIMEOUT, QUORUM_TIMEOUT, Services};
 use crate::{
     config::ServiceConfig,
     service::{Contract, Refusal, Storable as _, Ticket, partition_of},
-    telemetry::catalog::{COMMAND_SECONDS, COMMANDS},
+    telemetry::{
+        catalog::{COMMAND_SECONDS, COMMANDS},
+        trace::TraceContext,
+    },
 };
 use bytes::Bytes;
 use corduroy_log::{LeaderSearch, LogError, world::World};
@@ -234,6 +237,7 @@ impl<W: World> Services<W> {
             principal: options.principal.clone(),
             by_client: options.is_client_key,
             key: key.to_owned(),
+            trace: TraceContext::current().map(TraceContext::to_stored).unwrap_or_default(),
         };
         let call = pb::CommandCall { cause: Some(cause), what: Some(what), time_limit: 0 };
         let now = W::now;

@@ -50,6 +50,13 @@ pub fn id_of_key(principal: &str, service: &str, key: &str) -> Ticket {
     Ticket(Uuid::new_v8(id).into_bytes())
 }
 
+/// Derives the id for one of several commands of a request. `part` tells them apart. `why` finds the parts `1` to `15` by the
+/// idempotency key.
+pub fn derived_id(id: Ticket, part: &str) -> Ticket {
+    let content = [&id.0, part.as_bytes()].concat();
+    Ticket(Uuid::new_v8(xxh3_128(&content).to_be_bytes()).into_bytes())
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -1,5 +1,9 @@
 //! The page "Nodes": the state of each node, the leader of each partition, and the partitions that are being moved.
-use super::{format::Count, page_request::PageRequest};
+use super::{
+    format::{self, Count},
+    page_request::PageRequest,
+};
+use crate::status::{Consumer, Diagnostics, Finding};
 use askama::Template;
 use axum::{http::Method, response::Response};
 use corduroy_client::MoveView;
@@ -11,10 +15,9 @@ use std::{collections::BTreeMap, time::Duration};
 /// The parts of the response of `GET /_corduroy/cluster` that pages show.
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub(super) struct Cluster {
+struct Cluster {
     nodes: Vec<Node>,
-    pub partitions: Vec<Partition>,
-    pub subscriptions: Vec<SourceProgress>,
+    partitions: Vec<Partition>,
     pending_moves: u32,
     moves: Vec<Move>,
 }
@@ -28,6 +31,10 @@ struct Node {
     /// Number of partitions with a replica on this node.
     partitions: u32,
     http: String,
+    #[serde(default)]
+    version: String,
+    #[serde(default)]
+    zone: String,
     pid: Option<u32>,
     ready: bool,
     disk: Option<Disk>,
@@ -79,24 +86,13 @@ impl From<Move> for MoveView {
 
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub(super) struct Partition {
-    pub topic: String,
-    pub partition: u32,
+struct Partition {
+    topic: String,
+    partition: u32,
     leader: Option<u64>,
     replicas: Vec<u64>,
-    pub start_offset: u64,
-    pub end_offset: u64,
-}
-
-/// The position of a partition of a service in a partition of a topic that it reads.
-#[derive(Deserialize)]
-pub(super) struct SourceProgress {
-    pub service: String,
-    pub partition: u32,
-    pub topic: String,
-    pub source: u32,
-    pub offset: Count,
-    pub lag: Option<u64>,
+    start_offset: u64,
+    end_offset: u64,
 }
 
 #[derive(Template)]
@@ -111,8 +107,13 @@ struct Page {
     pending_moves: u32,
     /// Those of the pending moves whose partitions have a leader, and how long each has taken.
     moves: Vec<(MoveView, FormattedDuration)>,
-    /// The largest number of unread events of any service in any partition that it reads.
+    /// The largest number of unread records of any cursor or service.
     lag: Count,
+    /// All records that were ever appended. A script turns it into a rate.
+    appended: u64,
+    /// The sum of the stages of a commit at their 99th percentiles, on the slowest node. `None`: there were no commits.
+    commit_seconds: Option<f64>,
+    warnings: Vec<Finding>,
     /// Whether the principal may see dead letters.
     shows_dead_letters: bool,
     /// `None`: a node that would know is unreachable.
@@ -146,8 +147,9 @@ pub(super) async fn page(request: PageRequest) -> Response {
                 None
             }
         };
-        let (cluster, dead_letters) = future::join(request.get("/_corduroy/cluster"), dead_letters).await;
-        Ok(Page::new(cluster?, shows_dead_letters, dead_letters.map(|letters| letters.len())))
+        let (cluster, diagnostics, dead_letters) =
+            future::join3(request.get("/_corduroy/cluster"), request.get("/_corduroy/diagnostics"), dead_letters).await;
+        Ok(Page::new(cluster?, &diagnostics?, shows_dead_letters, dead_letters.map(|letters| letters.len())))
     };
     request.show("Nodes", content.await)
 }
@@ -157,12 +159,21 @@ impl Page {
         self.dead_letters.is_some_and(|count| count > 0)
     }
 
-    fn new(cluster: Cluster, shows_dead_letters: bool, dead_letters: Option<usize>) -> Self {
-        let Cluster { nodes, partitions, subscriptions, pending_moves, moves } = cluster;
+    fn new(cluster: Cluster, diagnostics: &Diagnostics, shows_dead_letters: bool, dead_letters: Option<usize>) -> Self {
+        let Cluster { nodes, partitions, pending_moves, moves } = cluster;
         // As for each node, the cluster map does not count.
         let counted = || partitions.iter().filter(|partition| partition.topic != corduroy_log::CLUSTER_TOPIC);
-        let lag = subscriptions.iter().filter_map(|source| source.lag).max().unwrap_or(0);
+        let lag = Consumer::all(&diagnostics.consumers).iter().filter_map(|consumer| consumer.lag).max().unwrap_or(0);
+        let commit = |node: &Node| {
+            let stages = diagnostics.latencies.iter().filter(|stage| stage.node == node.id && stage.subject.is_empty());
+            let of = |name| stages.clone().find(|stage| stage.stage == name).map(|stage| stage.p99_seconds);
+            // The own sync runs while the leader waits for the majority.
+            Some(of("majority")? + of("queue").unwrap_or(0.0) + of("apply").unwrap_or(0.0))
+        };
         Page {
+            appended: counted().map(|partition| partition.end_offset).fold(0, u64::saturating_add),
+            commit_seconds: nodes.iter().filter_map(commit).reduce(f64::max),
+            warnings: diagnostics.warnings(),
             ready: nodes.iter().filter(|node| node.ready).count(),
             with_leader: counted().filter(|partition| partition.leader.is_some()).count(),
             partitions: counted().count(),
@@ -230,11 +241,13 @@ mod tests {
                 {"id": 3, "state": "replaced", "replacedBy": 5, "partitions": 9, "http": "c:8000", "pid": null,
                  "ready": false, "disk": null, "clock": null, "views": []}
             ],
-            "partitions": [], "subscriptions": [], "pendingMoves": 2,
+            "partitions": [], "pendingMoves": 2,
             "moves": [{"topic": "order", "partition": 1, "from": [1, 3], "to": [1, 5], "copied": 30, "entries": 40,
                        "sinceMillis": 65000, "waitsFor": "the disk of node 5 is full"}]
         }"#;
-        let page = Page::new(serde_json::from_str(json).expect("valid"), false, None).render().expect("a page");
+        let page = Page::new(serde_json::from_str(json).expect("valid"), &Diagnostics::default(), false, None)
+            .render()
+            .expect("a page");
         for text in ["leaving", "replaced by node 5", "75 %", "1m 5s", "the disk of node 5 is full"] {
             assert!(page.contains(text), "{text:?} is missing in {page}");
         }

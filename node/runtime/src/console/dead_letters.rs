@@ -1,6 +1,6 @@
 //! The console pages for dead letters, with buttons to retry and discard them.
 use crate::{
-    console::{List, PageRequest, RelativeTime, field},
+    console::{List, PageRequest, UtcTime, field},
     http::escaped,
 };
 use askama::Template;
@@ -39,8 +39,8 @@ struct DeadLetter {
     tries: u32,
     /// Number of inputs that are blocked by it.
     blocked: usize,
-    first_at: RelativeTime,
-    last_at: RelativeTime,
+    first_at: UtcTime,
+    last_at: UtcTime,
     #[serde(default)]
     input: Value,
     record: Option<Value>,

@@ -2,45 +2,54 @@
 use askama::filters::HtmlSafe;
 use jiff::Timestamp;
 use serde::Deserialize;
-use std::fmt;
+use std::{borrow::Borrow, fmt};
 
-/// An instant, shown relative to now (`5 min ago`) with the exact time as tooltip. After a day: the date.
+/// An instant, shown in UTC to the second. Its tooltip has all digits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Deserialize)]
 #[serde(try_from = "String")]
-pub struct RelativeTime(Timestamp);
+pub struct UtcTime(Timestamp);
 
-impl TryFrom<String> for RelativeTime {
+impl TryFrom<String> for UtcTime {
     type Error = jiff::Error;
 
     fn try_from(text: String) -> Result<Self, jiff::Error> {
-        text.parse().map(RelativeTime)
+        text.parse().map(UtcTime)
     }
 }
 
-impl RelativeTime {
-    fn relative_to(self, now: Timestamp) -> String {
-        let seconds = now.as_second() - self.0.as_second();
-        let about = match seconds.unsigned_abs() {
-            // Clocks of nodes differ a little.
-            0 | 1 => return "now".into(),
-            seconds @ ..60 => format!("{seconds} s"),
-            seconds @ ..3600 => format!("{} min", seconds / 60),
-            seconds @ ..86_400 => format!("{} h", seconds / 3600),
-            _ => return self.0.strftime("%Y-%m-%d").to_string(),
-        };
-        if seconds > 0 { format!("{about} ago") } else { format!("in {about}") }
-    }
-}
-
-impl fmt::Display for RelativeTime {
+impl fmt::Display for UtcTime {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let exact = self.0;
-        let about = self.relative_to(Timestamp::now());
-        write!(f, "<time datetime=\"{exact}\" title=\"{exact}\">{about}</time>")
+        let (exact, date, time) = (self.0, self.0.strftime("%Y-%m-%d"), self.0.strftime("%H:%M:%S"));
+        write!(f, "<time datetime=\"{exact}\" title=\"{exact}\"><span>{date}</span> <span>{time}</span></time>")
     }
 }
 
-impl HtmlSafe for RelativeTime {}
+impl HtmlSafe for UtcTime {}
+
+/// The time of an input with the type `datetime-local`, which has no zone and is labeled as UTC.
+pub(super) fn in_utc(input: &str) -> String {
+    format!("{}Z", input.trim_end_matches('Z'))
+}
+
+/// A time of a JSON route. Empty if it is none.
+pub(super) fn time(text: &str) -> askama::filters::Safe<String> {
+    askama::filters::Safe(UtcTime::try_from(text.to_owned()).map(|time| time.to_string()).unwrap_or_default())
+}
+
+/// A number of seconds, in a fitting unit.
+pub(super) fn seconds(seconds: impl Borrow<f64>) -> String {
+    crate::status::show_seconds(*seconds.borrow())
+}
+
+/// A number of bytes, in a fitting unit.
+pub(super) fn size(bytes: impl Borrow<u64>) -> String {
+    crate::status::show_size(*bytes.borrow())
+}
+
+/// A number, in groups of digits.
+pub(super) fn count(number: impl Borrow<u64>) -> Count {
+    Count(*number.borrow())
+}
 
 /// A number, shown in groups of three digits.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Deserialize)]
@@ -65,23 +74,6 @@ impl HtmlSafe for Count {}
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn time_is_shown_relative_to_now() {
-        let now: Timestamp = "2024-07-02T12:00:00Z".parse().expect("an instant");
-        for (at, expected) in [
-            ("2024-07-02T11:59:59.5Z", "now"),
-            ("2024-07-02T11:59:30Z", "30 s ago"),
-            ("2024-07-02T11:00:01Z", "59 min ago"),
-            ("2024-07-01T12:00:01Z", "23 h ago"),
-            ("2024-07-01T12:00:00Z", "2024-07-01"),
-            ("2024-07-02T12:00:10Z", "in 10 s"),
-            ("2024-07-04T12:00:00Z", "2024-07-04"),
-        ] {
-            let when = RelativeTime::try_from(at.to_owned()).expect("an instant");
-            assert_eq!(when.relative_to(now), expected, "{at}");
-        }
-    }
 
     #[test]
     fn number_is_shown_in_groups_of_three_digits() {

@@ -25,15 +25,17 @@ mod page_request;
 mod sign_in_page;
 
 mod cluster;
+mod consumers;
 mod dead_letters;
+mod diagnostics;
 mod states;
-mod subscriptions;
 mod timers;
 mod topics;
+mod why;
 
 pub(crate) use self::{assets::paths as asset_paths, sign_in_page::sign_in_page};
 pub use self::{
-    format::{Count, RelativeTime},
+    format::{Count, UtcTime},
     page_error::PageError,
     page_request::{List, PageRequest, ROWS, field},
 };
@@ -46,10 +48,10 @@ use crate::{
 use axum::{
     Router,
     extract::{DefaultBodyLimit, Request},
-    http::{HeaderValue, header},
+    http::{HeaderValue, StatusCode, header},
     middleware::{self, Next},
-    response::Response,
-    routing::{MethodRouter, get, post},
+    response::{IntoResponse as _, Response},
+    routing::{MethodRouter, any, get, post},
 };
 use std::{fmt, sync::Arc};
 
@@ -113,24 +115,37 @@ impl Page {
 pub(crate) fn first_pages() -> Vec<Page> {
     vec![
         Page::new(HOME, get(cluster::page)).link("Cluster", "Nodes", Right::Metrics),
-        Page::new("topics", get(topics::page)).link("Cluster", "Topics", Right::Metrics),
+        Page::new("topics", get(topics::page).post(topics::create)).link("Cluster", "Topics", Right::Metrics),
+        Page::new("topics/{topic}", get(topics::find_key).post(topics::append)),
         Page::new("topics/{topic}/{partition}", get(topics::records)),
         Page::new("states", get(states::page)).link("Cluster", "States", Right::Metrics),
         Page::new("states/{service}/{key}", get(states::history)),
-        Page::new("subscriptions", get(subscriptions::page)).link("Cluster", "Subscriptions", Right::Metrics),
+        Page::new("consumers", get(consumers::page)).link("Cluster", "Consumers", Right::Metrics),
+        Page::new("consumers/{topic}", get(consumers::one).post(consumers::reset)),
+        Page::new("why", get(why::page)).link("Diagnosis", "Why", Right::Metrics),
+        Page::new("latency", get(diagnostics::latency)).link("Diagnosis", "Latency", Right::Metrics),
+        Page::new("disks", get(diagnostics::disks)).link("Diagnosis", "Disks", Right::Metrics),
+        Page::new("elections", get(diagnostics::elections)).link("Diagnosis", "Elections", Right::Metrics),
+        Page::new("backups", get(diagnostics::backups)).link("Diagnosis", "Backups", Right::Metrics),
     ]
 }
 
 /// The pages whose links are below those of the program.
 pub(crate) fn last_pages() -> Vec<Page> {
     vec![
-        Page::new("timers", get(timers::page)).link(OPERATIONS, "Timers", Right::Operate),
+        Page::new("timers", get(timers::page)).link(OPERATIONS, "Timers and effects", Right::Operate),
         Page::new("dead-letters", get(dead_letters::page)).link(OPERATIONS, "Dead letters", Right::Operate),
         Page::new("dead-letters/redrive", post(dead_letters::redrive_all)),
         Page::new("dead-letters/{id}", get(dead_letters::one)),
         Page::new("dead-letters/{id}/redrive", post(dead_letters::redrive)),
         Page::new("dead-letters/{id}/discard", post(dead_letters::discard)),
+        Page::new("{*unknown}", any(not_found)),
     ]
+}
+
+async fn not_found(request: PageRequest) -> Response {
+    let text = format!("<p class=\"empty\">There is no such page. Go to <a href=\"{HOME}\">Nodes</a>.</p>");
+    (StatusCode::NOT_FOUND, request.html("Not found", &text)).into_response()
 }
 
 /// Content security policy: everything comes from this node, without inline scripts, and pages cannot be framed.

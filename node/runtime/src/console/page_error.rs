@@ -46,6 +46,12 @@ impl PageError {
         PageError { status: StatusCode::INTERNAL_SERVER_ERROR, is_temporary: false, problem }
     }
 
+    /// A field of a form is invalid.
+    pub(super) fn invalid(detail: String) -> Self {
+        let problem = Problem { title: "Invalid input".into(), detail, ..Problem::default() };
+        PageError { status: StatusCode::BAD_REQUEST, is_temporary: false, problem }
+    }
+
     /// Whether the route knows nothing with the requested id (a problem named `unknown-...`).
     pub fn is_unknown(&self) -> bool {
         self.name().starts_with("unknown-")

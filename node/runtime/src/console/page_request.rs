@@ -121,9 +121,17 @@ impl PageRequest {
 
     /// The services that exist and that the principal may read.
     pub(super) fn readable_services(&self) -> Vec<String> {
-        let may_read =
-            |name: &String| self.client.get::<Principal>().is_some_and(|principal| principal.may(Right::Read(name)));
-        self.console.services.started().into_iter().filter(may_read).collect()
+        self.console.services.started().into_iter().filter(|name| self.has(Right::Read(name))).collect()
+    }
+
+    /// Whether clients can append to a topic.
+    pub(super) fn is_writable(&self, topic: &str) -> bool {
+        crate::routing::check_writable(&self.console.services.registry, topic).is_ok()
+    }
+
+    /// Whether the principal has a right. For routes that check it in their handler.
+    pub(super) fn has(&self, right: Right<'_>) -> bool {
+        self.client.get::<Principal>().is_some_and(|principal| principal.may(right))
     }
 
     /// Whether the principal may use a JSON route. Pages show a button only if it may use the route behind it.
@@ -178,9 +186,23 @@ impl PageRequest {
     /// # Errors
     /// Any error response.
     pub async fn post(&self, path: &str, key: Option<&str>, body: &Value) -> Result<(), PageError> {
+        self.post_for_body(path, key, body).await.map(drop)
+    }
+
+    /// As [`PageRequest::post`], and reads the response.
+    pub(super) async fn post_and_read<T: DeserializeOwned>(
+        &self,
+        path: &str,
+        key: Option<&str>,
+        body: &Value,
+    ) -> Result<T, PageError> {
+        read(&self.post_for_body(path, key, body).await?)
+    }
+
+    async fn post_for_body(&self, path: &str, key: Option<&str>, body: &Value) -> Result<Bytes, PageError> {
         let mut headers = HeaderMap::from_iter([(header::CONTENT_TYPE, HeaderValue::from_static("application/json"))]);
         headers.extend(key.and_then(|key| HeaderValue::from_str(key).ok()).map(|key| (KEY, key)));
-        self.send(Method::POST, path, headers, body.to_string().into()).await.map(drop)
+        Ok(self.send(Method::POST, path, headers, body.to_string().into()).await?.1)
     }
 
     /// Reads current data. After the first failure for lack of a quorum, reads the data of this node and notes its age.

@@ -1,6 +1,6 @@
 //! The page "States", with the aggregates of a service, and the page with the events of one.
 use super::{
-    format::RelativeTime,
+    format::UtcTime,
     page_request::{List, PageRequest, ROWS},
     topics::indented,
 };
@@ -30,6 +30,7 @@ struct Aggregate {
 #[template(path = "history.html")]
 struct History {
     service: String,
+    key: String,
     partition: u32,
     state: Box<RawValue>,
     /// Number of events that are not listed.
@@ -40,7 +41,7 @@ struct History {
 #[derive(Deserialize)]
 struct Event {
     offset: u64,
-    at: RelativeTime,
+    at: UtcTime,
     event: String,
     cause: String,
     data: Box<RawValue>,

@@ -1,5 +1,5 @@
-//! The console page with the timers that are due next.
-use crate::console::{List, PageRequest, ROWS, RelativeTime};
+//! The console page with the timers and effects that are due next.
+use crate::console::{List, PageRequest, ROWS, UtcTime};
 use askama::Template;
 use axum::response::Response;
 use serde::Deserialize;
@@ -18,7 +18,7 @@ struct Timer {
     key: String,
     name: String,
     error: Option<String>,
-    due: RelativeTime,
+    due: UtcTime,
     in_progress: bool,
     command: String,
     data: serde_json::Value,
@@ -26,5 +26,5 @@ struct Timer {
 
 pub(crate) async fn page(request: PageRequest) -> Response {
     let found = request.list(&format!("/_corduroy/timers?limit={ROWS}")).await;
-    request.show("Timers", found.map(|list| Page { list }))
+    request.show("Timers and effects", found.map(|list| Page { list }))
 }

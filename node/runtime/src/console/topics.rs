@@ -1,16 +1,18 @@
 //! The page "Topics", and the page with the records of a partition.
 use super::{
-    cluster::Cluster,
-    format::{Count, RelativeTime},
-    page_request::{PageRequest, ROWS},
+    PageError,
+    format::{self, UtcTime},
+    page_request::{PageRequest, ROWS, field},
 };
-use crate::http::escaped;
+use crate::{access::Right, http::escaped};
 use askama::Template;
-use axum::{extract::Path, response::Response};
+use axum::{body::Bytes, extract::Path, http::Method, response::Response};
 use serde::Deserialize;
-use serde_json::value::RawValue;
-use std::{collections::BTreeMap, iter::repeat_n};
+use serde_json::{json, value::RawValue};
+use std::iter::repeat_n;
+use uuid::Uuid;
 
+const PATH: &str = "/_corduroy/console/topics";
 /// Deeper levels of a JSON record are not indented any further: it can have thousands.
 const MAX_INDENT: usize = 16;
 
@@ -18,17 +20,20 @@ const MAX_INDENT: usize = 16;
 #[template(path = "topics.html")]
 struct Topics {
     topics: Vec<Topic>,
+    may_create: bool,
 }
 
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
 struct Topic {
     name: String,
-    partitions: Vec<Partition>,
-    records: Count,
-}
-
-struct Partition {
-    number: u32,
-    records: Count,
+    partitions: u32,
+    replication: u32,
+    service: bool,
+    retain_seconds: Option<u64>,
+    retain_bytes: Option<u64>,
+    records: u64,
+    bytes: u64,
 }
 
 #[derive(Template)]
@@ -47,6 +52,10 @@ struct Records {
     from: String,
     /// The requested time, as entered.
     at: String,
+    /// The requested key. Empty: all keys.
+    key: String,
+    /// The idempotency key of the form that appends a record. `None`: there is no such form.
+    append_id: Option<Uuid>,
     /// Links to the neighboring pages.
     older: Option<String>,
     newer: Option<String>,
@@ -54,18 +63,26 @@ struct Records {
 
 /// The response of `GET /_corduroy/streams/{topic}/{partition}`.
 #[derive(Deserialize)]
-struct RecordPage {
+pub(super) struct RecordPage {
     partitions: u32,
     start: u64,
     end: u64,
+    next: u64,
     records: Vec<Record>,
+}
+
+impl RecordPage {
+    /// The offset at which it begins.
+    pub(super) fn first(&self) -> u64 {
+        self.records.first().map_or(self.end, |record| record.offset)
+    }
 }
 
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
 struct Record {
     offset: u64,
-    time: RelativeTime,
+    time: UtcTime,
     key: Option<String>,
     key_base64: Option<String>,
     event: Option<String>,
@@ -124,48 +141,98 @@ pub(super) fn indented(json: &str) -> String {
     text
 }
 
+/// What a topic keeps.
+fn retention(topic: &Topic) -> String {
+    let age = topic.retain_seconds.map(|seconds| format::seconds(seconds as f64));
+    let limits: Vec<String> = age.into_iter().chain(topic.retain_bytes.map(format::size)).collect();
+    if limits.is_empty() { "all".into() } else { limits.join(" or ") }
+}
+
 pub(super) async fn page(request: PageRequest) -> Response {
-    let content = async {
-        let cluster: Cluster = request.get("/_corduroy/cluster").await?;
-        let mut topics: BTreeMap<String, Vec<Partition>> = BTreeMap::new();
-        for partition in cluster.partitions {
-            let records = Count(partition.end_offset.saturating_sub(partition.start_offset));
-            topics.entry(partition.topic).or_default().push(Partition { number: partition.partition, records });
-        }
-        let topic = |(name, partitions): (String, Vec<Partition>)| {
-            let records = Count(partitions.iter().map(|partition| partition.records.0).sum());
-            Topic { name, partitions, records }
-        };
-        Ok(Topics { topics: topics.into_iter().map(topic).collect() })
+    let may_create = request.may(Method::POST, "/_corduroy/topics").await;
+    request.show("Topics", request.get("/_corduroy/topics").await.map(|topics| Topics { topics, may_create }))
+}
+
+pub(super) async fn create(request: PageRequest, form: Bytes) -> Response {
+    let number = |name: &str, unit: u64| match field(&form, name).trim() {
+        "" => Ok(None),
+        text => match text.parse::<u64>().ok().and_then(|number| number.checked_mul(unit)) {
+            None => Err(PageError::invalid(format!("{name}: expected a whole number, found {text:?}"))),
+            number => Ok(number),
+        },
     };
-    request.show("Topics", content.await)
+    let created = async {
+        let topic = json!({
+            "name": field(&form, "name").trim(),
+            "partitions": number("partitions", 1)?,
+            "replication": number("replicas", 1)?,
+            "keyIndex": !field(&form, "index").is_empty(),
+            "retainSeconds": number("days", 86_400)?,
+            "retainBytes": number("gigabytes", 1_000_000_000)?,
+        });
+        request.post("/_corduroy/topics", None, &topic).await
+    };
+    request.finish(created.await, PATH)
+}
+
+pub(super) async fn append(request: PageRequest, Path(topic): Path<String>, form: Bytes) -> Response {
+    #[derive(Deserialize)]
+    struct Appended {
+        partition: u32,
+    }
+    let key = Some(field(&form, "key")).filter(|key| !key.is_empty());
+    let partition = field(&form, "partition").parse::<u32>().ok().filter(|_| key.is_none());
+    let record = json!({ "key": key, "value": field(&form, "value"), "partition": partition });
+    let topic = escaped(&topic);
+    let route = format!("/_corduroy/topics/{topic}/records");
+    match request.post_and_read(&route, Some(&field(&form, "id")), &record).await {
+        Ok(Appended { partition }) => request.finish(Ok(()), &format!("{PATH}/{topic}/{partition}")),
+        Err(error) => request.finish(Err(error), PATH),
+    }
+}
+
+/// Leads to the records of a key, in the partition that it belongs to.
+pub(super) async fn find_key(request: PageRequest, Path(topic): Path<String>) -> Response {
+    let path = format!("{PATH}/{}", escaped(&topic));
+    let Some(key) = request.query("key") else { return request.finish(Ok(()), &format!("{path}/0")) };
+    match request.get::<RecordPage>(&format!("/_corduroy/streams/{}/0?limit=1", escaped(&topic))).await {
+        Ok(page) => {
+            let partition = corduroy_log::partition_for_key(key.as_bytes(), page.partitions);
+            request.finish(Ok(()), &format!("{path}/{partition}?key={}", escaped(key)))
+        }
+        Err(error) => request.show(&topic, Err::<Topics, _>(error)),
+    }
 }
 
 pub(super) async fn records(request: PageRequest, Path((topic, partition)): Path<(String, u32)>) -> Response {
     let content = async {
         let from = request.query("from").unwrap_or_default();
         let at = request.query("at").unwrap_or_default();
+        let key = request.query("key").unwrap_or_default();
+        let of_key = if key.is_empty() { String::new() } else { format!("&key={}", escaped(key)) };
         let begin = match (at, from) {
-            ("", "") => "latest".to_owned(),
+            ("", "") if key.is_empty() => "latest".to_owned(),
+            ("", "") => "earliest".to_owned(),
             ("", from) => escaped(from),
-            // A `datetime-local` input has no time zone. It is labeled as UTC.
-            (at, _) if at.ends_with('Z') => format!("earliest&at={}", escaped(at)),
-            (at, _) => format!("earliest&at={}Z", escaped(at)),
+            (at, _) => format!("earliest&at={}", escaped(&format::in_utc(at))),
         };
-        let path = format!("/_corduroy/streams/{}/{partition}?limit={ROWS}&from={begin}", escaped(&topic));
-        let RecordPage { partitions, start, end, mut records } = request.get(&path).await?;
-        let first = records.first().map(|record| record.offset);
-        let last = records.last().map(|record| record.offset);
-        let is_live = from.is_empty() && at.is_empty();
+        let path = format!("/_corduroy/streams/{}/{partition}?limit={ROWS}&from={begin}{of_key}", escaped(&topic));
+        let RecordPage { partitions, start, end, next, mut records } = request.get(&path).await?;
+        let first = records.first().map(|record| record.offset).filter(|_| key.is_empty());
+        let is_live = from.is_empty() && at.is_empty() && key.is_empty();
         if is_live {
             records.reverse();
         }
-        let link = |offset: u64| format!("?from={offset}");
+        let link = |offset: u64| format!("?from={offset}{of_key}");
         let older = first.filter(|first| *first > start).map(|first| first.saturating_sub(ROWS as u64).max(start));
-        let newer = last.filter(|last| last + 1 < end).map(|last| last + 1);
+        let newer = (next < end).then_some(next);
+        let may_append =
+            request.has(Right::Operate) && request.has(Right::Write(&topic)) && request.is_writable(&topic);
         Ok(Records {
             from: from.to_owned(),
             at: at.to_owned(),
+            key: key.to_owned(),
+            append_id: may_append.then(Uuid::new_v4),
             older: older.map(link),
             newer: newer.map(link),
             topic: topic.clone(),

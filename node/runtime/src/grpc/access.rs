@@ -19,6 +19,7 @@ use crate::{
         authenticate_token, bearer_token, check_late_body,
     },
     shared::Shared,
+    telemetry::trace::{self, Traced},
 };
 use axum::{
     body::Body,
@@ -130,9 +131,15 @@ pub(super) fn check(routes: Routes, shared: &Shared, others: Vec<(&'static str, 
         async move {
             let began = Instant::now();
             let method = methods.find(request.uri().path().trim_start_matches('/')).map_or("other", |(name, _)| name);
-            let response = serve(&shared, &methods, request, next).await.unwrap_or_else(Status::into_http);
+            let may_begin_trace =
+                !["corduroy.v1.Log/", "corduroy.v1.Admin/", "grpc.", "other"].iter().any(|own| method.starts_with(own));
+            let traced = Traced::request(format_args!("{method}"), request.headers(), may_begin_trace);
+            let response = trace::within(traced.as_ref(), serve(&shared, &methods, request, next)).await;
+            let response = response.unwrap_or_else(Status::into_http);
             let code =
                 response.headers().get(Status::GRPC_STATUS).map_or(Code::Ok, |code| Code::from_bytes(code.as_bytes()));
+            let is_error = matches!(code, Code::Unknown | Code::Internal | Code::Unavailable | Code::DeadlineExceeded);
+            traced.inspect(|traced| traced.set_outcome(&format!("{code:?}"), is_error));
             shared.metrics().answered_grpc(method, code, began);
             response
         }

@@ -198,7 +198,7 @@ impl admin_server::Admin for AdminApi {
         if name.starts_with('_') {
             return Err(self.invalid("a name that begins with '_' is reserved for a topic of the nodes".into()));
         }
-        routing::check_writable(&self.shared, &name).map_err(|error| self.status(&error))?;
+        routing::check_writable(self.shared.registry(), &name).map_err(|error| self.status(&error))?;
         let log = self.log()?;
         let service = Some(service).filter(|service| !service.is_empty());
         let retention = retention.unwrap_or_default().into();
@@ -232,7 +232,7 @@ impl admin_server::Admin for AdminApi {
         caller.record_urgent(format!("delete topic {name}")).await?;
         self.refresh_topic(&name).await?;
         if !self.shared.registry().is_service_topic(self.log()?, &name) {
-            routing::check_writable(&self.shared, &name).map_err(|error| self.status(&error))?;
+            routing::check_writable(self.shared.registry(), &name).map_err(|error| self.status(&error))?;
         } else if !force {
             return Err(self.invalid(format!(
                 "{name} is the topic of a service and holds its data: add --force to delete its state, too"

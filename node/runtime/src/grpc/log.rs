@@ -137,7 +137,7 @@ pub(super) fn route_append(
     if bytes > COSTLY_BYTES && !sender.is_empty() {
         shared.backlog().suspend(&sender, PAUSE_PER_MIB * (bytes >> 20) as u32);
     }
-    routing::check_writable(shared, &request.topic).map_err(failure)?;
+    routing::check_writable(shared.registry(), &request.topic).map_err(failure)?;
     caller.require_for(Right::Write(&request.topic), &request.topic)?;
     find_partition(shared, request, memory.ok_or_else(Failure::no_message_memory)?).map_err(failure)
 }

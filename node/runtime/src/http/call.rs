@@ -149,6 +149,11 @@ impl Call {
         self.freshness.of(&self.session, &self.state, S::NAME, partition)
     }
 
+    /// Whether the client has asked for the data of this node, even without a quorum.
+    pub(crate) fn is_stale(&self) -> bool {
+        self.freshness == Freshness::Stale
+    }
+
     /// Whether reads from a partition are linearizable.
     pub fn is_linearizable<S: Contract>(&self, partition: u32) -> bool {
         self.consistency::<S>(partition) == Consistency::Linearizable

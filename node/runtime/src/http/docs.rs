@@ -16,7 +16,8 @@ use std::{collections::BTreeMap, fmt::Write as _, sync::Arc, time::Duration};
 const STYLE: &str = "body{font:16px/1.5 system-ui,sans-serif;max-width:60rem;margin:2rem auto;padding:0 1rem;color:#222}\
     code,pre{font:14px/1.4 ui-monospace,monospace}pre{background:#f5f5f5;padding:.7rem;overflow:auto;white-space:pre-wrap}\
     details{border-top:1px solid #ddd;padding:.4rem 0}summary{cursor:pointer}summary b{display:inline-block;width:4.5rem}\
-    td{padding:.1rem 1rem .1rem 0;vertical-align:top}nav a{margin-right:1rem}";
+    td{padding:.1rem 1rem .1rem 0;vertical-align:top}nav{display:flex;flex-wrap:wrap;gap:0 1rem}\
+    code,td{overflow-wrap:anywhere}";
 
 pub(crate) fn routes() -> Vec<Route> {
     let json = async |request: Arc<HttpCall>| Ok(Answer::json(&in_turn(&request).await?.json));
@@ -75,7 +76,8 @@ fn page(document: &Value, base_url: &str) -> String {
     let links: String = by_tag.keys().map(|tag| format!("<a href=\"#{0}\">{0}</a>", escaped(tag))).collect();
     let title = escaped(text(&document["info"]["title"]));
     let mut page = format!(
-        "<!doctype html>\n<html lang=\"en\"><head><meta charset=\"utf-8\"><title>{title}: routes</title>\
+        "<!doctype html>\n<html lang=\"en\"><head><meta charset=\"utf-8\">\
+         <meta name=\"viewport\" content=\"width=device-width, initial-scale=1\"><title>{title}: routes</title>\
          <style>{STYLE}</style></head>\n<body>\n<h1>Routes of {title} {}</h1>\n<p>{} For programs: \
          <a href=\"/openapi.json\">/openapi.json</a>.</p>\n<nav>{links}</nav>\n",
         escaped(text(&document["info"]["version"])),

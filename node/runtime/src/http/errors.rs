@@ -16,7 +16,6 @@ pub(crate) async fn record_failures(shared: Shared, request: Request, next: Next
     let route = request.extensions().get::<MatchedPath>().map_or("", MatchedPath::as_str).to_owned();
     let method = request.method().clone();
     let path = request.uri().path().to_owned();
-    let trace = request.headers().get(super::TRACE).cloned();
     let (response, why) = match AssertUnwindSafe(next.run(request)).catch_unwind().await {
         Ok(response) if response.status() != StatusCode::INTERNAL_SERVER_ERROR => return response,
         Ok(response) => (response, "was answered with 500"),
@@ -25,7 +24,7 @@ pub(crate) async fn record_failures(shared: Shared, request: Request, next: Next
             (problem.with_request(&path, None).into_response(), "panicked")
         }
     };
-    tracing::error!(%method, route, trace = trace.as_ref().and_then(|trace| trace.to_str().ok()), "a request {why}");
+    tracing::error!(%method, route, "a request {why}");
     shared.pending_alerts().add(shared.node(), AlertKind::Request, "", format!("{method} {route} {why}"), 1);
     response
 }

@@ -4,10 +4,11 @@
 //! The key becomes the id of a command, and the partition that executes the command stores its answer. Keys from
 //! clients are stored for longer than keys that a node has generated.
 use super::problem::Problem;
+pub use crate::client::derived_id as derived;
 use crate::{client::id_of_key, service::Ticket};
 use axum::http::{HeaderMap, HeaderName};
 use uuid::Uuid;
-use xxhash_rust::xxh3::{xxh3_64, xxh3_128};
+use xxhash_rust::xxh3::xxh3_64;
 
 /// Request header with the idempotency key.
 pub const HEADER: HeaderName = HeaderName::from_static("idempotency-key");
@@ -68,12 +69,6 @@ impl IdempotencyKey {
 /// An id as a UUID text. Also used for the ids of new resources.
 pub fn text_of(id: Ticket) -> String {
     Uuid::from_bytes(id.0).to_string()
-}
-
-/// Derives the id for one of several commands of a request. `part` tells them apart.
-pub fn derived(id: Ticket, part: &str) -> Ticket {
-    let content = [&id.0, part.as_bytes()].concat();
-    Ticket(Uuid::new_v8(xxh3_128(&content).to_be_bytes()).into_bytes())
 }
 
 /// Derives a seed for random numbers. The same id gives the same seed.

@@ -74,7 +74,10 @@ pub(crate) use self::{
     routes::MAX_BODY,
 };
 
-use crate::shared::Shared;
+use crate::{
+    shared::Shared,
+    telemetry::trace::{self, Traced},
+};
 use axum::{
     Router,
     extract::Request,
@@ -96,7 +99,7 @@ pub const READINESS: &str = "/_corduroy/readiness";
 /// Path of the page on which browsers sign in.
 pub(crate) const SIGN_IN: &str = "/_corduroy/sign-in";
 /// Request header for tracing. It is copied into the response.
-pub(crate) const TRACE: HeaderName = HeaderName::from_static("traceparent");
+pub(crate) const TRACE: HeaderName = HeaderName::from_static(trace::HEADER);
 /// Time for a client to send the headers of its next request. Then its connection is closed. Longer than the minute for
 /// which proxies usually keep an idle connection: their requests would fail if the node closed it first.
 pub(crate) const HEADER_TIMEOUT: Duration = Duration::from_secs(75);
@@ -117,7 +120,7 @@ pub(crate) async fn serve(listener: TcpListener, shared: Shared, router: Router)
     Ok(())
 }
 
-/// Runs the handler of a request, and counts it in the metrics. `route`: the pattern of its path, if it has a route.
+/// Runs the handler of a request, in its trace, and counts it in the metrics. `route`: the pattern of its path, if it has a route.
 pub(crate) async fn measured<F: Future<Output = Response>>(
     shared: &Shared,
     route: Option<&str>,
@@ -127,8 +130,16 @@ pub(crate) async fn measured<F: Future<Output = Response>>(
     const METHODS: [&str; 7] = ["GET", "HEAD", "POST", "PUT", "PATCH", "DELETE", "OPTIONS"];
     let began = Instant::now();
     let method = METHODS.into_iter().find(|method| *method == request.method()).unwrap_or("other");
-    let response = handler(request).await;
-    shared.metrics().answered_http(method, route.unwrap_or("other"), response.status(), began);
+    // Probes, scrapes and the console ask all the time.
+    let is_of_node =
+        |route: &str| route.starts_with("/_corduroy/") || ["/livez", "/readyz", "/metrics"].contains(&route);
+    let may_begin_trace = route.is_some_and(|route| !is_of_node(route));
+    let route = route.unwrap_or("other");
+    let traced = Traced::request(format_args!("{method} {route}"), request.headers(), may_begin_trace);
+    let response = trace::within(traced.as_ref(), handler(request)).await;
+    let status = response.status();
+    traced.inspect(|traced| traced.set_outcome(status.as_str(), status.is_server_error()));
+    shared.metrics().answered_http(method, route, status, began);
     response
 }
 

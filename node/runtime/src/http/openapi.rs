@@ -191,7 +191,7 @@ fn parameters(route: &Route) -> Vec<Value> {
             _ => "consistency; default: session",
         };
         all.push(parameter("query", "consistency", description));
-    } else {
+    } else if route.headers.iter().all(|(name, _)| *name != "Idempotency-Key") {
         all.push(parameter("header", "Idempotency-Key", "a request repeated with the same key takes effect once"));
     }
     all.extend(route.headers.iter().map(|(name, description)| parameter("header", name, description)));

@@ -20,6 +20,7 @@ use crate::{
         state::{EffectQueue, State},
     },
     service::{AttemptResult, EffectFunction, Service},
+    telemetry::trace::{self, Traced},
 };
 use corduroy_log::{
     Timestamp,
@@ -91,6 +92,8 @@ impl<W: World> Effects<W> {
         let mailbox = self.mailbox.clone();
         let call = AssertUnwindSafe((function.call)(timer.clone(), self.services.clone())).catch_unwind();
         drop(W::spawn(async move {
+            let traced = Traced::input(format_args!("{service} effect {}", queue.0), "client", &timer.trace);
+            let call = trace::within(traced.as_ref(), call);
             let limit = function.timeout;
             let call =
                 async { if limit == Duration::MAX { Some(call.await) } else { W::timeout(limit, call).await.ok() } };
@@ -102,6 +105,10 @@ impl<W: World> Effects<W> {
                 }
                 Select2::Second(None) => Err(format!("no result within {limit:?}").into()),
             };
+            if let Some(traced) = &traced {
+                traced.set_outcome(if result.is_ok() { "ok" } else { "failed" }, result.is_err());
+            }
+            let _entered = traced.as_ref().map(|traced| traced.span.enter());
             let result = result.map(AttemptResult::Command).unwrap_or_else(|error| {
                 tracing::warn!(service, effect = queue.0, attempt = timer.tries + 1, %error, "an attempt of an effect has failed");
                 function.after_failure(&timer, error)

@@ -9,6 +9,7 @@ use crate::{
         AttemptResult, Fault, Head, Input, Origin, Place, Refusal, Routes, Service, Sources, Storable as _, Ticket,
         content_of, encoded, next_occurrence, set_schedules, text_key,
     },
+    telemetry::trace::{self, TraceContext, Traced},
 };
 use bytes::Bytes;
 use corduroy_log::{CommandBatch, Limits, NewRecord, PartitionId, Record, Timestamp, world::panic_message};
@@ -89,6 +90,8 @@ struct Draft {
     copy: Option<pb::StateCopy>,
     /// The state has its time.
     is_started: bool,
+    /// The ids of its first new timer and dead letter.
+    next_ids: (u64, u64),
     /// Idempotency keys of the commands in it.
     commands: Vec<Ticket>,
 }
@@ -197,6 +200,8 @@ impl<S: Service> Executor<S> {
             end: self.state.end(),
             writer: Some(self.builds.writer(self.state.event_format)),
             copy: draft.copy,
+            next_timer: draft.next_ids.0,
+            next_letter: draft.next_ids.1,
         };
         // A full disk takes only a batch without effects, and idempotency keys expire by it.
         let is_empty = effects.steps.is_empty() && effects.copy.is_none();
@@ -237,13 +242,19 @@ impl<S: Service> Executor<S> {
     fn start_batch(&mut self) {
         if !std::mem::replace(&mut self.draft.is_started, true) {
             self.state.set_time(self.draft.time);
+            self.draft.next_ids = (self.state.next_timer(), self.state.next_letter());
         }
     }
 
     /// Executes a command of a client.
     pub(crate) fn execute_command(&mut self, cause: pb::CommandCause, command: &Bytes) -> StepResult {
         let ticket = self.add_command(&cause);
-        let input = pb::Input { key: cause.key.clone(), command: command.clone(), ..pb::Input::default() };
+        let input = pb::Input {
+            key: cause.key.clone(),
+            command: command.clone(),
+            trace: cause.trace.clone(),
+            ..pb::Input::default()
+        };
         self.execute(Cause::Command(cause), &input, ticket, None)
     }
 
@@ -268,9 +279,10 @@ impl<S: Service> Executor<S> {
 
     /// The commands that an event is routed to. The error says why there are none.
     fn route(&self, source: &pb::SourceCause, record: &NewRecord) -> Result<Vec<pb::Input>, String> {
+        let trace = TraceContext::of_record(&record.headers).map(TraceContext::to_stored).unwrap_or_default();
         let input = |(key, command): (String, S::Command)| {
             let command = command.to_stored_checked()?.into();
-            Ok(pb::Input { key, command, source: Some(source.clone()), ..pb::Input::default() })
+            Ok(pb::Input { key, command, source: Some(source.clone()), trace: trace.clone(), ..pb::Input::default() })
         };
         let routes = call_route(&self.sources, &self.place, source, record)?;
         let inputs: Vec<pb::Input> = routes.commands.into_iter().map(input).collect::<Result<_, String>>()?;
@@ -318,6 +330,7 @@ impl<S: Service> Executor<S> {
             command: timer.command.clone(),
             source: timer.source.clone(),
             tries: timer.tries,
+            trace: timer.trace.clone(),
             ..pb::Input::default()
         };
         match next_occurrence(timer, self.draft.time) {
@@ -349,7 +362,7 @@ impl<S: Service> Executor<S> {
         let Some(timer) = self.state.timer(id).cloned() else { return StepResult::Added };
         let cause = Cause::Effect(id);
         let effect = timer.effect.clone().unwrap_or_default();
-        let input = pb::Input { key: timer.key.clone(), ..pb::Input::default() };
+        let input = pb::Input { key: timer.key.clone(), trace: timer.trace.clone(), ..pb::Input::default() };
         let why = match result {
             AttemptResult::Command(command) if command.len() as u64 <= self.limits.1 => {
                 // If an earlier result was poison, the next ones may be, too, without being equal to it.
@@ -379,12 +392,38 @@ impl<S: Service> Executor<S> {
         StepResult::Added
     }
 
+    /// Executes an input, in its trace if it has one.
     fn execute(
         &mut self,
         cause: Cause,
         input: &pb::Input,
         ticket: Option<Ticket>,
         letter: Option<&pb::DeadLetter>,
+    ) -> StepResult {
+        let Some(traced) = Traced::input(format_args!("{} decide", S::NAME), "consumer", &input.trace) else {
+            return self.decide(cause, input, ticket, letter, None);
+        };
+        let result = traced.span.in_scope(|| self.decide(cause, input, ticket, letter, Some(traced.context)));
+        match self.draft.steps.last().filter(|_| result == StepResult::Added) {
+            Some(pb::Step { dead_letter: None, answers, .. }) => {
+                let refusal = answers.iter().find_map(|answer| match &answer.outcome {
+                    Some(answer::Outcome::Refusal(refusal)) => Some(refusal.name.as_str()),
+                    _ => None,
+                });
+                traced.set_outcome(refusal.unwrap_or("ok"), false);
+            }
+            _ => traced.set_outcome("dead-letter", true),
+        }
+        result
+    }
+
+    fn decide(
+        &mut self,
+        cause: Cause,
+        input: &pb::Input,
+        ticket: Option<Ticket>,
+        letter: Option<&pb::DeadLetter>,
+        trace: Option<TraceContext>,
     ) -> StepResult {
         // An event may be routed to several commands, of which only one is poison.
         let poison = self.poison.iter().find(|(of, poison, _)| poison == input && *of == identity(&cause));
@@ -476,6 +515,16 @@ impl<S: Service> Executor<S> {
             self.add_dead_letter(cause, input.clone(), "fault", why, letter);
             return StepResult::Added;
         }
+        // A trace ends here, rather than make the step too large.
+        let added = trace::STORED_BYTES * (records.len() + step.timers.len()) as u64;
+        if let Some(trace) =
+            trace.filter(|_| largest + trace::STORED_BYTES <= self.limits.0 && all + added <= self.limits.1)
+        {
+            records.iter_mut().for_each(|record| record.headers.push(trace.to_header()));
+            let single = step.timers.iter_mut().filter(|timer| timer.schedule.is_empty());
+            single.for_each(|timer| timer.trace = trace.for_timer());
+            self.draft.bytes += added as usize;
+        }
         // Apply the events first, because answers may be computed from the new state.
         let state = &mut self.state;
         let applied = catch_unwind(AssertUnwindSafe(|| {
@@ -508,8 +557,14 @@ impl<S: Service> Executor<S> {
     }
 
     /// Adds a step. Its events must already be in the draft.
-    fn add(&mut self, step: pb::Step) {
+    fn add(&mut self, mut step: pb::Step) {
         self.start_batch();
+        if let Some(Cause::Parked(key)) = &step.cause {
+            step.parked_by = self.state.first_parked(key).and_then(|input| input.parked_by);
+        }
+        if let Some(input) = &mut step.parks {
+            input.parked_by = Some(pb::StepRef { time: self.draft.time.0, number: self.draft.steps.len() as u32 });
+        }
         self.state.apply_step(&step);
         self.draft.bytes += step.encoded_len() + STEP_BYTES;
         self.draft.steps.push(step);
@@ -546,6 +601,7 @@ pub(crate) fn retry_timer(input: &pb::Input, now: Timestamp, after: Duration) ->
         command: input.command.clone(),
         tries: input.tries + 1,
         source: input.source.clone(),
+        trace: input.trace.clone(),
         ..pb::Timer::default()
     }
 }

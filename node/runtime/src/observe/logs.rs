@@ -1,10 +1,15 @@
 //! Sets up logging: to standard error, as text on a terminal and as JSON lines otherwise. If configured, also as JSON
-//! lines to a file.
+//! lines to a file, and spans to an OTLP endpoint.
 //!
 //! A node writes its `logs.file` through the `tracing` subscriber of this module, and installs that if the process has
 //! none. With a subscriber of the program's own it cannot, and refuses to start with that setting.
 use super::log_file::LogQueue;
-use crate::config::{ConfigError, LogFile};
+#[cfg(feature = "opentelemetry")]
+use crate::telemetry::otlp;
+use crate::{
+    config::{ConfigError, LogFile},
+    telemetry::trace::has_endpoint,
+};
 use std::{io::IsTerminal as _, sync::OnceLock};
 use tracing_subscriber::{EnvFilter, Layer as _, fmt::layer, layer::SubscriberExt as _, util::SubscriberInitExt as _};
 
@@ -47,10 +52,21 @@ pub fn init(format: LogFormat, filter: &str, file: Option<&LogFile>) -> Result<(
     let stderr = if human {
         stderr.with_ansi(is_terminal).with_target(false).boxed()
     } else {
-        stderr.json().flatten_event(true).boxed()
+        stderr.json().flatten_event(true).with_span_list(false).boxed()
     };
-    let lines = queue.clone().map(|queue| layer().json().flatten_event(true).with_writer(queue));
-    let installed = tracing_subscriber::registry().with(filter).with(stderr).with(lines).try_init();
+    let lines = queue.clone().map(|queue| layer().json().flatten_event(true).with_span_list(false).with_writer(queue));
+    let subscriber = tracing_subscriber::registry().with(filter).with(stderr).with(lines);
+    #[cfg(feature = "opentelemetry")]
+    let subscriber = {
+        let spans = has_endpoint().then(otlp::layer).transpose();
+        subscriber.with(spans.map_err(|error| ConfigError::Logs(format!("cannot export traces: {error}")))?)
+    };
+    let installed = subscriber.try_init();
+    if has_endpoint() && !cfg!(feature = "opentelemetry") {
+        tracing::warn!(
+            "an OTLP endpoint is set, but no traces are exported: build with the feature `opentelemetry` of corduroy"
+        );
+    }
     let Some((file, queue)) = file.zip(queue) else { return Ok(()) };
     let why = "this program has a tracing subscriber of its own. Omit this setting, or let \
                corduroy_node::observe::logs::init set up logging with this file";
@@ -67,8 +83,10 @@ pub(crate) fn write_to(file: &LogFile) -> Result<(), ConfigError> {
     }
 }
 
-/// Waits until the log file has all earlier lines, but not longer than 100 ms.
+/// Waits until the log file has all earlier lines, but not longer than 100 ms, and up to a second until the last spans are sent.
 pub fn flush() {
+    #[cfg(feature = "opentelemetry")]
+    otlp::flush();
     if let Some((_, queue)) = FILE.get() {
         queue.flush();
     }

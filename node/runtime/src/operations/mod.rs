@@ -2,14 +2,20 @@
 //!
 //! - `dead_letters` and `timers` of all services.
 //! - `states`: the current states of a service. `inspect`: one aggregate at a point in time.
+//! - `why`: the steps of a request in all services.
 mod dead_letters;
 mod grpc;
 mod inspect;
 mod routes;
 mod states;
 mod timers;
+mod why;
 
-pub(crate) use self::{inspect::KeyLookups, routes::routes};
+pub(crate) use self::{
+    inspect::KeyLookups,
+    routes::routes,
+    why::{StepJson, StoryJson},
+};
 
 use crate::http::{Call, Problem, ServicePartition, names};
 

@@ -1,5 +1,5 @@
 //! The routes for operators: dead letters, timers, and the states of aggregates.
-use super::{dead_letters as letters, inspect, states, timers};
+use super::{dead_letters as letters, inspect, states, timers, why};
 use crate::{
     access::{Right, RouteAccess},
     http::{
@@ -82,6 +82,15 @@ pub(crate) fn routes() -> Vec<Route> {
         .query(INSPECT)
         .json::<inspect::AggregateJson>(OK, "the state, computed from the log")
         .refuses(&["unknown-topic", "unknown-aggregate", "not-found", "no-longer-kept", "rule-violated"]),
+        get(
+            "/_corduroy/why/{key}",
+            "List the steps of a key, an idempotency key or a trace in all services",
+            SIGNED_IN,
+            why::story,
+        )
+        .query(&[("since", "search only from this time on. Default: all that is kept")])
+        .json::<why::StoryJson>(OK, "the steps, each after its cause")
+        .refuses(&["rule-violated"]),
     ];
     routes.map(Route::strict).into()
 }

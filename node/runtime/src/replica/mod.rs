@@ -286,7 +286,7 @@ pub(crate) fn decode_event<S: Service>(record: &Record) -> Result<(&str, S::Even
 }
 
 /// The command that a step has executed.
-fn command_of(step: &pb::Step) -> Option<&pb::CommandCause> {
+pub(crate) fn command_of(step: &pb::Step) -> Option<&pb::CommandCause> {
     match step.cause.as_ref()? {
         Cause::Command(command) => Some(command),
         Cause::Redrive(redrive) => redrive.command.as_ref(),

@@ -228,6 +228,10 @@ impl<S: Service> State<S> {
         self.parked.iter().map(|(key, inputs)| (&**key, inputs))
     }
 
+    pub(crate) fn first_parked(&self, key: &str) -> Option<&Arc<pb::Input>> {
+        self.parked.get(key)?.front()
+    }
+
     /// Whether inputs of a key have to wait, because the key has a dead letter or parked inputs.
     pub(crate) fn is_blocked(&self, key: &str) -> bool {
         self.parked.contains_key(key) || self.has_letter(key)

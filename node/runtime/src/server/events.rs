@@ -1,6 +1,6 @@
-//! Reads events at given offsets from the log of a partition.
+//! Reads events at given offsets, or whole command batches, from the log of a partition.
 use super::response_size::MAX_BYTES;
-use corduroy_log::{Consistency, LogError, Partition, world::World};
+use corduroy_log::{Consistency, LogError, Partition, batch::Batch, world::World};
 use corduroy_proto::runtime as pb;
 
 /// Maximum number of events in a response.
@@ -41,6 +41,22 @@ pub(crate) async fn read_at<W: World>(
         }
     }
     Ok(answer)
+}
+
+/// Reads command batches with their steps.
+pub(crate) async fn read_batches<W: World>(
+    partition: &Partition<W>,
+    pb::BatchesCall { from, bytes }: pb::BatchesCall,
+    consistency: Consistency,
+) -> Result<pb::QueryAnswer, LogError> {
+    let (start_offset, end) = partition.offsets(consistency).await?;
+    let indexes = partition.applied_indexes();
+    let found = partition.command_batches(from.max(indexes.start), u64::from(bytes).clamp(1, MAX_BYTES as u64)).await?;
+    let stored =
+        |(index, batch): (u64, Batch)| pb::StoredBatch { index, bytes: batch.bytes().clone(), crc: batch.crc() };
+    let batches = found.into_iter().map(stored).collect();
+    let batches = Some(pb::StoredBatches { batches, first: indexes.start, end: indexes.end, start_offset });
+    Ok(pb::QueryAnswer { end, time: partition.log_time().0, batches, ..pb::QueryAnswer::default() })
 }
 
 #[cfg(test)]

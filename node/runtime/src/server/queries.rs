@@ -51,7 +51,12 @@ impl<W: World, S: Service> ServiceHost<W, S> {
         // Dead letters and timers can change without an event, so no offset tells whether a replica has the change.
         let changes_by_events = !matches!(
             call.what,
-            Some(query_call::What::Letters(_) | query_call::What::Letter(_) | query_call::What::Timers(_))
+            Some(
+                query_call::What::Letters(_)
+                    | query_call::What::Letter(_)
+                    | query_call::What::Timers(_)
+                    | query_call::What::Batches(_)
+            )
         );
         let consistency = match call.consistency {
             Some(query_call::Consistency::Stale(_)) => Consistency::Stale,
@@ -60,6 +65,7 @@ impl<W: World, S: Service> ServiceHost<W, S> {
         };
         match call.what {
             Some(query_call::What::Events(events)) => events::read_at(&here, &events.offsets, consistency).await,
+            Some(query_call::What::Batches(call)) => events::read_batches(&here, call, consistency).await,
             Some(query_call::What::Find(find)) => {
                 let limit = page_size(find.limit);
                 let entries = index::entries(&here, &find, limit, consistency).await?;
@@ -131,7 +137,13 @@ fn answer_from_state<S: Service>(
             answer.more = state.timers().chain(state.effects()).nth(answer.timers.len()).is_some();
         }
         // These need the log or a view, too.
-        Some(query_call::What::Sources(_) | query_call::What::Find(_) | query_call::What::Events(_)) | None => {}
+        Some(
+            query_call::What::Sources(_)
+            | query_call::What::Find(_)
+            | query_call::What::Events(_)
+            | query_call::What::Batches(_),
+        )
+        | None => {}
     }
     answer
 }

@@ -1,5 +1,6 @@
 //! Calls to the outside: their types, and the functions that carry them out. `leader/effects.rs` runs these.
 use super::{Contract, Storable, Timestamp};
+use crate::telemetry::trace::TraceContext;
 use bytes::Bytes;
 use corduroy_proto::runtime as pb;
 use futures::future::BoxFuture;
@@ -54,6 +55,8 @@ pub struct Job<E> {
     pub attempt: u32,
     /// Log time at which this attempt began.
     pub time: Timestamp,
+    /// The W3C trace context of this attempt, if the effect belongs to a trace. Send it as the header `traceparent`.
+    pub traceparent: Option<String>,
     /// The `Services` of the node, of any world.
     pub(crate) node: Arc<dyn Any + Send + Sync>,
 }
@@ -138,7 +141,16 @@ impl EffectFunction {
                 let id = timer.effect.as_ref().and_then(|effect| effect.idempotency_key.first_chunk().copied());
                 let idempotency_key = uuid::Builder::from_random_bytes(id.unwrap_or_default()).into_uuid().to_string();
                 let time = Timestamp(timer.due);
-                let job = Job { time, data, key: timer.key.clone(), idempotency_key, attempt: timer.tries + 1, node };
+                let traceparent = TraceContext::current().map(|context| context.to_string());
+                let job = Job {
+                    time,
+                    traceparent,
+                    data,
+                    key: timer.key.clone(),
+                    idempotency_key,
+                    attempt: timer.tries + 1,
+                    node,
+                };
                 function(job).await?.to_stored_checked().map(Bytes::from).map_err(EffectError::permanent)
             })
         });

@@ -20,11 +20,11 @@ use std::{
 };
 
 /// Timeout for a node to answer.
-const TIMEOUT: Duration = Duration::from_secs(5);
+pub(super) const TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Connections to the admin ports of all nodes. Requests share them.
 #[derive(Clone, Debug, Default)]
-struct AdminConnection(Arc<Mutex<Option<AdminClient>>>);
+pub(super) struct AdminConnection(Arc<Mutex<Option<AdminClient>>>);
 
 #[derive(Debug)]
 struct AdminClient {
@@ -36,7 +36,7 @@ struct AdminClient {
 
 impl AdminConnection {
     /// The client of the admin ports. It signs in with the cluster key, and is replaced when that or the nodes change.
-    fn admin(&self, request: &HttpCall) -> Result<Arc<Admin>, Problem> {
+    pub(super) fn admin(&self, request: &HttpCall) -> Result<Arc<Admin>, Problem> {
         let token = request.cluster_key.as_ref().map(|key| key.root_token().hash());
         // Those of nodes that have never run are unknown. A node that is being replaced has those of its successor.
         let addresses = request.call.log()?.nodes().into_iter().map(|node| node.admin);
@@ -60,9 +60,8 @@ impl AdminConnection {
     }
 }
 
-pub(super) fn routes() -> Vec<Route> {
+pub(super) fn routes(connection: AdminConnection) -> Vec<Route> {
     const METRICS: RouteAccess = RouteAccess::Needs(&[Right::Metrics]);
-    let connection = AdminConnection::default();
     let status = {
         let connection = connection.clone();
         move |request| status(request, connection.clone())
@@ -96,6 +95,6 @@ async fn status(request: Arc<HttpCall>, connection: AdminConnection) -> Result<A
     Ok(Answer::json(&ClusterReport::collect(&admin).await.map_err(unreachable)?.status()))
 }
 
-fn unreachable(error: Error) -> Problem {
+pub(super) fn unreachable(error: Error) -> Problem {
     Problem::new("no-quorum", error.to_string()).with("partition", "_cluster/0")
 }

@@ -1,12 +1,14 @@
 //! Everything on the HTTP port of a node: checks that the paths fit together, and sends each request to its owner.
 //!
 //! - `gateway`: the routes that need no service, with `health` and `sign_in`. `cluster` shows nodes and leaders.
+//! - `topics` lists and creates topics, appends a record, and resets a cursor.
 //! - `newcomer` answers while a node waits until a running cluster admits it.
 mod cluster;
 mod gateway;
 mod health;
 mod newcomer;
 mod sign_in;
+mod topics;
 
 pub(crate) use newcomer::serve_newcomer;
 
@@ -106,7 +108,16 @@ fn is_reserved(path: &str) -> bool {
 impl Site {
     /// The routes of the node, and those that the program adds to them.
     fn table(&self) -> Vec<Route> {
-        [self.routes.clone(), docs::routes(), cluster::routes(), streams::routes(), operations::routes()].concat()
+        let admin = cluster::AdminConnection::default();
+        [
+            self.routes.clone(),
+            docs::routes(),
+            cluster::routes(admin.clone()),
+            topics::routes(admin),
+            streams::routes(),
+            operations::routes(),
+        ]
+        .concat()
     }
 
     fn all_pages(&self) -> Vec<console::Page> {

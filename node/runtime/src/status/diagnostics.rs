@@ -11,7 +11,7 @@ use std::{cmp::Reverse, collections::BTreeMap};
 pub struct Diagnostics {
     /// The nodes that have not answered. What only they know is missing.
     pub silent_nodes: Vec<u64>,
-    /// The partitions without a leader. Their cursors, and the lag of their services, are missing.
+    /// The partitions without a leader that answers. Their cursors, and the lag of their services, are missing.
     pub leaderless: Vec<String>,
     /// By name, partition and topic.
     pub consumers: Vec<ConsumerLag>,
@@ -186,7 +186,7 @@ impl Diagnostics {
     /// `now`: in microseconds since 1970.
     pub(super) fn merge(cluster: &ClusterStatus, answers: Vec<v1::NodeDiagnostics>, now: u64) -> Self {
         let is_silent = |node: &u64| answers.iter().all(|answer| answer.node != *node);
-        let leaderless = cluster.partitions.iter().filter(|partition| partition.leader.is_none());
+        let leaderless = cluster.partitions.iter().filter(|partition| partition.leader.as_ref().is_none_or(is_silent));
         let mut all = Diagnostics {
             silent_nodes: cluster.nodes.iter().map(|node| node.id).filter(is_silent).collect(),
             leaderless: leaderless.map(|partition| format!("{}/{}", partition.topic, partition.partition)).collect(),

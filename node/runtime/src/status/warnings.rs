@@ -149,7 +149,7 @@ impl Diagnostics {
                 "node {node} lost {lost} at {at}: {cause}. There was no leader for up to {}",
                 show_seconds(longest)
             );
-            Finding::new(text, &format!("read the log of node {node}. `corduroy elections` lists each change"))
+            Finding::new(text, "read the logs of the nodes at that time. `corduroy elections` lists each change")
         };
         faults.into_iter().map(finding).collect()
     }
@@ -163,7 +163,9 @@ impl Election {
     /// Its reason in words, which are about the previous leader.
     pub fn cause(&self) -> &str {
         match self.reason() {
-            Some(ElectionReason::Timeout) => "it stopped answering (paused, overloaded or cut off)",
+            Some(ElectionReason::Timeout) => {
+                "it lost contact with the others (one side was paused, overloaded or cut off)"
+            }
             Some(ElectionReason::ProcessDied) => "its process died",
             Some(ElectionReason::SlowWrites) => "its writes were too slow",
             Some(ElectionReason::DiskFull) => "its disk was nearly full",

@@ -53,6 +53,7 @@ const RECORDS: &[(&str, &str)] = &[
     PAGE[0],
     ("from", "earliest, latest (default), or the first offset"),
     ("at", "only records at or after this time"),
+    ("key", "only records with this key; `from` is then earliest by default. A page can be empty before the end"),
 ];
 
 pub(crate) fn routes() -> Vec<Route> {

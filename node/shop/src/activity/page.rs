@@ -57,7 +57,9 @@ pub(crate) async fn page(request: PageRequest) -> Response {
             });
             Day { date, quantities: quantities.collect() }
         };
-        let days = found.into_iter().map(day).collect();
+        let mut days: Vec<Day> = found.into_iter().map(day).collect();
+        // The chart begins at the day before the first activity.
+        days.truncate(days.iter().rposition(|day| !day.quantities.is_empty()).map_or(1, |oldest| oldest + 2));
         Page { days, types }
     });
     request.show("Activity", content)

@@ -1,7 +1,7 @@
 //! The console page of campaigns: their events, and which of them are live.
 use askama::Template;
 use axum::response::Response;
-use corduroy_node::console::{List, PageRequest, RelativeTime};
+use corduroy_node::console::{List, PageRequest, UtcTime};
 use futures::future;
 use serde::Deserialize;
 use std::collections::BTreeSet;
@@ -26,8 +26,8 @@ struct Campaign {
 struct Entry {
     id: u64,
     name: String,
-    start_date: RelativeTime,
-    end_date: RelativeTime,
+    start_date: UtcTime,
+    end_date: UtcTime,
     tenant: Option<String>,
     campaign_event_id: Option<u64>,
 }

@@ -21,7 +21,7 @@ mod services;
 pub use corduroy_shop_proto::shop::{
     Account, AccountOrder, AccountVoucher, Campaign, CheckoutResponse, Counter, CreateCampaignRequest,
     CreateEventRequest, CreateOrderRequest, CreateValueOrderRequest, CustomerEvent, Day, Delivery, DeliveryState,
-    Event, Happened, HoldOutcome, Item, Line, ListCampaignsRequest, ListCampaignsResponse, ListCustomerEventsRequest,
+    Event, HoldOutcome, Item, Line, ListCampaignsRequest, ListCampaignsResponse, ListCustomerEventsRequest,
     ListCustomerEventsResponse, ListDeliveriesRequest, ListDeliveriesResponse, ListEventsRequest, ListEventsResponse,
     ListOrdersRequest, ListOrdersResponse, ListSagasRequest, ListSagasResponse, ListVouchersRequest,
     ListVouchersResponse, Order, OrderStatus, PlaceOrderRequest, Profile, RedeemVoucherRequest, Saga, SeedItemsRequest,

@@ -119,7 +119,7 @@ pub(crate) async fn check_out(call: &Call, order: &str, r#async: bool) -> Result
         Err(problem) if problem.lacks_field("item-missing", "price") => {
             let before = lookup::order_of(call, &id).await?.unwrap_or_default();
             let checkout = Command::Checkout(pb::Checkout { prices: prices(call, &before).await?, r#async });
-            send_as(call, idempotency::derived(call.command_id("order"), "priced"), &id, checkout).await?
+            send_as(call, idempotency::derived(call.command_id("order"), "1"), &id, checkout).await?
         }
         sent => sent?,
     };

@@ -3,7 +3,7 @@ use crate::money::Rate;
 use askama::Template;
 use axum::{body::Bytes, extract::Path, http::Method, response::Response};
 use corduroy_node::{
-    console::{List, PageRequest, ROWS, RelativeTime, field},
+    console::{List, PageRequest, ROWS, UtcTime, field},
     http::escaped,
 };
 use serde::Deserialize;
@@ -34,12 +34,13 @@ struct Page {
 pub(crate) struct Order {
     pub order_id: String,
     pub order_ref: String,
+    pub customer_id: String,
     pub status: String,
     pub net_total: Option<String>,
     pub vat_rate: Option<Rate>,
     pub grand_total: Option<String>,
-    pub order_date: RelativeTime,
-    pub delivered_at: Option<RelativeTime>,
+    pub order_date: UtcTime,
+    pub delivered_at: Option<UtcTime>,
 }
 
 impl Order {
@@ -86,8 +87,7 @@ mod tests {
 
     #[test]
     fn page_has_only_the_buttons_that_the_principal_may_use() {
-        let order =
-            r#"{"orderId":"7","orderRef":"OS000007-ORD","status":"confirmed","orderDate":"2024-07-01T12:00:00Z"}"#;
+        let order = r#"{"orderId":"7","orderRef":"OS000007-ORD","customerId":"ada","status":"confirmed","orderDate":"2024-07-01T12:00:00Z"}"#;
         for (may_add, may_deliver) in [(false, false), (true, false), (false, true)] {
             let list = List { rows: vec![serde_json::from_str(order).expect("an order")], next: None };
             let customer = String::new();

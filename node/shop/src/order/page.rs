@@ -1,9 +1,9 @@
-//! The console's page of one order, with its events in all services.
+//! The console's page of one order.
 use super::list_page::Order;
 use askama::Template;
 use axum::{extract::Path, http::Method, response::Response};
 use corduroy_node::{
-    console::{Count, PageRequest, RelativeTime},
+    console::{PageRequest, UtcTime},
     http::escaped,
 };
 use serde::Deserialize;
@@ -22,7 +22,6 @@ struct Page {
 struct Detail {
     #[serde(flatten)]
     order: Order,
-    customer_id: String,
     last_refusal: Option<Refusal>,
     lines: Vec<Line>,
     vouchers: Vec<Voucher>,
@@ -51,34 +50,7 @@ struct Voucher {
 #[derive(Deserialize)]
 struct Saga {
     attempt: u32,
-    deadline: Option<RelativeTime>,
-    timeline: Vec<TimelineEvent>,
-}
-
-#[derive(Deserialize)]
-#[serde(rename_all = "camelCase")]
-struct TimelineEvent {
-    at: RelativeTime,
-    partition: String,
-    offset: u64,
-    event: String,
-    took_ms: Count,
-}
-
-impl TimelineEvent {
-    fn service(&self) -> &str {
-        self.partition.split('/').next().unwrap_or_default()
-    }
-
-    /// The color of its service in the console.
-    fn color(&self) -> &str {
-        match self.service() {
-            "order" => "accent",
-            "payment" => "good",
-            "stock" => "warn",
-            _ => "bad",
-        }
-    }
+    deadline: Option<UtcTime>,
 }
 
 pub(crate) async fn page(request: PageRequest, Path(order): Path<String>) -> Response {

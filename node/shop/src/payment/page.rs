@@ -3,7 +3,7 @@ use crate::money::Money;
 use askama::Template;
 use axum::response::Response;
 use corduroy_node::{
-    console::{List, PageRequest, ROWS, RelativeTime},
+    console::{List, PageRequest, ROWS, UtcTime},
     http::escaped,
 };
 use serde::Deserialize;
@@ -36,7 +36,7 @@ struct Account {
 #[serde(rename_all = "camelCase")]
 struct Event {
     seq: u64,
-    at: RelativeTime,
+    at: UtcTime,
     event: String,
     order_id: Option<String>,
     balance: Option<Money>,

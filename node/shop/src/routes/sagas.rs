@@ -16,9 +16,9 @@ pub(crate) fn sagas() -> Vec<Route> {
             .grpc("Sagas/ListSagas")
             .query(SAGAS)
             .json::<Vec<sagas::Saga>>(OK, "one page of the list"),
-        get("/sagas/{order}", "Get the steps of an order in all services", READ_ORDERS, sagas::one)
+        get("/sagas/{order}", "Get the checkout of an order", READ_ORDERS, sagas::one)
             .grpc("Sagas/GetSaga")
-            .json::<sagas::Saga>(OK, "the checkout with its steps")
+            .json::<sagas::Saga>(OK, "its state, and the service that it waits for")
             .refuses(UNKNOWN_ORDER),
     ]
 }

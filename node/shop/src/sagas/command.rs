@@ -1,13 +1,14 @@
-//! `shop saga`: running checkouts, and the steps of an order.
+//! `shop saga`: running checkouts.
 use corduroy::cli::Request;
 
-/// Show running checkouts and the steps of an order.
+/// Show running checkouts, and the checkout of an order.
 #[derive(Debug, clap::Subcommand)]
 #[command(after_help = "\
 Examples:
   shop saga list
   shop saga list --older 30s         only checkouts that started at least 30 s ago
-  shop saga show OS000001-ORD        every step of an order, with its duration")]
+  shop saga show OS000001-ORD        its state, and the service that it waits for
+  shop why order/OS000001-ORD        every step of an order, with its time")]
 pub(crate) enum Command {
     /// List running checkouts.
     List {
@@ -18,7 +19,7 @@ pub(crate) enum Command {
         #[arg(long, value_name = "TIME")]
         older: Option<String>,
     },
-    /// Show the steps of an order.
+    /// Show the checkout of an order.
     Show {
         /// Order id or reference, such as OS000001-ORD.
         order: String,

@@ -33,18 +33,7 @@ impl Sagas for ShopApi {
         let (call, asked) = self.read(request)?;
         let get = async {
             let order = lookup::order_named(&call, ids::id("order_id", &asked.order_id)?).await?;
-            let event = |entry: sagas::TimelineEntry| pb::Happened {
-                source: Some(pb::Source {
-                    topic: entry.topic.into(),
-                    partition: entry.partition,
-                    offset: entry.offset,
-                }),
-                at: entry.time.and_then(instant),
-                event: entry.event,
-                term: entry.term,
-            };
-            let timeline = sagas::timeline(&call, &order).await?.into_iter().map(event).collect();
-            Ok(pb::Saga { timeline, ..saga(&order) })
+            Ok(saga(&order))
         };
         reply(&call, get).await
     }
@@ -59,6 +48,5 @@ fn saga(order: &Order) -> pb::Saga {
         step: step(order).map(participant_name).unwrap_or_default().to_owned(),
         since: instant(order.since).filter(|_| is_running),
         deadline: instant(order.deadline),
-        timeline: Vec::new(),
     }
 }

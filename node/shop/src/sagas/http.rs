@@ -1,4 +1,4 @@
-//! Lists the running checkouts, and the events of an order in all services.
+//! Lists the running checkouts, and shows that of one order.
 use crate::{
     dates, ids,
     order::{
@@ -6,14 +6,8 @@ use crate::{
         rules::{Order, StatusNames, of_status, participant_name, step},
     },
 };
-use corduroy_log::LogError;
-use corduroy_node::{
-    client::Services,
-    http::{Answer, Call, Chunk, HttpCall, Page, Problem, pages},
-    service::{Contract as _, partition_of},
-};
+use corduroy_node::http::{Answer, Call, Chunk, HttpCall, Page, Problem, pages};
 use corduroy_shop_proto::order::{self as pb, Status, state::State};
-use futures::{StreamExt as _, stream};
 use schemars::JsonSchema;
 use serde::Serialize;
 use std::{
@@ -21,10 +15,6 @@ use std::{
     time::{Duration, SystemTime, UNIX_EPOCH},
 };
 
-/// Events of an order that are read at a time.
-const READS: usize = 8;
-/// Time limit for reading one event.
-const READ_TIMEOUT: Duration = Duration::from_secs(5);
 /// The index lists orders with a running checkout under this status.
 const PENDING: &str = "Pending";
 
@@ -39,22 +29,6 @@ pub(crate) struct Saga {
     step: Option<&'static str>,
     since: Option<String>,
     deadline: Option<String>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    timeline: Option<Vec<EventJson>>,
-}
-
-/// One event of the timeline, as JSON.
-#[derive(Debug, Serialize, JsonSchema)]
-#[serde(rename_all = "camelCase")]
-struct EventJson {
-    /// `None`: the event is no longer kept.
-    at: Option<String>,
-    partition: String,
-    offset: u64,
-    event: String,
-    term: Option<u64>,
-    /// Milliseconds since the previous event.
-    took_ms: u64,
 }
 
 impl Saga {
@@ -67,7 +41,6 @@ impl Saga {
             step: step(order).map(participant_name),
             since: running.then(|| dates::show(order.since)),
             deadline: (order.deadline != 0).then(|| dates::show(order.deadline)),
-            timeline: None,
         }
     }
 }
@@ -107,86 +80,7 @@ pub(crate) async fn page_of(
     page.collect(call.partitions::<Order>()?, fetch, keep).await
 }
 
-/// The checkout of an order, running or not, with its timeline.
+/// The checkout of an order, running or not.
 pub(crate) async fn one(request: Arc<HttpCall>) -> Result<Answer, Problem> {
-    let order = lookup::order(&request, "order").await?;
-    let entries = timeline(&request.call, &order).await?;
-    let mut before = None;
-    let events = entries.into_iter().map(|entry| {
-        let took_ms = entry.time.zip(before).map_or(0, |(time, before)| time.saturating_sub(before) / 1000);
-        before = entry.time;
-        EventJson {
-            at: entry.time.map(dates::show),
-            partition: format!("{}/{}", entry.topic, entry.partition),
-            offset: entry.offset,
-            event: entry.event,
-            term: entry.term,
-            took_ms,
-        }
-    });
-    Ok(Answer::json(&Saga { timeline: Some(events.collect()), ..Saga::of(&order) }))
-}
-
-/// The events of an order, and the latest answer of each participant, sorted by log time.
-pub(crate) async fn timeline(call: &Call, order: &pb::Order) -> Result<Vec<TimelineEntry>, Problem> {
-    let home = partition_of(&order.id, call.partitions::<Order>()?);
-    let mut reads = Vec::new();
-    for offset in &order.history {
-        reads.push(read(call.services(), Order::NAME, home, *offset));
-    }
-    for hold in order.holds.iter().filter(|hold| hold.position > 0) {
-        reads.push(read(call.services(), participant_name(hold.participant()), hold.partition, hold.position - 1));
-    }
-    let mut entries: Vec<TimelineEntry> = Vec::new();
-    let mut reads = stream::iter(reads).buffered(READS);
-    while let Some(entry) = reads.next().await {
-        entries.push(entry.map_err(|error| Problem::of_read(&error, &format!("{}/{home}", Order::NAME)))?);
-    }
-    entries.sort_by_key(|entry| entry.time);
-    Ok(entries)
-}
-
-/// An event of a timeline.
-pub(crate) struct TimelineEntry {
-    pub topic: &'static str,
-    pub partition: u32,
-    pub offset: u64,
-    /// Log time, in microseconds. `None`: the event is no longer kept.
-    pub time: Option<u64>,
-    pub event: String,
-    pub term: Option<u64>,
-}
-
-/// Reads the event at an offset of any partition.
-async fn read(
-    services: &Services,
-    topic: &'static str,
-    partition: u32,
-    offset: u64,
-) -> Result<TimelineEntry, LogError> {
-    let mut subscription = services.log()?.subscribe(topic, partition, offset)?;
-    let missing = || LogError::Unavailable(format!("{topic}/{partition} returned no event at offset {offset}"));
-    let batches = match tokio::time::timeout(READ_TIMEOUT, subscription.next_batches()).await.map_err(|_| missing())? {
-        Err(LogError::Trimmed { .. }) => {
-            return Ok(TimelineEntry {
-                topic,
-                partition,
-                offset,
-                time: None,
-                event: "no longer kept".into(),
-                term: None,
-            });
-        }
-        batches => batches?,
-    };
-    let placed = batches.first().ok_or_else(missing)?;
-    let record = placed.records(offset).ok().and_then(|records| records.into_iter().next()).ok_or_else(missing)?;
-    Ok(TimelineEntry {
-        topic,
-        partition,
-        offset: record.offset,
-        time: Some(record.time.0),
-        event: services.decoder(topic).event(&record.value).name,
-        term: placed.batch.term(),
-    })
+    Ok(Answer::json(&Saga::of(&lookup::order(&request, "order").await?)))
 }

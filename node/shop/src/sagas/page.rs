@@ -2,7 +2,7 @@
 use askama::Template;
 use axum::response::Response;
 use corduroy_node::{
-    console::{List, PageRequest, ROWS, RelativeTime},
+    console::{List, PageRequest, ROWS, UtcTime},
     http::escaped,
 };
 use serde::Deserialize;
@@ -20,8 +20,8 @@ struct Saga {
     attempt: u32,
     state: String,
     step: Option<String>,
-    since: Option<RelativeTime>,
-    deadline: Option<RelativeTime>,
+    since: Option<UtcTime>,
+    deadline: Option<UtcTime>,
 }
 
 pub(crate) async fn page(request: PageRequest) -> Response {

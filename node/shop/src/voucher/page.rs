@@ -2,7 +2,7 @@
 use askama::Template;
 use axum::{extract::Path, http::Method, response::Response};
 use corduroy_node::{
-    console::{List, PageRequest, ROWS, RelativeTime},
+    console::{List, PageRequest, ROWS, UtcTime},
     http::escaped,
 };
 use serde::Deserialize;
@@ -24,10 +24,11 @@ struct Page {
 struct Voucher {
     code: String,
     order_id: String,
+    customer_id: String,
     kind: String,
     value: String,
-    created_at: RelativeTime,
-    redeemed_at: Option<RelativeTime>,
+    created_at: UtcTime,
+    redeemed_at: Option<UtcTime>,
 }
 
 pub(crate) async fn page(request: PageRequest) -> Response {

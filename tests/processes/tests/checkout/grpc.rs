@@ -278,8 +278,7 @@ pub async fn operators_can_use_grpc_instead_of_http(shop: &Shop, callers: &HttpC
     assert_eq!(shop.sagas(ListSagasRequest::default()).await.unwrap().sagas, [], "no saga is running");
     let saga = shop.saga("grpc-1").await.unwrap();
     let http = callers.get(2, "/sagas/grpc-1").await.body;
-    let steps: Vec<_> = saga.timeline.iter().map(|step| step.event.clone()).collect();
-    assert_eq!((saga.status(), &steps), (OrderStatus::Confirmed, &column(&http["timeline"], "event")));
+    assert_eq!((saga.status(), Some(saga.attempt.into())), (OrderStatus::Confirmed, http["attempt"].as_u64()));
 
     let order = |at| InspectRequest { service: "order".into(), key: cancelled[0].clone(), at };
     let now = shop.services().inspect(order(None)).await.unwrap();

@@ -28,14 +28,14 @@ async fn up_starts_the_requested_layout() {
     assert_eq!(ask(2, "GET", &format!("/payment/find_user/{user}")).await["credit"], 0);
     assert_eq!(ask(5, "GET", &format!("/stock/find/{item}")).await, json!({ "stock": 47, "price": 5 }));
 
-    wait_until("status to show that all events are read", || {
-        let output = up.command(&["status"]).output().unwrap();
+    wait_until("`consumers` to show that all events are read", || {
+        let output = up.command(&["consumers"]).output().unwrap();
         let shown = String::from_utf8_lossy(&output.stdout).into_owned();
         let reads = |service: &str, topic: &str| {
             let mut rows = shown.lines().map(|line| line.split_whitespace().collect::<Vec<_>>());
-            rows.any(|row| matches!(row[..], [a, b, _, lag] if a == service && b == topic && lag == "0"))
+            rows.any(|row| matches!(row[..], [a, "service", b, "0", ..] if a == service && b == topic))
         };
-        let peers = [("order", "payment/0"), ("order", "stock/0"), ("payment", "order/0"), ("stock", "order/0")];
+        let peers = [("order", "payment"), ("order", "stock"), ("payment", "order"), ("stock", "order")];
         if peers.iter().all(|(service, topic)| reads(service, topic)) { Ok(()) } else { Err(shown) }
     });
 

@@ -28,9 +28,10 @@ fn up_starts_a_cluster_that_status_shows_and_ctrl_c_stops() {
         format!(
             concat!(
                 r#"{{"id":{i},"state":"active","replacedBy":null,"partitions":{partitions},"peer":"PEER{i}","#,
-                r#""http":"HTTP{i}","grpc":"GRPC{i}","pid":"PID{i}","ready":true}}"#
+                r#""http":"HTTP{i}","grpc":"GRPC{i}","pid":"PID{i}","ready":true,"version":"{version}","zone":"","voter":true}}"#
             ),
             i = i,
+            version = env!("CARGO_PKG_VERSION"),
             partitions = partitions
         )
     };
@@ -63,7 +64,7 @@ fn up_starts_a_cluster_that_status_shows_and_ctrl_c_stops() {
     });
     let without_addresses = clean_command(CORDUROY).arg("status").current_dir(up.dir()).output().expect("it runs");
     assert!(without_addresses.stdout.starts_with(b"healthy: "), "{without_addresses:?}");
-    let text = up.ok(&["status"]);
+    let text = up.ok(&["status", "--all"]);
     assert!(text.contains("http://HTTP2") && text.contains("_cluster/0") && text.contains("ready"), "{text}");
 
     assert_eq!(up.stop().code(), Some(0));
@@ -137,7 +138,7 @@ fn node_without_majority_is_not_ready() {
     });
     assert!(text.starts_with("[-] _cluster/0: ") && text.ends_with("not ready\n"), "{text}");
     let text = up.ok(&["status"]);
-    assert!(text.contains("\n  node 3: _cluster/0: ") && !text.contains("not ready: "), "{text}");
+    assert!(text.contains("\n- node 3: _cluster/0: ") && !text.contains("not ready: "), "{text}");
     assert_eq!(ask("/livez"), Ok((200, "ok\n".to_owned())));
     let (code, problem) = ask("/nothing").expect("it answers");
     let problem: Value = serde_json::from_str(&problem).expect("a problem in JSON");

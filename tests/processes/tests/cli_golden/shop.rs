@@ -42,8 +42,8 @@ fn shop_commands_create_pay_and_deliver_orders() {
     assert!(up.refused(1, &["stock", "subtract", item, "51"]).contains("(out-of-stock)"));
     assert_eq!(up.json(&["stock", "show", item, "--format", "json"])["stock"], Value::from(50));
 
-    let text = up.ok(&["status"]);
-    assert!(text.contains("payment/0") && text.contains("lag"), "{text}");
+    let text = up.ok(&["status", "--all"]);
+    assert!(text.contains("payment/0"), "{text}");
     assert!(!text.contains("payment/1"), "by default a service has one partition: {text}");
 
     let found = up.json(&["inspect", &format!("payment/{user}"), "--events", "--format", "json"]);

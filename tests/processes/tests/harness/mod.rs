@@ -18,6 +18,7 @@ mod http;
 mod loop_disk;
 mod ports;
 mod process;
+mod slow_link;
 mod small_disk;
 mod trace;
 
@@ -48,6 +49,7 @@ pub use process::{
 pub use recorder::Recorder;
 pub use run::Run;
 pub use shop::{HttpClient, wait_ready};
+pub use slow_link::SlowLink;
 pub use small_disk::SmallDisk;
 pub use trace::Tracer;
 pub use up::{PORTS, Up, free_base};

@@ -9,9 +9,6 @@ document.addEventListener("htmx:beforeRequest", (event) => {
   if (document.hidden) event.preventDefault();
 });
 
-// On narrow screens the links are in one line that scrolls: show the link of the current page.
-document.querySelector("nav [aria-current]")?.scrollIntoView({ block: "nearest", inline: "center" });
-
 // Says that the connection is lost after two failed updates. A single one also fails when the user leaves the page.
 const lost = document.getElementById("lost");
 let missing = 0;
@@ -19,6 +16,54 @@ document.addEventListener("htmx:afterRequest", (event) => {
   missing = event.detail.successful ? 0 : missing + 1;
   lost.hidden = missing < 2;
 });
+
+// The colors and axes of a chart in an element.
+function theme(element) {
+  const probe = (name) => { element.style.color = `var(${name})`; const color = getComputedStyle(element).color; element.style.color = ""; return color; };
+  const axis = { stroke: probe("--quiet"), grid: { stroke: probe("--line"), width: 1 }, ticks: { show: false } };
+  return { axis, lines: ["--accent", "--good", "--bad", "--warn"].map(probe) };
+}
+const utc = (at) => uPlot.tzDate(new Date(at * 1000), "Etc/UTC");
+const fromZero = { range: (_, low, high) => [0, Math.max(high, 1) * 1.05] };
+
+// If a page has an element #rates, draws throughput and latency there: the last five minutes, since the page was opened.
+const rates = document.getElementById("rates");
+if (rates) {
+  const data = [[], [], []];
+  let before, plot;
+  const sample = () => {
+    const { appended, commit } = document.getElementById("live").dataset;
+    const now = { at: Date.now() / 1000, appended: Number(appended) };
+    if (before) {
+      // The sum falls when a topic is deleted, or its nodes do not answer. The next sample may then be too high.
+      const isSound = now.appended >= before.appended && before.isSound !== false;
+      now.isSound = now.appended >= before.appended;
+      const rate = isSound ? Math.round((now.appended - before.appended) / (now.at - before.at)) : null;
+      [now.at, rate, commit ? Number((commit * 1000).toFixed(1)) : null].forEach((value, line) => data[line].push(value));
+      if (data[0].length > 150) data.forEach((line) => line.shift());
+    }
+    before = now;
+    plot?.setData(data);
+  };
+  const draw = () => {
+    plot?.destroy();
+    rates.hidden = false;
+    const { axis, lines } = theme(rates);
+    plot = new uPlot({
+      width: rates.clientWidth,
+      height: 150,
+      tzDate: utc,
+      series: [{ label: "Time", value: "{HH}:{mm}:{ss}" }, { label: "Records per second", stroke: lines[0], width: 2 }, { label: "Commit p99, ms", scale: "ms", stroke: lines[3], width: 2 }],
+      axes: [{ ...axis, values: "{HH}:{mm}:{ss}", space: 90, size: 30 }, { ...axis, stroke: lines[0] }, { ...axis, stroke: lines[3], scale: "ms", side: 1, grid: { show: false } }],
+      scales: { x: { range: () => [Math.min(data[0][0] ?? Infinity, Date.now() / 1000 - 60), Date.now() / 1000] }, y: fromZero, ms: fromZero },
+    }, data, rates);
+  };
+  sample();
+  draw();
+  document.addEventListener("htmx:afterSettle", (event) => event.target.id === "live" && sample());
+  addEventListener("resize", draw);
+  matchMedia("(prefers-color-scheme: dark)").addEventListener("change", draw);
+}
 
 // If a page has an element #chart, draws its table #days there as a line chart.
 const chart = document.getElementById("chart");
@@ -39,16 +84,14 @@ function draw() {
   plot?.destroy();
   plot = undefined;
   if (chart.hidden) return;
-  const probe = (name) => { chart.style.color = `var(${name})`; const color = getComputedStyle(chart).color; chart.style.color = ""; return color; };
-  const lines = ["--accent", "--good", "--bad", "--warn"].map(probe);
-  const axis = { stroke: probe("--quiet"), grid: { stroke: probe("--line"), width: 1 }, ticks: { show: false } };
+  const { axis, lines } = theme(chart);
   plot = new uPlot({
     width: chart.clientWidth,
     height: 220,
-    tzDate: (at) => uPlot.tzDate(new Date(at * 1000), "Etc/UTC"),
+    tzDate: utc,
     series: [{ label: "Day", value: "{YYYY}-{MM}-{DD}" }, ...names.map((label, line) => ({ label, stroke: lines[line % lines.length], width: 2 }))],
-    axes: [{ ...axis, values: "{MM}-{DD}" }, { ...axis, size: 60 }],
-    scales: { y: { range: (_, low, high) => [0, Math.max(high, 1) * 1.05] } },
+    axes: [{ ...axis, values: "{MM}-{DD}", incrs: [1, 2, 7].map((days) => days * 86400) }, { ...axis, size: 60 }],
+    scales: { y: fromZero },
   }, data, chart);
 }
 

@@ -5,9 +5,6 @@ use corduroy_node::service::At;
 use corduroy_shop_proto::order as pb;
 use pb::{Hold, HoldStatus, Kind, Participant, Status, event::Event, state::State};
 
-/// Maximum number of event offsets that an order remembers. Most orders have fewer events.
-const HISTORY: usize = 64;
-
 /// Applies an event to an aggregate.
 pub(crate) fn evolve(state: &mut Option<pb::State>, key: &str, event: &pb::Event, at: At) {
     let Some(event) = &event.event else { return };
@@ -110,10 +107,6 @@ pub(crate) fn apply(order: &mut pb::Order, event: &Event, at: At) {
         | Event::PaymentReleased(_)
         | Event::Seeded(_) => {}
     }
-    if order.history.len() >= HISTORY {
-        order.history.remove(0);
-    }
-    order.history.push(at.offset);
 }
 
 fn new(placed: &pb::OrderPlaced, at: At) -> pb::Order {

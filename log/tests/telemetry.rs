@@ -1,0 +1,98 @@
+//! What the logs of a simulated cluster tell about themselves.
+use corduroy_log::{
+    NewRecord, NewTopic, ProducerId,
+    telemetry::ElectionReason,
+    testing::{Sim, SimCluster},
+};
+use std::time::Duration;
+
+const SECOND: Duration = Duration::from_secs(1);
+
+async fn start(sim: &Sim) -> SimCluster {
+    let cluster = SimCluster::new(sim, 3);
+    cluster.start().await;
+    cluster.create_topic(NewTopic::new("order", 1)).await.unwrap();
+    sim.sleep(SECOND).await;
+    cluster
+}
+
+#[test]
+fn new_leader_knows_why_the_previous_one_has_ended() {
+    for reason in [ElectionReason::Timeout, ElectionReason::ProcessDied, ElectionReason::Shutdown] {
+        let sim = &Sim::seed(1);
+        sim.run(async {
+            let cluster = start(sim).await;
+            let old = cluster.await_leader("order", 0).await;
+            match reason {
+                ElectionReason::Timeout => cluster.pause(old),
+                ElectionReason::ProcessDied => cluster.kill(old),
+                _ => cluster.on(old, async |log| log.leave().await).await.unwrap(),
+            }
+            sim.sleep(2 * SECOND).await;
+            let new = cluster.await_leader("order", 0).await;
+            let mut changes = cluster.on(new, async |log| log.take_leader_changes()).await.unwrap();
+            changes.retain(|change| change.partition == "order/0");
+            let [change] = &changes[..] else { panic!("{changes:?}") };
+            assert_eq!((change.previous, change.leader, change.reason), (Some(old), new, reason));
+            let is_long = change.leaderless.unwrap() > SECOND / 4;
+            assert_eq!(is_long, reason == ElectionReason::Timeout, "{change:?}");
+        });
+    }
+}
+
+#[test]
+fn heartbeats_that_waited_for_a_paused_replica_do_not_shorten_the_time_without_a_leader() {
+    let sim = &Sim::seed(1);
+    sim.run(async {
+        let cluster = start(sim).await;
+        let old = cluster.await_leader("order", 0).await;
+        let paused = old % 3 + 1;
+        cluster.pause(paused);
+        sim.sleep(SECOND / 2).await;
+        cluster.kill(old);
+        sim.sleep(20 * SECOND).await;
+        cluster.resume(paused);
+        sim.sleep(2 * SECOND).await;
+        let changes = cluster.on(paused, async |log| log.take_leader_changes()).await.unwrap();
+        let change = changes.iter().find(|change| change.partition == "order/0").unwrap();
+        assert!(change.leaderless > Some(20 * SECOND), "{change:?}");
+    });
+}
+
+#[test]
+fn slow_followers_show_in_their_syncs_and_in_the_majority_of_the_leader() {
+    let sim = &Sim::seed(1);
+    sim.run(async {
+        let cluster = start(sim).await;
+        let leader = cluster.await_leader("order", 0).await;
+        let delay = Duration::from_millis(120);
+        cluster
+            .nodes()
+            .into_iter()
+            .filter(|node| *node != leader)
+            .for_each(|node| sim.set_sync_delay(node, delay..=delay));
+        for _ in 0..10 {
+            cluster.append("order", 0, vec![NewRecord::new("placed")]).await.unwrap();
+        }
+        for node in cluster.nodes() {
+            let latencies = cluster.on(node, async |log| log.latencies()).await.unwrap();
+            let slow: Vec<_> =
+                latencies.iter().filter(|latency| latency.current >= delay).map(|latency| &*latency.label).collect();
+            assert_eq!(slow, [if node == leader { "majority" } else { "sync" }], "{latencies:?}");
+        }
+    });
+}
+
+#[test]
+fn append_with_an_id_takes_effect_once_on_any_node() {
+    let sim = &Sim::seed(1);
+    sim.run(async {
+        let cluster = start(sim).await;
+        for (node, id, offset) in [(1, 7, 0), (2, 7, 0), (2, 8, 1), (3, 7, 0)] {
+            let records = vec![NewRecord::new("placed")];
+            let appended =
+                cluster.on(node, async move |log| log.append_once("order", 0, ProducerId([id; 16]), records).await);
+            assert_eq!(appended.await.unwrap().unwrap().first_offset, offset);
+        }
+    });
+}

@@ -1,0 +1,236 @@
+//! `/_corduroy/topics`: what an operator does with topics by hand. Programs use gRPC.
+use super::cluster::{AdminConnection, TIMEOUT, unreachable};
+use crate::{
+    access::{Right, RouteAccess},
+    http::{
+        Answer, HttpCall, Problem, Route, escaped,
+        routes::{get, post},
+        time,
+    },
+    routing,
+};
+use axum::http::StatusCode;
+use corduroy_client::{Client, Error, PartitionView, ReadOptions, TopicInfo};
+use corduroy_log::{LogError, NewRecord, NewTopic, ProducerId, Retention, Timestamp, partition_for_key};
+use corduroy_tls::Addresses;
+use futures::future::try_join_all;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use std::{sync::Arc, time::Duration};
+use xxhash_rust::xxh3::xxh3_128;
+
+pub(super) fn routes(connection: AdminConnection) -> Vec<Route> {
+    const OPERATE: RouteAccess = RouteAccess::Needs(&[Right::Operate]);
+    let list = move |request| list(request, connection.clone());
+    let routes = [
+        get("/_corduroy/topics", "List topics", RouteAccess::Needs(&[Right::Metrics]), list)
+            .grpc("Admin/ListTopics")
+            .json::<Vec<Topic>>(StatusCode::OK, "all topics, by name"),
+        post("/_corduroy/topics", "Create a topic", RouteAccess::Needs(&[Right::Admin]), create)
+            .grpc("Admin/CreateTopic")
+            .body::<TopicRequest>(r#"{"name":"clicks","partitions":4,"retainSeconds":604800}"#)
+            .response(StatusCode::NO_CONTENT, "created")
+            .refuses(&["rule-violated"]),
+        post(
+            "/_corduroy/topics/{topic}/records",
+            "Append a record; needs `operate` and the right to write the topic",
+            OPERATE,
+            append,
+        )
+        .grpc("Log/Append")
+        .headers(&[(
+            "Idempotency-Key",
+            "a request with the same key and the same body takes effect once, within a day",
+        )])
+        .body::<RecordRequest>(r#"{"key":"user-7","value":"signed in"}"#)
+        .json::<Appended>(StatusCode::CREATED, "on disk at a majority")
+        .refuses(&["unknown-topic", "rule-violated"]),
+        post(
+            "/_corduroy/topics/{topic}/cursors/reset",
+            "Reset a cursor to a time; needs `operate` and the right to change it",
+            OPERATE,
+            reset,
+        )
+        .grpc("Log/CommitCursor")
+        .headers(&[("Idempotency-Key", "has no effect: each request sets the cursor to the same offsets again")])
+        .body::<ResetRequest>(r#"{"name":"mailer","to":"2024-07-02T12:00:00Z"}"#)
+        .json::<Vec<Reset>>(StatusCode::OK, "the partitions that have this cursor")
+        .refuses(&["unknown-topic", "rule-violated"]),
+    ];
+    routes.map(Route::strict).into()
+}
+
+#[derive(Serialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+struct Topic {
+    name: String,
+    partitions: u32,
+    replication: u32,
+    /// It holds the events of the service with its name.
+    service: bool,
+    key_index: bool,
+    /// Null: no limit by age.
+    retain_seconds: Option<u64>,
+    /// Null: no limit by size.
+    retain_bytes: Option<u64>,
+    /// Records that can be read.
+    records: u64,
+    /// Size of one replica of all partitions.
+    bytes: u64,
+}
+
+async fn list(request: Arc<HttpCall>, connection: AdminConnection) -> Result<Answer, Problem> {
+    let cluster = connection.admin(&request)?.cluster().await.map_err(unreachable)?;
+    let topic = |topic: &TopicInfo| {
+        let sum = |of: fn(&PartitionView) -> u64| {
+            let own = cluster.partitions.iter().filter(|partition| partition.topic == topic.name);
+            own.map(of).fold(0, u64::saturating_add)
+        };
+        Topic {
+            name: topic.name.clone(),
+            partitions: topic.partitions,
+            replication: topic.replication,
+            service: request.call.log().is_ok_and(|log| log.is_service_topic(&topic.name)),
+            key_index: topic.key_index,
+            retain_seconds: topic.retention.age.map(|age| age.as_secs()),
+            retain_bytes: topic.retention.bytes,
+            records: sum(|partition| partition.end_offset.saturating_sub(partition.start_offset)),
+            bytes: sum(|partition| partition.bytes),
+        }
+    };
+    let mut topics: Vec<Topic> = cluster.topics.iter().map(topic).collect();
+    topics.sort_by(|one, other| one.name.cmp(&other.name));
+    Ok(Answer::json(&topics))
+}
+
+#[derive(Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
+struct TopicRequest {
+    name: String,
+    partitions: u32,
+    /// Default: 3, or all nodes if there are fewer.
+    replication: Option<u32>,
+    #[serde(default)]
+    key_index: bool,
+    /// Default: no limit by age.
+    retain_seconds: Option<u64>,
+    /// Default: no limit by size.
+    retain_bytes: Option<u64>,
+}
+
+async fn create(request: Arc<HttpCall>) -> Result<Answer, Problem> {
+    let TopicRequest { name, partitions, replication, key_index, retain_seconds, retain_bytes } = request.json()?;
+    request.call.audit_object(&name);
+    let log = request.call.log()?;
+    let failed = |error| problem(error, &name);
+    if name.starts_with('_') {
+        return Err(Problem::rule("name", "a name that begins with '_' is reserved for a topic of the nodes"));
+    }
+    routing::check_writable(&request.call.services().registry, &name).map_err(failed)?;
+    let retention = Retention { age: retain_seconds.map(Duration::from_secs), bytes: retain_bytes };
+    let new = NewTopic { replication, key_index, retention, ..NewTopic::new(&name, partitions) };
+    log.create_topic(new).await.map_err(failed)?;
+    Ok(Answer::no_content())
+}
+
+#[derive(Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+struct RecordRequest {
+    key: Option<String>,
+    value: String,
+    /// Default: that of the key, or else 0.
+    partition: Option<u32>,
+}
+
+#[derive(Serialize, JsonSchema)]
+struct Appended {
+    partition: u32,
+    offset: u64,
+}
+
+async fn append(request: Arc<HttpCall>) -> Result<Answer, Problem> {
+    let (call, topic) = (&request.call, request.param("topic"));
+    call.principal().require(Right::Write(topic))?;
+    let RecordRequest { key, value, partition } = request.json()?;
+    let (log, failed) = (call.log()?, |error| problem(error, topic));
+    routing::check_writable(&call.services().registry, topic).map_err(failed)?;
+    let partitions = routing::partitions(log, topic).map_err(failed)?;
+    let partition = partition.or(key.as_ref().map(|key| partition_for_key(key.as_bytes(), partitions))).unwrap_or(0);
+    let record = NewRecord { key: key.map(Into::into), ..NewRecord::new(value) };
+    let id = ProducerId(xxh3_128(&[&call.command_id(topic).0[..], request.body()].concat()).to_be_bytes());
+    let offset = log.append_once(topic, partition, id, vec![record]).await.map_err(failed)?.first_offset;
+    let location = format!("/_corduroy/streams/{}/{partition}?from={offset}&limit=1", escaped(topic));
+    Ok(Answer::json(&Appended { partition, offset }).created(&location))
+}
+
+fn problem(error: LogError, topic: &str) -> Problem {
+    let name = match error {
+        LogError::UnknownTopic(_) => return Problem::unknown("topic", topic),
+        LogError::UnknownOutcome(_) => "outcome-unknown",
+        LogError::Busy { .. } => "overloaded",
+        LogError::Full { .. } => "disk-full",
+        LogError::NotLeader { .. } | LogError::Unavailable(_) | LogError::Stopped(_) => "no-quorum",
+        _ => return Problem::rule("body", error.to_string()),
+    };
+    Problem::new(name, error.to_string()).with("partition", topic)
+}
+
+#[derive(Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+struct ResetRequest {
+    /// Name of the cursor. Stop its consumer first: its next commit would undo the change.
+    name: String,
+    /// The consumer continues with the first record at or after this time.
+    to: String,
+}
+
+#[derive(Serialize, JsonSchema)]
+struct Reset {
+    partition: u32,
+    before: u64,
+    offset: u64,
+}
+
+async fn reset(request: Arc<HttpCall>) -> Result<Answer, Problem> {
+    let (call, topic) = (&request.call, request.param("topic"));
+    let ResetRequest { name, to } = request.json()?;
+    call.audit_object(&format!("{name} to {to}"));
+    call.principal().require(Right::Read(topic))?;
+    call.principal().require(Right::Cursor(name.split('/').next().unwrap_or_default()))?;
+    let to = Timestamp(time::parse("to", &to)?);
+    let log = call.log()?;
+    let partitions = routing::check_cursors(topic).and_then(|()| routing::partitions(log, topic));
+    let partitions = partitions.map_err(|error| problem(error, topic))?;
+
+    // Only the leaders can change cursors, and they may be other nodes.
+    let grpc: Vec<String> = log.nodes().into_iter().map(|node| node.grpc).filter(|grpc| !grpc.is_empty()).collect();
+    let client = match &request.cluster_key {
+        Some(key) => Client::builder().credentials(key.credentials(Addresses { grpc, ..Addresses::default() })),
+        None => Client::builder().endpoints(grpc),
+    };
+    let failed = |error| match error {
+        Error::Invalid(why) => Problem::rule("name", why),
+        error => Problem::new("no-quorum", error.to_string()).with("partition", topic),
+    };
+    let client = &client.timeout(TIMEOUT).connect().await.map_err(failed)?;
+    let (name, options) = (&name, &ReadOptions::default());
+    // Nothing is changed unless all partitions answer.
+    let plan = |partition| async move {
+        let Some(cursor) = client.cursor(topic, partition, name, options).await? else { return Ok(None) };
+        let offset = client.offset_for_time(topic, partition, to, options).await?.offset;
+        Ok(Some((Reset { partition, before: cursor.offset, offset }, cursor.fence)))
+    };
+    let plans = try_join_all((0..partitions).map(plan)).await.map_err(failed)?;
+    let commit = |(reset, fence): (Reset, u64)| async move {
+        client.commit_cursor(topic, reset.partition, name, reset.offset, fence).await.map(|_| reset)
+    };
+    let in_part = |error: Error| {
+        let detail = format!("the cursor may be reset in some partitions only, so repeat this: {error}");
+        Problem::new("outcome-unknown", detail).with("partition", topic)
+    };
+    let resets = try_join_all(plans.into_iter().flatten().map(commit)).await.map_err(in_part)?;
+    if resets.is_empty() {
+        return Err(Problem::rule("name", format!("{topic} has no cursor {name:?}")));
+    }
+    Ok(Answer::json(&resets))
+}

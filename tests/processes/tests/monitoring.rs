@@ -1,0 +1,191 @@
+//! What an operator sees of a program that is not the shop, with a cluster key and default settings.
+mod prometheus;
+
+use self::prometheus::Prometheus;
+use crate::harness::{Cluster, HttpClient, Ports, SlowLink, TOPIC, Tracer, clean_command, report_skipped};
+use corduroy_client::NewRecord;
+use corduroy_log::telemetry::Metric;
+use serde_json::{Value, json};
+use std::{fs, time::Duration};
+
+const PROGRAM: &str = env!("CARGO_BIN_EXE_timed-counter");
+
+/// Runs a command of the program, and returns its output, whatever its exit code is.
+fn command(cluster: &Cluster, arguments: &str) -> String {
+    let addresses = |port: fn(&Ports) -> u16| {
+        cluster.nodes.iter().map(|node| format!("127.0.0.1:{}", port(&node.ports))).collect::<Vec<_>>().join(",")
+    };
+    let mut command = clean_command(PROGRAM);
+    command.args(arguments.split(' ')).current_dir(cluster.dir());
+    command.env("CORDUROY_CLUSTER_KEY", cluster.nodes[0].cluster_key.as_ref().unwrap());
+    command.env("CORDUROY_ADMIN", addresses(|ports| ports.admin)).env("CORDUROY_GRPC", addresses(|ports| ports.grpc));
+    command.env("CORDUROY_HTTP", addresses(|ports| ports.http));
+    let output = tokio::task::block_in_place(|| command.output()).unwrap();
+    String::from_utf8([output.stdout, output.stderr].concat()).unwrap()
+}
+
+/// Waits until a line of the output of each command has all of the texts.
+async fn says(cluster: &Cluster, commands: &[&str], texts: &[&str]) {
+    for arguments in commands {
+        let find = async || {
+            let output = command(cluster, arguments);
+            let found = output.lines().any(|line| texts.iter().all(|text| line.contains(text)));
+            if found { Ok(output) } else { Err(output) }
+        };
+        println!("$ {arguments}\n{}", cluster.wait_until(&format!("{texts:?} from `{arguments}`"), find).await);
+    }
+}
+
+/// With `CORDUROY_PROMETHEUS`, as `.ci/nightly alerts` sets it, it also waits for the alert of each fault. That takes a quarter of an hour.
+#[tokio::test(flavor = "multi_thread")]
+async fn each_of_six_faults_has_a_command_that_names_it_and_an_alert() {
+    let mut cluster = Cluster::of_program(PROGRAM, &[None; 3], "");
+    let root = cluster.secure().root_token();
+    let hidden = Ports::free().peer;
+    let link = SlowLink::start(cluster.node(3).ports.peer, hidden).await;
+    let start = |cluster: &mut Cluster| {
+        cluster.node(3).start_with(&[&format!("--listen-peer=127.0.0.1:{hidden}")]);
+        cluster.start_all();
+    };
+    start(&mut cluster);
+    cluster.create_topic(3).await;
+    let token = cluster.admin().create_access("prometheus", &["metrics".into()], None).await.unwrap().token;
+    let prometheus = Prometheus::start(&cluster, token.as_str());
+    let fires = async |alert: &str, labels: &str| {
+        if let Some(prometheus) = &prometheus {
+            prometheus.fires(alert, labels).await;
+        }
+    };
+    let (client, http) = (cluster.client().await, HttpClient::of(&cluster));
+    let authorization = format!("Bearer {}", root.as_str());
+    let load = tokio::spawn({
+        let (client, http, authorization) = (client.clone(), http.reconnect(), authorization.clone());
+        async move {
+            for round in 0.. {
+                let headers = [("authorization", authorization.as_str())];
+                _ = http.ask(0, "POST", "/counters/private-key", &headers, Some(&json!({ "amount": 1 }))).await;
+                _ = client.append(TOPIC, Some(round % 3), vec![NewRecord::new("private-value")]).await;
+                tokio::time::sleep(Duration::from_millis(100)).await;
+            }
+        }
+    });
+
+    says(&cluster, &["backups", "status"], &["there is no complete backup"]).await;
+    fires("CorduroyNoRecentBackup", "").await;
+    command(&cluster, "backup copies");
+    says(&cluster, &["backups"], &[" complete ", "copies"]).await;
+    assert!(!command(&cluster, "status").contains("backup"));
+    if let Some(prometheus) = &prometheus {
+        prometheus.is_silent().await;
+        says(&cluster, &["status"], &["healthy: "]).await;
+    }
+
+    // The alerts of these two need the longest, so they come last.
+    client.commit_cursor(TOPIC, 0, "mailer", 0, 0).await.unwrap();
+    cluster.admin().create_topic("clicks", 1, None).await.unwrap();
+    let disk = cluster.admin().cluster().await.unwrap().nodes[0].disk.clone().unwrap();
+    // With Prometheus, each second takes the share of a disk that lasts two days.
+    let (rounds, bytes) = if prometheus.is_some() { (usize::MAX, disk.free_bytes / 172_800) } else { (2, 1 << 20) };
+    let growth = tokio::spawn(async move {
+        for _ in 0..rounds {
+            for _ in 0..bytes.div_ceil(64 << 10) {
+                _ = client.append("clicks", None, vec![NewRecord::new(vec![b'c'; 64 << 10])]).await;
+            }
+            tokio::time::sleep(Duration::from_secs(1)).await;
+        }
+    });
+
+    let leader = cluster.leaders(3).await[0];
+    cluster.node(leader).pause();
+    cluster.leaders_without(3, leader).await;
+    cluster.node(leader).resume();
+    let lost = format!("node {leader} lost ");
+    says(&cluster, &["elections", "status"], &[&lost, "it lost contact"]).await;
+    fires("CorduroyLeaderFailed", "reason='timeout'").await;
+
+    link.set_delay(Duration::from_millis(40));
+    says(&cluster, &["latency", "status"], &["to node 3 is slow"]).await;
+    fires("CorduroySlowLink", "peer='3'").await;
+    link.set_delay(Duration::ZERO);
+
+    match Tracer::attach(cluster.node(2).pid(), "fdatasync:delay_exit=300000", cluster.dir()) {
+        Ok(tracer) => {
+            says(&cluster, &["latency", "status"], &["the disk of node 2 is slow"]).await;
+            fires("CorduroySlowDisk", &format!("instance='127.0.0.1:{}'", cluster.node(2).ports.http)).await;
+            assert!(tracer.fired());
+        }
+        Err(why) => report_skipped("CORDUROY_BAD_DISKS_REQUIRED", &why),
+    }
+
+    says(&cluster, &["consumers"], &["mailer", "cursor", TOPIC]).await;
+    let answer = |arguments: &str| serde_json::from_str::<Value>(&command(&cluster, arguments)).unwrap();
+    let mailer = &answer("consumers mailer --format json")["consumers"][0];
+    assert!(mailer["lag"].as_u64() > Some(0) && mailer["lagSeconds"].as_f64() > Some(0.0), "{mailer}");
+    fires("CorduroyConsumerBehind", "consumer='mailer'").await;
+
+    let disk = &answer("disks --format json")["disks"][0];
+    assert!(disk["topics"][0]["topic"] == "clicks" && disk["secondsLeft"].is_u64(), "{disk}");
+    fires("CorduroyDiskFillsUp", "").await;
+    if let Some(prometheus) = &prometheus {
+        says(&cluster, &["disks", "status"], &["will be full in", "topic clicks grows"]).await;
+        says(&cluster, &["status"], &["cursor \"mailer\" is", "behind"]).await;
+        prometheus.fills_the_dashboard().await;
+    }
+    load.abort();
+    growth.abort();
+
+    check_bundle(&cluster, &[root.as_str(), token.as_str(), "private-key", "private-value"]);
+    cluster.nodes.iter_mut().for_each(|node| node.kill());
+    start(&mut cluster);
+    says(&cluster, &["elections"], &[&lost, "it lost contact"]).await;
+    says(&cluster, &["backups"], &[" complete ", "copies"]).await;
+}
+
+/// The bundle has the metrics of the program, of the runtime, of the log and of the process, and no secrets.
+fn check_bundle(cluster: &Cluster, secrets: &[&str]) {
+    command(cluster, "debug bundle --output bundle.json");
+    let bundle = fs::read_to_string(cluster.dir().join("bundle.json")).unwrap();
+    for text in
+        ["additions_total ", "route=\\\"/counters/{name}", "corduroy_topic_bytes{", "process_open_fds{", "mailer"]
+    {
+        assert!(bundle.contains(text), "{text} is missing");
+    }
+    assert_eq!(secrets.iter().find(|secret| bundle.contains(**secret)), None);
+}
+
+/// `CORDUROY_UPDATE_GOLDEN=1` writes the page.
+#[test]
+fn page_of_metrics_is_up_to_date() {
+    let mut page = "# Metrics\n\nThis page is generated from the code. [Monitoring](../operate/monitoring.md) says how to use them. On Linux, \
+        `/metrics` also has the usual\n`process_*` metrics.\n"
+        .to_owned();
+    let groups = [
+        ("Of the log", corduroy_log::telemetry::catalog::ALL),
+        ("Of the runtime", corduroy_node::telemetry::catalog::ALL),
+        ("Of webhooks", corduroy_webhooks::metrics::ALL),
+    ];
+    for (title, metrics) in groups {
+        page += &format!("\n## {title}\n\n| metric | type | labels | |\n|---|---|---|---|\n");
+        for Metric { name, kind, labels, help } in metrics {
+            page +=
+                &format!("| `{name}` | {} | {} | {help} |\n", format!("{kind:?}").to_lowercase(), labels.join(", "));
+        }
+    }
+    let root = concat!(env!("CARGO_MANIFEST_DIR"), "/../..");
+    let path = format!("{root}/docs/reference/metrics.md");
+    if std::env::var_os("CORDUROY_UPDATE_GOLDEN").is_some() {
+        fs::write(&path, &page).unwrap();
+    }
+    assert!(fs::read_to_string(&path).unwrap() == page, "run this test with CORDUROY_UPDATE_GOLDEN=1");
+
+    for file in ["alerts.yaml", "dashboard.json"] {
+        let text = fs::read_to_string(format!("{root}/deploy/monitoring/{file}")).unwrap();
+        for name in text.split(|c: char| !c.is_alphanumeric() && c != '_').filter(|word| word.starts_with("corduroy_"))
+        {
+            assert!(
+                page.contains(&format!("`{}`", name.trim_end_matches("_bucket"))),
+                "{file} uses {name}, which does not exist"
+            );
+        }
+    }
+}
