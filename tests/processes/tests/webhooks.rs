@@ -172,7 +172,7 @@ async fn undelivered_event_becomes_dead_letter_and_is_redriven(callers: &HttpCli
     let is_reading = |timer: &Value| timer["command"] == "read" && timer["inProgress"] == true;
     callers.wait_for(0, "/_corduroy/timers", |timers| timers.as_array().unwrap().iter().any(is_reading)).await;
     let (_, page) = crate::harness::http_get(port, "/_corduroy/console/timers").unwrap();
-    assert!(page.contains("<td>now</td><td>webhook") && page.contains("<code>read</code>"), "{page}");
+    assert!(page.contains(r#"<td>now</td><td class="wide">webhook"#) && page.contains("<code>read</code>"), "{page}");
     let second = callers.post(1, &redrive).await;
     assert_eq!((second.status, second.problem()), (409, "dead-letter-settled"));
     let got = receiver.wait_for("/late", 8).await;
