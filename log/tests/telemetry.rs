@@ -41,7 +41,7 @@ fn new_leader_knows_why_the_previous_one_has_ended() {
 }
 
 #[test]
-fn heartbeats_that_waited_for_a_paused_replica_do_not_shorten_the_time_without_a_leader() {
+fn paused_replica_reports_the_whole_time_without_a_leader() {
     let sim = &Sim::seed(1);
     sim.run(async {
         let cluster = start(sim).await;

@@ -10,7 +10,7 @@ use std::{fs, time::Duration};
 
 const PROGRAM: &str = env!("CARGO_BIN_EXE_timed-counter");
 
-/// Runs a command of the program, and returns its output, whatever its exit code is.
+/// Runs a command of the program, and returns its output. The exit code is ignored.
 fn command(cluster: &Cluster, arguments: &str) -> String {
     let addresses = |port: fn(&Ports) -> u16| {
         cluster.nodes.iter().map(|node| format!("127.0.0.1:{}", port(&node.ports))).collect::<Vec<_>>().join(",")
