@@ -187,6 +187,14 @@ async fn undelivered_event_becomes_dead_letter_and_is_redriven(callers: &HttpCli
     assert_eq!(shown["pending"], json!([]));
     tokio::time::sleep(Duration::from_millis(400)).await;
     assert_eq!(receiver.calls("/late").len(), 15, "there are no more calls");
+
+    // The story of the first order has its eight calls, and none of the second order.
+    for key in [order.clone(), format!("order%2F{order}")] {
+        let story = callers.get(1, &format!("/_corduroy/why/{key}")).await.body;
+        let calls = story["steps"].as_array().unwrap().iter().filter(|step| step["key"] == *id);
+        let results = Vec::from_iter(calls.map(|step| step["events"][1]["event"].as_str().unwrap()));
+        assert_eq!(results, [&["CallFailed"; 5][..], &["CallGivenUp"; 2], &["CallDelivered"]].concat(), "{story}");
+    }
 }
 
 /// Whether a dead letter is about this event and this webhook. Another webhook may have one for the same event.

@@ -22,6 +22,8 @@ pub struct CommandOptions {
     pub id: Ticket,
     /// The client supplied the idempotency key, so it is kept for longer (24 h instead of 10 min by default).
     pub is_client_key: bool,
+    /// [`hash_of_key`](super::hash_of_key) of the request that sends the command, so that `why` finds it by that key. 0: none.
+    pub request: u64,
     /// Hash of the content, to detect another command with the same key. 0: the hash of the encoded command is used.
     pub fingerprint: u64,
     /// Name of the principal that asks for the command. The leader checks its rules, and quotas of idempotency keys apply
@@ -37,6 +39,7 @@ impl CommandOptions {
         CommandOptions {
             id,
             is_client_key: false,
+            request: 0,
             fingerprint: 0,
             principal: String::new(),
             timeout: ServiceConfig::default().timeout,
@@ -236,6 +239,7 @@ impl<W: World> Services<W> {
             expires: 0,
             principal: options.principal.clone(),
             by_client: options.is_client_key,
+            request: options.request,
             key: key.to_owned(),
             trace: TraceContext::current().map(TraceContext::to_stored).unwrap_or_default(),
         };

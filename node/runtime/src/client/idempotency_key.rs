@@ -3,7 +3,7 @@ use super::Services;
 use crate::service::Ticket;
 use corduroy_log::world::{Clock, Rng, World};
 use uuid::Uuid;
-use xxhash_rust::xxh3::xxh3_128;
+use xxhash_rust::xxh3::{xxh3_64, xxh3_128};
 
 impl<W: World> Services<W> {
     /// Creates a unique idempotency key, for a command whose caller supplied none. It is a UUIDv7, so ids that are
@@ -50,8 +50,12 @@ pub fn id_of_key(principal: &str, service: &str, key: &str) -> Ticket {
     Ticket(Uuid::new_v8(id).into_bytes())
 }
 
-/// Derives the id for one of several commands of a request. `part` tells them apart. `why` finds the parts `1` to `15` by the
-/// idempotency key.
+/// The hash of an idempotency key, which all commands of its request share. Never 0.
+pub fn hash_of_key(key: &str) -> u64 {
+    xxh3_64(key.as_bytes()).max(1)
+}
+
+/// Derives the id for one of several commands of a request. `part` tells them apart.
 pub fn derived_id(id: Ticket, part: &str) -> Ticket {
     let content = [&id.0, part.as_bytes()].concat();
     Ticket(Uuid::new_v8(xxh3_128(&content).to_be_bytes()).into_bytes())

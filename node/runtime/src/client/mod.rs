@@ -11,7 +11,7 @@ mod replay;
 
 pub use self::{
     commands::{CommandAnswer, CommandError, CommandOptions},
-    idempotency_key::{derived_id, id_of_key},
+    idempotency_key::{derived_id, hash_of_key, id_of_key},
     queries::QueryResult,
     replay::{AggregateHistory, HistoryEvent, ReplayEnd},
 };

@@ -244,6 +244,7 @@ impl Call {
         self.progress().effects += 1;
         CommandOptions {
             is_client_key: self.key().is_from_client(),
+            request: crate::client::hash_of_key(self.key().text()),
             fingerprint: self.fingerprint.unwrap_or_default(),
             principal: self.principal.name().to_owned(),
             timeout: self.services.default_timeout(),

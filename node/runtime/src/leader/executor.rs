@@ -489,6 +489,7 @@ impl<S: Service> Executor<S> {
             events: outcome.events.len() as u32,
             timers: outcome.timers,
             cancelled: outcome.cancelled,
+            follows_from: outcome.follows_from,
             dead_letters: dead_letters.collect(),
             ..pb::Step::default()
         };

@@ -75,6 +75,7 @@ pub(crate) struct Outcome<S: Service> {
     pub positions: Vec<pb::Position>,
     pub timers: Vec<pb::Timer>,
     pub cancelled: Vec<u64>,
+    pub follows_from: Option<pb::SourceCause>,
     /// The highest format that it has used.
     pub event_format: u32,
     pub deferred: bool,
@@ -92,6 +93,7 @@ impl<S: Service> Default for Outcome<S> {
             positions: Vec::new(),
             timers: Vec::new(),
             cancelled: Vec::new(),
+            follows_from: None,
             event_format: 0,
             deferred: false,
             ignored: false,
@@ -228,6 +230,12 @@ impl<'a, S: Service> Decide<'a, S> {
     /// also in other services.
     pub fn add_position(&mut self, position: pb::Position) {
         self.outcome.positions.push(position);
+    }
+
+    /// Names the event that this decision is about, so that `why` shows it as a last step of that event's story. Only for work that
+    /// the service takes from a queue of its own: the causes of all inputs are known anyway.
+    pub fn follows_from(&mut self, event: pb::SourceCause) {
+        self.outcome.follows_from = Some(event);
     }
 
     /// The timer with this name, of the aggregate of the command. Timers are stored in the log, so they survive restarts

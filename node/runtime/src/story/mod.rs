@@ -7,19 +7,20 @@
 //!
 //! - `steps` reads the steps of one partition from any of its replicas, and finds a batch by binary search.
 //!
-//! Only the search reads all of the log. Nothing is indexed, sampled or stored for a story, so every past request has one.
+//! Only the search reads all of the log. Steps that name an event (`Decide::follows_from`) need a second one, from the time of the story on.
+//! Nothing is indexed, sampled or stored for a story, so every past request has one.
 mod steps;
 
 pub(crate) use self::steps::Step;
 
 use self::steps::Steps;
 use crate::{
-    client::{Services, derived_id, id_of_key},
+    client::{Services, hash_of_key, id_of_key},
     service::Ticket,
     telemetry::trace::TraceContext,
 };
 use corduroy_log::{Consistency, LogError, world::World};
-use corduroy_proto::runtime::{self as pb, step::Cause};
+use corduroy_proto::runtime as pb;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use uuid::Uuid;
 
@@ -27,8 +28,8 @@ use uuid::Uuid;
 const MAX_MATCHES: usize = 100;
 /// Steps of a story, at most.
 const MAX_STEPS: usize = 2000;
-/// Commands of one request to one service that its idempotency key finds, at most.
-const MAX_COMMANDS: usize = 16;
+/// How far the log time of a partition may be behind that of an event which its steps name, in microseconds.
+const MAX_SKEW: u64 = 60_000_000;
 
 /// What to look for.
 pub(crate) struct Question {
@@ -63,12 +64,19 @@ struct Search<'a, W: World> {
     partitions: Vec<Steps<'a, W>>,
     /// Each step with its cause, if that is a step, too.
     found: BTreeMap<StepId, (Step, Option<StepId>)>,
+    /// The partitions in which the search has seen that no step names an event.
+    names_no_events: BTreeSet<usize>,
     story: Story,
 }
 
 /// Finds the story of a key. A partition that cannot be read is a gap in it.
 pub(crate) async fn find<W: World>(services: &Services<W>, question: &Question) -> Story {
-    let mut search = Search { partitions: Vec::new(), found: BTreeMap::new(), story: Story::default() };
+    let mut search = Search {
+        partitions: Vec::new(),
+        found: BTreeMap::new(),
+        names_no_events: BTreeSet::new(),
+        story: Story::default(),
+    };
     for service in &question.services {
         for number in 0..services.partitions(service).unwrap_or(0) {
             match Steps::open(services, service, number, question.consistency).await {
@@ -82,7 +90,8 @@ pub(crate) async fn find<W: World>(services: &Services<W>, question: &Question) 
     for id in matches.iter().rev() {
         search.follow_backward(*id).await;
     }
-    search.follow_forward(matches).await;
+    let followed = search.follow_forward(matches).await;
+    search.add_steps_that_name(followed).await;
     search.into_story()
 }
 
@@ -118,7 +127,9 @@ impl<W: World> Search<'_, W> {
                 continue;
             }
             let mut matcher = Matcher::new(&question.key, steps.service);
+            let mut names_events = false;
             let mut take = |step: Step| {
+                names_events |= step.content.follows_from.is_some();
                 if matcher.matches(&step) {
                     count += 1;
                     latest.insert((step.time, partition, step.index, step.number), step);
@@ -129,6 +140,9 @@ impl<W: World> Search<'_, W> {
             };
             let result = steps.all_since(question.since, &mut take).await;
             self.or_gap(partition, result);
+            if !names_events {
+                self.names_no_events.insert(partition);
+            }
         }
         self.story.earlier = count - latest.len() as u64;
         latest.into_iter().map(|((_, partition, ..), step)| self.add(partition, step).0).collect()
@@ -137,8 +151,8 @@ impl<W: World> Search<'_, W> {
     async fn follow_backward(&mut self, mut id: StepId) {
         while self.has_room() {
             let step = &self.found[&id].0;
-            let (partition, cause) = match (&step.content.cause, step.consumes()) {
-                (Some(Cause::Source(source)), _) => {
+            let (partition, cause) = match (step.source(), step.consumes()) {
+                (Some(source), _) => {
                     let is_source =
                         |steps: &Steps<'_, W>| (steps.service, steps.partition) == (&source.topic, source.partition);
                     // Otherwise it is a plain topic, or may not be read.
@@ -158,7 +172,8 @@ impl<W: World> Search<'_, W> {
         }
     }
 
-    async fn follow_forward(&mut self, matches: Vec<StepId>) {
+    /// Returns the matches and all steps that they have led to.
+    async fn follow_forward(&mut self, matches: Vec<StepId>) -> BTreeSet<StepId> {
         let mut seen: BTreeSet<StepId> = matches.iter().copied().collect();
         let mut open = matches;
         while let Some(id) = open.pop().filter(|_| self.has_room()) {
@@ -176,6 +191,36 @@ impl<W: World> Search<'_, W> {
                 self.found.entry(child).and_modify(|(_, cause)| *cause = Some(id));
                 if seen.insert(child) {
                     open.push(child);
+                }
+            }
+        }
+        seen
+    }
+
+    /// Adds the steps that name an event of these steps. What they cause in turn is about other events, or names its event, too.
+    async fn add_steps_that_name(&mut self, causes: BTreeSet<StepId>) {
+        let mut emitters = HashMap::new();
+        for (id, step) in causes.iter().map(|id| (*id, &self.found[id].0)) {
+            let topic = self.partitions[id.0].service;
+            emitters.extend(step.events.iter().map(|event| ((topic, step.partition, event.offset), id)));
+        }
+        let Some(began) = emitters.values().map(|id| self.found[id].0.time).min() else { return };
+        for partition in 0..self.partitions.len() {
+            if self.names_no_events.contains(&partition) {
+                continue;
+            }
+            let mut effects = Vec::new();
+            let mut take = |step: Step| {
+                let named = step.content.follows_from.as_ref().filter(|_| effects.len() < MAX_STEPS);
+                let cause =
+                    named.and_then(|event| emitters.get(&(&*event.topic, event.partition, event.offset)).copied());
+                effects.extend(cause.map(|cause| (step, cause)));
+            };
+            let result = self.partitions[partition].all_since(began.saturating_sub(MAX_SKEW), &mut take).await;
+            self.or_gap(partition, result);
+            for (step, cause) in effects {
+                if self.has_room() {
+                    self.found.entry((partition, step.index, step.number)).or_insert((step, Some(cause)));
                 }
             }
         }
@@ -207,14 +252,22 @@ struct Matcher<'a> {
     service: &'a str,
     /// The key as a UUID, which is the id of a command or of a trace.
     id: Option<Uuid>,
-    /// The ids of the commands that a request with this idempotency key sends, by its principal.
-    commands: HashMap<String, Vec<Ticket>>,
+    /// Its hash as the idempotency key of a request.
+    request: u64,
+    /// The id of a command with this idempotency key that was sent without a request, by its principal.
+    commands: HashMap<String, Ticket>,
 }
 
 impl<'a> Matcher<'a> {
     fn new(key: &'a str, service: &'a str) -> Self {
         let of_header = TraceContext::parse(key.as_bytes()).map(|context| Uuid::from_u128(context.trace_id));
-        Matcher { key, service, id: Uuid::try_parse(key).ok().or(of_header), commands: HashMap::new() }
+        Matcher {
+            key,
+            service,
+            id: Uuid::try_parse(key).ok().or(of_header),
+            request: hash_of_key(key),
+            commands: HashMap::new(),
+        }
     }
 
     fn matches(&mut self, step: &Step) -> bool {
@@ -225,12 +278,11 @@ impl<'a> Matcher<'a> {
 
     fn is_command(&mut self, command: &pb::CommandCause) -> bool {
         if !self.commands.contains_key(&command.principal) {
-            let first = id_of_key(&command.principal, self.service, self.key);
-            let further = (1..MAX_COMMANDS).map(|number| derived_id(first, &number.to_string()));
-            let ids = [first].into_iter().chain(further).chain(self.id.map(|id| Ticket(id.into_bytes())));
-            self.commands.insert(command.principal.clone(), ids.collect());
+            self.commands.insert(command.principal.clone(), id_of_key(&command.principal, self.service, self.key));
         }
-        self.commands[&command.principal].iter().any(|id| id.0 == command.id[..])
+        command.request == self.request
+            || self.commands[&command.principal].0 == command.id[..]
+            || self.id.is_some_and(|id| *id.as_bytes() == command.id[..])
     }
 }
 

@@ -72,6 +72,14 @@ impl Step {
             .or_else(|| TraceContext::of_record(&self.events.first()?.headers))
     }
 
+    /// The event that has caused it.
+    pub(super) fn source(&self) -> Option<&pb::SourceCause> {
+        match &self.content.cause {
+            Some(Cause::Source(source)) => Some(source),
+            _ => self.content.follows_from.as_ref(),
+        }
+    }
+
     pub(super) fn consumes(&self) -> Option<Link> {
         match self.content.cause.as_ref()? {
             Cause::Timer(id) | Cause::Effect(id) => Some(Link::Timer(*id)),

@@ -63,6 +63,7 @@ pub(crate) fn tried(
         super::call(key, cx);
         return Ok(());
     };
+    cx.follows_from(event_of(call));
     let result = tried.result.clone();
     if outcome != Outcome::Skipped {
         let reported = pb::Reported {
@@ -101,6 +102,10 @@ pub(crate) fn tried(
     Ok(())
 }
 
+fn event_of(call: &pb::Call) -> SourceCause {
+    SourceCause { topic: call.topic.clone(), partition: call.partition, offset: call.offset, time: call.time }
+}
+
 /// Adds a dead letter. To redrive it makes one more call.
 fn add_dead_letter(
     subscription: &pb::Subscription,
@@ -111,11 +116,11 @@ fn add_dead_letter(
     error: String,
     cx: &mut Decide<'_, Webhook>,
 ) {
-    let pb::Call { topic, partition, offset, time, redriven, tries, .. } = call.clone();
+    let pb::Call { redriven, tries, .. } = *call;
     let tries = tries + failed;
     let next = pb::Call { redriven: redriven + 1, tries, ..call.clone() };
     let again = pb::Again { subscription: subscription.id.clone(), call: Some(next) };
-    let source = Some(SourceCause { topic, partition, offset, time });
+    let source = Some(event_of(call));
     let command = &pb::Command { command: Some(Command::Again(again)) };
     cx.add_dead_letter(NewDeadLetter { key, command, source, reason, error, tries, redriven });
 }
