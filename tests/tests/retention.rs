@@ -377,6 +377,25 @@ fn index_is_built_again_when_most_of_its_keys_are_deleted() {
 }
 
 #[test]
+fn index_that_shrinks_at_each_trim_is_built_again_only_at_rest() {
+    let sim = Sim::seed(3);
+    sim.run(async {
+        let retention = Retention { age: Some(SECOND), bytes: None };
+        let cluster = start(&sim, 1, NewTopic { key_index: true, retention, ..NewTopic::new(TOPIC, 1) }).await;
+        let rebuilds = || Vec::from_iter(cluster.log(1).unwrap().views().into_iter().flat_map(|view| view.rebuilds));
+        for round in 1..=15 {
+            let records = (0..400).map(|key| NewRecord::new("").with_key(key.to_string())).collect();
+            cluster.append(TOPIC, 0, records).await.unwrap();
+            sim.sleep(6 * SECOND).await;
+            assert_eq!(bounds(&cluster, 1, TOPIC).start, round * 400);
+            assert_eq!(rebuilds(), [], "round {round}");
+        }
+        sim.sleep(65 * SECOND).await;
+        assert_eq!(rebuilds(), [(RebuildReason::Oversized, 1)]);
+    });
+}
+
+#[test]
 fn store_of_a_view_that_is_gone_is_removed_at_the_start() {
     let sim = Sim::seed(3);
     sim.run(async {

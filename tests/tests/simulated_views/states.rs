@@ -313,7 +313,7 @@ fn index_is_built_again_when_most_of_its_state_is_deleted() {
         for (deleted, expected) in [(0..400, 0), (400..700, 1)] {
             sim.sleep(Duration::from_secs(1)).await;
             put(&cluster, deleted, |_| "gone".into()).await;
-            sim.sleep(Duration::from_secs(1)).await;
+            sim.sleep(Duration::from_secs(61)).await;
             let rebuilds = cluster.log(1).unwrap().views().into_iter().flat_map(|view| view.rebuilds);
             assert_eq!(rebuilds.map(|(_, count)| count).sum::<u64>(), expected);
         }

@@ -38,6 +38,8 @@ impl<W: World> Keeper<W> {
     pub(super) fn follow(&mut self) -> Next {
         let paused = self.wal.disk_space().space != Space::Plenty;
         if self.is_oversized(paused) {
+            // The store has not failed, so the next one needs no pause.
+            self.backoff = None;
             self.discard(RebuildReason::Oversized, "a new store frees the space of deleted records");
             return Next::More;
         }

@@ -135,6 +135,8 @@ pub(super) struct Keeper<W: World> {
     sweep: Option<sweep::Sweep>,
     /// The most bytes of indexes that this store has had at once.
     peak_bytes: u64,
+    /// Since when a new store would save enough.
+    shrunk_since: Option<InstantOf<W>>,
     /// Whether a partition has left this store since it was opened.
     has_lost_partition: bool,
     /// `None`: no store has failed lately.
@@ -172,6 +174,7 @@ impl<W: World> Keeper<W> {
             deleted: BTreeSet::new(),
             sweep: None,
             peak_bytes: 0,
+            shrunk_since: None,
             has_lost_partition: false,
             backoff: None,
             unflushed_since: None,

@@ -11,10 +11,14 @@ use crate::{
     },
     world::{Direction, StoreError, World},
 };
-use std::ops::Bound;
+use openraft_rt::Instant as _;
+use std::{ops::Bound, time::Duration};
 
 /// Bytes that the indexes of a service are assumed to take for each byte of its state.
 const INDEX_PER_STATE: u64 = 4;
+/// Time for new keys to reuse the space of deleted ones. A busy topic with a short retention shrinks at each trim, and reads are refused during
+/// each rebuild.
+const REUSE_TIME: Duration = Duration::from_secs(60);
 
 /// A walk over the keys of one partition.
 pub(super) struct Sweep {
@@ -38,10 +42,11 @@ impl<W: World> FollowedPartition<W> {
 impl<W: World> Keeper<W> {
     /// Whether a new store would save a segment, and enough to be worth reading all logs again. On a low disk it always is.
     pub(super) fn is_oversized(&mut self, is_low: bool) -> bool {
+        let loses_partition =
+            self.deleted.iter().any(|id| self.positions.contains_key(id) && !self.followed.contains_key(id));
         if self.view.trees_by_offset().is_empty() {
             // What a partition takes in such a view is not known exactly.
-            self.has_lost_partition |=
-                self.deleted.iter().any(|id| self.positions.contains_key(id) && !self.followed.contains_key(id));
+            self.has_lost_partition |= loses_partition;
             if is_low && self.has_lost_partition {
                 return true;
             }
@@ -62,7 +67,9 @@ impl<W: World> Keeper<W> {
         let saved = self.peak_bytes - bytes;
         let logs = sources().filter(|_| !self.view.indexes_states());
         let cost = || bytes + logs.map(|source| source.applied.kept_bytes()).sum::<u64>() / 4;
-        saved > self.wal.segment_bytes() && (is_low || saved > cost())
+        let has_shrunk = saved > self.wal.segment_bytes() && (is_low || saved > cost());
+        self.shrunk_since = has_shrunk.then(|| self.shrunk_since.unwrap_or_else(W::now));
+        self.shrunk_since.is_some_and(|since| is_low || loses_partition || since.elapsed() >= REUSE_TIME)
     }
 
     /// Does one step of a sweep. Returns whether there was anything to do.
