@@ -114,6 +114,13 @@ fn append_stores_every_acknowledged_record() {
 }
 
 #[test]
+fn commands_benchmark_counts_each_command_once() {
+    let report = bench(&["commands", "--seconds", "1", "--callers", "4", "--keys", "10"]);
+    let counts = ["http", "inProcess"].map(|how| report[how]["latencies"]["count"].as_u64().expect("a number"));
+    assert!(counts.iter().all(|count| *count >= 4) && report["sum"] == counts[0] + counts[1], "{report}");
+}
+
+#[test]
 fn checkout_benchmark_conserves_money_and_stock() {
     let load = ["--rates", "50", "--callers", "4", "--users", "100", "--no-kill"];
     let report = bench(&[&["checkout", "--seconds", "1"][..], &load].concat());

@@ -22,6 +22,7 @@ mod writer;
 
 mod append;
 mod checkout;
+mod commands;
 mod cursors;
 mod latency;
 mod read;
@@ -71,6 +72,7 @@ Examples:
   corduroy-bench latency --rate 500
   corduroy-bench partition --scenario leader          throughput while a leader is cut off from the others
   corduroy-bench failover --rounds 5
+  corduroy-bench commands                             the smallest service, over HTTP and in process
   corduroy-bench checkout                             checkouts in the demo shop, over HTTP
 
 The temporary directory is created in the current one. Use --data to measure another disk. Results from a tmpfs are \
@@ -96,6 +98,7 @@ enum Bench {
     Members(members::Args),
     Growth(growth::Args),
     Idle(idle::Args),
+    Commands(commands::Args),
     Checkout(checkout::Args),
 }
 
@@ -122,7 +125,7 @@ struct ReportJson<'a, R> {
 pub fn main() -> ExitCode {
     // The nodes are processes of this same binary, so that exactly this build is measured.
     if std::env::args_os().nth(1).is_some_and(|command| command == "node") {
-        return corduroy_shop::app().main();
+        return commands::with_counter(corduroy_shop::app()).main();
     }
     match run(corduroy::cli::parse(corduroy::cli::with_common_rules(Args::command()))) {
         Ok(()) => ExitCode::SUCCESS,
@@ -158,6 +161,9 @@ fn run(args: Args) -> Result<(), Failure> {
         }),
         Bench::Members(args) => {
             measure("members", &args.data_args.clone(), format, async |runner| members::measure(&args, runner).await)
+        }
+        Bench::Commands(args) => {
+            measure("commands", &args.data_args.clone(), format, async |runner| commands::measure(&args, runner).await)
         }
         Bench::Checkout(args) => {
             measure("checkout", &args.data_args.clone(), format, async |runner| checkout::measure(&args, runner).await)

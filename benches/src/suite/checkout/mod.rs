@@ -125,6 +125,7 @@ async fn run(args: &Args, cluster: &mut Cluster) -> Result<CheckoutReport, Failu
     let rates: f64 = args.rates.iter().sum::<f64>() + if args.no_kill { 0.0 } else { args.rates[0] };
     let orders = ((rates + MAX_CHECKOUTS_PER_SECOND) * args.seconds) as u64 + 1_000;
     cluster.start_all().await?;
+    eprintln!("creating {orders} orders, and warming up");
     let shop = Shop::open(cluster, args.users, orders).await?;
     let mut load = Load::new(shop.http.clone(), orders);
     // Warm-up, until connections, caches and leaders are stable.
@@ -133,17 +134,20 @@ async fn run(args: &Args, cluster: &mut Cluster) -> Result<CheckoutReport, Failu
     let duration = Duration::from_secs_f64(args.seconds);
     let mut open = Vec::new();
     for rate in &args.rates {
+        eprintln!("open loop at {rate} checkouts/s for {} s", args.seconds);
         tokio::time::sleep(PAUSE).await;
         let (run, cpu_millis) = measure_cpu(&pids, load.open(*rate, duration)).await;
         results.add(&run.results);
         open.push(OpenLoop { per_second: *rate, latencies: run.latencies, retried: run.retried, cpu_millis });
     }
+    eprintln!("closed loop with {} callers for {} s", args.callers, args.seconds);
     tokio::time::sleep(PAUSE).await;
     let (run, cpu_millis) = measure_cpu(&pids, load.closed(args.callers, duration)).await;
     results.add(&run.results);
     let per_second = (run.results.confirmed as f64 / run.took.as_secs_f64()).round();
     let closed = ClosedLoop { callers: args.callers, per_second, latencies: run.latencies, cpu_millis };
     let killed = if args.no_kill { None } else { Some(kill(args, cluster, &mut load, &mut results).await?) };
+    eprintln!("checking the sums of money and stock");
     let (money_missing, pieces_missing) = shop.count(&results).await?;
     Ok(CheckoutReport {
         open,
@@ -172,6 +176,7 @@ async fn kill(
     load: &mut Load,
     results: &mut Results,
 ) -> Result<LeaderKill, Failure> {
+    eprintln!("open loop for {} s, in which a leader is killed", args.seconds);
     tokio::time::sleep(PAUSE).await;
     let status = cluster.admin()?.cluster().await?;
     let leader = status.partitions.iter().find(|at| at.topic == "order" && at.partition == 0).and_then(|at| at.leader);
