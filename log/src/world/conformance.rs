@@ -173,7 +173,8 @@ pub(crate) fn views<V: Views>(views: &V, root: &Path) {
     let mut store = views.create(&a, CACHE).unwrap();
     assert!(views.create(&a, CACHE).is_err(), "the store exists already");
     assert!(views.rename(&b, &a).is_err(), "the source does not exist");
-    check_ranges(&mut store);
+    check_ranges(&mut store, false);
+    check_ranges(&mut store, true);
     check_batches(&mut store);
     check_many_changes(&mut store);
     let before = everything(&store);
@@ -210,12 +211,15 @@ fn everything<S: ViewStore>(store: &S) -> Vec<Pair> {
     ["a", "ab", "b", "many"].iter().flat_map(pairs).collect()
 }
 
-fn check_ranges<S: ViewStore>(store: &mut S) {
+fn check_ranges<S: ViewStore>(store: &mut S, is_flushed: bool) {
     // Keys that collide or change order in a careless encoding.
     let keys: [&[u8]; 6] = [b"", b"\0", b"b", b"b\0", b"c", b"\xff\xff"];
     let batch =
         ["ab", "a"].into_iter().flat_map(|tree| keys.iter().rev().map(move |key| put(tree, key, key))).collect();
     store.apply(batch).unwrap();
+    if is_flushed {
+        store.flush().unwrap();
+    }
     let found = |range, direction, limit| -> Vec<Vec<u8>> {
         let pairs = store.range("a", range, direction, limit).unwrap();
         pairs
@@ -271,6 +275,10 @@ fn check_many_changes<S: ViewStore>(store: &mut S) {
             };
         }
         store.apply(changes).unwrap();
+        // Reads must merge what is flushed with later changes.
+        if batch % 4 == 0 {
+            store.flush().unwrap();
+        }
         let all: Vec<Pair> = expected.clone().into_iter().collect();
         let everything = (Bound::Unbounded, Bound::Unbounded);
         assert_eq!(store.range("many", everything, Direction::Ascending, usize::MAX).unwrap(), all, "batch {batch}");

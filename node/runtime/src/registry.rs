@@ -313,7 +313,7 @@ impl<W: World> Registry<W> {
                 Some(enabled.get(topic)?.machine(id.partition(), keep, observer.clone()))
             });
         }
-        let registry = self.clone();
+        let registry = Arc::new(self.clone());
         config.calls = Calls::new(move |call| Box::pin(answer_call(registry.clone(), call)));
         Ok(())
     }

@@ -44,7 +44,7 @@ struct Inner {
     started: Instant,
     metrics: Metrics,
     observations: Observations,
-    services: Registry<RealWorld>,
+    services: Services,
     /// `None`: the node runs without security.
     security: Option<Arc<Security>>,
     audit: Arc<AuditQueue>,
@@ -81,7 +81,7 @@ impl Shared {
             http_bodies: Quota::new(HTTP_BODIES),
             backlog: Quota::new(BACKLOG),
             config,
-            services,
+            services: Services::new(&services),
             security,
             audit,
             pending_alerts: PendingAlerts::default(),
@@ -173,12 +173,12 @@ impl Shared {
 
     /// The services of this build, and their partitions on this node.
     pub(crate) fn registry(&self) -> &Registry<RealWorld> {
-        &self.0.services
+        &self.0.services.registry
     }
 
     /// A client for the services of the cluster.
     pub(crate) fn services(&self) -> Services {
-        Services::new(&self.0.services)
+        self.0.services.clone()
     }
 
     /// The log, once it is open.

@@ -131,3 +131,7 @@ pub fn with_services(node: Builder, config: &ShopConfig) -> Builder {
             Box::pin(async move { order::lookup::order_id_of(call, ids::id("key", name)?).await })
         })
 }
+
+/// Here and not in `main.rs`, so that tests and benchmarks run the shop as it is shipped.
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;

@@ -149,9 +149,11 @@ impl<T: Serialize + DeserializeOwned + Clone + Debug + Send + Sync + 'static> St
     }
 
     fn from_stored(bytes: &[u8]) -> Result<Self, String> {
-        let mut json = serde_json::Deserializer::from_slice(bytes);
-        let value = serde_path_to_error::deserialize(&mut json).map_err(|error| error.to_string())?;
-        json.end().map(|()| value).map_err(|error| error.to_string())
+        serde_json::from_slice(bytes).map_err(|error| {
+            // Only now, because to track the path copies the name of every field.
+            let again = serde_path_to_error::deserialize::<_, Self>(&mut serde_json::Deserializer::from_slice(bytes));
+            again.err().map_or_else(|| error.to_string(), |with_path| with_path.to_string())
+        })
     }
 }
 

@@ -11,6 +11,8 @@
 //! Neighboring pairs are stored together, as one value of sled: a *block*. For each value that changes, sled copies a
 //! page and writes to its log, and most pairs that a view changes at once are neighbors. The key of a block is the last
 //! key that belongs to it.
+//!
+//! Changes are collected in memory, and many batches go to sled as one. So a block that they all change is written once.
 use super::disk::{DIRECTORY_MODE, FILE_MODE};
 use crate::world::{Direction, Pair, StoreChange, StoreError, Tree, ViewStore, Views, panic_message};
 use std::{
@@ -33,6 +35,10 @@ const END_OF_TREE: u8 = 0;
 const BLOCK_BYTES: usize = 1 << 10;
 /// Larger blocks are not read, so that a damaged length does not use up the memory.
 const MAX_BLOCK_BYTES: usize = 1 << 30;
+/// Bytes of keys and values that are collected before they go to sled.
+const BUFFER_BYTES: usize = 1 << 20;
+/// The same for the number of removals. A range has to read past the removed pairs.
+const BUFFER_REMOVALS: usize = 1024;
 /// How long sled's own threads may hold a store after it was dropped.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -43,9 +49,32 @@ type BlockPairs<'a> = Vec<(&'a [u8], &'a [u8])>;
 #[derive(Clone, Copy, Debug, Default)]
 pub struct RealViews;
 
-/// An open store. `None` after closing.
+/// An open store.
 #[derive(Debug)]
-pub struct RealStore(Option<sled::Db>);
+pub struct RealStore {
+    /// `None` after closing.
+    db: Option<sled::Db>,
+    buffer: WriteBuffer,
+}
+
+/// Whole batches that sled does not have yet.
+#[derive(Debug, Default)]
+struct WriteBuffer {
+    /// By [`full_key`]. `None`: the key is removed.
+    changes: BTreeMap<Vec<u8>, Option<Vec<u8>>>,
+    /// Both also count changes that later ones have replaced.
+    bytes: usize,
+    removals: usize,
+}
+
+type KeyRange<'a> = (Bound<&'a [u8]>, Bound<&'a [u8]>);
+
+fn in_direction<T>(mut sorted: impl DoubleEndedIterator<Item = T>, direction: Direction) -> impl Iterator<Item = T> {
+    std::iter::from_fn(move || match direction {
+        Direction::Ascending => sorted.next(),
+        Direction::Descending => sorted.next_back(),
+    })
+}
 
 /// Calls sled and turns a panic into an error.
 fn catch_panic<T>(what: &str, call: impl FnOnce() -> Result<T, sled::Error>) -> Result<T, StoreError> {
@@ -73,7 +102,7 @@ fn open(path: &Path, config: &sled::Config) -> Result<RealStore, StoreError> {
             Ok(db) => {
                 // Some file systems have no modes.
                 let _ = restrict_modes(path);
-                return Ok(RealStore(Some(db)));
+                return Ok(RealStore { db: Some(db), buffer: WriteBuffer::default() });
             }
             Err(StoreError::Failed(why)) if why.contains("could not acquire lock") && Instant::now() < deadline => {
                 thread::sleep(Duration::from_millis(10));
@@ -191,7 +220,7 @@ impl Views for RealViews {
 
 impl RealStore {
     fn db(&self) -> &sled::Db {
-        self.0.as_ref().expect("only `close` takes it, which consumes the store")
+        self.db.as_ref().expect("only `close` takes it, which consumes the store")
     }
 
     /// The block that a key belongs to: its own key, and its content.
@@ -200,11 +229,65 @@ impl RealStore {
         // The key of the last block is after all others.
         Ok(found.unwrap_or_else(|| (sled::IVec::from(&[LAYOUT[0], u8::MAX]), encode_block(&[]).into())))
     }
+
+    /// The first `limit` pairs of a range of full keys, among those that sled has and the buffer does not change.
+    fn unchanged_pairs(
+        &self,
+        range: KeyRange<'_>,
+        direction: Direction,
+        limit: usize,
+    ) -> Result<Vec<Pair>, sled::Error> {
+        let last = match range.1 {
+            Bound::Included(key) | Bound::Excluded(key) => Bound::Included(self.block_of(key)?.0),
+            Bound::Unbounded => Bound::Unbounded,
+        };
+        let mut blocks = in_direction(self.db().range((range.0.map(sled::IVec::from), last)), direction);
+        let mut found = Vec::new();
+        while found.len() < limit {
+            let Some((_, block)) = blocks.next().transpose()? else { break };
+            let mut pairs = decode_block(&block)?;
+            pairs.retain(|(key, _)| {
+                RangeBounds::<[u8]>::contains(&range, *key) && !self.buffer.changes.contains_key(*key)
+            });
+            let pairs = in_direction(pairs.into_iter(), direction).take(limit - found.len());
+            found.extend(pairs.map(|(key, value)| (key.to_vec(), value.to_vec())));
+        }
+        Ok(found)
+    }
+
+    /// Gives the buffer to sled, as one batch.
+    fn write_buffer(&mut self) -> Result<(), StoreError> {
+        let changes = std::mem::take(&mut self.buffer).changes;
+        if changes.is_empty() {
+            return Ok(());
+        }
+        catch_panic("apply", || {
+            let mut writes = sled::Batch::default();
+            let mut changes = changes.iter().peekable();
+            while let Some(first) = changes.next() {
+                let (last, block) = self.block_of(first.0)?;
+                let mut pairs: BTreeMap<&[u8], &[u8]> = decode_block(&block)?.into_iter().collect();
+                let mut next = Some(first);
+                while let Some((key, value)) = next {
+                    match value {
+                        Some(value) => pairs.insert(key, value),
+                        None => pairs.remove(&key[..]),
+                    };
+                    next = changes.next_if(|(key, _)| key[..] <= last[..]);
+                }
+                write_block(&mut writes, &last, &pairs.into_iter().collect::<BlockPairs<'_>>());
+            }
+            self.db().apply_batch(writes)
+        })
+    }
 }
 
 impl ViewStore for RealStore {
     fn get(&self, tree: Tree, key: &[u8]) -> Result<Option<Vec<u8>>, StoreError> {
         let key = full_key(tree, key);
+        if let Some(value) = self.buffer.changes.get(&key) {
+            return Ok(value.clone());
+        }
         catch_panic("get", || {
             let (_, block) = self.block_of(&key)?;
             let found = decode_block(&block)?.into_iter().find(|(found, _)| *found == key);
@@ -231,63 +314,35 @@ impl ViewStore for RealStore {
         if is_empty(&from, &to) {
             return Ok(Vec::new());
         }
+        let range = (from.as_ref().map(Vec::as_slice), to.as_ref().map(Vec::as_slice));
+        let mut found = catch_panic("range", || self.unchanged_pairs(range, direction, limit))?;
+        let changes = in_direction(self.buffer.changes.range::<[u8], _>(range), direction);
+        found.extend(changes.filter_map(|(key, value)| Some((key.clone(), value.clone()?))).take(limit));
+        found.sort();
         let skipped = full_key(tree, &[]).len();
-        catch_panic("range", || {
-            let range = (from.as_ref().map(Vec::as_slice), to.as_ref().map(Vec::as_slice));
-            let last = match range.1 {
-                Bound::Included(key) | Bound::Excluded(key) => Bound::Included(self.block_of(key)?.0.to_vec()),
-                Bound::Unbounded => Bound::Unbounded,
-            };
-            let mut blocks = self.db().range::<Vec<u8>, _>((from.clone(), last));
-            let mut found = Vec::new();
-            while found.len() < limit {
-                let next = match direction {
-                    Direction::Ascending => blocks.next(),
-                    Direction::Descending => blocks.next_back(),
-                };
-                let Some((_, block)) = next.transpose()? else { break };
-                let mut pairs = decode_block(&block)?;
-                pairs.retain(|(key, _)| RangeBounds::<[u8]>::contains(&range, *key));
-                if direction == Direction::Descending {
-                    pairs.reverse();
-                }
-                pairs.truncate(limit - found.len());
-                found.extend(pairs.into_iter().map(|(key, value)| (key[skipped..].to_vec(), value.to_vec())));
-            }
-            Ok(found)
-        })
+        let first = in_direction(found.into_iter(), direction).take(limit);
+        Ok(first.map(|(mut key, value)| (key.split_off(skipped), value)).collect())
     }
 
     fn apply(&mut self, batch: Vec<StoreChange>) -> Result<(), StoreError> {
-        let change = |StoreChange { tree, key, value }: StoreChange| (full_key(tree, &key), value);
-        let changes: BTreeMap<Vec<u8>, Option<Vec<u8>>> = batch.into_iter().map(change).collect();
-        catch_panic("apply", || {
-            let mut writes = sled::Batch::default();
-            let mut changes = changes.iter().peekable();
-            while let Some(first) = changes.next() {
-                let (last, block) = self.block_of(first.0)?;
-                let mut pairs: BTreeMap<&[u8], &[u8]> = decode_block(&block)?.into_iter().collect();
-                let mut next = Some(first);
-                while let Some((key, value)) = next {
-                    match value {
-                        Some(value) => pairs.insert(key, value),
-                        None => pairs.remove(&key[..]),
-                    };
-                    next = changes.next_if(|(key, _)| key[..] <= last[..]);
-                }
-                write_block(&mut writes, &last, &pairs.into_iter().collect::<BlockPairs<'_>>());
-            }
-            self.db().apply_batch(writes)
-        })
+        let buffer = &mut self.buffer;
+        for StoreChange { tree, key, value } in batch {
+            let key = full_key(tree, &key);
+            buffer.bytes += key.len() + value.as_ref().map_or(0, Vec::len);
+            buffer.removals += usize::from(value.is_none());
+            buffer.changes.insert(key, value);
+        }
+        if buffer.bytes < BUFFER_BYTES && buffer.removals < BUFFER_REMOVALS { Ok(()) } else { self.write_buffer() }
     }
 
     fn flush(&mut self) -> Result<(), StoreError> {
+        self.write_buffer()?;
         catch_panic("flush", || self.db().flush()).map(drop)
     }
 
     fn close(mut self) -> Result<(), StoreError> {
         self.flush()?;
-        let db = self.0.take();
+        let db = self.db.take();
         catch_panic("close", || {
             drop(db);
             Ok(())
@@ -306,7 +361,7 @@ fn is_empty(from: &Bound<Vec<u8>>, to: &Bound<Vec<u8>>) -> bool {
 
 impl Drop for RealStore {
     fn drop(&mut self) {
-        let Some(db) = self.0.take() else { return };
+        let Some(db) = self.db.take() else { return };
         // The destructor may hang, so it gets its own thread. Without one the store is leaked, which is acceptable.
         let release = move || {
             drop(catch_panic("release", || {

@@ -31,7 +31,7 @@ use corduroy_log::{
 use corduroy_proto::runtime::{self as pb, service_answer::Outcome, service_call};
 use futures::{FutureExt as _, future::BoxFuture};
 use prost::Message;
-use std::{fmt, time::Duration};
+use std::{fmt, sync::Arc, time::Duration};
 
 /// How long to retry while no node accepts a call. Then a command fails with `NoQuorum` or `Unknown`.
 const QUORUM_TIMEOUT: Duration = Duration::from_millis(1500);
@@ -41,7 +41,7 @@ const ELECTION_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A client for the services of a cluster, inside one of its nodes. Clones are cheap and equivalent.
 pub struct Services<W: World = RealWorld> {
-    pub(crate) registry: Registry<W>,
+    pub(crate) registry: Arc<Registry<W>>,
 }
 
 impl<W: World> Clone for Services<W> {
@@ -59,7 +59,7 @@ impl<W: World> fmt::Debug for Services<W> {
 impl<W: World> Services<W> {
     /// Creates a client for the node with this registry.
     pub fn new(registry: &Registry<W>) -> Self {
-        Services { registry: registry.clone() }
+        Services { registry: Arc::new(registry.clone()) }
     }
 
     /// The default time to wait for an answer to a command.

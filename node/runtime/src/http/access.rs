@@ -96,12 +96,15 @@ pub(crate) async fn authenticate(shared: &Shared, request: Request, accepts_sess
 }
 
 /// Sends browsers that are not signed in to the page for that, which leads back to the requested one.
-pub(crate) async fn offer_sign_in(request: Request, next: Next) -> Response {
+pub(crate) async fn offer_sign_in<F: Future<Output = Response>>(
+    request: Request,
+    serve: impl FnOnce(Request) -> F,
+) -> Response {
     let is_update = request.headers().contains_key(UPDATE);
     let is_page = request.method() == Method::GET && accepts_html(request.headers());
     let page = request.uri().path_and_query().filter(|_| is_page);
     let sign_in = page.map(|page| format!("{}?next={}", SIGN_IN, escaped(page.as_str())));
-    let mut response = next.run(request).await;
+    let mut response = serve(request).await;
     if response.status() == StatusCode::UNAUTHORIZED {
         if let Some(sign_in) = sign_in {
             return Redirect::to(&sign_in).into_response();
@@ -237,10 +240,7 @@ mod tests {
         registry::Registry,
         security::tests::config,
     };
-    use axum::{
-        body::{Body, to_bytes},
-        middleware,
-    };
+    use axum::body::{Body, to_bytes};
     use serde_json::Value;
     use tower::ServiceExt as _;
 
@@ -263,8 +263,7 @@ mod tests {
         let routes = router(&<Services>::new(&Registry::default()), &Arc::default(), table);
         let request = Request::builder().method(method).uri(path).header(header::ACCEPT, accept).extension(client);
         let request = request.body(Body::empty()).expect("a request");
-        let Ok(response) = routes.layer(middleware::from_fn(offer_sign_in)).oneshot(request).await;
-        response
+        offer_sign_in(request, async |request| routes.oneshot(request).await.into_response()).await
     }
 
     #[tokio::test]

@@ -82,15 +82,17 @@ use axum::{
     Router,
     extract::Request,
     http::{HeaderName, HeaderValue, header},
-    middleware::{self, Next},
+    middleware,
     response::{IntoResponse, Response},
 };
 use corduroy_tls::Protocol;
+use futures::FutureExt as _;
 use std::{
     sync::Arc,
     time::{Duration, Instant},
 };
 use tokio::net::TcpListener;
+use tower::ServiceExt as _;
 
 /// Path of the liveness check in JSON.
 pub const LIVENESS: &str = "/_corduroy/liveness";
@@ -150,18 +152,20 @@ pub fn html(text: &str) -> String {
 
 /// Wraps routes with the rules for those of the node. `names`: its host names. `node`: for its audit log, once it has joined.
 pub(crate) fn with_node_rules(names: Arc<[String]>, node: Option<Shared>, routes: Router) -> Router {
-    let check_origin =
-        move |request: Request, next: Next| origin::check_origin(names.clone(), node.clone(), request, next);
-    Router::new()
-        .fallback_service(routes)
-        .layer(middleware::from_fn(access::offer_sign_in))
-        .layer(middleware::map_request(paths::normalize))
-        .layer(middleware::from_fn(check_encoding))
-        .layer(middleware::from_fn(check_origin))
-        .layer(middleware::map_response(add_security_headers))
+    // Without a state, axum would build the layers of a route again for each request.
+    let routes: Router = routes.with_state(());
+    let serve = move |request: Request| async move {
+        let checked = origin::check_origin(&names, node.as_ref(), request).and_then(check_encoding);
+        let route = |request| routes.oneshot(request).map(|Ok(response)| response);
+        add_security_headers(match checked {
+            Ok(request) => access::offer_sign_in(paths::normalize(request), route).await,
+            Err(problem) => problem.into_response(),
+        })
+    };
+    Router::new().fallback(serve).with_state(())
 }
 
-async fn add_security_headers(mut response: Response) -> Response {
+fn add_security_headers(mut response: Response) -> Response {
     let headers = response.headers_mut();
     headers.insert(header::X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
     headers.insert(header::REFERRER_POLICY, HeaderValue::from_static("same-origin"));
@@ -170,11 +174,11 @@ async fn add_security_headers(mut response: Response) -> Response {
 }
 
 /// Refuses compressed request bodies. Handlers would take them for invalid JSON, or for an empty form.
-async fn check_encoding(request: Request, next: Next) -> Response {
+fn check_encoding(request: Request) -> Result<Request, Problem> {
     let mut encodings = request.headers().get_all(header::CONTENT_ENCODING).iter();
     if encodings.all(|encoding| encoding.as_bytes().eq_ignore_ascii_case(b"identity")) {
-        return next.run(request).await;
+        return Ok(request);
     }
     let problem = Problem::new("unsupported-encoding", "the request body has a Content-Encoding: send it without");
-    problem.with_request(request.uri().path(), None).into_response()
+    Err(problem.with_request(request.uri().path(), None))
 }

@@ -10,8 +10,6 @@ use crate::{audit::Outcome, authentication::RequestAudit, config::NodeConfig, sh
 use axum::{
     extract::Request,
     http::{HeaderMap, HeaderName, header, uri::Authority},
-    middleware::Next,
-    response::{IntoResponse, Response},
 };
 use std::{net::IpAddr, sync::Arc};
 
@@ -25,11 +23,11 @@ pub(crate) fn names(config: &NodeConfig) -> Arc<[String]> {
 }
 
 /// Checks a request for a route of the node, before it is routed.
-pub(crate) async fn check_origin(names: Arc<[String]>, node: Option<Shared>, request: Request, next: Next) -> Response {
+pub(crate) fn check_origin(names: &[String], node: Option<&Shared>, request: Request) -> Result<Request, Problem> {
     let is_harmless = request.method().is_safe() && !request.headers().contains_key(header::UPGRADE);
-    let problem = match check_host(&names, &request) {
+    let problem = match check_host(names, &request) {
         Err(problem) => problem,
-        Ok(()) if is_harmless || !is_cross_origin(&request, false) => return next.run(request).await,
+        Ok(()) if is_harmless || !is_cross_origin(&request, false) => return Ok(request),
         Ok(()) => Problem::new(
             "cross-site",
             format!("a page of another origin sent {} {}", request.method(), request.uri().path()),
@@ -37,10 +35,10 @@ pub(crate) async fn check_origin(names: Arc<[String]>, node: Option<Shared>, req
     };
     let (parts, _) = request.into_parts();
     if let Some(node) = node {
-        let audit = RequestAudit::new(&node, &parts, "", &format!("{} {}", parts.method, parts.uri.path()));
+        let audit = RequestAudit::new(node, &parts, "", &format!("{} {}", parts.method, parts.uri.path()));
         audit.finish(Outcome::Refused, problem.detail(), None);
     }
-    problem.with_request(parts.uri.path(), None).into_response()
+    Err(problem.with_request(parts.uri.path(), None))
 }
 
 /// Refuses a request for a host name that is not among these.

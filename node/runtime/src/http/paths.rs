@@ -5,7 +5,7 @@ use axum::{
 };
 
 /// Normalizes the path of a request before it is routed.
-pub(crate) async fn normalize(mut request: Request) -> Request {
+pub(crate) fn normalize(mut request: Request) -> Request {
     if let Some(uri) = normalized(request.uri()) {
         *request.uri_mut() = uri;
     }

@@ -14,8 +14,10 @@
 //! writes a new table. **Invariant**: `sum` is the sum of the hashes of all rows, in any layer.
 use bytes::Bytes;
 use corduroy_log::{Table, TableImage};
+use equivalent::{Comparable, Equivalent};
 use imbl::OrdMap;
 use std::{
+    cmp::Ordering,
     ops::{Bound, Deref},
     sync::Arc,
 };
@@ -41,9 +43,38 @@ const MAX_CARRIED: u64 = 256 << 20;
 /// Changed rows. `None`: the aggregate was removed.
 #[derive(Clone, Default)]
 struct Layer {
-    rows: OrdMap<Arc<str>, Option<Arc<[u8]>>>,
+    rows: OrdMap<RowKey<Arc<str>>, Option<Arc<[u8]>>>,
     /// Size of all keys and values.
     bytes: u64,
+}
+
+/// A key with a copy of its first 16 bytes, in the order of its text. Most comparisons of a search end there, and do not wait for the
+/// memory of the text.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
+struct RowKey<T> {
+    prefix: u128,
+    text: T,
+}
+
+impl<T: Deref<Target = str>> RowKey<T> {
+    fn new(text: T) -> Self {
+        let mut prefix = [0; 16];
+        let length = text.len().min(prefix.len());
+        prefix[..length].copy_from_slice(&text.as_bytes()[..length]);
+        RowKey { prefix: u128::from_be_bytes(prefix), text }
+    }
+}
+
+impl Comparable<RowKey<Arc<str>>> for RowKey<&str> {
+    fn compare(&self, other: &RowKey<Arc<str>>) -> Ordering {
+        (self.prefix, self.text).cmp(&(other.prefix, &other.text))
+    }
+}
+
+impl Equivalent<RowKey<Arc<str>>> for RowKey<&str> {
+    fn equivalent(&self, other: &RowKey<Arc<str>>) -> bool {
+        self.compare(other).is_eq()
+    }
 }
 
 /// An encoded aggregate.
@@ -66,25 +97,24 @@ impl Deref for Row {
 
 impl Layer {
     fn set(&mut self, key: Arc<str>, value: Option<Arc<[u8]>>) {
-        let size = |value: &Option<Arc<[u8]>>| key.len() as u64 + value.as_ref().map_or(0, |value| value.len() as u64);
-        let new = size(&value);
-        let old = self.rows.get(&key).map_or(0, size);
-        self.bytes = self.bytes + new - old;
-        self.rows.insert(key, value);
+        let key_bytes = key.len();
+        let size = |value: &Option<Arc<[u8]>>| (key_bytes + value.as_ref().map_or(0, |value| value.len())) as u64;
+        self.bytes += size(&value);
+        self.bytes -= self.rows.insert(RowKey::new(key), value).as_ref().map_or(0, size);
     }
 
     fn get(&self, key: &str) -> Option<Option<Row>> {
-        self.rows.get(key).map(|value| value.clone().map(Row::Memory))
+        self.rows.get(&RowKey::new(key)).map(|value| value.clone().map(Row::Memory))
     }
 
     /// The rows from a key on, sorted.
     fn walk(&self, from: &str) -> impl Iterator<Item = (Arc<str>, Option<Row>)> + Send + use<> {
         let rows = self.rows.clone();
-        let mut from = Bound::Included(Arc::<str>::from(from));
+        let mut from = Bound::Included(RowKey::new(Arc::<str>::from(from)));
         std::iter::from_fn(move || {
             let (key, value) = rows.range((from.clone(), Bound::Unbounded)).next()?;
             from = Bound::Excluded(key.clone());
-            Some((key.clone(), value.clone().map(Row::Memory)))
+            Some((key.text.clone(), value.clone().map(Row::Memory)))
         })
     }
 }
@@ -97,7 +127,7 @@ impl Aggregates {
 
     /// Adds a row of a checkpoint, which the sum includes already. `false`: the key was there before.
     pub(crate) fn restore_row(&mut self, key: &str, value: Option<&[u8]>) -> bool {
-        let is_new = !self.recent.rows.contains_key(key);
+        let is_new = self.recent.get(key).is_none();
         self.recent.set(key.into(), value.map(Into::into));
         is_new
     }
@@ -125,7 +155,7 @@ impl Aggregates {
         if after.is_none() && self.table.is_none() && self.frozen.rows.is_empty() {
             // No lower layer has a row that must be hidden.
             self.recent.bytes -= before.map_or(0, |before| (key.len() + before.len()) as u64);
-            self.recent.rows.remove(key);
+            self.recent.rows.remove(&RowKey::new(key));
         } else if after.is_some() || before.is_some() {
             self.recent.set(key.into(), after.map(Into::into));
         }
@@ -158,7 +188,7 @@ impl Aggregates {
 
     /// The changes since the last copy with a new table. A checkpoint stores them beside its table. `None`: removed.
     pub(crate) fn recent(&self) -> impl Iterator<Item = (&Arc<str>, Option<&Arc<[u8]>>)> {
-        self.recent.rows.iter().map(|(key, value)| (key, value.as_ref()))
+        self.recent.rows.iter().map(|(key, value)| (&key.text, value.as_ref()))
     }
 
     /// Copies the aggregates for a checkpoint. They go to a new table if at least `limit` bytes have changed, and at
@@ -177,7 +207,7 @@ impl Aggregates {
         } else {
             // The table of an earlier copy is not written yet, or could not be.
             for (key, value) in std::mem::take(&mut self.recent).rows {
-                self.frozen.set(key, value);
+                self.frozen.set(key.text, value);
             }
         }
         let row = |(key, row): (Arc<str>, Row)| {

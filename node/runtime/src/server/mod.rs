@@ -21,9 +21,10 @@ use bytes::Bytes;
 use corduroy_log::world::World;
 use corduroy_proto::runtime::{self as pb, service_answer::Outcome, service_call};
 use prost::Message;
+use std::sync::Arc;
 
 /// Handles a call from another node.
-pub(crate) async fn answer_call<W: World>(registry: Registry<W>, call: Bytes) -> Result<Bytes, String> {
+pub(crate) async fn answer_call<W: World>(registry: Arc<Registry<W>>, call: Bytes) -> Result<Bytes, String> {
     let call = pb::ServiceCall::decode(call).map_err(|error| format!("invalid call: {error}"))?;
     Ok(execute(&registry, call).await.encode_to_vec().into())
 }

@@ -28,9 +28,10 @@ use crate::{
 };
 use axum::{
     Router,
-    extract::{MatchedPath, Request},
+    extract::{MatchedPath, Request, State},
     http::{Extensions, HeaderName, HeaderValue, Uri},
     middleware::{self, Next},
+    response::Response,
     routing::MethodFilter,
 };
 use corduroy_log::NodeId;
@@ -208,7 +209,7 @@ impl Site {
         let own = self.own.pop().map(|own| OwnRoutes::on_port_of_node(own, shared, &state)).transpose()?;
         let own = own.map(|own| (paths.clone(), own));
 
-        let api = dispatch(shared.node(), Vec::new(), table.clone().layer(audit.clone()), own.clone());
+        let api = dispatch(shared.node(), Vec::new(), table.clone().layer(audit), own.clone());
         let console = console::routes(shared.services(), &state, api, self.version(), self.all_pages());
         let gateway = Gateway {
             shared: shared.clone(),
@@ -216,30 +217,22 @@ impl Site {
             gauges: self.gauges.into(),
             codes: Arc::default(),
         };
-        let recorder = shared.clone();
-        let record = move |request: Request, next: Next| errors::record_failures(recorder.clone(), request, next);
-        let receiver = shared.clone();
-        let authenticate = move |request: Request| {
-            let receiver = receiver.clone();
-            async move { access::authenticate(&receiver, request, true).await }
-        };
-        let measurer = shared.clone();
-        let measure = move |request: Request, next: Next| {
-            let measurer = measurer.clone();
-            let route = request.extensions().get::<MatchedPath>().cloned();
-            async move {
-                measured(&measurer, route.as_ref().map(MatchedPath::as_str), request, |request| next.run(request)).await
-            }
-        };
         let routes = node_routes(gateway, paths.has_index).merge(table).merge(console);
-        let routes = routes
-            .layer(middleware::from_fn(record))
-            .layer(audit)
-            .layer(middleware::map_request(authenticate))
-            .layer(middleware::from_fn(measure));
+        let routes = routes.layer(middleware::from_fn_with_state(shared.clone(), serve_route));
         let routes = with_node_rules(origin::names(shared.config()), Some(shared.clone()), routes);
         Ok((dispatch(shared.node(), self.aliases, routes, own), state))
     }
+}
+
+/// Measures, authenticates and audits a request for a route of the node. It is one layer, because for each request, every layer of axum
+/// clones all layers below it.
+async fn serve_route(State(shared): State<Shared>, request: Request, next: Next) -> Response {
+    let route = request.extensions().get::<MatchedPath>().cloned();
+    let serve = |request| async {
+        let request = access::authenticate(&shared, request, true).await;
+        access::audited(request, |request| errors::record_failures(shared.clone(), request, next)).await
+    };
+    measured(&shared, route.as_ref().map(MatchedPath::as_str), request, serve).await
 }
 
 /// Refuses a path for a route of the node with which axum would panic, or that no request can have after normalization.
@@ -265,8 +258,7 @@ pub(super) fn dispatch(
     own: Option<(Arc<Paths>, OwnRoutes)>,
 ) -> Router {
     let aliases: Arc<[_]> = aliases.into();
-    // A fallback, because a router within a route would take its paths for parts of that route.
-    Router::new().fallback(move |mut request: Request| async move {
+    let serve = move |mut request: Request| async move {
         let trace = request.headers().get(TRACE).cloned();
         let mut response = match own.filter(|(paths, _)| paths.owner(request.uri()) == Owner::Program) {
             Some((_, own)) => own.serve(request).await,
@@ -285,7 +277,9 @@ pub(super) fn dispatch(
             response.headers_mut().entry(TRACE).or_insert(trace);
         }
         response
-    })
+    };
+    // A fallback, because a router within a route would take its paths for parts of that route.
+    Router::new().fallback(serve).with_state(())
 }
 
 #[cfg(test)]

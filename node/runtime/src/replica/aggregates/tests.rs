@@ -119,3 +119,13 @@ fn table_is_written_again_when_most_of_it_is_deleted() {
         assert_eq!(matches!(aggregates.freeze(4000), TableImage::New(..)), is_written);
     }
 }
+
+proptest! {
+    /// Also where one ends in zeros, or they differ only after the prefix.
+    #[test]
+    fn row_keys_have_the_order_of_their_texts(a in "(0{14})?[\0aä]{0,4}", b in "(0{14})?[\0aä]{0,4}") {
+        let stored = |text: &str| RowKey::new(Arc::<str>::from(text));
+        prop_assert_eq!(stored(&a).cmp(&stored(&b)), a.cmp(&b));
+        prop_assert_eq!(RowKey::new(a.as_str()).compare(&stored(&b)), a.cmp(&b));
+    }
+}
