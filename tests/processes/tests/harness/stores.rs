@@ -28,12 +28,11 @@ pub fn copy(from: &Path, to: &Path) {
     }
 }
 
-/// Flips 400 bits, spread over the data file of a store.
+/// Flips a bit in every 16 bytes of the data file of a store. Fewer may miss all that is in use, or leave a valid older state.
 pub fn corrupt(store: &Path) {
     let file = store.join("db");
     let mut bytes = fs::read(&file).expect("sled keeps it there");
-    let len = bytes.len();
-    (0..400_usize).for_each(|nth| bytes[(nth * 104_729 + 13) % len] ^= 1 << (nth % 8));
+    bytes.iter_mut().skip(13).step_by(16).for_each(|byte| *byte ^= 1);
     fs::write(&file, bytes).expect("it can be written");
 }
 
