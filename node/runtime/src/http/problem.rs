@@ -159,11 +159,6 @@ impl Problem {
         self.0.name == kind
     }
 
-    /// Whether the problem is of this kind and has no field named `extra`.
-    pub fn lacks_field(&self, kind: &str, extra: &str) -> bool {
-        self.is(kind) && !self.0.extras.contains_key(extra)
-    }
-
     /// A query to `partition` has failed.
     pub fn of_read(error: &LogError, partition: &str) -> Self {
         let problem = match error {

@@ -113,16 +113,13 @@ pub(crate) async fn remove_item(request: Arc<HttpCall>) -> Result<Answer, Proble
 /// soon as the checkout has begun.
 pub(crate) async fn check_out(call: &Call, order: &str, r#async: bool) -> Result<(pb::Order, bool), Problem> {
     let id = lookup::order_id_of(call, order).await?;
-    let (order, reply) = match send(call, &id, Command::Checkout(pb::Checkout { prices: Vec::new(), r#async })).await {
-        // A line has no price yet. This refusal is stored under the key of the request, so the checkout with prices
-        // needs another key. It is derived from the request's, so that a repetition sends the same command.
-        Err(problem) if problem.lacks_field("item-missing", "price") => {
-            let before = lookup::order_of(call, &id).await?.unwrap_or_default();
-            let checkout = Command::Checkout(pb::Checkout { prices: prices(call, &before).await?, r#async });
-            send_as(call, idempotency::derived(call.command_id("order"), "1"), &id, checkout).await?
-        }
-        sent => sent?,
-    };
+    let checkout = |prices, offers_prices| Command::Checkout(pb::Checkout { prices, r#async, offers_prices });
+    let (mut order, mut reply) = send(call, &id, checkout(Vec::new(), true)).await?;
+    if reply.needs_prices {
+        // Its key is derived from the request's, so that a repetition sends the same command.
+        let second = idempotency::derived(call.command_id("order"), "1");
+        (order, reply) = send_as(call, second, &id, checkout(prices(call, &order).await?, false)).await?;
+    }
     Ok((order, reply.already_paid))
 }
 

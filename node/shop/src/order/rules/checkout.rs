@@ -23,6 +23,9 @@ pub(crate) fn checkout(settings: &Settings, work: &mut Work<'_, '_>, asked: &pb:
                 work.emit(Event::Joined(pb::CallerJoined { order, checkout, ..pb::CallerJoined::default() }));
             }
         }
+        Status::Open if asked.offers_prices && work.order.lines.iter().any(|line| line.price.is_none()) => {
+            work.cx.reply(pb::Reply { order: Some(work.order.clone()), needs_prices: true, ..pb::Reply::default() });
+        }
         Status::Open => {
             start(settings, work, &asked.prices, !asked.r#async)?;
             // An order without lines is confirmed at once.

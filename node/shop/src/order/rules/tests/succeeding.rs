@@ -98,6 +98,8 @@ fn checkout_merges_only_lines_of_equal_item_and_price() {
     shop.ask("a", Command::Place(items(&lines)));
     assert_eq!(shop.order("a").gross, 34, "lines without a price count as 0");
     assert_eq!(name(&shop.ask("a", checkout())), "item-missing");
+    let offered = shop.ask("a", Command::Checkout(pb::Checkout { offers_prices: true, ..pb::Checkout::default() }));
+    assert!(offered.events().is_empty() && offered.reply().is_some_and(|reply| reply.needs_prices), "{offered:?}");
     let with = |price| Command::Checkout(pb::Checkout { prices: vec![line("u", 0, price)], ..pb::Checkout::default() });
     assert_eq!(name(&shop.ask("a", with(-1))), "rule-violated");
     assert_eq!(name(&shop.ask("a", with(i64::MAX))), "rule-violated");

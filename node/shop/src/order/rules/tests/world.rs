@@ -217,7 +217,8 @@ fn any_command() -> impl Strategy<Value = Command> {
             })
         },
     );
-    let checkout = any::<bool>().prop_map(move |r#async| Command::Checkout(pb::Checkout { prices: prices(), r#async }));
+    let checkout = any::<bool>()
+        .prop_map(move |r#async| Command::Checkout(pb::Checkout { prices: prices(), r#async, offers_prices: false }));
     let seed = (0..4_u64, 0..9_u64)
         .prop_map(|(orders, seed)| Command::Seed(pb::Seed { orders, items: 4, users: 3, price: 7, seed }));
     prop_oneof![
