@@ -73,9 +73,9 @@ pub(super) fn run(args: &Args, format: Option<Format>) -> Result<(), Failure> {
         None if story["gaps"].get(0).is_some() => {
             Err(Failure::refused("no step with this key was found, but the search is incomplete"))
         }
-        None => {
-            Err(Failure::refused("no step has this key, idempotency key or trace id, in the records that are kept"))
-        }
+        None => Err(Failure::refused(
+            "no step has this key, idempotency key or trace id, in the records that are kept and not before --since",
+        )),
     };
     request::run(
         &args.http,

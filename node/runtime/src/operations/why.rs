@@ -82,7 +82,12 @@ pub(super) async fn story(request: Arc<HttpCall>) -> Result<Answer, Problem> {
     let consistency = if call.is_stale() { Consistency::Stale } else { Consistency::Linearizable };
     let question = Question { key, service: service.map(str::to_owned), since, services, consistency };
     let permit = SEARCHES.acquire().await;
-    let story = Box::pin(story::find(call.services(), &question)).await;
+    let mut story = Box::pin(story::find(call.services(), &question)).await;
+    if story.steps.is_empty() && story.gaps.is_empty() && service.is_some() {
+        // An idempotency key may begin with the name of a service, too.
+        let question = Question { key: request.param("key").to_owned(), service: None, ..question };
+        story = Box::pin(story::find(call.services(), &question)).await;
+    }
     drop(permit);
 
     let mut gaps: Vec<String> =

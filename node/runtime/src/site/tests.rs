@@ -391,9 +391,13 @@ async fn repeated_request_never_gets_the_reply_to_another_command() {
     assert_eq!(ask(&node, "POST /two", &of("bob")).await.status, 422, "another client");
 
     for (user, sum) in [("ada", "1"), ("bob", "2"), ("ada", "1")] {
-        assert_eq!(ask(&node, "POST /user", &[("idempotency-key", "3"), ("cookie", user)]).await.text, sum, "{user}");
+        assert_eq!(
+            ask(&node, "POST /user", &[("idempotency-key", "sums/3"), ("cookie", user)]).await.text,
+            sum,
+            "{user}"
+        );
     }
-    let story = ask(&node, "GET /_corduroy/why/3", &[]).await.json();
+    let story = ask(&node, "GET /_corduroy/why/sums%2F3", &[]).await.json();
     let keys = Vec::from_iter(story["steps"].as_array().expect("a story").iter().map(|step| &step["key"]));
     assert_eq!(keys, ["users", "users"], "the key finds the request of each user");
 }

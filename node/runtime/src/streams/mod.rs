@@ -17,7 +17,7 @@ pub use self::{
     follow::{OnTrim, Records, follow, follow_partition},
     page::records,
     position::{Position, split_restore_id, with_restore_id},
-    record::{HeaderJson, RecordContent},
+    record::{HeaderJson, RecordContent, traceparent_of},
     sse::{check_not_lost, check_not_past_end, ends, of_topic},
 };
 

@@ -1,7 +1,7 @@
 //! A record as JSON, for event streams, pages and webhooks.
 //!
 //! **Invariant**: different records have different JSON, and no record makes the JSON around it unreadable.
-use crate::{http::time, service::Decoder};
+use crate::{http::time, service::Decoder, telemetry::trace::TraceContext};
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use corduroy_log::Record;
 use schemars::JsonSchema;
@@ -10,6 +10,11 @@ use serde_json::{Value, value::RawValue};
 
 /// Levels of nesting that are left to the document around a record, of the 128 that `serde_json` reads.
 const OUTER_LEVELS: usize = 28;
+
+/// The W3C header `traceparent` of a record, if it has a valid one.
+pub fn traceparent_of(record: &Record) -> Option<String> {
+    TraceContext::of_record(&record.headers).map(|context| context.to_string())
+}
 
 /// The value of a record.
 #[derive(Clone, Debug, PartialEq)]

@@ -53,7 +53,13 @@ pub(crate) struct Functions {
     /// By subscription, between two of its reads.
     readers: Mutex<BTreeMap<String, EventReader>>,
     /// By subscription and id of the call.
-    bodies: Mutex<BTreeMap<(String, String), Vec<u8>>>,
+    bodies: Mutex<BTreeMap<(String, String), Body>>,
+}
+
+/// What a request takes from its record.
+struct Body {
+    json: Vec<u8>,
+    traceparent: Option<String>,
 }
 
 fn lock<T>(shared: &Mutex<T>) -> MutexGuard<'_, T> {
@@ -157,18 +163,19 @@ impl Functions {
         subscription: &Subscription,
         call: &Call,
         record: &Record,
-    ) -> Result<Option<Vec<u8>>, LogError> {
+    ) -> Result<Option<Body>, LogError> {
         let decoder = services.decoder(&call.topic);
-        Ok(message::body_of(&services.log()?.cluster(), &decoder, &self.formats, subscription, call, record))
+        let json = message::body_of(&services.log()?.cluster(), &decoder, &self.formats, subscription, call, record);
+        Ok(json.map(|json| Body { json, traceparent: streams::traceparent_of(record) }))
     }
 
-    fn keep_body(&self, subscription: &Subscription, call: &Call, body: Vec<u8>) {
+    fn keep_body(&self, subscription: &Subscription, call: &Call, body: Body) {
         let mut bodies = lock(&self.bodies);
         // Some are for calls that another leader has made.
         if bodies.len() == KEPT_BODIES {
             bodies.clear();
         }
-        if body.len() <= KEPT_BYTES {
+        if body.json.len() <= KEPT_BYTES {
             bodies.insert((subscription.id.clone(), id_of(call)), body);
         }
     }
@@ -219,8 +226,10 @@ impl Functions {
                 Err(_) => return Err(LogError::Unavailable(format!("reading event {id} timed out"))),
             },
         };
+        let body = body.ok_or_else(|| LogError::Unavailable(format!("event {id} does not exist any more")))?;
         Ok(WebhookRequest {
-            body: body.ok_or_else(|| LogError::Unavailable(format!("event {id} does not exist any more")))?,
+            body: body.json,
+            traceparent: body.traceparent,
             // Events after a restore may have offsets that the receiver has seen from the old cluster.
             id: restore_before(log, call.time).map(|restore| format!("{id}~{}", restore / 1_000_000)).unwrap_or(id),
             url: subscription.url.clone(),

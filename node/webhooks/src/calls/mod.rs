@@ -48,6 +48,8 @@ pub struct WebhookRequest {
     pub secrets: Vec<String>,
     /// Media type of the body.
     pub content_type: &'static str,
+    /// The W3C trace context of the event, if it has one.
+    pub traceparent: Option<String>,
     /// JSON.
     pub body: Vec<u8>,
 }

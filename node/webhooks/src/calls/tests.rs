@@ -43,6 +43,8 @@ struct Receiver {
     world: World,
     /// Event id and virtual time of each call.
     calls: Arc<Mutex<Vec<(String, Duration)>>>,
+    /// The header `traceparent` of each call that has one.
+    traces: Arc<Mutex<Vec<String>>>,
     /// Whether it accepts events.
     well: Arc<AtomicBool>,
     /// Duration of a call.
@@ -53,7 +55,7 @@ impl Receiver {
     fn new(sim: &Sim, well: bool) -> Self {
         let calls = Arc::default();
         let pace = Duration::from_millis(2);
-        Receiver { world: sim.world().clone(), calls, well: Arc::new(well.into()), pace }
+        Receiver { world: sim.world().clone(), calls, traces: Arc::default(), well: Arc::new(well.into()), pace }
     }
 
     fn transport(&self) -> Transport {
@@ -64,6 +66,7 @@ impl Receiver {
                 assert_ne!(request.url, BROKEN, "planted panic");
                 <SimTasks as AsyncRuntime>::sleep(receiver.pace).await;
                 receiver.calls.lock().expect("no panic while locked").push((request.id, receiver.world.elapsed()));
+                receiver.traces.lock().expect("no panic while locked").extend(request.traceparent);
                 let well = receiver.well.load(Ordering::Relaxed);
                 let outcome = if well { Outcome::Delivered } else { Outcome::Failed };
                 WebhookResponse { outcome, result: String::new(), retry_after: Duration::ZERO }
@@ -112,6 +115,20 @@ async fn set(cluster: &SimServices, id: &str, status: Status) {
 async fn append(cluster: &SimServices, key: &str) {
     let record = NewRecord { key: Some(key.to_owned().into()), ..NewRecord::new("1") };
     cluster.logs().append(TOPIC, 0, vec![record]).await.expect("a majority runs");
+}
+
+#[test]
+fn first_call_and_its_retry_have_the_trace_of_their_event() {
+    const TRACE: &str = "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01";
+    Sim::seed(1).run(async |sim| {
+        let receiver = Receiver::new(sim, false);
+        let cluster = cluster(sim, &receiver, false).await;
+        let records = [TRACE, "no\ntrace"].map(|value| NewRecord::new("1").with_header("traceparent", value));
+        cluster.logs().append(TOPIC, 0, records.into()).await.expect("a majority runs");
+        sim.sleep(2 * RETRY[0]).await;
+        assert_eq!(receiver.calls().len(), 4);
+        assert_eq!(*receiver.traces.lock().expect("no panic while locked"), [TRACE, TRACE]);
+    });
 }
 
 /// A11. Retries are timers in the log, so a new leader makes them at the same times, and with the same id.

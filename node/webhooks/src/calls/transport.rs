@@ -77,13 +77,16 @@ impl HttpTransport {
     }
 
     async fn call(&self, request: WebhookRequest) -> Result<WebhookResponse, String> {
-        let WebhookRequest { url, id, timestamp, secrets, content_type, body } = request;
+        let WebhookRequest { url, id, timestamp, secrets, content_type, traceparent, body } = request;
         let uri = target::check(&url, &self.config.targets, self.config.loopback)?;
         let mut request = Request::post(uri)
             .header(header::CONTENT_TYPE, content_type)
             .header(header::USER_AGENT, concat!("corduroy/", env!("CARGO_PKG_VERSION")))
             .header(signature::ID, &id)
             .header(signature::TIMESTAMP, timestamp);
+        if let Some(traceparent) = traceparent {
+            request = request.header("traceparent", traceparent);
+        }
         if !secrets.is_empty() {
             let sign = |name: &String| {
                 let secret = self.config.secrets.get(name);

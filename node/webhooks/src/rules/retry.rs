@@ -148,5 +148,8 @@ pub(crate) fn again(head: &Head<'_, Webhook>, key: &str, again: &pb::Again, cx: 
     if find(head, subscription_of(key)).is_err() {
         return cx.fault(format!("webhook {} was deleted: discard this dead letter", again.subscription));
     }
+    if let Some(call) = &again.call {
+        cx.follows_from(event_of(call));
+    }
     change_group(head, key, Event::CallRedriven(pb::CallRedriven { call: again.call.clone() }), cx);
 }
