@@ -72,7 +72,7 @@ pub enum NotSignedIn {
     /// This node may not know all tokens: it is starting, or has no connection to a majority of the nodes. Another
     /// attempt may succeed, or another node.
     #[error(
-        "this node cannot check credentials now: it is starting, or cannot reach the leader of _cluster/0. The cluster key still works"
+        "this node cannot check credentials now: it is starting, or cannot reach the leader of _cluster/0. The cluster key still works on the admin port"
     )]
     Unavailable,
     /// The credentials are valid, but their holder has its share of the node's connections, calls or memory.

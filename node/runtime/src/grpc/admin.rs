@@ -178,7 +178,7 @@ impl admin_server::Admin for AdminApi {
         let now = self.log()?.env().clock.now();
         if run.state() != v1::BackupState::Unfinished {
             caller.record_repeated(format!(
-                "back up to {}: {}, {} bytes",
+                "report backup to {}: {}, {} bytes",
                 run.destination,
                 backup_state(&run),
                 run.bytes
