@@ -41,6 +41,47 @@ fn new_leader_knows_why_the_previous_one_has_ended() {
 }
 
 #[test]
+fn leader_reports_each_time_without_a_majority() {
+    let sim = &Sim::seed(1);
+    sim.run(async {
+        let cluster = start(sim).await;
+        let leader = cluster.await_leader("order", 0).await;
+        // With only one follower, no other node can be elected while the leader is heard.
+        cluster.kill(leader % 3 + 1);
+        let follower = (leader + 1) % 3 + 1;
+        for seconds in [15, 5] {
+            cluster.pause(follower);
+            sim.sleep(seconds * SECOND).await;
+            cluster.resume(follower);
+            sim.sleep(10 * SECOND).await;
+            let mut changes = cluster.on(leader, async |log| log.take_leader_changes()).await.unwrap();
+            changes.retain(|change| change.partition == "order/0");
+            let [change] = &changes[..] else { panic!("{changes:?}") };
+            assert_eq!((change.leader, change.reason), (leader, ElectionReason::MajorityLost));
+            assert!(change.leaderless.unwrap().abs_diff(seconds * SECOND) < SECOND, "{change:?}");
+        }
+    });
+}
+
+#[test]
+fn last_replica_knows_that_the_process_of_its_leader_died() {
+    let sim = &Sim::seed(1);
+    sim.run(async {
+        let cluster = start(sim).await;
+        let leader = cluster.await_leader("order", 0).await;
+        for node in [leader % 3 + 1, leader] {
+            cluster.kill(node);
+            sim.sleep(5 * SECOND).await;
+        }
+        cluster.restart(leader).await.unwrap();
+        sim.sleep(5 * SECOND).await;
+        let changes = cluster.on((leader + 1) % 3 + 1, async |log| log.take_leader_changes()).await.unwrap();
+        let change = changes.iter().find(|change| change.partition == "order/0").unwrap();
+        assert_eq!((change.previous, change.reason), (Some(leader), ElectionReason::ProcessDied));
+    });
+}
+
+#[test]
 fn paused_replica_reports_the_whole_time_without_a_leader() {
     let sim = &Sim::seed(1);
     sim.run(async {

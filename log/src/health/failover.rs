@@ -71,6 +71,9 @@ impl<W: World> Failover<W> {
         let partitions = self.hosted.all();
         if let Some(report) = self.processes.update_report(|node| logs_led_by(&partitions, node)) {
             self.peers.announce_deaths(&report);
+            for process in &report.processes {
+                partitions.iter().for_each(|partition| partition.note_suspect(process.node));
+            }
         }
         let mut campaigns = std::mem::take(&mut self.campaigns);
         for partition in partitions {

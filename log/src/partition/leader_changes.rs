@@ -12,6 +12,8 @@ use std::sync::{Mutex, MutexGuard};
 
 /// Index of the entry with which the first leader of a new partition begins. Before it is only the membership.
 const FIRST_LEADER_INDEX: u64 = 1;
+/// A leader reports a time without a majority that is longer than this many election timeouts.
+const OUTAGE_TIMEOUTS: u32 = 6;
 
 /// The last leader that a replica knows of.
 pub(super) type LastLeader<W> = Mutex<Option<Leader<InstantOf<W>>>>;
@@ -33,12 +35,15 @@ pub(super) enum LeaderEnd {
     Unknown,
     Transferred,
     Died,
+    /// It has not ended.
+    Interrupted,
 }
 
 /// `condition`: the last one that the node of the previous leader has reported.
 fn reason(end: LeaderEnd, condition: Condition) -> ElectionReason {
     match end {
         LeaderEnd::Died => ElectionReason::ProcessDied,
+        LeaderEnd::Interrupted => ElectionReason::MajorityLost,
         LeaderEnd::Transferred if condition.leaving => ElectionReason::Shutdown,
         LeaderEnd::Transferred if condition.space != Space::Plenty => ElectionReason::DiskFull,
         LeaderEnd::Transferred if condition.clock_wrong => ElectionReason::WrongClock,
@@ -55,11 +60,22 @@ impl<W: World> Partition<W> {
 
     /// Records why the leader of a term ends.
     pub(super) fn note_leader_end(&self, term: Term, end: LeaderEnd) {
+        // It may hand over at once after an outage.
+        self.observe_own_leadership();
         if let Some(last) = self.last_leader().as_mut().filter(|last| last.term == term) {
             last.end = end;
             if end == LeaderEnd::Transferred {
                 last.active_at = W::now();
             }
+        }
+    }
+
+    /// Records that the process of a node seems dead. Without a majority, no other node confirms that.
+    pub(crate) fn note_suspect(&self, node: NodeId) {
+        if let Some(last) =
+            self.last_leader().as_mut().filter(|last| last.node == node && last.end == LeaderEnd::Unknown)
+        {
+            last.end = LeaderEnd::Died;
         }
     }
 
@@ -81,6 +97,16 @@ impl<W: World> Partition<W> {
         let timing = &self.core.host.timing;
         let previous = match &mut *self.last_leader() {
             Some(last) if last.term > term => return false,
+            Some(last) if last.term == term && node == self.core.host.node => {
+                let before = Leader { end: LeaderEnd::Interrupted, ..*last };
+                last.active_at = last.active_at.max(at);
+                let is_alone = || self.voters().sets().iter().all(|set| set.len() == 1);
+                if at.saturating_duration_since(before.active_at) <= OUTAGE_TIMEOUTS * timing.election_max || is_alone()
+                {
+                    return false;
+                }
+                Some(before)
+            }
             Some(last) if last.term == term => {
                 let was_silent = at.saturating_duration_since(last.active_at) > timing.election_max;
                 if !was_silent || at.saturating_duration_since(*last.resumed_at.get_or_insert(at)) > timing.heartbeat {

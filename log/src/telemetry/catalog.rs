@@ -6,7 +6,7 @@ declare_metrics! {
     PEER_ROUND_TRIP_SECONDS: Histogram "corduroy_peer_round_trip_seconds" [peer];
     /// Entries of partitions led here that the peer does not have yet.
     REPLICATION_LAG: Gauge "corduroy_replication_lag_entries" [peer];
-    /// Elections that this node has won, by their reason.
+    /// Elections that this node has won, by their reason. `majority-lost`: it has gone on leading after an outage.
     LEADER_CHANGES: Counter "corduroy_leader_changes_total" [reason];
     /// Time that partitions had no leader before these elections, summed over the partitions.
     LEADERLESS_MILLISECONDS: Counter "corduroy_leaderless_milliseconds_total" [];

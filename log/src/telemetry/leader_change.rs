@@ -3,7 +3,7 @@ use crate::id::{NodeId, Term};
 use corduroy_proto::Timestamp;
 use std::time::Duration;
 
-/// A partition has got a new leader, as one of its replicas saw it. The first leader of a new partition is no change.
+/// A partition has got a new leader, or its leader works again, as one of its replicas saw it. The first leader of a new partition is no change.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LeaderChange {
     /// When the replica noticed it, by its wall clock.
@@ -30,6 +30,8 @@ pub enum ElectionReason {
     Timeout,
     /// The process of the leader ended without a shutdown.
     ProcessDied,
+    /// The leader reached no majority for a while, and then went on in the same term. Only the leader reports this.
+    MajorityLost,
     /// The disk of the leader was too slow, or its entries reached no majority.
     SlowWrites,
     /// The disk of the leader was nearly full.
@@ -46,9 +48,10 @@ pub enum ElectionReason {
 
 impl ElectionReason {
     /// All reasons.
-    pub const ALL: [Self; 8] = [
+    pub const ALL: [Self; 9] = [
         Self::Timeout,
         Self::ProcessDied,
+        Self::MajorityLost,
         Self::SlowWrites,
         Self::DiskFull,
         Self::WrongClock,
@@ -62,6 +65,7 @@ impl ElectionReason {
         match self {
             Self::Timeout => "timeout",
             Self::ProcessDied => "process-died",
+            Self::MajorityLost => "majority-lost",
             Self::SlowWrites => "slow-writes",
             Self::DiskFull => "disk-full",
             Self::WrongClock => "wrong-clock",

@@ -106,7 +106,11 @@ impl Telemetry {
             self.recorder.counter(&LEADER_CHANGES, &[change.reason.as_str()]).increment(1);
             self.recorder.counter(&LEADERLESS_MILLISECONDS, &[]).increment(leaderless_ms.unwrap_or(0));
             let LeaderChange { partition, term, previous, reason, .. } = &change;
-            tracing::info!(%partition, term, previous, reason = reason.as_str(), leaderless_ms, "elected as leader");
+            if *reason == ElectionReason::MajorityLost {
+                tracing::info!(%partition, term, leaderless_ms, "the leader reaches a majority again");
+            } else {
+                tracing::info!(%partition, term, previous, reason = reason.as_str(), leaderless_ms, "elected as leader");
+            }
         }
         let mut changes = lock(&self.leader_changes);
         if changes.len() == MAX_LEADER_CHANGES {

@@ -89,7 +89,7 @@ Examples:
   corduroy elections --since 2026-11-27
 
 JSON: {\"elections\":[{\"at\",\"partition\",\"term\",\"leader\",\"previous\",\"reason\",\"leaderlessSeconds\"}],\"silentNodes\"}, newest first. \
-reason is timeout, process-died, slow-writes, disk-full, wrong-clock, shutdown, rebalance or start. For start, previous and \
+reason is timeout, process-died, majority-lost, slow-writes, disk-full, wrong-clock, shutdown, rebalance or start. For start, previous and \
 leaderlessSeconds are null.")]
 pub(super) struct ElectionsArgs {
     /// A time (RFC 3339), the start of a day in UTC, or an age such as -7d.
@@ -309,7 +309,10 @@ pub(super) fn elections(args: &ElectionsArgs, format: Option<Format>) -> Result<
             [] => format!("no change of leader since {since}"),
             all => {
                 let faults = found.failed_leaders().into_iter().map(|finding| Finding::new(finding.text, ""));
-                let verdict = format!("no fault has cost a leader since {since}");
+                let verdict = match all.iter().find(|election| election.previous.is_none()) {
+                    Some(start) => format!("partitions were down until {}: the logs of their nodes say why", start.at),
+                    None => format!("no fault has cost a leader since {since}"),
+                };
                 report(&faults.collect::<Vec<_>>(), &verdict, &[table(&headings, all.iter().map(row))])
             }
         };

@@ -1,5 +1,6 @@
 //! Consumers, latencies, disks, backups and elections of the whole cluster, merged from the answers of its nodes. Pure.
 use corduroy_client::ClusterStatus;
+use corduroy_log::telemetry::ElectionReason;
 use corduroy_proto::v1::{self, BackupState};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -157,7 +158,7 @@ pub struct Election {
     pub leader: u64,
     /// The one before it. Null: no replica has known one since it started.
     pub previous: Option<u64>,
-    /// `timeout`, `process-died`, `slow-writes`, `disk-full`, `wrong-clock`, `shutdown`, `rebalance` or `start`.
+    /// `timeout`, `process-died`, `majority-lost`, `slow-writes`, `disk-full`, `wrong-clock`, `shutdown`, `rebalance` or `start`.
     pub reason: String,
     /// Time without a leader. Null without `previous`.
     pub leaderless_seconds: Option<f64>,
@@ -216,10 +217,14 @@ impl Diagnostics {
 fn merge_elections(answers: &[v1::NodeDiagnostics]) -> Vec<Election> {
     let mut reports: Vec<(u64, &v1::Election)> =
         answers.iter().flat_map(|answer| answer.elections.iter().map(|election| (answer.node, election))).collect();
+    // A term can have many of these, each with one report.
+    let outages =
+        Vec::from_iter(reports.extract_if(.., |(_, seen)| seen.reason == ElectionReason::MajorityLost.as_str()));
     reports.sort_by_key(|(node, seen)| {
         (&seen.partition, seen.term, seen.previous.is_none(), *node != seen.leader, seen.leaderless)
     });
     reports.dedup_by_key(|(_, seen)| (&seen.partition, seen.term));
+    reports.extend(outages);
     reports.sort_by_key(|(_, seen)| Reverse(seen.time));
     let election = |(_, seen): (u64, &v1::Election)| Election {
         at: show_time(seen.time),
@@ -342,6 +347,9 @@ mod tests {
             |answers: &[_]| Vec::from_iter(merge_elections(answers).iter().map(|seen| seen.leaderless_seconds));
         let [paused, follower] = [saw(1, Some(1), Some(9_000_000)), saw(3, Some(1), Some(400_000))];
         assert_eq!(merged(&[paused.clone(), saw(2, Some(1), Some(500_000)), follower.clone()]), [Some(0.5)]);
+        let mut outage = saw(2, Some(2), Some(7_000_000));
+        outage.elections[0].reason = "majority-lost".into();
+        assert_eq!(merged(&[follower.clone(), outage]), [Some(0.4), Some(7.0)]);
         assert_eq!(merged(&[paused, saw(2, None, None), follower]), [Some(0.4)]);
     }
 }

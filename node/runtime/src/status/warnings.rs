@@ -145,10 +145,16 @@ impl Diagnostics {
             };
             let Election { at, .. } = elections[0];
             let cause = elections[0].cause();
-            let text = format!(
+            let mut text = format!(
                 "node {node} lost {lost} at {at}: {cause}. There was no leader for up to {}",
                 show_seconds(longest)
             );
+            let is_unconfirmed = |election: &&Election| {
+                election.reason() == Some(ElectionReason::Timeout) && self.silent_nodes.contains(&election.leader)
+            };
+            if elections.iter().any(is_unconfirmed) {
+                text += ". The next leader has not answered, so this may be the view of a replica that was away itself";
+            }
             Finding::new(text, "read the logs of the nodes at that time. `corduroy elections` lists each change")
         };
         faults.into_iter().map(finding).collect()
@@ -167,12 +173,13 @@ impl Election {
                 "it lost contact with the others (one side was paused, overloaded or cut off)"
             }
             Some(ElectionReason::ProcessDied) => "its process died",
+            Some(ElectionReason::MajorityLost) => "it reached no majority for a while, and then led again",
             Some(ElectionReason::SlowWrites) => "its writes were too slow",
             Some(ElectionReason::DiskFull) => "its disk was nearly full",
             Some(ElectionReason::WrongClock) => "its clock was wrong",
             Some(ElectionReason::Shutdown) => "it was shut down",
             Some(ElectionReason::Rebalance) => "it handed over, to balance the nodes",
-            Some(ElectionReason::Start) => "the replicas were started",
+            Some(ElectionReason::Start) => "the replicas were started, after a shutdown or a crash",
             None => &self.reason,
         }
     }
