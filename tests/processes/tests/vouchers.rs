@@ -208,11 +208,13 @@ async fn why_shows_the_events_of_an_order_in_all_services() {
             (200, &json!("confirmed"), &json!(1)),
             "{saga:?}"
         );
-        let story = callers.get(node, &format!("/_corduroy/why/{order}")).await.body;
+        // The payment is posted after the reply.
+        let is_posted = |story: &Value| story.to_string().contains(r#""event":"Posted""#);
+        let story = callers.wait_for(node, &format!("/_corduroy/why/{order}"), is_posted).await;
         let timeline = story["steps"].as_array().unwrap();
         let events = timeline.iter().flat_map(|step| step["events"].as_array().unwrap());
         let events: Vec<&str> = events.map(|event| event["event"].as_str().unwrap()).collect();
-        assert!(events.contains(&"Posted") && story["gaps"] == json!([]), "{story}");
+        assert_eq!(story["gaps"], json!([]), "{story}");
         let place =
             |name| events.iter().position(|event| *event == name).unwrap_or_else(|| panic!("{name}: {events:?}"));
         let steps = [
