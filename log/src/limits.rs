@@ -79,6 +79,9 @@ pub struct Timing {
     pub election_min: Duration,
     /// See `election_min`. Also the length of a leader's lease on its followers' votes.
     pub election_max: Duration,
+    /// A partition without appends and linearizable reads for this long becomes quiet, and costs almost no processor time. Its next
+    /// append takes one more round trip.
+    pub quiet_after: Duration,
     /// Timeout of an append. After it the outcome is unknown.
     pub append_timeout: Duration,
     /// Timeout of a linearizable read.
@@ -120,6 +123,7 @@ impl Default for Timing {
             heartbeat: Duration::from_millis(100),
             election_min: Duration::from_millis(250),
             election_max: Duration::from_millis(350),
+            quiet_after: Duration::from_secs(3),
             append_timeout: Duration::from_secs(10),
             read_timeout: Duration::from_secs(5),
             disk: DiskTimeouts::default(),

@@ -9,6 +9,7 @@ use crate::{
     id::{NodeId, PartitionId},
     partition::Partition,
     peer::{
+        decode_groups, encode_groups,
         handshake::{HandshakeError, PeerDirectory},
         link::{first_message, handshake_packet},
         outbox::{MAX_LISTED, Outbox, append_size},
@@ -33,7 +34,8 @@ use futures::{
     future::{BoxFuture, MaybeDone, maybe_done},
     stream::FuturesUnordered,
 };
-use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, VoteRequest};
+use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, VoteRequest, VoteResponse};
+use openraft_rt::WatchReceiver as _;
 use std::{
     collections::{BTreeMap, VecDeque},
     future::poll_fn,
@@ -193,7 +195,7 @@ impl<W: World> Caller<W> {
     /// resumes at once.
     fn condition(&self, condition: &pb::NodeCondition) {
         self.serving.vitals.record_condition(self.peer, condition_of(condition));
-        for partition in self.serving.hosted.all() {
+        for partition in self.serving.hosted.awake() {
             partition.replicate_now(self.peer);
         }
     }
@@ -274,7 +276,7 @@ impl<W: World> Caller<W> {
     fn request(&self, request: PeerRequest) {
         match self.requests.take(1) {
             Ok(permit) => {
-                let answer = answer(self.serving.clone(), request, self.answers.clone());
+                let answer = answer(self.serving.clone(), self.peer, request, self.answers.clone());
                 drop(W::spawn(async move {
                     answer.await;
                     drop(permit);
@@ -473,7 +475,7 @@ async fn append_outcome<W: World>(partition: &Partition<W>, request: AppendEntri
 }
 
 /// Handles one request and sends the response.
-async fn answer<W: World>(serving: Arc<ServerContext<W>>, request: PeerRequest, answers: Responder) {
+async fn answer<W: World>(serving: Arc<ServerContext<W>>, peer: NodeId, request: PeerRequest, answers: Responder) {
     let partition = PartitionId(request.partition);
     let body = match request.body {
         Some(peer_request::Body::Call(call)) => match serving.calls.answer(call).await {
@@ -489,6 +491,10 @@ async fn answer<W: World>(serving: Arc<ServerContext<W>>, request: PeerRequest, 
             };
             read.map_or_else(peer_response::Body::Unavailable, peer_response::Body::Payload)
         }
+        Some(peer_request::Body::QuietHeartbeat(groups)) => match decode_groups(&groups) {
+            Some(groups) => peer_response::Body::NotQuiet(encode_groups(&serving.hosted.follow_quietly(peer, groups))),
+            None => peer_response::Body::Unavailable("invalid list of quiet groups".into()),
+        },
         // The sender may not know this node's condition yet.
         Some(peer_request::Body::Transfer(transfer))
             if transfer.to == serving.directory.me() && !serving.vitals.trusts_clock() =>
@@ -519,7 +525,14 @@ async fn handle_request<W: World>(
         {
             Err("the candidate lacks entries that this replica had before it moved away".into())
         }
+        peer_request::Body::Vote(_) if partition.has_quiet_lease() => {
+            Ok(peer_response::Body::Vote(refusal(&partition)))
+        }
+        peer_request::Body::PreVote(_) if partition.has_quiet_lease() => {
+            Ok(peer_response::Body::PreVote(refusal(&partition)))
+        }
         peer_request::Body::Vote(request) => {
+            partition.wake();
             // Only a transfer that the leader itself announced overrides its lease (R26).
             let transfer = request.leadership_transfer && partition.expects_transfer_vote(request.vote.as_ref());
             let request = VoteRequest { leadership_transfer: transfer, ..vote_request(&request) };
@@ -558,7 +571,9 @@ async fn handle_request<W: World>(
             let offset = Box::pin(partition.listener_offset(&request)).await?;
             Ok(peer_response::Body::SourceOffset(pb::SourceOffsetResponse { offset }))
         }
-        peer_request::Body::Call(_) | peer_request::Body::Payload(_) => unreachable!("these are handled before"),
+        peer_request::Body::Call(_) | peer_request::Body::Payload(_) | peer_request::Body::QuietHeartbeat(_) => {
+            unreachable!("these are handled before")
+        }
         peer_request::Body::Append(append) => Ok(peer_response::Body::Append(partition.answer_append(append).await)),
     }
 }
@@ -568,7 +583,13 @@ fn vote_request<W: World>(request: &pb::VoteRequest) -> VoteRequest<TypeConfig<W
     VoteRequest::new(raft::to_vote::<W>(raft::vote_from_wire(request.vote.as_ref())), last)
 }
 
-fn vote_response<W: World>(response: &openraft::raft::VoteResponse<TypeConfig<W>>) -> pb::VoteResponse {
+/// Refuses a vote, as openraft does during the leader's lease.
+fn refusal<W: World>(partition: &Partition<W>) -> pb::VoteResponse {
+    let vote = partition.raft().metrics().borrow_watched().vote;
+    vote_response::<W>(&VoteResponse::new(vote, partition.last().map(raft::to_log_id::<W>), false))
+}
+
+fn vote_response<W: World>(response: &VoteResponse<TypeConfig<W>>) -> pb::VoteResponse {
     pb::VoteResponse {
         vote: Some(raft::vote_to_wire(raft::from_vote::<W>(&response.vote))),
         granted: response.vote_granted,

@@ -12,6 +12,7 @@ mod forwarding;
 mod isolation;
 mod join;
 mod members;
+mod quiet;
 mod repair;
 mod retention;
 mod simulated_views;

@@ -1,5 +1,11 @@
 //! The partitions that run on this node.
-use crate::{id::PartitionId, partition::Partition, peer::OnConnect, world::World};
+use crate::{
+    id::{NodeId, PartitionId},
+    partition::Partition,
+    peer::OnConnect,
+    vitals::{QuietGroup, QuietGroups},
+    world::{InstantOf, World},
+};
 use std::{
     collections::BTreeMap,
     sync::{Arc, Mutex, MutexGuard},
@@ -9,11 +15,12 @@ use std::{
 #[derive(Debug)]
 pub(crate) struct HostedPartitions<W: World> {
     partitions: Mutex<BTreeMap<PartitionId, Partition<W>>>,
+    pub quiet: Arc<QuietGroups<InstantOf<W>>>,
 }
 
 impl<W: World> Default for HostedPartitions<W> {
     fn default() -> Self {
-        HostedPartitions { partitions: Mutex::default() }
+        HostedPartitions { partitions: Mutex::default(), quiet: Arc::default() }
     }
 }
 
@@ -30,21 +37,35 @@ impl<W: World> HostedPartitions<W> {
         self.lock().values().cloned().collect()
     }
 
+    /// The partitions that are not quiet.
+    pub(crate) fn awake(&self) -> Vec<Partition<W>> {
+        self.quiet.awake().into_iter().filter_map(|id| self.partition(id)).collect()
+    }
+
+    /// Handles the heartbeat of the quiet groups of a leader. Returns those that cannot be quiet here.
+    pub(crate) fn follow_quietly(&self, leader: NodeId, groups: Vec<QuietGroup>) -> Vec<QuietGroup> {
+        let mut others = self.quiet.record_heartbeat(leader, groups, W::now());
+        others.retain(|(id, last)| !self.partition(*id).is_some_and(|here| here.quiesce_follower(leader, *last)));
+        others
+    }
+
     /// Lets replication to a peer resume when the link to it opens. Weak, because partitions hold the links.
     pub(crate) fn on_connect(self: &Arc<Self>) -> OnConnect {
         let hosted = Arc::downgrade(self);
         Arc::new(move |peer| {
-            for partition in hosted.upgrade().map(|hosted| hosted.all()).unwrap_or_default() {
+            for partition in hosted.upgrade().map(|hosted| hosted.awake()).unwrap_or_default() {
                 partition.replicate_now(peer);
             }
         })
     }
 
     pub(crate) fn insert(&self, partition: Partition<W>) {
+        self.quiet.insert(partition.id(), W::now());
         self.lock().insert(partition.id(), partition);
     }
 
     pub(crate) fn remove(&self, id: PartitionId) -> Option<Partition<W>> {
+        self.quiet.remove(id);
         self.lock().remove(&id)
     }
 }

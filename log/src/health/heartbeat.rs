@@ -7,6 +7,7 @@
 //! ```text
 //!   every heartbeat:   groups led by this node send heartbeats ─▶ one message per peer (R27) ─▶ its groups ─▶ one answer
 //!                      followers that have not heard their leader lately ─▶ timer runs ─▶ openraft's timeouts decide
+//!                      quiet groups led by this node ─▶ one list per peer ─▶ its table ─▶ one answer (`partition::quiet`)
 //! ```
 //!
 //! Elections cost processor time and syncs. If many groups hold one at the same time, their heartbeats are late, more
@@ -17,13 +18,14 @@
 //! once. So elections happen as if the timer always ran. Only a message that the *group* accepted from its leader
 //! counts: the leader's node may be alive while its group is not.
 //! **Invariant**: leaders send heartbeats as often as by default, so leases are as fresh. A leader that lost its
-//! majority still probes the others (openraft decides that during a heartbeat).
+//! majority still probes the others.
 use crate::{
     cluster::HostedPartitions,
     id::{NodeId, Vote},
     limits::Timing,
     partition::Partition,
     peer::Peers,
+    vitals::Vitals,
     world::World,
 };
 use std::{cmp::Reverse, collections::BTreeMap, sync::Arc, time::Duration};
@@ -89,6 +91,7 @@ impl TimerStarts {
 pub(crate) async fn run_heartbeats<W: World>(
     me: NodeId,
     timing: Timing,
+    vitals: Arc<Vitals<W>>,
     peers: Arc<Peers<W>>,
     hosted: Arc<HostedPartitions<W>>,
 ) {
@@ -96,9 +99,10 @@ pub(crate) async fn run_heartbeats<W: World>(
     loop {
         W::sleep(timing.heartbeat).await;
         starts.refill();
+        send_quiet_heartbeats(&vitals, &peers, &hosted);
         let mut led = Vec::new();
         let mut missing = Vec::new();
-        for partition in hosted.all() {
+        for partition in hosted.awake() {
             let heard = partition.since_leader_heard();
             let can_campaign = || partition.can_campaign();
             let state = GroupState::of(me, partition.vote(), heard, timing.election_max, can_campaign);
@@ -108,6 +112,8 @@ pub(crate) async fn run_heartbeats<W: World>(
                 GroupState::HearsLeader | GroupState::Waits => partition.set_election_timer_running(false),
                 GroupState::Leads => {
                     partition.set_election_timer_running(false);
+                    // It still sends this heartbeat, from which the followers learn the last commit.
+                    partition.quiesce_leader();
                     led.push(partition);
                 }
             }
@@ -122,7 +128,24 @@ pub(crate) async fn run_heartbeats<W: World>(
     }
 }
 
-/// Sends the heartbeats of the groups that this node leads.
+/// Wakes the quiet groups that have lost contact, and sends the heartbeats of the others that this node leads.
+fn send_quiet_heartbeats<W: World>(vitals: &Vitals<W>, peers: &Peers<W>, hosted: &HostedPartitions<W>) {
+    let now = W::now();
+    for (follower, mut groups) in hosted.quiet.tick(now) {
+        let Some(link) = peers.link(follower) else { continue };
+        if vitals.is_disk_overdue() {
+            groups.retain(|(id, _)| hosted.partition(*id).is_some_and(|partition| !partition.is_silent()));
+        }
+        let quiet = hosted.quiet.clone();
+        drop(W::spawn(async move {
+            if let Some(refused) = link.send_quiet_heartbeat(&groups).await {
+                quiet.record_answer(follower, &groups, &refused, now);
+            }
+        }));
+    }
+}
+
+/// Sends the heartbeats of the groups that this node leads, and that are awake.
 async fn send_heartbeats<W: World>(me: NodeId, led: &[Partition<W>], peers: &Peers<W>) {
     let mut counts = BTreeMap::new();
     // Learners get heartbeats, too.

@@ -83,7 +83,8 @@ pub(crate) async fn watch<W: World>(vitals: Arc<Vitals<W>>, peers: Arc<Peers<W>>
 impl<W: World> Watch<W> {
     /// Logs each partition whose Raft group has ended, once. Its other replicas continue without this one.
     fn report_halted(&mut self) {
-        for partition in self.hosted.all() {
+        self.hosted.all().iter().for_each(Partition::wake_if_changed);
+        for partition in self.hosted.awake() {
             if let Some(why) = partition.halt_reason()
                 && self.halted.insert(partition.id())
             {
@@ -116,7 +117,7 @@ impl<W: World> Watch<W> {
             self.announced = (own, W::now());
         }
         let mut gives_up = false;
-        for partition in self.hosted.all() {
+        for partition in self.hosted.awake() {
             partition.observe_replication();
             gives_up |= partition.gives_up();
         }

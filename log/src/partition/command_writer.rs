@@ -281,6 +281,7 @@ impl<W: World> Core<W> {
         PreparedBatch { batch, admitted }: PreparedBatch,
     ) -> Result<impl Future<Output = Result<WriteOutcome, LogError>> + Send + use<W>, LogError> {
         let core = self.clone();
+        core.wake_for_write().await;
         let (responder, outcome) = ProgressResponder::complete_only();
         let proposed = core.raft.write(batch).with_leader(term).responder(responder).await;
         proposed.map_err(|fatal| LogError::Stopped(format!("{}: {fatal}", core.name())))?;

@@ -95,7 +95,13 @@ impl<W: World> Partition<W> {
     /// Records that a leader was working at a time. Returns whether it is the first one that this replica knows of.
     pub(super) fn note_leader_active(&self, node: NodeId, term: Term, at: InstantOf<W>) -> bool {
         let timing = &self.core.host.timing;
-        let previous = match &mut *self.last_leader() {
+        let mut known = self.last_leader();
+        if let Some(last) = &mut *known
+            && let Some(heard) = self.core.quiet_heard_at(last.term)
+        {
+            last.active_at = last.active_at.max(heard);
+        }
+        let previous = match &mut *known {
             Some(last) if last.term > term => return false,
             Some(last) if last.term == term && node == self.core.host.node => {
                 let before = Leader { end: LeaderEnd::Interrupted, ..*last };
@@ -116,6 +122,7 @@ impl<W: World> Partition<W> {
             }
             last => last.replace(Leader { node, term, active_at: at, resumed_at: None, end: LeaderEnd::Unknown }),
         };
+        drop(known);
         if previous.is_some() {
             self.record_change(node, term, previous, at);
         }

@@ -71,7 +71,7 @@ impl<W: World> Default for Leadership<W> {
 impl<W: World> Leadership<W> {
     /// When this replica was first seen to lead in `term` without an answer. A restarted leader never gets one: its last vote still says
     /// that it leads, until it hears from another leader.
-    pub(super) fn unanswered_since(&self, term: Term) -> InstantOf<W> {
+    fn unanswered_since(&self, term: Term) -> InstantOf<W> {
         let mut unanswered = lock(&self.unanswered);
         match *unanswered {
             Some((of, at)) if of == term => at,
@@ -106,6 +106,12 @@ fn stalled_since<T: Ord + Copy>(lagging: &BTreeMap<NodeId, T>, voters: &VoterSet
 /// terms were no better.
 fn time_limit(limit: Duration, terms_without_commit: u64) -> Duration {
     limit * 2_u32.pow(terms_without_commit.min(MAX_DOUBLINGS) as u32)
+}
+
+/// Whether a leader that no majority has answered for this long sends no heartbeats. Followers that still hear it would never elect
+/// another one. So after its lease it takes turns: it pauses for a lease and an election, and then probes for as long.
+fn is_probe_pause(unanswered: Duration, lease: Duration) -> bool {
+    unanswered.checked_sub(lease).is_some_and(|time| (time.as_nanos() / (2 * lease).as_nanos()).is_multiple_of(2))
 }
 
 impl<W: World> Partition<W> {
@@ -152,6 +158,7 @@ impl<W: World> Partition<W> {
     /// Records that the leader has announced a transfer to another node.
     pub(crate) fn note_transfer(&self, from: Vote, to: NodeId) {
         *lock(&self.leadership().transfer) = Some((from, to));
+        self.wake();
         self.note_leader_end(from.term, LeaderEnd::Transferred);
     }
 
@@ -190,8 +197,15 @@ impl<W: World> Partition<W> {
 
     /// Sends heartbeats to the followers, if this replica leads.
     pub(crate) fn send_heartbeat(&self) {
-        // Skips a group whose queue is full, so that it does not delay the heartbeats of the others.
-        poll_once(self.core.raft.trigger().heartbeat());
+        if !self.core.withholds_heartbeats() {
+            // Skips a group whose queue is full, so that it does not delay the heartbeats of the others.
+            poll_once(self.core.raft.trigger().heartbeat());
+        }
+    }
+
+    /// See [`Vitals::is_silent`](crate::vitals::Vitals::is_silent).
+    pub(crate) fn is_silent(&self) -> bool {
+        self.core.host.vitals.is_silent(&self.core.voters)
     }
 
     /// Resumes replication to a node at once, if this replica leads, instead of waiting for the next attempt.
@@ -227,6 +241,7 @@ impl<W: World> Partition<W> {
     pub(crate) fn note_leader_heard(&self, leader: Vote) {
         let now = W::now();
         *lock(&self.leadership().leader_heard_at) = Some(now);
+        self.wake();
         self.note_leader_active(leader.node, leader.term, now);
     }
 
@@ -236,9 +251,16 @@ impl<W: World> Partition<W> {
         self.core.applied.term() >= term && self.since_leader_heard().is_some_and(|time| time < self.core.stall_limit())
     }
 
-    /// Time since the last accepted message of the leader.
+    /// When openraft last accepted a message of the leader.
+    pub(super) fn leader_message_at(&self) -> Option<InstantOf<W>> {
+        *lock(&self.leadership().leader_heard_at)
+    }
+
+    /// Time since the last accepted message of the leader, or its last quiet heartbeat.
     pub(crate) fn since_leader_heard(&self) -> Option<Duration> {
-        lock(&self.leadership().leader_heard_at).map(|heard| heard.elapsed())
+        let quiet =
+            self.core.host.quiet.contact(self.id(), |contact| contact.heard_at().filter(|_| !contact.is_leader));
+        self.leader_message_at().max(quiet).map(|heard| heard.elapsed())
     }
 
     /// Whether the lease of this leader was revoked already.
@@ -250,6 +272,7 @@ impl<W: World> Partition<W> {
     /// changed.
     pub(crate) async fn revoke_lease(&self, dead: Vote) {
         *lock(&self.leadership().revoked_lease) = Some(dead);
+        self.wake();
         self.note_leader_end(dead.term, LeaderEnd::Died);
         let to_nobody = TransferLeaderRequest::new(raft::to_vote::<W>(dead), NO_NODE, None);
         if let Err(error) = self.core.raft.handle_transfer_leader(to_nobody).await {
@@ -262,6 +285,7 @@ impl<W: World> Partition<W> {
         if !self.leadership().elections_enabled.load(Ordering::Relaxed) || !self.may_be_elected(self.last()) {
             return;
         }
+        self.wake();
         if let Err(error) = self.core.raft.trigger().elect(true).await {
             tracing::debug!(partition = %self.name(), %error, "no election: the Raft group has stopped");
         }
@@ -269,6 +293,18 @@ impl<W: World> Partition<W> {
 }
 
 impl<W: World> Core<W> {
+    /// The term in which this replica leads, and for how long no majority has answered it. `None` also for the only voter.
+    pub(super) fn unanswered_for(&self) -> Option<(Term, Duration)> {
+        let leader = self.raft.as_leader().ok().filter(|_| !self.voters.has_only(self.host.node))?;
+        let term = leader.term();
+        let answered = leader.last_quorum_acked().max(self.quiet_heard_at(term));
+        Some((term, answered.unwrap_or_else(|| self.leadership.unanswered_since(term)).elapsed()))
+    }
+
+    pub(super) fn withholds_heartbeats(&self) -> bool {
+        self.unanswered_for().is_some_and(|(_, time)| is_probe_pause(time, self.host.timing.election_max))
+    }
+
     /// The followers that lack entries. None if this replica does not lead.
     fn lagging_followers(&self, before: &Lagging<W>) -> Lagging<W> {
         // Followers that do not even answer heartbeats may be down. Once they return, they get time to take entries.

@@ -129,6 +129,7 @@ impl<W: World> Partition<W> {
         let membership = Membership::new_with_defaults(voters, nodes);
         let last_membership_log_id = from.id.map(raft::to_log_id::<W>);
         let unchanged = [Precondition::<TypeConfig<W>>::LastMembershipLogId { last_membership_log_id }];
+        self.core.wake_for_write().await;
         let appended = self.core.raft.append_membership(membership, EntryPayload::Blank, unchanged);
         match W::timeout(APPEND_TIMEOUT, appended).await {
             Ok(Ok(_)) => Ok(()),
@@ -150,10 +151,11 @@ impl<W: World> Partition<W> {
     /// At the leader: the members that have answered a heartbeat lately. Open connections say less, because a suspended
     /// process keeps them.
     pub(crate) fn answering(&self) -> BTreeSet<NodeId> {
+        let host = &self.core.host;
+        let quiet = host.quiet.contact(self.id(), |contact| contact.is_leader.then(|| contact.peers.clone()));
         let metrics = self.core.metrics.borrow_watched();
-        let lately = self.core.host.timing.election_min;
-        let answers = metrics.heartbeat.iter().flatten();
-        let recent = answers.filter(|(_, at)| matches!(at, Some(at) if at.elapsed() < lately));
-        recent.map(|(node, _)| *node).collect()
+        let answers = metrics.heartbeat.iter().flatten().filter_map(|(node, at)| Some((*node, **at.as_ref()?)));
+        let answers = answers.chain(quiet.unwrap_or_default());
+        answers.filter(|(_, at)| at.elapsed() < host.timing.election_min).map(|(node, _)| node).collect()
     }
 }

@@ -26,6 +26,7 @@ mod leadership;
 mod lookup;
 mod machine;
 mod members;
+mod quiet;
 mod read;
 mod retention;
 mod snapshot;
@@ -58,7 +59,7 @@ use crate::{
     peer::Peers,
     raft::{self, CommitClock, LogStore, Network, Raft, RaftConfig, StateMachine, StreamFloor},
     view::{ViewSet, ViewSource},
-    vitals::{Budget, Vitals, Voters},
+    vitals::{Budget, QuietGroups, Vitals, Voters},
     wal::Wal,
     world::{Env, InstantOf, RealWorld, World},
 };
@@ -85,6 +86,7 @@ pub(crate) struct NodeContext<W: World> {
     /// Limits the bytes per second sent to new replicas, over all partitions.
     pub copy_limit: Arc<CopyLimit<W>>,
     pub vitals: Arc<Vitals<W>>,
+    pub quiet: Arc<QuietGroups<InstantOf<W>>>,
 }
 
 /// This node's replica of a partition. Clones share it.
@@ -250,6 +252,7 @@ impl<W: World> Partition<W> {
         if let Err(error) = self.core.raft.shutdown().await {
             tracing::warn!(partition = %self.name(), %error, "the Raft group did not stop cleanly");
         }
+        self.wake();
     }
 
     /// Topic number and partition number.
@@ -322,10 +325,10 @@ impl<W: World> Core<W> {
 
     /// Refuses a request if the Raft group has ended.
     fn check_running(&self) -> Result<(), LogError> {
-        match self.end_reason() {
-            Some(why) => Err(LogError::Stopped(format!("{} on node {}: {why}", self.name(), self.host.node))),
-            None => Ok(()),
-        }
+        let Some(why) = self.end_reason() else { return Ok(()) };
+        // Its quiet heartbeats must end, so that the followers elect another leader.
+        self.wake();
+        Err(LogError::Stopped(format!("{} on node {}: {why}", self.name(), self.host.node)))
     }
 
     /// The partition as input for views.

@@ -13,7 +13,7 @@ use corduroy_proto::{
     v1::{self as pb, peer_request, peer_response, read_index_response::Outcome},
 };
 use openraft::{
-    EntryPayload, ReadPolicy,
+    EntryPayload, LinearizerOption,
     error::{LinearizableReadError, RaftError},
 };
 use openraft_rt::{AsyncRuntime, Instant};
@@ -131,7 +131,7 @@ impl AppliedEntry {
     }
 }
 
-enum ReadIndexError {
+pub(super) enum ReadIndexError {
     NotLeader(Option<NodeId>),
     Failed(String),
 }
@@ -214,8 +214,13 @@ impl<W: World> Core<W> {
         }
     }
 
-    async fn read_index_as_leader(&self) -> Result<LogId, ReadIndexError> {
-        match self.raft.get_read_linearizer(ReadPolicy::ReadIndex).await {
+    pub(super) async fn read_index_as_leader(&self) -> Result<LogId, ReadIndexError> {
+        if self.raft.as_leader().is_ok() {
+            self.wake();
+        }
+        // No earlier answer of the followers counts.
+        let read_index = LinearizerOption::new(Some(Duration::ZERO), !self.withholds_heartbeats());
+        match self.raft.get_read_linearizer(read_index).await {
             Ok(linearizer) => Ok(raft::from_log_id::<W>(linearizer.read_log_id().log_id())),
             Err(RaftError::APIError(LinearizableReadError::ForwardToLeader(elsewhere))) => {
                 Err(ReadIndexError::NotLeader(elsewhere.leader_id))

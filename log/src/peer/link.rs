@@ -7,6 +7,7 @@ use super::{
     OnConnect,
     handshake::{HandshakeError, PeerDirectory, ends_node},
     outbox::Outbox,
+    quiet::{decode_groups, encode_groups},
     session::Session,
 };
 use crate::{
@@ -15,7 +16,7 @@ use crate::{
     id::{NodeId, PartitionId},
     refusals::RefusalCounter,
     telemetry::catalog::PEER_ROUND_TRIP_SECONDS,
-    vitals::{Processes, Vitals},
+    vitals::{Processes, QuietGroup, Vitals},
     world::{Connection, InstantOf, Net, NetError, Purpose, Tasks, World},
 };
 use corduroy_proto::v1::{Packet, PeerMessage, Refusal, Refused, peer_message::Body, peer_request, peer_response};
@@ -36,6 +37,8 @@ const RETRY_MAX: Duration = Duration::from_millis(320);
 const STABLE_AFTER: Duration = RETRY_MAX;
 /// Time limit for connecting, and again for the handshake.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(3);
+/// Time limit for the answer to a quiet heartbeat: the longest interval between heartbeats.
+const QUIET_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Why a peer did not respond.
 #[derive(Clone, Debug, thiserror::Error)]
@@ -183,9 +186,22 @@ impl<W: World> Link<W> {
 
     fn note_beats_answered(&self, message: u64) {
         if let Some((_, sent)) = self.timed_beats().take_if(|(timed, _)| *timed <= message) {
-            let timer = self.shared.vitals.telemetry.timer(&PEER_ROUND_TRIP_SECONDS, &self.peer().to_string());
-            timer.record(sent.elapsed());
+            self.record_round_trip(sent);
         }
+    }
+
+    fn record_round_trip(&self, sent: InstantOf<W>) {
+        self.shared.vitals.telemetry.timer(&PEER_ROUND_TRIP_SECONDS, &self.peer().to_string()).record(sent.elapsed());
+    }
+
+    /// Sends the heartbeat of quiet groups. Returns those that the peer refuses. `None`: it does not answer.
+    pub(crate) async fn send_quiet_heartbeat(&self, groups: &[QuietGroup]) -> Option<Vec<QuietGroup>> {
+        let sent = W::now();
+        let heartbeat = peer_request::Body::QuietHeartbeat(encode_groups(groups));
+        let answer = self.request(PartitionId::default(), heartbeat, QUIET_TIMEOUT).await;
+        let Ok(peer_response::Body::NotQuiet(refused)) = answer else { return None };
+        self.record_round_trip(sent);
+        decode_groups(&refused)
     }
 
     /// Ends the pause before the next attempt to connect.

@@ -28,6 +28,7 @@ mod joining;
 pub(crate) mod link;
 pub(crate) mod outbox;
 pub(crate) mod peers;
+mod quiet;
 mod session;
 
 pub(crate) use handshake::{PROTOCOL, PROTOCOL_MAX, PeerDirectory, refused};
@@ -35,6 +36,7 @@ pub(crate) use joining::{JoinFailure, answer_checks, ask_to_join, identify};
 pub(crate) use link::{PeerError, connect};
 pub(crate) use outbox::{Outbox, append_size};
 pub(crate) use peers::Peers;
+pub(crate) use quiet::{decode_groups, encode_groups};
 pub(crate) use session::AppendStream;
 
 use crate::{address::NodeAddress, id::NodeId};

@@ -7,20 +7,18 @@ use std::{sync::Arc, time::Duration};
 /// The settings for the Raft groups of all partitions.
 pub(crate) fn config(cluster: String, timing: &Timing) -> Result<Arc<RaftConfig>, String> {
     let millis = |duration: Duration| duration.as_millis() as u64;
-    let lease = millis(timing.election_max);
     let config = RaftConfig {
         cluster_name: cluster,
         heartbeat_interval: millis(timing.heartbeat),
         election_timeout_min: millis(timing.election_min),
-        election_timeout_max: lease,
+        election_timeout_max: millis(timing.election_max),
         // openraft's timers run only for groups that do not hear from their leader; see `health::heartbeat`.
         enable_tick: false,
         // A restarted leader must win an election first: entries that it had not synced may be lost, and their log ids would be reused.
         enable_leader_restore: Some(false),
         enable_pre_vote: Some(true),
-        // A leader that no longer hears from a majority steps down, even if some followers still hear from it. The probe runs only after a
-        // lease and an election could have passed.
-        quorum_loss_probe_interval: Some(2 * lease),
+        // It would take a quiet group for one without a majority. `Partition::send_heartbeat` does the same.
+        quorum_loss_probe_interval: None,
         broadcast_submitted_on_append: Some(true),
         max_payload_entries: APPEND_ENTRIES as u64,
         max_append_entries: Some(4096),

@@ -11,7 +11,7 @@
 //!
 //! These settings in `config` and `types` are needed for safety. There is one leader per term (`leader_id_std`). A restarted leader does
 //! not continue to lead (`enable_leader_restore = false`), because it could reuse a log id whose entry was lost with an unsynced tail.
-//! Pre-vote and the quorum-loss probe are on. There are no lease reads. openraft takes no snapshot by itself.
+//! Pre-vote is on. There are no lease reads. openraft takes no snapshot by itself.
 mod commit_clock;
 mod config;
 mod convert;

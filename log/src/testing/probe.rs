@@ -107,6 +107,11 @@ impl Probe {
         self.partition.is_closed()
     }
 
+    /// Whether this replica is quiet, so that openraft sends and gets no heartbeats.
+    pub fn is_quiet(&self) -> bool {
+        self.partition.is_quiet()
+    }
+
     /// The id of the entry at an index; `None` if the log does not have it.
     pub fn log_id(&self, index: u64) -> Option<LogId> {
         self.partition.wal().log_id(index)

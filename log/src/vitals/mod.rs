@@ -1,4 +1,4 @@
-//! What a node knows about itself and its peers: disks, clocks, dead processes, and bytes in flight.
+//! What a node knows about itself and its peers: disks, clocks, dead processes, quiet groups, and bytes in flight.
 //!
 //! Links and partitions report to it and ask it. The tasks that react are in `health`, which has a diagram of both.
 mod budget;
@@ -11,8 +11,11 @@ mod node;
 pub(crate) mod death_reports;
 mod processes;
 
+mod quiet;
+
 pub(crate) use budget::{Budget, Permit};
 pub(crate) use judge::Condition;
 pub(crate) use node::Vitals;
 pub(crate) use processes::Processes;
+pub(crate) use quiet::{Contact, QuietGroup, QuietGroups};
 pub(crate) use voters::{GroupMembership, VoterSets, Voters};

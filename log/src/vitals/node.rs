@@ -168,6 +168,11 @@ impl<W: World> Vitals<W> {
         others.iter().map(|(node, other)| (*node, other.connected && other.condition.is_healthy())).collect()
     }
 
+    /// Whether a write of this node takes too long right now.
+    pub(crate) fn is_disk_overdue(&self) -> bool {
+        self.disk_busy_for().is_some_and(|waited| waited > self.timeouts.overdue)
+    }
+
     /// Whether this node must send neither heartbeats nor entries to the other replicas of a partition (R25). Only the
     /// disks of its voters count, because no other node can take over.
     pub(crate) fn is_silent(&self, voters: &Voters) -> bool {

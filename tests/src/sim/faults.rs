@@ -8,7 +8,10 @@ use super::{
     run::{Run, TOPIC},
     tally::Event,
 };
-use corduroy_log::{NodeId, testing::SimLink};
+use corduroy_log::{
+    NodeId,
+    testing::{Probe, SimLink},
+};
 use std::{io, sync::Arc, time::Duration};
 
 /// Time after a fault during which operations may still fail because of leases, elections and reconnects.
@@ -35,6 +38,8 @@ pub(super) async fn inflict(run: Arc<Run>, fault: Fault) {
     let before = targets.effects(&run, fault.kind);
     let lively = targets.can_take_effect(&run);
     let led = (0..run.settings.partitions).any(|partition| run.cluster.leader(TOPIC, partition) == Some(victims[0]));
+    let replicas = run.cluster.log(victims[0]).map(|log| log.partitions()).unwrap_or_default();
+    let is_quiet = replicas.into_iter().any(|replica| Probe::new(replica).is_quiet());
     run.state().links.extend(&targets.links);
     run_fault(&run, &fault, &victims, &targets).await;
     run.state().release_links(&targets.links);
@@ -60,6 +65,7 @@ pub(super) async fn inflict(run: Arc<Run>, fault: Fault) {
     let counts = state.tally.fault_counts_mut(fault.kind);
     counts.fired += 1;
     counts.effective += u64::from(effects > 0);
+    counts.quiet += u64::from(effects > 0 && is_quiet);
     counts.effects += effects;
     // Without a majority there may be no writes.
     let expected = lively && (alone || !fault.kind.needs_writes()) && must_take_effect(fault.kind, fault.lasts);

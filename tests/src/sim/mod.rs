@@ -69,7 +69,7 @@ use corduroy_log::{
     testing::{Sim, SimCluster},
     world::panic_message,
 };
-use run::{Run, TOPIC};
+use run::{IDLE_TOPIC, Run, TOPIC};
 use settings::MAX_NODES;
 use std::{fmt, panic::AssertUnwindSafe};
 use watch::Watch;
@@ -166,10 +166,9 @@ async fn run_phases(sim: &Sim, settings: &Settings, plan: &Plan) -> Result<Tally
         key_index: settings.key_index,
         ..NewTopic::new(TOPIC, settings.partitions)
     };
-    let created = cluster.create_topic(new).await;
-    created.map_err(|error| Violation::new(Invariant::Start, format_args!("cannot create the topic: {error}")))?;
-    if settings.has_retention {
-        let created = cluster.create_topic(retention::new_topic(settings)).await;
+    let idle = NewTopic { replication: new.replication, ..NewTopic::new(IDLE_TOPIC, 1) };
+    for new in [new, idle].into_iter().chain(settings.has_retention.then(|| retention::new_topic(settings))) {
+        let created = cluster.create_topic(new).await;
         created.map_err(|error| Violation::new(Invariant::Start, format_args!("cannot create the topic: {error}")))?;
     }
     cluster.ready().await;

@@ -5,7 +5,7 @@ use super::{
     faults, members, nodes,
     plan::{NonCoreState, Plan, SAFETY},
     retention,
-    run::{Run, TOPIC},
+    run::{IDLE_NUMBER, IDLE_TOPIC, Run, TOPIC},
     tally::Event,
     verdict::TIME_FOR_CHECKPOINTS,
     violation::{CheckResult, Invariant, Violation},
@@ -189,6 +189,7 @@ async fn set_node_state(run: &Arc<Run>, node: NodeId, outside: NonCoreState) {
 pub(super) fn all_partitions(run: &Run) -> Vec<(String, u64, u32)> {
     let of = |name: &str, number: u64, count: u32| (0..count).map(move |p| (name.to_owned(), number, p)).collect();
     let mut all: Vec<(String, u64, u32)> = of(TOPIC, 0, run.settings.partitions);
+    all.push((IDLE_TOPIC.to_owned(), IDLE_NUMBER, 0));
     for (name, (number, count)) in &run.state().topics {
         let more: Vec<_> = of(name, *number, *count);
         all.extend(more);

@@ -22,6 +22,10 @@ use std::{
 
 /// The topic under load.
 pub(super) const TOPIC: &str = "order";
+/// A topic that no client uses during the faults, so that they hit a quiet group.
+pub(super) const IDLE_TOPIC: &str = "idle";
+/// Its number for the checker: above those of all operations.
+pub(super) const IDLE_NUMBER: u64 = 1_000_000;
 /// Timeout of a client's call.
 const CALL_TIMEOUT: Duration = Duration::from_secs(8);
 

@@ -66,7 +66,9 @@ impl Settings {
         let partitions = draw.pick(if nodes < 5 { &[1, 1, 2, 3, 4, 6, 8, 16][..] } else { &[1, 2, 3, 4, 6, 8] });
         let replication = if nodes >= 5 && draw.percent(40) { 3 } else { nodes.min(5) as u32 };
         let limits = limits(&mut draw);
-        let timing = timing(&mut draw);
+        // With a short time, even the partitions under load are often quiet.
+        let quiet_after = Duration::from_millis(SeededRng::named(seed, "quiet").pick(&[0, 100, 3000]));
+        let timing = Timing { quiet_after, ..timing(&mut draw) };
         let world = world(&mut draw);
         let allowed: Vec<FaultKind> = FaultKind::ALL.into_iter().filter(|kind| kind.least_nodes() <= nodes).collect();
         // `Ring` needs five nodes, so it is more frequent in these clusters.
@@ -200,7 +202,7 @@ impl fmt::Display for Settings {
         let Limits { segment_bytes, batch_bytes, in_flight_bytes, commit_bytes, hot_tail_bytes, .. } = &self.limits;
         let Limits { checkpoint_bytes, reserve_bytes, .. } = &self.limits;
         let Timing { heartbeat, election_min, election_max, append_timeout, read_timeout, .. } = &self.timing;
-        let checkpoint_interval = self.timing.checkpoint_interval;
+        let Timing { checkpoint_interval, quiet_after, .. } = self.timing;
         writeln!(
             f,
             "  {} nodes, {} partitions of {} replicas, {} clients with pauses of {:?}, {} % reads, {} % of appends conditional, {} % of others numbered, {} % cursors, key index {}, {} subscriptions, {} more topics, {} spare machines, retention {}",
@@ -225,7 +227,7 @@ impl fmt::Display for Settings {
         )?;
         writeln!(
             f,
-            "  heartbeat {heartbeat:?}, election {election_min:?} to {election_max:?}, append timeout {append_timeout:?}, read timeout {read_timeout:?}, checkpoint every {checkpoint_interval:?}"
+            "  heartbeat {heartbeat:?}, election {election_min:?} to {election_max:?}, append timeout {append_timeout:?}, read timeout {read_timeout:?}, checkpoint every {checkpoint_interval:?}, quiet after {quiet_after:?}"
         )?;
         writeln!(
             f,

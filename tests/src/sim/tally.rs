@@ -23,6 +23,8 @@ pub struct FaultCounts {
     pub fired: u64,
     /// Faults that had an effect.
     pub effective: u64,
+    /// Faults with an effect whose victim had a quiet replica when they began.
+    pub quiet: u64,
     /// Total number of effects, such as delayed packets, slow syncs or deaths.
     pub effects: u64,
     /// Faults that should have had an effect, but did not.
@@ -35,6 +37,7 @@ impl FaultCounts {
         self.skipped += other.skipped;
         self.fired += other.fired;
         self.effective += other.effective;
+        self.quiet += other.quiet;
         self.effects += other.effects;
         self.ineffective += other.ineffective;
     }
@@ -292,9 +295,13 @@ impl Tally {
             .into_iter()
             .filter(|kind| self.fault_counts(*kind).effective == 0)
             .map(|kind| format!("{kind:?}"));
+        let awake = FaultKind::ALL
+            .into_iter()
+            .filter(|kind| self.runs >= 4 * MANY && self.fault_counts(*kind).quiet == 0)
+            .map(|kind| format!("{kind:?} of a quiet replica"));
         let demanded = Event::ALL.into_iter().filter(|event| event.needed_runs().is_some_and(|runs| self.runs >= runs));
         let unseen = demanded.filter(|event| self.of(*event) == 0).map(|event| format!("{event:?}"));
-        unmet.chain(unseen).collect()
+        unmet.chain(awake).chain(unseen).collect()
     }
 }
 
@@ -304,14 +311,14 @@ impl fmt::Display for Tally {
         writeln!(f, "in {} runs", self.runs)?;
         writeln!(
             f,
-            "{:>20} {:>8} {:>8} {:>8} {:>8} {:>12}",
-            "fault", "planned", "skipped", "fired", "effective", "effects"
+            "{:>20} {:>8} {:>8} {:>8} {:>8} {:>8} {:>12}",
+            "fault", "planned", "skipped", "fired", "effective", "quiet", "effects"
         )?;
         for kind in FaultKind::ALL {
-            let FaultCounts { planned, skipped, fired, effective, effects, .. } = self.fault_counts(kind);
+            let FaultCounts { planned, skipped, fired, effective, quiet, effects, .. } = self.fault_counts(kind);
             writeln!(
                 f,
-                "{:>20} {planned:>8} {skipped:>8} {fired:>8} {effective:>8} {effects:>12}",
+                "{:>20} {planned:>8} {skipped:>8} {fired:>8} {effective:>8} {quiet:>8} {effects:>12}",
                 format!("{kind:?}")
             )?;
         }

@@ -89,7 +89,7 @@ fn many_runs_must_have_had_every_event() {
     Event::ALL.into_iter().for_each(|event| tally.note(event, 1));
     for kind in FaultKind::ALL {
         *tally.fault_counts_mut(kind) =
-            FaultCounts { planned: 1, fired: 1, effective: 1, effects: 1, ..FaultCounts::default() };
+            FaultCounts { planned: 1, fired: 1, effective: 1, quiet: 1, effects: 1, ..FaultCounts::default() };
     }
     assert_eq!(tally.missing(), Vec::<String>::new());
     tally.fault_counts_mut(FaultKind::LateRequests).effective = 0;
@@ -98,7 +98,8 @@ fn many_runs_must_have_had_every_event() {
     tally.events.remove(&Event::Kept);
     assert_eq!(tally.missing(), ["LateRequests"]);
     tally.runs = 10 * MANY;
-    assert_eq!(tally.missing(), ["LateRequests", "Kept"]);
+    tally.fault_counts_mut(FaultKind::Pause).quiet = 0;
+    assert_eq!(tally.missing(), ["LateRequests", "Pause of a quiet replica", "Kept"]);
     tally.runs = MANY - 1;
     assert!(tally.missing().is_empty(), "too few runs");
 

@@ -275,6 +275,7 @@ impl QueueReceivers {
 /// The term in which this node leads, once all entries of earlier terms are applied.
 async fn await_term_start<W: World>(core: &Core<W>) -> Result<Term, LogError> {
     let term = core.raft.as_leader().map_err(|elsewhere| core.not_leader(elsewhere.leader_id))?.term();
+    core.wake_for_write().await;
     core.check_running()?;
     let started = core.applied.wait(|applied| applied.term() >= term);
     match W::timeout(core.host.timing.election_max, started).await {

@@ -233,11 +233,7 @@ impl<W: World> Core<W> {
     /// Whether this node still believes to lead in `term`, but no majority has answered it for a long time. Never true
     /// for the only voter, which is a majority by itself.
     pub(in crate::partition) fn is_cut_off(&self, term: Term) -> bool {
-        if self.voters.has_only(self.host.node) {
-            return false;
-        }
-        let Some(leader) = self.raft.as_leader().ok().filter(|leader| leader.term() == term) else { return false };
-        let answered = leader.last_quorum_acked().unwrap_or_else(|| self.leadership.unanswered_since(term));
-        answered.elapsed() > self.host.timing.election_max * CUT_OFF_TIMEOUTS
+        let limit = self.host.timing.election_max * CUT_OFF_TIMEOUTS;
+        self.unanswered_for().is_some_and(|(leads, time)| leads == term && time > limit)
     }
 }

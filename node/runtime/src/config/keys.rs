@@ -110,6 +110,7 @@ fn timing(reader: &mut SettingsReader) -> Timing {
         heartbeat,
         election_min,
         election_max: reader.time("timing.election_max", default.election_max, election_min + ms(1)..=ms(120_000)),
+        quiet_after: reader.time("timing.quiet_after", default.quiet_after, ms(100)..=YEAR),
         append_timeout: reader.time("timing.append_timeout", default.append_timeout, ms(100)..=ms(600_000)),
         read_timeout: reader.time("timing.read_timeout", default.read_timeout, ms(100)..=ms(600_000)),
         scrub_interval: reader.time("timing.scrub_interval", default.scrub_interval, ms(10_000)..=YEAR),

@@ -62,7 +62,7 @@ const TUNING: [(Scenario, Values, Values); 7] = [
     (
         |sim, cluster| Box::pin(idle(sim, cluster)),
         &[("limits.segment", "8MiB")],
-        &[("limits.checkpoint", "1MiB"), ("timing.checkpoint_interval", "10s")],
+        &[("limits.checkpoint", "1MiB"), ("timing.checkpoint_interval", "10s"), ("timing.quiet_after", "1s")],
     ),
     (
         |sim, cluster| Box::pin(idle(sim, cluster)),

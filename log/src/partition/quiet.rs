@@ -1,0 +1,149 @@
+//! Quiet groups: openraft does nothing for a partition that nobody uses.
+//!
+//! ```text
+//!                 unused for `quiet_after`, and every follower has all entries
+//!   awake ───────────────────────────────────────────────────────────────────▶ quiet
+//!     ▲    heartbeats go through openraft                                        │    one message per pair of nodes lists the groups;
+//!     └──────────────────────────────────────────────────────────────────────────┘    a table answers it (`vitals::quiet`)
+//!       an append, a linearizable read, a transfer, a vote, a refusal, a timeout
+//! ```
+//!
+//! Each quiet heartbeat has the complete list, so the nodes need not agree on who is quiet. A leader that halts, closes or wakes leaves
+//! its group out, and the followers miss it as they would miss a real heartbeat. A follower that cannot be quiet refuses, and the leader
+//! wakes.
+//!
+//! openraft's leases expire meanwhile. So this module refuses votes in their place, and renews the leader's before a write.
+//!
+//! **Invariant**: openraft never learns of a quiet heartbeat or its answer. They commit nothing and confirm no read, so they affect
+//! only when elections happen.
+use super::{Core, Partition};
+use crate::{
+    id::{LogId, NodeId, PartitionId, Term, Vote},
+    limits::Timing,
+    vitals::Contact,
+    world::{InstantOf, World},
+};
+use openraft_rt::{Instant as _, WatchReceiver as _};
+use std::time::Duration;
+
+/// How long a quiet follower waits for its leader: for the lease and an election timeout, like one that is awake. It is checked once per
+/// heartbeat, and asks for votes at once. So the followers take turns by their `rank`, in place of a random timeout.
+fn follower_timeout(timing: &Timing, rank: u32) -> Duration {
+    timing.election_max + timing.election_min + rank * timing.heartbeat * 3 / 2 - timing.heartbeat / 2
+}
+
+impl<W: World> Partition<W> {
+    /// Whether openraft rests at this replica.
+    pub(crate) fn is_quiet(&self) -> bool {
+        self.core.host.quiet.quiet_at(self.id()).is_some()
+    }
+
+    /// Ends the quiet of this replica, or delays it.
+    pub(crate) fn wake(&self) {
+        self.core.wake();
+    }
+
+    /// Makes this leader quiet, if it has been idle and has nothing to send.
+    pub(crate) fn quiesce_leader(&self) {
+        let host = &self.core.host;
+        // Its heartbeats show which members are there, and how current their maps are.
+        if self.id() == PartitionId::CLUSTER {
+            return;
+        }
+        let Some(last) = self.last().filter(|last| self.is_settled(host.node, *last)) else { return };
+        let Some(peers) = self.complete_followers(last) else { return };
+        let contact = Contact { last, is_leader: true, peers, timeout: host.timing.election_max };
+        self.quiesce(contact, host.timing.quiet_after);
+    }
+
+    /// Makes this follower quiet, if it has applied the leader's last entry. Returns whether it is quiet.
+    pub(crate) fn quiesce_follower(&self, leader: NodeId, last: LogId) -> bool {
+        let host = &self.core.host;
+        // Without openraft's lease, it may be asking for votes.
+        let has_lease = self.leader_message_at().is_some_and(|at| at.elapsed() < host.timing.election_max);
+        if !has_lease || !self.is_settled(leader, last) {
+            return false;
+        }
+        let followers = self.voters().in_order(&self.order()).into_iter().filter(|node| *node != leader);
+        let rank = followers.take_while(|node| *node != host.node).count() as u32;
+        let timeout = follower_timeout(&host.timing, rank);
+        self.quiesce(Contact { last, is_leader: false, peers: vec![(leader, W::now())], timeout }, Duration::ZERO)
+    }
+
+    fn quiesce(&self, contact: Contact<InstantOf<W>>, idle: Duration) -> bool {
+        let is_quiet = self.core.host.quiet.quiesce(self.id(), contact, idle, W::now());
+        if is_quiet {
+            // The tasks that do this skip it from now on.
+            self.observe_replication();
+            self.set_election_timer_running(false);
+        }
+        is_quiet
+    }
+
+    /// Wakes a quiet replica whose group has halted, or has changed at the moment at which it became quiet.
+    pub(crate) fn wake_if_changed(&self) {
+        let Some(last) = self.core.host.quiet.quiet_at(self.id()) else { return };
+        if self.is_election_timer_running() || !self.is_settled(self.vote().node, last) {
+            self.wake();
+        }
+    }
+
+    /// Whether this replica runs with that leader, and has applied its log, which ends with that entry of the leader's term.
+    fn is_settled(&self, leader: NodeId, last: LogId) -> bool {
+        self.core.applied.next_index().checked_sub(1) == Some(last.index)
+            && self.last() == Some(last)
+            && self.vote() == Vote { term: last.term, node: leader, committed: true }
+            && !self.is_being_transferred()
+            && self.core.end_reason().is_none()
+    }
+
+    /// The followers, and when each last answered. `None` unless all of them vote, have this entry, and have answered the last heartbeat.
+    fn complete_followers(&self, last: LogId) -> Option<Vec<(NodeId, InstantOf<W>)>> {
+        let host = &self.core.host;
+        let metrics = self.core.metrics.borrow_watched();
+        let [voters] = &metrics.membership_config.get_joint_config()[..] else { return None };
+        if !voters.contains(&host.node) || metrics.membership_config.nodes().count() != voters.len() {
+            return None;
+        }
+        let answer = |node: &NodeId| {
+            let matched = metrics.replication.as_ref()?.get(node)?.as_ref()?.index();
+            let at = **metrics.heartbeat.as_ref()?.get(node)?.as_ref()?;
+            (matched == last.index && at.elapsed() < host.timing.heartbeat * 3 / 2).then_some((*node, at))
+        };
+        voters.iter().filter(|node| **node != host.node).map(answer).collect()
+    }
+
+    /// Whether votes must be refused, because quiet heartbeats show that the leader works.
+    pub(crate) fn has_quiet_lease(&self) -> bool {
+        let vote = self.vote();
+        let lease = self.core.host.timing.election_max;
+        // A leader that was wrongly reported dead makes its followers quiet again.
+        self.core.quiet_heard_at(vote.term).is_some_and(|at| at.elapsed() < lease)
+            && (self.is_quiet() || !self.is_lease_revoked(vote))
+            && !self.is_being_transferred()
+    }
+}
+
+impl<W: World> Core<W> {
+    pub(super) fn wake(&self) {
+        self.host.quiet.wake(self.id, W::now());
+    }
+
+    /// When quiet heartbeats last showed that the leader of a term works.
+    pub(super) fn quiet_heard_at(&self, term: Term) -> Option<InstantOf<W>> {
+        self.host.quiet.contact(self.id, |contact| contact.heard_at().filter(|_| contact.last.term == term))
+    }
+
+    /// Wakes this leader for a write. If it was quiet, this takes a round of heartbeats: openraft refuses writes without its lease.
+    pub(super) async fn wake_for_write(&self) {
+        let Ok(leader) = self.raft.as_leader() else { return };
+        self.wake();
+        let lease = self.host.timing.election_max;
+        if leader.last_quorum_acked().is_none_or(|at| at.elapsed() > lease / 2)
+            && self.quiet_heard_at(leader.term()).is_some_and(|at| at.elapsed() < lease)
+        {
+            // After a failure, the write is refused.
+            Box::pin(self.read_index_as_leader()).await.ok();
+        }
+    }
+}
