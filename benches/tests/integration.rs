@@ -138,7 +138,7 @@ fn checkout_benchmark_conserves_money_and_stock() {
     }
 }
 
-/// Five of them run only at night.
+/// Six of them run only at night.
 #[test]
 fn every_other_benchmark_prints_its_measurements() {
     let latency = bench(&["latency", "--seconds", "1", "--rate", "100"]);
@@ -153,6 +153,12 @@ fn every_other_benchmark_prints_its_measurements() {
     if env::var_os("CORDUROY_THOROUGH").is_none() {
         return;
     }
+    let cut =
+        bench(&["partition", "--checkouts", "leader", "--checkout-rate", "20", "--fault", "3", "--recovery", "2"]);
+    assert!(
+        proofs(&cut["checkouts"][0]).len() == 4 && cut["checkouts"][0]["audit"]["found"].as_u64() > Some(200),
+        "{cut}"
+    );
     let cursors = bench(&["cursors", "--seconds", "1", "--cursors", "8,70", "--in-flight", "8"]);
     assert_eq!((&cursors["misplaced"], &cursors["rows"][1]["cursors"]), (&0.into(), &70.into()), "{cursors}");
     let restart = bench(&["restart", "--nodes", "1", "--bytes", "2MiB", "--rounds", "1", "--partitions", "2"]);

@@ -26,6 +26,34 @@ pub const FIGURES: &[Figure] = &[
         summarize: append,
     },
     Figure {
+        name: "append-one",
+        description: "the same with one partition",
+        arguments: "append --batch 1 --in-flight 512 --partitions 1 --seconds 8",
+        on_front_page: false,
+        summarize: append,
+    },
+    Figure {
+        name: "append-beside-idle",
+        description: "the same beside 1023 idle partitions",
+        arguments: "append --batch 1 --in-flight 512 --partitions 1 --idle-partitions 1023 --seconds 8",
+        on_front_page: false,
+        summarize: append,
+    },
+    Figure {
+        name: "commands",
+        description: "commands of the smallest service: over HTTP; in the process of the leader",
+        arguments: "commands",
+        on_front_page: true,
+        summarize: |result| Some(format!("{}; {}", closed_loop(&result["http"])?, closed_loop(&result["inProcess"])?)),
+    },
+    Figure {
+        name: "checkout",
+        description: "checkouts over HTTP, through three services: with 256 callers; at 100/s",
+        arguments: "checkout --rates 100 --seconds 8 --no-kill",
+        on_front_page: true,
+        summarize: checkout,
+    },
+    Figure {
         name: "latency",
         description: "append latency, one in flight: in the process of the leader; over gRPC from another process",
         arguments: "latency --seconds 8",
@@ -83,8 +111,8 @@ pub const FIGURES: &[Figure] = &[
     },
     Figure {
         name: "idle",
-        description: "three idle nodes, 64 partitions: CPU of all nodes, in percent of one core",
-        arguments: "idle",
+        description: "three nodes with 1024 idle partitions, for five minutes: CPU of all, in percent of one core",
+        arguments: "idle --partitions 1024 --seconds 300",
         on_front_page: false,
         summarize: idle,
     },
@@ -132,6 +160,14 @@ fn append(result: &Value) -> Option<String> {
     let micros = number(&result["cpuMicrosPerRecord"])?;
     let ack = times(&result["ackMs"], &["p50", "p99"])?;
     Some(format!("{} records/s, {bytes:.0} MB/s; {} us CPU per record; {ack}", short(records), short(micros)))
+}
+
+fn closed_loop(result: &Value) -> Option<String> {
+    Some(format!("{}/s, {}", short(number(&result["perSecond"])?), times(&result["latencies"], &["p50", "p99"])?))
+}
+
+fn checkout(result: &Value) -> Option<String> {
+    Some(format!("{}; {}", closed_loop(&result["closed"])?, times(&result["open"][0]["latencies"], &["p50", "p99"])?))
 }
 
 fn latency(result: &Value) -> Option<String> {

@@ -1,7 +1,7 @@
 //! The panel of one scenario: throughput above, latency below, with the fault shaded in both.
 use super::{
     axis::{Axis, grouped, steps, time},
-    run::Scenario,
+    run::{Audit, Load, Scenario},
     sheet::{Area, write, write_at},
     theme::Theme,
 };
@@ -13,10 +13,10 @@ pub(super) struct Frame {
     pub(super) size: (i32, i32),
 }
 
-/// The ranges of the axes, equal in all panels.
+/// The ranges of the axes, equal in all panels with the same load.
 pub(super) struct Scale {
     pub(super) seconds: f64,
-    /// Records per second.
+    /// Records or checkouts per second.
     pub(super) highest: f64,
 }
 
@@ -41,7 +41,11 @@ pub(super) fn draw(
     theme: &Theme,
 ) -> anyhow::Result<()> {
     let (left, top) = frame.corner;
-    write(area, &capitalised(&scenario.title), (left, top), 34, FontStyle::Bold, theme.ink)?;
+    let title = match scenario.load {
+        Load::Appends { .. } => capitalised(&scenario.title),
+        Load::Checkouts { .. } => format!("Checkouts: {}", scenario.title),
+    };
+    write(area, &title, (left, top), 34, FontStyle::Bold, theme.ink)?;
     write(area, &summary(scenario), (left, top + 46), SMALL, FontStyle::Normal, theme.faint)?;
     let x = Axis::linear(0.0, scale.seconds, (left + LEFT, left + frame.size.0 - RIGHT));
     let upper = (top + TITLE, top + TITLE + UPPER);
@@ -76,14 +80,21 @@ pub(super) fn draw(
 
 /// Returns the summary line of a scenario.
 fn summary(scenario: &Scenario) -> String {
-    let Scenario { fault, records, checked, .. } = scenario;
-    let (acknowledged, unknown) = (grouped(records.acknowledged as f64), grouped(records.unknown as f64));
-    format!(
-        "longest gap {} (all partitions: {}); {} of {acknowledged} lost, {unknown} unknown",
-        time(fault.gap_partition_max_ms),
-        time(fault.gap_ms),
-        checked.lost,
-    )
+    match &scenario.load {
+        Load::Appends { fault, records, checked } => format!(
+            "longest gap {} (all partitions: {}); {} of {} lost, {} unknown",
+            time(fault.gap_partition_max_ms),
+            time(fault.gap_ms),
+            checked.lost,
+            grouped(records.acknowledged as f64),
+            grouped(records.unknown as f64),
+        ),
+        Load::Checkouts { gap_ms, audit: Audit { acknowledged, lost, doubled, money_missing }, .. } => format!(
+            "longest gap {}; {lost} of {} lost, {doubled} doubled, {money_missing} cents missing",
+            time(*gap_ms),
+            grouped(*acknowledged as f64),
+        ),
+    }
 }
 
 fn capitalised(text: &str) -> String {
@@ -155,6 +166,8 @@ mod tests {
                 "No fault",
                 "A leader killed",
                 "longest gap 679 ms (all partitions: 16 ms); 0 of 84 030 lost, 20 unknown",
+                "Checkouts: no fault",
+                "longest gap 31 ms; 1 of 900 lost, 2 doubled, 3 cents missing",
             ] {
                 assert!(picture.contains(words), "{words:?} is not in the chart");
             }

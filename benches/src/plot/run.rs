@@ -11,6 +11,7 @@ pub struct Run {
     pub(super) rate: f64,
     pub(super) record_bytes: u64,
     pub(super) scenarios: Vec<Scenario>,
+    pub(super) checkouts: Vec<Scenario>,
 }
 
 #[derive(Clone, Debug, Deserialize)]
@@ -28,10 +29,26 @@ pub(super) struct Scenario {
     pub(super) title: String,
     pub(super) fault_from_ms: f64,
     pub(super) fault_until_ms: f64,
-    pub(super) fault: Phase,
-    pub(super) records: Records,
-    pub(super) checked: Checked,
+    #[serde(flatten)]
+    pub(super) load: Load,
     pub(super) timeline: Timeline,
+}
+
+/// The load of a scenario, and its result.
+#[derive(Clone, Debug, Deserialize)]
+#[serde(untagged, rename_all_fields = "camelCase")]
+pub(super) enum Load {
+    Appends { fault: Phase, records: Records, checked: Checked },
+    Checkouts { rate: f64, gap_ms: f64, audit: Audit },
+}
+
+#[derive(Clone, Debug, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub(super) struct Audit {
+    pub(super) acknowledged: u64,
+    pub(super) lost: u64,
+    pub(super) doubled: u64,
+    pub(super) money_missing: i64,
 }
 
 #[derive(Clone, Debug, Deserialize)]

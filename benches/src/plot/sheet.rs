@@ -2,7 +2,7 @@
 use super::{
     axis::grouped,
     panel::{self, Frame, Scale},
-    run::Run,
+    run::{Load, Run},
     theme::Theme,
 };
 use anyhow::{Context as _, ensure};
@@ -29,18 +29,20 @@ const HIGHEST: f64 = 2.0;
 /// # Errors
 /// If the run has no scenarios or no timelines.
 pub fn svg(run: &Run, theme: &Theme) -> anyhow::Result<String> {
-    ensure!(!run.scenarios.is_empty(), "the run has no scenarios");
-    let rows = run.scenarios.len().div_ceil(COLUMNS) as i32;
+    let scenarios = Vec::from_iter(run.scenarios.iter().chain(&run.checkouts));
+    ensure!(!scenarios.is_empty(), "the run has no scenarios");
+    let rows = scenarios.len().div_ceil(COLUMNS) as i32;
     let height = HEADING + rows * PANEL.1 + FOOTING;
     let mut text = String::new();
     {
         let area = SVGBackend::with_string(&mut text, (WIDTH, height as u32)).into_drawing_area();
         area.fill(&theme.ground)?;
         heading(&area, run, theme)?;
-        let seconds = run.scenarios.iter().map(|scenario| scenario.timeline.seconds()).fold(0.0, f64::max);
+        let seconds = scenarios.iter().map(|scenario| scenario.timeline.seconds()).fold(0.0, f64::max);
         ensure!(seconds > 0.0, "the run has no timelines");
-        let scale = Scale { seconds, highest: run.rate * HIGHEST };
-        for (number, scenario) in run.scenarios.iter().enumerate() {
+        for (number, scenario) in scenarios.into_iter().enumerate() {
+            let rate = if let Load::Checkouts { rate, .. } = scenario.load { rate } else { run.rate };
+            let scale = Scale { seconds, highest: rate * HIGHEST };
             let column = (number % COLUMNS) as i32;
             let row = (number / COLUMNS) as i32;
             let corner = (MARGIN + column * PANEL.0, HEADING + row * PANEL.1);
@@ -75,7 +77,7 @@ fn heading(area: &Area<'_>, run: &Run, theme: &Theme) -> anyhow::Result<()> {
 fn legend(area: &Area<'_>, y: i32, theme: &Theme) -> anyhow::Result<()> {
     let mut x = MARGIN;
     let entries = [
-        (theme.throughput, 1.0, "records/s acknowledged", 360),
+        (theme.throughput, 1.0, "acknowledged per second", 360),
         (theme.p99, 1.0, "p99 and", 120),
         (theme.median, 1.0, "median latency from the scheduled time to the answer", 750),
         (theme.fault, theme.shade * 2.0, "the fault", 190),

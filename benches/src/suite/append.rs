@@ -9,6 +9,7 @@ use super::{
     DataArgs, Report,
     cluster::Cluster,
     cpu::{CpuClock, CpuSeconds},
+    idle,
     latencies::{Latencies, rounded},
 };
 use corduroy::cli::Failure;
@@ -42,6 +43,9 @@ pub(super) struct Args {
     /// Number of partitions. Each has its own producer.
     #[arg(long, value_name = "N", default_value_t = 12, value_parser = clap::value_parser!(u32).range(1..=256))]
     partitions: u32,
+    /// Number of further partitions, which get no records.
+    #[arg(long, value_name = "N", default_value_t = 0, value_parser = clap::value_parser!(u32).range(0..=1023))]
+    idle_partitions: u32,
     /// Replicas of each partition. Default: 3, or the number of nodes if there are fewer.
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=9))]
     replication: Option<u32>,
@@ -68,6 +72,7 @@ pub(super) struct AppendReport {
     nodes: u64,
     replication: u32,
     partitions: u32,
+    idle_partitions: u32,
     record_bytes: u32,
     batch: u32,
     in_flight: u32,
@@ -105,6 +110,9 @@ pub(super) async fn measure(args: &Args, cluster: &mut Cluster) -> Result<Append
     }
     cluster.start_all().await?;
     let topic = cluster.admin()?.create_topic(TOPIC, args.partitions, args.replication).await?;
+    if args.idle_partitions > 0 {
+        idle::create_partitions(cluster, args.idle_partitions).await?;
+    }
     // Large enough for all batches in flight, so that the limit of the client does not slow down the load.
     let window = (request as usize + (64 << 10)).saturating_mul(args.in_flight as usize + 1);
     let client = cluster.client(window).await?;
@@ -123,6 +131,7 @@ pub(super) async fn measure(args: &Args, cluster: &mut Cluster) -> Result<Append
         nodes: args.nodes,
         replication: topic.replication,
         partitions: args.partitions,
+        idle_partitions: args.idle_partitions,
         record_bytes: args.record_bytes,
         batch: args.batch,
         in_flight: args.in_flight,

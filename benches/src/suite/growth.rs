@@ -116,13 +116,16 @@ pub(super) async fn measure(args: &Args, runner: &mut ClusterRunner) -> Result<G
 
 async fn row(args: &Args, partitions: u32, cluster: &mut Cluster) -> Result<Row, Failure> {
     cluster.start_all().await?;
+    eprintln!("creating {partitions} partitions");
     let begin = Instant::now();
     cluster.admin()?.create_topic(TOPIC, partitions, Some(NODES as u32)).await?;
     cluster.until_ready().await?;
     let created_ms = rounded(begin.elapsed().as_secs_f64() * 1e3);
     let time = Duration::from_secs(args.seconds);
     tokio::time::sleep(SETTLE).await;
+    eprintln!("idle for {time:?}");
     let idle = idle::measure_idle(cluster, time).await?;
+    eprintln!("appending for {WARM_UP:?} of warm-up and {time:?}");
     let client = cluster.client(8 << 20).await?;
     let pids = cluster.pids();
     let worker = Worker {

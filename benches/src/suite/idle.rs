@@ -11,7 +11,7 @@ use serde::Serialize;
 use std::time::{Duration, Instant};
 
 pub(super) const NODES: u64 = 3;
-const TOPIC: &str = "bench";
+const TOPIC: &str = "idle";
 /// Pause before the measurement, until elections, registrations and the first checkpoints are done.
 const SETTLE: Duration = Duration::from_secs(5);
 
@@ -73,10 +73,16 @@ async fn wait(time: Duration) -> Result<(), Failure> {
     Ok(())
 }
 
+/// Creates a topic, and waits until its partitions are quiet.
+pub(super) async fn create_partitions(cluster: &mut Cluster, count: u32) -> Result<(), Failure> {
+    eprintln!("creating {count} idle partitions");
+    cluster.admin()?.create_topic(TOPIC, count, None).await?;
+    cluster.while_healthy(wait(SETTLE)).await
+}
+
 pub(super) async fn measure(args: &Args, cluster: &mut Cluster) -> Result<IdleReport, Failure> {
     cluster.start_all().await?;
-    cluster.admin()?.create_topic(TOPIC, args.partitions, None).await?;
-    cluster.while_healthy(wait(SETTLE)).await?;
+    create_partitions(cluster, args.partitions).await?;
     eprintln!("measuring for {} s", args.seconds);
     let cost = measure_idle(cluster, Duration::from_secs(args.seconds)).await?;
     Ok(IdleReport { nodes: args.nodes, partitions: args.partitions, seconds: args.seconds, cost })

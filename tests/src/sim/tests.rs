@@ -27,7 +27,7 @@ fn is_vacuous(tally: &Tally, expected: TallyExpectation, why: &str) {
 fn run_with_events_is_not_vacuous() {
     let mut tally = sound();
     *tally.fault_counts_mut(FaultKind::Cut) =
-        FaultCounts { planned: 3, skipped: 1, fired: 2, effective: 1, effects: 7, ineffective: 0 };
+        FaultCounts { planned: 3, skipped: 1, fired: 2, effective: 1, quiet: 1, effects: 7, ineffective: 0 };
     assert_eq!(tally.judge(NOTHING), Ok(()));
     is_vacuous(&Tally::default(), NOTHING, "nothing was committed");
 }

@@ -1,5 +1,5 @@
 //! The load: checkouts at a fixed rate, or as fast as possible.
-use crate::suite::{latencies::Latencies, pace::Pace};
+use crate::suite::{latencies::Latencies, pace::Pace, timeline::Sample};
 use corduroy::cli::{HttpClient, HttpRequest};
 use std::{
     sync::{
@@ -15,35 +15,36 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Outcomes of checkouts.
 #[derive(Debug, Default, Clone)]
-pub(super) struct Results {
-    pub(super) confirmed: u64,
-    pub(super) refused: u64,
+pub(in crate::suite) struct Results {
+    /// The numbers of the confirmed orders.
+    pub(in crate::suite) confirmed: Vec<u64>,
+    pub(in crate::suite) refused: u64,
     /// Error messages of all other checkouts.
-    pub(super) failures: Vec<String>,
+    pub(in crate::suite) failures: Vec<String>,
 }
 
 impl Results {
-    pub(super) fn add(&mut self, other: &Results) {
-        self.confirmed += other.confirmed;
+    pub(in crate::suite) fn add(&mut self, other: &Results) {
+        self.confirmed.extend(&other.confirmed);
         self.refused += other.refused;
         self.failures.extend(other.failures.iter().cloned());
     }
 }
 
 /// One measurement.
-pub(super) struct Run {
-    pub(super) results: Results,
-    pub(super) latencies: Latencies,
+pub(in crate::suite) struct Run {
+    pub(in crate::suite) results: Results,
+    pub(in crate::suite) latencies: Latencies,
     /// Number of checkouts that needed a retry.
-    pub(super) retried: u64,
-    /// Times of all responses, in order.
-    pub(super) answered: Vec<Instant>,
-    pub(super) began: Instant,
-    pub(super) took: Duration,
+    pub(in crate::suite) retried: u64,
+    /// In the order of the responses.
+    pub(in crate::suite) samples: Vec<Sample>,
+    pub(in crate::suite) began: Instant,
+    pub(in crate::suite) took: Duration,
 }
 
 /// Checks out orders, each once.
-pub(super) struct Load {
+pub(in crate::suite) struct Load {
     http: HttpClient,
     next: Arc<AtomicU64>,
     orders: u64,
@@ -53,8 +54,8 @@ pub(super) struct Load {
 struct CheckoutResult {
     /// Whether the order was confirmed (`true`) or refused (`false`).
     outcome: Result<bool, String>,
-    /// Latency from the scheduled time.
-    took: Duration,
+    order: u64,
+    scheduled: Instant,
     /// Time of the response.
     at: Instant,
     retries: u32,
@@ -71,19 +72,28 @@ async fn check_out(http: HttpClient, order: u64, scheduled: Instant) -> Checkout
         Ok((answer, retries)) => (Err(answer.unexpected(&path)), retries),
         Err(error) => (Err(error.into()), 0),
     };
-    CheckoutResult { outcome, took: at - scheduled, at, retries }
+    CheckoutResult { outcome, order, scheduled, at, retries }
 }
 
 impl Load {
-    pub(super) fn new(http: HttpClient, orders: u64) -> Self {
+    pub(in crate::suite) fn new(http: HttpClient, orders: u64) -> Self {
         Load { http, next: Arc::default(), orders }
     }
 
     /// Starts checkouts at a fixed rate, without waiting for responses.
-    pub(super) async fn open(&mut self, per_second: f64, duration: Duration) -> Run {
+    pub(in crate::suite) async fn open(&mut self, per_second: f64, duration: Duration) -> Run {
+        let until = Instant::now() + duration;
+        self.open_while(per_second, move |scheduled| scheduled < until).await
+    }
+
+    /// As [`Load::open`], while `goes_on` accepts the scheduled times.
+    pub(in crate::suite) async fn open_while(
+        &mut self,
+        per_second: f64,
+        goes_on: impl Fn(Instant) -> bool + Send + 'static,
+    ) -> Run {
         let began = Instant::now();
-        let until = began + duration;
-        let mut requests = Pace { begin: began, per_second }.start(move |request| request.at < until);
+        let mut requests = Pace { begin: began, per_second }.start(move |request| goes_on(request.at));
         let mut running = JoinSet::new();
         let mut run = Run::new(began);
         while let Some(next) = requests.recv().await {
@@ -100,7 +110,7 @@ impl Load {
     }
 
     /// Runs a number of callers. Each starts the next checkout when the last one is answered.
-    pub(super) async fn closed(&mut self, callers: usize, duration: Duration) -> Run {
+    pub(in crate::suite) async fn closed(&mut self, callers: usize, duration: Duration) -> Run {
         let began = Instant::now();
         let mut running = JoinSet::new();
         for _ in 0..callers {
@@ -133,25 +143,34 @@ impl Run {
             results: Results::default(),
             latencies: Latencies::new(),
             retried: 0,
-            answered: Vec::new(),
+            samples: Vec::new(),
             began,
             took: Duration::ZERO,
         }
     }
 
     fn add(&mut self, done: CheckoutResult) {
+        self.samples.push(Sample {
+            scheduled: done.scheduled,
+            answered: done.at,
+            acked: (done.outcome == Ok(true)).into(),
+        });
         match done.outcome {
-            Ok(true) => self.results.confirmed += 1,
+            Ok(true) => self.results.confirmed.push(done.order),
             Ok(false) => self.results.refused += 1,
             Err(why) => self.results.failures.push(why),
         }
-        self.latencies.record(done.took);
+        self.latencies.record(done.at - done.scheduled);
         self.retried += u64::from(done.retries > 0);
-        self.answered.push(done.at);
+    }
+
+    /// Times of all responses, in order.
+    pub(in crate::suite) fn answer_times(&self) -> Vec<Instant> {
+        self.samples.iter().map(|sample| sample.answered).collect()
     }
 
     fn end(mut self) -> Self {
-        self.answered.sort_unstable();
+        self.samples.sort_unstable_by_key(|sample| sample.answered);
         self.took = self.began.elapsed();
         self
     }

@@ -1,14 +1,14 @@
 //! `corduroy-bench checkout`: complete checkouts in the demo shop, over HTTP, through all nodes.
 //!
 //! ```text
-//! create users, items, orders ─▶ open loop at each rate ─▶ closed loop ─▶ open loop, a leader is killed ─▶ check sums
+//! create users, items, orders ─▶ open loop at each rate ─▶ closed loop ─▶ open loop, a leader is killed ─▶ audit
 //! ```
 //!
 //! Each checkout uses a new order. It passes the services order, payment, stock, and order again: five commits, one
-//! after the other, each synced by a majority. At the end, the credit of all users and the stock of all items must
-//! match the number of confirmed checkouts.
-mod load;
-mod shop;
+//! after the other, each synced by a majority. At the end, each confirmed order must have taken its price and its items
+//! exactly once, and no other order anything.
+pub(super) mod load;
+pub(super) mod shop;
 
 use self::{
     load::{Load, Results, Run},
@@ -22,6 +22,7 @@ use super::{
     latencies::Latencies,
 };
 use corduroy::cli::Failure;
+use corduroy_shop::measure::audit::AuditResult;
 use serde::Serialize;
 use std::time::Duration;
 
@@ -68,10 +69,10 @@ pub(super) struct CheckoutReport {
     open: Vec<OpenLoop>,
     closed: ClosedLoop,
     killed: Option<LeaderKill>,
-    confirmed: u64,
+    confirmed: usize,
     refused: u64,
-    money_missing: i64,
-    pieces_missing: i64,
+    #[serde(flatten)]
+    audit: AuditResult,
     failures: Vec<String>,
 }
 
@@ -144,19 +145,16 @@ async fn run(args: &Args, cluster: &mut Cluster) -> Result<CheckoutReport, Failu
     tokio::time::sleep(PAUSE).await;
     let (run, cpu_millis) = measure_cpu(&pids, load.closed(args.callers, duration)).await;
     results.add(&run.results);
-    let per_second = (run.results.confirmed as f64 / run.took.as_secs_f64()).round();
+    let per_second = (run.results.confirmed.len() as f64 / run.took.as_secs_f64()).round();
     let closed = ClosedLoop { callers: args.callers, per_second, latencies: run.latencies, cpu_millis };
     let killed = if args.no_kill { None } else { Some(kill(args, cluster, &mut load, &mut results).await?) };
-    eprintln!("checking the sums of money and stock");
-    let (money_missing, pieces_missing) = shop.count(&results).await?;
     Ok(CheckoutReport {
         open,
         closed,
         killed,
-        confirmed: results.confirmed,
+        confirmed: results.confirmed.len(),
         refused: results.refused,
-        money_missing,
-        pieces_missing,
+        audit: shop.audit(cluster, &results).await?,
         failures: results.failures,
     })
 }
@@ -166,7 +164,7 @@ async fn measure_cpu(pids: &[u32], load: impl Future<Output = Run>) -> (Run, Opt
     let before = CpuClock::read(pids);
     let run = load.await;
     let cpu = before.zip(CpuClock::read(pids)).map(|(before, after)| after.since(before));
-    let cpu_millis = cpu.map(|cpu| cpu.per_operation(run.results.confirmed));
+    let cpu_millis = cpu.map(|cpu| cpu.per_operation(run.results.confirmed.len() as u64));
     (run, cpu_millis)
 }
 
@@ -192,7 +190,7 @@ async fn kill(
     results.add(&run.results);
     cluster.start(leader)?;
     cluster.until_ready().await?;
-    let gap = super::gap::longest(&run.answered, run.began, run.began + run.took);
+    let gap = super::gap::longest(&run.answer_times(), run.began, run.began + run.took);
     Ok(LeaderKill {
         per_second: args.rates[0],
         latencies: run.latencies,
@@ -225,20 +223,11 @@ impl Report for CheckoutReport {
                 latencies.text()
             ));
         }
-        lines.push(format!(
-            "{} confirmed, {} refused; missing cents: {}, missing items: {}",
-            self.confirmed, self.refused, self.money_missing, self.pieces_missing
-        ));
+        lines.push(format!("{} refused; {}", self.refused, self.audit));
         lines.join("\n")
     }
 
     fn check(&self) -> Result<(), Failure> {
-        if let Some(first) = self.failures.first() {
-            return Err(Failure::refused(format!("{} checkouts failed; the first: {first}", self.failures.len())));
-        }
-        match (self.money_missing, self.pieces_missing) {
-            (0, 0) => Ok(()),
-            (money, pieces) => Err(Failure::refused(format!("{money} cents and {pieces} items are missing"))),
-        }
+        shop::check(&self.failures, &self.audit)
     }
 }

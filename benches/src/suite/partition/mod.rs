@@ -21,13 +21,14 @@ mod load;
 mod mesh;
 mod proxy;
 
+mod checkouts;
 mod replicas;
 
 mod outcome;
 mod report;
 
 use self::{
-    fault::{Fault, wait_undisturbed},
+    fault::{Fault, InjectedFault, wait_undisturbed},
     load::{Load, LoadOptions},
     mesh::Mesh,
     outcome::{ScenarioResult, Times},
@@ -36,6 +37,7 @@ use self::{
 };
 use super::{
     ClusterRunner, DataArgs,
+    checkout::SERVICES,
     cluster::Cluster,
     cpu::CpuClock,
     leaders::Leaders,
@@ -60,6 +62,7 @@ const TOPICS: u32 = 400;
 Examples:
   corduroy-bench partition                                     all scenarios, one after the other: about eight minutes
   corduroy-bench partition --scenario leader,leader-killed
+  corduroy-bench partition --checkouts leader
   corduroy-bench partition --scenario rolling --nodes 5
   corduroy-bench partition --format json > partition.json
   cargo run --release -p benches --bin plot -- partition.json  draw the result as SVG
@@ -72,9 +75,16 @@ with an unknown outcome may be in the log or not; they are never sent again.
 The JSON output has a timeline in steps of 100 ms for each scenario, the numbers of records, the gaps, and the proof \
 of the fault.")]
 pub(super) struct Args {
-    /// Scenarios to run. Default: all.
+    /// Scenarios to run with appends. Default: all, unless --checkouts is given.
     #[arg(long, value_name = "NAME,...", value_enum, value_delimiter = ',')]
     scenario: Vec<Scenario>,
+    /// Scenarios to run with checkouts of the shop, whose books are audited. Default: leader, leader-killed and rolling, unless --scenario
+    /// is given.
+    #[arg(long, value_name = "NAME,...", value_enum, value_delimiter = ',', hide_possible_values = true)]
+    checkouts: Vec<Scenario>,
+    /// Checkouts per second.
+    #[arg(long, value_name = "N", default_value_t = 200, value_parser = clap::value_parser!(u32).range(1..=10_000))]
+    checkout_rate: u32,
     /// Number of nodes, 3 or 5. Each has a replica of every partition.
     #[arg(long, value_name = "N", default_value_t = 3, value_parser = nodes)]
     nodes: u64,
@@ -115,8 +125,12 @@ fn nodes(text: &str) -> Result<u64, String> {
 }
 
 impl Args {
-    fn scenarios(&self) -> Vec<Scenario> {
-        if self.scenario.is_empty() { Scenario::ALL.into() } else { self.scenario.clone() }
+    /// The scenarios with appends, and those with checkouts.
+    fn scenarios(&self) -> (&[Scenario], &[Scenario]) {
+        match self.scenario.is_empty() && self.checkouts.is_empty() {
+            true => (&Scenario::ALL, &[Scenario::Leader, Scenario::LeaderKilled, Scenario::Rolling]),
+            false => (&self.scenario, &self.checkouts),
+        }
     }
 
     fn load_options(&self) -> LoadOptions {
@@ -125,41 +139,65 @@ impl Args {
 }
 
 pub(super) async fn measure(args: &Args, runner: &mut ClusterRunner) -> Result<PartitionReport, Failure> {
-    let scenarios = args.scenarios();
+    let (scenarios, with_checkouts) = args.scenarios();
+    // Every node leads a service, and HTTP has no proxies.
+    if let Some(scenario) = with_checkouts.iter().find(|one| **one == Scenario::Follower || one.cuts_clients()) {
+        return Err(Failure::usage(format!("scenario {scenario} works only with appends: use --scenario {scenario}")));
+    }
     let mut outcomes = Vec::new();
-    for (number, scenario) in (1..).zip(&scenarios) {
+    for (number, scenario) in (1..).zip(scenarios) {
         eprintln!("{scenario} ({number} of {}): {}", scenarios.len(), scenario.title());
         outcomes.push(runner.with_cluster(args.nodes, async |cluster| run(args, *scenario, cluster).await).await?);
     }
-    Ok(PartitionReport::new(args, outcomes))
+    let mut checkouts = Vec::new();
+    for (number, scenario) in (1..).zip(with_checkouts) {
+        eprintln!("{scenario} with checkouts ({number} of {}): {}", with_checkouts.len(), scenario.title());
+        let work = async |cluster: &mut Cluster| checkouts::run(args, *scenario, cluster).await;
+        checkouts.push(runner.with_services(args.nodes, &SERVICES, work).await?);
+    }
+    Ok(PartitionReport::new(args, outcomes, checkouts))
 }
 
 /// Runs one scenario in a cluster that is not started yet.
 async fn run(args: &Args, scenario: Scenario, cluster: &mut Cluster) -> Result<ScenarioResult, Failure> {
-    let seconds = Duration::from_secs;
     let mesh = Mesh::start(cluster, scenario.cuts_clients()).await?;
     cluster.start_all().await?;
     let targets = create_targets(args, scenario, cluster).await?;
     let load = Load::start(cluster, &targets, args.load_options()).await?;
-    wait_undisturbed(cluster, seconds(args.warm_up)).await?;
-    let begin = Instant::now();
-    let pids = cluster.pids();
-    let before = CpuClock::read(&pids);
-    wait_undisturbed(cluster, seconds(args.baseline)).await?;
-    let cpu = before.zip(CpuClock::read(&pids)).map(|(before, after)| after.since(before));
-    let fault = Fault::choose(scenario, cluster, &targets).await?;
-    let injected = fault.inject(cluster, &mesh, seconds(args.fault)).await?;
-    // A rolling restart can be shorter than the other faults. The recovery is then longer, so that all runs take
-    // equally long.
-    let left = seconds(args.fault).saturating_sub(injected.until - injected.from);
-    wait_undisturbed(cluster, seconds(args.recovery) + left).await?;
-    let times = Times { begin, end: Instant::now(), cpu };
+    let (fault, times, injected) = run_phases(args, scenario, cluster, &mesh, &targets).await?;
     let ledger = cluster.while_healthy(load.stop()).await?;
     eprintln!("reading all replicas");
     let checked = replicas::check(cluster, &targets, &ledger).await?;
     let outcome = ScenarioResult::of(scenario, fault.led.len(), times, injected, &ledger, checked);
     eprintln!("{}", report::line(&outcome));
     Ok(outcome)
+}
+
+/// Waits for the warm-up and the baseline, causes the fault, and waits for the recovery.
+async fn run_phases(
+    args: &Args,
+    scenario: Scenario,
+    cluster: &mut Cluster,
+    mesh: &Mesh,
+    targets: &[Target],
+) -> Result<(Fault, Times, InjectedFault), Failure> {
+    let seconds = Duration::from_secs;
+    eprintln!("warm-up and baseline");
+    wait_undisturbed(cluster, seconds(args.warm_up)).await?;
+    let begin = Instant::now();
+    let pids = cluster.pids();
+    let before = CpuClock::read(&pids);
+    wait_undisturbed(cluster, seconds(args.baseline)).await?;
+    let cpu = before.zip(CpuClock::read(&pids)).map(|(before, after)| after.since(before));
+    let fault = Fault::choose(scenario, cluster, targets).await?;
+    eprintln!("fault");
+    let injected = fault.inject(cluster, mesh, seconds(args.fault)).await?;
+    eprintln!("recovery");
+    // A rolling restart can be shorter than the other faults. The recovery is then longer, so that all runs take
+    // equally long.
+    let left = seconds(args.fault).saturating_sub(injected.until - injected.from);
+    wait_undisturbed(cluster, seconds(args.recovery) + left).await?;
+    Ok((fault, Times { begin, end: Instant::now(), cpu }, injected))
 }
 
 /// Creates the partitions for the load. For [`Scenario::Follower`] each has its own topic, which the follower does not

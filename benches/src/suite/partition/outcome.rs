@@ -117,9 +117,7 @@ impl ScenarioResult {
     /// Returns an error if the fault did not happen, or a guarantee was broken.
     pub(super) fn check(&self) -> Result<(), Failure> {
         let name = self.scenario;
-        if let Some(proof) = self.proofs.iter().find(|proof| !proof.shown) {
-            return Err(Failure::refused(format!("{name}: the fault did not happen as planned: {}", proof.what)));
-        }
+        check_proofs(name, &self.proofs)?;
         if !self.checked.is_clean() {
             let ReplicaCheck { errors, differing, .. } = &self.checked;
             return Err(Failure::refused(format!("{name}: {errors}; {differing} partitions have different replicas")));
@@ -151,7 +149,17 @@ impl Phase {
     }
 }
 
-fn milliseconds(time: Duration) -> u64 {
+/// Returns an error if the fault did not happen.
+pub(super) fn check_proofs(scenario: Scenario, proofs: &[Proof]) -> Result<(), Failure> {
+    match proofs.iter().find(|proof| !proof.shown) {
+        Some(proof) => {
+            Err(Failure::refused(format!("{scenario}: the fault did not happen as planned: {}", proof.what)))
+        }
+        None => Ok(()),
+    }
+}
+
+pub(super) fn milliseconds(time: Duration) -> u64 {
     u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
 }
 

@@ -1,5 +1,5 @@
 //! The report: a table as text, or one JSON object.
-use super::{Args, outcome::ScenarioResult};
+use super::{Args, checkouts::CheckoutsResult, outcome::ScenarioResult};
 use crate::suite::Report;
 use corduroy::cli::{Failure, table};
 use serde::Serialize;
@@ -16,10 +16,11 @@ pub(crate) struct PartitionReport {
     batch: u32,
     record_bytes: u32,
     scenarios: Vec<ScenarioResult>,
+    checkouts: Vec<CheckoutsResult>,
 }
 
 impl PartitionReport {
-    pub(super) fn new(args: &Args, scenarios: Vec<ScenarioResult>) -> Self {
+    pub(super) fn new(args: &Args, scenarios: Vec<ScenarioResult>, checkouts: Vec<CheckoutsResult>) -> Self {
         PartitionReport {
             nodes: args.nodes,
             replication: args.nodes,
@@ -28,6 +29,7 @@ impl PartitionReport {
             batch: args.batch,
             record_bytes: args.record_bytes,
             scenarios,
+            checkouts,
         }
     }
 }
@@ -88,8 +90,8 @@ const HEADINGS: [&str; 12] = [
     "lost",
 ];
 
-impl Report for PartitionReport {
-    fn text(&self) -> String {
+impl PartitionReport {
+    fn text_of_appends(&self) -> String {
         let mut text = format!(
             "partition: {} nodes, replication {}, {} partitions, {} records/s of {} B, {} per request; times in ms\n",
             self.nodes, self.replication, self.partitions, self.rate, self.record_bytes, self.batch,
@@ -112,8 +114,16 @@ impl Report for PartitionReport {
         text += &format!("\nchecked at the end: {records} records of {replicas} replicas");
         text
     }
+}
+
+impl Report for PartitionReport {
+    fn text(&self) -> String {
+        let appends = (!self.scenarios.is_empty()).then(|| self.text_of_appends());
+        Vec::from_iter(appends.into_iter().chain(self.checkouts.iter().map(ToString::to_string))).join("\n")
+    }
 
     fn check(&self) -> Result<(), Failure> {
+        self.checkouts.iter().try_for_each(CheckoutsResult::check)?;
         self.scenarios.iter().try_for_each(ScenarioResult::check)
     }
 }

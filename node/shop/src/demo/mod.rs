@@ -9,7 +9,6 @@
 //!
 //! - `shop`: users and items. `traffic`: the simulated customers. `chaos`: kills leaders.
 //! - `stats`: counters and acknowledged checkouts. `live`: the status line.
-//! - `log_reader`: reads the logs at the end. `audit`: checks them.
 //!
 //! **Invariant**: the audit only uses the logs, the remaining credit and stock, and the responses that customers got.
 mod shop;
@@ -20,11 +19,11 @@ mod chaos;
 mod live;
 mod stats;
 
-mod audit;
-mod log_reader;
-
-use self::{audit::AuditResult, chaos::Kill, live::StatusLine, shop::Shop, stats::Stats, traffic::Customers};
-use crate::measure::latencies::Latencies;
+use self::{chaos::Kill, live::StatusLine, shop::Shop, stats::Stats, traffic::Customers};
+use crate::measure::{
+    audit::{AuditResult, Ledger},
+    latencies::Latencies,
+};
 use corduroy::{
     cli::{Failure, Format, Output, Signals, block_on, console_link, exit},
     cluster::{Cluster, DataArgs},
@@ -129,7 +128,7 @@ async fn run_shop(args: &Args, cluster: &mut Cluster, signals: &mut Signals) -> 
     eprintln!("auditing the logs");
     let closing = async {
         customers.stop().await?;
-        log_reader::audit(cluster, &shop, &stats.expectation()).await
+        Ok(Ledger::read(cluster).await?.audit(&stats.expectation(), shop.remaining().await?))
     };
     let audit = unless_interrupted(signals, closing).await?;
     let total = stats.total();

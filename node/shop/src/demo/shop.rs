@@ -1,5 +1,6 @@
 //! Users with credit and items with stock, created through the HTTP API.
-use super::{audit::Amounts, stats::Stats};
+use super::stats::Stats;
+use crate::measure::audit::Amounts;
 use corduroy::cli::{Failure, HttpClient, HttpRequest, HttpResponse};
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use serde_json::Value;

@@ -1,6 +1,8 @@
 //! Statistics of the simulated customers, for the status line and for the audit.
-use super::audit::{Amounts, Expectation};
-use crate::measure::latencies::Latencies;
+use crate::measure::{
+    audit::{Amounts, Expectation},
+    latencies::Latencies,
+};
 use corduroy_node::service::partition_of;
 use std::{
     collections::BTreeMap,

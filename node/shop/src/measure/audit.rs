@@ -1,10 +1,12 @@
-//! Compares the logs with the responses that customers got, and with the credit and stock that are left. Pure functions.
+//! Compares the logs with the responses that customers got, and with the credit and stock that are left.
 //!
 //! ```text
 //!   records of order, payment and stock ────────────────┐
 //!   acknowledged checkouts, and what was added ─────────┼─▶ AuditResult
 //!   credit and stock that are left ─────────────────────┘
 //! ```
+mod read;
+
 use corduroy_shop_proto::{order, payment, stock};
 use prost::{DecodeError, Message};
 use serde::Serialize;
@@ -14,24 +16,26 @@ use std::{
 };
 
 /// Topics that the audit reads.
-pub(super) const TOPICS: [&str; 3] = ["order", "payment", "stock"];
+const TOPICS: [&str; 3] = ["order", "payment", "stock"];
 /// Maximum number of orders that a result names.
 const MAX_ORDERS: usize = 10;
 
-/// Money in cents, and a number of pieces of any items.
+/// Money and stock.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) struct Amounts {
-    pub(super) money: i64,
-    pub(super) pieces: i64,
+pub struct Amounts {
+    /// Money in cents.
+    pub money: i64,
+    /// Pieces of any items.
+    pub pieces: i64,
 }
 
 /// What the logs must contain, according to the responses that customers got.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Expectation {
+pub struct Expectation {
     /// Orders whose checkout was acknowledged.
-    pub(super) paid: BTreeSet<String>,
+    pub paid: BTreeSet<String>,
     /// Credit that was added to users, and pieces that were added to items.
-    pub(super) added: Amounts,
+    pub added: Amounts,
 }
 
 /// What the logs say about one order.
@@ -60,11 +64,11 @@ impl OrderEntry {
 
 /// The contents of the logs, by order.
 #[derive(Debug, Default)]
-pub(super) struct Ledger(BTreeMap<String, OrderEntry>);
+pub struct Ledger(BTreeMap<String, OrderEntry>);
 
 impl Ledger {
     /// Adds the value of a record of one of [`TOPICS`]. Topics can be added in any order.
-    pub(super) fn add(&mut self, topic: &str, value: &[u8]) -> Result<(), DecodeError> {
+    fn add(&mut self, topic: &str, value: &[u8]) -> Result<(), DecodeError> {
         match topic {
             "order" => self.add_order(order::Event::decode(value)?),
             "payment" => self.add_payment(payment::Event::decode(value)?),
@@ -108,7 +112,7 @@ impl Ledger {
 
     /// Compares the logs with `expectation`. `left` is the credit of all users and the stock of all items. Call this
     /// only after the services have processed all events.
-    pub(super) fn audit(&self, expectation: &Expectation, left: Amounts) -> AuditResult {
+    pub fn audit(&self, expectation: &Expectation, left: Amounts) -> AuditResult {
         let is_lost = |order: &&String| self.0.get(*order).is_none_or(|entry| entry.confirmed == 0);
         let lost: Vec<&String> = expectation.paid.iter().filter(is_lost).collect();
         let orders =
@@ -118,6 +122,7 @@ impl Ledger {
         let taken = |of: fn(&Amounts) -> i64| self.0.values().map(|entry| of(&entry.taken)).sum::<i64>();
         AuditResult {
             acknowledged: expectation.paid.len(),
+            confirmed: orders(|entry| entry.confirmed > 0).count(),
             found: expectation.paid.len() - lost.len(),
             lost: lost.len(),
             doubled: doubled.len(),
@@ -132,27 +137,31 @@ impl Ledger {
 /// Result of the audit.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "camelCase")]
-pub(super) struct AuditResult {
+pub struct AuditResult {
     /// Number of acknowledged checkouts.
-    pub(super) acknowledged: usize,
+    pub acknowledged: usize,
+    /// Orders that are confirmed in the log, acknowledged or not.
+    #[serde(skip)]
+    pub confirmed: usize,
     /// Acknowledged checkouts that are confirmed in the log.
-    pub(super) found: usize,
+    pub found: usize,
     /// Acknowledged checkouts that are not.
-    pub(super) lost: usize,
+    pub lost: usize,
     /// Orders that were confirmed or paid more than once.
-    pub(super) doubled: usize,
+    pub doubled: usize,
     /// Confirmed orders that have not taken exactly what they cost, and others that have taken anything.
-    pub(super) unpaid: usize,
+    pub unpaid: usize,
     /// Cents that were added, and are neither taken nor left. Negative: there are more than were added.
-    pub(super) money_missing: i64,
+    pub money_missing: i64,
     /// The same for pieces.
-    pub(super) pieces_missing: i64,
+    pub pieces_missing: i64,
     /// The first lost, doubled and unpaid orders.
-    pub(super) orders: Vec<String>,
+    pub orders: Vec<String>,
 }
 
 impl AuditResult {
-    pub(super) fn is_clean(&self) -> bool {
+    /// Whether the books balance, and every order is right.
+    pub fn is_clean(&self) -> bool {
         let wrong = self.lost + self.doubled + self.unpaid;
         wrong == 0 && self.money_missing == 0 && self.pieces_missing == 0
     }
@@ -173,5 +182,4 @@ impl fmt::Display for AuditResult {
 }
 
 #[cfg(test)]
-#[path = "audit_tests.rs"]
 mod tests;

@@ -1,8 +1,5 @@
 //! Reads the logs of the cluster for the audit, after the services have processed all events.
-use super::{
-    audit::{AuditResult, Expectation, Ledger, TOPICS},
-    shop::Shop,
-};
+use super::{Ledger, TOPICS};
 use crate::measure::idle::until_idle;
 use corduroy::{cli::Failure, cluster::Cluster};
 use corduroy_client::{Client, ReadOptions};
@@ -10,18 +7,23 @@ use corduroy_client::{Client, ReadOptions};
 /// Limit for the appends of the client, in bytes. It only reads.
 const IN_FLIGHT: usize = 1 << 20;
 
-/// Waits until the services are idle, reads all records and audits them.
-pub(super) async fn audit(cluster: &Cluster, shop: &Shop, expectation: &Expectation) -> Result<AuditResult, Failure> {
-    let nodes: Vec<String> = cluster.ids().into_iter().map(|id| cluster.admin_of(id)).collect();
-    until_idle(&cluster.admin()?, &nodes).await?;
-    let client = cluster.client(IN_FLIGHT).await?;
-    let mut ledger = Ledger::default();
-    for topic in TOPICS {
-        for route in client.topology(topic).await?.partitions {
-            read(&client, topic, route.partition, &mut ledger).await?;
+impl Ledger {
+    /// Waits until the services are idle, and reads all their records.
+    ///
+    /// # Errors
+    /// The services stay busy, or a record is missing or cannot be read.
+    pub async fn read(cluster: &Cluster) -> Result<Ledger, Failure> {
+        let nodes: Vec<String> = cluster.ids().into_iter().map(|id| cluster.admin_of(id)).collect();
+        until_idle(&cluster.admin()?, &nodes).await?;
+        let client = cluster.client(IN_FLIGHT).await?;
+        let mut ledger = Ledger::default();
+        for topic in TOPICS {
+            for route in client.topology(topic).await?.partitions {
+                read(&client, topic, route.partition, &mut ledger).await?;
+            }
         }
+        Ok(ledger)
     }
-    Ok(ledger.audit(expectation, shop.remaining().await?))
 }
 
 async fn read(client: &Client, topic: &str, partition: u32, ledger: &mut Ledger) -> Result<(), Failure> {
