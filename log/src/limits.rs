@@ -138,3 +138,6 @@ pub(crate) const MAX_MEMBERS: usize = 64;
 
 /// Entries in one append to a follower, at most.
 pub(crate) const APPEND_ENTRIES: usize = 1024;
+
+/// Idle partitions that a background task looks at in one round, so that its cost does not grow with their number.
+pub(crate) const IDLE_PER_ROUND: usize = 128;

@@ -51,7 +51,7 @@ impl<W: World> LeadershipBalancer<W> {
         let began = W::now();
         let mut stability: BTreeMap<NodeId, Stability> = BTreeMap::new();
         let mut offered: BTreeMap<PartitionId, Duration> = BTreeMap::new();
-        loop {
+        for round in 0.. {
             W::sleep(BALANCE_INTERVAL).await;
             let now = began.elapsed();
             for (node, healthy) in self.vitals.peers_health() {
@@ -63,7 +63,7 @@ impl<W: World> LeadershipBalancer<W> {
                 continue;
             }
             let is_stable = |node| stability.get(&node).is_some_and(|stability| stability.is_stable(now));
-            for (partition, to) in self.misplaced(&is_stable, &offered).into_iter().take(TRANSFERS_PER_ROUND) {
+            for (partition, to) in self.misplaced(round, &is_stable, &offered).into_iter().take(TRANSFERS_PER_ROUND) {
                 tracing::info!(partition = %partition.name(), to, "transferring leadership to the preferred node");
                 offered.insert(partition.id(), now);
                 partition.transfer_leadership(to).await;
@@ -74,10 +74,11 @@ impl<W: World> LeadershipBalancer<W> {
     /// The partitions that this node leads and another should, with that node.
     fn misplaced(
         &self,
+        round: usize,
         is_stable: &impl Fn(NodeId) -> bool,
         offered: &BTreeMap<PartitionId, Duration>,
     ) -> Vec<(Partition<W>, NodeId)> {
-        let led = self.hosted.all().into_iter().filter(|partition| !offered.contains_key(&partition.id()));
+        let led = self.hosted.due(round).into_iter().filter(|partition| !offered.contains_key(&partition.id()));
         led.filter_map(|partition| {
             let candidates = self.candidates(&partition, is_stable)?;
             let to = preferred_leader(self.me, &partition.order(), &candidates, last_index(&partition))?;

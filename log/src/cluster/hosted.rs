@@ -37,9 +37,21 @@ impl<W: World> HostedPartitions<W> {
         self.lock().values().cloned().collect()
     }
 
+    /// Those of these partitions that do not run here.
+    pub(crate) fn others(&self, mut ids: Vec<PartitionId>) -> Vec<PartitionId> {
+        let partitions = self.lock();
+        ids.retain(|id| !partitions.contains_key(id));
+        ids
+    }
+
     /// The partitions that are not quiet.
     pub(crate) fn awake(&self) -> Vec<Partition<W>> {
         self.quiet.awake().into_iter().filter_map(|id| self.partition(id)).collect()
+    }
+
+    /// The partitions that a background task looks at in a round: those that are awake, and the others in turns.
+    pub(crate) fn due(&self, round: usize) -> Vec<Partition<W>> {
+        self.quiet.due(round).into_iter().filter_map(|id| self.partition(id)).collect()
     }
 
     /// Handles the heartbeat of the quiet groups of a leader. Returns those that cannot be quiet here.

@@ -101,14 +101,14 @@ impl<W: World> Mover<W> {
     /// Runs until it is dropped.
     pub(crate) async fn run(self: Arc<Self>) {
         let mut quick_rounds = 0_u32;
-        loop {
+        for round in 0.. {
             W::sleep(if quick_rounds > 0 { QUICK_INTERVAL } else { INTERVAL }).await;
             // A stopping node hands over everything it leads.
             if self.controller.host.vitals.is_leaving() {
                 self.lock().clear();
                 return;
             }
-            let steps = self.still_planned(self.possible_steps()).await;
+            let steps = self.still_planned(self.possible_steps(round)).await;
             let steps: Vec<_> = steps.into_iter().map(|step| self.take(step)).collect();
             let has_succeeded = join_all(steps).await.contains(&true);
             quick_rounds = if has_succeeded { QUICK_ROUNDS } else { quick_rounds.saturating_sub(1) };
@@ -126,14 +126,15 @@ impl<W: World> Mover<W> {
         self.moves.lock().expect("no panic while it is locked")
     }
 
-    /// Looks at all partitions that this node leads. Most are as planned, and cost little.
-    fn possible_steps(&self) -> Vec<PossibleStep<W>> {
-        let mut targets = self.targets();
+    /// Looks at the partitions that this node leads. Most are as planned, and cost little.
+    fn possible_steps(&self, round: usize) -> Vec<PossibleStep<W>> {
+        let partitions = self.controller.hosted.due(round);
+        let mut targets = self.targets(partitions.iter());
         let is_map_current = self.is_map_current();
         let mut moves = self.lock();
         let mut before = std::mem::take(&mut *moves);
         let mut steps = Vec::new();
-        for partition in self.controller.hosted.all() {
+        for partition in partitions {
             let id = partition.id();
             // Without a plan, the topic was deleted, or another node leads `_cluster/0`.
             let Some(Target { from, plan }) = targets.remove(&id) else { continue };
@@ -141,6 +142,8 @@ impl<W: World> Mover<W> {
             if is_placed || partition.leader_term().is_none() {
                 continue;
             }
+            // So that every round continues the move.
+            partition.wake();
             let Some(view) = self.view(&partition, plan) else { continue };
             let step = match is_map_current {
                 true => next_step(&view),
@@ -166,8 +169,8 @@ impl<W: World> Mover<W> {
         steps
     }
 
-    /// The plans of all partitions, from one version of the map. The order that a partition knows may be older.
-    fn targets(&self) -> BTreeMap<PartitionId, Target> {
+    /// The plans of these partitions, from one version of the map. The order that a partition knows may be older.
+    fn targets<'a>(&self, partitions: impl Iterator<Item = &'a Partition<W>>) -> BTreeMap<PartitionId, Target> {
         let Controller { hosted, map, members, .. } = &*self.controller;
         let voters = hosted.partition(PartitionId::CLUSTER).map(|cluster| cluster.membership().voters);
         let from: Vec<NodeId> = voters.into_iter().flatten().next_back().unwrap_or_default().into_iter().collect();
@@ -180,13 +183,13 @@ impl<W: World> Mover<W> {
             let plan = GroupPlan { voters, learners, version: None };
             targets.insert(PartitionId::CLUSTER, Target { from, plan });
         }
-        for topic in map.topics.values() {
-            for (number, partition) in topic.partitions.iter().enumerate() {
-                let version = partition.target.is_some().then_some(partition.version);
-                let plan = GroupPlan { voters: map.leader_order(topic, partition), learners: Vec::new(), version };
-                let target = Target { from: partition.replicas.clone(), plan };
-                targets.insert(PartitionId::new(topic.id, number as u32), target);
-            }
+        let topics = BTreeMap::from_iter(map.topics.values().map(|topic| (topic.id, topic)));
+        for id in partitions.map(Partition::id) {
+            let Some(topic) = topics.get(&id.topic()) else { continue };
+            let Some(partition) = topic.partitions.get(id.partition() as usize) else { continue };
+            let version = partition.target.is_some().then_some(partition.version);
+            let plan = GroupPlan { voters: map.leader_order(topic, partition), learners: Vec::new(), version };
+            targets.insert(id, Target { from: partition.replicas.clone(), plan });
         }
         targets
     }
@@ -216,7 +219,7 @@ impl<W: World> Mover<W> {
             tracing::debug!(%error, "no replica moves: the cluster map may be old");
             return Vec::new();
         }
-        let targets = self.targets();
+        let targets = self.targets(steps.iter().map(|step| &step.partition));
         let is_planned =
             |step: &PossibleStep<W>| targets.get(&step.partition.id()).is_some_and(|target| target.plan == step.plan);
         steps.into_iter().filter(is_planned).collect()

@@ -55,7 +55,7 @@ impl<W: World> RetentionTask<W> {
 
     /// Trims the partitions that this node leads, until it is dropped. This waits for other nodes.
     pub(crate) async fn run_trims(self) {
-        loop {
+        for round in 0.. {
             W::sleep(INTERVAL).await;
             let retentions = self.retentions();
             let trim = async |partition: Partition<W>| {
@@ -67,7 +67,7 @@ impl<W: World> RetentionTask<W> {
                 partition.set_trim_delay(delay);
             };
             let mut trims = Vec::new();
-            for partition in self.controller.hosted.all() {
+            for partition in self.controller.hosted.due(round) {
                 trims.push(trim(partition));
             }
             join_all(trims).await;
@@ -76,16 +76,16 @@ impl<W: World> RetentionTask<W> {
 
     /// Purges logs, and removes replicas that have left, until it is dropped.
     pub(crate) async fn run_purges(self) {
-        loop {
+        for round in 0.. {
             W::sleep(INTERVAL).await;
-            self.purge().await;
+            self.purge(round).await;
             if let Err(error) = self.remove_replicas().await {
                 tracing::debug!(%error, "cannot remove the files of a replica that has left, retrying");
             }
         }
     }
 
-    async fn purge(&self) {
+    async fn purge(&self, round: usize) {
         let Controller { host, hosted, files, .. } = &*self.controller;
         let retentions = self.retentions();
         // The retention by time that sets the deadline for the deleted records of a partition.
@@ -98,13 +98,17 @@ impl<W: World> RetentionTask<W> {
             Some(retention) => retention.age,
         };
         let pause = ERASE_PAUSE.min(host.timing.checkpoint_interval / 4);
-        // Including replicas that have moved away, and those of deleted topics.
-        for id in host.wal.partitions() {
+        let partitions = hosted.due(round);
+        // Replicas that have moved away, and those of deleted topics.
+        let closed = hosted.others(host.wal.partitions());
+        for id in partitions.iter().map(Partition::id).chain(closed) {
             host.wal.partition(id).erase_within(age(id).map(|age| age / ERASE_SHARE + pause));
         }
         host.wal.keep_free(host.checkpoints.checkpoints().space_for_purges());
-        let partitions = hosted.all();
-        let excess: u64 = partitions.iter().map(Partition::excess_bytes).sum();
+        let excess: u64 = match partitions.iter().any(|partition| partition.excess_bytes() > 0) {
+            true => hosted.all().iter().map(Partition::excess_bytes).sum(),
+            false => 0,
+        };
         for partition in partitions {
             let rules = PurgeRules {
                 within: age(partition.id()).map(|_| pause),
@@ -171,7 +175,11 @@ impl<W: World> RetentionTask<W> {
             *id != PartitionId::CLUSTER && hosted.partition(*id).is_none() && !is_host()
         };
         let has_log = |id: &PartitionId| host.wal.partition(*id).last().is_some();
-        let stored = host.wal.partitions().into_iter().filter(has_log).chain(checkpoints.partitions());
+        let stored = hosted
+            .others(host.wal.partitions())
+            .into_iter()
+            .filter(has_log)
+            .chain(hosted.others(checkpoints.partitions()));
         let left: BTreeSet<PartitionId> = stored.filter(has_left).collect();
         if left.is_empty() {
             return Ok(());

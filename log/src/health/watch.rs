@@ -21,6 +21,8 @@ use std::{
 
 /// How often the task checks: a fraction of the time after which a write is overdue.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// Quiet replicas are checked at one poll in this many.
+const POLLS_PER_QUIET_CHECK: usize = 5;
 /// How often the condition is sent again while something is wrong.
 const ANNOUNCE_INTERVAL: Duration = Duration::from_secs(1);
 /// Pause before a transfer that did not succeed is tried again.
@@ -61,8 +63,11 @@ pub(crate) async fn watch<W: World>(vitals: Arc<Vitals<W>>, peers: Arc<Peers<W>>
     let clock_sent = now;
     let mut watch = Watch { vitals, peers, hosted, announced, offered, following, halted, unhealthy, clock_sent };
     let mut rotated = now;
-    loop {
+    for round in 0.. {
         W::sleep(POLL_INTERVAL).await;
+        if round % POLLS_PER_QUIET_CHECK == 0 {
+            watch.hosted.due(round / POLLS_PER_QUIET_CHECK).iter().for_each(Partition::wake_if_changed);
+        }
         if rotated.elapsed() >= ROTATION_INTERVAL {
             watch.vitals.telemetry.rotate();
             rotated = W::now();
@@ -83,7 +88,6 @@ pub(crate) async fn watch<W: World>(vitals: Arc<Vitals<W>>, peers: Arc<Peers<W>>
 impl<W: World> Watch<W> {
     /// Logs each partition whose Raft group has ended, once. Its other replicas continue without this one.
     fn report_halted(&mut self) {
-        self.hosted.all().iter().for_each(Partition::wake_if_changed);
         for partition in self.hosted.awake() {
             if let Some(why) = partition.halt_reason()
                 && self.halted.insert(partition.id())

@@ -1,7 +1,10 @@
 //! Which replicas of this node are quiet, and when they last heard of their groups. See `partition::quiet`.
 //!
 //! Every quiet heartbeat goes through this table, and touches no replica.
-use crate::id::{LogId, NodeId, PartitionId};
+use crate::{
+    id::{LogId, NodeId, PartitionId},
+    limits::IDLE_PER_ROUND,
+};
 use std::{
     collections::BTreeMap,
     ops::Add,
@@ -90,6 +93,17 @@ impl<T: Ord + Copy + Add<Duration, Output = T>> QuietGroups<T> {
     /// The replicas that are not quiet.
     pub(crate) fn awake(&self) -> Vec<PartitionId> {
         self.lock().iter().filter(|(_, replica)| replica.used_at.is_some()).map(|(id, _)| *id).collect()
+    }
+
+    /// The replicas that a background task looks at in a round: those that are awake, and the others in turns.
+    pub(crate) fn due(&self, round: usize) -> Vec<PartitionId> {
+        let replicas = self.lock();
+        let turn = round % replicas.len().div_ceil(IDLE_PER_ROUND).max(1);
+        let due = replicas
+            .iter()
+            .enumerate()
+            .filter(|(at, (_, replica))| replica.used_at.is_some() || at / IDLE_PER_ROUND == turn);
+        due.map(|(_, (id, _))| *id).collect()
     }
 
     /// The last entry of a replica that is quiet.
@@ -195,6 +209,20 @@ mod tests {
         assert!(confirms(1, LAST, 300) && confirms(1, LAST, 600));
         assert!(!confirms(2, LAST, 700) && !confirms(1, LogId { index: 10, ..LAST }, 700) && !confirms(1, LAST, 950));
         assert!(groups.tick(ms(949)).is_empty() && groups.awake().is_empty());
+    }
+
+    #[test]
+    fn quiet_replicas_are_due_in_turns_and_others_always() {
+        let groups = QuietGroups::default();
+        for id in (0..300).map(PartitionId) {
+            groups.insert(id, ms(0));
+            groups.quiesce(id, contact(true, &[]), ms(0), ms(0));
+        }
+        groups.wake(ID, ms(0));
+        let due = Vec::from_iter((5..8).flat_map(|round| groups.due(round)));
+        for id in (0..300).map(PartitionId) {
+            assert_eq!(due.iter().filter(|due| **due == id).count(), if id == ID { 3 } else { 1 }, "{id}");
+        }
     }
 
     #[test]

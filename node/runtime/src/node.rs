@@ -38,6 +38,8 @@ use tonic::service::RoutesBuilder;
 
 /// How often the gRPC health service is updated.
 const HEALTH_INTERVAL: Duration = Duration::from_millis(200);
+/// Each partition has a readiness check. A node with more than this many updates its gRPC health less often.
+const CHECKS_PER_INTERVAL: usize = 64;
 
 type MakeTask = Box<dyn FnOnce(NodeHandle) -> BoxFuture<'static, ()> + Send>;
 
@@ -552,8 +554,15 @@ fn log_threads() -> usize {
 
 /// Updates the gRPC health service, and aggregates metrics, which would grow while nobody scrapes them.
 async fn watch_health(shared: Shared, health: tonic_health::server::HealthReporter) -> Result<(), String> {
+    let mut skips = 0;
     while !shared.is_stopping() {
-        grpc::report_health(&health, shared.is_ready()).await;
+        if skips == 0 || shared.is_leaving() {
+            let checks = shared.checks();
+            skips = checks.len() / CHECKS_PER_INTERVAL;
+            grpc::report_health(&health, checks.iter().all(|check| check.ok)).await;
+        } else {
+            skips -= 1;
+        }
         shared.metrics().run_upkeep();
         let _ = timeout(HEALTH_INTERVAL, shared.stopping()).await;
     }

@@ -3,8 +3,8 @@
 //!
 //! Checks of the log itself (leaders, disk, clock, views) are in `Log::readiness`.
 use crate::shared::Shared;
-use corduroy_log::{Log, Readiness, Role};
-use std::{sync::atomic::Ordering, time::SystemTime};
+use corduroy_log::{Log, Partition, PartitionInfo, Readiness, Role};
+use std::{collections::BTreeSet, sync::atomic::Ordering, time::SystemTime};
 
 impl Shared {
     /// The readiness checks of this node. It should get traffic only if all of them pass.
@@ -51,11 +51,8 @@ impl Shared {
 /// Lets the checks of partitions pass that are in their first election. A new topic would take all nodes out of a load
 /// balancer at once.
 fn excuse_new_partitions(log: &Log, checks: &mut [Readiness]) {
-    for partition in log.partitions() {
-        let info = partition.info();
-        if info.term <= 1 && info.end == 0 && info.role != Role::Halted {
-            let name = partition.name();
-            checks.iter_mut().filter(|check| check.name == name).for_each(|check| check.ok = true);
-        }
-    }
+    let is_new = |info: PartitionInfo| info.term <= 1 && info.end == 0 && info.role != Role::Halted;
+    let new: BTreeSet<String> =
+        log.partitions().iter().filter(|here| is_new(here.info())).map(Partition::name).collect();
+    checks.iter_mut().filter(|check| new.contains(&check.name)).for_each(|check| check.ok = true);
 }

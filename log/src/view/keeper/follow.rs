@@ -2,6 +2,7 @@
 use super::{FollowedPartition, InstantOf, Keeper, Next, POLL_INTERVAL, Phase, READ_POLL_INTERVAL, Stage};
 use crate::{
     id::PartitionId,
+    limits::IDLE_PER_ROUND,
     view::{
         IndexedState, RebuildReason, View, ViewReader,
         change::{Change, PendingChanges},
@@ -53,7 +54,13 @@ impl<W: World> Keeper<W> {
             self.discard(reason, &why);
             return Next::More;
         }
-        let idle = if self.reads.is_empty() { POLL_INTERVAL } else { READ_POLL_INTERVAL };
+        // Each step looks at all partitions. A read ends the pause.
+        let rounds = self.followed.len().div_ceil(IDLE_PER_ROUND).max(1) as u32;
+        let idle = match self.reads.is_empty() {
+            false => READ_POLL_INTERVAL,
+            true if self.unflushed_since.is_some() => POLL_INTERVAL,
+            true => POLL_INTERVAL * rounds,
+        };
         self.board.lock().paused = paused;
         if paused {
             return if self.deleted.is_empty() { Next::Idle(POLL_INTERVAL) } else { Next::More };

@@ -4,7 +4,7 @@ use crate::alerts::{
     alert::{Alert, AlertKind},
 };
 use crate::shared::Shared;
-use corduroy_log::{Log, LogError, NewRecord, NewTopic, NodeId, PartitionId};
+use corduroy_log::{CLUSTER_TOPIC, Log, LogError, NewRecord, NewTopic, NodeId};
 use std::{
     collections::BTreeMap,
     time::{Duration, Instant},
@@ -97,8 +97,7 @@ impl Watcher {
     /// All nodes check their connections. Only the leader of the cluster map reports unreachable nodes.
     fn check_nodes(&mut self, shared: &Shared, log: &Log) {
         let away: BTreeMap<NodeId, String> = log.disconnected_peers().into_iter().collect();
-        let map = log.partitions().into_iter().find(|partition| partition.id() == PartitionId::CLUSTER);
-        let is_reporter = map.is_some_and(|map| map.leader_term().is_some());
+        let is_reporter = log.partition(CLUSTER_TOPIC, 0).is_ok_and(|map| map.leader_term().is_some());
         let members: Vec<NodeId> = log.nodes().iter().map(|node| node.id).collect();
         // Nodes leave the cluster.
         self.nodes.retain(|node, _| members.contains(node));
