@@ -75,6 +75,8 @@ fn quiet_partition_serves_the_first_attempt_without_an_election() {
     sim.run(async {
         let idle = IdleCluster::start(&sim, true).await;
         let term = idle.replica(idle.leader).info().term;
+        let leader_changes = || idle.cluster.log(idle.leader).unwrap().take_leader_changes();
+        leader_changes();
         for round in 0..12 {
             let began = sim.elapsed();
             match round % 3 {
@@ -88,6 +90,7 @@ fn quiet_partition_serves_the_first_attempt_without_an_election() {
             let replica = idle.replica(idle.leader);
             assert_eq!(idle.cluster.on(idle.leader, async move |_| replica.leader_term()).await.unwrap(), Some(term));
         }
+        assert!(leader_changes().is_empty(), "a quiet time is reported as an outage");
     });
 }
 
@@ -121,6 +124,22 @@ fn quiet_leader_is_replaced_as_soon_as_one_that_is_awake() {
         println!("{name}: {awake:?} awake, {quiet:?} quiet");
         assert!(quiet < awake * 11 / 10 + 5 * MS, "{name}: {awake:?} awake, {quiet:?} quiet");
     }
+}
+
+#[test]
+fn quiet_leader_that_halts_on_a_living_node_is_replaced() {
+    let sim = Sim::seed(1);
+    sim.run(async {
+        let idle = IdleCluster::start(&sim, true).await;
+        let probe = Probe::new(idle.replica(idle.leader));
+        idle.cluster.on(idle.leader, async move |_| probe.halt().await).await.unwrap();
+        let time = idle.time_to_new_leader().await;
+        assert!(time < 1300 * MS && sim.is_alive(idle.leader), "{time:?}");
+        sim.sleep(SECOND).await;
+        let changes = idle.cluster.log(idle.followers[0]).unwrap().take_leader_changes();
+        let leaderless = changes.last().and_then(|change| change.leaderless).unwrap();
+        assert!(leaderless < SECOND, "the quiet time counts as a time without a leader: {leaderless:?}");
+    });
 }
 
 #[test]

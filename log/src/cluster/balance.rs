@@ -79,6 +79,7 @@ impl<W: World> LeadershipBalancer<W> {
         offered: &BTreeMap<PartitionId, Duration>,
     ) -> Vec<(Partition<W>, NodeId)> {
         let led = self.hosted.due(round).into_iter().filter(|partition| !offered.contains_key(&partition.id()));
+        let led = led.filter(|partition| partition.order().first() != Some(&self.me));
         led.filter_map(|partition| {
             let candidates = self.candidates(&partition, is_stable)?;
             let to = preferred_leader(self.me, &partition.order(), &candidates, last_index(&partition))?;

@@ -20,10 +20,11 @@ use super::{Core, Partition};
 use crate::{
     id::{LogId, NodeId, PartitionId, Term, Vote},
     limits::Timing,
-    vitals::Contact,
+    vitals::{Contact, PeerTimes},
     world::{InstantOf, World},
 };
 use openraft_rt::{Instant as _, WatchReceiver as _};
+use smallvec::smallvec;
 use std::time::Duration;
 
 /// How long a quiet follower waits for its leader: for the lease and an election timeout, like one that is awake. It is checked once per
@@ -67,7 +68,7 @@ impl<W: World> Partition<W> {
         let followers = self.voters().in_order(&self.order()).into_iter().filter(|node| *node != leader);
         let rank = followers.take_while(|node| *node != host.node).count() as u32;
         let timeout = follower_timeout(&host.timing, rank);
-        self.quiesce(Contact { last, is_leader: false, peers: vec![(leader, W::now())], timeout }, Duration::ZERO)
+        self.quiesce(Contact { last, is_leader: false, peers: smallvec![(leader, W::now())], timeout }, Duration::ZERO)
     }
 
     fn quiesce(&self, contact: Contact<InstantOf<W>>, idle: Duration) -> bool {
@@ -98,7 +99,7 @@ impl<W: World> Partition<W> {
     }
 
     /// The followers, and when each last answered. `None` unless all of them vote, have this entry, and have answered the last heartbeat.
-    fn complete_followers(&self, last: LogId) -> Option<Vec<(NodeId, InstantOf<W>)>> {
+    fn complete_followers(&self, last: LogId) -> Option<PeerTimes<InstantOf<W>>> {
         let host = &self.core.host;
         let metrics = self.core.metrics.borrow_watched();
         let [voters] = &metrics.membership_config.get_joint_config()[..] else { return None };

@@ -112,6 +112,11 @@ impl Probe {
         self.partition.is_quiet()
     }
 
+    /// Ends the Raft group without closing the replica, as a defect would.
+    pub async fn halt(&self) {
+        self.partition.raft().shutdown().await.expect("its task ends");
+    }
+
     /// The id of the entry at an index; `None` if the log does not have it.
     pub fn log_id(&self, index: u64) -> Option<LogId> {
         self.partition.wal().log_id(index)

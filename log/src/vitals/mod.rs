@@ -17,5 +17,5 @@ pub(crate) use budget::{Budget, Permit};
 pub(crate) use judge::Condition;
 pub(crate) use node::Vitals;
 pub(crate) use processes::Processes;
-pub(crate) use quiet::{Contact, QuietGroup, QuietGroups};
+pub(crate) use quiet::{Contact, PeerTimes, QuietGroup, QuietGroups};
 pub(crate) use voters::{GroupMembership, VoterSets, Voters};

@@ -1,13 +1,17 @@
 //! Which replicas of this node are quiet, and when they last heard of their groups. See `partition::quiet`.
 //!
-//! Every quiet heartbeat goes through this table, and touches no replica.
+//! Every quiet heartbeat goes through this table, and touches no replica. The table is one sorted array, and so are the lists in
+//! heartbeats: they are merged, because the caches of an idle node are cold.
 use crate::{
     id::{LogId, NodeId, PartitionId},
     limits::IDLE_PER_ROUND,
 };
+use smallvec::SmallVec;
 use std::{
     collections::BTreeMap,
+    iter::Peekable,
     ops::Add,
+    slice::IterMut,
     sync::{Mutex, MutexGuard},
     time::Duration,
 };
@@ -15,12 +19,16 @@ use std::{
 /// A quiet group and its last entry, which is of its leader's term.
 pub(crate) type QuietGroup = (PartitionId, LogId);
 
-/// All replicas of a node. `T` is an instant.
+/// Other members of a group, each with a time.
+pub(crate) type PeerTimes<T> = SmallVec<[(NodeId, T); 2]>;
+
+/// All replicas of a node, by ascending id. `T` is an instant.
 #[derive(Debug)]
-pub(crate) struct QuietGroups<T>(Mutex<BTreeMap<PartitionId, Replica<T>>>);
+pub(crate) struct QuietGroups<T>(Mutex<Vec<Replica<T>>>);
 
 #[derive(Debug)]
 struct Replica<T> {
+    id: PartitionId,
     /// When it was last needed. `None`: it is quiet.
     used_at: Option<T>,
     /// Stays after the replica has woken, until openraft's own heartbeats have replaced it.
@@ -34,7 +42,7 @@ pub(crate) struct Contact<T> {
     pub is_leader: bool,
     /// At a follower: the leader, and when its last heartbeat came. At the leader: each follower, and when the last heartbeat that it
     /// has confirmed was sent.
-    pub peers: Vec<(NodeId, T)>,
+    pub peers: PeerTimes<T>,
     /// The replica wakes when [`Contact::heard_at`] is this long ago.
     pub timeout: Duration,
 }
@@ -47,7 +55,7 @@ impl<T: Ord + Copy + Add<Duration, Output = T>> Contact<T> {
     }
 
     fn has_expired(&self, now: T) -> bool {
-        self.heard_at().is_some_and(|at| now >= at + self.timeout)
+        2 * self.peers.iter().filter(|(_, at)| now < *at + self.timeout).count() < self.peers.len()
     }
 
     fn record(&mut self, peer: NodeId, at: T) -> bool {
@@ -62,22 +70,27 @@ impl<T> Default for QuietGroups<T> {
 }
 
 impl<T: Ord + Copy + Add<Duration, Output = T>> QuietGroups<T> {
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<PartitionId, Replica<T>>> {
+    fn lock(&self) -> MutexGuard<'_, Vec<Replica<T>>> {
         self.0.lock().expect("bookkeeping does not panic")
     }
 
     /// Adds a replica that is awake.
     pub(crate) fn insert(&self, id: PartitionId, now: T) {
-        self.lock().insert(id, Replica { used_at: Some(now), contact: None });
+        let mut replicas = self.lock();
+        let replica = Replica { id, used_at: Some(now), contact: None };
+        match replicas.binary_search_by_key(&id, |replica| replica.id) {
+            Ok(at) => replicas[at] = replica,
+            Err(at) => replicas.insert(at, replica),
+        }
     }
 
     pub(crate) fn remove(&self, id: PartitionId) {
-        self.lock().remove(&id);
+        self.lock().retain(|replica| replica.id != id);
     }
 
     /// Wakes a replica, or keeps it awake.
     pub(crate) fn wake(&self, id: PartitionId, now: T) {
-        if let Some(replica) = self.lock().get_mut(&id) {
+        if let Some(replica) = find(&mut self.lock(), id) {
             replica.used_at = Some(now);
         }
     }
@@ -86,13 +99,13 @@ impl<T: Ord + Copy + Add<Duration, Output = T>> QuietGroups<T> {
     pub(crate) fn quiesce(&self, id: PartitionId, contact: Contact<T>, idle: Duration, now: T) -> bool {
         let mut replicas = self.lock();
         let unused = |replica: &&mut Replica<T>| replica.used_at.is_none_or(|at| now >= at + idle);
-        let replica = replicas.get_mut(&id).filter(unused);
-        replica.map(|replica| *replica = Replica { used_at: None, contact: Some(contact) }).is_some()
+        let replica = find(&mut replicas, id).filter(unused);
+        replica.map(|replica| *replica = Replica { id, used_at: None, contact: Some(contact) }).is_some()
     }
 
     /// The replicas that are not quiet.
     pub(crate) fn awake(&self) -> Vec<PartitionId> {
-        self.lock().iter().filter(|(_, replica)| replica.used_at.is_some()).map(|(id, _)| *id).collect()
+        self.lock().iter().filter(|replica| replica.used_at.is_some()).map(|replica| replica.id).collect()
     }
 
     /// The replicas that a background task looks at in a round: those that are awake, and the others in turns.
@@ -102,25 +115,25 @@ impl<T: Ord + Copy + Add<Duration, Output = T>> QuietGroups<T> {
         let due = replicas
             .iter()
             .enumerate()
-            .filter(|(at, (_, replica))| replica.used_at.is_some() || at / IDLE_PER_ROUND == turn);
-        due.map(|(_, (id, _))| *id).collect()
+            .filter(|(at, replica)| replica.used_at.is_some() || at / IDLE_PER_ROUND == turn);
+        due.map(|(_, replica)| replica.id).collect()
     }
 
     /// The last entry of a replica that is quiet.
     pub(crate) fn quiet_at(&self, id: PartitionId) -> Option<LogId> {
-        Some(self.lock().get(&id).filter(|replica| replica.used_at.is_none())?.contact.as_ref()?.last)
+        Some(find(&mut self.lock(), id).filter(|replica| replica.used_at.is_none())?.contact.as_ref()?.last)
     }
 
     /// Reads the contact of a replica that is quiet, or was.
     pub(crate) fn contact<R>(&self, id: PartitionId, read: impl FnOnce(&Contact<T>) -> Option<R>) -> Option<R> {
-        read(self.lock().get(&id)?.contact.as_ref()?)
+        read(find(&mut self.lock(), id)?.contact.as_ref()?)
     }
 
     /// Wakes the replicas that have not heard of their groups for too long. Returns the next heartbeat for each peer.
     pub(crate) fn tick(&self, now: T) -> BTreeMap<NodeId, Vec<QuietGroup>> {
         let mut heartbeats = BTreeMap::<_, Vec<_>>::new();
-        for (id, replica) in self.lock().iter_mut() {
-            let Replica { used_at: None, contact: Some(contact) } = replica else { continue };
+        for replica in self.lock().iter_mut() {
+            let Replica { id, used_at: None, contact: Some(contact) } = replica else { continue };
             if contact.has_expired(now) {
                 replica.used_at = Some(now);
             } else if contact.is_leader {
@@ -135,8 +148,9 @@ impl<T: Ord + Copy + Add<Duration, Output = T>> QuietGroups<T> {
     /// Records a heartbeat of a leader. Returns the groups that are not quiet here, or not with that leader and entry.
     pub(crate) fn record_heartbeat(&self, leader: NodeId, mut groups: Vec<QuietGroup>, now: T) -> Vec<QuietGroup> {
         let mut replicas = self.lock();
+        let mut rest = replicas.iter_mut().peekable();
         groups.retain(|(id, last)| {
-            let Some(Replica { used_at: None, contact: Some(contact) }) = replicas.get_mut(id) else { return true };
+            let Some(Replica { used_at: None, contact: Some(contact), .. }) = seek(&mut rest, *id) else { return true };
             // A late heartbeat may be an old one, which has waited while this process was paused.
             contact.is_leader || contact.last != *last || contact.has_expired(now) || !contact.record(leader, now)
         });
@@ -146,8 +160,9 @@ impl<T: Ord + Copy + Add<Duration, Output = T>> QuietGroups<T> {
     /// Records the answer of a follower to a heartbeat with these groups. Those that it has refused wake.
     pub(crate) fn record_answer(&self, follower: NodeId, groups: &[QuietGroup], refused: &[QuietGroup], sent: T) {
         let mut replicas = self.lock();
+        let mut rest = replicas.iter_mut().peekable();
         for group @ (id, last) in groups {
-            let Some(Replica { used_at, contact: Some(contact) }) = replicas.get_mut(id) else { continue };
+            let Some(Replica { used_at, contact: Some(contact), .. }) = seek(&mut rest, *id) else { continue };
             if refused.binary_search(group).is_ok() {
                 used_at.get_or_insert(sent);
             } else if contact.last == *last {
@@ -155,6 +170,16 @@ impl<T: Ord + Copy + Add<Duration, Output = T>> QuietGroups<T> {
             }
         }
     }
+}
+
+fn find<T>(replicas: &mut [Replica<T>], id: PartitionId) -> Option<&mut Replica<T>> {
+    replicas.binary_search_by_key(&id, |replica| replica.id).ok().map(|at| &mut replicas[at])
+}
+
+/// Finds a replica, and passes all before it.
+fn seek<'a, T>(rest: &mut Peekable<IterMut<'a, Replica<T>>>, id: PartitionId) -> Option<&'a mut Replica<T>> {
+    while rest.next_if(|replica| replica.id < id).is_some() {}
+    rest.next_if(|replica| replica.id == id)
 }
 
 #[cfg(test)]
