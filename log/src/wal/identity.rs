@@ -246,7 +246,7 @@ pub(crate) fn lock<D: Disk>(disk: &D, dir: &Path) -> Result<D::Lock, OpenError> 
     })
 }
 
-/// Refuses a directory that has other files but no identity, before anything is created in it.
+/// Refuses a directory that has other files but neither an identity nor a log, before anything is created in it.
 fn refuse_foreign<D: Disk>(disk: &D, dir: &Path) -> Result<(), OpenError> {
     if !disk.exists(dir).map_err(io_error("cannot look for", dir))? {
         return Ok(());
@@ -267,7 +267,8 @@ fn refuse_foreign<D: Disk>(disk: &D, dir: &Path) -> Result<(), OpenError> {
             || name == "views"
             || name == "lost+found"
     };
-    if names.iter().all(ours) { Ok(()) } else { Err(not_ours(dir)) }
+    // The program may keep files of its own beside its log.
+    if names.iter().all(ours) || matches!(has_segments(disk, dir), Ok(true)) { Ok(()) } else { Err(not_ours(dir)) }
 }
 
 fn not_ours(dir: &Path) -> OpenError {

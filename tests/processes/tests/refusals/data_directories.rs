@@ -147,6 +147,7 @@ async fn node_without_log_or_without_identity_halts() {
     for copy in 1..=3 {
         fs::remove_file(data.join(format!("identity.{copy}"))).expect("three copies");
     }
+    fs::create_dir_all(data.join("app")).expect("the directory of read models");
     let ended = start_and_wait(cluster.node(3));
     ended.assert(exit::DATA_LOSS, &["DATA_LOSS", "holds a log but no identity"]);
     assert_cluster_continues(&mut cluster, &[1, 2]).await;
