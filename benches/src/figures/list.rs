@@ -111,8 +111,8 @@ pub const FIGURES: &[Figure] = &[
     },
     Figure {
         name: "idle",
-        description: "three nodes with 1024 idle partitions, for five minutes: CPU of all, in percent of one core",
-        arguments: "idle --partitions 1024 --seconds 300",
+        description: "three nodes with 1024 idle partitions: CPU of all, in percent of one core",
+        arguments: "idle --partitions 1024",
         on_front_page: false,
         summarize: idle,
     },
