@@ -14,6 +14,8 @@
 //! groups miss their leaders, and so on without end; a thousand groups on two cores did nothing else. So only a few
 //! timers start at a time ([`TimerStarts`]).
 //!
+//! Both invariants are about groups that are awake. `partition::quiet` has the rules for the others.
+//!
 //! **Invariant**: the timer of a follower starts before its lease or its timeout can expire, unless very many start at
 //! once. So elections happen as if the timer always ran. Only a message that the *group* accepted from its leader
 //! counts: the leader's node may be alive while its group is not.

@@ -17,7 +17,7 @@ pub(crate) fn config(cluster: String, timing: &Timing) -> Result<Arc<RaftConfig>
         // A restarted leader must win an election first: entries that it had not synced may be lost, and their log ids would be reused.
         enable_leader_restore: Some(false),
         enable_pre_vote: Some(true),
-        // It would take a quiet group for one without a majority. `Partition::send_heartbeat` does the same.
+        // It would take a quiet group for one without a majority. `Core::withholds_heartbeats` replaces it.
         quorum_loss_probe_interval: None,
         broadcast_submitted_on_append: Some(true),
         max_payload_entries: APPEND_ENTRIES as u64,
