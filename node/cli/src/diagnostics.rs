@@ -13,20 +13,21 @@ use corduroy_node::status::{
 use serde_json::{Value, json};
 use std::{cmp::Reverse, collections::BTreeMap, time::SystemTime};
 
-/// Show how far each cursor and service is behind.
+/// Show how far each consumer is behind.
 ///
+/// Consumers are cursors, services, projections and webhooks.
 /// The lag in seconds is the age of the oldest record that it has not processed. Missed records were deleted by a retention before it
 /// read them.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
   corduroy consumers                     the one that is longest behind is the first
-  corduroy consumers mailer              each partition of this cursor or service
+  corduroy consumers mailer              each partition of this consumer
 
-JSON: {\"consumers\":[{\"name\",\"partition\",\"topic\",\"source\",\"offset\",\"lag\",\"lagSeconds\",\"missed\"}],\"omitted\",\"leaderless\",\
-\"silentNodes\"}. partition is that of a service, and null for a cursor; source is that of the topic. A lag is null if it is unknown.")]
+JSON: {\"consumers\":[{\"kind\",\"name\",\"partition\",\"topic\",\"source\",\"offset\",\"lag\",\"lagSeconds\",\"missed\"}],\"omitted\",\"leaderless\",\
+\"silentNodes\"}. partition is that of a service, and null for other kinds; source is that of the topic. A lag is null if it is unknown.")]
 pub(super) struct ConsumersArgs {
-    /// Name of a cursor or a service.
+    /// Name of a consumer.
     name: Option<String>,
     #[command(flatten)]
     admin: AdminArgs,
@@ -157,9 +158,9 @@ pub(super) fn consumers(args: &ConsumersArgs, format: Option<Format>) -> Result<
         let is_complete = omitted_consumers == 0 && leaderless.is_empty() && silent_nodes.is_empty();
         let mut text = match &args.name {
             Some(name) if consumers.is_empty() && is_complete => {
-                return Err(Failure::refused(format!("no cursor or service named {name:?} reads a topic")));
+                return Err(Failure::refused(format!("no consumer named {name:?} reads a topic")));
             }
-            _ if consumers.is_empty() => "no cursor or service is known to read a topic".to_owned(),
+            _ if consumers.is_empty() => "no consumer is known to read a topic".to_owned(),
             Some(_) => partitions_table(&consumers),
             None => consumers_table(&consumers),
         };
@@ -191,7 +192,7 @@ fn consumers_table(consumers: &[ConsumerLag]) -> String {
 }
 
 fn partitions_table(consumers: &[ConsumerLag]) -> String {
-    let row = |ConsumerLag { name, partition, topic, source, offset, lag, lag_seconds, missed }: &ConsumerLag| {
+    let row = |ConsumerLag { name, partition, topic, source, offset, lag, lag_seconds, missed, .. }: &ConsumerLag| {
         let name = partition.map_or_else(|| name.clone(), |partition| format!("{name}/{partition}"));
         let behind = or_unknown(lag_seconds.map(show_seconds));
         vec![name, format!("{topic}/{source}"), offset.to_string(), or_unknown(*lag), behind, missed.to_string()]

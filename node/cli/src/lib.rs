@@ -75,7 +75,7 @@ pub use app::{App, Plugin};
 #[cfg(feature = "testing")]
 pub use corduroy_node::testing;
 pub use corduroy_node::{
-    Builder, Gauge, Node, NodeHandle, Registry, StartError,
+    Builder, ConsumerOffset, Gauge, Node, NodeHandle, Registry, StartError,
     access::{Principal, Right},
     axum,
     client::{self, Services},

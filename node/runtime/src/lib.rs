@@ -123,6 +123,7 @@ mod node;
 pub mod testing;
 
 pub use axum;
+pub use diagnostics::ConsumerOffset;
 pub use leader::loops::{LoopMonitor, LoopReporter, LoopStatus};
 pub use node::{Builder, Node, NodeHandle};
 pub use observe::Gauge;

@@ -6,6 +6,7 @@ use crate::{
     client::Services,
     config::{ConfigError, NodeConfig, SettingsReader},
     console,
+    diagnostics::ConsumerOffset,
     grpc::{self, GrpcCalls, OwnServices},
     http::{self, Call, HandlerState, Http, OwnRoutes, Problem, ProblemKind, Route},
     join::{self, Ports},
@@ -101,7 +102,9 @@ impl Builder {
     where
         F: Future<Output = Result<P, ProjectionError>> + Send + 'static,
     {
-        self.background_task(|node| projection::run(node.services(), DataDir::of(node.shared.config()), open))
+        let (progress, latest) = tokio::sync::watch::channel(Vec::new());
+        self.consumers(move |_| std::future::ready(latest.borrow().clone()))
+            .background_task(|node| projection::run(node.services(), DataDir::of(node.shared.config()), progress, open))
     }
 
     /// The services that were added.
@@ -207,6 +210,18 @@ impl Builder {
     {
         self.site.gauges.push(Arc::new(move |services| Box::pin(compute(services))));
         self
+    }
+
+    /// Adds consumers that store their own offsets to the command `consumers`, the console, the metrics and the warnings of
+    /// `status`. `list` returns those that run on this node. It is called for each of these questions, which waits for it.
+    pub fn consumers<F>(self, list: impl Fn(Services) -> F + Send + Sync + 'static) -> Self
+    where
+        F: Future<Output = Vec<ConsumerOffset>> + Send + 'static,
+    {
+        self.background_task(|node| {
+            node.shared.observations().consumers.add(Arc::new(move |services| Box::pin(list(services))));
+            std::future::pending()
+        })
     }
 
     /// Reads the settings that depend on the added services: `subscription.NAME.max_age` ([`Builder::max_age`]).

@@ -11,6 +11,7 @@
 use crate::{
     client::Services,
     config::NodeConfig,
+    diagnostics::ConsumerOffset,
     leader::loops::LoopReporter,
     service::{Contract, Received, content_of, with_causes},
     telemetry::catalog::PROJECTION_ERRORS,
@@ -26,7 +27,10 @@ use std::{
     path::{Path, PathBuf},
     time::Duration,
 };
-use tokio::time::{sleep, timeout};
+use tokio::{
+    sync::watch,
+    time::{sleep, timeout},
+};
 
 /// How often a node checks whether it has to run a projection.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -136,10 +140,14 @@ impl Position {
     }
 }
 
+/// The offsets that a projection has stored. Empty until they are known, and while it runs on another node.
+type Progress = watch::Sender<Vec<ConsumerOffset>>;
+
 /// Runs a projection whenever it belongs on this node. Never ends.
 pub(crate) fn run<P: Projection, F>(
     services: Services,
     dir: DataDir,
+    progress: Progress,
     open: impl FnOnce(DataDir) -> F + Clone + Send + Sync,
 ) -> impl Future<Output = ()> + Send
 where
@@ -161,11 +169,13 @@ where
                     Some(_) => reporter.report(true, "runs on another node".into()),
                     None => reporter.report(true, format!("waits for the service {}", P::Source::NAME)),
                 }
+                progress.send_replace(Vec::new());
                 sleep(POLL_INTERVAL).await;
             };
             let work = async {
                 tokio::fs::create_dir_all(&*dir).await?;
-                follow(timeout(TIMEOUT, open.clone()(dir.clone())).await??, log, &reporter, &mut pauses).await
+                follow(timeout(TIMEOUT, open.clone()(dir.clone())).await??, log, &reporter, &progress, &mut pauses)
+                    .await
             };
             let moved = async {
                 while belongs_here(&log) {
@@ -192,11 +202,24 @@ async fn follow<P: Projection>(
     mut projection: P,
     log: &Log,
     reporter: &LoopReporter,
+    progress: &Progress,
     pauses: &mut Backoff,
 ) -> Result<Infallible, ProjectionError> {
     let topic = P::Source::NAME;
     let mut stored = timeout(TIMEOUT, projection.position()).await??;
     let mut position = Position::resume(log, topic, &stored).await?;
+    let name = match P::RUNS_ON {
+        RunsOn::AllNodes => format!("{}@{}", P::NAME, log.node()),
+        RunsOn::OneNode => P::NAME.to_owned(),
+    };
+    let of_partition = |(partition, offset)| ConsumerOffset {
+        kind: "projection",
+        name: name.clone(),
+        topic: topic.into(),
+        partition,
+        offset,
+    };
+    progress.send_replace((0..).zip(position.offsets.clone()).map(of_partition).collect());
     let mut pages = stream::SelectAll::new();
     for (partition, offset) in (0..).zip(&position.offsets) {
         pages.push(
@@ -216,6 +239,7 @@ async fn follow<P: Projection>(
             }
             let previous = std::mem::replace(&mut stored, serde_json::to_string(&position)?);
             timeout(TIMEOUT, projection.apply(Batch { events, previous, position: stored.clone() })).await??;
+            progress.send_modify(|all| all[partition as usize].offset = position.offsets[partition as usize]);
             *pauses = PAUSES;
         }
     }

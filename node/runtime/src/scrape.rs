@@ -23,7 +23,7 @@ pub(crate) async fn render(shared: &Shared, of_program: Vec<Gauge>) -> String {
     if let Some(log) = shared.opened() {
         log.report_gauges(&to);
         to.gauge(&MISSING_REPLICAS, &[]).set(missing_replicas(log) + shared.registry().unplaced_replicas(log));
-        let diagnostics = shared.observations().diagnose(log, shared.registry(), shared.uptime(), u64::MAX).await;
+        let diagnostics = shared.observations().diagnose(log, &shared.services(), shared.uptime(), u64::MAX).await;
         report_diagnostics(diagnostics, &to);
     }
     report_services(shared.registry(), &to);

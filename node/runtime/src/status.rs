@@ -348,6 +348,7 @@ mod tests {
             ..ViewStatus::default()
         };
         let read = corduroy_proto::v1::ConsumerPosition {
+            kind: "service".into(),
             name: "receipt".into(),
             partition: Some(1),
             topic: "order".into(),

@@ -44,8 +44,6 @@ pub mod metrics {
         CALL_SECONDS: Histogram "corduroy_webhook_call_seconds" [];
         /// Calls of a webhook without a final result, on the node that makes the calls.
         WAITING_CALLS: Gauge "corduroy_webhook_waiting_calls" [subscription];
-        /// Records of its topics that are not looked at yet, as of some seconds ago. Absent while the end of a topic is unknown.
-        BEHIND_RECORDS: Gauge "corduroy_webhook_behind_records" [subscription];
     }
 }
 
@@ -115,6 +113,7 @@ impl Webhooks {
             .problems(&[UNKNOWN])
             .grpc(api::FILE_DESCRIPTOR_SET, grpc::add)
             .gauges(calls::gauges)
+            .consumers(calls::consumers)
             .share(config)
     }
 }

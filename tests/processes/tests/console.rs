@@ -20,7 +20,7 @@ const PAGES: [&str; 26] = [
     "/_corduroy/console/topics/order/0?from=0",
     "/_corduroy/console/topics/order/0?at=2024-01-01T00:00",
     "/_corduroy/console/consumers",
-    "/_corduroy/console/consumers/order?service=payment",
+    "/_corduroy/console/consumers/order?kind=service&name=payment",
     "/_corduroy/console/why",
     "/_corduroy/console/latency",
     "/_corduroy/console/disks",
@@ -247,7 +247,7 @@ async fn create_topic_append_search_and_reset_a_cursor(browser: &Browser, cluste
     let fence = client.acquire_cursor("clicks", 0, "mailer").await.unwrap().fence;
     client.commit_cursor("clicks", 0, "mailer", 3, fence).await.unwrap();
     let offset = async || client.cursor("clicks", 0, "mailer", &Default::default()).await.unwrap().unwrap().offset;
-    browser.open(&format!("{node}/_corduroy/console/consumers/clicks?cursor=mailer&to=2024-01-01T00:00")).await;
+    browser.open(&format!("{node}/_corduroy/console/consumers/clicks?name=mailer&to=2024-01-01T00:00")).await;
     shows("3 \u{2192} 0").await;
     save_picture(browser, "reset").await;
     assert_eq!(offset().await, 3, "it asks first");

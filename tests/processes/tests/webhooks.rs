@@ -330,7 +330,7 @@ async fn calling_node_reports_metrics(cluster: &Cluster, callers: &HttpClient) {
     };
     let metric = |port: u16, name: &str, label: &str| {
         let (_, metrics) = http_get(port, "/metrics").unwrap();
-        let is = |line: &&str| line.starts_with(&format!("corduroy_webhook_{name}{{")) && line.contains(label);
+        let is = |line: &&str| line.starts_with(&format!("corduroy_{name}{{")) && line.contains(label);
         metrics.lines().find(is).map(|line| line.rsplit(' ').next().unwrap().parse::<f64>().unwrap())
     };
     let port = calls[0].ports.http;
@@ -340,17 +340,17 @@ async fn calling_node_reports_metrics(cluster: &Cluster, callers: &HttpClient) {
     // events after its delivery.
     callers.deliver_order(0, &json!({ "customerId": "ada", "netTotal": "10.00" })).await;
     wait_until("all records to be read", || {
-        match ["behind_records", "waiting_calls"].map(|name| metric(port, name, &well)) {
+        match ["consumer_lag_records", "webhook_waiting_calls"].map(|name| metric(port, name, &well)) {
             [Some(0.0), Some(0.0)] => Ok(()),
             other => Err(format!("{other:?}")),
         }
     });
-    assert!(metric(port, "waiting_calls", &dead).is_some());
+    assert!(metric(port, "webhook_waiting_calls", &dead).is_some());
     for (name, label) in [("calls_total", "delivered"), ("calls_total", "failed"), ("call_seconds_count", "")] {
-        assert!(metric(port, name, label) > Some(0.0), "{name} {label}");
+        assert!(metric(port, &format!("webhook_{name}"), label) > Some(0.0), "{name} {label}");
     }
     for other in others {
-        assert_eq!(metric(other.ports.http, "behind_records", ""), None);
+        assert_eq!(metric(other.ports.http, "consumer_lag_records", &well), None);
     }
 }
 

@@ -107,7 +107,7 @@ struct Page {
     pending_moves: u32,
     /// Those of the pending moves whose partitions have a leader, and how long each has taken.
     moves: Vec<(MoveView, FormattedDuration)>,
-    /// The largest number of unread records of any cursor or service.
+    /// The largest number of unread records of any consumer.
     lag: Count,
     /// All records that were ever appended. A script turns it into a rate.
     appended: u64,

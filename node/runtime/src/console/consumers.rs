@@ -45,10 +45,10 @@ pub(super) async fn page(request: PageRequest) -> Response {
 
 pub(super) async fn one(request: PageRequest, Path(topic): Path<String>) -> Response {
     let (request, topic) = (&request, &*topic);
-    let is_cursor = request.query("service").is_none();
-    let name = request.query("service").or(request.query("cursor")).unwrap_or_default();
+    let kind = request.query("kind").unwrap_or("cursor");
+    let name = request.query("name").unwrap_or_default();
     let rights = [Right::Operate, Right::Read(topic), Right::Cursor(name.split('/').next().unwrap_or_default())];
-    let may_reset = is_cursor && rights.into_iter().all(|right| request.has(right));
+    let may_reset = kind == "cursor" && rights.into_iter().all(|right| request.has(right));
     let to = request.query("to").filter(|_| may_reset).unwrap_or_default();
     let with_target = |read: ConsumerLag| async move {
         if to.is_empty() {
@@ -64,7 +64,7 @@ pub(super) async fn one(request: PageRequest, Path(topic): Path<String>) -> Resp
     };
     let content = async {
         let mut reads = request.get::<Diagnostics>("/_corduroy/diagnostics").await?.consumers;
-        reads.retain(|read| read.name == name && read.topic == topic && read.partition.is_none() == is_cursor);
+        reads.retain(|read| read.name == name && read.topic == topic && read.kind == kind);
         let positions = try_join_all(reads.into_iter().map(with_target)).await?;
         Ok(Positions { topic, name, may_reset: may_reset && !positions.is_empty(), positions, to })
     };
@@ -75,5 +75,5 @@ pub(super) async fn reset(request: PageRequest, Path(topic): Path<String>, form:
     let (topic, name) = (escaped(&topic), field(&form, "cursor"));
     let reset = json!({ "name": name, "to": format::in_utc(&field(&form, "to")) });
     let outcome = request.post(&format!("/_corduroy/topics/{topic}/cursors/reset"), None, &reset).await;
-    request.finish(outcome, &format!("/_corduroy/console/consumers/{topic}?cursor={}", escaped(&name)))
+    request.finish(outcome, &format!("/_corduroy/console/consumers/{topic}?name={}", escaped(&name)))
 }

@@ -1,10 +1,16 @@
-//! The lag of cursors and services. The leader of a partition reports its cursors, and what its service has read.
+//! The lag of consumers. The leader of a partition reports its cursors, and what its service has read. Other consumers are
+//! reported by the node that runs them.
 use super::lock;
-use crate::registry::Registry;
+use crate::{client::Services, registry::Registry};
 use corduroy_log::{Consistency, Log, Offset, Partition, PartitionId, Timestamp, world::Clock as _};
 use corduroy_proto::v1::ConsumerPosition;
-use futures::future::join_all;
-use std::{cmp::Reverse, collections::HashMap, sync::Mutex, time::Duration};
+use futures::future::{BoxFuture, join_all};
+use std::{
+    cmp::Reverse,
+    collections::{HashMap, HashSet},
+    sync::{Arc, Mutex},
+    time::Duration,
+};
 use tokio::time::{Instant, timeout, timeout_at};
 
 /// Positions in one answer, at most. With the longest names they have 3.5 MB.
@@ -12,29 +18,68 @@ const MAX_POSITIONS: usize = 10_000;
 /// Time to ask where a source ends, and again to read the times of all oldest unread records. The rest is unknown.
 const TIME_LIMIT: Duration = Duration::from_millis(500);
 
-/// The log times of the oldest unread records at the last question. So a consumer that has stopped costs one read.
+/// How far a consumer that stores its own offsets has read a partition ([`Builder::consumers`](crate::Builder::consumers)).
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ConsumerOffset {
+    /// A word in lower case, such as `webhook`. Not `cursor` or `service`.
+    pub kind: &'static str,
+    /// Unique in the cluster, for its kind.
+    pub name: String,
+    /// The topic that it reads. It is not listed while the topic does not exist.
+    pub topic: String,
+    /// The partition of that topic.
+    pub partition: u32,
+    /// First offset that it has not processed.
+    pub offset: u64,
+}
+
+pub(crate) type ListConsumers = Arc<dyn Fn(Services) -> BoxFuture<'static, Vec<ConsumerOffset>> + Send + Sync>;
+
 #[derive(Default)]
-pub(super) struct Consumers(Mutex<HashMap<(PartitionId, Offset), Timestamp>>);
+pub(crate) struct Consumers {
+    of_program: Mutex<Vec<ListConsumers>>,
+    /// The log times of the oldest unread records at the last question. So a consumer that has stopped costs one read.
+    times: Mutex<HashMap<(PartitionId, Offset), Timestamp>>,
+}
 
 /// A position, and the first record from there on that is kept.
 type Unread = (ConsumerPosition, (PartitionId, Offset));
 
 impl Consumers {
+    pub(crate) fn add(&self, list: ListConsumers) {
+        lock(&self.of_program).push(list);
+    }
+
+    async fn of_program(&self, services: &Services) -> impl Iterator<Item = ConsumerPosition> + use<> {
+        let lists: Vec<_> = lock(&self.of_program).iter().map(|list| list(services.clone())).collect();
+        let position = |ConsumerOffset { kind, name, topic, partition, offset }| ConsumerPosition {
+            kind: kind.into(),
+            name,
+            topic,
+            source: partition,
+            offset,
+            ..Default::default()
+        };
+        join_all(lists).await.concat().into_iter().map(position)
+    }
+
     /// The positions that are furthest behind, and the number of the others.
-    pub(super) async fn positions(&self, log: &Log, registry: &Registry) -> (Vec<ConsumerPosition>, u64) {
+    pub(super) async fn positions(&self, log: &Log, services: &Services) -> (Vec<ConsumerPosition>, u64) {
         let led: Vec<Partition> = log.partitions().into_iter().filter(|here| here.leader_term().is_some()).collect();
-        let mut all = of_services(log, registry, &led).await;
+        let mut running = of_services(log, &services.registry, &led);
+        running.extend(self.of_program(services).await);
+        let mut all = with_bounds(log, running).await;
         let mut omitted = 0;
         for partition in &led {
             all.extend(of_cursors(partition).await);
             if all.len() > MAX_POSITIONS {
-                all.sort_by_key(|(position, _)| (position.partition.is_none(), Reverse(position.lag)));
+                all.sort_by_key(|(position, _)| (position.kind == "cursor", Reverse(position.lag)));
                 omitted += all.drain(MAX_POSITIONS..).count() as u64;
             }
         }
         all.sort_by_key(|(position, _)| Reverse(position.lag));
 
-        let known = lock(&self.0).clone();
+        let known = lock(&self.times).clone();
         let mut times = HashMap::new();
         let deadline = Instant::now() + TIME_LIMIT;
         for (position, first) in all.iter_mut().filter(|(position, _)| position.lag > Some(0)) {
@@ -45,7 +90,7 @@ impl Consumers {
             times.extend(time.map(|time| (*first, time)));
             position.lag_time = time.map(|time| log.env().clock.now().0.saturating_sub(time.0));
         }
-        *lock(&self.0) = times;
+        *lock(&self.times) = times;
         (all.into_iter().map(|(position, _)| position).collect(), omitted)
     }
 }
@@ -63,36 +108,50 @@ async fn of_cursors(partition: &Partition) -> Vec<Unread> {
     let info = partition.info();
     let position = |(name, cursor): (String, corduroy_log::Cursor)| {
         let topic = info.topic.clone();
-        let position =
-            ConsumerPosition { name, topic, source: info.partition, offset: cursor.offset, ..Default::default() };
+        let position = ConsumerPosition {
+            kind: "cursor".into(),
+            name,
+            topic,
+            source: info.partition,
+            offset: cursor.offset,
+            ..Default::default()
+        };
         unread(position, info.id, Some((info.start, info.end)))
     };
     cursors.into_iter().map(position).collect()
 }
 
-async fn of_services(log: &Log, registry: &Registry, led: &[Partition]) -> Vec<Unread> {
-    let mut asked = Vec::new();
+fn of_services(log: &Log, registry: &Registry, led: &[Partition]) -> Vec<ConsumerPosition> {
+    let mut all = Vec::new();
     for partition in led {
         let info = partition.info();
         for topic in registry.listens(&info.topic).iter().filter_map(|name| log.topic(name)) {
-            for source in 0..topic.partitions.len() as u32 {
-                let id = PartitionId::new(topic.id, source);
-                let position = ConsumerPosition {
-                    name: info.topic.clone(),
-                    partition: Some(info.partition),
-                    topic: topic.name.clone(),
-                    source,
-                    offset: partition.source_offset(id),
-                    ..ConsumerPosition::default()
-                };
-                asked.push(async move {
-                    let bounds = timeout(TIME_LIMIT, log.offsets(&position.topic, source, Consistency::Stale)).await;
-                    unread(position, id, bounds.ok().and_then(Result::ok))
-                });
-            }
+            all.extend((0..topic.partitions.len() as u32).map(|source| ConsumerPosition {
+                kind: "service".into(),
+                name: info.topic.clone(),
+                partition: Some(info.partition),
+                topic: topic.name.clone(),
+                source,
+                offset: partition.source_offset(PartitionId::new(topic.id, source)),
+                ..ConsumerPosition::default()
+            }));
         }
     }
-    join_all(asked).await
+    all
+}
+
+/// Completes positions in partitions that may be on other nodes. Asks once for each partition.
+async fn with_bounds(log: &Log, positions: Vec<ConsumerPosition>) -> Vec<Unread> {
+    let source_of = |position: &ConsumerPosition| (position.topic.clone(), position.source);
+    let ask = |(topic, number): (String, u32)| async move {
+        let id = PartitionId::new(log.topic(&topic)?.id, number);
+        let bounds = timeout(TIME_LIMIT, log.offsets(&topic, number, Consistency::Stale)).await;
+        Some(((topic, number), (id, bounds.ok().and_then(Result::ok))))
+    };
+    let sources: HashSet<_> = positions.iter().map(source_of).collect();
+    let known: HashMap<_, _> = join_all(sources.into_iter().map(ask)).await.into_iter().flatten().collect();
+    let complete = |position| known.get(&source_of(&position)).map(|(id, bounds)| unread(position, *id, *bounds));
+    positions.into_iter().filter_map(complete).collect()
 }
 
 /// The log time of a record of the partition that a consumer reads.

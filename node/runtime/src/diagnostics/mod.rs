@@ -1,6 +1,6 @@
 //! What one node can tell an operator beside its status.
 //!
-//! - `consumers`: the lag of the cursors and services whose partitions it leads.
+//! - `consumers`: the lag of the cursors and services whose partitions it leads, and of the consumers that it runs.
 //! - `growth`: the growth of its topics, and when its disk will be full.
 //! - `history`: the elections that it has seen and the backups that it was told of, in a file.
 //!
@@ -11,8 +11,10 @@ mod consumers;
 mod growth;
 mod history;
 
+pub use consumers::ConsumerOffset;
+
 use self::{consumers::Consumers, growth::Growth, history::History};
-use crate::{registry::Registry, telemetry::catalog::COMMAND_SECONDS};
+use crate::{client::Services, telemetry::catalog::COMMAND_SECONDS};
 use corduroy_log::{
     Log,
     telemetry::{Latency, catalog::PEER_ROUND_TRIP_SECONDS},
@@ -26,7 +28,7 @@ use std::{
 /// What a node remembers between two questions.
 #[derive(Default)]
 pub(crate) struct Observations {
-    consumers: Consumers,
+    pub(crate) consumers: Consumers,
     growth: Mutex<Growth>,
     pub(crate) history: History,
 }
@@ -49,11 +51,11 @@ impl Observations {
     pub(crate) async fn diagnose(
         &self,
         log: &Log,
-        registry: &Registry,
+        services: &Services,
         uptime: Duration,
         elections_since: u64,
     ) -> v1::NodeDiagnostics {
-        let (consumers, omitted_consumers) = Box::pin(self.consumers.positions(log, registry)).await;
+        let (consumers, omitted_consumers) = Box::pin(self.consumers.positions(log, services)).await;
         let (elections, backups) = self.history.events(log, elections_since);
         let retention = |topic: &str| log.topic(topic).map(|topic| (topic.retention, topic.partitions.len() as u64));
         v1::NodeDiagnostics {

@@ -157,7 +157,7 @@ impl admin_server::Admin for AdminApi {
         let v1::GetDiagnosticsRequest { elections_since, details } = request.into_inner();
         let shared = &self.shared;
         let mut found =
-            shared.observations().diagnose(self.log()?, shared.registry(), shared.uptime(), elections_since).await;
+            shared.observations().diagnose(self.log()?, &shared.services(), shared.uptime(), elections_since).await;
         if details {
             let NodeConfig { log, services, .. } = shared.config();
             found.settings = format!("{:?}\n{:?}\n{services:?}", log.limits, log.timing);

@@ -31,13 +31,15 @@ pub struct Diagnostics {
     pub details: BTreeMap<u64, (String, String)>,
 }
 
-/// How far a cursor, or a partition of a service, has read a partition.
+/// How far a consumer has read a partition.
 #[derive(Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct ConsumerLag {
-    /// Name of the cursor or the service.
+    /// `cursor`, `service`, `projection`, `webhook`, or a kind of the program.
+    pub kind: String,
+    /// Unique for its kind.
     pub name: String,
-    /// The partition of the service. Null for a cursor.
+    /// The partition of the service. Null for other kinds.
     pub partition: Option<u32>,
     /// The topic that it reads.
     pub topic: String,
@@ -53,11 +55,11 @@ pub struct ConsumerLag {
     pub missed: u64,
 }
 
-/// A cursor or a service in all partitions of a topic.
+/// A consumer in all partitions of a topic.
 #[derive(Debug, PartialEq)]
 pub struct Consumer<'a> {
-    /// `cursor` or `service`.
-    pub kind: &'static str,
+    /// See [`ConsumerLag::kind`].
+    pub kind: &'a str,
     /// Its name.
     pub name: &'a str,
     /// The topic that it reads.
@@ -205,7 +207,9 @@ impl Diagnostics {
             all.details.insert(node, (metrics, settings));
         }
         // During a change of leader, two nodes may report the same consumer.
-        let identity = |read: &ConsumerLag| (read.name.clone(), read.partition, read.topic.clone(), read.source);
+        let identity = |read: &ConsumerLag| {
+            (read.name.clone(), read.kind.clone(), read.partition, read.topic.clone(), read.source)
+        };
         all.consumers.sort_by_cached_key(|read| (identity(read), Reverse(read.offset)));
         all.consumers.dedup_by_key(|read| identity(read));
         all
@@ -262,8 +266,8 @@ fn merge_backups(answers: &[v1::NodeDiagnostics], now: u64) -> Vec<Backup> {
 
 impl From<v1::ConsumerPosition> for ConsumerLag {
     fn from(position: v1::ConsumerPosition) -> Self {
-        let v1::ConsumerPosition { name, partition, topic, source, offset, lag, lag_time, missed } = position;
-        ConsumerLag { name, partition, topic, source, offset, lag, lag_seconds: lag_time.map(seconds), missed }
+        let v1::ConsumerPosition { kind, name, partition, topic, source, offset, lag, lag_time, missed } = position;
+        ConsumerLag { kind, name, partition, topic, source, offset, lag, lag_seconds: lag_time.map(seconds), missed }
     }
 }
 
@@ -272,8 +276,7 @@ impl<'a> Consumer<'a> {
     pub fn all(positions: &'a [ConsumerLag]) -> Vec<Self> {
         let mut groups = BTreeMap::<_, Vec<&ConsumerLag>>::new();
         for read in positions {
-            let kind = if read.partition.is_some() { "service" } else { "cursor" };
-            groups.entry((kind, &*read.name, &*read.topic)).or_default().push(read);
+            groups.entry((&*read.kind, &*read.name, &*read.topic)).or_default().push(read);
         }
         let sum = |((kind, name, topic), mut reads): (_, Vec<&ConsumerLag>)| {
             let lag_seconds = reads.iter().filter_map(|read| read.lag_seconds).reduce(f64::max);
@@ -321,7 +324,8 @@ mod tests {
 
     #[test]
     fn lag_of_a_service_is_that_of_its_slowest_partition_in_each_source() {
-        let read = |partition, source, offset: u64| ConsumerLag {
+        let read = |partition: Option<u32>, source, offset: u64| ConsumerLag {
+            kind: partition.map_or("cursor", |_| "service").into(),
             name: "billing".into(),
             partition,
             topic: "seats".into(),

@@ -102,7 +102,7 @@ impl Functions {
                 return Ok(Report { recreated, ..Report::default() });
             }
             let room = match subscription.status() {
-                Status::Active => MAX_PENDING.saturating_sub(state::pending_calls(services, id).await?),
+                Status::Active => MAX_PENDING.saturating_sub(state::pending_calls(services, id).await?.len()),
                 Status::Paused => 0,
             };
             let groups = self.new_calls(services, &subscription, reader, room.min(MAX_NEW_CALLS)).await?;

@@ -1,29 +1,17 @@
 //! Metrics of webhooks: results and durations of calls, and the backlog of each subscription.
 use super::{WebhookResponse, state};
 use crate::{
-    metrics::{self as catalog, BEHIND_RECORDS, CALL_SECONDS, CALLS, WAITING_CALLS},
-    proto::{Cursor, Outcome},
+    metrics::{self as catalog, CALL_SECONDS, CALLS, WAITING_CALLS},
+    proto::{Call, Cursor, Outcome, Subscription},
     rules::Webhook,
 };
 use corduroy_log::{
     LogError,
     telemetry::{Metric, Recorder},
 };
-use corduroy_node::{
-    Gauge,
-    client::Services,
-    service::{Consistency, Contract as _},
-};
-use futures::future;
+use corduroy_node::{ConsumerOffset, Gauge, client::Services, service::Contract as _};
 use metrics::{Counter, Histogram};
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    time::{Duration, Instant},
-};
-use tokio::time::timeout;
-
-/// Timeout for reading the end offset of a topic from another node.
-const END_TIMEOUT: Duration = Duration::from_millis(500);
+use std::time::Instant;
 
 /// Metrics of the calls that this node makes.
 pub(crate) struct CallMetrics {
@@ -57,70 +45,53 @@ impl CallMetrics {
     }
 }
 
-/// The backlog of each subscription, on the node that makes the calls; other nodes have no rows. Also empty if the
-/// subscriptions cannot be read.
+/// The number of calls without a final result, for each subscription.
 pub(crate) async fn gauges(services: Services) -> Vec<Gauge> {
-    let mut gauges = Vec::new();
-    for Backlog { subscription, calls, records } in backlogs(&services).await.unwrap_or_default() {
-        let labels = vec![("subscription", subscription)];
-        let gauge =
-            |Metric { name, help, .. }, value: u64| Gauge { name, help, labels: labels.clone(), value: value as f64 };
-        gauges.push(gauge(WAITING_CALLS, calls));
-        gauges.extend(records.map(|records| gauge(BEHIND_RECORDS, records)));
-    }
-    gauges
-}
-
-/// Work that a subscription is behind.
-struct Backlog {
-    /// Id of the subscription.
-    subscription: String,
-    /// Calls that have no final result yet.
-    calls: u64,
-    /// Records of its topics at and after its cursors. `None`: the end of a topic is unknown.
-    records: Option<u64>,
-}
-
-/// The end of each partition. `None`: it is unknown.
-type Ends<'a> = BTreeMap<(&'a str, u32), Option<u64>>;
-
-async fn backlogs(services: &Services) -> Result<Vec<Backlog>, LogError> {
-    let log = services.log()?;
-    if log.partition(Webhook::NAME, 0).ok().and_then(|partition| partition.leader_term()).is_none() {
-        return Ok(Vec::new());
-    }
-    let known = state::subscriptions(services).await?;
-    let subscriptions = known.value;
-    let cursors = subscriptions.iter().flat_map(|subscription| &subscription.cursors);
-    let read: BTreeSet<(&str, u32)> = cursors.map(|cursor| (cursor.topic.as_str(), cursor.partition)).collect();
-    let end = |(topic, partition)| async move {
-        let end = match timeout(END_TIMEOUT, log.offsets(topic, partition, Consistency::Stale)).await {
-            Ok(Ok((_, end))) => Some(end),
-            // The topic was deleted, so nothing is left to read.
-            Ok(Err(LogError::UnknownTopic(_))) => Some(0),
-            Ok(Err(_)) | Err(_) => None,
-        };
-        ((topic, partition), end)
+    let Metric { name, help, .. } = WAITING_CALLS;
+    let gauge = |(subscription, calls): Backlog| Gauge {
+        name,
+        help,
+        labels: vec![("subscription", subscription.id)],
+        value: calls.len() as f64,
     };
-    let ends: Ends<'_> = future::join_all(read.into_iter().map(end)).await.into_iter().collect();
+    backlogs(&services).await.unwrap_or_default().into_iter().map(gauge).collect()
+}
+
+/// How far each subscription has come.
+pub(crate) async fn consumers(services: Services) -> Vec<ConsumerOffset> {
+    let mut all = Vec::new();
+    for (Subscription { id, cursors, .. }, calls) in backlogs(&services).await.unwrap_or_default() {
+        all.extend(cursors.into_iter().map(|cursor| ConsumerOffset {
+            kind: "webhook",
+            name: id.clone(),
+            offset: first_undelivered(&cursor, &calls),
+            partition: cursor.partition,
+            topic: cursor.topic,
+        }));
+    }
+    all
+}
+
+/// A cursor passes an event as soon as its call is pending.
+fn first_undelivered(cursor: &Cursor, pending: &[Call]) -> u64 {
+    let source = (&cursor.topic, cursor.topic_id, cursor.partition);
+    let own = pending.iter().filter(|call| (&call.topic, call.topic_id, call.partition) == source);
+    own.map(|call| call.offset).fold(cursor.offset, u64::min)
+}
+
+/// A subscription, and its calls that have no final result yet.
+type Backlog = (Subscription, Vec<Call>);
+
+/// Empty unless this node makes the calls.
+async fn backlogs(services: &Services) -> Result<Vec<Backlog>, LogError> {
     let mut backlogs = Vec::new();
-    for subscription in &subscriptions {
-        backlogs.push(Backlog {
-            subscription: subscription.id.clone(),
-            calls: state::pending_calls(services, &subscription.id).await? as u64,
-            records: unread(&subscription.cursors, &ends),
-        });
+    if services.log()?.partition(Webhook::NAME, 0)?.leader_term().is_some() {
+        for subscription in state::subscriptions(services).await?.value {
+            let calls = state::pending_calls(services, &subscription.id).await?;
+            backlogs.push((subscription, calls));
+        }
     }
     Ok(backlogs)
-}
-
-/// Number of records at and after the cursors. `None`: the end of a partition is unknown.
-fn unread(cursors: &[Cursor], ends: &Ends<'_>) -> Option<u64> {
-    let unread = |cursor: &Cursor| {
-        let end = ends.get(&(cursor.topic.as_str(), cursor.partition)).copied().flatten()?;
-        Some(end.saturating_sub(cursor.offset))
-    };
-    cursors.iter().map(unread).sum()
 }
 
 #[cfg(test)]
@@ -128,11 +99,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn backlog_is_unknown_if_the_end_of_a_topic_is_unknown() {
-        let cursor = |topic: &str, offset| Cursor { topic: topic.into(), offset, ..Cursor::default() };
-        let ends = Ends::from([(("a", 0), Some(10)), (("deleted", 0), Some(0)), (("unreachable", 0), None)]);
-        let cursors = [cursor("a", 7), cursor("deleted", 5), cursor("unreachable", 2)];
-        assert_eq!(unread(&cursors[..2], &ends), Some(3));
-        assert_eq!(unread(&cursors, &ends), None);
+    fn lag_begins_at_the_oldest_pending_call_of_the_partition() {
+        let cursor = Cursor { topic: "a".into(), topic_id: 2, offset: 9, ..Cursor::default() };
+        let call =
+            |topic_id, partition, offset| Call { topic: "a".into(), topic_id, partition, offset, ..Call::default() };
+        let calls = [call(1, 0, 1), call(2, 1, 2), call(2, 0, 8), call(2, 0, 7)];
+        assert_eq!(first_undelivered(&cursor, &calls[..2]), 9);
+        assert_eq!(first_undelivered(&cursor, &calls), 7);
     }
 }

@@ -20,7 +20,7 @@ mod transport;
 
 mod metrics;
 
-pub(crate) use metrics::gauges;
+pub(crate) use metrics::{consumers, gauges};
 
 #[cfg(all(test, feature = "testing"))]
 mod tests;

@@ -1,7 +1,7 @@
 //! Reads subscriptions and their pending calls from this node's replica of the webhook service.
 //! It has applied the decision that asked for an effect.
 use crate::{
-    proto::{Group, Subscription, state::State},
+    proto::{Call, Group, Subscription, state::State},
     rules::{MAX_SUBSCRIPTIONS, Webhook, group_prefix},
 };
 use corduroy_log::{LogError, world::World};
@@ -44,8 +44,8 @@ pub(crate) async fn group<W: World>(services: &Services<W>, key: &str) -> Result
     Ok(as_group(services.get::<Webhook>(key, Consistency::Stale).await?.value))
 }
 
-/// Number of the calls in the groups of a subscription.
-pub(crate) async fn pending_calls<W: World>(services: &Services<W>, id: &str) -> Result<usize, LogError> {
+/// The calls in the groups of a subscription.
+pub(crate) async fn pending_calls<W: World>(services: &Services<W>, id: &str) -> Result<Vec<Call>, LogError> {
     let (groups, _) = services.scan::<Webhook>(0, &group_prefix(id), "", PAGE, Consistency::Stale).await?.value;
-    Ok(groups.into_iter().map(|(_, state)| as_group(Some(state)).calls.len()).sum())
+    Ok(groups.into_iter().flat_map(|(_, state)| as_group(Some(state)).calls).collect())
 }
