@@ -122,7 +122,8 @@ impl ProducerBuilder {
         self
     }
 
-    /// Maximum number of requests in flight to one partition, 1 to 64. Default: 8. More requests mean smaller batches.
+    /// Maximum number of requests in flight to one partition, 1 to 64. Default: 8. A request below 64 KiB also waits until it
+    /// has as many batches as those in flight together, unless it is flushed.
     ///
     /// ```
     #[doc = include_str!("../doc/topic.rs")]

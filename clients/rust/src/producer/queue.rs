@@ -21,6 +21,9 @@ use tokio::{
 /// Lower bound in bytes for `request_bytes`, which shrinks if the cluster refuses a batch as too large.
 const MIN_REQUEST_BYTES: usize = 4 << 10;
 
+/// A request of this size does not wait for more records.
+const LARGE_REQUEST_BYTES: usize = 64 << 10;
+
 /// Limits on requests in flight, and on the bytes and records per request.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Limits {
@@ -191,9 +194,16 @@ impl PartitionQueue {
         Some(request.message.clone())
     }
 
-    /// Builds a request from waiting jobs. Returns `None` if there are none, or too many requests are in flight.
+    /// Each request becomes a log entry, which costs as much as hundreds of small records. So a small one waits for an answer, or until
+    /// it has as many jobs as those in flight together.
+    fn is_worth_a_request(&self) -> bool {
+        let unanswered: usize = self.requests.iter().map(|request| request.jobs.len()).sum();
+        self.waiting_bytes >= LARGE_REQUEST_BYTES || self.waiting.len() >= unanswered || !self.can_linger()
+    }
+
+    /// Builds a request from waiting jobs. Returns `None` if there are none, or they have to wait for requests in flight.
     fn build_request(&mut self) -> Option<()> {
-        if self.requests.len() >= self.limits.requests {
+        if self.requests.len() >= self.limits.requests || !self.is_worth_a_request() {
             return None;
         }
         let Limits { request_bytes, request_records, .. } = self.limits;

@@ -248,7 +248,11 @@ fn waiting_records_are_batched_into_the_next_request() {
     (0..5).for_each(|_| sim.push(1));
     sim.send();
     let counts: Vec<usize> = sim.wire.iter().map(|r| r.append.as_ref().expect("appends").records.len()).collect();
-    assert_eq!(counts, [1, 3, 2], "a request has at most three records");
+    assert_eq!(counts, [1, 3], "a request has at most three records, and a small one waits");
+    sim.push_of(1, LARGE_REQUEST_BYTES);
+    sim.push_of(1, LARGE_REQUEST_BYTES);
+    sim.send();
+    assert_eq!(sim.wire.len(), 4, "a large one does not");
     sim.settle();
     sim.check(true);
 }
