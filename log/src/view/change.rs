@@ -5,16 +5,16 @@ use crate::{
     world::{StoreChange, StoreError, Tree, ViewStore},
 };
 use bincode::{Decode, Encode};
-use std::collections::{BTreeMap, BTreeSet, btree_map::Entry};
+use std::collections::{BTreeMap, btree_map::Entry};
 
 /// Changes of several partitions that are not applied yet.
 #[derive(Debug, Default)]
 pub(super) struct PendingChanges {
     /// The new values. `None`: the key is removed.
-    new: BTreeMap<(Tree, Vec<u8>), Option<Vec<u8>>>,
+    new: BTreeMap<(Vec<u8>, Tree), Option<Vec<u8>>>,
     bytes: usize,
-    /// Keys of states that were indexed, with their partitions.
-    indexed: BTreeSet<Vec<u8>>,
+    /// Keys of the state of one partition that are yet to be indexed.
+    pub(super) unindexed: Vec<Vec<u8>>,
 }
 
 impl PendingChanges {
@@ -29,7 +29,7 @@ impl PendingChanges {
 
     /// Converts them to changes of a store.
     pub(super) fn into_changes(self) -> Vec<StoreChange> {
-        let change = |((tree, key), new): ((Tree, Vec<u8>), Option<Vec<u8>>)| {
+        let change = |((key, tree), new): ((Vec<u8>, Tree), Option<Vec<u8>>)| {
             let value = new.map(|value| seal(tree, &key, &value));
             StoreChange { tree, key, value }
         };
@@ -39,13 +39,13 @@ impl PendingChanges {
     fn put(&mut self, tree: Tree, key: Vec<u8>, new: Option<Vec<u8>>) {
         const OVERHEAD: usize = 100;
         let value = new.as_ref().map_or(0, Vec::len);
-        match self.new.entry((tree, key)) {
+        match self.new.entry((key, tree)) {
             Entry::Occupied(mut old) => {
                 self.bytes += value;
                 old.insert(new);
             }
             Entry::Vacant(free) => {
-                self.bytes += OVERHEAD + free.key().1.len() + value;
+                self.bytes += OVERHEAD + free.key().0.len() + value;
                 free.insert(new);
             }
         }
@@ -94,12 +94,12 @@ impl<'a> Change<'a> {
     /// Errors of the store. Return them to the caller.
     pub fn get(&self, tree: Tree, key: &[u8]) -> Result<Option<Vec<u8>>, StoreError> {
         assert!(self.trees.contains(&tree), "the view did not declare tree {tree:?}, only {:?}", self.trees);
-        let full_key = (tree, partition_key(self.partition, key));
+        let full_key = (partition_key(self.partition, key), tree);
         if let Some(new) = self.own.new.get(&full_key).or_else(|| self.before.new.get(&full_key)) {
             return Ok(new.clone());
         }
-        let stored = self.store.get(tree, &full_key.1)?;
-        stored.map(|stored| unseal(tree, &full_key.1, stored).map(|(value, _)| value)).transpose()
+        let stored = self.store.get(tree, &full_key.0)?;
+        stored.map(|stored| unseal(tree, &full_key.0, stored).map(|(value, _)| value)).transpose()
     }
 
     /// The value of a key, decoded.
@@ -140,10 +140,9 @@ impl<'a> Change<'a> {
         Ok(())
     }
 
-    /// Marks a key of a state as indexed. Returns whether it was not yet, since changes were last applied.
-    pub(super) fn mark_indexed(&mut self, key: &[u8]) -> bool {
-        let key = partition_key(self.partition, key);
-        !self.before.indexed.contains(&key) && self.own.indexed.insert(key)
+    /// Notes keys of the state that the batch has changed. They are indexed together with those of the next batches.
+    pub(super) fn index_later(&mut self, keys: Vec<Vec<u8>>) {
+        self.own.unindexed.extend(keys);
     }
 
     /// Sets or removes the value of a key. `old` must be its present value, which is not read again.
@@ -161,8 +160,12 @@ pub(super) struct BatchChanges(PendingChanges);
 impl BatchChanges {
     /// Adds them to the pending changes.
     pub(super) fn add_to(self, pending: &mut PendingChanges) {
-        pending.indexed.extend(self.0.indexed);
-        for ((tree, key), new) in self.0.new {
+        pending.unindexed.extend(self.0.unindexed);
+        if pending.new.is_empty() {
+            (pending.new, pending.bytes) = (self.0.new, self.0.bytes);
+            return;
+        }
+        for ((key, tree), new) in self.0.new {
             pending.put(tree, key, new);
         }
     }

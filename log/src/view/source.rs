@@ -159,12 +159,33 @@ impl<W: World> ViewSource<W> {
         progress: &mut Progress,
         max_bytes: u64,
     ) -> Result<u64, ViewError> {
-        if let Some(state) = self.state_of(view)
-            && !self.walk(view, state, store, pending, progress)?
-        {
+        let Some(state) = self.state_of(view) else {
+            return self.process_entries(view, store, pending, progress, max_bytes);
+        };
+        if !self.walk(view, state, store, pending, progress)? {
             // There may be more of the state to walk over.
             return Ok(max_bytes);
         }
+        let mut reached = progress.clone();
+        let processed = self.process_entries(view, store, pending, &mut reached, max_bytes);
+        let keys = std::mem::take(&mut pending.unindexed);
+        let at = format_args!("at entries {}..{}", progress.next(), reached.next());
+        let ((), changes, sum) =
+            self.collect_changes(view, store, pending, at, |change| states::index(state, keys, change))?;
+        changes.add_to(pending);
+        *progress = Progress { sum: reached.sum.wrapping_add(sum), ..reached };
+        self.update_visible_end(progress);
+        processed
+    }
+
+    fn process_entries(
+        &self,
+        view: &dyn View,
+        store: &dyn ViewStore,
+        pending: &mut PendingChanges,
+        progress: &mut Progress,
+        max_bytes: u64,
+    ) -> Result<u64, ViewError> {
         let next = progress.next();
         let entries = self.log.entries(next..self.ready(), max_bytes)?;
         let rejected = self.applied.rejected(next..next + entries.len() as u64);
@@ -181,7 +202,6 @@ impl<W: World> ViewSource<W> {
             progress.end += added;
             progress.sum = progress.sum.wrapping_add(sum);
             (progress.last, progress.hash) = (Some(entry.id), hash);
-            self.update_visible_end(view, progress);
         }
         Ok(bytes)
     }
@@ -203,16 +223,14 @@ impl<W: World> ViewSource<W> {
             changes.add_to(pending);
             progress.sum = progress.sum.wrapping_add(sum);
             progress.state_progress.walk = rest;
-            self.update_visible_end(view, progress);
+            self.update_visible_end(progress);
         }
         Ok(progress.state_progress.walk.is_none())
     }
 
     /// Sets the end of the entries whose effects the view may already have: it reads the state as it is now.
-    fn update_visible_end(&self, view: &dyn View, progress: &mut Progress) {
-        if view.indexes_states() {
-            progress.state_progress.visible_end = self.applied.position().0.map_or(0, |last| last.index + 1);
-        }
+    fn update_visible_end(&self, progress: &mut Progress) {
+        progress.state_progress.visible_end = self.applied.position().0.map_or(0, |last| last.index + 1);
     }
 
     /// Processes one entry. Returns the number of records it adds, and the change of the hash sum.

@@ -77,11 +77,20 @@ impl View for States {
 
     fn apply(&self, input: &ViewInput<'_>, change: &mut Change<'_>) -> Result<(), StoreError> {
         let Some(state) = input.state else { return Ok(()) };
-        let mut keys = state.changed_keys(input);
-        // The state already has the effects of all entries that this step processes, so each key is indexed once.
-        keys.retain(|key| change.mark_indexed(key));
-        if keys.is_empty() { Ok(()) } else { update_index(state.index_keys(keys), change) }
+        change.index_later(state.changed_keys(input));
+        Ok(())
     }
+}
+
+/// Indexes the keys that many batches have changed: each once, and in order, so that neighbors in the state and the store are read together.
+pub(super) fn index(
+    state: &dyn IndexedState,
+    mut keys: Vec<Vec<u8>>,
+    change: &mut Change<'_>,
+) -> Result<(), StoreError> {
+    keys.sort_unstable();
+    keys.dedup();
+    update_index(state.index_keys(keys), change)
 }
 
 /// Processes the next part of a state, after a key (empty: from the start). Returns where to continue; `None`: the walk

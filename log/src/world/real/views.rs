@@ -31,7 +31,7 @@ use std::{
 const LAYOUT: &[u8] = &[0x80];
 /// Separates the tree name from the key; no tree name contains it.
 const END_OF_TREE: u8 = 0;
-/// Maximum size of a block, unless it has only one pair.
+/// Approximate maximum size of a block, unless it has only one pair.
 const BLOCK_BYTES: usize = 1 << 10;
 /// Larger blocks are not read, so that a damaged length does not use up the memory.
 const MAX_BLOCK_BYTES: usize = 1 << 30;
@@ -144,11 +144,11 @@ fn decode_block(block: &[u8]) -> Result<BlockPairs<'_>, sled::Error> {
 
 /// Replaces the block with the key `last`. If it becomes too large, it is split.
 fn write_block(writes: &mut sled::Batch, last: &[u8], pairs: &[(&[u8], &[u8])]) {
-    let block = encode_block(pairs);
+    let bytes: usize = pairs.iter().map(|(key, value)| key.len() + value.len() + 2).sum();
     if pairs.is_empty() {
         writes.remove(last);
-    } else if pairs.len() == 1 || block.len() <= BLOCK_BYTES {
-        writes.insert(last, block);
+    } else if pairs.len() == 1 || bytes <= BLOCK_BYTES {
+        writes.insert(last, encode_block(pairs));
     } else {
         let (left, right) = pairs.split_at(pairs.len() / 2);
         write_block(writes, left[left.len() - 1].0, left);
@@ -266,16 +266,17 @@ impl RealStore {
             let mut changes = changes.iter().peekable();
             while let Some(first) = changes.next() {
                 let (last, block) = self.block_of(first.0)?;
-                let mut pairs: BTreeMap<&[u8], &[u8]> = decode_block(&block)?.into_iter().collect();
+                let mut old = decode_block(&block)?.into_iter().peekable();
+                let mut pairs = Vec::with_capacity(old.len() + 1);
                 let mut next = Some(first);
                 while let Some((key, value)) = next {
-                    match value {
-                        Some(value) => pairs.insert(key, value),
-                        None => pairs.remove(&key[..]),
-                    };
+                    pairs.extend(std::iter::from_fn(|| old.next_if(|(old, _)| *old < &key[..])));
+                    old.next_if(|(old, _)| old == key);
+                    pairs.extend(value.as_deref().map(|value| (&key[..], value)));
                     next = changes.next_if(|(key, _)| key[..] <= last[..]);
                 }
-                write_block(&mut writes, &last, &pairs.into_iter().collect::<BlockPairs<'_>>());
+                pairs.extend(old);
+                write_block(&mut writes, &last, &pairs);
             }
             self.db().apply_batch(writes)
         })
