@@ -89,7 +89,7 @@ impl<S: Service> ServiceReplay<S> {
         // An event that does not concern the aggregate it was emitted for may concern a whole range. Then only a change
         // of the state shows whether it concerns this one.
         let before = (!is_own && !concerned.contains(&key)).then(|| self.encoded());
-        self.state.apply_event_to(Some(&self.key), key, event);
+        self.state.apply_event_to(&self.key, key, event);
         is_own || before.is_some_and(|before| before != self.encoded())
     }
 }

@@ -1,18 +1,19 @@
 //! Executes inputs: runs the rules of a service on the leader state, and collects the results in the next command
 //! batch. Pure: no tasks, clocks or network.
 //!
+//! - `routing`: from the event of a source to inputs.
 //! - `decision`: one call of [`Service::decide`].
 //! - `dead_letters`: inputs that cannot be executed, and those that wait behind them.
 use crate::{
     replica::{builds::Builds, commands::hash_principal, state::State},
     service::{
-        AttemptResult, Fault, Head, Input, Origin, Place, Refusal, Routes, Service, Sources, Storable as _, Ticket,
-        content_of, encoded, next_occurrence, set_schedules, text_key,
+        AttemptResult, Fault, Head, Input, Origin, Place, Refusal, Service, Sources, Storable as _, Ticket, encoded,
+        next_occurrence, set_schedules,
     },
     telemetry::trace::{self, TraceContext, Traced},
 };
 use bytes::Bytes;
-use corduroy_log::{CommandBatch, Limits, NewRecord, PartitionId, Record, Timestamp, world::panic_message};
+use corduroy_log::{CommandBatch, Limits, NewRecord, PartitionId, Timestamp, world::panic_message};
 use corduroy_proto::runtime::{self as pb, answer, step::Cause};
 use prost::Message;
 use std::{
@@ -25,12 +26,14 @@ use std::{
 
 mod dead_letters;
 mod decision;
+mod routing;
 
 use self::{
     dead_letters::{identity, shortened},
     decision::encode_answers,
 };
 pub(crate) use decision::{Decision, call_decide};
+pub(crate) use routing::{RoutedEvent, Router};
 
 /// A batch with about this many bytes of events and answers is full.
 const FULL_BYTES: u64 = 256 << 10;
@@ -40,10 +43,6 @@ const FULL_INPUTS: usize = 1024;
 const STEP_BYTES: usize = 64;
 /// How often an input is tried before it becomes a dead letter, if it asks to be retried every time.
 const MAX_ATTEMPTS: u32 = 10;
-
-/// Whether an event of a source can wait, because it has no effects here or nobody waits for them
-/// ([`Routes::can_wait`]).
-pub(crate) type CanWait = Arc<dyn Fn(&pb::SourceCause, &Record) -> bool + Send + Sync>;
 
 /// The leader state, and the next command batch.
 ///
@@ -214,7 +213,7 @@ impl<S: Service> Executor<S> {
     /// Fills the empty draft with the part of a copy of the state that begins at a key. Returns the first key of the next part.
     pub(crate) fn copy_state(&mut self, from: String) -> Result<Option<String>, String> {
         let copy = self.state.copy_from(from, FULL_BYTES.min(self.limits.1) as usize, self.builds.all.state_changes);
-        if copy.encoded_len() as u64 > self.largest_input() {
+        if copy.encoded_len() as u64 > largest_input(self.limits.1) {
             let key = copy.aggregates.first().map_or("", |row| &row.key);
             return Err(format!("the aggregate {key:?} does not fit into a batch: raise limits.batch"));
         }
@@ -259,49 +258,25 @@ impl<S: Service> Executor<S> {
     }
 
     /// Executes the commands that an event of a source is routed to.
-    pub(crate) fn execute_event(&mut self, source: &pb::SourceCause, record: &Record) -> StepResult {
-        let record = content_of(record);
-        match self.route(source, &record) {
-            Ok(inputs) => return self.execute_routed(source, inputs),
+    pub(crate) fn execute_routed(&mut self, RoutedEvent { source, inputs, .. }: RoutedEvent) -> StepResult {
+        match inputs {
+            Ok(inputs) => self.execute_inputs(&source, inputs),
             // Each partition keeps a dead letter: it is not known which of them a later build routes the event to.
-            Err(why) => {
-                let input = pb::Input {
-                    key: text_key(&record).to_owned(),
-                    source: Some(source.clone()),
-                    event: Some(record),
-                    ..pb::Input::default()
-                };
-                self.add_dead_letter(Cause::Source(source.clone()), input, "invalid", why, None);
+            Err((event, why)) => {
+                self.add_dead_letter(Cause::Source(source), *event, "invalid", why, None);
+                StepResult::Added
             }
         }
-        StepResult::Added
     }
 
-    /// The commands that an event is routed to. The error says why there are none.
-    fn route(&self, source: &pb::SourceCause, record: &NewRecord) -> Result<Vec<pb::Input>, String> {
-        let trace = TraceContext::of_record(&record.headers).map(TraceContext::to_stored).unwrap_or_default();
-        let input = |(key, command): (String, S::Command)| {
-            let command = command.to_stored_checked()?.into();
-            Ok(pb::Input { key, command, source: Some(source.clone()), trace: trace.clone(), ..pb::Input::default() })
-        };
-        let routes = call_route(&self.sources, &self.place, source, record)?;
-        let inputs: Vec<pb::Input> = routes.commands.into_iter().map(input).collect::<Result<_, String>>()?;
-        let bytes: usize = inputs.iter().map(|input| input.encoded_len() + STEP_BYTES).sum();
-        let limit = if inputs.len() == 1 { self.largest_input() } else { self.limits.1 };
-        if bytes as u64 > limit {
-            return Err(format!("routed to {} commands of {bytes} bytes: the limit is {limit}", inputs.len()));
-        }
-        Ok(inputs)
-    }
-
-    /// Bytes of the largest input that can be parked or become a dead letter.
-    fn largest_input(&self) -> u64 {
-        3 * self.limits.1
+    #[cfg(any(test, feature = "testing"))]
+    pub(crate) fn execute_event(&mut self, source: &pb::SourceCause, record: &corduroy_log::Record) -> StepResult {
+        self.execute_routed(self.router()(source.clone(), record.clone()))
     }
 
     /// Executes the commands of one event. Those for which the draft has no room are parked, and so come first in the
     /// next one.
-    fn execute_routed(&mut self, source: &pb::SourceCause, inputs: impl IntoIterator<Item = pb::Input>) -> StepResult {
+    fn execute_inputs(&mut self, source: &pb::SourceCause, inputs: impl IntoIterator<Item = pb::Input>) -> StepResult {
         for input in inputs {
             let cause = Cause::Source(source.clone());
             if self.draft.bytes as u64 >= self.limits.1 {
@@ -311,16 +286,6 @@ impl<S: Service> Executor<S> {
             }
         }
         StepResult::Added
-    }
-
-    /// Tells the readers of sources which events can wait.
-    pub(crate) fn can_wait(&self) -> CanWait {
-        let sources = self.sources.clone();
-        let place = self.place.clone();
-        Arc::new(move |source: &pb::SourceCause, record: &Record| {
-            let routes = call_route(&sources, &place, source, &content_of(record));
-            routes.is_ok_and(|routes| routes.can_wait || routes.commands.is_empty())
-        })
     }
 
     /// Executes the command of a timer.
@@ -528,9 +493,7 @@ impl<S: Service> Executor<S> {
         }
         // Apply the events first, because answers may be computed from the new state.
         let state = &mut self.state;
-        let applied = catch_unwind(AssertUnwindSafe(|| {
-            outcome.events.iter().for_each(|(key, event)| state.apply_new_event(key, event));
-        }));
+        let applied = catch_unwind(AssertUnwindSafe(|| state.apply_new_events(&outcome.events)));
         if let Err(panic) = applied {
             // The leader state contains some of the events.
             return self.mark_as_poison(&cause, input, format!("cannot apply an event: {}", panic_message(&*panic)));
@@ -581,17 +544,9 @@ fn plain_answer(ticket: Option<Ticket>, outcome: Result<(), Refusal>) -> Vec<pb:
     Vec::from_iter(ticket.map(|id| pb::Answer { id: id.to_bytes(), outcome: Some(outcome), positions: Vec::new() }))
 }
 
-/// Calls the function of a source. The error says why the event cannot be routed.
-fn call_route<'a, S: Service>(
-    sources: &Sources<S>,
-    place: &'a Place,
-    source: &pb::SourceCause,
-    record: &NewRecord,
-) -> Result<Routes<'a, S>, String> {
-    match catch_unwind(AssertUnwindSafe(|| sources.route(place, source, record))) {
-        Ok(routes) => routes.map_err(|unreadable| unreadable.0),
-        Err(panic) => Err(format!("a rule panicked: {}", panic_message(&*panic))),
-    }
+/// Bytes of the largest input that can be parked or become a dead letter. `quarter`: of a log entry.
+fn largest_input(quarter: u64) -> u64 {
+    3 * quarter
 }
 
 /// The timer that executes an input again after a delay.

@@ -350,12 +350,12 @@ impl<W: World, S: Service> Leader<'_, W, S> {
             peers: topics.iter().map(|topic| (topic.name.clone(), topic.partitions.len() as u32)).collect(),
             event_format: Some(executor.builds.all.event_format()),
         };
-        let can_wait = executor.can_wait();
+        let router = executor.router();
         let sources = || topics.iter().filter(|topic| self.topics.contains(&topic.name));
         self.holds_retention = sources().any(|topic| topic.retention != Retention::ALL);
         for topic in sources() {
             for number in 0..topic.partitions.len() as u32 {
-                self.sources.follow(&topic.name, PartitionId::new(topic.id, number), &can_wait);
+                self.sources.follow(&topic.name, PartitionId::new(topic.id, number), &router);
             }
         }
         let Builds { own, all } = &executor.builds;

@@ -1,7 +1,8 @@
-//! Reads the sources of a partition for its leader, a few batches ahead, and tracks the cursor of each.
+//! Reads the sources of a partition for its leader, and tracks the cursor of each. One task per source decodes and routes its
+//! events. The leader gets only those that have commands for it.
 use super::{
     LeaderMessage,
-    executor::{CanWait, Executor, StepResult},
+    executor::{Executor, RoutedEvent, Router, StepResult},
     loops::{LoopMonitor, LoopReporter},
 };
 use crate::service::Service;
@@ -25,7 +26,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 const READ_AHEAD: usize = 2;
 /// How long events that can wait are collected, unless one that cannot wait follows earlier.
 const COLLECT_TIME: Duration = Duration::from_millis(50);
-/// Size of the collected events of one source after which they are executed. A larger read is not worth collecting.
+/// Size of the records of a read, with their commands, after which it goes to the leader.
 const MAX_COLLECTED_BYTES: usize = 256 << 10;
 /// Cursors of events that had no effect here are written after this time, or earlier with the next batch that is not
 /// empty.
@@ -34,15 +35,13 @@ const CURSOR_DELAY: Duration = Duration::from_millis(200);
 /// The pause before a reader that gets nothing asks the next replica doubles this often.
 const BACKOFF_DOUBLINGS: u32 = 8;
 
-/// Consecutive batches from a source's log.
+/// A read of a source.
 pub(crate) struct SourceEvents {
     source: PartitionId,
-    topic: Arc<str>,
-    range: Range<u64>,
-    /// The rest of the batch that is being executed. Its effects may need several command batches.
-    records: VecDeque<Record>,
-    /// The batches after that one.
-    batches: VecDeque<PlacedBatch>,
+    /// Those that are not executed yet. Their effects may need several command batches.
+    events: VecDeque<RoutedEvent>,
+    /// The offset after the last record that was read.
+    end: u64,
     _permit: OwnedSemaphorePermit,
 }
 
@@ -82,7 +81,7 @@ impl<W: World> Sources<W> {
     }
 
     /// Starts to read a source, unless that already happens. Call it regularly, because a reader may have ended.
-    pub(crate) fn follow(&mut self, topic: &str, source: PartitionId, can_wait: &CanWait) {
+    pub(crate) fn follow(&mut self, topic: &str, source: PartitionId, router: &Router) {
         let ReaderContext { name, loops, .. } = &self.context;
         let name = format!("{name} reads {topic}/{}", source.partition());
         match self.readers.get_mut(&source).map(|reader| reader.now_or_never()) {
@@ -92,7 +91,7 @@ impl<W: World> Sources<W> {
         }
         let from = self.read.get(&source).copied().unwrap_or_default();
         let reporter = loops.register(name, true);
-        let reading = read_source(self.context.clone(), topic.into(), source, from, can_wait.clone(), reporter);
+        let reading = read_source(self.context.clone(), topic.into(), source, from, router.clone(), reporter);
         self.readers.insert(source, W::spawn(reading));
     }
 
@@ -109,35 +108,20 @@ impl<W: World> Sources<W> {
     /// Executes events until the draft is full.
     pub(crate) fn fill<S: Service>(&mut self, executor: &mut Executor<S>) -> StepResult {
         while !executor.is_full() {
-            let Some(mut events) = self.events.pop_front() else { break };
-            let result = self.execute_events(executor, &mut events);
-            if !events.records.is_empty() || !events.batches.is_empty() {
-                self.events.push_front(events);
-            }
-            if result == StepResult::Poison {
+            let Some(read) = self.events.front_mut() else { break };
+            let (source, end) = (read.source, read.end);
+            let Some(event) = read.events.pop_front() else {
+                self.events.pop_front();
+                self.advance(source, end);
+                continue;
+            };
+            let offset = event.source.offset;
+            // A reader that was started again repeats the events that were waiting.
+            let is_new = self.read.get(&source).is_none_or(|next| offset >= *next);
+            if is_new && executor.execute_routed(event) == StepResult::Poison {
                 return StepResult::Poison;
             }
-        }
-        StepResult::Added
-    }
-
-    /// Executes events of one source until the draft is full.
-    fn execute_events<S: Service>(&mut self, executor: &mut Executor<S>, events: &mut SourceEvents) -> StepResult {
-        while !executor.is_full() {
-            if let Some(record) = events.records.pop_front() {
-                let source = cause_of(&events.topic, events.source, &record);
-                if executor.execute_event(&source, &record) == StepResult::Poison {
-                    return StepResult::Poison;
-                }
-                self.advance(events.source, record.offset + 1);
-            } else if let Some(placed) = events.batches.pop_front() {
-                let from = self.read.get(&events.source).copied().unwrap_or_default();
-                events.records = decode_records(&events.topic, events.source, &placed, from).into();
-            } else {
-                // No events are left in this range.
-                self.advance(events.source, events.range.end);
-                break;
-            }
+            self.advance(source, offset + 1);
         }
         StepResult::Added
     }
@@ -170,38 +154,67 @@ impl<W: World> Sources<W> {
     }
 }
 
-/// Decodes the records of a batch from offset `from` on.
-///
-/// # Panics
-/// When this build cannot decode them. Their keys are unknown, so they cannot become dead letters, and they must not be
-/// skipped. The panic is reported like any defect, and the leader loop restarts after growing pauses.
-fn decode_records(topic: &str, source: PartitionId, placed: &PlacedBatch, from: u64) -> Vec<Record> {
-    placed.records(from).unwrap_or_else(|error| {
-        panic!("cannot decode the batch of {topic}/{} at offset {}: {error}", source.partition(), placed.base)
-    })
+/// The records of a source on their way to the leader. No I/O.
+struct Collector {
+    topic: Arc<str>,
+    partition: u32,
+    router: Router,
+    batches: VecDeque<PlacedBatch>,
+    /// The rest of the batch before these.
+    records: VecDeque<Record>,
+    /// Offset of the next record to route.
+    next: u64,
 }
 
-/// Names an event of a source.
-fn cause_of(topic: &str, source: PartitionId, record: &Record) -> pb::SourceCause {
-    let topic = topic.to_owned();
-    let partition = source.partition();
-    pb::SourceCause { topic, partition, offset: record.offset, time: record.time.0 }
+/// The events of the next read.
+#[derive(Default)]
+struct Collected {
+    events: VecDeque<RoutedEvent>,
+    bytes: usize,
+    /// It is full, or has an event that cannot wait.
+    is_due: bool,
 }
 
-/// Whether to collect more events than these: the batches are small, and all of their events from offset `from` on can
-/// wait. The first `checked` batches are known to. A batch that cannot be decoded cannot wait: the leader reports it.
-fn may_collect(
-    can_wait: &CanWait,
-    topic: &str,
-    source: PartitionId,
-    batches: &[PlacedBatch],
-    checked: usize,
-    from: u64,
-) -> bool {
-    let bytes: usize = batches.iter().map(|placed| placed.batch.bytes().len()).sum();
-    let mut records = batches[checked..].iter().map(|placed| placed.records(from));
-    let all = |records: Vec<Record>| records.iter().all(|record| can_wait(&cause_of(topic, source, record), record));
-    bytes < MAX_COLLECTED_BYTES && records.all(|records| records.is_ok_and(all))
+impl Collector {
+    fn new(topic: Arc<str>, partition: u32, router: Router, next: u64) -> Self {
+        Collector { topic, partition, router, batches: VecDeque::new(), records: VecDeque::new(), next }
+    }
+
+    fn is_empty(&self) -> bool {
+        self.batches.is_empty() && self.records.is_empty()
+    }
+
+    /// Routes records until none is left or the read is full.
+    ///
+    /// # Errors
+    /// This build cannot decode the next batch. Its keys are unknown, so it cannot become dead letters, and it must not be skipped.
+    fn route(&mut self, read: &mut Collected) -> Result<(), String> {
+        let Collector { topic, partition, router, batches, records, next } = self;
+        while read.bytes < MAX_COLLECTED_BYTES {
+            if let Some(record) = records.pop_front() {
+                let (offset, time) = (record.offset, record.time.0);
+                let event =
+                    router(pb::SourceCause { topic: topic.to_string(), partition: *partition, offset, time }, record);
+                *next = offset + 1;
+                if event.bytes > 0 {
+                    read.bytes += event.bytes;
+                    read.is_due |= !event.can_wait;
+                    read.events.push_back(event);
+                }
+            } else if let Some(placed) = batches.front() {
+                let undecodable = |error| {
+                    format!("cannot decode the batch of {topic}/{partition} at offset {}: {error}", placed.base)
+                };
+                *records = placed.records(*next).map_err(undecodable)?.into();
+                read.bytes += placed.batch.bytes().len();
+                batches.pop_front();
+            } else {
+                return Ok(());
+            }
+        }
+        read.is_due = true;
+        Ok(())
+    }
 }
 
 /// Reads a source ahead of the leader, until its mailbox is closed or the subscription fails. Collects events that can
@@ -211,56 +224,54 @@ async fn read_source<W: World>(
     topic: Arc<str>,
     source: PartitionId,
     from: u64,
-    can_wait: CanWait,
+    router: Router,
     reporter: LoopReporter<W>,
 ) {
     let ReaderContext { name, log, mailbox, backoff, .. } = context;
     let ahead = Arc::new(Semaphore::new(READ_AHEAD));
     let Ok(subscription) = log.subscribe(&topic, source.partition(), from) else { return };
     let mut subscription = subscription.with_retry_pauses(backoff, backoff * 2_u32.pow(BACKOFF_DOUBLINGS));
-    let mut at = from;
-    loop {
-        reporter.report(true, format!("at offset {at}"));
-        let reading = async {
-            let permit = ahead.clone().acquire_owned().await.ok()?;
-            let mut batches = match subscription.next_batches().await {
-                // Retention waits for all services that listen, so this one was added later. It must not skip events.
-                Err(error @ LogError::Trimmed { .. }) => {
-                    let why = format!(
-                        "{name} cannot listen to {topic}, because it needs all events from offset {at} on: {error}"
-                    );
-                    tracing::error!("{why}");
-                    reporter.report(false, why);
-                    return std::future::pending().await;
+    let mut collector = Collector::new(topic.clone(), source.partition(), router, from);
+    // Returns why it can never go on, if that is so.
+    let reading = async {
+        loop {
+            let at = collector.next;
+            reporter.report(true, format!("at offset {at}"));
+            let _permit = ahead.clone().acquire_owned().await.ok()?;
+            if collector.is_empty() {
+                match subscription.next_batches().await {
+                    // Retention waits for all services that listen, so this one was added later. It must not skip events.
+                    Err(error @ LogError::Trimmed { .. }) => {
+                        return Some(format!("it needs all events from offset {at} on: {error}"));
+                    }
+                    batches => collector.batches.extend(batches.ok()?),
                 }
-                batches => batches.ok()?,
-            };
+            }
+            let mut read = Collected::default();
             let collecting = async {
-                let mut checked = 0;
-                while may_collect(&can_wait, &topic, source, &batches, checked, at) {
-                    checked = batches.len();
-                    let Ok(more) = subscription.next_batches().await else { return };
-                    batches.extend(more);
+                loop {
+                    collector.route(&mut read)?;
+                    if read.is_due {
+                        return Ok::<_, String>(());
+                    }
+                    let Ok(more) = subscription.next_batches().await else { return Ok(()) };
+                    collector.batches.extend(more);
                 }
             };
-            W::timeout(COLLECT_TIME, collecting).await.ok();
-            Some((batches, permit))
-        };
-        let read = W::select2(pin!(mailbox.closed()), pin!(reading)).await;
-        let Select2::Second(Some((batches, permit))) = read else { return };
-        let end = subscription.next_offset();
-        let events = SourceEvents {
-            source,
-            topic: topic.clone(),
-            range: at..end,
-            records: VecDeque::new(),
-            batches: batches.into(),
-            _permit: permit,
-        };
-        if mailbox.send(LeaderMessage::Events(events)).is_err() {
-            return;
+            let collected = W::timeout(COLLECT_TIME, collecting).await;
+            let end = if collector.is_empty() { subscription.next_offset() } else { collector.next };
+            mailbox.send(LeaderMessage::Events(SourceEvents { source, events: read.events, end, _permit })).ok()?;
+            if let Ok(Err(why)) = collected {
+                return Some(format!("this build {why}"));
+            }
         }
-        at = end;
+    };
+    let ended = W::select2(pin!(mailbox.closed()), pin!(reading)).await;
+    if let Select2::Second(Some(why)) = ended {
+        let why = format!("{name} cannot listen to {topic}, because {why}");
+        tracing::error!("{why}");
+        reporter.report(false, why);
+        mailbox.closed().await;
     }
 }
 
@@ -273,30 +284,50 @@ mod tests {
         batch::{Batch, BatchError},
     };
 
-    /// A reader that is far behind must not hold more than its reads.
-    #[test]
-    fn events_that_can_wait_are_collected_up_to_a_size() {
-        let records = [NewRecord::new(vec![0_u8; 100 << 10])];
+    /// Each value is the size of its commands in KiB. Events of odd sizes cannot wait.
+    fn collector(sizes: &[u8]) -> Collector {
+        let router: Router = Arc::new(|source, record| {
+            let size = usize::from(record.value[0]);
+            RoutedEvent { source, inputs: Ok(Vec::new()), bytes: size << 10, can_wait: size % 2 == 0 }
+        });
+        let records: Vec<_> = sizes.iter().map(|size| NewRecord::new(vec![*size])).collect();
         let batch = Batch::encode(&records, &Limits::default(), Timestamp(1)).expect("a small batch");
-        let batches: Vec<_> = (0..3).map(|base| PlacedBatch { base, batch: batch.clone() }).collect();
-        let can_wait: CanWait = Arc::new(|_, _| true);
-        let source = PartitionId::new(1, 2);
-        let may_collect = |count: usize| may_collect(&can_wait, "order", source, &batches[..count], 0, 0);
-        assert!(may_collect(2));
-        assert!(!may_collect(3));
+        Collector { batches: [PlacedBatch { base: 0, batch }].into(), ..Collector::new("order".into(), 2, router, 0) }
+    }
+
+    fn next_read(collector: &mut Collector) -> (Vec<u64>, u64, bool) {
+        let mut read = Collected::default();
+        collector.route(&mut read).expect("a valid batch");
+        (read.events.iter().map(|event| event.source.offset).collect(), collector.next, read.is_due)
+    }
+
+    #[test]
+    fn read_has_only_events_with_commands_and_is_due_when_one_is() {
+        assert_eq!(next_read(&mut collector(&[0, 2, 0])), (vec![1], 3, false));
+        assert_eq!(next_read(&mut collector(&[2, 1, 2])), (vec![0, 1, 2], 3, true));
+    }
+
+    #[test]
+    fn small_records_with_large_commands_are_split_over_reads() {
+        let mut collector = collector(&[100; 5]);
+        assert_eq!(next_read(&mut collector), (vec![0, 1, 2], 3, true));
+        assert_eq!(next_read(&mut collector), (vec![3, 4], 5, false));
     }
 
     /// The checksum of the batch is correct, but there is a byte behind its last record.
     #[test]
-    #[should_panic(expected = "cannot decode the batch of order/2 at offset 7")]
-    fn undecodable_source_batch_ends_the_leader_loop() {
-        let records = [NewRecord::new("placed")];
-        let valid = Batch::encode(&records, &Limits::default(), Timestamp(1)).expect("a small batch");
+    fn undecodable_source_batch_is_not_skipped() {
+        let mut collector = collector(&[2]);
+        let valid = &collector.batches[0].batch;
         let longer = Bytes::from([&valid.bytes()[..], &[0]].concat());
         let Err(BatchError::Checksum { actual, .. }) = Batch::verify(longer.clone(), valid.crc()) else {
             panic!("the checksum includes every byte");
         };
-        let batch = Batch::verify(longer, actual).expect("a valid header");
-        decode_records("order", PartitionId::new(1, 2), &PlacedBatch { base: 7, batch }, 7);
+        collector
+            .batches
+            .push_back(PlacedBatch { base: 1, batch: Batch::verify(longer, actual).expect("a valid header") });
+        let why = collector.route(&mut Collected::default()).expect_err("the second batch");
+        assert!(why.starts_with("cannot decode the batch of order/2 at offset 1"), "{why}");
+        assert_eq!((collector.next, collector.is_empty()), (1, false));
     }
 }

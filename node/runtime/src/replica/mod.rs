@@ -218,7 +218,8 @@ impl<S: Service, M> Inner<S, M> {
         self.commands.begin_batch(entry.id.term, entry.batch.time());
         self.state.set_end(entry.base);
         let records = entry.batch.decode(entry.base).map_err(|error| unknown(error.to_string()))?;
-        let mut records = records.into_iter();
+        let mut records = records.iter();
+        let mut events = Vec::new();
         for step in &effects.steps {
             if step.cause.is_none() {
                 return Err(unknown("a kind of step that this build does not know".into()));
@@ -226,11 +227,12 @@ impl<S: Service, M> Inner<S, M> {
             for record in records.by_ref().take(step.events as usize) {
                 let offset = record.offset;
                 let unreadable = |why| unknown(format!("cannot read the event at offset {offset}: {why}"));
-                let (key, event) = decode_event::<S>(&record).map_err(unreadable)?;
-                catch_unwind(AssertUnwindSafe(|| self.state.apply_event(key, &event))).map_err(|panic| {
-                    incompatible(format!("`evolve` panics at offset {offset}: {}", panic_message(&*panic)))
-                })?;
+                events.push(decode_event::<S>(record).map_err(unreadable)?);
             }
+            catch_unwind(AssertUnwindSafe(|| self.state.apply_events(&events))).map_err(|panic| {
+                incompatible(format!("`evolve` panics at offset {}: {}", self.state.end(), panic_message(&*panic)))
+            })?;
+            events.clear();
             self.state.apply_step(step);
             if let Some(command) = command_of(step) {
                 self.commands.add(command);

@@ -1,12 +1,12 @@
 //! The state of a service's partition: the result of applying its log. Pure. Clones share memory.
-use super::aggregates::{Aggregates, hash_of};
+use super::aggregates::{Aggregates, Row, hash_of};
 use crate::service::{At, Service, Storable as _, check_unchanged, checked, encoded};
 use bytes::Bytes;
 use corduroy_log::{Table, TableImage, Timestamp};
 use corduroy_proto::runtime::{self as pb, step::Cause};
 use imbl::{OrdMap, OrdSet, Vector};
 use prost::Message;
-use std::sync::Arc;
+use std::{iter::once, sync::Arc};
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 mod migration;
@@ -124,9 +124,7 @@ impl<S: Service> State<S> {
     }
 
     fn effective(&self, key: &str, encoded: Option<&[u8]>) -> Option<S::State> {
-        // This code has encoded the bytes. Those in a checkpoint were decoded once when it was restored, and those in a
-        // table are protected by checksums.
-        let stored = encoded.map(|encoded| S::State::from_stored(encoded).expect("a state that was encoded"));
+        let stored = encoded.map(decoded::<S>);
         match S::seeded(&self.partition, key, stored.as_ref()) {
             Some(seeded) => Some(seeded),
             None => stored,
@@ -263,17 +261,26 @@ impl<S: Service> State<S> {
         xxh3_64_with_seed(&counters, xxh3_64(&encoded(&self.partition)))
     }
 
-    /// Applies an event to the aggregates it concerns, and to the state of the partition.
-    pub(crate) fn apply_event(&mut self, key: &str, event: &S::Event) {
-        self.apply_event_to(None, key, event);
+    /// Applies the events of a step, each with its key, to the aggregates they concern, and to the state of the partition.
+    pub(crate) fn apply_events(&mut self, events: &[(&str, S::Event)]) {
+        self.evolve(None, &mut events.iter().map(|(key, event)| (*key, event)), encoded);
     }
 
-    /// Like [`State::apply_event`], for an event that is not in the log yet. Panics if a state cannot be stored.
+    /// Like [`State::apply_events`], for events that are not in the log yet. Panics if a state cannot be stored.
+    pub(crate) fn apply_new_events(&mut self, events: &[(String, S::Event)]) {
+        if S::State::IS_LOSSLESS && S::Partition::IS_LOSSLESS {
+            self.evolve(None, &mut events.iter().map(|(key, event)| (&**key, event)), encoded);
+        } else {
+            events.iter().for_each(|(key, event)| self.apply_new_event(key, event));
+        }
+    }
+
+    /// As [`State::apply_new_events`], for one event.
     pub(crate) fn apply_new_event(&mut self, key: &str, event: &S::Event) {
         let twin = (self.is_strict && !S::State::IS_LOSSLESS).then(|| self.clone());
-        self.evolve(None, key, event, checked);
+        self.evolve(None, &mut once((key, event)), checked);
         if let Some(mut twin) = twin {
-            twin.evolve(None, key, event, |state| {
+            twin.evolve(None, &mut once((key, event)), |state| {
                 check_unchanged(state).unwrap_or_else(|why| panic!("{why}"));
                 encoded(state)
             });
@@ -290,21 +297,42 @@ impl<S: Service> State<S> {
         }
     }
 
-    /// Like [`State::apply_event`], but if `one` names an aggregate, the others are not changed.
-    pub(crate) fn apply_event_to(&mut self, one: Option<&str>, key: &str, event: &S::Event) {
-        self.evolve(one, key, event, encoded);
+    /// Applies an event to the state of the partition, and to one aggregate alone.
+    pub(crate) fn apply_event_to(&mut self, one: &str, key: &str, event: &S::Event) {
+        self.evolve(Some(one), &mut once((key, event)), encoded);
     }
 
-    fn evolve(&mut self, one: Option<&str>, key: &str, event: &S::Event, encode: fn(&S::State) -> Vec<u8>) {
-        let at = At { offset: self.end, time: self.time };
-        for touched in S::concerns(key, event).into_iter().filter(|touched| one.is_none_or(|one| one == *touched)) {
-            let before = self.aggregates.get(touched);
-            let mut state = self.effective(touched, before.as_deref());
-            S::evolve(&mut state, touched, event, at);
-            self.aggregates.replace(touched, before.as_ref(), state.as_ref().map(encode));
+    /// An aggregate stays decoded for the next event, unless storing could change it.
+    fn evolve<'e>(
+        &mut self,
+        one: Option<&str>,
+        events: &mut dyn Iterator<Item = (&'e str, &'e S::Event)>,
+        encode: fn(&S::State) -> Vec<u8>,
+    ) {
+        let mut open: Option<(&str, Option<Row>, Option<S::State>)> = None;
+        for (key, event) in events {
+            let at = At { offset: self.end, time: self.time };
+            for touched in S::concerns(key, event).into_iter().filter(|touched| one.is_none_or(|one| one == *touched)) {
+                if let Some((key, before, state)) = open.take_if(|(key, ..)| *key != touched || !S::State::IS_LOSSLESS)
+                {
+                    self.aggregates.replace(key, before.as_ref(), state.as_ref().map(encode));
+                }
+                let (.., state) = open.get_or_insert_with(|| {
+                    let before = self.aggregates.get(touched);
+                    let state = before.as_deref().map(decoded::<S>);
+                    (touched, before, state)
+                });
+                if let Some(seeded) = S::seeded(&self.partition, touched, state.as_ref()) {
+                    *state = Some(seeded);
+                }
+                S::evolve(state, touched, event, at);
+            }
+            S::evolve_partition(&mut self.partition, key, event, at);
+            self.end += 1;
         }
-        S::evolve_partition(&mut self.partition, key, event, at);
-        self.end += 1;
+        if let Some((key, before, state)) = open {
+            self.aggregates.replace(key, before.as_ref(), state.as_ref().map(encode));
+        }
     }
 
     /// Approximate size of all aggregates.
@@ -354,12 +382,12 @@ impl<S: Service> State<S> {
         for timer in &step.timers {
             self.add_timer(timer);
         }
-        for letter in step.dead_letter.iter().chain(&step.dead_letters) {
+        for letter in step.dead_letter.as_deref().into_iter().chain(&step.dead_letters) {
             let id = if letter.id == 0 { self.next_letter } else { letter.id };
             self.next_letter = self.next_letter.max(id + 1);
             self.add_letter(pb::DeadLetter { id, ..letter.clone() });
         }
-        if let Some(input) = &step.parks {
+        if let Some(input) = step.parks.as_deref() {
             self.park(input.clone());
         }
     }
@@ -525,6 +553,12 @@ impl<S: Service> State<S> {
 
         Ok(state)
     }
+}
+
+/// This code has encoded the bytes. Those in a checkpoint were decoded once when it was restored, and those in a table are
+/// protected by checksums.
+fn decoded<S: Service>(row: &[u8]) -> S::State {
+    S::State::from_stored(row).expect("a state that was encoded")
 }
 
 fn queue_of(timer: &pb::Timer) -> Option<EffectQueue> {

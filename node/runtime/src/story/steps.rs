@@ -44,11 +44,11 @@ impl Step {
     }
 
     pub(crate) fn letters(&self) -> impl Iterator<Item = &pb::DeadLetter> {
-        self.content.dead_letter.iter().chain(&self.content.dead_letters)
+        self.content.dead_letter.as_deref().into_iter().chain(&self.content.dead_letters)
     }
 
     fn stored_inputs(&self) -> impl Iterator<Item = &pb::Input> {
-        self.letters().filter_map(|letter| letter.input.as_ref()).chain(&self.content.parks)
+        self.letters().filter_map(|letter| letter.input.as_ref()).chain(self.content.parks.as_deref())
     }
 
     /// The keys of the aggregates that it concerns, as far as the log has them.
@@ -330,7 +330,7 @@ fn decode(service: &Arc<str>, partition: u32, stored: pb::StoredBatch, start: Of
     let next = |id: &mut u64| std::mem::replace(id, *id + 1);
     let step = |(number, mut content): (u32, pb::Step)| {
         content.timers.iter_mut().for_each(|timer| timer.id = next(&mut next_timer));
-        let letters = content.dead_letter.iter_mut().chain(&mut content.dead_letters);
+        let letters = content.dead_letter.as_deref_mut().into_iter().chain(&mut content.dead_letters);
         letters.filter(|letter| letter.id == 0).for_each(|letter| letter.id = next(&mut next_letter));
         let events = events.by_ref().take(content.events as usize).collect();
         Step { service: service.clone(), partition, index, number, time, term, content, events }

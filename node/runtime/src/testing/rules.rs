@@ -147,7 +147,7 @@ impl<S: Service> Rules<S> {
             let input = pb::Input { key, command, tries, ..pb::Input::default() };
             if S::PARKS && self.state.is_blocked(&input.key) {
                 let cause = Some(Cause::Timer(timer.id));
-                self.state.apply_step(&pb::Step { cause, parks: Some(input), ..pb::Step::default() });
+                self.state.apply_step(&pb::Step { cause, parks: Some(input.into()), ..pb::Step::default() });
             } else {
                 thens.push(self.run(&input, Cause::Timer(timer.id)));
             }

@@ -1,6 +1,6 @@
 //! Dead letters: inputs that cannot be executed. Later inputs of the same key wait behind them, which is called
 //! *parked* (R58). Commands of an event are also parked if their command batch has no more room.
-use super::{Executor, StepResult};
+use super::{Executor, StepResult, routing::route};
 use crate::service::{Refusal, Service, Ticket};
 use corduroy_log::Timestamp;
 use corduroy_proto::runtime::{self as pb, answer, step::Cause};
@@ -100,7 +100,7 @@ impl<S: Service> Executor<S> {
 
     /// Stores an input, to execute it after the earlier ones of its key.
     pub(crate) fn park(&mut self, cause: Cause, input: pb::Input) {
-        self.add(pb::Step { cause: Some(cause), parks: Some(input), ..pb::Step::default() });
+        self.add(pb::Step { cause: Some(cause), parks: Some(input.into()), ..pb::Step::default() });
     }
 
     /// Executes a stored input again. An event that could not be routed is routed again. An effect gets new attempts.
@@ -120,13 +120,13 @@ impl<S: Service> Executor<S> {
         }
         let Some(event) = &input.event else { return self.execute(cause, input, ticket, letter) };
         let source = input.source.clone().unwrap_or_default();
-        match self.route(&source, event) {
-            Ok(inputs) => {
+        match route(&self.sources, &self.place, self.limits.1, &source, event) {
+            Ok(commands) => {
                 // The first command takes the event's place. The others wait if their keys are blocked.
-                let mut inputs = inputs.into_iter();
+                let mut inputs = commands.inputs.into_iter();
                 let Some(first) = inputs.next() else { return self.answer_only(cause, ticket, Ok(())) };
                 match self.execute(cause, &first, ticket, letter) {
-                    StepResult::Added => self.execute_routed(&source, inputs),
+                    StepResult::Added => self.execute_inputs(&source, inputs),
                     StepResult::Poison => StepResult::Poison,
                 }
             }
@@ -177,7 +177,7 @@ impl<S: Service> Executor<S> {
             true => "the service failed".to_owned(),
             false => format!("the service failed: {error}"),
         };
-        if is_of_client && input.encoded_len() as u64 > self.largest_input() {
+        if is_of_client && input.encoded_len() as u64 > super::largest_input(self.limits.1) {
             tracing::error!(service = S::NAME, error, "a command has failed, and is too large for a dead letter");
             let why = format!("{failed}. The request is too large to be stored as a dead letter");
             self.answer_only(cause, ticket, Err(Refusal::new("fault", why)));
@@ -208,7 +208,7 @@ impl<S: Service> Executor<S> {
         let step = pb::Step {
             cause: Some(cause),
             answers: answers.into_iter().collect(),
-            dead_letter: Some(letter),
+            dead_letter: Some(letter.into()),
             ..pb::Step::default()
         };
         self.add(step);

@@ -1,6 +1,7 @@
 //! Dead letters, poison inputs, and their retries.
 use super::*;
 use crate::service::{At, Decide, NewDeadLetter, Refusal, Sources, checked, contract, partition_of};
+use corduroy_log::Record;
 
 /// Adds numbers. Panics when it applies a 13.
 struct Sums;

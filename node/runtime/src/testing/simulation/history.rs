@@ -186,7 +186,7 @@ impl History {
                 }
             }
         }
-        for letter in step.dead_letter.iter().chain(&step.dead_letters) {
+        for letter in step.dead_letter.as_deref().into_iter().chain(&step.dead_letters) {
             let key = letter.input.as_ref().map_or("", |input| &input.key);
             self.dead_letter.get_or_insert(format!("{}/{key}: {}: {}", decision.service, letter.reason, letter.error));
             results.push(format!("dead letter: {}", letter.error));

@@ -1,0 +1,93 @@
+//! Turns the event of a source into inputs. That needs no state, so the reader of the source does it, beside the leader loop.
+use super::{Executor, STEP_BYTES, largest_input};
+use crate::{
+    service::{Place, Service, Sources, Storable as _, text_key},
+    telemetry::trace::TraceContext,
+};
+use corduroy_log::{NewRecord, Record, world::panic_message};
+use corduroy_proto::runtime as pb;
+use prost::Message as _;
+use std::{
+    panic::{AssertUnwindSafe, catch_unwind},
+    sync::Arc,
+};
+
+/// Routes the events of all sources of one partition.
+pub(crate) type Router = Arc<dyn Fn(pb::SourceCause, Record) -> RoutedEvent + Send + Sync>;
+
+/// What an event of a source means for a partition.
+pub(crate) struct RoutedEvent {
+    pub source: pb::SourceCause,
+    /// Its commands. The error: the event itself, and why it cannot be routed.
+    pub inputs: Result<Vec<pb::Input>, (Box<pb::Input>, String)>,
+    /// Size of the inputs. 0: there are none.
+    pub bytes: usize,
+    /// See [`Routes::can_wait`](crate::service::Routes::can_wait).
+    pub can_wait: bool,
+}
+
+/// The commands of an event, as in [`RoutedEvent`].
+pub(super) struct Commands {
+    pub inputs: Vec<pb::Input>,
+    bytes: usize,
+    can_wait: bool,
+}
+
+impl<S: Service> Executor<S> {
+    pub(crate) fn router(&self) -> Router {
+        let (sources, place, quarter) = (self.sources.clone(), self.place.clone(), self.limits.1);
+        Arc::new(move |source, Record { key, headers, value, .. }| {
+            let record = NewRecord { key, headers, value };
+            match route(&sources, &place, quarter, &source, &record) {
+                Ok(Commands { inputs, bytes, can_wait }) => RoutedEvent { source, inputs: Ok(inputs), bytes, can_wait },
+                Err(why) => {
+                    let key = text_key(&record).to_owned();
+                    let event =
+                        pb::Input { key, source: Some(source.clone()), event: Some(record), ..pb::Input::default() };
+                    RoutedEvent {
+                        source,
+                        bytes: size_of_input(&event),
+                        inputs: Err((event.into(), why)),
+                        can_wait: false,
+                    }
+                }
+            }
+        })
+    }
+}
+
+fn size_of_input(input: &pb::Input) -> usize {
+    input.encoded_len() + STEP_BYTES
+}
+
+/// Calls the function of a source. `quarter`: of a log entry. The error says why the event cannot be routed.
+pub(super) fn route<S: Service>(
+    sources: &Sources<S>,
+    place: &Place,
+    quarter: u64,
+    source: &pb::SourceCause,
+    record: &NewRecord,
+) -> Result<Commands, String> {
+    let routes = match catch_unwind(AssertUnwindSafe(|| sources.route(place, source, record))) {
+        Ok(routes) => routes.map_err(|unreadable| unreadable.0)?,
+        Err(panic) => return Err(format!("a rule panicked: {}", panic_message(&*panic))),
+    };
+    let trace = TraceContext::of_record(&record.headers).map(TraceContext::to_stored).unwrap_or_default();
+    let mut inputs = Vec::with_capacity(routes.commands.len());
+    for (key, command) in routes.commands {
+        let command = command.to_stored_checked()?.into();
+        inputs.push(pb::Input {
+            key,
+            command,
+            source: Some(source.clone()),
+            trace: trace.clone(),
+            ..pb::Input::default()
+        });
+    }
+    let bytes = inputs.iter().map(size_of_input).sum();
+    let limit = if inputs.len() == 1 { largest_input(quarter) } else { quarter };
+    if bytes as u64 > limit {
+        return Err(format!("routed to {} commands of {bytes} bytes: the limit is {limit}", inputs.len()));
+    }
+    Ok(Commands { inputs, bytes, can_wait: routes.can_wait })
+}
