@@ -182,6 +182,39 @@ fn quiet_heartbeats_confirm_no_read_and_no_append() {
     });
 }
 
+/// The first answer commits an entry, so the leader sends its commit index. The second one must not count as the answer to that.
+#[test]
+fn late_answers_to_an_append_confirm_no_read_at_a_deposed_leader() {
+    let mut late_commits = 0;
+    for seed in 0..rounds(8, 80) {
+        let sim = Sim::seed(seed.into());
+        sim.run(async {
+            let idle = IdleCluster::start(&sim, false).await;
+            let old = idle.leader;
+            idle.followers.iter().for_each(|follower| sim.cut_one_way(*follower, old));
+            let depose = async {
+                sim.sleep(20 * MS).await;
+                idle.followers.iter().for_each(|follower| sim.cut_one_way(old, *follower));
+                idle.time_to_new_leader().await;
+                let end = idle.cluster.append(TOPIC, 0, vec![NewRecord::new("new")]).await.unwrap().end();
+                let replica = idle.replica(old);
+                let read = idle.cluster.on(old, async move |_| replica.offsets(Consistency::Linearizable).await);
+                let mut followers = idle.followers;
+                followers.sort_by_key(|node| idle.cluster.leader(TOPIC, 0) == Some(*node));
+                for follower in followers {
+                    sim.sleep(10 * MS).await;
+                    sim.heal_one_way(follower, old);
+                }
+                late_commits += u32::from(idle.replica(old).info().end == end - 1);
+                let read = read.await.unwrap();
+                assert!(!read.as_ref().is_ok_and(|seen| seen.1 < end), "seed {seed}: {read:?} after the end was {end}");
+            };
+            drop(futures::join!(idle.append(), depose));
+        });
+    }
+    assert!(late_commits > 0, "no late answer has arrived");
+}
+
 /// Each read sends heartbeats. They must not keep the followers from an election.
 #[test]
 fn deaf_leader_is_replaced_although_clients_read_there() {

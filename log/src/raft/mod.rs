@@ -17,6 +17,7 @@ mod config;
 mod convert;
 mod log_store;
 mod network;
+mod read_rounds;
 mod snapshot;
 mod state_machine;
 mod types;
@@ -29,6 +30,7 @@ pub(crate) use convert::{heartbeat_request, log_id_from_wire, log_id_to_wire, vo
 pub(crate) use convert::{last_member, wal_entry_from_wire, wal_entry_to_wire};
 pub(crate) use log_store::{LogStore, become_sole_member};
 pub(crate) use network::{Network, StreamFloor};
+pub(crate) use read_rounds::ReadRounds;
 pub(crate) use state_machine::{StateMachine, to_snapshot, yield_now};
 pub(crate) use types::{ApplyResult, Metrics, Raft, RaftConfig, TypeConfig};
 

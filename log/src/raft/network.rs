@@ -4,6 +4,7 @@ use super::{
         append_to_wire, check_consecutive, from_log_id, from_vote, heartbeat_to_wire, log_id_from_wire, log_id_to_wire,
         to_log_id, to_vote, transfer_to_wire, vote_from_wire, vote_to_wire,
     },
+    read_rounds::ReadRounds,
     snapshot::SnapshotSender,
     state_machine::SnapshotData,
     types::TypeConfig,
@@ -72,6 +73,7 @@ pub(crate) struct Network<W: World> {
     partition: PartitionId,
     voters: Arc<Voters>,
     floor: Arc<StreamFloor>,
+    rounds: Arc<ReadRounds>,
     peers: Arc<Peers<W>>,
     vitals: Arc<Vitals<W>>,
     copy_limit: Arc<CopyLimit<W>>,
@@ -83,6 +85,7 @@ impl<W: World> Network<W> {
         partition: PartitionId,
         voters: Arc<Voters>,
         floor: Arc<StreamFloor>,
+        rounds: Arc<ReadRounds>,
         host: &NodeContext<W>,
     ) -> Self {
         let (peers, vitals, copy_limit) = (host.peers.clone(), host.vitals.clone(), host.copy_limit.clone());
@@ -90,6 +93,7 @@ impl<W: World> Network<W> {
             partition,
             voters,
             floor,
+            rounds,
             peers,
             vitals,
             copy_limit,
@@ -103,6 +107,7 @@ impl<W: World> Network<W> {
             partition: self.partition,
             voters: self.voters.clone(),
             floor: self.floor.clone(),
+            rounds: self.rounds.clone(),
             peers: self.peers.clone(),
             vitals: self.vitals.clone(),
             copy_limit: self.copy_limit.clone(),
@@ -133,6 +138,7 @@ pub(crate) struct PeerClient<W: World> {
     partition: PartitionId,
     voters: Arc<Voters>,
     floor: Arc<StreamFloor>,
+    rounds: Arc<ReadRounds>,
     peers: Arc<Peers<W>>,
     vitals: Arc<Vitals<W>>,
     copy_limit: Arc<CopyLimit<W>>,
@@ -195,10 +201,19 @@ impl<W: World> PeerClient<W> {
         let not_connected = || unreachable(&PeerError::NotConnected(target));
         let link = self.peers.link(target).ok_or_else(not_connected)?;
         let session = link.session().ok_or_else(not_connected)?;
+        let round = self.rounds.current();
         let pending = session.beat(heartbeat_to_wire::<W>(self.partition, &request)).ok_or_else(not_connected)?;
         link.time_beats(pending.message());
         let ack = pending.answer().await.ok_or_else(|| unreachable(&PeerError::Lost(target)))?;
-        append_result(target, ack.outcome)
+        self.handle_answer(round, ack.outcome)
+    }
+
+    /// Converts the answer to a message that was sent in this round of reads.
+    fn handle_answer(&self, round: u64, outcome: Option<Outcome>) -> Rpc<W, StreamAppendResult<TypeConfig<W>>> {
+        if let Some(Outcome::Matched(_) | Outcome::Conflict(_)) = outcome {
+            self.rounds.confirm(self.target, round);
+        }
+        append_result(self.target, outcome)
     }
 
     async fn request_vote(&self, body: peer_request::Body, deadline: Duration) -> Rpc<W, VoteResponse<TypeConfig<W>>> {
@@ -417,7 +432,7 @@ where
                     self.commit_can_wait =
                         matches!(&ack.outcome, Some(Outcome::Matched(matched)) if matched.commit_can_wait);
                     let result = match self.window.answered(ack.answered) {
-                        true => append_result(self.client.target, ack.outcome),
+                        true => self.client.handle_answer(self.window.answered_round, ack.outcome),
                         false => Err(unreachable(&PeerError::Unexpected(self.client.target))),
                     };
                     if let Ok(Ok(Some(matched))) = &result {
@@ -486,7 +501,7 @@ where
         append.no_ack = append.entries.is_empty() && self.window.has_sent();
         match append.no_ack {
             true => self.window.sent_without_ack(),
-            false => self.window.sent(append_size(&append)),
+            false => self.window.sent(append_size(&append), self.client.rounds.current()),
         }
         // If the connection is lost, the stream of answers ends.
         Ok(self.appends.send(append))
