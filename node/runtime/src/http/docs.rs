@@ -13,9 +13,9 @@ use axum::http::StatusCode;
 use serde_json::{Map, Value};
 use std::{collections::BTreeMap, fmt::Write as _, sync::Arc, time::Duration};
 
-const STYLE: &str = "body{font:16px/1.5 system-ui,sans-serif;max-width:60rem;margin:2rem auto;padding:0 1rem;color:#222}\
-    code,pre{font:14px/1.4 ui-monospace,monospace}pre{background:#f5f5f5;padding:.7rem;overflow:auto;white-space:pre-wrap}\
-    details{border-top:1px solid #ddd;padding:.4rem 0}summary{cursor:pointer}summary b{display:inline-block;width:4.5rem}\
+const STYLE: &str = "html{color-scheme:light dark}body{font:16px/1.5 system-ui,sans-serif;max-width:60rem;margin:2rem auto;padding:0 1rem}\
+    code,pre{font:14px/1.4 ui-monospace,monospace}pre{background:#8882;padding:.7rem;overflow:auto;white-space:pre-wrap}\
+    details{border-top:1px solid #8884;padding:.4rem 0}summary{cursor:pointer}summary b{display:inline-block;width:4.5rem}\
     td{padding:.1rem 1rem .1rem 0;vertical-align:top}nav{display:flex;flex-wrap:wrap;gap:0 1rem}\
     code,td{overflow-wrap:anywhere}";
 
