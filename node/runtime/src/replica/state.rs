@@ -14,6 +14,9 @@ mod migration;
 /// The name of an effect, and that of its queue.
 pub(crate) type EffectQueue = (String, String);
 
+/// The key of an aggregate, its stored row, and its state after the events since.
+type OpenAggregate<'a, T> = (&'a str, Option<Row>, Option<T>);
+
 /// The state of a partition.
 ///
 /// **Invariant**: `hash` is the sum of the hashes of all timers, dead letters and parked inputs. It does not depend on
@@ -309,7 +312,7 @@ impl<S: Service> State<S> {
         events: &mut dyn Iterator<Item = (&'e str, &'e S::Event)>,
         encode: fn(&S::State) -> Vec<u8>,
     ) {
-        let mut open: Option<(&str, Option<Row>, Option<S::State>)> = None;
+        let mut open: Option<OpenAggregate<'_, S::State>> = None;
         for (key, event) in events {
             let at = At { offset: self.end, time: self.time };
             for touched in S::concerns(key, event).into_iter().filter(|touched| one.is_none_or(|one| one == *touched)) {
