@@ -71,8 +71,6 @@ mod leader;
 mod registry;
 mod server;
 
-pub mod projection;
-
 mod story;
 
 // The state of a node, and what keeps it up to date.
@@ -85,6 +83,8 @@ mod alerts;
 pub mod audit;
 
 mod diagnostics;
+
+pub mod projection;
 
 mod shared;
 
