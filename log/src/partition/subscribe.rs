@@ -49,11 +49,6 @@ impl<W: World> Partition<W> {
         batches.boxed()
     }
 
-    /// Whether a subscription or a read waits for entries at this replica, or has lately.
-    pub(crate) fn has_readers(&self) -> bool {
-        self.core.applied.is_awaited()
-    }
-
     /// Waits until the record at `offset` can be read. Returns the applied offset.
     async fn wait_past(&self, offset: Offset) -> Result<Offset, LogError> {
         self.core.applied.wait(|applied| applied.end() > offset || applied.is_closed()).await;
