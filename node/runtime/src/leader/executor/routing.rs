@@ -35,7 +35,9 @@ pub(super) struct Commands {
 
 impl<S: Service> Executor<S> {
     pub(crate) fn router(&self) -> Router {
-        let (sources, place, quarter) = (self.sources.clone(), self.place.clone(), self.limits.1);
+        let sources = self.sources.clone();
+        let place = self.place.clone();
+        let quarter = self.limits.1;
         Arc::new(move |source, Record { key, headers, value, .. }| {
             let record = NewRecord { key, headers, value };
             match route(&sources, &place, quarter, &source, &record) {
