@@ -22,6 +22,8 @@ const STEP_BYTES: u64 = 1 << 20;
 pub(super) const STEP_KEYS: usize = 1024;
 /// How often applied changes are flushed to the operating system. Changes lost in a kill are read from the log again.
 const FLUSH_INTERVAL: Duration = Duration::from_secs(5);
+/// How often a view of states checks for new entries while no read waits. All changes of a key in this time are indexed as one.
+const STATES_POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// How long a view may be ahead of the applied entries. After a restart it is ahead until a leader reports what is
 /// committed.
 const EARLY_TIMEOUT: Duration = Duration::from_secs(30);
@@ -58,6 +60,7 @@ impl<W: World> Keeper<W> {
         let rounds = self.followed.len().div_ceil(IDLE_PER_ROUND).max(1) as u32;
         let idle = match self.reads.is_empty() {
             false => READ_POLL_INTERVAL,
+            true if self.view.indexes_states() => STATES_POLL_INTERVAL,
             true if self.unflushed_since.is_some() => POLL_INTERVAL,
             true => POLL_INTERVAL * rounds,
         };
