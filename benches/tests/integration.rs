@@ -122,12 +122,12 @@ fn commands_benchmark_counts_each_command_once() {
 
 #[test]
 fn checkout_benchmark_conserves_money_and_stock() {
-    let load = ["--rates", "50", "--callers", "4", "--users", "100", "--no-kill"];
+    let load = ["--rates", "50", "--callers", "4", "--users", "100", "--no-kill", "--partitions", "2"];
     let report = bench(&[&["checkout", "--seconds", "1"][..], &load].concat());
     let number = |value: &Value| value.as_u64().expect("a number");
     let open = &report["open"][0]["latencies"]["count"];
     let closed = &report["closed"]["latencies"]["count"];
-    assert_eq!(open, 50, "{report}");
+    assert_eq!((open, &report["partitions"]), (&50.into(), &2.into()), "{report}");
     let (confirmed, refused) = (number(&report["confirmed"]), number(&report["refused"]));
     // The totals include the warm-up.
     assert!(confirmed > 0 && confirmed + refused > 50 + number(closed), "{report}");
@@ -217,7 +217,7 @@ fn interrupted_benchmark_leaves_no_process_and_no_files() {
 fn documented_commands_have_existing_flags() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).parent().expect("the package is a folder of the repository");
     let mut found = 0;
-    for page in ["docs/use/comparison.md", "benches/README.md"] {
+    for page in ["README.md", "benches/README.md"] {
         let text = fs::read_to_string(root.join(page)).expect("the page exists");
         for (_, command) in text.lines().filter_map(|line| line.split_once("corduroy-bench ")) {
             let arguments = command

@@ -34,10 +34,11 @@ fn main() -> anyhow::Result<()> {
     let mut failed = Vec::new();
     if !args.only_write {
         let program = build(repository)?;
+        let commit = describe_commit(repository).unwrap_or_else(|| "unknown".to_owned());
         let wanted = |name: &str| args.names.is_empty() || args.names.iter().any(|wanted| wanted == name);
         for figure in figures::FIGURES.iter().filter(|figure| wanted(figure.name)) {
             eprintln!("== {}: corduroy-bench {}", figure.name, figure.arguments);
-            if let Err(error) = figure.measure(&program, &args.data, &results) {
+            if let Err(error) = figure.measure(&program, &commit, &args.data, &results) {
                 eprintln!("{error:#}");
                 failed.push(figure.name);
             }
@@ -56,11 +57,21 @@ fn main() -> anyhow::Result<()> {
     Ok(())
 }
 
+/// The id of the checked-out commit, with `-dirty` if the code differs from it.
+fn describe_commit(repository: &Path) -> Option<String> {
+    let git = |arguments: &[&str]| Command::new("git").args(arguments).current_dir(repository).output().ok();
+    let id = git(&["rev-parse", "--short", "HEAD"]).filter(|output| output.status.success())?.stdout;
+    let is_clean = git(&["diff", "--quiet", "HEAD", "--", ":!*.md", ":!benches/results"])?.status.success();
+    Some(format!("{}{}", String::from_utf8_lossy(&id).trim(), if is_clean { "" } else { "-dirty" }))
+}
+
 /// Builds the binary to measure, and returns its path, which is next to this binary.
 fn build(repository: &Path) -> anyhow::Result<PathBuf> {
     let cargo = env::var_os("CARGO").unwrap_or_else(|| "cargo".into());
     let mut command = Command::new(cargo);
-    command.args(["build", "--release", "--locked", "-p", "benches"]).current_dir(repository);
+    command
+        .args(["build", "--release", "--locked", "-p", "benches", "--bin", "corduroy-bench"])
+        .current_dir(repository);
     ensure!(command.status()?.success(), "corduroy-bench cannot be built");
     let program = env::current_exe()?.with_file_name("corduroy-bench");
     ensure!(program.exists(), "{} does not exist: run this with `cargo run --release`", program.display());

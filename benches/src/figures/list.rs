@@ -12,6 +12,13 @@ pub const FIGURES: &[Figure] = &[
         summarize: append,
     },
     Figure {
+        name: "append-secure",
+        description: "the same with a cluster key: TLS and tokens",
+        arguments: "append --seconds 8 --secure",
+        on_front_page: false,
+        summarize: append,
+    },
+    Figure {
         name: "append-kib",
         description: "durable appends, 64 records of 1 KiB per request",
         arguments: "append --record-bytes 1024 --batch 64 --seconds 8",
@@ -22,7 +29,7 @@ pub const FIGURES: &[Figure] = &[
         name: "append-single",
         description: "durable appends, one record of 128 B per request, 512 requests in flight",
         arguments: "append --batch 1 --in-flight 512 --seconds 8",
-        on_front_page: true,
+        on_front_page: false,
         summarize: append,
     },
     Figure {
@@ -54,10 +61,24 @@ pub const FIGURES: &[Figure] = &[
         summarize: checkout,
     },
     Figure {
+        name: "checkout-four",
+        description: "the same with four partitions per service",
+        arguments: "checkout --rates 100 --seconds 8 --no-kill --partitions 4",
+        on_front_page: false,
+        summarize: checkout,
+    },
+    Figure {
         name: "latency",
         description: "append latency, one in flight: in the process of the leader; over gRPC from another process",
         arguments: "latency --seconds 8",
         on_front_page: true,
+        summarize: latency,
+    },
+    Figure {
+        name: "latency-secure",
+        description: "the same with a cluster key",
+        arguments: "latency --seconds 8 --secure",
+        on_front_page: false,
         summarize: latency,
     },
     Figure {
@@ -78,7 +99,7 @@ pub const FIGURES: &[Figure] = &[
         name: "seen",
         description: "end-to-end latency at 500 appends/s: from the scheduled time to a subscriber at another node",
         arguments: "read --subscribers 1 --records 100000 --seconds 8",
-        on_front_page: true,
+        on_front_page: false,
         summarize: seen,
     },
     Figure {
@@ -99,7 +120,7 @@ pub const FIGURES: &[Figure] = &[
         name: "failover-stopped",
         description: "node shut down, as in a rolling restart: the same two times",
         arguments: "failover --how stopped --rounds 9",
-        on_front_page: true,
+        on_front_page: false,
         summarize: failover,
     },
     Figure {
@@ -110,9 +131,23 @@ pub const FIGURES: &[Figure] = &[
         summarize: restart,
     },
     Figure {
+        name: "restart-orders",
+        description: "the same with 500 000 delivered orders",
+        arguments: "restart --orders 500000",
+        on_front_page: false,
+        summarize: restart,
+    },
+    Figure {
+        name: "members",
+        description: "under load: two nodes join; they are removed; a node with 1 GiB is replaced",
+        arguments: "members",
+        on_front_page: false,
+        summarize: members,
+    },
+    Figure {
         name: "idle",
-        description: "three nodes with 1024 idle partitions: CPU of all, in percent of one core",
-        arguments: "idle --partitions 1024",
+        description: "three nodes with 1024 idle partitions: CPU of all, in percent of one core; memory of all",
+        arguments: "idle --partitions 1024 --seconds 120",
         on_front_page: false,
         summarize: idle,
     },
@@ -212,6 +247,11 @@ fn restart(result: &Value) -> Option<String> {
     };
     let seconds = |how| Some(format!("{:.2} s", of(how, "readyMs")? / 1e3));
     Some(format!("{}; {}; {} MB", seconds("stopped")?, seconds("killed")?, short(of("killed", "residentMb")?)))
+}
+
+fn members(result: &Value) -> Option<String> {
+    let seconds = |name| Some(format!("{:.1} s", number(&result[name])?));
+    Some(format!("{}; {}; {}", seconds("grownSeconds")?, seconds("shrunkSeconds")?, seconds("replacedSeconds")?))
 }
 
 fn idle(result: &Value) -> Option<String> {

@@ -40,7 +40,7 @@ pub struct Figure {
 pub struct SavedResult<'a> {
     /// The benchmark.
     pub figure: &'a Figure,
-    /// Date, command, whether it failed, and its JSON output.
+    /// Date, commit, command, whether it failed, and its JSON output.
     pub saved: Value,
 }
 
@@ -54,7 +54,7 @@ impl Figure {
     ///
     /// # Errors
     /// If the benchmark fails. It prints the reason on standard error.
-    pub fn measure(&self, program: &Path, data: &Path, results: &Path) -> anyhow::Result<()> {
+    pub fn measure(&self, program: &Path, commit: &str, data: &Path, results: &Path) -> anyhow::Result<()> {
         let mut command = Command::new(program);
         command.args(self.arguments.split(' ')).args(["--format", "json", "--data"]).arg(data);
         let output = command.stderr(Stdio::inherit()).output().context("corduroy-bench cannot be started")?;
@@ -63,7 +63,8 @@ impl Figure {
         let day = jiff::Timestamp::now().strftime("%Y-%m-%d").to_string();
         let command = format!("corduroy-bench {}", self.arguments);
         let failed = !output.status.success();
-        let saved = serde_json::json!({ "command": command, "day": day, "failed": failed, "result": result });
+        let saved =
+            serde_json::json!({ "command": command, "day": day, "commit": commit, "failed": failed, "result": result });
         let file = self.file(results);
         fs::write(&file, format!("{saved}\n")).with_context(|| format!("cannot write {}", file.display()))?;
         ensure!(!failed, "corduroy-bench {}: {}", self.arguments, output.status);

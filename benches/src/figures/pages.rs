@@ -14,7 +14,7 @@ const END: &str = "<!-- end of figures -->";
 /// If a page has no markers.
 pub fn write_tables(repository: &Path, results: &[SavedResult<'_>]) -> anyhow::Result<()> {
     let on_front_page: Vec<&SavedResult<'_>> = results.iter().filter(|result| result.figure.on_front_page).collect();
-    write(&repository.join("docs/use/comparison.md"), &table(&on_front_page))?;
+    write(&repository.join("README.md"), &table(&on_front_page))?;
     write(&repository.join("benches/README.md"), &table(&results.iter().collect::<Vec<_>>()))
 }
 
@@ -45,7 +45,7 @@ fn table(results: &[&SavedResult<'_>]) -> String {
     text + "\n" + &machine_lines(results)
 }
 
-/// Returns one line per date and machine of the results.
+/// Returns one line per date, commit and machine of the results.
 fn machine_lines(results: &[&SavedResult<'_>]) -> String {
     let mut lines: Vec<String> = results.iter().filter_map(|result| machine(&result.saved)).collect();
     lines.sort();
@@ -56,8 +56,9 @@ fn machine_lines(results: &[&SavedResult<'_>]) -> String {
 fn machine(saved: &Value) -> Option<String> {
     let machine = &saved["result"]["machine"];
     Some(format!(
-        "Measured on {}: {} cores ({}), {}.\n",
+        "Measured on {} with commit `{}`: {} cores ({}), {}.\n",
         saved["day"].as_str()?,
+        saved["commit"].as_str()?,
         machine["cores"].as_u64()?,
         machine["cpu"].as_str().unwrap_or("unknown"),
         machine["fileSystem"].as_str().unwrap_or("unknown"),
@@ -88,10 +89,14 @@ mod tests {
             summarize: |result| Some(format!("{} %", result["percent"])),
         };
         let machine = json!({ "cores": 2, "cpu": "a processor", "fileSystem": "ext4" });
-        let saved = json!({ "command": "corduroy-bench idle", "day": "2026-01-02", "result": { "percent": 5, "machine": machine } });
+        let saved = json!({ "command": "corduroy-bench idle", "day": "2026-01-02", "commit": "1a2b", "result": { "percent": 5, "machine": machine } });
         let table =
             table(&[&SavedResult { figure: &figure, saved: saved.clone() }, &SavedResult { figure: &figure, saved }]);
         assert!(table.contains("| idling | `corduroy-bench idle` | 5 % |\n"), "{table}");
-        assert_eq!(table.matches("Measured on 2026-01-02: 2 cores (a processor), ext4.").count(), 1, "{table}");
+        assert_eq!(
+            table.matches("Measured on 2026-01-02 with commit `1a2b`: 2 cores (a processor), ext4.").count(),
+            1,
+            "{table}"
+        );
     }
 }

@@ -83,6 +83,11 @@ impl Cluster {
         self.layout.program = Some(program.into());
     }
 
+    /// Sets an environment variable, such as that of a setting, for the processes that start from now on.
+    pub fn set_env(&mut self, name: &str, value: &str) {
+        self.layout.environment.push((name.to_owned(), value.to_owned()));
+    }
+
     /// Tells a stopped node to reach others through proxies: at `peer_ports` instead of theirs, by node. Clients use
     /// `client_ports`, also when a node redirects them.
     ///

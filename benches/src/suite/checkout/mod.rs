@@ -44,17 +44,20 @@ repeated, and a leader of the order service is killed (kill -9) in the middle. C
 same idempotency key.")]
 pub(super) struct Args {
     /// Rates of the open loop, in checkouts per second. Each rate is measured separately.
-    #[arg(long, value_name = "N,...", value_delimiter = ',', default_value = "1000")]
+    #[arg(long, value_name = "N,...", value_delimiter = ',', default_value = "1000", value_parser = positive)]
     rates: Vec<f64>,
     /// Duration of each measurement in seconds.
-    #[arg(long, value_name = "N", default_value_t = 10.0)]
+    #[arg(long, value_name = "N", default_value_t = 10.0, value_parser = positive)]
     seconds: f64,
     /// Number of callers in the closed loop.
-    #[arg(long, value_name = "N", default_value_t = 256)]
+    #[arg(long, value_name = "N", default_value_t = 256, value_parser = clap::builder::RangedU64ValueParser::<usize>::new().range(1..=10_000))]
     callers: usize,
     /// Number of users, and of items.
-    #[arg(long, value_name = "N", default_value_t = 1000)]
+    #[arg(long, value_name = "N", default_value_t = 1000, value_parser = clap::value_parser!(u64).range(1..=1_000_000))]
     users: u64,
+    /// Number of partitions of order, payment and stock, each.
+    #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=64))]
+    partitions: u32,
     /// Skip the measurement in which a leader is killed.
     #[arg(long)]
     no_kill: bool,
@@ -62,10 +65,19 @@ pub(super) struct Args {
     pub(super) data_args: DataArgs,
 }
 
+fn positive(text: &str) -> Result<f64, &'static str> {
+    text.parse()
+        .ok()
+        .filter(|number| (0.01..=100_000.0).contains(number))
+        .ok_or("expected a number from 0.01 to 100000")
+}
+
 /// The result of `checkout`.
 #[derive(Debug, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub(super) struct CheckoutReport {
+    /// Number of partitions of order, as the cluster reports it.
+    partitions: usize,
     open: Vec<OpenLoop>,
     closed: ClosedLoop,
     killed: Option<LeaderKill>,
@@ -125,6 +137,9 @@ pub(super) async fn measure(args: &Args, runner: &mut ClusterRunner) -> Result<C
 async fn run(args: &Args, cluster: &mut Cluster) -> Result<CheckoutReport, Failure> {
     let rates: f64 = args.rates.iter().sum::<f64>() + if args.no_kill { 0.0 } else { args.rates[0] };
     let orders = ((rates + MAX_CHECKOUTS_PER_SECOND) * args.seconds) as u64 + 1_000;
+    for service in ["ORDER", "PAYMENT", "STOCK"] {
+        cluster.set_env(&format!("CORDUROY_{service}_PARTITIONS"), &args.partitions.to_string());
+    }
     cluster.start_all().await?;
     eprintln!("creating {orders} orders, and warming up");
     let shop = Shop::open(cluster, args.users, orders).await?;
@@ -149,6 +164,7 @@ async fn run(args: &Args, cluster: &mut Cluster) -> Result<CheckoutReport, Failu
     let closed = ClosedLoop { callers: args.callers, per_second, latencies: run.latencies, cpu_millis };
     let killed = if args.no_kill { None } else { Some(kill(args, cluster, &mut load, &mut results).await?) };
     Ok(CheckoutReport {
+        partitions: cluster.admin()?.cluster().await?.partitions.iter().filter(|at| at.topic == "order").count(),
         open,
         closed,
         killed,
@@ -206,7 +222,7 @@ fn cpu_text(cpu_millis: Option<CpuMillis>) -> String {
 
 impl Report for CheckoutReport {
     fn text(&self) -> String {
-        let mut lines = Vec::new();
+        let mut lines = vec![format!("checkout: {NODES} nodes, partitions per service: {}", self.partitions)];
         for OpenLoop { per_second, latencies, retried, cpu_millis } in &self.open {
             let retries = if *retried > 0 { format!(", {retried} retried") } else { String::new() };
             let latencies = latencies.text();

@@ -157,7 +157,7 @@ fn start(layout: &Layout, member: &Member) -> std::io::Result<Child> {
     for variable in NODE_VARIABLES {
         command.env_remove(variable);
     }
-    command.env_remove("CORDUROY_FORMAT").kill_on_drop(true).spawn()
+    command.env_remove("CORDUROY_FORMAT").envs(layout.environment.iter().cloned()).kill_on_drop(true).spawn()
 }
 
 impl NodeExit {

@@ -37,6 +37,8 @@ pub(crate) struct Layout {
     custom: BTreeSet<u64>,
     /// Program of the nodes, if it is not this one. See [`Cluster::use_program`](crate::cluster::Cluster::use_program).
     pub(crate) program: Option<PathBuf>,
+    /// Variables that the nodes get beside those of this process.
+    pub(crate) environment: Vec<(String, String)>,
     /// Lock on `dir`. `None` for a temporary cluster.
     _lock: Option<RealLock>,
 }
@@ -131,6 +133,7 @@ impl Layout {
             members,
             custom: BTreeSet::new(),
             program: None,
+            environment: Vec::new(),
             _lock: Some(lock),
         };
         layout.write(&settings)?;
@@ -162,6 +165,7 @@ impl Layout {
             members,
             custom: BTreeSet::new(),
             program: None,
+            environment: Vec::new(),
             _lock: None,
         };
         layout.write("")?;
