@@ -13,6 +13,16 @@ pub struct Header {
     /// Value of the header, any bytes.
     #[prost(bytes = "bytes", tag = "2")]
     pub value: Bytes,
+    /// The value is null, which differs from an empty one. Then `value` must be empty.
+    #[prost(bool, tag = "3")]
+    pub null_value: bool,
+}
+
+impl Header {
+    /// A header whose value is not null.
+    pub fn new(name: impl Into<String>, value: impl Into<Bytes>) -> Self {
+        Header { name: name.into(), value: value.into(), null_value: false }
+    }
 }
 
 /// A record to append.
@@ -27,6 +37,13 @@ pub struct NewRecord {
     /// The payload, any bytes.
     #[prost(bytes = "bytes", tag = "3")]
     pub value: Bytes,
+    /// The payload is null, which differs from an empty one. Then `value` must be empty.
+    #[prost(bool, tag = "4")]
+    pub null_value: bool,
+    /// When the event happened according to its producer, in milliseconds since 1970. The log only stores it: order, retention and
+    /// searches use log time.
+    #[prost(int64, optional, tag = "5")]
+    pub event_time_ms: Option<i64>,
 }
 
 impl NewRecord {
@@ -38,6 +55,22 @@ impl NewRecord {
     /// ```
     pub fn new(value: impl Into<Bytes>) -> Self {
         NewRecord { value: value.into(), ..NewRecord::default() }
+    }
+
+    /// A record whose payload is null: a *tombstone*. By convention it says that its key was deleted. The log keeps the earlier records.
+    ///
+    /// ```
+    /// # use corduroy_proto::NewRecord;
+    /// assert_ne!(NewRecord::null().with_key("customer-7"), NewRecord::new("").with_key("customer-7"));
+    /// ```
+    pub fn null() -> Self {
+        NewRecord { null_value: true, ..NewRecord::default() }
+    }
+
+    /// The record as it is read at this offset and log time.
+    pub fn at(self, offset: u64, time: Timestamp) -> Record {
+        let NewRecord { key, headers, value, null_value, event_time_ms } = self;
+        Record { offset, time, key, headers, value, null_value, event_time_ms }
     }
 
     /// The same record with a key.
@@ -59,7 +92,7 @@ impl NewRecord {
     /// assert_eq!((&record.headers[0].name[..], &record.headers[0].value[..]), ("trace", &b"4bf9"[..]));
     /// ```
     pub fn with_header(mut self, name: impl Into<String>, value: impl Into<Bytes>) -> Self {
-        self.headers.push(Header { name: name.into(), value: value.into() });
+        self.headers.push(Header::new(name, value));
         self
     }
 
@@ -100,6 +133,10 @@ pub struct Record {
     pub headers: Vec<Header>,
     /// Content, any bytes. The log does not interpret it.
     pub value: Bytes,
+    /// See [`NewRecord::null_value`].
+    pub null_value: bool,
+    /// See [`NewRecord::event_time_ms`].
+    pub event_time_ms: Option<i64>,
 }
 
 impl Record {
@@ -110,15 +147,23 @@ impl Record {
     }
 }
 
+impl From<Record> for NewRecord {
+    fn from(Record { key, headers, value, null_value, event_time_ms, .. }: Record) -> Self {
+        NewRecord { key, headers, value, null_value, event_time_ms }
+    }
+}
+
 impl From<v1::StoredRecord> for Record {
-    fn from(v1::StoredRecord { offset, time, key, headers, value }: v1::StoredRecord) -> Self {
-        Record { offset, time: time.unwrap_or_default().into(), key, headers, value }
+    fn from(
+        v1::StoredRecord { offset, time, key, headers, value, null_value, event_time_ms }: v1::StoredRecord,
+    ) -> Self {
+        Record { offset, time: time.unwrap_or_default().into(), key, headers, value, null_value, event_time_ms }
     }
 }
 
 impl From<Record> for v1::StoredRecord {
-    fn from(Record { offset, time, key, headers, value }: Record) -> Self {
-        v1::StoredRecord { offset, time: Some(time.into()), key, headers, value }
+    fn from(Record { offset, time, key, headers, value, null_value, event_time_ms }: Record) -> Self {
+        v1::StoredRecord { offset, time: Some(time.into()), key, headers, value, null_value, event_time_ms }
     }
 }
 

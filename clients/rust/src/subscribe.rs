@@ -1,5 +1,5 @@
 //! Subscriptions: read one partition from an offset on, and wait for new records.
-use crate::{Client, Consistency, Error, NewRecord, ReadOptions, Record, Timestamp, client::NodeSelector};
+use crate::{Client, Consistency, Error, ReadOptions, Record, Timestamp, client::NodeSelector};
 use corduroy_proto::{
     Backoff,
     batch::{Batch, BatchError},
@@ -427,9 +427,9 @@ fn decode(batch: v1::EncodedBatch, from: u64, into: &mut Vec<Record>) -> Result<
     let records = batch.records();
     into.reserve(records.size_hint().0);
     for (offset, record) in (base_offset..).zip(records) {
-        let NewRecord { key, headers, value } = record?;
+        let record = record?;
         if offset >= from {
-            into.push(Record { offset, time, key, headers, value });
+            into.push(record.at(offset, time));
         }
     }
     Ok(())

@@ -111,9 +111,7 @@ impl Batch {
     /// Decodes the records. The first one gets the offset `base`. Keys and values share the memory of the batch.
     pub fn decode(&self, base: Offset) -> Result<Vec<Record>, BatchError> {
         let time = self.time();
-        let place = |(offset, record): (Offset, Result<NewRecord, _>)| {
-            record.map(|NewRecord { key, headers, value }| Record { offset, time, key, headers, value })
-        };
+        let place = |(offset, record): (Offset, Result<NewRecord, _>)| record.map(|record| record.at(offset, time));
         (base..).zip(self.0.records()).map(place).collect()
     }
 

@@ -87,6 +87,14 @@ pub(super) fn check_record(index: usize, record: &NewRecord, limits: &Limits) ->
     if count > usize::from(u16::MAX) {
         return Err(LogError::Invalid(format!("record {index} has {count} headers; the limit is 65535")));
     }
+    let mut values = record
+        .headers
+        .iter()
+        .map(|header| (header.null_value, &header.value))
+        .chain([(record.null_value, &record.value)]);
+    if values.any(|(is_null, value)| is_null && !value.is_empty()) {
+        return Err(LogError::Invalid(format!("record {index} has a value that is marked as null, but is not empty")));
+    }
     if size > limits.record_bytes {
         return Err(LogError::RecordTooLarge { index, size, limit: limits.record_bytes });
     }

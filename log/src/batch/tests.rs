@@ -11,9 +11,8 @@ const FIXED: usize = 16;
 use proptest::prelude::*;
 
 fn sample() -> Vec<NewRecord> {
-    let header = Header { name: "trace".into(), value: Bytes::from_static(b"\x01\x02") };
     vec![
-        NewRecord { key: Some(Bytes::from_static(b"k")), headers: vec![header], value: Bytes::from_static(b"value") },
+        NewRecord::new("value").with_key("k").with_header("trace", "\x01\x02"),
         NewRecord::new(Bytes::new()).with_key(Bytes::new()),
         NewRecord::new("last"),
     ]
@@ -197,13 +196,38 @@ fn exceeded_limits_are_reported_with_size_and_limit() {
     assert!(matches!(EncodedRecords::encode(&[], Conditions::default(), &limits), Err(LogError::Invalid(_))));
 }
 
+/// Also the flag of a null value, if the value has bytes.
 #[test]
 fn reserved_bits_of_record_are_refused() {
-    let mut bytes = sealed(&sample()).bytes().to_vec();
-    bytes[FIXED + 10] = 1;
-    let crc = crc32c::crc32c(&bytes);
-    let decoded = Batch::verify(bytes.into(), crc).unwrap().decode(0);
-    assert_eq!(decoded.unwrap_err(), BatchError::Reserved(0));
+    for flags in [1, 4] {
+        let mut bytes = sealed(&sample()).bytes().to_vec();
+        bytes[FIXED + 10] = flags;
+        let crc = crc32c::crc32c(&bytes);
+        let decoded = Batch::verify(bytes.into(), crc).unwrap().decode(0);
+        assert_eq!(decoded.unwrap_err(), BatchError::Reserved(0));
+    }
+}
+
+#[test]
+fn nulls_and_event_time_are_read_back_and_hide_no_key() {
+    let headers = vec![Header { null_value: true, ..Header::new("h", "") }];
+    let record = NewRecord { headers, event_time_ms: Some(-2), ..NewRecord::null().with_key("k") };
+    let records = [record.clone(), record];
+    let batch = sealed(&records);
+    let hex: String = batch.bytes()[FIXED..].iter().map(|byte| format!("{byte:02x}")).collect();
+    assert_eq!(hex, concat!("000000000100000001000300", "feffffffffffffff", "6b", "0100ffffffff68").repeat(2));
+    assert_eq!(batch.bytes().len() as u64, FIXED as u64 + 2 * layout::record_len(&records[0]));
+    assert_eq!(batch.new_records().unwrap(), records);
+    assert_eq!(batch.keys().collect::<Vec<_>>(), [(0, &b"k"[..]), (1, &b"k"[..])]);
+}
+
+#[test]
+fn null_value_with_bytes_is_not_encoded() {
+    let headers = vec![Header { null_value: true, ..Header::new("h", "x") }];
+    for record in [NewRecord { headers, ..NewRecord::null() }, NewRecord { value: "x".into(), ..NewRecord::null() }] {
+        let error = EncodedRecords::encode(&[record], Conditions::default(), &Limits::default()).unwrap_err();
+        assert!(error.to_string().contains("marked as null"), "{error}");
+    }
 }
 
 proptest! {

@@ -7,14 +7,12 @@ pub fn command_batch_in(placed: &PlacedBatch) -> Option<CommandBatch> {
     let batch = &placed.batch;
     let header = batch.command_header()?;
     let records = batch.decode(placed.base).ok()?;
-    let event =
-        |record: crate::Record| NewRecord { key: record.key, headers: record.headers, ..NewRecord::new(record.value) };
     Some(CommandBatch {
         term: header.term,
         sequence: header.sequence,
         time: batch.time(),
         sources: batch.sources().collect(),
         effects: batch.effects(),
-        events: records.into_iter().map(event).collect(),
+        events: records.into_iter().map(NewRecord::from).collect(),
     })
 }

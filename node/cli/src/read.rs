@@ -33,9 +33,10 @@ Examples:
 JSON (the default): {\"partition\",\"offset\",\"time\",\"key\",\"value\",\"headers\"} per record. time is RFC 3339 in UTC with \
 microseconds. key is null if there is none. Bytes that are not UTF-8 are printed as \"keyBase64\" and \"valueBase64\" instead of \
 \"key\" and \"value\". headers are {\"name\",\"value\"} or {\"name\",\"valueBase64\"}. An event of a service of this program has \
-\"event\", its name, and \"data\" instead of \"value\".
+\"event\", its name, and \"data\" instead of \"value\". A null value is \"nullValue\":true. If the producer gave a time, \
+\"eventTimeMs\" has it, in milliseconds since 1970.
 
-Text: partition, offset, time, key and value, with tabs between them. On a terminal, control characters in records are \
+Text: partition, offset, time, key and value, with tabs between them. A missing key and a null value are -. On a terminal, control characters in records are \
 printed as \\u001b and the like, so that records cannot change the display. To get them unchanged, redirect the output to \
 a file or a pipe (`| cat`).")]
 pub(super) struct Args {

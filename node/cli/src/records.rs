@@ -4,6 +4,7 @@
 //! microseconds. `key` is null if the record has none. Bytes that are not UTF-8 are written as `"keyBase64"` and
 //! `"valueBase64"` instead of `"key"` and `"value"`. Headers are an array of `{"name","value"}` or
 //! `{"name","valueBase64"}`. An event of a service of this program has `"event"` and `"data"` instead of `"value"`.
+//! A null value is `"nullValue":true`. A record with a time of its producer has `"eventTimeMs"`.
 use crate::{
     exit::Failure,
     output::{Format, Output, escape_control},
@@ -35,8 +36,9 @@ pub(super) fn write(
                 .map_or("-".into(), |key| text_field(key, |key| key == "-" || key.contains(char::is_control)));
             let value = match event {
                 Some(Content { name, data }) => format!("{name} {data}"),
+                None if record.null_value => "-".into(),
                 // The last field, so it may have tabs.
-                None => text_field(&record.value, |value| value.contains(['\n', '\r'])),
+                None => text_field(&record.value, |value| value == "-" || value.contains(['\n', '\r'])),
             };
             out.line(&format!("{partition}\t{}\t{}\t{key}\t{value}", record.offset, rfc3339(record.time)))
         }
@@ -67,6 +69,9 @@ impl Serialize for RecordJson<'_> {
         map.serialize_entry("partition", &self.partition)?;
         map.serialize_entry("offset", &self.record.offset)?;
         map.serialize_entry("time", &rfc3339(self.record.time))?;
+        if let Some(time) = self.record.event_time_ms {
+            map.serialize_entry("eventTimeMs", &time)?;
+        }
         match &self.record.key {
             None => map.serialize_entry("key", &())?,
             Some(key) => bytes(&mut map, "key", "keyBase64", key)?,
@@ -76,6 +81,7 @@ impl Serialize for RecordJson<'_> {
                 map.serialize_entry("event", name)?;
                 map.serialize_entry("data", data)?;
             }
+            None if self.record.null_value => map.serialize_entry("nullValue", &true)?,
             None => bytes(&mut map, "value", "valueBase64", &self.record.value)?,
         }
         map.serialize_entry("headers", &HeaderJson::all_of(self.record))?;
@@ -104,14 +110,17 @@ pub(super) fn parse(line: &[u8]) -> Result<(NewRecord, Option<u32>), String> {
         return Err("this is a decoded event: print it with --raw to append it".into());
     }
     let header = |header: HeaderLine| -> Result<Header, String> {
-        let value = parse_bytes("value", header.value, header.value_base64)?;
+        let value = parse_value(header.value, header.value_base64, header.null_value)?;
         let value = value.ok_or_else(|| format!("header {:?} has no value", header.name))?;
-        Ok(Header { name: header.name, value })
+        Ok(Header { name: header.name, value, null_value: header.null_value })
     };
     let record = NewRecord {
         key: parse_bytes("key", line.key, line.key_base64)?,
         headers: line.headers.into_iter().flatten().map(header).collect::<Result<_, _>>()?,
-        value: parse_bytes("value", line.value, line.value_base64)?.ok_or("missing field `value`")?,
+        value: parse_value(line.value, line.value_base64, line.null_value)?
+            .ok_or(r#"missing field `value`; a null value is "nullValue":true"#)?,
+        null_value: line.null_value,
+        event_time_ms: line.event_time_ms,
     };
     Ok((record, line.partition))
 }
@@ -132,6 +141,9 @@ struct RecordLine {
     key_base64: Option<String>,
     value: Option<String>,
     value_base64: Option<String>,
+    #[serde(default)]
+    null_value: bool,
+    event_time_ms: Option<i64>,
     headers: Option<Vec<HeaderLine>>,
 }
 
@@ -142,6 +154,16 @@ struct HeaderLine {
     name: String,
     value: Option<String>,
     value_base64: Option<String>,
+    #[serde(default)]
+    null_value: bool,
+}
+
+/// The bytes of a value, of which a null one has none. `None` if it is missing.
+fn parse_value(text: Option<String>, base64: Option<String>, is_null: bool) -> Result<Option<Bytes>, String> {
+    match parse_bytes("value", text, base64)? {
+        Some(_) if is_null => Err("both a value and `nullValue` are present".into()),
+        value => Ok(value.or(is_null.then(Bytes::new))),
+    }
 }
 
 /// Parses what [`bytes()`] writes. `None` if both fields are missing.
@@ -169,13 +191,7 @@ mod tests {
     use super::*;
 
     fn record() -> Record {
-        Record {
-            offset: 7,
-            time: Timestamp(1_767_323_045_000_006),
-            key: None,
-            headers: Vec::new(),
-            value: Bytes::from_static(b"placed"),
-        }
+        NewRecord::new("placed").at(7, Timestamp(1_767_323_045_000_006))
     }
 
     fn json(record: &Record) -> String {
@@ -192,11 +208,11 @@ mod tests {
 
     /// A record with headers, and with bytes that are not UTF-8.
     fn binary_record() -> Record {
-        let header = Header { name: "trace".into(), value: Bytes::from_static(&[0xff]) };
+        let header = Header::new("trace", vec![0xff]);
         Record {
             key: Some(Bytes::from_static(&[0xff, 0])),
             value: Bytes::from_static(&[0xfe]),
-            headers: vec![header, Header { name: "kind".into(), value: Bytes::from_static(b"test") }],
+            headers: vec![header, Header::new("kind", "test")],
             ..record()
         }
     }
@@ -220,12 +236,11 @@ mod tests {
 
     #[test]
     fn printed_record_is_parsed_with_key_headers_and_value() {
-        for record in [record(), binary_record(), Record { key: Some(Bytes::new()), ..record() }] {
+        let headers = vec![Header { null_value: true, ..Header::new("kind", "") }];
+        let null = NewRecord { headers, event_time_ms: Some(i64::MIN), ..NewRecord::null() }.at(0, Timestamp(0));
+        for record in [null, record(), binary_record(), Record { key: Some(Bytes::new()), ..record() }] {
             let parsed = parse(json(&record).as_bytes());
-            assert_eq!(
-                parsed,
-                Ok((NewRecord { key: record.key, headers: record.headers, value: record.value }, Some(2)))
-            );
+            assert_eq!(parsed, Ok((record.into(), Some(2))));
         }
         assert_eq!(parse(br#"{"value":"placed","headers":null}"#), Ok((NewRecord::new("placed"), None)));
     }
@@ -239,6 +254,7 @@ mod tests {
             (r#"{"value":"a","keys":"b"}"#, "unknown field `keys`"),
             (r#"{"value":5}"#, "invalid type: integer `5`, expected a string"),
             (r#"{"value":"a","valueBase64":"YQ=="}"#, "both `value` and `valueBase64`"),
+            (r#"{"value":"","nullValue":true}"#, "both a value and `nullValue`"),
             (r#"{"valueBase64":"?"}"#, "invalid `valueBase64`: "),
             (r#"{"value":"a","headers":[{"name":"kind"}]}"#, r#"header "kind" has no value"#),
         ] {

@@ -13,7 +13,7 @@ use crate::{
     config::NodeConfig,
     diagnostics::ConsumerOffset,
     leader::loops::LoopReporter,
-    service::{Contract, Received, content_of, with_causes},
+    service::{Contract, Received, with_causes},
     telemetry::catalog::PROJECTION_ERRORS,
 };
 use corduroy_log::{Consistency, Log, world::panic_message};
@@ -233,7 +233,7 @@ async fn follow<P: Projection>(
             let mut events = Vec::new();
             for record in records {
                 let source = SourceCause { topic: topic.into(), partition, offset: record.offset, time: record.time.0 };
-                let event = Received::decode(P::Source::read_event, &source, &content_of(record));
+                let event = Received::decode(P::Source::read_event, &source, &record.clone().into());
                 events.push(event.map_err(|error| format!("{topic}/{partition} at {}: {error}", record.offset))?);
                 position.offsets[partition as usize] = record.offset + 1;
             }

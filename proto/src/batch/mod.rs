@@ -10,8 +10,9 @@
 //!   flag 2     producer 16 bytes │ epoch u32 │ 0 u32 │ sequence u64
 //!   flag 4     digest of a key 16 bytes │ offset of its last record u64 (all ones: it has none)
 //! kind 1: each record
-//!              value length u32 │ key length u32 (FFFF_FFFF: no key) │ headers u16 │ 0 u16
-//!              then the key, then each header: name length u16, value length u32, name, value; then the value
+//!              value length u32 │ key length u32 (FFFF_FFFF: no key) │ headers u16 │ flags u16 (1: the value is null)
+//!              with flag 2: event time i64 (ms since 1970); then the key;
+//!              then each header: name length u16, value length u32 (FFFF_FFFF: null), name, value; then the value
 //! kind 2: cursor changes, which only nodes decode (`corduroy_log::batch`)
 //! kind 3: a command batch: term u64 │ sequence u64 │ sources u16 │ 0 u16 │ effects u32
 //!              then each source: partition u64 │ from u64 │ to u64; then the effects;

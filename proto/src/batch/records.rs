@@ -3,33 +3,48 @@ use super::{BatchError, Kind};
 use crate::{Header, NewRecord};
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
-/// Bytes of a record before its key.
+/// Bytes that every record begins with.
 const FIXED: usize = 12;
 /// Bytes of a header before its name.
 const HEADER_FIXED: usize = 6;
-const NO_KEY: u32 = u32::MAX;
+/// In place of a length: there is no key, or the value of a header is null.
+const ABSENT: u32 = u32::MAX;
+/// Flag of a record whose value is null.
+const NULL_VALUE: u16 = 1;
+/// Flag of a record whose fixed part is followed by an event time.
+const HAS_TIME: u16 = 1 << 1;
+const TIME_BYTES: usize = 8;
 
 /// Bytes a record takes in a batch.
 pub fn record_len(record: &NewRecord) -> u64 {
-    record.size() + (FIXED + HEADER_FIXED * record.headers.len()) as u64
+    let time = record.event_time_ms.map_or(0, |_| TIME_BYTES);
+    record.size() + (FIXED + time + HEADER_FIXED * record.headers.len()) as u64
 }
 
 /// Encodes a record. It must have at most 65535 headers, names of at most 65535 bytes, and less than 4 GiB in all.
+/// Null values must be empty.
 pub fn put_record(buffer: &mut BytesMut, record: &NewRecord) {
     buffer.put_u32_le(record.value.len() as u32);
-    buffer.put_u32_le(record.key.as_ref().map_or(NO_KEY, |key| key.len() as u32));
+    buffer.put_u32_le(record.key.as_ref().map_or(ABSENT, |key| key.len() as u32));
     buffer.put_u16_le(record.headers.len() as u16);
-    buffer.put_u16_le(0);
+    buffer.put_u16_le(if record.null_value { NULL_VALUE } else { 0 } | record.event_time_ms.map_or(0, |_| HAS_TIME));
+    if let Some(time) = record.event_time_ms {
+        buffer.put_i64_le(time);
+    }
     if let Some(key) = &record.key {
         buffer.extend_from_slice(key);
     }
     for header in &record.headers {
         buffer.put_u16_le(header.name.len() as u16);
-        buffer.put_u32_le(header.value.len() as u32);
+        buffer.put_u32_le(if header.null_value { ABSENT } else { header.value.len() as u32 });
         buffer.extend_from_slice(header.name.as_bytes());
         buffer.extend_from_slice(&header.value);
     }
     buffer.extend_from_slice(&record.value);
+}
+
+fn length(encoded: u32) -> Option<usize> {
+    (encoded != ABSENT).then_some(encoded as usize)
 }
 
 /// Iterator over the records of a batch. If the batch is invalid, it ends with one error.
@@ -65,26 +80,33 @@ impl Records {
         let mut at = self.at;
         let mut fixed = &self.batch[take(&mut at, FIXED, "record header")?];
         let (value_len, key_len, header_count) = (fixed.get_u32_le(), fixed.get_u32_le(), fixed.get_u16_le());
-        if fixed.get_u16_le() != 0 {
+        let flags = fixed.get_u16_le();
+        let null_value = flags & NULL_VALUE != 0;
+        if flags & !(NULL_VALUE | HAS_TIME) != 0 || null_value && value_len > 0 {
             return Err(BatchError::Reserved(number));
         }
+        let event_time_ms = match flags & HAS_TIME {
+            0 => None,
+            _ => Some((&self.batch[take(&mut at, TIME_BYTES, "record time")?]).get_i64_le()),
+        };
         let key = match key_len {
-            NO_KEY => None,
+            ABSENT => None,
             n => Some(self.batch.slice(take(&mut at, n as usize, "record key")?)),
         };
         let mut headers = Vec::with_capacity(header_count.into());
         for _ in 0..header_count {
             let mut lengths = &self.batch[take(&mut at, HEADER_FIXED, "header length")?];
             let name_len = lengths.get_u16_le() as usize;
-            let len = lengths.get_u32_le() as usize;
+            let len = length(lengths.get_u32_le());
             let name = &self.batch[take(&mut at, name_len, "header name")?];
             let name = str::from_utf8(name).map_err(|_| BatchError::HeaderName(number))?.to_owned();
-            headers.push(Header { name, value: self.batch.slice(take(&mut at, len, "header value")?) });
+            let value = self.batch.slice(take(&mut at, len.unwrap_or(0), "header value")?);
+            headers.push(Header { name, value, null_value: len.is_none() });
         }
         let value = self.batch.slice(take(&mut at, value_len as usize, "record value")?);
         self.at = at;
         self.number += 1;
-        Ok(NewRecord { key, headers, value })
+        Ok(NewRecord { key, headers, value, null_value, event_time_ms })
     }
 }
 
@@ -133,14 +155,17 @@ pub fn keys(content: &[u8]) -> impl Iterator<Item = (u64, &[u8])> {
 fn split_key(records: &[u8]) -> Option<(Option<&[u8]>, &[u8])> {
     let (mut fixed, mut rest) = records.split_at_checked(FIXED)?;
     let (value_len, key_len, headers) = (fixed.get_u32_le(), fixed.get_u32_le(), fixed.get_u16_le());
+    if fixed.get_u16_le() & HAS_TIME != 0 {
+        rest.split_off(..TIME_BYTES)?;
+    }
     let key = match key_len {
-        NO_KEY => None,
+        ABSENT => None,
         n => Some(rest.split_off(..n as usize)?),
     };
     for _ in 0..headers {
         let mut lengths = rest.split_off(..HEADER_FIXED)?;
         let name = lengths.get_u16_le() as usize;
-        let value = lengths.get_u32_le() as usize;
+        let value = length(lengths.get_u32_le()).unwrap_or(0);
         rest.split_off(..name + value)?;
     }
     rest.split_off(..value_len as usize)?;

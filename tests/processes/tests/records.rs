@@ -13,7 +13,7 @@ use tokio::time::timeout;
 
 const TOPIC: &str = "my.topic";
 
-/// Each text as a value and as a key, and then a record with headers.
+/// Each text as a value and as a key, and then headers, an event time and nulls.
 fn awkward_records() -> Vec<NewRecord> {
     let nested = "[".repeat(500) + &"]".repeat(500);
     let texts: [&[u8]; _] = [
@@ -40,8 +40,14 @@ fn awkward_records() -> Vec<NewRecord> {
         let text = Bytes::copy_from_slice(text);
         [NewRecord::new(text.clone()), NewRecord::new("a").with_key(text)]
     };
-    let headers = [&b"\xff"[..], b"\n"].map(|value| Header { name: "trace".into(), value: value.into() }).into();
-    texts.into_iter().flat_map(both).chain([NewRecord { headers, ..NewRecord::new("h") }]).collect()
+    let headers = [&b"\xff"[..], b"\n"].map(|value| Header::new("trace", value)).into();
+    let null_header = vec![Header { null_value: true, ..Header::new("trace", "") }];
+    let timed = NewRecord { headers: null_header, event_time_ms: Some(i64::MIN), ..NewRecord::new("t") };
+    texts
+        .into_iter()
+        .flat_map(both)
+        .chain([NewRecord { headers, ..NewRecord::new("h") }, timed, NewRecord::null()])
+        .collect()
 }
 
 fn bytes(text: &Value, base64: &Value) -> Option<Bytes> {
@@ -52,24 +58,37 @@ fn bytes(text: &Value, base64: &Value) -> Option<Bytes> {
 fn headers(list: &Value) -> Vec<Header> {
     let header = |json: &Value| Header {
         name: json["name"].as_str().unwrap().into(),
-        value: bytes(&json["value"], &json["valueBase64"]).unwrap(),
+        value: bytes(&json["value"], &json["valueBase64"]).unwrap_or_default(),
+        null_value: json["nullValue"] == true,
     };
     list.as_array().into_iter().flatten().map(header).collect()
 }
 
 fn from_json(json: &Value) -> NewRecord {
-    let value = bytes(&json["value"], &json["valueBase64"]).unwrap_or_else(|| json["data"].to_string().into());
-    NewRecord { key: bytes(&json["key"], &json["keyBase64"]), headers: headers(&json["headers"]), value }
+    let value = bytes(&json["value"], &json["valueBase64"]).or(json.get("data").map(|data| data.to_string().into()));
+    NewRecord {
+        key: bytes(&json["key"], &json["keyBase64"]),
+        headers: headers(&json["headers"]),
+        value: value.unwrap_or_default(),
+        null_value: json["nullValue"] == true,
+        event_time_ms: json["eventTimeMs"].as_i64(),
+    }
 }
 
 fn from_cloud_event(body: &str) -> NewRecord {
     let json: Value = serde_json::from_str(body).unwrap();
     let value = match json["datacontenttype"] == "application/json" {
         true => body[..body.len() - 1].split_once(r#","data":"#).unwrap().1.to_owned().into(),
-        false => bytes(&json["data"], &json["data_base64"]).unwrap(),
+        false => bytes(&json["data"], &json["data_base64"]).unwrap_or_default(),
     };
     let headers = headers(&json["headers"].as_str().unwrap_or("[]").parse().unwrap());
-    NewRecord { key: bytes(&json["subject"], &json["keybase64"]), headers, value }
+    NewRecord {
+        key: bytes(&json["subject"], &json["keybase64"]),
+        headers,
+        value,
+        null_value: json["nullvalue"] == true,
+        event_time_ms: json["eventtimems"].as_str().map(|time| time.parse().unwrap()),
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]

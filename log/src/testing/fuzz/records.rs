@@ -100,8 +100,11 @@ fn record(input: &mut Unstructured<'_>) -> NewRecord {
     }
     for _ in 0..number(input, 3) {
         let name = String::from_utf8_lossy(&blob(input)).into_owned();
-        record.headers.push(Header { name, value: blob(input) });
+        let value = blob(input);
+        record.headers.push(Header { name, null_value: value.is_empty() && number(input, 2) == 1, value });
     }
+    record.null_value = record.value.is_empty() && number(input, 2) == 1;
+    record.event_time_ms = (number(input, 2) == 1).then(|| i64::from_le_bytes(array(input)));
     record
 }
 
@@ -112,13 +115,7 @@ fn blob(input: &mut Unstructured<'_>) -> Bytes {
 
 /// The records without offset and time, as they were before the append.
 fn without_offsets(records: &[Record]) -> Vec<NewRecord> {
-    let new = |record: &Record| {
-        let mut new = NewRecord::new(record.value.clone());
-        new.key.clone_from(&record.key);
-        new.headers.clone_from(&record.headers);
-        new
-    };
-    records.iter().map(new).collect()
+    records.iter().cloned().map(NewRecord::from).collect()
 }
 
 /// No limits, so that only the format matters.

@@ -89,6 +89,8 @@ struct Record {
     data: Option<Box<RawValue>>,
     value: Option<Box<RawValue>>,
     value_base64: Option<Box<RawValue>>,
+    null_value: Option<bool>,
+    event_time_ms: Option<i64>,
     headers: Vec<Box<RawValue>>,
 }
 
@@ -97,6 +99,7 @@ impl Record {
     fn content(&self) -> (&str, &str) {
         match self {
             Record { event: Some(event), data: Some(data), .. } => (event, data.get()),
+            Record { null_value: Some(true), .. } => ("no value", "null"),
             Record { value: Some(text), .. } => ("text", text.get()),
             Record { value_base64: Some(bytes), .. } => ("base64", bytes.get()),
             Record { data, .. } => ("", data.as_deref().map_or("null", RawValue::get)),
@@ -105,7 +108,9 @@ impl Record {
 
     fn pretty(&self) -> String {
         let headers = self.headers.iter().map(|header| format!("\nheader {header}"));
-        indented(self.data.as_deref().map_or(self.content().1, RawValue::get)) + &headers.collect::<String>()
+        let time = self.event_time_ms.map(|time| format!("\nevent time {time} ms since 1970"));
+        indented(self.data.as_deref().map_or(self.content().1, RawValue::get))
+            + &headers.chain(time).collect::<String>()
     }
 }
 

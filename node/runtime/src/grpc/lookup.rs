@@ -45,14 +45,13 @@ fn encode_page(page: KeyPage) -> v1::ReadKeyResponse {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use corduroy_log::{Record, Timestamp};
+    use corduroy_log::Timestamp;
     use prost::Message as _;
 
     #[test]
     fn records_of_a_key_that_do_not_fit_are_left_for_the_next_page() {
         let value = vec![b'x'; 1_000_000];
-        let record =
-            |offset| Record { offset, time: Timestamp(0), key: None, headers: Vec::new(), value: value.clone().into() };
+        let record = |offset| v1::Record::new(value.clone()).at(offset, Timestamp(0));
         let page = KeyPage { records: [10, 20, 30, 40, 50].map(record).into(), next: 60, start: 0, end: 90 };
         let response = encode_page(page);
         assert!(response.encoded_len() < 4 << 20, "{} bytes", response.encoded_len());

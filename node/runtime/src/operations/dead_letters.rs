@@ -9,7 +9,7 @@ use crate::{
     streams::RecordJson,
 };
 use axum::http::HeaderName;
-use corduroy_log::{NewRecord, Record, Timestamp};
+use corduroy_log::Timestamp;
 use corduroy_proto::runtime::{self as pb, query_call};
 use futures::future;
 use schemars::JsonSchema;
@@ -241,13 +241,7 @@ pub(crate) async fn one(request: Arc<HttpCall>) -> Result<Answer, Problem> {
     };
     let message = letter.decode(&request.call, &input);
     let source = input.source.unwrap_or_default();
-    let record = input.event.map(|NewRecord { key, headers, value }| Record {
-        offset: source.offset,
-        time: Timestamp(source.time),
-        key,
-        headers,
-        value,
-    });
+    let record = input.event.map(|record| record.at(source.offset, Timestamp(source.time)));
     let decoder = request.call.services().decoder(&source.topic);
     let record = record.as_ref().map(|record| RecordJson::new(&decoder, source.partition, record));
     Ok(Answer::json(&DeadLetterDetail {

@@ -67,7 +67,7 @@ pub(crate) use self::{
     effect::{AttemptResult, EffectFunction, EffectFunctions, with_causes},
     index::key_of_entry,
     schedule::{next_occurrence, set_schedules},
-    sources::{content_of, text_key},
+    sources::text_key,
 };
 pub use corduroy_contract::{Contract, Raw, Storable, contract, protobuf};
 pub use corduroy_log::{Consistency, Timestamp};

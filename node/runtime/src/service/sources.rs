@@ -123,6 +123,10 @@ pub struct Received<T> {
     pub raw_key: Option<Bytes>,
     /// The headers of the record, in order.
     pub headers: Vec<Header>,
+    /// Its value is null. Then `data` is decoded from no bytes.
+    pub null_value: bool,
+    /// The time that its producer gave, in milliseconds since 1970.
+    pub event_time_ms: Option<i64>,
     /// Number of its partition.
     pub partition: u32,
     /// Its offset in that partition.
@@ -138,6 +142,8 @@ impl<T> Received<T> {
             key: text_key(record).to_owned(),
             raw_key: record.key.clone(),
             headers: record.headers.clone(),
+            null_value: record.null_value,
+            event_time_ms: record.event_time_ms,
             partition: source.partition,
             offset: source.offset,
             time: Timestamp(source.time),
@@ -160,11 +166,6 @@ fn decode<T>(read: Read<T>, source: &pb::SourceCause, record: &NewRecord) -> Res
 /// See [`Received::key`].
 pub(crate) fn text_key(record: &NewRecord) -> &str {
     record.key.as_deref().and_then(|key| std::str::from_utf8(key).ok()).unwrap_or_default()
-}
-
-/// A record without its position.
-pub(crate) fn content_of(record: &corduroy_log::Record) -> NewRecord {
-    NewRecord { key: record.key.clone(), headers: record.headers.clone(), value: record.value.clone() }
 }
 
 /// An event of a source cannot be decoded or routed. Contains the reason.

@@ -27,6 +27,8 @@ pub enum RecordContent<'r> {
     Text(&'r str),
     /// Anything else, in base64.
     Binary(String),
+    /// The value is null.
+    Null,
 }
 
 impl<'r> RecordContent<'r> {
@@ -34,6 +36,7 @@ impl<'r> RecordContent<'r> {
     pub fn of(decoder: &Decoder, record: &'r Record) -> Self {
         let event = decoder.event(&record.value);
         match str::from_utf8(&record.value) {
+            _ if record.null_value => RecordContent::Null,
             _ if !event.name.is_empty() => RecordContent::Event(event.name, event.data),
             Ok(text) if is_portable_json(text) => RecordContent::Json(text),
             Ok(text) => RecordContent::Text(text),
@@ -54,6 +57,9 @@ pub(crate) struct RecordJson<'r> {
     partition: u32,
     offset: u64,
     time: String,
+    /// The time that the producer gave, in milliseconds since 1970.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    event_time_ms: Option<i64>,
     /// Null if there is none, or it is not UTF-8.
     key: Option<&'r str>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -68,7 +74,7 @@ pub(crate) struct RecordJson<'r> {
     headers: Vec<HeaderJson<'r>>,
 }
 
-/// A header of a record as JSON: `name`, and `value` or `valueBase64`.
+/// A header of a record as JSON: `name`, and `value`, `valueBase64` or `nullValue`.
 #[derive(Debug, Serialize, JsonSchema)]
 pub struct HeaderJson<'r> {
     name: &'r str,
@@ -83,12 +89,18 @@ struct ValueJson<'r> {
     value: Option<&'r str>,
     #[serde(skip_serializing_if = "Option::is_none")]
     value_base64: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    null_value: Option<bool>,
 }
 
 impl<'r> ValueJson<'r> {
     fn of(bytes: &'r [u8]) -> Self {
         let value = str::from_utf8(bytes).ok();
-        ValueJson { value, value_base64: value.is_none().then(|| STANDARD.encode(bytes)) }
+        ValueJson { value, value_base64: value.is_none().then(|| STANDARD.encode(bytes)), null_value: None }
+    }
+
+    fn nullable(bytes: &'r [u8], is_null: bool) -> Self {
+        if is_null { ValueJson { null_value: Some(true), ..ValueJson::default() } } else { ValueJson::of(bytes) }
     }
 }
 
@@ -98,7 +110,10 @@ impl<'r> HeaderJson<'r> {
         record
             .headers
             .iter()
-            .map(|header| HeaderJson { name: &header.name, value: ValueJson::of(&header.value) })
+            .map(|header| HeaderJson {
+                name: &header.name,
+                value: ValueJson::nullable(&header.value, header.null_value),
+            })
             .collect()
     }
 }
@@ -115,19 +130,24 @@ impl<'r> RecordJson<'r> {
                 let is_complete = line == text;
                 (None, Some(line), is_complete)
             }
-            RecordContent::Text(_) | RecordContent::Binary(_) => (None, None, false),
+            RecordContent::Text(_) | RecordContent::Binary(_) | RecordContent::Null => (None, None, false),
         };
-        let ValueJson { value: key, value_base64: key_base64 } =
+        let ValueJson { value: key, value_base64: key_base64, .. } =
             record.key.as_deref().map(ValueJson::of).unwrap_or_default();
         RecordJson {
             partition,
             offset: record.offset,
             time: time::show(record.time.0),
+            event_time_ms: record.event_time_ms,
             key,
             key_base64,
             event,
             data: data.and_then(|data| RawValue::from_string(data).ok()),
-            value: if is_complete { ValueJson::default() } else { ValueJson::of(&record.value) },
+            value: if is_complete {
+                ValueJson::default()
+            } else {
+                ValueJson::nullable(&record.value, record.null_value)
+            },
             headers: HeaderJson::all_of(record),
         }
     }

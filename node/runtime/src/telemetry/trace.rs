@@ -56,7 +56,7 @@ impl TraceContext {
     }
 
     pub(crate) fn to_header(self) -> Header {
-        Header { name: HEADER.into(), value: self.to_string().into() }
+        Header::new(HEADER, self.to_string())
     }
 
     pub(crate) fn from_stored(bytes: &[u8]) -> Option<Self> {

@@ -177,7 +177,7 @@ mod tests {
 
     fn record(event: Event) -> Record {
         let value = order::Event { event: Some(event) }.encode_to_vec().into();
-        Record { offset: 17, time: Timestamp(0), key: Some("7".into()), value, headers: Vec::new() }
+        corduroy_log::NewRecord { value, ..Default::default() }.with_key("7").at(17, Timestamp(0))
     }
 
     fn placed() -> Record {

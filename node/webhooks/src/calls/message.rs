@@ -30,6 +30,9 @@ struct CloudEvent<'r> {
     #[serde(skip_serializing_if = "Option::is_none")]
     headers: Option<String>,
     time: String,
+    /// A text, because numbers in attributes have only 32 bits.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    eventtimems: Option<String>,
     datacontenttype: &'static str,
 }
 
@@ -77,6 +80,7 @@ fn cloud_event(cluster: &ClusterId, decoder: &Decoder, call: &Call, record: &Rec
         RecordContent::Json(json) => (None, "application/json", format!(r#""data":{json}"#)),
         RecordContent::Text(text) => (None, "text/plain; charset=utf-8", format!(r#""data":{}"#, Value::from(text))),
         RecordContent::Binary(base64) => (None, "application/octet-stream", format!(r#""data_base64":"{base64}""#)),
+        RecordContent::Null => (None, "application/octet-stream", r#""nullvalue":true"#.to_owned()),
     };
     let subject = record.key.as_deref().and_then(|key| str::from_utf8(key).ok());
     let subject = subject.filter(|key| !key.is_empty() && !key.contains(char::is_control));
@@ -89,6 +93,7 @@ fn cloud_event(cluster: &ClusterId, decoder: &Decoder, call: &Call, record: &Rec
         keybase64: record.key.as_ref().filter(|_| subject.is_none()).map(|key| STANDARD.encode(key)),
         headers: serde_json::to_string(&HeaderJson::all_of(record)).ok().filter(|_| !record.headers.is_empty()),
         time: time::show(record.time.0),
+        eventtimems: record.event_time_ms.map(|time| time.to_string()),
         datacontenttype,
     };
     // Serializing cannot fail: the fields are texts. The data is added as it is, with its white space.
@@ -99,12 +104,12 @@ fn cloud_event(cluster: &ClusterId, decoder: &Decoder, call: &Call, record: &Rec
 #[cfg(test)]
 mod tests {
     use super::*;
-    use corduroy_log::Timestamp;
+    use corduroy_log::{NewRecord, Timestamp};
 
     #[test]
     fn json_record_is_sent_unchanged() {
         let value = r#"{"id":12345678901234567890123,"rate":1.10,"a":1,"a":2}"#;
-        let record = Record { offset: 7, time: Timestamp(0), key: None, value: value.into(), headers: Vec::new() };
+        let record = NewRecord::new(value).at(7, Timestamp(0));
         let call = Call { topic: "news".into(), offset: 7, ..Call::default() };
         let body = body_of(&ClusterId::default(), &Decoder::default(), &[], &Subscription::default(), &call, &record)
             .expect("not excluded");

@@ -38,8 +38,8 @@ impl<S: Service> Executor<S> {
         let sources = self.sources.clone();
         let place = self.place.clone();
         let quarter = self.limits.1;
-        Arc::new(move |source, Record { key, headers, value, .. }| {
-            let record = NewRecord { key, headers, value };
+        Arc::new(move |source, record: Record| {
+            let record = NewRecord::from(record);
             match route(&sources, &place, quarter, &source, &record) {
                 Ok(Commands { inputs, bytes, can_wait }) => RoutedEvent { source, inputs: Ok(inputs), bytes, can_wait },
                 Err(why) => {

@@ -40,7 +40,7 @@ fn executor_of<S: Service>(service: S) -> Executor<S> {
 
 fn record(offset: u64, number: u64) -> Record {
     let value = checked(&number).into();
-    Record { offset, time: Timestamp(1), key: None, headers: Vec::new(), value }
+    NewRecord { value, ..NewRecord::default() }.at(offset, Timestamp(1))
 }
 
 #[test]

@@ -7,7 +7,7 @@ use crate::{
 };
 use arbitrary::Unstructured;
 use corduroy_log::{
-    CommandBatch, CommittedEntry, Limits, LogId, Machine as _, Record, Timestamp, testing::FoldBench,
+    CommandBatch, CommittedEntry, Limits, LogId, Machine as _, NewRecord, Timestamp, testing::FoldBench,
     world::panic_message,
 };
 use corduroy_proto::runtime as pb;
@@ -245,7 +245,7 @@ impl Harness<'_, '_> {
                 self.events += 1;
                 let key = Some(self.key().into());
                 let value = self.encoded().into();
-                let record = Record { offset, time: Timestamp(time), key, headers: Vec::new(), value };
+                let record = NewRecord { key, value, ..NewRecord::default() }.at(offset, Timestamp(time));
                 let source = pb::SourceCause { topic: "peer".into(), partition: 0, offset, time };
                 self.leader.execute_event(&source, &record)
             }
