@@ -111,7 +111,7 @@ pub use self::{
     },
     producer::{ProducerId, ProducerStamp},
     refusals::{ConnectionAudit, ConnectionEvent},
-    topic::{Topic, check_name},
+    topic::{TOPIC_NAME_BYTES, Topic, check_name, check_topic_name},
     world::Env,
 };
 pub use corduroy_proto::{

@@ -22,25 +22,45 @@ pub struct Topic {
     pub retention: Retention,
 }
 
-/// Maximum length of a topic name, in bytes.
+/// Maximum length of a topic name in bytes, as in Kafka.
+pub const TOPIC_NAME_BYTES: usize = 249;
+/// The same for other names, and for the part of an invalid one that an error quotes.
 const NAME_BYTES: usize = 63;
 
-/// Checks the name of a topic. Names are short, because they are stored, logged and used in paths.
+/// Checks the name of a topic. Upper and lower case differ.
 ///
 /// # Errors
-/// [`LogError::Invalid`] with the rule. A name that is too long is quoted only in part.
-pub fn check_name(name: &str) -> Result<(), LogError> {
-    let plain = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit();
-    let first = name.bytes().next().is_some_and(plain);
-    if first && name.len() <= NAME_BYTES && name.bytes().all(|byte| plain(byte) || b"._-".contains(&byte)) {
-        return Ok(());
+/// [`LogError::Invalid`] with the rule. A long name is quoted only in part.
+pub fn check_topic_name(name: &str) -> Result<(), LogError> {
+    match name.len() <= TOPIC_NAME_BYTES && is_word(name) {
+        true => Ok(()),
+        false => Err(invalid_name(name, &format!("a topic name: up to {TOPIC_NAME_BYTES} of A-Z, a-z"))),
     }
+}
+
+/// Checks the name of a service or a principal. These are short and in lower case, because they are also used in paths and in the
+/// names of environment variables.
+///
+/// # Errors
+/// As [`check_topic_name`].
+pub fn check_name(name: &str) -> Result<(), LogError> {
+    match name.len() <= NAME_BYTES && is_word(name) && !name.contains(char::is_uppercase) {
+        true => Ok(()),
+        false => Err(invalid_name(name, &format!("a valid name: up to {NAME_BYTES} of a-z"))),
+    }
+}
+
+fn is_word(name: &str) -> bool {
+    name.starts_with(char::is_alphanumeric)
+        && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"._-".contains(&byte))
+}
+
+fn invalid_name(name: &str, expected: &str) -> LogError {
     let quoted = &name[..name.floor_char_boundary(NAME_BYTES)];
     let more = if quoted.len() < name.len() { "…" } else { "" };
-    Err(LogError::Invalid(format!(
-        "{quoted:?}{more} is not a topic name: up to {NAME_BYTES} of a-z, 0-9, '.', '_' and '-', \
-         beginning with a letter or a digit"
-    )))
+    LogError::Invalid(format!(
+        "{quoted:?}{more} is not {expected}, 0-9, '.', '_' and '-', beginning with a letter or a digit"
+    ))
 }
 
 /// Checks that no limit of a retention is zero. The error says which one is.

@@ -15,7 +15,7 @@ pub const HEADER: &str = "corduroy-session";
 const MAX_POSITIONS: usize = 64;
 /// Longer tokens are ignored.
 const MAX_TEXT: usize = 8 * 1024;
-/// Topics with longer names are ignored.
+/// Topics with longer names are ignored. They are no services.
 const MAX_TOPIC: usize = 64;
 
 #[derive(Clone, PartialEq, Message)]

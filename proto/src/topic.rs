@@ -5,7 +5,7 @@ use std::time::Duration;
 /// A topic to create.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NewTopic {
-    /// Up to 63 of a-z, 0-9, '.', '_' and '-', beginning with a letter or a digit. One '_' in front of such a name marks
+    /// Up to 249 of A-Z, a-z, 0-9, '.', '_' and '-', beginning with a letter or a digit. One '_' in front of such a name marks
     /// a topic of the nodes themselves, which their clients cannot create or write.
     pub name: String,
     /// Number of partitions: at least 1, and fixed for the life of the topic.

@@ -10,7 +10,11 @@
 //! The other replicas are listed in the order in which they should succeed the leader. This order is spread as well, so
 //! the partitions of a lost node are taken over evenly by the others.
 use super::{CLUSTER_TOPIC, Map};
-use crate::{error::LogError, id::NodeId, topic::check_name};
+use crate::{
+    error::LogError,
+    id::NodeId,
+    topic::{check_name, check_topic_name},
+};
 use corduroy_proto::{NewTopic, v1::NodeRegistered};
 use std::{
     cmp::Reverse,
@@ -26,7 +30,7 @@ pub(crate) fn check_topic(new: &NewTopic, partition_limit: u32) -> Result<(), Lo
     if new.name == CLUSTER_TOPIC {
         return Err(LogError::TopicExists(new.name.clone()));
     }
-    check_name(new.name.strip_prefix('_').unwrap_or(&new.name))?;
+    check_topic_name(new.name.strip_prefix('_').unwrap_or(&new.name))?;
     if new.partitions == 0 || new.partitions > partition_limit {
         let text =
             format!("topic {:?}: {} partitions requested, valid are 1 to {partition_limit}", new.name, new.partitions);

@@ -43,7 +43,7 @@ enum Command {
     List,
     /// Create a topic and wait until each partition has a leader.
     Create {
-        /// Name: at most 63 lower-case letters, digits, '.', '_' and '-'.
+        /// Name: at most 249 letters, digits, '.', '_' and '-'.
         name: String,
         /// Number of partitions. It cannot be changed later.
         #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..))]

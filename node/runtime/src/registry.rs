@@ -13,7 +13,7 @@ use crate::{
 use corduroy_log::{
     Calls, Config, Env, Log, LogError, MachineFactory, Member, MemberState, NewTopic, Readiness,
     backup::{BackupError, BackupReplay, Progress},
-    check_name,
+    check_name, check_topic_name,
     world::{RealWorld, World},
 };
 use std::{
@@ -172,7 +172,7 @@ impl<W: World> Registry<W> {
             }
             for source in host.listens() {
                 // The topics of the nodes begin with an underscore.
-                if let Err(error) = check_name(source.strip_prefix('_').unwrap_or(source)) {
+                if let Err(error) = check_topic_name(source.strip_prefix('_').unwrap_or(source)) {
                     return refuse(format!("service {name:?} cannot listen to {source:?}: {error}"));
                 }
             }

@@ -1,12 +1,12 @@
 //! Finds the partition for a request, and refuses topics that clients cannot write.
 use crate::{alerts, registry::Registry};
-use corduroy_log::{Log, LogError, NodeId, Partition, check_name};
+use corduroy_log::{Log, LogError, NodeId, Partition, check_topic_name};
 
 /// Refuses invalid topic names, and topics whose names begin with `_`: clients cannot have cursors in them.
 pub(crate) fn check_cursors(topic: &str) -> Result<(), LogError> {
     match topic.strip_prefix('_') {
-        Some(name) if check_name(name).is_ok() => Err(written_by_nodes(topic)),
-        _ => check_name(topic),
+        Some(name) if check_topic_name(name).is_ok() => Err(written_by_nodes(topic)),
+        _ => check_topic_name(topic),
     }
 }
 

@@ -11,8 +11,6 @@ use serde_json::{Value, json};
 use std::collections::BTreeSet;
 use tokio::time::timeout;
 
-const TOPIC: &str = "my.topic";
-
 /// Each text as a value and as a key, and then headers, an event time and nulls.
 fn awkward_records() -> Vec<NewRecord> {
     let nested = "[".repeat(500) + &"]".repeat(500);
@@ -93,11 +91,12 @@ fn from_cloud_event(body: &str) -> NewRecord {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn record_leaves_as_it_came_by_every_way_out() {
+    let topic = &format!("{:x<249}", "My.topic")[..];
     let mut cluster = Cluster::of_program(SHOP, &[Some(&["webhook"])], "");
     cluster.start_all();
-    cluster.admin().create_topic(TOPIC, 1, None).await.unwrap();
+    cluster.admin().create_topic(topic, 1, None).await.unwrap();
     let records = awkward_records();
-    cluster.client().await.append(TOPIC, Some(0), records.clone()).await.unwrap();
+    cluster.client().await.append(topic, Some(0), records.clone()).await.unwrap();
     let http = HttpClient::of(&cluster);
     let output = |arguments: &[&str]| String::from_utf8(run(arguments).stdout).unwrap();
     let from_lines = |text: &str, prefix: &str| -> Vec<NewRecord> {
@@ -107,12 +106,12 @@ async fn record_leaves_as_it_came_by_every_way_out() {
             .collect()
     };
     let grpc = cluster.grpc().remove(0);
-    assert_eq!(from_lines(&output(&["read", TOPIC, "--grpc", &grpc]), ""), records, "read");
+    assert_eq!(from_lines(&output(&["read", topic, "--grpc", &grpc]), ""), records, "read");
 
-    let page = http.get(0, &format!("/_corduroy/streams/{TOPIC}/0")).await.body;
+    let page = http.get(0, &format!("/_corduroy/streams/{topic}/0")).await.body;
     assert_eq!(page["records"].as_array().unwrap().iter().map(from_json).collect::<Vec<_>>(), records, "page");
 
-    let mut events = http.open(0, "GET", &format!("/_corduroy/streams/{TOPIC}?from=0"), &[], None).await.unwrap();
+    let mut events = http.open(0, "GET", &format!("/_corduroy/streams/{topic}?from=0"), &[], None).await.unwrap();
     let mut text = String::new();
     while text.matches("\n\n").count() <= records.len() {
         let frame = timeout(TEST_TIMEOUT, events.frame()).await.expect(&text).unwrap().unwrap();
@@ -121,18 +120,22 @@ async fn record_leaves_as_it_came_by_every_way_out() {
     assert_eq!(from_lines(&text, "data: "), records, "event stream");
 
     let receiver = Receiver::start(&[]).await;
-    let webhook = json!({ "url": receiver.url("/"), "topics": [TOPIC], "from": "earliest" });
+    let webhook = json!({ "url": receiver.url("/"), "topics": [topic], "from": "earliest" });
     http.retry(0, "POST", "/_corduroy/webhooks", "a", Some(&webhook)).await;
     for call in receiver.wait_for("/", records.len()).await {
-        let (offset, _) = call.id.strip_prefix("my:topic-0-").and_then(|id| id.split_once('@')).expect(&call.id);
+        let (offset, _) = call
+            .id
+            .strip_prefix(&format!("{}-0-", topic.replace('.', ":")))
+            .and_then(|id| id.split_once('@'))
+            .expect(&call.id);
         assert_eq!(from_cloud_event(&call.text), records[offset.parse::<usize>().unwrap()], "webhook");
     }
 
     // These two are for people: each record has one row, and no two look the same.
-    let text = output(&["read", TOPIC, "--format", "text", "--grpc", &grpc]);
+    let text = output(&["read", topic, "--format", "text", "--grpc", &grpc]);
     let rows: BTreeSet<_> = text.split_terminator(['\n', '\r']).map(|line| line.splitn(4, '\t').nth(3)).collect();
     assert_eq!(rows.len(), records.len(), "{text}");
-    let page = http.open(0, "GET", &format!("/_corduroy/console/topics/{TOPIC}/0"), &[], None).await.unwrap();
+    let page = http.open(0, "GET", &format!("/_corduroy/console/topics/{topic}/0"), &[], None).await.unwrap();
     let page = String::from_utf8(page.collect().await.unwrap().to_bytes().into()).unwrap();
     let rows: BTreeSet<_> = page.split(r#"<td class="wide">"#).skip(1).map(|row| row.split("</tr>").next()).collect();
     assert!(rows.len() == records.len() && page.contains("trace"), "{page}");
@@ -140,7 +143,7 @@ async fn record_leaves_as_it_came_by_every_way_out() {
     cluster.shut_down();
     let data = cluster.nodes[0].data.to_str().unwrap();
     assert_eq!(
-        from_lines(&output(&["dump", "--uncommitted", "--data", data, &format!("{TOPIC}/0")]), ""),
+        from_lines(&output(&["dump", "--uncommitted", "--data", data, &format!("{topic}/0")]), ""),
         records,
         "dump"
     );

@@ -77,7 +77,7 @@ fn single_partition_topics_are_spread_over_nodes() {
 fn invalid_topic_is_refused_with_valid_range() {
     let new = |name: &str, partitions| NewTopic::new(name, partitions);
     let refusal = |topic: NewTopic| check_topic(&topic, 1024).unwrap_err().to_string();
-    assert!(refusal(new("Order", 1)).contains("not a topic name"));
+    assert!(refusal(new(&"A".repeat(250), 1)).contains("not a topic name"));
     assert!(refusal(new("__audit", 1)).contains("not a topic name"));
     assert!(refusal(new("_cluster", 1)).contains("exists already"));
     assert!(refusal(new("", 1)).contains("not a topic name"));
@@ -85,7 +85,7 @@ fn invalid_topic_is_refused_with_valid_range() {
     assert!(long.contains("\"… is not a topic name") && long.len() < 300, "the name is cut: {long}");
     assert!(refusal(new("order", 0)).contains("1 to 1024"));
     assert!(refusal(new("order", 1025)).contains("1 to 1024"));
-    assert_eq!(check_topic(&new("order", 1024), 1024), Ok(()));
+    assert_eq!(check_topic(&new(&"A".repeat(249), 1024), 1024), Ok(()));
     assert_eq!(check_topic(&new("_audit", 1), 1024), Ok(()));
 }
 

@@ -1,9 +1,9 @@
 //! What principals may do. Pure.
-use corduroy_log::check_name;
+use corduroy_log::{TOPIC_NAME_BYTES, check_topic_name};
 use std::{collections::BTreeSet, fmt};
 
-/// Maximum length of a name in a message, in bytes. Names in requests can have megabytes.
-const NAME_BYTES: usize = 63;
+/// Bytes of an invalid rule that an error quotes. Texts in requests can have megabytes.
+const QUOTED_BYTES: usize = 63;
 
 /// Roles: short names for several rules. `admin` and `metrics` are rules, which are roles by themselves.
 const ROLES: [(&str, &[&str]); 3] = [
@@ -34,7 +34,7 @@ pub enum Right<'a> {
 impl<'a> Right<'a> {
     /// The right that a rule gives. Its name may end with `*`. `None`: there is no such rule.
     fn of_rule(rule: &'a str) -> Option<Self> {
-        let is_valid = |names: &str| names == "*" || check_name(names.strip_suffix('*').unwrap_or(names)).is_ok();
+        let is_valid = |names: &str| names == "*" || check_topic_name(names.strip_suffix('*').unwrap_or(names)).is_ok();
         match (rule, rule.split_once(':')) {
             ("metrics", _) => Some(Right::Metrics),
             ("operate", _) => Some(Right::Operate),
@@ -59,7 +59,7 @@ impl<'a> Right<'a> {
             Right::Read(name) | Right::Write(name) if name.starts_with('_') => "admin".into(),
             Right::Read(name) => format!("read:{name}"),
             Right::Write(name) => format!("write:{name}"),
-            Right::Cursor(name) if check_name(name).is_err() => "cursor:*".into(),
+            Right::Cursor(name) if check_topic_name(name).is_err() => "cursor:*".into(),
             Right::Cursor(name) => format!("cursor:{name}"),
             Right::Admin => "admin".into(),
         }
@@ -67,7 +67,7 @@ impl<'a> Right<'a> {
 
     /// The same right, with a name that is short enough for a message.
     pub(crate) fn shortened(self) -> Self {
-        let short = |name: &'a str| &name[..name.floor_char_boundary(NAME_BYTES)];
+        let short = |name: &'a str| &name[..name.floor_char_boundary(TOPIC_NAME_BYTES)];
         match self {
             Right::Read(name) => Right::Read(short(name)),
             Right::Write(name) => Right::Write(short(name)),
@@ -119,7 +119,7 @@ impl Rules {
             } else if Right::of_rule(text).is_some() {
                 rules.insert(text.clone());
             } else {
-                let short = &text[..text.floor_char_boundary(NAME_BYTES)];
+                let short = &text[..text.floor_char_boundary(QUOTED_BYTES)];
                 return Err(format!("invalid rule {short:?}: expected {VALID}"));
             }
         }
@@ -202,10 +202,11 @@ mod tests {
 
     #[test]
     fn star_stands_for_the_end_of_a_name() {
-        let rules = rules(&["read:order*", "write:receipts"]);
+        let rules = rules(&["read:order*", "write:receipts", "write:Order*"]);
         for (name, read, write) in [
             ("order", true, false),
             ("orders", true, false),
+            ("Orders", false, true),
             ("reorder", false, false),
             ("receipts", false, true),
             ("receipts2", false, false),
@@ -225,7 +226,7 @@ mod tests {
             "read:",
             "read:_audit",
             "read:_*",
-            "read:Orders",
+            "read:or ders",
             "read:o*s",
             "read:**",
             "append:orders",

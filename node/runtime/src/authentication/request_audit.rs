@@ -19,7 +19,7 @@ use std::{
 };
 
 /// Maximum bytes of a path or of an object. Clients choose them.
-const MAX_TEXT: usize = 200;
+const MAX_TEXT: usize = 400;
 
 /// What the audit log needs to know about a request, which has this in its extensions.
 #[derive(Clone)]

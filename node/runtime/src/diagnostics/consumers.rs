@@ -13,8 +13,8 @@ use std::{
 };
 use tokio::time::{Instant, timeout, timeout_at};
 
-/// Positions in one answer, at most. With the longest names they have 3.5 MB.
-const MAX_POSITIONS: usize = 10_000;
+/// Positions in one answer, at most. With the longest names they have 3.8 MB.
+const MAX_POSITIONS: usize = 7000;
 /// Time to ask where a source ends, and again to read the times of all oldest unread records. The rest is unknown.
 const TIME_LIMIT: Duration = Duration::from_millis(500);
 

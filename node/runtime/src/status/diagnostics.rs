@@ -16,7 +16,7 @@ pub struct Diagnostics {
     pub leaderless: Vec<String>,
     /// By name, partition and topic.
     pub consumers: Vec<ConsumerLag>,
-    /// Number of further ones: each node reports the 10,000 that are furthest behind.
+    /// Number of further ones: each node reports the 7000 that are furthest behind.
     pub omitted_consumers: u64,
     /// Of the last 30 to 60 seconds.
     pub latencies: Vec<StageLatency>,
