@@ -1,5 +1,6 @@
 //! The consistency of reads, and their results.
 use crate::{Record, Timestamp, v1};
+use std::sync::Arc;
 
 /// Which records a read is guaranteed to see.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -60,7 +61,7 @@ pub struct KeyPage {
 }
 
 /// The stored position of a consumer.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Cursor {
     /// Next offset to process: everything below it is done.
     pub offset: u64,
@@ -68,17 +69,30 @@ pub struct Cursor {
     pub fence: u64,
     /// Log time of the last change.
     pub time: Timestamp,
+    /// The text that the consumer gave with its last commit, or an empty one.
+    pub metadata: Arc<str>,
 }
 
 impl Cursor {
     /// The message for a cursor with this name.
     pub fn to_wire(self, name: String) -> v1::Cursor {
-        v1::Cursor { name, offset: self.offset, fence: self.fence, time: Some(self.time.into()) }
+        v1::Cursor {
+            name,
+            offset: self.offset,
+            fence: self.fence,
+            time: Some(self.time.into()),
+            metadata: self.metadata.to_string(),
+        }
     }
 }
 
 impl From<&v1::Cursor> for Cursor {
     fn from(cursor: &v1::Cursor) -> Self {
-        Cursor { offset: cursor.offset, fence: cursor.fence, time: cursor.time.unwrap_or_default().into() }
+        Cursor {
+            offset: cursor.offset,
+            fence: cursor.fence,
+            time: cursor.time.unwrap_or_default().into(),
+            metadata: cursor.metadata.as_str().into(),
+        }
     }
 }

@@ -196,7 +196,7 @@ impl Cursors {
     async fn commit(&self, cursor: u64) -> Result<(), Failure> {
         let committed = &self.offsets[cursor as usize];
         let offset = (committed.load(Ordering::Relaxed) + 1) % RECORDS;
-        let request = CommitCursorRequest { topic: TOPIC.into(), partition: 0, name: name(cursor), offset, fence: 0 };
+        let request = CommitCursorRequest { topic: TOPIC.into(), name: name(cursor), offset, ..Default::default() };
         let mut client = self.client.clone();
         client.commit_cursor(request).await.map_err(|status| Failure::refused(status.message()))?;
         committed.store(offset, Ordering::Relaxed);

@@ -31,9 +31,25 @@ impl Client {
         offset: u64,
         fence: u64,
     ) -> Result<Cursor, Error> {
+        self.commit_cursor_with(topic, partition, name, offset, fence, "").await
+    }
+
+    /// As [`Client::commit_cursor`], and stores a text until the next commit: [`Cursor::metadata`].
+    ///
+    /// # Errors
+    /// Also [`Error::Invalid`] for more than 4096 bytes, and [`Error::TooMany`] beyond 16 MiB for all cursors of the partition.
+    pub async fn commit_cursor_with(
+        &self,
+        topic: &str,
+        partition: u32,
+        name: &str,
+        offset: u64,
+        fence: u64,
+        metadata: &str,
+    ) -> Result<Cursor, Error> {
         let topic = topic.to_owned();
         let name = name.to_owned();
-        let request = v1::CommitCursorRequest { topic, partition, name, offset, fence };
+        let request = v1::CommitCursorRequest { topic, partition, name, offset, fence, metadata: metadata.to_owned() };
         let answer = self.call_leader((&request.topic, partition), CallKind::Idempotent, |mut node| {
             let request = request.clone();
             async move { Ok(node.commit_cursor(request).await?.into_inner()) }

@@ -15,6 +15,7 @@ pub(crate) enum CursorChange {
         name: String,
         offset: Offset,
         fence: u64,
+        metadata: String,
     },
     /// A consumer takes over the cursor: the fence increases by one.
     Acquire {
@@ -45,9 +46,13 @@ impl CursorChange {
         }
     }
 
+    pub(crate) fn metadata(&self) -> &str {
+        if let CursorChange::Commit { metadata, .. } = self { metadata } else { "" }
+    }
+
     /// Encoded size in bytes.
     pub(crate) fn len(&self) -> usize {
-        FIXED + self.name().len()
+        FIXED + self.name().len() + self.metadata().len()
     }
 }
 
@@ -73,10 +78,11 @@ pub(crate) fn seal_cursors(changes: &[CursorChange], time: Timestamp) -> Batch {
         buffer.put_u8(kind);
         buffer.put_u8(0);
         buffer.put_u16_le(u16::try_from(change.name().len()).expect("the length of names is checked before"));
-        buffer.put_u32_le(0);
+        buffer.put_u32_le(u32::try_from(change.metadata().len()).expect("and that of metadata"));
         buffer.put_u64_le(offset);
         buffer.put_u64_le(fence);
         buffer.put_slice(change.name().as_bytes());
+        buffer.put_slice(change.metadata().as_bytes());
     }
     Batch::seal(header, buffer)
 }
@@ -90,14 +96,23 @@ pub(super) fn decode(batch: &layout::Batch) -> Result<Vec<CursorChange>, BatchEr
         let mut fixed = rest.split_off(..FIXED).ok_or_else(short)?;
         let (kind, reserved) = (fixed.get_u8(), fixed.get_u8());
         let name_len = fixed.get_u16_le();
-        if reserved != 0 || fixed.get_u32_le() != 0 {
+        let metadata_len = fixed.get_u32_le();
+        if reserved != 0 || kind != 1 && metadata_len != 0 {
             return Err(BatchError::Cursor(number, "reserved bits are set"));
         }
         let (offset, fence) = (fixed.get_u64_le(), fixed.get_u64_le());
-        let name = rest.split_off(..usize::from(name_len)).ok_or_else(short)?;
-        let name = str::from_utf8(name).map_err(|_| BatchError::Cursor(number, "the name is not UTF-8"))?.to_owned();
+        let mut text = |len: usize, problem| {
+            let bytes = rest.split_off(..len).ok_or_else(short)?;
+            str::from_utf8(bytes).map(str::to_owned).map_err(|_| BatchError::Cursor(number, problem))
+        };
+        let name = text(name_len.into(), "the name is not UTF-8")?;
         changes.push(match (kind, offset, fence) {
-            (1, offset, fence) => CursorChange::Commit { name, offset, fence },
+            (1, offset, fence) => CursorChange::Commit {
+                name,
+                offset,
+                fence,
+                metadata: text(metadata_len as usize, "the metadata is not UTF-8")?,
+            },
             (2, 0, 0) => CursorChange::Acquire { name },
             (3, 0, 0) => CursorChange::Delete { name },
             (4, offset, keys_below) if name.is_empty() => CursorChange::Trim { offset, keys_below },

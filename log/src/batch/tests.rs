@@ -133,7 +133,7 @@ fn header_that_is_truncated_or_has_reserved_bits_is_refused() {
 #[test]
 fn cursor_changes_are_read_back_and_add_no_records() {
     let changes = [
-        CursorChange::Commit { name: "mail".into(), offset: 7, fence: 3 },
+        CursorChange::Commit { name: "mail".into(), offset: 7, fence: 3, metadata: "m".into() },
         CursorChange::Acquire { name: "über".into() },
         CursorChange::Delete { name: "x".into() },
     ];
@@ -143,9 +143,10 @@ fn cursor_changes_are_read_back_and_add_no_records() {
         "01020000",
         "03000000",
         "0700000000000000",
-        "01000400000000000700000000000000",
+        "01000400010000000700000000000000",
         "0300000000000000",
         "6d61696c",
+        "6d",
         "02000500000000000000000000000000",
         "0000000000000000",
         "c3bc626572",
@@ -158,10 +159,10 @@ fn cursor_changes_are_read_back_and_add_no_records() {
     assert_eq!(read.cursor_changes(), changes);
     assert_eq!((read.records(), read.added(0), read.decode(0).unwrap()), (0, 0, Vec::new()));
     let mut unknown = batch.bytes().to_vec();
-    unknown[16] = 4;
+    unknown[FIXED + changes[0].len()] = 4;
     let crc = crc32c::crc32c(&unknown);
     let found = Batch::verify(unknown.into(), crc);
-    assert_eq!(found.unwrap_err(), BatchError::Cursor(0, "unknown kind"));
+    assert_eq!(found.unwrap_err(), BatchError::Cursor(1, "unknown kind"));
 }
 
 #[test]

@@ -357,7 +357,8 @@ impl AppliedState {
 
     /// All cursors, sorted by name.
     pub(crate) fn cursors(&self) -> Vec<(String, Cursor)> {
-        let mut cursors: Vec<_> = self.state().fold.cursors().map(|(name, cursor)| (name.clone(), *cursor)).collect();
+        let mut cursors: Vec<_> =
+            self.state().fold.cursors().map(|(name, cursor)| (name.clone(), cursor.clone())).collect();
         cursors.sort_unstable_by(|a, b| a.0.cmp(&b.0));
         cursors
     }

@@ -12,6 +12,8 @@ use tokio::sync::oneshot;
 
 /// Longest name of a cursor, in bytes.
 pub const CURSOR_NAME_BYTES: usize = 255;
+/// Longest metadata of a cursor in bytes, as in Kafka.
+const METADATA_BYTES: usize = 4096;
 
 /// An accepted change that waits to be proposed.
 pub(crate) struct CursorJob {
@@ -39,7 +41,25 @@ impl<W: World> Partition<W> {
     /// [`LogError::CursorFenced`] if a higher fence was used or acquired; [`LogError::OffsetOutOfRange`] beyond the end of the partition;
     /// [`LogError::TooMany`]; [`LogError::Invalid`] for an invalid name; otherwise as [`Partition::append`].
     pub async fn commit_cursor(&self, name: &str, offset: Offset, fence: u64) -> Result<Cursor, LogError> {
-        let change = CursorChange::Commit { name: name.into(), offset, fence };
+        self.commit_cursor_with(name, offset, fence, "").await
+    }
+
+    /// As [`Partition::commit_cursor`], and stores a text until the next commit: [`Cursor::metadata`].
+    ///
+    /// # Errors
+    /// Also [`LogError::Invalid`] for more than 4096 bytes, and [`LogError::TooMany`] beyond 16 MiB for all cursors of the partition.
+    pub async fn commit_cursor_with(
+        &self,
+        name: &str,
+        offset: Offset,
+        fence: u64,
+        metadata: &str,
+    ) -> Result<Cursor, LogError> {
+        let bytes = metadata.len();
+        if bytes > METADATA_BYTES {
+            return Err(LogError::Invalid(format!("cursor metadata has {bytes} bytes; the limit is {METADATA_BYTES}")));
+        }
+        let change = CursorChange::Commit { name: name.into(), offset, fence, metadata: metadata.into() };
         let verdict = self.core.change_cursor(change)?.await?;
         self.core.cursor_result(name, fence, offset, verdict)
     }
@@ -118,9 +138,7 @@ impl<W: World> Core<W> {
                 Err(LogError::CursorFenced { partition, name: name.into(), fence, current })
             }
             CursorVerdict::Beyond { end } => Err(LogError::OffsetOutOfRange { partition, offset, end }),
-            CursorVerdict::TooMany { limit } => {
-                Err(LogError::TooMany { what: "cursors", partition, limit: limit as u64 })
-            }
+            CursorVerdict::TooMany { what, limit } => Err(LogError::TooMany { what, partition, limit: limit as u64 }),
             CursorVerdict::Deleted | CursorVerdict::Trimmed => unreachable!("these changes return no cursor"),
         }
     }

@@ -42,8 +42,12 @@ impl FoldBench {
 
     /// A batch that commits cursors, given as name and offset.
     pub fn cursor_commits(commits: &[(String, Offset)]) -> Batch {
-        let commit =
-            |(name, offset): &(String, Offset)| CursorChange::Commit { name: name.clone(), offset: *offset, fence: 0 };
+        let commit = |(name, offset): &(String, Offset)| CursorChange::Commit {
+            name: name.clone(),
+            offset: *offset,
+            fence: 0,
+            metadata: String::new(),
+        };
         seal_cursors(&commits.iter().map(commit).collect::<Vec<_>>(), Timestamp(1_700_000_000_000_000))
     }
 

@@ -22,8 +22,8 @@ Examples:
   corduroy cursors set orders/0 mailer 0       process all records again
   corduroy cursors delete orders/0 mailer
 
-JSON of a cursor: {\"partition\",\"name\",\"offset\",\"lag\",\"missed\",\"fence\",\"time\"}. lag counts the records that its consumer \
-can still read, and missed those that were deleted before it read them.")]
+JSON of a cursor: {\"partition\",\"name\",\"offset\",\"lag\",\"missed\",\"fence\",\"time\",\"metadata\"}. lag counts the records that its consumer \
+can still read, and missed those that were deleted before it read them. metadata is a text of its last commit.")]
 pub(super) struct Args {
     #[command(subcommand)]
     command: Command,
@@ -161,7 +161,7 @@ async fn list(client: &Client, target: &Target) -> Result<(Vec<Row>, Vec<String>
 async fn set(client: &Client, topic: &str, partition: u32, name: &str, offset: u64) -> Result<Row, Failure> {
     let options = ReadOptions::default();
     let old = client.cursor(topic, partition, name, &options).await?;
-    let cursor = client.commit_cursor(topic, partition, name, offset, old.map_or(0, |old| old.fence)).await?;
+    let cursor = client.commit_cursor(topic, partition, name, offset, old.as_ref().map_or(0, |old| old.fence)).await?;
     if let Some(Cursor { offset, time, .. }) = old {
         eprintln!(
             "{name} was at offset {offset} since {}. If its consumer is running, its next commit undoes this change",
@@ -184,14 +184,14 @@ impl Row {
         Row {
             partition,
             name,
-            cursor,
             lag: end.saturating_sub(cursor.offset.max(start)),
             missed: start.saturating_sub(cursor.offset),
+            cursor,
         }
     }
 
     fn json(&self) -> Value {
-        let Cursor { offset, fence, time } = &self.cursor;
+        let Cursor { offset, fence, time, metadata } = &self.cursor;
         json!({
             "partition": self.partition,
             "name": self.name,
@@ -200,11 +200,12 @@ impl Row {
             "missed": self.missed,
             "fence": fence,
             "time": rfc3339(*time),
+            "metadata": &**metadata,
         })
     }
 
     fn cells(&self) -> Vec<String> {
-        let Cursor { offset, fence, time } = &self.cursor;
+        let Cursor { offset, fence, time, .. } = &self.cursor;
         vec![
             self.partition.to_string(),
             self.name.clone(),

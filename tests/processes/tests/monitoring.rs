@@ -81,7 +81,9 @@ async fn each_of_six_faults_has_a_command_that_names_it_and_an_alert() {
     }
 
     // The alerts of these two need the longest, so they come last.
-    client.commit_cursor(TOPIC, 0, "mailer", 0, 0).await.unwrap();
+    assert_eq!(&*client.commit_cursor_with(TOPIC, 0, "mailer", 0, 0, "host-1").await.unwrap().metadata, "host-1");
+    let too_long = client.commit_cursor_with(TOPIC, 0, "mailer", 0, 0, &"x".repeat(4097)).await.unwrap_err();
+    assert!(too_long.to_string().contains("the limit is 4096"), "{too_long}");
     cluster.admin().create_topic("clicks", 1, None).await.unwrap();
     let disk = cluster.admin().cluster().await.unwrap().nodes[0].disk.clone().unwrap();
     // With Prometheus, each second takes the share of a disk that lasts two days.

@@ -365,8 +365,8 @@ impl Log for ScriptedLog {
         &self,
         request: Request<v1::CommitCursorRequest>,
     ) -> Result<Response<v1::CursorResponse>, Status> {
-        let v1::CommitCursorRequest { name, offset, fence, .. } = request.into_inner();
-        let cursor = Some(v1::Cursor { name, offset, fence, time: None });
+        let v1::CommitCursorRequest { name, offset, fence, metadata, .. } = request.into_inner();
+        let cursor = Some(v1::Cursor { name, offset, fence, time: None, metadata });
         self.state.lock().expect("no panic").cursor.clone_from(&cursor);
         Ok(Response::new(v1::CursorResponse { cursor }))
     }

@@ -146,10 +146,13 @@ impl<W: World> Proposer<W> {
         first: CursorJob,
         queue: &mut mpsc::UnboundedReceiver<CursorJob>,
     ) -> Option<InFlight<W>> {
+        let mut size = first.change.len();
         let mut jobs = vec![first];
         while jobs.len() < CURSOR_CHANGES
+            && size < BATCH_TARGET
             && let Ok(job) = queue.try_recv()
         {
+            size += job.change.len();
             jobs.push(job);
         }
         let proposed = async {

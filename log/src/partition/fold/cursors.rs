@@ -5,9 +5,11 @@ use corduroy_proto::{Cursor, Timestamp, v1 as pb};
 
 /// Cursors per partition, at most. Part of the format: all replicas must refuse the same changes.
 const MAX_CURSORS: usize = 100_000;
+/// The same for the bytes of all their metadata.
+const MAX_METADATA_BYTES: usize = 16 << 20;
 
 /// The result of a cursor change.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum CursorVerdict {
     /// The cursor after the change.
     Changed(Cursor),
@@ -19,54 +21,79 @@ pub(crate) enum CursorVerdict {
     Fenced { fence: u64 },
     /// The offset is beyond the end of the partition.
     Beyond { end: Offset },
-    /// The partition has the maximum number of cursors.
-    TooMany { limit: usize },
+    /// The partition has the maximum number of cursors, or of bytes of their metadata.
+    TooMany { what: &'static str, limit: usize },
 }
 
-/// Applies a change at log time `now`. `start` and `end` are those of the partition.
-pub(super) fn change(
-    cursors: &mut ShardedMap<String, Cursor>,
-    change: CursorChange,
-    start: &mut Offset,
-    end: Offset,
-    now: Timestamp,
-) -> CursorVerdict {
-    let known = cursors.get(change.name()).copied();
-    let creates = known.is_none() && matches!(change, CursorChange::Commit { .. } | CursorChange::Acquire { .. });
-    if creates && cursors.len() >= MAX_CURSORS {
-        return CursorVerdict::TooMany { limit: MAX_CURSORS };
+/// The cursors of a partition. Clones share memory.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(super) struct Cursors {
+    pub by_name: ShardedMap<String, Cursor>,
+    metadata_bytes: usize,
+}
+
+impl Cursors {
+    /// Applies a change at log time `now`. `start` and `end` are those of the partition.
+    pub(super) fn change(
+        &mut self,
+        change: CursorChange,
+        start: &mut Offset,
+        end: Offset,
+        now: Timestamp,
+    ) -> CursorVerdict {
+        let known = self.by_name.get(change.name()).cloned();
+        let creates = known.is_none() && matches!(change, CursorChange::Commit { .. } | CursorChange::Acquire { .. });
+        if creates && self.by_name.len() >= MAX_CURSORS {
+            return CursorVerdict::TooMany { what: "cursors", limit: MAX_CURSORS };
+        }
+        let current = known.unwrap_or_default();
+        let bytes_of_others = self.metadata_bytes - current.metadata.len();
+        let (name, changed) = match change {
+            CursorChange::Commit { fence, .. } if fence < current.fence => {
+                return CursorVerdict::Fenced { fence: current.fence };
+            }
+            CursorChange::Commit { offset, .. } if offset > end => return CursorVerdict::Beyond { end },
+            CursorChange::Commit { metadata, .. } if bytes_of_others + metadata.len() > MAX_METADATA_BYTES => {
+                return CursorVerdict::TooMany { what: "bytes of cursor metadata", limit: MAX_METADATA_BYTES };
+            }
+            CursorChange::Commit { name, offset, fence, metadata } => {
+                (name, Cursor { offset, fence, time: now, metadata: metadata.into() })
+            }
+            CursorChange::Acquire { name } => {
+                (name, Cursor { fence: current.fence.saturating_add(1), time: now, ..current })
+            }
+            CursorChange::Delete { name } => {
+                self.by_name.remove(&name);
+                self.metadata_bytes = bytes_of_others;
+                return CursorVerdict::Deleted;
+            }
+            CursorChange::Trim { offset, .. } => {
+                *start = offset.clamp(*start, end);
+                return CursorVerdict::Trimmed;
+            }
+        };
+        self.metadata_bytes = bytes_of_others + changed.metadata.len();
+        self.by_name.insert(name, changed.clone());
+        CursorVerdict::Changed(changed)
     }
-    let current = known.unwrap_or(Cursor { offset: 0, fence: 0, time: now });
-    let (name, changed) = match change {
-        CursorChange::Commit { fence, .. } if fence < current.fence => {
-            return CursorVerdict::Fenced { fence: current.fence };
-        }
-        CursorChange::Commit { offset, .. } if offset > end => return CursorVerdict::Beyond { end },
-        CursorChange::Commit { name, offset, fence } => (name, Cursor { offset, fence, time: now }),
-        CursorChange::Acquire { name } => {
-            (name, Cursor { fence: current.fence.saturating_add(1), time: now, ..current })
-        }
-        CursorChange::Delete { name } => {
-            cursors.remove(&name);
-            return CursorVerdict::Deleted;
-        }
-        CursorChange::Trim { offset, .. } => {
-            *start = offset.clamp(*start, end);
-            return CursorVerdict::Trimmed;
-        }
-    };
-    cursors.insert(name, changed);
-    CursorVerdict::Changed(changed)
-}
 
-pub(super) fn encode((name, cursor): (&String, &Cursor)) -> pb::CursorState {
-    pb::CursorState { name: name.clone(), offset: cursor.offset, fence: cursor.fence, time: cursor.time.0 }
-}
+    pub(super) fn encode(&self) -> Vec<pb::CursorState> {
+        let encode = |(name, cursor): (&String, &Cursor)| pb::CursorState {
+            name: name.clone(),
+            offset: cursor.offset,
+            fence: cursor.fence,
+            time: cursor.time.0,
+            metadata: cursor.metadata.to_string(),
+        };
+        self.by_name.iter().map(encode).collect()
+    }
 
-pub(super) fn restore(encoded: &[pb::CursorState]) -> ShardedMap<String, Cursor> {
-    let cursor = |encoded: &pb::CursorState| {
-        let pb::CursorState { name, offset, fence, time } = encoded.clone();
-        (name, Cursor { offset, fence, time: Timestamp(time) })
-    };
-    encoded.iter().map(cursor).collect()
+    pub(super) fn restore(encoded: &[pb::CursorState]) -> Self {
+        let cursor = |encoded: &pb::CursorState| {
+            let pb::CursorState { name, offset, fence, time, metadata } = encoded.clone();
+            (name, Cursor { offset, fence, time: Timestamp(time), metadata: metadata.into() })
+        };
+        let by_name: ShardedMap<_, _> = encoded.iter().map(cursor).collect();
+        Cursors { metadata_bytes: by_name.iter().map(|(_, cursor)| cursor.metadata.len()).sum(), by_name }
+    }
 }

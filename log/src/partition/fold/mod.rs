@@ -21,7 +21,7 @@ pub(crate) use offset_index::{LogPosition, OffsetIndex};
 pub(crate) use producers::{Age, MAX_RUNS, MAX_SESSIONS, Producers};
 pub(crate) use trim_points::{SIZE_STEPS, TrimPoint};
 
-use self::{producers::Session, shards::ShardedMap, trim_points::TrimPoints};
+use self::{cursors::Cursors, producers::Session, shards::ShardedMap, trim_points::TrimPoints};
 use crate::{
     batch::{Batch, Conditions, CursorChange},
     content::{ContentError, decode_exact},
@@ -122,7 +122,7 @@ pub(crate) struct Fold {
     pub producers: Producers,
     /// `None`: the topic has no key index.
     pub keys: Option<KeyIndex>,
-    cursors: ShardedMap<String, Cursor>,
+    cursors: Cursors,
     pub command_fence: CommandFence,
     /// Raft indexes of rejected batches, ascending. Leaves out those rejected for [`Rejection::End`], which readers recognize by the
     /// header.
@@ -212,7 +212,7 @@ impl Fold {
             if let (CursorChange::Trim { keys_below, .. }, Some(keys)) = (&change, &mut self.keys) {
                 keys.forget_below(self.end.min(*keys_below));
             }
-            cursors::change(&mut self.cursors, change, &mut self.start, self.end, self.time)
+            self.cursors.change(change, &mut self.start, self.end, self.time)
         };
         let verdicts = changes.map(change).collect();
         self.offset_index.trim(self.start);
@@ -226,12 +226,12 @@ impl Fold {
     }
 
     pub(crate) fn cursor(&self, name: &str) -> Option<Cursor> {
-        self.cursors.get(name).copied()
+        self.cursors.by_name.get(name).cloned()
     }
 
     /// All cursors, with their names.
     pub(crate) fn cursors(&self) -> impl Iterator<Item = (&String, &Cursor)> {
-        self.cursors.iter()
+        self.cursors.by_name.iter()
     }
 
     /// A copy for a checkpoint, which is cheap to create. `None` if nothing has been applied.
@@ -284,7 +284,7 @@ impl Fold {
             trim_points: TrimPoints::restore(&fold.trim_points, end)?,
             producers: Producers::restore(&snapshot.producers)?,
             keys: options.key_index.then(|| KeyIndex::restore(&snapshot.keys)).transpose()?,
-            cursors: cursors::restore(&snapshot.cursors),
+            cursors: Cursors::restore(&snapshot.cursors),
             command_fence: CommandFence::restore(snapshot.decisions.as_ref())?,
             rejected: Arc::new(snapshot.voids.clone()),
         })
@@ -310,7 +310,7 @@ pub(crate) struct FoldImage {
     trim_points: TrimPoints,
     producers: ShardedMap<ProducerId, Session>,
     keys: Option<KeyIndex>,
-    cursors: ShardedMap<String, Cursor>,
+    cursors: Cursors,
     command_fence: CommandFence,
     rejected: Arc<Vec<u64>>,
 }
@@ -344,7 +344,7 @@ impl FoldImage {
             fold: Some(fold),
             machine: Bytes::new(),
             producers: self.producers.iter().map(producers::encode).collect(),
-            cursors: self.cursors.iter().map(cursors::encode).collect(),
+            cursors: self.cursors.encode(),
             keys: self.keys.map(|keys| keys.encode()).unwrap_or_default(),
             voids: self.rejected.to_vec(),
             decisions: (self.command_fence != CommandFence::default()).then(|| self.command_fence.encode()),

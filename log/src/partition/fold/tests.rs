@@ -51,7 +51,7 @@ fn steps(most: usize) -> impl Strategy<Value = Vec<Step>> {
         8 => (1..5_usize, 0..400_usize, 0..9_u64, proptest::option::of(0..2_u64))
             .prop_map(|(records, value, time, late)| Step::Batch { records, value, time, late }),
         8 => produces(),
-        2 => ("[ab]", 0..300_u64, 0..3_u64).prop_map(|(name, offset, fence)| Step::Cursor(CursorChange::Commit { name, offset, fence })),
+        2 => ("[ab]", 0..300_u64, 0..3_u64).prop_map(|(name, offset, fence)| Step::Cursor(CursorChange::Commit { name, offset, fence, metadata: offset.to_string() })),
         1 => "[ab]".prop_map(|name| Step::Cursor(CursorChange::Acquire { name })),
         1 => "[ab]".prop_map(|name| Step::Cursor(CursorChange::Delete { name })),
     ];
@@ -273,7 +273,7 @@ impl Log {
 
     fn change(&mut self, change: CursorChange) -> CursorVerdict {
         match self.apply(&seal_cursors(&[change], Timestamp(5))).verdict {
-            Verdict::Cursors(verdicts) if verdicts.len() == 1 => verdicts[0],
+            Verdict::Cursors(verdicts) if verdicts.len() == 1 => verdicts[0].clone(),
             other => panic!("{other:?}"),
         }
     }
@@ -398,8 +398,11 @@ fn duplicate_is_recognized_before_its_conditions_are_checked() {
 fn cursor_is_changed_only_with_current_fence() {
     let mut log = Log::new();
     log.append(9, "k", Conditions::default(), 5).unwrap();
-    let commit = |offset, fence| CursorChange::Commit { name: "mail".into(), offset, fence };
-    let cursor = |offset, fence| CursorVerdict::Changed(Cursor { offset, fence, time: Timestamp(5) });
+    let commit =
+        |offset, fence| CursorChange::Commit { name: "mail".into(), offset, fence, metadata: format!("at {offset}") };
+    let cursor = |offset, fence| {
+        CursorVerdict::Changed(Cursor { offset, fence, time: Timestamp(5), metadata: format!("at {offset}").into() })
+    };
     assert_eq!(log.change(commit(3, 0)), cursor(3, 0));
     assert_eq!(log.change(CursorChange::Acquire { name: "mail".into() }), cursor(3, 1));
     assert_eq!(log.change(commit(4, 0)), CursorVerdict::Fenced { fence: 1 });
@@ -413,6 +416,22 @@ fn cursor_is_changed_only_with_current_fence() {
         assert_eq!(log.fold.cursor("mail"), None);
         assert_eq!(log.change(CursorChange::Delete { name: "mail".into() }), CursorVerdict::Deleted);
         assert_eq!(log.fold.end, 9, "cursor changes use no offsets");
+    }
+}
+
+#[test]
+fn metadata_of_all_cursors_is_limited_until_some_is_freed() {
+    let fits = |log: &mut Log, name: &str, bytes: usize| {
+        let commit = CursorChange::Commit { name: name.into(), offset: 0, fence: 0, metadata: "x".repeat(bytes) };
+        !matches!(log.change(commit), CursorVerdict::TooMany { .. })
+    };
+    let mut log = Log::new();
+    assert!(fits(&mut log, "large", (16 << 20) - 2) && fits(&mut log, "a", 2));
+    for log in &mut [log.restarted(), log] {
+        assert!(!fits(log, "b", 1) && fits(log, "b", 0));
+        assert!(fits(log, "a", 1) && fits(log, "b", 1) && !fits(log, "b", 2));
+        log.change(CursorChange::Delete { name: "a".into() });
+        assert!(fits(log, "b", 2));
     }
 }
 

@@ -231,10 +231,11 @@ impl log_server::Log for LogApi {
         request: Request<v1::CommitCursorRequest>,
     ) -> Result<Response<v1::CursorResponse>, Status> {
         let (caller, request) = self.split(request)?;
-        let v1::CommitCursorRequest { topic, partition, name, offset, fence } = request;
+        let v1::CommitCursorRequest { topic, partition, name, offset, fence, metadata } = request;
         let partition = self.with_cursor(&caller, &topic, partition, &name)?;
         self.check_cursor_quota(&caller, &partition, &name).await?;
-        let cursor = partition.commit_cursor(&name, offset, fence).await.map_err(|error| self.status(&error))?;
+        let cursor =
+            partition.commit_cursor_with(&name, offset, fence, &metadata).await.map_err(|error| self.status(&error))?;
         audit_cursor(&caller, "move", &partition, &name, &format!(" to offset {offset}"));
         Ok(Response::new(v1::CursorResponse { cursor: Some(cursor.to_wire(name)) }))
     }

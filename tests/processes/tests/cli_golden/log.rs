@@ -338,7 +338,7 @@ fn cursors_are_set_listed_and_deleted() {
     assert_eq!(up.ok(&["cursors", "set", "orders/1", "mailer", "2"]), "mailer is at offset 2 of orders/1\n");
     assert_eq!(
         up.ok(&["cursors", "list", "orders", "--format", "json"]),
-        "[{\"fence\":0,\"lag\":1,\"missed\":0,\"name\":\"mailer\",\"offset\":2,\"partition\":1,\"time\":\"TIME\"}]\n"
+        "[{\"fence\":0,\"lag\":1,\"metadata\":\"\",\"missed\":0,\"name\":\"mailer\",\"offset\":2,\"partition\":1,\"time\":\"TIME\"}]\n"
     );
     assert!(up.ok(&["cursors", "list", "orders/1"]).contains("mailer"));
     assert_eq!(up.ok(&["cursors", "list", "orders/0"]), "no cursors yet\n");
