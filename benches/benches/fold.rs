@@ -45,7 +45,7 @@ fn batches(c: &mut Criterion) {
         let record = records(1, RECORD);
         let mut sequence = 0;
         let mut next = || {
-            let stamp = ProducerStamp { producer: ProducerId([7; 16]), epoch: 1, sequence };
+            let stamp = ProducerStamp { producer: ProducerId([7; 16]), epoch: 1, sequence, wraps: false };
             sequence += 1;
             FoldBench::batch(&record, Some(stamp))
         };

@@ -27,7 +27,7 @@ fn records(first: u64, count: u64) -> Vec<NewRecord> {
 }
 
 fn stamp(epoch: u32, sequence: u64) -> ProducerStamp {
-    ProducerStamp { producer: ProducerId([7; 16]), epoch, sequence }
+    ProducerStamp { producer: ProducerId([7; 16]), epoch, sequence, wraps: false }
 }
 
 /// Appends `count` records of a producer at the replica of `node`, from number `sequence` on.
@@ -74,6 +74,38 @@ fn repeated_append_gets_its_first_answer_from_any_leader() {
         assert!(matches!(over, LogError::ProducerFenced { epoch: 0, current: 1, .. }), "{over}");
         assert_eq!(values(&cluster, next).await, ["0", "1", "2", "3", "4", "0"]);
     });
+}
+
+/// Pairs of records. The wrap is inside each of them in turn, and between them: in flight, applied, and at a failover.
+#[test]
+fn sequence_numbers_wrap_without_loss_or_duplicate() {
+    const CYCLE: u64 = 1 << 31;
+    for before_wrap in 1..8 {
+        with_cluster(before_wrap, 3, |_, cluster| async move {
+            let send = async |node: NodeId, firsts: &'static [u64]| {
+                let appends = async move |log: Log<_>| {
+                    let partition = log.partition("order", 0).unwrap();
+                    let submit = |first: u64| {
+                        let producer =
+                            Some(ProducerStamp { wraps: true, ..stamp(0, (CYCLE - before_wrap + first) % CYCLE) });
+                        partition.submit_with(&records(first, 2), &AppendOptions { producer, expect: None }).unwrap()
+                    };
+                    let answers: Vec<_> = firsts.iter().copied().map(submit).collect();
+                    join_all(answers).await
+                };
+                let acks = cluster.on(node, appends).await.unwrap();
+                let offsets: Vec<_> = acks.into_iter().map(|ack| ack.unwrap().first_offset).collect();
+                assert_eq!(offsets, firsts, "wrap after {before_wrap}");
+            };
+            let leader = cluster.await_leader("order", 0).await;
+            send(leader, &[0, 2, 0, 4, 2, 4]).await;
+            cluster.power_cut(leader);
+            let next = cluster.await_leader("order", 0).await;
+            assert_ne!(next, leader);
+            send(next, &[0, 4, 6, 2, 8, 6]).await;
+            assert_eq!(values(&cluster, next).await, numbers(10));
+        });
+    }
 }
 
 /// A newer leader may have the missing records. So before a leader reports a gap in the sequence, it asks a majority.

@@ -454,7 +454,7 @@ async fn stopped_with_deleted_records(sim: &Sim, pause_at: Offset) -> (SimCluste
 
 /// Appends the record for an offset, unless the partition knows that it has it.
 async fn produce(cluster: &SimCluster, offset: Offset) {
-    let producer = Some(ProducerStamp { producer: ProducerId([1; 16]), epoch: 0, sequence: offset });
+    let producer = Some(ProducerStamp { producer: ProducerId([1; 16]), epoch: 0, sequence: offset, wraps: false });
     let options = AppendOptions { producer, ..AppendOptions::default() };
     let leader = cluster.await_leader(TOPIC, 0).await;
     let append =

@@ -52,7 +52,7 @@ impl EncodedRecords {
         match self.conditions {
             Conditions { end: None, key: None, producer: None } => Some(Conditions::default()),
             Conditions { end: None, key: None, producer: Some(stamp) } => {
-                let sequence = stamp.sequence.checked_add(self.records.into())?;
+                let sequence = stamp.wrapped(stamp.sequence.checked_add(self.records.into())?);
                 Some(Conditions { producer: Some(ProducerStamp { sequence, ..stamp }), ..Conditions::default() })
             }
             _ => None,

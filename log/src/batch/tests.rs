@@ -85,7 +85,7 @@ fn batch_of_later_version_is_an_error() {
 fn conditional() -> Conditions {
     Conditions {
         end: Some(40),
-        producer: Some(ProducerStamp { producer: ProducerId([0xab; 16]), epoch: 2, sequence: 9 }),
+        producer: Some(ProducerStamp { producer: ProducerId([0xab; 16]), epoch: 2, sequence: 9, wraps: false }),
         key: Some(KeyExpectation { key: KeyDigest([0xcd; 16]), last: None }),
     }
 }
@@ -123,7 +123,7 @@ fn header_that_is_truncated_or_has_reserved_bits_is_refused() {
         assert!(matches!(decoded(&bytes[..len]), Err(BatchError::Short(..))), "{len}");
     }
     let mut reserved = bytes.clone();
-    reserved[16 + 8 + 16 + 4] = 1;
+    reserved[16 + 8 + 16 + 4] = 2;
     assert_eq!(decoded(&reserved).unwrap_err(), BatchError::ReservedHeader);
     let mut later = bytes;
     later[2] = 1 << 3;
@@ -170,7 +170,7 @@ fn appends_join_if_conditions_of_second_follow_from_first() {
     let encode = |records: usize, conditions| {
         EncodedRecords::encode(&vec![NewRecord::new("v"); records], conditions, &Limits::default()).unwrap()
     };
-    let stamp = |sequence| ProducerStamp { producer: ProducerId([1; 16]), epoch: 0, sequence };
+    let stamp = |sequence| ProducerStamp { producer: ProducerId([1; 16]), epoch: 0, sequence, wraps: false };
     let of = |sequence| Conditions { producer: Some(stamp(sequence)), ..Conditions::default() };
     assert_eq!(encode(3, Conditions::default()).next_conditions(), Some(Conditions::default()));
     assert_eq!(encode(3, of(4)).next_conditions(), Some(of(7)));

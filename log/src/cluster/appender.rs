@@ -74,7 +74,7 @@ struct LeasedStamp<'p> {
 impl ProducerPool {
     fn lease(&self, rng: &impl Rng) -> LeasedStamp<'_> {
         let idle = self.idle.lock().expect("no panic while it is locked").pop();
-        let new = || ProducerStamp { producer: ProducerId(rng.next_id()), epoch: 0, sequence: 0 };
+        let new = || ProducerStamp { producer: ProducerId(rng.next_id()), epoch: 0, sequence: 0, wraps: false };
         LeasedStamp { pool: self, stamp: idle.unwrap_or_else(new) }
     }
 }

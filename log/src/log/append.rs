@@ -85,7 +85,7 @@ impl<W: World> Log<W> {
         id: ProducerId,
         records: Vec<NewRecord>,
     ) -> Result<Ack, LogError> {
-        let producer = Some(ProducerStamp { producer: id, epoch: 0, sequence: 0 });
+        let producer = Some(ProducerStamp { producer: id, epoch: 0, sequence: 0, wraps: false });
         self.append_with(topic, partition, Conditions { producer, ..Conditions::default() }, &records).await
     }
 

@@ -8,7 +8,7 @@ use crate::{
     batch::{Batch, BatchError},
     deployment::Deployment,
     id::{LogId, Offset, PartitionId, Term},
-    producer::{KeyDigest, ProducerId, ProducerStamp},
+    producer::{KeyDigest, ProducerStamp},
     raft::{ApplyResult, yield_now},
     topic::may_delete,
     view::IndexedState,
@@ -300,24 +300,6 @@ impl AppliedState {
     pub(crate) fn check_producer(&self, stamp: &ProducerStamp, records: u64, now: Timestamp) -> Result<(), Rejection> {
         let state = self.state();
         state.fold.producers.check(stamp, records, state.fold.age_at(now))
-    }
-
-    /// The offset that the first of these records of a producer got, if the partition still remembers it.
-    pub(crate) fn appended_at(&self, stamp: &ProducerStamp, records: u64) -> Option<Offset> {
-        let state = self.state();
-        let session = state.fold.producers.session(&stamp.producer)?;
-        (session.epoch == stamp.epoch).then(|| session.offset(stamp.sequence, records)).flatten()
-    }
-
-    /// Sequence number of the next record of a producer in this epoch.
-    pub(crate) fn next_sequence(&self, producer: &ProducerId, epoch: u32) -> u64 {
-        let state = self.state();
-        state
-            .fold
-            .producers
-            .session(producer)
-            .filter(|session| session.epoch == epoch)
-            .map_or(0, |session| session.next)
     }
 
     /// What the partition keeps track of besides offsets.

@@ -124,10 +124,10 @@ impl BatchHeader {
         if let Some(end) = end {
             into.put_u64_le(end);
         }
-        if let Some(ProducerStamp { producer, epoch, sequence }) = producer {
+        if let Some(ProducerStamp { producer, epoch, sequence, wraps }) = producer {
             into.put_slice(&producer.0);
             into.put_u32_le(epoch);
-            into.put_u32_le(0);
+            into.put_u32_le(wraps.into());
             into.put_u64_le(sequence);
         }
         if let Some(KeyExpectation { key, last }) = key {
@@ -205,8 +205,9 @@ fn decode_producer(mut section: &[u8]) -> Result<ProducerStamp, BatchError> {
     let mut producer = ProducerId::default();
     section.copy_to_slice(&mut producer.0);
     let epoch = section.get_u32_le();
-    if section.get_u32_le() != 0 {
+    let flags = section.get_u32_le();
+    if flags > 1 {
         return Err(BatchError::ReservedHeader);
     }
-    Ok(ProducerStamp { producer, epoch, sequence: section.get_u64_le() })
+    Ok(ProducerStamp { producer, epoch, sequence: section.get_u64_le(), wraps: flags == 1 })
 }

@@ -37,6 +37,26 @@ pub struct ProducerStamp {
     pub epoch: u32,
     /// Sequence number of the first record.
     pub sequence: u64,
+    /// The producer numbers as those of Kafka do: 2^31 - 1 is followed by 0. If the partition does not know it, it may begin at any
+    /// number. So it must send no later append after one that has failed, before that one has succeeded.
+    pub wraps: bool,
+}
+
+/// Sequence numbers that wrap are taken modulo this.
+const CYCLE: u64 = 1 << 31;
+
+impl ProducerStamp {
+    /// How far its sequence number is after another one; negative if it is before. For numbers that wrap, the shorter way counts.
+    pub fn distance_from(&self, sequence: u64) -> i128 {
+        let distance = i128::from(self.sequence) - i128::from(sequence);
+        let half = i128::from(CYCLE / 2);
+        if self.wraps { (distance + half).rem_euclid(CYCLE.into()) - half } else { distance }
+    }
+
+    /// A sequence number as this producer would send it.
+    pub fn wrapped(&self, sequence: u64) -> u64 {
+        if self.wraps { sequence % CYCLE } else { sequence }
+    }
 }
 
 /// The first 16 bytes of the BLAKE3 hash of a key. Stored instead of the key; collisions are infeasible.

@@ -24,7 +24,7 @@ fn read(batch: &Batch) -> Result<Vec<NewRecord>, BatchError> {
 
 #[test]
 fn records_round_trip_with_any_conditions() {
-    let stamp = ProducerStamp { producer: ProducerId([1; 16]), epoch: 2, sequence: 3 };
+    let stamp = ProducerStamp { producer: ProducerId([1; 16]), epoch: 2, sequence: 3, wraps: false };
     let key = KeyExpectation { key: KeyDigest([4; 16]), last: Some(5) };
     for conditions in [
         Conditions::default(),

@@ -140,7 +140,8 @@ impl Client {
         let run = self.run.clone();
         let mut id = [0x5e; 16];
         id[..4].copy_from_slice(&self.session.0.to_le_bytes());
-        let stamp = ProducerStamp { producer: ProducerId(id), epoch: producer.epoch, sequence: producer.next };
+        let stamp =
+            ProducerStamp { producer: ProducerId(id), epoch: producer.epoch, sequence: producer.next, wraps: false };
         let options = AppendOptions { producer: Some(stamp), expect: None };
         async move {
             run.call(node, async move |log: Log<_>| {

@@ -8,7 +8,7 @@ use crate::{
 /// Also errors that a cluster produces only rarely, or if its nodes have different limits.
 #[test]
 fn every_error_of_a_forwarded_append_survives_the_wire() {
-    let stamp = ProducerStamp { producer: ProducerId([7; 16]), epoch: 1, sequence: 2 };
+    let stamp = ProducerStamp { producer: ProducerId([7; 16]), epoch: 1, sequence: 2, wraps: false };
     let conditions = Conditions { end: Some(5), producer: Some(stamp), ..Conditions::default() };
     let append = ForwardedAppend { node: 2, topic: "order", partition: 3, count: 1, conditions };
     let partition = || "order/3".to_owned();

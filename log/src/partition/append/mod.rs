@@ -224,6 +224,13 @@ impl<W: World> Core<W> {
 
     /// Converts the options to the conditions in the header of the batch.
     fn conditions(&self, records: &[NewRecord], options: &AppendOptions) -> Result<Conditions, LogError> {
+        if let Some(ProducerStamp { sequence, .. }) =
+            options.producer.filter(|stamp| stamp.wrapped(stamp.sequence) != stamp.sequence)
+        {
+            return Err(LogError::Invalid(format!(
+                "invalid sequence number {sequence}: those that wrap are below 2^31"
+            )));
+        }
         let mut conditions = Conditions { producer: options.producer, ..Conditions::default() };
         match options.expect {
             None => {}

@@ -33,7 +33,7 @@ struct ProducerState {
 pub(super) enum SequenceCheck {
     /// The next one.
     Next,
-    /// Already applied or in flight.
+    /// Before the next one. The applied state answers it, once those in flight are settled.
     Duplicate,
     /// Neither, so it would be rejected.
     Rejected(Rejection),
@@ -56,7 +56,7 @@ impl Sequencer {
         records: u64,
         applied: impl FnOnce() -> Result<(), Rejection>,
     ) -> SequenceCheck {
-        let ProducerStamp { producer, epoch, sequence } = *stamp;
+        let ProducerStamp { producer, epoch, sequence, .. } = *stamp;
         let Some(state) = self.producers.get(&producer) else {
             return match applied() {
                 Ok(()) => SequenceCheck::Next,
@@ -68,21 +68,20 @@ impl Sequencer {
             return SequenceCheck::Rejected(Rejection::Epoch { current: state.epoch });
         }
         let next = if epoch == state.epoch { state.next } else { 0 };
-        let Some(end) = sequence.checked_add(records) else {
-            return SequenceCheck::Rejected(Rejection::Sequence { expected: next });
-        };
-        match sequence {
+        let out_of_sequence = SequenceCheck::Rejected(Rejection::Sequence { expected: stamp.wrapped(next) });
+        match stamp.distance_from(next) {
+            _ if sequence.checked_add(records).is_none() => out_of_sequence,
             _ if state.broken => SequenceCheck::Busy,
-            sequence if sequence == next && state.in_flight >= MAX_RUNS => SequenceCheck::Busy,
-            sequence if sequence == next => SequenceCheck::Next,
-            _ if end <= next => SequenceCheck::Duplicate,
-            _ => SequenceCheck::Rejected(Rejection::Sequence { expected: next }),
+            0 if state.in_flight >= MAX_RUNS => SequenceCheck::Busy,
+            0 => SequenceCheck::Next,
+            distance if distance + i128::from(records) <= 0 => SequenceCheck::Duplicate,
+            _ => out_of_sequence,
         }
     }
 
     /// Records that the producer's next append is about to be proposed.
     pub(super) fn note_proposed(&mut self, stamp: &ProducerStamp, records: u64) {
-        let ProducerStamp { producer, epoch, sequence } = *stamp;
+        let ProducerStamp { producer, epoch, sequence, .. } = *stamp;
         let idle = ProducerState { epoch, next: sequence, in_flight: 0, broken: false };
         let state = self.producers.entry(producer).or_insert(idle);
         (state.epoch, state.next) = (epoch, sequence + records);
@@ -110,7 +109,7 @@ mod tests {
     const PRODUCER: ProducerId = ProducerId([7; 16]);
 
     fn stamp(epoch: u32, sequence: u64) -> ProducerStamp {
-        ProducerStamp { producer: PRODUCER, epoch, sequence }
+        ProducerStamp { producer: PRODUCER, epoch, sequence, wraps: false }
     }
 
     fn sequencer() -> Sequencer {

@@ -125,8 +125,8 @@ impl<W: World> Core<W> {
         let records = u64::from(job.count);
         let (producer, sequence) = (stamp.producer, stamp.sequence);
         let already_appended = || LogError::AlreadyAppended { partition: self.name(), producer, sequence };
-        let answer = match self.applied.appended_at(&stamp, records) {
-            Some(first_offset) => match self.entry_at(first_offset) {
+        let answer = match self.applied.check_producer(&stamp, records, self.applied.time()) {
+            Err(Rejection::Duplicate { first: Some(first_offset) }) => match self.entry_at(first_offset) {
                 Ok((id, batch)) => {
                     let partition = self.id.partition();
                     let time = batch.time();
@@ -135,9 +135,9 @@ impl<W: World> Core<W> {
                 Err(LogError::Trimmed { .. }) => Err(already_appended()),
                 Err(error) => Err(error),
             },
-            None if self.applied.next_sequence(&producer, stamp.epoch) >= sequence + records => Err(already_appended()),
+            Err(Rejection::Duplicate { first: None }) => Err(already_appended()),
             // The first attempt has failed in the meantime.
-            None => Err(LogError::Unavailable(format!(
+            _ => Err(LogError::Unavailable(format!(
                 "{}: an earlier attempt of producer {} failed",
                 self.name(),
                 stamp.producer

@@ -1,6 +1,7 @@
 //! Producer sessions: what each producer has appended, to recognize repeated appends.
 //!
-//! **Invariant**: for each producer and epoch, the partition has the records 0, 1, 2, ... in this order, each once.
+//! **Invariant**: for each producer and epoch, the partition has the records from `first` to `next` in this order, each once. These
+//! numbers do not wrap, even if those of the producer do.
 use super::{Rejection, SnapshotError, shards::ShardedMap};
 use crate::{
     id::Offset,
@@ -36,6 +37,8 @@ pub(crate) const MAX_RUNS: usize = 128;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Session {
     pub epoch: u32,
+    /// Sequence number of its first record: 0, unless its numbers wrap.
+    first: u64,
     /// Sequence number of its next record.
     pub next: u64,
     /// Age of the partition at its last append.
@@ -59,7 +62,8 @@ impl Session {
         (end <= run.sequence + run.count).then(|| run.offset + (sequence - run.sequence))
     }
 
-    fn append(&mut self, sequence: u64, count: u64, offset: Offset) {
+    fn append(&mut self, count: u64, offset: Offset) {
+        let sequence = self.next;
         self.next = sequence + count;
         match self.runs.last_mut() {
             Some(run) if run.sequence + run.count == sequence && run.offset + run.count == offset => run.count += count,
@@ -88,20 +92,25 @@ impl Producers {
 
     /// Checks whether these records are the next ones of their producer.
     pub(crate) fn check(&self, stamp: &ProducerStamp, records: u64, now: Age) -> Result<(), Rejection> {
-        let ProducerStamp { producer, epoch, sequence } = *stamp;
+        let ProducerStamp { producer, epoch, wraps, .. } = *stamp;
         let session = self.session(&producer).filter(|session| !is_expired(session.at, now));
         let next = match session {
             Some(session) if epoch < session.epoch => return Err(Rejection::Epoch { current: session.epoch }),
             Some(session) if epoch == session.epoch => session.next,
             None if self.is_full(now) => return Err(Rejection::Producers),
+            None if wraps => stamp.wrapped(stamp.sequence),
             _ => 0,
         };
+        let out_of_sequence = Rejection::Sequence { expected: stamp.wrapped(next) };
+        let sequence = u64::try_from(i128::from(next) + stamp.distance_from(next)).map_err(|_| out_of_sequence)?;
+        let end = sequence.checked_add(records).ok_or(out_of_sequence)?;
         match session {
-            _ if sequence == next && sequence.checked_add(records).is_some() => Ok(()),
-            Some(session) if sequence.checked_add(records).is_some_and(|end| end <= next) => {
+            _ if sequence == next => Ok(()),
+            // Records before the first one were never appended. A producer takes a duplicate for a success.
+            Some(session) if session.first <= sequence && end <= next => {
                 Err(Rejection::Duplicate { first: session.offset(sequence, records) })
             }
-            _ => Err(Rejection::Sequence { expected: next }),
+            _ => Err(out_of_sequence),
         }
     }
 
@@ -113,26 +122,27 @@ impl Producers {
 
     /// Records an append that passed [`Producers::check`].
     pub(crate) fn append(&mut self, stamp: &ProducerStamp, records: u64, offset: Offset, now: Age) {
-        let ProducerStamp { producer, epoch, sequence } = *stamp;
+        let ProducerStamp { producer, epoch, .. } = *stamp;
+        let first = stamp.wrapped(stamp.sequence);
         while let Some(&(at, oldest)) = self.by_age.first()
             && (is_expired(at, now) || self.sessions.len() >= MAX_SESSIONS && self.session(&producer).is_none())
         {
             self.by_age.remove(&(at, oldest));
             self.sessions.remove(&oldest);
         }
+        let new = || Session { epoch, first, next: first, at: now, runs: Vec::new() };
         match self.sessions.get_mut(&producer) {
             Some(session) => {
                 self.by_age.remove(&(session.at, producer));
                 if session.epoch != epoch {
-                    session.epoch = epoch;
-                    session.runs.clear();
+                    *session = new();
                 }
-                session.append(sequence, records, offset);
+                session.append(records, offset);
                 session.at = now;
             }
             None => {
-                let mut session = Session { epoch, next: 0, at: now, runs: Vec::new() };
-                session.append(sequence, records, offset);
+                let mut session = new();
+                session.append(records, offset);
                 self.sessions.insert(producer, session);
             }
         }
@@ -169,6 +179,7 @@ pub(super) fn encode((producer, session): (&ProducerId, &Session)) -> pb::Produc
         producer: producer.0.to_vec().into(),
         epoch: session.epoch,
         age: session.at.0,
+        first: session.first,
         next: session.next,
         runs: session.runs.iter().map(run).collect(),
     }
@@ -182,11 +193,11 @@ fn decode(encoded: &pb::ProducerSession) -> Result<(ProducerId, Session), Snapsh
     let ends = |run: &Run| Some((run.sequence.checked_add(run.count)?, run.offset.checked_add(run.count)?));
     let in_order = runs.windows(2).all(|pair| ends(&pair[0]).is_some_and(|(end, _)| end <= pair[1].sequence));
     let last = runs.last().and_then(ends).is_none_or(|(end, _)| end != encoded.next);
-    if runs.len() > MAX_RUNS || !in_order || last {
+    if runs.len() > MAX_RUNS || !in_order || last || encoded.first >= encoded.next {
         return Err(missing);
     }
     let epoch = encoded.epoch;
     let next = encoded.next;
     let at = Age(encoded.age);
-    Ok((ProducerId(producer), Session { epoch, next, at, runs }))
+    Ok((ProducerId(producer), Session { epoch, first: encoded.first, next, at, runs }))
 }

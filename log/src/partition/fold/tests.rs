@@ -79,7 +79,7 @@ fn produced(step: &Step) -> Batch {
     let key = format!("key-{producer}");
     let conditions = Conditions {
         end: None,
-        producer: Some(ProducerStamp { producer: ProducerId([producer; 16]), epoch, sequence }),
+        producer: Some(ProducerStamp { producer: ProducerId([producer; 16]), epoch, sequence, wraps: false }),
         key: last.map(|last| KeyExpectation { key: digest_of(key.as_bytes()), last }),
     };
     let records = vec![NewRecord::new("v").with_key(key); records];
@@ -267,7 +267,7 @@ impl Log {
         records: usize,
         time: u64,
     ) -> Result<Offset, Rejection> {
-        let stamp = ProducerStamp { producer: ProducerId([producer; 16]), epoch, sequence };
+        let stamp = ProducerStamp { producer: ProducerId([producer; 16]), epoch, sequence, wraps: false };
         self.append(records, "k", Conditions { producer: Some(stamp), ..Conditions::default() }, time)
     }
 
@@ -281,6 +281,25 @@ impl Log {
     fn restarted(&self) -> Self {
         let snapshot = self.fold.image().unwrap().encode();
         Log { fold: Fold::restore(&snapshot, INDEXED).unwrap(), index: self.index }
+    }
+}
+
+#[test]
+fn records_before_the_first_of_a_session_are_no_duplicates() {
+    let produce = |log: &mut Log, epoch, sequence| {
+        let stamp = ProducerStamp { producer: ProducerId([1; 16]), epoch, sequence, wraps: true };
+        log.append(2, "k", Conditions { producer: Some(stamp), ..Conditions::default() }, 1)
+    };
+    let mut log = Log::new();
+    assert_eq!(produce(&mut log, 0, 7), Ok(0));
+    for log in &mut [log.restarted(), log] {
+        assert_eq!(produce(log, 0, 7), Err(Rejection::Duplicate { first: Some(0) }));
+        for earlier in [6, 5, (1 << 31) - 1] {
+            assert_eq!(produce(log, 0, earlier), Err(Rejection::Sequence { expected: 9 }), "{earlier}");
+        }
+        assert_eq!(produce(log, 1, 9), Err(Rejection::Sequence { expected: 0 }));
+        assert_eq!(produce(log, 1, 0), Ok(2));
+        assert_eq!(produce(log, 1, 0), Err(Rejection::Duplicate { first: Some(2) }));
     }
 }
 
@@ -343,7 +362,7 @@ fn longest_idle_producer_is_forgotten_at_limit() {
     let produce = |log: &mut Log, n: u64, time: u64| {
         let mut id = [0; 16];
         id[..8].copy_from_slice(&n.to_le_bytes());
-        let stamp = ProducerStamp { producer: ProducerId(id), epoch: 0, sequence: 0 };
+        let stamp = ProducerStamp { producer: ProducerId(id), epoch: 0, sequence: 0, wraps: false };
         log.append(1, "k", Conditions { producer: Some(stamp), ..Conditions::default() }, time).err()
     };
     let minute = HOUR / 60;
@@ -385,7 +404,7 @@ fn append_with_wrong_last_offset_of_key_is_rejected() {
 #[test]
 fn duplicate_is_recognized_before_its_conditions_are_checked() {
     let mut log = Log::new();
-    let stamp = ProducerStamp { producer: ProducerId([1; 16]), epoch: 0, sequence: 0 };
+    let stamp = ProducerStamp { producer: ProducerId([1; 16]), epoch: 0, sequence: 0, wraps: false };
     let conditions = Conditions { end: Some(0), producer: Some(stamp), ..Conditions::default() };
     assert_eq!(log.append(1, "a", conditions, 1), Ok(0));
     assert_eq!(log.append(1, "a", conditions, 1), Err(Rejection::Duplicate { first: Some(0) }));

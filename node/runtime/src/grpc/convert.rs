@@ -37,7 +37,7 @@ pub fn append_options(
     expect: Option<append_request::Expect>,
 ) -> Result<AppendOptions, LogError> {
     let stamp = |v1::ProducerStamp { id, epoch, sequence }| match <[u8; 16]>::try_from(&id[..]) {
-        Ok(id) => Ok(ProducerStamp { producer: ProducerId(id), epoch, sequence }),
+        Ok(id) => Ok(ProducerStamp { producer: ProducerId(id), epoch, sequence, wraps: false }),
         Err(_) => Err(LogError::Invalid(format!("invalid producer id of {} bytes: expected 16", id.len()))),
     };
     let expect = expect.map(|expect| match expect {
