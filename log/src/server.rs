@@ -186,6 +186,7 @@ impl<W: World> Caller<W> {
             Body::Heartbeats(heartbeats) => self.heartbeats(heartbeats),
             Body::Condition(condition) => self.condition(&condition),
             Body::Clock(reading) => self.serving.vitals.record_clock(self.peer, Timestamp(reading.time)),
+            Body::Leaderships(list) => self.serving.vitals.leaders.record(self.peer, &list),
             Body::Gone(gone) => self.serving.processes.record_report(self.peer, &gone),
             other => tracing::warn!(peer = self.peer, ?other, "ignoring a message that only a called node may send"),
         }

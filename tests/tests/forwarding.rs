@@ -238,3 +238,28 @@ fn keys_select_the_partition_and_must_agree() {
         assert_eq!(unknown, Err(LogError::UnknownTopic("seats".into())));
     });
 }
+
+#[test]
+fn node_without_a_replica_knows_the_leader() {
+    let sim = Sim::seed(1);
+    sim.run(async {
+        let cluster = SimCluster::new(&sim, 5);
+        cluster.start().await;
+        let replicas = cluster.create_topic(NewTopic::new(TOPIC, 1)).await.unwrap().partitions.remove(0);
+        let remote = cluster.nodes().into_iter().find(|node| !replicas.contains(node)).expect("three of five");
+        let known_after = async |seconds: u64| {
+            sim.sleep(Duration::from_secs(seconds)).await;
+            cluster.log(remote).unwrap().leader_and_term(TOPIC, 0).unwrap().0
+        };
+        let first = cluster.await_leader(TOPIC, 0).await;
+        assert_eq!(known_after(5).await, Some(first));
+        cluster.kill(remote);
+        cluster.restart(remote).await.unwrap();
+        assert_eq!(known_after(2).await, Some(first), "after a restart, while nothing changes");
+        cluster.pause(first);
+        let second = known_after(2).await.filter(|known| *known != first).expect("the higher term counts");
+        assert_eq!(cluster.leader(TOPIC, 0), Some(second));
+        cluster.kill(second);
+        assert_eq!(known_after(1).await, None);
+    });
+}

@@ -7,7 +7,7 @@ use crate::{
     peer::Peers,
     telemetry::ROTATION_INTERVAL,
     vitals::{
-        Vitals,
+        Leaderships, Vitals,
         judge::{Condition, Fitness, may_campaign, successor},
     },
     world::{InstantOf, Tasks, World},
@@ -50,6 +50,8 @@ struct Watch<W: World> {
     unhealthy: bool,
     /// When the clock reading was last sent to the peers.
     clock_sent: InstantOf<W>,
+    /// What the peers were told that this node leads.
+    led: Leaderships,
 }
 
 /// Watches this node until it stops.
@@ -61,12 +63,27 @@ pub(crate) async fn watch<W: World>(vitals: Arc<Vitals<W>>, peers: Arc<Peers<W>>
     let halted = BTreeSet::new();
     let unhealthy = false;
     let clock_sent = now;
-    let mut watch = Watch { vitals, peers, hosted, announced, offered, following, halted, unhealthy, clock_sent };
+    let mut watch = Watch {
+        vitals,
+        peers,
+        hosted,
+        announced,
+        offered,
+        following,
+        halted,
+        unhealthy,
+        clock_sent,
+        led: Leaderships::new(),
+    };
     let mut rotated = now;
     for round in 0.. {
         W::sleep(POLL_INTERVAL).await;
         if round % POLLS_PER_QUIET_CHECK == 0 {
-            watch.hosted.due(round / POLLS_PER_QUIET_CHECK).iter().for_each(Partition::wake_if_changed);
+            let due = watch.hosted.due(round / POLLS_PER_QUIET_CHECK);
+            due.iter().for_each(Partition::wake_if_changed);
+            watch.announce_leaderships(&due, &watch.hosted.others(watch.led.keys().copied().collect()));
+        } else {
+            watch.announce_leaderships(&watch.hosted.awake(), &[]);
         }
         if rotated.elapsed() >= ROTATION_INTERVAL {
             watch.vitals.telemetry.rotate();
@@ -86,6 +103,23 @@ pub(crate) async fn watch<W: World>(vitals: Arc<Vitals<W>>, peers: Arc<Peers<W>>
 }
 
 impl<W: World> Watch<W> {
+    /// Tells the peers if this node has begun or ceased to lead any of these partitions.
+    fn announce_leaderships(&mut self, running: &[Partition<W>], closed: &[PartitionId]) {
+        let term_of = |partition: &Partition<W>| partition.raft().as_leader().ok().map(|leader| leader.term());
+        let running = running.iter().map(|partition| (partition.id(), term_of(partition)));
+        let mut has_changed = false;
+        for (id, term) in running.chain(closed.iter().map(|id| (*id, None))) {
+            let before = match term {
+                Some(term) => self.led.insert(id, term),
+                None => self.led.remove(&id),
+            };
+            has_changed |= before != term;
+        }
+        if has_changed {
+            self.peers.announce_leaderships(&self.led);
+        }
+    }
+
     /// Logs each partition whose Raft group has ended, once. Its other replicas continue without this one.
     fn report_halted(&mut self) {
         for partition in self.hosted.awake() {

@@ -318,6 +318,7 @@ impl<W: World> Link<W> {
             session.send_condition(vitals.own_condition());
             session.send_clock(vitals.wall());
             session.send_death_report(processes.report());
+            vitals.leaders.send_own(|list| session.send_leaderships(list));
             processes.record_answer(self.peer(), run);
         }
         self.changed.notify_waiters();

@@ -154,6 +154,7 @@ fn size(message: &Body) -> usize {
         Body::Heartbeats(heartbeats) => list(heartbeats.beats.len()),
         Body::HeartbeatAcks(answers) => list(answers.acks.len()),
         Body::Gone(gone) => list(gone.processes.len() + gone.logs.len()),
+        Body::Leaderships(list) => OVERHEAD + list.len(),
         // Appends and calls have payloads.
         Body::Request(request) => OVERHEAD + request.encoded_len(),
         Body::Response(response) => OVERHEAD + response.encoded_len(),

@@ -8,7 +8,7 @@ use super::{
 use crate::{
     address::NodeAddress,
     id::NodeId,
-    vitals::{Condition, Processes, Vitals},
+    vitals::{Condition, Leaderships, Processes, Vitals},
     world::{Purpose, World},
 };
 use corduroy_proto::{Timestamp, v1::ProcessesGone};
@@ -151,6 +151,13 @@ impl<W: World> Peers<W> {
     /// Sends this node's clock reading to every peer.
     pub(crate) fn announce_clock(&self, wall: Timestamp) {
         self.sessions().iter().for_each(|session| session.send_clock(wall));
+    }
+
+    /// Tells every peer which partitions this node leads, also those that connect later.
+    pub(crate) fn announce_leaderships(&self, led: &Leaderships) {
+        let leaders = &self.shared.vitals.leaders;
+        leaders.set_own(led);
+        self.sessions().iter().for_each(|session| leaders.send_own(|list| session.send_leaderships(list)));
     }
 
     /// Sends this node's death report to every peer.

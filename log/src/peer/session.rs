@@ -4,6 +4,7 @@ use super::{
     outbox::Outbox,
 };
 use crate::{id::PartitionId, vitals::Condition, wal::Space};
+use bytes::Bytes;
 use corduroy_proto::{
     Timestamp,
     v1::{
@@ -81,6 +82,11 @@ impl Session {
     /// Sends this node's clock reading.
     pub(crate) fn send_clock(&self, wall: Timestamp) {
         self.outbox.send(Body::Clock(ClockReading { time: wall.0 }));
+    }
+
+    /// Sends the list of the partitions that this node leads.
+    pub(crate) fn send_leaderships(&self, list: Bytes) {
+        self.outbox.send(Body::Leaderships(list));
     }
 
     /// Sends this node's death report.

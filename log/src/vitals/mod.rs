@@ -1,4 +1,4 @@
-//! What a node knows about itself and its peers: disks, clocks, dead processes, quiet groups, and bytes in flight.
+//! What a node knows about itself and its peers: disks, clocks, leaders, dead processes, quiet groups, and bytes in flight.
 //!
 //! Links and partitions report to it and ask it. The tasks that react are in `health`, which has a diagram of both.
 mod budget;
@@ -6,6 +6,7 @@ mod voters;
 
 mod clocks;
 pub(crate) mod judge;
+mod leaders;
 mod node;
 
 pub(crate) mod death_reports;
@@ -15,6 +16,7 @@ mod quiet;
 
 pub(crate) use budget::{Budget, Permit};
 pub(crate) use judge::Condition;
+pub(crate) use leaders::Leaderships;
 pub(crate) use node::Vitals;
 pub(crate) use processes::Processes;
 pub(crate) use quiet::{Contact, PeerTimes, QuietGroup, QuietGroups};

@@ -2,6 +2,7 @@
 use super::{
     clocks::Clocks,
     judge::{Condition, Replica, low_majority, must_be_silent},
+    leaders::Leaders,
 };
 use crate::{
     id::NodeId,
@@ -41,6 +42,7 @@ pub(crate) struct Vitals<W: World> {
     clocks: Mutex<Clocks>,
     began: InstantOf<W>,
     pub telemetry: Arc<Telemetry>,
+    pub leaders: Leaders,
 }
 
 #[derive(Clone, Copy, Default)]
@@ -63,7 +65,19 @@ impl<W: World> Vitals<W> {
         let overdue = Mutex::default();
         let clocks = Mutex::default();
         let began = W::now();
-        Vitals { wal, timeouts, others: Mutex::new(others), any_low, leaving, overdue, clock, clocks, began, telemetry }
+        Vitals {
+            wal,
+            timeouts,
+            others: Mutex::new(others),
+            any_low,
+            leaving,
+            overdue,
+            clock,
+            clocks,
+            began,
+            telemetry,
+            leaders: Leaders::default(),
+        }
     }
 
     fn others(&self) -> MutexGuard<'_, BTreeMap<NodeId, PeerState>> {

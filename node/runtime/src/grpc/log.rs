@@ -328,19 +328,15 @@ impl log_server::Log for LogApi {
 }
 
 impl LogApi {
-    /// The partitions of a topic, with leader and term of those that this node hosts.
+    /// The partitions of a topic, with their leaders and terms.
     fn routes(&self, log: &Log, name: &str) -> Result<Vec<v1::PartitionMetadata>, Status> {
         let replicas = match name {
             CLUSTER_TOPIC => log.leader_and_replicas(name, 0).map(|(_, replicas)| vec![replicas]),
             _ => log.find_topic(name).map(|topic| topic.partitions),
         };
         let replicas = replicas.map_err(|error| self.status(&error))?;
-        let leader_of = |partition: u32| {
-            let info = log.partition(name, partition).ok().map(|hosted| hosted.info());
-            info.map_or((None, 0), |info| (info.leader, info.term))
-        };
         let route = |(partition, replicas)| {
-            let (leader, term) = leader_of(partition);
+            let (leader, term) = log.leader_and_term(name, partition).unwrap_or_default();
             v1::PartitionMetadata { partition, leader, replicas, term }
         };
         Ok((0..).zip(replicas).map(route).collect())

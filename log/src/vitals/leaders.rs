@@ -1,0 +1,54 @@
+//! Which node leads which partition, also of those without a replica here.
+//!
+//! Each node sends its peers the complete list of what it leads: when that changes, and when it connects. The lists only tell clients
+//! where to ask. No safety property depends on them.
+use crate::id::{NodeId, PartitionId, Term};
+use bytes::Bytes;
+use std::{
+    collections::BTreeMap,
+    sync::{Mutex, MutexGuard},
+};
+
+/// More than a node can have partitions.
+const MAX_PARTITIONS: usize = 8192;
+
+/// The partitions that one node leads, with their terms.
+pub(crate) type Leaderships = BTreeMap<PartitionId, Term>;
+
+#[derive(Default)]
+pub(crate) struct Leaders(Mutex<Lists>);
+
+#[derive(Default)]
+struct Lists {
+    /// Encoded for the wire.
+    own: Bytes,
+    peers: BTreeMap<NodeId, Leaderships>,
+}
+
+impl Leaders {
+    fn lock(&self) -> MutexGuard<'_, Lists> {
+        self.0.lock().expect("bookkeeping does not panic")
+    }
+
+    pub(crate) fn set_own(&self, led: &Leaderships) {
+        self.lock().own = led.iter().flat_map(|(id, term)| [id.0, *term]).flat_map(u64::to_le_bytes).collect();
+    }
+
+    /// Calls `send` with this node's list, which cannot change meanwhile. So an older one never follows a newer one.
+    pub(crate) fn send_own(&self, send: impl FnOnce(Bytes)) {
+        let lists = self.lock();
+        send(lists.own.clone());
+    }
+
+    /// Replaces the list of a peer.
+    pub(crate) fn record(&self, peer: NodeId, encoded: &[u8]) {
+        let pairs = encoded.as_chunks().0.as_chunks().0.iter().take(MAX_PARTITIONS);
+        let led = pairs.map(|&[id, term]| (PartitionId(u64::from_le_bytes(id)), u64::from_le_bytes(term))).collect();
+        self.lock().peers.insert(peer, led);
+    }
+
+    /// The peer that claims a partition with the highest term.
+    pub(crate) fn find(&self, id: PartitionId) -> Option<(Term, NodeId)> {
+        self.lock().peers.iter().filter_map(|(peer, led)| Some((*led.get(&id)?, *peer))).max()
+    }
+}
