@@ -17,7 +17,7 @@ pub enum Halt {
     UnknownEntry(String),
     /// This node's state differs from the leader's at the same entry.
     Diverged(String),
-    /// This build of a service does not fit what another one has written.
+    /// This build, or one of its services, does not fit what another one has written.
     IncompatibleBuild(String),
     /// The node has left its cluster.
     Removed(String),

@@ -108,16 +108,15 @@ impl NewRecord {
     }
 }
 
-/// The partition of a key, in a topic with `partitions` partitions (at least 1).
+/// The partition of a key, in a topic with `partitions` partitions (at least 1). Kafka's Java client chooses the same one, and so
+/// does librdkafka with `partitioner=murmur2_random`.
 ///
 /// ```
 /// # use corduroy_proto::partition_for_key;
 /// assert!(partition_for_key(b"customer-7", 12) < 12);
 /// ```
 pub fn partition_for_key(key: &[u8], partitions: u32) -> u32 {
-    let hash = xxhash_rust::xxh3::xxh3_64(key);
-    // The remainder is less than `partitions`, so it fits into 32 bits.
-    (hash % u64::from(partitions.max(1))) as u32
+    (murmur2::murmur2(key, murmur2::KAFKA_SEED) & 0x7fff_ffff) % partitions.max(1)
 }
 
 /// A record of the log.

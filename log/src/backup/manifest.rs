@@ -11,7 +11,7 @@ use std::path::Path;
 pub(super) const FILE: &str = "backup.toml";
 /// The next manifest. It also marks a directory whose first backup is not complete.
 pub(super) const SIDE_FILE: &str = "backup.toml.new";
-const VERSION: u32 = 3;
+const VERSION: u32 = 4;
 /// A longer file is damaged.
 const MAX_LEN: u64 = 64 << 20;
 
@@ -57,7 +57,9 @@ impl Manifest {
         let VersionToml { version } = toml::from_str(&text).map_err(damaged(&path))?;
         if version != VERSION {
             let path = path.display();
-            return Err(BackupError::Refused(format!("{path} has version {version}, which this build does not know")));
+            return Err(BackupError::Refused(format!(
+                "{path} has version {version}, which this build does not know: use the build that wrote it"
+            )));
         }
         let ManifestToml { cluster, incarnation, as_of, logs, .. } = toml::from_str(&text).map_err(damaged(&path))?;
         let as_of: jiff::Timestamp = as_of.parse().map_err(damaged(&path))?;

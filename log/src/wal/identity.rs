@@ -34,7 +34,8 @@ const LOST: &str = "DATA_LOSS";
 /// Maximum length of the reason in that file, in bytes.
 const LOST_TEXT: usize = 1024;
 const MAGIC: [u8; 4] = *b"CDID";
-const VERSION: u8 = 1;
+/// The version of the whole data directory.
+const VERSION: u8 = 2;
 /// Length of a copy in bytes.
 pub(crate) const IDENTITY_LEN: usize = 80;
 
@@ -53,6 +54,8 @@ pub struct Identity {
     pub joined: bool,
     /// Number of the last change, from 1.
     revision: u64,
+    /// [`VERSION`] of the build that wrote it.
+    version: u8,
 }
 
 impl Identity {
@@ -62,7 +65,7 @@ impl Identity {
     /// # Errors
     /// [`OpenError::Locked`] if another process has it open. `WrongIdentity` if it belongs to another node or cluster,
     /// or is not a data directory. `DataLoss` if part of it is missing or a peer has refused it. `Corrupt` if no two
-    /// copies of the identity agree. `DiskFailed` if a write or sync failed.
+    /// copies of the identity agree. `DiskFailed` if a write or sync failed. `IncompatibleBuild` if it has another format.
     pub fn open<D: Disk>(
         disk: &D,
         dir: &Path,
@@ -73,7 +76,7 @@ impl Identity {
         let lock = Identity::claim(disk, dir)?;
         let mut identity = match copies::read::<Identity, D>(disk, dir)? {
             Ok(held) => {
-                let identity = held.check(disk, dir, cluster, node)?;
+                let identity = held.check_version(dir)?.check(disk, dir, cluster, node)?;
                 copies::write(disk, dir, &identity, &mut || ()).map_err(disk_failed("write the identity in", dir))?;
                 identity
             }
@@ -82,7 +85,15 @@ impl Identity {
                     let detail = format!("{} holds a log but no identity", dir.display());
                     return Err(OpenError::Halt(Halt::DataLoss(detail)));
                 }
-                Identity { cluster, node, incarnation: fresh_incarnation, boot_epoch: 0, joined: false, revision: 0 }
+                Identity {
+                    cluster,
+                    node,
+                    incarnation: fresh_incarnation,
+                    boot_epoch: 0,
+                    joined: false,
+                    revision: 0,
+                    version: VERSION,
+                }
             }
             Err(NoValidCopy::Damaged(what)) => return Err(OpenError::Halt(Halt::Corrupt(what))),
         };
@@ -117,8 +128,8 @@ impl Identity {
         if !disk.exists(dir).map_err(io_error("cannot look for", dir))? {
             return Ok(None);
         }
-        match copies::read(disk, dir)? {
-            Ok(identity) => Ok(Some(identity)),
+        match copies::read::<Identity, D>(disk, dir)? {
+            Ok(identity) => identity.check_version(dir).map(Some),
             Err(NoValidCopy::Absent | NoValidCopy::Unfinished) => Ok(None),
             Err(NoValidCopy::Damaged(what)) => Err(OpenError::Halt(Halt::Corrupt(what))),
         }
@@ -132,6 +143,17 @@ impl Identity {
         }
         self.joined = true;
         self.store(disk, dir)
+    }
+
+    fn check_version(self, dir: &Path) -> Result<Identity, OpenError> {
+        match self.version {
+            VERSION => Ok(self),
+            other => Err(OpenError::Halt(Halt::IncompatibleBuild(format!(
+                "{} has format version {other}, and this build reads only version {VERSION}. There is no conversion: run the \
+                 build that wrote it, or start a new cluster in empty directories",
+                dir.display()
+            )))),
+        }
     }
 
     fn check<D: Disk>(self, disk: &D, dir: &Path, cluster: ClusterId, node: NodeId) -> Result<Identity, OpenError> {
@@ -164,7 +186,7 @@ impl Triplicate for Identity {
     fn encode(&self) -> Vec<u8> {
         let mut bytes = vec![0; IDENTITY_LEN];
         bytes[0..4].copy_from_slice(&MAGIC);
-        bytes[4] = VERSION;
+        bytes[4] = self.version;
         bytes[5] = self.joined.into();
         bytes[8..16].copy_from_slice(&self.revision.to_le_bytes());
         bytes[16..32].copy_from_slice(&self.cluster.0);
@@ -181,10 +203,10 @@ impl Triplicate for Identity {
         let intact = bytes.len() == IDENTITY_LEN
             && bytes[0..4] == MAGIC
             && crc32c::crc32c(&bytes[..IDENTITY_LEN - 4]) == u32_at(bytes, IDENTITY_LEN - 4)
-            && bytes[4] == VERSION
             && bytes[5] <= 1
             && bytes[6..8].iter().chain(&bytes[64..76]).all(|&reserved| reserved == 0);
         intact.then(|| Identity {
+            version: bytes[4],
             joined: bytes[5] == 1,
             revision: u64_at(bytes, 8),
             cluster: ClusterId(id_at(bytes, 16)),

@@ -36,7 +36,7 @@ Exit codes:
    73  a node halted: WRONG_IDENTITY, the data directory belongs to another node or cluster
    74  a node halted: UNKNOWN_ENTRY, the log holds an entry of a kind this build does not know
    75  a node halted: DIVERGED, its state of a service differs from the leader's at the same entry
-   76  a node halted: INCOMPATIBLE_BUILD, its build of a service does not fit the data. Also of `rehearse`
+   76  a node halted: INCOMPATIBLE_BUILD, its build does not fit the data. Also of `rehearse`
   130  stopped at once by a second Ctrl-C";
 
 /// Name of the halt reason with this exit code, such as `DISK_FAILED`. `None` for other exit codes, and for 0, which is

@@ -90,10 +90,10 @@ fn search_pause_is_a_small_part_of_the_elapsed_time() {
 }
 
 #[test]
-fn partition_of_a_key_is_stable() {
-    // A change of these values would send existing keys to other partitions.
-    let keys = ["", "a", "customer-7", "customer-8"];
-    let partitions = keys.map(|key| partition_for_key(key.as_bytes(), 12));
-    assert_eq!(partitions, [10, 7, 8, 8]);
+fn partition_of_a_key_is_that_of_kafka() {
+    // The values are from kafka-python. A change would send existing keys to other partitions.
+    let keys = ["", "a", "äb", "four", "customer-7", "customer-8"];
+    let partitions = keys.map(|key| partition_for_key(key.as_bytes(), 1000));
+    assert_eq!(partitions, [681, 524, 334, 654, 111, 404]);
     assert_eq!(partition_for_key(b"anything", 1), 0);
 }

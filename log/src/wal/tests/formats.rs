@@ -192,7 +192,7 @@ fn golden_identity() {
     });
     let mut text = String::new();
     hex(&mut text, &identity);
-    golden("identity-v1.txt", &text);
+    golden("identity-v2.txt", &text);
 }
 
 #[test]

@@ -208,6 +208,22 @@ fn identity_copies_of_different_directories_are_refused() {
 }
 
 #[test]
+fn directory_of_another_format_is_refused_by_nodes_and_tools() {
+    on_disk(|disk| {
+        let mut bytes = open_identity(&disk).unwrap().encode();
+        for version in [1, 3] {
+            bytes[4] = version;
+            seal(&mut bytes);
+            (1..=3).for_each(|n| write_file(&disk, &copy(n), &bytes));
+            for halt in [open_identity(&disk), Identity::read(&disk, dir())].map(halted) {
+                let Halt::IncompatibleBuild(why) = halt else { panic!("{halt}") };
+                assert!(why.starts_with(&format!("/data has format version {version}, ")), "{why}");
+            }
+        }
+    });
+}
+
+#[test]
 fn identity_copy_with_reserved_bytes_is_refused() {
     on_disk(|disk| {
         let good = open_identity(&disk).unwrap().encode();
