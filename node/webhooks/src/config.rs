@@ -53,21 +53,10 @@ impl WebhookConfig {
             loopback: reader.is_insecure(),
             secrets: read_secrets(reader, "webhook.secrets"),
             authorities: authorities(reader),
-            retry: retry(reader, RETRY.into()),
+            retry: reader.times("webhook.retry", RETRY.into(), Duration::ZERO..=Duration::from_hours(365 * 24)),
             formats,
         }
     }
-}
-
-/// Pauses between a failed call and the next one. They are configured in minutes.
-fn retry(reader: &mut SettingsReader, default: Vec<Duration>) -> Vec<Duration> {
-    let Some(pauses) = reader.get::<Vec<f64>>("webhook.retry_minutes") else { return default };
-    // 525600 minutes are a year. NaN is in no range, so it is refused, too.
-    if let Some(pause) = pauses.iter().find(|pause| !(0.0..=525_600.0).contains(*pause)) {
-        reader.refuse("webhook.retry_minutes", pause, "must be from 0 to 525600");
-        return default;
-    }
-    pauses.iter().map(|minutes| Duration::from_secs_f64(minutes * 60.0)).collect()
 }
 
 /// Reads a setting with secrets such as `main=whsec_...`. An error names the position of the wrong one, and does not show it.
@@ -135,7 +124,7 @@ mod tests {
     fn webhook_settings_are_checked_and_secrets_are_not_shown() {
         let secret = "whsec_MfKQ9r8GKYqrTwjUPD8ILPZIo2LaLaSw";
         let text = format!(
-            "[webhook]\nretry_minutes = [5, 0.5]\ntimeout = \"3s\"\ntargets = \"Hooks.example.com, *.mall.example\"\n\
+            "[webhook]\nretry = \"5m, 30s\"\ntimeout = \"3s\"\ntargets = \"Hooks.example.com, *.mall.example\"\n\
          secrets = \"main={secret}\"\n"
         );
         let config = load(&text).expect("valid");
@@ -147,8 +136,7 @@ mod tests {
         let minutes: Vec<u64> = load("").expect("valid").retry.iter().map(|pause| pause.as_secs() / 60).collect();
         assert_eq!(minutes, [5, 25, 125, 625, 3125]);
         for (text, says) in [
-            ("[webhook]\nretry_minutes = [-1]\n", "webhook.retry_minutes = -1"),
-            ("[webhook]\nretry_minutes = [nan]\n", "webhook.retry_minutes = NaN"),
+            ("[webhook]\nretry = \"soon\"\n", "webhook.retry = \"soon\""),
             ("[webhook]\ntargets = \"http://a/\"\n", "webhook.targets = \"http://a/\""),
             ("[webhook]\ntargets = \"*\"\n", "webhook.targets = \"*\""),
             ("[webhook]\ntargets = \"*mall.example\"\n", "webhook.targets = \"*mall.example\""),

@@ -28,7 +28,7 @@ pub const PARTNER: &str = "whsec_cGFydG5lcnBhcnRuZXJwYXJ0bmVycGFydG5lcg==";
 /// once.
 fn configuration(ca_file: &std::path::Path) -> String {
     format!(
-        "[webhook]\nca_file = {ca_file:?}\nretry_minutes = [0.001, 0.0015, 0.002, 0.0025, 0.003]\ntimeout = \"2s\"\n\
+        "[webhook]\nca_file = {ca_file:?}\nretry = \"60ms, 90ms, 120ms, 150ms, 180ms\"\ntimeout = \"2s\"\n\
          secrets = \"main={MAIN}, next={NEXT}, partner={PARTNER}\"\n\
          [inbox]\nsecrets = [\"partner={PARTNER}\"]\n[dead_letters]\nauto_redrive = [\"250ms\"]\n"
     )
