@@ -229,8 +229,8 @@ fn keys_select_the_partition_and_must_agree() {
             let records = keys.iter().map(|key| NewRecord::new("placed").with_key(*key)).collect();
             cluster.on(1, async move |log: Log<SimWorld>| log.append(topic, records).await)
         };
-        let appended = append(TOPIC, &["customer-7", "customer-8"]).await.expect("the node runs").unwrap();
-        assert_eq!((appended.partition, appended.first_offset, appended.count), (8, 0, 2));
+        let appended = append(TOPIC, &["customer-7", "customer-6"]).await.expect("the node runs").unwrap();
+        assert_eq!((appended.partition, appended.first_offset, appended.count), (7, 0, 2));
         let refused = append(TOPIC, &["customer-7", "a"]).await.expect("the node runs");
         assert!(matches!(&refused, Err(LogError::Invalid(why)) if why.contains("record 1")), "{refused:?}");
         assert!(matches!(append(TOPIC, &[]).await.expect("the node runs"), Err(LogError::Invalid(_))));

@@ -369,6 +369,8 @@ fn wiped_nodes_never_outvote_the_last_copy() {
         let sim = Sim::seed(1);
         sim.run(async {
             let cluster = start_three(&sim).await;
+            // Until the followers know that the record is committed.
+            sim.sleep(SECOND / 10).await;
             cluster.wipe(2);
             cluster.wipe(3);
             let come_back = [2, 3].map(|machine| {

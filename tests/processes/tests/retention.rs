@@ -160,7 +160,7 @@ async fn every_reader_is_told_about_deleted_records() {
         assert!(String::from_utf8_lossy(&output.stderr).contains("clicks/0 begins at offset 3"), "{output:?}");
     }
     let cursors = crate::harness::run(["cursors", "list", TOPIC, "--format", "json", "--grpc", &grpc]);
-    assert!(String::from_utf8_lossy(&cursors.stdout).contains(r#""lag":1,"missed":2"#), "{cursors:?}");
+    assert!(String::from_utf8_lossy(&cursors.stdout).contains(r#""lag":1,"metadata":"","missed":2"#), "{cursors:?}");
 
     let mut events = http.open(0, "GET", "/_corduroy/streams/clicks?from=1", &[], None).await.unwrap().into_body();
     let mut text = String::new();

@@ -57,10 +57,11 @@ impl MetadataFile {
         }
     }
 
+    /// With the format version.
     fn magic(self) -> &'static [u8] {
         match self {
-            MetadataFile::Identity => b"CDID",
-            MetadataFile::Manifest => b"CDMF",
+            MetadataFile::Identity => b"CDID\x02",
+            MetadataFile::Manifest => b"CDMF\x01",
         }
     }
 
@@ -103,7 +104,6 @@ impl MetadataFile {
         bytes.len() >= LEN
             && bytes.len() == LEN + 40 * gaps()
             && bytes.starts_with(self.magic())
-            && bytes[4] == 1
             && crc(&bytes[..bytes.len() - 4]) == read_u32(bytes, bytes.len() - 4)
     }
 

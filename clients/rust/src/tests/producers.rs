@@ -194,7 +194,7 @@ async fn keyed_records_share_a_partition_and_others_are_spread() {
         let keyed = producer.send(NewRecord::new("a").with_key("customer-7")).await.expect("sent");
         assert_eq!(keyed.await.expect("taken").partition, crate::partition_for_key(b"customer-7", 4));
     }
-    let mixed = vec![NewRecord::new("a").with_key("customer-7"), NewRecord::new("b").with_key("customer-9")];
+    let mixed = vec![NewRecord::new("a").with_key("customer-7"), NewRecord::new("b").with_key("customer-8")];
     let error = producer.send_batch(mixed).await.expect_err("they belong to two partitions");
     assert!(matches!(error, Error::Invalid(_)), "{error:?}");
 }

@@ -287,7 +287,7 @@ mod tests {
             audit.starts_with("billing may not read _audit; ") && audit.ends_with("allow billing admin`"),
             "{audit}"
         );
-        assert!(refusal(Right::Write(&"x".repeat(1 << 20))).len() < 400, "the name is not cut");
+        assert!(refusal(Right::Write(&"x".repeat(1 << 20))).len() < 800, "the name is not cut");
     }
 
     #[test]

@@ -120,7 +120,7 @@ async fn order_is_built_and_checked_out(live: &LiveNode) {
     let user = live.keyed("a-user", "/payment/create_user", "").await;
     let again = live.keyed("a-user", "/Payment/create_user/", "").await;
     assert_eq!((again.is(200), again.header("idempotent-replay")), (user.is(200), "true"));
-    live.keyed("a-user", "/payment/pay/1/1", "").await.refuses(404, "unknown-user");
+    live.keyed("a-user", "/payment/pay/2/1", "").await.refuses(404, "unknown-user");
     let user = text(&user.is(200)["user_id"]).to_owned();
     let item = async |price: i64, stock: i64| {
         let made = live.post(&format!("/stock/item/create/{price}"), "").await.is(200);

@@ -114,7 +114,7 @@ fn printed_records_can_be_appended_again(up: &Up) {
     fs::write(&file, "{\"value\":\"fine\"}\n{\"key\":\"customer-7\"}\n{\"value\":\"late\"}\n").expect("written");
     assert_eq!(
         up.refused(1, &["append", "copies", "--input", "json", "--file", file.to_str().expect("plain")]),
-        "error: line 2 is not a record in JSON: missing field `value`. It and the lines after it were not appended\n"
+        "error: line 2 is not a record in JSON: missing field `value`; a null value is \"nullValue\":true. It and the lines after it were not appended\n"
     );
     let copies = up.ok(&["read", "copies"]);
     assert!(copies.contains(r#""fine""#) && !copies.contains(r#""late""#), "{copies}");

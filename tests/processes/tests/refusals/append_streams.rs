@@ -129,11 +129,11 @@ async fn append_stream_remembers_limited_number_of_unknown_topics() {
 
     // A name that is one byte too long can never be a topic, so the stream does not remember it.
     for number in 0..1100 {
-        assert_eq!(stream.append(&format!("{number:0>64}"), None).await, refused("INVALID_ARGUMENT"));
+        assert_eq!(stream.append(&format!("{number:0>250}"), None).await, refused("INVALID_ARGUMENT"));
     }
     assert_eq!(stream.append("later", None).await, Ok(1), "the stream goes on");
     for number in 0..1024 {
-        assert_eq!(stream.append(&format!("{number:0>63}"), None).await, refused("UNKNOWN_TOPIC"), "{number}");
+        assert_eq!(stream.append(&format!("{number:0>249}"), None).await, refused("UNKNOWN_TOPIC"), "{number}");
     }
     let end = stream.answers.message().await.expect_err("there are too many unknown topics");
     let reason = end.get_details_error_info().map(|info| info.reason);
