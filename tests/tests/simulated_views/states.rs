@@ -262,8 +262,6 @@ fn state_view_is_built_from_state_not_log() {
     sim.run(async {
         let (cluster, calls) = cluster(&sim, 1).await;
         sim.protect_views(1, true);
-        // Until the view has begun. It would skip the batches before that.
-        sim.sleep(Duration::from_secs(2)).await;
         for round in 0..300 {
             put(&cluster, 0..1000, |key| format!("{}", (key + round) % CLASSES)).await;
         }

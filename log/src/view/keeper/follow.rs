@@ -155,7 +155,8 @@ impl<W: World> Keeper<W> {
             let upto = self.followed.range((Bound::Unbounded, Bound::Included(self.last_processed)));
             for (id, FollowedPartition { source, stage, .. }) in behind.chain(upto) {
                 let Stage::At(from) = stage else { continue };
-                if source.ready() <= from.next() && from.built().is_some() {
+                let ready = source.ready();
+                if ready <= from.next() && from.built().is_some() {
                     continue;
                 }
                 let mut progress = from.clone();
@@ -166,8 +167,10 @@ impl<W: World> Keeper<W> {
                     Err(ViewError::Log(error)) => stuck.push((*id, error.to_string(), Some(W::now() + READ_RETRY))),
                     Err(ViewError::View(why)) => stuck.push((*id, why, None)),
                 }
+                // A read ends before its limit, at the first entry that does not fit.
+                let has_more = from.next() < progress.next() && progress.next() < ready;
                 moved.push((*id, progress));
-                enough = bytes >= STEP_BYTES || pending.bytes() as u64 >= STEP_BYTES;
+                enough = has_more || bytes >= STEP_BYTES || pending.bytes() as u64 >= STEP_BYTES;
                 if enough {
                     break;
                 }
