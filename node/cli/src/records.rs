@@ -111,7 +111,7 @@ pub(super) fn parse(line: &[u8]) -> Result<(NewRecord, Option<u32>), String> {
     }
     let header = |header: HeaderLine| -> Result<Header, String> {
         let value = parse_value(header.value, header.value_base64, header.null_value)?;
-        let value = value.ok_or_else(|| format!("header {:?} has no value", header.name))?;
+        let value = value.ok_or_else(|| format!("header {:?} has no value, and no `nullValue`", header.name))?;
         Ok(Header { name: header.name, value, null_value: header.null_value })
     };
     let record = NewRecord {

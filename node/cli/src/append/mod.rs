@@ -51,6 +51,8 @@ Examples:
 line. Only the value is required; offset and time are ignored, and so is partition without --keep-partitions. An invalid line ends the append: only the \
 lines before it are appended.
 
+A null value is {\"nullValue\":true}. \"eventTimeMs\" is your own time, in milliseconds since 1970.
+
 JSON (the default): {\"partition\",\"offset\"} per record. Text: partition and offset.
 Exit code 4: the outcome is unknown for the lines named on standard error. They may have been appended.")]
 pub(super) struct Args {
