@@ -107,7 +107,7 @@ pub use self::{
     log::{Log, Member, MemberState, Readiness, Removal, Subscription, TopicSize},
     partition::{
         AppendOptions, CURSOR_NAME_BYTES, Expect, Partition, PartitionInfo, PlacedBatch, ReadResult, RetentionDelay,
-        Role,
+        Role, check_cursor_name,
     },
     producer::{ProducerId, ProducerStamp},
     refusals::{ConnectionAudit, ConnectionEvent},

@@ -577,6 +577,9 @@ async fn handle_request<W: World>(
         peer_request::Body::Call(_) | peer_request::Body::Payload(_) | peer_request::Body::QuietHeartbeat(_) => {
             unreachable!("these are handled before")
         }
+        peer_request::Body::Cursor(call) => {
+            Ok(peer_response::Body::Cursor(Box::pin(partition.answer_cursor_call(call)).await))
+        }
         peer_request::Body::Append(append) => Ok(peer_response::Body::Append(partition.answer_append(append).await)),
     }
 }

@@ -1,6 +1,6 @@
 //! What the logs of a simulated cluster tell about themselves.
 use corduroy_log::{
-    NewRecord, NewTopic, ProducerId,
+    NewRecord, NewTopic,
     telemetry::ElectionReason,
     testing::{Sim, SimCluster},
 };
@@ -120,20 +120,6 @@ fn slow_followers_show_in_their_syncs_and_in_the_majority_of_the_leader() {
             let slow: Vec<_> =
                 latencies.iter().filter(|latency| latency.current >= delay).map(|latency| &*latency.label).collect();
             assert_eq!(slow, [if node == leader { "majority" } else { "sync" }], "{latencies:?}");
-        }
-    });
-}
-
-#[test]
-fn append_with_an_id_takes_effect_once_on_any_node() {
-    let sim = &Sim::seed(1);
-    sim.run(async {
-        let cluster = start(sim).await;
-        for (node, id, offset) in [(1, 7, 0), (2, 7, 0), (2, 8, 1), (3, 7, 0)] {
-            let records = vec![NewRecord::new("placed")];
-            let appended =
-                cluster.on(node, async move |log| log.append_once("order", 0, ProducerId([id; 16]), records).await);
-            assert_eq!(appended.await.unwrap().unwrap().first_offset, offset);
         }
     });
 }

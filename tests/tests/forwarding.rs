@@ -1,7 +1,8 @@
 //! Appends on followers and on a node without a replica, and changes of the cluster map, which are appends, too.
 use bytes::Bytes;
 use corduroy_log::{
-    CLUSTER_TOPIC, Config, Consistency, Log, LogError, NewRecord, NewTopic, NodeId, Offset, Scope,
+    AppendOptions, CLUSTER_TOPIC, Config, Consistency, Expect, Log, LogError, NewRecord, NewTopic, NodeId, Offset,
+    ProducerId, ProducerStamp, Scope,
     testing::{Sim, SimCluster, SimWorld},
 };
 use futures::future;
@@ -261,5 +262,57 @@ fn node_without_a_replica_knows_the_leader() {
         assert_eq!(cluster.leader(TOPIC, 0), Some(second));
         cluster.kill(second);
         assert_eq!(known_after(1).await, None);
+    });
+}
+
+/// Of four nodes, one leads, two follow, and one has no replica.
+#[test]
+fn conditions_stamps_and_cursors_work_alike_on_any_node() {
+    let script = async |log: Log<SimWorld>| {
+        let name = log.node().to_string();
+        let records = [NewRecord::new("placed").with_key(name.clone())];
+        let producer = ProducerId([log.node() as u8; 16]);
+        let stamped = |epoch, sequence| AppendOptions {
+            producer: Some(ProducerStamp { producer, epoch, sequence, wraps: false }),
+            expect: Some(Expect::LastOfKey(None)),
+        };
+        let mut results = Vec::new();
+        for options in [stamped(1, 0), stamped(1, 0), stamped(1, 1), stamped(1, 5), stamped(0, 0)] {
+            results.push(log.append_with(TOPIC, 0, &records, &options).await.map(|ack| ack.first_offset));
+        }
+        let offset = log.node() - 1;
+        assert_eq!(results[..2], [Ok(offset), Ok(offset)]);
+        assert!(
+            matches!(results[2], Err(LogError::KeyMismatch { actual, .. }) if actual == Some(offset)),
+            "{results:?}"
+        );
+        assert!(matches!(results[3], Err(LogError::OutOfSequence { expected: 1, .. })), "{results:?}");
+        assert!(matches!(results[4], Err(LogError::ProducerFenced { current: 1, .. })), "{results:?}");
+
+        let commit = |name, offset, fence| log.commit_cursor(TOPIC, 0, name, offset, fence, "note");
+        let read = |name| log.cursor(TOPIC, 0, name, Consistency::Linearizable);
+        let cursor = commit(&name, 1, 7).await.unwrap();
+        assert_eq!((cursor.offset, cursor.fence, &*cursor.metadata), (1, 7, "note"));
+        assert!(matches!(commit(&name, 0, 6).await, Err(LogError::CursorFenced { fence: 6, current: 7, .. })));
+        assert!(matches!(commit(&name, 9, 7).await, Err(LogError::OffsetOutOfRange { offset: 9, .. })));
+        assert!(matches!(commit("", 0, 0).await, Err(LogError::Invalid(_))));
+        commit("0", 0, 0).await.unwrap();
+        commit("9", 0, 0).await.unwrap();
+        assert_eq!(
+            log.cursors(TOPIC, 0, "1", 1, Consistency::Linearizable).await,
+            Ok(vec![(name.clone(), cursor.clone())])
+        );
+        assert_eq!(read(&name).await, Ok(Some(cursor)));
+        log.delete_cursor(TOPIC, 0, &name).await.unwrap();
+        assert_eq!(read(&name).await, Ok(None));
+    };
+    let sim = Sim::seed(1);
+    sim.run(async {
+        let cluster = SimCluster::new(&sim, 4);
+        cluster.start().await;
+        cluster.create_topic(NewTopic { key_index: true, ..NewTopic::new(TOPIC, 1) }).await.unwrap();
+        for node in cluster.nodes() {
+            cluster.on(node, script).await.unwrap();
+        }
     });
 }

@@ -1,21 +1,22 @@
-//! Appends on any node: they are sent to the leader, and repeated until it answers.
+//! Appends and cursor calls on any node: they are sent to the leader, and repeated until it answers.
 //!
 //! While an append is in progress it has a producer id of its own, and it is the first append of a new epoch. So the
 //! partition recognizes repeated attempts, and concurrent appends need no order. An append that is given up is fenced
 //! by the next one with the same id. Ids are reused, because a partition remembers each of them for a day.
+mod cursors;
 mod outcome;
 
 use self::outcome::ForwardedAppend;
 use crate::{
-    batch::{Batch, BatchError, Conditions, EncodedRecords, seal},
+    batch::{Batch, BatchError, Conditions, EncodedRecords, KeyExpectation, seal},
     cluster::{ClusterMap, HostedPartitions, LeaderSearch},
     error::LogError,
     id::{NodeId, PartitionId},
     partition::{AppendOptions, Expect, NodeContext, Partition},
     peer::PeerError,
-    producer::{ProducerId, ProducerStamp},
+    producer::{ProducerId, ProducerStamp, digest_of},
     stop::StopSignal,
-    world::{Rng, World},
+    world::{InstantOf, Rng, World},
 };
 use corduroy_proto::{
     Ack, NewRecord, Timestamp,
@@ -99,26 +100,44 @@ impl<W: World> Appender<W> {
     }
 
     /// Appends records at the leader of a partition, as one batch and only once. Tries again for up to `timeout` while
-    /// that may help. `replicas`: the nodes with replicas. Without a producer in the `conditions`, it takes
+    /// that may help. `replicas`: the nodes with replicas. Without a producer in the `options`, it takes
     /// one of its own. Errors: as [`Log::append_if`].
     pub(crate) async fn append(
         &self,
         (topic, id): (&str, PartitionId),
         replicas: &[NodeId],
-        conditions: Conditions,
+        options: &AppendOptions,
         records: &[NewRecord],
         timeout: Duration,
     ) -> Result<Ack, LogError> {
         let began = W::now();
-        let attempt_timeout = timeout / ATTEMPTS;
         let partition = id.partition();
-        let pool = self.producers.lock().expect("no panic while it is locked").entry(id).or_default().clone();
+        let pool = self.pool(id);
         let Ok(_permit) = W::timeout(timeout, pool.free.clone().acquire_owned()).await else {
             let text = format!("{topic}/{partition}: {MAX_APPENDS} earlier appends of this node are not answered");
             return Err(LogError::Unavailable(text));
         };
         let leased = pool.lease(&self.host.env.rng);
-        let conditions = Conditions { producer: conditions.producer.or(Some(leased.stamp)), ..conditions };
+        let options = AppendOptions { producer: options.producer.or(Some(leased.stamp)), ..options.clone() };
+        let attempt = |node| self.append_at(node, (topic, id), records, &options);
+        self.at_leader((topic, id), replicas, (began, timeout), attempt).await
+    }
+
+    fn pool(&self, id: PartitionId) -> Arc<ProducerPool> {
+        self.producers.lock().expect("no panic while it is locked").entry(id).or_default().clone()
+    }
+
+    /// Makes attempts at the likely leader of a partition, until one has a final result, or the time is over.
+    async fn at_leader<T, F: Future<Output = Result<T, LogError>> + Send>(
+        &self,
+        (topic, id): (&str, PartitionId),
+        replicas: &[NodeId],
+        (began, timeout): (InstantOf<W>, Duration),
+        attempt: impl Fn(NodeId) -> F,
+    ) -> Result<T, LogError> {
+        let attempt_timeout = timeout / ATTEMPTS;
+        let partition = id.partition();
+        let pool = self.pool(id);
         let mut search = LeaderSearch::new(None);
         loop {
             let replicas = self.replicas(topic, id, replicas);
@@ -128,11 +147,10 @@ impl<W: World> Appender<W> {
             let Some(node) = search.next_node(self.host.node, leader, &replicas) else {
                 return Err(LogError::Unavailable(format!("{topic}/{partition} has no replicas")));
             };
-            let attempt = self.append_at(node, (topic, id), records, conditions);
-            let error = match W::timeout(attempt_timeout, attempt).await {
-                Ok(Ok(ack)) => {
+            let error = match W::timeout(attempt_timeout, attempt(node)).await {
+                Ok(Ok(answer)) => {
                     pool.leader.store(node, Ordering::Relaxed);
-                    return Ok(ack);
+                    return Ok(answer);
                 }
                 Ok(Err(error)) => error,
                 Err(_) => {
@@ -166,14 +184,14 @@ impl<W: World> Appender<W> {
         node: NodeId,
         (topic, id): (&str, PartitionId),
         records: &[NewRecord],
-        conditions: Conditions,
+        options: &AppendOptions,
     ) -> Result<Ack, LogError> {
         if self.is_deleted(topic, id) {
             return Err(LogError::UnknownTopic(topic.into()));
         }
         match self.hosted.partition(id) {
-            Some(here) if node == self.host.node => here.append_with(records, &options(&conditions)).await,
-            _ => self.send_to(node, (topic, id), records, conditions).await,
+            Some(here) if node == self.host.node => here.append_with(records, options).await,
+            _ => self.send_to(node, (topic, id), records, conditions(options, records)).await,
         }
     }
 
@@ -200,22 +218,31 @@ impl<W: World> Appender<W> {
     ) -> Result<Ack, LogError> {
         let batch = seal([EncodedRecords::encode(records, conditions, &self.host.limits)?], Timestamp::default());
         let append = pb::AppendRecords { batch: batch.bytes().clone(), crc: batch.crc() };
+        let outcome = match self.request(node, (topic, id), peer_request::Body::Append(append)).await? {
+            peer_response::Body::Append(answer) => answer.outcome,
+            _ => None,
+        };
+        ForwardedAppend { node, topic, partition: id.partition(), count: batch.records(), conditions }.decode(outcome)
+    }
+
+    async fn request(
+        &self,
+        node: NodeId,
+        (topic, id): (&str, PartitionId),
+        request: peer_request::Body,
+    ) -> Result<peer_response::Body, LogError> {
         let not_open = || LogError::Unavailable(format!("{topic}/{} is not open on node {node}", id.partition()));
         let link = self.host.peers.bulk(node).ok_or_else(not_open)?;
         if let Some(session) = link.session() {
             // Otherwise the queue of a slow connection would fill with attempts that were given up.
             session.wait_for_room().await;
         }
-        let request = link.request(id, peer_request::Body::Append(append), self.host.timing.append_timeout);
-        let outcome = match request.await {
-            Ok(peer_response::Body::Append(answer)) => answer.outcome,
-            Ok(_) => None,
-            Err(error @ (PeerError::NotConnected(_) | PeerError::OwnDiskStuck(_) | PeerError::Unavailable(..))) => {
-                return Err(LogError::Unavailable(error.to_string()));
+        link.request(id, request, self.host.timing.append_timeout).await.map_err(|error| match error {
+            PeerError::NotConnected(_) | PeerError::OwnDiskStuck(_) | PeerError::Unavailable(..) => {
+                LogError::Unavailable(error.to_string())
             }
-            Err(error) => return Err(LogError::UnknownOutcome(error.to_string())),
-        };
-        ForwardedAppend { node, topic, partition: id.partition(), count: batch.records(), conditions }.decode(outcome)
+            _ => LogError::UnknownOutcome(error.to_string()),
+        })
     }
 }
 
@@ -249,9 +276,19 @@ fn decode(append: pb::AppendRecords) -> Result<(Vec<NewRecord>, AppendOptions), 
     Ok((batch.new_records()?, options(batch.conditions())))
 }
 
-/// The options of an append with these conditions. They have no key.
-fn options(conditions: &Conditions) -> AppendOptions {
-    AppendOptions { producer: conditions.producer, expect: conditions.end.map(Expect::End) }
+/// The options of an append, as they travel in the header of its batch. The leader checks the keys of the records.
+fn conditions(options: &AppendOptions, records: &[NewRecord]) -> Conditions {
+    let key = || digest_of(records.first().and_then(|record| record.key.as_deref()).unwrap_or_default());
+    let (end, key) = match options.expect {
+        Some(Expect::End(end)) => (Some(end), None),
+        Some(Expect::LastOfKey(last)) => (None, Some(KeyExpectation { key: key(), last })),
+        None => (None, None),
+    };
+    Conditions { end, key, producer: options.producer }
+}
+
+fn options(&Conditions { end, key, producer }: &Conditions) -> AppendOptions {
+    AppendOptions { producer, expect: end.map(Expect::End).or(key.map(|key| Expect::LastOfKey(key.last))) }
 }
 
 #[cfg(test)]

@@ -3,6 +3,7 @@ use super::{CLUSTER_TOPIC, Controller, Map, TopicPlan, candidates, check_topic, 
 use crate::{
     error::LogError,
     id::PartitionId,
+    partition::AppendOptions,
     topic::{Topic, check_retention},
     world::{Rng, World},
 };
@@ -23,8 +24,7 @@ impl<W: World> Controller<W> {
         let replicas = self.members.active();
         let records = [NewRecord::new(ClusterEvent { event: Some(event) }.encode_to_vec())];
         let partition = (CLUSTER_TOPIC, PartitionId::CLUSTER);
-        let appended =
-            self.appender.append(partition, &replicas, crate::batch::Conditions::default(), &records, TIMEOUT).await;
+        let appended = self.appender.append(partition, &replicas, &AppendOptions::default(), &records, TIMEOUT).await;
         let offset = appended.map_err(add_likely_cause)?.first_offset;
         let applied = self.map.wait(|map| (map.next > offset).then_some(()));
         let applied = W::timeout(TIMEOUT, applied).await;

@@ -1,10 +1,9 @@
 //! Appends on any node.
 use super::Log;
 use crate::{
-    batch::Conditions,
     error::LogError,
     id::{Offset, PartitionId},
-    producer::{ProducerId, ProducerStamp},
+    partition::{AppendOptions, Expect},
     world::World,
 };
 use corduroy_proto::{Ack, NewRecord, partition_for_key};
@@ -53,7 +52,7 @@ impl<W: World> Log<W> {
     /// # Errors
     /// As [`Log::append`]; [`LogError::PartitionOutOfRange`].
     pub async fn append_to(&self, topic: &str, partition: u32, records: Vec<NewRecord>) -> Result<Ack, LogError> {
-        self.append_with(topic, partition, Conditions::default(), &records).await
+        self.append_with(topic, partition, &records, &AppendOptions::default()).await
     }
 
     /// Like [`Log::append_to`], but only if the first record gets the offset `expected`, that is, if the partition ends
@@ -68,40 +67,32 @@ impl<W: World> Log<W> {
         expected: Offset,
         records: Vec<NewRecord>,
     ) -> Result<Ack, LogError> {
-        self.append_with(topic, partition, Conditions { end: Some(expected), ..Conditions::default() }, &records).await
+        self.append_with(
+            topic,
+            partition,
+            &records,
+            &AppendOptions { producer: None, expect: Some(Expect::End(expected)) },
+        )
+        .await
     }
 
-    /// Like [`Log::append_to`], but further calls with the same `id`, on any node, append nothing and return the same [`Ack`].
-    ///
-    /// The id is the producer of this one append, so the partition remembers it for a day. It can remember only a limited number: this is for
-    /// rare appends, such as those of a person.
+    /// Like [`Log::append_to`], with a condition, or with a stamp that deduplicates further calls on any node.
     ///
     /// # Errors
-    /// As [`Log::append_to`]; [`LogError::TooMany`]; [`LogError::AlreadyAppended`] if the records are deleted already.
-    pub async fn append_once(
+    /// As [`Log::append_to`] and [`Partition::append_with`](crate::Partition::append_with).
+    pub async fn append_with(
         &self,
         topic: &str,
         partition: u32,
-        id: ProducerId,
-        records: Vec<NewRecord>,
-    ) -> Result<Ack, LogError> {
-        let producer = Some(ProducerStamp { producer: id, epoch: 0, sequence: 0, wraps: false });
-        self.append_with(topic, partition, Conditions { producer, ..Conditions::default() }, &records).await
-    }
-
-    async fn append_with(
-        &self,
-        topic: &str,
-        partition: u32,
-        conditions: Conditions,
         records: &[NewRecord],
+        options: &AppendOptions,
     ) -> Result<Ack, LogError> {
         let (id, replicas) = self.find(topic, partition)?;
         if id == PartitionId::CLUSTER || self.is_service_topic(topic) {
             return Err(LogError::Invalid(format!("{topic} is written only by its service, or by the cluster")));
         }
         let timeout = self.timing().append_timeout;
-        self.inner.appender.append((topic, id), &replicas, conditions, records, timeout).await
+        self.inner.appender.append((topic, id), &replicas, options, records, timeout).await
     }
 
     /// The partition that the keys of the records belong to.

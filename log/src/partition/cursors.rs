@@ -106,7 +106,7 @@ impl<W: World> Core<W> {
         &self,
         change: CursorChange,
     ) -> Result<impl Future<Output = Result<CursorVerdict, LogError>> + Send + use<W>, LogError> {
-        check_name(change.name())?;
+        check_cursor_name(change.name())?;
         self.check_accepts_appends()?;
         self.propose_change(change)
     }
@@ -144,7 +144,11 @@ impl<W: World> Core<W> {
     }
 }
 
-fn check_name(name: &str) -> Result<(), LogError> {
+/// Checks the name of a cursor.
+///
+/// # Errors
+/// [`LogError::Invalid`] with the rule.
+pub fn check_cursor_name(name: &str) -> Result<(), LogError> {
     if name.is_empty() || name.len() > CURSOR_NAME_BYTES || name.chars().any(char::is_control) {
         let quoted = &name[..name.floor_char_boundary(CURSOR_NAME_BYTES)];
         return Err(LogError::Invalid(format!(

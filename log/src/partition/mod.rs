@@ -38,7 +38,7 @@ pub use checkpoint::Table;
 #[cfg(any(test, feature = "testing"))]
 pub(crate) use checkpoint::table_of;
 pub use command_writer::{CommandWriter, WriteOutcome};
-pub use cursors::CURSOR_NAME_BYTES;
+pub use cursors::{CURSOR_NAME_BYTES, check_cursor_name};
 pub use machine::{CommittedEntry, Machine, MachineFactory, MachineImage, TableImage};
 pub use retention::RetentionDelay;
 pub use types::{PartitionInfo, PlacedBatch, ReadResult, Role};

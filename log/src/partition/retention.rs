@@ -175,7 +175,8 @@ impl<W: World> Partition<W> {
     ///
     /// # Errors
     /// As [`Partition::append`], but a full disk is no error.
-    pub(crate) async fn trim(&self, offset: Offset) -> Result<(), LogError> {
+    #[doc(hidden)]
+    pub async fn trim(&self, offset: Offset) -> Result<(), LogError> {
         if offset <= self.core.applied.trimmed() {
             return Ok(());
         }

@@ -59,7 +59,10 @@ impl<W: World> Partition<W> {
     }
 
     /// Waits until the record at `offset` can be read. Returns the applied offset.
-    async fn wait_past(&self, offset: Offset) -> Result<Offset, LogError> {
+    ///
+    /// # Errors
+    /// [`LogError::Stopped`] if the replica is closed before.
+    pub async fn wait_past(&self, offset: Offset) -> Result<Offset, LogError> {
         self.core.applied.wait(|applied| applied.end() > offset || applied.is_closed()).await;
         let end = self.core.applied.end();
         if end > offset { Ok(end) } else { Err(LogError::Stopped(format!("{} has stopped", self.name()))) }

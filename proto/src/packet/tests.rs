@@ -96,13 +96,15 @@ fn malformed_packet_is_refused() {
 #[test]
 fn every_repeated_field_of_a_packet_is_counted() {
     let files = FileDescriptorSet::decode(FILE_DESCRIPTOR_SET).unwrap().file;
-    let messages: BTreeMap<String, DescriptorProto> = files
-        .into_iter()
-        .flat_map(|file| {
-            let package = file.package().to_owned();
-            file.message_type.into_iter().map(move |message| (format!(".{package}.{}", message.name()), message))
-        })
-        .collect();
+    let mut scopes = Vec::from_iter(files.into_iter().map(|file| (format!(".{}", file.package()), file.message_type)));
+    let mut messages = BTreeMap::new();
+    while let Some((scope, inside)) = scopes.pop() {
+        for message in inside {
+            let name = format!("{scope}.{}", message.name());
+            scopes.push((name.clone(), message.nested_type.clone()));
+            messages.insert(name, message);
+        }
+    }
     assert_eq!(counted_in(".corduroy.v1.Packet", &messages), format!("{PACKET:?}"));
 }
 

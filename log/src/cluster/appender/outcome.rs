@@ -3,10 +3,11 @@ use crate::{
     batch::Conditions,
     error::{FreeSpace, LogError, Scope},
     id::NodeId,
+    producer::ProducerStamp,
 };
 use corduroy_proto::{
     Ack, Timestamp,
-    v1::{AppendBusy, AppendTooLarge, AppendedAt, DiskFull, records_appended::Outcome},
+    v1::{AppendBusy, AppendTooLarge, AppendedAt, DiskFull, KeyExpectation, records_appended::Outcome},
 };
 use std::time::Duration;
 
@@ -55,12 +56,11 @@ pub(super) fn encode(result: Result<Ack, LogError>) -> Outcome {
             Outcome::TooLarge(AppendTooLarge { record: Some(index as u64), size, limit })
         }
         LogError::BatchTooLarge { size, limit } => Outcome::TooLarge(AppendTooLarge { record: None, size, limit }),
-        // No caller gets these. A forwarded append has no condition on a key, is the first of its epoch, and is fenced
-        // only after it was given up. The rest are no errors of an append at a partition.
-        LogError::KeyMismatch { .. }
-        | LogError::OutOfSequence { .. }
-        | LogError::ProducerFenced { .. }
-        | LogError::TooMany { .. }
+        LogError::KeyMismatch { actual, .. } => Outcome::KeyMismatch(KeyExpectation { last_offset: actual }),
+        LogError::OutOfSequence { expected, .. } => Outcome::OutOfSequence(expected),
+        LogError::ProducerFenced { current, .. } => Outcome::ProducerFenced(current),
+        // These are no errors of an append at a partition.
+        LogError::TooMany { .. }
         | LogError::CursorFenced { .. }
         | LogError::UnknownTopic(_)
         | LogError::TopicExists(_)
@@ -102,6 +102,18 @@ impl ForwardedAppend<'_> {
             Outcome::OffsetMismatch(actual) => {
                 let expected = self.conditions.end.ok_or_else(unexpected)?;
                 LogError::OffsetMismatch { partition: partition(), expected, actual }
+            }
+            Outcome::KeyMismatch(KeyExpectation { last_offset: actual }) => {
+                let expected = self.conditions.key.ok_or_else(unexpected)?.last;
+                LogError::KeyMismatch { partition: partition(), expected, actual }
+            }
+            Outcome::OutOfSequence(expected) => {
+                let ProducerStamp { producer, sequence, .. } = self.conditions.producer.ok_or_else(unexpected)?;
+                LogError::OutOfSequence { partition: partition(), producer, sequence, expected }
+            }
+            Outcome::ProducerFenced(current) => {
+                let ProducerStamp { producer, epoch, .. } = self.conditions.producer.ok_or_else(unexpected)?;
+                LogError::ProducerFenced { partition: partition(), producer, epoch, current }
             }
             Outcome::AlreadyAppended(_) => {
                 let stamp = self.conditions.producer.ok_or_else(unexpected)?;

@@ -9,7 +9,8 @@ use crate::{
 #[test]
 fn every_error_of_a_forwarded_append_survives_the_wire() {
     let stamp = ProducerStamp { producer: ProducerId([7; 16]), epoch: 1, sequence: 2, wraps: false };
-    let conditions = Conditions { end: Some(5), producer: Some(stamp), ..Conditions::default() };
+    let key = Some(KeyExpectation { key: digest_of(b"a"), last: Some(4) });
+    let conditions = Conditions { end: Some(5), producer: Some(stamp), key };
     let append = ForwardedAppend { node: 2, topic: "order", partition: 3, count: 1, conditions };
     let partition = || "order/3".to_owned();
     let retry_after = Duration::from_millis(20);
@@ -20,6 +21,9 @@ fn every_error_of_a_forwarded_append_survives_the_wire() {
         LogError::Full { node: 1, partition: partition(), room: None, retry_after },
         LogError::Full { node: 2, partition: partition(), room: Some(FreeSpace { free: 0, needed: 4 }), retry_after },
         LogError::OffsetMismatch { partition: partition(), expected: 5, actual: 0 },
+        LogError::KeyMismatch { partition: partition(), expected: Some(4), actual: None },
+        LogError::OutOfSequence { partition: partition(), producer: stamp.producer, sequence: 2, expected: 0 },
+        LogError::ProducerFenced { partition: partition(), producer: stamp.producer, epoch: 1, current: 3 },
         LogError::AlreadyAppended { partition: partition(), producer: stamp.producer, sequence: 2 },
         LogError::TooMany { what: "keys", partition: partition(), limit: 6 },
         LogError::TooMany { what: "producers", partition: partition(), limit: 7 },

@@ -11,7 +11,9 @@ use crate::{
 };
 use axum::http::StatusCode;
 use corduroy_client::{Client, Error, PartitionView, ReadOptions, TopicInfo};
-use corduroy_log::{LogError, NewRecord, NewTopic, ProducerId, Retention, Timestamp, partition_for_key};
+use corduroy_log::{
+    AppendOptions, LogError, NewRecord, NewTopic, ProducerId, ProducerStamp, Retention, Timestamp, partition_for_key,
+};
 use corduroy_tls::Addresses;
 use futures::future::try_join_all;
 use schemars::JsonSchema;
@@ -158,7 +160,9 @@ async fn append(request: Arc<HttpCall>) -> Result<Answer, Problem> {
     let partition = partition.or(key.as_ref().map(|key| partition_for_key(key.as_bytes(), partitions))).unwrap_or(0);
     let record = NewRecord { key: key.map(Into::into), ..NewRecord::new(value) };
     let id = ProducerId(xxh3_128(&[&call.command_id(topic).0[..], request.body()].concat()).to_be_bytes());
-    let offset = log.append_once(topic, partition, id, vec![record]).await.map_err(failed)?.first_offset;
+    let producer = Some(ProducerStamp { producer: id, epoch: 0, sequence: 0, wraps: false });
+    let options = AppendOptions { producer, expect: None };
+    let offset = log.append_with(topic, partition, &[record], &options).await.map_err(failed)?.first_offset;
     let location = format!("/_corduroy/streams/{}/{partition}?from={offset}&limit=1", escaped(topic));
     Ok(Answer::json(&Appended { partition, offset }).created(&location))
 }
