@@ -44,6 +44,9 @@ pub struct Config {
     /// A name for nodes that may fail together, such as a rack. The replicas of a partition are spread over zones. Empty:
     /// this node shares a zone with no other.
     pub zone: String,
+    /// The address of its port for Kafka clients, which the runtime serves. Empty: it has none.
+    #[doc(hidden)]
+    pub kafka: String,
     /// The services this node runs. Topics of other services get no replicas here, and lose those that they have.
     pub services: Vec<String>,
     /// The code of these services. The runtime sets it.
@@ -81,6 +84,7 @@ impl Config {
             joined: None,
             listen: None,
             zone: String::new(),
+            kafka: String::new(),
             services: Vec::new(),
             builds: Vec::new(),
             protocol: PROTOCOL_MAX,

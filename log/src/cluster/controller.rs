@@ -59,6 +59,7 @@ pub(crate) struct Controller<W: World> {
     /// The addresses of this node.
     address: NodeAddress,
     zone: String,
+    kafka: String,
     /// The services this node runs.
     services: Vec<String>,
     builds: Vec<ServiceBuild>,
@@ -119,6 +120,7 @@ impl<W: World> Controller<W> {
             members,
             address: own.clone(),
             zone: config.zone.clone(),
+            kafka: config.kafka.clone(),
             services: config.services.clone(),
             builds: config.builds.clone(),
             protocol: config.protocol,
@@ -379,6 +381,7 @@ impl<W: World> Controller<W> {
         NodeRegistered {
             incarnation: self.data().identity.incarnation.to_vec().into(),
             zone: self.zone.clone(),
+            kafka: self.kafka.clone(),
             services: self.services.clone(),
             builds: self.builds.clone(),
             protocol: self.protocol,

@@ -25,6 +25,8 @@ pub struct Member {
     pub state: MemberState,
     /// Its zone. Empty: it has none.
     pub zone: String,
+    /// Its address for Kafka clients. Empty: it has none.
+    pub kafka: String,
     /// The services that it runs. `None`: it has not announced them yet.
     pub services: Option<Vec<String>>,
     /// Whether it votes on the cluster map. At most five members do.
@@ -76,6 +78,7 @@ impl<W: World> Log<W> {
             Member {
                 state,
                 zone: registration.map(|node| node.zone.clone()).unwrap_or_default(),
+                kafka: registration.map(|node| node.kafka.clone()).unwrap_or_default(),
                 services: registration.map(|node| node.services.clone()),
                 is_voter: voters.contains(&address.id),
                 partitions: map.partitions_on(address.id),

@@ -15,6 +15,8 @@ pub enum Protocol {
     Http1,
     /// HTTP/2, for gRPC.
     Grpc,
+    /// That of Kafka, which has no name in TLS.
+    Kafka,
 }
 
 impl Protocol {
@@ -23,6 +25,7 @@ impl Protocol {
         let name: &[u8] = match self {
             Protocol::Http1 => b"http/1.1",
             Protocol::Grpc => b"h2",
+            Protocol::Kafka => return Vec::new(),
         };
         vec![name.to_vec()]
     }

@@ -43,6 +43,7 @@ struct Settings {
     from_nodes: TlsAcceptor,
     http: TlsAcceptor,
     grpc: TlsAcceptor,
+    kafka: TlsAcceptor,
 }
 
 impl Settings {
@@ -73,7 +74,8 @@ impl Settings {
             to_nodes: Arc::new(to_nodes).into(),
             from_nodes: acceptor(verifier.clone(), own, vec![PEER_PROTOCOL.to_vec()]),
             http: acceptor(Arc::new(NoClientAuth), for_clients.clone(), Protocol::Http1.alpn()),
-            grpc: acceptor(Arc::new(NoClientAuth), for_clients, Protocol::Grpc.alpn()),
+            grpc: acceptor(Arc::new(NoClientAuth), for_clients.clone(), Protocol::Grpc.alpn()),
+            kafka: acceptor(Arc::new(NoClientAuth), for_clients, Protocol::Kafka.alpn()),
             verifier,
         })
     }
@@ -164,6 +166,7 @@ impl NodeTls {
         let acceptor = match protocol {
             Protocol::Http1 => &settings.http,
             Protocol::Grpc => &settings.grpc,
+            Protocol::Kafka => &settings.kafka,
         };
         acceptor.accept(stream).await.map_err(explain)
     }

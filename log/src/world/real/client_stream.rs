@@ -40,12 +40,12 @@ impl ClientStream {
         start_timeout: Duration,
     ) -> Self {
         let missing = match protocol {
-            Protocol::Http1 => 1,
+            Protocol::Http1 | Protocol::Kafka => 1,
             Protocol::Grpc => HTTP2_PREFACE,
         };
         // Estimates. Those of HTTP/2 include headers that have arrived only in part, and are decompressed.
         connection.count_server(match protocol {
-            Protocol::Http1 => 24 << 10,
+            Protocol::Http1 | Protocol::Kafka => 24 << 10,
             Protocol::Grpc => 96 << 10,
         });
         ClientStream { stream, connection, missing, start: Box::pin(sleep(start_timeout)) }
