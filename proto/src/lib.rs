@@ -24,6 +24,12 @@ pub mod operators {
     include!(concat!(env!("OUT_DIR"), "/corduroy.operators.v1.rs"));
 }
 
+/// Package `corduroy.groups.v1`: consumer groups.
+pub mod groups {
+    #![allow(clippy::all, missing_docs)]
+    include!(concat!(env!("OUT_DIR"), "/corduroy.groups.v1.rs"));
+}
+
 mod backoff;
 mod read;
 mod record;

@@ -289,6 +289,10 @@ impl Client {
         }
     }
 
+    pub(crate) fn name(&self) -> &str {
+        self.inner.options.name.as_deref().unwrap_or_default()
+    }
+
     pub(crate) fn routes(&self) -> &Routes {
         &self.inner.routes
     }

@@ -26,7 +26,7 @@ use tokio::{
 };
 
 /// Pause after an error, before the partition is read again.
-const RETRY_PAUSE: Duration = Duration::from_millis(100);
+pub(crate) const RETRY_PAUSE: Duration = Duration::from_millis(100);
 /// Minimum flow-control credit of a partition in bytes. Less would lead to very small responses.
 const MIN_CREDIT: u64 = 64 << 10;
 
@@ -40,6 +40,17 @@ pub enum StartAt {
     End,
     /// At this offset in each partition.
     Offset(u64),
+}
+
+impl StartAt {
+    pub(crate) async fn offset(self, client: &Client, topic: &str, partition: u32) -> Result<u64, Error> {
+        let bounds = client.offsets(topic, partition, &ReadOptions::default()).await?;
+        Ok(match self {
+            StartAt::Start => bounds.start,
+            StartAt::End => bounds.end,
+            StartAt::Offset(offset) => offset,
+        })
+    }
 }
 
 /// Configures a [`Consumer`]. Created by [`Client::consumer`].
@@ -100,7 +111,7 @@ impl ConsumerBuilder {
     }
 
     /// Takes over the cursor with this name in each partition, starts there, and commits progress to it. The previous
-    /// owner of the cursor gets [`Error::CursorFenced`] at its next commit, and ends.
+    /// owner of the cursor gets [`Error::CursorFenced`] at its next commit, and ends. To share the work, see [`Client::group`].
     ///
     /// Credentials with the name `mailer` may change the cursors `mailer` and `mailer/...`. Others need a rule `cursor:NAME`.
     ///
@@ -178,7 +189,7 @@ impl ConsumerBuilder {
             if let (Some(id), StartAt::Offset(_), None) = (self.restore_id, self.start, &self.cursor) {
                 subscription = subscription.with_restore_id(id);
             }
-            tasks.spawn(forward_records(partition, subscription, records.clone()));
+            tasks.spawn(forward_records(partition, (self.topic.clone(), partition), subscription, records.clone()));
             positions.insert(partition, offset);
             fences.insert(partition, (offset, fence));
         }
@@ -195,11 +206,11 @@ impl ConsumerBuilder {
     /// Returns the start offset of a partition, and the fence of its cursor (0 without a cursor).
     async fn start_position(&self, partition: u32) -> Result<(u64, u64), Error> {
         let (client, topic) = (&self.client, &self.topic);
-        let Some(name) = &self.cursor else { return Ok((self.first_offset(partition).await?, 0)) };
+        let Some(name) = &self.cursor else { return Ok((self.start.offset(client, topic, partition).await?, 0)) };
         if client.cursor(topic, partition, name, &ReadOptions::default()).await?.is_none() {
             // Store the start offset before acquiring the cursor. After a crash in between, the next consumer starts
             // there too.
-            let first_offset = self.first_offset(partition).await?;
+            let first_offset = self.start.offset(client, topic, partition).await?;
             match client.commit_cursor(topic, partition, name, first_offset, 0).await {
                 // Another consumer created and acquired the cursor first.
                 Ok(_) | Err(Error::CursorFenced { .. }) => {}
@@ -209,20 +220,13 @@ impl ConsumerBuilder {
         let mine = client.acquire_cursor(topic, partition, name).await?;
         Ok((mine.offset, mine.fence))
     }
-
-    async fn first_offset(&self, partition: u32) -> Result<u64, Error> {
-        let bounds = self.client.offsets(&self.topic, partition, &ReadOptions::default()).await?;
-        Ok(match self.start {
-            StartAt::Start => bounds.start,
-            StartAt::End => bounds.end,
-            StartAt::Offset(offset) => offset,
-        })
-    }
 }
 
 /// Consecutive records of one partition.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Records {
+    /// Name of the topic.
+    pub topic: String,
     /// Number of the partition in its topic, from 0.
     pub partition: u32,
     /// Records in offset order, at least one, without gaps.
@@ -400,7 +404,7 @@ impl Stream for Consumer {
 }
 
 /// Whether the error ends the consumer, because a retry cannot help.
-fn is_final(error: &Error) -> bool {
+pub(crate) fn is_final(error: &Error) -> bool {
     let is_invalid = matches!(
         error,
         Error::UnknownTopic(_)
@@ -414,10 +418,11 @@ fn is_final(error: &Error) -> bool {
 }
 
 /// Sends the records of a partition to the consumer, until it is dropped or a final error occurs.
-async fn forward_records(
-    partition: u32,
+pub(crate) async fn forward_records<T: Copy>(
+    tag: T,
+    (topic, partition): (String, u32),
     mut subscription: crate::Subscription,
-    records: mpsc::Sender<(u32, Result<Records, Error>)>,
+    records: mpsc::Sender<(T, Result<Records, Error>)>,
 ) {
     let mut missed = 0;
     loop {
@@ -432,6 +437,7 @@ async fn forward_records(
         let (next_offset, end_offset) = (subscription.next_offset(), subscription.end_offset());
         let restore_id = subscription.restore_id().unwrap_or_default();
         let item = item.map(|records| Records {
+            topic: topic.clone(),
             partition,
             records,
             next_offset,
@@ -441,7 +447,7 @@ async fn forward_records(
         });
         let failed = item.is_err();
         let last = item.as_ref().is_err_and(is_final);
-        if records.send((partition, item)).await.is_err() || last {
+        if records.send((tag, item)).await.is_err() || last {
             return;
         }
         if failed {

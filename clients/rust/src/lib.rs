@@ -30,7 +30,7 @@
 //!   records per request as the load grows. [`Client::append`] is a single append; [`Client::append_if`] and
 //!   [`Client::append_if_key`] are conditional appends (compare-and-set).
 //! * **A [`Consumer`] delivers each offset in order, without gaps**, also when the node it reads from dies. A named
-//!   cursor stores its progress. [`Subscription`] reads a single partition.
+//!   cursor stores its progress. [`Subscription`] reads a single partition. [`GroupConsumer`]s share the partitions.
 //! * **Each read has a consistency level** ([`Consistency`]). A [`Session`] reads its own writes from any replica.
 //!
 //! [`Client::services`] calls the gRPC methods of services, and handles their dead letters.
@@ -63,6 +63,7 @@ mod subscribe;
 
 mod consumer;
 mod cursors;
+mod group;
 
 mod access;
 mod admin;
@@ -85,6 +86,7 @@ pub use corduroy_proto::{
 };
 pub use corduroy_tls::Credentials;
 pub use error::Error;
+pub use group::{GroupBuilder, GroupConsumer};
 pub use members::{MoveView, ServiceView};
 pub use pool::{Channel, FORWARD_TO};
 pub use producer::{Delivery, Keyless, Producer, ProducerBuilder};

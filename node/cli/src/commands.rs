@@ -5,8 +5,8 @@
 use crate::{
     App, access, append, audit, backup,
     cli::{Failure, Format, Requests, with_common_rules},
-    cluster_key, console_link, cursors, dead_letters, debug, diagnostics, dump, exit, inspect, members, node, read,
-    rehearse, restore, status, timers, topics, up, why,
+    cluster_key, console_link, cursors, dead_letters, debug, diagnostics, dump, exit, groups, inspect, members, node,
+    read, rehearse, restore, status, timers, topics, up, why,
 };
 #[cfg(feature = "shell")]
 use crate::{completions, man};
@@ -83,6 +83,7 @@ pub(crate) fn builtin() -> Vec<Subcommand> {
         Subcommand::new(LOG, "append", |args, _, format| append::run(args, format)),
         Subcommand::new(LOG, "read", read::run),
         Subcommand::new(LOG, "cursors", |args, _, format| cursors::run(&args, format)),
+        Subcommand::new(LOG, "groups", |args, _, format| groups::run(args, format)),
         Subcommand::new(LOG, "dump", |args, app, format| dump::run(&args, app, format)),
         Subcommand::new(OPERATIONS, "inspect", |args, _, format| inspect::run(&args, format)),
         Subcommand::new(OPERATIONS, "dead-letters", |args: Requests<dead_letters::Command>, _, format| {

@@ -47,6 +47,7 @@ mod dead_letters;
 mod debug;
 mod diagnostics;
 mod dump;
+mod groups;
 mod inspect;
 #[cfg(feature = "shell")]
 mod man;

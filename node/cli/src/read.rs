@@ -14,6 +14,7 @@ use std::{str::FromStr, time::SystemTime};
 use tokio::sync::mpsc;
 
 mod by_key;
+mod group;
 
 /// Print the records of a topic or partition.
 ///
@@ -28,6 +29,7 @@ Examples:
   corduroy read orders --from @-5m         records of the last five minutes
   corduroy read orders --from @2026-11-27T10:00:00Z
   corduroy read orders --key customer-7    records with this key; the topic needs a key index
+  corduroy read orders --group mailer      share the partitions with other such readers
   corduroy read orders/2 --node 3 --consistency stale
 
 JSON (the default): {\"partition\",\"offset\",\"time\",\"key\",\"value\",\"headers\"} per record. time is RFC 3339 in UTC with \
@@ -53,6 +55,9 @@ pub(super) struct Args {
     /// Continue with new records, until Ctrl-C.
     #[arg(long)]
     follow: bool,
+    /// Follow the topic as a member of this consumer group, and commit the printed records. --from applies where it has no offset yet.
+    #[arg(long, value_name = "NAME", conflicts_with_all = ["key", "node", "consistency"])]
+    group: Option<String>,
     /// Read from this node only.
     #[arg(long, value_name = "N")]
     node: Option<u64>,
@@ -160,6 +165,9 @@ pub(super) fn run(args: Args, app: &App, format: Option<Format>) -> Result<(), F
             }
         };
         let mut sink = Sink { out: Output::new().exit_when_closed(), format, decoder, left: args.max };
+        if let Some(group) = &args.group {
+            return reader.read_as_member(group, &mut sink).await;
+        }
         let is_service = || app.with_default_settings().services().names().contains(&&*reader.topic);
         match (args.follow, &args.key) {
             (true, _) => reader.follow(&partitions, &mut sink).await?,

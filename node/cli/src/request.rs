@@ -282,7 +282,7 @@ fn text(answer: &Value) -> String {
 }
 
 /// Formats these fields of a list of objects. Long values are cut.
-fn table(columns: &[&str], rows: &Value) -> String {
+pub(super) fn table(columns: &[&str], rows: &Value) -> String {
     let cut = |text: String| match text.char_indices().nth(MAX_CELL) {
         Some((end, _)) => format!("{}…", &text[..end]),
         None => text,

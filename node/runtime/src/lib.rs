@@ -24,6 +24,7 @@
 //! | [`projection`] | read models in databases of the program |
 //! | `story` | the steps of a request in all services, by their causes |
 //! | [`access`] | principals, and what they may do |
+//! | `groups` | the coordinator of consumer groups |
 //! | [`http`] | the HTTP server: request context, routes and errors |
 //! | [`grpc`] | the Log and Admin services |
 //! | [`console`] | the web console: its layout, and the pages of every node |
@@ -58,6 +59,9 @@ mod start_error;
 mod security;
 
 pub mod access;
+
+#[doc(hidden)]
+pub mod groups;
 
 // A service, and its state on each replica. These two use each other.
 pub mod service;

@@ -514,6 +514,14 @@ impl Node {
         );
         self.shared.observations().history.load(&config.log.dir);
         self.shared.registry().start(&log);
+        let groups = self.shared.registry().groups().expect("the registry has the log");
+        let shared = self.shared.clone();
+        tokio::spawn(async move {
+            tokio::select! {
+                () = groups.run() => {}
+                () = shared.stopping() => {}
+            }
+        });
         self.shared.set_log(log);
         Ok(())
     }

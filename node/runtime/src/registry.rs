@@ -2,6 +2,7 @@
 use crate::{
     client::Services,
     config::{ConfigError, NO_SERVICES, ServiceConfig},
+    groups::{Groups, Mailbox},
     leader::{
         loops::{LoopMonitor, LoopStatus},
         time::TimeFloor,
@@ -49,6 +50,7 @@ pub struct Registry<W: World = RealWorld> {
     /// Names of the services that this node runs.
     enabled: Arc<OnceLock<Vec<&'static str>>>,
     log: Arc<OnceLock<Log<W>>>,
+    pub(crate) group_mailbox: Mailbox,
 }
 
 impl<W: World> Clone for Registry<W> {
@@ -64,6 +66,7 @@ impl<W: World> Clone for Registry<W> {
             loops: self.loops.clone(),
             enabled: self.enabled.clone(),
             log: self.log.clone(),
+            group_mailbox: self.group_mailbox.clone(),
         }
     }
 }
@@ -81,6 +84,7 @@ impl<W: World> Default for Registry<W> {
             loops: LoopMonitor::default(),
             enabled: Arc::default(),
             log: Arc::default(),
+            group_mailbox: Mailbox::default(),
         }
     }
 }
@@ -283,6 +287,11 @@ impl<W: World> Registry<W> {
         self.log.get().ok_or_else(|| LogError::Unavailable("this node is starting".into()))
     }
 
+    /// The consumer groups of the cluster, once the log is open.
+    pub(crate) fn groups(&self) -> Result<Groups<W>, LogError> {
+        Ok(Groups { log: self.log()?.clone(), mailbox: self.group_mailbox.clone() })
+    }
+
     /// Configures a log, before it is opened, to store the state of these services and to pass on calls to them.
     /// `config.services` selects them, as the setting `services` does. Afterwards it has their names, which the node announces.
     ///
@@ -291,10 +300,6 @@ impl<W: World> Registry<W> {
     /// invalid name, source or number of partitions. [`Registry::max_age`] is set for a service that reads no events.
     pub fn install(&self, config: &mut Config) -> Result<(), ConfigError> {
         self.check(config)?;
-        if self.hosts.is_empty() {
-            config.services.clear();
-            return Ok(());
-        }
         let enabled: BTreeMap<_, _> = self
             .hosts
             .iter()

@@ -1,6 +1,13 @@
 //! Finds the partition for a request, and refuses topics that clients cannot write.
-use crate::{alerts, registry::Registry};
-use corduroy_log::{Log, LogError, NodeId, Partition, check_topic_name};
+use crate::{
+    access::{Principal, Right, consumer_of},
+    alerts,
+    registry::Registry,
+};
+use corduroy_log::{Consistency, Log, LogError, NodeId, Partition, check_topic_name};
+
+/// Cursors that one consumer may have in a partition, unless its principal may change all cursors.
+const CURSORS_PER_CONSUMER: u32 = 1000;
 
 /// Refuses invalid topic names, and topics whose names begin with `_`: clients cannot have cursors in them.
 pub(crate) fn check_cursors(topic: &str) -> Result<(), LogError> {
@@ -8,6 +15,25 @@ pub(crate) fn check_cursors(topic: &str) -> Result<(), LogError> {
         Some(name) if check_topic_name(name).is_ok() => Err(written_by_nodes(topic)),
         _ => check_topic_name(topic),
     }
+}
+
+/// Refuses a new cursor of a principal that has its share of those that a partition can have.
+pub(crate) async fn check_cursor_quota(
+    log: &Log,
+    by: &Principal,
+    (topic, partition): (&str, u32),
+    name: &str,
+) -> Result<(), LogError> {
+    if by.may(Right::Cursor("*")) || log.cursor(topic, partition, name, Consistency::Stale).await?.is_some() {
+        return Ok(());
+    }
+    let prefix = format!("{}/", consumer_of(name));
+    let next = log.cursors(topic, partition, &prefix, CURSORS_PER_CONSUMER, Consistency::Stale).await?;
+    if next.iter().filter(|(other, _)| other.starts_with(&prefix)).count() < CURSORS_PER_CONSUMER as usize {
+        return Ok(());
+    }
+    let limit = CURSORS_PER_CONSUMER.into();
+    Err(LogError::TooMany { what: "cursors of one consumer", partition: format!("{topic}/{partition}"), limit })
 }
 
 /// Refuses topics that clients can only read. They cannot append to them, create them or delete them.

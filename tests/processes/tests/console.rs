@@ -13,7 +13,7 @@ const VOUCHERS: usize = 2;
 /// Maximum age of events in the voucher service. Older ones become dead letters.
 const MAX_AGE: Duration = Duration::from_secs(2);
 
-const PAGES: [&str; 26] = [
+const PAGES: [&str; 27] = [
     "/",
     "/_corduroy/console/topics",
     "/_corduroy/console/topics/order/0",
@@ -21,6 +21,7 @@ const PAGES: [&str; 26] = [
     "/_corduroy/console/topics/order/0?at=2024-01-01T00:00",
     "/_corduroy/console/consumers",
     "/_corduroy/console/consumers/order?kind=service&name=payment",
+    "/_corduroy/console/groups",
     "/_corduroy/console/why",
     "/_corduroy/console/latency",
     "/_corduroy/console/disks",
@@ -254,6 +255,16 @@ async fn create_topic_append_search_and_reset_a_cursor(browser: &Browser, cluste
     browser.click("#reset").await;
     browser.wait_for("document.querySelector('#preview') && !document.querySelector('#reset')").await;
     assert_eq!(offset().await, 0);
+
+    let mut member = client.group("indexer").topic("clicks").join().await.unwrap();
+    member.next().await.unwrap().unwrap();
+    browser.open(&format!("{node}/_corduroy/console/groups")).await;
+    shows("stable").await;
+    save_picture(browser, "groups").await;
+    browser.click("tbody a").await;
+    shows("127.0.0.1").await;
+    save_picture(browser, "group").await;
+    member.close().await.unwrap();
 
     browser.open(&format!("{node}/_corduroy/console/nosuch")).await;
     shows("There is no such page").await;

@@ -25,6 +25,7 @@ mod docs;
 mod failover;
 mod faults;
 mod fuzz_corpus;
+mod groups;
 mod log_time;
 mod members;
 mod monitoring;

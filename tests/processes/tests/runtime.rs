@@ -2,7 +2,10 @@
 //! event of another service takes effect once, every timer fires once, and all replicas have the same state.
 use crate::checkout_simulation::run_seeds;
 use bytes::Bytes;
-use corduroy_log::{AccessGrant, Calls, CommandBatch, Halt, NewRecord, NewTopic, NodeId, testing::SimWorld};
+use corduroy_log::{
+    AccessGrant, Calls, CommandBatch, Halt, NewRecord, NewTopic, NodeId,
+    testing::{SimCluster, SimWorld},
+};
 use corduroy_node::{
     client::{CommandError, CommandOptions, Services},
     config::ServiceConfig,
@@ -653,9 +656,13 @@ fn outcome_stays_unknown_if_the_right_is_revoked_before_a_retry() {
         Box::pin(async move { Ok(answer) })
     });
     Sim::seed(1).run(async move |sim| {
-        let cluster = sim.cluster_with(3, |node| node, move |config| config.calls = calls.clone()).await;
-        cluster.logs().create_topic(NewTopic::new(Till::NAME, 1)).await.unwrap();
-        let pay = async |services: Services<SimWorld>| {
+        let cluster = SimCluster::with_config(sim.world(), 3, move |config| config.calls = calls.clone());
+        cluster.start().await;
+        cluster.create_topic(NewTopic::new(Till::NAME, 1)).await.unwrap();
+        let pay = async |log| {
+            let registry = corduroy_node::Registry::default();
+            registry.start(&log);
+            let services = Services::new(&registry);
             let options = CommandOptions { principal: "ada".into(), ..CommandOptions::new(services.new_id()) };
             services.command::<Till>("till-1", &Pay { amount: 1 }, &options).await
         };

@@ -26,7 +26,7 @@ pub(crate) use lease::AccessLease;
 pub(crate) use principal::check_new_name;
 pub use principal::{AccessDenied, Principal};
 pub(crate) use quota::{Quota, QuotaPermit};
-pub use rules::{Right, Rules};
+pub use rules::{Right, Rules, consumer_of};
 
 use crate::program;
 use std::time::Duration;

@@ -169,7 +169,7 @@ impl Principal {
             format!("{name} may not {right}: its access was revoked or has expired")
         } else if let Right::Cursor(_) = right {
             format!(
-                "{name} may not {right}: name the cursor {name} or {name}/PURPOSE, or ask an administrator for \
+                "{name} may not {right}: name the cursor or group {name} or {name}/PURPOSE, or ask an administrator for \
                  `{} access allow {name} {}`",
                 program::name(),
                 right.rule()

@@ -22,13 +22,18 @@ pub enum Right<'a> {
     Read(&'a str),
     /// Append to this topic, or send commands to this service.
     Write(&'a str),
-    /// Change the cursors of this consumer, in topics that the principal may read: those with its name, and those that
+    /// Join the groups and change the cursors of this consumer, in topics that the principal may read: those with its name, and those that
     /// begin with its name and `/`. Each principal has this right for its own name.
     Cursor(&'a str),
     /// Handle dead letters, and see timers and webhooks. Commands to a service need [`Right::Write`], too.
     Operate,
     /// Create and delete topics, and change access. Includes all other rights.
     Admin,
+}
+
+/// The consumer that a cursor or a group belongs to, for [`Right::Cursor`].
+pub fn consumer_of(cursor: &str) -> &str {
+    cursor.split('/').next().unwrap_or_default()
 }
 
 impl<'a> Right<'a> {

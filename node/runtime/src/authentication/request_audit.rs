@@ -2,7 +2,7 @@
 //!
 //! **Invariant**: a change that has begun gets a record, also if its handler is dropped.
 use crate::{
-    access::AccessDenied,
+    access::{AccessDenied, Principal, Right, consumer_of},
     audit::{AuditEvent, AuditRecord, Outcome},
     shared::Shared,
 };
@@ -75,6 +75,25 @@ impl RequestAudit {
         shared.audit().admit(&self.event(), is_urgent).await?;
         self.state().stage = Stage::Changing;
         Ok(())
+    }
+
+    /// Records that a principal has changed a cursor, if that took the right to change all of them.
+    pub(crate) fn record_cursor(
+        &self,
+        by: &Principal,
+        verb: &str,
+        (topic, partition): (&str, u32),
+        name: &str,
+        detail: &str,
+    ) {
+        if !by.name().is_empty() && consumer_of(name) != by.name() && by.may(Right::Cursor("*")) {
+            let event =
+                AuditEvent { action: format!("{verb} cursor {} of {topic}", consumer_of(name)), ..self.event() };
+            self.state()
+                .shared
+                .audit()
+                .record_detailed(event, format!("{verb} cursor {name} of {topic}/{partition}{detail}"));
+        }
     }
 
     /// Records that the sender lacks a right to an object, or has lost it. A stream can go on after that.

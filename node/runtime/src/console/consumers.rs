@@ -5,7 +5,7 @@ use super::{
     topics::RecordPage,
 };
 use crate::{
-    access::Right,
+    access::{Right, consumer_of},
     http::escaped,
     status::{Consumer, ConsumerLag, Diagnostics},
 };
@@ -47,7 +47,7 @@ pub(super) async fn one(request: PageRequest, Path(topic): Path<String>) -> Resp
     let (request, topic) = (&request, &*topic);
     let kind = request.query("kind").unwrap_or("cursor");
     let name = request.query("name").unwrap_or_default();
-    let rights = [Right::Operate, Right::Read(topic), Right::Cursor(name.split('/').next().unwrap_or_default())];
+    let rights = [Right::Operate, Right::Read(topic), Right::Cursor(consumer_of(name))];
     let may_reset = kind == "cursor" && rights.into_iter().all(|right| request.has(right));
     let to = request.query("to").filter(|_| may_reset).unwrap_or_default();
     let with_target = |read: ConsumerLag| async move {

@@ -28,6 +28,7 @@ mod cluster;
 mod consumers;
 mod dead_letters;
 mod diagnostics;
+mod groups;
 mod states;
 mod timers;
 mod topics;
@@ -122,6 +123,8 @@ pub(crate) fn first_pages() -> Vec<Page> {
         Page::new("states/{service}/{key}", get(states::history)),
         Page::new("consumers", get(consumers::page)).link("Cluster", "Consumers", Right::Metrics),
         Page::new("consumers/{topic}", get(consumers::one).post(consumers::reset)),
+        Page::new("groups", get(groups::page)).link("Cluster", "Groups", Right::Metrics),
+        Page::new("groups/{group}", get(groups::one)),
         Page::new("why", get(why::page)).link("Diagnosis", "Why", Right::Metrics),
         Page::new("latency", get(diagnostics::latency)).link("Diagnosis", "Latency", Right::Metrics),
         Page::new("disks", get(diagnostics::disks)).link("Diagnosis", "Disks", Right::Metrics),

@@ -67,6 +67,7 @@ const METHODS: &[(&str, RouteAccess)] = &[
     ("corduroy.v1.Log/ReadKey", Topic),
     ("corduroy.v1.Log/Offsets", Topic),
     ("corduroy.v1.Log/Metadata", Topic),
+    ("corduroy.groups.v1.Groups/Heartbeat", Topic),
     ("corduroy.v1.Aggregates/SendCommand", Topic),
     ("corduroy.v1.Aggregates/GetState", Topic),
     ("corduroy.v1.Admin/NodeStatus", STATUS),
@@ -131,8 +132,9 @@ pub(super) fn check(routes: Routes, shared: &Shared, others: Vec<(&'static str, 
         async move {
             let began = Instant::now();
             let method = methods.find(request.uri().path().trim_start_matches('/')).map_or("other", |(name, _)| name);
-            let may_begin_trace =
-                !["corduroy.v1.Log/", "corduroy.v1.Admin/", "grpc.", "other"].iter().any(|own| method.starts_with(own));
+            let may_begin_trace = !["corduroy.v1.Log/", "corduroy.v1.Admin/", "corduroy.groups.", "grpc.", "other"]
+                .iter()
+                .any(|own| method.starts_with(own));
             let traced = Traced::request(format_args!("{method}"), request.headers(), may_begin_trace);
             let response = trace::within(traced.as_ref(), serve(&shared, &methods, request, next)).await;
             let response = response.unwrap_or_else(Status::into_http);
@@ -292,7 +294,7 @@ fn is_recorded(method: &str) -> bool {
 #[derive(Clone)]
 pub(super) struct Caller {
     shared: Shared,
-    principal: Principal,
+    pub(super) principal: Principal,
     audit: RequestAudit,
 }
 
@@ -311,6 +313,11 @@ impl Caller {
 
     pub(super) fn name(&self) -> &str {
         self.principal.name()
+    }
+
+    /// Its IP address, or an empty text.
+    pub(super) fn host(&self) -> String {
+        self.audit.event().address.map(|address| address.to_canonical().to_string()).unwrap_or_default()
     }
 
     /// Whether the sender has a right.
@@ -373,9 +380,9 @@ impl Caller {
         self.audit.finish(Outcome::Failed, reason, None);
     }
 
-    /// See [`AuditQueue::record_detailed`](crate::audit::AuditQueue::record_detailed).
-    pub(super) fn record_detailed(&self, action: String, detailed: String) {
-        self.shared.audit().record_detailed(AuditEvent { action, ..self.audit.event() }, detailed);
+    /// See [`RequestAudit::record_cursor`].
+    pub(super) fn record_cursor(&self, verb: &str, partition: (&str, u32), name: &str, detail: &str) {
+        self.audit.record_cursor(&self.principal, verb, partition, name, detail);
     }
 
     /// Records something that has succeeded, and may be repeated often.

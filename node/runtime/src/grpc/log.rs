@@ -4,7 +4,7 @@ use super::{
     subscribe,
 };
 use crate::{
-    access::{QuotaPermit, Right},
+    access::{QuotaPermit, Right, consumer_of},
     routing,
     shared::Shared,
 };
@@ -18,8 +18,6 @@ use tonic::{Request, Response, Status, Streaming};
 pub(super) const DEFAULT_PAGE: u64 = 1 << 20;
 /// Largest page in bytes. [`message_size`] has the exact limit of a response.
 pub(super) const MAX_PAGE: u64 = 4 << 20;
-/// Cursors that one consumer may have in a partition, unless its principal may change all cursors.
-const CURSORS_PER_CONSUMER: usize = 1000;
 
 /// A request that is larger when it is decoded has some 200,000 records or headers, and has blocked a thread for long. Its
 /// sender has to pause for about ten times as long.
@@ -70,19 +68,10 @@ impl LogApi {
         Ok(partition)
     }
 
-    /// Refuses a new cursor of a principal that has its share of those that a partition can have.
-    async fn check_cursor_quota(&self, caller: &Caller, partition: &Partition, name: &str) -> Result<(), Status> {
-        let failed = |error| self.status(&error);
-        if caller.may(Right::Cursor("*")) || partition.cursor(name, Consistency::Stale).await.map_err(failed)?.is_some()
-        {
-            return Ok(());
-        }
-        let all = partition.cursors(Consistency::Stale).await.map_err(failed)?;
-        if all.iter().filter(|(other, _)| consumer_of(other) == consumer_of(name)).count() < CURSORS_PER_CONSUMER {
-            return Ok(());
-        }
-        let limit = CURSORS_PER_CONSUMER as u64;
-        Err(failed(LogError::TooMany { what: "cursors of one consumer", partition: partition.name(), limit }))
+    async fn check_cursor_quota(&self, caller: &Caller, partition: (&str, u32), name: &str) -> Result<(), Status> {
+        routing::check_cursor_quota(self.log()?, &caller.principal, partition, name)
+            .await
+            .map_err(|error| self.status(&error))
     }
 
     /// A partition that the sender of a request may read. Every method gets it here, except for appends.
@@ -96,19 +85,6 @@ impl LogApi {
         let log = self.log()?;
         let checked = restore_id.map_or(Ok(()), |id| log.check_offset(topic, partition, offset, id));
         checked.and_then(|()| log.restore_id()).map_err(|error| self.status(&error))
-    }
-}
-
-/// The consumer that a cursor belongs to.
-fn consumer_of(cursor: &str) -> &str {
-    cursor.split('/').next().unwrap_or_default()
-}
-
-/// Records that a principal has changed a cursor by the right to change all of them.
-fn audit_cursor(caller: &Caller, verb: &str, partition: &Partition, name: &str, detail: &str) {
-    if !caller.name().is_empty() && consumer_of(name) != caller.name() && caller.may(Right::Cursor("*")) {
-        let action = format!("{verb} cursor {} of {}", consumer_of(name), partition.info().topic);
-        caller.record_detailed(action, format!("{verb} cursor {name} of {}{detail}", partition.name()));
     }
 }
 
@@ -232,11 +208,12 @@ impl log_server::Log for LogApi {
     ) -> Result<Response<v1::CursorResponse>, Status> {
         let (caller, request) = self.split(request)?;
         let v1::CommitCursorRequest { topic, partition, name, offset, fence, metadata } = request;
+        let place = (&*topic, partition);
         let partition = self.with_cursor(&caller, &topic, partition, &name)?;
-        self.check_cursor_quota(&caller, &partition, &name).await?;
+        self.check_cursor_quota(&caller, place, &name).await?;
         let cursor =
             partition.commit_cursor_with(&name, offset, fence, &metadata).await.map_err(|error| self.status(&error))?;
-        audit_cursor(&caller, "move", &partition, &name, &format!(" to offset {offset}"));
+        caller.record_cursor("move", place, &name, &format!(" to offset {offset}"));
         Ok(Response::new(v1::CursorResponse { cursor: Some(cursor.to_wire(name)) }))
     }
 
@@ -245,10 +222,11 @@ impl log_server::Log for LogApi {
         request: Request<v1::CursorRequest>,
     ) -> Result<Response<v1::CursorResponse>, Status> {
         let (caller, v1::CursorRequest { topic, partition, name }) = self.split(request)?;
+        let place = (&*topic, partition);
         let partition = self.with_cursor(&caller, &topic, partition, &name)?;
-        self.check_cursor_quota(&caller, &partition, &name).await?;
+        self.check_cursor_quota(&caller, place, &name).await?;
         let cursor = partition.acquire_cursor(&name).await.map_err(|error| self.status(&error))?;
-        audit_cursor(&caller, "take over", &partition, &name, "");
+        caller.record_cursor("take over", place, &name, "");
         Ok(Response::new(v1::CursorResponse { cursor: Some(cursor.to_wire(name)) }))
     }
 
@@ -257,10 +235,11 @@ impl log_server::Log for LogApi {
         request: Request<v1::CursorRequest>,
     ) -> Result<Response<v1::DeleteCursorResponse>, Status> {
         let (caller, v1::CursorRequest { topic, partition, name }) = self.split(request)?;
+        let place = (&*topic, partition);
         let partition = self.with_cursor(&caller, &topic, partition, &name)?;
         let old = partition.cursor(&name, Consistency::Linearizable).await.map_err(|error| self.status(&error))?;
         partition.delete_cursor(&name).await.map_err(|error| self.status(&error))?;
-        audit_cursor(&caller, "delete", &partition, &name, if old.is_some() { "" } else { ", which did not exist" });
+        caller.record_cursor("delete", place, &name, if old.is_some() { "" } else { ", which did not exist" });
         Ok(Response::new(v1::DeleteCursorResponse {}))
     }
 

@@ -23,6 +23,7 @@ mod connection;
 mod convert;
 mod failure;
 mod forward;
+mod groups;
 mod log;
 mod lookup;
 mod message_memory;
@@ -36,6 +37,7 @@ pub use calls::{GrpcCalls, MAX_REQUEST, RpcReply, duration, instant, micros, non
 
 use crate::{access::RouteAccess, shared::Shared};
 use corduroy_proto::{
+    groups::groups_server::GroupsServer,
     operators::operators_server::OperatorsServer,
     v1::{admin_server::AdminServer, aggregates_server::AggregatesServer, log_server::LogServer},
 };
@@ -77,7 +79,7 @@ pub(crate) struct OwnServices {
     pub(crate) methods: Vec<(&'static str, RouteAccess)>,
 }
 
-/// Serves the Log, Aggregates and Operators services, health, reflection and the services of the program until the node stops.
+/// Serves the Log, Groups, Aggregates and Operators services, health, reflection and the services of the program until the node stops.
 pub(crate) async fn serve_clients<H>(
     listener: TcpListener,
     shared: Shared,
@@ -91,6 +93,7 @@ where
     let limit = usize::try_from(shared.config().log.limits.batch_bytes).unwrap_or(usize::MAX).saturating_add(SLACK);
     let service = LogServer::new(log::LogApi::new(shared.clone())).max_decoding_message_size(limit);
     let mut routes = RoutesBuilder::default();
+    routes.add_service(GroupsServer::new(groups::GroupsApi(shared.clone())).max_decoding_message_size(MAX_REQUEST));
     own.add.into_iter().for_each(|add| add(calls.clone(), &mut routes));
     let aggregates = AggregatesServer::new(calls.clone()).max_decoding_message_size(MAX_REQUEST);
     let operators = OperatorsServer::new(calls).max_decoding_message_size(MAX_REQUEST);

@@ -114,6 +114,14 @@ impl Call {
         self.audit.iter().for_each(|audit| audit.add_object(object));
     }
 
+    /// Makes the audit log record this request with its outcome, although its route is not for operators alone.
+    pub(crate) async fn begin_change(&self) -> Result<(), Problem> {
+        match &self.audit {
+            Some(audit) => Ok(audit.begin_change(false).await?),
+            None => Ok(()),
+        }
+    }
+
     /// Tells the audit log that a change has failed, although its response is no error.
     pub(crate) fn audit_failure(&self, reason: &str) {
         self.audit.iter().for_each(|audit| audit.finish(Outcome::Failed, reason, None));

@@ -254,6 +254,36 @@ impl From<NotSignedIn> for Problem {
     }
 }
 
+impl From<LogError> for Problem {
+    fn from(error: LogError) -> Self {
+        let new = |name| Problem::new(name, error.to_string());
+        match &error {
+            LogError::UnknownTopic(topic) => Problem::unknown("topic", topic),
+            LogError::PartitionOutOfRange { .. } => new("unknown-topic"),
+            LogError::TopicExists(_) => Problem::rule("name", error.to_string()),
+            LogError::Invalid(_) | LogError::TooMany { .. } => Problem::rule("", error.to_string()),
+            LogError::RecordTooLarge { .. } | LogError::BatchTooLarge { .. } => new("too-large"),
+            LogError::OffsetMismatch { actual, .. } => new("offset-mismatch").with("actual", *actual),
+            LogError::KeyMismatch { actual, .. } => new("offset-mismatch").with("actual", *actual),
+            LogError::OutOfSequence { expected, .. } => new("out-of-sequence").with("expected", *expected),
+            LogError::AlreadyAppended { .. } => new("already-appended"),
+            LogError::ProducerFenced { current, .. } => new("fenced").with("current", *current),
+            LogError::CursorFenced { current, .. } => new("fenced").with("current", *current),
+            LogError::OffsetOutOfRange { end, .. } | LogError::Restored { end, .. } => {
+                new("offset-out-of-range").with("end", *end)
+            }
+            LogError::Trimmed { start, .. } => new("no-longer-kept").with("start", *start),
+            LogError::Busy { .. } => new("overloaded"),
+            LogError::Full { .. } => new("disk-full"),
+            LogError::NotLeader { .. }
+            | LogError::NotHosted { .. }
+            | LogError::Unavailable(_)
+            | LogError::Stopped(_) => new("no-quorum"),
+            _ => new("outcome-unknown"),
+        }
+    }
+}
+
 impl From<Refusal> for Problem {
     fn from(refusal: Refusal) -> Self {
         Problem::of_refusal(&refusal)

@@ -4,6 +4,7 @@
 //! - `states`: the current states of a service. `inspect`: one aggregate at a point in time.
 //! - `why`: the steps of a request in all services.
 mod dead_letters;
+pub(crate) mod groups;
 mod grpc;
 mod inspect;
 mod routes;

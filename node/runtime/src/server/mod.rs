@@ -26,6 +26,10 @@ use std::sync::Arc;
 /// Handles a call from another node.
 pub(crate) async fn answer_call<W: World>(registry: Arc<Registry<W>>, call: Bytes) -> Result<Bytes, String> {
     let call = pb::ServiceCall::decode(call).map_err(|error| format!("invalid call: {error}"))?;
+    if let Some(service_call::What::Group(call)) = call.what {
+        let call = Message::decode(call).map_err(|error| format!("invalid call: {error}"))?;
+        return Ok(registry.group_mailbox.ask(call).await?.encode_to_vec().into());
+    }
     Ok(execute(&registry, call).await.encode_to_vec().into())
 }
 
@@ -41,7 +45,7 @@ pub(crate) async fn execute<W: World>(registry: &Registry<W>, call: pb::ServiceC
             host.take_objection(call.partition, objection);
             pb::ServiceAnswer::default()
         }
-        None => unavailable("the call is empty".into()),
+        Some(service_call::What::Group(_)) | None => unavailable("the call is empty".into()),
     }
 }
 

@@ -117,6 +117,7 @@ impl Site {
             topics::routes(admin),
             streams::routes(),
             operations::routes(),
+            operations::groups::routes(),
         ]
         .concat()
     }

@@ -1,7 +1,8 @@
 //! `/_corduroy/topics`: what an operator does with topics by hand. Programs use gRPC.
-use super::cluster::{AdminConnection, TIMEOUT, unreachable};
+use super::cluster::{AdminConnection, unreachable};
 use crate::{
-    access::{Right, RouteAccess},
+    access::{Right, RouteAccess, consumer_of},
+    groups::ResetTo,
     http::{
         Answer, HttpCall, Problem, Route, escaped,
         routes::{get, post},
@@ -10,12 +11,10 @@ use crate::{
     routing,
 };
 use axum::http::StatusCode;
-use corduroy_client::{Client, Error, PartitionView, ReadOptions, TopicInfo};
+use corduroy_client::{PartitionView, TopicInfo};
 use corduroy_log::{
-    AppendOptions, LogError, NewRecord, NewTopic, ProducerId, ProducerStamp, Retention, Timestamp, partition_for_key,
+    AppendOptions, NewRecord, NewTopic, ProducerId, ProducerStamp, Retention, Timestamp, partition_for_key,
 };
-use corduroy_tls::Addresses;
-use futures::future::try_join_all;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::{sync::Arc, time::Duration};
@@ -124,14 +123,13 @@ async fn create(request: Arc<HttpCall>) -> Result<Answer, Problem> {
     let TopicRequest { name, partitions, replication, key_index, retain_seconds, retain_bytes } = request.json()?;
     request.call.audit_object(&name);
     let log = request.call.log()?;
-    let failed = |error| problem(error, &name);
     if name.starts_with('_') {
         return Err(Problem::rule("name", "a name that begins with '_' is reserved for a topic of the nodes"));
     }
-    routing::check_writable(&request.call.services().registry, &name).map_err(failed)?;
+    routing::check_writable(&request.call.services().registry, &name)?;
     let retention = Retention { age: retain_seconds.map(Duration::from_secs), bytes: retain_bytes };
     let new = NewTopic { replication, key_index, retention, ..NewTopic::new(&name, partitions) };
-    log.create_topic(new).await.map_err(failed)?;
+    log.create_topic(new).await?;
     Ok(Answer::no_content())
 }
 
@@ -154,29 +152,17 @@ async fn append(request: Arc<HttpCall>) -> Result<Answer, Problem> {
     let (call, topic) = (&request.call, request.param("topic"));
     call.principal().require(Right::Write(topic))?;
     let RecordRequest { key, value, partition } = request.json()?;
-    let (log, failed) = (call.log()?, |error| problem(error, topic));
-    routing::check_writable(&call.services().registry, topic).map_err(failed)?;
-    let partitions = routing::partitions(log, topic).map_err(failed)?;
+    let log = call.log()?;
+    routing::check_writable(&call.services().registry, topic)?;
+    let partitions = routing::partitions(log, topic)?;
     let partition = partition.or(key.as_ref().map(|key| partition_for_key(key.as_bytes(), partitions))).unwrap_or(0);
     let record = NewRecord { key: key.map(Into::into), ..NewRecord::new(value) };
     let id = ProducerId(xxh3_128(&[&call.command_id(topic).0[..], request.body()].concat()).to_be_bytes());
     let producer = Some(ProducerStamp { producer: id, epoch: 0, sequence: 0, wraps: false });
     let options = AppendOptions { producer, expect: None };
-    let offset = log.append_with(topic, partition, &[record], &options).await.map_err(failed)?.first_offset;
+    let offset = log.append_with(topic, partition, &[record], &options).await?.first_offset;
     let location = format!("/_corduroy/streams/{}/{partition}?from={offset}&limit=1", escaped(topic));
     Ok(Answer::json(&Appended { partition, offset }).created(&location))
-}
-
-fn problem(error: LogError, topic: &str) -> Problem {
-    let name = match error {
-        LogError::UnknownTopic(_) => return Problem::unknown("topic", topic),
-        LogError::UnknownOutcome(_) => "outcome-unknown",
-        LogError::Busy { .. } => "overloaded",
-        LogError::Full { .. } => "disk-full",
-        LogError::NotLeader { .. } | LogError::Unavailable(_) | LogError::Stopped(_) => "no-quorum",
-        _ => return Problem::rule("body", error.to_string()),
-    };
-    Problem::new(name, error.to_string()).with("partition", topic)
 }
 
 #[derive(Deserialize, JsonSchema)]
@@ -200,41 +186,19 @@ async fn reset(request: Arc<HttpCall>) -> Result<Answer, Problem> {
     let ResetRequest { name, to } = request.json()?;
     call.audit_object(&format!("{name} to {to}"));
     call.principal().require(Right::Read(topic))?;
-    call.principal().require(Right::Cursor(name.split('/').next().unwrap_or_default()))?;
+    call.principal().require(Right::Cursor(consumer_of(&name)))?;
     let to = Timestamp(time::parse("to", &to)?);
-    let log = call.log()?;
-    let partitions = routing::check_cursors(topic).and_then(|()| routing::partitions(log, topic));
-    let partitions = partitions.map_err(|error| problem(error, topic))?;
-
-    // Only the leaders can change cursors, and they may be other nodes.
-    let grpc: Vec<String> = log.nodes().into_iter().map(|node| node.grpc).filter(|grpc| !grpc.is_empty()).collect();
-    let client = match &request.cluster_key {
-        Some(key) => Client::builder().credentials(key.credentials(Addresses { grpc, ..Addresses::default() })),
-        None => Client::builder().endpoints(grpc),
-    };
-    let failed = |error| match error {
-        Error::Invalid(why) => Problem::rule("name", why),
-        error => Problem::new("no-quorum", error.to_string()).with("partition", topic),
-    };
-    let client = &client.timeout(TIMEOUT).connect().await.map_err(failed)?;
-    let (name, options) = (&name, &ReadOptions::default());
+    let groups = call.services().registry.groups()?;
+    routing::check_cursors(topic).and(groups.log.find_topic(topic))?;
     // Nothing is changed unless all partitions answer.
-    let plan = |partition| async move {
-        let Some(cursor) = client.cursor(topic, partition, name, options).await? else { return Ok(None) };
-        let offset = client.offset_for_time(topic, partition, to, options).await?.offset;
-        Ok(Some((Reset { partition, before: cursor.offset, offset }, cursor.fence)))
-    };
-    let plans = try_join_all((0..partitions).map(plan)).await.map_err(failed)?;
-    let commit = |(reset, fence): (Reset, u64)| async move {
-        client.commit_cursor(topic, reset.partition, name, reset.offset, fence).await.map(|_| reset)
-    };
-    let in_part = |error: Error| {
-        let detail = format!("the cursor may be reset in some partitions only, so repeat this: {error}");
-        Problem::new("outcome-unknown", detail).with("partition", topic)
-    };
-    let resets = try_join_all(plans.into_iter().flatten().map(commit)).await.map_err(in_part)?;
+    let mut resets = groups.plan_reset(&name, groups.partitions(&[topic.into()]), ResetTo::Time(to)).await?;
+    resets.retain(|reset| reset.before.is_some());
     if resets.is_empty() {
         return Err(Problem::rule("name", format!("{topic} has no cursor {name:?}")));
     }
-    Ok(Answer::json(&resets))
+    groups.move_cursors(&name, &resets, 0).await?;
+    let moved = resets
+        .iter()
+        .filter_map(|reset| Some(Reset { partition: reset.partition, before: reset.before?, offset: reset.offset }));
+    Ok(Answer::json(&Vec::from_iter(moved)))
 }

@@ -1,0 +1,184 @@
+//! Consumer groups: the coordinator decides which member reads which partition.
+//!
+//! ```text
+//! gRPC, HTTP or Kafka, on any node ─▶ Groups::call ─▶ leader of _groups/0: Coordinator ─▶ changed groups are appended ─▶ answer
+//!                └─▶ offsets: the cursors with the name of the group, at the leader of each partition
+//! ```
+//!
+//! - `coordinator` has the groups and the sessions of their members. It is pure, and so are its protocols: in `native` it assigns the
+//!   partitions, and in Kafka's `classic` one a member does.
+//! - `task` runs it on the leader, and stores its changes.
+//! - `offsets` reads, resets and deletes the cursors of a group.
+//!
+//! **Invariant**: a change is stored before it is answered, and only heartbeats are not stored. So a new coordinator goes on without a
+//! rebalance.
+//!
+//! **Invariant**: each owner of a partition has a higher fence than all owners before it.
+//!
+//! **Invariant**: no call waits in the coordinator. One that needs other members is repeated by the node that has received it.
+#[cfg(feature = "kafka")]
+mod classic;
+mod coordinator;
+mod native;
+mod offsets;
+mod task;
+
+#[cfg(test)]
+mod tests;
+
+pub(crate) use self::{coordinator::summary, offsets::ResetTo};
+
+use corduroy_log::{
+    Log, LogError, NewTopic, check_cursor_name,
+    world::{RealWorld, World},
+};
+use corduroy_proto::{
+    Backoff,
+    groups::{Group, GroupAnswer, GroupCall, GroupSummary, Verdict, group_call::Action},
+    runtime::{ServiceCall, service_call::What},
+};
+use futures::future::BoxFuture;
+use openraft_rt::Instant as _;
+use prost::Message as _;
+use std::{
+    sync::{Arc, OnceLock},
+    time::Duration,
+};
+use tokio::sync::{mpsc, oneshot};
+
+/// The topic that stores the groups. The first member of a group creates it.
+pub const TOPIC: &str = "_groups";
+/// Time for a call, which is enough for an election.
+const CALL_TIMEOUT: Duration = Duration::from_secs(3);
+/// Time for one attempt. The coordinator may be cut off.
+const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(1);
+
+type Envelope = (GroupCall, oneshot::Sender<Result<GroupAnswer, String>>);
+
+/// The way to the coordinator's task on this node.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Mailbox(Arc<OnceLock<mpsc::Sender<Envelope>>>);
+
+impl Mailbox {
+    /// The error says why this node cannot answer now.
+    pub(crate) async fn ask(&self, call: GroupCall) -> Result<GroupAnswer, String> {
+        let (reply, answer) = oneshot::channel();
+        self.0
+            .get()
+            .ok_or("the node is starting")?
+            .try_send((call, reply))
+            .map_err(|_| "the node is busy or stopping")?;
+        answer.await.map_err(|_| "the node is stopping")?
+    }
+}
+
+/// Why a call for a group has failed.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum GroupError {
+    /// The coordinator has refused it.
+    #[error("{}", explain(*.0))]
+    Refused(Verdict),
+    /// The name is invalid, or the coordinator or a partition is not available.
+    #[error(transparent)]
+    Log(#[from] LogError),
+}
+
+fn explain(verdict: Verdict) -> &'static str {
+    match verdict {
+        Verdict::UnknownGroup => "there is no such group",
+        Verdict::NotEmpty => {
+            "the group has members: stop them first. One that was killed stays until its session expires"
+        }
+        Verdict::OtherProtocol => {
+            "the members of the group use another protocol: stop them first, or choose another group"
+        }
+        Verdict::GroupTooLarge => {
+            "a group can have 1000 members, and its members and partitions must fit into half of limits.record"
+        }
+        Verdict::TooManyGroups => "there are too many groups: delete some",
+        Verdict::Unsupported => {
+            "the build of the coordinator lacks this protocol: enable the feature `kafka` for all nodes"
+        }
+        Verdict::Ok | Verdict::Wait | Verdict::Rebalancing => "the group is rebalancing",
+        Verdict::UnknownMember | Verdict::OldGeneration | Verdict::FencedInstance => "the sender is no longer a member",
+    }
+}
+
+/// The groups of a cluster, from any of its nodes. It checks no rights.
+#[derive(Debug)]
+pub struct Groups<W: World = RealWorld> {
+    pub(crate) log: Log<W>,
+    pub(crate) mailbox: Mailbox,
+}
+
+impl<W: World> Groups<W> {
+    /// Sends a call to the coordinator, and repeats it for up to 3 s while there is none.
+    pub fn call<'a>(&'a self, call: &'a GroupCall) -> BoxFuture<'a, Result<GroupAnswer, GroupError>> {
+        Box::pin(async move {
+            if !matches!(call.action, Some(Action::List(_))) {
+                check_cursor_name(&call.group)?;
+            }
+            let is_read = matches!(call.action, Some(Action::Get(_) | Action::List(_)));
+            if is_read && matches!(self.log.find_topic(TOPIC), Err(LogError::UnknownTopic(_))) {
+                return Ok(GroupAnswer::default());
+            }
+            self.create_topic().await?;
+            let began = W::now();
+            let mut backoff = Backoff::LEADER_SEARCH;
+            loop {
+                match W::timeout(ATTEMPT_TIMEOUT, self.attempt(call)).await.unwrap_or_else(|_| Err("no answer".into()))
+                {
+                    Ok(answer) if answer.verdict == Verdict::Ok as i32 => return Ok(answer),
+                    Ok(answer) => return Err(GroupError::Refused(answer.verdict())),
+                    Err(why) if began.elapsed() >= CALL_TIMEOUT => {
+                        return Err(LogError::Unavailable(format!("the coordinator of groups: {why}")).into());
+                    }
+                    Err(_) => W::sleep(backoff.next_pause()).await,
+                }
+            }
+        })
+    }
+
+    /// Creates [`TOPIC`], unless it exists.
+    pub async fn create_topic(&self) -> Result<(), LogError> {
+        match self.log.find_topic(TOPIC) {
+            Err(LogError::UnknownTopic(_)) => match Box::pin(self.log.create_topic(NewTopic::new(TOPIC, 1))).await {
+                Err(LogError::TopicExists(_)) => Ok(()),
+                created => created.map(drop),
+            },
+            found => found.map(drop),
+        }
+    }
+
+    async fn attempt(&self, call: &GroupCall) -> Result<GroupAnswer, String> {
+        let (leader, _) = self.log.leader_and_term(TOPIC, 0).map_err(|error| error.to_string())?;
+        let leader = leader.ok_or_else(|| format!("{TOPIC}/0 has no leader"))?;
+        if leader == self.log.node() {
+            return self.mailbox.ask(call.clone()).await;
+        }
+        let call = ServiceCall { what: Some(What::Group(call.encode_to_vec().into())), ..ServiceCall::default() };
+        let answer = self.log.call(leader, call.encode_to_vec().into(), ATTEMPT_TIMEOUT).await;
+        GroupAnswer::decode(answer.map_err(|error| error.to_string())?).map_err(|error| error.to_string())
+    }
+
+    async fn act(&self, group: &str, action: Action) -> Result<GroupAnswer, GroupError> {
+        self.call(&GroupCall { group: group.into(), action: Some(action), ..GroupCall::default() }).await
+    }
+
+    /// A group as it is stored.
+    pub async fn get(&self, name: &str) -> Result<Group, GroupError> {
+        self.act(name, Action::Get(true)).await?.group.ok_or(GroupError::Refused(Verdict::UnknownGroup))
+    }
+
+    /// All groups, by name.
+    pub async fn list(&self) -> Result<Vec<GroupSummary>, GroupError> {
+        let mut all = Vec::<GroupSummary>::new();
+        loop {
+            let page = self.act(all.last().map_or("", |last| &last.name), Action::List(true)).await?.list;
+            if page.is_empty() {
+                return Ok(all);
+            }
+            all.extend(page);
+        }
+    }
+}

@@ -1,0 +1,161 @@
+//! The protocol of `groups.proto`, in which the coordinator assigns the partitions. Pure.
+//!
+//! A partition moves in two steps: its owner no longer finds it in the answers to its heartbeats, and when it has let go, the next owner
+//! does. All other partitions are read meanwhile.
+use super::coordinator::Draft;
+use corduroy_proto::groups::{
+    Assignment, GroupAnswer, Handover, HeartbeatRequest, HeartbeatResponse, Member, Ownership, Verdict,
+};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    mem::take,
+};
+
+/// Pause between heartbeats. It is also how long a member takes to learn of a rebalance.
+const PAUSE_MS: u32 = 500;
+/// The same for a member that is about to get a partition.
+const SHORT_PAUSE_MS: u32 = 50;
+
+pub(super) fn heartbeat(
+    draft: &mut Draft<'_>,
+    member: &Member,
+    request: &HeartbeatRequest,
+) -> Result<GroupAnswer, Verdict> {
+    if draft.group.classic.is_some() && !draft.group.members.is_empty() {
+        return Err(Verdict::OtherProtocol);
+    }
+    // The host may differ from call to call, if another node forwards it.
+    let is_current = |known: &Member| {
+        known.id == member.id
+            && known.subscriptions == member.subscriptions
+            && known.session_timeout_ms == member.session_timeout_ms
+    };
+    if member.subscriptions.is_empty() {
+        draft.remove_members(|other| other.id == member.id);
+    } else if !draft.group.members.iter().any(is_current) {
+        draft.group.to_mut().classic = None;
+        draft.put_member(member.clone());
+        rebalance(draft);
+    }
+    let topics = BTreeMap::from_iter(member.subscriptions.iter().map(|topic| (topic.topic_id, &*topic.topic)));
+    if request.epoch > draft.group.fence {
+        // Either the cluster was restored, or there is a later coordinator. Then this change cannot be stored, and is not answered.
+        draft.raise_fence(request.epoch);
+    } else {
+        take_back(draft, &member.id, &topics, request);
+    }
+    let assignment = |owned: &Ownership| {
+        let topic = topics.get(&owned.topic_id).filter(|_| owned.owner == member.id && owned.handover.is_none())?;
+        Some(Assignment { topic: (*topic).into(), partition: owned.partition, fence: owned.fence })
+    };
+    let partitions = &draft.group.partitions;
+    let gets_more = partitions.iter().flat_map(|owned| &owned.handover).any(|handover| handover.to == member.id);
+    let response = HeartbeatResponse {
+        epoch: draft.group.fence,
+        assigned: partitions.iter().filter_map(assignment).collect(),
+        pause_ms: if gets_more { SHORT_PAUSE_MS } else { PAUSE_MS.min(member.session_timeout_ms / 4) },
+    };
+    Ok(GroupAnswer { heartbeat: Some(response), ..GroupAnswer::default() })
+}
+
+/// Hands over the partitions that a member has released, and gives it new fences for those that it has lost to a cursor.
+fn take_back(draft: &mut Draft<'_>, member: &str, topics: &BTreeMap<u32, &str>, request: &HeartbeatRequest) {
+    let held = BTreeSet::from_iter(request.held.iter().map(|held| (&*held.topic, held.partition)));
+    let fenced =
+        BTreeMap::from_iter(request.fenced.iter().map(|fenced| ((&*fenced.topic, fenced.partition), fenced.fence)));
+    let is_free = |owned: &Ownership| {
+        let key = || (topics.get(&owned.topic_id).copied().unwrap_or_default(), owned.partition);
+        owned.owner == member
+            && match &owned.handover {
+                // An earlier heartbeat may lack the partition because the member was yet to learn of it.
+                Some(handover) => request.epoch >= handover.since && !held.contains(&key()),
+                None => fenced.get(&key()).is_some_and(|fence| *fence > owned.fence),
+            }
+    };
+    if draft.group.partitions.iter().any(is_free) {
+        let fence = draft.raise_fence(fenced.values().copied().max().unwrap_or(0));
+        for owned in draft.group.to_mut().partitions.iter_mut().filter(|owned| is_free(owned)) {
+            owned.fence = fence;
+            if let Some(handover) = owned.handover.take() {
+                owned.owner = handover.to;
+            }
+        }
+    }
+}
+
+/// A partition during a rebalance. Members are named by their index.
+struct Slot {
+    old: Ownership,
+    owner: Option<usize>,
+    /// The member that has it in the end.
+    target: Option<usize>,
+}
+
+/// Adapts the partitions to the members, after one has joined, left or changed its topics.
+pub(super) fn rebalance(draft: &mut Draft<'_>) {
+    let fence = draft.raise_fence(0);
+    let group = draft.group.to_mut();
+    let index = BTreeMap::from_iter(group.members.iter().enumerate().map(|(at, member)| (&*member.id, at)));
+    let mut readers = BTreeMap::<u32, Vec<usize>>::new();
+    let mut counts = BTreeMap::new();
+    for (at, member) in group.members.iter().enumerate() {
+        for topic in &member.subscriptions {
+            readers.entry(topic.topic_id).or_default().push(at);
+            counts.insert(topic.topic_id, topic.partitions);
+        }
+    }
+    let mut known =
+        BTreeMap::from_iter(take(&mut group.partitions).into_iter().map(|old| ((old.topic_id, old.partition), old)));
+    let mut slots = Vec::new();
+    for (topic_id, partition) in counts.into_iter().flat_map(|(id, count)| (0..count).map(move |number| (id, number))) {
+        let old =
+            known.remove(&(topic_id, partition)).unwrap_or(Ownership { topic_id, partition, ..Ownership::default() });
+        let target = index.get(&**old.handover.as_ref().map_or(&old.owner, |handover| &handover.to)).copied();
+        let target = target.filter(|target| readers[&topic_id].contains(target));
+        slots.push(Slot { owner: index.get(&*old.owner).copied(), target, old });
+    }
+    balance(&mut slots, &readers, group.members.len());
+    let assign = |Slot { old, owner, target }| {
+        let to = group.members[target?].id.clone();
+        Some(match &old.handover {
+            _ if owner.is_none() => Ownership { owner: to, fence, handover: None, ..old },
+            None if owner == target => old,
+            earlier => {
+                let since = earlier.as_ref().map_or(fence, |earlier| earlier.since);
+                Ownership { handover: Some(Handover { to, since }), ..old }
+            }
+        })
+    };
+    group.partitions = slots.into_iter().filter_map(assign).collect();
+}
+
+/// Gives each partition a target, so that no member has two more than another one that could read one of them. Among members with the
+/// same topics, it changes as few targets as possible.
+fn balance(slots: &mut [Slot], readers: &BTreeMap<u32, Vec<usize>>, members: usize) {
+    let mut shares: Vec<Vec<&mut Slot>> = (0..members).map(|_| Vec::new()).collect();
+    let idlest = |shares: &[Vec<&mut Slot>], slot: &Slot| {
+        *readers[&slot.old.topic_id].iter().min_by_key(|member| shares[**member].len()).expect("a topic has a reader")
+    };
+    // A member gives up its last partitions first: those that move anyway, and then some of each topic.
+    slots.sort_by_key(|Slot { old, target, .. }| {
+        (target.is_none(), old.handover.is_some(), target.map(|_| old.partition))
+    });
+    for slot in slots {
+        let target = slot.target.unwrap_or_else(|| idlest(&shares, slot));
+        shares[target].push(slot);
+    }
+    let mut by_load = Vec::from_iter(0..members);
+    loop {
+        by_load.sort_by_key(|member| shares[*member].len());
+        let next_move = by_load.iter().rev().find_map(|from| {
+            let mut moves = shares[*from].iter().enumerate().rev().map(|(at, slot)| (*from, at, idlest(&shares, slot)));
+            moves.find(|(.., to)| shares[*from].len() > shares[*to].len() + 1)
+        });
+        let Some((from, at, to)) = next_move else { break };
+        let slot = shares[from].remove(at);
+        shares[to].push(slot);
+    }
+    for (member, share) in shares.into_iter().enumerate() {
+        share.into_iter().for_each(|slot| slot.target = Some(member));
+    }
+}

@@ -1,0 +1,139 @@
+//! The offsets of a group: the cursors that have its name.
+use super::{GroupError, Groups};
+use corduroy_log::{Consistency::Linearizable, LogError, Offset, Timestamp, world::World};
+use corduroy_proto::groups::{FenceRequest, group_call::Action};
+use futures::{StreamExt as _, TryStreamExt as _, stream};
+use std::time::Duration;
+
+/// Calls to partitions that one operation has in flight.
+const CONCURRENT_CALLS: usize = 64;
+/// A classic group without members and commits is deleted after this time, as in Kafka. Tools create one at each start.
+const UNUSED_TIME: Duration = Duration::from_secs(7 * 86_400);
+/// How often the coordinator looks for such groups.
+const SWEEP_INTERVAL: Duration = Duration::from_secs(3600);
+
+/// Where a cursor is moved to. It stays within the records that are kept.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum ResetTo {
+    Offset(Offset),
+    Time(Timestamp),
+}
+
+/// The move of a cursor.
+#[derive(Clone, Debug)]
+pub(crate) struct Reset {
+    pub topic: String,
+    pub partition: u32,
+    /// `None`: there is no cursor yet.
+    pub before: Option<Offset>,
+    pub offset: Offset,
+    fence: u64,
+}
+
+async fn for_each<T, R, F: Future<Output = Result<R, LogError>>>(
+    items: Vec<T>,
+    call: impl FnMut(T) -> F,
+) -> Result<Vec<R>, LogError> {
+    stream::iter(items).map(call).buffered(CONCURRENT_CALLS).try_collect().await
+}
+
+impl<W: World> Groups<W> {
+    /// The partitions of those of the topics that exist.
+    pub fn partitions(&self, topics: &[String]) -> Vec<(String, u32)> {
+        let existing = topics.iter().filter_map(|topic| self.log.topic(topic));
+        existing
+            .flat_map(|topic| (0..topic.partitions.len() as u32).map(move |number| (topic.name.clone(), number)))
+            .collect()
+    }
+
+    /// Finds the offsets for a reset, and changes nothing.
+    pub(crate) async fn plan_reset(
+        &self,
+        name: &str,
+        partitions: Vec<(String, u32)>,
+        to: ResetTo,
+    ) -> Result<Vec<Reset>, LogError> {
+        let plan = |(topic, partition): (String, u32)| async move {
+            let cursor = self.log.cursor(&topic, partition, name, Linearizable).await?;
+            let offset = match to {
+                ResetTo::Offset(offset) => {
+                    let (start, end) = self.log.offsets(&topic, partition, Linearizable).await?;
+                    offset.max(start).min(end)
+                }
+                ResetTo::Time(time) => self.log.offset_at(&topic, partition, time, Linearizable).await?.offset,
+            };
+            let (before, fence) = cursor.map_or((None, 0), |cursor| (Some(cursor.offset), cursor.fence));
+            Ok(Reset { topic, partition, before, offset, fence })
+        };
+        for_each(partitions, plan).await
+    }
+
+    /// Moves cursors. Each gets this fence, or keeps its own if that is higher.
+    pub(crate) async fn move_cursors(&self, name: &str, resets: &[Reset], fence: u64) -> Result<(), LogError> {
+        let commit = |reset: Reset| async move {
+            self.log.commit_cursor(&reset.topic, reset.partition, name, reset.offset, fence.max(reset.fence), "").await
+        };
+        let in_part =
+            |error| LogError::UnknownOutcome(format!("only some partitions may be reset, so repeat this: {error}"));
+        for_each(resets.to_vec(), commit).await.map(drop).map_err(in_part)
+    }
+
+    /// Moves the cursors of a group without members, and fences those that it had.
+    pub(crate) async fn reset(&self, name: &str, resets: &[Reset]) -> Result<(), GroupError> {
+        let mut topics = Vec::from_iter(resets.iter().map(|reset| reset.topic.clone()));
+        topics.dedup();
+        let above = resets.iter().map(|reset| reset.fence).max().unwrap_or(0);
+        let fence = self.reserve(name, FenceRequest { topics, above }).await?;
+        Ok(self.move_cursors(name, resets, fence).await?)
+    }
+
+    async fn reserve(&self, name: &str, request: FenceRequest) -> Result<u64, GroupError> {
+        Ok(self.act(name, Action::Reserve(request)).await?.group.unwrap_or_default().fence)
+    }
+
+    /// Deletes a group without members, and its cursors.
+    pub async fn delete(&self, name: &str) -> Result<(), GroupError> {
+        self.delete_before(name, Timestamp(u64::MAX)).await
+    }
+
+    /// Cursors that were changed at this time or later stay: a consumer without a group has taken them over.
+    async fn delete_before(&self, name: &str, time: Timestamp) -> Result<(), GroupError> {
+        let topics = self.get(name).await?.topics;
+        let fence = self.reserve(name, FenceRequest::default()).await?;
+        let delete = |(topic, partition): (String, u32)| async move {
+            match self.log.cursor(&topic, partition, name, Linearizable).await? {
+                Some(cursor) if cursor.time < time => self.log.delete_cursor(&topic, partition, name).await,
+                _ => Ok(()),
+            }
+        };
+        for_each(self.partitions(&topics), delete).await?;
+        self.act(name, Action::Remove(fence)).await.map(drop)
+    }
+
+    /// Deletes unused classic groups while this node is the coordinator.
+    pub(super) async fn delete_unused(&self) {
+        loop {
+            W::sleep(SWEEP_INTERVAL).await;
+            if let Some(now) = self.leadership().and(self.log.wall_clock())
+                && let Err(error) = self.sweep(now).await
+            {
+                tracing::warn!(%error, "cannot delete unused groups");
+            }
+        }
+    }
+
+    pub(super) async fn sweep(&self, now: Timestamp) -> Result<(), GroupError> {
+        let ago = |time: Duration| now.0.saturating_sub(time.as_micros() as u64);
+        for group in self.list().await? {
+            // Its last commit may be up to an hour later than it knows.
+            if group.members == 0
+                && group.protocol_type.is_some()
+                && self.get(&group.name).await?.used_at < ago(UNUSED_TIME + 2 * SWEEP_INTERVAL)
+            {
+                self.delete_before(&group.name, Timestamp(ago(UNUSED_TIME))).await?;
+                tracing::info!(group = group.name, "deleted a Kafka group that was not used for seven days");
+            }
+        }
+        Ok(())
+    }
+}

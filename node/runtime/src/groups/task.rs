@@ -1,0 +1,160 @@
+//! Runs the coordinator while this node leads `_groups/0`, and stores its changes there.
+//!
+//! Each record is a whole group. When most of them are outdated, all groups are appended again, and the records before are trimmed.
+//!
+//! **Invariant**: each append expects the end that this coordinator knows. After any error, the groups are loaded again.
+use super::{
+    Envelope, Groups, TOPIC,
+    coordinator::{Coordinator, Now},
+};
+use corduroy_log::{
+    Consistency, LogError, NewRecord, Offset, Partition, Term,
+    world::{InstantOf, World},
+};
+use corduroy_proto::groups::{Group, GroupAnswer};
+use futures::future::join;
+use openraft_rt::Instant as _;
+use prost::Message as _;
+use std::{collections::BTreeMap, time::Duration};
+use tokio::sync::mpsc;
+
+/// Calls that may wait. All that do are handled in one round, and share an append.
+const MAX_CALLS: usize = 1024;
+/// How often sessions are checked.
+const TICK: Duration = Duration::from_millis(250);
+/// The time of a round counts for at most this much. A coordinator that was paused has not heard its members.
+const LONGEST_ROUND: Duration = Duration::from_millis(500);
+/// Outdated records are trimmed when they are as large as this many of the largest record, and as the current ones.
+const OUTDATED_RECORDS: u64 = 4;
+/// More than the bytes that a record has in a batch beside its key and its value.
+const RECORD_OVERHEAD: u64 = 128;
+
+/// The coordinator of one term.
+struct Running<W: World> {
+    partition: Partition<W>,
+    term: Term,
+    coordinator: Coordinator,
+    /// The end of the partition, and the bytes of its records.
+    end: Offset,
+    stored_bytes: u64,
+    /// Size of the largest record, and of the appends.
+    record_bytes: u64,
+    uptime: Duration,
+    next_tick: Duration,
+    last_round: InstantOf<W>,
+}
+
+impl<W: World> Groups<W> {
+    /// Answers the calls in the mailbox, until it is dropped.
+    pub(crate) async fn run(&self) {
+        let (sender, mut mailbox) = mpsc::channel(MAX_CALLS);
+        self.mailbox.0.set(sender).expect("a mailbox is for one start of a node");
+        let answering = async {
+            let mut running = None;
+            let mut calls = Vec::new();
+            loop {
+                let pause = if running.is_some() { TICK } else { 4 * TICK };
+                drop(W::timeout(pause, mailbox.recv_many(&mut calls, MAX_CALLS)).await);
+                // Their senders have given up, and may have sent later calls.
+                calls.retain(|(_, reply)| !reply.is_closed());
+                match self.round(&mut running, &calls).await {
+                    Ok(answers) => {
+                        calls.drain(..).zip(answers).for_each(|((_, reply), answer)| drop(reply.send(Ok(answer))))
+                    }
+                    Err(error) => calls.drain(..).for_each(|(_, reply)| drop(reply.send(Err(error.to_string())))),
+                }
+            }
+        };
+        join(Box::pin(answering), Box::pin(self.delete_unused())).await;
+    }
+
+    /// The partition and the term, if this node is the coordinator.
+    pub(super) fn leadership(&self) -> Option<(Partition<W>, Term)> {
+        let partition = self.log.partition(TOPIC, 0).ok()?;
+        partition.leader_term().map(|term| (partition, term))
+    }
+
+    async fn round(&self, kept: &mut Option<Running<W>>, calls: &[Envelope]) -> Result<Vec<GroupAnswer>, LogError> {
+        let last = kept.take();
+        let not_leader =
+            || LogError::NotLeader { asked: self.log.node(), partition: format!("{TOPIC}/0"), leader: None };
+        let (partition, term) = self.leadership().ok_or_else(not_leader)?;
+        let limits = self.log.limits();
+        let mut running = match last.filter(|last| last.term == term && last.end == partition.applied_offset()) {
+            Some(running) => running,
+            None => Running::load(partition, term, limits.record_bytes.min(limits.batch_bytes / 3)).await?,
+        };
+        let answers = running.handle(calls);
+        running.store().await?;
+        *kept = Some(running);
+        Ok(answers)
+    }
+}
+
+impl<W: World> Running<W> {
+    async fn load(partition: Partition<W>, term: Term, record_bytes: u64) -> Result<Self, LogError> {
+        let (mut end, stored_end) = partition.offsets(Consistency::Linearizable).await?;
+        let mut latest = BTreeMap::new();
+        let mut stored_bytes = 0;
+        while end < stored_end {
+            for record in partition.read(end, record_bytes, u32::MAX, Consistency::Stale).await?.records {
+                end = record.offset + 1;
+                stored_bytes += record.size();
+                latest.insert(record.key, (!record.null_value).then_some(record.value));
+            }
+        }
+        let groups: Result<Vec<_>, _> = latest.values().flatten().map(|value| Group::decode(&value[..])).collect();
+        let groups =
+            groups.map_err(|error| LogError::Unavailable(format!("{TOPIC} has an invalid record: {error}")))?;
+        Ok(Running {
+            partition,
+            term,
+            // The other half is for the handovers that begin when a member expires.
+            coordinator: Coordinator::new(groups, record_bytes as usize / 2),
+            end,
+            stored_bytes,
+            record_bytes,
+            uptime: Duration::ZERO,
+            next_tick: TICK,
+            last_round: W::now(),
+        })
+    }
+
+    fn handle(&mut self, calls: &[Envelope]) -> Vec<GroupAnswer> {
+        self.uptime += std::mem::replace(&mut self.last_round, W::now()).elapsed().min(LONGEST_ROUND);
+        let now = Now { uptime: self.uptime, log_time: self.partition.log_time() };
+        let answers = calls.iter().map(|(call, _)| self.coordinator.handle(call, now)).collect();
+        if self.uptime >= self.next_tick {
+            self.next_tick = self.uptime + TICK;
+            self.coordinator.expire(now);
+        }
+        answers
+    }
+
+    async fn store(&mut self) -> Result<(), LogError> {
+        let mut names = self.coordinator.take_changed();
+        let is_due = !names.is_empty()
+            && self.stored_bytes > 2 * self.coordinator.bytes() as u64 + OUTDATED_RECORDS * self.record_bytes;
+        let old_end = self.end;
+        if is_due {
+            names.extend(self.coordinator.groups().map(|group| group.name.clone()));
+            self.stored_bytes = 0;
+        }
+        while !names.is_empty() {
+            let mut records = Vec::new();
+            let mut bytes = 0;
+            while bytes < self.record_bytes
+                && let Some(name) = names.pop_first()
+            {
+                let group = self.coordinator.group(&name);
+                let record =
+                    group.map_or_else(NewRecord::null, |group| NewRecord::new(group.encode_to_vec())).with_key(name);
+                bytes += record.size() + RECORD_OVERHEAD;
+                records.push(record);
+            }
+            self.end = self.partition.append_if(self.end, records).await?.end();
+            self.stored_bytes += bytes;
+        }
+        if is_due { self.partition.trim(old_end).await } else { Ok(()) }
+    }
+}
