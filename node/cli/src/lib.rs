@@ -82,7 +82,7 @@ pub use corduroy_node::{
     client::{self, Services},
     config::SettingsReader,
     console, grpc,
-    http::{self, Caller, Http, Json, Problem, ProblemKind},
+    http::{self, Caller, Http, Json, Operation, Problem, ProblemKind},
     projection, prost, schemars,
     service::{
         self, Aggregate, At, Contract, Decide, Effect, EffectError, EffectResult, FoundPage, Head, IndexKey,

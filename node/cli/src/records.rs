@@ -10,13 +10,12 @@ use crate::{
     output::{Format, Output, escape_control},
 };
 use base64::{Engine as _, engine::general_purpose::STANDARD};
-use bytes::Bytes;
-use corduroy_client::{Header, NewRecord, Record, Timestamp};
+use corduroy_client::{NewRecord, Record, Timestamp};
 use corduroy_node::{
     service::{Content, Decoder},
-    streams::HeaderJson,
+    streams::{HeaderJson, NewRecordJson},
 };
-use serde::{Deserialize, Serialize, Serializer, de::IgnoredAny, ser::SerializeMap};
+use serde::{Serialize, Serializer, ser::SerializeMap};
 
 /// Writes one record: as JSON, or as text with tabs between its fields. `decoder` is that of its topic.
 pub(super) fn write(
@@ -105,77 +104,9 @@ pub(super) fn parse(line: &[u8]) -> Result<(NewRecord, Option<u32>), String> {
     }
     // The line number in this error is always 1.
     let invalid = |error: serde_json::Error| error.to_string().replace(" at line 1 column ", " at column ");
-    let line: RecordLine = serde_json::from_slice(line).map_err(invalid)?;
-    if line.event.is_some() {
-        return Err("this is a decoded event: print it with --raw to append it".into());
-    }
-    let header = |header: HeaderLine| -> Result<Header, String> {
-        let value = parse_value(header.value, header.value_base64, header.null_value)?;
-        let value = value.ok_or_else(|| format!("header {:?} has no value, and no `nullValue`", header.name))?;
-        Ok(Header { name: header.name, value, null_value: header.null_value })
-    };
-    let record = NewRecord {
-        key: parse_bytes("key", line.key, line.key_base64)?,
-        headers: line.headers.into_iter().flatten().map(header).collect::<Result<_, _>>()?,
-        value: parse_value(line.value, line.value_base64, line.null_value)?
-            .ok_or(r#"missing field `value`; a null value is "nullValue":true"#)?,
-        null_value: line.null_value,
-        event_time_ms: line.event_time_ms,
-    };
-    Ok((record, line.partition))
-}
-
-/// A record as [`RecordJson`] writes it. Unknown fields are errors, because they may be misspelled.
-#[derive(Deserialize)]
-#[serde(rename_all = "camelCase", deny_unknown_fields)]
-struct RecordLine {
-    partition: Option<u32>,
-    #[serde(rename = "offset")]
-    _offset: Option<IgnoredAny>,
-    #[serde(rename = "time")]
-    _time: Option<IgnoredAny>,
-    event: Option<IgnoredAny>,
-    #[serde(rename = "data")]
-    _data: Option<IgnoredAny>,
-    key: Option<String>,
-    key_base64: Option<String>,
-    value: Option<String>,
-    value_base64: Option<String>,
-    #[serde(default)]
-    null_value: bool,
-    event_time_ms: Option<i64>,
-    headers: Option<Vec<HeaderLine>>,
-}
-
-/// A header as [`HeaderJson`] writes it.
-#[derive(Deserialize)]
-#[serde(rename_all = "camelCase", deny_unknown_fields)]
-struct HeaderLine {
-    name: String,
-    value: Option<String>,
-    value_base64: Option<String>,
-    #[serde(default)]
-    null_value: bool,
-}
-
-/// The bytes of a value, of which a null one has none. `None` if it is missing.
-fn parse_value(text: Option<String>, base64: Option<String>, is_null: bool) -> Result<Option<Bytes>, String> {
-    match parse_bytes("value", text, base64)? {
-        Some(_) if is_null => Err("both a value and `nullValue` are present".into()),
-        value => Ok(value.or(is_null.then(Bytes::new))),
-    }
-}
-
-/// Parses what [`bytes()`] writes. `None` if both fields are missing.
-fn parse_bytes(name: &str, text: Option<String>, base64: Option<String>) -> Result<Option<Bytes>, String> {
-    match (text, base64) {
-        (text, None) => Ok(text.map(Bytes::from)),
-        (None, Some(base64)) => match STANDARD.decode(base64) {
-            Ok(value) => Ok(Some(Bytes::from(value))),
-            Err(error) => Err(format!("invalid `{name}Base64`: {error}")),
-        },
-        (Some(_), Some(_)) => Err(format!("both `{name}` and `{name}Base64` are present")),
-    }
+    let line: NewRecordJson = serde_json::from_slice(line).map_err(invalid)?;
+    let partition = line.partition;
+    Ok((line.try_into()?, partition))
 }
 
 /// Formats a time as RFC 3339 in UTC, with microseconds: `2026-01-02T03:04:05.000006Z`.
@@ -189,6 +120,8 @@ pub(super) fn rfc3339(time: Timestamp) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use bytes::Bytes;
+    use corduroy_client::Header;
 
     fn record() -> Record {
         NewRecord::new("placed").at(7, Timestamp(1_767_323_045_000_006))

@@ -4,8 +4,13 @@ use crate::{
     alerts,
     registry::Registry,
 };
-use corduroy_log::{Consistency, Log, LogError, NodeId, Partition, check_topic_name};
+use corduroy_log::{CLUSTER_TOPIC, Consistency, Log, LogError, NodeId, Partition, Topic, check_topic_name};
+use std::time::{Duration, Instant};
 
+/// How long the creation of a topic waits until all partitions have leaders. After that it succeeds too: the topic exists.
+const LEADER_TIMEOUT: Duration = Duration::from_secs(10);
+/// Pause between two checks for leaders.
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// Cursors that one consumer may have in a partition, unless its principal may change all cursors.
 const CURSORS_PER_CONSUMER: u32 = 1000;
 
@@ -69,8 +74,34 @@ pub(crate) fn to_append(
     Ok((number, log.partition(topic, number)?))
 }
 
+/// Finds a topic, also if another node has only just created it. So "no such topic" is final.
+pub(crate) async fn find_topic(log: &Log, name: &str) -> Result<Topic, LogError> {
+    match log.find_topic(name) {
+        Err(LogError::UnknownTopic(_)) => {
+            log.offsets(CLUSTER_TOPIC, 0, Consistency::Linearizable).await?;
+            log.find_topic(name)
+        }
+        found => found,
+    }
+}
+
+/// Waits until this node knows the leaders of a new topic.
+pub(crate) async fn await_leaders(log: &Log, topic: &Topic) {
+    let began = Instant::now();
+    let lacks_leader = |partition| {
+        let is_opening = matches!(log.partition(&topic.name, partition), Err(LogError::Unavailable(_)));
+        is_opening || matches!(log.leader_and_term(&topic.name, partition), Ok((None, _)))
+    };
+    while (0..topic.partitions.len() as u32).any(lacks_leader) {
+        if began.elapsed() > LEADER_TIMEOUT {
+            return tracing::warn!(topic = %topic.name, after = ?LEADER_TIMEOUT, "a partition still has no leader");
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+}
+
 /// Number of partitions of a topic.
-pub(crate) fn partitions(log: &Log, topic: &str) -> Result<u32, LogError> {
+fn partitions(log: &Log, topic: &str) -> Result<u32, LogError> {
     let found = log.find_topic(topic)?;
     Ok(u32::try_from(found.partitions.len()).expect("a topic has at most Limits::partitions partitions"))
 }

@@ -26,6 +26,7 @@ mod failover;
 mod faults;
 mod fuzz_corpus;
 mod groups;
+mod log_over_http;
 mod log_time;
 mod members;
 mod monitoring;

@@ -2,7 +2,7 @@
 use super::{AccessLease, CLUSTER_KEY, MAP_DELAY, NotSignedIn, Right, Rules};
 use crate::{program, security::Security};
 use corduroy_log::{
-    AccessGrant, Log, Timestamp, check_name,
+    AccessGrant, Log, ProducerId, Timestamp, check_name,
     world::{Clock as _, World},
 };
 use corduroy_tls::Token;
@@ -147,6 +147,18 @@ impl Principal {
     /// Its name. Empty: that of [`Principal::anyone`].
     pub fn name(&self) -> &str {
         &self.name
+    }
+
+    /// Whether it is a person who has signed in to the console.
+    pub(crate) fn has_session(&self) -> bool {
+        self.session_end.is_some()
+    }
+
+    /// The id of a producer that it has given this name. Other principals get another id for the same name.
+    pub fn producer_id(&self, name: &[u8]) -> ProducerId {
+        let mut id = [0; 16];
+        blake3::Hasher::new().update(self.name.as_bytes()).update(b"/").update(name).finalize_xof().fill(&mut id);
+        ProducerId(id)
     }
 
     /// Whether it has a right.

@@ -189,9 +189,10 @@ pub(super) async fn append(request: PageRequest, Path(topic): Path<String>, form
     let partition = field(&form, "partition").parse::<u32>().ok().filter(|_| key.is_none());
     let record = json!({ "key": key, "value": field(&form, "value"), "partition": partition });
     let topic = escaped(&topic);
-    let route = format!("/_corduroy/topics/{topic}/records");
-    match request.post_and_read(&route, Some(&field(&form, "id")), &record).await {
-        Ok(Appended { partition }) => request.finish(Ok(()), &format!("{PATH}/{topic}/{partition}")),
+    // The form has a random id, so only the same form with the same content is a repetition.
+    let route = format!("/_corduroy/topics/{topic}/records?sequence=0&producer={}", blake3::hash(&form));
+    match request.post_and_read::<[_; 1]>(&route, None, &record).await {
+        Ok([Appended { partition }]) => request.finish(Ok(()), &format!("{PATH}/{topic}/{partition}")),
         Err(error) => request.finish(Err(error), PATH),
     }
 }

@@ -14,15 +14,10 @@ use corduroy_log::{
 use corduroy_proto::v1::{self, admin_server, read_replica_response::Part};
 use corduroy_tls::Token;
 use std::time::Duration;
-use tokio::time::{sleep, timeout};
 use tonic::{Request, Response, Status};
 
-/// How long `create_topic` waits until all partitions have leaders. After that it succeeds too: the topic exists.
-const LEADER_TIMEOUT: Duration = Duration::from_secs(10);
 /// Maximum bytes of a text in the report of a backup.
 const MAX_BACKUP_TEXT: usize = 1000;
-/// Pause between two checks for leaders.
-const POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// Maximum validity of credentials that expire, in seconds: 100 years.
 const MAX_VALIDITY: u64 = 100 * 365 * 24 * 60 * 60;
 
@@ -95,12 +90,10 @@ impl AdminApi {
 
     /// Updates the cluster map if it lacks a topic. So "no such topic" is final, and the client asks no other node.
     async fn refresh_topic(&self, name: &str) -> Result<(), Status> {
-        let log = self.log()?;
-        if matches!(log.find_topic(name), Err(LogError::UnknownTopic(_))) {
-            let updated = log.offsets(CLUSTER_TOPIC, 0, Consistency::Linearizable).await;
-            updated.map_err(|error| self.status(&error))?;
+        match routing::find_topic(self.log()?, name).await {
+            Ok(_) | Err(LogError::UnknownTopic(_)) => Ok(()),
+            Err(error) => Err(self.status(&error)),
         }
-        Ok(())
     }
 
     /// Changes the settings that a request names.
@@ -204,9 +197,7 @@ impl admin_server::Admin for AdminApi {
         let retention = retention.unwrap_or_default().into();
         let created = log.create_topic(NewTopic { name, partitions, replication, key_index, service, retention }).await;
         let created = created.map_err(|error| self.status(&error))?;
-        if timeout(LEADER_TIMEOUT, await_leaders(log, &created)).await.is_err() {
-            tracing::warn!(topic = %created.name, after = ?LEADER_TIMEOUT, "a partition still has no leader");
-        }
+        routing::await_leaders(log, &created).await;
         Ok(Response::new(v1::CreateTopicResponse { topic: Some(wire_topic(&created)) }))
     }
 
@@ -411,19 +402,6 @@ fn unique<'a>(addresses: impl Iterator<Item = &'a String>) -> Vec<String> {
         }
     }
     unique
-}
-
-/// Resolves when every partition of a topic that this node hosts has a leader.
-async fn await_leaders(log: &Log, topic: &Topic) {
-    let has_leader = |partition| match log.partition(&topic.name, partition) {
-        Ok(hosted) => hosted.info().leader.is_some(),
-        // This node does not know the leaders of partitions that it does not host. Other errors: not open yet, so wait.
-        Err(error) => matches!(error, LogError::NotHosted { .. }),
-    };
-    let count = u32::try_from(topic.partitions.len()).unwrap_or(u32::MAX);
-    while !(0..count).all(has_leader) {
-        sleep(POLL_INTERVAL).await;
-    }
 }
 
 fn wire_disk(log: &Log) -> v1::Disk {

@@ -114,6 +114,16 @@ impl Call {
         self.audit.iter().for_each(|audit| audit.add_object(object));
     }
 
+    /// See [`RequestAudit::record_cursor`].
+    pub(crate) fn audit_cursor(&self, verb: &str, partition: (&str, u32), name: &str, detail: &str) {
+        self.audit.iter().for_each(|audit| audit.record_cursor(&self.principal, verb, partition, name, detail));
+    }
+
+    /// Leaves the idempotency key out of the response.
+    pub(super) fn hide_key(&mut self) {
+        self.fingerprint = None;
+    }
+
     /// Makes the audit log record this request with its outcome, although its route is not for operators alone.
     pub(crate) async fn begin_change(&self) -> Result<(), Problem> {
         match &self.audit {

@@ -85,14 +85,14 @@ fn page(document: &Value, base_url: &str) -> String {
     );
     for (tag, operations) in by_tag {
         page.push_str(&format!("<h2 id=\"{0}\">{0}</h2>\n", escaped(tag)));
-        operations.iter().for_each(|operation| page.push_str(&operation.to_html(base_url)));
+        operations.iter().for_each(|operation| page.push_str(&operation.to_html(document, base_url)));
     }
     page.push_str("</body></html>\n");
     page
 }
 
 impl Operation<'_> {
-    fn to_html(&self, base_url: &str) -> String {
+    fn to_html(&self, document: &Value, base_url: &str) -> String {
         let method = self.method.to_uppercase();
         let summary = escaped(text(&self.spec["summary"]));
         let mut html = format!(
@@ -112,7 +112,7 @@ impl Operation<'_> {
         for (status, response) in fields(&self.spec["responses"]) {
             let _ = writeln!(html, "<p><b>{status}</b> {}</p>", describe_response(response));
             if let Some(schema) = response["content"]["application/json"].get("schema") {
-                let _ = writeln!(html, "<pre>{}</pre>", escaped(&format!("{:#}", outline(schema))));
+                let _ = writeln!(html, "<pre>{}</pre>", escaped(&format!("{:#}", outline(document, schema, &[]))));
             }
         }
         html + "</details>\n"
@@ -149,7 +149,15 @@ fn describe_response(response: &Value) -> String {
 }
 
 /// The form of the values of a schema: objects and lists as they are, with the names of types in place of other values.
-fn outline(schema: &Value) -> Value {
+/// `within`: the references that have led here.
+fn outline(document: &Value, schema: &Value, within: &[&str]) -> Value {
+    if let Some(reference) = schema["$ref"].as_str().or(schema["anyOf"][0]["$ref"].as_str()) {
+        return match document.pointer(reference.trim_start_matches('#')).filter(|_| !within.contains(&reference)) {
+            Some(named) => outline(document, named, &[within, &[reference]].concat()),
+            None => reference.rsplit('/').next().into(),
+        };
+    }
+    let outline = |inner| outline(document, inner, within);
     match (&schema["properties"], &schema["items"], &schema["type"]) {
         (Value::Object(fields), ..) => fields.iter().map(|(name, field)| (name.clone(), outline(field))).collect(),
         (_, items @ Value::Object(_), _) => Value::Array(vec![outline(items)]),

@@ -61,6 +61,7 @@ pub use self::{
     consistency::Freshness,
     http_call::HttpCall,
     json::Json,
+    openapi::Operation,
     own_routes::Http,
     pages::{Chunk, Page, escaped, limit},
     problem::{Problem, ProblemKind},
@@ -70,6 +71,7 @@ pub(crate) use self::{
     caller::with_caller,
     consistency::HandlerState,
     http_call::{BODY_TIMEOUT, read_body},
+    json::parse as parse_json,
     own_routes::OwnRoutes,
     routes::MAX_BODY,
 };

@@ -9,7 +9,7 @@
 use super::{
     HandlerState, access, errors,
     inventory::{Endpoint, Inventory},
-    openapi::Document,
+    openapi::{DocumentBuilder, Operation},
     origin,
     problem::{self, Problem},
     with_caller,
@@ -26,7 +26,6 @@ use axum::{
     middleware::{self, Next},
     response::{IntoResponse as _, Response},
 };
-use serde_json::Value;
 use std::{collections::BTreeMap, sync::Arc};
 use tower::ServiceExt as _;
 
@@ -66,7 +65,7 @@ pub struct Http {
     rules: BTreeMap<String, Vec<Right<'static>>>,
     /// A route that is public and needs a right.
     contradiction: Option<String>,
-    descriptions: BTreeMap<String, Value>,
+    descriptions: BTreeMap<String, Operation>,
 }
 
 impl From<Router> for Http {
@@ -105,9 +104,8 @@ impl Http {
         self
     }
 
-    /// Describes a route in `/openapi.json`: with a text as its summary, or with a JSON object of the fields of an OpenAPI
-    /// operation, such as `requestBody` and `responses`.
-    pub fn describe(mut self, route: &str, description: impl Into<Value>) -> Self {
+    /// Describes a route in `/openapi.json`: with a text as its summary, or with an [`Operation`] that has its types.
+    pub fn describe(mut self, route: &str, description: impl Into<Operation>) -> Self {
         self.descriptions.insert(route.to_owned(), description.into());
         self
     }
@@ -164,13 +162,18 @@ impl Http {
     }
 
     /// Adds the routes to an OpenAPI document. One that takes any method has the usual ones.
-    pub(crate) fn add_to(&self, document: &mut Document) -> Result<(), String> {
+    pub(crate) fn add_to(&self, document: &mut DocumentBuilder) -> Result<(), String> {
         let usual = [Method::GET, Method::POST, Method::PUT, Method::PATCH, Method::DELETE];
         for Endpoint { name, methods, takes_others } in self.inventory()?.routes.values() {
             let methods = if methods.is_empty() && *takes_others { &usual[..] } else { methods };
             for method in methods.iter().filter(|method| ![Method::HEAD, Method::CONNECT].contains(method)) {
                 let described = self.descriptions.get(&format!("{method} {name}")).or(self.descriptions.get(name));
-                document.add_own(method, name, self.rule(method, name).is_some_and(<[_]>::is_empty), described);
+                document.add_own(
+                    method,
+                    name,
+                    self.rule(method, name).is_some_and(<[_]>::is_empty),
+                    described.cloned().unwrap_or_default(),
+                );
             }
         }
         Ok(())

@@ -54,6 +54,7 @@ struct Inner {
 
 #[derive(Serialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
+#[schemars(rename = "Problem")]
 pub(crate) struct Body<'a> {
     r#type: String,
     title: &'a str,

@@ -28,7 +28,7 @@ type Handler = Arc<dyn Fn(Arc<HttpCall>) -> BoxFuture<'static, Result<Answer, Pr
 pub type DescribeParameter = fn(&str, &str) -> Option<(Value, Value)>;
 
 /// Creates the JSON schema of a type.
-pub(crate) type MakeSchema = fn(SchemaGenerator) -> Schema;
+pub(crate) type MakeSchema = fn(&mut SchemaGenerator) -> Schema;
 
 /// A successful response, for the OpenAPI document.
 #[derive(Clone, Debug)]
@@ -78,6 +78,9 @@ pub struct Route {
     pub(crate) parameter: DescribeParameter,
     /// Query parameters that it does not declare are refused.
     is_strict: bool,
+    /// It uses idempotency keys and session tokens.
+    pub(super) has_sessions: bool,
+    pub(super) id: Option<&'static str>,
 }
 
 impl fmt::Debug for Route {
@@ -115,7 +118,19 @@ impl Route {
             default_freshness: Freshness::Session,
             parameter: |_, _| None,
             is_strict: false,
+            has_sessions: true,
+            id: None,
         }
+    }
+
+    /// Sets its operation id, which becomes the name of a method in generated clients. Default: its method and path, as in `getSeatsById`.
+    pub fn id(self, id: &'static str) -> Self {
+        Route { id: Some(id), ..self }
+    }
+
+    /// For a route that sends nothing to a service, so that idempotency keys and session tokens mean nothing.
+    pub(crate) fn without_sessions(self) -> Self {
+        Route { has_sessions: false, default_freshness: Freshness::Linearizable, ..self }
     }
 
     /// Sets the schemas of its parameters.
@@ -151,12 +166,12 @@ impl Route {
 
     /// Sets the type of the request body, and an example in JSON.
     pub fn body<T: JsonSchema>(self, example: &'static str) -> Self {
-        Route { body: Some(example), body_schema: Some(SchemaGenerator::into_root_schema_for::<T>), ..self }
+        Route { body: Some(example), body_schema: Some(SchemaGenerator::subschema_for::<T>), ..self }
     }
 
     /// Adds a successful response whose body is the JSON of a `T`.
     pub fn json<T: JsonSchema>(mut self, status: StatusCode, description: &'static str) -> Self {
-        self.successes.push(Success { status, schema: Some(SchemaGenerator::into_root_schema_for::<T>), description });
+        self.successes.push(Success { status, schema: Some(SchemaGenerator::subschema_for::<T>), description });
         self
     }
 
@@ -235,7 +250,10 @@ async fn serve(services: Services, state: Arc<HandlerState>, route: Arc<Route>, 
             return Ok(None);
         }
         let request = Request::from_parts(parts, body);
-        let request = HttpCall::read(services, request, &principal, route.default_freshness, state).await?;
+        let mut request = HttpCall::read(services, request, &principal, route.default_freshness, state).await?;
+        if !route.has_sessions {
+            request.call.hide_key();
+        }
         route.check_query(&request).map(|()| Some(request))
     };
     match call.await {

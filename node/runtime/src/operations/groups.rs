@@ -28,19 +28,23 @@ pub(crate) fn routes() -> Vec<Route> {
     const CHANGE: &[&str] = &["unknown-group", "unknown-topic", "group-not-empty", "rule-violated"];
     let routes = [
         get("/_corduroy/groups", "List consumer groups", SIGNED_IN, list)
+            .id("listGroups")
             .json::<Vec<GroupSummary>>(StatusCode::OK, "by name; without the right `metrics`, only one's own"),
         get("/_corduroy/groups/{group}", "Show a consumer group", SIGNED_IN, describe)
+            .id("getGroup")
             .json::<Group>(StatusCode::OK, "its members, and its partitions with their lag")
             .refuses(&["unknown-group", "rule-violated"]),
         post("/_corduroy/groups/{group}/reset", "Reset the offsets of a group without members", SIGNED_IN, reset)
+            .id("resetGroup")
             .body::<GroupReset>(r#"{"to":"start"}"#)
             .json::<Vec<OffsetChange>>(StatusCode::OK, "the old and new offsets")
             .refuses(CHANGE),
         delete("/_corduroy/groups/{group}", "Delete a group without members, and its offsets", SIGNED_IN, remove)
+            .id("deleteGroup")
             .response(StatusCode::NO_CONTENT, "deleted")
             .refuses(CHANGE),
     ];
-    routes.map(Route::strict).into()
+    routes.map(|route| route.strict().without_sessions()).into()
 }
 
 #[derive(Serialize, Deserialize, JsonSchema)]

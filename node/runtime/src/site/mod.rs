@@ -1,12 +1,13 @@
 //! Everything on the HTTP port of a node: checks that the paths fit together, and sends each request to its owner.
 //!
 //! - `gateway`: the routes that need no service, with `health` and `sign_in`. `cluster` shows nodes and leaders.
-//! - `topics` lists and creates topics, appends a record, and resets a cursor.
+//! - `topics` lists, creates and deletes topics, and resets a cursor. `records` appends, reads and commits.
 //! - `newcomer` answers while a node waits until a running cluster admits it.
 mod cluster;
 mod gateway;
 mod health;
 mod newcomer;
+mod records;
 mod sign_in;
 mod topics;
 
@@ -19,7 +20,10 @@ use crate::{
     console,
     http::{
         HandlerState, Http, OwnRoutes, READINESS, Route, SIGN_IN, TEXT, TRACE, access, docs, errors, measured,
-        openapi::Document, origin, paths, problem::ProblemKinds, routes, with_node_rules,
+        openapi::{Document, DocumentBuilder},
+        origin, paths,
+        problem::ProblemKinds,
+        routes, with_node_rules,
     },
     observe::Gauge,
     operations,
@@ -115,6 +119,7 @@ impl Site {
             docs::routes(),
             cluster::routes(admin.clone()),
             topics::routes(admin),
+            records::routes(),
             streams::routes(),
             operations::routes(),
             operations::groups::routes(),
@@ -178,8 +183,8 @@ impl Site {
         Ok(paths)
     }
 
-    fn document(&self, table: &[Route], paths: &Paths) -> Result<Document, String> {
-        let mut document = Document::new(self.version(), self.problems.clone());
+    fn document(&self, table: &[Route], paths: &Paths) -> Result<Arc<Document>, String> {
+        let mut document = DocumentBuilder::new(self.version(), self.problems.clone());
         table.iter().for_each(|route| document.add_route(route));
         for (path, summary, media, access) in PROBES {
             document.add_probe(path, summary, media, access, ["/readyz", READINESS].contains(&path));
@@ -189,7 +194,7 @@ impl Site {
         }
         self.aliases.iter().for_each(|(alias, path)| document.add_alias(alias, path));
         self.own.iter().try_for_each(|own| own.add_to(&mut document))?;
-        Ok(document)
+        document.finish()
     }
 
     pub(crate) fn version(&self) -> &'static str {
@@ -203,7 +208,7 @@ impl Site {
     pub(crate) fn router(mut self, shared: &Shared) -> Result<(Router, Arc<HandlerState>), String> {
         let paths = Arc::new(self.paths()?);
         let table = self.table();
-        self.shared.insert(Arc::new(self.document(&table, &paths)?));
+        self.shared.insert(self.document(&table, &paths)?);
         let state = Arc::new(HandlerState::new(self.shared.clone(), self.problems.clone()));
         let audit = middleware::from_fn(|request, next: Next| access::audited(request, |request| next.run(request)));
         let table = routes::router(&shared.services(), &state, table);

@@ -270,9 +270,22 @@ fn route_without_a_rule_and_right_for_an_unknown_name_are_warnings() {
 
 #[tokio::test]
 async fn openapi_document_has_the_routes_of_the_program() {
-    let http = website()
-        .describe("GET /", "Home")
-        .describe("POST /Seats/", json!({ "operationId": "hold", "responses": { "201": { "description": "held" } } }));
+    #[derive(schemars::JsonSchema)]
+    #[expect(dead_code, reason = "only its schema is used")]
+    struct Seat {
+        row: u32,
+        neighbour: Option<Box<Seat>>,
+    }
+    let hold = crate::http::Operation::new("Hold")
+        .id("hold")
+        .body::<Seat>()
+        .query::<Seat>()
+        .json::<Seat>(axum::http::StatusCode::CREATED, "held");
+    assert!(
+        router(None, |node| node.http(website().describe("/Seats/", hold.clone()))).is_err(),
+        "two methods have the id"
+    );
+    let http = website().describe("GET /", "Home").describe("POST /Seats/", hold);
     let node = router(None, |node| node.http(http).version("7.1")).expect("valid");
     let document = ask(&node, "GET /openapi.json", &[]).await.json();
     let paths = &document["paths"];
@@ -283,6 +296,16 @@ async fn openapi_document_has_the_routes_of_the_program() {
         paths["/Seats/"]["post"]["responses"]["401"].is_object()
             && paths["/Seats/"]["get"]["responses"]["401"].is_null()
     );
+    let (hold, list) = (&paths["/Seats/"]["post"], &paths["/Seats/"]["get"]);
+    assert_eq!((&list["operationId"], &list["security"]), (&json!("getSeats"), &Value::Null));
+    assert_eq!((&hold["security"], &hold["parameters"][1]["name"]), (&json!([{ "token": [] }]), &json!("row")));
+    for (part, name, required) in [(&hold["requestBody"], "SeatInput", 1), (&hold["responses"]["201"], "Seat", 2)] {
+        let (reference, schema) = (format!("#/components/schemas/{name}"), &document["components"]["schemas"][name]);
+        assert_eq!(part["content"]["application/json"]["schema"]["$ref"], reference);
+        assert_eq!(schema["properties"]["neighbour"]["anyOf"][0]["$ref"], reference);
+        assert_eq!(schema["required"].as_array().map(Vec::len), Some(required));
+    }
+    assert_eq!(ask(&node, "GET /_corduroy/docs", &[]).await.status, 200);
     assert!(paths["/forgotten"]["get"].is_object() && paths["/_corduroy/timers"]["get"].is_object());
     assert!(paths["/any"]["put"].is_object() && paths["/static"]["get"].is_object());
     assert!(!document.to_string().contains("`corduroy "), "it would name another program");

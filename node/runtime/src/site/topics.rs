@@ -1,51 +1,60 @@
-//! `/_corduroy/topics`: what an operator does with topics by hand. Programs use gRPC.
-use super::cluster::{AdminConnection, unreachable};
+//! `/_corduroy/topics`: topics, and the reset of a cursor in all their partitions.
+use super::{
+    cluster::{AdminConnection, unreachable},
+    records::consistency,
+};
 use crate::{
     access::{Right, RouteAccess, consumer_of},
     groups::ResetTo,
     http::{
-        Answer, HttpCall, Problem, Route, escaped,
-        routes::{get, post},
+        Answer, HttpCall, Problem, Route,
+        routes::{delete, get, post},
         time,
     },
     routing,
 };
 use axum::http::StatusCode;
 use corduroy_client::{PartitionView, TopicInfo};
-use corduroy_log::{
-    AppendOptions, NewRecord, NewTopic, ProducerId, ProducerStamp, Retention, Timestamp, partition_for_key,
-};
+use corduroy_log::{NewTopic, Retention, Timestamp};
+use futures::future::try_join_all;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::{sync::Arc, time::Duration};
-use xxhash_rust::xxh3::xxh3_128;
 
 pub(super) fn routes(connection: AdminConnection) -> Vec<Route> {
     const OPERATE: RouteAccess = RouteAccess::Needs(&[Right::Operate]);
     let list = move |request| list(request, connection.clone());
     let routes = [
         get("/_corduroy/topics", "List topics", RouteAccess::Needs(&[Right::Metrics]), list)
+            .id("listTopics")
             .grpc("Admin/ListTopics")
             .json::<Vec<Topic>>(StatusCode::OK, "all topics, by name"),
         post("/_corduroy/topics", "Create a topic", RouteAccess::Needs(&[Right::Admin]), create)
+            .id("createTopic")
             .grpc("Admin/CreateTopic")
             .body::<TopicRequest>(r#"{"name":"clicks","partitions":4,"retainSeconds":604800}"#)
             .response(StatusCode::NO_CONTENT, "created")
             .refuses(&["rule-violated"]),
-        post(
-            "/_corduroy/topics/{topic}/records",
-            "Append a record; needs `operate` and the right to write the topic",
-            OPERATE,
-            append,
+        delete(
+            "/_corduroy/topics/{topic}",
+            "Delete a topic and its records",
+            RouteAccess::Needs(&[Right::Admin]),
+            remove,
         )
-        .grpc("Log/Append")
-        .headers(&[(
-            "Idempotency-Key",
-            "a request with the same key and the same body takes effect once, within a day",
-        )])
-        .body::<RecordRequest>(r#"{"key":"user-7","value":"signed in"}"#)
-        .json::<Appended>(StatusCode::CREATED, "on disk at a majority")
+        .id("deleteTopic")
+        .grpc("Admin/DeleteTopic")
+        .response(StatusCode::NO_CONTENT, "deleted")
         .refuses(&["unknown-topic", "rule-violated"]),
+        get(
+            "/_corduroy/topics/{topic}/partitions",
+            "List the partitions of a topic",
+            RouteAccess::Needs(&[]),
+            partitions,
+        )
+        .id("listPartitions")
+        .grpc("Log/Offsets")
+        .json::<Vec<PartitionOffsets>>(StatusCode::OK, "for those who may read or write the topic")
+        .refuses(&["unknown-topic"]),
         post(
             "/_corduroy/topics/{topic}/cursors/reset",
             "Reset a cursor to a time; needs `operate` and the right to change it",
@@ -53,12 +62,12 @@ pub(super) fn routes(connection: AdminConnection) -> Vec<Route> {
             reset,
         )
         .grpc("Log/CommitCursor")
-        .headers(&[("Idempotency-Key", "has no effect: each request sets the cursor to the same offsets again")])
+        .id("resetCursor")
         .body::<ResetRequest>(r#"{"name":"mailer","to":"2024-07-02T12:00:00Z"}"#)
         .json::<Vec<Reset>>(StatusCode::OK, "the partitions that have this cursor")
         .refuses(&["unknown-topic", "rule-violated"]),
     ];
-    routes.map(Route::strict).into()
+    routes.map(|route| route.strict().without_sessions()).into()
 }
 
 #[derive(Serialize, JsonSchema)]
@@ -129,40 +138,38 @@ async fn create(request: Arc<HttpCall>) -> Result<Answer, Problem> {
     routing::check_writable(&request.call.services().registry, &name)?;
     let retention = Retention { age: retain_seconds.map(Duration::from_secs), bytes: retain_bytes };
     let new = NewTopic { replication, key_index, retention, ..NewTopic::new(&name, partitions) };
-    log.create_topic(new).await?;
+    routing::await_leaders(log, &log.create_topic(new).await?).await;
     Ok(Answer::no_content())
 }
 
-#[derive(Deserialize, JsonSchema)]
-#[serde(deny_unknown_fields)]
-struct RecordRequest {
-    key: Option<String>,
-    value: String,
-    /// Default: that of the key, or else 0.
-    partition: Option<u32>,
+async fn remove(request: Arc<HttpCall>) -> Result<Answer, Problem> {
+    let (log, topic) = (request.call.log()?, request.param("topic"));
+    routing::check_writable(&request.call.services().registry, topic)?;
+    routing::find_topic(log, topic).await?;
+    log.delete_topic(topic).await?;
+    Ok(Answer::no_content())
 }
 
 #[derive(Serialize, JsonSchema)]
-struct Appended {
+struct PartitionOffsets {
     partition: u32,
-    offset: u64,
+    /// The first offset that is kept.
+    start: u64,
+    /// The offset after the last record.
+    end: u64,
 }
 
-async fn append(request: Arc<HttpCall>) -> Result<Answer, Problem> {
-    let (call, topic) = (&request.call, request.param("topic"));
-    call.principal().require(Right::Write(topic))?;
-    let RecordRequest { key, value, partition } = request.json()?;
-    let log = call.log()?;
-    routing::check_writable(&call.services().registry, topic)?;
-    let partitions = routing::partitions(log, topic)?;
-    let partition = partition.or(key.as_ref().map(|key| partition_for_key(key.as_bytes(), partitions))).unwrap_or(0);
-    let record = NewRecord { key: key.map(Into::into), ..NewRecord::new(value) };
-    let id = ProducerId(xxh3_128(&[&call.command_id(topic).0[..], request.body()].concat()).to_be_bytes());
-    let producer = Some(ProducerStamp { producer: id, epoch: 0, sequence: 0, wraps: false });
-    let options = AppendOptions { producer, expect: None };
-    let offset = log.append_with(topic, partition, &[record], &options).await?.first_offset;
-    let location = format!("/_corduroy/streams/{}/{partition}?from={offset}&limit=1", escaped(topic));
-    Ok(Answer::json(&Appended { partition, offset }).created(&location))
+async fn partitions(request: Arc<HttpCall>) -> Result<Answer, Problem> {
+    let (principal, topic) = (request.call.principal(), request.param("topic"));
+    principal.require(Right::Write(topic)).or_else(|_| principal.require(Right::Read(topic)))?;
+    let log = request.call.log()?;
+    let count = routing::find_topic(log, topic).await?.partitions.len() as u32;
+    let bounds = try_join_all((0..count).map(|partition| log.offsets(topic, partition, consistency(&request)))).await?;
+    Ok(Answer::json(&Vec::from_iter((0..).zip(bounds).map(|(partition, (start, end))| PartitionOffsets {
+        partition,
+        start,
+        end,
+    }))))
 }
 
 #[derive(Deserialize, JsonSchema)]

@@ -17,7 +17,7 @@ pub use self::{
     follow::{OnTrim, Records, follow, follow_partition},
     page::records,
     position::{Position, split_restore_id, with_restore_id},
-    record::{HeaderJson, RecordContent, traceparent_of},
+    record::{HeaderJson, NewRecordJson, RecordContent, traceparent_of},
     sse::{check_not_lost, check_not_past_end, ends, of_topic},
 };
 
@@ -66,7 +66,7 @@ pub(crate) fn routes() -> Vec<Route> {
             .refuses(&["unknown-topic", "rule-violated"]),
         get(
             "/_corduroy/streams/{topic}/{partition}",
-            "List the records of a partition",
+            "Browse the records of a partition, as the console does",
             RouteAccess::Topic,
             page::page,
         )

@@ -3,9 +3,10 @@
 //! **Invariant**: different records have different JSON, and no record makes the JSON around it unreadable.
 use crate::{http::time, service::Decoder, telemetry::trace::TraceContext};
 use base64::{Engine as _, engine::general_purpose::STANDARD};
-use corduroy_log::Record;
+use bytes::Bytes;
+use corduroy_log::{Header, NewRecord, Record};
 use schemars::JsonSchema;
-use serde::Serialize;
+use serde::{Deserialize, Serialize, de::IgnoredAny};
 use serde_json::{Value, value::RawValue};
 
 /// Levels of nesting that are left to the document around a record, of the 128 that `serde_json` reads.
@@ -53,6 +54,7 @@ fn is_portable_json(text: &str) -> bool {
 /// A record as JSON, with its partition and offset.
 #[derive(Debug, Serialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
+#[schemars(rename = "Record")]
 pub(crate) struct RecordJson<'r> {
     partition: u32,
     offset: u64,
@@ -76,6 +78,7 @@ pub(crate) struct RecordJson<'r> {
 
 /// A header of a record as JSON: `name`, and `value`, `valueBase64` or `nullValue`.
 #[derive(Debug, Serialize, JsonSchema)]
+#[schemars(rename = "Header")]
 pub struct HeaderJson<'r> {
     name: &'r str,
     #[serde(flatten)]
@@ -119,6 +122,13 @@ impl<'r> HeaderJson<'r> {
 }
 
 impl<'r> RecordJson<'r> {
+    /// Always with the value, and with `data` only for an event.
+    pub(crate) fn with_value(decoder: &Decoder, partition: u32, record: &'r Record) -> Self {
+        let json = RecordJson::new(decoder, partition, record);
+        let value = ValueJson::nullable(&record.value, record.null_value);
+        RecordJson { value, data: json.data.filter(|_| json.event.is_some()), ..json }
+    }
+
     pub(crate) fn new(decoder: &Decoder, partition: u32, record: &'r Record) -> Self {
         let (event, data, is_complete) = match RecordContent::of(decoder, record) {
             RecordContent::Event(name, data) => {
@@ -150,5 +160,88 @@ impl<'r> RecordJson<'r> {
             },
             headers: HeaderJson::all_of(record),
         }
+    }
+}
+
+/// A record to append. It needs one of `value`, `valueBase64` and `nullValue`.
+// A record that was read is accepted, too. Other fields are errors, because they may be misspelled.
+#[derive(Debug, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
+#[schemars(rename = "NewRecord")]
+pub struct NewRecordJson {
+    /// Default: that of the key, or 0.
+    pub partition: Option<u32>,
+    #[serde(rename = "offset")]
+    #[schemars(skip)]
+    _offset: Option<IgnoredAny>,
+    #[serde(rename = "time")]
+    #[schemars(skip)]
+    _time: Option<IgnoredAny>,
+    #[schemars(skip)]
+    event: Option<IgnoredAny>,
+    #[serde(rename = "data")]
+    #[schemars(skip)]
+    _data: Option<IgnoredAny>,
+    key: Option<String>,
+    key_base64: Option<String>,
+    value: Option<String>,
+    value_base64: Option<String>,
+    #[serde(default)]
+    null_value: bool,
+    /// When the event happened, in milliseconds since 1970.
+    event_time_ms: Option<i64>,
+    headers: Option<Vec<NewHeader>>,
+}
+
+#[derive(Debug, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
+struct NewHeader {
+    name: String,
+    value: Option<String>,
+    value_base64: Option<String>,
+    #[serde(default)]
+    null_value: bool,
+}
+
+impl TryFrom<NewRecordJson> for NewRecord {
+    type Error = String;
+
+    fn try_from(json: NewRecordJson) -> Result<Self, String> {
+        let header = |header: NewHeader| -> Result<Header, String> {
+            let value = parse_value(header.value, header.value_base64, header.null_value)?;
+            let value = value.ok_or_else(|| format!("header {:?} has no value, and no `nullValue`", header.name))?;
+            Ok(Header { name: header.name, value, null_value: header.null_value })
+        };
+        let missing = match json.event {
+            Some(_) => "this is a decoded event: print it with --raw to append it",
+            None => r#"missing field `value`; a null value is "nullValue":true"#,
+        };
+        Ok(NewRecord {
+            key: parse_bytes("key", json.key, json.key_base64)?,
+            headers: json.headers.into_iter().flatten().map(header).collect::<Result<_, _>>()?,
+            value: parse_value(json.value, json.value_base64, json.null_value)?.ok_or(missing)?,
+            null_value: json.null_value,
+            event_time_ms: json.event_time_ms,
+        })
+    }
+}
+
+/// The bytes of a value, of which a null one has none. `None` if it is missing.
+fn parse_value(text: Option<String>, base64: Option<String>, is_null: bool) -> Result<Option<Bytes>, String> {
+    match parse_bytes("value", text, base64)? {
+        Some(_) if is_null => Err("both a value and `nullValue` are present".into()),
+        value => Ok(value.or(is_null.then(Bytes::new))),
+    }
+}
+
+/// Bytes as text, or in base64. `None` if both fields are missing.
+fn parse_bytes(name: &str, text: Option<String>, base64: Option<String>) -> Result<Option<Bytes>, String> {
+    match (text, base64) {
+        (text, None) => Ok(text.map(Bytes::from)),
+        (None, Some(base64)) => match STANDARD.decode(base64) {
+            Ok(value) => Ok(Some(Bytes::from(value))),
+            Err(error) => Err(format!("invalid `{name}Base64`: {error}")),
+        },
+        (Some(_), Some(_)) => Err(format!("both `{name}` and `{name}Base64` are present")),
     }
 }
