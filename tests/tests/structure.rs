@@ -15,7 +15,7 @@ fn crates_of(package: &str, edges: &str) -> BTreeSet<String> {
 #[test]
 fn no_library_depends_on_the_shop() {
     let libraries =
-        ["", "-log", "-proto", "-tls", "-client", "-node", "-webhooks"].map(|name| format!("corduroy{name}"));
+        ["", "-log", "-proto", "-tls", "-client", "-node", "-kafka", "-webhooks"].map(|name| format!("corduroy{name}"));
     let has_shop = |package: &str| crates_of(package, "normal,build,dev").iter().any(|name| name.contains("shop"));
     assert!(has_shop("loyalty"));
     for package in libraries.iter().map(String::as_str).chain(["counter"]) {
@@ -41,6 +41,14 @@ fn no_library_names_the_shop_or_its_services() {
         }
     }
     assert!(found.is_empty(), "{}", found.join("\n"));
+}
+
+#[test]
+fn program_without_the_feature_compiles_nothing_of_kafka() {
+    let (without, with) = (crates_of("counter", "normal,build"), crates_of("corduroy-shop", "normal,build"));
+    for name in ["corduroy-kafka", "flate2", "lz4_flex", "ruzstd", "snap"] {
+        assert!(with.contains(name) && !without.contains(name), "{name}");
+    }
 }
 
 #[test]

@@ -19,6 +19,27 @@ pub const FIGURES: &[Figure] = &[
         summarize: append,
     },
     Figure {
+        name: "append-kafka",
+        description: "the same without a key, through the Kafka port",
+        arguments: "append --seconds 8 --kafka",
+        on_front_page: false,
+        summarize: append,
+    },
+    Figure {
+        name: "append-small",
+        description: "48 producers, each with one record in flight",
+        arguments: "append --partitions 48 --batch 1 --in-flight 1 --seconds 8",
+        on_front_page: false,
+        summarize: append,
+    },
+    Figure {
+        name: "append-small-kafka",
+        description: "the same through the Kafka port",
+        arguments: "append --partitions 48 --batch 1 --in-flight 1 --seconds 8 --kafka",
+        on_front_page: false,
+        summarize: append,
+    },
+    Figure {
         name: "append-kib",
         description: "durable appends, 64 records of 1 KiB per request",
         arguments: "append --record-bytes 1024 --batch 64 --seconds 8",

@@ -3,6 +3,7 @@
 //! Each partition has a producer that keeps a fixed number of batches in flight. It sends the next batch when the
 //! oldest one is acknowledged, which means synced to disk by a majority.
 
+mod kafka;
 mod load;
 
 use super::{
@@ -31,7 +32,7 @@ const WARM_UP: Duration = Duration::from_secs(2);
 /// Maximum size of a batch that nodes accept.
 const MAX_BATCH_BYTES: u64 = 4 << 20;
 
-/// Measure appends over gRPC: records per second and latency.
+/// Measure appends over gRPC or the Kafka port: records per second and latency.
 ///
 /// The nodes and the client share this machine. The first 2 s are not measured. The command fails if the topic does not
 /// contain all acknowledged records at the end.
@@ -61,6 +62,9 @@ pub(super) struct Args {
     /// Duration of the measurement in seconds, without the warm-up.
     #[arg(long, value_name = "N", default_value_t = 10, value_parser = clap::value_parser!(u64).range(1..=3600))]
     seconds: u64,
+    /// Use the Kafka port: idempotent producers, one batch per request, and at most five in flight.
+    #[arg(long, conflicts_with = "secure")]
+    kafka: bool,
     #[command(flatten)]
     pub(super) data_args: DataArgs,
 }
@@ -108,6 +112,7 @@ pub(super) async fn measure(args: &Args, cluster: &mut Cluster) -> Result<Append
             "a batch has {request} bytes, the maximum is {MAX_BATCH_BYTES}: reduce --batch or --record-bytes"
         )));
     }
+    let kafka_ports = args.kafka.then(|| cluster.open_kafka_ports()).transpose()?;
     cluster.start_all().await?;
     let topic = cluster.admin()?.create_topic(TOPIC, args.partitions, args.replication).await?;
     if args.idle_partitions > 0 {
@@ -120,7 +125,7 @@ pub(super) async fn measure(args: &Args, cluster: &mut Cluster) -> Result<Append
     let pids = cluster.pids();
     let before = CpuClock::read(&pids);
     let result = tokio::select! {
-        result = load(args, &client) => result?,
+        result = load(args, &client, kafka_ports) => result?,
         failure = cluster.node_failure() => return Err(failure),
     };
     let cpu_seconds = before.zip(CpuClock::read(&pids)).map(|(before, after)| after.since(before));
@@ -134,7 +139,7 @@ pub(super) async fn measure(args: &Args, cluster: &mut Cluster) -> Result<Append
         idle_partitions: args.idle_partitions,
         record_bytes: args.record_bytes,
         batch: args.batch,
-        in_flight: args.in_flight,
+        in_flight: if args.kafka { args.in_flight.min(kafka::MAX_IN_FLIGHT as u32) } else { args.in_flight },
         seconds,
         records: result.measured,
         records_per_second: (result.measured as f64 / seconds) as u64,
@@ -152,7 +157,7 @@ pub(super) async fn measure(args: &Args, cluster: &mut Cluster) -> Result<Append
 }
 
 /// Runs all producers until the time is over and everything is answered.
-async fn load(args: &Args, client: &Client) -> Result<LoadResult, Failure> {
+async fn load(args: &Args, client: &Client, kafka_ports: Option<Vec<String>>) -> Result<LoadResult, Failure> {
     let begin = Instant::now() + WARM_UP;
     let schedule = Schedule { begin, end: begin + Duration::from_secs(args.seconds) };
     let progress = Arc::new(AtomicU64::new(0));
@@ -167,7 +172,11 @@ async fn load(args: &Args, client: &Client) -> Result<LoadResult, Failure> {
             schedule,
             progress: progress.clone(),
         };
-        producers.spawn(load.run());
+        match kafka_ports.clone() {
+            Some(ports) => producers
+                .spawn(async { load.run_kafka(ports).await.map_err(|error| Failure::refused(error.to_string())) }),
+            None => producers.spawn(load.run()),
+        };
     }
     let mut progress_printer =
         ProgressPrinter { schedule, since: Instant::now(), before: 0, record_bytes: args.record_bytes };

@@ -12,7 +12,7 @@ use rustix::fs::{FileType, Mode, fchmod, fstat};
 use serde_json::{Value, json};
 use std::{
     io::{self, Write as _},
-    path::PathBuf,
+    path::{Path, PathBuf},
     time::Duration,
 };
 
@@ -31,7 +31,7 @@ Examples:
 
 Rules:
   read:NAME, write:NAME   a topic or service; `*` at the end matches any rest
-  cursor:NAME             change the cursors NAME and NAME/...; not needed for one's own name
+  cursor:NAME             use the cursors and groups NAME and NAME/...; not needed for one's own name
   operate                 see, retry and discard dead letters with their inputs; see timers and webhooks
   metrics                 metrics, and details of health checks
   admin                   everything, including topics and credentials
@@ -71,6 +71,14 @@ enum Command {
         token: bool,
         #[command(flatten)]
         issue: Issue,
+    },
+    /// Print the settings with which a Kafka client uses a credentials file.
+    Kafka {
+        /// A file from `access new`. The client needs it, too, for the certificate of the cluster.
+        file: PathBuf,
+        /// The library. librdkafka is in kcat and confluent-kafka; python is for kafka-python.
+        #[arg(long = "for", value_name = "LIBRARY", default_value = "librdkafka", value_parser = ["librdkafka", "java", "python"])]
+        library: String,
     },
     /// List the names with their rules.
     List,
@@ -123,6 +131,9 @@ struct Issue {
 
 pub(super) fn run(args: &Args, format: Option<Format>) -> Result<(), Failure> {
     let format = format.unwrap_or(Format::Text);
+    if let Command::Kafka { file, library } = &args.command {
+        return print_kafka_settings(file, library);
+    }
     block_on(args.admin.run(async |admin| {
         let mut out = Output::new();
         match &args.command {
@@ -135,6 +146,7 @@ pub(super) fn run(args: &Args, format: Option<Format>) -> Result<(), Failure> {
                 issue.write(&renewed, *token).map_err(|why| Failure::refused(format!("{why}. Renew again: {old}")))?;
                 eprintln!("{old}");
             }
+            Command::Kafka { .. } => unreachable!("it needs no node"),
             Command::List => {
                 let all = admin.list_access().await?;
                 match format {
@@ -165,6 +177,27 @@ pub(super) fn run(args: &Args, format: Option<Format>) -> Result<(), Failure> {
         }
         out.flush()
     }))
+}
+
+fn print_kafka_settings(file: &Path, library: &str) -> Result<(), Failure> {
+    let Credentials { name, token, .. } = Credentials::load(file).map_err(|error| Failure::usage(error.to_string()))?;
+    let file = std::path::absolute(file).unwrap_or_else(|_| file.into());
+    let (file, token) = (file.display(), token.as_str());
+    let text = match library {
+        "java" => format!(
+            "security.protocol=SASL_SSL\nsasl.mechanism=PLAIN\n\
+             sasl.jaas.config=org.apache.kafka.common.security.plain.PlainLoginModule required username=\"{name}\" password=\"{token}\";\n\
+             ssl.truststore.type=PEM\nssl.truststore.location={file}\n"
+        ),
+        "python" => format!(
+            "security_protocol=\"SASL_SSL\",\nsasl_mechanism=\"PLAIN\",\nsasl_plain_username=\"{name}\",\n\
+             sasl_plain_password=\"{token}\",\nssl_cafile=\"{file}\",\n"
+        ),
+        _ => format!(
+            "security.protocol=SASL_SSL\nsasl.mechanism=PLAIN\nsasl.username={name}\nsasl.password={token}\nssl.ca.location={file}\n"
+        ),
+    };
+    print_secret(&text).map_err(|error| Failure::refused(format!("cannot write to standard output: {error}")))
 }
 
 impl NewAccess {

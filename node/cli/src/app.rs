@@ -14,6 +14,22 @@ use corduroy_node::{
 };
 use std::{fmt, net::SocketAddr, path::PathBuf, process::ExitCode, sync::Arc, time::Duration};
 
+pub(crate) const WITHOUT_KAFKA: &str =
+    "this program has no Kafka port: build it with the feature `kafka` of the crate corduroy";
+
+#[cfg(feature = "kafka")]
+fn with_kafka_port(node: Builder, settings: &mut SettingsReader) -> Builder {
+    corduroy_kafka::KafkaConfig::read(settings).into_iter().fold(node, |node, kafka| kafka.add_to(node))
+}
+
+#[cfg(not(feature = "kafka"))]
+fn with_kafka_port(node: Builder, settings: &mut SettingsReader) -> Builder {
+    if let Some(address) = settings.listen_address("kafka.listen") {
+        settings.refuse("kafka.listen", address, WITHOUT_KAFKA);
+    }
+    node
+}
+
 /// Adds something to a node.
 type Step = Box<dyn Fn(Builder, &mut SettingsReader) -> Builder>;
 
@@ -184,6 +200,14 @@ impl App {
     /// # Errors
     /// As [`NodeConfig::load`].
     pub fn load(&self, sources: &Sources) -> Result<(NodeConfig, Builder), ConfigError> {
+        let of_port = config::keys(|settings| with_kafka_port(Node::builder(), settings));
+        let own = config::keys(|settings| self.apply_steps(settings));
+        if let Some(key) = own.iter().find(|key| key.starts_with("kafka.") && of_port.contains(key)) {
+            let why = format!(
+                "the program reads {key:?}, which collides with a setting of the Kafka port: choose another key"
+            );
+            return Err(ConfigError::Services(why));
+        }
         NodeConfig::load_with(sources, |settings| self.builder(settings))
     }
 
@@ -198,8 +222,11 @@ impl App {
     }
 
     fn builder(&self, settings: &mut SettingsReader) -> Builder {
-        let node = self.steps.iter().fold(Node::builder().version(self.version), |node, step| step(node, settings));
-        node.read_settings(settings)
+        with_kafka_port(self.apply_steps(settings), settings).read_settings(settings)
+    }
+
+    fn apply_steps(&self, settings: &mut SettingsReader) -> Builder {
+        self.steps.iter().fold(Node::builder().version(self.version), |node, step| step(node, settings))
     }
 
     /// The decoder for the records of a topic.

@@ -88,6 +88,14 @@ impl Cluster {
         self.layout.environment.push((name.to_owned(), value.to_owned()));
     }
 
+    /// Lets the processes that start from now on serve Kafka clients. Returns their addresses, in the order of their ids.
+    ///
+    /// # Errors
+    /// There are too few free ports.
+    pub fn open_kafka_ports(&mut self) -> Result<Vec<String>, Failure> {
+        self.layout.add_kafka_ports()
+    }
+
     /// Tells a stopped node to reach others through proxies: at `peer_ports` instead of theirs, by node. Clients use
     /// `client_ports`, also when a node redirects them.
     ///

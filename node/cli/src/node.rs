@@ -13,6 +13,7 @@ use tokio::sync::oneshot;
 
 /// Maximum bytes of the files of `--output` together.
 const MAX_OUTPUT: u64 = 64 << 20;
+const KAFKA_VARIABLE: &str = "CORDUROY_KAFKA_LISTEN";
 
 /// Run one node of a cluster, until SIGTERM or Ctrl-C.
 #[derive(Debug, clap::Args)]
@@ -61,6 +62,9 @@ pub(super) struct Args {
     /// Address for the admin API.
     #[arg(long, value_name = "ADDR")]
     listen_admin: Option<String>,
+    /// Address for Kafka clients, such as 0.0.0.0:9092: the setting kafka.listen. Default: no such port.
+    #[arg(long, value_name = "ADDR", env = "CORDUROY_LISTEN_KAFKA")]
+    listen_kafka: Option<String>,
     /// Run without encryption and authentication, for development. Only on loopback addresses.
     #[arg(long)]
     insecure_dev: bool,
@@ -121,7 +125,12 @@ pub(super) fn run(args: Args, app: &App) -> Result<(), Failure> {
     let Args { exit_with_parent, log_format, .. } = args;
     let log_level = args.log_level.clone();
     let file = args.config.clone();
-    let sources = Sources { file: file.clone(), ..Sources::default() }.with_process_environment();
+    let mut sources = Sources { file: file.clone(), ..Sources::default() }.with_process_environment();
+    if let Some(address) = &args.listen_kafka {
+        // It is no setting of every node, so it has no place among the flags.
+        sources.environment.retain(|(name, _)| name != KAFKA_VARIABLE);
+        sources.environment.push((KAFKA_VARIABLE.into(), address.clone()));
+    }
     let (config, node) = app.load(&Sources { flags: flags(args), ..sources })?;
     logs::init(log_format, &log_level, config.log_file.as_ref())?;
     os::raise_file_limit().map_err(Failure::start)?;

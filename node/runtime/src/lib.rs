@@ -110,6 +110,10 @@ pub mod http;
 
 pub mod grpc;
 
+#[cfg(feature = "kafka")]
+#[doc(hidden)]
+pub mod kafka_port;
+
 pub mod streams;
 
 mod operations;

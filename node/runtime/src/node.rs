@@ -1,5 +1,7 @@
 //! Starts and stops a node. The ports are opened first, so that a port in use is found before any file is touched; then
 //! the log. A node that joins a running cluster does so in between. A shutdown goes the other way, within a deadline.
+#[cfg(feature = "kafka")]
+use crate::kafka_port::{KafkaPort, PortSettings};
 use crate::{
     access::RouteAccess,
     audit::AuditQueue,
@@ -52,6 +54,8 @@ pub struct Builder {
     site: Site,
     grpc: OwnServices,
     tasks: Vec<MakeTask>,
+    #[cfg(feature = "kafka")]
+    kafka: Option<PortSettings>,
 }
 
 impl fmt::Debug for Builder {
@@ -203,6 +207,18 @@ impl Builder {
         self
     }
 
+    /// For the crate `corduroy-kafka`.
+    #[cfg(feature = "kafka")]
+    #[doc(hidden)]
+    pub fn kafka_port(
+        self,
+        listen: std::net::SocketAddr,
+        advertise: Option<String>,
+        serve: impl FnOnce(KafkaPort) -> BoxFuture<'static, ()> + Send + 'static,
+    ) -> Self {
+        Builder { kafka: Some(PortSettings { listen, advertise, serve: Box::new(serve) }), ..self }
+    }
+
     /// Adds gauges to the metrics of the node. `compute` is called at each scrape.
     pub fn gauges<F>(mut self, compute: impl Fn(Services) -> F + Send + Sync + 'static) -> Self
     where
@@ -336,7 +352,13 @@ impl Builder {
         let config = self.config.as_mut().ok_or(StartError::NoConfig)?;
         self.services.install(&mut config.log)?;
         config.log_file.as_ref().map_or(Ok(()), logs::write_to)?;
-        join::open_ports(config, &self.site).await
+        let ports = join::open_ports(config, &self.site).await?;
+        #[cfg(feature = "kafka")]
+        if let Some(port) = self.kafka.take() {
+            let serve = port.open(config).await?;
+            self.tasks.push(Box::new(|node| serve(node.shared)));
+        }
+        Ok(ports)
     }
 }
 
@@ -451,7 +473,7 @@ impl Node {
 
     /// Starts the servers. Until the log is open, they answer that the node is recovering.
     fn serve(builder: Builder, ports: Ports) -> Result<Self, StartError> {
-        let Builder { config, services, mut site, grpc: own_grpc, tasks } = builder;
+        let Builder { config, services, mut site, grpc: own_grpc, tasks, .. } = builder;
         let mut config = config.ok_or(StartError::NoConfig)?;
         site.shared.insert(DataDir::of(&config));
         let Ports { http, grpc, admin } = ports;

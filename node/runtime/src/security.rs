@@ -101,7 +101,7 @@ pub(crate) fn tls(config: &NodeConfig, key: &ClusterKey, node: u64) -> Result<No
 /// Host names and IP addresses at which clients reach this node. Its certificate contains them.
 fn names(config: &NodeConfig) -> Vec<String> {
     let own = config.log.nodes.iter().filter(|node| node.id == config.log.node);
-    let addresses = own.flat_map(|node| [&node.peer, &node.grpc, &node.http, &node.admin]);
+    let addresses = own.flat_map(|node| [&node.peer, &node.grpc, &node.http, &node.admin, &config.log.kafka]);
     let hosts = addresses.filter_map(|address| Some(address.rsplit_once(':')?.0.trim_matches(['[', ']'])));
     let local = ["localhost", "127.0.0.1", "::1"];
     let names: BTreeSet<&str> = hosts.chain(local).chain(config.host_names.iter().map(String::as_str)).collect();

@@ -140,7 +140,7 @@ fn every_code_block_has_a_known_language() {
     let mut wrong = Vec::new();
     for page in all() {
         for block in pages::blocks(&page.text) {
-            if !["sh", "console", "rust", "toml", "json", "yaml", "nginx", "text"].contains(&block.language) {
+            if !["sh", "console", "rust", "python", "toml", "json", "yaml", "nginx", "text"].contains(&block.language) {
                 let line = block.lines.first().map_or(0, |(line, _)| line - 1);
                 wrong.push(format!("{}:{line}: ```{}", page.name, block.language));
             }

@@ -27,7 +27,7 @@ fn names(folder: &Path) -> BTreeSet<String> {
 
 /// Fuzz targets of the node and the shop, with their names.
 fn targets() -> impl Iterator<Item = (&'static str, Target)> {
-    OF_NODES.into_iter().chain(OF_THE_SHOP)
+    OF_NODES.into_iter().chain(OF_THE_SHOP).chain([("kafka", corduroy_kafka::codec::fuzz as Target)])
 }
 
 #[test]

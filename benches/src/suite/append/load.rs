@@ -88,7 +88,7 @@ impl Load {
         self.client.producer(&self.topic).partition(self.partition).build()
     }
 
-    fn record_answer(&self, sent: Instant, answer: Result<(), Error>, result: &mut LoadResult) {
+    pub(super) fn record_answer(&self, sent: Instant, answer: Result<(), Error>, result: &mut LoadResult) {
         let now = Instant::now();
         let records = self.batch.len() as u64;
         match answer {

@@ -54,6 +54,7 @@ pub(crate) struct Member {
     /// Port for the other nodes, likewise.
     pub(crate) peer: u16,
     pub(super) admin: u16,
+    pub(super) kafka: Option<u16>,
     /// Services to run. `None`: all.
     pub(crate) services: Option<Vec<String>>,
     /// The node joins the running cluster, or has done so, and got its id from there.
@@ -73,20 +74,25 @@ impl Member {
     pub(crate) fn admin(&self) -> String {
         address(self.admin)
     }
+    pub(super) fn kafka(&self) -> Option<String> {
+        self.kafka.map(address)
+    }
 
     /// Whether a port belongs to this node.
     pub(crate) fn uses(&self, port: u16) -> bool {
-        self.ports().iter().any(|(own, ..)| *own == port)
+        self.ports().any(|(own, ..)| own == port)
     }
 
     /// (port, purpose, flag that changes it).
-    fn ports(&self) -> [(u16, &'static str, &'static str); 4] {
+    fn ports(&self) -> impl Iterator<Item = (u16, &'static str, &'static str)> {
         [
             (self.http, "HTTP", "--http-port"),
             (self.grpc, "gRPC", "--grpc-port"),
             (self.peer, "other nodes", "--peer-port"),
             (self.admin, "admin", "--admin-port"),
         ]
+        .into_iter()
+        .chain(self.kafka.map(|port| (port, "Kafka", "--kafka-port")))
     }
 }
 
@@ -152,7 +158,7 @@ impl Layout {
             let grpc = port()?;
             let peer = port()?;
             let admin = port()?;
-            Ok(Member { id, http, grpc, peer, admin, services: Clone::clone(&services), joins: false })
+            Ok(Member { id, http, grpc, peer, admin, kafka: None, services: Clone::clone(&services), joins: false })
         };
         let members = (1..=nodes).map(&mut member).collect::<Result<Vec<_>, Failure>>()?;
         let key = secure.then(|| open_key(&dir)).transpose()?;
@@ -170,6 +176,18 @@ impl Layout {
         };
         layout.write("")?;
         Ok(layout)
+    }
+
+    /// Gives each node an unused port for Kafka clients. Returns the addresses.
+    pub(crate) fn add_kafka_ports(&mut self) -> Result<Vec<String>, Failure> {
+        let unused = unused_ports().filter(|port| !self.members.iter().any(|member| member.uses(*port)));
+        let ports: Vec<u16> = unused.take(self.members.len()).collect();
+        self.members.iter_mut().zip(ports).for_each(|(member, port)| member.kafka = Some(port));
+        self.members
+            .iter()
+            .map(Member::kafka)
+            .collect::<Option<_>>()
+            .ok_or_else(|| Failure::start("no free port was found"))
     }
 
     /// Path of the cluster key. `None`: the nodes run without security.
@@ -271,6 +289,7 @@ impl Layout {
             arguments.extend(["--id".into(), id]);
         }
         arguments.extend(["--data".into(), data]);
+        arguments.extend(member.kafka().into_iter().flat_map(|address| ["--listen-kafka".into(), address.into()]));
         match self.key_file() {
             Some(key) => arguments.extend(["--cluster-key".into(), key.into_os_string()]),
             None => arguments.push("--insecure-dev".into()),

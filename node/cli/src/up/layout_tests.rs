@@ -27,6 +27,8 @@ fn args(dir: &Path, nodes: u64) -> Args {
         grpc_port,
         peer_port,
         admin_port,
+        kafka: false,
+        kafka_port: 0,
         secure: false,
         fresh: false,
         yes: true,

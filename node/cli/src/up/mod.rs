@@ -80,7 +80,7 @@ Settings of all nodes, such as [limits], can be added at the end of DATA/cluster
 With --secure, DATA/cluster.key is the cluster key, and DATA/me.cred has your credentials. Commands in the same directory find them. A node that \
 is started by hand needs --cluster-key DATA/cluster.key instead of --insecure-dev.
 
-JSON: one object when the cluster is ready, {\"cluster\",\"credentials\",\"nodes\":[{\"id\",\"pid\",\"http\",\"grpc\",\"peer\",\"admin\",\"data\",\"log\"}]}. \
+JSON: one object when the cluster is ready, {\"cluster\",\"credentials\",\"nodes\":[{\"id\",\"pid\",\"http\",\"grpc\",\"peer\",\"admin\",\"kafka\",\"data\",\"log\"}]}. \
 credentials is a file, or null without --secure.")]
 pub(super) struct Args {
     /// Number of nodes. If the cluster has fewer, new ones join it. Default: as many as it has, or 3.
@@ -107,7 +107,13 @@ pub(super) struct Args {
     /// Node N serves the admin API on this port plus N. Default: as in the last run, or 7200.
     #[arg(long, value_name = "PORT")]
     admin_port: Option<u16>,
-    /// Encrypt connections, and let clients sign in. It cannot be changed later, and need not be repeated.
+    /// Also serve Kafka clients, on the ports 9092, 9093 and so on. Only for this run.
+    #[arg(long)]
+    kafka: bool,
+    /// Node N serves Kafka clients on this port plus N.
+    #[arg(long, value_name = "PORT", default_value_t = 9091, requires = "kafka")]
+    kafka_port: u16,
+    /// Let clients sign in, and encrypt all connections but HTTP. It cannot be changed later, and need not be repeated.
     #[arg(long)]
     secure: bool,
     /// Delete the existing cluster and all its records first.
@@ -120,6 +126,9 @@ pub(super) struct Args {
 
 /// Refuses what the nodes would refuse, before anything changes, and then prepares the directory.
 fn prepare(args: &Args, app: &App) -> Result<Layout, Failure> {
+    if args.kafka && !cfg!(feature = "kafka") {
+        return Err(Failure::usage(crate::app::WITHOUT_KAFKA));
+    }
     let node = app.with_default_settings();
     node.check()?.iter().for_each(|warning| eprintln!("warning: {warning}"));
     for services in nodes::create(args)?.into_iter().filter_map(|member| member.services) {
@@ -223,7 +232,7 @@ async fn announce(layout: &Layout, children: &Children, format: Format) -> Resul
             let node = |m: &Member| {
                 json!({
                     "id": layout.id_of(m), "pid": pid(m),
-                    "http": m.http(), "grpc": m.grpc(), "peer": m.peer(), "admin": m.admin(),
+                    "http": m.http(), "grpc": m.grpc(), "peer": m.peer(), "admin": m.admin(), "kafka": m.kafka(),
                     "data": layout.data_of(m).display().to_string(), "log": layout.log_of(m).display().to_string(),
                 })
             };
@@ -242,6 +251,9 @@ async fn announce(layout: &Layout, children: &Children, format: Format) -> Resul
             // The cluster runs, also if there is no link.
             out.line(&format!("Console: {}", console.unwrap_or_else(|error| error.to_string())))?;
             out.line(&format!("Routes:  http://{}/_corduroy/docs", layout.members[0].http()))?;
+            if let Some(brokers) = layout.members.iter().map(Member::kafka).collect::<Option<Vec<_>>>() {
+                out.line(&format!("Kafka:   {}", brokers.join(",")))?;
+            }
             out.line("")?;
             out.line("Try in another terminal:")?;
             out.line(&format!("  {me} topics create orders --partitions 4{admin}"))?;

@@ -86,6 +86,7 @@ fn member(args: &Args, id: u64, services: Option<Vec<String>>) -> Result<Member,
         grpc: port("--grpc-port", args.grpc_port.unwrap_or(GRPC_PORT))?,
         peer: port("--peer-port", args.peer_port.unwrap_or(PEER_PORT))?,
         admin: port("--admin-port", args.admin_port.unwrap_or(ADMIN_PORT))?,
+        kafka: args.kafka.then(|| port("--kafka-port", args.kafka_port)).transpose()?,
         services,
         joins: false,
     })

@@ -44,7 +44,13 @@ impl RequestAudit {
         let of_own_listener = || Some(parts.extensions.get::<ConnectInfo<SocketAddr>>()?.ip());
         let peer = parts.extensions.get::<ClientConnection>().map_or_else(of_own_listener, ClientConnection::address);
         let address = peer.map(|peer| client_address(peer, &parts.headers, &shared.config().security.proxies));
-        let event = AuditEvent { principal: principal.to_owned(), address, action: short(action).to_owned() };
+        RequestAudit::of_event(
+            shared,
+            AuditEvent { principal: principal.to_owned(), address, action: short(action).to_owned() },
+        )
+    }
+
+    pub(crate) fn of_event(shared: &Shared, event: AuditEvent) -> Self {
         RequestAudit(Arc::new(Mutex::new(State { shared: shared.clone(), event, stage: Stage::Checking })))
     }
 

@@ -184,6 +184,21 @@ impl SettingsReader {
             .ok_or_else(|| self.wrong(key, format!("{text:?}"), "is not an address (host:port)"))
     }
 
+    /// An address to listen on (`host:port`). Without a cluster key it must be a loopback address. `None`: it is not set, empty or invalid.
+    pub fn listen_address(&mut self, key: &str) -> Option<SocketAddr> {
+        let text = self.get::<String>(key).filter(|text| !text.is_empty())?;
+        self.address(key, &text).map_err(|error| self.errors.push(error)).ok()
+    }
+
+    /// An address that clients are told (`host:port`). Its name need not resolve here.
+    pub fn public_address(&mut self, key: &str) -> Option<String> {
+        let text = self.get::<String>(key).filter(|text| !text.is_empty())?;
+        if split_address(&text).is_none_or(|(host, _)| ["0.0.0.0", "[::]"].contains(&host)) {
+            self.refuse(key, format!("{text:?}"), "is not an address that a client can connect to (host:port)");
+        }
+        Some(text)
+    }
+
     /// Resolves host:port. Without a cluster key it must be a loopback address.
     fn address(&self, key: &str, text: &str) -> Result<SocketAddr, ConfigError> {
         let quoted = || format!("{text:?}");

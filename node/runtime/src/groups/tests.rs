@@ -1,3 +1,4 @@
+#![allow(clippy::unwrap_used, reason = "tests")]
 use super::{
     coordinator::{Coordinator, Now},
     *,
@@ -134,7 +135,7 @@ fn only_the_partitions_that_must_move_do_so() {
 #[test]
 fn partition_has_one_owner_while_rebalances_overlap() {
     let choices: [&[(u32, u32)]; 3] = [&[(1, 6)], &[(2, 3)], &[(1, 6), (2, 3)]];
-    for seed in 0..rounds(50, 2000) {
+    for seed in 0..u64::from(rounds(50, 2000)) {
         let mut rng = ChaCha8Rng::seed_from_u64(seed);
         let mut bench = Bench::new();
         let mut sent = Vec::new();
@@ -373,7 +374,7 @@ async fn classic_generation(groups: &SimGroups, history: &History, id: usize, jo
 
 #[test]
 fn groups_survive_faults_and_a_failover_causes_no_rebalance() {
-    for seed in 0..rounds(2, 100) {
+    for seed in 0..u64::from(rounds(2, 100)) {
         let sim = Sim::seed(seed);
         sim.run(async {
             let (groups, history) = (&SimGroups::start(&sim).await, &History::default());

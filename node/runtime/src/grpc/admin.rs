@@ -471,6 +471,7 @@ mod tests {
     fn replaced_member_is_reported_with_its_successor() {
         let address = NodeAddress::new(3, "c:7100");
         let node = wire_member(Member {
+            kafka: String::new(),
             zone: String::new(),
             services: None,
             is_voter: true,

@@ -12,19 +12,21 @@ corduroy_log::declare_metrics! {
     GRPC_CALLS: Counter "corduroy_grpc_calls_total" [method, code];
     /// From such a call to the start of its response.
     GRPC_CALL_SECONDS: Histogram "corduroy_grpc_call_seconds" [method];
+    /// From a Kafka request to its response. `Fetch`, `JoinGroup` and `SyncGroup` wait on purpose.
+    KAFKA_REQUEST_SECONDS: Histogram "corduroy_kafka_request_seconds" [api];
     /// Requests and calls that were refused for missing or invalid credentials.
     REFUSED_SIGN_INS: Counter "corduroy_refused_sign_ins_total" [];
-    /// gRPC appends acknowledged by this node as leader.
+    /// gRPC and Kafka appends acknowledged by this node as leader.
     APPENDS: Counter "corduroy_appends_total" [];
     /// Records of these appends.
     APPEND_RECORDS: Counter "corduroy_append_records_total" [];
     /// Bytes of these records.
     APPEND_BYTES: Counter "corduroy_append_bytes_total" [];
-    /// gRPC appends that were not acknowledged.
+    /// Such appends that were not acknowledged.
     APPEND_FAILURES: Counter "corduroy_append_failures_total" [];
-    /// From a gRPC append to its acknowledgement.
+    /// From such an append to its acknowledgement.
     APPEND_SECONDS: Histogram "corduroy_append_seconds" [];
-    /// Records sent to gRPC readers and subscribers.
+    /// Records sent to gRPC and Kafka readers.
     READ_RECORDS: Counter "corduroy_read_records_total" [];
     /// Bytes of these records.
     READ_BYTES: Counter "corduroy_read_bytes_total" [];

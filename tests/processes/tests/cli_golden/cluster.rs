@@ -14,7 +14,7 @@ fn up_starts_a_cluster_that_status_shows_and_ctrl_c_stops() {
     let mut up = Up::start();
     let node = |i: usize| {
         format!(
-            r#"{{"admin":"ADMIN{i}","data":"DATA/node-{i}","grpc":"GRPC{i}","http":"HTTP{i}","id":{i},"log":"DATA/node-{i}.log","peer":"PEER{i}","pid":"PID{i}"}}"#
+            r#"{{"admin":"ADMIN{i}","data":"DATA/node-{i}","grpc":"GRPC{i}","http":"HTTP{i}","id":{i},"kafka":null,"log":"DATA/node-{i}.log","peer":"PEER{i}","pid":"PID{i}"}}"#
         )
     };
     let nodes = up.normalize(up.ready["nodes"].to_string().as_bytes());

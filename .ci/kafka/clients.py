@@ -1,0 +1,265 @@
+"""Tests of the Kafka port with confluent-kafka, kafka-python, aiokafka and kcat: clients.py CORDUROY plain|secure|faults"""
+import asyncio
+import collections
+import itertools
+import json
+import signal
+import ssl
+import subprocess
+import sys
+import tempfile
+import threading
+import time
+from concurrent.futures import ThreadPoolExecutor
+
+import aiokafka
+import confluent_kafka as confluent
+import kafka
+from confluent_kafka.admin import AdminClient, ConfigResource, NewTopic
+
+from cluster import NODES, Mesh, background, until, up
+
+PROGRAM = sys.argv[1]
+# Key, value, timestamp and headers.
+RECORDS = [
+    (b"key-%03d" % n, None if n % 10 == 0 else b"value %d " % n * 20, 1_000_000_000_000 - n, [("a", b"1"), ("a", b"2")])
+    for n in range(200)
+]
+SHARES = [(codec, RECORDS[at::4]) for at, codec in enumerate(["gzip", "snappy", "lz4", "zstd"])]
+
+
+def run(*command, **options):
+    return subprocess.run(command, check=True, stdout=subprocess.PIPE, text=True, **options).stdout
+
+
+def corduroy(line):
+    return run(PROGRAM, *line.split())
+
+
+def python_settings(settings):
+    result = {"bootstrap_servers": settings["bootstrap.servers"].split(",")}
+    if "sasl.password" in settings:
+        context = ssl.create_default_context(cafile=settings["ssl.ca.location"])
+        result.update(security_protocol="SASL_SSL", sasl_mechanism="PLAIN", ssl_context=context)
+        result.update(sasl_plain_username="any", sasl_plain_password=settings["sasl.password"])
+    return result
+
+
+# Each of these writes all records. A member of a group reads half of them, and the next member the rest.
+
+
+def with_confluent(topic, settings):
+    for codec, records in SHARES:
+        producer = confluent.Producer({**settings, "compression.type": codec, "enable.idempotence": True})
+        for key, value, timestamp, headers in records:
+            producer.produce(topic, value, key, timestamp=timestamp, headers=headers)
+        producer.flush()
+    for _ in range(2):
+        consumer = confluent.Consumer({**settings, "group.id": f"app/{topic}", "auto.offset.reset": "earliest"})
+        consumer.subscribe([topic])
+        for record in (consumer.poll() for _ in range(100)):
+            yield record.key(), record.value(), record.timestamp()[1], record.headers()
+        consumer.close()
+
+
+def with_kafka_python(topic, settings):
+    for codec, records in SHARES:
+        producer = kafka.KafkaProducer(**python_settings(settings), compression_type=codec)
+        for key, value, timestamp, headers in records:
+            producer.send(topic, value, key, timestamp_ms=timestamp, headers=headers)
+        producer.close()
+    for _ in range(2):
+        consumer = kafka.KafkaConsumer(topic, **python_settings(settings), group_id=f"app/{topic}", auto_offset_reset="earliest")
+        for record in itertools.islice(consumer, 100):
+            yield record.key, record.value, record.timestamp, record.headers
+        consumer.close()
+
+
+def with_aiokafka(topic, settings):
+    async def round_trip(settings):
+        for codec, records in SHARES:
+            async with aiokafka.AIOKafkaProducer(**settings, compression_type=codec, enable_idempotence=True) as producer:
+                for key, value, timestamp, headers in records:
+                    await producer.send(topic, value, key, timestamp_ms=timestamp, headers=headers)
+        read = []
+        for _ in range(2):
+            async with aiokafka.AIOKafkaConsumer(topic, **settings, group_id=f"app/{topic}", auto_offset_reset="earliest") as consumer:
+                read += [await consumer.getone() for _ in range(100)]
+        return [(record.key, record.value, record.timestamp, list(record.headers)) for record in read]
+
+    return asyncio.run(round_trip(python_settings(settings)))
+
+
+def round_trips(settings):
+    def check(client):
+        topic = client.__name__
+        corduroy(f"topics create {topic} --partitions 3")
+        assert sorted(client(topic, settings)) == RECORDS, topic
+        assert json.loads(corduroy(f"groups describe app/{topic} --format json"))["lag"] == 0, topic
+
+    with ThreadPoolExecutor() as pool:
+        results = pool.map(check, [with_confluent, with_kafka_python, with_aiokafka])
+        corduroy("topics create Lines --partitions 1")
+        kcat = ["kcat", "-q", *(f"-X{name}={value}" for name, value in settings.items())]
+        lines = "".join(f"line {number}\n" for number in range(100))
+        run(*kcat, "-P", "-tLines", "-zlz4", "-Xenable.idempotence=true", input=lines)
+        assert run(*kcat, "-Gapp/kcat", "-Xauto.offset.reset=earliest", "-c100", "Lines") == lines
+        list(results)
+
+
+def refusal(action):
+    try:
+        action()
+    except confluent.KafkaException as error:
+        return str(error)
+    raise AssertionError("it was not refused")
+
+
+def delivery_error(settings, topic):
+    errors = []
+    producer = confluent.Producer(settings)
+    producer.produce(topic, b"x", on_delivery=lambda error, _: errors.append(error and error.name()))
+    producer.flush()
+    return errors[0]
+
+
+def plain():
+    with up(PROGRAM) as servers:
+        settings = {"bootstrap.servers": servers, "log_level": 0}
+        round_trips(settings)
+        admin = AdminClient(settings)
+
+        def create(name, config):
+            admin.create_topics([NewTopic(name, 2, config=config)])[name].result()
+
+        create("short", {"retention.ms": "60000", "retention.bytes": "1000"})
+        [configs] = admin.describe_configs([ConfigResource("topic", "short")]).values()
+        assert [configs.result()[f"retention.{unit}"].value for unit in ("ms", "bytes")] == ["60000", "1000"]
+        admin.delete_topics(["short"])["short"].result()
+        assert "no compaction" in refusal(lambda: create("table", {"cleanup.policy": "compact"}))
+        assert "no Kafka transactions" in refusal(confluent.Producer({**settings, "transactional.id": "t"}).init_transactions)
+        assert [delivery_error(settings, topic) for topic in ("Automatic", "_groups")] == [None, "TOPIC_EXCEPTION"]
+        assert admin.describe_consumer_groups(["app/kcat"])["app/kcat"].result().state.name == "EMPTY"
+        admin.delete_consumer_groups(["app/kcat"])["app/kcat"].result()
+        until("three groups are listed", lambda: len(admin.list_consumer_groups().result().valid) == 3)
+
+
+def secure():
+    with up(PROGRAM, "--secure") as servers:
+        corduroy("access new app --allow read:with_*,write:with_*,read:Lines,write:Lines --output app.cred")
+        settings = dict(line.split("=", 1) for line in corduroy("access kafka app.cred").splitlines())
+        settings.update({"bootstrap.servers": servers, "log_level": 0})
+        round_trips(settings)
+        assert delivery_error(settings, "other") == "TOPIC_AUTHORIZATION_FAILED"
+        intruder = confluent.Consumer({**settings, "group.id": "billing"})
+        intruder.subscribe(["Lines"])
+        assert intruder.poll().error().name() == "GROUP_AUTHORIZATION_FAILED"
+
+        # A fetch that waits ends with its token.
+        errors = []
+        patient = {"fetch.wait.max.ms": 250_000, "socket.timeout.ms": 300_000}
+        consumer = confluent.Consumer({**settings, **patient, "group.id": "app", "error_cb": errors.append})
+        consumer.assign([confluent.TopicPartition("Lines", 0, 99)])
+        assert consumer.poll().offset() == 99
+        corduroy("access revoke app")
+        run(PROGRAM, "append", "Lines", input="secret\n")
+        read = []
+        until("the sign-in is refused", lambda: read.extend(consumer.consume(1, 0.1)) or "token is not valid" in str(errors))
+        assert all(record.error() for record in read)
+
+
+class Traffic:
+    """An idempotent producer, and a group of three."""
+
+    PARTITIONS = range(6)
+
+    def __init__(self, settings):
+        self.settings = settings
+        # By partition: time, offset and number of each record.
+        self.acknowledged, self.read = collections.defaultdict(list), collections.defaultdict(list)
+        self.shares, self.errors = {}, []
+        self.rebalances = self.sent = 0
+        self.stop_producer, self.stop_consumers = threading.Event(), threading.Event()
+
+    def note(self, records, error, record):
+        if error:
+            self.errors.append(error)
+        else:
+            records[record.partition()].append((time.monotonic(), record.offset(), int(record.value())))
+
+    def produce(self):
+        on_delivery = lambda error, record: self.note(self.acknowledged, error, record)
+        producer = confluent.Producer({**self.settings, "enable.idempotence": True, "on_delivery": on_delivery})
+        while not self.stop_producer.wait(0.02):
+            for partition in self.PARTITIONS:
+                producer.produce("orders", str(self.sent), partition=partition)
+            self.sent += 1
+            producer.poll(0)
+        producer.flush()
+
+    def consume(self, number):
+        def on_assign(_, partitions):
+            self.shares[number] = len(partitions)
+            self.rebalances += 1
+
+        # A reset is an error.
+        consumer = confluent.Consumer({**self.settings, "group.id": "g", "auto.offset.reset": "error", "auto.commit.interval.ms": 200})
+        consumer.subscribe(["orders"], on_assign=on_assign)
+        while not self.stop_consumers.is_set():
+            if (record := consumer.poll(0.1)) is not None:
+                self.note(self.read, record.error(), record)
+        consumer.close()
+
+    def await_records(self, count):
+        until(f"{count} records are read", lambda: self.errors or all(len(self.read[partition]) >= count for partition in self.PARTITIONS))
+        assert not self.errors, self.errors
+
+
+def longest_gap(records, since):
+    return max(later[0] - earlier[0] for of_one in records.values() for earlier, later in itertools.pairwise(of_one) if later[0] > since)
+
+
+def faults():
+    with tempfile.TemporaryDirectory() as directory, Mesh(PROGRAM, directory) as mesh:
+        corduroy(f"topics create orders --partitions 6 --admin {mesh.address(3, 1)}")
+        corduroy(f"groups reset g --topic orders --to start --http {mesh.address(0, 1)}")
+        traffic = Traffic({"bootstrap.servers": mesh.servers, "log_level": 0})
+        consumers = [background(traffic.consume, number) for number in range(3)]
+        until("the group is stable", lambda: list(traffic.shares.values()) == [2, 2, 2])
+        traffic.rebalances = 0
+        producer = background(traffic.produce)
+        for fault, topic in itertools.product(["kill", "cut off"], ["orders", "_groups"]):
+            traffic.await_records(traffic.sent + 10)
+            while (node := AdminClient(traffic.settings).list_topics(topic).topics[topic].partitions[0].leader) not in NODES:
+                pass
+            began = time.monotonic()
+            if fault == "kill":
+                mesh.kill(node)
+                traffic.await_records(traffic.sent + 25)
+                mesh.start(node)
+            else:
+                mesh.held_bytes, mesh.cut_off = 0, node
+                traffic.await_records(traffic.sent + 50)
+                mesh.cut_off = None
+                assert mesh.held_bytes > 0
+            gaps = [longest_gap(records, began) for records in (traffic.acknowledged, traffic.read)]
+            print(f"{fault} the leader of {topic}/0: longest gap {gaps[0]:.2f} s in acknowledgements, {gaps[1]:.2f} s in reads")
+            mesh.await_ready()
+        traffic.stop_producer.set()
+        producer.join()
+        traffic.await_records(traffic.sent)
+        assert traffic.rebalances == 0
+        traffic.stop_consumers.set()
+        for thread in consumers:
+            thread.join()
+        expected = [(number, number) for number in range(traffic.sent)]
+        for partition in traffic.PARTITIONS:
+            assert [record[1:] for record in traffic.read[partition]] == expected
+            # librdkafka gives no offset to a record whose success it has inferred from a later one.
+            assert [(number if offset is None else offset, number) for _, offset, number in traffic.acknowledged[partition]] == expected
+        print(f"{6 * traffic.sent} records were acknowledged, and each was read once, in order and at its offset")
+
+
+signal.signal(signal.SIGTERM, signal.default_int_handler)
+{"plain": plain, "secure": secure, "faults": faults}[sys.argv[2]]()
+print(f"{sys.argv[2]}: passed")

@@ -1,0 +1,88 @@
+//! Hostile input. `.ci/kafka` shows that real clients understand the codec.
+#![allow(clippy::unwrap_used, reason = "tests")]
+use super::{messages::*, *};
+use corduroy_proto::{NewRecord, Timestamp};
+use std::io::Write as _;
+
+fn batch_of(attributes: i16, count: i32, records: &[u8]) -> Vec<u8> {
+    let mut bytes = Vec::new();
+    BatchHeader { attributes, count, last_offset_delta: count - 1, ..BatchHeader::default() }.write(&mut bytes, 0);
+    bytes.extend(records);
+    batch::seal(&mut bytes);
+    bytes
+}
+
+#[test]
+fn lengths_in_requests_allocate_nothing() {
+    let many_names = [&(1_u32 << 20).to_be_bytes()[..], &vec![0; 2 << 20]].concat();
+    for body in [&[0x7f, 0xff, 0xff, 0xff][..], &many_names] {
+        assert!(Reader::new(Bytes::copy_from_slice(body), 1).read::<Metadata>().unwrap_err().contains("more than"));
+    }
+    // The largest length at each position of each version. An allocation of that many elements would abort.
+    for (key, version) in APIS.iter().flat_map(|(key, versions)| versions.clone().map(|version| (*key, version))) {
+        for zeros in 0..40 {
+            let body = [&vec![0; zeros][..], &[0x7f, 0xff, 0xff, 0xff]].concat();
+            drop(Request::read(
+                &RequestHeader { key, version, ..RequestHeader::default() },
+                &mut Reader::new(body.into(), 0),
+            ));
+        }
+    }
+}
+
+#[test]
+fn each_invalid_batch_has_its_error() {
+    const EMPTY: &[u8] = &[12, 0, 0, 0, 1, 1, 0];
+    let changed = |at: usize| {
+        let mut bytes = batch_of(0, 1, EMPTY);
+        bytes[at] ^= 3;
+        bytes
+    };
+    assert!(batch::decode(batch_of(0, 1, EMPTY).into(), 100).is_ok());
+    for (bytes, code, text) in [
+        (Vec::new(), Code::INVALID_RECORD, "too early"),
+        (changed(16), Code::UNSUPPORTED_FOR_MESSAGE_FORMAT, "0.11"),
+        (changed(62), Code::CORRUPT_MESSAGE, "checksum"),
+        (batch_of(0, 1, EMPTY).repeat(2), Code::INVALID_RECORD, "exactly one"),
+        (batch_of(0x10, 1, EMPTY), Code::INVALID_RECORD, "transactions"),
+        (batch_of(0, i32::MAX, &[]), Code::INVALID_RECORD, "too early"),
+        (batch_of(0, 1, &EMPTY.repeat(2)), Code::INVALID_RECORD, "follow"),
+        (batch_of(0, 2, &EMPTY.repeat(2)), Code::INVALID_RECORD, "gaps"),
+        (batch_of(0, 1, &[20, 0, 0, 0, 1, 1, 0xfe, 0xff, 0xff, 0xff, 0x0f]), Code::INVALID_RECORD, "headers"),
+        (batch_of(2, 1, &[0x80, 0x80, 0x80, 0x80, 4]), Code::MESSAGE_TOO_LARGE, "unpacked"),
+        (batch_of(4, 1, &[0x28, 0xb5, 0x2f, 0xfd, 0, 0x80]), Code::INVALID_RECORD, "window"),
+    ] {
+        let error = batch::decode(bytes.into(), 100).unwrap_err();
+        assert!(error.code == code && error.text.contains(text), "{text}: {error:?}");
+    }
+}
+
+#[test]
+fn each_compression_is_unpacked_only_up_to_the_limit() {
+    let record = NewRecord {
+        event_time_ms: Some(0),
+        ..NewRecord::new(vec![0; 5000]).with_header("a", "1").with_header("a", "2")
+    };
+    let mut encoded = Vec::new();
+    batch::encode(&[record.clone().at(0, Timestamp(0))], None, 0, &mut encoded);
+    let plain = &encoded[batch::HEADER_BYTES..];
+    let mut gzip = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::fast());
+    let mut lz4 = lz4_flex::frame::FrameEncoder::new(Vec::new());
+    gzip.write_all(plain).and(lz4.write_all(plain)).unwrap();
+    let snappy = |bytes| snap::raw::Encoder::new().compress_vec(bytes).unwrap();
+    let mut xerial = b"\x82SNAPPY\0\0\0\0\x01\0\0\0\x01".to_vec();
+    plain.chunks(1000).for_each(|block| Bytes::from(snappy(block)).write(&mut xerial, 0));
+    let zstd = ruzstd::encoding::compress_to_vec(plain, ruzstd::encoding::CompressionLevel::Fastest);
+    for (compression, packed) in [
+        (0, plain.to_vec()),
+        (1, gzip.finish().unwrap()),
+        (2, snappy(plain)),
+        (2, xerial),
+        (3, lz4.finish().unwrap()),
+        (4, zstd),
+    ] {
+        let decode = |limit| batch::decode(batch_of(compression, 1, &packed).into(), limit).map_err(|error| error.code);
+        assert_eq!(decode(plain.len()), Ok((None, vec![record.clone()])), "{compression}");
+        assert_eq!(decode(plain.len() - 1), Err(Code::MESSAGE_TOO_LARGE), "{compression}");
+    }
+}

@@ -1,0 +1,145 @@
+//! What the handlers of requests share: the sender, the brokers, and the errors of the log as Kafka's.
+use crate::codec::{
+    Code, Error,
+    messages::{Broker, RequestHeader, Topic},
+};
+use corduroy_log::{Log, LogError, Partition, check_topic_name};
+use corduroy_node::{access::Right, groups, kafka_port::Session};
+use futures::{StreamExt as _, stream};
+use std::time::Duration;
+
+/// Partitions of a request that are handled at once.
+const CONCURRENT_PARTITIONS: usize = 256;
+
+/// A request without its body.
+pub(crate) struct Context {
+    pub session: Session,
+    pub header: RequestHeader,
+    pub auto_create_partitions: u32,
+}
+
+impl Context {
+    pub(crate) fn log(&self) -> &Log {
+        self.session.log()
+    }
+
+    /// Refuses a sender that lacks a right to a topic or to a group. Few responses could tell it which, so that is logged.
+    pub(crate) fn require(&self, right: Right<'_>, object: &str) -> Result<(), Error> {
+        let code = if matches!(right, Right::Cursor(_)) {
+            Code::GROUP_AUTHORIZATION_FAILED
+        } else {
+            Code::TOPIC_AUTHORIZATION_FAILED
+        };
+        self.session.require(right, object).map_err(|denied| self.logged(code.because(denied)))
+    }
+
+    /// Writes an error to the log of the node, because clients do not show its text.
+    pub(crate) fn logged(&self, error: Error) -> Error {
+        self.session.warn(&self.header.client_id, &error.text);
+        error
+    }
+
+    /// A partition that this node leads. A leader that is cut off does not count, or its consumers would wait for ever.
+    pub(crate) fn led_partition(&self, topic: &str, index: u32) -> Result<Partition, Error> {
+        check_name(topic)?;
+        match self.log().partition(topic, index) {
+            Ok(partition) if partition.leader_term().is_some() => Ok(partition),
+            Err(error @ (LogError::UnknownTopic(_) | LogError::PartitionOutOfRange { .. })) => Err(error.into()),
+            _ => Err(Code::NOT_LEADER_OR_FOLLOWER
+                .because(format!("node {} does not lead {topic}/{index}", self.log().node()))),
+        }
+    }
+
+    /// The nodes that have a Kafka port and are connected to this one. If this one is cut off, all of them: clients must find the others.
+    pub(crate) fn brokers(&self) -> Vec<Broker> {
+        let (mut members, gone) = (self.log().members(), self.log().disconnected_peers());
+        if self.log().list_topics().is_ok() && 2 * gone.len() < members.len() {
+            members.retain(|member| gone.iter().all(|(node, _)| *node != member.address.id));
+        }
+        let broker = |member: corduroy_log::Member| {
+            let (host, port) = member.kafka.rsplit_once(':')?;
+            let rack = Some(member.zone).filter(|zone| !zone.is_empty());
+            Some(Broker {
+                id: member.address.id as i32,
+                host: host.trim_matches(['[', ']']).into(),
+                port: port.parse().ok()?,
+                rack,
+            })
+        };
+        members.into_iter().filter_map(broker).collect()
+    }
+
+    /// The leader of a partition, if it is known to work.
+    pub(crate) fn leader(&self, topic: &str, index: u32) -> Option<i32> {
+        let leader = self.log().leader_and_term(topic, index).ok()?.0?;
+        (leader != self.log().node() || self.led_partition(topic, index).is_ok()).then_some(leader as i32)
+    }
+
+    /// The broker that clients should use for groups. Any other one would forward their requests.
+    pub(crate) fn coordinator(&self) -> Option<Broker> {
+        let leader = self.leader(groups::TOPIC, 0)?;
+        self.brokers().into_iter().min_by_key(|broker| broker.id != leader)
+    }
+}
+
+/// Checks the name of a topic, which may be one of the nodes. So later errors quote only short names.
+pub(crate) fn check_name(topic: &str) -> Result<(), Error> {
+    check_topic_name(topic.strip_prefix('_').unwrap_or(topic)).map_err(|error| Code::INVALID_TOPIC.because(error))
+}
+
+/// A time of a request, within bounds.
+pub(crate) fn millis(millis: i32, max: Duration) -> Duration {
+    Duration::from_millis(millis.try_into().unwrap_or(0)).min(max)
+}
+
+pub(crate) fn code_of<T>(result: Result<T, Error>) -> Code {
+    result.map_or_else(|error| error.code, |_| Code::NONE)
+}
+
+/// All partitions of a request, each with the name of its topic.
+pub(crate) fn flatten<P>(topics: &[Topic<P>]) -> Vec<(&str, &P)> {
+    topics.iter().flat_map(|topic| topic.partitions.iter().map(|partition| (&*topic.name, partition))).collect()
+}
+
+/// Arranges results in the order of [`flatten`] as the topics of a response.
+pub(crate) fn arrange<P, R>(topics: &[Topic<P>], results: impl IntoIterator<Item = R>) -> Vec<Topic<R>> {
+    let mut results = results.into_iter();
+    topics
+        .iter()
+        .map(|topic| Topic {
+            name: topic.name.clone(),
+            partitions: results.by_ref().take(topic.partitions.len()).collect(),
+        })
+        .collect()
+}
+
+/// Answers each partition of a request.
+pub(crate) async fn for_each_partition<'r, P, F: Future>(
+    topics: &'r [Topic<P>],
+    answer: impl Fn(&'r str, &'r P) -> F,
+) -> Vec<Topic<F::Output>> {
+    let all = flatten(topics);
+    let answers = stream::iter(0..all.len()).map(|at| answer(all[at].0, all[at].1));
+    arrange(topics, answers.buffered(CONCURRENT_PARTITIONS).collect::<Vec<_>>().await)
+}
+
+impl From<LogError> for Error {
+    fn from(error: LogError) -> Self {
+        let code = match error {
+            LogError::NotLeader { .. } | LogError::NotHosted { .. } => Code::NOT_LEADER_OR_FOLLOWER,
+            LogError::Unavailable(_) | LogError::TooMany { what: "producers", .. } => Code::NOT_ENOUGH_REPLICAS,
+            LogError::Full { .. } => Code::KAFKA_STORAGE_ERROR,
+            LogError::UnknownTopic(_) | LogError::PartitionOutOfRange { .. } => Code::UNKNOWN_TOPIC_OR_PARTITION,
+            LogError::TopicExists(_) => Code::TOPIC_ALREADY_EXISTS,
+            LogError::RecordTooLarge { .. } | LogError::BatchTooLarge { .. } => Code::MESSAGE_TOO_LARGE,
+            LogError::AlreadyAppended { .. } => Code::DUPLICATE_SEQUENCE_NUMBER,
+            LogError::OutOfSequence { .. } => Code::OUT_OF_ORDER_SEQUENCE_NUMBER,
+            LogError::ProducerFenced { .. } => Code::INVALID_PRODUCER_EPOCH,
+            LogError::OffsetOutOfRange { .. } | LogError::Trimmed { .. } => Code::OFFSET_OUT_OF_RANGE,
+            LogError::Invalid(_) | LogError::TooMany { .. } => Code::INVALID_RECORD,
+            // The only code that all clients take for an unknown outcome.
+            _ => Code::REQUEST_TIMED_OUT,
+        };
+        code.because(error)
+    }
+}

@@ -1,0 +1,211 @@
+//! Fetch and ListOffsets, at the leader of each partition.
+//!
+//! **Invariant**: only applied records are sent, from the requested offset on and without gaps.
+//!
+//! **Invariant**: an offset is past the end only if a majority confirms that. A consumer would silently skip or repeat records.
+use crate::{
+    codec::{Code, Error, batch, messages::*},
+    context::{Context, arrange, flatten, for_each_partition, millis},
+};
+use corduroy_log::{Consistency, LogError, Offset, Partition, PartitionId, Record, Timestamp};
+use corduroy_node::{access::Right, kafka_port::Memory};
+use futures::{
+    StreamExt as _,
+    stream::{BoxStream, FuturesUnordered},
+};
+use std::{collections::HashMap, time::Duration};
+use tokio::time::{Instant, sleep_until};
+
+/// The records of a response end after this many bytes, and those of a partition.
+const RESPONSE_BYTES: usize = 8 << 20;
+const PARTITION_BYTES: usize = 1 << 20;
+/// Memory that is set aside while a page is read and decoded.
+const READ_BYTES: usize = 16 << 20;
+const MAX_WAIT: Duration = Duration::from_secs(300);
+/// How often a waiting fetch checks that this node still leads, and that the sender may still read.
+const CHECK_INTERVAL: Duration = Duration::from_millis(100);
+/// Timestamps of ListOffsets.
+const LATEST: i64 = -1;
+const EARLIEST: i64 = -2;
+
+type Pages = BoxStream<'static, Result<Vec<Record>, LogError>>;
+
+/// Where the last fetch of a connection has ended in each partition. To go on there needs no search.
+pub(crate) type Positions = HashMap<(PartitionId, Offset), Pages>;
+
+/// A partition of a fetch.
+struct Reading {
+    partition: Partition,
+    next: Offset,
+    pages: Option<Pages>,
+    max_bytes: usize,
+    batches: Vec<u8>,
+    is_full: bool,
+}
+
+/// The records of a response.
+struct Budget {
+    used: usize,
+    max_bytes: usize,
+    memory: Vec<Memory>,
+}
+
+/// Consumers try again after these codes. Most others are final for them.
+fn read_error(error: LogError) -> Code {
+    match error {
+        LogError::Trimmed { .. } => Code::OFFSET_OUT_OF_RANGE,
+        _ => Code::NOT_LEADER_OR_FOLLOWER,
+    }
+}
+
+fn readable(cx: &Context, topic: &str, index: u32) -> Result<Partition, Code> {
+    cx.require(Right::Read(topic), topic)
+        .and_then(|()| cx.led_partition(topic, index))
+        .map_err(|Error { code, .. }| code)
+}
+
+impl Reading {
+    async fn begin(
+        cx: &Context,
+        topic: &str,
+        request: &FetchPartition,
+        positions: &mut Positions,
+    ) -> Result<Self, Code> {
+        let partition = readable(cx, topic, request.index)?;
+        let next = u64::try_from(request.offset).map_err(|_| Code::OFFSET_OUT_OF_RANGE)?;
+        if next > partition.applied_offset()
+            && next > partition.offsets(Consistency::Linearizable).await.map_err(read_error)?.1
+        {
+            return Err(Code::OFFSET_OUT_OF_RANGE);
+        }
+        let pages = positions.remove(&(partition.id(), next));
+        let max_bytes = (request.max_bytes.max(0) as usize).min(PARTITION_BYTES);
+        Ok(Reading { partition, next, pages, max_bytes, batches: Vec::new(), is_full: false })
+    }
+
+    /// Adds a batch with the records that are there now. The first record of a response is added whatever its size.
+    async fn read(&mut self, cx: &Context, budget: &mut Budget) -> Result<(), Code> {
+        let room = self.max_bytes.saturating_sub(self.batches.len()).min(budget.max_bytes.saturating_sub(budget.used));
+        if self.next >= self.partition.applied_offset() {
+            return Ok(());
+        }
+        self.is_full = true;
+        let page_memory = match cx.session.try_memory(READ_BYTES) {
+            Some(memory) if room > 0 || budget.used == 0 => memory,
+            None if budget.used == 0 => cx.session.memory(READ_BYTES).await,
+            _ => return Ok(()),
+        };
+        let mut pages = self.pages.take().unwrap_or_else(|| self.partition.subscribe(self.next, self.max_bytes as u64));
+        let records = pages.next().await.ok_or(Code::NOT_LEADER_OR_FOLLOWER)?.map_err(read_error)?;
+        let mut encoded = Vec::new();
+        let count = batch::encode(&records, None, room, &mut encoded);
+        drop(page_memory);
+        let Some(memory) = cx.session.try_memory(encoded.len()).filter(|_| encoded.len() <= room || budget.used == 0)
+        else {
+            // Further partitions would be read in vain.
+            budget.max_bytes = 0;
+            return Ok(());
+        };
+        cx.session.count_read(&records[..count]);
+        budget.memory.push(memory);
+        budget.used += encoded.len();
+        self.batches.extend_from_slice(&encoded);
+        self.next += count as u64;
+        self.is_full = count < records.len();
+        self.pages = (!self.is_full).then_some(pages);
+        Ok(())
+    }
+}
+
+pub(crate) async fn fetch(
+    cx: &mut Context,
+    positions: &mut Positions,
+    request: Fetch,
+) -> Result<FetchResponse, String> {
+    let deadline = Instant::now() + millis(request.max_wait_ms, MAX_WAIT);
+    let asked = flatten(&request.topics);
+    let mut readings = Vec::new();
+    for (topic, partition) in &asked {
+        readings.push(Reading::begin(cx, topic, partition, positions).await);
+    }
+    positions.clear();
+    let mut budget =
+        Budget { used: 0, max_bytes: (request.max_bytes.max(0) as usize).min(RESPONSE_BYTES), memory: Vec::new() };
+    loop {
+        for result in &mut readings {
+            if let Ok(reading) = result
+                && let Err(code) = reading.read(cx, &mut budget).await
+            {
+                *result = Err(code);
+            }
+        }
+        let cannot_wait = readings.iter().any(|result| result.as_ref().map_or(true, |reading| reading.is_full));
+        if cannot_wait || budget.used as i64 >= request.min_bytes.into() || Instant::now() >= deadline {
+            break;
+        }
+        let mut arrivals = FuturesUnordered::new();
+        for Reading { partition, next, .. } in readings.iter().flatten() {
+            arrivals.push(partition.wait_past(*next));
+        }
+        tokio::select! {
+            Some(_) = arrivals.next() => {}
+            () = sleep_until(deadline.min(Instant::now() + CHECK_INTERVAL)) => {}
+        }
+        drop(arrivals);
+        cx.session.renew()?;
+        for (result, (topic, _)) in readings.iter_mut().zip(&asked) {
+            if let Err(error) = cx.require(Right::Read(topic), topic) {
+                *result = Err(error.code);
+            } else if result.as_ref().is_ok_and(|reading| reading.partition.leader_term().is_none()) {
+                *result = Err(Code::NOT_LEADER_OR_FOLLOWER);
+            }
+        }
+    }
+    let results = readings.into_iter().zip(asked).map(|(reading, (_, &FetchPartition { index, .. }))| match reading {
+        Ok(Reading { partition, next, pages, batches, .. }) => {
+            positions.extend(pages.map(|pages| ((partition.id(), next), pages)));
+            let info = partition.info();
+            let (start, end) = (info.start.cast_signed(), info.end.cast_signed());
+            FetchResult {
+                index,
+                high_watermark: end,
+                last_stable: end,
+                start,
+                records: batches.into(),
+                ..Default::default()
+            }
+        }
+        Err(error) => FetchResult { index, error, ..Default::default() },
+    });
+    Ok(FetchResponse { topics: arrange(&request.topics, results), ..Default::default() })
+}
+
+pub(crate) async fn list_offsets(cx: &Context, request: ListOffsets) -> ListOffsetsResponse {
+    let answer = |topic, &OffsetQuery { index, timestamp, .. }| async move {
+        match find_offset(cx, topic, index, timestamp).await {
+            Ok(Some((offset, timestamp))) => {
+                OffsetResult { index, offset: offset.cast_signed(), timestamp, ..Default::default() }
+            }
+            missing => OffsetResult { index, error: missing.err().unwrap_or_default(), ..Default::default() },
+        }
+    };
+    ListOffsetsResponse { topics: for_each_partition(&request.topics, answer).await, ..Default::default() }
+}
+
+/// The offset for a timestamp, and the timestamp of its record.
+async fn find_offset(cx: &Context, topic: &str, index: u32, timestamp: i64) -> Result<Option<(Offset, i64)>, Code> {
+    let partition = readable(cx, topic, index)?;
+    if let LATEST | EARLIEST = timestamp {
+        let (start, end) = partition.offsets(Consistency::Linearizable).await.map_err(read_error)?;
+        return Ok(Some((if timestamp == LATEST { end } else { start }, -1)));
+    }
+    let time = Timestamp(u64::try_from(timestamp).map_err(|_| Code::UNSUPPORTED_VERSION)?.saturating_mul(1000));
+    let _reading = cx.session.memory(READ_BYTES).await;
+    let found = partition.offset_at(time, Consistency::Linearizable).await.map_err(|_| Code::LEADER_NOT_AVAILABLE)?;
+    let page = partition.read(found.offset, 1, 1, Consistency::Stale).await.map_err(|_| Code::LEADER_NOT_AVAILABLE)?;
+    Ok(page
+        .records
+        .first()
+        .filter(|record| record.time >= time)
+        .map(|record| (record.offset, batch::timestamp(record))))
+}

@@ -1,0 +1,310 @@
+//! The requests of consumer groups. Each becomes a call to the coordinator, which is repeated while it has to wait for other members.
+use crate::{
+    codec::{Code, Error, Field, Reader, messages::*},
+    context::{Context, code_of},
+    produce::refuse_transactions,
+};
+use bytes::Bytes;
+use corduroy_log::{check_cursor_name, check_topic_name};
+use corduroy_node::{
+    access::{Right, consumer_of},
+    groups::GroupError,
+};
+use corduroy_proto::{
+    Backoff,
+    groups::{
+        ClassicAssignment, ClassicGroup, ClassicJoin, ClassicSync, Group, GroupCall, Member, Protocol, Subscription,
+        TopicPartitions, Verdict, group_call::Action,
+    },
+};
+use std::{collections::BTreeSet, ops::RangeInclusive, time::Duration};
+use tokio::time::sleep;
+
+/// Kafka's default range, and that of Corduroy's own groups below it.
+const SESSION_TIMEOUT_MS: RangeInclusive<u32> = 1000..=1_800_000;
+/// Pauses of a request that waits for other members.
+const POLL: Backoff = Backoff::new(Duration::from_millis(5), Duration::from_millis(100));
+/// Assignors of a member. Each is compared with those of all others.
+const MAX_PROTOCOLS: usize = 16;
+
+pub(crate) fn check_group(cx: &Context, name: &str) -> Result<(), Error> {
+    check_cursor_name(name).map_err(|error| Code::INVALID_GROUP_ID.because(error))?;
+    cx.require(Right::Cursor(consumer_of(name)), name)
+}
+
+fn may_see(cx: &Context, name: &str) -> bool {
+    [Right::Metrics, Right::Cursor(consumer_of(name))].into_iter().any(|right| cx.session.principal().may(right))
+}
+
+/// As [`check_group`], for a request that changes nothing.
+pub(crate) fn check_visible(cx: &Context, name: &str) -> Result<(), Error> {
+    if may_see(cx, name) && check_cursor_name(name).is_ok() { Ok(()) } else { check_group(cx, name) }
+}
+
+pub(crate) fn group_error(cx: &Context, error: GroupError) -> Error {
+    // The client looks for the coordinator again, and keeps its partitions.
+    let GroupError::Refused(verdict) = error else { return Code::NOT_COORDINATOR.because(error) };
+    match verdict {
+        Verdict::UnknownGroup => Code::GROUP_ID_NOT_FOUND.because(error),
+        Verdict::NotEmpty => Code::NON_EMPTY_GROUP.because(error),
+        Verdict::UnknownMember => Code::UNKNOWN_MEMBER_ID.because(error),
+        Verdict::OldGeneration => Code::ILLEGAL_GENERATION.because(error),
+        Verdict::FencedInstance => Code::FENCED_INSTANCE_ID.because(error),
+        Verdict::Ok | Verdict::Wait | Verdict::Rebalancing => Code::REBALANCE_IN_PROGRESS.because(error),
+        Verdict::OtherProtocol => cx.logged(Code::INCONSISTENT_GROUP_PROTOCOL.because(error)),
+        Verdict::GroupTooLarge | Verdict::TooManyGroups => cx.logged(Code::GROUP_MAX_SIZE_REACHED.because(error)),
+        Verdict::Unsupported => cx.logged(Code::COORDINATOR_NOT_AVAILABLE.because(error)),
+    }
+}
+
+pub(crate) fn sender(id: String, instance: Option<String>) -> Member {
+    Member { id, instance, ..Member::default() }
+}
+
+/// Calls the coordinator until it has a result.
+pub(crate) async fn call(
+    cx: &Context,
+    group: &str,
+    member: Member,
+    generation: i32,
+    action: Action,
+) -> Result<Group, Error> {
+    check_group(cx, group)?;
+    let mut call = GroupCall { group: group.into(), member: Some(member), generation, action: Some(action) };
+    let mut pauses = POLL;
+    loop {
+        match cx.session.groups().call(&call).await {
+            Err(GroupError::Refused(Verdict::Wait)) => sleep(pauses.next_pause()).await,
+            answer => return Ok(answer.map_err(|error| group_error(cx, error))?.group.unwrap_or_default()),
+        }
+        // Otherwise two processes with one instance id would replace each other in turns.
+        if let Some(Action::Join(join)) = &mut call.action {
+            join.is_new = false;
+        }
+    }
+}
+
+/// Decodes the start of a subscription or an assignment. Those of other programs than consumers are empty.
+fn peek<T: Field + Default>(bytes: &Bytes) -> T {
+    Reader::new(bytes.clone(), 0).read().unwrap_or_default()
+}
+
+fn metadata_for(member: &Member, protocol: &str) -> Bytes {
+    member.protocols.iter().find(|own| own.name == protocol).map(|own| own.metadata.clone()).unwrap_or_default()
+}
+
+pub(crate) async fn find_coordinator(cx: &Context, request: FindCoordinator) -> FindCoordinatorResponse {
+    let find = async {
+        if request.kind != 0 {
+            return Err(refuse_transactions(cx));
+        }
+        check_visible(cx, &request.key)?;
+        let groups = cx.session.groups();
+        groups.create_topic().await.map_err(|error| Code::COORDINATOR_NOT_AVAILABLE.because(error))?;
+        if cx.coordinator().is_none() {
+            // It returns when there is one.
+            drop(groups.get(&request.key).await);
+        }
+        cx.coordinator().ok_or_else(|| Code::COORDINATOR_NOT_AVAILABLE.because("_groups/0 has no leader"))
+    };
+    match find.await {
+        Ok(Broker { id, host, port, .. }) => FindCoordinatorResponse { id, host, port, ..Default::default() },
+        Err(Error { code, text }) => FindCoordinatorResponse { error: code, text: Some(text), ..Default::default() },
+    }
+}
+
+/// `issued`: the id that this connection has given to a new member, which is yet to join with it.
+pub(crate) async fn join(cx: &Context, issued: &mut Option<String>, request: JoinGroup) -> JoinGroupResponse {
+    let JoinGroup {
+        group,
+        session_timeout_ms,
+        rebalance_timeout_ms,
+        member: given,
+        instance,
+        protocol_type,
+        protocols,
+    } = request;
+    let refusal = |error, member| JoinGroupResponse { error, member, ..Default::default() };
+    if !SESSION_TIMEOUT_MS.contains(&session_timeout_ms) {
+        return refusal(Code::INVALID_SESSION_TIMEOUT, given);
+    }
+    if !(1..=MAX_PROTOCOLS).contains(&protocols.len()) {
+        return refusal(Code::INCONSISTENT_GROUP_PROTOCOL, given);
+    }
+    let id = if given.is_empty() { format!("{:016x}", rand::random::<u64>()) } else { given.clone() };
+    if given.is_empty() && instance.is_none() && cx.header.version >= 4 {
+        return refusal(Code::MEMBER_ID_REQUIRED, issued.insert(id).clone());
+    }
+    let is_new = given.is_empty() || issued.take_if(|issued| *issued == given).is_some();
+    let topics = BTreeSet::from_iter(peek::<ConsumerSubscription>(&protocols[0].bytes).topics).into_iter();
+    let readable =
+        topics.filter(|topic| check_topic_name(topic).is_ok() && cx.session.principal().may(Right::Read(topic)));
+    let member = Member {
+        client: cx.header.client_id.clone(),
+        host: cx.session.host(),
+        session_timeout_ms,
+        rebalance_timeout_ms: rebalance_timeout_ms.try_into().unwrap_or(session_timeout_ms),
+        subscriptions: readable.map(|topic| Subscription { topic, ..Subscription::default() }).collect(),
+        // Copies, because the coordinator would keep the whole request with a part of it.
+        protocols: protocols
+            .into_iter()
+            .map(|NamedBytes { name, bytes }| Protocol { name, metadata: bytes.to_vec().into() })
+            .collect(),
+        join_id: rand::random(),
+        ..sender(id.clone(), instance)
+    };
+    match call(cx, &group, member, -1, Action::Join(ClassicJoin { protocol_type, is_new })).await {
+        Ok(Group { classic, members, .. }) => {
+            let ClassicGroup { generation, protocol, leader, .. } = classic.unwrap_or_default();
+            let describe = |member: Member| MemberMetadata {
+                metadata: metadata_for(&member, &protocol),
+                member: member.id,
+                instance: member.instance,
+            };
+            JoinGroupResponse {
+                members: members.into_iter().map(describe).collect(),
+                generation,
+                protocol,
+                leader,
+                member: id,
+                ..Default::default()
+            }
+        }
+        Err(error) => refusal(error.code, given),
+    }
+}
+
+pub(crate) async fn sync(
+    cx: &Context,
+    SyncGroup { group, generation, member, instance, assignments }: SyncGroup,
+) -> SyncGroupResponse {
+    if assignments.iter().map(|assignment| assignment.bytes.len() as u64).sum::<u64>() > cx.log().limits().record_bytes
+    {
+        return SyncGroupResponse {
+            error: group_error(cx, GroupError::Refused(Verdict::GroupTooLarge)).code,
+            ..Default::default()
+        };
+    }
+    let assignment = |NamedBytes { name, bytes }| {
+        let topics = peek::<ConsumerAssignment>(&bytes).topics.into_iter();
+        let topics = topics.map(|Topic { name, partitions }| TopicPartitions { topic: name, partitions }).collect();
+        ClassicAssignment { member: name, bytes: bytes.to_vec().into(), topics }
+    };
+    let sync = Action::Sync(ClassicSync { assignments: assignments.into_iter().map(assignment).collect() });
+    match call(cx, &group, sender(member, instance), generation, sync).await {
+        Ok(mut group) => {
+            let assignment = group.members.pop().and_then(|own| own.assignment).unwrap_or_default().bytes;
+            SyncGroupResponse { assignment, ..Default::default() }
+        }
+        Err(error) => SyncGroupResponse { error: error.code, ..Default::default() },
+    }
+}
+
+pub(crate) async fn heartbeat(
+    cx: &Context,
+    Heartbeat { group, generation, member, instance }: Heartbeat,
+) -> HeartbeatResponse {
+    let answer = call(cx, &group, sender(member, instance), generation, Action::ClassicHeartbeat(true)).await;
+    HeartbeatResponse { error: code_of(answer), ..Default::default() }
+}
+
+pub(crate) async fn leave(cx: &Context, request: LeaveGroup) -> LeaveGroupResponse {
+    let mut response = LeaveGroupResponse::default();
+    let is_single = cx.header.version < 3;
+    for id in
+        request.members.into_iter().chain(is_single.then_some(MemberId { member: request.member, instance: None }))
+    {
+        match code_of(
+            call(cx, &request.group, sender(id.member.clone(), id.instance.clone()), -1, Action::Leave(true)).await,
+        ) {
+            error @ (Code::NONE | Code::UNKNOWN_MEMBER_ID | Code::FENCED_INSTANCE_ID) if !is_single => {
+                response.members.push(LeaveResult { id, error })
+            }
+            error => return LeaveGroupResponse { error, ..Default::default() },
+        }
+    }
+    response
+}
+
+pub(crate) async fn list(cx: &Context) -> ListGroupsResponse {
+    // Tools ask every broker, and join the lists.
+    if cx.coordinator().is_some_and(|broker| broker.id != cx.log().node() as i32) {
+        return ListGroupsResponse::default();
+    }
+    let Ok(all) = cx.session.groups().list().await else {
+        return ListGroupsResponse { error: Code::COORDINATOR_NOT_AVAILABLE, ..Default::default() };
+    };
+    let visible = all.into_iter().filter(|group| may_see(cx, &group.name));
+    let groups = visible
+        .map(|group| GroupListing { name: group.name, protocol_type: group.protocol_type.unwrap_or_default() })
+        .collect();
+    ListGroupsResponse { groups, ..Default::default() }
+}
+
+pub(crate) async fn describe(cx: &Context, request: DescribeGroups) -> Result<DescribeGroupsResponse, String> {
+    let mut response = DescribeGroupsResponse::default();
+    let mut memory = Vec::new();
+    for name in BTreeSet::from_iter(request.names) {
+        let found = async {
+            check_visible(cx, &name)?;
+            cx.session.groups().get(&name).await.map_err(|error| group_error(cx, error))
+        };
+        let group = match found.await {
+            Ok(group) => description(group),
+            Err(Error { code: Code::GROUP_ID_NOT_FOUND, .. }) => {
+                GroupDescription { name, state: "Dead".into(), ..Default::default() }
+            }
+            Err(error) => GroupDescription { name, error: error.code, ..Default::default() },
+        };
+        let mut encoded = Vec::new();
+        group.write(&mut encoded, cx.header.version);
+        memory.push(cx.session.try_memory(2 * encoded.len()).ok_or("there is no memory for its response")?);
+        response.groups.push(group);
+    }
+    Ok(response)
+}
+
+fn description(Group { name, classic, members, .. }: Group) -> GroupDescription {
+    let state = match &classic {
+        _ if members.is_empty() => "Empty",
+        Some(ClassicGroup { is_rebalancing: true, .. }) => "PreparingRebalance",
+        Some(ClassicGroup { is_assigned: false, .. }) => "CompletingRebalance",
+        _ => "Stable",
+    };
+    let ClassicGroup { protocol_type, protocol, .. } = classic.unwrap_or_default();
+    let protocol = if state == "Stable" { protocol } else { String::new() };
+    let describe = |member: Member| MemberDescription {
+        metadata: metadata_for(&member, &protocol),
+        member: member.id,
+        instance: member.instance,
+        client: member.client,
+        host: format!("/{}", member.host),
+        assignment: member.assignment.unwrap_or_default().bytes,
+    };
+    GroupDescription {
+        members: members.into_iter().map(describe).collect(),
+        name,
+        state: state.into(),
+        protocol_type,
+        protocol,
+        ..Default::default()
+    }
+}
+
+pub(crate) async fn delete(cx: &Context, request: DeleteGroups) -> DeleteGroupsResponse {
+    let mut response = DeleteGroupsResponse::default();
+    for name in request.names {
+        let deleted = async {
+            check_group(cx, &name)?;
+            let groups = cx.session.groups();
+            let group = groups.get(&name).await.map_err(|error| group_error(cx, error))?;
+            group.topics.iter().try_for_each(|topic| cx.require(Right::Read(topic), &name))?;
+            cx.session
+                .audited(format!("delete group {name}"), groups.delete(&name))
+                .await
+                .map_err(|error| group_error(cx, error))
+        };
+        response.groups.push(DeletionResult { error: code_of(deleted.await), name });
+    }
+    response
+}

@@ -1,0 +1,141 @@
+//! OffsetCommit and OffsetFetch: the cursors with the name of a group.
+//!
+//! **Invariant**: a partition that does not answer is an error, and never one without an offset. That would reset the consumer.
+use crate::{
+    codec::{Code, Error, messages::*},
+    context::{Context, check_name, code_of, flatten, for_each_partition},
+    groups::{call, check_visible, group_error, sender},
+};
+use corduroy_log::{Consistency, Cursor, LogError, check_topic_name};
+use corduroy_node::access::Right;
+use corduroy_proto::groups::{FenceRequest, group_call::Action};
+
+/// The longest metadata of a cursor.
+const METADATA_BYTES: usize = 4096;
+
+/// The code with which a client tries again: here, or at another node if this one may be cut off.
+fn try_again(cx: &Context) -> Code {
+    match cx.coordinator() {
+        Some(broker) if broker.id == cx.log().node() as i32 => Code::COORDINATOR_LOAD_IN_PROGRESS,
+        _ => Code::NOT_COORDINATOR,
+    }
+}
+
+fn check_committable(cx: &Context, topic: &str) -> Result<(), Error> {
+    check_topic_name(topic).map_err(|error| Code::INVALID_TOPIC.because(error))?;
+    cx.require(Right::Read(topic), topic)
+}
+
+/// Checks the member and its generation, and returns the fence of that.
+async fn fence(cx: &Context, request: &OffsetCommit, topics: Vec<String>, above: u64) -> Result<u64, Error> {
+    let member = sender(request.member.clone(), request.instance.clone());
+    Ok(call(cx, &request.group, member, request.generation, Action::Commit(FenceRequest { topics, above }))
+        .await?
+        .fence)
+}
+
+pub(crate) async fn commit(cx: &Context, request: OffsetCommit) -> OffsetCommitResponse {
+    let names = request.topics.iter().map(|topic| topic.name.clone());
+    let topics = names.filter(|name| check_committable(cx, name).is_ok() && cx.log().topic(name).is_some()).collect();
+    let (request, fence) = (&request, &fence(cx, &request, topics, 0).await);
+    let answer = |topic, partition| async move {
+        let error = match fence {
+            Ok(fence) => code_of(commit_one(cx, request, topic, partition, *fence).await),
+            Err(error) => error.code,
+        };
+        CommitResult { index: partition.index, error }
+    };
+    OffsetCommitResponse { topics: for_each_partition(&request.topics, answer).await, ..Default::default() }
+}
+
+async fn commit_one(
+    cx: &Context,
+    request: &OffsetCommit,
+    topic: &str,
+    partition: &CommitPartition,
+    own_fence: u64,
+) -> Result<(), Error> {
+    check_committable(cx, topic)?;
+    let CommitPartition { index, offset, metadata, .. } = partition;
+    if metadata.len() > METADATA_BYTES {
+        return Err(Code::OFFSET_METADATA_TOO_LARGE.because("the metadata has more than 4096 bytes"));
+    }
+    let commit =
+        |fence| cx.session.commit_cursor((topic, *index), &request.group, offset.cast_unsigned(), fence, metadata);
+    let committed = match commit(own_fence).await {
+        // Either a later generation has committed, and the coordinator refuses, or the group takes its cursor back.
+        Err(LogError::CursorFenced { current, .. }) => commit(fence(cx, request, Vec::new(), current).await?).await,
+        committed => committed,
+    };
+    committed.map_err(|error| match error {
+        LogError::UnknownTopic(_) | LogError::PartitionOutOfRange { .. } => error.into(),
+        LogError::OffsetOutOfRange { .. } => cx.logged(error.into()),
+        LogError::TooMany { .. } => cx.logged(Code::INVALID_COMMIT_OFFSET_SIZE.because(error)),
+        _ => try_again(cx).because(error),
+    })
+}
+
+pub(crate) async fn fetch(cx: &Context, OffsetFetch { group, topics }: OffsetFetch) -> OffsetFetchResponse {
+    let is_all = topics.is_none();
+    let (asked, refusal) = match (topics, check_visible(cx, &group)) {
+        (None, Ok(())) => match partitions_of(cx, &group).await {
+            Ok(all) => (all, None),
+            Err(error) => (Vec::new(), Some(error.code).filter(|code| *code != Code::GROUP_ID_NOT_FOUND)),
+        },
+        (topics, checked) => (topics.unwrap_or_default(), checked.err().map(|error| error.code)),
+    };
+    let _memory = cx.session.memory(flatten(&asked).len() * METADATA_BYTES).await;
+    let group = &group;
+    let answer = |topic, &index| async move {
+        let found = match refusal {
+            Some(code) => Err(code),
+            None => cursor(cx, group, topic, index).await.map_err(|error| error.code),
+        };
+        match found {
+            Ok(Some(Cursor { offset, metadata, .. })) => CommittedOffset {
+                index,
+                offset: offset.cast_signed(),
+                metadata: metadata.to_string(),
+                ..Default::default()
+            },
+            missing => CommittedOffset { index, error: missing.err().unwrap_or_default(), ..Default::default() },
+        }
+    };
+    let mut topics = for_each_partition(&asked, answer).await;
+    // From version 2 on, clients look for these codes only in the response as a whole.
+    let mut errors = topics.iter().flat_map(|topic| &topic.partitions).map(|partition| partition.error);
+    let error = refusal
+        .or(errors.find(|code| [Code::COORDINATOR_LOAD_IN_PROGRESS, Code::NOT_COORDINATOR].contains(code)))
+        .unwrap_or_default();
+    if is_all {
+        topics.iter_mut().for_each(|topic| topic.partitions.retain(|partition| partition.offset >= 0));
+        topics.retain(|topic| !topic.partitions.is_empty());
+    }
+    OffsetFetchResponse { topics, error, ..Default::default() }
+}
+
+/// All partitions in which a group may have offsets that the sender may see.
+async fn partitions_of(cx: &Context, group: &str) -> Result<Vec<Topic<u32>>, Error> {
+    let names = cx.session.groups().get(group).await.map_err(|error| group_error(cx, error))?.topics;
+    let topics = names
+        .iter()
+        .filter(|name| cx.session.principal().may(Right::Read(name)))
+        .filter_map(|name| cx.log().topic(name));
+    Ok(topics
+        .map(|topic| Topic { name: topic.name, partitions: (0..topic.partitions.len() as u32).collect() })
+        .collect())
+}
+
+async fn cursor(cx: &Context, group: &str, topic: &str, index: u32) -> Result<Option<Cursor>, Error> {
+    check_name(topic).and_then(|()| cx.require(Right::Read(topic), topic))?;
+    let read = async {
+        if let Err(LogError::UnknownTopic(_)) = cx.log().leader_and_term(topic, index) {
+            cx.session.find_topic(topic).await?;
+        }
+        cx.log().cursor(topic, index, group, Consistency::Linearizable).await
+    };
+    match read.await {
+        Err(LogError::UnknownTopic(_) | LogError::PartitionOutOfRange { .. }) => Ok(None),
+        found => found.map_err(|error| try_again(cx).because(error)),
+    }
+}

@@ -1,0 +1,188 @@
+//! InitProducerId and Produce. A batch of Kafka becomes one append, and its producer id, epoch and sequence become its stamp.
+//!
+//! A partition lets an unknown producer begin at any sequence, as clients expect. So a second batch must not overtake a first one that
+//! fails. Two rules of a connection prevent that:
+//!
+//! - Until a producer has succeeded in a partition, its batches are not pipelined.
+//! - After a failure, its later batches are refused, until it repeats the failed one or those on their way have arrived.
+use crate::{
+    codec::{
+        Code, Error,
+        batch::{self, NO_TRANSACTIONS, Producer},
+        messages::*,
+    },
+    context::{Context, arrange, flatten, millis},
+};
+use corduroy_log::{Ack, AppendOptions, LogError, NewRecord, ProducerStamp};
+use corduroy_node::access::Right;
+use futures::future::{BoxFuture, join_all};
+use std::{
+    collections::HashMap,
+    sync::{Mutex, MutexGuard, PoisonError},
+    time::Duration,
+};
+use tokio::{
+    task::spawn_blocking,
+    time::{Instant, sleep, timeout_at},
+};
+
+/// Bounds on the time for which a request waits while a partition is busy.
+const MIN_TIMEOUT: Duration = Duration::from_secs(1);
+const MAX_TIMEOUT: Duration = Duration::from_secs(60);
+/// After this time, a producer may have repeated a failed batch at another node.
+const FAILURE_MEMORY: Duration = Duration::from_secs(2);
+/// Partitions of which a connection remembers the last outcome.
+const MAX_PARTITIONS: usize = 2048;
+
+pub(crate) fn init_producer(cx: &Context, request: InitProducerId) -> InitProducerIdResponse {
+    match request.transactional_id {
+        Some(_) => InitProducerIdResponse { error: refuse_transactions(cx).code, ..Default::default() },
+        None => InitProducerIdResponse { id: rand::random_range(0..i64::MAX), epoch: 0, ..Default::default() },
+    }
+}
+
+/// With any other code, librdkafka would try again until its timeout.
+pub(crate) fn refuse_transactions(cx: &Context) -> Error {
+    cx.logged(Code::TRANSACTIONAL_ID_AUTHORIZATION_FAILED.because(NO_TRANSACTIONS))
+}
+
+/// The last batch of an idempotent producer in each partition, on one connection.
+#[derive(Default)]
+pub(crate) struct Outcomes(Mutex<HashMap<(String, u32), Outcome>>);
+
+#[derive(Clone, Copy)]
+struct Outcome {
+    producer: Producer,
+    failed_at: Option<Instant>,
+}
+
+impl Outcome {
+    fn blocks(&self, next: Producer) -> bool {
+        let distance = next.sequence.wrapping_sub(self.producer.sequence) & i32::MAX;
+        (1..1 << 30).contains(&distance) && self.failed_at.is_some_and(|at| at.elapsed() < FAILURE_MEMORY)
+    }
+}
+
+impl Outcomes {
+    fn lock(&self) -> MutexGuard<'_, HashMap<(String, u32), Outcome>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn last(&self, topic: &str, index: u32, of: Producer) -> Option<Outcome> {
+        self.lock()
+            .get(&(topic.into(), index))
+            .copied()
+            .filter(|last| (last.producer.id, last.producer.epoch) == (of.id, of.epoch))
+    }
+
+    fn record(&self, topic: &str, index: u32, producer: Producer, code: Code) {
+        let has_failed = ![Code::NONE, Code::DUPLICATE_SEQUENCE_NUMBER].contains(&code);
+        if has_failed && self.last(topic, index, producer).is_some_and(|last| last.blocks(producer)) {
+            return;
+        }
+        let mut outcomes = self.lock();
+        if outcomes.len() >= MAX_PARTITIONS {
+            outcomes.clear();
+        }
+        outcomes.insert((topic.into(), index), Outcome { producer, failed_at: has_failed.then(Instant::now) });
+    }
+}
+
+type PendingAck = BoxFuture<'static, Result<Ack, LogError>>;
+
+/// Submits the batches of a request in order. When this returns, the next request may follow; the result is its response.
+pub(crate) async fn submit<'c>(
+    cx: &Context,
+    outcomes: &'c Outcomes,
+    request: Produce,
+) -> BoxFuture<'c, ProduceResponse> {
+    let deadline = Instant::now() + millis(request.timeout_ms, MAX_TIMEOUT).max(MIN_TIMEOUT);
+    let mut may_pipeline = true;
+    let mut submitted = Vec::new();
+    for (topic, partition) in flatten(&request.topics) {
+        let allowed = check(cx, &request, topic);
+        let producer = batch::producer(&partition.records).filter(|_| allowed.is_ok());
+        let last = producer.and_then(|producer| outcomes.last(topic, partition.index, producer));
+        let ack = match allowed {
+            Ok(()) if last.zip(producer).is_some_and(|(last, next)| last.blocks(next)) => {
+                Err(Code::NOT_LEADER_OR_FOLLOWER.because("not tried: an earlier batch of this producer has failed"))
+            }
+            Ok(()) => submit_batch(cx, topic, partition, deadline).await,
+            Err(error) => Err(error),
+        };
+        may_pipeline &= producer.is_none() || (ack.is_ok() && last.is_some_and(|last| last.failed_at.is_none()));
+        submitted.push(async move {
+            match ack {
+                Ok(ack) => (producer, ack.await.map_err(Error::from)),
+                Err(error) => (producer, Err(error)),
+            }
+        });
+    }
+    let response = async move {
+        let mut results = Vec::new();
+        for ((producer, ack), (topic, &ProducePartition { index, .. })) in
+            join_all(submitted).await.into_iter().zip(flatten(&request.topics))
+        {
+            let result = match ack {
+                Ok(ack) => ProduceResult { index, offset: ack.first_offset.cast_signed(), ..Default::default() },
+                Err(Error { code, text }) => {
+                    ProduceResult { index, error: code, text: Some(text), ..Default::default() }
+                }
+            };
+            producer.inspect(|producer| outcomes.record(topic, index, *producer, result.error));
+            results.push(result);
+        }
+        ProduceResponse { topics: arrange(&request.topics, results), ..Default::default() }
+    };
+    if may_pipeline { Box::pin(response) } else { Box::pin(std::future::ready(response.await)) }
+}
+
+fn check(cx: &Context, request: &Produce, topic: &str) -> Result<(), Error> {
+    if request.transactional_id.is_some() {
+        return Err(refuse_transactions(cx));
+    }
+    if !(-1..=1).contains(&request.acks) {
+        return Err(Code::INVALID_REQUIRED_ACKS.because("acks must be 0, 1 or all"));
+    }
+    cx.session.check_writable(topic).map_err(|error| cx.logged(Code::INVALID_TOPIC.because(error)))?;
+    cx.require(Right::Write(topic), topic)
+}
+
+async fn submit_batch(
+    cx: &Context,
+    topic: &str,
+    request: &ProducePartition,
+    deadline: Instant,
+) -> Result<PendingAck, Error> {
+    let began = std::time::Instant::now();
+    let partition = cx.led_partition(topic, request.index)?;
+    let (bytes, limit) = (request.records.clone(), cx.log().limits().batch_bytes as usize);
+    let memory = timeout_at(deadline, cx.session.memory(batch::decoding_bytes(&bytes, limit)))
+        .await
+        .ok()
+        .filter(|_| Instant::now() < deadline);
+    let memory = memory.ok_or_else(|| Code::REQUEST_TIMED_OUT.because("the node is busy"))?;
+    let is_costly = batch::is_costly(&bytes);
+    let decode = move || (batch::decode(bytes, limit), memory);
+    let (decoded, _memory) = match is_costly {
+        true => spawn_blocking(decode).await.map_err(|error| Code::INVALID_RECORD.because(error))?,
+        false => decode(),
+    };
+    let (producer, records) = decoded.map_err(|error| cx.logged(error))?;
+    let stamp = |Producer { id, epoch, sequence }| ProducerStamp {
+        producer: cx.session.principal().producer_id(&id.to_be_bytes()),
+        epoch: epoch as u32,
+        sequence: sequence as u64,
+        wraps: true,
+    };
+    let options = AppendOptions { producer: producer.map(stamp), expect: None };
+    loop {
+        match partition.submit_with(&records, &options) {
+            // An error would reorder the records of a producer that is not idempotent.
+            Err(LogError::Busy { retry_after, .. }) if Instant::now() < deadline => sleep(retry_after).await,
+            ack => {
+                return Ok(Box::pin(cx.session.count_append(records.iter().map(NewRecord::size).sum(), began, ack?)));
+            }
+        }
+    }
+}

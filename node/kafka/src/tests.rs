@@ -1,0 +1,166 @@
+//! What real clients cannot be made to send, against five nodes in this process. A partition has three replicas.
+#![allow(clippy::unwrap_used, reason = "tests")]
+use crate::{
+    KafkaConfig,
+    codec::{
+        Code, Reader,
+        batch::{self, Producer},
+        frame,
+        messages::*,
+    },
+};
+use corduroy_log::{Log, NewRecord, Timestamp, testing::free_port};
+use corduroy_node::testing::Cluster;
+use std::time::Duration;
+use tokio::{
+    io::{AsyncReadExt as _, AsyncWriteExt as _},
+    net::TcpStream,
+    time::{sleep, timeout},
+};
+
+const PAUSE: Duration = Duration::from_millis(20);
+
+struct Client(TcpStream);
+
+impl Client {
+    async fn connect(log: &Log, node: u64) -> Self {
+        Client(TcpStream::connect(&log.members()[node as usize - 1].kafka).await.unwrap())
+    }
+
+    async fn ask<A: Api>(&mut self, request: A) -> A::Response {
+        let version = *APIS.iter().find(|(key, _)| *key == A::KEY).unwrap().1.end();
+        self.0
+            .write_all(&frame(&RequestHeader { key: A::KEY, version, ..Default::default() }, &request, version))
+            .await
+            .unwrap();
+        let mut response = vec![0; self.0.read_u32().await.unwrap() as usize];
+        self.0.read_exact(&mut response).await.unwrap();
+        Reader::new(response[4..].to_vec().into(), version).read().unwrap()
+    }
+
+    /// Appends two records of this size.
+    async fn produce(&mut self, id: i64, sequence: i32, bytes: usize) -> (Code, i64) {
+        let mut records = Vec::new();
+        let two = [0, 1].map(|offset| NewRecord::new(vec![0; bytes]).at(offset, Timestamp(0)));
+        batch::encode(&two, Some(Producer { id, epoch: 0, sequence }), usize::MAX, &mut records);
+        let request = Produce {
+            topics: topic(ProducePartition { index: 0, records: records.into() }),
+            timeout_ms: 60_000,
+            ..Default::default()
+        };
+        let result = only(self.ask(request).await.topics);
+        (result.error, result.offset)
+    }
+
+    async fn committed(&mut self) -> (Code, i64) {
+        let response = self.ask(OffsetFetch { group: "g".into(), topics: Some(topic(0)) }).await;
+        (response.error, only(response.topics).offset)
+    }
+}
+
+fn topic<P>(partition: P) -> Vec<Topic<P>> {
+    vec![Topic { name: "T".into(), partitions: vec![partition] }]
+}
+
+fn only<P>(mut topics: Vec<Topic<P>>) -> P {
+    topics.remove(0).partitions.remove(0)
+}
+
+/// Sends a request to the leader, until its error is not one after which a client would repeat it.
+async fn at_leader(log: &Log, mut ask: impl AsyncFnMut(Client) -> (Code, i64)) -> (Code, i64) {
+    loop {
+        let metadata = Client::connect(log, log.node())
+            .await
+            .ask(Metadata { topics: Some(vec!["T".into()]), ..Default::default() })
+            .await;
+        if let Some(leader) =
+            metadata.topics[0].partitions.first().and_then(|partition| partition.leader.try_into().ok())
+        {
+            match ask(Client::connect(log, leader).await).await {
+                (Code(6 | 7 | 14 | 16 | 19), _) => {}
+                result => return result,
+            }
+        }
+        sleep(PAUSE).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn sequences_and_offsets_survive_failures() {
+    timeout(Duration::from_secs(180), script()).await.unwrap();
+}
+
+async fn script() {
+    let config = || KafkaConfig { listen: free_port().unwrap(), advertise: None, auto_create_partitions: 1 };
+    let mut cluster = Cluster::with(5, move |node| config().add_to(node)).await.unwrap();
+    let first = cluster.node(1).unwrap().log();
+    while first.members().iter().any(|member| member.kafka.is_empty()) {
+        sleep(PAUSE).await;
+    }
+    // An unknown producer begins anywhere, and its sequence wraps within the batch.
+    assert_eq!(at_leader(&first, async |mut client| client.produce(7, i32::MAX, 1).await).await, (Code::NONE, 0));
+    let replicas = first.topic("T").unwrap().partitions.remove(0);
+    let log = &cluster.node((1..=5).find(|node| !replicas.contains(node)).unwrap()).unwrap().log();
+    let commit = async |mut client: Client| {
+        let request = OffsetCommit {
+            group: "g".into(),
+            topics: topic(CommitPartition { offset: 1, ..Default::default() }),
+            ..Default::default()
+        };
+        (only(client.ask(request).await.topics).error, 0)
+    };
+    // The group takes its cursor back from a consumer with a higher fence.
+    log.commit_cursor("T", 0, "g", 0, 1 << 60, "").await.unwrap();
+    assert_eq!(at_leader(log, commit).await.0, Code::NONE);
+
+    let leader = log.leader_and_term("T", 0).unwrap().0.unwrap_or(replicas[0]);
+    cluster.stop_node(leader).await;
+    while log.leader_and_term("T", 0).unwrap().0 == Some(leader) {
+        sleep(PAUSE).await;
+    }
+    for (sequence, expected) in
+        [(i32::MAX, (Code::NONE, 0)), (1, (Code::NONE, 2)), (9, (Code::OUT_OF_ORDER_SEQUENCE_NUMBER, -1))]
+    {
+        assert_eq!(at_leader(log, async |mut client| client.produce(7, sequence, 1).await).await, expected);
+    }
+    let second_behind_a_failed_first = async |mut client: Client| {
+        assert_ne!(client.produce(8, 0, (1 << 20) + 1).await.0, Code::NONE);
+        assert_eq!(client.produce(8, 2, 1).await, (Code::NOT_LEADER_OR_FOLLOWER, -1));
+        client.produce(8, 0, 1).await
+    };
+    assert_eq!(at_leader(log, second_behind_a_failed_first).await, (Code::NONE, 4));
+    for (offset, max_bytes, expected) in [
+        (1, 1000, (Code::NONE, 5)),
+        (1, 1, (Code::NONE, 1)),
+        (6, 1, (Code::NONE, 0)),
+        (7, 1, (Code::OFFSET_OUT_OF_RANGE, 0)),
+    ] {
+        let fetch = async |mut client: Client| {
+            let request = Fetch {
+                max_bytes,
+                topics: topic(FetchPartition { offset, max_bytes, ..Default::default() }),
+                ..Default::default()
+            };
+            let FetchResult { error, records, .. } = only(client.ask(request).await.topics);
+            (error, batch::decode(records, 1000).map_or(0, |(_, records)| records.len() as i64))
+        };
+        assert_eq!(at_leader(log, fetch).await, expected, "offset {offset}");
+    }
+
+    // A Rust consumer continues where the Kafka consumer has stopped, and the other way round.
+    let client = corduroy_client::Client::builder().endpoints(cluster.grpc()).connect().await.unwrap();
+    let mut member = client.group("g").topic("T").join().await.unwrap();
+    assert_eq!(member.next_up_to(2).await.unwrap().unwrap().records[0].offset, 1);
+    member.close().await.unwrap();
+    assert_eq!(at_leader(log, async |mut client| client.committed().await).await, (Code::NONE, 3));
+
+    // Without a majority, no answer may reset a consumer. For a moment the last replica still believes that it leads.
+    let mut running = Vec::from_iter(replicas.into_iter().filter(|node| *node != leader));
+    running.sort_by_key(|node| log.leader_and_term("T", 0).unwrap().0 == Some(*node));
+    let mut last = Client::connect(log, running[1]).await;
+    cluster.stop_node(running[0]).await;
+    let past_the_end =
+        Fetch { topics: topic(FetchPartition { offset: 7, ..Default::default() }), ..Default::default() };
+    assert_eq!(only(last.ask(past_the_end).await.topics).error, Code::NOT_LEADER_OR_FOLLOWER);
+    assert!(matches!(last.committed().await, (Code::COORDINATOR_LOAD_IN_PROGRESS | Code::NOT_COORDINATOR, -1)));
+}
