@@ -456,9 +456,7 @@ async fn append_outcome<W: World>(partition: &Partition<W>, request: AppendEntri
     let leader = raft::from_vote::<W>(&request.vote);
     let response = partition.raft().append_entries(request).await;
     let log_id = |id: &_| raft::log_id_to_wire(raft::from_log_id::<W>(id));
-    let matched = |id: Option<_>| {
-        Outcome::Matched(pb::Matched { log_id: id.as_ref().map(log_id), commit_can_wait: !partition.has_readers() })
-    };
+    let matched = |id: Option<_>| Outcome::Matched(pb::Matched { log_id: id.as_ref().map(log_id) });
     let outcome = match response {
         Ok(AppendEntriesResponse::Success) => matched(last),
         Ok(AppendEntriesResponse::PartialSuccess(partial)) => matched(partial),

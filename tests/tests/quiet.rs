@@ -189,28 +189,6 @@ fn quiet_heartbeats_confirm_no_read_and_no_append() {
     });
 }
 
-/// Heartbeats carry the commit index, too, but much less often.
-#[test]
-fn commit_index_is_delayed_only_for_a_follower_without_readers() {
-    let sim = Sim::seed(1);
-    sim.run(async {
-        let idle = IdleCluster::start(&sim, false).await;
-        idle.read(idle.followers[0]).await.unwrap();
-        let mut lags = [Duration::ZERO; 2];
-        for end in 2..12 {
-            idle.append().await.unwrap();
-            for _ in 0..200 {
-                for (lag, follower) in lags.iter_mut().zip(idle.followers) {
-                    *lag += u32::from(idle.replica(follower).info().end < end) * MS / 10;
-                }
-                sim.sleep(MS / 10).await;
-            }
-        }
-        let [with_reader, without] = lags.map(|sum| sum / 10);
-        assert!(with_reader + 2 * MS < without && without < 10 * MS, "{with_reader:?}, {without:?}");
-    });
-}
-
 /// The first answer commits an entry, so the leader sends its commit index. The second one must not count as the answer to that.
 #[test]
 fn late_answers_to_an_append_confirm_no_read_at_a_deposed_leader() {
@@ -220,12 +198,6 @@ fn late_answers_to_an_append_confirm_no_read_at_a_deposed_leader() {
         sim.run(async {
             let idle = IdleCluster::start(&sim, false).await;
             let old = idle.leader;
-            // With readers, they get the commit index at once.
-            for follower in idle.followers {
-                idle.read(follower).await.unwrap();
-            }
-            idle.append().await.unwrap();
-            sim.sleep(20 * MS).await;
             idle.followers.iter().for_each(|follower| sim.cut_one_way(*follower, old));
             let depose = async {
                 sim.sleep(20 * MS).await;

@@ -31,8 +31,6 @@ use tokio::sync::Notify;
 const INDEX_BYTES: u64 = 256;
 /// Bytes of a checkpoint that are not worth saving.
 const SMALL_CHECKPOINT: u64 = 16 << 10;
-/// For this many entries, a reader is expected to come back.
-const AWAITED_ENTRIES: u64 = 256;
 
 /// The state of one replica. The Raft state machine updates it; everything else reads it.
 ///
@@ -52,8 +50,6 @@ pub(crate) struct AppliedState {
     /// The replica has left this node, or lacks the machine of its service.
     checkpoints_stopped: AtomicBool,
     changed: Notify,
-    /// The replica counts as awaited while the next index is below this one.
-    awaited_below: AtomicU64,
     /// Notified when a term begins, and when the partition stops. Followers wait for that, and should not wake up for every entry.
     term_began: Notify,
 }
@@ -78,7 +74,6 @@ impl AppliedState {
             closed: AtomicBool::new(false),
             checkpoints_stopped: AtomicBool::new(false),
             changed: Notify::new(),
-            awaited_below: AtomicU64::new(0),
             term_began: Notify::new(),
         }
     }
@@ -419,16 +414,7 @@ impl AppliedState {
 
     /// Waits until `ready` returns true. It is called again after every change.
     pub(crate) async fn wait(&self, ready: impl Fn(&Self) -> bool) {
-        let ready = |applied: &Self| {
-            applied.awaited_below.store(applied.next_index() + AWAITED_ENTRIES, Ordering::Relaxed);
-            ready(applied)
-        };
         self.wait_on(&self.changed, ready).await;
-    }
-
-    /// Whether a task is in [`AppliedState::wait`], or was during the last entries.
-    pub(crate) fn is_awaited(&self) -> bool {
-        self.next_index() < self.awaited_below.load(Ordering::Relaxed)
     }
 
     /// As [`AppliedState::wait`], but `ready` is called again only when a term begins or the partition stops.

@@ -3,11 +3,7 @@
 //! Subscriptions are pull-based: nothing is read until the subscriber asks for it, so a slow subscriber holds no memory (R67). Records that
 //! are no longer in memory are read from the segments, page by page.
 use super::{Partition, PlacedBatch, fold::LogPosition, read::Page};
-use crate::{
-    error::LogError,
-    id::{Offset, PartitionId},
-    world::World,
-};
+use crate::{error::LogError, id::Offset, world::World};
 use corduroy_proto::Record;
 use futures::stream::{self, BoxStream, StreamExt};
 
@@ -51,11 +47,6 @@ impl<W: World> Partition<W> {
             Ok(Some((batches, Subscriber { partition, next: at.offset, at: Some(at) })))
         });
         batches.boxed()
-    }
-
-    /// Whether a subscription or a read waits for entries at this replica, or has lately. Every node acts on the cluster map.
-    pub(crate) fn has_readers(&self) -> bool {
-        self.core.id == PartitionId::CLUSTER || self.core.applied.is_awaited()
     }
 
     /// Waits until the record at `offset` can be read. Returns the applied offset.

@@ -48,9 +48,6 @@ use tokio::sync::Notify;
 
 /// Pause between attempts to replicate to an unreachable peer. An attempt without a connection costs almost nothing.
 const RETRY: Duration = Duration::from_millis(100);
-/// How long a new commit index waits for the next entries, if the follower has no readers. A message of its own wakes the follower just
-/// when the leader answers its client.
-const COMMIT_DELAY: Duration = Duration::from_millis(5);
 
 /// Ends the replication streams of a partition that are too far behind. openraft purges nothing that a stream has yet to
 /// send, so a slow replica could fill the disk of its leader. After the end of its stream it gets the base.
@@ -367,9 +364,6 @@ where
         input: Some(input),
         appends,
         delayed: None,
-        commit_can_wait: false,
-        commit: None,
-        commit_timer: None,
         window: Window::default(),
         failed: false,
     };
@@ -387,12 +381,6 @@ struct Pump<'c, W: World, S> {
     appends: AppendStream,
     /// An append that waits for the limit on copies.
     delayed: Option<(BoxFuture<'static, ()>, pb::AppendBatch)>,
-    /// What the follower's last answer said.
-    commit_can_wait: bool,
-    /// An append without entries that waits. The next append replaces it.
-    commit: Option<pb::AppendBatch>,
-    /// Runs on when that append is replaced, so that a busy stream needs few timers.
-    commit_timer: Option<BoxFuture<'static, ()>>,
     window: Window,
     /// Index of the first entry that the replica has not confirmed. `None`: the stream has had no append yet.
     unacked: Option<u64>,
@@ -429,8 +417,6 @@ where
             }
             match self.appends.poll_ack(cx) {
                 Poll::Ready(Some(ack)) => {
-                    self.commit_can_wait =
-                        matches!(&ack.outcome, Some(Outcome::Matched(matched)) if matched.commit_can_wait);
                     let result = match self.window.answered(ack.answered) {
                         true => self.client.handle_answer(self.window.answered_round, ack.outcome),
                         false => Err(unreachable(&PeerError::Unexpected(self.client.target))),
@@ -464,10 +450,6 @@ where
         if let Some((_, append)) = self.delayed.take() {
             return self.send(append);
         }
-        let is_late = self.commit_timer.take_if(|timer| timer.poll_unpin(cx).is_ready()).is_some();
-        if let Some(append) = self.commit.take_if(|_| is_late || !self.commit_can_wait) {
-            return self.send(append);
-        }
         let Some(input) = &mut self.input else { return Ok(false) };
         match input.poll_next_unpin(cx) {
             Poll::Ready(Some(request)) => {
@@ -475,19 +457,13 @@ where
                 // The entries may have been purged while they were read.
                 check_consecutive(&append).map_err(|_| self.client.too_far_behind())?;
                 self.unacked.get_or_insert(append.prev.map_or(0, |prev| prev.index + 1));
-                if append.entries.is_empty() && self.commit_can_wait {
-                    self.commit = Some(append);
-                    self.commit_timer.get_or_insert_with(|| W::sleep(COMMIT_DELAY).boxed());
-                    return Ok(true);
-                }
-                self.commit = None;
                 let Some(pause) = self.client.pause_before(&append) else { return self.send(append) };
                 self.delayed = Some((W::sleep(pause).boxed(), append));
                 Ok(true)
             }
             Poll::Ready(None) => {
                 self.input = None;
-                self.commit.take().map_or(Ok(true), |append| self.send(append))
+                Ok(true)
             }
             Poll::Pending => Ok(false),
         }
