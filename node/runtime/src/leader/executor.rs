@@ -157,11 +157,6 @@ impl<S: Service> Executor<S> {
         self.in_flight.get(id).map(|command| command.fingerprint)
     }
 
-    /// Number of inputs in the next batch.
-    pub(crate) fn draft_inputs(&self) -> usize {
-        self.draft.steps.len()
-    }
-
     /// The commands in the next batch.
     pub(crate) fn draft_commands(&self) -> &[Ticket] {
         &self.draft.commands

@@ -54,10 +54,9 @@ use std::{
 use tokio::sync::{OwnedSemaphorePermit, mpsc};
 
 /// Command batches in flight. With 1, executor and disk wait for each other. With more, batches get smaller, and each
-/// costs the same (`docs/decisions/0024-cost-of-a-command.md`).
+/// costs the same. Of 1, 2 and 4, the value 2 gave the most sagas per second and the lowest latency
+/// (`benches/README.md`).
 const MAX_IN_FLIGHT: usize = 2;
-/// This many inputs cost more than the log entry that they share.
-const LARGE_BATCH: usize = 32;
 /// Commands of one partition that may wait to be executed. Any more are refused as busy.
 pub(crate) const MAX_WAITING_COMMANDS: usize = 4096;
 /// How often an idle leader checks that it still leads, and looks for new topics.
@@ -197,7 +196,6 @@ async fn lead_term<W: World, S: Service>(
         commands: VecDeque::new(),
         queue_timer: log.timer(&COMMIT_STAGE_SECONDS, "queue"),
         in_flight: VecDeque::new(),
-        last_batch_inputs: 0,
         appends_refused: None,
         shortage: None,
         is_paused: false,
@@ -318,7 +316,6 @@ struct Leader<'a, W: World, S: Service> {
     commands: VecDeque<(pb::CommandCall, Waiter, OwnedSemaphorePermit, InstantOf<W>)>,
     queue_timer: Arc<Timer>,
     in_flight: InFlight,
-    last_batch_inputs: usize,
     /// Set while the disks are full, or no majority takes entries. Commands are refused then.
     appends_refused: Option<LogError>,
     /// Why commands are refused although the log would take them: too few nodes run the service.
@@ -335,12 +332,9 @@ struct Leader<'a, W: World, S: Service> {
 }
 
 impl<W: World, S: Service> Leader<'_, W, S> {
-    /// Whether a batch may be written now. Behind one in flight, it must be as large as that one, or large. So a single input does not
-    /// wait for another, and under load small batches merge.
+    /// Whether another batch may be written before the next outcome is known.
     fn may_write(&self) -> bool {
-        let waiting = self.commands.len() + self.sources.waiting_events() + self.effects.ended.len();
-        let is_worth_an_entry = self.in_flight.is_empty() || waiting >= self.last_batch_inputs.min(LARGE_BATCH);
-        self.in_flight.len() < MAX_IN_FLIGHT && is_worth_an_entry && self.writer.is_ready()
+        self.in_flight.len() < MAX_IN_FLIGHT && self.writer.is_ready()
     }
 
     /// Looks up how many partitions each topic has, starts to read new sources, and reports the status of this loop and
@@ -611,7 +605,6 @@ impl<W: World, S: Service> Leader<'_, W, S> {
     }
 
     async fn propose(&mut self, executor: &mut Executor<S>) -> Result<(), TermEnd> {
-        self.last_batch_inputs = executor.draft_inputs();
         let (batch, commands) = match self.is_paused {
             false => executor.seal(self.sources.take_ranges()),
             true => executor.seal(BTreeMap::new()),

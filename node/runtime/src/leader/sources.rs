@@ -22,13 +22,12 @@ use std::{
 };
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 
+/// Reads of one source that may be in progress or wait to be executed.
+const READ_AHEAD: usize = 2;
 /// How long events that can wait are collected, unless one that cannot wait follows earlier.
 const COLLECT_TIME: Duration = Duration::from_millis(50);
-/// Size of the records of a read, with their commands, after which it goes to the leader. The reads of a source that wait
-/// there have no more than this together, or are a single one.
+/// Size of the records of a read, with their commands, after which it goes to the leader.
 const MAX_COLLECTED_BYTES: usize = 256 << 10;
-/// A smaller read counts as this many bytes.
-const MIN_READ_BYTES: usize = 4 << 10;
 /// Cursors of events that had no effect here are written after this time, or earlier with the next batch that is not
 /// empty.
 const CURSOR_DELAY: Duration = Duration::from_millis(200);
@@ -106,16 +105,11 @@ impl<W: World> Sources<W> {
         self.events.is_empty()
     }
 
-    /// Number of waiting events that have commands for this partition.
-    pub(crate) fn waiting_events(&self) -> usize {
-        self.events.iter().map(|read| read.events.len()).sum()
-    }
-
     /// Executes events until the draft is full.
     pub(crate) fn fill<S: Service>(&mut self, executor: &mut Executor<S>) -> StepResult {
         while !executor.is_full() {
             let Some(read) = self.events.front_mut() else { break };
-            let SourceEvents { source, end, .. } = *read;
+            let (source, end) = (read.source, read.end);
             let Some(event) = read.events.pop_front() else {
                 self.events.pop_front();
                 self.advance(source, end);
@@ -198,8 +192,7 @@ impl Collector {
         let Collector { topic, partition, router, batches, records, next } = self;
         while read.bytes < MAX_COLLECTED_BYTES {
             if let Some(record) = records.pop_front() {
-                let offset = record.offset;
-                let time = record.time.0;
+                let (offset, time) = (record.offset, record.time.0);
                 let event =
                     router(pb::SourceCause { topic: topic.to_string(), partition: *partition, offset, time }, record);
                 *next = offset + 1;
@@ -235,7 +228,7 @@ async fn read_source<W: World>(
     reporter: LoopReporter<W>,
 ) {
     let ReaderContext { name, log, mailbox, backoff, .. } = context;
-    let ahead = Arc::new(Semaphore::new(MAX_COLLECTED_BYTES));
+    let ahead = Arc::new(Semaphore::new(READ_AHEAD));
     let Ok(subscription) = log.subscribe(&topic, source.partition(), from) else { return };
     let mut subscription = subscription.with_retry_pauses(backoff, backoff * 2_u32.pow(BACKOFF_DOUBLINGS));
     let mut collector = Collector::new(topic.clone(), source.partition(), router, from);
@@ -244,6 +237,7 @@ async fn read_source<W: World>(
         loop {
             let at = collector.next;
             reporter.report(true, format!("at offset {at}"));
+            let _permit = ahead.clone().acquire_owned().await.ok()?;
             if collector.is_empty() {
                 match subscription.next_batches().await {
                     // Retention waits for all services that listen, so this one was added later. It must not skip events.
@@ -266,8 +260,6 @@ async fn read_source<W: World>(
             };
             let collected = W::timeout(COLLECT_TIME, collecting).await;
             let end = if collector.is_empty() { subscription.next_offset() } else { collector.next };
-            let bytes = read.bytes.clamp(MIN_READ_BYTES, MAX_COLLECTED_BYTES);
-            let _permit = ahead.clone().acquire_many_owned(bytes as u32).await.ok()?;
             mailbox.send(LeaderMessage::Events(SourceEvents { source, events: read.events, end, _permit })).ok()?;
             if let Ok(Err(why)) = collected {
                 return Some(format!("this build {why}"));

@@ -4,12 +4,12 @@ mod binaries;
 
 use super::{Sim, SimServices};
 use crate::{
-    client::{CommandError, CommandOptions, Services},
+    client::{CommandError, Services},
     service::{At, Consistency, Contract as _, Decide, Head, Input, Refusal, Service, Sources, contract, protobuf},
 };
 use corduroy_log::{
     Log, NewRecord, NewTopic, NodeId,
-    testing::{SimLink, SimWorld, rounds},
+    testing::{SimWorld, rounds},
 };
 use futures::future::join_all;
 use prost::Message as _;
@@ -56,39 +56,6 @@ async fn wait_until(sim: &Sim, condition: &str, mut holds: impl AsyncFnMut() -> 
     while !holds().await {
         assert!(sim.world().elapsed() < deadline, "a minute has passed, but not yet: {condition}");
         sim.sleep(10 * MS).await;
-    }
-}
-
-/// A commit takes 40 ms. Returns how long the last command takes, if groups of these sizes are sent 5 ms apart.
-fn time_of_last_command(groups: &[u32]) -> Duration {
-    Sim::seed(1).run(async |sim| {
-        let cluster = &sim.cluster(3, |node| node.service(Counter)).await;
-        count(cluster).await;
-        let leader = cluster.leader::<Counter>("a").await;
-        for follower in (1..=3).filter(|node| *node != leader) {
-            sim.world().set_link(leader, follower, SimLink { latency: Some(40 * MS..=40 * MS), ..SimLink::default() });
-        }
-        let send = async |(turn, size): (u32, u32)| {
-            sim.sleep(turn * 5 * MS).await;
-            let began = sim.world().elapsed();
-            let group = async move |services: Services<SimWorld>| {
-                let options: Vec<_> = (0..size).map(|_| CommandOptions::new(services.new_id())).collect();
-                let commands: Vec<_> =
-                    options.iter().map(|options| services.command::<Counter>("a", &1, options)).collect();
-                join_all(commands).await.iter().all(Result::is_ok)
-            };
-            assert_eq!(cluster.on(leader, group).await, Some(true));
-            sim.world().elapsed() - began
-        };
-        join_all((0..).zip(groups.iter().copied()).map(send)).await.pop().expect("there is a group")
-    })
-}
-
-#[test]
-fn second_batch_waits_only_while_it_is_small_and_smaller() {
-    for (groups, waits) in [(&[1, 1][..], false), (&[8, 1], true), (&[8, 1, 7], false), (&[50, 16, 16], false)] {
-        let time = time_of_last_command(groups);
-        assert_eq!(time > 60 * MS, waits, "{groups:?}: {time:?}");
     }
 }
 
