@@ -60,7 +60,7 @@ impl<W: World> Keeper<W> {
         let rounds = self.followed.len().div_ceil(IDLE_PER_ROUND).max(1) as u32;
         let idle = match self.reads.is_empty() {
             false => READ_POLL_INTERVAL,
-            true if self.view.indexes_states() => STATES_POLL_INTERVAL,
+            true if self.view.indexes_states() => STATES_POLL_INTERVAL.max(POLL_INTERVAL * rounds),
             true if self.unflushed_since.is_some() => POLL_INTERVAL,
             true => POLL_INTERVAL * rounds,
         };
