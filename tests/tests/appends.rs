@@ -369,3 +369,28 @@ fn session_read_waits_until_replica_has_own_writes() {
         assert!(sim.elapsed() - began >= 5000 * MS);
     });
 }
+
+/// The leader has given the first attempt up, so it joins the second one with the next append.
+#[test]
+fn repeat_is_acknowledged_if_its_first_attempt_commits_late() {
+    let sim = Sim::seed(1);
+    sim.run(async {
+        let cluster = SimCluster::with_config(&sim, 3, |config| config.timing.append_timeout = 150 * MS);
+        cluster.start().await;
+        cluster.create_topic(NewTopic::new("order", 1)).await.unwrap();
+        let leader = cluster.await_leader("order", 0).await;
+        produce(&cluster, leader, 0, 0, 1).await.unwrap();
+        (1..=3).for_each(|node| sim.set_sync_delay(node, 280 * MS..=280 * MS));
+        assert!(matches!(produce(&cluster, leader, 0, 1, 1).await, Err(LogError::UnknownOutcome(_))));
+        (1..=3).for_each(|node| sim.set_sync_delay(node, MS..=MS));
+        let submit_both = async |log: Log<_>| {
+            let partition = log.partition("order", 0).unwrap();
+            let options = |sequence| AppendOptions { producer: Some(stamp(0, sequence)), expect: None };
+            join_all([1, 2].map(|at| partition.submit_with(&records(at, 1), &options(at)).unwrap())).await
+        };
+        let answers = cluster.on(leader, submit_both).await.unwrap();
+        assert!(matches!(answers[..], [Ok(Ack { first_offset: 1, .. }), Err(LogError::Unavailable(_))]), "{answers:?}");
+        produce(&cluster, leader, 0, 2, 1).await.unwrap();
+        assert_eq!(values(&cluster, leader).await, ["0", "1", "2"]);
+    });
+}

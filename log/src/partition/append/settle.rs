@@ -109,6 +109,12 @@ impl<W: World> Core<W> {
             Verdict::Rejected(Rejection::Duplicate { .. }) => {
                 jobs.into_iter().for_each(|job| self.answer_duplicate(job));
             }
+            // Repeated appends were joined with new ones, while their first attempt had timed out but could still be committed.
+            Verdict::Rejected(Rejection::Sequence { expected })
+                if jobs[0].conditions.producer.is_some_and(|stamp| stamp.distance_from(expected) < 0) =>
+            {
+                jobs.into_iter().for_each(|job| self.answer_duplicate(job));
+            }
             Verdict::Rejected(rejection) => {
                 for job in jobs {
                     let error = self.rejection_error(rejection, &job.conditions);
@@ -136,7 +142,7 @@ impl<W: World> Core<W> {
                 Err(error) => Err(error),
             },
             Err(Rejection::Duplicate { first: None }) => Err(already_appended()),
-            // The first attempt has failed in the meantime.
+            // The first attempt has failed in the meantime, or this one has failed with its batch.
             _ => Err(LogError::Unavailable(format!(
                 "{}: an earlier attempt of producer {} failed",
                 self.name(),
