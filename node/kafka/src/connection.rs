@@ -7,7 +7,7 @@
 //! The protocol has no error for a request that cannot be decoded. So the connection is closed, and the node logs why.
 use crate::{
     codec::{Code, Field, Reader, frame, messages::*},
-    context::Context,
+    context::{Context, check_in_cluster},
     fetch::{self, Positions},
     groups, offsets,
     produce::{self, Outcomes},
@@ -88,6 +88,7 @@ async fn serve_connection(
     stranger: &Stranger,
     auto_create_partitions: u32,
 ) -> Result<(), End> {
+    check_in_cluster(stranger.log()).await.map_err(|why| End::Refused { client: String::new(), why })?;
     let session = match stranger.must_sign_in() {
         true => timeout(RECEIVE_TIMEOUT, sign_in(&mut stream, stranger)).await.map_err(io::Error::from)??,
         false => stranger.sign_in("").await.map_err(|_| End::Quietly)?,
@@ -258,6 +259,9 @@ async fn respond(mut output: impl AsyncWrite + Unpin, mut queue: mpsc::Receiver<
 async fn answer(cx: &mut Context, remembered: &mut Remembered, request: Request) -> Result<Vec<u8>, String> {
     // It may have waited for long.
     cx.session.renew()?;
+    if let Request::Metadata(_) | Request::FindCoordinator(_) = request {
+        check_in_cluster(cx.log()).await?;
+    }
     let header = &cx.header;
     Ok(match request {
         Request::ApiVersions(_) => encode(header, ApiVersionsResponse),

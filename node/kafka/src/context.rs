@@ -7,9 +7,13 @@ use corduroy_log::{Log, LogError, Partition, check_topic_name};
 use corduroy_node::{access::Right, groups, kafka_port::Session};
 use futures::{StreamExt as _, stream};
 use std::time::Duration;
+use tokio::time::{Instant, sleep};
 
 /// Partitions of a request that are handled at once.
 const CONCURRENT_PARTITIONS: usize = 256;
+/// How long a request waits for an election. A client that is told of no leader pauses for longer than one takes.
+pub(crate) const ELECTION_WAIT: Duration = Duration::from_millis(250);
+pub(crate) const ELECTION_POLL: Duration = Duration::from_millis(10);
 
 /// A request without its body.
 pub(crate) struct Context {
@@ -80,6 +84,19 @@ impl Context {
         let leader = self.leader(groups::TOPIC, 0)?;
         self.brokers().into_iter().min_by_key(|broker| broker.id != leader)
     }
+}
+
+/// Fails on a node that is starting or cut off. It must seem to be down: librdkafka asks the broker that it has used last, again and again.
+pub(crate) async fn check_in_cluster(log: &Log) -> Result<(), String> {
+    let deadline = Instant::now() + ELECTION_WAIT;
+    while let Err(error) = log.list_topics() {
+        if Instant::now() >= deadline {
+            let leads = log.partitions().iter().any(|partition| partition.leader_term().is_some());
+            return if leads { Ok(()) } else { Err(error.to_string()) };
+        }
+        sleep(ELECTION_POLL).await;
+    }
+    Ok(())
 }
 
 /// Checks the name of a topic, which may be one of the nodes. So later errors quote only short names.

@@ -1,16 +1,13 @@
 //! Metadata, CreateTopics, DeleteTopics and DescribeConfigs.
 use crate::{
     codec::{Code, Error, messages::*},
-    context::{Context, check_name, code_of},
+    context::{Context, ELECTION_POLL, ELECTION_WAIT, check_name, code_of},
 };
 use corduroy_log::{LogError, NewTopic, Retention};
 use corduroy_node::access::Right;
 use std::{collections::BTreeSet, time::Duration};
 use tokio::time::{Instant, sleep};
 
-/// How long Metadata waits for an election. A client that is told of no leader pauses for longer than one takes.
-const ELECTION_WAIT: Duration = Duration::from_millis(250);
-const ELECTION_POLL: Duration = Duration::from_millis(10);
 /// Topics that one Metadata request creates. The client asks again for the others.
 const MAX_AUTO_CREATED: usize = 16;
 /// Kinds of a [`Resource`], and the sources of their settings.

@@ -113,6 +113,11 @@ impl Connection {
 pub struct Stranger(Arc<Connection>);
 
 impl Stranger {
+    /// The log of this node.
+    pub fn log(&self) -> &Log {
+        &self.0.groups.log
+    }
+
     /// Whether the node has a cluster key. Otherwise any token signs in.
     pub fn must_sign_in(&self) -> bool {
         self.0.shared.security().is_some()
