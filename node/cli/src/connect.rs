@@ -98,7 +98,7 @@ impl GrpcArgs {
     pub(crate) async fn client(&self) -> Result<Client, Failure> {
         let credentials = self.credentials.load()?;
         let grpc = addresses(&self.grpc, credentials.as_ref(), |known| &known.grpc, 7000);
-        let mut builder = Client::builder().timeout(self.timeout.timeout);
+        let mut builder = Client::builder().name(corduroy_node::program::name()).timeout(self.timeout.timeout);
         let mut needed = Protocol::Grpc;
         if let Some(credentials) = credentials {
             (builder, needed) = (builder.credentials(credentials), Protocol::Tls);

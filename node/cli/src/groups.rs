@@ -46,7 +46,7 @@ enum Command {
     Reset {
         /// Name of the group.
         name: String,
-        /// Where it continues: start, end, an offset, or @TIME as for `read --from`.
+        /// Where it continues: start, end, an offset, or @TIME as for `read --from`. An offset is limited to the records that are kept.
         #[arg(long, value_name = "start|end|N|@TIME", value_parser = position)]
         to: String,
         /// Only this topic or partition. With it, the group need not exist yet.
@@ -81,6 +81,9 @@ pub(super) fn run(Args { command, http }: Args, format: Option<Format>) -> Resul
         Command::Reset { name, to, topic, dry_run } => {
             let (topic, partition) = topic.map(|target| (target.topic, target.partition)).unzip();
             let body = json!({ "to": to, "topic": topic, "partition": partition, "dryRun": dry_run });
+            if dry_run {
+                eprintln!("dry run: nothing is changed");
+            }
             Request::post(PATH).at(name).at("reset").body(body).columns(&["topic", "partition", "before", "offset"])
         }
         Command::Delete { name, yes } => {

@@ -36,7 +36,7 @@ impl Output {
         Output { out: BufWriter::with_capacity(64 << 10, out), is_terminal, exits_when_closed: false }
     }
 
-    /// Ends the process with exit code 0 if the reader closes the pipe. For commands that only read.
+    /// Ends the command with exit code 0 if the reader closes the pipe. For commands that only read.
     pub(crate) fn exit_when_closed(self) -> Self {
         Output { exits_when_closed: true, ..self }
     }
@@ -78,7 +78,7 @@ impl Output {
             Err(error) if error.kind() != io::ErrorKind::BrokenPipe => {
                 Err(Failure::refused(format!("cannot write to standard output: {error}")))
             }
-            Err(_) if self.exits_when_closed => std::process::exit(0),
+            Err(_) if self.exits_when_closed => Err(Failure::new(0, "")),
             Err(_) => Ok(()),
         }
     }

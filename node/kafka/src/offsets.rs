@@ -9,6 +9,7 @@ use crate::{
 use corduroy_log::{Consistency, Cursor, LogError, check_topic_name};
 use corduroy_node::access::Right;
 use corduroy_proto::groups::{FenceRequest, group_call::Action};
+use std::collections::{BTreeMap, BTreeSet};
 
 /// The longest metadata of a cursor.
 const METADATA_BYTES: usize = 4096;
@@ -77,13 +78,19 @@ async fn commit_one(
 
 pub(crate) async fn fetch(cx: &Context, OffsetFetch { group, topics }: OffsetFetch) -> OffsetFetchResponse {
     let is_all = topics.is_none();
-    let (asked, refusal) = match (topics, check_visible(cx, &group)) {
+    let (mut asked, refusal) = match (topics, check_visible(cx, &group)) {
         (None, Ok(())) => match partitions_of(cx, &group).await {
             Ok(all) => (all, None),
             Err(error) => (Vec::new(), Some(error.code).filter(|code| *code != Code::GROUP_ID_NOT_FOUND)),
         },
         (topics, checked) => (topics.unwrap_or_default(), checked.err().map(|error| error.code)),
     };
+    // An answer can be a thousand times as large as its question.
+    let mut seen = BTreeMap::<_, BTreeSet<_>>::new();
+    for topic in &mut asked {
+        let seen = seen.entry(topic.name.clone()).or_default();
+        topic.partitions.retain(|index| seen.insert(*index));
+    }
     let _memory = cx.session.memory(flatten(&asked).len() * METADATA_BYTES).await;
     let group = &group;
     let answer = |topic, &index| async move {

@@ -124,11 +124,18 @@ fn problem(error: GroupError, name: &str) -> Problem {
 
 fn require_view(request: &HttpCall, name: &str) -> Result<(), Problem> {
     let principal = request.call.principal();
-    if principal.may(Right::Cursor(consumer_of(name))) { Ok(()) } else { Ok(principal.require(Right::Metrics)?) }
+    if principal.may(Right::Metrics) { Ok(()) } else { Ok(principal.require(Right::Cursor(consumer_of(name)))?) }
+}
+
+/// Others may have read further topics in the caller's group.
+fn keep_visible(request: &HttpCall, topics: &mut Vec<String>) {
+    let principal = request.call.principal();
+    topics.retain(|topic| principal.may(Right::Metrics) || principal.may(Right::Read(topic)));
 }
 
 async fn list(request: Arc<HttpCall>) -> Result<Answer, Problem> {
-    let all = groups(&request)?.list().await.map_err(|error| problem(error, ""))?;
+    let mut all = groups(&request)?.list().await.map_err(|error| problem(error, ""))?;
+    all.iter_mut().for_each(|group| keep_visible(&request, &mut group.topics));
     let visible = all.into_iter().filter(|group| require_view(&request, &group.name).is_ok());
     Ok(Answer::json(&Vec::from_iter(visible.map(GroupSummary::from))))
 }
@@ -154,7 +161,8 @@ async fn describe(request: Arc<HttpCall>) -> Result<Answer, Problem> {
     let name = request.param("group");
     require_view(&request, name)?;
     let groups = groups(&request)?;
-    let group = groups.get(name).await.map_err(|error| problem(error, name))?;
+    let mut group = groups.get(name).await.map_err(|error| problem(error, name))?;
+    keep_visible(&request, &mut group.topics);
     let (log, owners) = (&groups.log, &owners(&group));
     let deadline = Instant::now() + OFFSETS_TIMEOUT;
     let read = |key: (String, u32)| async move {
