@@ -201,10 +201,15 @@ impl GroupConsumer {
     ///
     /// # Errors
     /// As [`GroupConsumer::commit`].
-    pub async fn close(mut self) -> Result<(), Error> {
+    pub async fn close(self) -> Result<(), Error> {
         let committed = self.commit().await;
+        self.leave().await;
+        committed
+    }
+
+    /// Leaves the group without a commit, as dropping does, but waits for it. For a process that ends after a failure.
+    pub async fn leave(mut self) {
         self.incoming.close();
         drop(self.task.await);
-        committed
     }
 }

@@ -49,8 +49,10 @@ impl Reader {
                         let first = batch.records[0].offset;
                         self.report_trimmed(batch.partition, first - batch.missed, first);
                     }
-                    sink.take(batch.partition, &batch.records)?;
-                    sink.out.flush()?;
+                    if let Err(failure) = sink.take(batch.partition, &batch.records).and_then(|_| sink.out.flush()) {
+                        member.leave().await;
+                        return Err(failure);
+                    }
                 }
                 Ok(Some(Err(error))) if member.has_ended() => return Err(error.into()),
                 Ok(Some(Err(error))) => eprintln!("{}: {error}; trying again", program::name()),
