@@ -383,6 +383,8 @@ fn repeat_is_acknowledged_if_its_first_attempt_commits_late() {
         (1..=3).for_each(|node| sim.set_sync_delay(node, 280 * MS..=280 * MS));
         assert!(matches!(produce(&cluster, leader, 0, 1, 1).await, Err(LogError::UnknownOutcome(_))));
         (1..=3).for_each(|node| sim.set_sync_delay(node, MS..=MS));
+        // The leader notices the timeout after 200 ms.
+        sim.sleep(80 * MS).await;
         let submit_both = async |log: Log<_>| {
             let partition = log.partition("order", 0).unwrap();
             let options = |sequence| AppendOptions { producer: Some(stamp(0, sequence)), expect: None };

@@ -23,19 +23,29 @@ const PAUSE: Duration = Duration::from_millis(20);
 struct Client(TcpStream);
 
 impl Client {
-    async fn connect(log: &Log, node: u64) -> Self {
-        Client(TcpStream::connect(&log.members()[node as usize - 1].kafka).await.unwrap())
+    /// During an election in `_cluster`, a node may close connections.
+    async fn connect(log: &Log, node: u64) -> (Self, MetadataResponse) {
+        loop {
+            let mut client = Client(TcpStream::connect(&log.members()[node as usize - 1].kafka).await.unwrap());
+            if let Ok(metadata) =
+                client.try_ask(Metadata { topics: Some(vec!["T".into()]), ..Default::default() }).await
+            {
+                return (client, metadata);
+            }
+        }
     }
 
     async fn ask<A: Api>(&mut self, request: A) -> A::Response {
+        self.try_ask(request).await.unwrap()
+    }
+
+    async fn try_ask<A: Api>(&mut self, request: A) -> std::io::Result<A::Response> {
         let version = *APIS.iter().find(|(key, _)| *key == A::KEY).unwrap().1.end();
-        self.0
-            .write_all(&frame(&RequestHeader { key: A::KEY, version, ..Default::default() }, &request, version))
-            .await
-            .unwrap();
-        let mut response = vec![0; self.0.read_u32().await.unwrap() as usize];
-        self.0.read_exact(&mut response).await.unwrap();
-        Reader::new(response[4..].to_vec().into(), version).read().unwrap()
+        let header = RequestHeader { key: A::KEY, version, ..Default::default() };
+        self.0.write_all(&frame(&header, &request, version)).await?;
+        let mut response = vec![0; self.0.read_u32().await? as usize];
+        self.0.read_exact(&mut response).await?;
+        Ok(Reader::new(response[4..].to_vec().into(), version).read().unwrap())
     }
 
     /// Appends two records of this size.
@@ -69,14 +79,11 @@ fn only<P>(mut topics: Vec<Topic<P>>) -> P {
 /// Sends a request to the leader, until its error is not one after which a client would repeat it.
 async fn at_leader(log: &Log, mut ask: impl AsyncFnMut(Client) -> (Code, i64)) -> (Code, i64) {
     loop {
-        let metadata = Client::connect(log, log.node())
-            .await
-            .ask(Metadata { topics: Some(vec!["T".into()]), ..Default::default() })
-            .await;
+        let (_, metadata) = Client::connect(log, log.node()).await;
         if let Some(leader) =
             metadata.topics[0].partitions.first().and_then(|partition| partition.leader.try_into().ok())
         {
-            match ask(Client::connect(log, leader).await).await {
+            match ask(Client::connect(log, leader).await.0).await {
                 (Code(6 | 7 | 14 | 16 | 19), _) => {}
                 result => return result,
             }
@@ -157,7 +164,7 @@ async fn script() {
     // Without a majority, no answer may reset a consumer. For a moment the last replica still believes that it leads.
     let mut running = Vec::from_iter(replicas.into_iter().filter(|node| *node != leader));
     running.sort_by_key(|node| log.leader_and_term("T", 0).unwrap().0 == Some(*node));
-    let mut last = Client::connect(log, running[1]).await;
+    let (mut last, _) = Client::connect(log, running[1]).await;
     cluster.stop_node(running[0]).await;
     let past_the_end =
         Fetch { topics: topic(FetchPartition { offset: 7, ..Default::default() }), ..Default::default() };
