@@ -40,13 +40,13 @@ def background(work, *arguments):
 
 
 @contextlib.contextmanager
-def up(program, *flags):
+def up(program, *flags, stderr=None):
     """Runs `up --kafka` in a new working directory. Yields the bootstrap servers."""
     with tempfile.TemporaryDirectory() as directory:
         os.chdir(directory)
         base = free_base()
         ports = [f"--{name}-port={base + 10 * at}" for at, name in enumerate(["http", "grpc", "peer", "admin", "kafka"])]
-        with subprocess.Popen([program, "up", "--kafka", "--format=json", *ports, *flags], stdout=subprocess.PIPE) as process:
+        with subprocess.Popen([program, "up", "--kafka", "--format=json", *ports, *flags], stdout=subprocess.PIPE, stderr=stderr) as process:
             try:
                 yield ",".join(node["kafka"] for node in json.loads(process.stdout.readline())["nodes"])
             finally:

@@ -131,7 +131,9 @@ pub(crate) async fn join(cx: &Context, issued: &mut Option<String>, request: Joi
     if !(1..=MAX_PROTOCOLS).contains(&protocols.len()) {
         return refusal(Code::INCONSISTENT_GROUP_PROTOCOL, given);
     }
-    let id = if given.is_empty() { format!("{:016x}", rand::random::<u64>()) } else { given.clone() };
+    // Assignors sort members by id. So, as in Kafka, the names of the clients decide who gets which partitions.
+    let name = instance.as_ref().unwrap_or(&cx.header.client_id);
+    let id = if given.is_empty() { format!("{name:.200}-{:016x}", rand::random::<u64>()) } else { given.clone() };
     if given.is_empty() && instance.is_none() && cx.header.version >= 4 {
         return refusal(Code::MEMBER_ID_REQUIRED, issued.insert(id).clone());
     }
