@@ -182,7 +182,8 @@ pub(super) fn run(args: &Args, format: Option<Format>) -> Result<(), Failure> {
 fn print_kafka_settings(file: &Path, library: &str) -> Result<(), Failure> {
     let Credentials { name, token, .. } = Credentials::load(file).map_err(|error| Failure::usage(error.to_string()))?;
     let file = std::path::absolute(file).unwrap_or_else(|_| file.into());
-    let (file, token) = (file.display(), token.as_str());
+    let file = file.display();
+    let token = token.as_str();
     let text = match library {
         "java" => format!(
             "security.protocol=SASL_SSL\nsasl.mechanism=PLAIN\n\

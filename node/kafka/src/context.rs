@@ -56,7 +56,8 @@ impl Context {
 
     /// The nodes that have a Kafka port and are connected to this one. If this one is cut off, all of them: clients must find the others.
     pub(crate) fn brokers(&self) -> Vec<Broker> {
-        let (mut members, gone) = (self.log().members(), self.log().disconnected_peers());
+        let mut members = self.log().members();
+        let gone = self.log().disconnected_peers();
         if self.log().list_topics().is_ok() && 2 * gone.len() < members.len() {
             members.retain(|member| gone.iter().all(|(node, _)| *node != member.address.id));
         }

@@ -83,7 +83,7 @@ impl Reading {
         Ok(Reading { partition, next, pages, max_bytes, batches: Vec::new(), is_full: false })
     }
 
-    /// Adds a batch with the records that are there now. The first record of a response is added whatever its size.
+    /// Adds a batch with the records that are available. The first record of a response may exceed the limits.
     async fn read(&mut self, cx: &Context, budget: &mut Budget) -> Result<(), Code> {
         let room = self.max_bytes.saturating_sub(self.batches.len()).min(budget.max_bytes.saturating_sub(budget.used));
         if self.next >= self.partition.applied_offset() {

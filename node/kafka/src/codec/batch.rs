@@ -119,7 +119,8 @@ fn unpack_snappy(packed: Bytes, limit: usize) -> io::Result<Option<Bytes>> {
     while !rest.bytes.is_empty() {
         let block: Bytes =
             if has_blocks { rest.read().map_err(io::Error::other)? } else { std::mem::take(&mut rest.bytes) };
-        let (start, length) = (bytes.len(), snap::raw::decompress_len(&block)?);
+        let start = bytes.len();
+        let length = snap::raw::decompress_len(&block)?;
         if length > limit - start {
             return Ok(None);
         }
@@ -155,7 +156,8 @@ impl Reader {
         if self.varint()? != i64::from(offset_delta) {
             return Err("the offsets of its records have gaps");
         }
-        let (key, value) = (self.nullable()?, self.nullable()?);
+        let key = self.nullable()?;
+        let value = self.nullable()?;
         let count = usize::try_from(self.varint()?).ok().filter(|count| *count < self.elements_left);
         let count = count.ok_or("it has more than 200000 records and headers")?;
         self.elements_left -= count + 1;
@@ -204,7 +206,8 @@ pub fn timestamp(record: &Record) -> i64 {
 pub fn encode(records: &[Record], producer: Option<Producer>, max_bytes: usize, to: &mut Vec<u8>) -> usize {
     let Some(first) = records.first() else { return 0 };
     let Producer { id, epoch, sequence } = producer.unwrap_or(Producer { id: -1, epoch: -1, sequence: -1 });
-    let (offset, first_time) = (first.offset.cast_signed(), timestamp(first));
+    let offset = first.offset.cast_signed();
+    let first_time = timestamp(first);
     let mut header = BatchHeader {
         offset,
         first_time,
