@@ -197,6 +197,17 @@ impl Principal {
         Err(AccessDenied { text, rule: Some(right.rule()), is_revoked: self.has_no_rights() })
     }
 
+    /// As [`Principal::require`], for what both readers and writers of a topic may ask.
+    pub(crate) fn require_read_or_write(&self, topic: &str) -> Result<(), AccessDenied> {
+        let Err(write) = self.require(Right::Write(topic)) else { return Ok(()) };
+        self.require(Right::Read(topic)).map_err(|read| match &write.rule {
+            Some(rule) if write.rule != read.rule && !read.is_revoked => {
+                AccessDenied { text: format!("{read}. Appends need `{rule}` instead"), ..read }
+            }
+            _ => read,
+        })
+    }
+
     /// Updates its rules to those that it has now. If its token was revoked, or its token or session has expired, it has
     /// none.
     pub fn renew<W: World>(&mut self, log: &Log<W>) {
@@ -300,6 +311,9 @@ mod tests {
             "{audit}"
         );
         assert!(refusal(Right::Write(&"x".repeat(1 << 20))).len() < 800, "the name is not cut");
+        assert_eq!(["orders", "receipts"].map(|topic| billing.require_read_or_write(topic)), [Ok(()), Ok(())]);
+        let neither = billing.require_read_or_write("clicks").expect_err("it has no such rule").to_string();
+        assert!(neither.ends_with("read:clicks`. Appends need `write:clicks` instead"), "{neither}");
     }
 
     #[test]

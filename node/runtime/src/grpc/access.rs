@@ -9,7 +9,7 @@
 use super::failure::Failure;
 use crate::{
     access::{
-        Principal, Right,
+        AccessDenied, Principal, Right,
         RouteAccess::{self, Needs, Public, Topic},
     },
     audit::{AuditEvent, Outcome},
@@ -321,7 +321,7 @@ impl Caller {
     }
 
     /// Whether the sender has a right.
-    pub(super) fn may(&self, right: Right<'_>) -> bool {
+    fn may(&self, right: Right<'_>) -> bool {
         self.principal.may(right)
     }
 
@@ -332,10 +332,17 @@ impl Caller {
 
     /// As [`Caller::require`]. The audit log gets the object of a refusal.
     pub(super) fn require_for(&self, right: Right<'_>, object: impl Display) -> Result<(), Box<Failure>> {
-        self.principal.require(right).map_err(|denied| {
-            self.audit.refuse(&denied, &object.to_string());
-            Box::new(Failure::not_allowed(&denied))
-        })
+        self.principal.require(right).map_err(|denied| self.refuse(&denied, &object.to_string()))
+    }
+
+    /// Fails unless the sender may read or write a topic.
+    pub(super) fn require_read_or_write(&self, topic: &str) -> Result<(), Box<Failure>> {
+        self.principal.require_read_or_write(topic).map_err(|denied| self.refuse(&denied, topic))
+    }
+
+    fn refuse(&self, denied: &AccessDenied, object: &str) -> Box<Failure> {
+        self.audit.refuse(denied, object);
+        Box::new(Failure::not_allowed(denied))
     }
 
     /// Updates the rights of the sender, which may have changed since its stream began.

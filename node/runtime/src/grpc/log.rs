@@ -296,8 +296,8 @@ impl log_server::Log for LogApi {
 
     async fn metadata(&self, request: Request<v1::MetadataRequest>) -> Result<Response<v1::MetadataResponse>, Status> {
         let (log, (caller, v1::MetadataRequest { topic })) = (self.log()?, self.split(request)?);
-        if !topic.is_empty() && !caller.may(Right::Write(&topic)) {
-            caller.require_for(Right::Read(&topic), &topic)?;
+        if !topic.is_empty() {
+            caller.require_read_or_write(&topic)?;
         }
         let partitions = if topic.is_empty() { Vec::new() } else { self.routes(log, &topic)? };
         let nodes = log.nodes().into_iter().map(|node| v1::Endpoint { id: node.id, grpc: node.grpc }).collect();

@@ -160,8 +160,8 @@ struct PartitionOffsets {
 }
 
 async fn partitions(request: Arc<HttpCall>) -> Result<Answer, Problem> {
-    let (principal, topic) = (request.call.principal(), request.param("topic"));
-    principal.require(Right::Write(topic)).or_else(|_| principal.require(Right::Read(topic)))?;
+    let topic = request.param("topic");
+    request.call.principal().require_read_or_write(topic)?;
     let log = request.call.log()?;
     let count = routing::find_topic(log, topic).await?.partitions.len() as u32;
     let bounds = try_join_all((0..count).map(|partition| log.offsets(topic, partition, consistency(&request)))).await?;
