@@ -266,9 +266,19 @@ impl From<LogError> for Problem {
             LogError::RecordTooLarge { .. } | LogError::BatchTooLarge { .. } => new("too-large"),
             LogError::OffsetMismatch { actual, .. } => new("offset-mismatch").with("actual", *actual),
             LogError::KeyMismatch { actual, .. } => new("offset-mismatch").with("actual", *actual),
-            LogError::OutOfSequence { expected, .. } => new("out-of-sequence").with("expected", *expected),
-            LogError::AlreadyAppended { .. } => new("already-appended"),
-            LogError::ProducerFenced { current, .. } => new("fenced").with("current", *current),
+            // The texts of the log have the id of the producer, but an HTTP client knows only its name.
+            LogError::OutOfSequence { partition, sequence, expected, .. } => {
+                let detail = format!("{partition} expects sequence {expected} of this producer, not {sequence}");
+                Problem::new("out-of-sequence", detail).with("expected", *expected)
+            }
+            LogError::AlreadyAppended { partition, sequence, .. } => {
+                let detail = format!("{partition} already has sequence {sequence} of this producer");
+                Problem::new("already-appended", detail)
+            }
+            LogError::ProducerFenced { partition, epoch, current, .. } => {
+                let detail = format!("{partition} has epoch {current} of this producer, and the append has {epoch}");
+                Problem::new("fenced", detail).with("current", *current)
+            }
             LogError::CursorFenced { current, .. } => new("fenced").with("current", *current),
             LogError::OffsetOutOfRange { end, .. } | LogError::Restored { end, .. } => {
                 new("offset-out-of-range").with("end", *end)
