@@ -63,7 +63,9 @@ impl Client {
     }
 
     async fn committed(&mut self) -> (Code, i64) {
-        let response = self.ask(OffsetFetch { group: "g".into(), topics: Some(topic(0)) }).await;
+        let twice = vec![Topic { name: "T".into(), partitions: vec![0, 0] }];
+        let response = self.ask(OffsetFetch { group: "g".into(), topics: Some(twice) }).await;
+        assert_eq!(response.topics[0].partitions.len(), 1, "a partition is answered once");
         (response.error, only(response.topics).offset)
     }
 }
