@@ -25,7 +25,8 @@ Examples:
   corduroy groups reset mailer --to 1200 --topic orders/3
 
 JSON of `describe`: {\"name\",\"state\",\"protocol\",\"lag\",\"members\":[{\"id\",\"client\",\"host\",\"partitions\"}],\
-\"partitions\":[{\"topic\",\"partition\",\"member\",\"offset\",\"end\",\"lag\"}]}. end and lag are null if a partition does not answer.")]
+\"partitions\":[{\"topic\",\"partition\",\"member\",\"offset\",\"end\",\"lag\",\"missed\"}]}. missed counts the records that were deleted \
+before the group read them. end, lag and missed are null if a partition does not answer.")]
 pub(super) struct Args {
     #[command(subcommand)]
     command: Command,
@@ -102,6 +103,6 @@ fn describe(group: &Value) -> String {
     if state != "empty" {
         parts.push(table(&["id", "client", "host", "partitions"], &group["members"]));
     }
-    parts.push(table(&["topic", "partition", "member", "offset", "end", "lag"], &group["partitions"]));
+    parts.push(table(&["topic", "partition", "member", "offset", "end", "lag", "missed"], &group["partitions"]));
     parts.join("\n\n")
 }

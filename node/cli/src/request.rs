@@ -301,6 +301,9 @@ pub(super) fn cell(value: &Value) -> String {
         Value::Null => "-".to_owned(),
         Value::String(text) => output::field(text),
         Value::Array(elements) if elements.is_empty() => "-".to_owned(),
+        Value::Array(elements) if elements.iter().all(Value::is_string) => {
+            Vec::from_iter(elements.iter().map(cell)).join(", ")
+        }
         other => other.to_string(),
     }
 }
@@ -349,6 +352,7 @@ mod tests {
     fn response_is_formatted_as_lines_and_tables() {
         assert_eq!(text(&json!({ "id": "7", "lines": [], "tickets": null })), "id       7\nlines    -\ntickets  -");
         assert_eq!(text(&json!([])), "none");
+        assert_eq!(text(&json!({ "topics": ["a", "b"] })), "topics  a, b");
         assert_eq!(text(&json!(["a\nb\u{1b}"])), r#""a\nb\u001b""#);
         assert_eq!(text(&json!([{ "id": 1 }, { "id": 2, "tenant": "mall" }])), "id  tenant\n1   -\n2   mall");
         let long = json!([{ "id": 1, "key": "k".repeat(500), "other": 0 }]);

@@ -151,6 +151,7 @@ async fn every_reader_is_told_about_deleted_records() {
     assert!(read.status.success() && output.contains("new") && !output.contains("old"), "{read:?}");
     assert_eq!(warning, "corduroy: clicks/0 begins at offset 3: 2 earlier records are no longer kept\n");
 
+    client.group("late").topic(TOPIC).join().await.unwrap().close().await.unwrap();
     for arguments in [
         &["read", TOPIC, "--from", "-4"][..],
         &["read", TOPIC, "--from", "@-1h"],
@@ -161,6 +162,8 @@ async fn every_reader_is_told_about_deleted_records() {
     }
     let cursors = crate::harness::run(["cursors", "list", TOPIC, "--format", "json", "--grpc", &grpc]);
     assert!(String::from_utf8_lossy(&cursors.stdout).contains(r#""lag":1,"metadata":"","missed":2"#), "{cursors:?}");
+    let group = command(&cluster, 0, &["groups", "describe", "late", "--format", "json"]);
+    assert!(group.contains(r#""missed":2"#), "{group}");
 
     let mut events = http.open(0, "GET", "/_corduroy/streams/clicks?from=1", &[], None).await.unwrap().into_body();
     let mut text = String::new();

@@ -107,6 +107,8 @@ pub(crate) struct GroupPartition {
     pub end: Option<u64>,
     /// Kept records that are not committed.
     pub lag: Option<u64>,
+    /// Records after the committed offset that a retention has deleted.
+    pub missed: Option<u64>,
 }
 
 fn groups(request: &HttpCall) -> Result<Groups, Problem> {
@@ -173,7 +175,8 @@ async fn describe(request: Arc<HttpCall>) -> Result<Answer, Problem> {
         let (cursor, bounds) = timeout_at(deadline, read).await.ok().and_then(Result::ok).unzip();
         let offset = cursor.flatten().map(|cursor| cursor.offset);
         let lag = bounds.map(|(start, end)| end.saturating_sub(start.max(offset.unwrap_or(0))));
-        GroupPartition { topic, partition, member, offset, end: bounds.map(|(_, end)| end), lag }
+        let missed = bounds.map(|(start, _)| offset.map_or(0, |offset| start.saturating_sub(offset)));
+        GroupPartition { topic, partition, member, offset, end: bounds.map(|(_, end)| end), lag, missed }
     };
     let partitions: Vec<_> =
         stream::iter(groups.partitions(&group.topics)).map(read).buffered(CONCURRENT_READS).collect().await;
