@@ -162,8 +162,9 @@ async fn every_reader_is_told_about_deleted_records() {
     }
     let cursors = crate::harness::run(["cursors", "list", TOPIC, "--format", "json", "--grpc", &grpc]);
     assert!(String::from_utf8_lossy(&cursors.stdout).contains(r#""lag":1,"metadata":"","missed":2"#), "{cursors:?}");
-    let group = command(&cluster, 0, &["groups", "describe", "late", "--format", "json"]);
-    assert!(group.contains(r#""missed":2"#), "{group}");
+    let address = format!("127.0.0.1:{}", cluster.nodes[0].ports.http);
+    let group = crate::harness::run(["groups", "describe", "late", "--format", "json", "--http", &address]);
+    assert!(String::from_utf8_lossy(&group.stdout).contains(r#""missed":2"#), "{group:?}");
 
     let mut events = http.open(0, "GET", "/_corduroy/streams/clicks?from=1", &[], None).await.unwrap().into_body();
     let mut text = String::new();
