@@ -103,7 +103,7 @@ impl Recorder {
 
 impl Metric {
     fn key(&self, kind: MetricKind, values: &[&str]) -> Key {
-        debug_assert_eq!((kind, values.len()), (self.kind, self.labels.len()), "{}", self.name);
+        assert_eq!((kind, values.len()), (self.kind, self.labels.len()), "kind and labels of {}", self.name);
         let labels = self.labels.iter().zip(values).map(|(name, value)| Label::new(*name, (*value).to_owned()));
         Key::from_parts(self.name, labels.collect::<Vec<_>>())
     }

@@ -52,7 +52,7 @@ pub(crate) fn encode_header(owner: &Owner, partition: PartitionId, body: &[u8]) 
     head.extend([0; 8]);
     head.extend(xxhash_rust::xxh3::xxh3_128(body).to_le_bytes());
     head.extend(crc32c::crc32c(&head).to_le_bytes());
-    debug_assert_eq!(head.len(), HEADER_LEN, "the length of the header is part of the format");
+    assert_eq!(head.len(), HEADER_LEN, "the length of the header is part of the format");
     for chunk in body.chunks(CHUNK) {
         head.extend(crc32c::crc32c(chunk).to_le_bytes());
     }
