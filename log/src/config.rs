@@ -131,6 +131,10 @@ impl Config {
                 limits.record_bytes, limits.batch_bytes, limits.segment_bytes
             ));
         }
+        // The thresholds for free space and for deleting files are multiples of it.
+        if limits.segment_bytes > 4 << 30 {
+            return Err(format!("limits: segment_bytes is {}, the maximum is 4 GiB", limits.segment_bytes));
+        }
         if limits.node_in_flight_bytes < limits.in_flight_bytes {
             return Err(format!(
                 "limits: node_in_flight_bytes ({}) must not be smaller than in_flight_bytes ({})",
@@ -148,5 +152,20 @@ impl Config {
             ));
         }
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn segment_larger_than_4_gib_is_refused() {
+        let mut config = Config::single("data");
+        config.limits.segment_bytes = 4 << 30;
+        assert_eq!(config.check(), Ok(()));
+
+        config.limits.segment_bytes = u64::MAX;
+        assert!(config.check().is_err_and(|why| why.contains("the maximum is 4 GiB")));
     }
 }

@@ -10,6 +10,10 @@ pub type Offset = u64;
 /// A Raft term. It has at most one leader.
 pub type Term = u64;
 
+/// The highest index, offset or count that a snapshot may contain. No log grows this far, and no log that continues
+/// from here reaches the end of a `u64`. So adding to these numbers needs no check.
+pub(crate) const MAX_COUNTER: u64 = u64::MAX / 2;
+
 /// Id of a cluster. WAL frames, handshakes and snapshots contain it.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct ClusterId(pub [u8; 16]);

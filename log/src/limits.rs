@@ -13,7 +13,7 @@ pub struct Limits {
     /// The same for all partitions of the node together. Also the limit on entries received from leaders on other nodes
     /// that are not yet on disk.
     pub node_in_flight_bytes: u64,
-    /// Size of a WAL segment.
+    /// Size of a WAL segment, at most 4 GiB.
     pub segment_bytes: u64,
     /// Largest write of one group commit.
     pub commit_bytes: u64,

@@ -1,7 +1,7 @@
 //! The admin client: cluster status and topic management.
 use crate::{
     Error, MoveView, NewTopic, Retention, ServiceView,
-    client::ATTEMPT_TIMEOUT,
+    client::{ATTEMPT_TIMEOUT, MAX_TIMEOUT},
     members::merge_services,
     pool::{Channel, Pool},
     retry::{self, CallKind, NextStep, may_have_taken_effect},
@@ -277,6 +277,7 @@ impl Admin {
         }
         let nodes =
             Arc::new(AdminNodes { pool, configured: endpoints, learned: Mutex::default(), refresher: Once::new() });
+        let timeout = timeout.min(MAX_TIMEOUT);
         Ok(Admin { nodes, timeout, cluster: credentials.map(|credentials| credentials.cluster) })
     }
 

@@ -27,6 +27,8 @@ const MIN_ATTEMPT: Duration = Duration::from_millis(50);
 pub(crate) const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(3);
 /// After this time without an answer from the leader, the client asks the other nodes for a newer leader.
 pub(crate) const SILENCE_LIMIT: Duration = Duration::from_millis(250);
+/// Longer timeouts are cut to these 30 years, so that a deadline is always a valid instant.
+pub(crate) const MAX_TIMEOUT: Duration = Duration::from_hours(30 * 365 * 24);
 /// How often a client asks for the nodes of its cluster.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(3);
 
@@ -79,7 +81,7 @@ impl Builder {
     /// let builder = corduroy_client::Client::builder().timeout(Duration::from_secs(5));
     /// ```
     pub fn timeout(mut self, timeout: Duration) -> Self {
-        self.timeout = timeout;
+        self.timeout = timeout.min(MAX_TIMEOUT);
         self
     }
 

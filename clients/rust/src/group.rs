@@ -172,7 +172,7 @@ impl GroupConsumer {
         let (reader, mut first) = self.rest.take()?;
         let records = first.records.split_off(max.min(first.records.len()));
         let rest = Records { topic: first.topic.clone(), records, missed: 0, ..first };
-        first.next_offset -= rest.records.len() as u64;
+        first.next_offset = first.next_offset.strict_sub(rest.records.len() as u64);
         self.membership.begin_records(reader, first.next_offset).then(|| {
             self.rest = (!rest.records.is_empty()).then_some((reader, rest));
             first

@@ -48,8 +48,8 @@ impl Aggregate for Billing {
 
     fn evolve(paid: &mut u32, event: &Event) {
         match event {
-            Event::Charged(_) => *paid += 1,
-            Event::Refunded(_) => *paid -= 1,
+            Event::Charged(_) => *paid = paid.saturating_add(1),
+            Event::Refunded(_) => *paid = paid.saturating_sub(1),
             Event::Declined(_) => {}
         }
     }

@@ -63,6 +63,6 @@ fn points(args: PointsArgs, format: Option<Format>) -> Result<(), Failure> {
 
 async fn points_page(request: PageRequest, loyalty: Caller<Loyalty>) -> Result<Response, Problem> {
     let (customers, _next) = loyalty.list("", "", 1000).await?;
-    let total: u64 = customers.iter().map(|(_, points)| points.balance).sum();
+    let total: u128 = customers.iter().map(|(_, points)| u128::from(points.balance)).sum();
     Ok(request.html("Points", &format!("<p>The first {} customers have {total} points.</p>", customers.len())))
 }

@@ -103,6 +103,8 @@ pub async fn restore<W: World>(
     let mut log = map_log()?;
     let replay = read_map(&mut log.read, &log.path)?;
     let (last_node, mut map) = (replay.last_node(), replay.map);
+    let no_id_left = || BackupError::Refused(format!("the cluster has had node {last_node}, and no higher id is left"));
+    let node_id = last_node.checked_add(1).ok_or_else(no_id_left)?;
     let mut deleted = Vec::new();
     for topic in &request.without {
         let unknown = || BackupError::Refused(format!("there is no topic named {topic:?} to leave out"));
@@ -112,9 +114,9 @@ pub async fn restore<W: World>(
     let mut logs = find_logs(&source, &map)?;
     logs.push((PartitionId::CLUSTER, CLUSTER_TOPIC, map_log()?));
     disk.create_dir_all(dir).map_err(failed("cannot create", dir))?;
-    check_space(disk, dir, source.restored_bytes().saturating_add(2 * request.limits.segment_bytes))?;
+    check_space(disk, dir, source.restored_bytes().saturating_add(request.limits.segment_bytes.saturating_mul(2)))?;
 
-    let node = JoinedNode { id: last_node + 1, incarnation: env.rng.next_id(), nodes: Vec::new() };
+    let node = JoinedNode { id: node_id, incarnation: env.rng.next_id(), nodes: Vec::new() };
     let (mut identity, _lock) = Identity::open(disk, dir, cluster, node.id, node.incarnation)?;
     let config = Config { limits: request.limits.clone(), ..Config::new(dir, cluster, node.id, Vec::new()) };
     let owner = Owner { cluster, node: node.id, incarnation: node.incarnation };
@@ -323,7 +325,9 @@ impl<W: World> Writer<'_, W> {
             let trim = seal_cursors(&[CursorChange::trim(offset)], time);
             let events = (id == PartitionId::CLUSTER).then(|| map_events(&replicas, &self.cut, deleted, node, time));
             let batches = [trim].into_iter().chain(events.transpose()?).collect();
-            let finished = raft::become_sole_member(&replica.log, node.id, replica.applied.term() + 1, batches).await;
+            let no_term_left = || BackupError::Refused(format!("partition {id} has the highest possible term"));
+            let term = replica.applied.term().checked_add(1).ok_or_else(no_term_left)?;
+            let finished = raft::become_sole_member(&replica.log, node.id, term, batches).await;
             finished.map_err(failed("cannot write to", self.dir))?;
         }
         let warnings = replicas.iter().filter_map(Replica::warning).chain(cursor_warning(&replicas));

@@ -258,7 +258,7 @@ impl<W: World> Controller<W> {
         for member in members.iter().filter(|member| !known.contains(&member.id)) {
             self.propose(Event::NodeRegistered(member.to_wire())).await?;
         }
-        let least_id = members.iter().map(|member| member.id).max().unwrap_or_default() + 1;
+        let least_id = members.iter().map(|member| member.id).max().unwrap_or_default().saturating_add(1);
         let node = NodeRegistered { id: 0, ..newcomer };
         let joined = NodeJoined { node: Some(node), replaces: replaces.unwrap_or_default(), least_id };
         self.propose(Event::NodeJoined(joined)).await

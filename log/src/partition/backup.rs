@@ -65,9 +65,10 @@ impl<W: World> Partition<W> {
     async fn lease_base(&self) -> Result<BaseImage, String> {
         let mut leases = self.core.backup.lock().await;
         let next = self.core.applied.base().ok_or("the log has no base")?.index;
-        let base = match leases.base.take().filter(|base| base.index() == next - 1) {
+        let last = next.strict_sub(1);
+        let base = match leases.base.take().filter(|base| base.index() == last) {
             Some(base) => Ok(base),
-            None => self.core.host.checkpoints.checkpoints().read_base(self.id(), next - 1).await,
+            None => self.core.host.checkpoints.checkpoints().read_base(self.id(), last).await,
         };
         leases.positions.insert(next, W::now());
         Ok(leases.base.insert(base.map_err(|error| error.to_string())?).clone())

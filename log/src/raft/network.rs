@@ -422,7 +422,7 @@ where
                         false => Err(unreachable(&PeerError::Unexpected(self.client.target))),
                     };
                     if let Ok(Ok(Some(matched))) = &result {
-                        self.unacked = Some(matched.index() + 1);
+                        self.unacked = Some(matched.index().saturating_add(1));
                     }
                     self.failed = !matches!(result, Ok(Ok(_)));
                     return Poll::Ready(Some(result));

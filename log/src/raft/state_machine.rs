@@ -41,7 +41,7 @@ impl<W: World> StateMachine<W> {
 
     /// The last entry of the base.
     fn base(&self) -> Option<LogId> {
-        self.log.wal().log_id(self.applied.base()?.index - 1)
+        self.log.wal().log_id(self.applied.base()?.index.strict_sub(1))
     }
 
     /// Applies all entries that are known to be committed, before the Raft group starts. Returns their number.

@@ -109,7 +109,7 @@ impl<W: World> ViewSource<W> {
     /// Where a new view of the log starts: after the base. `None`: not possible yet, because the base is just changing.
     pub(super) fn start(&self) -> io::Result<Option<Progress>> {
         let Some(base) = self.applied.base() else { return Ok(Some(Progress::default())) };
-        let index = base.index - 1;
+        let index = base.index.strict_sub(1);
         let found = self.log.log_id(index).zip(self.log.log_hash_at(index)?).filter(|_| self.ready() > index);
         Ok(found.map(|(last, hash)| Progress { last: Some(last), end: base.offset, hash, ..Progress::default() }))
     }

@@ -190,7 +190,7 @@ impl State {
 
     /// Index of the first entry in the hot tail.
     pub(crate) fn hot_start(&self) -> u64 {
-        self.log.next() - self.hot.len() as u64
+        self.log.next().strict_sub(self.hot.len() as u64)
     }
 
     fn hot_at(&self, index: u64) -> Option<&HotEntry> {

@@ -224,7 +224,7 @@ impl SealedSegment {
             last_sequence: end.sequence.checked_sub(frames_behind)?,
         };
         let last = frames_behind > 0;
-        (range.last_sequence + 1 >= range.first_sequence).then_some(SealedSegment { range, footer, last })
+        (range.last_sequence.checked_add(1)? >= range.first_sequence).then_some(SealedSegment { range, footer, last })
     }
 
     /// Reads the directory of the footer.
@@ -242,7 +242,7 @@ impl SealedSegment {
             Scan::at(&*file, origin, at.offset, next.first_sequence, FOOTER_WINDOW)?.next_batch()?;
             return Scan::footer(&*file, origin, at.offset, next.first_sequence);
         }
-        Scan::footer(&*file, origin, at.offset, (next.previous.sequence + 1).saturating_sub(FOOTER_FRAMES))
+        Scan::footer(&*file, origin, at.offset, next.previous.sequence.saturating_sub(FOOTER_FRAMES - 1))
     }
 }
 

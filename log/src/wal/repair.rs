@@ -110,7 +110,8 @@ impl RecoveredWal {
     /// Locates the entries of the newest segment through its footer, which was compared with the frames.
     fn index_by_footer(&mut self, tail: &Tail, footer: Position) {
         let range = tail.frame_range();
-        let range = FrameRange { end: footer.offset, last_sequence: range.last_sequence - FOOTER_FRAMES, ..range };
+        let range =
+            FrameRange { end: footer.offset, last_sequence: range.last_sequence.strict_sub(FOOTER_FRAMES), ..range };
         let payload = self.replay.footer(range);
         for part in Directory::of_payload(&payload, payload_of(footer)).partitions {
             self.replay.partitions.entry(part.id).or_default().index.seal(part.block);

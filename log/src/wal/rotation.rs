@@ -18,7 +18,7 @@ impl<W: World> Writer<W> {
     /// Bytes to keep free for the footer of the segment, including the pending batch.
     pub(super) fn footer_len(&self) -> u64 {
         let peers = self.shared.peers.lock().expect("nothing panics while it holds the peers").len();
-        let frames = self.tail.sequence - self.tail.first_sequence + self.batch.len() as u64;
+        let frames = self.tail.sequence.strict_sub(self.tail.first_sequence) + self.batch.len() as u64;
         BATCH_HEADER_LEN + estimate(peers + 1, self.tail.chains.len() + self.batch.len(), frames)
     }
 

@@ -35,6 +35,9 @@ contract!(Accounts { name: "accounts", command: Command, event: Event, state: Ac
 impl Aggregate for Accounts {
     fn decide(&self, account: &Account, command: Command, cx: &mut Decide<Self>) -> Result<(), Refusal> {
         match command {
+            Command::Deposit { amount } if account.balance.checked_add(i64::from(amount)).is_none() => {
+                return Err(Refusal::new("balance-too-high", format!("cannot add {amount} to {}", account.balance)));
+            }
             Command::Deposit { amount } => cx.emit(Event::Deposited { amount }),
             Command::Withdraw { amount } if i64::from(amount) > account.balance => {
                 return Err(Refusal::new("no-funds", format!("the balance is {}", account.balance)));

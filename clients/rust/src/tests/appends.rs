@@ -35,6 +35,12 @@ async fn busy_partition_is_retried() {
 }
 
 #[tokio::test]
+async fn append_with_endless_timeout_succeeds() {
+    let [node] = cluster([vec![]]);
+    client_within(Duration::MAX, &[&node]).await.append("orders", Some(0), one()).await.expect("the leader takes it");
+}
+
+#[tokio::test]
 async fn dead_node_is_skipped() {
     let [mut gone, node] = cluster([vec![], vec![]]);
     let client = client(&[&gone, &node]).await;

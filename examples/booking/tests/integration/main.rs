@@ -27,6 +27,12 @@ fn late_charge_is_refunded() {
     assert_eq!(thens[0].effects::<Payment>(), [Payment::Refund(order(1, "A1"))]);
 }
 
+#[test]
+fn refund_without_charge_leaves_zero_paid_seats() {
+    let refunded = billing::Command::Done(Payment::Refund(order(1, "A1")));
+    assert_eq!(Rules::new(Billing).when("ada", &refunded).reply(), Some(0));
+}
+
 /// The card processor remembers idempotency keys: 1 for a charge, and -1 for a refund.
 fn simulation(seats: Seats) -> Simulation<BTreeMap<String, i64>> {
     Simulation::with_outside(booking::app(seats), BTreeMap::new())

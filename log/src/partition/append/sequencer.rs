@@ -84,7 +84,7 @@ impl Sequencer {
         let ProducerStamp { producer, epoch, sequence, .. } = *stamp;
         let idle = ProducerState { epoch, next: sequence, in_flight: 0, broken: false };
         let state = self.producers.entry(producer).or_insert(idle);
-        (state.epoch, state.next) = (epoch, sequence + records);
+        (state.epoch, state.next) = (epoch, stamp.wrapped(sequence).strict_add(records));
         state.in_flight += 1;
     }
 
@@ -139,6 +139,14 @@ mod tests {
             sequencer.check(&stamp(0, 8), 2, never),
             SequenceCheck::Rejected(Rejection::Sequence { expected: 7 })
         );
+    }
+
+    #[test]
+    fn wrapping_sequence_at_end_of_u64_continues_in_its_cycle() {
+        let wrapping = |sequence| ProducerStamp { wraps: true, ..stamp(0, sequence) };
+        let mut sequencer = sequencer();
+        sequencer.note_proposed(&wrapping(u64::MAX), 5);
+        assert_eq!(sequencer.check(&wrapping(4), 1, never), SequenceCheck::Next);
     }
 
     #[test]

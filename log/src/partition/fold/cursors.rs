@@ -47,7 +47,7 @@ impl Cursors {
             return CursorVerdict::TooMany { what: "cursors", limit: MAX_CURSORS };
         }
         let current = known.unwrap_or_default();
-        let bytes_of_others = self.metadata_bytes - current.metadata.len();
+        let bytes_of_others = self.metadata_bytes.strict_sub(current.metadata.len());
         let (name, changed) = match change {
             CursorChange::Commit { fence, .. } if fence < current.fence => {
                 return CursorVerdict::Fenced { fence: current.fence };

@@ -26,7 +26,7 @@ use crate::{
     batch::{Batch, Conditions, CursorChange},
     content::{ContentError, decode_exact},
     halt::Halt,
-    id::{LogId, Offset, PartitionId, Term},
+    id::{LogId, MAX_COUNTER, Offset, PartitionId, Term},
     producer::ProducerId,
     raft::{ApplyResult, log_id_from_wire, log_id_to_wire},
     wal::{LogHash, frame::HEADER_LEN, log_hash},
@@ -268,6 +268,12 @@ impl Fold {
         }
         if fold.start_offset > fold.end_offset {
             return Err(SnapshotError::Invalid("the start is after the end"));
+        }
+        let command_batches = snapshot.decisions.as_ref().map_or(0, |decisions| decisions.count);
+        let totals = [last.index, fold.end_offset, fold.bytes, fold.age, command_batches];
+        let since_mark = [fold.batches_since_mark, fold.bytes_since_mark];
+        if totals.into_iter().chain(since_mark).any(|counter| counter > MAX_COUNTER) {
+            return Err(SnapshotError::Invalid("an index, offset or count is 2^63 or higher"));
         }
         let log_bytes = log_bytes(last.index, fold.bytes);
         let end = TrimPoint { index: last.index, end: fold.end_offset, time: Timestamp(fold.time), log_bytes };

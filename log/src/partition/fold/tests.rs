@@ -220,6 +220,26 @@ fn inconsistent_snapshot_is_refused() {
     assert_eq!(Fold::restore(&snapshot, FoldOptions::default()).unwrap(), fold);
 }
 
+#[test]
+fn snapshot_with_counter_near_overflow_is_refused() {
+    let mut fold = Fold::default();
+    fold.apply(LogId { term: 1, index: 0 }, &batch(1, 1, 1));
+    let snapshot = fold.image().unwrap().encode();
+    type Spoil = fn(&mut pb::PartitionSnapshot);
+    let spoiled: [Spoil; 4] = [
+        |snapshot| snapshot.last.as_mut().unwrap().index = u64::MAX,
+        |snapshot| snapshot.fold.as_mut().unwrap().end_offset = u64::MAX - 1,
+        |snapshot| snapshot.fold.as_mut().unwrap().bytes = u64::MAX - 1,
+        |snapshot| snapshot.fold.as_mut().unwrap().age = u64::MAX - 1,
+    ];
+    for (nth, spoil) in spoiled.into_iter().enumerate() {
+        let mut spoiled = snapshot.clone();
+        spoil(&mut spoiled);
+        let refusal = Fold::restore(&spoiled, FoldOptions::default()).unwrap_err().to_string();
+        assert!(refusal.contains("2^63"), "spoiled snapshot {nth}: {refusal}");
+    }
+}
+
 /// A partition of a topic with a key index, with the index of its next entry.
 struct Log {
     fold: Fold,

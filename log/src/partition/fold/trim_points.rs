@@ -46,8 +46,9 @@ impl TrimPoints {
             return;
         }
         let are_close = |from: &TrimPoint, to: &TrimPoint| {
-            to.time.0 - from.time.0 <= MIN_TIME_STEP.max((newest.time.0 - to.time.0) / TIME_STEPS)
-                && to.log_bytes - from.log_bytes <= (newest.log_bytes - to.log_bytes) / SIZE_STEPS
+            let time_step = MIN_TIME_STEP.max(newest.time.0.strict_sub(to.time.0) / TIME_STEPS);
+            let size_step = newest.log_bytes.strict_sub(to.log_bytes) / SIZE_STEPS;
+            to.time.0.strict_sub(from.time.0) <= time_step && to.log_bytes.strict_sub(from.log_bytes) <= size_step
         };
         let mut kept = Vec::with_capacity(self.0.len());
         for (point, next) in self.0.iter().zip(&self.0[1..]) {

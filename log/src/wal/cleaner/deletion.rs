@@ -113,7 +113,7 @@ fn unused_segments(survey: &Survey) -> Vec<u64> {
 /// Those of the unused segments that can be deleted.
 fn find_gaps<D: Disk>(files: Files<'_, D>, manifest: &Manifest, unused: &[u64]) -> Vec<Gap> {
     let runs = unused.chunk_by(|one, next| one + 1 == *next);
-    runs.filter_map(|run| gap_within(files, manifest, run)).take(MAX_GAPS - manifest.gaps.len()).collect()
+    runs.filter_map(|run| gap_within(files, manifest, run)).take(MAX_GAPS.strict_sub(manifest.gaps.len())).collect()
 }
 
 /// The part of consecutive unused segments that a start does not need. One that cannot be read stays for now.

@@ -154,7 +154,7 @@ impl<W: World> Services<W> {
                 server::execute(&self.registry, call).await
             } else {
                 // The called node stops waiting first, so that its answer still arrives.
-                let timeout = timeout + Duration::from_millis(100);
+                let timeout = timeout.saturating_add(Duration::from_millis(100));
                 match log.call(node, call.encode_to_vec().into(), timeout).await.map(pb::ServiceAnswer::decode) {
                     Ok(Ok(answer)) => answer,
                     Ok(Err(error)) => return Outcome::Unknown(format!("node {node}: {error}")),

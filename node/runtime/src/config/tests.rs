@@ -353,6 +353,13 @@ fn node_outside_the_list_of_nodes_is_refused() {
     assert!(refusal.contains("two nodes have this id"), "{refusal}");
 }
 
+#[test]
+fn listed_node_with_too_high_id_is_refused() {
+    let nodes = vec![entry(2, "127.0.0.1:7102"), entry(u64::MAX, "127.0.0.1:7103")];
+    let refusal = load(Flags { nodes: Some(nodes), ..flags() }).expect_err("too high").to_string();
+    assert!(refusal.contains("node ids must be from 1 to 9999"), "{refusal}");
+}
+
 /// The flags of a node that joins the cluster of this member.
 fn joining(contact: &str, flags: Flags) -> Flags {
     Flags { join: Some(vec![contact.into()]), node_id: None, nodes: None, ..flags }

@@ -16,6 +16,9 @@ pub const PEER_PORT: u16 = 7100;
 /// Default port for operators.
 pub const ADMIN_PORT: u16 = 7200;
 
+/// The highest id in the list of nodes.
+const MAX_NODE_ID: u64 = 9_999;
+
 impl SettingsReader {
     /// The cluster key. `None`: the node runs without security.
     pub(super) fn cluster_key(&self) -> Result<Option<ClusterKeyFile>, ConfigError> {
@@ -79,7 +82,7 @@ impl SettingsReader {
                     .into(),
             ));
         };
-        if own > 9_999 {
+        if own > MAX_NODE_ID {
             return Err(self.wrong("node_id", own, "must be from 1 to 9999"));
         }
         let nodes = self.flags.nodes.as_deref().unwrap_or_default();
@@ -97,6 +100,9 @@ impl SettingsReader {
         }
         if ids[0] == 0 {
             return Err(self.wrong("nodes", 0, "node ids start at 1"));
+        }
+        if let Some(id) = ids.iter().find(|id| **id > MAX_NODE_ID) {
+            return Err(self.wrong("nodes", *id, "node ids must be from 1 to 9999"));
         }
         let entry = nodes.iter().find(|node| node.id == own);
         entry.ok_or_else(|| self.wrong("node_id", own, format!("is not one of the cluster's nodes {ids:?}")))

@@ -609,7 +609,7 @@ impl<W: World, S: Service> Leader<'_, W, S> {
             false => executor.seal(self.sources.take_ranges()),
             true => executor.seal(BTreeMap::new()),
         };
-        let base = executor.state().end() - batch.events.len() as u64;
+        let base = executor.state().end().strict_sub(batch.events.len() as u64);
         match self.writer.write(batch).await {
             Ok(outcome) => {
                 self.in_flight.push_back(maybe_done(async move { (base, commands, outcome.await) }.boxed()));

@@ -100,7 +100,8 @@ impl Layer {
         let key_bytes = key.len();
         let size = |value: &Option<Arc<[u8]>>| (key_bytes + value.as_ref().map_or(0, |value| value.len())) as u64;
         self.bytes += size(&value);
-        self.bytes -= self.rows.insert(RowKey::new(key), value).as_ref().map_or(0, size);
+        let replaced = self.rows.insert(RowKey::new(key), value);
+        self.bytes = self.bytes.strict_sub(replaced.as_ref().map_or(0, size));
     }
 
     fn get(&self, key: &str) -> Option<Option<Row>> {
@@ -154,7 +155,8 @@ impl Aggregates {
         }
         if after.is_none() && self.table.is_none() && self.frozen.rows.is_empty() {
             // No lower layer has a row that must be hidden.
-            self.recent.bytes -= before.map_or(0, |before| (key.len() + before.len()) as u64);
+            let removed = before.map_or(0, |before| (key.len() + before.len()) as u64);
+            self.recent.bytes = self.recent.bytes.strict_sub(removed);
             self.recent.rows.remove(&RowKey::new(key));
         } else if after.is_some() || before.is_some() {
             self.recent.set(key.into(), after.map(Into::into));

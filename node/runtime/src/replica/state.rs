@@ -387,7 +387,7 @@ impl<S: Service> State<S> {
         }
         for letter in step.dead_letter.as_deref().into_iter().chain(&step.dead_letters) {
             let id = if letter.id == 0 { self.next_letter } else { letter.id };
-            self.next_letter = self.next_letter.max(id + 1);
+            self.next_letter = self.next_letter.max(id.strict_add(1));
             self.add_letter(pb::DeadLetter { id, ..letter.clone() });
         }
         if let Some(input) = step.parks.as_deref() {
@@ -397,7 +397,7 @@ impl<S: Service> State<S> {
 
     fn add_timer(&mut self, timer: &pb::Timer) {
         let id = self.next_timer;
-        self.next_timer += 1;
+        self.next_timer = id.strict_add(1);
         self.insert_timer(pb::Timer { id, ..timer.clone() });
     }
 

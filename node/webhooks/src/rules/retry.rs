@@ -117,8 +117,8 @@ fn add_dead_letter(
     cx: &mut Decide<'_, Webhook>,
 ) {
     let pb::Call { redriven, tries, .. } = *call;
-    let tries = tries + failed;
-    let next = pb::Call { redriven: redriven + 1, tries, ..call.clone() };
+    let tries = tries.saturating_add(failed);
+    let next = pb::Call { redriven: redriven.saturating_add(1), tries, ..call.clone() };
     let again = pb::Again { subscription: subscription.id.clone(), call: Some(next) };
     let source = Some(event_of(call));
     let command = &pb::Command { command: Some(Command::Again(again)) };

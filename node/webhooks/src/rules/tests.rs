@@ -108,6 +108,18 @@ fn failing_call_is_made_six_times_in_65_hours_then_dead_letter() {
     assert_eq!((group(&rules, "order-0-0"), rules.timers()), (None, 0));
 }
 
+#[test]
+fn call_with_highest_redrive_count_stays_redriven() {
+    let mut rules = subscribed(false);
+    let calls = vec![Call { redriven: u32::MAX, ..call(0) }];
+    let groups = vec![GroupReport { group: "order-0-0".into(), calls }];
+    send(&mut rules, Command::Report(Report { groups, ..read(0, 1) }));
+    assert_eq!(call_next(&mut rules, "order-0-0", Outcome::Failed).added_dead_letters(), ["undeliverable"]);
+
+    rules.redrive(1).expect("dead letter 1 exists");
+    assert_eq!(group(&rules, "order-0-0").expect("the call is back").calls[0].redriven, u32::MAX);
+}
+
 /// INV-37: later calls wait behind a failed call, and behind its dead letter.
 #[test]
 fn ordered_group_waits_for_failed_call_and_its_dead_letter() {
