@@ -10,16 +10,14 @@
 //!
 //! **Invariant**: scheduled times depend only on the pace. If the sender falls behind, requests queue up; none is
 //! dropped.
-use std::{
-    num::NonZeroU64,
-    time::{Duration, Instant},
-};
+use std::time::{Duration, Instant};
 use tokio::sync::mpsc;
 
 /// Maximum number of requests that wait for the sender.
 const CHANNEL_SIZE: usize = 4096;
 /// How late the kernel may wake the thread, in nanoseconds. The default, 50 us, would be visible in the results.
-const TIMER_SLACK: NonZeroU64 = NonZeroU64::new(1_000).expect("it is not 0");
+#[cfg(target_os = "linux")]
+const TIMER_SLACK: std::num::NonZeroU64 = std::num::NonZeroU64::new(1_000).expect("it is not 0");
 
 /// A constant rate of requests.
 #[derive(Clone, Copy, Debug)]
@@ -52,6 +50,7 @@ impl Pace {
         let (requests, receiver) = mpsc::channel(CHANNEL_SIZE);
         std::thread::spawn(move || {
             // If the kernel refuses this, the thread wakes up a little later.
+            #[cfg(target_os = "linux")]
             let _ = rustix::thread::set_current_timer_slack(Some(TIMER_SLACK));
             for next in (0..).map(|number| self.request(number)).take_while(goes_on) {
                 std::thread::sleep(next.at.saturating_duration_since(Instant::now()));
