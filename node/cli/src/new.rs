@@ -90,20 +90,32 @@ version = "0.1.0"
 edition = "2024"
 
 [dependencies]
-# With `testing` in [dev-dependencies] alone, `cargo test` and `cargo run` would each build Corduroy.
-corduroy = {{ {source}, features = ["testing"] }}
+corduroy = {{ {source} }}
 serde = {{ version = "1", features = ["derive"] }}
 
-# Simulations need an optimized log. For the rest, that would only make builds slow.
+# Only tests have the simulator.
+[dev-dependencies]
+corduroy = {{ {source}, features = ["testing"] }}
+
+# For `cargo run` and `cargo test`. Simulations need an optimised log. For the rest, that would only make builds slow.
 [profile.dev]
 opt-level = 1
 lto = "off"
 
 [profile.dev.package]
-"*".debug = false
+"*" = {{ debug = false, codegen-units = 2 }}
 {name}.opt-level = 0
 corduroy.opt-level = 0
 corduroy-node.opt-level = 0
+
+# A sum that overflows in your rules panics, as it does in your tests. Corduroy checks its own sums.
+[profile.release.package.{name}]
+overflow-checks = true
+
+# For production: `cargo build --profile dist`. It takes about half as long again as `--release`.
+[profile.dist]
+inherits = "release"
+lto = "thin"
 
 # Delete this line to become a member of a workspace above.
 [workspace]
@@ -131,10 +143,16 @@ mod tests {
                 .map_err(|failure| failure.to_string())
         };
         assert_eq!(new("tickets", Some("../..")), Ok(()));
-        let mut cargo = Command::new(env!("CARGO"));
-        let tree =
-            cargo.args(["tree", "--offline"]).current_dir(parent.path().join("tickets")).output().expect("it runs");
-        assert!(String::from_utf8_lossy(&tree.stdout).contains("corduroy-log"), "{tree:?}");
+        let has_simulator = |edges: &str| {
+            let mut cargo = Command::new(env!("CARGO"));
+            cargo.args(["tree", "--offline", "--prefix", "none", "--format", "{p} [{f}]", "--edges", edges]);
+            let output = cargo.current_dir(parent.path().join("tickets")).output().expect("it runs");
+            let tree = String::from_utf8_lossy(&output.stdout);
+            let log = tree.lines().find(|line| line.starts_with("corduroy-log "));
+            log.unwrap_or_else(|| panic!("{output:?}")).contains("[testing]")
+        };
+        assert!(has_simulator("normal,dev") && !has_simulator("normal"));
+
         for (name, clone, error) in [
             ("tickets", None, "not empty"),
             ("My App", None, "invalid name"),
