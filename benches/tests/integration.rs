@@ -121,6 +121,7 @@ fn commands_benchmark_counts_each_command_once() {
 }
 
 #[test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs /proc")]
 fn checkout_benchmark_conserves_money_and_stock() {
     let load = ["--rates", "50", "--callers", "4", "--users", "100", "--no-kill", "--partitions", "2"];
     let report = bench(&[&["checkout", "--seconds", "1"][..], &load].concat());
@@ -190,6 +191,7 @@ fn nodes_below(dir: &TempDir) -> Vec<Pid> {
 }
 
 #[test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs /proc")]
 fn interrupted_benchmark_leaves_no_process_and_no_files() {
     let dir = tempfile::tempdir().expect("a temporary folder");
     let mut command = corduroy_bench();

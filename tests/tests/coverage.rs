@@ -103,12 +103,11 @@ fn every_scenario_has_existing_tests_or_is_open() {
     check("docs/shop/scenarios.md", "| A", &all);
 }
 
-/// Whether the code has a test of this name: the last attribute before the function must be a test attribute.
+/// Whether the code has a test of this name: a function with a test attribute.
 fn has_test(code: &str, name: &str) -> bool {
-    let before = code.split_once(&format!("fn {name}(")).map(|(before, _)| before);
-    let attribute = before.and_then(|before| before.rsplit_once("#[")).map(|(_, attribute)| attribute);
-    attribute
-        .is_some_and(|text| (text.starts_with("test]") || text.starts_with("tokio::test")) && !text.contains("fn "))
+    let Some((before, _)) = code.split_once(&format!("fn {name}(")) else { return false };
+    let mut attributes = before.rsplit('\n').skip(1).map_while(|line| line.trim().strip_prefix("#["));
+    attributes.any(|attribute| attribute == "test]" || attribute.starts_with("tokio::test"))
 }
 
 #[test]

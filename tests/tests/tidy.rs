@@ -182,6 +182,8 @@ fn files_and_tests_named_in_documents_exist() {
     let repository = Repository::read();
     let top = [".ci/", "benches/", "clients/", "docs/", "log/", "node/", "proto/", "tests/"];
     let code: Vec<&str> = repository.of_kind("rs").map(|(_, text)| text).collect();
+    let words = code.iter().flat_map(|text| text.split(|c: char| !c.is_ascii_alphanumeric() && c != '_'));
+    let long_names: BTreeSet<&str> = words.filter(|word| word.contains('_')).collect();
     let mut missing = Vec::new();
     for (path, text) in repository.of_kind("md") {
         for (line, words) in prose(path, text) {
@@ -193,7 +195,7 @@ fn files_and_tests_named_in_documents_exist() {
                 let sentence = name.matches('_').count() >= 3
                     && name.bytes().all(|b| b.is_ascii_lowercase() || b.is_ascii_digit() || b == b'_');
                 if file && !repository.root.join(name).exists()
-                    || sentence && !code.iter().any(|text| text.contains(name))
+                    || sentence && !long_names.contains(name) && !code.iter().any(|text| text.contains(name))
                 {
                     missing.push(format!("{path}:{line}: {name}"));
                 }

@@ -69,9 +69,7 @@ async fn each_order_earns_points_once_when_nodes_are_killed() -> Result<(), Fail
     let arguments = ["points", "ada", "--format", "json", "--http", &cluster.http()[0]];
     let printed = Command::new(env!("CARGO_BIN_EXE_loyalty")).args(arguments).output().expect("it runs");
     assert_eq!(serde_json::from_slice::<Value>(&printed.stdout).expect("JSON")["balance"], left);
-    let url = format!("http://{}/_corduroy/console/points", cluster.http()[0]);
-    let page = String::from_utf8(Command::new("curl").args(["--silent", &url]).output().expect("it runs").stdout)
-        .expect("text");
+    let page = ask(&http, "GET", "/_corduroy/console/points", None, "").await.body.to_string();
     assert!(page.contains(&format!("1 customers have {left} points")), "{page}");
     cluster.stop().await;
     Ok(())

@@ -40,7 +40,7 @@ async fn count(client: &Client, query: &str) -> Option<i64> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs PostgreSQL: .ci/run postgres"]
+#[ignore = "needs a PostgreSQL server: see .ci/postgres"]
 async fn each_sale_is_once_in_sqlite_and_postgres_when_nodes_are_killed() -> Result<(), Failure> {
     let database = std::env::var("CORDUROY_REPORTING_DATABASE").expect("an empty database");
     // The number of calls by idempotency key. The first one for a slow seat gets no answer.

@@ -1,5 +1,5 @@
 //! A temporary cluster of local processes, for tests and benchmarks. Its data is removed at the end.
-pub use crate::up::layout::unused_ports;
+pub use crate::up::layout::unused_port;
 
 use crate::{
     exit::Failure,
@@ -120,11 +120,6 @@ impl Cluster {
     pub fn ports_of(&self, id: u64) -> (u16, u16) {
         let member = self.layout.member(id);
         (member.peer, member.grpc)
-    }
-
-    /// Whether a port belongs to a node, running or not.
-    pub fn uses(&self, port: u16) -> bool {
-        self.layout.members.iter().any(|member| member.uses(port))
     }
 
     /// Data directory of one node.

@@ -1,16 +1,10 @@
 //! Full, slow and failing disks under three real nodes with a load. Afterwards every acknowledged record must be at its
 //! offset on all nodes.
-//!
-//! The tests need root, to mount file systems, or strace. On a machine without these they are skipped, or fail if
-//! [`REQUIRED`] is set.
-use crate::harness::{Cluster, Run, SmallDisk, TEST_TIMEOUT, TOPIC, Tracer, http_get, report_skipped, wait_until};
+use crate::harness::{Cluster, Run, SmallDisk, TEST_TIMEOUT, TOPIC, Tracer, http_get, wait_until};
 use corduroy_client::{Consistency, Error, NewRecord, ReadOptions};
 use corduroy_log::testing::rounds;
 use corduroy_tests::checker::Progress;
 use std::time::Duration;
-
-/// Environment variable that makes these tests fail, instead of being skipped, on a machine that cannot run them.
-const REQUIRED: &str = "CORDUROY_BAD_DISKS_REQUIRED";
 
 const PARTITIONS: u32 = 2;
 /// Size of the file system of each data directory in MiB.
@@ -28,21 +22,16 @@ async fn wait_refusing(cluster: &Cluster, node: u64, refusing: bool) {
 }
 
 /// Configures a cluster whose data directories are small file systems.
-///
-/// # Errors
-/// If this machine cannot mount them.
-fn small_disks() -> Result<(Cluster, Vec<SmallDisk>), String> {
+fn small_disks() -> (Cluster, Vec<SmallDisk>) {
     let cluster = Cluster::configured();
-    let disks = cluster.nodes.iter().map(|node| SmallDisk::mount(&node.data, MEBIBYTES)).collect::<Result<_, _>>()?;
-    Ok((cluster, disks))
+    let disks = cluster.nodes.iter().map(|node| SmallDisk::mount(&node.data, MEBIBYTES)).collect();
+    (cluster, disks)
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs root, to mount small file systems"]
 async fn node_with_full_disk_transfers_leadership_and_restarts() {
-    let (cluster, disks) = match small_disks() {
-        Ok(ready) => ready,
-        Err(why) => return report_skipped(REQUIRED, &why),
-    };
+    let (cluster, disks) = small_disks();
     let mut run = Run::start(cluster, PARTITIONS).await;
     let full = run.leader().await;
     let disk = &disks[full as usize - 1];
@@ -71,11 +60,9 @@ async fn node_with_full_disk_transfers_leadership_and_restarts() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs root, to mount small file systems"]
 async fn appends_are_refused_and_reads_served_when_all_disks_are_full() {
-    let (cluster, disks) = match small_disks() {
-        Ok(ready) => ready,
-        Err(why) => return report_skipped(REQUIRED, &why),
-    };
+    let (cluster, disks) = small_disks();
     let mut run = Run::start(cluster, PARTITIONS).await;
     run.begin_fault("every disk is full", Progress::BeforeAndAfter);
     let filled: Vec<u64> = disks.iter().map(SmallDisk::fill).collect();
@@ -116,15 +103,13 @@ async fn appends_are_refused_and_reads_served_when_all_disks_are_full() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs root and strace"]
 async fn failed_sync_halts_the_leader_without_losing_records() {
     let mut run = Run::start(Cluster::configured(), PARTITIONS).await;
     let leader = run.leader().await;
     run.begin_fault("fdatasync fails with EIO, once", Progress::Throughout);
     let pid = run.cluster.node(leader).pid();
-    let tracer = match Tracer::attach(pid, "fdatasync:error=EIO:when=1", run.cluster.dir()) {
-        Ok(tracer) => tracer,
-        Err(why) => return report_skipped(REQUIRED, &why),
-    };
+    let tracer = Tracer::attach(pid, "fdatasync:error=EIO:when=1", run.cluster.dir());
     run.cluster.node(leader).wait().assert(70, &["DISK_FAILED"]);
     assert!(tracer.fired(), "{}", tracer.output());
     run.faults.mark_fired();
@@ -138,6 +123,7 @@ async fn failed_sync_halts_the_leader_without_losing_records() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs root and strace"]
 async fn slow_sync_moves_leadership_but_halts_no_node() {
     let mut run = Run::start(Cluster::configured(), PARTITIONS).await;
     let leader = run.leader().await;
@@ -145,10 +131,7 @@ async fn slow_sync_moves_leadership_but_halts_no_node() {
     let pid = run.cluster.node(leader).pid();
     let mut slow_peers = 0;
     let tracer = loop {
-        let tracer = match Tracer::attach(pid, "fdatasync:delay_enter=5000000:when=1", run.cluster.dir()) {
-            Ok(tracer) => tracer,
-            Err(why) => return report_skipped(REQUIRED, &why),
-        };
+        let tracer = Tracer::attach(pid, "fdatasync:delay_enter=5000000:when=1", run.cluster.dir());
         if tokio::time::timeout(TEST_TIMEOUT / 3, run.cluster.leaders_without(PARTITIONS, leader)).await.is_ok() {
             break tracer;
         }
@@ -169,16 +152,14 @@ async fn slow_sync_moves_leadership_but_halts_no_node() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs root and strace"]
 async fn hanging_sync_halts_the_node_with_disk_failed() {
     const HALTED: &str = "the disk has not finished a write within";
     let mut run = Run::start(Cluster::configured(), PARTITIONS).await;
     let leader = run.leader().await;
     run.begin_fault("fdatasync hangs", Progress::Throughout);
     let pid = run.cluster.node(leader).pid();
-    let tracer = match Tracer::attach(pid, "fdatasync:delay_enter=60000000:when=1", run.cluster.dir()) {
-        Ok(tracer) => tracer,
-        Err(why) => return report_skipped(REQUIRED, &why),
-    };
+    let tracer = Tracer::attach(pid, "fdatasync:delay_enter=60000000:when=1", run.cluster.dir());
     run.cluster.leaders_without(PARTITIONS, leader).await;
     run.wait_for_progress().await;
     wait_until("the node to halt", || {

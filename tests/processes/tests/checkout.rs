@@ -20,7 +20,7 @@ mod problems;
 mod reads;
 mod routes;
 
-use crate::harness::{Cluster, HttpClient};
+use crate::harness::{Cluster, HttpClient, Scenarios};
 use futures::{StreamExt as _, stream};
 
 /// Configuration with a long saga timeout, so that no checkout fails only because the machine is busy.
@@ -50,17 +50,17 @@ async fn create_orders(callers: &HttpClient, concurrency: usize, users: &[String
 async fn orders_are_checked_out_through_any_node() {
     let cluster = Cluster::shop(LONG_TIMEOUT);
     let callers = HttpClient::of(&cluster);
-    routes::every_route_returns_exactly_its_documented_fields(&callers).await;
-    problems::every_error_is_a_problem_document(&callers).await;
-    lists::orders_are_found_by_date(&callers, 2021).await;
-    futures::join!(
-        orders::checkout_takes_money_and_stock(&callers),
-        orders::refused_order_can_be_checked_out_again(&callers),
-        orders::lines_of_one_item_count_as_their_sum(&callers),
-        orders::concurrent_checkouts_and_changes_charge_once(&callers),
-    );
-    idempotency::repeated_request_gets_the_first_response(&callers).await;
-    idempotency::concurrent_duplicate_requests_have_one_effect(&callers).await;
+
+    let mut scenarios = Scenarios::default();
+    scenarios.run(routes::every_route_returns_exactly_its_documented_fields(&callers)).await;
+    scenarios.run(problems::every_error_is_a_problem_document(&callers)).await;
+    scenarios.run(lists::orders_are_found_by_date(&callers, 2021)).await;
+    scenarios.run(orders::checkout_takes_money_and_stock(&callers)).await;
+    scenarios.run(orders::refused_order_can_be_checked_out_again(&callers)).await;
+    scenarios.run(orders::lines_of_one_item_count_as_their_sum(&callers)).await;
+    scenarios.run(orders::concurrent_checkouts_and_changes_charge_once(&callers)).await;
+    scenarios.run(idempotency::repeated_request_gets_the_first_response(&callers)).await;
+    scenarios.run(idempotency::concurrent_duplicate_requests_have_one_effect(&callers)).await;
 }
 
 /// A21: ten times as many customers as there are pieces, with and without a killed leader.
@@ -103,15 +103,17 @@ async fn grpc_and_http_give_the_same_results_when_a_leader_dies() {
     // Cancelled orders are not counted, so each becomes a dead letter of the activity service.
     let mut cluster = Cluster::shop(&format!("{LONG_TIMEOUT}[activity]\ntypes = \"ORDER_CREATED, ORDER_COMPLETED\"\n"));
     let callers = HttpClient::of(&cluster);
-    grpc_and_http::changes_over_grpc_are_seen_over_http(&cluster, &callers).await;
-    grpc_and_http::grpc_errors_name_the_problem(&cluster, &callers).await;
+
+    let mut scenarios = Scenarios::default();
+    scenarios.run(grpc_and_http::changes_over_grpc_are_seen_over_http(&cluster, &callers)).await;
+    scenarios.run(grpc_and_http::grpc_errors_name_the_problem(&cluster, &callers)).await;
     let shop = grpc_and_http::shop(&cluster).await;
-    grpc::grpc_lists_equal_http_lists(&shop, &callers).await;
-    grpc::campaigns_are_managed_over_grpc(&shop, &callers).await;
-    grpc::webhooks_are_managed_over_grpc(&shop, &callers).await;
-    grpc::operators_can_use_grpc_instead_of_http(&shop, &callers).await;
-    grpc::batches_are_created_over_grpc(&shop, &callers).await;
-    grpc_and_http::grpc_checkouts_survive_a_killed_leader(&mut cluster, &callers).await;
+    scenarios.run(grpc::grpc_lists_equal_http_lists(&shop, &callers)).await;
+    scenarios.run(grpc::campaigns_are_managed_over_grpc(&shop, &callers)).await;
+    scenarios.run(grpc::webhooks_are_managed_over_grpc(&shop, &callers)).await;
+    scenarios.run(grpc::operators_can_use_grpc_instead_of_http(&shop, &callers)).await;
+    scenarios.run(grpc::batches_are_created_over_grpc(&shop, &callers)).await;
+    scenarios.run(grpc_and_http::grpc_checkouts_survive_a_killed_leader(&mut cluster, &callers)).await;
 }
 
 /// A16, F47: lists are exact while orders are placed, and after the views behind them were damaged.

@@ -222,6 +222,12 @@ async fn idle_consumer_costs_no_memory_and_reads_everything_later() {
         producer.send(NewRecord::new(format!("{number:0>BYTES$}"))).await.expect("the record is valid");
     }
     producer.flush().await;
+    // A replica that is still catching up would grow for that reason.
+    let have_all = async || match cluster.end_offsets().await {
+        Ok(ends) if ends.iter().all(|(_, _, end)| *end == RECORDS as u64) => Ok(()),
+        ends => Err(format!("{ends:?}")),
+    };
+    cluster.wait_until("all replicas to have all records", have_all).await;
 
     let before: Vec<_> = cluster.nodes.iter().map(|node| resident_bytes(node.pid())).collect();
     let sent_before = sent_to_readers(&cluster);

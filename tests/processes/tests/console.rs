@@ -45,7 +45,7 @@ const PAGES: [&str; 27] = [
 
 /// A3, and the tasks of operators.
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs Chromium: .ci/run console"]
+#[ignore = "needs Chromium and chromedriver"]
 async fn shop_can_be_operated_in_a_browser() {
     let lines = format!("[subscription.voucher]\nmax_age = \"{}ms\"\n", MAX_AGE.as_millis());
     let mut cluster = Cluster::of(&[Some(SHOP), Some(SHOP), Some(&["voucher"])], &lines);
@@ -86,7 +86,7 @@ async fn shop_can_be_operated_in_a_browser() {
 /// A reader signs in with a link, and gets no link or button that would be refused. An administrator signs in with a
 /// token.
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs Chromium: .ci/run console"]
+#[ignore = "needs Chromium and chromedriver"]
 async fn signed_in_browser_gets_only_permitted_pages_and_buttons() {
     let mut cluster = Cluster::of(&[None], "");
     let admin = cluster.secure().root_token();

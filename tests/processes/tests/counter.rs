@@ -1,5 +1,5 @@
 //! `programs/timed_counter.rs`: a program without the shop has all commands and the console, on three secured nodes.
-use crate::harness::{Browser, Ports, Up, clean_command, wait_until};
+use crate::harness::{Browser, Ports, Up, clean_command, http_request, http_stream, wait_until};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
 use std::{
@@ -49,28 +49,32 @@ impl Terminal {
         self.run(0, &format!("access token {name} --role {role}")).lines().next().unwrap().to_owned()
     }
 
-    /// Sends a request with curl. Returns the status and the body.
-    fn curl(&self, node: usize, token: &str, path: &str, more: &[&str]) -> (u16, String) {
-        let url = format!("http://{}{path}", self.up.ready["nodes"][node - 1]["http"].as_str().unwrap());
-        let authorization = format!("Authorization: Bearer {token}");
-        let output =
-            Command::new("curl").args(["-sw", "%{http_code}", "-H", &authorization, &url]).args(more).output().unwrap();
-        let text = String::from_utf8(output.stdout).unwrap();
-        let (body, status) = text.split_at(text.len() - 3);
-        (status.parse().unwrap(), body.to_owned())
+    fn http_port(&self, node: u16) -> u16 {
+        self.up.base + node
+    }
+
+    /// Returns the status and the body.
+    fn get(&self, node: u16, token: &str, path: &str) -> (u16, String) {
+        http_request(self.http_port(node), &format!("GET {path}"), &[&authorization(token)], "").unwrap()
     }
 
     fn add(&self, token: &str, body: &str) -> (u16, String) {
-        self.curl(2, token, "/counters/visits", &["-H", "Content-Type: application/json", "-d", body])
+        let headers = [&authorization(token), "Content-Type: application/json"];
+        http_request(self.http_port(2), "POST /counters/visits", &headers, body).unwrap()
     }
 
     fn wait_for_value(&self, token: &str, value: i64) {
         let expected = (200, json!({ "value": value }).to_string());
-        wait_until("the value", || match self.curl(3, token, "/counters/visits", &[]) {
+        let ask = || http_request(self.http_port(3), "GET /counters/visits", &[&authorization(token)], "");
+        wait_until("the value", || match ask()? {
             found if found == expected => Ok(()),
             found => Err(format!("{found:?}")),
         });
     }
+}
+
+fn authorization(token: &str) -> String {
+    format!("Authorization: Bearer {token}")
 }
 
 #[test]
@@ -113,8 +117,8 @@ fn routes_check_rights(terminal: &Terminal, writer: &str, reader: &str) {
     assert_eq!(terminal.add("", r#"{"amount":2}"#).0, 401);
     let (status, body) = terminal.add(writer, r#"{"amount":-3}"#);
     assert!(status == 409 && body.contains(r#""reason":"out-of-range""#), "{body}");
-    assert_eq!(terminal.curl(1, reader, "/counters/other", &[]).0, 404);
-    let document: Value = serde_json::from_str(&terminal.curl(1, "", "/openapi.json", &[]).1).unwrap();
+    assert_eq!(terminal.get(1, reader, "/counters/other").0, 404);
+    let document: Value = serde_json::from_str(&terminal.get(1, "", "/openapi.json").1).unwrap();
     assert!(document["info"]["title"] == "counter" && document["paths"]["/counters/{name}"]["post"].is_object());
     assert!(terminal.run(0, "access list").contains("viewer"));
 }
@@ -183,8 +187,10 @@ fn data_is_shown_as_json(terminal: &Terminal, reader: &str) {
         (&inspected["state"], &inspected["events"][1]["data"]),
         (&json!({ "value": 8 }), &json!({ "amount": 6 }))
     );
-    let (_, events) = terminal.curl(1, reader, "/_corduroy/streams/counter?from=earliest", &["--max-time", "2"]);
-    assert!(events.contains(r#""event":"Added","data":{"amount":4}"#), "{events}");
+    let events =
+        http_stream(terminal.http_port(1), "/_corduroy/streams/counter?from=earliest", &[&authorization(reader)]);
+    let last = events.filter(|line| line.starts_with("data:")).nth(3).unwrap();
+    assert!(last.contains(r#""event":"Added","data":{"amount":4}"#), "{last}");
     assert!(terminal.run(0, "console").contains("/_corduroy/sign-in#"));
 }
 
@@ -222,7 +228,7 @@ fn node_joins_and_leaves(terminal: &Terminal) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs Chromium: .ci/run console"]
+#[ignore = "needs Chromium and chromedriver"]
 async fn console_shows_states_and_events_as_json_in_a_browser() {
     let terminal = Terminal::start();
     let writer = terminal.token("app", "writer");

@@ -102,6 +102,7 @@ fn is_known(command: &str) -> bool {
 }
 
 #[test]
+#[ignore = "needs bash and curl"]
 fn every_documented_command_runs() {
     let mut wrong = Vec::new();
     let mut run = 0;
@@ -151,6 +152,7 @@ fn every_code_block_has_a_known_language() {
 
 /// Checks the names and flags of `corduroy` commands that are not run, by running them with `--help`.
 #[test]
+#[ignore = "needs bash"]
 fn every_mentioned_command_exists() {
     let mut mentioned = BTreeSet::new();
     for page in all() {

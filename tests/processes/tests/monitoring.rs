@@ -2,7 +2,7 @@
 mod prometheus;
 
 use self::prometheus::Prometheus;
-use crate::harness::{Cluster, HttpClient, Ports, SlowLink, TOPIC, Tracer, clean_command, report_skipped};
+use crate::harness::{Cluster, HttpClient, Ports, SlowLink, TOPIC, Tracer, clean_command};
 use corduroy_client::NewRecord;
 use corduroy_log::telemetry::Metric;
 use serde_json::{Value, json};
@@ -38,6 +38,7 @@ async fn says(cluster: &Cluster, commands: &[&str], texts: &[&str]) {
 
 /// With `CORDUROY_PROMETHEUS`, as `.ci/nightly alerts` sets it, it also waits for the alert of each fault. That takes a quarter of an hour.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs root and strace"]
 async fn each_of_six_faults_has_a_command_that_names_it_and_an_alert() {
     let mut cluster = Cluster::of_program(PROGRAM, &[None; 3], "");
     let root = cluster.secure().root_token();
@@ -110,14 +111,11 @@ async fn each_of_six_faults_has_a_command_that_names_it_and_an_alert() {
     fires("CorduroySlowLink", "peer='3'").await;
     link.set_delay(Duration::ZERO);
 
-    match Tracer::attach(cluster.node(2).pid(), "fdatasync:delay_exit=300000", cluster.dir()) {
-        Ok(tracer) => {
-            says(&cluster, &["latency", "status"], &["the disk of node 2 is slow"]).await;
-            fires("CorduroySlowDisk", &format!("instance='127.0.0.1:{}'", cluster.node(2).ports.http)).await;
-            assert!(tracer.fired());
-        }
-        Err(why) => report_skipped("CORDUROY_BAD_DISKS_REQUIRED", &why),
-    }
+    let tracer = Tracer::attach(cluster.node(2).pid(), "fdatasync:delay_exit=300000", cluster.dir());
+    says(&cluster, &["latency", "status"], &["the disk of node 2 is slow"]).await;
+    fires("CorduroySlowDisk", &format!("instance='127.0.0.1:{}'", cluster.node(2).ports.http)).await;
+    assert!(tracer.fired());
+    drop(tracer);
 
     says(&cluster, &["consumers"], &["mailer", "cursor", TOPIC]).await;
     let answer = |arguments: &str| serde_json::from_str::<Value>(&command(&cluster, arguments)).unwrap();

@@ -1,6 +1,6 @@
 //! Overload. With ten times the load that a node can take, the excess is refused as busy, acknowledged records are
 //! kept, and no node's memory grows without bound. A leader whose client thread is blocked keeps its leadership.
-use crate::harness::{Cluster, NodeProcess, TOPIC, http_get, resident_bytes, wait_ready, wait_until};
+use crate::harness::{Cluster, NodeProcess, TOPIC, answers_within, resident_bytes, wait_ready, wait_until};
 use corduroy_client::{Admin, ReadOptions};
 use corduroy_node::{
     Node,
@@ -195,12 +195,12 @@ async fn leader_with_blocked_client_thread_keeps_leadership() {
     let before = cluster.wait_until("node 1 to lead a partition", leads_any).await;
 
     // Several times as long as followers wait for a heartbeat before an election.
-    let election = sleep(Duration::from_secs(2));
+    let silence = Duration::from_secs(2);
     blockable.block.send(()).expect("the node runs");
     wait_until("the client thread of node 1 to be blocked", || {
-        http_get(http, "/livez").map_or(Ok(()), |answer| Err(format!("{answer:?}")))
+        if answers_within(http, "/livez", silence) { Err("it answers".into()) } else { Ok(()) }
     });
-    election.await;
+
     // Node 1 cannot report that it leads, so compare the terms that the other nodes follow.
     let terms =
         |leads: &[Leader]| leads.iter().map(|(topic, partition, _, term)| (topic.clone(), *partition, *term)).collect();

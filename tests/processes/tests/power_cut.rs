@@ -1,9 +1,7 @@
 //! Power cuts of real nodes on real file systems. Three processes run under load, each with its data on its own file
 //! system. A power cut shuts the file system down without a flush and kills the process; then the device is mounted
 //! again. Afterwards every acknowledged record is at its offset on all nodes.
-//!
-//! Needs root, loop devices, e2fsprogs and xfsprogs. Without them the tests print a notice and are skipped.
-use crate::harness::{Cluster, FileSystem, LoopDisk, Run, TEST_TIMEOUT, can_cut_power, dump, wait_until};
+use crate::harness::{Cluster, FileSystem, LoopDisk, Run, TEST_TIMEOUT, dump, wait_until};
 use corduroy_tests::checker::{Progress, Replica};
 use rustix::fs::{FallocateFlags, fallocate};
 use std::{
@@ -29,7 +27,7 @@ struct PowerCutRun {
 impl PowerCutRun {
     async fn start(kinds: [FileSystem; 3]) -> Self {
         let disks: Vec<LoopDisk> =
-            kinds.map(|kind| LoopDisk::new(kind).expect("it worked a moment ago")).into_iter().collect();
+            kinds.map(|kind| LoopDisk::new(kind).expect("root can mount a disk")).into_iter().collect();
         let mut cluster = Cluster::configured();
         for (node, disk) in cluster.nodes.iter_mut().zip(&disks) {
             node.data = disk.path().join("data");
@@ -49,7 +47,7 @@ impl PowerCutRun {
         let disks: Vec<&LoopDisk> = ids.iter().map(|id| &self.disks[*id as usize - 1]).collect();
         std::thread::scope(|scope| {
             for disk in &disks {
-                scope.spawn(|| disk.cut_power().expect("it worked a moment ago"));
+                scope.spawn(|| disk.cut_power().expect("xfs_io shuts the disk down"));
             }
         });
         for &id in ids {
@@ -116,9 +114,6 @@ fn rounds() -> u32 {
 }
 
 async fn leader_then_all(kind: FileSystem) {
-    if !can_cut_power() {
-        return;
-    }
     for _ in 0..rounds() {
         let mut cuts = PowerCutRun::start([kind; 3]).await;
         let leader = cuts.run.leader().await;
@@ -129,21 +124,21 @@ async fn leader_then_all(kind: FileSystem) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs root, loop devices, e2fsprogs and xfsprogs"]
 async fn power_cuts_lose_no_acknowledged_record_on_ext4() {
     leader_then_all(FileSystem::Ext4).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs root, loop devices, e2fsprogs and xfsprogs"]
 async fn power_cuts_lose_no_acknowledged_record_on_xfs() {
     leader_then_all(FileSystem::Xfs).await;
 }
 
 /// The power is cut right after a new segment file has appeared.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs root, loop devices, e2fsprogs and xfsprogs"]
 async fn power_cut_after_segment_rotation_loses_no_record() {
-    if !can_cut_power() {
-        return;
-    }
     for _ in 0..rounds() {
         let mut cuts = PowerCutRun::start([FileSystem::Ext4, FileSystem::Xfs, FileSystem::Ext4]).await;
         for id in [1, 2] {
@@ -179,13 +174,11 @@ const BATCH: usize = 3072;
 /// One thread writes to a file system that is shut down. A sync in progress at that moment may report success although
 /// its data is lost: the journal entry that marks preallocated space as written no longer reaches the device.
 #[test]
+#[ignore = "needs root, loop devices, e2fsprogs and xfsprogs"]
 fn power_cut_loses_at_most_the_sync_in_progress() {
-    if !can_cut_power() {
-        return;
-    }
     let cuts = 6 * rounds();
     for kind in [FileSystem::Ext4, FileSystem::Xfs] {
-        let mut disk = LoopDisk::new(kind).expect("it worked a moment ago");
+        let mut disk = LoopDisk::new(kind).expect("root can mount a disk");
         let mut lost_syncs = 0;
         for cut in 0..cuts {
             let path = disk.path().join(format!("file-{cut}"));
@@ -196,7 +189,7 @@ fn power_cut_loses_at_most_the_sync_in_progress() {
                 // Cut at a different moment each time.
                 std::thread::sleep(Duration::from_micros(u64::from(cut) * 7919 % 40_000));
                 let before = synced.load(Relaxed);
-                disk.cut_power().expect("it worked a moment ago");
+                disk.cut_power().expect("xfs_io shuts the disk down");
                 before
             });
             disk.power_on().expect("no file is open");

@@ -40,15 +40,15 @@ fn numbered(offset: u64, bytes: usize) -> NewRecord {
     NewRecord::new(offset.to_le_bytes().repeat(bytes / 8))
 }
 
-/// A node is down for the second fifth of the time, so that it needs a snapshot. `CORDUROY_THOROUGH` makes it 1 GB for an
+/// A node is down for the second and third fifth of the time, so that it needs a snapshot. `CORDUROY_THOROUGH` makes it 1 GB for an
 /// hour; `CORDUROY_SECONDS` sets another time.
 #[tokio::test(flavor = "multi_thread")]
 async fn topic_stays_within_twice_its_retention_under_load() {
     const RECORD: usize = 50_000;
     let retained = u64::from(rounds(20, 1000)) * 1_000_000;
-    let seconds = std::env::var("CORDUROY_SECONDS").map_or(rounds(25, 3600).into(), |text| text.parse().unwrap());
+    let seconds = std::env::var("CORDUROY_SECONDS").map_or(rounds(8, 3600).into(), |text| text.parse().unwrap());
     let duration = Duration::from_secs(seconds);
-    let per_second = u64::from(rounds(64, 400));
+    let per_second = u64::from(rounds(200, 400));
     let none: Option<&[&str]> = Some(&["none"]);
     let small = "[limits]\nrecord = \"64KiB\"\nbatch = \"256KiB\"\nsegment = \"1MiB\"\n";
     let mut cluster = Cluster::of_program(CORDUROY, &[none; 3], if rounds(0, 1) == 0 { small } else { "" });
@@ -67,6 +67,7 @@ async fn topic_stays_within_twice_its_retention_under_load() {
         if (total / 5..total / 5 + 4).contains(&end) {
             cluster.node(3).kill();
         } else if end >= total * 3 / 5 && !cluster.node(3).is_running() {
+            wait_trimmed(&cluster, &client, TOPIC, total / 5 + 8).await;
             cluster.node(3).start();
         }
         let records = (end..end + 4).map(|offset| numbered(offset, RECORD)).collect();

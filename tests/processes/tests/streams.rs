@@ -1,5 +1,6 @@
 //! Event streams over HTTP (server-sent events), on three real nodes.
 use crate::harness::{Cluster, HttpClient};
+use axum::body::Body;
 use corduroy_client::{Error, NewRecord};
 use http_body_util::BodyExt as _;
 use serde_json::{Value, json};
@@ -20,6 +21,11 @@ struct StreamEvent {
 
 /// Connects to a node, reads `count` events of a stream after the event with the id `behind`, and disconnects.
 async fn read(callers: &HttpClient, node: usize, path: &str, behind: Option<&str>, count: usize) -> Vec<StreamEvent> {
+    take(open(callers, node, path, behind).await, count).await
+}
+
+/// Connects to a node, and returns the stream after the event with the id `behind`.
+async fn open(callers: &HttpClient, node: usize, path: &str, behind: Option<&str>) -> Body {
     let client = callers.reconnect();
     let headers = behind.map(|behind| ("last-event-id", behind));
     let answer = client.open(node, "GET", path, headers.as_slice(), None).await.unwrap();
@@ -30,12 +36,15 @@ async fn read(callers: &HttpClient, node: usize, path: &str, behind: Option<&str
     );
     assert_eq!(answer.headers()["x-accel-buffering"], "no", "nginx would hold events back");
     assert_eq!(answer.headers()["cache-control"], "no-cache, no-transform");
-    let mut body = answer.into_body();
+    answer.into_body()
+}
+
+/// Reads `count` events of a stream, and disconnects.
+async fn take(mut body: Body, count: usize) -> Vec<StreamEvent> {
     let mut text = String::new();
     let mut events = Vec::new();
     while events.len() < count {
-        let frame =
-            timeout(TIMEOUT, body.frame()).await.unwrap_or_else(|_| panic!("{path} behind {behind:?}: {events:?}"));
+        let frame = timeout(TIMEOUT, body.frame()).await.unwrap_or_else(|_| panic!("{count} expected: {events:?}"));
         let frame = frame.expect("the stream does not end").unwrap();
         text.push_str(std::str::from_utf8(frame.data_ref().unwrap()).unwrap());
         while let Some((event, rest)) = text.split_once("\n\n") {
@@ -49,9 +58,8 @@ async fn read(callers: &HttpClient, node: usize, path: &str, behind: Option<&str
     events
 }
 
-/// Returns the id that a stream sends before its first event, and disconnects.
-async fn first_id(callers: &HttpClient, node: usize, path: &str) -> String {
-    let mut body = callers.open(node, "GET", path, &[], None).await.unwrap().into_body();
+/// Returns the id that a stream sends before its first event. From then on, the stream has its position.
+async fn first_id(body: &mut Body) -> String {
     let frame = timeout(TIMEOUT, body.frame()).await.expect("the id is sent at once").unwrap().unwrap();
     let text = String::from_utf8(frame.into_data().unwrap().to_vec()).unwrap();
     assert!(!text.contains("data:"), "{text}");
@@ -157,20 +165,18 @@ async fn stream_has_requested_partition_or_key_and_ends_with_its_node() {
     let of_key = read(&callers, 1, &format!("/_corduroy/streams/order?from=earliest&key={key}"), None, 1).await;
     assert_eq!(of_key[0].data, all[7].data);
 
-    // Without `from`, only new events.
-    let live = tokio::spawn({
-        let callers = callers.clone();
-        async move { read(&callers, 2, "/_corduroy/streams/order", None, 1).await }
-    });
-    tokio::time::sleep(Duration::from_secs(2)).await;
+    // Without `from`, only new events. They begin at the end of the node's own replica, which must have the old ones by then.
+    read(&callers, 2, "/_corduroy/streams/order?from=earliest", None, all.len()).await;
+    let mut live = open(&callers, 2, "/_corduroy/streams/order", None).await;
+    first_id(&mut live).await;
     let body = json!({ "netTotal": "99.00", "customerId": "late" });
     let placed = callers.ask(0, "POST", "/orders/value", &[], Some(&body)).await.unwrap();
-    let live = timeout(TIMEOUT, live).await.unwrap().unwrap();
+    let live = take(live, 1).await;
     assert_eq!(live[0].data["key"], placed.body["orderId"]);
 
     // A reader that disconnects before the first event can still resume: a stream begins with an id. That is the end
     // of the node's own replica, so ask the one that has shown the last order.
-    let begun = first_id(&callers, 2, "/_corduroy/streams/order?key=late").await;
+    let begun = first_id(&mut open(&callers, 2, "/_corduroy/streams/order?key=late", None).await).await;
     let placed = callers.ask(0, "POST", "/orders/value", &[], Some(&body)).await.unwrap();
     let missed = read(&callers, 1, "/_corduroy/streams/order", Some(&begun), 1).await;
     assert_eq!(missed[0].data["key"], placed.body["orderId"]);

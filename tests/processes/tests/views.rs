@@ -1,7 +1,7 @@
 //! Views on three real nodes under load. The nodes are killed and lose their power; their view stores are corrupted,
 //! deleted and replaced by older copies. Lookups by key and by time are never wrong, and in the end match the log.
 use crate::harness::{
-    Cluster, FileSystem, LoopDisk, NodeProcess, TEST_TIMEOUT, TOPIC, can_cut_power, http_get,
+    Cluster, FileSystem, LoopDisk, NodeProcess, TEST_TIMEOUT, TOPIC, http_get,
     stores::{copy, corrupt, rebuilds, store},
     wait_until,
 };
@@ -336,10 +336,7 @@ async fn node_without_view_store_serves_reads_and_reports_the_reason() {
 }
 
 async fn power_cuts(kind: FileSystem) {
-    if !can_cut_power() {
-        return;
-    }
-    let mut disks: Vec<LoopDisk> = (0..3).map(|_| LoopDisk::new(kind).expect("it worked a moment ago")).collect();
+    let mut disks: Vec<LoopDisk> = (0..3).map(|_| LoopDisk::new(kind).expect("root can mount a disk")).collect();
     let mut cluster = Cluster::configured();
     for (node, disk) in cluster.nodes.iter_mut().zip(&disks) {
         node.data = disk.path().join("data");
@@ -349,7 +346,7 @@ async fn power_cuts(kind: FileSystem) {
         for &id in ids {
             load.cluster.node(id).pause();
         }
-        ids.iter().for_each(|&id| disks[id as usize - 1].cut_power().expect("it worked a moment ago"));
+        ids.iter().for_each(|&id| disks[id as usize - 1].cut_power().expect("xfs_io shuts the disk down"));
         for &id in ids {
             load.cluster.node(id).kill();
             disks[id as usize - 1].power_on().expect("the process has ended");
@@ -363,11 +360,13 @@ async fn power_cuts(kind: FileSystem) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs root, loop devices, e2fsprogs and xfsprogs"]
 async fn views_never_answer_wrongly_after_power_cuts_on_ext4() {
     power_cuts(FileSystem::Ext4).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs root, loop devices, e2fsprogs and xfsprogs"]
 async fn views_never_answer_wrongly_after_power_cuts_on_xfs() {
     power_cuts(FileSystem::Xfs).await;
 }

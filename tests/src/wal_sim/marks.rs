@@ -66,7 +66,9 @@ pub(crate) fn holds_footer_of_previous(bytes: &[u8]) -> bool {
 
 /// End of the written part of a segment: the last byte that is not 0.
 pub(crate) fn end(bytes: &[u8]) -> u64 {
-    let last = bytes.iter().rposition(|&byte| byte != 0);
+    // Most of a segment is unwritten, and blocks compare much faster than single bytes.
+    let unwritten = 512 * bytes.rchunks(512).take_while(|block| **block == [0; 512]).count();
+    let last = bytes[..bytes.len() - unwritten].iter().rposition(|&byte| byte != 0);
     last.map_or(0, |last| last as u64 + 1)
 }
 

@@ -11,7 +11,7 @@
 use super::proxy::{Direction, Proxy, Traffic};
 use corduroy::{
     cli::Failure,
-    cluster::{Cluster, unused_ports},
+    cluster::{Cluster, unused_port},
 };
 use std::{collections::BTreeMap, net::SocketAddr};
 
@@ -30,19 +30,16 @@ impl Mesh {
     /// No free port, or a configuration file cannot be written.
     pub async fn start(cluster: &mut Cluster, with_clients: bool) -> Result<Self, Failure> {
         let ids = cluster.ids();
-        // No node runs yet, so the ports of the nodes look unused, too.
-        let mut ports = unused_ports().filter(|port| !cluster.uses(*port));
         let mut mesh = Mesh { between: BTreeMap::new(), clients: BTreeMap::new() };
         for to in &ids {
             let (peer, grpc) = cluster.ports_of(*to);
             if with_clients {
-                mesh.clients.insert(*to, start_proxy(&mut ports, grpc).await?);
+                mesh.clients.insert(*to, start_proxy(grpc).await?);
             }
             for from in ids.iter().filter(|from| *from != to) {
-                mesh.between.insert((*from, *to), start_proxy(&mut ports, peer).await?);
+                mesh.between.insert((*from, *to), start_proxy(peer).await?);
             }
         }
-        drop(ports);
         let client_ports = mesh.clients.iter().map(|(id, proxy)| (*id, proxy.port())).collect();
         for id in ids {
             let own = mesh.between.iter().filter(|((from, _), _)| *from == id);
@@ -111,9 +108,8 @@ impl Mesh {
 }
 
 /// Starts a proxy on the next free port, for a target port on this machine.
-async fn start_proxy(ports: &mut impl Iterator<Item = u16>, target: u16) -> Result<Proxy, Failure> {
-    let none = || Failure::start("no free port was found from 10000 to 30000");
-    let port = ports.next().ok_or_else(none)?;
+async fn start_proxy(target: u16) -> Result<Proxy, Failure> {
+    let port = unused_port()?;
     let listening = Proxy::listen(port, SocketAddr::from(([127, 0, 0, 1], target))).await;
     listening.map_err(|error| Failure::start(format!("a proxy cannot listen on port {port}: {error}")))
 }

@@ -9,7 +9,7 @@ use super::{
 };
 use crate::{exit::Failure, http_client::HttpClient, output::confirm};
 use corduroy_client::{Admin, Credentials};
-use corduroy_log::world::real::RealLock;
+use corduroy_log::world::real::{RealLock, reserve_ports};
 use corduroy_node::program;
 use corduroy_tls::{Addresses, ClusterKey};
 use std::{
@@ -78,11 +78,6 @@ impl Member {
         self.kafka.map(address)
     }
 
-    /// Whether a port belongs to this node.
-    pub(crate) fn uses(&self, port: u16) -> bool {
-        self.ports().any(|(own, ..)| own == port)
-    }
-
     /// (port, purpose, flag that changes it).
     fn ports(&self) -> impl Iterator<Item = (u16, &'static str, &'static str)> {
         [
@@ -149,18 +144,16 @@ impl Layout {
     /// Creates a temporary cluster in an empty directory, on unused ports. Without `services` the nodes run all.
     /// `secure`: with a cluster key.
     pub(crate) fn temporary(dir: PathBuf, nodes: u64, services: &[&str], secure: bool) -> Result<Self, Failure> {
-        let mut ports = unused_ports();
-        let mut port = || ports.next().ok_or_else(|| Failure::start("no free port was found from 10000 to 30000"));
         let services =
             Some(services.iter().map(|name| (*name).to_owned()).collect()).filter(|named: &Vec<_>| !named.is_empty());
-        let mut member = |id| {
-            let http = port()?;
-            let grpc = port()?;
-            let peer = port()?;
-            let admin = port()?;
+        let member = |id| {
+            let http = unused_port()?;
+            let grpc = unused_port()?;
+            let peer = unused_port()?;
+            let admin = unused_port()?;
             Ok(Member { id, http, grpc, peer, admin, kafka: None, services: Clone::clone(&services), joins: false })
         };
-        let members = (1..=nodes).map(&mut member).collect::<Result<Vec<_>, Failure>>()?;
+        let members = (1..=nodes).map(member).collect::<Result<Vec<_>, Failure>>()?;
         let key = secure.then(|| open_key(&dir)).transpose()?;
         let cluster = cluster_id(key.as_ref(), None);
         let layout = Layout {
@@ -180,14 +173,10 @@ impl Layout {
 
     /// Gives each node an unused port for Kafka clients. Returns the addresses.
     pub(crate) fn add_kafka_ports(&mut self) -> Result<Vec<String>, Failure> {
-        let unused = unused_ports().filter(|port| !self.members.iter().any(|member| member.uses(*port)));
-        let ports: Vec<u16> = unused.take(self.members.len()).collect();
-        self.members.iter_mut().zip(ports).for_each(|(member, port)| member.kafka = Some(port));
-        self.members
-            .iter()
-            .map(Member::kafka)
-            .collect::<Option<_>>()
-            .ok_or_else(|| Failure::start("no free port was found"))
+        for member in &mut self.members {
+            member.kafka = Some(unused_port()?);
+        }
+        Ok(self.members.iter().filter_map(Member::kafka).collect())
     }
 
     /// Path of the cluster key. `None`: the nodes run without security.
@@ -413,13 +402,12 @@ fn listen_toml(member: &Member) -> String {
     format!("\n[listen]\nhttp = {http:?}\ngrpc = {grpc:?}\npeer = {peer:?}\nadmin = {admin:?}\n")
 }
 
-/// Unused ports from 10000 to 29999, each once. They are below the range that the kernel uses for outgoing connections,
-/// so they are still free when a node that was killed starts again.
-pub fn unused_ports() -> impl Iterator<Item = u16> {
-    const FROM: u16 = 10_000;
-    const COUNT: u16 = 20_000;
-    let start = rand::random_range(0..COUNT);
-    (0..COUNT).map(move |n| FROM + (start + n) % COUNT).filter(|port| TcpListener::bind(("127.0.0.1", *port)).is_ok())
+/// A port on loopback that no other temporary cluster gets until this process ends.
+///
+/// # Errors
+/// No port is free.
+pub fn unused_port() -> Result<u16, Failure> {
+    reserve_ports(1).map_err(|error| Failure::start(format!("cannot choose a port: {error}")))
 }
 
 /// Fails if a port is assigned twice.

@@ -1,12 +1,10 @@
 //! Consistency of reads: through other nodes, after a leader was killed, and without a quorum.
 use super::{all, create_orders};
-use crate::harness::{Cluster, HttpClient, HttpResponse};
+use crate::harness::{Cluster, HttpClient, HttpResponse, TEST_TIMEOUT};
 use serde_json::json;
 use std::time::{Duration, Instant};
 
 const SESSION: &str = "corduroy-session";
-/// Time within which a node without a quorum must respond. With a quorum it tries for 30 s.
-const PROMPT: Duration = Duration::from_secs(20);
 
 /// Sends a GET request, with a session token if there is one.
 async fn get(callers: &HttpClient, node: usize, path: &str, token: Option<&str>) -> HttpResponse {
@@ -125,8 +123,8 @@ pub async fn write_is_visible_after_its_leader_is_killed(cluster: &mut Cluster, 
     assert_eq!(callers.stock(at, &item).await, 76, "also through the restarted node");
 }
 
-/// A47: two of three nodes are killed. Writes and consistent reads fail soon and have no effect. Stale reads succeed.
-/// When the nodes are back, retries succeed without further action.
+/// A47: two of three nodes are killed. Writes and consistent reads fail and have no effect. Stale reads succeed.
+/// When the nodes are back, retries succeed without further action. How soon they fail is tested in virtual time, in `runtime.rs`.
 pub async fn only_stale_reads_are_answered_without_a_quorum(cluster: &mut Cluster, callers: &HttpClient) {
     let item = callers.item(1, 100).await;
     let user = callers.user(100).await;
@@ -134,7 +132,7 @@ pub async fn only_stale_reads_are_answered_without_a_quorum(cluster: &mut Cluste
     let sold = callers.order(&user, &[(&item, 1)]).await;
     // Node 1 may learn only with the next heartbeat that these writes are committed, so wait until it has them.
     let reads = [format!("/payment/find_user/{user}"), format!("/stock/find/{item}"), format!("/orders/find/{sold}")];
-    let deadline = Instant::now() + PROMPT;
+    let deadline = Instant::now() + TEST_TIMEOUT;
     let mut applied = 0;
     while applied < reads.len() {
         let found = get(callers, 0, &format!("{}?consistency=stale", reads[applied]), None).await;
@@ -174,7 +172,6 @@ pub async fn only_stale_reads_are_answered_without_a_quorum(cluster: &mut Cluste
                 _ => panic!("{path}: {answer:?}"),
             }
             assert_eq!(answer.body["idempotencyKey"], json!(key), "{answer:?}");
-            assert!(since.elapsed() < PROMPT, "{path}: {answer:?} after {:?}", since.elapsed());
         });
         let read = reads.iter().map(|path| async move {
             let since = Instant::now();
@@ -182,17 +179,14 @@ pub async fn only_stale_reads_are_answered_without_a_quorum(cluster: &mut Cluste
             println!("round {round}, {path}: {} after {:?}", answer.status, since.elapsed());
             assert_eq!((answer.status, answer.problem()), (503, "no-quorum"), "{path}: {answer:?}");
             assert!(answer.header("retry-after").is_some(), "{answer:?}");
-            assert!(since.elapsed() < PROMPT, "{path}: {answer:?} after {:?}", since.elapsed());
         });
         futures::join!(all(writes.len(), written), all(reads.len(), read));
-        let since = Instant::now();
         let stale = get(callers, 0, &format!("/payment/find_user/{user}?consistency=stale"), None).await;
         assert_stale(&stale);
         assert_eq!(stale.body, json!({ "user_id": user, "credit": 100 }), "{stale:?}");
         for path in [format!("/stock/find/{item}"), format!("/orders/find/{sold}")] {
             let stale = get(callers, 0, &format!("{path}?consistency=stale"), None).await;
             assert_eq!(stale.status, 200, "{stale:?}");
-            assert!(since.elapsed() < PROMPT, "{path}: {stale:?} after {:?}", since.elapsed());
         }
     }
     cluster.start_all();

@@ -164,6 +164,7 @@ fn nodes_exit_when_up_is_killed() {
 }
 
 #[test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs /proc")]
 fn full_log_file_is_renamed_while_the_node_runs() {
     let up = Up::of(CORDUROY, &["--nodes", "1"]);
     let log = up.data().join("node-1.log");

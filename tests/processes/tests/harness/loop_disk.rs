@@ -5,16 +5,13 @@
 //! drive that loses writes after it confirmed them.
 //!
 //! **Invariant**: no test leaves a mount behind. Dropping a disk unmounts it, which also frees the loop device.
-use super::report_skipped;
 use std::{
+    fs::File,
     io::{self, Write as _},
     path::{Path, PathBuf},
     process::Command,
 };
 use tempfile::TempDir;
-
-/// Environment variable that makes these tests fail, instead of being skipped, on a machine that cannot cut power.
-pub const REQUIRED: &str = "CORDUROY_POWER_CUTS_REQUIRED";
 
 /// Size of a disk. The file is sparse. XFS needs at least 300 MiB.
 const BYTES: u64 = 512 << 20;
@@ -35,21 +32,21 @@ pub struct LoopDisk {
     mount_point: PathBuf,
     mounted: bool,
     _dir: TempDir,
+    _shared_lock: File,
 }
 
-/// Whether this machine can mount disks and cut their power. If not, reports the test as skipped.
+/// Waits until no test has a [`LoopDisk`], and keeps new ones out until the file is dropped.
 ///
-/// # Panics
-/// If it cannot, and [`REQUIRED`] is set.
-pub fn can_cut_power() -> bool {
-    let tried = [FileSystem::Ext4, FileSystem::Xfs].into_iter().try_for_each(|kind| {
-        let mut disk = LoopDisk::new(kind)?;
-        disk.cut_power()?;
-        disk.power_on()
-    });
-    let Err(why) = tried else { return true };
-    report_skipped(REQUIRED, &format!("no power cuts: {why}"));
-    false
+/// A test that creates mount namespaces needs this. A new namespace gets a copy of each mount, and a disk stays without power
+/// until its last copy is unmounted.
+pub fn exclude_loop_disks() -> File {
+    let lock = lock_file();
+    lock.lock().expect("the file system has locks");
+    lock
+}
+
+fn lock_file() -> File {
+    File::create(concat!(env!("CARGO_TARGET_TMPDIR"), "/loop-disks.lock")).expect("cargo has created the directory")
 }
 
 impl LoopDisk {
@@ -58,18 +55,21 @@ impl LoopDisk {
     /// # Errors
     /// The message of the tool that failed.
     pub fn new(kind: FileSystem) -> Result<Self, String> {
+        let lock = lock_file();
+        lock.lock_shared().map_err(|error| error.to_string())?;
+
         let dir = tempfile::tempdir().map_err(|error| error.to_string())?;
         let image = dir.path().join("image");
         let mount_point = dir.path().join("disk");
         let created = std::fs::create_dir(&mount_point)
-            .and_then(|()| std::fs::File::create_new(&image))
+            .and_then(|()| File::create_new(&image))
             .and_then(|file| file.set_len(BYTES));
         created.map_err(|error| error.to_string())?;
         match kind {
             FileSystem::Ext4 => tool("mkfs.ext4", &["-q", "-F"], &[&image])?,
             FileSystem::Xfs => tool("mkfs.xfs", &["-q"], &[&image])?,
         }
-        let mut disk = LoopDisk { image, mount_point, mounted: false, _dir: dir };
+        let mut disk = LoopDisk { image, mount_point, mounted: false, _dir: dir, _shared_lock: lock };
         disk.power_on()?;
         Ok(disk)
     }
@@ -86,7 +86,7 @@ impl LoopDisk {
     pub fn cut_power(&self) -> Result<(), String> {
         // -x: allow file systems other than XFS; the ioctl is the same. Without -f the journal is not flushed.
         tool("xfs_io", &["-x", "-c", "shutdown"], &[&self.mount_point])?;
-        match std::fs::File::create(self.mount_point.join("after-the-cut")) {
+        match File::create(self.mount_point.join("after-the-cut")) {
             Ok(_) => Err(format!("a file was created on {} after its power was cut", self.mount_point.display())),
             Err(_) => Ok(()),
         }

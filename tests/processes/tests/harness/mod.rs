@@ -32,6 +32,7 @@ mod recorder;
 mod check;
 mod dump;
 mod run;
+mod scenarios;
 mod shop;
 pub mod stores;
 
@@ -39,15 +40,16 @@ pub use browser::Browser;
 pub use check::{FaultLog, PassCriteria, settle};
 pub use cluster::{Cluster, SHOP_PARTITIONS, TOPIC, topic_leaders};
 pub use dump::{dump, dump_of};
-pub use http::get as http_get;
+pub use http::{answers_within, get as http_get, request as http_request, stream as http_stream};
 pub use load::Load;
-pub use loop_disk::{FileSystem, LoopDisk, can_cut_power};
+pub use loop_disk::{FileSystem, LoopDisk, exclude_loop_disks};
 pub use ports::Ports;
 pub use process::{
     CORDUROY, COUNTER, NodeProcess, ProcessExit, SHOP, clean_command, corduroy, example, resident_bytes, run,
 };
 pub use recorder::Recorder;
 pub use run::Run;
+pub use scenarios::Scenarios;
 pub use shop::{HttpClient, wait_ready};
 pub use slow_link::SlowLink;
 pub use small_disk::SmallDisk;
@@ -56,24 +58,10 @@ pub use up::{PORTS, Up, free_base};
 
 pub use corduroy::cli::HttpResponse;
 
-use std::{
-    io::Write as _,
-    time::{Duration, Instant},
-};
+use std::time::{Duration, Instant};
 
 /// Time limit for each wait of a test. Generous, because the machine may have two cores and other work.
 pub const TEST_TIMEOUT: Duration = Duration::from_secs(180);
-
-/// Reports on standard error that a test is skipped because this machine lacks something it needs.
-///
-/// # Panics
-/// If the environment variable `required` is set: then the test must run.
-#[track_caller]
-pub fn report_skipped(required: &str, why: &str) {
-    assert!(std::env::var_os(required).is_none(), "{required} is set, but this machine cannot run the test: {why}");
-    // Written past libtest's output capture, so that a skipped test is not mistaken for a passed one.
-    let _ = writeln!(std::io::stderr(), "\n#### SKIPPED, NOT PASSED: {why}\n");
-}
 
 /// Calls `answer` every 25 ms until it returns `Ok`, and returns its value.
 ///

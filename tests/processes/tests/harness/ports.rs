@@ -1,6 +1,5 @@
-//! Free ports for nodes. They are below the kernel's range for outgoing connections, so that no connection takes the
-//! port of a killed node before it restarts.
-use corduroy_log::testing::free_port;
+//! Free ports for nodes.
+use corduroy_log::world::real::reserve_ports;
 
 /// The four ports of a node.
 #[derive(Clone, Copy, Debug)]
@@ -16,17 +15,14 @@ pub struct Ports {
 }
 
 impl Ports {
-    /// Returns four ports that no process listens on. This process returns no port twice.
+    /// Returns four ports that no other test gets.
     pub fn free() -> Self {
-        Ports { http: free(), grpc: free(), peer: free(), admin: free() }
+        let first = reserve_ports(4).expect("free ports");
+        Ports { http: first, grpc: first + 1, peer: first + 2, admin: first + 3 }
     }
 
     /// All four, with their names.
     pub fn all(&self) -> [(&'static str, u16); 4] {
         [("http", self.http), ("grpc", self.grpc), ("peer", self.peer), ("admin", self.admin)]
     }
-}
-
-fn free() -> u16 {
-    free_port().expect("a free port").port()
 }

@@ -1,6 +1,6 @@
 //! One `corduroy node` process, started, signalled and stopped by a test.
 use super::{Ports, TEST_TIMEOUT, http, wait_until};
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::{Pid, Signal, WaitId, WaitIdOptions, kill_process, waitid};
 use std::{
     ffi::OsStr,
     fs::{self, File, OpenOptions},
@@ -186,31 +186,28 @@ impl NodeProcess {
 
     /// Kills the process with SIGKILL, and asserts that it is gone.
     pub fn kill(&mut self) {
-        let pid = self.pid();
-        let mut child = self.child.take().expect("`pid` found it above");
+        let mut child = self.child.take().expect("the node runs");
         child.kill().expect("it is our child and was not waited for");
         let status = child.wait().expect("it is our child");
         assert_eq!(status.code(), None, "node {} exited before it was killed: {status}", self.id);
-        assert!(state_of(pid).is_none(), "process {pid} still exists after SIGKILL");
     }
 
     /// Stops the process with SIGSTOP, and waits until it has stopped.
     pub fn pause(&self) {
         self.signal(Signal::STOP);
-        wait_until("the process to stop", || match state_of(self.pid()) {
-            Some('T') => Ok(()),
-            state => Err(format!("state {state:?}")),
-        });
+        wait_until("the process to stop", || if self.is_paused() { Ok(()) } else { Err("it runs".into()) });
     }
 
     /// Continues a paused process with SIGCONT, and waits until it runs.
     pub fn resume(&self) {
-        assert_eq!(state_of(self.pid()), Some('T'), "node {} is not paused:\n{}", self.id, self.log_tail());
+        assert!(self.is_paused(), "node {} is not paused:\n{}", self.id, self.log_tail());
         self.signal(Signal::CONT);
-        wait_until("the process to run again", || match state_of(self.pid()) {
-            Some('T') | None => Err("still stopped, or gone".into()),
-            Some(_) => Ok(()),
-        });
+        wait_until("the process to run again", || if self.is_paused() { Err("it is stopped".into()) } else { Ok(()) });
+    }
+
+    fn is_paused(&self) -> bool {
+        let options = WaitIdOptions::STOPPED | WaitIdOptions::NOHANG | WaitIdOptions::NOWAIT;
+        matches!(waitid(WaitId::Pid(self.system_pid()), options), Ok(Some(status)) if status.stopped())
     }
 
     /// Sends SIGHUP: the node reads its cluster key again.
@@ -261,9 +258,12 @@ impl NodeProcess {
     }
 
     fn signal(&self, signal: Signal) {
-        let pid = i32::try_from(self.pid()).ok().and_then(Pid::from_raw).expect("a process id");
         // The child has not been waited for, so the system cannot have given its id to another process.
-        kill_process(pid, signal).expect("it is our child");
+        kill_process(self.system_pid(), signal).expect("it is our child");
+    }
+
+    fn system_pid(&self) -> Pid {
+        Pid::from_child(self.child.as_ref().expect("the node runs"))
     }
 }
 
@@ -275,13 +275,6 @@ impl Drop for NodeProcess {
             let _ = child.wait();
         }
     }
-}
-
-/// The state letter of a process (`R`, `S`, `T` for stopped, ...); `None` when there is no such process.
-fn state_of(pid: u32) -> Option<char> {
-    let stat = fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
-    // The second field, the name in parentheses, may itself contain spaces and parentheses.
-    stat.rsplit_once(") ")?.1.chars().next()
 }
 
 /// Resident memory of a process in bytes. `None` if `/proc` does not report it.

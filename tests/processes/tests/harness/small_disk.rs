@@ -15,17 +15,17 @@ pub struct SmallDisk {
 impl SmallDisk {
     /// Creates the directory `at` and mounts a tmpfs of this size on it.
     ///
-    /// # Errors
-    /// Why this machine cannot mount it (root is needed). The test passes this to [`super::report_skipped`].
-    pub fn mount(at: &Path, mebibytes: u32) -> Result<Self, String> {
+    /// # Panics
+    /// If this process may not mount file systems.
+    pub fn mount(at: &Path, mebibytes: u32) -> Self {
         fs::create_dir_all(at).expect("a temporary directory");
+
         let size = format!("size={mebibytes}m,mode=0700");
         let output = Command::new("mount").args(["-t", "tmpfs", "-o", &size, "tmpfs"]).arg(at).output();
-        match output {
-            Ok(output) if output.status.success() => Ok(SmallDisk { at: at.to_owned() }),
-            Ok(output) => Err(String::from_utf8_lossy(&output.stderr).trim().to_owned()),
-            Err(error) => Err(format!("mount: {error}")),
-        }
+        let output = output.expect("this test needs the program `mount`");
+        assert!(output.status.success(), "this test needs root: {}", String::from_utf8_lossy(&output.stderr));
+
+        SmallDisk { at: at.to_owned() }
     }
 
     fn filler(&self) -> PathBuf {

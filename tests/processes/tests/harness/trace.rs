@@ -17,28 +17,31 @@ impl Tracer {
     /// Attaches to all threads of a process and injects a fault, such as `fdatasync:error=EIO:when=1`. `when` counts
     /// calls after attaching.
     ///
-    /// # Errors
-    /// Why this machine cannot trace the process.
-    pub fn attach(pid: u32, inject: &str, dir: &Path) -> Result<Self, String> {
+    /// # Panics
+    /// If strace is missing, or may not trace the process.
+    pub fn attach(pid: u32, inject: &str, dir: &Path) -> Self {
         let output = dir.join(format!("strace-{pid}"));
         let call = inject.split(':').next().expect("split gives at least one");
         let mut command = Command::new("strace");
         command.args(["-f", "-q", "-e", &format!("trace={call}"), "-e", &format!("inject={inject}")]);
         command.arg("-o").arg(&output).args(["-p", &pid.to_string()]).stdin(Stdio::null());
         let errors = fs::File::create(dir.join("strace.errors")).expect("a temporary file");
-        let child = command.stderr(errors).spawn().map_err(|error| format!("strace: {error}"))?;
+        let child = command.stderr(errors).spawn().expect("this test needs strace");
+
         let mut tracer = Tracer { child, output };
-        let attached = wait_until("strace to attach", || {
+        wait_until("strace to attach", || {
             if let Some(status) = tracer.child.try_wait().expect("it is our child") {
                 // The injected fault has already ended the node, and strace exited with it.
-                return Ok(if status.success() { Ok(()) } else { Err(format!("strace ended with {status}")) });
+                assert!(status.success(), "strace ended with {status}: this test needs root");
+                return Ok(());
             }
-            let traced = fs::read_to_string(format!("/proc/{pid}/status")).unwrap_or_default();
-            let tracer =
-                traced.lines().find_map(|line| line.strip_prefix("TracerPid:")).unwrap_or("0").trim().to_owned();
-            if tracer == "0" { Err("not traced".into()) } else { Ok(Ok(())) }
+            let status = fs::read_to_string(format!("/proc/{pid}/status")).unwrap_or_default();
+            match status.lines().find_map(|line| line.strip_prefix("TracerPid:")).map(str::trim) {
+                None | Some("0") => Err("not traced".into()),
+                Some(_) => Ok(()),
+            }
         });
-        attached.map(|()| tracer)
+        tracer
     }
 
     /// Whether the fault was injected at least once.

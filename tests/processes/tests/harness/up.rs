@@ -1,16 +1,15 @@
 //! A cluster started with `corduroy up`, on free ports.
 use super::{CORDUROY, clean_command};
+use corduroy_log::world::real::reserve_ports;
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 use std::{
     ffi::OsStr,
     fs,
     io::{BufRead as _, BufReader},
-    net::TcpListener,
     os::unix::ffi::OsStrExt as _,
     path::{Path, PathBuf},
     process::{Child, ChildStdout, Command, ExitStatus, Stdio},
-    sync::atomic::{AtomicU16, Ordering},
 };
 use tempfile::TempDir;
 
@@ -144,16 +143,7 @@ fn spawn(program: &str, base: u16, dir: &Path, more: &[&str]) -> (Child, BufRead
     (child, out)
 }
 
-/// Returns the first of 40 consecutive free ports, between those of [`super::Ports`] and the kernel's range for
-/// outgoing connections.
+/// Returns the first of 40 consecutive free ports.
 pub fn free_base() -> u16 {
-    static NEXT: AtomicU16 = AtomicU16::new(0);
-    let start = u16::try_from(std::process::id() % 64).expect("below 64");
-    for _ in 0..64 {
-        let base = 30_000 + (start + NEXT.fetch_add(1, Ordering::Relaxed)) % 64 * 40;
-        if (base..base + 40).all(|port| TcpListener::bind(("127.0.0.1", port)).is_ok()) {
-            return base;
-        }
-    }
-    panic!("no 40 consecutive free ports");
+    reserve_ports(40).expect("free ports")
 }

@@ -26,9 +26,9 @@ const PAUSE: Duration = Duration::from_millis(5);
 const PROGRESS: usize = 100;
 
 #[test]
+#[ignore = "needs root and iproute2, for network namespaces"]
 fn three_hosts_lose_nothing_to_a_killed_leader_and_a_pulled_cable() {
-    let Some(network) = Network::create() else { return };
-    let mut hosts = Hosts::start(network);
+    let mut hosts = Hosts::start(Network::create());
     let shop = Shop::create(&hosts);
     hosts.run("topics create numbers");
     let appends = Appends::start(&hosts);

@@ -11,12 +11,9 @@
 //! the names of all.
 //!
 //! **Invariant**: no test leaves a namespace behind. Dropping the network deletes them.
-use crate::harness::{SHOP, clean_command, report_skipped};
+use crate::harness::{SHOP, clean_command, exclude_loop_disks};
 use std::{fs, path::PathBuf, process::Command};
 use tempfile::TempDir;
-
-/// Environment variable that makes tests fail, instead of being skipped, on a machine without network namespaces.
-const REQUIRED: &str = "CORDUROY_NETWORKS_REQUIRED";
 
 /// Names of the hosts.
 const HOSTS: [&str; 4] = ["a", "b", "c", "home"];
@@ -28,18 +25,19 @@ const WITH_HOST_NAMES: &str = r#"mount --bind "$0" /etc/hosts && exec "$@""#;
 #[derive(Debug)]
 pub struct Network {
     dir: TempDir,
+    _no_loop_disks: fs::File,
 }
 
 impl Network {
-    /// Creates the hosts. `None`: this machine cannot do that, and the test is reported as skipped.
+    /// Creates the hosts.
     ///
     /// # Panics
-    /// If it cannot, and [`REQUIRED`] is set.
-    pub fn create() -> Option<Self> {
-        let network = Network { dir: tempfile::tempdir().expect("a temporary directory") };
-        let Err(why) = network.connect() else { return Some(network) };
-        report_skipped(REQUIRED, &format!("no hosts: {why}"));
-        None
+    /// Without root or iproute2.
+    pub fn create() -> Self {
+        let dir = tempfile::tempdir().expect("a temporary directory");
+        let network = Network { dir, _no_loop_disks: exclude_loop_disks() };
+        network.connect().expect("this test needs root and iproute2");
+        network
     }
 
     fn connect(&self) -> Result<(), String> {

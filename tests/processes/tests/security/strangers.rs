@@ -24,6 +24,7 @@ const ADMIN: &str = "corduroy.v1.Admin/CreateTopic";
 const HTTP: &str = "/payment/create_user";
 
 #[tokio::test(flavor = "multi_thread")]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs /proc")]
 async fn strangers_are_refused_and_audited_at_every_port() {
     let mut cluster = Cluster::without_services(SHOP);
     let key = cluster.secure();

@@ -26,20 +26,21 @@ async fn dedicated_task_has_own_thread_and_callers_timers() {
 
 #[test]
 fn halting_process_prints_reason_and_exits_with_its_code() {
+    // The test runs itself again, as the process that halts.
+    if std::env::var_os(HALT).is_some() {
+        RealTasks::halt(Halt::DiskFailed("write: EIO".to_owned()));
+    }
+
     let child = std::process::Command::new(std::env::current_exe().unwrap())
-        .args(["--exact", "--nocapture", "world::real::tests::tasks::halting_child_process"])
+        .args([
+            "--exact",
+            "--nocapture",
+            "world::real::tests::tasks::halting_process_prints_reason_and_exits_with_its_code",
+        ])
         .env(HALT, "1")
         .output()
         .unwrap();
     assert_eq!(child.status.code(), Some(70));
     let stderr = String::from_utf8(child.stderr).unwrap();
     assert!(stderr.contains("corduroy: halted: DISK_FAILED: write: EIO\n"), "{stderr}");
-}
-
-/// The child process of the test above.
-#[test]
-fn halting_child_process() {
-    if std::env::var_os(HALT).is_some() {
-        RealTasks::halt(Halt::DiskFailed("write: EIO".to_owned()));
-    }
 }

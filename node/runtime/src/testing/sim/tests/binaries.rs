@@ -3,7 +3,7 @@ use super::{Counter, MS, SECOND, Sim, SimServices, count, wait_until};
 use crate::{
     client::{CommandOptions, Services},
     config::{ServiceConfig, StateLimits},
-    service::{Aggregate, Decide, Refusal, contract},
+    service::{Aggregate, Decide, Refusal, Sources, contract},
     testing::{SimRegistry, sim::lock},
 };
 use corduroy_log::{
@@ -34,7 +34,27 @@ impl Aggregate for Meter {
     }
 }
 
-/// A cluster with a binary for each machine. A binary is a text: `c` adds [`Counter`], and `m` adds [`Meter`].
+/// Adds up the events of [`Counter`].
+struct Listener;
+
+contract!(Listener { name: "listener", command: u64, event: u64, state: u64 });
+
+impl Aggregate for Listener {
+    fn decide(&self, _: &u64, amount: u64, cx: &mut Decide<Self>) -> Result<(), Refusal> {
+        cx.emit(amount);
+        Ok(())
+    }
+
+    fn evolve(sum: &mut u64, amount: &u64) {
+        *sum += amount;
+    }
+
+    fn sources(&self, on: &mut Sources<Self>) {
+        on.events::<Counter>(|event, to| to.send("sum", event.data));
+    }
+}
+
+/// A cluster with a binary for each machine. A binary is a text: `c` adds [`Counter`], `l` [`Listener`], and `m` [`Meter`].
 struct Deployment {
     cluster: SimServices,
     binaries: Arc<Mutex<Vec<&'static str>>>,
@@ -63,6 +83,7 @@ impl Deployment {
         let services = move |node: SimRegistry| {
             lock(&starting).chars().fold(node.config(config.clone()), |node, service| match service {
                 'c' => node.service_with(Counter, partitions),
+                'l' => node.service_with(Listener, partitions),
                 _ => node.service_with(Meter, partitions),
             })
         };
@@ -161,6 +182,33 @@ fn node_stays_ready_while_the_other_team_and_the_map_are_down() {
             !cluster.logs().running().into_iter().any(|machine| nodes.is_ready(machine)),
             "its own service is down"
         );
+    });
+}
+
+/// A10. A test with real processes cannot judge times.
+#[test]
+fn commands_do_not_wait_for_a_subscriber_without_a_quorum() {
+    Sim::seed(6).run(async |sim| {
+        let nodes = Deployment::start(sim, 6, &["c", "c", "c", "l", "l", "l"], 1, ServiceConfig::default()).await;
+        let cluster = &nodes.cluster;
+        let time_of_twenty = async || {
+            let began = sim.world().elapsed();
+            for _ in 0..20 {
+                count(cluster).await;
+            }
+            sim.world().elapsed() - began
+        };
+        let usual = time_of_twenty().await;
+        cluster.rest().await;
+
+        (5..=6).for_each(|machine| cluster.kill(machine));
+        let alone = time_of_twenty().await;
+        assert!(alone < 2 * usual, "{alone:?} without the subscriber, {usual:?} with it");
+        assert_eq!(cluster.aggregates::<Listener>(4).await["sum"], 20, "it has no quorum");
+
+        cluster.restart(5).await;
+        let has_caught_up = async || cluster.aggregates::<Listener>(4).await["sum"] == 40;
+        wait_until(sim, "the subscriber has caught up", has_caught_up).await;
     });
 }
 
