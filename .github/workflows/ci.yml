@@ -1,0 +1,41 @@
+name: CI
+
+on:
+  push:
+    branches: [main]
+  pull_request:
+
+permissions:
+  contents: read
+
+concurrency:
+  group: ${{ github.workflow }}-${{ github.ref }}
+  cancel-in-progress: true
+
+env:
+  # `rust-version` of Cargo.toml. A later clippy has new warnings, which would fail the gate.
+  RUSTUP_TOOLCHAIN: "1.95"
+
+jobs:
+  gate:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 90
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      - run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal --component clippy,rustfmt
+      # As root, because some tests mount file systems. Git only trusts a repository of its own user.
+      - run: |
+          sudo chown --recursive root .
+          sudo --preserve-env env "PATH=$PATH:/usr/sbin" "CARGO_HOME=$HOME/.cargo" "RUSTUP_HOME=$HOME/.rustup" HOME=/root .ci/run
+
+  macos:
+    runs-on: macos-15
+    timeout-minutes: 90
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      - run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal
+      - run: cargo test --workspace --locked --no-fail-fast
