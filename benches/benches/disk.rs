@@ -6,8 +6,8 @@
 //! other work on the machine shows in p50 and p99 first. Ratios are relative to the first method.
 //!
 //! ```text
-//! cargo bench -p benches --bench disk                  # all sizes, about two minutes
-//! cargo bench -p benches --bench disk -- 65536 1       # batches of 64 KiB, one writer
+//! cargo bench -p benches --features micro --bench disk                  # all sizes, about two minutes
+//! cargo bench -p benches --features micro --bench disk -- 65536 1       # batches of 64 KiB, one writer
 //! ```
 //!
 //! The files are in `CARGO_TARGET_TMPDIR`, below `target/`. Set `CORDUROY_BENCH_DIR` to use another directory.

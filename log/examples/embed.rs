@@ -1,7 +1,7 @@
 //! A replicated log inside a process. For the demonstration, all three nodes run in this process; then one of them is
 //! killed.
 //!
-//! `cargo run --release -p corduroy-log --example embed`
+//! `cargo run --example embed`
 #![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "an application has a runtime and a clock")]
 use corduroy_log::{ClusterId, Config, Env, Log, NewRecord, NewTopic, NodeAddress};
 use std::{collections::BTreeMap, error::Error, time::Instant};
@@ -47,4 +47,9 @@ pub fn main() -> Result<(), Box<dyn Error>> {
         futures::future::join_all(nodes.values().map(|(_, log)| log.shutdown())).await;
         Ok(())
     })
+}
+
+#[test]
+fn embed_example_survives_killed_node() {
+    main().expect("acknowledged records are still there");
 }

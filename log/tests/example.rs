@@ -1,11 +1,4 @@
-//! Runs `examples/embed.rs`.
-#[path = "../examples/embed.rs"]
-mod embed;
-
-#[test]
-fn embed_example_survives_killed_node() {
-    embed::main().expect("acknowledged records are still there");
-}
+//! The first example of `docs/use/embedding.md`.
 
 #[tokio::test]
 #[allow(clippy::disallowed_methods, reason = "an application has a runtime")]

@@ -59,6 +59,35 @@ fn log_is_built_without_grpc_and_http() {
     }
 }
 
+/// The crates that `cargo tree` lists with these arguments, each with its features.
+fn crates_with_features(arguments: &str) -> BTreeSet<String> {
+    let mut cargo = Command::new(env!("CARGO"));
+    cargo.args(["tree", "--offline", "--prefix", "none", "--format", "{p} [{f}]"]).args(arguments.split(' '));
+    let output = cargo.current_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/..")).output().unwrap();
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+
+    let tree = String::from_utf8(output.stdout).unwrap();
+    tree.lines().map(|line| line.trim_end_matches(" (*)").to_owned()).collect()
+}
+
+/// A crate that gets other features is compiled again, and so is everything above it.
+#[test]
+fn run_test_and_unit_select_the_same_features() {
+    let of_test = crates_with_features("--workspace --edges normal,build,dev");
+    assert!(of_test.len() > 300, "{of_test:?}");
+
+    for (command, arguments) in [
+        ("cargo run", "--edges normal,build"),
+        ("cargo unit", "-p process-tests -p reporting --edges normal,build,dev"),
+    ] {
+        let others: Vec<_> = crates_with_features(arguments).difference(&of_test).cloned().collect();
+        assert!(
+            others.is_empty(),
+            "`cargo test` adds features to these crates of `{command}`. Add them in tests/processes/Cargo.toml: {others:#?}"
+        );
+    }
+}
+
 /// The modules that a file names after `crate::`, outside of comments and tests.
 fn modules_used(text: &str) -> BTreeSet<String> {
     let code = text.split("mod tests {").next().unwrap_or_default();

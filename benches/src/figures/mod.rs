@@ -11,6 +11,8 @@ mod list;
 
 mod pages;
 
+pub(crate) mod command;
+
 use anyhow::{Context as _, ensure};
 use serde_json::Value;
 use std::{

@@ -5,7 +5,7 @@ use serde_json::Value;
 use std::{fs, path::Path};
 
 /// The markers around a table. The text between them is generated.
-const BEGIN: &str = "<!-- figures: made by `cargo run --release -p benches --bin figures` -->";
+const BEGIN: &str = "<!-- figures: made by `cargo run --profile dist -p benches -- figures` -->";
 const END: &str = "<!-- end of figures -->";
 
 /// Writes the tables: all results into `benches/README.md`, and a selection into `README.md`.

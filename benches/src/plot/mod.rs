@@ -14,6 +14,8 @@ mod theme;
 mod panel;
 mod sheet;
 
+pub(crate) mod command;
+
 pub use run::Run;
 pub use sheet::svg;
 pub use theme::{DARK, LIGHT, Theme};

@@ -43,7 +43,7 @@ impl Machine {
             eprintln!("warning: {} is not on a disk, so results are meaningless; use --data", dir.display());
         }
         if !self.optimised {
-            eprintln!("warning: this is a debug build, so results are meaningless; use `cargo run --release`");
+            eprintln!("warning: this is a debug build, so results are meaningless; use `cargo run --profile dist`");
         }
     }
 }
@@ -59,7 +59,7 @@ impl fmt::Display for Machine {
             self.file_system.clone().unwrap_or_else(unknown),
             self.sync.milliseconds(0.5),
             self.sync.milliseconds(0.99),
-            if self.optimised { "" } else { "; DEBUG BUILD, use cargo run --release" }
+            if self.optimised { "" } else { "; DEBUG BUILD, use cargo run --profile dist" }
         )
     }
 }

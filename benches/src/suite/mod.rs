@@ -47,6 +47,7 @@ mod memory;
 mod cluster_runner;
 
 use self::{cluster_runner::ClusterRunner, machine::Machine};
+use crate::{figures, plot};
 use clap::CommandFactory as _;
 use corduroy::{
     cli::{Failure, Format, Output, block_on},
@@ -100,6 +101,8 @@ enum Bench {
     Idle(idle::Args),
     Commands(commands::Args),
     Checkout(checkout::Args),
+    Figures(figures::command::Args),
+    Plot(plot::command::Args),
 }
 
 /// The result of a benchmark.
@@ -174,6 +177,8 @@ fn run(args: Args) -> Result<(), Failure> {
         Bench::Idle(args) => measure("idle", &args.data_args.clone(), format, async |runner| {
             runner.with_cluster(args.nodes, async |cluster| idle::measure(&args, cluster).await).await
         }),
+        Bench::Figures(args) => figures::command::run(&args).map_err(|error| Failure::refused(format!("{error:#}"))),
+        Bench::Plot(args) => plot::command::run(&args).map_err(|error| Failure::refused(format!("{error:#}"))),
     }
 }
 

@@ -1,7 +1,7 @@
 //! Seat booking: two services, a timer, a saga, a card processor and a read model.
 //!
 //! ```text
-//! cargo run -p booking -- up
+//! cargo run --bin booking -- up
 //! curl localhost:8001/seats/A1 --json '"ada"'
 //! curl localhost:8002/customers/ada
 //! ```

@@ -1,4 +1,4 @@
-//! Counters that never go below zero, on three nodes: `cargo run -p counter -- up`.
+//! Counters that never go below zero, on three nodes: `cargo run --bin counter -- up`.
 use corduroy::prelude::*;
 
 #[derive(Clone, Debug, serde::Serialize, serde::Deserialize)]

@@ -1,4 +1,4 @@
-//! The demo shop with one more service, and its routes, command and page: `cargo run -p loyalty -- up`.
+//! The demo shop with one more service, and its routes, command and page: `cargo run --bin loyalty -- up`.
 use corduroy::{
     ProblemKind,
     axum::response::Response,

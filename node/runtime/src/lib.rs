@@ -40,6 +40,9 @@
 //!
 //! **Invariant**: this crate contains no service.
 
+#[cfg(all(test, not(all(feature = "cron", feature = "kafka", feature = "testing"))))]
+compile_error!("the tests need the features of the workspace: run `cargo unit corduroy-node`, or add `--all-features`");
+
 // The modules, from the bottom up. Each uses only those above it in this list; a test keeps that. The hidden
 // ones are for the command line, and are not part of the public API.
 

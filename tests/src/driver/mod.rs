@@ -8,6 +8,6 @@ pub use seeds::Options;
 
 /// [`Simulator::replay`] for the simulator that these arguments of the program `sim` select.
 pub(crate) fn replay(arguments: &str, seed: u64) -> String {
-    let command = format!("cargo run -p tests --bin sim -- {arguments} --seed {seed}");
+    let command = format!("cargo run --bin sim -- {arguments} --seed {seed}");
     format!("replay: {command} --trace\nshrink: {command} --shrink")
 }

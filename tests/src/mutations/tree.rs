@@ -64,7 +64,7 @@ impl Tree {
     /// If the build fails.
     pub fn build(&self, catchers: &[Catcher]) -> io::Result<()> {
         let has_tests = catchers.iter().any(|catcher| matches!(catcher, Catcher::Test(_)));
-        let simulators = ["build", "-p", "tests", "--bins"];
+        let simulators = ["build", "--bin", "sim"];
         let mut cargo = self.cargo();
         let build = if has_tests { cargo.args(TESTS).arg("--no-run") } else { cargo.args(simulators) };
         run(build).map(drop)
@@ -153,6 +153,8 @@ fn mirror(from: &Path, to: &Path) -> io::Result<()> {
         if fs::read(&to).ok().as_ref() != Some(&content) {
             fs::write(&to, content)?;
         }
+        // Cargo runs a script of the repository.
+        fs::set_permissions(&to, entry.metadata()?.permissions())?;
     }
     Ok(())
 }
@@ -170,9 +172,10 @@ fn run(command: &mut Command) -> io::Result<Output> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use std::{fs::File, time::SystemTime};
+    use std::{fs::File, os::unix::fs::PermissionsExt as _, time::SystemTime};
 
     #[test]
+    #[ignore = "needs git"]
     fn patches_change_only_the_copy_and_must_not_overlap() {
         let dir = tempfile::tempdir().expect("a temporary directory");
         let write = |name: &str, text: &str| fs::write(dir.path().join(name), text).expect("the directory is writable");
@@ -208,6 +211,7 @@ mod tests {
         write(to.join("src/equal"), "src/equal");
         write(to.join("src/changed"), "before");
         write(to.join("removed/file"), "");
+        fs::set_permissions(from.join("src/equal"), fs::Permissions::from_mode(0o755)).expect("this user owns it");
         mirror(&from, &to).expect("the directory is writable");
         let is_new = |name: &str| {
             let modified = fs::metadata(to.join(name)).and_then(|file| file.modified()).expect("it is there");
@@ -215,5 +219,6 @@ mod tests {
         };
         assert_eq!((is_new("src/equal"), is_new("src/changed"), to.join("removed").exists()), (false, true, false));
         assert_eq!(fs::read_to_string(to.join("src/changed")).expect("it is there"), "src/changed");
+        assert_eq!(fs::metadata(to.join("src/equal")).expect("it is there").permissions().mode() & 0o777, 0o755);
     }
 }

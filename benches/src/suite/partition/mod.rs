@@ -65,7 +65,7 @@ Examples:
   corduroy-bench partition --checkouts leader
   corduroy-bench partition --scenario rolling --nodes 5
   corduroy-bench partition --format json > partition.json
-  cargo run --release -p benches --bin plot -- partition.json  draw the result as SVG
+  corduroy-bench plot partition.json                  draw the result as SVG
 
 Columns of the table: `in the fault` is the throughput during the fault, as a share of the baseline. A gap is the \
 longest time without an acknowledgement, of one partition and of all partitions together. `back after` is the time \

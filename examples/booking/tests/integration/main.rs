@@ -58,7 +58,7 @@ fn customers_pay_for_their_seats() {
     simulation(Seats { refunds: true }).run();
 }
 
-/// `cargo test -p booking missing_refund -- --nocapture` prints the report.
+/// `cargo test --workspace --test integration missing_refund -- --nocapture` prints the report.
 #[test]
 fn missing_refund_is_found_and_shrunk() {
     let report = simulation(Seats { refunds: false }).try_run().unwrap_err();

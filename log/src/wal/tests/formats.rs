@@ -1,7 +1,7 @@
 //! Compares the bytes on disk with golden files. After the first release, they change only together
 //! with the format version.
 //!
-//! `CORDUROY_UPDATE_GOLDEN=1 cargo test -p corduroy-log golden` rewrites them.
+//! `CORDUROY_UPDATE_GOLDEN=1 cargo unit corduroy-log golden` rewrites them.
 use super::*;
 use crate::wal::{
     Identity,

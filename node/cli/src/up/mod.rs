@@ -55,6 +55,8 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
 const JOIN_INTERVAL: Duration = Duration::from_millis(100);
 /// Name of the administrator for whom `--secure` creates credentials.
 const ME: &str = "me";
+/// This repository and the projects of `corduroy new` have the profile `dist`.
+const DEVELOPMENT_BUILD: &str = "this is a development build; for a fully optimised one, use `cargo run --profile dist` (without that profile: `--release`)";
 
 /// Start a cluster on this machine, until Ctrl-C.
 ///
@@ -166,6 +168,9 @@ async fn run_cluster(
             None => "without security: everybody on this machine can use them. `corduroy up --secure` changes that",
         };
         eprintln!("starting {} nodes {}", layout.members.len(), program::in_hints(security));
+        if cfg!(debug_assertions) {
+            eprintln!("{DEVELOPMENT_BUILD}");
+        }
     }
     let running = AtomicUsize::new(layout.members.len());
     let ready = wait::until_ready(layout, &running);

@@ -1,15 +1,14 @@
-//! Draws charts of `corduroy-bench partition --format json`.
+//! `corduroy-bench plot`: draws charts of `corduroy-bench partition --format json`.
+use crate::plot;
 use anyhow::Context as _;
-use clap::Parser;
-use corduroy_benches::plot;
 use serde_json::Value;
 use std::{fs, path::PathBuf};
 
 /// Draw charts from the output of `corduroy-bench partition --format json`.
 ///
 /// Writes two SVG files for each FILE.json: FILE.svg for light pages, and FILE-dark.svg for dark pages.
-#[derive(Debug, Parser)]
-struct Args {
+#[derive(Debug, clap::Args)]
+pub(crate) struct Args {
     /// Output files of the benchmark.
     #[arg(value_name = "FILE.json", required = true)]
     files: Vec<PathBuf>,
@@ -18,13 +17,12 @@ struct Args {
     to: Option<PathBuf>,
 }
 
-fn main() -> anyhow::Result<()> {
-    let args = Args::parse();
+pub(crate) fn run(args: &Args) -> anyhow::Result<()> {
     for file in &args.files {
         let text = fs::read_to_string(file).with_context(|| format!("cannot read {}", file.display()))?;
         let mut value: Value =
             serde_json::from_str(&text).with_context(|| format!("{} is not valid JSON", file.display()))?;
-        // The `figures` binary wraps the output in `result`.
+        // The command `figures` wraps the output in `result`.
         let run = value.get_mut("result").map(Value::take).unwrap_or(value);
         let run: plot::Run = serde_json::from_value(run)
             .with_context(|| format!("{} is not output of `corduroy-bench partition`", file.display()))?;

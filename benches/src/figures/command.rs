@@ -1,7 +1,6 @@
-//! Measures all benchmarks of the documentation, and updates its tables and charts.
+//! `corduroy-bench figures`: measures all benchmarks of the documentation, and updates its tables and charts.
+use crate::{figures, plot};
 use anyhow::{Context as _, ensure};
-use clap::Parser;
-use corduroy_benches::{figures, plot};
 use std::{
     env, fs,
     path::{Path, PathBuf},
@@ -10,10 +9,10 @@ use std::{
 
 /// Update the benchmark results in README.md and benches/README.md.
 ///
-/// Builds `corduroy-bench`, runs the benchmarks, and writes charts and tables. Takes about half an hour and 12 GB of disk. The machine
+/// Runs the benchmarks with this build, which should have the profile `dist`, and writes charts and tables. Takes about half an hour and 12 GB of disk. The machine
 /// should be otherwise idle. Results are saved in benches/results.
-#[derive(Debug, Parser)]
-struct Args {
+#[derive(Debug, clap::Args)]
+pub(crate) struct Args {
     /// Run only these benchmarks, named like the files in benches/results. The others keep their saved results.
     names: Vec<String>,
     /// Run no benchmarks; only write charts and tables from saved results.
@@ -24,8 +23,7 @@ struct Args {
     data: PathBuf,
 }
 
-fn main() -> anyhow::Result<()> {
-    let args = Args::parse();
+pub(crate) fn run(args: &Args) -> anyhow::Result<()> {
     let repository = Path::new(env!("CARGO_MANIFEST_DIR")).parent().context("the package is in the repository")?;
     let results = repository.join("benches/results");
     fs::create_dir_all(&results)?;
@@ -33,7 +31,9 @@ fn main() -> anyhow::Result<()> {
     ensure!(unknown.is_none(), "unknown benchmark {unknown:?}: see the file names in benches/results");
     let mut failed = Vec::new();
     if !args.only_write {
-        let program = build(repository)?;
+        let program = env::current_exe()?;
+        let is_dist = program.parent().is_some_and(|dir| dir.ends_with("dist"));
+        ensure!(is_dist, "published figures need the profile `dist`: cargo run --profile dist -p benches -- figures");
         let commit = describe_commit(repository).unwrap_or_else(|| "unknown".to_owned());
         let wanted = |name: &str| args.names.is_empty() || args.names.iter().any(|wanted| wanted == name);
         for figure in figures::FIGURES.iter().filter(|figure| wanted(figure.name)) {
@@ -63,17 +63,4 @@ fn describe_commit(repository: &Path) -> Option<String> {
     let id = git(&["rev-parse", "--short", "HEAD"]).filter(|output| output.status.success())?.stdout;
     let is_clean = git(&["diff", "--quiet", "HEAD", "--", ":!*.md", ":!benches/results"])?.status.success();
     Some(format!("{}{}", String::from_utf8_lossy(&id).trim(), if is_clean { "" } else { "-dirty" }))
-}
-
-/// Builds the binary to measure, and returns its path, which is next to this binary.
-fn build(repository: &Path) -> anyhow::Result<PathBuf> {
-    let cargo = env::var_os("CARGO").unwrap_or_else(|| "cargo".into());
-    let mut command = Command::new(cargo);
-    command
-        .args(["build", "--release", "--locked", "-p", "benches", "--bin", "corduroy-bench"])
-        .current_dir(repository);
-    ensure!(command.status()?.success(), "corduroy-bench cannot be built");
-    let program = env::current_exe()?.with_file_name("corduroy-bench");
-    ensure!(program.exists(), "{} does not exist: run this with `cargo run --release`", program.display());
-    Ok(program)
 }
