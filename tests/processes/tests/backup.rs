@@ -47,7 +47,7 @@ pub fn start_restored(cluster: &mut Cluster, source: &[&str]) {
 /// A52, F46.
 #[tokio::test(flavor = "multi_thread")]
 async fn backup_under_checkouts_restores_to_balanced_books() {
-    let mut cluster = Cluster::shop("");
+    let mut cluster = Cluster::shop("[saga]\ntimeout = \"25s\"\n");
     let callers = HttpClient::of(&cluster);
     let shop = ShopData::seed(&callers, 9, 300, 9, 100, 5, 300).await;
     let backup = cluster.dir().join("backup").to_str().unwrap().to_owned();
