@@ -40,7 +40,7 @@ fn numbered(offset: u64, bytes: usize) -> NewRecord {
     NewRecord::new(offset.to_le_bytes().repeat(bytes / 8))
 }
 
-/// A node is down for the second and third fifth of the time, so that it needs a snapshot. `CORDUROY_THOROUGH` makes it 1 GB for an
+/// A node is down for three fifths of the time, so that it needs a snapshot. `CORDUROY_THOROUGH` makes it 1 GB for an
 /// hour; `CORDUROY_SECONDS` sets another time.
 #[tokio::test(flavor = "multi_thread")]
 async fn topic_stays_within_twice_its_retention_under_load() {
@@ -66,8 +66,14 @@ async fn topic_stays_within_twice_its_retention_under_load() {
     while end < total {
         if (total / 5..total / 5 + 4).contains(&end) {
             cluster.node(3).kill();
-        } else if end >= total * 3 / 5 && !cluster.node(3).is_running() {
-            wait_trimmed(&cluster, &client, TOPIC, total / 5 + 8).await;
+        } else if end >= total * 4 / 5 && !cluster.node(3).is_running() {
+            // Entries are purged some time after their records are trimmed.
+            let missed = (end - total / 5 - 4) * RECORD as u64;
+            let is_purged = async || {
+                let sizes = sizes(&cluster);
+                if sizes[..2].iter().all(|size| *size < missed) { Ok(()) } else { Err(format!("{sizes:?}")) }
+            };
+            cluster.wait_until("the others have less than node 3 has missed", is_purged).await;
             cluster.node(3).start();
         }
         let records = (end..end + 4).map(|offset| numbered(offset, RECORD)).collect();

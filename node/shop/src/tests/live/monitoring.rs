@@ -1,10 +1,23 @@
 //! Tests of recent changes, records and console pages.
-use super::{LiveNode, Reply, ask_of, text};
+use super::{LiveNode, READY, Reply, ask_of, text};
 use axum::http::Method;
 use serde_json::{Value, json};
+use std::time::{Duration, Instant};
+use tokio::time::sleep;
 
 /// The lists have the current states, too.
 pub(crate) async fn latest_changes_come_first(live: &LiveNode) {
+    // A checkout is answered before payment and stock have settled its holds, which would be later changes.
+    for path in ["/payment/latest", "/stock/latest"] {
+        let has_holds =
+            async || live.get(path).await.is(200).as_array().expect("a list").iter().any(|row| row["held"] != 0);
+        let began = Instant::now();
+        while has_holds().await {
+            assert!(began.elapsed() < READY, "{path} still has holds");
+            sleep(Duration::from_millis(20)).await;
+        }
+    }
+
     let first = async |path: &str| live.get(path).await.is(200)[0].clone();
     let placed = live.post("/orders/value", r#"{"netTotal":"7.50"}"#).await.is(201);
     let newest = first("/orders/latest").await;
