@@ -3,7 +3,7 @@ use super::load::Results;
 use crate::suite::cluster::Cluster;
 use corduroy::cli::{Failure, HttpClient, HttpRequest};
 use corduroy_shop::measure::audit::{Amounts, AuditResult, Expectation, Ledger};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 /// Initial credit of each user in cents, initial stock of each item, and price of an item in cents.
 const MONEY: i64 = 1_000_000_000;
@@ -29,8 +29,10 @@ impl Shop {
         ];
         for (number, path) in init.iter().enumerate() {
             let key = format!("bench-init-{number}");
+            let began = Instant::now();
             let answered = shop.http.send(number, &HttpRequest::post(path, &key), TIMEOUT).await;
             answered.map_err(Failure::refused)?.0.success(path).map_err(Failure::refused)?;
+            eprintln!("{path} took {:.1?}", began.elapsed());
         }
         Ok(shop)
     }
