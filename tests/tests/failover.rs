@@ -51,12 +51,14 @@ impl LoadedCluster {
         cluster.start().await;
         let new = NewTopic { replication: Some(nodes as u32), ..NewTopic::new(TOPIC, PARTITIONS) };
         cluster.create_topic(new).await.unwrap();
+        // Long enough that every leader has renewed its lease.
+        sim.sleep(2 * SECOND).await;
+
         let loaded = Arc::new(LoadedCluster { cluster, pause, gaps: Mutex::default(), stop: AtomicBool::new(false) });
         for partition in 0..PARTITIONS {
             drop(SimTasks::spawn(loaded.clone().client(partition)));
         }
-        // Long enough that every leader has renewed its lease.
-        sim.sleep(2 * SECOND).await;
+        sim.sleep(30 * PAUSE).await;
         loaded
     }
 

@@ -2,10 +2,11 @@
 use crate::tidy::Repository;
 use std::{collections::BTreeSet, process::Command};
 
-/// All crates that are built for a package, or for its tests.
-fn crates_of(package: &str, edges: &str) -> BTreeSet<String> {
+/// All crates that are built for some packages, or for their tests.
+fn crates_of(packages: &[&str], edges: &str) -> BTreeSet<String> {
     let mut cargo = Command::new(env!("CARGO"));
-    cargo.args(["tree", "--offline", "--all-features", "--prefix", "none", "--package", package, "--edges", edges]);
+    cargo.args(["tree", "--offline", "--all-features", "--prefix", "none", "--edges", edges]);
+    cargo.args(packages.iter().flat_map(|package| ["--package", package]));
     let output = cargo.output().unwrap();
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     let tree = String::from_utf8(output.stdout).unwrap();
@@ -14,13 +15,20 @@ fn crates_of(package: &str, edges: &str) -> BTreeSet<String> {
 
 #[test]
 fn no_library_depends_on_the_shop() {
-    let libraries =
-        ["", "-log", "-proto", "-tls", "-client", "-node", "-kafka", "-webhooks"].map(|name| format!("corduroy{name}"));
-    let has_shop = |package: &str| crates_of(package, "normal,build,dev").iter().any(|name| name.contains("shop"));
-    assert!(has_shop("loyalty"));
-    for package in libraries.iter().map(String::as_str).chain(["counter"]) {
-        assert!(!has_shop(package), "{package} depends on the shop");
-    }
+    let libraries = [
+        "corduroy",
+        "corduroy-log",
+        "corduroy-proto",
+        "corduroy-tls",
+        "corduroy-client",
+        "corduroy-node",
+        "corduroy-kafka",
+        "corduroy-webhooks",
+        "counter",
+    ];
+    let has_shop = |packages: &[&str]| crates_of(packages, "normal,build,dev").iter().any(|name| name.contains("shop"));
+    assert!(has_shop(&["loyalty"]));
+    assert!(!has_shop(&libraries), "cargo tree --invert corduroy-shop shows which one does");
 }
 
 #[test]
@@ -45,7 +53,7 @@ fn no_library_names_the_shop_or_its_services() {
 
 #[test]
 fn program_without_the_feature_compiles_nothing_of_kafka() {
-    let (without, with) = (crates_of("counter", "normal,build"), crates_of("corduroy-shop", "normal,build"));
+    let (without, with) = (crates_of(&["counter"], "normal,build"), crates_of(&["corduroy-shop"], "normal,build"));
     for name in ["corduroy-kafka", "flate2", "lz4_flex", "ruzstd", "snap"] {
         assert!(with.contains(name) && !without.contains(name), "{name}");
     }
@@ -53,7 +61,8 @@ fn program_without_the_feature_compiles_nothing_of_kafka() {
 
 #[test]
 fn log_is_built_without_grpc_and_http() {
-    let (of_log, of_node) = (crates_of("corduroy-log", "normal,build"), crates_of("corduroy-node", "normal,build"));
+    let (of_log, of_node) =
+        (crates_of(&["corduroy-log"], "normal,build"), crates_of(&["corduroy-node"], "normal,build"));
     for name in ["tonic", "hyper", "axum"] {
         assert!(of_node.contains(name) && !of_log.contains(name), "{name}");
     }

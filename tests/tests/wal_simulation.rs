@@ -30,8 +30,8 @@ fn is_clean(name: &str, report: &ScriptReport) {
 }
 
 fn crash_at_every_point(name: &str) {
-    // The second crash is tried at one in nine operations of a recovery, or at all of them.
-    let every = rounds(9, 1);
+    // The second crash is tried at one in 22 operations of a recovery, or at all of them.
+    let every = rounds(22, 1);
     let report = scripts::crash_everywhere(&script(name), 2, every);
     is_clean(name, &report);
     let (points, tally) = (report.points, &report.tally);

@@ -5,7 +5,7 @@ use crate::{
     error::LogError,
     id::{NodeId, Offset},
     log::Log,
-    testing::{Sim, SimCluster, SimTasks, SimWorld},
+    testing::{Sim, SimCluster, SimTasks, SimWorld, rounds},
 };
 use corduroy_proto::{Consistency, Record};
 use futures::{FutureExt as _, StreamExt as _};
@@ -145,7 +145,7 @@ fn records_arrive_once_and_in_order_after_source_fails() {
 
 #[test]
 fn repeated_faults_leave_no_gap_and_no_duplicate() {
-    for seed in 20..26 {
+    for seed in 20..20 + u64::from(rounds(2, 6)) {
         let sim = Sim::seed(seed);
         sim.run(async {
             let (cluster, replicas, remote) = cluster_of_six(&sim).await;

@@ -129,7 +129,6 @@ async fn teams_update_and_stop_their_nodes_independently() -> Result<(), Failure
     let dir = backup.path().to_str().unwrap();
     let admin = cluster.admin_of(1);
     assert_eq!(run(BOOKING, &["backup", dir, "--admin", &admin]).0, Some(0));
-    rehearse(backup.path()).await;
 
     for (node, program) in [(4, BILLING), (5, BILLING), (4, OLD_BILLING)] {
         deploy(cluster, &[node], program).await?;
@@ -172,6 +171,7 @@ async fn teams_update_and_stop_their_nodes_independently() -> Result<(), Failure
     loading.await.unwrap();
     check_books(&client, load.booked.load(Relaxed)).await?;
 
+    rehearse(backup.path()).await;
     assert_eq!(run(BOOKING, &["backup", dir, "--admin", &admin]).0, Some(0));
     let (code, text) = run(OLD_BILLING, &["rehearse", dir]);
     assert!(code == Some(76) && text.contains("has used event format 2"), "{text}");

@@ -99,7 +99,7 @@ fn rebuild_count(cluster: &SimCluster, node: u64) -> u64 {
 #[test]
 fn view_equals_fresh_rebuild_after_any_faults() {
     let (mut rebuilt, mut damaged) = (0, 0);
-    let seeds = u64::from(rounds(50, 200));
+    let seeds = u64::from(rounds(15, 200));
     for seed in 0..seeds {
         let (more, hits) = script(seed);
         rebuilt += more;

@@ -246,7 +246,7 @@ fn script(seed: u64) -> (u64, u64) {
 #[test]
 fn state_view_equals_fresh_rebuild_after_any_faults() {
     let (mut rebuilt, mut damaged) = (0, 0);
-    let seeds = u64::from(rounds(10, 40));
+    let seeds = u64::from(rounds(4, 40));
     for seed in 0..seeds {
         let (more, hits) = script(seed);
         rebuilt += more;

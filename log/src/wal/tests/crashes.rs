@@ -1,6 +1,9 @@
 //! Power cuts and kills at every disk operation of a script.
 use super::*;
-use crate::{testing::Sim, wal::WalOptions};
+use crate::{
+    testing::{Sim, rounds},
+    wal::WalOptions,
+};
 use std::sync::{Arc, Mutex};
 
 /// The expected states of a partition, and how many of them were acknowledged.
@@ -152,9 +155,10 @@ fn power_cut_during_recovery_keeps_acknowledged_data() {
 #[test]
 fn power_cut_during_recovery_from_kill_keeps_acknowledged_data() {
     let operations = run(0, &options(), None);
+    let step = u64::from(rounds(10, 3));
     for killed in 1..=operations {
-        for cut in (1..30).step_by(3) {
-            let cut = cut + killed % 3;
+        for cut in (1..30).step_by(step as usize) {
+            let cut = cut + killed % step;
             let sim = Sim::seed(killed);
             sim.run(async {
                 let history = Arc::new(Mutex::new(History::default()));

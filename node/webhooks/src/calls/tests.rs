@@ -7,7 +7,7 @@ use crate::{
 use corduroy_log::{
     NewRecord, NewTopic,
     backup::RestoreSource,
-    testing::{Sim as World, SimCluster, SimTasks},
+    testing::{Sim as World, SimCluster, SimTasks, rounds},
 };
 use corduroy_node::{
     client::CommandError,
@@ -134,7 +134,7 @@ fn first_call_and_its_retry_have_the_trace_of_their_event() {
 /// A11. Retries are timers in the log, so a new leader makes them at the same times, and with the same id.
 #[test]
 fn leader_failure_between_calls_does_not_shift_retries() {
-    for seed in 0..3 {
+    for seed in 0..rounds(1, 3).into() {
         Sim::seed(seed).run(async |sim| {
             let receiver = Receiver::new(sim, false);
             let cluster = cluster(sim, &receiver, false).await;

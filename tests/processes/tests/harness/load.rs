@@ -15,7 +15,7 @@ use tokio::task::JoinSet;
 /// Number of appends that a pipelining producer keeps in flight.
 const PIPELINE: usize = 16;
 /// Pause between the requests of one client. The load only has to overlap with faults; throughput does not matter.
-const PAUSE: Duration = Duration::from_millis(4);
+const PAUSE: Duration = Duration::from_millis(10);
 
 /// The running clients. Each partition has two writers that wait for each response, a producer that pipelines its
 /// appends, a linearizable reader, a stale reader and a subscriber.

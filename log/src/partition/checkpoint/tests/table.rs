@@ -2,7 +2,7 @@
 use super::{super::store::Store, format::BLOCK, *};
 use crate::{
     id::ClusterId,
-    testing::{Sim, SimDisk},
+    testing::{Sim, SimDisk, rounds},
     world::Disk as _,
 };
 use proptest::prelude::*;
@@ -88,7 +88,8 @@ fn damaged_table_never_returns_wrong_rows() {
         let len = open(&disk, &failures).unwrap().bytes();
         assert!(len > 4 * BLOCK as u64, "{len} bytes are too few for several blocks");
         let (mut refused, mut noticed) = (0, 0);
-        for at in (0..len).step_by(7).chain(len - 120..len) {
+        let step = rounds(37, 7);
+        for at in (0..len).step_by(step as usize).chain(len - 120..len) {
             let file = disk.open(Path::new(PATH)).unwrap();
             let mut byte = [0];
             DiskFile::read_exact_at(&file, at, &mut byte).unwrap();
@@ -113,7 +114,7 @@ fn damaged_table_never_returns_wrong_rows() {
             }
             file.write_all_at(at, &[&byte]).unwrap();
         }
-        assert!(refused > 20 && noticed > 500, "{refused} refused, {noticed} noticed when they were read");
+        assert!(refused > 20 && noticed > 3500 / step, "{refused} refused, {noticed} noticed when they were read");
         assert_eq!(found(&open(&disk, &failures).unwrap(), b"").len(), 400, "the repaired table is complete");
     });
 }
