@@ -35,7 +35,9 @@ fn parse(text: &str) -> Result<Retention, String> {
             ));
         }
         let is_repeated = if limit.ends_with(['B', 'b']) {
-            let size = limit.parse::<ByteSize>().ok().filter(|size| size.0 > 0).ok_or_else(invalid)?;
+            // Sizes that do not fit are parsed as the maximum.
+            let size =
+                limit.parse::<ByteSize>().ok().filter(|size| (1..u64::MAX).contains(&size.0)).ok_or_else(invalid)?;
             retention.bytes.replace(size.0).is_some()
         } else {
             let age = humantime::parse_duration(limit).ok().filter(|age| *age >= Duration::from_secs(1));
@@ -94,9 +96,10 @@ mod tests {
 
     #[test]
     fn unclear_limits_are_refused() {
-        for text in
-            ["", "7", "0s", "0B", "5ms", "50M", "1m", "12 m", "1m 2d", "1d,2d", "all,1d", "1d,", "-1GB", "muchB"]
-        {
+        for text in [
+            "", "7", "0s", "0B", "5ms", "50M", "1m", "12 m", "1m 2d", "1d,2d", "all,1d", "1d,", "-1GB", "99EiB",
+            "muchB",
+        ] {
             assert!(parse(text).is_err(), "{text}");
         }
     }

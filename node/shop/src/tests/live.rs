@@ -286,6 +286,7 @@ async fn batch_init_creates_users_items_and_orders(live: &LiveNode) {
     }
     assert_eq!(live.get("/payment/find_user/19").await.is(200), json!({ "user_id": "19", "credit": 100 }));
     live.get("/payment/find_user/20").await.refuses(404, "unknown-user");
+    live.post(&format!("/orders/batch_init/2/2/2/{}", i64::MAX / 2 + 1), "").await.refuses(422, "rule-violated");
     let found = live.get("/orders/find/24").await.is(200);
     assert_eq!((&found["total_cost"], found["items"].as_array().map(Vec::len)), (&json!(6), Some(2)));
     live.post("/orders/checkout/7", "").await.is(200);

@@ -36,6 +36,10 @@ pub(crate) fn seed(head: &Head<'_, Order>, seed: &pb::Seed, cx: &mut Decide<'_, 
     if seed.price < 0 {
         return Err(Refusal::rule("price", "the number is negative"));
     }
+    // Each order has two lines.
+    if seed.price.checked_mul(2).is_none() {
+        return Err(Refusal::rule("price", "the number is too large"));
+    }
     let partition = cx.place().partition;
     let partitions = cx.place().partitions;
     let first = head.partition().counter;
