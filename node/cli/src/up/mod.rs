@@ -56,7 +56,7 @@ const JOIN_INTERVAL: Duration = Duration::from_millis(100);
 /// Name of the administrator for whom `--secure` creates credentials.
 const ME: &str = "me";
 /// This repository and the projects of `corduroy new` have the profile `dist`.
-const DEVELOPMENT_BUILD: &str = "this is a development build; for a fully optimised one, use `cargo run --profile dist` (without that profile: `--release`)";
+const DEVELOPMENT_BUILD: &str = "this is a development build; for a fully optimised one, give cargo `--profile dist` (without that profile: `--release`)";
 
 /// Start a cluster on this machine, until Ctrl-C.
 ///
