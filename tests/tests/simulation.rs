@@ -13,7 +13,7 @@ const SIM: LogSim = LogSim { bug: None, nodes: None };
 fn acknowledged_records_survive_all_simulated_faults() {
     // `.ci/run` and `.ci/nightly` run more seeds with the program `sim`.
     let mut traces = BTreeSet::new();
-    for seed in 0..u64::from(rounds(1, 10)) {
+    for seed in 0..u64::from(rounds(2, 10)) {
         let (tally, trace) = SIM.holds(seed);
         println!("seed {seed}: {} faults, trace {trace:016x}", tally.fired());
         assert!(traces.insert(trace), "seed {seed} gave the same run as another seed");
