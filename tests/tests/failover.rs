@@ -58,6 +58,7 @@ impl LoadedCluster {
         for partition in 0..PARTITIONS {
             drop(SimTasks::spawn(loaded.clone().client(partition)));
         }
+        // Every partition gets its first records.
         sim.sleep(30 * PAUSE).await;
         loaded
     }

@@ -53,7 +53,8 @@ fn no_library_names_the_shop_or_its_services() {
 
 #[test]
 fn program_without_the_feature_compiles_nothing_of_kafka() {
-    let (without, with) = (crates_of(&["counter"], "normal,build"), crates_of(&["corduroy-shop"], "normal,build"));
+    let without = crates_of(&["counter"], "normal,build");
+    let with = crates_of(&["corduroy-shop"], "normal,build");
     for name in ["corduroy-kafka", "flate2", "lz4_flex", "ruzstd", "snap"] {
         assert!(with.contains(name) && !without.contains(name), "{name}");
     }
@@ -61,8 +62,8 @@ fn program_without_the_feature_compiles_nothing_of_kafka() {
 
 #[test]
 fn log_is_built_without_grpc_and_http() {
-    let (of_log, of_node) =
-        (crates_of(&["corduroy-log"], "normal,build"), crates_of(&["corduroy-node"], "normal,build"));
+    let of_log = crates_of(&["corduroy-log"], "normal,build");
+    let of_node = crates_of(&["corduroy-node"], "normal,build");
     for name in ["tonic", "hyper", "axum"] {
         assert!(of_node.contains(name) && !of_log.contains(name), "{name}");
     }
