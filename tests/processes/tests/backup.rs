@@ -26,13 +26,16 @@ fn restore(code: i32, source: &[&str], data: &Path) -> String {
     text
 }
 
-/// Restores a cluster at the addresses of the old one, which must not run, and lets two empty nodes join it.
-pub fn start_restored(cluster: &mut Cluster, source: &[&str]) {
+/// Restores a cluster, and starts `nodes` nodes at the addresses of the old ones, which must not run. The first node has
+/// the data, and the others join it.
+fn start_restored(cluster: &mut Cluster, source: &[&str], nodes: u64) {
     let dir = cluster.dir().to_owned();
     let restored = restore(0, &[source, &["--format", "json"]].concat(), &dir.join("new-1"));
     let restored: Value = serde_json::from_str(restored.lines().next().unwrap()).unwrap();
-    assert_eq!((&restored["oldCluster"], &restored["node"]), (&cluster.id.to_string().into(), &4.into()));
-    for id in 1..=3 {
+    assert_eq!(restored["oldCluster"], cluster.id.to_string());
+    assert_eq!(restored["node"], cluster.nodes.len() + 1);
+
+    for id in 1..=nodes {
         let mut flags = cluster.join_flags(cluster.nodes[id as usize - 1].ports);
         flags.retain(|flag| flag != "--services=none");
         flags.push(format!("--cluster-id={}", restored["cluster"].as_str().unwrap()));
@@ -41,7 +44,6 @@ pub fn start_restored(cluster: &mut Cluster, source: &[&str]) {
         node.start();
         node.wait_ready();
     }
-    command(cluster, 0, &["status", "--wait", "3m"]);
 }
 
 /// A52, F46.
@@ -74,7 +76,8 @@ async fn backup_under_checkouts_restores_to_balanced_books() {
     assert!(restore(1, &[&backup], &cluster.dir().join("new-1")).contains("--truncate-damaged"));
     fs::write(&largest, intact).unwrap();
 
-    tokio::task::block_in_place(|| start_restored(&mut cluster, &[&backup]));
+    tokio::task::block_in_place(|| start_restored(&mut cluster, &[&backup], 3));
+    tokio::task::block_in_place(|| command(&cluster, 0, &["status", "--wait", "3m"]));
     let other = command(&cluster, 1, &["backup", &backup]);
     assert!(other.contains(&format!("has a backup of cluster {}", cluster.id)), "{other}");
     cluster.node(1).kill();
@@ -105,7 +108,8 @@ async fn directory_of_one_of_three_nodes_restores_the_shop() {
     let text = restore(0, &["--folder", &old, "--yes"], &cluster.dir().join("other"));
     assert!(text.contains("is node 4 of the new cluster") && text.contains(" node --join 127.0.0.1:7101 "), "{text}");
 
-    tokio::task::block_in_place(|| start_restored(&mut cluster, &["--folder", &old, "--yes"]));
+    tokio::task::block_in_place(|| start_restored(&mut cluster, &["--folder", &old, "--yes"], 1));
+    let callers = HttpClient::at(cluster.nodes[0].ports.http);
     let results = ConcurrentCheckouts::of(&callers, &shop.orders[20..], 10).finish(&cluster).await;
     assert!(results.values().any(|result| result.status == 200), "{results:?}");
     let state = shop.read_settled(&cluster, &callers).await;
@@ -186,7 +190,7 @@ async fn notification_position(cluster: &Cluster, query: &str) -> Result<String,
 /// The restored partitions grow beyond the old offsets. So only the restore id shows that they have other records.
 #[tokio::test(flavor = "multi_thread")]
 async fn reader_of_records_lost_in_a_restore_gets_an_error() {
-    let mut cluster = Cluster::of_program(SHOP, &[None; 3], "[order]\npartitions = 4\n");
+    let mut cluster = Cluster::of_program(SHOP, &[None], "[order]\npartitions = 4\n");
     cluster.start_all();
     let client = cluster.client().await;
     let http = HttpClient::of(&cluster);
@@ -204,9 +208,9 @@ async fn reader_of_records_lost_in_a_restore_gets_an_error() {
     assert_eq!((running.next().await.unwrap().len(), running.restore_id()), (1, Some(0)));
     let mut mailer = client.consumer("clicks").partition(1).cursor("mailer").commit_every(None).open().await.unwrap();
     while mailer.next().await.unwrap().unwrap().next_offset < 3 {}
-    (1..=3).for_each(|id| cluster.node(id).kill());
+    cluster.node(1).kill();
 
-    tokio::task::block_in_place(|| start_restored(&mut cluster, &[&backup]));
+    tokio::task::block_in_place(|| start_restored(&mut cluster, &[&backup], 1));
     client.append("clicks", Some(1), vec![NewRecord::new("new"); 3]).await.unwrap();
     let assert_restored =
         |error: Error| assert!(matches!(error, Error::Restored { partition: 1, end: 2, .. }), "{error}");

@@ -1,12 +1,11 @@
-//! How leadership moves between real processes: to another node when a leader is killed or stopped, and back some time
-//! after its node has restarted.
+//! How leadership moves between real processes when a leader is killed or stopped. Its return takes seconds, so
+//! `tests/tests/failover.rs` checks that in virtual time.
 //!
 //! The tests print how long nothing was acknowledged (`-- --nocapture`), but set no limit. Log lines of the nodes show
 //! that leadership did not move because of a timeout.
 use crate::harness::{Cluster, NodeProcess, Run};
 use corduroy_log::testing::rounds;
 use corduroy_tests::checker::Progress;
-use std::time::Instant;
 
 const PARTITIONS: u32 = 3;
 /// Log line of a node that replaces a leader because a majority reports its death.
@@ -69,37 +68,6 @@ async fn stopping_node_transfers_its_leaderships_before_exit() {
         run.wait_for_progress().await;
         println!("restart of node {id}: nothing acknowledged for at most {:?}", run.load.recorder.gaps(since));
     }
-    run.check().await;
-}
-
-/// The other nodes restart before it returns: a node that they have seen fail must be healthy for ten seconds before it
-/// gets leadership, instead of five.
-///
-/// Appends stop during the wait. On a busy machine they would make disks slow at times, and nodes with slow disks get
-/// no leadership.
-#[tokio::test(flavor = "multi_thread")]
-async fn leaderships_are_balanced_after_a_killed_node_returns() {
-    let mut run = Run::start(Cluster::start(), PARTITIONS).await;
-    let leader = run.leader().await;
-    run.begin_fault("kill -9 of all, and a leader returns later", Progress::Throughout);
-    run.cluster.nodes.iter_mut().for_each(NodeProcess::kill);
-    run.cluster.nodes.iter_mut().filter(|node| node.id != leader).for_each(NodeProcess::start);
-    run.cluster.leaders_without(PARTITIONS, leader).await;
-    run.faults.mark_fired();
-    run.wait_for_progress().await;
-    run.cluster.node(leader).start();
-    run.cluster.node(leader).wait_ready();
-    run.load.stop().await;
-    let back = Instant::now();
-    let balanced = async || {
-        let leaders = run.cluster.leaders(PARTITIONS).await;
-        let led = |id: u64| leaders.iter().filter(|leader| **leader == id).count();
-        if (1..=3).all(|id| led(id) == PARTITIONS as usize / 3) { Ok(()) } else { Err(format!("{leaders:?}")) }
-    };
-    run.cluster.wait_until("balanced leaders", balanced).await;
-    println!("balanced {:?} after the node was ready", back.elapsed());
-    run.load.resume(&run.cluster).await;
-    run.end_fault();
     run.check().await;
 }
 

@@ -150,7 +150,7 @@ async fn each_large_order_has_one_voucher_after_node_failures() {
 #[tokio::test(flavor = "multi_thread")]
 async fn undecided_strategy_is_asked_three_times_despite_leader_failure() {
     let settings =
-        format!("[voucher]\npartitions = 1\nretry = [\"3s\", \"3s\"]\n[inbox]\nsecrets = \"partner={PARTNER}\"\n");
+        format!("[voucher]\npartitions = 1\nretry = [\"3s\", \"1s\"]\n[inbox]\nsecrets = \"partner={PARTNER}\"\n");
     let mut cluster = Cluster::of(&[None, None, None], &settings);
     cluster.nodes.iter_mut().for_each(|node| node.program = crate::harness::example("strategies"));
     cluster.start_all();
@@ -172,7 +172,7 @@ async fn undecided_strategy_is_asked_three_times_despite_leader_failure() {
     let others = callers.without_node(usize::try_from(leader - 1).unwrap());
     let is_there = |found: &Value| found.as_array().is_some_and(|found| !found.is_empty());
     let letters = others.wait_for(0, "/_corduroy/dead-letters", is_there).await;
-    assert!(began.elapsed() >= Duration::from_secs(6), "it took {:?}", began.elapsed());
+    assert!(began.elapsed() >= Duration::from_secs(4), "it took {:?}", began.elapsed());
     let [letter] = &letters.as_array().unwrap()[..] else { panic!("{letters}") };
     let shown = ["service", "key", "reason", "tries"].map(|name| &letter[name]);
     assert_eq!(shown, [&json!("voucher"), &json!(waits), &json!("exhausted"), &json!(3)], "{letter}");

@@ -30,8 +30,8 @@ enum Role {
     Planner,
 }
 
-/// All pairs of step and role, with the number of replicas that the move leads to. The first four have each step and
-/// each role once. A move that only removes a replica has no learner.
+/// All pairs of step and role, with the number of replicas that the move leads to. A move that only removes a replica
+/// has no learner.
 const CASES: [(Step, Role, u32); 15] = [
     (Step::Learner, Role::NewReplica, 4),
     (Step::TwoSets, Role::Leader, 3),
@@ -50,11 +50,12 @@ const CASES: [(Step, Role, u32); 15] = [
     (Step::Report, Role::Leader, 4),
 ];
 
+/// A move takes rounds of a second. `move_is_completed_when_a_node_is_killed_after_any_step` has all cases in virtual time.
 #[tokio::test(flavor = "multi_thread")]
 async fn move_ends_when_any_participant_is_killed_at_any_step() {
     let mut run = Run::start(Cluster::start(), 1).await;
     run.cluster.join();
-    for (step, role, wanted) in CASES.into_iter().take(rounds(4, 15) as usize) {
+    for (step, role, wanted) in CASES.into_iter().take(rounds(1, 15) as usize) {
         run.begin_fault(&format!("kill -9 of the {role:?} at the step {step:?}"), Progress::Throughout);
         // On a busy machine the step may be over before it is seen. The checker fails if that happens every time.
         for _ in 0..10 {

@@ -18,9 +18,9 @@ const KEY_CHANGED: &str = "the cluster key has changed and is in use";
 #[tokio::test(flavor = "multi_thread")]
 async fn cluster_key_is_replaced_under_load_before_it_expires() {
     let mut cluster = Cluster::configured();
-    let first = cluster.secure();
+    let mut key = cluster.secure();
     let file = cluster.dir().join("cluster.key");
-    first.create(&file).expect("a new file");
+    key.create(&file).expect("a new file");
     cluster.start_all();
     // The token of the cluster key itself changes with it.
     let ada = cluster.admin().create_access("ada", &["admin".to_owned()], None).await.expect("the nodes are ready");
@@ -29,27 +29,7 @@ async fn cluster_key_is_replaced_under_load_before_it_expires() {
     cluster.wait_until("all nodes to know ada", signed_in).await;
     let mut run = Run::start(cluster, PARTITIONS).await;
 
-    run.begin_fault("another cluster key", Progress::Throughout);
-    for attempt in 1.. {
-        let before = terms(&run.cluster).await;
-        rotate(&run.cluster, &file);
-        // Once a minute, nodes close connections of an authority that they no longer trust. Only the nightly run waits
-        // for that.
-        sleep(Duration::from_secs(rounds(0, 65).into())).await;
-        run.wait_for_progress().await;
-        if has_kept_leaders(&run.cluster, &before, attempt).await {
-            break;
-        }
-    }
-    run.faults.mark_fired();
-    run.end_fault();
-    // With the credentials from before.
-    drop(run.cluster.client().await);
-    assert_refused(&run.cluster, &first).await;
-
-    let mut key = ClusterKey::load(&file).expect("a valid file");
-    run.wait_for_progress().await;
-    run.begin_fault("an authority that expires", Progress::Throughout);
+    run.begin_fault("another cluster key, while the old one expires", Progress::Throughout);
     for attempt in 1.. {
         key = with_new_authority(&key, Duration::from_secs(10));
         let expires = key.expires();
@@ -62,13 +42,19 @@ async fn cluster_key_is_replaced_under_load_before_it_expires() {
 
         let before = terms(&run.cluster).await;
         distribute(&run.cluster, &key);
-        for next in [ClusterKey::finished, ClusterKey::rotated, ClusterKey::finished] {
-            key = next(&key).expect("rotations take turns");
-            distribute(&run.cluster, &key);
-        }
-        if let Ok(left) = expires.duration_since(SystemTime::now()) {
-            sleep(left + Duration::from_secs(1)).await;
-        }
+        key = key.finished().expect("a rotation has begun");
+        distribute(&run.cluster, &key);
+        key.replace(&file).expect("the folder is writable");
+
+        rotate(&run.cluster, &file);
+        assert_refused(&run.cluster, &key).await;
+        key = ClusterKey::load(&file).expect("a valid file");
+
+        // TLS checks certificates against the real clock.
+        let until_expiry = expires.duration_since(SystemTime::now()).unwrap_or_default();
+        // Once a minute, nodes close connections of an authority that they no longer trust. Only the nightly run waits
+        // for that.
+        sleep(until_expiry + Duration::from_secs(rounds(1, 65).into())).await;
         run.wait_for_progress().await;
         if has_kept_leaders(&run.cluster, &before, attempt).await {
             break;
