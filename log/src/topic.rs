@@ -73,7 +73,7 @@ pub(crate) fn check_retention(retention: Retention) -> Result<(), LogError> {
     Err(LogError::Invalid(format!("invalid retention {why}")))
 }
 
-/// Whether records may be deleted that are not younger than `time`, and after which the log has `bytes_after`. `now` is
+/// Whether records may be deleted that are not younger than `time`, and after which later records have `bytes_after`. `now` is
 /// `None` if the clock is wrong.
 pub(crate) fn may_delete(retention: Retention, time: Timestamp, bytes_after: u64, now: Option<Timestamp>) -> bool {
     let age = now.map(|now| Duration::from_micros(now.0.saturating_sub(time.0)));

@@ -62,20 +62,21 @@ fn restored_cluster_has_all_records_and_grows_to_three_nodes() {
         let grant =
             AccessGrant { name: "ada".into(), token_hash: [1; 32], rules: Vec::new(), ..AccessGrant::default() };
         cluster.on(1, async |log| log.grant_access(grant).await).await.unwrap().unwrap();
-        append(&cluster, TABLE, 0..400).await;
+        append(&cluster, TABLE, 0..460).await;
         sim.sleep(10 * SECOND).await;
         let old_start = bounds(&cluster, cluster.await_leader(TABLE, 0).await, TABLE).start;
         let backup = cluster.back_up(VAULT).await.unwrap();
-        assert!(old_start > 150 && backup.bytes < 1_400_000, "it has a base with a table: {old_start}, {backup:?}");
-        append(&cluster, TABLE, 400..410).await;
+        // All records have 1.85 MB. The table has 0.6 MB, and as much may wait for the next base.
+        assert!(old_start > 150 && backup.bytes < 1_700_000, "it has a base with a table: {old_start}, {backup:?}");
+        append(&cluster, TABLE, 460..470).await;
 
         let (restored, summary) = restore(&cluster).await;
         assert_eq!((summary.node.id, summary.topics, summary.left_out), (6, 1, 0));
-        assert_eq!(check_records(&restored, VAULT, TABLE, 400).await, old_start);
+        assert_eq!(check_records(&restored, VAULT, TABLE, 460).await, old_start);
         let log = restored.log(VAULT).unwrap();
         assert_eq!(
             (log.access_grants(), log.restored_end(id_of(&restored, TABLE), Default::default())),
-            (Vec::new(), Some(400))
+            (Vec::new(), Some(460))
         );
         assert_eq!((restored.join(11).await.unwrap(), restored.join(12).await.unwrap()), (7, 8));
         wait_until(&sim, "there are three replicas", || log.topic(TABLE).unwrap().partitions[0].len() == 3).await;
@@ -86,10 +87,10 @@ fn restored_cluster_has_all_records_and_grows_to_three_nodes() {
                 .eq((6..9).map(|id| (id, MemberState::Active)))
         );
         restored.power_cut(VAULT);
-        append(&restored, TABLE, 400..600).await;
+        append(&restored, TABLE, 460..660).await;
         restored.start().await;
         for node in restored.nodes() {
-            assert!(check_records(&restored, node, TABLE, 600).await > old_start, "the retention works again");
+            assert!(check_records(&restored, node, TABLE, 660).await > old_start, "the retention works again");
         }
     });
 }

@@ -83,6 +83,11 @@ impl Batch {
         self.0.count()
     }
 
+    /// Size of its encoded records, without the header and the effects. 0 for a batch of cursor changes.
+    pub(crate) fn record_bytes(&self) -> u64 {
+        if self.records() == 0 { 0 } else { self.0.record_bytes().len() as u64 }
+    }
+
     /// The conditions under which it is accepted.
     pub(crate) fn conditions(&self) -> &Conditions {
         &self.0.header().conditions

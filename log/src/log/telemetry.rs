@@ -16,6 +16,8 @@ pub struct TopicSize {
     pub replicas: u32,
     /// Bytes of their logs and key indexes.
     pub log_bytes: u64,
+    /// The part of them that counts towards a retention by size.
+    pub retained_bytes: u64,
     /// Approximate bytes of their checkpoints. Those of a service have its state.
     pub state_bytes: u64,
 }
@@ -50,6 +52,7 @@ impl<W: World> Log<W> {
             let size = sizes.entry(partition.info().topic).or_default();
             size.replicas += 1;
             size.log_bytes += partition.log_bytes() + partition.index_bytes();
+            size.retained_bytes += partition.retained_bytes();
             size.state_bytes += partition.state_bytes();
         }
         sizes

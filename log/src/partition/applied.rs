@@ -187,6 +187,11 @@ impl AppliedState {
         points[..points.partition_point(condition)].last().copied()
     }
 
+    /// Total size in bytes of all accepted records, including trimmed ones.
+    pub(crate) fn record_bytes(&self) -> u64 {
+        self.state().fold.record_bytes
+    }
+
     /// Approximate size of the key index for the records from this offset on. 0 without one.
     pub(crate) fn index_bytes(&self, from: Offset) -> u64 {
         if self.has_key_index() { self.end().saturating_sub(from).saturating_mul(INDEX_BYTES) } else { 0 }

@@ -8,6 +8,7 @@
 //! replica *purges* by itself: it makes a checkpoint the *base*, and removes the entries up to it. If it has no checkpoint near the start,
 //! it computes one by a replay. The WAL then frees the space.
 //!
+//! **Invariant**: only accepted records count towards a retention. So commits, refusals and elections never shorten it.
 //! **Invariant**: the base and the log after it have all records from the start on. So they are all that a new replica needs.
 //! **Invariant** (R37): a checkpoint is read back, with its table, just before it becomes the base.
 use super::{
@@ -118,6 +119,14 @@ impl<W: World> Partition<W> {
         self.core.applied.index_bytes(self.core.applied.start())
     }
 
+    /// Approximate bytes that count towards a retention by size: those of the records that are kept, and of their key index.
+    pub fn retained_bytes(&self) -> u64 {
+        let applied = &self.core.applied;
+        let start = applied.start();
+        let trimmed = applied.last_trim_point(|at| at.end <= start).map_or(0, |at| at.record_bytes);
+        applied.record_bytes().saturating_sub(trimmed) + self.index_bytes()
+    }
+
     /// Approximate bytes of this replica's checkpoints. Those of a service have its state, which no retention deletes.
     pub fn state_bytes(&self) -> u64 {
         self.core.host.checkpoints.checkpoints().bytes(self.id())
@@ -153,9 +162,9 @@ impl<W: World> Partition<W> {
 
     /// The highest offset below which the retention allows deleting records. `None` unless that needs another trim.
     pub(crate) fn expired_offset(&self, retention: Retention) -> Option<Offset> {
-        let size = self.total_bytes();
+        let size = self.core.applied.record_bytes();
         let now = self.core.host.vitals.wall_clock();
-        let bytes_after = |at: &TrimPoint| size.saturating_sub(at.log_bytes) + self.core.applied.index_bytes(at.end);
+        let bytes_after = |at: &TrimPoint| size.saturating_sub(at.record_bytes) + self.core.applied.index_bytes(at.end);
         let is_expired = |at: &TrimPoint| may_delete(retention, at.time, bytes_after(at), now);
         Some(self.core.applied.last_trim_point(is_expired)?.end).filter(|end| *end > self.core.applied.trimmed())
     }

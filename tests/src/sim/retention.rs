@@ -19,11 +19,13 @@ pub(super) const TOPIC: &str = "clicks";
 const PAUSE: Duration = Duration::from_millis(30);
 /// The retention, in records.
 const KEPT_RECORDS: u64 = 30;
+/// Bytes that a record counts for beside its content, as docs/operate/operations.md says.
+const RECORD_OVERHEAD: u64 = 12;
 /// Time within which all replicas must have the same start.
 const AGREES: Duration = Duration::from_secs(30);
 
 pub(super) fn new_topic(settings: &Settings) -> NewTopic {
-    let retention = Retention { bytes: Some(KEPT_RECORDS * value_len(settings) as u64), age: None };
+    let retention = Retention { bytes: Some(KEPT_RECORDS * (value_len(settings) as u64 + RECORD_OVERHEAD)), age: None };
     NewTopic { replication: Some(settings.replication), retention, ..NewTopic::new(TOPIC, 1) }
 }
 
@@ -81,8 +83,7 @@ async fn read(run: &Arc<Run>, node: NodeId) -> CallOutcome<Result<(Offset, Offse
         let wrong = |what: String| Err(ReadError::Wrong(format!("{TOPIC}/0 on node {node}: {what}")));
         let partition = log.partition(TOPIC, 0).map_err(ReadError::Refused)?;
         let (start, end) = partition.offsets(Consistency::Linearizable).await.map_err(ReadError::Refused)?;
-        // The size of the log includes headers and entries without records.
-        if end < acknowledged || start > 0 && end - start < KEPT_RECORDS / 2 {
+        if end < acknowledged || start > 0 && end - start < KEPT_RECORDS {
             return wrong(format!("it has the offsets {start}..{end}, and {acknowledged} records were acknowledged"));
         }
         if start > 0

@@ -111,6 +111,8 @@ pub(crate) struct Fold {
     age: Age,
     /// Total size in bytes of all batches.
     pub bytes: u64,
+    /// Total size in bytes of all accepted records. Nothing else counts towards a retention by size.
+    pub record_bytes: u64,
     /// The last entry applied.
     pub last: Option<LogId>,
     /// Log hash after that entry.
@@ -165,8 +167,15 @@ impl Fold {
                 Verdict::Rejected(rejection)
             }
         };
-        let log_bytes = log_bytes(id.index, self.bytes);
-        self.trim_points.push(TrimPoint { index: id.index, end: self.end, time: self.time, log_bytes }, self.start);
+
+        let point = TrimPoint {
+            index: id.index,
+            end: self.end,
+            time: self.time,
+            log_bytes: log_bytes(id.index, self.bytes),
+            record_bytes: self.record_bytes,
+        };
+        self.trim_points.push(point, self.start);
         ApplyResult { base, end: self.end, time: batch.time(), verdict }
     }
 
@@ -197,6 +206,7 @@ impl Fold {
         let base = self.end;
         let records = u64::from(batch.records());
         self.end += records;
+        self.record_bytes += batch.record_bytes();
         if let Some(stamp) = &batch.conditions().producer {
             self.producers.append(stamp, records, base, self.age);
         }
@@ -244,6 +254,7 @@ impl Fold {
             time: self.time,
             age: self.age,
             bytes: self.bytes,
+            record_bytes: self.record_bytes,
             hash: self.hash,
             membership: self.membership.clone(),
             offset_index: self.offset_index.clone(),
@@ -270,19 +281,25 @@ impl Fold {
             return Err(SnapshotError::Invalid("the start is after the end"));
         }
         let command_batches = snapshot.decisions.as_ref().map_or(0, |decisions| decisions.count);
-        let totals = [last.index, fold.end_offset, fold.bytes, fold.age, command_batches];
+        let totals = [last.index, fold.end_offset, fold.bytes, fold.record_bytes, fold.age, command_batches];
         let since_mark = [fold.batches_since_mark, fold.bytes_since_mark];
         if totals.into_iter().chain(since_mark).any(|counter| counter > MAX_COUNTER) {
             return Err(SnapshotError::Invalid("an index, offset or count is 2^63 or higher"));
         }
-        let log_bytes = log_bytes(last.index, fold.bytes);
-        let end = TrimPoint { index: last.index, end: fold.end_offset, time: Timestamp(fold.time), log_bytes };
+        let end = TrimPoint {
+            index: last.index,
+            end: fold.end_offset,
+            time: Timestamp(fold.time),
+            log_bytes: log_bytes(last.index, fold.bytes),
+            record_bytes: fold.record_bytes,
+        };
         Ok(Fold {
             start: fold.start_offset,
             end: fold.end_offset,
             time: Timestamp(fold.time),
             age: Age(fold.age),
             bytes: fold.bytes,
+            record_bytes: fold.record_bytes,
             last: Some(log_id_from_wire(last)),
             hash,
             membership,
@@ -310,6 +327,7 @@ pub(crate) struct FoldImage {
     time: Timestamp,
     age: Age,
     bytes: u64,
+    record_bytes: u64,
     hash: LogHash,
     membership: Option<(LogId, Bytes)>,
     offset_index: OffsetIndex,
@@ -336,6 +354,7 @@ impl FoldImage {
             time: self.time.0,
             age: self.age.0,
             bytes: self.bytes,
+            record_bytes: self.record_bytes,
             marks: self.offset_index.encode().collect(),
             thinned: self.offset_index.thinned,
             batches_since_mark: self.offset_index.batches,

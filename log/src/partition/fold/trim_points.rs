@@ -28,6 +28,8 @@ pub(crate) struct TrimPoint {
     pub time: Timestamp,
     /// Size of the log, including purged entries.
     pub log_bytes: u64,
+    /// Size of the records below `end`, including trimmed ones.
+    pub record_bytes: u64,
 }
 
 /// The trim points of a log, ascending. The last one is at its last batch.
@@ -47,8 +49,13 @@ impl TrimPoints {
         }
         let are_close = |from: &TrimPoint, to: &TrimPoint| {
             let time_step = MIN_TIME_STEP.max(newest.time.0.strict_sub(to.time.0) / TIME_STEPS);
-            let size_step = newest.log_bytes.strict_sub(to.log_bytes) / SIZE_STEPS;
-            to.time.0.strict_sub(from.time.0) <= time_step && to.log_bytes.strict_sub(from.log_bytes) <= size_step
+            let is_close_in = |size: fn(&TrimPoint) -> u64| {
+                size(to).strict_sub(size(from)) <= size(&newest).strict_sub(size(to)) / SIZE_STEPS
+            };
+            // Trims go by the size of the records, and purges by that of the log.
+            to.time.0.strict_sub(from.time.0) <= time_step
+                && is_close_in(|at| at.record_bytes)
+                && is_close_in(|at| at.log_bytes)
         };
         let mut kept = Vec::with_capacity(self.0.len());
         for (point, next) in self.0.iter().zip(&self.0[1..]) {
@@ -63,26 +70,32 @@ impl TrimPoints {
     }
 
     pub(super) fn encode(&self) -> Vec<pb::TrimPoint> {
-        let encode = |&TrimPoint { index, end, time, log_bytes }| pb::TrimPoint {
+        let encode = |&TrimPoint { index, end, time, log_bytes, record_bytes }| pb::TrimPoint {
             index,
             end_offset: end,
             time: time.0,
             log_bytes,
+            record_bytes,
         };
         self.0.iter().map(encode).collect()
     }
 
     /// `last` is the end of the log.
     pub(super) fn restore(encoded: &[pb::TrimPoint], last: TrimPoint) -> Result<Self, SnapshotError> {
-        let decode = |&pb::TrimPoint { index, end_offset, time, log_bytes }| TrimPoint {
+        let decode = |&pb::TrimPoint { index, end_offset, time, log_bytes, record_bytes }| TrimPoint {
             index,
             end: end_offset,
             time: Timestamp(time),
             log_bytes,
+            record_bytes,
         };
         let points: Vec<TrimPoint> = encoded.iter().map(decode).collect();
         let ascend = |a: &&TrimPoint, b: &&TrimPoint| {
-            a.index <= b.index && a.end <= b.end && a.time <= b.time && a.log_bytes <= b.log_bytes
+            a.index <= b.index
+                && a.end <= b.end
+                && a.time <= b.time
+                && a.log_bytes <= b.log_bytes
+                && a.record_bytes <= b.record_bytes
         };
         match points.iter().chain([&last]).is_sorted_by(ascend) {
             true => Ok(TrimPoints(points)),
@@ -99,14 +112,15 @@ mod tests {
     #[test]
     fn few_points_let_every_retention_cut_close_to_its_limit() {
         let mut points = TrimPoints::default();
-        let mut last = TrimPoint { index: 0, end: 0, time: Timestamp(0), log_bytes: 0 };
+        let mut last = TrimPoint { index: 0, end: 0, time: Timestamp(0), log_bytes: 0, record_bytes: 0 };
         for index in 1..=50_000 {
             let (micros, bytes) = if index / 700 % 2 == 0 { (10, 40_000_000) } else { (1_260_000_000, 100) };
             last = TrimPoint {
                 index,
                 end: index,
                 time: Timestamp(last.time.0 + micros),
-                log_bytes: last.log_bytes + bytes,
+                log_bytes: last.log_bytes + bytes + 100,
+                record_bytes: last.record_bytes + bytes,
             };
             points.push(last, index.min(1234));
             assert!(points.all().len() < 500, "{} points at entry {index}", points.all().len());
@@ -114,6 +128,8 @@ mod tests {
         for pair in points.all().windows(2).filter(|pair| pair[1].index > pair[0].index + 1) {
             assert!(pair[1].time.0 - pair[0].time.0 <= 1_000_000.max((last.time.0 - pair[1].time.0) / 24), "{pair:?}");
             assert!(pair[1].log_bytes - pair[0].log_bytes <= (last.log_bytes - pair[1].log_bytes) / 8, "{pair:?}");
+            let records_after = last.record_bytes - pair[1].record_bytes;
+            assert!(pair[1].record_bytes - pair[0].record_bytes <= records_after / 8, "{pair:?}");
         }
         assert!(points.all().iter().any(|point| point.end == 1234), "the point at the start stays");
         assert_eq!(TrimPoints::restore(&points.encode(), last).unwrap(), points);

@@ -22,6 +22,12 @@ fn bytes(size: &TopicSize) -> u64 {
     size.log_bytes + size.state_bytes
 }
 
+/// The space that this many bytes of a topic's records take, with as many headers and commits as its records have now.
+fn on_disk(record_bytes: u64, size: &TopicSize) -> u64 {
+    let scaled = (u128::from(record_bytes) * u128::from(size.log_bytes)).checked_div(size.retained_bytes.into());
+    scaled.map_or(record_bytes, |bytes| bytes.try_into().unwrap_or(u64::MAX))
+}
+
 impl Growth {
     pub(super) fn sample(&mut self, now: Duration, sizes: impl FnOnce() -> Sizes) {
         if self.0.last().is_none_or(|(at, _)| now >= *at + SAMPLE_INTERVAL) {
@@ -44,7 +50,7 @@ impl Growth {
             let grown = bytes(size) as f64 - before.get(topic).map_or(0, bytes) as f64;
             let per_second = grown / observed.max(MIN_OBSERVED).as_secs_f64();
             let (Retention { age, bytes: limit }, partitions) = retention(topic).unwrap_or((Retention::ALL, 1));
-            let by_size = limit.map(|limit| (limit / partitions).saturating_mul(size.replicas.into()));
+            let by_size = limit.map(|limit| on_disk((limit / partitions).saturating_mul(size.replicas.into()), size));
             let by_age = age.map(|age| (per_second * age.as_secs_f64()) as u64);
             let limit = by_size.into_iter().chain(by_age).min().map(|limit| limit.saturating_add(size.state_bytes));
             TopicGrowth { topic: topic.clone(), bytes: bytes(size), bytes_per_day: (per_second * DAY) as i64, limit }
@@ -99,7 +105,8 @@ mod tests {
 
     #[test]
     fn growth_is_measured_over_the_last_half_hour_at_least() {
-        let sizes = |log_bytes| Sizes::from([("clicks".into(), TopicSize { replicas: 1, log_bytes, state_bytes: 0 })]);
+        let sizes =
+            |log_bytes| Sizes::from([("clicks".into(), TopicSize { replicas: 1, log_bytes, ..TopicSize::default() })]);
         let mut growth = Growth::default();
         for minute in 0..=89 {
             growth.sample(Duration::from_mins(minute), || sizes(minute));
