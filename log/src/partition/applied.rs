@@ -1,11 +1,11 @@
 //! The state of a replica after all applied entries, and the applied offset, below which readers see records.
 use super::{
     Table,
-    fold::{Fold, FoldImage, FoldOptions, LogPosition, Rejection, SnapshotError, TrimPoint, Verdict},
+    fold::{CursorVerdict, Fold, FoldImage, FoldOptions, LogPosition, Rejection, SnapshotError, TrimPoint, Verdict},
     machine::{CommittedEntry, Machine, MachineImage, TableImage},
 };
 use crate::{
-    batch::{Batch, BatchError},
+    batch::{Batch, BatchError, CursorChange},
     deployment::Deployment,
     id::{LogId, Offset, PartitionId, Term},
     producer::{KeyDigest, ProducerStamp},
@@ -335,6 +335,11 @@ impl AppliedState {
     /// The cursor with this name.
     pub(crate) fn cursor(&self, name: &str) -> Option<Cursor> {
         self.state().fold.cursor(name)
+    }
+
+    /// See [`Fold::verdict_without_effect`].
+    pub(crate) fn verdict_without_effect(&self, change: &CursorChange) -> Option<CursorVerdict> {
+        self.state().fold.verdict_without_effect(change)
     }
 
     /// All cursors, sorted by name.

@@ -1,7 +1,8 @@
 //! Named cursors store the next offset of a consumer that keeps no state of its own.
 //!
 //! A cursor belongs to one partition and is replicated with it: a commit is on disk at a majority before it is acknowledged, and survives a
-//! change of the leader. Many commits share one Raft entry, so 10,000 cursors cost little more than one.
+//! change of the leader. Many commits share one Raft entry, so 10,000 cursors cost little more than one. A commit that is refused, or that
+//! repeats what the cursor has, needs no entry. So an idle consumer writes nothing.
 //!
 //! The *fence* keeps out a consumer that was replaced without knowing it: [`Partition::acquire_cursor`] raises the fence, and commits with
 //! a lower one are refused.
@@ -35,7 +36,7 @@ impl CursorJob {
 
 impl<W: World> Partition<W> {
     /// Records that a consumer has processed everything below `offset`. The offset may be lower than before, to process records again. The
-    /// first commit creates the cursor.
+    /// first commit creates the cursor. One that changes nothing leaves [`Cursor::time`] as it is.
     ///
     /// # Errors
     /// [`LogError::CursorFenced`] if a higher fence was used or acquired; [`LogError::OffsetOutOfRange`] beyond the end of the partition;

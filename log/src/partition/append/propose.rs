@@ -8,7 +8,11 @@ use crate::{
     batch::{self, Batch, Conditions},
     error::LogError,
     id::Term,
-    partition::{Core, cursors::CursorJob, fold::Rejection},
+    partition::{
+        Core,
+        cursors::CursorJob,
+        fold::{CursorVerdict, Rejection},
+    },
     world::{Clock, World},
 };
 use corduroy_proto::Timestamp;
@@ -142,7 +146,7 @@ impl<W: World> Proposer<W> {
 
     async fn change_cursors(
         &mut self,
-        core: &Core<W>,
+        core: &Arc<Core<W>>,
         first: CursorJob,
         queue: &mut mpsc::UnboundedReceiver<CursorJob>,
     ) -> Option<InFlight<W>> {
@@ -155,20 +159,51 @@ impl<W: World> Proposer<W> {
             size += job.change.len();
             jobs.push(job);
         }
-        let proposed = async {
-            let term = await_term_start(core).await?;
-            self.advance_time(core);
-            let changes: Vec<_> = jobs.iter().map(|job| job.change.clone()).collect();
-            let outcome = self.propose(core, term, batch::seal_cursors(&changes, self.last_time)).await?;
-            Ok::<_, LogError>((term, outcome))
+
+        let term = match await_term_start(core).await {
+            Ok(term) => term,
+            Err(error) => {
+                jobs.into_iter().for_each(|job| job.refuse(&error));
+                return None;
+            }
         };
-        match proposed.await {
-            Ok((term, outcome)) => Some(InFlight { jobs: Jobs::Cursors(jobs), term, outcome: Some(outcome) }),
+        let jobs = self.answer_changes_without_effect(core, term, jobs);
+        if jobs.is_empty() {
+            return None;
+        }
+
+        self.advance_time(core);
+        let changes: Vec<_> = jobs.iter().map(|job| job.change.clone()).collect();
+        match self.propose(core, term, batch::seal_cursors(&changes, self.last_time)).await {
+            Ok(outcome) => Some(InFlight { jobs: Jobs::Cursors(jobs), term, outcome: Some(outcome) }),
             Err(error) => {
                 jobs.into_iter().for_each(|job| job.refuse(&error));
                 None
             }
         }
+    }
+
+    /// Answers the changes that need no entry, such as the commits of an idle consumer. Returns the others, which count as in flight.
+    fn answer_changes_without_effect(&self, core: &Arc<Core<W>>, term: Term, jobs: Vec<CursorJob>) -> Vec<CursorJob> {
+        let mut sequencer = self.sequencer.lock().expect("no panic while it is locked");
+        sequencer.start_term(term);
+
+        let (mut answers, mut to_propose) = (Vec::new(), Vec::new());
+        for job in jobs {
+            let is_settled = sequencer.is_cursor_settled(job.change.name());
+            match core.applied.verdict_without_effect(&job.change).filter(|_| is_settled) {
+                Some(verdict) => answers.push((job, verdict)),
+                None => {
+                    sequencer.note_cursor_proposed(job.change.name());
+                    to_propose.push(job);
+                }
+            }
+        }
+
+        if !answers.is_empty() {
+            drop(W::spawn(answer_if_leader(core.clone(), term, answers)));
+        }
+        to_propose
     }
 
     /// Sets the log time of the next batch. Everything of earlier terms is applied, so log time cannot decrease.
@@ -253,13 +288,22 @@ impl<W: World> Proposer<W> {
 
 /// Refuses an append after a majority has confirmed that this node still leads in `term`.
 async fn refuse_if_leader<W: World>(core: Arc<Core<W>>, term: Term, job: AppendJob, error: LogError) {
-    let confirmed = core.confirm_leadership(term);
-    let answer = match W::timeout(core.host.timing.read_timeout, confirmed).await {
-        Ok(Ok(())) => error,
-        Ok(Err(refused)) => refused,
-        Err(_) => LogError::Unavailable(format!("{}: no majority confirmed that this node is the leader", core.name())),
-    };
+    let answer = confirm_in_time(&core, term).await.err().unwrap_or(error);
     refuse(vec![job], &answer);
+}
+
+/// Answers cursor changes after a majority has confirmed that this node still leads in `term`. A newer leader may have other cursors.
+async fn answer_if_leader<W: World>(core: Arc<Core<W>>, term: Term, answers: Vec<(CursorJob, CursorVerdict)>) {
+    match confirm_in_time(&core, term).await {
+        Ok(()) => answers.into_iter().for_each(|(job, verdict)| job.answer(verdict)),
+        Err(error) => answers.into_iter().for_each(|(job, _)| job.refuse(&error)),
+    }
+}
+
+async fn confirm_in_time<W: World>(core: &Core<W>, term: Term) -> Result<(), LogError> {
+    let too_late =
+        || LogError::Unavailable(format!("{}: no majority confirmed that this node is the leader", core.name()));
+    W::timeout(core.host.timing.read_timeout, core.confirm_leadership(term)).await.unwrap_or_else(|_| Err(too_late()))
 }
 
 impl QueueReceivers {

@@ -1,4 +1,4 @@
-//! Tracks the appends that producers have in flight at this leader. Pure.
+//! Tracks the appends of producers and the cursor changes that are in flight at this leader. Pure.
 //!
 //! The fold rejects repeated appends, but only after they were written to the log. This module recognizes them before they are proposed,
 //! and lets a producer have many appends in flight.
@@ -14,9 +14,11 @@ use std::collections::HashMap;
 
 #[derive(Debug, Default)]
 pub(super) struct Sequencer {
-    /// The term in which all of these appends were proposed.
+    /// The term in which all of them were proposed.
     term: Term,
     producers: HashMap<ProducerId, ProducerState>,
+    /// For each cursor, the number of its changes that may still be applied.
+    cursors: HashMap<String, usize>,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -45,7 +47,7 @@ impl Sequencer {
     /// Forgets appends of other terms. Everything that is left of them is applied.
     pub(super) fn start_term(&mut self, term: Term) {
         if self.term != term {
-            *self = Sequencer { term, producers: HashMap::new() };
+            *self = Sequencer { term, ..Sequencer::default() };
         }
     }
 
@@ -98,6 +100,25 @@ impl Sequencer {
         state.in_flight -= 1;
         if state.in_flight == 0 {
             self.producers.remove(producer);
+        }
+    }
+
+    /// Whether the applied state has all changes of a cursor that this leader has proposed.
+    pub(super) fn is_cursor_settled(&self, name: &str) -> bool {
+        !self.cursors.contains_key(name)
+    }
+
+    /// Records that a change of a cursor is about to be proposed.
+    pub(super) fn note_cursor_proposed(&mut self, name: &str) {
+        *self.cursors.entry(name.to_owned()).or_default() += 1;
+    }
+
+    /// Records that a change which was proposed in `term` is applied. One with an unknown outcome counts until the term ends.
+    pub(super) fn note_cursor_applied(&mut self, term: Term, name: &str) {
+        match self.cursors.get_mut(name).filter(|_| term == self.term) {
+            Some(1) => drop(self.cursors.remove(name)),
+            Some(count) => *count -= 1,
+            None => {}
         }
     }
 }
@@ -181,6 +202,21 @@ mod tests {
         assert_eq!(sequencer.check(&stamp(0, MAX_RUNS as u64), 1, never), SequenceCheck::Busy);
         sequencer.note_settled(3, &PRODUCER, true);
         assert_eq!(sequencer.check(&stamp(0, MAX_RUNS as u64), 1, never), SequenceCheck::Next);
+    }
+
+    #[test]
+    fn cursor_is_settled_once_all_its_changes_are_applied() {
+        let mut sequencer = sequencer();
+        sequencer.note_cursor_proposed("mail");
+        sequencer.note_cursor_proposed("mail");
+        assert!(!sequencer.is_cursor_settled("mail") && sequencer.is_cursor_settled("other"));
+
+        sequencer.note_cursor_applied(3, "mail");
+        sequencer.note_cursor_applied(2, "mail");
+        assert!(!sequencer.is_cursor_settled("mail"), "outcomes of other terms are ignored");
+
+        sequencer.note_cursor_applied(3, "mail");
+        assert!(sequencer.is_cursor_settled("mail"));
     }
 
     #[test]

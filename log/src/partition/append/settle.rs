@@ -72,7 +72,13 @@ pub(super) async fn settle<W: World>(
                 update_sequencer(&sequencer, term, &jobs, &outcome);
                 core.answer_appends(jobs, outcome.map(|response| response.data), term);
             }
-            (Jobs::Cursors(jobs), Some(outcome)) => core.answer_cursors(jobs, outcome.map(|response| response.data)),
+            (Jobs::Cursors(jobs), Some(outcome)) => {
+                if outcome.is_ok() {
+                    let mut sequencer = sequencer.lock().expect("no panic while it is locked");
+                    jobs.iter().for_each(|job| sequencer.note_cursor_applied(term, job.change.name()));
+                }
+                core.answer_cursors(jobs, outcome.map(|response| response.data));
+            }
             (Jobs::Duplicate(job), _) => core.answer_duplicate(*job),
             (Jobs::Appends(_) | Jobs::Cursors(_), None) => unreachable!("these jobs are always proposed"),
         }

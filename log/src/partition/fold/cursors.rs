@@ -33,6 +33,33 @@ pub(super) struct Cursors {
 }
 
 impl Cursors {
+    /// The verdict of a change that leaves the cursors as they are: it is refused, or asks for what is so already. `None`: it has an
+    /// effect. `end` is that of the partition.
+    pub(super) fn verdict_without_effect(&self, change: &CursorChange, end: Offset) -> Option<CursorVerdict> {
+        let current = self.by_name.get(change.name());
+        let creates = current.is_none() && matches!(change, CursorChange::Commit { .. } | CursorChange::Acquire { .. });
+        if creates && self.by_name.len() >= MAX_CURSORS {
+            return Some(CursorVerdict::TooMany { what: "cursors", limit: MAX_CURSORS });
+        }
+
+        let CursorChange::Commit { offset, fence, metadata, .. } = change else {
+            let is_gone = current.is_none() && matches!(change, CursorChange::Delete { .. });
+            return is_gone.then_some(CursorVerdict::Deleted);
+        };
+        let bytes_of_others = self.metadata_bytes.strict_sub(current.map_or(0, |current| current.metadata.len()));
+        match current {
+            Some(current) if *fence < current.fence => Some(CursorVerdict::Fenced { fence: current.fence }),
+            _ if *offset > end => Some(CursorVerdict::Beyond { end }),
+            _ if bytes_of_others + metadata.len() > MAX_METADATA_BYTES => {
+                Some(CursorVerdict::TooMany { what: "bytes of cursor metadata", limit: MAX_METADATA_BYTES })
+            }
+            Some(current) if (current.offset, current.fence, &*current.metadata) == (*offset, *fence, metadata) => {
+                Some(CursorVerdict::Changed(current.clone()))
+            }
+            _ => None,
+        }
+    }
+
     /// Applies a change at log time `now`. `start` and `end` are those of the partition.
     pub(super) fn change(
         &mut self,
@@ -41,21 +68,13 @@ impl Cursors {
         end: Offset,
         now: Timestamp,
     ) -> CursorVerdict {
-        let known = self.by_name.get(change.name()).cloned();
-        let creates = known.is_none() && matches!(change, CursorChange::Commit { .. } | CursorChange::Acquire { .. });
-        if creates && self.by_name.len() >= MAX_CURSORS {
-            return CursorVerdict::TooMany { what: "cursors", limit: MAX_CURSORS };
+        if let Some(verdict) = self.verdict_without_effect(&change, end) {
+            return verdict;
         }
-        let current = known.unwrap_or_default();
+
+        let current = self.by_name.get(change.name()).cloned().unwrap_or_default();
         let bytes_of_others = self.metadata_bytes.strict_sub(current.metadata.len());
         let (name, changed) = match change {
-            CursorChange::Commit { fence, .. } if fence < current.fence => {
-                return CursorVerdict::Fenced { fence: current.fence };
-            }
-            CursorChange::Commit { offset, .. } if offset > end => return CursorVerdict::Beyond { end },
-            CursorChange::Commit { metadata, .. } if bytes_of_others + metadata.len() > MAX_METADATA_BYTES => {
-                return CursorVerdict::TooMany { what: "bytes of cursor metadata", limit: MAX_METADATA_BYTES };
-            }
             CursorChange::Commit { name, offset, fence, metadata } => {
                 (name, Cursor { offset, fence, time: now, metadata: metadata.into() })
             }
@@ -72,6 +91,7 @@ impl Cursors {
                 return CursorVerdict::Trimmed;
             }
         };
+
         self.metadata_bytes = bytes_of_others + changed.metadata.len();
         self.by_name.insert(name, changed.clone());
         CursorVerdict::Changed(changed)

@@ -239,6 +239,11 @@ impl Fold {
         self.cursors.by_name.get(name).cloned()
     }
 
+    /// The verdict of a cursor change that would have no effect now, and so needs no entry. `None`: it has one.
+    pub(crate) fn verdict_without_effect(&self, change: &CursorChange) -> Option<CursorVerdict> {
+        self.cursors.verdict_without_effect(change, self.end)
+    }
+
     /// All cursors, with their names.
     pub(crate) fn cursors(&self) -> impl Iterator<Item = (&String, &Cursor)> {
         self.cursors.by_name.iter()
