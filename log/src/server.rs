@@ -259,8 +259,9 @@ impl<W: World> Caller<W> {
         let ServerContext { received, vitals, .. } = &*self.serving;
         let bytes = append_size(append) as u64;
         let batches = || append.entries.iter().filter(|entry| entry.kind() == pb::EntryKind::Batch);
-        let frees_space =
-            |batch: Batch| batch.only_frees_space() || batch.command_header().is_some() && vitals.has_headroom();
+        // Services and consumers must read on, so that their sources can be trimmed.
+        let is_progress = |batch: &Batch| batch.command_header().is_some() || batch.records() == 0;
+        let frees_space = |batch: Batch| batch.only_frees_space() || is_progress(&batch) && vitals.has_headroom();
         // Without these a full disk could never be freed.
         let is_essential = |entry: &pb::Entry| {
             let batch = || Batch::from_verified(entry.payload.clone(), entry.crc);

@@ -108,7 +108,7 @@ impl<W: World> Core<W> {
         change: CursorChange,
     ) -> Result<impl Future<Output = Result<CursorVerdict, LogError>> + Send + use<W>, LogError> {
         check_cursor_name(change.name())?;
-        self.check_accepts_appends()?;
+        self.check_accepts_bookkeeping()?;
         self.propose_change(change)
     }
 

@@ -190,8 +190,24 @@ impl<W: World> Partition<W> {
         records: &[NewRecord],
         options: &AppendOptions,
     ) -> Result<impl Future<Output = Result<Ack, LogError>> + Send + use<W>, LogError> {
+        self.core.check_accepts_appends()?;
+        self.enqueue(records, options)
+    }
+
+    /// As [`Partition::append_if`], for the records with which consumers coordinate. A low disk takes them, so that consumers can drain
+    /// a topic before its retention is shortened.
+    #[doc(hidden)]
+    pub async fn append_bookkeeping(&self, expected: Offset, records: &[NewRecord]) -> Result<Ack, LogError> {
+        self.core.check_accepts_bookkeeping()?;
+        self.enqueue(records, &AppendOptions { expect: Some(Expect::End(expected)), ..Default::default() })?.await
+    }
+
+    fn enqueue(
+        &self,
+        records: &[NewRecord],
+        options: &AppendOptions,
+    ) -> Result<impl Future<Output = Result<Ack, LogError>> + Send + use<W>, LogError> {
         let core = &self.core;
-        core.check_accepts_appends()?;
         let conditions = core.conditions(records, options)?;
         let records = EncodedRecords::encode(records, conditions, &core.host.limits)?;
         // Includes the size of the job itself, so that this also limits the length of the queue.
@@ -290,6 +306,14 @@ impl<W: World> Core<W> {
         let room =
             here.map(|_| vitals.disk_space()).map(|DiskSpace { free, resume, .. }| FreeSpace { free, needed: resume });
         Err(LogError::Full { node, partition: self.name(), room, retry_after: FULL_RETRY })
+    }
+
+    /// As [`Core::check_accepts_appends`], for what consumers need to go on. It may use the headroom of a low disk.
+    pub(super) fn check_accepts_bookkeeping(&self) -> Result<(), LogError> {
+        match self.check_accepts_appends() {
+            Err(LogError::Full { .. }) if self.host.vitals.has_headroom() => Ok(()),
+            checked => checked,
+        }
     }
 }
 

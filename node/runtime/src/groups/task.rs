@@ -152,7 +152,7 @@ impl<W: World> Running<W> {
                 bytes += record.size() + RECORD_OVERHEAD;
                 records.push(record);
             }
-            self.end = self.partition.append_if(self.end, records).await?.end();
+            self.end = self.partition.append_bookkeeping(self.end, &records).await?.end();
             self.stored_bytes += bytes;
         }
         if is_due { self.partition.trim(old_end).await } else { Ok(()) }
