@@ -112,6 +112,7 @@ pub use self::{
     producer::{ProducerId, ProducerStamp},
     refusals::{ConnectionAudit, ConnectionEvent},
     topic::{TOPIC_NAME_BYTES, Topic, check_name, check_topic_name},
+    vitals::ClusterTime,
     world::Env,
 };
 pub use corduroy_proto::{

@@ -74,7 +74,7 @@ pub(crate) fn check_retention(retention: Retention) -> Result<(), LogError> {
 }
 
 /// Whether records may be deleted that are not younger than `time`, and after which later records have `bytes_after`. `now` is
-/// `None` if the clock is wrong.
+/// `None` if no majority of the clocks is heard.
 pub(crate) fn may_delete(retention: Retention, time: Timestamp, bytes_after: u64, now: Option<Timestamp>) -> bool {
     let age = now.map(|now| Duration::from_micros(now.0.saturating_sub(time.0)));
     retention.bytes.is_some_and(|limit| bytes_after >= limit)
@@ -93,7 +93,7 @@ mod tests {
         assert!(!may_delete(both, written, 99, at(1_000_004)));
         assert!(may_delete(both, written, 100, at(1_000_004)));
         assert!(may_delete(both, written, 99, at(1_000_005)));
-        assert!(!may_delete(both, written, 99, None), "a wrong clock deletes nothing");
+        assert!(!may_delete(both, written, 99, None), "an unknown time deletes nothing");
         assert!(!may_delete(both, written, 99, at(0)));
         assert!(!may_delete(Retention::ALL, written, u64::MAX, at(u64::MAX)));
     }

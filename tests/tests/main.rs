@@ -11,6 +11,7 @@ mod failover;
 mod forwarding;
 mod isolation;
 mod join;
+mod kept;
 mod members;
 mod quiet;
 mod repair;

@@ -266,7 +266,7 @@ fn quiet_topic_loses_its_records_only_after_their_age() {
 }
 
 /// Appends to [`TOPIC`] until the disk of node 1 is low, and returns the number of records.
-async fn fill_disk(cluster: &SimCluster) -> Offset {
+pub async fn fill_disk(cluster: &SimCluster) -> Offset {
     let mut end = 0;
     loop {
         let append = async move |log: Log<SimWorld>| log.partition(TOPIC, 0)?.append(vec![record(end)]).await;

@@ -69,7 +69,7 @@ pub(super) fn take_trim(batch: &mut Batch) -> Option<Offset> {
         }
     }
     if highest.is_some() {
-        *batch = seal_cursors(&changes, batch.time());
+        *batch = seal_cursors(&changes, batch.time()).with_time_confirmed(batch.is_time_confirmed());
     }
     highest
 }
@@ -84,7 +84,7 @@ pub(super) fn hold_cursors(batch: &mut Batch, offset_of: impl Fn(&str) -> Offset
         }
     }
     if !changes.is_empty() {
-        *batch = seal_cursors(&changes, batch.time());
+        *batch = seal_cursors(&changes, batch.time()).with_time_confirmed(batch.is_time_confirmed());
     }
 }
 

@@ -42,7 +42,14 @@ impl CommandBatch {
         let decided = CommandHeader { term: self.term, sequence: self.sequence, sources, effects };
         let kind = Kind::Commands;
         let conditions = Conditions::default();
-        let header = BatchHeader { kind, count, time: self.time.0, conditions, command: Some(decided) };
+        let header = BatchHeader {
+            kind,
+            count,
+            time: self.time.0,
+            is_time_unconfirmed: false,
+            conditions,
+            command: Some(decided),
+        };
         let mut size = (header.len() + decided.prelude()) as u64;
         for (index, event) in self.events.iter().enumerate() {
             size += check_record(index, event, limits)?;

@@ -62,6 +62,7 @@ pub(crate) fn seal_cursors(changes: &[CursorChange], time: Timestamp) -> Batch {
         kind: Kind::Cursors,
         count: u32::try_from(changes.len()).expect("the proposer limits the changes of a batch"),
         time: time.0,
+        is_time_unconfirmed: false,
         conditions: Conditions::default(),
         command: None,
     };

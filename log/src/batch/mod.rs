@@ -113,6 +113,20 @@ impl Batch {
         Timestamp(self.0.header().time)
     }
 
+    /// Whether a majority of the clocks had not passed its time when it was proposed. Otherwise it may be younger than it says.
+    pub(crate) fn is_time_confirmed(&self) -> bool {
+        !self.0.header().is_time_unconfirmed
+    }
+
+    /// The same batch, with a time that is or is not confirmed. Copies the batch if that is a change.
+    pub(crate) fn with_time_confirmed(self, is_confirmed: bool) -> Self {
+        if self.is_time_confirmed() == is_confirmed {
+            return self;
+        }
+        let header = BatchHeader { is_time_unconfirmed: !is_confirmed, ..*self.0.header() };
+        Batch::seal(header, BytesMut::from(&self.bytes()[..]))
+    }
+
     /// Decodes the records. The first one gets the offset `base`. Keys and values share the memory of the batch.
     pub fn decode(&self, base: Offset) -> Result<Vec<Record>, BatchError> {
         let time = self.time();

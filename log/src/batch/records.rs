@@ -70,7 +70,14 @@ pub(crate) fn seal(requests: impl IntoIterator<Item = EncodedRecords>, time: Tim
         buffer.extend_from_slice(&next.buffer[next.conditions.header_len()..]);
         records += next.records;
     }
-    let header = BatchHeader { kind: Kind::Records, count: records, time: time.0, conditions, command: None };
+    let header = BatchHeader {
+        kind: Kind::Records,
+        count: records,
+        time: time.0,
+        is_time_unconfirmed: false,
+        conditions,
+        command: None,
+    };
     Batch::seal(header, buffer)
 }
 

@@ -126,8 +126,20 @@ fn header_that_is_truncated_or_has_reserved_bits_is_refused() {
     reserved[16 + 8 + 16 + 4] = 2;
     assert_eq!(decoded(&reserved).unwrap_err(), BatchError::ReservedHeader);
     let mut later = bytes;
-    later[2] = 1 << 3;
-    assert!(matches!(decoded(&later), Err(BatchError::Unknown { flags: 8, .. })));
+    later[2] = 1 << 4;
+    assert!(matches!(decoded(&later), Err(BatchError::Unknown { flags: 16, .. })));
+}
+
+#[test]
+fn unconfirmed_time_is_flag_8_in_batches_of_every_kind() {
+    let records = Batch::encode(&[NewRecord::new("a")], &Limits::default(), Timestamp(7)).unwrap();
+    let cursors = seal_cursors(&[CursorChange::trim(1)], Timestamp(7));
+    for batch in [records, cursors, decided().seal(&Limits::default()).unwrap()] {
+        let marked = batch.clone().with_time_confirmed(false);
+        let read = Batch::verify(marked.bytes().clone(), marked.crc()).unwrap();
+        assert_eq!((read.bytes()[2], read.is_time_confirmed()), (8, false));
+        assert_eq!(read.with_time_confirmed(true), batch);
+    }
 }
 
 #[test]

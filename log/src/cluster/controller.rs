@@ -280,7 +280,8 @@ impl<W: World> Controller<W> {
     /// Connects to new members, and forgets those that left.
     fn update_members(&self) {
         self.host.peers.update();
-        self.host.vitals.retain(&self.members.ids());
+        let peers = self.members.ids().into_iter().filter(|node| *node != self.host.node);
+        self.host.vitals.set_peers(&peers.collect::<Vec<_>>());
         if let Some(cluster) = self.hosted.partition(PartitionId::CLUSTER) {
             cluster.set_order(&self.members.active());
         }

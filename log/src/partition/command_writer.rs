@@ -39,7 +39,7 @@ use crate::{
     error::LogError,
     id::{Offset, PartitionId, Term},
     vitals::Permit,
-    world::{Clock, World},
+    world::World,
 };
 use bytes::Bytes;
 use corduroy_proto::Timestamp;
@@ -138,9 +138,9 @@ impl<W: World> Partition<W> {
         self.core.applied.source_offsets()
     }
 
-    /// The current log time: this node's clock, but never earlier than the last applied batch. Command batches get a time from here on.
+    /// The current log time: the [estimate](crate::ClusterTime::estimate) of this node, but never earlier than the last applied batch. Command batches get a time from here on.
     pub fn log_time(&self) -> Timestamp {
-        self.core.host.env.clock.now().max(self.core.applied.time())
+        self.core.host.vitals.time().estimate.max(self.core.applied.time())
     }
 
     /// Writes a command batch without setting or checking its term and number, as a faulty leader might.
@@ -283,7 +283,7 @@ impl<W: World> Core<W> {
         let core = self.clone();
         core.wake_for_write().await;
         let (responder, outcome) = ProgressResponder::complete_only();
-        let proposed = core.raft.write(batch).with_leader(term).responder(responder).await;
+        let proposed = core.raft.write(core.mark_unconfirmed_time(batch)).with_leader(term).responder(responder).await;
         proposed.map_err(|fatal| LogError::Stopped(format!("{}: {fatal}", core.name())))?;
         Ok(async move {
             let _admitted = admitted;

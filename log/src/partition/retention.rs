@@ -9,12 +9,13 @@
 //! it computes one by a replay. The WAL then frees the space.
 //!
 //! **Invariant**: only accepted records count towards a retention. So commits, refusals and elections never shorten it.
+//! **Invariant** (R55): a majority of the clocks confirms both when a record was appended, and that its retention is over.
 //! **Invariant**: the base and the log after it have all records from the start on. So they are all that a new replica needs.
 //! **Invariant** (R37): a checkpoint is read back, with its table, just before it becomes the base.
 use super::{
     Partition,
     checkpoint::CheckpointSummary,
-    fold::{self, SIZE_STEPS, TrimPoint},
+    fold::{self, SIZE_STEPS, TrimPoint, UNCONFIRMED},
 };
 use crate::{
     batch::CursorChange,
@@ -24,7 +25,7 @@ use crate::{
     wal::is_out_of_space,
     world::{InstantOf, World},
 };
-use corduroy_proto::{Consistency, Retention, v1 as pb};
+use corduroy_proto::{Consistency, Retention, Timestamp, v1 as pb};
 use openraft_rt::Instant as _;
 use std::{io, ops::Range, sync::MutexGuard, time::Duration};
 
@@ -62,6 +63,9 @@ pub enum RetentionDelay {
     /// Their log time is ahead of this node's clock by this much, so they do not age yet.
     #[error("its log time is {:#} ahead, because a clock was wrong: a retention by size still works", jiff::SignedDuration::from_secs(.0.as_secs().cast_signed()))]
     Clock(Duration),
+    /// No majority of the clocks confirms their age.
+    #[error("no majority of the nodes agrees on the time: check their clocks, and start those that are down")]
+    UnconfirmedTime,
     /// This node cannot write or rewrite a file. The text says why.
     #[error("{0}")]
     Storage(String),
@@ -77,7 +81,7 @@ impl RetentionDelay {
             RetentionDelay::Backup => "backup",
             RetentionDelay::Replica => "replica",
             RetentionDelay::Update => "update",
-            RetentionDelay::Clock(_) => "clock",
+            RetentionDelay::Clock(_) | RetentionDelay::UnconfirmedTime => "clock",
             RetentionDelay::Storage(_) => "storage",
         }
     }
@@ -162,22 +166,53 @@ impl<W: World> Partition<W> {
 
     /// The highest offset below which the retention allows deleting records. `None` unless that needs another trim.
     pub(crate) fn expired_offset(&self, retention: Retention) -> Option<Offset> {
+        self.expired_offset_at(retention, self.core.host.vitals.time().earliest)
+    }
+
+    fn expired_offset_at(&self, retention: Retention, now: Option<Timestamp>) -> Option<Offset> {
         let size = self.core.applied.record_bytes();
-        let now = self.core.host.vitals.wall_clock();
         let bytes_after = |at: &TrimPoint| size.saturating_sub(at.record_bytes) + self.core.applied.index_bytes(at.end);
         let is_expired = |at: &TrimPoint| may_delete(retention, at.time, bytes_after(at), now);
         Some(self.core.applied.last_trim_point(is_expired)?.end).filter(|end| *end > self.core.applied.trimmed())
     }
 
-    /// Whether a retention by time waits, because records have a time in the future.
+    /// Why a retention by time waits although nothing has expired: the clocks disagree, or records have a time in the future.
     pub(crate) fn clock_delay(&self, retention: Retention) -> Option<RetentionDelay> {
         let applied = &self.core.applied;
-        let now = retention
-            .age
-            .filter(|_| applied.start() < applied.end())
-            .and_then(|_| self.core.host.vitals.wall_clock())?;
-        let ahead = Duration::from_micros(applied.time().0.saturating_sub(now.0));
+        retention.age.filter(|_| applied.start() < applied.end())?;
+
+        let now = self.core.host.vitals.time();
+        let is_disputed = now.earliest.is_none_or(|earliest| !now.confirms(earliest));
+        let may_have_expired =
+            || self.has_unconfirmed_records() || self.expired_offset_at(retention, Some(now.estimate)).is_some();
+        if is_disputed && may_have_expired() {
+            return Some(RetentionDelay::UnconfirmedTime);
+        }
+
+        let ahead = Duration::from_micros(applied.time().0.saturating_sub(now.estimate.0));
         (ahead > MAX_AHEAD).then_some(RetentionDelay::Clock(ahead))
+    }
+
+    /// Whether the last records do not age yet, because no batch with a confirmed time has followed them.
+    fn has_unconfirmed_records(&self) -> bool {
+        let end_of =
+            |condition: fn(&TrimPoint) -> bool| self.core.applied.last_trim_point(condition).map_or(0, |at| at.end);
+        // In this order, so that records which are applied in between do not seem unconfirmed.
+        end_of(|_| true) > end_of(|at| at.time != UNCONFIRMED)
+    }
+
+    /// At the leader: lets unconfirmed records begin to age, once the clocks agree again. Any batch does that, so this writes an
+    /// empty trim.
+    pub(crate) async fn confirm_time(&self) {
+        if !self.has_unconfirmed_records() || self.leader_term().is_none() {
+            return;
+        }
+        if self.core.host.vitals.time().confirms(self.log_time())
+            && let Ok(outcome) = self.core.propose_change(CursorChange::trim(0))
+        {
+            // After an error the next round tries again.
+            outcome.await.ok();
+        }
     }
 
     /// At the leader: moves the start to `offset`, unless it is there already.
@@ -228,7 +263,7 @@ impl<W: World> Partition<W> {
     /// Purges entries that nobody needs, if that is due.
     pub(crate) async fn purge(&self, rules: PurgeRules) {
         self.core.applied.sweep_keys().await;
-        if let Some(now) = self.core.host.vitals.wall_clock().filter(|_| rules.is_low) {
+        if let Some(now) = self.core.host.vitals.time().earliest.filter(|_| rules.is_low) {
             self.core.applied.release_old_entries(now);
         }
         let mut result = self.try_purge(rules).await;

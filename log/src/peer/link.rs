@@ -19,7 +19,10 @@ use crate::{
     vitals::{Processes, QuietGroup, Vitals},
     world::{Connection, InstantOf, Net, NetError, Purpose, Tasks, World},
 };
-use corduroy_proto::v1::{Packet, PeerMessage, Refusal, Refused, peer_message::Body, peer_request, peer_response};
+use corduroy_proto::{
+    Timestamp,
+    v1::{Packet, PeerMessage, Refusal, Refused, peer_message::Body, peer_request, peer_response},
+};
 use futures::StreamExt;
 use openraft_rt::{Instant, Select2};
 use std::{
@@ -340,6 +343,7 @@ impl<W: World> Link<W> {
                 match body {
                     Body::AppendAck(ack) => session.deliver_ack(ack),
                     Body::Response(response) => session.deliver_response(response),
+                    Body::Clock(reading) => vitals.record_clock(self.peer(), Timestamp(reading.time)),
                     Body::HeartbeatAcks(acks) => {
                         self.note_beats_answered(acks.id);
                         session.deliver_beat_acks(acks);

@@ -1,8 +1,17 @@
-//! Compares the wall clocks of the nodes to find a wrong one (R55). Pure functions.
+//! Compares the wall clocks of the nodes, to tell the time without relying on one of them (R55). Pure functions.
 //!
 //! Every node sends its clock reading to the others once a second. A reading arrives late, never early, so of a peer's
 //! last readings the largest is nearest to the truth. Each is stored as its difference from this node's monotonic
 //! clock, so that a jump of this node's own wall clock shows at once.
+//!
+//! ```text
+//!   clocks that are heard, of three nodes      earliest        latest
+//!   12:00   12:00   14:00                      12:00           12:00        a majority agrees
+//!   12:00   14:00                              12:00           14:00        either may be right
+//!   14:00                                      unknown         unknown
+//! ```
+//!
+//! **Invariant**: while most clocks are right, the true time is within the bounds. A clock that is not heard agrees with nothing.
 use crate::id::NodeId;
 use corduroy_proto::Timestamp;
 use std::{
@@ -12,18 +21,48 @@ use std::{
 
 /// How far a clock may be from the others', in microseconds.
 const MAX_DIFFERENCE: u64 = 2_000_000;
+/// Clocks that are further apart than this leave the time unknown, unless a majority has agreed before. It is longer than
+/// [`MAX_DIFFERENCE`], because services stop then.
+const MAX_DISPUTE: u64 = 60_000_000;
 /// Readings kept per peer.
 const READINGS: usize = 3;
 /// After this time without a reading a peer is ignored.
 const MAX_AGE: Duration = Duration::from_secs(10);
 
-/// The clock readings of the peers, and the verdict on this node's clock.
+/// The time, according to the clocks of all nodes that are heard.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct ClusterTime {
+    /// The best guess, which log time follows. It is this node's clock, unless that is wrong. Do not delete anything by it.
+    pub estimate: Timestamp,
+    /// A majority of the clocks has reached this time. So what expires by it has expired. `None`: no majority is heard.
+    pub earliest: Option<Timestamp>,
+    /// A majority of the clocks has not passed this time, and neither has this node's. So what begins at it does not begin too
+    /// early. `None`: no majority is heard.
+    pub latest: Option<Timestamp>,
+    /// No majority has agreed since this node started, and the clocks that it hears are more than a minute apart. So the
+    /// estimate may be off by that much.
+    pub is_disputed: bool,
+    /// This node's clock is more than two seconds from the time that a majority has last agreed on, or the time is disputed.
+    pub is_own_clock_wrong: bool,
+}
+
+impl ClusterTime {
+    /// Whether something that happens now can have this time, without seeming older than it is.
+    pub(crate) fn confirms(&self, time: Timestamp) -> bool {
+        self.latest.is_some_and(|latest| latest.0 <= time.0.saturating_add(MAX_DIFFERENCE))
+    }
+}
+
+/// The clock readings of the peers.
 #[derive(Debug, Default)]
 pub(crate) struct Clocks {
+    /// Number of other nodes in the cluster.
+    peers: usize,
     /// The last readings of each peer, oldest first.
     readings: BTreeMap<NodeId, VecDeque<Reading>>,
-    /// This node's clock was found wrong and has not been found right since.
-    wrong: bool,
+    /// The time that a majority has last agreed on, as a [`Reading::distance`]. The monotonic clock carries it on.
+    agreed: Option<i64>,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -39,6 +78,12 @@ fn distance(wall: Timestamp, at: Duration) -> i64 {
 }
 
 impl Clocks {
+    /// Sets the other nodes of the cluster.
+    pub(crate) fn set_peers(&mut self, peers: &[NodeId]) {
+        self.peers = peers.len();
+        self.readings.retain(|node, _| peers.contains(node));
+    }
+
     /// Records that a peer's clock showed `wall` when this node's monotonic clock showed `at`, or earlier.
     pub(crate) fn record(&mut self, peer: NodeId, wall: Timestamp, at: Duration) {
         let readings = self.readings.entry(peer).or_default();
@@ -62,30 +107,33 @@ impl Clocks {
         Some(own.saturating_sub(own.clamp(low, high)))
     }
 
-    /// Whether this node's wall clock is too far from its peers' clocks. While there is no median, a wrong clock stays
-    /// wrong until it agrees with one peer: losing a peer does not correct a clock.
-    pub(crate) fn is_wrong(&mut self, wall: Timestamp, now: Duration) -> bool {
+    /// The time at which this node's wall clock shows `wall`, and its monotonic clock `now`.
+    pub(crate) fn time(&mut self, wall: Timestamp, now: Duration) -> ClusterTime {
         let own = distance(wall, now);
-        self.wrong = match self.ahead(wall, now) {
-            Some(ahead) => ahead.unsigned_abs() > MAX_DIFFERENCE,
-            None => self.wrong && self.distances(now).all(|peer| own.abs_diff(peer) > MAX_DIFFERENCE),
-        };
-        self.wrong
-    }
+        let mut clocks: Vec<i64> = self.distances(now).chain([own]).collect();
+        clocks.sort_unstable();
 
-    /// The wall clock that log time may follow: this node's clock, or `None` if that is wrong. With only one peer it is
-    /// the slower one of the two clocks if they are too far apart.
-    pub(crate) fn reference(&mut self, wall: Timestamp, now: Duration) -> Option<Timestamp> {
-        if self.is_wrong(wall, now) {
-            return None;
+        // A node that has just joined may be heard before it is known.
+        let majority = clocks.len().max(self.peers + 1) / 2 + 1;
+        let bounds = clocks.len().checked_sub(majority).map(|rest| (clocks[rest], clocks[majority - 1]));
+        let agreed = bounds.filter(|(earliest, latest)| earliest.abs_diff(*latest) <= MAX_DIFFERENCE);
+        let agreed = agreed.map(|(_, latest)| latest);
+        self.agreed = agreed.or(self.agreed);
+
+        // If no majority has ever agreed, the slowest clock counts: a late timer does less harm than an early one.
+        let reference = self.agreed.unwrap_or(clocks[0]);
+        let is_far = own.abs_diff(reference) > MAX_DIFFERENCE;
+        let estimate = if is_far { reference } else { own.max(agreed.unwrap_or(own)) };
+        let is_disputed = self.agreed.is_none() && clocks[0].abs_diff(clocks[clocks.len() - 1]) > MAX_DISPUTE;
+
+        let time = |distance: i64| Timestamp(wall.0.saturating_add_signed(distance.saturating_sub(own)));
+        ClusterTime {
+            estimate: time(estimate),
+            earliest: bounds.map(|(earliest, _)| time(earliest)),
+            latest: bounds.map(|(_, latest)| time(latest.max(own))),
+            is_disputed,
+            is_own_clock_wrong: is_disputed || is_far && self.agreed.is_some(),
         }
-        let own = distance(wall, now);
-        let mut peers = self.distances(now);
-        let ahead = match (peers.next(), peers.next()) {
-            (Some(peer), None) => u64::try_from(own.saturating_sub(peer)).unwrap_or(0),
-            _ => 0,
-        };
-        Some(Timestamp(if ahead > MAX_DIFFERENCE { wall.0.saturating_sub(ahead) } else { wall.0 }))
     }
 
     /// The clock difference of each peer that was heard recently.
@@ -110,9 +158,10 @@ mod tests {
         Timestamp((BEGAN + now.as_micros() as i64 + off) as u64)
     }
 
-    /// Peers whose clocks are wrong by these offsets, each heard once.
+    /// Peers of three nodes whose clocks are wrong by these offsets, each heard once.
     fn clocks_of_peers(offs: &[i64]) -> Clocks {
         let mut clocks = Clocks::default();
+        clocks.set_peers(&[2, 3]);
         for (peer, off) in (2..).zip(offs) {
             clocks.record(peer, wall(Duration::from_secs(1), *off), Duration::from_secs(1));
         }
@@ -121,7 +170,7 @@ mod tests {
 
     fn wrong(own: i64, peers: &[i64]) -> bool {
         let now = Duration::from_secs(2);
-        clocks_of_peers(peers).is_wrong(wall(now, own), now)
+        clocks_of_peers(peers).time(wall(now, own), now).is_own_clock_wrong
     }
 
     #[test]
@@ -143,30 +192,62 @@ mod tests {
     }
 
     #[test]
-    fn log_time_follows_slower_clock_with_one_peer() {
+    fn time_has_bounds_only_while_a_majority_is_heard() {
         let now = Duration::from_secs(2);
-        let reference = |own: i64, peers: &[i64]| clocks_of_peers(peers).reference(wall(now, own), now);
-        assert_eq!(reference(30 * DAY, &[]), Some(wall(now, 30 * DAY)), "no peer is heard");
-        assert_eq!(reference(30 * DAY, &[0]), Some(wall(now, 0)));
-        assert_eq!(reference(0, &[30 * DAY]), Some(wall(now, 0)));
-        assert_eq!(reference(1_000, &[0]), Some(wall(now, 1_000)), "they agree");
-        assert_eq!(reference(30 * DAY, &[0, 0]), None, "this node's clock is wrong");
+        for (own, peers, estimate, bounds) in [
+            (DAY, &[][..], DAY, None),
+            (DAY, &[0], 0, Some((0, DAY))),
+            (0, &[DAY], 0, Some((0, DAY))),
+            (-DAY, &[0], -DAY, Some((-DAY, 0))),
+            (1_000, &[0], 1_000, Some((0, 1_000))),
+            (-1_000, &[0, 0], 0, Some((0, 0))),
+            (DAY, &[0, 0], 0, Some((0, DAY))),
+            (-DAY, &[0, 0], 0, Some((0, 0))),
+            (0, &[0, DAY], 0, Some((0, 0))),
+        ] {
+            let time = clocks_of_peers(peers).time(wall(now, own), now);
+            let bounds = bounds.map(|(earliest, latest)| (wall(now, earliest), wall(now, latest)));
+            assert_eq!(
+                (time.estimate, time.earliest.zip(time.latest)),
+                (wall(now, estimate), bounds),
+                "{own} {peers:?}"
+            );
+        }
     }
 
     #[test]
-    fn wrong_clock_stays_wrong_when_peers_disappear() {
+    fn time_is_disputed_if_two_clocks_are_far_apart_from_the_start() {
+        let now = Duration::from_secs(2);
+        let is_disputed = |own: i64, peers: &[i64]| clocks_of_peers(peers).time(wall(now, own), now).is_disputed;
+        assert!(is_disputed(-DAY, &[0]) && is_disputed(0, &[-DAY]));
+        assert!(!is_disputed(-DAY, &[0, 0]) && !is_disputed(-DAY, &[]) && !is_disputed(10_000_000, &[0]));
+    }
+
+    #[test]
+    fn only_node_of_a_cluster_is_its_majority() {
+        let (now, own) = (Duration::from_secs(2), wall(Duration::from_secs(2), DAY));
+        let time = Clocks::default().time(own, now);
+        assert_eq!((time.earliest, time.confirms(own)), (Some(own), true));
+    }
+
+    #[test]
+    fn last_agreed_time_tells_which_of_two_clocks_has_jumped() {
         let mut clocks = clocks_of_peers(&[0, 0]);
-        let mut wrong = |second: u64, own: i64, peer: Option<i64>| {
+        let mut judge = |second: u64, own: i64, peer: Option<i64>| {
             let at = Duration::from_secs(second);
-            if let Some(off) = peer {
+            for off in peer.into_iter().cycle().take(READINGS) {
                 clocks.record(2, wall(at, off), at);
             }
-            clocks.is_wrong(wall(at, own), at)
+            let time = clocks.time(wall(at, own), at);
+            assert_eq!(time.estimate, wall(at, 0), "second {second}");
+            (time.is_own_clock_wrong, time.confirms(time.estimate))
         };
-        assert!(wrong(2, 30 * DAY, Some(0)));
-        assert!(wrong(12, 30 * DAY, Some(0)) && wrong(40, 30 * DAY, None), "one peer is lost, then the other");
-        assert!(!wrong(41, 0, Some(0)), "the clock was corrected");
-        assert!(!wrong(42, 30 * DAY, Some(0)), "either clock may be wrong");
+        assert_eq!(judge(2, 0, Some(0)), (false, true));
+        assert_eq!(judge(12, -DAY, Some(0)), (true, true), "one peer is lost, and the own clock is behind");
+        assert_eq!(judge(13, DAY, Some(0)), (true, false));
+        assert_eq!(judge(14, 0, Some(DAY)), (false, false));
+        assert_eq!(judge(40, DAY, None), (true, false), "both peers are lost");
+        assert_eq!(judge(41, 0, None), (false, false));
     }
 
     #[test]
@@ -212,7 +293,9 @@ mod tests {
                     }
                 }
                 let wall = wall(now, of(me));
-                prop_assert_eq!(clocks.is_wrong(wall, now), me < wrong, "{} of {}: {:?}", me, nodes, clocks.ahead(wall, now));
+                let time = clocks.time(wall, now);
+                prop_assert!(time.earliest.is_some_and(|earliest| earliest <= self::wall(now, 0)), "{:?}", time);
+                prop_assert_eq!(time.is_own_clock_wrong, me < wrong, "{} of {}: {:?}", me, nodes, clocks.ahead(wall, now));
             }
         }
     }

@@ -15,6 +15,7 @@ mod processes;
 mod quiet;
 
 pub(crate) use budget::{Budget, Permit};
+pub use clocks::ClusterTime;
 pub(crate) use judge::Condition;
 pub(crate) use leaders::Leaderships;
 pub(crate) use node::Vitals;

@@ -1,6 +1,6 @@
 //! What this node knows about its own disk and clock and those of its peers.
 use super::{
-    clocks::Clocks,
+    clocks::{Clocks, ClusterTime},
     judge::{Condition, Replica, low_majority, must_be_silent},
     leaders::Leaders,
 };
@@ -59,11 +59,13 @@ impl<W: World> Vitals<W> {
         others: impl Iterator<Item = NodeId>,
         telemetry: Arc<Telemetry>,
     ) -> Self {
-        let others = others.map(|node| (node, PeerState::default())).collect();
+        let peers: Vec<NodeId> = others.collect();
+        let others = peers.iter().map(|node| (*node, PeerState::default())).collect();
         let any_low = AtomicBool::new(false);
         let leaving = AtomicBool::new(false);
         let overdue = Mutex::default();
-        let clocks = Mutex::default();
+        let mut clocks = Clocks::default();
+        clocks.set_peers(&peers);
         let began = W::now();
         Vitals {
             wal,
@@ -73,7 +75,7 @@ impl<W: World> Vitals<W> {
             leaving,
             overdue,
             clock,
-            clocks,
+            clocks: Mutex::new(clocks),
             began,
             telemetry,
             leaders: Leaders::default(),
@@ -149,12 +151,12 @@ impl<W: World> Vitals<W> {
 
     /// Whether this node's clock is not known to be wrong.
     pub(crate) fn trusts_clock(&self) -> bool {
-        !self.clocks.lock().expect("bookkeeping does not panic").is_wrong(self.clock.now(), self.began.elapsed())
+        !self.time().is_own_clock_wrong
     }
 
-    /// The wall clock that log time may follow: see [`Clocks::reference`].
-    pub(crate) fn wall_clock(&self) -> Option<Timestamp> {
-        self.clocks.lock().expect("bookkeeping does not panic").reference(self.clock.now(), self.began.elapsed())
+    /// The time according to the clocks of the cluster.
+    pub(crate) fn time(&self) -> ClusterTime {
+        self.clocks.lock().expect("bookkeeping does not panic").time(self.clock.now(), self.began.elapsed())
     }
 
     /// Records the clock reading of a peer.
@@ -218,10 +220,12 @@ impl<W: World> Vitals<W> {
         low_majority(&voters, &self.replicas(|node| voters.contains(node)))
     }
 
-    /// Forgets the nodes that have left the cluster.
-    pub(crate) fn retain(&self, members: &[NodeId]) {
+    /// Sets the other nodes of the cluster, and forgets those that have left.
+    pub(crate) fn set_peers(&self, peers: &[NodeId]) {
+        self.clocks.lock().expect("bookkeeping does not panic").set_peers(peers);
+
         let mut others = self.others();
-        others.retain(|node, _| members.contains(node));
+        others.retain(|node, _| peers.contains(node));
         self.note_low(&others);
     }
 
@@ -326,7 +330,7 @@ mod tests {
                 assert_eq!(vitals.low_majority(&voters(&[1])), None);
                 vitals.record_condition(2, Condition::default());
                 assert_eq!(vitals.low_majority(&voters(&[1, 2, 3])), None);
-                vitals.retain(&[1, 2]);
+                vitals.set_peers(&[2]);
                 assert_eq!(vitals.peers_health(), [(2, true)], "node 3 has left the cluster");
             });
             judged.await.expect("the script ends");

@@ -53,6 +53,9 @@ mod section {
     pub const ALL: u16 = EXPECTED_END | PRODUCER | EXPECTED_KEY;
 }
 
+/// The flag of [`BatchHeader::is_time_unconfirmed`]. It has no section.
+const UNCONFIRMED_TIME: u16 = 1 << 3;
+
 /// A condition on the last record of a key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct KeyExpectation {
@@ -97,6 +100,8 @@ pub struct BatchHeader {
     pub count: u32,
     /// Log time, microseconds since 1970.
     pub time: u64,
+    /// No majority of the clocks has confirmed `time`, so the batch may be younger than it says.
+    pub is_time_unconfirmed: bool,
     /// Conditions under which the batch is accepted.
     pub conditions: Conditions,
     /// `Some` exactly if the kind is [`Kind::Commands`].
@@ -118,7 +123,7 @@ impl BatchHeader {
         let Conditions { end, key, producer } = self.conditions;
         into.put_u8(VERSION);
         into.put_u8(self.kind as u8);
-        into.put_u16_le(self.conditions.flags());
+        into.put_u16_le(self.conditions.flags() | if self.is_time_unconfirmed { UNCONFIRMED_TIME } else { 0 });
         into.put_u32_le(self.count);
         into.put_u64_le(self.time);
         if let Some(end) = end {
@@ -155,6 +160,7 @@ impl BatchHeader {
         }
         let (version, kind, flags) = (rest.get_u8(), rest.get_u8(), rest.get_u16_le());
         let unknown = BatchError::Unknown { version, kind, flags };
+        let (is_time_unconfirmed, flags) = (flags & UNCONFIRMED_TIME != 0, flags & !UNCONFIRMED_TIME);
         let known = match kind {
             1 => Kind::Records,
             2 if flags == 0 => Kind::Cursors,
@@ -188,7 +194,7 @@ impl BatchHeader {
             Kind::Commands => Some(decode_command_header(rest.split_off(..COMMAND_HEADER).ok_or_else(short)?)?),
             Kind::Records | Kind::Cursors => None,
         };
-        Ok(BatchHeader { kind: known, count, time, conditions, command })
+        Ok(BatchHeader { kind: known, count, time, is_time_unconfirmed, conditions, command })
     }
 }
 

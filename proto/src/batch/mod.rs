@@ -9,6 +9,7 @@
 //!   flag 1     expected end u64
 //!   flag 2     producer 16 bytes │ epoch u32 │ flags u32 (1: the sequence wraps) │ sequence u64
 //!   flag 4     digest of a key 16 bytes │ offset of its last record u64 (all ones: it has none)
+//!   flag 8     no bytes: the log time is unconfirmed
 //! kind 1: each record
 //!              value length u32 │ key length u32 (FFFF_FFFF: no key) │ headers u16 │ flags u16 (1: the value is null)
 //!              with flag 2: event time i64 (ms since 1970); then the key;

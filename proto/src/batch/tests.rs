@@ -12,7 +12,14 @@ fn sample() -> Vec<NewRecord> {
 }
 
 fn sealed(records: &[NewRecord], conditions: Conditions) -> Batch {
-    let header = BatchHeader { kind: Kind::Records, count: records.len() as u32, time: 7, conditions, command: None };
+    let header = BatchHeader {
+        kind: Kind::Records,
+        count: records.len() as u32,
+        time: 7,
+        is_time_unconfirmed: false,
+        conditions,
+        command: None,
+    };
     let mut buffer = BytesMut::zeroed(header.len());
     records.iter().for_each(|record| put_record(&mut buffer, record));
     Batch::seal(header, buffer)
@@ -69,8 +76,14 @@ fn trailing_bytes_are_an_error() {
 
 #[test]
 fn false_record_count_reserves_no_memory() {
-    let header =
-        BatchHeader { kind: Kind::Records, count: u32::MAX, time: 7, conditions: Conditions::default(), command: None };
+    let header = BatchHeader {
+        kind: Kind::Records,
+        count: u32::MAX,
+        time: 7,
+        is_time_unconfirmed: false,
+        conditions: Conditions::default(),
+        command: None,
+    };
     let batch = Batch::seal(header, BytesMut::zeroed(16));
     assert_eq!(batch.records().size_hint().0, 0);
     assert!(matches!(read(&batch), Err(BatchError::Short(..))));
@@ -78,8 +91,14 @@ fn false_record_count_reserves_no_memory() {
 
 #[test]
 fn cursor_changes_are_not_records() {
-    let header =
-        BatchHeader { kind: Kind::Cursors, count: 1, time: 7, conditions: Conditions::default(), command: None };
+    let header = BatchHeader {
+        kind: Kind::Cursors,
+        count: 1,
+        time: 7,
+        is_time_unconfirmed: false,
+        conditions: Conditions::default(),
+        command: None,
+    };
     let batch = Batch::seal(header, BytesMut::zeroed(16 + 25));
     assert_eq!((batch.count(), read(&batch)), (0, Ok(Vec::new())));
 }

@@ -204,6 +204,26 @@ async fn is_known(bells: &SimServices, node: NodeId, id: u8) -> bool {
     bells.on(node, ask).await.expect("the node runs").expect("the partition has a leader").replayed
 }
 
+/// R55: one of three nodes is dead, and the other two start with clocks that are 30 days apart.
+#[test]
+fn service_sets_no_timer_while_the_time_is_disputed() {
+    Sim::seed(6).run(async |sim| {
+        let bells = sim.cluster(3, |node| node.service(Bells)).await;
+        (1..=3).for_each(|node| bells.kill(node));
+        [2, 3].into_iter().for_each(|node| sim.world().set_clock_offset(node, THIRTY_DAYS));
+        for node in [1, 2] {
+            bells.restart(node).await;
+        }
+        let refused =
+            bells.command::<Bells>("key", &Set { seconds: 600 }).await.expect_err("either clock may be right");
+        assert!(refused.to_string().contains("clocks of the nodes disagree"), "{refused}");
+
+        bells.restart(3).await;
+        bells.command::<Bells>("key", &Set { seconds: 1 }).await.expect("two clocks agree");
+        assert!(bell(&bells, "key").await.1.0 > START + THIRTY_DAYS as u64, "the slow clock has set the time");
+    });
+}
+
 /// R52: one of three nodes is dead, so the other two cannot notice that their clocks are wrong. The leader loses its
 /// majority for a moment and continues in the same term, because its log is longer.
 #[test]
@@ -215,7 +235,10 @@ fn key_is_remembered_when_the_clock_jumps_within_a_term() {
         assert!(!is_known(&bells, leader, 1).await);
         bells.kill(others[0]);
         sim.sleep(11 * SECOND).await;
-        [leader, others[1]].into_iter().for_each(|node| sim.world().set_clock_offset(node, THIRTY_DAYS));
+        // The leader's clock jumps last. So it agrees with the other one at once, and is never taken for wrong.
+        sim.world().set_clock_offset(others[1], THIRTY_DAYS);
+        sim.sleep(2 * SECOND).await;
+        sim.world().set_clock_offset(leader, THIRTY_DAYS);
         sim.world().cut(leader, others[1]);
         let heal = async {
             sim.sleep(SECOND).await;

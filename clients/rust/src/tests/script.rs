@@ -239,6 +239,7 @@ fn status_with(reason: &str, metadata: impl IntoIterator<Item = (&'static str, S
 /// A batch of records without values.
 fn batch(base: u64, count: u64) -> v1::EncodedBatch {
     let header = BatchHeader {
+        is_time_unconfirmed: false,
         kind: Kind::Records,
         count: u32::try_from(count).expect("few"),
         time: 0,

@@ -21,7 +21,7 @@ pub(super) use settle::await_outcome;
 
 use super::{Core, Partition, cursors::CursorJob};
 use crate::{
-    batch::{Conditions, EncodedRecords, KeyExpectation},
+    batch::{Batch, Conditions, EncodedRecords, KeyExpectation},
     error::{FreeSpace, LogError, Scope},
     id::{Offset, PartitionId},
     limits::Limits,
@@ -236,6 +236,12 @@ impl<W: World> Core<W> {
                 Err(_) => Err(LogError::UnknownOutcome(format!("{name} did not answer within {timeout:?}"))),
             }
         }
+    }
+
+    /// Marks a batch that is about to be proposed, if it may be younger than the log time after it.
+    pub(super) fn mark_unconfirmed_time(&self, batch: Batch) -> Batch {
+        let is_confirmed = self.host.vitals.time().confirms(batch.time().max(self.applied.time()));
+        batch.with_time_confirmed(is_confirmed)
     }
 
     /// Converts the options to the conditions in the header of the batch.

@@ -13,7 +13,7 @@ use crate::{
         cursors::CursorJob,
         fold::{CursorVerdict, Rejection},
     },
-    world::{Clock, World},
+    world::World,
 };
 use corduroy_proto::Timestamp;
 use openraft::impls::ProgressResponder;
@@ -208,12 +208,12 @@ impl<W: World> Proposer<W> {
 
     /// Sets the log time of the next batch. Everything of earlier terms is applied, so log time cannot decrease.
     fn advance_time(&mut self, core: &Core<W>) {
-        self.last_time = core.host.env.clock.now().max(core.applied.time()).max(self.last_time);
+        self.last_time = core.host.vitals.time().estimate.max(core.applied.time()).max(self.last_time);
     }
 
     async fn propose(&self, core: &Core<W>, term: Term, batch: Batch) -> Result<OutcomeReceiver<W>, LogError> {
         let (responder, outcome) = ProgressResponder::complete_only();
-        match core.raft.write(batch).with_leader(term).responder(responder).await {
+        match core.raft.write(core.mark_unconfirmed_time(batch)).with_leader(term).responder(responder).await {
             Ok(()) => Ok(outcome),
             Err(fatal) => Err(LogError::Stopped(format!("{}: {fatal}", core.name()))),
         }

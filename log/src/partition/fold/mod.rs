@@ -19,7 +19,7 @@ pub(crate) use cursors::CursorVerdict;
 pub(crate) use keys::KeyIndex;
 pub(crate) use offset_index::{LogPosition, OffsetIndex};
 pub(crate) use producers::{Age, MAX_RUNS, MAX_SESSIONS, Producers};
-pub(crate) use trim_points::{SIZE_STEPS, TrimPoint};
+pub(crate) use trim_points::{SIZE_STEPS, TrimPoint, UNCONFIRMED};
 
 use self::{cursors::Cursors, producers::Session, shards::ShardedMap, trim_points::TrimPoints};
 use crate::{
@@ -175,7 +175,7 @@ impl Fold {
             log_bytes: log_bytes(id.index, self.bytes),
             record_bytes: self.record_bytes,
         };
-        self.trim_points.push(point, self.start);
+        self.trim_points.push(point, batch.is_time_confirmed(), self.start);
         ApplyResult { base, end: self.end, time: batch.time(), verdict }
     }
 
@@ -294,7 +294,7 @@ impl Fold {
         let end = TrimPoint {
             index: last.index,
             end: fold.end_offset,
-            time: Timestamp(fold.time),
+            time: UNCONFIRMED,
             log_bytes: log_bytes(last.index, fold.bytes),
             record_bytes: fold.record_bytes,
         };

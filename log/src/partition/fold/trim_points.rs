@@ -3,6 +3,9 @@
 //! The fold does not know the retention, which may be set at any time. So the points are dense near the end of the log,
 //! and the further apart the older they are. Their number grows with the logarithm of the log's age and size.
 //!
+//! A batch whose time is unconfirmed may be younger than it says. Its point has no time until a confirmed batch follows, and then
+//! gets the time of that. So a clock that is behind never makes records old (R55).
+//!
 //! **Invariant**: two neighbours have one batch between them, or are close compared to the log after them.
 use super::SnapshotError;
 use crate::id::Offset;
@@ -17,6 +20,9 @@ pub(crate) const SIZE_STEPS: u64 = 8;
 /// Entries between two searches for points that are not needed.
 const THIN_EVERY: u64 = 32;
 
+/// The time of a point that no confirmed batch has followed yet. No retention by time reaches it.
+pub(crate) const UNCONFIRMED: Timestamp = Timestamp(u64::MAX);
+
 /// A partition just after a batch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct TrimPoint {
@@ -24,7 +30,7 @@ pub(crate) struct TrimPoint {
     pub index: u64,
     /// The applied offset.
     pub end: Offset,
-    /// No record below `end` has a later log time.
+    /// No record below `end` was appended later, or has a later log time. May be [`UNCONFIRMED`].
     pub time: Timestamp,
     /// Size of the log, including purged entries.
     pub log_bytes: u64,
@@ -41,14 +47,21 @@ impl TrimPoints {
         &self.0
     }
 
-    /// Adds the point after a batch. `start` is that of the partition.
-    pub(super) fn push(&mut self, newest: TrimPoint, start: Offset) {
+    /// Adds the point after a batch, with its log time. `start` is that of the partition.
+    pub(super) fn push(&mut self, mut newest: TrimPoint, is_time_confirmed: bool, start: Offset) {
+        let now = newest.time;
+        if is_time_confirmed {
+            self.0.iter_mut().rev().take_while(|point| point.time == UNCONFIRMED).for_each(|point| point.time = now);
+        } else {
+            newest.time = UNCONFIRMED;
+        }
         self.0.push(newest);
+
         if !newest.index.is_multiple_of(THIN_EVERY) {
             return;
         }
         let are_close = |from: &TrimPoint, to: &TrimPoint| {
-            let time_step = MIN_TIME_STEP.max(newest.time.0.strict_sub(to.time.0) / TIME_STEPS);
+            let time_step = MIN_TIME_STEP.max(now.0.saturating_sub(to.time.0) / TIME_STEPS);
             let is_close_in = |size: fn(&TrimPoint) -> u64| {
                 size(to).strict_sub(size(from)) <= size(&newest).strict_sub(size(to)) / SIZE_STEPS
             };
@@ -108,6 +121,22 @@ impl TrimPoints {
 mod tests {
     use super::*;
 
+    #[test]
+    fn unconfirmed_points_get_the_time_of_the_next_confirmed_batch() {
+        let mut points = TrimPoints::default();
+        let mut push = |index: u64, seconds: u64, is_confirmed| {
+            let time = Timestamp(seconds * 1_000_000);
+            points.push(TrimPoint { index, end: index, time, log_bytes: index, record_bytes: index }, is_confirmed, 0);
+            Vec::from_iter(
+                points.all().iter().map(|point| (point.time != UNCONFIRMED).then_some(point.time.0 / 1_000_000)),
+            )
+        };
+        push(1, 10, true);
+        push(2, 11, false);
+        assert_eq!(push(3, 12, false), [Some(10), None, None]);
+        assert_eq!(push(4, 7200, true), [Some(10), Some(7200), Some(7200), Some(7200)]);
+    }
+
     /// A terabyte in a year, with pauses and bursts.
     #[test]
     fn few_points_let_every_retention_cut_close_to_its_limit() {
@@ -122,7 +151,7 @@ mod tests {
                 log_bytes: last.log_bytes + bytes + 100,
                 record_bytes: last.record_bytes + bytes,
             };
-            points.push(last, index.min(1234));
+            points.push(last, true, index.min(1234));
             assert!(points.all().len() < 500, "{} points at entry {index}", points.all().len());
         }
         for pair in points.all().windows(2).filter(|pair| pair[1].index > pair[0].index + 1) {

@@ -27,6 +27,9 @@ fn bytes(data: &[u8]) {
         events.into_iter().for_each(|(offset, event)| map.apply(offset, event));
     }
     fold(&batch);
+    // The encoders below do not know of the mark: the leader adds it.
+    let batch = batch.with_time_confirmed(true);
+    let bytes = batch.bytes().clone();
     let changes = batch.cursor_changes();
     if !changes.is_empty() {
         assert_eq!(

@@ -263,6 +263,9 @@ impl<W: World> Services<W> {
                 Ok(_) => {
                     break match full {
                         Some(full) => CommandError::Full(full),
+                        None if self.log().is_ok_and(|log| log.time().is_disputed) => CommandError::NoQuorum(
+                            "the clocks of the nodes disagree: correct them, or start the nodes that are down".into(),
+                        ),
                         None => CommandError::NoQuorum(with_partition(service, partition, why)),
                     };
                 }

@@ -114,7 +114,7 @@ impl<W: World> Groups<W> {
     pub(super) async fn delete_unused(&self) {
         loop {
             W::sleep(SWEEP_INTERVAL).await;
-            if let Some(now) = self.leadership().and(self.log.wall_clock())
+            if let Some(now) = self.leadership().and(self.log.time().earliest)
                 && let Err(error) = self.sweep(now).await
             {
                 tracing::warn!(%error, "cannot delete unused groups");

@@ -8,7 +8,7 @@ use super::{
     coordinator::{Coordinator, Now},
 };
 use corduroy_log::{
-    Consistency, LogError, NewRecord, Offset, Partition, Term,
+    Consistency, LogError, NewRecord, Offset, Partition, Term, Timestamp,
     world::{InstantOf, World},
 };
 use corduroy_proto::groups::{Group, GroupAnswer};
@@ -84,7 +84,9 @@ impl<W: World> Groups<W> {
             Some(running) => running,
             None => Running::load(partition, term, limits.record_bytes.min(limits.batch_bytes / 3)).await?,
         };
-        let answers = running.handle(calls);
+        // A clock that is behind must not make a group seem unused.
+        let log_time = running.partition.log_time().max(self.log.time().latest.unwrap_or_default());
+        let answers = running.handle(calls, log_time);
         running.store().await?;
         *kept = Some(running);
         Ok(answers)
@@ -120,9 +122,9 @@ impl<W: World> Running<W> {
         })
     }
 
-    fn handle(&mut self, calls: &[Envelope]) -> Vec<GroupAnswer> {
+    fn handle(&mut self, calls: &[Envelope], log_time: Timestamp) -> Vec<GroupAnswer> {
         self.uptime += std::mem::replace(&mut self.last_round, W::now()).elapsed().min(LONGEST_ROUND);
-        let now = Now { uptime: self.uptime, log_time: self.partition.log_time() };
+        let now = Now { uptime: self.uptime, log_time };
         let answers = calls.iter().map(|(call, _)| self.coordinator.handle(call, now)).collect();
         if self.uptime >= self.next_tick {
             self.next_tick = self.uptime + TICK;

@@ -144,6 +144,11 @@ async fn lead<W: World, S: Service>(
         if !host.is_current(&replica) {
             return;
         }
+        // Timers that are set by a slow clock fire early once a later leader has the right time.
+        if log.time().is_disputed {
+            W::sleep(CHECK_INTERVAL_WITH_CALLERS).await;
+            continue;
+        }
         let reason = lead_term(&host, &services, &replica, &log, (&partition, term), &mut executor, &mut clock).await;
         replica.close_mailbox();
         // Free the old state. It holds on to tables that newer checkpoints have replaced.

@@ -18,23 +18,21 @@ const SLEW: u64 = 10;
 pub struct LogTime(u64);
 
 impl LogTime {
-    /// Starts at the last time in the log, or at the wall clock if that is later. `wall` is `None` if the clock is
-    /// known to be wrong.
-    pub fn new(log: Timestamp, wall: Option<Timestamp>) -> Self {
-        LogTime(wall.map_or(log, |wall| log.max(wall)).0)
+    /// Starts at the last time in the log, or at the wall clock if that is later.
+    pub fn new(log: Timestamp, wall: Timestamp) -> Self {
+        LogTime(log.max(wall).0)
     }
 
-    /// Advances by `passed` microseconds of the monotonic clock, adjusted towards the wall clock. `wall` is `None` if
-    /// that clock is known to be wrong.
-    pub fn advance(&mut self, passed: u64, wall: Option<Timestamp>) -> Timestamp {
+    /// Advances by `passed` microseconds of the monotonic clock, adjusted towards the wall clock.
+    pub fn advance(&mut self, passed: u64, wall: Timestamp) -> Timestamp {
         let expected = self.0.saturating_add(passed);
         let room = passed / SLEW;
-        self.0 = wall.map_or(expected, |wall| wall.0.clamp(expected - room, expected.saturating_add(room)));
+        self.0 = wall.0.clamp(expected - room, expected.saturating_add(room));
         Timestamp(self.0)
     }
 }
 
-/// The log time of a leader, advanced by its node's clocks.
+/// The log time of a leader. Its wall clock is the estimate of the cluster's time, which ignores a clock that is wrong.
 pub struct LeaderClock<W: World> {
     time: LogTime,
     /// When `time` was last advanced.
@@ -45,7 +43,7 @@ pub struct LeaderClock<W: World> {
 impl<W: World> LeaderClock<W> {
     /// Starts at the time of the log's last batch, or at the wall clock if that is later.
     pub fn new(log: &Log<W>, last: Timestamp, floor: Option<TimeFloor>) -> Self {
-        LeaderClock { time: LogTime::new(last, log.wall_clock()), advanced_at: W::now(), floor }
+        LeaderClock { time: LogTime::new(last, log.time().estimate), advanced_at: W::now(), floor }
     }
 
     /// The current log time.
@@ -56,12 +54,12 @@ impl<W: World> LeaderClock<W> {
         // nothing.
         if passed >= 100 {
             self.advanced_at = now;
-            self.time.advance(passed, log.wall_clock());
+            self.time.advance(passed, log.time().estimate);
         }
         if let Some(floor) = &self.floor {
             self.time.0 = self.time.0.max(floor().0);
         }
-        self.time.advance(0, None)
+        Timestamp(self.time.0)
     }
 }
 
@@ -76,10 +74,10 @@ mod tests {
         fn wall_clock_jump_changes_speed_by_a_tenth_at_most(
             steps in proptest::collection::vec((0..1_000_000u64, any::<u32>()), 1..50)
         ) {
-            let mut time = LogTime::new(Timestamp(5_000_000), Some(Timestamp(7_000_000)));
+            let mut time = LogTime::new(Timestamp(5_000_000), Timestamp(7_000_000));
             let (mut last, mut total_passed) = (7_000_000, 0);
             for (passed, wall) in steps {
-                let now = time.advance(passed, Some(Timestamp(wall.into()))).0;
+                let now = time.advance(passed, Timestamp(wall.into())).0;
                 prop_assert!(now >= last, "log time decreased");
                 let advanced = now - last;
                 prop_assert!(
@@ -94,13 +92,7 @@ mod tests {
 
     #[test]
     fn new_leader_with_late_clock_continues_from_log_time() {
-        let mut time = LogTime::new(Timestamp(9_000_000), Some(Timestamp(1_000_000)));
-        assert_eq!(time.advance(1_000, Some(Timestamp(1_001_000))), Timestamp(9_000_900));
-    }
-
-    #[test]
-    fn wall_clock_known_to_be_wrong_is_ignored() {
-        let mut time = LogTime::new(Timestamp(9_000_000), None);
-        assert_eq!(time.advance(1_000, None), Timestamp(9_001_000));
+        let mut time = LogTime::new(Timestamp(9_000_000), Timestamp(1_000_000));
+        assert_eq!(time.advance(1_000, Timestamp(1_001_000)), Timestamp(9_000_900));
     }
 }

@@ -1,0 +1,194 @@
+//! A record stays for as long as its retention promises, and a commit until the next one. In virtual time.
+use crate::retention::{SECOND, TOPIC, append, bounds, fill_disk, record, retaining, start, wait_until};
+use corduroy_log::{
+    Log, LogError, NewRecord, NewTopic, NodeId, Retention, RetentionDelay,
+    testing::{Sim, SimCluster, SimWorld},
+};
+use std::time::Duration;
+
+const HOUR_MICROS: i64 = 3_600_000_000;
+
+/// Size of the log of [`TOPIC`] on a node.
+fn log_bytes(cluster: &SimCluster, node: NodeId) -> u64 {
+    cluster.log(node).unwrap().partition(TOPIC, 0).unwrap().log_bytes()
+}
+
+#[test]
+fn commits_and_refusals_do_not_shorten_a_retention() {
+    let sim = Sim::seed(1);
+    sim.run(async {
+        let cluster = start(&sim, 1, retaining(TOPIC, Retention { bytes: Some(11_200), age: None })).await;
+        for _ in 0..100 {
+            cluster.append(TOPIC, 0, vec![NewRecord::new(vec![0; 100])]).await.unwrap();
+        }
+
+        let bookkeeping = async |log: Log<SimWorld>| {
+            for offset in 0..100 {
+                log.commit_cursor(TOPIC, 0, "reader", offset, 0, &"x".repeat(200)).await.unwrap();
+                let refused = log.partition(TOPIC, 0).unwrap().append_if(999, vec![record(0)]).await;
+                assert!(matches!(refused, Err(LogError::OffsetMismatch { .. })), "{refused:?}");
+            }
+        };
+        cluster.on(1, bookkeeping).await.unwrap();
+        sim.sleep(5 * SECOND).await;
+        assert!(log_bytes(&cluster, 1) > 4 * 11_200);
+        assert_eq!(bounds(&cluster, 1, TOPIC), 0..100, "each record counts for 112 bytes");
+
+        cluster.append(TOPIC, 0, vec![NewRecord::new(vec![0; 100]); 50]).await.unwrap();
+        wait_until(&sim, "records are deleted", || bounds(&cluster, 1, TOPIC).start > 0).await;
+        assert!(bounds(&cluster, 1, TOPIC).start <= 50);
+    });
+}
+
+/// Through the leader, a follower, and a node without a replica.
+#[test]
+fn idle_consumer_writes_nothing() {
+    let sim = Sim::seed(1);
+    sim.run(async {
+        let cluster = start(&sim, 4, NewTopic::new(TOPIC, 1)).await;
+        append(&cluster, TOPIC, 0..3).await;
+        let leader = cluster.await_leader(TOPIC, 0).await;
+        let commit = async |log: Log<SimWorld>| log.commit_cursor(TOPIC, 0, "reader", 3, 7, "host").await.unwrap();
+        let first = cluster.on(leader, commit).await.unwrap();
+        sim.sleep(SECOND).await;
+        let before = log_bytes(&cluster, leader);
+
+        for node in cluster.nodes() {
+            assert_eq!(cluster.on(node, commit).await.unwrap(), first);
+            let without_effect = async |log: Log<SimWorld>| {
+                log.commit_cursor(TOPIC, 0, "reader", 2, 6, "").await.expect_err("it is fenced");
+                log.commit_cursor(TOPIC, 0, "reader", 4, 7, "").await.expect_err("it is beyond the end");
+                log.delete_cursor(TOPIC, 0, "unknown").await.unwrap();
+            };
+            cluster.on(node, without_effect).await.unwrap();
+        }
+        let direct =
+            async |log: Log<SimWorld>| log.partition(TOPIC, 0)?.commit_cursor_with("reader", 3, 7, "host").await;
+        assert_eq!(cluster.on(leader, direct).await.unwrap(), Ok(first));
+        assert_eq!(log_bytes(&cluster, leader), before);
+    });
+}
+
+#[test]
+fn deposed_leader_acknowledges_no_commit_from_its_old_cursors() {
+    let sim = Sim::seed(1);
+    sim.run(async {
+        let cluster = start(&sim, 3, NewTopic::new(TOPIC, 1)).await;
+        append(&cluster, TOPIC, 0..3).await;
+        let leader = cluster.await_leader(TOPIC, 0).await;
+        let commit = async |log: Log<SimWorld>| log.partition(TOPIC, 0)?.commit_cursor("reader", 1, 0).await;
+        cluster.on(leader, commit).await.unwrap().unwrap();
+
+        cluster.nodes().into_iter().filter(|node| *node != leader).for_each(|node| sim.cut(leader, node));
+        cluster.on(leader, commit).await.unwrap().expect_err("another leader may have moved the cursor");
+    });
+}
+
+#[test]
+fn consumer_commits_on_a_low_disk() {
+    let sim = Sim::seed(1);
+    sim.run(async {
+        let cluster = start(&sim, 1, NewTopic::new(TOPIC, 1)).await;
+        sim.set_disk_capacity(1, Some(2_000_000));
+        let end = fill_disk(&cluster).await;
+
+        let drain = async move |log: Log<SimWorld>| {
+            let partition = log.partition(TOPIC, 0)?;
+            let fence = partition.acquire_cursor("reader").await?.fence;
+            log.commit_cursor(TOPIC, 0, "reader", end, fence, "").await?;
+            partition.append(vec![record(end)]).await
+        };
+        assert!(matches!(cluster.on(1, drain).await.unwrap(), Err(LogError::Full { .. })));
+        let read = async |log: Log<SimWorld>| log.cursor(TOPIC, 0, "reader", Default::default()).await;
+        assert_eq!(cluster.on(1, read).await.unwrap().unwrap().map(|cursor| cursor.offset), Some(end));
+    });
+}
+
+/// What else is wrong while a clock is.
+#[derive(Clone, Copy, Debug)]
+enum SecondFault {
+    None,
+    /// One follower is down.
+    FollowerDown,
+    /// Also, the other two nodes have restarted. So they have never seen a majority agree.
+    FollowerDownAndRestart,
+    /// The node with the wrong clock has heard nobody for a while, and then calls the others before they call it.
+    Isolation,
+}
+
+/// The clock of the first leader is two hours off, and the topic keeps a minute. Records are appended before, during and after that.
+#[test]
+fn one_wrong_clock_deletes_no_record_that_is_young() {
+    use SecondFault::*;
+    for fault in [None, FollowerDown, FollowerDownAndRestart, Isolation] {
+        for offset in [2 * HOUR_MICROS, -2 * HOUR_MICROS] {
+            let sim = Sim::seed(1);
+            sim.run(keeps_a_minute_with_wrong_clock(&sim, fault, offset));
+        }
+    }
+}
+
+async fn keeps_a_minute_with_wrong_clock(sim: &Sim, fault: SecondFault, offset: i64) {
+    const RETENTION: Duration = Duration::from_secs(60);
+    let case = format!("{fault:?}, {offset} µs");
+    let cluster = start(sim, 3, retaining(TOPIC, Retention { age: Some(RETENTION), bytes: None })).await;
+    let wrong = cluster.await_leader(TOPIC, 0).await;
+    let others: Vec<NodeId> = cluster.nodes().into_iter().filter(|node| *node != wrong).collect();
+    let began = sim.elapsed();
+    // A clock that is behind matters only to a partition whose log time is even older.
+    let first = if offset > 0 { 3 } else { 0 };
+    append(&cluster, TOPIC, 0..first).await;
+
+    match fault {
+        SecondFault::None => {}
+        SecondFault::FollowerDown | SecondFault::FollowerDownAndRestart => cluster.kill(others[0]),
+        SecondFault::Isolation => others.iter().for_each(|node| sim.cut(wrong, *node)),
+    }
+    sim.sleep(12 * SECOND).await;
+    sim.set_clock_offset(wrong, offset);
+    match fault {
+        SecondFault::FollowerDownAndRestart => {
+            [wrong, others[1]].into_iter().for_each(|node| cluster.kill(node));
+            for node in [wrong, others[1]] {
+                cluster.restart(node).await.unwrap();
+            }
+        }
+        SecondFault::Isolation => sim.heal_all(),
+        _ => {}
+    }
+    append(&cluster, TOPIC, first..6).await;
+    sim.sleep(4 * SECOND).await;
+
+    sim.set_clock_offset(wrong, 0);
+    if cluster.log(others[0]).is_none() {
+        cluster.restart(others[0]).await.unwrap();
+    }
+    sim.sleep((began + RETENTION - 3 * SECOND).saturating_sub(sim.elapsed())).await;
+    for node in cluster.nodes() {
+        assert_eq!(bounds(&cluster, node, TOPIC), 0..6, "{case}: node {node}");
+    }
+
+    // Without further appends.
+    wait_until(sim, &format!("the records expire: {case}"), || bounds(&cluster, wrong, TOPIC) == (6..6)).await;
+}
+
+#[test]
+fn retention_waits_while_two_clocks_disagree_and_says_so() {
+    let sim = Sim::seed(1);
+    sim.run(async {
+        let cluster = start(&sim, 3, retaining(TOPIC, Retention { age: Some(20 * SECOND), bytes: None })).await;
+        append(&cluster, TOPIC, 0..3).await;
+        let leader = cluster.await_leader(TOPIC, 0).await;
+        let others: Vec<NodeId> = cluster.nodes().into_iter().filter(|node| *node != leader).collect();
+        cluster.kill(others[0]);
+        sim.sleep(12 * SECOND).await;
+        sim.set_clock_offset(others[1], -HOUR_MICROS);
+
+        let delay = || cluster.log(leader).unwrap().partition(TOPIC, 0).unwrap().retention_delay();
+        wait_until(&sim, "the delay is reported", || delay() == Some(RetentionDelay::UnconfirmedTime)).await;
+        assert_eq!(bounds(&cluster, leader, TOPIC), 0..3);
+
+        sim.set_clock_offset(others[1], 0);
+        wait_until(&sim, "the records expire", || bounds(&cluster, leader, TOPIC) == (3..3)).await;
+    });
+}
