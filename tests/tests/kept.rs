@@ -2,7 +2,7 @@
 use crate::retention::{SECOND, TOPIC, append, bounds, fill_disk, record, retaining, start, wait_until};
 use corduroy_log::{
     Log, LogError, NewRecord, NewTopic, NodeId, Retention, RetentionDelay,
-    testing::{Sim, SimCluster, SimWorld},
+    testing::{Sim, SimCluster, SimLink, SimWorld},
 };
 use std::time::Duration;
 
@@ -81,6 +81,44 @@ fn deposed_leader_acknowledges_no_commit_from_its_old_cursors() {
 
         cluster.nodes().into_iter().filter(|node| *node != leader).for_each(|node| sim.cut(leader, node));
         cluster.on(leader, commit).await.unwrap().expect_err("another leader may have moved the cursor");
+    });
+}
+
+/// Every request of a follower arrives a second time, up to three seconds later.
+#[test]
+fn late_attempt_does_not_undo_a_later_commit() {
+    let sim = Sim::seed(1);
+    sim.run(async {
+        let cluster = start(&sim, 3, NewTopic::new(TOPIC, 1)).await;
+        append(&cluster, TOPIC, 0..9).await;
+        let leader = cluster.await_leader(TOPIC, 0).await;
+        let follower = cluster.nodes().into_iter().find(|node| *node != leader).unwrap();
+        sim.set_link(follower, leader, SimLink { late_percent: 100, ..SimLink::default() });
+
+        let first = async |log: Log<SimWorld>| {
+            log.commit_cursor(TOPIC, 0, "moved", 1, 0, "").await?;
+            log.commit_cursor(TOPIC, 0, "deleted", 1, 0, "").await?;
+            log.commit_cursor(TOPIC, 0, "idle", 1, 0, "").await?;
+            log.commit_cursor(TOPIC, 0, "idle", 1, 0, "").await?;
+            log.delete_cursor(TOPIC, 0, "unknown").await?;
+            log.commit_cursor(TOPIC, 0, "refused", 10, 0, "").await.expect_err("it is beyond the end");
+            log.delete_cursor(TOPIC, 0, "deleted").await
+        };
+        cluster.on(follower, first).await.unwrap().unwrap();
+        append(&cluster, TOPIC, 9..10).await;
+        let second = async |log: Log<SimWorld>| {
+            for name in ["moved", "deleted", "idle", "unknown", "refused"] {
+                log.commit_cursor(TOPIC, 0, name, 9, 0, "").await.unwrap();
+            }
+        };
+        cluster.on(leader, second).await.unwrap();
+
+        let repeated = sim.link_stats(follower, leader).late;
+        sim.sleep(4 * SECOND).await;
+        assert!(sim.link_stats(follower, leader).late >= repeated + 4, "the requests came too early");
+        let list = async |log: Log<SimWorld>| log.cursors(TOPIC, 0, "", 9, Default::default()).await.unwrap();
+        let cursors = cluster.on(leader, list).await.unwrap();
+        assert!(cursors.len() == 5 && cursors.iter().all(|(_, cursor)| cursor.offset == 9), "{cursors:?}");
     });
 }
 

@@ -113,7 +113,8 @@ mod tests {
 
     #[test]
     fn trim_is_taken_out_and_other_changes_stay() {
-        let commit = CursorChange::Commit { name: "reader".into(), offset: 9, fence: 0, metadata: String::new() };
+        let commit =
+            CursorChange::Commit { name: "reader".into(), offset: 9, fence: 0, metadata: String::new(), stamp: None };
         let mut batch = seal_cursors(&[CursorChange::trim(5), commit.clone()], Timestamp(7));
         assert_eq!(take_trim(&mut batch), Some(5));
         assert_eq!(batch, seal_cursors(&[CursorChange::Trim { offset: 0, keys_below: 5 }, commit], Timestamp(7)));

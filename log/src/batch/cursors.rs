@@ -1,11 +1,29 @@
 //! The encoding of cursor changes in a batch.
 use super::{Batch, BatchError, BatchHeader, Conditions, Kind, layout};
-use crate::id::Offset;
+use crate::{
+    id::Offset,
+    producer::{ProducerId, ProducerStamp},
+};
 use bytes::{Buf, BufMut, BytesMut};
 use corduroy_proto::Timestamp;
 
 /// Bytes of an encoded change before its name.
 const FIXED: usize = 24;
+/// Bytes of an encoded [`CallStamp`].
+const STAMP: usize = 20;
+
+/// Identifies a change that a node may send more than once. As for an append, each call begins a new epoch of a producer.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct CallStamp {
+    pub producer: ProducerId,
+    pub epoch: u32,
+}
+
+impl From<CallStamp> for ProducerStamp {
+    fn from(CallStamp { producer, epoch }: CallStamp) -> Self {
+        ProducerStamp { producer, epoch, sequence: 0, wraps: false }
+    }
+}
 
 /// A change of one cursor.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -16,6 +34,7 @@ pub(crate) enum CursorChange {
         offset: Offset,
         fence: u64,
         metadata: String,
+        stamp: Option<CallStamp>,
     },
     /// A consumer takes over the cursor: the fence increases by one.
     Acquire {
@@ -23,6 +42,7 @@ pub(crate) enum CursorChange {
     },
     Delete {
         name: String,
+        stamp: Option<CallStamp>,
     },
     /// Moves the start of the partition, which has no name: records below the offset cannot be read any more.
     Trim {
@@ -41,7 +61,9 @@ impl CursorChange {
 
     pub(crate) fn name(&self) -> &str {
         match self {
-            CursorChange::Commit { name, .. } | CursorChange::Acquire { name } | CursorChange::Delete { name } => name,
+            CursorChange::Commit { name, .. } | CursorChange::Acquire { name } | CursorChange::Delete { name, .. } => {
+                name
+            }
             CursorChange::Trim { .. } => "",
         }
     }
@@ -50,9 +72,17 @@ impl CursorChange {
         if let CursorChange::Commit { metadata, .. } = self { metadata } else { "" }
     }
 
+    /// `None`: the change is sent only once.
+    pub(crate) fn stamp(&self) -> Option<CallStamp> {
+        match self {
+            CursorChange::Commit { stamp, .. } | CursorChange::Delete { stamp, .. } => *stamp,
+            CursorChange::Acquire { .. } | CursorChange::Trim { .. } => None,
+        }
+    }
+
     /// Encoded size in bytes.
     pub(crate) fn len(&self) -> usize {
-        FIXED + self.name().len() + self.metadata().len()
+        FIXED + self.stamp().map_or(0, |_| STAMP) + self.name().len() + self.metadata().len()
     }
 }
 
@@ -77,11 +107,15 @@ pub(crate) fn seal_cursors(changes: &[CursorChange], time: Timestamp) -> Batch {
             CursorChange::Trim { offset, keys_below } => (4, *offset, *keys_below),
         };
         buffer.put_u8(kind);
-        buffer.put_u8(0);
+        buffer.put_u8(change.stamp().is_some().into());
         buffer.put_u16_le(u16::try_from(change.name().len()).expect("the length of names is checked before"));
         buffer.put_u32_le(u32::try_from(change.metadata().len()).expect("and that of metadata"));
         buffer.put_u64_le(offset);
         buffer.put_u64_le(fence);
+        if let Some(CallStamp { producer, epoch }) = change.stamp() {
+            buffer.put_slice(&producer.0);
+            buffer.put_u32_le(epoch);
+        }
         buffer.put_slice(change.name().as_bytes());
         buffer.put_slice(change.metadata().as_bytes());
     }
@@ -95,13 +129,14 @@ pub(super) fn decode(batch: &layout::Batch) -> Result<Vec<CursorChange>, BatchEr
     for number in 0..batch.header().count {
         let short = || BatchError::Short(batch.bytes().len(), "cursor change");
         let mut fixed = rest.split_off(..FIXED).ok_or_else(short)?;
-        let (kind, reserved) = (fixed.get_u8(), fixed.get_u8());
+        let (kind, flags) = (fixed.get_u8(), fixed.get_u8());
         let name_len = fixed.get_u16_le();
         let metadata_len = fixed.get_u32_le();
-        if reserved != 0 || kind != 1 && metadata_len != 0 {
+        if flags > u8::from(matches!(kind, 1 | 3)) || kind != 1 && metadata_len != 0 {
             return Err(BatchError::Cursor(number, "reserved bits are set"));
         }
         let (offset, fence) = (fixed.get_u64_le(), fixed.get_u64_le());
+        let stamp = (flags == 1).then(|| rest.split_off(..STAMP).map(decode_stamp).ok_or_else(short)).transpose()?;
         let mut text = |len: usize, problem| {
             let bytes = rest.split_off(..len).ok_or_else(short)?;
             str::from_utf8(bytes).map(str::to_owned).map_err(|_| BatchError::Cursor(number, problem))
@@ -113,12 +148,19 @@ pub(super) fn decode(batch: &layout::Batch) -> Result<Vec<CursorChange>, BatchEr
                 offset,
                 fence,
                 metadata: text(metadata_len as usize, "the metadata is not UTF-8")?,
+                stamp,
             },
             (2, 0, 0) => CursorChange::Acquire { name },
-            (3, 0, 0) => CursorChange::Delete { name },
+            (3, 0, 0) => CursorChange::Delete { name, stamp },
             (4, offset, keys_below) if name.is_empty() => CursorChange::Trim { offset, keys_below },
             _ => return Err(BatchError::Cursor(number, "unknown kind")),
         });
     }
     if rest.is_empty() { Ok(changes) } else { Err(BatchError::Trailing(rest.len())) }
+}
+
+fn decode_stamp(mut bytes: &[u8]) -> CallStamp {
+    let mut producer = ProducerId::default();
+    bytes.copy_to_slice(&mut producer.0);
+    CallStamp { producer, epoch: bytes.get_u32_le() }
 }

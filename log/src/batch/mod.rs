@@ -6,7 +6,8 @@
 //!
 //! ```text
 //! kind 2: for each change of a cursor
-//!              kind u8 │ 0 u8 │ name length u16 │ 0 u32 │ offset u64 │ fence u64 │ name
+//!              kind u8 │ flags u8 │ name length u16 │ metadata length u32 │ offset u64 │ fence u64
+//!              with flag 1: producer 16 bytes │ epoch u32; then the name and the metadata
 //! ```
 //!
 //! The header may state `Conditions`. If one of them does not hold, the batch is *rejected*: it stays in the log, but its records get no
@@ -22,7 +23,7 @@ pub use corduroy_proto::batch::BatchError;
 
 pub use command::CommandBatch;
 pub(crate) use corduroy_proto::batch::{Conditions, KeyExpectation};
-pub(crate) use cursors::{CursorChange, seal_cursors};
+pub(crate) use cursors::{CallStamp, CursorChange, seal_cursors};
 pub(crate) use records::{EncodedRecords, seal};
 
 use crate::{error::LogError, id::Offset, limits::Limits};

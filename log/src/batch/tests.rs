@@ -143,11 +143,21 @@ fn unconfirmed_time_is_flag_8_in_batches_of_every_kind() {
 }
 
 #[test]
+fn stamp_of_a_cursor_change_comes_before_its_name() {
+    let stamp = Some(CallStamp { producer: crate::ProducerId([9; 16]), epoch: 5 });
+    let changes = [CursorChange::Delete { name: "x".into(), stamp }];
+    let batch = seal_cursors(&changes, Timestamp(7));
+    assert_eq!(batch.bytes()[16..20], [3, 1, 1, 0]);
+    assert_eq!(batch.bytes()[40..], [&[9; 16][..], &[5, 0, 0, 0], b"x"].concat());
+    assert_eq!(Batch::verify(batch.bytes().clone(), batch.crc()).unwrap().cursor_changes(), changes);
+}
+
+#[test]
 fn cursor_changes_are_read_back_and_add_no_records() {
     let changes = [
-        CursorChange::Commit { name: "mail".into(), offset: 7, fence: 3, metadata: "m".into() },
+        CursorChange::Commit { name: "mail".into(), offset: 7, fence: 3, metadata: "m".into(), stamp: None },
         CursorChange::Acquire { name: "über".into() },
-        CursorChange::Delete { name: "x".into() },
+        CursorChange::Delete { name: "x".into(), stamp: None },
     ];
     let batch = seal_cursors(&changes, Timestamp(7));
     let hex: String = batch.bytes().iter().map(|byte| format!("{byte:02x}")).collect();

@@ -2,7 +2,8 @@
 //!
 //! While an append is in progress it has a producer id of its own, and it is the first append of a new epoch. So the
 //! partition recognizes repeated attempts, and concurrent appends need no order. An append that is given up is fenced
-//! by the next one with the same id. Ids are reused, because a partition remembers each of them for a day.
+//! by the next one with the same id. Ids are reused, because a partition remembers each of them for a day. Commits and
+//! deletions of cursors take their identity from the same ids.
 mod cursors;
 mod outcome;
 
@@ -31,7 +32,7 @@ use std::{
     },
     time::Duration,
 };
-use tokio::sync::Semaphore;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 /// Appends to one partition that may be in progress on a node. Further ones wait. Each needs a producer id, and a
 /// partition remembers a limited number of those.
@@ -66,21 +67,23 @@ impl Default for ProducerPool {
     }
 }
 
-/// The stamp of an append in progress. Dropping it returns the producer id.
-struct LeasedStamp<'p> {
-    pool: &'p ProducerPool,
+/// The stamp of a write in progress. Dropping it returns the producer id.
+struct LeasedStamp {
+    pool: Arc<ProducerPool>,
     stamp: ProducerStamp,
+    _permit: OwnedSemaphorePermit,
 }
 
 impl ProducerPool {
-    fn lease(&self, rng: &impl Rng) -> LeasedStamp<'_> {
+    async fn lease(self: Arc<Self>, rng: &impl Rng) -> LeasedStamp {
+        let permit = self.free.clone().acquire_owned().await.expect("the semaphore is never closed");
         let idle = self.idle.lock().expect("no panic while it is locked").pop();
         let new = || ProducerStamp { producer: ProducerId(rng.next_id()), epoch: 0, sequence: 0, wraps: false };
-        LeasedStamp { pool: self, stamp: idle.unwrap_or_else(new) }
+        LeasedStamp { stamp: idle.unwrap_or_else(new), pool: self, _permit: permit }
     }
 }
 
-impl Drop for LeasedStamp<'_> {
+impl Drop for LeasedStamp {
     fn drop(&mut self) {
         if let Some(epoch) = self.stamp.epoch.checked_add(1) {
             let next = ProducerStamp { epoch, ..self.stamp };
@@ -111,16 +114,20 @@ impl<W: World> Appender<W> {
         timeout: Duration,
     ) -> Result<Ack, LogError> {
         let began = W::now();
-        let partition = id.partition();
-        let pool = self.pool(id);
-        let Ok(_permit) = W::timeout(timeout, pool.free.clone().acquire_owned()).await else {
-            let text = format!("{topic}/{partition}: {MAX_APPENDS} earlier appends of this node are not answered");
-            return Err(LogError::Unavailable(text));
-        };
-        let leased = pool.lease(&self.host.env.rng);
+        let leased = self.lease((topic, id), timeout).await?;
         let options = AppendOptions { producer: options.producer.or(Some(leased.stamp)), ..options.clone() };
         let attempt = |node| self.append_at(node, (topic, id), records, &options);
         self.at_leader((topic, id), replicas, (began, timeout), attempt).await
+    }
+
+    /// Takes the stamp for a write to a partition. Waits while too many are in progress.
+    async fn lease(&self, (topic, id): (&str, PartitionId), timeout: Duration) -> Result<LeasedStamp, LogError> {
+        W::timeout(timeout, self.pool(id).lease(&self.host.env.rng)).await.map_err(|_| {
+            let partition = id.partition();
+            LogError::Unavailable(format!(
+                "{topic}/{partition}: {MAX_APPENDS} earlier writes of this node are not answered"
+            ))
+        })
     }
 
     fn pool(&self, id: PartitionId) -> Arc<ProducerPool> {

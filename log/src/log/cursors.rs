@@ -14,7 +14,7 @@ type NamedCursors = Vec<(String, Cursor)>;
 
 impl<W: World> Log<W> {
     /// As [`Partition::commit_cursor_with`](crate::Partition::commit_cursor_with), on any node. It finds the leader as
-    /// [`Log::append`] does.
+    /// [`Log::append`] does, and takes effect once although it may be sent several times.
     ///
     /// # Errors
     /// Those of both.
@@ -80,7 +80,7 @@ impl<W: World> Log<W> {
         name: &str,
         action: Action,
     ) -> BoxFuture<'a, Result<NamedCursors, LogError>> {
-        let call = CursorCall { name: name.into(), action: Some(action) };
+        let call = CursorCall { name: name.into(), action: Some(action), ..CursorCall::default() };
         Box::pin(async move {
             let (id, replicas) = self.find(topic, partition)?;
             let cursors = self.inner.appender.call_cursors((topic, id), &replicas, &call).await?;

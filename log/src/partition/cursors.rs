@@ -16,9 +16,18 @@ pub const CURSOR_NAME_BYTES: usize = 255;
 /// Longest metadata of a cursor in bytes, as in Kafka.
 const METADATA_BYTES: usize = 4096;
 
+/// What to do with a change that has an effect.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Intent {
+    Apply,
+    /// Nothing. So the request is harmless however often and late it arrives.
+    Probe,
+}
+
 /// An accepted change that waits to be proposed.
 pub(crate) struct CursorJob {
     pub change: CursorChange,
+    pub intent: Intent,
     reply: oneshot::Sender<Result<CursorVerdict, LogError>>,
     /// Share of the limits on bytes in flight, released when the change is answered.
     _admitted: [Permit; 2],
@@ -56,13 +65,8 @@ impl<W: World> Partition<W> {
         fence: u64,
         metadata: &str,
     ) -> Result<Cursor, LogError> {
-        let bytes = metadata.len();
-        if bytes > METADATA_BYTES {
-            return Err(LogError::Invalid(format!("cursor metadata has {bytes} bytes; the limit is {METADATA_BYTES}")));
-        }
-        let change = CursorChange::Commit { name: name.into(), offset, fence, metadata: metadata.into() };
-        let verdict = self.core.change_cursor(change)?.await?;
-        self.core.cursor_result(name, fence, offset, verdict)
+        let change = CursorChange::Commit { name: name.into(), offset, fence, metadata: metadata.into(), stamp: None };
+        self.apply_change(change).await
     }
 
     /// Takes over a cursor, so that its previous owner can no longer commit. Returns the offset to continue from and the new fence. Creates
@@ -71,8 +75,7 @@ impl<W: World> Partition<W> {
     /// # Errors
     /// [`LogError::TooMany`]; [`LogError::Invalid`] for an invalid name; otherwise as [`Partition::append`].
     pub async fn acquire_cursor(&self, name: &str) -> Result<Cursor, LogError> {
-        let verdict = self.core.change_cursor(CursorChange::Acquire { name: name.into() })?.await?;
-        self.core.cursor_result(name, 0, 0, verdict)
+        self.apply_change(CursorChange::Acquire { name: name.into() }).await
     }
 
     /// Deletes a cursor. Succeeds if there is none.
@@ -80,7 +83,7 @@ impl<W: World> Partition<W> {
     /// # Errors
     /// As [`Partition::append`].
     pub async fn delete_cursor(&self, name: &str) -> Result<(), LogError> {
-        self.core.change_cursor(CursorChange::Delete { name: name.into() })?.await.map(drop)
+        self.change_cursor(CursorChange::Delete { name: name.into(), stamp: None }, Intent::Apply).await.map(drop)
     }
 
     /// The cursor with this name, if there is one. Works on any replica.
@@ -100,48 +103,68 @@ impl<W: World> Partition<W> {
         self.core.await_consistency(consistency).await?;
         Ok(self.core.applied.cursors())
     }
+
+    /// Whether this replica expects that a change has an effect. It may be behind.
+    pub(crate) fn expects_effect(&self, change: &CursorChange) -> bool {
+        self.core.applied.verdict_without_effect(change).is_none()
+    }
+
+    /// Applies a change without a stamp that results in a cursor.
+    async fn apply_change(&self, change: CursorChange) -> Result<Cursor, LogError> {
+        match self.change_cursor(change, Intent::Apply).await? {
+            ChangeResult::Done(Some(cursor)) => Ok(cursor),
+            other => unreachable!("a commit or an acquisition without a stamp has the result {other:?}"),
+        }
+    }
+
+    /// Checks a change of a named cursor, and has the leader handle it.
+    pub(crate) async fn change_cursor(&self, change: CursorChange, intent: Intent) -> Result<ChangeResult, LogError> {
+        check_cursor_name(change.name())?;
+        let bytes = change.metadata().len();
+        if bytes > METADATA_BYTES {
+            return Err(LogError::Invalid(format!("cursor metadata has {bytes} bytes; the limit is {METADATA_BYTES}")));
+        }
+        self.core.check_accepts_bookkeeping()?;
+
+        let name = change.name().to_owned();
+        let (offset, fence) =
+            if let CursorChange::Commit { offset, fence, .. } = change { (offset, fence) } else { (0, 0) };
+        let verdict = self.core.propose_change(change, intent)?.await?;
+
+        let partition = self.name();
+        match verdict {
+            CursorVerdict::Changed(cursor) => Ok(ChangeResult::Done(Some(cursor))),
+            CursorVerdict::Deleted | CursorVerdict::Trimmed => Ok(ChangeResult::Done(None)),
+            CursorVerdict::NotApplied => Ok(ChangeResult::NotApplied),
+            CursorVerdict::Fenced { fence: current } => Err(LogError::CursorFenced { partition, name, fence, current }),
+            CursorVerdict::Beyond { end } => Err(LogError::OffsetOutOfRange { partition, offset, end }),
+            CursorVerdict::TooMany { what, limit } => Err(LogError::TooMany { what, partition, limit: limit as u64 }),
+        }
+    }
+}
+
+/// The result of a change that was not refused.
+#[derive(Debug)]
+pub(crate) enum ChangeResult {
+    /// With the cursor after it, if there is one.
+    Done(Option<Cursor>),
+    /// See [`CursorVerdict::NotApplied`].
+    NotApplied,
 }
 
 impl<W: World> Core<W> {
-    fn change_cursor(
-        &self,
-        change: CursorChange,
-    ) -> Result<impl Future<Output = Result<CursorVerdict, LogError>> + Send + use<W>, LogError> {
-        check_cursor_name(change.name())?;
-        self.check_accepts_bookkeeping()?;
-        self.propose_change(change)
-    }
-
     /// Proposes a change without any check, also if the disk is nearly full.
     pub(super) fn propose_change(
         &self,
         change: CursorChange,
+        intent: Intent,
     ) -> Result<impl Future<Output = Result<CursorVerdict, LogError>> + Send + use<W>, LogError> {
         let admitted = self.appends.admit(|| self.name(), change.len() + size_of::<CursorJob>())?;
         let (reply, answer) = oneshot::channel();
-        let sent = self.appends.send_cursor(CursorJob { change, reply, _admitted: admitted });
-        sent.map_err(|_| LogError::Stopped(format!("{} has stopped", self.name())))?;
-        Ok(self.await_answer(answer))
-    }
-
-    /// The result of a change for its caller.
-    fn cursor_result(
-        &self,
-        name: &str,
-        fence: u64,
-        offset: Offset,
-        verdict: CursorVerdict,
-    ) -> Result<Cursor, LogError> {
-        let partition = self.name();
-        match verdict {
-            CursorVerdict::Changed(cursor) => Ok(cursor),
-            CursorVerdict::Fenced { fence: current } => {
-                Err(LogError::CursorFenced { partition, name: name.into(), fence, current })
-            }
-            CursorVerdict::Beyond { end } => Err(LogError::OffsetOutOfRange { partition, offset, end }),
-            CursorVerdict::TooMany { what, limit } => Err(LogError::TooMany { what, partition, limit: limit as u64 }),
-            CursorVerdict::Deleted | CursorVerdict::Trimmed => unreachable!("these changes return no cursor"),
+        if !self.appends.send_cursor(CursorJob { change, intent, reply, _admitted: admitted }) {
+            return Err(LogError::Stopped(format!("{} has stopped", self.name())));
         }
+        Ok(self.await_answer(answer))
     }
 }
 

@@ -39,6 +39,7 @@ pub use checkpoint::Table;
 pub(crate) use checkpoint::table_of;
 pub use command_writer::{CommandWriter, WriteOutcome};
 pub use cursors::{CURSOR_NAME_BYTES, check_cursor_name};
+pub(crate) use cursors::{ChangeResult, Intent};
 pub use machine::{CommittedEntry, Machine, MachineFactory, MachineImage, TableImage};
 pub use retention::RetentionDelay;
 pub use types::{PartitionInfo, PlacedBatch, ReadResult, Role};

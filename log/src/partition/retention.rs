@@ -15,6 +15,7 @@
 use super::{
     Partition,
     checkpoint::CheckpointSummary,
+    cursors::Intent,
     fold::{self, SIZE_STEPS, TrimPoint, UNCONFIRMED},
 };
 use crate::{
@@ -208,7 +209,7 @@ impl<W: World> Partition<W> {
             return;
         }
         if self.core.host.vitals.time().confirms(self.log_time())
-            && let Ok(outcome) = self.core.propose_change(CursorChange::trim(0))
+            && let Ok(outcome) = self.core.propose_change(CursorChange::trim(0), Intent::Apply)
         {
             // After an error the next round tries again.
             outcome.await.ok();
@@ -224,7 +225,7 @@ impl<W: World> Partition<W> {
         if offset <= self.core.applied.trimmed() {
             return Ok(());
         }
-        self.core.propose_change(CursorChange::trim(offset))?.await.map(drop)
+        self.core.propose_change(CursorChange::trim(offset), Intent::Apply)?.await.map(drop)
     }
 
     /// Moves the start of this replica alone, to `limit` at most. On a full disk the trim may be behind entries that do not fit.

@@ -43,6 +43,7 @@ impl FoldBench {
     /// A batch that commits cursors, given as name and offset.
     pub fn cursor_commits(commits: &[(String, Offset)]) -> Batch {
         let commit = |(name, offset): &(String, Offset)| CursorChange::Commit {
+            stamp: None,
             name: name.clone(),
             offset: *offset,
             fence: 0,

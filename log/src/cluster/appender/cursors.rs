@@ -1,13 +1,19 @@
-//! Cursor calls on any node. Each of them can be repeated without a further effect.
+//! Cursor calls on any node.
+//!
+//! An attempt that was given up may still arrive, after later calls. So a commit or a deletion is sent with a stamp, which the
+//! log remembers. That needs an entry. A change that may need none is first sent as a probe, which is as harmless as a read.
+//!
+//! **Invariant**: a call takes effect at most once, and never after it has returned a success.
 use super::{
     Appender,
     outcome::{self, ForwardedAppend},
 };
 use crate::{
-    batch::Conditions,
+    batch::{CallStamp, Conditions, CursorChange},
     error::LogError,
     id::{NodeId, PartitionId},
-    partition::Partition,
+    partition::{ChangeResult, Intent, Partition},
+    producer::ProducerId,
     world::World,
 };
 use corduroy_proto::{
@@ -21,8 +27,8 @@ use corduroy_proto::{
 };
 use prost::Message as _;
 
-/// The cursors that a call has read or committed.
-type CallResult = Result<Vec<pb::Cursor>, LogError>;
+/// The cursors that a call has read or committed. `None`: the change was not applied.
+type CallResult = Result<Option<Vec<pb::Cursor>>, LogError>;
 
 /// With the longest metadata, this many cursors are about as large as a batch.
 const MAX_READ: u32 = 1000;
@@ -34,19 +40,34 @@ impl<W: World> Appender<W> {
         (topic, id): (&str, PartitionId),
         replicas: &[NodeId],
         call: &pb::CursorCall,
-    ) -> CallResult {
-        let is_read = matches!(call.action, Some(Action::Read(_)));
-        if is_read
-            && replicas.contains(&self.host.node)
-            && let Some(here) = self.hosted.partition(id)
-        {
-            return here.call_cursors(call).await;
+    ) -> Result<Vec<pb::Cursor>, LogError> {
+        let time = (W::now(), self.host.timing.append_timeout);
+        let here = self.hosted.partition(id).filter(|_| replicas.contains(&self.host.node));
+        let change = change_of(call)?;
+        if let (Some(here), None) = (&here, &change) {
+            return here.call_cursors(call).await.map(Option::unwrap_or_default);
         }
-        let attempt = |node| self.call_cursors_at(node, (topic, id), call);
-        match self.at_leader((topic, id), replicas, (W::now(), self.host.timing.append_timeout), attempt).await {
-            Err(LogError::UnknownOutcome(why)) if is_read => Err(LogError::Unavailable(why)),
-            result => result,
+
+        // Without a stamp, the call is a read or a probe.
+        if !here.zip(change).is_some_and(|(here, change)| here.expects_effect(&change)) {
+            match self
+                .at_leader((topic, id), replicas, time, |node| self.call_cursors_at(node, (topic, id), call))
+                .await
+            {
+                Ok(Some(cursors)) => return Ok(cursors),
+                Ok(None) => {}
+                Err(LogError::UnknownOutcome(why)) => return Err(LogError::Unavailable(why)),
+                Err(error) => return Err(error),
+            }
         }
+
+        let leased = self.lease((topic, id), time.1).await?;
+        let producer = leased.stamp.producer.0.to_vec().into();
+        let call = pb::CursorCall { producer, epoch: leased.stamp.epoch, ..call.clone() };
+        let changed =
+            self.at_leader((topic, id), replicas, time, |node| self.call_cursors_at(node, (topic, id), &call));
+        let refused = || format!("{topic}/{}: an earlier attempt was refused, and its answer is lost", id.partition());
+        changed.await?.ok_or_else(|| LogError::Unavailable(refused()))
     }
 
     async fn call_cursors_at(
@@ -69,8 +90,9 @@ impl<W: World> Appender<W> {
         let partition = format!("{topic}/{}", id.partition());
         Err(match (outcome, &call.action) {
             (Outcome::Cursors(list), _) => {
-                return Ok(pb::ListCursorsResponse::decode(list).map_err(|_| unexpected())?.cursors);
+                return Ok(Some(pb::ListCursorsResponse::decode(list).map_err(|_| unexpected())?.cursors));
             }
+            (Outcome::NotApplied(_), _) => return Ok(None),
             (Outcome::Fenced(current), Some(Action::Commit(commit))) => {
                 LogError::CursorFenced { partition, name: call.name.clone(), fence: commit.fence, current }
             }
@@ -100,37 +122,61 @@ impl<W: World> Partition<W> {
     /// Makes a call for another node.
     pub(crate) async fn answer_cursor_call(&self, call: pb::CursorCall) -> pb::CursorAnswer {
         let outcome = match self.call_cursors(&call).await {
-            Ok(cursors) => Outcome::Cursors(pb::ListCursorsResponse { cursors, more: false }.encode_to_vec().into()),
+            Ok(None) => Outcome::NotApplied(true),
+            Ok(Some(cursors)) => {
+                Outcome::Cursors(pb::ListCursorsResponse { cursors, more: false }.encode_to_vec().into())
+            }
             Err(LogError::CursorFenced { current, .. }) => Outcome::Fenced(current),
             Err(LogError::OffsetOutOfRange { end, .. }) => Outcome::Beyond(end),
             Err(LogError::TooMany { what: "cursors", limit, .. }) => Outcome::TooManyCursors(limit),
-            Err(LogError::TooMany { limit, .. }) => Outcome::TooMuchMetadata(limit),
+            Err(LogError::TooMany { what: "bytes of cursor metadata", limit, .. }) => Outcome::TooMuchMetadata(limit),
             Err(error) => Outcome::Failed(pb::RecordsAppended { outcome: Some(outcome::encode(Err(error))) }),
         };
         pb::CursorAnswer { outcome: Some(outcome) }
     }
 
-    async fn call_cursors(&self, pb::CursorCall { name, action }: &pb::CursorCall) -> CallResult {
-        let cursor = match action {
-            Some(Action::Read(read)) => {
+    async fn call_cursors(&self, call: &pb::CursorCall) -> CallResult {
+        let name = &call.name;
+        let cursor = match (change_of(call)?, &call.action) {
+            (Some(change), _) => {
+                let intent = if change.stamp().is_some() { Intent::Apply } else { Intent::Probe };
+                match self.change_cursor(change, intent).await? {
+                    ChangeResult::Done(cursor) => cursor,
+                    ChangeResult::NotApplied => return Ok(None),
+                }
+            }
+            (None, Some(Action::Read(read))) => {
                 let consistency = Consistency::from_wire(read.consistency, read.session_offset);
                 if !read.is_exact {
                     let later = self.cursors(consistency).await?.into_iter().skip_while(|(other, _)| other < name);
-                    return Ok(later
-                        .take(read.limit.min(MAX_READ) as usize)
-                        .map(|(name, cursor)| cursor.to_wire(name))
-                        .collect());
+                    let page = later.take(read.limit.min(MAX_READ) as usize);
+                    return Ok(Some(page.map(|(name, cursor)| cursor.to_wire(name)).collect()));
                 }
                 self.cursor(name, consistency).await?
             }
-            Some(Action::Commit(Commit { offset, fence, metadata })) => {
-                Some(self.commit_cursor_with(name, *offset, *fence, metadata).await?)
-            }
-            Some(Action::Delete(_)) => self.delete_cursor(name).await.map(|()| None)?,
-            None => {
+            (None, _) => {
                 return Err(LogError::Invalid("unknown kind of cursor call: the caller may run a newer build".into()));
             }
         };
-        Ok(Vec::from_iter(cursor.map(|cursor| cursor.to_wire(name.clone()))))
+        Ok(Some(Vec::from_iter(cursor.map(|cursor| cursor.to_wire(name.clone())))))
     }
+}
+
+/// The change that a call asks for. `None`: it asks for none.
+fn change_of(
+    pb::CursorCall { name, action, producer, epoch }: &pb::CursorCall,
+) -> Result<Option<CursorChange>, LogError> {
+    let invalid = |_| LogError::Invalid(format!("invalid producer id of {} bytes: expected 16", producer.len()));
+    let producer =
+        (!producer.is_empty()).then(|| producer[..].try_into().map(ProducerId)).transpose().map_err(invalid)?;
+    let stamp = producer.map(|producer| CallStamp { producer, epoch: *epoch });
+
+    let name = name.clone();
+    Ok(match action.clone() {
+        Some(Action::Commit(Commit { offset, fence, metadata })) => {
+            Some(CursorChange::Commit { name, offset, fence, metadata, stamp })
+        }
+        Some(Action::Delete(_)) => Some(CursorChange::Delete { name, stamp }),
+        Some(Action::Read(_)) | None => None,
+    })
 }

@@ -118,9 +118,9 @@ impl AppendQueue {
         self.budgets.each_ref().map(|(_, budget)| budget.charge(bytes as u64))
     }
 
-    /// Queues a cursor change. Returns it if the partition has stopped.
-    pub(super) fn send_cursor(&self, job: CursorJob) -> Result<(), CursorJob> {
-        self.cursors.send(job).map_err(|unsent| unsent.0)
+    /// Queues a cursor change. `false`: the partition has stopped.
+    pub(super) fn send_cursor(&self, job: CursorJob) -> bool {
+        self.cursors.send(job).is_ok()
     }
 }
 

@@ -10,7 +10,7 @@ use crate::{
     id::Term,
     partition::{
         Core,
-        cursors::CursorJob,
+        cursors::{CursorJob, Intent},
         fold::{CursorVerdict, Rejection},
     },
     world::World,
@@ -190,9 +190,11 @@ impl<W: World> Proposer<W> {
 
         let (mut answers, mut to_propose) = (Vec::new(), Vec::new());
         for job in jobs {
-            let is_settled = sequencer.is_cursor_settled(job.change.name());
-            match core.applied.verdict_without_effect(&job.change).filter(|_| is_settled) {
+            // A stamp must be in the log, to stop the other attempts of its call.
+            let may_skip = job.change.stamp().is_none() && sequencer.is_cursor_settled(job.change.name());
+            match core.applied.verdict_without_effect(&job.change).filter(|_| may_skip) {
                 Some(verdict) => answers.push((job, verdict)),
+                None if job.intent == Intent::Probe => job.answer(CursorVerdict::NotApplied),
                 None => {
                     sequencer.note_cursor_proposed(job.change.name());
                     to_propose.push(job);

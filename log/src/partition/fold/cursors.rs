@@ -23,6 +23,25 @@ pub(crate) enum CursorVerdict {
     Beyond { end: Offset },
     /// The partition has the maximum number of cursors, or of bytes of their metadata.
     TooMany { what: &'static str, limit: usize },
+    /// The change was only a probe, and would have an effect. Or it is a late attempt of a call that is over.
+    NotApplied,
+}
+
+impl CursorVerdict {
+    /// Whether the change was carried out, or was not needed.
+    pub(super) fn is_success(&self) -> bool {
+        matches!(self, CursorVerdict::Changed(_) | CursorVerdict::Deleted | CursorVerdict::Trimmed)
+    }
+
+    /// The verdict of a commit or a deletion that has succeeded before. The cursor may have changed since.
+    pub(super) fn of_repeated(change: CursorChange, now: Timestamp) -> Self {
+        match change {
+            CursorChange::Commit { offset, fence, metadata, .. } => {
+                CursorVerdict::Changed(Cursor { offset, fence, time: now, metadata: metadata.into() })
+            }
+            _ => CursorVerdict::Deleted,
+        }
+    }
 }
 
 /// The cursors of a partition. Clones share memory.
@@ -75,13 +94,13 @@ impl Cursors {
         let current = self.by_name.get(change.name()).cloned().unwrap_or_default();
         let bytes_of_others = self.metadata_bytes.strict_sub(current.metadata.len());
         let (name, changed) = match change {
-            CursorChange::Commit { name, offset, fence, metadata } => {
+            CursorChange::Commit { name, offset, fence, metadata, .. } => {
                 (name, Cursor { offset, fence, time: now, metadata: metadata.into() })
             }
             CursorChange::Acquire { name } => {
                 (name, Cursor { fence: current.fence.saturating_add(1), time: now, ..current })
             }
-            CursorChange::Delete { name } => {
+            CursorChange::Delete { name, .. } => {
                 self.by_name.remove(&name);
                 self.metadata_bytes = bytes_of_others;
                 return CursorVerdict::Deleted;

@@ -27,7 +27,7 @@ use crate::{
     content::{ContentError, decode_exact},
     halt::Halt,
     id::{LogId, MAX_COUNTER, Offset, PartitionId, Term},
-    producer::ProducerId,
+    producer::{ProducerId, ProducerStamp},
     raft::{ApplyResult, log_id_from_wire, log_id_to_wire},
     wal::{LogHash, frame::HEADER_LEN, log_hash},
 };
@@ -217,16 +217,35 @@ impl Fold {
         if records > 0 || batch.command_header().is_some() {
             return Verdict::Accepted;
         }
-        let changes = batch.cursor_changes().into_iter();
-        let change = |change| {
-            if let (CursorChange::Trim { keys_below, .. }, Some(keys)) = (&change, &mut self.keys) {
-                keys.forget_below(self.end.min(*keys_below));
-            }
-            self.cursors.change(change, &mut self.start, self.end, self.time)
-        };
-        let verdicts = changes.map(change).collect();
+        let verdicts = batch.cursor_changes().into_iter().map(|change| self.change_cursor_once(change)).collect();
         self.offset_index.trim(self.start);
         Verdict::Cursors(verdicts)
+    }
+
+    /// Applies a cursor change, unless its stamp shows that an earlier attempt was applied, or that its call is over.
+    fn change_cursor_once(&mut self, change: CursorChange) -> CursorVerdict {
+        // A change has no offset, so its session remembers the outcome in that place.
+        const REFUSED: Offset = 0;
+        const SUCCEEDED: Offset = 1;
+
+        let Some(stamp) = change.stamp().map(ProducerStamp::from) else { return self.change_cursor(change) };
+        match self.producers.check(&stamp, 1, self.age) {
+            Ok(()) => {
+                let verdict = self.change_cursor(change);
+                self.producers.append(&stamp, 1, if verdict.is_success() { SUCCEEDED } else { REFUSED }, self.age);
+                verdict
+            }
+            Err(Rejection::Duplicate { first: Some(SUCCEEDED) }) => CursorVerdict::of_repeated(change, self.time),
+            Err(Rejection::Producers) => CursorVerdict::TooMany { what: "producers", limit: MAX_SESSIONS },
+            Err(_) => self.verdict_without_effect(&change).unwrap_or(CursorVerdict::NotApplied),
+        }
+    }
+
+    fn change_cursor(&mut self, change: CursorChange) -> CursorVerdict {
+        if let (CursorChange::Trim { keys_below, .. }, Some(keys)) = (&change, &mut self.keys) {
+            keys.forget_below(self.end.min(*keys_below));
+        }
+        self.cursors.change(change, &mut self.start, self.end, self.time)
     }
 
     /// Raft indexes of the rejected batches in this range, except those rejected for [`Rejection::End`].

@@ -51,9 +51,9 @@ fn steps(most: usize) -> impl Strategy<Value = Vec<Step>> {
         8 => (1..5_usize, 0..400_usize, 0..9_u64, proptest::option::of(0..2_u64))
             .prop_map(|(records, value, time, late)| Step::Batch { records, value, time, late }),
         8 => produces(),
-        2 => ("[ab]", 0..300_u64, 0..3_u64).prop_map(|(name, offset, fence)| Step::Cursor(CursorChange::Commit { name, offset, fence, metadata: offset.to_string() })),
+        2 => ("[ab]", 0..300_u64, 0..3_u64).prop_map(|(name, offset, fence)| Step::Cursor(CursorChange::Commit { name, offset, fence, metadata: offset.to_string(), stamp: None })),
         1 => "[ab]".prop_map(|name| Step::Cursor(CursorChange::Acquire { name })),
-        1 => "[ab]".prop_map(|name| Step::Cursor(CursorChange::Delete { name })),
+        1 => "[ab]".prop_map(|name| Step::Cursor(CursorChange::Delete { name, stamp: None })),
     ];
     proptest::collection::vec(step, 0..most)
 }
@@ -437,8 +437,13 @@ fn duplicate_is_recognized_before_its_conditions_are_checked() {
 fn cursor_is_changed_only_with_current_fence() {
     let mut log = Log::new();
     log.append(9, "k", Conditions::default(), 5).unwrap();
-    let commit =
-        |offset, fence| CursorChange::Commit { name: "mail".into(), offset, fence, metadata: format!("at {offset}") };
+    let commit = |offset, fence| CursorChange::Commit {
+        name: "mail".into(),
+        offset,
+        fence,
+        metadata: format!("at {offset}"),
+        stamp: None,
+    };
     let cursor = |offset, fence| {
         CursorVerdict::Changed(Cursor { offset, fence, time: Timestamp(5), metadata: format!("at {offset}").into() })
     };
@@ -451,9 +456,9 @@ fn cursor_is_changed_only_with_current_fence() {
         assert_eq!(log.change(commit(10, 1)), CursorVerdict::Beyond { end: 9 });
         assert_eq!(log.change(commit(9, 7)), cursor(9, 7), "a higher fence takes over");
         assert_eq!(log.fold.cursor("mail").map(|cursor| cursor.offset), Some(9));
-        assert_eq!(log.change(CursorChange::Delete { name: "mail".into() }), CursorVerdict::Deleted);
+        assert_eq!(log.change(CursorChange::Delete { name: "mail".into(), stamp: None }), CursorVerdict::Deleted);
         assert_eq!(log.fold.cursor("mail"), None);
-        assert_eq!(log.change(CursorChange::Delete { name: "mail".into() }), CursorVerdict::Deleted);
+        assert_eq!(log.change(CursorChange::Delete { name: "mail".into(), stamp: None }), CursorVerdict::Deleted);
         assert_eq!(log.fold.end, 9, "cursor changes use no offsets");
     }
 }
@@ -461,7 +466,8 @@ fn cursor_is_changed_only_with_current_fence() {
 #[test]
 fn metadata_of_all_cursors_is_limited_until_some_is_freed() {
     let fits = |log: &mut Log, name: &str, bytes: usize| {
-        let commit = CursorChange::Commit { name: name.into(), offset: 0, fence: 0, metadata: "x".repeat(bytes) };
+        let commit =
+            CursorChange::Commit { name: name.into(), offset: 0, fence: 0, metadata: "x".repeat(bytes), stamp: None };
         !matches!(log.change(commit), CursorVerdict::TooMany { .. })
     };
     let mut log = Log::new();
@@ -469,7 +475,7 @@ fn metadata_of_all_cursors_is_limited_until_some_is_freed() {
     for log in &mut [log.restarted(), log] {
         assert!(!fits(log, "b", 1) && fits(log, "b", 0));
         assert!(fits(log, "a", 1) && fits(log, "b", 1) && !fits(log, "b", 2));
-        log.change(CursorChange::Delete { name: "a".into() });
+        log.change(CursorChange::Delete { name: "a".into(), stamp: None });
         assert!(fits(log, "b", 2));
     }
 }
