@@ -18,16 +18,18 @@ pub(crate) struct Age(pub u64);
 impl Age {
     /// The age after log time has advanced from `from` to `to`.
     pub(super) fn after(self, from: Timestamp, to: Timestamp) -> Self {
-        const LONGEST_MICROS: u64 = 60 * 1_000_000;
-        Age(self.0 + to.0.saturating_sub(from.0).min(LONGEST_MICROS))
+        Age(self.0 + to.0.saturating_sub(from.0).min(STEP_MICROS))
     }
 }
 
+/// The most that the age advances between two batches.
+const STEP_MICROS: u64 = 60 * 1_000_000;
 /// How long a producer is remembered after its last append, and repeated appends are recognized. Part of the format: all replicas must
 /// forget the same producers.
 const SESSION_MICROS: u64 = 24 * 3600 * 1_000_000;
-/// If there are too many producers, those idle for this long are forgotten earlier.
-const SILENT_MICROS: u64 = 3600 * 1_000_000;
+/// If there are too many producers, those idle for this long are forgotten earlier. It is one step, because a refusal writes no batch:
+/// a longer time might never pass.
+const SILENT_MICROS: u64 = STEP_MICROS;
 /// Producers per partition, at most.
 pub(crate) const MAX_SESSIONS: usize = 16 << 10;
 /// Runs of records per producer whose offsets are remembered. Also the limit of its appends in flight.

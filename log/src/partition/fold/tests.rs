@@ -391,17 +391,15 @@ fn longest_idle_producer_is_forgotten_at_limit() {
     for n in 0..MAX_SESSIONS as u64 {
         assert_eq!(produce(&mut log, n, minute + n), None);
     }
-    for n in 2..=60 {
-        log.append(1, "k", Conditions::default(), n * minute).unwrap();
-    }
-    assert_eq!(produce(&mut log, u64::MAX, HOUR + minute - 1), Some(Rejection::Producers));
-    assert_eq!(produce(&mut log, u64::MAX, HOUR + minute), None);
+    // No other batch advances the age meanwhile.
+    assert_eq!(produce(&mut log, u64::MAX, 2 * minute - 1), Some(Rejection::Producers));
+    assert_eq!(produce(&mut log, u64::MAX, 2 * minute), None);
     assert_eq!(
-        produce(&mut log, 0, HOUR + minute),
+        produce(&mut log, 0, 2 * minute),
         Some(Rejection::Producers),
         "it was forgotten, and no other producer is idle for long enough"
     );
-    assert!(matches!(produce(&mut log, 1, HOUR + minute), Some(Rejection::Duplicate { .. })));
+    assert!(matches!(produce(&mut log, 1, 2 * minute), Some(Rejection::Duplicate { .. })));
 }
 
 #[test]
