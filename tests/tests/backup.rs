@@ -86,6 +86,7 @@ fn restored_cluster_has_all_records_and_grows_to_three_nodes() {
                 .map(|node| (node.address.id, node.state))
                 .eq((6..9).map(|id| (id, MemberState::Active)))
         );
+        restored.resume_cluster().await;
         restored.power_cut(VAULT);
         append(&restored, TABLE, 460..660).await;
         restored.start().await;

@@ -2,6 +2,7 @@
 use crate::retention::{SECOND, TOPIC, append, bounds, fill_disk, record, retaining, start, wait_until};
 use corduroy_log::{
     Log, LogError, NewRecord, NewTopic, NodeId, Retention, RetentionDelay,
+    backup::RestoreSource,
     testing::{Sim, SimCluster, SimLink, SimWorld},
 };
 use std::time::Duration;
@@ -139,6 +140,32 @@ fn consumer_commits_on_a_low_disk() {
         assert!(matches!(cluster.on(1, drain).await.unwrap(), Err(LogError::Full { .. })));
         let read = async |log: Log<SimWorld>| log.cursor(TOPIC, 0, "reader", Default::default()).await;
         assert_eq!(cluster.on(1, read).await.unwrap().unwrap().map(|cursor| cursor.offset), Some(end));
+    });
+}
+
+#[test]
+fn restored_records_stay_until_the_cluster_is_resumed() {
+    let sim = Sim::seed(1);
+    sim.run(async {
+        let old = start(&sim, 1, retaining(TOPIC, Retention { age: Some(20 * SECOND), bytes: None })).await;
+        append(&old, TOPIC, 0..10).await;
+        old.back_up(9).await.unwrap();
+        old.kill(1);
+        sim.sleep(30 * SECOND).await;
+
+        let (cluster, _) = old.restore(9, RestoreSource::Backup(SimCluster::BACKUP_DIR.into()), &[]).await.unwrap();
+        // The hold outlasts a restart.
+        for _ in 0..2 {
+            cluster.kill(9);
+            cluster.start().await;
+            sim.sleep(10 * SECOND).await;
+            assert_eq!(bounds(&cluster, 9, TOPIC), 0..10);
+        }
+        let delay = cluster.log(9).unwrap().partition(TOPIC, 0).unwrap().retention_delay();
+        assert_eq!(delay, Some(RetentionDelay::Held(10)));
+
+        cluster.resume_cluster().await;
+        wait_until(&sim, "the records are deleted", || bounds(&cluster, 9, TOPIC) == (10..10)).await;
     });
 }
 

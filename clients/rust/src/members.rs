@@ -136,6 +136,17 @@ impl Admin {
         kept.await.map(drop)
     }
 
+    /// Ends the hold of a restored cluster: services and retentions begin to work. Returns whether it was held.
+    ///
+    /// # Errors
+    /// `NotAllowed`, `Unavailable`, `UnknownOutcome`.
+    pub async fn resume_cluster(&self) -> Result<bool, Error> {
+        let resumed = self.call(CallKind::Idempotent, |mut node| async move {
+            Ok(node.resume_cluster(v1::ResumeClusterRequest {}).await?.into_inner())
+        });
+        resumed.await.map(|resumed| resumed.was_held)
+    }
+
     /// Changes the number of replicas of a topic. They are created or removed in the background.
     ///
     /// # Errors

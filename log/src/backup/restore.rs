@@ -73,7 +73,8 @@ pub struct RestoreSummary {
     pub warnings: Vec<String>,
 }
 
-/// Restores a new cluster with one node. All ids of the old nodes stay used, and all access grants are revoked.
+/// Restores a new cluster with one node. All ids of the old nodes stay used, and all access grants are revoked. The cluster is
+/// [held](crate::Log::is_held).
 ///
 /// Blocks its thread while it reads files.
 ///

@@ -8,10 +8,10 @@ use crate::{
     world::World,
 };
 use corduroy_proto::{
-    Timestamp,
+    Consistency, Timestamp,
     v1::{
-        ClusterRestored, ReadReplicaRequest, ReadReplicaResponse, peer_request, peer_response,
-        read_replica_response::Part,
+        ClusterRestored, ClusterResumed, ReadReplicaRequest, ReadReplicaResponse, cluster_event::Event, peer_request,
+        peer_response, read_replica_response::Part,
     },
 };
 
@@ -60,6 +60,45 @@ impl<W: World> Log<W> {
             Ok(_) => Err(format!("node {node} sent an unexpected answer")),
             Err(error) => Err(error.to_string()),
         }
+    }
+
+    /// Whether this cluster was restored, and not [resumed](Log::resume_cluster) since. While it is held, no retention deletes
+    /// records, and services execute nothing. Reads, appends and commits work.
+    ///
+    /// A node that has a replica of a topic knows of the hold. It may learn of its end a moment late.
+    pub fn is_held(&self) -> bool {
+        self.controller().map.get().is_held
+    }
+
+    /// As [`Log::is_held`], but asks a majority before it returns `true`.
+    ///
+    /// # Errors
+    /// [`LogError::Unavailable`].
+    pub async fn confirm_held(&self) -> Result<bool, LogError> {
+        if self.is_held() {
+            self.offsets(CLUSTER_TOPIC, 0, Consistency::Linearizable).await?;
+        }
+        Ok(self.is_held())
+    }
+
+    /// Ends the [hold](Log::is_held) of a restored cluster, for good. Returns whether it was held.
+    ///
+    /// # Errors
+    /// [`LogError::Unavailable`]; [`LogError::UnknownOutcome`].
+    pub async fn resume_cluster(&self) -> Result<bool, LogError> {
+        // A node that has just joined may not have the map yet.
+        self.offsets(CLUSTER_TOPIC, 0, Consistency::Linearizable).await?;
+        if !self.is_held() {
+            return Ok(false);
+        }
+        let now = self.time();
+        let time = now.latest.unwrap_or(now.estimate).0;
+        self.change_map(Event::ClusterResumed(ClusterResumed { time })).await.map(|()| true)
+    }
+
+    /// When the last [hold](Log::is_held) ended. `None`: none has.
+    pub fn resumed_at(&self) -> Option<Timestamp> {
+        Some(self.controller().map.get().resumed_at).filter(|time| time.0 > 0)
     }
 
     /// When this cluster was restored from another one, oldest first. Restored records have an earlier log time, and new

@@ -64,6 +64,10 @@ pub(crate) struct Map {
     pub joined: BTreeSet<NodeId>,
     /// Each time that the cluster was restored from another one, oldest first.
     pub restores: Vec<pb::ClusterRestored>,
+    /// The cluster was restored, and no operator has resumed it since.
+    pub is_held: bool,
+    /// When the last hold ended. 0: none has.
+    pub resumed_at: Timestamp,
     /// First offset that is not applied yet.
     pub next: Offset,
 }
@@ -116,6 +120,9 @@ impl Map {
             }
             Event::PartitionForced(forced) => self.force(forced, offset),
             Event::ClusterRestored(restored) => self.restore(restored, offset),
+            Event::ClusterResumed(pb::ClusterResumed { time }) => {
+                (self.is_held, self.resumed_at) = (false, Timestamp(time))
+            }
         }
         self.update_deployments();
     }
@@ -138,6 +145,7 @@ impl Map {
         // The backup lacks later revocations.
         self.access = AccessGrants::default();
         self.restores.push(restored);
+        self.is_held = true;
     }
 
     /// All partitions except `_cluster/0`, each with the name of its topic.

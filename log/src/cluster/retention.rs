@@ -1,7 +1,7 @@
 //! Frees disk space, once a second.
 //!
 //! - Leaders trim their partitions as far as the retention of the topic allows, but never beyond what a listening
-//!   service has read (R39). A replica on a low disk does not wait for its leader.
+//!   service has read (R39). A replica on a low disk does not wait for its leader. Nothing is trimmed while the cluster is held.
 //! - Every replica purges the entries that nobody can read. `partition::retention` has both steps.
 //! - Replicas of deleted topics, and replicas that have moved away, lose their logs and checkpoints.
 //!
@@ -148,9 +148,12 @@ impl<W: World> RetentionTask<W> {
             let other = leader.filter(|leader| *leader != self.controller.host.node);
             return other.map(drop).ok_or_else(|| RetentionDelay::Unavailable("it has no leader".into()));
         }
+        if self.controller.map.get().is_held {
+            return Err(RetentionDelay::Held(expired.saturating_sub(start)));
+        }
         let unavailable = |error: LogError| RetentionDelay::Unavailable(error.to_string());
         self.controller.refresh_map().await.map_err(unavailable)?;
-        if self.retentions().get(&id.topic()) != Some(&retention) {
+        if self.controller.map.get().is_held || self.retentions().get(&id.topic()) != Some(&retention) {
             return Ok(());
         }
         let slowest = self.controller.slowest_listener(pb::SourceOffsetRequest { source: id.0, topic, start }).await;

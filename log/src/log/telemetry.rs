@@ -124,5 +124,6 @@ impl<W: World> Log<W> {
             to.gauge(&CLOCK_AHEAD_SECONDS, &[]).set(micros as f64 / 1e6);
         }
         set(&CLOCK_WRONG, (!self.trusts_clock()).into());
+        set(&CLUSTER_HELD, self.is_held().into());
     }
 }

@@ -64,6 +64,9 @@ pub enum RetentionDelay {
     /// Their log time is ahead of this node's clock by this much, so they do not age yet.
     #[error("its log time is {:#} ahead, because a clock was wrong: a retention by size still works", jiff::SignedDuration::from_secs(.0.as_secs().cast_signed()))]
     Clock(Duration),
+    /// The cluster was restored, and is not resumed yet. This many records have expired.
+    #[error("the cluster is held since its restore; once it is resumed, it deletes up to {0} of them")]
+    Held(u64),
     /// No majority of the clocks confirms their age.
     #[error("no majority of the nodes agrees on the time: check their clocks, and start those that are down")]
     UnconfirmedTime,
@@ -82,6 +85,7 @@ impl RetentionDelay {
             RetentionDelay::Backup => "backup",
             RetentionDelay::Replica => "replica",
             RetentionDelay::Update => "update",
+            RetentionDelay::Held(_) => "held",
             RetentionDelay::Clock(_) | RetentionDelay::UnconfirmedTime => "clock",
             RetentionDelay::Storage(_) => "storage",
         }

@@ -50,6 +50,8 @@ declare_metrics! {
     CLOCK_AHEAD_SECONDS: Gauge "corduroy_clock_ahead_seconds" [];
     /// 1 while a wrong clock keeps this node from leading.
     CLOCK_WRONG: Gauge "corduroy_clock_wrong" [];
+    /// 1 while a restored cluster waits for `cluster resume`.
+    CLUSTER_HELD: Gauge "corduroy_cluster_held" [];
     /// 1 while the view follows the log, 0 while it is opened or rebuilt.
     VIEW_FOLLOWING: Gauge "corduroy_view_following" [view];
     /// Records that are applied, but not in the view yet.

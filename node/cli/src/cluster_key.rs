@@ -1,5 +1,7 @@
-//! `corduroy cluster`: the key file of a cluster.
+//! `corduroy cluster`: the key file of a cluster, and the end of its hold after a restore.
 use crate::{
+    cli::block_on,
+    connect::AdminArgs,
     exit::Failure,
     output::{Format, Output},
     records::rfc3339,
@@ -9,7 +11,7 @@ use serde_json::json;
 use std::path::{Path, PathBuf};
 use uuid::Uuid;
 
-/// Create and rotate the key file of a cluster.
+/// Create and rotate the key file of a cluster, or resume a restored one.
 ///
 /// All nodes of a cluster have the same key file. With it they encrypt their connections, and prove to each other and to clients that they
 /// belong to the cluster. A person who can read the file can do everything in the cluster.
@@ -55,6 +57,17 @@ enum Command {
         /// Key file.
         file: PathBuf,
     },
+    /// Let a restored cluster begin to work.
+    ///
+    /// A restored cluster is held: reads and appends work, but services execute no command, event, timer or effect, and no retention deletes
+    /// records. This ends the hold, and cannot be undone. `corduroy status` shows what then happens. Stop the old cluster first, and do not
+    /// resume a copy that was restored for a test: its effects would reach the outside.
+    ///
+    /// JSON: {"wasHeld"}.
+    Resume {
+        #[command(flatten)]
+        admin: AdminArgs,
+    },
 }
 
 pub(super) fn run(args: &Args, format: Option<Format>) -> Result<(), Failure> {
@@ -81,8 +94,23 @@ pub(super) fn run(args: &Args, format: Option<Format>) -> Result<(), Failure> {
             print(&mut out, format, &key, &next)?;
         }
         Command::Authority { file } => out.line(load(file)?.authorities_pem().trim_end())?,
+        Command::Resume { admin } => return resume(admin, format),
     }
     out.flush()
+}
+
+fn resume(admin: &AdminArgs, format: Option<Format>) -> Result<(), Failure> {
+    block_on(admin.run(async |admin| {
+        let was_held = admin.resume_cluster().await?;
+
+        let mut out = Output::new();
+        match format.unwrap_or(Format::Text) {
+            Format::Json => out.json(&json!({ "wasHeld": was_held }))?,
+            Format::Text if was_held => out.line("resumed the cluster: services and retentions work again")?,
+            Format::Text => out.line("the cluster is not held, so nothing has changed")?,
+        }
+        out.flush()
+    }))
 }
 
 fn load(file: &Path) -> Result<ClusterKey, Failure> {

@@ -305,6 +305,8 @@ impl HttpClient {
                     }
                     continue;
                 }
+                // Only an operator can end that.
+                Ok(response) if response.problem() == "cluster-held" => return Ok((response, attempt)),
                 Ok(response) => match effect_to_retry(response.status, error.effect) {
                     Some(effect) => {
                         let status = response.status.to_string();

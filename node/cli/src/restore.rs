@@ -23,6 +23,8 @@ use uuid::Uuid;
 ///
 /// This writes a new data directory, and changes nothing else. Start a node with it, and let others join: they get their replicas by themselves.
 ///
+/// The new cluster is held until `corduroy cluster resume`: you can read it, but no service executes anything, and no retention deletes records.
+///
 /// The new cluster needs a new cluster key, so that no old node can reach it. All credentials must be created again. Records after the end of the
 /// backup are gone, and new ones get their offsets: readers that resume with their restore id, event id or position get an error.
 ///
@@ -151,7 +153,8 @@ restored {}, {} of cluster {old_cluster}. {lost}
 {data} is node {} of the new cluster {cluster}. Start it:
   {program} node --join {address} --address {address} --data {data} {security}
 Alone, it acknowledges writes that are on one disk only. So before clients return, start two more, each with an empty directory:
-  {program} node --join {address}{second} --data DIR {security}",
+  {program} node --join {address}{second} --data DIR {security}
+The cluster is held: no effect, timer or retention runs. `{program} status` shows what waits, and `{program} cluster resume` starts it.",
         count(*topics, "topic"),
         count(*partitions, "partition"),
         node.id,

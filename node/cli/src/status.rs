@@ -22,6 +22,8 @@ const MAX_REASONS: usize = 5;
 /// It is healthy if every node is ready and has disk space, and every partition has a leader. Warnings are about slow disks and links,
 /// consumers that are five minutes behind, disks that will be full within a week, a backup that is older than a day, and leaders that have
 /// failed in the last hour. One reachable node is enough.
+///
+/// A restored cluster is held. Then the warnings say what `corduroy cluster resume` would start.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
@@ -35,7 +37,8 @@ JSON: {\"nodes\":[{\"id\",\"state\",\"replacedBy\",\"partitions\",\"peer\",\"htt
 \"views\":[{\"view\",\"state\",\"behind\",\"rebuilds\"}]}], \
 \"partitions\":[{\"topic\",\"partition\",\"leader\",\"term\",\"replicas\",\"startOffset\",\"endOffset\"}], \
 \"subscriptions\":[{\"service\",\"partition\",\"topic\",\"source\",\"offset\",\"lag\"}], \"pendingMoves\", \"moves\", \
-\"services\":[{\"name\",\"replication\",\"running\",\"started\"}]}. running lists the nodes of a service that answer. \
+\"services\":[{\"name\",\"replication\",\"running\",\"started\"}], \"hold\":{\"since\",\"services\":[{\"service\",\"effects\",\"timers\",\"events\"}],\"expiredRecords\":{TOPIC:N}}}. \
+hold is null unless the cluster is held. running lists the nodes of a service that answer. \
 moves, and the state of a node, are as in `corduroy members`. replacedBy, pid, disk, clock, aheadMillis, leader and lag may be null. \
 aheadMillis is the difference between the clock of the node and the median of the other nodes; a node whose clock is wrong does not lead. \
 A partition of a service has processed the records below offset in partition source of topic. space is plenty, low (appends are refused) \
@@ -70,10 +73,11 @@ pub(super) fn run(args: &Args, format: Option<Format>) -> Result<(), Failure> {
 /// Whether the cluster is healthy, and then all that is wrong.
 fn verdict(report: &ClusterReport) -> String {
     let problems = wait::problems(&report.cluster);
-    let warnings = [warnings_of_nodes(report), report.diagnostics.warnings()].concat();
+    let warnings = [report.diagnostics.warnings(), warnings_of_nodes(report)].concat();
     let counted = |findings: &[Finding], noun| count(findings.len() as u64, noun);
     let nodes = count(report.cluster.nodes.len() as u64, "node");
     let mut text = match &problems[..] {
+        [] if report.diagnostics.hold.is_some() => format!("held: {nodes} ready, but the cluster is not resumed yet\n"),
         [] => format!("healthy: {nodes} ready, and every partition has a leader\n"),
         _ => format!("not healthy: {}\n{}", counted(&problems, "problem"), show_findings(&problems)),
     };
@@ -95,7 +99,8 @@ fn warnings_of_nodes(report: &ClusterReport) -> Vec<Finding> {
             warnings.push(Finding::new(text, "reads by index are refused there until it has caught up"));
         }
     }
-    for partition in &report.cluster.partitions {
+    // The warnings about a hold sum up its delays.
+    for partition in report.cluster.partitions.iter().filter(|_| report.diagnostics.hold.is_none()) {
         let PartitionView { topic, partition, retention_delay: Some(why), .. } = partition else { continue };
         let text = format!("{topic}/{partition} keeps records that its retention lets go: {why}");
         warnings.push(Finding::new(text, &format!("`corduroy topics describe {topic}` shows its size")));

@@ -5,7 +5,9 @@ mod warnings;
 
 pub(crate) use self::diagnostics::backup_state;
 pub use self::{
-    diagnostics::{Backup, Consumer, ConsumerLag, Diagnostics, DiskUsage, Election, StageLatency, TopicUsage},
+    diagnostics::{
+        Backup, Consumer, ConsumerLag, Diagnostics, DiskUsage, Election, HeldWork, Hold, StageLatency, TopicUsage,
+    },
     warnings::{Finding, show_seconds, show_size},
 };
 
@@ -45,6 +47,7 @@ pub struct Status<'a> {
     pending_moves: u32,
     moves: Vec<Move<'a>>,
     services: Vec<ServiceNodes<'a>>,
+    hold: Option<&'a Hold>,
 }
 
 /// The nodes that a service needs, and those that run it.
@@ -192,6 +195,7 @@ impl ClusterReport {
             pending_moves: self.cluster.pending_moves,
             moves: self.cluster.moves.iter().map(Move::from).collect(),
             services: self.cluster.services.iter().map(ServiceNodes::from).collect(),
+            hold: self.diagnostics.hold.as_ref(),
         }
     }
 
@@ -378,7 +382,7 @@ mod tests {
                 r#""offset":5,"lag":2}],"#,
                 r#""pendingMoves":3,"moves":[{"topic":"order","partition":2,"from":[1,2],"to":[4,2],"copied":70,"#,
                 r#""entries":100,"sinceMillis":1500,"waitsFor":"the disk of node 4 is full"}],"#,
-                r#""services":[{"name":"receipt","replication":3,"running":[2],"started":true}]}"#
+                r#""services":[{"name":"receipt","replication":3,"running":[2],"started":true}],"hold":null}"#
             )
         );
     }

@@ -46,6 +46,16 @@ fn start_restored(cluster: &mut Cluster, source: &[&str], nodes: u64) {
     }
 }
 
+/// Asserts that `status` reports the hold, and that an order can be read, but not changed.
+async fn assert_held(cluster: &Cluster, http: &HttpClient, order: &str) {
+    let status = command(cluster, 0, &["status"]);
+    assert!(status.contains("the cluster is held since its restore at 20"), "{status}");
+
+    assert_eq!(http.get_when_available(1, &format!("/orders/find/{order}"), &[]).await.status, 200);
+    let refused = http.post(1, &format!("/orders/checkout/{order}")).await;
+    assert_eq!((refused.status, refused.problem()), (503, "cluster-held"), "{refused:?}");
+}
+
 /// A52, F46.
 #[tokio::test(flavor = "multi_thread")]
 async fn backup_under_checkouts_restores_to_balanced_books() {
@@ -78,6 +88,9 @@ async fn backup_under_checkouts_restores_to_balanced_books() {
 
     tokio::task::block_in_place(|| start_restored(&mut cluster, &[&backup], 3));
     tokio::task::block_in_place(|| command(&cluster, 0, &["status", "--wait", "3m"]));
+    assert_held(&cluster, &callers, &shop.orders[0]).await;
+    assert!(command(&cluster, 0, &["cluster", "resume"]).starts_with("resumed the cluster"));
+    assert!(command(&cluster, 0, &["cluster", "resume"]).starts_with("the cluster is not held"));
     let other = command(&cluster, 1, &["backup", &backup]);
     assert!(other.contains(&format!("has a backup of cluster {}", cluster.id)), "{other}");
     cluster.node(1).kill();
@@ -109,6 +122,7 @@ async fn directory_of_one_of_three_nodes_restores_the_shop() {
     assert!(text.contains("is node 4 of the new cluster") && text.contains(" node --join 127.0.0.1:7101 "), "{text}");
 
     tokio::task::block_in_place(|| start_restored(&mut cluster, &["--folder", &old, "--yes"], 1));
+    command(&cluster, 0, &["cluster", "resume"]);
     let callers = HttpClient::at(cluster.nodes[0].ports.http);
     let results = ConcurrentCheckouts::of(&callers, &shop.orders[20..], 10).finish(&cluster).await;
     assert!(results.values().any(|result| result.status == 200), "{results:?}");
@@ -211,6 +225,7 @@ async fn reader_of_records_lost_in_a_restore_gets_an_error() {
     cluster.node(1).kill();
 
     tokio::task::block_in_place(|| start_restored(&mut cluster, &[&backup], 1));
+    command(&cluster, 0, &["cluster", "resume"]);
     client.append("clicks", Some(1), vec![NewRecord::new("new"); 3]).await.unwrap();
     let assert_restored =
         |error: Error| assert!(matches!(error, Error::Restored { partition: 1, end: 2, .. }), "{error}");

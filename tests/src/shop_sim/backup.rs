@@ -37,6 +37,7 @@ pub(super) async fn check(run: &Run, has_checkout: bool) -> Result<(), String> {
     let (restored, summary) = restored.map_err(|error| format!("the restore failed: {error}"))?;
     run.record_many(Event::LeftOut, summary.left_out);
     let shop = run.shop.start_restored(restored).await;
+    shop.logs().resume_cluster().await;
     run.sim().sleep(DEADLINES).await;
     if let Some(halt) = run.sim().halted(MACHINE) {
         return Err(format!("the restored node halts: {halt}"));

@@ -30,6 +30,8 @@ impl From<&Map> for pb::ClusterState {
             removed: removed.collect(),
             joined: map.joined.iter().copied().collect(),
             restores: map.restores.clone(),
+            is_held: map.is_held,
+            resumed_at: map.resumed_at.0,
         }
     }
 }
@@ -42,6 +44,8 @@ impl From<pb::ClusterState> for Map {
             raised_protocol: state.protocol,
             joined: state.joined.into_iter().collect(),
             restores: state.restores,
+            is_held: state.is_held,
+            resumed_at: Timestamp(state.resumed_at),
             next: state.next_offset,
             ..Map::default()
         };

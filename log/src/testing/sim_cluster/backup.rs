@@ -82,6 +82,16 @@ impl SimCluster {
         self.sim().spawn_on(machine, copying).await.unwrap_or_else(|error| Err(ended(error)))
     }
 
+    /// Ends the hold of a restored cluster, through any running node.
+    ///
+    /// # Panics
+    /// The cluster is not held, or has no majority.
+    pub async fn resume_cluster(&self) {
+        let node = self.running().first().copied().expect("a node runs");
+        let resumed = self.on(node, async |log: Log<SimWorld>| log.resume_cluster().await).await;
+        assert!(matches!(resumed, Ok(Ok(true))), "cannot resume the cluster: {resumed:?}");
+    }
+
     /// Copies a backup from a real directory to [`SimCluster::BACKUP_DIR`] of a machine.
     ///
     /// # Errors

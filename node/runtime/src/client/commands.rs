@@ -73,6 +73,8 @@ pub enum CommandError {
     Full(String),
     /// Not executed: this caller has too many idempotency keys. The first one expires after the given time.
     Quota(String, Duration),
+    /// Not executed: the cluster was restored, and no operator has resumed it yet.
+    Held,
     /// Not executed: the partition has no leader that can be reached.
     NoQuorum(String),
     /// The command may have been executed, or may be executed later. Retry with the same idempotency key to get the
@@ -90,6 +92,9 @@ impl fmt::Display for CommandError {
             CommandError::Busy(why) => write!(f, "busy: {why}"),
             CommandError::Full(why) => write!(f, "full: {why}"),
             CommandError::Quota(why, _) => write!(f, "quota exceeded: {why}"),
+            CommandError::Held => {
+                f.write_str("the cluster is held since its restore, and executes no commands until `cluster resume`")
+            }
             CommandError::NoQuorum(why) => write!(f, "no quorum: {why}"),
             CommandError::Unknown(why) => write!(f, "unknown outcome: {why}"),
             CommandError::NoService(name) => write!(f, "no service {name:?} in this cluster"),
@@ -212,6 +217,7 @@ impl<W: World> Services<W> {
             Err(CommandError::Busy(_)) => "busy",
             Err(CommandError::Full(_)) => "full",
             Err(CommandError::Quota(..)) => "quota",
+            Err(CommandError::Held) => "held",
             Err(CommandError::NoQuorum(_)) => "no-quorum",
             Err(CommandError::Unknown(_)) => "unknown",
             // A client may have made up its name.
@@ -297,6 +303,7 @@ impl<W: World> Services<W> {
                 Outcome::Mismatch(_) => return Err(CommandError::Mismatch),
                 // Not a final answer, because an earlier attempt may have been executed.
                 Outcome::Busy(_) | Outcome::Quota(_) if search.doubt().is_some() => {}
+                Outcome::Held(_) => break CommandError::Held,
                 Outcome::Busy(why) => break CommandError::Busy(why),
                 Outcome::Quota(after) => {
                     let why =

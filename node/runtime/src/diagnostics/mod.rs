@@ -14,9 +14,9 @@ mod history;
 pub use consumers::ConsumerOffset;
 
 use self::{consumers::Consumers, growth::Growth, history::History};
-use crate::{client::Services, telemetry::catalog::COMMAND_SECONDS};
+use crate::{client::Services, registry::Registry, telemetry::catalog::COMMAND_SECONDS};
 use corduroy_log::{
-    Log,
+    Log, Partition, PartitionId, RetentionDelay,
     telemetry::{Latency, catalog::PEER_ROUND_TRIP_SECONDS},
 };
 use corduroy_proto::v1;
@@ -66,9 +66,33 @@ impl Observations {
             disk: lock(&self.growth).forecast(uptime, &log.topic_sizes(), &log.disk_space(), retention),
             elections,
             backups,
+            hold: log.is_held().then(|| hold(log, &services.registry)),
             ..v1::NodeDiagnostics::default()
         }
     }
+}
+
+/// What waits for the end of the hold, in the partitions that this node leads.
+fn hold(log: &Log, registry: &Registry) -> v1::Hold {
+    let mut work = Vec::new();
+    for host in registry.enabled_services().filter_map(|name| registry.host(name)) {
+        let due = host.due_work().into_iter();
+        work.extend(due.map(|due| v1::HeldWork {
+            service: host.name().into(),
+            effects: due.effects,
+            timers: due.timers,
+        }));
+    }
+
+    let trim = |partition: &Partition| match partition.retention_delay()? {
+        RetentionDelay::Held(records) => Some(v1::HeldTrim { topic: partition.info().topic, records }),
+        _ => None,
+    };
+    let is_reported =
+        |partition: &&Partition| partition.leader_term().is_some() && partition.id() != PartitionId::CLUSTER;
+    let trims = log.partitions().iter().filter(is_reported).filter_map(trim).collect();
+
+    v1::Hold { since: log.restore_times().last().map_or(0, |time| time.0), work, trims }
 }
 
 fn stage_latency(Latency { metric, label, count, p50, p99, current }: Latency) -> v1::StageLatency {

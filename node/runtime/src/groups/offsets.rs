@@ -124,6 +124,11 @@ impl<W: World> Groups<W> {
 
     pub(super) async fn sweep(&self, now: Timestamp) -> Result<(), GroupError> {
         let ago = |time: Duration| now.0.saturating_sub(time.as_micros() as u64);
+        // The members of a restored group get the whole time to return.
+        if self.log.is_held() || self.log.resumed_at().is_some_and(|resumed| resumed.0 > ago(UNUSED_TIME)) {
+            return Ok(());
+        }
+
         for group in self.list().await? {
             // Its last commit may be up to an hour later than it knows.
             if group.members == 0

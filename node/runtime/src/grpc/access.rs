@@ -80,6 +80,7 @@ const METHODS: &[(&str, RouteAccess)] = &[
     ("corduroy.v1.Admin/AlterTopic", ADMIN),
     ("corduroy.v1.Admin/RemoveNode", ADMIN),
     ("corduroy.v1.Admin/KeepNode", ADMIN),
+    ("corduroy.v1.Admin/ResumeCluster", ADMIN),
     ("corduroy.v1.Admin/ReadReplica", ADMIN),
     ("corduroy.v1.Admin/CreateAccess", ADMIN),
     ("corduroy.v1.Admin/RenewAccess", ADMIN),

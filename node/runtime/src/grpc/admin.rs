@@ -261,6 +261,16 @@ impl admin_server::Admin for AdminApi {
         Ok(Response::new(v1::KeepNodeResponse {}))
     }
 
+    async fn resume_cluster(
+        &self,
+        request: Request<v1::ResumeClusterRequest>,
+    ) -> Result<Response<v1::ResumeClusterResponse>, Status> {
+        let (caller, v1::ResumeClusterRequest {}) = Caller::split(&self.shared, request)?;
+        caller.record("resume cluster".to_owned()).await?;
+        let was_held = self.log()?.resume_cluster().await.map_err(|error| self.status(&error))?;
+        Ok(Response::new(v1::ResumeClusterResponse { was_held }))
+    }
+
     async fn read_replica(
         &self,
         request: Request<v1::ReadReplicaRequest>,

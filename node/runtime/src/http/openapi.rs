@@ -17,7 +17,7 @@ use std::{
 };
 
 /// Problems that every mutation can return.
-const MUTATIONS: [&str; 10] = [
+const MUTATIONS: [&str; 11] = [
     "malformed",
     "too-slow",
     "too-large",
@@ -25,6 +25,7 @@ const MUTATIONS: [&str; 10] = [
     "idempotency-mismatch",
     "rate-limited",
     "no-quorum",
+    "cluster-held",
     "overloaded",
     "disk-full",
     "outcome-unknown",

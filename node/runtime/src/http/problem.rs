@@ -149,6 +149,7 @@ impl Problem {
             CommandError::Quota(why, after) => {
                 Problem::new("rate-limited", why).with("partition", partition).with_retry_after(*after)
             }
+            CommandError::Held => Problem::new("cluster-held", error.to_string()).with("partition", partition),
             CommandError::NoQuorum(why) => Problem::new("no-quorum", why).with("partition", partition),
             CommandError::NoService(_) => Problem::new("no-quorum", error.to_string()).with("partition", partition),
             CommandError::Unknown(why) => Problem::new("outcome-unknown", why).with("partition", partition),

@@ -204,6 +204,7 @@ async fn lead_term<W: World, S: Service>(
         appends_refused: None,
         shortage: None,
         is_paused: false,
+        is_held: log.is_held(),
         holds_retention: false,
         checked_at: now,
         time,
@@ -327,6 +328,8 @@ struct Leader<'a, W: World, S: Service> {
     shortage: Option<String>,
     /// Events and timers wait, too, unless reading the events frees the disks.
     is_paused: bool,
+    /// The cluster was restored, and is not resumed yet. The leader reads no source, and writes nothing. No command reaches it.
+    is_held: bool,
     /// Whether a source has a retention, which waits for this partition.
     holds_retention: bool,
     /// When topics and sources were last checked.
@@ -345,6 +348,12 @@ impl<W: World, S: Service> Leader<'_, W, S> {
     /// Looks up how many partitions each topic has, starts to read new sources, and reports the status of this loop and
     /// its timers.
     fn refresh_topics(&mut self, executor: &mut Executor<S>) {
+        if self.is_held {
+            self.reporter.report(true, "the cluster is held".to_owned());
+            self.timers.report(true, "the cluster is held".to_owned());
+            return;
+        }
+
         let topics = self.log.topics();
         let own = topics.iter().find(|topic| topic.name == S::NAME);
         self.shortage = own.and_then(|topic| find_shortage(self.log, topic));
@@ -400,6 +409,14 @@ impl<W: World, S: Service> Leader<'_, W, S> {
     /// Executes the waiting inputs and writes the batch, if a batch may be written. `true`: there may be more to do
     /// immediately.
     async fn run_round(&mut self, executor: &mut Executor<S>) -> Result<bool, TermEnd> {
+        if self.is_held {
+            if self.log.is_held() {
+                return Ok(false);
+            }
+            self.is_held = false;
+            self.refresh_topics(executor);
+        }
+
         self.appends_refused = self.writer.check_accepts_appends().err();
         let is_full = matches!(self.appends_refused, Some(LogError::Full { .. }));
         let is_behind = !self.sources.is_empty() || self.sources.cursors_due_in().is_some();
@@ -652,7 +669,7 @@ impl<W: World, S: Service> Leader<'_, W, S> {
     /// How long to wait for a message or an outcome before there is other work.
     fn idle_time(&mut self, executor: &Executor<S>) -> Duration {
         let mut wake = if self.replica.has_waiting_callers() { CHECK_INTERVAL_WITH_CALLERS } else { CHECK_INTERVAL };
-        if !self.may_write() || self.is_paused {
+        if !self.may_write() || self.is_paused || self.is_held {
             return wake;
         }
         if let Some(left) = self.sources.cursors_due_in() {

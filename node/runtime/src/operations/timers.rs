@@ -56,12 +56,13 @@ pub(crate) async fn earliest(
         .collect();
     timers.retain(|(_, timer)| key.is_none_or(|key| timer.key == key));
     timers.sort_by_key(|(_, timer)| timer.due);
+    let is_held = call.log()?.is_held();
     let shown = timers.into_iter().take(limit).map(|(at, timer)| {
         let command = match &timer.effect {
             Some(effect) => Content::of_effect(&effect.name, &timer.command),
             None => call.services().decoder(at.service).command(&timer.command),
         };
-        let in_progress = timer.effect.is_some() && timer.due <= call.now();
+        let in_progress = timer.effect.is_some() && timer.due <= call.now() && !is_held;
         Timer {
             id: format!("{}-{}-t{}", at.service, at.partition, timer.id),
             service: at.service.to_owned(),

@@ -41,6 +41,10 @@ impl<W: World, S: Service> ServiceHost<W, S> {
         {
             return refused(refusal);
         }
+        // Boxed, because it is large and rare.
+        if log.is_held() && Box::pin(log.confirm_held()).await.unwrap_or(true) {
+            return pb::ServiceAnswer { outcome: Some(Outcome::Held(true)) };
+        }
         let Ok(permit) = local.1.clone().try_acquire_owned() else {
             let why = format!("{}/{partition}: the queue of {MAX_WAITING_COMMANDS} commands is full", S::NAME);
             return pb::ServiceAnswer { outcome: Some(Outcome::Busy(why)) };

@@ -137,6 +137,13 @@ pub(crate) struct Backlog {
     pub(crate) oldest_deferred_reply: Duration,
 }
 
+/// What a partition of a service would do at once. Counting it reads all timers that are due.
+pub(crate) struct DueWork {
+    /// Effects without a result, whenever their next attempt is.
+    pub(crate) effects: u64,
+    pub(crate) timers: u64,
+}
+
 /// A service of any type, for the rest of the node.
 pub(crate) trait AnyHost<W: World>: Send + Sync {
     fn name(&self) -> &'static str;
@@ -164,6 +171,8 @@ pub(crate) trait AnyHost<W: World>: Send + Sync {
     fn dead_letters(&self) -> Vec<(u32, DeadLetters)>;
     /// Of each partition that this node leads.
     fn backlogs(&self, keep: StateLimits) -> Vec<Backlog>;
+    /// Of each partition that this node leads.
+    fn due_work(&self) -> Vec<DueWork>;
     /// Adds the same service to a simulated node.
     #[cfg(feature = "testing")]
     fn add_to(&self, registry: crate::testing::SimRegistry) -> crate::testing::SimRegistry;
@@ -287,6 +296,15 @@ impl<W: World, S: Service> AnyHost<W> for ServiceHost<W, S> {
             }
         };
         self.led_replicas().map(backlog).collect()
+    }
+
+    fn due_work(&self) -> Vec<DueWork> {
+        let work = |(replica, now): (Arc<Replica<S, LeaderMessage>>, Timestamp)| {
+            let state = replica.state();
+            let timers = state.timers().take_while(|timer| timer.due <= now.0);
+            DueWork { effects: state.effects().count() as u64, timers: timers.count() as u64 }
+        };
+        self.led_replicas().map(work).collect()
     }
 
     #[cfg(feature = "testing")]

@@ -26,9 +26,36 @@ pub struct Diagnostics {
     pub backups: Vec<Backup>,
     /// Newest first.
     pub elections: Vec<Election>,
+    /// Null unless the cluster was restored, and is not resumed yet.
+    pub hold: Option<Hold>,
     /// The metrics and the settings of each node, if they were requested.
     #[serde(skip)]
     pub details: BTreeMap<u64, (String, String)>,
+}
+
+/// A restored cluster that waits for `cluster resume`.
+#[derive(Debug, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct Hold {
+    /// When it was restored.
+    pub since: String,
+    /// The services that have something to do once it is resumed, by name.
+    pub services: Vec<HeldWork>,
+    /// By topic, the number of records that its retention then deletes, once the listening services have read them.
+    pub expired_records: BTreeMap<String, u64>,
+}
+
+/// What a service does once its cluster is resumed. Partitions without a leader are missing.
+#[derive(Debug, Default, Serialize, Deserialize, JsonSchema)]
+pub struct HeldWork {
+    /// Name of the service.
+    pub service: String,
+    /// Effects without a result. Each may have reached the outside before the restore.
+    pub effects: u64,
+    /// Timers that are due.
+    pub timers: u64,
+    /// Records of its sources that it has not read. They may cause further effects.
+    pub events: u64,
 }
 
 /// How far a consumer has read a partition.
@@ -197,6 +224,7 @@ impl Diagnostics {
             elections: merge_elections(&answers),
             ..Diagnostics::default()
         };
+        let holds: Vec<v1::Hold> = answers.iter().filter_map(|answer| answer.hold.clone()).collect();
         for v1::NodeDiagnostics { node, consumers, omitted_consumers, latencies, disk, metrics, settings, .. } in
             answers
         {
@@ -212,8 +240,34 @@ impl Diagnostics {
         };
         all.consumers.sort_by_cached_key(|read| (identity(read), Reverse(read.offset)));
         all.consumers.dedup_by_key(|read| identity(read));
+
+        all.hold = merge_holds(&holds, &all.consumers);
         all
     }
+}
+
+/// Sums up the work of each service. `None`: no node is held.
+fn merge_holds(holds: &[v1::Hold], consumers: &[ConsumerLag]) -> Option<Hold> {
+    let since = show_time(holds.first()?.since);
+
+    let mut services = BTreeMap::<&str, HeldWork>::new();
+    for work in holds.iter().flat_map(|hold| &hold.work) {
+        let sum = services.entry(&work.service).or_default();
+        sum.effects += work.effects;
+        sum.timers += work.timers;
+    }
+    for reader in Consumer::all(consumers).into_iter().filter(|reader| reader.kind == "service") {
+        services.entry(reader.name).or_default().events += reader.lag.unwrap_or_default();
+    }
+
+    let busy = services.into_iter().filter(|(_, work)| work.effects + work.timers + work.events > 0);
+    let services = busy.map(|(name, work)| HeldWork { service: name.into(), ..work }).collect();
+
+    let mut expired_records = BTreeMap::<String, u64>::new();
+    for trim in holds.iter().flat_map(|hold| &hold.trims) {
+        *expired_records.entry(trim.topic.clone()).or_default() += trim.records;
+    }
+    Some(Hold { since, services, expired_records })
 }
 
 /// One report of each election: that of the new leader, or else the one with the least time without a leader. A replica that was

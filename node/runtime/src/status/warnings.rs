@@ -1,7 +1,7 @@
 //! What needs attention in a cluster that works: slow disks and links, stopped consumers, filling disks, old backups, and elections.
 //!
 //! The limits are those of the alert rules in `deploy/monitoring/alerts.yaml`.
-use super::{Consumer, Diagnostics, DiskUsage, Election};
+use super::{Consumer, Diagnostics, DiskUsage, Election, HeldWork, Hold};
 use corduroy_log::telemetry::ElectionReason;
 use serde::Serialize;
 use std::collections::BTreeMap;
@@ -51,11 +51,49 @@ pub fn show_size(bytes: u64) -> String {
     bytesize::ByteSize(bytes).display().si().to_string()
 }
 
+fn counted(count: u64, noun: &str) -> String {
+    format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
+}
+
 impl Diagnostics {
     /// All warnings.
     pub fn warnings(&self) -> Vec<Finding> {
-        [self.slow_parts(), self.late_consumers(), self.filling_disks(), self.old_backup(), self.failed_leaders()]
-            .concat()
+        [
+            self.held_work(),
+            self.slow_parts(),
+            self.late_consumers(),
+            self.filling_disks(),
+            self.old_backup(),
+            self.failed_leaders(),
+        ]
+        .concat()
+    }
+
+    /// That the cluster is held, and what its services would do.
+    fn held_work(&self) -> Vec<Finding> {
+        let Some(Hold { since, services, expired_records }) = &self.hold else { return Vec::new() };
+        let text = format!(
+            "the cluster is held since its restore at {since}: services execute nothing, and no record is deleted"
+        );
+        let hold = Finding::new(
+            text,
+            "check its data, and run `corduroy cluster resume`. `corduroy timers` lists timers and effects",
+        );
+
+        let finding = |HeldWork { service, effects, timers, events }: &HeldWork| {
+            let counts = [(effects, "pending effect"), (timers, "due timer"), (events, "unread event")];
+            let work = counts.into_iter().filter(|(count, _)| **count > 0).map(|(count, noun)| counted(*count, noun));
+            let work: Vec<String> = work.collect();
+            Finding::new(format!("once it is resumed, service {service} executes {}", work.join(", ")), "")
+        };
+        let deletion = |(topic, records): (&String, &u64)| {
+            let advice = format!("to keep them, run `corduroy topics alter {topic} --retain all` first");
+            Finding::new(
+                format!("once it is resumed, topic {topic} loses {}", counted(*records, "expired record")),
+                &advice,
+            )
+        };
+        [hold].into_iter().chain(services.iter().map(finding)).chain(expired_records.iter().map(deletion)).collect()
     }
 
     /// The disks and links that are slow now.
@@ -88,7 +126,9 @@ impl Diagnostics {
             };
             Some(Finding::new(text, "check that its consumer runs. `corduroy consumers` lists all of them"))
         };
-        Consumer::all(&self.consumers).into_iter().filter_map(finding).take(MAX_CONSUMERS).collect()
+        let is_held = |consumer: &Consumer<'_>| self.hold.is_some() && consumer.kind == "service";
+        let running = Consumer::all(&self.consumers).into_iter().filter(|consumer| !is_held(consumer));
+        running.filter_map(finding).take(MAX_CONSUMERS).collect()
     }
 
     /// The disks that will be full within a week.
@@ -193,6 +233,17 @@ mod tests {
     fn durations_have_two_or_three_digits() {
         let shown = [0.0, 0.00004, 0.0004, 0.3, 1.25, 90.0, 600.0, 9000.0, 300_000.0].map(show_seconds);
         assert_eq!(shown, ["0 s", "0.04 ms", "0.4 ms", "300 ms", "1.2 s", "90 s", "10 min", "2.5 h", "3.5 days"]);
+    }
+
+    #[test]
+    fn hold_lists_the_work_of_services_and_retentions() {
+        let work = HeldWork { service: "billing".into(), effects: 1, timers: 0, events: 3 };
+        let hold = Hold { since: "noon".into(), services: vec![work], expired_records: [("clicks".into(), 10)].into() };
+        let warnings = Diagnostics { hold: Some(hold), ..Diagnostics::default() }.warnings();
+        let texts: Vec<&str> = warnings.iter().map(|finding| &*finding.text).collect();
+        assert!(texts[0].starts_with("the cluster is held since its restore at noon"), "{texts:?}");
+        assert_eq!(texts[1], "once it is resumed, service billing executes 1 pending effect, 3 unread events");
+        assert_eq!(texts[2], "once it is resumed, topic clicks loses 10 expired records");
     }
 
     #[test]

@@ -166,6 +166,7 @@ impl Sim {
         }
         check_halts();
         cluster.ready().await;
+        cluster.logs().resume_cluster().await;
         cluster
     }
 
@@ -243,7 +244,7 @@ impl SimServices {
     }
 
     /// Starts the same services on a cluster that [`SimCluster::restore`] has created, and waits until it is ready. Kill
-    /// the old cluster first.
+    /// the old cluster first. The new one is held until [`SimCluster::resume_cluster`].
     pub async fn start_restored(&self, cluster: SimCluster) -> SimServices {
         let restored = SimServices { cluster, ..self.clone() };
         restored.start_all().await;
@@ -385,7 +386,9 @@ impl SimServices {
                 None => None,
             };
             match answer {
-                Some(answer @ (Ok(_) | Err(CommandError::Refused(_) | CommandError::Mismatch))) => return answer,
+                Some(
+                    answer @ (Ok(_) | Err(CommandError::Refused(_) | CommandError::Mismatch | CommandError::Held)),
+                ) => return answer,
                 Some(Err(error)) if sim.elapsed() >= deadline => return Err(error),
                 None if sim.elapsed() >= deadline => return Err(CommandError::Unknown("no node runs".into())),
                 Some(Err(_)) | None => sim.sleep(POLL_INTERVAL).await,

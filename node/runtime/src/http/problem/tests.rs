@@ -101,6 +101,7 @@ async fn unexecuted_command_has_a_retry_time() {
     let errors = [
         (CommandError::Busy("x".into()), "overloaded", true),
         (CommandError::Full("x".into()), "disk-full", true),
+        (CommandError::Held, "cluster-held", true),
         (CommandError::NoQuorum("x".into()), "no-quorum", true),
         (CommandError::Quota("x".into(), Duration::from_millis(90_500)), "rate-limited", true),
         (CommandError::NoService("order".into()), "no-quorum", true),
