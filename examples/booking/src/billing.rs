@@ -14,6 +14,13 @@ pub enum Payment {
 impl Effect for Payment {
     const NAME: &str = "payment";
     type Service = Billing;
+
+    fn id(&self) -> String {
+        match self {
+            Payment::Charge(order) => format!("charge {}", order.id),
+            Payment::Refund(order) => format!("refund {}", order.id),
+        }
+    }
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]

@@ -1,6 +1,6 @@
 //! Creates idempotency keys for commands.
 use super::Services;
-use crate::service::Ticket;
+use crate::service::{Ticket, hash_parts};
 use corduroy_log::world::{Clock, Rng, World};
 use uuid::Uuid;
 use xxhash_rust::xxh3::{xxh3_64, xxh3_128};
@@ -37,13 +37,7 @@ pub fn id_of_key(principal: &str, service: &str, key: &str) -> Ticket {
         let hashed = || Uuid::new_v8(xxh3_128(format!("\0{service}\0{key}").as_bytes()).to_be_bytes());
         return Ticket(uuid.unwrap_or_else(hashed).into_bytes());
     }
-    let mut hasher = blake3::Hasher::new();
-    for part in [principal, service, key] {
-        // The lengths tell ("a", "bc") from ("ab", "c").
-        hasher.update(&(part.len() as u64).to_be_bytes()).update(part.as_bytes());
-    }
-    let mut id = [0; 16];
-    hasher.finalize_xof().fill(&mut id);
+    let mut id = hash_parts(&[principal, service, key]);
     if let Some(uuid) = uuid.filter(|uuid| uuid.get_version_num() == 7) {
         id[..6].copy_from_slice(&uuid.as_bytes()[..6]);
     }

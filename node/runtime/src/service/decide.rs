@@ -1,5 +1,5 @@
 //! What a decision can do.
-use super::{Effect, Head, Origin, Place, Refusal, Service, Storable, schedule};
+use super::{Effect, Head, Origin, Place, Refusal, Service, Storable, effect, schedule};
 use crate::replica::state::State;
 use bytes::Bytes;
 use corduroy_log::Timestamp;
@@ -271,7 +271,7 @@ impl<'a, S: Service> Decide<'a, S> {
         let key = key.into();
         self.place.assert_has::<S>(&key);
         let command = self.store(&effect);
-        let idempotency_key = [self.random(), self.random()].map(u64::to_be_bytes).concat().into();
+        let idempotency_key = effect::idempotency_key(&key, &effect);
         let effect =
             pb::Effect { name: E::NAME.into(), idempotency_key, queue: effect.queue(), ..pb::Effect::default() };
         let timer = pb::Timer { due: self.now.0, key, command, effect: Some(effect), ..pb::Timer::default() };

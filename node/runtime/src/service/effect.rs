@@ -5,6 +5,7 @@ use bytes::Bytes;
 use corduroy_proto::runtime as pb;
 use futures::future::BoxFuture;
 use std::{any::Any, collections::BTreeMap, error::Error, fmt, sync::Arc, time::Duration};
+use uuid::Uuid;
 
 /// A call to the outside, such as the charge of a card. [`Decide::effect`](super::Decide::effect) asks for it, and the
 /// function from [`Builder::effect`](crate::Builder::effect) carries it out.
@@ -26,6 +27,16 @@ pub trait Effect: Storable {
 
     /// The service that asks for it.
     type Service: Contract;
+
+    /// Names what the outside is asked to do, such as `charge 5f3a`. Effects of one aggregate have the same
+    /// [idempotency key](Job::idempotency_key) exactly if they have the same id.
+    ///
+    /// A restore takes the state back, so the same effect may be decided again, and others may be decided in its place. Only your
+    /// rules can tell these apart. So build the id from an id that the client has sent, or that was drawn for its request. Do not use
+    /// a counter of the state, an offset, `cx.now()` or `cx.random()` of this decision.
+    ///
+    /// If the function ignores the key, any text will do.
+    fn id(&self) -> String;
 
     /// Effects in different queues do not wait for each other, such as those for different hosts. Use up to some hundred.
     fn queue(&self) -> String {
@@ -49,7 +60,8 @@ pub struct Job<E> {
     pub data: E,
     /// Key of the aggregate that has asked for it.
     pub key: String,
-    /// A UUID that is the same in all attempts, on all nodes. With it, the outside can recognize a repeated call.
+    /// A UUID with which the outside can recognize a repeated call. It follows from the service, [`Effect::NAME`], the aggregate and
+    /// [`Effect::id`]. So it is the same in all attempts, and after a restore.
     pub idempotency_key: String,
     /// Number of this attempt, from 1. One that was interrupted by a change of the leader is not counted.
     pub attempt: u32,
@@ -91,6 +103,25 @@ impl fmt::Display for EffectError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.why)
     }
+}
+
+/// The bytes of [`Job::idempotency_key`] for an effect of the aggregate `key`. This must not change: the outside compares the keys of
+/// different builds.
+pub(crate) fn idempotency_key<E: Effect>(key: &str, effect: &E) -> Bytes {
+    Bytes::copy_from_slice(&hash_parts(&[E::Service::NAME, E::NAME, key, &effect.id()]))
+}
+
+/// The first 16 bytes of the BLAKE3 hash of some texts.
+pub(crate) fn hash_parts(parts: &[&str]) -> [u8; 16] {
+    let mut hasher = blake3::Hasher::new();
+    for part in parts {
+        // The lengths tell ("a", "bc") from ("ab", "c").
+        hasher.update(&(part.len() as u64).to_be_bytes()).update(part.as_bytes());
+    }
+
+    let mut hash = [0; 16];
+    hasher.finalize_xof().fill(&mut hash);
+    hash
 }
 
 /// The text of an error, and those of its sources.
@@ -139,7 +170,7 @@ impl EffectFunction {
             Box::pin(async move {
                 let data = E::from_stored(&timer.command).map_err(|why| format!("cannot decode it: {why}"))?;
                 let id = timer.effect.as_ref().and_then(|effect| effect.idempotency_key.first_chunk().copied());
-                let idempotency_key = uuid::Builder::from_random_bytes(id.unwrap_or_default()).into_uuid().to_string();
+                let idempotency_key = Uuid::new_v8(id.unwrap_or_default()).to_string();
                 let time = Timestamp(timer.due);
                 let traceparent = TraceContext::current().map(|context| context.to_string());
                 let job = Job {

@@ -64,7 +64,7 @@ pub use self::{
 };
 pub(crate) use self::{
     decide::{Fault, Outcome, Reply},
-    effect::{AttemptResult, EffectFunction, EffectFunctions, with_causes},
+    effect::{AttemptResult, EffectFunction, EffectFunctions, hash_parts, with_causes},
     index::key_of_entry,
     schedule::{next_occurrence, set_schedules},
     sources::text_key,

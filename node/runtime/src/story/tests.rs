@@ -28,6 +28,10 @@ struct LookUp;
 impl Effect for LookUp {
     const NAME: &'static str = "look-up";
     type Service = Desk;
+
+    fn id(&self) -> String {
+        String::new()
+    }
 }
 
 contract!(Desk { name: "desk", command: Command, event: Command, state: u32 });

@@ -125,6 +125,11 @@ impl Effect for ReadEvents {
     const ATTEMPTS: u32 = u32::MAX;
     const CONCURRENCY: usize = usize::MAX;
     type Service = Webhook;
+
+    /// It only reads.
+    fn id(&self) -> String {
+        String::new()
+    }
 }
 
 /// Makes the first call of the group with this key.
@@ -139,6 +144,11 @@ impl Effect for MakeCall {
     const TIMEOUT: Duration = Duration::MAX;
     const ATTEMPTS: u32 = u32::MAX;
     type Service = Webhook;
+
+    /// Receivers recognize a repeated call by its `webhook-id`, which names the event.
+    fn id(&self) -> String {
+        String::new()
+    }
 
     fn queue(&self) -> String {
         subscription_of(&self.group).to_owned()

@@ -1,6 +1,7 @@
 //! Partitions of a service that move between nodes while commands arrive, nodes that end, and inputs whose effects
 //! are too large for one log entry.
 mod binaries;
+mod restores;
 
 use super::{Sim, SimServices};
 use crate::{

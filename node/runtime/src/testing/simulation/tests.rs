@@ -61,6 +61,8 @@ struct Mailbox {
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 struct Mail {
     weight: f64,
+    /// Among those of its mailbox. That will do for an id, because these tests restore nothing.
+    number: usize,
 }
 
 impl Effect for Mail {
@@ -69,6 +71,10 @@ impl Effect for Mail {
     const ATTEMPTS: u32 = 3;
     const CONCURRENCY: usize = 2;
     type Service = Post;
+
+    fn id(&self) -> String {
+        self.number.to_string()
+    }
 
     fn fallback(self, error: &str) -> Option<Command> {
         (self.weight > 0.0).then(|| Command::Sent(error.into()))
@@ -81,11 +87,11 @@ impl Aggregate for Post {
     const PARTITIONS: u32 = 2;
     const INDEXES: &[&str] = &["sent"];
 
-    fn decide(&self, _: &Mailbox, command: Command, cx: &mut Decide<Self>) -> Result<(), Refusal> {
+    fn decide(&self, mailbox: &Mailbox, command: Command, cx: &mut Decide<Self>) -> Result<(), Refusal> {
         match command {
             Command::Mail(mail) => {
                 cx.emit(Event::Asked);
-                cx.effect(mail);
+                cx.effect(Mail { number: mailbox.asked, ..mail });
             }
             Command::Sent(receipt) => cx.emit(Event::Sent(receipt)),
             Command::Tick => cx.emit(Event::Ticked(cx.now().0 / 3_600_000_000)),
@@ -98,7 +104,7 @@ impl Aggregate for Post {
                 "state" => cx.emit(Event::Weighed(0.0)),
                 "reply" => cx.reply(Mailbox { lightness: f64::NAN, ..Mailbox::default() }),
                 "timer" => cx.timer("weigh").after(SECOND, Command::Weigh(f64::NAN)),
-                _ => cx.effect(Mail { weight: f64::NAN }),
+                _ => cx.effect(Mail { weight: f64::NAN, number: 0 }),
             },
         }
         Ok(())
@@ -323,7 +329,7 @@ fn failing_effect_backs_off_and_becomes_a_dead_letter_that_blocks_nothing() {
             calls.iter().map(|(time, _)| (time - calls[0].0 + 500_000) / 1_000_000).collect::<Vec<_>>(),
             [0, 4, 6, 10, 15]
         );
-        send(Command::Mail(Mail { weight: 9.0 })).await;
+        send(Command::Mail(Mail { weight: 9.0, number: 0 })).await;
         sim.sleep(SECOND / 2).await;
         assert_eq!(send(Command::Tick).await.receipts, ["timer", "at last", "too heavy"].map(String::from).into());
         assert!(letters(&cluster).await.is_empty());
