@@ -237,6 +237,7 @@ async fn run_fault(run: &Arc<Run>, fault: &Fault, victims: &[NodeId], targets: &
         }
         FaultKind::ClockJump => {
             const THIRTY_DAYS_MILLIS: i64 = 30 * 86_400_000;
+            run.state().jumped_clocks.insert(node);
             sim.set_clock_offset(node, (fault.detail as i64 - THIRTY_DAYS_MILLIS) * 1000);
             sim.sleep(fault.lasts).await;
             sim.set_clock_offset(node, 0);

@@ -35,7 +35,7 @@ struct PendingAppend {
 pub(super) struct CursorRecord {
     /// The last acknowledged commit.
     acked: Option<u64>,
-    /// Commits with an unknown outcome since then.
+    /// Commits with an unknown outcome that may take effect after it.
     unknown: BTreeSet<u64>,
 }
 
@@ -249,14 +249,20 @@ impl Client {
         let nodes = self.run.machines();
         let target = *self.routes.get(&route).unwrap_or(&nodes[0]);
         let offset = self.known.get(&partition).copied().unwrap_or(0);
-        let called = self.run.call(target, async move |log: Log<_>| {
-            log.partition(TOPIC, partition)?.commit_cursor(&name, offset, 0).await
+        // Every second client lets a node find the leader.
+        let is_forwarded = self.session.0 % 2 == 1;
+        let target = if is_forwarded { node } else { target };
+        let called = self.run.call(target, async move |log: Log<_>| match is_forwarded {
+            true => log.commit_cursor(TOPIC, partition, &name, offset, 0, "").await,
+            false => log.partition(TOPIC, partition)?.commit_cursor(&name, offset, 0).await,
         });
         let called = called.await;
         let kept = self.cursors.entry(partition).or_default();
         match called {
             CallOutcome::Answered(Ok(_)) => {
-                *kept = CursorRecord { acked: Some(offset), unknown: BTreeSet::new() };
+                kept.acked = Some(offset);
+                // The request of a node that has given up may still be on its way.
+                kept.unknown.retain(|_| is_forwarded);
                 self.run.state().tally.note(Event::CursorCommitted, 1);
                 true
             }

@@ -1,7 +1,7 @@
 //! A topic with a small retention, beside all faults and changes of the members.
 //!
 //! Each record is appended on the condition that it gets a certain offset, and its value follows from that offset. So
-//! the records need no history to be checked.
+//! the records need no history to be checked. The last thirty must be readable, whatever a consumer commits, and whatever one clock says.
 use super::{
     run::{CallOutcome, Run},
     settings::Settings,
@@ -19,14 +19,23 @@ pub(super) const TOPIC: &str = "clicks";
 const PAUSE: Duration = Duration::from_millis(30);
 /// The retention, in records.
 const KEPT_RECORDS: u64 = 30;
+/// The retention by time. No run lasts that long, so it must delete nothing.
+const AGE: Duration = Duration::from_hours(1);
 /// Bytes that a record counts for beside its content, as docs/operate/operations.md says.
 const RECORD_OVERHEAD: u64 = 12;
 /// Time within which all replicas must have the same start.
 const AGREES: Duration = Duration::from_secs(30);
 
 pub(super) fn new_topic(settings: &Settings) -> NewTopic {
-    let retention = Retention { bytes: Some(KEPT_RECORDS * (value_len(settings) as u64 + RECORD_OVERHEAD)), age: None };
+    let retention =
+        Retention { bytes: Some(KEPT_RECORDS * (value_len(settings) as u64 + RECORD_OVERHEAD)), age: Some(AGE) };
     NewTopic { replication: Some(settings.replication), retention, ..NewTopic::new(TOPIC, 1) }
+}
+
+/// Whether most clocks have been right so far. Only then does a retention by time promise anything.
+fn are_most_clocks_right(run: &Run) -> bool {
+    let state = run.state();
+    2 * state.jumped_clocks.len() < state.members.len().min(run.settings.nodes as usize)
 }
 
 fn value_len(settings: &Settings) -> usize {
@@ -55,6 +64,12 @@ pub(super) async fn work(run: Arc<Run>) {
             }
         }
         let Some(leader) = run.cluster.leader(TOPIC, 0) else { continue };
+        if turn % 8 == 0 {
+            let commit = async move |log: Log<SimWorld>| {
+                log.partition(TOPIC, 0)?.commit_cursor_with("reader", next, 0, &"x".repeat(len)).await
+            };
+            run.call(leader, commit).await;
+        }
         let append = async move |log: Log<SimWorld>| {
             log.partition(TOPIC, 0)?.append_if(next, vec![NewRecord::new(value(next, len))]).await
         };
@@ -79,11 +94,13 @@ enum ReadError {
 async fn read(run: &Arc<Run>, node: NodeId) -> CallOutcome<Result<(Offset, Offset), ReadError>> {
     let len = value_len(&run.settings);
     let acknowledged = run.state().retained_end;
+    let own_run = run.clone();
     let read = async move |log: Log<SimWorld>| {
         let wrong = |what: String| Err(ReadError::Wrong(format!("{TOPIC}/0 on node {node}: {what}")));
         let partition = log.partition(TOPIC, 0).map_err(ReadError::Refused)?;
         let (start, end) = partition.offsets(Consistency::Linearizable).await.map_err(ReadError::Refused)?;
-        if end < acknowledged || start > 0 && end - start < KEPT_RECORDS {
+        let is_short = start > 0 && end - start < KEPT_RECORDS && are_most_clocks_right(&own_run);
+        if end < acknowledged || is_short {
             return wrong(format!("it has the offsets {start}..{end}, and {acknowledged} records were acknowledged"));
         }
         if start > 0

@@ -51,6 +51,8 @@ pub(super) struct RunState {
     pub(super) topics: BTreeMap<String, (u64, u32)>,
     /// Number of records of the topic with a retention that were acknowledged.
     pub(super) retained_end: u64,
+    /// The machines whose wall clock has been wrong.
+    pub jumped_clocks: BTreeSet<NodeId>,
     /// What the last backup must have. `None`: none is complete.
     pub(super) backed_up: Option<super::backup::BackedUp>,
     /// Start and end of the times around faults, in which operations may fail.
