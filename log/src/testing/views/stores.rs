@@ -64,6 +64,10 @@ impl StoreData {
     }
 
     pub(super) fn apply(&mut self, batch: Vec<StoreChange>) {
+        // Before the change, so that the copy is never the current content.
+        if self.batches % COPY_INTERVAL == 1 {
+            self.old_copy = Some(self.live.clone());
+        }
         change(&mut self.live, &batch);
         self.recent.push_back(batch);
         self.unflushed += 1;
@@ -72,9 +76,6 @@ impl StoreData {
             let oldest = self.recent.pop_front().expect("there are more than RECENT");
             change(&mut self.settled, &oldest);
             self.unflushed = self.unflushed.min(self.recent.len());
-        }
-        if self.batches % COPY_INTERVAL == 1 {
-            self.old_copy = Some(self.live.clone());
         }
     }
 
