@@ -39,7 +39,7 @@ mod topic;
 pub use self::{
     backoff::Backoff,
     read::{Consistency, Cursor, KeyPage, TimeOffset},
-    record::{Ack, Header, NewRecord, Record, partition_for_key},
+    record::{Ack, Header, MisplacedKey, NewRecord, Record, check_keys, partition_for_batch, partition_for_key},
     time::Timestamp,
     topic::{NewTopic, Retention},
 };

@@ -119,6 +119,49 @@ pub fn partition_for_key(key: &[u8], partitions: u32) -> u32 {
     (murmur2::murmur2(key, murmur2::KAFKA_SEED) & 0x7fff_ffff) % partitions.max(1)
 }
 
+/// A record whose key belongs to another partition than the one that its batch goes to.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("the key of record {record} belongs to partition {belongs_to}, but its batch goes to partition {partition}")]
+pub struct MisplacedKey {
+    /// Number of the record in its batch, from 0.
+    pub record: usize,
+    /// The partition of its key.
+    pub belongs_to: u32,
+    /// The partition of the batch.
+    pub partition: u32,
+}
+
+/// The partition for records that are appended as one batch: that of their keys, or 0 if none has a key.
+///
+/// # Errors
+/// Their keys belong to different partitions. In any one of these, a key would lose its order.
+///
+/// ```
+/// # use corduroy_proto::{NewRecord, partition_for_batch};
+/// let keyed = |key: &'static str| NewRecord::new("placed").with_key(key);
+/// assert_eq!(partition_for_batch(&[NewRecord::new("note"), keyed("c")], 4), Ok(2));
+/// assert!(partition_for_batch(&[keyed("a"), keyed("c")], 4).is_err());
+/// ```
+pub fn partition_for_batch(records: &[NewRecord], partitions: u32) -> Result<u32, MisplacedKey> {
+    let first_key = records.iter().find_map(|record| record.key.as_deref());
+    let partition = first_key.map_or(0, |key| partition_for_key(key, partitions));
+    check_keys(records, partition, partitions).map(|()| partition)
+}
+
+/// Checks that the keys of all records belong to this one of `partitions` partitions.
+///
+/// # Errors
+/// The first record whose key does not.
+pub fn check_keys(records: &[NewRecord], partition: u32, partitions: u32) -> Result<(), MisplacedKey> {
+    for (record, NewRecord { key, .. }) in records.iter().enumerate() {
+        match key.as_deref().map(|key| partition_for_key(key, partitions)) {
+            Some(belongs_to) if belongs_to != partition => return Err(MisplacedKey { record, belongs_to, partition }),
+            _ => {}
+        }
+    }
+    Ok(())
+}
+
 /// A record of the log.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Record {

@@ -2,15 +2,15 @@
 use crate::{Ack, Client, Error, NewRecord, retry::CallKind};
 use bytes::Bytes;
 use corduroy_proto::{
-    partition_for_key,
+    partition_for_batch, partition_for_key,
     v1::{self, append_request::Expect},
 };
 
 impl Client {
     /// Appends records to one partition as one batch: all of them, contiguously and in order, or none.
     ///
-    /// `partition` `None` selects the partition by the key of the first record (see [`partition_for_key`]), or
-    /// partition 0 if that record has no key. If the leader dies, the client sends the records to the next leader; they
+    /// `partition` `None` selects the partition by the keys (see [`partition_for_key`]), which must all belong to
+    /// the same one, or partition 0 if no record has a key. If the leader dies, the client sends the records to the next leader; they
     /// are numbered, so they are appended once. For many appends a [`crate::Producer`] is faster.
     ///
     /// Dropping the future after the first poll does not cancel the append.
@@ -30,7 +30,7 @@ impl Client {
     pub async fn append(&self, topic: &str, partition: Option<u32>, records: Vec<NewRecord>) -> Result<Ack, Error> {
         let partition = match partition {
             Some(partition) => partition,
-            None => self.partition_of(topic, records.first()).await?,
+            None => self.partition_of(topic, &records).await?,
         };
         self.appender(topic).send_to(partition, records).await?.await
     }
@@ -148,11 +148,10 @@ impl Client {
         }
     }
 
-    /// Returns the partition for records whose first one is `first`.
-    pub(crate) async fn partition_of(&self, topic: &str, first: Option<&NewRecord>) -> Result<u32, Error> {
-        match first.and_then(|record| record.key.as_deref()) {
-            None => Ok(0),
-            Some(key) => Ok(partition_for_key(key, self.partitions(topic).await?)),
-        }
+    /// Returns the partition that the keys of a batch belong to.
+    async fn partition_of(&self, topic: &str, records: &[NewRecord]) -> Result<u32, Error> {
+        let has_keys = records.iter().any(|record| record.key.is_some());
+        let partitions = if has_keys { self.partitions(topic).await? } else { 1 };
+        partition_for_batch(records, partitions).map_err(|misplaced| Error::Invalid(misplaced.to_string()))
     }
 }

@@ -445,14 +445,8 @@ impl Producer {
     async fn check_keys(&self, partition: u32, records: &[NewRecord]) -> Result<(), Error> {
         let ProducerBuilder { client, topic, .. } = &self.inner.options;
         let partitions = client.partitions(topic).await?;
-        let of = |record: &NewRecord| record.key.as_ref().map(|key| partition_for_key(key, partitions));
-        let other = records.iter().map(of).enumerate().find(|(_, of)| of.is_some_and(|of| of != partition));
-        match other {
-            Some((number, Some(other))) => Err(Error::Invalid(format!(
-                "record {number} belongs to partition {other}, but the batch goes to partition {partition}"
-            ))),
-            _ => Ok(()),
-        }
+        corduroy_proto::check_keys(records, partition, partitions)
+            .map_err(|misplaced| Error::Invalid(misplaced.to_string()))
     }
 
     async fn enqueue(&self, partition: u32, records: Vec<NewRecord>, size: usize) -> Result<Delivery, Error> {

@@ -6,14 +6,14 @@ use crate::{
     partition::{AppendOptions, Expect},
     world::World,
 };
-use corduroy_proto::{Ack, NewRecord, partition_for_key};
+use corduroy_proto::{Ack, NewRecord, partition_for_batch};
 
 impl<W: World> Log<W> {
     /// Appends records to a topic, as one batch. Works on every node: it finds the leader, and tries again if there is
     /// none, if too much is in flight or an answer is lost, for up to
     /// [`Timing::append_timeout`](crate::limits::Timing::append_timeout). The records are appended once.
     ///
-    /// The key of the first record selects the partition ([`partition_for_key`]). Without a key it is partition 0. To
+    /// The keys select the partition ([`partition_for_key`](crate::partition_for_key)). Without a key it is partition 0. To
     /// choose it yourself, use [`Log::append_to`].
     ///
     /// Concurrent calls have no order. To append many records per second, pass several to each call: every call writes
@@ -95,17 +95,13 @@ impl<W: World> Log<W> {
         self.inner.appender.append((topic, id), &replicas, options, records, timeout).await
     }
 
-    /// The partition that the keys of the records belong to.
-    fn partition_of(&self, topic: &str, records: &[NewRecord]) -> Result<u32, LogError> {
+    /// The partition that [`Log::append`] chooses for these records.
+    ///
+    /// # Errors
+    /// [`LogError::UnknownTopic`]; [`LogError::Invalid`] if their keys belong to different partitions.
+    pub fn partition_of(&self, topic: &str, records: &[NewRecord]) -> Result<u32, LogError> {
         let partitions = self.inner.map.get().topics.get(topic).map(|plan| plan.partitions.len() as u32);
         let partitions = partitions.ok_or_else(|| self.controller().missing_topic(topic))?;
-        let of = |record: &NewRecord| record.key.as_ref().map(|key| partition_for_key(key, partitions));
-        let partition = records.first().and_then(of).unwrap_or(0);
-        match records.iter().position(|record| of(record).is_some_and(|other| other != partition)) {
-            Some(other) => {
-                Err(LogError::Invalid(format!("the key of record {other} belongs to another partition than record 0")))
-            }
-            None => Ok(partition),
-        }
+        partition_for_batch(records, partitions).map_err(|misplaced| LogError::Invalid(misplaced.to_string()))
     }
 }

@@ -4,7 +4,7 @@ use crate::{
     alerts,
     registry::Registry,
 };
-use corduroy_log::{CLUSTER_TOPIC, Consistency, Log, LogError, NodeId, Partition, Topic, check_topic_name};
+use corduroy_log::{CLUSTER_TOPIC, Consistency, Log, LogError, NewRecord, NodeId, Partition, Topic, check_topic_name};
 use std::time::{Duration, Instant};
 
 /// How long the creation of a topic waits until all partitions have leaders. After that it succeeds too: the topic exists.
@@ -58,18 +58,16 @@ fn written_by_nodes(topic: &str) -> LogError {
     LogError::Invalid(format!("{topic} is a topic of the nodes: clients can only read it"))
 }
 
-/// The partition for an append, and its number: `partition` if given, otherwise the partition of `key`, the first key
-/// of the records. Without both: partition 0.
+/// The partition for an append, and its number: `partition` if given, otherwise that of the keys.
 pub(crate) fn to_append(
     log: &Log,
     topic: &str,
     partition: Option<u32>,
-    key: Option<&[u8]>,
+    records: &[NewRecord],
 ) -> Result<(u32, Partition), LogError> {
-    let number = match (partition, key) {
-        (Some(number), _) => number,
-        (None, None) => 0,
-        (None, Some(key)) => corduroy_client::partition_for_key(key, partitions(log, topic)?),
+    let number = match partition {
+        Some(number) => number,
+        None => log.partition_of(topic, records)?,
     };
     Ok((number, log.partition(topic, number)?))
 }
@@ -98,12 +96,6 @@ pub(crate) async fn await_leaders(log: &Log, topic: &Topic) {
         }
         tokio::time::sleep(POLL_INTERVAL).await;
     }
-}
-
-/// Number of partitions of a topic.
-fn partitions(log: &Log, topic: &str) -> Result<u32, LogError> {
-    let found = log.find_topic(topic)?;
-    Ok(u32::try_from(found.partitions.len()).expect("a topic has at most Limits::partitions partitions"))
 }
 
 /// The gRPC address of a node, if known.

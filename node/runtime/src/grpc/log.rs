@@ -130,11 +130,11 @@ fn find_partition(shared: &Shared, request: v1::AppendRequest, memory: QuotaPerm
         return Err(LogError::Stopped(format!("node {} is shutting down", shared.node())));
     }
     let v1::AppendRequest { topic, partition, records, producer, expect } = request;
-    let Some(first) = records.first() else {
+    if records.is_empty() {
         return Err(LogError::Invalid("an append needs at least one record".into()));
-    };
+    }
     let options = convert::append_options(producer, expect)?;
-    let (number, partition) = routing::to_append(shared.log()?, &topic, partition, first.key.as_deref())?;
+    let (number, partition) = routing::to_append(shared.log()?, &topic, partition, &records)?;
     Ok(RoutedAppend { number, partition, records, options, memory })
 }
 
