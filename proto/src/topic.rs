@@ -13,6 +13,7 @@ pub struct NewTopic {
     /// Replicas per partition. `None`: 3, or the number of nodes while there are fewer.
     pub replication: Option<u32>,
     /// Whether to index the last record of each key, for `append_if_key` and `read_key`. This takes memory for every key.
+    /// A key can then be appended only to [its partition](crate::partition_for_key).
     pub key_index: bool,
     /// Only nodes that run this service get replicas; `None`: any node.
     pub service: Option<String>,

@@ -47,7 +47,7 @@ impl<W: World> Log<W> {
         self.append_to(topic, self.partition_of(topic, &records)?, records).await
     }
 
-    /// Like [`Log::append`], to a partition that is given by number, regardless of the keys.
+    /// Like [`Log::append`], to a partition that is given by number. In a topic with a key index, the keys must belong to it.
     ///
     /// # Errors
     /// As [`Log::append`]; [`LogError::PartitionOutOfRange`].

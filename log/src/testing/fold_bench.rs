@@ -19,7 +19,10 @@ pub struct FoldBench {
 impl FoldBench {
     /// An empty partition, with or without a key index.
     pub fn new(key_index: bool) -> Self {
-        FoldBench { applied: AppliedState::new(FoldOptions { key_index }, None), next: AtomicU64::new(0) }
+        FoldBench {
+            applied: AppliedState::new(FoldOptions { key_index, partitions: 1 }, None),
+            next: AtomicU64::new(0),
+        }
     }
 
     /// A batch of records, sealed as a leader does.

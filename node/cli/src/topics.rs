@@ -51,7 +51,8 @@ enum Command {
         /// Replicas of each partition. Default: 3, or the number of nodes if there are fewer.
         #[arg(long, value_name = "R", value_parser = clap::value_parser!(u32).range(1..))]
         replication: Option<u32>,
-        /// Index records by key, for `read --key` and conditional appends. Takes memory for each key.
+        /// Index records by key, for `read --key` and conditional appends. Takes memory for each key. A key can then be appended only to
+        /// the partition that its hash chooses.
         #[arg(long)]
         key_index: bool,
         /// Place replicas only on nodes that run this service. Default: any node.

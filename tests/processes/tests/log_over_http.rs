@@ -9,6 +9,7 @@ ada | POST /t/records | [{"key":"a","value":"1"},{"key":"d","nullValue":true},{"
 eve | POST /t/records | {"value":"x"} | /type | not-allowed
 ada | POST /t/records | [{"value":"x"},{"vaule":"x"}] | /errors/0/path | "[1]"
 ada | POST /t/records | [{"value":"x"},{"value":"x","partition":2}] | /type | unknown-topic
+ada | POST /t/records?partition=1 | {"key":"a","value":"x"} | /type | rule-violated
 ada | POST /t/records?expected_offset=2 | {"value":"x"} | /type | malformed
 ada | POST /t/records?expectedOffset=1 | {"value":"x"} | /actual | 2
 ada | POST /t/records?expectedKeyOffset=-1 | {"key":"a","value":"x"} | /actual | 0

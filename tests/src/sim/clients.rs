@@ -116,7 +116,7 @@ impl Client {
                 let mut others = nodes.iter().filter(|node| !self.avoided.contains(node)).cycle();
                 target = *others.nth(attempt).expect("not all nodes are avoided");
             }
-            let sent: Vec<(RecordId, NewRecord)> = (0..records).map(|_| self.record(bytes)).collect();
+            let sent: Vec<(RecordId, NewRecord)> = (0..records).map(|_| self.record(partition, bytes)).collect();
             let start = self.run.moment();
             let name = topic.to_owned();
             let values = sent.iter().map(|(_, record)| record.clone()).collect();
@@ -175,7 +175,7 @@ impl Client {
         };
         for _ in 0..2 {
             let expected = self.known.get(&partition).copied().unwrap_or(0);
-            let (id, sent) = self.record(20);
+            let (id, sent) = self.record(partition, 20);
             let start = self.run.moment();
             let value = sent.clone();
             let called = self
@@ -216,7 +216,7 @@ impl Client {
 
     /// Creates a record that contains its id and has the given size. With a key index, most records have one of a few
     /// keys.
-    pub(super) fn record(&self, bytes: u32) -> (RecordId, NewRecord) {
+    pub(super) fn record(&self, partition: u32, bytes: u32) -> (RecordId, NewRecord) {
         const KEYS: u64 = 9;
         let id = self.run.next_id();
         let mut value = id.0.get().to_string().into_bytes();
@@ -224,7 +224,9 @@ impl Client {
         value.resize((bytes as usize).max(value.len()), b'.');
         let record = NewRecord::new(value);
         match id.0.get() % KEYS {
-            key if key > 0 && self.run.settings.key_index => (id, record.with_key(format!("key {key}"))),
+            key if key > 0 && self.run.settings.key_index => {
+                (id, record.with_key(self.key_in(partition, &format!("key {key}"))))
+            }
             _ => (id, record),
         }
     }

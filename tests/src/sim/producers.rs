@@ -8,7 +8,9 @@ use super::{
     violation::Invariant,
 };
 use crate::checker::{Moment, Outcome, RecordId};
-use corduroy_log::{Ack, AppendOptions, Consistency, Log, LogError, NewRecord, NodeId, ProducerId, ProducerStamp};
+use corduroy_log::{
+    Ack, AppendOptions, Consistency, Log, LogError, NewRecord, NodeId, ProducerId, ProducerStamp, partition_for_key,
+};
 use std::{collections::BTreeSet, time::Duration};
 
 /// Number of keys. There are few, so that clients conflict.
@@ -39,12 +41,14 @@ pub(super) struct CursorRecord {
     unknown: BTreeSet<u64>,
 }
 
-/// The key with this number.
-pub(super) fn key(number: u64) -> Vec<u8> {
-    format!("key-{number}").into_bytes()
-}
-
 impl Client {
+    /// A key that begins with this name, and belongs to this partition of [`TOPIC`].
+    pub(super) fn key_in(&self, partition: u32, name: &str) -> Vec<u8> {
+        let mut keys = (0..).map(|attempt| format!("{name}/{attempt}").into_bytes());
+        keys.find(|key| partition_for_key(key, self.run.settings.partitions) == partition)
+            .expect("there is no last key")
+    }
+
     /// Appends records with sequence numbers, after all unanswered ones, which keep their numbers. `twice`: sends each
     /// attempt to two nodes at once.
     pub(super) async fn produce(&mut self, partition: u32, records: u32, bytes: u32, twice: bool) -> bool {
@@ -55,7 +59,7 @@ impl Client {
             done = self.send(partition, &mut producer, twice).await;
         }
         if done {
-            let sent = (0..records).map(|_| self.record(bytes)).collect();
+            let sent = (0..records).map(|_| self.record(partition, bytes)).collect();
             producer.pending = Some(PendingAppend { sent, since: self.run.moment() });
             done = self.send(partition, &mut producer, twice).await;
         }
@@ -206,14 +210,15 @@ impl Client {
         let Some(&target) = self.routes.get(&route) else {
             return self.append(TOPIC, 0, partition, 1, 20).await;
         };
+        let key = self.key_in(partition, &format!("key-{number}"));
         for _ in 0..3 {
             let expected = self.keys.get(&(partition, number)).copied().flatten();
-            let (id, sent) = self.record(20);
-            let sent = sent.with_key(key(number));
+            let (id, sent) = self.record(partition, 20);
+            let sent = sent.with_key(key.clone());
             let start = self.run.moment();
-            let value = sent.clone();
+            let (own_key, value) = (key.clone(), sent.clone());
             let called = self.run.call(target, async move |log: Log<_>| {
-                log.partition(TOPIC, partition)?.append_if_key(key(number), expected, vec![value]).await
+                log.partition(TOPIC, partition)?.append_if_key(own_key, expected, vec![value]).await
             });
             let (outcome, last) = match called.await {
                 CallOutcome::Answered(Ok(ack)) => {
@@ -224,7 +229,7 @@ impl Client {
                 CallOutcome::Answered(Err(_)) | CallOutcome::NotRunning => (Outcome::Refused, None),
             };
             self.note_append(&[(id, sent)], start, outcome);
-            self.run.state().keyed.insert(id, (key(number), expected));
+            self.run.state().keyed.insert(id, (key.clone(), expected));
             let Some(last) = last else {
                 self.routes.remove(&route);
                 return self.append(TOPIC, 0, partition, 1, 20).await;

@@ -44,7 +44,7 @@ impl TopicPlan {
 
     /// Options for the fold of its partitions.
     pub(crate) fn options(&self) -> FoldOptions {
-        FoldOptions { key_index: self.key_index }
+        FoldOptions { key_index: self.key_index, partitions: self.partitions.len() as u32 }
     }
 
     /// The topic with its name, as in a snapshot.

@@ -31,7 +31,7 @@ use crate::{
     world::World,
 };
 use bytes::Bytes;
-use corduroy_proto::{Ack, NewRecord};
+use corduroy_proto::{Ack, NewRecord, check_keys};
 use openraft_rt::Instant as _;
 use std::{sync::Arc, time::Duration};
 use tokio::sync::{mpsc, oneshot};
@@ -262,6 +262,7 @@ impl<W: World> Core<W> {
             }
         }
         if self.applied.options().key_index {
+            self.check_key_placement(records)?;
             self.check_key_limit(records, &self.host.limits)?;
         }
         Ok(conditions)
@@ -281,6 +282,17 @@ impl<W: World> Core<W> {
             Some(other) => Err(LogError::Invalid(format!("record {other} has another key than record 0"))),
             None => Ok(digest_of(key)),
         }
+    }
+
+    /// Refuses keys of other partitions. Reads and conditions by key look only in the partition of the key.
+    fn check_key_placement(&self, records: &[NewRecord]) -> Result<(), LogError> {
+        check_keys(records, self.id.partition(), self.applied.options().partitions).map_err(|misplaced| {
+            LogError::Invalid(format!(
+                "topic {:?} has a key index, and {misplaced}. Let the key choose the partition; give librdkafka \
+                 partitioner=murmur2_random",
+                self.topic
+            ))
+        })
     }
 
     /// Refuses records with new keys if the key index is full.

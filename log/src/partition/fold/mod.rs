@@ -63,6 +63,8 @@ impl SnapshotError {
 pub(crate) struct FoldOptions {
     /// Track the offset of the last record of each key.
     pub key_index: bool,
+    /// Number of partitions of the topic. With a key index, the leader takes only keys that belong to its partition.
+    pub partitions: u32,
 }
 
 /// Whether a batch was accepted.

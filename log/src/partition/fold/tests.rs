@@ -86,7 +86,7 @@ fn produced(step: &Step) -> Batch {
     seal([EncodedRecords::encode(&records, conditions, &Limits::default()).expect("small")], Timestamp(time))
 }
 
-const INDEXED: FoldOptions = FoldOptions { key_index: true };
+const INDEXED: FoldOptions = FoldOptions { key_index: true, partitions: 1 };
 
 fn fold(into: &mut Fold, from: u64, steps: &[Step]) {
     for (index, step) in (from..).zip(steps) {
@@ -487,7 +487,7 @@ fn base_keeps_only_forgotten_keys_that_a_later_condition_names() {
         seal([EncodedRecords::encode(&records, conditions, &Limits::default()).expect("small")], Timestamp(1))
     };
     let id = |index| LogId { term: 1, index };
-    let [base, current] = [(); 2].map(|()| AppliedState::new(FoldOptions { key_index: true }, None));
+    let [base, current] = [(); 2].map(|()| AppliedState::new(FoldOptions { key_index: true, partitions: 1 }, None));
     for state in [&base, &current] {
         state.apply(id(0), &keyed(0..2000, None));
     }

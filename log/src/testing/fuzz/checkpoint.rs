@@ -45,7 +45,7 @@ pub fn checkpoint(data: &[u8]) {
 /// A snapshot is restored exactly, or refused.
 fn restore(content: &[u8]) {
     let Ok(snapshot) = PartitionSnapshot::decode(content) else { return };
-    for options in [FoldOptions::default(), FoldOptions { key_index: true }] {
+    for options in [FoldOptions::default(), FoldOptions { key_index: true, partitions: 1 }] {
         let Ok(fold) = Fold::restore(&snapshot, options) else { continue };
         let again = fold.image().expect("a restored fold has a last entry").encode();
         assert_eq!(Fold::restore(&again, options).expect("a restored snapshot can be restored again"), fold);

@@ -71,7 +71,7 @@ fn bytes(data: &[u8]) {
 /// Applies a batch twice. Each time it is accepted or rejected. The second time, it must be rejected if a producer
 /// numbered its records.
 fn fold(batch: &Batch) {
-    let mut fold = Fold::new(FoldOptions { key_index: true });
+    let mut fold = Fold::new(FoldOptions { key_index: true, partitions: 1 });
     let first = fold.apply(LogId { term: 1, index: 0 }, batch);
     let second = fold.apply(LogId { term: 1, index: 1 }, batch);
     assert!(first.end >= first.base && second.base == first.end);

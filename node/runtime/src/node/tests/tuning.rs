@@ -119,7 +119,7 @@ async fn fill(sim: &Sim, cluster: &SimServices, partitions: u32, batches: u32) {
     sim.sleep(SECOND).await;
     let append = |number: u32| {
         let records = vec![NewRecord::new(vec![7; 100_000]).with_key(number.to_string()); 2];
-        logs.on(1, async move |log: Log<SimWorld>| log.append_to(TOPIC, number % partitions, records).await)
+        logs.on(1, async move |log: Log<SimWorld>| log.append(TOPIC, records).await)
     };
     record(sim, join_all((0..batches).map(append)).await);
 }
