@@ -17,6 +17,9 @@ pub struct ReadOptions {
     pub node: Option<String>,
     /// For [`Client::read`]: the [`Page::restore_id`] that was stored with the offset. `None`: the offset is not checked.
     pub restore_id: Option<u64>,
+    /// For [`Client::read`]: the [`Page::topic_id`] that was stored with the offset. If that topic was deleted, the read fails with
+    /// `UnknownTopic`, even if a new one has its name.
+    pub topic_id: Option<u32>,
 }
 
 /// A page of records, and the bounds of the partition at the time of the read.
@@ -30,6 +33,8 @@ pub struct Page {
     pub end_offset: u64,
     /// Identifies the last restore of the cluster from a backup; 0 if there was none. Store it with the offset.
     pub restore_id: u64,
+    /// Tells the topic from earlier and later ones with its name. Store it with the offset.
+    pub topic_id: u32,
 }
 
 /// The bounds of a partition: offsets in `start..end` are readable.
@@ -68,6 +73,7 @@ impl Client {
             consistency,
             session_offset,
             restore_id: options.restore_id,
+            topic_id: options.topic_id.unwrap_or_default(),
         };
         let answer = self
             .ask_replica((topic, partition), options, |mut node| {
@@ -80,6 +86,7 @@ impl Client {
             start_offset: answer.start_offset,
             end_offset: answer.end_offset,
             restore_id: answer.restore_id,
+            topic_id: answer.topic_id,
         })
     }
 

@@ -1,5 +1,7 @@
 //! Appends, reads and cursors over HTTP. Each partition has one replica, so two of three nodes must forward.
-use crate::harness::{Cluster, HttpClient};
+use crate::harness::{CORDUROY, Cluster, HttpClient};
+use corduroy_client::{Error, NewRecord, ReadOptions};
+use corduroy_proto::v1::{self, log_client::LogClient};
 use serde_json::{Value, json};
 
 /// The sender; a request below `/_corduroy/topics`; its body; a JSON pointer into the response, and what it has there.
@@ -67,4 +69,39 @@ async fn any_node_serves_the_log_over_http() {
         let response = cluster.wait_until(line, ask).await;
         assert_eq!(response.pointer(pointer), Some(&expected), "{line}: {response}");
     }
+}
+
+/// Each entrance gets the same requests, on one node.
+#[tokio::test(flavor = "multi_thread")]
+async fn http_and_grpc_keep_keys_together_and_notice_a_new_topic() {
+    let mut cluster = Cluster::of_program(CORDUROY, &[None], "");
+    cluster.start_all();
+    cluster.admin().create_topic("t", 4, None).await.unwrap();
+    let (client, http) = (cluster.client().await, HttpClient::of(&cluster));
+    let mut grpc = LogClient::connect(format!("http://{}", cluster.grpc()[0])).await.unwrap();
+
+    // One batch goes to one partition. Only HTTP splits a request into several.
+    let records = Vec::from(["a", "c", "d"].map(|key| NewRecord::new("x").with_key(key)));
+    let request = v1::AppendRequest { topic: "t".into(), records: records.clone(), ..Default::default() };
+    let refusals = [
+        grpc.append(request).await.unwrap_err().message().to_owned(),
+        client.append("t", None, records).await.unwrap_err().to_string(),
+    ];
+    assert!(refusals.iter().all(|text| text.contains("record 1 belongs to partition 2")), "{refusals:?}");
+    let body = json!(["a", "c", "d"].map(|key| json!({ "key": key, "value": "x" })));
+    let positions = http.ask(0, "POST", "/_corduroy/topics/t/records", &[], Some(&body)).await.unwrap().body;
+    assert_eq!(positions, json!([0, 2, 1].map(|partition| json!({ "partition": partition, "offset": 0 }))));
+
+    let path = "/_corduroy/topics/t/partitions/0/records";
+    let next = format!("{path}?from=1&restoreId={}", http.get(0, path).await.body["restoreId"].as_str().unwrap());
+    let topic_id = Some(client.read("t", 0, 0, &ReadOptions::default()).await.unwrap().topic_id);
+    let options = ReadOptions { topic_id, ..ReadOptions::default() };
+    assert!(http.get(0, &next).await.status == 200 && client.read("t", 0, 1, &options).await.is_ok());
+
+    cluster.admin().delete_topic("t").await.unwrap();
+    cluster.admin().create_topic("t", 4, None).await.unwrap();
+    cluster.client().await.append("t", Some(0), vec![NewRecord::new("new"); 3]).await.unwrap();
+    let refused = http.get(0, &next).await;
+    assert_eq!((refused.status, &refused.body["end"]), (409, &json!(0)), "{refused:?}");
+    assert!(matches!(client.read("t", 0, 1, &options).await, Err(Error::UnknownTopic(_))));
 }

@@ -80,6 +80,14 @@ impl LogApi {
         self.log()?.partition(topic, partition).map_err(|error| self.status(&error))
     }
 
+    /// Refuses a reader whose offset is of an earlier topic with this name. 0: it has named none.
+    fn check_topic_id(&self, partition: &Partition, topic_id: u32) -> Result<(), Status> {
+        match topic_id == 0 || topic_id == partition.id().topic() {
+            true => Ok(()),
+            false => Err(self.status(&LogError::UnknownTopic(partition.info().topic))),
+        }
+    }
+
     /// Checks the offset of a reader that has sent a restore id. Returns the current one.
     fn check_offset(&self, topic: &str, partition: u32, offset: u64, restore_id: Option<u64>) -> Result<u64, Status> {
         let log = self.log()?;
@@ -170,6 +178,7 @@ impl log_server::Log for LogApi {
     async fn read(&self, request: Request<v1::ReadRequest>) -> Result<Response<v1::ReadResponse>, Status> {
         let (caller, request) = self.split(request)?;
         let partition = self.partition(&caller, &request.topic, request.partition)?;
+        self.check_topic_id(&partition, request.topic_id)?;
         let restore_id = self.check_offset(&request.topic, request.partition, request.offset, request.restore_id)?;
         let max_bytes = request.max_bytes.unwrap_or(DEFAULT_PAGE).min(MAX_PAGE);
         let max_records = request.max_records.unwrap_or(u32::MAX);
@@ -180,7 +189,13 @@ impl log_server::Log for LogApi {
         // The client continues after the last record of the response, so it requests these again.
         drop(message_size::split_off_excess(&mut records));
         self.shared.metrics().sent(records.len() as u64, convert::stored_bytes(&records));
-        Ok(Response::new(v1::ReadResponse { records, start_offset: page.start, end_offset: page.end, restore_id }))
+        Ok(Response::new(v1::ReadResponse {
+            records,
+            start_offset: page.start,
+            end_offset: page.end,
+            restore_id,
+            topic_id: partition.id().topic(),
+        }))
     }
 
     type SubscribeStream = BoxStream<'static, Result<v1::SubscribeResponse, Status>>;
@@ -194,9 +209,7 @@ impl log_server::Log for LogApi {
         let start = subscribe::first(&mut requests).await?;
         caller.renew()?;
         let partition = self.partition(&caller, &start.topic, start.partition)?;
-        if start.topic_id != 0 && start.topic_id != partition.id().topic() {
-            return Err(self.status(&LogError::UnknownTopic(start.topic)));
-        }
+        self.check_topic_id(&partition, start.topic_id)?;
         let restore_id = self.check_offset(&start.topic, start.partition, start.offset, start.restore_id)?;
         let responses = subscribe::serve(self.shared.clone(), caller, partition, start, requests, memory);
         Ok(Response::new(responses.map_ok(move |response| v1::SubscribeResponse { restore_id, ..response }).boxed()))

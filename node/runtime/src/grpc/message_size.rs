@@ -31,7 +31,13 @@ mod tests {
         let mut records = vec![record(100); 50_000];
         let excess = split_off_excess(&mut records);
         assert_eq!(records.len() + excess.len(), 50_000);
-        let response = ReadResponse { records, start_offset: u64::MAX, end_offset: u64::MAX, restore_id: u64::MAX };
+        let response = ReadResponse {
+            records,
+            start_offset: u64::MAX,
+            end_offset: u64::MAX,
+            restore_id: u64::MAX,
+            topic_id: u32::MAX,
+        };
         assert!((4_000_000..=4 << 20).contains(&response.encoded_len()), "{} bytes", response.encoded_len());
 
         let cut = |sizes: &[usize]| {

@@ -10,7 +10,7 @@ use crate::{
     streams::{self, NewRecordJson, RecordJson},
 };
 use axum::http::StatusCode;
-use corduroy_log::{AppendOptions, Consistency, Expect, LogError, NewRecord, ProducerStamp, partition_for_key};
+use corduroy_log::{AppendOptions, Consistency, Expect, Log, LogError, NewRecord, ProducerStamp, partition_for_key};
 use futures::future::join_all;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -38,7 +38,10 @@ const READ: &[(&str, &str)] = &[
     ("from", "the first offset. Default: the first one that is kept"),
     pages::QUERY[0],
     ("wait", "seconds to wait if there is no record yet, up to 50. Default: 0"),
-    ("restoreId", "that of the page that gave `from`; refuses the read if a restore has lost records before it"),
+    (
+        "restoreId",
+        "that of the page that gave `from`; refuses the read if a restore has lost records before it, or the topic was created again",
+    ),
 ];
 const LIST: &[(&str, &str)] = &[("start", "the `next` of the page before"), pages::QUERY[0]];
 
@@ -236,8 +239,38 @@ struct RecordPage<'r> {
     next: u64,
     /// The offset after the last record of the partition.
     end: u64,
-    /// Identifies the last restore of the cluster from a backup.
+    /// Identifies the topic, and the last restore of the cluster from a backup.
     restore_id: String,
+}
+
+/// What the offsets of a page refer to. Clients get it as one text, `restoreId`.
+#[derive(Clone, Copy, PartialEq)]
+struct History {
+    topic_id: u32,
+    restore_id: u64,
+}
+
+impl History {
+    fn current(log: &Log, topic: &str) -> Result<Self, LogError> {
+        // `_cluster` has the id 0, and is not in its own map.
+        Ok(History { topic_id: log.topic(topic).map_or(0, |topic| topic.id), restore_id: log.restore_id()? })
+    }
+
+    fn parse(text: &str) -> Result<Self, Problem> {
+        let parsed = text.split_once('-').and_then(|(topic, restore)| topic.parse().ok().zip(restore.parse().ok()));
+        let invalid = || Problem::malformed("restoreId", format!("expected that of an earlier page, found {text:?}"));
+        parsed.map(|(topic_id, restore_id)| History { topic_id, restore_id }).ok_or_else(invalid)
+    }
+
+    /// Checks that a reader can continue at an offset of this history.
+    fn check(self, log: &Log, (topic, partition): (&str, u32), offset: u64) -> Result<(), Problem> {
+        if self.topic_id != History::current(log, topic)?.topic_id {
+            let detail =
+                format!("topic {topic:?} was deleted since that page. A new one with its name has other records");
+            return Err(Problem::new("offset-out-of-range", detail).with("end", 0));
+        }
+        Ok(log.check_offset(topic, partition, offset, self.restore_id)?)
+    }
 }
 
 async fn read(request: Arc<HttpCall>) -> Result<Answer, Problem> {
@@ -249,7 +282,10 @@ async fn read(request: Arc<HttpCall>) -> Result<Answer, Problem> {
     }
     let (start, end) = log.offsets(topic, partition, consistency(&request)).await?;
     let from = parameter(&request, "from")?.unwrap_or(start);
-    parameter(&request, "restoreId")?.map_or(Ok(()), |id| log.check_offset(topic, partition, from, id))?;
+    let history = History::current(log, topic)?;
+    if let Some(stored) = request.query("restoreId") {
+        History::parse(stored)?.check(log, (topic, partition), from)?;
+    }
     // A stale replica may be behind the reader.
     if from > end && !request.call.is_stale() {
         return Err(LogError::OffsetOutOfRange { partition: format!("{topic}/{partition}"), offset: from, end }.into());
@@ -264,6 +300,9 @@ async fn read(request: Arc<HttpCall>) -> Result<Answer, Problem> {
             next = timeout(Duration::from_secs(wait), subscription.next()) => next.unwrap_or(Ok(Vec::new()))?,
         };
     }
+    // The topic may have been created again meanwhile.
+    history.check(log, (topic, partition), from)?;
+
     let end = records.last().map_or(end, |last| end.max(last.offset + 1));
     let decoder = request.call.services().decoder(topic);
     let records =
@@ -272,7 +311,7 @@ async fn read(request: Arc<HttpCall>) -> Result<Answer, Problem> {
         next: from + records.len() as u64,
         records,
         end,
-        restore_id: log.restore_id()?.to_string(),
+        restore_id: format!("{}-{}", history.topic_id, history.restore_id),
     }))
 }
 
