@@ -72,6 +72,7 @@ fn restored_cluster_has_all_records_and_grows_to_three_nodes() {
 
         let (restored, summary) = restore(&cluster).await;
         assert_eq!((summary.node.id, summary.topics, summary.left_out), (6, 1, 0));
+        assert!(summary.warnings[0].contains("under the same names: ada."), "{summary:?}");
         assert_eq!(check_records(&restored, VAULT, TABLE, 460).await, old_start);
         let log = restored.log(VAULT).unwrap();
         assert_eq!(

@@ -142,10 +142,23 @@ pub async fn restore<W: World>(
     wal.close().await;
     let (left_out, mut warnings) = written?;
     warnings.extend(source.warnings());
+    warnings.extend(credentials_warning(&map));
     identity.set_joined(disk, dir).map_err(failed("cannot write the identity in", dir))?;
     let topics = map.topics.len() as u32;
     let partitions = map.partitions().count() as u32;
     Ok(RestoreSummary { old_cluster, as_of: source.as_of(), node, topics, partitions, left_out, warnings })
+}
+
+/// Names the credentials that the restore revokes.
+fn credentials_warning(map: &Map) -> Option<String> {
+    let names: Vec<String> = map.access.all().into_iter().map(|grant| grant.name).collect();
+    (!names.is_empty()).then(|| {
+        format!(
+            "create these credentials again, under the same names: {}. Idempotency keys belong to a name, so under another one a \
+             repeated request takes effect again",
+            names.join(", ")
+        )
+    })
 }
 
 fn refuse_used<D: Disk>(disk: &D, dir: &Path) -> Result<(), BackupError> {

@@ -11,6 +11,7 @@ use corduroy_log::{
     ClusterId, Env, Limits,
     backup::{BackupError, RestoreRequest, RestoreSource, RestoreSummary, restore},
 };
+use corduroy_node::program::in_hints;
 use corduroy_tls::ClusterKey;
 use serde_json::json;
 use std::{
@@ -25,7 +26,7 @@ use uuid::Uuid;
 ///
 /// The new cluster is held until `corduroy cluster resume`: you can read it, but no service executes anything, and no retention deletes records.
 ///
-/// The new cluster needs a new cluster key, so that no old node can reach it. All credentials must be created again. Records after the end of the
+/// The new cluster needs a new cluster key, so that no old node can reach it. All credentials must be created again, under their old names. Records after the end of the
 /// backup are gone, and new ones get their offsets: readers that resume with their restore id, event id or position get an error.
 ///
 /// If a majority of the disks is lost and there is no recent backup, restore from the data directories that are left, with --folder. Acknowledged
@@ -108,7 +109,7 @@ pub(super) fn run(args: &Args, format: Option<Format>) -> Result<(), Failure> {
             eprintln!("warning: cannot empty {}: {error}", args.data.display());
         }
         let restored = restored?;
-        restored.warnings.iter().for_each(|warning| eprintln!("warning: {warning}"));
+        restored.warnings.iter().for_each(|warning| eprintln!("warning: {}", in_hints(warning)));
         let mut out = Output::new();
         match format.unwrap_or(Format::Text) {
             Format::Json => out.json(&json!({
