@@ -463,14 +463,19 @@ impl Client {
         let deadline = Instant::now() + self.timeout();
         let mut selector = NodeSelector::new(self, partition, only);
         let mut doubt = false;
+        let mut last_reason = String::new();
         loop {
             let address = selector.next();
             let bound = deadline.saturating_duration_since(Instant::now()).min(attempt);
             let error = match timeout(bound, Box::pin(make(self.pool().channel(&address)?))).await {
                 Ok(Ok(answer)) => return Ok(answer),
                 Ok(Err(status)) => Error::from_status(&status, &address),
-                Err(_) => Error::Timeout(format!("{address} did not answer within {bound:.1?}")),
+                Err(_) => Error::Timeout(format!("{address} did not answer within {bound:.1?}{last_reason}")),
             };
+            // The last attempt has little time, so its timeout would hide the cause.
+            if let Error::Unavailable(why) = &error {
+                last_reason = format!("; before that: {why}");
+            }
             doubt |= may_have_taken_effect(&error);
             match selector.failed(&error, &address) {
                 Some(pause) if Instant::now() + pause + MIN_ATTEMPT < deadline => sleep(pause).await,
