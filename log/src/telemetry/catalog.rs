@@ -1,5 +1,15 @@
 //! The metrics of the log.
 declare_metrics! {
+    /// Appends that this node has committed as leader, through any entrance. Without duplicates, events of services, and topics that begin with `_`.
+    APPENDS: Counter "corduroy_appends_total" [];
+    /// Records of these appends.
+    APPEND_RECORDS: Counter "corduroy_append_records_total" [];
+    /// Bytes of these records.
+    APPEND_BYTES: Counter "corduroy_append_bytes_total" [];
+    /// From the arrival of such an append at its partition to its acknowledgement.
+    APPEND_SECONDS: Histogram "corduroy_append_seconds" [];
+    /// Attempts to append that a replica of this node has refused, or whose outcome it has not learnt. Their senders may have retried them.
+    APPEND_FAILURES: Counter "corduroy_append_failures_total" [];
     /// Time of a batch in `queue`, until a `majority` has it, and to `apply` it, at its leader; time of each `sync` of this node's disk.
     COMMIT_STAGE_SECONDS: Histogram "corduroy_commit_stage_seconds" [stage];
     /// From a heartbeat of this node to its answer. Measured while this node leads a partition of that peer.

@@ -16,6 +16,7 @@ mod metric;
 
 pub mod catalog;
 
+mod appends;
 mod leader_change;
 mod timer;
 
@@ -24,6 +25,8 @@ pub use self::{
     metric::{Metric, MetricKind, Recorder},
     timer::{Latency, Timer},
 };
+
+pub(crate) use self::appends::AppendMetrics;
 
 use self::catalog::{COMMIT_STAGE_SECONDS, LEADER_CHANGES, LEADERLESS_MILLISECONDS};
 use std::{
@@ -40,6 +43,7 @@ const MAX_LEADER_CHANGES: usize = 4096;
 /// What a node measures.
 pub(crate) struct Telemetry {
     pub recorder: Recorder,
+    pub appends: AppendMetrics,
     pub queue: Arc<Timer>,
     pub sync: Arc<Timer>,
     pub majority: Arc<Timer>,
@@ -74,7 +78,8 @@ impl Telemetry {
             timer
         });
         let timers = Mutex::new([(COMMIT_STAGE_SECONDS.name, stages)].into());
-        Telemetry { recorder, queue, sync, majority, apply, timers, leader_changes: Mutex::default() }
+        let appends = AppendMetrics::new(&recorder);
+        Telemetry { recorder, appends, queue, sync, majority, apply, timers, leader_changes: Mutex::default() }
     }
 
     /// The timer for a histogram with one label. It is created if needed.

@@ -13,7 +13,7 @@ use crate::{
     },
     context::{Context, arrange, flatten, millis},
 };
-use corduroy_log::{Ack, AppendOptions, LogError, NewRecord, ProducerStamp};
+use corduroy_log::{Ack, AppendOptions, LogError, ProducerStamp};
 use corduroy_node::access::Right;
 use futures::future::{BoxFuture, join_all};
 use std::{
@@ -154,7 +154,6 @@ async fn submit_batch(
     request: &ProducePartition,
     deadline: Instant,
 ) -> Result<PendingAck, Error> {
-    let began = std::time::Instant::now();
     let partition = cx.led_partition(topic, request.index)?;
     let (bytes, limit) = (request.records.clone(), cx.log().limits().batch_bytes as usize);
     let memory = timeout_at(deadline, cx.session.memory(batch::decoding_bytes(&bytes, limit)))
@@ -180,9 +179,7 @@ async fn submit_batch(
         match partition.submit_with(&records, &options) {
             // An error would reorder the records of a producer that is not idempotent.
             Err(LogError::Busy { retry_after, .. }) if Instant::now() < deadline => sleep(retry_after).await,
-            ack => {
-                return Ok(Box::pin(cx.session.count_append(records.iter().map(NewRecord::size).sum(), began, ack?)));
-            }
+            ack => return Ok(Box::pin(ack?)),
         }
     }
 }

@@ -12,7 +12,7 @@ use crate::{
     telemetry::catalog::{KAFKA_REQUEST_SECONDS, REFUSED_SIGN_INS},
 };
 use corduroy_log::{
-    Ack, Log, LogError, NewTopic, Offset, Record, Topic,
+    Log, LogError, NewTopic, Offset, Record, Topic,
     world::real::{ClientConnection, ClientListener, ClientStream},
 };
 use corduroy_tls::Protocol;
@@ -288,22 +288,6 @@ impl Session {
     /// Adds an answered request to the metrics.
     pub fn count_request(&self, time: Duration) {
         self.connection.shared.metrics().recorder.histogram(&KAFKA_REQUEST_SECONDS, &[self.api]).record(time);
-    }
-
-    /// Adds an append to the metrics when it is answered.
-    pub fn count_append<F: Future<Output = Result<Ack, LogError>>>(
-        &self,
-        bytes: u64,
-        since: Instant,
-        ack: F,
-    ) -> impl Future<Output = F::Output> + use<F> {
-        let shared = self.connection.shared.clone();
-        async move {
-            let metrics = shared.metrics();
-            ack.await
-                .inspect(|ack| metrics.appended(ack.count.into(), bytes, since))
-                .inspect_err(|_| metrics.append_failed())
-        }
     }
 
     /// Adds records that are sent to the metrics.

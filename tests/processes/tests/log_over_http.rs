@@ -1,5 +1,5 @@
 //! Appends, reads and cursors over HTTP. Each partition has one replica, so two of three nodes must forward.
-use crate::harness::{CORDUROY, Cluster, HttpClient};
+use crate::harness::{CORDUROY, Cluster, HttpClient, http_get};
 use corduroy_client::{Error, NewRecord, ReadOptions};
 use corduroy_proto::v1::{self, log_client::LogClient};
 use serde_json::{Value, json};
@@ -91,6 +91,11 @@ async fn http_and_grpc_keep_keys_together_and_notice_a_new_topic() {
     let body = json!(["a", "c", "d"].map(|key| json!({ "key": key, "value": "x" })));
     let positions = http.ask(0, "POST", "/_corduroy/topics/t/records", &[], Some(&body)).await.unwrap().body;
     assert_eq!(positions, json!([0, 2, 1].map(|partition| json!({ "partition": partition, "offset": 0 }))));
+
+    client.append("t", Some(3), vec![NewRecord::new("x"); 2]).await.unwrap();
+    let (_, metrics) = http_get(cluster.nodes[0].ports.http, "/metrics").unwrap();
+    let counted = metrics.lines().find(|line| line.starts_with("corduroy_append_records_total")).unwrap();
+    assert!(counted.ends_with(" 5"), "both entrances count: {counted}");
 
     let path = "/_corduroy/topics/t/partitions/0/records";
     let next = format!("{path}?from=1&restoreId={}", http.get(0, path).await.body["restoreId"].as_str().unwrap());

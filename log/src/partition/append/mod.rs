@@ -26,12 +26,15 @@ use crate::{
     id::{Offset, PartitionId},
     limits::Limits,
     producer::{KeyDigest, ProducerStamp, digest_of},
+    telemetry::AppendMetrics,
     vitals::{Budget, Permit},
     wal::{DiskSpace, Space},
     world::World,
 };
 use bytes::Bytes;
 use corduroy_proto::{Ack, NewRecord, check_keys};
+use futures::TryFutureExt as _;
+use metrics::Counter;
 use openraft_rt::Instant as _;
 use std::{sync::Arc, time::Duration};
 use tokio::sync::{mpsc, oneshot};
@@ -81,6 +84,8 @@ pub(crate) struct AppendJob {
     /// Moved out when the append becomes part of a batch.
     records: EncodedRecords,
     count: u32,
+    /// Bytes of the keys, values and headers.
+    bytes: u32,
     conditions: Conditions,
     reply: oneshot::Sender<Result<Ack, LogError>>,
     /// Share of the limits on bytes in flight, released when the append is answered.
@@ -190,8 +195,9 @@ impl<W: World> Partition<W> {
         records: &[NewRecord],
         options: &AppendOptions,
     ) -> Result<impl Future<Output = Result<Ack, LogError>> + Send + use<W>, LogError> {
-        self.core.check_accepts_appends()?;
-        self.enqueue(records, options)
+        let failures = self.core.append_metrics().map_or_else(Counter::noop, |metrics| metrics.failures.clone());
+        let answer = self.core.check_accepts_appends().and_then(|()| self.enqueue(records, options));
+        Ok(answer.inspect_err(|_| failures.increment(1))?.inspect_err(move |_| failures.increment(1)))
     }
 
     /// As [`Partition::append_if`], for the records with which consumers coordinate. A low disk takes them, so that consumers can drain
@@ -209,19 +215,32 @@ impl<W: World> Partition<W> {
     ) -> Result<impl Future<Output = Result<Ack, LogError>> + Send + use<W>, LogError> {
         let core = &self.core;
         let conditions = core.conditions(records, options)?;
+        let bytes = u32::try_from(records.iter().map(NewRecord::size).sum::<u64>()).unwrap_or(u32::MAX);
         let records = EncodedRecords::encode(records, conditions, &core.host.limits)?;
         // Includes the size of the job itself, so that this also limits the length of the queue.
         let admitted = core.appends.admit(|| core.name(), records.size() + size_of::<AppendJob>())?;
         let (reply, answer) = oneshot::channel();
         let count = records.records();
-        let job =
-            AppendJob { records, count, conditions, reply, _admitted: admitted, queued_at: core.opened.elapsed() };
+        let job = AppendJob {
+            records,
+            count,
+            bytes,
+            conditions,
+            reply,
+            _admitted: admitted,
+            queued_at: core.opened.elapsed(),
+        };
         core.appends.queue.send(job).map_err(|_| LogError::Stopped(format!("{} has stopped", core.name())))?;
         Ok(core.await_answer(answer))
     }
 }
 
 impl<W: World> Core<W> {
+    /// `None` for the topics of the nodes, whose appends are not counted.
+    fn append_metrics(&self) -> Option<&AppendMetrics> {
+        (!self.topic.starts_with('_')).then_some(&self.host.vitals.telemetry.appends)
+    }
+
     /// Waits for the answer to a queued job, up to the append timeout.
     pub(super) fn await_answer<T: Send + 'static>(
         &self,

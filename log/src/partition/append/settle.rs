@@ -108,6 +108,9 @@ impl<W: World> Core<W> {
                 let mut first_offset = base;
                 for job in jobs {
                     let count = job.count;
+                    if let Some(metrics) = self.append_metrics() {
+                        metrics.count_committed(count, job.bytes, self.opened.elapsed().saturating_sub(job.queued_at));
+                    }
                     job.reply.send(Ok(Ack { partition, first_offset, count, term, time })).ok();
                     first_offset += u64::from(count);
                 }

@@ -14,7 +14,6 @@ mod failed_targets;
 
 use super::{
     access::Caller,
-    convert,
     failure::Failure,
     log::{RoutedAppend, route_append},
 };
@@ -78,18 +77,10 @@ struct AnswerQueue {
     broken: Arc<AtomicBool>,
 }
 
-/// The data of a request that its answer and the metrics need.
-struct RequestInfo {
-    /// Correlation id, chosen by the client.
-    id: u64,
-    count: u64,
-    bytes: u64,
-    since: Instant,
-}
-
 /// A submitted append.
 struct PendingAppend {
-    info: RequestInfo,
+    /// Correlation id, chosen by the client.
+    id: u64,
     answer: BoxFuture<'static, Result<Ack, LogError>>,
 }
 
@@ -137,8 +128,6 @@ impl Reader {
             self.refuse(id, Failure::preceding()).await;
             return ControlFlow::Continue(());
         }
-        let count = append.records.len() as u64;
-        let bytes = convert::payload_bytes(&append.records);
         match self.caller.renew().and_then(|()| route_append(&self.shared, &self.caller, append)) {
             Err(failure) => {
                 let remembered = if failure.breaks_order() { self.failed_targets.insert(target) } else { Ok(()) };
@@ -151,9 +140,7 @@ impl Reader {
             }
             Ok(append) => {
                 let queue = self.queue(target.topic, append.number);
-                let since = Instant::now();
-                let info = RequestInfo { id, count, bytes, since };
-                self.enqueue(queue, append, info).await;
+                self.enqueue(queue, append, id).await;
             }
         }
         ControlFlow::Continue(())
@@ -166,9 +153,9 @@ impl Reader {
     }
 
     /// Submits an append, which fixes its position in the partition, and adds it to the queue.
-    async fn enqueue(&self, queue: AnswerQueue, append: RoutedAppend, info: RequestInfo) {
+    async fn enqueue(&self, queue: AnswerQueue, append: RoutedAppend, id: u64) {
         if queue.broken.load(Ordering::Acquire) {
-            return self.refuse(info.id, Failure::preceding()).await;
+            return self.refuse(id, Failure::preceding()).await;
         }
         let answer: BoxFuture<'static, _> = match self.submit(append).await {
             Ok(answer) => answer,
@@ -181,7 +168,7 @@ impl Reader {
             }
         };
         // Cannot fail: the queue ends only after this reader.
-        let _ = queue.pending.send(PendingAppend { info, answer }).await;
+        let _ = queue.pending.send(PendingAppend { id, answer }).await;
     }
 
     /// Submits an append to its partition. While the partition is busy no further request is read, which slows the
@@ -201,7 +188,6 @@ impl Reader {
     }
 
     async fn refuse(&self, id: u64, failure: Failure) {
-        self.shared.metrics().append_failed();
         // Fails only if the client has disconnected.
         let _ = self.answers.send(Ok(failed(id, failure))).await;
     }
@@ -213,23 +199,21 @@ fn start_queue(shared: Shared, answers: Answers) -> AnswerQueue {
     let broken = Arc::new(AtomicBool::new(false));
     let mark = Arc::clone(&broken);
     tokio::spawn(async move {
-        while let Some(PendingAppend { info, answer }) = queue.recv().await {
+        while let Some(PendingAppend { id, answer }) = queue.recv().await {
             let answer = match answer.await {
                 Ok(ack) => {
-                    shared.metrics().appended(info.count, info.bytes, info.since);
                     let ok = ack.into();
-                    v1::AppendStreamResponse { correlation_id: info.id, outcome: Some(Outcome::Ok(ok)) }
+                    v1::AppendStreamResponse { correlation_id: id, outcome: Some(Outcome::Ok(ok)) }
                 }
                 Err(error) => {
-                    shared.metrics().append_failed();
                     let failure = Failure::new(&error, shared.opened());
                     if failure.breaks_order() {
                         mark.store(true, Ordering::Release);
                     }
-                    failed(info.id, failure)
+                    failed(id, failure)
                 }
             };
-            // Continues without a client, because the metrics count every append.
+            // Fails only if the client has disconnected.
             let _ = answers.send(Ok(answer)).await;
         }
     });

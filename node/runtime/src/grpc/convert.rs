@@ -1,12 +1,7 @@
 //! Converts between protobuf messages and the types of the log. Payloads are moved, not copied.
 use bytes::Bytes;
-use corduroy_log::{AppendOptions, Expect, LogError, NewRecord, PlacedBatch, ProducerId, ProducerStamp, Record, Role};
+use corduroy_log::{AppendOptions, Expect, LogError, PlacedBatch, ProducerId, ProducerStamp, Record, Role};
 use corduroy_proto::v1::{self, append_request};
-
-/// Total bytes of all keys, values and headers.
-pub fn payload_bytes(records: &[v1::Record]) -> u64 {
-    records.iter().map(NewRecord::size).sum()
-}
 
 /// Total bytes of all keys, values and headers.
 pub fn stored_bytes(records: &[v1::StoredRecord]) -> u64 {

@@ -11,7 +11,7 @@ use crate::{
 use corduroy_log::{AppendOptions, CLUSTER_TOPIC, Consistency, Log, LogError, Partition};
 use corduroy_proto::v1::{self, log_server};
 use futures::{StreamExt as _, TryStreamExt as _, stream::BoxStream};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 use tonic::{Request, Response, Status, Streaming};
 
 /// Bytes of a page if the reader gives no limit.
@@ -45,13 +45,6 @@ impl LogApi {
     /// Splits a request into its sender and its message.
     fn split<T>(&self, request: Request<T>) -> Result<(Caller, T), Status> {
         Caller::split(&self.shared, request)
-    }
-
-    async fn append_batch(&self, caller: &Caller, request: v1::AppendRequest) -> Result<v1::AppendResponse, Status> {
-        let RoutedAppend { partition, records, options, memory: _memory, .. } =
-            route_append(&self.shared, caller, request)?;
-        let ack = partition.append_with(&records, &options).await;
-        Ok(ack.map_err(|error| self.status(&error))?.into())
     }
 
     /// The partition for a change of a cursor. Refused during a shutdown, and in topics of the nodes.
@@ -149,19 +142,11 @@ fn find_partition(shared: &Shared, request: v1::AppendRequest, memory: QuotaPerm
 #[tonic::async_trait]
 impl log_server::Log for LogApi {
     async fn append(&self, request: Request<v1::AppendRequest>) -> Result<Response<v1::AppendResponse>, Status> {
-        let (since, (caller, request)) = (Instant::now(), self.split(request)?);
-        let count = request.records.len() as u64;
-        let bytes = convert::payload_bytes(&request.records);
-        match self.append_batch(&caller, request).await {
-            Ok(answer) => {
-                self.shared.metrics().appended(count, bytes, since);
-                Ok(Response::new(answer))
-            }
-            Err(status) => {
-                self.shared.metrics().append_failed();
-                Err(status)
-            }
-        }
+        let (caller, request) = self.split(request)?;
+        let RoutedAppend { partition, records, options, memory: _memory, .. } =
+            route_append(&self.shared, &caller, request)?;
+        let ack = partition.append_with(&records, &options).await;
+        Ok(Response::new(ack.map_err(|error| self.status(&error))?.into()))
     }
 
     type AppendStreamStream = BoxStream<'static, Result<v1::AppendStreamResponse, Status>>;

@@ -4,7 +4,7 @@
 //! the crate `metrics`. Unless the program has installed one, that is ours, and each node serves its metrics, too.
 use crate::telemetry::catalog::{self, *};
 use corduroy_log::{NodeId, telemetry::Recorder};
-use metrics::{Counter, Histogram};
+use metrics::Counter;
 use metrics_exporter_prometheus::{Matcher, PrometheusBuilder, PrometheusHandle, PrometheusRecorder};
 use std::{
     sync::{Arc, OnceLock},
@@ -33,15 +33,10 @@ pub(crate) fn recorder_of(node: NodeId) -> Arc<PrometheusRecorder> {
     Arc::new(builder().add_global_label("node", node.to_string()).build_recorder())
 }
 
-/// The recorder of a node, and the metrics that are updated for each append and read. That is one atomic operation.
+/// The recorder of a node, and the metrics that are updated for each read. That is one atomic operation.
 pub(crate) struct Metrics {
     prometheus: Arc<PrometheusRecorder>,
     pub(crate) recorder: Recorder,
-    appends: Counter,
-    append_records: Counter,
-    append_bytes: Counter,
-    append_failures: Counter,
-    append_seconds: Histogram,
     read_records: Counter,
     read_bytes: Counter,
     pub(crate) subscriptions: metrics::Gauge,
@@ -54,11 +49,6 @@ impl Metrics {
         let recorder = Recorder::new(prometheus.clone());
         recorder.describe(catalog::ALL);
         Metrics {
-            appends: recorder.counter(&APPENDS, &[]),
-            append_records: recorder.counter(&APPEND_RECORDS, &[]),
-            append_bytes: recorder.counter(&APPEND_BYTES, &[]),
-            append_failures: recorder.counter(&APPEND_FAILURES, &[]),
-            append_seconds: recorder.histogram(&APPEND_SECONDS, &[]),
             read_records: recorder.counter(&READ_RECORDS, &[]),
             read_bytes: recorder.counter(&READ_BYTES, &[]),
             subscriptions: recorder.gauge(&SUBSCRIPTIONS, &[]),
@@ -80,17 +70,6 @@ impl Metrics {
         self.recorder.counter(&GRPC_CALLS, &[method, &format!("{code:?}")]).increment(1);
         self.recorder.histogram(&GRPC_CALL_SECONDS, &[method]).record(since.elapsed());
         self.refused_sign_ins.increment((code == tonic::Code::Unauthenticated).into());
-    }
-
-    pub(crate) fn appended(&self, records: u64, bytes: u64, since: Instant) {
-        self.appends.increment(1);
-        self.append_records.increment(records);
-        self.append_bytes.increment(bytes);
-        self.append_seconds.record(since.elapsed());
-    }
-
-    pub(crate) fn append_failed(&self) {
-        self.append_failures.increment(1);
     }
 
     pub(crate) fn sent(&self, records: u64, bytes: u64) {

@@ -16,16 +16,6 @@ corduroy_log::declare_metrics! {
     KAFKA_REQUEST_SECONDS: Histogram "corduroy_kafka_request_seconds" [api];
     /// Requests and calls that were refused for missing or invalid credentials.
     REFUSED_SIGN_INS: Counter "corduroy_refused_sign_ins_total" [];
-    /// gRPC and Kafka appends acknowledged by this node as leader.
-    APPENDS: Counter "corduroy_appends_total" [];
-    /// Records of these appends.
-    APPEND_RECORDS: Counter "corduroy_append_records_total" [];
-    /// Bytes of these records.
-    APPEND_BYTES: Counter "corduroy_append_bytes_total" [];
-    /// Such appends that were not acknowledged.
-    APPEND_FAILURES: Counter "corduroy_append_failures_total" [];
-    /// From such an append to its acknowledgement.
-    APPEND_SECONDS: Histogram "corduroy_append_seconds" [];
     /// Records sent to gRPC and Kafka readers.
     READ_RECORDS: Counter "corduroy_read_records_total" [];
     /// Bytes of these records.
