@@ -419,6 +419,10 @@ impl<W: World> Controller<W> {
         loop {
             let found = self.map.wait(|map| self.is_registered(map).then_some(()));
             if W::timeout(pause, found).await.is_ok() {
+                // Otherwise a rollback after a crash would find its own old registration, and be ready while this one still counts.
+                if self.builds.iter().any(|build| build.event_format > 1) {
+                    self.host.wal.write_committed_positions();
+                }
                 self.map.wait(|map| (!self.is_registered(map)).then_some(())).await;
             }
             if self.step() != RUNNING || !self.is_known() {

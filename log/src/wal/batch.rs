@@ -48,6 +48,8 @@ pub(crate) enum Op {
         core: Arc<Core>,
         id: LogId,
     },
+    /// Writes the committed positions that wait for another batch.
+    WriteCommitted,
     Peer {
         peer: PeerIdentity,
         done: Callback,
@@ -75,7 +77,7 @@ impl Op {
             | Op::Reset { done, .. }
             | Op::Mark { done }
             | Op::Peer { done, .. } => done(Err(error)),
-            Op::Committed { .. } | Op::Rotate { .. } | Op::Alarm => {}
+            Op::Committed { .. } | Op::WriteCommitted | Op::Rotate { .. } | Op::Alarm => {}
         }
     }
 }

@@ -75,6 +75,7 @@ impl FairQueue {
                 self.deferred.insert(core.id(), (core, id));
                 return;
             }
+            Op::WriteCommitted => return self.enqueue_deferred(),
             Op::Mark { done } => return self.marks.push(done),
             Op::Rotate { segment } => {
                 self.rotate = Some(segment);

@@ -447,6 +447,12 @@ impl<W: World> Wal<W> {
         self.inner.shared.supply.request_space();
     }
 
+    /// Writes the committed positions now, instead of along with the next batch. Does not wait for that.
+    pub(crate) fn write_committed_positions(&self) {
+        // A writer that has stopped has halted the node, or has written them.
+        drop(self.push(Op::WriteCommitted, Urgency::Now));
+    }
+
     /// How long the disk has been busy with the current batch; `None` if it is idle. Waiting for free space does not
     /// count.
     pub fn disk_busy_time(&self) -> Option<Duration> {

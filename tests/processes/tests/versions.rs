@@ -1,6 +1,6 @@
 //! Two builds of a service side by side, in virtual time (R59, R60).
 use corduroy::{App, Storable as _};
-use corduroy_log::{Consistency, Halt, NodeId, Retention, RetentionDelay};
+use corduroy_log::{Consistency, Halt, NodeId, Retention, RetentionDelay, testing::rounds};
 use corduroy_node::{
     config::{ServiceConfig, StateLimits},
     service::{Aggregate, Contract, Decide, IndexKey, IndexQuery, Refusal},
@@ -315,16 +315,19 @@ fn simulation_of_an_update_finds_an_event_without_its_format() {
     assert!(report.contains("cannot read the event"), "{report}");
 }
 
+/// The node is killed. With some seeds it has written nothing since it registered its new build.
 #[test]
 fn format_is_not_used_once_a_rolled_back_node_is_ready() {
-    Sim::seed(6).run(async |sim| {
-        let cluster = &start(sim).await;
-        for node in 1..=3 {
-            deploy::<2>(cluster, node).await;
-        }
-        let follower = cluster.leader::<Sums<1>>("a").await % 3 + 1;
-        cluster.deploy(follower, |node| node.service(Sums::<1>).config(config())).await;
-        cluster.ready().await;
-        assert_eq!(add(cluster, "a", NEW).await, None);
-    });
+    for seed in 1..=rounds(6, 60).into() {
+        Sim::seed(seed).run(async |sim| {
+            let cluster = &start(sim).await;
+            for node in 1..=3 {
+                deploy::<2>(cluster, node).await;
+            }
+            let follower = cluster.leader::<Sums<1>>("a").await % 3 + 1;
+            cluster.deploy(follower, |node| node.service(Sums::<1>).config(config())).await;
+            cluster.ready().await;
+            assert_eq!(add(cluster, "a", NEW).await, None, "seed {seed}");
+        });
+    }
 }
