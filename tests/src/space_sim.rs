@@ -14,6 +14,7 @@ use crate::{
 use corduroy_log::{
     Config, Consistency, LogError, NewRecord, NewTopic, NodeId, Offset, Retention,
     backup::RestoreSource,
+    partition_for_key,
     testing::{self, SimCluster, SimLink, SimTasks},
     wal::Space,
     world::panic_message,
@@ -244,7 +245,13 @@ impl<'a> Run<'a> {
 
     /// Appends a large record, and now and then a small one that stays.
     async fn append(&mut self, topic: &str, partition: u32, step: u32) -> Result<(), LogError> {
-        let record = NewRecord::new(vec![1; RECORD as usize]).with_key(self.tally.appended.to_string());
+        // A key index takes only keys that belong to its partition.
+        let fits = |key: &String| {
+            topic != "clicks" || partition_for_key(key.as_bytes(), self.plan.clicks.partitions) == partition
+        };
+        let key = (self.tally.appended..).map(|number| number.to_string()).find(fits).expect("there is no last key");
+
+        let record = NewRecord::new(vec![1; RECORD as usize]).with_key(key);
         self.logs.append(topic, partition, vec![record]).await?;
         self.tally.appended += RECORD;
         if step.is_multiple_of(4) {
