@@ -1,7 +1,8 @@
 //! A topic with a small retention, beside all faults and changes of the members.
 //!
 //! Each record is appended on the condition that it gets a certain offset, and its value follows from that offset. So
-//! the records need no history to be checked. The last thirty must be readable, whatever a consumer commits, and whatever one clock says.
+//! the records need no history to be checked. The last thirty must be readable, although a consumer commits
+//! and one clock may be wrong.
 use super::{
     run::{CallOutcome, Run},
     settings::Settings,
