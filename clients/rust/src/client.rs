@@ -369,7 +369,10 @@ impl Client {
                 Ok(answer) => return Ok(answer),
                 Err(error) => error,
             };
-            let step = retry::next_step(&error, kind, &leader.address);
+            // A leader that has confirmed its leadership knows the topic's name. So the call means a topic that was deleted.
+            let is_deleted = matches!((&node_error, &error), (Some(Error::UnknownTopic(_)), Error::UnknownTopic(_)))
+                && is_lost(lost.as_ref(), &leader.address);
+            let step = if is_deleted { NextStep::GiveUp } else { retry::next_step(&error, kind, &leader.address) };
             doubt |= may_have_taken_effect(&error);
             if !matches!(error, Error::Unreachable(_) | Error::Lost(_) | Error::Timeout(_)) {
                 node_error = Some(error.clone());

@@ -128,6 +128,15 @@ async fn topic_is_unknown_only_if_all_nodes_say_so() {
 }
 
 #[tokio::test]
+async fn read_of_a_replaced_topic_is_retried_only_once() {
+    let [node] = cluster([vec![Reply::Refuse("UNKNOWN_TOPIC", None); 3]]);
+    let options = crate::ReadOptions { topic_id: Some(7), ..crate::ReadOptions::default() };
+    let error = client(&[&node]).await.read("orders", 0, 0, &options).await.expect_err("the name has another id now");
+    assert!(matches!(error, Error::UnknownTopic(_)), "{error:?}");
+    assert_eq!(node.requests(), 2);
+}
+
+#[tokio::test]
 async fn unknown_partition_is_refused() {
     let [node] = cluster([vec![]]);
     let error = client(&[&node]).await.append("orders", Some(4), one()).await.expect_err("there are four");
