@@ -361,6 +361,45 @@ fn move_is_completed_when_a_node_is_killed_after_any_step() {
     }
 }
 
+#[test]
+fn three_nodes_become_five_and_three_others_without_loss() {
+    let sim = Sim::seed(1);
+    sim.run(async {
+        let cluster = start_three(&sim).await;
+        let is_over = Cell::new(false);
+        let appending = async {
+            let mut appended = vec!["before".to_owned()];
+            while !is_over.get() {
+                let value = appended.len().to_string();
+                let record = NewRecord::new(value.clone());
+                let append = cluster.on(3, async |log| log.append_to(TOPIC, 0, vec![record]).await);
+                append.await.unwrap().expect("appends go on");
+                appended.push(value);
+                sim.sleep(20 * MS).await;
+            }
+            appended
+        };
+        let resizing = async {
+            for machine in [4, 5] {
+                cluster.join(machine).await.unwrap();
+            }
+            for founder in [1, 2] {
+                let is_settled = |node| cluster.log(node).is_some_and(|log| log.pending_moves() == 0);
+                sim.sleep(2 * SECOND).await;
+                wait_until(&sim, "no replica moves", || is_settled(3)).await;
+                cluster.on(3, async move |log| log.remove_node(founder).await).await.unwrap().unwrap();
+                wait_until(&sim, "the founder has left", || cluster.log(founder).is_none()).await;
+            }
+            is_over.set(true);
+        };
+
+        let (appended, ()) = join(appending, resizing).await;
+        for node in 3..=5 {
+            assert_eq!(read_at(&cluster, 0, node, Consistency::Linearizable).await, appended, "node {node}");
+        }
+    });
+}
+
 /// Two of three machines lose their disks, and come back under their old ids or as new nodes. Only the third one still
 /// has the records.
 #[test]

@@ -8,8 +8,8 @@ use corduroy_client::{Error, NewRecord};
 use serde_json::{Value, json};
 use std::time::{Duration, Instant};
 
-/// Maximum age of events in the voucher service. Older ones become dead letters.
-const MAX_AGE: Duration = Duration::from_secs(5);
+/// The lowest maximum age of events. It passes while the others notice a dead node. `log_time.rs` tests ages in virtual time.
+const MAX_AGE: Duration = Duration::from_secs(1);
 /// Index of the only node that runs the voucher service.
 const VOUCHERS: usize = 3;
 
@@ -69,8 +69,7 @@ async fn check_reports(cluster: &Cluster, client: &HttpClient, log: &std::path::
 async fn orders_continue_without_vouchers_and_expired_events_can_be_redriven() {
     let shop: &[&str] = &["order", "payment", "stock", "delivery"];
     let carried = [Some(shop), Some(shop), Some(shop), Some(&["voucher"][..])];
-    let lines = format!("[subscription.voucher]\nmax_age = \"{}ms\"\n", MAX_AGE.as_millis());
-    let mut cluster = Cluster::of(&carried, &lines);
+    let mut cluster = Cluster::of(&carried, "");
     let log = cluster.dir().join("vouchers.json");
     cluster.nodes[VOUCHERS].environment.push(("CORDUROY_LOGS_FILE", log.display().to_string()));
     cluster.start_all();
@@ -91,6 +90,7 @@ async fn orders_continue_without_vouchers_and_expired_events_can_be_redriven() {
     let gone = wait_for_error(&others, "node", 1).await;
     assert!(gone["text"].as_str().unwrap().starts_with("node 4 is gone"), "{gone}");
     tokio::time::sleep(MAX_AGE.saturating_sub(delivered.elapsed())).await;
+    cluster.nodes[VOUCHERS].environment.push(("CORDUROY_SUBSCRIPTION_VOUCHER_MAX_AGE", format!("{MAX_AGE:?}")));
     cluster.nodes[VOUCHERS].start();
 
     // Events from the time of the outage have expired. New events are processed.
@@ -98,6 +98,9 @@ async fn orders_continue_without_vouchers_and_expired_events_can_be_redriven() {
         .wait_for(0, "/_corduroy/dead-letters?service=voucher", |found| found.as_array().unwrap().len() == 3)
         .await;
     check_reports(&cluster, &client, &log).await;
+    cluster.nodes[VOUCHERS].kill();
+    cluster.nodes[VOUCHERS].environment.pop();
+    cluster.start_all();
     let after = deliver_order(&client).await;
     wait_for_vouchers(&client, &after, 1).await;
     let mut ids = Vec::new();

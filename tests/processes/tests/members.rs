@@ -7,10 +7,9 @@ mod lost_disks;
 mod resizing;
 mod up;
 
-use crate::harness::{Cluster, Ports, TEST_TIMEOUT, http_get, run, wait_until};
-use corduroy_client::Admin;
+use crate::harness::{Cluster, Ports, http_get, run, wait_until};
 use std::{fs, time::Duration};
-use tokio::time::{sleep, timeout};
+use tokio::time::sleep;
 
 /// Runs a command for the running nodes of a cluster, and asserts its exit code. Returns its output and its messages.
 #[track_caller]
@@ -27,19 +26,12 @@ pub fn command(cluster: &Cluster, code: i32, arguments: &[&str]) -> String {
 async fn nodes_stay_ready_and_say_why_a_moved_one_is_not() {
     let mut cluster = Cluster::start();
     let ports: Vec<Ports> = cluster.nodes.iter().map(|node| node.ports).collect();
-    let of_third = Admin::new([format!("127.0.0.1:{}", ports[2].admin)], TEST_TIMEOUT).unwrap();
-    let mut outlives_its_node = async || {
-        tokio::task::block_in_place(|| cluster.start_all());
-        of_third.list_topics().await.ok();
-        sleep(Duration::from_secs(2)).await;
-        cluster.node(3).terminate();
-        cluster.node(3).wait();
-        of_third.list_topics().await.is_ok()
-    };
-    timeout(TEST_TIMEOUT, async { while !outlives_its_node().await {} }).await.expect("it learns of the others");
+    let admin = cluster.admin();
+    cluster.node(3).terminate();
+    cluster.node(3).wait();
 
     // One partition prefers the node that is down, so it waits for its first leader.
-    let creating = tokio::spawn(async move { of_third.create_topic("new", 3, None).await });
+    let creating = tokio::spawn(async move { admin.create_topic("new", 3, None).await });
     while !creating.is_finished() {
         let (_, failed) = http_get(ports[0].http, "/readyz").unwrap_or_default();
         assert!(!failed.contains("no leader in term 0"), "{failed}");

@@ -145,7 +145,7 @@ async fn teams_update_and_stop_their_nodes_independently() -> Result<(), Failure
         until_ready(cluster).await;
     }
     until("billing answers alone", is_charged).await;
-    let (code, text) = run(BILLING, &["status", "--wait", "1s", "--admin", &cluster.admin_of(4)]);
+    let (code, text) = run(BILLING, &["status", "--wait", "100ms", "--admin", &cluster.admin_of(4)]);
     assert!(code == Some(1) && text.contains("booking"), "{text}");
     deploy(cluster, &[1, 2, 3], BOOKING).await?;
 

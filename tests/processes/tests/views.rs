@@ -269,17 +269,14 @@ async fn read_all(client: &Client, address: &str) -> Vec<Record> {
 #[tokio::test(flavor = "multi_thread")]
 async fn killed_deleted_corrupt_or_old_views_never_answer_wrongly() {
     let mut load = Load::start(Cluster::configured()).await;
-    // Views are flushed every five seconds.
-    let flushed = tokio::time::sleep(Duration::from_secs(6));
     load.cluster.with_node_down(2, |views| fs::remove_dir_all(views).expect("the node is stopped"));
     load.progress().await;
     assert_eq!(load.rebuilds(2, "missing"), 1);
 
-    flushed.await;
     let old = load.cluster.dir().join("an-older-copy");
-    load.cluster.with_node_down(1, |views| copy(views, &old));
+    load.cluster.with_node_stopped(1, |views| copy(views, &old));
     load.progress().await;
-    load.cluster.with_node_down(3, |views| corrupt(&store(views, "topics")));
+    load.cluster.with_node_stopped(3, |views| corrupt(&store(views, "topics")));
     load.progress().await;
     let rebuilt: u64 =
         ["unopenable", "damaged", "failed", "panicked"].iter().map(|reason| load.rebuilds(3, reason)).sum();

@@ -134,6 +134,14 @@ impl Cluster {
         self.start_all();
     }
 
+    /// As [`Cluster::with_node_down`], after a clean shutdown, which flushes the views.
+    pub fn with_node_stopped(&mut self, id: u64, work: impl FnOnce(&Path)) {
+        self.node(id).terminate();
+        self.node(id).wait().assert(0, &[]);
+        work(&self.node(id).data.join("views"));
+        self.start_all();
+    }
+
     /// The node with this id.
     pub fn node(&mut self, id: u64) -> &mut NodeProcess {
         self.nodes.iter_mut().find(|node| node.id == id).expect("ids are 1, 2, 3")

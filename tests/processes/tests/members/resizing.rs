@@ -1,6 +1,8 @@
-//! A cluster grows and shrinks.
+//! A cluster grows and shrinks. `cargo test` replaces one founder here, and both in virtual time.
 use super::{command, wait_settled};
-use crate::harness::{Cluster, Run, TOPIC};
+use crate::harness::{Cluster, Run, TEST_TIMEOUT, TOPIC};
+use corduroy_client::Admin;
+use corduroy_log::testing::rounds;
 use std::time::Duration;
 
 const PARTITIONS: u32 = 2;
@@ -10,9 +12,10 @@ const MORE_PARTITIONS: u32 = 2;
 const HANGS: Duration = Duration::from_secs(60);
 
 #[tokio::test(flavor = "multi_thread")]
-async fn three_nodes_become_five_and_three_others_without_loss() {
+async fn nodes_join_and_founders_leave_without_loss() {
     let mut run = Run::start(Cluster::start(), PARTITIONS).await;
-    run.cluster.admin().create_topic("more", MORE_PARTITIONS, Some(3)).await.expect("the nodes are ready");
+    let of_first = Admin::new([format!("127.0.0.1:{}", run.cluster.nodes[0].ports.admin)], TEST_TIMEOUT).unwrap();
+    of_first.create_topic("more", MORE_PARTITIONS, Some(3)).await.expect("the nodes are ready");
     let refused = command(&run.cluster, 1, &["members", "remove", "2"]);
     assert!(refused.contains("node 2 cannot be removed: ") && refused.contains("--replication 2"), "{refused}");
     let refused = command(&run.cluster, 1, &["members", "remove", "7"]);
@@ -20,18 +23,19 @@ async fn three_nodes_become_five_and_three_others_without_loss() {
     command(&run.cluster, 1, &["topics", "alter", TOPIC, "--replication", "9"]);
 
     let since = run.load.recorder.now();
-    for _ in 0..2 {
+    let replaced = u64::from(rounds(1, 2));
+    for _ in 0..replaced {
         run.cluster.join();
     }
     wait_settled(&run.cluster);
     let status = run.cluster.admin().cluster().await.expect("the nodes are ready");
-    for id in [4, 5] {
+    for id in 4..4 + replaced {
         let has_replica = status.partitions.iter().any(|p| !p.topic.starts_with('_') && p.replicas.contains(&id));
         assert!(has_replica, "node {id} has no replica: {status:?}");
     }
 
     // The founders leave: one of them leads the cluster map, and they lead most partitions.
-    for id in [1, 2] {
+    for id in 1..=replaced {
         let removing = command(&run.cluster, 0, &["members", "remove", &id.to_string()]);
         assert!(removing.contains(&format!("node {id} is being emptied")), "{removing}");
         if id == 1 {
@@ -46,6 +50,7 @@ async fn three_nodes_become_five_and_three_others_without_loss() {
     println!("nothing acknowledged for at most {longest:?}");
     assert!(longest < HANGS, "nothing was acknowledged for {longest:?}\n{}", run.cluster.logs());
 
+    of_first.list_topics().await.expect("a client outlives the only node that it was given");
     assert_removed_node_is_harmless(&mut run, 1).await;
     run.check().await;
 }
