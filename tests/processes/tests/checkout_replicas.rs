@@ -143,8 +143,11 @@ fn state_from_checkpoint_and_log_tail_equals_full_replay() {
             // This also compares the aggregates, timers, dead letters and blocked inputs of all nodes.
             shop.rest().await;
             let commands = shop.stored_commands(3);
-            assert!(commands.values().map(Vec::len).sum::<usize>() > 50, "seed {seed_number}: few commands");
-            assert!(commands.values().flatten().any(|command| command.answered > 0));
+            assert!(
+                commands.values().map(|stored| stored.len()).sum::<usize>() > 50,
+                "seed {seed_number}: few commands"
+            );
+            assert!(commands.values().flatten().any(|(_, command)| command.answered > 0));
             for node in 1..=2 {
                 assert_eq!(shop.stored_commands(node), commands, "seed {seed_number}: node {node} has other commands");
             }

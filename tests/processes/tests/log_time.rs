@@ -197,6 +197,50 @@ fn idempotency_key_is_kept_until_expiry_despite_full_quota() {
     });
 }
 
+#[test]
+fn keys_in_tables_survive_restarts_and_each_user_has_a_quota() {
+    const QUOTA: u8 = 60;
+    Sim::seed(4).run(async |sim| {
+        let keep = StateLimits { quota: QUOTA.into(), changed_bytes: 256, ..StateLimits::default() };
+        let config = ServiceConfig { keep, ..ServiceConfig::default() };
+        let services = move |node: corduroy_node::Registry<_>| node.service_with(Bells, 1).config(config.clone());
+        let bells = sim.cluster_with(3, services, |config| config.timing.checkpoint_interval = 5 * SECOND).await;
+        let send = async |user: &str, id: u8| {
+            let options = CommandOptions {
+                is_client_key: true,
+                user: Some(user.into()),
+                ..CommandOptions::new(Ticket([id; 16]))
+            };
+            let ask = async move |services: Services<_>| {
+                services.command::<Bells>("key", &Set { seconds: 1 }, &options).await
+            };
+            bells.on(1, ask).await.expect("the node runs").map(|answer| answer.replayed)
+        };
+
+        for id in 0..QUOTA {
+            assert_eq!(send("eve", id).await, Ok(false));
+            sim.sleep(SECOND / 2).await;
+        }
+        for node in 1..=3 {
+            let disk = sim.world().copy_disk(node);
+            let mut tables = disk.files().filter(|(path, _)| path.extension().is_some_and(|end| end == "rows"));
+            let first_key = [&[0xff][..], &[0; 16]].concat();
+            assert!(tables.any(|(_, bytes)| bytes.windows(17).any(|row| row == first_key)), "node {node}");
+            bells.power_cut(node);
+        }
+        for node in 1..=3 {
+            bells.restart(node).await;
+        }
+        bells.ready().await;
+
+        for id in 0..QUOTA {
+            assert_eq!(send("eve", id).await, Ok(true), "key {id}");
+        }
+        assert!(matches!(send("eve", QUOTA).await, Err(CommandError::Quota(..))));
+        assert_eq!(send("ada", QUOTA).await, Ok(false));
+    });
+}
+
 /// Sends a command with an idempotency key through a node. Returns whether the key was known.
 async fn is_known(bells: &SimServices, node: NodeId, id: u8) -> bool {
     let options = CommandOptions { is_client_key: true, ..CommandOptions::new(Ticket([id; 16])) };

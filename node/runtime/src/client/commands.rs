@@ -29,6 +29,8 @@ pub struct CommandOptions {
     /// Name of the principal that asks for the command. The leader checks its rules, and quotas of idempotency keys apply
     /// per principal. Empty: this node, which may send any command.
     pub principal: String,
+    /// The end user that the principal acts for. Each has a quota of idempotency keys of their own.
+    pub user: Option<String>,
     /// Maximum time to wait for the answer, including retries.
     pub timeout: Duration,
 }
@@ -42,6 +44,7 @@ impl CommandOptions {
             request: 0,
             fingerprint: 0,
             principal: String::new(),
+            user: None,
             timeout: ServiceConfig::default().timeout,
         }
     }
@@ -71,7 +74,7 @@ pub enum CommandError {
     Busy(String),
     /// Not executed: the disks are full.
     Full(String),
-    /// Not executed: this caller has too many idempotency keys. The first one expires after the given time.
+    /// Not executed: this caller has too many idempotency keys. Some of them expire after the given time.
     Quota(String, Duration),
     /// Not executed: the cluster was restored, and no operator has resumed it yet.
     Held,
@@ -244,6 +247,7 @@ impl<W: World> Services<W> {
             fingerprint,
             expires: 0,
             principal: options.principal.clone(),
+            user: options.user.as_ref().map_or(0, |user| xxh3_64(user.as_bytes()).max(1)),
             by_client: options.is_client_key,
             request: options.request,
             key: key.to_owned(),

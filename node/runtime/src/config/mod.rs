@@ -168,17 +168,21 @@ pub struct StateLimits {
     pub client_keys: Duration,
     /// How long keys are kept that a gateway has generated for its own retries, in log time.
     pub gateway_keys: Duration,
-    /// Maximum number of client keys per principal in a partition. New keys beyond it are refused. 0: no limit.
+    /// Maximum number of client keys of a principal, or of one of its end users, in a partition. New keys beyond it are refused. 0: no limit.
     pub quota: u64,
-    /// Bytes of changed aggregates to keep in memory. A checkpoint with more changes than this, and more than an eighth
+    /// Bytes of changed aggregates and new keys to keep in memory. A checkpoint with more changes than this, and more than an eighth
     /// of the last table, writes a new table.
     pub changed_bytes: u64,
 }
 
 impl Default for StateLimits {
     fn default() -> Self {
-        let (client_keys, gateway_keys) = (Duration::from_secs(24 * 3600), Duration::from_secs(600));
-        StateLimits { client_keys, gateway_keys, quota: 1_000_000, changed_bytes: 16 << 20 }
+        StateLimits {
+            client_keys: Duration::from_hours(24),
+            gateway_keys: Duration::from_mins(10),
+            quota: 100_000_000,
+            changed_bytes: 16 << 20,
+        }
     }
 }
 

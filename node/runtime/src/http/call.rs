@@ -239,7 +239,19 @@ impl Call {
         key: &str,
         command: &S::Command,
     ) -> Result<CommandAnswer<S::Reply>, CommandError> {
-        let mut options = self.begin_command(id);
+        self.command_for::<S>(None, id, partition, key, command).await
+    }
+
+    /// As [`Call::command_as`], for an end user: see [`CommandOptions::user`].
+    pub(super) async fn command_for<S: Contract>(
+        &self,
+        user: Option<String>,
+        id: Ticket,
+        partition: u32,
+        key: &str,
+        command: &S::Command,
+    ) -> Result<CommandAnswer<S::Reply>, CommandError> {
+        let mut options = CommandOptions { user, ..self.begin_command(id) };
         options.fingerprint = self.fingerprint.map_or(0, |request| xxh3_64_with_seed(key.as_bytes(), request).max(1));
         self.record_answer(self.services.command_to::<S>(partition, key, command, &options).await)
     }

@@ -130,7 +130,7 @@ impl<S: Contract> Caller<S> {
         let first = self.first_id()?;
         let id = if earlier == 0 { first } else { idempotency::derived(first, &earlier.to_string()) };
         let partition = call.partition_of::<S>(key)?;
-        let answer = call.command_as::<S>(id, partition, key, command).await;
+        let answer = call.command_for::<S>(self.user.clone(), id, partition, key, command).await;
         Ok(answer.map_err(|error| Problem::of_command(&error, &partition_name::<S>(partition)))?.value)
     }
 
@@ -183,8 +183,8 @@ impl<S: Contract> Caller<S> {
         Ok(idempotency::text_of(id))
     }
 
-    /// Keeps the idempotency keys of this user apart from those of others. For programs that sign their users in
-    /// themselves: otherwise all clients of public routes share one set of keys.
+    /// Keeps the idempotency keys of this user apart from those of others, with a quota of their own. For programs that sign
+    /// their users in themselves: otherwise all clients of public routes share one set of keys.
     pub fn for_user(self, user: impl Into<String>) -> Self {
         Caller { user: Some(user.into()), ..self }
     }

@@ -5,7 +5,7 @@
 //! - `decision`: one call of [`Service::decide`].
 //! - `dead_letters`: inputs that cannot be executed, and those that wait behind them.
 use crate::{
-    replica::{builds::Builds, commands::hash_principal, state::State},
+    replica::{builds::Builds, commands::Share, state::State},
     service::{
         AttemptResult, Fault, Head, Input, Origin, Place, Refusal, Service, Sources, Storable as _, Ticket, encoded,
         next_occurrence, set_schedules,
@@ -75,8 +75,7 @@ pub(crate) struct Executor<S: Service> {
 /// A command that may not be applied yet.
 struct InFlightCommand {
     fingerprint: u64,
-    /// Hash of its principal, if the client supplied the idempotency key.
-    principal: Option<u64>,
+    share: Option<Share>,
 }
 
 /// The next command batch.
@@ -167,9 +166,9 @@ impl<S: Service> Executor<S> {
         self.in_flight.len() as u64
     }
 
-    /// The commands of a principal that may not be applied yet, if the client supplied the key. `principal` is a hash.
-    pub(crate) fn commands_of(&self, principal: u64) -> impl Iterator<Item = &Ticket> {
-        self.in_flight.iter().filter(move |(_, command)| command.principal == Some(principal)).map(|(id, _)| id)
+    /// The commands of a share that may not be applied yet.
+    pub(crate) fn commands_of(&self, share: Share) -> impl Iterator<Item = &Ticket> {
+        self.in_flight.iter().filter(move |(_, command)| command.share == Some(share)).map(|(id, _)| id)
     }
 
     /// Sets the log time of the next batch if it is still empty: the time of the clock, but not before the last batch.
@@ -230,8 +229,7 @@ impl<S: Service> Executor<S> {
 
     fn add_command(&mut self, cause: &pb::CommandCause) -> Option<Ticket> {
         let ticket = Ticket::from_bytes(&cause.id)?;
-        let principal = cause.by_client.then(|| hash_principal(&cause.principal));
-        self.in_flight.insert(ticket, InFlightCommand { fingerprint: cause.fingerprint, principal });
+        self.in_flight.insert(ticket, InFlightCommand { fingerprint: cause.fingerprint, share: Share::of(cause) });
         self.start_batch();
         self.draft.commands.push(ticket);
         Some(ticket)

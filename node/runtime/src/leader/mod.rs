@@ -28,7 +28,7 @@ use self::{
 use crate::{
     client::Services,
     config::StateLimits,
-    replica::{CommandStatus, Replica, Waiter, builds::Builds, commands::hash_principal, state::State, stored_answer},
+    replica::{CommandStatus, Replica, Waiter, builds::Builds, commands::Share, state::State, stored_answer},
     server::ServiceHost,
     service::{Place, Service, Ticket},
 };
@@ -605,24 +605,22 @@ impl<W: World, S: Service> Leader<'_, W, S> {
         }
     }
 
-    /// If the principal's quota of idempotency keys is used up: the microseconds until the first of them expires. No
-    /// key is dropped early to make room, because its command could then take effect twice.
+    /// If the caller's quota of idempotency keys is used up: the microseconds until some of them expire. No key is dropped early to make
+    /// room, because its command could then take effect twice.
     fn over_quota(&self, executor: &Executor<S>, id: &Ticket, cause: &pb::CommandCause, now: Timestamp) -> Option<u64> {
         let quota = self.keep.quota;
-        if quota == 0 || !cause.by_client || executor.fingerprint(id).is_some() {
-            return None;
-        }
-        let principal = hash_principal(&cause.principal);
+        let share = Share::of(cause).filter(|_| quota > 0 && executor.fingerprint(id).is_none())?;
         self.replica.with_commands(|commands| {
-            if commands.count_with_expired(principal).saturating_add(executor.commands_in_flight()) < quota {
+            let counts = commands.counts();
+            if counts.total().saturating_add(executor.commands_in_flight()) < quota {
                 return None;
             }
+
             let age = commands.age(self.writer.term(), now);
-            let left = quota.saturating_sub(commands.count(principal, age));
-            let is_full =
-                || executor.commands_of(principal).filter(|id| commands.get(id).is_none()).count() as u64 >= left;
+            let left = quota.saturating_sub(counts.of_share(share, age));
+            let is_full = || executor.commands_of(share).filter(|id| commands.get(id).is_none()).count() as u64 >= left;
             let is_over = left <= executor.commands_in_flight() && commands.get(id).is_none() && is_full();
-            is_over.then(|| commands.next_expiry(principal, age).unwrap_or_default().saturating_sub(age))
+            is_over.then(|| counts.next_expiry(share, age).unwrap_or_default().saturating_sub(age))
         })
     }
 

@@ -40,6 +40,20 @@ pub(crate) struct Aggregates {
 /// more than this many bytes, or up to the configured limit if that is higher.
 const MAX_CARRIED: u64 = 256 << 20;
 
+/// The first byte of the keys of rows that are no aggregates. No UTF-8 text has it, so they follow all aggregates.
+pub(super) const OTHER_ROWS: u8 = 0xff;
+
+/// The rows that share the table with the aggregates, as far as they decide when it is written again.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct OtherRows {
+    /// Approximate size of those that are needed.
+    pub bytes: u64,
+    /// Size of those that are in no table.
+    pub changed_bytes: u64,
+    pub are_in_table: bool,
+    pub need_new_table: bool,
+}
+
 /// Changed rows. `None`: the aggregate was removed.
 #[derive(Clone, Default)]
 struct Layer {
@@ -168,7 +182,8 @@ impl Aggregates {
         let key =
             |key: &Bytes| Arc::from(std::str::from_utf8(key).expect("keys are UTF-8, and their checksum was verified"));
         let row = move |(found, row): (Bytes, Bytes)| (key(&found), Some(Row::Table(row)));
-        let table = self.table.as_ref().map(|table| table.range(from.as_bytes()).map(row));
+        let is_aggregate = |(key, _): &(Bytes, Bytes)| key.first() != Some(&OTHER_ROWS);
+        let table = self.table.as_ref().map(|table| table.range(from.as_bytes()).take_while(is_aggregate).map(row));
         let below = merge(self.frozen.walk(from), table.into_iter().flatten());
         merge(self.recent.walk(from), below).filter_map(|(key, row)| Some((key, row?)))
     }
@@ -196,13 +211,18 @@ impl Aggregates {
     /// Copies the aggregates for a checkpoint. They go to a new table if at least `limit` bytes have changed, and at
     /// least an eighth of the table or 256 MiB. So the bytes written stay proportional to the bytes changed. They also do
     /// if most of the table is deleted, which takes few bytes of changes.
-    pub(crate) fn freeze(&mut self, limit: u64) -> TableImage {
+    pub(crate) fn freeze(&mut self, limit: u64, others: OtherRows) -> TableImage {
         let table_bytes = self.table.as_ref().map_or(0, Table::bytes);
         let max_carried = (table_bytes / 8).min(MAX_CARRIED);
-        let has_shrunk = table_bytes.saturating_sub(limit) / 2 > self.bytes && self.recent.bytes > 0;
-        if self.frozen.rows.is_empty() && self.recent.bytes < limit.max(max_carried).max(1) && !has_shrunk {
+        let may_have_shrunk = self.recent.bytes > 0 || others.are_in_table;
+        let has_shrunk =
+            may_have_shrunk && table_bytes.saturating_sub(limit) / 2 > self.bytes.saturating_add(others.bytes);
+        let has_changed = self.recent.bytes + others.changed_bytes >= limit.max(max_carried).max(1);
+        let is_due = has_changed || has_shrunk || others.need_new_table;
+        if self.frozen.rows.is_empty() && !is_due {
             return self.table.clone().map_or(TableImage::None, TableImage::Unchanged);
         }
+
         self.freezes += 1;
         if self.frozen.rows.is_empty() {
             self.frozen = std::mem::take(&mut self.recent);
@@ -243,10 +263,10 @@ pub(crate) fn hash_of(key: &str, value: &[u8]) -> u64 {
 }
 
 /// Merges two sorted iterators. If both have a key, the row of `upper` counts.
-fn merge<V: Send>(
-    upper: impl Iterator<Item = (Arc<str>, V)> + Send,
-    lower: impl Iterator<Item = (Arc<str>, V)> + Send,
-) -> impl Iterator<Item = (Arc<str>, V)> + Send {
+pub(super) fn merge<K: Ord + Send, V: Send>(
+    upper: impl Iterator<Item = (K, V)> + Send,
+    lower: impl Iterator<Item = (K, V)> + Send,
+) -> impl Iterator<Item = (K, V)> + Send {
     let mut upper = upper.peekable();
     let mut lower = lower.peekable();
     std::iter::from_fn(move || match (upper.peek(), lower.peek()) {

@@ -12,8 +12,8 @@ use self::{
 use crate::service::{Service, Ticket};
 use bytes::Bytes;
 use corduroy_log::{
-    CommittedEntry, ContentError, Deployment, Halt, LogError, Machine, MachineImage, Record, Table, decode_exact,
-    view::IndexedState, world::panic_message,
+    CommittedEntry, ContentError, Deployment, Halt, LogError, Machine, MachineImage, Record, Table, TableImage,
+    decode_exact, view::IndexedState, world::panic_message,
 };
 use corduroy_proto::runtime::{self as pb, service_answer, step::Cause};
 use prost::Message;
@@ -346,19 +346,27 @@ impl<S: Service, M: Send + 'static> Machine for ReplicaMachine<S, M> {
 
     fn freeze(&mut self) -> MachineImage {
         let mut inner = self.replica.lock();
-        let table = inner.state.freeze(self.replica.memory_limit);
+        let keys = inner.commands.table_needs(inner.state.table());
+        let table = match inner.state.freeze(self.replica.memory_limit, keys) {
+            TableImage::New(number, rows) => {
+                TableImage::New(number, Box::new(rows.chain(inner.commands.freeze(number))))
+            }
+            unchanged => unchanged,
+        };
+
         let state = inner.state.clone();
-        let term = inner.commands.term();
         let writer = Some(inner.builds.writer(state.event_format));
         let commands = inner.commands.snapshot();
         drop(inner);
+
         let rest =
-            move || pb::ServiceState { commands: commands(), term, writer, ..state.encode() }.encode_to_vec().into();
+            move || pb::ServiceState { commands: Some(commands()), writer, ..state.encode() }.encode_to_vec().into();
         MachineImage { rest: Box::new(rest), table }
     }
 
     fn table_written(&mut self, freeze: u64, table: Table) -> Box<dyn Send> {
-        Box::new(self.replica.lock().state.table_written(freeze, table))
+        let Inner { state, commands, .. } = &mut *self.replica.lock();
+        Box::new((commands.table_written(freeze, table.clone()), state.table_written(freeze, table)))
     }
 
     fn check(&self, state: &[u8], table: Option<&Table>) -> Result<(), ContentError> {
@@ -409,8 +417,8 @@ impl<S: Service, M: Send + 'static> Machine for ReplicaMachine<S, M> {
 
 fn restore<S: Service>(encoded: &[u8], table: Option<Table>) -> Result<(State<S>, CommandHistory), ContentError> {
     let encoded: pb::ServiceState = decode_exact(encoded)?;
-    let state = Builds::of::<S>().restore(&encoded, table)?;
-    let commands = CommandHistory::decode(&encoded.commands, encoded.term, state.time())?;
+    let state = Builds::of::<S>().restore(&encoded, table.clone())?;
+    let commands = CommandHistory::decode(&encoded.commands.unwrap_or_default(), table, state.time())?;
     Ok((state, commands))
 }
 
@@ -454,7 +462,7 @@ pub(crate) mod tests {
     #[test]
     fn state_of_a_newer_build_is_not_restored() {
         let writer = Some(Builds::of::<Idle>().writer(1));
-        let known = pb::ServiceState { term: 7, writer, ..State::<Idle>::default().encode() }.encode_to_vec();
+        let known = pb::ServiceState { writer, ..State::<Idle>::default().encode() }.encode_to_vec();
         let with_field_100 = [&known[..], &[0xa0, 0x06, 1]].concat();
         assert_eq!(restore::<Idle>(&known, None).err(), None);
         assert_eq!(restore::<Idle>(&with_field_100, None).err(), Some(ContentError::Unknown));

@@ -1,5 +1,5 @@
 //! The state of a service's partition: the result of applying its log. Pure. Clones share memory.
-use super::aggregates::{Aggregates, Row, hash_of};
+use super::aggregates::{Aggregates, OtherRows, Row, hash_of};
 use crate::service::{At, Service, Storable as _, check_unchanged, checked, encoded};
 use bytes::Bytes;
 use corduroy_log::{Table, TableImage, Timestamp};
@@ -349,8 +349,8 @@ impl<S: Service> State<S> {
     }
 
     /// The aggregates for the table of a checkpoint. If more than `limit` bytes have changed, that is a new table.
-    pub(crate) fn freeze(&mut self, limit: u64) -> TableImage {
-        self.aggregates.freeze(limit)
+    pub(crate) fn freeze(&mut self, limit: u64, others: OtherRows) -> TableImage {
+        self.aggregates.freeze(limit, others)
     }
 
     /// Replaces the rows that were frozen under this number by the table they were written to. Returns the replaced
@@ -496,8 +496,7 @@ impl<S: Service> State<S> {
                     inputs: inputs.iter().map(|input| (**input).clone()).collect(),
                 })
                 .collect(),
-            commands: Vec::new(),
-            term: 0,
+            commands: None,
             hash: self.hash(),
             writer: None,
             lineage: self.lineage.into(),

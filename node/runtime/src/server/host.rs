@@ -181,7 +181,7 @@ pub(crate) trait AnyHost<W: World>: Send + Sync {
     fn state_hashes(&self) -> Vec<(u32, u64, u64)>;
     /// The executed commands that each replica on this node has stored.
     #[cfg(feature = "testing")]
-    fn stored_commands(&self) -> Vec<(u32, Vec<pb::StoredCommand>)>;
+    fn stored_commands(&self) -> Vec<(u32, crate::testing::StoredCommands)>;
 }
 
 impl<W: World, S: Service> AnyHost<W> for ServiceHost<W, S> {
@@ -322,12 +322,9 @@ impl<W: World, S: Service> AnyHost<W> for ServiceHost<W, S> {
     }
 
     #[cfg(feature = "testing")]
-    fn stored_commands(&self) -> Vec<(u32, Vec<pb::StoredCommand>)> {
+    fn stored_commands(&self) -> Vec<(u32, crate::testing::StoredCommands)> {
         let replicas = self.local_replicas();
-        replicas
-            .iter()
-            .map(|replica| (replica.partition, replica.with_commands(|commands| commands.snapshot()())))
-            .collect()
+        replicas.iter().map(|replica| (replica.partition, replica.with_commands(|commands| commands.all()))).collect()
     }
 }
 

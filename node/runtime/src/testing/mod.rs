@@ -23,6 +23,7 @@ mod rules;
 mod sim;
 mod simulation;
 
+pub use crate::replica::commands::PastCommand;
 pub use rules::{Rules, Then};
 pub use sim::{Sim, SimServices};
 pub use simulation::{End, Simulation, Workload};
@@ -37,6 +38,9 @@ use corduroy_log::{
 };
 use std::{collections::BTreeMap, error::Error, fmt, io, time::Duration};
 use tempfile::TempDir;
+
+/// The commands that a partition remembers, by idempotency key.
+pub type StoredCommands = BTreeMap<crate::service::Ticket, PastCommand>;
 
 pub(crate) type SimRegistry = crate::Registry<corduroy_log::testing::SimWorld>;
 

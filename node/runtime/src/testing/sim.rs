@@ -13,7 +13,6 @@ use corduroy_log::{
     testing::{Sim as World, SimCluster, SimWorld, StartError, TaskError},
     world::Clock as _,
 };
-use corduroy_proto::runtime::StoredCommand;
 use std::{
     collections::BTreeMap,
     fmt,
@@ -432,7 +431,7 @@ impl SimServices {
     }
 
     /// The commands that each partition on a node remembers, to recognize repetitions.
-    pub fn stored_commands(&self, node: NodeId) -> BTreeMap<PartitionKey, Vec<StoredCommand>> {
+    pub fn stored_commands(&self, node: NodeId) -> BTreeMap<PartitionKey, super::StoredCommands> {
         let Some(registry) = self.registry(node) else { return BTreeMap::new() };
         let of = |host: &Arc<dyn AnyHost<SimWorld>>| {
             let name = host.name();

@@ -73,7 +73,7 @@ fn aggregates_equal_a_plain_map_across_checkpoints() {
                     };
                 }
                 Step::Freeze(limit) => {
-                    let written = match aggregates.freeze(limit) {
+                    let written = match aggregates.freeze(limit, OtherRows::default()) {
                         TableImage::New(number, rows) => {
                             let rows: Vec<_> = rows.collect();
                             frozen.push((number, rows.clone()));
@@ -110,13 +110,28 @@ fn aggregates_equal_a_plain_map_across_checkpoints() {
 fn table_is_written_again_when_most_of_it_is_deleted() {
     let mut aggregates = Aggregates::default();
     (0..100).for_each(|key| aggregates.replace(&key.to_string(), None, Some(vec![0; 1000])));
-    let TableImage::New(number, rows) = aggregates.freeze(4000) else { panic!("much has changed") };
+    let TableImage::New(number, rows) = aggregates.freeze(4000, OtherRows::default()) else {
+        panic!("much has changed")
+    };
     drop(aggregates.table_written(number, corduroy_log::testing::table(rows.collect::<Vec<_>>())));
     for (deleted, is_written) in [(0..40, false), (40..60, true)] {
         for key in deleted.map(|key| key.to_string()) {
             aggregates.replace(&key, aggregates.get(&key).as_ref(), None);
         }
-        assert_eq!(matches!(aggregates.freeze(4000), TableImage::New(..)), is_written);
+        assert_eq!(matches!(aggregates.freeze(4000, OtherRows::default()), TableImage::New(..)), is_written);
+    }
+}
+
+#[test]
+fn other_rows_are_no_aggregates_and_leave_the_table_when_they_expire() {
+    let row = |key: &'static [u8]| (Bytes::from_static(key), Bytes::from(vec![0; 1000]));
+    let table = corduroy_log::testing::table(vec![row(b"a"), row(b"\xff1"), row(b"\xff2"), row(b"\xff3")]);
+    let mut aggregates = Aggregates::restore(Some(table), 0, 1005);
+    assert_eq!(aggregates.walk("").count(), 1);
+
+    for (bytes, is_written) in [(3000, false), (0, true)] {
+        let others = OtherRows { bytes, are_in_table: true, ..OtherRows::default() };
+        assert_eq!(matches!(aggregates.freeze(100, others), TableImage::New(..)), is_written);
     }
 }
 
