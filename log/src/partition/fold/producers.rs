@@ -2,13 +2,14 @@
 //!
 //! **Invariant**: for each producer and epoch, the partition has the records from `first` to `next` in this order, each once. These
 //! numbers do not wrap, even if those of the producer do.
+//! **Invariant**: the producers of one owner take at most a quarter of the table, and only silent producers are forgotten early.
 use super::{Rejection, SnapshotError, shards::ShardedMap};
 use crate::{
     id::Offset,
     producer::{ProducerId, ProducerStamp},
 };
 use corduroy_proto::{Timestamp, v1 as pb};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// Age of a partition in microseconds, by which producers are forgotten. It advances with log time, but by one minute at most between two
 /// batches. So neither a clock that jumps nor a long idle time ends a session.
@@ -30,10 +31,22 @@ const SESSION_MICROS: u64 = 24 * 3600 * 1_000_000;
 /// If there are too many producers, those idle for this long are forgotten earlier. It is one step, because a refusal writes no batch:
 /// a longer time might never pass.
 const SILENT_MICROS: u64 = STEP_MICROS;
-/// Producers per partition, at most.
+/// Producers of one [`Owner`] in a partition, at most.
 pub(crate) const MAX_SESSIONS: usize = 16 << 10;
+/// The same for all owners together.
+const MAX_ALL_SESSIONS: usize = 4 * MAX_SESSIONS;
 /// Runs of records per producer whose offsets are remembered. Also the limit of its appends in flight.
 pub(crate) const MAX_RUNS: usize = 128;
+
+/// The first bytes of a producer id. A node gives the producers of each principal the same ones.
+type Owner = [u8; 4];
+
+fn owner_of(producer: &ProducerId) -> Owner {
+    *producer.0.first_chunk().expect("an id has 16 bytes")
+}
+
+/// Sessions by their last append.
+type ByAge = BTreeSet<(Age, ProducerId)>;
 
 /// The state of one producer.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -83,8 +96,9 @@ impl Session {
 #[derive(Debug, Default)]
 pub(crate) struct Producers {
     sessions: ShardedMap<ProducerId, Session>,
-    /// The sessions by their last append, to find the oldest. Derived from `sessions`.
-    by_age: BTreeSet<(Age, ProducerId)>,
+    /// To find the oldest session, of all and of each owner. Derived from `sessions`.
+    by_age: ByAge,
+    by_owner: BTreeMap<Owner, ByAge>,
 }
 
 impl Producers {
@@ -99,7 +113,7 @@ impl Producers {
         let next = match session {
             Some(session) if epoch < session.epoch => return Err(Rejection::Epoch { current: session.epoch }),
             Some(session) if epoch == session.epoch => session.next,
-            None if self.is_full(now) => return Err(Rejection::Producers),
+            None if self.is_full(&producer, now) => return Err(Rejection::Producers),
             None if wraps => stamp.wrapped(stamp.sequence),
             _ => 0,
         };
@@ -116,39 +130,68 @@ impl Producers {
         }
     }
 
-    /// Whether another producer would have to be refused.
-    fn is_full(&self, now: Age) -> bool {
-        let oldest = self.by_age.first().map_or(now, |(at, _)| *at);
-        self.sessions.len() >= MAX_SESSIONS && now.0.saturating_sub(oldest.0) < SILENT_MICROS
+    /// Whether a new producer has to be refused.
+    fn is_full(&self, new: &ProducerId, now: Age) -> bool {
+        self.displaced_by(new).is_some_and(|(at, _)| !is_silent(at, now))
+    }
+
+    /// The session that must make room for a new producer: the oldest of its owner, or else of all. `None`: there is room.
+    fn displaced_by(&self, new: &ProducerId) -> Option<(Age, ProducerId)> {
+        let own = self.by_owner.get(&owner_of(new)).filter(|own| own.len() >= MAX_SESSIONS);
+        own.or((self.by_age.len() >= MAX_ALL_SESSIONS).then_some(&self.by_age))?.first().copied()
     }
 
     /// Records an append that passed [`Producers::check`].
     pub(crate) fn append(&mut self, stamp: &ProducerStamp, records: u64, offset: Offset, now: Age) {
         let ProducerStamp { producer, epoch, .. } = *stamp;
-        let first = stamp.wrapped(stamp.sequence);
-        while let Some(&(at, oldest)) = self.by_age.first()
-            && (is_expired(at, now) || self.sessions.len() >= MAX_SESSIONS && self.session(&producer).is_none())
-        {
-            self.by_age.remove(&(at, oldest));
-            self.sessions.remove(&oldest);
+        while let Some(&(at, oldest)) = self.by_age.first().filter(|(at, _)| is_expired(*at, now)) {
+            self.forget(at, oldest);
         }
-        let new = || Session { epoch, first, next: first, at: now, runs: Vec::new() };
+
+        let first = stamp.wrapped(stamp.sequence);
+        let mut new = Session { epoch, first, next: first, at: now, runs: Vec::new() };
         match self.sessions.get_mut(&producer) {
             Some(session) => {
-                self.by_age.remove(&(session.at, producer));
+                let before = session.at;
                 if session.epoch != epoch {
-                    *session = new();
+                    *session = new;
                 }
                 session.append(records, offset);
                 session.at = now;
+                // In this order, so that the index of its owner is not freed and created again.
+                if before != now {
+                    self.index(now, producer);
+                    self.unindex(before, producer);
+                }
             }
             None => {
-                let mut session = new();
-                session.append(records, offset);
-                self.sessions.insert(producer, session);
+                if let Some((at, oldest)) = self.displaced_by(&producer) {
+                    self.forget(at, oldest);
+                }
+                new.append(records, offset);
+                self.sessions.insert(producer, new);
+                self.index(now, producer);
             }
         }
-        self.by_age.insert((now, producer));
+    }
+
+    fn forget(&mut self, at: Age, producer: ProducerId) {
+        self.sessions.remove(&producer);
+        self.unindex(at, producer);
+    }
+
+    fn index(&mut self, at: Age, producer: ProducerId) {
+        self.by_age.insert((at, producer));
+        self.by_owner.entry(owner_of(&producer)).or_default().insert((at, producer));
+    }
+
+    fn unindex(&mut self, at: Age, producer: ProducerId) {
+        self.by_age.remove(&(at, producer));
+        let own = self.by_owner.get_mut(&owner_of(&producer)).expect("every session is in the index");
+        own.remove(&(at, producer));
+        if own.is_empty() {
+            self.by_owner.remove(&owner_of(&producer));
+        }
     }
 
     /// A copy of the sessions for a checkpoint.
@@ -158,8 +201,9 @@ impl Producers {
 
     pub(super) fn restore(encoded: &[pb::ProducerSession]) -> Result<Self, SnapshotError> {
         let sessions = encoded.iter().map(decode).collect::<Result<ShardedMap<_, _>, _>>()?;
-        let by_age = sessions.iter().map(|(producer, session)| (session.at, *producer)).collect();
-        Ok(Producers { sessions, by_age })
+        let mut producers = Producers::default();
+        sessions.iter().for_each(|(producer, session)| producers.index(session.at, *producer));
+        Ok(Producers { sessions, ..producers })
     }
 }
 
@@ -170,6 +214,10 @@ impl PartialEq for Producers {
 }
 
 impl Eq for Producers {}
+
+fn is_silent(last: Age, now: Age) -> bool {
+    now.0.saturating_sub(last.0) >= SILENT_MICROS
+}
 
 fn is_expired(last: Age, now: Age) -> bool {
     now.0.saturating_sub(last.0) > SESSION_MICROS

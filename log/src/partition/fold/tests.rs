@@ -381,7 +381,7 @@ fn longest_idle_producer_is_forgotten_at_limit() {
     let mut log = Log::new();
     let produce = |log: &mut Log, n: u64, time: u64| {
         let mut id = [0; 16];
-        id[..8].copy_from_slice(&n.to_le_bytes());
+        id[8..].copy_from_slice(&n.to_le_bytes());
         let stamp = ProducerStamp { producer: ProducerId(id), epoch: 0, sequence: 0, wraps: false };
         log.append(1, "k", Conditions { producer: Some(stamp), ..Conditions::default() }, time).err()
     };
@@ -400,6 +400,31 @@ fn longest_idle_producer_is_forgotten_at_limit() {
         "it was forgotten, and no other producer is idle for long enough"
     );
     assert!(matches!(produce(&mut log, 1, 2 * minute), Some(Rejection::Duplicate { .. })));
+}
+
+#[test]
+fn producers_of_one_owner_displace_no_others() {
+    let mut log = Log::new();
+    let mut produce = |owner: u8, n: usize, time: u64| {
+        let mut id = [owner; 16];
+        id[8..].copy_from_slice(&(n as u64).to_le_bytes());
+        let stamp = ProducerStamp { producer: ProducerId(id), epoch: 0, sequence: 0, wraps: false };
+        log.append(1, "k", Conditions { producer: Some(stamp), ..Conditions::default() }, time).err()
+    };
+    assert_eq!(produce(0, 0, HOUR), None);
+
+    for n in 0..2 * MAX_SESSIONS {
+        assert_eq!(produce(1, n, HOUR * (2 + n / MAX_SESSIONS) as u64), None);
+    }
+    assert_eq!(produce(1, usize::MAX, 3 * HOUR), Some(Rejection::Producers));
+    assert!(matches!(produce(0, 0, 3 * HOUR), Some(Rejection::Duplicate { .. })), "it is silent, and remembered");
+
+    // The last one fills the table of all owners, and takes the place of the silent producer.
+    for n in 0..3 * MAX_SESSIONS {
+        assert_eq!(produce(2 + (n / MAX_SESSIONS) as u8, n, 3 * HOUR), None);
+    }
+    assert_eq!(produce(0, 0, 3 * HOUR), Some(Rejection::Producers));
+    assert_eq!(produce(0, 0, 4 * HOUR), None);
 }
 
 #[test]

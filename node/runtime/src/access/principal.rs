@@ -154,10 +154,12 @@ impl Principal {
         self.session_end.is_some()
     }
 
-    /// The id of a producer that it has given this name. Other principals get another id for the same name.
+    /// The id of a producer that it has given this name. Other principals get another id for the same name. All its ids begin
+    /// with the same four bytes, by which a partition limits its share of the producers.
     pub fn producer_id(&self, name: &[u8]) -> ProducerId {
         let mut id = [0; 16];
         blake3::Hasher::new().update(self.name.as_bytes()).update(b"/").update(name).finalize_xof().fill(&mut id);
+        id[..4].copy_from_slice(&blake3::hash(self.name.as_bytes()).as_bytes()[..4]);
         ProducerId(id)
     }
 

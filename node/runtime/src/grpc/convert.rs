@@ -1,4 +1,5 @@
 //! Converts between protobuf messages and the types of the log. Payloads are moved, not copied.
+use crate::access::Principal;
 use bytes::Bytes;
 use corduroy_log::{AppendOptions, Expect, LogError, PlacedBatch, ProducerId, ProducerStamp, Record, Role};
 use corduroy_proto::v1::{self, append_request};
@@ -28,18 +29,26 @@ pub fn encoded_batch(placed: PlacedBatch) -> v1::EncodedBatch {
 /// # Errors
 /// [`LogError::Invalid`] if the producer id is not 16 bytes long.
 pub fn append_options(
+    sender: &Principal,
     producer: Option<v1::ProducerStamp>,
     expect: Option<append_request::Expect>,
 ) -> Result<AppendOptions, LogError> {
-    let stamp = |v1::ProducerStamp { id, epoch, sequence }| match <[u8; 16]>::try_from(&id[..]) {
-        Ok(id) => Ok(ProducerStamp { producer: ProducerId(id), epoch, sequence, wraps: false }),
-        Err(_) => Err(LogError::Invalid(format!("invalid producer id of {} bytes: expected 16", id.len()))),
+    let stamp = |v1::ProducerStamp { id, epoch, sequence }| {
+        producer_id(sender, &id).map(|producer| ProducerStamp { producer, epoch, sequence, wraps: false })
     };
     let expect = expect.map(|expect| match expect {
         append_request::Expect::ExpectedOffset(end) => Expect::End(end),
         append_request::Expect::ExpectedKey(key) => Expect::LastOfKey(key.last_offset),
     });
     Ok(AppendOptions { producer: producer.map(stamp).transpose()?, expect })
+}
+
+/// The id in the log of a producer that has chosen these 16 bytes.
+pub fn producer_id(sender: &Principal, chosen: &[u8]) -> Result<ProducerId, LogError> {
+    match chosen.len() {
+        16 => Ok(sender.producer_id(chosen)),
+        length => Err(LogError::Invalid(format!("invalid producer id of {length} bytes: expected 16"))),
+    }
 }
 
 /// Converts the status of a partition.

@@ -116,7 +116,7 @@ pub(super) fn route_append(
     }
     routing::check_writable(shared.registry(), &request.topic).map_err(failure)?;
     caller.require_for(Right::Write(&request.topic), &request.topic)?;
-    find_partition(shared, request, memory.ok_or_else(Failure::no_message_memory)?).map_err(failure)
+    find_partition(shared, caller, request, memory.ok_or_else(Failure::no_message_memory)?).map_err(failure)
 }
 
 /// Memory of a request. That of an empty record is 44 times its size on the wire.
@@ -126,7 +126,12 @@ fn decoded_bytes(request: &v1::AppendRequest) -> usize {
     request.records.iter().map(|record| size_of::<v1::Record>() + content(record)).sum()
 }
 
-fn find_partition(shared: &Shared, request: v1::AppendRequest, memory: QuotaPermit) -> Result<RoutedAppend, LogError> {
+fn find_partition(
+    shared: &Shared,
+    caller: &Caller,
+    request: v1::AppendRequest,
+    memory: QuotaPermit,
+) -> Result<RoutedAppend, LogError> {
     if shared.is_stopping() {
         return Err(LogError::Stopped(format!("node {} is shutting down", shared.node())));
     }
@@ -134,7 +139,7 @@ fn find_partition(shared: &Shared, request: v1::AppendRequest, memory: QuotaPerm
     if records.is_empty() {
         return Err(LogError::Invalid("an append needs at least one record".into()));
     }
-    let options = convert::append_options(producer, expect)?;
+    let options = convert::append_options(&caller.principal, producer, expect)?;
     let (number, partition) = routing::to_append(shared.log()?, &topic, partition, &records)?;
     Ok(RoutedAppend { number, partition, records, options, memory })
 }

@@ -154,7 +154,7 @@ fn parse_records(body: &[u8]) -> Result<Vec<(Option<u32>, NewRecord)>, Problem> 
 }
 
 fn append_options(request: &HttpCall) -> Result<AppendOptions, Problem> {
-    // Each key would be a producer, and a partition remembers only 16,384 of those.
+    // Each key would be a producer, and a partition remembers only 16,384 of a principal.
     if request.header("idempotency-key").is_some() {
         return Err(Problem::rule(
             "Idempotency-Key",
