@@ -3,7 +3,7 @@ use crate::{
     Error, Producer,
     leaders::LeaderSearches,
     pool::{self, Channel, Pool},
-    producer_ids::ProducerIds,
+    producer_ids::{CallIds, ProducerIds},
     retry::{self, CallKind, NextStep, may_have_taken_effect},
     routes::{Leader, LostLeader, PartitionRoute, Routes, Topology},
 };
@@ -147,6 +147,7 @@ impl Builder {
             routes: Routes::new(self.endpoints.clone()),
             searches: LeaderSearches::default(),
             producer_ids: ProducerIds::default(),
+            call_ids: CallIds::default(),
             options: self,
         };
         let client = Client { inner: Arc::new(inner), appenders: Arc::default() };
@@ -172,6 +173,7 @@ struct Inner {
     routes: Routes,
     searches: LeaderSearches,
     producer_ids: ProducerIds,
+    call_ids: CallIds,
 }
 
 /// Keeps the list of nodes current until the client is dropped. When a call fails, all known nodes may have left already.
@@ -305,6 +307,10 @@ impl Client {
 
     pub(crate) fn pool(&self) -> &Pool {
         &self.inner.pool
+    }
+
+    pub(crate) fn call_ids(&self) -> &CallIds {
+        &self.inner.call_ids
     }
 
     pub(crate) fn producer_ids(&self) -> &ProducerIds {

@@ -1,4 +1,6 @@
 //! Named cursors: the progress of consumers, stored in the partition.
+//!
+//! Each change has a stamp, so an attempt that arrives late does not undo the next change.
 use crate::{Client, Cursor, Error, ReadOptions, retry::CallKind};
 use corduroy_proto::v1;
 
@@ -49,9 +51,18 @@ impl Client {
     ) -> Result<Cursor, Error> {
         let topic = topic.to_owned();
         let name = name.to_owned();
-        let request = v1::CommitCursorRequest { topic, partition, name, offset, fence, metadata: metadata.to_owned() };
+        let request = v1::CommitCursorRequest {
+            topic,
+            partition,
+            name,
+            offset,
+            fence,
+            metadata: metadata.to_owned(),
+            stamp: None,
+        };
+        let call = self.call_ids().lease().await;
         let answer = self.call_leader((&request.topic, partition), CallKind::Idempotent, |mut node| {
-            let request = request.clone();
+            let request = v1::CommitCursorRequest { stamp: Some(call.attempt()), ..request.clone() };
             async move { Ok(node.commit_cursor(request).await?.into_inner()) }
         });
         changed(answer.await?)
@@ -73,9 +84,10 @@ impl Client {
     /// # Ok(()) }) }
     /// ```
     pub async fn acquire_cursor(&self, topic: &str, partition: u32, name: &str) -> Result<Cursor, Error> {
-        let request = v1::CursorRequest { topic: topic.to_owned(), partition, name: name.to_owned() };
+        let call = self.call_ids().lease().await;
         let answer = self.call_leader((topic, partition), CallKind::Idempotent, |mut node| {
-            let request = request.clone();
+            let request =
+                v1::CursorRequest { topic: topic.into(), partition, name: name.into(), stamp: Some(call.attempt()) };
             async move { Ok(node.acquire_cursor(request).await?.into_inner()) }
         });
         changed(answer.await?)
@@ -93,9 +105,10 @@ impl Client {
     /// # Ok(()) }) }
     /// ```
     pub async fn delete_cursor(&self, topic: &str, partition: u32, name: &str) -> Result<(), Error> {
-        let request = v1::CursorRequest { topic: topic.to_owned(), partition, name: name.to_owned() };
+        let call = self.call_ids().lease().await;
         let answer = self.call_leader((topic, partition), CallKind::Idempotent, |mut node| {
-            let request = request.clone();
+            let request =
+                v1::CursorRequest { topic: topic.into(), partition, name: name.into(), stamp: Some(call.attempt()) };
             async move { Ok(node.delete_cursor(request).await?.into_inner()) }
         });
         answer.await.map(drop)

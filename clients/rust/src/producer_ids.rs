@@ -1,4 +1,4 @@
-//! A pool of producer ids for conditional appends.
+//! Pools of producer ids, for conditional appends and for changes of cursors.
 //!
 //! Concurrent conditional appends cannot share a producer id: if one were refused, there would be a gap in the sequence
 //! numbers before the next. So each has its own id while it is in flight. Ids are reused, because a partition remembers
@@ -6,8 +6,15 @@
 use corduroy_proto::v1;
 use std::{
     collections::HashMap,
-    sync::{Mutex, PoisonError},
+    sync::{
+        Mutex, PoisonError,
+        atomic::{AtomicBool, Ordering},
+    },
 };
+use tokio::sync::{Semaphore, SemaphorePermit};
+
+/// Changes of cursors that a client has in progress, at most. Further ones wait. Each needs a producer id.
+const MAX_CURSOR_CALLS: usize = 1024;
 
 /// Free producer ids, by topic and partition.
 #[derive(Debug, Default)]
@@ -67,9 +74,70 @@ impl LeasedProducer {
     }
 }
 
+/// The identities of changes of cursors. Each call is a new epoch of a producer that no other call uses meanwhile.
+#[derive(Debug)]
+pub(crate) struct CallIds {
+    free: Semaphore,
+    /// The stamps for the next calls.
+    idle: Mutex<Vec<v1::CallStamp>>,
+}
+
+impl Default for CallIds {
+    fn default() -> Self {
+        CallIds { free: Semaphore::new(MAX_CURSOR_CALLS), idle: Mutex::default() }
+    }
+}
+
+/// The identity of a call in progress. Dropping it returns the producer id.
+pub(crate) struct LeasedCall<'a> {
+    ids: &'a CallIds,
+    stamp: v1::CallStamp,
+    is_sent: AtomicBool,
+    _permit: SemaphorePermit<'a>,
+}
+
+impl CallIds {
+    pub(crate) async fn lease(&self) -> LeasedCall<'_> {
+        let permit = self.free.acquire().await.expect("the semaphore is never closed");
+        let idle = self.idle.lock().unwrap_or_else(PoisonError::into_inner).pop();
+        let new = || v1::CallStamp { producer: rand::random::<[u8; 16]>().to_vec().into(), ..v1::CallStamp::default() };
+        LeasedCall { ids: self, stamp: idle.unwrap_or_else(new), is_sent: AtomicBool::new(false), _permit: permit }
+    }
+}
+
+impl LeasedCall<'_> {
+    /// The stamp for the next attempt.
+    pub(crate) fn attempt(&self) -> v1::CallStamp {
+        v1::CallStamp { is_repeated: self.is_sent.swap(true, Ordering::Relaxed), ..self.stamp.clone() }
+    }
+}
+
+impl Drop for LeasedCall<'_> {
+    fn drop(&mut self) {
+        if let Some(epoch) = self.stamp.epoch.checked_add(1) {
+            let next = v1::CallStamp { epoch, ..self.stamp.clone() };
+            self.ids.idle.lock().unwrap_or_else(PoisonError::into_inner).push(next);
+        }
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[tokio::test]
+    async fn attempts_share_a_stamp_and_the_next_call_has_a_later_epoch() {
+        let ids = CallIds::default();
+        let call = ids.lease().await;
+        let first = call.attempt();
+        assert!(!first.is_repeated);
+        assert_eq!(call.attempt(), v1::CallStamp { is_repeated: true, ..first.clone() });
+
+        let concurrent = ids.lease().await;
+        assert_ne!(concurrent.attempt().producer, first.producer);
+        drop(call);
+        assert_eq!(ids.lease().await.attempt(), v1::CallStamp { epoch: 1, ..first });
+    }
 
     #[test]
     fn released_producer_is_reused_with_its_next_sequence_number() {

@@ -39,6 +39,7 @@ pub(crate) enum CursorChange {
     /// A consumer takes over the cursor: the fence increases by one.
     Acquire {
         name: String,
+        stamp: Option<CallStamp>,
     },
     Delete {
         name: String,
@@ -61,9 +62,9 @@ impl CursorChange {
 
     pub(crate) fn name(&self) -> &str {
         match self {
-            CursorChange::Commit { name, .. } | CursorChange::Acquire { name } | CursorChange::Delete { name, .. } => {
-                name
-            }
+            CursorChange::Commit { name, .. }
+            | CursorChange::Acquire { name, .. }
+            | CursorChange::Delete { name, .. } => name,
             CursorChange::Trim { .. } => "",
         }
     }
@@ -75,8 +76,10 @@ impl CursorChange {
     /// `None`: the change is sent only once.
     pub(crate) fn stamp(&self) -> Option<CallStamp> {
         match self {
-            CursorChange::Commit { stamp, .. } | CursorChange::Delete { stamp, .. } => *stamp,
-            CursorChange::Acquire { .. } | CursorChange::Trim { .. } => None,
+            CursorChange::Commit { stamp, .. }
+            | CursorChange::Acquire { stamp, .. }
+            | CursorChange::Delete { stamp, .. } => *stamp,
+            CursorChange::Trim { .. } => None,
         }
     }
 
@@ -129,13 +132,15 @@ pub(super) fn decode(batch: &layout::Batch) -> Result<Vec<CursorChange>, BatchEr
     for number in 0..batch.header().count {
         let short = || BatchError::Short(batch.bytes().len(), "cursor change");
         let mut fixed = rest.split_off(..FIXED).ok_or_else(short)?;
-        let (kind, flags) = (fixed.get_u8(), fixed.get_u8());
+        let kind = fixed.get_u8();
+        let flags = fixed.get_u8();
         let name_len = fixed.get_u16_le();
         let metadata_len = fixed.get_u32_le();
-        if flags > u8::from(matches!(kind, 1 | 3)) || kind != 1 && metadata_len != 0 {
+        if flags > u8::from(matches!(kind, 1..=3)) || kind != 1 && metadata_len != 0 {
             return Err(BatchError::Cursor(number, "reserved bits are set"));
         }
-        let (offset, fence) = (fixed.get_u64_le(), fixed.get_u64_le());
+        let offset = fixed.get_u64_le();
+        let fence = fixed.get_u64_le();
         let stamp = (flags == 1).then(|| rest.split_off(..STAMP).map(decode_stamp).ok_or_else(short)).transpose()?;
         let mut text = |len: usize, problem| {
             let bytes = rest.split_off(..len).ok_or_else(short)?;
@@ -150,7 +155,7 @@ pub(super) fn decode(batch: &layout::Batch) -> Result<Vec<CursorChange>, BatchEr
                 metadata: text(metadata_len as usize, "the metadata is not UTF-8")?,
                 stamp,
             },
-            (2, 0, 0) => CursorChange::Acquire { name },
+            (2, 0, 0) => CursorChange::Acquire { name, stamp },
             (3, 0, 0) => CursorChange::Delete { name, stamp },
             (4, offset, keys_below) if name.is_empty() => CursorChange::Trim { offset, keys_below },
             _ => return Err(BatchError::Cursor(number, "unknown kind")),

@@ -156,7 +156,7 @@ fn stamp_of_a_cursor_change_comes_before_its_name() {
 fn cursor_changes_are_read_back_and_add_no_records() {
     let changes = [
         CursorChange::Commit { name: "mail".into(), offset: 7, fence: 3, metadata: "m".into(), stamp: None },
-        CursorChange::Acquire { name: "über".into() },
+        CursorChange::Acquire { name: "über".into(), stamp: None },
         CursorChange::Delete { name: "x".into(), stamp: None },
     ];
     let batch = seal_cursors(&changes, Timestamp(7));

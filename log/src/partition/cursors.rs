@@ -75,7 +75,7 @@ impl<W: World> Partition<W> {
     /// # Errors
     /// [`LogError::TooMany`]; [`LogError::Invalid`] for an invalid name; otherwise as [`Partition::append`].
     pub async fn acquire_cursor(&self, name: &str) -> Result<Cursor, LogError> {
-        self.apply_change(CursorChange::Acquire { name: name.into() }).await
+        self.apply_change(CursorChange::Acquire { name: name.into(), stamp: None }).await
     }
 
     /// Deletes a cursor. Succeeds if there is none.

@@ -4,7 +4,11 @@ use crate::codec::{
     messages::{Broker, RequestHeader, Topic},
 };
 use corduroy_log::{Log, LogError, Partition, check_topic_name};
-use corduroy_node::{access::Right, groups, kafka_port::Session};
+use corduroy_node::{
+    access::Right,
+    groups,
+    kafka_port::{RequestError, Session},
+};
 use futures::{StreamExt as _, stream};
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
@@ -35,6 +39,20 @@ impl Context {
             Code::TOPIC_AUTHORIZATION_FAILED
         };
         self.session.require(right, object).map_err(|denied| self.logged(code.because(denied)))
+    }
+
+    pub(crate) fn check_read(&self, topic: &str) -> Result<(), Error> {
+        self.session.entrance().check_read(topic).map_err(|error| self.topic_refusal(error))
+    }
+
+    /// The error for a topic that the sender may not use.
+    pub(crate) fn topic_refusal(&self, error: RequestError) -> Error {
+        match error {
+            RequestError::Denied(denied) => self.logged(Code::TOPIC_AUTHORIZATION_FAILED.because(denied)),
+            RequestError::Log(error @ LogError::Invalid(_)) => self.logged(Code::INVALID_TOPIC.because(error)),
+            // The node is stopping.
+            other => Code::NOT_LEADER_OR_FOLLOWER.because(other),
+        }
     }
 
     /// Writes an error to the log of the node, because clients do not show its text.

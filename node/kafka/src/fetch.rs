@@ -8,7 +8,7 @@ use crate::{
     context::{Context, arrange, flatten, for_each_partition, millis},
 };
 use corduroy_log::{Consistency, LogError, Offset, Partition, PartitionId, Record, Timestamp};
-use corduroy_node::{access::Right, kafka_port::Memory};
+use corduroy_node::kafka_port::Memory;
 use futures::{
     StreamExt as _,
     stream::{BoxStream, FuturesUnordered},
@@ -59,9 +59,7 @@ fn read_error(error: LogError) -> Code {
 }
 
 fn readable(cx: &Context, topic: &str, index: u32) -> Result<Partition, Code> {
-    cx.require(Right::Read(topic), topic)
-        .and_then(|()| cx.led_partition(topic, index))
-        .map_err(|Error { code, .. }| code)
+    cx.check_read(topic).and_then(|()| cx.led_partition(topic, index)).map_err(|Error { code, .. }| code)
 }
 
 impl Reading {
@@ -106,7 +104,7 @@ impl Reading {
             budget.max_bytes = 0;
             return Ok(());
         };
-        cx.session.count_read(&records[..count]);
+        cx.session.entrance().count_read(&records[..count]);
         budget.memory.push(memory);
         budget.used += encoded.len();
         self.batches.extend_from_slice(&encoded);
@@ -154,7 +152,7 @@ pub(crate) async fn fetch(
         drop(arrivals);
         cx.session.renew()?;
         for (result, (topic, _)) in readings.iter_mut().zip(&asked) {
-            if let Err(error) = cx.require(Right::Read(topic), topic) {
+            if let Err(error) = cx.check_read(topic) {
                 *result = Err(error.code);
             } else if result.as_ref().is_ok_and(|reading| reading.partition.leader_term().is_none()) {
                 *result = Err(Code::NOT_LEADER_OR_FOLLOWER);

@@ -3,11 +3,11 @@
 //! **Invariant**: a partition that does not answer is an error, and never one without an offset. That would reset the consumer.
 use crate::{
     codec::{Code, Error, messages::*},
-    context::{Context, check_name, code_of, flatten, for_each_partition},
+    context::{Context, code_of, flatten, for_each_partition},
     groups::{call, check_visible, group_error, sender},
 };
 use corduroy_log::{Consistency, Cursor, LogError, check_topic_name};
-use corduroy_node::access::Right;
+use corduroy_node::{access::Right, kafka_port::RequestError};
 use corduroy_proto::groups::{FenceRequest, group_call::Action};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -24,7 +24,7 @@ fn try_again(cx: &Context) -> Code {
 
 fn check_committable(cx: &Context, topic: &str) -> Result<(), Error> {
     check_topic_name(topic).map_err(|error| Code::INVALID_TOPIC.because(error))?;
-    cx.require(Right::Read(topic), topic)
+    cx.check_read(topic)
 }
 
 /// Checks the member and its generation, and returns the fence of that.
@@ -65,13 +65,16 @@ async fn commit_one(
         |fence| cx.session.commit_cursor((topic, *index), &request.group, offset.cast_unsigned(), fence, metadata);
     let committed = match commit(own_fence).await {
         // Either a later generation has committed, and the coordinator refuses, or the group takes its cursor back.
-        Err(LogError::CursorFenced { current, .. }) => commit(fence(cx, request, Vec::new(), current).await?).await,
+        Err(RequestError::Log(LogError::CursorFenced { current, .. })) => {
+            commit(fence(cx, request, Vec::new(), current).await?).await
+        }
         committed => committed,
     };
-    committed.map_err(|error| match error {
-        LogError::UnknownTopic(_) | LogError::PartitionOutOfRange { .. } => error.into(),
-        LogError::OffsetOutOfRange { .. } => cx.logged(error.into()),
-        LogError::TooMany { .. } => cx.logged(Code::INVALID_COMMIT_OFFSET_SIZE.because(error)),
+    committed.map(drop).map_err(|error| match error {
+        RequestError::Denied(denied) => cx.logged(Code::GROUP_AUTHORIZATION_FAILED.because(denied)),
+        RequestError::Log(error @ (LogError::UnknownTopic(_) | LogError::PartitionOutOfRange { .. })) => error.into(),
+        RequestError::Log(error @ LogError::OffsetOutOfRange { .. }) => cx.logged(error.into()),
+        RequestError::Log(LogError::TooMany { .. }) => cx.logged(Code::INVALID_COMMIT_OFFSET_SIZE.because(error)),
         _ => try_again(cx).because(error),
     })
 }
@@ -134,7 +137,7 @@ async fn partitions_of(cx: &Context, group: &str) -> Result<Vec<Topic<u32>>, Err
 }
 
 async fn cursor(cx: &Context, group: &str, topic: &str, index: u32) -> Result<Option<Cursor>, Error> {
-    check_name(topic).and_then(|()| cx.require(Right::Read(topic), topic))?;
+    cx.check_read(topic)?;
     let read = async {
         if let Err(LogError::UnknownTopic(_)) = cx.log().leader_and_term(topic, index) {
             cx.session.find_topic(topic).await?;

@@ -14,7 +14,6 @@ use crate::{
     context::{Context, arrange, flatten, millis},
 };
 use corduroy_log::{Ack, AppendOptions, LogError, ProducerStamp};
-use corduroy_node::access::Right;
 use futures::future::{BoxFuture, join_all};
 use std::{
     collections::HashMap,
@@ -144,8 +143,7 @@ fn check(cx: &Context, request: &Produce, topic: &str) -> Result<(), Error> {
     if !(-1..=1).contains(&request.acks) {
         return Err(Code::INVALID_REQUIRED_ACKS.because("acks must be 0, 1 or all"));
     }
-    cx.session.check_writable(topic).map_err(|error| cx.logged(Code::INVALID_TOPIC.because(error)))?;
-    cx.require(Right::Write(topic), topic)
+    cx.session.entrance().check_append(topic).map_err(|error| cx.topic_refusal(error))
 }
 
 async fn submit_batch(

@@ -5,14 +5,14 @@ use crate::{
     audit::{AuditEvent, Outcome},
     authentication::{RequestAudit, authenticate_token},
     config::{NodeConfig, reachable_address, split_address},
+    entrance::{self, Audited, CursorChange, CursorPath},
     groups::Groups,
-    routing,
     shared::Shared,
     start_error::StartError,
     telemetry::catalog::{KAFKA_REQUEST_SECONDS, REFUSED_SIGN_INS},
 };
 use corduroy_log::{
-    Log, LogError, NewTopic, Offset, Record, Topic,
+    Cursor, Log, LogError, NewTopic, Offset, Topic,
     world::real::{ClientConnection, ClientListener, ClientStream},
 };
 use corduroy_tls::Protocol;
@@ -24,6 +24,8 @@ use std::{
     time::{Duration, Instant},
 };
 use tokio::{net::TcpListener, time::sleep};
+
+pub use crate::entrance::{Entrance, RequestError};
 
 /// How often a request asks for memory while there is none.
 const MEMORY_POLL: Duration = Duration::from_millis(10);
@@ -159,7 +161,18 @@ pub struct Session {
     api: &'static str,
 }
 
+impl Audited for Session {
+    fn request_audit(&self) -> Option<RequestAudit> {
+        Some(self.audit())
+    }
+}
+
 impl Session {
+    /// The log, as this client may use it.
+    pub fn entrance(&self) -> Entrance<'_> {
+        Entrance { shared: &self.connection.shared, principal: &self.principal, request: self }
+    }
+
     /// The same client, during a request with this name.
     pub fn for_request(&self, api: &'static str) -> Self {
         Session { api, ..self.clone() }
@@ -230,24 +243,24 @@ impl Session {
 
     /// Refuses invalid names, and the topics of services and of the nodes.
     pub fn check_writable(&self, topic: &str) -> Result<(), LogError> {
-        routing::check_writable(self.connection.shared.registry(), topic)
+        entrance::check_writable(self.connection.shared.registry(), topic)
     }
 
     /// Finds a topic, also if another node has only just created it.
     pub fn find_topic<'a>(&'a self, name: &'a str) -> BoxFuture<'a, Result<Topic, LogError>> {
-        Box::pin(routing::find_topic(self.log(), name))
+        Box::pin(entrance::find_topic(self.log(), name))
     }
 
     /// Creates a topic, and waits for its leaders. It checks no rights.
     pub fn create_topic(&self, new: NewTopic) -> BoxFuture<'_, Result<(), LogError>> {
         Box::pin(async move {
             let topic = self.audited(format!("create topic {}", new.name), self.log().create_topic(new)).await?;
-            routing::await_leaders(self.log(), &topic).await;
+            entrance::await_leaders(self.log(), &topic).await;
             Ok(())
         })
     }
 
-    /// Commits an offset within the client's quota of cursors. It checks no rights.
+    /// Commits an offset, if the client may do so.
     pub fn commit_cursor<'a>(
         &'a self,
         (topic, partition): (&'a str, u32),
@@ -255,19 +268,13 @@ impl Session {
         offset: Offset,
         fence: u64,
         metadata: &'a str,
-    ) -> BoxFuture<'a, Result<(), LogError>> {
-        Box::pin(async move {
-            routing::check_cursor_quota(self.log(), &self.principal, (topic, partition), name).await?;
-            self.log().commit_cursor(topic, partition, name, offset, fence, metadata).await?;
-            self.audit().record_cursor(
-                &self.principal,
-                "move",
-                (topic, partition),
-                name,
-                &format!(" to offset {offset}"),
-            );
-            Ok(())
-        })
+    ) -> BoxFuture<'a, Result<Cursor, RequestError>> {
+        let commit = Box::pin(self.log().commit_cursor(topic, partition, name, offset, fence, metadata));
+        Box::pin(self.entrance().change_cursor(
+            CursorPath { topic, partition, name },
+            CursorChange::Commit(offset),
+            commit,
+        ))
     }
 
     /// `None`: its principal has its share.
@@ -288,10 +295,5 @@ impl Session {
     /// Adds an answered request to the metrics.
     pub fn count_request(&self, time: Duration) {
         self.connection.shared.metrics().recorder.histogram(&KAFKA_REQUEST_SECONDS, &[self.api]).record(time);
-    }
-
-    /// Adds records that are sent to the metrics.
-    pub fn count_read(&self, records: &[Record]) {
-        self.connection.shared.metrics().sent(records.len() as u64, records.iter().map(Record::size).sum());
     }
 }

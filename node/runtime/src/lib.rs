@@ -101,7 +101,7 @@ mod authentication;
 
 mod readiness;
 
-mod routing;
+mod entrance;
 
 #[doc(hidden)]
 pub mod status;

@@ -16,8 +16,9 @@ use crate::{
     producer::ProducerId,
     world::World,
 };
+use bytes::Bytes;
 use corduroy_proto::{
-    Consistency,
+    Consistency, Cursor,
     v1::{
         self as pb,
         cursor_answer::Outcome,
@@ -66,8 +67,7 @@ impl<W: World> Appender<W> {
         let call = pb::CursorCall { producer, epoch: leased.stamp.epoch, ..call.clone() };
         let changed =
             self.at_leader((topic, id), replicas, time, |node| self.call_cursors_at(node, (topic, id), &call));
-        let refused = || format!("{topic}/{}: an earlier attempt was refused, and its answer is lost", id.partition());
-        changed.await?.ok_or_else(|| LogError::Unavailable(refused()))
+        changed.await?.ok_or_else(|| answer_lost(&format!("{topic}/{}", id.partition())))
     }
 
     async fn call_cursors_at(
@@ -119,6 +119,29 @@ impl<W: World> Appender<W> {
 }
 
 impl<W: World> Partition<W> {
+    /// At the leader: changes a cursor for a client. With a producer in the call, that takes effect once. `is_repeated`: the client has
+    /// sent an earlier attempt, so the stamp must be written even if the change has no effect now.
+    #[doc(hidden)]
+    pub async fn change_cursor_for_client(
+        &self,
+        call: &pb::CursorCall,
+        is_repeated: bool,
+    ) -> Result<Option<Cursor>, LogError> {
+        let unstamped = pb::CursorCall { producer: Bytes::new(), ..call.clone() };
+        let (Some(change), Some(probe)) = (change_of(call)?, change_of(&unstamped)?) else {
+            return Err(LogError::Invalid("the call changes no cursor".into()));
+        };
+
+        let may_need_no_entry = change.stamp().is_some() && !is_repeated && !self.expects_effect(&probe);
+        if may_need_no_entry && let ChangeResult::Done(cursor) = self.change_cursor(probe, Intent::Probe).await? {
+            return Ok(cursor);
+        }
+        match self.change_cursor(change, Intent::Apply).await? {
+            ChangeResult::Done(cursor) => Ok(cursor),
+            ChangeResult::NotApplied => Err(answer_lost(&self.name())),
+        }
+    }
+
     /// Makes a call for another node.
     pub(crate) async fn answer_cursor_call(&self, call: pb::CursorCall) -> pb::CursorAnswer {
         let outcome = match self.call_cursors(&call).await {
@@ -162,6 +185,10 @@ impl<W: World> Partition<W> {
     }
 }
 
+fn answer_lost(partition: &str) -> LogError {
+    LogError::Unavailable(format!("{partition}: an earlier attempt was refused, and its answer is lost"))
+}
+
 /// The change that a call asks for. `None`: it asks for none.
 fn change_of(
     pb::CursorCall { name, action, producer, epoch }: &pb::CursorCall,
@@ -176,6 +203,7 @@ fn change_of(
         Some(Action::Commit(Commit { offset, fence, metadata })) => {
             Some(CursorChange::Commit { name, offset, fence, metadata, stamp })
         }
+        Some(Action::Acquire(_)) => Some(CursorChange::Acquire { name, stamp }),
         Some(Action::Delete(_)) => Some(CursorChange::Delete { name, stamp }),
         Some(Action::Read(_)) | None => None,
     })

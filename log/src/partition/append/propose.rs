@@ -188,7 +188,8 @@ impl<W: World> Proposer<W> {
         let mut sequencer = self.sequencer.lock().expect("no panic while it is locked");
         sequencer.start_term(term);
 
-        let (mut answers, mut to_propose) = (Vec::new(), Vec::new());
+        let mut answers = Vec::new();
+        let mut to_propose = Vec::new();
         for job in jobs {
             // A stamp must be in the log, to stop the other attempts of its call.
             let may_skip = job.change.stamp().is_none() && sequencer.is_cursor_settled(job.change.name());

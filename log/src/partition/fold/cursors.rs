@@ -28,18 +28,13 @@ pub(crate) enum CursorVerdict {
 }
 
 impl CursorVerdict {
-    /// Whether the change was carried out, or was not needed.
-    pub(super) fn is_success(&self) -> bool {
-        matches!(self, CursorVerdict::Changed(_) | CursorVerdict::Deleted | CursorVerdict::Trimmed)
-    }
-
-    /// The verdict of a commit or a deletion that has succeeded before. The cursor may have changed since.
-    pub(super) fn of_repeated(change: CursorChange, now: Timestamp) -> Self {
-        match change {
-            CursorChange::Commit { offset, fence, metadata, .. } => {
-                CursorVerdict::Changed(Cursor { offset, fence, time: now, metadata: metadata.into() })
-            }
-            _ => CursorVerdict::Deleted,
+    /// What a session remembers of a change, in the place of an offset: 0 for a refusal, and otherwise one more than the fence.
+    pub(super) fn outcome(&self) -> u64 {
+        match self {
+            // A session needs room for the end of its records.
+            CursorVerdict::Changed(cursor) => cursor.fence.min(u64::MAX - 2) + 1,
+            CursorVerdict::Deleted | CursorVerdict::Trimmed => 1,
+            _ => 0,
         }
     }
 }
@@ -79,6 +74,20 @@ impl Cursors {
         }
     }
 
+    /// The verdict of a change that has succeeded before, with this [`CursorVerdict::outcome`]. The cursor may have changed since.
+    pub(super) fn verdict_of_repeated(&self, change: CursorChange, outcome: u64, now: Timestamp) -> CursorVerdict {
+        match change {
+            CursorChange::Commit { offset, fence, metadata, .. } => {
+                CursorVerdict::Changed(Cursor { offset, fence, time: now, metadata: metadata.into() })
+            }
+            CursorChange::Acquire { name, .. } => CursorVerdict::Changed(Cursor {
+                fence: outcome - 1,
+                ..self.by_name.get(&name).cloned().unwrap_or_default()
+            }),
+            CursorChange::Delete { .. } | CursorChange::Trim { .. } => CursorVerdict::Deleted,
+        }
+    }
+
     /// Applies a change at log time `now`. `start` and `end` are those of the partition.
     pub(super) fn change(
         &mut self,
@@ -97,7 +106,7 @@ impl Cursors {
             CursorChange::Commit { name, offset, fence, metadata, .. } => {
                 (name, Cursor { offset, fence, time: now, metadata: metadata.into() })
             }
-            CursorChange::Acquire { name } => {
+            CursorChange::Acquire { name, .. } => {
                 (name, Cursor { fence: current.fence.saturating_add(1), time: now, ..current })
             }
             CursorChange::Delete { name, .. } => {

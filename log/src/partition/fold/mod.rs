@@ -226,18 +226,16 @@ impl Fold {
 
     /// Applies a cursor change, unless its stamp shows that an earlier attempt was applied, or that its call is over.
     fn change_cursor_once(&mut self, change: CursorChange) -> CursorVerdict {
-        // A change has no offset, so its session remembers the outcome in that place.
-        const REFUSED: Offset = 0;
-        const SUCCEEDED: Offset = 1;
-
         let Some(stamp) = change.stamp().map(ProducerStamp::from) else { return self.change_cursor(change) };
         match self.producers.check(&stamp, 1, self.age) {
             Ok(()) => {
                 let verdict = self.change_cursor(change);
-                self.producers.append(&stamp, 1, if verdict.is_success() { SUCCEEDED } else { REFUSED }, self.age);
+                self.producers.append(&stamp, 1, verdict.outcome(), self.age);
                 verdict
             }
-            Err(Rejection::Duplicate { first: Some(SUCCEEDED) }) => CursorVerdict::of_repeated(change, self.time),
+            Err(Rejection::Duplicate { first: Some(outcome @ 1..) }) => {
+                self.cursors.verdict_of_repeated(change, outcome, self.time)
+            }
             Err(Rejection::Producers) => CursorVerdict::TooMany { what: "producers", limit: MAX_SESSIONS },
             Err(_) => self.verdict_without_effect(&change).unwrap_or(CursorVerdict::NotApplied),
         }

@@ -52,7 +52,7 @@ fn steps(most: usize) -> impl Strategy<Value = Vec<Step>> {
             .prop_map(|(records, value, time, late)| Step::Batch { records, value, time, late }),
         8 => produces(),
         2 => ("[ab]", 0..300_u64, 0..3_u64).prop_map(|(name, offset, fence)| Step::Cursor(CursorChange::Commit { name, offset, fence, metadata: offset.to_string(), stamp: None })),
-        1 => "[ab]".prop_map(|name| Step::Cursor(CursorChange::Acquire { name })),
+        1 => "[ab]".prop_map(|name| Step::Cursor(CursorChange::Acquire { name, stamp: None })),
         1 => "[ab]".prop_map(|name| Step::Cursor(CursorChange::Delete { name, stamp: None })),
     ];
     proptest::collection::vec(step, 0..most)
@@ -471,7 +471,7 @@ fn cursor_is_changed_only_with_current_fence() {
         CursorVerdict::Changed(Cursor { offset, fence, time: Timestamp(5), metadata: format!("at {offset}").into() })
     };
     assert_eq!(log.change(commit(3, 0)), cursor(3, 0));
-    assert_eq!(log.change(CursorChange::Acquire { name: "mail".into() }), cursor(3, 1));
+    assert_eq!(log.change(CursorChange::Acquire { name: "mail".into(), stamp: None }), cursor(3, 1));
     assert_eq!(log.change(commit(4, 0)), CursorVerdict::Fenced { fence: 1 });
     assert_eq!(log.change(commit(4, 1)), cursor(4, 1));
     for mut log in [log.restarted(), log] {

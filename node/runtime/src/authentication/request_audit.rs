@@ -118,7 +118,9 @@ impl RequestAudit {
 
     fn record_refusal(&self, object: &str, reason: &str, keeps_reason: bool) {
         let State { shared, event, stage } = &mut *self.state();
-        let action = format!("{} {}", event.action, short(object)).trim_end().to_owned();
+        // The path of an HTTP request names its object already.
+        let object = if event.action.contains(" /") { "" } else { short(object) };
+        let action = format!("{} {object}", event.action).trim_end().to_owned();
         shared.audit().record_refusal(AuditEvent { action, ..event.clone() }, reason, keeps_reason);
         *stage = Stage::Recorded;
     }

@@ -126,7 +126,7 @@ impl PageRequest {
 
     /// Whether clients can append to a topic.
     pub(super) fn is_writable(&self, topic: &str) -> bool {
-        crate::routing::check_writable(&self.console.services.registry, topic).is_ok()
+        crate::entrance::check_writable(&self.console.services.registry, topic).is_ok()
     }
 
     /// Whether the principal has a right. For routes that check it in their handler.

@@ -18,6 +18,7 @@ use crate::{
         anonymous::{self, AnonymousRequest},
         authenticate_token, bearer_token, check_late_body,
     },
+    entrance::{Audited, Entrance},
     shared::Shared,
     telemetry::trace::{self, Traced},
 };
@@ -299,6 +300,12 @@ pub(super) struct Caller {
     audit: RequestAudit,
 }
 
+impl Audited for Caller {
+    fn request_audit(&self) -> Option<RequestAudit> {
+        Some(self.audit.clone())
+    }
+}
+
 impl Caller {
     /// Splits a request that has passed [`check`] into its sender and its message.
     pub(super) fn split<T>(shared: &Shared, request: tonic::Request<T>) -> Result<(Self, T), Status> {
@@ -310,6 +317,10 @@ impl Caller {
         // A client may send its message long after the headers.
         caller.renew()?;
         Ok((caller, request.into_inner()))
+    }
+
+    pub(super) fn entrance(&self) -> Entrance<'_> {
+        Entrance { shared: &self.shared, principal: &self.principal, request: self }
     }
 
     pub(super) fn name(&self) -> &str {
@@ -386,11 +397,6 @@ impl Caller {
     /// Records that the action has failed, although its call succeeds.
     pub(super) fn record_failure(&self, reason: &str) {
         self.audit.finish(Outcome::Failed, reason, None);
-    }
-
-    /// See [`RequestAudit::record_cursor`].
-    pub(super) fn record_cursor(&self, verb: &str, partition: (&str, u32), name: &str, detail: &str) {
-        self.audit.record_cursor(&self.principal, verb, partition, name, detail);
     }
 
     /// Records something that has succeeded, and may be repeated often.

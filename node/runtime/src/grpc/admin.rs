@@ -3,7 +3,7 @@ use super::{access::Caller, convert, failure::Failure};
 use crate::{
     access::{Rules, check_new_name},
     config::NodeConfig,
-    routing, scrape,
+    entrance, scrape,
     shared::Shared,
     status::backup_state,
 };
@@ -90,7 +90,7 @@ impl AdminApi {
 
     /// Updates the cluster map if it lacks a topic. So "no such topic" is final, and the client asks no other node.
     async fn refresh_topic(&self, name: &str) -> Result<(), Status> {
-        match routing::find_topic(self.log()?, name).await {
+        match entrance::find_topic(self.log()?, name).await {
             Ok(_) | Err(LogError::UnknownTopic(_)) => Ok(()),
             Err(error) => Err(self.status(&error)),
         }
@@ -108,7 +108,7 @@ impl AdminApi {
             return Err(self.invalid(format!("{name} has a replica on every node, and its settings cannot be changed")));
         }
         if retention.is_some() && name != crate::audit::TOPIC {
-            routing::check_cursors(&name).map_err(|error| self.status(&error))?;
+            entrance::check_cursors(&name).map_err(|error| self.status(&error))?;
         }
         self.refresh_topic(&name).await?;
         let mut altered = Err(LogError::Invalid("nothing to change: set the replication or the retention".into()));
@@ -191,13 +191,13 @@ impl admin_server::Admin for AdminApi {
         if name.starts_with('_') {
             return Err(self.invalid("a name that begins with '_' is reserved for a topic of the nodes".into()));
         }
-        routing::check_writable(self.shared.registry(), &name).map_err(|error| self.status(&error))?;
+        entrance::check_writable(self.shared.registry(), &name).map_err(|error| self.status(&error))?;
         let log = self.log()?;
         let service = Some(service).filter(|service| !service.is_empty());
         let retention = retention.unwrap_or_default().into();
         let created = log.create_topic(NewTopic { name, partitions, replication, key_index, service, retention }).await;
         let created = created.map_err(|error| self.status(&error))?;
-        routing::await_leaders(log, &created).await;
+        entrance::await_leaders(log, &created).await;
         Ok(Response::new(v1::CreateTopicResponse { topic: Some(wire_topic(&created)) }))
     }
 
@@ -223,7 +223,7 @@ impl admin_server::Admin for AdminApi {
         caller.record_urgent(format!("delete topic {name}")).await?;
         self.refresh_topic(&name).await?;
         if !self.shared.registry().is_service_topic(self.log()?, &name) {
-            routing::check_writable(self.shared.registry(), &name).map_err(|error| self.status(&error))?;
+            entrance::check_writable(self.shared.registry(), &name).map_err(|error| self.status(&error))?;
         } else if !force {
             return Err(self.invalid(format!(
                 "{name} is the topic of a service and holds its data: add --force to delete its state, too"

@@ -37,8 +37,8 @@
 //! `/_corduroy/problems/{name}` explains it. Its code is that of its [`ProblemKind`](crate::http::ProblemKind).
 use crate::{
     access::{AccessDenied, NotSignedIn},
+    entrance::{self, RequestError},
     http::Problem,
-    routing,
 };
 use corduroy_log::{Log, LogError, NodeId};
 use corduroy_proto::v1;
@@ -72,7 +72,7 @@ pub struct Failure {
 impl Failure {
     /// Describes an error of the log. With `log`, the gRPC addresses of the nodes that the error names are included.
     pub fn new(error: &LogError, log: Option<&Log>) -> Self {
-        let address = |node: NodeId| (node, log.and_then(|log| routing::grpc_address(log, node)));
+        let address = |node: NodeId| (node, log.and_then(|log| entrance::grpc_address(log, node)));
         let (code, reason) = classify(error);
         let mut failure = Failure::plain(code, reason, error.to_string());
         match error {
@@ -97,6 +97,15 @@ impl Failure {
             _ => {}
         }
         failure
+    }
+
+    /// As [`Failure::new`], for any refusal of a request.
+    pub(crate) fn of_request(error: &RequestError, log: Option<&Log>) -> Self {
+        match error {
+            RequestError::Denied(denied) => Failure::not_allowed(denied),
+            RequestError::Log(error) => Failure::new(error, log),
+            RequestError::TopicReplaced(topic) => Failure::new(&LogError::UnknownTopic(topic.clone()), log),
+        }
     }
 
     /// The error of an append that was not tried because an earlier one of its stream failed.

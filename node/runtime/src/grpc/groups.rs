@@ -2,8 +2,8 @@
 use super::{access::Caller, failure::Failure};
 use crate::{
     access::{Right, consumer_of},
+    entrance,
     groups::GroupError,
-    routing,
     shared::Shared,
 };
 use corduroy_log::{Log, LogError};
@@ -54,7 +54,7 @@ fn member(log: &Log, request: &HeartbeatRequest) -> Result<Member, LogError> {
     require((1000..=1_800_000).contains(session_timeout_ms), "the session timeout must be from 1 s to 30 min")?;
     require(topics.len() <= 1000, "a member can read at most 1000 topics")?;
     let subscription = |name: &String| {
-        let topic = routing::check_cursors(name).and_then(|()| log.find_topic(name))?;
+        let topic = entrance::check_cursors(name).and_then(|()| log.find_topic(name))?;
         Ok(Subscription { topic: topic.name, topic_id: topic.id, partitions: topic.partitions.len() as u32 })
     };
     let subscriptions: Vec<_> =

@@ -4,12 +4,16 @@ use super::{
     subscribe,
 };
 use crate::{
-    access::{QuotaPermit, Right, consumer_of},
-    routing,
+    access::QuotaPermit,
+    entrance::{self, CursorChange, CursorPath, History, RequestError},
     shared::Shared,
 };
 use corduroy_log::{AppendOptions, CLUSTER_TOPIC, Consistency, Log, LogError, Partition};
-use corduroy_proto::v1::{self, log_server};
+use corduroy_proto::v1::{
+    self,
+    cursor_call::{Action, Commit},
+    log_server,
+};
 use futures::{StreamExt as _, TryStreamExt as _, stream::BoxStream};
 use std::time::Duration;
 use tonic::{Request, Response, Status, Streaming};
@@ -47,45 +51,56 @@ impl LogApi {
         Caller::split(&self.shared, request)
     }
 
-    /// The partition for a change of a cursor. Refused during a shutdown, and in topics of the nodes.
-    fn with_cursor(&self, caller: &Caller, topic: &str, partition: u32, name: &str) -> Result<Partition, Status> {
-        routing::check_cursors(topic).map_err(|error| self.status(&error))?;
-        if self.shared.is_stopping() {
-            let error = LogError::Stopped(format!("node {} is shutting down", self.shared.node()));
-            return Err(self.status(&error));
-        }
-        let object = &format!("{name} of {topic}/{partition}");
-        caller.require_for(Right::Read(topic), object)?;
-        let partition = self.partition(caller, topic, partition)?;
-        caller.require_for(Right::Cursor(consumer_of(name)), object)?;
-        Ok(partition)
+    fn refusal(&self, error: &RequestError) -> Status {
+        Failure::of_request(error, self.shared.opened()).into_status()
     }
 
-    async fn check_cursor_quota(&self, caller: &Caller, partition: (&str, u32), name: &str) -> Result<(), Status> {
-        routing::check_cursor_quota(self.log()?, &caller.principal, partition, name)
-            .await
-            .map_err(|error| self.status(&error))
-    }
-
-    /// A partition that the sender of a request may read. Every method gets it here, except for appends.
+    /// A partition that the sender of a request may read.
     fn partition(&self, caller: &Caller, topic: &str, partition: u32) -> Result<Partition, Status> {
-        caller.require_for(Right::Read(topic), topic)?;
+        caller.entrance().check_read(topic).map_err(|error| self.refusal(&error))?;
         self.log()?.partition(topic, partition).map_err(|error| self.status(&error))
     }
 
-    /// Refuses a reader whose offset is of an earlier topic with this name. 0: it has named none.
-    fn check_topic_id(&self, partition: &Partition, topic_id: u32) -> Result<(), Status> {
-        match topic_id == 0 || topic_id == partition.id().topic() {
-            true => Ok(()),
-            false => Err(self.status(&LogError::UnknownTopic(partition.info().topic))),
-        }
+    /// Checks the offset of a reader, and returns the current restore id. `topic_id` is 0 if the reader has named none.
+    fn check_position(
+        &self,
+        caller: &Caller,
+        partition: (&str, u32),
+        offset: u64,
+        topic_id: u32,
+        restore_id: Option<u64>,
+    ) -> Result<u64, Status> {
+        let stored = History { topic_id: Some(topic_id).filter(|id| *id != 0), restore_id };
+        let checked = caller.entrance().check_position(partition, offset, stored);
+        checked.map(|(_, restore_id)| restore_id).map_err(|error| self.refusal(&error))
     }
 
-    /// Checks the offset of a reader that has sent a restore id. Returns the current one.
-    fn check_offset(&self, topic: &str, partition: u32, offset: u64, restore_id: Option<u64>) -> Result<u64, Status> {
-        let log = self.log()?;
-        let checked = restore_id.map_or(Ok(()), |id| log.check_offset(topic, partition, offset, id));
-        checked.and_then(|()| log.restore_id()).map_err(|error| self.status(&error))
+    /// Changes a cursor in a partition that this node leads.
+    async fn change_cursor(
+        &self,
+        caller: &Caller,
+        v1::CursorRequest { topic, partition, name, stamp }: v1::CursorRequest,
+        action: Action,
+    ) -> Result<v1::CursorResponse, Status> {
+        let change = match &action {
+            Action::Commit(commit) => CursorChange::Commit(commit.offset),
+            Action::Acquire(_) => CursorChange::Acquire,
+            Action::Delete(_) | Action::Read(_) => CursorChange::Delete,
+        };
+        let apply = async {
+            let mut call = v1::CursorCall { name: name.clone(), action: Some(action), ..v1::CursorCall::default() };
+            if let Some(stamp) = &stamp {
+                call.producer = convert::producer_id(&caller.principal, &stamp.producer)?.0.to_vec().into();
+                call.epoch = stamp.epoch;
+            }
+            let is_repeated = stamp.is_some_and(|stamp| stamp.is_repeated);
+            self.shared.log()?.partition(&topic, partition)?.change_cursor_for_client(&call, is_repeated).await
+        };
+
+        let path = CursorPath { topic: &topic, partition, name: &name };
+        let changed = caller.entrance().change_cursor(path, change, Box::pin(apply)).await;
+        let cursor = changed.map_err(|error| self.refusal(&error))?;
+        Ok(v1::CursorResponse { cursor: cursor.map(|cursor| cursor.to_wire(name)) })
     }
 }
 
@@ -114,8 +129,7 @@ pub(super) fn route_append(
     if bytes > COSTLY_BYTES && !sender.is_empty() {
         shared.backlog().suspend(&sender, PAUSE_PER_MIB * (bytes >> 20) as u32);
     }
-    routing::check_writable(shared.registry(), &request.topic).map_err(failure)?;
-    caller.require_for(Right::Write(&request.topic), &request.topic)?;
+    caller.entrance().check_append(&request.topic).map_err(|error| Failure::of_request(&error, shared.opened()))?;
     find_partition(shared, caller, request, memory.ok_or_else(Failure::no_message_memory)?).map_err(failure)
 }
 
@@ -132,15 +146,12 @@ fn find_partition(
     request: v1::AppendRequest,
     memory: QuotaPermit,
 ) -> Result<RoutedAppend, LogError> {
-    if shared.is_stopping() {
-        return Err(LogError::Stopped(format!("node {} is shutting down", shared.node())));
-    }
     let v1::AppendRequest { topic, partition, records, producer, expect } = request;
     if records.is_empty() {
         return Err(LogError::Invalid("an append needs at least one record".into()));
     }
     let options = convert::append_options(&caller.principal, producer, expect)?;
-    let (number, partition) = routing::to_append(shared.log()?, &topic, partition, &records)?;
+    let (number, partition) = entrance::to_append(shared.log()?, &topic, partition, &records)?;
     Ok(RoutedAppend { number, partition, records, options, memory })
 }
 
@@ -168,8 +179,13 @@ impl log_server::Log for LogApi {
     async fn read(&self, request: Request<v1::ReadRequest>) -> Result<Response<v1::ReadResponse>, Status> {
         let (caller, request) = self.split(request)?;
         let partition = self.partition(&caller, &request.topic, request.partition)?;
-        self.check_topic_id(&partition, request.topic_id)?;
-        let restore_id = self.check_offset(&request.topic, request.partition, request.offset, request.restore_id)?;
+        let restore_id = self.check_position(
+            &caller,
+            (&request.topic, request.partition),
+            request.offset,
+            request.topic_id,
+            request.restore_id,
+        )?;
         let max_bytes = request.max_bytes.unwrap_or(DEFAULT_PAGE).min(MAX_PAGE);
         let max_records = request.max_records.unwrap_or(u32::MAX);
         let consistency = Consistency::from_wire(request.consistency, request.session_offset);
@@ -199,8 +215,13 @@ impl log_server::Log for LogApi {
         let start = subscribe::first(&mut requests).await?;
         caller.renew()?;
         let partition = self.partition(&caller, &start.topic, start.partition)?;
-        self.check_topic_id(&partition, start.topic_id)?;
-        let restore_id = self.check_offset(&start.topic, start.partition, start.offset, start.restore_id)?;
+        let restore_id = self.check_position(
+            &caller,
+            (&start.topic, start.partition),
+            start.offset,
+            start.topic_id,
+            start.restore_id,
+        )?;
         let responses = subscribe::serve(self.shared.clone(), caller, partition, start, requests, memory);
         Ok(Response::new(responses.map_ok(move |response| v1::SubscribeResponse { restore_id, ..response }).boxed()))
     }
@@ -210,39 +231,27 @@ impl log_server::Log for LogApi {
         request: Request<v1::CommitCursorRequest>,
     ) -> Result<Response<v1::CursorResponse>, Status> {
         let (caller, request) = self.split(request)?;
-        let v1::CommitCursorRequest { topic, partition, name, offset, fence, metadata } = request;
-        let place = (&*topic, partition);
-        let partition = self.with_cursor(&caller, &topic, partition, &name)?;
-        self.check_cursor_quota(&caller, place, &name).await?;
-        let cursor =
-            partition.commit_cursor_with(&name, offset, fence, &metadata).await.map_err(|error| self.status(&error))?;
-        caller.record_cursor("move", place, &name, &format!(" to offset {offset}"));
-        Ok(Response::new(v1::CursorResponse { cursor: Some(cursor.to_wire(name)) }))
+        let v1::CommitCursorRequest { topic, partition, name, offset, fence, metadata, stamp } = request;
+        let request = v1::CursorRequest { topic, partition, name, stamp };
+        self.change_cursor(&caller, request, Action::Commit(Commit { offset, fence, metadata }))
+            .await
+            .map(Response::new)
     }
 
     async fn acquire_cursor(
         &self,
         request: Request<v1::CursorRequest>,
     ) -> Result<Response<v1::CursorResponse>, Status> {
-        let (caller, v1::CursorRequest { topic, partition, name }) = self.split(request)?;
-        let place = (&*topic, partition);
-        let partition = self.with_cursor(&caller, &topic, partition, &name)?;
-        self.check_cursor_quota(&caller, place, &name).await?;
-        let cursor = partition.acquire_cursor(&name).await.map_err(|error| self.status(&error))?;
-        caller.record_cursor("take over", place, &name, "");
-        Ok(Response::new(v1::CursorResponse { cursor: Some(cursor.to_wire(name)) }))
+        let (caller, request) = self.split(request)?;
+        self.change_cursor(&caller, request, Action::Acquire(true)).await.map(Response::new)
     }
 
     async fn delete_cursor(
         &self,
         request: Request<v1::CursorRequest>,
     ) -> Result<Response<v1::DeleteCursorResponse>, Status> {
-        let (caller, v1::CursorRequest { topic, partition, name }) = self.split(request)?;
-        let place = (&*topic, partition);
-        let partition = self.with_cursor(&caller, &topic, partition, &name)?;
-        let old = partition.cursor(&name, Consistency::Linearizable).await.map_err(|error| self.status(&error))?;
-        partition.delete_cursor(&name).await.map_err(|error| self.status(&error))?;
-        caller.record_cursor("delete", place, &name, if old.is_some() { "" } else { ", which did not exist" });
+        let (caller, request) = self.split(request)?;
+        self.change_cursor(&caller, request, Action::Delete(true)).await?;
         Ok(Response::new(v1::DeleteCursorResponse {}))
     }
 

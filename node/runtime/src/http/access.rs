@@ -34,7 +34,13 @@ const RELOAD: HeaderName = HeaderName::from_static("hx-refresh");
 
 /// The node that has received a request.
 #[derive(Clone)]
-struct ReceivingNode(Shared);
+pub(super) struct ReceivingNode(pub Shared);
+
+impl std::fmt::Debug for ReceivingNode {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_tuple("ReceivingNode").field(&self.0.node()).finish()
+    }
+}
 
 /// What the forms of the session of a request must contain.
 #[derive(Clone, Copy)]

@@ -14,6 +14,7 @@ use crate::{
     audit::Outcome,
     authentication::RequestAudit,
     client::{AggregateHistory, CommandAnswer, CommandError, CommandOptions, QueryResult, ReplayEnd, Services},
+    entrance::Audited,
     service::{At, Contract, FoundPage, IndexKey, IndexQuery, Service, Storable as _, Ticket, partition_of},
 };
 use axum::http::{Extensions, HeaderMap, HeaderName, HeaderValue};
@@ -59,6 +60,12 @@ struct Progress {
     replays: usize,
     /// Number of commands that have taken effect, or still may.
     effects: usize,
+}
+
+impl Audited for Call {
+    fn request_audit(&self) -> Option<RequestAudit> {
+        self.audit.clone()
+    }
 }
 
 impl Call {
@@ -112,11 +119,6 @@ impl Call {
     /// Tells the audit log what a [`Route`](super::Route) or a gRPC method changes, if its path does not: an id, a URL.
     pub fn audit_object(&self, object: &str) {
         self.audit.iter().for_each(|audit| audit.add_object(object));
-    }
-
-    /// See [`RequestAudit::record_cursor`].
-    pub(crate) fn audit_cursor(&self, verb: &str, partition: (&str, u32), name: &str, detail: &str) {
-        self.audit.iter().for_each(|audit| audit.record_cursor(&self.principal, verb, partition, name, detail));
     }
 
     /// Leaves the idempotency key out of the response.

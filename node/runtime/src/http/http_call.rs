@@ -7,7 +7,7 @@ use super::{
     idempotency, names,
     problem::Problem,
 };
-use crate::{access::Principal, client::Services};
+use crate::{access::Principal, client::Services, entrance::Entrance};
 use axum::{
     body::Bytes,
     extract::{FromRequest, FromRequestParts, Query, RawPathParams, Request, ws::WebSocketUpgrade},
@@ -37,6 +37,7 @@ pub struct HttpCall {
     is_https: bool,
     /// The cluster key of this node, for requests to other nodes.
     pub(crate) cluster_key: Option<Arc<ClusterKey>>,
+    node: Option<access::ReceivingNode>,
     /// Present if the client requested a WebSocket.
     upgrade: Mutex<Option<WebSocketUpgrade>>,
     body: Bytes,
@@ -73,7 +74,14 @@ impl HttpCall {
             let fingerprint = idempotency::fingerprint(method.as_str(), &path, &body);
             Call::mutation(services, state, principal, &headers, fingerprint)?.audited(&extensions)
         };
-        Ok(HttpCall { call, path, params, query, headers, is_https, cluster_key, upgrade, body })
+        let node = extensions.get().cloned();
+        Ok(HttpCall { call, path, params, query, headers, is_https, cluster_key, node, upgrade, body })
+    }
+
+    /// The log, as the sender may use it.
+    pub(crate) fn entrance(&self) -> Result<Entrance<'_>, Problem> {
+        let node = self.node.as_ref().ok_or_else(|| Problem::defect("the node that has received the request"))?;
+        Ok(Entrance { shared: &node.0, principal: self.call.principal(), request: &self.call })
     }
 
     /// The normalized path.

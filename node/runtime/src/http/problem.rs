@@ -10,6 +10,7 @@ use super::html;
 use crate::{
     access::{AccessDenied, NotSignedIn},
     client::CommandError,
+    entrance::RequestError,
     program,
     service::Refusal,
 };
@@ -292,6 +293,16 @@ impl From<LogError> for Problem {
             | LogError::Unavailable(_)
             | LogError::Stopped(_) => new("no-quorum"),
             _ => new("outcome-unknown"),
+        }
+    }
+}
+
+impl From<RequestError> for Problem {
+    fn from(error: RequestError) -> Self {
+        match error {
+            RequestError::Denied(denied) => denied.into(),
+            RequestError::Log(error) => error.into(),
+            RequestError::TopicReplaced(_) => Problem::new("offset-out-of-range", error.to_string()).with("end", 0),
         }
     }
 }

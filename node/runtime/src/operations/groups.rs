@@ -1,13 +1,13 @@
 //! `/_corduroy/groups`: consumer groups with their members and their lag.
 use crate::{
     access::{Right, RouteAccess, consumer_of},
+    entrance,
     groups::{GroupError, Groups, ResetTo, summary},
     http::{
         Answer, HttpCall, Problem, Route,
         routes::{delete, get, post},
         time,
     },
-    routing,
 };
 use axum::http::StatusCode;
 use corduroy_log::{Consistency::Linearizable, Timestamp};
@@ -248,7 +248,7 @@ async fn reset(request: Arc<HttpCall>) -> Result<Answer, Problem> {
     let mut partitions = groups.partitions(&begin_change(&request, &groups, topic.clone()).await?);
     match topic {
         Some(topic) => {
-            drop(routing::check_cursors(&topic).and(groups.log.leader_and_replicas(&topic, partition.unwrap_or(0)))?)
+            drop(entrance::check_cursors(&topic).and(groups.log.leader_and_replicas(&topic, partition.unwrap_or(0)))?)
         }
         None if partition.is_some() => return Err(Problem::rule("partition", "it needs a topic")),
         None => {}

@@ -1,21 +1,20 @@
 //! The log over HTTP: appends, reads and cursors. Any node answers.
 use crate::{
-    access::{Right, RouteAccess, consumer_of},
+    access::{Right, RouteAccess},
+    entrance::{CursorChange, CursorPath, History, RecordPosition},
     http::{
         Answer, HttpCall, Problem, Route, pages, parse_json,
         routes::{delete, get, post, put},
         time,
     },
-    routing,
     streams::{self, NewRecordJson, RecordJson},
 };
 use axum::http::StatusCode;
-use corduroy_log::{AppendOptions, Consistency, Expect, Log, LogError, NewRecord, ProducerStamp, partition_for_key};
-use futures::future::join_all;
+use corduroy_log::{AppendOptions, Consistency, Expect, LogError, NewRecord, ProducerStamp};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json, value::RawValue};
-use std::{collections::BTreeMap, str::FromStr, sync::Arc, time::Duration};
+use std::{str::FromStr, sync::Arc, time::Duration};
 use tokio::time::timeout;
 
 /// The longest wait of a read. Proxies usually give up after a minute.
@@ -67,7 +66,7 @@ pub(super) fn routes() -> Vec<Route> {
             .grpc("Log/Read")
             .query(READ)
             .json::<RecordPage<'_>>(StatusCode::OK, "the records from the offset on, without gaps")
-            .refuses(&["unknown-topic", "no-longer-kept", "offset-out-of-range"]),
+            .refuses(&["unknown-topic", "rule-violated", "no-longer-kept", "offset-out-of-range"]),
         get(
             "/_corduroy/topics/{topic}/partitions/{partition}/cursors",
             "List cursors",
@@ -126,12 +125,6 @@ pub(super) fn consistency(request: &HttpCall) -> Consistency {
     if request.call.is_stale() { Consistency::Stale } else { Consistency::Linearizable }
 }
 
-#[derive(Serialize, JsonSchema)]
-struct RecordPosition {
-    partition: u32,
-    offset: u64,
-}
-
 /// Parses an array of records, or records one after the other, as in JSON lines. Each may name its partition.
 fn parse_records(body: &[u8]) -> Result<Vec<(Option<u32>, NewRecord)>, Problem> {
     let texts: serde_json::Result<Vec<&RawValue>> = match body.trim_ascii_start().first() {
@@ -179,56 +172,19 @@ fn append_options(request: &HttpCall) -> Result<AppendOptions, Problem> {
 }
 
 async fn append(request: Arc<HttpCall>) -> Result<Answer, Problem> {
-    let (call, topic) = (&request.call, request.param("topic"));
-    call.principal().require(Right::Write(topic))?;
-    if call.principal().has_session() {
+    let entrance = request.entrance()?;
+    let topic = request.param("topic");
+    entrance.check_append(topic)?;
+    if request.call.principal().has_session() {
         // A person in the console.
-        call.begin_change().await?;
+        request.call.begin_change().await?;
     }
-    let (records, options) = (parse_records(request.body())?, append_options(&request)?);
-    let log = call.log()?;
-    routing::check_writable(&call.services().registry, topic)?;
-    let partitions = routing::find_topic(log, topic).await?.partitions.len() as u32;
-    let given = parameter(&request, "partition")?;
-    let mut batches = BTreeMap::<u32, Vec<NewRecord>>::new();
-    let mut positions = Vec::new();
-    for (index, (own, record)) in records.into_iter().enumerate() {
-        if record.size() > log.limits().record_bytes {
-            return Err(
-                LogError::RecordTooLarge { index, size: record.size(), limit: log.limits().record_bytes }.into()
-            );
-        }
-        let partition =
-            given.or(own).or_else(|| record.key.as_ref().map(|key| partition_for_key(key, partitions))).unwrap_or(0);
-        if partition >= partitions {
-            return Err(LogError::PartitionOutOfRange { topic: topic.into(), partition, count: partitions }.into());
-        }
-        let batch = batches.entry(partition).or_default();
-        positions.push(RecordPosition { partition, offset: batch.len() as u64 });
-        batch.push(record);
+
+    let mut records = parse_records(request.body())?;
+    if let Some(given) = parameter(&request, "partition")? {
+        records.iter_mut().for_each(|(partition, _)| *partition = Some(given));
     }
-    // A sender that counts for the whole topic would have some of its records taken for duplicates.
-    if options.producer.is_some_and(|stamp| stamp.sequence > 0) && given.is_none() && partitions > 1 {
-        return Err(Problem::rule(
-            "partition",
-            "a producer counts its records for each partition, so it must name one",
-        ));
-    }
-    if batches.len() > 1 && options.expect.is_some() {
-        return Err(Problem::rule("partition", "with a condition, all records must go to one partition"));
-    }
-    let acks =
-        join_all(batches.iter().map(|(partition, records)| log.append_with(topic, *partition, records, &options)))
-            .await;
-    let may_have_effect = acks.iter().any(|ack| matches!(ack, Ok(_) | Err(LogError::UnknownOutcome(_))));
-    let first_offsets = acks.into_iter().map(|ack| ack.map(|ack| (ack.partition, ack.first_offset)));
-    let first_offsets: BTreeMap<u32, u64> =
-        first_offsets.collect::<Result<_, _>>().map_err(|error| match may_have_effect {
-            true => Problem::new("outcome-unknown", format!("records may have been appended: {error}")),
-            false => error.into(),
-        })?;
-    positions.iter_mut().for_each(|position| position.offset += first_offsets[&position.partition]);
-    Ok(Answer::json(&positions))
+    Ok(Answer::json(&entrance.append_each(topic, records, &append_options(&request)?).await?))
 }
 
 #[derive(Serialize, JsonSchema)]
@@ -243,38 +199,19 @@ struct RecordPage<'r> {
     restore_id: String,
 }
 
-/// What the offsets of a page refer to. Clients get it as one text, `restoreId`.
-#[derive(Clone, Copy, PartialEq)]
-struct History {
-    topic_id: u32,
-    restore_id: u64,
-}
-
-impl History {
-    fn current(log: &Log, topic: &str) -> Result<Self, LogError> {
-        // `_cluster` has the id 0, and is not in its own map.
-        Ok(History { topic_id: log.topic(topic).map_or(0, |topic| topic.id), restore_id: log.restore_id()? })
-    }
-
-    fn parse(text: &str) -> Result<Self, Problem> {
-        let parsed = text.split_once('-').and_then(|(topic, restore)| topic.parse().ok().zip(restore.parse().ok()));
-        let invalid = || Problem::malformed("restoreId", format!("expected that of an earlier page, found {text:?}"));
-        parsed.map(|(topic_id, restore_id)| History { topic_id, restore_id }).ok_or_else(invalid)
-    }
-
-    /// Checks that a reader can continue at an offset of this history.
-    fn check(self, log: &Log, (topic, partition): (&str, u32), offset: u64) -> Result<(), Problem> {
-        if self.topic_id != History::current(log, topic)?.topic_id {
-            let detail =
-                format!("topic {topic:?} was deleted since that page. A new one with its name has other records");
-            return Err(Problem::new("offset-out-of-range", detail).with("end", 0));
-        }
-        Ok(log.check_offset(topic, partition, offset, self.restore_id)?)
-    }
+/// Parses a `restoreId`, which has the id of the topic and that of the restore.
+fn parse_history(text: &str) -> Result<History, Problem> {
+    let parsed = text.split_once('-').and_then(|(topic, restore)| topic.parse().ok().zip(restore.parse().ok()));
+    let invalid = || Problem::malformed("restoreId", format!("expected that of an earlier page, found {text:?}"));
+    parsed.map(|(topic, restore)| History { topic_id: Some(topic), restore_id: Some(restore) }).ok_or_else(invalid)
 }
 
 async fn read(request: Arc<HttpCall>) -> Result<Answer, Problem> {
-    let ((topic, partition), log) = (partition_of(&request)?, request.call.log()?);
+    let (topic, partition) = partition_of(&request)?;
+    let log = request.call.log()?;
+    let entrance = request.entrance()?;
+    entrance.check_read(topic)?;
+
     let limit = pages::limit(&request)?;
     let wait = parameter(&request, "wait")?.unwrap_or(0);
     if wait > MAX_WAIT_SECONDS {
@@ -282,10 +219,8 @@ async fn read(request: Arc<HttpCall>) -> Result<Answer, Problem> {
     }
     let (start, end) = log.offsets(topic, partition, consistency(&request)).await?;
     let from = parameter(&request, "from")?.unwrap_or(start);
-    let history = History::current(log, topic)?;
-    if let Some(stored) = request.query("restoreId") {
-        History::parse(stored)?.check(log, (topic, partition), from)?;
-    }
+    let stored = request.query("restoreId").map(parse_history).transpose()?.unwrap_or_default();
+    let (topic_id, restore_id) = entrance.check_position((topic, partition), from, stored)?;
     // A stale replica may be behind the reader.
     if from > end && !request.call.is_stale() {
         return Err(LogError::OffsetOutOfRange { partition: format!("{topic}/{partition}"), offset: from, end }.into());
@@ -301,17 +236,18 @@ async fn read(request: Arc<HttpCall>) -> Result<Answer, Problem> {
         };
     }
     // The topic may have been created again meanwhile.
-    history.check(log, (topic, partition), from)?;
+    entrance.check_position((topic, partition), from, History { topic_id: Some(topic_id), restore_id: None })?;
 
     let end = records.last().map_or(end, |last| end.max(last.offset + 1));
+    records.truncate(limit);
+    entrance.count_read(&records);
     let decoder = request.call.services().decoder(topic);
-    let records =
-        Vec::from_iter(records.iter().take(limit).map(|record| RecordJson::with_value(&decoder, partition, record)));
+    let records = Vec::from_iter(records.iter().map(|record| RecordJson::with_value(&decoder, partition, record)));
     Ok(Answer::json(&RecordPage {
         next: from + records.len() as u64,
         records,
         end,
-        restore_id: format!("{}-{}", history.topic_id, history.restore_id),
+        restore_id: format!("{topic_id}-{restore_id}"),
     }))
 }
 
@@ -370,27 +306,22 @@ async fn get_cursor(request: Arc<HttpCall>) -> Result<Answer, Problem> {
     Ok(Answer::json(&Cursor::new(name, cursor.ok_or_else(|| Problem::unknown("cursor", name))?)))
 }
 
-/// The name of the cursor, if the request may change it.
-fn cursor_to_change(request: &HttpCall) -> Result<&str, Problem> {
-    request.call.principal().require(Right::Cursor(consumer_of(request.param("name"))))?;
-    routing::check_cursors(request.param("topic"))?;
-    Ok(request.param("name"))
+fn cursor_of(request: &HttpCall) -> Result<CursorPath<'_>, Problem> {
+    let (topic, partition) = partition_of(request)?;
+    Ok(CursorPath { topic, partition, name: request.param("name") })
 }
 
 async fn commit_cursor(request: Arc<HttpCall>) -> Result<Answer, Problem> {
-    let (call, name) = (&request.call, cursor_to_change(&request)?);
-    let (topic, partition) = partition_of(&request)?;
+    let path = cursor_of(&request)?;
     let CursorCommit { offset, fence, metadata } = request.json()?;
-    routing::check_cursor_quota(call.log()?, call.principal(), (topic, partition), name).await?;
-    let cursor = call.log()?.commit_cursor(topic, partition, name, offset, fence, &metadata).await?;
-    call.audit_cursor("move", (topic, partition), name, &format!(" to offset {offset}"));
-    Ok(Answer::json(&Cursor::new(name, cursor)))
+    let commit = request.call.log()?.commit_cursor(path.topic, path.partition, path.name, offset, fence, &metadata);
+    let cursor = request.entrance()?.change_cursor(path, CursorChange::Commit(offset), Box::pin(commit)).await?;
+    Ok(Answer::json(&Cursor::new(path.name, cursor)))
 }
 
 async fn delete_cursor(request: Arc<HttpCall>) -> Result<Answer, Problem> {
-    let name = cursor_to_change(&request)?;
-    let (topic, partition) = partition_of(&request)?;
-    request.call.log()?.delete_cursor(topic, partition, name).await?;
-    request.call.audit_cursor("delete", (topic, partition), name, "");
+    let path = cursor_of(&request)?;
+    let delete = request.call.log()?.delete_cursor(path.topic, path.partition, path.name);
+    request.entrance()?.change_cursor(path, CursorChange::Delete, Box::pin(delete)).await?;
     Ok(Answer::no_content())
 }

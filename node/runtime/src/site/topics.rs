@@ -5,13 +5,13 @@ use super::{
 };
 use crate::{
     access::{Right, RouteAccess, consumer_of},
+    entrance,
     groups::ResetTo,
     http::{
         Answer, HttpCall, Problem, Route,
         routes::{delete, get, post},
         time,
     },
-    routing,
 };
 use axum::http::StatusCode;
 use corduroy_client::{PartitionView, TopicInfo};
@@ -135,17 +135,17 @@ async fn create(request: Arc<HttpCall>) -> Result<Answer, Problem> {
     if name.starts_with('_') {
         return Err(Problem::rule("name", "a name that begins with '_' is reserved for a topic of the nodes"));
     }
-    routing::check_writable(&request.call.services().registry, &name)?;
+    entrance::check_writable(&request.call.services().registry, &name)?;
     let retention = Retention { age: retain_seconds.map(Duration::from_secs), bytes: retain_bytes };
     let new = NewTopic { replication, key_index, retention, ..NewTopic::new(&name, partitions) };
-    routing::await_leaders(log, &log.create_topic(new).await?).await;
+    entrance::await_leaders(log, &log.create_topic(new).await?).await;
     Ok(Answer::no_content())
 }
 
 async fn remove(request: Arc<HttpCall>) -> Result<Answer, Problem> {
     let (log, topic) = (request.call.log()?, request.param("topic"));
-    routing::check_writable(&request.call.services().registry, topic)?;
-    routing::find_topic(log, topic).await?;
+    entrance::check_writable(&request.call.services().registry, topic)?;
+    entrance::find_topic(log, topic).await?;
     log.delete_topic(topic).await?;
     Ok(Answer::no_content())
 }
@@ -163,7 +163,7 @@ async fn partitions(request: Arc<HttpCall>) -> Result<Answer, Problem> {
     let topic = request.param("topic");
     request.call.principal().require_read_or_write(topic)?;
     let log = request.call.log()?;
-    let count = routing::find_topic(log, topic).await?.partitions.len() as u32;
+    let count = entrance::find_topic(log, topic).await?.partitions.len() as u32;
     let bounds = try_join_all((0..count).map(|partition| log.offsets(topic, partition, consistency(&request)))).await?;
     Ok(Answer::json(&Vec::from_iter((0..).zip(bounds).map(|(partition, (start, end))| PartitionOffsets {
         partition,
@@ -196,7 +196,7 @@ async fn reset(request: Arc<HttpCall>) -> Result<Answer, Problem> {
     call.principal().require(Right::Cursor(consumer_of(&name)))?;
     let to = Timestamp(time::parse("to", &to)?);
     let groups = call.services().registry.groups()?;
-    routing::check_cursors(topic).and(groups.log.find_topic(topic))?;
+    entrance::check_cursors(topic).and(groups.log.find_topic(topic))?;
     // Nothing is changed unless all partitions answer.
     let mut resets = groups.plan_reset(&name, groups.partitions(&[topic.into()]), ResetTo::Time(to)).await?;
     resets.retain(|reset| reset.before.is_some());

@@ -58,6 +58,7 @@ pub(crate) async fn page(request: Arc<HttpCall>) -> Result<Answer, Problem> {
         None => scan(log, topic, partition, None, offsets, limit).await,
     }
     .map_err(failed)?;
+    request.entrance()?.count_read(&records);
     let decoder = request.call.services().decoder(topic);
     let records = records.iter().map(|record| RecordJson::new(&decoder, partition, record)).collect();
     let partitions = log.topic(topic).map_or(1, |found| found.partitions.len());

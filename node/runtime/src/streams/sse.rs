@@ -53,7 +53,7 @@ pub(super) async fn topic(request: Arc<HttpCall>) -> Result<Answer, Problem> {
     let begin = Event::default().id(id_of(&position));
     let decoder = request.call.services().decoder(&topic);
     let mut skipped = 0_u32;
-    let records = records.take_until(node_stopping(log)).take_until(access_lost(request, topic.clone()));
+    let records = records.take_until(node_stopping(log)).take_until(access_lost(request.clone(), topic.clone()));
     let events = records.flat_map(move |next| {
         let mut gap = None;
         let event = match next {
@@ -63,6 +63,7 @@ pub(super) async fn topic(request: Arc<HttpCall>) -> Result<Answer, Problem> {
                 let is_match = key.as_ref().is_none_or(|key| record.key.as_deref() == Some(key.as_bytes()));
                 skipped = if is_match { 0 } else { skipped + 1 };
                 if is_match {
+                    request.entrance().iter().for_each(|entrance| entrance.count_read(std::slice::from_ref(&record)));
                     Some(event(&decoder, partition, &record, &id_of(&position)))
                 } else {
                     skipped.is_multiple_of(POSITION_EVERY).then(|| Event::default().id(id_of(&position)))

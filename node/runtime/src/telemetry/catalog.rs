@@ -16,7 +16,7 @@ corduroy_log::declare_metrics! {
     KAFKA_REQUEST_SECONDS: Histogram "corduroy_kafka_request_seconds" [api];
     /// Requests and calls that were refused for missing or invalid credentials.
     REFUSED_SIGN_INS: Counter "corduroy_refused_sign_ins_total" [];
-    /// Records sent to gRPC and Kafka readers.
+    /// Records sent to readers over gRPC, HTTP and Kafka.
     READ_RECORDS: Counter "corduroy_read_records_total" [];
     /// Bytes of these records.
     READ_BYTES: Counter "corduroy_read_bytes_total" [];

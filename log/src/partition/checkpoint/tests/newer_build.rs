@@ -20,7 +20,7 @@ fn newer_entries() -> Vec<(&'static str, WalEntry)> {
         Batch::encode(&[NewRecord::new(value)], &Limits::default(), Timestamp(2000)).unwrap().bytes().to_vec()
     };
     let event = created(1, 0).value;
-    let cursors = seal_cursors(&[CursorChange::Acquire { name: "mail".into() }], Timestamp(2000));
+    let cursors = seal_cursors(&[CursorChange::Acquire { name: "mail".into(), stamp: None }], Timestamp(2000));
     let changed = |mut payload: Vec<u8>, at: usize, byte: u8| {
         payload[at] = byte;
         payload
