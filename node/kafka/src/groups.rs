@@ -70,7 +70,7 @@ pub(crate) async fn call(
     action: Action,
 ) -> Result<Group, Error> {
     check_group(cx, group)?;
-    let mut call = GroupCall { group: group.into(), member: Some(member), generation, action: Some(action) };
+    let mut call = GroupCall { group: group.into(), member: Some(member), generation, action: Some(action), id: None };
     let mut pauses = POLL;
     loop {
         match cx.session.groups().call(&call).await {

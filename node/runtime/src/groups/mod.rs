@@ -7,7 +7,8 @@
 //!
 //! - `coordinator` has the groups and the sessions of their members. It is pure, and so are its protocols: in `native` it assigns the
 //!   partitions, and in Kafka's `classic` one a member does.
-//! - `task` runs it on the leader, and stores its changes.
+//! - `call_ids` makes a call that is repeated take effect once.
+//! - `task` runs the coordinator on the leader, and stores its changes.
 //! - `offsets` reads, resets and deletes the cursors of a group.
 //!
 //! **Invariant**: a change is stored before it is answered, and only heartbeats are not stored. So a new coordinator goes on without a
@@ -16,6 +17,7 @@
 //! **Invariant**: each owner of a partition has a higher fence than all owners before it.
 //!
 //! **Invariant**: no call waits in the coordinator. One that needs other members is repeated by the node that has received it.
+mod call_ids;
 #[cfg(feature = "kafka")]
 mod classic;
 mod coordinator;
@@ -28,6 +30,7 @@ mod tests;
 
 pub(crate) use self::{coordinator::summary, offsets::ResetTo};
 
+use self::call_ids::{OpenCall, SentCalls};
 use corduroy_log::{
     Log, LogError, NewTopic, check_cursor_name,
     world::{RealWorld, World},
@@ -55,15 +58,18 @@ const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(1);
 
 type Envelope = (GroupCall, oneshot::Sender<Result<GroupAnswer, String>>);
 
-/// The way to the coordinator's task on this node.
+/// The way to the coordinator's task on this node, and the calls that this node has sent to any coordinator.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Mailbox(Arc<OnceLock<mpsc::Sender<Envelope>>>);
+pub(crate) struct Mailbox {
+    task: Arc<OnceLock<mpsc::Sender<Envelope>>>,
+    sent: Arc<SentCalls>,
+}
 
 impl Mailbox {
     /// The error says why this node cannot answer now.
     pub(crate) async fn ask(&self, call: GroupCall) -> Result<GroupAnswer, String> {
         let (reply, answer) = oneshot::channel();
-        self.0
+        self.task
             .get()
             .ok_or("the node is starting")?
             .try_send((call, reply))
@@ -123,10 +129,14 @@ impl<W: World> Groups<W> {
                 return Ok(GroupAnswer::default());
             }
             self.create_topic().await?;
+
+            let open = (!is_read).then(|| self.mailbox.sent.begin());
             let began = W::now();
             let mut backoff = Backoff::LEADER_SEARCH;
             loop {
-                match W::timeout(ATTEMPT_TIMEOUT, self.attempt(call)).await.unwrap_or_else(|_| Err("no answer".into()))
+                match W::timeout(ATTEMPT_TIMEOUT, self.attempt(call, open.as_ref()))
+                    .await
+                    .unwrap_or_else(|_| Err("no answer".into()))
                 {
                     Ok(answer) if answer.verdict == Verdict::Ok as i32 => return Ok(answer),
                     Ok(answer) => return Err(GroupError::Refused(answer.verdict())),
@@ -150,12 +160,15 @@ impl<W: World> Groups<W> {
         }
     }
 
-    async fn attempt(&self, call: &GroupCall) -> Result<GroupAnswer, String> {
-        let (leader, _) = self.log.leader_and_term(TOPIC, 0).map_err(|error| error.to_string())?;
+    async fn attempt(&self, call: &GroupCall, open: Option<&OpenCall<'_>>) -> Result<GroupAnswer, String> {
+        let (leader, term) = self.log.leader_and_term(TOPIC, 0).map_err(|error| error.to_string())?;
         let leader = leader.ok_or_else(|| format!("{TOPIC}/0 has no leader"))?;
+        let call =
+            GroupCall { id: open.map(|open| open.id(self.log.node(), self.log.boot_epoch(), term)), ..call.clone() };
         if leader == self.log.node() {
-            return self.mailbox.ask(call.clone()).await;
+            return self.mailbox.ask(call).await;
         }
+
         let call = ServiceCall { what: Some(What::Group(call.encode_to_vec().into())), ..ServiceCall::default() };
         let answer = self.log.call(leader, call.encode_to_vec().into(), ATTEMPT_TIMEOUT).await;
         GroupAnswer::decode(answer.map_err(|error| error.to_string())?).map_err(|error| error.to_string())

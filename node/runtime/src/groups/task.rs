@@ -5,6 +5,7 @@
 //! **Invariant**: each append expects the end that this coordinator knows. After any error, the groups are loaded again.
 use super::{
     Envelope, Groups, TOPIC,
+    call_ids::AnsweredCalls,
     coordinator::{Coordinator, Now},
 };
 use corduroy_log::{
@@ -48,18 +49,22 @@ impl<W: World> Groups<W> {
     /// Answers the calls in the mailbox, until it is dropped.
     pub(crate) async fn run(&self) {
         let (sender, mut mailbox) = mpsc::channel(MAX_CALLS);
-        self.mailbox.0.set(sender).expect("a mailbox is for one start of a node");
+        self.mailbox.task.set(sender).expect("a mailbox is for one start of a node");
         let answering = async {
             let mut running = None;
+            let mut answered = AnsweredCalls::default();
             let mut calls = Vec::new();
             loop {
                 let pause = if running.is_some() { TICK } else { 4 * TICK };
                 drop(W::timeout(pause, mailbox.recv_many(&mut calls, MAX_CALLS)).await);
                 // Their senders have given up, and may have sent later calls.
                 calls.retain(|(_, reply)| !reply.is_closed());
-                match self.round(&mut running, &calls).await {
+
+                let answers = self.round(&mut running, &mut answered, &calls).await;
+                answered.end_round(answers.is_ok());
+                match answers {
                     Ok(answers) => {
-                        calls.drain(..).zip(answers).for_each(|((_, reply), answer)| drop(reply.send(Ok(answer))))
+                        calls.drain(..).zip(answers).for_each(|((_, reply), answer)| drop(reply.send(answer)))
                     }
                     Err(error) => calls.drain(..).for_each(|(_, reply)| drop(reply.send(Err(error.to_string())))),
                 }
@@ -74,7 +79,12 @@ impl<W: World> Groups<W> {
         partition.leader_term().map(|term| (partition, term))
     }
 
-    async fn round(&self, kept: &mut Option<Running<W>>, calls: &[Envelope]) -> Result<Vec<GroupAnswer>, LogError> {
+    async fn round(
+        &self,
+        kept: &mut Option<Running<W>>,
+        answered: &mut AnsweredCalls,
+        calls: &[Envelope],
+    ) -> Result<Vec<Result<GroupAnswer, String>>, LogError> {
         let last = kept.take();
         let not_leader =
             || LogError::NotLeader { asked: self.log.node(), partition: format!("{TOPIC}/0"), leader: None };
@@ -86,7 +96,7 @@ impl<W: World> Groups<W> {
         };
         // A clock that is behind must not make a group seem unused.
         let log_time = running.partition.log_time().max(self.log.time().latest.unwrap_or_default());
-        let answers = running.handle(calls, log_time);
+        let answers = running.handle(answered, calls, log_time);
         running.store().await?;
         *kept = Some(running);
         Ok(answers)
@@ -122,10 +132,21 @@ impl<W: World> Running<W> {
         })
     }
 
-    fn handle(&mut self, calls: &[Envelope], log_time: Timestamp) -> Vec<GroupAnswer> {
+    fn handle(
+        &mut self,
+        answered: &mut AnsweredCalls,
+        calls: &[Envelope],
+        log_time: Timestamp,
+    ) -> Vec<Result<GroupAnswer, String>> {
         self.uptime += std::mem::replace(&mut self.last_round, W::now()).elapsed().min(LONGEST_ROUND);
         let now = Now { uptime: self.uptime, log_time };
-        let answers = calls.iter().map(|(call, _)| self.coordinator.handle(call, now)).collect();
+
+        let answer = |(call, _): &Envelope| match call.id {
+            Some(id) => answered.answer(id, self.term, || self.coordinator.handle(call, now)),
+            None => Ok(self.coordinator.handle(call, now)),
+        };
+        let answers = calls.iter().map(answer).collect();
+
         if self.uptime >= self.next_tick {
             self.next_tick = self.uptime + TICK;
             self.coordinator.expire(now);

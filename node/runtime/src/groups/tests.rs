@@ -7,7 +7,7 @@ use crate::registry::Registry;
 use corduroy_log::{
     Consistency::Linearizable,
     NewRecord, NodeId, Timestamp,
-    testing::{Sim, SimCluster, SimWorld, rounds},
+    testing::{Sim, SimCluster, SimLink, SimWorld, rounds},
 };
 use corduroy_proto::groups::{
     Assignment, ClassicAssignment, ClassicJoin, ClassicSync, FenceRequest, HeartbeatRequest, HeartbeatResponse, Member,
@@ -40,7 +40,7 @@ fn member(id: usize, topics: &[(u32, u32)]) -> Member {
 }
 
 fn call(group: &str, member: &Member, generation: i32, action: Action) -> GroupCall {
-    GroupCall { group: group.into(), member: Some(member.clone()), generation, action: Some(action) }
+    GroupCall { group: group.into(), member: Some(member.clone()), generation, action: Some(action), id: None }
 }
 
 /// The heartbeat of a member that has done what its last answer said.
@@ -370,6 +370,33 @@ async fn classic_generation(groups: &SimGroups, history: &History, id: usize, jo
         send(Action::ClassicHeartbeat(true)).await?;
     }
     Ok(())
+}
+
+/// Every request between two nodes arrives a second time, up to three seconds later.
+#[test]
+fn late_heartbeat_does_not_bring_back_a_member_that_has_left() {
+    let sim = Sim::seed(1);
+    sim.run(async {
+        let groups = &SimGroups::start(&sim).await;
+        let send = |member: Member| {
+            let heartbeat = call("native", &member, 0, heartbeat(&HeartbeatResponse::default()));
+            async move { groups.call(heartbeat).await.unwrap() }
+        };
+        send(member(0, &[(1, 4)])).await;
+        let links = || (1..=4).flat_map(|from| (1..=4).map(move |to| (from, to))).filter(|(from, to)| from != to);
+        links().for_each(|(from, to)| sim.set_link(from, to, SimLink { late_percent: 100, ..SimLink::default() }));
+
+        for id in 1..=8 {
+            send(member(id, &[(1, 4)])).await;
+            send(member(id, &[])).await;
+        }
+        for _ in 0..16 {
+            sim.sleep(SECOND / 5).await;
+            let group = groups.call(call("native", &Member::default(), 0, Action::Get(true))).await.unwrap().group;
+            assert_eq!(Vec::from_iter(group.unwrap().members.into_iter().map(|member| member.id)), ["0"]);
+        }
+        assert!(links().map(|(from, to)| sim.link_stats(from, to).late).sum::<u64>() >= 12);
+    });
 }
 
 #[test]

@@ -34,6 +34,7 @@ impl groups_server::Groups for GroupsApi {
                     member: Some(member),
                     generation: 0,
                     action: Some(Action::Heartbeat(request)),
+                    id: None,
                 })
                 .await
         };
