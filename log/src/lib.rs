@@ -106,8 +106,8 @@ pub use self::{
     limits::{DiskTimeouts, Limits, Timing},
     log::{Log, Member, MemberState, Readiness, Removal, Subscription, TopicSize},
     partition::{
-        AppendOptions, CURSOR_NAME_BYTES, Expect, Partition, PartitionInfo, PlacedBatch, ReadResult, RetentionDelay,
-        Role, check_cursor_name,
+        AppendOptions, CURSOR_NAME_BYTES, Expect, LimitUsage, Partition, PartitionInfo, PlacedBatch, ReadResult,
+        RetentionDelay, Role, check_cursor_name,
     },
     producer::{ProducerId, ProducerStamp},
     refusals::{ConnectionAudit, ConnectionEvent},

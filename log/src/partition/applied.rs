@@ -1,6 +1,6 @@
 //! The state of a replica after all applied entries, and the applied offset, below which readers see records.
 use super::{
-    Table,
+    LimitUsage, Table,
     fold::{CursorVerdict, Fold, FoldImage, FoldOptions, LogPosition, Rejection, SnapshotError, TrimPoint, Verdict},
     machine::{CommittedEntry, Machine, MachineImage, TableImage},
 };
@@ -330,6 +330,11 @@ impl AppliedState {
     /// Number of keys in the key index.
     pub(crate) fn keys(&self) -> usize {
         self.state().fold.keys.as_ref().map_or(0, |keys| keys.len())
+    }
+
+    /// How full the tables of the fold are, at log time `now`.
+    pub(crate) fn limit_usage(&self, now: Timestamp) -> Vec<LimitUsage> {
+        self.state().fold.limit_usage(now)
     }
 
     /// The cursor with this name.

@@ -32,6 +32,7 @@ mod retention;
 mod snapshot;
 mod subscribe;
 mod types;
+mod usage;
 
 pub use append::{AppendOptions, Expect};
 pub use checkpoint::Table;
@@ -43,6 +44,7 @@ pub(crate) use cursors::{ChangeResult, Intent};
 pub use machine::{CommittedEntry, Machine, MachineFactory, MachineImage, TableImage};
 pub use retention::RetentionDelay;
 pub use types::{PartitionInfo, PlacedBatch, ReadResult, Role};
+pub use usage::LimitUsage;
 
 pub(crate) use append::AppendQueue;
 pub(crate) use applied::{AppliedState, Image};

@@ -17,6 +17,13 @@ impl Shared {
         if self.is_leaving() {
             checks.push(check("running", false, "shutting down"));
         }
+        if log.is_held() {
+            checks.push(check(
+                "hold",
+                true,
+                "the cluster was restored: reads work, and commands are refused until `cluster resume`",
+            ));
+        }
         if let Some(security) = self.security() {
             // The node continues with the key that it has.
             let (Ok(detail) | Err(detail)) = security.status(SystemTime::now());

@@ -6,7 +6,8 @@ mod warnings;
 pub(crate) use self::diagnostics::backup_state;
 pub use self::{
     diagnostics::{
-        Backup, Consumer, ConsumerLag, Diagnostics, DiskUsage, Election, HeldWork, Hold, StageLatency, TopicUsage,
+        Backup, Consumer, ConsumerLag, Diagnostics, DiskUsage, Election, HeldWork, Hold, NearLimit, StageLatency,
+        TopicUsage,
     },
     warnings::{Finding, show_seconds, show_size},
 };

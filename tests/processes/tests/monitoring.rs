@@ -153,6 +153,33 @@ fn check_bundle(cluster: &Cluster, secrets: &[&str]) {
     assert_eq!(secrets.iter().find(|secret| bundle.contains(**secret)), None);
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn status_warns_before_a_table_is_full() {
+    let mut cluster = Cluster::of(
+        &[Some(&["payment"])],
+        "[payment]\npartitions = 1\n[idempotency]\nquota = 10\n[limits]\nkeys = 10\n",
+    );
+    cluster.start_all();
+    let topic = corduroy_client::NewTopic { key_index: true, ..corduroy_client::NewTopic::new("keyed", 1) };
+    cluster.admin().create(topic).await.unwrap();
+    let client = cluster.client().await;
+    let http = HttpClient::of(&cluster);
+
+    for number in 1..=7 {
+        if number == 7 {
+            assert!(!crate::members::command(&cluster, 0, &["status"]).contains("its limit is"));
+        }
+        let record = corduroy_client::NewRecord::new("x").with_key(number.to_string());
+        client.append("keyed", None, vec![record]).await.unwrap();
+        http.change(0, "/payment/create_user").await;
+    }
+
+    let status = crate::members::command(&cluster, 0, &["status"]);
+    for table in ["keyed/0 has 7 keys in its key index", "payment/0 has 7 idempotency keys of one caller"] {
+        assert!(status.contains(&format!("{table}, and its limit is 10")), "{status}");
+    }
+}
+
 /// `CORDUROY_UPDATE_GOLDEN=1` writes the page.
 #[test]
 fn page_of_metrics_is_up_to_date() {

@@ -179,6 +179,11 @@ impl<W: World> Checkpoints<W> {
         self.store.bytes(partition)
     }
 
+    /// Size of the newest checkpoint of a partition, without its table.
+    pub(crate) fn newest_body_bytes(&self, partition: PartitionId) -> u64 {
+        self.store.newest_body_bytes(partition)
+    }
+
     /// Bytes that must stay free, so that every partition can get a new base.
     pub(crate) fn space_for_purges(&self) -> u64 {
         self.store.space_for_purges()

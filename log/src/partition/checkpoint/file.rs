@@ -10,7 +10,7 @@ pub(crate) const HEADER_LEN: usize = 96;
 pub(crate) const CHUNK: usize = 512 << 10;
 /// Maximum size of a body, far above that of any real state. A larger length is treated as damage, even if the checksum of the header
 /// matches.
-pub(super) const MAX_BODY: u64 = 1 << 30;
+pub(crate) const MAX_BODY: u64 = 1 << 30;
 
 /// Identifies the data directory to which a checkpoint belongs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

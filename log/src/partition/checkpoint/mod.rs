@@ -28,6 +28,7 @@ mod table;
 mod writer;
 
 pub(crate) use base::{BaseImage, OfflineCheckpoints};
+pub(super) use file::MAX_BODY as MAX_CHECKPOINT_BYTES;
 pub(crate) use file::Owner;
 pub(crate) use schedule::{Policy, Scheduler};
 pub(crate) use store::ReceivedSnapshot;

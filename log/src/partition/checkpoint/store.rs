@@ -316,6 +316,12 @@ impl<D: Disk> Store<D> {
         files.get(&partition).map_or(0, |files| bytes_on_disk(files.checkpoints.values().flatten().copied().collect()))
     }
 
+    pub(crate) fn newest_body_bytes(&self, partition: PartitionId) -> u64 {
+        let files = self.files();
+        let newest = files.get(&partition).and_then(|files| files.checkpoints.values().flatten().next_back());
+        newest.map_or(0, |newest| newest.body_bytes)
+    }
+
     /// See [`space_for_purges`].
     pub(crate) fn space_for_purges(&self) -> u64 {
         space_for_purges(self.files().values().map(|files| files.checkpoints.values().flatten().copied().collect()))

@@ -25,6 +25,8 @@ pub(crate) struct CheckpointSummary {
     pub(super) table: Option<u64>,
     /// Size of the checkpoint with its table.
     pub bytes: u64,
+    /// The same without its table.
+    pub(super) body_bytes: u64,
 }
 
 impl CheckpointSummary {
@@ -32,12 +34,14 @@ impl CheckpointSummary {
         let last = snapshot.last.as_ref().map(log_id_from_wire).unwrap_or_default();
         let (end, batches) = snapshot.fold.as_ref().map_or((0, 0), |fold| (fold.end_offset, fold.bytes));
         let table = snapshot.table.as_ref();
+        let body_bytes = snapshot.encoded_len() as u64;
         CheckpointSummary {
             last,
             end,
             log_bytes: log_bytes(last.index, batches),
             table: table.map(|table| table.index),
-            bytes: (snapshot.encoded_len() as u64).saturating_add(table.map_or(0, |table| table.bytes)),
+            bytes: body_bytes.saturating_add(table.map_or(0, |table| table.bytes)),
+            body_bytes,
         }
     }
 
@@ -97,7 +101,7 @@ mod tests {
 
     fn at(index: u64, bytes: u64) -> CheckpointSummary {
         let last = LogId { term: 1, index };
-        CheckpointSummary { last, end: index, log_bytes: 1000 * index, table: None, bytes }
+        CheckpointSummary { last, end: index, log_bytes: 1000 * index, table: None, bytes, body_bytes: bytes }
     }
 
     /// The checkpoints that are left after each of `count` was added.

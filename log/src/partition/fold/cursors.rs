@@ -1,6 +1,6 @@
 //! The named cursors of a partition, as part of the fold.
 use super::shards::ShardedMap;
-use crate::{batch::CursorChange, id::Offset};
+use crate::{batch::CursorChange, id::Offset, partition::LimitUsage};
 use corduroy_proto::{Cursor, Timestamp, v1 as pb};
 
 /// Cursors per partition, at most. Part of the format: all replicas must refuse the same changes.
@@ -123,6 +123,13 @@ impl Cursors {
         self.metadata_bytes = bytes_of_others + changed.metadata.len();
         self.by_name.insert(name, changed.clone());
         CursorVerdict::Changed(changed)
+    }
+
+    pub(super) fn limit_usage(&self) -> [LimitUsage; 2] {
+        [
+            LimitUsage::new("cursors", self.by_name.len(), MAX_CURSORS),
+            LimitUsage::new("bytes of cursor metadata", self.metadata_bytes, MAX_METADATA_BYTES),
+        ]
     }
 
     pub(super) fn encode(&self) -> Vec<pb::CursorState> {

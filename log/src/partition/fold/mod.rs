@@ -27,6 +27,7 @@ use crate::{
     content::{ContentError, decode_exact},
     halt::Halt,
     id::{LogId, MAX_COUNTER, Offset, PartitionId, Term},
+    partition::LimitUsage,
     producer::{ProducerId, ProducerStamp},
     raft::{ApplyResult, log_id_from_wire, log_id_to_wire},
     wal::{LogHash, frame::HEADER_LEN, log_hash},
@@ -261,6 +262,11 @@ impl Fold {
     /// The verdict of a cursor change that would have no effect now, and so needs no entry. `None`: it has one.
     pub(crate) fn verdict_without_effect(&self, change: &CursorChange) -> Option<CursorVerdict> {
         self.cursors.verdict_without_effect(change, self.end)
+    }
+
+    /// How full the tables of producers and cursors are, at log time `now`.
+    pub(crate) fn limit_usage(&self, now: Timestamp) -> Vec<LimitUsage> {
+        [self.producers.limit_usage(self.age_at(now)), self.cursors.limit_usage()].concat()
     }
 
     /// All cursors, with their names.

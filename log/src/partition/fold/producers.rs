@@ -6,6 +6,7 @@
 use super::{Rejection, SnapshotError, shards::ShardedMap};
 use crate::{
     id::Offset,
+    partition::LimitUsage,
     producer::{ProducerId, ProducerStamp},
 };
 use corduroy_proto::{Timestamp, v1 as pb};
@@ -139,6 +140,16 @@ impl Producers {
     fn displaced_by(&self, new: &ProducerId) -> Option<(Age, ProducerId)> {
         let own = self.by_owner.get(&owner_of(new)).filter(|own| own.len() >= MAX_SESSIONS);
         own.or((self.by_age.len() >= MAX_ALL_SESSIONS).then_some(&self.by_age))?.first().copied()
+    }
+
+    /// Counts the producers that are not silent. The others make room.
+    pub(super) fn limit_usage(&self, now: Age) -> [LimitUsage; 2] {
+        let active = |sessions: &ByAge| sessions.iter().rev().take_while(|(at, _)| !is_silent(*at, now)).count();
+        let of_one = self.by_owner.values().map(active).max().unwrap_or_default();
+        [
+            LimitUsage::new("active producers of one principal", of_one, MAX_SESSIONS),
+            LimitUsage::new("active producers", active(&self.by_age), MAX_ALL_SESSIONS),
+        ]
     }
 
     /// Records an append that passed [`Producers::check`].

@@ -14,9 +14,9 @@ mod history;
 pub use consumers::ConsumerOffset;
 
 use self::{consumers::Consumers, growth::Growth, history::History};
-use crate::{client::Services, registry::Registry, telemetry::catalog::COMMAND_SECONDS};
+use crate::{client::Services, groups, registry::Registry, telemetry::catalog::COMMAND_SECONDS};
 use corduroy_log::{
-    Log, Partition, PartitionId, RetentionDelay,
+    LimitUsage, Log, Partition, PartitionId, RetentionDelay,
     telemetry::{Latency, catalog::PEER_ROUND_TRIP_SECONDS},
 };
 use corduroy_proto::v1;
@@ -24,6 +24,11 @@ use std::{
     sync::{Mutex, MutexGuard, PoisonError},
     time::Duration,
 };
+
+/// A table is reported from this share of its limit on. One consumer can use three quarters of the table of groups.
+const NEAR_LIMIT: f64 = 0.7;
+/// Tables that are reported, at most.
+const MAX_NEAR_LIMITS: usize = 100;
 
 /// What a node remembers between two questions.
 #[derive(Default)]
@@ -67,9 +72,37 @@ impl Observations {
             elections,
             backups,
             hold: log.is_held().then(|| hold(log, &services.registry)),
+            near_limits: near_limits(log, &services.registry),
             ..v1::NodeDiagnostics::default()
         }
     }
+}
+
+/// The tables that are nearly full, in the partitions that this node leads. The fullest first.
+fn near_limits(log: &Log, registry: &Registry) -> Vec<v1::NearLimit> {
+    let share = |used: u64, limit: u64| used as f64 / limit as f64;
+    let mut near = Vec::new();
+    for partition in log.partitions().iter().filter(|partition| partition.leader_term().is_some()) {
+        let info = partition.info();
+        let mut usage = partition.limit_usage();
+        if let Some(host) = registry.host(&info.topic) {
+            let used = host.most_keys(info.partition);
+            usage.push(LimitUsage { what: "idempotency keys of one caller", used, limit: registry.config.keep.quota });
+        }
+        if info.topic == groups::TOPIC {
+            usage.push(registry.group_mailbox.limit_usage());
+        }
+
+        for LimitUsage { what, used, limit } in usage {
+            if limit > 0 && share(used, limit) >= NEAR_LIMIT {
+                near.push(v1::NearLimit { partition: partition.name(), what: what.into(), used, limit });
+            }
+        }
+    }
+
+    near.sort_by(|a, b| share(b.used, b.limit).total_cmp(&share(a.used, a.limit)));
+    near.truncate(MAX_NEAR_LIMITS);
+    near
 }
 
 /// What waits for the end of the hold, in the partitions that this node leads.

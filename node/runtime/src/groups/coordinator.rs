@@ -18,7 +18,7 @@ use std::{
 
 const MAX_MEMBERS: usize = 1000;
 /// Bytes of all groups together. Those of one consumer may have a [share](is_fair_share).
-const TOTAL_BYTES: usize = 64 << 20;
+pub(super) const TOTAL_BYTES: usize = 64 << 20;
 /// A group counts in whole multiples of this, so there are at most 16,384.
 const UNIT_BYTES: usize = 4 << 10;
 /// A page of the list ends after this many bytes.

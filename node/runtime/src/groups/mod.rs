@@ -32,7 +32,7 @@ pub(crate) use self::{coordinator::summary, offsets::ResetTo};
 
 use self::call_ids::{OpenCall, SentCalls};
 use corduroy_log::{
-    Log, LogError, NewTopic, check_cursor_name,
+    LimitUsage, Log, LogError, NewTopic, check_cursor_name,
     world::{RealWorld, World},
 };
 use corduroy_proto::{
@@ -44,7 +44,10 @@ use futures::future::BoxFuture;
 use openraft_rt::Instant as _;
 use prost::Message as _;
 use std::{
-    sync::{Arc, OnceLock},
+    sync::{
+        Arc, OnceLock,
+        atomic::{AtomicU64, Ordering},
+    },
     time::Duration,
 };
 use tokio::sync::{mpsc, oneshot};
@@ -63,9 +66,20 @@ type Envelope = (GroupCall, oneshot::Sender<Result<GroupAnswer, String>>);
 pub(crate) struct Mailbox {
     task: Arc<OnceLock<mpsc::Sender<Envelope>>>,
     sent: Arc<SentCalls>,
+    /// Size of all groups, while this node is the coordinator.
+    bytes: Arc<AtomicU64>,
 }
 
 impl Mailbox {
+    /// How full the table of groups is. Empty unless this node is the coordinator.
+    pub(crate) fn limit_usage(&self) -> LimitUsage {
+        LimitUsage {
+            what: "bytes of groups",
+            used: self.bytes.load(Ordering::Relaxed),
+            limit: coordinator::TOTAL_BYTES as u64,
+        }
+    }
+
     /// The error says why this node cannot answer now.
     pub(crate) async fn ask(&self, call: GroupCall) -> Result<GroupAnswer, String> {
         let (reply, answer) = oneshot::channel();

@@ -16,7 +16,7 @@ use corduroy_proto::groups::{Group, GroupAnswer};
 use futures::future::join;
 use openraft_rt::Instant as _;
 use prost::Message as _;
-use std::{collections::BTreeMap, time::Duration};
+use std::{collections::BTreeMap, sync::atomic::Ordering, time::Duration};
 use tokio::sync::mpsc;
 
 /// Calls that may wait. All that do are handled in one round, and share an append.
@@ -40,6 +40,8 @@ struct Running<W: World> {
     stored_bytes: u64,
     /// Size of the largest record, and of the appends.
     record_bytes: u64,
+    /// Size of all groups, at the last tick.
+    group_bytes: u64,
     uptime: Duration,
     next_tick: Duration,
     last_round: InstantOf<W>,
@@ -62,6 +64,7 @@ impl<W: World> Groups<W> {
 
                 let answers = self.round(&mut running, &mut answered, &calls).await;
                 answered.end_round(answers.is_ok());
+                self.mailbox.bytes.store(running.as_ref().map_or(0, |running| running.group_bytes), Ordering::Relaxed);
                 match answers {
                     Ok(answers) => {
                         calls.drain(..).zip(answers).for_each(|((_, reply), answer)| drop(reply.send(answer)))
@@ -126,6 +129,7 @@ impl<W: World> Running<W> {
             end,
             stored_bytes,
             record_bytes,
+            group_bytes: 0,
             uptime: Duration::ZERO,
             next_tick: TICK,
             last_round: W::now(),
@@ -150,6 +154,7 @@ impl<W: World> Running<W> {
         if self.uptime >= self.next_tick {
             self.next_tick = self.uptime + TICK;
             self.coordinator.expire(now);
+            self.group_bytes = self.coordinator.bytes() as u64;
         }
         answers
     }

@@ -173,6 +173,8 @@ pub(crate) trait AnyHost<W: World>: Send + Sync {
     fn backlogs(&self, keep: StateLimits) -> Vec<Backlog>;
     /// Of each partition that this node leads.
     fn due_work(&self) -> Vec<DueWork>;
+    /// The idempotency keys of the caller that has the most in a partition on this node.
+    fn most_keys(&self, partition: u32) -> u64;
     /// Adds the same service to a simulated node.
     #[cfg(feature = "testing")]
     fn add_to(&self, registry: crate::testing::SimRegistry) -> crate::testing::SimRegistry;
@@ -305,6 +307,11 @@ impl<W: World, S: Service> AnyHost<W> for ServiceHost<W, S> {
             DueWork { effects: state.effects().count() as u64, timers: timers.count() as u64 }
         };
         self.led_replicas().map(work).collect()
+    }
+
+    fn most_keys(&self, partition: u32) -> u64 {
+        let replica = self.local_replica(partition);
+        replica.map_or(0, |replica| replica.0.with_commands(|commands| commands.counts().largest_share()))
     }
 
     #[cfg(feature = "testing")]

@@ -28,9 +28,24 @@ pub struct Diagnostics {
     pub elections: Vec<Election>,
     /// Null unless the cluster was restored, and is not resumed yet.
     pub hold: Option<Hold>,
+    /// The tables that have reached 70 % of their limit: the 100 fullest of each node.
+    pub near_limits: Vec<NearLimit>,
     /// The metrics and the settings of each node, if they were requested.
     #[serde(skip)]
     pub details: BTreeMap<u64, (String, String)>,
+}
+
+/// A table of a partition that is nearly full.
+#[derive(Debug, Serialize, Deserialize, JsonSchema)]
+pub struct NearLimit {
+    /// Such as `orders/2`.
+    pub partition: String,
+    /// What is counted, such as `cursors`.
+    pub what: String,
+    /// The present number.
+    pub used: u64,
+    /// The number at which more are refused.
+    pub limit: u64,
 }
 
 /// A restored cluster that waits for `cluster resume`.
@@ -225,13 +240,23 @@ impl Diagnostics {
             ..Diagnostics::default()
         };
         let holds: Vec<v1::Hold> = answers.iter().filter_map(|answer| answer.hold.clone()).collect();
-        for v1::NodeDiagnostics { node, consumers, omitted_consumers, latencies, disk, metrics, settings, .. } in
-            answers
+        for v1::NodeDiagnostics {
+            node,
+            consumers,
+            omitted_consumers,
+            latencies,
+            disk,
+            metrics,
+            settings,
+            near_limits,
+            ..
+        } in answers
         {
             all.consumers.extend(consumers.into_iter().map(ConsumerLag::from));
             all.omitted_consumers += omitted_consumers;
             all.latencies.extend(latencies.into_iter().map(|latency| StageLatency::new(node, latency)));
             all.disks.extend(disk.map(|disk| DiskUsage::new(node, disk)));
+            all.near_limits.extend(near_limits.into_iter().map(NearLimit::from));
             all.details.insert(node, (metrics, settings));
         }
         // During a change of leader, two nodes may report the same consumer.
@@ -316,6 +341,12 @@ fn merge_backups(answers: &[v1::NodeDiagnostics], now: u64) -> Vec<Backup> {
         detail: run.detail.clone(),
     };
     runs.into_iter().map(backup).collect()
+}
+
+impl From<v1::NearLimit> for NearLimit {
+    fn from(v1::NearLimit { partition, what, used, limit }: v1::NearLimit) -> Self {
+        NearLimit { partition, what, used, limit }
+    }
 }
 
 impl From<v1::ConsumerPosition> for ConsumerLag {

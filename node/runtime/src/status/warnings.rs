@@ -1,7 +1,7 @@
 //! What needs attention in a cluster that works: slow disks and links, stopped consumers, filling disks, old backups, and elections.
 //!
 //! The limits are those of the alert rules in `deploy/monitoring/alerts.yaml`.
-use super::{Consumer, Diagnostics, DiskUsage, Election, HeldWork, Hold};
+use super::{Consumer, Diagnostics, DiskUsage, Election, HeldWork, Hold, NearLimit};
 use corduroy_log::telemetry::ElectionReason;
 use serde::Serialize;
 use std::collections::BTreeMap;
@@ -15,6 +15,8 @@ const MIN_DISK_TIME: u64 = 7 * DAY;
 const MAX_BACKUP_AGE: u64 = DAY + 7200;
 /// Consumers that are named, at most.
 const MAX_CONSUMERS: usize = 5;
+/// The same for tables that are nearly full.
+const MAX_TABLES: usize = 10;
 
 /// Something that is wrong, and what helps.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
@@ -63,6 +65,7 @@ impl Diagnostics {
             self.slow_parts(),
             self.late_consumers(),
             self.filling_disks(),
+            self.filling_tables(),
             self.old_backup(),
             self.failed_leaders(),
         ]
@@ -153,6 +156,14 @@ impl Diagnostics {
             Some(Finding::new(text, &advice))
         };
         self.disks.iter().filter_map(finding).collect()
+    }
+
+    fn filling_tables(&self) -> Vec<Finding> {
+        let finding = |NearLimit { partition, what, used, limit }: &NearLimit| {
+            let text = format!("partition {partition} has {used} {what}, and its limit is {limit}");
+            Finding::new(text, "docs/operate/limits.md says what happens at the limit, and how to make room")
+        };
+        self.near_limits.iter().take(MAX_TABLES).map(finding).collect()
     }
 
     /// That the last complete backup is older than a day, or that a later run has failed.
