@@ -22,6 +22,7 @@ mod counter;
 mod dead_letters;
 mod demo;
 mod docs;
+mod entrances;
 mod failover;
 mod faults;
 mod fuzz_corpus;
