@@ -5,8 +5,8 @@
 //! and by which records. The same checker judges simulated clusters, real processes, and its own planted violations.
 //!
 //! Start at [`checker`]. [`wal_sim`] simulates storage and recovery of one node, [`sim`] the log of a whole cluster,
-//! [`shop_sim`] services on a cluster, and [`space_sim`] its disk space; [`driver`] runs their seeds. [`pages`] reads
-//! the documentation for the tests that check it.
+//! [`shop_sim`] services on a cluster, [`space_sim`] its disk space, and [`weeks_sim`] its promises over weeks; [`driver`] runs
+//! their seeds. [`pages`] reads the documentation for the tests that check it.
 
 pub mod checker;
 pub mod driver;
@@ -16,3 +16,4 @@ pub mod shop_sim;
 pub mod sim;
 pub mod space_sim;
 pub mod wal_sim;
+pub mod weeks_sim;

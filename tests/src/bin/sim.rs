@@ -1,6 +1,8 @@
 //! `sim`: runs seeds of a simulator, replays one seed with its events, or shrinks a failing one.
 use clap::Parser;
-use corduroy_tests::{driver::Options, shop_sim::ShopSim, sim::LogSim, space_sim::SpaceSim, wal_sim::WalSim};
+use corduroy_tests::{
+    driver::Options, shop_sim::ShopSim, sim::LogSim, space_sim::SpaceSim, wal_sim::WalSim, weeks_sim::WeeksSim,
+};
 use std::process::ExitCode;
 
 /// Run the product's code against simulated faults, in virtual time
@@ -31,6 +33,7 @@ enum Choice {
     Log(LogSim),
     Shop(ShopSim),
     Space(SpaceSim),
+    Weeks(WeeksSim),
 }
 
 fn main() -> ExitCode {
@@ -42,6 +45,7 @@ fn main() -> ExitCode {
         Choice::Log(simulator) => options.run(&simulator),
         Choice::Shop(simulator) => options.run(&simulator),
         Choice::Space(simulator) => options.run(&simulator),
+        Choice::Weeks(simulator) => options.run(&simulator),
     };
     ExitCode::from(u8::from(!has_passed))
 }

@@ -23,6 +23,8 @@ pub enum Simulator {
     Tills,
     /// The disk space of a cluster: `sim space`.
     Space,
+    /// The promises of a cluster over weeks: `sim weeks`.
+    Weeks,
 }
 
 impl Simulator {
@@ -34,6 +36,7 @@ impl Simulator {
             Simulator::Shop => "sim shop",
             Simulator::Tills => "sim shop --only tills",
             Simulator::Space => "sim space",
+            Simulator::Weeks => "sim weeks",
         }
     }
 
@@ -49,7 +52,7 @@ impl Catcher {
         if let Some(test) = name.strip_prefix("test ") {
             return Ok(Catcher::Test(test.into()));
         }
-        [Simulator::Wal, Simulator::Cluster, Simulator::Shop, Simulator::Tills, Simulator::Space]
+        [Simulator::Wal, Simulator::Cluster, Simulator::Shop, Simulator::Tills, Simulator::Space, Simulator::Weeks]
             .into_iter()
             .find(|simulator| simulator.name() == name)
             .map(Catcher::Simulator)
