@@ -1,5 +1,10 @@
 //! `examples/counter` with timers and a source, which can become dead letters, with protobuf, and with a metric of its own.
-use corduroy::{prelude::*, protobuf};
+use corduroy::{
+    client::{CommandOptions, id_of_key},
+    prelude::*,
+    protobuf,
+    tokio::task::JoinSet,
+};
 use serde::{Deserialize, Serialize};
 
 /// The state of one counter.
@@ -61,8 +66,41 @@ async fn show(counter: Caller<Counter>, Path(name): Path<String>) -> Result<Json
     counter.get(&name).await?.map(Json).ok_or_else(|| Problem::unknown("counter", &name))
 }
 
+/// The result of a burst of commands.
+#[derive(Serialize)]
+struct Burst {
+    /// The reply to the first one.
+    first: i64,
+    replayed: u64,
+}
+
+/// Adds 1 to a counter for each of `count` idempotency keys of a client, from `from` on. A request for each would be much slower.
+async fn burst(counter: Caller<Counter>, Path((from, count)): Path<(u64, u64)>) -> Result<Json<Burst>, Problem> {
+    let mut commands = JoinSet::new();
+    for number in from..from + count {
+        let services = counter.call()?.services().clone();
+        let id = id_of_key("", "counter", &number.to_string());
+        let options = CommandOptions { is_client_key: true, ..CommandOptions::new(id) };
+        let add = Add { amount: 1, after: 0 };
+        commands.spawn(async move {
+            (number, services.command::<Counter>(&(number % 10).to_string(), &add, &options).await)
+        });
+    }
+
+    let mut burst = Burst { first: 0, replayed: 0 };
+    for (number, answer) in commands.join_all().await {
+        let answer = answer.map_err(|error| Problem::of_command(&error, "counter"))?;
+        burst.replayed += u64::from(answer.replayed);
+        if number == from {
+            burst.first = answer.value.value;
+        }
+    }
+    Ok(Json(burst))
+}
+
 fn routes() -> Http {
-    Http::new(Router::new().route("/counters/{name}", get(show).post(add)))
+    Http::new(Router::new().route("/counters/{name}", get(show).post(add)).route("/bursts/{from}/{count}", post(burst)))
+        .needs("POST /bursts/{from}/{count}", Right::Admin)
         .needs("GET /counters/{name}", Right::Read("counter"))
         .needs("POST /counters/{name}", Right::Write("counter"))
 }

@@ -29,6 +29,7 @@ mod fuzz_corpus;
 mod groups;
 mod log_over_http;
 mod log_time;
+mod many_keys;
 mod members;
 mod monitoring;
 mod notifications;
