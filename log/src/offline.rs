@@ -11,7 +11,10 @@ use crate::{
     cluster::{CLUSTER_TOPIC, Map, MapReplay},
     error::{LogError, OpenError},
     id::PartitionId,
-    partition::fold::{Fold, FoldOptions},
+    partition::{
+        checkpoint::Archive,
+        fold::{Fold, FoldOptions},
+    },
     raft::ApplyResult,
     wal::EntryKind,
     world::Disk,
@@ -40,6 +43,8 @@ pub struct Dump<D: Disk> {
     written: u64,
     /// The fold over the entries that were read.
     fold: Fold,
+    /// The archive of the base and the next index in it, until it is read.
+    archive: Option<(Archive, u64)>,
     ready: VecDeque<Record>,
     overlap: Option<Overlap>,
     warnings: Vec<String>,
@@ -91,13 +96,18 @@ pub fn dump<D: Disk>(disk: &D, dir: &Path, topic: &str, partition: u32, upto: Du
         end_index,
         written,
         fold,
+        archive: None,
         ready: VecDeque::new(),
         overlap: None,
         warnings,
         failed: false,
     };
-    match dump.node.base(partition) {
-        Ok(Some(base)) => dump.fold = Fold::restore(&base, options).map_err(unreadable(&dump.name))?,
+    let with_archive = |base| Ok::<_, String>((dump.node.checkpoints.archive(partition, &base)?, base));
+    match dump.node.base(partition).and_then(|base| base.map(with_archive).transpose()) {
+        Ok(Some((archive, base))) => {
+            dump.fold = Fold::restore(&base, options).map_err(unreadable(&dump.name))?;
+            dump.archive = archive.map(|archive| (archive, 0));
+        }
         Ok(None) => {}
         Err(damage) => dump.skip_damage(index - 1, &damage)?,
     }
@@ -177,7 +187,19 @@ impl<D: Disk> Dump<D> {
         Ok(())
     }
 
+    fn read_archive(&mut self, archive: Archive, index: u64) -> Result<(), LogError> {
+        let entries = archive.read(index..u64::MAX, READ_BYTES).map_err(unreadable(&self.name))?;
+        self.archive = entries.last().map(|last| (archive, last.id.index + 1));
+        for entry in entries {
+            self.ready.extend(entry.batch.decode(entry.base).map_err(unreadable(&self.name))?);
+        }
+        Ok(())
+    }
+
     fn read(&mut self) -> Result<(), LogError> {
+        if let Some((archive, index)) = self.archive.take() {
+            return self.read_archive(archive, index);
+        }
         let entries = match self.node.wal.entries(self.partition, self.index..self.end_index, READ_BYTES) {
             Ok(entries) => entries,
             Err(damage) => return self.skip_damage(self.index, &damage.to_string()),
@@ -211,7 +233,7 @@ impl<D: Disk> Iterator for Dump<D> {
             if let Some(record) = self.ready.pop_front() {
                 return Some(Ok(record));
             }
-            if self.failed || self.index >= self.end_index {
+            if self.failed || self.archive.is_none() && self.index >= self.end_index {
                 return None;
             }
             if let Err(error) = self.read() {

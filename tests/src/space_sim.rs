@@ -12,10 +12,10 @@ use crate::{
     shop_sim::till::{Ledger, Pay, Till},
 };
 use corduroy_log::{
-    Config, Consistency, LogError, NewRecord, NewTopic, NodeId, Offset, Retention,
+    Config, Consistency, Log, LogError, NewRecord, NewTopic, NodeId, Offset, Record, Retention,
     backup::RestoreSource,
     partition_for_key,
-    testing::{self, SimCluster, SimLink, SimTasks},
+    testing::{self, SimCluster, SimLink, SimTasks, SimWorld},
     wal::Space,
     world::panic_message,
 };
@@ -70,6 +70,8 @@ enum Episode {
     Backup,
     /// Only a few records with a retention by time are written, and a node may restart while they expire.
     Quiet { restart: Option<NodeId> },
+    /// A reader moves its cursors back and forth, while this node loses power again and again.
+    Commits(NodeId),
     /// The first `nodes` disks are small and fill up. Another program may take the rest. `remedy`: `None` deletes the topic.
     FullDisks { nodes: NodeId, is_rest_taken: bool, restarts: bool, remedy: Option<Retention> },
 }
@@ -126,7 +128,11 @@ impl Simulator for SpaceSim {
         let others = [Episode::DeadMember(node), Episode::DeadNewcomer, Episode::NarrowLinks, Episode::Backup, quiet];
         let mut episodes = vec![others[(seed % 5) as usize], full];
         episodes.rotate_left(draw.below(2) as usize);
-        Plan { seed, clicks, services: draw.pick(&[Retention::ALL, by_age(SECOND)]), episodes }
+        let services = draw.pick(&[Retention::ALL, by_age(SECOND)]);
+        if seed.is_multiple_of(2) {
+            episodes.insert(0, Episode::Commits(node));
+        }
+        Plan { seed, clicks, services, episodes }
     }
 
     fn run(&self, plan: &Plan, listener: Option<Listener>) -> Outcome<Tally> {
@@ -213,6 +219,7 @@ impl<'a> Run<'a> {
                 Episode::NarrowLinks => self.narrow_links().await?,
                 Episode::Backup => self.backup().await?,
                 Episode::Quiet { restart } => self.quiet(restart).await?,
+                Episode::Commits(node) => self.commits(node).await?,
                 Episode::FullDisks { nodes, is_rest_taken, restarts, remedy } => {
                     self.fill_disks(nodes, is_rest_taken, restarts).await?;
                     self.free_disks(remedy).await?;
@@ -424,6 +431,37 @@ impl<'a> Run<'a> {
         Ok(())
     }
 
+    async fn commits(&mut self, unlucky: NodeId) -> Result<(), String> {
+        let reader = unlucky % 3 + 1;
+        let before = self.sim.disk_used(reader);
+        let orders = read_orders(&self.logs, reader).await?;
+
+        for round in 0..4 {
+            let commit = async |log: Log<SimWorld>| {
+                for turn in 0..FIXED / 8000 {
+                    for topic in ["orders", Till::NAME] {
+                        // It may fail if the leader changes.
+                        log.commit_cursor(topic, 0, "restless", turn % 2, 0, &"x".repeat(4000 - turn as usize)).await.ok();
+                    }
+                }
+            };
+            self.logs.on(reader, commit).await.map_err(failed)?;
+            self.sim.sleep(SECOND * (2 * round + self.plan.seed % 5) as u32).await;
+            self.services.power_cut(unlucky);
+            self.services.restart(unlucky).await;
+            self.services.ready().await;
+        }
+        let cursor = async |log: Log<SimWorld>| log.cursor("orders", 0, "restless", Consistency::Linearizable).await;
+        ensure(self.logs.on(reader, cursor).await.map_err(failed)?.map_err(failed)?.is_some(), "commits succeed")?;
+
+        let is_bounded = || (1..=3).all(|node| self.sim.disk_used(node) < before + FIXED);
+        self.wait_until("commits take bounded space", is_bounded).await?;
+        for node in 1..=3 {
+            ensure(read_orders(&self.logs, node).await? == orders, "commits change no record")?;
+        }
+        Ok(())
+    }
+
     fn has_space(&self, node: NodeId) -> bool {
         self.logs.log(node).is_some_and(|log| log.disk_space().space == Space::Plenty)
     }
@@ -480,6 +518,13 @@ impl<'a> Run<'a> {
         }
         Ok(())
     }
+}
+
+async fn read_orders(logs: &SimCluster, node: NodeId) -> Result<Vec<Record>, String> {
+    let read = async |log: Log<SimWorld>| {
+        log.partition("orders", 0)?.read(0, u64::MAX, u32::MAX, Consistency::Linearizable).await
+    };
+    Ok(logs.on(node, read).await.map_err(failed)?.map_err(failed)?.records)
 }
 
 /// One step of a consumer of orders: it writes an invoice, and then commits. Returns the offset of its cursor.

@@ -14,10 +14,10 @@ use std::{
 };
 
 /// The machine with the backup.
-const VAULT: NodeId = 10;
+pub const VAULT: NodeId = 10;
 
 /// Restores the backup on its machine, and starts the new node.
-async fn restore(cluster: &SimCluster) -> (SimCluster, RestoreSummary) {
+pub async fn restore(cluster: &SimCluster) -> (SimCluster, RestoreSummary) {
     let restored = try_restore(cluster).await.unwrap();
     restored.0.start().await;
     restored

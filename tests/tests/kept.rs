@@ -31,8 +31,8 @@ fn commits_and_refusals_do_not_shorten_a_retention() {
             }
         };
         cluster.on(1, bookkeeping).await.unwrap();
-        sim.sleep(5 * SECOND).await;
         assert!(log_bytes(&cluster, 1) > 4 * 11_200);
+        sim.sleep(5 * SECOND).await;
         assert_eq!(bounds(&cluster, 1, TOPIC), 0..100, "each record counts for 112 bytes");
 
         cluster.append(TOPIC, 0, vec![NewRecord::new(vec![0; 100]); 50]).await.unwrap();

@@ -5,6 +5,7 @@ mod access;
 mod appends;
 mod backup;
 mod command_batches;
+mod compaction;
 mod coverage;
 mod disks;
 mod failover;

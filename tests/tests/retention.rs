@@ -26,7 +26,7 @@ pub const TABLE: &str = "table";
 pub const LISTENER: &str = "report";
 const MS: Duration = Duration::from_millis(1);
 pub const SECOND: Duration = Duration::from_secs(1);
-const SEGMENT: u64 = 32 << 10;
+pub const SEGMENT: u64 = 32 << 10;
 const RETAINED: u64 = 400_000;
 /// Twice the retention, and the headers and empty ends of the files, which are a third of such small ones.
 const MAX_DISK: u64 = 3 * RETAINED;
@@ -172,7 +172,7 @@ pub fn id_of(cluster: &SimCluster, topic: &str) -> PartitionId {
     PartitionId::new(log.topic(topic).unwrap().id, 0)
 }
 
-async fn power_cut_all(cluster: &SimCluster) {
+pub async fn power_cut_all(cluster: &SimCluster) {
     cluster.nodes().into_iter().for_each(|node| cluster.power_cut(node));
     for node in cluster.nodes() {
         cluster.restart(node).await.unwrap();

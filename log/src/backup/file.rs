@@ -7,6 +7,7 @@ use super::{BackupError, damaged, failed};
 use crate::{
     content::decode_exact,
     id::PartitionId,
+    partition::checkpoint::snapshot_bytes,
     raft,
     wal::{LogHash, WalEntry, log_hash},
     world::{Disk, DiskFile},
@@ -88,7 +89,7 @@ impl LogChain {
             self.state.extend_from_slice(&chunk.data);
         }
         header.offset += chunk.data.len() as u64;
-        if header.offset < chunk.state_bytes.saturating_add(chunk.table_bytes) {
+        if header.offset < snapshot_bytes(chunk) {
             self.expected = Some(header);
             return Ok(None);
         }

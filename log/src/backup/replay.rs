@@ -66,7 +66,7 @@ impl<W: World> BackupReplay<W> {
                     progress(chunk.data.len() as u64);
                     let received = self.checkpoints.receive(id, &receiver, chunk).await;
                     if let Some(base) = received.map_err(failed("cannot unpack the base of", &log.path))?
-                        && let Err(error) = applied.install(&base.state, base.table)
+                        && let Err(error) = applied.install(&base.state, base.table, base.archive.as_ref())
                     {
                         return Ok(Err(error.to_string()));
                     }

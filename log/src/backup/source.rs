@@ -279,7 +279,7 @@ impl<D: Disk> ReplicaReader<D> {
             }
             Some(LaterBase { state, overlap }) if state.machine.is_empty() && state.table.is_none() => {
                 self.overlap = overlap;
-                Ok(Some(BaseImage::new(&state, None)))
+                Ok(Some(BaseImage::without_files(&state)))
             }
             _ => own,
         }

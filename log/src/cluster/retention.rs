@@ -2,7 +2,8 @@
 //!
 //! - Leaders trim their partitions as far as the retention of the topic allows, but never beyond what a listening
 //!   service has read (R39). A replica on a low disk does not wait for its leader. Nothing is trimmed while the cluster is held.
-//! - Every replica purges the entries that nobody can read. `partition::retention` has both steps.
+//! - Every replica purges the entries that nobody can read, and compacts a log that is mostly bookkeeping. `partition::retention`
+//!   has these steps.
 //! - Replicas of deleted topics, and replicas that have moved away, lose their logs and checkpoints.
 //!
 //! **Invariant**: nothing is deleted because of an old map. After a restart the map may lack that a retention was
@@ -113,6 +114,10 @@ impl<W: World> RetentionTask<W> {
         for partition in partitions {
             let rules = PurgeRules {
                 within: age(partition.id()).map(|_| pause),
+                archive_grace: age(partition.id()).unwrap_or_default() / ERASE_SHARE,
+                keeps_history: retentions
+                    .get(&partition.id().topic())
+                    .is_none_or(|retention| *retention == Retention::ALL),
                 is_low: host.vitals.space() != Space::Plenty,
                 is_over_budget: excess > HELD_SEGMENTS * host.wal.segment_bytes(),
             };

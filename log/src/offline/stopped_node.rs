@@ -65,7 +65,7 @@ impl<D: Disk> StoppedNode<D> {
     /// records had expired. `None`: nothing is trimmed, or there is no checkpoint.
     pub(crate) fn last_trimmed(&self, id: PartitionId, options: FoldOptions) -> Option<TrimPoint> {
         let applied = AppliedState::new(options, None);
-        applied.install(&self.checkpoints_of(id).next()?.1, None).ok()?;
+        applied.install(&self.checkpoints_of(id).next()?.1, None, None).ok()?;
         while let Ok(entries) = self.wal.entries(id, applied.next_index()..u64::MAX, READ_BYTES)
             && !entries.is_empty()
         {
@@ -82,6 +82,7 @@ impl<D: Disk> StoppedNode<D> {
         }
         let (last, mut state) = usable().last()?;
         let overlap = Overlap { last, end: trimmed.end, rejected: std::mem::take(&mut state.voids) };
+        state.archive = None;
         state.last = Some(log_id_to_wire(self.wal.log_id(id, trimmed.index)?));
         state.membership_id = state.membership_id.filter(|at| at.index <= trimmed.index).or(state.last);
         // The times stay, so that producers expire at the same entries as before.

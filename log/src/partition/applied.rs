@@ -1,6 +1,7 @@
 //! The state of a replica after all applied entries, and the applied offset, below which readers see records.
 use super::{
     LimitUsage, Table,
+    checkpoint::{Archive, ArchivedEntry, Base, LogStart},
     fold::{CursorVerdict, Fold, FoldImage, FoldOptions, LogPosition, Rejection, SnapshotError, TrimPoint, Verdict},
     machine::{CommittedEntry, Machine, MachineImage, TableImage},
 };
@@ -57,8 +58,8 @@ pub(crate) struct AppliedState {
 struct State {
     fold: Fold,
     machine: Option<Box<dyn Machine>>,
-    /// The position after the base. The log before it may be purged. Replicas have different bases, so it is not in the fold.
-    base: Option<LogPosition>,
+    /// The log up to it may be purged. Replicas have different bases, so it is not in the fold.
+    base: Option<Base>,
     /// The machine has said that it needs no entry below this index. Asking it again may take long.
     unneeded_below: u64,
 }
@@ -361,26 +362,49 @@ impl AppliedState {
         self.state().fold.rejected(range).to_vec()
     }
 
-    /// A position in the Raft log at or before the entry with this offset, from which to search for it. `None` if the offset is before the
-    /// base.
+    /// See [`Fold::forget_rejected_below`].
+    pub(crate) fn forget_rejected_below(&self, index: u64) {
+        self.state().fold.forget_rejected_below(index);
+    }
+
+    /// A position in the Raft log at or before the entry with this offset, from which to search for it. `None` if the offset is purged.
     pub(crate) fn seek(&self, offset: Offset) -> Option<LogPosition> {
         let state = self.state();
-        let found = state.fold.offset_index.seek(offset).into_iter().chain(state.base).max_by_key(|mark| mark.index);
+        let first = state.base.as_ref().map(|base| base.summary.start.position);
+        let found = state.fold.offset_index.seek(offset).into_iter().chain(first).max_by_key(|mark| mark.index);
         found.filter(|mark| mark.offset <= offset)
     }
 
     /// The position after the base. The log before it may be purged. `None`: there is no base, so the log is complete.
     pub(crate) fn base(&self) -> Option<LogPosition> {
-        self.state().base
+        self.state().base.as_ref().map(|base| base.summary.position())
+    }
+
+    /// The base, with the entries that are kept of those up to it.
+    pub(crate) fn base_with_archive(&self) -> Option<Base> {
+        self.state().base.clone()
+    }
+
+    /// Where the entries begin that this replica keeps, in its log or in its archive.
+    pub(crate) fn log_start(&self) -> LogStart {
+        self.state().base.as_ref().map(|base| base.summary.start).unwrap_or_default()
     }
 
     /// Moves the base forward, before the log is purged.
-    pub(crate) fn set_base(&self, base: LogPosition) {
+    pub(crate) fn set_base(&self, base: Base) {
         let mut state = self.state();
-        if state.base.is_none_or(|before| before.index < base.index) {
-            self.start.fetch_max(base.offset, Ordering::AcqRel);
+        if state.base.as_ref().is_none_or(|before| before.summary.last.index < base.summary.last.index) {
+            self.start.fetch_max(base.summary.start.position.offset, Ordering::AcqRel);
             state.base = Some(base);
         }
+    }
+
+    /// A Raft index below which the machine reads no entry any more.
+    pub(crate) fn first_needed_index(&self) -> u64 {
+        let State { fold, machine, unneeded_below, .. } = &mut *self.state();
+        let points = fold.trim_points.all();
+        let unneeded = points.partition_point(|at| !is_needed(machine.as_deref(), unneeded_below, at.index));
+        points[..unneeded].last().map_or(0, |at| at.index + 1)
     }
 
     /// Whether the machine may still read an entry up to this index.
@@ -468,21 +492,45 @@ impl AppliedState {
         drop(garbage);
     }
 
+    /// Whether the machine computes its state from the archive of this base, because another build has written the stored one.
+    pub(crate) fn rebuilds_from(&self, snapshot: &pb::PartitionSnapshot) -> bool {
+        let has_whole_history = snapshot.archive.as_ref().is_some_and(|archive| archive.history_index == 0);
+        has_whole_history && self.prefers_replay(snapshot)
+    }
+
     /// Whether [`AppliedState::install`] would accept the snapshot.
     pub(crate) fn check(&self, snapshot: &pb::PartitionSnapshot, table: Option<&Table>) -> Result<(), SnapshotError> {
         Fold::restore(snapshot, self.options)?;
+        if self.rebuilds_from(snapshot) {
+            return Ok(());
+        }
         let state = self.state();
         let checked = state.machine.as_ref().map_or(Ok(()), |machine| machine.check(&snapshot.machine, table));
         checked.map_err(SnapshotError::Machine)
     }
 
-    /// Replaces the state by that of a snapshot. After an error, the old state is unchanged.
-    pub(crate) fn install(&self, snapshot: &pb::PartitionSnapshot, table: Option<Table>) -> Result<(), SnapshotError> {
+    /// Replaces the state by that of a snapshot. After an error, the old state is unchanged, unless the archive has halted the node.
+    pub(crate) fn install(
+        &self,
+        snapshot: &pb::PartitionSnapshot,
+        table: Option<Table>,
+        archive: Option<&Archive>,
+    ) -> Result<(), SnapshotError> {
         let fold = Fold::restore(snapshot, self.options)?;
+        let history = archive.filter(|_| self.rebuilds_from(snapshot));
+
         let mut state = self.state();
-        if let Some(machine) = state.machine.as_mut() {
-            machine.install(&snapshot.machine, table).map_err(SnapshotError::Machine)?;
+        match (state.machine.as_mut(), history) {
+            (Some(machine), Some(history)) => {
+                for entry in history.entries_from(self.next_index()) {
+                    let ArchivedEntry { id, base, batch } = entry.map_err(SnapshotError::Archive)?;
+                    machine.apply(CommittedEntry { id, base, batch: &batch });
+                }
+            }
+            (Some(machine), None) => machine.install(&snapshot.machine, table).map_err(SnapshotError::Machine)?,
+            (None, _) => {}
         }
+
         let next_index = fold.last.map_or(0, |id| id.index + 1);
         self.next_index.store(next_index, Ordering::Release);
         self.end.store(fold.end, Ordering::Release);

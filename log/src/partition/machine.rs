@@ -77,8 +77,8 @@ pub trait Machine: Send {
     /// As [`Machine::check`].
     fn install(&mut self, state: &[u8], table: Option<Table>) -> Result<(), ContentError>;
 
-    /// Whether a start should skip this state, which another build has written, and apply the log instead. The base of a purged log
-    /// is installed in any case.
+    /// Whether a start should skip this state, which another build has written, and apply the log instead. Once a retention has
+    /// deleted entries, the base of the log is installed in any case.
     fn prefers_replay(&self, _state: &[u8]) -> bool {
         false
     }

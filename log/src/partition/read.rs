@@ -1,5 +1,9 @@
 //! Reads of applied records on this replica, with the requested consistency.
-use super::{AppliedState, Core, Partition, PlacedBatch, ReadResult, fold::LogPosition};
+use super::{
+    AppliedState, Core, Partition, PlacedBatch, ReadResult,
+    checkpoint::{ArchivedEntry, Base},
+    fold::LogPosition,
+};
 use crate::{
     batch::{Batch, BatchError},
     error::LogError,
@@ -18,7 +22,7 @@ use openraft::{
     error::{LinearizableReadError, RaftError},
 };
 use openraft_rt::{AsyncRuntime, Instant, WatchReceiver as _};
-use std::{sync::Arc, time::Duration};
+use std::{ops::Range, sync::Arc, time::Duration};
 
 /// Approximate bytes of entries to read at once.
 pub(super) const READ_CHUNK: u64 = 256 << 10;
@@ -123,9 +127,15 @@ pub(super) struct AppliedEntry {
     pub batch: Option<Batch>,
     pub base: Offset,
     pub added: u64,
+    /// Its batch was rejected, for more than its header shows.
+    is_rejected: bool,
 }
 
 impl AppliedEntry {
+    fn archived(ArchivedEntry { id, base, batch }: ArchivedEntry) -> Self {
+        AppliedEntry { id, base, added: batch.records().into(), batch: Some(batch), is_rejected: false }
+    }
+
     /// The position of the next entry.
     pub(super) fn end(&self) -> LogPosition {
         LogPosition { index: self.id.index + 1, offset: self.base + self.added }
@@ -299,7 +309,8 @@ impl<W: World> Core<W> {
         }
         // The offset is not used, so any will do.
         let entries = self.applied_entries(LogPosition { index, offset: 0 }, 1).await?;
-        entries.into_iter().next().and_then(|placed| placed.batch).map(|batch| batch.effects()).ok_or_else(missing)
+        let entry = entries.into_iter().next().filter(|placed| placed.id.index == index);
+        entry.and_then(|placed| placed.batch).map(|batch| batch.effects()).ok_or_else(missing)
     }
 
     /// See [`Partition::command_batches`].
@@ -312,11 +323,13 @@ impl<W: World> Core<W> {
         while batches.is_empty() && index < self.applied.next_index() {
             // The offset is not used, so any will do.
             let entries = self.applied_entries(LogPosition { index, offset: 0 }, bytes).await?;
-            let indexes = index..index + entries.len() as u64;
-            let rejected = self.applied.rejected(indexes.clone());
-            index = indexes.end;
-            let found = entries.into_iter().filter_map(|entry| Some((entry.id.index, entry.batch?)));
-            batches.extend(found.filter(|(index, batch)| batch.term().is_some() && !rejected.contains(index)));
+            if index < self.applied.log_start().history {
+                return Err(self.trimmed());
+            }
+            index = entries.last().map_or(index, |last| last.end().index);
+            let accepted = entries.into_iter().filter(|entry| !entry.is_rejected);
+            let found = accepted.filter_map(|entry| Some((entry.id.index, entry.batch?)));
+            batches.extend(found.filter(|(_, batch)| batch.term().is_some()));
         }
         Ok(batches)
     }
@@ -344,7 +357,7 @@ impl<W: World> Core<W> {
     }
 
     /// As [`Core::applied_entries`], for a reader that needs the records from `offset` on. If the entry at `at` was purged but these records
-    /// were not, it continues at the base.
+    /// were not, it continues at the first entry that is kept.
     async fn entries_for(
         self: &Arc<Self>,
         offset: Offset,
@@ -391,8 +404,7 @@ impl<W: World> Core<W> {
         Ok((batches, at))
     }
 
-    /// Reads applied entries from `at` on, at least one; there must be one at `at`. Entries that are not in memory are read on a blocking
-    /// thread.
+    /// As [`Core::read_entries`], but entries that are not in memory are read on a blocking thread.
     async fn applied_entries(self: &Arc<Self>, at: LogPosition, bytes: u64) -> Result<Vec<AppliedEntry>, LogError> {
         if self.log.wal().is_in_memory(at.index) {
             return self.read_entries(at, bytes);
@@ -414,7 +426,8 @@ impl<W: World> Core<W> {
         self.read_range(at, upto, bytes)
     }
 
-    /// Reads applied entries from `at` on, at least one; there must be one at `at`. May block on a disk.
+    /// Reads applied entries from `at` on, at least one; the one at `at` must be applied. Leaves out those that a compaction has removed.
+    /// May block on a disk.
     pub(super) fn read_entries(&self, at: LogPosition, bytes: u64) -> Result<Vec<AppliedEntry>, LogError> {
         self.read_range(at, self.applied.next_index(), bytes)
     }
@@ -422,15 +435,21 @@ impl<W: World> Core<W> {
     /// As [`Core::read_entries`], but only entries before `upto`, which must all be applied.
     pub(super) fn read_range(&self, at: LogPosition, upto: u64, bytes: u64) -> Result<Vec<AppliedEntry>, LogError> {
         let LogPosition { index, offset } = at;
+        let base_after_it = || self.applied.base_with_archive().filter(|base| index <= base.summary.last.index);
+        if let Some(base) = base_after_it() {
+            return self.read_archive(&base, index..upto, bytes);
+        }
+
         let entries = self.log.read(index..upto, bytes).map_err(|error| self.damaged(error.to_string()))?;
-        let is_missing = entries.first().is_none_or(|entry| entry.log_id.index() != index);
-        if is_missing && self.applied.base().is_some_and(|base| index < base.index) {
-            return Err(self.trimmed());
+        let voids = self.applied.rejected(index..index + entries.len() as u64);
+        // A purge may have removed entries meanwhile, and forgotten which of them were rejected. It sets the base first.
+        if let Some(base) = base_after_it() {
+            return self.read_archive(&base, index..upto, bytes);
         }
         if entries.is_empty() {
             return Err(self.damaged(format!("the log ends at entry {index} (offset {offset}), before entry {upto}")));
         }
-        let voids = self.applied.rejected(index..index + entries.len() as u64);
+
         let mut base = offset;
         let mut placed = Vec::with_capacity(entries.len());
         for (index, entry) in (index..).zip(entries) {
@@ -438,17 +457,32 @@ impl<W: World> Core<W> {
             if id.index != index {
                 return Err(self.damaged(format!("entry {index}, offset {base}, is not kept here; found {id}")));
             }
-            let (batch, added) = match entry.payload {
-                EntryPayload::Normal(batch) => {
-                    let added = if voids.binary_search(&index).is_ok() { 0 } else { batch.added(base) };
-                    (Some(batch), added)
-                }
-                _ => (None, 0),
-            };
-            placed.push(AppliedEntry { id, batch, base, added });
+            let is_rejected = voids.binary_search(&index).is_ok();
+            let batch = if let EntryPayload::Normal(batch) = entry.payload { Some(batch) } else { None };
+            let added = batch.as_ref().filter(|_| !is_rejected).map_or(0, |batch| batch.added(base));
+            placed.push(AppliedEntry { id, batch, base, added, is_rejected });
             base += added;
         }
         Ok(placed)
+    }
+
+    /// Reads entries up to a base. If none of them is kept, the result is the last entry of the base, without its batch.
+    fn read_archive(&self, base: &Base, indexes: Range<u64>, bytes: u64) -> Result<Vec<AppliedEntry>, LogError> {
+        let Base { summary, archive } = base;
+        let archive = archive.as_ref().filter(|_| indexes.start >= summary.start.position.index);
+        let entries = archive.ok_or_else(|| self.trimmed())?.read(indexes, bytes);
+        let entries = entries.map_err(|error| self.damaged(error.to_string()))?;
+
+        if entries.is_empty() {
+            return Ok(vec![AppliedEntry {
+                id: summary.last,
+                batch: None,
+                base: summary.end,
+                added: 0,
+                is_rejected: false,
+            }]);
+        }
+        Ok(entries.into_iter().map(AppliedEntry::archived).collect())
     }
 
     pub(super) fn damaged(&self, detail: String) -> LogError {

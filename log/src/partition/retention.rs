@@ -8,15 +8,18 @@
 //! replica *purges* by itself: it makes a checkpoint the *base*, and removes the entries up to it. If it has no checkpoint near the start,
 //! it computes one by a replay. The WAL then frees the space.
 //!
+//! If most of a log is bookkeeping, the replica *compacts* it: the base moves beyond the start, and gets an archive with the records
+//! before it. When these are trimmed, the archive is written again without them, until it is empty.
+//!
 //! **Invariant**: only accepted records count towards a retention. So commits, refusals and elections never shorten it.
 //! **Invariant** (R55): a majority of the clocks confirms both when a record was appended, and that its retention is over.
-//! **Invariant**: the base and the log after it have all records from the start on. So they are all that a new replica needs.
+//! **Invariant**: the base, its archive and the log after it have all records from the start on. So they are all that a new replica needs.
 //! **Invariant** (R37): a checkpoint is read back, with its table, just before it becomes the base.
 use super::{
     Partition,
-    checkpoint::CheckpointSummary,
+    checkpoint::{Base, CheckpointSummary, LogStart},
     cursors::Intent,
-    fold::{self, SIZE_STEPS, TrimPoint, UNCONFIRMED},
+    fold::{self, LogPosition, SIZE_STEPS, TrimPoint, UNCONFIRMED},
 };
 use crate::{
     batch::CursorChange,
@@ -34,6 +37,12 @@ use std::{io, ops::Range, sync::MutexGuard, time::Duration};
 const KEPT_PER_REPLAYED: u64 = 4;
 /// A slow backup or replica may hold back one byte for this many that stay.
 const KEPT_PER_HELD: u64 = 2;
+/// A compaction is worth its cost if it removes this many bytes for each one that it copies.
+const REMOVED_PER_COPIED: u64 = 2;
+/// It must also remove this many bytes, or a quarter of a segment.
+const MIN_REMOVED: u64 = 256 << 10;
+/// A compaction waits this long for views and followers to pass its checkpoint. Otherwise they would begin again at the new base.
+const COMPACTION_DELAY: Duration = Duration::from_secs(3);
 /// Log time that is further ahead than this is reported.
 const MAX_AHEAD: Duration = Duration::from_secs(60);
 
@@ -97,6 +106,10 @@ impl RetentionDelay {
 pub(crate) struct PurgeRules {
     /// How long trimmed records may stay in the log. `None`: until their space is worth a purge.
     pub within: Option<Duration>,
+    /// How much longer they may stay in an archive, which is costly to write again.
+    pub archive_grace: Duration,
+    /// The topic has no retention, so a compaction keeps the command batches without records, too.
+    pub keeps_history: bool,
     /// The disk is low on space. Then every purge is worth its cost, and waits for no backup or replica.
     pub is_low: bool,
     /// All partitions together have too many [`Partition::excess_bytes`].
@@ -109,18 +122,22 @@ pub(super) struct RetentionState<W: World> {
     purge_delay: Option<RetentionDelay>,
     /// When a purge last left no record that could go.
     caught_up: Option<InstantOf<W>>,
+    /// The checkpoint up to which the log will be compacted, and when it was chosen.
+    compaction: Option<(CheckpointSummary, InstantOf<W>)>,
 }
 
 impl<W: World> Default for RetentionState<W> {
     fn default() -> Self {
-        RetentionState { trim_delay: None, purge_delay: None, caught_up: None }
+        RetentionState { trim_delay: None, purge_delay: None, caught_up: None, compaction: None }
     }
 }
 
 impl<W: World> Partition<W> {
-    /// Size of this replica's applied log in bytes, with the headers of its entries. It includes trimmed records that are not purged yet.
+    /// Size of this replica's applied log in bytes, with the headers of its entries. It includes trimmed records that are not purged yet,
+    /// and the records that a compaction has moved out of the log.
     pub fn log_bytes(&self) -> u64 {
-        self.total_bytes().saturating_sub(self.base().log_bytes)
+        let base = self.base();
+        self.total_bytes().saturating_sub(base.log_bytes) + base.archive_bytes
     }
 
     /// Bytes that this replica's key index counts for in a retention by size: 256 per record. 0 without a key index.
@@ -150,6 +167,11 @@ impl<W: World> Partition<W> {
     /// The checkpoint after which the durable log begins. All zeros if the log is complete.
     fn base(&self) -> CheckpointSummary {
         self.core.host.checkpoints.checkpoints().base(self.id()).unwrap_or_default()
+    }
+
+    /// The checkpoint after which the log begins once a purge that is under way is done.
+    fn newest_base(&self) -> CheckpointSummary {
+        self.core.applied.base_with_archive().map(|base| base.summary).unwrap_or_default()
     }
 
     /// Why this replica keeps records although the retention lets them go. Only the leader knows of listening services.
@@ -280,7 +302,7 @@ impl<W: World> Partition<W> {
             tracing::warn!(partition = %self.name(), %error, "cannot purge the log, retrying");
             Some(RetentionDelay::Storage(format!("cannot purge the log: {error}")))
         });
-        let has_trimmed_records = self.base().end < self.core.applied.start();
+        let has_trimmed_records = self.base().start.position.offset < self.core.applied.start();
         self.retention_state().purge_delay = delay.filter(|_| has_trimmed_records);
     }
 
@@ -294,6 +316,7 @@ impl<W: World> Partition<W> {
             return Ok(Some(RetentionDelay::Storage("this node does not run the service".into())));
         }
         checkpoints.remove_before_base(log).await?;
+        core.applied.forget_rejected_below(log.purged_durably().map_or(0, |purged| purged.index + 1));
         checkpoints.remove_excess_keys(core.id, &core.applied).await?;
         let may_wait = !(rules.is_low || rules.is_over_budget && self.excess_bytes() > 0);
         // A leader postpones a purge while a follower is being sent these entries. With ever later bases it might never be done.
@@ -318,10 +341,10 @@ impl<W: World> Partition<W> {
             unneeded.and_then(|last| core.applied.last_trim_point(|at| at.index <= last.index && at.index < limit));
         let [trimmed_end, unneeded_end, goal_end] = [trimmed, unneeded, goal].map(|at| at.map_or(0, |at| at.end));
         if let Some(base) = self.next_base(rules, first..limit, goal).await? {
-            if base.end >= goal_end {
+            if base.summary.start.position.offset >= goal_end {
                 self.retention_state().caught_up = Some(W::now());
             }
-            core.applied.set_base(base.position());
+            core.applied.set_base(base);
             // The base is openraft's snapshot. When it learns of a new one, it purges the log up to there.
             core.raft.trigger().snapshot().await.map_err(io::Error::other)?;
         }
@@ -329,21 +352,44 @@ impl<W: World> Partition<W> {
         Ok(for_answers.or((goal_end < unneeded_end).then_some(RetentionDelay::Backup)))
     }
 
-    /// Prepares a base at one of these entries: a checkpoint that exists, or else a new one at `goal`. `None`: no purge is due.
+    /// Prepares a base at one of these entries. `goal` is the last entry that nobody needs. `None`: no purge is due.
     async fn next_base(
         &self,
         rules: PurgeRules,
         entries: Range<u64>,
         goal: Option<TrimPoint>,
-    ) -> io::Result<Option<CheckpointSummary>> {
+    ) -> io::Result<Option<Base>> {
+        let goal = goal.filter(|goal| goal.end > self.newest_base().start.position.offset);
+        let purged = match goal {
+            Some(goal) if goal.index < entries.start => self.shorten_archive(rules, entries.clone(), goal).await?,
+            _ => self.base_before_start(rules, entries.clone(), goal).await?,
+        };
+        match purged {
+            Some(base) => Ok(Some(base)),
+            None => self.compact(rules, entries, goal).await,
+        }
+    }
+
+    /// Whether trimmed records have waited this long for a purge.
+    fn has_waited(&self, time: Duration) -> bool {
+        self.retention_state().caught_up.is_none_or(|at| at.elapsed() >= time)
+    }
+
+    /// Prepares a base that needs no archive: a checkpoint that exists, or else a new one at `goal`.
+    async fn base_before_start(
+        &self,
+        rules: PurgeRules,
+        entries: Range<u64>,
+        goal: Option<TrimPoint>,
+    ) -> io::Result<Option<Base>> {
         let applied = &self.core.applied;
         let log = self.core.log.wal();
         let checkpoints = self.core.host.checkpoints.checkpoints();
         let base = self.base();
-        let goal = goal.filter(|goal| goal.end > base.end && entries.contains(&goal.index));
-        let caught_up = self.retention_state().caught_up;
-        let is_late =
-            goal.is_some() && rules.within.is_some_and(|time| caught_up.is_none_or(|at| at.elapsed() >= time));
+        let goal = goal.filter(|goal| entries.contains(&goal.index));
+        // All records in an archive are trimmed, and it is removed with its base.
+        let frees_archive = base.archive_bytes > 0;
+        let is_late = goal.is_some() && (frees_archive || rules.within.is_some_and(|time| self.has_waited(time)));
         if !is_late && !log.has_sealed_entries() {
             return Ok(None);
         }
@@ -355,7 +401,7 @@ impl<W: World> Partition<W> {
         let sheds_keys = goal.is_some_and(|goal| goal.end <= applied.trimmed())
             && applied.has_excess_keys(existing.unwrap_or(base).bytes);
         if let Some(existing) = existing.filter(|_| !sheds_keys || applied.detached().is_none()) {
-            return checkpoints.prepare_base(log, existing.last.index).await.map(Some);
+            return checkpoints.prepare_base(log, applied, existing.last.index, None).await.map(Some);
         }
         let is_worth_it = |goal: &TrimPoint| {
             let kept = self.total_bytes().saturating_sub(goal.log_bytes);
@@ -365,8 +411,113 @@ impl<W: World> Partition<W> {
                 || goal.log_bytes >= base.log_bytes + base.bytes.max(kept / KEPT_PER_REPLAYED)
         };
         match goal.filter(is_worth_it).and_then(|goal| Some((goal, applied.detached()?))) {
-            Some((goal, scratch)) => checkpoints.replay_base(log, applied, scratch, goal.index).await.map(Some),
+            Some((goal, scratch)) => checkpoints.replay_base(log, applied, scratch, goal.index, None).await.map(Some),
             None => Ok(None),
         }
+    }
+
+    /// Prepares a base at the next entry, whose archive lacks the entries up to `goal`.
+    async fn shorten_archive(
+        &self,
+        rules: PurgeRules,
+        entries: Range<u64>,
+        goal: TrimPoint,
+    ) -> io::Result<Option<Base>> {
+        let applied = &self.core.applied;
+        let base = self.newest_base();
+        let removed = goal.record_bytes.saturating_sub(base.start.record_bytes);
+        let kept = base.record_bytes.saturating_sub(goal.record_bytes);
+        let is_late = rules.within.is_some_and(|time| self.has_waited(time + rules.archive_grace));
+        let is_due = is_late || removed >= kept / KEPT_PER_REPLAYED;
+        if !is_due || entries.is_empty() || entries.start >= applied.next_index() {
+            return Ok(None);
+        }
+        let Some(scratch) = applied.detached() else { return Ok(None) };
+
+        let needed = base.archive_bytes.saturating_sub(removed) + base.bytes;
+        if !self.has_room_for(needed) {
+            return Err(io::Error::other(format!("it needs {needed} free bytes to copy the records that are kept")));
+        }
+        let start = start_after(goal, base.start);
+        let checkpoints = self.core.host.checkpoints.checkpoints();
+        checkpoints.replay_base(self.core.log.wal(), applied, scratch, entries.start, Some(start)).await.map(Some)
+    }
+
+    /// Prepares a base with an archive, if most of the log up to a checkpoint is bookkeeping.
+    async fn compact(
+        &self,
+        rules: PurgeRules,
+        entries: Range<u64>,
+        goal: Option<TrimPoint>,
+    ) -> io::Result<Option<Base>> {
+        let applied = &self.core.applied;
+        let log = self.core.log.wal();
+        let checkpoints = self.core.host.checkpoints.checkpoints();
+        if !log.has_sealed_entries() {
+            return Ok(None);
+        }
+
+        let base = self.newest_base();
+        let min_removed = MIN_REMOVED.min(self.core.host.wal.segment_bytes() / 4);
+        let is_worth_it = |at: &CheckpointSummary| {
+            let Compaction { removed, copied, .. } = Compaction::between(&base, at, rules, min_removed);
+            let has_kept_entries = goal.is_none_or(|goal| goal.index < at.last.index);
+            let is_possible = has_kept_entries && entries.contains(&at.last.index) && self.has_room_for(copied);
+            is_possible && removed >= min_removed.max(copied.saturating_mul(REMOVED_PER_COPIED))
+        };
+        let candidates = checkpoints.summaries(self.id()).await?.into_iter().filter(is_worth_it);
+        let Some(next) = self.choose_compaction(candidates.collect()) else { return Ok(None) };
+
+        let index = next.last.index;
+        let mut start = goal.map_or(base.start, |goal| start_after(goal, base.start));
+        if !Compaction::between(&base, &next, rules, min_removed).keeps_history {
+            start.history = start.history.max(applied.first_needed_index().min(index + 1));
+        }
+        tracing::info!(partition = %self.name(), index, "compacting the log: most of it is commits or refused requests");
+        checkpoints.prepare_base(log, applied, index, Some(start)).await.map(Some)
+    }
+
+    /// Chooses the newest of these checkpoints, and returns it in the first round after [`COMPACTION_DELAY`].
+    fn choose_compaction(&self, candidates: Vec<CheckpointSummary>) -> Option<CheckpointSummary> {
+        let chosen = &mut self.retention_state().compaction;
+        chosen.take_if(|(checkpoint, _)| !candidates.contains(checkpoint));
+        let newest = *candidates.last()?;
+        chosen.get_or_insert_with(|| (newest, W::now()));
+        chosen.take_if(|(_, since)| since.elapsed() >= COMPACTION_DELAY).map(|(checkpoint, _)| checkpoint)
+    }
+
+    /// Whether a new file of this size leaves as much again free.
+    fn has_room_for(&self, bytes: u64) -> bool {
+        bytes <= self.core.host.vitals.disk_space().free / 2
+    }
+}
+
+/// Where a log begins that began at `before`, without the entries up to a trim point.
+fn start_after(point: TrimPoint, before: LogStart) -> LogStart {
+    let position = LogPosition { offset: point.end, index: point.index + 1 };
+    LogStart { position, record_bytes: point.record_bytes, history: before.history.max(position.index) }
+}
+
+/// What a compaction from one base to the next would do.
+struct Compaction {
+    /// Its gain and its cost, in bytes.
+    removed: u64,
+    copied: u64,
+    /// It keeps the command batches without records.
+    keeps_history: bool,
+}
+
+impl Compaction {
+    fn between(base: &CheckpointSummary, next: &CheckpointSummary, rules: PurgeRules, min_removed: u64) -> Self {
+        // A service with its whole history can be rebuilt. That is worth as much space again as its events take.
+        let events = next.log_bytes.saturating_sub(next.bookkeeping_bytes + next.eventless_bytes);
+        let is_history_cheap = base.start.history == 0 && next.eventless_bytes <= events.max(min_removed);
+        let keeps_history = rules.keeps_history || is_history_cheap;
+
+        let growth = |size: fn(&CheckpointSummary) -> u64| size(next).saturating_sub(size(base));
+        let eventless = if keeps_history { 0 } else { growth(|at| at.eventless_bytes) };
+        let removed = growth(|at| at.bookkeeping_bytes) + eventless;
+        let copied = base.archive_bytes + growth(|at| at.log_bytes).saturating_sub(removed);
+        Compaction { removed, copied, keeps_history }
     }
 }

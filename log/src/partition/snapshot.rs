@@ -1,5 +1,5 @@
 //! Receives the base of the leader, which sends it if this replica lacks entries that are purged there.
-use super::Partition;
+use super::{Partition, checkpoint::snapshot_bytes};
 use crate::{raft, wal::Space, world::World};
 use corduroy_proto::v1 as pb;
 
@@ -28,7 +28,7 @@ impl<W: World> Partition<W> {
         }
         // A snapshot frees the whole log, so even a full disk takes one that fits.
         let disk = core.host.vitals.disk_space();
-        let rest = chunk.state_bytes.saturating_add(chunk.table_bytes).saturating_sub(chunk.offset);
+        let rest = snapshot_bytes(&chunk).saturating_sub(chunk.offset);
         if disk.space == Space::Full && rest > disk.free {
             return Err("this node's disk is full".into());
         }

@@ -71,7 +71,7 @@ struct SuiteMachine {
 struct SuiteBuilder(pb::PartitionSnapshot);
 
 fn suite_snapshot(state: pb::PartitionSnapshot) -> io::Result<SuiteSnapshot> {
-    let meta = to_snapshot::<RealWorld>(ReceivedSnapshot { state: state.clone(), table: None })?.meta;
+    let meta = to_snapshot::<RealWorld>(ReceivedSnapshot { state: state.clone(), table: None, archive: None })?.meta;
     Ok(Snapshot { meta, snapshot: state })
 }
 

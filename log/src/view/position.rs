@@ -82,7 +82,7 @@ pub(super) struct Position {
     pub hash: LogHash,
     /// The sum of the hashes of all values that the partition has in the view.
     pub sum: u128,
-    /// Used only by views of states.
+    /// Views of the log use only its walk.
     pub state_progress: StateProgress,
 }
 
@@ -93,7 +93,7 @@ pub(super) struct StateProgress {
     pub version: u32,
     /// One past the last entry whose effects the view may already show.
     pub visible_end: u64,
-    /// During the initial walk over the state: the last key that was processed, or empty. `None` after the walk.
+    /// During the initial walk over the state, or over an archive: the last key that was processed, or empty. `None` after the walk.
     pub walk: Option<Vec<u8>>,
 }
 

@@ -8,7 +8,7 @@ use super::{
 use crate::{
     batch::Batch,
     id::{LogId, Offset, PartitionId},
-    partition::AppliedState,
+    partition::{AppliedState, checkpoint::ArchivedEntry},
     wal::{EntryKind, LogHash, PartitionLog, WalEntry, log_hash},
     world::{StoreError, ViewStore, World, panic_message},
 };
@@ -72,7 +72,7 @@ impl Progress {
         last.map(|id| Position { id, end, hash, sum, state_progress: self.state_progress.clone() })
     }
 
-    /// The offset below which the view has everything; `None` during the initial walk over a state.
+    /// The offset below which the view has everything; `None` during the initial walk over a state or an archive.
     pub(super) fn built(&self) -> Option<Offset> {
         self.state_progress.walk.is_none().then_some(self.end)
     }
@@ -106,12 +106,20 @@ impl From<io::Error> for ViewError {
 }
 
 impl<W: World> ViewSource<W> {
-    /// Where a new view of the log starts: after the base. `None`: not possible yet, because the base is just changing.
+    /// Where a new view of the log starts: after the base, with a walk over its archive. `None`: not possible yet, because the base is
+    /// just changing.
     pub(super) fn start(&self) -> io::Result<Option<Progress>> {
-        let Some(base) = self.applied.base() else { return Ok(Some(Progress::default())) };
-        let index = base.index.strict_sub(1);
+        let Some(base) = self.applied.base_with_archive() else { return Ok(Some(Progress::default())) };
+        let index = base.summary.last.index;
+        // After a power cut, the walk must find the archive again.
+        if base.archive.is_some() && self.log.purged_durably() != Some(base.summary.last) {
+            return Ok(None);
+        }
+
         let found = self.log.log_id(index).zip(self.log.log_hash_at(index)?).filter(|_| self.ready() > index);
-        Ok(found.map(|(last, hash)| Progress { last: Some(last), end: base.offset, hash, ..Progress::default() }))
+        let walk = base.archive.map(|_| Vec::new());
+        let state_progress = StateProgress { walk, ..StateProgress::default() };
+        Ok(found.map(|(last, hash)| Progress { last: Some(last), end: base.summary.end, hash, sum: 0, state_progress }))
     }
 
     /// Where a new view of the state starts: at the last applied entry, with a walk over the state. `None`: not
@@ -160,6 +168,10 @@ impl<W: World> ViewSource<W> {
         max_bytes: u64,
     ) -> Result<u64, ViewError> {
         let Some(state) = self.state_of(view) else {
+            if progress.built().is_none() {
+                // Says that there is more to do.
+                return self.walk_archive(view, store, pending, progress, max_bytes).map(|()| max_bytes);
+            }
             return self.process_entries(view, store, pending, progress, max_bytes);
         };
         if !self.walk(view, state, store, pending, progress)? {
@@ -189,10 +201,14 @@ impl<W: World> ViewSource<W> {
         let next = progress.next();
         let entries = self.log.entries(next..self.ready(), max_bytes)?;
         let rejected = self.applied.rejected(next..next + entries.len() as u64);
+        if self.is_purged(progress) {
+            // The entries, or what is known of the rejected ones, may be incomplete. The next step notices the purge.
+            return Ok(0);
+        }
+
         let mut bytes = 0;
         for (index, entry) in (next..).zip(entries) {
             if entry.id.index != index {
-                // It was just purged. The next step notices that.
                 break;
             }
             bytes += entry.payload.len() as u64;
@@ -204,6 +220,31 @@ impl<W: World> ViewSource<W> {
             (progress.last, progress.hash) = (Some(entry.id), hash);
         }
         Ok(bytes)
+    }
+
+    /// Processes the next entries of the archive. The position of the walk is the Raft index of the last one.
+    fn walk_archive(
+        &self,
+        view: &dyn View,
+        store: &dyn ViewStore,
+        pending: &mut PendingChanges,
+        progress: &mut Progress,
+        max_bytes: u64,
+    ) -> Result<(), ViewError> {
+        let last = progress.state_progress.walk.as_deref().and_then(<[u8]>::first_chunk);
+        let indexes = last.map_or(0, |last| u64::from_be_bytes(*last) + 1)..progress.next();
+        let archive = self.applied.base_with_archive().and_then(|base| base.archive);
+        let entries = archive.map(|archive| archive.read(indexes, max_bytes)).transpose()?.unwrap_or_default();
+
+        if entries.is_empty() {
+            progress.state_progress.walk = None;
+        }
+        for entry in entries {
+            let sum = self.process_batch(view, store, pending, &entry, entry.batch.records().into())?;
+            progress.sum = progress.sum.wrapping_add(sum);
+            progress.state_progress.walk = Some(entry.id.index.to_be_bytes().into());
+        }
+        Ok(())
     }
 
     /// Walks over the next part of the state. Returns whether the walk is complete.
@@ -250,21 +291,34 @@ impl<W: World> ViewSource<W> {
         let batch = batch
             .map_err(|error| io::Error::new(io::ErrorKind::InvalidData, format!("entry {}: {error}", entry.id)))?;
         let added = if is_rejected { 0 } else { batch.added(progress.end) };
+        let entry = ArchivedEntry { id: entry.id, base: progress.end, batch };
+        Ok((added, self.process_batch(view, store, pending, &entry, added)?))
+    }
+
+    /// Processes a batch that adds this many records. Returns the change of the hash sum.
+    fn process_batch(
+        &self,
+        view: &dyn View,
+        store: &dyn ViewStore,
+        pending: &mut PendingChanges,
+        entry: &ArchivedEntry,
+        added: u64,
+    ) -> Result<u128, ViewError> {
         let input = ViewInput {
             partition: self.id,
             topic: &self.topic,
             // The keys of trimmed records would only be deleted again, and the store would keep their space.
-            key_index: self.key_index && progress.end + added > self.applied.trimmed(),
+            key_index: self.key_index && entry.base + added > self.applied.trimmed(),
             index: entry.id.index,
-            base: progress.end,
+            base: entry.base,
             added,
-            batch: &batch,
+            batch: &entry.batch,
             state: self.state.as_deref(),
         };
         let at = format_args!("at entry {}", entry.id);
         let ((), changes, sum) = self.collect_changes(view, store, pending, at, |change| view.apply(&input, change))?;
         changes.add_to(pending);
-        Ok((added, sum))
+        Ok(sum)
     }
 
     /// Runs the view's code on a new [`Change`], and catches its panics.

@@ -1,6 +1,8 @@
 //! The base of a log: how a checkpoint becomes it, and how it is sent to other replicas and received from them.
 use super::{
-    CheckpointSummary, Checkpoints, Owner, ReceivedSnapshot, RestoreError, Table, check_log,
+    Archive, Base, CheckpointSummary, Checkpoints, LogStart, Owner, ReceivedSnapshot, RestoreError, Table,
+    archive::kept_entries,
+    check_log,
     names::{FileKind, FileName},
     store::{ReadError, Store},
     writer,
@@ -27,23 +29,29 @@ const READ_BYTES: u64 = 1 << 20;
 /// A replay ends after this many bytes, because other checkpoints wait for it, and its changes are in memory.
 const REPLAY_BYTES: u64 = 256 << 20;
 
-/// A verified base, to be sent in chunks: its encoded state, and then the file of its table.
+/// Size of the whole snapshot that a chunk belongs to.
+pub(crate) fn snapshot_bytes(chunk: &pb::SnapshotChunk) -> u64 {
+    chunk.state_bytes.saturating_add(chunk.table_bytes).saturating_add(chunk.archive_bytes)
+}
+
+/// A verified base, to be sent in chunks: its encoded state, and then the files of its table and of its archive.
 #[derive(Clone)]
 pub(crate) struct BaseImage {
     last: Option<pb::LogId>,
     state: Bytes,
-    table: Option<Table>,
+    files: [Option<Table>; 2],
 }
 
 impl BaseImage {
     fn read<D: Disk>(store: &Store<D>, partition: PartitionId, index: u64) -> Result<Self, ReadError> {
         let state = store.verify(partition, index)?;
         let table = state.table.as_ref().map(|named| store.open_table(partition, named)).transpose()?;
-        Ok(BaseImage::new(&state, table))
+        let archive = store.open_archive(partition, &state)?.map(|Archive(file)| file);
+        Ok(BaseImage { files: [table, archive], ..BaseImage::without_files(&state) })
     }
 
-    pub(crate) fn new(state: &pb::PartitionSnapshot, table: Option<Table>) -> Self {
-        BaseImage { last: state.last, state: state.encode_to_vec().into(), table }
+    pub(crate) fn without_files(state: &pb::PartitionSnapshot) -> Self {
+        BaseImage { last: state.last, state: state.encode_to_vec().into(), files: [None, None] }
     }
 
     /// Index of its last entry.
@@ -51,26 +59,34 @@ impl BaseImage {
         self.last.map_or(0, |last| last.index)
     }
 
-    /// Size of both parts in bytes.
+    /// Size of all parts in bytes.
     pub(crate) fn len(&self) -> u64 {
-        self.state.len() as u64 + self.table.as_ref().map_or(0, Table::bytes)
+        self.state.len() as u64 + self.files.iter().flatten().map(Table::bytes).sum::<u64>()
     }
 
     /// The chunk at a position, without a vote. After the end it has no data. May block on a disk.
     pub(crate) fn chunk(&self, offset: u64) -> io::Result<pb::SnapshotChunk> {
         let state_bytes = self.state.len() as u64;
-        let table_bytes = self.len() - state_bytes;
-        let data = match (offset.checked_sub(state_bytes), &self.table) {
-            (None, _) => self.state.slice(offset as usize..state_bytes.min(offset + CHUNK_BYTES) as usize),
-            (Some(at), Some(table)) if at < table_bytes => {
-                table.read_file(at, CHUNK_BYTES.min(table_bytes - at) as usize)?
-            }
-            (Some(_), _) => Bytes::new(),
+        let [table_bytes, archive_bytes] = self.files.each_ref().map(|file| file.as_ref().map_or(0, Table::bytes));
+        let data = match offset.checked_sub(state_bytes) {
+            None => self.state.slice(offset as usize..state_bytes.min(offset + CHUNK_BYTES) as usize),
+            Some(at) => self.read_files(at)?,
         };
-        Ok(pb::SnapshotChunk { vote: None, last: self.last, state_bytes, table_bytes, offset, data })
+        Ok(pb::SnapshotChunk { vote: None, last: self.last, state_bytes, table_bytes, archive_bytes, offset, data })
     }
 
-    /// As [`BaseImage::chunk`], but the table is read on a blocking thread.
+    /// The data of a chunk, by its position after the state.
+    fn read_files(&self, mut at: u64) -> io::Result<Bytes> {
+        for file in self.files.iter().flatten() {
+            if at < file.bytes() {
+                return file.read_file(at, CHUNK_BYTES.min(file.bytes() - at) as usize);
+            }
+            at -= file.bytes();
+        }
+        Ok(Bytes::new())
+    }
+
+    /// As [`BaseImage::chunk`], but the files are read on a blocking thread.
     pub(crate) async fn read_chunk<W: World>(&self, offset: u64) -> io::Result<pb::SnapshotChunk> {
         if offset < self.state.len() as u64 {
             return self.chunk(offset);
@@ -89,15 +105,19 @@ impl<W: World> Checkpoints<W> {
         restored: Option<CheckpointSummary>,
     ) -> Result<(), RestoreError> {
         let (partition, Some(purged)) = (log.id(), log.purged()) else { return Ok(()) };
-        let read = || self.store.read(partition, purged.index).map(|base| CheckpointSummary::of(&base));
-        let base = restored.filter(|restored| restored.last == purged).map_or_else(read, Ok);
+        let base = match restored.filter(|restored| restored.last == purged && restored.archive_bytes == 0) {
+            Some(summary) => Ok(Base { summary, archive: None }),
+            None => {
+                self.store.read(partition, purged.index).and_then(|state| open_base(&self.store, partition, &state))
+            }
+        };
         let base = base.map_err(|error| match lost_base(&self.store, partition, purged.index, error) {
             Ok(halt) => RestoreError::Halt(halt),
             Err(error) => RestoreError::Io(error),
         })?;
-        self.store.set_summary(partition, base);
+        self.store.set_summary(partition, base.summary);
         self.store.set_base(partition, purged.index);
-        applied.set_base(base.position());
+        applied.set_base(base);
         Ok(())
     }
 
@@ -115,10 +135,16 @@ impl<W: World> Checkpoints<W> {
     }
 
     /// Verifies a checkpoint with all of its table, and keeps it from now on. Then the log may be purged up to it. One that does not verify
-    /// is never used again.
-    pub(crate) async fn prepare_base(&self, log: &PartitionLog<W>, index: u64) -> io::Result<CheckpointSummary> {
+    /// is never used again. With `start`, the entries from there up to the checkpoint are copied into its archive.
+    pub(crate) async fn prepare_base(
+        &self,
+        log: &PartitionLog<W>,
+        applied: &Arc<AppliedState>,
+        index: u64,
+        start: Option<LogStart>,
+    ) -> io::Result<Base> {
         let log = log.clone();
-        self.run(move |store| prepare_base(store, &log, index)).await
+        self.run_for(applied, move |store, applied| prepare_base(store, &log, applied, index, start)).await
     }
 
     /// As [`Checkpoints::prepare_base`], for an applied entry without a checkpoint. Applies the base and the log to `scratch`,
@@ -129,14 +155,17 @@ impl<W: World> Checkpoints<W> {
         applied: &Arc<AppliedState>,
         scratch: AppliedState,
         index: u64,
-    ) -> io::Result<CheckpointSummary> {
+        start: Option<LogStart>,
+    ) -> io::Result<Base> {
         log.flushed().await?;
         let (partition, log) = (log.id(), log.clone());
         self.run_for(applied, move |store, applied| {
             if let Some(base) = log.purged() {
                 let base = store.read(partition, base.index).map_err(io::Error::other)?;
                 let table = base.table.as_ref().map(|named| store.open_table(partition, named)).transpose();
-                scratch.install(&base, table.map_err(io::Error::other)?).map_err(io::Error::other)?;
+                let archive = store.open_archive(partition, &base).map_err(io::Error::other)?;
+                scratch.install(&base, table.map_err(io::Error::other)?, archive.as_ref()).map_err(io::Error::other)?;
+                scratch.forget_rejected_below(log.purged_durably().map_or(0, |purged| purged.index + 1));
             }
             let limit = scratch.progress().1 + REPLAY_BYTES;
             while scratch.next_index() <= index && scratch.progress().1 < limit {
@@ -155,7 +184,7 @@ impl<W: World> Checkpoints<W> {
             if !store.read_summaries(partition)?.iter().any(|at| at.last.index == index) {
                 store.write_replayed(partition, image).map_err(|error| writer::report::<W>(partition, error))?;
             }
-            prepare_base(store, &log, index)
+            prepare_base(store, &log, applied, index, start)
         })
         .await
     }
@@ -263,17 +292,20 @@ impl<W: World> Checkpoints<W> {
         &self,
         log: &PartitionLog<W>,
         applied: &Arc<AppliedState>,
-        ReceivedSnapshot { state, table }: ReceivedSnapshot,
+        ReceivedSnapshot { state, table, archive }: ReceivedSnapshot,
     ) -> io::Result<()> {
         let partition = log.id();
         let base = CheckpointSummary::of(&state);
         let hash = LogHash::try_from(&state.log_hash[..]).map_err(io::Error::other)?;
-        applied.set_base(base.position());
+        applied.set_base(Base { summary: base, archive: archive.clone() });
         log.install(base.last, hash).await?;
         self.run_for(applied, move |store, applied| {
             store.set_base(partition, base.last.index);
-            store.add_newest(partition, &state);
-            applied.install(&state, table).map_err(io::Error::other)
+            match applied.rebuilds_from(&state) {
+                true => store.add_newest_without_its_table(partition, &state),
+                false => store.add_newest(partition, &state),
+            }
+            applied.install(&state, table, archive.as_ref()).map_err(io::Error::other)
         })
         .await
     }
@@ -300,17 +332,57 @@ fn keys_in_conditions<W: World>(log: &PartitionLog<W>, mut rest: Range<u64>) -> 
     Ok(keys)
 }
 
-fn prepare_base<W: World>(store: &Store<W::Disk>, log: &PartitionLog<W>, index: u64) -> io::Result<CheckpointSummary> {
+fn prepare_base<W: World>(
+    store: &Store<W::Disk>,
+    log: &PartitionLog<W>,
+    applied: &AppliedState,
+    index: u64,
+    start: Option<LogStart>,
+) -> io::Result<Base> {
+    let partition = log.id();
+    let mut state = verify_for_base(store, log, index)?;
+
+    // A checkpoint has an archive already if the node stopped before its purge.
+    if state.archive.take().is_some() {
+        store.rewrite(partition, &state).map_err(|error| writer::report::<W>(partition, error))?;
+    }
+    if let Some(start) = start {
+        let stopped = || Err(io::Error::other("the replica has stopped"));
+        let entries = kept_entries(log, applied.base_with_archive(), &state, start)?;
+        let entries = entries.map(|entry| if applied.is_closed() { stopped() } else { entry });
+        store.add_archive(partition, &state, start, entries).map_err(|error| writer::report::<W>(partition, error))?;
+        state = store.read(partition, index).map_err(io::Error::other)?;
+    }
+
+    let base = open_base(store, partition, &state).map_err(io::Error::other)?;
+    store.set_next_base(partition, index);
+    Ok(base)
+}
+
+/// Reads a checkpoint with its files, and compares it with the log.
+fn verify_for_base<W: World>(
+    store: &Store<W::Disk>,
+    log: &PartitionLog<W>,
+    index: u64,
+) -> io::Result<pb::PartitionSnapshot> {
     let partition = log.id();
     let verified = match store.verify(partition, index) {
-        Ok(snapshot) => check_log(log, &snapshot)?.map(|()| CheckpointSummary::of(&snapshot)),
+        Ok(snapshot) => check_log(log, &snapshot)?.map(|()| snapshot),
         Err(ReadError::Io(error)) if error.kind() != io::ErrorKind::NotFound => return Err(error),
         Err(error) => Err(error.to_string()),
     };
-    verified.inspect(|_| store.set_next_base(partition, index)).map_err(|why| {
+    verified.map_err(|why| {
         store.reject(partition, index);
         io::Error::new(io::ErrorKind::InvalidData, format!("{}: {why}", store.path(partition, index).display()))
     })
+}
+
+fn open_base<D: Disk>(
+    store: &Store<D>,
+    partition: PartitionId,
+    state: &pb::PartitionSnapshot,
+) -> Result<Base, ReadError> {
+    Ok(Base { summary: CheckpointSummary::of(state), archive: store.open_archive(partition, state)? })
 }
 
 /// The reason to halt for a base that cannot be read. The error: the disk has failed, and the base may be intact.
@@ -331,7 +403,7 @@ pub(crate) struct OfflineCheckpoints<D: Disk> {
 
 impl<D: Disk> OfflineCheckpoints<D> {
     pub(crate) fn new(disk: &D, data_dir: &Path, owner: Owner) -> Self {
-        let store = Store::new(disk.clone(), data_dir, owner, drop);
+        let store = Store::new(disk.clone(), data_dir, owner, None);
         // Reading a base reports the error, if one is needed.
         let names = disk.list(&store.dir).unwrap_or_default().iter().filter_map(|name| FileName::parse(name)).collect();
         OfflineCheckpoints { store, names }
@@ -348,7 +420,17 @@ impl<D: Disk> OfflineCheckpoints<D> {
         self.store.read(partition, index).map_err(|error| self.with_path(partition, index, &error))
     }
 
-    /// Reads a checkpoint with its table.
+    /// Opens the archive of a checkpoint, if it has one.
+    pub(crate) fn archive(
+        &self,
+        partition: PartitionId,
+        state: &pb::PartitionSnapshot,
+    ) -> Result<Option<Archive>, String> {
+        let index = CheckpointSummary::of(state).last.index;
+        self.store.open_archive(partition, state).map_err(|error| self.with_path(partition, index, &error))
+    }
+
+    /// Reads a checkpoint with its table and its archive.
     pub(crate) fn image(&self, partition: PartitionId, index: u64) -> Result<BaseImage, String> {
         BaseImage::read(&self.store, partition, index).map_err(|error| self.with_path(partition, index, &error))
     }

@@ -18,6 +18,8 @@
 //! partition, or of a later version, halts the node.
 //! **Invariant**: a purged log begins exactly after one checkpoint, its *base*. Replicas that lack purged entries get the base as their
 //! snapshot. A node that has lost a base halts. As long as a log is not purged, its checkpoints can be lost without harm.
+//! The base of a compacted log also has an [`Archive`], with the records before it.
+mod archive;
 mod base;
 pub(crate) mod file;
 mod names;
@@ -27,7 +29,8 @@ mod summary;
 mod table;
 mod writer;
 
-pub(crate) use base::{BaseImage, OfflineCheckpoints};
+pub(crate) use archive::{Archive, ArchivedEntry, Base, LogStart};
+pub(crate) use base::{BaseImage, OfflineCheckpoints, snapshot_bytes};
 pub(super) use file::MAX_BODY as MAX_CHECKPOINT_BYTES;
 pub(crate) use file::Owner;
 pub(crate) use schedule::{Policy, Scheduler};
@@ -162,12 +165,17 @@ impl<W: World> Checkpoints<W> {
         if let Err(why) = check_log(log, &snapshot)? {
             return Ok(Err(FileError::Damaged(why).into()));
         }
-        if log.purged().is_none_or(|base| base.index != index) && applied.prefers_replay(&snapshot) {
+        let is_base = log.purged().is_some_and(|base| base.index == index);
+        if !is_base && applied.prefers_replay(&snapshot) {
             return Ok(Err(ReadError::OtherVersion));
         }
-        let table = snapshot.table.as_ref().map(|named| self.store.open_table(partition, named)).transpose();
-        let installed = table.and_then(|table| Ok(applied.install(&snapshot, table)?));
-        Ok(installed.map(|()| snapshot))
+
+        let install = || -> Result<(), ReadError> {
+            let table = snapshot.table.as_ref().map(|named| self.store.open_table(partition, named)).transpose()?;
+            let archive = if is_base { self.store.open_archive(partition, &snapshot)? } else { None };
+            Ok(applied.install(&snapshot, table, archive.as_ref())?)
+        };
+        Ok(install().map(|()| snapshot))
     }
 
     /// Writes a checkpoint from an image of the applied state. Applied entries may be committed by the other replicas alone, so this first

@@ -1,11 +1,11 @@
-//! The file names of checkpoints and their tables. Pure.
+//! The file names of checkpoints, their tables and their archives. Pure.
 use crate::id::PartitionId;
 use std::{
     fmt,
     path::{Path, PathBuf},
 };
 
-/// `<partition>-<index of the last entry>.ckpt` or `.rows`, with 16 hexadecimal digits for the partition and 20 decimal ones for the index.
+/// `<partition>-<index of the last entry>.ckpt`, `.rows` or `.archive`, with 16 hexadecimal digits for the partition and 20 decimal ones for the index.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct FileName {
     pub kind: FileKind,
@@ -17,6 +17,7 @@ pub(super) struct FileName {
 pub(super) enum FileKind {
     Checkpoint,
     Table,
+    Archive,
 }
 
 impl FileKind {
@@ -24,6 +25,7 @@ impl FileKind {
         match self {
             FileKind::Checkpoint => "ckpt",
             FileKind::Table => "rows",
+            FileKind::Archive => "archive",
         }
     }
 }
@@ -42,7 +44,9 @@ const ASIDE: &str = ".damaged";
 impl FileName {
     pub(super) fn parse(name: &str) -> Option<Self> {
         let (stem, extension) = name.split_once('.')?;
-        let kind = [FileKind::Checkpoint, FileKind::Table].into_iter().find(|kind| kind.extension() == extension)?;
+        let kind = [FileKind::Checkpoint, FileKind::Table, FileKind::Archive]
+            .into_iter()
+            .find(|kind| kind.extension() == extension)?;
         let (partition, index) = stem.split_once('-')?;
         let partition = PartitionId(u64::from_str_radix(partition, 16).ok()?);
         let found = FileName { kind, partition, index: index.parse().ok()? };

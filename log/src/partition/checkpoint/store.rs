@@ -1,5 +1,6 @@
-//! The `checkpoints` folder: writes, reads and removes checkpoints and their tables.
+//! The `checkpoints` folder: writes, reads and removes checkpoints, their tables and their archives.
 use super::{
+    archive::{Archive, ArchivedEntry, LogStart},
     file::{self, FileError, Owner},
     names::{FileKind, FileName},
     summary::{CheckpointSummary, MIN_LOG_RATIO, bytes_on_disk, choose_kept, space_for_purges},
@@ -109,6 +110,8 @@ struct PartitionFiles {
     transfers: Arc<()>,
     /// All tables.
     tables: BTreeSet<u64>,
+    /// All archives. Each has the index of its checkpoint.
+    archives: BTreeSet<u64>,
 }
 
 impl PartitionFiles {
@@ -143,6 +146,17 @@ impl PartitionFiles {
         self.tables = named;
         (checkpoints, tables)
     }
+
+    /// Drops the archives that no checkpoint names, and returns them.
+    fn drop_unneeded_archives(&mut self) -> BTreeSet<u64> {
+        let is_named = |index: &u64| {
+            let summary = self.checkpoints.get(index).copied().flatten();
+            self.received == Some(*index) || summary.is_some_and(|summary| summary.archive_bytes > 0)
+        };
+        let (named, archives) = self.archives.iter().copied().partition(is_named);
+        self.archives = named;
+        archives
+    }
 }
 
 /// The `checkpoints` folder of a data directory.
@@ -151,8 +165,8 @@ pub(crate) struct Store<D: Disk> {
     disk: D,
     pub(super) dir: PathBuf,
     owner: Owner,
-    /// Halts the node when a table that is in use cannot be read.
-    halt: fn(Halt),
+    /// Halts the node when a table that is in use cannot be read. `None`: the node does not run, and its files are only read.
+    halt: Option<fn(Halt)>,
     files: Mutex<BTreeMap<PartitionId, PartitionFiles>>,
     /// Snapshots that are being received.
     transfers: Mutex<BTreeMap<PartitionId, transfer::Transfer<D::File>>>,
@@ -160,14 +174,14 @@ pub(crate) struct Store<D: Disk> {
 
 impl<D: Disk> Store<D> {
     /// A store that knows no files yet.
-    pub(super) fn new(disk: D, data_dir: &Path, owner: Owner, halt: fn(Halt)) -> Self {
+    pub(super) fn new(disk: D, data_dir: &Path, owner: Owner, halt: Option<fn(Halt)>) -> Self {
         let dir = data_dir.join("checkpoints");
         Store { disk, dir, owner, halt, files: Mutex::default(), transfers: Mutex::default() }
     }
 
     /// Opens the folder, or creates it. Removes files that were not written completely.
     pub(crate) fn open(disk: D, data_dir: &Path, owner: Owner, halt: fn(Halt)) -> Result<Self, OpenError> {
-        let store = Store::new(disk, data_dir, owner, halt);
+        let store = Store::new(disk, data_dir, owner, Some(halt));
         let Store { disk, dir, .. } = &store;
         let open = || {
             disk.create_dir_all(dir)?;
@@ -179,6 +193,9 @@ impl<D: Disk> Store<D> {
                     }
                     Some(FileName { kind: FileKind::Table, partition, index }) => {
                         files.entry(partition).or_default().tables.insert(index);
+                    }
+                    Some(FileName { kind: FileKind::Archive, partition, index }) => {
+                        files.entry(partition).or_default().archives.insert(index);
                     }
                     None if FileName::is_unfinished(&name) => disk.remove_file(&dir.join(&name))?,
                     None if FileName::is_set_aside(&name) => {}
@@ -203,6 +220,10 @@ impl<D: Disk> Store<D> {
 
     fn table_path(&self, partition: PartitionId, index: u64) -> PathBuf {
         self.dir.join(FileName { kind: FileKind::Table, partition, index }.to_string())
+    }
+
+    fn archive_path(&self, partition: PartitionId, index: u64) -> PathBuf {
+        self.dir.join(FileName { kind: FileKind::Archive, partition, index }.to_string())
     }
 
     /// Checkpoints of a partition that may be restored, newest first.
@@ -330,7 +351,8 @@ impl<D: Disk> Store<D> {
     /// The partitions that have checkpoints.
     pub(crate) fn partitions(&self) -> Vec<PartitionId> {
         let has_files = |files: &PartitionFiles| {
-            !(files.checkpoints.is_empty() && files.unused.is_empty() && files.tables.is_empty())
+            let others = [&files.unused, &files.tables, &files.archives];
+            !(files.checkpoints.is_empty() && others.into_iter().all(BTreeSet::is_empty))
         };
         self.files().iter().filter(|(_, files)| has_files(files)).map(|(partition, _)| *partition).collect()
     }
@@ -359,18 +381,36 @@ impl<D: Disk> Store<D> {
         Ok(snapshot)
     }
 
-    /// Reads a checkpoint, and all of its table.
+    /// Reads a checkpoint, and all of its table and its archive.
     pub(crate) fn verify(&self, partition: PartitionId, index: u64) -> Result<pb::PartitionSnapshot, ReadError> {
         let snapshot = self.read(partition, index)?;
         if let Some(named) = &snapshot.table {
             table::verify(&self.open_table(partition, named)?)?;
+        }
+        if let Some(Archive(file)) = self.open_archive(partition, &snapshot)? {
+            table::verify(&file)?;
         }
         Ok(snapshot)
     }
 
     /// Opens the table that a checkpoint names.
     pub(crate) fn open_table(&self, partition: PartitionId, named: &pb::TableRef) -> Result<Table, ReadError> {
-        let table = self.table(partition, named.index)?;
+        self.open_named(self.table_path(partition, named.index), partition, named)
+    }
+
+    /// Opens the archive of a checkpoint, if it has one.
+    pub(crate) fn open_archive(
+        &self,
+        partition: PartitionId,
+        snapshot: &pb::PartitionSnapshot,
+    ) -> Result<Option<Archive>, ReadError> {
+        let Some(archive) = &snapshot.archive else { return Ok(None) };
+        let named = archive.file.as_ref().ok_or(SnapshotError::Invalid("the archive has no file"))?;
+        self.open_named(self.archive_path(partition, named.index), partition, named).map(Archive).map(Some)
+    }
+
+    fn open_named(&self, path: PathBuf, partition: PartitionId, named: &pb::TableRef) -> Result<Table, ReadError> {
+        let table = self.open_rows(path, partition, named.index)?;
         match table.reference() == named {
             true => Ok(table),
             false => {
@@ -381,13 +421,18 @@ impl<D: Disk> Store<D> {
     }
 
     fn table(&self, partition: PartitionId, index: u64) -> Result<Table, table::OpenError> {
-        let path = self.table_path(partition, index);
+        self.open_rows(self.table_path(partition, index), partition, index)
+    }
+
+    /// Opens a table or an archive.
+    fn open_rows(&self, path: PathBuf, partition: PartitionId, index: u64) -> Result<Table, table::OpenError> {
         let file = self.disk.open_read(&path)?;
         let disk = self.disk.clone();
         let dir = self.dir.clone();
         let halt = self.halt;
         // If several readers fail, only the first one can rename the file.
         let failed = Box::new(move |reason| {
+            let Some(halt) = halt else { return };
             let aside = FileName::set_aside(&path);
             if disk.rename(&path, &aside).and_then(|()| disk.sync_dir(&dir)).is_ok() {
                 tracing::error!(file = %aside.display(), "cannot read this table; renamed it to keep it as evidence");
@@ -417,6 +462,52 @@ impl<D: Disk> Store<D> {
             self.remove_table(partition, index);
             WriteError::ReadBack(error.into())
         })
+    }
+
+    /// Writes an archive that begins at `start`, and the checkpoint again with its name. The checkpoint must not be the base yet.
+    pub(super) fn add_archive(
+        &self,
+        partition: PartitionId,
+        snapshot: &pb::PartitionSnapshot,
+        start: LogStart,
+        entries: impl Iterator<Item = io::Result<ArchivedEntry>>,
+    ) -> Result<(), WriteError> {
+        let index = CheckpointSummary::of(snapshot).last.index;
+        let path = self.archive_path(partition, index);
+        let side = FileName::unfinished(&path);
+
+        let mut failure = None;
+        let entries = entries.map_while(|entry| entry.map_err(|error| failure = Some(error)).ok());
+        let rows = entries.map(|entry| entry.encode());
+        self.write_unfinished(&side, |file| table::write(file, &self.owner, partition, index, rows))?;
+        if let Some(error) = failure {
+            self.remove(std::iter::once(side));
+            return Err(WriteError::Refused(error));
+        }
+        self.rename(&side, &path)?;
+
+        let Archive(file) = self.read_archive_back(partition, index)?;
+        self.rewrite(partition, &pb::PartitionSnapshot { archive: Some(start.encode(&file)), ..snapshot.clone() })
+    }
+
+    /// Reads all of a new archive. If it does not verify, no checkpoint will name it, so it is removed with the next one.
+    fn read_archive_back(&self, partition: PartitionId, index: u64) -> Result<Archive, WriteError> {
+        self.files().entry(partition).or_default().archives.insert(index);
+        let file = self.open_rows(self.archive_path(partition, index), partition, index);
+        let verified = file.and_then(|file| table::verify(&file).map(|()| Archive(file)));
+        verified.map_err(|error| WriteError::ReadBack(error.into()))
+    }
+
+    /// Replaces the file of a checkpoint that is not the base. After an error the checkpoint may be gone.
+    pub(super) fn rewrite(&self, partition: PartitionId, snapshot: &pb::PartitionSnapshot) -> Result<(), WriteError> {
+        let summary = CheckpointSummary::of(snapshot);
+        let written = self.write_checkpoint(partition, snapshot);
+        match written {
+            Ok(()) => self.set_summary(partition, summary),
+            Err(WriteError::ReadBack(_)) => self.reject(partition, summary.last.index),
+            Err(WriteError::Refused(_) | WriteError::Disk(_)) => {}
+        }
+        written
     }
 
     /// Deletes a table that no checkpoint names.
@@ -515,6 +606,12 @@ impl<D: Disk> Store<D> {
         self.remove_unneeded(partition);
     }
 
+    /// As [`Store::add_newest`], for a checkpoint whose table the machine does not use, because it has kept its own state.
+    pub(crate) fn add_newest_without_its_table(&self, partition: PartitionId, snapshot: &pb::PartitionSnapshot) {
+        self.files().entry(partition).or_default().add(CheckpointSummary::of(snapshot));
+        self.remove_unneeded(partition);
+    }
+
     /// Removes the checkpoints that neither a restart nor a purge needs, and the tables that no other one names.
     pub(crate) fn remove_unneeded(&self, partition: PartitionId) {
         let all = match self.read_summaries(partition) {
@@ -526,6 +623,9 @@ impl<D: Disk> Store<D> {
         let (checkpoints, tables) = self.files().entry(partition).or_default().drop_unneeded(&all);
         self.remove(checkpoints.into_iter().map(|index| self.path(partition, index)));
         self.remove(tables.into_iter().map(|index| self.table_path(partition, index)));
+
+        let archives = self.files().entry(partition).or_default().drop_unneeded_archives();
+        self.remove(archives.into_iter().map(|index| self.archive_path(partition, index)));
     }
 
     /// Removes all files of a partition that has left this node.
@@ -535,6 +635,7 @@ impl<D: Disk> Store<D> {
         let Some(files) = self.files().remove(&partition) else { return };
         self.remove(checkpoints.into_iter().map(|index| self.path(partition, index)));
         self.remove(files.tables.into_iter().map(|index| self.table_path(partition, index)));
+        self.remove(files.archives.into_iter().map(|index| self.archive_path(partition, index)));
     }
 
     /// Deletes files. One that cannot be deleted, or returns after a power cut, does no harm, because the newest checkpoint is used.

@@ -1,4 +1,5 @@
 //! What retention needs to know of a checkpoint, and which checkpoints are kept for it. Pure.
+use super::LogStart;
 use crate::{
     id::{LogId, Offset},
     partition::fold::{LogPosition, log_bytes},
@@ -21,6 +22,14 @@ pub(crate) struct CheckpointSummary {
     pub end: Offset,
     /// Size of the log up to `last`, including purged entries.
     pub log_bytes: u64,
+    /// The parts of that size that the fold counts: accepted records, bookkeeping, and command batches without records.
+    pub record_bytes: u64,
+    pub bookkeeping_bytes: u64,
+    pub eventless_bytes: u64,
+    /// Where the kept entries begin if it is the base: after it, or in its archive.
+    pub start: LogStart,
+    /// Size of its archive. 0: it has none.
+    pub archive_bytes: u64,
     /// The table that it names.
     pub(super) table: Option<u64>,
     /// Size of the checkpoint with its table.
@@ -32,13 +41,23 @@ pub(crate) struct CheckpointSummary {
 impl CheckpointSummary {
     pub(crate) fn of(snapshot: &pb::PartitionSnapshot) -> Self {
         let last = snapshot.last.as_ref().map(log_id_from_wire).unwrap_or_default();
-        let (end, batches) = snapshot.fold.as_ref().map_or((0, 0), |fold| (fold.end_offset, fold.bytes));
+        let empty = pb::PartitionFold::default();
+        let fold = snapshot.fold.as_ref().unwrap_or(&empty);
+        let position = LogPosition { offset: fold.end_offset, index: last.index.saturating_add(1) };
+        let after = LogStart { position, record_bytes: fold.record_bytes, history: position.index };
+
+        let archive = snapshot.archive.as_ref();
         let table = snapshot.table.as_ref();
         let body_bytes = snapshot.encoded_len() as u64;
         CheckpointSummary {
             last,
-            end,
-            log_bytes: log_bytes(last.index, batches),
+            end: fold.end_offset,
+            log_bytes: log_bytes(last.index, fold.bytes),
+            record_bytes: fold.record_bytes,
+            bookkeeping_bytes: fold.bookkeeping_bytes,
+            eventless_bytes: fold.eventless_bytes,
+            start: archive.map_or(after, LogStart::decode),
+            archive_bytes: archive.and_then(|archive| archive.file.as_ref()).map_or(0, |file| file.bytes),
             table: table.map(|table| table.index),
             bytes: body_bytes.saturating_add(table.map_or(0, |table| table.bytes)),
             body_bytes,
@@ -101,7 +120,7 @@ mod tests {
 
     fn at(index: u64, bytes: u64) -> CheckpointSummary {
         let last = LogId { term: 1, index };
-        CheckpointSummary { last, end: index, log_bytes: 1000 * index, table: None, bytes, body_bytes: bytes }
+        CheckpointSummary { last, end: index, log_bytes: 1000 * index, bytes, body_bytes: bytes, ..Default::default() }
     }
 
     /// The checkpoints that are left after each of `count` was added.

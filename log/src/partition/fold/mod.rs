@@ -6,6 +6,7 @@
 //! ```
 //!
 //! **Invariant**: pure. The same log gives the same fold on every replica, also if the fold was stored and restored in between.
+//! Replicas differ only in the rejected batches that they remember, because they purge at different times.
 mod command_fence;
 mod cursors;
 mod keys;
@@ -43,6 +44,8 @@ pub(crate) enum SnapshotError {
     Encoding(#[from] ContentError),
     #[error("cannot use the state: {0}")]
     Machine(ContentError),
+    #[error("cannot read its archive: {0}")]
+    Archive(std::io::Error),
     #[error("invalid snapshot: {0}")]
     Invalid(&'static str),
     #[error("invalid snapshot: the offset index is not in order at offset {0}")]
@@ -54,7 +57,7 @@ impl SnapshotError {
     pub(crate) fn halt(&self) -> Option<fn(String) -> Halt> {
         match self {
             Self::Encoding(error) | Self::Machine(error) => error.halt(),
-            Self::Invalid(_) | Self::OffsetIndex(_) => None,
+            Self::Archive(_) | Self::Invalid(_) | Self::OffsetIndex(_) => None,
         }
     }
 }
@@ -116,6 +119,10 @@ pub(crate) struct Fold {
     pub bytes: u64,
     /// Total size in bytes of all accepted records. Nothing else counts towards a retention by size.
     pub record_bytes: u64,
+    /// Total size in bytes of the entries that no reader and no machine sees, with their headers: commits, refusals and elections.
+    bookkeeping_bytes: u64,
+    /// The same for accepted command batches without records.
+    eventless_bytes: u64,
     /// The last entry applied.
     pub last: Option<LogId>,
     /// Log hash after that entry.
@@ -141,9 +148,14 @@ impl Fold {
 
     /// Applies an entry without a batch. `crc` is the CRC32C of its payload.
     pub(crate) fn apply_empty(&mut self, id: LogId, crc: u32) -> ApplyResult {
+        self.advance(id, crc);
+        self.bookkeeping_bytes += HEADER_LEN as u64;
+        ApplyResult { base: self.end, end: self.end, time: self.time, verdict: Verdict::Accepted }
+    }
+
+    fn advance(&mut self, id: LogId, crc: u32) {
         self.hash = log_hash(&self.hash, id.index, id.term, crc);
         self.last = Some(id);
-        ApplyResult { base: self.end, end: self.end, time: self.time, verdict: Verdict::Accepted }
     }
 
     /// Applies a change of the members.
@@ -155,7 +167,8 @@ impl Fold {
 
     /// Applies a batch, or rejects it if its conditions do not hold.
     pub(crate) fn apply(&mut self, id: LogId, batch: &Batch) -> ApplyResult {
-        let base = self.apply_empty(id, batch.crc()).base;
+        self.advance(id, batch.crc());
+        let base = self.end;
         let bytes = batch.bytes().len() as u64;
         self.offset_index.note(LogPosition { offset: self.end, index: id.index }, bytes);
         self.age = self.age_at(batch.time());
@@ -170,6 +183,12 @@ impl Fold {
                 Verdict::Rejected(rejection)
             }
         };
+
+        if self.end == base {
+            let is_history = verdict == Verdict::Accepted;
+            let total = if is_history { &mut self.eventless_bytes } else { &mut self.bookkeeping_bytes };
+            *total += log_bytes(1, bytes);
+        }
 
         let point = TrimPoint {
             index: id.index,
@@ -255,6 +274,13 @@ impl Fold {
         &self.rejected[at(range.start)..at(range.end).max(at(range.start))]
     }
 
+    /// Forgets the rejected batches below a Raft index. The log must be durably purged up to there.
+    pub(crate) fn forget_rejected_below(&mut self, index: u64) {
+        if !self.rejected(0..index).is_empty() {
+            self.rejected = Arc::new(self.rejected(index..u64::MAX).to_vec());
+        }
+    }
+
     pub(crate) fn cursor(&self, name: &str) -> Option<Cursor> {
         self.cursors.by_name.get(name).cloned()
     }
@@ -285,6 +311,8 @@ impl Fold {
             age: self.age,
             bytes: self.bytes,
             record_bytes: self.record_bytes,
+            bookkeeping_bytes: self.bookkeeping_bytes,
+            eventless_bytes: self.eventless_bytes,
             hash: self.hash,
             membership: self.membership.clone(),
             offset_index: self.offset_index.clone(),
@@ -313,7 +341,8 @@ impl Fold {
         let command_batches = snapshot.decisions.as_ref().map_or(0, |decisions| decisions.count);
         let totals = [last.index, fold.end_offset, fold.bytes, fold.record_bytes, fold.age, command_batches];
         let since_mark = [fold.batches_since_mark, fold.bytes_since_mark];
-        if totals.into_iter().chain(since_mark).any(|counter| counter > MAX_COUNTER) {
+        let unread = [fold.bookkeeping_bytes, fold.eventless_bytes];
+        if totals.into_iter().chain(since_mark).chain(unread).any(|counter| counter > MAX_COUNTER) {
             return Err(SnapshotError::Invalid("an index, offset or count is 2^63 or higher"));
         }
         let end = TrimPoint {
@@ -330,6 +359,8 @@ impl Fold {
             age: Age(fold.age),
             bytes: fold.bytes,
             record_bytes: fold.record_bytes,
+            bookkeeping_bytes: fold.bookkeeping_bytes,
+            eventless_bytes: fold.eventless_bytes,
             last: Some(log_id_from_wire(last)),
             hash,
             membership,
@@ -358,6 +389,8 @@ pub(crate) struct FoldImage {
     age: Age,
     bytes: u64,
     record_bytes: u64,
+    bookkeeping_bytes: u64,
+    eventless_bytes: u64,
     hash: LogHash,
     membership: Option<(LogId, Bytes)>,
     offset_index: OffsetIndex,
@@ -385,6 +418,8 @@ impl FoldImage {
             age: self.age.0,
             bytes: self.bytes,
             record_bytes: self.record_bytes,
+            bookkeeping_bytes: self.bookkeeping_bytes,
+            eventless_bytes: self.eventless_bytes,
             marks: self.offset_index.encode().collect(),
             thinned: self.offset_index.thinned,
             batches_since_mark: self.offset_index.batches,
@@ -404,6 +439,7 @@ impl FoldImage {
             voids: self.rejected.to_vec(),
             decisions: (self.command_fence != CommandFence::default()).then(|| self.command_fence.encode()),
             table: None,
+            archive: None,
         }
     }
 }

@@ -4,7 +4,7 @@ use crate::id::Offset;
 use corduroy_proto::v1 as pb;
 
 /// A position in the Raft log, and the end of the partition before it.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct LogPosition {
     pub offset: Offset,
     /// Index of an entry. Several positions may have the same offset, because rejected batches use none.

@@ -60,7 +60,7 @@ impl<W: World> Keeper<W> {
         let size = |source: &ViewSource<W>| match (source.state_of(&*self.view), &source.applied) {
             (Some(state), _) => INDEX_PER_STATE * state.bytes(),
             (None, _) if self.view.trees_by_offset().is_empty() => 0,
-            (None, applied) => applied.index_bytes(applied.trimmed().max(applied.base().map_or(0, |base| base.offset))),
+            (None, applied) => applied.index_bytes(applied.trimmed().max(applied.log_start().position.offset)),
         };
         let bytes: u64 = sources().map(size).sum();
         self.peak_bytes = self.peak_bytes.max(bytes);

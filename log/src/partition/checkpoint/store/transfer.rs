@@ -1,29 +1,36 @@
 //! Puts a snapshot together from its chunks, and writes it as a checkpoint of this node.
-use super::{FileName, Store, Table, WriteError, file, table};
+use super::{Archive, FileName, Store, Table, WriteError, file, table};
 use crate::{
     content::decode_exact,
     id::PartitionId,
-    partition::{AppliedState, fold::SnapshotError},
+    partition::{AppliedState, checkpoint::snapshot_bytes, fold::SnapshotError},
     world::{Disk, DiskFile},
 };
 use bytes::Bytes;
 use corduroy_proto::v1 as pb;
-use std::{collections::BTreeMap, io, path::PathBuf, sync::MutexGuard};
+use std::{
+    collections::BTreeMap,
+    io,
+    path::{Path, PathBuf},
+    sync::MutexGuard,
+};
 
 /// A snapshot of another node that is verified and on this node's disk, but not installed yet.
 #[derive(Debug)]
 pub(crate) struct ReceivedSnapshot {
     pub state: pb::PartitionSnapshot,
     pub table: Option<Table>,
+    pub archive: Option<Archive>,
 }
 
-/// The chunks of a snapshot so far. The state is in memory, and the table in a temporary file.
+/// The chunks of a snapshot so far. The state is in memory, and the table and the archive in temporary files.
 #[derive(Debug)]
 pub(super) struct Transfer<F> {
     /// The next chunk, without its data.
     expected: pb::SnapshotChunk,
     state: Vec<u8>,
     table: Option<F>,
+    archive: Option<F>,
 }
 
 impl<F> Transfer<F> {
@@ -42,9 +49,10 @@ impl<D: Disk> Store<D> {
         self.transfers.lock().expect("no panic while it is locked")
     }
 
-    /// The temporary file of a table that is being received. No table of this node has the index 0, which is a membership.
-    fn transfer_path(&self, partition: PartitionId) -> PathBuf {
-        FileName::unfinished(&self.table_path(partition, 0))
+    /// The temporary files of the table and of the archive that are being received. No file of this node has the index 0, which is a
+    /// membership.
+    fn transfer_paths(&self, partition: PartitionId) -> [PathBuf; 2] {
+        [self.table_path(partition, 0), self.archive_path(partition, 0)].map(|path| FileName::unfinished(&path))
     }
 
     /// Adds a chunk. Returns the snapshot after the last one, if `applied` would accept it. An error ends the transfer.
@@ -59,13 +67,12 @@ impl<D: Disk> Store<D> {
         let added = match running {
             Some(running) => self.add(partition, running, &data),
             None if chunk.offset == 0 && chunk.state_bytes <= file::MAX_BODY => {
-                self.add(partition, Transfer { expected: chunk, state: Vec::new(), table: None }, &data)
+                self.add(partition, Transfer { expected: chunk, state: Vec::new(), table: None, archive: None }, &data)
             }
             None => Err(invalid(format!("unexpected chunk at byte {} of a snapshot", chunk.offset))),
         };
         let received = added.and_then(|transfer| {
-            let pb::SnapshotChunk { offset, state_bytes, table_bytes, .. } = transfer.expected;
-            if offset < state_bytes.saturating_add(table_bytes) {
+            if transfer.expected.offset < snapshot_bytes(&transfer.expected) {
                 self.transfers().insert(partition, transfer);
                 return Ok(None);
             }
@@ -83,20 +90,29 @@ impl<D: Disk> Store<D> {
         mut transfer: Transfer<D::File>,
         data: &[u8],
     ) -> Result<Transfer<D::File>, WriteError> {
-        let pb::SnapshotChunk { offset, state_bytes, table_bytes, .. } = transfer.expected;
+        let pb::SnapshotChunk { offset, state_bytes, table_bytes, archive_bytes, .. } = transfer.expected;
         let len = data.len() as u64;
-        match offset.checked_sub(state_bytes) {
-            None if offset + len <= state_bytes => transfer.state.extend_from_slice(data),
-            Some(at) if at + len <= table_bytes => {
-                let file =
-                    transfer.table.take().map_or_else(|| self.create_unfinished(&self.transfer_path(partition)), Ok)?;
-                file.write_all_at(at, &[data]).map_err(WriteError::of_unfinished)?;
-                transfer.table = Some(file);
-            }
-            _ => return Err(invalid(format!("the chunk at byte {offset} of a snapshot is too long"))),
+        let position_in = |first: u64, bytes: u64| offset.checked_sub(first).filter(|at| at + len <= bytes);
+        let [table_path, archive_path] = self.transfer_paths(partition);
+
+        if position_in(0, state_bytes).is_some() {
+            transfer.state.extend_from_slice(data);
+        } else if let Some(at) = position_in(state_bytes, table_bytes) {
+            transfer.table = Some(self.write_chunk(transfer.table, &table_path, at, data)?);
+        } else if let Some(at) = position_in(state_bytes.saturating_add(table_bytes), archive_bytes) {
+            transfer.archive = Some(self.write_chunk(transfer.archive, &archive_path, at, data)?);
+        } else {
+            return Err(invalid(format!("the chunk at byte {offset} of a snapshot is too long")));
         }
         transfer.expected.offset += len;
         Ok(transfer)
+    }
+
+    /// Writes to a temporary file, which the first chunk creates.
+    fn write_chunk(&self, file: Option<D::File>, side: &Path, at: u64, data: &[u8]) -> Result<D::File, WriteError> {
+        let file = file.map_or_else(|| self.create_unfinished(side), Ok)?;
+        file.write_all_at(at, &[data]).map_err(WriteError::of_unfinished)?;
+        Ok(file)
     }
 
     /// Verifies a complete snapshot, and gives its files their names.
@@ -109,8 +125,8 @@ impl<D: Disk> Store<D> {
         let index = transfer.index();
         let refused = |error: SnapshotError| {
             // It may be the only news of a later protocol version that this node ever gets.
-            if let Some(halt) = error.halt() {
-                (self.halt)(halt(format!("the leader of partition {partition} has sent a snapshot; {error}")));
+            if let Some((halt, reason)) = self.halt.zip(error.halt()) {
+                halt(reason(format!("the leader of partition {partition} has sent a snapshot; {error}")));
             }
             invalid(error)
         };
@@ -122,28 +138,41 @@ impl<D: Disk> Store<D> {
                 state.last
             )));
         }
-        let table = match (&mut state.table, transfer.table) {
-            (None, None) => None,
-            (Some(named), Some(file)) => {
-                // This node may have another table under the sender's index, but none under the index of the snapshot.
-                named.index = index;
-                let header = table::header(&self.owner, partition, index);
-                file.write_all_at(0, &[&header]).and_then(|()| file.sync_all()).map_err(WriteError::of_unfinished)?;
-                self.rename(&self.transfer_path(partition), &self.table_path(partition, index))?;
-                Some(self.read_table_back(partition, index)?)
-            }
-            _ => return Err(invalid("the snapshot has a table but does not name it, or the reverse")),
+
+        let adopt = |file: D::File, side: &Path, path: PathBuf| {
+            let header = table::header(&self.owner, partition, index);
+            file.write_all_at(0, &[&header]).and_then(|()| file.sync_all()).map_err(WriteError::of_unfinished)?;
+            self.rename(side, &path)
         };
+        let [table_side, archive_side] = self.transfer_paths(partition);
+        let mut table = None;
+        if let Some(file) = transfer.table {
+            adopt(file, &table_side, self.table_path(partition, index))?;
+            table = Some(self.read_table_back(partition, index)?);
+        }
+        let mut archive = None;
+        if let Some(file) = transfer.archive {
+            adopt(file, &archive_side, self.archive_path(partition, index))?;
+            archive = Some(self.read_archive_back(partition, index)?);
+        }
+
+        // This node may have another table under the sender's index, but none under the index of the snapshot.
+        state.table.iter_mut().for_each(|named| named.index = index);
         if table.as_ref().map(Table::reference) != state.table.as_ref() {
             return Err(invalid("the snapshot names another table than it has"));
         }
+        let named = state.archive.as_ref().map(|named| named.file.as_ref());
+        if archive.as_ref().map(|Archive(file)| Some(file.reference())) != named {
+            return Err(invalid("the snapshot names another archive than it has"));
+        }
+
         applied.check(&state, table.as_ref()).map_err(refused)?;
         self.write_checkpoint(partition, &state)?;
         let mut files = self.files();
         let files = files.entry(partition).or_default();
         files.received = Some(index);
         files.unused.insert(index);
-        Ok(ReceivedSnapshot { state, table })
+        Ok(ReceivedSnapshot { state, table, archive })
     }
 
     /// Lets the files of the received snapshot be removed, unless it was installed.
@@ -156,10 +185,11 @@ impl<D: Disk> Store<D> {
     /// Drops the chunks of a snapshot, if there are any.
     pub(super) fn abort_transfer(&self, partition: PartitionId) {
         self.transfers().remove(&partition);
-        // If this fails, the next transfer or the next start removes the file.
-        let side = self.transfer_path(partition);
-        if self.disk.exists(&side).unwrap_or(false) {
-            let _ = self.disk.remove_file(&side);
+        // If this fails, the next transfer or the next start removes the files.
+        for side in self.transfer_paths(partition) {
+            if self.disk.exists(&side).unwrap_or(false) {
+                let _ = self.disk.remove_file(&side);
+            }
         }
     }
 }

@@ -142,9 +142,14 @@ impl Table {
 
     /// The rows from a key on, in ascending order.
     pub fn range(&self, from: &[u8]) -> impl Iterator<Item = (Bytes, Bytes)> + Send + use<> {
+        self.checked_range(from).map_while(Result::ok)
+    }
+
+    /// As [`Table::range`], for a caller that must tell a failure from the end.
+    pub(super) fn checked_range(&self, from: &[u8]) -> impl Iterator<Item = io::Result<(Bytes, Bytes)>> + Send + use<> {
         let from = Bytes::copy_from_slice(from);
         let rows = Rows { table: self.clone(), next: self.0.index.seek(&from), block: Bytes::new() };
-        rows.skip_while(move |(key, _)| *key < from)
+        rows.skip_while(move |row| row.as_ref().is_ok_and(|(key, _)| *key < from))
     }
 
     /// Reads and verifies a block.
@@ -159,13 +164,16 @@ impl Table {
         Ok(bytes.into())
     }
 
-    fn report_failure(&self, error: OpenError) {
+    /// Halts the node. Returns the error, for a caller that goes on.
+    fn report_failure(&self, error: OpenError) -> io::Error {
         let halt = match &error {
             OpenError::Io(_) => Halt::DiskFailed,
             OpenError::File(_) => Halt::Corrupt,
         };
         let index = self.0.reference.index;
-        (self.0.failed)(halt(format!("cannot read the table of the checkpoint at entry {index}: {error}")));
+        let what = format!("cannot read the table of the checkpoint at entry {index}: {error}");
+        (self.0.failed)(halt(what.clone()));
+        io::Error::new(io::ErrorKind::InvalidData, what)
     }
 }
 
@@ -187,27 +195,21 @@ struct Rows {
     block: Bytes,
 }
 
+impl Rows {
+    fn read_row(&mut self) -> Result<Option<(Bytes, Bytes)>, OpenError> {
+        while self.block.is_empty() && self.next < self.table.0.index.blocks.len() {
+            self.block = self.table.block(self.next)?;
+            self.next += 1;
+        }
+        Ok(take_row(&mut self.block)?)
+    }
+}
+
 impl Iterator for Rows {
-    type Item = (Bytes, Bytes);
+    type Item = io::Result<(Bytes, Bytes)>;
 
     fn next(&mut self) -> Option<Self::Item> {
-        loop {
-            match take_row(&mut self.block) {
-                Ok(Some(row)) => return Some(row),
-                Ok(None) if self.next == self.table.0.index.blocks.len() => return None,
-                Ok(None) => match self.table.block(self.next) {
-                    Ok(block) => (self.block, self.next) = (block, self.next + 1),
-                    Err(error) => {
-                        self.table.report_failure(error);
-                        return None;
-                    }
-                },
-                Err(error) => {
-                    self.table.report_failure(error.into());
-                    return None;
-                }
-            }
-        }
+        self.read_row().map_err(|error| self.table.report_failure(error)).transpose()
     }
 }
 

@@ -156,11 +156,11 @@ fn checkpoint_damaged_after_restore_does_not_become_the_base() {
         on_node(&sim, async move {
             let mut replica = Replica::open(disk.clone()).await.unwrap();
             flip(&disk, &path(199), 300).await;
-            let refused = replica.checkpoints.prepare_base(&replica.log, 199).await;
+            let refused = replica.checkpoints.prepare_base(&replica.log, &replica.applied, 199, None).await;
             assert_eq!(refused.unwrap_err().kind(), io::ErrorKind::InvalidData);
             let left = replica.checkpoints.summaries(replica.log.id()).await.unwrap();
             assert!(left.len() == 1 && left[0].last.index < 199, "{left:?}");
-            replica.checkpoints.prepare_base(&replica.log, left[0].last.index).await.unwrap();
+            replica.checkpoints.prepare_base(&replica.log, &replica.applied, left[0].last.index, None).await.unwrap();
             assert!(replica.machine.get_current_snapshot().await.unwrap().is_none(), "the log is complete");
         })
         .await;

@@ -1,0 +1,207 @@
+//! The archive of a base: the entries up to the base that readers or a machine still need.
+//!
+//! A purge removes only the beginning of a log. So commits, refusals and elections would stay for as long as any record before them.
+//! A *compaction* copies the other entries into an archive, and then purges the log as usual. Decision 29 has the reasons.
+//!
+//! ```text
+//!   log before:   r1 c c c r2 c x c c r3 c c │ c r4 c           r: records, c: commit, x: rejected batch
+//!   after:        base + archive [r1 r2 r3]  │ c r4 c
+//! ```
+//!
+//! An archive is a [`Table`] with a row for each entry. Entries keep their Raft indexes, so offset indexes and views stay valid.
+//!
+//! **Invariant**: the archive and the log after the base have all accepted records from [`LogStart::position`] on, and all accepted
+//! command batches from [`LogStart::history`] on.
+use super::{CheckpointSummary, Table};
+use crate::{
+    batch::Batch,
+    id::{LogId, Offset},
+    partition::fold::LogPosition,
+    wal::{EntryKind, PartitionLog},
+    world::World,
+};
+use bytes::{Buf as _, BufMut as _, Bytes};
+use corduroy_proto::v1 as pb;
+use std::{collections::VecDeque, io, ops::Range};
+
+/// Bytes of a row before its batch: the term, the first offset, and the checksum of the batch.
+const ROW_HEADER: usize = 20;
+/// Bytes of entries that a compaction reads at once.
+const READ_BYTES: u64 = 1 << 20;
+
+/// Where the entries that a replica keeps begin. All zeros if it has its whole history.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct LogStart {
+    /// It has all records from here on.
+    pub position: LogPosition,
+    /// Size of the records before that position.
+    pub record_bytes: u64,
+    /// It has all command batches from this Raft index on, also those without records.
+    pub history: u64,
+}
+
+impl LogStart {
+    pub(super) fn decode(named: &pb::ArchiveRef) -> Self {
+        let position = LogPosition { offset: named.first_offset, index: named.first_index };
+        LogStart { position, record_bytes: named.record_bytes, history: named.history_index }
+    }
+
+    /// The reference with which a checkpoint names an archive that begins here.
+    pub(super) fn encode(&self, file: &Table) -> pb::ArchiveRef {
+        pb::ArchiveRef {
+            file: Some(file.reference().clone()),
+            first_index: self.position.index,
+            first_offset: self.position.offset,
+            record_bytes: self.record_bytes,
+            history_index: self.history,
+        }
+    }
+
+    /// Whether an archive that begins here has this entry.
+    fn keeps(&self, entry: &ArchivedEntry) -> bool {
+        let first = if entry.batch.records() > 0 { self.position.index } else { self.history };
+        entry.id.index >= first
+    }
+}
+
+/// The checkpoint after which a log begins, with its archive.
+#[derive(Clone, Debug)]
+pub(crate) struct Base {
+    pub summary: CheckpointSummary,
+    pub archive: Option<Archive>,
+}
+
+/// An accepted batch.
+#[derive(Clone, Debug)]
+pub(crate) struct ArchivedEntry {
+    pub id: LogId,
+    /// Offset of its first record. Without records: the next offset of the partition.
+    pub base: Offset,
+    pub batch: Batch,
+}
+
+impl ArchivedEntry {
+    pub(super) fn encode(&self) -> (Bytes, Bytes) {
+        let mut value = Vec::with_capacity(ROW_HEADER + self.batch.bytes().len());
+        value.put_u64_le(self.id.term);
+        value.put_u64_le(self.base);
+        value.put_u32_le(self.batch.crc());
+        value.put_slice(self.batch.bytes());
+        (Bytes::copy_from_slice(&self.id.index.to_be_bytes()), value.into())
+    }
+
+    fn decode(key: &[u8], mut value: Bytes) -> io::Result<Self> {
+        let index = key.try_into().map(u64::from_be_bytes).ok().filter(|_| value.len() >= ROW_HEADER);
+        let index = index.ok_or_else(|| invalid("a row of an archive has the wrong length"))?;
+        let id = LogId { term: value.get_u64_le(), index };
+        let base = value.get_u64_le();
+        let crc = value.get_u32_le();
+        Ok(ArchivedEntry { id, base, batch: Batch::verify(value, crc).map_err(invalid)? })
+    }
+}
+
+/// An open archive. Clones share the file. A read blocks its thread, and halts the node if the file is damaged.
+#[derive(Clone, Debug)]
+pub(crate) struct Archive(pub(super) Table);
+
+impl Archive {
+    /// The entries from a Raft index on, in order. Stop after the first error.
+    pub(crate) fn entries_from(&self, index: u64) -> impl Iterator<Item = io::Result<ArchivedEntry>> + Send + use<> {
+        let rows = self.0.checked_range(&index.to_be_bytes());
+        rows.map(|row| row.and_then(|(key, value)| ArchivedEntry::decode(&key, value)))
+    }
+
+    /// The first entries in a range of Raft indexes: at least one if there is one, and about `max_bytes`.
+    pub(crate) fn read(&self, indexes: Range<u64>, max_bytes: u64) -> io::Result<Vec<ArchivedEntry>> {
+        let mut entries = Vec::new();
+        let mut bytes = 0;
+        for entry in self.entries_from(indexes.start) {
+            let entry = entry?;
+            if entry.id.index >= indexes.end {
+                break;
+            }
+            bytes += entry.batch.bytes().len() as u64;
+            entries.push(entry);
+            if bytes >= max_bytes {
+                break;
+            }
+        }
+        Ok(entries)
+    }
+}
+
+/// The entries for the archive of a new base: those of the `old` base's archive, and of the log up to the `new` one.
+pub(super) fn kept_entries<'a, W: World>(
+    log: &'a PartitionLog<W>,
+    old: Option<Base>,
+    new: &'a pb::PartitionSnapshot,
+    start: LogStart,
+) -> io::Result<impl Iterator<Item = io::Result<ArchivedEntry>> + 'a> {
+    let next = old.as_ref().map(|old| old.summary.position()).unwrap_or_default();
+    let end = CheckpointSummary::of(new).position();
+    let had = old.as_ref().map(|old| old.summary.start).unwrap_or_default();
+    if end.index <= next.index || start.position.index < had.position.index || start.history < had.history {
+        return Err(io::Error::other("the replica has got a snapshot"));
+    }
+
+    let logged = AcceptedEntries { log, next, end, rejected: &new.voids, ready: VecDeque::new() };
+    let archived = old.and_then(|old| old.archive).map(|archive| archive.entries_from(start.position.index));
+    let all = archived.into_iter().flatten().chain(logged);
+    Ok(all.filter(move |entry| entry.as_ref().map_or(true, |entry| start.keeps(entry))))
+}
+
+/// Iterates over the accepted batches in a part of a log that have records or are command batches.
+struct AcceptedEntries<'a, W: World> {
+    log: &'a PartitionLog<W>,
+    next: LogPosition,
+    end: LogPosition,
+    /// As [`Fold::rejected`](crate::partition::fold::Fold::rejected) returns them.
+    rejected: &'a [u64],
+    ready: VecDeque<ArchivedEntry>,
+}
+
+impl<W: World> AcceptedEntries<'_, W> {
+    fn read(&mut self) -> io::Result<()> {
+        let entries = self.log.entries(self.next.index..self.end.index, READ_BYTES)?;
+        if entries.first().is_none_or(|first| first.id.index != self.next.index) {
+            return Err(io::Error::other("the replica has got a snapshot"));
+        }
+
+        for entry in entries {
+            self.next.index += 1;
+            if entry.kind != EntryKind::Batch || self.rejected.binary_search(&entry.id.index).is_ok() {
+                continue;
+            }
+            let batch = Batch::from_verified(entry.payload, entry.crc).map_err(invalid)?;
+            let base = self.next.offset;
+            let is_accepted = batch.conditions().end.is_none_or(|expected| expected == base);
+            if is_accepted && (batch.records() > 0 || batch.command_header().is_some()) {
+                self.next.offset += u64::from(batch.records());
+                self.ready.push_back(ArchivedEntry { id: entry.id, base, batch });
+            }
+        }
+
+        // The log is about to be purged, so no record may be missing.
+        if self.next.index == self.end.index && self.next != self.end {
+            return Err(invalid(format!("the log ends at {:?}, but its checkpoint at {:?}", self.next, self.end)));
+        }
+        Ok(())
+    }
+}
+
+impl<W: World> Iterator for AcceptedEntries<'_, W> {
+    type Item = io::Result<ArchivedEntry>;
+
+    fn next(&mut self) -> Option<Self::Item> {
+        while self.ready.is_empty() && self.next.index < self.end.index {
+            if let Err(error) = self.read() {
+                return Some(Err(error));
+            }
+        }
+        self.ready.pop_front().map(Ok)
+    }
+}
+
+fn invalid(error: impl Into<Box<dyn std::error::Error + Send + Sync>>) -> io::Error {
+    io::Error::new(io::ErrorKind::InvalidData, error)
+}

@@ -1,0 +1,377 @@
+//! Commits and refusals take bounded space, and their removal changes nothing that a reader or a machine sees. In virtual time.
+use crate::{
+    backup::{VAULT, own_directory, restore},
+    retention::{
+        BY_SIZE, SECOND, SEGMENT, TABLE, TOPIC, adjust, append, bounds, check_records, files, power_cut_all, record,
+        retaining, start, wait_until,
+    },
+};
+use bytes::Bytes;
+use corduroy_log::{
+    AppendOptions, CommandBatch, CommittedEntry, Consistency, ContentError, Expect, Halt, Log, LogError, Machine,
+    MachineFactory, MachineImage, NewRecord, NewTopic, NodeId, Offset, Retention, Table,
+    offline::{DumpEnd, dump},
+    testing::{Corruption, Probe, Sim, SimCluster, SimWorld},
+};
+use std::{
+    collections::BTreeMap,
+    path::Path,
+    sync::{Arc, Mutex},
+};
+
+/// Bytes that [`commit`] writes, about.
+const COMMITTED: u64 = 200_000;
+
+/// Moves a cursor back and forth, as any reader may. It ends at 1.
+async fn commit(cluster: &SimCluster, topic: &'static str) {
+    let leader = cluster.await_leader(topic, 0).await;
+    let commit = async move |log: Log<SimWorld>| {
+        for turn in 0..50 {
+            log.commit_cursor(topic, 0, "reader", turn % 2, 0, &"x".repeat(4000)).await.unwrap();
+        }
+    };
+    cluster.on(leader, commit).await.unwrap();
+}
+
+/// Sends appends that are written and then rejected, for both kinds of conditions.
+async fn refuse(cluster: &SimCluster, topic: &'static str) {
+    let leader = cluster.await_leader(topic, 0).await;
+    let refuse = async move |log: Log<SimWorld>| {
+        let partition = log.partition(topic, 0).unwrap();
+        for _ in 0..25 {
+            let wrong_end = AppendOptions { producer: None, expect: Some(Expect::End(999)) };
+            let refused = log.append_with(topic, 0, &[record(7)], &wrong_end).await;
+            assert!(matches!(refused, Err(LogError::OffsetMismatch { .. })), "{refused:?}");
+            let refused = partition.append_if_key("key-0", None, vec![record(0)]).await;
+            assert!(matches!(refused, Err(LogError::KeyMismatch { .. })), "{refused:?}");
+        }
+    };
+    cluster.on(leader, refuse).await.unwrap();
+}
+
+fn log_bytes(cluster: &SimCluster, node: NodeId, topic: &str) -> u64 {
+    cluster.log(node).unwrap().partition(topic, 0).unwrap().log_bytes()
+}
+
+/// Commits much, and waits until all running nodes have compacted their logs.
+async fn compact(cluster: &SimCluster, topic: &'static str) {
+    let purged = |node| Probe::new(cluster.log(node).unwrap().partition(topic, 0).unwrap()).purged();
+    let leader = cluster.await_leader(topic, 0).await;
+    let last = Probe::new(cluster.log(leader).unwrap().partition(topic, 0).unwrap()).last();
+    for _ in 0..=2 * log_bytes(cluster, leader, topic) / COMMITTED {
+        commit(cluster, topic).await;
+    }
+    let is_compacted = || cluster.running().into_iter().all(|node| purged(node) > last);
+    wait_until(cluster.sim(), "the log is compacted", is_compacted).await;
+    cluster.sim().sleep(2 * SECOND).await;
+}
+
+/// Checks the reads by offset, key and time of a replica with the records `0..end`, and its cursor.
+async fn check_reads(cluster: &SimCluster, node: NodeId, end: Offset) {
+    assert_eq!(check_records(cluster, node, TOPIC, end).await, 0);
+    let look_up = async move |log: Log<SimWorld>| {
+        let partition = log.partition(TOPIC, 0).unwrap();
+        let mut subscription = log.subscribe(TOPIC, 0, 0).unwrap();
+        let mut records = Vec::new();
+        while subscription.next_offset() < end {
+            records.extend(subscription.next().await.unwrap());
+        }
+        assert!(records.iter().map(|found| found.offset).eq(0..end));
+
+        for expected in records {
+            let key = expected.key.clone().unwrap();
+            let page = partition.read_key(&key, 0, u64::MAX, u32::MAX, Consistency::Stale).await.unwrap();
+            assert_eq!(partition.offset_at(expected.time, Consistency::Stale).await.unwrap().offset, expected.offset);
+            assert_eq!(page.records, [expected]);
+        }
+        assert_eq!(log.cursor(TOPIC, 0, "reader", Consistency::Linearizable).await.unwrap().unwrap().offset, 1);
+    };
+    cluster.on(node, look_up).await.unwrap();
+}
+
+fn indexed(retention: Retention) -> NewTopic {
+    NewTopic { key_index: true, ..retaining(TOPIC, retention) }
+}
+
+#[test]
+fn commits_and_refusals_take_bounded_space_with_any_retention() {
+    for retention in [Retention::ALL, BY_SIZE, Retention { age: Some(86_400 * SECOND), bytes: None }] {
+        let sim = Sim::seed(1);
+        sim.run(async {
+            let cluster = start(&sim, 1, indexed(retention)).await;
+            for offset in 0..12 {
+                append(&cluster, TOPIC, offset..offset + 1).await;
+                commit(&cluster, TOPIC).await;
+                refuse(&cluster, TOPIC).await;
+                sim.sleep(15 * SECOND).await;
+
+                let records = (offset + 1) * 4200;
+                let used = sim.disk_used(1);
+                assert!(used < 3 * records + 8 * SEGMENT, "{used} bytes on disk for {records} of records");
+            }
+            check_reads(&cluster, 1, 12).await;
+
+            let checkpoints = cluster.log(1).unwrap().partition(TOPIC, 0).unwrap().state_bytes();
+            assert!(checkpoints < 40_000, "{checkpoints} bytes of checkpoints");
+        });
+    }
+}
+
+#[test]
+fn compacted_records_reach_restarted_lagging_and_new_replicas() {
+    let sim = Sim::seed(2);
+    sim.run(async {
+        let cluster = start(&sim, 3, indexed(Retention::ALL)).await;
+        append(&cluster, TOPIC, 0..5).await;
+        refuse(&cluster, TOPIC).await;
+        cluster.kill(3);
+        append(&cluster, TOPIC, 5..10).await;
+        compact(&cluster, TOPIC).await;
+        append(&cluster, TOPIC, 10..12).await;
+
+        cluster.restart(3).await.unwrap();
+        cluster.ready().await;
+        check_reads(&cluster, 3, 12).await;
+        assert_eq!(files(&sim, 3, "archive").len(), 1, "it has got the base of the leader");
+
+        power_cut_all(&cluster).await;
+        compact(&cluster, TOPIC).await;
+        for node in cluster.nodes() {
+            check_reads(&cluster, node, 12).await;
+            assert_eq!(files(&sim, node, "archive").len(), 1, "the old archive is removed");
+        }
+    });
+}
+
+#[test]
+fn power_cut_at_any_moment_of_a_compaction_loses_nothing() {
+    let sim = Sim::seed(3);
+    sim.run(async {
+        let cluster = start(&sim, 1, indexed(Retention::ALL)).await;
+        append(&cluster, TOPIC, 0..3).await;
+        let mut archives = files(&sim, 1, "archive");
+        for delay in 0..30 {
+            commit(&cluster, TOPIC).await;
+            let is_writing = || {
+                let unfinished = files(&sim, 1, "new").iter().any(|path| path.to_string_lossy().contains("archive"));
+                unfinished || files(&sim, 1, "archive").iter().any(|path| !archives.contains(path))
+            };
+            wait_until(&sim, "a compaction begins", is_writing).await;
+            sim.sleep(delay * SECOND / 2000).await;
+
+            power_cut_all(&cluster).await;
+            assert_eq!(check_records(&cluster, 1, TOPIC, 3).await, 0);
+            archives = files(&sim, 1, "archive");
+        }
+        check_reads(&cluster, 1, 3).await;
+    });
+}
+
+#[test]
+fn backup_dump_and_restore_have_the_compacted_records() {
+    let sim = Sim::seed(4);
+    sim.run(async {
+        let cluster = start(&sim, 1, indexed(Retention::ALL)).await;
+        cluster.create_topic(NewTopic::new(TABLE, 1)).await.unwrap();
+        for topic in [TOPIC, TABLE] {
+            append(&cluster, topic, 0..5).await;
+            cluster.back_up(VAULT).await.unwrap();
+            compact(&cluster, topic).await;
+            append(&cluster, topic, 5..8).await;
+        }
+        assert!(cluster.back_up(VAULT).await.unwrap().bytes < COMMITTED);
+
+        let dumped = dump(&sim.durable_disk(1), Path::new("/data"), TOPIC, 0, DumpEnd::Written).unwrap();
+        assert!(dumped.map(|found| found.unwrap().value).eq((0..8).map(|offset| record(offset).value)));
+
+        let (restored, _) = restore(&cluster).await;
+        check_reads(&restored, VAULT, 8).await;
+        assert_eq!(check_records(&restored, VAULT, TABLE, 8).await, 0);
+        restored.kill(VAULT);
+
+        let (restored, _) = cluster.restore(1, own_directory(), &[]).await.unwrap();
+        restored.start().await;
+        check_reads(&restored, 1, 8).await;
+    });
+}
+
+#[test]
+fn expired_records_leave_an_archive() {
+    let sim = Sim::seed(5);
+    sim.run(async {
+        let cluster = start(&sim, 1, retaining(TOPIC, Retention { age: Some(100 * SECOND), bytes: None })).await;
+        let secret = |offset| record(offset).value;
+        let is_on_disk = |value: Bytes| {
+            sim.copy_disk(1).files().any(|(_, content)| content.windows(64).any(|found| found == &value[..64]))
+        };
+        append(&cluster, TOPIC, 0..2).await;
+        sim.sleep(50 * SECOND).await;
+        append(&cluster, TOPIC, 2..20).await;
+        compact(&cluster, TOPIC).await;
+        assert!(is_on_disk(secret(1)));
+
+        wait_until(&sim, "the first records have left the disk", || !is_on_disk(secret(1))).await;
+        assert_eq!(check_records(&cluster, 1, TOPIC, 20).await, 2);
+        sim.sleep(30 * SECOND).await;
+        wait_until(&sim, "all records have left the disk", || !is_on_disk(secret(19))).await;
+
+        append(&cluster, TOPIC, 20..21).await;
+        power_cut_all(&cluster).await;
+        assert_eq!(check_records(&cluster, 1, TOPIC, 21).await, 20);
+    });
+}
+
+#[test]
+fn damaged_archive_halts_its_node_instead_of_skipping_records() {
+    let sim = Sim::seed(6);
+    sim.run(async {
+        let cluster = start(&sim, 3, NewTopic::new(TOPIC, 1)).await;
+        append(&cluster, TOPIC, 0..10).await;
+        compact(&cluster, TOPIC).await;
+        let archive = files(&sim, 2, "archive").pop().unwrap();
+        sim.corrupt_file(2, &archive, Corruption::FlipBit { offset: 20_000, bit: 0 }).unwrap();
+
+        let read = async |log: Log<SimWorld>| log.partition(TOPIC, 0)?.read(0, u64::MAX, 99, Consistency::Stale).await;
+        let read = cluster.on(2, read).await;
+        assert!(!matches!(read, Ok(Ok(_))), "it has returned records");
+        assert!(matches!(sim.halted(2), Some(Halt::Corrupt(_))), "{:?}", sim.halted(2));
+        assert_eq!(check_records(&cluster, 1, TOPIC, 10).await, 0);
+    });
+}
+
+/// The topic with a [`Tally`].
+const SERVICE: &str = "tally";
+
+/// The build of each node that starts next, and the last result of each build.
+#[derive(Default)]
+struct Builds {
+    next: u8,
+    results: BTreeMap<u8, u8>,
+}
+
+/// Counts its entries. It cannot use the state of another build.
+struct Tally {
+    build: u8,
+    entries: u8,
+    builds: Arc<Mutex<Builds>>,
+}
+
+impl Machine for Tally {
+    fn apply(&mut self, _: CommittedEntry<'_>) {
+        self.entries += 1;
+        self.builds.lock().unwrap().results.insert(self.build, self.entries);
+    }
+
+    fn freeze(&mut self) -> MachineImage {
+        let state = vec![self.build, self.entries];
+        MachineImage::in_memory(|| state.into())
+    }
+
+    fn check(&self, state: &[u8], _: Option<&Table>) -> Result<(), ContentError> {
+        if self.prefers_replay(state) { Err(ContentError::Incompatible("another build".into())) } else { Ok(()) }
+    }
+
+    fn install(&mut self, state: &[u8], _: Option<Table>) -> Result<(), ContentError> {
+        self.check(state, None).map(|()| self.entries = state[1])
+    }
+
+    fn prefers_replay(&self, state: &[u8]) -> bool {
+        state[0] != self.build
+    }
+
+    fn needs_entries_up_to(&self, _: u64) -> bool {
+        false
+    }
+}
+
+async fn start_service(sim: &Sim, nodes: u64, retention: Retention) -> (SimCluster, Arc<Mutex<Builds>>) {
+    let builds = Arc::new(Mutex::new(Builds::default()));
+    let shared = builds.clone();
+    let cluster = SimCluster::with_config(sim, nodes, move |config| {
+        adjust(config);
+        let builds = shared.clone();
+        let build = builds.lock().unwrap().next;
+        let tally = move || Box::new(Tally { build, entries: 0, builds: builds.clone() }) as _;
+        config.machines = MachineFactory::new(move |topic, _| (topic == SERVICE).then(&tally));
+    });
+    cluster.start().await;
+    cluster.create_topic(retaining(SERVICE, retention)).await.unwrap();
+    (cluster, builds)
+}
+
+/// Writes a command batch with an event, and others that have only the answer to a refused command.
+async fn decide(cluster: &SimCluster, refused: u8) {
+    let leader = cluster.await_leader(SERVICE, 0).await;
+    let write = async move |log: Log<SimWorld>| {
+        let partition = log.partition(SERVICE, 0).unwrap();
+        let mut writer = partition.command_writer(partition.await_leadership().await.unwrap()).await;
+        for number in 0..=refused {
+            let events = if number == 0 { vec![NewRecord::new("event")] } else { Vec::new() };
+            let effects = vec![0; 4000].into();
+            let batch = CommandBatch { events, effects, time: partition.log_time(), ..CommandBatch::default() };
+            writer.write(batch).await.unwrap().await.unwrap();
+        }
+    };
+    cluster.on(leader, write).await.unwrap();
+}
+
+#[test]
+fn new_build_of_a_service_rebuilds_its_state_after_a_compaction() {
+    rebuild_after_compaction(Retention::ALL, 3);
+}
+
+#[test]
+fn commits_do_not_cost_a_service_with_a_retention_its_history() {
+    rebuild_after_compaction(BY_SIZE, 1);
+}
+
+/// The service has two events. Each is followed by this many refused commands.
+fn rebuild_after_compaction(retention: Retention, refused: u8) {
+    let entries = 2 * (1 + refused);
+    let sim = Sim::seed(7);
+    sim.run(async {
+        let (cluster, builds) = start_service(&sim, 3, retention).await;
+        let update = async |node: NodeId| {
+            builds.lock().unwrap().next = node as u8;
+            cluster.restart(node).await.unwrap();
+            cluster.ready().await;
+            wait_until(&sim, "it has caught up", || bounds(&cluster, node, SERVICE).end == 2).await;
+            assert_eq!(
+                builds.lock().unwrap().results[&(node as u8)],
+                entries,
+                "node {node} has applied each entry once"
+            );
+        };
+        decide(&cluster, refused).await;
+        sim.sleep(SECOND).await;
+        cluster.kill(3);
+        decide(&cluster, refused).await;
+        compact(&cluster, SERVICE).await;
+
+        // Node 3 gets the base of the leader, and node 2 has its own.
+        update(3).await;
+        update(2).await;
+        let history = async |log: Log<SimWorld>| {
+            let partition = log.partition(SERVICE, 0).unwrap();
+            let batches = partition.command_batches(partition.applied_indexes().start, u64::MAX).await.unwrap();
+            assert_eq!(partition.effects(batches[1].0).await.unwrap().len(), 4000);
+            batches.len()
+        };
+        assert_eq!(cluster.on(3, history).await.unwrap(), usize::from(entries));
+    });
+}
+
+#[test]
+fn refused_commands_take_bounded_space_under_a_retention_by_size() {
+    let sim = Sim::seed(8);
+    sim.run(async {
+        let (cluster, _) = start_service(&sim, 1, BY_SIZE).await;
+        for _ in 0..4 {
+            decide(&cluster, 50).await;
+        }
+        assert!(log_bytes(&cluster, 1, SERVICE) > 4 * COMMITTED);
+
+        wait_until(&sim, "the answers are removed", || log_bytes(&cluster, 1, SERVICE) < 20_000).await;
+        assert_eq!(bounds(&cluster, 1, SERVICE), 0..4);
+    });
+}
