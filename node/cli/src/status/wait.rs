@@ -80,7 +80,10 @@ pub(super) fn problems(cluster: &ClusterStatus) -> Vec<Finding> {
             ),
             _ if !node.ready && node.waiting_for.is_empty() => (format!("node {id} is not ready"), "read its log"),
             _ if has_low_disk(node) => (
-                format!("node {id} refuses appends: its disk is low"),
+                format!(
+                    "node {id} refuses appends: its disk is {}",
+                    node.disk.as_ref().map_or("low", |disk| &disk.space)
+                ),
                 "enlarge the disk, or set a retention. `corduroy disks` shows what takes the space",
             ),
             _ => continue,
@@ -174,6 +177,8 @@ mod tests {
         let mut full = settled.clone();
         full.nodes[1].disk = Some(DiskView { space: "low".into(), ..DiskView::default() });
         assert_eq!(reasons(&full), ["node 2 refuses appends: its disk is low"]);
+        full.nodes[1].disk = Some(DiskView { space: "full".into(), ..DiskView::default() });
+        assert_eq!(reasons(&full), ["node 2 refuses appends: its disk is full"]);
         let waiting = MoveView {
             topic: "order".into(),
             partition: 1,
