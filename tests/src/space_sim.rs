@@ -441,7 +441,9 @@ impl<'a> Run<'a> {
                 for turn in 0..FIXED / 8000 {
                     for topic in ["orders", Till::NAME] {
                         // It may fail if the leader changes.
-                        log.commit_cursor(topic, 0, "restless", turn % 2, 0, &"x".repeat(4000 - turn as usize)).await.ok();
+                        log.commit_cursor(topic, 0, "restless", turn % 2, 0, &"x".repeat(4000 - turn as usize))
+                            .await
+                            .ok();
                     }
                 }
             };
