@@ -58,7 +58,7 @@ pub enum LogError {
         actual: Offset,
     },
     /// A conditional append expected the key's last record at another offset. Nothing was appended.
-    #[error("the key's last record in {partition} {}, but the append expected {}", at(actual), at(expected))]
+    #[error("the key has {} in {partition}, but the append expected {}", last_record(actual), last_record(expected))]
     KeyMismatch {
         /// `topic/partition`.
         partition: String,
@@ -217,8 +217,8 @@ pub enum LogError {
 }
 
 /// The offset of a key's last record, as part of a sentence.
-fn at(last: &Option<Offset>) -> String {
-    last.map_or_else(|| "does not exist".into(), |offset| format!("is at offset {offset}"))
+fn last_record(last: &Option<Offset>) -> String {
+    last.map_or_else(|| "no record".into(), |offset| format!("its last record at offset {offset}"))
 }
 
 /// What a limit applies to.
