@@ -45,6 +45,8 @@ pub struct Dump<D: Disk> {
     fold: Fold,
     /// The archive of the base and the next index in it, until it is read.
     archive: Option<(Archive, u64)>,
+    /// Why the log after that archive cannot be read.
+    damaged_base: Option<String>,
     ready: VecDeque<Record>,
     overlap: Option<Overlap>,
     warnings: Vec<String>,
@@ -97,18 +99,28 @@ pub fn dump<D: Disk>(disk: &D, dir: &Path, topic: &str, partition: u32, upto: Du
         written,
         fold,
         archive: None,
+        damaged_base: None,
         ready: VecDeque::new(),
         overlap: None,
         warnings,
         failed: false,
     };
-    let with_archive = |base| Ok::<_, String>((dump.node.checkpoints.archive(partition, &base)?, base));
-    match dump.node.base(partition).and_then(|base| base.map(with_archive).transpose()) {
-        Ok(Some((archive, base))) => {
-            dump.fold = Fold::restore(&base, options).map_err(unreadable(&dump.name))?;
-            dump.archive = archive.map(|archive| (archive, 0));
+    let base = dump.node.base(partition);
+    let is_named = base.as_ref().map_or(true, |base| base.as_ref().is_some_and(|base| base.archive.is_some()));
+    if is_named {
+        let archive = dump.node.checkpoints.archive(partition, index - 1).map_err(unreadable(&dump.name))?;
+        let is_missing = archive.is_none() && base.is_ok();
+        if is_missing {
+            return Err(unreadable(&dump.name)("the archive of its base is missing").into());
         }
+        dump.archive = archive.map(|archive| (archive, 0));
+    }
+
+    match base {
+        Ok(Some(base)) => dump.fold = Fold::restore(&base, options).map_err(unreadable(&dump.name))?,
         Ok(None) => {}
+        // The records in the archive come first.
+        Err(damage) if dump.archive.is_some() => dump.damaged_base = Some(damage),
         Err(damage) => dump.skip_damage(index - 1, &damage)?,
     }
     Ok(dump)
@@ -200,6 +212,9 @@ impl<D: Disk> Dump<D> {
         if let Some((archive, index)) = self.archive.take() {
             return self.read_archive(archive, index);
         }
+        if let Some(damage) = self.damaged_base.take() {
+            return Err(unreadable(&self.name)(damage));
+        }
         let entries = match self.node.wal.entries(self.partition, self.index..self.end_index, READ_BYTES) {
             Ok(entries) => entries,
             Err(damage) => return self.skip_damage(self.index, &damage.to_string()),
@@ -233,7 +248,8 @@ impl<D: Disk> Iterator for Dump<D> {
             if let Some(record) = self.ready.pop_front() {
                 return Some(Ok(record));
             }
-            if self.failed || self.archive.is_none() && self.index >= self.end_index {
+            let has_more = self.archive.is_some() || self.damaged_base.is_some() || self.index < self.end_index;
+            if self.failed || !has_more {
                 return None;
             }
             if let Err(error) = self.read() {

@@ -6,6 +6,8 @@
 //!   scrub ─────┘                       └─ anything else ──▶ transfer leadership and halt, when the others can spare this node
 //! ```
 //!
+//! A damaged block in the archive of a compacted log is repaired in the same way as a payload.
+//!
 //! **Invariant** (R10): a repair writes only bytes that have the term, the index, the length and the checksum in the intact
 //! header. So a log never changes by a repair.
 //! **Invariant** (P5): these tasks do not halt a node for damage while a partition needs it for a majority.
@@ -13,7 +15,7 @@ use crate::{
     cluster::{Controller, LeadershipBalancer, RUNNING},
     halt::Halt,
     id::{LogId, NodeId, PartitionId},
-    partition::{CopyLimit, NodeContext, bounds_request},
+    partition::{BlockRepair, CopyLimit, NodeContext, bounds_request},
     raft,
     wal::{DamagedPayload, FileId, ScrubPosition, Wal},
     world::{Clock as _, Tasks, World},
@@ -23,7 +25,7 @@ use corduroy_proto::{
     Consistency,
     v1::{peer_request, peer_response},
 };
-use futures::{StreamExt as _, stream::FuturesUnordered};
+use futures::{StreamExt as _, future::join, stream::FuturesUnordered};
 use openraft_rt::{AsyncRuntime, Instant as _};
 use std::{io, sync::Arc, time::Duration};
 
@@ -36,6 +38,35 @@ const SLOTS: u32 = 168;
 
 /// Repairs the damage that was found, until it is dropped.
 pub(crate) async fn run_repairs<W: World>(controller: Arc<Controller<W>>, balancer: Arc<LeadershipBalancer<W>>) {
+    join(Box::pin(repair_archives(controller.clone())), Box::pin(repair_wal(controller, balancer))).await;
+}
+
+async fn repair_archives<W: World>(controller: Arc<Controller<W>>) {
+    let host = &controller.host;
+    let damage = host.checkpoints.checkpoints().archive_damage();
+    loop {
+        damage.found().await;
+        for (block, what) in damage.all() {
+            let repair = match controller.hosted.partition(block.partition) {
+                Some(partition) => partition.repair_archive(block).await,
+                None => Ok(BlockRepair::Gone),
+            };
+            match repair {
+                Ok(BlockRepair::Repaired { from }) => {
+                    tracing::warn!(damage = what, from, "repaired damaged records; check this node's disk");
+                    host.wal.damage().count_repair();
+                    damage.remove(&block);
+                }
+                Ok(BlockRepair::Gone) => damage.remove(&block),
+                Ok(BlockRepair::Waiting) => {}
+                Err(error) => tracing::error!(damage = what, %error, "cannot write repaired records, retrying"),
+            }
+        }
+        W::sleep(RETRY_PAUSE).await;
+    }
+}
+
+async fn repair_wal<W: World>(controller: Arc<Controller<W>>, balancer: Arc<LeadershipBalancer<W>>) {
     let host = &controller.host;
     let damage = controller.host.wal.damage();
     loop {

@@ -578,6 +578,9 @@ async fn handle_request<W: World>(
         peer_request::Body::ReadReplica(request) => {
             Ok(peer_response::Body::ReadReplica(Box::pin(partition.read_replica(request.part)).await))
         }
+        peer_request::Body::ArchiveBlock(request) => {
+            Box::pin(partition.read_archive_block(request)).await.map(peer_response::Body::Payload)
+        }
         peer_request::Body::SourceOffset(request) => {
             let offset = Box::pin(partition.listener_offset(&request)).await?;
             Ok(peer_response::Body::SourceOffset(pb::SourceOffsetResponse { offset }))

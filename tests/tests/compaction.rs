@@ -2,13 +2,13 @@
 use crate::{
     backup::{VAULT, own_directory, restore},
     retention::{
-        BY_SIZE, SECOND, SEGMENT, TABLE, TOPIC, adjust, append, bounds, check_records, files, power_cut_all, record,
-        retaining, start, wait_until,
+        BY_SIZE, SECOND, SEGMENT, TABLE, TOPIC, adjust, append, bounds, check_records, damage_checkpoints, files,
+        id_of, power_cut_all, record, retaining, start, wait_until,
     },
 };
 use bytes::Bytes;
 use corduroy_log::{
-    AppendOptions, CommandBatch, CommittedEntry, Consistency, ContentError, Expect, Halt, Log, LogError, Machine,
+    AppendOptions, CommandBatch, CommittedEntry, Consistency, ContentError, Expect, Log, LogError, Machine,
     MachineFactory, MachineImage, NewRecord, NewTopic, NodeId, Offset, Retention, Table,
     offline::{DumpEnd, dump},
     testing::{Corruption, Probe, Sim, SimCluster, SimWorld},
@@ -221,21 +221,89 @@ fn expired_records_leave_an_archive() {
     });
 }
 
+/// Flips a bit in the record with this offset, in the archive of a node.
+fn damage_record(sim: &Sim, node: NodeId, offset: Offset) {
+    let archive = files(sim, node, "archive").pop().unwrap();
+    sim.corrupt_file(node, &archive, Corruption::FlipBit { offset: offset * 4100 + 2000, bit: 0 }).unwrap();
+}
+
+async fn read_all(cluster: &SimCluster, node: NodeId) -> Result<usize, LogError> {
+    let read = async |log: Log<SimWorld>| log.partition(TOPIC, 0)?.read(0, u64::MAX, 99, Consistency::Stale).await;
+    Ok(cluster.on(node, read).await.unwrap()?.records.len())
+}
+
+/// The two nodes that are the majority have damage in different blocks.
 #[test]
-fn damaged_archive_halts_its_node_instead_of_skipping_records() {
+fn damaged_archives_are_repaired_and_halt_no_node() {
     let sim = Sim::seed(6);
     sim.run(async {
-        let cluster = start(&sim, 3, NewTopic::new(TOPIC, 1)).await;
+        let cluster = start(&sim, 3, indexed(Retention::ALL)).await;
+        append(&cluster, TOPIC, 0..5).await;
+        refuse(&cluster, TOPIC).await;
+        append(&cluster, TOPIC, 5..10).await;
+        sim.sleep(SECOND).await;
+        cluster.kill(3);
+        compact(&cluster, TOPIC).await;
+
+        for (node, offset) in [(1, 0), (1, 4), (2, 9)] {
+            damage_record(&sim, node, offset);
+        }
+        for node in [1, 2] {
+            read_all(&cluster, node).await.expect_err("it skips no record");
+        }
+        // It needs the base of the leader.
+        cluster.restart(3).await.unwrap();
+        wait_until(&sim, "it has the base", || !files(&sim, 3, "archive").is_empty()).await;
+
+        for node in cluster.nodes() {
+            drop(read_all(&cluster, node).await);
+            sim.sleep(2 * SECOND).await;
+            check_reads(&cluster, node, 10).await;
+        }
+        let repaired = cluster.nodes().into_iter().map(|node| cluster.log(node).unwrap().damage().repaired);
+        assert_eq!(Vec::from_iter(repaired), [2, 1, 0]);
+    });
+}
+
+#[test]
+fn damaged_archive_without_a_copy_costs_only_its_block() {
+    let sim = Sim::seed(6);
+    sim.run(async {
+        let cluster = start(&sim, 1, NewTopic::new(TOPIC, 1)).await;
         append(&cluster, TOPIC, 0..10).await;
         compact(&cluster, TOPIC).await;
-        let archive = files(&sim, 2, "archive").pop().unwrap();
-        sim.corrupt_file(2, &archive, Corruption::FlipBit { offset: 20_000, bit: 0 }).unwrap();
+        damage_record(&sim, 1, 7);
 
-        let read = async |log: Log<SimWorld>| log.partition(TOPIC, 0)?.read(0, u64::MAX, 99, Consistency::Stale).await;
-        let read = cluster.on(2, read).await;
-        assert!(!matches!(read, Ok(Ok(_))), "it has returned records");
-        assert!(matches!(sim.halted(2), Some(Halt::Corrupt(_))), "{:?}", sim.halted(2));
-        assert_eq!(check_records(&cluster, 1, TOPIC, 10).await, 0);
+        power_cut_all(&cluster).await;
+        read_all(&cluster, 1).await.expect_err("it skips no record");
+        append(&cluster, TOPIC, 10..11).await;
+        let damage = cluster.log(1).unwrap().damage().unrepaired;
+        assert!(damage.len() == 1 && damage[0].contains(".archive"), "{damage:?}");
+
+        let dumped = || dump(&sim.durable_disk(1), Path::new("/data"), TOPIC, 0, DumpEnd::Written).unwrap();
+        // A block has two of these records.
+        assert_eq!(Vec::from_iter(dumped().map(|found| found.is_ok())), [[true; 6].as_slice(), &[false]].concat());
+        damage_checkpoints(&sim, 1, id_of(&cluster, TOPIC), |_| true);
+        assert_eq!(dumped().flatten().count(), 6, "it needs no checkpoint for them");
+    });
+}
+
+#[test]
+fn shorter_retention_frees_a_disk_that_is_full_beside_an_archive() {
+    let sim = Sim::seed(9);
+    sim.run(async {
+        let cluster = start(&sim, 1, NewTopic::new(TOPIC, 1)).await;
+        append(&cluster, TOPIC, 0..100).await;
+        compact(&cluster, TOPIC).await;
+        cluster.create_topic(NewTopic::new("bulk", 1)).await.unwrap();
+        sim.set_disk_capacity(1, Some(sim.disk_used(1) + 900_000));
+        let fill = async |log: Log<SimWorld>| while log.append_to("bulk", 0, vec![record(0)]).await.is_ok() {};
+        cluster.on(1, fill).await.unwrap();
+
+        let retention = Retention { bytes: Some(350_000), age: None };
+        cluster.on(1, async move |log| log.set_retention(TOPIC, retention).await).await.unwrap().unwrap();
+        wait_until(&sim, "the archive is smaller", || log_bytes(&cluster, 1, TOPIC) < 400_000).await;
+        assert!(check_records(&cluster, 1, TOPIC, 100).await > 0);
     });
 }
 
@@ -306,7 +374,7 @@ async fn decide(cluster: &SimCluster, refused: u8) {
         let partition = log.partition(SERVICE, 0).unwrap();
         let mut writer = partition.command_writer(partition.await_leadership().await.unwrap()).await;
         for number in 0..=refused {
-            let events = if number == 0 { vec![NewRecord::new("event")] } else { Vec::new() };
+            let events = if number == 0 { vec![NewRecord::new(vec![0; 200])] } else { Vec::new() };
             let effects = vec![0; 4000].into();
             let batch = CommandBatch { events, effects, time: partition.log_time(), ..CommandBatch::default() };
             writer.write(batch).await.unwrap().await.unwrap();

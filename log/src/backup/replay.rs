@@ -7,7 +7,10 @@ use super::{
 use crate::{
     cluster::Map,
     id::PartitionId,
-    partition::{AppliedState, Checkpoints, FoldOptions, Machine, Owner},
+    partition::{
+        AppliedState, Checkpoints, FoldOptions, Machine, Owner, ReceivedSnapshot, checkpoint::has_whole_history,
+        fold::SnapshotError,
+    },
     world::World,
 };
 use std::{path::Path, sync::Arc};
@@ -66,7 +69,7 @@ impl<W: World> BackupReplay<W> {
                     progress(chunk.data.len() as u64);
                     let received = self.checkpoints.receive(id, &receiver, chunk).await;
                     if let Some(base) = received.map_err(failed("cannot unpack the base of", &log.path))?
-                        && let Err(error) = applied.install(&base.state, base.table, base.archive.as_ref())
+                        && let Err(error) = begin(&applied, base, has_failed)
                     {
                         return Ok(Err(error.to_string()));
                     }
@@ -80,5 +83,13 @@ impl<W: World> BackupReplay<W> {
             }
         }
         self.checkpoints.forget(id).await.map(Ok).map_err(failed("cannot remove the base of", &log.path))
+    }
+}
+
+/// Applies the history in the archive of a base. Without that, it installs the stored state.
+fn begin(applied: &AppliedState, base: ReceivedSnapshot, has_failed: &dyn Fn() -> bool) -> Result<(), SnapshotError> {
+    match base.archive.filter(|_| has_whole_history(&base.state)) {
+        Some(archive) => applied.rebuild(&base.state, &mut archive.entries_from(0).take_while(|_| !has_failed())),
+        None => applied.install(&base.state, base.table, None),
     }
 }

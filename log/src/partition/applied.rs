@@ -1,7 +1,7 @@
 //! The state of a replica after all applied entries, and the applied offset, below which readers see records.
 use super::{
     LimitUsage, Table,
-    checkpoint::{Archive, ArchivedEntry, Base, LogStart},
+    checkpoint::{Archive, ArchivedEntry, Base, LogStart, has_whole_history},
     fold::{CursorVerdict, Fold, FoldImage, FoldOptions, LogPosition, Rejection, SnapshotError, TrimPoint, Verdict},
     machine::{CommittedEntry, Machine, MachineImage, TableImage},
 };
@@ -375,6 +375,13 @@ impl AppliedState {
         found.filter(|mark| mark.offset <= offset)
     }
 
+    /// As [`AppliedState::seek`], for a Raft index.
+    pub(crate) fn seek_index(&self, index: u64) -> Option<LogPosition> {
+        let first = self.log_start().position;
+        let found = self.state().fold.offset_index.seek_index(index).filter(|mark| mark.index > first.index);
+        Some(found.unwrap_or(first)).filter(|mark| mark.index <= index)
+    }
+
     /// The position after the base. The log before it may be purged. `None`: there is no base, so the log is complete.
     pub(crate) fn base(&self) -> Option<LogPosition> {
         self.state().base.as_ref().map(|base| base.summary.position())
@@ -494,8 +501,7 @@ impl AppliedState {
 
     /// Whether the machine computes its state from the archive of this base, because another build has written the stored one.
     pub(crate) fn rebuilds_from(&self, snapshot: &pb::PartitionSnapshot) -> bool {
-        let has_whole_history = snapshot.archive.as_ref().is_some_and(|archive| archive.history_index == 0);
-        has_whole_history && self.prefers_replay(snapshot)
+        has_whole_history(snapshot) && self.prefers_replay(snapshot)
     }
 
     /// Whether [`AppliedState::install`] would accept the snapshot.
@@ -509,28 +515,42 @@ impl AppliedState {
         checked.map_err(SnapshotError::Machine)
     }
 
-    /// Replaces the state by that of a snapshot. After an error, the old state is unchanged, unless the archive has halted the node.
+    /// Replaces the state by that of a snapshot. After an error, the old state is unchanged, unless the archive is damaged.
     pub(crate) fn install(
         &self,
         snapshot: &pb::PartitionSnapshot,
         table: Option<Table>,
         archive: Option<&Archive>,
     ) -> Result<(), SnapshotError> {
-        let fold = Fold::restore(snapshot, self.options)?;
-        let history = archive.filter(|_| self.rebuilds_from(snapshot));
-
-        let mut state = self.state();
-        match (state.machine.as_mut(), history) {
-            (Some(machine), Some(history)) => {
-                for entry in history.entries_from(self.next_index()) {
-                    let ArchivedEntry { id, base, batch } = entry.map_err(SnapshotError::Archive)?;
-                    machine.apply(CommittedEntry { id, base, batch: &batch });
-                }
-            }
-            (Some(machine), None) => machine.install(&snapshot.machine, table).map_err(SnapshotError::Machine)?,
-            (None, _) => {}
+        if let Some(archive) = archive.filter(|_| self.rebuilds_from(snapshot)) {
+            return self.rebuild(snapshot, &mut archive.entries_from(self.next_index()));
         }
+        let fold = Fold::restore(snapshot, self.options)?;
+        let mut state = self.state();
+        if let Some(machine) = state.machine.as_mut() {
+            machine.install(&snapshot.machine, table).map_err(SnapshotError::Machine)?;
+        }
+        self.replace_fold(state, fold);
+        Ok(())
+    }
 
+    /// As [`AppliedState::install`], but the machine keeps its state, and applies the entries between that and the snapshot.
+    pub(crate) fn rebuild(
+        &self,
+        snapshot: &pb::PartitionSnapshot,
+        entries: &mut dyn Iterator<Item = io::Result<ArchivedEntry>>,
+    ) -> Result<(), SnapshotError> {
+        let fold = Fold::restore(snapshot, self.options)?;
+        let mut state = self.state();
+        for entry in entries {
+            let ArchivedEntry { id, base, batch } = entry.map_err(SnapshotError::Archive)?;
+            state.machine.iter_mut().for_each(|machine| machine.apply(CommittedEntry { id, base, batch: &batch }));
+        }
+        self.replace_fold(state, fold);
+        Ok(())
+    }
+
+    fn replace_fold(&self, mut state: MutexGuard<'_, State>, fold: Fold) {
         let next_index = fold.last.map_or(0, |id| id.index + 1);
         self.next_index.store(next_index, Ordering::Release);
         self.end.store(fold.end, Ordering::Release);
@@ -539,7 +559,6 @@ impl AppliedState {
         drop(state);
         self.publish();
         self.term_began.notify_waiters();
-        Ok(())
     }
 }
 

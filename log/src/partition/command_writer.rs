@@ -108,10 +108,10 @@ impl<W: World> Partition<W> {
         self.core.effects_at(index).await
     }
 
-    /// The Raft indexes of the applied entries whose command batches are kept.
+    /// The Raft indexes of the applied entries that are kept. With a retention, old command batches without events may be missing.
     pub fn applied_indexes(&self) -> Range<u64> {
         let applied = &self.core.applied;
-        applied.log_start().history..applied.next_index()
+        applied.log_start().position.index..applied.next_index()
     }
 
     /// The accepted command batches from a Raft index on, with their indexes, also those without events. At least one if there is one,

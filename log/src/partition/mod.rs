@@ -28,6 +28,7 @@ mod machine;
 mod members;
 mod quiet;
 mod read;
+mod repair;
 mod retention;
 mod snapshot;
 mod subscribe;
@@ -51,6 +52,7 @@ pub(crate) use applied::{AppliedState, Image};
 pub(crate) use checkpoint::{Checkpoints, Owner, Policy, ReceivedSnapshot, Scheduler};
 pub(crate) use copy_limit::CopyLimit;
 pub(crate) use fold::FoldOptions;
+pub(crate) use repair::BlockRepair;
 pub(crate) use retention::PurgeRules;
 pub(crate) use types::bounds_request;
 

@@ -136,6 +136,12 @@ impl AppliedEntry {
         AppliedEntry { id, base, added: batch.records().into(), batch: Some(batch), is_rejected: false }
     }
 
+    /// The entry as an archive has it. `None`: no archive would.
+    pub(super) fn into_archived(self) -> Option<ArchivedEntry> {
+        let is_needed = |batch: &Batch| self.added > 0 || batch.command_header().is_some() && !self.is_rejected;
+        Some(ArchivedEntry { id: self.id, base: self.base, batch: self.batch.filter(is_needed)? })
+    }
+
     /// The position of the next entry.
     pub(super) fn end(&self) -> LogPosition {
         LogPosition { index: self.id.index + 1, offset: self.base + self.added }
@@ -323,9 +329,6 @@ impl<W: World> Core<W> {
         while batches.is_empty() && index < self.applied.next_index() {
             // The offset is not used, so any will do.
             let entries = self.applied_entries(LogPosition { index, offset: 0 }, bytes).await?;
-            if index < self.applied.log_start().history {
-                return Err(self.trimmed());
-            }
             index = entries.last().map_or(index, |last| last.end().index);
             let accepted = entries.into_iter().filter(|entry| !entry.is_rejected);
             let found = accepted.filter_map(|entry| Some((entry.id.index, entry.batch?)));

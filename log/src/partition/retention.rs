@@ -428,14 +428,14 @@ impl<W: World> Partition<W> {
         let removed = goal.record_bytes.saturating_sub(base.start.record_bytes);
         let kept = base.record_bytes.saturating_sub(goal.record_bytes);
         let is_late = rules.within.is_some_and(|time| self.has_waited(time + rules.archive_grace));
-        let is_due = is_late || removed >= kept / KEPT_PER_REPLAYED;
+        let is_due = is_late || rules.is_low || removed >= kept / KEPT_PER_REPLAYED;
         if !is_due || entries.is_empty() || entries.start >= applied.next_index() {
             return Ok(None);
         }
         let Some(scratch) = applied.detached() else { return Ok(None) };
 
         let needed = base.archive_bytes.saturating_sub(removed) + base.bytes;
-        if !self.has_room_for(needed) {
+        if needed > self.core.host.vitals.disk_space().free {
             return Err(io::Error::other(format!("it needs {needed} free bytes to copy the records that are kept")));
         }
         let start = start_after(goal, base.start);

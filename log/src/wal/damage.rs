@@ -159,6 +159,11 @@ impl DamageList {
         self.changed.notify_waiters();
     }
 
+    /// Counts a repair outside of the WAL.
+    pub(crate) fn count_repair(&self) {
+        self.state().repaired += 1;
+    }
+
     pub(super) fn count_scrubbed(&self, bytes: u64) {
         self.state().scrubbed_bytes += bytes;
     }

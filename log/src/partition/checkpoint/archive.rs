@@ -12,22 +12,31 @@
 //!
 //! **Invariant**: the archive and the log after the base have all accepted records from [`LogStart::position`] on, and all accepted
 //! command batches from [`LogStart::history`] on.
-use super::{CheckpointSummary, Table};
+//! **Invariant**: a row is the same on every replica. So any of them can compute a block that is damaged at another one.
+use super::{CheckpointSummary, Table, table::put_row};
 use crate::{
     batch::Batch,
-    id::{LogId, Offset},
+    id::{LogId, Offset, PartitionId},
     partition::fold::LogPosition,
     wal::{EntryKind, PartitionLog},
     world::World,
 };
 use bytes::{Buf as _, BufMut as _, Bytes};
 use corduroy_proto::v1 as pb;
-use std::{collections::VecDeque, io, ops::Range};
+use std::{
+    collections::{BTreeMap, VecDeque},
+    io,
+    ops::Range,
+    sync::{Mutex, MutexGuard},
+};
+use tokio::sync::Notify;
 
 /// Bytes of a row before its batch: the term, the first offset, and the checksum of the batch.
 const ROW_HEADER: usize = 20;
 /// Bytes of entries that a compaction reads at once.
 const READ_BYTES: u64 = 1 << 20;
+/// Maximum number of blocks that wait for a repair. Further ones are reported again by their next read.
+const MAX_DAMAGED: usize = 1024;
 
 /// Where the entries that a replica keeps begin. All zeros if it has its whole history.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -58,10 +67,15 @@ impl LogStart {
     }
 
     /// Whether an archive that begins here has this entry.
-    fn keeps(&self, entry: &ArchivedEntry) -> bool {
+    pub(crate) fn keeps(&self, entry: &ArchivedEntry) -> bool {
         let first = if entry.batch.records() > 0 { self.position.index } else { self.history };
         entry.id.index >= first
     }
+}
+
+/// Whether the archive of a base has all entries that a machine has ever applied.
+pub(crate) fn has_whole_history(base: &pb::PartitionSnapshot) -> bool {
+    base.archive.as_ref().is_some_and(|archive| archive.history_index == 0)
 }
 
 /// The checkpoint after which a log begins, with its archive.
@@ -90,6 +104,12 @@ impl ArchivedEntry {
         (Bytes::copy_from_slice(&self.id.index.to_be_bytes()), value.into())
     }
 
+    /// Adds its row to a block of an archive.
+    pub(crate) fn add_to(&self, block: &mut Vec<u8>) {
+        let (key, value) = self.encode();
+        put_row(block, &key, &value);
+    }
+
     fn decode(key: &[u8], mut value: Bytes) -> io::Result<Self> {
         let index = key.try_into().map(u64::from_be_bytes).ok().filter(|_| value.len() >= ROW_HEADER);
         let index = index.ok_or_else(|| invalid("a row of an archive has the wrong length"))?;
@@ -100,7 +120,7 @@ impl ArchivedEntry {
     }
 }
 
-/// An open archive. Clones share the file. A read blocks its thread, and halts the node if the file is damaged.
+/// An open archive. Clones share the file. A read blocks its thread. It reports a damaged block to [`ArchiveDamage`], and fails.
 #[derive(Clone, Debug)]
 pub(crate) struct Archive(pub(super) Table);
 
@@ -116,10 +136,12 @@ impl Archive {
         let mut entries = Vec::new();
         let mut bytes = 0;
         for entry in self.entries_from(indexes.start) {
-            let entry = entry?;
-            if entry.id.index >= indexes.end {
-                break;
-            }
+            let entry = match entry {
+                Ok(entry) if entry.id.index < indexes.end => entry,
+                Err(error) if entries.is_empty() => return Err(error),
+                // The next read gets the error, if it needs that block.
+                _ => break,
+            };
             bytes += entry.batch.bytes().len() as u64;
             entries.push(entry);
             if bytes >= max_bytes {
@@ -127,6 +149,67 @@ impl Archive {
             }
         }
         Ok(entries)
+    }
+
+    /// The Raft indexes of the entries that belong in a block. `end` is the index after the base.
+    pub(crate) fn indexes_in(&self, block: usize, end: u64) -> Range<u64> {
+        let index = |key: &[u8]| key.try_into().map_or(end, u64::from_be_bytes);
+        let (first, next) = self.0.keys_around(block);
+        index(first)..next.map_or(end, index)
+    }
+
+    /// The position of a block in the file. `None` unless these are the bytes that it had.
+    pub(crate) fn position_of(&self, block: usize, bytes: &[u8]) -> Option<u64> {
+        self.0.position_of(block, bytes)
+    }
+}
+
+/// A block of an archive that does not have its checksum.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct DamagedBlock {
+    pub partition: PartitionId,
+    /// Index of the last entry of the base.
+    pub base: u64,
+    pub number: usize,
+}
+
+/// The blocks of a node's archives that wait for a repair.
+#[derive(Debug, Default)]
+pub(crate) struct ArchiveDamage {
+    /// Each with its description for people.
+    blocks: Mutex<BTreeMap<DamagedBlock, String>>,
+    found: Notify,
+}
+
+impl ArchiveDamage {
+    fn blocks(&self) -> MutexGuard<'_, BTreeMap<DamagedBlock, String>> {
+        self.blocks.lock().expect("no panic while it is locked")
+    }
+
+    pub(super) fn report(&self, block: DamagedBlock, what: String) {
+        let mut blocks = self.blocks();
+        if blocks.len() < MAX_DAMAGED && !blocks.contains_key(&block) {
+            tracing::warn!(damage = what, "found damaged records; asking the other nodes for them");
+            blocks.insert(block, what);
+            self.found.notify_one();
+        }
+    }
+
+    /// The blocks that wait, with their descriptions.
+    pub(crate) fn all(&self) -> Vec<(DamagedBlock, String)> {
+        self.blocks().clone().into_iter().collect()
+    }
+
+    /// Returns once a block waits.
+    pub(crate) async fn found(&self) {
+        while self.blocks().is_empty() {
+            self.found.notified().await;
+        }
+    }
+
+    /// Ends the wait for a block: it was repaired, or its archive is gone.
+    pub(crate) fn remove(&self, block: &DamagedBlock) {
+        self.blocks().remove(block);
     }
 }
 

@@ -1,6 +1,7 @@
 //! The base of a log: how a checkpoint becomes it, and how it is sent to other replicas and received from them.
 use super::{
-    Archive, Base, CheckpointSummary, Checkpoints, LogStart, Owner, ReceivedSnapshot, RestoreError, Table,
+    Archive, ArchiveDamage, Base, CheckpointSummary, Checkpoints, DamagedBlock, LogStart, Owner, ReceivedSnapshot,
+    RestoreError, Table,
     archive::kept_entries,
     check_log,
     names::{FileKind, FileName},
@@ -244,7 +245,7 @@ impl<W: World> Checkpoints<W> {
         self.store.is_base_held(partition)
     }
 
-    /// Reads the base to send it. Halts the node if it is damaged, so that another replica leads.
+    /// Reads the base to send it. Halts the node if it is damaged beyond repair, so that another replica leads.
     pub(crate) async fn read_base(&self, partition: PartitionId, index: u64) -> io::Result<BaseImage> {
         self.run(move |store| {
             let read = BaseImage::read(store, partition, index);
@@ -268,6 +269,16 @@ impl<W: World> Checkpoints<W> {
             store.verify(partition, index).err().map(|error| lost_base(store, partition, index, error)).transpose()
         })
         .await
+    }
+
+    /// The blocks of archives that reads and the scrub have found damaged.
+    pub(crate) fn archive_damage(&self) -> &ArchiveDamage {
+        &self.store.damage
+    }
+
+    /// Writes the bytes that a damaged block had, at its position.
+    pub(crate) async fn repair_archive(&self, block: DamagedBlock, at: u64, bytes: Bytes) -> io::Result<()> {
+        self.run(move |store| store.repair_archive(block, at, &bytes)).await
     }
 
     /// Adds a chunk to the snapshot that is being received. After the last one, returns the snapshot, which is verified and on disk. Its
@@ -385,10 +396,11 @@ fn open_base<D: Disk>(
     Ok(Base { summary: CheckpointSummary::of(state), archive: store.open_archive(partition, state)? })
 }
 
-/// The reason to halt for a base that cannot be read. The error: the disk has failed, and the base may be intact.
+/// The reason to halt for a base that cannot be read. The error: the base may be intact, or can be repaired.
 fn lost_base<D: Disk>(store: &Store<D>, partition: PartitionId, index: u64, error: ReadError) -> io::Result<Halt> {
     let halt = match error {
         ReadError::Io(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
+        ReadError::ArchiveBlock(error) => return Err(error),
         _ => error.halt().unwrap_or(Halt::Corrupt),
     };
     let path = store.path(partition, index);
@@ -420,14 +432,11 @@ impl<D: Disk> OfflineCheckpoints<D> {
         self.store.read(partition, index).map_err(|error| self.with_path(partition, index, &error))
     }
 
-    /// Opens the archive of a checkpoint, if it has one.
-    pub(crate) fn archive(
-        &self,
-        partition: PartitionId,
-        state: &pb::PartitionSnapshot,
-    ) -> Result<Option<Archive>, String> {
-        let index = CheckpointSummary::of(state).last.index;
-        self.store.open_archive(partition, state).map_err(|error| self.with_path(partition, index, &error))
+    /// Opens the archive of a checkpoint, if there is one. The checkpoint itself may be damaged.
+    pub(crate) fn archive(&self, partition: PartitionId, index: u64) -> Result<Option<Archive>, String> {
+        let name = FileName { kind: FileKind::Archive, partition, index };
+        let open = || self.store.archive(partition, index).map_err(|error| format!("{name}: {error}"));
+        self.names.contains(&name).then(open).transpose()
     }
 
     /// Reads a checkpoint with its table and its archive.

@@ -29,7 +29,7 @@ mod summary;
 mod table;
 mod writer;
 
-pub(crate) use archive::{Archive, ArchivedEntry, Base, LogStart};
+pub(crate) use archive::{Archive, ArchiveDamage, ArchivedEntry, Base, DamagedBlock, LogStart, has_whole_history};
 pub(crate) use base::{BaseImage, OfflineCheckpoints, snapshot_bytes};
 pub(super) use file::MAX_BODY as MAX_CHECKPOINT_BYTES;
 pub(crate) use file::Owner;

@@ -1,6 +1,6 @@
 //! The `checkpoints` folder: writes, reads and removes checkpoints, their tables and their archives.
 use super::{
-    archive::{Archive, ArchivedEntry, LogStart},
+    archive::{Archive, ArchiveDamage, ArchivedEntry, DamagedBlock, LogStart},
     file::{self, FileError, Owner},
     names::{FileKind, FileName},
     summary::{CheckpointSummary, MIN_LOG_RATIO, bytes_on_disk, choose_kept, space_for_purges},
@@ -39,6 +39,9 @@ pub(crate) enum ReadError {
     Snapshot(#[from] SnapshotError),
     #[error("another version of the service has written it")]
     OtherVersion,
+    /// Other replicas can repair this.
+    #[error("records in its archive are damaged: {0}")]
+    ArchiveBlock(io::Error),
 }
 
 impl ReadError {
@@ -48,7 +51,7 @@ impl ReadError {
             ReadError::File(FileError::Foreign(_)) => Some(Halt::WrongIdentity),
             ReadError::File(FileError::Newer(_)) => Some(Halt::UnknownEntry),
             ReadError::Snapshot(error) => error.halt(),
-            ReadError::Io(_) | ReadError::File(_) | ReadError::OtherVersion => None,
+            ReadError::Io(_) | ReadError::File(_) | ReadError::OtherVersion | ReadError::ArchiveBlock(_) => None,
         }
     }
 }
@@ -167,6 +170,7 @@ pub(crate) struct Store<D: Disk> {
     owner: Owner,
     /// Halts the node when a table that is in use cannot be read. `None`: the node does not run, and its files are only read.
     halt: Option<fn(Halt)>,
+    pub(super) damage: Arc<ArchiveDamage>,
     files: Mutex<BTreeMap<PartitionId, PartitionFiles>>,
     /// Snapshots that are being received.
     transfers: Mutex<BTreeMap<PartitionId, transfer::Transfer<D::File>>>,
@@ -176,7 +180,7 @@ impl<D: Disk> Store<D> {
     /// A store that knows no files yet.
     pub(super) fn new(disk: D, data_dir: &Path, owner: Owner, halt: Option<fn(Halt)>) -> Self {
         let dir = data_dir.join("checkpoints");
-        Store { disk, dir, owner, halt, files: Mutex::default(), transfers: Mutex::default() }
+        Store { disk, dir, owner, halt, damage: Arc::default(), files: Mutex::default(), transfers: Mutex::default() }
     }
 
     /// Opens the folder, or creates it. Removes files that were not written completely.
@@ -388,14 +392,14 @@ impl<D: Disk> Store<D> {
             table::verify(&self.open_table(partition, named)?)?;
         }
         if let Some(Archive(file)) = self.open_archive(partition, &snapshot)? {
-            table::verify(&file)?;
+            file.scrub().map_err(ReadError::ArchiveBlock)?;
         }
         Ok(snapshot)
     }
 
     /// Opens the table that a checkpoint names.
     pub(crate) fn open_table(&self, partition: PartitionId, named: &pb::TableRef) -> Result<Table, ReadError> {
-        self.open_named(self.table_path(partition, named.index), partition, named)
+        check_reference(self.table(partition, named.index)?, named)
     }
 
     /// Opens the archive of a checkpoint, if it has one.
@@ -406,32 +410,39 @@ impl<D: Disk> Store<D> {
     ) -> Result<Option<Archive>, ReadError> {
         let Some(archive) = &snapshot.archive else { return Ok(None) };
         let named = archive.file.as_ref().ok_or(SnapshotError::Invalid("the archive has no file"))?;
-        self.open_named(self.archive_path(partition, named.index), partition, named).map(Archive).map(Some)
+        let Archive(file) = self.archive(partition, named.index).map_err(|error| match error {
+            table::OpenError::Io(error) if error.kind() != io::ErrorKind::NotFound => ReadError::Io(error),
+            error => FileError::Damaged(format!("its file .archive cannot be opened: {error}")).into(),
+        })?;
+        check_reference(file, named).map(Archive).map(Some)
     }
 
-    fn open_named(&self, path: PathBuf, partition: PartitionId, named: &pb::TableRef) -> Result<Table, ReadError> {
-        let table = self.open_rows(path, partition, named.index)?;
-        match table.reference() == named {
-            true => Ok(table),
-            false => {
-                let found = table.reference();
-                Err(FileError::Damaged(format!("found the table {found:?}, expected {named:?}")).into())
-            }
-        }
+    pub(super) fn archive(&self, partition: PartitionId, index: u64) -> Result<Archive, table::OpenError> {
+        let path = self.archive_path(partition, index);
+        let file = self.disk.open_read(&path)?;
+        let damage = self.damage.clone();
+        let failed = Box::new(move |number, _| {
+            let what = format!("{}: block {number} cannot be read, or has another checksum", path.display());
+            damage.report(DamagedBlock { partition, base: index, number }, what);
+        });
+        Table::open(file, &self.owner, partition, index, failed).map(Archive)
+    }
+
+    /// Writes the bytes that a damaged block had, at its position.
+    pub(super) fn repair_archive(&self, block: DamagedBlock, at: u64, bytes: &[u8]) -> io::Result<()> {
+        let file = self.disk.open(&self.archive_path(block.partition, block.base))?;
+        file.write_all_at(at, &[bytes])?;
+        file.sync_all()
     }
 
     fn table(&self, partition: PartitionId, index: u64) -> Result<Table, table::OpenError> {
-        self.open_rows(self.table_path(partition, index), partition, index)
-    }
-
-    /// Opens a table or an archive.
-    fn open_rows(&self, path: PathBuf, partition: PartitionId, index: u64) -> Result<Table, table::OpenError> {
+        let path = self.table_path(partition, index);
         let file = self.disk.open_read(&path)?;
         let disk = self.disk.clone();
         let dir = self.dir.clone();
         let halt = self.halt;
         // If several readers fail, only the first one can rename the file.
-        let failed = Box::new(move |reason| {
+        let failed = Box::new(move |_, reason| {
             let Some(halt) = halt else { return };
             let aside = FileName::set_aside(&path);
             if disk.rename(&path, &aside).and_then(|()| disk.sync_dir(&dir)).is_ok() {
@@ -493,8 +504,7 @@ impl<D: Disk> Store<D> {
     /// Reads all of a new archive. If it does not verify, no checkpoint will name it, so it is removed with the next one.
     fn read_archive_back(&self, partition: PartitionId, index: u64) -> Result<Archive, WriteError> {
         self.files().entry(partition).or_default().archives.insert(index);
-        let file = self.open_rows(self.archive_path(partition, index), partition, index);
-        let verified = file.and_then(|file| table::verify(&file).map(|()| Archive(file)));
+        let verified = self.archive(partition, index).and_then(|archive| table::verify(&archive.0).map(|()| archive));
         verified.map_err(|error| WriteError::ReadBack(error.into()))
     }
 
@@ -645,6 +655,13 @@ impl<D: Disk> Store<D> {
                 tracing::warn!(file = %path.display(), %error, "cannot remove an old checkpoint");
             }
         }
+    }
+}
+
+fn check_reference(table: Table, named: &pb::TableRef) -> Result<Table, ReadError> {
+    match table.reference() {
+        found if found == named => Ok(table),
+        found => Err(FileError::Damaged(format!("found the table {found:?}, expected {named:?}")).into()),
     }
 }
 

@@ -96,14 +96,16 @@ pub(super) fn choose_kept(all: &[CheckpointSummary], base_bytes: u64) -> Vec<Che
 
 /// The free space that lets all partitions purge again and again, given the checkpoints of each in ascending order.
 ///
-/// Each needs two copies of its state: the base and the newest checkpoint. One at a time needs a third, to replace one of them.
+/// Each needs two copies of its state: the base and the newest checkpoint. One at a time needs a third, to replace one of them,
+/// and a copy of its archive.
 pub(super) fn space_for_purges(partitions: impl IntoIterator<Item = Vec<CheckpointSummary>>) -> u64 {
     let mut missing = 0;
     let mut largest = 0;
     for copies in partitions {
         let size = copies.last().map_or(0, |newest| newest.bytes);
+        let archive = copies.iter().map(|at| at.archive_bytes).max().unwrap_or(0);
         missing += (2 * size).saturating_sub(bytes_on_disk(copies));
-        largest = largest.max(size);
+        largest = largest.max(size + archive);
     }
     missing + largest
 }
@@ -135,6 +137,7 @@ mod tests {
         assert_eq!(space_for_purges([vec![], vec![at(1, 100)], vec![at(1, 7)]]), 207);
         assert_eq!(space_for_purges([vec![at(1, 100), at(2, 100)]]), 100);
         assert_eq!(space_for_purges([vec![sharing(1), sharing(2)]]), 200);
+        assert_eq!(space_for_purges([vec![CheckpointSummary { archive_bytes: 900, ..at(1, 100) }, at(2, 100)]]), 1000);
     }
 
     #[test]

@@ -68,6 +68,12 @@ impl OffsetIndex {
         self.positions.get(after.checked_sub(1)?).copied()
     }
 
+    /// The last position at or before a Raft index.
+    pub(crate) fn seek_index(&self, index: u64) -> Option<LogPosition> {
+        let after = self.positions.partition_point(|position| position.index <= index);
+        self.positions.get(after.checked_sub(1)?).copied()
+    }
+
     /// The positions in the format of a checkpoint.
     pub(super) fn encode(&self) -> impl Iterator<Item = pb::OffsetMark> {
         self.positions.iter().map(|at| pb::OffsetMark { offset: at.offset, index: at.index })

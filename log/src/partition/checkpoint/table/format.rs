@@ -128,7 +128,7 @@ impl BlockIndex {
         self.keys.len() as u64 > MAX_INDEX / 2
     }
 
-    fn first(&self, block: usize) -> &[u8] {
+    pub(super) fn first(&self, block: usize) -> &[u8] {
         let start = block.checked_sub(1).map_or(0, |before| self.blocks[before].key_end as usize);
         &self.keys[start..self.blocks[block].key_end as usize]
     }
@@ -211,7 +211,7 @@ fn take_field(bytes: &mut Bytes) -> Option<Bytes> {
 }
 
 /// Appends a row to a block.
-pub(super) fn put_row(block: &mut Vec<u8>, key: &[u8], value: &[u8]) {
+pub(in super::super) fn put_row(block: &mut Vec<u8>, key: &[u8], value: &[u8]) {
     put_field(block, key);
     put_field(block, value);
 }

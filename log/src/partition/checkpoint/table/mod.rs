@@ -12,7 +12,7 @@
 mod format;
 mod write;
 
-pub(super) use format::header;
+pub(super) use format::{header, put_row};
 pub(super) use write::{verify, write};
 
 use self::format::{BlockIndex, FOOTER_LEN, Footer, HEADER_LEN, take_row};
@@ -36,8 +36,8 @@ struct TableInner {
     failed: OnFailure,
 }
 
-/// Called when a table cannot be read.
-pub(super) type OnFailure = Box<dyn Fn(Halt) + Send + Sync>;
+/// Called when a block of a table cannot be read, with its number.
+pub(super) type OnFailure = Box<dyn Fn(usize, Halt) + Send + Sync>;
 
 trait ReadAt: Send + Sync {
     fn read_exact_at(&self, offset: u64, buffer: &mut [u8]) -> io::Result<()>;
@@ -135,7 +135,7 @@ impl Table {
             Ok(None)
         });
         found.unwrap_or_else(|error| {
-            self.report_failure(error);
+            self.report_failure(block, error);
             None
         })
     }
@@ -164,15 +164,36 @@ impl Table {
         Ok(bytes.into())
     }
 
-    /// Halts the node. Returns the error, for a caller that goes on.
-    fn report_failure(&self, error: OpenError) -> io::Error {
+    /// Reads all blocks, and reports each one that is damaged. Returns the first error.
+    pub(super) fn scrub(&self) -> io::Result<()> {
+        let mut result = Ok(());
+        for number in 0..self.0.index.blocks.len() {
+            result = result.and(self.block(number).map(drop).map_err(|error| self.report_failure(number, error)));
+        }
+        result
+    }
+
+    /// The first key of a block, and that of the next one if there is one.
+    pub(super) fn keys_around(&self, block: usize) -> (&[u8], Option<&[u8]>) {
+        let index = &self.0.index;
+        (index.first(block), (block + 1 < index.blocks.len()).then(|| index.first(block + 1)))
+    }
+
+    /// The position of a block in the file. `None` unless these are the bytes that it had.
+    pub(super) fn position_of(&self, block: usize, bytes: &[u8]) -> Option<u64> {
+        let block = &self.0.index.blocks[block];
+        (bytes.len() == block.len as usize && crc32c::crc32c(bytes) == block.crc).then_some(block.at)
+    }
+
+    /// Tells the owner of the table. Returns the error, for a caller that goes on.
+    fn report_failure(&self, block: usize, error: OpenError) -> io::Error {
         let halt = match &error {
             OpenError::Io(_) => Halt::DiskFailed,
             OpenError::File(_) => Halt::Corrupt,
         };
         let index = self.0.reference.index;
         let what = format!("cannot read the table of the checkpoint at entry {index}: {error}");
-        (self.0.failed)(halt(what.clone()));
+        (self.0.failed)(block, halt(what.clone()));
         io::Error::new(io::ErrorKind::InvalidData, what)
     }
 }
@@ -184,7 +205,7 @@ pub(crate) fn table_of<F: DiskFile>(file: F, rows: impl Iterator<Item = (Bytes, 
     let partition = PartitionId::new(1, 0);
     let owner = Owner { cluster, node: 1, incarnation: [0; 16] };
     write(&file, &owner, partition, 1, rows)?;
-    Table::open(file, &owner, partition, 1, Box::new(drop)).map_err(io::Error::other)
+    Table::open(file, &owner, partition, 1, Box::new(|_, _| ())).map_err(io::Error::other)
 }
 
 /// Iterates over the rows of a table.
@@ -198,8 +219,8 @@ struct Rows {
 impl Rows {
     fn read_row(&mut self) -> Result<Option<(Bytes, Bytes)>, OpenError> {
         while self.block.is_empty() && self.next < self.table.0.index.blocks.len() {
-            self.block = self.table.block(self.next)?;
             self.next += 1;
+            self.block = self.table.block(self.next - 1)?;
         }
         Ok(take_row(&mut self.block)?)
     }
@@ -209,7 +230,7 @@ impl Iterator for Rows {
     type Item = io::Result<(Bytes, Bytes)>;
 
     fn next(&mut self) -> Option<Self::Item> {
-        self.read_row().map_err(|error| self.table.report_failure(error)).transpose()
+        self.read_row().map_err(|error| self.table.report_failure(self.next - 1, error)).transpose()
     }
 }
 

@@ -38,7 +38,7 @@ fn write_to(disk: &SimDisk, model: &Model) {
 
 fn open(disk: &SimDisk, failures: &Arc<AtomicU64>) -> Result<Table, OpenError> {
     let failures = failures.clone();
-    let failed = Box::new(move |_| {
+    let failed = Box::new(move |_, _| {
         failures.fetch_add(1, Ordering::Relaxed);
     });
     Table::open(disk.open_read(Path::new(PATH)).unwrap(), &OWNER, P, 7, failed)
@@ -124,7 +124,8 @@ fn table_with_wrong_length_or_owner_is_refused() {
     on_disk(|disk| {
         write_to(&disk, &many(100));
         let open = |owner: &Owner, partition, index| {
-            Table::open(disk.open_read(Path::new(PATH)).unwrap(), owner, partition, index, Box::new(drop)).map(drop)
+            Table::open(disk.open_read(Path::new(PATH)).unwrap(), owner, partition, index, Box::new(|_, _| ()))
+                .map(drop)
         };
         open(&OWNER, P, 7).unwrap();
         let foreign = |found| matches!(found, Err(OpenError::File(FileError::Foreign(_))));
