@@ -456,7 +456,14 @@ impl<'a> Run<'a> {
         let cursor = async |log: Log<SimWorld>| log.cursor("orders", 0, "restless", Consistency::Linearizable).await;
         ensure(self.logs.on(reader, cursor).await.map_err(failed)?.map_err(failed)?.is_some(), "commits succeed")?;
 
-        let is_bounded = || (1..=3).all(|node| self.sim.disk_used(node) < before + FIXED);
+        // The next episodes size their disks for logs that are compacted.
+        let is_compacted = |log: Log<SimWorld>| {
+            ["orders", Till::NAME].iter().all(|topic| log.partition(topic, 0).is_ok_and(|at| at.log_bytes() < SEGMENT))
+        };
+        let is_bounded = || {
+            (1..=3)
+                .all(|node| self.sim.disk_used(node) < before + FIXED && self.logs.log(node).is_some_and(is_compacted))
+        };
         self.wait_until("commits take bounded space", is_bounded).await?;
         for node in 1..=3 {
             ensure(read_orders(&self.logs, node).await? == orders, "commits change no record")?;
