@@ -1,5 +1,5 @@
 //! Sorted tables: files for the part of a machine's state that is too large for memory. Rows are sorted by key, in blocks with checksums,
-//! and are read on demand.
+//! and are read on demand. The archive of a compacted log has the same format.
 //!
 //! ```text
 //!   header │ block │ block │ ... │ index: length, checksum and first key of each block │ footer
@@ -8,7 +8,7 @@
 //!
 //! **Invariant** (R3): a file with the name of a table is complete, was synced, and all of it was read back.
 //! **Invariant** (R18): no row of a block is returned unless the checksum of the block matches the index. If a table cannot be read, it is
-//! renamed and kept as evidence, and the node halts. Its next start uses another checkpoint, or the log.
+//! renamed and kept as evidence, and the node halts. Its next start uses another checkpoint, or the log. An archive is repaired instead.
 mod format;
 mod write;
 
