@@ -105,7 +105,9 @@ pub enum LogError {
         sequence: u64,
     },
     /// Another consumer has taken over the cursor. Nothing was changed; stop consuming, or take the cursor back.
-    #[error("cursor {name:?} of {partition} has fence {current}, the request has {fence}: another consumer took over")]
+    #[error(
+        "cursor {name:?} of {partition} has fence {current}, the request has {fence}: another consumer or a group has taken it over"
+    )]
     CursorFenced {
         /// `topic/partition`.
         partition: String,

@@ -123,6 +123,67 @@ fn late_attempt_does_not_undo_a_later_commit() {
     });
 }
 
+/// The clients of a node that is cut off give up, and go on at the leader. The node has a replica, or has none.
+#[test]
+fn delayed_request_does_not_undo_a_commit_at_another_node() {
+    for has_replica in [true, false] {
+        let sim = Sim::seed(1);
+        sim.run(async {
+            let cluster = start(&sim, 4, NewTopic::new(TOPIC, 1)).await;
+            append(&cluster, TOPIC, 0..9).await;
+            let leader = cluster.await_leader(TOPIC, 0).await;
+            let replicas = cluster.log(leader).unwrap().topic(TOPIC).unwrap().partitions.remove(0);
+            let is_wanted = |node: &NodeId| *node != leader && replicas.contains(node) == has_replica;
+            let delayed = cluster.nodes().into_iter().find(is_wanted).unwrap();
+            let commit_all = |offset| {
+                cluster.on(leader, async move |log: Log<SimWorld>| {
+                    for name in ["forward", "back", "deleted"] {
+                        log.commit_cursor(TOPIC, 0, name, offset, 0, "").await.unwrap();
+                    }
+                })
+            };
+            commit_all(3).await.unwrap();
+            sim.sleep(SECOND).await;
+
+            let others = || cluster.nodes().into_iter().filter(|node| *node != delayed);
+            others().for_each(|node| sim.cut(delayed, node));
+            let requests = cluster.on(delayed, async |log: Log<SimWorld>| {
+                let commit = async |name, offset| log.commit_cursor(TOPIC, 0, name, offset, 0, "").await.map(drop);
+                futures::join!(commit("forward", 4), commit("back", 1), log.delete_cursor(TOPIC, 0, "deleted"))
+            });
+            let later = async {
+                sim.sleep(2 * SECOND).await;
+                commit_all(9).await.unwrap();
+                others().for_each(|node| sim.heal(delayed, node));
+            };
+            let (results, ()) = futures::join!(requests, later);
+            for result in <[_; 3]>::from(results.unwrap()) {
+                assert!(result.as_ref().is_err_and(|error| error.to_string().contains("moved on to 9")), "{result:?}");
+            }
+
+            let rewind = async |log: Log<SimWorld>| {
+                let cursors = log.cursors(TOPIC, 0, "", 9, Default::default()).await.unwrap();
+                assert!(cursors.len() == 3 && cursors.iter().all(|(_, cursor)| cursor.offset == 9), "{cursors:?}");
+                log.commit_cursor(TOPIC, 0, "back", 1, 0, "").await.unwrap().offset
+            };
+            assert_eq!(cluster.on(delayed, rewind).await.unwrap(), 1);
+        });
+    }
+}
+
+#[test]
+fn cursor_with_the_highest_fence_cannot_be_acquired() {
+    let sim = Sim::seed(1);
+    sim.run(async {
+        let cluster = start(&sim, 1, NewTopic::new(TOPIC, 1)).await;
+        let acquire = async |log: Log<SimWorld>| {
+            log.commit_cursor(TOPIC, 0, "reader", 0, u64::MAX, "").await?;
+            log.partition(TOPIC, 0)?.acquire_cursor("reader").await
+        };
+        assert!(matches!(cluster.on(1, acquire).await.unwrap(), Err(LogError::TooMany { .. })));
+    });
+}
+
 #[test]
 fn consumer_commits_on_a_low_disk() {
     let sim = Sim::seed(1);

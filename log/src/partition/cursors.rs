@@ -109,6 +109,11 @@ impl<W: World> Partition<W> {
         self.core.applied.verdict_without_effect(change).is_none()
     }
 
+    /// The offset of a cursor at this replica, which may be behind. 0 if there is none.
+    pub(crate) fn cursor_offset(&self, name: &str) -> Offset {
+        self.core.applied.cursor(name).map_or(0, |cursor| cursor.offset)
+    }
+
     /// Applies a change without a stamp that results in a cursor.
     async fn apply_change(&self, change: CursorChange) -> Result<Cursor, LogError> {
         match self.change_cursor(change, Intent::Apply).await? {
@@ -135,7 +140,7 @@ impl<W: World> Partition<W> {
         match verdict {
             CursorVerdict::Changed(cursor) => Ok(ChangeResult::Done(Some(cursor))),
             CursorVerdict::Deleted | CursorVerdict::Trimmed => Ok(ChangeResult::Done(None)),
-            CursorVerdict::NotApplied => Ok(ChangeResult::NotApplied),
+            CursorVerdict::NotApplied => Ok(ChangeResult::NotApplied { offset: self.cursor_offset(&name) }),
             CursorVerdict::Fenced { fence: current } => Err(LogError::CursorFenced { partition, name, fence, current }),
             CursorVerdict::Beyond { end } => Err(LogError::OffsetOutOfRange { partition, offset, end }),
             CursorVerdict::TooMany { what, limit } => Err(LogError::TooMany { what, partition, limit: limit as u64 }),
@@ -148,8 +153,8 @@ impl<W: World> Partition<W> {
 pub(crate) enum ChangeResult {
     /// With the cursor after it, if there is one.
     Done(Option<Cursor>),
-    /// See [`CursorVerdict::NotApplied`].
-    NotApplied,
+    /// See [`CursorVerdict::NotApplied`]. With the offset of the cursor.
+    NotApplied { offset: Offset },
 }
 
 impl<W: World> Core<W> {

@@ -3,7 +3,11 @@
 //! An attempt that was given up may still arrive, after later calls. So a commit or a deletion is sent with a stamp, which the
 //! log remembers. That needs an entry. A change that may need none is first sent as a probe, which is as harmless as a read.
 //!
+//! The caller may give up, too, and go on at another node. So a change names the highest offset that it may replace: its own, or that
+//! of the cursor when the call began.
+//!
 //! **Invariant**: a call takes effect at most once, and never after it has returned a success.
+//! **Invariant**: a call does not move a cursor back from a commit that began [`LOOKUP_TIME`] after it, unless it raises the fence.
 use super::{
     Appender,
     outcome::{self, ForwardedAppend},
@@ -11,7 +15,7 @@ use super::{
 use crate::{
     batch::{CallStamp, Conditions, CursorChange},
     error::LogError,
-    id::{NodeId, PartitionId},
+    id::{NodeId, Offset, PartitionId},
     partition::{ChangeResult, Intent, Partition},
     producer::ProducerId,
     world::World,
@@ -26,10 +30,20 @@ use corduroy_proto::{
         peer_request, peer_response,
     },
 };
+use openraft_rt::Instant as _;
 use prost::Message as _;
+use std::time::Duration;
 
-/// The cursors that a call has read or committed. `None`: the change was not applied.
-type CallResult = Result<Option<Vec<pb::Cursor>>, LogError>;
+/// The answer to a call that was not refused.
+enum Answer {
+    /// The cursors that it has read or committed.
+    Done(Vec<pb::Cursor>),
+    /// The change was not applied. The cursor has this offset.
+    NotApplied(Offset),
+}
+
+/// For this long after the start of a call, the offset that the leader reports counts as that of the start. It allows for a slow network.
+const LOOKUP_TIME: Duration = Duration::from_secs(1);
 
 /// With the longest metadata, this many cursors are about as large as a batch.
 const MAX_READ: u32 = 1000;
@@ -42,32 +56,48 @@ impl<W: World> Appender<W> {
         replicas: &[NodeId],
         call: &pb::CursorCall,
     ) -> Result<Vec<pb::Cursor>, LogError> {
-        let time = (W::now(), self.host.timing.append_timeout);
+        let (began, timeout) = (W::now(), self.host.timing.append_timeout);
+        let send = async |call: pb::CursorCall| {
+            let attempt = |node| self.call_cursors_at(node, (topic, id), &call);
+            self.at_leader((topic, id), replicas, (began, timeout), attempt).await
+        };
         let here = self.hosted.partition(id).filter(|_| replicas.contains(&self.host.node));
         let change = change_of(call)?;
         if let (Some(here), None) = (&here, &change) {
-            return here.call_cursors(call).await.map(Option::unwrap_or_default);
+            return here.read_cursors(call).await;
         }
+
+        let own = if let Some(CursorChange::Commit { offset, .. }) = change { offset } else { 0 };
+        let mut at_most = own.max(here.as_ref().map_or(0, |here| here.cursor_offset(&call.name)));
+        let is_recent = || began.elapsed() <= LOOKUP_TIME;
 
         // Without a stamp, the call is a read or a probe.
         if !here.zip(change).is_some_and(|(here, change)| here.expects_effect(&change)) {
-            match self
-                .at_leader((topic, id), replicas, time, |node| self.call_cursors_at(node, (topic, id), call))
-                .await
-            {
-                Ok(Some(cursors)) => return Ok(cursors),
-                Ok(None) => {}
+            match send(call.clone()).await {
+                Ok(Answer::Done(cursors)) => return Ok(cursors),
+                Ok(Answer::NotApplied(offset)) if is_recent() => at_most = at_most.max(offset),
+                Ok(Answer::NotApplied(_)) => {}
                 Err(LogError::UnknownOutcome(why)) => return Err(LogError::Unavailable(why)),
                 Err(error) => return Err(error),
             }
         }
 
-        let leased = self.lease((topic, id), time.1).await?;
-        let producer = leased.stamp.producer.0.to_vec().into();
-        let call = pb::CursorCall { producer, epoch: leased.stamp.epoch, ..call.clone() };
-        let changed =
-            self.at_leader((topic, id), replicas, time, |node| self.call_cursors_at(node, (topic, id), &call));
-        changed.await?.ok_or_else(|| answer_lost(&format!("{topic}/{}", id.partition())))
+        let partition = || format!("{topic}/{}", id.partition());
+        loop {
+            let leased = self.lease((topic, id), timeout).await?;
+            let (producer, epoch) = (leased.stamp.producer.0.to_vec().into(), leased.stamp.epoch);
+            match send(pb::CursorCall { producer, epoch, at_most: Some(at_most), ..call.clone() }).await? {
+                Answer::Done(cursors) => return Ok(cursors),
+                Answer::NotApplied(offset) if offset <= at_most => return Err(answer_lost(&partition())),
+                Answer::NotApplied(offset) if is_recent() => at_most = offset,
+                Answer::NotApplied(offset) => {
+                    let (name, partition) = (&call.name, partition());
+                    return Err(LogError::Unavailable(format!(
+                        "cursor {name:?} of {partition} has moved on to {offset} while this request waited"
+                    )));
+                }
+            }
+        }
     }
 
     async fn call_cursors_at(
@@ -75,7 +105,7 @@ impl<W: World> Appender<W> {
         node: NodeId,
         (topic, id): (&str, PartitionId),
         call: &pb::CursorCall,
-    ) -> CallResult {
+    ) -> Result<Answer, LogError> {
         if self.is_deleted(topic, id) {
             return Err(LogError::UnknownTopic(topic.into()));
         }
@@ -90,9 +120,9 @@ impl<W: World> Appender<W> {
         let partition = format!("{topic}/{}", id.partition());
         Err(match (outcome, &call.action) {
             (Outcome::Cursors(list), _) => {
-                return Ok(Some(pb::ListCursorsResponse::decode(list).map_err(|_| unexpected())?.cursors));
+                return Ok(Answer::Done(pb::ListCursorsResponse::decode(list).map_err(|_| unexpected())?.cursors));
             }
-            (Outcome::NotApplied(_), _) => return Ok(None),
+            (Outcome::NotApplied(offset), _) => return Ok(Answer::NotApplied(offset)),
             (Outcome::Fenced(current), Some(Action::Commit(commit))) => {
                 LogError::CursorFenced { partition, name: call.name.clone(), fence: commit.fence, current }
             }
@@ -138,15 +168,15 @@ impl<W: World> Partition<W> {
         }
         match self.change_cursor(change, Intent::Apply).await? {
             ChangeResult::Done(cursor) => Ok(cursor),
-            ChangeResult::NotApplied => Err(answer_lost(&self.name())),
+            ChangeResult::NotApplied { .. } => Err(answer_lost(&self.name())),
         }
     }
 
     /// Makes a call for another node.
     pub(crate) async fn answer_cursor_call(&self, call: pb::CursorCall) -> pb::CursorAnswer {
         let outcome = match self.call_cursors(&call).await {
-            Ok(None) => Outcome::NotApplied(true),
-            Ok(Some(cursors)) => {
+            Ok(Answer::NotApplied(offset)) => Outcome::NotApplied(offset),
+            Ok(Answer::Done(cursors)) => {
                 Outcome::Cursors(pb::ListCursorsResponse { cursors, more: false }.encode_to_vec().into())
             }
             Err(LogError::CursorFenced { current, .. }) => Outcome::Fenced(current),
@@ -158,30 +188,29 @@ impl<W: World> Partition<W> {
         pb::CursorAnswer { outcome: Some(outcome) }
     }
 
-    async fn call_cursors(&self, call: &pb::CursorCall) -> CallResult {
-        let name = &call.name;
-        let cursor = match (change_of(call)?, &call.action) {
-            (Some(change), _) => {
-                let intent = if change.stamp().is_some() { Intent::Apply } else { Intent::Probe };
-                match self.change_cursor(change, intent).await? {
-                    ChangeResult::Done(cursor) => cursor,
-                    ChangeResult::NotApplied => return Ok(None),
-                }
+    async fn call_cursors(&self, call: &pb::CursorCall) -> Result<Answer, LogError> {
+        let Some(change) = change_of(call)? else { return self.read_cursors(call).await.map(Answer::Done) };
+        let intent = if change.stamp().is_some() { Intent::Apply } else { Intent::Probe };
+        Ok(match self.change_cursor(change, intent).await? {
+            ChangeResult::Done(cursor) => {
+                Answer::Done(Vec::from_iter(cursor.map(|cursor| cursor.to_wire(call.name.clone()))))
             }
-            (None, Some(Action::Read(read))) => {
-                let consistency = Consistency::from_wire(read.consistency, read.session_offset);
-                if !read.is_exact {
-                    let later = self.cursors(consistency).await?.into_iter().skip_while(|(other, _)| other < name);
-                    let page = later.take(read.limit.min(MAX_READ) as usize);
-                    return Ok(Some(page.map(|(name, cursor)| cursor.to_wire(name)).collect()));
-                }
-                self.cursor(name, consistency).await?
-            }
-            (None, _) => {
-                return Err(LogError::Invalid("unknown kind of cursor call: the caller may run a newer build".into()));
-            }
+            ChangeResult::NotApplied { offset } => Answer::NotApplied(offset),
+        })
+    }
+
+    async fn read_cursors(&self, call: &pb::CursorCall) -> Result<Vec<pb::Cursor>, LogError> {
+        let (name, Some(Action::Read(read))) = (&call.name, &call.action) else {
+            return Err(LogError::Invalid("unknown kind of cursor call: the caller may run a newer build".into()));
         };
-        Ok(Some(Vec::from_iter(cursor.map(|cursor| cursor.to_wire(name.clone())))))
+
+        let consistency = Consistency::from_wire(read.consistency, read.session_offset);
+        if read.is_exact {
+            let cursor = self.cursor(name, consistency).await?;
+            return Ok(Vec::from_iter(cursor.map(|cursor| cursor.to_wire(name.clone()))));
+        }
+        let later = self.cursors(consistency).await?.into_iter().skip_while(|(other, _)| other < name);
+        Ok(later.take(read.limit.min(MAX_READ) as usize).map(|(name, cursor)| cursor.to_wire(name)).collect())
     }
 }
 
@@ -191,12 +220,12 @@ fn answer_lost(partition: &str) -> LogError {
 
 /// The change that a call asks for. `None`: it asks for none.
 fn change_of(
-    pb::CursorCall { name, action, producer, epoch }: &pb::CursorCall,
+    pb::CursorCall { name, action, producer, epoch, at_most }: &pb::CursorCall,
 ) -> Result<Option<CursorChange>, LogError> {
     let invalid = |_| LogError::Invalid(format!("invalid producer id of {} bytes: expected 16", producer.len()));
     let producer =
         (!producer.is_empty()).then(|| producer[..].try_into().map(ProducerId)).transpose().map_err(invalid)?;
-    let stamp = producer.map(|producer| CallStamp { producer, epoch: *epoch });
+    let stamp = producer.map(|producer| CallStamp { producer, epoch: *epoch, at_most: at_most.unwrap_or(Offset::MAX) });
 
     let name = name.clone();
     Ok(match action.clone() {

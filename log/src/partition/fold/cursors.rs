@@ -7,6 +7,8 @@ use corduroy_proto::{Cursor, Timestamp, v1 as pb};
 const MAX_CURSORS: usize = 100_000;
 /// The same for the bytes of all their metadata.
 const MAX_METADATA_BYTES: usize = 16 << 20;
+/// The highest fence that an acquisition gives. The session of its call needs room for two more numbers.
+const MAX_FENCE: u64 = u64::MAX - 2;
 
 /// The result of a cursor change.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -23,7 +25,7 @@ pub(crate) enum CursorVerdict {
     Beyond { end: Offset },
     /// The partition has the maximum number of cursors, or of bytes of their metadata.
     TooMany { what: &'static str, limit: usize },
-    /// The change was only a probe, and would have an effect. Or it is a late attempt of a call that is over.
+    /// The change was only a probe, and would have an effect. Or it is late: its call is over, or a later one has moved the cursor.
     NotApplied,
 }
 
@@ -31,8 +33,7 @@ impl CursorVerdict {
     /// What a session remembers of a change, in the place of an offset: 0 for a refusal, and otherwise one more than the fence.
     pub(super) fn outcome(&self) -> u64 {
         match self {
-            // A session needs room for the end of its records.
-            CursorVerdict::Changed(cursor) => cursor.fence.min(u64::MAX - 2) + 1,
+            CursorVerdict::Changed(cursor) => cursor.fence.min(MAX_FENCE) + 1,
             CursorVerdict::Deleted | CursorVerdict::Trimmed => 1,
             _ => 0,
         }
@@ -56,6 +57,10 @@ impl Cursors {
             return Some(CursorVerdict::TooMany { what: "cursors", limit: MAX_CURSORS });
         }
 
+        if matches!(change, CursorChange::Acquire { .. }) && current.is_some_and(|current| current.fence >= MAX_FENCE) {
+            return Some(CursorVerdict::TooMany { what: "takeovers of one cursor", limit: MAX_FENCE as usize });
+        }
+
         let CursorChange::Commit { offset, fence, metadata, .. } = change else {
             let is_gone = current.is_none() && matches!(change, CursorChange::Delete { .. });
             return is_gone.then_some(CursorVerdict::Deleted);
@@ -72,6 +77,13 @@ impl Cursors {
             }
             _ => None,
         }
+    }
+
+    /// Whether a change would undo a commit that its sender did not know of.
+    pub(super) fn is_overtaken(&self, change: &CursorChange) -> bool {
+        let (Some(current), Some(stamp)) = (self.by_name.get(change.name()), change.stamp()) else { return false };
+        let takes_over = matches!(change, CursorChange::Commit { fence, .. } if *fence > current.fence);
+        current.offset > stamp.at_most && !takes_over
     }
 
     /// The verdict of a change that has succeeded before, with this [`CursorVerdict::outcome`]. The cursor may have changed since.
@@ -106,9 +118,7 @@ impl Cursors {
             CursorChange::Commit { name, offset, fence, metadata, .. } => {
                 (name, Cursor { offset, fence, time: now, metadata: metadata.into() })
             }
-            CursorChange::Acquire { name, .. } => {
-                (name, Cursor { fence: current.fence.saturating_add(1), time: now, ..current })
-            }
+            CursorChange::Acquire { name, .. } => (name, Cursor { fence: current.fence + 1, time: now, ..current }),
             CursorChange::Delete { name, .. } => {
                 self.by_name.remove(&name);
                 self.metadata_bytes = bytes_of_others;

@@ -249,7 +249,10 @@ impl Fold {
         let Some(stamp) = change.stamp().map(ProducerStamp::from) else { return self.change_cursor(change) };
         match self.producers.check(&stamp, 1, self.age) {
             Ok(()) => {
-                let verdict = self.change_cursor(change);
+                let verdict = match self.cursors.is_overtaken(&change) {
+                    true => self.verdict_without_effect(&change).unwrap_or(CursorVerdict::NotApplied),
+                    false => self.change_cursor(change),
+                };
                 self.producers.append(&stamp, 1, verdict.outcome(), self.age);
                 verdict
             }
