@@ -192,6 +192,7 @@ pub(crate) async fn delete(cx: &Context, request: DeleteTopics) -> DeleteTopicsR
     for name in request.names {
         let deleted = async {
             check_changeable(cx, &name)?;
+            cx.session.entrance().check_recent().map_err(admin_error)?;
             cx.session.find_topic(&name).await.map_err(admin_error)?;
             cx.session.audited(format!("delete topic {name}"), cx.log().delete_topic(&name)).await.map_err(admin_error)
         };

@@ -106,6 +106,17 @@ impl Entrance<'_> {
         }
     }
 
+    /// Refuses a request that may have waited while this node was paused. Call it before a change that can undo a later one.
+    pub fn check_recent(self) -> Result<(), LogError> {
+        match self.shared.pauses().is_draining() {
+            true => Err(LogError::Unavailable(format!(
+                "node {} was paused, so this request may be older than later ones: send it again",
+                self.shared.node()
+            ))),
+            false => Ok(()),
+        }
+    }
+
     /// Refuses appends of this sender to a topic.
     pub fn check_append(self, topic: &str) -> Result<(), RequestError> {
         check_name(topic)?;
@@ -212,6 +223,7 @@ impl Entrance<'_> {
         self.require(Right::Cursor(consumer_of(name)), object)?;
         check_cursors(topic)?;
         self.check_running()?;
+        self.check_recent()?;
 
         let (verb, detail) = match change {
             CursorChange::Commit(offset) => ("move", format!(" to offset {offset}")),

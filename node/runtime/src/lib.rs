@@ -93,6 +93,8 @@ mod diagnostics;
 
 pub mod projection;
 
+mod pauses;
+
 mod shared;
 
 mod tasks;

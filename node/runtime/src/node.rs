@@ -483,6 +483,7 @@ impl Node {
         let (audit, actions) = AuditQueue::new(security.is_some());
         config.log.audit = audit.for_port(config.listen.peer.port());
         let shared = Shared::new(config, services, security.clone(), audit);
+        shared.pauses().watch().expect("a node can start a thread");
         let build = [program::name(), site.version(), env!("CARGO_PKG_VERSION")];
         shared.metrics().recorder.gauge(&BUILD_INFO, &build).set(1.0);
         let (router, state) = site.router(&shared).map_err(ConfigError::Http)?;

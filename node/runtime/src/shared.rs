@@ -7,6 +7,7 @@ use crate::{
     config::NodeConfig,
     diagnostics::Observations,
     observe::Metrics,
+    pauses::Pauses,
     registry::Registry,
     security::Security,
 };
@@ -60,6 +61,7 @@ struct Inner {
     /// Set when a shutdown begins. The node is no longer ready, but still serves requests.
     leaving: AtomicBool,
     was_ready: AtomicBool,
+    pauses: Pauses,
     /// True when the servers and tasks of the node have to end.
     stop: watch::Sender<bool>,
 }
@@ -90,6 +92,7 @@ impl Shared {
             access_lease: Arc::default(),
             leaving: AtomicBool::new(false),
             was_ready: AtomicBool::new(false),
+            pauses: Pauses::default(),
             stop: watch::Sender::new(false),
         }))
     }
@@ -205,6 +208,10 @@ impl Shared {
     /// Whether the node has been ready since its start.
     pub(crate) fn was_ready(&self) -> &AtomicBool {
         &self.0.was_ready
+    }
+
+    pub(crate) fn pauses(&self) -> &Pauses {
+        &self.0.pauses
     }
 
     /// Makes the node unready, so that load balancers send new requests elsewhere. Requests that arrive are still

@@ -1,8 +1,9 @@
 //! Appends, reads and cursors over HTTP. Each partition has one replica, so two of three nodes must forward.
-use crate::harness::{CORDUROY, Cluster, HttpClient, http_get};
+use crate::harness::{CORDUROY, Cluster, HttpClient, http_get, http_request, wait_until};
 use corduroy_client::{Error, NewRecord, ReadOptions};
 use corduroy_proto::v1::{self, log_client::LogClient};
 use serde_json::{Value, json};
+use std::time::Duration;
 
 /// The sender; a request below `/_corduroy/topics`; its body; a JSON pointer into the response, and what it has there.
 const SCRIPT: &str = r#"
@@ -109,4 +110,41 @@ async fn http_and_grpc_keep_keys_together_and_notice_a_new_topic() {
     let refused = http.get(0, &next).await;
     assert_eq!((refused.status, &refused.body["end"]), (409, &json!(0)), "{refused:?}");
     assert!(matches!(client.read("t", 0, 1, &options).await, Err(Error::UnknownTopic(_))));
+}
+
+/// The client of a paused node gives up, and goes on at another one.
+#[tokio::test(flavor = "multi_thread")]
+async fn requests_that_waited_at_a_paused_node_undo_nothing() {
+    const CURSOR: &str = "PUT /_corduroy/topics/t/partitions/0/cursors/reader";
+    let mut cluster = Cluster::configured();
+    cluster.start_all();
+    let [paused, other] = [1, 2].map(|node| cluster.node(node).ports.http);
+    let send = |port, line: &str, body: &str| http_request(port, line, &["content-type: application/json"], body);
+    let succeed = |port, line: &str, body: &str| {
+        wait_until(line, || match send(port, line, body)? {
+            (200 | 204, answer) => Ok(answer),
+            (_, refusal) => Err(refusal),
+        })
+    };
+    succeed(other, "POST /_corduroy/topics", r#"{"name":"t","partitions":1}"#);
+    succeed(paused, "POST /_corduroy/topics/t/records", r#"[{"value":"a"},{"value":"b"}]"#);
+
+    cluster.node(1).pause();
+    let late = [
+        (CURSOR, r#"{"offset":1}"#),
+        ("DELETE /_corduroy/topics/t/partitions/0/cursors/reader", ""),
+        ("POST /_corduroy/topics/t/cursors/reset", r#"{"name":"reader","to":"2020-01-01T00:00:00Z"}"#),
+        ("DELETE /_corduroy/topics/t", ""),
+    ];
+    let waiting = late.map(|(line, body)| std::thread::spawn(move || send(paused, line, body)));
+    succeed(other, CURSOR, r#"{"offset":2}"#);
+    tokio::time::sleep(Duration::from_millis(700)).await;
+    cluster.node(1).resume();
+
+    for request in waiting {
+        let (status, answer) = request.join().unwrap().unwrap();
+        assert!(status == 503 && answer.contains("node 1 was paused"), "{status} {answer}");
+    }
+    assert!(succeed(paused, &CURSOR.replace("PUT", "GET"), "").contains(r#""offset":2"#));
+    succeed(paused, CURSOR, r#"{"offset":0}"#);
 }

@@ -110,6 +110,7 @@ impl AdminApi {
         if retention.is_some() && name != crate::audit::TOPIC {
             entrance::check_cursors(&name).map_err(|error| self.status(&error))?;
         }
+        caller.entrance().check_recent().map_err(|error| self.status(&error))?;
         self.refresh_topic(&name).await?;
         let mut altered = Err(LogError::Invalid("nothing to change: set the replication or the retention".into()));
         if replication > 0 {
@@ -221,6 +222,7 @@ impl admin_server::Admin for AdminApi {
     ) -> Result<Response<v1::DeleteTopicResponse>, Status> {
         let (caller, v1::DeleteTopicRequest { name, force }) = Caller::split(&self.shared, request)?;
         caller.record_urgent(format!("delete topic {name}")).await?;
+        caller.entrance().check_recent().map_err(|error| self.status(&error))?;
         self.refresh_topic(&name).await?;
         if !self.shared.registry().is_service_topic(self.log()?, &name) {
             entrance::check_writable(self.shared.registry(), &name).map_err(|error| self.status(&error))?;

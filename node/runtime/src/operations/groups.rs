@@ -224,6 +224,7 @@ struct OffsetChange<'a> {
 async fn begin_change(request: &HttpCall, groups: &Groups, topic: Option<String>) -> Result<Vec<String>, Problem> {
     let (name, principal) = (request.param("group"), request.call.principal());
     principal.require(Right::Cursor(consumer_of(name)))?;
+    request.entrance()?.check_recent()?;
     let topics = match topic {
         Some(topic) => vec![topic],
         None => groups.get(name).await.map_err(|error| problem(error, name))?.topics,

@@ -145,6 +145,7 @@ async fn create(request: Arc<HttpCall>) -> Result<Answer, Problem> {
 async fn remove(request: Arc<HttpCall>) -> Result<Answer, Problem> {
     let (log, topic) = (request.call.log()?, request.param("topic"));
     entrance::check_writable(&request.call.services().registry, topic)?;
+    request.entrance()?.check_recent()?;
     entrance::find_topic(log, topic).await?;
     log.delete_topic(topic).await?;
     Ok(Answer::no_content())
@@ -194,6 +195,7 @@ async fn reset(request: Arc<HttpCall>) -> Result<Answer, Problem> {
     call.audit_object(&format!("{name} to {to}"));
     call.principal().require(Right::Read(topic))?;
     call.principal().require(Right::Cursor(consumer_of(&name)))?;
+    request.entrance()?.check_recent()?;
     let to = Timestamp(time::parse("to", &to)?);
     let groups = call.services().registry.groups()?;
     entrance::check_cursors(topic).and(groups.log.find_topic(topic))?;

@@ -1,0 +1,84 @@
+//! Notices that the process has not run for a while: it was stopped, swapped out, or its virtual machine was moved.
+//!
+//! Requests wait in its sockets meanwhile. Their senders give up, and go on at other nodes. Afterwards, the deletion of a topic could hit
+//! a new one with its name, and a commit could undo later ones. No protocol says when a request was sent, so the node refuses all such
+//! requests for a moment. A sender that still waits sends its request again.
+use std::{
+    io,
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    thread,
+    time::{Duration, Instant},
+};
+
+const TICK_INTERVAL: Duration = Duration::from_millis(100);
+/// A longer time without a tick is a pause.
+const MIN_PAUSE: Duration = Duration::from_millis(500);
+/// Time to read the requests that have waited, and to check their tokens.
+const DRAIN_TIME: Duration = Duration::from_secs(2);
+
+/// The pauses of this process. The default notices none until [`Pauses::watch`] is called.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Pauses(Arc<Mutex<Ticks>>);
+
+#[derive(Debug, Default)]
+struct Ticks {
+    last: Option<Instant>,
+    /// The end of the last pause.
+    resumed: Option<Instant>,
+}
+
+impl Ticks {
+    fn tick(&mut self, now: Instant) {
+        if self.last.replace(now).is_some_and(|last| now.duration_since(last) > MIN_PAUSE) {
+            self.resumed = Some(now);
+        }
+    }
+
+    fn is_draining(&mut self, now: Instant) -> bool {
+        // A request may run before the thread that ticks.
+        if self.last.is_some() {
+            self.tick(now);
+        }
+        self.resumed.is_some_and(|resumed| now.duration_since(resumed) < DRAIN_TIME)
+    }
+}
+
+impl Pauses {
+    fn ticks(&self) -> MutexGuard<'_, Ticks> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Starts to tick, until all clones are dropped. That needs a thread of its own: busy tasks are no pause.
+    pub(crate) fn watch(&self) -> io::Result<()> {
+        let ticks = Arc::downgrade(&self.0);
+        let tick = move || {
+            while ticks.upgrade().map(|ticks| Pauses(ticks).ticks().tick(Instant::now())).is_some() {
+                thread::sleep(TICK_INTERVAL);
+            }
+        };
+        thread::Builder::new().name("pauses".to_owned()).spawn(tick).map(drop)
+    }
+
+    /// Whether a request that is handled now may have waited through a pause.
+    pub(crate) fn is_draining(&self) -> bool {
+        self.ticks().is_draining(Instant::now())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn request_notices_a_pause_before_the_next_tick() {
+        let start = Instant::now();
+        let at = |millis| start + Duration::from_millis(millis);
+        let mut ticks = Ticks::default();
+        ticks.tick(at(0));
+        assert!(!ticks.is_draining(at(400)));
+
+        assert!(ticks.is_draining(at(1000)));
+        (11..30).for_each(|tenth| ticks.tick(at(tenth * 100)));
+        assert!(ticks.is_draining(at(2900)) && !ticks.is_draining(at(3000)));
+    }
+}
