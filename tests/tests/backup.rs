@@ -38,7 +38,7 @@ fn largest_file(sim: &Sim) -> (PathBuf, u64) {
 }
 
 /// Lets the listening service record that it has read these offsets.
-async fn listen(cluster: &SimCluster, source: PartitionId, read: Range<Offset>) {
+pub async fn listen(cluster: &SimCluster, source: PartitionId, read: Range<Offset>) {
     let leader = cluster.await_leader(LISTENER, 0).await;
     let write = async move |log: Log<SimWorld>| {
         let partition = log.partition(LISTENER, 0).unwrap();
@@ -49,7 +49,7 @@ async fn listen(cluster: &SimCluster, source: PartitionId, read: Range<Offset>) 
     cluster.on(leader, write).await.unwrap();
 }
 
-fn listened(cluster: &SimCluster, node: NodeId, source: PartitionId) -> Offset {
+pub fn listened(cluster: &SimCluster, node: NodeId, source: PartitionId) -> Offset {
     cluster.log(node).unwrap().partition(LISTENER, 0).unwrap().source_offset(source)
 }
 

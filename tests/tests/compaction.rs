@@ -1,9 +1,10 @@
 //! Commits and refusals take bounded space, and their removal changes nothing that a reader or a machine sees. In virtual time.
 use crate::{
-    backup::{VAULT, own_directory, restore},
+    backup::{VAULT, listen, listened, own_directory, restore},
+    repair::both_directories,
     retention::{
-        BY_SIZE, SECOND, SEGMENT, TABLE, TOPIC, adjust, append, bounds, check_records, damage_checkpoints, files,
-        id_of, power_cut_all, record, retaining, start, wait_until,
+        BY_SIZE, LISTENER, SECOND, SEGMENT, TABLE, TOPIC, adjust, append, bounds, check_records, damage_checkpoints,
+        files, id_of, power_cut_all, record, retaining, start, wait_until,
     },
 };
 use bytes::Bytes;
@@ -285,6 +286,113 @@ fn damaged_archive_without_a_copy_costs_only_its_block() {
         assert_eq!(Vec::from_iter(dumped().map(|found| found.is_ok())), [[true; 6].as_slice(), &[false]].concat());
         damage_checkpoints(&sim, 1, id_of(&cluster, TOPIC), |_| true);
         assert_eq!(dumped().flatten().count(), 6, "it needs no checkpoint for them");
+    });
+}
+
+#[test]
+fn restore_takes_damaged_blocks_from_the_archive_of_another_node() {
+    let sim = Sim::seed(6);
+    sim.run(async {
+        let cluster = start(&sim, 3, indexed(Retention::ALL)).await;
+        append(&cluster, TOPIC, 0..10).await;
+        compact(&cluster, TOPIC).await;
+        cluster.nodes().into_iter().for_each(|node| cluster.kill(node));
+        for (node, offset) in [(1, 0), (1, 4), (2, 9)] {
+            damage_record(&sim, node, offset);
+        }
+
+        let (restored, summary) = cluster.restore(1, both_directories(&sim), &[]).await.unwrap();
+        restored.start().await;
+        check_reads(&restored, 1, 10).await;
+        assert!(summary.warnings.iter().all(|warning| !warning.contains("lacks")), "{summary:?}");
+    });
+}
+
+/// Restores the only node, which fails unless damage may be left out. Returns the new cluster, and the first warning.
+async fn restore_damaged(cluster: &SimCluster) -> (SimCluster, String) {
+    let refused = cluster.restore_with(1, own_directory(), |request| request.dir = "/refused".into()).await;
+    assert!(refused.is_err_and(|error| error.to_string().contains("--truncate-damaged")));
+
+    let restored = cluster.restore_with(1, own_directory(), |request| request.truncate_damaged = true).await;
+    let (restored, mut summary) = restored.unwrap();
+    restored.start().await;
+    (restored, summary.warnings.remove(0))
+}
+
+async fn cursor_offset(cluster: &SimCluster, node: NodeId, topic: &'static str) -> Option<Offset> {
+    let read = async move |log: Log<SimWorld>| log.cursor(topic, 0, "reader", Consistency::Linearizable).await;
+    cluster.on(node, read).await.unwrap().unwrap().map(|cursor| cursor.offset)
+}
+
+#[test]
+fn restore_keeps_the_records_before_the_damage_in_a_base() {
+    for (case, end) in [("archive", 6), ("checkpoints", 10), ("archive of a trimmed log", 26)] {
+        let sim = Sim::seed(6);
+        sim.run(async {
+            let cluster = start(&sim, 1, retaining(TOPIC, Retention { age: Some(100 * SECOND), bytes: None })).await;
+            let first = if end > 20 { 20 } else { 0 };
+            append(&cluster, TOPIC, 0..first).await;
+            sim.sleep(200 * SECOND).await;
+            append(&cluster, TOPIC, first..first + 10).await;
+            compact(&cluster, TOPIC).await;
+            let id = id_of(&cluster, TOPIC);
+            cluster.kill(1);
+            match case {
+                "checkpoints" => assert!(damage_checkpoints(&sim, 1, id, |_| true) > 0),
+                _ => damage_record(&sim, 1, 7),
+            }
+
+            let (restored, warning) = restore_damaged(&cluster).await;
+            assert!(warning.starts_with(&format!("{TOPIC}/0 ends at offset {end}")), "{case}: {warning}");
+            assert_eq!(cursor_offset(&restored, 1, TOPIC).await.is_some(), case != "checkpoints");
+            append(&restored, TOPIC, end..end + 1).await;
+            assert_eq!(check_records(&restored, 1, TOPIC, end + 1).await, first, "{case}");
+        });
+    }
+}
+
+#[test]
+fn service_with_a_damaged_archive_is_restored_with_its_state() {
+    let sim = Sim::seed(6);
+    sim.run(async {
+        let (cluster, builds) = start_service(&sim, 1, Retention::ALL).await;
+        decide(&cluster, 3).await;
+        compact(&cluster, SERVICE).await;
+        decide(&cluster, 3).await;
+        cluster.kill(1);
+        damage_record(&sim, 1, 1);
+
+        let (restored, warning) = restore_damaged(&cluster).await;
+        assert!(warning.contains("has its state, but lacks its events before offset 1"), "{warning}");
+        decide(&restored, 0).await;
+        assert_eq!((bounds(&restored, 1, SERVICE), builds.lock().unwrap().results[&0]), (1..3, 9));
+        assert_eq!(cursor_offset(&restored, 1, SERVICE).await, Some(1));
+    });
+}
+
+#[test]
+fn compacted_listener_is_cut_where_the_copy_of_its_source_ends() {
+    let sim = Sim::seed(6);
+    sim.run(async {
+        let cluster = start(&sim, 1, NewTopic::new(TOPIC, 1)).await;
+        cluster.create_topic(NewTopic { service: Some(LISTENER.into()), ..NewTopic::new(LISTENER, 1) }).await.unwrap();
+        let source = id_of(&cluster, TOPIC);
+        append(&cluster, LISTENER, 0..1).await;
+        append(&cluster, TOPIC, 0..3).await;
+        cluster.back_up(VAULT).await.unwrap();
+        append(&cluster, TOPIC, 3..6).await;
+        for read in [0..2, 2..3, 3..6] {
+            listen(&cluster, source, read).await;
+            compact(&cluster, LISTENER).await;
+        }
+
+        cluster.back_up_without(VAULT, vec![TOPIC.into()]).await.unwrap();
+        let (restored, summary) = restore(&cluster).await;
+        assert_eq!((listened(&restored, VAULT, source), summary.left_out > 0), (3, true));
+        assert_eq!(cursor_offset(&restored, VAULT, LISTENER).await, Some(1));
+        assert_eq!(files(&sim, VAULT, "archive"), [] as [&Path; 0]);
+        append(&restored, TOPIC, 3..4).await;
+        listen(&restored, source, 3..4).await;
     });
 }
 

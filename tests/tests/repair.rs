@@ -406,18 +406,22 @@ fn restore_takes_a_damaged_or_lost_file_from_another_directory() {
             let alone = cluster.restore_with(1, own_directory(), |request| request.dir = "/alone".into()).await;
             assert!(alone.is_err(), "{case}");
 
-            let disk = sim.env(1).disk;
-            for (path, bytes) in sim.copy_disk(2).files() {
-                let copy = Path::new("/second").join(path.strip_prefix("/data").unwrap());
-                disk.create_dir_all(copy.parent().unwrap()).unwrap();
-                disk.create_new(&copy).unwrap().write_all_at(0, &[bytes]).unwrap();
-            }
-            let both = RestoreSource::Nodes(vec!["/data".into(), "/second".into()]);
-            let (restored, _) = cluster.restore(1, both, &[]).await.expect(case);
+            let (restored, _) = cluster.restore(1, both_directories(&sim), &[]).await.expect(case);
             restored.start().await;
             assert_eq!(check_records(&restored, 1, TOPIC, RECORDS + 1).await, start, "{case}");
         });
     }
+}
+
+/// Copies the directory of node 2 to the machine of node 1.
+pub fn both_directories(sim: &Sim) -> RestoreSource {
+    let disk = sim.restart(1).disk;
+    for (path, bytes) in sim.copy_disk(2).files() {
+        let copy = Path::new("/second").join(path.strip_prefix("/data").unwrap());
+        disk.create_dir_all(copy.parent().unwrap()).unwrap();
+        disk.create_new(&copy).unwrap().write_all_at(0, &[bytes]).unwrap();
+    }
+    RestoreSource::Nodes(vec!["/data".into(), "/second".into()])
 }
 
 /// One node with a single segment, in which nothing is purged. [`TOPIC`] has trimmed records, a producer, a cursor and

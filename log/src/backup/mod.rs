@@ -26,6 +26,7 @@ mod replay;
 mod restore;
 mod serve;
 mod source;
+mod unpack;
 
 pub use copy::{BackupOptions, BackupSource, BackupSummary, back_up};
 #[doc(hidden)]

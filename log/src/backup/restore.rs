@@ -7,7 +7,8 @@ use super::{
     cut::{Cut, hold_cursors, take_trim},
     damaged, failed,
     file::LogPart,
-    source::{OpenSource, RestoreSource, SourceLog, read_map},
+    source::{OpenSource, RestoreSource, Salvaged, SourceLog, read_map},
+    unpack::UnpackedArchive,
 };
 use crate::{
     batch::{Batch, CursorChange, seal_cursors},
@@ -16,7 +17,10 @@ use crate::{
     id::{ClusterId, NodeId, Offset, PartitionId},
     limits::Limits,
     log::wal_options,
-    partition::{AppliedState, Checkpoints, FoldOptions, Owner},
+    partition::{
+        AppliedState, Checkpoints, FoldOptions, Owner, ReceivedSnapshot,
+        checkpoint::{CheckpointSummary, has_whole_history},
+    },
     raft,
     wal::{EntryKind, Identity, PartitionLog, Wal, WalEntry, WalOptions, frame::HEADER_LEN},
     world::{Clock as _, Disk, Env, Rng as _, World},
@@ -34,6 +38,8 @@ use std::{
 
 /// Bytes of entries that may wait for the writer of the WAL.
 const MAX_UNFLUSHED: u64 = 32 << 20;
+/// With the longest metadata, this many commits are a megabyte.
+const COMMITS_PER_BATCH: usize = 256;
 
 /// What to restore, and where.
 #[derive(Clone, Debug)]
@@ -48,7 +54,8 @@ pub struct RestoreRequest {
     pub cluster: ClusterId,
     /// Topics to leave out. They are deleted in the new cluster.
     pub without: Vec<String>,
-    /// Ends a log before damage that the source has no intact copy of, with a warning. Otherwise that is an error.
+    /// Ends a log before damage that the source has no intact copy of, with a warning. Otherwise that is an error. A service whose base
+    /// is damaged keeps its state, and loses its first events.
     pub truncate_damaged: bool,
     /// The limits of the new node, for the size of its files.
     pub limits: Limits,
@@ -127,13 +134,14 @@ pub async fn restore<W: World>(
         let options = map.topics.get(topic).map(|plan| plan.options()).unwrap_or_default();
         Replica::new(format!("{topic}/{}", id.partition()), source, wal.partition(id), options)
     };
-    let replicas = logs.into_iter().map(replica).collect();
-    let cut = Cut::new(&map, last_node);
+    let replicas = Vec::from_iter(logs.into_iter().map(replica));
+    let truncate_damaged = request.truncate_damaged && request.digest.is_none();
     let writer = Writer {
         dir,
         checkpoints: &checkpoints,
-        cut,
-        truncate_damaged: request.truncate_damaged && request.digest.is_none(),
+        cut: Cut::new(&map, last_node),
+        truncate_damaged,
+        may_lack_records: truncate_damaged || replicas.iter().any(|replica| replica.source.is_skipped),
         unflushed: 0,
         progress,
     };
@@ -217,12 +225,30 @@ struct Replica<W: World> {
     trim: Offset,
     /// The damage before which it was ended.
     damage: Option<String>,
+    /// The damage that has cost a service its first events.
+    lost_history: Option<String>,
+    /// The archive that is read in the place of its base.
+    unpacked: Option<UnpackedArchive>,
+    /// The cursors of a checkpoint that is not restored.
+    cursors: Vec<pb::CursorState>,
 }
 
 impl<W: World> Replica<W> {
     fn new(name: String, source: SourceLog, log: PartitionLog<W>, options: FoldOptions) -> Self {
         let applied = Arc::new(AppliedState::new(options, None));
-        Replica { name, source, waiting: VecDeque::new(), is_complete: false, log, applied, trim: 0, damage: None }
+        Replica {
+            name,
+            source,
+            waiting: VecDeque::new(),
+            is_complete: false,
+            log,
+            applied,
+            trim: 0,
+            damage: None,
+            lost_history: None,
+            unpacked: None,
+            cursors: Vec::new(),
+        }
     }
 
     /// Applies the next entry, and returns it as it must be written. `None`: it waits, or none was read.
@@ -251,10 +277,28 @@ impl<W: World> Replica<W> {
 
     /// Reads the next part of the source. `None`: there is no more.
     fn read(&mut self, truncate_damaged: bool) -> Result<Option<LogPart>, BackupError> {
+        if let Some(unpacked) = &mut self.unpacked {
+            let entries = unpacked.read().map_err(failed("cannot unpack the archive of", &self.source.path))?;
+            if !entries.is_empty() {
+                return Ok(Some(LogPart::Entries(entries)));
+            }
+        }
+
+        let salvage = self.source.salvage.take();
         match (self.source.read)() {
             Err(error @ BackupError::Damaged { .. }) if truncate_damaged => {
-                self.damage = Some(error.to_string());
-                Ok(None)
+                let damage = Some(error.to_string());
+                match salvage.and_then(|salvage| salvage()) {
+                    Some(Salvaged::State(read)) => (self.source.read, self.lost_history) = (read, damage),
+                    Some(Salvaged::Records { read, cursors }) => {
+                        (self.source.read, self.cursors, self.damage) = (read, cursors, damage);
+                    }
+                    None => {
+                        self.damage = damage;
+                        return Ok(None);
+                    }
+                }
+                self.read(truncate_damaged)
             }
             Err(BackupError::Damaged { path, reason }) => {
                 let reason = format!("{reason}. To restore {} up to there, add --truncate-damaged", self.name);
@@ -264,13 +308,35 @@ impl<W: World> Replica<W> {
         }
     }
 
+    /// Reads the archive of a base in its place, so that the log can end at any entry.
+    fn unpack(&mut self, ReceivedSnapshot { state, archive, .. }: ReceivedSnapshot) {
+        let last = CheckpointSummary::of(&state).last;
+        self.unpacked = archive.map(|archive| UnpackedArchive { archive, next: 0, last });
+        self.trim = state.fold.map_or(0, |fold| fold.start_offset);
+        self.cursors = state.cursors;
+    }
+
+    /// Commits for those of [`Replica::cursors`] that the log has not set again.
+    fn missing_commits(&self) -> Vec<CursorChange> {
+        let missing = self.cursors.iter().filter(|cursor| self.applied.cursor(&cursor.name).is_none()).cloned();
+        let commit = |pb::CursorState { name, offset, fence, metadata, .. }| CursorChange::Commit {
+            name,
+            offset: offset.min(self.applied.end()),
+            fence,
+            metadata,
+            stamp: None,
+        };
+        missing.map(commit).collect()
+    }
+
     /// Counts the entries that are left out. This also verifies the rest of the source.
     fn count_rest(&mut self, truncate_damaged: bool) -> Result<u64, BackupError> {
-        let mut rest = self.waiting.len();
+        let count = |entry: &&WalEntry| entry.kind != EntryKind::Blank;
+        let mut rest = self.waiting.iter().filter(count).count();
         while !self.is_complete
             && let Some(LogPart::Entries(entries)) = self.read(truncate_damaged)?
         {
-            rest += entries.len();
+            rest += entries.iter().filter(count).count();
         }
         Ok(rest as u64)
     }
@@ -284,12 +350,21 @@ impl<W: World> Replica<W> {
             self.applied.end()
         ))
     }
+
+    /// Says that a service lacks its first events.
+    fn history_warning(&self) -> Option<String> {
+        let (name, start, why) = (&self.name, self.applied.start(), self.lost_history.as_ref()?);
+        Some(format!(
+            "{name} has its state, but lacks its events before offset {start}, and the answers to their commands: {why}"
+        ))
+    }
 }
 
 /// Names the topics with cursors, unless the source is a backup with all records that their consumers had written.
 fn cursor_warning<W: World>(replicas: &[Replica<W>]) -> Option<String> {
     replicas.iter().find(|replica| replica.source.cursors_end.is_none() || replica.warning().is_some())?;
-    let with_cursors = replicas.iter().filter(|replica| !replica.applied.cursors().is_empty());
+    let with_cursors =
+        replicas.iter().filter(|replica| !(replica.applied.cursors().is_empty() && replica.cursors.is_empty()));
     let topics: BTreeSet<&str> = with_cursors.filter_map(|replica| replica.name.split('/').next()).collect();
     (!topics.is_empty()).then(|| {
         format!(
@@ -306,6 +381,8 @@ struct Writer<'a, W: World> {
     checkpoints: &'a Checkpoints<W>,
     cut: Cut,
     truncate_damaged: bool,
+    /// Some log may end long before the others.
+    may_lack_records: bool,
     unflushed: u64,
     progress: Progress<'a>,
 }
@@ -338,13 +415,19 @@ impl<W: World> Writer<'_, W> {
             // Even without a trim, because the batch sets the log time.
             let trim = seal_cursors(&[CursorChange::trim(offset)], time);
             let events = (id == PartitionId::CLUSTER).then(|| map_events(&replicas, &self.cut, deleted, node, time));
-            let batches = [trim].into_iter().chain(events.transpose()?).collect();
+            let commits = replica.missing_commits();
+            let commits = commits.chunks(COMMITS_PER_BATCH).map(|commits| seal_cursors(commits, time));
+            let batches = [trim].into_iter().chain(commits).chain(events.transpose()?).collect();
             let no_term_left = || BackupError::Refused(format!("partition {id} has the highest possible term"));
             let term = replica.applied.term().checked_add(1).ok_or_else(no_term_left)?;
             let finished = raft::become_sole_member(&replica.log, node.id, term, batches).await;
             finished.map_err(failed("cannot write to", self.dir))?;
+            if replica.unpacked.is_some() {
+                self.checkpoints.forget(id).await.map_err(failed("cannot remove a base from", self.dir))?;
+            }
         }
-        let warnings = replicas.iter().filter_map(Replica::warning).chain(cursor_warning(&replicas));
+        let losses = replicas.iter().flat_map(|replica| [replica.history_warning(), replica.warning()]).flatten();
+        let warnings = losses.chain(cursor_warning(&replicas));
         Ok((left_out, warnings.chain(listeners.iter().filter_map(Listener::warning)).collect()))
     }
 
@@ -388,18 +471,26 @@ impl<W: World> Writer<'_, W> {
         Ok(())
     }
 
-    async fn write_base(&mut self, replica: &Replica<W>, chunk: pb::SnapshotChunk) -> Result<(), BackupError> {
-        let Replica { log, applied, .. } = replica;
+    async fn write_base(&mut self, replica: &mut Replica<W>, chunk: pb::SnapshotChunk) -> Result<(), BackupError> {
+        let Replica { log, applied, .. } = &*replica;
         (self.progress)(chunk.data.len() as u64);
         let received = self.checkpoints.receive(log.id(), applied, chunk).await;
-        if let Some(received) = received.map_err(failed("cannot restore a base from", &replica.source.path))? {
-            if !raft::last_member(&received.state.membership).is_ok_and(|last| self.cut.allows_member(last)) {
-                return Err(too_far_apart(&replica.name, "_cluster/0"));
-            }
-            self.checkpoints.install(log, applied, received).await.map_err(failed("cannot write to", self.dir))?;
-            self.checkpoints.end_transfer(log.id());
-            self.cut.advance(log.id(), applied.end());
+        let Some(received) = received.map_err(failed("cannot restore a base from", &replica.source.path))? else {
+            return Ok(());
+        };
+
+        let is_listener = received.state.decisions.as_ref().is_some_and(|decisions| !decisions.sources.is_empty());
+        if self.may_lack_records && is_listener && has_whole_history(&received.state) {
+            replica.unpack(received);
+            return Ok(());
         }
+
+        if !raft::last_member(&received.state.membership).is_ok_and(|last| self.cut.allows_member(last)) {
+            return Err(too_far_apart(&replica.name, "_cluster/0"));
+        }
+        self.checkpoints.install(log, applied, received).await.map_err(failed("cannot write to", self.dir))?;
+        self.checkpoints.end_transfer(log.id());
+        self.cut.advance(log.id(), applied.end());
         Ok(())
     }
 

@@ -3,16 +3,18 @@ use super::{
     BackupError, damaged,
     file::{LogChain, LogPart, LogReader},
     manifest::{self, Manifest},
+    unpack::UnpackedArchive,
 };
 use crate::{
     cluster::MapReplay,
-    id::{ClusterId, NodeId, PartitionId},
+    id::{ClusterId, LogId, NodeId, PartitionId},
     offline::{LaterBase, Overlap, READ_BYTES, StoppedNode},
     partition::{FoldOptions, checkpoint::BaseImage},
-    wal::{OfflinePartition, WalEntry, frame::HEADER_LEN, lock_offline},
+    raft::log_id_to_wire,
+    wal::{LogHash, OfflinePartition, WalEntry, frame::HEADER_LEN, lock_offline},
     world::{Disk, DiskFile as _},
 };
-use corduroy_proto::Timestamp;
+use corduroy_proto::{Timestamp, v1 as pb};
 use std::{
     path::{Path, PathBuf},
     sync::Arc,
@@ -36,12 +38,22 @@ pub(super) struct SourceLog {
     /// The file or the directory, for errors.
     pub path: PathBuf,
     pub read: Box<ReadPart<'static>>,
+    /// Finds what is left if the first read fails.
+    pub salvage: Option<Box<dyn FnOnce() -> Option<Salvaged> + Send + Sync>>,
     /// Entries below this index are known to be committed.
     pub committed: u64,
     /// Cursor commits from this index on may be ahead of the other logs. `None`: any of them may be.
     pub cursors_end: Option<u64>,
     /// The last run of the backup has not copied it.
     pub is_skipped: bool,
+}
+
+/// What is left of a log whose base is damaged in all directories.
+pub(super) enum Salvaged {
+    /// The state of a service from a checkpoint, and the entries after it. The events before it are lost.
+    State(Box<ReadPart<'static>>),
+    /// The records in the archive, up to the damage. The cursors are those of the newest checkpoint.
+    Records { read: Box<ReadPart<'static>>, cursors: Vec<pb::CursorState> },
 }
 
 /// An open source, which stays locked.
@@ -149,6 +161,7 @@ impl<D: Disk> OpenSource<D> {
                 Some(SourceLog {
                     path,
                     read: Box::new(move || reader.read()),
+                    salvage: None,
                     committed: u64::MAX,
                     cursors_end: Some(file.cursors_end),
                     is_skipped: file.is_skipped,
@@ -181,17 +194,26 @@ impl<D: Disk> StoppedNode<D> {
         self.partition(id).filter(|found| found.last >= found.last_before_reset)
     }
 
-    fn base_image(&self, id: PartitionId) -> Result<Option<BaseImage>, String> {
-        let purged = self.partition(id).and_then(|found| found.purged);
-        purged.map(|purged| self.checkpoints.image(id, purged.index)).transpose()
+    /// `all`: the nodes whose archives may have blocks that are damaged here.
+    fn base_image(&self, id: PartitionId, all: &[Arc<Self>]) -> Result<Option<BaseImage>, String> {
+        let Some(purged) = self.purged(id) else { return Ok(None) };
+        let repaired = || {
+            let archives = all.iter().filter_map(|node| node.checkpoints.archive(id, node.purged(id)?.index).ok()?);
+            self.checkpoints.repaired_image(id, purged.index, &Vec::from_iter(archives))
+        };
+        self.checkpoints.image(id, purged.index).or_else(|error| repaired().ok_or(error)).map(Some)
+    }
+
+    fn purged(&self, id: PartitionId) -> Option<LogId> {
+        self.partition(id)?.purged
     }
 
     fn log(self: Arc<Self>, replica: OfflinePartition, options: FoldOptions, all: Vec<Arc<Self>>) -> SourceLog {
         let committed = replica.committed.max(replica.purged).map_or(0, |id| id.index + 1);
         let path = self.dir.clone();
-        let mut reader = ReplicaReader {
-            node: self,
-            all,
+        let reader = move || ReplicaReader {
+            node: self.clone(),
+            all: all.clone(),
             donor: None,
             replica,
             base: None,
@@ -202,7 +224,8 @@ impl<D: Disk> StoppedNode<D> {
         };
         SourceLog {
             path,
-            read: Box::new(move || reader.read().map_err(damaged(&reader.node.dir))),
+            read: reader().into_read(),
+            salvage: Some(Box::new(move || reader().salvage())),
             committed,
             cursors_end: None,
             is_skipped: false,
@@ -228,6 +251,40 @@ struct ReplicaReader<D: Disk> {
 }
 
 impl<D: Disk> ReplicaReader<D> {
+    fn into_read(mut self) -> Box<ReadPart<'static>> {
+        Box::new(move || self.read().map_err(damaged(&self.node.dir)))
+    }
+
+    /// A service keeps its state, because that is worth more than its first events, and other services have read them already.
+    fn salvage(self) -> Option<Salvaged> {
+        let (node, id, purged) = (self.node.clone(), self.replica.id, self.replica.purged?);
+        let checkpoints = Vec::from_iter(node.checkpoints_of(id).map(|(_, state)| state));
+        let of_service = checkpoints.iter().rev().filter(|state| !state.machine.is_empty() || state.table.is_some());
+        if let Some(base) = of_service.cloned().find_map(|state| node.checkpoints.image_without_records(id, state)) {
+            let next = Some(base.index() + 1);
+            return Some(Salvaged::State(ReplicaReader { base: Some(base), next, ..self }.into_read()));
+        }
+
+        let archive = node.checkpoints.archive(id, purged.index).ok()??;
+        let first = archive.entries_from(0).next()?.ok().filter(|first| first.batch.command_header().is_none())?;
+        let mut base = Some(pb::PartitionSnapshot {
+            last: Some(log_id_to_wire(LogId { index: first.id.index.checked_sub(1)?, ..first.id })),
+            log_hash: LogHash::default().to_vec().into(),
+            fold: Some(pb::PartitionFold { start_offset: first.base, end_offset: first.base, ..Default::default() }),
+            ..Default::default()
+        });
+        let mut unpacked = UnpackedArchive { archive, next: first.id.index, last: purged };
+        let read = move || {
+            let part = match base.take() {
+                Some(base) => BaseImage::without_files(&base).chunk(0).map(|chunk| Some(LogPart::Base(chunk))),
+                None => unpacked.read().map(|entries| (!entries.is_empty()).then_some(LogPart::Entries(entries))),
+            };
+            part.map_err(damaged(&node.dir))
+        };
+        let cursors = checkpoints.into_iter().next().map(|newest| newest.cursors).unwrap_or_default();
+        Some(Salvaged::Records { read: Box::new(read), cursors })
+    }
+
     fn read(&mut self) -> Result<Option<LogPart>, String> {
         if self.next.is_none() {
             self.base = self.choose_base()?;
@@ -252,7 +309,7 @@ impl<D: Disk> ReplicaReader<D> {
     fn choose_base(&mut self) -> Result<Option<BaseImage>, String> {
         let OfflinePartition { id, purged, .. } = self.replica;
         let node = self.node.clone();
-        let own = node.base_image(id);
+        let own = node.base_image(id, &self.all);
         let trimmed = node.last_trimmed(id, self.options);
         // Only the result of the map's events is needed.
         let map =
@@ -291,7 +348,7 @@ impl<D: Disk> ReplicaReader<D> {
         self.all.iter().find_map(|other| {
             let joint = other.replica(id)?.purged.max(purged).filter(|joint| joint.index >= damaged)?;
             let do_meet = [other, &self.node].iter().all(|node| node.wal.log_id(id, joint.index) == Some(joint));
-            Some((other.clone(), do_meet.then(|| other.base_image(id))?.ok()?))
+            Some((other.clone(), do_meet.then(|| other.base_image(id, &self.all))?.ok()?))
         })
     }
 

@@ -162,6 +162,24 @@ impl Archive {
     pub(crate) fn position_of(&self, block: usize, bytes: &[u8]) -> Option<u64> {
         self.0.position_of(block, bytes)
     }
+
+    /// Computes the damaged blocks from other archives of the partition. `None`: no archive has one of them. `base` is that of this one.
+    pub(super) fn patches_from(&self, base: &CheckpointSummary, others: &[Archive]) -> Option<Vec<Patch>> {
+        let copy = |block: usize, other: &Archive| {
+            let entries = other.read(self.indexes_in(block, base.position().index), u64::MAX).ok()?;
+            let mut bytes = Vec::new();
+            entries.iter().filter(|entry| base.start.keeps(entry)).for_each(|entry| entry.add_to(&mut bytes));
+            Some(Patch { at: self.position_of(block, &bytes)?, bytes: bytes.into() })
+        };
+        self.0.damaged_blocks().map(|block| others.iter().find_map(|other| copy(block, other))).collect()
+    }
+}
+
+/// The bytes that a damaged block had, and their position in the file.
+#[derive(Clone)]
+pub(super) struct Patch {
+    pub at: u64,
+    pub bytes: Bytes,
 }
 
 /// A block of an archive that does not have its checksum.

@@ -2,7 +2,7 @@
 use super::{
     Archive, ArchiveDamage, Base, CheckpointSummary, Checkpoints, DamagedBlock, LogStart, Owner, ReceivedSnapshot,
     RestoreError, Table,
-    archive::kept_entries,
+    archive::{Patch, kept_entries},
     check_log,
     names::{FileKind, FileName},
     store::{ReadError, Store},
@@ -41,18 +41,28 @@ pub(crate) struct BaseImage {
     last: Option<pb::LogId>,
     state: Bytes,
     files: [Option<Table>; 2],
+    /// They replace damaged blocks of the archive.
+    patches: Vec<Patch>,
 }
 
 impl BaseImage {
     fn read<D: Disk>(store: &Store<D>, partition: PartitionId, index: u64) -> Result<Self, ReadError> {
-        let state = store.verify(partition, index)?;
+        BaseImage::open(store, partition, &store.verify(partition, index)?)
+    }
+
+    /// Opens the files that a state names, and does not verify them.
+    fn open<D: Disk>(
+        store: &Store<D>,
+        partition: PartitionId,
+        state: &pb::PartitionSnapshot,
+    ) -> Result<Self, ReadError> {
         let table = state.table.as_ref().map(|named| store.open_table(partition, named)).transpose()?;
-        let archive = store.open_archive(partition, &state)?.map(|Archive(file)| file);
-        Ok(BaseImage { files: [table, archive], ..BaseImage::without_files(&state) })
+        let archive = store.open_archive(partition, state)?.map(|Archive(file)| file);
+        Ok(BaseImage { files: [table, archive], ..BaseImage::without_files(state) })
     }
 
     pub(crate) fn without_files(state: &pb::PartitionSnapshot) -> Self {
-        BaseImage { last: state.last, state: state.encode_to_vec().into(), files: [None, None] }
+        BaseImage { last: state.last, state: state.encode_to_vec().into(), files: [None, None], patches: Vec::new() }
     }
 
     /// Index of its last entry.
@@ -77,14 +87,19 @@ impl BaseImage {
     }
 
     /// The data of a chunk, by its position after the state.
-    fn read_files(&self, mut at: u64) -> io::Result<Bytes> {
-        for file in self.files.iter().flatten() {
-            if at < file.bytes() {
-                return file.read_file(at, CHUNK_BYTES.min(file.bytes() - at) as usize);
-            }
-            at -= file.bytes();
+    fn read_files(&self, at: u64) -> io::Result<Bytes> {
+        let read = |file: &Table, at: u64, end: u64| file.read_file(at, CHUNK_BYTES.min(end - at) as usize);
+        let [table, archive] = &self.files;
+        if let Some(table) = table.as_ref().filter(|table| at < table.bytes()) {
+            return read(table, at, table.bytes());
         }
-        Ok(Bytes::new())
+
+        let at = at - table.as_ref().map_or(0, Table::bytes);
+        let Some(archive) = archive.as_ref().filter(|archive| at < archive.bytes()) else { return Ok(Bytes::new()) };
+        match self.patches.iter().find(|patch| patch.at >= at) {
+            Some(patch) if patch.at == at => Ok(patch.bytes.clone()),
+            next => read(archive, at, next.map_or(archive.bytes(), |patch| patch.at)),
+        }
     }
 
     /// As [`BaseImage::chunk`], but the files are read on a blocking thread.
@@ -442,6 +457,27 @@ impl<D: Disk> OfflineCheckpoints<D> {
     /// Reads a checkpoint with its table and its archive.
     pub(crate) fn image(&self, partition: PartitionId, index: u64) -> Result<BaseImage, String> {
         BaseImage::read(&self.store, partition, index).map_err(|error| self.with_path(partition, index, &error))
+    }
+
+    /// As [`OfflineCheckpoints::image`], but damaged blocks of the archive are taken from other archives of the partition.
+    pub(crate) fn repaired_image(&self, partition: PartitionId, index: u64, others: &[Archive]) -> Option<BaseImage> {
+        let Err(ReadError::ArchiveBlock(_)) = self.store.verify(partition, index) else { return None };
+        let state = self.read(partition, index).ok()?;
+        let archive = self.store.open_archive(partition, &state).ok()??;
+        let patches = archive.patches_from(&CheckpointSummary::of(&state), others)?;
+        Some(BaseImage { patches, ..BaseImage::open(&self.store, partition, &state).ok()? })
+    }
+
+    /// A checkpoint as the base of a log that has no records before it. `None`: its table is damaged.
+    pub(crate) fn image_without_records(
+        &self,
+        partition: PartitionId,
+        mut state: pb::PartitionSnapshot,
+    ) -> Option<BaseImage> {
+        state.archive = None;
+        state.fold.iter_mut().for_each(|fold| fold.start_offset = fold.end_offset);
+        let image = BaseImage::open(&self.store, partition, &state).ok()?;
+        image.files.iter().flatten().all(|table| table.damaged_blocks().next().is_none()).then_some(image)
     }
 
     fn with_path(&self, partition: PartitionId, index: u64, error: &ReadError) -> String {

@@ -173,6 +173,11 @@ impl Table {
         result
     }
 
+    /// The numbers of the blocks that cannot be read.
+    pub(super) fn damaged_blocks(&self) -> impl Iterator<Item = usize> {
+        (0..self.0.index.blocks.len()).filter(|number| self.block(*number).is_err())
+    }
+
     /// The first key of a block, and that of the next one if there is one.
     pub(super) fn keys_around(&self, block: usize) -> (&[u8], Option<&[u8]>) {
         let index = &self.0.index;

@@ -1,0 +1,51 @@
+//! Turns an archive back into a log. A restore can end a log at any entry, but it can take a base only as a whole.
+use crate::{
+    id::LogId,
+    offline::READ_BYTES,
+    partition::checkpoint::{Archive, ArchivedEntry},
+    wal::{EntryKind, WalEntry},
+};
+use bytes::Bytes;
+use std::io;
+
+/// Entries that one read returns, at most. An archive may lack millions in a row.
+const MAX_ENTRIES: usize = 1 << 16;
+
+/// Reads an archive as a log. A blank entry takes the place of each one that it lacks, because services refer to entries by index.
+pub(super) struct UnpackedArchive {
+    pub archive: Archive,
+    /// Index of the next entry.
+    pub next: u64,
+    /// The last entry of its base.
+    pub last: LogId,
+}
+
+impl UnpackedArchive {
+    /// The next entries. None after the last one of the base.
+    pub(super) fn read(&mut self) -> io::Result<Vec<WalEntry>> {
+        let mut kept =
+            Vec::from_iter(self.archive.read(self.next..u64::MAX, READ_BYTES)?.into_iter().map(to_log_entry));
+        if kept.is_empty() && self.next <= self.last.index {
+            kept.push(blank(self.last));
+        }
+
+        let with_gap = |entry: WalEntry| {
+            let gap = std::mem::replace(&mut self.next, entry.id.index + 1)..entry.id.index;
+            let term = entry.id.term;
+            gap.map(move |index| blank(LogId { term, index })).chain([entry])
+        };
+        let entries = Vec::from_iter(kept.into_iter().flat_map(with_gap).take(MAX_ENTRIES));
+        self.next = entries.last().map_or(self.next, |last| last.id.index + 1);
+        Ok(entries)
+    }
+}
+
+/// Records lose their conditions. These held, but they may refer to records or producers from before the archive.
+fn to_log_entry(ArchivedEntry { id, batch, .. }: ArchivedEntry) -> WalEntry {
+    let batch = if batch.command_header().is_some() { batch } else { batch.only_records() };
+    WalEntry { id, kind: EntryKind::Batch, payload: batch.bytes().clone(), crc: batch.crc() }
+}
+
+fn blank(id: LogId) -> WalEntry {
+    WalEntry { id, kind: EntryKind::Blank, payload: Bytes::new(), crc: crc32c::crc32c(&[]) }
+}
