@@ -510,10 +510,16 @@ impl Admin {
             let left = deadline.saturating_duration_since(Instant::now());
             // A hanging node must not use up the whole timeout of a call that another node can answer.
             let bound = if kind.may_repeat() { left.min(ATTEMPT_TIMEOUT) } else { left };
-            let error = match timeout(bound, Box::pin(make(self.nodes.pool.admin(address)?))).await {
-                Ok(Ok(answer)) => return Ok(answer),
-                Ok(Err(status)) => Error::from_status(&status, address),
-                Err(_) => Error::Timeout(format!("{address} did not answer within {bound:.1?}")),
+            // A call that cannot be repeated is not sent to a hanging node at all, if there is another one.
+            let is_checked = !kind.may_repeat() && attempt + 1 < endpoints.len();
+            let error = if is_checked && let Err(Error::Timeout(why)) = self.node_status(address).await {
+                Error::Unreachable(why)
+            } else {
+                match timeout(bound, Box::pin(make(self.nodes.pool.admin(address)?))).await {
+                    Ok(Ok(answer)) => return Ok(answer),
+                    Ok(Err(status)) => Error::from_status(&status, address),
+                    Err(_) => Error::Timeout(format!("{address} did not answer within {bound:.1?}")),
+                }
             };
             doubt |= may_have_taken_effect(&error);
             // The answer of a node says more than the failed connection to another one.

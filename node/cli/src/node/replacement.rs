@@ -7,6 +7,9 @@ use std::{net::SocketAddr, path::Path};
 pub(crate) const KEEP: &str =
     "  Keep this directory, and let a new node take its place. The others refuse it if they need the old one:";
 
+/// The same for the only node of a cluster.
+const RESTORE: &str = "  Keep this directory. No other node has its data, so restore a backup, or what is left of it:";
+
 /// Whether a node that halted with this exit code cannot continue with its data.
 pub(crate) fn is_needed(exit_code: i32) -> bool {
     matches!(halt_name(exit_code), Some("CORRUPT" | "DATA_LOSS"))
@@ -20,6 +23,10 @@ pub(super) fn advice(file: Option<&Path>, config: &NodeConfig) -> String {
         Some(join) => join.contacts.join(","),
         None => others.iter().map(|node| node.peer.as_str()).collect::<Vec<_>>().join(","),
     };
+    if contacts.is_empty() {
+        return format!("{RESTORE}\n    {} help restore", program_name());
+    }
+
     // Unknown if a node chooses it when it joins.
     let address = own.first().map(|node| node.peer.clone()).filter(|address| !address.is_empty());
     let mut flags = Vec::new();
@@ -56,7 +63,7 @@ pub(super) fn advice(file: Option<&Path>, config: &NodeConfig) -> String {
 
 /// The last advice in the output of a node.
 pub(crate) fn advice_in(output: &str) -> Option<&str> {
-    let advice = &output[output.rfind(KEEP)?..];
+    let advice = &output[output.rfind(KEEP).max(output.rfind(RESTORE))?..];
     let (end, _) = advice.match_indices('\n').nth(1).unwrap_or((advice.len(), ""));
     Some(&advice[..end])
 }
