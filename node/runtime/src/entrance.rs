@@ -183,6 +183,12 @@ impl Entrance<'_> {
         self.require(Right::Read(topic), topic)
     }
 
+    /// Refuses to tell this sender where the partitions of a topic begin and end. A writer needs the end for a conditional append.
+    pub(crate) fn check_offsets(self, topic: &str) -> Result<(), RequestError> {
+        check_name(topic)?;
+        if self.principal.may(Right::Write(topic)) { Ok(()) } else { self.require(Right::Read(topic), topic) }
+    }
+
     /// Checks that a reader can continue at an offset of the history that it has stored. Returns the ids of the topic and of the last
     /// restore, for the reader to store.
     pub(crate) fn check_position(

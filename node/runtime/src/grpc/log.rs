@@ -300,7 +300,9 @@ impl log_server::Log for LogApi {
 
     async fn offsets(&self, request: Request<v1::OffsetsRequest>) -> Result<Response<v1::OffsetsResponse>, Status> {
         let (caller, request) = self.split(request)?;
-        let partition = self.partition(&caller, &request.topic, request.partition)?;
+        caller.entrance().check_offsets(&request.topic).map_err(|error| self.refusal(&error))?;
+        let partition =
+            self.log()?.partition(&request.topic, request.partition).map_err(|error| self.status(&error))?;
         let bounds = partition.offsets(Consistency::from_wire(request.consistency, request.session_offset)).await;
         let (start_offset, end_offset) = bounds.map_err(|error| self.status(&error))?;
         Ok(Response::new(v1::OffsetsResponse { start_offset, end_offset }))

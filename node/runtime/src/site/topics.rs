@@ -54,7 +54,7 @@ pub(super) fn routes(connection: AdminConnection) -> Vec<Route> {
         .id("listPartitions")
         .grpc("Log/Offsets")
         .json::<Vec<PartitionOffsets>>(StatusCode::OK, "for those who may read or write the topic")
-        .refuses(&["unknown-topic"]),
+        .refuses(&["unknown-topic", "rule-violated"]),
         post(
             "/_corduroy/topics/{topic}/cursors/reset",
             "Reset a cursor to a time; needs `operate` and the right to change it",
@@ -162,7 +162,7 @@ struct PartitionOffsets {
 
 async fn partitions(request: Arc<HttpCall>) -> Result<Answer, Problem> {
     let topic = request.param("topic");
-    request.call.principal().require_read_or_write(topic)?;
+    request.entrance()?.check_offsets(topic)?;
     let log = request.call.log()?;
     let count = entrance::find_topic(log, topic).await?.partitions.len() as u32;
     let bounds = try_join_all((0..count).map(|partition| log.offsets(topic, partition, consistency(&request)))).await?;
