@@ -1,7 +1,7 @@
 //! A record stays for as long as its retention promises, and a commit until the next one. In virtual time.
 use crate::retention::{SECOND, TOPIC, append, bounds, fill_disk, record, retaining, start, wait_until};
 use corduroy_log::{
-    Log, LogError, NewRecord, NewTopic, NodeId, Retention, RetentionDelay,
+    CLUSTER_TOPIC, Log, LogError, NewRecord, NewTopic, NodeId, Retention, RetentionDelay,
     backup::RestoreSource,
     testing::{Sim, SimCluster, SimLink, SimWorld},
 };
@@ -158,7 +158,7 @@ fn delayed_request_does_not_undo_a_commit_at_another_node() {
             };
             let (results, ()) = futures::join!(requests, later);
             for result in <[_; 3]>::from(results.unwrap()) {
-                assert!(result.as_ref().is_err_and(|error| error.to_string().contains("moved on to 9")), "{result:?}");
+                assert!(result.as_ref().is_err_and(|error| error.to_string().contains("was moved to 9")), "{result:?}");
             }
 
             let rewind = async |log: Log<SimWorld>| {
@@ -169,6 +169,41 @@ fn delayed_request_does_not_undo_a_commit_at_another_node() {
             assert_eq!(cluster.on(delayed, rewind).await.unwrap(), 1);
         });
     }
+}
+
+#[test]
+fn delayed_request_undoes_no_rewind_and_no_longer_retention() {
+    let sim = Sim::seed(1);
+    sim.run(async {
+        let cluster = start(&sim, 3, NewTopic::new(TOPIC, 1)).await;
+        append(&cluster, TOPIC, 0..9).await;
+        let leaders = [cluster.await_leader(TOPIC, 0).await, cluster.await_leader(CLUSTER_TOPIC, 0).await];
+        let delayed = cluster.nodes().into_iter().find(|node| !leaders.contains(node)).unwrap();
+        let change = |node, offset, retention| {
+            cluster.on(node, async move |log: Log<SimWorld>| {
+                let commit = log.commit_cursor(TOPIC, 0, "reader", offset, 0, "");
+                let (committed, altered) = futures::join!(commit, log.set_retention(TOPIC, retention));
+                [committed.map(drop), altered.map(drop)]
+            })
+        };
+        assert_eq!(change(leaders[0], 3, Retention::ALL).await.unwrap(), [Ok(()), Ok(())]);
+        sim.sleep(SECOND).await;
+
+        let others = || cluster.nodes().into_iter().filter(|node| *node != delayed);
+        others().for_each(|node| sim.cut(delayed, node));
+        let requests = change(delayed, 9, Retention { age: Some(SECOND), bytes: None });
+        sim.sleep(2 * SECOND).await;
+        assert_eq!(change(leaders[0], 1, Retention::ALL).await.unwrap(), [Ok(()), Ok(())]);
+        others().for_each(|node| sim.heal(delayed, node));
+
+        for result in requests.await.unwrap() {
+            assert!(result.as_ref().is_err_and(|error| error.to_string().contains("request waited")), "{result:?}");
+        }
+        sim.sleep(10 * SECOND).await;
+        let read = async |log: Log<SimWorld>| log.cursor(TOPIC, 0, "reader", Default::default()).await.unwrap();
+        assert_eq!(cluster.on(delayed, read).await.unwrap().unwrap().offset, 1);
+        assert_eq!(bounds(&cluster, delayed, TOPIC), 0..9);
+    });
 }
 
 #[test]

@@ -10,14 +10,16 @@ use corduroy_proto::Timestamp;
 /// Bytes of an encoded change before its name.
 const FIXED: usize = 24;
 /// Bytes of an encoded [`CallStamp`].
-const STAMP: usize = 28;
+const STAMP: usize = 36;
 
 /// Identifies a change that a node may send more than once. As for an append, each call begins a new epoch of a producer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct CallStamp {
     pub producer: ProducerId,
     pub epoch: u32,
-    /// The change is refused if the cursor is beyond this offset: a later call has moved it. A higher fence is never refused for that.
+    /// The change is refused unless the cursor is at these offsets or between them: a later call has moved it. A higher fence is never
+    /// refused for that.
+    pub at_least: Offset,
     pub at_most: Offset,
 }
 
@@ -117,9 +119,10 @@ pub(crate) fn seal_cursors(changes: &[CursorChange], time: Timestamp) -> Batch {
         buffer.put_u32_le(u32::try_from(change.metadata().len()).expect("and that of metadata"));
         buffer.put_u64_le(offset);
         buffer.put_u64_le(fence);
-        if let Some(CallStamp { producer, epoch, at_most }) = change.stamp() {
+        if let Some(CallStamp { producer, epoch, at_least, at_most }) = change.stamp() {
             buffer.put_slice(&producer.0);
             buffer.put_u32_le(epoch);
+            buffer.put_u64_le(at_least);
             buffer.put_u64_le(at_most);
         }
         buffer.put_slice(change.name().as_bytes());
@@ -170,5 +173,5 @@ pub(super) fn decode(batch: &layout::Batch) -> Result<Vec<CursorChange>, BatchEr
 fn decode_stamp(mut bytes: &[u8]) -> CallStamp {
     let mut producer = ProducerId::default();
     bytes.copy_to_slice(&mut producer.0);
-    CallStamp { producer, epoch: bytes.get_u32_le(), at_most: bytes.get_u64_le() }
+    CallStamp { producer, epoch: bytes.get_u32_le(), at_least: bytes.get_u64_le(), at_most: bytes.get_u64_le() }
 }

@@ -39,6 +39,9 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 const MAX_APPENDS: usize = 256;
 /// An attempt without an answer is given up after this part of the timeout: the leader may be cut off.
 const ATTEMPTS: u32 = 10;
+/// For this long after the start of a change, the state that the leader reports counts as that of the start. This node's own copy may be
+/// behind. The time allows for a slow network.
+pub(super) const LOOKUP_TIME: Duration = Duration::from_secs(1);
 
 /// Appends to partitions at their leaders, for the application and for changes of the cluster map.
 pub(crate) struct Appender<W: World> {

@@ -112,8 +112,11 @@ impl Map {
                     plan.reach_target(version);
                 }
             }
-            Event::TopicAltered(pb::TopicAltered { name, topic_id, replication, retention }) => {
-                if let Some(topic) = self.topics.get_mut(&name).filter(|topic| topic.id == topic_id) {
+            Event::TopicAltered(pb::TopicAltered { name, topic_id, replication, retention, alterations }) => {
+                if let Some(topic) = self.topics.get_mut(&name).filter(|topic| topic.id == topic_id)
+                    && alterations.is_none_or(|seen| seen == topic.alterations)
+                {
+                    topic.alterations = topic.alterations.wrapping_add(1);
                     topic.replication = if replication > 0 { replication } else { topic.replication };
                     topic.retention = retention.map_or(topic.retention, Into::into);
                 }

@@ -1,5 +1,5 @@
 //! Changes to the cluster map, from any node.
-use super::{CLUSTER_TOPIC, Controller, Map, TopicPlan, candidates, check_topic, place};
+use super::{CLUSTER_TOPIC, Controller, Map, TopicPlan, appender::LOOKUP_TIME, candidates, check_topic, place};
 use crate::{
     error::LogError,
     id::PartitionId,
@@ -12,6 +12,7 @@ use corduroy_proto::{
     NewRecord, NewTopic, Retention,
     v1::{self as pb, ClusterEvent, cluster_event::Event},
 };
+use openraft_rt::Instant as _;
 use prost::Message as _;
 use std::time::Duration;
 
@@ -94,13 +95,27 @@ impl<W: World> Controller<W> {
         id.ok_or_else(|| self.missing_topic(name))
     }
 
+    /// A request that was delayed does not undo a later one: its sender may have given up, and gone on at another node.
     async fn alter(&self, name: &str, replication: u32, retention: Option<pb::Retention>) -> Result<Topic, LogError> {
-        let topic_id = self.topic_id(name)?;
-        let altered = pb::TopicAltered { name: name.into(), topic_id, replication, retention };
-        self.propose(Event::TopicAltered(altered)).await?;
-        let map = self.map.get();
-        let plan = map.topics.get(name).filter(|plan| plan.id == topic_id);
-        plan.map(|plan| topic(&map, name, plan)).ok_or_else(|| LogError::UnknownTopic(name.into()))
+        let (began, topic_id) = (W::now(), self.topic_id(name)?);
+        loop {
+            let alterations = self.map.get().topics.get(name).map(|plan| plan.alterations);
+            let altered = pb::TopicAltered { name: name.into(), topic_id, replication, retention, alterations };
+            self.propose(Event::TopicAltered(altered)).await?;
+
+            let map = self.map.get();
+            let plan = map.topics.get(name).filter(|plan| plan.id == topic_id);
+            let plan = plan.ok_or_else(|| LogError::UnknownTopic(name.into()))?;
+            let has_retention = retention.is_none_or(|wanted| plan.retention == wanted.into());
+            if has_retention && [0, plan.replication].contains(&replication) {
+                return Ok(topic(&map, name, plan));
+            }
+            if began.elapsed() > LOOKUP_TIME {
+                return Err(LogError::Invalid(format!(
+                    "topic {name:?} was altered while this request waited: check its settings before you change them again"
+                )));
+            }
+        }
     }
 
     /// Deletes a topic. Returns when this node has applied it.

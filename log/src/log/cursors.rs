@@ -17,7 +17,7 @@ impl<W: World> Log<W> {
     /// [`Log::append`] does, and takes effect once although it may be sent several times.
     ///
     /// # Errors
-    /// Those of both. [`LogError::Unavailable`] if the call was delayed, and would move the cursor back from a later commit.
+    /// Those of both. [`LogError::Unavailable`] if the call was delayed, and would undo a later change.
     pub async fn commit_cursor(
         &self,
         topic: &str,

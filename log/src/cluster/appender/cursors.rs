@@ -3,13 +3,13 @@
 //! An attempt that was given up may still arrive, after later calls. So a commit or a deletion is sent with a stamp, which the
 //! log remembers. That needs an entry. A change that may need none is first sent as a probe, which is as harmless as a read.
 //!
-//! The caller may give up, too, and go on at another node. So a change names the highest offset that it may replace: its own, or that
-//! of the cursor when the call began.
+//! The caller may give up, too, and go on at another node. So a change names the offsets that it may replace: from that of the cursor
+//! when the call began, up to its own.
 //!
 //! **Invariant**: a call takes effect at most once, and never after it has returned a success.
-//! **Invariant**: a call does not move a cursor back from a commit that began [`LOOKUP_TIME`] after it, unless it raises the fence.
+//! **Invariant**: a call does not undo a change that began [`LOOKUP_TIME`] after it, unless it raises the fence.
 use super::{
-    Appender,
+    Appender, LOOKUP_TIME,
     outcome::{self, ForwardedAppend},
 };
 use crate::{
@@ -32,7 +32,6 @@ use corduroy_proto::{
 };
 use openraft_rt::Instant as _;
 use prost::Message as _;
-use std::time::Duration;
 
 /// The answer to a call that was not refused.
 enum Answer {
@@ -41,9 +40,6 @@ enum Answer {
     /// The change was not applied. The cursor has this offset.
     NotApplied(Offset),
 }
-
-/// For this long after the start of a call, the offset that the leader reports counts as that of the start. It allows for a slow network.
-const LOOKUP_TIME: Duration = Duration::from_secs(1);
 
 /// With the longest metadata, this many cursors are about as large as a batch.
 const MAX_READ: u32 = 1000;
@@ -68,14 +64,14 @@ impl<W: World> Appender<W> {
         }
 
         let own = if let Some(CursorChange::Commit { offset, .. }) = change { offset } else { 0 };
-        let mut at_most = own.max(here.as_ref().map_or(0, |here| here.cursor_offset(&call.name)));
+        let mut seen = here.as_ref().map_or(0, |here| here.cursor_offset(&call.name));
         let is_recent = || began.elapsed() <= LOOKUP_TIME;
 
         // Without a stamp, the call is a read or a probe.
         if !here.zip(change).is_some_and(|(here, change)| here.expects_effect(&change)) {
             match send(call.clone()).await {
                 Ok(Answer::Done(cursors)) => return Ok(cursors),
-                Ok(Answer::NotApplied(offset)) if is_recent() => at_most = at_most.max(offset),
+                Ok(Answer::NotApplied(offset)) if is_recent() => seen = offset,
                 Ok(Answer::NotApplied(_)) => {}
                 Err(LogError::UnknownOutcome(why)) => return Err(LogError::Unavailable(why)),
                 Err(error) => return Err(error),
@@ -86,14 +82,17 @@ impl<W: World> Appender<W> {
         loop {
             let leased = self.lease((topic, id), timeout).await?;
             let (producer, epoch) = (leased.stamp.producer.0.to_vec().into(), leased.stamp.epoch);
-            match send(pb::CursorCall { producer, epoch, at_most: Some(at_most), ..call.clone() }).await? {
+            let (at_least, at_most) = (seen, seen.max(own));
+            match send(pb::CursorCall { producer, epoch, at_least, at_most: Some(at_most), ..call.clone() }).await? {
                 Answer::Done(cursors) => return Ok(cursors),
-                Answer::NotApplied(offset) if offset <= at_most => return Err(answer_lost(&partition())),
-                Answer::NotApplied(offset) if is_recent() => at_most = offset,
+                Answer::NotApplied(offset) if (at_least..=at_most).contains(&offset) => {
+                    return Err(answer_lost(&partition()));
+                }
+                Answer::NotApplied(offset) if is_recent() => seen = offset,
                 Answer::NotApplied(offset) => {
                     let (name, partition) = (&call.name, partition());
                     return Err(LogError::Unavailable(format!(
-                        "cursor {name:?} of {partition} has moved on to {offset} while this request waited"
+                        "cursor {name:?} of {partition} was moved to {offset} while this request waited"
                     )));
                 }
             }
@@ -220,12 +219,17 @@ fn answer_lost(partition: &str) -> LogError {
 
 /// The change that a call asks for. `None`: it asks for none.
 fn change_of(
-    pb::CursorCall { name, action, producer, epoch, at_most }: &pb::CursorCall,
+    pb::CursorCall { name, action, producer, epoch, at_least, at_most }: &pb::CursorCall,
 ) -> Result<Option<CursorChange>, LogError> {
     let invalid = |_| LogError::Invalid(format!("invalid producer id of {} bytes: expected 16", producer.len()));
     let producer =
         (!producer.is_empty()).then(|| producer[..].try_into().map(ProducerId)).transpose().map_err(invalid)?;
-    let stamp = producer.map(|producer| CallStamp { producer, epoch: *epoch, at_most: at_most.unwrap_or(Offset::MAX) });
+    let stamp = producer.map(|producer| CallStamp {
+        producer,
+        epoch: *epoch,
+        at_least: *at_least,
+        at_most: at_most.unwrap_or(Offset::MAX),
+    });
 
     let name = name.clone();
     Ok(match action.clone() {

@@ -25,6 +25,8 @@ pub(crate) struct TopicPlan {
     /// If set, only nodes that run this service get replicas.
     pub service: Option<String>,
     pub retention: Retention,
+    /// How often its settings were altered.
+    pub alterations: u64,
     pub partitions: Vec<PartitionPlan>,
 }
 
@@ -38,6 +40,7 @@ impl TopicPlan {
             key_index: created.key_index,
             service: Some(created.service).filter(|service| !service.is_empty()),
             retention: created.retention.unwrap_or_default().into(),
+            alterations: 0,
             partitions: created.partitions.into_iter().map(|placed| PartitionPlan::new(placed.replicas)).collect(),
         }
     }
@@ -51,7 +54,7 @@ impl TopicPlan {
     pub(super) fn restore(state: pb::TopicState) -> Option<(String, Self)> {
         let created = state.created?;
         let name = created.name.clone();
-        let mut topic = TopicPlan::new(state.id, created);
+        let mut topic = TopicPlan { alterations: state.alterations, ..TopicPlan::new(state.id, created) };
         for (partition, state) in topic.partitions.iter_mut().zip(state.partitions) {
             partition.restore(state);
         }
@@ -70,7 +73,7 @@ impl TopicPlan {
             partitions: founders.collect(),
         };
         let partitions = self.partitions.iter().map(PartitionPlan::state).collect();
-        pb::TopicState { id: self.id, created: Some(created), partitions }
+        pb::TopicState { id: self.id, created: Some(created), partitions, alterations: self.alterations }
     }
 }
 

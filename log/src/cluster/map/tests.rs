@@ -37,7 +37,12 @@ fn recreated_topic_has_new_id() {
     map.apply(3, deleted);
     map.apply(
         4,
-        Event::TopicAltered(pb::TopicAltered { name: "order".into(), topic_id: 1, replication: 7, retention: None }),
+        Event::TopicAltered(pb::TopicAltered {
+            name: "order".into(),
+            topic_id: 1,
+            replication: 7,
+            ..Default::default()
+        }),
     );
     assert_eq!(map.topics["order"].id, 3);
     assert_ne!(map.topics["order"].replication, 7, "late events are for the old topic");
@@ -233,7 +238,7 @@ fn topic_on_removed_node_is_not_created() {
 fn replication_of_topic_is_altered() {
     let topic_id = map_after([]).topics["order"].id;
     let altered = |name: &str, replication| {
-        Event::TopicAltered(pb::TopicAltered { name: name.into(), topic_id, replication, retention: None })
+        Event::TopicAltered(pb::TopicAltered { name: name.into(), topic_id, replication, ..Default::default() })
     };
     let map = map_after([altered("order", 2), altered("order", 0), altered("seats", 1)]);
     assert_eq!((map.topics["order"].replication, map.topics.len()), (2, 1));

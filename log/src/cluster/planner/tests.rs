@@ -13,6 +13,7 @@ fn topic(id: u32, replication: u32, partitions: Vec<Vec<NodeId>>) -> TopicPlan {
         key_index: false,
         service: None,
         retention: Default::default(),
+        alterations: 0,
         partitions,
     }
 }
@@ -130,7 +131,7 @@ fn replication_is_changed_by_one_replica_at_a_time() {
     for (replication, moves) in [(5, 20), (1, 40), (2, 10)] {
         apply(
             &mut map,
-            Event::TopicAltered(TopicAltered { name: "order".into(), topic_id: 1, replication, retention: None }),
+            Event::TopicAltered(TopicAltered { name: "order".into(), topic_id: 1, replication, ..Default::default() }),
         );
         assert_eq!((pending_moves(&map), settle(&mut map, &nodes)), (10, moves));
         let loads = loads(&map);

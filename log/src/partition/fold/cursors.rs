@@ -79,11 +79,13 @@ impl Cursors {
         }
     }
 
-    /// Whether a change would undo a commit that its sender did not know of.
+    /// Whether a change would undo another one that its sender did not know of.
     pub(super) fn is_overtaken(&self, change: &CursorChange) -> bool {
-        let (Some(current), Some(stamp)) = (self.by_name.get(change.name()), change.stamp()) else { return false };
-        let takes_over = matches!(change, CursorChange::Commit { fence, .. } if *fence > current.fence);
-        current.offset > stamp.at_most && !takes_over
+        let Some(stamp) = change.stamp() else { return false };
+        let (offset, own_fence) = self.by_name.get(change.name()).map_or((0, None), |at| (at.offset, Some(at.fence)));
+        let takes_over =
+            matches!(change, CursorChange::Commit { fence, .. } if own_fence.is_some_and(|own| *fence > own));
+        !(stamp.at_least..=stamp.at_most).contains(&offset) && !takes_over
     }
 
     /// The verdict of a change that has succeeded before, with this [`CursorVerdict::outcome`]. The cursor may have changed since.
