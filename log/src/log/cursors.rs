@@ -8,7 +8,7 @@ use corduroy_proto::{
         cursor_call::{Action, Commit, Read},
     },
 };
-use futures::future::BoxFuture;
+use futures::{FutureExt as _, future::BoxFuture};
 
 type NamedCursors = Vec<(String, Cursor)>;
 
@@ -17,27 +17,32 @@ impl<W: World> Log<W> {
     /// [`Log::append`] does, and takes effect once although it may be sent several times.
     ///
     /// # Errors
-    /// Those of both. [`LogError::Unavailable`] if the call was delayed, and would undo a later change.
-    pub async fn commit_cursor(
-        &self,
-        topic: &str,
+    /// Those of both. [`LogError::Unavailable`] if it was delayed since this call, and would undo a later change.
+    pub fn commit_cursor<'a>(
+        &'a self,
+        topic: &'a str,
         partition: u32,
         name: &str,
         offset: Offset,
         fence: u64,
         metadata: &str,
-    ) -> Result<Cursor, LogError> {
+    ) -> impl Future<Output = Result<Cursor, LogError>> + Send + use<'a, W> {
         let commit = Action::Commit(Commit { offset, fence, metadata: metadata.into() });
-        let committed = self.call_cursors(topic, partition, name, commit).await?.pop();
-        committed.map(|(_, cursor)| cursor).ok_or_else(|| LogError::UnknownOutcome("the answer has no cursor".into()))
+        let missing = || LogError::UnknownOutcome("the answer has no cursor".into());
+        self.call_cursors(topic, partition, name, commit).map(move |cursors| Ok(cursors?.pop().ok_or_else(missing)?.1))
     }
 
     /// Deletes a cursor, on any node. Succeeds if there is none.
     ///
     /// # Errors
-    /// As [`Log::append_to`].
-    pub async fn delete_cursor(&self, topic: &str, partition: u32, name: &str) -> Result<(), LogError> {
-        self.call_cursors(topic, partition, name, Action::Delete(true)).await.map(drop)
+    /// As [`Log::commit_cursor`].
+    pub fn delete_cursor<'a>(
+        &'a self,
+        topic: &'a str,
+        partition: u32,
+        name: &str,
+    ) -> impl Future<Output = Result<(), LogError>> + Send + use<'a, W> {
+        self.call_cursors(topic, partition, name, Action::Delete(true)).map(|cursors| cursors.map(drop))
     }
 
     /// The cursor with this name, if there is one. Works with and without a local replica.
@@ -81,9 +86,12 @@ impl<W: World> Log<W> {
         action: Action,
     ) -> BoxFuture<'a, Result<NamedCursors, LogError>> {
         let call = CursorCall { name: name.into(), action: Some(action), ..CursorCall::default() };
+        // Not in the future: a port checks the age of its request in between, so no pause can go unnoticed by both.
+        let appender = &self.inner.appender;
+        let found = self.find(topic, partition).map(|(id, replicas)| (id, replicas, appender.call_start(id, name)));
         Box::pin(async move {
-            let (id, replicas) = self.find(topic, partition)?;
-            let cursors = self.inner.appender.call_cursors((topic, id), &replicas, &call).await?;
+            let (id, replicas, start) = found?;
+            let cursors = appender.call_cursors((topic, id), &replicas, &call, start).await?;
             Ok(cursors.iter().map(|cursor| (cursor.name.clone(), cursor.into())).collect())
         })
     }

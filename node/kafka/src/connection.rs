@@ -259,6 +259,7 @@ async fn respond(mut output: impl AsyncWrite + Unpin, mut queue: mpsc::Receiver<
 async fn answer(cx: &mut Context, remembered: &mut Remembered, request: Request) -> Result<Vec<u8>, String> {
     // It may have waited for long.
     cx.session.renew()?;
+    cx.session.begin_request();
     if let Request::Metadata(_) | Request::FindCoordinator(_) = request {
         check_in_cluster(cx.log()).await?;
     }

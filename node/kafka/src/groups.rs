@@ -298,14 +298,14 @@ pub(crate) async fn delete(cx: &Context, request: DeleteGroups) -> DeleteGroupsR
     for name in request.names {
         let deleted = async {
             check_group(cx, &name)?;
-            cx.session.entrance().check_recent().map_err(|error| group_error(cx, error.into()))?;
             let groups = cx.session.groups();
             let group = groups.get(&name).await.map_err(|error| group_error(cx, error))?;
             group.topics.iter().try_for_each(|topic| cx.require(Right::Read(topic), &name))?;
-            cx.session
-                .audited(format!("delete group {name}"), groups.delete(&name))
-                .await
-                .map_err(|error| group_error(cx, error))
+            let delete = async {
+                cx.session.entrance().check_recent()?;
+                groups.delete(&name).await
+            };
+            cx.session.audited(format!("delete group {name}"), delete).await.map_err(|error| group_error(cx, error))
         };
         response.groups.push(DeletionResult { error: code_of(deleted.await), name });
     }

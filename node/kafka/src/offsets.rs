@@ -9,16 +9,10 @@ use crate::{
 use corduroy_log::{Consistency, Cursor, LogError, check_topic_name};
 use corduroy_node::{access::Right, kafka_port::RequestError};
 use corduroy_proto::groups::{FenceRequest, group_call::Action};
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    time::Duration,
-};
-use tokio::time::Instant;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// The longest metadata of a cursor.
 const METADATA_BYTES: usize = 4096;
-/// A commit that has waited longer for the coordinator must be sent again. Its client may have gone on at another node.
-const MAX_COORDINATOR_WAIT: Duration = Duration::from_secs(1);
 
 /// The code with which a client tries again: here, or at another node if this one may be cut off.
 fn try_again(cx: &Context) -> Code {
@@ -33,48 +27,31 @@ fn check_committable(cx: &Context, topic: &str) -> Result<(), Error> {
     cx.check_read(topic)
 }
 
-/// A commit, and when this node began to handle it.
-struct Commit {
-    request: OffsetCommit,
-    began: Instant,
-}
-
 /// Checks the member and its generation, and returns the fence of that.
-async fn fence(
-    cx: &Context,
-    Commit { request, began }: &Commit,
-    topics: Vec<String>,
-    above: u64,
-) -> Result<u64, Error> {
-    cx.session.entrance().check_recent().map_err(|error| try_again(cx).because(error))?;
+async fn fence(cx: &Context, request: &OffsetCommit, topics: Vec<String>, above: u64) -> Result<u64, Error> {
     let member = sender(request.member.clone(), request.instance.clone());
-    let action = Action::Commit(FenceRequest { topics, above });
-    let group = call(cx, &request.group, member, request.generation, action).await?;
-
-    match began.elapsed() <= MAX_COORDINATOR_WAIT {
-        true => Ok(group.fence),
-        false => Err(try_again(cx).because("the coordinator has answered late")),
-    }
+    Ok(call(cx, &request.group, member, request.generation, Action::Commit(FenceRequest { topics, above }))
+        .await?
+        .fence)
 }
 
 pub(crate) async fn commit(cx: &Context, request: OffsetCommit) -> OffsetCommitResponse {
     let names = request.topics.iter().map(|topic| topic.name.clone());
     let topics = names.filter(|name| check_committable(cx, name).is_ok() && cx.log().topic(name).is_some()).collect();
-    let commit = &Commit { request, began: Instant::now() };
-    let fence = &fence(cx, commit, topics, 0).await;
+    let (request, fence) = (&request, &fence(cx, &request, topics, 0).await);
     let answer = |topic, partition| async move {
         let error = match fence {
-            Ok(fence) => code_of(commit_one(cx, commit, topic, partition, *fence).await),
+            Ok(fence) => code_of(commit_one(cx, request, topic, partition, *fence).await),
             Err(error) => error.code,
         };
         CommitResult { index: partition.index, error }
     };
-    OffsetCommitResponse { topics: for_each_partition(&commit.request.topics, answer).await, ..Default::default() }
+    OffsetCommitResponse { topics: for_each_partition(&request.topics, answer).await, ..Default::default() }
 }
 
 async fn commit_one(
     cx: &Context,
-    commit: &Commit,
+    request: &OffsetCommit,
     topic: &str,
     partition: &CommitPartition,
     own_fence: u64,
@@ -84,12 +61,12 @@ async fn commit_one(
     if metadata.len() > METADATA_BYTES {
         return Err(Code::OFFSET_METADATA_TOO_LARGE.because("the metadata has more than 4096 bytes"));
     }
-    let group = &commit.request.group;
-    let write = |fence| cx.session.commit_cursor((topic, *index), group, offset.cast_unsigned(), fence, metadata);
-    let committed = match write(own_fence).await {
+    let commit =
+        |fence| cx.session.commit_cursor((topic, *index), &request.group, offset.cast_unsigned(), fence, metadata);
+    let committed = match commit(own_fence).await {
         // Either a later generation has committed, and the coordinator refuses, or the group takes its cursor back.
         Err(RequestError::Log(LogError::CursorFenced { current, .. })) => {
-            write(fence(cx, commit, Vec::new(), current).await?).await
+            commit(fence(cx, request, Vec::new(), current).await?).await
         }
         committed => committed,
     };

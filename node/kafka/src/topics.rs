@@ -192,9 +192,12 @@ pub(crate) async fn delete(cx: &Context, request: DeleteTopics) -> DeleteTopicsR
     for name in request.names {
         let deleted = async {
             check_changeable(cx, &name)?;
-            cx.session.entrance().check_recent().map_err(admin_error)?;
             cx.session.find_topic(&name).await.map_err(admin_error)?;
-            cx.session.audited(format!("delete topic {name}"), cx.log().delete_topic(&name)).await.map_err(admin_error)
+            let delete = async {
+                cx.session.entrance().check_recent()?;
+                cx.log().delete_topic(&name).await
+            };
+            cx.session.audited(format!("delete topic {name}"), delete).await.map_err(admin_error)
         };
         topics.push(DeletionResult { error: code_of(deleted.await), name });
     }

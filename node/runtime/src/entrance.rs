@@ -31,6 +31,8 @@ use std::{
 const LEADER_TIMEOUT: Duration = Duration::from_secs(10);
 /// Pause between two checks for leaders.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
+/// A request that has waited longer changes nothing that a later request may have set.
+const MAX_WAIT: Duration = Duration::from_secs(1);
 /// Cursors that one consumer may have in a partition, unless its principal may change all cursors.
 const CURSORS_PER_CONSUMER: u32 = 1000;
 
@@ -59,6 +61,8 @@ pub struct Entrance<'a> {
     pub(crate) shared: &'a Shared,
     pub(crate) principal: &'a Principal,
     pub(crate) request: &'a dyn Audited,
+    /// When the node began to handle the request.
+    pub(crate) began: Instant,
 }
 
 /// What the offsets of a reader refer to. `None`: the reader has not stored that.
@@ -106,15 +110,18 @@ impl Entrance<'_> {
         }
     }
 
-    /// Refuses a request that may have waited while this node was paused. Call it before a change that can undo a later one.
+    /// Refuses a request whose sender may have given up, and gone on at another node. Call it just before a change that can undo a later
+    /// one.
     pub fn check_recent(self) -> Result<(), LogError> {
-        match self.shared.pauses().is_draining() {
-            true => Err(LogError::Unavailable(format!(
-                "node {} was paused, so this request may be older than later ones: send it again",
-                self.shared.node()
-            ))),
-            false => Ok(()),
-        }
+        let why = match self.shared.pauses().may_have_delayed(self.began) {
+            true => "was paused",
+            false if self.began.elapsed() > MAX_WAIT => "has waited for other nodes",
+            false => return Ok(()),
+        };
+        let node = self.shared.node();
+        Err(LogError::Unavailable(format!(
+            "node {node} {why}, so this request may be older than later ones: send it again"
+        )))
     }
 
     /// Refuses appends of this sender to a topic.
@@ -229,7 +236,6 @@ impl Entrance<'_> {
         self.require(Right::Cursor(consumer_of(name)), object)?;
         check_cursors(topic)?;
         self.check_running()?;
-        self.check_recent()?;
 
         let (verb, detail) = match change {
             CursorChange::Commit(offset) => ("move", format!(" to offset {offset}")),
@@ -243,6 +249,7 @@ impl Entrance<'_> {
             self.check_cursor_quota(cursor).await?;
         }
 
+        self.check_recent()?;
         let result = apply.await?;
         if let Some(audit) = self.request.request_audit() {
             audit.record_cursor(self.principal, verb, (topic, partition), name, &detail);

@@ -130,7 +130,7 @@ impl Stranger {
         let Connection { shared, connection, .. } = &*self.0;
         match authenticate_token(shared, Some(token)).await {
             Ok(principal) if connection.sign_in(principal.name()) => {
-                Ok(Session { connection: self.0.clone(), principal, api: "" })
+                Ok(Session { connection: self.0.clone(), principal, api: "", began: Instant::now() })
             }
             Ok(_) => Err(NotSignedIn::OverQuota),
             Err(NotSignedIn::Unavailable) => Err(NotSignedIn::Unavailable),
@@ -159,6 +159,7 @@ pub struct Session {
     connection: Arc<Connection>,
     principal: Principal,
     api: &'static str,
+    began: Instant,
 }
 
 impl Audited for Session {
@@ -170,12 +171,19 @@ impl Audited for Session {
 impl Session {
     /// The log, as this client may use it.
     pub fn entrance(&self) -> Entrance<'_> {
-        Entrance { shared: &self.connection.shared, principal: &self.principal, request: self }
+        Entrance { shared: &self.connection.shared, principal: &self.principal, request: self, began: self.began }
     }
 
     /// The same client, during a request with this name.
     pub fn for_request(&self, api: &'static str) -> Self {
-        Session { api, ..self.clone() }
+        Session { api, began: Instant::now(), ..self.clone() }
+    }
+
+    /// Notes that it is the turn of this request. Its sender knows that it waits for earlier ones, but not of a pause meanwhile.
+    pub fn begin_request(&mut self) {
+        if !self.connection.shared.pauses().may_have_delayed(self.began) {
+            self.began = Instant::now();
+        }
     }
 
     /// The log of the node.

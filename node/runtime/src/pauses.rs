@@ -34,12 +34,12 @@ impl Ticks {
         }
     }
 
-    fn is_draining(&mut self, now: Instant) -> bool {
+    fn may_have_delayed(&mut self, received: Instant, now: Instant) -> bool {
         // A request may run before the thread that ticks.
         if self.last.is_some() {
             self.tick(now);
         }
-        self.resumed.is_some_and(|resumed| now.duration_since(resumed) < DRAIN_TIME)
+        self.resumed.is_some_and(|resumed| received < resumed + DRAIN_TIME)
     }
 }
 
@@ -59,9 +59,9 @@ impl Pauses {
         thread::Builder::new().name("pauses".to_owned()).spawn(tick).map(drop)
     }
 
-    /// Whether a request that is handled now may have waited through a pause.
-    pub(crate) fn is_draining(&self) -> bool {
-        self.ticks().is_draining(Instant::now())
+    /// Whether a request that was read at this instant may have waited through a pause, before that or since.
+    pub(crate) fn may_have_delayed(&self, received: Instant) -> bool {
+        self.ticks().may_have_delayed(received, Instant::now())
     }
 }
 
@@ -75,10 +75,11 @@ mod tests {
         let at = |millis| start + Duration::from_millis(millis);
         let mut ticks = Ticks::default();
         ticks.tick(at(0));
-        assert!(!ticks.is_draining(at(400)));
+        assert!(!ticks.may_have_delayed(at(400), at(400)));
 
-        assert!(ticks.is_draining(at(1000)));
-        (11..30).for_each(|tenth| ticks.tick(at(tenth * 100)));
-        assert!(ticks.is_draining(at(2900)) && !ticks.is_draining(at(3000)));
+        assert!(ticks.may_have_delayed(at(1000), at(1000)));
+        (11..=50).for_each(|tenth| ticks.tick(at(tenth * 100)));
+        let is_delayed = [400, 2900, 3000].map(|received| ticks.may_have_delayed(at(received), at(5000)));
+        assert_eq!(is_delayed, [true, true, false]);
     }
 }

@@ -3,7 +3,11 @@ use crate::harness::{CORDUROY, Cluster, HttpClient, http_get, http_request, wait
 use corduroy_client::{Error, NewRecord, ReadOptions};
 use corduroy_proto::v1::{self, log_client::LogClient};
 use serde_json::{Value, json};
-use std::time::Duration;
+use std::{
+    io::{Read as _, Write as _},
+    net::TcpStream,
+    time::Duration,
+};
 
 /// The sender; a request below `/_corduroy/topics`; its body; a JSON pointer into the response, and what it has there.
 const SCRIPT: &str = r#"
@@ -137,6 +141,11 @@ async fn requests_that_waited_at_a_paused_node_undo_nothing() {
         ("DELETE /_corduroy/topics/t", ""),
     ];
     let waiting = late.map(|(line, body)| std::thread::spawn(move || send(paused, line, body)));
+    // This deletion is read only when the pause is long over.
+    let mut pipelined = TcpStream::connect(("127.0.0.1", paused)).unwrap();
+    for line in ["GET /_corduroy/topics/t/partitions/0/records?from=2&wait=3", "DELETE /_corduroy/topics/t"] {
+        write!(pipelined, "{line} HTTP/1.1\r\nhost: localhost\r\n\r\n").unwrap();
+    }
     succeed(other, CURSOR, r#"{"offset":2}"#);
     tokio::time::sleep(Duration::from_millis(700)).await;
     cluster.node(1).resume();
@@ -145,6 +154,10 @@ async fn requests_that_waited_at_a_paused_node_undo_nothing() {
         let (status, answer) = request.join().unwrap().unwrap();
         assert!(status == 503 && answer.contains("node 1 was paused"), "{status} {answer}");
     }
+    let mut answers = String::new();
+    // The node may reset the connection, because it has not read all of it.
+    pipelined.read_to_string(&mut answers).ok();
+    assert_eq!(answers.matches("HTTP/1.1 ").count(), 1, "{answers}");
     assert!(succeed(paused, &CURSOR.replace("PUT", "GET"), "").contains(r#""offset":2"#));
     succeed(paused, CURSOR, r#"{"offset":0}"#);
 }

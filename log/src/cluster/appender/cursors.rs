@@ -18,7 +18,7 @@ use crate::{
     id::{NodeId, Offset, PartitionId},
     partition::{ChangeResult, Intent, Partition},
     producer::ProducerId,
-    world::World,
+    world::{InstantOf, World},
 };
 use bytes::Bytes;
 use corduroy_proto::{
@@ -41,16 +41,27 @@ enum Answer {
     NotApplied(Offset),
 }
 
+/// When a call began, and the offset that its cursor had at this node.
+pub(crate) struct CallStart<W: World> {
+    at: InstantOf<W>,
+    offset: Offset,
+}
+
 /// With the longest metadata, this many cursors are about as large as a batch.
 const MAX_READ: u32 = 1000;
 
 impl<W: World> Appender<W> {
+    pub(crate) fn call_start(&self, id: PartitionId, name: &str) -> CallStart<W> {
+        CallStart { at: W::now(), offset: self.hosted.partition(id).map_or(0, |here| here.cursor_offset(name)) }
+    }
+
     /// Makes a call at the leader of a partition. A replica on this node answers reads itself.
     pub(crate) async fn call_cursors(
         &self,
         (topic, id): (&str, PartitionId),
         replicas: &[NodeId],
         call: &pb::CursorCall,
+        start: CallStart<W>,
     ) -> Result<Vec<pb::Cursor>, LogError> {
         let (began, timeout) = (W::now(), self.host.timing.append_timeout);
         let send = async |call: pb::CursorCall| {
@@ -64,8 +75,8 @@ impl<W: World> Appender<W> {
         }
 
         let own = if let Some(CursorChange::Commit { offset, .. }) = change { offset } else { 0 };
-        let mut seen = here.as_ref().map_or(0, |here| here.cursor_offset(&call.name));
-        let is_recent = || began.elapsed() <= LOOKUP_TIME;
+        let mut seen = start.offset;
+        let is_recent = || start.at.elapsed() <= LOOKUP_TIME;
 
         // Without a stamp, the call is a read or a probe.
         if !here.zip(change).is_some_and(|(here, change)| here.expects_effect(&change)) {

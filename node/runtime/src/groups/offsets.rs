@@ -3,10 +3,13 @@ use super::{GroupError, Groups};
 use corduroy_log::{Consistency::Linearizable, LogError, Offset, Timestamp, world::World};
 use corduroy_proto::groups::{FenceRequest, group_call::Action};
 use futures::{StreamExt as _, TryStreamExt as _, stream};
+use openraft_rt::Instant as _;
 use std::time::Duration;
 
 /// Calls to partitions that one operation has in flight.
 const CONCURRENT_CALLS: usize = 64;
+/// A deletion that has waited longer for other nodes must be sent again.
+const MAX_WAIT: Duration = Duration::from_secs(2);
 /// A classic group without members and commits is deleted after this time, as in Kafka. Tools create one at each start.
 const UNUSED_TIME: Duration = Duration::from_secs(7 * 86_400);
 /// How often the coordinator looks for such groups.
@@ -98,10 +101,19 @@ impl<W: World> Groups<W> {
 
     /// Cursors that were changed at this time or later stay: a consumer without a group has taken them over.
     async fn delete_before(&self, name: &str, time: Timestamp) -> Result<(), GroupError> {
+        let began = W::now();
         let topics = self.get(name).await?.topics;
         let fence = self.reserve(name, FenceRequest::default()).await?;
+
+        // The sender may have given up while this waited, and the group may be in use again.
+        let is_late = move || began.elapsed() > MAX_WAIT;
+        let late = || LogError::Unavailable(format!("the deletion of group {name:?} was delayed: send it again"));
+        if is_late() {
+            return Err(late().into());
+        }
         let delete = |(topic, partition): (String, u32)| async move {
             match self.log.cursor(&topic, partition, name, Linearizable).await? {
+                Some(cursor) if cursor.fence >= fence && is_late() => Err(late()),
                 Some(cursor) if cursor.time < time => self.log.delete_cursor(&topic, partition, name).await,
                 _ => Ok(()),
             }

@@ -320,7 +320,7 @@ impl Caller {
     }
 
     pub(super) fn entrance(&self) -> Entrance<'_> {
-        Entrance { shared: &self.shared, principal: &self.principal, request: self }
+        Entrance { shared: &self.shared, principal: &self.principal, request: self, began: Instant::now() }
     }
 
     pub(super) fn name(&self) -> &str {

@@ -98,7 +98,7 @@ impl AdminApi {
 
     /// Changes the settings that a request names.
     async fn alter(&self, caller: &Caller, request: v1::AlterTopicRequest) -> Result<Topic, Status> {
-        let v1::AlterTopicRequest { name, replication, retention } = request;
+        let (v1::AlterTopicRequest { name, replication, retention }, entrance) = (request, caller.entrance());
         let replicas = (replication > 0).then(|| format!("{replication} replicas"));
         let kept = retention.map(|kept| format!("retention of {} s, {} bytes (0: no limit)", kept.seconds, kept.bytes));
         let changes: Vec<String> = replicas.into_iter().chain(kept).collect();
@@ -110,8 +110,8 @@ impl AdminApi {
         if retention.is_some() && name != crate::audit::TOPIC {
             entrance::check_cursors(&name).map_err(|error| self.status(&error))?;
         }
-        caller.entrance().check_recent().map_err(|error| self.status(&error))?;
         self.refresh_topic(&name).await?;
+        entrance.check_recent().map_err(|error| self.status(&error))?;
         let mut altered = Err(LogError::Invalid("nothing to change: set the replication or the retention".into()));
         if replication > 0 {
             altered = Ok(log.set_replication(&name, replication).await.map_err(|error| self.status(&error))?);
@@ -221,8 +221,8 @@ impl admin_server::Admin for AdminApi {
         request: Request<v1::DeleteTopicRequest>,
     ) -> Result<Response<v1::DeleteTopicResponse>, Status> {
         let (caller, v1::DeleteTopicRequest { name, force }) = Caller::split(&self.shared, request)?;
+        let entrance = caller.entrance();
         caller.record_urgent(format!("delete topic {name}")).await?;
-        caller.entrance().check_recent().map_err(|error| self.status(&error))?;
         self.refresh_topic(&name).await?;
         if !self.shared.registry().is_service_topic(self.log()?, &name) {
             entrance::check_writable(self.shared.registry(), &name).map_err(|error| self.status(&error))?;
@@ -231,6 +231,7 @@ impl admin_server::Admin for AdminApi {
                 "{name} is the topic of a service and holds its data: add --force to delete its state, too"
             )));
         }
+        entrance.check_recent().map_err(|error| self.status(&error))?;
         self.log()?.delete_topic(&name).await.map_err(|error| self.status(&error))?;
         Ok(Response::new(v1::DeleteTopicResponse {}))
     }

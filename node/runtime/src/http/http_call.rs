@@ -18,7 +18,7 @@ use corduroy_tls::ClusterKey;
 use serde::de::DeserializeOwned;
 use std::{
     sync::{Arc, Mutex, PoisonError},
-    time::Duration,
+    time::{Duration, Instant},
 };
 use tokio::time::timeout;
 
@@ -81,7 +81,7 @@ impl HttpCall {
     /// The log, as the sender may use it.
     pub(crate) fn entrance(&self) -> Result<Entrance<'_>, Problem> {
         let node = self.node.as_ref().ok_or_else(|| Problem::defect("the node that has received the request"))?;
-        Ok(Entrance { shared: &node.0, principal: self.call.principal(), request: &self.call })
+        Ok(Entrance { shared: &node.0, principal: self.call.principal(), request: &self.call, began: Instant::now() })
     }
 
     /// The normalized path.

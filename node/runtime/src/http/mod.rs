@@ -82,8 +82,8 @@ use crate::{
 };
 use axum::{
     Router,
-    extract::Request,
-    http::{HeaderName, HeaderValue, header},
+    extract::{Request, State},
+    http::{HeaderName, HeaderValue, StatusCode, header},
     middleware,
     response::{IntoResponse, Response},
 };
@@ -120,8 +120,19 @@ pub(crate) async fn serve(listener: TcpListener, shared: Shared, router: Router)
         Some(_) => router.layer(middleware::from_fn(access::count_anonymous)),
         None => router,
     };
+    let router = router.layer(middleware::from_fn_with_state(shared.clone(), close_after_pause));
     server::serve(listener, router, HEADER_TIMEOUT, async move { shared.stopping().await }).await;
     Ok(())
+}
+
+/// Closes the connection of a request that may have waited through a pause. Others may wait behind it, and would seem to be new.
+async fn close_after_pause(State(shared): State<Shared>, request: Request, next: middleware::Next) -> Response {
+    let received = Instant::now();
+    let mut response = next.run(request).await;
+    if shared.pauses().may_have_delayed(received) && response.status() != StatusCode::SWITCHING_PROTOCOLS {
+        response.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
+    }
+    response
 }
 
 /// Runs the handler of a request, in its trace, and counts it in the metrics. `route`: the pattern of its path, if it has a route.

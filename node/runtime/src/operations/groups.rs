@@ -224,7 +224,7 @@ struct OffsetChange<'a> {
 async fn begin_change(request: &HttpCall, groups: &Groups, topic: Option<String>) -> Result<Vec<String>, Problem> {
     let (name, principal) = (request.param("group"), request.call.principal());
     principal.require(Right::Cursor(consumer_of(name)))?;
-    request.entrance()?.check_recent()?;
+    let entrance = request.entrance()?;
     let topics = match topic {
         Some(topic) => vec![topic],
         None => groups.get(name).await.map_err(|error| problem(error, name))?.topics,
@@ -233,6 +233,7 @@ async fn begin_change(request: &HttpCall, groups: &Groups, topic: Option<String>
     if principal.may(Right::Cursor("*")) {
         request.call.begin_change().await?;
     }
+    entrance.check_recent()?;
     Ok(topics)
 }
 

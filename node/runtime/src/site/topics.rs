@@ -145,8 +145,9 @@ async fn create(request: Arc<HttpCall>) -> Result<Answer, Problem> {
 async fn remove(request: Arc<HttpCall>) -> Result<Answer, Problem> {
     let (log, topic) = (request.call.log()?, request.param("topic"));
     entrance::check_writable(&request.call.services().registry, topic)?;
-    request.entrance()?.check_recent()?;
+    let entrance = request.entrance()?;
     entrance::find_topic(log, topic).await?;
+    entrance.check_recent()?;
     log.delete_topic(topic).await?;
     Ok(Answer::no_content())
 }
