@@ -23,12 +23,13 @@ use std::{
 /// Bytes that [`commit`] writes, about.
 const COMMITTED: u64 = 200_000;
 
-/// Moves a cursor back and forth, as any reader may. It ends at 1.
+/// Moves a cursor back and forth, as any reader may. It ends at 1, if there is a record.
 async fn commit(cluster: &SimCluster, topic: &'static str) {
     let leader = cluster.await_leader(topic, 0).await;
     let commit = async move |log: Log<SimWorld>| {
+        let end = log.partition(topic, 0).unwrap().applied_offset();
         for turn in 0..50 {
-            log.commit_cursor(topic, 0, "reader", turn % 2, 0, &"x".repeat(4000)).await.unwrap();
+            log.commit_cursor(topic, 0, "reader", end.min(turn % 2), 0, &format!("{turn:4000}")).await.unwrap();
         }
     };
     cluster.on(leader, commit).await.unwrap();
@@ -370,6 +371,7 @@ fn service_with_a_damaged_archive_is_restored_with_its_state() {
     });
 }
 
+/// The listener has no events, so all of its entries are before its first record.
 #[test]
 fn compacted_listener_is_cut_where_the_copy_of_its_source_ends() {
     let sim = Sim::seed(6);
@@ -377,7 +379,6 @@ fn compacted_listener_is_cut_where_the_copy_of_its_source_ends() {
         let cluster = start(&sim, 1, NewTopic::new(TOPIC, 1)).await;
         cluster.create_topic(NewTopic { service: Some(LISTENER.into()), ..NewTopic::new(LISTENER, 1) }).await.unwrap();
         let source = id_of(&cluster, TOPIC);
-        append(&cluster, LISTENER, 0..1).await;
         append(&cluster, TOPIC, 0..3).await;
         cluster.back_up(VAULT).await.unwrap();
         append(&cluster, TOPIC, 3..6).await;
@@ -389,10 +390,30 @@ fn compacted_listener_is_cut_where_the_copy_of_its_source_ends() {
         cluster.back_up_without(VAULT, vec![TOPIC.into()]).await.unwrap();
         let (restored, summary) = restore(&cluster).await;
         assert_eq!((listened(&restored, VAULT, source), summary.left_out > 0), (3, true));
-        assert_eq!(cursor_offset(&restored, VAULT, LISTENER).await, Some(1));
+        assert_eq!(cursor_offset(&restored, VAULT, LISTENER).await, Some(0));
         assert_eq!(files(&sim, VAULT, "archive"), [] as [&Path; 0]);
         append(&restored, TOPIC, 3..4).await;
         listen(&restored, source, 3..4).await;
+    });
+}
+
+#[test]
+fn compacted_listener_is_cut_where_its_source_ends_in_a_directory() {
+    let sim = Sim::seed(6);
+    sim.run(async {
+        let cluster = start(&sim, 1, NewTopic::new(TOPIC, 1)).await;
+        cluster.create_topic(NewTopic { service: Some(LISTENER.into()), ..NewTopic::new(LISTENER, 1) }).await.unwrap();
+        let source = id_of(&cluster, TOPIC);
+        append(&cluster, TOPIC, 0..3).await;
+        // As if it had read the last ones from another replica, which is lost.
+        for read in [0..3, 3..6] {
+            listen(&cluster, source, read).await;
+        }
+        compact(&cluster, LISTENER).await;
+
+        let (restored, _) = cluster.restore(1, own_directory(), &[]).await.unwrap();
+        restored.start().await;
+        assert_eq!(listened(&restored, 1, source), 3);
     });
 }
 

@@ -141,7 +141,7 @@ pub async fn restore<W: World>(
         checkpoints: &checkpoints,
         cut: Cut::new(&map, last_node),
         truncate_damaged,
-        may_lack_records: truncate_damaged || replicas.iter().any(|replica| replica.source.is_skipped),
+        may_lack_records: truncate_damaged || !replicas.iter().all(|replica| replica.source.is_current()),
         unflushed: 0,
         progress,
     };

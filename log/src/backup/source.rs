@@ -48,6 +48,13 @@ pub(super) struct SourceLog {
     pub is_skipped: bool,
 }
 
+impl SourceLog {
+    /// Whether it is known to reach as far as all bases of its source need.
+    pub(super) fn is_current(&self) -> bool {
+        self.cursors_end.is_some() && !self.is_skipped
+    }
+}
+
 /// What is left of a log whose base is damaged in all directories.
 pub(super) enum Salvaged {
     /// The state of a service from a checkpoint, and the entries after it. The events before it are lost.
@@ -88,7 +95,13 @@ impl<D: Disk> OpenSource<D> {
     fn open_nodes(disk: &D, dirs: &[PathBuf]) -> Result<Self, BackupError> {
         let mut nodes: Vec<Arc<StoppedNode<D>>> = Vec::new();
         for dir in dirs {
-            let node = StoppedNode::open(disk, dir)?;
+            let node = StoppedNode::open(disk, dir).map_err(|error| match dirs.len() {
+                1 => BackupError::Open(error),
+                _ => BackupError::Refused(format!(
+                    "{error}. If {} cannot be used, name only the other directories",
+                    dir.display()
+                )),
+            })?;
             if let Some(first) = nodes.first().filter(|first| first.cluster() != node.cluster()) {
                 let first = first.dir.display();
                 let dir = dir.display();

@@ -393,8 +393,11 @@ impl<W: World> Partition<W> {
         if !is_late && !log.has_sealed_entries() {
             return Ok(None);
         }
+        // Before its first event, a service has no records either. But its command batches are history.
+        let loses_history = |at: &CheckpointSummary| rules.keeps_history && at.end == 0 && at.eventless_bytes > 0;
         let is_usable = |at: &CheckpointSummary| {
-            entries.contains(&at.last.index) && at.end <= applied.start() && !applied.needs_entries_up_to(at.last.index)
+            let is_needed = at.end > applied.start() || loses_history(at) || applied.needs_entries_up_to(at.last.index);
+            entries.contains(&at.last.index) && !is_needed
         };
         let existing = checkpoints.summaries(self.id()).await?.into_iter().rfind(is_usable);
         // Only a replay leaves out the keys that a trim has forgotten.
