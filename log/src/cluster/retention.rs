@@ -42,7 +42,7 @@ const ERASE_PAUSE: Duration = Duration::from_secs(150);
 /// left them, too, so nothing needs a copy. With the steps of the trims this is less than a tenth.
 const ERASE_SHARE: u32 = 20;
 /// Segments that slow backups and replicas may hold back on a node, beyond the share of each partition.
-const HELD_SEGMENTS: u64 = 2;
+const HELD_SEGMENTS: u64 = 1;
 
 /// Frees disk space.
 pub(crate) struct RetentionTask<W: World> {

@@ -344,6 +344,9 @@ impl<W: World> Partition<W> {
             if base.summary.start.position.offset >= goal_end {
                 self.retention_state().caught_up = Some(W::now());
             }
+            if !may_wait {
+                core.stream_floor.raise(base.summary.position().index);
+            }
             core.applied.set_base(base);
             // The base is openraft's snapshot. When it learns of a new one, it purges the log up to there.
             core.raft.trigger().snapshot().await.map_err(io::Error::other)?;
