@@ -123,10 +123,11 @@ fn late_attempt_does_not_undo_a_later_commit() {
     });
 }
 
-/// The clients of a node that is cut off give up, and go on at the leader. The node has a replica, or has none.
+/// The clients of a node that is cut off give up, and go on at the leader. The node has a replica, or has none. A commit of the
+/// present offset writes nothing.
 #[test]
 fn delayed_request_does_not_undo_a_commit_at_another_node() {
-    for has_replica in [true, false] {
+    for (has_replica, later_offset) in [(true, 9), (false, 9), (true, 3)] {
         let sim = Sim::seed(1);
         sim.run(async {
             let cluster = start(&sim, 4, NewTopic::new(TOPIC, 1)).await;
@@ -153,17 +154,20 @@ fn delayed_request_does_not_undo_a_commit_at_another_node() {
             });
             let later = async {
                 sim.sleep(2 * SECOND).await;
-                commit_all(9).await.unwrap();
+                commit_all(later_offset).await.unwrap();
                 others().for_each(|node| sim.heal(delayed, node));
             };
             let (results, ()) = futures::join!(requests, later);
-            for result in <[_; 3]>::from(results.unwrap()) {
-                assert!(result.as_ref().is_err_and(|error| error.to_string().contains("was moved to 9")), "{result:?}");
-            }
+            let is_refused =
+                |result: Result<_, LogError>| result.is_err_and(|error| error.to_string().contains("request waited"));
+            assert_eq!(<[_; 3]>::from(results.unwrap()).map(is_refused), [later_offset > 4, true, true]);
 
-            let rewind = async |log: Log<SimWorld>| {
+            let rewind = async move |log: Log<SimWorld>| {
                 let cursors = log.cursors(TOPIC, 0, "", 9, Default::default()).await.unwrap();
-                assert!(cursors.len() == 3 && cursors.iter().all(|(_, cursor)| cursor.offset == 9), "{cursors:?}");
+                assert!(
+                    cursors.len() == 3 && cursors.iter().all(|(_, cursor)| cursor.offset >= later_offset),
+                    "{cursors:?}"
+                );
                 log.commit_cursor(TOPIC, 0, "back", 1, 0, "").await.unwrap().offset
             };
             assert_eq!(cluster.on(delayed, rewind).await.unwrap(), 1);

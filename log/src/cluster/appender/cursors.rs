@@ -7,7 +7,7 @@
 //! when the call began, up to its own.
 //!
 //! **Invariant**: a call takes effect at most once, and never after it has returned a success.
-//! **Invariant**: a call does not undo a change that began [`LOOKUP_TIME`] after it, unless it raises the fence.
+//! **Invariant**: a call whose first answer takes more than [`LOOKUP_TIME`] neither moves a cursor back nor deletes it.
 use super::{
     Appender, LOOKUP_TIME,
     outcome::{self, ForwardedAppend},
@@ -78,18 +78,27 @@ impl<W: World> Appender<W> {
         let mut seen = start.offset;
         let is_recent = || start.at.elapsed() <= LOOKUP_TIME;
 
-        // Without a stamp, the call is a read or a probe.
-        if !here.zip(change).is_some_and(|(here, change)| here.expects_effect(&change)) {
+        let partition = || format!("{topic}/{}", id.partition());
+        let late = |what: String| {
+            LogError::Unavailable(format!("cursor {:?} of {} {what} while this request waited", call.name, partition()))
+        };
+
+        // Without a stamp, the call is a read or a probe. A step back always begins with one, to see that the leader answers in time: a
+        // later commit of the present offset would leave no trace.
+        let goes_back = |offset| own < offset || matches!(call.action, Some(Action::Delete(_)));
+        if goes_back(seen) || !here.zip(change).is_some_and(|(here, change)| here.expects_effect(&change)) {
             match send(call.clone()).await {
                 Ok(Answer::Done(cursors)) => return Ok(cursors),
                 Ok(Answer::NotApplied(offset)) if is_recent() => seen = offset,
+                Ok(Answer::NotApplied(offset)) if goes_back(offset) => {
+                    return Err(late(format!("may have been set to {offset}")));
+                }
                 Ok(Answer::NotApplied(_)) => {}
                 Err(LogError::UnknownOutcome(why)) => return Err(LogError::Unavailable(why)),
                 Err(error) => return Err(error),
             }
         }
 
-        let partition = || format!("{topic}/{}", id.partition());
         loop {
             let leased = self.lease((topic, id), timeout).await?;
             let (producer, epoch) = (leased.stamp.producer.0.to_vec().into(), leased.stamp.epoch);
@@ -100,12 +109,7 @@ impl<W: World> Appender<W> {
                     return Err(answer_lost(&partition()));
                 }
                 Answer::NotApplied(offset) if is_recent() => seen = offset,
-                Answer::NotApplied(offset) => {
-                    let (name, partition) = (&call.name, partition());
-                    return Err(LogError::Unavailable(format!(
-                        "cursor {name:?} of {partition} was moved to {offset} while this request waited"
-                    )));
-                }
+                Answer::NotApplied(offset) => return Err(late(format!("was set to {offset}"))),
             }
         }
     }
