@@ -233,7 +233,14 @@ struct Remembered {
 
 async fn respond(mut output: impl AsyncWrite + Unpin, mut queue: mpsc::Receiver<Queued<'_>>) -> Result<(), End> {
     let mut remembered = Remembered::default();
+    // The last answer that came in time, and the last one to a Fetch.
+    let (mut on_time_at, mut fetched_at) = (Instant::now(), Instant::now());
     while let Ok(Some(Queued { mut cx, work, received_at, memory })) = timeout(IDLE_TIMEOUT, queue.recv()).await {
+        // Some clients commit on the connection on which they wait for records.
+        let is_commit = matches!(work, Work::Other(Request::OffsetCommit(_)));
+        let is_fetch = matches!(work, Work::Other(Request::Fetch(_)));
+        cx.session.count_age_from(if is_commit { on_time_at.max(fetched_at) } else { on_time_at }.into_std());
+
         let response = match work {
             Work::Appends { response, is_awaited: true } => Ok(encode(&cx.header, response.await)),
             // Only the end of the connection tells this producer to look for the leader again.
@@ -245,6 +252,14 @@ async fn respond(mut output: impl AsyncWrite + Unpin, mut queue: mpsc::Receiver<
         };
         let response = response.map_err(|why| End::of(&cx.header, &why))?;
         cx.session.count_request(received_at.elapsed());
+        if is_fetch {
+            fetched_at = Instant::now();
+        } else if cx.session.entrance().check_recent().is_ok() {
+            on_time_at = Instant::now();
+        } else if is_commit && queue.len() == MAX_PIPELINED {
+            return Err(End::of(&cx.header, "it is late, and so are the requests that wait in the socket"));
+        }
+
         drop(memory);
         let memory = cx.session.try_memory(response.len());
         if memory.is_none() && response.len() > STRANGER_BYTES {
@@ -259,7 +274,6 @@ async fn respond(mut output: impl AsyncWrite + Unpin, mut queue: mpsc::Receiver<
 async fn answer(cx: &mut Context, remembered: &mut Remembered, request: Request) -> Result<Vec<u8>, String> {
     // It may have waited for long.
     cx.session.renew()?;
-    cx.session.begin_request();
     if let Request::Metadata(_) | Request::FindCoordinator(_) = request {
         check_in_cluster(cx.log()).await?;
     }

@@ -295,6 +295,7 @@ fn description(Group { name, classic, members, .. }: Group) -> GroupDescription 
 
 pub(crate) async fn delete(cx: &Context, request: DeleteGroups) -> DeleteGroupsResponse {
     let mut response = DeleteGroupsResponse::default();
+    let mut session = cx.session.clone();
     for name in request.names {
         let deleted = async {
             check_group(cx, &name)?;
@@ -302,12 +303,13 @@ pub(crate) async fn delete(cx: &Context, request: DeleteGroups) -> DeleteGroupsR
             let group = groups.get(&name).await.map_err(|error| group_error(cx, error))?;
             group.topics.iter().try_for_each(|topic| cx.require(Right::Read(topic), &name))?;
             let delete = async {
-                cx.session.entrance().check_recent()?;
+                session.entrance().check_recent()?;
                 groups.delete(&name).await
             };
             cx.session.audited(format!("delete group {name}"), delete).await.map_err(|error| group_error(cx, error))
         };
         response.groups.push(DeletionResult { error: code_of(deleted.await), name });
+        session.note_progress();
     }
     response
 }

@@ -189,17 +189,19 @@ fn retention(configs: &[Config], partitions: u32) -> Result<Retention, Error> {
 
 pub(crate) async fn delete(cx: &Context, request: DeleteTopics) -> DeleteTopicsResponse {
     let mut topics = Vec::new();
+    let mut session = cx.session.clone();
     for name in request.names {
         let deleted = async {
             check_changeable(cx, &name)?;
             cx.session.find_topic(&name).await.map_err(admin_error)?;
             let delete = async {
-                cx.session.entrance().check_recent()?;
+                session.entrance().check_recent()?;
                 cx.log().delete_topic(&name).await
             };
             cx.session.audited(format!("delete topic {name}"), delete).await.map_err(admin_error)
         };
         topics.push(DeletionResult { error: code_of(deleted.await), name });
+        session.note_progress();
     }
     DeleteTopicsResponse { topics, ..Default::default() }
 }

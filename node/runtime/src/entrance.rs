@@ -32,7 +32,7 @@ const LEADER_TIMEOUT: Duration = Duration::from_secs(10);
 /// Pause between two checks for leaders.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// A request that has waited longer changes nothing that a later request may have set.
-const MAX_WAIT: Duration = Duration::from_secs(1);
+pub(crate) const MAX_WAIT: Duration = Duration::from_secs(1);
 /// Cursors that one consumer may have in a partition, unless its principal may change all cursors.
 const CURSORS_PER_CONSUMER: u32 = 1000;
 

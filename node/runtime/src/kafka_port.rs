@@ -179,10 +179,17 @@ impl Session {
         Session { api, began: Instant::now(), ..self.clone() }
     }
 
-    /// Notes that it is the turn of this request. Its sender knows that it waits for earlier ones, but not of a pause meanwhile.
-    pub fn begin_request(&mut self) {
+    /// Notes that a part of this request is done. If that was in time, the next part is not late for it.
+    pub fn note_progress(&mut self) {
+        if self.entrance().check_recent().is_ok() {
+            self.count_age_from(Instant::now());
+        }
+    }
+
+    /// Lets the age of this request count from an instant, up to which the client has seen progress. A pause of the node still counts.
+    pub fn count_age_from(&mut self, instant: Instant) {
         if !self.connection.shared.pauses().may_have_delayed(self.began) {
-            self.began = Instant::now();
+            self.began = self.began.max(instant);
         }
     }
 

@@ -141,7 +141,7 @@ async fn requests_that_waited_at_a_paused_node_undo_nothing() {
         ("DELETE /_corduroy/topics/t", ""),
     ];
     let waiting = late.map(|(line, body)| std::thread::spawn(move || send(paused, line, body)));
-    // This deletion is read only when the pause is long over.
+    // This deletion is handled only when the pause is long over.
     let mut pipelined = TcpStream::connect(("127.0.0.1", paused)).unwrap();
     for line in ["GET /_corduroy/topics/t/partitions/0/records?from=2&wait=3", "DELETE /_corduroy/topics/t"] {
         write!(pipelined, "{line} HTTP/1.1\r\nhost: localhost\r\n\r\n").unwrap();
@@ -155,9 +155,8 @@ async fn requests_that_waited_at_a_paused_node_undo_nothing() {
         assert!(status == 503 && answer.contains("node 1 was paused"), "{status} {answer}");
     }
     let mut answers = String::new();
-    // The node may reset the connection, because it has not read all of it.
-    pipelined.read_to_string(&mut answers).ok();
-    assert_eq!(answers.matches("HTTP/1.1 ").count(), 1, "{answers}");
+    pipelined.read_to_string(&mut answers).unwrap();
+    assert!(answers.contains("has waited behind others"), "{answers}");
     assert!(succeed(paused, &CURSOR.replace("PUT", "GET"), "").contains(r#""offset":2"#));
     succeed(paused, CURSOR, r#"{"offset":0}"#);
 }

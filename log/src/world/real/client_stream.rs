@@ -57,6 +57,7 @@ impl AsyncRead for ClientStream {
         let before = buffer.filled().len();
         if let Poll::Ready(result) = Pin::new(&mut self.stream).poll_read(cx, buffer) {
             self.missing = self.missing.saturating_sub(buffer.filled().len() - before);
+            self.connection.note_read();
             return Poll::Ready(result);
         }
         if self.missing > 0 {

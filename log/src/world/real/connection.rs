@@ -96,6 +96,7 @@ struct State {
     /// Whether `usage` has a name, to be read without the lock.
     is_signed_in: AtomicBool,
     usage: Mutex<Usage>,
+    last_read: Mutex<Instant>,
 }
 
 #[derive(Debug, Default)]
@@ -256,6 +257,7 @@ impl ClientConnection {
             closer: Arc::default(),
             is_signed_in: false.into(),
             usage: Mutex::default(),
+            last_read: Mutex::new(Instant::now()),
         };
         let connection = ClientConnection(Arc::new(state));
         connection.update(|_| ());
@@ -329,6 +331,15 @@ impl ClientConnection {
         if self.is_closed() { Err(io::ErrorKind::ConnectionAborted.into()) } else { Ok(()) }
     }
 
+    /// When its server last took bytes from it. A request that is handled now has waited at least since then.
+    pub fn last_read(&self) -> Instant {
+        *lock(&self.0.last_read)
+    }
+
+    pub(super) fn note_read(&self) {
+        *lock(&self.0.last_read) = Instant::now();
+    }
+
     pub(super) fn count_server(&self, bytes: usize) {
         self.update(|usage| usage.server = bytes);
     }
@@ -358,7 +369,7 @@ impl ClientConnection {
 
     /// Changes the usage, and closes connections until all fit into the memory. This one may be among them.
     fn update(&self, change: impl FnOnce(&mut Usage)) {
-        let State { id, address, port, memory, closer, is_signed_in, usage } = &*self.0;
+        let State { id, address, port, memory, closer, is_signed_in, usage, .. } = &*self.0;
         let mut usage = lock(usage);
         change(&mut usage);
         is_signed_in.store(usage.name.is_some(), Ordering::Release);

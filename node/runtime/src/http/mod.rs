@@ -77,16 +77,18 @@ pub(crate) use self::{
 };
 
 use crate::{
+    entrance::MAX_WAIT,
     shared::Shared,
     telemetry::trace::{self, Traced},
 };
 use axum::{
     Router,
-    extract::{Request, State},
-    http::{HeaderName, HeaderValue, StatusCode, header},
+    extract::Request,
+    http::{HeaderName, HeaderValue, header},
     middleware,
     response::{IntoResponse, Response},
 };
+use corduroy_log::{LogError, world::real::ClientConnection};
 use corduroy_tls::Protocol;
 use futures::FutureExt as _;
 use std::{
@@ -120,19 +122,25 @@ pub(crate) async fn serve(listener: TcpListener, shared: Shared, router: Router)
         Some(_) => router.layer(middleware::from_fn(access::count_anonymous)),
         None => router,
     };
-    let router = router.layer(middleware::from_fn_with_state(shared.clone(), close_after_pause));
+    let router = router.layer(middleware::from_fn(refuse_delayed));
     server::serve(listener, router, HEADER_TIMEOUT, async move { shared.stopping().await }).await;
     Ok(())
 }
 
-/// Closes the connection of a request that may have waited through a pause. Others may wait behind it, and would seem to be new.
-async fn close_after_pause(State(shared): State<Shared>, request: Request, next: middleware::Next) -> Response {
-    let received = Instant::now();
-    let mut response = next.run(request).await;
-    if shared.pauses().may_have_delayed(received) && response.status() != StatusCode::SWITCHING_PROTOCOLS {
-        response.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
+/// Refuses a change that has waited behind other requests of its connection: its sender may have gone on at another node. Closes the
+/// connection, because later requests have waited in the socket, and would seem to be new.
+async fn refuse_delayed(request: Request, next: middleware::Next) -> Response {
+    let path = request.uri().path();
+    let is_change = !request.method().is_safe() && path.starts_with("/_corduroy/");
+    let has_waited = |connection: &ClientConnection| connection.last_read().elapsed() > MAX_WAIT;
+    if !(is_change && request.extensions().get().is_some_and(has_waited)) {
+        return next.run(request).await;
     }
-    response
+
+    let why =
+        "this request has waited behind others of its connection, so it may be older than later ones: send it again";
+    let problem = Problem::from(LogError::Unavailable(why.into())).with_request(path, None);
+    ([(header::CONNECTION, "close")], problem).into_response()
 }
 
 /// Runs the handler of a request, in its trace, and counts it in the metrics. `route`: the pattern of its path, if it has a route.
