@@ -35,6 +35,9 @@ const TIMEOUT: Duration = Duration::from_secs(3);
 /// HTTP/2 window of a stream in bytes. This node holds as much for a client that takes nothing.
 const STREAM_WINDOW: u32 = 128 << 10;
 
+/// The metadata of a call that another node has passed on.
+pub(super) const FORWARDED: &str = "corduroy-forwarded";
+
 /// The connections to other nodes.
 struct Forwarder {
     shared: Shared,
@@ -73,7 +76,8 @@ impl Forwarder {
         Ok(Some(node).filter(|node| node.id != self.shared.node()))
     }
 
-    async fn forward(&self, node: &NodeAddress, request: Request) -> Result<Response, Status> {
+    async fn forward(&self, node: &NodeAddress, mut request: Request) -> Result<Response, Status> {
+        request.headers_mut().insert(FORWARDED, self.shared.node().into());
         let key = (node.id, request.extensions().get().map_or("", Principal::name).to_owned());
         let channel = self.connect(node, &key).await.map_err(|error| {
             let why = format!("node {} cannot reach {}: {error}", self.shared.node(), node.grpc);

@@ -75,6 +75,16 @@ impl LogApi {
         checked.map(|(_, restore_id)| restore_id).map_err(|error| self.refusal(&error))
     }
 
+    /// Refuses a change of a cursor that has come through another node without an identity. It may have waited there for any time.
+    fn check_forwarded<T>(&self, request: &Request<T>, stamp: Option<&v1::CallStamp>) -> Result<(), Status> {
+        if stamp.is_none() && request.metadata().contains_key(super::forward::FORWARDED) {
+            let why =
+                "a change of a cursor that another node passes on needs a stamp, so that it cannot undo a later one";
+            return Err(self.status(&LogError::Invalid(why.into())));
+        }
+        Ok(())
+    }
+
     /// Changes a cursor in a partition that this node leads.
     async fn change_cursor(
         &self,
@@ -230,6 +240,7 @@ impl log_server::Log for LogApi {
         &self,
         request: Request<v1::CommitCursorRequest>,
     ) -> Result<Response<v1::CursorResponse>, Status> {
+        self.check_forwarded(&request, request.get_ref().stamp.as_ref())?;
         let (caller, request) = self.split(request)?;
         let v1::CommitCursorRequest { topic, partition, name, offset, fence, metadata, stamp } = request;
         let request = v1::CursorRequest { topic, partition, name, stamp };
@@ -242,6 +253,7 @@ impl log_server::Log for LogApi {
         &self,
         request: Request<v1::CursorRequest>,
     ) -> Result<Response<v1::CursorResponse>, Status> {
+        self.check_forwarded(&request, request.get_ref().stamp.as_ref())?;
         let (caller, request) = self.split(request)?;
         self.change_cursor(&caller, request, Action::Acquire(true)).await.map(Response::new)
     }
@@ -250,6 +262,7 @@ impl log_server::Log for LogApi {
         &self,
         request: Request<v1::CursorRequest>,
     ) -> Result<Response<v1::DeleteCursorResponse>, Status> {
+        self.check_forwarded(&request, request.get_ref().stamp.as_ref())?;
         let (caller, request) = self.split(request)?;
         self.change_cursor(&caller, request, Action::Delete(true)).await?;
         Ok(Response::new(v1::DeleteCursorResponse {}))
