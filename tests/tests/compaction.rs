@@ -405,15 +405,34 @@ fn compacted_listener_is_cut_where_its_source_ends_in_a_directory() {
         cluster.create_topic(NewTopic { service: Some(LISTENER.into()), ..NewTopic::new(LISTENER, 1) }).await.unwrap();
         let source = id_of(&cluster, TOPIC);
         append(&cluster, TOPIC, 0..3).await;
-        // As if it had read the last ones from another replica, which is lost.
-        for read in [0..3, 3..6] {
-            listen(&cluster, source, read).await;
-        }
+        append(&cluster, LISTENER, 0..3).await;
+        listen(&cluster, source, 0..3).await;
+        // As if it had read these from another replica, which is lost.
+        listen(&cluster, source, 3..6).await;
         compact(&cluster, LISTENER).await;
 
         let (restored, _) = cluster.restore(1, own_directory(), &[]).await.unwrap();
         restored.start().await;
         assert_eq!(listened(&restored, 1, source), 3);
+    });
+}
+
+#[test]
+fn commits_after_the_base_of_a_listener_are_restored() {
+    let sim = Sim::seed(6);
+    sim.run(async {
+        let cluster = start(&sim, 1, NewTopic::new(TOPIC, 1)).await;
+        cluster.create_topic(NewTopic { service: Some(LISTENER.into()), ..NewTopic::new(LISTENER, 1) }).await.unwrap();
+        append(&cluster, TOPIC, 0..3).await;
+        append(&cluster, LISTENER, 0..3).await;
+        listen(&cluster, id_of(&cluster, TOPIC), 0..3).await;
+        compact(&cluster, LISTENER).await;
+        let commit = async |log: Log<SimWorld>| log.commit_cursor(LISTENER, 0, "reader", 3, 0, "").await;
+        cluster.on(1, commit).await.unwrap().unwrap();
+
+        let (restored, _) = cluster.restore(1, own_directory(), &[]).await.unwrap();
+        restored.start().await;
+        assert_eq!(cursor_offset(&restored, 1, LISTENER).await, Some(3));
     });
 }
 

@@ -219,6 +219,7 @@ struct Replica<W: World> {
     waiting: VecDeque<WalEntry>,
     is_complete: bool,
     log: PartitionLog<W>,
+    options: FoldOptions,
     /// The state after the written entries, without that of a service.
     applied: Arc<AppliedState>,
     /// The highest trim that was taken out.
@@ -229,7 +230,9 @@ struct Replica<W: World> {
     lost_history: Option<String>,
     /// The archive that is read in the place of its base.
     unpacked: Option<UnpackedArchive>,
-    /// The cursors of a checkpoint that is not restored.
+    /// The state from that base on. Only it has the cursors, because an archive has no commits.
+    after_base: Option<AppliedState>,
+    /// The cursors of the newest checkpoint of a log that was salvaged.
     cursors: Vec<pb::CursorState>,
 }
 
@@ -242,11 +245,13 @@ impl<W: World> Replica<W> {
             waiting: VecDeque::new(),
             is_complete: false,
             log,
+            options,
             applied,
             trim: 0,
             damage: None,
             lost_history: None,
             unpacked: None,
+            after_base: None,
             cursors: Vec::new(),
         }
     }
@@ -254,6 +259,7 @@ impl<W: World> Replica<W> {
     /// Applies the next entry, and returns it as it must be written. `None`: it waits, or none was read.
     fn replay(&mut self, cut: &Cut) -> Result<Option<WalEntry>, String> {
         let Some(mut entry) = self.waiting.front().cloned() else { return Ok(None) };
+        let after_base = self.after_base.as_ref().filter(|state| state.next_index() == entry.id.index);
         match entry.kind {
             EntryKind::Blank => drop(self.applied.apply_empty(entry.id, entry.crc)),
             EntryKind::Membership if !cut.allows_member(raft::last_member(&entry.payload)?) => return Ok(None),
@@ -265,11 +271,15 @@ impl<W: World> Replica<W> {
                 }
                 self.trim = self.trim.max(take_trim(&mut batch).unwrap_or_default());
                 if self.source.cursors_end.is_some_and(|end| entry.id.index >= end) {
-                    hold_cursors(&mut batch, |name| self.applied.cursor(name).map_or(0, |cursor| cursor.offset));
+                    let state = after_base.unwrap_or(&self.applied);
+                    hold_cursors(&mut batch, |name| state.cursor(name).map_or(0, |cursor| cursor.offset));
                 }
                 self.applied.apply(entry.id, &batch);
                 (entry.payload, entry.crc) = (batch.bytes().clone(), batch.crc());
             }
+        }
+        if let Some(state) = after_base {
+            state.apply_stored(entry.clone()).map_err(|error| error.to_string())?;
         }
         self.waiting.pop_front();
         Ok(Some(entry))
@@ -309,24 +319,27 @@ impl<W: World> Replica<W> {
     }
 
     /// Reads the archive of a base in its place, so that the log can end at any entry.
-    fn unpack(&mut self, ReceivedSnapshot { state, archive, .. }: ReceivedSnapshot) {
+    fn unpack(&mut self, ReceivedSnapshot { state, archive, .. }: ReceivedSnapshot) -> Result<(), BackupError> {
         let last = CheckpointSummary::of(&state).last;
         self.unpacked = archive.map(|archive| UnpackedArchive { archive, next: 0, last });
-        self.trim = state.fold.map_or(0, |fold| fold.start_offset);
-        self.cursors = state.cursors;
+        self.trim = state.fold.as_ref().map_or(0, |fold| fold.start_offset);
+
+        let after_base = self.after_base.insert(AppliedState::new(self.options, None));
+        after_base.install(&state, None, None).map_err(damaged(&self.source.path))
     }
 
-    /// Commits for those of [`Replica::cursors`] that the log has not set again.
+    /// Commits for the cursors that the written entries do not set.
     fn missing_commits(&self) -> Vec<CursorChange> {
-        let missing = self.cursors.iter().filter(|cursor| self.applied.cursor(&cursor.name).is_none()).cloned();
-        let commit = |pb::CursorState { name, offset, fence, metadata, .. }| CursorChange::Commit {
-            name,
+        let commit = |name: &str, offset: Offset, fence, metadata: &str| CursorChange::Commit {
+            name: name.into(),
             offset: offset.min(self.applied.end()),
             fence,
-            metadata,
+            metadata: metadata.into(),
             stamp: None,
         };
-        missing.map(commit).collect()
+        let unpacked = self.after_base.iter().flat_map(AppliedState::cursors);
+        let unpacked = unpacked.map(|(name, at)| commit(&name, at.offset, at.fence, &at.metadata));
+        unpacked.chain(self.cursors.iter().map(|at| commit(&at.name, at.offset, at.fence, &at.metadata))).collect()
     }
 
     /// Counts the entries that are left out. This also verifies the rest of the source.
@@ -363,8 +376,9 @@ impl<W: World> Replica<W> {
 /// Names the topics with cursors, unless the source is a backup with all records that their consumers had written.
 fn cursor_warning<W: World>(replicas: &[Replica<W>]) -> Option<String> {
     replicas.iter().find(|replica| replica.source.cursors_end.is_none() || replica.warning().is_some())?;
-    let with_cursors =
-        replicas.iter().filter(|replica| !(replica.applied.cursors().is_empty() && replica.cursors.is_empty()));
+    let with_cursors = replicas
+        .iter()
+        .filter(|replica| !(replica.applied.cursors().is_empty() && replica.missing_commits().is_empty()));
     let topics: BTreeSet<&str> = with_cursors.filter_map(|replica| replica.name.split('/').next()).collect();
     (!topics.is_empty()).then(|| {
         format!(
@@ -481,8 +495,7 @@ impl<W: World> Writer<'_, W> {
 
         let is_listener = received.state.decisions.as_ref().is_some_and(|decisions| !decisions.sources.is_empty());
         if self.may_lack_records && is_listener && has_whole_history(&received.state) {
-            replica.unpack(received);
-            return Ok(());
+            return replica.unpack(received);
         }
 
         if !raft::last_member(&received.state.membership).is_ok_and(|last| self.cut.allows_member(last)) {
