@@ -338,6 +338,27 @@ async fn keeps_a_minute_with_wrong_clock(sim: &Sim, fault: SecondFault, offset: 
 }
 
 #[test]
+fn clocks_that_are_wrong_in_turn_delete_no_young_record() {
+    let sim = Sim::seed(1);
+    sim.run(async {
+        let cluster = start(&sim, 3, retaining(TOPIC, Retention { age: Some(600 * SECOND), bytes: None })).await;
+        append(&cluster, TOPIC, 0..3).await;
+        let leader = cluster.await_leader(TOPIC, 0).await;
+        let followers: Vec<NodeId> = cluster.nodes().into_iter().filter(|node| *node != leader).collect();
+
+        // The leader does not hear that the first clock is corrected.
+        sim.set_clock_offset(followers[0], 2 * HOUR_MICROS);
+        sim.sleep(20 * SECOND).await;
+        cluster.kill(followers[0]);
+        sim.set_clock_offset(followers[0], 0);
+        sim.set_clock_offset(followers[1], 2 * HOUR_MICROS);
+        sim.sleep(20 * SECOND).await;
+
+        assert_eq!(bounds(&cluster, leader, TOPIC), 0..3);
+    });
+}
+
+#[test]
 fn retention_waits_while_two_clocks_disagree_and_says_so() {
     let sim = Sim::seed(1);
     sim.run(async {

@@ -11,6 +11,9 @@
 //!   14:00                                      unknown         unknown
 //! ```
 //!
+//! A reading tells what a clock has shown, and it may have been corrected since. So for the bounds a clock counts with all that it has
+//! shown for some seconds. Otherwise two clocks that are wrong one after the other would seem to be a majority.
+//!
 //! **Invariant**: while most clocks are right, the true time is within the bounds. A clock that is not heard agrees with nothing.
 use crate::id::NodeId;
 use corduroy_proto::Timestamp;
@@ -24,10 +27,14 @@ const MAX_DIFFERENCE: u64 = 2_000_000;
 /// Clocks that are further apart than this leave the time unknown, unless a majority has agreed before. It is longer than
 /// [`MAX_DIFFERENCE`], because services stop then.
 const MAX_DISPUTE: u64 = 60_000_000;
-/// Readings kept per peer.
+/// The largest of this many readings is what a peer's clock shows now.
 const READINGS: usize = 3;
 /// After this time without a reading a peer is ignored.
 const MAX_AGE: Duration = Duration::from_secs(10);
+/// The time that the history of a clock covers. It is longer than [`MAX_AGE`], so the histories of all clocks that count overlap.
+const HISTORY: Duration = Duration::from_secs(12);
+/// Time between two readings in the history of this node's clock.
+const OWN_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The time, according to the clocks of all nodes that are heard.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -59,8 +66,8 @@ impl ClusterTime {
 pub(crate) struct Clocks {
     /// Number of other nodes in the cluster.
     peers: usize,
-    /// The last readings of each peer, oldest first.
-    readings: BTreeMap<NodeId, VecDeque<Reading>>,
+    readings: BTreeMap<NodeId, History>,
+    own: History,
     /// The time that a majority has last agreed on, as a [`Reading::distance`]. The monotonic clock carries it on.
     agreed: Option<i64>,
 }
@@ -69,8 +76,43 @@ pub(crate) struct Clocks {
 struct Reading {
     /// This node's monotonic clock at the time of arrival.
     at: Duration,
-    /// The peer's wall clock minus `at`, in microseconds.
+    /// The wall clock minus `at`, in microseconds.
     distance: i64,
+}
+
+/// The last readings of one clock, oldest first.
+#[derive(Debug, Default)]
+struct History(VecDeque<Reading>);
+
+impl History {
+    fn record(&mut self, wall: Timestamp, at: Duration) {
+        self.0.push_back(Reading { at, distance: distance(wall, at) });
+        while self.0.get(1).is_some_and(|second| at.saturating_sub(second.at) >= HISTORY) {
+            self.0.pop_front();
+        }
+    }
+
+    fn has_reading_within(&self, age: Duration, now: Duration) -> bool {
+        self.0.back().is_some_and(|last| now.saturating_sub(last.at) < age)
+    }
+
+    fn distances(&self) -> impl DoubleEndedIterator<Item = i64> {
+        self.0.iter().map(|reading| reading.distance)
+    }
+}
+
+/// The highest value that a majority of the clocks has reached, and the lowest that a majority has not passed. Takes the lowest and the
+/// highest value of each clock. `None`: they are no majority.
+fn bounds(clocks: impl Iterator<Item = (i64, i64)>, majority: usize) -> Option<(i64, i64)> {
+    let (mut lowest, mut highest): (Vec<i64>, Vec<i64>) = clocks.unzip();
+    lowest.sort_unstable();
+    highest.sort_unstable();
+    Some((lowest[lowest.len().checked_sub(majority)?], highest[majority - 1]))
+}
+
+/// The lowest and the highest of some distances.
+fn extremes(distances: impl Iterator<Item = i64>) -> (i64, i64) {
+    distances.fold((i64::MAX, i64::MIN), |(lowest, highest), next| (lowest.min(next), highest.max(next)))
 }
 
 fn distance(wall: Timestamp, at: Duration) -> i64 {
@@ -86,11 +128,7 @@ impl Clocks {
 
     /// Records that a peer's clock showed `wall` when this node's monotonic clock showed `at`, or earlier.
     pub(crate) fn record(&mut self, peer: NodeId, wall: Timestamp, at: Duration) {
-        let readings = self.readings.entry(peer).or_default();
-        readings.push_back(Reading { at, distance: distance(wall, at) });
-        if readings.len() > READINGS {
-            readings.pop_front();
-        }
+        self.readings.entry(peer).or_default().record(wall, at);
     }
 
     /// How far this node's wall clock is ahead of the median of its peers' clocks, in microseconds. `None` with fewer
@@ -115,8 +153,8 @@ impl Clocks {
 
         // A node that has just joined may be heard before it is known.
         let majority = clocks.len().max(self.peers + 1) / 2 + 1;
-        let bounds = clocks.len().checked_sub(majority).map(|rest| (clocks[rest], clocks[majority - 1]));
-        let agreed = bounds.filter(|(earliest, latest)| earliest.abs_diff(*latest) <= MAX_DIFFERENCE);
+        let present = bounds(clocks.iter().map(|clock| (*clock, *clock)), majority);
+        let agreed = present.filter(|(earliest, latest)| earliest.abs_diff(*latest) <= MAX_DIFFERENCE);
         let agreed = agreed.map(|(_, latest)| latest);
         self.agreed = agreed.or(self.agreed);
 
@@ -125,6 +163,12 @@ impl Clocks {
         let is_far = own.abs_diff(reference) > MAX_DIFFERENCE;
         let estimate = if is_far { reference } else { own.max(agreed.unwrap_or(own)) };
         let is_disputed = self.agreed.is_none() && clocks[0].abs_diff(clocks[clocks.len() - 1]) > MAX_DISPUTE;
+
+        if !self.own.has_reading_within(OWN_INTERVAL, now) {
+            self.own.record(wall, now);
+        }
+        let of_peers = self.heard(now).map(|history| extremes(history.distances()));
+        let bounds = bounds(of_peers.chain([extremes(self.own.distances().chain([own]))]), majority);
 
         let time = |distance: i64| Timestamp(wall.0.saturating_add_signed(distance.saturating_sub(own)));
         ClusterTime {
@@ -138,10 +182,12 @@ impl Clocks {
 
     /// The clock difference of each peer that was heard recently.
     fn distances(&self, now: Duration) -> impl Iterator<Item = i64> {
-        let fresh =
-            move |all: &&VecDeque<Reading>| all.back().is_some_and(|last| now.saturating_sub(last.at) < MAX_AGE);
-        let recent = self.readings.values().filter(fresh);
-        recent.filter_map(|readings| readings.iter().map(|reading| reading.distance).max())
+        self.heard(now).filter_map(|history| history.distances().rev().take(READINGS).max())
+    }
+
+    /// The peers that were heard recently.
+    fn heard(&self, now: Duration) -> impl Iterator<Item = &History> {
+        self.readings.values().filter(move |history| history.has_reading_within(MAX_AGE, now))
     }
 }
 
@@ -264,6 +310,18 @@ mod tests {
     }
 
     #[test]
+    fn jump_of_all_clocks_counts_once_it_has_lasted() {
+        let mut clocks = clocks_of_peers(&[0, 0]);
+        let is_reached = |second: &u64| {
+            let at = Duration::from_secs(*second);
+            clocks.record(2, wall(at, DAY), at);
+            clocks.record(3, wall(at, DAY), at);
+            clocks.time(wall(at, DAY), at).earliest == Some(wall(at, DAY))
+        };
+        assert_eq!((2..60).find(is_reached), Some(2 + HISTORY.as_secs()));
+    }
+
+    #[test]
     fn middle_clock_is_right_when_all_differ() {
         assert_eq!(
             [wrong(0, &[DAY, 2 * DAY]), wrong(DAY, &[0, 2 * DAY]), wrong(2 * DAY, &[0, DAY])],
@@ -272,6 +330,31 @@ mod tests {
     }
 
     proptest! {
+        /// Each clock is wrong in one phase. In any phase, any peer may be silent.
+        #[test]
+        fn clocks_that_are_wrong_in_turn_are_no_majority(
+            off in prop_oneof![Just(DAY), Just(-DAY)],
+            order in Just([1u64, 2, 3]).prop_shuffle(),
+            phases in proptest::array::uniform3((1..20u64, any::<[bool; 2]>())),
+        ) {
+            let mut clocks = clocks_of_peers(&[0, 0]);
+            let mut now = Duration::from_secs(1);
+            clocks.time(wall(now, 0), now);
+            for (wrong, (seconds, heard)) in order.into_iter().zip(phases) {
+                let off_of = |node: u64| if node == wrong { off } else { 0 };
+                for _ in 0..seconds {
+                    now += Duration::from_secs(1);
+                    for (peer, _) in (2..).zip(heard).filter(|(_, is_heard)| *is_heard) {
+                        clocks.record(peer, wall(now, off_of(peer)), now);
+                    }
+
+                    let time = clocks.time(wall(now, off_of(1)), now);
+                    prop_assert!(time.earliest.is_none_or(|earliest| earliest <= wall(now, 0)), "{:?}", time);
+                    prop_assert!(time.latest.is_none_or(|latest| latest >= wall(now, 0)), "{:?}", time);
+                }
+            }
+        }
+
         /// While most clocks are right, each right clock is found right and each wrong one wrong, with any delay up to
         /// a second.
         #[test]
