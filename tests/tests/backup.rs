@@ -123,6 +123,33 @@ fn later_backup_copies_only_new_entries_and_damaged_files() {
 }
 
 #[test]
+fn damaged_file_that_cannot_be_copied_again_stays_and_is_restored() {
+    let flip = |len| Corruption::FlipBit { offset: len - 9, bit: 0 };
+    let shorten = |len| Corruption::Truncated { len: len - 1 };
+    for damage in [flip, shorten] {
+        let sim = Sim::seed(2);
+        sim.run(async {
+            let cluster = start(&sim, 1, NewTopic::new(TOPIC, 1)).await;
+            for numbers in [0..10, 10..12] {
+                append(&cluster, TOPIC, numbers).await;
+                cluster.back_up(VAULT).await.unwrap();
+            }
+            let (path, len) = largest_file(&sim);
+            sim.corrupt_file(VAULT, &path, damage(len)).unwrap();
+
+            let refused = cluster.back_up_without(VAULT, vec![TOPIC.into()]).await.unwrap_err();
+            assert!(refused.to_string().contains("It may be the only copy of clicks/0"), "{refused}");
+
+            let source = RestoreSource::Backup(SimCluster::BACKUP_DIR.into());
+            let restoring = cluster.restore_with(VAULT, source, |request| request.truncate_damaged = true);
+            let restored = restoring.await.unwrap().0;
+            restored.start().await;
+            check_records(&restored, VAULT, TOPIC, 10).await;
+        });
+    }
+}
+
+#[test]
 fn damaged_backup_is_refused_with_the_name_of_its_file() {
     let sim = Sim::seed(3);
     sim.run(async {
@@ -357,6 +384,31 @@ fn backup_and_removal_go_on_without_a_lost_partition_if_asked() {
         wait_until(&sim, "node 3 halts", || sim.halted(3).is_some()).await;
         assert_eq!(append_to_all(&cluster, "two").await, [2; 3]);
     });
+}
+
+#[test]
+fn partition_that_began_again_does_not_replace_its_damaged_copy() {
+    for later_records in [0, 20] {
+        let sim = Sim::seed(9);
+        sim.run(async {
+            let cluster = start(&sim, 4, NewTopic { replication: Some(1), ..NewTopic::new(TOPIC, 1) }).await;
+            append(&cluster, TOPIC, 0..10).await;
+            cluster.back_up(VAULT).await.unwrap();
+            let (path, len) = largest_file(&sim);
+            sim.corrupt_file(VAULT, &path, Corruption::FlipBit { offset: len - 9, bit: 0 }).unwrap();
+
+            let lost = cluster.await_leader(TOPIC, 0).await;
+            let other = lost % 4 + 1;
+            cluster.kill(lost);
+            sim.sleep(3 * SECOND).await;
+            cluster.on(other, async move |log| log.remove_lost_node(lost).await).await.unwrap().unwrap();
+            wait_until(&sim, "the node has left", || cluster.log(other).unwrap().members().len() == 3).await;
+            append(&cluster, TOPIC, 0..later_records).await;
+
+            let refused = cluster.back_up(VAULT).await.unwrap_err();
+            assert!(refused.to_string().contains("has another log of clicks/0"), "{refused}");
+        });
+    }
 }
 
 #[test]

@@ -58,7 +58,7 @@ impl<W: World> BackupSource for Log<W> {
 /// What a run of [`back_up`] leaves out and checks. The default: nothing.
 #[derive(Clone, Debug, Default)]
 pub struct BackupOptions {
-    /// Topics or partitions, such as `orders/2`, that are lost. Of these the backup keeps what it has.
+    /// Topics or partitions, such as `orders/2`, that are lost. Of these the backup keeps what it has. If that is damaged, the run is refused.
     pub without: Vec<String>,
     /// The [digest](BackupSummary::digest) of the last run. Without it, a forged part of that backup can stay in this one.
     pub last_digest: Option<String>,
@@ -151,6 +151,12 @@ struct LogCopy {
     chain: LogChain,
 }
 
+/// A file of the earlier backup that must be copied again.
+struct DamagedCopy {
+    file: LogFile,
+    error: BackupError,
+}
+
 /// A backup in progress.
 struct Backup<'a, W: World> {
     source: &'a dyn BackupSource,
@@ -172,7 +178,7 @@ struct Backup<'a, W: World> {
     /// When this partition was begun, or its last part came.
     advanced: InstantOf<W>,
     new_bytes: u64,
-    damaged: Vec<String>,
+    damaged: BTreeMap<PartitionId, DamagedCopy>,
 }
 
 /// What to do with a partition.
@@ -224,7 +230,7 @@ impl<'a, W: World> Backup<'a, W> {
             is_stable: true,
             advanced: W::now(),
             new_bytes: 0,
-            damaged: Vec::new(),
+            damaged: BTreeMap::new(),
         };
         let files = earlier.map(|earlier| earlier.logs).unwrap_or_default();
         // An interrupted backup may have left files as large as the cluster.
@@ -233,7 +239,7 @@ impl<'a, W: World> Backup<'a, W> {
             backup.serial = backup.serial.max(file.serial);
             match LogReader::new(disk, dir, &file).verify() {
                 Ok(chain) => drop(backup.copies.insert(file.id(), LogCopy { file, chain })),
-                Err(error) => backup.damaged.push(error.to_string()),
+                Err(error) => drop(backup.damaged.insert(file.id(), DamagedCopy { file, error })),
             }
         }
         Ok(backup)
@@ -315,13 +321,17 @@ impl<'a, W: World> Backup<'a, W> {
     /// Copies from one replica, up to its present end.
     async fn attempt(&mut self, id: PartitionId, name: &str, task: Task) -> Result<u64, Interruption> {
         if let Task::Skip = task {
+            self.check_intact(id, name)?;
             return self.begin(id, name, None).await.map(|()| 0);
         }
         let (node, Part::End(end)) = self.read(id, 0, Wanted::End(true)).await? else { return Err(unexpected()) };
         self.check_cluster(&end)?;
         let Task::Copy { may_shorten } = task else { return Ok(end.next) };
         let held = self.copies.get(&id).map(|copy| copy.chain.first..copy.chain.next);
-        if held.as_ref().is_some_and(|held| held.end > end.next) {
+        let replaced = self.damaged.get(&id).map(|damaged| damaged.file.clone());
+        if held.as_ref().is_some_and(|held| held.end > end.next)
+            || replaced.as_ref().is_some_and(|file| file.next > end.next)
+        {
             return Err(self.differs(name).into());
         }
         // A copy is started again if the cluster has purged entries that it lacks, or more than half of those it has.
@@ -333,6 +343,16 @@ impl<'a, W: World> Backup<'a, W> {
             return Err(Interruption::Overtaken);
         }
         self.begin(id, name, (end.first > 0).then_some(node)).await?;
+
+        // What is intact of a damaged file may be all that is left of an earlier log.
+        if let Some(replaced) = replaced {
+            self.copy_entries(id, node, replaced.next).await?;
+            let file = &self.copies[&id].file;
+            if file.next == replaced.next && file.log_hash != replaced.log_hash {
+                return Err(self.differs(name).into());
+            }
+        }
+
         self.copy_entries(id, node, end.next).await?;
         let chain = &self.copies[&id].chain;
         // A base that is newer than the end has its own hash.
@@ -414,6 +434,15 @@ impl<'a, W: World> Backup<'a, W> {
         (self.progress)(bytes as u64);
     }
 
+    /// Refuses to go on without a partition whose file is damaged, because an empty one would replace it.
+    fn check_intact(&self, id: PartitionId, name: &str) -> Result<(), BackupError> {
+        let Some(DamagedCopy { error, .. }) = self.damaged.get(&id) else { return Ok(()) };
+        Err(BackupError::Refused(format!(
+            "{error}. It may be the only copy of {name}, and `restore --truncate-damaged` can read what is intact. Keep \
+             this backup, and name another directory"
+        )))
+    }
+
     fn check_cluster(&mut self, end: &pb::ReplicaEnd) -> Result<(), Interruption> {
         let found = ClusterId(end.cluster_id[..].try_into().map_err(|_| unexpected())?);
         let expected = *self.cluster.get_or_insert(found);
@@ -469,7 +498,7 @@ impl<'a, W: World> Backup<'a, W> {
             partitions: partitions().count() as u32,
             bytes: manifest.logs.iter().map(|file| file.bytes).sum(),
             new_bytes: self.new_bytes,
-            damaged: self.damaged,
+            damaged: self.damaged.values().map(|damaged| damaged.error.to_string()).collect(),
             skipped: partitions().filter(|file| file.is_skipped).map(|file| file.name.clone()).collect(),
         })
     }

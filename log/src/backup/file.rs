@@ -272,9 +272,11 @@ impl<D: Disk> LogReader<D> {
         let file = self.disk.open_read(&self.path)?;
         let len = file.len()?;
         let begin = self.offset + HEADER_LEN as u64;
-        if len < self.expected.bytes.max(begin) {
-            return Ok(Err(format!("the file has {len} bytes, expected {}", self.expected.bytes)));
+        let too_short = || Ok(Err(format!("the file has {len} bytes, expected {}", self.expected.bytes)));
+        if len < begin {
+            return too_short();
         }
+
         let mut header = [0; HEADER_LEN];
         file.read_exact_at(self.offset, &mut header)?;
         let [a, b, c, d, e, f, g, h, kind] = header;
@@ -282,6 +284,10 @@ impl<D: Disk> LogReader<D> {
         if size > MAX_BLOCK || begin + size > self.expected.bytes {
             return Ok(Err(format!("a block has an invalid length of {size} bytes")));
         }
+        if len < begin + size {
+            return too_short();
+        }
+
         let mut content = vec![0; size as usize];
         file.read_exact_at(begin, &mut content)?;
         if block_crc(&header, &content) != u32::from_le_bytes([a, b, c, d]) {
