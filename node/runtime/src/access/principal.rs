@@ -154,11 +154,14 @@ impl Principal {
         self.session_end.is_some()
     }
 
-    /// The id of a producer that it has given this name. Other principals get another id for the same name. All its ids begin
-    /// with the same four bytes, by which a partition limits its share of the producers.
+    /// The id of a producer that it has given this name. Other principals get another id for the same name, and so did an
+    /// earlier holder of its name. All its ids begin with the same four bytes, by which a partition limits its share of the producers.
     pub fn producer_id(&self, name: &[u8]) -> ProducerId {
+        let mut hasher = blake3::Hasher::new();
+        hasher.update(&self.created.0.to_le_bytes()).update(self.name.as_bytes()).update(b"/").update(name);
+
         let mut id = [0; 16];
-        blake3::Hasher::new().update(self.name.as_bytes()).update(b"/").update(name).finalize_xof().fill(&mut id);
+        hasher.finalize_xof().fill(&mut id);
         id[..4].copy_from_slice(&blake3::hash(self.name.as_bytes()).as_bytes()[..4]);
         ProducerId(id)
     }
@@ -316,6 +319,17 @@ mod tests {
         assert_eq!(["orders", "receipts"].map(|topic| billing.require_read_or_write(topic)), [Ok(()), Ok(())]);
         let neither = billing.require_read_or_write("clicks").expect_err("it has no such rule").to_string();
         assert!(neither.ends_with("read:clicks`. Appends need `write:clicks` instead"), "{neither}");
+    }
+
+    #[test]
+    fn producer_keeps_its_id_after_a_renewal_but_not_under_a_new_holder() {
+        let id_under = |grant| Principal::of_grant(&grant, Timestamp(0)).expect("it does not expire").producer_id(b"w");
+        let first = grant("ada", &[], None);
+        let renewed = AccessGrant { token_hash: [2; 32], ..first.clone() };
+        let created_again = AccessGrant { created: Timestamp(7), ..first.clone() };
+
+        assert_eq!(id_under(first.clone()), id_under(renewed));
+        assert_ne!(id_under(first), id_under(created_again));
     }
 
     #[test]
