@@ -127,17 +127,27 @@ fn late_attempt_does_not_undo_a_later_commit() {
 /// present offset writes nothing.
 #[test]
 fn delayed_request_does_not_undo_a_commit_at_another_node() {
-    for (has_replica, later_offset) in [(true, 9), (false, 9), (true, 3)] {
+    enum Role {
+        Leader,
+        Follower,
+        NoReplica,
+    }
+
+    for (role, later_offset) in [(Role::Follower, 9), (Role::NoReplica, 9), (Role::Follower, 3), (Role::Leader, 3)] {
         let sim = Sim::seed(1);
         sim.run(async {
             let cluster = start(&sim, 4, NewTopic::new(TOPIC, 1)).await;
             append(&cluster, TOPIC, 0..9).await;
             let leader = cluster.await_leader(TOPIC, 0).await;
             let replicas = cluster.log(leader).unwrap().topic(TOPIC).unwrap().partitions.remove(0);
-            let is_wanted = |node: &NodeId| *node != leader && replicas.contains(node) == has_replica;
-            let delayed = cluster.nodes().into_iter().find(is_wanted).unwrap();
+            let delayed = match role {
+                Role::Leader => leader,
+                Role::Follower => *replicas.iter().find(|node| **node != leader).unwrap(),
+                Role::NoReplica => cluster.nodes().into_iter().find(|node| !replicas.contains(node)).unwrap(),
+            };
+            let other = *replicas.iter().find(|node| **node != delayed).unwrap();
             let commit_all = |offset| {
-                cluster.on(leader, async move |log: Log<SimWorld>| {
+                cluster.on(other, async move |log: Log<SimWorld>| {
                     for name in ["forward", "back", "deleted"] {
                         log.commit_cursor(TOPIC, 0, name, offset, 0, "").await.unwrap();
                     }

@@ -195,7 +195,7 @@ impl<W: World> Proposer<W> {
             let may_skip = job.change.stamp().is_none() && sequencer.is_cursor_settled(job.change.name());
             match core.applied.verdict_without_effect(&job.change).filter(|_| may_skip) {
                 Some(verdict) => answers.push((job, verdict)),
-                None if job.intent == Intent::Probe => job.answer(CursorVerdict::NotApplied),
+                None if job.intent == Intent::Probe => answers.push((job, CursorVerdict::NotApplied)),
                 None => {
                     sequencer.note_cursor_proposed(job.change.name());
                     to_propose.push(job);
