@@ -137,6 +137,7 @@ pub async fn restore<W: World>(
     let replicas = Vec::from_iter(logs.into_iter().map(replica));
     let truncate_damaged = request.truncate_damaged && request.digest.is_none();
     let writer = Writer {
+        disk,
         dir,
         checkpoints: &checkpoints,
         cut: Cut::new(&map, last_node),
@@ -391,6 +392,7 @@ fn cursor_warning<W: World>(replicas: &[Replica<W>]) -> Option<String> {
 
 /// Writes all replicas.
 struct Writer<'a, W: World> {
+    disk: &'a W::Disk,
     dir: &'a Path,
     checkpoints: &'a Checkpoints<W>,
     cut: Cut,
@@ -495,6 +497,9 @@ impl<W: World> Writer<'_, W> {
 
         let is_listener = received.state.decisions.as_ref().is_some_and(|decisions| !decisions.sources.is_empty());
         if self.may_lack_records && is_listener && has_whole_history(&received.state) {
+            // Each entry that compaction has removed gets a blank one.
+            let entries = CheckpointSummary::of(&received.state).last.index;
+            check_space(self.disk, self.dir, entries.saturating_mul(HEADER_LEN as u64))?;
             return replica.unpack(received);
         }
 
