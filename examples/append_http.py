@@ -24,7 +24,8 @@ assert (problem.status, problem["actual"]) == (409, 1)
 
 page = read_records.sync("visits", 0, client=client)
 assert [(read.key, read.value, read.headers[0].value) for read in page.records] == [("user-7", "signed in", "web")]
-commit_cursor.sync("visits", 0, "mailer/welcome", client=client, body=CursorCommit(offset=page.next_))
+commit = CursorCommit(offset=page.next_, restore_id=page.restore_id)
+commit_cursor.sync("visits", 0, "mailer/welcome", client=client, body=commit)
 
 # A read at the end waits for the next record.
 threading.Timer(0.2, lambda: append_records.sync("visits", client=client, body=[NewRecord(value="signed out")])).start()

@@ -9,7 +9,7 @@
 mod committer;
 
 use self::committer::CursorCommitter;
-use crate::{Client, Error, ReadOptions, Record, subscribe::CREDIT};
+use crate::{Client, Error, ReadOptions, Record, cursors::Position, subscribe::CREDIT};
 use futures::{Stream, future::try_join_all};
 use std::{
     collections::BTreeMap,
@@ -51,6 +51,21 @@ impl StartAt {
             StartAt::Offset(offset) => offset,
         })
     }
+
+    /// Returns the position of a cursor, or this one if there is none, and whether there is one.
+    pub(crate) async fn unless_cursor(
+        self,
+        client: &Client,
+        (topic, partition): (&str, u32),
+        name: &str,
+    ) -> Result<(Position, bool), Error> {
+        let found = client.fetch_cursor(topic, partition, name, &ReadOptions::default()).await?;
+        let offset = match &found.cursor {
+            Some(cursor) => cursor.offset,
+            None => self.offset(client, topic, partition).await?,
+        };
+        Ok((Position { offset, topic_id: found.topic_id, restore_id: Some(found.restore_id) }, found.cursor.is_some()))
+    }
 }
 
 /// Configures a [`Consumer`]. Created by [`Client::consumer`].
@@ -60,6 +75,7 @@ pub struct ConsumerBuilder {
     topic: String,
     partition: Option<u32>,
     start: StartAt,
+    topic_id: u32,
     restore_id: Option<u64>,
     cursor: Option<String>,
     commit_every: Option<Duration>,
@@ -107,6 +123,23 @@ impl ConsumerBuilder {
     /// ```
     pub fn restore_id(mut self, restore_id: u64) -> Self {
         self.restore_id = Some(restore_id);
+        self
+    }
+
+    /// Sets the [`Records::topic_id`] that was stored with the offset of [`StartAt::Offset`]. If the topic was deleted and created
+    /// again since then, the consumer ends with `UnknownTopic`. It has no effect with a cursor, which is deleted with its topic.
+    ///
+    /// ```
+    #[doc = include_str!("../doc/topic.rs")]
+    /// # use corduroy_client::{Error, StartAt};
+    /// let (offset, topic_id) = (0, 999); // From your database.
+    /// let builder = client.consumer("orders").partition(1).start_at(StartAt::Offset(offset));
+    /// let mut consumer = builder.topic_id(topic_id).open().await?;
+    /// assert!(matches!(consumer.next().await, Some(Err(Error::UnknownTopic(_)))));
+    /// # Ok(()) }) }
+    /// ```
+    pub fn topic_id(mut self, topic_id: u32) -> Self {
+        self.topic_id = topic_id;
         self
     }
 
@@ -184,14 +217,11 @@ impl ConsumerBuilder {
         let mut tasks = JoinSet::new();
         let mut positions = BTreeMap::new();
         let mut fences = BTreeMap::new();
-        for (partition, (offset, fence)) in partitions.into_iter().zip(starts) {
-            let mut subscription = self.client.subscribe(&self.topic, partition, offset).credit(share);
-            if let (Some(id), StartAt::Offset(_), None) = (self.restore_id, self.start, &self.cursor) {
-                subscription = subscription.with_restore_id(id);
-            }
+        for (partition, (position, fence)) in partitions.into_iter().zip(starts) {
+            let subscription = self.client.subscribe_at(&self.topic, partition, position).credit(share);
             tasks.spawn(forward_records(partition, (self.topic.clone(), partition), subscription, records.clone()));
-            positions.insert(partition, offset);
-            fences.insert(partition, (offset, fence));
+            positions.insert(partition, position.offset);
+            fences.insert(partition, (position, fence));
         }
         let mut failure = None;
         let committer = self.cursor.map(|name| Arc::new(CursorCommitter::new(self.client, self.topic, name, fences)));
@@ -200,25 +230,33 @@ impl ConsumerBuilder {
             tasks.spawn(committer.clone().commit_periodically(interval, fenced));
             failure = Some(failed);
         }
-        Ok(Consumer { incoming, positions, committer, failure, ended: false, tasks })
+        Ok(Consumer { incoming, positions, in_progress: None, committer, failure, ended: false, tasks })
     }
 
-    /// Returns the start offset of a partition, and the fence of its cursor (0 without a cursor).
-    async fn start_position(&self, partition: u32) -> Result<(u64, u64), Error> {
+    /// Returns where a partition starts, and the fence of its cursor (0 without a cursor).
+    async fn start_position(&self, partition: u32) -> Result<(Position, u64), Error> {
         let (client, topic) = (&self.client, &self.topic);
-        let Some(name) = &self.cursor else { return Ok((self.start.offset(client, topic, partition).await?, 0)) };
-        if client.cursor(topic, partition, name, &ReadOptions::default()).await?.is_none() {
+        let Some(name) = &self.cursor else {
+            let offset = self.start.offset(client, topic, partition).await?;
+            let position = match self.start {
+                StartAt::Offset(_) => Position { offset, topic_id: self.topic_id, restore_id: self.restore_id },
+                StartAt::Start | StartAt::End => Position { offset, ..Position::default() },
+            };
+            return Ok((position, 0));
+        };
+
+        let (position, has_cursor) = self.start.unless_cursor(client, (topic, partition), name).await?;
+        if !has_cursor {
             // Store the start offset before acquiring the cursor. After a crash in between, the next consumer starts
             // there too.
-            let first_offset = self.start.offset(client, topic, partition).await?;
-            match client.commit_cursor(topic, partition, name, first_offset, 0).await {
+            match client.commit_position((topic, partition), name, position, 0, "").await {
                 // Another consumer created and acquired the cursor first.
                 Ok(_) | Err(Error::CursorFenced { .. }) => {}
                 Err(error) => return Err(error),
             }
         }
         let mine = client.acquire_cursor(topic, partition, name).await?;
-        Ok((mine.offset, mine.fence))
+        Ok((Position { offset: mine.offset, ..position }, mine.fence))
     }
 }
 
@@ -237,6 +275,9 @@ pub struct Records {
     pub end_offset: u64,
     /// Number of records before these that the consumer has missed, because the retention of the topic deleted them.
     pub missed: u64,
+    /// Tells the topic from a later one with its name. If you store `next_offset` yourself, store this with it, for
+    /// [`ConsumerBuilder::topic_id`].
+    pub topic_id: u32,
     /// Identifies the last restore of the cluster from a backup; 0 if there was none. If you store `next_offset`
     /// yourself, store this with it, for [`ConsumerBuilder::restore_id`].
     pub restore_id: u64,
@@ -252,6 +293,8 @@ pub struct Consumer {
     incoming: mpsc::Receiver<(u32, Result<Records, Error>)>,
     /// Offset after the last returned record, by partition.
     positions: BTreeMap<u32, u64>,
+    /// The partition of the records that were returned last, and the position after them.
+    in_progress: Option<(u32, Position)>,
     committer: Option<Arc<CursorCommitter>>,
     /// Receives the error that ended automatic commits. `None` if they are off or have ended.
     failure: Option<oneshot::Receiver<Error>>,
@@ -282,6 +325,7 @@ impl Client {
             topic: topic.to_owned(),
             partition: None,
             start: StartAt::default(),
+            topic_id: 0,
             restore_id: None,
             cursor: None,
             commit_every: Some(Duration::from_secs(1)),
@@ -343,7 +387,7 @@ impl Consumer {
     pub async fn commit(&self) -> Result<(), Error> {
         match &self.committer {
             Some(committer) => {
-                committer.mark_processed(&self.positions);
+                committer.mark_processed(self.in_progress);
                 committer.commit().await
             }
             None => Ok(()),
@@ -375,7 +419,7 @@ impl Stream for Consumer {
             return Poll::Ready(None);
         }
         if let Some(committer) = &this.committer {
-            committer.mark_processed(&this.positions);
+            committer.mark_processed(this.in_progress);
         }
         if let Some(failure) = &mut this.failure
             && let Poll::Ready(ended) = Pin::new(failure).poll(cx)
@@ -391,8 +435,11 @@ impl Stream for Consumer {
             return Poll::Ready(None);
         };
         match &item {
-            Ok(records) => drop(this.positions.insert(partition, records.next_offset)),
-            // The cursor was restored with its partition. A commit would move it past new records.
+            Ok(records) => {
+                this.positions.insert(partition, records.next_offset);
+                this.in_progress = Some((partition, Position::after(records)));
+            }
+            // The cursor was restored with its partition, so a commit would be refused.
             Err(Error::Restored { .. }) => {
                 this.tasks.abort_all();
                 (this.committer, this.ended) = (None, true);
@@ -443,6 +490,7 @@ pub(crate) async fn forward_records<T: Copy>(
             next_offset,
             end_offset,
             missed: take(&mut missed),
+            topic_id: subscription.topic_id(),
             restore_id,
         });
         let failed = item.is_err();

@@ -1,8 +1,24 @@
 //! Named cursors: the progress of consumers, stored in the partition.
 //!
 //! Each change has a stamp, so an attempt that arrives late does not undo the next change.
-use crate::{Client, Cursor, Error, ReadOptions, retry::CallKind};
+use crate::{Client, Cursor, Error, ReadOptions, Records, retry::CallKind};
 use corduroy_proto::v1;
+
+/// An offset, and what it refers to. A node refuses it if the topic was created again, or a restore has lost records before it.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Position {
+    pub offset: u64,
+    /// 0: any topic with its name.
+    pub topic_id: u32,
+    /// `None`: the offset is valid after any restore.
+    pub restore_id: Option<u64>,
+}
+
+impl Position {
+    pub(crate) fn after(records: &Records) -> Self {
+        Position { offset: records.next_offset, topic_id: records.topic_id, restore_id: Some(records.restore_id) }
+    }
+}
 
 fn changed(answer: v1::CursorResponse) -> Result<Cursor, Error> {
     answer.cursor.as_ref().map(Cursor::from).ok_or_else(|| Error::Protocol("the response has no cursor".into()))
@@ -12,6 +28,9 @@ impl Client {
     /// Sets a cursor to `offset`, the next offset to process. A lower offset than before makes the consumer process
     /// records again. The first commit creates the cursor. `fence` is the fence from [`Client::acquire_cursor`], or 0
     /// if the cursor is never acquired.
+    ///
+    /// The offset is taken for one of the present topic. A [consumer](Client::consumer) or a [group](Client::group) also makes sure that
+    /// it is not from a deleted topic with that name, or from before a restore.
     ///
     /// # Errors
     /// [`Error::CursorFenced`] if the cursor has a higher fence; [`Error::OffsetOutOfRange`] beyond the end of the
@@ -49,16 +68,28 @@ impl Client {
         fence: u64,
         metadata: &str,
     ) -> Result<Cursor, Error> {
-        let topic = topic.to_owned();
-        let name = name.to_owned();
+        self.commit_position((topic, partition), name, Position { offset, ..Position::default() }, fence, metadata)
+            .await
+    }
+
+    pub(crate) async fn commit_position(
+        &self,
+        (topic, partition): (&str, u32),
+        name: &str,
+        Position { offset, topic_id, restore_id }: Position,
+        fence: u64,
+        metadata: &str,
+    ) -> Result<Cursor, Error> {
         let request = v1::CommitCursorRequest {
-            topic,
+            topic: topic.into(),
             partition,
-            name,
+            name: name.into(),
             offset,
             fence,
-            metadata: metadata.to_owned(),
+            metadata: metadata.into(),
             stamp: None,
+            topic_id,
+            restore_id,
         };
         let call = self.call_ids().lease().await;
         let answer = self.call_leader((&request.topic, partition), CallKind::Idempotent, |mut node| {
@@ -132,6 +163,16 @@ impl Client {
         name: &str,
         options: &ReadOptions,
     ) -> Result<Option<Cursor>, Error> {
+        Ok(self.fetch_cursor(topic, partition, name, options).await?.cursor.as_ref().map(Cursor::from))
+    }
+
+    pub(crate) async fn fetch_cursor(
+        &self,
+        topic: &str,
+        partition: u32,
+        name: &str,
+        options: &ReadOptions,
+    ) -> Result<v1::FetchCursorResponse, Error> {
         let (consistency, session_offset) = options.consistency.to_wire();
         let topic = topic.to_owned();
         let name = name.to_owned();
@@ -140,7 +181,7 @@ impl Client {
             let request = request.clone();
             async move { Ok(node.fetch_cursor(request).await?.into_inner()) }
         });
-        Ok(answer.await?.cursor.as_ref().map(Cursor::from))
+        answer.await
     }
 
     /// Returns all cursors of a partition with their names, in order. Uses only `consistency` and `node` of the options.

@@ -8,7 +8,7 @@
 mod membership;
 
 use self::membership::{Delivery, Membership};
-use crate::{Client, Error, Records, StartAt, consumer::is_final};
+use crate::{Client, Error, Records, StartAt, consumer::is_final, cursors::Position};
 use std::{sync::Arc, time::Duration};
 use tokio::{sync::mpsc, task::JoinHandle};
 
@@ -158,7 +158,7 @@ impl GroupConsumer {
                         self.incoming.close();
                     }
                     if matches!(error, Error::Restored { .. }) {
-                        // The cursors were restored, too. A commit would move them past new records.
+                        // The cursors were restored, too, so a commit would be refused.
                         self.membership.forget_partitions();
                     }
                     return Some(Err(error));
@@ -173,7 +173,7 @@ impl GroupConsumer {
         let records = first.records.split_off(max.min(first.records.len()));
         let rest = Records { topic: first.topic.clone(), records, missed: 0, ..first };
         first.next_offset = first.next_offset.strict_sub(rest.records.len() as u64);
-        self.membership.begin_records(reader, first.next_offset).then(|| {
+        self.membership.begin_records(reader, Position::after(&first)).then(|| {
             self.rest = (!rest.records.is_empty()).then_some((reader, rest));
             first
         })

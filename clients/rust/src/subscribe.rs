@@ -1,5 +1,5 @@
 //! Subscriptions: read one partition from an offset on, and wait for new records.
-use crate::{Client, Consistency, Error, ReadOptions, Record, Timestamp, client::NodeSelector};
+use crate::{Client, Consistency, Error, ReadOptions, Record, Timestamp, client::NodeSelector, cursors::Position};
 use corduroy_proto::{
     Backoff,
     batch::{Batch, BatchError},
@@ -82,11 +82,16 @@ impl Client {
     /// # Ok(()) }) }
     /// ```
     pub fn subscribe(&self, topic: &str, partition: u32, offset: u64) -> Subscription {
+        self.subscribe_at(topic, partition, Position { offset, ..Position::default() })
+    }
+
+    pub(crate) fn subscribe_at(&self, topic: &str, partition: u32, position: Position) -> Subscription {
+        let Position { offset, topic_id, restore_id } = position;
         Subscription {
             client: self.clone(),
             topic: topic.to_owned(),
-            topic_id: 0,
-            restore_id: None,
+            topic_id,
+            restore_id,
             partition,
             next: offset,
             end: 0,
@@ -158,6 +163,11 @@ impl Subscription {
     /// ```
     pub fn restore_id(&self) -> Option<u64> {
         self.restore_id
+    }
+
+    /// 0 before the first response, unless it was set.
+    pub(crate) fn topic_id(&self) -> u32 {
+        self.topic_id
     }
 
     /// Returns the offset of the next record: where to resume after dropping the subscription.

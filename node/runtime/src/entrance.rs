@@ -46,7 +46,7 @@ pub enum RequestError {
     #[error(transparent)]
     Log(#[from] LogError),
     /// The reader's offset is in an earlier topic with this name.
-    #[error("topic {0:?} was deleted since that page. A new one with its name has other records")]
+    #[error("topic {0:?} was deleted since that offset was read. A new one with its name has other records")]
     TopicReplaced(String),
 }
 
@@ -66,7 +66,7 @@ pub struct Entrance<'a> {
 }
 
 /// What the offsets of a reader refer to. `None`: the reader has not stored that.
-#[derive(Clone, Copy, Debug, Default)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct History {
     pub topic_id: Option<u32>,
     pub restore_id: Option<u64>,
@@ -90,7 +90,7 @@ pub(crate) struct CursorPath<'a> {
 /// What a request does to a cursor.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum CursorChange {
-    Commit(Offset),
+    Commit(Offset, History),
     Acquire,
     Delete,
 }
@@ -238,7 +238,7 @@ impl Entrance<'_> {
         self.check_running()?;
 
         let (verb, detail) = match change {
-            CursorChange::Commit(offset) => ("move", format!(" to offset {offset}")),
+            CursorChange::Commit(offset, _) => ("move", format!(" to offset {offset}")),
             CursorChange::Acquire => ("take over", String::new()),
             CursorChange::Delete => {
                 let old = self.shared.log()?.cursor(topic, partition, name, Consistency::Linearizable).await?;
@@ -249,6 +249,12 @@ impl Entrance<'_> {
             self.check_cursor_quota(cursor).await?;
         }
 
+        // Without a stored history, the log looks for a topic that this node does not know yet.
+        if let CursorChange::Commit(offset, stored) = change
+            && stored != History::default()
+        {
+            self.check_position((topic, partition), offset, stored)?;
+        }
         self.check_recent()?;
         let result = apply.await?;
         if let Some(audit) = self.request.request_audit() {

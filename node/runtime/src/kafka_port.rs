@@ -5,7 +5,7 @@ use crate::{
     audit::{AuditEvent, Outcome},
     authentication::{RequestAudit, authenticate_token},
     config::{NodeConfig, reachable_address, split_address},
-    entrance::{self, Audited, CursorChange, CursorPath},
+    entrance::{self, Audited, CursorChange, CursorPath, History},
     groups::Groups,
     shared::Shared,
     start_error::StartError,
@@ -287,7 +287,7 @@ impl Session {
         let commit = Box::pin(self.log().commit_cursor(topic, partition, name, offset, fence, metadata));
         Box::pin(self.entrance().change_cursor(
             CursorPath { topic, partition, name },
-            CursorChange::Commit(offset),
+            CursorChange::Commit(offset, History::default()),
             commit,
         ))
     }

@@ -237,6 +237,7 @@ async fn reader_of_records_lost_in_a_restore_gets_an_error() {
     let mut refused = consumer(3).await.unwrap();
     assert_restored(refused.next().await.unwrap().unwrap_err());
     assert!(refused.next().await.is_none());
+    assert_restored(mailer.commit().await.unwrap_err());
     // It reports that it could not connect meanwhile.
     while let Some(item) = mailer.next().await {
         assert!(item.is_err(), "{item:?}");

@@ -103,10 +103,19 @@ async fn http_and_grpc_keep_keys_together_and_notice_a_new_topic() {
     assert!(counted.ends_with(" 5"), "both entrances count: {counted}");
 
     let path = "/_corduroy/topics/t/partitions/0/records";
-    let next = format!("{path}?from=1&restoreId={}", http.get(0, path).await.body["restoreId"].as_str().unwrap());
+    let restore_id = http.get(0, path).await.body["restoreId"].clone();
+    let next = format!("{path}?from=1&restoreId={}", restore_id.as_str().unwrap());
     let topic_id = Some(client.read("t", 0, 0, &ReadOptions::default()).await.unwrap().topic_id);
     let options = ReadOptions { topic_id, ..ReadOptions::default() };
     assert!(http.get(0, &next).await.status == 200 && client.read("t", 0, 1, &options).await.is_ok());
+
+    let body = json!({ "offset": 1, "restoreId": restore_id });
+    let commit = async || http.ask(0, "PUT", "/_corduroy/topics/t/partitions/0/cursors/http", &[], Some(&body)).await;
+    assert_eq!(commit().await.unwrap().status, 200);
+    let mut consumer = client.consumer("t").partition(0).cursor("consumer").commit_every(None).open().await.unwrap();
+    let mut worker = client.group("worker").topic("t").commit_every(None).join().await.unwrap();
+    consumer.next().await.unwrap().unwrap();
+    while worker.next().await.unwrap().unwrap().partition != 0 {}
 
     cluster.admin().delete_topic("t").await.unwrap();
     cluster.admin().create_topic("t", 4, None).await.unwrap();
@@ -114,6 +123,14 @@ async fn http_and_grpc_keep_keys_together_and_notice_a_new_topic() {
     let refused = http.get(0, &next).await;
     assert_eq!((refused.status, &refused.body["end"]), (409, &json!(0)), "{refused:?}");
     assert!(matches!(client.read("t", 0, 1, &options).await, Err(Error::UnknownTopic(_))));
+
+    // Their commits would make the next consumers skip new records.
+    assert_eq!(commit().await.unwrap().status, 409);
+    for committed in [consumer.close().await, worker.close().await] {
+        assert!(matches!(committed, Err(Error::UnknownTopic(_))), "{committed:?}");
+    }
+    let cursors = client.cursors("t", 0, &ReadOptions::default()).await.unwrap();
+    assert!(cursors.iter().all(|(_, cursor)| cursor.offset == 0), "{cursors:?}");
 }
 
 /// The client of a paused node gives up, and goes on at another one.

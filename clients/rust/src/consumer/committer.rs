@@ -1,5 +1,5 @@
 //! Commits the progress of a consumer to its cursor.
-use crate::{Client, Error};
+use crate::{Client, Error, cursors::Position};
 use futures::future::try_join_all;
 use std::{
     collections::BTreeMap,
@@ -22,16 +22,16 @@ pub(super) struct CursorCommitter {
 #[derive(Clone, Copy, Debug)]
 struct Progress {
     fence: u64,
-    /// Next offset to process.
-    processed: u64,
+    /// After the processed records.
+    processed: Position,
     /// Offset of the cursor.
     committed: u64,
 }
 
 impl CursorCommitter {
-    /// `acquired`: offset and fence of the cursor, by partition.
-    pub(super) fn new(client: Client, topic: String, name: String, acquired: BTreeMap<u32, (u64, u64)>) -> Self {
-        let progress = |(offset, fence)| Progress { fence, processed: offset, committed: offset };
+    /// `acquired`: position and fence of the cursor, by partition.
+    pub(super) fn new(client: Client, topic: String, name: String, acquired: BTreeMap<u32, (Position, u64)>) -> Self {
+        let progress = |(processed, fence): (Position, u64)| Progress { fence, processed, committed: processed.offset };
         let partitions = acquired.into_iter().map(|(partition, acquired)| (partition, progress(acquired))).collect();
         let partitions = Mutex::new(partitions);
         let commit_lock = tokio::sync::Mutex::default();
@@ -42,30 +42,33 @@ impl CursorCommitter {
         self.partitions.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Marks the records below these offsets as processed, by partition.
-    pub(super) fn mark_processed(&self, positions: &BTreeMap<u32, u64>) {
-        let mut partitions = self.partitions();
-        for (partition, position) in positions {
-            if let Some(progress) = partitions.get_mut(partition) {
-                progress.processed = *position;
-            }
+    /// Marks the records of a partition before a position as processed.
+    pub(super) fn mark_processed(&self, returned: Option<(u32, Position)>) {
+        if let Some((partition, position)) = returned
+            && let Some(progress) = self.partitions().get_mut(&partition)
+        {
+            progress.processed = position;
         }
     }
 
     /// Commits the processed offsets that have changed.
     pub(super) async fn commit(&self) -> Result<(), Error> {
         let _guard = self.commit_lock.lock().await;
-        let changed: Vec<(u32, Progress)> =
-            self.partitions().iter().filter(|(_, p)| p.processed != p.committed).map(|(n, p)| (*n, *p)).collect();
+        let changed: Vec<(u32, Progress)> = self
+            .partitions()
+            .iter()
+            .filter(|(_, p)| p.processed.offset != p.committed)
+            .map(|(n, p)| (*n, *p))
+            .collect();
         try_join_all(changed.into_iter().map(|(partition, progress)| self.commit_one(partition, progress))).await?;
         Ok(())
     }
 
     async fn commit_one(&self, partition: u32, progress: Progress) -> Result<(), Error> {
         let Progress { fence, processed, .. } = progress;
-        self.client.commit_cursor(&self.topic, partition, &self.name, processed, fence).await?;
+        self.client.commit_position((&self.topic, partition), &self.name, processed, fence, "").await?;
         if let Some(progress) = self.partitions().get_mut(&partition) {
-            progress.committed = processed;
+            progress.committed = processed.offset;
         }
         Ok(())
     }

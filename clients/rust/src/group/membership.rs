@@ -3,9 +3,10 @@
 //! **Invariant**: a revoked partition is released only when the caller has finished its records, and their commit has ended.
 use super::GroupBuilder;
 use crate::{
-    Error, ReadOptions, Records,
+    Error, Records,
     client::ATTEMPT_TIMEOUT,
     consumer::{RETRY_PAUSE, forward_records, is_final},
+    cursors::Position,
     retry::CallKind,
 };
 use corduroy_proto::groups::{Assignment, HeartbeatRequest, groups_client::GroupsClient};
@@ -57,8 +58,8 @@ struct State {
 #[derive(Debug)]
 struct HeldPartition {
     assignment: Assignment,
-    /// The offset after the processed records, unless it is committed.
-    uncommitted: Option<u64>,
+    /// The position after the processed records, unless it is committed.
+    uncommitted: Option<Position>,
     /// Dropping it ends the reader. `None`: the partition is revoked.
     reader: Option<JoinSet<()>>,
 }
@@ -66,7 +67,7 @@ struct HeldPartition {
 #[derive(Clone, Copy, Debug)]
 struct Batch {
     reader: u64,
-    next_offset: u64,
+    end: Position,
     since: Instant,
 }
 
@@ -80,7 +81,7 @@ impl State {
         if let Some(batch) = self.in_progress
             && let Some(held) = self.held.get_mut(&batch.reader)
         {
-            held.uncommitted = Some(batch.next_offset);
+            held.uncommitted = Some(batch.end);
         }
     }
 
@@ -178,9 +179,9 @@ impl Membership {
     }
 
     async fn read(self: Arc<Self>, reader: u64, assignment: Assignment) {
-        let offset = loop {
+        let position = loop {
             let error = match self.claim(&assignment).await {
-                Ok(offset) => break offset,
+                Ok(position) => break position,
                 Err(Error::CursorFenced { current, .. }) => {
                     return self.state.send_modify(|state| state.mark_fenced(reader, current));
                 }
@@ -193,18 +194,16 @@ impl Membership {
             sleep(RETRY_PAUSE).await;
         };
         let Assignment { topic, partition, .. } = assignment;
-        let subscription = self.options.client.subscribe(&topic, partition, offset).credit(CREDIT);
+        let subscription = self.options.client.subscribe_at(&topic, partition, position).credit(CREDIT);
         forward_records(reader, (topic, partition), subscription, self.deliveries.clone()).await;
     }
 
-    /// Fences the earlier owners of a partition. Returns the offset to read from.
-    async fn claim(&self, Assignment { topic, partition, fence }: &Assignment) -> Result<u64, Error> {
+    /// Fences the earlier owners of a partition. Returns where to read from.
+    async fn claim(&self, Assignment { topic, partition, fence }: &Assignment) -> Result<Position, Error> {
         let GroupBuilder { client, group, start, .. } = &self.options;
-        let offset = match client.cursor(topic, *partition, group, &ReadOptions::default()).await? {
-            Some(cursor) => cursor.offset,
-            None => start.offset(client, topic, *partition).await?,
-        };
-        Ok(client.commit_cursor(topic, *partition, group, offset, *fence).await?.offset)
+        let (position, _) = start.unless_cursor(client, (topic, *partition), group).await?;
+        client.commit_position((topic, *partition), group, position, *fence, "").await?;
+        Ok(position)
     }
 
     async fn commit_and_release(&self) {
@@ -230,10 +229,12 @@ impl Membership {
         let _guard = self.commit_lock.lock().await;
         let due = |(reader, held): (&u64, &HeldPartition)| Some((*reader, held.uncommitted?, held.assignment.clone()));
         let due: Vec<_> = self.state.borrow().held.iter().filter_map(due).collect();
-        let commit = |(reader, offset, Assignment { topic, partition, fence }): (u64, u64, Assignment)| async move {
-            let result = self.options.client.commit_cursor(&topic, partition, &self.options.group, offset, fence).await;
+        let commit = |(reader, position, assignment): (u64, Position, Assignment)| async move {
+            let GroupBuilder { client, group, .. } = &self.options;
+            let Assignment { topic, partition, fence } = assignment;
+            let result = client.commit_position((&topic, partition), group, position, fence, "").await;
             self.state.send_modify(|state| match (&result, state.held.get_mut(&reader)) {
-                (Ok(_), Some(held)) => drop(held.uncommitted.take_if(|processed| *processed == offset)),
+                (Ok(_), Some(held)) => drop(held.uncommitted.take_if(|processed| processed.offset == position.offset)),
                 (Err(Error::CursorFenced { current, .. }), _) => state.mark_fenced(reader, *current),
                 _ => {}
             });
@@ -263,11 +264,11 @@ impl Membership {
         }
     }
 
-    /// Records that the caller gets the records before an offset, unless their partition is revoked.
-    pub(super) fn begin_records(&self, reader: u64, next_offset: u64) -> bool {
+    /// Records that the caller gets the records before a position, unless their partition is revoked.
+    pub(super) fn begin_records(&self, reader: u64, end: Position) -> bool {
         self.state.send_if_modified(|state| {
             let is_read = state.held.get(&reader).is_some_and(|held| held.reader.is_some());
-            state.in_progress = is_read.then(|| Batch { reader, next_offset, since: Instant::now() });
+            state.in_progress = is_read.then(|| Batch { reader, end, since: Instant::now() });
             is_read
         })
     }

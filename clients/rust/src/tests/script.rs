@@ -400,7 +400,7 @@ impl Log for ScriptedLog {
         _: Request<v1::FetchCursorRequest>,
     ) -> Result<Response<v1::FetchCursorResponse>, Status> {
         let cursor = self.state.lock().expect("no panic").cursor.clone();
-        Ok(Response::new(v1::FetchCursorResponse { cursor }))
+        Ok(Response::new(v1::FetchCursorResponse { cursor, ..Default::default() }))
     }
 
     /// Lists the cursors `a`, `b` and `c`, one per response.

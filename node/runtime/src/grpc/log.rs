@@ -61,16 +61,14 @@ impl LogApi {
         self.log()?.partition(topic, partition).map_err(|error| self.status(&error))
     }
 
-    /// Checks the offset of a reader, and returns the current restore id. `topic_id` is 0 if the reader has named none.
+    /// Checks the offset of a reader, and returns the current restore id.
     fn check_position(
         &self,
         caller: &Caller,
         partition: (&str, u32),
         offset: u64,
-        topic_id: u32,
-        restore_id: Option<u64>,
+        stored: History,
     ) -> Result<u64, Status> {
-        let stored = History { topic_id: Some(topic_id).filter(|id| *id != 0), restore_id };
         let checked = caller.entrance().check_position(partition, offset, stored);
         checked.map(|(_, restore_id)| restore_id).map_err(|error| self.refusal(&error))
     }
@@ -90,13 +88,9 @@ impl LogApi {
         &self,
         caller: &Caller,
         v1::CursorRequest { topic, partition, name, stamp }: v1::CursorRequest,
+        change: CursorChange,
         action: Action,
     ) -> Result<v1::CursorResponse, Status> {
-        let change = match &action {
-            Action::Commit(commit) => CursorChange::Commit(commit.offset),
-            Action::Acquire(_) => CursorChange::Acquire,
-            Action::Delete(_) | Action::Read(_) => CursorChange::Delete,
-        };
         let apply = async {
             let mut call = v1::CursorCall { name: name.clone(), action: Some(action), ..v1::CursorCall::default() };
             if let Some(stamp) = &stamp {
@@ -112,6 +106,11 @@ impl LogApi {
         let cursor = changed.map_err(|error| self.refusal(&error))?;
         Ok(v1::CursorResponse { cursor: cursor.map(|cursor| cursor.to_wire(name)) })
     }
+}
+
+/// What a reader has stored with its offset. `topic_id` is 0 if it has named none.
+fn history(topic_id: u32, restore_id: Option<u64>) -> History {
+    History { topic_id: Some(topic_id).filter(|id| *id != 0), restore_id }
 }
 
 /// An append, with its partition on this node.
@@ -193,8 +192,7 @@ impl log_server::Log for LogApi {
             &caller,
             (&request.topic, request.partition),
             request.offset,
-            request.topic_id,
-            request.restore_id,
+            history(request.topic_id, request.restore_id),
         )?;
         let max_bytes = request.max_bytes.unwrap_or(DEFAULT_PAGE).min(MAX_PAGE);
         let max_records = request.max_records.unwrap_or(u32::MAX);
@@ -229,8 +227,7 @@ impl log_server::Log for LogApi {
             &caller,
             (&start.topic, start.partition),
             start.offset,
-            start.topic_id,
-            start.restore_id,
+            history(start.topic_id, start.restore_id),
         )?;
         let responses = subscribe::serve(self.shared.clone(), caller, partition, start, requests, memory);
         Ok(Response::new(responses.map_ok(move |response| v1::SubscribeResponse { restore_id, ..response }).boxed()))
@@ -242,9 +239,11 @@ impl log_server::Log for LogApi {
     ) -> Result<Response<v1::CursorResponse>, Status> {
         self.check_forwarded(&request, request.get_ref().stamp.as_ref())?;
         let (caller, request) = self.split(request)?;
-        let v1::CommitCursorRequest { topic, partition, name, offset, fence, metadata, stamp } = request;
+        let v1::CommitCursorRequest { topic, partition, name, offset, fence, metadata, stamp, topic_id, restore_id } =
+            request;
         let request = v1::CursorRequest { topic, partition, name, stamp };
-        self.change_cursor(&caller, request, Action::Commit(Commit { offset, fence, metadata }))
+        let change = CursorChange::Commit(offset, history(topic_id, restore_id));
+        self.change_cursor(&caller, request, change, Action::Commit(Commit { offset, fence, metadata }))
             .await
             .map(Response::new)
     }
@@ -255,7 +254,7 @@ impl log_server::Log for LogApi {
     ) -> Result<Response<v1::CursorResponse>, Status> {
         self.check_forwarded(&request, request.get_ref().stamp.as_ref())?;
         let (caller, request) = self.split(request)?;
-        self.change_cursor(&caller, request, Action::Acquire(true)).await.map(Response::new)
+        self.change_cursor(&caller, request, CursorChange::Acquire, Action::Acquire(true)).await.map(Response::new)
     }
 
     async fn delete_cursor(
@@ -264,7 +263,7 @@ impl log_server::Log for LogApi {
     ) -> Result<Response<v1::DeleteCursorResponse>, Status> {
         self.check_forwarded(&request, request.get_ref().stamp.as_ref())?;
         let (caller, request) = self.split(request)?;
-        self.change_cursor(&caller, request, Action::Delete(true)).await?;
+        self.change_cursor(&caller, request, CursorChange::Delete, Action::Delete(true)).await?;
         Ok(Response::new(v1::DeleteCursorResponse {}))
     }
 
@@ -275,9 +274,10 @@ impl log_server::Log for LogApi {
         let (caller, request) = self.split(request)?;
         let partition = self.partition(&caller, &request.topic, request.partition)?;
         let consistency = Consistency::from_wire(request.consistency, request.session_offset);
+        let restore_id = self.check_position(&caller, (&request.topic, request.partition), 0, History::default())?;
         let cursor = partition.cursor(&request.name, consistency).await.map_err(|error| self.status(&error))?;
         let cursor = cursor.map(|cursor| cursor.to_wire(request.name));
-        Ok(Response::new(v1::FetchCursorResponse { cursor }))
+        Ok(Response::new(v1::FetchCursorResponse { cursor, topic_id: partition.id().topic(), restore_id }))
     }
 
     async fn list_cursors(

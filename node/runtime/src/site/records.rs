@@ -276,9 +276,11 @@ struct CursorPage {
 }
 
 #[derive(Deserialize, JsonSchema)]
-#[serde(deny_unknown_fields)]
+#[serde(deny_unknown_fields, rename_all = "camelCase")]
 struct CursorCommit {
     offset: u64,
+    /// That of the page that gave the offset. Refused if a restore has lost records before it, or the topic was created again.
+    restore_id: Option<String>,
     /// Refused if the cursor has a higher one. So a consumer takes over by committing with a higher one.
     #[serde(default)]
     fence: u64,
@@ -313,9 +315,12 @@ fn cursor_of(request: &HttpCall) -> Result<CursorPath<'_>, Problem> {
 
 async fn commit_cursor(request: Arc<HttpCall>) -> Result<Answer, Problem> {
     let path = cursor_of(&request)?;
-    let CursorCommit { offset, fence, metadata } = request.json()?;
+    let CursorCommit { offset, restore_id, fence, metadata } = request.json()?;
+    let stored = restore_id.as_deref().map(parse_history).transpose()?.unwrap_or_default();
+
     let commit = request.call.log()?.commit_cursor(path.topic, path.partition, path.name, offset, fence, &metadata);
-    let cursor = request.entrance()?.change_cursor(path, CursorChange::Commit(offset), Box::pin(commit)).await?;
+    let cursor =
+        request.entrance()?.change_cursor(path, CursorChange::Commit(offset, stored), Box::pin(commit)).await?;
     Ok(Answer::json(&Cursor::new(path.name, cursor)))
 }
 
