@@ -97,6 +97,9 @@ async fn http_and_grpc_keep_keys_together_and_notice_a_new_topic() {
     let positions = http.ask(0, "POST", "/_corduroy/topics/t/records", &[], Some(&body)).await.unwrap().body;
     assert_eq!(positions, json!([0, 2, 1].map(|partition| json!({ "partition": partition, "offset": 0 }))));
 
+    let latin_1 = "/_corduroy/topics/t/records?partition=0&producer=m%FCller&sequence=0";
+    assert_eq!(http.ask(0, "POST", latin_1, &[], Some(&body)).await.unwrap().status, 400);
+
     client.append("t", Some(3), vec![NewRecord::new("x"); 2]).await.unwrap();
     let (_, metrics) = http_get(cluster.nodes[0].ports.http, "/metrics").unwrap();
     let counted = metrics.lines().find(|line| line.starts_with("corduroy_append_records_total")).unwrap();

@@ -15,6 +15,7 @@ use axum::{
     response::{IntoResponse, Response},
 };
 use corduroy_tls::ClusterKey;
+use percent_encoding::percent_decode_str;
 use serde::de::DeserializeOwned;
 use std::{
     sync::{Arc, Mutex, PoisonError},
@@ -60,6 +61,10 @@ impl HttpCall {
         let params = params.iter().map(|(name, value)| (name.to_owned(), value.to_owned())).collect();
         let query = Query::<Vec<(String, String)>>::try_from_uri(&parts.uri);
         let Query(query) = query.map_err(|rejection| Problem::malformed("query", rejection.body_text()))?;
+        // Two different names would become the same one.
+        if percent_decode_str(parts.uri.query().unwrap_or_default()).decode_utf8().is_err() {
+            return Err(Problem::malformed("query", "expected percent-encoded UTF-8"));
+        }
         let headers = parts.headers.clone();
         let is_https = access::is_https(&parts);
         let cluster_key = access::cluster_key(&parts.extensions);
