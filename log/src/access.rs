@@ -2,7 +2,7 @@
 //! node knows them.
 use corduroy_proto::{
     Timestamp,
-    v1::{AccessGranted, AccessRenewed, ReplacedToken},
+    v1::{AccessGranted, AccessRenewed, ReplacedToken, RestoredHolder},
 };
 use std::collections::BTreeMap;
 
@@ -18,7 +18,8 @@ pub struct AccessGrant {
     pub rules: Vec<String>,
     /// Log time at which the grant expires. `None`: never.
     pub expires: Option<Timestamp>,
-    /// When the grant was created. It tells the grant from an earlier one with its name.
+    /// When the grant was created. It tells the grant from an earlier one with its name. A grant that a restore has revoked passes it on
+    /// to the next one with its name, because that is for the same holder.
     pub created: Timestamp,
     /// The hashes of the tokens from before renewals, and when each expires.
     pub replaced: BTreeMap<[u8; 32], Timestamp>,
@@ -44,6 +45,8 @@ pub(crate) struct AccessGrants {
     by_name: BTreeMap<String, AccessGrant>,
     /// The name of each grant by its token, because every request is looked up.
     names: BTreeMap<[u8; 32], String>,
+    /// The [`AccessGrant::created`] of each name that a restore has revoked, until it is granted again.
+    restored: BTreeMap<String, Timestamp>,
 }
 
 impl AccessGrants {
@@ -58,14 +61,8 @@ impl AccessGrants {
         }
         let parse = |old: &ReplacedToken| Some((old.hash[..].try_into().ok()?, Timestamp(old.expires)));
         let replaced = replaced.iter().filter_map(parse).collect();
-        self.insert(AccessGrant {
-            name,
-            token_hash,
-            rules,
-            expires: expires.map(Timestamp),
-            created: Timestamp(created),
-            replaced,
-        });
+        let created = self.restored.remove(&name).unwrap_or(Timestamp(created));
+        self.insert(AccessGrant { name, token_hash, rules, expires: expires.map(Timestamp), created, replaced });
     }
 
     fn insert(&mut self, grant: AccessGrant) {
@@ -100,6 +97,21 @@ impl AccessGrants {
                 self.names.remove(hash);
             }
         }
+    }
+
+    /// Removes all grants, and remembers their holders.
+    pub(crate) fn revoke_for_restore(&mut self) {
+        self.names.clear();
+        let grants = std::mem::take(&mut self.by_name);
+        self.restored.extend(grants.into_iter().map(|(name, grant)| (name, grant.created)));
+    }
+
+    pub(crate) fn restored_holders(&self) -> Vec<RestoredHolder> {
+        self.restored.iter().map(|(name, created)| RestoredHolder { name: name.clone(), created: created.0 }).collect()
+    }
+
+    pub(crate) fn set_restored_holders(&mut self, holders: Vec<RestoredHolder>) {
+        self.restored = holders.into_iter().map(|holder| (holder.name, Timestamp(holder.created))).collect();
     }
 
     /// All grants, sorted by name.

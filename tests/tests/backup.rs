@@ -3,7 +3,7 @@ use crate::retention::{
     BY_SIZE, LISTENER, SECOND, TABLE, TOPIC, append, bounds, check_records, id_of, retaining, start, wait_until,
 };
 use corduroy_log::{
-    AccessGrant, CommandBatch, Log, LogError, MemberState, NewRecord, NewTopic, NodeId, Offset, PartitionId,
+    AccessGrant, CommandBatch, Log, LogError, MemberState, NewRecord, NewTopic, NodeId, Offset, PartitionId, Timestamp,
     backup::{BackupError, RestoreSource, RestoreSummary},
     testing::{Corruption, Sim, SimCluster, SimTasks, SimWorld},
 };
@@ -94,6 +94,32 @@ fn restored_cluster_has_all_records_and_grows_to_three_nodes() {
         for node in restored.nodes() {
             assert!(check_records(&restored, node, TABLE, 660).await > old_start, "the retention works again");
         }
+    });
+}
+
+/// Producers and idempotency keys belong to the name and this time.
+#[test]
+fn name_that_a_restore_has_revoked_keeps_its_time_of_creation() {
+    let sim = Sim::seed(2);
+    sim.run(async {
+        let grant = async |cluster: &SimCluster, node, time| {
+            let grant = AccessGrant { name: "ada".into(), created: Timestamp(time), ..AccessGrant::default() };
+            cluster.on(node, async |log| log.grant_access(grant).await).await.unwrap().unwrap();
+            cluster.log(node).unwrap().access_grant("ada").unwrap().created.0
+        };
+        let cluster = start(&sim, 1, NewTopic::new(TOPIC, 1)).await;
+        assert_eq!(grant(&cluster, 1, 10).await, 10);
+        cluster.back_up(VAULT).await.unwrap();
+
+        // The node restarts from a checkpoint.
+        let (restored, _) = restore(&cluster).await;
+        sim.sleep(120 * SECOND).await;
+        restored.kill(VAULT);
+        restored.start().await;
+        assert_eq!(grant(&restored, VAULT, 20).await, 10);
+
+        restored.on(VAULT, async |log| log.revoke_access("ada").await).await.unwrap().unwrap();
+        assert_eq!(grant(&restored, VAULT, 30).await, 30);
     });
 }
 

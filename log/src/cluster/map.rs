@@ -146,7 +146,7 @@ impl Map {
         self.departing.clear();
         self.joined.clear();
         // The backup lacks later revocations.
-        self.access = AccessGrants::default();
+        self.access.revoke_for_restore();
         self.restores.push(restored);
         self.is_held = true;
     }

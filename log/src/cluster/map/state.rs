@@ -26,6 +26,7 @@ impl From<&Map> for pb::ClusterState {
             services: services.collect(),
             protocol: map.raised_protocol,
             access: map.access.all().into_iter().map(Into::into).collect(),
+            restored_holders: map.access.restored_holders(),
             departing: departing.collect(),
             removed: removed.collect(),
             joined: map.joined.iter().copied().collect(),
@@ -50,6 +51,7 @@ impl From<pb::ClusterState> for Map {
             ..Map::default()
         };
         state.access.into_iter().for_each(|granted| map.access.grant(granted));
+        map.access.set_restored_holders(state.restored_holders);
         for pb::ServiceHistory { service, builds, state_changes } in state.services {
             map.deployments.insert(service, Deployment { builds, state_changes });
         }
