@@ -91,12 +91,13 @@ impl Client {
             topic_id,
             restore_id,
         };
-        let call = self.call_ids().lease().await;
+        let call = self.call_ids().lease((topic, partition), name).await;
         let answer = self.call_leader((&request.topic, partition), CallKind::Idempotent, |mut node| {
             let request = v1::CommitCursorRequest { stamp: Some(call.attempt()), ..request.clone() };
             async move { Ok(node.commit_cursor(request).await?.into_inner()) }
         });
-        changed(answer.await?)
+        let answer = answer.await;
+        changed(call.end(answer)?)
     }
 
     /// Takes over a cursor and returns it with a new fence. The previous owner can no longer commit. Creates the cursor
@@ -115,13 +116,14 @@ impl Client {
     /// # Ok(()) }) }
     /// ```
     pub async fn acquire_cursor(&self, topic: &str, partition: u32, name: &str) -> Result<Cursor, Error> {
-        let call = self.call_ids().lease().await;
+        let call = self.call_ids().lease((topic, partition), name).await;
         let answer = self.call_leader((topic, partition), CallKind::Idempotent, |mut node| {
             let request =
                 v1::CursorRequest { topic: topic.into(), partition, name: name.into(), stamp: Some(call.attempt()) };
             async move { Ok(node.acquire_cursor(request).await?.into_inner()) }
         });
-        changed(answer.await?)
+        let answer = answer.await;
+        changed(call.end(answer)?)
     }
 
     /// Deletes a cursor. Succeeds also if the cursor does not exist.
@@ -136,13 +138,14 @@ impl Client {
     /// # Ok(()) }) }
     /// ```
     pub async fn delete_cursor(&self, topic: &str, partition: u32, name: &str) -> Result<(), Error> {
-        let call = self.call_ids().lease().await;
+        let call = self.call_ids().lease((topic, partition), name).await;
         let answer = self.call_leader((topic, partition), CallKind::Idempotent, |mut node| {
             let request =
                 v1::CursorRequest { topic: topic.into(), partition, name: name.into(), stamp: Some(call.attempt()) };
             async move { Ok(node.delete_cursor(request).await?.into_inner()) }
         });
-        answer.await.map(drop)
+        let answer = answer.await;
+        call.end(answer).map(drop)
     }
 
     /// Returns a cursor, or `None` if it does not exist. Uses only `consistency` and `node` of the options.

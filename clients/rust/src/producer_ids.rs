@@ -3,6 +3,7 @@
 //! Concurrent conditional appends cannot share a producer id: if one were refused, there would be a gap in the sequence
 //! numbers before the next. So each has its own id while it is in flight. Ids are reused, because a partition remembers
 //! every producer id: it needs as many as there were concurrent appends, not one per append.
+use crate::Error;
 use corduroy_proto::v1;
 use std::{
     collections::HashMap,
@@ -75,48 +76,81 @@ impl LeasedProducer {
 }
 
 /// The identities of changes of cursors. Each call is a new epoch of a producer that no other call uses meanwhile.
+///
+/// A call without an answer may still arrive. So its producer is kept for the next change of that cursor, whose epoch ends it.
 #[derive(Debug)]
 pub(crate) struct CallIds {
     free: Semaphore,
-    /// The stamps for the next calls.
-    idle: Mutex<Vec<v1::CallStamp>>,
+    stamps: Mutex<NextStamps>,
+}
+
+/// A topic, a partition and the name of a cursor.
+type CursorKey = (String, u32, String);
+
+/// The stamps for the next calls.
+#[derive(Debug, Default)]
+struct NextStamps {
+    idle: Vec<v1::CallStamp>,
+    after_unanswered: HashMap<CursorKey, v1::CallStamp>,
 }
 
 impl Default for CallIds {
     fn default() -> Self {
-        CallIds { free: Semaphore::new(MAX_CURSOR_CALLS), idle: Mutex::default() }
+        CallIds { free: Semaphore::new(MAX_CURSOR_CALLS), stamps: Mutex::default() }
     }
 }
 
 /// The identity of a call in progress. Dropping it returns the producer id.
 pub(crate) struct LeasedCall<'a> {
     ids: &'a CallIds,
+    cursor: CursorKey,
     stamp: v1::CallStamp,
     is_sent: AtomicBool,
+    /// No attempt with this producer can take effect any more.
+    is_settled: bool,
     _permit: SemaphorePermit<'a>,
 }
 
 impl CallIds {
-    pub(crate) async fn lease(&self) -> LeasedCall<'_> {
+    pub(crate) async fn lease(&self, (topic, partition): (&str, u32), name: &str) -> LeasedCall<'_> {
         let permit = self.free.acquire().await.expect("the semaphore is never closed");
-        let idle = self.idle.lock().unwrap_or_else(PoisonError::into_inner).pop();
+        let cursor = (topic.to_owned(), partition, name.to_owned());
+
+        let mut stamps = self.stamps.lock().unwrap_or_else(PoisonError::into_inner);
         let new = || v1::CallStamp { producer: rand::random::<[u8; 16]>().to_vec().into(), ..v1::CallStamp::default() };
-        LeasedCall { ids: self, stamp: idle.unwrap_or_else(new), is_sent: AtomicBool::new(false), _permit: permit }
+        let stamp = stamps.after_unanswered.remove(&cursor).or_else(|| stamps.idle.pop()).unwrap_or_else(new);
+        LeasedCall { ids: self, cursor, stamp, is_sent: AtomicBool::new(false), is_settled: false, _permit: permit }
     }
 }
 
 impl LeasedCall<'_> {
     /// The stamp for the next attempt.
     pub(crate) fn attempt(&self) -> v1::CallStamp {
-        v1::CallStamp { is_repeated: self.is_sent.swap(true, Ordering::Relaxed), ..self.stamp.clone() }
+        let is_repeated = self.is_sent.swap(true, Ordering::Relaxed) || self.stamp.is_repeated;
+        v1::CallStamp { is_repeated, ..self.stamp.clone() }
+    }
+
+    /// Ends the call, and passes its result on.
+    pub(crate) fn end<T>(mut self, result: Result<T, Error>) -> Result<T, Error> {
+        self.is_settled = match &result {
+            Ok(_) => true,
+            Err(Error::UnknownOutcome(_)) => false,
+            Err(_) => !self.stamp.is_repeated,
+        };
+        result
     }
 }
 
 impl Drop for LeasedCall<'_> {
     fn drop(&mut self) {
-        if let Some(epoch) = self.stamp.epoch.checked_add(1) {
-            let next = v1::CallStamp { epoch, ..self.stamp.clone() };
-            self.ids.idle.lock().unwrap_or_else(PoisonError::into_inner).push(next);
+        let Some(epoch) = self.stamp.epoch.checked_add(1) else { return };
+        let next = v1::CallStamp { epoch, is_repeated: !self.is_settled, ..self.stamp.clone() };
+
+        let mut stamps = self.ids.stamps.lock().unwrap_or_else(PoisonError::into_inner);
+        if self.is_settled {
+            stamps.idle.push(next);
+        } else {
+            stamps.after_unanswered.insert(std::mem::take(&mut self.cursor), next);
         }
     }
 }
@@ -128,15 +162,15 @@ mod tests {
     #[tokio::test]
     async fn attempts_share_a_stamp_and_the_next_call_has_a_later_epoch() {
         let ids = CallIds::default();
-        let call = ids.lease().await;
+        let call = ids.lease(("orders", 0), "mailer").await;
         let first = call.attempt();
         assert!(!first.is_repeated);
         assert_eq!(call.attempt(), v1::CallStamp { is_repeated: true, ..first.clone() });
 
-        let concurrent = ids.lease().await;
+        let concurrent = ids.lease(("orders", 0), "mailer").await;
         assert_ne!(concurrent.attempt().producer, first.producer);
-        drop(call);
-        assert_eq!(ids.lease().await.attempt(), v1::CallStamp { epoch: 1, ..first });
+        drop(call.end(Ok(())));
+        assert_eq!(ids.lease(("orders", 0), "mailer").await.attempt(), v1::CallStamp { epoch: 1, ..first });
     }
 
     #[test]
@@ -151,5 +185,25 @@ mod tests {
         assert_eq!(ids.lease("orders", 0).stamp(), stamp);
         assert_ne!(ids.lease("orders", 1).stamp().id, stamp.id);
         assert_eq!(stamp.sequence, 3);
+    }
+
+    #[tokio::test]
+    async fn next_change_of_a_cursor_ends_its_unanswered_one() {
+        let ids = CallIds::default();
+        let call = async |partition, result: Result<(), Error>| {
+            let call = ids.lease(("orders", partition), "mailer").await;
+            let stamp = call.attempt();
+            drop(call.end(result));
+            stamp
+        };
+
+        let unanswered = call(0, Err(Error::UnknownOutcome(String::new()))).await;
+        assert_ne!(call(1, Ok(())).await.producer, unanswered.producer);
+        let refused = call(0, Err(Error::Unavailable(String::new()))).await;
+        let next = call(0, Ok(())).await;
+
+        assert_eq!(refused, v1::CallStamp { epoch: 1, is_repeated: true, ..unanswered.clone() });
+        assert_eq!(next, v1::CallStamp { epoch: 2, is_repeated: true, ..unanswered });
+        assert!(!call(0, Ok(())).await.is_repeated, "an idle consumer writes nothing");
     }
 }
