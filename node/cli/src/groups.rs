@@ -85,13 +85,18 @@ pub(super) fn run(Args { command, http }: Args, format: Option<Format>) -> Resul
             if dry_run {
                 eprintln!("dry run: nothing is changed");
             }
-            Request::post(PATH).at(name).at("reset").body(body).columns(&["topic", "partition", "before", "offset"])
+            Request::post(PATH).at(name).at("reset").body(body).at_most_once().columns(&[
+                "topic",
+                "partition",
+                "before",
+                "offset",
+            ])
         }
         Command::Delete { name, yes } => {
             let consequence = |group: &Value| {
                 format!("{} loses its offsets, and its next member begins like a new one", cell(&group["name"]))
             };
-            Request::delete(PATH).at(name).confirm(consequence, yes)
+            Request::delete(PATH).at(name).confirm(consequence, yes).at_most_once()
         }
     };
     http.send(&request, format)

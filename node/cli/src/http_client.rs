@@ -157,6 +157,8 @@ pub struct HttpRequest<'a> {
     pub path: &'a str,
     /// Idempotency key. Without one, only requests that change nothing can be repeated.
     pub key: Option<&'a str>,
+    /// It is not sent again if it may have taken effect, because its route ignores idempotency keys.
+    pub is_at_most_once: bool,
     /// Other headers, as name and value.
     pub headers: &'a [(&'a str, &'a str)],
     /// JSON body.
@@ -317,6 +319,9 @@ impl HttpClient {
                 },
                 Err(error) => error,
             };
+            if request.is_at_most_once && last.effect == Effect::Unknown {
+                return Err(last);
+            }
             without_route = 0;
             tracing::debug!(path = request.path, error = %last, "retrying the request");
             error = last.after(error);
@@ -418,6 +423,24 @@ mod tests {
         let failure = error_of("127.0.0.1:1").await;
         for error in [answer.clone().after(failure.clone()), failure.after(answer)] {
             assert_eq!(error.to_string(), format!("{node}: no majority"));
+        }
+    }
+
+    #[tokio::test]
+    async fn request_that_must_not_be_repeated_ends_at_an_unknown_outcome() {
+        let mut nodes = Vec::new();
+        for status in [StatusCode::SERVICE_UNAVAILABLE, StatusCode::GATEWAY_TIMEOUT, StatusCode::OK] {
+            let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
+            nodes.push(listener.local_addr().expect("bound").to_string());
+            let routes = Router::new().fallback(move || async move { status });
+            drop(tokio::spawn(async move { axum::serve(listener, routes).await }));
+        }
+
+        let client = HttpClient::new(nodes);
+        for (is_at_most_once, expected) in [(false, Ok(200)), (true, Err(Effect::Unknown))] {
+            let request = HttpRequest { is_at_most_once, ..HttpRequest::post("/", "key") };
+            let sent = client.send(0, &request, Duration::from_secs(60)).await;
+            assert_eq!(sent.map(|(response, _)| response.status).map_err(|error| error.effect), expected);
         }
     }
 

@@ -95,6 +95,7 @@ pub struct Request {
     consequence: Option<(String, Describe)>,
     /// Finds an error in a response whose status is a success.
     check: fn(&Value) -> Result<(), Failure>,
+    is_at_most_once: bool,
 }
 
 /// Turns a response into a text for people.
@@ -111,6 +112,7 @@ impl Request {
             columns: &[],
             consequence: None,
             check: |_| Ok(()),
+            is_at_most_once: false,
         }
     }
 
@@ -173,6 +175,11 @@ impl Request {
         Request { check, ..self }
     }
 
+    /// Does not send the request again if it may have taken effect. For routes that ignore idempotency keys.
+    pub(super) fn at_most_once(self) -> Self {
+        Request { is_at_most_once: true, ..self }
+    }
+
     fn uri(&self) -> Result<String, Failure> {
         // Without an id (from an unset shell variable, say) the path would name another resource.
         if self.path.ends_with('/') || self.path.contains("//") {
@@ -220,18 +227,30 @@ async fn fetch(args: &HttpArgs, client: &HttpClient, request: &Request, path: &s
         method: request.method,
         path,
         key: (request.method != "GET").then_some(key),
+        is_at_most_once: request.is_at_most_once,
         body: request.body.as_ref().map(|body| body.to_string().into()),
         ..HttpRequest::default()
     };
     let failure = |error: RequestError| match error.effect {
         Effect::NotSent => Error::Unreachable(error.into()).into(),
+        Effect::Unknown if request.is_at_most_once => {
+            Error::UnknownOutcome(format!("{error}; check whether it has taken effect before you repeat it")).into()
+        }
         Effect::Unknown if request.method != "GET" => Error::UnknownOutcome(format!(
             "{error}; to get the result, repeat the command with --idempotency-key {key}"
         ))
         .into(),
         Effect::None | Effect::Unknown => Failure::refused(error),
     };
-    let (response, _) = client.send(0, &http_request, args.timeout).await.map_err(failure)?;
+
+    // Its only attempt must not go to a node that hangs.
+    let mut first = 0;
+    if request.is_at_most_once {
+        let probe = client.send(0, &HttpRequest::get("/livez"), args.timeout).await;
+        first = probe.map_err(|error| Error::Unreachable(error.into()))?.1 as usize;
+    }
+
+    let (response, _) = client.send(first, &http_request, args.timeout).await.map_err(failure)?;
     if response.status >= 400 {
         return Err(refusal(request, &response));
     }

@@ -79,7 +79,7 @@ impl HttpClient {
         headers: &[(&str, &str)],
         body: Option<String>,
     ) -> Result<HttpResponse, String> {
-        let request = HttpRequest { method, path, headers, body: body.map(Bytes::from), key: None };
+        let request = HttpRequest { method, path, headers, body: body.map(Bytes::from), ..HttpRequest::default() };
         Ok(self.client.send_once(node, &request, REQUEST_TIMEOUT).await?)
     }
 
@@ -92,7 +92,7 @@ impl HttpClient {
         headers: &[(&str, &str)],
         body: Option<Bytes>,
     ) -> Result<http::Response<Body>, String> {
-        Ok(self.client.open(node, &HttpRequest { method, path, headers, body, key: None }).await?)
+        Ok(self.client.open(node, &HttpRequest { method, path, headers, body, ..HttpRequest::default() }).await?)
     }
 
     /// Sends a POST request without a body on its own connection, and returns without reading the response. Drop the
