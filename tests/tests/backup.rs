@@ -438,6 +438,29 @@ fn partition_that_began_again_does_not_replace_its_damaged_copy() {
 }
 
 #[test]
+fn run_without_a_source_does_not_spoil_the_backup_of_its_listener() {
+    let sim = Sim::seed(9);
+    sim.run(async {
+        let cluster = start(&sim, 1, NewTopic::new(TOPIC, 1)).await;
+        let listener = NewTopic { service: Some(LISTENER.into()), ..retaining(LISTENER, BY_SIZE) };
+        cluster.create_topic(listener).await.unwrap();
+        let source = id_of(&cluster, TOPIC);
+        append(&cluster, TOPIC, 0..3).await;
+        cluster.back_up(VAULT).await.unwrap();
+
+        append(&cluster, TOPIC, 3..6).await;
+        listen(&cluster, source, 0..6).await;
+        append(&cluster, LISTENER, 0..460).await;
+        wait_until(&sim, "the listener is trimmed", || bounds(&cluster, 1, LISTENER).start > 0).await;
+        sim.sleep(10 * SECOND).await;
+
+        let refused = cluster.back_up_without(VAULT, vec![TOPIC.into()]).await.unwrap_err();
+        assert!(refused.to_string().contains("report/0 listens to clicks/0"), "{refused}");
+        check_records(&restore(&cluster).await.0, VAULT, TOPIC, 3).await;
+    });
+}
+
+#[test]
 fn source_of_a_service_is_not_emptied_by_force() {
     let sim = Sim::seed(9);
     sim.run(async {
