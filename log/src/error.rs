@@ -106,7 +106,7 @@ pub enum LogError {
     },
     /// Another consumer has taken over the cursor. Nothing was changed; stop consuming, or take the cursor back.
     #[error(
-        "cursor {name:?} of {partition} has fence {current}, the request has {fence}: another consumer or a group has taken it over"
+        "cursor {name:?} of {partition} has fence {current}, the request has {fence}: it was deleted, or another consumer or a group has taken it over"
     )]
     CursorFenced {
         /// `topic/partition`.

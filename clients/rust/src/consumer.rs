@@ -9,7 +9,11 @@
 mod committer;
 
 use self::committer::CursorCommitter;
-use crate::{Client, Error, ReadOptions, Record, cursors::Position, subscribe::CREDIT};
+use crate::{
+    Client, Error, ReadOptions, Record,
+    cursors::{Fence, Position},
+    subscribe::CREDIT,
+};
 use futures::{Stream, future::try_join_all};
 use std::{
     collections::BTreeMap,
@@ -249,7 +253,7 @@ impl ConsumerBuilder {
         if !has_cursor {
             // Store the start offset before acquiring the cursor. After a crash in between, the next consumer starts
             // there too.
-            match client.commit_position((topic, partition), name, position, 0, "").await {
+            match client.commit_position((topic, partition), name, position, Fence::Claimed(0), "").await {
                 // Another consumer created and acquired the cursor first.
                 Ok(_) | Err(Error::CursorFenced { .. }) => {}
                 Err(error) => return Err(error),
@@ -339,7 +343,7 @@ impl Consumer {
     /// as processed. Returns `None` after a final error. This method is cancel safe.
     ///
     /// # Errors
-    /// Final errors end the consumer: [`Error::CursorFenced`] if another consumer has taken over the cursor,
+    /// Final errors end the consumer: [`Error::CursorFenced`] if another consumer has taken over the cursor or it was deleted,
     /// `UnknownTopic` if the topic was deleted, [`Error::Restored`], `NotSignedIn`, `NotAllowed`, and errors of invalid
     /// arguments. After other errors, such as `Unreachable`, call it again.
     ///

@@ -20,6 +20,15 @@ impl Position {
     }
 }
 
+/// The fence of a commit.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Fence {
+    /// The cursor gets it, and is created if needed.
+    Claimed(u64),
+    /// The cursor has had it. So the commit is refused if the cursor was deleted since.
+    Owned(u64),
+}
+
 fn changed(answer: v1::CursorResponse) -> Result<Cursor, Error> {
     answer.cursor.as_ref().map(Cursor::from).ok_or_else(|| Error::Protocol("the response has no cursor".into()))
 }
@@ -68,8 +77,8 @@ impl Client {
         fence: u64,
         metadata: &str,
     ) -> Result<Cursor, Error> {
-        self.commit_position((topic, partition), name, Position { offset, ..Position::default() }, fence, metadata)
-            .await
+        let position = Position { offset, ..Position::default() };
+        self.commit_position((topic, partition), name, position, Fence::Claimed(fence), metadata).await
     }
 
     pub(crate) async fn commit_position(
@@ -77,9 +86,11 @@ impl Client {
         (topic, partition): (&str, u32),
         name: &str,
         Position { offset, topic_id, restore_id }: Position,
-        fence: u64,
+        fence: Fence,
         metadata: &str,
     ) -> Result<Cursor, Error> {
+        let is_owner = matches!(fence, Fence::Owned(_));
+        let (Fence::Claimed(fence) | Fence::Owned(fence)) = fence;
         let request = v1::CommitCursorRequest {
             topic: topic.into(),
             partition,
@@ -90,6 +101,7 @@ impl Client {
             stamp: None,
             topic_id,
             restore_id,
+            is_owner,
         };
         let call = self.call_ids().lease((topic, partition), name).await;
         let answer = self.call_leader((&request.topic, partition), CallKind::Idempotent, |mut node| {

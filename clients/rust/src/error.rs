@@ -103,7 +103,7 @@ pub enum Error {
     /// The records were appended before, but the partition no longer remembers their offset.
     #[error("{0}")]
     AlreadyAppended(String),
-    /// Another consumer has taken over the cursor. Nothing was changed: stop consuming, or acquire the cursor again.
+    /// Another consumer has taken over the cursor, or it was deleted. Nothing was changed: stop consuming, or acquire the cursor again.
     #[error("{message}")]
     CursorFenced {
         /// Message from the node.

@@ -11,6 +11,9 @@ use corduroy_proto::Timestamp;
 const FIXED: usize = 24;
 /// Bytes of an encoded [`CallStamp`].
 const STAMP: usize = 36;
+/// The flags of an encoded change.
+const HAS_STAMP: u8 = 1;
+const IS_OWNER: u8 = 2;
 
 /// Identifies a change that a node may send more than once. As for an append, each call begins a new epoch of a producer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -21,6 +24,8 @@ pub(crate) struct CallStamp {
     /// refused for that.
     pub at_least: Offset,
     pub at_most: Offset,
+    /// A commit is refused unless the cursor exists and has its fence.
+    pub is_owner: bool,
 }
 
 impl From<CallStamp> for ProducerStamp {
@@ -114,12 +119,12 @@ pub(crate) fn seal_cursors(changes: &[CursorChange], time: Timestamp) -> Batch {
             CursorChange::Trim { offset, keys_below } => (4, *offset, *keys_below),
         };
         buffer.put_u8(kind);
-        buffer.put_u8(change.stamp().is_some().into());
+        buffer.put_u8(change.stamp().map_or(0, |stamp| if stamp.is_owner { HAS_STAMP | IS_OWNER } else { HAS_STAMP }));
         buffer.put_u16_le(u16::try_from(change.name().len()).expect("the length of names is checked before"));
         buffer.put_u32_le(u32::try_from(change.metadata().len()).expect("and that of metadata"));
         buffer.put_u64_le(offset);
         buffer.put_u64_le(fence);
-        if let Some(CallStamp { producer, epoch, at_least, at_most }) = change.stamp() {
+        if let Some(CallStamp { producer, epoch, at_least, at_most, .. }) = change.stamp() {
             buffer.put_slice(&producer.0);
             buffer.put_u32_le(epoch);
             buffer.put_u64_le(at_least);
@@ -142,12 +147,15 @@ pub(super) fn decode(batch: &layout::Batch) -> Result<Vec<CursorChange>, BatchEr
         let flags = fixed.get_u8();
         let name_len = fixed.get_u16_le();
         let metadata_len = fixed.get_u32_le();
-        if flags > u8::from(matches!(kind, 1..=3)) || kind != 1 && metadata_len != 0 {
+        let are_flags_valid =
+            matches!((kind, flags), (_, 0) | (1..=3, HAS_STAMP)) || (kind, flags) == (1, HAS_STAMP | IS_OWNER);
+        if !are_flags_valid || kind != 1 && metadata_len != 0 {
             return Err(BatchError::Cursor(number, "reserved bits are set"));
         }
         let offset = fixed.get_u64_le();
         let fence = fixed.get_u64_le();
-        let stamp = (flags == 1).then(|| rest.split_off(..STAMP).map(decode_stamp).ok_or_else(short)).transpose()?;
+        let stamp = (flags != 0).then(|| rest.split_off(..STAMP).ok_or_else(short)).transpose()?;
+        let stamp = stamp.map(|bytes| decode_stamp(bytes, flags & IS_OWNER != 0));
         let mut text = |len: usize, problem| {
             let bytes = rest.split_off(..len).ok_or_else(short)?;
             str::from_utf8(bytes).map(str::to_owned).map_err(|_| BatchError::Cursor(number, problem))
@@ -170,8 +178,14 @@ pub(super) fn decode(batch: &layout::Batch) -> Result<Vec<CursorChange>, BatchEr
     if rest.is_empty() { Ok(changes) } else { Err(BatchError::Trailing(rest.len())) }
 }
 
-fn decode_stamp(mut bytes: &[u8]) -> CallStamp {
+fn decode_stamp(mut bytes: &[u8], is_owner: bool) -> CallStamp {
     let mut producer = ProducerId::default();
     bytes.copy_to_slice(&mut producer.0);
-    CallStamp { producer, epoch: bytes.get_u32_le(), at_least: bytes.get_u64_le(), at_most: bytes.get_u64_le() }
+    CallStamp {
+        producer,
+        epoch: bytes.get_u32_le(),
+        at_least: bytes.get_u64_le(),
+        at_most: bytes.get_u64_le(),
+        is_owner,
+    }
 }

@@ -144,7 +144,8 @@ fn unconfirmed_time_is_flag_8_in_batches_of_every_kind() {
 
 #[test]
 fn stamp_of_a_cursor_change_comes_before_its_name() {
-    let stamp = Some(CallStamp { producer: crate::ProducerId([9; 16]), epoch: 5, at_least: 4, at_most: 6 });
+    let stamp =
+        Some(CallStamp { producer: crate::ProducerId([9; 16]), epoch: 5, at_least: 4, at_most: 6, is_owner: false });
     let changes = [CursorChange::Delete { name: "x".into(), stamp }];
     let batch = seal_cursors(&changes, Timestamp(7));
     assert_eq!(batch.bytes()[16..20], [3, 1, 1, 0]);

@@ -27,7 +27,7 @@ impl<W: World> Log<W> {
         fence: u64,
         metadata: &str,
     ) -> impl Future<Output = Result<Cursor, LogError>> + Send + use<'a, W> {
-        let commit = Action::Commit(Commit { offset, fence, metadata: metadata.into() });
+        let commit = Action::Commit(Commit { offset, fence, metadata: metadata.into(), is_owner: false });
         let missing = || LogError::UnknownOutcome("the answer has no cursor".into());
         self.call_cursors(topic, partition, name, commit).map(move |cursors| Ok(cursors?.pop().ok_or_else(missing)?.1))
     }

@@ -136,6 +136,28 @@ async fn http_and_grpc_keep_keys_together_and_notice_a_new_topic() {
     assert!(cursors.iter().all(|(_, cursor)| cursor.offset == 0), "{cursors:?}");
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn former_owner_does_not_bring_back_a_deleted_cursor() {
+    let mut cluster = Cluster::of_program(CORDUROY, &[None], "");
+    cluster.start_all();
+    cluster.admin().create_topic("t", 1, None).await.unwrap();
+    let client = cluster.client().await;
+    client.append("t", Some(0), vec![NewRecord::new("x"); 3]).await.unwrap();
+    let mut consumer = client.consumer("t").cursor("consumer").commit_every(None).open().await.unwrap();
+    let mut worker = client.group("worker").topic("t").commit_every(None).join().await.unwrap();
+    consumer.next().await.unwrap().unwrap();
+    worker.next().await.unwrap().unwrap();
+
+    for name in ["consumer", "worker"] {
+        client.delete_cursor("t", 0, name).await.unwrap();
+    }
+    client.commit_cursor("t", 0, "consumer", 0, 0).await.unwrap();
+    for committed in [consumer.commit().await, worker.commit().await] {
+        assert!(matches!(committed, Err(Error::CursorFenced { .. })), "{committed:?}");
+    }
+    assert_eq!(worker.next().await.unwrap().unwrap().records[0].offset, 0, "the group begins again");
+}
+
 /// The client of a paused node gives up, and goes on at another one.
 #[tokio::test(flavor = "multi_thread")]
 async fn requests_that_waited_at_a_paused_node_undo_nothing() {

@@ -1,5 +1,8 @@
 //! Commits the progress of a consumer to its cursor.
-use crate::{Client, Error, cursors::Position};
+use crate::{
+    Client, Error,
+    cursors::{Fence, Position},
+};
 use futures::future::try_join_all;
 use std::{
     collections::BTreeMap,
@@ -66,7 +69,7 @@ impl CursorCommitter {
 
     async fn commit_one(&self, partition: u32, progress: Progress) -> Result<(), Error> {
         let Progress { fence, processed, .. } = progress;
-        self.client.commit_position((&self.topic, partition), &self.name, processed, fence, "").await?;
+        self.client.commit_position((&self.topic, partition), &self.name, processed, Fence::Owned(fence), "").await?;
         if let Some(progress) = self.partitions().get_mut(&partition) {
             progress.committed = processed.offset;
         }

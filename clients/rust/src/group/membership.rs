@@ -6,7 +6,7 @@ use crate::{
     Error, Records,
     client::ATTEMPT_TIMEOUT,
     consumer::{RETRY_PAUSE, forward_records, is_final},
-    cursors::Position,
+    cursors::{Fence, Position},
     retry::CallKind,
 };
 use corduroy_proto::groups::{Assignment, HeartbeatRequest, groups_client::GroupsClient};
@@ -202,7 +202,7 @@ impl Membership {
     async fn claim(&self, Assignment { topic, partition, fence }: &Assignment) -> Result<Position, Error> {
         let GroupBuilder { client, group, start, .. } = &self.options;
         let (position, _) = start.unless_cursor(client, (topic, *partition), group).await?;
-        client.commit_position((topic, *partition), group, position, *fence, "").await?;
+        client.commit_position((topic, *partition), group, position, Fence::Claimed(*fence), "").await?;
         Ok(position)
     }
 
@@ -232,7 +232,7 @@ impl Membership {
         let commit = |(reader, position, assignment): (u64, Position, Assignment)| async move {
             let GroupBuilder { client, group, .. } = &self.options;
             let Assignment { topic, partition, fence } = assignment;
-            let result = client.commit_position((&topic, partition), group, position, fence, "").await;
+            let result = client.commit_position((&topic, partition), group, position, Fence::Owned(fence), "").await;
             self.state.send_modify(|state| match (&result, state.held.get_mut(&reader)) {
                 (Ok(_), Some(held)) => drop(held.uncommitted.take_if(|processed| processed.offset == position.offset)),
                 (Err(Error::CursorFenced { current, .. }), _) => state.mark_fenced(reader, *current),

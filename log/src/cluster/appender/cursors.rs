@@ -244,11 +244,12 @@ fn change_of(
         epoch: *epoch,
         at_least: *at_least,
         at_most: at_most.unwrap_or(Offset::MAX),
+        is_owner: matches!(action, Some(Action::Commit(Commit { is_owner: true, .. }))),
     });
 
     let name = name.clone();
     Ok(match action.clone() {
-        Some(Action::Commit(Commit { offset, fence, metadata })) => {
+        Some(Action::Commit(Commit { offset, fence, metadata, .. })) => {
             Some(CursorChange::Commit { name, offset, fence, metadata, stamp })
         }
         Some(Action::Acquire(_)) => Some(CursorChange::Acquire { name, stamp }),

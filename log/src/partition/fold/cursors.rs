@@ -19,7 +19,7 @@ pub(crate) enum CursorVerdict {
     Deleted,
     /// The partition begins at the offset, or later.
     Trimmed,
-    /// Another consumer has taken over the cursor.
+    /// Another consumer has taken over the cursor, or the one that the sender owned was deleted.
     Fenced { fence: u64 },
     /// The offset is beyond the end of the partition.
     Beyond { end: Offset },
@@ -66,8 +66,12 @@ impl Cursors {
             return is_gone.then_some(CursorVerdict::Deleted);
         };
         let bytes_of_others = self.metadata_bytes.strict_sub(current.map_or(0, |current| current.metadata.len()));
+        let is_owner = change.stamp().is_some_and(|stamp| stamp.is_owner);
         match current {
-            Some(current) if *fence < current.fence => Some(CursorVerdict::Fenced { fence: current.fence }),
+            Some(current) if *fence < current.fence || is_owner && *fence != current.fence => {
+                Some(CursorVerdict::Fenced { fence: current.fence })
+            }
+            None if is_owner => Some(CursorVerdict::Fenced { fence: 0 }),
             _ if *offset > end => Some(CursorVerdict::Beyond { end }),
             _ if bytes_of_others + metadata.len() > MAX_METADATA_BYTES => {
                 Some(CursorVerdict::TooMany { what: "bytes of cursor metadata", limit: MAX_METADATA_BYTES })

@@ -239,13 +239,15 @@ impl log_server::Log for LogApi {
     ) -> Result<Response<v1::CursorResponse>, Status> {
         self.check_forwarded(&request, request.get_ref().stamp.as_ref())?;
         let (caller, request) = self.split(request)?;
-        let v1::CommitCursorRequest { topic, partition, name, offset, fence, metadata, stamp, topic_id, restore_id } =
-            request;
-        let request = v1::CursorRequest { topic, partition, name, stamp };
-        let change = CursorChange::Commit(offset, history(topic_id, restore_id));
-        self.change_cursor(&caller, request, change, Action::Commit(Commit { offset, fence, metadata }))
-            .await
-            .map(Response::new)
+        let v1::CommitCursorRequest { topic, partition, name, offset, fence, metadata, stamp, is_owner, .. } = request;
+        if is_owner && stamp.is_none() {
+            return Err(self.status(&LogError::Invalid("a commit with is_owner needs a stamp".into())));
+        }
+
+        let cursor = v1::CursorRequest { topic, partition, name, stamp };
+        let change = CursorChange::Commit(offset, history(request.topic_id, request.restore_id));
+        let action = Action::Commit(Commit { offset, fence, metadata, is_owner });
+        self.change_cursor(&caller, cursor, change, action).await.map(Response::new)
     }
 
     async fn acquire_cursor(
