@@ -1,5 +1,8 @@
 //! A record stays for as long as its retention promises, and a commit until the next one. In virtual time.
-use crate::retention::{SECOND, TOPIC, append, bounds, fill_disk, record, retaining, start, wait_until};
+use crate::{
+    backup::{VAULT, restore},
+    retention::{SECOND, TOPIC, append, bounds, fill_disk, record, retaining, start, wait_until},
+};
 use corduroy_log::{
     CLUSTER_TOPIC, Log, LogError, NewRecord, NewTopic, NodeId, Retention, RetentionDelay,
     backup::RestoreSource,
@@ -365,6 +368,32 @@ fn clocks_that_are_wrong_in_turn_delete_no_young_record() {
         sim.sleep(20 * SECOND).await;
 
         assert_eq!(bounds(&cluster, leader, TOPIC), 0..3);
+    });
+}
+
+#[test]
+fn clock_of_a_restore_lets_no_unconfirmed_record_age() {
+    let sim = Sim::seed(1);
+    sim.run(async {
+        let cluster = start(&sim, 3, retaining(TOPIC, Retention { age: Some(60 * SECOND), bytes: None })).await;
+        cluster.nodes().into_iter().for_each(|node| cluster.kill(node));
+        for machine in [1, VAULT] {
+            sim.set_clock_offset(machine, -2 * HOUR_MICROS);
+        }
+        for node in [1, 2] {
+            cluster.restart(node).await.unwrap();
+        }
+        sim.sleep(5 * SECOND).await;
+        append(&cluster, TOPIC, 0..3).await;
+        cluster.back_up(VAULT).await.unwrap();
+
+        let (restored, _) = restore(&cluster).await;
+        sim.sleep(5 * SECOND).await;
+        sim.set_clock_offset(VAULT, 0);
+        restored.resume_cluster().await;
+        sim.sleep(50 * SECOND).await;
+        assert_eq!(bounds(&restored, VAULT, TOPIC), 0..3);
+        wait_until(&sim, "the records expire", || bounds(&restored, VAULT, TOPIC) == (3..3)).await;
     });
 }
 

@@ -433,7 +433,9 @@ impl<W: World> Writer<'_, W> {
             let events = (id == PartitionId::CLUSTER).then(|| map_events(&replicas, &self.cut, deleted, node, time));
             let commits = replica.missing_commits();
             let commits = commits.chunks(COMMITS_PER_BATCH).map(|commits| seal_cursors(commits, time));
-            let batches = [trim].into_iter().chain(commits).chain(events.transpose()?).collect();
+            let batches = [trim].into_iter().chain(commits).chain(events.transpose()?);
+            // Their time is from one clock, so no record may begin to age by it.
+            let batches = batches.map(|batch| batch.with_time_confirmed(false)).collect();
             let no_term_left = || BackupError::Refused(format!("partition {id} has the highest possible term"));
             let term = replica.applied.term().checked_add(1).ok_or_else(no_term_left)?;
             let finished = raft::become_sole_member(&replica.log, node.id, term, batches).await;

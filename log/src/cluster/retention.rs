@@ -61,7 +61,10 @@ impl<W: World> RetentionTask<W> {
             let retentions = self.retentions();
             let trim = async |partition: Partition<W>| {
                 let retention = retentions.get(&partition.id().topic()).copied().unwrap_or_default();
-                partition.confirm_time().await;
+                // A restored cluster begins with one node, whose clock no other one checks.
+                if !self.controller.map.get().is_held {
+                    partition.confirm_time().await;
+                }
                 let delay = match partition.expired_offset(retention) {
                     Some(expired) => Box::pin(self.trim(&partition, retention, expired)).await.err(),
                     None => partition.clock_delay(retention),
