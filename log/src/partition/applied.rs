@@ -9,7 +9,7 @@ use crate::{
     batch::{Batch, BatchError, CursorChange},
     deployment::Deployment,
     id::{LogId, Offset, PartitionId, Term},
-    producer::{KeyDigest, ProducerStamp},
+    producer::{KeyDigest, ProducerId, ProducerStamp},
     raft::{ApplyResult, yield_now},
     topic::may_delete,
     view::IndexedState,
@@ -301,6 +301,12 @@ impl AppliedState {
     pub(crate) fn check_producer(&self, stamp: &ProducerStamp, records: u64, now: Timestamp) -> Result<(), Rejection> {
         let state = self.state();
         state.fold.producers.check(stamp, records, state.fold.age_at(now))
+    }
+
+    /// Whether a producer has a session at log time `now`.
+    pub(crate) fn knows_producer(&self, producer: &ProducerId, now: Timestamp) -> bool {
+        let state = self.state();
+        state.fold.producers.live_session(producer, state.fold.age_at(now)).is_some()
     }
 
     /// What the partition keeps track of besides offsets.

@@ -1,10 +1,12 @@
 //! InitProducerId and Produce. A batch of Kafka becomes one append, and its producer id, epoch and sequence become its stamp.
 //!
 //! A partition lets an unknown producer begin at any sequence, as clients expect. So a second batch must not overtake a first one that
-//! fails. Two rules of a connection prevent that:
+//! fails. Three rules of a connection prevent that:
 //!
 //! - Until a producer has succeeded in a partition, its batches are not pipelined.
 //! - After a failure, its later batches are refused, until it repeats the failed one or those on their way have arrived.
+//! - An unknown producer begins above sequence 0 only with a batch that it repeats. Its first one may still be on its way to another node.
+//!   Clients repeat their batches in order, and take the success of one for that of all before it.
 use crate::{
     codec::{
         Code, Error,
@@ -106,7 +108,11 @@ pub(crate) async fn submit<'c>(
             Ok(()) if last.zip(producer).is_some_and(|(last, next)| last.blocks(next)) => {
                 Err(Code::NOT_LEADER_OR_FOLLOWER.because("not tried: an earlier batch of this producer has failed"))
             }
-            Ok(()) => submit_batch(cx, topic, partition, deadline).await,
+            Ok(()) => {
+                let is_repeated =
+                    last.zip(producer).is_some_and(|(last, next)| last.producer.sequence == next.sequence);
+                submit_batch(cx, topic, partition, is_repeated, deadline).await
+            }
             Err(error) => Err(error),
         };
         may_pipeline &= producer.is_none() || (ack.is_ok() && last.is_some_and(|last| last.failed_at.is_none()));
@@ -150,6 +156,7 @@ async fn submit_batch(
     cx: &Context,
     topic: &str,
     request: &ProducePartition,
+    is_repeated: bool,
     deadline: Instant,
 ) -> Result<PendingAck, Error> {
     let partition = cx.led_partition(topic, request.index)?;
@@ -173,6 +180,14 @@ async fn submit_batch(
         wraps: true,
     };
     let options = AppendOptions { producer: producer.map(stamp), expect: None };
+
+    let may_overtake = |stamp: ProducerStamp| stamp.sequence > 0 && !partition.knows_producer(&stamp.producer);
+    if !is_repeated && options.producer.is_some_and(may_overtake) {
+        return Err(
+            Code::NOT_LEADER_OR_FOLLOWER.because("not tried: send the earlier batches first, or this one again")
+        );
+    }
+
     loop {
         match partition.submit_with(&records, &options) {
             // An error would reorder the records of a producer that is not idempotent.

@@ -106,8 +106,15 @@ async fn script() {
     while first.members().iter().any(|member| member.kafka.is_empty()) {
         sleep(PAUSE).await;
     }
-    // An unknown producer begins anywhere, and its sequence wraps within the batch.
-    assert_eq!(at_leader(&first, async |mut client| client.produce(7, i32::MAX, 1).await).await, (Code::NONE, 0));
+    // An unknown producer begins anywhere with a batch that it repeats, and its sequence wraps within the batch.
+    let repeated = async |mut client: Client| {
+        assert_ne!(client.produce(6, 2, 1).await.0, Code::NONE, "it has overtaken the first batch");
+        match client.produce(7, i32::MAX, 1).await {
+            (Code::NOT_LEADER_OR_FOLLOWER, _) => client.produce(7, i32::MAX, 1).await,
+            other => other,
+        }
+    };
+    assert_eq!(at_leader(&first, repeated).await, (Code::NONE, 0));
     let replicas = first.topic("T").unwrap().partitions.remove(0);
     let log = &cluster.node((1..=5).find(|node| !replicas.contains(node)).unwrap()).unwrap().log();
     let commit = async |mut client: Client| {

@@ -25,7 +25,7 @@ use crate::{
     error::{FreeSpace, LogError, Scope},
     id::{Offset, PartitionId},
     limits::Limits,
-    producer::{KeyDigest, ProducerStamp, digest_of},
+    producer::{KeyDigest, ProducerId, ProducerStamp, digest_of},
     telemetry::AppendMetrics,
     vitals::{Budget, Permit},
     wal::{DiskSpace, Space},
@@ -187,6 +187,12 @@ impl<W: World> Partition<W> {
         records: &[NewRecord],
     ) -> Result<impl Future<Output = Result<Ack, LogError>> + Send + use<W>, LogError> {
         self.submit_with(records, &AppendOptions::default())
+    }
+
+    /// Whether this replica has applied an append of the producer, and still remembers that. If not, a producer whose sequence
+    /// [wraps](ProducerStamp::wraps) may begin anywhere.
+    pub fn knows_producer(&self, producer: &ProducerId) -> bool {
+        self.core.applied.knows_producer(producer, self.log_time())
     }
 
     /// As [`Partition::submit`], with options.

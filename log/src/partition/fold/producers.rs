@@ -107,10 +107,15 @@ impl Producers {
         self.sessions.get(producer)
     }
 
+    /// The session of a producer, unless it has expired.
+    pub(crate) fn live_session(&self, producer: &ProducerId, now: Age) -> Option<&Session> {
+        self.session(producer).filter(|session| !is_expired(session.at, now))
+    }
+
     /// Checks whether these records are the next ones of their producer.
     pub(crate) fn check(&self, stamp: &ProducerStamp, records: u64, now: Age) -> Result<(), Rejection> {
         let ProducerStamp { producer, epoch, wraps, .. } = *stamp;
-        let session = self.session(&producer).filter(|session| !is_expired(session.at, now));
+        let session = self.live_session(&producer, now);
         let next = match session {
             Some(session) if epoch < session.epoch => return Err(Rejection::Epoch { current: session.epoch }),
             Some(session) if epoch == session.epoch => session.next,
