@@ -455,7 +455,7 @@ fn run_without_a_source_does_not_spoil_the_backup_of_its_listener() {
         sim.sleep(10 * SECOND).await;
 
         let refused = cluster.back_up_without(VAULT, vec![TOPIC.into()]).await.unwrap_err();
-        assert!(refused.to_string().contains("report/0 listens to clicks/0"), "{refused}");
+        assert!(refused.to_string().contains("report/0 listens to other topics"), "{refused}");
         check_records(&restore(&cluster).await.0, VAULT, TOPIC, 3).await;
     });
 }

@@ -390,6 +390,7 @@ fn compacted_listener_is_cut_where_the_copy_of_its_source_ends() {
         cluster.back_up_without(VAULT, vec![TOPIC.into()]).await.unwrap();
         let (restored, summary) = restore(&cluster).await;
         assert_eq!((listened(&restored, VAULT, source), summary.left_out > 0), (3, true));
+        assert!(summary.warnings[1].starts_with("report/0 ends at offset 0, where a log"), "{summary:?}");
         assert_eq!(cursor_offset(&restored, VAULT, LISTENER).await, Some(0));
         assert_eq!(files(&sim, VAULT, "archive"), [] as [&Path; 0]);
         append(&restored, TOPIC, 3..4).await;

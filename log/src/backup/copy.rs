@@ -170,8 +170,8 @@ struct Backup<'a, W: World> {
     incarnation: Option<String>,
     copies: BTreeMap<PartitionId, LogCopy>,
     unsynced: BTreeSet<PartitionId>,
-    /// The partitions that this run leaves out, with their names.
-    skipped: BTreeMap<PartitionId, String>,
+    /// This run leaves out some partitions.
+    is_partial: bool,
     /// The files of the earlier backup.
     earlier: BTreeSet<String>,
     /// The highest serial number of a file.
@@ -228,7 +228,7 @@ impl<'a, W: World> Backup<'a, W> {
             incarnation: earlier.as_ref().map(|earlier| earlier.incarnation.clone()).filter(|known| !known.is_empty()),
             copies: BTreeMap::new(),
             unsynced: BTreeSet::new(),
-            skipped: BTreeMap::new(),
+            is_partial: false,
             serial: 0,
             earlier: earlier.iter().flat_map(|earlier| &earlier.logs).map(LogFile::file_name).collect(),
             is_stable: true,
@@ -258,7 +258,7 @@ impl<'a, W: World> Backup<'a, W> {
         if let Some(unknown) = without.iter().find(|given| !partitions.values().any(|name| is_named(given, name))) {
             return Err(BackupError::Refused(format!("there is no topic or partition {unknown:?} to leave out")));
         }
-        self.skipped = partitions.clone().into_iter().filter(|(_, name)| is_skipped(name)).collect();
+        self.is_partial = !without.is_empty();
 
         let mut ends = BTreeMap::new();
         if !is_first {
@@ -273,7 +273,7 @@ impl<'a, W: World> Backup<'a, W> {
         for (id, name) in partitions {
             let is_skipped = is_skipped(&name);
             // A shorter copy may not fit the old ones of the skipped partitions.
-            let may_shorten = is_first && without.is_empty();
+            let may_shorten = is_first && !self.is_partial;
             self.run(id, &name, if is_skipped { Task::Skip } else { Task::Copy { may_shorten } }).await?;
             if let Some(LogCopy { file, .. }) = self.copies.get_mut(&id) {
                 file.cursors_end = ends.get(&id).copied().unwrap_or(file.cursors_end);
@@ -397,7 +397,7 @@ impl<'a, W: World> Backup<'a, W> {
             let (_, Part::Base(chunk)) = self.read(id, node, wanted).await? else { return Err(unexpected()) };
             let content = chunk.encode_to_vec();
             if let Some(base) = copy.chain.add(&LogPart::Base(chunk)).map_err(Interruption::Retry)? {
-                self.check_sources(name, &base)?;
+                self.check_listener(name, &base)?;
             }
             copy.file.append(&file, (file::BASE, &content), &copy.chain).map_err(failed("cannot write", &path))?;
             self.count(content.len());
@@ -453,17 +453,17 @@ impl<'a, W: World> Backup<'a, W> {
         )))
     }
 
-    /// Refuses to replace a backup that can be restored with one that may not: a restore cannot end a log before its base, and this
-    /// base may have read more of a source than its copy has.
-    fn check_sources(&self, name: &str, base: &pb::PartitionSnapshot) -> Result<(), BackupError> {
-        let mut sources = base.decisions.iter().flat_map(|decisions| &decisions.sources);
-        match sources.find_map(|source| self.skipped.get(&PartitionId(source.partition))) {
-            Some(source) if !self.earlier.is_empty() && !has_whole_history(base) => Err(BackupError::Refused(format!(
-                "{name} listens to {source}, and a retention has shortened it since the last run, so the two could not be \
-                 restored together. Keep this backup, and name another directory"
-            ))),
-            _ => Ok(()),
+    /// Refuses to replace a backup that can be restored with one that may not. A restore ends each listener of a skipped partition early,
+    /// and then their listeners, but it cannot end a log before its base.
+    fn check_listener(&self, name: &str, base: &pb::PartitionSnapshot) -> Result<(), BackupError> {
+        let is_listener = base.decisions.as_ref().is_some_and(|decisions| !decisions.sources.is_empty());
+        if self.is_partial && is_listener && !self.earlier.is_empty() && !has_whole_history(base) {
+            return Err(BackupError::Refused(format!(
+                "{name} listens to other topics, and a retention has shortened it since the last run. So it may not fit \
+                 the old copies of those that are left out. Keep this backup, and name another directory"
+            )));
         }
+        Ok(())
     }
 
     fn check_cluster(&mut self, end: &pb::ReplicaEnd) -> Result<(), Interruption> {

@@ -374,6 +374,21 @@ impl<W: World> Replica<W> {
     }
 }
 
+/// Names the logs that end early, if some log lacks records. `rests`: the entries that each one has left out.
+fn cut_warnings<W: World>(replicas: &[Replica<W>], rests: &[u64]) -> Vec<String> {
+    if replicas.iter().all(|replica| replica.warning().is_none()) {
+        return Vec::new();
+    }
+
+    let warning = |(replica, rest): (&Replica<W>, &u64)| {
+        let (name, end) = (&replica.name, replica.applied.end());
+        format!(
+            "{name} ends at offset {end}, where a log that it depends on ends. Its {rest} later entries are left out"
+        )
+    };
+    replicas.iter().zip(rests).filter(|(_, rest)| **rest > 0).map(warning).collect()
+}
+
 /// Names the topics with cursors, unless the source is a backup with all records that their consumers had written.
 fn cursor_warning<W: World>(replicas: &[Replica<W>]) -> Option<String> {
     replicas.iter().find(|replica| replica.source.cursors_end.is_none() || replica.warning().is_some())?;
@@ -418,8 +433,8 @@ impl<W: World> Writer<'_, W> {
                 has_advanced |= self.advance(replica).await?;
             }
         }
-        let left_out =
-            replicas.iter_mut().map(|replica| replica.count_rest(self.truncate_damaged)).sum::<Result<u64, _>>()?;
+        let rests = replicas.iter_mut().map(|replica| replica.count_rest(self.truncate_damaged));
+        let rests = rests.collect::<Result<Vec<u64>, _>>()?;
         self.check_bases(&replicas)?;
         let listeners = Listener::all(&replicas);
         let latest = replicas.iter().map(|replica| replica.applied.time()).max().unwrap_or_default();
@@ -445,8 +460,8 @@ impl<W: World> Writer<'_, W> {
             }
         }
         let losses = replicas.iter().flat_map(|replica| [replica.history_warning(), replica.warning()]).flatten();
-        let warnings = losses.chain(cursor_warning(&replicas));
-        Ok((left_out, warnings.chain(listeners.iter().filter_map(Listener::warning)).collect()))
+        let warnings = losses.chain(cut_warnings(&replicas, &rests)).chain(cursor_warning(&replicas));
+        Ok((rests.iter().sum(), warnings.chain(listeners.iter().filter_map(Listener::warning)).collect()))
     }
 
     /// Writes a replica until an entry must wait. Returns whether anything was written.
