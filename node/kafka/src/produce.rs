@@ -7,6 +7,9 @@
 //! - After a failure, its later batches are refused, until it repeats the failed one or those on their way have arrived.
 //! - An unknown producer begins above sequence 0 only with a batch that it repeats. Its first one may still be on its way to another node.
 //!   Clients repeat their batches in order, and take the success of one for that of all before it.
+//!
+//! For the same reason, only a repeated batch is told that it is out of order. librdkafka answers that error with a new epoch in all
+//! partitions, under which it sends batches again that may be stored.
 use crate::{
     codec::{
         Code, Error,
@@ -16,7 +19,10 @@ use crate::{
     context::{Context, arrange, flatten, millis},
 };
 use corduroy_log::{Ack, AppendOptions, LogError, ProducerStamp};
-use futures::future::{BoxFuture, join_all};
+use futures::{
+    TryFutureExt as _,
+    future::{BoxFuture, join_all},
+};
 use std::{
     collections::HashMap,
     sync::{Mutex, MutexGuard, PoisonError},
@@ -89,7 +95,7 @@ impl Outcomes {
     }
 }
 
-type PendingAck = BoxFuture<'static, Result<Ack, LogError>>;
+type PendingAck = BoxFuture<'static, Result<Ack, Error>>;
 
 /// Submits the batches of a request in order. When this returns, the next request may follow; the result is its response.
 pub(crate) async fn submit<'c>(
@@ -118,7 +124,7 @@ pub(crate) async fn submit<'c>(
         may_pipeline &= producer.is_none() || (ack.is_ok() && last.is_some_and(|last| last.failed_at.is_none()));
         submitted.push(async move {
             match ack {
-                Ok(ack) => (producer, ack.await.map_err(Error::from)),
+                Ok(ack) => (producer, ack.await),
                 Err(error) => (producer, Err(error)),
             }
         });
@@ -183,16 +189,23 @@ async fn submit_batch(
 
     let may_overtake = |stamp: ProducerStamp| stamp.sequence > 0 && !partition.knows_producer(&stamp.producer);
     if !is_repeated && options.producer.is_some_and(may_overtake) {
-        return Err(
-            Code::NOT_LEADER_OR_FOLLOWER.because("not tried: send the earlier batches first, or this one again")
-        );
+        return Err(refuse_early_batch());
     }
 
+    let translate = move |error| match error {
+        LogError::OutOfSequence { .. } if !is_repeated => refuse_early_batch(),
+        error => Error::from(error),
+    };
     loop {
         match partition.submit_with(&records, &options) {
             // An error would reorder the records of a producer that is not idempotent.
             Err(LogError::Busy { retry_after, .. }) if Instant::now() < deadline => sleep(retry_after).await,
-            ack => return Ok(Box::pin(ack?)),
+            ack => return Ok(Box::pin(ack?.map_err(translate))),
         }
     }
+}
+
+/// Makes a client wait for its batches at other nodes, and send all again in order.
+fn refuse_early_batch() -> Error {
+    Code::NOT_LEADER_OR_FOLLOWER.because("not appended: send the earlier batches first, or this one again")
 }

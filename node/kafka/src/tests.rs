@@ -134,11 +134,14 @@ async fn script() {
     while log.leader_and_term("T", 0).unwrap().0 == Some(leader) {
         sleep(PAUSE).await;
     }
-    for (sequence, expected) in
-        [(i32::MAX, (Code::NONE, 0)), (1, (Code::NONE, 2)), (9, (Code::OUT_OF_ORDER_SEQUENCE_NUMBER, -1))]
-    {
-        assert_eq!(at_leader(log, async |mut client| client.produce(7, sequence, 1).await).await, expected);
+    for (sequence, offset) in [(i32::MAX, 0), (1, 2)] {
+        assert_eq!(at_leader(log, async |mut client| client.produce(7, sequence, 1).await).await, (Code::NONE, offset));
     }
+    let gap = async |mut client: Client| {
+        assert_ne!(client.produce(7, 9, 1).await.0, Code::OUT_OF_ORDER_SEQUENCE_NUMBER, "others may be on their way");
+        client.produce(7, 9, 1).await
+    };
+    assert_eq!(at_leader(log, gap).await, (Code::OUT_OF_ORDER_SEQUENCE_NUMBER, -1));
     let second_behind_a_failed_first = async |mut client: Client| {
         assert_ne!(client.produce(8, 0, (1 << 20) + 1).await.0, Code::NONE);
         assert_eq!(client.produce(8, 2, 1).await, (Code::NOT_LEADER_OR_FOLLOWER, -1));

@@ -210,7 +210,11 @@ impl TestNode {
         let (code, read) = match action {
             // The client chooses the partition.
             Action::Append { partition, records, sequence } => {
-                (client.produce(topic, partition?, records, sequence).await, 0)
+                match client.produce(topic, partition?, records.clone(), sequence).await {
+                    // Clients repeat a batch after this code.
+                    Code::NOT_LEADER_OR_FOLLOWER => (client.produce(topic, partition?, records, sequence).await, 0),
+                    code => (code, 0),
+                }
             }
             Action::Read { offset } => client.fetch(topic, offset).await,
             Action::Commit { name, offset, metadata } => (client.commit(topic, name, offset, metadata).await, 0),
