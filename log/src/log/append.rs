@@ -1,9 +1,10 @@
 //! Appends on any node.
 use super::Log;
 use crate::{
+    batch::{Conditions, EncodedRecords},
     error::LogError,
     id::{Offset, PartitionId},
-    partition::{AppendOptions, Expect},
+    partition::{AppendOptions, Expect, check_key_placement},
     world::World,
 };
 use corduroy_proto::{Ack, NewRecord, partition_for_batch};
@@ -93,6 +94,20 @@ impl<W: World> Log<W> {
         }
         let timeout = self.timing().append_timeout;
         self.inner.appender.append((topic, id), &replicas, options, records, timeout).await
+    }
+
+    /// Checks records as [`Log::append_to`] would, and appends nothing. A caller with batches for several partitions can so refuse all of
+    /// them if one is invalid.
+    ///
+    /// # Errors
+    /// Those of [`Log::append_to`] that do not depend on what the partition contains.
+    pub fn check_batch(&self, topic: &str, partition: u32, records: &[NewRecord]) -> Result<(), LogError> {
+        self.find(topic, partition)?;
+        let topic = self.find_topic(topic)?;
+        if topic.key_index {
+            check_key_placement(&topic.name, records, partition, topic.partitions.len() as u32)?;
+        }
+        EncodedRecords::encode(records, Conditions::default(), self.limits()).map(drop)
     }
 
     /// The partition that [`Log::append`] chooses for these records.

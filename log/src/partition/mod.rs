@@ -47,7 +47,7 @@ pub use retention::RetentionDelay;
 pub use types::{PartitionInfo, PlacedBatch, ReadResult, Role};
 pub use usage::LimitUsage;
 
-pub(crate) use append::AppendQueue;
+pub(crate) use append::{AppendQueue, check_key_placement};
 pub(crate) use applied::{AppliedState, Image};
 pub(crate) use checkpoint::{Checkpoints, Owner, Policy, ReceivedSnapshot, Scheduler};
 pub(crate) use copy_limit::CopyLimit;

@@ -144,7 +144,6 @@ impl Entrance<'_> {
         let partitions = find_topic(log, topic).await?.partitions.len() as u32;
         let is_routed = partitions > 1 && records.iter().any(|(named, _)| named.is_none());
 
-        // All records are checked before any is appended.
         let mut batches = BTreeMap::<u32, Vec<NewRecord>>::new();
         let mut positions = Vec::new();
         for (index, (named, record)) in records.into_iter().enumerate() {
@@ -161,13 +160,17 @@ impl Entrance<'_> {
         }
 
         // A sender that counts for the whole topic would have some of its records taken for duplicates.
-        if options.producer.is_some_and(|stamp| stamp.sequence > 0) && (is_routed || batches.len() > 1) {
+        if options.producer.is_some_and(|stamp| batches.len() > 1 || (stamp.sequence > 0 && is_routed)) {
             return Err(LogError::Invalid(
                 "a producer counts its records for each partition, so it must name one".into(),
             ));
         }
-        if batches.len() > 1 && options.expect.is_some() {
-            return Err(LogError::Invalid("with a condition, all records must go to one partition".into()));
+        if batches.len() > 1 {
+            if options.expect.is_some() {
+                return Err(LogError::Invalid("with a condition, all records must go to one partition".into()));
+            }
+            // No batch is appended if another one is invalid.
+            batches.iter().try_for_each(|(partition, records)| log.check_batch(topic, *partition, records))?;
         }
 
         let appends = batches.iter().map(|(partition, records)| log.append_with(topic, *partition, records, options));

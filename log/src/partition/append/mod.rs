@@ -241,6 +241,21 @@ impl<W: World> Partition<W> {
     }
 }
 
+/// Refuses keys of other partitions in a topic with a key index. Reads and conditions by key look only in the partition of the key.
+pub(crate) fn check_key_placement(
+    topic: &str,
+    records: &[NewRecord],
+    partition: u32,
+    partitions: u32,
+) -> Result<(), LogError> {
+    check_keys(records, partition, partitions).map_err(|misplaced| {
+        LogError::Invalid(format!(
+            "topic {topic:?} has a key index, and {misplaced}. Let the key choose the partition; give librdkafka \
+             partitioner=murmur2_random"
+        ))
+    })
+}
+
 impl<W: World> Core<W> {
     /// `None` for the topics of the nodes, whose appends are not counted.
     fn append_metrics(&self) -> Option<&AppendMetrics> {
@@ -287,7 +302,7 @@ impl<W: World> Core<W> {
             }
         }
         if self.applied.options().key_index {
-            self.check_key_placement(records)?;
+            check_key_placement(&self.topic, records, self.id.partition(), self.applied.options().partitions)?;
             self.check_key_limit(records, &self.host.limits)?;
         }
         Ok(conditions)
@@ -307,17 +322,6 @@ impl<W: World> Core<W> {
             Some(other) => Err(LogError::Invalid(format!("record {other} has another key than record 0"))),
             None => Ok(digest_of(key)),
         }
-    }
-
-    /// Refuses keys of other partitions. Reads and conditions by key look only in the partition of the key.
-    fn check_key_placement(&self, records: &[NewRecord]) -> Result<(), LogError> {
-        check_keys(records, self.id.partition(), self.applied.options().partitions).map_err(|misplaced| {
-            LogError::Invalid(format!(
-                "topic {:?} has a key index, and {misplaced}. Let the key choose the partition; give librdkafka \
-                 partitioner=murmur2_random",
-                self.topic
-            ))
-        })
     }
 
     /// Refuses records with new keys if the key index is full.
