@@ -197,6 +197,10 @@ pub(super) fn run(
     text: fn(&Value) -> String,
 ) -> Result<(), Failure> {
     let path = request.uri()?;
+    if request.is_at_most_once && args.idempotency_key.is_some() {
+        return Err(Failure::usage("this command takes no --idempotency-key: each run of it has an effect"));
+    }
+
     block_on(args.run(async |client| {
         if let Some((path, consequence)) = &request.consequence {
             let found = fetch(args, &client, &Request::get(path), path).await?;

@@ -87,6 +87,7 @@ async fn command_line_reads_resets_and_deletes(cluster: &Cluster, client: &Clien
     for line in ["groups reset mailer/c --to end", "groups delete mailer/c --yes"] {
         assert!(run(line).unwrap_err().contains("group-not-empty"));
         assert!(run(&line.replace("mailer", "billing")).unwrap_err().contains("not-allowed"));
+        assert!(run(&format!("{line} --idempotency-key k")).unwrap_err().contains("takes no --idempotency-key"));
     }
     member.close().await.unwrap();
     assert!(run("groups list").unwrap().contains("mailer/c"));
