@@ -5,17 +5,22 @@ use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 use std::{
     ffi::OsStr,
-    fs,
+    fs::{self, File},
     io::{BufRead as _, BufReader},
     os::unix::ffi::OsStrExt as _,
     path::{Path, PathBuf},
     process::{Child, ChildStdout, Command, ExitStatus, Stdio},
+    thread,
+    time::{Duration, Instant},
 };
 use tempfile::TempDir;
 
 /// Kinds of ports: name, default port minus the node's id, and offset from [`Up::base`] in tests.
 pub const PORTS: [(&str, u16, u16); 4] =
     [("http", 8000, 0), ("grpc", 7000, 10), ("peer", 7100, 20), ("admin", 7200, 30)];
+
+/// How long nodes may take to exit after `up` was killed.
+const EXIT_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A running `corduroy up`.
 pub struct Up {
@@ -122,8 +127,20 @@ impl Drop for Up {
         // The nodes exit when `up` does.
         let _ = self.child.kill();
         let _ = self.child.wait();
-        if std::thread::panicking() {
+        await_exit_of_nodes(&self.data());
+        if thread::panicking() {
             eprintln!("standard error of corduroy up:\n{}", self.errors());
+        }
+    }
+}
+
+/// Waits until no node has its directory locked. One that still writes its last checkpoint would keep it from being deleted.
+fn await_exit_of_nodes(data: &Path) {
+    let deadline = Instant::now() + EXIT_TIMEOUT;
+    let entries = fs::read_dir(data).into_iter().flatten().flatten();
+    for lock in entries.filter_map(|entry| File::open(entry.path().join("LOCK")).ok()) {
+        while lock.try_lock().is_err() && Instant::now() < deadline {
+            thread::sleep(Duration::from_millis(25));
         }
     }
 }
