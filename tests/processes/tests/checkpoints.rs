@@ -148,7 +148,7 @@ async fn nodes_restored_from_checkpoints_equal_node_with_full_replay() {
     // Nothing listens at this URL, so each delivered order leaves a timer: the webhook is retried after five minutes.
     let unreachable = format!("http://127.0.0.1:{}/", Ports::free().http);
     let wanted = json!({ "url": unreachable, "topics": ["order"], "filter": { "types": ["OrderDelivered"] } });
-    let subscribed = client.ask(0, "POST", "/_corduroy/webhooks", &[], Some(&wanted)).await.unwrap();
+    let subscribed = client.retry(0, "POST", "/_corduroy/webhooks", "subscription", Some(&wanted)).await;
     assert_eq!(subscribed.status, 201, "{subscribed:?}");
     let item = client.item(100, 1_000_000).await;
     let users = future::join_all((0..CUSTOMERS).map(|_| client.user(1_000_000))).await;
