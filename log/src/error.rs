@@ -68,7 +68,7 @@ pub enum LogError {
         actual: Option<Offset>,
     },
     /// Earlier records of the producer are missing, because their append failed or because the producer was forgotten
-    /// (24 h after its last append). Nothing was appended; append the missing records first.
+    /// (24 h after its last append). Or other records have these sequence numbers. Nothing was appended; go on with `expected`.
     #[error("{partition} expects record {expected} of producer {producer} next, not record {sequence}")]
     OutOfSequence {
         /// `topic/partition`.

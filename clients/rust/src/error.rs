@@ -84,7 +84,7 @@ pub enum Error {
         actual: Option<u64>,
     },
     /// The partition misses earlier records of this producer: it has forgotten the producer (24 h after its last
-    /// append), or has lost the records. Nothing was appended.
+    /// append), or has lost the records. Or other records have these sequence numbers. Nothing was appended.
     #[error("{message}")]
     OutOfSequence {
         /// Message from the node.

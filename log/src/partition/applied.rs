@@ -303,10 +303,10 @@ impl AppliedState {
         state.fold.producers.check(stamp, records, state.fold.age_at(now))
     }
 
-    /// Whether a producer has a session at log time `now`.
-    pub(crate) fn knows_producer(&self, producer: &ProducerId, now: Timestamp) -> bool {
+    /// The sequence number of a producer's next record. `None`: it has no session at log time `now`.
+    pub(crate) fn next_sequence(&self, producer: &ProducerId, now: Timestamp) -> Option<u64> {
         let state = self.state();
-        state.fold.producers.live_session(producer, state.fold.age_at(now)).is_some()
+        state.fold.producers.live_session(producer, state.fold.age_at(now)).map(|session| session.next)
     }
 
     /// What the partition keeps track of besides offsets.

@@ -14,7 +14,7 @@ use crate::{
 };
 use bytes::Bytes;
 use corduroy_proto::{
-    Consistency, Record,
+    Consistency, NewRecord, Record,
     v1::{self as pb, peer_request, peer_response, read_index_response::Outcome},
 };
 use openraft::{
@@ -305,6 +305,30 @@ impl<W: World> Core<W> {
                 }
             }
         }
+    }
+
+    /// Whether the applied records from this offset on have these keys and values.
+    pub(super) fn has_records(&self, first: Offset, records: &[NewRecord]) -> Result<bool, LogError> {
+        let differs = |stored: &Record| {
+            let expected = stored.offset.checked_sub(first).and_then(|index| records.get(index as usize));
+            expected.is_some_and(|record| {
+                (&record.key, &record.value, record.null_value) != (&stored.key, &stored.value, stored.null_value)
+            })
+        };
+
+        let end = first + records.len() as u64;
+        let mut at = self.seek(first)?;
+        while at.offset < end {
+            for placed in self.read_entries(at, READ_CHUNK)? {
+                at = placed.end();
+                let overlaps = placed.added > 0 && placed.base < end && at.offset > first;
+                let Some(batch) = placed.batch.filter(|_| overlaps) else { continue };
+                if batch.decode(placed.base).map_err(|error| self.damaged(error.to_string()))?.iter().any(differs) {
+                    return Ok(false);
+                }
+            }
+        }
+        Ok(true)
     }
 
     /// The effects of the command batch in an applied entry.

@@ -88,8 +88,8 @@ fn append(partition: Option<u32>, keys: &[&'static str]) -> Action {
     Action::Append { partition, records: keys.iter().map(record).collect(), sequence: None }
 }
 
-fn produce(sequence: u32) -> Action {
-    Action::Append { partition: Some(1), records: vec![NewRecord::new("x")], sequence: Some(sequence) }
+fn produce(sequence: u32, value: &'static str) -> Action {
+    Action::Append { partition: Some(1), records: vec![NewRecord::new(value)], sequence: Some(sequence) }
 }
 
 fn commit(name: &'static str, offset: u64) -> Action {
@@ -119,9 +119,10 @@ fn cases() -> Vec<Case> {
         case("append to an invalid name", append(Some(0), &[""]), REFUSED).at("a!b"),
         case("append to `_cluster`", append(Some(0), &[""]), REFUSED).at("_cluster"),
         case("append without the right", append(Some(0), &[""]), REFUSED).by_stranger(),
-        case("append as a producer", produce(0), "appended to 1"),
-        case("repeat that append", produce(0), "no change"),
-        case("skip a sequence number", produce(2), REFUSED),
+        case("append as a producer", produce(0, "x"), "appended to 1"),
+        case("repeat that append", produce(0, "x"), "no change"),
+        case("use its sequence number for another record", produce(0, "y"), REFUSED),
+        case("skip a sequence number", produce(2, "x"), REFUSED),
         case("read", Action::Read { offset: 1 }, "2 records"),
         case("read at the end", Action::Read { offset: 3 }, "0 records"),
         case("read past the end", Action::Read { offset: 4 }, REFUSED),

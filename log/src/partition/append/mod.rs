@@ -192,7 +192,7 @@ impl<W: World> Partition<W> {
     /// Whether this replica has applied an append of the producer, and still remembers that. If not, a producer whose sequence
     /// [wraps](ProducerStamp::wraps) may begin anywhere.
     pub fn knows_producer(&self, producer: &ProducerId) -> bool {
-        self.core.applied.knows_producer(producer, self.log_time())
+        self.core.applied.next_sequence(producer, self.log_time()).is_some()
     }
 
     /// As [`Partition::submit`], with options.

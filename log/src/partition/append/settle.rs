@@ -1,7 +1,7 @@
 //! The task that receives the outcomes of batches, in order, and answers the callers.
 use super::{AppendJob, sequencer::Sequencer};
 use crate::{
-    batch::Conditions,
+    batch::{Conditions, EncodedRecords, seal},
     error::LogError,
     id::Term,
     partition::{
@@ -134,31 +134,43 @@ impl<W: World> Core<W> {
         }
     }
 
-    /// Gives a repeated append the answer of its first attempt, from the applied state.
     fn answer_duplicate(&self, job: AppendJob) {
-        let Some(stamp) = job.conditions.producer else { unreachable!("only appends with a stamp can be duplicates") };
-        let records = u64::from(job.count);
-        let (producer, sequence) = (stamp.producer, stamp.sequence);
-        let already_appended = || LogError::AlreadyAppended { partition: self.name(), producer, sequence };
-        let answer = match self.applied.check_producer(&stamp, records, self.applied.time()) {
-            Err(Rejection::Duplicate { first: Some(first_offset) }) => match self.entry_at(first_offset) {
-                Ok((id, batch)) => {
-                    let partition = self.id.partition();
-                    let time = batch.time();
-                    Ok(Ack { partition, first_offset, count: job.count, term: id.term, time })
-                }
-                Err(LogError::Trimmed { .. }) => Err(already_appended()),
-                Err(error) => Err(error),
-            },
-            Err(Rejection::Duplicate { first: None }) => Err(already_appended()),
-            // The first attempt has failed in the meantime, or this one has failed with its batch.
-            _ => Err(LogError::Unavailable(format!(
-                "{}: an earlier attempt of producer {} failed",
-                self.name(),
-                stamp.producer
-            ))),
+        let answer = match self.first_answer(job.conditions, job.count, job.records) {
+            Err(LogError::Trimmed { .. }) => {
+                Err(self.rejection_error(Rejection::Duplicate { first: None }, &job.conditions))
+            }
+            answer => answer,
         };
         job.reply.send(answer).ok();
+    }
+
+    /// The answer to the first attempt of a repeated append, from the applied state.
+    fn first_answer(&self, conditions: Conditions, count: u32, records: EncodedRecords) -> Result<Ack, LogError> {
+        let Some(stamp) = conditions.producer else { unreachable!("only appends with a stamp can be duplicates") };
+        let now = self.applied.time();
+        let first_offset = match self.applied.check_producer(&stamp, count.into(), now) {
+            Err(Rejection::Duplicate { first: Some(first_offset) }) => first_offset,
+            Err(rejection @ Rejection::Duplicate { first: None }) => {
+                return Err(self.rejection_error(rejection, &conditions));
+            }
+            // The first attempt has failed in the meantime, or this one has failed with its batch.
+            _ => {
+                let why = format!("{}: an earlier attempt of producer {} failed", self.name(), stamp.producer);
+                return Err(LogError::Unavailable(why));
+            }
+        };
+        let (id, batch) = self.entry_at(first_offset)?;
+
+        // A producer uses its numbers twice if it restarts in the same epoch, or if a restore brings back an earlier life of it.
+        // An append that was proposed has given up its records, but it was the next one then.
+        if records.records() > 0 {
+            let records = seal([records], now).new_records().map_err(|error| LogError::Invalid(error.to_string()))?;
+            if !self.has_records(first_offset, &records)? {
+                let expected = stamp.wrapped(self.applied.next_sequence(&stamp.producer, now).unwrap_or(0));
+                return Err(self.rejection_error(Rejection::Sequence { expected }, &conditions));
+            }
+        }
+        Ok(Ack { partition: self.id.partition(), first_offset, count, term: id.term, time: batch.time() })
     }
 
     fn answer_cursors(&self, jobs: Vec<CursorJob>, outcome: Result<ApplyResult, LogError>) {
