@@ -230,7 +230,7 @@ async fn fetch(args: &HttpArgs, client: &HttpClient, request: &Request, path: &s
     let http_request = HttpRequest {
         method: request.method,
         path,
-        key: (request.method != "GET").then_some(key),
+        key: (request.method != "GET" && !request.is_at_most_once).then_some(key),
         is_at_most_once: request.is_at_most_once,
         body: request.body.as_ref().map(|body| body.to_string().into()),
         ..HttpRequest::default()

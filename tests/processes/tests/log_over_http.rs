@@ -99,6 +99,12 @@ async fn http_and_grpc_keep_keys_together_and_notice_a_new_topic() {
     let positions = http.ask(0, "POST", "/_corduroy/topics/t/records", &[], Some(&body)).await.unwrap().body;
     assert_eq!(positions, json!([0, 2, 1].map(|partition| json!({ "partition": partition, "offset": 0 }))));
 
+    for (method, path) in [("POST", "/records"), ("DELETE", "/partitions/0/cursors/c"), ("DELETE", "")] {
+        let path = format!("/_corduroy/topics/t{path}");
+        let refused = http.ask(0, method, &path, &[("idempotency-key", "k")], None).await.unwrap();
+        assert_eq!(refused.body["errors"][0]["path"], "Idempotency-Key", "{method} {path}: {refused:?}");
+    }
+
     let latin_1 = "/_corduroy/topics/t/records?partition=0&producer=m%FCller&sequence=0";
     assert_eq!(http.ask(0, "POST", latin_1, &[], Some(&body)).await.unwrap().status, 400);
 

@@ -153,6 +153,15 @@ impl Route {
         Route { is_strict: true, ..self }
     }
 
+    /// The sender of a key would believe that it can repeat this change.
+    fn refuse_key(&self, request: &HttpCall) -> Result<(), Problem> {
+        if self.method.is_safe() || request.header("idempotency-key").is_none() {
+            return Ok(());
+        }
+        let why = "this route stores no keys, so each request has an effect. To repeat appends, use `producer` and `sequence`";
+        Err(Problem::rule("Idempotency-Key", why))
+    }
+
     fn check_query(&self, request: &HttpCall) -> Result<(), Problem> {
         let known = || self.query.iter().map(|(name, _)| *name).chain(self.method.is_safe().then_some("consistency"));
         match request.queries().iter().find(|(name, _)| self.is_strict && known().all(|known| known != name)) {
@@ -253,6 +262,7 @@ async fn serve(services: Services, state: Arc<HandlerState>, route: Arc<Route>, 
         let mut request = HttpCall::read(services, request, &principal, route.default_freshness, state).await?;
         if !route.has_sessions {
             request.call.hide_key();
+            route.refuse_key(&request)?;
         }
         route.check_query(&request).map(|()| Some(request))
     };

@@ -147,13 +147,6 @@ fn parse_records(body: &[u8]) -> Result<Vec<(Option<u32>, NewRecord)>, Problem> 
 }
 
 fn append_options(request: &HttpCall) -> Result<AppendOptions, Problem> {
-    // Each key would be a producer, and a partition remembers only 16,384 of a principal.
-    if request.header("idempotency-key").is_some() {
-        return Err(Problem::rule(
-            "Idempotency-Key",
-            "appends are deduplicated by the parameters `producer` and `sequence` instead",
-        ));
-    }
     let expect = match (parameter(request, "expectedOffset")?, request.query("expectedKeyOffset")) {
         (end, None) => end.map(Expect::End),
         (None, Some("-1")) => Some(Expect::LastOfKey(None)),
