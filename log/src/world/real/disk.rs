@@ -24,7 +24,14 @@ pub struct RealFile(File);
 /// An exclusive lock on a file; the operating system releases it when the process ends, however it ends.
 #[derive(Debug)]
 pub struct RealLock {
-    _file: File,
+    file: File,
+}
+
+impl Drop for RealLock {
+    /// Closing is not enough: a child process that another thread is starting has a copy of the descriptor for a moment.
+    fn drop(&mut self) {
+        self.file.unlock().ok();
+    }
 }
 
 impl Disk for RealDisk {
@@ -89,7 +96,7 @@ impl Disk for RealDisk {
         let file =
             open_regular(OpenOptions::new().read(true).write(true).create(true).truncate(false).mode(FILE_MODE), path)?;
         match file.try_lock() {
-            Ok(()) => Ok(RealLock { _file: file }),
+            Ok(()) => Ok(RealLock { file }),
             Err(TryLockError::WouldBlock) => Err(io::ErrorKind::WouldBlock.into()),
             Err(TryLockError::Error(error)) => Err(error),
         }
