@@ -33,7 +33,9 @@ pub(super) fn heartbeat(
     if member.subscriptions.is_empty() {
         draft.remove_members(|other| other.id == member.id);
     } else if !draft.group.members.iter().any(is_current) {
-        draft.group.to_mut().classic = None;
+        let group = draft.group.to_mut();
+        group.classic = None;
+        group.is_permanent = true;
         draft.put_member(member.clone());
         rebalance(draft);
     }

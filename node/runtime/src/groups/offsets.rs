@@ -141,12 +141,13 @@ impl<W: World> Groups<W> {
             return Ok(());
         }
 
-        for group in self.list().await? {
+        for summary in self.list().await? {
+            if summary.members > 0 || summary.protocol_type.is_none() {
+                continue;
+            }
             // Its last commit may be up to an hour later than it knows.
-            if group.members == 0
-                && group.protocol_type.is_some()
-                && self.get(&group.name).await?.used_at < ago(UNUSED_TIME + 2 * SWEEP_INTERVAL)
-            {
+            let group = self.get(&summary.name).await?;
+            if !group.is_permanent && group.used_at < ago(UNUSED_TIME + 2 * SWEEP_INTERVAL) {
                 self.delete_before(&group.name, Timestamp(ago(UNUSED_TIME))).await?;
                 tracing::info!(group = group.name, "deleted a Kafka group that was not used for seven days");
             }

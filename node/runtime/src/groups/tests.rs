@@ -451,7 +451,12 @@ fn trimmed_topic_has_all_groups_and_unused_classic_ones_are_deleted() {
         let cluster = SimGroups::start(&sim).await;
         cluster.cluster.append("t1", 0, vec![NewRecord::new("placed")]).await.unwrap();
         let request = FenceRequest { topics: vec!["t1".into()], above: 0 };
-        cluster.call(call("classic", &Member::default(), -1, Action::Commit(request.clone()))).await.unwrap();
+        for topics in [&[(1, 1)][..], &[]] {
+            cluster.call(call("both", &member(1, topics), 0, heartbeat(&HeartbeatResponse::default()))).await.unwrap();
+        }
+        for name in ["both", "classic"] {
+            cluster.call(call(name, &Member::default(), -1, Action::Commit(request.clone()))).await.unwrap();
+        }
         for _ in 0..200 {
             cluster.call(call("native", &Member::default(), 0, Action::Reserve(request.clone()))).await.unwrap();
         }
@@ -464,7 +469,7 @@ fn trimmed_topic_has_all_groups_and_unused_classic_ones_are_deleted() {
             let time = log.commit_cursor("t1", 0, "classic", 1, 0, "").await?.time;
             for (days, is_kept) in [(6, true), (8, false)] {
                 groups.sweep(Timestamp(time.0 + days * 86_400_000_000)).await?;
-                assert_eq!(groups.list().await?.len(), 1 + usize::from(is_kept));
+                assert_eq!(groups.list().await?.len(), 2 + usize::from(is_kept));
                 assert_eq!(log.cursor("t1", 0, "classic", Linearizable).await?.is_some(), is_kept);
             }
             Ok::<_, GroupError>(())
