@@ -581,6 +581,7 @@ async fn handle_request<W: World>(
         peer_request::Body::ArchiveBlock(request) => {
             Box::pin(partition.read_archive_block(request)).await.map(peer_response::Body::Payload)
         }
+        peer_request::Body::WithoutNode(node) => Ok(peer_response::Body::WithoutNode(partition.without_node(node))),
         peer_request::Body::SourceOffset(request) => {
             let offset = Box::pin(partition.listener_offset(&request)).await?;
             Ok(peer_response::Body::SourceOffset(pb::SourceOffsetResponse { offset }))

@@ -59,7 +59,7 @@ pub(crate) use members::Members;
 pub(crate) use mover::Mover;
 pub(crate) use placement::{REPLICATION, candidates, check_topic, place, runs_service};
 pub(crate) use planner::{Planner, pending_moves, waiting_moves};
-pub(crate) use removal::{LostPartition, check_keeping, check_removal, lost_partitions};
+pub(crate) use removal::{LostPartition, check_keeping, check_removal, lost_in_move, lost_partitions};
 pub(crate) use retention::RetentionTask;
 pub(crate) use topics::topic;
 

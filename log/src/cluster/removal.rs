@@ -1,7 +1,10 @@
 //! Whether an operator may remove a node from the cluster, or keep it after all. Pure functions.
-use super::{Departure, Map, TopicPlan};
-use crate::id::NodeId;
-use corduroy_proto::{Timestamp, v1::PartitionForced};
+use super::{Departure, Map, PartitionPlan, TopicPlan};
+use crate::id::{NodeId, PartitionId};
+use corduroy_proto::{
+    Timestamp,
+    v1::{PartitionForced, WithoutNode},
+};
 
 /// Number of partitions that have to move before a node has left. `members` are the ids of all members, and
 /// `unreachable` those of them that do not answer. The node itself may be one of these.
@@ -87,6 +90,46 @@ pub(crate) struct LostPartition {
     pub outcome: String,
 }
 
+impl LostPartition {
+    fn new((id, topic, plan): (PartitionId, &str, &PartitionPlan), survivor: NodeId, loss: Loss) -> Self {
+        let fate = match loss {
+            Loss::Nothing => "goes on with all its records",
+            Loss::LastRecords => "goes on, possibly without its last records,",
+            Loss::All => "has lost all records and cursors, and begins again at offset 0",
+        };
+        LostPartition {
+            topic: topic.into(),
+            event: PartitionForced {
+                topic_id: id.topic(),
+                partition: id.partition(),
+                node: survivor,
+                replaces: plan.version,
+            },
+            loses_records: loss != Loss::Nothing,
+            outcome: format!("{topic}/{} {fate} on node {survivor}", id.partition()),
+        }
+    }
+}
+
+/// What a partition may lose if it goes on without a node.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Loss {
+    Nothing,
+    LastRecords,
+    All,
+}
+
+/// A partition that was moving to a lost node, if that had got a vote that is needed. Only the replicas know this, and the one with the
+/// latest entry knows best. It has all that was committed, unless the lost node could commit alone.
+pub(crate) fn lost_in_move(
+    partition: (PartitionId, &str, &PartitionPlan),
+    replicas: &[(NodeId, WithoutNode)],
+) -> Option<LostPartition> {
+    let (survivor, state) = replicas.iter().max_by_key(|(_, state)| state.last.map(|id| (id.term, id.index)))?;
+    let loss = if state.is_sole_voter { Loss::LastRecords } else { Loss::Nothing };
+    state.lacks_majority.then(|| LostPartition::new(partition, *survivor, loss))
+}
+
 /// The partitions that have no majority without a node, and without the other departing ones that are `unreachable`.
 ///
 /// # Errors
@@ -104,16 +147,15 @@ pub(crate) fn lost_partitions(map: &Map, unreachable: &[NodeId], node: NodeId) -
             continue;
         }
         let name = format!("{topic}/{}", id.partition());
-        let loses_records = 2 * replicas < plan.replicas.len();
-        let (survivor, outcome) = match plan.hosts.iter().copied().filter(is_left).collect::<Vec<_>>()[..] {
-            [only] if loses_records => (only, "goes on, possibly without its last records,"),
-            [only] => (only, "goes on with all its records"),
+        let (survivor, loss) = match plan.hosts.iter().copied().filter(is_left).collect::<Vec<_>>()[..] {
+            [only] if 2 * replicas < plan.replicas.len() => (only, Loss::LastRecords),
+            [only] => (only, Loss::Nothing),
             [] => {
                 let may_host =
                     |other: &NodeId| !unreachable.contains(other) && map.may_host(&map.topics[topic], *other);
                 let emptiest = map.nodes.keys().copied().filter(may_host).min_by_key(|other| map.partitions_on(*other));
                 let emptiest = emptiest.ok_or_else(|| format!("no node can take {name}. {START_ANOTHER}"))?;
-                (emptiest, "has lost all records and cursors, and begins again at offset 0")
+                (emptiest, Loss::All)
             }
             _ => {
                 return Err(format!(
@@ -122,10 +164,7 @@ pub(crate) fn lost_partitions(map: &Map, unreachable: &[NodeId], node: NodeId) -
                 ));
             }
         };
-        let event =
-            PartitionForced { topic_id: id.topic(), partition: id.partition(), node: survivor, replaces: plan.version };
-        let outcome = format!("{name} {outcome} on node {survivor}");
-        lost.push(LostPartition { topic: topic.into(), event, loses_records, outcome });
+        lost.push(LostPartition::new((id, topic, plan), survivor, loss));
     }
     Ok(lost)
 }

@@ -3,8 +3,8 @@ use super::{Log, Topic};
 use crate::{
     address::NodeAddress,
     cluster::{
-        CLUSTER_TOPIC, Departure, LostPartition, Move, check_keeping, check_removal, lost_partitions, pending_moves,
-        waiting_moves,
+        CLUSTER_TOPIC, Departure, LostPartition, Move, check_keeping, check_removal, lost_in_move, lost_partitions,
+        pending_moves, waiting_moves,
     },
     error::LogError,
     id::{NodeId, PartitionId},
@@ -13,7 +13,10 @@ use crate::{
 };
 use corduroy_proto::{
     Consistency,
-    v1::{NodeLeaves, NodeStays, ServiceBuild, SourceOffsetRequest, cluster_event::Event},
+    v1::{
+        NodeLeaves, NodeStays, ServiceBuild, SourceOffsetRequest, WithoutNode, cluster_event::Event, peer_request,
+        peer_response,
+    },
 };
 
 /// A node of the cluster.
@@ -146,10 +149,13 @@ impl<W: World> Log<W> {
         let is_unreachable = |other: &NodeId| *other != self.node() && !self.peers().is_connected(*other);
         let unreachable: Vec<NodeId> = ids.iter().copied().filter(is_unreachable).collect();
         check_removal(&controller.map.get(), &ids, &unreachable, node).map_err(LogError::Invalid)?;
-        let lost = lost_partitions(&controller.map.get(), &unreachable, node).map_err(LogError::Invalid)?;
+
+        let mut lost = lost_partitions(&controller.map.get(), &unreachable, node).map_err(LogError::Invalid)?;
+        lost.extend(self.lost_in_moves(node, &unreachable).await?);
         for partition in &lost {
             self.check_loss(partition).await?;
         }
+
         let mut removal = self.remove_node(node).await?;
         for LostPartition { event, outcome, .. } in lost {
             self.change_map(Event::PartitionForced(event)).await?;
@@ -157,6 +163,46 @@ impl<W: World> Log<W> {
             removal.forced.push(outcome);
         }
         Ok(removal)
+    }
+
+    /// The partitions that were moving to a lost node, and have no majority without it.
+    async fn lost_in_moves(&self, node: NodeId, unreachable: &[NodeId]) -> Result<Vec<LostPartition>, LogError> {
+        let moves: Vec<_> = {
+            let map = self.controller().map.get();
+            let moves =
+                map.partitions().filter(|(.., plan)| plan.hosts.contains(&node) && !plan.replicas.contains(&node));
+            moves.map(|(id, topic, plan)| (id, topic.to_owned(), plan.clone())).collect()
+        };
+
+        let mut lost = Vec::new();
+        for (id, topic, plan) in moves {
+            // Another replica that is missing may have later entries.
+            if plan.hosts.iter().any(|host| *host != node && unreachable.contains(host)) {
+                continue;
+            }
+            let mut replicas = Vec::new();
+            for host in plan.hosts.iter().copied().filter(|host| *host != node) {
+                let unknown = |why| format!("cannot ask node {host} about {topic}/{}: {why}", id.partition());
+                let state =
+                    self.ask_without_node(host, id, node).await.map_err(|why| LogError::Unavailable(unknown(why)))?;
+                replicas.push((host, state));
+            }
+            lost.extend(lost_in_move((id, &topic, &plan), &replicas));
+        }
+        Ok(lost)
+    }
+
+    /// Asks the replica on `host` what its partition would be without `node`.
+    async fn ask_without_node(&self, host: NodeId, id: PartitionId, node: NodeId) -> Result<WithoutNode, String> {
+        if host == self.node() {
+            return Ok(self.inner.hosted.partition(id).ok_or("it is being opened")?.without_node(node));
+        }
+        let link = self.peers().link(host).ok_or("it is not connected")?;
+        let answer = link.request(id, peer_request::Body::WithoutNode(node), self.timing().read_timeout).await;
+        match answer.map_err(|error| error.to_string())? {
+            peer_response::Body::WithoutNode(state) => Ok(state),
+            _ => Err("unexpected response".into()),
+        }
     }
 
     /// Refuses to lose records of a service, or of its source: it would skip the new records at their offsets.

@@ -7,6 +7,7 @@ use crate::{
     vitals::{GroupMembership, VoterSets},
     world::World,
 };
+use corduroy_proto::v1::WithoutNode;
 use openraft::{EntryPayload, Membership, Precondition, async_runtime::watch::WatchReceiver, impls::EmptyNode};
 use openraft_rt::Instant;
 use std::{
@@ -73,6 +74,16 @@ impl<W: World> Partition<W> {
             nodes: last.nodes().map(|(node, _)| *node).collect(),
             id: last.log_id().as_ref().map(raft::from_log_id::<W>),
             is_committed: last.log_id() == metrics.committed_membership_config.log_id(),
+        }
+    }
+
+    /// What this partition would be without a node, as far as this replica knows.
+    pub(crate) fn without_node(&self, node: NodeId) -> WithoutNode {
+        let sets = self.membership().voters;
+        WithoutNode {
+            last: self.last().map(raft::log_id_to_wire),
+            lacks_majority: sets.iter().any(|set| set.contains(&node) && set.len() <= 2),
+            is_sole_voter: sets.iter().any(|set| set.contains(&node) && set.len() == 1),
         }
     }
 

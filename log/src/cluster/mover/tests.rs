@@ -9,8 +9,8 @@ use crate::{
     world::World,
 };
 use corduroy_proto::v1::{PartitionPlanned, cluster_event::Event};
-use futures::future::{join, join_all};
-use std::{cell::Cell, time::Duration};
+use futures::future::{join, join_all, select};
+use std::{cell::Cell, pin::pin, time::Duration};
 
 /// Time for all nodes to apply a change of the map.
 const SOON: Duration = Duration::from_millis(500);
@@ -197,6 +197,35 @@ fn move_is_completed_by_next_leader() {
             join(place(&cluster, spare, &planned), dies).await;
             assert_eq!(count(&cluster, spare, 20).await, 20, "the leader died after {millis} ms");
             append(&cluster, 1).await;
+        });
+    }
+}
+
+#[test]
+fn move_to_a_lost_node_is_ended_by_force() {
+    for (replication, fate) in [(1, "possibly without its last records"), (2, "with all its records")] {
+        let sim = Sim::seed(replication.into());
+        sim.run(async {
+            let (cluster, replicas, spare) = start(&sim, replication, 20).await;
+            let leader = cluster.log(replicas[0]).unwrap().partition("order", 0).unwrap();
+            let mut planned = replicas.clone();
+            *planned.last_mut().unwrap() = spare;
+
+            let gets_vote = async {
+                while leader.membership().voters.len() < 2 {
+                    sim.sleep(Duration::from_micros(20)).await;
+                }
+            };
+            select(pin!(place(&cluster, spare, &planned)), pin!(gets_vote)).await;
+            cluster.kill(spare);
+            sim.sleep(Duration::from_secs(5)).await;
+            assert!(cluster.append("order", 0, vec![NewRecord::new("stuck")]).await.is_err());
+
+            let removal = cluster.on(replicas[0], async move |log| log.remove_lost_node(spare).await).await.unwrap();
+            assert!(matches!(&removal.as_ref().unwrap().forced[..], [only] if only.contains(fate)), "{removal:?}");
+            sim.sleep(Duration::from_secs(10)).await;
+            let ack = cluster.append("order", 0, vec![NewRecord::new("next")]).await.unwrap();
+            assert_eq!(ack.first_offset, 20);
         });
     }
 }
