@@ -224,6 +224,29 @@ fn delayed_request_undoes_no_rewind_and_no_longer_retention() {
 }
 
 #[test]
+fn delayed_request_deletes_no_topic_that_was_used_meanwhile() {
+    for delayed in 1..=3 {
+        let sim = Sim::seed(delayed);
+        sim.run(async {
+            let cluster = start(&sim, 3, NewTopic::new(TOPIC, 1)).await;
+            sim.sleep(SECOND).await;
+            let others = || cluster.nodes().into_iter().filter(|node| *node != delayed);
+            let other = delayed % 3 + 1;
+
+            others().for_each(|node| sim.cut(delayed, node));
+            let deletion = cluster.on(delayed, async |log| log.delete_topic(TOPIC).await);
+            sim.sleep(2 * SECOND).await;
+            cluster.on(other, async |log| log.append(TOPIC, vec![record(0)]).await).await.unwrap().unwrap();
+            others().for_each(|node| sim.heal(delayed, node));
+
+            assert!(matches!(deletion.await.unwrap(), Err(LogError::Unavailable(_))));
+            sim.sleep(10 * SECOND).await;
+            assert_eq!(bounds(&cluster, other, TOPIC), 0..1);
+        });
+    }
+}
+
+#[test]
 fn cursor_with_the_highest_fence_cannot_be_acquired() {
     let sim = Sim::seed(1);
     sim.run(async {

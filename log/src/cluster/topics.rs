@@ -97,7 +97,8 @@ impl<W: World> Controller<W> {
 
     /// A request that was delayed does not undo a later one: its sender may have given up, and gone on at another node.
     async fn alter(&self, name: &str, replication: u32, retention: Option<pb::Retention>) -> Result<Topic, LogError> {
-        let (began, topic_id) = (W::now(), self.topic_id(name)?);
+        let began = W::now();
+        let topic_id = self.topic_id(name)?;
         loop {
             let alterations = self.map.get().topics.get(name).map(|plan| plan.alterations);
             let altered = pb::TopicAltered { name: name.into(), topic_id, replication, retention, alterations };
@@ -121,6 +122,12 @@ impl<W: World> Controller<W> {
     /// Deletes a topic. Returns when this node has applied it.
     pub(crate) async fn delete_topic(&self, name: &str) -> Result<(), LogError> {
         let topic_id = self.topic_id(name)?;
+
+        // A deletion must not wait for a link to heal. Its sender may have given up, and used the topic at another node.
+        let late = || LogError::Unavailable(format!("no answer within {LOOKUP_TIME:?}"));
+        let refreshed = W::timeout(LOOKUP_TIME, Box::pin(self.refresh_map())).await;
+        refreshed.unwrap_or_else(|_| Err(late())).map_err(add_likely_cause)?;
+
         let request_id = self.host.env.rng.next_id().to_vec().into();
         let deleted = pb::TopicDeleted { request_id, name: name.into(), topic_id };
         self.propose(Event::TopicDeleted(deleted)).await?;
