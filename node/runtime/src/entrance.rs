@@ -124,6 +124,13 @@ impl Entrance<'_> {
         )))
     }
 
+    /// As [`Entrance::check_recent`], after a majority has answered this node. For a change that first reads from other nodes: behind a
+    /// broken link those reads would wait, and the change would follow when it heals.
+    pub(crate) async fn confirm_recent(self) -> Result<(), LogError> {
+        self.shared.log()?.offsets(CLUSTER_TOPIC, 0, Consistency::Linearizable).await?;
+        self.check_recent()
+    }
+
     /// Refuses appends of this sender to a topic.
     pub fn check_append(self, topic: &str) -> Result<(), RequestError> {
         check_name(topic)?;

@@ -233,7 +233,7 @@ async fn begin_change(request: &HttpCall, groups: &Groups, topic: Option<String>
     if principal.may(Right::Cursor("*")) {
         request.call.begin_change().await?;
     }
-    entrance.check_recent()?;
+    entrance.confirm_recent().await?;
     Ok(topics)
 }
 

@@ -196,7 +196,7 @@ async fn reset(request: Arc<HttpCall>) -> Result<Answer, Problem> {
     call.audit_object(&format!("{name} to {to}"));
     call.principal().require(Right::Read(topic))?;
     call.principal().require(Right::Cursor(consumer_of(&name)))?;
-    request.entrance()?.check_recent()?;
+    request.entrance()?.confirm_recent().await?;
     let to = Timestamp(time::parse("to", &to)?);
     let groups = call.services().registry.groups()?;
     entrance::check_cursors(topic).and(groups.log.find_topic(topic))?;
