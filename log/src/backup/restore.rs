@@ -381,7 +381,8 @@ fn cut_warnings<W: World>(replicas: &[Replica<W>], rests: &[u64]) -> Vec<String>
     }
 
     let warning = |(replica, rest): (&Replica<W>, &u64)| {
-        let (name, end) = (&replica.name, replica.applied.end());
+        let name = &replica.name;
+        let end = replica.applied.end();
         format!(
             "{name} ends at offset {end}, where a log that it depends on ends. Its {rest} later entries are left out"
         )

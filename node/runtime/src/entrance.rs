@@ -169,7 +169,7 @@ impl Entrance<'_> {
         // A sender that counts for the whole topic would have some of its records taken for duplicates.
         if options.producer.is_some_and(|stamp| batches.len() > 1 || (stamp.sequence > 0 && is_routed)) {
             return Err(LogError::Invalid(
-                "a producer counts its records for each partition, so it must name one".into(),
+                "a producer counts its records for each partition: name one partition for the whole request".into(),
             ));
         }
         if batches.len() > 1 {
