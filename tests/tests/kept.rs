@@ -7,6 +7,7 @@ use corduroy_log::{
     CLUSTER_TOPIC, Log, LogError, NewRecord, NewTopic, NodeId, Retention, RetentionDelay,
     backup::RestoreSource,
     testing::{Sim, SimCluster, SimLink, SimWorld},
+    world::Clock as _,
 };
 use std::time::Duration;
 
@@ -392,6 +393,50 @@ fn clocks_that_are_wrong_in_turn_delete_no_young_record() {
 
         assert_eq!(bounds(&cluster, leader, TOPIC), 0..3);
     });
+}
+
+/// Both clocks of the leader stand still for longer than the retention. It stays the leader, because it has the only replica, or
+/// another node has just died. It gets one record before it hears of a peer again, and one afterwards.
+#[test]
+fn paused_virtual_machine_deletes_no_young_record() {
+    const RETENTION: Duration = Duration::from_secs(60);
+    for replication in [1, 3] {
+        let sim = Sim::seed(1);
+        sim.run(async {
+            let mut topic = retaining(TOPIC, Retention { age: Some(RETENTION), bytes: None });
+            topic.replication = Some(replication);
+            let cluster = start(&sim, 3, topic).await;
+            let paused = cluster.await_leader(TOPIC, 0).await;
+            let others: Vec<NodeId> = cluster.nodes().into_iter().filter(|node| *node != paused).collect();
+            sim.sleep(3 * SECOND).await;
+            if replication == 3 {
+                cluster.kill(others[0]);
+            }
+            others.iter().for_each(|node| sim.cut(paused, *node));
+            sim.pause_machine(paused, 2 * RETENTION).await;
+
+            let woken = sim.elapsed();
+            let first = cluster.on(paused, async |log| {
+                log.append(TOPIC, vec![record(0)]).await.unwrap();
+                let partition = log.partition(TOPIC, 0).unwrap();
+                partition.read(0, 1, 1, Default::default()).await.unwrap().records[0].time
+            });
+            sim.sleep(SECOND / 10).await;
+            sim.heal_all();
+            let behind = sim.env(others[1]).clock.now().0 - first.await.unwrap().0;
+            assert!(behind > RETENTION.as_micros() as u64, "the record seems only {behind} µs old");
+
+            sim.sleep(4 * SECOND).await;
+            append(&cluster, TOPIC, 1..2).await;
+            if replication == 3 {
+                cluster.restart(others[0]).await.unwrap();
+            }
+
+            sim.sleep((woken + RETENTION - 3 * SECOND).saturating_sub(sim.elapsed())).await;
+            assert_eq!(bounds(&cluster, paused, TOPIC), 0..2, "{replication} replicas");
+            wait_until(&sim, "the records expire", || bounds(&cluster, paused, TOPIC) == (2..2)).await;
+        });
+    }
 }
 
 #[test]

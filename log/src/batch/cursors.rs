@@ -61,6 +61,10 @@ pub(crate) enum CursorChange {
         /// restore takes trims back, but must not change which batches are accepted.
         keys_below: Offset,
     },
+    /// Takes back the confirmation of log times from this one on. Their records age like those of an unconfirmed batch.
+    Unconfirm {
+        from: Timestamp,
+    },
 }
 
 impl CursorChange {
@@ -69,12 +73,17 @@ impl CursorChange {
         CursorChange::Trim { offset, keys_below: offset }
     }
 
+    /// Whether it serves the retention, and changes no named cursor.
+    pub(crate) fn is_for_retention(&self) -> bool {
+        matches!(self, CursorChange::Trim { .. } | CursorChange::Unconfirm { .. })
+    }
+
     pub(crate) fn name(&self) -> &str {
         match self {
             CursorChange::Commit { name, .. }
             | CursorChange::Acquire { name, .. }
             | CursorChange::Delete { name, .. } => name,
-            CursorChange::Trim { .. } => "",
+            CursorChange::Trim { .. } | CursorChange::Unconfirm { .. } => "",
         }
     }
 
@@ -88,7 +97,7 @@ impl CursorChange {
             CursorChange::Commit { stamp, .. }
             | CursorChange::Acquire { stamp, .. }
             | CursorChange::Delete { stamp, .. } => *stamp,
-            CursorChange::Trim { .. } => None,
+            CursorChange::Trim { .. } | CursorChange::Unconfirm { .. } => None,
         }
     }
 
@@ -117,6 +126,7 @@ pub(crate) fn seal_cursors(changes: &[CursorChange], time: Timestamp) -> Batch {
             CursorChange::Acquire { .. } => (2, 0, 0),
             CursorChange::Delete { .. } => (3, 0, 0),
             CursorChange::Trim { offset, keys_below } => (4, *offset, *keys_below),
+            CursorChange::Unconfirm { from } => (5, from.0, 0),
         };
         buffer.put_u8(kind);
         buffer.put_u8(change.stamp().map_or(0, |stamp| if stamp.is_owner { HAS_STAMP | IS_OWNER } else { HAS_STAMP }));
@@ -172,6 +182,7 @@ pub(super) fn decode(batch: &layout::Batch) -> Result<Vec<CursorChange>, BatchEr
             (2, 0, 0) => CursorChange::Acquire { name, stamp },
             (3, 0, 0) => CursorChange::Delete { name, stamp },
             (4, offset, keys_below) if name.is_empty() => CursorChange::Trim { offset, keys_below },
+            (5, from, 0) if name.is_empty() => CursorChange::Unconfirm { from: Timestamp(from) },
             _ => return Err(BatchError::Cursor(number, "unknown kind")),
         });
     }

@@ -147,13 +147,13 @@ impl Batch {
         layout::keys(records)
     }
 
-    /// Whether it can only free space, so that a full disk takes it: trims, and the empty command batch with which
+    /// Whether it can only free space, so that a full disk takes it: the changes of a retention, and the empty command batch with which
     /// idempotency keys expire.
     pub(crate) fn only_frees_space(&self) -> bool {
         match self.0.header().kind {
             Kind::Records => false,
             Kind::Commands => self.records() == 0 && self.effects().is_empty() && self.sources().next().is_none(),
-            Kind::Cursors => self.cursor_changes().iter().all(|change| matches!(change, CursorChange::Trim { .. })),
+            Kind::Cursors => self.cursor_changes().iter().all(CursorChange::is_for_retention),
         }
     }
 

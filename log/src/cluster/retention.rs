@@ -63,7 +63,7 @@ impl<W: World> RetentionTask<W> {
                 let retention = retentions.get(&partition.id().topic()).copied().unwrap_or_default();
                 // A restored cluster begins with one node, whose clock no other one checks.
                 if !self.controller.map.get().is_held {
-                    partition.confirm_time().await;
+                    partition.correct_times().await;
                 }
                 let delay = match partition.expired_offset(retention) {
                     Some(expired) => Box::pin(self.trim(&partition, retention, expired)).await.err(),

@@ -31,7 +31,12 @@ use crate::{
 };
 use corduroy_proto::{Consistency, Retention, Timestamp, v1 as pb};
 use openraft_rt::Instant as _;
-use std::{io, ops::Range, sync::MutexGuard, time::Duration};
+use std::{
+    io,
+    ops::{Range, RangeInclusive},
+    sync::MutexGuard,
+    time::Duration,
+};
 
 /// A replay is worth its cost if it purges one byte for this many that stay.
 const KEPT_PER_REPLAYED: u64 = 4;
@@ -222,24 +227,35 @@ impl<W: World> Partition<W> {
 
     /// Whether the last records do not age yet, because no batch with a confirmed time has followed them.
     fn has_unconfirmed_records(&self) -> bool {
-        let end_of =
-            |condition: fn(&TrimPoint) -> bool| self.core.applied.last_trim_point(condition).map_or(0, |at| at.end);
         // In this order, so that records which are applied in between do not seem unconfirmed.
-        end_of(|_| true) > end_of(|at| at.time != UNCONFIRMED)
+        self.end_at(|_| true) > self.end_at(|time| time != UNCONFIRMED)
     }
 
-    /// At the leader: lets unconfirmed records begin to age, once the clocks agree again. Any batch does that, so this writes an
-    /// empty trim.
-    pub(crate) async fn confirm_time(&self) {
-        if !self.has_unconfirmed_records() || self.leader_term().is_none() {
-            return;
-        }
-        if self.core.host.vitals.time().confirms(self.log_time())
-            && let Ok(outcome) = self.core.propose_change(CursorChange::trim(0), Intent::Apply)
-        {
-            // After an error the next round tries again.
+    /// The end of the records whose times meet a condition. It must hold for all earlier times, too.
+    fn end_at(&self, condition: impl Fn(Timestamp) -> bool) -> Offset {
+        self.core.applied.last_trim_point(|at| condition(at.time)).map_or(0, |at| at.end)
+    }
+
+    /// At the leader: corrects the times from which records age.
+    pub(crate) async fn correct_times(&self) {
+        let Some(correction) = self.time_correction().filter(|_| self.leader_term().is_some()) else { return };
+        // After an error the next round tries again.
+        if let Ok(outcome) = self.core.propose_change(correction, Intent::Apply) {
             outcome.await.ok();
         }
+    }
+
+    fn time_correction(&self) -> Option<CursorChange> {
+        let vitals = &self.core.host.vitals;
+        if let Some((from, to)) = vitals.times_in_doubt().map(RangeInclusive::into_inner)
+            && self.end_at(|time| time <= to) > self.end_at(|time| time < from)
+        {
+            return Some(CursorChange::Unconfirm { from });
+        }
+
+        // Any batch confirms the earlier ones, so an empty trim does.
+        let can_confirm = self.has_unconfirmed_records() && vitals.time().confirms(self.log_time());
+        can_confirm.then(|| CursorChange::trim(0))
     }
 
     /// At the leader: moves the start to `offset`, unless it is there already.

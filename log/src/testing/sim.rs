@@ -205,6 +205,16 @@ impl Sim {
         universe.resume(&universe.life(node));
     }
 
+    /// Pauses the node for some time as a virtual machine is paused: its monotonic and wall clocks all but stand still, and
+    /// are behind afterwards.
+    pub async fn pause_machine(&self, node: NodeId, time: Duration) {
+        self.pause(node);
+        self.set_clock_rate(node, 1);
+        self.sleep(time).await;
+        self.set_clock_rate(node, 1000);
+        self.resume(node);
+    }
+
     /// Cuts the link in both directions.
     pub fn cut(&self, a: NodeId, b: NodeId) {
         self.cut_one_way(a, b);

@@ -14,11 +14,16 @@
 //! A reading tells what a clock has shown, and it may have been corrected since. So for the bounds a clock counts with all that it has
 //! shown for some seconds. Otherwise two clocks that are wrong one after the other would seem to be a majority.
 //!
+//! In a virtual machine that is paused, the monotonic clock stands still, too. Afterwards old readings seem recent, and confirm a time
+//! that is long past. The only sign is that the next reading of a peer has jumped ahead. So after such a jump all earlier readings are
+//! void, and the times that they may have confirmed are *in doubt*.
+//!
 //! **Invariant**: while most clocks are right, the true time is within the bounds. A clock that is not heard agrees with nothing.
 use crate::id::NodeId;
 use corduroy_proto::Timestamp;
 use std::{
     collections::{BTreeMap, VecDeque},
+    ops::RangeInclusive,
     time::Duration,
 };
 
@@ -35,6 +40,10 @@ const MAX_AGE: Duration = Duration::from_secs(10);
 const HISTORY: Duration = Duration::from_secs(12);
 /// Time between two readings in the history of this node's clock.
 const OWN_INTERVAL: Duration = Duration::from_secs(1);
+/// How long before the last reading without a jump the doubt begins. Readings that were queued during a pause arrive after it.
+const DOUBT_MARGIN: Duration = Duration::from_secs(5);
+/// How long a doubt is reported. The leaders of partitions act on it within seconds.
+const DOUBT_LIFETIME: Duration = Duration::from_secs(60);
 
 /// The time, according to the clocks of all nodes that are heard.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -70,6 +79,17 @@ pub(crate) struct Clocks {
     own: History,
     /// The time that a majority has last agreed on, as a [`Reading::distance`]. The monotonic clock carries it on.
     agreed: Option<i64>,
+    /// When the last reading arrived that was not ahead of the agreed time.
+    steady_at: Duration,
+    last_jump: Option<Jump>,
+}
+
+/// A peer's clock got ahead of the agreed time. It has jumped, or this node's machine was paused.
+#[derive(Debug)]
+struct Jump {
+    /// This node's monotonic clock when that showed.
+    at: Duration,
+    in_doubt: RangeInclusive<Timestamp>,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -94,6 +114,10 @@ impl History {
 
     fn has_reading_within(&self, age: Duration, now: Duration) -> bool {
         self.0.back().is_some_and(|last| now.saturating_sub(last.at) < age)
+    }
+
+    fn has_reading_since(&self, at: Duration) -> bool {
+        self.0.back().is_some_and(|last| last.at >= at)
     }
 
     fn distances(&self) -> impl DoubleEndedIterator<Item = i64> {
@@ -128,7 +152,25 @@ impl Clocks {
 
     /// Records that a peer's clock showed `wall` when this node's monotonic clock showed `at`, or earlier.
     pub(crate) fn record(&mut self, peer: NodeId, wall: Timestamp, at: Duration) {
-        self.readings.entry(peer).or_default().record(wall, at);
+        let history = self.readings.entry(peer).or_default();
+        if let Some(agreed) = self.agreed {
+            let is_ahead = |distance: i64| distance > agreed.saturating_add_unsigned(MAX_DIFFERENCE);
+            if !is_ahead(distance(wall, at)) {
+                self.steady_at = at;
+            } else if !history.distances().any(is_ahead) {
+                let time = |at: Duration| (at.as_micros() as u64).saturating_add_signed(agreed);
+                let from = Timestamp(time(self.steady_at).saturating_sub(DOUBT_MARGIN.as_micros() as u64));
+                let to = Timestamp(time(at).saturating_add(MAX_DIFFERENCE));
+                self.last_jump = Some(Jump { at, in_doubt: from..=to });
+            }
+        }
+        history.record(wall, at);
+    }
+
+    /// The times that this node has confirmed lately, and that may have been long past by then.
+    pub(crate) fn times_in_doubt(&self, now: Duration) -> Option<RangeInclusive<Timestamp>> {
+        let jump = self.last_jump.as_ref().filter(|jump| now.saturating_sub(jump.at) < DOUBT_LIFETIME)?;
+        Some(jump.in_doubt.clone())
     }
 
     /// How far this node's wall clock is ahead of the median of its peers' clocks, in microseconds. `None` with fewer
@@ -185,9 +227,12 @@ impl Clocks {
         self.heard(now).filter_map(|history| history.distances().rev().take(READINGS).max())
     }
 
-    /// The peers that were heard recently.
+    /// The peers that were heard recently, and since the last jump.
     fn heard(&self, now: Duration) -> impl Iterator<Item = &History> {
-        self.readings.values().filter(move |history| history.has_reading_within(MAX_AGE, now))
+        let since = self.last_jump.as_ref().map_or(Duration::ZERO, |jump| jump.at);
+        self.readings
+            .values()
+            .filter(move |history| history.has_reading_within(MAX_AGE, now) && history.has_reading_since(since))
     }
 }
 
@@ -319,6 +364,23 @@ mod tests {
             clocks.time(wall(at, DAY), at).earliest == Some(wall(at, DAY))
         };
         assert_eq!((2..60).find(is_reached), Some(2 + HISTORY.as_secs()));
+    }
+
+    #[test]
+    fn jump_of_a_peer_puts_the_last_seconds_in_doubt_once() {
+        let at = Duration::from_secs;
+        let mut clocks = clocks_of_peers(&[0, 0]);
+        let own = wall(at(2), 0);
+        assert!(clocks.time(own, at(2)).confirms(own));
+
+        clocks.record(2, wall(at(2), DAY), at(2));
+        assert!(!clocks.time(own, at(2)).confirms(own), "the reading of the other peer may be a day old");
+
+        for second in 3..=61 {
+            clocks.record(2, wall(at(second), DAY), at(second));
+            assert_eq!(clocks.times_in_doubt(at(second)), Some(wall(at(0), -5_000_000)..=wall(at(4), 0)));
+        }
+        assert_eq!(clocks.times_in_doubt(at(62)), None);
     }
 
     #[test]

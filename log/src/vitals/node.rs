@@ -16,6 +16,7 @@ use corduroy_proto::Timestamp;
 use openraft_rt::Instant;
 use std::{
     collections::BTreeMap,
+    ops::RangeInclusive,
     sync::{
         Arc, Mutex, MutexGuard,
         atomic::{AtomicBool, Ordering},
@@ -157,6 +158,11 @@ impl<W: World> Vitals<W> {
     /// The time according to the clocks of the cluster.
     pub(crate) fn time(&self) -> ClusterTime {
         self.clocks.lock().expect("bookkeeping does not panic").time(self.clock.now(), self.began.elapsed())
+    }
+
+    /// See [`Clocks::times_in_doubt`].
+    pub(crate) fn times_in_doubt(&self) -> Option<RangeInclusive<Timestamp>> {
+        self.clocks.lock().expect("bookkeeping does not panic").times_in_doubt(self.began.elapsed())
     }
 
     /// Records the clock reading of a peer.

@@ -17,7 +17,7 @@ pub(crate) enum CursorVerdict {
     Changed(Cursor),
     /// The cursor does not exist any more.
     Deleted,
-    /// The partition begins at the offset, or later.
+    /// A change of the retention was applied. After a trim the partition begins at its offset, or later.
     Trimmed,
     /// Another consumer has taken over the cursor, or the one that the sender owned was deleted.
     Fenced { fence: u64 },
@@ -102,7 +102,9 @@ impl Cursors {
                 fence: outcome - 1,
                 ..self.by_name.get(&name).cloned().unwrap_or_default()
             }),
-            CursorChange::Delete { .. } | CursorChange::Trim { .. } => CursorVerdict::Deleted,
+            CursorChange::Delete { .. } | CursorChange::Trim { .. } | CursorChange::Unconfirm { .. } => {
+                CursorVerdict::Deleted
+            }
         }
     }
 
@@ -134,6 +136,7 @@ impl Cursors {
                 *start = offset.clamp(*start, end);
                 return CursorVerdict::Trimmed;
             }
+            CursorChange::Unconfirm { .. } => return CursorVerdict::Trimmed,
         };
 
         self.metadata_bytes = bytes_of_others + changed.metadata.len();

@@ -268,6 +268,9 @@ impl Fold {
         if let (CursorChange::Trim { keys_below, .. }, Some(keys)) = (&change, &mut self.keys) {
             keys.forget_below(self.end.min(*keys_below));
         }
+        if let CursorChange::Unconfirm { from } = change {
+            self.trim_points.unconfirm(from);
+        }
         self.cursors.change(change, &mut self.start, self.end, self.time)
     }
 

@@ -82,6 +82,11 @@ impl TrimPoints {
         self.0 = kept;
     }
 
+    /// Takes the time from the points that have this one, or a later one.
+    pub(super) fn unconfirm(&mut self, from: Timestamp) {
+        self.0.iter_mut().rev().take_while(|point| point.time >= from).for_each(|point| point.time = UNCONFIRMED);
+    }
+
     pub(super) fn encode(&self) -> Vec<pb::TrimPoint> {
         let encode = |&TrimPoint { index, end, time, log_bytes, record_bytes }| pb::TrimPoint {
             index,
