@@ -165,7 +165,7 @@ fn idempotency_key_is_kept_until_expiry_despite_full_quota() {
             assert!(!set_bell(&bells, "ada", id, "key").await.unwrap().replayed);
         }
         let after = retry_after(&set_bell(&bells, "ada", 4, "key").await).expect("the quota is full");
-        assert!(after > 90 * SECOND && after <= 100 * SECOND, "{after:?}");
+        assert!(after > 100 * SECOND && after <= 110 * SECOND, "{after:?}");
         assert!(set_bell(&bells, "bob", 5, "key").await.is_ok(), "each principal has its own quota");
         let elsewhere = ["a", "b", "c", "d", "e", "f", "g", "h"];
         let elsewhere =
@@ -188,7 +188,8 @@ fn idempotency_key_is_kept_until_expiry_despite_full_quota() {
                 assert!(set_bell(&bells, "ada", id, "key").await.unwrap().replayed, "round {round}: key {id} was lost");
             }
         }
-        sim.sleep(100 * SECOND).await;
+        // The time between two terms does not count.
+        sim.sleep(130 * SECOND).await;
         for id in [4, 1, 2] {
             assert!(!set_bell(&bells, "ada", id, "key").await.unwrap().replayed, "the expired key must count as new");
         }
@@ -312,6 +313,39 @@ fn key_is_remembered_when_log_time_jumps_between_terms() {
         assert!(bell(&bells, "key").await.1.0 > START + THIRTY_DAYS as u64, "log time has jumped");
         assert!(is_known(&bells, other, 1).await, "the command takes effect again");
     });
+}
+
+/// R52: the leader's machine is paused while another node is down, so its log time is behind. Then the next leader jumps ahead, or
+/// the clock is corrected and this leader catches up.
+#[test]
+fn key_is_kept_for_its_real_time_after_a_machine_was_paused() {
+    const KEEP: Duration = Duration::from_secs(100);
+    for is_corrected in [false, true] {
+        Sim::seed(6).run(async |sim| {
+            let keep = StateLimits { client_keys: KEEP, ..StateLimits::default() };
+            let config = ServiceConfig { keep, ..ServiceConfig::default() };
+            let bells = sim.cluster(3, move |node| node.service(Bells).config(config.clone())).await;
+            let leader = bells.leader::<Bells>("key").await;
+            let down = leader % 3 + 1;
+            assert!(!is_known(&bells, leader, 1).await);
+            bells.kill(down);
+            sim.world().pause_machine(leader, 2 * KEEP).await;
+
+            assert!(!is_known(&bells, leader, 2).await);
+            let set_at = bell(&bells, "key").await.1.0;
+            assert!(set_at < START + KEEP.as_micros() as u64, "log time is not behind");
+            if is_corrected {
+                sim.world().synchronize_clock(leader);
+            } else {
+                bells.restart(down).await;
+            }
+
+            sim.sleep(KEEP - 4 * SECOND).await;
+            assert_eq!(bells.leader::<Bells>("key").await == leader, is_corrected);
+            assert!(!is_known(&bells, leader, 3).await, "only a batch forgets keys");
+            assert!(is_known(&bells, leader, 2).await, "the command takes effect again; corrected: {is_corrected}");
+        });
+    }
 }
 
 /// Counts the events of the topic `news`, by key.

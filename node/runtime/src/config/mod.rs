@@ -164,7 +164,7 @@ impl Default for ServiceConfig {
 /// What a partition of a service keeps: idempotency keys, and changes in memory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct StateLimits {
-    /// How long idempotency keys of clients are kept, in log time.
+    /// How long idempotency keys of clients are kept at least. Most are kept for a tenth longer.
     pub client_keys: Duration,
     /// How long keys are kept that a gateway has generated for its own retries, in log time.
     pub gateway_keys: Duration,
@@ -173,6 +173,16 @@ pub struct StateLimits {
     /// Bytes of changed aggregates and new keys to keep in memory. A checkpoint with more changes than this, and more than an eighth
     /// of the last table, writes a new table.
     pub changed_bytes: u64,
+}
+
+/// Log time may run faster or slower than the monotonic clock by one part in this many, to approach the wall clock.
+pub(crate) const LOG_TIME_SLEW: u32 = 10;
+
+impl StateLimits {
+    /// The log time for which a key is kept. A client relies on real time, and log time runs faster while it catches up with the clocks.
+    pub(crate) fn key_lifetime(&self, is_of_client: bool) -> Duration {
+        if is_of_client { self.client_keys.saturating_add(self.client_keys / LOG_TIME_SLEW) } else { self.gateway_keys }
+    }
 }
 
 impl Default for StateLimits {

@@ -593,8 +593,7 @@ impl<W: World, S: Service> Leader<'_, W, S> {
                 return StepResult::Added;
             }
         }
-        let retention = if cause.by_client { self.keep.client_keys } else { self.keep.gateway_keys };
-        cause.expires = now.0.saturating_add(retention.as_micros() as u64);
+        cause.expires = now.0.saturating_add(self.keep.key_lifetime(cause.by_client).as_micros() as u64);
         match what {
             Some(command_call::What::Command(command) | command_call::What::PublicCommand(command)) => {
                 executor.execute_command(cause, &command)

@@ -1,4 +1,5 @@
 //! The log time of a leader. It follows the monotonic clock; the wall clock only adjusts its speed (R55).
+use crate::config::LOG_TIME_SLEW;
 use corduroy_log::{
     Log, Timestamp,
     world::{InstantOf, World},
@@ -8,10 +9,6 @@ use std::sync::Arc;
 
 /// Returns a time that log time must have reached. With it, a simulation skips hours.
 pub(crate) type TimeFloor = Arc<dyn Fn() -> Timestamp + Send + Sync>;
-
-/// Log time may run faster or slower than the monotonic clock by one part in this many (10%) to approach the wall
-/// clock.
-const SLEW: u64 = 10;
 
 /// The log time of one leader. It never decreases.
 #[derive(Clone, Copy, Debug)]
@@ -26,7 +23,7 @@ impl LogTime {
     /// Advances by `passed` microseconds of the monotonic clock, adjusted towards the wall clock.
     pub fn advance(&mut self, passed: u64, wall: Timestamp) -> Timestamp {
         let expected = self.0.saturating_add(passed);
-        let room = passed / SLEW;
+        let room = passed / u64::from(LOG_TIME_SLEW);
         self.0 = wall.0.clamp(expected - room, expected.saturating_add(room));
         Timestamp(self.0)
     }

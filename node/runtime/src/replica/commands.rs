@@ -8,7 +8,7 @@
 //!
 //! How long a key is kept must not depend on a clock that jumps, or a repeated command takes effect twice. So keys expire by the *age* of
 //! the partition. Within a term, log time follows the leader's monotonic clock, and the age follows log time. When a term begins, log time
-//! follows a wall clock, so the time between two terms counts as a minute at most.
+//! follows a wall clock, so the time between two terms does not count.
 //!
 //! **Invariant**: a key is found until the first batch at or after its expiry, on every replica. Replicas drop its row at different times.
 mod counts;
@@ -27,8 +27,6 @@ use corduroy_proto::runtime as pb;
 use imbl::{OrdMap, OrdSet};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-/// Log time between two terms counts as this at most. Microseconds.
-const MAX_TIME_BETWEEN_TERMS: u64 = 60 * 1_000_000;
 /// Bytes of a command in a checkpoint. Its row in a table has about as many.
 const COMMAND_BYTES: usize = 40;
 
@@ -91,8 +89,7 @@ impl CommandHistory {
 
     /// Age of the partition, in microseconds, in a batch of this term and log time.
     pub(crate) fn age(&self, term: Term, time: Timestamp) -> u64 {
-        let passed = time.0.saturating_sub(self.time.0);
-        let skipped = if term == self.term { 0 } else { passed.saturating_sub(MAX_TIME_BETWEEN_TERMS) };
+        let skipped = if term == self.term { 0 } else { time.0.saturating_sub(self.time.0) };
         time.0.saturating_sub(self.skipped + skipped)
     }
 
@@ -170,12 +167,13 @@ impl CommandHistory {
 
     /// Copies the commands. The returned function finds the log time of the oldest one without an answer, which may take long.
     pub(crate) fn oldest_unanswered(&self, keep: StateLimits) -> impl FnOnce() -> Option<u64> + use<> {
-        let of_client = self.unanswered_by_expiry.get_min().map(|(expires, _)| (*expires, keep.client_keys));
+        let of_client = self.unanswered_by_expiry.get_min().map(|(expires, _)| (*expires, keep.key_lifetime(true)));
         let generated = self.generated.copy();
         let skipped = self.skipped;
         move || {
             let unanswered = generated.iter().find(|(_, past)| past.answered == 0);
-            let oldest = of_client.into_iter().chain(unanswered.map(|(_, past)| (past.expires, keep.gateway_keys)));
+            let oldest =
+                of_client.into_iter().chain(unanswered.map(|(_, past)| (past.expires, keep.key_lifetime(false))));
             oldest.map(|(expires, kept)| expires.saturating_add(skipped).saturating_sub(kept.as_micros() as u64)).min()
         }
     }

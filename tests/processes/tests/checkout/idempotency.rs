@@ -133,7 +133,7 @@ pub async fn full_quota_refuses_new_keys(callers: &HttpClient) {
         assert_eq!((refused.status, refused.problem()), (429, "rate-limited"), "{refused:?}");
         assert_eq!(refused.body["partition"], "payment/0", "{refused:?}");
         let after: u64 = refused.header("retry-after").expect("a Retry-After header").parse().expect("seconds");
-        assert!((80_000..=86_400).contains(&after), "{after}");
+        assert!((86_400..=95_040).contains(&after), "{after}: expected a day and a tenth");
         let again = ask(callers, node, method, path, "first", None).await;
         assert_eq!((again.status, &again.body, is_replay(&again)), (200, &first.body, true), "{again:?}");
     }

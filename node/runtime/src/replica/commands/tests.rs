@@ -2,8 +2,7 @@ use super::*;
 use proptest::prelude::*;
 use std::collections::BTreeMap;
 
-const MINUTE: u64 = 60 * 1_000_000;
-const DAY: u64 = 24 * 60 * MINUTE;
+const DAY: u64 = 24 * 3600 * 1_000_000;
 const PRINCIPALS: [&str; 3] = ["", "ada", "bob"];
 
 fn cause(id: u8, expires: u64, by_client: bool) -> pb::CommandCause {
@@ -15,6 +14,13 @@ fn cause(id: u8, expires: u64, by_client: bool) -> pb::CommandCause {
         principal: PRINCIPALS[id as usize % PRINCIPALS.len()].into(),
         ..pb::CommandCause::default()
     }
+}
+
+/// A history whose first term has begun at log time 0. So its age is its log time.
+fn begun() -> CommandHistory {
+    let mut commands = CommandHistory::default();
+    commands.begin_batch(1, Timestamp(0));
+    commands
 }
 
 /// The commands of a checkpoint with this table.
@@ -57,7 +63,7 @@ fn check(commands: &CommandHistory, model: &Model) {
 proptest! {
     #[test]
     fn commands_are_remembered_until_they_expire(steps in proptest::collection::vec(step(), 0..200)) {
-        let mut commands = CommandHistory::default();
+        let mut commands = begun();
         let mut model = Model::new();
         let mut table = None;
         let mut unwritten = Vec::new();
@@ -141,7 +147,7 @@ fn heavy_user_is_counted_among_many_light_ones_in_bounded_memory() {
 #[test]
 fn command_executed_again_hides_the_earlier_one() {
     for (first, second) in [(true, true), (true, false), (false, true), (false, false)] {
-        let mut commands = CommandHistory::default();
+        let mut commands = begun();
         commands.add(&cause(1, 10, first));
         commands.answer(&Ticket([1; 16]), 7);
         commands.add(&pb::CommandCause { fingerprint: 9, ..cause(1, 20, second) });
@@ -155,8 +161,7 @@ fn command_executed_again_hides_the_earlier_one() {
 
 /// An answered command that is kept for a day from log time 0.
 fn kept_for_a_day() -> CommandHistory {
-    let mut commands = CommandHistory::default();
-    commands.begin_batch(1, Timestamp(0));
+    let mut commands = begun();
     commands.add(&cause(1, DAY, true));
     commands.answer(&Ticket([1; 16]), 7);
     commands
@@ -176,15 +181,15 @@ fn command_expires_by_time_that_passes_within_a_term() {
 }
 
 #[test]
-fn jump_of_log_time_between_terms_counts_as_a_minute() {
+fn jump_of_log_time_between_terms_does_not_count() {
     let mut commands = kept_for_a_day();
     commands.begin_batch(2, Timestamp(30 * DAY));
     assert!(has_first(&commands), "the clock of the new leader is a month ahead");
 
     for mut commands in [restored(&commands, None), commands] {
-        commands.begin_batch(2, Timestamp(31 * DAY - MINUTE - 1));
+        commands.begin_batch(2, Timestamp(31 * DAY - 1));
         assert!(has_first(&commands), "a day has not passed");
-        commands.begin_batch(2, Timestamp(31 * DAY - MINUTE));
+        commands.begin_batch(2, Timestamp(31 * DAY));
         assert!(!has_first(&commands));
     }
 }
