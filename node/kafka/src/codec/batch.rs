@@ -96,19 +96,24 @@ fn unpack(compression: u8, packed: Bytes, limit: usize) -> io::Result<Option<Byt
         let mut bytes = Vec::new();
         decoder.take(limit as u64 + 1).read_to_end(&mut bytes).map(|_| Bytes::from(bytes))
     };
+    let mut unread = &packed[..];
     let bytes = match compression {
-        0 => packed,
-        1 => read(&mut flate2::bufread::GzDecoder::new(&packed[..]))?,
+        0 => return Ok((packed.len() <= limit).then_some(packed)),
+        1 => read(&mut flate2::bufread::MultiGzDecoder::new(&mut unread))?,
         2 => return unpack_snappy(packed, limit),
-        3 => read(&mut lz4_flex::frame::FrameDecoder::new(&packed[..]))?,
+        3 => read(&mut lz4_flex::frame::FrameDecoder::new(&mut unread))?,
         4 => {
             let decoder =
-                ruzstd::decoding::StreamingDecoder::new_with_max_window_size(&packed[..], WINDOW_BYTES as u64);
+                ruzstd::decoding::StreamingDecoder::new_with_max_window_size(&mut unread, WINDOW_BYTES as u64);
             read(&mut decoder.map_err(io::Error::other)?)?
         }
         _ => return Err(io::Error::other("unknown compression")),
     };
-    Ok((bytes.len() <= limit).then_some(bytes))
+
+    if bytes.len() > limit {
+        return Ok(None);
+    }
+    if unread.is_empty() { Ok(Some(bytes)) } else { Err(io::Error::other("bytes follow its compressed records")) }
 }
 
 fn unpack_snappy(packed: Bytes, limit: usize) -> io::Result<Option<Bytes>> {

@@ -58,7 +58,7 @@ fn each_invalid_batch_has_its_error() {
 }
 
 #[test]
-fn each_compression_is_unpacked_only_up_to_the_limit() {
+fn each_compression_is_unpacked_to_its_end_and_within_the_limit() {
     let record = NewRecord {
         event_time_ms: Some(0),
         ..NewRecord::new(vec![0; 5000]).with_header("a", "1").with_header("a", "2")
@@ -84,5 +84,9 @@ fn each_compression_is_unpacked_only_up_to_the_limit() {
         let decode = |limit| batch::decode(batch_of(compression, 1, &packed).into(), limit).map_err(|error| error.code);
         assert_eq!(decode(plain.len()), Ok((None, vec![record.clone()])), "{compression}");
         assert_eq!(decode(plain.len() - 1), Err(Code::MESSAGE_TOO_LARGE), "{compression}");
+
+        // The header counts one record, and there are two.
+        let twice = batch::decode(batch_of(compression, 1, &packed.repeat(2)).into(), 1 << 20);
+        assert_eq!(twice.map_err(|error| error.code), Err(Code::INVALID_RECORD), "{compression}");
     }
 }
