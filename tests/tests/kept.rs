@@ -247,6 +247,37 @@ fn delayed_request_deletes_no_topic_that_was_used_meanwhile() {
     }
 }
 
+/// A node gets both requests just before it hears that the topics were deleted, and that one was created again.
+#[test]
+fn node_with_an_old_map_reports_no_creation_or_deletion_wrongly() {
+    let sim = Sim::seed(1);
+    sim.run(async {
+        let cluster = start(&sim, 3, NewTopic::new(TOPIC, 1)).await;
+        cluster.create_topic(NewTopic::new("gone", 1)).await.unwrap();
+        sim.sleep(SECOND).await;
+        let leader = cluster.await_leader(CLUSTER_TOPIC, 0).await;
+        let behind = leader % 3 + 1;
+
+        [leader, behind % 3 + 1].into_iter().for_each(|node| sim.cut(behind, node));
+        let changes = cluster.on(leader, async |log| {
+            log.delete_topic("gone").await?;
+            log.delete_topic(TOPIC).await?;
+            log.create_topic(NewTopic::new(TOPIC, 1)).await
+        });
+        changes.await.unwrap().unwrap();
+        let requests = cluster.on(behind, async |log| {
+            assert!(log.topic("gone").is_some(), "the node is behind");
+            futures::join!(log.create_topic(NewTopic::new("gone", 1)), log.delete_topic(TOPIC))
+        });
+        sim.sleep(SECOND / 100).await;
+        sim.heal_all();
+
+        let (created, deleted) = requests.await.unwrap();
+        assert!(created.is_ok(), "{created:?}");
+        assert!(deleted.is_err_and(|error| error.to_string().contains("created again")));
+    });
+}
+
 #[test]
 fn cursor_with_the_highest_fence_cannot_be_acquired() {
     let sim = Sim::seed(1);

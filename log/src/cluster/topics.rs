@@ -36,6 +36,11 @@ impl<W: World> Controller<W> {
     pub(crate) async fn create_topic(&self, new: NewTopic) -> Result<Topic, LogError> {
         check_topic(&new, self.host.limits.partitions)?;
         check_retention(new.retention)?;
+        // Another node may have deleted it.
+        if self.topic_id(&new.name).is_ok() {
+            self.refresh_map_in_time().await?;
+        }
+
         let nodes = self.members.staying();
         let (nodes, replicas) = {
             let map = self.map.get();
@@ -124,14 +129,24 @@ impl<W: World> Controller<W> {
         let topic_id = self.topic_id(name)?;
 
         // A deletion must not wait for a link to heal. Its sender may have given up, and used the topic at another node.
-        let late = || LogError::Unavailable(format!("no answer within {LOOKUP_TIME:?}"));
-        let refreshed = W::timeout(LOOKUP_TIME, Box::pin(self.refresh_map())).await;
-        refreshed.unwrap_or_else(|_| Err(late())).map_err(add_likely_cause)?;
+        self.refresh_map_in_time().await?;
+        if self.topic_id(name)? != topic_id {
+            return Err(LogError::Invalid(format!(
+                "topic {name:?} was just deleted and created again: check it before you delete the new one"
+            )));
+        }
 
         let request_id = self.host.env.rng.next_id().to_vec().into();
         let deleted = pb::TopicDeleted { request_id, name: name.into(), topic_id };
         self.propose(Event::TopicDeleted(deleted)).await?;
         Ok(())
+    }
+
+    /// Makes sure that the map has all earlier changes. Does not wait for a link to heal.
+    async fn refresh_map_in_time(&self) -> Result<(), LogError> {
+        let late = || LogError::Unavailable(format!("no answer within {LOOKUP_TIME:?}"));
+        let refreshed = W::timeout(LOOKUP_TIME, Box::pin(self.refresh_map())).await;
+        refreshed.unwrap_or_else(|_| Err(late())).map_err(add_likely_cause)
     }
 }
 

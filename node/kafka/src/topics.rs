@@ -130,6 +130,7 @@ pub(crate) async fn create(cx: &Context, request: CreateTopics) -> CreateTopicsR
     for topic in request.topics {
         let created = match new_topic(cx, &topic) {
             Ok(new) if !request.only_validates => cx.session.create_topic(new).await.map_err(admin_error),
+            Ok(new) if cx.log().topic(&new.name).is_some() => Err(LogError::TopicExists(new.name).into()),
             checked => checked.map(drop),
         };
         let (error, text) = created.map_or_else(|error| (error.code, Some(error.text)), |()| (Code::NONE, None));
@@ -140,9 +141,6 @@ pub(crate) async fn create(cx: &Context, request: CreateTopics) -> CreateTopicsR
 
 fn new_topic(cx: &Context, topic: &TopicToCreate) -> Result<NewTopic, Error> {
     check_changeable(cx, &topic.name)?;
-    if cx.log().topic(&topic.name).is_some() {
-        return Err(LogError::TopicExists(topic.name.clone()).into());
-    }
     if !topic.assignments.is_empty() {
         return Err(Code::INVALID_REPLICA_ASSIGNMENT.because("Corduroy places replicas itself: give only their number"));
     }
