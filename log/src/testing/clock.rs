@@ -1,5 +1,5 @@
 //! A node's clocks: an oscillator that may run faster or slower than virtual time, and a wall clock that follows it.
-use super::{lock, tasks::Current, trace};
+use super::{executor, lock, tasks::Current};
 use crate::world::Clock;
 use corduroy_proto::Timestamp;
 use openraft_rt::instant::Instant;
@@ -110,7 +110,7 @@ impl Clock for SimClock {
 }
 
 fn virtual_nanos() -> u64 {
-    trace::elapsed().as_nanos() as u64
+    executor::elapsed().as_nanos() as u64
 }
 
 /// An instant of the current node's monotonic clock. In code of the test itself: of virtual time.

@@ -2,19 +2,18 @@
 use super::{
     SimDisk, SimLink, SimTasks, SimWorld, TaskHandle, lock,
     tasks::{self, Current},
-    trace,
     universe::{Death, Life, Universe},
 };
 use crate::{halt::Halt, id::NodeId, world::Env};
 use openraft_rt::AsyncRuntime as _;
-use openraft_rt_sim::SimRuntime;
 use std::{
     fmt,
-    future::{Future, poll_fn},
+    future::Future,
     io,
     ops::RangeInclusive,
     pin::Pin,
-    sync::{Arc, Mutex, TryLockError},
+    sync::{Arc, Mutex},
+    task::Context,
     time::Duration,
 };
 
@@ -53,7 +52,6 @@ pub struct Sim {
 
 struct Inner {
     universe: Arc<Universe>,
-    runtime: Mutex<SimRuntime>,
 }
 
 impl fmt::Debug for Sim {
@@ -70,8 +68,7 @@ impl Sim {
 
     /// A simulation with other delays.
     pub fn with_config(seed: u64, config: SimConfig) -> Self {
-        let runtime = Mutex::new(SimRuntime::with_seed(seed));
-        Sim { inner: Arc::new(Inner { universe: Universe::new(seed, config), runtime }) }
+        Sim { inner: Arc::new(Inner { universe: Universe::new(seed, config) }) }
     }
 
     pub(super) fn universe(&self) -> &Arc<Universe> {
@@ -93,20 +90,17 @@ impl Sim {
 
     /// Boxed, so that it is compiled once for each result type and not for each test.
     fn run_boxed<T>(&self, mut test: Pin<Box<dyn Future<Output = T> + '_>>) -> T {
-        let mut runtime = match self.inner.runtime.try_lock() {
-            Ok(runtime) => runtime,
-            // The last run panicked, and the caller caught that.
-            Err(TryLockError::Poisoned(poisoned)) => poisoned.into_inner(),
-            Err(TryLockError::WouldBlock) => panic!("Sim::run was called inside of Sim::run"),
-        };
+        assert!(Current::with_executor(|_| ()).is_none(), "Sim::run was called inside of Sim::run");
         let universe = self.universe();
-        runtime.block_on(poll_fn(move |context| {
+        let _entered = Current { universe: universe.clone(), life: None }.enter();
+
+        let mut poll_test = |context: &mut Context<'_>| {
             if let Some(message) = universe.take_panic(context.waker()) {
                 panic!("seed {}: {message}", universe.seed);
             }
-            let _entered = Current { universe: universe.clone(), life: None }.enter();
             test.as_mut().poll(context)
-        }))
+        };
+        universe.executor.run(&mut poll_test, &|task, context| tasks::poll(universe, task, context))
     }
 
     /// The environment (disk, network, clock, randomness, views) of the running node.
@@ -337,7 +331,7 @@ impl Sim {
 
     /// Virtual time since the run began.
     pub fn elapsed(&self) -> Duration {
-        trace::elapsed()
+        self.universe().executor.now()
     }
 
     /// Adds an event of the test to the history and to [`Sim::trace_hash`].

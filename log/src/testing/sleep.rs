@@ -1,7 +1,9 @@
 //! Timers on a node's clock, whose speed may change while they run.
-use super::clock::SimTime;
-use openraft_rt::{AsyncRuntime as _, Instant as _};
-use openraft_rt_sim::SimRuntime;
+use super::{
+    clock::SimTime,
+    executor::{Timer, sleep},
+};
+use openraft_rt::Instant as _;
 use std::{
     fmt,
     future::Future,
@@ -9,12 +11,10 @@ use std::{
     task::{Context, Poll},
 };
 
-type Timer = <SimRuntime as openraft_rt::AsyncRuntime>::Sleep;
-
 /// Resolves when the node's clock reaches the deadline: never earlier, and late if the clock was sped up meanwhile.
 pub struct SimSleep {
     deadline: SimTime,
-    timer: Pin<Box<Timer>>,
+    timer: Timer,
 }
 
 impl fmt::Debug for SimSleep {
@@ -26,7 +26,7 @@ impl fmt::Debug for SimSleep {
 impl SimSleep {
     #[track_caller]
     pub(super) fn until(deadline: SimTime) -> Self {
-        SimSleep { deadline, timer: Box::pin(SimRuntime::sleep(deadline.until_then())) }
+        SimSleep { deadline, timer: sleep(deadline.until_then()) }
     }
 }
 
@@ -34,11 +34,11 @@ impl Future for SimSleep {
     type Output = ();
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<()> {
-        while self.timer.as_mut().poll(context).is_ready() {
+        while Pin::new(&mut self.timer).poll(context).is_ready() {
             if SimTime::now() >= self.deadline {
                 return Poll::Ready(());
             }
-            self.timer = Box::pin(SimRuntime::sleep(self.deadline.until_then()));
+            self.timer = sleep(self.deadline.until_then());
         }
         Poll::Pending
     }

@@ -1,6 +1,6 @@
 //! The history of a simulation: a hash of all events, and the text of the last ones.
-use openraft_rt_sim::SimInstant;
-use std::{collections::VecDeque, fmt::Write as _, time::Duration};
+use super::executor::elapsed;
+use std::{collections::VecDeque, fmt::Write as _};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 /// Number of events whose text is kept for the report of a failed run.
@@ -8,11 +8,6 @@ const KEPT_EVENTS: usize = 200;
 
 /// Called with the text of each event.
 pub(super) type Listener = Box<dyn FnMut(&str) + Send>;
-
-/// Virtual time since the run began; zero outside of [`super::Sim::run`].
-pub(super) fn elapsed() -> Duration {
-    SimInstant::try_now().map_or(Duration::ZERO, SimInstant::elapsed_since_start)
-}
 
 /// The history of a run.
 #[derive(Default)]

@@ -2,6 +2,7 @@
 use super::{
     SimClock, SimConfig, SimDisk, SimNet, SimRng, SimViews, SimWorld, ViewDamage,
     disk::Storage,
+    executor::Executor,
     lock,
     net::Network,
     rng::Stream,
@@ -115,6 +116,9 @@ pub(super) struct NodeCounters {
 pub(super) struct Universe {
     pub(super) seed: u64,
     pub(super) config: SimConfig,
+    pub(super) executor: Arc<Executor>,
+    /// The randomness of openraft, on all nodes.
+    pub(super) timeouts: SimRng,
     pub(super) network: Mutex<Network>,
     machines: Mutex<BTreeMap<NodeId, Machine>>,
     tasks: Mutex<TaskSet>,
@@ -134,6 +138,8 @@ impl Universe {
         Arc::new(Universe {
             seed,
             config,
+            executor: Arc::default(),
+            timeouts: SimRng::new(Stream::named(seed, "timeouts")),
             network: Mutex::default(),
             machines: Mutex::default(),
             tasks: Mutex::default(),

@@ -16,14 +16,12 @@
 //! `world/real` is tested for that), the space of a removed file that is still open, and a torn write within a sector
 //! (use [`Corruption::Garble`]).
 use super::{
-    lock,
+    executor, lock,
     universe::{Life, Universe},
 };
 use crate::world::{Disk, DiskFile};
 use content::Content;
 use directory::Entry;
-use openraft_rt::AsyncRuntime as _;
-use openraft_rt_sim::SimRuntime;
 use std::{
     fmt, io,
     path::{Path, PathBuf},
@@ -317,7 +315,7 @@ impl DiskFile for SimFile {
             let delay = storage.draw_sync_delay(Content::bytes_of(&sync));
             (sync, delay)
         };
-        SimRuntime::sleep(delay).await;
+        executor::sleep(delay).await;
         self.finish(DiskCall::SyncData, sync)
     }
 

@@ -10,7 +10,7 @@
 //! **Invariant**: nodes learn of events no faster than packets travel. The end of a process, a closed connection and a
 //! refusal arrive after one latency; a power cut and a cut link are noticed only by a timeout.
 use super::{
-    LinkStats, lock,
+    LinkStats, executor, lock,
     universe::{Death, Life, Universe},
 };
 use crate::{
@@ -19,8 +19,6 @@ use crate::{
 };
 use corduroy_proto::v1::Packet;
 use link::Link;
-use openraft_rt::{AsyncRuntime as _, Instant as _};
-use openraft_rt_sim::{SimInstant, SimRuntime};
 use std::{
     collections::{BTreeMap, BTreeSet},
     fmt, io,
@@ -167,7 +165,7 @@ impl Universe {
         let universe = self.clone();
         let id = wire.id();
         self.start(async move {
-            SimRuntime::sleep(universe.config.keepalive).await;
+            executor::sleep(universe.config.keepalive).await;
             universe.lose(id, "keepalive timed out");
         });
     }
@@ -183,7 +181,7 @@ impl Universe {
         let delay = self.link(from, to, Link::draw_lateness);
         let universe = self.clone();
         self.start(async move {
-            SimRuntime::sleep(delay).await;
+            executor::sleep(delay).await;
             universe.wait_for_link(from, to).await;
             let there = universe.between(from, to).into_iter().rev().find_map(|wire| wire.receiver_of(from));
             let Some(there) = there else { return };
@@ -216,7 +214,7 @@ impl Universe {
                 return;
             }
             healed.notified().await;
-            SimRuntime::sleep(self.latency(from, to)).await;
+            executor::sleep(self.latency(from, to)).await;
         }
     }
 
@@ -236,7 +234,7 @@ impl Universe {
         for wire in wires {
             let universe = self.clone();
             self.start(async move {
-                SimRuntime::sleep(universe.config.keepalive).await;
+                executor::sleep(universe.config.keepalive).await;
                 let lasts = lock(&universe.network).cuts.get(&(from, to)) == Some(&cut);
                 if lasts {
                     universe.lose(wire.id(), "keepalive timed out");
@@ -275,7 +273,7 @@ impl Universe {
         let latency = self.latency(from, to);
         let arrival = wire.arrival_after(from, latency);
         self.start(async move {
-            SimRuntime::sleep_until(arrival).await;
+            executor::sleep_until(arrival).await;
             universe.wait_for_link(from, to).await;
             universe.lose(id, reason);
         });
@@ -293,7 +291,7 @@ impl Universe {
                 Death::Power => {
                     let universe = self.clone();
                     self.start(async move {
-                        SimRuntime::sleep(universe.config.keepalive).await;
+                        executor::sleep(universe.config.keepalive).await;
                         universe.lose(wire.id(), "keepalive timed out");
                     });
                 }
@@ -374,7 +372,7 @@ impl Net for SimNet {
         }
         let there = lock(&universe.network).addresses.get(address).copied();
         let Some(there) = there else {
-            SimRuntime::sleep(universe.latency(here, here)).await;
+            executor::sleep(universe.latency(here, here)).await;
             return Err(NetError::Refused(format!("{address}: connection refused, no node ever listened there")));
         };
         let silent = universe.is_cut(here, there) || universe.is_cut(there, here) || !universe.is_responsive(there);
@@ -384,17 +382,17 @@ impl Net for SimNet {
             }
         }
         if silent {
-            SimRuntime::sleep(universe.config.connect_timeout).await;
+            executor::sleep(universe.config.connect_timeout).await;
             return Err(unreachable("timed out"));
         }
-        SimRuntime::sleep(universe.latency(here, there)).await;
+        executor::sleep(universe.latency(here, there)).await;
         let refused = lock(&universe.network).refused.contains(&(here.min(there), here.max(there)));
         let accepted = match refused {
             true => Err(NetError::Refused(format!("{address}: connection refused by the network"))),
             false => self.accept(address, purpose),
         };
         universe.link(here, there, |link| link.stats.refused += u64::from(refused));
-        SimRuntime::sleep(universe.latency(there, here)).await;
+        executor::sleep(universe.latency(there, here)).await;
         let (connection, wire) = accepted?;
         let delivers_nothing = {
             let network = lock(&universe.network);
@@ -428,6 +426,6 @@ impl Net for SimNet {
 }
 
 /// The later of a time and now plus a latency.
-fn arrival(latency: Duration, not_before: SimInstant) -> SimInstant {
-    (SimInstant::now() + latency).max(not_before)
+fn arrival(latency: Duration, not_before: Duration) -> Duration {
+    (executor::elapsed() + latency).max(not_before)
 }

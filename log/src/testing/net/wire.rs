@@ -3,7 +3,7 @@ use super::{arrival, link::Link};
 use crate::{
     id::NodeId,
     testing::{
-        lock,
+        SimTasks, executor, lock,
         tasks::Task,
         universe::{Life, Universe},
     },
@@ -12,8 +12,7 @@ use crate::{
 use bytes::Bytes;
 use corduroy_proto::{packet, v1::Packet};
 use futures::{StreamExt as _, stream};
-use openraft_rt::{AsyncRuntime as _, Instant as _, Select2};
-use openraft_rt_sim::{SimInstant, SimRuntime};
+use openraft_rt::{AsyncRuntime as _, Select2};
 use prost::Message as _;
 use std::{
     fmt,
@@ -76,15 +75,15 @@ struct Direction {
 
 struct DirectionState {
     /// Arrival time of the last packet sent. Later packets do not overtake it.
-    last_arrival: SimInstant,
+    last_arrival: Duration,
     /// Time at which the next packet can be transmitted, given the bandwidth.
-    free: SimInstant,
+    free: Duration,
     /// The sender closed the connection, and the receiver knows.
     closed: bool,
 }
 
 /// A packet in flight with its arrival time. `None` for the bytes: the sender closed the connection.
-type InFlight = (SimInstant, Option<Bytes>);
+type InFlight = (Duration, Option<Bytes>);
 
 impl fmt::Display for Wire {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -119,14 +118,14 @@ impl Wire {
     }
 
     /// Arrival time of something that `node` sends now: not before its earlier packets.
-    pub(super) fn arrival_after(&self, node: NodeId, latency: Duration) -> SimInstant {
+    pub(super) fn arrival_after(&self, node: NodeId, latency: Duration) -> Duration {
         match self.side_of(node) {
             Some(side) => self.stamp(side, latency, Duration::ZERO),
-            None => SimInstant::now() + latency,
+            None => executor::elapsed() + latency,
         }
     }
 
-    fn stamp(&self, sender: Side, latency: Duration, transmission: Duration) -> SimInstant {
+    fn stamp(&self, sender: Side, latency: Duration, transmission: Duration) -> Duration {
         let mut state = lock(&self.direction(sender).state);
         state.free = arrival(transmission, state.free + transmission);
         state.last_arrival = (state.free + latency).max(state.last_arrival);
@@ -195,14 +194,14 @@ impl Wire {
         let sender = self.life(side);
         let receiver = self.life(side.other());
         loop {
-            let in_flight = match SimRuntime::select2(flight.recv(), incoming.closed()).await {
+            let in_flight = match SimTasks::select2(flight.recv(), incoming.closed()).await {
                 Select2::First(Some(in_flight)) => in_flight,
                 // The sender died with packets queued. `Network` resets the connection later.
                 Select2::First(None) => return std::future::pending().await,
                 Select2::Second(()) => break,
             };
             let (at, bytes) = in_flight;
-            SimRuntime::sleep_until(at).await;
+            executor::sleep_until(at).await;
             universe.wait_for_link(sender.node, receiver.node).await;
             if self.0.stalled.load(Ordering::Relaxed) {
                 universe.link(sender.node, receiver.node, |link| link.stats.dropped += 1);
@@ -272,7 +271,7 @@ pub(super) fn connect(
         network.next_wire += 1;
         network.next_wire
     };
-    let now = SimInstant::now();
+    let now = executor::elapsed();
     let direction = || Direction { state: Mutex::new(DirectionState { last_arrival: now, free: now, closed: false }) };
     let wire = Wire(Arc::new(Inner {
         id,
