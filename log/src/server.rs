@@ -34,7 +34,7 @@ use futures::{
     future::{BoxFuture, MaybeDone, maybe_done},
     stream::FuturesUnordered,
 };
-use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, VoteRequest, VoteResponse};
+use openraft::raft::{AppendEntriesRequest, AppendError, VoteRequest, VoteResponse};
 use openraft_rt::WatchReceiver as _;
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -461,22 +461,12 @@ async fn handle_heartbeat<W: World>(hosted: Arc<HostedPartitions<W>>, beat: Hear
 }
 
 async fn append_outcome<W: World>(partition: &Partition<W>, request: AppendEntriesRequest<TypeConfig<W>>) -> Outcome {
-    let prev = request.prev_log_id;
-    let last = request.entries.last().map(|entry| entry.log_id).or(prev);
     let leader = raft::from_vote::<W>(&request.vote);
-    let response = partition.raft().append_entries(request).await;
     let log_id = |id: &_| raft::log_id_to_wire(raft::from_log_id::<W>(id));
-    let matched = |id: Option<_>| Outcome::Matched(pb::Matched { log_id: id.as_ref().map(log_id) });
-    let outcome = match response {
-        Ok(AppendEntriesResponse::Success) => matched(last),
-        Ok(AppendEntriesResponse::PartialSuccess(partial)) => matched(partial),
-        // The sender knows which entry it asked for. Without one there is nothing to conflict with.
-        Ok(AppendEntriesResponse::Conflict) => {
-            prev.map_or_else(|| matched(None), |prev| Outcome::Conflict(log_id(&prev)))
-        }
-        Ok(AppendEntriesResponse::HigherVote(vote)) => {
-            Outcome::HigherVote(raft::vote_to_wire(raft::from_vote::<W>(&vote)))
-        }
+    let outcome = match partition.raft().append_entries(request).await {
+        Ok(Ok(matched)) => Outcome::Matched(pb::Matched { log_id: matched.as_ref().map(log_id) }),
+        Ok(Err(AppendError::Conflict { log_id: prev, hint: _ })) => Outcome::Conflict(log_id(&prev)),
+        Ok(Err(AppendError::HigherVote(vote))) => Outcome::HigherVote(raft::vote_to_wire(raft::from_vote::<W>(&vote))),
         Err(error) => Outcome::Failed(error.to_string()),
     };
     if let Outcome::Matched(_) | Outcome::Conflict(_) = outcome {
@@ -536,7 +526,7 @@ async fn handle_request<W: World>(
         {
             Err("the candidate lacks entries that this replica had before it moved away".into())
         }
-        peer_request::Body::Vote(_) if partition.has_quiet_lease() => {
+        peer_request::Body::Vote(request) if request.transfer_from.is_none() && partition.has_quiet_lease() => {
             Ok(peer_response::Body::Vote(refusal(&partition)))
         }
         peer_request::Body::PreVote(_) if partition.has_quiet_lease() => {
@@ -544,9 +534,8 @@ async fn handle_request<W: World>(
         }
         peer_request::Body::Vote(request) => {
             partition.wake();
-            // Only a transfer that the leader itself announced overrides its lease (R26).
-            let transfer = request.leadership_transfer && partition.expects_transfer_vote(request.vote.as_ref());
-            let request = VoteRequest { leadership_transfer: transfer, ..vote_request(&request) };
+            let from = request.transfer_from.as_ref().map(|vote| raft::to_vote::<W>(raft::vote_from_wire(Some(vote))));
+            let request = VoteRequest { leadership_transfer_from: from, ..vote_request(&request) };
             let answer = raft.vote(request).await.map_err(|error| error.to_string())?;
             Ok(peer_response::Body::Vote(vote_response::<W>(&answer)))
         }
@@ -555,7 +544,7 @@ async fn handle_request<W: World>(
             Ok(peer_response::Body::PreVote(vote_response::<W>(&answer)))
         }
         peer_request::Body::Transfer(transfer) => {
-            partition.note_transfer(raft::vote_from_wire(transfer.from.as_ref()), transfer.to);
+            partition.note_transfer(raft::vote_from_wire(transfer.from.as_ref()));
             let answer = raft.handle_transfer_leader(raft::transfer_request::<W>(&transfer)).await;
             let refused = answer.map_err(|fatal| fatal.to_string())?.err().map(|error| error.to_string());
             let accepted = refused.is_none();

@@ -113,7 +113,7 @@ pub(crate) async fn run_heartbeats<W: World>(
                 GroupState::MissesLeader => missing.push((Reverse(heard.unwrap_or(Duration::MAX)), partition)),
                 GroupState::HearsLeader | GroupState::Waits => partition.set_election_timer_running(false),
                 GroupState::Leads => {
-                    partition.set_election_timer_running(false);
+                    partition.set_election_timer_running(partition.has_transfer_failed());
                     // It still sends this heartbeat, from which the followers learn the last commit.
                     partition.quiesce_leader();
                     led.push(partition);

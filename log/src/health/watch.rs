@@ -179,7 +179,7 @@ impl<W: World> Watch<W> {
             // Learners neither vote nor get leadership.
             let voters = partition.voters();
             let mut others = self.vitals.replicas(|node| voters.contains(node));
-            // A leader that has begun a transfer neither leads nor campaigns. If its successor fails, this node must.
+            // A leader that has begun a transfer does not lead. If its successor fails, only an election ends that.
             let is_needed = self.is_long_leaderless(&partition) || partition.is_being_transferred();
             partition.set_elections_enabled(may_campaign(own, &voters, &others, is_needed));
             if offers == MAX_OFFERS
@@ -264,9 +264,10 @@ mod tests {
     }
 
     #[test]
-    fn unhealthy_node_campaigns_after_a_failed_transfer() {
-        let (announced, unannounced) = (time_without_leader(true), time_without_leader(false));
-        assert!(announced < 2 * SECOND, "{announced:?}");
-        assert!((9 * SECOND..12 * SECOND).contains(&unannounced), "{unannounced:?}");
+    fn failed_transfer_ends_with_an_election() {
+        for is_announced in [true, false] {
+            let time = time_without_leader(is_announced);
+            assert!(time < 2 * SECOND, "{is_announced}: {time:?}");
+        }
     }
 }

@@ -44,7 +44,6 @@ use crate::{
 use bytes::Bytes;
 use corduroy_proto::Timestamp;
 use openraft::impls::ProgressResponder;
-use openraft_rt::WatchReceiver as _;
 use std::{
     fmt,
     ops::Range,
@@ -81,9 +80,7 @@ impl<W: World> Partition<W> {
 
     fn active_term(&self) -> Option<Term> {
         let term = self.core.raft.as_leader().ok()?.term();
-        // After a restart the metrics still have the stored vote, by which a former leader seems to lead (R21).
-        let leads = self.core.metrics.borrow_watched().state.is_leader();
-        (leads && self.core.applied.term() >= term && self.core.end_reason().is_none()).then_some(term)
+        (self.core.applied.term() >= term && self.core.end_reason().is_none()).then_some(term)
     }
 
     /// Waits until [`Partition::leader_term`] returns a term, and returns it. `None`: the partition has stopped, or this leader has lost

@@ -9,16 +9,12 @@ use crate::{
     vitals::VoterSets,
     world::{InstantOf, World},
 };
-use corduroy_proto::v1 as pb;
 use futures::FutureExt as _;
 use openraft::{ServerState, async_runtime::watch::WatchReceiver, raft::TransferLeaderRequest};
 use openraft_rt::Instant;
 use std::{
     collections::BTreeMap,
-    sync::{
-        Mutex, MutexGuard,
-        atomic::{AtomicBool, Ordering},
-    },
+    sync::{Mutex, MutexGuard},
     time::Duration,
 };
 
@@ -27,24 +23,29 @@ const NO_NODE: NodeId = NodeId::MAX;
 /// Entries are stalled after this many times the time after which a disk is stuck. A slow disk takes less, and by then keepalives have
 /// replaced the connections that deliver nothing.
 const STALL_FACTOR: u32 = 3;
+/// A transfer has failed after this many leases: one for the old lease, and one for each of two elections.
+const TRANSFER_LEASES: u32 = 3;
 /// The time after which a leader gives up doubles at most this often.
 const MAX_DOUBLINGS: u64 = 6;
 
 /// The followers that lack entries: the last index that each is known to have, and since when that has not changed.
 type Lagging<W> = BTreeMap<NodeId, (Option<u64>, InstantOf<W>)>;
 
+/// When a replica asks for votes.
+struct Elections {
+    is_enabled: bool,
+    is_timer_running: bool,
+}
+
 /// What a replica tracks about its leader, in addition to openraft.
 pub(super) struct Leadership<W: World> {
-    /// Whether this replica may start elections.
-    elections_enabled: AtomicBool,
-    /// Whether openraft's election timer runs.
-    election_timer_running: AtomicBool,
+    elections: Mutex<Elections>,
     /// When the last message of the leader was accepted.
     leader_heard_at: Mutex<Option<InstantOf<W>>>,
     /// The last leader whose lease was revoked, because its process is dead.
     revoked_lease: Mutex<Option<Vote>>,
-    /// The last transfer that the leader announced: the leader's vote, and the new leader.
-    transfer: Mutex<Option<(Vote, NodeId)>>,
+    /// The last leader that has announced a transfer, and when it first did.
+    transfer: Mutex<Option<(Vote, InstantOf<W>)>>,
     /// The last term in which this replica led without an answer from a majority, and when that was first noticed.
     unanswered: Mutex<Option<(Term, InstantOf<W>)>>,
     /// Empty while this replica does not lead.
@@ -56,8 +57,7 @@ pub(super) struct Leadership<W: World> {
 impl<W: World> Default for Leadership<W> {
     fn default() -> Self {
         Leadership {
-            elections_enabled: AtomicBool::new(true),
-            election_timer_running: AtomicBool::new(false),
+            elections: Mutex::new(Elections { is_enabled: true, is_timer_running: false }),
             leader_heard_at: Mutex::default(),
             revoked_lease: Mutex::default(),
             transfer: Mutex::default(),
@@ -69,8 +69,7 @@ impl<W: World> Default for Leadership<W> {
 }
 
 impl<W: World> Leadership<W> {
-    /// When this replica was first seen to lead in `term` without an answer. A restarted leader never gets one: its last vote still says
-    /// that it leads, until it hears from another leader.
+    /// When this replica was first seen to lead in `term` without an answer.
     fn unanswered_since(&self, term: Term) -> InstantOf<W> {
         let mut unanswered = lock(&self.unanswered);
         match *unanswered {
@@ -149,50 +148,61 @@ impl<W: World> Partition<W> {
 
     /// Asks a follower to take over the leadership. Until it does, this replica refuses appends as followers do.
     pub(crate) async fn transfer_leadership(&self, to: NodeId) {
-        self.note_transfer(self.vote(), to);
+        self.note_transfer(self.vote());
         if let Err(error) = self.core.raft.trigger().transfer_leader(to).await {
             tracing::debug!(partition = %self.name(), %error, "leadership not transferred");
         }
     }
 
     /// Records that the leader has announced a transfer to another node.
-    pub(crate) fn note_transfer(&self, from: Vote, to: NodeId) {
-        *lock(&self.leadership().transfer) = Some((from, to));
+    pub(crate) fn note_transfer(&self, from: Vote) {
+        if !self.is_being_transferred() {
+            *lock(&self.leadership().transfer) = Some((from, W::now()));
+        }
         self.wake();
         self.note_leader_end(from.term, LeaderEnd::Transferred);
     }
 
     /// Whether the current leader has announced a transfer.
     pub(crate) fn is_being_transferred(&self) -> bool {
-        let transfer = *lock(&self.leadership().transfer);
-        transfer.is_some_and(|(from, _)| from == self.vote())
+        self.transfer_time().is_some()
     }
 
-    /// Whether this vote request belongs to a transfer that the leader announced. Only then may it be granted during the leader's lease
-    /// (R26).
-    pub(crate) fn expects_transfer_vote(&self, request: Option<&pb::Vote>) -> bool {
+    /// Whether this leader should ask for votes again. Until then its followers can elect one of them, even if they lack entries that it
+    /// cannot commit.
+    pub(crate) fn has_transfer_failed(&self) -> bool {
+        self.transfer_time().is_some_and(|time| time > self.core.host.timing.election_max * TRANSFER_LEASES)
+    }
+
+    /// Time since the current leader has announced a transfer.
+    fn transfer_time(&self) -> Option<Duration> {
         let transfer = *lock(&self.leadership().transfer);
-        let (Some((from, to)), Some(vote)) = (transfer, request) else { return false };
-        from.committed && from == self.vote() && vote.node == to && Some(vote.term) == from.term.checked_add(1)
+        transfer.filter(|(from, _)| *from == self.vote()).map(|(_, at)| at.elapsed())
     }
 
     /// Sets whether this replica may ask for votes when it does not hear from a leader.
     pub(crate) fn set_elections_enabled(&self, enabled: bool) {
-        if self.leadership().elections_enabled.swap(enabled, Ordering::Relaxed) != enabled {
-            self.core.raft.runtime_config().elect(enabled);
-        }
+        self.change_elections(|elections| elections.is_enabled = enabled);
     }
 
-    /// Starts or stops openraft's election timer.
+    /// Starts or stops openraft's election timer. It also ends a transfer of leadership that has failed.
     pub(crate) fn set_election_timer_running(&self, running: bool) {
-        if self.leadership().election_timer_running.swap(running, Ordering::Relaxed) != running {
-            self.core.raft.runtime_config().tick(running);
+        self.change_elections(|elections| elections.is_timer_running = running);
+    }
+
+    /// openraft has one switch for both.
+    fn change_elections(&self, change: impl FnOnce(&mut Elections)) {
+        let mut elections = lock(&self.leadership().elections);
+        change(&mut elections);
+        let (config, is_on) = (self.core.raft.runtime_config(), elections.is_enabled && elections.is_timer_running);
+        if config.is_elect_enabled() != is_on {
+            config.elect(is_on);
         }
     }
 
-    /// Whether openraft's election timer runs.
+    /// Whether openraft's election timer runs, if elections are enabled.
     pub(crate) fn is_election_timer_running(&self) -> bool {
-        self.leadership().election_timer_running.load(Ordering::Relaxed)
+        lock(&self.leadership().elections).is_timer_running
     }
 
     /// Sends heartbeats to the followers, if this replica leads.
@@ -282,7 +292,7 @@ impl<W: World> Partition<W> {
 
     /// Starts an election with a pre-vote: asks for votes only if a majority would grant them. Does nothing if elections are disabled.
     pub(crate) async fn start_election(&self) {
-        if !self.leadership().elections_enabled.load(Ordering::Relaxed) || !self.may_be_elected(self.last()) {
+        if !lock(&self.leadership().elections).is_enabled || !self.may_be_elected(self.last()) {
             return;
         }
         self.wake();

@@ -62,7 +62,7 @@ use crate::{
     id::{LogId, NodeId, Offset, PartitionId},
     limits::{Limits, Timing},
     peer::Peers,
-    raft::{self, CommitClock, LogStore, Network, Raft, RaftConfig, ReadRounds, StateMachine, StreamFloor},
+    raft::{self, CommitClock, LogStore, Network, Raft, RaftConfig, StateMachine, StreamFloor},
     view::{ViewSet, ViewSource},
     vitals::{Budget, QuietGroups, Vitals, Voters},
     wal::Wal,
@@ -123,7 +123,6 @@ pub(crate) struct Core<W: World> {
     backup: tokio::sync::Mutex<backup::BackupLeases<W>>,
     retention: Mutex<retention::RetentionState<W>>,
     stream_floor: Arc<StreamFloor>,
-    read_rounds: Arc<ReadRounds>,
     opened: InstantOf<W>,
     /// Number of committed entries that were applied on top of the checkpoint when the partition opened.
     replayed: u64,
@@ -181,8 +180,7 @@ impl<W: World> Partition<W> {
         let voters = machine.check_tail().await.map_err(|error| unreadable(&name, &error))?;
         let voters = Arc::new(Voters::new(voters));
         let stream_floor = Arc::<StreamFloor>::default();
-        let read_rounds = Arc::<ReadRounds>::default();
-        let network = Network::<W>::new(id, voters.clone(), stream_floor.clone(), read_rounds.clone(), &host);
+        let network = Network::<W>::new(id, voters.clone(), stream_floor.clone(), &host);
         let raft = Raft::<W>::new(host.node, host.raft_config.clone(), network, log.clone(), machine).await;
         // `check_tail` has just read the same entries without an error, so an error of openraft means that they contradict each other.
         let raft = raft.map_err(|fatal| Halt::Corrupt(format!("{name} cannot start: {fatal}")))?;
@@ -208,7 +206,6 @@ impl<W: World> Partition<W> {
             backup: tokio::sync::Mutex::default(),
             retention: Mutex::default(),
             stream_floor,
-            read_rounds,
             opened: W::now(),
             replayed,
             restored,

@@ -9,7 +9,6 @@ use crate::{
     error::LogError,
     id::{LogId, NodeId, Offset, Term},
     raft,
-    vitals::VoterSets,
     world::World,
 };
 use bytes::Bytes;
@@ -21,7 +20,7 @@ use openraft::{
     EntryPayload, LinearizerOption,
     error::{LinearizableReadError, RaftError},
 };
-use openraft_rt::{AsyncRuntime, Instant, WatchReceiver as _};
+use openraft_rt::{AsyncRuntime, Instant};
 use std::{ops::Range, sync::Arc, time::Duration};
 
 /// Approximate bytes of entries to read at once.
@@ -236,19 +235,9 @@ impl<W: World> Core<W> {
             self.wake();
         }
         // No earlier answer of the followers counts.
-        let round = self.read_rounds.begin();
         let read_index = LinearizerOption::new(Some(Duration::ZERO), !self.withholds_heartbeats());
         match self.raft.get_read_linearizer(read_index).await {
-            Ok(linearizer) => {
-                let voters = || VoterSets::of(self.metrics.borrow_watched().membership_config.get_joint_config());
-                let confirmed = self.read_rounds.await_majority(round, self.host.node, voters);
-                match W::timeout(self.host.timing.election_max, confirmed).await {
-                    Ok(()) => Ok(raft::from_log_id::<W>(linearizer.read_log_id().log_id())),
-                    Err(_) => {
-                        Err(ReadIndexError::Failed(format!("{}: no majority has confirmed this leader", self.name())))
-                    }
-                }
-            }
+            Ok(linearizer) => Ok(raft::from_log_id::<W>(linearizer.read_log_id().log_id())),
             Err(RaftError::APIError(LinearizableReadError::ForwardToLeader(elsewhere))) => {
                 Err(ReadIndexError::NotLeader(elsewhere.leader_id))
             }

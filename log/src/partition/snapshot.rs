@@ -41,8 +41,6 @@ impl<W: World> Partition<W> {
         // After an error the group stops, but its state machine may still install the snapshot. So the files must stay.
         let vote = raft::from_vote::<W>(&answer.map_err(|fatal| fatal.to_string())?.vote);
         checkpoints.end_transfer(core.id);
-        // openraft installs nothing if it has learned meanwhile that its log has these entries.
-        core.log.wal().flushed().await.map_err(|error| error.to_string())?;
         if vote == leader {
             self.note_leader_heard(leader);
         }

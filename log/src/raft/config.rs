@@ -14,7 +14,8 @@ pub(crate) fn config(cluster: String, timing: &Timing) -> Result<Arc<RaftConfig>
         election_timeout_max: millis(timing.election_max),
         // openraft's timers run only for groups that do not hear from their leader; see `health::heartbeat`.
         enable_tick: false,
-        // A restarted leader must win an election first: entries that it had not synced may be lost, and their log ids would be reused.
+        enable_elect: false,
+        // A restarted leader would campaign at once, and in all of its groups, although others lead them by now.
         enable_leader_restore: Some(false),
         enable_pre_vote: Some(true),
         // It would take a quiet group for one without a majority. `Core::withholds_heartbeats` replaces it.

@@ -16,7 +16,7 @@ use crate::{
 };
 use futures::{Stream, stream};
 use openraft::{
-    LogState, RaftLogReader,
+    Entry, EntryPayload, LogState, RaftLogReader,
     alias::{EntryOf, LogIdOf, VoteOf},
     storage::{IOFlushed, RaftLogStorage},
 };
@@ -104,8 +104,7 @@ impl<W: World> LogStore<W> {
         let mut beyond = last;
         while inside.index + 1 < beyond.index {
             let middle = inside.index + (beyond.index - inside.index) / 2;
-            let missing = || io::Error::new(io::ErrorKind::NotFound, format!("entry {middle} is not in the log"));
-            let middle = self.wal.log_id(middle).ok_or_else(missing)?;
+            let middle = self.wal.log_id(middle).ok_or_else(|| missing(middle))?;
             *(if middle.term == at.term { &mut inside } else { &mut beyond }) = middle;
         }
         Ok((inside, beyond))
@@ -152,6 +151,10 @@ pub(crate) async fn become_sole_member<W: World>(
     log.flushed().await
 }
 
+fn missing(index: u64) -> io::Error {
+    io::Error::new(io::ErrorKind::NotFound, format!("entry {index} is not in the log"))
+}
+
 /// An intact entry that this build cannot read halts the node. If it were skipped, the replicas would differ.
 fn unusable<W: World>(error: EntryError) -> io::Error {
     <W::Tasks as Tasks>::halt(Halt::UnknownEntry(error.to_string()));
@@ -176,7 +179,8 @@ impl<W: World> RaftLogReader<TypeConfig<W>> for LogStore<W> {
         self.read_in_background(start..end, READ_BYTES).await
     }
 
-    /// Reads the range in chunks, because it may be the whole log.
+    /// Gives only the ids, as blank entries. openraft collects a thousand entries of any size before it applies them, so
+    /// [`StateMachine`](super::StateMachine) reads their content itself. Nothing else calls this.
     async fn entries_stream<RB>(
         &mut self,
         range: RB,
@@ -184,18 +188,9 @@ impl<W: World> RaftLogReader<TypeConfig<W>> for LogStore<W> {
     where
         RB: RangeBounds<u64> + Clone + Debug + Send,
     {
-        let state = (self.clone(), self.clamp(&range), Vec::new().into_iter());
-        Box::pin(stream::try_unfold(state, |(store, mut rest, mut buffered)| async move {
-            if let Some(entry) = buffered.next() {
-                return Ok(Some((entry, (store, rest, buffered))));
-            }
-            if rest.is_empty() {
-                return Ok(None);
-            }
-            buffered = store.read_repaired(rest.clone(), READ_BYTES).await?.into_iter();
-            rest.start += buffered.len() as u64;
-            Ok(buffered.next().map(|entry| (entry, (store, rest, buffered))))
-        }))
+        let entry = |id| Entry { log_id: to_log_id::<W>(id), payload: EntryPayload::Blank };
+        let (range, wal) = (self.clamp(&range), self.wal.clone());
+        stream::iter(range.map(move |index| wal.log_id(index).map(entry).ok_or_else(|| missing(index))))
     }
 
     /// The last log id of each term. Uses the index in memory, while openraft's default implementation reads entries.

@@ -9,15 +9,13 @@
 //! `partition` and `server` use openraft's types, too. The rest of the crate uses the aliases below and
 //! our own `LogId` and `Vote`.
 //!
-//! These settings in `config` and `types` are needed for safety. There is one leader per term (`leader_id_std`). A restarted leader does
-//! not continue to lead (`enable_leader_restore = false`), because it could reuse a log id whose entry was lost with an unsynced tail.
-//! Pre-vote is on. There are no lease reads. openraft takes no snapshot by itself.
+//! These settings in `config` and `types` are needed for safety. There is one leader per term (`leader_id_std`). Pre-vote is on.
+//! There are no lease reads. openraft takes no snapshot by itself.
 mod commit_clock;
 mod config;
 mod convert;
 mod log_store;
 mod network;
-mod read_rounds;
 mod snapshot;
 mod state_machine;
 mod types;
@@ -30,7 +28,6 @@ pub(crate) use convert::{heartbeat_request, log_id_from_wire, log_id_to_wire, vo
 pub(crate) use convert::{last_member, wal_entry_from_wire, wal_entry_to_wire};
 pub(crate) use log_store::{LogStore, become_sole_member};
 pub(crate) use network::{Network, StreamFloor};
-pub(crate) use read_rounds::ReadRounds;
 pub(crate) use state_machine::{StateMachine, to_snapshot, yield_now};
 pub(crate) use types::{ApplyResult, Metrics, Raft, RaftConfig, TypeConfig};
 

@@ -4,7 +4,6 @@ use super::{
         append_to_wire, check_consecutive, from_log_id, from_vote, heartbeat_to_wire, log_id_from_wire, log_id_to_wire,
         to_log_id, to_vote, transfer_to_wire, vote_from_wire, vote_to_wire,
     },
-    read_rounds::ReadRounds,
     snapshot::SnapshotSender,
     state_machine::SnapshotData,
     types::TypeConfig,
@@ -30,8 +29,8 @@ use openraft::{
     impls::EmptyNode,
     network::{Backoff, RPCOption},
     raft::{
-        AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendError, StreamAppendResult,
-        TransferLeaderError, TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
+        AppendEntriesRequest, AppendError, AppendResult, SnapshotResponse, TransferLeaderError, TransferLeaderRequest,
+        TransferLeaderResponse, VoteRequest, VoteResponse,
     },
 };
 use openraft_rt::Select2;
@@ -70,11 +69,11 @@ pub(crate) struct Network<W: World> {
     partition: PartitionId,
     voters: Arc<Voters>,
     floor: Arc<StreamFloor>,
-    rounds: Arc<ReadRounds>,
     peers: Arc<Peers<W>>,
     vitals: Arc<Vitals<W>>,
     copy_limit: Arc<CopyLimit<W>>,
     checkpoints: Checkpoints<W>,
+    answer_timeout: Duration,
 }
 
 impl<W: World> Network<W> {
@@ -82,7 +81,6 @@ impl<W: World> Network<W> {
         partition: PartitionId,
         voters: Arc<Voters>,
         floor: Arc<StreamFloor>,
-        rounds: Arc<ReadRounds>,
         host: &NodeContext<W>,
     ) -> Self {
         let (peers, vitals, copy_limit) = (host.peers.clone(), host.vitals.clone(), host.copy_limit.clone());
@@ -90,11 +88,11 @@ impl<W: World> Network<W> {
             partition,
             voters,
             floor,
-            rounds,
             peers,
             vitals,
             copy_limit,
             checkpoints: host.checkpoints.checkpoints().clone(),
+            answer_timeout: host.timing.election_max,
         }
     }
 
@@ -104,11 +102,11 @@ impl<W: World> Network<W> {
             partition: self.partition,
             voters: self.voters.clone(),
             floor: self.floor.clone(),
-            rounds: self.rounds.clone(),
             peers: self.peers.clone(),
             vitals: self.vitals.clone(),
             copy_limit: self.copy_limit.clone(),
             checkpoints: self.checkpoints.clone(),
+            answer_timeout: self.answer_timeout,
             last_old_entry: OnceLock::new(),
             heartbeats_only,
         }
@@ -135,11 +133,12 @@ pub(crate) struct PeerClient<W: World> {
     partition: PartitionId,
     voters: Arc<Voters>,
     floor: Arc<StreamFloor>,
-    rounds: Arc<ReadRounds>,
     peers: Arc<Peers<W>>,
     vitals: Arc<Vitals<W>>,
     copy_limit: Arc<CopyLimit<W>>,
     checkpoints: Checkpoints<W>,
+    /// Time for the answer to a heartbeat or a vote. After a lease it would be of no use.
+    answer_timeout: Duration,
     /// Index of the last entry that was committed when this client began to send.
     last_old_entry: OnceLock<u64>,
     /// This client sends only heartbeats.
@@ -147,7 +146,7 @@ pub(crate) struct PeerClient<W: World> {
 }
 
 type Rpc<W, T> = Result<T, RPCError<TypeConfig<W>>>;
-type AppendResults<'s, W> = BoxStream<'s, Rpc<W, StreamAppendResult<TypeConfig<W>>>>;
+type AppendResults<'s, W> = BoxStream<'s, Rpc<W, AppendResult<TypeConfig<W>>>>;
 
 fn unreachable<W: World>(error: &PeerError) -> RPCError<TypeConfig<W>> {
     RPCError::Unreachable(Unreachable::new(error))
@@ -188,34 +187,27 @@ impl<W: World> PeerClient<W> {
         Some(self.copy_limit.take(append_size(append))).filter(|pause| !pause.is_zero())
     }
 
-    /// Sends a heartbeat and waits for the answer. openraft limits the time for it.
+    /// Sends a heartbeat and waits for the answer. openraft sends no other one meanwhile, and a busy peer drops it unanswered.
     async fn send_heartbeat(
         &self,
         request: AppendEntriesRequest<TypeConfig<W>>,
-    ) -> Rpc<W, StreamAppendResult<TypeConfig<W>>> {
+    ) -> Rpc<W, AppendResult<TypeConfig<W>>> {
         self.check_silent()?;
         let target = self.target;
         let not_connected = || unreachable(&PeerError::NotConnected(target));
         let link = self.peers.link(target).ok_or_else(not_connected)?;
         let session = link.session().ok_or_else(not_connected)?;
-        let round = self.rounds.current();
         let pending = session.beat(heartbeat_to_wire::<W>(self.partition, &request)).ok_or_else(not_connected)?;
         link.time_beats(pending.message());
-        let ack = pending.answer().await.ok_or_else(|| unreachable(&PeerError::Lost(target)))?;
-        self.handle_answer(round, ack.outcome)
+        let answer = W::timeout(self.answer_timeout, pending.answer()).await;
+        let late = |_| unreachable(&PeerError::Unavailable(target, "it has not answered a heartbeat".into()));
+        let ack = answer.map_err(late)?.ok_or_else(|| unreachable(&PeerError::Lost(target)))?;
+        append_result(target, ack.outcome)
     }
 
-    /// Converts the answer to a message that was sent in this round of reads.
-    fn handle_answer(&self, round: u64, outcome: Option<Outcome>) -> Rpc<W, StreamAppendResult<TypeConfig<W>>> {
-        if let Some(Outcome::Matched(_) | Outcome::Conflict(_)) = outcome {
-            self.rounds.confirm(self.target, round);
-        }
-        append_result(self.target, outcome)
-    }
-
-    async fn request_vote(&self, body: peer_request::Body, deadline: Duration) -> Rpc<W, VoteResponse<TypeConfig<W>>> {
+    async fn request_vote(&self, body: peer_request::Body) -> Rpc<W, VoteResponse<TypeConfig<W>>> {
         let (peer_response::Body::Vote(answer) | peer_response::Body::PreVote(answer)) =
-            self.request(body, deadline).await?
+            self.request(body, self.answer_timeout).await?
         else {
             return Err(unreachable(&PeerError::Unexpected(self.target)));
         };
@@ -224,15 +216,15 @@ impl<W: World> PeerClient<W> {
     }
 }
 
-fn append_result<W: World>(target: NodeId, outcome: Option<Outcome>) -> Rpc<W, StreamAppendResult<TypeConfig<W>>> {
+fn append_result<W: World>(target: NodeId, outcome: Option<Outcome>) -> Rpc<W, AppendResult<TypeConfig<W>>> {
     match outcome {
         Some(Outcome::Matched(matched)) => {
             Ok(Ok(matched.log_id.as_ref().map(|id| to_log_id::<W>(log_id_from_wire(id)))))
         }
-        Some(Outcome::Conflict(id)) => Ok(Err(StreamAppendError::Conflict(to_log_id::<W>(log_id_from_wire(&id))))),
-        Some(Outcome::HigherVote(vote)) => {
-            Ok(Err(StreamAppendError::HigherVote(to_vote::<W>(vote_from_wire(Some(&vote))))))
+        Some(Outcome::Conflict(id)) => {
+            Ok(Err(AppendError::Conflict { log_id: to_log_id::<W>(log_id_from_wire(&id)), hint: None }))
         }
+        Some(Outcome::HigherVote(vote)) => Ok(Err(AppendError::HigherVote(to_vote::<W>(vote_from_wire(Some(&vote)))))),
         Some(Outcome::Failed(why)) => Err(unreachable(&PeerError::Unavailable(target, why))),
         None => Err(unreachable(&PeerError::Unexpected(target))),
     }
@@ -242,7 +234,7 @@ fn vote_to_request<W: World>(request: &VoteRequest<TypeConfig<W>>) -> pb::VoteRe
     pb::VoteRequest {
         vote: Some(vote_to_wire(from_vote::<W>(&request.vote))),
         last_log_id: request.last_log_id.as_ref().map(|id| log_id_to_wire(from_log_id::<W>(id))),
-        leadership_transfer: request.leadership_transfer,
+        transfer_from: request.leadership_transfer_from.as_ref().map(|vote| vote_to_wire(from_vote::<W>(vote))),
     }
 }
 
@@ -253,20 +245,13 @@ impl<W: World> RaftNetworkV2<TypeConfig<W>> for PeerClient<W> {
         &mut self,
         request: AppendEntriesRequest<TypeConfig<W>>,
         option: RPCOption,
-    ) -> Rpc<W, AppendEntriesResponse<TypeConfig<W>>> {
-        let last = request.entries.last().map(|entry| entry.log_id).or(request.prev_log_id);
+    ) -> Rpc<W, AppendResult<TypeConfig<W>>> {
         let target = self.target;
         let mut answers = self.stream_append(stream::iter([request]), option).await?;
-        let answer = answers.next().await.unwrap_or_else(|| Err(unreachable(&PeerError::Unexpected(target))));
-        Ok(match answer? {
-            Ok(matched) if matched == last => AppendEntriesResponse::Success,
-            Ok(matched) => AppendEntriesResponse::PartialSuccess(matched),
-            Err(StreamAppendError::Conflict(_)) => AppendEntriesResponse::Conflict,
-            Err(StreamAppendError::HigherVote(vote)) => AppendEntriesResponse::HigherVote(vote),
-        })
+        answers.next().await.unwrap_or_else(|| Err(unreachable(&PeerError::Unexpected(target))))
     }
 
-    fn stream_append<'s, S>(&'s mut self, mut input: S, _: RPCOption) -> BoxFuture<'s, Rpc<W, AppendResults<'s, W>>>
+    fn stream_append<'s, S>(&'s mut self, input: S, _: RPCOption) -> BoxFuture<'s, Rpc<W, AppendResults<'s, W>>>
     where
         S: Stream<Item = AppendEntriesRequest<TypeConfig<W>>> + Send + Unpin + 'static,
     {
@@ -275,38 +260,22 @@ impl<W: World> RaftNetworkV2<TypeConfig<W>> for PeerClient<W> {
                 let this = &*self;
                 return Ok(input.then(move |request| this.send_heartbeat(request)).boxed());
             }
-            if let Some(appends) = self.open_append() {
-                return Ok(pump(self, input, appends));
-            }
-            // openraft waits between its attempts inside the input stream. If this failed before polling the stream, openraft would retry
-            // in a busy loop. By the time the stream has an item, the connection may be back.
-            let this = &*self;
-            let late = stream::once(async move {
-                let Some(first) = input.next().await else { return stream::empty().boxed() };
-                match this.open_append() {
-                    Some(appends) => pump(this, stream::iter([first]).chain(input), appends),
-                    None => stream::iter([Err(unreachable(&PeerError::NotConnected(this.target)))]).boxed(),
-                }
-            });
-            Ok(late.flatten().boxed())
+            let appends = self.open_append().ok_or_else(|| unreachable(&PeerError::NotConnected(self.target)))?;
+            Ok(pump(self, input, appends))
         }
         .boxed()
     }
 
-    async fn vote(
-        &mut self,
-        request: VoteRequest<TypeConfig<W>>,
-        option: RPCOption,
-    ) -> Rpc<W, VoteResponse<TypeConfig<W>>> {
-        self.request_vote(peer_request::Body::Vote(vote_to_request::<W>(&request)), option.hard_ttl()).await
+    async fn vote(&mut self, request: VoteRequest<TypeConfig<W>>, _: RPCOption) -> Rpc<W, VoteResponse<TypeConfig<W>>> {
+        self.request_vote(peer_request::Body::Vote(vote_to_request::<W>(&request))).await
     }
 
     async fn pre_vote(
         &mut self,
         request: VoteRequest<TypeConfig<W>>,
-        option: RPCOption,
+        _: RPCOption,
     ) -> Rpc<W, VoteResponse<TypeConfig<W>>> {
-        self.request_vote(peer_request::Body::PreVote(vote_to_request::<W>(&request)), option.hard_ttl()).await
+        self.request_vote(peer_request::Body::PreVote(vote_to_request::<W>(&request))).await
     }
 
     async fn transfer_leader(
@@ -393,7 +362,7 @@ where
     S: Stream<Item = AppendEntriesRequest<TypeConfig<W>>> + Unpin,
 {
     /// Returns the next answer. Meanwhile it sends the appends that openraft provides, up to the limits of the window.
-    fn poll(&mut self, cx: &mut Context<'_>) -> Poll<Option<Rpc<W, StreamAppendResult<TypeConfig<W>>>>> {
+    fn poll(&mut self, cx: &mut Context<'_>) -> Poll<Option<Rpc<W, AppendResult<TypeConfig<W>>>>> {
         if self.failed {
             return Poll::Ready(None);
         }
@@ -418,7 +387,7 @@ where
             match self.appends.poll_ack(cx) {
                 Poll::Ready(Some(ack)) => {
                     let result = match self.window.answered(ack.answered) {
-                        true => self.client.handle_answer(self.window.answered_round, ack.outcome),
+                        true => append_result(self.client.target, ack.outcome),
                         false => Err(unreachable(&PeerError::Unexpected(self.client.target))),
                     };
                     if let Ok(Ok(Some(matched))) = &result {
@@ -477,7 +446,7 @@ where
         append.no_ack = append.entries.is_empty() && self.window.has_sent();
         match append.no_ack {
             true => self.window.sent_without_ack(),
-            false => self.window.sent(append_size(&append), self.client.rounds.current()),
+            false => self.window.sent(append_size(&append)),
         }
         // If the connection is lost, the stream of answers ends.
         Ok(self.appends.send(append))

@@ -14,7 +14,7 @@ use crate::{
     world::World,
 };
 use bytes::Bytes;
-use futures::{Stream, StreamExt};
+use futures::{Stream, TryStreamExt as _};
 use openraft::{
     EntryPayload, RaftSnapshotBuilder, StoredMembership,
     alias::{EntryOf, LogIdOf, SnapshotMetaOf, SnapshotOf, StoredMembershipOf},
@@ -82,12 +82,14 @@ impl<W: World> StateMachine<W> {
             }
             next += entries.len() as u64;
             entries.into_iter().for_each(&mut take);
-            yield_now().await;
+            if next < range.end {
+                yield_now().await;
+            }
         }
         Ok(())
     }
 
-    fn apply_entry(&self, entry: EntryOf<TypeConfig<W>>) -> ApplyResult {
+    pub(super) fn apply_entry(&self, entry: EntryOf<TypeConfig<W>>) -> ApplyResult {
         let id = from_log_id::<W>(&entry.log_id);
         match entry.payload {
             EntryPayload::Blank => self.applied.apply_empty(id, 0),
@@ -145,17 +147,26 @@ impl<W: World> RaftStateMachine<TypeConfig<W>> for StateMachine<W> {
         Ok((self.applied.last().map(to_log_id::<W>), membership::<W>(self.applied.membership())?))
     }
 
-    async fn apply<S>(&mut self, mut entries: S) -> Result<(), io::Error>
+    /// The entries have only their ids: see `LogStore::entries_stream`.
+    async fn apply<S>(&mut self, entries: S) -> Result<(), io::Error>
     where
         S: Stream<Item = Result<EntryResponder<TypeConfig<W>>, io::Error>> + Unpin + Send,
     {
-        while let Some(next) = entries.next().await {
-            let (entry, responder) = next?;
-            let applied = self.apply_entry(entry);
+        let entries: Vec<_> = entries.map_ok(|(entry, responder)| (entry.log_id, responder)).try_collect().await?;
+        let first = entries.first().map_or(0, |(id, _)| id.index());
+        let range = first..first + entries.len() as u64;
+
+        let mut entries = entries.into_iter();
+        let apply = |entry: EntryOf<TypeConfig<W>>| {
+            let (id, responder) = entries.next().expect("the range has an index for each entry");
+            assert_eq!(entry.log_id, id, "a committed entry was replaced");
+            let result = self.apply_entry(entry);
             if let Some(responder) = responder {
-                responder.send(applied);
+                responder.send(result);
             }
-        }
+        };
+        self.read(range, apply).await?;
+
         self.applied.publish();
         self.log.clock().applied(self.applied.next_index());
         Ok(())

@@ -1,3 +1,5 @@
+mod clusters;
+
 use super::*;
 use crate::{
     id::{ClusterId, PartitionId},
@@ -7,7 +9,7 @@ use crate::{
 };
 use bytes::Bytes;
 use corduroy_proto::v1 as pb;
-use futures::Stream;
+use futures::{Stream, TryStreamExt as _};
 use openraft::{
     RaftSnapshotBuilder, StorageError,
     alias::{LogIdOf, SnapshotMetaOf, SnapshotOf, StoredMembershipOf},
@@ -60,7 +62,7 @@ impl StoreBuilder<Config, LogStore<RealWorld>, SuiteMachine, (tempfile::TempDir,
 type SuiteSnapshot = SnapshotOf<Config, pb::PartitionSnapshot>;
 
 /// The suite expects a new snapshot to have all applied entries, but ours is the base. So this makes such snapshots, in
-/// memory. Everything else is done by the real state machine, including their installation.
+/// memory. It also applies entries that are not in the log. Everything else is done by the real state machine.
 struct SuiteMachine {
     inner: StateMachine<RealWorld>,
     applied: Arc<AppliedState>,
@@ -91,11 +93,15 @@ impl RaftStateMachine<Config> for SuiteMachine {
         self.inner.applied_state().await
     }
 
-    async fn apply<S>(&mut self, entries: S) -> io::Result<()>
+    async fn apply<S>(&mut self, mut entries: S) -> io::Result<()>
     where
         S: Stream<Item = io::Result<EntryResponder<Config>>> + Unpin + Send,
     {
-        self.inner.apply(entries).await
+        while let Some((entry, responder)) = entries.try_next().await? {
+            let result = self.inner.apply_entry(entry);
+            responder.into_iter().for_each(|responder| responder.send(result.clone()));
+        }
+        Ok(())
     }
 
     async fn get_snapshot_builder(&mut self) -> SuiteBuilder {

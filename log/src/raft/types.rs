@@ -9,7 +9,10 @@ use crate::{
 use corduroy_proto::Timestamp;
 use openraft::{
     RaftMetrics, RaftTypeConfig,
-    impls::{BoxedErrorSource, EmptyNode, Entry, EntryPayload, InlineBatch, ProgressResponder, leader_id_std},
+    impls::{
+        BoxedErrorSource, ChangeMembers, EmptyNode, Entry, EntryPayload, InlineBatch, Membership, ProgressResponder,
+        leader_id_std,
+    },
     type_config::alias::WatchReceiverOf,
     vote::RaftLeaderId,
 };
@@ -27,7 +30,9 @@ impl<W: World> RaftTypeConfig for TypeConfig<W> {
     type Term = Term;
     type LeaderId = leader_id_std::LeaderId<Term, NodeId>;
     type Vote = openraft::impls::Vote<Self::LeaderId>;
-    type Payload = EntryPayload<Batch, NodeId, EmptyNode>;
+    type Membership = Membership<NodeId, EmptyNode>;
+    type MembershipEdit = ChangeMembers<NodeId, EmptyNode>;
+    type Payload = EntryPayload<Batch, Self::Membership>;
     type Entry = Entry<<Self::LeaderId as RaftLeaderId>::Committed, Self::Payload>;
     type AsyncRuntime = W::Tasks;
     type Responder<T>

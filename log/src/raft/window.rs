@@ -8,14 +8,12 @@ const BYTES: usize = 8 << 20;
 
 #[derive(Debug, Default)]
 pub(super) struct Window {
-    /// Size and round of reads of each unanswered append, in order; `None` for those that need no ack. `bytes` is the sum of the sizes.
-    unanswered: VecDeque<Option<(usize, u64)>>,
+    /// Size of each unanswered append, in order; `None` for those that need no ack. `bytes` is the sum of the sizes.
+    unanswered: VecDeque<Option<usize>>,
     bytes: usize,
     /// How many of them need an ack.
     awaited: usize,
     answered: u64,
-    /// The round of the last append that was answered.
-    pub(super) answered_round: u64,
 }
 
 impl Window {
@@ -33,9 +31,9 @@ impl Window {
         self.answered > 0 || !self.unanswered.is_empty()
     }
 
-    /// Records that an append of this size was sent, in this [round of reads](super::ReadRounds).
-    pub(super) fn sent(&mut self, bytes: usize, round: u64) {
-        self.unanswered.push_back(Some((bytes, round)));
+    /// Records that an append of this size was sent.
+    pub(super) fn sent(&mut self, bytes: usize) {
+        self.unanswered.push_back(Some(bytes));
         self.bytes += bytes;
         self.awaited += 1;
     }
@@ -49,8 +47,7 @@ impl Window {
     pub(super) fn answered(&mut self, answered: u64) -> bool {
         while self.answered < answered {
             let Some(append) = self.unanswered.pop_front() else { return false };
-            if let Some((bytes, round)) = append {
-                self.answered_round = round;
+            if let Some(bytes) = append {
                 self.bytes -= bytes;
                 self.awaited -= 1;
             }
@@ -69,12 +66,12 @@ mod tests {
         let mut window = Window::default();
         for _ in 0..APPENDS {
             assert!(!window.is_full());
-            window.sent(1, 0);
+            window.sent(1);
         }
         assert!(window.is_full());
         assert!(window.answered(1) && !window.is_full());
         assert!(window.answered(APPENDS as u64) && window.is_empty());
-        window.sent(BYTES, 0);
+        window.sent(BYTES);
         assert!(window.is_full(), "a single append may be larger than the limit");
         assert!(window.answered(1 + APPENDS as u64) && !window.is_full());
     }
@@ -85,7 +82,7 @@ mod tests {
         assert!(!window.has_sent());
         (0..2 * APPENDS).for_each(|_| window.sent_without_ack());
         assert!(window.has_sent() && window.is_empty() && !window.is_full());
-        window.sent(1, 0);
+        window.sent(1);
         assert!(!window.is_empty());
         assert!(window.answered(2 * APPENDS as u64 + 1) && window.is_empty());
     }
@@ -93,9 +90,9 @@ mod tests {
     #[test]
     fn answer_to_unsent_append_is_refused() {
         let mut window = Window::default();
-        window.sent(7, 0);
+        window.sent(7);
         assert!(window.answered(0) && window.answered(1) && window.answered(1), "a repeated answer changes nothing");
-        window.sent(7, 0);
+        window.sent(7);
         assert!(!window.answered(u64::MAX));
     }
 }

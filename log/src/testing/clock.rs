@@ -131,6 +131,14 @@ impl Instant for SimTime {
     fn now() -> Self {
         SimTime(Current::clock().map_or_else(virtual_nanos, |clock| clock.local_nanos()))
     }
+
+    fn checked_add(&self, duration: Duration) -> Option<Self> {
+        self.0.checked_add(duration.as_nanos().try_into().ok()?).map(SimTime)
+    }
+
+    fn checked_sub(&self, duration: Duration) -> Option<Self> {
+        self.0.checked_sub(duration.as_nanos().try_into().ok()?).map(SimTime)
+    }
 }
 
 impl fmt::Debug for SimTime {

@@ -25,6 +25,8 @@ pub struct NodeStats {
     pub failed_calls: u64,
     /// Calls of [`Sim::corrupt_file`] that damaged a file.
     pub corrupted_files: u64,
+    /// Bytes that were read from the disk.
+    pub read_bytes: u64,
 }
 
 /// Effects of faults on one direction of a link since the simulation began. Counts packets and connection events.
@@ -70,6 +72,7 @@ impl Sim {
             slow_syncs: disk.slow_syncs,
             failed_calls: disk.faults.failures.len() as u64,
             corrupted_files: disk.faults.corrupted.len() as u64,
+            read_bytes: disk.faults.read_bytes,
         }
     }
 

@@ -62,10 +62,9 @@ fn restarted_leader_without_majority_does_not_lead() {
         let log = cluster.restart(leader).await.unwrap();
         sim.sleep(100 * MS).await;
         let partition = log.partition("order", 0).unwrap();
-        // An executor checks this regularly, and the first check starts the time limit.
-        partition.leader_term();
+        assert_eq!(partition.leader_term(), None);
         sim.sleep(1000 * MS).await;
-        assert!(partition.core.raft.as_leader().is_ok_and(|leader| partition.core.applied.term() >= leader.term()));
+        assert_eq!(partition.core.log.wal().vote().map(|vote| vote.node), Some(leader));
         assert_eq!(partition.leader_term(), None);
     });
 }

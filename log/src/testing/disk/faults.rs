@@ -128,6 +128,8 @@ pub(in crate::testing) struct Faults {
     /// Whether the predicate of [`PlantedBug::SyncDataLies`] held for a write since the last sync.
     lie: bool,
     pub(super) stale_reads: u64,
+    /// Bytes that were read.
+    pub(in crate::testing) read_bytes: u64,
     pub(in crate::testing) corrupted: Vec<CorruptedFile>,
 }
 

@@ -272,6 +272,7 @@ impl DiskFile for SimFile {
     fn read_exact_at(&self, offset: u64, buffer: &mut [u8]) -> io::Result<()> {
         let mut storage = self.disk.look()?;
         storage.faults.check(DiskCall::Read)?;
+        storage.faults.read_bytes += buffer.len() as u64;
         let content = lock(&self.content);
         match storage.faults.stale_reads.checked_sub(1) {
             Some(left) => {
