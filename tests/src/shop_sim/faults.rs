@@ -16,6 +16,8 @@ const MS: Duration = Duration::from_millis(1);
 pub(super) const MACHINES: [NodeId; 4] = [1, 2, 3, 4];
 /// Maximum time until a node under load reaches a write.
 const WRITES: Duration = Duration::from_secs(10);
+/// Time until the nodes have enough readings of corrected clocks.
+const CLOCKS_AGREE: Duration = Duration::from_secs(4);
 const HOUR: i64 = 3_600_000_000;
 
 /// Executes a fault. Afterwards all nodes run without faults.
@@ -198,6 +200,19 @@ async fn wait_for_commands(run: &Run) {
     if run.in_flight() > 0 {
         run.record(Event::Interrupted);
     }
+}
+
+/// Corrects the clocks if several are wrong, and services have stopped because no majority agrees. That is promised only for one.
+pub(super) async fn end_dispute_of_clocks(run: &Run, faults: &[Fault]) {
+    let wrong = faults.iter().filter(|fault| matches!(fault.kind, FaultKind::WrongClock | FaultKind::JumpingClock));
+    let is_disputed = |node: &NodeId| run.shop.logs().log(*node).is_some_and(|log| log.time().is_disputed);
+    if wrong.count() < 2 || !run.nodes().iter().any(is_disputed) {
+        return;
+    }
+
+    run.nodes().into_iter().for_each(|node| run.sim().synchronize_clock(node));
+    run.sim().sleep(CLOCKS_AGREE).await;
+    run.shop.ready().await;
 }
 
 /// An error of up to two hours for a wall clock. With an error of days, idempotency keys would expire.

@@ -228,6 +228,7 @@ async fn run_cluster(sim: &Sim, seed: u64, loads: &[Load], plan: &Plan) -> Resul
     let answered = run.answered_within(began, run.sim().elapsed());
     run.check(answered >= ANSWERS, || format!("only {answered} commands were answered during all the faults"));
     run.shop.ready().await;
+    faults::end_dispute_of_clocks(&run, &plan.faults).await;
     check_progress(&run, "after the last fault").await?;
     run.end();
     if has_backups {
@@ -239,6 +240,7 @@ async fn run_cluster(sim: &Sim, seed: u64, loads: &[Load], plan: &Plan) -> Resul
     run.sim().trace("the last power cut");
     faults::power_off(&run).await;
     run.shop.ready().await;
+    faults::end_dispute_of_clocks(&run, &plan.faults).await;
     till_clients.repeat(&run).await;
     checkout_clients.repeat(&run).await;
     campaign_clients.repeat(&run).await;
