@@ -225,7 +225,9 @@ impl Client {
         let record = NewRecord::new(value);
         match id.0.get() % KEYS {
             key if key > 0 && self.run.settings.key_index => {
-                (id, record.with_key(self.key_in(partition, &format!("key {key}"))))
+                // Other topics have no key index, and may have more partitions.
+                let indexed = partition % self.run.settings.partitions;
+                (id, record.with_key(self.key_in(indexed, &format!("key {key}"))))
             }
             _ => (id, record),
         }
