@@ -190,11 +190,13 @@ impl<W: World> Partition<W> {
         self.change_elections(|elections| elections.is_timer_running = running);
     }
 
-    /// openraft has one switch for both.
+    /// openraft has one switch for elections and their timer.
     fn change_elections(&self, change: impl FnOnce(&mut Elections)) {
         let mut elections = lock(&self.leadership().elections);
         change(&mut elections);
-        let (config, is_on) = (self.core.raft.runtime_config(), elections.is_enabled && elections.is_timer_running);
+
+        let config = self.core.raft.runtime_config();
+        let is_on = elections.is_enabled && elections.is_timer_running;
         if config.is_elect_enabled() != is_on {
             config.elect(is_on);
         }

@@ -189,7 +189,8 @@ impl<W: World> RaftLogReader<TypeConfig<W>> for LogStore<W> {
         RB: RangeBounds<u64> + Clone + Debug + Send,
     {
         let entry = |id| Entry { log_id: to_log_id::<W>(id), payload: EntryPayload::Blank };
-        let (range, wal) = (self.clamp(&range), self.wal.clone());
+        let range = self.clamp(&range);
+        let wal = self.wal.clone();
         stream::iter(range.map(move |index| wal.log_id(index).map(entry).ok_or_else(|| missing(index))))
     }
 

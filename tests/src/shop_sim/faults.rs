@@ -202,7 +202,8 @@ async fn wait_for_commands(run: &Run) {
     }
 }
 
-/// Corrects the clocks if several are wrong, and services have stopped because no majority agrees. That is promised only for one.
+/// Corrects the clocks if several are wrong, and services have stopped because no majority agrees. They need to tolerate only
+/// one wrong clock.
 pub(super) async fn end_dispute_of_clocks(run: &Run, faults: &[Fault]) {
     let wrong = faults.iter().filter(|fault| matches!(fault.kind, FaultKind::WrongClock | FaultKind::JumpingClock));
     let is_disputed = |node: &NodeId| run.shop.logs().log(*node).is_some_and(|log| log.time().is_disputed);

@@ -38,7 +38,8 @@ fn idle_packets(partitions: u32) -> u64 {
 
 #[test]
 fn quiet_followers_ask_for_no_votes() {
-    let (few, many) = (idle_packets(3), idle_packets(24));
+    let few = idle_packets(3);
+    let many = idle_packets(24);
     assert!(few > 0 && many < few * 11 / 10, "{few} packets for 3 partitions, {many} for 24");
 }
 
@@ -103,10 +104,13 @@ fn backlog_is_not_read_into_memory_at_once() {
     let sim = Sim::seed(1);
     sim.run(async {
         let readings = Arc::<Mutex<Vec<_>>>::default();
-        let (shared, world) = (readings.clone(), sim.clone());
+        let shared = readings.clone();
+        let world = sim.clone();
         let cluster = SimCluster::with_config(&sim, 3, move |config| {
             config.limits.hot_tail_bytes = 8 << 10;
-            let (sim, node, readings) = (world.clone(), config.node, shared.clone());
+            let sim = world.clone();
+            let node = config.node;
+            let readings = shared.clone();
             let gauge = move || Box::new(ReadGauge { sim: sim.clone(), node, readings: readings.clone() }) as _;
             config.machines = MachineFactory::new(move |topic, _| (topic == "large").then(&gauge));
         });
