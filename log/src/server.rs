@@ -22,6 +22,7 @@ use crate::{
     wal::Space,
     world::{Connection, InstantOf, World},
 };
+use bytes::Bytes;
 use corduroy_proto::{
     Consistency, Timestamp,
     v1::{
@@ -40,7 +41,10 @@ use std::{
     collections::{BTreeMap, VecDeque},
     future::poll_fn,
     pin::Pin,
-    sync::{Arc, Mutex, MutexGuard, OnceLock},
+    sync::{
+        Arc, Mutex, MutexGuard, OnceLock,
+        atomic::{AtomicU64, Ordering},
+    },
     task::{Context, Poll, Waker},
     time::Duration,
 };
@@ -74,6 +78,30 @@ pub(crate) struct ServerContext<W: World> {
     pub controller: OnceLock<Arc<Controller<W>>>,
     /// Held while a node is being admitted: one at a time.
     pub admission_lock: tokio::sync::Mutex<()>,
+    pub announcers: Announcers,
+}
+
+/// The connection on which each peer announces its state. One that the peer has left for another route can deliver older announcements
+/// when its link heals.
+#[derive(Default)]
+pub(crate) struct Announcers {
+    accepted: AtomicU64,
+    newest: Mutex<BTreeMap<NodeId, u64>>,
+}
+
+impl Announcers {
+    /// Numbers a connection that was just accepted.
+    fn next_number(&self) -> u64 {
+        self.accepted.fetch_add(1, Ordering::Relaxed)
+    }
+
+    /// Records an announcement on a connection. Returns whether a later connection has made one.
+    fn is_outdated(&self, peer: NodeId, connection: u64) -> bool {
+        let mut newest = self.newest.lock().expect("no panic while it is locked");
+        let newest = newest.entry(peer).or_default();
+        *newest = connection.max(*newest);
+        connection < *newest
+    }
 }
 
 impl<W: World> ServerContext<W> {
@@ -85,29 +113,56 @@ impl<W: World> ServerContext<W> {
     }
 }
 
-/// Serves one accepted connection until it is lost.
-pub(crate) async fn serve<W: World>(connection: Connection, serving: Arc<ServerContext<W>>) {
-    let ServerContext { directory, map, .. } = &*serving;
-    let Connection { outgoing, mut incoming, peer: proven } = connection;
-    let first = W::timeout(HANDSHAKE_TIMEOUT, incoming.next()).await;
-    let hello = match first.map(first_message) {
-        Ok(Ok(Body::Hello(hello))) => hello,
-        Ok(Ok(Body::Join(request))) => {
-            // Boxed, because it is large and rare.
-            let answer = Box::pin(joining::answer_join(&serving, request)).await;
-            outgoing.send(handshake_packet(answer)).await.ok();
-            return;
+/// Serves one accepted connection until it is lost. The rare kinds are boxed, because their futures are large.
+pub(crate) async fn serve<W: World>(mut connection: Connection, serving: Arc<ServerContext<W>>) {
+    let router = serving.peers.router();
+    let proven = connection.peer;
+    let served = match first_of::<W>(&mut connection).await {
+        Some(Body::Relay(_)) if proven.is_some_and(|node| serving.directory.is_removed(node)) => {
+            Err("it has left the cluster".into())
         }
-        Ok(Ok(Body::JoinCheck(_))) => {
-            let check = JoinCheck { node: directory.me(), ..JoinCheck::default() };
-            outgoing.send(handshake_packet(Body::JoinCheck(check))).await.ok();
-            return;
-        }
-        _ => {
-            serving.record_refusal(proven, "it did not start with a handshake");
-            return;
-        }
+        Some(Body::Relay(request)) => Box::pin(router.relay(connection, request)).await,
+        Some(Body::Tunnel(first)) => Box::pin(serve_tunnel(connection, first, &serving)).await,
+        first => return serve_caller(connection, first, &serving).await,
     };
+    if let Err(why) = served {
+        serving.record_refusal(proven, &why);
+    }
+}
+
+async fn serve_tunnel<W: World>(
+    carrier: Connection,
+    first: Bytes,
+    serving: &Arc<ServerContext<W>>,
+) -> Result<(), String> {
+    let mut tunnel = serving.peers.router().accept_tunnel(carrier, first).await?;
+    let first = first_of::<W>(&mut tunnel).await;
+    serve_caller(tunnel, first, serving).await;
+    Ok(())
+}
+
+/// The first message of a connection, which tells its kind.
+async fn first_of<W: World>(connection: &mut Connection) -> Option<Body> {
+    first_message(W::timeout(HANDSHAKE_TIMEOUT, connection.incoming.next()).await.ok()?).ok()
+}
+
+/// Serves a connection that ends at this node.
+async fn serve_caller<W: World>(connection: Connection, first: Option<Body>, serving: &Arc<ServerContext<W>>) {
+    let answer = match first {
+        Some(Body::Hello(hello)) => return serve_peer(connection, hello, serving).await,
+        Some(Body::Ping(_)) => return serving.peers.router().answer_pings(connection).await,
+        Some(Body::Join(request)) => Box::pin(joining::answer_join(serving, request)).await,
+        Some(Body::JoinCheck(_)) => Body::JoinCheck(JoinCheck { node: serving.directory.me(), ..JoinCheck::default() }),
+        _ => return serving.record_refusal(connection.peer, "it did not start with a handshake"),
+    };
+    connection.outgoing.send(handshake_packet(answer)).await.ok();
+}
+
+/// Answers the handshake of a peer, and then its messages.
+async fn serve_peer<W: World>(connection: Connection, hello: pb::Hello, serving: &Arc<ServerContext<W>>) {
+    let ServerContext { directory, map, announcers, .. } = &**serving;
+    let Connection { outgoing, mut incoming, peer: proven } = connection;
+    let number = announcers.next_number();
     let mut removals = map.removals();
     let run = hello.handshake.as_ref().map_or(0, |handshake| handshake.run);
     let (answer, peer) = match directory.check_hello(&hello, proven).await {
@@ -127,7 +182,8 @@ pub(crate) async fn serve<W: World>(connection: Connection, serving: Arc<ServerC
     let feeder = FeedServer::new(serving.hosted.clone(), directory.clone(), outgoing.clone());
     let answers = Responder { outbox: Outbox::start::<W>(outgoing, directory.clone()) };
     let requests = Budget::new(MAX_REQUESTS);
-    let mut caller = Caller { peer, answers, streams: BTreeMap::new(), feeder, requests, serving: serving.clone() };
+    let mut caller =
+        Caller { peer, number, answers, streams: BTreeMap::new(), feeder, requests, serving: serving.clone() };
     while let Some(Ok(packet)) = incoming.next().await {
         let before = std::mem::replace(&mut removals, map.removals());
         if removals != before && directory.is_removed(peer) {
@@ -142,6 +198,8 @@ pub(crate) async fn serve<W: World>(connection: Connection, serving: Arc<ServerC
 /// The state of one connected caller.
 struct Caller<W: World> {
     peer: NodeId,
+    /// See [`Announcers`].
+    number: u64,
     answers: Responder,
     streams: BTreeMap<u64, ReplicationStream<W>>,
     feeder: FeedServer<W>,
@@ -176,6 +234,8 @@ struct ReceivedAppend<W: World> {
 impl<W: World> Caller<W> {
     fn handle(&mut self, body: Body) {
         match body {
+            Body::Condition(_) | Body::Leaderships(_) | Body::Gone(_)
+                if self.serving.announcers.is_outdated(self.peer, self.number) => {}
             Body::AppendOpen(open) => self.open(open.stream, PartitionId(open.partition)),
             Body::Append(append) => self.append(append),
             Body::AppendClose(close) => drop(self.streams.remove(&close.stream)),

@@ -4,7 +4,7 @@ use crate::{
     address::NodeAddress,
     cluster::Members,
     id::{NodeId, Offset, PartitionId},
-    peer::{self, Outbox, PeerDirectory},
+    peer::{self, Outbox, PeerDirectory, Router},
     world::{Connection, Purpose, World},
 };
 use corduroy_proto::v1::{FeedBatch, FeedClose, FeedCredit, FeedOpen, peer_message::Body};
@@ -22,7 +22,7 @@ use tokio::sync::{mpsc, oneshot};
 
 /// The connections to all other members, open or not.
 pub(crate) struct FeedConnections<W: World> {
-    net: W::Net,
+    router: Arc<Router<W>>,
     directory: Arc<PeerDirectory<W>>,
     members: Arc<Members>,
     /// By node. `None`: this node is stopping, and no connection may be added.
@@ -62,8 +62,8 @@ pub(crate) enum FeedMessage {
 }
 
 impl<W: World> FeedConnections<W> {
-    pub(crate) fn new(net: W::Net, directory: Arc<PeerDirectory<W>>, members: Arc<Members>) -> Arc<Self> {
-        Arc::new(FeedConnections { net, directory, members, open: Mutex::new(Some(BTreeMap::new())) })
+    pub(crate) fn new(router: Arc<Router<W>>, directory: Arc<PeerDirectory<W>>, members: Arc<Members>) -> Arc<Self> {
+        Arc::new(FeedConnections { router, directory, members, open: Mutex::new(Some(BTreeMap::new())) })
     }
 
     /// Runs `change` on the connection to a node. Fails if this node is stopping.
@@ -103,7 +103,7 @@ impl<W: World> FeedConnections<W> {
     }
 
     async fn connect(&self, to: &NodeAddress) -> Result<Arc<FeedConnection>, String> {
-        let connected = peer::connect::<W>(&self.net, &self.directory, to, Purpose::Bulk).await;
+        let connected = peer::connect(&self.router, &self.directory, to, Purpose::Bulk).await;
         let (Connection { outgoing, mut incoming, .. }, _) = connected.map_err(|trouble| trouble.text)?;
         let (keep_open, mut closed) = oneshot::channel();
         let connection = Arc::new(FeedConnection {

@@ -8,6 +8,7 @@ use super::{
     handshake::{HandshakeError, PeerDirectory, ends_node},
     outbox::Outbox,
     quiet::{decode_groups, encode_groups},
+    router::Router,
     session::Session,
 };
 use crate::{
@@ -15,9 +16,8 @@ use crate::{
     halt::Halt,
     id::{NodeId, PartitionId},
     refusals::RefusalCounter,
-    telemetry::catalog::PEER_ROUND_TRIP_SECONDS,
     vitals::{Processes, QuietGroup, Vitals},
-    world::{Connection, InstantOf, Net, NetError, Purpose, Tasks, World},
+    world::{Connection, InstantOf, NetError, Purpose, Tasks, World},
 };
 use corduroy_proto::{
     Timestamp,
@@ -63,7 +63,7 @@ pub(crate) enum PeerError {
 /// What all links need.
 #[derive(Clone)]
 pub(super) struct LinkContext<W: World> {
-    pub(super) net: W::Net,
+    pub(super) router: Arc<Router<W>>,
     pub(super) directory: Arc<PeerDirectory<W>>,
     pub(super) vitals: Arc<Vitals<W>>,
     pub(super) processes: Arc<Processes<W>>,
@@ -79,8 +79,6 @@ pub(crate) struct Link<W: World> {
     changed: Notify,
     /// Ends the pause before the next attempt.
     retry_now: Notify,
-    /// The message with heartbeats whose round trip is being measured, and when it was sent.
-    timed_beats: Mutex<Option<(u64, InstantOf<W>)>>,
 }
 
 #[derive(Default)]
@@ -121,7 +119,7 @@ impl<W: World> Link<W> {
         let state = Mutex::default();
         let changed = Notify::new();
         let retry_now = Notify::new();
-        let link = Arc::new(Link { to, purpose, shared, state, changed, retry_now, timed_beats: Mutex::default() });
+        let link = Arc::new(Link { to, purpose, shared, state, changed, retry_now });
         drop(W::spawn(link.clone().run()));
         link
     }
@@ -177,33 +175,11 @@ impl<W: World> Link<W> {
         }
     }
 
-    fn timed_beats(&self) -> MutexGuard<'_, Option<(u64, InstantOf<W>)>> {
-        self.timed_beats.lock().expect("bookkeeping does not panic")
-    }
-
-    /// Begins to measure the round trip of a message with heartbeats, unless another one is measured. The sender cannot do that: it
-    /// does not wait for a late answer.
-    pub(crate) fn time_beats(&self, message: u64) {
-        self.timed_beats().get_or_insert_with(|| (message, W::now()));
-    }
-
-    fn note_beats_answered(&self, message: u64) {
-        if let Some((_, sent)) = self.timed_beats().take_if(|(timed, _)| *timed <= message) {
-            self.record_round_trip(sent);
-        }
-    }
-
-    fn record_round_trip(&self, sent: InstantOf<W>) {
-        self.shared.vitals.telemetry.timer(&PEER_ROUND_TRIP_SECONDS, &self.peer().to_string()).record(sent.elapsed());
-    }
-
     /// Sends the heartbeat of quiet groups. Returns those that the peer refuses. `None`: it does not answer.
     pub(crate) async fn send_quiet_heartbeat(&self, groups: &[QuietGroup]) -> Option<Vec<QuietGroup>> {
-        let sent = W::now();
         let heartbeat = peer_request::Body::QuietHeartbeat(encode_groups(groups));
         let answer = self.request(PartitionId::default(), heartbeat, QUIET_TIMEOUT).await;
         let Ok(peer_response::Body::NotQuiet(refused)) = answer else { return None };
-        self.record_round_trip(sent);
         decode_groups(&refused)
     }
 
@@ -251,8 +227,8 @@ impl<W: World> Link<W> {
         let mut last_early_retry = None;
         let mut failures = RefusalCounter::<InstantOf<W>>::default();
         while !self.state().stopped {
-            let LinkContext { net, directory, .. } = &self.shared;
-            let trouble = match connect::<W>(net, directory, &self.to, self.purpose).await {
+            let LinkContext { router, directory, .. } = &self.shared;
+            let trouble = match connect(router, directory, &self.to, self.purpose).await {
                 Ok((connection, run)) => {
                     let began = W::now();
                     let trouble = self.run_session(connection, run).await;
@@ -304,7 +280,6 @@ impl<W: World> Link<W> {
         const STOPPED: &str = "this link has ended";
         let Connection { outgoing, mut incoming, .. } = connection;
         let LinkContext { directory, vitals, processes, on_connect, .. } = &self.shared;
-        self.timed_beats().take();
         let session = Session::new(Outbox::start::<W>(outgoing, directory.clone()));
         {
             let mut state = self.state();
@@ -344,10 +319,7 @@ impl<W: World> Link<W> {
                     Body::AppendAck(ack) => session.deliver_ack(ack),
                     Body::Response(response) => session.deliver_response(response),
                     Body::Clock(reading) => vitals.record_clock(self.peer(), Timestamp(reading.time)),
-                    Body::HeartbeatAcks(acks) => {
-                        self.note_beats_answered(acks.id);
-                        session.deliver_beat_acks(acks);
-                    }
+                    Body::HeartbeatAcks(acks) => session.deliver_beat_acks(acks),
                     other => {
                         tracing::warn!(peer = self.peer(), ?other, "ignoring a message that only a caller may send")
                     }
@@ -370,13 +342,13 @@ impl<W: World> Link<W> {
 
 /// Connects to a peer and does the handshake. Returns the connection and the run id of the peer's process.
 pub(crate) async fn connect<W: World>(
-    net: &W::Net,
+    router: &Router<W>,
     directory: &PeerDirectory<W>,
     to: &NodeAddress,
     purpose: Purpose,
 ) -> Result<(Connection, u64), ConnectError> {
     let peer = to.id;
-    let timeout = W::timeout(HANDSHAKE_TIMEOUT, net.connect(peer, &to.peer, purpose));
+    let timeout = W::timeout(HANDSHAKE_TIMEOUT, router.connect(to, purpose));
     let mut connection = timeout.await.map_err(|_| String::from("connecting timed out"))??;
     if let Some(other) = connection.peer.filter(|proven| *proven != peer) {
         return Err(format!("node {other} is at the address of node {peer}: check the configured addresses").into());

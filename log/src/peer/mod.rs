@@ -11,6 +11,7 @@
 //! does the handshake, and reconnects after a loss. Requests and their responses use the same connection. Messages of
 //! all partitions share a connection: the [`outbox`] packs all waiting messages into one packet, so load makes packets
 //! larger, not more frequent. A node that is not a member yet asks for that with messages of its own ([`joining`]).
+//! All connections go the way that the [`router`] has chosen for their peer.
 //!
 //! Replication uses *virtual streams*: opened, fed in order, acknowledged cumulatively. The heartbeats of all groups
 //! are one message ([`beats`]). Everything else is a request with an id and a deadline.
@@ -29,7 +30,11 @@ pub(crate) mod link;
 pub(crate) mod outbox;
 pub(crate) mod peers;
 mod quiet;
+mod route;
+mod router;
 mod session;
+#[cfg(test)]
+mod tests;
 
 pub(crate) use handshake::{PROTOCOL, PROTOCOL_MAX, PeerDirectory, refused};
 pub(crate) use joining::{JoinFailure, answer_checks, ask_to_join, identify};
@@ -37,6 +42,7 @@ pub(crate) use link::{PeerError, connect};
 pub(crate) use outbox::{Outbox, append_size};
 pub(crate) use peers::Peers;
 pub(crate) use quiet::{decode_groups, encode_groups};
+pub(crate) use router::Router;
 pub(crate) use session::AppendStream;
 
 use crate::{address::NodeAddress, id::NodeId};

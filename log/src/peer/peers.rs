@@ -3,6 +3,7 @@ use super::{
     MemberList, OnConnect,
     handshake::PeerDirectory,
     link::{Link, LinkContext},
+    router::Router,
     session::Session,
 };
 use crate::{
@@ -61,8 +62,14 @@ impl<W: World> Peers<W> {
         members: Arc<dyn MemberList>,
         has_calls: bool,
     ) -> Arc<Self> {
-        let (net, directory, vitals) = (net.clone(), directory.clone(), vitals.clone());
-        let shared = LinkContext { net, directory, vitals, processes: processes.clone(), on_connect };
+        let router = Router::new(directory.me(), net.clone(), vitals.telemetry.clone());
+        let shared = LinkContext {
+            router,
+            directory: directory.clone(),
+            vitals: vitals.clone(),
+            processes: processes.clone(),
+            on_connect,
+        };
         let current = Mutex::new(CurrentLinks { links: Arc::default(), stopped: false });
         let peers = Peers { shared, members, has_calls, current };
         peers.update();
@@ -81,6 +88,7 @@ impl<W: World> Peers<W> {
         let (mut links, ended): (BTreeMap<_, _>, BTreeMap<_, _>) =
             links.partition(|(node, links)| others.get(node).is_some_and(|to| to.peer == links.consensus.address()));
         ended.values().flat_map(PeerLinks::all).for_each(|link| link.stop());
+        self.shared.router.set_members(&others);
         for (node, to) in others {
             links.entry(node).or_insert_with(|| self.start_links(&to));
         }
@@ -99,6 +107,10 @@ impl<W: World> Peers<W> {
 
     fn links(&self) -> Links<W> {
         self.current().links.clone()
+    }
+
+    pub(crate) fn router(&self) -> &Arc<Router<W>> {
+        &self.shared.router
     }
 
     /// The link for everything except entries and calls.
@@ -191,6 +203,7 @@ impl<W: World> Peers<W> {
     pub(crate) fn stop(&self) {
         self.current().stopped = true;
         self.links().values().flat_map(PeerLinks::all).for_each(|link| link.stop());
+        self.shared.router.set_members(&BTreeMap::new());
     }
 }
 

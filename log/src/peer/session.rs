@@ -169,11 +169,6 @@ pub(crate) struct PendingBeat<'s> {
 }
 
 impl PendingBeat<'_> {
-    /// Id of the message that has this heartbeat.
-    pub(crate) fn message(&self) -> u64 {
-        self.id.0
-    }
-
     /// Waits for the ack. `None`: the connection was lost first.
     pub(crate) async fn answer(mut self) -> Option<AppendAck> {
         (&mut self.answer).await.ok()

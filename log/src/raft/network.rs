@@ -198,7 +198,6 @@ impl<W: World> PeerClient<W> {
         let link = self.peers.link(target).ok_or_else(not_connected)?;
         let session = link.session().ok_or_else(not_connected)?;
         let pending = session.beat(heartbeat_to_wire::<W>(self.partition, &request)).ok_or_else(not_connected)?;
-        link.time_beats(pending.message());
         let answer = W::timeout(self.answer_timeout, pending.answer()).await;
         let late = |_| unreachable(&PeerError::Unavailable(target, "it has not answered a heartbeat".into()));
         let ack = answer.map_err(late)?.ok_or_else(|| unreachable(&PeerError::Lost(target)))?;

@@ -73,6 +73,7 @@ fn node(sim: &Sim) -> Arc<ServerContext<SimWorld>> {
         refusals: Mutex::default(),
         controller: OnceLock::new(),
         admission_lock: tokio::sync::Mutex::default(),
+        announcers: Announcers::default(),
     })
 }
 
@@ -183,9 +184,9 @@ fn caller_sends_nothing_to_another_node_than_the_dialled_one() {
     let sim = Sim::seed(4);
     sim.run(async {
         let mut listener = sim.env(2).net.listen("two").await.unwrap();
-        let net = sim.env(1).net;
+        let node = node(&sim);
         let to = NodeAddress::new(3, "two");
-        let error = connect::<SimWorld>(&net, &node(&sim).directory, &to, Purpose::Bulk).await.unwrap_err();
+        let error = connect(node.peers.router(), &node.directory, &to, Purpose::Bulk).await.unwrap_err();
         assert_eq!(error.text, "node 2 is at the address of node 3: check the configured addresses");
         let received = listener.recv().await.unwrap().incoming.next().await;
         assert!(!matches!(received, Some(Ok(_))), "{received:?}");

@@ -12,7 +12,7 @@ declare_metrics! {
     APPEND_FAILURES: Counter "corduroy_append_failures_total" [];
     /// Time of a batch in `queue`, until a `majority` has it, and to `apply` it, at its leader; time of each `sync` of this node's disk.
     COMMIT_STAGE_SECONDS: Histogram "corduroy_commit_stage_seconds" [stage];
-    /// From a heartbeat of this node to its answer. Measured while this node leads a partition of that peer.
+    /// From a ping of this node to its answer, also through a detour.
     PEER_ROUND_TRIP_SECONDS: Histogram "corduroy_peer_round_trip_seconds" [peer];
     /// Entries of partitions led here that the peer does not have yet.
     REPLICATION_LAG: Gauge "corduroy_replication_lag_entries" [peer];

@@ -1,10 +1,12 @@
 //! The contracts of the world's interfaces, as tests that every world runs.
-use super::{Connection, Direction, Disk, DiskFile, Net, NetError, Pair, Purpose, StoreChange, Tree, ViewStore, Views};
+use super::{
+    Connection, Direction, Disk, DiskFile, Net, NetError, Pair, Purpose, StoreChange, Tree, TunnelEnd, ViewStore, Views,
+};
 use corduroy_proto::{
     packet::MAX_ELEMENTS,
     v1::{Packet, PeerMessage, Refused, peer_message::Body},
 };
-use futures::StreamExt as _;
+use futures::{StreamExt as _, future::join};
 use std::{
     collections::BTreeMap,
     io,
@@ -120,6 +122,17 @@ pub(crate) async fn net<N: Net>(caller: &N, callee: &N, address: &str, proves_no
     assert!(far.incoming.next().await.is_none());
     drop(far);
     check_closed(near).await;
+
+    let near = caller.connect(2, address, Purpose::Bulk).await.unwrap();
+    let far = calls.recv().await.unwrap();
+    let ends = join(caller.open_tunnel(near, TunnelEnd::Caller(2)), callee.open_tunnel(far, TunnelEnd::Callee)).await;
+    let mut near = ends.0.unwrap();
+    let mut far = ends.1.unwrap();
+    assert_eq!((near.peer, far.peer), (proves_nodes.then_some(2), proves_nodes.then_some(1)));
+    check_order(&near, &mut far).await;
+    check_order(&far, &mut near).await;
+    drop(near);
+    check_closed(far).await;
 
     let near = caller.connect(2, address, Purpose::Bulk).await.unwrap();
     let mut far = calls.recv().await.unwrap();

@@ -1,6 +1,7 @@
 //! Connections between nodes, at the level of packets.
 use crate::id::NodeId;
-use corduroy_proto::v1::Packet;
+use bytes::Bytes;
+use corduroy_proto::v1::{Packet, PeerMessage, peer_message::Body};
 use futures::stream::BoxStream;
 use std::{fmt, future::Future, io};
 use tokio::sync::mpsc;
@@ -52,6 +53,28 @@ impl fmt::Debug for Connection {
     }
 }
 
+/// One end of a tunnel: a connection inside of others, which a third node joins.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum TunnelEnd {
+    /// This node opens it, and expects that node at the other end.
+    Caller(NodeId),
+    /// This node accepts it.
+    Callee,
+}
+
+/// A packet with the next bytes of a tunnel.
+pub(crate) fn tunnel_packet(bytes: Bytes) -> Packet {
+    Packet { messages: vec![PeerMessage { body: Some(Body::Tunnel(bytes)) }], confirmed: 0 }
+}
+
+/// The bytes of a tunnel in a packet. Other messages mean nothing there.
+pub(crate) fn tunnel_bytes(packet: Packet) -> impl Iterator<Item = Bytes> {
+    packet.messages.into_iter().filter_map(|message| match message.body {
+        Some(Body::Tunnel(bytes)) => Some(bytes),
+        _ => None,
+    })
+}
+
 /// Opens and accepts connections between nodes.
 pub trait Net: Clone + fmt::Debug + Send + Sync + 'static {
     /// Opens a connection to a node, which listens at `address` (host:port in the real world). `node` 0: to any node of
@@ -66,6 +89,15 @@ pub trait Net: Clone + fmt::Debug + Send + Sync + 'static {
         node: NodeId,
         address: &str,
         purpose: Purpose,
+    ) -> impl Future<Output = Result<Connection, NetError>> + Send;
+    /// Opens a connection inside of `carrier`, whose `tunnel` messages a third node passes on.
+    ///
+    /// **Contract.** The ends prove themselves to each other as on a direct connection. If this world encrypts, the third node can
+    /// neither read nor change packets. The tunnel ends with its carrier, and closes it. This call has no time limit.
+    fn open_tunnel(
+        &self,
+        carrier: Connection,
+        end: TunnelEnd,
     ) -> impl Future<Output = Result<Connection, NetError>> + Send;
     /// Listens at `address`. Accepted connections come out of the channel; dropping it stops listening.
     fn listen(&self, address: &str) -> impl Future<Output = io::Result<mpsc::Receiver<Connection>>> + Send;

@@ -107,6 +107,7 @@ pub fn peer(data: &[u8]) {
             refusals: Default::default(),
             controller: Default::default(),
             admission_lock: Default::default(),
+            announcers: Default::default(),
         };
         serve(Connection { outgoing, incoming, peer: None }, Arc::new(serving)).await;
 

@@ -15,7 +15,7 @@ use super::{
 };
 use crate::{
     id::NodeId,
-    world::{Connection, Net, NetError, Purpose},
+    world::{Connection, Net, NetError, Purpose, TunnelEnd},
 };
 use corduroy_proto::v1::Packet;
 use link::Link;
@@ -29,6 +29,7 @@ use tokio::sync::{Notify, mpsc};
 use wire::Wire;
 
 mod link;
+mod tunnel;
 mod wire;
 
 pub use link::SimLink;
@@ -404,6 +405,10 @@ impl Net for SimNet {
         }
         universe.trace().event(format_args!("{} is connected to {there} for {purpose:?}", self.life));
         Ok(connection)
+    }
+
+    async fn open_tunnel(&self, carrier: Connection, _: TunnelEnd) -> Result<Connection, NetError> {
+        tunnel::open(carrier, self.life.identity()).await
     }
 
     async fn listen(&self, address: &str) -> io::Result<mpsc::Receiver<Connection>> {

@@ -11,6 +11,8 @@
 //!
 //! With TLS, both sides prove which node they are before the preface. This is checked again while the connection is
 //! open, since the cluster key may be replaced. Without TLS, nothing is encrypted or proven.
+//!
+//! A tunnel is the same stream of bytes, with its own TLS session and keepalives, in the packets of another connection.
 use super::{
     AnonymousMemory,
     listener::{ConnectionLimits, LimitedListener, LimitedStream},
@@ -18,9 +20,9 @@ use super::{
 use crate::{
     id::NodeId,
     refusals::{ConnectionAudit, RefusalCounter},
-    world::{Connection, Net, NetError, Purpose},
+    world::{Connection, Net, NetError, Purpose, TunnelEnd, tunnel_bytes, tunnel_packet},
 };
-use bytes::{Buf as _, BytesMut};
+use bytes::{Buf as _, Bytes, BytesMut};
 use corduroy_proto::{packet, v1::Packet};
 use corduroy_tls::{ByteStream, NodeTls, PeerCertificate};
 use futures::{
@@ -36,7 +38,7 @@ use std::{
     time::Duration,
 };
 use tokio::{
-    io::{AsyncReadExt as _, AsyncWriteExt as _, ReadHalf, WriteHalf, split},
+    io::{AsyncReadExt as _, AsyncWriteExt as _, DuplexStream, ReadHalf, WriteHalf, duplex, split},
     net::{TcpListener, TcpStream},
     sync::{mpsc, oneshot},
     time::{Instant, Sleep, interval_at, sleep, timeout},
@@ -66,6 +68,8 @@ const WRITE_BYTES: usize = 256 << 10;
 const READ_BYTES: usize = 8 << 10;
 /// Largest packet that is received. A batch is at most half of it (`limits.batch`).
 const PACKET_BYTES: usize = 16 << 20;
+/// Most bytes of a tunnel in one packet.
+const TUNNEL_BYTES: usize = 32 << 10;
 /// Bytes of the length before each packet.
 const HEADER_LEN: usize = 4;
 
@@ -100,13 +104,23 @@ impl Net for RealNet {
                 io::ErrorKind::ConnectionRefused => NetError::Refused(format!("{address}: {error}")),
                 _ => unreachable(error),
             })?;
-            self.open(stream, node).await.map_err(unreachable)
+            stream.set_nodelay(true).map_err(unreachable)?;
+            self.open(Box::new(stream), node).await.map_err(unreachable)
         };
         let connection = timeout(CONNECT_TIMEOUT, connecting).await.unwrap_or_else(|_| {
             Err(NetError::Unreachable(format!("{address}: no response within {CONNECT_TIMEOUT:?}")))
         })?;
         tracing::debug!(address, ?purpose, "connected to a peer");
         Ok(connection)
+    }
+
+    async fn open_tunnel(&self, carrier: Connection, end: TunnelEnd) -> Result<Connection, NetError> {
+        let stream = Box::new(carry(carrier));
+        let opened = match end {
+            TunnelEnd::Caller(node) => self.open(stream, node).await,
+            TunnelEnd::Callee => self.accept_tunnel(stream).await,
+        };
+        opened.map_err(|error| NetError::Unreachable(error.to_string()))
     }
 
     async fn listen(&self, address: &str) -> io::Result<mpsc::Receiver<Connection>> {
@@ -128,16 +142,52 @@ impl Net for RealNet {
 
 impl RealNet {
     /// Checks that the other side is this node, if there is TLS.
-    async fn open(&self, stream: TcpStream, node: NodeId) -> io::Result<Connection> {
-        stream.set_nodelay(true)?;
+    async fn open(&self, stream: Box<dyn ByteStream>, node: NodeId) -> io::Result<Connection> {
         match &self.tls {
-            None => exchange_preface(Box::new(stream), None).await,
+            None => exchange_preface(stream, None).await,
             Some(tls) => {
                 let (stream, certificate) = tls.connect(stream, node).await?;
                 exchange_preface(Box::new(stream), Some(ProvenPeer::new(tls.clone(), certificate))).await
             }
         }
     }
+
+    /// Its carrier counts towards the limits of the port.
+    async fn accept_tunnel(&self, stream: Box<dyn ByteStream>) -> io::Result<Connection> {
+        match &self.tls {
+            None => exchange_preface(stream, None).await,
+            Some(tls) => {
+                let (stream, certificate) = tls.accept_node(stream).await?;
+                exchange_preface(Box::new(stream), Some(ProvenPeer::new(tls.clone(), certificate))).await
+            }
+        }
+    }
+}
+
+/// The bytes of the tunnel in a connection, as a stream.
+fn carry(carrier: Connection) -> DuplexStream {
+    let Connection { outgoing, mut incoming, .. } = carrier;
+    let (near, far) = duplex(TUNNEL_BYTES);
+    let (mut reader, mut writer) = split(far);
+
+    // Only the end of a source ends the task: the other direction may still have the reason.
+    let send = async move {
+        let mut chunk = vec![0; TUNNEL_BYTES];
+        while let Ok(length @ 1..) = reader.read(&mut chunk).await {
+            outgoing.send(tunnel_packet(Bytes::copy_from_slice(&chunk[..length]))).await.ok();
+        }
+    };
+    let receive = async move {
+        while let Some(Ok(packet)) = incoming.next().await {
+            for bytes in tunnel_bytes(packet) {
+                writer.write_all(&bytes).await.ok();
+            }
+        }
+    };
+    tokio::spawn(async move {
+        select(pin!(send), pin!(receive)).await;
+    });
+    near
 }
 
 impl PeerPort {

@@ -1,0 +1,165 @@
+//! Decides over which route this node reaches a peer. `router` measures and acts.
+//!
+//! **Invariant**: a route is left only for one that has answered while it did not. So a peer that is paused, busy or far away keeps its
+//! route, and no time limit has to fit the network.
+use crate::id::NodeId;
+use std::time::Duration;
+
+/// After this time without an answer, other routes are tried.
+const SILENCE: Duration = Duration::from_millis(500);
+/// How long a detour is used before the direct route is tried again. Doubles while that fails again soon, so a link that flaps costs
+/// ever fewer interruptions.
+const MIN_DETOUR: Duration = Duration::from_secs(2);
+const MAX_DETOUR: Duration = Duration::from_secs(32);
+/// A direct route that has worked for this long does not flap.
+const STABLE_AFTER: Duration = Duration::from_secs(60);
+
+/// The way of all connections to one peer.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Route {
+    #[default]
+    Direct,
+    /// A detour through this node.
+    Via(NodeId),
+}
+
+/// Which routes should be tried.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Search {
+    None,
+    /// The detour works, but the direct route may work again.
+    Direct,
+    /// The route does not answer.
+    All,
+}
+
+/// What is known of the route to one peer. Times are those of a monotonic clock.
+#[derive(Debug, Default)]
+pub(super) struct RouteState {
+    route: Route,
+    /// When the peer last answered a ping. `None`: there is no connection for pings.
+    answered_at: Option<Duration>,
+    /// When `route` was chosen.
+    chosen_at: Duration,
+    /// How long the last detour was to be used. Zero: there was none.
+    detour_time: Duration,
+}
+
+impl RouteState {
+    pub(super) fn route(&self) -> Route {
+        self.route
+    }
+
+    /// Whether the peer answers without a detour.
+    pub(super) fn is_direct(&self, now: Duration) -> bool {
+        self.route == Route::Direct && self.answers(now)
+    }
+
+    fn answers(&self, now: Duration) -> bool {
+        self.answered_at.is_some_and(|at| now.saturating_sub(at) < SILENCE)
+    }
+
+    pub(super) fn search(&self, now: Duration) -> Search {
+        match self.route {
+            _ if !self.answers(now) => Search::All,
+            Route::Via(_) if now >= self.chosen_at + self.detour_time => Search::Direct,
+            Route::Via(_) | Route::Direct => Search::None,
+        }
+    }
+
+    /// Whether this route should win if several answer: the direct one, or any other than one that has fallen silent.
+    pub(super) fn prefers(&self, route: Route) -> bool {
+        if self.answered_at.is_some() { route != self.route } else { route == Route::Direct }
+    }
+
+    pub(super) fn record_answer(&mut self, now: Duration) {
+        self.answered_at = Some(now);
+    }
+
+    /// Records that the connection for pings is lost. Returns whether the other connections must be replaced.
+    ///
+    /// Without a route that works, connections go the direct way. Only there can a refusal show that the peer's process has died.
+    pub(super) fn record_loss(&mut self, now: Duration) -> bool {
+        self.answered_at = None;
+        self.change(Route::Direct, now)
+    }
+
+    /// Takes a route on which a new connection has answered. Returns whether the other connections must be replaced: also on the same
+    /// route, if the old connection for pings is silent. A firewall may have forgotten all of them.
+    pub(super) fn choose(&mut self, route: Route, now: Duration) -> bool {
+        let has_replaced_one = self.answered_at.replace(now).is_some();
+        self.change(route, now) || has_replaced_one
+    }
+
+    fn change(&mut self, route: Route, now: Duration) -> bool {
+        if route == self.route {
+            return false;
+        }
+        if self.route == Route::Direct {
+            let flaps = now.saturating_sub(self.chosen_at) < STABLE_AFTER;
+            self.detour_time = if flaps { (2 * self.detour_time).clamp(MIN_DETOUR, MAX_DETOUR) } else { MIN_DETOUR };
+        }
+        self.route = route;
+        self.chosen_at = now;
+        true
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const SECOND: Duration = Duration::from_secs(1);
+
+    /// Takes a detour that keeps answering, until the direct route may be tried. Returns how long that took.
+    fn take_detour(state: &mut RouteState, now: &mut Duration) -> u64 {
+        let began = *now;
+        assert!(state.choose(Route::Via(3), began));
+        while state.search(*now) == Search::None {
+            *now += SECOND;
+            state.record_answer(*now);
+        }
+        assert!(state.choose(Route::Direct, *now));
+        (*now - began).as_secs()
+    }
+
+    #[test]
+    fn other_routes_are_tried_only_while_the_peer_is_silent() {
+        let mut state = RouteState::default();
+        assert_eq!(state.search(Duration::ZERO), Search::All);
+        assert!(!state.choose(Route::Direct, SECOND), "the first connections stay");
+
+        assert_eq!(state.search(SECOND + SILENCE / 2), Search::None);
+        assert_eq!(state.search(SECOND + SILENCE), Search::All);
+        assert!(state.prefers(Route::Via(3)) && !state.prefers(Route::Direct));
+        state.record_answer(3 * SECOND);
+        assert_eq!(state.search(3 * SECOND), Search::None);
+    }
+
+    #[test]
+    fn link_that_flaps_is_avoided_for_ever_longer() {
+        let mut state = RouteState::default();
+        let mut now = 100 * SECOND;
+        assert_eq!([(); 6].map(|()| take_detour(&mut state, &mut now)), [2, 4, 8, 16, 32, 32]);
+
+        now += STABLE_AFTER;
+        assert_eq!(take_detour(&mut state, &mut now), 2);
+    }
+
+    #[test]
+    fn connections_are_replaced_with_a_silent_one_but_not_a_lost_one() {
+        let mut state = RouteState::default();
+        state.choose(Route::Direct, SECOND);
+        assert!(state.choose(Route::Direct, 2 * SECOND));
+        assert!(!state.record_loss(3 * SECOND));
+        assert!(!state.choose(Route::Direct, 4 * SECOND));
+    }
+
+    #[test]
+    fn lost_detour_gives_way_to_the_direct_route() {
+        let mut state = RouteState::default();
+        state.choose(Route::Via(3), SECOND);
+        assert!(state.record_loss(2 * SECOND));
+        assert_eq!((state.route(), state.search(2 * SECOND)), (Route::Direct, Search::All));
+    }
+}

@@ -1,0 +1,443 @@
+//! Opens all connections to the peers: directly, or through a third node while the direct link is broken (decision 30).
+//!
+//! ```text
+//!   links, feeds ── connect ──▶ Router ── direct ──────────────────────────────▶ peer
+//!                                 │    └─ relay ──▶ third node ── tunnel ──────▶ peer
+//!                                 └── for each peer, a task that pings it and tries other routes
+//! ```
+//!
+//! Nothing above this module knows of routes. When a route changes, its connections end as if they were lost, and their owners connect
+//! again. Each answer to a ping lists the members that its sender does not reach, so a node that is down causes no attempts at a detour.
+//!
+//! **Invariant**: a detour has one node in between. That node connects only directly and only to members, and passes on only the
+//! bytes of a tunnel.
+use super::{
+    link::{first_message, handshake_packet},
+    route::{Route, RouteState, Search},
+};
+use crate::{
+    address::NodeAddress,
+    id::NodeId,
+    limits::MAX_MEMBERS,
+    telemetry::{Telemetry, catalog::PEER_ROUND_TRIP_SECONDS},
+    vitals::Budget,
+    world::{Connection, InstantOf, Net as _, NetError, Purpose, TunnelEnd, World, tunnel_bytes, tunnel_packet},
+};
+use bytes::Bytes;
+use corduroy_proto::v1::{Packet, Ping, Pong, Relay, peer_message::Body, relay};
+use futures::{
+    FutureExt as _, StreamExt as _,
+    future::{BoxFuture, Shared, pending},
+    stream::{self, BoxStream},
+};
+use openraft_rt::{Instant as _, Select2, Select3};
+use std::{
+    collections::{BTreeMap, VecDeque},
+    future::poll_fn,
+    pin::pin,
+    sync::{Arc, Mutex, MutexGuard},
+    task::Poll,
+    time::Duration,
+};
+use tokio::sync::{mpsc, oneshot};
+
+/// Interval between pings to a peer, and between the starts of attempts at other routes.
+const PING_INTERVAL: Duration = Duration::from_millis(200);
+/// Pings that may wait for their answers.
+const MAX_PINGS: usize = 32;
+/// Time limit for an attempt at a route, and for the handshake of a tunnel.
+const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(5);
+/// An attempt at a route that is not preferred begins this much later.
+const HEAD_START: Duration = Duration::from_millis(100);
+/// A peer that was paused answers on all routes at once. So the old route gets this much more time.
+const GRACE: Duration = Duration::from_millis(20);
+/// Connections that this node relays at a time. Each needs one of the files that are reserved for the log. A broken link needs ten.
+const MAX_RELAYED: u64 = 256;
+
+/// The routes to all other members.
+pub(crate) struct Router<W: World> {
+    me: NodeId,
+    net: W::Net,
+    telemetry: Arc<Telemetry>,
+    began: InstantOf<W>,
+    peers: Mutex<BTreeMap<NodeId, Peer>>,
+    /// One unit per connection that this node relays.
+    relayed: Arc<Budget>,
+}
+
+/// What the router knows of a member.
+struct Peer {
+    address: NodeAddress,
+    state: RouteState,
+    /// The members that it does not reach directly, according to its last answer.
+    unreached: Vec<NodeId>,
+    /// Dropping this ends the connections on the current route.
+    connections: Lifetime,
+    /// Dropping this ends the task that pings it.
+    watcher: Lifetime,
+}
+
+/// A value whose end others can wait for.
+struct Lifetime {
+    _alive: oneshot::Sender<()>,
+    end: End,
+}
+
+type End = Shared<oneshot::Receiver<()>>;
+
+impl Default for Lifetime {
+    fn default() -> Self {
+        let (_alive, end) = oneshot::channel();
+        Lifetime { _alive, end: end.shared() }
+    }
+}
+
+impl<W: World> Router<W> {
+    pub(crate) fn new(me: NodeId, net: W::Net, telemetry: Arc<Telemetry>) -> Arc<Self> {
+        Arc::new(Router {
+            me,
+            net,
+            telemetry,
+            began: W::now(),
+            peers: Mutex::default(),
+            relayed: Budget::new(MAX_RELAYED),
+        })
+    }
+
+    fn peers(&self) -> MutexGuard<'_, BTreeMap<NodeId, Peer>> {
+        self.peers.lock().expect("bookkeeping does not panic")
+    }
+
+    fn now(&self) -> Duration {
+        self.began.elapsed()
+    }
+
+    /// Watches the routes to these members, and to no others.
+    pub(super) fn set_members(self: &Arc<Self>, members: &BTreeMap<NodeId, NodeAddress>) {
+        let mut peers = self.peers();
+        peers.retain(|node, peer| members.get(node).is_some_and(|member| member.peer == peer.address.peer));
+        for (node, address) in members {
+            peers.entry(*node).or_insert_with(|| self.start_watcher(address));
+        }
+    }
+
+    fn start_watcher(self: &Arc<Self>, address: &NodeAddress) -> Peer {
+        let peer = Peer {
+            address: address.clone(),
+            state: RouteState::default(),
+            unreached: Vec::new(),
+            connections: Lifetime::default(),
+            watcher: Lifetime::default(),
+        };
+        let watcher = Watcher { router: self.clone(), to: address.clone(), probe: None, attempts: BTreeMap::new() };
+        let end = peer.watcher.end.clone();
+        drop(W::spawn(async move {
+            W::select2(end, watcher.run()).await;
+        }));
+        peer
+    }
+
+    /// The peers that are reached through another node, each with that node.
+    pub(crate) fn detours(&self) -> BTreeMap<NodeId, NodeId> {
+        let detour = |(node, peer): (&NodeId, &Peer)| match peer.state.route() {
+            Route::Via(relay) => Some((*node, relay)),
+            Route::Direct => None,
+        };
+        self.peers().iter().filter_map(detour).collect()
+    }
+
+    /// Opens a connection on the current route to a node. It ends when the route changes.
+    pub(super) async fn connect(&self, to: &NodeAddress, purpose: Purpose) -> Result<Connection, NetError> {
+        loop {
+            let known = self.peers().get(&to.id).map(|peer| (peer.state.route(), peer.connections.end.clone()));
+            let Some((route, end)) = known else { return self.dial(to, Route::Direct, purpose).await };
+            if let Select2::Second(connection) = W::select2(end.clone(), self.dial(to, route, purpose)).await {
+                return connection.map(|open| Connection { incoming: until(end, open.incoming), ..open });
+            }
+        }
+    }
+
+    fn dial<'a>(
+        &'a self,
+        to: &'a NodeAddress,
+        route: Route,
+        purpose: Purpose,
+    ) -> BoxFuture<'a, Result<Connection, NetError>> {
+        let Route::Via(relay) = route else { return self.net.connect(to.id, &to.peer, purpose).boxed() };
+        let detour = async move {
+            let lost = || NetError::Lost("it is gone".into());
+            let address = self.peers().get(&relay).map(|peer| peer.address.peer.clone()).ok_or_else(lost)?;
+            let carrier = self.net.connect(relay, &address, purpose).await?;
+
+            let request = Relay { to: to.id, purpose: purpose_to_wire(purpose).into() };
+            carrier.outgoing.send(handshake_packet(Body::Relay(request))).await.map_err(|_| lost())?;
+            self.net.open_tunnel(carrier, TunnelEnd::Caller(to.id)).await
+        };
+        // A refusal by the node in between says nothing about the peer's process.
+        let through = move |error| NetError::Unreachable(format!("through node {relay}: {error}"));
+        detour.map(move |opened| opened.map_err(through)).boxed()
+    }
+
+    /// The members that should be able to relay connections to this one. They begin at another one for each pair of nodes.
+    fn relays_to(&self, to: NodeId) -> Vec<NodeId> {
+        let now = self.now();
+        let can_relay =
+            |peer: &&Peer| peer.address.id != to && peer.state.is_direct(now) && !peer.unreached.contains(&to);
+        let mut relays = Vec::from_iter(self.peers().values().filter(can_relay).map(|peer| peer.address.id));
+        let first = self.me.wrapping_add(to).checked_rem(relays.len() as u64).unwrap_or(0);
+        relays.rotate_left(first as usize);
+        relays
+    }
+
+    /// Answers the pings on a connection until it ends. The first one has been received.
+    pub(crate) async fn answer_pings(&self, mut caller: Connection) {
+        while caller.outgoing.send(handshake_packet(Body::Pong(self.pong()))).await.is_ok()
+            && let Some(Ok(_)) = caller.incoming.next().await
+        {}
+    }
+
+    fn pong(&self) -> Pong {
+        let now = self.now();
+        let peers = self.peers();
+        let unreached = peers.iter().filter(|(_, peer)| !peer.state.is_direct(now));
+        Pong { node: self.me, unreached: unreached.flat_map(|(node, _)| node.to_le_bytes()).collect() }
+    }
+
+    /// Passes on the tunnel of a caller, until either side ends it.
+    pub(crate) async fn relay(&self, caller: Connection, request: Relay) -> Result<(), String> {
+        let Relay { to, .. } = request;
+        let address = self.peers().get(&to).map(|peer| peer.address.peer.clone());
+        let address = address.ok_or_else(|| format!("node {to} is not another member of the cluster"))?;
+        let _relayed = self.relayed.take(1).map_err(|used| format!("this node relays {used} connections already"))?;
+
+        // The caller notices a failure, and tries another route.
+        if let Ok(callee) = self.net.connect(to, &address, purpose_from_wire(request.purpose())).await {
+            W::select2(pass_on(caller.incoming, callee.outgoing), pass_on(callee.incoming, caller.outgoing)).await;
+        }
+        Ok(())
+    }
+
+    /// Accepts the tunnel in a connection, whose first bytes have been received.
+    pub(crate) async fn accept_tunnel(&self, carrier: Connection, first: Bytes) -> Result<Connection, String> {
+        let incoming = stream::iter([Ok(tunnel_packet(first))]).chain(carrier.incoming).boxed();
+        let opening = self.net.open_tunnel(Connection { incoming, ..carrier }, TunnelEnd::Callee);
+        let opened = W::timeout(ATTEMPT_TIMEOUT, opening).await.map_err(|_| "its tunnel has no handshake")?;
+        opened.map_err(|error| format!("its tunnel is {error}"))
+    }
+}
+
+/// Passes on the bytes of a tunnel until their source ends. If the other side is lost first, its last bytes may still be on their way back.
+async fn pass_on(mut from: BoxStream<'static, Result<Packet, NetError>>, to: mpsc::Sender<Packet>) {
+    while let Some(Ok(packet)) = from.next().await {
+        for bytes in tunnel_bytes(packet) {
+            to.send(tunnel_packet(bytes)).await.ok();
+        }
+    }
+}
+
+/// The packets of a connection, which is lost at `end`.
+fn until(
+    end: End,
+    incoming: BoxStream<'static, Result<Packet, NetError>>,
+) -> BoxStream<'static, Result<Packet, NetError>> {
+    let mut open = Some((end, incoming));
+    let packets = stream::poll_fn(move |cx| {
+        let Some((end, incoming)) = &mut open else { return Poll::Ready(None) };
+        if end.poll_unpin(cx).is_pending() {
+            return incoming.poll_next_unpin(cx);
+        }
+        open = None;
+        Poll::Ready(Some(Err(NetError::Lost("the route to the peer has changed".into()))))
+    });
+    packets.boxed()
+}
+
+fn purpose_to_wire(purpose: Purpose) -> relay::Purpose {
+    match purpose {
+        Purpose::Consensus => relay::Purpose::Consensus,
+        Purpose::Bulk => relay::Purpose::Bulk,
+        Purpose::Calls => relay::Purpose::Calls,
+    }
+}
+
+fn purpose_from_wire(purpose: relay::Purpose) -> Purpose {
+    match purpose {
+        relay::Purpose::Consensus => Purpose::Consensus,
+        relay::Purpose::Bulk => Purpose::Bulk,
+        relay::Purpose::Calls => Purpose::Calls,
+    }
+}
+
+/// A connection for pings.
+struct Probe<W: World> {
+    connection: Connection,
+    /// When each ping without an answer was sent.
+    pings: VecDeque<InstantOf<W>>,
+}
+
+/// The answer to a ping.
+struct Answer {
+    round_trip: Duration,
+    unreached: Vec<NodeId>,
+}
+
+impl<W: World> Probe<W> {
+    fn ping(&mut self) {
+        if self.pings.len() < MAX_PINGS
+            && self.connection.outgoing.try_send(handshake_packet(Body::Ping(Ping {}))).is_ok()
+        {
+            self.pings.push_back(W::now());
+        }
+    }
+
+    /// Waits for the next answer. `None`: the connection is lost, or does not end at this node.
+    async fn answer(&mut self, from: NodeId) -> Option<Answer> {
+        let Body::Pong(pong) = first_message(self.connection.incoming.next().await).ok()? else { return None };
+        let round_trip = self.pings.pop_front()?.elapsed();
+        let unreached = pong.unreached.as_chunks().0.iter().take(MAX_MEMBERS).map(|id| NodeId::from_le_bytes(*id));
+        let is_expected = pong.node == from && self.connection.peer.is_none_or(|proven| proven == from);
+        is_expected.then(|| Answer { round_trip, unreached: unreached.collect() })
+    }
+}
+
+/// An attempt at a route. `None`: it has failed.
+type Attempt<W> = BoxFuture<'static, Option<(Probe<W>, Answer)>>;
+
+/// The task that pings one peer, and changes the route to it.
+struct Watcher<W: World> {
+    router: Arc<Router<W>>,
+    to: NodeAddress,
+    /// On the current route.
+    probe: Option<Probe<W>>,
+    attempts: BTreeMap<Route, Attempt<W>>,
+}
+
+impl<W: World> Watcher<W> {
+    async fn run(mut self) {
+        loop {
+            self.probe.iter_mut().for_each(Probe::ping);
+            self.start_attempts();
+
+            let mut tick = pin!(W::sleep(PING_INTERVAL));
+            loop {
+                let answer = next_answer(self.probe.as_mut(), self.to.id);
+                match W::select3(answer, next_success(&mut self.attempts), &mut tick).await {
+                    Select3::First(Some(answer)) => self.record_answer(answer),
+                    Select3::First(None) => self.record_loss(),
+                    Select3::Second((route, probe, answer)) => self.choose(route, probe, answer),
+                    Select3::Third(()) => break,
+                }
+            }
+        }
+    }
+
+    /// Runs `change` on what the router knows of the peer, with the present time. `None`: it is no longer watched.
+    fn with_peer<T>(&self, change: impl FnOnce(&mut Peer, Duration) -> T) -> Option<T> {
+        let mut peers = self.router.peers();
+        let peer = peers.get_mut(&self.to.id).filter(|peer| peer.address.peer == self.to.peer)?;
+        Some(change(peer, self.router.now()))
+    }
+
+    fn search(&self) -> Search {
+        self.with_peer(|peer, now| peer.state.search(now)).unwrap_or(Search::None)
+    }
+
+    /// Tries the direct route and one more detour, if they are needed. Earlier attempts go on: one on a broken link takes seconds to fail.
+    fn start_attempts(&mut self) {
+        let routes = match self.search() {
+            Search::None => return,
+            Search::Direct => [Some(Route::Direct), None],
+            Search::All => {
+                let mut detours = self.router.relays_to(self.to.id).into_iter().map(Route::Via);
+                [Some(Route::Direct), detours.find(|route| !self.attempts.contains_key(route))]
+            }
+        };
+        for route in routes.into_iter().flatten() {
+            if !self.attempts.contains_key(&route) {
+                self.attempts.insert(route, self.attempt(route));
+            }
+        }
+    }
+
+    fn attempt(&self, route: Route) -> Attempt<W> {
+        let router = self.router.clone();
+        let to = self.to.clone();
+        let is_preferred = self.with_peer(|peer, _| peer.state.prefers(route)).unwrap_or(false);
+        let attempt = async move {
+            if !is_preferred {
+                W::sleep(HEAD_START).await;
+            }
+            let connection = router.dial(&to, route, Purpose::Consensus).await.ok()?;
+            let mut probe = Probe { connection, pings: VecDeque::new() };
+            probe.ping();
+            let answer = probe.answer(to.id).await?;
+            W::sleep(GRACE).await;
+            Some((probe, answer))
+        };
+        W::timeout(ATTEMPT_TIMEOUT, attempt).map(|ended| ended.ok().flatten()).boxed()
+    }
+
+    fn record_answer(&mut self, Answer { round_trip, unreached }: Answer) {
+        self.router.telemetry.timer(&PEER_ROUND_TRIP_SECONDS, &self.to.id.to_string()).record(round_trip);
+        self.with_peer(|peer, now| {
+            peer.state.record_answer(now);
+            peer.unreached = unreached;
+        });
+
+        let may_return = self.search() == Search::Direct;
+        self.attempts.retain(|route, _| may_return && *route == Route::Direct);
+    }
+
+    fn record_loss(&mut self) {
+        self.probe = None;
+        self.with_peer(|peer, now| {
+            if peer.state.record_loss(now) {
+                peer.connections = Lifetime::default();
+            }
+        });
+    }
+
+    fn choose(&mut self, route: Route, probe: Probe<W>, answer: Answer) {
+        self.probe = Some(probe);
+        self.attempts.clear();
+        self.with_peer(|peer, now| {
+            match (peer.state.route(), route) {
+                (Route::Direct, Route::Direct) => {}
+                (Route::Via(_), Route::Direct) => tracing::info!(peer = self.to.id, "the link to a peer works again"),
+                (_, Route::Via(through)) => {
+                    tracing::warn!(
+                        peer = self.to.id,
+                        through,
+                        "the link to a peer is broken: going through another node"
+                    );
+                }
+            }
+            if peer.state.choose(route, now) {
+                peer.connections = Lifetime::default();
+            }
+        });
+        self.record_answer(answer);
+    }
+}
+
+async fn next_answer<W: World>(probe: Option<&mut Probe<W>>, from: NodeId) -> Option<Answer> {
+    match probe {
+        Some(probe) => probe.answer(from).await,
+        None => pending().await,
+    }
+}
+
+/// Waits until an attempt succeeds. Removes those that have ended.
+fn next_success<W: World>(
+    attempts: &mut BTreeMap<Route, Attempt<W>>,
+) -> impl Future<Output = (Route, Probe<W>, Answer)> + Send {
+    poll_fn(|cx| {
+        let mut success = None;
+        attempts.retain(|route, attempt| {
+            let Poll::Ready(ended) = attempt.poll_unpin(cx) else { return true };
+            success = success.take().or(ended.map(|(probe, answer)| (*route, probe, answer)));
+            false
+        });
+        success.map_or(Poll::Pending, Poll::Ready)
+    })
+}

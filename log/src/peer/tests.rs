@@ -1,0 +1,262 @@
+//! What works while a fault of the network lasts, in clusters in virtual time.
+use crate::{
+    Consistency, Log, NewRecord, NewTopic, NodeId, Term,
+    testing::{Sim, SimCluster, SimLink, SimWorld},
+    world::World as _,
+};
+use futures::future::join_all;
+use std::time::Duration;
+
+const SECOND: Duration = Duration::from_secs(1);
+const TOPIC: &str = "order";
+
+fn ms(millis: u64) -> Duration {
+    Duration::from_millis(millis)
+}
+
+/// Runs a test on a cluster whose topic has a partition for each node, with three replicas. They are quiet at first.
+fn with_cluster(seed: u64, nodes: u64, test: impl AsyncFnOnce(&Sim, &SimCluster)) {
+    let sim = Sim::seed(seed);
+    sim.run(async {
+        let cluster = SimCluster::new(&sim, nodes);
+        cluster.start().await;
+        cluster.create_topic(NewTopic::new(TOPIC, nodes as u32)).await.unwrap();
+        sim.sleep(15 * SECOND).await;
+        test(&sim, &cluster).await;
+    });
+}
+
+fn terms(cluster: &SimCluster) -> Vec<Term> {
+    let logs = cluster.running().into_iter().filter_map(|node| cluster.log(node));
+    logs.flat_map(|log| log.partitions()).map(|partition| partition.info().term).collect()
+}
+
+fn detours(cluster: &SimCluster, node: NodeId) -> Vec<(NodeId, NodeId)> {
+    cluster.log(node).unwrap().detours()
+}
+
+/// Appends to a partition, and reads its end. Returns the time that the slower of both took.
+async fn append_and_read(log: &Log<SimWorld>, partition: u32) -> Duration {
+    let node = log.node();
+    let append = async {
+        let began = SimWorld::now();
+        let appended = log.append_to(TOPIC, partition, vec![NewRecord::new("placed")]).await;
+        appended.unwrap_or_else(|error| panic!("append at node {node}: {error}"));
+        SimWorld::now() - began
+    };
+    let read = async {
+        let began = SimWorld::now();
+        let offsets = log.offsets(TOPIC, partition, Consistency::Linearizable).await;
+        offsets.unwrap_or_else(|error| panic!("read at node {node}: {error}"));
+        SimWorld::now() - began
+    };
+    let (append, read) = futures::join!(append, read);
+    append.max(read)
+}
+
+/// Uses every partition at these nodes, several times a second. No call may fail. Returns the time of the slowest one.
+async fn use_for(time: Duration, cluster: &SimCluster, nodes: &[NodeId]) -> Duration {
+    let partitions = cluster.nodes().len() as u32;
+    let at_node = async move |log: Log<SimWorld>| {
+        let began = SimWorld::now();
+        let mut slowest = Duration::ZERO;
+        while SimWorld::now() - began < time {
+            let times = join_all((0..partitions).map(|partition| append_and_read(&log, partition))).await;
+            slowest = times.into_iter().fold(slowest, Duration::max);
+            SimWorld::sleep(ms(130)).await;
+        }
+        slowest
+    };
+    let times = join_all(nodes.iter().map(|node| cluster.on(*node, at_node))).await;
+    times.into_iter().map(|time| time.expect("the node lives")).max().unwrap()
+}
+
+fn set_links(sim: &Sim, pairs: &[(NodeId, NodeId)], link: &SimLink) {
+    for (a, b) in pairs {
+        sim.set_link(*a, *b, link.clone());
+        sim.set_link(*b, *a, link.clone());
+    }
+}
+
+#[test]
+fn one_broken_link_stops_nothing_and_moves_no_leader() {
+    let faults: [fn(&Sim); 4] =
+        [|sim| sim.cut(1, 2), |sim| sim.cut_one_way(1, 2), |sim| sim.refuse(1, 2), |sim| sim.half_open(1, 2)];
+    for (seed, fault) in (1..).zip(faults) {
+        with_cluster(seed, 3, async |sim, cluster| {
+            let before = terms(cluster);
+            fault(sim);
+            assert!(use_for(SECOND, cluster, &[1, 2, 3]).await < SECOND * 3 / 2, "fault {seed}");
+            assert!(use_for(10 * SECOND, cluster, &[1, 2, 3]).await < ms(50), "fault {seed}");
+            assert_eq!([1, 2, 3].map(|node| detours(cluster, node)), [vec![(2, 3)], vec![(1, 3)], vec![]]);
+            cluster.ready().await;
+
+            sim.heal_all();
+            use_for(8 * SECOND, cluster, &[1, 2, 3]).await;
+            assert_eq!([1, 2].map(|node| detours(cluster, node)), [[], []], "fault {seed}");
+            assert_eq!(terms(cluster), before, "fault {seed}");
+        });
+    }
+}
+
+#[test]
+fn two_broken_links_stop_nothing_among_five_nodes() {
+    // The second link is one that the first detour would take, or is not.
+    for (seed, second) in (1..).zip([(1, 3), (2, 3), (2, 4), (2, 5), (3, 4)]) {
+        with_cluster(seed, 5, async |sim, cluster| {
+            sim.cut(1, 2);
+            sim.cut(second.0, second.1);
+            assert!(use_for(SECOND, cluster, &cluster.nodes()).await < 2 * SECOND, "{second:?}");
+            sim.sleep(SECOND).await;
+            assert!(use_for(2 * SECOND, cluster, &cluster.nodes()).await < ms(50), "{second:?}");
+        });
+    }
+}
+
+#[test]
+fn detour_moves_when_the_node_in_between_fails() {
+    for (seed, fault) in (1..).zip([SimCluster::kill, SimCluster::power_cut, SimCluster::pause]) {
+        with_cluster(seed, 5, async |sim, cluster| {
+            sim.cut(1, 2);
+            sim.sleep(SECOND).await;
+            let [(2, first)] = detours(cluster, 1)[..] else { panic!("no detour") };
+
+            fault(cluster, first);
+            sim.sleep(SECOND * 3 / 2).await;
+            assert!(matches!(detours(cluster, 1)[..], [(2, next)] if next != first), "fault {seed}");
+            assert!(cluster.log(1).unwrap().peers().is_connected(2), "fault {seed}");
+        });
+    }
+}
+
+#[test]
+fn node_starts_behind_a_broken_link() {
+    with_cluster(1, 3, async |sim, cluster| {
+        cluster.kill(1);
+        sim.cut(1, 2);
+        sim.sleep(5 * SECOND).await;
+        cluster.restart(1).await.unwrap();
+        cluster.ready().await;
+        use_for(SECOND, cluster, &[1, 2, 3]).await;
+    });
+}
+
+#[test]
+fn link_that_flaps_fails_no_call() {
+    for (seed, period) in (1..).zip([ms(300), ms(700), ms(3000)]) {
+        with_cluster(seed, 3, async |sim, cluster| {
+            let flap = async {
+                for _ in 0..10_000 / period.as_millis() {
+                    sim.cut(1, 2);
+                    sim.sleep(period).await;
+                    sim.heal(1, 2);
+                    sim.sleep(period).await;
+                }
+            };
+            let ((), slowest) = futures::join!(flap, use_for(20 * SECOND, cluster, &[1, 2, 3]));
+            assert!(slowest > ms(100) && slowest < 2 * SECOND, "{period:?}: {slowest:?}");
+        });
+    }
+}
+
+#[test]
+fn link_that_loses_packets_fails_no_call() {
+    with_cluster(1, 3, async |sim, cluster| {
+        set_links(sim, &[(1, 2)], &SimLink { loss_percent: 5, ..SimLink::default() });
+        let slowest = use_for(30 * SECOND, cluster, &[1, 2, 3]).await;
+        assert!(slowest > ms(100) && slowest < 3 * SECOND, "{slowest:?}");
+    });
+}
+
+#[test]
+fn long_round_trips_fail_no_call_and_cause_no_election() {
+    for round_trip in [110, 180, 250] {
+        for pairs in [&[(1, 2), (1, 3)][..], &[(1, 2), (1, 3), (2, 3)]] {
+            with_cluster(round_trip, 3, async |sim, cluster| {
+                let before = terms(cluster);
+                let latency = Some(ms(round_trip / 2)..=ms(round_trip / 2 + 3));
+                set_links(sim, pairs, &SimLink { latency, ..SimLink::default() });
+
+                for _ in 0..2 {
+                    assert!(use_for(8 * SECOND, cluster, &[1, 2, 3]).await > ms(round_trip));
+                    sim.sleep(8 * SECOND).await;
+                }
+                assert_eq!(terms(cluster), before, "{round_trip} ms on {pairs:?}");
+                assert!(cluster.nodes().into_iter().all(|node| detours(cluster, node).is_empty()));
+            });
+        }
+    }
+}
+
+#[test]
+fn leader_is_replaced_across_long_round_trips() {
+    with_cluster(1, 3, async |sim, cluster| {
+        let latency = Some(ms(125)..=ms(128));
+        set_links(sim, &[(1, 2), (1, 3), (2, 3)], &SimLink { latency, ..SimLink::default() });
+        sim.sleep(5 * SECOND).await;
+        cluster.power_cut(1);
+        sim.sleep(4 * SECOND).await;
+        use_for(2 * SECOND, cluster, &[2, 3]).await;
+    });
+}
+
+#[test]
+fn short_pause_causes_no_election() {
+    for paused in [&[2][..], &[1, 2, 3]] {
+        with_cluster(1, 3, async |sim, cluster| {
+            let before = terms(cluster);
+            for round in 0..10 {
+                // Some pauses find the partitions awake, and others quiet.
+                use_for(ms(1), cluster, &[1]).await;
+                sim.sleep(ms(round * 537)).await;
+
+                paused.iter().for_each(|node| cluster.pause(*node));
+                sim.sleep(ms(450)).await;
+                paused.iter().for_each(|node| cluster.resume(*node));
+                sim.sleep(2 * SECOND).await;
+                assert_eq!(terms(cluster), before, "round {round} of {paused:?}");
+            }
+        });
+    }
+}
+
+#[test]
+fn calls_leave_a_silent_leader_soon_after_its_replacement() {
+    for (seed, nodes) in (1..).zip([3, 3, 5, 5]) {
+        with_cluster(seed, nodes, async |sim, cluster| {
+            let leader = cluster.await_leader(TOPIC, 0).await;
+            let others = Vec::from_iter(cluster.nodes().into_iter().filter(|node| *node != leader));
+            others.iter().for_each(|other| sim.cut(leader, *other));
+
+            let began = sim.elapsed();
+            let election = async {
+                let leads = |node: &NodeId| {
+                    let replica = cluster.log(*node).unwrap().partition(TOPIC, 0);
+                    replica.is_ok_and(|replica| replica.leader_term().is_some())
+                };
+                while !others.iter().any(leads) {
+                    sim.sleep(ms(5)).await;
+                }
+                sim.elapsed() - began
+            };
+            let calls = others.iter().map(|node| cluster.on(*node, async |log| append_and_read(&log, 0).await));
+            let (election, calls) = futures::join!(election, join_all(calls));
+
+            let slowest = calls.into_iter().map(Option::unwrap).max().unwrap();
+            assert!(slowest < election + ms(200), "{nodes} nodes: {slowest:?}, elected after {election:?}");
+        });
+    }
+}
+
+#[test]
+fn partition_without_a_majority_makes_only_a_cut_off_node_unready() {
+    with_cluster(1, 3, async |sim, cluster| {
+        cluster.create_topic(NewTopic { replication: Some(2), ..NewTopic::new("pairs", 6) }).await.unwrap();
+        sim.sleep(5 * SECOND).await;
+        [1, 2].into_iter().for_each(|other| sim.cut(3, other));
+        sim.sleep(10 * SECOND).await;
+
+        let is_ready = |node| cluster.log(node).unwrap().readiness().iter().all(|check| check.ok);
+        assert_eq!([1, 2, 3].map(is_ready), [true, true, false]);
+    });
+}
