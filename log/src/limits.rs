@@ -117,6 +117,14 @@ impl Default for DiskTimeouts {
     }
 }
 
+impl Timing {
+    /// How long a leader waits for the answers of its followers. They have replaced it by then, if they could. A read needs up to two round
+    /// trips, because it waits for the heartbeat before its own.
+    pub(crate) fn answer_timeout(&self) -> Duration {
+        2 * self.election_max
+    }
+}
+
 impl Default for Timing {
     fn default() -> Self {
         Timing {

@@ -1,6 +1,6 @@
 //! Partitions that nobody uses, in a cluster in virtual time: they become quiet, wake when needed, and fail over as others do.
 use corduroy_log::{
-    Config, Consistency, LogError, NewRecord, NewTopic, NodeId, Partition, Role,
+    Config, Consistency, LogError, NewRecord, NewTopic, NodeId, Partition, Role, Timing,
     testing::{Probe, Sim, SimCluster, SimWorld, rounds},
 };
 use futures::FutureExt as _;
@@ -123,7 +123,9 @@ fn quiet_leader_is_replaced_as_soon_as_one_that_is_awake() {
             (0..seeds).map(time).sum::<Duration>() / seeds
         });
         println!("{name}: {awake:?} awake, {quiet:?} quiet");
-        assert!(quiet < awake * 11 / 10 + 5 * MS, "{name}: {awake:?} awake, {quiet:?} quiet");
+        // Quiet heartbeats do not wait for their answers, so they go on for a lease.
+        let lease = if name == "deaf" { Timing::default().election_max } else { Duration::ZERO };
+        assert!(quiet < awake * 11 / 10 + 5 * MS + lease, "{name}: {awake:?} awake, {quiet:?} quiet");
     }
 }
 

@@ -25,6 +25,9 @@ const NO_NODE: NodeId = NodeId::MAX;
 const STALL_FACTOR: u32 = 3;
 /// A transfer has failed after this many leases: one for the old lease, and one for each of two elections.
 const TRANSFER_LEASES: u32 = 3;
+/// A leader without answers goes on with its heartbeats for this many leases. That is longer than its followers wait for it, so one that
+/// was only paused or is far away keeps them.
+const TRYING_LEASES: u32 = 3;
 /// The time after which a leader gives up doubles at most this often.
 const MAX_DOUBLINGS: u64 = 6;
 
@@ -108,9 +111,11 @@ fn time_limit(limit: Duration, terms_without_commit: u64) -> Duration {
 }
 
 /// Whether a leader that no majority has answered for this long sends no heartbeats. Followers that still hear it would never elect
-/// another one. So after its lease it takes turns: it pauses for a lease and an election, and then probes for as long.
+/// another one. So after [`TRYING_LEASES`] it takes turns: it pauses for a lease and an election, and then probes for as long.
 fn is_probe_pause(unanswered: Duration, lease: Duration) -> bool {
-    unanswered.checked_sub(lease).is_some_and(|time| (time.as_nanos() / (2 * lease).as_nanos()).is_multiple_of(2))
+    unanswered
+        .checked_sub(TRYING_LEASES * lease)
+        .is_some_and(|time| (time.as_nanos() / (2 * lease).as_nanos()).is_multiple_of(2))
 }
 
 impl<W: World> Partition<W> {

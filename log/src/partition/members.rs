@@ -167,6 +167,10 @@ impl<W: World> Partition<W> {
         let metrics = self.core.metrics.borrow_watched();
         let answers = metrics.heartbeat.iter().flatten().filter_map(|(node, at)| Some((*node, **at.as_ref()?)));
         let answers = answers.chain(quiet.unwrap_or_default());
-        answers.filter(|(_, at)| at.elapsed() < host.timing.election_min).map(|(node, _)| node).collect()
+
+        // These are the times at which the heartbeats were sent, and each waits for the answer to the one before.
+        let limit =
+            |node| host.timing.election_min + 2 * host.peers.router().round_trip(node).min(host.timing.election_max);
+        answers.filter(|(node, at)| at.elapsed() < limit(*node)).map(|(node, _)| node).collect()
     }
 }

@@ -30,7 +30,7 @@ use std::time::Duration;
 /// How long a quiet follower waits for its leader: for the lease and an election timeout, like one that is awake. It is checked once per
 /// heartbeat, and asks for votes at once. So the followers take turns by their `rank`, in place of a random timeout.
 fn follower_timeout(timing: &Timing, rank: u32) -> Duration {
-    timing.election_max + timing.election_min + rank * timing.heartbeat * 3 / 2 - timing.heartbeat / 2
+    timing.election_max + timing.election_min + rank * timing.heartbeat * 3 / 2
 }
 
 impl<W: World> Partition<W> {
@@ -135,16 +135,33 @@ impl<W: World> Core<W> {
         self.host.quiet.contact(self.id, |contact| contact.heard_at().filter(|_| contact.last.term == term))
     }
 
-    /// Wakes this leader for a write. If it was quiet, this takes a round of heartbeats: openraft refuses writes without its lease.
+    /// Wakes this leader for a write, and waits until it has its lease: openraft refuses writes without one. The lease has run out if the
+    /// leader was quiet or paused, and between the answers of followers that are far away.
     pub(super) async fn wake_for_write(&self) {
         let Ok(leader) = self.raft.as_leader() else { return };
         self.wake();
-        let lease = self.host.timing.election_max;
-        if leader.last_quorum_acked().is_none_or(|at| at.elapsed() > lease / 2)
-            && self.quiet_heard_at(leader.term()).is_some_and(|at| at.elapsed() < lease)
-        {
-            // After a failure, the write is refused.
-            Box::pin(self.read_index_as_leader()).await.ok();
+        if !self.has_lease() && !self.voters.has_only(self.host.node) {
+            Box::pin(self.await_lease(leader.term())).await;
+        }
+    }
+
+    /// Whether the lease lasts until openraft gets a write.
+    fn has_lease(&self) -> bool {
+        let answered = self.raft.as_leader().ok().and_then(|leader| leader.last_quorum_acked());
+        answered.is_some_and(|at| at.elapsed() < self.host.timing.election_max * 7 / 8)
+    }
+
+    /// Also returns when there is no hope for a lease in this term. The write is then refused.
+    async fn await_lease(&self, term: Term) {
+        let mut changes = self.metrics.clone();
+        let leads = || self.raft.as_leader().is_ok_and(|leader| leader.term() == term) && !self.is_cut_off(term);
+        if leads() {
+            self.raft.trigger().heartbeat().await.ok();
+        }
+        while leads() && !self.has_lease() {
+            if let Ok(Err(_)) = W::timeout(self.host.timing.heartbeat, changes.changed()).await {
+                return;
+            }
         }
     }
 }

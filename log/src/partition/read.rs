@@ -236,10 +236,15 @@ impl<W: World> Core<W> {
         }
         // No earlier answer of the followers counts.
         let read_index = LinearizerOption::new(Some(Duration::ZERO), !self.withholds_heartbeats());
-        match self.raft.get_read_linearizer(read_index).await {
+        match self.raft.get_read_linearizer(read_index.with_wait_timeout(self.host.timing.answer_timeout())).await {
             Ok(linearizer) => Ok(raft::from_log_id::<W>(linearizer.read_log_id().log_id())),
             Err(RaftError::APIError(LinearizableReadError::ForwardToLeader(elsewhere))) => {
                 Err(ReadIndexError::NotLeader(elsewhere.leader_id))
+            }
+            Err(RaftError::APIError(LinearizableReadError::QuorumNotEnough(_))) => {
+                let why =
+                    format!("{}: its leader, node {}, gets no answer from a majority", self.name(), self.host.node);
+                Err(ReadIndexError::Failed(why))
             }
             Err(error) => Err(ReadIndexError::Failed(format!("{}: {error}", self.name()))),
         }

@@ -69,8 +69,7 @@ pub(crate) struct Router<W: World> {
 struct Peer {
     address: NodeAddress,
     state: RouteState,
-    /// The members that it does not reach directly, according to its last answer.
-    unreached: Vec<NodeId>,
+    last_answer: Answer,
     /// Dropping this ends the connections on the current route.
     connections: Lifetime,
     /// Dropping this ends the task that pings it.
@@ -125,7 +124,7 @@ impl<W: World> Router<W> {
         let peer = Peer {
             address: address.clone(),
             state: RouteState::default(),
-            unreached: Vec::new(),
+            last_answer: Answer::default(),
             connections: Lifetime::default(),
             watcher: Lifetime::default(),
         };
@@ -144,6 +143,11 @@ impl<W: World> Router<W> {
             Route::Direct => None,
         };
         self.peers().iter().filter_map(detour).collect()
+    }
+
+    /// The time that the last ping to a peer took. Zero if there was none.
+    pub(crate) fn round_trip(&self, to: NodeId) -> Duration {
+        self.peers().get(&to).map_or(Duration::ZERO, |peer| peer.last_answer.round_trip)
     }
 
     /// Opens a connection on the current route to a node. It ends when the route changes.
@@ -181,8 +185,9 @@ impl<W: World> Router<W> {
     /// The members that should be able to relay connections to this one. They begin at another one for each pair of nodes.
     fn relays_to(&self, to: NodeId) -> Vec<NodeId> {
         let now = self.now();
-        let can_relay =
-            |peer: &&Peer| peer.address.id != to && peer.state.is_direct(now) && !peer.unreached.contains(&to);
+        let can_relay = |peer: &&Peer| {
+            peer.address.id != to && peer.state.is_direct(now) && !peer.last_answer.unreached.contains(&to)
+        };
         let mut relays = Vec::from_iter(self.peers().values().filter(can_relay).map(|peer| peer.address.id));
         let first = self.me.wrapping_add(to).checked_rem(relays.len() as u64).unwrap_or(0);
         relays.rotate_left(first as usize);
@@ -276,8 +281,10 @@ struct Probe<W: World> {
 }
 
 /// The answer to a ping.
+#[derive(Default)]
 struct Answer {
     round_trip: Duration,
+    /// The members that its sender does not reach directly.
     unreached: Vec<NodeId>,
 }
 
@@ -377,11 +384,11 @@ impl<W: World> Watcher<W> {
         W::timeout(ATTEMPT_TIMEOUT, attempt).map(|ended| ended.ok().flatten()).boxed()
     }
 
-    fn record_answer(&mut self, Answer { round_trip, unreached }: Answer) {
-        self.router.telemetry.timer(&PEER_ROUND_TRIP_SECONDS, &self.to.id.to_string()).record(round_trip);
+    fn record_answer(&mut self, answer: Answer) {
+        self.router.telemetry.timer(&PEER_ROUND_TRIP_SECONDS, &self.to.id.to_string()).record(answer.round_trip);
         self.with_peer(|peer, now| {
             peer.state.record_answer(now);
-            peer.unreached = unreached;
+            peer.last_answer = answer;
         });
 
         let may_return = self.search() == Search::Direct;

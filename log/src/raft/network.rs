@@ -92,7 +92,7 @@ impl<W: World> Network<W> {
             vitals,
             copy_limit,
             checkpoints: host.checkpoints.checkpoints().clone(),
-            answer_timeout: host.timing.election_max,
+            answer_timeout: host.timing.answer_timeout(),
         }
     }
 
@@ -137,7 +137,7 @@ pub(crate) struct PeerClient<W: World> {
     vitals: Arc<Vitals<W>>,
     copy_limit: Arc<CopyLimit<W>>,
     checkpoints: Checkpoints<W>,
-    /// Time for the answer to a heartbeat or a vote. After a lease it would be of no use.
+    /// Time for the answer to a heartbeat or a vote.
     answer_timeout: Duration,
     /// Index of the last entry that was committed when this client began to send.
     last_old_entry: OnceLock<u64>,

@@ -26,9 +26,6 @@ use tokio::sync::mpsc;
 
 /// How often to check whether the leader of a batch without an outcome still leads.
 const LEADERSHIP_CHECK: Duration = Duration::from_millis(100);
-/// Number of maximum election timeouts without an answer from a majority after which a leader counts as cut off: by then the others have
-/// replaced it, if they could. Nothing waits for its batches in flight any longer.
-const CUT_OFF_TIMEOUTS: u32 = 2;
 
 type Outcome<W> = ClientWriteResult<TypeConfig<W>>;
 pub(in crate::partition) type OutcomeReceiver<W> =
@@ -260,7 +257,7 @@ impl<W: World> Core<W> {
     /// Whether this node still believes to lead in `term`, but no majority has answered it for a long time. Never true
     /// for the only voter, which is a majority by itself.
     pub(in crate::partition) fn is_cut_off(&self, term: Term) -> bool {
-        let limit = self.host.timing.election_max * CUT_OFF_TIMEOUTS;
+        let limit = self.host.timing.answer_timeout();
         self.unanswered_for().is_some_and(|(leads, time)| leads == term && time > limit)
     }
 }
