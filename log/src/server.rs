@@ -246,7 +246,10 @@ impl<W: World> Caller<W> {
             Body::Heartbeats(heartbeats) => self.heartbeats(heartbeats),
             Body::Condition(condition) => self.condition(&condition),
             Body::Clock(reading) => self.clock(Timestamp(reading.time)),
-            Body::Leaderships(list) => self.serving.vitals.leaders.record(self.peer, &list),
+            Body::Leaderships(list) => {
+                self.serving.vitals.leaders.record(self.peer, &list);
+                self.serving.peers.give_up_replaced_leaders();
+            }
             Body::Gone(gone) => self.serving.processes.record_report(self.peer, &gone),
             other => tracing::warn!(peer = self.peer, ?other, "ignoring a message that only a called node may send"),
         }

@@ -85,6 +85,7 @@ pub(crate) async fn watch<W: World>(vitals: Arc<Vitals<W>>, peers: Arc<Peers<W>>
         } else {
             watch.announce_leaderships(&watch.hosted.awake(), &[]);
         }
+        watch.peers.give_up_replaced_leaders();
         if rotated.elapsed() >= ROTATION_INTERVAL {
             watch.vitals.telemetry.rotate();
             rotated = W::now();

@@ -182,14 +182,15 @@ impl<W: World> Core<W> {
         }
     }
 
-    /// Calls [`Core::read_index`] again while there is no leader, or the leader changes during the call, for the length of an election at
-    /// most.
+    /// Calls [`Core::read_index`] again while there is no leader, or the leader changes during the call, for the length of an election
+    /// from the first failure on. A leader that no majority answers has waited for that long already.
     async fn read_index_in_time(&self) -> Result<LogId, LogError> {
-        let began = W::now();
+        let mut failed_at = None;
         loop {
             match self.read_index().await {
                 Err(LogError::NotLeader { .. } | LogError::Unavailable(_))
-                    if began.elapsed() < self.host.timing.election_max =>
+                    if failed_at.get_or_insert_with(W::now).elapsed() < self.host.timing.election_max
+                        && !self.raft.as_leader().is_ok_and(|leader| self.is_cut_off(leader.term())) =>
                 {
                     W::sleep(LEADER_POLL).await;
                 }

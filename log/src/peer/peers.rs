@@ -145,6 +145,12 @@ impl<W: World> Peers<W> {
         all.filter(|link| link.session().is_none()).for_each(|link| link.retry_now());
     }
 
+    /// Ends the connections to peers that are silent, and that a majority has replaced as a leader. All calls that wait for them fail,
+    /// so that their callers find the new leader.
+    pub(crate) fn give_up_replaced_leaders(&self) {
+        self.shared.router.give_up(|peer| self.shared.vitals.leaders.is_replaced(peer));
+    }
+
     /// The peers, each with the reason why it is not connected; `None`: it is connected.
     pub(crate) fn health(&self) -> Vec<(NodeId, Option<String>)> {
         self.links().iter().map(|(node, links)| (*node, links.consensus.trouble())).collect()

@@ -39,6 +39,8 @@ pub(super) struct RouteState {
     route: Route,
     /// When the peer last answered a ping. `None`: there is no connection for pings.
     answered_at: Option<Duration>,
+    /// The other connections were ended during the present silence.
+    is_given_up: bool,
     /// When `route` was chosen.
     chosen_at: Duration,
     /// How long the last detour was to be used. Zero: there was none.
@@ -74,6 +76,14 @@ impl RouteState {
 
     pub(super) fn record_answer(&mut self, now: Duration) {
         self.answered_at = Some(now);
+        self.is_given_up = false;
+    }
+
+    /// Gives up a peer that has fallen silent, once, if `is_replaced` says so. Returns whether the other connections must end.
+    pub(super) fn give_up(&mut self, now: Duration, is_replaced: impl FnOnce() -> bool) -> bool {
+        let gives_up = self.answered_at.is_some() && !self.answers(now) && !self.is_given_up && is_replaced();
+        self.is_given_up |= gives_up;
+        gives_up
     }
 
     /// Records that the connection for pings is lost. Returns whether the other connections must be replaced.

@@ -150,6 +150,17 @@ impl<W: World> Router<W> {
         self.peers().get(&to).map_or(Duration::ZERO, |peer| peer.last_answer.round_trip)
     }
 
+    /// Ends the connections to the silent peers for which `is_replaced` holds.
+    pub(super) fn give_up(&self, is_replaced: impl Fn(NodeId) -> bool) {
+        let now = self.now();
+        for (node, peer) in self.peers().iter_mut() {
+            if peer.state.give_up(now, || is_replaced(*node)) {
+                tracing::info!(peer = node, "a silent peer was replaced as a leader: ending its connections");
+                peer.connections = Lifetime::default();
+            }
+        }
+    }
+
     /// Opens a connection on the current route to a node. It ends when the route changes.
     pub(super) async fn connect(&self, to: &NodeAddress, purpose: Purpose) -> Result<Connection, NetError> {
         loop {

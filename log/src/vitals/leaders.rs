@@ -21,7 +21,8 @@ pub(crate) struct Leaders(Mutex<Lists>);
 #[derive(Default)]
 struct Lists {
     /// Encoded for the wire.
-    own: Bytes,
+    encoded: Bytes,
+    own: Leaderships,
     peers: BTreeMap<NodeId, Leaderships>,
 }
 
@@ -31,13 +32,15 @@ impl Leaders {
     }
 
     pub(crate) fn set_own(&self, led: &Leaderships) {
-        self.lock().own = led.iter().flat_map(|(id, term)| [id.0, *term]).flat_map(u64::to_le_bytes).collect();
+        let mut lists = self.lock();
+        lists.encoded = led.iter().flat_map(|(id, term)| [id.0, *term]).flat_map(u64::to_le_bytes).collect();
+        lists.own.clone_from(led);
     }
 
     /// Calls `send` with this node's list, which cannot change meanwhile. So an older one never follows a newer one.
     pub(crate) fn send_own(&self, send: impl FnOnce(Bytes)) {
         let lists = self.lock();
-        send(lists.own.clone());
+        send(lists.encoded.clone());
     }
 
     /// Replaces the list of a peer.
@@ -45,6 +48,14 @@ impl Leaders {
         let pairs = encoded.as_chunks().0.as_chunks().0.iter().take(MAX_PARTITIONS);
         let led = pairs.map(|&[id, term]| (PartitionId(u64::from_le_bytes(id)), u64::from_le_bytes(term))).collect();
         self.lock().peers.insert(peer, led);
+    }
+
+    /// Whether another node has been elected in a partition that this peer claims.
+    pub(crate) fn is_replaced(&self, peer: NodeId) -> bool {
+        let lists = self.lock();
+        let all = || lists.peers.values().chain([&lists.own]);
+        let mut claimed = lists.peers.get(&peer).into_iter().flatten();
+        claimed.any(|(id, term)| all().any(|led| led.get(id).is_some_and(|other| other > term)))
     }
 
     /// The peer that claims a partition with the highest term.
