@@ -37,7 +37,8 @@ impl<W: World> Log<W> {
 
     /// The conditions for sending traffic to this node: it is part of the cluster, and every partition that it serves
     /// has a leader. A full disk, views, replicas that move and, once the node has joined, lost peers are reported, too, but do
-    /// not make it unready. Neither do partitions of other services. If it runs a service, neither do the cluster map and
+    /// not make it unready. Neither do partitions of other services, nor those that have lost their majority while this node reaches
+    /// most members. If it runs a service, neither do the cluster map and
     /// partitions that it shares with nodes of other services.
     pub fn readiness(&self) -> Vec<Readiness> {
         let step = self.inner.controller.step();
@@ -72,13 +73,17 @@ impl<W: World> Log<W> {
             |view: ViewStatus| Readiness { name: format!("view {}", view.name), ok: true, detail: view.to_string() };
         checks.extend(self.views().into_iter().map(view));
         let optional = self.optional_partitions();
+        let reaches_cluster = self.reaches_cluster(&connected);
         for partition in self.partitions() {
             let mut check = check_partition(&partition, self.node(), &connected);
             // A halted replica is a fault of this node.
-            check.ok |= optional.contains(&partition.id()) && partition.info().role != Role::Halted;
+            let is_excused =
+                optional.contains(&partition.id()) || reaches_cluster && !reaches_majority(&partition, &connected);
+            check.ok |= is_excused && partition.info().role != Role::Halted;
             checks.push(check);
         }
-        checks.extend(self.check_remote_partitions(&connected));
+        let remote = self.check_remote_partitions(&connected).into_iter();
+        checks.extend(remote.map(|check| Readiness { ok: reaches_cluster, ..check }));
         let closed = |(name, why): &(String, String)| Readiness {
             name: name.clone(),
             ok: false,
@@ -89,6 +94,12 @@ impl<W: World> Log<W> {
         let damage = self.damage().unrepaired.into_iter().next();
         checks.extend(damage.map(|detail| Readiness { name: "damage".into(), ok: true, detail }));
         checks
+    }
+
+    /// Whether this node is on the side of the majority. Then no other node would do better for a partition that it does not reach.
+    fn reaches_cluster(&self, connected: &[NodeId]) -> bool {
+        let members = self.inner.members.active();
+        2 * members.iter().filter(|member| connected.contains(member)).count() > members.len()
     }
 
     /// The partitions without which this node still does its work.
@@ -120,6 +131,10 @@ impl<W: World> Log<W> {
     fn runs_service_of(&self, topic: &TopicPlan) -> bool {
         topic.service.as_ref().is_some_and(|service| self.services().contains(service))
     }
+}
+
+fn reaches_majority<W: World>(partition: &Partition<W>, connected: &[NodeId]) -> bool {
+    partition.voters().has_majority(|voter| connected.contains(&voter))
 }
 
 /// Whether a partition works, as far as `node` knows. `connected`: the nodes that it reaches, itself included.

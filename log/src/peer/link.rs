@@ -228,6 +228,7 @@ impl<W: World> Link<W> {
         let mut failures = RefusalCounter::<InstantOf<W>>::default();
         while !self.state().stopped {
             let LinkContext { router, directory, .. } = &self.shared;
+            let route_change = router.next_change(self.peer());
             let trouble = match connect(router, directory, &self.to, self.purpose).await {
                 Ok((connection, run)) => {
                     let began = W::now();
@@ -251,7 +252,7 @@ impl<W: World> Link<W> {
             };
             tracing::debug!(peer = self.peer(), purpose = ?self.purpose, %trouble, "cannot connect to peer");
             self.state().trouble = Some(trouble);
-            self.wait_before_retry(pause, &mut last_early_retry).await;
+            W::select2(route_change, self.wait_before_retry(pause, &mut last_early_retry)).await;
             pause = (pause * 2).clamp(RETRY_MIN, RETRY_MAX);
         }
     }

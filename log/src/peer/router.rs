@@ -161,6 +161,17 @@ impl<W: World> Router<W> {
         }
     }
 
+    /// Resolves when the route to a peer changes after this call.
+    pub(super) fn next_change(&self, to: NodeId) -> impl Future<Output = ()> + use<W> {
+        let end = self.peers().get(&to).map(|peer| peer.connections.end.clone());
+        async move {
+            match end {
+                Some(end) => drop(end.await),
+                None => pending().await,
+            }
+        }
+    }
+
     /// Opens a connection on the current route to a node. It ends when the route changes.
     pub(super) async fn connect(&self, to: &NodeAddress, purpose: Purpose) -> Result<Connection, NetError> {
         loop {
@@ -413,6 +424,7 @@ impl<W: World> Watcher<W> {
                 peer.connections = Lifetime::default();
             }
         });
+        self.start_attempts();
     }
 
     fn choose(&mut self, route: Route, probe: Probe<W>, answer: Answer) {

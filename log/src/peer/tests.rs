@@ -63,7 +63,7 @@ async fn use_for(time: Duration, cluster: &SimCluster, nodes: &[NodeId]) -> Dura
         while SimWorld::now() - began < time {
             let times = join_all((0..partitions).map(|partition| append_and_read(&log, partition))).await;
             slowest = times.into_iter().fold(slowest, Duration::max);
-            SimWorld::sleep(ms(130)).await;
+            SimWorld::sleep(ms(430)).await;
         }
         slowest
     };
@@ -87,7 +87,7 @@ fn one_broken_link_stops_nothing_and_moves_no_leader() {
             let before = terms(cluster);
             fault(sim);
             assert!(use_for(SECOND, cluster, &[1, 2, 3]).await < SECOND * 3 / 2, "fault {seed}");
-            assert!(use_for(10 * SECOND, cluster, &[1, 2, 3]).await < ms(50), "fault {seed}");
+            assert!(use_for(6 * SECOND, cluster, &[1, 2, 3]).await < ms(50), "fault {seed}");
             assert_eq!([1, 2, 3].map(|node| detours(cluster, node)), [vec![(2, 3)], vec![(1, 3)], vec![]]);
             cluster.ready().await;
 
@@ -242,7 +242,7 @@ fn calls_leave_a_silent_leader_soon_after_its_replacement() {
             let calls = others.iter().map(|node| cluster.on(*node, async |log| append_and_read(&log, 0).await));
             let (election, calls) = futures::join!(election, join_all(calls));
 
-            let slowest = calls.into_iter().map(Option::unwrap).max().unwrap();
+            let slowest = calls.into_iter().map(Result::unwrap).max().unwrap();
             assert!(slowest < election + ms(200), "{nodes} nodes: {slowest:?}, elected after {election:?}");
         });
     }

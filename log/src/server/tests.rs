@@ -120,7 +120,8 @@ impl TestConnection {
         let streams = BTreeMap::from([(STREAM, stream_to(appends))]);
         let responder = Responder { outbox };
         let requests = Budget::new(MAX_REQUESTS);
-        let caller = Caller { peer: 2, answers: responder, streams, feeder, requests, serving: serving.clone() };
+        let caller =
+            Caller { number: 0, peer: 2, answers: responder, streams, feeder, requests, serving: serving.clone() };
         TestConnection { caller, received, answers }
     }
 

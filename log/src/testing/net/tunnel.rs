@@ -7,6 +7,7 @@ use crate::{
 use bytes::Bytes;
 use corduroy_proto::{packet, v1::Packet};
 use futures::{StreamExt as _, TryStreamExt as _, stream};
+use openraft_rt::Select2;
 use prost::Message as _;
 use tokio::sync::mpsc;
 
@@ -24,7 +25,7 @@ pub(super) async fn open(carrier: Connection, me: NodeId) -> Result<Connection, 
 
     let (outgoing, mut queued) = mpsc::channel::<Packet>(QUEUED_PACKETS);
     drop(SimWorld::spawn(async move {
-        while let Some(packet) = queued.recv().await
+        while let Select2::First(Some(packet)) = SimWorld::select2(queued.recv(), carrier.outgoing.closed()).await
             && carrier.outgoing.send(tunnel_packet(packet.encode_to_vec().into())).await.is_ok()
         {}
     }));
