@@ -67,6 +67,14 @@ groups:
           summary: "A sync on {{ $labels.instance }} takes {{ $value | humanizeDuration }}"
           description: "`latency` shows the effect on commits."
 
+      - alert: CorduroyBrokenLink
+        expr: corduroy_broken_link > 0
+        for: 2m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} reaches node {{ $labels.peer }} only through another node"
+          description: "Everything works, but that node must not fail. Check the network and the firewalls between the two."
+
       - alert: CorduroySlowLink
         expr: histogram_quantile(0.5, rate(corduroy_peer_round_trip_seconds_bucket[2m])) > 0.05
         for: 2m

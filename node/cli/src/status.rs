@@ -19,7 +19,7 @@ const MAX_REASONS: usize = 5;
 
 /// Show whether the cluster is healthy, what is wrong, and what helps.
 ///
-/// It is healthy if every node is ready and has disk space, and every partition has a leader. Warnings are about slow disks and links,
+/// It is healthy if every node is ready and has disk space, and every partition has a leader. Warnings are about links that are broken or slow, slow disks,
 /// consumers that are five minutes behind, disks that will be full within a week, a backup that is older than a day, and leaders that have
 /// failed in the last hour. One reachable node is enough.
 ///
@@ -37,7 +37,8 @@ JSON: {\"nodes\":[{\"id\",\"state\",\"replacedBy\",\"partitions\",\"peer\",\"htt
 \"views\":[{\"view\",\"state\",\"behind\",\"rebuilds\"}]}], \
 \"partitions\":[{\"topic\",\"partition\",\"leader\",\"term\",\"replicas\",\"startOffset\",\"endOffset\"}], \
 \"subscriptions\":[{\"service\",\"partition\",\"topic\",\"source\",\"offset\",\"lag\"}], \"pendingMoves\", \"moves\", \
-\"services\":[{\"name\",\"replication\",\"running\",\"started\"}], \"hold\":{\"since\",\"services\":[{\"service\",\"effects\",\"timers\",\"events\"}],\"expiredRecords\":{TOPIC:N}}}. \
+\"services\":[{\"name\",\"replication\",\"running\",\"started\"}], \"hold\":{\"since\",\"services\":[{\"service\",\"effects\",\"timers\",\"events\"}],\"expiredRecords\":{TOPIC:N}}, \
+\"brokenLinks\":[{\"nodes\",\"through\"}]}. \
 hold is null unless the cluster is held. running lists the nodes of a service that answer. \
 moves, and the state of a node, are as in `corduroy members`. replacedBy, pid, disk, clock, aheadMillis, leader and lag may be null. \
 aheadMillis is the difference between the clock of the node and the median of the other nodes; a node whose clock is wrong does not lead. \
@@ -72,8 +73,15 @@ pub(super) fn run(args: &Args, format: Option<Format>) -> Result<(), Failure> {
 
 /// Whether the cluster is healthy, and then all that is wrong.
 fn verdict(report: &ClusterReport) -> String {
-    let problems = wait::problems(&report.cluster);
-    let warnings = [report.diagnostics.warnings(), warnings_of_nodes(report)].concat();
+    let mut problems = wait::problems(&report.cluster);
+    let mut warnings = [report.diagnostics.warnings(), warnings_of_nodes(report)].concat();
+    // A broken link may be the cause of all else.
+    if !problems.is_empty() {
+        let links = report.diagnostics.detours();
+        warnings.retain(|warning| !links.contains(warning));
+        problems.splice(..0, links);
+    }
+
     let counted = |findings: &[Finding], noun| count(findings.len() as u64, noun);
     let nodes = count(report.cluster.nodes.len() as u64, "node");
     let mut text = match &problems[..] {

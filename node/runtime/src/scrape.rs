@@ -42,7 +42,11 @@ pub(crate) async fn render(shared: &Shared, of_program: Vec<Gauge>) -> String {
     shared.metrics().render() + &current.handle().render()
 }
 
-fn report_diagnostics(NodeDiagnostics { consumers, disk, backups, .. }: NodeDiagnostics, to: &Recorder) {
+fn report_diagnostics(NodeDiagnostics { consumers, disk, backups, detours, .. }: NodeDiagnostics, to: &Recorder) {
+    for detour in detours {
+        to.gauge(&BROKEN_LINK, &[&detour.peer.to_string()]).set(1.0);
+    }
+
     let consumers: Vec<ConsumerLag> = consumers.into_iter().map(ConsumerLag::from).collect();
     for consumer in Consumer::all(&consumers).into_iter().take(MAX_CONSUMERS) {
         let labels = [consumer.kind, consumer.name, consumer.topic];

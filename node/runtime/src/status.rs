@@ -6,8 +6,8 @@ mod warnings;
 pub(crate) use self::diagnostics::backup_state;
 pub use self::{
     diagnostics::{
-        Backup, Consumer, ConsumerLag, Diagnostics, DiskUsage, Election, HeldWork, Hold, NearLimit, StageLatency,
-        TopicUsage,
+        Backup, BrokenLink, Consumer, ConsumerLag, Diagnostics, DiskUsage, Election, HeldWork, Hold, NearLimit,
+        StageLatency, TopicUsage,
     },
     warnings::{Finding, show_seconds, show_size},
 };
@@ -49,6 +49,7 @@ pub struct Status<'a> {
     moves: Vec<Move<'a>>,
     services: Vec<ServiceNodes<'a>>,
     hold: Option<&'a Hold>,
+    broken_links: &'a [BrokenLink],
 }
 
 /// The nodes that a service needs, and those that run it.
@@ -197,6 +198,7 @@ impl ClusterReport {
             moves: self.cluster.moves.iter().map(Move::from).collect(),
             services: self.cluster.services.iter().map(ServiceNodes::from).collect(),
             hold: self.diagnostics.hold.as_ref(),
+            broken_links: &self.diagnostics.broken_links,
         }
     }
 
@@ -383,7 +385,8 @@ mod tests {
                 r#""offset":5,"lag":2}],"#,
                 r#""pendingMoves":3,"moves":[{"topic":"order","partition":2,"from":[1,2],"to":[4,2],"copied":70,"#,
                 r#""entries":100,"sinceMillis":1500,"waitsFor":"the disk of node 4 is full"}],"#,
-                r#""services":[{"name":"receipt","replication":3,"running":[2],"started":true}],"hold":null}"#
+                r#""services":[{"name":"receipt","replication":3,"running":[2],"started":true}],"hold":null,"#,
+                r#""brokenLinks":[]}"#
             )
         );
     }

@@ -73,6 +73,7 @@ impl Observations {
             backups,
             hold: log.is_held().then(|| hold(log, &services.registry)),
             near_limits: near_limits(log, &services.registry),
+            detours: log.detours().into_iter().map(|(peer, through)| v1::Detour { peer, through }).collect(),
             ..v1::NodeDiagnostics::default()
         }
     }

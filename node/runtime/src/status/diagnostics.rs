@@ -14,6 +14,8 @@ pub struct Diagnostics {
     pub silent_nodes: Vec<u64>,
     /// The partitions without a leader that answers. Their cursors, and the lag of their services, are missing.
     pub leaderless: Vec<String>,
+    /// The links between nodes that do not work, although both nodes run. By their nodes.
+    pub broken_links: Vec<BrokenLink>,
     /// By name, partition and topic.
     pub consumers: Vec<ConsumerLag>,
     /// Number of further ones: each node reports the 7000 that are furthest behind.
@@ -33,6 +35,15 @@ pub struct Diagnostics {
     /// The metrics and the settings of each node, if they were requested.
     #[serde(skip)]
     pub details: BTreeMap<u64, (String, String)>,
+}
+
+/// Two nodes that reach each other only through a third one.
+#[derive(Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct BrokenLink {
+    /// The lower id first.
+    pub nodes: [u64; 2],
+    /// A node that passes on their traffic.
+    pub through: u64,
 }
 
 /// A table of a partition that is nearly full.
@@ -235,6 +246,7 @@ impl Diagnostics {
         let mut all = Diagnostics {
             silent_nodes: cluster.nodes.iter().map(|node| node.id).filter(is_silent).collect(),
             leaderless: leaderless.map(|partition| format!("{}/{}", partition.topic, partition.partition)).collect(),
+            broken_links: merge_detours(&answers),
             backups: merge_backups(&answers, now),
             elections: merge_elections(&answers),
             ..Diagnostics::default()
@@ -269,6 +281,17 @@ impl Diagnostics {
         all.hold = merge_holds(&holds, &all.consumers);
         all
     }
+}
+
+/// One report of each link. Usually both of its ends have a detour.
+fn merge_detours(answers: &[v1::NodeDiagnostics]) -> Vec<BrokenLink> {
+    let mut links = BTreeMap::new();
+    for answer in answers {
+        for &v1::Detour { peer, through } in &answer.detours {
+            links.insert([answer.node.min(peer), answer.node.max(peer)], through);
+        }
+    }
+    links.into_iter().map(|(nodes, through)| BrokenLink { nodes, through }).collect()
 }
 
 /// Sums up the work of each service. `None`: no node is held.

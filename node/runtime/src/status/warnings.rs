@@ -1,7 +1,8 @@
-//! What needs attention in a cluster that works: slow disks and links, stopped consumers, filling disks, old backups, and elections.
+//! What needs attention in a cluster that works: broken and slow links, slow disks, stopped consumers, filling disks, old backups, and
+//! elections.
 //!
 //! The limits are those of the alert rules in `deploy/monitoring/alerts.yaml`.
-use super::{Consumer, Diagnostics, DiskUsage, Election, HeldWork, Hold, NearLimit};
+use super::{BrokenLink, Consumer, Diagnostics, DiskUsage, Election, HeldWork, Hold, NearLimit};
 use corduroy_log::telemetry::ElectionReason;
 use serde::Serialize;
 use std::collections::BTreeMap;
@@ -61,6 +62,7 @@ impl Diagnostics {
     /// All warnings.
     pub fn warnings(&self) -> Vec<Finding> {
         [
+            self.detours(),
             self.held_work(),
             self.slow_parts(),
             self.late_consumers(),
@@ -70,6 +72,19 @@ impl Diagnostics {
             self.failed_leaders(),
         ]
         .concat()
+    }
+
+    /// The links that are broken.
+    pub fn detours(&self) -> Vec<Finding> {
+        let finding = |BrokenLink { nodes: [one, other], through }: &BrokenLink| {
+            Finding::new(
+                format!(
+                    "the link between nodes {one} and {other} is broken: their traffic goes through node {through}"
+                ),
+                "both nodes run. Check the network and the firewalls between their peer ports",
+            )
+        };
+        self.broken_links.iter().map(finding).collect()
     }
 
     /// That the cluster is held, and what its services would do.
