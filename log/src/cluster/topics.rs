@@ -2,7 +2,7 @@
 use super::{CLUSTER_TOPIC, Controller, Map, TopicPlan, appender::LOOKUP_TIME, candidates, check_topic, place};
 use crate::{
     error::LogError,
-    id::PartitionId,
+    id::{NodeId, PartitionId},
     partition::AppendOptions,
     topic::{Topic, check_retention},
     world::{Rng, World},
@@ -49,6 +49,12 @@ impl<W: World> Controller<W> {
             }
             candidates(&new, &nodes, &map.nodes)?
         };
+        let is_running = |node: &NodeId| *node == self.host.node || self.host.peers.is_connected(*node);
+        let running: Vec<NodeId> = nodes.iter().copied().filter(is_running).collect();
+        // A partition with a minority on the nodes that are down works at once, and need not move when they are back.
+        let may_lack_majority = 2 * (nodes.len() - running.len()) >= replicas as usize;
+        let nodes = if may_lack_majority && running.len() >= replicas as usize { running } else { nodes };
+
         let request: Bytes = self.host.env.rng.next_id().to_vec().into();
         let placed = place(&new.name, new.partitions, replicas, &nodes, &self.map.get());
         let created = pb::TopicCreated {

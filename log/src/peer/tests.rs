@@ -260,3 +260,18 @@ fn partition_without_a_majority_makes_only_a_cut_off_node_unready() {
         assert_eq!([1, 2, 3].map(is_ready), [true, true, false]);
     });
 }
+
+#[test]
+fn new_topic_works_at_once_while_a_node_is_down() {
+    with_cluster(1, 3, async |sim, cluster| {
+        cluster.kill(3);
+        sim.sleep(2 * SECOND).await;
+        for replication in 1..=3 {
+            let name = format!("copies-{replication}");
+            cluster.create_topic(NewTopic { replication: Some(replication), ..NewTopic::new(&name, 3) }).await.unwrap();
+            for partition in 0..3 {
+                cluster.append(&name, partition, vec![NewRecord::new("first")]).await.unwrap();
+            }
+        }
+    });
+}
