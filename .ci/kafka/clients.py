@@ -260,6 +260,49 @@ def faults():
         print(f"{6 * traffic.sent} records were acknowledged, and each was read once, in order and at its offset")
 
 
+def outage():
+    """A group reads all other partitions while one is down, and that one from its offset when it is back."""
+    for assignor in ["range", "cooperative-sticky"]:
+        with tempfile.TemporaryDirectory() as directory, Mesh(PROGRAM, directory) as mesh:
+            corduroy(f"topics create single --partitions 3 --replication 1 --admin {mesh.address(3, 1)}")
+            settings = {"bootstrap.servers": mesh.servers, "log_level": 0}
+            producer = confluent.Producer(settings)
+            read = []
+
+            def read_from(consumer, count):
+                def has_all():
+                    if (record := consumer.poll(0.1)) is not None and not record.error():
+                        read.append((record.partition(), record.offset()))
+                    return len(read) >= count
+
+                until(f"{count} records are read", has_all)
+
+            def subscribe():
+                own = {"group.id": "g", "auto.offset.reset": "earliest", "partition.assignment.strategy": assignor}
+                consumer = confluent.Consumer({**settings, **own, "heartbeat.interval.ms": 200})
+                consumer.subscribe(["single"])
+                return consumer
+
+            def append():
+                for partition in range(3):
+                    producer.produce("single", "x", partition=partition)
+                assert producer.flush(60) == 0
+
+            append()
+            consumer = subscribe()
+            read_from(consumer, 3)
+            consumer.close()
+            append()
+
+            mesh.kill(3)
+            consumer = subscribe()
+            read_from(consumer, 5)
+            mesh.start(3)
+            read_from(consumer, 6)
+            consumer.close()
+            assert sorted(read) == list(itertools.product(range(3), range(2))), read
+
+
 signal.signal(signal.SIGTERM, signal.default_int_handler)
-{"plain": plain, "secure": secure, "faults": faults}[sys.argv[2]]()
+{"plain": plain, "secure": secure, "faults": faults, "outage": outage}[sys.argv[2]]()
 print(f"{sys.argv[2]}: passed")

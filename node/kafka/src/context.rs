@@ -3,7 +3,7 @@ use crate::codec::{
     Code, Error,
     messages::{Broker, RequestHeader, Topic},
 };
-use corduroy_log::{Log, LogError, Partition, check_topic_name};
+use corduroy_log::{Log, LogError, NodeId, Partition, check_topic_name};
 use corduroy_node::{
     access::Right,
     groups,
@@ -96,6 +96,14 @@ impl Context {
     pub(crate) fn leader(&self, topic: &str, index: u32) -> Option<i32> {
         let leader = self.log().leader_and_term(topic, index).ok()?.0?;
         (leader != self.log().node() || self.led_partition(topic, index).is_ok()).then_some(leader as i32)
+    }
+
+    /// Whether this node reaches no majority of a partition's replicas.
+    pub(crate) fn lacks_majority(&self, topic: &str, index: u32) -> bool {
+        let Ok((_, replicas)) = self.log().leader_and_replicas(topic, index) else { return false };
+        let gone = self.log().disconnected_peers();
+        let is_gone = |replica: &&NodeId| gone.iter().any(|(node, _)| node == *replica);
+        2 * replicas.iter().filter(is_gone).count() >= replicas.len()
     }
 
     /// The broker that clients should use for groups. Any other one would forward their requests.

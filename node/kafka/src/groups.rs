@@ -3,6 +3,7 @@ use crate::{
     codec::{Code, Error, Field, Reader, messages::*},
     context::{Context, code_of},
     produce::refuse_transactions,
+    withheld,
 };
 use bytes::Bytes;
 use corduroy_log::{check_cursor_name, check_topic_name};
@@ -190,15 +191,24 @@ pub(crate) async fn sync(
     let assignment = |NamedBytes { name, bytes }| {
         let topics = peek::<ConsumerAssignment>(&bytes).topics.into_iter();
         let topics = topics.map(|Topic { name, partitions }| TopicPartitions { topic: name, partitions }).collect();
-        ClassicAssignment { member: name, bytes: bytes.to_vec().into(), topics }
+        ClassicAssignment { member: name, bytes: bytes.to_vec().into(), topics, withheld: Vec::new() }
     };
     let sync = Action::Sync(ClassicSync { assignments: assignments.into_iter().map(assignment).collect() });
-    match call(cx, &group, sender(member, instance), generation, sync).await {
-        Ok(mut group) => {
-            let assignment = group.members.pop().and_then(|own| own.assignment).unwrap_or_default().bytes;
-            SyncGroupResponse { assignment, ..Default::default() }
+    let member = sender(member, instance);
+    let assigned = async {
+        let synced = call(cx, &group, member.clone(), generation, sync).await?;
+        let withheld = withheld::due(cx, &synced);
+        let own = withheld::own_assignment(&synced).cloned().unwrap_or_default();
+        let bytes = withheld::remove(own.bytes, &withheld);
+        if withheld != own.withheld {
+            let withhold = Action::Withhold(ClassicAssignment { withheld, ..ClassicAssignment::default() });
+            call(cx, &group, member, generation, withhold).await?;
         }
-        Err(error) => SyncGroupResponse { error: error.code, ..Default::default() },
+        Ok(bytes)
+    };
+    match assigned.await {
+        Ok(assignment) => SyncGroupResponse { assignment, ..Default::default() },
+        Err(Error { code, .. }) => SyncGroupResponse { error: code, ..Default::default() },
     }
 }
 
@@ -206,8 +216,11 @@ pub(crate) async fn heartbeat(
     cx: &Context,
     Heartbeat { group, generation, member, instance }: Heartbeat,
 ) -> HeartbeatResponse {
-    let answer = call(cx, &group, sender(member, instance), generation, Action::ClassicHeartbeat(true)).await;
-    HeartbeatResponse { error: code_of(answer), ..Default::default() }
+    let error = match call(cx, &group, sender(member, instance), generation, Action::ClassicHeartbeat(true)).await {
+        Ok(group) if withheld::has_changed(cx, &group) => Code::REBALANCE_IN_PROGRESS,
+        answer => code_of(answer),
+    };
+    HeartbeatResponse { error, ..Default::default() }
 }
 
 pub(crate) async fn leave(cx: &Context, request: LeaveGroup) -> LeaveGroupResponse {

@@ -17,6 +17,7 @@ pub mod codec;
 mod context;
 
 mod topics;
+mod withheld;
 
 mod produce;
 

@@ -61,6 +61,11 @@ async fn commit_one(
     if metadata.len() > METADATA_BYTES {
         return Err(Code::OFFSET_METADATA_TOO_LARGE.because("the metadata has more than 4096 bytes"));
     }
+    // A member would repeat any other error for minutes. With this one it joins again, and goes on without the partition.
+    if request.generation >= 0 && cx.lacks_majority(topic, *index) {
+        return Err(Code::REBALANCE_IN_PROGRESS.because(format!("{topic}/{index} has no majority")));
+    }
+
     let commit =
         |fence| cx.session.commit_cursor((topic, *index), &request.group, offset.cast_unsigned(), fence, metadata);
     let committed = match commit(own_fence).await {

@@ -105,6 +105,11 @@ impl Reader {
         T::read(self)
     }
 
+    /// The bytes that were not read.
+    pub fn into_rest(self) -> Bytes {
+        self.bytes
+    }
+
     /// The elements of all arrays that were read.
     pub fn elements(&self) -> usize {
         MAX_ELEMENTS - self.elements_left

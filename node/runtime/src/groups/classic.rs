@@ -26,7 +26,17 @@ pub(super) fn handle(draft: &mut Draft<'_>, sender: &Member, generation: i32, ac
         Action::Join(request) => join(draft, sender, request),
         Action::Sync(request) => sync(draft, sender, generation, request),
         Action::ClassicHeartbeat(_) if check(draft, sender, generation)?.is_rebalancing => Err(Verdict::Rebalancing),
-        Action::ClassicHeartbeat(_) => Ok(GroupAnswer::default()),
+        Action::ClassicHeartbeat(_) => {
+            let assignment = find(draft, sender)?.assignment.clone();
+            Ok(draft.answer(vec![Member { assignment, ..Member::default() }]))
+        }
+        Action::Withhold(request) => {
+            check(draft, sender, generation)?;
+            let mut member = find(draft, sender)?.clone();
+            member.assignment.as_mut().ok_or(Verdict::Rebalancing)?.withheld.clone_from(&request.withheld);
+            draft.put_member(member);
+            Ok(GroupAnswer::default())
+        }
         Action::Commit(request) => commit(draft, sender, generation, request),
         Action::Leave(_) => {
             // An operator names a static member by its instance alone.

@@ -357,7 +357,7 @@ async fn classic_generation(groups: &SimGroups, history: &History, id: usize, jo
     let assignment = |member: &Member| ClassicAssignment {
         member: member.id.clone(),
         bytes: all.clone().into(),
-        topics: Vec::new(),
+        ..ClassicAssignment::default()
     };
     let synced = send(Action::Sync(ClassicSync { assignments: joined.members.iter().map(assignment).collect() }))
         .await?

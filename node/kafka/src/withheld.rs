@@ -1,0 +1,55 @@
+//! Keeps partitions that have no majority out of the assignments of consumers.
+//!
+//! A group's offset is stored in its partition, and Kafka clients read nothing until they have the offsets of all their partitions. So one
+//! partition that is down would stop a consumer on all others. A member joins again when one of its partitions goes or comes back.
+use crate::{
+    codec::{Field as _, Reader, messages::ConsumerAssignment},
+    context::Context,
+};
+use bytes::Bytes;
+use corduroy_proto::groups::{ClassicAssignment, Group, TopicPartitions};
+
+/// The assignors whose members accept fewer partitions than their leader has given them. Those of Kafka Streams do not.
+const PLAIN_ASSIGNORS: [&str; 4] = ["range", "roundrobin", "sticky", "cooperative-sticky"];
+
+/// The assignment of the member that got this answer from the coordinator.
+pub(crate) fn own_assignment(answer: &Group) -> Option<&ClassicAssignment> {
+    answer.members.first()?.assignment.as_ref()
+}
+
+/// The partitions that must be withheld from that member now.
+pub(crate) fn due(cx: &Context, answer: &Group) -> Vec<TopicPartitions> {
+    let is_plain = answer
+        .classic
+        .as_ref()
+        .is_some_and(|group| group.protocol_type == "consumer" && PLAIN_ASSIGNORS.contains(&&*group.protocol));
+    let Some(assignment) = own_assignment(answer).filter(|_| is_plain) else { return Vec::new() };
+
+    let lost_of = |TopicPartitions { topic, partitions }: &TopicPartitions| {
+        let lost = partitions.iter().copied().filter(|index| cx.lacks_majority(topic, *index));
+        TopicPartitions { topic: topic.clone(), partitions: lost.collect() }
+    };
+    assignment.topics.iter().map(lost_of).filter(|lost| !lost.partitions.is_empty()).collect()
+}
+
+/// Whether that member must get another assignment.
+pub(crate) fn has_changed(cx: &Context, answer: &Group) -> bool {
+    own_assignment(answer).is_some_and(|own| own.withheld != due(cx, answer))
+}
+
+/// An encoded assignment without some of its partitions.
+pub(crate) fn remove(encoded: Bytes, withheld: &[TopicPartitions]) -> Bytes {
+    let mut reader = Reader::new(encoded.clone(), 0);
+    let Some(mut assignment) = reader.read::<ConsumerAssignment>().ok().filter(|_| !withheld.is_empty()) else {
+        return encoded;
+    };
+    for topic in &mut assignment.topics {
+        let of_topic = || withheld.iter().filter(|withheld| withheld.topic == topic.name);
+        topic.partitions.retain(|index| !of_topic().any(|withheld| withheld.partitions.contains(index)));
+    }
+
+    let mut bytes = Vec::new();
+    assignment.write(&mut bytes, 0);
+    bytes.extend(reader.into_rest());
+    bytes.into()
+}
