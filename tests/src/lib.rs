@@ -5,11 +5,12 @@
 //! and by which records. The same checker judges simulated clusters, real processes, and its own planted violations.
 //!
 //! Start at [`checker`]. [`wal_sim`] simulates storage and recovery of one node, [`sim`] the log of a whole cluster,
-//! [`shop_sim`] services on a cluster, [`space_sim`] its disk space, and [`weeks_sim`] its promises over weeks; [`driver`] runs
+//! [`shop_sim`] services on a cluster, [`links_sim`] its broken links, [`space_sim`] its disk space, and [`weeks_sim`] its promises over weeks; [`driver`] runs
 //! their seeds. [`pages`] reads the documentation for the tests that check it.
 
 pub mod checker;
 pub mod driver;
+pub mod links_sim;
 pub mod mutations;
 pub mod pages;
 pub mod shop_sim;

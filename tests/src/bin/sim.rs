@@ -1,7 +1,8 @@
 //! `sim`: runs seeds of a simulator, replays one seed with its events, or shrinks a failing one.
 use clap::Parser;
 use corduroy_tests::{
-    driver::Options, shop_sim::ShopSim, sim::LogSim, space_sim::SpaceSim, wal_sim::WalSim, weeks_sim::WeeksSim,
+    driver::Options, links_sim::LinksSim, shop_sim::ShopSim, sim::LogSim, space_sim::SpaceSim, wal_sim::WalSim,
+    weeks_sim::WeeksSim,
 };
 use std::process::ExitCode;
 
@@ -32,6 +33,7 @@ enum Choice {
     Wal(WalSim),
     Log(LogSim),
     Shop(ShopSim),
+    Links(LinksSim),
     Space(SpaceSim),
     Weeks(WeeksSim),
 }
@@ -44,6 +46,7 @@ fn main() -> ExitCode {
         Choice::Wal(simulator) => options.run(&simulator),
         Choice::Log(simulator) => options.run(&simulator),
         Choice::Shop(simulator) => options.run(&simulator),
+        Choice::Links(simulator) => options.run(&simulator),
         Choice::Space(simulator) => options.run(&simulator),
         Choice::Weeks(simulator) => options.run(&simulator),
     };

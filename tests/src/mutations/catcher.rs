@@ -21,6 +21,8 @@ pub enum Simulator {
     Shop,
     /// `sim shop` with tills only. A seed takes a seventh of the time.
     Tills,
+    /// What works while links are broken: `sim links`.
+    Links,
     /// The disk space of a cluster: `sim space`.
     Space,
     /// The promises of a cluster over weeks: `sim weeks`.
@@ -35,6 +37,7 @@ impl Simulator {
             Simulator::Cluster => "sim log",
             Simulator::Shop => "sim shop",
             Simulator::Tills => "sim shop --only tills",
+            Simulator::Links => "sim links",
             Simulator::Space => "sim space",
             Simulator::Weeks => "sim weeks",
         }
@@ -52,11 +55,19 @@ impl Catcher {
         if let Some(test) = name.strip_prefix("test ") {
             return Ok(Catcher::Test(test.into()));
         }
-        [Simulator::Wal, Simulator::Cluster, Simulator::Shop, Simulator::Tills, Simulator::Space, Simulator::Weeks]
-            .into_iter()
-            .find(|simulator| simulator.name() == name)
-            .map(Catcher::Simulator)
-            .ok_or_else(|| format!("unknown simulator `{name}`; name a test as `test NAME`"))
+        [
+            Simulator::Wal,
+            Simulator::Cluster,
+            Simulator::Shop,
+            Simulator::Tills,
+            Simulator::Links,
+            Simulator::Space,
+            Simulator::Weeks,
+        ]
+        .into_iter()
+        .find(|simulator| simulator.name() == name)
+        .map(Catcher::Simulator)
+        .ok_or_else(|| format!("unknown simulator `{name}`; name a test as `test NAME`"))
     }
 }
 

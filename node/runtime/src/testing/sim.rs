@@ -3,6 +3,7 @@
 use crate::{
     client::{CommandAnswer, CommandError, CommandOptions, Services},
     config::{ServiceConfig, StateLimits},
+    groups::Groups,
     registry::Registry,
     server::AnyHost,
     service::{Contract, Ticket},
@@ -335,6 +336,16 @@ impl SimServices {
             Err(TaskError::Cancelled) => None,
             Err(TaskError::Panicked(message)) => panic!("{message}"),
         }
+    }
+
+    /// Starts the task with which a running node coordinates consumer groups. It ends with the node.
+    #[doc(hidden)]
+    pub fn start_groups(&self, node: NodeId) -> Option<Arc<Groups<SimWorld>>> {
+        let groups =
+            Arc::new(Groups { log: self.cluster.log(node)?, mailbox: self.registry(node)?.group_mailbox.clone() });
+        let coordinator = groups.clone();
+        drop(self.cluster.sim().spawn_on(node, async move { coordinator.run().await }));
+        Some(groups)
     }
 
     /// A new command id.
