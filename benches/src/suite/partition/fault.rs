@@ -11,6 +11,8 @@ use tokio::time::{sleep, sleep_until, timeout};
 
 /// Interval between two resets of the connections.
 const RESET_INTERVAL: Duration = Duration::from_millis(200);
+/// The time that a slow link adds to each round trip.
+const SLOW_ROUND_TRIP: Duration = Duration::from_millis(250);
 /// Maximum time for a restarted node to become ready.
 const READY_TIMEOUT: Duration = Duration::from_secs(60);
 /// Pause between two status requests.
@@ -22,6 +24,8 @@ pub(super) struct Fault {
     scenario: Scenario,
     /// The affected node. `None` if the scenario affects none, or all.
     victim: Option<u64>,
+    /// The other end of the victim's link, if only one link is affected.
+    far_end: Option<u64>,
     /// Numbers of the targets that the victim leads.
     pub(super) led: Vec<u32>,
 }
@@ -59,7 +63,7 @@ impl Fault {
     pub(super) async fn choose(scenario: Scenario, cluster: &Cluster, targets: &[Target]) -> Result<Self, Failure> {
         let leaders = Leaders::find(&cluster.admin()?, targets).await?;
         let victim = match scenario {
-            Scenario::None | Scenario::Rolling => None,
+            Scenario::None | Scenario::AllSlow | Scenario::Rolling => None,
             Scenario::Follower => Some(follower(cluster)),
             _ => Some(leaders.busiest_node()?),
         };
@@ -67,7 +71,23 @@ impl Fault {
         if scenario == Scenario::Follower && !led.is_empty() {
             return Err(Failure::refused(format!("node {} must not lead, but leads {led:?}", follower(cluster))));
         }
-        Ok(Fault { scenario, victim, led })
+        let far_end = match victim.filter(|_| matches!(scenario, Scenario::LinkCut | Scenario::LinkSlow)) {
+            Some(victim) => Some(far_end(cluster, victim).await?),
+            None => None,
+        };
+        Ok(Fault { scenario, victim, far_end, led })
+    }
+
+    /// Whether the fault affects what one node sends to another.
+    fn affects(&self, from: u64, to: u64) -> bool {
+        let ends = [Some(from), Some(to)];
+        match self.scenario {
+            Scenario::AllSlow => true,
+            Scenario::LinkCut | Scenario::LinkSlow => ends.contains(&self.victim) && ends.contains(&self.far_end),
+            Scenario::LeaderDeaf => Some(to) == self.victim,
+            Scenario::LeaderMute => Some(from) == self.victim,
+            _ => ends.contains(&self.victim),
+        }
     }
 
     /// Causes the fault for this duration, and ends it.
@@ -82,7 +102,8 @@ impl Fault {
             (Scenario::LeaderKilled, Some(victim)) => kill(cluster, victim, time).await?,
             (Scenario::LeaderReset, Some(victim)) => reset(cluster, mesh, victim, time).await?,
             (Scenario::Rolling, _) => restart_all(cluster).await?,
-            (scenario, Some(victim)) => cut(cluster, mesh, scenario, victim, time).await?,
+            (Scenario::LinkSlow | Scenario::AllSlow, _) => slow_down(cluster, mesh, self, time).await?,
+            (_, Some(victim)) => cut(cluster, mesh, self, victim, time).await?,
             (_, None) => {
                 wait_undisturbed(cluster, time).await?;
                 Vec::new()
@@ -105,24 +126,42 @@ pub(super) async fn wait_undisturbed(cluster: &mut Cluster, time: Duration) -> R
     }
 }
 
-/// Cuts the links of the victim, in one direction or in both.
+/// A node whose link to the victim matters: with the shop, the leader of a service that the orders wait for.
+async fn far_end(cluster: &Cluster, victim: u64) -> Result<u64, Failure> {
+    let status = cluster.admin()?.cluster().await?;
+    let leader_of = |topic| status.partitions.iter().find(|partition| partition.topic == topic)?.leader;
+    let mut candidates = ["payment", "stock"].into_iter().filter_map(leader_of).chain(cluster.ids());
+    Ok(candidates.find(|node| *node != victim).expect("a cluster has at least three nodes"))
+}
+
+/// Delays the affected links.
+async fn slow_down(cluster: &mut Cluster, mesh: &Mesh, fault: &Fault, time: Duration) -> Result<Vec<Proof>, Failure> {
+    let slow = Vec::from_iter(mesh.directions().into_iter().filter(|(from, to)| fault.affects(*from, *to)));
+    slow.iter().for_each(|(from, to)| mesh.delay(*from, *to, SLOW_ROUND_TRIP / 2));
+    let outcome = wait_undisturbed(cluster, time).await;
+    mesh.heal();
+
+    let proof = |(from, to)| {
+        let delayed = mesh.traffic(from, to).delayed;
+        Proof { what: format!("node {from} to {to}: {delayed} bytes delayed"), shown: delayed > 0 }
+    };
+    outcome.map(|()| slow.into_iter().map(proof).collect())
+}
+
+/// Cuts links of the victim, in one direction or in both.
 async fn cut(
     cluster: &mut Cluster,
     mesh: &Mesh,
-    scenario: Scenario,
+    fault: &Fault,
     victim: u64,
     time: Duration,
 ) -> Result<Vec<Proof>, Failure> {
-    let is_cut = |from: u64, to: u64| match scenario {
-        Scenario::LeaderDeaf => to == victim,
-        Scenario::LeaderMute => from == victim,
-        _ => from == victim || to == victim,
-    };
+    let scenario = fault.scenario;
     let near = mesh.directions().into_iter().filter(|(from, to)| *from == victim || *to == victim);
     let links: Vec<LinkTraffic> = near
         .map(|(from, to)| {
             let traffic = mesh.traffic(from, to);
-            LinkTraffic { from, to, cut: is_cut(from, to), before: (traffic.passed, traffic.held) }
+            LinkTraffic { from, to, cut: fault.affects(from, to), before: (traffic.passed, traffic.held) }
         })
         .collect();
     let clients = mesh.client_traffic(victim).held;

@@ -13,7 +13,7 @@ use corduroy::{
     cli::Failure,
     cluster::{Cluster, unused_port},
 };
-use std::{collections::BTreeMap, net::SocketAddr};
+use std::{collections::BTreeMap, net::SocketAddr, time::Duration};
 
 /// All proxies of a cluster.
 pub struct Mesh {
@@ -58,6 +58,11 @@ impl Mesh {
         self.connections(from, to).for_each(|(proxy, direction)| proxy.hold(direction));
     }
 
+    /// Delays all that `from` sends to `to`.
+    pub fn delay(&self, from: u64, to: u64, time: Duration) {
+        self.connections(from, to).for_each(|(proxy, direction)| proxy.delay(direction, time));
+    }
+
     /// Cuts a node off from the clients, in both directions. Returns `false` if clients connect directly.
     pub fn cut_clients(&self, node: u64) -> bool {
         let proxy = self.clients.get(&node);
@@ -67,11 +72,13 @@ impl Mesh {
         proxy.is_some()
     }
 
-    /// Ends all cuts. Data that was held is delivered.
+    /// Ends all cuts and delays. Data that was held is delivered.
     pub fn heal(&self) {
         for proxy in self.between.values().chain(self.clients.values()) {
-            proxy.release(Direction::ToTarget);
-            proxy.release(Direction::ToCaller);
+            for direction in [Direction::ToTarget, Direction::ToCaller] {
+                proxy.release(direction);
+                proxy.delay(direction, Duration::ZERO);
+            }
         }
     }
 
@@ -83,7 +90,7 @@ impl Mesh {
     /// Data that `from` has sent to `to` so far.
     pub fn traffic(&self, from: u64, to: u64) -> Traffic {
         let both = self.connections(from, to).map(|(proxy, direction)| proxy.traffic(direction));
-        both.fold(Traffic::default(), |a, b| Traffic { passed: a.passed + b.passed, held: a.held + b.held })
+        both.fold(Traffic::default(), Traffic::plus)
     }
 
     /// Data between the clients and a node so far, in both directions.
@@ -91,7 +98,7 @@ impl Mesh {
         let proxies = self.clients.get(&node).into_iter();
         let both = proxies
             .flat_map(|proxy| [Direction::ToTarget, Direction::ToCaller].map(|direction| proxy.traffic(direction)));
-        both.fold(Traffic::default(), |a, b| Traffic { passed: a.passed + b.passed, held: a.held + b.held })
+        both.fold(Traffic::default(), Traffic::plus)
     }
 
     /// Number of connections between nodes that [`Mesh::reset`] has ended.

@@ -60,7 +60,7 @@ const TOPICS: u32 = 400;
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
-  corduroy-bench partition                                     all scenarios, one after the other: about eight minutes
+  corduroy-bench partition                                     all scenarios, one after the other: about twelve minutes
   corduroy-bench partition --scenario leader,leader-killed
   corduroy-bench partition --checkouts leader
   corduroy-bench partition --scenario rolling --nodes 5
@@ -78,8 +78,8 @@ pub(super) struct Args {
     /// Scenarios to run with appends. Default: all, unless --checkouts is given.
     #[arg(long, value_name = "NAME,...", value_enum, value_delimiter = ',')]
     scenario: Vec<Scenario>,
-    /// Scenarios to run with checkouts of the shop, whose books are audited. Default: leader, leader-killed and rolling, unless --scenario
-    /// is given.
+    /// Scenarios to run with checkouts of the shop, whose books are audited. Default: link-cut, link-slow, all-slow, leader,
+    /// leader-killed and rolling, unless --scenario is given.
     #[arg(long, value_name = "NAME,...", value_enum, value_delimiter = ',', hide_possible_values = true)]
     checkouts: Vec<Scenario>,
     /// Checkouts per second.
@@ -128,7 +128,7 @@ impl Args {
     /// The scenarios with appends, and those with checkouts.
     fn scenarios(&self) -> (&[Scenario], &[Scenario]) {
         match self.scenario.is_empty() && self.checkouts.is_empty() {
-            true => (&Scenario::ALL, &[Scenario::Leader, Scenario::LeaderKilled, Scenario::Rolling]),
+            true => (&Scenario::ALL, &Scenario::WITH_CHECKOUTS),
             false => (&self.scenario, &self.checkouts),
         }
     }

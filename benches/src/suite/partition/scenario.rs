@@ -7,6 +7,12 @@ use std::fmt;
 pub(super) enum Scenario {
     /// No fault. Shows the variation of the machine.
     None,
+    /// The link between two leaders is cut. Both still reach the third node.
+    LinkCut,
+    /// A round trip on the link between two leaders takes 250 ms.
+    LinkSlow,
+    /// A round trip on every link takes 250 ms.
+    AllSlow,
     /// A node that leads no partition is cut off from the other nodes.
     Follower,
     /// The node with the most leaders is cut off from the other nodes. Clients still reach it.
@@ -26,8 +32,11 @@ pub(super) enum Scenario {
 }
 
 impl Scenario {
-    pub(super) const ALL: [Scenario; 9] = [
+    pub(super) const ALL: [Scenario; 12] = [
         Scenario::None,
+        Scenario::LinkCut,
+        Scenario::LinkSlow,
+        Scenario::AllSlow,
         Scenario::Follower,
         Scenario::Leader,
         Scenario::LeaderDark,
@@ -37,11 +46,23 @@ impl Scenario {
         Scenario::LeaderKilled,
         Scenario::Rolling,
     ];
+    /// Those that also run with checkouts, by default.
+    pub(super) const WITH_CHECKOUTS: [Scenario; 6] = [
+        Scenario::LinkCut,
+        Scenario::LinkSlow,
+        Scenario::AllSlow,
+        Scenario::Leader,
+        Scenario::LeaderKilled,
+        Scenario::Rolling,
+    ];
 
     /// Returns a short description, for headings.
     pub(super) fn title(self) -> &'static str {
         match self {
             Scenario::None => "no fault",
+            Scenario::LinkCut => "one link cut",
+            Scenario::LinkSlow => "one link at 250 ms",
+            Scenario::AllSlow => "all links at 250 ms",
             Scenario::Follower => "a follower cut off",
             Scenario::Leader => "a leader cut off from the others",
             Scenario::LeaderDark => "a leader cut off from everybody",

@@ -1,5 +1,5 @@
-//! A TCP proxy that simulates network faults between two processes, without root privileges: it holds data or resets
-//! connections.
+//! A TCP proxy that simulates network faults between two processes, without root privileges: it holds data, delays it, or
+//! resets connections.
 //!
 //! ```text
 //!   caller ──connect──▶ listener ──connect──▶ target
@@ -17,7 +17,7 @@
 //!
 //! **Invariant**: bytes are delivered in order, without loss or duplicates, also after a hold.
 //!
-//! **Invariant**: memory is bounded: one buffer per direction of a connection.
+//! **Invariant**: memory is bounded: one buffer per direction of a connection, and a limit for delayed data.
 //!
 //! Difference to a real network: while a direction is held, the kernel still acknowledges data to its sender, and a new
 //! connection is accepted and then silent. A node detects both cases by the same deadlines as on a real network.
@@ -32,6 +32,7 @@ use std::{
         Arc,
         atomic::{AtomicU64, Ordering},
     },
+    time::Duration,
 };
 use tokio::{sync::watch, task::JoinHandle};
 
@@ -73,6 +74,9 @@ struct DirectionState {
     is_held: watch::Sender<bool>,
     passed_bytes: AtomicU64,
     held_bytes: AtomicU64,
+    /// In microseconds.
+    delay: AtomicU64,
+    delayed_bytes: AtomicU64,
 }
 
 /// Data that went through one direction so far, in bytes.
@@ -82,6 +86,19 @@ pub struct Traffic {
     pub passed: u64,
     /// Bytes received while the direction was held. They are delivered later, or lost if their connection ends.
     pub held: u64,
+    /// Bytes received while the direction was delayed.
+    pub delayed: u64,
+}
+
+impl Traffic {
+    /// The sum of both.
+    pub fn plus(self, other: Traffic) -> Traffic {
+        Traffic {
+            passed: self.passed + other.passed,
+            held: self.held + other.held,
+            delayed: self.delayed + other.delayed,
+        }
+    }
 }
 
 impl Proxy {
@@ -121,6 +138,11 @@ impl Proxy {
         self.state.direction(direction).is_held.send_replace(false);
     }
 
+    /// Delivers the data of one direction this much later, without slowing down its flow.
+    pub fn delay(&self, direction: Direction, time: Duration) {
+        self.state.direction(direction).delay.store(time.as_micros() as u64, Ordering::Relaxed);
+    }
+
     /// Resets all open connections.
     pub fn reset(&self) {
         self.state.resets.send_modify(|count| *count += 1);
@@ -129,7 +151,11 @@ impl Proxy {
     /// Data that went through one direction so far.
     pub fn traffic(&self, direction: Direction) -> Traffic {
         let state = self.state.direction(direction);
-        Traffic { passed: state.passed_bytes.load(Ordering::Relaxed), held: state.held_bytes.load(Ordering::Relaxed) }
+        Traffic {
+            passed: state.passed_bytes.load(Ordering::Relaxed),
+            held: state.held_bytes.load(Ordering::Relaxed),
+            delayed: state.delayed_bytes.load(Ordering::Relaxed),
+        }
     }
 
     /// Number of connections that [`Proxy::reset`] has ended.
@@ -166,6 +192,8 @@ impl DirectionState {
             is_held: watch::Sender::new(false),
             passed_bytes: AtomicU64::new(0),
             held_bytes: AtomicU64::new(0),
+            delay: AtomicU64::new(0),
+            delayed_bytes: AtomicU64::new(0),
         }
     }
 }

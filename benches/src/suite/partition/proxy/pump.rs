@@ -1,16 +1,19 @@
 //! Forwards the bytes of one connection.
 use super::{Direction, DirectionState, ProxyState, listener};
-use std::{io, sync::atomic::Ordering, time::Duration};
+use std::{collections::VecDeque, io, sync::atomic::Ordering, time::Duration};
 use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _},
     net::{
         TcpStream,
         tcp::{OwnedReadHalf, OwnedWriteHalf},
     },
+    time::{Instant, sleep_until},
 };
 
 /// Size of the buffer of each direction, in bytes. No more than this is held here.
 const CHUNK: usize = 128 << 10;
+/// Reads that wait for their delay, in each direction. Further data stays with its sender.
+const MAX_DELAYED: usize = 1024;
 
 /// Forwards bytes in both directions until both have ended, one has failed, or the connection is reset.
 pub async fn run(caller: TcpStream, target: TcpStream, state: &ProxyState) {
@@ -54,31 +57,49 @@ async fn pass(
     direction: Direction,
 ) -> io::Result<()> {
     let own_state = state.direction(direction);
-    let mut buffer = vec![0; CHUNK];
-    loop {
-        let read = from.read(&mut buffer).await;
-        if !matches!(read, Ok(1..)) && direction == Direction::ToCaller {
-            // Before the caller notices the end and connects again.
-            listener::check_target(state).await;
-        }
-        let count = match read {
-            Ok(count) => count,
-            Err(error) => {
-                own_state.until_released(0).await;
-                return Err(error);
-            }
-        };
-        own_state.until_released(count).await;
-        if count == 0 {
-            return to.shutdown().await;
-        }
-        let written = to.write_all(&buffer[..count]).await;
+    let mut write = async |bytes: &[u8]| {
+        let written = to.write_all(bytes).await;
         if written.is_err() && direction == Direction::ToTarget {
             listener::check_target(state).await;
         }
-        written?;
-        own_state.passed_bytes.fetch_add(count as u64, Ordering::Relaxed);
+        written.inspect(|()| drop(own_state.passed_bytes.fetch_add(bytes.len() as u64, Ordering::Relaxed)))
+    };
+
+    let mut buffer = vec![0; CHUNK];
+    let mut delayed = VecDeque::<(Instant, Vec<u8>)>::new();
+    let ended = loop {
+        let due = delayed.front().map(|(due, _)| *due);
+        let read = tokio::select! {
+            biased;
+            () = sleep_until(due.unwrap_or_else(Instant::now)), if due.is_some() => {
+                write(&delayed.pop_front().expect("one is due").1).await?;
+                continue;
+            }
+            read = from.read(&mut buffer), if delayed.len() < MAX_DELAYED => read,
+        };
+        let Ok(count @ 1..) = read else { break read };
+        own_state.until_released(count).await;
+
+        let delay = Duration::from_micros(own_state.delay.load(Ordering::Relaxed));
+        if delay.is_zero() && delayed.is_empty() {
+            write(&buffer[..count]).await?;
+        } else {
+            own_state.delayed_bytes.fetch_add(count as u64, Ordering::Relaxed);
+            delayed.push_back((Instant::now() + delay, buffer[..count].to_vec()));
+        }
+    };
+
+    if direction == Direction::ToCaller {
+        // Before the caller notices the end and connects again.
+        listener::check_target(state).await;
     }
+    own_state.until_released(0).await;
+    for (due, bytes) in delayed {
+        sleep_until(due).await;
+        write(&bytes).await?;
+    }
+    ended?;
+    to.shutdown().await
 }
 
 impl DirectionState {

@@ -61,7 +61,7 @@ async fn bytes_pass_in_both_directions_and_are_counted() {
     let (_echo, proxy, mut stream) = proxied_echo().await;
     send(&mut stream, "hello").await;
     assert_eq!(receive(&mut stream, 5).await, "hello");
-    assert_eq!(proxy.traffic(Direction::ToTarget), Traffic { passed: 5, held: 0 });
+    assert_eq!(proxy.traffic(Direction::ToTarget), Traffic { passed: 5, held: 0, delayed: 0 });
     assert_eq!(proxy.connections(), 1);
     stream.shutdown().await.expect("open");
     assert_eq!(timeout(TIMEOUT, stream.read_u8()).await.expect("the end comes, too").map_err(|e| e.kind()).ok(), None);
@@ -73,7 +73,7 @@ async fn held_data_to_target_is_delivered_in_order_after_release() {
     proxy.hold(Direction::ToTarget);
     send(&mut stream, "one ").await;
     until_held(&proxy, Direction::ToTarget, 4).await;
-    assert_eq!(proxy.traffic(Direction::ToTarget), Traffic { passed: 0, held: 4 });
+    assert_eq!(proxy.traffic(Direction::ToTarget), Traffic { passed: 0, held: 4, delayed: 0 });
     send(&mut stream, "two").await;
     assert!(is_silent(&mut stream).await);
     proxy.release(Direction::ToTarget);
@@ -86,8 +86,8 @@ async fn hold_to_caller_does_not_hold_data_to_target() {
     proxy.hold(Direction::ToCaller);
     send(&mut stream, "there").await;
     until_held(&proxy, Direction::ToCaller, 5).await;
-    assert_eq!(proxy.traffic(Direction::ToTarget), Traffic { passed: 5, held: 0 });
-    assert_eq!(proxy.traffic(Direction::ToCaller), Traffic { passed: 0, held: 5 });
+    assert_eq!(proxy.traffic(Direction::ToTarget), Traffic { passed: 5, held: 0, delayed: 0 });
+    assert_eq!(proxy.traffic(Direction::ToCaller), Traffic { passed: 0, held: 5, delayed: 0 });
     assert!(is_silent(&mut stream).await);
     proxy.release(Direction::ToCaller);
     assert_eq!(receive(&mut stream, 5).await, "there");
@@ -164,4 +164,21 @@ async fn proxy_refuses_connections_while_its_target_is_down() {
     send(&mut back, "again").await;
     assert_eq!(receive(&mut back, 5).await, "again");
     echo.abort();
+}
+
+#[tokio::test]
+async fn delayed_data_arrives_late_and_in_order() {
+    const DELAY: Duration = Duration::from_millis(50);
+    let (_echo, proxy, mut stream) = proxied_echo().await;
+    proxy.delay(Direction::ToTarget, DELAY);
+    let began = std::time::Instant::now();
+    send(&mut stream, "one ").await;
+    while proxy.traffic(Direction::ToTarget).delayed == 0 {
+        tokio::task::yield_now().await;
+    }
+
+    proxy.delay(Direction::ToTarget, Duration::ZERO);
+    send(&mut stream, "two").await;
+    assert_eq!(receive(&mut stream, 7).await, "one two");
+    assert!(began.elapsed() >= DELAY);
 }
