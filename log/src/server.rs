@@ -245,22 +245,13 @@ impl<W: World> Caller<W> {
             Body::FeedClose(close) => self.feeder.close(&close),
             Body::Heartbeats(heartbeats) => self.heartbeats(heartbeats),
             Body::Condition(condition) => self.condition(&condition),
-            Body::Clock(reading) => self.clock(Timestamp(reading.time)),
+            Body::Clock(reading) => self.serving.vitals.record_clock(self.peer, Timestamp(reading.time)),
             Body::Leaderships(list) => {
                 self.serving.vitals.leaders.record(self.peer, &list);
                 self.serving.peers.give_up_replaced_leaders();
             }
             Body::Gone(gone) => self.serving.processes.record_report(self.peer, &gone),
             other => tracing::warn!(peer = self.peer, ?other, "ignoring a message that only a called node may send"),
-        }
-    }
-
-    /// Records a peer's clock reading. A peer that this node cannot call gets one in return, so that every leader hears a majority.
-    fn clock(&self, reading: Timestamp) {
-        let ServerContext { vitals, peers, .. } = &*self.serving;
-        vitals.record_clock(self.peer, reading);
-        if peers.link(self.peer).and_then(|link| link.session()).is_none() {
-            self.answers.outbox.send(Body::Clock(pb::ClockReading { time: vitals.wall().0 }));
         }
     }
 

@@ -10,7 +10,7 @@ fn grant(name: &str, token: u8, rule: &str) -> AccessGrant {
 }
 
 #[test]
-fn node_without_a_link_to_the_leader_confirms_only_an_unchanged_map() {
+fn node_without_a_link_to_the_leader_learns_of_changes() {
     let sim = Sim::seed(0);
     sim.run(async {
         let cluster = SimCluster::new(&sim, 3);
@@ -23,6 +23,10 @@ fn node_without_a_link_to_the_leader_confirms_only_an_unchanged_map() {
         assert_eq!(confirm().await.expect("the node runs"), Ok(()));
         let change = async |log: Log<SimWorld>| log.grant_access(grant("ada", 1, "admin")).await;
         assert_eq!(cluster.on(leader, change).await.expect("the node runs"), Ok(()));
+        assert_eq!(confirm().await.expect("the node runs"), Ok(()));
+        assert!(cluster.log(far).expect("the node runs").access_grant("ada").is_some());
+
+        sim.cut(far, far % 3 + 1);
         assert!(confirm().await.expect("the node runs").is_err());
     });
 }

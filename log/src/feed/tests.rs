@@ -185,7 +185,7 @@ fn subscriber_leaves_isolated_replica() {
         append(&cluster, 0, 20).await;
         subscriber.wait_for(&sim, 20).await;
         let stale = subscriber.source_node().expect("it has a source");
-        // The subscriber's node would be a detour for the other replicas, but it reaches only one node that has none.
+        // The subscriber's node must not become a detour for the isolated replica. So it loses its own links to the other replicas.
         cluster
             .nodes()
             .into_iter()

@@ -4,37 +4,21 @@ use crate::{
     access::AccessGrant,
     cluster::CLUSTER_TOPIC,
     error::LogError,
-    id::PartitionId,
     world::{Clock as _, World},
 };
 use corduroy_proto::{
     Consistency, Timestamp,
     v1::{AccessChanged, AccessRenewed, AccessRevoked, ReplacedToken, cluster_event::Event},
 };
-use futures::{FutureExt as _, future::select_ok};
 use std::time::Duration;
-
-/// Time for the leader of the map to answer, before the other voters are asked.
-const ASK_OTHERS_AFTER: Duration = Duration::from_millis(200);
 
 impl<W: World> Log<W> {
     /// Makes sure that this node knows every change of access that was made before this call.
     ///
     /// # Errors
-    /// [`LogError::Unavailable`] if it does not reach the leader of `_cluster/0`, and no other voter confirms that the map is
-    /// unchanged.
+    /// [`LogError::Unavailable`] if it does not reach the leader of `_cluster/0`.
     pub async fn confirm_access(&self) -> Result<(), LogError> {
-        let mut ways = vec![self.controller().refresh_map().boxed()];
-        for node in self.controller().voters().into_iter().filter(|node| *node != self.node()) {
-            ways.push(Box::pin(async move {
-                W::sleep(ASK_OTHERS_AFTER).await;
-                let offsets = self.offsets_on(node, PartitionId::CLUSTER, None, Consistency::Linearizable).await;
-                let (_, end) = offsets.map_err(LogError::Unavailable)?;
-                let is_current = self.controller().map.get().next >= end;
-                is_current.then_some(()).ok_or_else(|| LogError::Unavailable("the cluster map has changed".into()))
-            }));
-        }
-        select_ok(ways).await.map(drop)
+        self.controller().refresh_map().await
     }
 
     /// All access grants that this node knows, sorted by name. They include expired ones.

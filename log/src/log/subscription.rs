@@ -336,7 +336,7 @@ impl<W: World> Log<W> {
     }
 
     /// Asks another node for the offsets of its replica.
-    pub(super) async fn offsets_on(
+    async fn offsets_on(
         &self,
         node: NodeId,
         id: PartitionId,

@@ -319,7 +319,6 @@ impl<W: World> Link<W> {
                 match body {
                     Body::AppendAck(ack) => session.deliver_ack(ack),
                     Body::Response(response) => session.deliver_response(response),
-                    Body::Clock(reading) => vitals.record_clock(self.peer(), Timestamp(reading.time)),
                     Body::HeartbeatAcks(acks) => session.deliver_beat_acks(acks),
                     other => {
                         tracing::warn!(peer = self.peer(), ?other, "ignoring a message that only a caller may send")
