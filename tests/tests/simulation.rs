@@ -61,3 +61,11 @@ fn failing_run_shrinks_to_a_smaller_one_with_the_same_violation() {
     assert!(small.plan.operations.len() < whole.plan.operations.len() / 2, "{small}");
     assert_eq!(sim.run(&small, None).result, Err(same));
 }
+
+/// One direction of one link among three nodes, a node that is cut off, and two links among five.
+#[test]
+fn promise_holds_while_links_are_cut() {
+    for seed in [1, 3, 64] {
+        corduroy_tests::links_sim::LinksSim {}.holds(seed);
+    }
+}

@@ -45,10 +45,10 @@ use std::{
 
 /// The oldest version of the protocol between nodes that this build speaks. Raise it only when no supported build
 /// needs it, because that ends rolling upgrades from those.
-pub(crate) const PROTOCOL: u32 = 18;
+pub(crate) const PROTOCOL: u32 = 19;
 /// The newest version. Raise it for every new kind or field of an entry or a snapshot, and for every change of how
 /// entries are applied. Write what is new only once `Log::protocol` has reached it.
-pub(crate) const PROTOCOL_MAX: u32 = 18;
+pub(crate) const PROTOCOL_MAX: u32 = 19;
 
 /// How many more frames a peer must confirm before that number is saved again. Saving it writes a frame, too, which the
 /// peer in turn remembers; with a small interval idle nodes would never stop writing.

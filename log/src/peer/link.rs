@@ -19,10 +19,7 @@ use crate::{
     vitals::{Processes, QuietGroup, Vitals},
     world::{Connection, InstantOf, NetError, Purpose, Tasks, World},
 };
-use corduroy_proto::{
-    Timestamp,
-    v1::{Packet, PeerMessage, Refusal, Refused, peer_message::Body, peer_request, peer_response},
-};
+use corduroy_proto::v1::{Packet, PeerMessage, Refusal, Refused, peer_message::Body, peer_request, peer_response};
 use futures::StreamExt;
 use openraft_rt::{Instant, Select2};
 use std::{

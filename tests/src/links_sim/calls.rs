@@ -193,7 +193,7 @@ impl Client {
     }
 
     async fn append(&self, partition: u32) -> Result<(), Failure> {
-        let offset = self.log.append_to(TOPIC, partition, vec![NewRecord::new(self.name())]).await?.offset;
+        let offset = self.log.append_to(TOPIC, partition, vec![NewRecord::new(self.name())]).await?.first_offset;
         self.note_end(partition, offset + 1);
 
         let records = self.log.subscribe(TOPIC, partition, offset)?.next().await?;

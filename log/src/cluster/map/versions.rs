@@ -10,7 +10,7 @@ use corduroy_proto::v1::ServiceBuild;
 use std::collections::BTreeMap;
 
 /// What every cluster begins with. It must be equal in all builds, because maps depend on it.
-pub(super) const FIRST_PROTOCOL: u32 = 18;
+pub(super) const FIRST_PROTOCOL: u32 = 19;
 
 impl Map {
     /// The version of the entries and snapshots that nodes may write, and of the rules by which they apply entries.

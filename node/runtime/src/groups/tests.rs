@@ -190,7 +190,7 @@ fn static_member_replaces_its_instance_without_a_rebalance() {
     let [old, new] = [1, 2].map(|id| Member { instance: Some("a".into()), join_id: id as u64, ..member(id, &[]) });
     let mut bench = Bench::new();
     bench.form(&[&old]);
-    let assignment = ClassicAssignment { member: old.id.clone(), bytes: "all".into(), topics: Vec::new() };
+    let assignment = ClassicAssignment { member: old.id.clone(), bytes: "all".into(), ..ClassicAssignment::default() };
     bench.send(&old, 1, Action::Sync(ClassicSync { assignments: vec![assignment.clone()] }));
     let joined = bench.send(&new, 0, join_request(true)).group.and_then(|group| group.classic).expect("at once");
     assert_eq!((joined.generation, joined.leader), (1, old.id.clone()));

@@ -51,7 +51,7 @@ corduroy_log::declare_metrics! {
     /// Replicas of the cluster on nodes that this node does not reach, or on no node.
     MISSING_REPLICAS: Gauge "corduroy_missing_replicas" [];
     /// 1 for each peer that this node reaches only through another node.
-    BROKEN_LINK: Gauge "corduroy_broken_link" ["peer"];
+    BROKEN_LINK: Gauge "corduroy_broken_link" [peer];
     /// 1 while this node should get traffic.
     READY: Gauge "corduroy_ready" [];
     /// Since the process started the node.

@@ -62,7 +62,9 @@ async fn pass(
         if written.is_err() && direction == Direction::ToTarget {
             listener::check_target(state).await;
         }
-        written.inspect(|()| drop(own_state.passed_bytes.fetch_add(bytes.len() as u64, Ordering::Relaxed)))
+        written?;
+        own_state.passed_bytes.fetch_add(bytes.len() as u64, Ordering::Relaxed);
+        io::Result::Ok(())
     };
 
     let mut buffer = vec![0; CHUNK];
