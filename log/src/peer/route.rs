@@ -57,7 +57,7 @@ impl RouteState {
         self.route == Route::Direct && self.answers(now)
     }
 
-    fn answers(&self, now: Duration) -> bool {
+    pub(super) fn answers(&self, now: Duration) -> bool {
         self.answered_at.is_some_and(|at| now.saturating_sub(at) < SILENCE)
     }
 

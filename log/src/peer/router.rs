@@ -9,8 +9,9 @@
 //! Nothing above this module knows of routes. When a route changes, its connections end as if they were lost, and their owners connect
 //! again. Each answer to a ping lists the members that its sender does not reach, so a node that is down causes no attempts at a detour.
 //!
-//! **Invariant**: a detour has one node in between. That node connects only directly and only to members, and passes on only the
-//! bytes of a tunnel.
+//! The node in between uses its own route, so a detour can be longer. That is tried only if no node has a link to both ends.
+//!
+//! **Invariant**: a detour has at most [`MAX_RELAYS`] nodes in between. They connect only to members, and pass on only the bytes of a tunnel.
 use super::{
     link::{first_message, handshake_packet},
     route::{Route, RouteState, Search},
@@ -51,6 +52,10 @@ const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(5);
 const HEAD_START: Duration = Duration::from_millis(100);
 /// A peer that was paused answers on all routes at once. So the old route gets this much more time.
 const GRACE: Duration = Duration::from_millis(20);
+/// Detours that are begun at once. With two, one more broken link causes no delay.
+const DETOURS_AT_ONCE: usize = 2;
+/// Nodes between the ends of a detour. A node may reach a majority through one other node, and the leader may need one more to reach that.
+const MAX_RELAYS: u32 = 3;
 /// Connections that this node relays at a time. Each needs one of the files that are reserved for the log. A broken link needs ten.
 const MAX_RELAYED: u64 = 256;
 
@@ -191,26 +196,35 @@ impl<W: World> Router<W> {
     ) -> BoxFuture<'a, Result<Connection, NetError>> {
         let Route::Via(relay) = route else { return self.net.connect(to.id, &to.peer, purpose).boxed() };
         let detour = async move {
-            let lost = || NetError::Lost("it is gone".into());
-            let address = self.peers().get(&relay).map(|peer| peer.address.peer.clone()).ok_or_else(lost)?;
-            let carrier = self.net.connect(relay, &address, purpose).await?;
-
-            let request = Relay { to: to.id, purpose: purpose_to_wire(purpose).into() };
-            carrier.outgoing.send(handshake_packet(Body::Relay(request))).await.map_err(|_| lost())?;
-            self.net.open_tunnel(carrier, TunnelEnd::Caller(to.id)).await
+            let request = Relay { to: to.id, purpose: purpose_to_wire(purpose).into(), hops: 0 };
+            self.net.open_tunnel(self.ask_to_relay(relay, request).await?, TunnelEnd::Caller(to.id)).await
         };
         // A refusal by the node in between says nothing about the peer's process.
         let through = move |error| NetError::Unreachable(format!("through node {relay}: {error}"));
         detour.map(move |opened| opened.map_err(through)).boxed()
     }
 
+    /// Opens a connection that carries a tunnel.
+    async fn ask_to_relay(&self, relay: NodeId, request: Relay) -> Result<Connection, NetError> {
+        let lost = || NetError::Lost("it is gone".into());
+        let address = self.peers().get(&relay).map(|peer| peer.address.peer.clone()).ok_or_else(lost)?;
+        let carrier = self.net.connect(relay, &address, purpose_from_wire(request.purpose())).await?;
+        carrier.outgoing.send(handshake_packet(Body::Relay(request))).await.map_err(|_| lost())?;
+        Ok(carrier)
+    }
+
     /// The members that should be able to relay connections to this one. They begin at another one for each pair of nodes.
     fn relays_to(&self, to: NodeId) -> Vec<NodeId> {
         let now = self.now();
+        let peers = self.peers();
         let can_relay = |peer: &&Peer| {
             peer.address.id != to && peer.state.is_direct(now) && !peer.last_answer.unreached.contains(&to)
         };
-        let mut relays = Vec::from_iter(self.peers().values().filter(can_relay).map(|peer| peer.address.id));
+        let (far, near): (Vec<_>, Vec<_>) =
+            peers.values().filter(can_relay).partition(|peer| peer.last_answer.detoured.contains(&to));
+
+        let mut relays =
+            Vec::from_iter(if near.is_empty() { far } else { near }.into_iter().map(|peer| peer.address.id));
         let first = self.me.wrapping_add(to).checked_rem(relays.len() as u64).unwrap_or(0);
         relays.rotate_left(first as usize);
         relays
@@ -226,21 +240,40 @@ impl<W: World> Router<W> {
     fn pong(&self) -> Pong {
         let now = self.now();
         let peers = self.peers();
-        let unreached = peers.iter().filter(|(_, peer)| !peer.state.is_direct(now));
-        Pong { node: self.me, unreached: unreached.flat_map(|(node, _)| node.to_le_bytes()).collect() }
+        let list = |is_listed: &dyn Fn(&RouteState) -> bool| {
+            peers.iter().filter(|(_, peer)| is_listed(&peer.state)).flat_map(|(node, _)| node.to_le_bytes()).collect()
+        };
+        Pong {
+            node: self.me,
+            unreached: list(&|state| !state.answers(now)),
+            detoured: list(&|state| state.answers(now) && !state.is_direct(now)),
+        }
     }
 
-    /// Passes on the tunnel of a caller, until either side ends it.
+    /// Passes on the tunnel of a caller, until either side ends it, or this node's own route to the callee changes.
     pub(crate) async fn relay(&self, caller: Connection, request: Relay) -> Result<(), String> {
-        let Relay { to, .. } = request;
-        let address = self.peers().get(&to).map(|peer| peer.address.peer.clone());
-        let address = address.ok_or_else(|| format!("node {to} is not another member of the cluster"))?;
+        let Relay { to, hops, .. } = request;
+        let known = self
+            .peers()
+            .get(&to)
+            .map(|peer| (peer.address.peer.clone(), peer.state.route(), peer.connections.end.clone()));
+        let (address, route, end) = known.ok_or_else(|| format!("node {to} is not another member of the cluster"))?;
         let _relayed = self.relayed.take(1).map_err(|used| format!("this node relays {used} connections already"))?;
 
         // The caller notices a failure, and tries another route.
-        if let Ok(callee) = self.net.connect(to, &address, purpose_from_wire(request.purpose())).await {
-            W::select2(pass_on(caller.incoming, callee.outgoing), pass_on(callee.incoming, caller.outgoing)).await;
-        }
+        let relaying = async {
+            let callee = match route {
+                Route::Direct => self.net.connect(to, &address, purpose_from_wire(request.purpose())).await,
+                Route::Via(next) if hops < MAX_RELAYS - 1 => {
+                    self.ask_to_relay(next, Relay { hops: hops + 1, ..request }).await
+                }
+                Route::Via(_) => return,
+            };
+            if let Ok(callee) = callee {
+                W::select2(pass_on(caller.incoming, callee.outgoing), pass_on(callee.incoming, caller.outgoing)).await;
+            }
+        };
+        W::select2(end, relaying).await;
         Ok(())
     }
 
@@ -306,8 +339,10 @@ struct Probe<W: World> {
 #[derive(Default)]
 struct Answer {
     round_trip: Duration,
-    /// The members that its sender does not reach directly.
+    /// The members that its sender does not reach.
     unreached: Vec<NodeId>,
+    /// Those that it reaches only through other nodes.
+    detoured: Vec<NodeId>,
 }
 
 impl<W: World> Probe<W> {
@@ -323,9 +358,10 @@ impl<W: World> Probe<W> {
     async fn answer(&mut self, from: NodeId) -> Option<Answer> {
         let Body::Pong(pong) = first_message(self.connection.incoming.next().await).ok()? else { return None };
         let round_trip = self.pings.pop_front()?.elapsed();
-        let unreached = pong.unreached.as_chunks().0.iter().take(MAX_MEMBERS).map(|id| NodeId::from_le_bytes(*id));
+        let ids =
+            |list: &[u8]| list.as_chunks().0.iter().take(MAX_MEMBERS).map(|id| NodeId::from_le_bytes(*id)).collect();
         let is_expected = pong.node == from && self.connection.peer.is_none_or(|proven| proven == from);
-        is_expected.then(|| Answer { round_trip, unreached: unreached.collect() })
+        is_expected.then(|| Answer { round_trip, unreached: ids(&pong.unreached), detoured: ids(&pong.detoured) })
     }
 }
 
@@ -371,17 +407,15 @@ impl<W: World> Watcher<W> {
         self.with_peer(|peer, now| peer.state.search(now)).unwrap_or(Search::None)
     }
 
-    /// Tries the direct route and one more detour, if they are needed. Earlier attempts go on: one on a broken link takes seconds to fail.
+    /// Tries the direct route and more detours, if they are needed. Earlier attempts go on: one on a broken link takes seconds to fail.
     fn start_attempts(&mut self) {
-        let routes = match self.search() {
+        let relays = match self.search() {
             Search::None => return,
-            Search::Direct => [Some(Route::Direct), None],
-            Search::All => {
-                let mut detours = self.router.relays_to(self.to.id).into_iter().map(Route::Via);
-                [Some(Route::Direct), detours.find(|route| !self.attempts.contains_key(route))]
-            }
+            Search::Direct => Vec::new(),
+            Search::All => self.router.relays_to(self.to.id),
         };
-        for route in routes.into_iter().flatten() {
+        let untried = relays.into_iter().map(Route::Via).filter(|route| !self.attempts.contains_key(route));
+        for route in Vec::from_iter([Route::Direct].into_iter().chain(untried.take(DETOURS_AT_ONCE))) {
             if !self.attempts.contains_key(&route) {
                 self.attempts.insert(route, self.attempt(route));
             }
