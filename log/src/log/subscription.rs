@@ -195,7 +195,14 @@ impl<W: World> Subscription<W> {
                 .map(|here| Source::Local(here.subscribe_batches(self.next, LOCAL_BYTES)))
                 .map_err(|e| e.to_string()));
         }
-        let node = replicas[self.attempt % replicas.len()];
+
+        // A connection to a silent node would take seconds to fail.
+        let replica = |attempt: usize| replicas[attempt % replicas.len()];
+        let mut next_attempts = (0..replicas.len()).map(|later| self.attempt.wrapping_add(later));
+        let answering = next_attempts.find(|attempt| self.log.peers().router().answers(replica(*attempt)));
+        self.attempt = answering.unwrap_or(self.attempt);
+
+        let node = replica(self.attempt);
         let feed = self.log.feeds().open(node, id, self.next).await;
         Ok(feed.map(|feed| Source::Remote(id, feed)))
     }
@@ -321,10 +328,12 @@ impl<W: World> Log<W> {
         since: Option<Timestamp>,
         consistency: Consistency,
     ) -> Result<(Offset, Offset), LogError> {
-        let (id, replicas) = self.find(topic, partition)?;
+        let (id, mut replicas) = self.find(topic, partition)?;
         if replicas.contains(&self.node()) {
             return self.partition(topic, partition)?.offsets_since(since, consistency).await;
         }
+
+        replicas.sort_by_key(|node| !self.peers().router().answers(*node));
         let mut reason = "it has no replica".to_owned();
         for node in replicas {
             match self.offsets_on(node, id, since, consistency).await {

@@ -150,6 +150,11 @@ impl<W: World> Router<W> {
         self.peers().iter().filter_map(detour).collect()
     }
 
+    /// Whether a peer has answered a recent ping, on any route.
+    pub(crate) fn answers(&self, to: NodeId) -> bool {
+        self.peers().get(&to).is_some_and(|peer| peer.state.answers(self.now()))
+    }
+
     /// The time that the last ping to a peer took. Zero if there was none.
     pub(crate) fn round_trip(&self, to: NodeId) -> Duration {
         self.peers().get(&to).map_or(Duration::ZERO, |peer| peer.last_answer.round_trip)
