@@ -145,10 +145,14 @@ impl<'a> Run<'a> {
         self.sim.sleep(self.plan.idle).await;
 
         self.tally.take();
-        let terms = self.terms();
         network.cuts.iter().for_each(|(from, to)| self.sim.cut_one_way(*from, *to));
         let recovery = if network.has_few_cuts() { RECOVERY } else { LONG_RECOVERY };
-        self.call_for(recovery, CHECKED, network).await?;
+        let terms_after_recovery = async {
+            self.sim.sleep(recovery).await;
+            self.terms()
+        };
+        let (called, terms) = futures::join!(self.call_for(recovery, CHECKED, network), terms_after_recovery);
+        called?;
         if network.has_few_cuts() && self.terms() != terms {
             return Err(format!("leaders stay where they are: the terms were {terms:?}, and are {:?}", self.terms()));
         }

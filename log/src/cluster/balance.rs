@@ -12,6 +12,7 @@ use super::{
 use crate::{
     id::{NodeId, PartitionId},
     partition::Partition,
+    peer::Peers,
     vitals::Vitals,
     world::World,
 };
@@ -38,12 +39,18 @@ const DRAIN_TIMEOUT: Duration = Duration::from_secs(3);
 pub(crate) struct LeadershipBalancer<W: World> {
     me: NodeId,
     vitals: Arc<Vitals<W>>,
+    peers: Arc<Peers<W>>,
     hosted: Arc<HostedPartitions<W>>,
 }
 
 impl<W: World> LeadershipBalancer<W> {
-    pub(crate) fn new(me: NodeId, vitals: Arc<Vitals<W>>, hosted: Arc<HostedPartitions<W>>) -> Self {
-        LeadershipBalancer { me, vitals, hosted }
+    pub(crate) fn new(
+        me: NodeId,
+        vitals: Arc<Vitals<W>>,
+        peers: Arc<Peers<W>>,
+        hosted: Arc<HostedPartitions<W>>,
+    ) -> Self {
+        LeadershipBalancer { me, vitals, peers, hosted }
     }
 
     /// Transfers leadership to the preferred nodes until this node stops.
@@ -54,8 +61,10 @@ impl<W: World> LeadershipBalancer<W> {
         for round in 0.. {
             W::sleep(BALANCE_INTERVAL).await;
             let now = began.elapsed();
+            // A node behind a broken link gets no leadership back.
+            let detours = self.peers.router().detours();
             for (node, healthy) in self.vitals.peers_health() {
-                stability.entry(node).or_default().observe(healthy, now);
+                stability.entry(node).or_default().observe(healthy && !detours.contains_key(&node), now);
             }
             offered.retain(|_, when| now - *when < OFFER_RETRY);
             // An unhealthy node follows other rules (`health::watch`), and a stopping one hands over everything.
