@@ -389,6 +389,7 @@ fn full_disks_finish_pending_entries_and_serve_reads_after_election() {
             let cluster = cluster.await;
             let partition = (0..PARTITIONS).find(|partition| cluster.leads()[partition].0 != 3).unwrap();
             let leader = cluster.leads()[&partition].0;
+            inside.block_detours();
             inside.cut(leader, 3);
             let burst: Vec<_> =
                 (0..12).map(|n| cluster.append(leader, partition, format!("{n}{}", "x".repeat(4000)))).collect();

@@ -214,6 +214,7 @@ fn leader_reported_dead_by_a_minority_stays() {
             let before = loaded.leads();
             let leader = before[&0].0;
             let others: Vec<NodeId> = (1..=nodes).filter(|node| *node != leader).take(deceived).collect();
+            sim.block_detours();
             for other in &others {
                 sim.refuse(*other, leader);
             }

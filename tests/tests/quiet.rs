@@ -157,6 +157,7 @@ fn one_follower_cannot_depose_a_quiet_leader() {
         sim.run(async {
             let idle = IdleCluster::start(&sim, true).await;
             let term = idle.replica(idle.leader).info().term;
+            sim.block_detours();
             inflict(&idle);
             sim.sleep(3 * SECOND).await;
             assert!(Probe::new(idle.replica(idle.leader)).is_quiet(), "{name}");

@@ -851,6 +851,7 @@ fn replica_that_returns_keeps_its_vote_and_does_not_elect_itself() {
         sim.set_link(second, first, SimLink { bytes_per_second: Some(1_000_000), ..SimLink::default() });
         plan(&cluster, id, vec![first], away).await;
         wait_until(&sim, "the copy has begun", || probe(first).is_some_and(|probe| probe.last().is_some())).await;
+        sim.block_detours();
         sim.cut(first, second);
         for _ in 0..300 {
             let probe = probe(first).unwrap();

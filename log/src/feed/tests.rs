@@ -185,13 +185,12 @@ fn subscriber_leaves_isolated_replica() {
         append(&cluster, 0, 20).await;
         subscriber.wait_for(&sim, 20).await;
         let stale = subscriber.source_node().expect("it has a source");
-        // The subscriber's node must not become a detour for the isolated replica. So it loses its own links to the other replicas.
+        sim.block_detours();
         cluster
             .nodes()
             .into_iter()
             .filter(|node| ![stale, remote].contains(node))
             .for_each(|node| sim.cut(stale, node));
-        replicas.iter().filter(|node| **node != stale).for_each(|node| sim.cut(remote, *node));
         append(&cluster, 20, 20).await;
         let fresh = *replicas.iter().find(|node| **node != stale).expect("there are three replicas");
         subscriber.check_complete(&cluster, fresh).await;

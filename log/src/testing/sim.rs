@@ -221,6 +221,11 @@ impl Sim {
         self.universe().cut(from, to);
     }
 
+    /// Makes every new detour fail, for the rest of the simulation. Two nodes whose link is broken then do not reach each other at all.
+    pub fn block_detours(&self) {
+        self.universe().block_detours();
+    }
+
     /// Restores the link in both directions.
     pub fn heal(&self, a: NodeId, b: NodeId) {
         self.universe().heal(|from, to| (from, to) == (a, b) || (from, to) == (b, a));

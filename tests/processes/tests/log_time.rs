@@ -284,6 +284,7 @@ fn key_is_remembered_when_the_clock_jumps_within_a_term() {
         sim.world().set_clock_offset(others[1], THIRTY_DAYS);
         sim.sleep(2 * SECOND).await;
         sim.world().set_clock_offset(leader, THIRTY_DAYS);
+        sim.world().block_detours();
         sim.world().cut(leader, others[1]);
         let heal = async {
             sim.sleep(SECOND).await;

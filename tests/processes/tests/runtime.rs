@@ -233,6 +233,7 @@ fn commands_and_reads_wait_for_a_slow_election() {
         Sim::seed(1).run(async |sim| {
             let shop = sim.cluster_with(4, |node| node.service(Till), |_| {}).await;
             let (leader, followers, caller) = roles_of_nodes(&shop).await;
+            sim.world().block_detours();
             sim.world().cut(followers[0], followers[1]);
             shop.kill(leader);
             sim.sleep(100 * MS).await;
@@ -276,6 +277,7 @@ fn pay_at_leader_without_followers(seed: u64, election: Duration) -> usize {
         };
         let shop = sim.cluster_with(4, |node| node.service(Till), slow).await;
         let (leader, followers, caller) = roles_of_nodes(&shop).await;
+        sim.world().block_detours();
         followers.iter().for_each(|node| sim.world().cut(leader, *node));
         sim.world().cut(followers[0], followers[1]);
         let healed = async {

@@ -129,6 +129,11 @@ impl Simulator for ShopSim {
         if let Some(listener) = listener {
             sim.world().listen(listener);
         }
+        // As in the simulator of the log.
+        if !plan.seed.is_multiple_of(2) {
+            sim.world().block_detours();
+        }
+
         let run = || sim.run(async |sim| run_cluster(sim, plan.seed, self.loads(), plan).await);
         let result =
             std::panic::catch_unwind(AssertUnwindSafe(run)).unwrap_or_else(|panic| Err(panic_message(&*panic)));

@@ -123,6 +123,11 @@ impl Simulator for LogSim {
         if let Some(listener) = listener {
             sim.listen(listener);
         }
+        // Safety must not depend on detours, and they would hide most faults of single links.
+        if !settings.seed.is_multiple_of(2) {
+            sim.block_detours();
+        }
+
         let result = std::panic::catch_unwind(AssertUnwindSafe(|| sim.run(run_phases(&sim, settings, plan))));
         let result = result.unwrap_or_else(|panic| Err(Violation::new(Invariant::NoPanic, panic_message(&*panic))));
         let failure = |violation: Violation| Failure {

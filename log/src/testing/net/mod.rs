@@ -67,6 +67,8 @@ pub(super) struct Network {
     refused: BTreeSet<(NodeId, NodeId)>,
     /// Nodes whose connections for entries are accepted and deliver nothing.
     entries_held: BTreeSet<NodeId>,
+    /// No tunnel can be opened.
+    blocks_detours: bool,
     /// Number of repeated requests. Their ids count down from the maximum, which no caller reaches.
     late_requests: u64,
 }
@@ -108,6 +110,10 @@ impl Universe {
 
     pub(super) fn set_link(&self, from: NodeId, to: NodeId, quality: SimLink) {
         self.link(from, to, |link| link.quality = quality);
+    }
+
+    pub(super) fn block_detours(&self) {
+        lock(&self.network).blocks_detours = true;
     }
 
     pub(super) fn reset(self: &Arc<Self>, a: NodeId, b: NodeId) {
@@ -408,6 +414,9 @@ impl Net for SimNet {
     }
 
     async fn open_tunnel(&self, carrier: Connection, _: TunnelEnd) -> Result<Connection, NetError> {
+        if lock(&self.universe.network).blocks_detours {
+            return Err(NetError::Unreachable("detours are blocked".into()));
+        }
         tunnel::open(carrier, self.life.identity()).await
     }
 

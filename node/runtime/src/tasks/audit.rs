@@ -214,6 +214,7 @@ mod tests {
                 let writers = [1, 2, 3].map(|node| cluster.on(node, write_records));
                 sim.sleep(Duration::from_secs(1)).await;
                 let leader = cluster.await_leader(TOPIC, 0).await;
+                sim.block_detours();
                 // For longer than the timeout of an append.
                 sim.cut_one_way(leader, leader % 3 + 1);
                 sim.sleep(Duration::from_secs(15)).await;
