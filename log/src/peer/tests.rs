@@ -1,7 +1,7 @@
 //! What works while a fault of the network lasts, in clusters in virtual time.
 use crate::{
     Consistency, Log, NewRecord, NewTopic, NodeId, Term,
-    testing::{Sim, SimCluster, SimLink, SimWorld},
+    testing::{Sim, SimCluster, SimLink, SimWorld, rounds},
     world::World as _,
 };
 use futures::future::join_all;
@@ -24,6 +24,11 @@ fn with_cluster(seed: u64, nodes: u64, test: impl AsyncFnOnce(&Sim, &SimCluster)
         sim.sleep(15 * SECOND).await;
         test(&sim, &cluster).await;
     });
+}
+
+/// The first cases of a test, with their seeds. The nightly run takes all.
+fn cases<T>(daily: u32, all: impl IntoIterator<Item = T>) -> impl Iterator<Item = (u64, T)> {
+    (1..).zip(all).take(rounds(daily, u32::MAX) as usize)
 }
 
 fn terms(cluster: &SimCluster) -> Vec<Term> {
@@ -81,8 +86,8 @@ fn set_links(sim: &Sim, pairs: &[(NodeId, NodeId)], link: &SimLink) {
 #[test]
 fn one_broken_link_stops_nothing_and_moves_no_leader() {
     let faults: [fn(&Sim); 4] =
-        [|sim| sim.cut(1, 2), |sim| sim.cut_one_way(1, 2), |sim| sim.refuse(1, 2), |sim| sim.half_open(1, 2)];
-    for (seed, fault) in (1..).zip(faults) {
+        [|sim| sim.cut(1, 2), |sim| sim.refuse(1, 2), |sim| sim.cut_one_way(1, 2), |sim| sim.half_open(1, 2)];
+    for (seed, fault) in cases(2, faults) {
         with_cluster(seed, 3, async |sim, cluster| {
             let before = terms(cluster);
             fault(sim);
@@ -102,7 +107,7 @@ fn one_broken_link_stops_nothing_and_moves_no_leader() {
 #[test]
 fn two_broken_links_stop_nothing_among_five_nodes() {
     // The second link is one that the first detour would take, or is not.
-    for (seed, second) in (1..).zip([(1, 3), (2, 3), (2, 4), (2, 5), (3, 4)]) {
+    for (seed, second) in cases(1, [(2, 3), (1, 3), (2, 4), (2, 5), (3, 4)]) {
         with_cluster(seed, 5, async |sim, cluster| {
             sim.cut(1, 2);
             sim.cut(second.0, second.1);
@@ -115,7 +120,7 @@ fn two_broken_links_stop_nothing_among_five_nodes() {
 
 #[test]
 fn detour_moves_when_the_node_in_between_fails() {
-    for (seed, fault) in (1..).zip([SimCluster::kill, SimCluster::power_cut, SimCluster::pause]) {
+    for (seed, fault) in cases(1, [SimCluster::pause, SimCluster::kill, SimCluster::power_cut]) {
         with_cluster(seed, 5, async |sim, cluster| {
             sim.cut(1, 2);
             sim.sleep(SECOND).await;
@@ -143,7 +148,7 @@ fn node_starts_behind_a_broken_link() {
 
 #[test]
 fn link_that_flaps_fails_no_call() {
-    for (seed, period) in (1..).zip([ms(300), ms(700), ms(3000)]) {
+    for (seed, period) in cases(1, [ms(700), ms(300), ms(3000)]) {
         with_cluster(seed, 3, async |sim, cluster| {
             let flap = async {
                 for _ in 0..10_000 / period.as_millis() {
@@ -163,22 +168,22 @@ fn link_that_flaps_fails_no_call() {
 fn link_that_loses_packets_fails_no_call() {
     with_cluster(1, 3, async |sim, cluster| {
         set_links(sim, &[(1, 2)], &SimLink { loss_percent: 5, ..SimLink::default() });
-        let slowest = use_for(30 * SECOND, cluster, &[1, 2, 3]).await;
+        let slowest = use_for(rounds(10, 60) * SECOND, cluster, &[1, 2, 3]).await;
         assert!(slowest > ms(100) && slowest < 3 * SECOND, "{slowest:?}");
     });
 }
 
 #[test]
 fn long_round_trips_fail_no_call_and_cause_no_election() {
-    for round_trip in [110, 180, 250] {
+    for (seed, round_trip) in cases(1, [250, 110, 180]) {
         for pairs in [&[(1, 2), (1, 3)][..], &[(1, 2), (1, 3), (2, 3)]] {
-            with_cluster(round_trip, 3, async |sim, cluster| {
+            with_cluster(seed, 3, async |sim, cluster| {
                 let before = terms(cluster);
                 let latency = Some(ms(round_trip / 2)..=ms(round_trip / 2 + 3));
                 set_links(sim, pairs, &SimLink { latency, ..SimLink::default() });
 
                 for _ in 0..2 {
-                    assert!(use_for(8 * SECOND, cluster, &[1, 2, 3]).await > ms(round_trip));
+                    assert!(use_for(rounds(3, 8) * SECOND, cluster, &[1, 2, 3]).await > ms(round_trip));
                     sim.sleep(8 * SECOND).await;
                 }
                 assert_eq!(terms(cluster), before, "{round_trip} ms on {pairs:?}");
@@ -205,7 +210,7 @@ fn short_pause_causes_no_election() {
     for paused in [&[2][..], &[1, 2, 3]] {
         with_cluster(1, 3, async |sim, cluster| {
             let before = terms(cluster);
-            for round in 0..10 {
+            for round in (0..10).step_by(rounds(3, 1) as usize) {
                 // Some pauses find the partitions awake, and others quiet.
                 use_for(ms(1), cluster, &[1]).await;
                 sim.sleep(ms(round * 537)).await;
@@ -222,7 +227,7 @@ fn short_pause_causes_no_election() {
 
 #[test]
 fn calls_leave_a_silent_leader_soon_after_its_replacement() {
-    for (seed, nodes) in (1..).zip([3, 3, 5, 5]) {
+    for (seed, nodes) in cases(2, [3, 5, 3, 5]) {
         with_cluster(seed, nodes, async |sim, cluster| {
             let leader = cluster.await_leader(TOPIC, 0).await;
             let others = Vec::from_iter(cluster.nodes().into_iter().filter(|node| *node != leader));
