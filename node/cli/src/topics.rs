@@ -48,7 +48,7 @@ enum Command {
         /// Number of partitions. It cannot be changed later.
         #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..))]
         partitions: u32,
-        /// Replicas of each partition. Default: 3, or the number of nodes if there are fewer.
+        /// Replicas of each partition. Default: 3, or the number of nodes if there are fewer. A majority of them must run.
         #[arg(long, value_name = "R", value_parser = clap::value_parser!(u32).range(1..))]
         replication: Option<u32>,
         /// Index records by key, for `read --key` and conditional appends. Takes memory for each key. A key can then be appended only to
@@ -125,6 +125,7 @@ pub(super) fn run(args: &Args, format: Option<Format>) -> Result<(), Failure> {
                     Err(Error::TopicExists(_)) if *if_not_exists => ("found", find(&admin, name).await?),
                     created => ("created", created?),
                 };
+                warn_of_two_replicas(*replication);
                 match format {
                     Format::Json => out.json(&topic_json(&topic))?,
                     Format::Text => out.line(&format!("{result} {}", summary(&topic)))?,
@@ -158,6 +159,13 @@ pub(super) fn run(args: &Args, format: Option<Format>) -> Result<(), Failure> {
         }
         out.flush()
     }))
+}
+
+/// In Kafka, two replicas tolerate one failure.
+fn warn_of_two_replicas(replication: Option<u32>) {
+    if replication == Some(2) {
+        eprintln!("warning: a partition with 2 replicas stops while either of them is down. 3 tolerate one failure");
+    }
 }
 
 /// Asks the user. The answer may come hours later, and holds only for the topic as it was shown.
@@ -194,6 +202,7 @@ async fn alter(
     let mut lines = Vec::new();
     if let Some(replication) = replication {
         let topic = altered.insert(admin.set_replication(name, replication).await.map_err(refusal)?);
+        warn_of_two_replicas(Some(replication));
         lines.push(format!("changed {}. Show the progress: {} members", summary(topic), program::name()));
     }
     if let Some(retain) = retain {

@@ -151,6 +151,10 @@ fn new_topic(cx: &Context, topic: &TopicToCreate) -> Result<NewTopic, Error> {
     };
     let partitions = count(topic.partitions, cx.log().limits().partitions, Code::INVALID_PARTITIONS)?;
     let replication = count(topic.replication.into(), cx.log().nodes().len() as u32, Code::INVALID_REPLICATION_FACTOR)?;
+    // The answer has no place for a warning.
+    if replication == Some(2) {
+        tracing::warn!(topic = %topic.name, "a client asks for 2 replicas: unlike in Kafka, they tolerate no failure");
+    }
     let partitions = partitions.unwrap_or(cx.auto_create_partitions.max(1));
     Ok(NewTopic {
         replication,
