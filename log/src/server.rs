@@ -547,7 +547,10 @@ async fn answer<W: World>(serving: Arc<ServerContext<W>>, peer: NodeId, request:
             read.map_or_else(peer_response::Body::Unavailable, peer_response::Body::Payload)
         }
         Some(peer_request::Body::QuietHeartbeat(groups)) => match decode_groups(&groups) {
-            Some(groups) => peer_response::Body::NotQuiet(encode_groups(&serving.hosted.follow_quietly(peer, groups))),
+            Some(groups) => {
+                let refused = serving.hosted.follow_quietly(peer, groups, serving.peers.router().patience(peer));
+                peer_response::Body::NotQuiet(encode_groups(&refused))
+            }
             None => peer_response::Body::Unavailable("invalid list of quiet groups".into()),
         },
         // The sender may not know this node's condition yet.
@@ -583,7 +586,7 @@ async fn handle_request<W: World>(
         peer_request::Body::Vote(request) if request.transfer_from.is_none() && partition.has_quiet_lease() => {
             Ok(peer_response::Body::Vote(refusal(&partition)))
         }
-        peer_request::Body::PreVote(_) if partition.has_quiet_lease() => {
+        peer_request::Body::PreVote(_) if partition.has_quiet_lease() || partition.has_slow_leader() => {
             Ok(peer_response::Body::PreVote(refusal(&partition)))
         }
         peer_request::Body::Vote(request) => {

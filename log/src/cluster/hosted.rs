@@ -9,6 +9,7 @@ use crate::{
 use std::{
     collections::BTreeMap,
     sync::{Arc, Mutex, MutexGuard},
+    time::Duration,
 };
 
 /// The partitions of this node by id, shared by peers, clients and the controller.
@@ -55,8 +56,13 @@ impl<W: World> HostedPartitions<W> {
     }
 
     /// Handles the heartbeat of the quiet groups of a leader. Returns those that cannot be quiet here.
-    pub(crate) fn follow_quietly(&self, leader: NodeId, groups: Vec<QuietGroup>) -> Vec<QuietGroup> {
-        let mut others = self.quiet.record_heartbeat(leader, groups, W::now());
+    pub(crate) fn follow_quietly(
+        &self,
+        leader: NodeId,
+        groups: Vec<QuietGroup>,
+        patience: Duration,
+    ) -> Vec<QuietGroup> {
+        let mut others = self.quiet.record_heartbeat(leader, groups, W::now(), patience);
         others.retain(|(id, last)| !self.partition(*id).is_some_and(|here| here.quiesce_follower(leader, *last)));
         others
     }

@@ -12,24 +12,26 @@
 //!
 //! Elections cost processor time and syncs. If many groups hold one at the same time, their heartbeats are late, more
 //! groups miss their leaders, and so on without end; a thousand groups on two cores did nothing else. So only a few
-//! timers start at a time ([`TimerStarts`]).
+//! timers start at a time ([`TimerStarts`]). While all peers are slow, no timer runs: it would begin the next election before the answers
+//! to the last one have come. The replicas then take [`Turn`]s.
 //!
 //! Both invariants are about groups that are awake. `partition::quiet` has the rules for the others.
 //!
 //! **Invariant**: the timer of a follower starts before its lease or its timeout can expire, unless very many start at
-//! once. So elections happen as if the timer always ran. Only a message that the *group* accepted from its leader
+//! once, or the leader's node is slow. So elections happen as if the timer always ran. Only a message that the *group* accepted from its leader
 //! counts: the leader's node may be alive while its group is not.
 //! **Invariant**: leaders send heartbeats as often as by default, so leases are as fresh. A leader that lost its
 //! majority still probes the others.
 use crate::{
     cluster::HostedPartitions,
-    id::{NodeId, Vote},
+    id::{NodeId, PartitionId, Vote},
     limits::Timing,
     partition::Partition,
     peer::Peers,
     vitals::Vitals,
-    world::World,
+    world::{InstantOf, World},
 };
+use openraft_rt::Instant as _;
 use std::{cmp::Reverse, collections::BTreeMap, sync::Arc, time::Duration};
 
 /// How long the heartbeats of all groups are collected before they are sent together. The groups need some time to
@@ -89,6 +91,55 @@ impl TimerStarts {
     }
 }
 
+/// A replica's wait for its next election, while all peers are slow.
+struct Turn<W: World> {
+    /// The wait begins again when the vote changes.
+    vote: Vote,
+    since: InstantOf<W>,
+    /// An election may be under way.
+    is_repeat: bool,
+}
+
+impl<W: World> Turn<W> {
+    fn is_due(&self, partition: &Partition<W>, lease: Duration, patience: Duration) -> bool {
+        let rank = partition.rank(self.vote.committed.then_some(self.vote.node));
+        self.since.elapsed() >= lease + (rank + u32::from(self.is_repeat)) * patience / 2
+    }
+}
+
+/// Starts the elections of the replicas that miss their leader.
+struct Elections<W: World> {
+    lease: Duration,
+    starts: TimerStarts,
+    turns: BTreeMap<PartitionId, Turn<W>>,
+}
+
+impl<W: World> Elections<W> {
+    fn start_timers(&mut self, missing: &[Partition<W>]) {
+        self.turns.clear();
+        let stopped = missing.iter().filter(|partition| !partition.is_election_timer_running());
+        for partition in stopped.take_while(|_| self.starts.take()) {
+            partition.set_election_timer_running(true);
+        }
+    }
+
+    fn take_turns(&mut self, missing: &[Partition<W>], patience: Duration) {
+        let mut before = std::mem::take(&mut self.turns);
+        for partition in missing {
+            partition.set_election_timer_running(false);
+            let vote = partition.vote();
+            let waiting = before.remove(&partition.id()).filter(|turn| turn.vote == vote);
+            let mut turn = waiting.unwrap_or_else(|| Turn { vote, since: W::now(), is_repeat: !vote.committed });
+
+            if turn.is_due(partition, self.lease, patience) && self.starts.take() {
+                partition.try_election();
+                turn = Turn { vote, since: W::now(), is_repeat: true };
+            }
+            self.turns.insert(partition.id(), turn);
+        }
+    }
+}
+
 /// Sends heartbeats and starts election timers until the node stops.
 pub(crate) async fn run_heartbeats<W: World>(
     me: NodeId,
@@ -97,10 +148,11 @@ pub(crate) async fn run_heartbeats<W: World>(
     peers: Arc<Peers<W>>,
     hosted: Arc<HostedPartitions<W>>,
 ) {
-    let mut starts = TimerStarts(TimerStarts::BURST);
+    let starts = TimerStarts(TimerStarts::BURST);
+    let mut elections = Elections { lease: timing.election_max, starts, turns: BTreeMap::new() };
     loop {
         W::sleep(timing.heartbeat).await;
-        starts.refill();
+        elections.starts.refill();
         send_quiet_heartbeats(&vitals, &peers, &hosted);
         let mut led = Vec::new();
         let mut missing = Vec::new();
@@ -109,7 +161,7 @@ pub(crate) async fn run_heartbeats<W: World>(
             let can_campaign = || partition.can_campaign();
             let state = GroupState::of(me, partition.vote(), heard, timing.election_max, can_campaign);
             match state {
-                GroupState::MissesLeader if partition.is_election_timer_running() => {}
+                GroupState::MissesLeader if partition.has_slow_leader() => partition.set_election_timer_running(false),
                 GroupState::MissesLeader => missing.push((Reverse(heard.unwrap_or(Duration::MAX)), partition)),
                 GroupState::HearsLeader | GroupState::Waits => partition.set_election_timer_running(false),
                 GroupState::Leads => {
@@ -121,9 +173,12 @@ pub(crate) async fn run_heartbeats<W: World>(
             }
         }
         missing.sort_by_key(|(longest, _)| *longest);
-        for (_, partition) in missing.into_iter().take_while(|_| starts.take()) {
-            partition.set_election_timer_running(true);
+        let missing = Vec::from_iter(missing.into_iter().map(|(_, partition)| partition));
+        match peers.router().least_patience() {
+            Duration::ZERO => elections.start_timers(&missing),
+            patience => elections.take_turns(&missing, patience),
         }
+
         if !led.is_empty() {
             send_heartbeats(me, &led, &peers).await;
         }
@@ -133,7 +188,7 @@ pub(crate) async fn run_heartbeats<W: World>(
 /// Wakes the quiet groups that have lost contact, and sends the heartbeats of the others that this node leads.
 fn send_quiet_heartbeats<W: World>(vitals: &Vitals<W>, peers: &Peers<W>, hosted: &HostedPartitions<W>) {
     let now = W::now();
-    for (follower, mut groups) in hosted.quiet.tick(now) {
+    for (follower, mut groups) in hosted.quiet.tick(now, |peer| peers.router().patience(peer)) {
         let Some(link) = peers.link(follower) else { continue };
         if vitals.is_disk_overdue() {
             groups.retain(|(id, _)| hosted.partition(*id).is_some_and(|partition| !partition.is_silent()));

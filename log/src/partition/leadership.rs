@@ -280,6 +280,25 @@ impl<W: World> Partition<W> {
         self.leader_message_at().max(quiet).map(|heard| heard.elapsed())
     }
 
+    /// Whether the leader is only slow, so that this replica neither asks for votes nor grants a pre-vote. It may be that leader.
+    pub(crate) fn has_slow_leader(&self) -> bool {
+        let host = &self.core.host;
+        let vote = self.vote();
+        let (patience, silence) = match vote.node == host.node {
+            true => (host.peers.router().least_patience(), self.core.unanswered_for().map(|(_, time)| time)),
+            false => (host.peers.router().patience(vote.node), self.since_leader_heard()),
+        };
+
+        let is_in_time = !patience.is_zero() && silence.is_some_and(|time| time < host.timing.election_max + patience);
+        is_in_time && vote.committed && !self.is_lease_revoked(vote) && !self.is_being_transferred()
+    }
+
+    /// The place of this replica among those that could succeed a leader, from 0.
+    pub(crate) fn rank(&self, leader: Option<NodeId>) -> u32 {
+        let successors = self.voters().in_order(&self.order()).into_iter().filter(|node| Some(*node) != leader);
+        successors.take_while(|node| *node != self.core.host.node).count() as u32
+    }
+
     /// Whether the lease of this leader was revoked already.
     pub(crate) fn is_lease_revoked(&self, dead: Vote) -> bool {
         *lock(&self.leadership().revoked_lease) == Some(dead)
@@ -307,6 +326,11 @@ impl<W: World> Partition<W> {
             tracing::debug!(partition = %self.name(), %error, "no election: the Raft group has stopped");
         }
     }
+
+    /// As [`Partition::start_election`], unless the queue of the group is full.
+    pub(crate) fn try_election(&self) {
+        poll_once(self.start_election());
+    }
 }
 
 impl<W: World> Core<W> {
@@ -318,8 +342,14 @@ impl<W: World> Core<W> {
         Some((term, answered.unwrap_or_else(|| self.leadership.unanswered_since(term)).elapsed()))
     }
 
+    /// How long this replica waits for the answers of a majority.
+    pub(super) fn answer_limit(&self) -> Duration {
+        self.host.timing.answer_timeout() + self.host.peers.router().least_patience()
+    }
+
     pub(super) fn withholds_heartbeats(&self) -> bool {
-        self.unanswered_for().is_some_and(|(_, time)| is_probe_pause(time, self.host.timing.election_max))
+        let Some((_, time)) = self.unanswered_for() else { return false };
+        is_probe_pause(time.saturating_sub(self.host.peers.router().least_patience()), self.host.timing.election_max)
     }
 
     /// The followers that lack entries. None if this replica does not lead.

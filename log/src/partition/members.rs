@@ -168,9 +168,7 @@ impl<W: World> Partition<W> {
         let answers = metrics.heartbeat.iter().flatten().filter_map(|(node, at)| Some((*node, **at.as_ref()?)));
         let answers = answers.chain(quiet.unwrap_or_default());
 
-        // These are the times at which the heartbeats were sent, and each waits for the answer to the one before.
-        let limit =
-            |node| host.timing.election_min + 2 * host.peers.router().round_trip(node).min(host.timing.election_max);
+        let limit = |node| host.timing.election_min + host.peers.router().patience(node);
         answers.filter(|(node, at)| at.elapsed() < limit(*node)).map(|(node, _)| node).collect()
     }
 }

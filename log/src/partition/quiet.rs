@@ -61,13 +61,12 @@ impl<W: World> Partition<W> {
     pub(crate) fn quiesce_follower(&self, leader: NodeId, last: LogId) -> bool {
         let host = &self.core.host;
         // Without openraft's lease, it may be asking for votes.
-        let has_lease = self.leader_message_at().is_some_and(|at| at.elapsed() < host.timing.election_max);
+        let lease = host.timing.election_max + host.peers.router().patience(leader);
+        let has_lease = self.leader_message_at().is_some_and(|at| at.elapsed() < lease);
         if !has_lease || !self.is_settled(leader, last) {
             return false;
         }
-        let followers = self.voters().in_order(&self.order()).into_iter().filter(|node| *node != leader);
-        let rank = followers.take_while(|node| *node != host.node).count() as u32;
-        let timeout = follower_timeout(&host.timing, rank);
+        let timeout = follower_timeout(&host.timing, self.rank(Some(leader)));
         self.quiesce(Contact { last, is_leader: false, peers: smallvec![(leader, W::now())], timeout }, Duration::ZERO)
     }
 
@@ -109,7 +108,8 @@ impl<W: World> Partition<W> {
         let answer = |node: &NodeId| {
             let matched = metrics.replication.as_ref()?.get(node)?.as_ref()?.index();
             let at = **metrics.heartbeat.as_ref()?.get(node)?.as_ref()?;
-            (matched == last.index && at.elapsed() < host.timing.heartbeat * 3 / 2).then_some((*node, at))
+            let limit = host.timing.heartbeat * 3 / 2 + host.peers.router().patience(*node);
+            (matched == last.index && at.elapsed() < limit).then_some((*node, at))
         };
         voters.iter().filter(|node| **node != host.node).map(answer).collect()
     }

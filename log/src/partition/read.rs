@@ -182,14 +182,14 @@ impl<W: World> Core<W> {
         }
     }
 
-    /// Calls [`Core::read_index`] again while there is no leader, or the leader changes during the call, for the length of an election
+    /// Calls [`Core::read_index`] again while there is no leader, or the leader or the route to it changes, for the length of an election
     /// from the first failure on. A leader that no majority answers has waited for that long already.
     async fn read_index_in_time(&self) -> Result<LogId, LogError> {
         let mut failed_at = None;
         loop {
             match self.read_index().await {
                 Err(LogError::NotLeader { .. } | LogError::Unavailable(_))
-                    if failed_at.get_or_insert_with(W::now).elapsed() < self.host.timing.election_max
+                    if failed_at.get_or_insert_with(W::now).elapsed() < self.answer_limit()
                         && !self.raft.as_leader().is_ok_and(|leader| self.is_cut_off(leader.term())) =>
                 {
                     W::sleep(LEADER_POLL).await;
@@ -237,7 +237,7 @@ impl<W: World> Core<W> {
         }
         // No earlier answer of the followers counts.
         let read_index = LinearizerOption::new(Some(Duration::ZERO), !self.withholds_heartbeats());
-        match self.raft.get_read_linearizer(read_index.with_wait_timeout(self.host.timing.answer_timeout())).await {
+        match self.raft.get_read_linearizer(read_index.with_wait_timeout(self.answer_limit())).await {
             Ok(linearizer) => Ok(raft::from_log_id::<W>(linearizer.read_log_id().log_id())),
             Err(RaftError::APIError(LinearizableReadError::ForwardToLeader(elsewhere))) => {
                 Err(ReadIndexError::NotLeader(elsewhere.leader_id))

@@ -13,6 +13,11 @@ const MIN_DETOUR: Duration = Duration::from_secs(2);
 const MAX_DETOUR: Duration = Duration::from_secs(32);
 /// A direct route that has worked for this long does not flap.
 const STABLE_AFTER: Duration = Duration::from_secs(60);
+/// A peer whose pings take this long is slow: it is far away, or one of both nodes is overloaded.
+const SLOW_ROUND_TRIP: Duration = Duration::from_millis(50);
+/// Round trips of a ping that a message of a Raft group may take. It waits in more queues of both nodes.
+const PATIENCE_ROUND_TRIPS: u32 = 8;
+const MAX_PATIENCE: Duration = Duration::from_secs(10);
 
 /// The way of all connections to one peer.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -39,6 +44,8 @@ pub(super) struct RouteState {
     route: Route,
     /// When the peer last answered a ping. `None`: there is no connection for pings.
     answered_at: Option<Duration>,
+    /// The longest of the recent round trips. It fades by a tenth with each answer.
+    round_trip: Duration,
     /// The other connections were ended during the present silence.
     is_given_up: bool,
     /// When `route` was chosen.
@@ -58,7 +65,13 @@ impl RouteState {
     }
 
     pub(super) fn answers(&self, now: Duration) -> bool {
-        self.answered_at.is_some_and(|at| now.saturating_sub(at) < SILENCE)
+        self.answered_at.is_some_and(|at| now.saturating_sub(at) < SILENCE + self.round_trip / 2)
+    }
+
+    /// How much longer than usual Raft groups wait for this peer: zero, unless it answers, but slowly.
+    pub(super) fn patience(&self, now: Duration) -> Duration {
+        let is_slow = self.answers(now) && self.round_trip >= SLOW_ROUND_TRIP;
+        if is_slow { (PATIENCE_ROUND_TRIPS * self.round_trip).min(MAX_PATIENCE) } else { Duration::ZERO }
     }
 
     pub(super) fn search(&self, now: Duration) -> Search {
@@ -74,7 +87,8 @@ impl RouteState {
         if self.answered_at.is_some() { route != self.route } else { route == Route::Direct }
     }
 
-    pub(super) fn record_answer(&mut self, now: Duration) {
+    pub(super) fn record_answer(&mut self, now: Duration, round_trip: Duration) {
+        self.round_trip = round_trip.max(self.round_trip * 9 / 10);
         self.answered_at = Some(now);
         self.is_given_up = false;
     }
@@ -127,7 +141,7 @@ mod tests {
         assert!(state.choose(Route::Via(3), began));
         while state.search(*now) == Search::None {
             *now += SECOND;
-            state.record_answer(*now);
+            state.record_answer(*now, Duration::ZERO);
         }
         assert!(state.choose(Route::Direct, *now));
         (*now - began).as_secs()
@@ -142,8 +156,20 @@ mod tests {
         assert_eq!(state.search(SECOND + SILENCE / 2), Search::None);
         assert_eq!(state.search(SECOND + SILENCE), Search::All);
         assert!(state.prefers(Route::Via(3)) && !state.prefers(Route::Direct));
-        state.record_answer(3 * SECOND);
+        state.record_answer(3 * SECOND, Duration::ZERO);
         assert_eq!(state.search(3 * SECOND), Search::None);
+    }
+
+    #[test]
+    fn only_a_peer_that_answers_slowly_gets_patience() {
+        let mut state = RouteState::default();
+        state.record_answer(SECOND, SECOND / 100);
+        assert_eq!(state.patience(SECOND), Duration::ZERO);
+
+        state.record_answer(2 * SECOND, SECOND / 4);
+        state.record_answer(2 * SECOND, SECOND / 100);
+        assert!(state.patience(2 * SECOND) > SECOND, "one quick answer does not end it");
+        assert_eq!(state.patience(3 * SECOND), Duration::ZERO, "a silence does");
     }
 
     #[test]

@@ -50,7 +50,7 @@ const MAX_PINGS: usize = 32;
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(5);
 /// An attempt at a route that is not preferred begins this much later.
 const HEAD_START: Duration = Duration::from_millis(100);
-/// A peer that was paused answers on all routes at once. So the old route gets this much more time.
+/// A peer that was paused answers on all routes at once. So the old route gets this much more time, and a round trip of the new one.
 const GRACE: Duration = Duration::from_millis(20);
 /// Detours that are begun at once. With two, one more broken link causes no delay.
 const DETOURS_AT_ONCE: usize = 2;
@@ -155,9 +155,18 @@ impl<W: World> Router<W> {
         self.peers().get(&to).is_some_and(|peer| peer.state.answers(self.now()))
     }
 
-    /// The time that the last ping to a peer took. Zero if there was none.
-    pub(crate) fn round_trip(&self, to: NodeId) -> Duration {
-        self.peers().get(&to).map_or(Duration::ZERO, |peer| peer.last_answer.round_trip)
+    /// How much longer than usual Raft groups wait for a peer. An election would not help against one that is only slow, and many
+    /// elections make all nodes slower.
+    pub(crate) fn patience(&self, with: NodeId) -> Duration {
+        self.peers().get(&with).map_or(Duration::ZERO, |peer| peer.state.patience(self.now()))
+    }
+
+    /// The same for the quickest peer that answers. If that one is slow, the cause is at this node, or everywhere.
+    pub(crate) fn least_patience(&self) -> Duration {
+        let now = self.now();
+        let peers = self.peers();
+        let answering = peers.values().filter(|peer| peer.state.answers(now));
+        answering.map(|peer| peer.state.patience(now)).min().unwrap_or_default()
     }
 
     /// Ends the connections to the silent peers for which `is_replaced` holds.
@@ -439,7 +448,7 @@ impl<W: World> Watcher<W> {
             let mut probe = Probe { connection, pings: VecDeque::new() };
             probe.ping();
             let answer = probe.answer(to.id).await?;
-            W::sleep(GRACE).await;
+            W::sleep(GRACE + answer.round_trip).await;
             Some((probe, answer))
         };
         W::timeout(ATTEMPT_TIMEOUT, attempt).map(|ended| ended.ok().flatten()).boxed()
@@ -448,7 +457,7 @@ impl<W: World> Watcher<W> {
     fn record_answer(&mut self, answer: Answer) {
         self.router.telemetry.timer(&PEER_ROUND_TRIP_SECONDS, &self.to.id.to_string()).record(answer.round_trip);
         self.with_peer(|peer, now| {
-            peer.state.record_answer(now);
+            peer.state.record_answer(now, answer.round_trip);
             peer.last_answer = answer;
         });
 

@@ -205,6 +205,33 @@ fn leader_is_replaced_across_long_round_trips() {
     });
 }
 
+/// Overloaded nodes look like this to each other.
+#[test]
+fn answers_slower_than_an_election_timeout_cause_no_storm() {
+    with_cluster(1, 3, async |sim, cluster| {
+        let before = terms(cluster);
+        let keep_awake = use_for(SECOND, cluster, &[1]);
+        let slow_down = async {
+            for one_way in (100..=500).step_by(100) {
+                let latency = Some(ms(one_way)..=ms(one_way + 50));
+                set_links(sim, &[(1, 2), (1, 3), (2, 3)], &SimLink { latency, ..SimLink::default() });
+                sim.sleep(SECOND).await;
+            }
+        };
+        futures::join!(keep_awake, slow_down);
+        sim.sleep(10 * SECOND).await;
+        assert_eq!(terms(cluster), before);
+        assert!(cluster.log(1).unwrap().partition(TOPIC, 0).unwrap().is_quiet(), "the load cannot end");
+
+        let partition = (0..3).find(|partition| cluster.leader(TOPIC, *partition) == Some(1)).unwrap();
+        let replica = || cluster.log(2).unwrap().partition(TOPIC, partition).unwrap().info();
+        let term = replica().term;
+        cluster.power_cut(1);
+        sim.sleep(15 * SECOND).await;
+        assert!(matches!(replica().leader, Some(2 | 3)) && replica().term == term + 1, "{:?}", replica());
+    });
+}
+
 #[test]
 fn short_pause_causes_no_election() {
     for paused in [&[2][..], &[1, 2, 3]] {

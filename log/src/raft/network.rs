@@ -187,6 +187,10 @@ impl<W: World> PeerClient<W> {
         Some(self.copy_limit.take(append_size(append))).filter(|pause| !pause.is_zero())
     }
 
+    fn answer_limit(&self) -> Duration {
+        self.answer_timeout + self.peers.router().patience(self.target)
+    }
+
     /// Sends a heartbeat and waits for the answer. openraft sends no other one meanwhile, and a busy peer drops it unanswered.
     async fn send_heartbeat(
         &self,
@@ -198,7 +202,7 @@ impl<W: World> PeerClient<W> {
         let link = self.peers.link(target).ok_or_else(not_connected)?;
         let session = link.session().ok_or_else(not_connected)?;
         let pending = session.beat(heartbeat_to_wire::<W>(self.partition, &request)).ok_or_else(not_connected)?;
-        let answer = W::timeout(self.answer_timeout, pending.answer()).await;
+        let answer = W::timeout(self.answer_limit(), pending.answer()).await;
         let late = |_| unreachable(&PeerError::Unavailable(target, "it has not answered a heartbeat".into()));
         let ack = answer.map_err(late)?.ok_or_else(|| unreachable(&PeerError::Lost(target)))?;
         append_result(target, ack.outcome)
@@ -206,7 +210,7 @@ impl<W: World> PeerClient<W> {
 
     async fn request_vote(&self, body: peer_request::Body) -> Rpc<W, VoteResponse<TypeConfig<W>>> {
         let (peer_response::Body::Vote(answer) | peer_response::Body::PreVote(answer)) =
-            self.request(body, self.answer_timeout).await?
+            self.request(body, self.answer_limit()).await?
         else {
             return Err(unreachable(&PeerError::Unexpected(self.target)));
         };

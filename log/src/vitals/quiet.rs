@@ -54,8 +54,11 @@ impl<T: Ord + Copy + Add<Duration, Output = T>> Contact<T> {
         times().filter(|at| 2 * times().filter(|other| other >= at).count() >= self.peers.len()).max()
     }
 
-    fn has_expired(&self, now: T) -> bool {
-        2 * self.peers.iter().filter(|(_, at)| now < *at + self.timeout).count() < self.peers.len()
+    /// `patience` extends the timeout for a peer.
+    fn has_expired(&self, now: T, patience: impl Fn(NodeId) -> Duration) -> bool {
+        let is_heard =
+            |(peer, at): &&(NodeId, T)| now < *at + self.timeout || now < *at + self.timeout + patience(*peer);
+        2 * self.peers.iter().filter(is_heard).count() < self.peers.len()
     }
 
     fn record(&mut self, peer: NodeId, at: T) -> bool {
@@ -130,11 +133,11 @@ impl<T: Ord + Copy + Add<Duration, Output = T>> QuietGroups<T> {
     }
 
     /// Wakes the replicas that have not heard of their groups for too long. Returns the next heartbeat for each peer.
-    pub(crate) fn tick(&self, now: T) -> BTreeMap<NodeId, Vec<QuietGroup>> {
+    pub(crate) fn tick(&self, now: T, patience: impl Fn(NodeId) -> Duration) -> BTreeMap<NodeId, Vec<QuietGroup>> {
         let mut heartbeats = BTreeMap::<_, Vec<_>>::new();
         for replica in self.lock().iter_mut() {
             let Replica { id, used_at: None, contact: Some(contact) } = replica else { continue };
-            if contact.has_expired(now) {
+            if contact.has_expired(now, &patience) {
                 replica.used_at = Some(now);
             } else if contact.is_leader {
                 for (follower, _) in &contact.peers {
@@ -146,13 +149,22 @@ impl<T: Ord + Copy + Add<Duration, Output = T>> QuietGroups<T> {
     }
 
     /// Records a heartbeat of a leader. Returns the groups that are not quiet here, or not with that leader and entry.
-    pub(crate) fn record_heartbeat(&self, leader: NodeId, mut groups: Vec<QuietGroup>, now: T) -> Vec<QuietGroup> {
+    pub(crate) fn record_heartbeat(
+        &self,
+        leader: NodeId,
+        mut groups: Vec<QuietGroup>,
+        now: T,
+        patience: Duration,
+    ) -> Vec<QuietGroup> {
         let mut replicas = self.lock();
         let mut rest = replicas.iter_mut().peekable();
         groups.retain(|(id, last)| {
             let Some(Replica { used_at: None, contact: Some(contact), .. }) = seek(&mut rest, *id) else { return true };
             // A late heartbeat may be an old one, which has waited while this process was paused.
-            contact.is_leader || contact.last != *last || contact.has_expired(now) || !contact.record(leader, now)
+            contact.is_leader
+                || contact.last != *last
+                || contact.has_expired(now, |_| patience)
+                || !contact.record(leader, now)
         });
         groups
     }
@@ -219,8 +231,8 @@ mod tests {
     fn quiet_leader_wakes_without_answers_or_at_a_refusal() {
         let groups = quiet(contact(true, &[(2, 0), (3, 0)]));
         groups.record_answer(3, &[(ID, LAST)], &[], ms(100));
-        assert_eq!(groups.tick(ms(449)), BTreeMap::from([(2, vec![(ID, LAST)]), (3, vec![(ID, LAST)])]));
-        assert_eq!((groups.tick(ms(450)).len(), groups.awake()), (0, vec![ID]));
+        assert_eq!(groups.tick(ms(449), |_| ms(0)), BTreeMap::from([(2, vec![(ID, LAST)]), (3, vec![(ID, LAST)])]));
+        assert_eq!((groups.tick(ms(450), |_| ms(0)).len(), groups.awake()), (0, vec![ID]));
 
         let groups = quiet(contact(true, &[(2, 0), (3, 0)]));
         groups.record_answer(3, &[(ID, LAST)], &[(ID, LAST)], ms(100));
@@ -230,10 +242,10 @@ mod tests {
     #[test]
     fn quiet_follower_confirms_only_its_leader_and_entry_in_time() {
         let groups = quiet(contact(false, &[(1, 0)]));
-        let confirms = |leader, last, at| groups.record_heartbeat(leader, vec![(ID, last)], ms(at)).is_empty();
+        let confirms = |leader, last, at| groups.record_heartbeat(leader, vec![(ID, last)], ms(at), ms(0)).is_empty();
         assert!(confirms(1, LAST, 300) && confirms(1, LAST, 600));
         assert!(!confirms(2, LAST, 700) && !confirms(1, LogId { index: 10, ..LAST }, 700) && !confirms(1, LAST, 950));
-        assert!(groups.tick(ms(949)).is_empty() && groups.awake().is_empty());
+        assert!(groups.tick(ms(949), |_| ms(0)).is_empty() && groups.awake().is_empty());
     }
 
     #[test]

@@ -328,7 +328,7 @@ async fn await_term_start<W: World>(core: &Core<W>) -> Result<Term, LogError> {
     core.wake_for_write().await;
     core.check_running()?;
     let started = core.applied.wait(|applied| applied.term() >= term);
-    match W::timeout(core.host.timing.answer_timeout(), started).await {
+    match W::timeout(core.answer_limit(), started).await {
         Ok(()) => Ok(term),
         Err(_) => Err(core.not_leader(None)),
     }

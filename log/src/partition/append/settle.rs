@@ -257,7 +257,7 @@ impl<W: World> Core<W> {
     /// Whether this node still believes to lead in `term`, but no majority has answered it for a long time. Never true
     /// for the only voter, which is a majority by itself.
     pub(in crate::partition) fn is_cut_off(&self, term: Term) -> bool {
-        let limit = self.host.timing.answer_timeout();
+        let limit = self.answer_limit();
         self.unanswered_for().is_some_and(|(leads, time)| leads == term && time > limit)
     }
 }
