@@ -150,7 +150,7 @@ async fn first_of<W: World>(connection: &mut Connection) -> Option<Body> {
 async fn serve_caller<W: World>(connection: Connection, first: Option<Body>, serving: &Arc<ServerContext<W>>) {
     let answer = match first {
         Some(Body::Hello(hello)) => return serve_peer(connection, hello, serving).await,
-        Some(Body::Ping(_)) => return serving.peers.router().answer_pings(connection).await,
+        Some(Body::Ping(ping)) => return serving.peers.router().answer_pings(connection, ping).await,
         Some(Body::Join(request)) => Box::pin(joining::answer_join(serving, request)).await,
         Some(Body::JoinCheck(_)) => Body::JoinCheck(JoinCheck { node: serving.directory.me(), ..JoinCheck::default() }),
         _ => return serving.record_refusal(connection.peer, "it did not start with a handshake"),

@@ -151,9 +151,10 @@ impl<W: World> Peers<W> {
         self.shared.router.give_up(|peer| self.shared.vitals.leaders.is_replaced(peer));
     }
 
-    /// The peers, each with the reason why it is not connected; `None`: it is connected.
+    /// The peers, each with the reason why it is not connected; `None`: it is connected, or about to be on a new route.
     pub(crate) fn health(&self) -> Vec<(NodeId, Option<String>)> {
-        self.links().iter().map(|(node, links)| (*node, links.consensus.trouble())).collect()
+        let trouble = |node, link: &Link<W>| link.trouble().filter(|_| !self.shared.router.is_reconnecting(node));
+        self.links().iter().map(|(node, links)| (*node, trouble(*node, &links.consensus))).collect()
     }
 
     /// Why the link for entries is not connected.

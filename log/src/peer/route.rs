@@ -7,6 +7,10 @@ use std::time::Duration;
 
 /// After this time without an answer, other routes are tried.
 const SILENCE: Duration = Duration::from_millis(500);
+/// The same after a recent silence. The silences of a link that flaps quickly may all be short, but connections stall in them for seconds.
+const REPEATED_SILENCE: Duration = Duration::from_millis(300);
+/// Time in which connections are opened again after they were replaced.
+const RECONNECT_TIME: Duration = Duration::from_secs(1);
 /// How long a detour is used before the direct route is tried again. Doubles while that fails again soon, so a link that flaps costs
 /// ever fewer interruptions.
 const MIN_DETOUR: Duration = Duration::from_secs(2);
@@ -48,6 +52,10 @@ pub(super) struct RouteState {
     round_trip: Duration,
     /// The other connections were ended during the present silence.
     is_given_up: bool,
+    /// When the last silence ended.
+    silence_ended_at: Option<Duration>,
+    /// When the other connections were last replaced with a route that answers.
+    replaced_at: Option<Duration>,
     /// When `route` was chosen.
     chosen_at: Duration,
     /// How long the last detour was to be used. Zero: there was none.
@@ -68,6 +76,11 @@ impl RouteState {
         self.answered_at.is_some_and(|at| now.saturating_sub(at) < SILENCE + self.round_trip / 2)
     }
 
+    /// Whether connections are missing only because the route has just changed.
+    pub(super) fn is_reconnecting(&self, now: Duration) -> bool {
+        self.answers(now) && self.replaced_at.is_some_and(|at| now < at + RECONNECT_TIME + self.patience(now))
+    }
+
     /// How much longer than usual Raft groups wait for this peer: zero, unless it answers, but slowly.
     pub(super) fn patience(&self, now: Duration) -> Duration {
         let is_slow = self.answers(now) && self.round_trip >= SLOW_ROUND_TRIP;
@@ -75,8 +88,10 @@ impl RouteState {
     }
 
     pub(super) fn search(&self, now: Duration) -> Search {
+        let was_silent = self.silence_ended_at.is_some_and(|at| now < at + STABLE_AFTER);
+        let limit = if was_silent { REPEATED_SILENCE } else { SILENCE };
         match self.route {
-            _ if !self.answers(now) => Search::All,
+            _ if self.answered_at.is_none_or(|at| now >= at + limit) => Search::All,
             Route::Via(_) if now >= self.chosen_at + self.detour_time => Search::Direct,
             Route::Via(_) | Route::Direct => Search::None,
         }
@@ -87,7 +102,14 @@ impl RouteState {
         if self.answered_at.is_some() { route != self.route } else { route == Route::Direct }
     }
 
+    fn end_silence(&mut self, now: Duration) {
+        if self.answered_at.is_some_and(|at| now >= at + SILENCE) {
+            self.silence_ended_at = Some(now);
+        }
+    }
+
     pub(super) fn record_answer(&mut self, now: Duration, round_trip: Duration) {
+        self.end_silence(now);
         self.round_trip = round_trip.max(self.round_trip * 9 / 10);
         self.answered_at = Some(now);
         self.is_given_up = false;
@@ -111,8 +133,13 @@ impl RouteState {
     /// Takes a route on which a new connection has answered. Returns whether the other connections must be replaced: also on the same
     /// route, if the old connection for pings is silent. A firewall may have forgotten all of them.
     pub(super) fn choose(&mut self, route: Route, now: Duration) -> bool {
+        self.end_silence(now);
         let has_replaced_one = self.answered_at.replace(now).is_some();
-        self.change(route, now) || has_replaced_one
+        let replaces_others = self.change(route, now) || has_replaced_one;
+        if replaces_others {
+            self.replaced_at = Some(now);
+        }
+        replaces_others
     }
 
     fn change(&mut self, route: Route, now: Duration) -> bool {
@@ -158,6 +185,7 @@ mod tests {
         assert!(state.prefers(Route::Via(3)) && !state.prefers(Route::Direct));
         state.record_answer(3 * SECOND, Duration::ZERO);
         assert_eq!(state.search(3 * SECOND), Search::None);
+        assert_eq!(state.search(3 * SECOND + REPEATED_SILENCE), Search::All);
     }
 
     #[test]

@@ -46,6 +46,12 @@ use tokio::sync::{mpsc, oneshot};
 const PING_INTERVAL: Duration = Duration::from_millis(200);
 /// Pings that may wait for their answers.
 const MAX_PINGS: usize = 32;
+/// The first ping on a connection, and then one in this many, is larger than a packet of an Ethernet. So is its answer. A link with a
+/// wrong MTU passes only small packets.
+const PINGS_PER_LARGE_ONE: u64 = 5;
+static PADDING: [u8; 2000] = [0; 2000];
+/// Pings that the direct route must answer without a delay, before it replaces a detour that works.
+const PROBATION_PINGS: u32 = 5;
 /// Time limit for an attempt at a route, and for the handshake of a tunnel.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(5);
 /// An attempt at a route that is not preferred begins this much later.
@@ -155,6 +161,11 @@ impl<W: World> Router<W> {
         self.peers().get(&to).is_some_and(|peer| peer.state.answers(self.now()))
     }
 
+    /// Whether the connections to a peer are missing only because its route has just changed.
+    pub(super) fn is_reconnecting(&self, to: NodeId) -> bool {
+        self.peers().get(&to).is_some_and(|peer| peer.state.is_reconnecting(self.now()))
+    }
+
     /// How much longer than usual Raft groups wait for a peer. An election would not help against one that is only slow, and many
     /// elections make all nodes slower.
     pub(crate) fn patience(&self, with: NodeId) -> Duration {
@@ -245,13 +256,15 @@ impl<W: World> Router<W> {
     }
 
     /// Answers the pings on a connection until it ends. The first one has been received.
-    pub(crate) async fn answer_pings(&self, mut caller: Connection) {
-        while caller.outgoing.send(handshake_packet(Body::Pong(self.pong()))).await.is_ok()
-            && let Some(Ok(_)) = caller.incoming.next().await
-        {}
+    pub(crate) async fn answer_pings(&self, mut caller: Connection, mut ping: Ping) {
+        while caller.outgoing.send(handshake_packet(Body::Pong(self.pong(&ping)))).await.is_ok()
+            && let Ok(Body::Ping(next)) = first_message(caller.incoming.next().await)
+        {
+            ping = next;
+        }
     }
 
-    fn pong(&self) -> Pong {
+    fn pong(&self, ping: &Ping) -> Pong {
         let now = self.now();
         let peers = self.peers();
         let list = |is_listed: &dyn Fn(&RouteState) -> bool| {
@@ -259,6 +272,7 @@ impl<W: World> Router<W> {
         };
         Pong {
             node: self.me,
+            padding: padding(!ping.padding.is_empty()),
             unreached: list(&|state| !state.answers(now)),
             detoured: list(&|state| state.answers(now) && !state.is_direct(now)),
         }
@@ -326,6 +340,10 @@ fn until(
     packets.boxed()
 }
 
+fn padding(is_large: bool) -> Bytes {
+    if is_large { Bytes::from_static(&PADDING) } else { Bytes::new() }
+}
+
 fn purpose_to_wire(purpose: Purpose) -> relay::Purpose {
     match purpose {
         Purpose::Consensus => relay::Purpose::Consensus,
@@ -347,6 +365,7 @@ struct Probe<W: World> {
     connection: Connection,
     /// When each ping without an answer was sent.
     pings: VecDeque<InstantOf<W>>,
+    sent: u64,
 }
 
 /// The answer to a ping.
@@ -361,11 +380,21 @@ struct Answer {
 
 impl<W: World> Probe<W> {
     fn ping(&mut self) {
-        if self.pings.len() < MAX_PINGS
-            && self.connection.outgoing.try_send(handshake_packet(Body::Ping(Ping {}))).is_ok()
-        {
+        let ping = Body::Ping(Ping { padding: padding(self.sent.is_multiple_of(PINGS_PER_LARGE_ONE)) });
+        if self.pings.len() < MAX_PINGS && self.connection.outgoing.try_send(handshake_packet(ping)).is_ok() {
             self.pings.push_back(W::now());
+            self.sent += 1;
         }
+    }
+
+    /// Pings for some time. `None`: an answer took much longer than `usual`, as it does after a lost packet.
+    async fn pass_probation(&mut self, to: NodeId, usual: Duration) -> Option<()> {
+        for _ in 0..PROBATION_PINGS {
+            W::sleep(PING_INTERVAL).await;
+            self.ping();
+            W::timeout(2 * usual + PING_INTERVAL / 2, self.answer(to)).await.ok()??;
+        }
+        Some(())
     }
 
     /// Waits for the next answer. `None`: the connection is lost, or does not end at this node.
@@ -440,14 +469,18 @@ impl<W: World> Watcher<W> {
         let router = self.router.clone();
         let to = self.to.clone();
         let is_preferred = self.with_peer(|peer, _| peer.state.prefers(route)).unwrap_or(false);
+        let is_return = self.search() == Search::Direct;
         let attempt = async move {
             if !is_preferred {
                 W::sleep(HEAD_START).await;
             }
             let connection = router.dial(&to, route, Purpose::Consensus).await.ok()?;
-            let mut probe = Probe { connection, pings: VecDeque::new() };
+            let mut probe = Probe { connection, pings: VecDeque::new(), sent: 0 };
             probe.ping();
             let answer = probe.answer(to.id).await?;
+            if is_return {
+                probe.pass_probation(to.id, answer.round_trip).await?;
+            }
             W::sleep(GRACE + answer.round_trip).await;
             Some((probe, answer))
         };
@@ -455,13 +488,14 @@ impl<W: World> Watcher<W> {
     }
 
     fn record_answer(&mut self, answer: Answer) {
+        let was_searching = self.search();
         self.router.telemetry.timer(&PEER_ROUND_TRIP_SECONDS, &self.to.id.to_string()).record(answer.round_trip);
         self.with_peer(|peer, now| {
             peer.state.record_answer(now, answer.round_trip);
             peer.last_answer = answer;
         });
 
-        let may_return = self.search() == Search::Direct;
+        let may_return = self.search() == Search::Direct && was_searching != Search::All;
         self.attempts.retain(|route, _| may_return && *route == Route::Direct);
     }
 

@@ -105,6 +105,34 @@ fn one_broken_link_stops_nothing_and_moves_no_leader() {
 }
 
 #[test]
+fn link_that_drops_large_packets_is_bypassed() {
+    with_cluster(1, 3, async |sim, cluster| {
+        sim.set_link(1, 2, SimLink { max_packet_bytes: Some(1400), ..SimLink::default() });
+        sim.sleep(2 * SECOND).await;
+        for _ in 0..60 {
+            assert_eq!([1, 2].map(|node| detours(cluster, node)), [[(2, 3)], [(1, 3)]]);
+            sim.sleep(ms(100)).await;
+        }
+    });
+}
+
+#[test]
+fn nodes_stay_ready_when_their_link_heals() {
+    with_cluster(1, 3, async |sim, cluster| {
+        sim.cut(1, 2);
+        sim.sleep(2 * SECOND).await;
+        sim.heal_all();
+
+        let log = cluster.log(1).unwrap();
+        while !log.detours().is_empty() {
+            sim.sleep(ms(1) / 4).await;
+        }
+        assert!(!log.peers().is_connected(2), "the connections were not replaced");
+        assert!(log.readiness().iter().all(|check| check.ok), "{:?}", log.readiness());
+    });
+}
+
+#[test]
 fn two_broken_links_stop_nothing_among_five_nodes() {
     // The second link is one that the first detour would take, or is not.
     for (seed, second) in cases(1, [(2, 3), (1, 3), (2, 4), (2, 5), (3, 4)]) {

@@ -27,6 +27,8 @@ pub struct SimLink {
     pub bytes_per_second: Option<u64>,
     /// Percentage of packets whose requests arrive a second time, up to three seconds later.
     pub late_percent: u64,
+    /// A connection delivers nothing from its first larger packet on, as with a wrong MTU.
+    pub max_packet_bytes: Option<usize>,
 }
 
 /// One direction of a link: its settings, counters and randomness.

@@ -203,6 +203,10 @@ impl Wire {
             let (at, bytes) = in_flight;
             executor::sleep_until(at).await;
             universe.wait_for_link(sender.node, receiver.node).await;
+            let limit = universe.link(sender.node, receiver.node, |link| link.quality.max_packet_bytes);
+            if limit.zip(bytes.as_ref()).is_some_and(|(limit, bytes)| bytes.len() > limit) {
+                universe.stall(&self);
+            }
             if self.0.stalled.load(Ordering::Relaxed) {
                 universe.link(sender.node, receiver.node, |link| link.stats.dropped += 1);
                 return std::future::pending().await;
