@@ -14,7 +14,7 @@ use crate::{
     cursors::{Fence, Position},
     subscribe::CREDIT,
 };
-use futures::{Stream, future::try_join_all};
+use futures::{Stream, future::join_all};
 use std::{
     collections::BTreeMap,
     mem::take,
@@ -198,6 +198,9 @@ impl ConsumerBuilder {
 
     /// Finds the start offsets, takes over the cursor if there is one, and subscribes.
     ///
+    /// Without a cursor, a partition that is down is read once it is back, if any other one works. A cursor is taken over in all
+    /// partitions now: later that could fence a newer consumer. The members of a [group](Client::group) have no such limit.
+    ///
     /// # Errors
     /// `UnknownTopic`, `PartitionOutOfRange`, and the errors of [`Client::offsets`] and [`Client::acquire_cursor`].
     ///
@@ -212,7 +215,8 @@ impl ConsumerBuilder {
             Some(partition) => vec![partition],
             None => (0..self.client.partitions(&self.topic).await?).collect(),
         };
-        let starts = try_join_all(partitions.iter().map(|partition| self.start_position(*partition))).await?;
+        let starts = join_all(partitions.iter().map(|partition| self.start_position(*partition))).await;
+        let may_wait = self.cursor.is_none() && starts.iter().any(Result::is_ok);
         let share = match self.credit {
             0 => CREDIT,
             credit => (credit / partitions.len().max(1) as u64).max(MIN_CREDIT),
@@ -221,7 +225,14 @@ impl ConsumerBuilder {
         let mut tasks = JoinSet::new();
         let mut positions = BTreeMap::new();
         let mut fences = BTreeMap::new();
-        for (partition, (position, fence)) in partitions.into_iter().zip(starts) {
+        for (partition, start) in partitions.into_iter().zip(starts) {
+            let (position, fence) = match start {
+                Err(error) if may_wait && error.is_retryable() => {
+                    tasks.spawn(self.clone().forward_when_back(partition, share, records.clone()));
+                    continue;
+                }
+                start => start?,
+            };
             let subscription = self.client.subscribe_at(&self.topic, partition, position).credit(share);
             tasks.spawn(forward_records(partition, (self.topic.clone(), partition), subscription, records.clone()));
             positions.insert(partition, position.offset);
@@ -235,6 +246,28 @@ impl ConsumerBuilder {
             failure = Some(failed);
         }
         Ok(Consumer { incoming, positions, in_progress: None, committer, failure, ended: false, tasks })
+    }
+
+    /// Reads a partition that is down now. As with a subscription, the consumer gets an error for each attempt.
+    async fn forward_when_back(
+        self,
+        partition: u32,
+        credit: u64,
+        records: mpsc::Sender<(u32, Result<Records, Error>)>,
+    ) {
+        let position = loop {
+            let error = match self.start_position(partition).await {
+                Ok((position, _)) => break position,
+                Err(error) => error,
+            };
+            let is_last = is_final(&error);
+            if records.send((partition, Err(error))).await.is_err() || is_last {
+                return;
+            }
+        };
+
+        let subscription = self.client.subscribe_at(&self.topic, partition, position).credit(credit);
+        forward_records(partition, (self.topic, partition), subscription, records).await;
     }
 
     /// Returns where a partition starts, and the fence of its cursor (0 without a cursor).

@@ -10,16 +10,29 @@ use crate::{
 };
 use corduroy_client::{Client, Consistency, Error, Offsets, ReadOptions, Record, Timestamp};
 use corduroy_node::{program, service::Decoder};
-use std::{str::FromStr, time::SystemTime};
+use futures::future::{join_all, try_join_all};
+use std::{
+    cell::Cell,
+    str::FromStr,
+    time::{Duration, SystemTime},
+};
 use tokio::sync::mpsc;
 
 mod by_key;
 mod group;
 
+/// Pause between two attempts to reach a partition that is down.
+const RETRY_PAUSE: Duration = Duration::from_millis(500);
+
+/// Records, and the partition that they are from.
+type Batch = (u32, Vec<Record>);
+
 /// Print the records of a topic or partition.
 ///
 /// Without --follow the partitions are printed one after the other, up to the end that each has when the command starts. With --follow
 /// records of all partitions are printed as they arrive, those of each partition in order.
+///
+/// A partition that is down does not stop the others. Without --follow the command fails after it has printed them.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
@@ -231,9 +244,12 @@ struct Reader {
 }
 
 impl Reader {
-    /// The first offset to read, and the bounds of the partition.
-    async fn begin(&self, partition: u32) -> Result<(u64, Offsets), Failure> {
-        let bounds = self.client.offsets(&self.topic, partition, &self.options).await?;
+    async fn bounds(&self, partition: u32) -> Result<Offsets, Error> {
+        self.client.offsets(&self.topic, partition, &self.options).await
+    }
+
+    /// The first offset to read in a partition with these bounds.
+    async fn begin(&self, partition: u32, bounds: Offsets) -> Result<u64, Failure> {
         let first = match self.from {
             StartPosition::At(time) => {
                 let found = self.client.offset_for_time(&self.topic, partition, time, &self.options).await?;
@@ -264,7 +280,7 @@ impl Reader {
         if wanted < bounds.start {
             self.report_trimmed(partition, wanted, bounds.start);
         }
-        Ok((first, bounds))
+        Ok(first)
     }
 
     /// Says that records are missing in the output, because the retention has deleted them.
@@ -278,8 +294,17 @@ impl Reader {
     }
 
     async fn read(&self, partitions: &[u32], sink: &mut Sink) -> Result<(), Failure> {
-        for &partition in partitions {
-            let (mut next, bounds) = self.begin(partition).await?;
+        let mut down = None;
+        for (&partition, bounds) in partitions.iter().zip(join_all(partitions.iter().map(|p| self.bounds(*p))).await) {
+            let bounds = match bounds {
+                Err(error) if error.is_retryable() => {
+                    down.replace(error).inspect(|earlier| eprintln!("warning: {earlier}"));
+                    continue;
+                }
+                bounds => bounds?,
+            };
+
+            let mut next = self.begin(partition, bounds).await?;
             while next < bounds.end && !sink.is_full() {
                 let page = match self.client.read(&self.topic, partition, next, &self.options).await {
                     Err(Error::Trimmed { start, .. }) if start > next => {
@@ -299,33 +324,72 @@ impl Reader {
                 }
             }
         }
-        Ok(())
+        sink.out.flush()?;
+        down.map_or(Ok(()), |error| Err(error.into()))
     }
 
     async fn follow(&self, partitions: &[u32], sink: &mut Sink) -> Result<(), Failure> {
-        let (records, mut incoming) = mpsc::channel(partitions.len().max(1) * 2);
-        for &partition in partitions {
-            let (first, bounds) = self.begin(partition).await?;
-            let mut subscription = self.client.subscribe(&self.topic, partition, first.min(bounds.end));
-            if let Some(address) = &self.options.node {
-                subscription = subscription.at_node(address);
-            }
-            let records = records.clone();
-            tokio::spawn(async move {
-                loop {
-                    let wanted = subscription.next_offset();
-                    let batch: Result<Vec<Record>, Error> = subscription.next().await;
-                    if let Err(Error::Trimmed { start, .. }) = batch {
-                        subscription.skip_to(start);
-                    }
-                    let last = subscription.next_offset() == wanted;
-                    if records.send((partition, wanted, batch)).await.is_err() || last {
-                        return;
-                    }
-                }
-            });
+        let (batches, incoming) = mpsc::channel(partitions.len().max(1) * 2);
+        let working = Cell::new(partitions.len());
+        let subscriptions = partitions.iter().map(|partition| self.subscribe(*partition, &working, &batches));
+        tokio::select! {
+            biased;
+            printed = self.print(incoming, sink) => printed,
+            failed = try_join_all(subscriptions) => failed.map(drop),
         }
-        drop(records);
+    }
+
+    /// Waits for the bounds of a partition, as long as any other one is `working`.
+    async fn await_bounds(&self, partition: u32, working: &Cell<usize>) -> Result<Offsets, Error> {
+        let error = match self.bounds(partition).await {
+            Err(error) if error.is_retryable() && working.get() > 1 => error,
+            bounds => return bounds,
+        };
+        eprintln!("warning: {error}. Going on with the other partitions, and waiting for this one");
+
+        working.set(working.get() - 1);
+        loop {
+            match self.bounds(partition).await {
+                Err(error) if error.is_retryable() => tokio::time::sleep(RETRY_PAUSE).await,
+                bounds => {
+                    working.set(working.get() + 1);
+                    return bounds;
+                }
+            }
+        }
+    }
+
+    /// Passes on the records of a partition, until that fails.
+    async fn subscribe(
+        &self,
+        partition: u32,
+        working: &Cell<usize>,
+        batches: &mpsc::Sender<Batch>,
+    ) -> Result<(), Failure> {
+        let bounds = self.await_bounds(partition, working).await?;
+        let first = self.begin(partition, bounds).await?;
+        let mut subscription = self.client.subscribe(&self.topic, partition, first.min(bounds.end));
+        if let Some(address) = &self.options.node {
+            subscription = subscription.at_node(address);
+        }
+
+        loop {
+            let wanted = subscription.next_offset();
+            match subscription.next().await {
+                Ok(records) => drop(batches.send((partition, records)).await),
+                Err(Error::Trimmed { start, .. }) if start > wanted => {
+                    self.report_trimmed(partition, wanted, start);
+                    subscription.skip_to(start);
+                }
+                Err(error) if error.is_retryable() && working.get() > 1 => {
+                    self.await_bounds(partition, working).await?;
+                }
+                Err(error) => return Err(error.into()),
+            }
+        }
+    }
+
+    async fn print(&self, mut incoming: mpsc::Receiver<Batch>, sink: &mut Sink) -> Result<(), Failure> {
         while !sink.is_full() {
             let next = match incoming.try_recv() {
                 Ok(next) => Some(next),
@@ -334,14 +398,7 @@ impl Reader {
                     incoming.recv().await
                 }
             };
-            let Some((partition, wanted, batch)) = next else { break };
-            let mut batch = match batch {
-                Err(Error::Trimmed { start, .. }) if start > wanted => {
-                    self.report_trimmed(partition, wanted, start);
-                    continue;
-                }
-                batch => batch?,
-            };
+            let Some((partition, mut batch)) = next else { break };
             if let StartPosition::Offset(first) = self.from {
                 // A partition that ends before the requested offset is followed from its end.
                 batch.retain(|record| record.offset >= first);

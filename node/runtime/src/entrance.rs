@@ -79,6 +79,33 @@ pub(crate) struct RecordPosition {
     offset: Offset,
 }
 
+/// Why an append has failed, and what it has stored nevertheless.
+pub(crate) struct AppendFailure {
+    pub error: LogError,
+    /// One for each record, if any was appended. `None`: the error is about this record.
+    pub positions: Vec<Option<RecordPosition>>,
+}
+
+impl From<LogError> for AppendFailure {
+    fn from(error: LogError) -> Self {
+        AppendFailure { error, positions: Vec::new() }
+    }
+}
+
+/// The start and end of each partition, or why it is down. Fails only if all are.
+pub(crate) async fn offsets_of_each(
+    log: &Log,
+    topic: &str,
+    partitions: &[u32],
+    consistency: corduroy_log::Consistency,
+) -> Result<Vec<Result<(Offset, Offset), LogError>>, LogError> {
+    let offsets = join_all(partitions.iter().map(|partition| log.offsets(topic, *partition, consistency))).await;
+    match offsets.first() {
+        Some(Err(error)) if offsets.iter().all(Result::is_err) => Err(error.clone()),
+        _ => Ok(offsets),
+    }
+}
+
 /// A cursor of a partition.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct CursorPath<'a> {
@@ -146,7 +173,7 @@ impl Entrance<'_> {
         topic: &str,
         records: Vec<(Option<u32>, NewRecord)>,
         options: &AppendOptions,
-    ) -> Result<Vec<RecordPosition>, LogError> {
+    ) -> Result<Vec<RecordPosition>, AppendFailure> {
         let log = self.shared.log()?;
         let partitions = find_topic(log, topic).await?.partitions.len() as u32;
         let is_routed = partitions > 1 && records.iter().any(|(named, _)| named.is_none());
@@ -155,11 +182,13 @@ impl Entrance<'_> {
         let mut positions = Vec::new();
         for (index, (named, record)) in records.into_iter().enumerate() {
             if record.size() > log.limits().record_bytes {
-                return Err(LogError::RecordTooLarge { index, size: record.size(), limit: log.limits().record_bytes });
+                return Err(
+                    LogError::RecordTooLarge { index, size: record.size(), limit: log.limits().record_bytes }.into()
+                );
             }
             let partition = named.or_else(|| Some(partition_for_key(record.key.as_ref()?, partitions))).unwrap_or(0);
             if partition >= partitions {
-                return Err(LogError::PartitionOutOfRange { topic: topic.into(), partition, count: partitions });
+                return Err(LogError::PartitionOutOfRange { topic: topic.into(), partition, count: partitions }.into());
             }
             let batch = batches.entry(partition).or_default();
             positions.push(RecordPosition { partition, offset: batch.len() as u64 });
@@ -170,11 +199,12 @@ impl Entrance<'_> {
         if options.producer.is_some_and(|stamp| batches.len() > 1 || (stamp.sequence > 0 && is_routed)) {
             return Err(LogError::Invalid(
                 "a producer counts its records for each partition: name one partition for the whole request".into(),
-            ));
+            )
+            .into());
         }
         if batches.len() > 1 {
             if options.expect.is_some() {
-                return Err(LogError::Invalid("with a condition, all records must go to one partition".into()));
+                return Err(LogError::Invalid("with a condition, all records must go to one partition".into()).into());
             }
             // No batch is appended if another one is invalid.
             batches.iter().try_for_each(|(partition, records)| log.check_batch(topic, *partition, records))?;
@@ -182,16 +212,26 @@ impl Entrance<'_> {
 
         let appends = batches.iter().map(|(partition, records)| log.append_with(topic, *partition, records, options));
         let acks = join_all(appends).await;
-        let may_have_effect = acks.iter().any(|ack| matches!(ack, Ok(_) | Err(LogError::UnknownOutcome(_))));
-        let first_offsets = acks.into_iter().map(|ack| ack.map(|ack| (ack.partition, ack.first_offset)));
-        let first_offsets: BTreeMap<u32, Offset> =
-            first_offsets.collect::<Result<_, _>>().map_err(|error| match error {
-                LogError::UnknownOutcome(_) => error,
-                _ if may_have_effect => LogError::UnknownOutcome(format!("records may have been appended: {error}")),
-                _ => error,
-            })?;
-        positions.iter_mut().for_each(|position| position.offset += first_offsets[&position.partition]);
-        Ok(positions)
+        let acks = BTreeMap::from_iter(batches.keys().zip(acks));
+        let appended = |RecordPosition { partition, offset }| {
+            let ack = acks[&partition].as_ref().ok()?;
+            Some(RecordPosition { partition, offset: ack.first_offset + offset })
+        };
+        let mut positions = Vec::from_iter(positions.into_iter().map(appended));
+        let Some(error) = acks.values().find_map(|ack| ack.as_ref().err()).cloned() else {
+            return Ok(positions.into_iter().flatten().collect());
+        };
+
+        let may_have_effect = acks.values().any(|ack| matches!(ack, Ok(_) | Err(LogError::UnknownOutcome(_))));
+        let error = match error {
+            LogError::UnknownOutcome(_) => error,
+            _ if may_have_effect => LogError::UnknownOutcome(format!("records may have been appended: {error}")),
+            _ => error,
+        };
+        if positions.iter().all(Option::is_none) {
+            positions.clear();
+        }
+        Err(AppendFailure { error, positions })
     }
 
     /// Refuses reads of this sender in a topic, which may be one of the nodes.

@@ -1,7 +1,8 @@
 //! Event streams over HTTP (server-sent events), on three real nodes.
-use crate::harness::{Cluster, HttpClient};
+use crate::harness::{Cluster, HttpClient, run};
 use axum::body::Body;
-use corduroy_client::{Error, NewRecord};
+use corduroy_client::{Error, NewRecord, NewTopic};
+use corduroy_log::testing::rounds;
 use http_body_util::BodyExt as _;
 use serde_json::{Value, json};
 use std::{collections::BTreeMap, time::Duration};
@@ -235,4 +236,52 @@ async fn positions_are_refused_by_a_recreated_topic(cluster: &Cluster, callers: 
     assert_eq!((status("2").await, status(&old).await), (200, 422), "{old}");
     let ended = timeout(TIMEOUT, subscription.next()).await.expect("the subscription ends");
     assert!(matches!(ended, Err(Error::UnknownTopic(_))), "{ended:?}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn partition_that_is_down_stops_no_other_of_the_same_request() {
+    const TOPIC: &str = "/_corduroy/topics/single";
+    let mut cluster = Cluster::start();
+    let callers = HttpClient::of(&cluster);
+    cluster.admin().create(NewTopic { replication: Some(1), ..NewTopic::new("single", 3) }).await.unwrap();
+    let append = async |node: usize, value: &str, partitions: &[u32]| {
+        let records = Value::from_iter(partitions.iter().map(|index| json!({ "value": value, "partition": index })));
+        callers.ask(node, "POST", &format!("{TOPIC}/records"), &[], Some(&records)).await.unwrap()
+    };
+    assert_eq!(append(0, "old", &[0, 1, 2]).await.status, 200);
+
+    let holder = cluster.leaders_of("single").await[0].unwrap();
+    let other = holder as usize % 3;
+    cluster.node(holder).kill();
+
+    let listed = callers.ask(other, "GET", &format!("{TOPIC}/partitions"), &[], None).await.unwrap().body;
+    assert!(listed[0]["error"].is_string() && listed[1]["end"] == 1 && listed[2]["end"] == 1, "{listed}");
+    let printed = run(["read", "single", "--grpc", &cluster.grpc()[other], "--timeout", "1s"]);
+    assert_eq!((printed.status.success(), String::from_utf8_lossy(&printed.stdout).lines().count()), (false, 2));
+
+    let client = cluster.client_with_timeout(Duration::from_secs(1)).await;
+    let mut consumer = client.consumer("single").open().await.unwrap();
+    assert_eq!(Vec::from_iter(consumer.positions().keys().copied()), [1, 2]);
+
+    let mut stream = open(&callers, other, "/_corduroy/streams/single", None).await;
+    let start = first_id(&mut stream).await;
+    // With the first partition, the answer takes ten seconds.
+    match rounds(0, 1) {
+        0 => assert_eq!(append(other, "new", &[1]).await.status, 200),
+        _ => {
+            let refused = append(other, "new", &[0, 1]).await;
+            assert_eq!(refused.body["positions"], json!([null, { "partition": 1, "offset": 1 }]), "{refused:?}");
+        }
+    }
+    assert_eq!(position(&take(stream, 1).await[0]), (1, 1));
+
+    // A client that comes back later gets all since its start, and nothing older.
+    cluster.node(holder).start();
+    cluster.node(holder).wait_ready();
+    assert_eq!(append(other, "new", &[0]).await.status, 200);
+    let events = read(&callers, other, "/_corduroy/streams/single", Some(&start), 2).await;
+    assert_eq!(BTreeMap::from_iter(events.iter().map(position)), BTreeMap::from([(0, 1), (1, 1)]));
+    let first_partition =
+        async { while !consumer.next().await.unwrap().is_ok_and(|records| records.partition == 0) {} };
+    timeout(TIMEOUT, first_partition).await.unwrap();
 }

@@ -11,7 +11,8 @@ impl Reader {
     /// Reads the key's records up to the end that each partition has when the command starts.
     pub(super) async fn read_key(&self, partitions: &[u32], key: &str, sink: &mut Sink) -> Result<(), Failure> {
         for &partition in partitions {
-            let (mut next, bounds) = self.begin(partition).await?;
+            let bounds = self.bounds(partition).await?;
+            let mut next = self.begin(partition, bounds).await?;
             // Sends a request even if the partition is empty, so that a missing key index is reported.
             while !sink.is_full() {
                 let page = self.client.read_key(&self.topic, partition, key.as_bytes(), next, &self.options).await?;

@@ -1,7 +1,7 @@
 //! The log over HTTP: appends, reads and cursors. Any node answers.
 use crate::{
     access::{Right, RouteAccess},
-    entrance::{CursorChange, CursorPath, History, RecordPosition},
+    entrance::{AppendFailure, CursorChange, CursorPath, History, RecordPosition},
     http::{
         Answer, HttpCall, Problem, Route, pages, parse_json,
         routes::{delete, get, post, put},
@@ -177,7 +177,13 @@ async fn append(request: Arc<HttpCall>) -> Result<Answer, Problem> {
     if let Some(given) = parameter(&request, "partition")? {
         records.iter_mut().for_each(|(partition, _)| *partition = Some(given));
     }
-    Ok(Answer::json(&entrance.append_each(topic, records, &append_options(&request)?).await?))
+    match entrance.append_each(topic, records, &append_options(&request)?).await {
+        Ok(positions) => Ok(Answer::json(&positions)),
+        Err(AppendFailure { error, positions }) if positions.is_empty() => Err(error.into()),
+        Err(AppendFailure { error, positions }) => {
+            Err(Problem::from(error).with("positions", serde_json::json!(positions)))
+        }
+    }
 }
 
 #[derive(Serialize, JsonSchema)]

@@ -15,8 +15,7 @@ use crate::{
 };
 use axum::http::StatusCode;
 use corduroy_client::{PartitionView, TopicInfo};
-use corduroy_log::{NewTopic, Retention, Timestamp};
-use futures::future::try_join_all;
+use corduroy_log::{LogError, NewTopic, Retention, Timestamp};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::{sync::Arc, time::Duration};
@@ -156,9 +155,12 @@ async fn remove(request: Arc<HttpCall>) -> Result<Answer, Problem> {
 struct PartitionOffsets {
     partition: u32,
     /// The first offset that is kept.
-    start: u64,
+    start: Option<u64>,
     /// The offset after the last record.
-    end: u64,
+    end: Option<u64>,
+    /// Why the offsets are null: this partition is down, and others are not.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    error: Option<String>,
 }
 
 async fn partitions(request: Arc<HttpCall>) -> Result<Answer, Problem> {
@@ -166,12 +168,13 @@ async fn partitions(request: Arc<HttpCall>) -> Result<Answer, Problem> {
     request.entrance()?.check_offsets(topic)?;
     let log = request.call.log()?;
     let count = entrance::find_topic(log, topic).await?.partitions.len() as u32;
-    let bounds = try_join_all((0..count).map(|partition| log.offsets(topic, partition, consistency(&request)))).await?;
-    Ok(Answer::json(&Vec::from_iter((0..).zip(bounds).map(|(partition, (start, end))| PartitionOffsets {
-        partition,
-        start,
-        end,
-    }))))
+    let offsets = entrance::offsets_of_each(log, topic, &Vec::from_iter(0..count), consistency(&request)).await?;
+
+    let row = |(partition, offsets): (u32, Result<(u64, u64), LogError>)| {
+        let (start, end) = offsets.as_ref().ok().copied().unzip();
+        PartitionOffsets { partition, start, end, error: offsets.err().map(|error| error.to_string()) }
+    };
+    Ok(Answer::json(&Vec::from_iter((0..).zip(offsets).map(row))))
 }
 
 #[derive(Deserialize, JsonSchema)]

@@ -1,10 +1,14 @@
 //! Follows partitions of a topic as one stream of records. The records of one partition are in order.
 use super::position::Position;
-use corduroy_log::{Log, LogError, Record, world::World};
+use corduroy_log::{Consistency, Log, LogError, Record, Timestamp, world::World};
 use futures::{
     StreamExt as _, TryStreamExt as _, future,
     stream::{self, BoxStream},
 };
+use std::time::Duration;
+
+/// Pause between two attempts to reach a partition that is down.
+const RETRY_PAUSE: Duration = Duration::from_millis(500);
 
 /// A stream of records with their partitions. It waits for new records at the end.
 pub type Records = BoxStream<'static, Result<(u32, Record), LogError>>;
@@ -32,7 +36,10 @@ pub fn follow(
 ) -> Result<Records, LogError> {
     let mut streams = Vec::new();
     for partition in partitions {
-        streams.push(follow_partition(log, topic, *partition, from.next(*partition), on_trim)?);
+        streams.push(match from.since(*partition) {
+            Some(time) => follow_since(log.clone(), topic.to_owned(), *partition, time, on_trim),
+            None => follow_partition(log, topic, *partition, from.next(*partition), on_trim)?,
+        });
     }
     let until_failed = |failed: &mut bool, next: Result<(u32, Record), LogError>| {
         let next = (!*failed).then_some(next);
@@ -40,6 +47,19 @@ pub fn follow(
         future::ready(next)
     };
     Ok(stream::select_all(streams).scan(false, until_failed).boxed())
+}
+
+/// Follows a partition from a time on, once it is available.
+fn follow_since(log: Log, topic: String, partition: u32, time: Timestamp, on_trim: OnTrim) -> Records {
+    let records = async move {
+        loop {
+            match log.offset_at(&topic, partition, time, Consistency::Linearizable).await {
+                Err(LogError::Unavailable(_) | LogError::NotLeader { .. }) => tokio::time::sleep(RETRY_PAUSE).await,
+                found => return follow_partition(&log, &topic, partition, found?.offset, on_trim),
+            }
+        }
+    };
+    stream::once(records).try_flatten().boxed()
 }
 
 /// Follows the committed records of one partition from an offset on. The stream is cancel-safe: dropping a pending

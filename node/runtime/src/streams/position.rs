@@ -1,6 +1,8 @@
 //! The position of a client in the partitions of a topic, as text: `17` for a single partition, `0:17,1:20` for
 //! several. In a cluster that was restored, clients get it with the id of the restore: `0:17,1:20_1798273711000000`.
-use std::collections::BTreeMap;
+//! A partition whose end was unknown when the client began has that time in place of an offset: `0:17,1:t1798273711000000`.
+use corduroy_log::Timestamp;
+use std::{collections::BTreeMap, fmt, str::FromStr};
 
 /// The text of a position before all records.
 const START: &str = "-";
@@ -8,7 +10,35 @@ const START: &str = "-";
 /// The last offset that a client has received, by partition. A partition without an entry is read from its first
 /// offset.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Position(BTreeMap<u32, u64>);
+pub struct Position(BTreeMap<u32, Place>);
+
+/// Where a client is in one partition.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Place {
+    After(u64),
+    /// Before the first record with this time, or a later one.
+    Since(Timestamp),
+}
+
+impl FromStr for Place {
+    type Err = std::num::ParseIntError;
+
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        match text.strip_prefix('t') {
+            Some(time) => time.parse().map(|micros| Place::Since(Timestamp(micros))),
+            None => text.parse().map(Place::After),
+        }
+    }
+}
+
+impl fmt::Display for Place {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Place::After(offset) => write!(f, "{offset}"),
+            Place::Since(time) => write!(f, "t{}", time.0),
+        }
+    }
+}
 
 impl Position {
     /// Parses a position. `only`: the partition that a plain offset such as `17` refers to, if there is just one.
@@ -23,7 +53,7 @@ impl Position {
             let (partition, offset) = pair.split_once(':')?;
             Some((partition.parse().ok()?, offset.parse().ok()?))
         };
-        let seen: BTreeMap<u32, u64> =
+        let seen: BTreeMap<u32, Place> =
             text.split(',').filter(|pair| !pair.is_empty()).map(pair).collect::<Option<_>>()?;
         Some(Position(seen))
     }
@@ -39,15 +69,31 @@ impl Position {
         self.0.iter().map(|(partition, offset)| format!("{partition}:{offset}")).collect::<Vec<_>>().join(",")
     }
 
-    /// The next offset to read in a partition.
+    /// The next offset to read in a partition. 0 if only a time is known: see [`Position::since`].
     pub fn next(&self, partition: u32) -> u64 {
-        self.0.get(&partition).map_or(0, |seen| seen.saturating_add(1))
+        match self.0.get(&partition) {
+            Some(Place::After(seen)) => seen.saturating_add(1),
+            Some(Place::Since(_)) | None => 0,
+        }
+    }
+
+    /// The time from which the records of a partition are read, if their offset is not known yet.
+    pub fn since(&self, partition: u32) -> Option<Timestamp> {
+        match self.0.get(&partition)? {
+            Place::After(_) => None,
+            Place::Since(time) => Some(*time),
+        }
+    }
+
+    /// Sets the time from which the records of a partition are read.
+    pub(super) fn start_since(&mut self, partition: u32, time: Timestamp) {
+        self.0.insert(partition, Place::Since(time));
     }
 
     /// Sets the next offset to read in a partition.
     pub fn start_at(&mut self, partition: u32, offset: u64) {
         match offset.checked_sub(1) {
-            Some(seen) => drop(self.0.insert(partition, seen)),
+            Some(seen) => drop(self.0.insert(partition, Place::After(seen))),
             None => drop(self.0.remove(&partition)),
         }
     }
@@ -65,7 +111,7 @@ impl Position {
 
     /// Records that a client has received the record at an offset.
     pub fn advance(&mut self, partition: u32, offset: u64) {
-        self.0.insert(partition, offset);
+        self.0.insert(partition, Place::After(offset));
     }
 }
 
@@ -85,7 +131,9 @@ mod tests {
 
     #[test]
     fn position_text_is_parsed_and_formatted() {
-        for (text, only) in [("17", Some(3)), ("0:17,1:20", None), ("2:0", None), ("-", None), ("-", Some(3))] {
+        for (text, only) in
+            [("17", Some(3)), ("0:17,1:20", None), ("2:0", None), ("0:t5,1:2", None), ("-", None), ("-", Some(3))]
+        {
             let position = Position::parse(text, only).expect(text);
             assert_eq!(position.show(only), text);
         }

@@ -5,6 +5,7 @@ use super::{
     record::RecordJson,
 };
 use crate::{
+    entrance::offsets_of_each,
     http::{Answer, HttpCall, Problem},
     service::Decoder,
 };
@@ -15,7 +16,7 @@ use axum::{
         sse::{Event, KeepAlive, Sse},
     },
 };
-use corduroy_log::{Consistency, Log, LogError, Record};
+use corduroy_log::{Consistency, Log, LogError, Record, world::Clock as _};
 use futures::{StreamExt as _, future, stream};
 use serde_json::json;
 use std::{convert::Infallible, sync::Arc, time::Duration};
@@ -58,7 +59,8 @@ pub(super) async fn topic(request: Arc<HttpCall>) -> Result<Answer, Problem> {
         let mut gap = None;
         let event = match next {
             Ok((partition, record)) => {
-                gap = trimmed_event(partition, position.next(partition), record.offset);
+                let expected = position.since(partition).map_or(position.next(partition), |_| record.offset);
+                gap = trimmed_event(partition, expected, record.offset);
                 position.advance(partition, record.offset);
                 let is_match = key.as_ref().is_none_or(|key| record.key.as_deref() == Some(key.as_bytes()));
                 skipped = if is_match { 0 } else { skipped + 1 };
@@ -125,8 +127,8 @@ async fn read_request(request: &HttpCall, log: &Log, topic: &str) -> Result<Stre
         (None, None | Some("latest")) => ends(log, topic, &partitions).await?,
         (None, Some(text)) => {
             let from = read("from", text)?;
-            let mut position = Position::default();
-            for partition in &partitions {
+            let mut position = from.clone();
+            for partition in partitions.iter().filter(|partition| from.since(**partition).is_none()) {
                 // The query names the first offset to send, not the last one received.
                 position.start_at(*partition, from.next(*partition).saturating_sub(1));
             }
@@ -182,13 +184,17 @@ pub async fn check_not_past_end(
     future::try_join_all(partitions.iter().copied().map(check)).await.map(drop)
 }
 
-/// The position after the last records of partitions.
+/// The position after the last records of partitions. One that is down gets the present time, unless all are.
 pub async fn ends(log: &Log, topic: &str, partitions: &[u32]) -> Result<Position, Problem> {
-    let ends = partitions.iter().map(|partition| log.offsets(topic, *partition, Consistency::Stale));
-    let ends = future::try_join_all(ends).await.map_err(|error| of_topic(topic, &error))?;
+    let now = log.env().clock.now();
+    let offsets = offsets_of_each(log, topic, partitions, Consistency::Stale).await;
+
     let mut position = Position::default();
-    for (partition, (_, end)) in partitions.iter().zip(ends) {
-        position.start_at(*partition, end);
+    for (partition, offsets) in partitions.iter().zip(offsets.map_err(|error| of_topic(topic, &error))?) {
+        match offsets {
+            Ok((_, end)) => position.start_at(*partition, end),
+            Err(_) => position.start_since(*partition, now),
+        }
     }
     Ok(position)
 }

@@ -113,7 +113,8 @@ async fn open_stream(request: &HttpCall, log: &Log) -> Result<NotificationStream
 /// Refuses a position before the start of a partition, because the client would miss notifications.
 async fn check_kept(log: &Log, topic: &str, partitions: &[u32], position: &Position) -> Result<(), Problem> {
     for number in partitions {
-        if let Ok((start, _)) = log.offsets(topic, *number, Consistency::Stale).await
+        if position.since(*number).is_none()
+            && let Ok((start, _)) = log.offsets(topic, *number, Consistency::Stale).await
             && position.next(*number) < start
         {
             let partition = format!("{topic}/{number}");
