@@ -45,7 +45,8 @@ aheadMillis is the difference between the clock of the node and the median of th
 A partition of a service has processed the records below offset in partition source of topic. space is plenty, low (appends are refused) \
 or full. The state of a view is opening, rebuilding, following or failing; behind counts records.")]
 pub(super) struct Args {
-    /// Wait until every node is ready and has disk space, every service has enough nodes, every partition has a leader, and no partition moves. At most for TIME, if it is given.
+    /// Wait until every node is ready and has disk space, every service has enough nodes, every partition has a leader, no partition
+    /// moves, and no link is broken. At most for TIME, if it is given.
     #[arg(long, value_name = "TIME", value_parser = humantime::parse_duration)]
     wait: Option<Option<Duration>>,
     /// Also list all nodes and partitions, as the JSON does.

@@ -6,7 +6,7 @@ use crate::{
     up::wait::ProgressLine,
 };
 use corduroy_client::{Admin, ClusterStatus, ServiceView};
-use corduroy_node::status::Finding;
+use corduroy_node::status::{ClusterReport, Finding};
 use humantime::format_duration;
 use std::{
     collections::BTreeMap,
@@ -21,7 +21,7 @@ const SETTLED_FOR: Duration = Duration::from_millis(500);
 /// Number of partitions without a leader that are named.
 const MAX_LEADERLESS: usize = 5;
 
-/// Waits until every node is ready and has space, every partition has a leader, and nothing moves.
+/// Waits until every node is ready and has space, every partition has a leader, nothing moves, and no link is broken.
 ///
 /// # Errors
 /// The reasons why it is not so after `limit`; or the cluster refuses the request.
@@ -32,11 +32,14 @@ pub(super) async fn until_settled(admin: &Admin, limit: Option<Duration>) -> Res
     loop {
         let (code, reasons) = match admin.cluster().await {
             Ok(cluster) => {
-                let reasons = reasons(&cluster);
+                let mut reasons = reasons(&cluster);
                 let since = *settled.get_or_insert_with(Instant::now);
                 if reasons.is_empty() && since.elapsed() >= SETTLED_FOR {
-                    progress.finish();
-                    return Ok(());
+                    reasons = broken_links(admin).await;
+                    if reasons.is_empty() {
+                        progress.finish();
+                        return Ok(());
+                    }
                 }
                 (FAILED, reasons)
             }
@@ -57,6 +60,14 @@ pub(super) async fn until_settled(admin: &Admin, limit: Option<Duration>) -> Res
             return Err(Failure::new(code, text));
         }
         sleep(POLL_INTERVAL).await;
+    }
+}
+
+/// With one of these, a restart of the node in between would stop the cluster.
+async fn broken_links(admin: &Admin) -> Vec<String> {
+    match ClusterReport::collect(admin).await {
+        Ok(report) => report.diagnostics.detours().into_iter().map(|link| link.text).collect(),
+        Err(error) => vec![error.to_string()],
     }
 }
 

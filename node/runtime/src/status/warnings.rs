@@ -81,7 +81,7 @@ impl Diagnostics {
                 format!(
                     "the link between nodes {one} and {other} is broken: their traffic goes through node {through}"
                 ),
-                "both nodes run. Check the network and the firewalls between their peer ports",
+                "both nodes run. Check the network, its MTU and the firewalls between their peer ports. Until then, keep the third node running",
             )
         };
         self.broken_links.iter().map(finding).collect()
