@@ -2,7 +2,7 @@
 use super::SavedResult;
 use anyhow::Context as _;
 use serde_json::Value;
-use std::{fs, path::Path};
+use std::{collections::BTreeMap, fs, path::Path};
 
 /// The markers around a table. The text between them is generated.
 const BEGIN: &str = "<!-- figures: made by `cargo run --profile dist -p benches -- figures` -->";
@@ -45,18 +45,26 @@ fn table(results: &[&SavedResult<'_>]) -> String {
     text + "\n" + &machine_lines(results)
 }
 
-/// Returns one line per date, commit and machine of the results.
+/// Returns one line per date, commit and machine of the results. All but the oldest name their benchmarks.
 fn machine_lines(results: &[&SavedResult<'_>]) -> String {
-    let mut lines: Vec<String> = results.iter().filter_map(|result| machine(&result.saved)).collect();
-    lines.sort();
-    lines.dedup();
-    lines.join("\n")
+    let mut commands = BTreeMap::<String, Vec<String>>::new();
+    for result in results {
+        if let Some(machine) = machine(&result.saved) {
+            commands.entry(machine).or_default().push(format!("`{}`", result.figure.arguments));
+        }
+    }
+
+    let lines = commands.into_iter().enumerate().map(|(number, (machine, commands))| match number {
+        0 => format!("Measured {machine}.\n"),
+        _ => format!("Measured again {machine}: {}.\n", commands.join(", ")),
+    });
+    Vec::from_iter(lines).join("\n")
 }
 
 fn machine(saved: &Value) -> Option<String> {
     let machine = &saved["result"]["machine"];
     Some(format!(
-        "Measured on {} with commit `{}`: {} cores ({}), {}.\n",
+        "on {} with commit `{}`, on {} cores ({}) and {}",
         saved["day"].as_str()?,
         saved["commit"].as_str()?,
         machine["cores"].as_u64()?,
@@ -90,13 +98,15 @@ mod tests {
         };
         let machine = json!({ "cores": 2, "cpu": "a processor", "fileSystem": "ext4" });
         let saved = json!({ "command": "corduroy-bench idle", "day": "2026-01-02", "commit": "1a2b", "result": { "percent": 5, "machine": machine } });
-        let table =
-            table(&[&SavedResult { figure: &figure, saved: saved.clone() }, &SavedResult { figure: &figure, saved }]);
+        let mut later = saved.clone();
+        later["day"] = "2026-03-04".into();
+
+        let results = [saved.clone(), later, saved].map(|saved| SavedResult { figure: &figure, saved });
+        let table = table(&results.each_ref());
         assert!(table.contains("| idling | `corduroy-bench idle` | 5 % |\n"), "{table}");
-        assert_eq!(
-            table.matches("Measured on 2026-01-02 with commit `1a2b`: 2 cores (a processor), ext4.").count(),
-            1,
-            "{table}"
-        );
+        let machine = "with commit `1a2b`, on 2 cores (a processor) and ext4";
+        let lines =
+            format!("Measured on 2026-01-02 {machine}.\n\nMeasured again on 2026-03-04 {machine}: `bench idle`.\n");
+        assert!(table.ends_with(&format!("|\n\n{lines}")), "{table}");
     }
 }

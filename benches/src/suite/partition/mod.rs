@@ -60,7 +60,7 @@ const TOPICS: u32 = 400;
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
-  corduroy-bench partition                                     all scenarios, one after the other: about twelve minutes
+  corduroy-bench partition                                     all scenarios, one after the other: about nine minutes
   corduroy-bench partition --scenario leader,leader-killed
   corduroy-bench partition --checkouts leader
   corduroy-bench partition --scenario rolling --nodes 5
