@@ -159,6 +159,8 @@ impl<W: World> Core<W> {
             self.raft.trigger().heartbeat().await.ok();
         }
         while leads() && !self.has_lease() {
+            // Quiet heartbeats would never renew the lease.
+            self.wake();
             if let Ok(Err(_)) = W::timeout(self.host.timing.heartbeat, changes.changed()).await {
                 return;
             }

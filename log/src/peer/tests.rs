@@ -261,6 +261,27 @@ fn answers_slower_than_an_election_timeout_cause_no_storm() {
 }
 
 #[test]
+fn appends_go_on_after_round_trips_longer_than_the_lease() {
+    with_cluster(1, 3, async |sim, cluster| {
+        let append = || cluster.append(TOPIC, 0, vec![NewRecord::new("placed")]);
+        for one_way in [100, 200, 300] {
+            let latency = Some(ms(one_way)..=ms(one_way + 3));
+            set_links(sim, &[(1, 2), (1, 3), (2, 3)], &SimLink { latency, ..SimLink::default() });
+            sim.sleep(SECOND).await;
+        }
+
+        let recover = async {
+            sim.sleep(8 * SECOND).await;
+            set_links(sim, &[(1, 2), (1, 3), (2, 3)], &SimLink::default());
+            sim.sleep(2 * SECOND).await;
+        };
+        // No read may wake the partition in place of this append.
+        futures::future::join(append(), recover).await.0.ok();
+        append().await.unwrap();
+    });
+}
+
+#[test]
 fn short_pause_causes_no_election() {
     for paused in [&[2][..], &[1, 2, 3]] {
         with_cluster(1, 3, async |sim, cluster| {
