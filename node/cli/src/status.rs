@@ -78,7 +78,7 @@ fn verdict(report: &ClusterReport) -> String {
     let mut warnings = [report.diagnostics.warnings(), warnings_of_nodes(report)].concat();
     // A broken link may be the cause of all else.
     if !problems.is_empty() {
-        let links = report.diagnostics.detours();
+        let links = report.diagnostics.link_warnings();
         warnings.retain(|warning| !links.contains(warning));
         problems.splice(..0, links);
     }

@@ -66,7 +66,7 @@ pub(super) async fn until_settled(admin: &Admin, limit: Option<Duration>) -> Res
 /// With one of these, a restart of the node in between would stop the cluster.
 async fn broken_links(admin: &Admin) -> Vec<String> {
     match ClusterReport::collect(admin).await {
-        Ok(report) => report.diagnostics.detours().into_iter().map(|link| link.text).collect(),
+        Ok(report) => report.diagnostics.link_warnings().into_iter().map(|link| link.text).collect(),
         Err(error) => vec![error.to_string()],
     }
 }

@@ -62,7 +62,7 @@ impl Diagnostics {
     /// All warnings.
     pub fn warnings(&self) -> Vec<Finding> {
         [
-            self.detours(),
+            self.link_warnings(),
             self.held_work(),
             self.slow_parts(),
             self.late_consumers(),
@@ -74,8 +74,8 @@ impl Diagnostics {
         .concat()
     }
 
-    /// The links that are broken.
-    pub fn detours(&self) -> Vec<Finding> {
+    /// One warning for each link that is broken.
+    pub fn link_warnings(&self) -> Vec<Finding> {
         let finding = |BrokenLink { nodes: [one, other], through }: &BrokenLink| {
             Finding::new(
                 format!(

@@ -10,32 +10,32 @@ const START: &str = "-";
 /// The last offset that a client has received, by partition. A partition without an entry is read from its first
 /// offset.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Position(BTreeMap<u32, Place>);
+pub struct Position(BTreeMap<u32, PartitionPosition>);
 
 /// Where a client is in one partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Place {
+enum PartitionPosition {
     After(u64),
     /// Before the first record with this time, or a later one.
     Since(Timestamp),
 }
 
-impl FromStr for Place {
+impl FromStr for PartitionPosition {
     type Err = std::num::ParseIntError;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
         match text.strip_prefix('t') {
-            Some(time) => time.parse().map(|micros| Place::Since(Timestamp(micros))),
-            None => text.parse().map(Place::After),
+            Some(time) => time.parse().map(|micros| PartitionPosition::Since(Timestamp(micros))),
+            None => text.parse().map(PartitionPosition::After),
         }
     }
 }
 
-impl fmt::Display for Place {
+impl fmt::Display for PartitionPosition {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Place::After(offset) => write!(f, "{offset}"),
-            Place::Since(time) => write!(f, "t{}", time.0),
+            PartitionPosition::After(offset) => write!(f, "{offset}"),
+            PartitionPosition::Since(time) => write!(f, "t{}", time.0),
         }
     }
 }
@@ -53,7 +53,7 @@ impl Position {
             let (partition, offset) = pair.split_once(':')?;
             Some((partition.parse().ok()?, offset.parse().ok()?))
         };
-        let seen: BTreeMap<u32, Place> =
+        let seen: BTreeMap<u32, PartitionPosition> =
             text.split(',').filter(|pair| !pair.is_empty()).map(pair).collect::<Option<_>>()?;
         Some(Position(seen))
     }
@@ -72,28 +72,28 @@ impl Position {
     /// The next offset to read in a partition. 0 if only a time is known: see [`Position::since`].
     pub fn next(&self, partition: u32) -> u64 {
         match self.0.get(&partition) {
-            Some(Place::After(seen)) => seen.saturating_add(1),
-            Some(Place::Since(_)) | None => 0,
+            Some(PartitionPosition::After(seen)) => seen.saturating_add(1),
+            Some(PartitionPosition::Since(_)) | None => 0,
         }
     }
 
     /// The time from which the records of a partition are read, if their offset is not known yet.
     pub fn since(&self, partition: u32) -> Option<Timestamp> {
         match self.0.get(&partition)? {
-            Place::After(_) => None,
-            Place::Since(time) => Some(*time),
+            PartitionPosition::After(_) => None,
+            PartitionPosition::Since(time) => Some(*time),
         }
     }
 
     /// Sets the time from which the records of a partition are read.
     pub(super) fn start_since(&mut self, partition: u32, time: Timestamp) {
-        self.0.insert(partition, Place::Since(time));
+        self.0.insert(partition, PartitionPosition::Since(time));
     }
 
     /// Sets the next offset to read in a partition.
     pub fn start_at(&mut self, partition: u32, offset: u64) {
         match offset.checked_sub(1) {
-            Some(seen) => drop(self.0.insert(partition, Place::After(seen))),
+            Some(seen) => drop(self.0.insert(partition, PartitionPosition::After(seen))),
             None => drop(self.0.remove(&partition)),
         }
     }
@@ -111,7 +111,7 @@ impl Position {
 
     /// Records that a client has received the record at an offset.
     pub fn advance(&mut self, partition: u32, offset: u64) {
-        self.0.insert(partition, Place::After(offset));
+        self.0.insert(partition, PartitionPosition::After(offset));
     }
 }
 
