@@ -1,7 +1,6 @@
 //! Compiles all files of `corduroy/v1` with protox, a protobuf compiler in Rust: no `protoc` is needed.
 use prost::Message as _;
 use std::{env, error::Error, fs, path::PathBuf};
-use tonic_prost_build::configure;
 
 const FOLDER: &str = "corduroy/v1";
 
@@ -18,6 +17,6 @@ fn main() -> Result<(), Box<dyn Error>> {
     let out = PathBuf::from(env::var("OUT_DIR")?);
     let descriptors = protox::compile(files, ["."])?;
     fs::write(out.join("descriptors.bin"), descriptors.encode_to_vec())?;
-    configure().bytes(".").compile_fds(descriptors)?;
+    prost_build::Config::new().bytes(["."]).compile_fds(descriptors)?;
     Ok(())
 }

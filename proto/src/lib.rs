@@ -18,12 +18,6 @@ pub mod runtime {
     include!(concat!(env!("OUT_DIR"), "/corduroy.runtime.v1.rs"));
 }
 
-/// Package `corduroy.operators.v1`: dead letters, timers, and earlier states of aggregates.
-pub mod operators {
-    #![allow(clippy::all, missing_docs)]
-    include!(concat!(env!("OUT_DIR"), "/corduroy.operators.v1.rs"));
-}
-
 /// Package `corduroy.groups.v1`: consumer groups.
 pub mod groups {
     #![allow(clippy::all, missing_docs)]

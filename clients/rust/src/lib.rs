@@ -33,7 +33,7 @@
 //!   cursor stores its progress. [`Subscription`] reads a single partition. [`GroupConsumer`]s share the partitions.
 //! * **Each read has a consistency level** ([`Consistency`]). A [`Session`] reads its own writes from any replica.
 //!
-//! [`Client::services`] calls the gRPC methods of services, and handles their dead letters.
+//! [`Client::services`] sends commands to services, and reads their states.
 //!
 //! ```text
 //! append, read, cursors ─▶ call (deadline, retry rules) ─▶ leaders (find the leader) ─▶ routes, pool
@@ -78,8 +78,6 @@ pub use access::AccessInfo;
 pub use admin::{Admin, ClusterStatus, DiskView, NodeView, PartitionView, TopicInfo};
 pub use client::{Builder, Client};
 pub use consumer::{Consumer, ConsumerBuilder, Records, StartAt};
-/// The requests and responses of [`Services`].
-pub use corduroy_proto::operators;
 pub use corduroy_proto::{
     Ack, Consistency, Cursor, Header, KeyPage, NewRecord, NewTopic, Record, Retention, TimeOffset, Timestamp,
     partition_for_key,
@@ -92,7 +90,7 @@ pub use pool::{Channel, FORWARD_TO};
 pub use producer::{Delivery, Keyless, Producer, ProducerBuilder};
 pub use read::{Offsets, Page, ReadOptions};
 pub use routes::{NodeEndpoint, PartitionRoute, Topology};
-pub use services::{FirstNode, Services};
+pub use services::Services;
 pub use session::Session;
 pub use subscribe::Subscription;
 

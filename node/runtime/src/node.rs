@@ -138,7 +138,6 @@ impl Builder {
     /// Adds routes to the node's own table. For parts that extend the node, and for programs that want its rules: see
     /// [`Route`]. They may be under `/_corduroy/`.
     pub fn routes(mut self, routes: Vec<Route>) -> Self {
-        self.grpc.methods.extend(routes.iter().filter_map(|route| Some((route.grpc?, route.access))));
         self.site.routes.extend(routes);
         self
     }
@@ -188,7 +187,7 @@ impl Builder {
     }
 
     /// Adds gRPC services on the port for clients. `descriptors` is their encoded `FileDescriptorSet`, for reflection; it may
-    /// be empty. Calls of a method are refused unless [`Builder::grpc_access`] or [`Route::grpc`] names it.
+    /// be empty. Calls of a method are refused unless [`Builder::grpc_access`] names it.
     pub fn grpc(
         mut self,
         descriptors: &'static [u8],

@@ -13,11 +13,11 @@
 //! In the folder of a service:
 //!
 //! - `rules`: what it decides. Pure: no tasks, clocks, disks, networks or HTTP (`tests/tests/tidy.rs` checks it).
-//! - `http`, `grpc`: how a request is read and answered. Both call the same functions.
+//! - `http`: how a request is read and answered.
 //! - `page`: its page in the console. `command`: its subcommand.
 //!
 //! `routes` lists every HTTP route. `notifications` sends messages about orders to browsers, and `sagas` shows checkouts.
-//! [`client`] calls the shop from other programs. `demo` runs it under load. What each service promises is in
+//! `demo` runs it under load. What each service promises is in
 //! `docs/shop/services.md`.
 
 pub mod account;
@@ -36,7 +36,6 @@ mod automation;
 mod latest;
 mod seeds;
 
-mod grpc;
 mod pages;
 mod problems;
 mod routes;
@@ -45,7 +44,6 @@ mod dates;
 mod ids;
 mod money;
 
-pub mod client;
 pub mod config;
 mod demo;
 pub mod measure;
@@ -109,7 +107,7 @@ fn webhooks() -> Webhooks {
     Webhooks::default().format(order::webhook::ORDER_UPDATE)
 }
 
-/// Adds all services of the shop to a node, with their HTTP routes, gRPC methods and console pages.
+/// Adds all services of the shop to a node, with their HTTP routes and console pages.
 pub fn with_services(node: Builder, config: &ShopConfig) -> Builder {
     let settings = &config.settings;
     node.service_with(Order::new(settings.clone()), config.partitions)
@@ -125,7 +123,6 @@ pub fn with_services(node: Builder, config: &ShopConfig) -> Builder {
         .alias("/readiness", READINESS)
         .pages(pages::pages())
         .problems(problems::KINDS)
-        .grpc(corduroy_shop_proto::FILE_DESCRIPTOR_SET, grpc::add)
         .share(notifications::RefusedOrders::default())
         .key_lookup::<Order>(|call, name| {
             Box::pin(async move { order::lookup::order_id_of(call, ids::id("key", name)?).await })

@@ -1,7 +1,6 @@
 //! The kinds of problems of the shop.
 use axum::http::StatusCode;
 use corduroy_node::http::ProblemKind;
-use tonic::Code;
 
 const CHECK_ID: &str =
     "Check the id. To find what another node has just created, send the session token of that reply.";
@@ -44,7 +43,7 @@ pub(crate) const KINDS: &[ProblemKind] = &[
     ProblemKind::new("order-busy", StatusCode::CONFLICT, "The order is being checked out",
         "A checkout is running, or releases what it reserved.", "Wait for the time in Retry-After, then retry.").retryable(),
     ProblemKind::new("id-conflict", StatusCode::CONFLICT, "Another order has this id",
-        "An order with this id and different content exists.", "Choose a new id.").grpc_code(Code::AlreadyExists),
+        "An order with this id and different content exists.", "Choose a new id."),
     ProblemKind::new("not-deliverable", StatusCode::CONFLICT, "The order cannot be delivered",
         "Only confirmed orders are delivered.", "Check it out first."),
     ProblemKind::new("voucher-redeemed", StatusCode::CONFLICT, "The voucher is already redeemed",

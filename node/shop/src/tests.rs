@@ -15,9 +15,8 @@ use corduroy_node::{
     config::{Listen, NodeConfig},
     http::{Route, html},
 };
-use prost_reflect::{DescriptorPool, MethodDescriptor};
 use serde_json::Value;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use tower::ServiceExt;
 
 struct Reply {
@@ -83,34 +82,6 @@ async fn ask_of(node: Router, method: Method, path: &str, headers: &[(&str, &str
     Reply { status, headers, body }
 }
 
-/// Parts of the paths that are served by HTTP only, and the reason.
-const HTTP_ONLY: [(&str, &str); 5] = [
-    ("/latest", "for screens that poll; gRPC clients use Log/Subscribe"),
-    ("/notifications", "for browsers; gRPC clients use Log/Subscribe to get the events"),
-    ("/ws", "an alias of /notifications"),
-    ("/inbox/", "the signature covers the body of an HTTP request"),
-    ("/automation-testing/", "for tests of HTTP clients"),
-];
-
-fn grpc_methods() -> Vec<MethodDescriptor> {
-    let pool = DescriptorPool::decode(corduroy_shop_proto::FILE_DESCRIPTOR_SET).expect("generated descriptors");
-    pool.services().flat_map(|service| service.methods().collect::<Vec<_>>()).collect()
-}
-
-/// A method gets its rights from the routes that name it.
-#[test]
-fn http_routes_and_grpc_methods_correspond() {
-    let mut access = BTreeMap::new();
-    for route in table(&with_automation()) {
-        let http_only = HTTP_ONLY.iter().any(|(part, _)| route.path.contains(part));
-        assert_eq!(route.grpc.is_none(), http_only, "{route:?} must have a gRPC method or be in HTTP_ONLY");
-        let other = route.grpc.and_then(|method| access.insert(method.to_owned(), route.access));
-        assert!(other.is_none_or(|other| other == route.access), "{route:?} needs other rights");
-    }
-    let name = |method: &MethodDescriptor| format!("{}/{}", method.parent_service().name(), method.name());
-    assert_eq!(access.into_keys().collect::<BTreeSet<_>>(), grpc_methods().iter().map(name).collect());
-}
-
 #[test]
 fn changes_need_more_than_reads_and_rights_name_services() {
     for route in table(&with_automation()) {
@@ -139,22 +110,6 @@ async fn only_signed_messages_need_no_credentials() {
         }
     }
     assert_eq!(public, ["/inbox/order-events"]);
-}
-
-#[test]
-fn rust_client_calls_every_grpc_method() {
-    let client = concat!(env!("CARGO_MANIFEST_DIR"), "/src/client");
-    let files = std::fs::read_dir(client).expect("the folder of the client");
-    let files = files.map(|file| std::fs::read_to_string(file.expect("a file").path()).expect("a text"));
-    let code: String = files.collect();
-    for method in grpc_methods() {
-        let snake = method.name().chars().fold(String::new(), |name, letter| match letter {
-            'A'..='Z' if !name.is_empty() => format!("{name}_{}", letter.to_ascii_lowercase()),
-            letter => format!("{name}{}", letter.to_ascii_lowercase()),
-        });
-        let call = format!("{}Client::{snake}", method.parent_service().name());
-        assert!(code.contains(&call), "the client does not call {call}");
-    }
 }
 
 #[tokio::test]

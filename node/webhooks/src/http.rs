@@ -1,4 +1,4 @@
-//! HTTP routes of webhooks, and what they share with gRPC.
+//! HTTP routes of webhooks.
 use super::{
     calls::target,
     rules::{Webhook, group_prefix, id_of, is_group},

@@ -5,15 +5,14 @@
 //! corduroy::App::new("tickets").plugin(corduroy_webhooks::Webhooks::default()).main();
 //! ```
 //!
-//! That adds the service `webhook`, the command `webhook`, the routes under `/_corduroy/webhooks`, the gRPC service
-//! [`api`], and the settings in `[webhook]`. `docs/use/webhooks.md` explains them.
+//! That adds the service `webhook`, the command `webhook`, the routes under `/_corduroy/webhooks`, and the
+//! settings in `[webhook]`. `docs/use/webhooks.md` explains them.
 //!
 //! - [`rules`]: the service that stores webhooks and their progress. `calls`: the functions of its effects.
 //! - [`signature`]: Standard Webhooks signatures of outgoing calls and incoming messages.
 mod calls;
 mod command;
 mod config;
-mod grpc;
 mod http;
 mod routes;
 pub mod rules;
@@ -22,16 +21,7 @@ pub mod signature;
 /// Package `corduroy.webhook.v1`: commands, events and state of the service.
 pub mod proto {
     #![allow(clippy::all, missing_docs)]
-    tonic::include_proto!("corduroy.webhook.v1");
-}
-
-/// Package `corduroy.webhooks.v1`: the gRPC API.
-pub mod api {
-    #![allow(clippy::all, missing_docs)]
-    tonic::include_proto!("corduroy.webhooks.v1");
-
-    /// The encoded `FileDescriptorSet` of both packages.
-    pub const FILE_DESCRIPTOR_SET: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/descriptors.bin"));
+    include!(concat!(env!("OUT_DIR"), "/corduroy.webhook.v1.rs"));
 }
 
 /// The metrics of webhooks.
@@ -111,7 +101,6 @@ impl Webhooks {
             .service(rules::Webhook::new(config.retry.clone()))
             .routes(routes::routes())
             .problems(&[UNKNOWN])
-            .grpc(api::FILE_DESCRIPTOR_SET, grpc::add)
             .gauges(calls::gauges)
             .consumers(calls::consumers)
             .share(config)

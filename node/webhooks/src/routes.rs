@@ -21,20 +21,16 @@ const WEBHOOK_PATCH: &str = r#"{"state":"active","url":"http://127.0.0.1:9001/se
 pub(crate) fn routes() -> Vec<Route> {
     vec![
         post("/_corduroy/webhooks", "Create a webhook", CHANGE_WEBHOOKS, webhooks::create)
-            .grpc("Webhooks/CreateSubscription")
             .body::<webhooks::CreateRequest>(WEBHOOK_BODY)
             .json::<webhooks::SubscriptionJson>(StatusCode::CREATED, "created; it receives future events")
             .refuses(&["unknown-topic", "rule-violated"]),
         get("/_corduroy/webhooks", "List webhooks", OPERATE, webhooks::all)
-            .grpc("Webhooks/ListSubscriptions")
             .query(&PAGE)
             .json::<Vec<webhooks::SubscriptionJson>>(OK, "one page of the list"),
         get("/_corduroy/webhooks/{id}", "Get a webhook with its pending deliveries", OPERATE, webhooks::one)
-            .grpc("Webhooks/GetSubscription")
             .json::<webhooks::SubscriptionJson>(OK, "the webhook")
             .refuses(&["unknown-subscription"]),
         patch("/_corduroy/webhooks/{id}", "Pause, resume or update a webhook", CHANGE_WEBHOOKS, webhooks::change)
-            .grpc("Webhooks/UpdateSubscription")
             .body::<webhooks::UpdateRequest>(WEBHOOK_PATCH)
             .json::<webhooks::SubscriptionJson>(
                 OK,
@@ -47,11 +43,9 @@ pub(crate) fn routes() -> Vec<Route> {
             CHANGE_WEBHOOKS,
             webhooks::remove,
         )
-        .grpc("Webhooks/DeleteSubscription")
         .response(StatusCode::NO_CONTENT, "deleted")
         .refuses(&["unknown-subscription"]),
         post("/_corduroy/webhooks/{id}/test", "Send a test event to a webhook", CHANGE_WEBHOOKS, webhooks::test)
-            .grpc("Webhooks/TestSubscription")
             .response(StatusCode::ACCEPTED, "sent; the response is among the results of the webhook")
             .refuses(&["unknown-subscription", "rule-violated"]),
     ]

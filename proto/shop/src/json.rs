@@ -1,9 +1,11 @@
 //! `Serialize` for the events, commands and states of the services, from their descriptors.
-use crate::{FILE_DESCRIPTOR_SET, account, activity, campaign, delivery, order, payment, stock, voucher};
+use crate::{account, activity, campaign, delivery, order, payment, stock, voucher};
 use prost::Message;
 use prost_reflect::{DescriptorPool, DynamicMessage, FieldDescriptor, MessageDescriptor, Value};
 use serde::{Serialize, Serializer, ser::Error};
 use std::sync::LazyLock;
+
+const FILE_DESCRIPTOR_SET: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/descriptors.bin"));
 
 static MESSAGES: LazyLock<DescriptorPool> =
     LazyLock::new(|| DescriptorPool::decode(FILE_DESCRIPTOR_SET).expect("the descriptors are generated"));

@@ -1,11 +1,11 @@
-//! The messages and gRPC services of the demo shop, generated from the `.proto` files in this crate.
+//! The commands, events and states of the demo shop, generated from the `.proto` files in this crate.
 //!
 //! Events, commands and states implement `Serialize`, with the JSON mapping of protobuf.
 
 /// Package `corduroy.order.v1`: commands, events and state of the order service.
 pub mod order {
     #![allow(clippy::all, missing_docs)]
-    tonic::include_proto!("corduroy.order.v1");
+    include!(concat!(env!("OUT_DIR"), "/corduroy.order.v1.rs"));
 
     /// The contract of the service.
     pub struct OrderContract;
@@ -23,7 +23,7 @@ pub mod order {
 /// Package `corduroy.payment.v1`: commands, events and state of the payment service.
 pub mod payment {
     #![allow(clippy::all, missing_docs)]
-    tonic::include_proto!("corduroy.payment.v1");
+    include!(concat!(env!("OUT_DIR"), "/corduroy.payment.v1.rs"));
 
     /// The contract of the service.
     pub struct PaymentContract;
@@ -41,7 +41,7 @@ pub mod payment {
 /// Package `corduroy.stock.v1`: commands, events and state of the stock service.
 pub mod stock {
     #![allow(clippy::all, missing_docs)]
-    tonic::include_proto!("corduroy.stock.v1");
+    include!(concat!(env!("OUT_DIR"), "/corduroy.stock.v1.rs"));
 
     /// The contract of the service.
     pub struct StockContract;
@@ -59,7 +59,7 @@ pub mod stock {
 /// Package `corduroy.voucher.v1`: commands, events and state of the voucher service.
 pub mod voucher {
     #![allow(clippy::all, missing_docs)]
-    tonic::include_proto!("corduroy.voucher.v1");
+    include!(concat!(env!("OUT_DIR"), "/corduroy.voucher.v1.rs"));
 
     /// The contract of the service.
     pub struct VoucherContract;
@@ -77,7 +77,7 @@ pub mod voucher {
 /// Package `corduroy.delivery.v1`: commands, events and state of the delivery service.
 pub mod delivery {
     #![allow(clippy::all, missing_docs)]
-    tonic::include_proto!("corduroy.delivery.v1");
+    include!(concat!(env!("OUT_DIR"), "/corduroy.delivery.v1.rs"));
 
     /// The contract of the service.
     pub struct DeliveryContract;
@@ -95,7 +95,7 @@ pub mod delivery {
 /// Package `corduroy.campaign.v1`: commands, events and state of the campaign service.
 pub mod campaign {
     #![allow(clippy::all, missing_docs)]
-    tonic::include_proto!("corduroy.campaign.v1");
+    include!(concat!(env!("OUT_DIR"), "/corduroy.campaign.v1.rs"));
 
     /// The contract of the service.
     pub struct CampaignContract;
@@ -113,7 +113,7 @@ pub mod campaign {
 /// Package `corduroy.activity.v1`: commands, events and state of the activity service.
 pub mod activity {
     #![allow(clippy::all, missing_docs)]
-    tonic::include_proto!("corduroy.activity.v1");
+    include!(concat!(env!("OUT_DIR"), "/corduroy.activity.v1.rs"));
 
     /// The contract of the service.
     pub struct ActivityContract;
@@ -131,7 +131,7 @@ pub mod activity {
 /// Package `corduroy.account.v1`: commands, events and state of the account service.
 pub mod account {
     #![allow(clippy::all, missing_docs)]
-    tonic::include_proto!("corduroy.account.v1");
+    include!(concat!(env!("OUT_DIR"), "/corduroy.account.v1.rs"));
 
     /// The contract of the service.
     pub struct AccountContract;
@@ -146,15 +146,6 @@ pub mod account {
     corduroy_contract::protobuf!(Command, Event, Account, Reply, Partition);
 }
 
-/// Package `corduroy.shop.v1`: the gRPC API of the shop.
-pub mod shop {
-    #![allow(clippy::all, missing_docs)]
-    tonic::include_proto!("corduroy.shop.v1");
-}
-
 mod json;
 
 pub use json::event_names;
-
-/// The encoded `FileDescriptorSet` of every file in this crate, for gRPC reflection.
-pub const FILE_DESCRIPTOR_SET: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/descriptors.bin"));

@@ -4,13 +4,11 @@
 //! - `orders`: effects of a checkout. `idempotency`: one request sent several times.
 //! - `oversell`: more concurrent checkouts than there are pieces. `batch_init`: creating 100,000 entities per call.
 //! - `lists`: orders and deliveries by customer, status and date, also after their views were damaged.
-//! - `grpc_and_http`: orders and checkouts over both. `grpc`: all other gRPC calls.
+//! - `rust_client`: checkouts with the example of `corduroy-client`.
 //! - `reads`: consistency of reads, also without a quorum. `lost_replies`: clients that do not get the response.
 //!
 //! Scenarios that can share a cluster do, because starting one takes longer than most of them.
 mod batch_init;
-mod grpc;
-mod grpc_and_http;
 mod idempotency;
 mod lists;
 mod lost_replies;
@@ -19,6 +17,7 @@ mod oversell;
 mod problems;
 mod reads;
 mod routes;
+mod rust_client;
 
 use crate::harness::{Cluster, HttpClient, Scenarios};
 use futures::{StreamExt as _, stream};
@@ -97,23 +96,17 @@ async fn reads_are_fresh_and_lost_replies_recoverable_when_nodes_fail() {
     reads::only_stale_reads_are_answered_without_a_quorum(&mut cluster, &callers).await;
 }
 
-/// gRPC and HTTP have the same operations and errors, also while a leader is killed.
+/// The Rust client sends the public commands of the order service, also while its leader is killed.
 #[tokio::test(flavor = "multi_thread")]
-async fn grpc_and_http_give_the_same_results_when_a_leader_dies() {
-    // Cancelled orders are not counted, so each becomes a dead letter of the activity service.
-    let mut cluster = Cluster::shop(&format!("{LONG_TIMEOUT}[activity]\ntypes = \"ORDER_CREATED, ORDER_COMPLETED\"\n"));
+async fn rust_client_checks_out_once_when_a_leader_dies() {
+    let mut cluster = start_checkout_services("");
     let callers = HttpClient::of(&cluster);
+    let shop = cluster.client_with_timeout(rust_client::CALL_TIMEOUT).await.services();
 
     let mut scenarios = Scenarios::default();
-    scenarios.run(grpc_and_http::changes_over_grpc_are_seen_over_http(&cluster, &callers)).await;
-    scenarios.run(grpc_and_http::grpc_errors_name_the_problem(&cluster, &callers)).await;
-    let shop = grpc_and_http::shop(&cluster).await;
-    scenarios.run(grpc::grpc_lists_equal_http_lists(&shop, &callers)).await;
-    scenarios.run(grpc::campaigns_are_managed_over_grpc(&shop, &callers)).await;
-    scenarios.run(grpc::webhooks_are_managed_over_grpc(&shop, &callers)).await;
-    scenarios.run(grpc::operators_can_use_grpc_instead_of_http(&shop, &callers)).await;
-    scenarios.run(grpc::batches_are_created_over_grpc(&shop, &callers)).await;
-    scenarios.run(grpc_and_http::grpc_checkouts_survive_a_killed_leader(&mut cluster, &callers)).await;
+    scenarios.run(rust_client::refusals_equal_those_of_http(&shop, &callers)).await;
+    scenarios.run(rust_client::client_cannot_choose_a_price_or_a_foreign_key(&shop, &callers)).await;
+    scenarios.run(rust_client::checkouts_survive_a_killed_leader(&mut cluster, &shop, &callers)).await;
 }
 
 /// A16, F47: lists are exact while orders are placed, and after the views behind them were damaged.

@@ -50,7 +50,6 @@ const MAX_REFUSED_BODY: usize = 4 << 10;
 
 const SIGNED_IN: RouteAccess = Needs(&[]);
 const STATUS: RouteAccess = Needs(&[Right::Metrics]);
-const OPERATE: RouteAccess = Needs(&[Right::Operate]);
 const ADMIN: RouteAccess = Needs(&[Right::Admin]);
 
 /// What the methods of a node need.
@@ -88,13 +87,6 @@ const METHODS: &[(&str, RouteAccess)] = &[
     ("corduroy.v1.Admin/ChangeAccess", ADMIN),
     ("corduroy.v1.Admin/ListAccess", ADMIN),
     ("corduroy.v1.Admin/RevokeAccess", ADMIN),
-    ("corduroy.operators.v1.Operators/ListDeadLetters", OPERATE),
-    ("corduroy.operators.v1.Operators/GetDeadLetter", OPERATE),
-    ("corduroy.operators.v1.Operators/RedriveDeadLetter", OPERATE),
-    ("corduroy.operators.v1.Operators/RedriveDeadLetters", OPERATE),
-    ("corduroy.operators.v1.Operators/DiscardDeadLetter", OPERATE),
-    ("corduroy.operators.v1.Operators/ListTimers", OPERATE),
-    ("corduroy.operators.v1.Operators/Inspect", Topic),
     ("grpc.health.v1.Health/Check", Public),
     ("grpc.health.v1.Health/Watch", Public),
     ("grpc.reflection.v1.ServerReflection/ServerReflectionInfo", SIGNED_IN),
@@ -466,9 +458,9 @@ mod tests {
     #[test]
     fn changes_of_operators_are_recorded_once() {
         for (method, recorded) in [
-            ("corduroy.operators.v1.Operators/DiscardDeadLetter", true),
-            ("corduroy.operators.v1.Operators/GetDeadLetter", false),
-            ("corduroy.webhooks.v1.Webhooks/ListSubscriptions", false),
+            ("tickets.v1.Seats/Release", true),
+            ("tickets.v1.Seats/GetSeat", false),
+            ("tickets.v1.Seats/ListSeats", false),
             ("corduroy.v1.Admin/DeleteTopic", false),
         ] {
             assert_eq!(is_recorded(method), recorded, "{method}");

@@ -12,8 +12,7 @@ use crate::{
     http::{Call, Freshness, HandlerState, Problem, idempotency::fingerprint},
 };
 use prost::Message;
-use prost_types::Timestamp;
-use std::{sync::Arc, time::Duration};
+use std::sync::Arc;
 use tonic::{Extensions, Request, Response, Status, metadata::MetadataMap};
 
 /// The usual limit for the size of a request in bytes, as for the body of an HTTP request.
@@ -76,32 +75,6 @@ pub async fn reply<T>(call: &Call, outcome: impl Future<Output = Result<T, Probl
     }
 }
 
-/// Converts microseconds since 1970. 0 means that there is no time.
-pub fn instant(micros: u64) -> Option<Timestamp> {
-    (micros != 0).then(|| corduroy_log::Timestamp(micros).into())
-}
-
-/// Converts a time to microseconds since 1970, rounded down. `path` names the field in the error.
-pub fn micros(path: &str, at: Option<Timestamp>) -> Result<Option<u64>, Problem> {
-    let Some(Timestamp { seconds, nanos }) = at else { return Ok(None) };
-    let nanos = u64::try_from(nanos).ok().filter(|nanos| *nanos < 1_000_000_000);
-    let nanos = nanos.ok_or_else(|| Problem::malformed(path, "expected nanoseconds below 1000000000"))?;
-    let seconds = u64::try_from(seconds).map_err(|_| Problem::rule(path, "the time is before 1970"))?;
-    let micros = seconds.checked_mul(1_000_000).and_then(|micros| micros.checked_add(nanos / 1000));
-    micros.map(Some).ok_or_else(|| Problem::rule(path, "the time is too large"))
-}
-
-/// Converts a duration. `path` names the field in the error.
-pub fn duration(path: &str, time: Option<prost_types::Duration>) -> Result<Option<Duration>, Problem> {
-    let time = time.map(Duration::try_from).transpose();
-    time.map_err(|_| Problem::malformed(path, "expected a duration"))
-}
-
-/// Reads an optional filter. `None`: the text is empty, which matches all.
-pub fn non_empty(text: String) -> Option<String> {
-    Some(text).filter(|text| !text.is_empty())
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -123,20 +96,6 @@ mod tests {
         ] {
             assert_eq!(missing.expect_err("a defect").code(), Code::Internal);
             assert_eq!(found.expect("a valid request").0.principal().name(), CLUSTER_KEY);
-        }
-    }
-
-    #[test]
-    fn time_is_validated_and_rounded_to_microseconds() {
-        let of = |seconds, nanos| micros("start", Some(Timestamp { seconds, nanos }));
-        assert_eq!(of(2, 5999).ok(), Some(Some(2_000_005)));
-        assert_eq!(micros("start", None).ok(), Some(None));
-        assert_eq!(instant(2_000_005), Some(Timestamp { seconds: 2, nanos: 5000 }));
-        assert_eq!(instant(0), None);
-        for (seconds, nanos, name) in
-            [(-1, 0, "rule-violated"), (i64::MAX, 0, "rule-violated"), (0, -1, "malformed"), (0, i32::MAX, "malformed")]
-        {
-            assert_eq!(of(seconds, nanos).expect_err("an invalid time").name(), name);
         }
     }
 }

@@ -33,12 +33,11 @@ mod subscribe;
 #[cfg(test)]
 mod tests;
 
-pub use calls::{GrpcCalls, MAX_REQUEST, RpcReply, duration, instant, micros, non_empty, reply};
+pub use calls::{GrpcCalls, MAX_REQUEST, RpcReply, reply};
 
 use crate::{access::RouteAccess, shared::Shared};
 use corduroy_proto::{
     groups::groups_server::GroupsServer,
-    operators::operators_server::OperatorsServer,
     v1::{admin_server::AdminServer, aggregates_server::AggregatesServer, log_server::LogServer},
 };
 use corduroy_tls::Protocol;
@@ -79,7 +78,7 @@ pub(crate) struct OwnServices {
     pub(crate) methods: Vec<(&'static str, RouteAccess)>,
 }
 
-/// Serves the Log, Groups, Aggregates and Operators services, health, reflection and the services of the program until the node stops.
+/// Serves the Log, Groups and Aggregates services, health, reflection and the services of the program until the node stops.
 pub(crate) async fn serve_clients<H>(
     listener: TcpListener,
     shared: Shared,
@@ -95,11 +94,9 @@ where
     let mut routes = RoutesBuilder::default();
     routes.add_service(GroupsServer::new(groups::GroupsApi(shared.clone())).max_decoding_message_size(MAX_REQUEST));
     own.add.into_iter().for_each(|add| add(calls.clone(), &mut routes));
-    let aggregates = AggregatesServer::new(calls.clone()).max_decoding_message_size(MAX_REQUEST);
-    let operators = OperatorsServer::new(calls).max_decoding_message_size(MAX_REQUEST);
+    let aggregates = AggregatesServer::new(calls).max_decoding_message_size(MAX_REQUEST);
     let health = health.max_decoding_message_size(HEALTH_REQUEST);
-    let routes =
-        routes.routes().add_service(service).add_service(aggregates).add_service(operators).add_service(health);
+    let routes = routes.routes().add_service(service).add_service(aggregates).add_service(health);
     let routes = forward::to_other_nodes(routes, &shared);
     let routes = access::check(
         message_memory::limit(add_reflection(routes, &own.descriptors)?, shared.backlog()),

@@ -157,9 +157,6 @@ impl DocumentBuilder {
         responses
             .extend(problem_responses(&[common, access_problems(is_public), route.problems].concat(), &self.kinds));
         let mut operation = json!({ "operationId": route.id, "summary": route.summary, "parameters": parameters(route), "responses": responses });
-        if let Some(method) = route.grpc {
-            operation["description"] = format!("Over gRPC: {method}").into();
-        }
         if let Some((make, example)) = route.body_schema.zip(route.body) {
             let example: Value = serde_json::from_str(example).unwrap_or_default();
             let content = json!({ "schema": make(&mut self.inputs), "example": example });

@@ -69,8 +69,6 @@ pub struct Route {
     pub problems: &'static [&'static str],
     /// Media type of the response, if it is not JSON.
     pub media: Option<&'static str>,
-    /// The gRPC method that does the same, such as `Seats/Hold`.
-    pub grpc: Option<&'static str>,
     /// Request headers that only this route uses: name and description.
     pub headers: &'static [(&'static str, &'static str)],
     /// The consistency of reads without a `consistency` parameter.
@@ -113,7 +111,6 @@ impl Route {
             successes: Vec::new(),
             problems: &[],
             media: None,
-            grpc: None,
             headers: &[],
             default_freshness: Freshness::Session,
             parameter: |_, _| None,
@@ -136,11 +133,6 @@ impl Route {
     /// Sets the schemas of its parameters.
     pub fn parameters(self, parameter: DescribeParameter) -> Self {
         Route { parameter, ..self }
-    }
-
-    /// Sets the gRPC method that does the same. It needs the same rights.
-    pub fn grpc(self, method: &'static str) -> Self {
-        Route { grpc: Some(method), ..self }
     }
 
     /// Sets the query parameters: name and description.

@@ -1,4 +1,5 @@
 //! A node in a program of its own: each setting has an effect, and mistakes are refused at the start.
+mod grpc;
 mod security;
 mod tuning;
 

@@ -1,11 +1,10 @@
-//! Tools for the operators of services, over HTTP (`routes`) and gRPC (`grpc`).
+//! Tools for the operators of services, over HTTP (`routes`).
 //!
 //! - `dead_letters` and `timers` of all services.
 //! - `states`: the current states of a service. `inspect`: one aggregate at a point in time.
 //! - `why`: the steps of a request in all services.
 mod dead_letters;
 pub(crate) mod groups;
-mod grpc;
 mod inspect;
 mod routes;
 mod states;

@@ -33,25 +33,24 @@ const INSPECT: &[(&str, &str)] = &[
 /// All routes for operators.
 pub(crate) fn routes() -> Vec<Route> {
     let routes = [
-        get("/_corduroy/dead-letters", "List dead letters", OPERATE, letters::all)
-            .grpc("Operators/ListDeadLetters")
-            .query(LETTERS)
-            .json::<Vec<letters::DeadLetter>>(OK, "one page of the list; Corduroy-Count has the total"),
+        get("/_corduroy/dead-letters", "List dead letters", OPERATE, letters::all).query(LETTERS).json::<Vec<
+            letters::DeadLetter,
+        >>(
+            OK,
+            "one page of the list; Corduroy-Count has the total",
+        ),
         post(
             "/_corduroy/dead-letters/redrive",
             "Retry all dead letters that match a filter",
             OPERATE,
             letters::redrive_all,
         )
-        .grpc("Operators/RedriveDeadLetters")
         .body::<letters::Filter>(r#"{"service":"billing","reason":"exhausted"}"#)
         .json::<letters::RedriveResult>(StatusCode::ACCEPTED, "retried"),
         get("/_corduroy/dead-letters/{id}", "Get a dead letter with its input", OPERATE, letters::one)
-            .grpc("Operators/GetDeadLetter")
             .json::<letters::DeadLetterDetail>(OK, "the dead letter")
             .refuses(&["unknown-dead-letter"]),
         post("/_corduroy/dead-letters/{id}/redrive", "Retry a dead letter", OPERATE, letters::redrive)
-            .grpc("Operators/RedriveDeadLetter")
             .json::<letters::RedriveResult>(StatusCode::ACCEPTED, "retried; if it failed again it is still in the list")
             .refuses(&["unknown-dead-letter", "dead-letter-settled"]),
         post(
@@ -60,12 +59,10 @@ pub(crate) fn routes() -> Vec<Route> {
             OPERATE,
             letters::discard,
         )
-        .grpc("Operators/DiscardDeadLetter")
         .body::<letters::Discard>(r#"{"reason":"a duplicate"}"#)
         .json::<letters::Discarded<'_>>(OK, "discarded")
         .refuses(&["unknown-dead-letter", "dead-letter-settled", "rule-violated"]),
         get("/_corduroy/timers", "List timers", OPERATE, timers::all)
-            .grpc("Operators/ListTimers")
             .query(TIMERS)
             .json::<Vec<timers::Timer>>(OK, "earliest first"),
         get("/_corduroy/states/{topic}", "List the current states of a service", RouteAccess::Topic, states::all)
@@ -78,7 +75,6 @@ pub(crate) fn routes() -> Vec<Route> {
             SIGNED_IN,
             inspect::one,
         )
-        .grpc("Operators/Inspect")
         .query(INSPECT)
         .json::<inspect::AggregateJson>(OK, "the state, computed from the log")
         .refuses(&["unknown-topic", "unknown-aggregate", "not-found", "no-longer-kept", "rule-violated"]),

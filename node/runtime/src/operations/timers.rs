@@ -2,7 +2,6 @@
 use super::partitions_of;
 use crate::http::{Answer, Call, HttpCall, Problem, pages};
 use crate::service::Content;
-use bytes::Bytes;
 use corduroy_proto::runtime::{self as pb, query_call};
 use futures::future;
 use schemars::JsonSchema;
@@ -30,8 +29,6 @@ pub(crate) struct Timer {
     pub command: String,
     /// The fields of the command.
     pub data: Value,
-    #[serde(skip)]
-    pub encoded: Bytes,
 }
 
 pub(crate) async fn all(request: Arc<HttpCall>) -> Result<Answer, Problem> {
@@ -72,7 +69,6 @@ pub(crate) async fn earliest(
             due: timer.due,
             command: command.name,
             data: command.data,
-            encoded: timer.command,
             key: timer.key,
         }
     });

@@ -69,10 +69,8 @@ pub(super) fn routes(connection: AdminConnection) -> Vec<Route> {
     let diagnostics = move |request| diagnostics(request, connection.clone());
     vec![
         get("/_corduroy/cluster", "Get the nodes, the leaders and the lag of services", METRICS, status)
-            .grpc("Admin/NodeStatus")
             .json::<Status<'_>>(StatusCode::OK, "the state, gathered from all nodes"),
         get("/_corduroy/diagnostics", "Get consumers, latencies, disks, backups and elections", METRICS, diagnostics)
-            .grpc("Admin/GetDiagnostics")
             .query(&[("since", "only elections at or after this time. Default: those of the last hour")])
             .json::<Diagnostics>(StatusCode::OK, "what the nodes have measured and seen")
             .refuses(&["rule-violated"])

@@ -49,7 +49,6 @@ pub(super) fn routes() -> Vec<Route> {
     let routes = [
         post("/_corduroy/topics/{topic}/records", "Append records", RouteAccess::Needs(&[]), append)
             .id("appendRecords")
-            .grpc("Log/Append")
             .query(APPEND)
             .body::<Vec<NewRecordJson>>(r#"[{"key":"user-7","value":"signed in"}]"#)
             .json::<Vec<RecordPosition>>(StatusCode::OK, "on disk at a majority; one position for each record")
@@ -63,7 +62,6 @@ pub(super) fn routes() -> Vec<Route> {
             ]),
         get("/_corduroy/topics/{topic}/partitions/{partition}/records", "Read records", RouteAccess::Topic, read)
             .id("readRecords")
-            .grpc("Log/Read")
             .query(READ)
             .json::<RecordPage<'_>>(StatusCode::OK, "the records from the offset on, without gaps")
             .refuses(&["unknown-topic", "rule-violated", "no-longer-kept", "offset-out-of-range"]),
@@ -74,24 +72,20 @@ pub(super) fn routes() -> Vec<Route> {
             list_cursors,
         )
         .id("listCursors")
-        .grpc("Log/ListCursors")
         .query(LIST)
         .json::<CursorPage>(StatusCode::OK, "by name")
         .refuses(&["unknown-topic"]),
         get(CURSOR, "Get a cursor", RouteAccess::Topic, get_cursor)
             .id("getCursor")
-            .grpc("Log/FetchCursor")
             .json::<Cursor>(StatusCode::OK, "the cursor")
             .refuses(&["unknown-topic", "unknown-cursor"]),
         put(CURSOR, "Commit an offset", RouteAccess::Topic, commit_cursor)
             .id("commitCursor")
-            .grpc("Log/CommitCursor")
             .body::<CursorCommit>(r#"{"offset":0}"#)
             .json::<Cursor>(StatusCode::OK, "on disk at a majority")
             .refuses(&["unknown-topic", "rule-violated", "offset-out-of-range", "fenced"]),
         delete(CURSOR, "Delete a cursor", RouteAccess::Topic, delete_cursor)
             .id("deleteCursor")
-            .grpc("Log/DeleteCursor")
             .response(StatusCode::NO_CONTENT, "there is no such cursor now")
             .refuses(&["unknown-topic", "rule-violated"]),
     ];

@@ -26,11 +26,9 @@ pub(super) fn routes(connection: AdminConnection) -> Vec<Route> {
     let routes = [
         get("/_corduroy/topics", "List topics", RouteAccess::Needs(&[Right::Metrics]), list)
             .id("listTopics")
-            .grpc("Admin/ListTopics")
             .json::<Vec<Topic>>(StatusCode::OK, "all topics, by name"),
         post("/_corduroy/topics", "Create a topic", RouteAccess::Needs(&[Right::Admin]), create)
             .id("createTopic")
-            .grpc("Admin/CreateTopic")
             .body::<TopicRequest>(r#"{"name":"clicks","partitions":4,"retainSeconds":604800}"#)
             .response(StatusCode::NO_CONTENT, "created")
             .refuses(&["rule-violated"]),
@@ -41,7 +39,6 @@ pub(super) fn routes(connection: AdminConnection) -> Vec<Route> {
             remove,
         )
         .id("deleteTopic")
-        .grpc("Admin/DeleteTopic")
         .response(StatusCode::NO_CONTENT, "deleted")
         .refuses(&["unknown-topic", "rule-violated"]),
         get(
@@ -51,7 +48,6 @@ pub(super) fn routes(connection: AdminConnection) -> Vec<Route> {
             partitions,
         )
         .id("listPartitions")
-        .grpc("Log/Offsets")
         .json::<Vec<PartitionOffsets>>(StatusCode::OK, "for those who may read or write the topic")
         .refuses(&["unknown-topic", "rule-violated"]),
         post(
@@ -60,7 +56,6 @@ pub(super) fn routes(connection: AdminConnection) -> Vec<Route> {
             OPERATE,
             reset,
         )
-        .grpc("Log/CommitCursor")
         .id("resetCursor")
         .body::<ResetRequest>(r#"{"name":"mailer","to":"2024-07-02T12:00:00Z"}"#)
         .json::<Vec<Reset>>(StatusCode::OK, "the partitions that have this cursor")

@@ -59,7 +59,6 @@ const RECORDS: &[(&str, &str)] = &[
 pub(crate) fn routes() -> Vec<Route> {
     vec![
         get("/_corduroy/streams/{topic}", "Stream the records of a topic", RouteAccess::Topic, sse::topic)
-            .grpc("Log/Subscribe")
             .query(STREAM)
             .media("text/event-stream")
             .response(StatusCode::OK, "server-sent events; Last-Event-ID resumes the stream")
@@ -70,7 +69,6 @@ pub(crate) fn routes() -> Vec<Route> {
             RouteAccess::Topic,
             page::page,
         )
-        .grpc("Log/Read")
         .query(RECORDS)
         .json::<page::Page<'_>>(StatusCode::OK, "one page of records, and the range of available offsets")
         .refuses(&["unknown-topic"]),

@@ -1,4 +1,4 @@
-//! HTTP routes of activity, and what they share with gRPC.
+//! HTTP routes of activity.
 use super::rules::{Activity, with_number};
 use crate::{dates, order::rules::Order};
 use axum::http::HeaderName;

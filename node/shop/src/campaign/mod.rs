@@ -1,6 +1,5 @@
 //! Marketing campaigns and their events.
 pub(crate) mod command;
-pub(crate) mod grpc;
 pub(crate) mod http;
 pub(crate) mod page;
 pub mod rules;

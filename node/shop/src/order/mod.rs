@@ -4,12 +4,11 @@
 //! - `http`: creates orders, changes their lines and checks them out. `placing`: places complete orders. `delivering`:
 //!   marks orders as delivered. `listing`: lists of orders. `json`: orders as JSON. `lookup`: finds an order by id or
 //!   reference.
-//! - `grpc`: the same operations over gRPC. `page`, `list_page`: the pages of the console.
+//! - `page`, `list_page`: the pages of the console.
 pub(crate) mod command;
 pub mod rules;
 
 pub(crate) mod delivering;
-pub(crate) mod grpc;
 pub(crate) mod http;
 pub(crate) mod json;
 pub(crate) mod list_page;

@@ -14,11 +14,9 @@ const PROFILE: &str = r#"{"displayName":"Ada","contact":"ada@example.com"}"#;
 pub(crate) fn accounts() -> Vec<Route> {
     vec![
         get("/accounts/{customer}", "Get a customer's balance, orders and vouchers", READ_ACCOUNTS, account::find)
-            .grpc("Accounts/GetAccount")
             .json::<account::AccountJson<'_>>(OK, "the account; it may lag behind the latest events")
             .refuses(&["unknown-user"]),
         get("/accounts/{customer}/events", "List a customer's events", READ_ACCOUNTS, account::events)
-            .grpc("Accounts/ListCustomerEvents")
             .query(EVENTS)
             .json::<Vec<account::EventJson>>(
                 OK,
@@ -26,7 +24,6 @@ pub(crate) fn accounts() -> Vec<Route> {
             )
             .refuses(&["unknown-user"]),
         put("/accounts/{customer}/profile", "Set a customer's name and contact", WRITE_ACCOUNTS, account::set_profile)
-            .grpc("Accounts/SetProfile")
             .body::<account::Profile>(PROFILE)
             .json::<account::ProfileJson<'_>>(OK, "the updated profile")
             .refuses(&["unknown-user", "rule-violated"]),

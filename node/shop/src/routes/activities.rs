@@ -5,12 +5,10 @@ use corduroy_node::http::Route;
 
 /// All routes of activity.
 pub(crate) fn activities() -> Vec<Route> {
-    vec![
-        get("/activities/{date}", "Get daily event counts (UTC)", READ_ACTIVITY, activity::of_day)
-            .grpc("Activities/GetDay")
-            .json::<Vec<activity::CounterJson<'_>>>(
-                OK,
-                "the counts; Corduroy-Lag has the number of events not counted yet",
-            ),
-    ]
+    vec![get("/activities/{date}", "Get daily event counts (UTC)", READ_ACTIVITY, activity::of_day).json::<Vec<
+        activity::CounterJson<'_>,
+    >>(
+        OK,
+        "the counts; Corduroy-Lag has the number of events not counted yet",
+    )]
 }

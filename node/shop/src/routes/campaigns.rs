@@ -55,54 +55,38 @@ pub(crate) fn campaigns(max_age: Duration) -> Vec<Route> {
 fn campaigns_at([all, live, one, of_campaign]: Paths, max_age: Duration) -> Vec<Route> {
     const KIND: Kind = Kind::Campaign;
     vec![
-        read(
-            get(all, "List campaigns", READ_CAMPAIGNS, move |request| campaigns::all(request, KIND, max_age))
-                .grpc("Campaigns/ListCampaigns"),
-        )
+        read(get(all, "List campaigns", READ_CAMPAIGNS, move |request| campaigns::all(request, KIND, max_age)))
+            .query(CAMPAIGNS)
+            .json::<Vec<EntryJson<'_>>>(OK, "one page of the list"),
+        read(get(live, "List the campaigns that are live now", READ_CAMPAIGNS, move |request| {
+            campaigns::live(request, KIND, max_age)
+        }))
         .query(CAMPAIGNS)
         .json::<Vec<EntryJson<'_>>>(OK, "one page of the list"),
-        read(
-            get(live, "List the campaigns that are live now", READ_CAMPAIGNS, move |request| {
-                campaigns::live(request, KIND, max_age)
-            })
-            .grpc("Campaigns/ListCampaigns"),
-        )
-        .query(CAMPAIGNS)
-        .json::<Vec<EntryJson<'_>>>(OK, "one page of the list"),
-        read(
-            get(one, "Get a campaign", READ_CAMPAIGNS, move |request| campaigns::one(request, KIND, max_age))
-                .grpc("Campaigns/GetCampaign"),
-        )
-        .json::<EntryJson<'_>>(OK, "the campaign")
-        .refuses(&["unknown-campaign"]),
-        read(
-            get(of_campaign, "List the events of a campaign", READ_CAMPAIGNS, move |request| {
-                campaigns::of_campaign(request, max_age)
-            })
-            .grpc("Campaigns/ListEvents"),
-        )
+        read(get(one, "Get a campaign", READ_CAMPAIGNS, move |request| campaigns::one(request, KIND, max_age)))
+            .json::<EntryJson<'_>>(OK, "the campaign")
+            .refuses(&["unknown-campaign"]),
+        read(get(of_campaign, "List the events of a campaign", READ_CAMPAIGNS, move |request| {
+            campaigns::of_campaign(request, max_age)
+        }))
         .query(&PAGE)
         .json::<Vec<EntryJson<'_>>>(OK, "one page of the list")
         .refuses(&["unknown-campaign"]),
         post(all, "Create a campaign", WRITE_CAMPAIGNS, |request| campaigns::create(request, KIND))
-            .grpc("Campaigns/CreateCampaign")
             .body::<EntryRequest>(CAMPAIGN_BODY)
             .json::<EntryJson<'_>>(CREATED, "created")
             .refuses(&["rule-violated"]),
         put(one, "Replace a campaign", WRITE_CAMPAIGNS, |request| campaigns::replace(request, KIND))
-            .grpc("Campaigns/UpdateCampaign")
             .headers(IF_MATCH)
             .body::<EntryRequest>(CAMPAIGN_BODY)
             .json::<EntryJson<'_>>(OK, "the updated campaign")
             .refuses(&["unknown-campaign", "precondition-failed", "rule-violated"]),
         patch(one, "Update a campaign by a merge patch", WRITE_CAMPAIGNS, |request| campaigns::patch(request, KIND))
-            .grpc("Campaigns/UpdateCampaign")
             .headers(IF_MATCH)
             .body::<Map<String, Value>>(NAME_PATCH)
             .json::<EntryJson<'_>>(OK, "the updated campaign")
             .refuses(&["unknown-campaign", "precondition-failed", "rule-violated"]),
         delete(one, "Delete a campaign and its events", WRITE_CAMPAIGNS, |request| campaigns::delete(request, KIND))
-            .grpc("Campaigns/DeleteCampaign")
             .headers(IF_MATCH)
             .response(StatusCode::NO_CONTENT, "deleted")
             .refuses(&["unknown-campaign", "precondition-failed"]),
@@ -113,49 +97,36 @@ fn events(max_age: Duration) -> Vec<Route> {
     const KIND: Kind = Kind::Event;
     let one = "/events/{id}";
     vec![
-        read(
-            get("/events", "List the events of all campaigns", READ_CAMPAIGNS, move |request| {
-                campaigns::all(request, KIND, max_age)
-            })
-            .grpc("Campaigns/ListEvents"),
-        )
+        read(get("/events", "List the events of all campaigns", READ_CAMPAIGNS, move |request| {
+            campaigns::all(request, KIND, max_age)
+        }))
         .query(EVENTS)
         .json::<Vec<EntryJson<'_>>>(OK, "one page of the list"),
-        read(
-            get("/events/live", "List the events that are live now", READ_CAMPAIGNS, move |request| {
-                campaigns::live(request, KIND, max_age)
-            })
-            .grpc("Campaigns/ListEvents"),
-        )
+        read(get("/events/live", "List the events that are live now", READ_CAMPAIGNS, move |request| {
+            campaigns::live(request, KIND, max_age)
+        }))
         .query(EVENTS)
         .json::<Vec<EntryJson<'_>>>(OK, "one page of the list"),
-        read(
-            get(one, "Get an event of a campaign", READ_CAMPAIGNS, move |request| {
-                campaigns::one(request, KIND, max_age)
-            })
-            .grpc("Campaigns/GetEvent"),
-        )
+        read(get(one, "Get an event of a campaign", READ_CAMPAIGNS, move |request| {
+            campaigns::one(request, KIND, max_age)
+        }))
         .json::<EntryJson<'_>>(OK, "the event")
         .refuses(&["unknown-event"]),
         post("/events", "Create an event of a campaign", WRITE_CAMPAIGNS, |request| campaigns::create(request, KIND))
-            .grpc("Campaigns/CreateEvent")
             .body::<EntryRequest>(EVENT_BODY)
             .json::<EntryJson<'_>>(CREATED, "created")
             .refuses(&["unknown-campaign", "rule-violated"]),
         put(one, "Replace an event", WRITE_CAMPAIGNS, |request| campaigns::replace(request, KIND))
-            .grpc("Campaigns/UpdateEvent")
             .headers(IF_MATCH)
             .body::<EntryRequest>(EVENT_BODY)
             .json::<EntryJson<'_>>(OK, "the updated event")
             .refuses(&["unknown-event", "precondition-failed", "rule-violated"]),
         patch(one, "Update an event by a merge patch", WRITE_CAMPAIGNS, |request| campaigns::patch(request, KIND))
-            .grpc("Campaigns/UpdateEvent")
             .headers(IF_MATCH)
             .body::<Map<String, Value>>(NAME_PATCH)
             .json::<EntryJson<'_>>(OK, "the updated event")
             .refuses(&["unknown-event", "precondition-failed", "rule-violated"]),
         delete(one, "Delete an event", WRITE_CAMPAIGNS, |request| campaigns::delete(request, KIND))
-            .grpc("Campaigns/DeleteEvent")
             .headers(IF_MATCH)
             .response(StatusCode::NO_CONTENT, "deleted")
             .refuses(&["unknown-event", "precondition-failed"]),

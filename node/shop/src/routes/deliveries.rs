@@ -13,12 +13,13 @@ const DELIVERIES: &[(&str, &str)] = &[
 /// All routes of deliveries.
 pub(crate) fn deliveries() -> Vec<Route> {
     vec![
-        get("/deliveries", "List deliveries", READ_DELIVERIES, delivery::list)
-            .grpc("Deliveries/ListDeliveries")
-            .query(DELIVERIES)
-            .json::<Vec<delivery::DeliveryJson>>(OK, "one page of the list"),
+        get("/deliveries", "List deliveries", READ_DELIVERIES, delivery::list).query(DELIVERIES).json::<Vec<
+            delivery::DeliveryJson,
+        >>(
+            OK,
+            "one page of the list",
+        ),
         get("/deliveries/{order}", "Get the delivery of an order", READ_DELIVERIES, delivery::get)
-            .grpc("Deliveries/GetDelivery")
             .json::<delivery::DeliveryJson>(OK, "the delivery")
             .refuses(&["unknown-delivery"]),
     ]

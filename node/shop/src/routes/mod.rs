@@ -3,8 +3,7 @@
 //! Most files have the routes of one service. `monitoring`: recent changes. `access`: the rights that routes need.
 //!
 //! Every node serves every route, and sends commands to the leader of their partition. A handler takes an
-//! `HttpCall`, which is the HTTP request. It reads ids, numbers and JSON from it, and then passes its `call` to a
-//! function that the gRPC methods use, too.
+//! `HttpCall`, which is the HTTP request. It reads ids, numbers and JSON from it.
 mod access;
 mod accounts;
 mod activities;

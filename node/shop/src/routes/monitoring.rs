@@ -19,7 +19,6 @@ const LIMIT: &[(&str, &str)] = &[("limit", "maximum number of rows, up to 100")]
 pub(crate) fn monitoring() -> Vec<Route> {
     vec![
         get("/orders/detail", "List orders with all details", READ_ORDERS, listing::in_detail)
-            .grpc("Orders/ListOrders")
             .query(ORDERS)
             .json::<Vec<Detail<'_>>>(OK, "one page of the list"),
         get("/orders/latest", "List recently changed orders", READ_ORDERS, listing::latest)

@@ -39,7 +39,6 @@ const ENVELOPE: &str = r#"{"data":{"id":"a-key","order":{"orderId":"7","customer
 pub(crate) fn line_routes() -> Vec<Route> {
     vec![
         post("/orders/create/{user_id}", "Create an order without lines", WRITE_ORDERS, orders::create)
-            .grpc("Orders/CreateOrder")
             .json::<orders::NewOrder>(OK, "created"),
         post(
             "/orders/batch_init/{n}/{n_items}/{n_users}/{item_price}",
@@ -47,15 +46,12 @@ pub(crate) fn line_routes() -> Vec<Route> {
             WRITE_ORDERS,
             seeds::orders,
         )
-        .grpc("Orders/SeedOrders")
         .json::<seeds::Confirmation>(OK, "created")
         .refuses(&["order-busy", "rule-violated"]),
         get("/orders/find/{order_id}", "Get an order", READ_ORDERS, orders::find)
-            .grpc("Orders/GetOrder")
             .json::<FindResponse<'_>>(OK, "the order")
             .refuses(UNKNOWN_ORDER),
         post("/orders/addItem/{order_id}/{item_id}", "Add one piece of an item", WRITE_ORDERS, orders::add_item)
-            .grpc("Orders/AddLine")
             .json::<orders::LineChange<'_>>(OK, "added")
             .refuses(LINE_ERRORS),
         post(
@@ -64,7 +60,6 @@ pub(crate) fn line_routes() -> Vec<Route> {
             WRITE_ORDERS,
             orders::add_item,
         )
-        .grpc("Orders/AddLine")
         .json::<orders::LineChange<'_>>(OK, "added")
         .refuses(LINE_ERRORS),
         delete(
@@ -73,7 +68,6 @@ pub(crate) fn line_routes() -> Vec<Route> {
             WRITE_ORDERS,
             orders::remove_item,
         )
-        .grpc("Orders/RemoveLine")
         .json::<orders::LineChange<'_>>(OK, "removed")
         .refuses(LINE_ERRORS),
         post(
@@ -82,7 +76,6 @@ pub(crate) fn line_routes() -> Vec<Route> {
             WRITE_ORDERS,
             orders::checkout,
         )
-        .grpc("Orders/Checkout")
         .json::<orders::CheckoutResponse<'_>>(OK, "paid")
         .response(StatusCode::ACCEPTED, "started, because of `Prefer: respond-async`")
         .refuses(CHECKOUT_ERRORS),
@@ -92,7 +85,6 @@ pub(crate) fn line_routes() -> Vec<Route> {
             WRITE_ORDERS,
             orders::cancel,
         )
-        .grpc("Orders/CancelOrder")
         .json::<Detail<'_>>(OK, "cancelled")
         .refuses(&["unknown-order", "order-closed"]),
     ]
@@ -101,14 +93,10 @@ pub(crate) fn line_routes() -> Vec<Route> {
 /// Routes that list orders, place complete ones, and deliver them.
 pub(crate) fn order_routes() -> Vec<Route> {
     vec![
-        get("/orders", "List orders", READ_ORDERS, listing::all).grpc("Orders/ListOrders").query(ORDERS).json::<Vec<
-            Summary<'_>,
-        >>(
-            OK,
-            "one page of the list",
-        ),
+        get("/orders", "List orders", READ_ORDERS, listing::all)
+            .query(ORDERS)
+            .json::<Vec<Summary<'_>>>(OK, "one page of the list"),
         post("/orders", "Place an order for items. The checkout sets their prices", WRITE_ORDERS, placing::items)
-            .grpc("Orders/CreateOrder")
             .body::<placing::ItemsRequest>(r#"{"customerRef":"ada","orderItems":[{"productId":"3","quantity":2}]}"#)
             .json::<Summary<'_>>(CREATED, "placed")
             .refuses(RULE),
@@ -118,38 +106,30 @@ pub(crate) fn order_routes() -> Vec<Route> {
             READ_ORDERS,
             listing::of_customer,
         )
-        .grpc("Orders/ListOrders")
         .query(&PAGE)
         .json::<Vec<Summary<'_>>>(OK, "one page of the list"),
         get("/orders/{order_ref}", "Get the summary of an order", READ_ORDERS, listing::summary)
-            .grpc("Orders/GetOrder")
             .json::<Summary<'_>>(OK, "the order")
             .refuses(UNKNOWN_ORDER),
         get("/orders/detail/{order}", "Get all details of an order", READ_ORDERS, orders::detail)
-            .grpc("Orders/GetOrder")
             .json::<Detail<'_>>(OK, "the order")
             .refuses(UNKNOWN_ORDER),
         post("/orders/value", "Place a paid order for an amount. Default: 150.00", WRITE_ORDERS, placing::value)
-            .grpc("Orders/CreateValueOrder")
             .body::<placing::ValueRequest>(
                 r#"{"netTotal":"150.00","customerId":"ada","orderDate":"2024-07-01T12:00:00Z"}"#,
             )
             .json::<OrderAmounts<'_>>(CREATED, "placed and confirmed")
             .refuses(RULE),
         post("/orders/deliver/{order}", "Mark a confirmed order as delivered", WRITE_ORDERS, delivering::deliver)
-            .grpc("Orders/DeliverOrder")
             .json::<OrderAmounts<'_>>(OK, "delivered")
             .refuses(&["unknown-order", "not-deliverable"]),
         post("/orders/deliver-next", "Mark the oldest undelivered order as delivered", WRITE_ORDERS, delivering::next)
-            .grpc("Orders/DeliverNextOrder")
             .json::<OrderAmounts<'_>>(OK, "delivered")
             .refuses(&["no-undelivered-order"]),
         get("/order/{id}", "Get an order with its totals", READ_ORDERS, placing::with_totals)
-            .grpc("Orders/GetOrder")
             .json::<Wrapped<Wrapped<OrderWithTotals>>>(OK, "the order")
             .refuses(UNKNOWN_ORDER),
         post("/order", "Place an order with prices and start its checkout", WRITE_ORDERS, placing::envelope)
-            .grpc("Orders/PlaceOrder")
             .body::<placing::EnvelopeRequest>(ENVELOPE)
             .json::<placing::Envelope>(OK, "placed; the checkout has started")
             .refuses(&["id-conflict", "rule-violated"]),

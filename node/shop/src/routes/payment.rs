@@ -11,18 +11,14 @@ use corduroy_node::http::Route;
 pub(crate) fn payment() -> Vec<Route> {
     vec![
         post("/payment/create_user", "Create a user", WRITE_PAYMENTS, payment::create)
-            .grpc("Payments/CreateUser")
             .json::<payment::NewUser>(OK, "created"),
         get("/payment/find_user/{user_id}", "Get a user's credit", READ_PAYMENTS, payment::find)
-            .grpc("Payments/GetUser")
             .json::<payment::Credit>(OK, "the account")
             .refuses(&["unknown-user"]),
         post("/payment/add_funds/{user_id}/{amount}", "Add credit to a user", WRITE_PAYMENTS, payment::add_funds)
-            .grpc("Payments/AddFunds")
             .json::<payment::Credit>(OK, "added")
             .refuses(&["unknown-user", "rule-violated"]),
         post("/payment/pay/{user_id}/{amount}", "Take credit from a user", WRITE_PAYMENTS, payment::pay)
-            .grpc("Payments/Pay")
             .json::<payment::Credit>(OK, "paid")
             .refuses(&["unknown-user", "out-of-credit", "rule-violated"]),
         post(
@@ -31,11 +27,9 @@ pub(crate) fn payment() -> Vec<Route> {
             WRITE_PAYMENTS,
             seeds::users,
         )
-        .grpc("Payments/SeedUsers")
         .json::<seeds::Confirmation>(OK, "created")
         .refuses(RULE),
         get("/payment/checkid/{order_id}", "Get the payment status of an order", READ_ORDERS, orders::payment_status)
-            .grpc("Orders/GetOrder")
             .json::<String>(OK, "MISSING, PAID, REJECTED or ROLLEDBACK"),
     ]
 }

@@ -13,11 +13,9 @@ const SAGAS: &[(&str, &str)] = &[
 pub(crate) fn sagas() -> Vec<Route> {
     vec![
         get("/sagas", "List running checkouts", READ_ORDERS, sagas::all)
-            .grpc("Sagas/ListSagas")
             .query(SAGAS)
             .json::<Vec<sagas::Saga>>(OK, "one page of the list"),
         get("/sagas/{order}", "Get the checkout of an order", READ_ORDERS, sagas::one)
-            .grpc("Sagas/GetSaga")
             .json::<sagas::Saga>(OK, "its state, and the service that it waits for")
             .refuses(UNKNOWN_ORDER),
     ]

@@ -11,15 +11,12 @@ use corduroy_node::http::Route;
 pub(crate) fn stock() -> Vec<Route> {
     vec![
         post("/stock/item/create/{price}", "Create an item without stock", WRITE_STOCK, stock::create)
-            .grpc("Stock/CreateItem")
             .json::<stock::NewItem>(OK, "created")
             .refuses(RULE),
         get("/stock/find/{item_id}", "Get the price and free stock of an item", READ_STOCK, stock::find)
-            .grpc("Stock/GetItem")
             .json::<stock::Offer>(OK, "the item")
             .refuses(&["unknown-item"]),
         post("/stock/add/{item_id}/{amount}", "Add pieces to the stock of an item", WRITE_STOCK, stock::add)
-            .grpc("Stock/AddStock")
             .json::<stock::FreeStock>(OK, "added")
             .refuses(&["unknown-item", "rule-violated"]),
         post(
@@ -28,7 +25,6 @@ pub(crate) fn stock() -> Vec<Route> {
             WRITE_STOCK,
             stock::subtract,
         )
-        .grpc("Stock/SubtractStock")
         .json::<stock::FreeStock>(OK, "removed")
         .refuses(&["unknown-item", "out-of-stock", "rule-violated"]),
         post(
@@ -37,11 +33,9 @@ pub(crate) fn stock() -> Vec<Route> {
             WRITE_STOCK,
             seeds::items,
         )
-        .grpc("Stock/SeedItems")
         .json::<seeds::Confirmation>(OK, "created")
         .refuses(RULE),
         get("/stock/checkid/{order_id}", "Get the stock status of an order", READ_ORDERS, orders::stock_status)
-            .grpc("Orders/GetOrder")
             .json::<String>(OK, "MISSING, PAID, REJECTED or ROLLEDBACK"),
     ]
 }

@@ -19,15 +19,12 @@ const VOUCHERS: &[(&str, &str)] = &[
 pub(crate) fn vouchers() -> Vec<Route> {
     vec![
         get("/vouchers", "List vouchers", READ_VOUCHERS, vouchers::list)
-            .grpc("Vouchers/ListVouchers")
             .query(VOUCHERS)
             .json::<Vec<vouchers::VoucherJson>>(OK, "one page of the list"),
         get("/vouchers/{code}", "Get a voucher", READ_VOUCHERS, vouchers::get)
-            .grpc("Vouchers/GetVoucher")
             .json::<vouchers::VoucherJson>(OK, "the voucher")
             .refuses(&["unknown-voucher"]),
         post("/vouchers/{code}/redeem", "Redeem a voucher", WRITE_VOUCHERS, vouchers::redeem)
-            .grpc("Vouchers/RedeemVoucher")
             .body::<vouchers::Redeem>(r#"{"customerId":"ada","orderId":"8"}"#)
             .json::<vouchers::VoucherJson>(OK, "redeemed")
             .refuses(&["unknown-voucher", "voucher-redeemed", "voucher-expired", "voucher-owner"]),

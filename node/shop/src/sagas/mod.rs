@@ -1,5 +1,4 @@
 //! The running checkouts, and the events of an order in all services.
 pub(crate) mod command;
-mod grpc;
 pub(crate) mod http;
 pub(crate) mod page;

@@ -48,13 +48,7 @@ pub async fn assert_routes_refuse_anyone(node: &NodeProcess) {
 pub async fn assert_methods_refuse_anyone(node: &NodeProcess, credentials: &Credentials) {
     let mut grpc = connect(node.ports.grpc, credentials).await;
     let mut admin = connect(node.ports.admin, credentials).await;
-    let sets = [
-        corduroy_proto::FILE_DESCRIPTOR_SET,
-        corduroy_shop_proto::FILE_DESCRIPTOR_SET,
-        corduroy_webhooks::api::FILE_DESCRIPTOR_SET,
-    ];
-    // Concatenated messages are merged.
-    let descriptors = FileDescriptorSet::decode(&sets.concat()[..]).expect("valid descriptors");
+    let descriptors = FileDescriptorSet::decode(corduroy_proto::FILE_DESCRIPTOR_SET).expect("valid descriptors");
     let mut refused = 0;
     for file in &descriptors.file {
         for service in &file.service {
@@ -66,7 +60,7 @@ pub async fn assert_methods_refuse_anyone(node: &NodeProcess, credentials: &Cred
             }
         }
     }
-    assert!(refused > 50, "only {refused} methods were found");
+    assert!(refused > 30, "only {refused} methods were found");
     for channel in [&mut grpc, &mut admin] {
         let reflection = call(channel, "grpc.reflection.v1.ServerReflection/ServerReflectionInfo", None).await;
         assert_eq!(reflection, Some(Code::Unauthenticated), "reflection");

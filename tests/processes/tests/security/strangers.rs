@@ -19,7 +19,7 @@ use tokio::{
 use tonic::Code;
 
 /// Changes at the gRPC port, the admin port and the HTTP port.
-const GRPC: &str = "corduroy.shop.v1.Payments/CreateUser";
+const GRPC: &str = "corduroy.v1.Aggregates/SendCommand";
 const ADMIN: &str = "corduroy.v1.Admin/CreateTopic";
 const HTTP: &str = "/payment/create_user";
 
@@ -250,7 +250,7 @@ fn missing_refusals(cluster: &Cluster) -> Vec<String> {
         ("", GRPC),
         ("", ADMIN),
         ("", http.as_str()),
-        ("reader", &format!("{GRPC}: needs write:payment")),
+        ("reader", &format!("{GRPC}: needs write:")),
         ("reader", &format!("{ADMIN}: needs admin")),
         ("reader", http.as_str()),
     ];

@@ -1,4 +1,4 @@
-//! HTTP routes of campaigns and their events, and what they share with gRPC. The handlers take a [`Kind`], because both
+//! HTTP routes of campaigns and their events. The handlers take a [`Kind`], because both
 //! are read and changed in the same way.
 //!
 //! By default a node answers from its own replica without asking a majority, since responses may be cached anyway. It
@@ -14,7 +14,6 @@ mod caching;
 mod listing;
 mod requests;
 
-pub(crate) use listing::{EntryFilter, folded, page_of};
 pub(crate) use listing::{all, live, of_campaign};
 pub(crate) use requests::EntryRequest;
 

@@ -115,6 +115,16 @@ impl Service for Order {
         Ok(())
     }
 
+    fn is_public(command: &pb::Command) -> bool {
+        // The stock service checks only the prices that are quoted in the lines of an order.
+        match &command.command {
+            Some(Command::Place(place)) => place.prices.is_empty() && place.lines.iter().all(is_quoted),
+            Some(Command::Checkout(checkout)) => checkout.prices.is_empty(),
+            Some(Command::Cancel(_)) => true,
+            _ => false,
+        }
+    }
+
     fn event_names() -> Vec<String> {
         corduroy_shop_proto::event_names(Self::NAME)
     }
@@ -154,4 +164,8 @@ impl Service for Order {
     fn sources(&self, on: &mut Sources<Self>) {
         route::sources(on);
     }
+}
+
+fn is_quoted(line: &pb::Line) -> bool {
+    line.quoted && line.price.is_some()
 }

@@ -3,7 +3,10 @@ use super::{
     Order, checkout, lines, references, refusals,
     work::{self, Work},
 };
-use crate::settings::{self, Settings};
+use crate::{
+    ids,
+    settings::{self, Settings},
+};
 use corduroy_node::service::{Decide, Head, Refusal};
 use corduroy_shop_proto::order as pb;
 use pb::{Kind, Line, event::Event};
@@ -62,12 +65,14 @@ pub(crate) fn place(
 /// Checks an order. Returns the VAT rate in basis points and the amount with tax, in cents. Both are 0 for items, whose
 /// prices include the tax.
 fn check(settings: &Settings, key: &str, place: &pb::Place, order_date: u64) -> Result<(u32, i64), Refusal> {
-    // Keys with a slash are aliases.
-    if key.is_empty() || key.contains('/') {
-        return Err(Refusal::rule("id", "the value is empty or contains a slash"));
+    check_id("id", key)?;
+    if place.kind() == Kind::Items || !place.customer.is_empty() {
+        check_id("customer", &place.customer)?;
     }
+
     if place.kind() == Kind::Items {
         for (at, line) in place.lines.iter().enumerate() {
+            check_id(&format!("lines[{at}].item"), &line.item)?;
             lines::check(&format!("lines[{at}]"), line)?;
         }
         lines::check_all(settings, &place.lines)?;
@@ -81,6 +86,15 @@ fn check(settings: &Settings, key: &str, place: &pb::Place, order_date: u64) -> 
     }
     let vat_bp = settings.vat_bp(order_date);
     Ok((vat_bp, settings::gross(place.net, vat_bp).ok_or_else(lines::total_too_large)?))
+}
+
+/// Other keys, such as those with a slash, belong to aliases and holds.
+fn check_id(path: &str, id: &str) -> Result<(), Refusal> {
+    if ids::is_id(id) {
+        Ok(())
+    } else {
+        Err(Refusal::rule(path, "an id has 1 to 64 characters of A-Z a-z 0-9 . _ ~ -"))
+    }
 }
 
 /// A hash of what the caller has specified. Prices that were looked up for the caller are left out: they may differ

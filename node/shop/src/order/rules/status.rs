@@ -1,5 +1,5 @@
 //! The status of an order: its names, the step of its checkout, and the status of its holds. Also its total.
-use corduroy_shop_proto::{order as pb, shop::OrderStatus};
+use corduroy_shop_proto::order as pb;
 use pb::{HoldStatus, Participant, Status};
 
 /// The names of a status. S1, S2 and S3 are reference systems (`docs/shop/coverage.md`). Each has its own names, and the
@@ -14,8 +14,6 @@ pub struct StatusNames {
     pub s2: &'static str,
     /// In `/order`.
     pub s3: &'static str,
-    /// In gRPC.
-    pub grpc: OrderStatus,
 }
 
 impl StatusNames {
@@ -34,15 +32,15 @@ impl StatusNames {
     /// The names for a status, without the two that depend on more of the order.
     #[rustfmt::skip]
     pub fn of_status(status: Status) -> Self {
-        let (own, s1, s2, s3, grpc) = match status {
-            Status::Open      => ("open",      (false, "pending"),   "New",       "PENDING",   OrderStatus::Open),
-            Status::Reserving => ("reserving", (false, "pending"),   "Pending",   "PENDING",   OrderStatus::Reserving),
-            Status::Releasing => ("releasing", (false, "pending"),   "Pending",   "PENDING",   OrderStatus::Releasing),
-            Status::Confirmed => ("confirmed", (true,  "completed"), "Placed",    "COMPLETE",  OrderStatus::Confirmed),
-            Status::Delivered => ("delivered", (true,  "completed"), "Fulfilled", "COMPLETE",  OrderStatus::Delivered),
-            Status::Cancelled => ("cancelled", (false, "completed"), "Cancelled", "CANCELLED", OrderStatus::Cancelled),
+        let (own, s1, s2, s3) = match status {
+            Status::Open      => ("open",      (false, "pending"),   "New",       "PENDING"),
+            Status::Reserving => ("reserving", (false, "pending"),   "Pending",   "PENDING"),
+            Status::Releasing => ("releasing", (false, "pending"),   "Pending",   "PENDING"),
+            Status::Confirmed => ("confirmed", (true,  "completed"), "Placed",    "COMPLETE"),
+            Status::Delivered => ("delivered", (true,  "completed"), "Fulfilled", "COMPLETE"),
+            Status::Cancelled => ("cancelled", (false, "completed"), "Cancelled", "CANCELLED"),
         };
-        StatusNames { own, s1, s2, s3, grpc }
+        StatusNames { own, s1, s2, s3 }
     }
 }
 
