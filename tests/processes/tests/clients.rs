@@ -283,7 +283,7 @@ async fn node_without_the_map_never_says_that_a_topic_does_not_exist() {
         admin.delete_topic(v1::DeleteTopicRequest { name: topic(), force: false }).await.err(),
     ];
     assert_eq!(refusals.map(|status| status.map(|status| status.code())), [Some(tonic::Code::Unavailable); 10]);
-    for path in [format!("/_corduroy/streams/{TOPIC}"), format!("/_corduroy/streams/{TOPIC}/0")] {
+    for path in [format!("/_corduroy/streams/{TOPIC}"), format!("/_corduroy/topics/{TOPIC}/partitions/0/records")] {
         assert_eq!(http_get(ports.http, &path).unwrap().0, 503, "{path}");
     }
 }

@@ -108,7 +108,7 @@ async fn record_leaves_as_it_came_by_every_way_out() {
     let grpc = cluster.grpc().remove(0);
     assert_eq!(from_lines(&output(&["read", topic, "--grpc", &grpc]), ""), records, "read");
 
-    let page = http.get(0, &format!("/_corduroy/streams/{topic}/0")).await.body;
+    let page = http.get(0, &format!("/_corduroy/topics/{topic}/partitions/0/records")).await.body;
     assert_eq!(page["records"].as_array().unwrap().iter().map(from_json).collect::<Vec<_>>(), records, "page");
 
     let mut events = http.open(0, "GET", &format!("/_corduroy/streams/{topic}?from=0"), &[], None).await.unwrap();

@@ -214,13 +214,15 @@ async fn positions_are_refused_by_a_recreated_topic(cluster: &Cluster, callers: 
     append(3).await;
     let mut subscription = client.subscribe("news", 0, 0);
     subscription.next().await.expect("records");
-    callers.wait_for(1, "/_corduroy/streams/news/0", |page| page["end"] == 3).await;
+    callers.wait_for(1, "/_corduroy/topics/news/partitions/0/records?consistency=stale", |page| page["end"] == 3).await;
     let old = read(callers, 1, "/_corduroy/streams/news?from=earliest", None, 3).await.remove(2).id;
     admin.delete_topic("news").await.expect("it exists");
     admin.create_topic("news", 1, Some(3)).await.expect("a new topic");
     // A node that does not know of the change yet would append to the old topic.
     for node in 0..callers.nodes() {
-        callers.wait_for(node, "/_corduroy/streams/news/0", |page| page["end"] == 0).await;
+        callers
+            .wait_for(node, "/_corduroy/topics/news/partitions/0/records?consistency=stale", |page| page["end"] == 0)
+            .await;
     }
 
     let status = async |position: &str| {
@@ -229,10 +231,10 @@ async fn positions_are_refused_by_a_recreated_topic(cluster: &Cluster, callers: 
         answer.expect("the node runs").status().as_u16()
     };
     append(1).await;
-    callers.wait_for(1, "/_corduroy/streams/news/0", |page| page["end"] == 1).await;
+    callers.wait_for(1, "/_corduroy/topics/news/partitions/0/records?consistency=stale", |page| page["end"] == 1).await;
     assert_eq!(status("2").await, 422, "the new topic has no offset 2 yet");
     append(3).await;
-    callers.wait_for(1, "/_corduroy/streams/news/0", |page| page["end"] == 4).await;
+    callers.wait_for(1, "/_corduroy/topics/news/partitions/0/records?consistency=stale", |page| page["end"] == 4).await;
     assert_eq!((status("2").await, status(&old).await), (200, 422), "{old}");
     let ended = timeout(TIMEOUT, subscription.next()).await.expect("the subscription ends");
     assert!(matches!(ended, Err(Error::UnknownTopic(_))), "{ended:?}");

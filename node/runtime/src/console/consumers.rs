@@ -54,13 +54,9 @@ pub(super) async fn one(request: PageRequest, Path(topic): Path<String>) -> Resp
         if to.is_empty() {
             return Ok((read, None));
         }
-        let path = format!(
-            "/_corduroy/streams/{}/{}?limit=1&at={}",
-            escaped(topic),
-            read.source,
-            escaped(&format::in_utc(to))
-        );
-        Ok((read, Some(request.get::<RecordPage>(&path).await?.first())))
+        let query = format!("limit=1&at={}", escaped(&format::in_utc(to)));
+        let target = RecordPage::read(request, topic, read.source, &query).await?.first();
+        Ok((read, Some(target)))
     };
     let content = async {
         let mut reads = request.get::<Diagnostics>("/_corduroy/diagnostics").await?.consumers;

@@ -4,7 +4,7 @@ use super::{
     format::{self, UtcTime},
     page_request::{PageRequest, ROWS, field},
 };
-use crate::{access::Right, http::escaped};
+use crate::{access::Right, http::escaped, streams::is_portable_json};
 use askama::Template;
 use axum::{body::Bytes, extract::Path, http::Method, response::Response};
 use serde::Deserialize;
@@ -61,7 +61,7 @@ struct Records {
     newer: Option<String>,
 }
 
-/// The response of `GET /_corduroy/streams/{topic}/{partition}`.
+/// The response of the route that reads records.
 #[derive(Deserialize)]
 pub(super) struct RecordPage {
     partitions: u32,
@@ -72,6 +72,16 @@ pub(super) struct RecordPage {
 }
 
 impl RecordPage {
+    /// Reads the records that this node has. `query`: escaped parameters of the route.
+    pub(super) async fn read(
+        request: &PageRequest,
+        topic: &str,
+        partition: u32,
+        query: &str,
+    ) -> Result<Self, PageError> {
+        request.get_stale(&format!("/_corduroy/topics/{}/partitions/{partition}/records?{query}", escaped(topic))).await
+    }
+
     /// The offset at which it begins.
     pub(super) fn first(&self) -> u64 {
         self.records.first().map_or(self.end, |record| record.offset)
@@ -87,30 +97,28 @@ struct Record {
     key_base64: Option<String>,
     event: Option<String>,
     data: Option<Box<RawValue>>,
-    value: Option<Box<RawValue>>,
-    value_base64: Option<Box<RawValue>>,
-    null_value: Option<bool>,
+    value: Option<String>,
+    value_base64: Option<String>,
     event_time_ms: Option<i64>,
     headers: Vec<Box<RawValue>>,
 }
 
 impl Record {
     /// The kind of its content, unless that is JSON, and the content as JSON.
-    fn content(&self) -> (&str, &str) {
+    fn content(&self) -> (&str, String) {
         match self {
-            Record { event: Some(event), data: Some(data), .. } => (event, data.get()),
-            Record { null_value: Some(true), .. } => ("no value", "null"),
-            Record { value: Some(text), .. } => ("text", text.get()),
-            Record { value_base64: Some(bytes), .. } => ("base64", bytes.get()),
-            Record { data, .. } => ("", data.as_deref().map_or("null", RawValue::get)),
+            Record { event: Some(event), data: Some(data), .. } => (event, data.to_string()),
+            Record { value: Some(text), .. } if is_portable_json(text) => ("", text.clone()),
+            Record { value: Some(text), .. } => ("text", json!(text).to_string()),
+            Record { value_base64: Some(bytes), .. } => ("base64", json!(bytes).to_string()),
+            Record { .. } => ("no value", "null".into()),
         }
     }
 
     fn pretty(&self) -> String {
         let headers = self.headers.iter().map(|header| format!("\nheader {header}"));
         let time = self.event_time_ms.map(|time| format!("\nevent time {time} ms since 1970"));
-        indented(self.data.as_deref().map_or(self.content().1, RawValue::get))
-            + &headers.chain(time).collect::<String>()
+        indented(&self.content().1) + &headers.chain(time).collect::<String>()
     }
 }
 
@@ -201,7 +209,7 @@ pub(super) async fn append(request: PageRequest, Path(topic): Path<String>, form
 pub(super) async fn find_key(request: PageRequest, Path(topic): Path<String>) -> Response {
     let path = format!("{PATH}/{}", escaped(&topic));
     let Some(key) = request.query("key") else { return request.finish(Ok(()), &format!("{path}/0")) };
-    match request.get::<RecordPage>(&format!("/_corduroy/streams/{}/0?limit=1", escaped(&topic))).await {
+    match RecordPage::read(&request, &topic, 0, "from=-0").await {
         Ok(page) => {
             let partition = corduroy_log::partition_for_key(key.as_bytes(), page.partitions);
             request.finish(Ok(()), &format!("{path}/{partition}?key={}", escaped(key)))
@@ -217,13 +225,18 @@ pub(super) async fn records(request: PageRequest, Path((topic, partition)): Path
         let key = request.query("key").unwrap_or_default();
         let of_key = if key.is_empty() { String::new() } else { format!("&key={}", escaped(key)) };
         let begin = match (at, from) {
-            ("", "") if key.is_empty() => "latest".to_owned(),
-            ("", "") => "earliest".to_owned(),
-            ("", from) => escaped(from),
-            (at, _) => format!("earliest&at={}", escaped(&format::in_utc(at))),
+            ("", "") if key.is_empty() => format!("&from=-{ROWS}"),
+            ("", "") => String::new(),
+            ("", from) => format!("&from={}", escaped(from)),
+            (at, _) => format!("&at={}", escaped(&format::in_utc(at))),
         };
-        let path = format!("/_corduroy/streams/{}/{partition}?limit={ROWS}&from={begin}{of_key}", escaped(&topic));
-        let RecordPage { partitions, start, end, next, mut records } = request.get(&path).await?;
+        let query = format!("limit={ROWS}{of_key}");
+        let page = match RecordPage::read(&request, &topic, partition, &format!("{query}{begin}")).await {
+            Err(error) if error.is("no-longer-kept") => RecordPage::read(&request, &topic, partition, &query).await,
+            page => page,
+        };
+
+        let RecordPage { partitions, start, end, next, mut records } = page?;
         let first = records.first().map(|record| record.offset).filter(|_| key.is_empty());
         let is_live = from.is_empty() && at.is_empty() && key.is_empty();
         if is_live {

@@ -7,14 +7,14 @@ use crate::{
         routes::{delete, get, post, put},
         time,
     },
-    streams::{self, NewRecordJson, RecordJson},
+    streams::{self, NewRecordJson, Page, PageQuery, RecordJson},
 };
 use axum::http::StatusCode;
-use corduroy_log::{AppendOptions, Consistency, Expect, LogError, NewRecord, ProducerStamp};
+use corduroy_log::{AppendOptions, Consistency, Expect, LogError, NewRecord, ProducerStamp, Timestamp};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json, value::RawValue};
-use std::{str::FromStr, sync::Arc, time::Duration};
+use std::{ops::Range, str::FromStr, sync::Arc, time::Duration};
 use tokio::time::timeout;
 
 /// The longest wait of a read. Proxies usually give up after a minute.
@@ -34,7 +34,9 @@ const APPEND: &[(&str, &str)] = &[
     ("epoch", "a higher one restarts the sequence, and fences lower ones. Default: 0"),
 ];
 const READ: &[(&str, &str)] = &[
-    ("from", "the first offset. Default: the first one that is kept"),
+    ("from", "the first offset; -N: that of the last N records. Default: the first one that is kept"),
+    ("at", "in place of `from`: begin with the first record at or after this time"),
+    ("key", "only records with this key. A page can then be empty before the end"),
     pages::QUERY[0],
     ("wait", "seconds to wait if there is no record yet, up to 50. Default: 0"),
     (
@@ -95,7 +97,8 @@ pub(super) fn routes() -> Vec<Route> {
 fn describe_parameter(_: &str, name: &str) -> Option<(Value, Value)> {
     let (minimum, maximum) = match name {
         "partition" | "epoch" => (0, i32::MAX as u64),
-        "from" | "expectedOffset" | "sequence" => (0, i64::MAX as u64),
+        "expectedOffset" | "sequence" => (0, i64::MAX as u64),
+        "from" => (-i64::MAX, i64::MAX as u64),
         "expectedKeyOffset" => (-1, i64::MAX as u64),
         "wait" => (0, MAX_WAIT_SECONDS),
         _ => return None,
@@ -186,8 +189,12 @@ struct RecordPage<'r> {
     records: Vec<RecordJson<'r>>,
     /// The `from` of the next read, and the offset to commit.
     next: u64,
+    /// The first offset that the partition keeps.
+    start: u64,
     /// The offset after the last record of the partition.
     end: u64,
+    /// Number of partitions of the topic.
+    partitions: usize,
     /// Identifies the topic, and the last restore of the cluster from a backup.
     restore_id: String,
 }
@@ -205,43 +212,63 @@ async fn read(request: Arc<HttpCall>) -> Result<Answer, Problem> {
     let entrance = request.entrance()?;
     entrance.check_read(topic)?;
 
-    let limit = pages::limit(&request)?;
+    let key = request.query("key").map(str::as_bytes);
+    let query = PageQuery { topic, partition, key, limit: pages::limit(&request)? };
     let wait = parameter(&request, "wait")?.unwrap_or(0);
     if wait > MAX_WAIT_SECONDS {
         return Err(Problem::malformed("wait", format!("expected at most {MAX_WAIT_SECONDS} seconds")));
     }
+
     let (start, end) = log.offsets(topic, partition, consistency(&request)).await?;
-    let from = parameter(&request, "from")?.unwrap_or(start);
+    let from = first_offset(&request, start..end).await?;
     let stored = request.query("restoreId").map(parse_history).transpose()?.unwrap_or_default();
     let (topic_id, restore_id) = entrance.check_position((topic, partition), from, stored)?;
     // A stale replica may be behind the reader.
     if from > end && !request.call.is_stale() {
         return Err(LogError::OffsetOutOfRange { partition: format!("{topic}/{partition}"), offset: from, end }.into());
     }
-    let mut records = streams::records(log, topic, partition, from..end, limit).await?;
-    if records.is_empty() && wait > 0 {
-        let mut subscription = log.subscribe(topic, partition, from)?;
-        records = tokio::select! {
+
+    let mut page = query.read(log, from..end).await?;
+    if page.records.is_empty() && page.next >= end && wait > 0 {
+        let empty = Page { records: Vec::new(), next: page.next };
+        page = tokio::select! {
             biased;
-            () = request.call.access_lost(Right::Read(topic)) => Vec::new(),
-            () = streams::node_stopping(log.clone()) => Vec::new(),
-            next = timeout(Duration::from_secs(wait), subscription.next()) => next.unwrap_or(Ok(Vec::new()))?,
+            () = request.call.access_lost(Right::Read(topic)) => empty,
+            () = streams::node_stopping(log.clone()) => empty,
+            arrived = timeout(Duration::from_secs(wait), query.wait(log, page.next)) => arrived.unwrap_or(Ok(empty))?,
         };
     }
     // The topic may have been created again meanwhile.
     entrance.check_position((topic, partition), from, History { topic_id: Some(topic_id), restore_id: None })?;
 
-    let end = records.last().map_or(end, |last| end.max(last.offset + 1));
-    records.truncate(limit);
-    entrance.count_read(&records);
+    entrance.count_read(&page.records);
     let decoder = request.call.services().decoder(topic);
-    let records = Vec::from_iter(records.iter().map(|record| RecordJson::with_value(&decoder, partition, record)));
     Ok(Answer::json(&RecordPage {
-        next: from + records.len() as u64,
-        records,
-        end,
+        records: page.records.iter().map(|record| RecordJson::with_value(&decoder, partition, record)).collect(),
+        next: page.next,
+        start,
+        end: page.records.last().map_or(end, |last| end.max(last.offset + 1)),
+        partitions: log.topic(topic).map_or(1, |found| found.partitions.len()),
         restore_id: format!("{topic_id}-{restore_id}"),
     }))
+}
+
+/// The offset at which a read begins. `kept`: the offsets that the partition has.
+async fn first_offset(request: &HttpCall, kept: Range<u64>) -> Result<u64, Problem> {
+    match (request.query("from"), request.query("at")) {
+        (None, None) => Ok(kept.start),
+        (Some(from), None) => match from.strip_prefix('-') {
+            Some(count) => Ok(kept.end.saturating_sub(number("from", count)?).max(kept.start)),
+            None => number("from", from),
+        },
+        (None, Some(at)) => {
+            let (topic, partition) = partition_of(request)?;
+            let time = Timestamp(time::parse("at", at)?);
+            let found = request.call.log()?.offset_at(topic, partition, time, consistency(request)).await?;
+            Ok(found.offset.clamp(kept.start, kept.end.max(kept.start)))
+        }
+        (Some(_), Some(_)) => Err(Problem::rule("at", "a read begins at either `from` or `at`")),
+    }
 }
 
 #[derive(Serialize, JsonSchema)]

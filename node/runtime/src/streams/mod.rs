@@ -12,7 +12,6 @@ mod position;
 mod record;
 mod sse;
 
-pub(crate) use self::record::RecordJson;
 pub use self::{
     follow::{OnTrim, Records, follow, follow_partition},
     page::records,
@@ -20,10 +19,14 @@ pub use self::{
     record::{HeaderJson, NewRecordJson, RecordContent, traceparent_of},
     sse::{check_not_lost, check_not_past_end, ends, of_topic},
 };
+pub(crate) use self::{
+    page::{Page, PageQuery},
+    record::{RecordJson, is_portable_json},
+};
 
 use crate::{
     access::{Right, RouteAccess},
-    http::{HttpCall, Route, pages::QUERY as PAGE, routes::get},
+    http::{HttpCall, Route, routes::get},
 };
 use axum::http::StatusCode;
 use corduroy_log::Log;
@@ -49,12 +52,6 @@ const STREAM: &[(&str, &str)] = &[
     ("from", "earliest, latest (default), or the first offset: 17 of one partition, 0:17,1:20 of several"),
     ("key", "only records with this key"),
 ];
-const RECORDS: &[(&str, &str)] = &[
-    PAGE[0],
-    ("from", "earliest, latest (default), or the first offset"),
-    ("at", "only records at or after this time"),
-    ("key", "only records with this key; `from` is then earliest by default. A page can be empty before the end"),
-];
 
 pub(crate) fn routes() -> Vec<Route> {
     vec![
@@ -63,14 +60,5 @@ pub(crate) fn routes() -> Vec<Route> {
             .media("text/event-stream")
             .response(StatusCode::OK, "server-sent events; Last-Event-ID resumes the stream")
             .refuses(&["unknown-topic", "rule-violated"]),
-        get(
-            "/_corduroy/streams/{topic}/{partition}",
-            "Browse the records of a partition, as the console does",
-            RouteAccess::Topic,
-            page::page,
-        )
-        .query(RECORDS)
-        .json::<page::Page<'_>>(StatusCode::OK, "one page of records, and the range of available offsets")
-        .refuses(&["unknown-topic"]),
     ]
 }

@@ -1,11 +1,8 @@
-//! `/_corduroy/streams/{topic}/{partition}`: the records of a partition, one page at a time.
-use super::{follow, position::Position, record::RecordJson};
-use crate::http::{Answer, HttpCall, Problem, pages, time};
-use corduroy_log::{Consistency, Log, LogError, Record, Timestamp};
+//! Reads the records of a partition, one page at a time.
+use super::{follow, position::Position};
+use corduroy_log::{Consistency, Log, LogError, Record};
 use futures::StreamExt as _;
-use schemars::JsonSchema;
-use serde::Serialize;
-use std::{ops::Range, sync::Arc, time::Duration};
+use std::{ops::Range, time::Duration};
 use tokio::time::{Instant, timeout};
 
 /// A page ends once its records have this many bytes.
@@ -15,54 +12,21 @@ const READ_TIMEOUT: Duration = Duration::from_secs(5);
 /// A page of a search for a key ends after this time.
 const SEARCH_TIME: Duration = Duration::from_secs(2);
 
-/// The JSON of a page.
-#[derive(Serialize, JsonSchema)]
-pub(crate) struct Page<'r> {
-    /// Number of partitions of the topic.
-    partitions: usize,
-    /// First available offset, and the offset after the last one.
-    start: u64,
-    end: u64,
-    /// The `from` of the next page.
-    next: u64,
-    records: Vec<RecordJson<'r>>,
+/// Which records to read.
+pub(crate) struct PageQuery<'a> {
+    pub(crate) topic: &'a str,
+    pub(crate) partition: u32,
+    /// Only records with this key.
+    pub(crate) key: Option<&'a [u8]>,
+    /// The most records of a page.
+    pub(crate) limit: usize,
 }
 
-pub(crate) async fn page(request: Arc<HttpCall>) -> Result<Answer, Problem> {
-    let log = request.call.log()?;
-    let topic = request.param("topic");
-    let limit = pages::limit(&request)?;
-    let number =
-        |name: &str, text: &str| text.parse::<u64>().map_err(|_| Problem::malformed(name, "expected a number"));
-    let partition = u32::try_from(number("partition", request.param("partition"))?).unwrap_or(u32::MAX);
-    let failed = |error: LogError| match error {
-        LogError::UnknownTopic(_) | LogError::PartitionOutOfRange { .. } => {
-            Problem::unknown("topic", &format!("{topic}/{partition}"))
-        }
-        other => Problem::of_read(&other, &format!("{topic}/{partition}")),
-    };
-    let (start, end) = log.offsets(topic, partition, Consistency::Stale).await.map_err(failed)?;
-    let from: u64 = match (request.query("at"), request.query("from")) {
-        (Some(time), _) => {
-            let time = Timestamp(time::parse("at", time)?);
-            log.offset_at(topic, partition, time, Consistency::Stale).await.map_err(failed)?.offset
-        }
-        (None, Some("earliest")) => start,
-        (None, None) if request.query("key").is_some() => start,
-        (None, None | Some("latest")) => end.saturating_sub(limit as u64),
-        (None, Some(offset)) => number("from", offset)?,
-    };
-    let offsets = from.clamp(start, end.max(start))..end;
-    let (records, next) = match request.query("key") {
-        Some(key) => records_of_key(log, topic, partition, key.as_bytes(), offsets, limit).await,
-        None => scan(log, topic, partition, None, offsets, limit).await,
-    }
-    .map_err(failed)?;
-    request.entrance()?.count_read(&records);
-    let decoder = request.call.services().decoder(topic);
-    let records = records.iter().map(|record| RecordJson::new(&decoder, partition, record)).collect();
-    let partitions = log.topic(topic).map_or(1, |found| found.partitions.len());
-    Ok(Answer::json(&Page { partitions, start, end, next, records }))
+/// Records in the order of their offsets.
+pub(crate) struct Page {
+    pub(crate) records: Vec<Record>,
+    /// The offset at which the next page begins.
+    pub(crate) next: u64,
 }
 
 /// Reads up to `limit` records at existing offsets, also of partitions that this node holds no replica of. Stops
@@ -74,53 +38,64 @@ pub async fn records(
     offsets: Range<u64>,
     limit: usize,
 ) -> Result<Vec<Record>, LogError> {
-    Ok(scan(log, topic, partition, None, offsets, limit).await?.0)
+    Ok(PageQuery { topic, partition, key: None, limit }.read(log, offsets).await?.records)
 }
 
-/// As [`scan`]. Uses the key index if this node has one.
-async fn records_of_key(
-    log: &Log,
-    topic: &str,
-    partition: u32,
-    key: &[u8],
-    offsets: Range<u64>,
-    limit: usize,
-) -> Result<(Vec<Record>, u64), LogError> {
-    if let Ok(here) = log.partition(topic, partition)
-        && let Ok(page) = here.read_key(key, offsets.start, PAGE_BYTES as u64, limit as u32, Consistency::Stale).await
-    {
-        return Ok((page.records, page.next));
+impl PageQuery<'_> {
+    /// Reads a page at existing offsets. A search for a key uses the key index if this node has one.
+    pub(crate) async fn read(&self, log: &Log, offsets: Range<u64>) -> Result<Page, LogError> {
+        if let Some(key) = self.key
+            && let Ok(here) = log.partition(self.topic, self.partition)
+            && let Ok(found) =
+                here.read_key(key, offsets.start, PAGE_BYTES as u64, self.limit as u32, Consistency::Stale).await
+            && (found.start..=found.end).contains(&offsets.start)
+            && found.end >= offsets.end
+        {
+            return Ok(Page { records: found.records, next: found.next });
+        }
+        self.scan(log, offsets).await
     }
-    scan(log, topic, partition, Some(key), offsets, limit).await
-}
 
-/// Returns the records, or those of a key, and the offset at which it has stopped.
-async fn scan(
-    log: &Log,
-    topic: &str,
-    partition: u32,
-    key: Option<&[u8]>,
-    offsets: Range<u64>,
-    limit: usize,
-) -> Result<(Vec<Record>, u64), LogError> {
-    let began = Instant::now();
-    let mut position = Position::default();
-    position.start_at(partition, offsets.start);
-    let mut records = follow::follow(log, topic, &[partition], &position, follow::OnTrim::Fail)?;
-    let mut found = Vec::new();
-    let mut bytes = 0;
-    let mut next = offsets.start;
-    while next < offsets.end && found.len() < limit && bytes < PAGE_BYTES {
-        let missing = || LogError::Unavailable(format!("{topic}/{partition} returned no record at offset {next}"));
-        let record = timeout(READ_TIMEOUT, records.next()).await.map_err(|_| missing())?;
-        let (_, record) = record.ok_or_else(missing)??;
-        next = record.offset + 1;
-        if key.is_none_or(|key| record.key.as_deref() == Some(key)) {
-            bytes += record.size() as usize;
-            found.push(record);
-        } else if began.elapsed() > SEARCH_TIME {
-            break;
+    /// Waits for the first page with records from an offset on.
+    pub(crate) async fn wait(&self, log: &Log, from: u64) -> Result<Page, LogError> {
+        let mut subscription = log.subscribe(self.topic, self.partition, from)?;
+        loop {
+            let arrived = subscription.next().await?.into_iter();
+            let records = Vec::from_iter(arrived.filter(|record| self.matches(record)).take(self.limit));
+            if let Some(next) = records.last().map(|last| last.offset + 1) {
+                return Ok(Page { records, next });
+            }
         }
     }
-    Ok((found, next))
+
+    fn matches(&self, record: &Record) -> bool {
+        self.key.is_none_or(|key| record.key.as_deref() == Some(key))
+    }
+
+    async fn scan(&self, log: &Log, offsets: Range<u64>) -> Result<Page, LogError> {
+        let PageQuery { topic, partition, limit, .. } = *self;
+        let began = Instant::now();
+        let mut position = Position::default();
+        position.start_at(partition, offsets.start);
+        let mut records = follow::follow(log, topic, &[partition], &position, follow::OnTrim::Fail)?;
+
+        let mut page = Page { records: Vec::new(), next: offsets.start };
+        let mut bytes = 0;
+        while page.next < offsets.end && page.records.len() < limit && bytes < PAGE_BYTES {
+            let offset = page.next;
+            let missing =
+                || LogError::Unavailable(format!("{topic}/{partition} returned no record at offset {offset}"));
+            let record = timeout(READ_TIMEOUT, records.next()).await.map_err(|_| missing())?;
+            let (_, record) = record.ok_or_else(missing)??;
+
+            page.next = record.offset + 1;
+            if self.matches(&record) {
+                bytes += record.size() as usize;
+                page.records.push(record);
+            } else if began.elapsed() > SEARCH_TIME {
+                break;
+            }
+        }
+        Ok(page)
+    }
 }

@@ -46,7 +46,8 @@ impl<'r> RecordContent<'r> {
     }
 }
 
-fn is_portable_json(text: &str) -> bool {
+/// Whether a text is JSON that common parsers accept, also inside another document.
+pub(crate) fn is_portable_json(text: &str) -> bool {
     let nested = || [&"[".repeat(OUTER_LEVELS), text, &"]".repeat(OUTER_LEVELS)].concat();
     serde_json::from_str::<&RawValue>(text).is_ok() && serde_json::from_str::<Value>(&nested()).is_ok()
 }

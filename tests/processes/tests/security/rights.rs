@@ -131,7 +131,7 @@ async fn audit_log_has_outcomes_and_objects(cluster: &mut Cluster) {
     for request in [
         "GET /_corduroy/inspect/payment/7",
         "GET /notifications",
-        "GET /_corduroy/streams/stock/0",
+        "GET /_corduroy/topics/stock/partitions/0/records",
         "DELETE /_corduroy/webhooks/7",
     ] {
         ask(cluster, &otto, request, None).await;
@@ -192,7 +192,7 @@ async fn audit_log_has_outcomes_and_objects(cluster: &mut Cluster) {
         "otto Succeeded POST /_corduroy/webhooks clicks to https://hooks.example/a ",
         "otto Refused GET /_corduroy/inspect/payment/7: needs read:payment",
         "otto Refused GET /notifications",
-        "otto Refused GET /_corduroy/streams/stock/0: needs read:stock",
+        "otto Refused GET /_corduroy/topics/stock/partitions/0/records: needs read:stock",
         "otto Failed DELETE /_corduroy/webhooks/7: ",
     ];
     let client = cluster.client().await;

@@ -46,8 +46,8 @@ pub(crate) async fn records_are_found_by_offset_and_time(live: &LiveNode) {
     assert_eq!((&cluster["nodes"][0]["id"], cluster["nodes"].as_array().map(Vec::len)), (&json!(1), Some(1)));
     let of_orders = cluster["partitions"].as_array().expect("a list").iter().filter(|found| found["topic"] == "order");
     let fullest = of_orders.max_by_key(|found| found["endOffset"].as_u64()).expect("the topic has partitions");
-    let path = format!("/_corduroy/streams/order/{}", fullest["partition"]);
-    let all = live.get(&format!("{path}?from=earliest")).await.is(200);
+    let path = format!("/_corduroy/topics/order/partitions/{}/records", fullest["partition"]);
+    let all = live.get(&path).await.is(200);
     let end = all["end"].as_u64().expect("an offset");
     let records = all["records"].as_array().expect("a list");
     assert_eq!((all["start"].as_u64(), all["partitions"].as_u64()), (Some(0), Some(4)));
@@ -55,16 +55,22 @@ pub(crate) async fn records_are_found_by_offset_and_time(live: &LiveNode) {
     assert_eq!(offsets, (0..end).collect::<Vec<_>>());
     let of = async |query: &str| live.get(&format!("{path}?{query}")).await.is(200)["records"].clone();
     assert_eq!(of("from=2&limit=3").await, json!(records[2..5]));
-    assert_eq!(of("limit=2").await, json!(records[records.len() - 2..]));
+    assert_eq!(of("from=-2").await, json!(records[records.len() - 2..]));
     assert_eq!(of(&format!("from={end}")).await, json!([]));
     for wanted in records.iter().step_by(3) {
         let since = records.iter().position(|record| record["time"] == wanted["time"]).expect("a listed record");
         assert_eq!(of(&format!("at={}&limit=1", text(&wanted["time"]))).await, json!([records[since]]));
     }
     assert_eq!(of("at=2999-01-01").await, json!([]));
-    live.get("/_corduroy/streams/order/4").await.refuses(404, "unknown-topic");
-    live.get("/_corduroy/streams/nothing/0").await.refuses(404, "unknown-topic");
-    live.get("/_corduroy/streams/order/x").await.refuses(400, "malformed");
+    live.get(&format!("{path}?at=2999-01-01&from=0")).await.refuses(422, "rule-violated");
+
+    let key = &records[0]["key"];
+    let of_key = Vec::from_iter(records.iter().filter(|record| record["key"] == *key));
+    assert!(of_key.len() < records.len());
+    assert_eq!(of(&format!("key={}", text(key))).await, json!(of_key));
+    live.get("/_corduroy/topics/order/partitions/4/records").await.refuses(404, "unknown-topic");
+    live.get("/_corduroy/topics/nothing/partitions/0/records").await.refuses(404, "unknown-topic");
+    live.get("/_corduroy/topics/order/partitions/x/records").await.refuses(400, "malformed");
 }
 
 pub(crate) async fn console_shows_orders_and_its_forms_take_effect_once(live: &LiveNode) {
