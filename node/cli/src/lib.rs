@@ -86,7 +86,7 @@ pub use corduroy_node::{
     projection, prost, schemars,
     service::{
         self, Aggregate, At, Contract, Decide, Effect, EffectError, EffectResult, FoundPage, Head, IndexKey,
-        IndexQuery, Input, Job, Origin, Raw, Received, Refusal, Routes, Service, Sources, Storable, Timestamp,
+        IndexQuery, Input, Job, Origin, Raw, Received, Recipients, Refusal, Service, Sources, Storable, Timestamp,
         Unreadable, contract, protobuf,
     },
 };

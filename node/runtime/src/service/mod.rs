@@ -60,7 +60,7 @@ pub use self::{
     index::{FoundPage, IndexKey, IndexQuery, IndexValue},
     json::{Content, Decoder},
     refusal::Refusal,
-    sources::{Received, Routes, Sources, Unreadable},
+    sources::{Received, Recipients, Sources, Unreadable},
 };
 pub(crate) use self::{
     decide::{Fault, Outcome, Reply},
@@ -263,7 +263,7 @@ impl<S: Service> Head<'_, S> {
 #[derive(Clone, Copy, Debug)]
 pub struct Input<'a, S: Service> {
     /// Key of the aggregate. For a command that was routed to a partition instead of an aggregate, the key given to
-    /// [`Routes::to_partition`] or [`Routes::to_each`].
+    /// [`Recipients::to_partition`] or [`Recipients::to_each`].
     pub key: &'a str,
     /// The command to execute.
     pub command: &'a S::Command,

@@ -4,7 +4,8 @@ use bytes::Bytes;
 use corduroy_log::{NewRecord, Timestamp};
 use corduroy_proto::{Header, runtime as pb};
 
-type Route<S> = Box<dyn Fn(&pb::SourceCause, &NewRecord, &mut Routes<'_, S>) -> Result<(), Unreadable> + Send + Sync>;
+type Route<S> =
+    Box<dyn Fn(&pb::SourceCause, &NewRecord, &mut Recipients<'_, S>) -> Result<(), Unreadable> + Send + Sync>;
 
 /// The sources of a service. To declare one subscribes to it.
 ///
@@ -32,7 +33,7 @@ impl<S: Service> Sources<S> {
     /// Reads the events of a service.
     pub fn events<C: Contract>(
         &mut self,
-        route: impl Fn(Received<C::Event>, &mut Routes<'_, S>) + Send + Sync + 'static,
+        route: impl Fn(Received<C::Event>, &mut Recipients<'_, S>) + Send + Sync + 'static,
     ) {
         self.services.push(C::NAME);
         self.add(C::NAME, C::read_event, route);
@@ -42,7 +43,7 @@ impl<S: Service> Sources<S> {
     pub fn topic<T: Storable>(
         &mut self,
         topic: &str,
-        route: impl Fn(Received<T>, &mut Routes<'_, S>) + Send + Sync + 'static,
+        route: impl Fn(Received<T>, &mut Recipients<'_, S>) + Send + Sync + 'static,
     ) {
         self.add(topic, T::from_stored, route);
     }
@@ -51,7 +52,7 @@ impl<S: Service> Sources<S> {
         &mut self,
         topic: &str,
         read: Read<T>,
-        route: impl Fn(Received<T>, &mut Routes<'_, S>) + Send + Sync + 'static,
+        route: impl Fn(Received<T>, &mut Recipients<'_, S>) + Send + Sync + 'static,
     ) {
         let route: Route<S> =
             Box::new(move |source, record, to| Received::decode(read, source, record).map(|data| route(data, to)));
@@ -63,7 +64,7 @@ impl<S: Service> Sources<S> {
     pub fn oneof<C: Contract, K: 'static>(
         &mut self,
         field: fn(C::Event) -> Option<K>,
-        route: impl Fn(K, &pb::SourceCause, &mut Routes<'_, S>) -> Result<(), Unreadable> + Send + Sync + 'static,
+        route: impl Fn(K, &pb::SourceCause, &mut Recipients<'_, S>) -> Result<(), Unreadable> + Send + Sync + 'static,
     ) {
         let route: Route<S> = Box::new(move |source, record, to| {
             let unknown = || Unreadable(format!("unknown event type in topic {}", C::NAME));
@@ -102,10 +103,10 @@ impl<S: Service> Sources<S> {
         place: &'a Place,
         source: &pb::SourceCause,
         record: &NewRecord,
-    ) -> Result<Routes<'a, S>, Unreadable> {
+    ) -> Result<Recipients<'a, S>, Unreadable> {
         let found = self.routes.iter().find(|(topic, _)| *topic == source.topic);
         let (_, route) = found.ok_or_else(|| Unreadable(format!("{} is no source of {}", source.topic, S::NAME)))?;
-        let mut routes = Routes { place, commands: Vec::new(), can_wait: false, invalid: None };
+        let mut routes = Recipients { place, commands: Vec::new(), can_wait: false, invalid: None };
         route(source, record, &mut routes)?;
         routes.invalid.take().map_or(Ok(routes), Err)
     }
@@ -174,14 +175,14 @@ pub(crate) fn text_key(record: &NewRecord) -> &str {
 pub struct Unreadable(pub String);
 
 /// Collects the commands that a source makes from an event.
-pub struct Routes<'a, S: Service> {
+pub struct Recipients<'a, S: Service> {
     pub(crate) place: &'a Place,
     pub(crate) commands: Vec<(String, S::Command)>,
     pub(crate) can_wait: bool,
     invalid: Option<Unreadable>,
 }
 
-impl<S: Service> Routes<'_, S> {
+impl<S: Service> Recipients<'_, S> {
     /// Sends a command to an aggregate of this service.
     pub fn send(&mut self, key: impl Into<String>, command: S::Command) {
         let key = key.into();

@@ -22,7 +22,7 @@ pub(crate) struct RoutedEvent {
     pub inputs: Result<Vec<pb::Input>, (Box<pb::Input>, String)>,
     /// Size of the inputs. 0: there are none.
     pub bytes: usize,
-    /// See [`Routes::can_wait`](crate::service::Routes::can_wait).
+    /// See [`Recipients::can_wait`](crate::service::Recipients::can_wait).
     pub can_wait: bool,
 }
 

@@ -3,7 +3,7 @@
 //! Requests of an order to other services and its internal events are left out. Customers get the results.
 use super::{Account, SEED};
 use crate::order::rules::subjects;
-use corduroy_node::service::{Routes, Sources, Unreadable};
+use corduroy_node::service::{Recipients, Sources, Unreadable};
 use corduroy_proto::runtime::SourceCause;
 use corduroy_shop_proto::{
     account::{self as pb, command::Command, seed::What},
@@ -24,7 +24,7 @@ pub(crate) fn sources(on: &mut Sources<Account>) {
 }
 
 /// Sends an event to the account of its customer, and a seed to all partitions.
-fn route(target: Target, source: &SourceCause, to: &mut Routes<'_, Account>) -> Result<(), Unreadable> {
+fn route(target: Target, source: &SourceCause, to: &mut Recipients<'_, Account>) -> Result<(), Unreadable> {
     match target {
         // Without a customer id there is no account. An id with a slash is invalid.
         Target::Customer(customer, _) if customer.is_empty() || customer.contains('/') => {}

@@ -1,6 +1,6 @@
 //! Turns events of other services into commands for orders: answers to requests for holds, and issued vouchers.
 use super::{Order, work};
-use corduroy_node::service::{Routes, Sources, Unreadable};
+use corduroy_node::service::{Recipients, Sources, Unreadable};
 use corduroy_proto::runtime::SourceCause;
 use corduroy_shop_proto::{delivery, order as pb, payment, stock, voucher};
 use pb::{HoldStatus, Participant, command::Command};
@@ -38,7 +38,7 @@ pub(crate) fn sources(on: &mut Sources<Order>) {
 fn route(
     parsed: Option<ParticipantAnswer>,
     source: &SourceCause,
-    to: &mut Routes<'_, Order>,
+    to: &mut Recipients<'_, Order>,
 ) -> Result<(), Unreadable> {
     let Some(ParticipantAnswer { participant, status, hold, refusal, available }) = parsed else { return Ok(()) };
     let Some((order, incarnation, attempt)) = hold else {
@@ -58,7 +58,7 @@ fn route(
     Ok(())
 }
 
-fn from_voucher(event: voucher::event::Event, to: &mut Routes<'_, Order>) {
+fn from_voucher(event: voucher::event::Event, to: &mut Recipients<'_, Order>) {
     if let voucher::event::Event::Issued(issued) = event {
         let relative = issued.kind() == voucher::Kind::Relative;
         let (code, strategy, value) = (issued.code, issued.strategy, issued.value);
