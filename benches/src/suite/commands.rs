@@ -79,8 +79,7 @@ pub(super) fn with_counter(app: App) -> App {
     ) -> Result<Json<Count>, Problem> {
         counter.send(&key, &add).await.map(Json)
     }
-    let http = Http::new(Router::new().route("/counters/{key}", post(add)));
-    app.service(Counter).http(http.needs("POST /counters/{key}", Right::Write(Counter::NAME)))
+    app.service(Counter).http(Routes::new().route("/counters/{key}", post(add).needs(Right::Write(Counter::NAME))))
 }
 
 /// The result of `commands`.

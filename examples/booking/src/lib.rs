@@ -13,7 +13,7 @@ use corduroy::prelude::*;
 use seats::{Command, Order, Seat, Seats};
 
 async fn hold(seats: Caller<Seats>, Path(seat): Path<String>, customer: Json<String>) -> Result<Json<Seat>, Problem> {
-    let order = Order { id: seats.new_key()?, seat: seat.clone(), customer: customer.0 };
+    let order = Order { id: seats.new_key(), seat: seat.clone(), customer: customer.0 };
     seats.send(&seat, &Command::Hold(order)).await.map(Json)
 }
 
@@ -22,13 +22,14 @@ async fn show(seats: Caller<Seats>, Path(seat): Path<String>) -> Result<Json<Sea
 }
 
 pub fn app(seats: Seats) -> App {
-    let router = Router::new()
-        .route("/seats/{seat}", get(show).post(hold))
+    let routes = Routes::new()
+        .route("/seats/{seat}", [get(show), post(hold)])
         .route("/customers/{customer}", get(sales::seats_of))
+        .needs(Right::Read("seats"))
         // Accepts all cards, until the setting `cards.url` names a real processor.
-        .route("/demo-cards", post(StatusCode::OK));
-    let http = Http::new(router).public("/demo-cards").needs(Http::OTHERS, Right::Read("seats"));
-    let app = App::new("booking").service(seats).service(billing::Billing).projection(sales::open).http(http);
+        .route("/demo-cards", post(StatusCode::OK).public());
+
+    let app = App::new("booking").service(seats).service(billing::Billing).projection(sales::open).http(routes);
     app.node(|node, settings| {
         let url = settings.get("cards.url").unwrap_or("http://127.0.0.1:8001/demo-cards".to_owned());
         node.effect(move |job| billing::call_processor(url, job))

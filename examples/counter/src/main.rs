@@ -32,8 +32,6 @@ async fn show(counter: Caller<Counter>, Path(name): Path<String>) -> Result<Json
 }
 
 fn main() -> ExitCode {
-    let http = Http::new(Router::new().route("/counters/{name}", get(show).post(add)))
-        .needs("GET /counters/{name}", Right::Read("counter"))
-        .needs("POST /counters/{name}", Right::Write("counter"));
-    App::new("counter").service(Counter).http(http).main()
+    let counter = [get(show).needs(Right::Read("counter")), post(add).needs(Right::Write("counter"))];
+    App::new("counter").service(Counter).http(Routes::new().route("/counters/{name}", counter)).main()
 }

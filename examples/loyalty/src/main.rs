@@ -3,7 +3,7 @@ use corduroy::{
     ProblemKind,
     axum::response::Response,
     cli::{Failure, Format, HttpArgs, Request},
-    console::{Page, PageRequest},
+    console::{ConsolePage, PageRequest},
     prelude::*,
 };
 use corduroy_shop::Shop;
@@ -16,7 +16,7 @@ fn main() -> ExitCode {
         .http(routes())
         .problems(&[TOO_FEW_POINTS])
         .command("Loyalty", "points", points)
-        .page(Page::new("points", get(points_page)).link("Shop", "Points", Right::Read("loyalty")))
+        .page(ConsolePage::new("points", get(points_page)).link("Shop", "Points", Right::Read("loyalty")))
         .main()
 }
 
@@ -28,13 +28,10 @@ const TOO_FEW_POINTS: ProblemKind = ProblemKind::new(
     "Spend at most `balance`.",
 );
 
-fn routes() -> Http {
-    let router = Router::new()
-        .route("/loyalty/{customer}", get(balance))
-        .route("/loyalty/{customer}/spend/{points}", post(spend));
-    Http::new(router)
-        .needs("/loyalty/{customer}", Right::Read("loyalty"))
-        .needs("/loyalty/{customer}/spend/{points}", Right::Write("loyalty"))
+fn routes() -> Routes {
+    Routes::new()
+        .route("/loyalty/{customer}", get(balance).needs(Right::Read("loyalty")))
+        .route("/loyalty/{customer}/spend/{points}", post(spend).needs(Right::Write("loyalty")))
 }
 
 async fn balance(loyalty: Caller<Loyalty>, Path(customer): Path<String>) -> Result<Json<Points>, Problem> {
@@ -62,7 +59,7 @@ fn points(args: PointsArgs, format: Option<Format>) -> Result<(), Failure> {
 }
 
 async fn points_page(request: PageRequest, loyalty: Caller<Loyalty>) -> Result<Response, Problem> {
-    let (customers, _next) = loyalty.list("", "", 1000).await?;
-    let total: u128 = customers.iter().map(|(_, points)| u128::from(points.balance)).sum();
+    let customers = loyalty.list("", "", 1000).await?.rows;
+    let total: u128 = customers.iter().map(|customer| u128::from(customer.state.balance)).sum();
     Ok(request.html("Points", &format!("<p>The first {} customers have {total} points.</p>", customers.len())))
 }

@@ -55,7 +55,7 @@ async fn each_sale_is_once_in_sqlite_and_postgres_when_nodes_are_killed() -> Res
     };
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let settings = format!("[cards]\nurl = \"http://{}/\"\n", listener.local_addr().unwrap());
-    tokio::spawn(axum::serve(listener, Router::new().route("/", post(processor))).into_future());
+    tokio::spawn(axum::serve(listener, axum::Router::new().route("/", axum::routing::post(processor))).into_future());
 
     let mut cluster = Cluster::prepare(&DataArgs { data: std::env::temp_dir(), keep: false, secure: true }, 3, &[])?;
     cluster.use_program(env!("CARGO_BIN_EXE_reporting"));

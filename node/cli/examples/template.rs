@@ -66,10 +66,8 @@ async fn show(accounts: Caller<Accounts>, Path(name): Path<String>) -> Response 
 }
 
 fn app() -> App {
-    let http = Http::new(Router::new().route("/accounts/{name}", get(show).post(change)))
-        .needs("GET /accounts/{name}", Right::Read("accounts"))
-        .needs("POST /accounts/{name}", Right::Write("accounts"));
-    App::new("template").service(Accounts).http(http)
+    let account = [get(show).needs(Right::Read("accounts")), post(change).needs(Right::Write("accounts"))];
+    App::new("template").service(Accounts).http(Routes::new().route("/accounts/{name}", account))
 }
 
 fn main() -> ExitCode {

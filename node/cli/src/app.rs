@@ -6,8 +6,8 @@ use crate::{
 use corduroy_node::{
     Builder, Node, NodeHandle, StartError,
     config::{self, ConfigError, NodeConfig, SettingsReader, Sources},
-    console::Page,
-    http::{Http, ProblemKind},
+    console::ConsolePage,
+    http::{ProblemKind, Routes},
     program,
     projection::{DataDir, Projection, ProjectionError},
     service::{Decoder, Effect, EffectResult, Job, Service},
@@ -102,10 +102,9 @@ impl App {
         self.node(move |node, _| node.projection(open.clone()))
     }
 
-    /// Serves an axum router, or an [`Http`] with its rules of access, on the HTTP port of every node. Call it once.
-    pub fn http(self, http: impl Into<Http>) -> Self {
-        let http = http.into();
-        self.node(move |node, _| node.http(http.clone()))
+    /// Adds routes to the HTTP port of every node.
+    pub fn http(self, routes: Routes) -> Self {
+        self.node(move |node, _| node.http(routes.clone()))
     }
 
     /// Gives refusals their HTTP statuses.
@@ -115,7 +114,7 @@ impl App {
     }
 
     /// Adds a page to the console.
-    pub fn page(self, page: Page) -> Self {
+    pub fn page(self, page: ConsolePage) -> Self {
         self.node(move |node, _| node.pages([page.clone()]))
     }
 
@@ -238,7 +237,10 @@ impl App {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use corduroy_node::axum::{self, Extension, Router, routing::get};
+    use corduroy_node::{
+        axum::{self, Extension},
+        http::get,
+    };
 
     /// Has the examples of `docs/use`.
     #[test]
@@ -246,13 +248,13 @@ mod tests {
         async fn show(Extension(hold): Extension<Duration>) -> String {
             format!("seats are held for {hold:?}")
         }
-        let routes = || Http::new(Router::new().route("/hold", get(show))).public("GET /hold");
+        let routes = || Routes::new().route("/hold", get(show).public());
         let app = App::new("tickets").node(|node, settings| {
             let minute = Duration::from_secs(60);
             node.share(settings.time("seats.hold", 10 * minute, minute..=60 * minute))
         });
         let app = app.task(async move |node: NodeHandle| {
-            let router = node.router(routes()).expect("the rules name existing routes");
+            let router = node.router(routes()).expect("the routes are valid");
             let address = SocketAddr::from(([127, 0, 0, 1], node.http_port() + 1000));
             let listener = tokio::net::TcpListener::bind(address).await.expect("the port is free");
             // With the addresses of clients, for the audit log.

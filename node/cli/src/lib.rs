@@ -10,7 +10,7 @@
 //! #     fn decide(&self, _: &u64, _: u64, _: &mut Decide<Self>) -> Result<(), Refusal> { Ok(()) }
 //! #     fn evolve(_: &mut u64, _: &u64) {}
 //! # }
-//! # fn routes() -> Router { Router::new() }
+//! # fn routes() -> Routes { Routes::new() }
 //! fn main() -> ExitCode {
 //!     corduroy::App::new("counter").service(Counter).http(routes()).main()
 //! }
@@ -22,7 +22,7 @@
 //! |---|---|
 //! | write the rules of a service | [`Aggregate`], and the module [`service`] |
 //! | call the outside, keep a read model | [`Effect`], [`projection`] |
-//! | serve HTTP | [`Http`] for a plain axum router, [`Caller`] in its handlers, [`ProblemKind`] for statuses |
+//! | serve HTTP | [`Routes`], [`Caller`] in their handlers, [`ProblemKind`] for statuses |
 //! | add subcommands, console pages, tasks or settings | [`App`], [`cli`], [`console`] |
 //! | test | `testing` (with the feature `testing`) for rules and simulations, [`cluster`] for processes |
 //!
@@ -73,6 +73,8 @@ mod records;
 mod request;
 
 pub use app::{App, Plugin};
+/// The log of a node, as [`Services::log`] and [`Node::log`] return it.
+pub use corduroy_log as log;
 #[cfg(feature = "testing")]
 pub use corduroy_node::testing;
 pub use corduroy_node::{
@@ -82,13 +84,14 @@ pub use corduroy_node::{
     client::{self, Services},
     config::SettingsReader,
     console, grpc,
-    http::{self, Caller, Http, Json, Operation, Problem, ProblemKind},
+    http::{self, Caller, Json, Problem, ProblemKind, Routes},
     projection, prost, schemars,
     service::{
-        self, Aggregate, At, Contract, Decide, Effect, EffectError, EffectResult, FoundPage, Head, IndexKey,
-        IndexQuery, Input, Job, Origin, Raw, Received, Recipients, Refusal, Service, Sources, Storable, Timestamp,
-        Unreadable, contract, protobuf,
+        self, Aggregate, At, Contract, Decide, Effect, EffectError, EffectResult, Head, IndexKey, IndexQuery, Input,
+        Job, Origin, Page, Raw, Received, Recipients, Refusal, Service, Sources, Storable, Timestamp, Unreadable,
+        contract, protobuf,
     },
+    streams,
 };
 #[doc(hidden)]
 pub use new::NewProject;
@@ -98,15 +101,11 @@ pub use tokio;
 /// What most programs need: `use corduroy::prelude::*;`.
 pub mod prelude {
     pub use crate::{
-        Aggregate, App, Caller, Decide, Effect, EffectError, EffectResult, FoundPage, Http, IndexKey, IndexQuery, Job,
-        Json, Problem, Refusal, Right, Sources, Timestamp,
-        axum::{
-            Extension, Router,
-            extract::{Path, Query},
-            http::StatusCode,
-            routing::{delete, get, post, put},
-        },
+        Aggregate, App, Caller, Decide, Effect, EffectError, EffectResult, IndexKey, IndexQuery, Job, Json, Page,
+        Problem, Refusal, Right, Routes, Sources, Timestamp,
+        axum::{Extension, extract::State, http::StatusCode},
         contract,
+        http::{Path, Query, delete, get, patch, post, put},
         projection::{Batch, DataDir, Projection, ProjectionError, RunsOn},
     };
     pub use std::{process::ExitCode, time::Duration};

@@ -9,9 +9,9 @@
 //!
 //! **Invariant**: a view only tells which aggregates to look at. Results are read from the state, and are returned only
 //! if they still match there.
-use crate::service::{FoundPage, IndexKey, IndexQuery, Service, Storable as _, encoded, key_of_entry};
+use crate::service::{IndexKey, IndexQuery, Page, Service, encoded, key_of_entry};
 use crate::{
-    client::{QueryResult, Services, decode_error},
+    client::{QueryResult, Selection, Services},
     replica::{Replica, state::State},
     server::response_size::take_fitting,
 };
@@ -113,12 +113,6 @@ pub(crate) fn answer<S: Service, M: Send>(replica: &Replica<S, M>, limit: usize,
     pb::QueryAnswer { aggregates, more: is_full || found.len() == limit, ..answer }
 }
 
-fn decoded<S: Service>(aggregates: Vec<pb::StoredAggregate>) -> Result<Vec<(String, S::State)>, LogError> {
-    let decode =
-        |found: pb::StoredAggregate| Ok((found.key, S::State::from_answer(&found.state).map_err(decode_error)?));
-    aggregates.into_iter().map(decode).collect()
-}
-
 impl<W: World> Services<W> {
     /// Finds aggregates of all partitions by an index. The page is full unless it is the last one, or has 16 MiB. Each
     /// partition is read at its own moment, with the consistency that `consistency` returns for its number. Also returns
@@ -130,7 +124,7 @@ impl<W: World> Services<W> {
         &self,
         query: &IndexQuery,
         consistency: impl Fn(u32) -> Consistency,
-    ) -> Result<(FoundPage<S::State>, Vec<QueryResult<()>>), LogError> {
+    ) -> Result<(Page<S::State>, Vec<QueryResult<()>>), LogError> {
         query.check_index::<S>().map_err(LogError::Invalid)?;
         let (after, before) = query.bounds().map_err(|(name, why)| LogError::Invalid(format!("{name}: {why}")))?;
         let partitions = self.partitions(S::NAME).ok_or_else(|| LogError::UnknownTopic(S::NAME.into()))?;
@@ -160,7 +154,7 @@ impl<W: World> Services<W> {
             let Some(horizon) = horizon else { break None };
             call.after = horizon;
         };
-        Ok((FoundPage { aggregates: decoded::<S>(page)?, next }, reads))
+        Ok((Page::of(page, next).decode()?, reads))
     }
 
     /// Finds the aggregates of one partition whose [`Service::index`] contains `by`, ordered by key and after the key
@@ -177,13 +171,7 @@ impl<W: World> Services<W> {
         after: &str,
         limit: u32,
         consistency: Consistency,
-    ) -> Result<QueryResult<FoundPage<S::State>>, LogError> {
-        let (after, before) = by.bounds_after(after);
-        let find = pb::FindCall { after: after.into(), before: before.into(), limit };
-        let found = self.query(S::NAME, partition, query_call::What::Find(find), consistency).await?;
-        let pb::QueryAnswer { aggregates, more, behind, .. } = found.value;
-        let next = key_of_entry(&behind).filter(|_| more).map(str::to_owned);
-        let value = FoundPage { aggregates: decoded::<S>(aggregates)?, next };
-        Ok(QueryResult { value, position: found.position, time: found.time })
+    ) -> Result<QueryResult<Page<S::State>>, LogError> {
+        self.page(S::NAME, partition, Selection::Entry(by), after, limit, consistency).await?.try_map(Page::decode)
     }
 }

@@ -111,6 +111,8 @@ pub mod status;
 mod scrape;
 
 // Its interfaces.
+mod reader;
+
 pub mod http;
 
 pub mod grpc;
@@ -144,6 +146,6 @@ pub use observe::Gauge;
 pub use prost;
 pub use registry::Registry;
 pub use replica::rehearsal::RehearsalResult;
-/// The bodies of a [`Route`](http::Route) implement [`JsonSchema`](schemars::JsonSchema) of this version.
+/// The bodies of an [`Endpoint`](http::Endpoint) implement [`JsonSchema`](schemars::JsonSchema) of this version.
 pub use schemars;
 pub use start_error::StartError;

@@ -3,17 +3,15 @@
 #[cfg(feature = "kafka")]
 use crate::kafka_port::{KafkaPort, PortSettings};
 use crate::{
-    access::RouteAccess,
     audit::AuditQueue,
     client::Services,
     config::{ConfigError, NodeConfig, SettingsReader},
-    console,
+    console::ConsolePage,
     diagnostics::ConsumerOffset,
-    grpc::{self, GrpcCalls, OwnServices},
-    http::{self, Call, HandlerState, Http, OwnRoutes, Problem, ProblemKind, Route},
+    grpc::{self, GrpcCalls, MethodAccess, OwnServices},
+    http::{self, Caller, HandlerState, Listener, Problem, ProblemKind, RouteTable, Routes},
     join::{self, Ports},
     observe::{self, Gauge, logs},
-    operations::KeyLookups,
     program,
     projection::{self, DataDir, Projection, ProjectionError},
     registry::Registry,
@@ -129,27 +127,14 @@ impl Builder {
         self
     }
 
-    /// Serves the router of the program on the HTTP port. Call it once.
-    pub fn http(mut self, http: impl Into<Http>) -> Self {
-        self.site.own.push(http.into());
-        self
-    }
-
-    /// Adds routes to the node's own table. For parts that extend the node, and for programs that want its rules: see
-    /// [`Route`]. They may be under `/_corduroy/`.
-    pub fn routes(mut self, routes: Vec<Route>) -> Self {
-        self.site.routes.extend(routes);
-        self
-    }
-
-    /// Serves a route of the node, such as [`LIVENESS`](http::LIVENESS), under a second path. Neither has parameters.
-    pub fn alias(mut self, alias: &'static str, path: &'static str) -> Self {
-        self.site.aliases.push((alias, path));
+    /// Adds routes to the HTTP port.
+    pub fn http(mut self, routes: Routes) -> Self {
+        self.site.routes = self.site.routes.merge(routes);
         self
     }
 
     /// Adds pages to the console.
-    pub fn pages(mut self, pages: impl IntoIterator<Item = console::Page>) -> Self {
+    pub fn pages(mut self, pages: impl IntoIterator<Item = ConsolePage>) -> Self {
         self.site.pages.extend(pages);
         self
     }
@@ -160,19 +145,20 @@ impl Builder {
         self
     }
 
-    /// Adds a value that handlers get by its type: those of the program's router and of pages as an
-    /// [`Extension`](axum::Extension), which is a clone; those of [`Route`]s and of gRPC methods with [`Call::shared`].
+    /// Adds a value that all handlers of routes and pages can get, as an [`Extension`](axum::Extension). Each request
+    /// clones it, so put a large one into an `Arc`.
     pub fn share<T: Clone + Send + Sync + 'static>(mut self, value: T) -> Self {
-        self.site.shared.insert(value);
+        self.site.values.insert(value);
         self
     }
 
-    /// Lets `inspect` find the aggregates of a service by other names, too. `lookup` returns the key for a name or a key.
-    pub fn key_lookup<S: Service>(
-        mut self,
-        lookup: for<'a> fn(&'a Call, &'a str) -> BoxFuture<'a, Result<String, Problem>>,
-    ) -> Self {
-        self.site.shared.get_or_insert_default::<KeyLookups>().0.insert(S::NAME, lookup);
+    /// Lets `inspect` and `why` find the aggregates of a service by other names, too. `lookup` gets a name or a key, and
+    /// returns the key.
+    pub fn key_lookup<S: Service, F>(mut self, lookup: impl Fn(Caller<S>, String) -> F + Send + Sync + 'static) -> Self
+    where
+        F: Future<Output = Result<String, Problem>> + Send + 'static,
+    {
+        self.site.key_lookups.insert(S::NAME, Arc::new(move |call, name| Box::pin(lookup(Caller::new(call), name))));
         self
     }
 
@@ -198,10 +184,8 @@ impl Builder {
         self
     }
 
-    /// Sets what the methods of added gRPC services need, by service and method, such as `Seats/Hold`. If they need
-    /// [`Right::Operate`](crate::access::Right) or `Admin`, the audit log gets each call, except for methods that read:
-    /// those whose names begin with `Get` or `List`.
-    pub fn grpc_access(mut self, methods: Vec<(&'static str, RouteAccess)>) -> Self {
+    /// Sets what the methods of added gRPC services need, by service and method, such as `Seats/Hold`.
+    pub fn grpc_access(mut self, methods: Vec<(&'static str, MethodAccess)>) -> Self {
         self.grpc.methods.extend(methods);
         self
     }
@@ -260,10 +244,9 @@ impl Builder {
     /// [`ConfigError::Services`], [`ConfigError::Http`].
     pub fn check(&self) -> Result<Vec<String>, ConfigError> {
         self.services.check_services()?;
-        self.site.paths().map_err(ConfigError::Http)?;
         let names = self.services.names();
-        let warnings = self.site.own.first().map_or(Ok(Vec::new()), |own| own.warnings(&names));
-        let mut warnings = warnings.map_err(ConfigError::Http)?;
+        let mut warnings = self.site.check(&names)?;
+
         for name in &names {
             for source in self
                 .services
@@ -347,7 +330,10 @@ impl Builder {
 
     /// Applies the configuration, opens the ports, and joins a running cluster if the configuration says so.
     async fn open_ports(&mut self) -> Result<Ports, StartError> {
-        self.check()?;
+        for warning in self.check()? {
+            tracing::warn!("{warning}");
+        }
+
         let config = self.config.as_mut().ok_or(StartError::NoConfig)?;
         self.services.install(&mut config.log)?;
         config.log_file.as_ref().map_or(Ok(()), logs::write_to)?;
@@ -371,7 +357,7 @@ impl Builder {
         let config = self.config.ok_or(StartError::NoConfig)?;
         let security = Security::new(&config)?.map(Arc::new);
         let shared = Shared::new(config, self.services, security, AuditQueue::new(false).0);
-        Ok(self.site.router(&shared).map_err(ConfigError::Http)?.0)
+        Ok(self.site.router(&shared)?.0)
     }
 }
 
@@ -415,14 +401,18 @@ impl NodeHandle {
         self.shared.services()
     }
 
-    /// Connects a router to this node, to serve it on a listener of the program's own. Its rules and its
-    /// [`Caller`](http::Caller)s work as on the HTTP port, but it may have any path, and accepts no sessions of the console.
-    /// Clients send it their tokens, so it needs TLS unless it listens on a loopback address.
+    /// Creates an axum router, to serve routes on a listener of the program's own. Their rules and their [`Caller`]s work as
+    /// on the HTTP port, but they accept no sessions of the console. Clients send their tokens, so the listener needs TLS
+    /// unless it has a loopback address.
     ///
     /// # Errors
-    /// A rule names a route that the router does not have.
-    pub fn router(&self, http: impl Into<Http>) -> Result<Router, ConfigError> {
-        OwnRoutes::on_other_port(http.into(), &self.shared, &self.state).map_err(ConfigError::Http)
+    /// A path is invalid, or two routes are for the same requests.
+    pub fn router(&self, routes: Routes) -> Result<Router, ConfigError> {
+        let table = RouteTable::new(routes)?;
+        for warning in table.warnings(&self.services().names()) {
+            tracing::warn!("{warning}");
+        }
+        Ok(http::router(table, &self.state, Listener::Program))
     }
 }
 
@@ -474,7 +464,7 @@ impl Node {
     fn serve(builder: Builder, ports: Ports) -> Result<Self, StartError> {
         let Builder { config, services, mut site, grpc: own_grpc, tasks, .. } = builder;
         let mut config = config.ok_or(StartError::NoConfig)?;
-        site.shared.insert(DataDir::of(&config));
+        site.values.insert(DataDir::of(&config));
         let Ports { http, grpc, admin } = ports;
         // Port 0 has become a free one.
         config.listen.http = http.local_addr().unwrap_or(config.listen.http);
@@ -485,8 +475,8 @@ impl Node {
         shared.pauses().watch().expect("a node can start a thread");
         let build = [program::name(), site.version(), env!("CARGO_PKG_VERSION")];
         shared.metrics().recorder.gauge(&BUILD_INFO, &build).set(1.0);
-        let (router, state) = site.router(&shared).map_err(ConfigError::Http)?;
-        let calls = GrpcCalls { services: shared.services(), state: state.clone() };
+        let (router, state) = site.router(&shared)?;
+        let calls = GrpcCalls { state: state.clone() };
         let handle = NodeHandle { shared: shared.clone(), state };
         let mut servers = JoinSet::new();
         let (health, health_service) = tonic_health::server::health_reporter();

@@ -3,26 +3,55 @@
 //!
 //! Each route runs ordinary commands, whose idempotency keys are derived from that of the request. So a request that is
 //! repeated with the same key has no further effect.
-use crate::{ids, order::rules::Order, payment::rules::Payment, seeds, stock::rules::Stock};
-use corduroy_node::{
-    http::{Answer, Call, HttpCall, Problem, idempotency, partition_name},
-    service::Service,
+use crate::{
+    ids,
+    order::{lookup::into_order, rules::Order},
+    payment::{http::send as send_to_payment, rules::Payment},
+    seeds,
+    stock::{
+        http::{into_item, send as send_to_stock},
+        rules::Stock,
+    },
 };
+use corduroy::{Contract, prelude::*};
 use corduroy_shop_proto::{order, payment, stock};
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use order::Status;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use std::sync::Arc;
 
 /// Commands in flight at a time.
 const AT_ONCE: usize = 64;
 /// Aggregates that are read at a time.
 const CHUNK: u32 = 1000;
 
+pub(crate) fn routes() -> Routes {
+    const SEED: &str = r#"{"products":[{"productId":"PRODUCT_001","price":10,"quantity":10}],
+        "accounts":[{"customerId":"CUSTOMER_001","credit":1000}]}"#;
+    let ready = get(ready)
+        .summary("Check that the node is ready for tests")
+        .json::<Ready>(StatusCode::OK, "ready")
+        .refuses(&["not-found"]);
+    let seed = post(seed)
+        .summary("Set the stock and credit for a test, replacing existing values")
+        .optional_body::<Seed>()
+        .example(SEED)
+        .json::<Seed>(StatusCode::OK, "the new values")
+        .refuses(&["price-changed", "rule-violated"]);
+    let clear = delete(clear)
+        .summary("Remove all stock and credit, and cancel open orders")
+        .json::<Changes>(StatusCode::OK, "the number of changes");
+
+    Routes::new()
+        .route("/automation-testing/ready", ready)
+        .route("/automation-testing/seed", seed)
+        .route("/automation-testing/all", clear)
+        .needs(Right::Admin)
+}
+
 /// Products and accounts that a test needs.
 #[derive(Debug, Serialize, Deserialize, JsonSchema)]
-pub(crate) struct Seed {
+struct Seed {
     #[serde(default)]
     products: Vec<Product>,
     #[serde(default)]
@@ -55,21 +84,25 @@ impl Default for Seed {
 }
 
 /// Succeeds once the services for orders, payment and stock answer reads.
-pub(crate) async fn ready(request: Arc<HttpCall>) -> Result<Answer, Problem> {
+async fn ready(orders: Caller<Order>, payments: Caller<Payment>, stock: Caller<Stock>) -> Result<Json<Ready>, Problem> {
     let reads = async {
-        request.call.get::<Stock>("any").await?;
-        request.call.get::<Payment>("any").await?;
-        request.call.get::<Order>("any").await
+        stock.get("any").await?;
+        payments.get("any").await?;
+        orders.get("any").await
     };
     match reads.await {
-        Ok(_) => Ok(Answer::json(&Ready { ready: true })),
+        Ok(_) => Ok(Json(Ready { ready: true })),
         Err(problem) => Err(Problem::new("not-found", format!("not ready yet: {problem}"))),
     }
 }
 
 /// Sets the stock and the credit of the given products and accounts, and creates those that do not exist.
-pub(crate) async fn seed(request: Arc<HttpCall>) -> Result<Answer, Problem> {
-    let seed: Seed = request.json_or_default()?;
+async fn seed(
+    payments: Caller<Payment>,
+    stock: Caller<Stock>,
+    seed: Option<Json<Seed>>,
+) -> Result<Json<Seed>, Problem> {
+    let Json(seed) = seed.unwrap_or_default();
     for (at, product) in seed.products.iter().enumerate() {
         ids::id(&format!("products[{at}].productId"), &product.product_id)?;
         ids::not_negative(&format!("products[{at}].price"), product.price)?;
@@ -79,120 +112,107 @@ pub(crate) async fn seed(request: Arc<HttpCall>) -> Result<Answer, Problem> {
         ids::id(&format!("accounts[{at}].customerId"), &account.customer_id)?;
         ids::not_negative(&format!("accounts[{at}].credit"), account.credit)?;
     }
-    let products = seed.products.clone().into_iter().map(|product| set_stock(&request.call, product));
-    stream::iter(products).buffer_unordered(AT_ONCE).try_collect::<()>().await?;
-    let accounts = seed.accounts.clone().into_iter().map(|account| set_credit(&request.call, account));
-    stream::iter(accounts).buffer_unordered(AT_ONCE).try_collect::<()>().await?;
-    Ok(Answer::json(&seed))
-}
 
-/// Executes one of the commands of a request. `step` tells apart the commands that the request runs on the same `key`.
-async fn execute<S: Service>(call: &Call, step: &str, key: &str, command: &S::Command) -> Result<S::Reply, Problem> {
-    let id = idempotency::derived(call.command_id(S::NAME), &format!("{step} {key}"));
-    let partition = call.partition_of::<S>(key)?;
-    let reply = call.command_as::<S>(id, partition, key, command).await;
-    reply.map(|reply| reply.value).map_err(|error| Problem::of_command(&error, &partition_name::<S>(partition)))
+    let products = seed.products.clone().into_iter().map(|product| set_stock(&stock, product));
+    stream::iter(products).buffer_unordered(AT_ONCE).try_collect::<()>().await?;
+    let accounts = seed.accounts.clone().into_iter().map(|account| set_credit(&payments, account));
+    stream::iter(accounts).buffer_unordered(AT_ONCE).try_collect::<()>().await?;
+    Ok(Json(seed))
 }
 
 /// Creates a product if needed, and sets its free stock.
-async fn set_stock(call: &Call, product: Product) -> Result<(), Problem> {
+async fn set_stock(stock: &Caller<Stock>, Product { product_id: id, price, quantity }: Product) -> Result<(), Problem> {
     use stock::command::Command;
-    let Product { product_id, price, quantity } = &product;
-    let send = |step, command| async move {
-        execute::<Stock>(call, step, product_id, &stock::Command { command: Some(command) }).await
-    };
-    let item = send("create", Command::Create(stock::Create { price: *price })).await?;
-    if item.price != *price {
+    let create = Command::Create(stock::Create { price });
+    let item = send_to_stock(&stock.for_step(format!("create {id}")), &id, create).await?;
+    if item.price != price {
         let problem = Problem::new("price-changed", "the product exists with another price, which cannot be changed");
-        return Err(problem.with("itemId", product_id.as_str()).with("price", item.price));
+        return Err(problem.with("itemId", id).with("price", item.price));
     }
-    match quantity - item.free {
-        0 => {}
-        more if more > 0 => drop(send("fill", Command::Add(more)).await?),
-        less => drop(send("fill", Command::Subtract(-less)).await?),
-    }
-    Ok(())
+
+    let change = match quantity - item.free {
+        0 => return Ok(()),
+        more @ 1.. => Command::Add(more),
+        less => Command::Subtract(-less),
+    };
+    send_to_stock(&stock.for_step(format!("fill {id}")), &id, change).await.map(drop)
 }
 
 /// Creates an account if needed, and sets its available credit.
-async fn set_credit(call: &Call, account: Account) -> Result<(), Problem> {
+async fn set_credit(payments: &Caller<Payment>, Account { customer_id: id, credit }: Account) -> Result<(), Problem> {
     use payment::{Amount, command::Command};
-    let Account { customer_id, credit } = &account;
-    let send = |step, command| async move {
-        execute::<Payment>(call, step, customer_id, &payment::Command { command: Some(command) }).await
+    let open = send_to_payment(&payments.for_step(format!("open {id}")), &id, Command::Open(payment::Open {})).await?;
+
+    let change = match credit - open.available {
+        0 => return Ok(()),
+        more @ 1.. => Command::AddFunds(Amount { amount: more }),
+        less => Command::Pay(Amount { amount: -less }),
     };
-    let open = send("open", Command::Open(payment::Open {})).await?;
-    match credit - open.available {
-        0 => {}
-        more if more > 0 => drop(send("fill", Command::AddFunds(Amount { amount: more })).await?),
-        less => drop(send("fill", Command::Pay(Amount { amount: -less })).await?),
-    }
-    Ok(())
+    send_to_payment(&payments.for_step(format!("fill {id}")), &id, change).await.map(drop)
 }
 
 /// Removes all free stock and all available credit, and cancels unpaid orders. Orders of a batch init that have not
 /// changed since are not cancelled. Orders, accounts and products stay in the log, so their ids stay in use.
-pub(crate) async fn clear(request: Arc<HttpCall>) -> Result<Answer, Problem> {
-    let call = &request.call;
-    let orders = execute_on_all::<Order>(call, |id, state| {
-        let Some(order::state::State::Order(order)) = state.state else { return None };
-        let is_open = matches!(order.status(), Status::Open | Status::Reserving | Status::Releasing);
-        let cancel = order::command::Command::Cancel(order::Cancel {});
-        is_open.then_some((id, order::Command { command: Some(cancel) }))
+async fn clear(
+    orders: Caller<Order>,
+    payments: Caller<Payment>,
+    stock: Caller<Stock>,
+) -> Result<Json<Changes>, Problem> {
+    let cancelled = send_to_each(&orders, |state| {
+        let is_open = matches!(into_order(state)?.status(), Status::Open | Status::Reserving | Status::Releasing);
+        is_open.then_some(order::Command { command: Some(order::command::Command::Cancel(order::Cancel {})) })
     });
-    let orders = orders.await?;
+    let cancelled = cancelled.await?;
+
     // Users and items of a batch init that have not changed since are not stored one by one, so a scan does not find
     // them. Another batch init replaces them.
-    let kept = call.partition_state::<Payment>(0).await?;
-    if let Some(users) = kept.seeds.iter().map(|range| range.users).max() {
-        seeds::new_users(call, payment::Seed { users, money: 0 }).await?;
+    if let Some(users) = payments.partition_state(0).await?.seeds.iter().map(|range| range.users).max() {
+        seeds::new_users(&payments, payment::Seed { users, money: 0 }).await?;
     }
-    let kept = call.partition_state::<Stock>(0).await?;
-    if let Some(range) = kept.seeds.iter().max_by_key(|range| range.items) {
-        seeds::new_items(call, stock::Seed { items: range.items, stock: 0, price: range.price }).await?;
+    if let Some(range) = stock.partition_state(0).await?.seeds.iter().max_by_key(|range| range.items) {
+        seeds::new_items(&stock, stock::Seed { items: range.items, stock: 0, price: range.price }).await?;
     }
-    let users = execute_on_all::<Payment>(call, |id, account| {
+
+    let accounts = send_to_each(&payments, |account| {
         let command = payment::command::Command::Pay(payment::Amount { amount: account.available });
-        (account.available > 0).then_some((id, payment::Command { command: Some(command) }))
+        (account.available > 0).then_some(payment::Command { command: Some(command) })
     });
-    let users = users.await?;
-    let items = execute_on_all::<Stock>(call, |id, state| {
-        let Some(stock::state::State::Item(item)) = state.state else { return None };
-        let command = stock::command::Command::Subtract(item.free);
-        (item.free > 0).then_some((id, stock::Command { command: Some(command) }))
+    let accounts = accounts.await?;
+    let products = send_to_each(&stock, |state| {
+        let free = into_item(state)?.free;
+        (free > 0).then_some(stock::Command { command: Some(stock::command::Command::Subtract(free)) })
     });
-    Ok(Answer::json(&Changes { orders, accounts: users, products: items.await? }))
+    Ok(Json(Changes { orders: cancelled, accounts, products: products.await? }))
 }
 
-/// Executes on each aggregate of a service the command that `command` returns for it, if any. Returns their number.
-async fn execute_on_all<S: Service>(
-    call: &Call,
-    command: impl Fn(String, S::State) -> Option<(String, S::Command)>,
+/// Sends to each aggregate of a service the command that `command` returns for its state, if any. Returns their number.
+async fn send_to_each<S: Contract>(
+    service: &Caller<S>,
+    command: fn(S::State) -> Option<S::Command>,
 ) -> Result<usize, Problem> {
     let mut count = 0;
-    for partition in 0..call.partitions::<S>()? {
-        let mut after = Some(String::new());
-        while let Some(behind) = after.take() {
-            let (found, more) = call.scan::<S>(partition, "", &behind, CHUNK).await?;
-            after = found.last().map(|(key, _)| key.clone()).filter(|_| more);
-            let commands: Vec<_> = found.into_iter().filter_map(|(key, state)| command(key, state)).collect();
-            count += commands.len();
-            let executions = commands
-                .into_iter()
-                .map(|(key, command)| async move { execute::<S>(call, "clear", &key, &command).await.map(drop) });
-            stream::iter(executions).buffer_unordered(AT_ONCE).try_collect::<()>().await?;
-        }
+    let mut next = Some(String::new());
+    while let Some(after) = next {
+        let page = service.list("", after, CHUNK).await?;
+        let commands = Vec::from_iter(page.rows.into_iter().filter_map(|row| Some((row.key, command(row.state)?))));
+        count += commands.len();
+        next = page.next;
+
+        let replies = commands.into_iter().map(|(key, command)| async move {
+            service.for_step(format!("clear {key}")).send(&key, &command).await.map(drop)
+        });
+        stream::iter(replies).buffer_unordered(AT_ONCE).try_collect::<()>().await?;
     }
     Ok(count)
 }
 
 #[derive(Serialize, JsonSchema)]
-pub(crate) struct Ready {
+struct Ready {
     ready: bool,
 }
 
 #[derive(Serialize, JsonSchema)]
-pub(crate) struct Changes {
+struct Changes {
     orders: usize,
     accounts: usize,
     products: usize,

@@ -1,7 +1,7 @@
 //! Checks and parses ids, numbers and names. `path` names the checked field in the error.
-use corduroy_node::http::{HttpCall, Problem};
+use corduroy::Problem;
 
-pub(crate) use corduroy_node::http::names::{id, is_id, one_of};
+pub(crate) use corduroy::http::names::{id, is_id, one_of};
 
 /// Maximum number of users, items or orders that a batch init creates.
 const MAX_SEED: i64 = 1_000_000_000;
@@ -11,19 +11,14 @@ pub(crate) fn id_or_none<'a>(path: &str, text: &'a str) -> Result<&'a str, Probl
     if text.is_empty() { Ok(text) } else { id(path, text) }
 }
 
-/// Reads a whole number from the path of a request.
-pub(crate) fn number(request: &HttpCall, name: &str) -> Result<i64, Problem> {
-    integer(name, request.param(name))
+/// Parses a whole number that is not negative.
+pub(crate) fn amount(path: &str, text: &str) -> Result<i64, Problem> {
+    not_negative(path, integer(path, text)?)
 }
 
-/// Reads a whole number that is not negative from the path of a request.
-pub(crate) fn amount(request: &HttpCall, name: &str) -> Result<i64, Problem> {
-    not_negative(name, number(request, name)?)
-}
-
-/// Checks how many users, items or orders a batch init creates.
-pub(crate) fn seed_count(path: &str, count: i64) -> Result<u64, Problem> {
-    let count = not_negative(path, count)?;
+/// Parses how many users, items or orders a batch init creates.
+pub(crate) fn seed_count(path: &str, text: &str) -> Result<u64, Problem> {
+    let count = amount(path, text)?;
     if count > MAX_SEED {
         return Err(Problem::rule(path, format!("expected at most {MAX_SEED}")));
     }
@@ -31,8 +26,11 @@ pub(crate) fn seed_count(path: &str, count: i64) -> Result<u64, Problem> {
 }
 
 /// [`seed_count`], but at least one: the users and items that the orders of a batch init refer to.
-pub(crate) fn nonzero(path: &str, count: i64) -> Result<u64, Problem> {
-    if count == 0 { Err(Problem::rule(path, "expected at least one")) } else { seed_count(path, count) }
+pub(crate) fn nonzero(path: &str, text: &str) -> Result<u64, Problem> {
+    match seed_count(path, text)? {
+        0 => Err(Problem::rule(path, "expected at least one")),
+        count => Ok(count),
+    }
 }
 
 /// Checks that a number is not negative.
@@ -47,7 +45,7 @@ pub(crate) fn decimal(text: &str) -> Option<u64> {
 }
 
 /// Parses digits, optionally after a minus sign. A number that does not fit is `rule-violated`, not `malformed`.
-fn integer(path: &str, text: &str) -> Result<i64, Problem> {
+pub(crate) fn integer(path: &str, text: &str) -> Result<i64, Problem> {
     let digits = text.strip_prefix('-').unwrap_or(text);
     if digits.is_empty() || !digits.bytes().all(|byte| byte.is_ascii_digit()) {
         return Err(Problem::malformed(path, "expected a whole number"));

@@ -13,10 +13,10 @@
 //! In the folder of a service:
 //!
 //! - `rules`: what it decides. Pure: no tasks, clocks, disks, networks or HTTP (`tests/tests/tidy.rs` checks it).
-//! - `http`: how a request is read and answered.
+//! - `http`: its routes and their handlers.
 //! - `page`: its page in the console. `command`: its subcommand.
 //!
-//! `routes` lists every HTTP route. `notifications` sends messages about orders to browsers, and `sagas` shows checkouts.
+//! `routes` puts all HTTP routes together. `notifications` sends messages about orders to browsers, and `sagas` shows checkouts.
 //! `demo` runs it under load. What each service promises is in
 //! `docs/shop/services.md`.
 
@@ -59,11 +59,7 @@ pub use config::ShopConfig;
 use account::rules::Account;
 use activity::rules::Activity;
 use campaign::rules::Campaign;
-use corduroy::{
-    App, Builder, Plugin,
-    cli::Requests,
-    http::{LIVENESS, READINESS},
-};
+use corduroy::{App, Builder, Plugin, cli::Requests};
 use corduroy_webhooks::Webhooks;
 use delivery::rules::Delivery;
 use order::rules::Order;
@@ -118,15 +114,10 @@ pub fn with_services(node: Builder, config: &ShopConfig) -> Builder {
         .service_with(Activity::new(settings.clone()), config.activity_partitions)
         .service_with(Account, config.account_partitions)
         .service_with(Campaign, config.campaign_partitions)
-        .routes(routes::table(config))
-        .alias("/liveness", LIVENESS)
-        .alias("/readiness", READINESS)
+        .http(routes::routes(config))
         .pages(pages::pages())
         .problems(problems::KINDS)
-        .share(notifications::RefusedOrders::default())
-        .key_lookup::<Order>(|call, name| {
-            Box::pin(async move { order::lookup::order_id_of(call, ids::id("key", name)?).await })
-        })
+        .key_lookup(async |orders, name| order::lookup::order_id(&orders, "key", &name).await)
 }
 
 /// Here and not in `main.rs`, so that tests and benchmarks run the shop as it is shipped.

@@ -2,7 +2,7 @@
 #[cfg(feature = "testing")]
 mod live;
 
-use crate::{config::ShopConfig, routes::table, with_services};
+use crate::{config::ShopConfig, with_services};
 use axum::{
     Extension, Router,
     body::{Body, to_bytes},
@@ -11,9 +11,9 @@ use axum::{
 use corduroy_log::{Config, NodeAddress};
 use corduroy_node::{
     Node,
-    access::{NotSignedIn, Principal, Right, RouteAccess},
+    access::{NotSignedIn, Principal},
     config::{Listen, NodeConfig},
-    http::{Route, html},
+    http::html,
 };
 use serde_json::Value;
 use std::collections::BTreeSet;
@@ -61,10 +61,47 @@ fn node_for(config: &ShopConfig, sender: impl Clone + Send + Sync + 'static) -> 
         .layer(Extension(sender))
 }
 
-/// The path of a route, with `1` for each parameter.
-fn example_path(route: &Route) -> String {
-    let parts = route.path.split('/').map(|part| if part.starts_with('{') { "1" } else { part });
-    parts.collect::<Vec<_>>().join("/")
+/// A route of the shop, as `/openapi.json` describes it.
+#[derive(Debug)]
+struct Route {
+    method: Method,
+    path: String,
+    operation: Value,
+}
+
+impl Route {
+    /// All routes but those that every node has.
+    async fn all(config: &ShopConfig) -> Vec<Route> {
+        let reply = ask_of(node_for(config, Principal::anyone()), Method::GET, "/openapi.json", &[], "").await;
+        let document: Value = serde_json::from_slice(&reply.body).expect("JSON");
+
+        let mut routes = Vec::new();
+        for (path, methods) in document["paths"].as_object().expect("paths") {
+            for (method, operation) in methods.as_object().expect("methods") {
+                let method = method.to_uppercase().parse().expect("a method");
+                routes.push(Route { method, path: path.clone(), operation: operation.clone() });
+            }
+        }
+        let is_of_node = |route: &Route| {
+            route.path.starts_with("/_corduroy/")
+                || route.path == "/openapi.json"
+                || route.operation["tags"][0] == "node"
+        };
+        routes.retain(|route| !is_of_node(route));
+        assert!(routes.len() > 60, "the document has only {} routes of the shop", routes.len());
+        routes
+    }
+
+    /// Its path, with `1` for each parameter.
+    fn example_path(&self) -> String {
+        let parts = self.path.split('/').map(|part| if part.starts_with('{') { "1" } else { part });
+        parts.collect::<Vec<_>>().join("/")
+    }
+
+    /// The rules that a principal needs. `None`: the route is public.
+    fn rules(&self) -> Option<Vec<String>> {
+        serde_json::from_value(self.operation["security"][0]["token"].clone()).ok()
+    }
 }
 
 async fn ask(method: Method, path: &str, headers: &[(&str, &str)], body: &str) -> Reply {
@@ -82,29 +119,27 @@ async fn ask_of(node: Router, method: Method, path: &str, headers: &[(&str, &str
     Reply { status, headers, body }
 }
 
-#[test]
-fn changes_need_more_than_reads_and_rights_name_services() {
-    for route in table(&with_automation()) {
-        let RouteAccess::Needs(rights) = route.access else { continue };
-        let allows_changes = rights.iter().any(|right| !matches!(right, Right::Read(_) | Right::Metrics));
+#[tokio::test]
+async fn changes_need_more_than_reads() {
+    for route in Route::all(&with_automation()).await {
+        let Some(rules) = route.rules() else { continue };
+        let allows_changes = rules.iter().any(|rule| rule.starts_with("write:") || rule == "admin");
         assert!(route.method.is_safe() || allows_changes, "{route:?}");
-        for right in rights {
-            if let Right::Read(service) | Right::Write(service) = right {
-                assert!(
-                    !corduroy_shop_proto::event_names(service).is_empty(),
-                    "{route:?}: there is no service {service}"
-                );
-            }
-        }
     }
+}
+
+#[test]
+fn all_routes_have_rules_that_name_services() {
+    let warnings = with_services(Node::builder(), &with_automation()).check().expect("valid routes");
+    assert_eq!(warnings, Vec::<String>::new());
 }
 
 #[tokio::test]
 async fn only_signed_messages_need_no_credentials() {
     let node = node_for(&with_automation(), NotSignedIn::NoCredentials);
     let mut public = Vec::new();
-    for route in table(&with_automation()) {
-        let reply = ask_of(node.clone(), route.method.clone(), &example_path(&route), &[], "").await;
+    for route in Route::all(&with_automation()).await {
+        let reply = ask_of(node.clone(), route.method.clone(), &route.example_path(), &[], "").await;
         if reply.status != StatusCode::UNAUTHORIZED || reply.name() != "not-signed-in" {
             public.push(route.path);
         }
@@ -263,21 +298,13 @@ async fn session_token_is_returned() {
     assert_eq!(reply.headers["corduroy-session"], token);
 }
 
+/// Clients of the reference systems rely on these methods and paths.
 #[tokio::test]
-async fn openapi_lists_the_routes_of_the_shop_and_of_the_node() {
-    let reply = ask(Method::GET, "/openapi.json", &[], "").await;
-    let document: Value = serde_json::from_slice(&reply.body).expect("JSON");
-    let paths = document["paths"].as_object().expect("paths");
-    let operations = |(path, methods): (&String, &Value)| {
-        let methods = methods.as_object().expect("methods").keys();
-        methods.map(|method| format!("{} {path}", method.to_uppercase())).collect::<Vec<_>>()
-    };
-    let described: BTreeSet<String> = paths.iter().flat_map(operations).collect();
-    let served = table(&ShopConfig::default()).iter().map(|route| format!("{route:?}")).collect::<Vec<_>>();
-    let others = ["/", "/livez", "/liveness", "/readyz", "/readiness", "/metrics", "/openapi.json"]
-        .map(|path| format!("GET {path}"));
-    let described: BTreeSet<_> = described.into_iter().filter(|route| !route.contains(" /_corduroy/")).collect();
-    assert_eq!(described, served.into_iter().chain(others).collect());
+async fn openapi_lists_the_routes_of_the_shop() {
+    let routes = Route::all(&ShopConfig::default()).await;
+    let described = BTreeSet::from_iter(routes.iter().map(|route| format!("{} {}", route.method, route.path)));
+    let expected = BTreeSet::from_iter(include_str!("tests/routes.txt").lines().map(str::to_owned));
+    assert_eq!(Vec::from_iter(described.symmetric_difference(&expected)), Vec::<&String>::new());
 }
 
 #[tokio::test]
@@ -286,8 +313,9 @@ async fn docs_page_shows_every_route_with_an_example() {
     assert_eq!(reply.status, StatusCode::OK);
     assert_eq!(reply.headers["content-type"], "text/html; charset=utf-8");
     let page = String::from_utf8(reply.body).expect("text");
-    for route in table(&ShopConfig::default()) {
-        let shown = format!("<b>{}</b> <code>{}</code> {}", route.method, route.path, html(route.summary));
+    for route in Route::all(&ShopConfig::default()).await {
+        let summary = route.operation["summary"].as_str().expect("each route has a summary");
+        let shown = format!("<b>{}</b> <code>{}</code> {}", route.method, route.path, html(summary));
         assert!(page.contains(&shown), "{route:?} is not shown");
     }
     assert!(page.contains("curl -X POST http://node:8001/orders/checkout/7"));
@@ -308,13 +336,8 @@ async fn request_with_a_rebound_host_is_refused() {
 }
 
 #[tokio::test]
-async fn route_examples_are_json_and_errors_are_documented() {
-    for route in table(&with_automation()) {
-        assert!(!route.successes.is_empty(), "{route:?} has no successful reply");
-        assert!(route.body.is_none_or(|body| serde_json::from_str::<Value>(body).is_ok()), "{route:?}");
-        for name in route.problems {
-            let page = ask(Method::GET, &format!("/_corduroy/problems/{name}"), &[], "").await;
-            assert_eq!(page.status, StatusCode::OK, "{route:?}: {name}");
-        }
+async fn every_route_describes_its_successful_responses() {
+    for route in Route::all(&with_automation()).await {
+        assert!(route.operation["responses"]["default"].is_null(), "{route:?}");
     }
 }

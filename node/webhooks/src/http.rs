@@ -8,11 +8,15 @@ use crate::{
     config::WebhookConfig,
     proto::{self as pb, Status, command::Command, state::State},
 };
-use corduroy_log::Consistency;
-use corduroy_node::{
-    access::Right,
-    http::{Answer, Call, HttpCall, Page, Problem, idempotency, pages, time},
-    service::Contract as _,
+use corduroy::{
+    Caller, Contract as _, Json, Problem, Right, Routes,
+    axum::{
+        extract,
+        http::{StatusCode, header},
+        response::{IntoResponse, Response},
+    },
+    http::{Paging, Path, delete, get, names, patch, post, time},
+    service::Consistency,
 };
 use futures::future;
 use schemars::JsonSchema;
@@ -27,10 +31,58 @@ const CHUNK: u32 = 1000;
 /// Maximum length of `filter.key` in bytes. The node that sends webhooks keeps all subscriptions in memory.
 const MAX_KEY: usize = 1000;
 
+type Config = extract::State<Arc<WebhookConfig>>;
+
+pub(crate) fn routes(config: WebhookConfig) -> Routes {
+    const UNKNOWN: &[&str] = &["unknown-subscription"];
+    const NEW_WEBHOOK: &str = r#"{"url":"http://127.0.0.1:9000/seats","topics":["seats"],"secrets":["main"],
+        "filter":{"types":["SeatHeld"],"key":"7"},"ordered":false,"maxAge":"2days","format":"cloudevents","from":"latest"}"#;
+
+    let list = get(list)
+        .summary("List webhooks")
+        .query::<Paging>()
+        .json::<Vec<SubscriptionJson>>(StatusCode::OK, "one page of the list");
+    let show = get(show)
+        .summary("Get a webhook with its pending deliveries")
+        .json::<SubscriptionJson>(StatusCode::OK, "the webhook")
+        .refuses(UNKNOWN);
+    let [list, show] = [list, show].map(|read| read.needs(Right::Operate));
+
+    let create = post(create)
+        .summary("Create a webhook")
+        .body::<CreateRequest>()
+        .example(NEW_WEBHOOK)
+        .json::<SubscriptionJson>(StatusCode::CREATED, "created; it receives future events")
+        .refuses(&["unknown-topic", "rule-violated"]);
+    let update = patch(update)
+        .summary("Pause, resume or update a webhook")
+        .body::<UpdateRequest>()
+        .example(r#"{"state":"active","url":"http://127.0.0.1:9001/seats","secrets":["next","main"]}"#)
+        .json::<SubscriptionJson>(StatusCode::OK, "the updated webhook; when resumed, it receives the events it missed")
+        .refuses(&["unknown-subscription", "rule-violated"]);
+    let remove = delete(remove)
+        .summary("Delete a webhook and its pending deliveries")
+        .response(StatusCode::NO_CONTENT, "deleted")
+        .refuses(UNKNOWN);
+    let test = post(send_test)
+        .summary("Send a test event to a webhook")
+        .response(StatusCode::ACCEPTED, "sent; the response is among the results of the webhook")
+        .refuses(&["unknown-subscription", "rule-violated"]);
+    let [create, update, remove, test] =
+        [create, update, remove, test].map(|change| change.needs(Right::Operate).needs(Right::Write(Webhook::NAME)));
+
+    Routes::new()
+        .route("/_corduroy/webhooks", [list, create])
+        .route("/_corduroy/webhooks/{id}", [show, update, remove])
+        .route("/_corduroy/webhooks/{id}/test", test)
+        .built_in()
+        .with_state(Arc::new(config))
+}
+
 /// Body of `POST /_corduroy/webhooks`.
 #[derive(Debug, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
-pub(crate) struct CreateRequest {
+struct CreateRequest {
     url: String,
     topics: Vec<String>,
     #[serde(default)]
@@ -55,7 +107,7 @@ struct Filter {
 /// A subscription in responses.
 #[derive(Debug, Serialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
-pub(crate) struct SubscriptionJson {
+struct SubscriptionJson {
     id: String,
     url: String,
     topics: Vec<String>,
@@ -87,14 +139,14 @@ struct AttemptJson {
 
 /// A call that failed, or waits for an earlier one.
 #[derive(Debug, Serialize, JsonSchema)]
-pub(crate) struct PendingCall {
-    pub id: String,
-    pub failed: u32,
+struct PendingCall {
+    id: String,
+    failed: u32,
     /// Time of the next attempt, in microseconds since 1970. 0: now, or when the call before it is settled.
     #[serde(serialize_with = "time::serialize_some")]
     #[schemars(with = "Option<String>")]
-    pub due: u64,
-    pub result: Option<String>,
+    due: u64,
+    result: Option<String>,
 }
 
 impl SubscriptionJson {
@@ -126,12 +178,8 @@ impl SubscriptionJson {
 }
 
 /// The name of a format for clients. The default is stored as an empty text.
-pub(crate) fn format_name(stored: &str) -> &str {
+fn format_name(stored: &str) -> &str {
     if stored.is_empty() { CLOUD_EVENTS } else { stored }
-}
-
-fn config(call: &Call) -> &WebhookConfig {
-    call.shared().expect("it is added with the routes")
 }
 
 /// Refuses a format that the program does not have, or that does not fit the topics.
@@ -183,9 +231,9 @@ fn check_secrets(secrets: &[String], config: &WebhookConfig) -> Result<(), Probl
 }
 
 /// Refuses a filter that no event of the topics can match.
-fn check_filter(call: &Call, wanted: &pb::Subscription) -> Result<(), Problem> {
-    let services = wanted.topics.iter().filter(|topic| call.services().names().contains(&topic.as_str()));
-    let known: Vec<Vec<String>> = services.map(|topic| call.services().decoder(topic).event_names()).collect();
+fn check_filter(webhooks: &Caller<Webhook>, wanted: &pb::Subscription) -> Result<(), Problem> {
+    let services = wanted.topics.iter().filter(|topic| webhooks.services().names().contains(&topic.as_str()));
+    let known: Vec<Vec<String>> = services.map(|topic| webhooks.services().decoder(topic).event_names()).collect();
     for (at, name) in wanted.types.iter().enumerate() {
         let wrong = |why: String| Err(Problem::rule(&format!("filter.types[{at}]"), why));
         // A service need not list the names of its events.
@@ -204,8 +252,11 @@ fn check_filter(call: &Call, wanted: &pb::Subscription) -> Result<(), Problem> {
     }
 }
 
-pub(crate) async fn create(request: Arc<HttpCall>) -> Result<Answer, Problem> {
-    let wanted: CreateRequest = request.json()?;
+async fn create(
+    webhooks: Caller<Webhook>,
+    config: Config,
+    Json(wanted): Json<CreateRequest>,
+) -> Result<impl IntoResponse, Problem> {
     let from_earliest = match wanted.from.as_deref() {
         None | Some("latest") => false,
         Some("earliest") => true,
@@ -213,6 +264,7 @@ pub(crate) async fn create(request: Arc<HttpCall>) -> Result<Answer, Problem> {
     };
     let max_age = wanted.max_age.as_deref().map(humantime::parse_duration).transpose();
     let max_age = max_age.map_err(|_| Problem::malformed("maxAge", "expected a duration such as 2days"))?;
+
     let wanted = pb::Subscription {
         topics: wanted.topics,
         url: wanted.url,
@@ -224,13 +276,14 @@ pub(crate) async fn create(request: Arc<HttpCall>) -> Result<Answer, Problem> {
         format: wanted.format.unwrap_or_default(),
         ..pb::Subscription::default()
     };
-    let subscription = subscribe(&request.call, wanted, from_earliest).await?;
+    let subscription = subscribe(&webhooks, &config, wanted, from_earliest).await?;
+
     let location = format!("/_corduroy/webhooks/{}", subscription.id);
-    Ok(Answer::json(&SubscriptionJson::of(subscription)).created(&location))
+    Ok((StatusCode::CREATED, [(header::LOCATION, location)], Json(SubscriptionJson::of(subscription))))
 }
 
 /// Maximum age of events as stored: in microseconds, 0 for unlimited.
-pub(crate) fn max_age_micros(path: &str, max_age: Option<Duration>) -> Result<u64, Problem> {
+fn max_age_micros(path: &str, max_age: Option<Duration>) -> Result<u64, Problem> {
     match max_age.map(|age| u64::try_from(age.as_micros()).unwrap_or(u64::MAX)) {
         None => Ok(0),
         Some(0) => Err(Problem::rule(path, "expected more than 0")),
@@ -239,32 +292,38 @@ pub(crate) fn max_age_micros(path: &str, max_age: Option<Duration>) -> Result<u6
 }
 
 /// Creates a subscription, for new events or from the earliest one.
-pub(crate) async fn subscribe(
-    call: &Call,
+async fn subscribe(
+    webhooks: &Caller<Webhook>,
+    config: &WebhookConfig,
     mut wanted: pb::Subscription,
     from_earliest: bool,
 ) -> Result<pb::Subscription, Problem> {
-    let config = config(call);
-    call.audit_object(&format!("{} to {}", wanted.topics.join(","), without_query(&wanted.url)));
+    webhooks.audit(&format!("{} to {}", wanted.topics.join(","), without_query(&wanted.url)));
     if wanted.format == CLOUD_EVENTS {
         wanted.format.clear();
     }
     check_url(&wanted.url, config)?;
     check_secrets(&wanted.secrets, config)?;
     check_format(&wanted, config)?;
-    let cursors = cursors(call, &wanted.topics, from_earliest).await?;
-    check_filter(call, &wanted)?;
-    let created_by = call.principal().name().to_owned();
-    let id = idempotency::text_of(call.command_id(Webhook::NAME));
-    execute_and_get(call, &id, Command::Create(pb::Subscription { cursors, created_by, ..wanted })).await
+    let cursors = cursors(webhooks, &wanted.topics, from_earliest).await?;
+    check_filter(webhooks, &wanted)?;
+
+    let created_by = webhooks.principal().map(|principal| principal.name().to_owned()).unwrap_or_default();
+    execute_and_get(webhooks, &webhooks.new_key(), Command::Create(pb::Subscription { cursors, created_by, ..wanted }))
+        .await
 }
 
 /// Offsets from which a new subscription reads. The caller needs the right to read its topics.
-async fn cursors(call: &Call, topics: &[String], from_earliest: bool) -> Result<Vec<pb::Cursor>, Problem> {
+async fn cursors(
+    webhooks: &Caller<Webhook>,
+    topics: &[String],
+    from_earliest: bool,
+) -> Result<Vec<pb::Cursor>, Problem> {
     if topics.is_empty() {
         return Err(Problem::rule("topics", "expected at least one topic"));
     }
-    let log = call.log()?;
+
+    let log = webhooks.services().log()?;
     let mut partitions = Vec::new();
     for (at, name) in topics.iter().enumerate() {
         if name == Webhook::NAME {
@@ -274,10 +333,11 @@ async fn cursors(call: &Call, topics: &[String], from_earliest: bool) -> Result<
         if topics[..at].contains(name) {
             return Err(Problem::rule(&format!("topics[{at}]"), "duplicate value"));
         }
-        call.principal().require(Right::Read(name))?;
-        let topic = log.find_topic(name).map_err(|error| corduroy_node::streams::of_topic(name, &error))?;
+        webhooks.require(Right::Read(name))?;
+        let topic = log.find_topic(name).map_err(|error| corduroy::streams::of_topic(name, &error))?;
         partitions.extend((0..topic.partitions.len() as u32).map(|partition| (name, topic.id, partition)));
     }
+
     let cursor = |(name, topic_id, partition): (&String, u32, u32)| {
         let name = name.clone();
         async move {
@@ -290,121 +350,107 @@ async fn cursors(call: &Call, topics: &[String], from_earliest: bool) -> Result<
     future::try_join_all(partitions.into_iter().map(cursor)).await
 }
 
-async fn execute(call: &Call, id: &str, command: Command) -> Result<pb::Reply, Problem> {
-    call.audit_object(id);
-    call.command::<Webhook>(id, &pb::Command { command: Some(command) }).await
+async fn execute(webhooks: &Caller<Webhook>, id: &str, command: Command) -> Result<pb::Reply, Problem> {
+    webhooks.audit(id);
+    webhooks.send(id, &pb::Command { command: Some(command) }).await
 }
 
 /// Executes a command after which the subscription exists, and returns it.
-async fn execute_and_get(call: &Call, id: &str, command: Command) -> Result<pb::Subscription, Problem> {
-    execute(call, id, command).await?.subscription.ok_or_else(|| Problem::defect("subscription"))
+async fn execute_and_get(webhooks: &Caller<Webhook>, id: &str, command: Command) -> Result<pb::Subscription, Problem> {
+    execute(webhooks, id, command).await?.subscription.ok_or_else(|| Problem::bug("the reply has no subscription"))
 }
 
-pub(crate) async fn all(request: Arc<HttpCall>) -> Result<Answer, Problem> {
-    let (subscriptions, more) = page_of(&request.call, &Page::of(&request)?).await?;
-    Ok(pages::answer(&request, &(subscriptions.into_iter().map(SubscriptionJson::of).collect::<Vec<_>>(), more)))
+/// The subscription with this id. Operators need no right to read the service.
+async fn find(webhooks: &Caller<Webhook>, id: &str) -> Result<Option<pb::Subscription>, Problem> {
+    Ok(webhooks.unrestricted().get(id).await?.and_then(into_subscription))
 }
 
-/// A page of subscriptions, and the id after which the next page begins, if there is one.
-pub(crate) async fn page_of(call: &Call, page: &Page) -> Result<(Vec<pb::Subscription>, Option<String>), Problem> {
-    let limit = u32::try_from(page.limit()).unwrap_or(u32::MAX);
-    let (found, more) = call.scan::<Webhook>(0, "", page.after(), limit).await?;
-    // Groups sort after all subscriptions.
-    let more = found.last().map(|(key, _)| key.clone()).filter(|last| more && !is_group(last));
-    let subscription = |(_, state): (String, pb::State)| match state.state {
-        Some(State::Subscription(found)) => Some(found),
-        Some(State::Group(_)) | None => None,
-    };
-    Ok((found.into_iter().filter_map(subscription).collect(), more))
-}
-
-/// A subscription and all its pending calls. There are few more than 1000, because then the sender reads no new events.
-pub(crate) async fn find(call: &Call, id: &str) -> Result<(pb::Subscription, Vec<PendingCall>), Problem> {
-    let found = match call.get::<Webhook>(id).await?.and_then(|state| state.state) {
-        Some(State::Subscription(found)) => found,
-        Some(State::Group(_)) | None => return Err(Problem::unknown("subscription", id)),
-    };
-    let prefix = group_prefix(id);
-    let mut after = String::new();
-    let mut calls = Vec::new();
-    loop {
-        let (groups, more) = call.scan::<Webhook>(0, &prefix, &after, CHUNK).await?;
-        after = groups.last().map(|(key, _)| key.clone()).unwrap_or_default();
-        let groups = groups.into_iter().filter_map(|(_, state)| match state.state {
-            Some(State::Group(group)) => Some(group),
-            Some(State::Subscription(_)) | None => None,
-        });
-        calls.extend(groups.flat_map(pending));
-        if !more {
-            return Ok((found, calls));
-        }
+fn into_subscription(state: pb::State) -> Option<pb::Subscription> {
+    match state.state? {
+        State::Subscription(subscription) => Some(subscription),
+        State::Group(_) => None,
     }
 }
 
-pub(crate) async fn one(request: Arc<HttpCall>) -> Result<Answer, Problem> {
-    let (found, pending) = find(&request.call, request.id("id")?).await?;
-    Ok(Answer::json(&SubscriptionJson { pending: Some(pending), ..SubscriptionJson::of(found) }))
+async fn list(webhooks: Caller<Webhook>, paging: Paging) -> Result<Response, Problem> {
+    let page = webhooks.unrestricted().list("", paging.after(), paging.limit()).await?;
+    let subscriptions = page.rows.into_iter().filter_map(|row| into_subscription(row.state));
+
+    // Groups sort after all subscriptions.
+    let next = page.next.filter(|last| !is_group(last));
+    Ok(paging.respond(Vec::from_iter(subscriptions.map(SubscriptionJson::of)), next))
+}
+
+/// Shows a subscription and all its pending calls. There are few more than 1000, because then the sender reads no new events.
+async fn show(webhooks: Caller<Webhook>, Path(id): Path<String>) -> Result<Json<SubscriptionJson>, Problem> {
+    let id = names::id("id", &id)?;
+    let subscription = find(&webhooks, id).await?.ok_or_else(|| Problem::unknown("subscription", id))?;
+
+    let mut calls = Vec::new();
+    let mut next = Some(String::new());
+    while let Some(after) = next {
+        let page = webhooks.unrestricted().list(&group_prefix(id), after, CHUNK).await?;
+        for row in page.rows {
+            if let Some(State::Group(group)) = row.state.state {
+                calls.extend(pending(group));
+            }
+        }
+        next = page.next;
+    }
+    Ok(Json(SubscriptionJson { pending: Some(calls), ..SubscriptionJson::of(subscription) }))
 }
 
 /// Body of `PATCH /_corduroy/webhooks/{id}`.
 #[derive(Debug, Deserialize, JsonSchema)]
-pub(crate) struct UpdateRequest {
+struct UpdateRequest {
     state: Option<String>,
     url: Option<String>,
     secrets: Option<Vec<String>>,
 }
 
-pub(crate) async fn change(request: Arc<HttpCall>) -> Result<Answer, Problem> {
-    let UpdateRequest { state, url, secrets } = request.json()?;
+/// Changes the fields that the request has. To send the events elsewhere, the caller needs the right to read their topics.
+async fn update(
+    webhooks: Caller<Webhook>,
+    config: Config,
+    Path(id): Path<String>,
+    Json(UpdateRequest { state, url, secrets }): Json<UpdateRequest>,
+) -> Result<Json<SubscriptionJson>, Problem> {
+    let id = names::id("id", &id)?;
     let status = match state.as_deref() {
         None => None,
-        Some("active") => Some(Status::Active.into()),
-        Some("paused") => Some(Status::Paused.into()),
+        Some("active") => Some(Status::Active),
+        Some("paused") => Some(Status::Paused),
         Some(_) => return Err(Problem::rule("state", "expected active or paused")),
     };
-    let change = pb::Change { status, url, secrets: secrets.map(|names| pb::Secrets { names }) };
-    let subscription = update(&request.call, request.id("id")?, change).await?;
-    Ok(Answer::json(&SubscriptionJson::of(subscription)))
-}
 
-/// Changes the fields of a subscription that are set in `change`. To send its events elsewhere, the caller needs the
-/// right to read its topics.
-pub(crate) async fn update(call: &Call, id: &str, change: pb::Change) -> Result<pb::Subscription, Problem> {
-    let config = config(call);
-    if change.status.is_some() {
-        call.audit_object(if change.status() == Status::Active { "resume" } else { "pause" });
+    if let Some(status) = status {
+        webhooks.audit(if status == Status::Active { "resume" } else { "pause" });
     }
-    if change.secrets.is_some() {
-        call.audit_object("change secrets");
+    if secrets.is_some() {
+        webhooks.audit("change secrets");
     }
-    if let Some(url) = &change.url {
-        call.audit_object(&format!("to {}", without_query(url)));
-        check_url(url, config)?;
-        if let Some(State::Subscription(found)) = call.get::<Webhook>(id).await?.and_then(|state| state.state) {
-            found.topics.iter().try_for_each(|topic| call.principal().require(Right::Read(topic)))?;
+    if let Some(url) = &url {
+        webhooks.audit(&format!("to {}", without_query(url)));
+        check_url(url, &config)?;
+        for topic in find(&webhooks, id).await?.map(|found| found.topics).unwrap_or_default() {
+            webhooks.require(Right::Read(&topic))?;
         }
     }
-    change.secrets.as_ref().map_or(Ok(()), |secrets| check_secrets(&secrets.names, config))?;
-    execute_and_get(call, id, Command::Change(change)).await
-}
+    check_secrets(secrets.as_deref().unwrap_or_default(), &config)?;
 
-pub(crate) async fn remove(request: Arc<HttpCall>) -> Result<Answer, Problem> {
-    delete(&request.call, request.id("id")?).await?;
-    Ok(Answer::no_content())
+    let change =
+        pb::Change { status: status.map(Into::into), url, secrets: secrets.map(|names| pb::Secrets { names }) };
+    Ok(Json(SubscriptionJson::of(execute_and_get(&webhooks, id, Command::Change(change)).await?)))
 }
 
 /// Deletes a subscription and its pending calls.
-pub(crate) async fn delete(call: &Call, id: &str) -> Result<(), Problem> {
-    execute(call, id, Command::Delete(pb::Delete {})).await.map(drop)
-}
-
-pub(crate) async fn test(request: Arc<HttpCall>) -> Result<Answer, Problem> {
-    let id = request.id("id")?;
-    send_test(&request.call, id).await?;
-    Ok(Answer::accepted_empty(&format!("/_corduroy/webhooks/{id}")))
+async fn remove(webhooks: Caller<Webhook>, Path(id): Path<String>) -> Result<StatusCode, Problem> {
+    execute(&webhooks, names::id("id", &id)?, Command::Delete(pb::Delete {})).await?;
+    Ok(StatusCode::NO_CONTENT)
 }
 
 /// Sends a test event to the URL of a subscription, once.
-pub(crate) async fn send_test(call: &Call, id: &str) -> Result<(), Problem> {
-    execute(call, id, Command::Test(pb::Test {})).await.map(drop)
+async fn send_test(webhooks: Caller<Webhook>, Path(id): Path<String>) -> Result<impl IntoResponse, Problem> {
+    execute(&webhooks, names::id("id", &id)?, Command::Test(pb::Test {})).await?;
+    Ok((StatusCode::ACCEPTED, [(header::LOCATION, format!("/_corduroy/webhooks/{id}"))]))
 }

@@ -14,7 +14,6 @@ mod calls;
 mod command;
 mod config;
 mod http;
-mod routes;
 pub mod rules;
 pub mod signature;
 
@@ -99,11 +98,10 @@ impl Webhooks {
         let config = WebhookConfig::read(settings, self.formats.clone());
         calls::add(node, config.clone())
             .service(rules::Webhook::new(config.retry.clone()))
-            .routes(routes::routes())
+            .http(http::routes(config))
             .problems(&[UNKNOWN])
             .gauges(calls::gauges)
             .consumers(calls::consumers)
-            .share(config)
     }
 }
 

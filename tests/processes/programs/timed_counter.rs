@@ -78,7 +78,7 @@ struct Burst {
 async fn burst(counter: Caller<Counter>, Path((from, count)): Path<(u64, u64)>) -> Result<Json<Burst>, Problem> {
     let mut commands = JoinSet::new();
     for number in from..from + count {
-        let services = counter.call()?.services().clone();
+        let services = counter.services().clone();
         let id = id_of_key("", "counter", &number.to_string());
         let options = CommandOptions { is_client_key: true, ..CommandOptions::new(id) };
         let add = Add { amount: 1, after: 0 };
@@ -98,11 +98,10 @@ async fn burst(counter: Caller<Counter>, Path((from, count)): Path<(u64, u64)>) 
     Ok(Json(burst))
 }
 
-fn routes() -> Http {
-    Http::new(Router::new().route("/counters/{name}", get(show).post(add)).route("/bursts/{from}/{count}", post(burst)))
-        .needs("POST /bursts/{from}/{count}", Right::Admin)
-        .needs("GET /counters/{name}", Right::Read("counter"))
-        .needs("POST /counters/{name}", Right::Write("counter"))
+fn routes() -> Routes {
+    Routes::new()
+        .route("/counters/{name}", [get(show).needs(Right::Read("counter")), post(add).needs(Right::Write("counter"))])
+        .route("/bursts/{from}/{count}", post(burst).needs(Right::Admin))
 }
 
 fn main() -> ExitCode {

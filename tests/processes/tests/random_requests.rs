@@ -55,7 +55,7 @@ impl Route<'_> {
         }
         let chosen = HEADERS.iter().filter(|_| rng.random_ratio(1, 8)).collect::<Vec<_>>();
         let headers = chosen.into_iter().map(|(name, values)| (*name, *values.choose(rng).unwrap())).collect();
-        let example = &self.operation["requestBody"]["content"]["application/json"]["examples"]["1"]["value"];
+        let example = &self.operation["requestBody"]["content"]["application/json"]["example"];
         Request { path, headers, body: random_body(rng, example) }
     }
 }

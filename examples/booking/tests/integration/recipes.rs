@@ -71,7 +71,7 @@ struct Search {
     after: Option<String>,
 }
 
-async fn cheapest(shows: Caller<Shows>, Query(search): Query<Search>) -> Result<Json<FoundPage<Show>>, Problem> {
+async fn cheapest(shows: Caller<Shows>, Query(search): Query<Search>) -> Result<Json<Page<Show>>, Problem> {
     shows.find(IndexQuery::range("price", ..=search.max).limit(50).after(search.after)).await.map(Json)
 }
 
@@ -81,7 +81,7 @@ fn app() -> App {
     };
     App::new("shows")
         .service(Shows)
-        .http(Router::new().route("/shows", get(cheapest)).route("/shows/{name}", post(set)))
+        .http(Routes::new().route("/shows", get(cheapest)).route("/shows/{name}", post(set)))
 }
 
 #[tokio::test]
@@ -100,7 +100,7 @@ async fn single_node_serves_routes() -> Result<(), Box<dyn std::error::Error>> {
     let wrong = ask("POST", "/shows/film", json!("nine")).await;
     assert_eq!((wrong.status, &wrong.body["errors"][0]["path"]), (400, &json!("SetPrice.cents")));
     let found = ask("GET", "/shows?max=10", json!(null)).await.body;
-    assert_eq!(found, json!({ "aggregates": [["film", { "price": 9, "history": [0] }]], "next": null }));
+    assert_eq!(found, json!({ "rows": [{ "key": "film", "state": { "price": 9, "history": [0] } }], "next": null }));
     assert_eq!(ask("GET", "/shows?max=10&after=x", json!(null)).await.status, 400);
     node.shutdown().await;
     Ok(())

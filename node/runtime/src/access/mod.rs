@@ -34,26 +34,6 @@ use std::time::Duration;
 /// How long a check waits for this node's cluster map, because another node may have changed access just now.
 pub(crate) const MAP_DELAY: Duration = Duration::from_secs(1);
 
-/// What a route or a gRPC method needs.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum RouteAccess {
-    /// Nothing: it is for everybody, signed in or not. What its handler does, it does as [`Principal::anyone`], which may
-    /// do everything.
-    Public,
-    /// All of these rights. Without any: a signed-in principal.
-    Needs(&'static [Right<'static>]),
-    /// The right to read or write the topic that the request names. Over HTTP it is in the path, and over gRPC the handler
-    /// checks it.
-    Topic,
-}
-
-impl RouteAccess {
-    /// Whether only operators and administrators have access. What they change is recorded in the audit log.
-    pub(crate) fn is_for_operators(self) -> bool {
-        matches!(self, RouteAccess::Needs(rights) if rights.iter().any(Right::is_of_operators))
-    }
-}
-
 /// Why the sender of a request is unknown.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum NotSignedIn {

@@ -15,7 +15,7 @@ pub use self::{
     queries::QueryResult,
     replay::{AggregateHistory, HistoryEvent, ReplayEnd},
 };
-pub(crate) use queries::decode_error;
+pub(crate) use queries::Selection;
 pub(crate) use replay::{Replay, ServiceReplay};
 
 use crate::{

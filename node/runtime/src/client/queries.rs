@@ -1,6 +1,7 @@
 //! Sends queries to the replicas of a partition.
 use super::{ELECTION_TIMEOUT, QUORUM_TIMEOUT, Services};
-use crate::service::{At, Contract, Service, Storable as _, partition_of};
+use crate::service::{Contract, IndexKey, Page, Service, decode_answer, key_of_entry, partition_of};
+use bytes::Bytes;
 use corduroy_log::{Consistency, LeaderSearch, LogError, Timestamp, world::World};
 use corduroy_proto::runtime::{self as pb, query_call, service_answer::Outcome, service_call};
 use openraft_rt::Instant;
@@ -20,6 +21,22 @@ pub struct QueryResult<T> {
     pub time: Timestamp,
 }
 
+impl<T> QueryResult<T> {
+    /// The same result with a decoded value.
+    pub(crate) fn try_map<U>(self, decode: impl FnOnce(T) -> Result<U, LogError>) -> Result<QueryResult<U>, LogError> {
+        Ok(QueryResult { value: decode(self.value)?, position: self.position, time: self.time })
+    }
+}
+
+/// Which aggregates of a partition a list has.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Selection<'a> {
+    /// Those whose keys begin with this text.
+    Prefix(&'a str),
+    /// Those with this entry in an index.
+    Entry(&'a IndexKey),
+}
+
 impl<W: World> Services<W> {
     /// Reads the state of an aggregate. The value is `None` if it does not exist.
     ///
@@ -33,13 +50,10 @@ impl<W: World> Services<W> {
         let partitions = self.partitions(S::NAME).ok_or_else(|| LogError::UnknownTopic(S::NAME.into()))?;
         let partition = partition_of(key, partitions);
         let found = self.query(S::NAME, partition, query_call::What::Get(key.to_owned()), consistency).await?;
-        let state = |aggregate: &pb::StoredAggregate| S::State::from_answer(&aggregate.state).map_err(decode_error);
-        let value = found.value.aggregates.first().map(state).transpose()?;
-        Ok(QueryResult { value, position: found.position, time: found.time })
+        found.try_map(|answer| answer.aggregates.first().map(|found| decode_answer(&found.state)).transpose())
     }
 
-    /// Reads aggregates of a partition, ordered by key: those whose key starts with `prefix` and is greater than
-    /// `after`. The boolean tells whether there are more.
+    /// Reads aggregates of a partition, ordered by key: those whose key starts with `prefix` and is greater than `after`.
     ///
     /// # Errors
     /// As [`Services::get`].
@@ -50,35 +64,39 @@ impl<W: World> Services<W> {
         after: &str,
         limit: u32,
         consistency: Consistency,
-    ) -> Result<QueryResult<(Vec<(String, S::State)>, bool)>, LogError> {
-        let scan = pb::ScanCall { prefix: prefix.into(), after: after.into(), limit };
-        let found = self.query(S::NAME, partition, query_call::What::Scan(scan), consistency).await?;
-        let state = |aggregate: &pb::StoredAggregate| {
-            Ok((aggregate.key.clone(), S::State::from_answer(&aggregate.state).map_err(decode_error)?))
-        };
-        let aggregates = found.value.aggregates.iter().map(state).collect::<Result<_, LogError>>()?;
-        Ok(QueryResult { value: (aggregates, found.value.more), position: found.position, time: found.time })
+    ) -> Result<QueryResult<Page<S::State>>, LogError> {
+        self.page(S::NAME, partition, Selection::Prefix(prefix), after, limit, consistency).await?.try_map(Page::decode)
     }
 
-    /// Reads the events of a partition at these ascending offsets. The result can lack the last ones, because the size
-    /// of a response is limited. It lacks those that are no longer kept.
-    ///
-    /// # Errors
-    /// As [`Services::get`].
-    pub async fn events<S: Contract>(
+    /// Reads aggregates of a partition with their encoded states, ordered by key.
+    pub(crate) async fn page(
         &self,
+        service: &str,
         partition: u32,
-        offsets: Vec<u64>,
+        selection: Selection<'_>,
+        after: &str,
+        limit: u32,
         consistency: Consistency,
-    ) -> Result<QueryResult<Vec<(At, S::Event)>>, LogError> {
-        let what = query_call::What::Events(pb::EventsCall { offsets });
-        let found = self.query(S::NAME, partition, what, consistency).await?;
-        let event = |stored: &pb::StoredEvent| {
-            let at = At { offset: stored.offset, time: Timestamp(stored.time) };
-            Ok((at, S::read_event(&stored.event).map_err(decode_error)?))
+    ) -> Result<QueryResult<Page<Bytes>>, LogError> {
+        let what = match selection {
+            Selection::Prefix(prefix) => {
+                query_call::What::Scan(pb::ScanCall { prefix: prefix.into(), after: after.into(), limit })
+            }
+            Selection::Entry(entry) => {
+                let (after, before) = entry.bounds_after(after);
+                query_call::What::Find(pb::FindCall { after: after.into(), before: before.into(), limit })
+            }
         };
-        let value = found.value.events.iter().map(event).collect::<Result<_, LogError>>()?;
-        Ok(QueryResult { value, position: found.position, time: found.time })
+
+        self.query(service, partition, what, consistency).await?.try_map(|answer| {
+            let last = match selection {
+                Selection::Prefix(_) => answer.aggregates.last().map(|last| last.key.as_str()),
+                // The last entry may be an outdated one, whose aggregate is not in the answer.
+                Selection::Entry(_) => key_of_entry(&answer.behind),
+            };
+            let next = last.filter(|_| answer.more).map(str::to_owned);
+            Ok(Page::of(answer.aggregates, next))
+        })
     }
 
     /// Reads the state of a partition beside its aggregates ([`Service::Partition`]).
@@ -91,8 +109,7 @@ impl<W: World> Services<W> {
         consistency: Consistency,
     ) -> Result<QueryResult<S::Partition>, LogError> {
         let found = self.query(S::NAME, partition, query_call::What::Partition(true), consistency).await?;
-        let value = S::Partition::from_answer(&found.value.partition).map_err(decode_error)?;
-        Ok(QueryResult { value, position: found.position, time: found.time })
+        found.try_map(|answer| decode_answer(&answer.partition))
     }
 
     /// Sends any query to a partition. Tries this node first, then others.
@@ -135,8 +152,4 @@ impl<W: World> Services<W> {
             W::sleep(search.failed(None)).await;
         }
     }
-}
-
-pub(crate) fn decode_error(error: String) -> LogError {
-    LogError::Unavailable(format!("invalid data from a service: {error}"))
 }

@@ -1,9 +1,6 @@
 //! Styles, scripts and the icon. They are part of the binary, so pages load nothing from the internet.
-use axum::{
-    Router,
-    http::{HeaderValue, header},
-    routing::get,
-};
+use crate::http::{Routes, get};
+use axum::http::{HeaderValue, header};
 use std::sync::LazyLock;
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -28,14 +25,10 @@ pub(super) static VERSION: LazyLock<String> = LazyLock::new(|| {
     format!("{:016x}", xxh3_64(&all))
 });
 
-pub(super) fn routes() -> Router {
-    FILES.into_iter().fold(Router::new(), |router, (path, media, content)| {
+pub(super) fn routes() -> Routes {
+    FILES.into_iter().fold(Routes::new(), |routes, (path, media, content)| {
         let caching = HeaderValue::from_static("public, max-age=31536000, immutable");
         let headers = [(header::CONTENT_TYPE, HeaderValue::from_static(media)), (header::CACHE_CONTROL, caching)];
-        router.route(path, get(move || async move { (headers, content) }))
+        routes.route(path, get((headers, content)).public())
     })
-}
-
-pub(crate) fn paths() -> [&'static str; 8] {
-    FILES.map(|(path, ..)| path)
 }

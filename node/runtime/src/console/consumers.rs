@@ -1,7 +1,7 @@
 //! The page "Consumers", and the page of one consumer, which can reset a cursor.
 use super::{
     PageError, format,
-    page_request::{PageRequest, field},
+    page_request::{FormToken, PageRequest, field},
     topics::RecordPage,
 };
 use crate::{
@@ -24,6 +24,7 @@ struct Consumers<'a> {
 #[derive(Template)]
 #[template(path = "consumer.html")]
 struct Positions<'a> {
+    form_token: FormToken,
     topic: &'a str,
     name: &'a str,
     /// With the offset that the reset would set.
@@ -62,7 +63,14 @@ pub(super) async fn one(request: PageRequest, Path(topic): Path<String>) -> Resp
         let mut reads = request.get::<Diagnostics>("/_corduroy/diagnostics").await?.consumers;
         reads.retain(|read| read.name == name && read.topic == topic && read.kind == kind);
         let positions = try_join_all(reads.into_iter().map(with_target)).await?;
-        Ok(Positions { topic, name, may_reset: may_reset && !positions.is_empty(), positions, to })
+        Ok(Positions {
+            topic,
+            name,
+            may_reset: may_reset && !positions.is_empty(),
+            positions,
+            to,
+            form_token: request.form_token(),
+        })
     };
     request.show(&format!("{name} in {topic}"), content.await)
 }

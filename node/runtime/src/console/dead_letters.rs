@@ -1,6 +1,6 @@
 //! The console pages for dead letters, with buttons to retry and discard them.
 use crate::{
-    console::{List, PageRequest, UtcTime, field},
+    console::{FormToken, List, PageRequest, UtcTime, field},
     http::escaped,
 };
 use askama::Template;
@@ -13,6 +13,7 @@ const PATH: &str = "/_corduroy/console/dead-letters";
 #[derive(Template)]
 #[template(path = "dead_letters.html")]
 struct ListPage {
+    form_token: FormToken,
     list: List<DeadLetter>,
     may_redrive: bool,
 }
@@ -20,6 +21,7 @@ struct ListPage {
 #[derive(Template)]
 #[template(path = "dead_letter.html")]
 struct DetailPage {
+    form_token: FormToken,
     letter: DeadLetter,
     input: String,
     may_redrive: bool,
@@ -55,8 +57,14 @@ struct Source {
 
 pub(crate) async fn page(request: PageRequest) -> Response {
     let may_redrive = request.may(Method::POST, "/_corduroy/dead-letters/redrive").await;
-    request
-        .show("Dead letters", request.list("/_corduroy/dead-letters").await.map(|list| ListPage { list, may_redrive }))
+    request.show(
+        "Dead letters",
+        request.list("/_corduroy/dead-letters").await.map(|list| ListPage {
+            list,
+            may_redrive,
+            form_token: request.form_token(),
+        }),
+    )
 }
 
 pub(crate) async fn one(request: PageRequest, Path(id): Path<String>) -> Response {
@@ -65,7 +73,7 @@ pub(crate) async fn one(request: PageRequest, Path(id): Path<String>) -> Respons
     let may_discard = request.may(Method::POST, &route(&id, "/discard")).await;
     let page = found.map(|letter| {
         let input = serde_json::to_string_pretty(letter.record.as_ref().unwrap_or(&letter.input)).unwrap_or_default();
-        DetailPage { letter, input, may_redrive, may_discard }
+        DetailPage { letter, input, may_redrive, may_discard, form_token: request.form_token() }
     });
     request.show("Dead letter", page)
 }

@@ -34,27 +34,32 @@ mod timers;
 mod topics;
 mod why;
 
-pub(crate) use self::{assets::paths as asset_paths, sign_in_page::sign_in_page};
+pub(crate) use self::sign_in_page::sign_in_page;
 pub use self::{
     format::{Count, UtcTime},
     page_error::PageError,
-    page_request::{List, PageRequest, ROWS, field},
+    page_request::{FormToken, List, PageRequest, ROWS, field},
 };
 
 use crate::{
     access::Right,
     client::Services,
-    http::{BODY_TIMEOUT, HandlerState, MAX_BODY},
+    http::{
+        Access, BODY_TIMEOUT, Conventions, Endpoint, Routes,
+        access::{self, ReceivingNode},
+        any, get, post,
+    },
+    program,
 };
 use axum::{
-    Router,
-    extract::{DefaultBodyLimit, Request},
-    http::{HeaderValue, StatusCode, header},
+    Extension, Router,
+    extract::Request,
+    http::{HeaderValue, StatusCode, Uri, header},
     middleware::{self, Next},
     response::{IntoResponse as _, Response},
-    routing::{MethodRouter, any, get, post},
 };
-use std::{fmt, sync::Arc};
+use std::sync::Arc;
+use tower::ServiceExt as _;
 
 /// Path of the first page. The others are below it.
 pub const HOME: &str = "/_corduroy/console";
@@ -64,19 +69,19 @@ pub const OPERATIONS: &str = "Operations";
 /// A page of the console, or the target of a form.
 ///
 /// Its handlers take a [`PageRequest`], and may take [`Caller`](crate::http::Caller)s. Both of these check the rights to the
-/// data. The handlers themselves run for everybody who is signed in, unless [`Page::needs`] or [`Page::link`] names a right.
+/// data. The handlers themselves run for everybody who is signed in, unless [`Endpoint::needs`] or [`ConsolePage::link`]
+/// names a right. No page is public.
 ///
 /// ```
-/// # use corduroy_node::{access::Right, axum::routing::get, console::{Page, PageRequest}};
+/// # use corduroy_node::{access::Right, console::{ConsolePage, PageRequest}, http::get};
 /// let hello = async |request: PageRequest| request.html("Hello", "<p>Hello, operator.</p>");
-/// Page::new("hello", get(hello)).link("Tickets", "Hello", Right::Metrics);
+/// ConsolePage::new("hello", get(hello)).link("Tickets", "Hello", Right::Metrics);
 /// ```
 #[derive(Clone, Debug)]
-pub struct Page {
+pub struct ConsolePage {
     path: String,
-    handlers: MethodRouter<Console>,
+    endpoints: Vec<Endpoint>,
     link: Option<Link>,
-    rights: Vec<Right<'static>>,
 }
 
 /// A link in the navigation.
@@ -88,23 +93,20 @@ struct Link {
     path: String,
 }
 
-impl Page {
-    /// Creates a page. A path such as `shows/{id}` is below [`HOME`]. One that begins with a slash is not.
-    pub fn new(path: &str, handlers: MethodRouter<Console>) -> Self {
+impl ConsolePage {
+    /// Creates a page with one endpoint, or an array of them. A path such as `shows/{id}` is below [`HOME`]. One that begins
+    /// with a slash is not.
+    pub fn new(path: &str, endpoints: impl IntoIterator<Item = Endpoint>) -> Self {
         let path = if path.starts_with('/') { path.to_owned() } else { format!("{HOME}/{path}") };
-        Page { path, handlers, link: None, rights: Vec::new() }
+        ConsolePage { path, endpoints: endpoints.into_iter().collect(), link: None }
     }
 
-    /// Refuses the page to principals without this right.
-    pub fn needs(mut self, right: Right<'static>) -> Self {
-        self.rights.push(right);
-        self
-    }
-
-    /// As [`Page::needs`], and adds a link to the page to a group in the navigation. If it is the right to read
-    /// a topic, the link is shown only while the topic exists.
+    /// Adds a link to the page to a group in the navigation, and refuses the page to principals without this right. If it is
+    /// the right to read a topic, the link is shown only while the topic exists.
     pub fn link(self, group: &'static str, name: &'static str, right: Right<'static>) -> Self {
-        Page { link: Some(Link { group, name, right, path: self.path.clone() }), ..self }.needs(right)
+        let link = Link { group, name, right, path: self.path.clone() };
+        let endpoints = self.endpoints.into_iter().map(|endpoint| endpoint.needs(right)).collect();
+        ConsolePage { endpoints, link: Some(link), ..self }
     }
 
     pub(crate) fn path(&self) -> &str {
@@ -113,36 +115,40 @@ impl Page {
 }
 
 /// The pages whose links are above those of the program.
-pub(crate) fn first_pages() -> Vec<Page> {
+pub(crate) fn first_pages() -> Vec<ConsolePage> {
     vec![
-        Page::new(HOME, get(cluster::page)).link("Cluster", "Nodes", Right::Metrics),
-        Page::new("topics", get(topics::page).post(topics::create)).link("Cluster", "Topics", Right::Metrics),
-        Page::new("topics/{topic}", get(topics::find_key).post(topics::append)),
-        Page::new("topics/{topic}/{partition}", get(topics::records)),
-        Page::new("states", get(states::page)).link("Cluster", "States", Right::Metrics),
-        Page::new("states/{service}/{key}", get(states::history)),
-        Page::new("consumers", get(consumers::page)).link("Cluster", "Consumers", Right::Metrics),
-        Page::new("consumers/{topic}", get(consumers::one).post(consumers::reset)),
-        Page::new("groups", get(groups::page)).link("Cluster", "Groups", Right::Metrics),
-        Page::new("groups/{group}", get(groups::one)),
-        Page::new("why", get(why::page)).link("Diagnosis", "Why", Right::Metrics),
-        Page::new("latency", get(diagnostics::latency)).link("Diagnosis", "Latency", Right::Metrics),
-        Page::new("disks", get(diagnostics::disks)).link("Diagnosis", "Disks", Right::Metrics),
-        Page::new("elections", get(diagnostics::elections)).link("Diagnosis", "Elections", Right::Metrics),
-        Page::new("backups", get(diagnostics::backups)).link("Diagnosis", "Backups", Right::Metrics),
+        home_page(),
+        ConsolePage::new("topics", [get(topics::page), post(topics::create)]).link("Cluster", "Topics", Right::Metrics),
+        ConsolePage::new("topics/{topic}", [get(topics::find_key), post(topics::append)]),
+        ConsolePage::new("topics/{topic}/{partition}", get(topics::records)),
+        ConsolePage::new("states", get(states::page)).link("Cluster", "States", Right::Metrics),
+        ConsolePage::new("states/{service}/{key}", get(states::history)),
+        ConsolePage::new("consumers", get(consumers::page)).link("Cluster", "Consumers", Right::Metrics),
+        ConsolePage::new("consumers/{topic}", [get(consumers::one), post(consumers::reset)]),
+        ConsolePage::new("groups", get(groups::page)).link("Cluster", "Groups", Right::Metrics),
+        ConsolePage::new("groups/{group}", get(groups::one)),
+        ConsolePage::new("why", get(why::page)).link("Diagnosis", "Why", Right::Metrics),
+        ConsolePage::new("latency", get(diagnostics::latency)).link("Diagnosis", "Latency", Right::Metrics),
+        ConsolePage::new("disks", get(diagnostics::disks)).link("Diagnosis", "Disks", Right::Metrics),
+        ConsolePage::new("elections", get(diagnostics::elections)).link("Diagnosis", "Elections", Right::Metrics),
+        ConsolePage::new("backups", get(diagnostics::backups)).link("Diagnosis", "Backups", Right::Metrics),
     ]
 }
 
+fn home_page() -> ConsolePage {
+    ConsolePage::new(HOME, get(cluster::page)).link("Cluster", "Nodes", Right::Metrics)
+}
+
 /// The pages whose links are below those of the program.
-pub(crate) fn last_pages() -> Vec<Page> {
+pub(crate) fn last_pages() -> Vec<ConsolePage> {
     vec![
-        Page::new("timers", get(timers::page)).link(OPERATIONS, "Timers and effects", Right::Operate),
-        Page::new("dead-letters", get(dead_letters::page)).link(OPERATIONS, "Dead letters", Right::Operate),
-        Page::new("dead-letters/redrive", post(dead_letters::redrive_all)),
-        Page::new("dead-letters/{id}", get(dead_letters::one)),
-        Page::new("dead-letters/{id}/redrive", post(dead_letters::redrive)),
-        Page::new("dead-letters/{id}/discard", post(dead_letters::discard)),
-        Page::new("{*unknown}", any(not_found)),
+        ConsolePage::new("timers", get(timers::page)).link(OPERATIONS, "Timers and effects", Right::Operate),
+        ConsolePage::new("dead-letters", get(dead_letters::page)).link(OPERATIONS, "Dead letters", Right::Operate),
+        ConsolePage::new("dead-letters/redrive", post(dead_letters::redrive_all)),
+        ConsolePage::new("dead-letters/{id}", get(dead_letters::one)),
+        ConsolePage::new("dead-letters/{id}/redrive", post(dead_letters::redrive)),
+        ConsolePage::new("dead-letters/{id}/discard", post(dead_letters::discard)),
+        ConsolePage::new("{*unknown}", any(not_found)),
     ]
 }
 
@@ -155,44 +161,69 @@ async fn not_found(request: PageRequest) -> Response {
 const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; \
     form-action 'self'; base-uri 'none'; frame-ancestors 'none'";
 
-/// State of the console's routes. The handler of a page takes a [`PageRequest`], which is extracted with it.
+/// What all pages share. [`PageRequest`] finds it in the extensions of a request.
 #[derive(Clone)]
-pub struct Console {
+pub(crate) struct Console {
     services: Services,
     /// The JSON routes that pages call.
     api: Router,
-    state: Arc<HandlerState>,
     links: Arc<[Link]>,
     /// Version of the program.
     version: &'static str,
 }
 
-impl fmt::Debug for Console {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Console").field("links", &self.links).finish_non_exhaustive()
+impl Console {
+    pub(crate) fn new(services: Services, api: Router, version: &'static str, pages: &[ConsolePage]) -> Self {
+        Console { services, api, version, links: pages.iter().filter_map(|page| page.link.clone()).collect() }
     }
 }
 
-/// The routes of the console. `api`: the JSON routes that pages call. `version`: that of the program.
-pub(crate) fn routes(
-    services: Services,
-    state: &Arc<HandlerState>,
-    api: Router,
-    version: &'static str,
-    pages: Vec<Page>,
-) -> Router {
-    let links = pages.iter().filter_map(|page| page.link.clone()).collect();
-    let console = Console { services, api, state: state.clone(), links, version };
-    let add = |router: Router<Console>, Page { path, handlers, rights, .. }| {
-        let console = console.clone();
-        let receive_form = move |request: Request, next: Next| {
-            page_request::receive_form(console.clone(), rights.clone(), BODY_TIMEOUT, request, next)
-        };
-        router.route(&path, handlers.layer(middleware::from_fn(receive_form)))
+/// The routes of the console. Their requests need the extension [`Console`].
+pub(crate) fn routes(pages: Vec<ConsolePage>) -> Routes {
+    let mut routes = assets::routes().layer(middleware::map_response(add_headers));
+    for ConsolePage { path, endpoints, .. } in pages {
+        routes = routes.route(&path, endpoints.into_iter().map(as_page));
+    }
+    routes.conventions(Conventions::Hidden)
+}
+
+/// Moves the check of an endpoint's rights into a layer that shows a refusal as a page.
+fn as_page(mut endpoint: Endpoint) -> Endpoint {
+    let rights = match &endpoint.declared.access {
+        Access::Undeclared => Vec::new(),
+        Access::Needs(rights) => rights.clone(),
+        // It stays public and needs credentials, which the check of the routes refuses.
+        _ => return endpoint.signed_in(),
     };
-    let pages = pages.into_iter().fold(Router::new(), add).with_state(console.clone());
-    let pages = pages.layer(DefaultBodyLimit::max(MAX_BODY));
-    pages.merge(assets::routes()).layer(middleware::map_response(add_headers))
+    endpoint.declared.access = Access::InHandler;
+
+    let receive_form =
+        move |request: Request, next: Next| page_request::receive_form(rights.clone(), BODY_TIMEOUT, request, next);
+    endpoint.layer(middleware::from_fn(receive_form)).layer(middleware::map_response(add_headers))
+}
+
+/// The route `/`, for programs that do not have it: the console for browsers, and else a line of text.
+pub(crate) fn index() -> Routes {
+    let home = as_page(home_page().endpoints.remove(0)).service;
+    let index = async move |Extension(ReceivingNode(shared)): Extension<ReceivingNode>, mut request: Request| {
+        if access::accepts_html(request.headers()) {
+            *request.uri_mut() = Uri::from_static(HOME);
+            return home.oneshot(request).await.into_response();
+        }
+
+        // The id of the cluster is not shown: nodes identify each other by it.
+        let line = format!(
+            "{}: node {}. Routes: /openapi.json. Health: /livez, /readyz?verbose. Metrics: /metrics. Log API: gRPC on {}.\n",
+            program::name(),
+            shared.node(),
+            shared.config().listen.grpc,
+        );
+        line.into_response()
+    };
+
+    let index = get(index).access(Access::InHandler).conventions(Conventions::Probe);
+    let described = index.summary("Describe this node").field("tags", ["node"]).media("text/plain");
+    Routes::new().route("/", described.response(StatusCode::OK, "a line of text"))
 }
 
 /// Adds the security policy and the header for caching.

@@ -1,11 +1,11 @@
 //! A request for a page, or a submitted form: calls the JSON routes of this node and renders the result.
 use super::{Console, HOME, Link, assets, page_error::PageError};
 use crate::{
-    access::{Principal, Right, RouteAccess},
+    access::{Principal, Right},
     http::{
-        Problem,
-        access::{self, AccessQuery, FormToken},
-        escaped, read_body, with_caller,
+        Problem, RawBody,
+        access::{self, AccessQuery, SessionFormToken},
+        consistency, escaped, idempotency,
     },
     program,
 };
@@ -13,7 +13,7 @@ use askama::Template;
 use axum::{
     body::{Body, Bytes, to_bytes},
     extract::{FromRequestParts, Query, Request},
-    http::{Extensions, HeaderMap, HeaderName, HeaderValue, Method, Uri, header, request::Parts},
+    http::{Extensions, HeaderMap, HeaderValue, Method, Uri, header, request::Parts},
     middleware::Next,
     response::{Html, IntoResponse, Redirect, Response},
 };
@@ -21,7 +21,7 @@ use blake3::Hash;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 use std::{
-    convert::Infallible,
+    fmt,
     sync::atomic::{AtomicU64, Ordering},
     time::Duration,
 };
@@ -33,9 +33,6 @@ pub const ROWS: usize = 50;
 /// The value of [`PageRequest::age`] as long as all data is current.
 const CURRENT: u64 = u64::MAX;
 
-const KEY: HeaderName = HeaderName::from_static("idempotency-key");
-const CONSISTENCY: HeaderName = HeaderName::from_static("corduroy-consistency");
-const AGE: HeaderName = HeaderName::from_static("corduroy-age-ms");
 /// Field of forms with the [`FormToken`] of the session.
 const FORM_TOKEN: &str = "csrf";
 
@@ -46,10 +43,26 @@ pub struct PageRequest {
     query: Vec<(String, String)>,
     /// The principal and its connection, which the JSON routes get, too.
     client: Extensions,
-    form_token: Option<Hash>,
+    form_token: FormToken,
     /// Age in milliseconds of the oldest data that was read without a quorum, or [`CURRENT`].
     age: AtomicU64,
 }
+
+/// The hidden field that each form with `method="post"` must have. It shows that a page of the same session has sent the
+/// form. It is displayed as HTML, which is empty if nobody signs in to the cluster.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct FormToken(Option<Hash>);
+
+impl fmt::Display for FormToken {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.0 {
+            Some(token) => write!(f, "<input type=\"hidden\" name=\"{FORM_TOKEN}\" value=\"{token}\">"),
+            None => Ok(()),
+        }
+    }
+}
+
+impl askama::filters::HtmlSafe for FormToken {}
 
 /// A page of a list, for templates that extend `list.html`.
 pub struct List<T> {
@@ -74,6 +87,7 @@ struct Frame<'a> {
     assets: &'a str,
     program: &'a str,
     version: &'a str,
+    form_token: FormToken,
     content: &'a str,
 }
 
@@ -91,21 +105,29 @@ impl Frame<'_> {
     }
 }
 
-impl FromRequestParts<Console> for PageRequest {
-    type Rejection = Infallible;
+impl<State: Sync> FromRequestParts<State> for PageRequest {
+    type Rejection = Problem;
 
-    async fn from_request_parts(parts: &mut Parts, console: &Console) -> Result<Self, Infallible> {
-        let query = Query::<Vec<(String, String)>>::try_from_uri(&parts.uri).map(|Query(query)| query);
-        let console = console.clone();
-        let path = parts.uri.path().to_owned();
-        let query = query.unwrap_or_default();
-        let client = access::for_same_client(&parts.extensions);
-        let form_token = parts.extensions.get::<FormToken>().map(|FormToken(token)| *token);
-        Ok(PageRequest { console, path, query, client, form_token, age: AtomicU64::new(CURRENT) })
+    async fn from_request_parts(parts: &mut Parts, _: &State) -> Result<Self, Problem> {
+        let no_page = || Problem::bug("this handler takes a `PageRequest`, so it must be added as a `ConsolePage`");
+        let query = form_urlencoded::parse(parts.uri.query().unwrap_or_default().as_bytes());
+        Ok(PageRequest {
+            console: parts.extensions.get::<Console>().ok_or_else(no_page)?.clone(),
+            path: parts.uri.path().to_owned(),
+            query: query.into_owned().collect(),
+            client: access::for_same_client(&parts.extensions),
+            form_token: FormToken(parts.extensions.get().map(|SessionFormToken(token)| *token)),
+            age: AtomicU64::new(CURRENT),
+        })
     }
 }
 
 impl PageRequest {
+    /// The field for the forms of this page.
+    pub fn form_token(&self) -> FormToken {
+        self.form_token
+    }
+
     /// A parameter of the query string, without surrounding spaces. `None`: missing or empty.
     pub fn query(&self, name: &str) -> Option<&str> {
         let found = self.query.iter().rev().find(|(other, _)| other == name);
@@ -201,7 +223,7 @@ impl PageRequest {
 
     async fn post_for_body(&self, path: &str, key: Option<&str>, body: &Value) -> Result<Bytes, PageError> {
         let mut headers = HeaderMap::from_iter([(header::CONTENT_TYPE, HeaderValue::from_static("application/json"))]);
-        headers.extend(key.and_then(|key| HeaderValue::from_str(key).ok()).map(|key| (KEY, key)));
+        headers.extend(key.and_then(|key| HeaderValue::from_str(key).ok()).map(|key| (idempotency::HEADER, key)));
         Ok(self.send(Method::POST, path, headers, body.to_string().into()).await?.1)
     }
 
@@ -214,14 +236,14 @@ impl PageRequest {
             }
         }
         let (headers, body) = self.read_stale(path).await?;
-        let age = headers.get(AGE).and_then(|age| age.to_str().ok()?.parse().ok()).unwrap_or(0);
+        let age = headers.get(consistency::AGE).and_then(|age| age.to_str().ok()?.parse().ok()).unwrap_or(0);
         let older = |before| Some(if before == CURRENT { age } else { age.max(before) });
         let _ = self.age.fetch_update(Ordering::Relaxed, Ordering::Relaxed, older);
         Ok((headers, body))
     }
 
     async fn read_stale(&self, path: &str) -> Result<(HeaderMap, Bytes), PageError> {
-        let headers = HeaderMap::from_iter([(CONSISTENCY, HeaderValue::from_static("stale"))]);
+        let headers = HeaderMap::from_iter([(consistency::HEADER, HeaderValue::from_static("stale"))]);
         self.send(Method::GET, path, headers, Body::empty()).await
     }
 
@@ -303,36 +325,22 @@ impl PageRequest {
             assets: &assets::VERSION,
             program: program::name(),
             version: self.console.version,
+            form_token: self.form_token,
             content,
         };
-        let page = frame.render().unwrap_or_default();
-        Html(match &self.form_token {
-            Some(token) => with_form_token(&page, token),
-            None => page,
-        })
-        .into_response()
+        Html(frame.render().unwrap_or_default()).into_response()
     }
-}
-
-/// Adds the token of the session to all forms of a page that change something.
-fn with_form_token(page: &str, token: &Hash) -> String {
-    let field = format!("<input type=\"hidden\" name=\"{FORM_TOKEN}\" value=\"{}\">", token.to_hex());
-    let mut parts = page.split("<form ");
-    let mut changed = parts.next().unwrap_or_default().to_owned();
-    for form in parts {
-        let (attributes, content) = form.split_once('>').unwrap_or((form, ""));
-        let field = if attributes.contains("method=\"post\"") { field.as_str() } else { "" };
-        changed.extend(["<form ", attributes, ">", field, content]);
-    }
-    changed
 }
 
 /// Refuses a form that does not have the token of the session that sends it.
 fn check_form_token(parts: &Parts, form: Bytes) -> Result<Bytes, Problem> {
-    let token = parts.extensions.get::<FormToken>().filter(|_| !parts.method.is_safe());
+    let token = parts.extensions.get::<SessionFormToken>().filter(|_| !parts.method.is_safe());
     let sent = Hash::from_hex(field(&form, FORM_TOKEN)).ok();
-    if token.is_some_and(|FormToken(token)| sent != Some(*token)) {
-        return Err(Problem::new("cross-site", "the form is from another session: load its page again"));
+    if token.is_some_and(|SessionFormToken(token)| sent != Some(*token)) {
+        return Err(Problem::new(
+            "cross-site",
+            "the form is from another session, or lacks its token: load its page again",
+        ));
     }
     Ok(form)
 }
@@ -340,7 +348,6 @@ fn check_form_token(parts: &Parts, form: Bytes) -> Result<Bytes, Problem> {
 /// Checks that somebody is signed in, and receives the form, before the handler of a page runs. A page tells why a
 /// request is refused.
 pub(super) async fn receive_form(
-    console: Console,
     rights: Vec<Right<'static>>,
     within: Duration,
     request: Request,
@@ -348,23 +355,22 @@ pub(super) async fn receive_form(
 ) -> Response {
     let (mut parts, body) = request.into_parts();
     let form = async {
-        let principal = access::check(RouteAccess::Needs(&[]), &mut parts).await?;
-        rights.into_iter().try_for_each(|right| principal.require(right))?;
-        let form = read_body(Request::from_parts(parts.clone(), body), within).await?;
-        Ok::<_, Problem>((principal, check_form_token(&parts, form)?))
+        access::principal_with(&rights, &parts.extensions)?;
+        let RawBody(form) = RawBody::read(Request::from_parts(parts.clone(), body), within).await?;
+        check_form_token(&parts, form)
     };
-    match form.await {
-        Ok((principal, form)) => {
-            let request = Request::from_parts(parts, Body::from(form));
-            with_caller(console.services, console.state, principal, request, |request| next.run(request)).await
-        }
-        Err(problem) => {
-            let Ok(page) = PageRequest::from_request_parts(&mut parts, &console).await;
-            match read_response(problem.into_response()).await {
-                Err(error) if parts.method.is_safe() => page.show("Error", Err::<PageError, _>(error)),
-                refused => page.finish(refused.map(drop), HOME),
-            }
-        }
+    let problem = match form.await {
+        Ok(form) => return next.run(Request::from_parts(parts, Body::from(form))).await,
+        Err(problem) => problem,
+    };
+
+    let page = match PageRequest::from_request_parts(&mut parts, &()).await {
+        Ok(page) => page,
+        Err(problem) => return problem.into_response(),
+    };
+    match read_response(problem.into_response()).await {
+        Err(error) if parts.method.is_safe() => page.show("Error", Err::<PageError, _>(error)),
+        refused => page.finish(refused.map(drop), HOME),
     }
 }
 
@@ -392,34 +398,29 @@ pub fn field(form: &[u8], name: &str) -> String {
 mod tests {
     use super::*;
     use crate::{
-        access::{NotSignedIn, Right},
-        client::Services,
-        http::{Answer, HttpCall, Route, routes::router},
-        registry::Registry,
+        access::NotSignedIn,
+        http::{self, HandlerState, Listener, RouteTable, Routes},
     };
-    use axum::{Router, extract::DefaultBodyLimit, http::StatusCode, middleware, routing::post};
+    use axum::{Extension, Router, extract::DefaultBodyLimit, http::StatusCode, middleware, routing::post};
     use futures::{StreamExt as _, stream};
-    use std::sync::Arc;
+    use std::convert::Infallible;
 
-    fn console(api: Router) -> Console {
-        Console {
-            services: <Services>::new(&Registry::default()),
-            api,
-            state: Arc::default(),
-            links: Arc::default(),
-            version: "1",
-        }
+    fn console(api: Routes) -> Console {
+        let state = HandlerState::for_tests();
+        let api = http::router(RouteTable::new(api).expect("valid routes"), &state, Listener::Console);
+        Console::new(state.services.clone(), api, "1", &[])
     }
 
     /// Submits a form to a page that answers with its total.
     async fn submit(form: Body, client: Extensions) -> (StatusCode, String) {
-        let console = console(Router::new());
-        let receive = move |request: Request, next: Next| {
-            receive_form(console.clone(), Vec::new(), Duration::from_millis(20), request, next)
-        };
+        let receive =
+            move |request: Request, next: Next| receive_form(Vec::new(), Duration::from_millis(20), request, next);
         let handler = |form: Bytes| async move { field(&form, "total") };
         let pages: Router = Router::new().route("/", post(handler));
-        let pages = pages.layer(middleware::from_fn(receive)).layer(DefaultBodyLimit::max(100));
+        let pages = pages
+            .layer(middleware::from_fn(receive))
+            .layer(DefaultBodyLimit::max(100))
+            .layer(Extension(console(Routes::new())));
         let mut request = Request::new(form);
         (*request.method_mut(), *request.extensions_mut()) = (Method::POST, client);
         let Ok(response) = pages.oneshot(request).await;
@@ -453,7 +454,7 @@ mod tests {
     async fn form_of_another_session_or_of_nobody_is_refused() {
         let (token, other) = (blake3::hash(b"a session"), blake3::hash(b"another session"));
         let mut client = anyone();
-        client.insert(FormToken(token));
+        client.insert(SessionFormToken(token));
         for form in ["total=5".to_owned(), "total=5&csrf=".to_owned(), format!("total=5&csrf={other}")] {
             let (status, page) = submit(form.into(), client.clone()).await;
             assert!(status == StatusCode::FORBIDDEN && page.contains("is from another session"), "{page}");
@@ -468,31 +469,28 @@ mod tests {
     }
 
     #[test]
-    fn forms_that_change_something_have_the_token_of_the_session() {
+    fn form_token_is_a_hidden_field_if_there_is_a_session() {
         let token = blake3::hash(b"a session");
-        let page =
-            r#"<p><form method="get"><button></form><form class="bar" method="post" action="/a"><button></form>"#;
-        let field = format!(r#"action="/a"><input type="hidden" name="csrf" value="{token}"><button>"#);
-        assert_eq!(with_form_token(page, &token), page.replace(r#"action="/a"><button>"#, &field));
+        assert_eq!(FormToken(Some(token)).to_string(), format!(r#"<input type="hidden" name="csrf" value="{token}">"#));
+        assert_eq!(FormToken(None).to_string(), "");
     }
 
     #[tokio::test]
     async fn principal_may_use_only_the_routes_that_its_rules_allow() {
-        async fn unexpected(_: Arc<HttpCall>) -> Result<Answer, Problem> {
+        async fn unexpected() {
             panic!("only the access is checked")
         }
-        let route = |path, access| Route::new(Method::POST, path, "", access, unexpected);
-        let table = vec![
-            route("/orders/{id}", RouteAccess::Needs(&[Right::Write("order")])),
-            route("/_corduroy/timers", RouteAccess::Needs(&[Right::Operate])),
-        ];
-        let services = <Services>::new(&Registry::default());
-        let console = console(router(&services, &Arc::default(), table));
+        let api = Routes::new()
+            .route("/orders/{id}", http::post(unexpected).needs(Right::Write("order")))
+            .route("/timers", http::post(unexpected).needs(Right::Operate));
+
         let (mut parts, ()) = Request::new(()).into_parts();
         parts.extensions.insert(Principal::for_tests(&["write:order"]));
-        let Ok(request) = PageRequest::from_request_parts(&mut parts, &console).await;
+        parts.extensions.insert(console(api));
+        let request = PageRequest::from_request_parts(&mut parts, &()).await.expect("it is a page");
+
         assert!(request.may(Method::POST, "/orders/7").await);
-        assert!(!request.may(Method::POST, "/_corduroy/timers").await);
+        assert!(!request.may(Method::POST, "/timers").await);
         assert!(!request.may(Method::GET, "/orders/7").await);
     }
 }

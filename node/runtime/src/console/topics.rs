@@ -2,7 +2,7 @@
 use super::{
     PageError,
     format::{self, UtcTime},
-    page_request::{PageRequest, ROWS, field},
+    page_request::{FormToken, PageRequest, ROWS, field},
 };
 use crate::{access::Right, http::escaped, streams::is_portable_json};
 use askama::Template;
@@ -19,6 +19,7 @@ const MAX_INDENT: usize = 16;
 #[derive(Template)]
 #[template(path = "topics.html")]
 struct Topics {
+    form_token: FormToken,
     topics: Vec<Topic>,
     may_create: bool,
 }
@@ -39,6 +40,7 @@ struct Topic {
 #[derive(Template)]
 #[template(path = "records.html")]
 struct Records {
+    form_token: FormToken,
     topic: String,
     partition: u32,
     /// Number of partitions of the topic.
@@ -163,7 +165,14 @@ fn retention(topic: &Topic) -> String {
 
 pub(super) async fn page(request: PageRequest) -> Response {
     let may_create = request.may(Method::POST, "/_corduroy/topics").await;
-    request.show("Topics", request.get("/_corduroy/topics").await.map(|topics| Topics { topics, may_create }))
+    request.show(
+        "Topics",
+        request.get("/_corduroy/topics").await.map(|topics| Topics {
+            topics,
+            may_create,
+            form_token: request.form_token(),
+        }),
+    )
 }
 
 pub(super) async fn create(request: PageRequest, form: Bytes) -> Response {
@@ -248,6 +257,7 @@ pub(super) async fn records(request: PageRequest, Path((topic, partition)): Path
         let may_append =
             request.has(Right::Operate) && request.has(Right::Write(&topic)) && request.is_writable(&topic);
         Ok(Records {
+            form_token: request.form_token(),
             from: from.to_owned(),
             at: at.to_owned(),
             key: key.to_owned(),

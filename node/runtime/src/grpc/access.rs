@@ -6,12 +6,10 @@
 //!
 //! **Invariant**: a method without an entry is refused. [`METHODS`] has those of a node, and the application lists its
 //! own.
+use self::MethodAccess::{Needs, Public, Unaudited};
 use super::failure::Failure;
 use crate::{
-    access::{
-        AccessDenied, Principal, Right,
-        RouteAccess::{self, Needs, Public, Topic},
-    },
+    access::{AccessDenied, Principal, Right},
     audit::{AuditEvent, Outcome},
     authentication::{
         RequestAudit,
@@ -48,28 +46,42 @@ use tonic_types::StatusExt as _;
 const OBJECT_TIMEOUT: Duration = Duration::from_millis(200);
 const MAX_REFUSED_BODY: usize = 4 << 10;
 
-const SIGNED_IN: RouteAccess = Needs(&[]);
-const STATUS: RouteAccess = Needs(&[Right::Metrics]);
-const ADMIN: RouteAccess = Needs(&[Right::Admin]);
+/// What a gRPC method needs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum MethodAccess {
+    /// Nothing: it is for everybody, signed in or not. Its handler acts as [`Principal::anyone`], which may do everything.
+    Public,
+    /// All of these rights. Without any: a signed-in principal. If one is [`Right::Operate`] or [`Right::Admin`], the audit
+    /// log gets each call.
+    Needs(&'static [Right<'static>]),
+    /// The same rights, but the audit log gets only refused calls. For methods that only read.
+    Unaudited(&'static [Right<'static>]),
+}
+
+/// The handler checks the right to the topic that a request names.
+const SIGNED_IN: MethodAccess = Needs(&[]);
+const STATUS: MethodAccess = Needs(&[Right::Metrics]);
+/// The Admin service records its changes itself, with more details.
+const ADMIN: MethodAccess = Unaudited(&[Right::Admin]);
 
 /// What the methods of a node need.
-const METHODS: &[(&str, RouteAccess)] = &[
-    ("corduroy.v1.Log/Append", Topic),
-    ("corduroy.v1.Log/AppendStream", Topic),
-    ("corduroy.v1.Log/Read", Topic),
-    ("corduroy.v1.Log/Subscribe", Topic),
-    ("corduroy.v1.Log/CommitCursor", Topic),
-    ("corduroy.v1.Log/AcquireCursor", Topic),
-    ("corduroy.v1.Log/DeleteCursor", Topic),
-    ("corduroy.v1.Log/FetchCursor", Topic),
-    ("corduroy.v1.Log/ListCursors", Topic),
-    ("corduroy.v1.Log/OffsetForTime", Topic),
-    ("corduroy.v1.Log/ReadKey", Topic),
-    ("corduroy.v1.Log/Offsets", Topic),
-    ("corduroy.v1.Log/Metadata", Topic),
-    ("corduroy.groups.v1.Groups/Heartbeat", Topic),
-    ("corduroy.v1.Aggregates/SendCommand", Topic),
-    ("corduroy.v1.Aggregates/GetState", Topic),
+const METHODS: &[(&str, MethodAccess)] = &[
+    ("corduroy.v1.Log/Append", SIGNED_IN),
+    ("corduroy.v1.Log/AppendStream", SIGNED_IN),
+    ("corduroy.v1.Log/Read", SIGNED_IN),
+    ("corduroy.v1.Log/Subscribe", SIGNED_IN),
+    ("corduroy.v1.Log/CommitCursor", SIGNED_IN),
+    ("corduroy.v1.Log/AcquireCursor", SIGNED_IN),
+    ("corduroy.v1.Log/DeleteCursor", SIGNED_IN),
+    ("corduroy.v1.Log/FetchCursor", SIGNED_IN),
+    ("corduroy.v1.Log/ListCursors", SIGNED_IN),
+    ("corduroy.v1.Log/OffsetForTime", SIGNED_IN),
+    ("corduroy.v1.Log/ReadKey", SIGNED_IN),
+    ("corduroy.v1.Log/Offsets", SIGNED_IN),
+    ("corduroy.v1.Log/Metadata", SIGNED_IN),
+    ("corduroy.groups.v1.Groups/Heartbeat", SIGNED_IN),
+    ("corduroy.v1.Aggregates/SendCommand", SIGNED_IN),
+    ("corduroy.v1.Aggregates/GetState", SIGNED_IN),
     ("corduroy.v1.Admin/NodeStatus", STATUS),
     ("corduroy.v1.Admin/GetDiagnostics", STATUS),
     ("corduroy.v1.Admin/ReportBackup", ADMIN),
@@ -94,21 +106,21 @@ const METHODS: &[(&str, RouteAccess)] = &[
 ];
 
 /// What each method needs. Those of a node are listed with their packages, those of an application may be without.
-struct MethodTable(HashMap<&'static str, RouteAccess>);
+struct MethodTable(HashMap<&'static str, MethodAccess>);
 
 impl MethodTable {
-    fn new(others: Vec<(&'static str, RouteAccess)>) -> Self {
+    fn new(others: Vec<(&'static str, MethodAccess)>) -> Self {
         // Of two entries for a method the last one counts, so an application cannot replace those of the node.
         MethodTable(others.into_iter().chain(METHODS.iter().copied()).collect())
     }
 
     /// `method`: such as `tickets.v1.Seats/Hold`.
-    fn get(&self, method: &str) -> Option<RouteAccess> {
+    fn get(&self, method: &str) -> Option<MethodAccess> {
         self.find(method).map(|(_, access)| access)
     }
 
     /// As [`MethodTable::get`], with the name under which the method is listed.
-    fn find(&self, method: &str) -> Option<(&'static str, RouteAccess)> {
+    fn find(&self, method: &str) -> Option<(&'static str, MethodAccess)> {
         let service = method.split('/').next().unwrap_or_default();
         let without_package = &method[service.rfind('.').map_or(0, |dot| dot + 1)..];
         let found = self.0.get_key_value(method).or_else(|| self.0.get_key_value(without_package));
@@ -118,7 +130,7 @@ impl MethodTable {
 
 /// Refuses calls whose senders lack a right. The others have their [`Principal`] in their extensions. `others`: what
 /// the methods of the application need, such as `Seats/Hold`.
-pub(super) fn check(routes: Routes, shared: &Shared, others: Vec<(&'static str, RouteAccess)>) -> Routes {
+pub(super) fn check(routes: Routes, shared: &Shared, others: Vec<(&'static str, MethodAccess)>) -> Routes {
     let shared = shared.clone();
     let methods = Arc::new(MethodTable::new(others));
     let check = move |request: Request, next: Next| {
@@ -187,7 +199,7 @@ async fn identify(
     methods: &MethodTable,
     call: &Parts,
     body: &mut Body,
-) -> Result<(Caller, RouteAccess), Status> {
+) -> Result<(Caller, MethodAccess), Status> {
     let method = call.uri.path().trim_start_matches('/');
     let Some(access) = methods.get(method) else {
         tracing::debug!(method, "refused: `Builder::grpc_access` has no entry for this method");
@@ -220,8 +232,8 @@ async fn identify(
 }
 
 /// Checks the rights that a method needs. Gives the body back unless the call is refused.
-async fn authorize(caller: &Caller, access: RouteAccess, method: &str, body: Body) -> Result<Body, Status> {
-    let Needs(rights) = access else { return Ok(body) };
+async fn authorize(caller: &Caller, access: MethodAccess, method: &str, body: Body) -> Result<Body, Status> {
+    let (Needs(rights) | Unaudited(rights)) = access else { return Ok(body) };
     for &right in rights {
         if !caller.may(right) && method.starts_with("corduroy.") {
             object_of(method, body).await.inspect(|object| caller.audit.add_object(object));
@@ -230,7 +242,8 @@ async fn authorize(caller: &Caller, access: RouteAccess, method: &str, body: Bod
         }
         caller.require(right)?;
     }
-    if access.is_for_operators() && is_recorded(method) {
+
+    if matches!(access, Needs(_)) && rights.iter().any(Right::is_of_operators) {
         caller.record(method.to_owned()).await?;
     }
     Ok(body)
@@ -275,13 +288,6 @@ fn field_at(mut message: &[u8], mut path: &[u32]) -> Option<String> {
             _ => return None,
         }
     }
-}
-
-/// Whether the audit log gets the calls of operators and administrators: not those of methods that read. The Admin
-/// service records its changes itself, with more details.
-fn is_recorded(method: &str) -> bool {
-    let name = method.rsplit('/').next().unwrap_or_default();
-    !name.starts_with("Get") && !name.starts_with("List") && !method.starts_with("corduroy.v1.Admin/")
 }
 
 /// The sender of a call, for handlers that check more than the table does.
@@ -453,20 +459,6 @@ mod tests {
                 "{method}"
             );
         }
-    }
-
-    #[test]
-    fn changes_of_operators_are_recorded_once() {
-        for (method, recorded) in [
-            ("tickets.v1.Seats/Release", true),
-            ("tickets.v1.Seats/GetSeat", false),
-            ("tickets.v1.Seats/ListSeats", false),
-            ("corduroy.v1.Admin/DeleteTopic", false),
-        ] {
-            assert_eq!(is_recorded(method), recorded, "{method}");
-        }
-        assert!(ADMIN.is_for_operators() && Needs(&[Right::Metrics, Right::Operate]).is_for_operators());
-        assert!(!STATUS.is_for_operators() && !Public.is_for_operators() && !Topic.is_for_operators());
     }
 
     #[test]

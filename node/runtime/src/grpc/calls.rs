@@ -1,15 +1,15 @@
-//! Turns gRPC requests into [`Call`]s to the services, and their results into replies.
+//! Gives the gRPC methods of a program a [`Caller`], and turns their results into replies.
 //!
 //! ```text
-//! metadata ─▶ Call: key, session, consistency ─┐
-//! message  ─▶ ids, amounts, times ─────────────┴▶ function of the program ─┬▶ message, metadata
-//!                                                                          └▶ Problem ─▶ gRPC status
+//! metadata ─▶ Caller: key, session, consistency ─┐
+//! message  ──────────────────────────────────────┴▶ function of the program ─┬▶ message, metadata
+//!                                                                            └▶ Problem ─▶ gRPC status
 //! ```
 use super::failure;
 use crate::{
     access::Principal,
-    client::Services,
-    http::{Call, Freshness, HandlerState, Problem, idempotency::fingerprint},
+    http::{Call, Caller, Freshness, HandlerState, Intent, Problem},
+    service::Contract,
 };
 use prost::Message;
 use std::sync::Arc;
@@ -21,49 +21,69 @@ pub const MAX_REQUEST: usize = 1024 * 1024;
 /// Result of a gRPC method.
 pub type RpcReply<T> = Result<Response<T>, Status>;
 
-/// Starts the calls of gRPC methods. It handles the metadata `idempotency-key`, `corduroy-session` and
-/// `corduroy-consistency`. [`reply`] finishes a call.
+/// Runs the gRPC methods of a program. It handles the metadata `idempotency-key`, `corduroy-session` and
+/// `corduroy-consistency`, as the node does for the HTTP headers with these names.
 #[derive(Clone, Debug)]
 pub struct GrpcCalls {
-    pub(crate) services: Services,
     pub(crate) state: Arc<HandlerState>,
 }
 
 impl GrpcCalls {
-    /// Starts a read. Returns its call and the request message.
-    pub fn read<Q>(&self, request: Request<Q>) -> Result<(Call, Q), Status> {
-        let (metadata, extensions, asked) = request.into_parts();
-        let headers = metadata.into_headers();
-        let principal = principal(&extensions)?;
-        let fresh =
-            Freshness::of_headers(&headers, Freshness::Session).map_err(|problem| failure::from_problem(&problem))?;
-        Ok((
-            Call::read(self.services.clone(), self.state.clone(), principal, &headers, fresh).audited(&extensions),
-            asked,
-        ))
+    /// Runs a method that only reads. `handler` gets a caller and the message of the request.
+    ///
+    /// # Errors
+    /// The problem of the handler, with the [code of its kind](crate::http::ProblemKind::grpc_code).
+    pub async fn read<S: Contract, Q, R, F>(
+        &self,
+        request: Request<Q>,
+        handler: impl FnOnce(Caller<S>, Q) -> F,
+    ) -> RpcReply<R>
+    where
+        F: Future<Output = Result<R, Problem>>,
+    {
+        let call = self.begin_read(&request)?;
+        reply(&call, handler(Caller::new(call.clone()), request.into_inner()).await)
     }
 
-    /// Starts a mutation. Returns its call and the request message. `method` distinguishes requests with equal
-    /// messages.
-    pub fn change<Q: Message>(&self, method: &str, request: Request<Q>) -> Result<(Call, Q), Status> {
-        let (metadata, extensions, asked) = request.into_parts();
-        let headers = metadata.into_headers();
-        let principal = principal(&extensions)?;
-        let fingerprint = fingerprint("gRPC", method, &asked.encode_to_vec());
-        let call = Call::mutation(self.services.clone(), self.state.clone(), principal, &headers, fingerprint);
-        Ok((call.map_err(|problem| failure::from_problem(&problem))?.audited(&extensions), asked))
+    /// As [`GrpcCalls::read`], for a method that sends commands. Its name `method` tells requests with equal messages apart.
+    ///
+    /// # Errors
+    /// As [`GrpcCalls::read`].
+    pub async fn change<S: Contract, Q: Message, R, F>(
+        &self,
+        method: &str,
+        request: Request<Q>,
+        handler: impl FnOnce(Caller<S>, Q) -> F,
+    ) -> RpcReply<R>
+    where
+        F: Future<Output = Result<R, Problem>>,
+    {
+        let call = self.begin_change(method, &request)?;
+        reply(&call, handler(Caller::new(call.clone()), request.into_inner()).await)
     }
-}
 
-/// The sender of a request. The node adds it to each call that it lets through, so a request without one is a defect.
-fn principal(extensions: &Extensions) -> Result<&Principal, Status> {
-    let missing = || failure::from_problem(&Problem::new("fault", "the request has no principal"));
-    extensions.get::<Principal>().ok_or_else(missing)
+    pub(super) fn begin_read<Q>(&self, request: &Request<Q>) -> Result<Call, Status> {
+        let freshness = Freshness::of_headers(request.metadata().as_ref(), Freshness::Session);
+        let call = freshness.and_then(|freshness| self.begin(request, Intent::Read(freshness)));
+        call.map_err(|problem| failure::from_problem(&problem))
+    }
+
+    pub(super) fn begin_change<Q: Message>(&self, method: &str, request: &Request<Q>) -> Result<Call, Status> {
+        let call = self.begin(request, Intent::Change).map_err(|problem| failure::from_problem(&problem))?;
+        call.add_to_fingerprint(&[b"gRPC\0", method.as_bytes(), b"\0", &request.get_ref().encode_to_vec()]);
+        Ok(call)
+    }
+
+    fn begin<Q>(&self, request: &Request<Q>, intent: Intent) -> Result<Call, Problem> {
+        // The node adds the principal to each call that it lets through.
+        let principal = request.extensions().get::<Principal>().cloned();
+        let principal = principal.ok_or_else(|| Problem::bug("the request has no principal"))?;
+        Call::new(&self.state, principal, request.metadata().as_ref(), request.extensions(), intent)
+    }
 }
 
 /// The gRPC reply for the result of a call.
-pub async fn reply<T>(call: &Call, outcome: impl Future<Output = Result<T, Problem>>) -> RpcReply<T> {
-    let outcome = outcome.await;
+pub(super) fn reply<T>(call: &Call, outcome: Result<T, Problem>) -> RpcReply<T> {
     let metadata = MetadataMap::from_headers(call.reply_headers());
     match outcome {
         Ok(answer) => Ok(Response::from_parts(metadata, answer, Extensions::default())),
@@ -78,24 +98,21 @@ pub async fn reply<T>(call: &Call, outcome: impl Future<Output = Result<T, Probl
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{access::CLUSTER_KEY, registry::Registry};
+    use crate::access::CLUSTER_KEY;
     use tonic::Code;
 
     #[test]
     fn request_without_a_principal_is_refused_as_a_defect() {
-        let services = <Services>::new(&Registry::default());
-        let api = GrpcCalls { services, state: Arc::default() };
-        let request = || {
-            let mut request = Request::new(());
-            request.extensions_mut().insert(Principal::cluster_key());
-            request
-        };
-        for (missing, found) in [
-            (api.read(Request::new(())), api.read(request())),
-            (api.change("CreateUser", Request::new(())), api.change("CreateUser", request())),
-        ] {
-            assert_eq!(missing.expect_err("a defect").code(), Code::Internal);
-            assert_eq!(found.expect("a valid request").0.principal().name(), CLUSTER_KEY);
+        let calls = GrpcCalls { state: HandlerState::for_tests() };
+        let begin = |request| [calls.begin_read(request), calls.begin_change("CreateUser", request)];
+
+        let anonymous = Request::new(());
+        assert_eq!(begin(&anonymous).map(|call| call.err().map(|status| status.code())), [Some(Code::Internal); 2]);
+
+        let mut signed_in = Request::new(());
+        signed_in.extensions_mut().insert(Principal::cluster_key());
+        for call in begin(&signed_in) {
+            assert_eq!(call.expect("a valid request").principal().name(), CLUSTER_KEY);
         }
     }
 }

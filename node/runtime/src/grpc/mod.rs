@@ -33,9 +33,10 @@ mod subscribe;
 #[cfg(test)]
 mod tests;
 
-pub use calls::{GrpcCalls, MAX_REQUEST, RpcReply, reply};
+pub use access::MethodAccess;
+pub use calls::{GrpcCalls, MAX_REQUEST, RpcReply};
 
-use crate::{access::RouteAccess, shared::Shared};
+use crate::shared::Shared;
 use corduroy_proto::{
     groups::groups_server::GroupsServer,
     v1::{admin_server::AdminServer, aggregates_server::AggregatesServer, log_server::LogServer},
@@ -75,7 +76,7 @@ pub(crate) struct OwnServices {
     /// Their encoded sets of descriptors, for reflection.
     pub(crate) descriptors: Vec<&'static [u8]>,
     /// What their methods need, by names such as `Seats/Hold`.
-    pub(crate) methods: Vec<(&'static str, RouteAccess)>,
+    pub(crate) methods: Vec<(&'static str, MethodAccess)>,
 }
 
 /// Serves the Log, Groups and Aggregates services, health, reflection and the services of the program until the node stops.

@@ -1,14 +1,14 @@
 //! Access over HTTP: adds the principal to each request, and checks whether it may use the route.
 //!
 //! ```text
-//! request ──▶ authenticate ──▶ audit ──▶ check, in each route ──▶ handler
-//!                                          └▶ 403, or 401; browsers are sent to /_corduroy/sign-in instead
+//! request ──▶ authenticate ──▶ audit ──▶ check ──▶ handler
+//!                                        └▶ 403, or 401; browsers are sent to /_corduroy/sign-in instead
 //! ```
 //!
 //! **Invariant**: a request without a principal is refused, also if the console sends it within this process.
-use super::{MAX_BODY, SIGN_IN, origin, pages::escaped, problem::Problem};
+use super::{MAX_BODY, SIGN_IN, endpoint::Access, origin, paging::escaped, problem::Problem};
 use crate::{
-    access::{NotSignedIn, Principal, Right, RouteAccess},
+    access::{NotSignedIn, Principal, Right},
     audit::{self, Outcome},
     authentication::{
         self, RequestAudit,
@@ -25,8 +25,7 @@ use axum::{
 };
 use blake3::Hash;
 use corduroy_log::world::real::ClientConnection;
-use corduroy_tls::ClusterKey;
-use std::{net::SocketAddr, sync::Arc};
+use std::net::SocketAddr;
 
 /// Request header of the updates of a page, and response header that makes the browser load the whole page.
 const UPDATE: HeaderName = HeaderName::from_static("hx-request");
@@ -34,17 +33,11 @@ const RELOAD: HeaderName = HeaderName::from_static("hx-refresh");
 
 /// The node that has received a request.
 #[derive(Clone)]
-pub(super) struct ReceivingNode(pub Shared);
-
-impl std::fmt::Debug for ReceivingNode {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_tuple("ReceivingNode").field(&self.0.node()).finish()
-    }
-}
+pub(crate) struct ReceivingNode(pub(crate) Shared);
 
 /// What the forms of the session of a request must contain.
 #[derive(Clone, Copy)]
-pub(crate) struct FormToken(pub(crate) Hash);
+pub(crate) struct SessionFormToken(pub(crate) Hash);
 
 /// Marks a request that only asks whether the principal may use the route. Its handler does not run.
 #[derive(Clone, Copy)]
@@ -95,7 +88,7 @@ pub(crate) async fn authenticate(shared: &Shared, request: Request, accepts_sess
         }
     }
     if let Some(token) = shared.sessions(&parts.headers).and_then(|sessions| sessions.form_token(&parts.headers)) {
-        parts.extensions.insert(FormToken(token));
+        parts.extensions.insert(SessionFormToken(token));
     }
     parts.extensions.insert(ReceivingNode(shared.clone()));
     Request::from_parts(parts, body)
@@ -154,37 +147,42 @@ pub(crate) async fn audited<F: Future<Output = Response>>(
     response
 }
 
-/// Returns the principal of a request if it may use a route with this access.
-pub(crate) async fn check(access: RouteAccess, parts: &mut Parts) -> Result<Principal, Problem> {
-    let principal = allowed_principal(access, parts).await?;
-    if access.is_for_operators() {
-        begin_change(parts).await?;
-    }
-    Ok(principal)
+/// Tells the audit log of a request that is refused before it is authenticated.
+pub(super) fn audit_refusal(shared: &Shared, parts: &Parts, problem: &Problem) {
+    let audit = RequestAudit::new(shared, parts, "", &format!("{} {}", parts.method, parts.uri.path()));
+    audit.finish(Outcome::Refused, problem.detail(), None);
 }
 
-/// Must be called before the handler of a route for operators or administrators.
-pub(crate) async fn begin_change(parts: &Parts) -> Result<(), Problem> {
-    match parts.extensions.get::<RequestAudit>().filter(|_| !parts.method.is_safe()) {
-        Some(audit) => audit.begin_change(false).await.map_err(|error| Problem::of_read(&error, audit::TOPIC)),
-        None => Ok(()),
-    }
-}
-
-async fn allowed_principal(access: RouteAccess, parts: &mut Parts) -> Result<Principal, Problem> {
+/// Returns the principal of a request if it may use an endpoint with this access. A change by an operator or an
+/// administrator is in the audit log before this returns.
+pub(super) async fn check(access: &Access, parts: &mut Parts) -> Result<Principal, Problem> {
     match access {
-        // What the handler of a public route does, it does for everybody.
-        RouteAccess::Public => Ok(Principal::anyone()),
-        RouteAccess::Needs(rights) => principal_with(rights, &parts.extensions),
-        RouteAccess::Topic => {
+        Access::Public => Ok(Principal::anyone()),
+        Access::InHandler => principal(&parts.extensions),
+        Access::Needs(rights) => {
+            let principal = principal_with(rights, &parts.extensions)?;
+            if rights.iter().any(Right::is_of_operators) {
+                begin_change(parts).await?;
+            }
+            Ok(principal)
+        }
+        Access::Topic => {
             let principal = principal(&parts.extensions)?;
             let params = RawPathParams::from_request_parts(parts, &()).await;
             let params = params.map_err(|rejection| Problem::malformed("path", rejection.to_string()))?;
             let topic = params.iter().find(|(name, _)| *name == "topic");
-            let (_, topic) = topic.ok_or_else(|| defect("the path of the route names no topic"))?;
+            let (_, topic) = topic.ok_or_else(|| Problem::bug("the path of the route names no topic"))?;
             principal.require(Right::Read(topic))?;
             Ok(principal)
         }
+        Access::Undeclared | Access::Contradictory => Err(Problem::bug("the route has no valid rule")),
+    }
+}
+
+async fn begin_change(parts: &Parts) -> Result<(), Problem> {
+    match parts.extensions.get::<RequestAudit>().filter(|_| !parts.method.is_safe()) {
+        Some(audit) => audit.begin_change(false).await.map_err(|error| Problem::of_read(&error, audit::TOPIC)),
+        None => Ok(()),
     }
 }
 
@@ -197,13 +195,8 @@ pub(crate) fn principal_with(rights: &[Right<'_>], extensions: &Extensions) -> R
 
 fn principal(extensions: &Extensions) -> Result<Principal, Problem> {
     let reason = || extensions.get::<NotSignedIn>().map(|reason| Problem::from(*reason));
-    let missing = || reason().unwrap_or_else(|| defect("the request has no principal"));
+    let missing = || reason().unwrap_or_else(|| Problem::bug("the request has no principal"));
     extensions.get::<Principal>().cloned().ok_or_else(missing)
-}
-
-fn defect(text: &str) -> Problem {
-    tracing::error!("{text}");
-    Problem::new("fault", text)
 }
 
 /// Whether a request has an [`AccessQuery`].
@@ -223,53 +216,32 @@ pub(crate) fn for_same_client(extensions: &Extensions) -> Extensions {
     if let Some(address) = extensions.get::<RequestAudit>().and_then(|audit| audit.event().address) {
         copied.insert(ConnectInfo(SocketAddr::new(address, 0)));
     }
-    copy::<ReceivingNode>(extensions, &mut copied);
     copied
-}
-
-/// Whether the client of a request uses TLS.
-pub(crate) fn is_https(parts: &Parts) -> bool {
-    parts.extensions.get::<ReceivingNode>().is_some_and(|node| node.0.uses_https(&parts.headers))
-}
-
-/// The cluster key of the node that has received a request.
-pub(crate) fn cluster_key(extensions: &Extensions) -> Option<Arc<ClusterKey>> {
-    extensions.get::<ReceivingNode>()?.0.cluster_key()
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{
-        client::Services,
-        http::{Answer, HttpCall, Route, routes::router},
-        registry::Registry,
-        security::tests::config,
-    };
+    use crate::http::{HandlerState, Listener, RouteTable, Routes, get, post, router};
     use axum::body::{Body, to_bytes};
     use serde_json::Value;
     use tower::ServiceExt as _;
 
-    async fn answer(_: Arc<HttpCall>) -> Result<Answer, Problem> {
-        Ok(Answer::json(&"answer"))
-    }
-
     /// Sends a request to some routes, with this extension.
     async fn send<T: Clone + Send + Sync + 'static>(request: &str, accept: &'static str, client: T) -> Response {
+        let routes = Routes::new()
+            .route("/public", get("").public())
+            .route("/signed-in", get("").signed_in())
+            .route("/orders", get("").needs(Right::Read("order")).needs(Right::Metrics))
+            .route("/orders", post("").needs(Right::Write("order")))
+            .route("/_corduroy/streams/{topic}", get("").access(Access::Topic))
+            .route("/without-topic", get("").access(Access::Topic));
+        let table = RouteTable::new(routes.built_in()).expect("valid routes");
+
         let (method, path) = request.split_once(' ').expect("method and path");
-        let route = |path, access| Route::new(Method::GET, path, "", access, answer);
-        let table = vec![
-            route("/public", RouteAccess::Public),
-            route("/signed-in", RouteAccess::Needs(&[])),
-            route("/orders", RouteAccess::Needs(&[Right::Read("order"), Right::Metrics])),
-            route("/_corduroy/streams/{topic}", RouteAccess::Topic),
-            route("/without-topic", RouteAccess::Topic),
-            Route::new(Method::POST, "/orders", "", RouteAccess::Needs(&[Right::Write("order")]), answer),
-        ];
-        let routes = router(&<Services>::new(&Registry::default()), &Arc::default(), table);
         let request = Request::builder().method(method).uri(path).header(header::ACCEPT, accept).extension(client);
         let request = request.body(Body::empty()).expect("a request");
-        offer_sign_in(request, async |request| routes.oneshot(request).await.into_response()).await
+        router(table, &HandlerState::for_tests(), Listener::Node).oneshot(request).await.into_response()
     }
 
     #[tokio::test]
@@ -302,33 +274,15 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn request_without_credentials_is_refused_and_without_a_principal_a_defect() {
+    async fn request_without_credentials_or_without_a_principal_is_refused() {
         for path in ["/signed-in", "/orders", "/_corduroy/streams/order"] {
             let refused = send(&format!("GET {path}"), "*/*", NotSignedIn::NoCredentials).await;
             assert_eq!(refused.status(), StatusCode::UNAUTHORIZED, "{path}");
             assert_eq!(refused.headers()["www-authenticate"], "Bearer");
-            assert_eq!(send(&format!("GET {path}"), "*/*", ()).await.status(), StatusCode::INTERNAL_SERVER_ERROR);
         }
+        let without_principal = principal_with(&[], &Extensions::new()).expect_err("a bug");
+        assert_eq!(without_principal.status(), StatusCode::INTERNAL_SERVER_ERROR);
         assert_eq!(send("GET /public", "*/*", NotSignedIn::NoCredentials).await.status(), StatusCode::OK);
-    }
-
-    #[tokio::test]
-    async fn base_url_has_the_scheme_of_the_connection() {
-        async fn base_url(call: Arc<HttpCall>) -> Result<Answer, Problem> {
-            Ok(Answer::json(&call.base_url()))
-        }
-        let key = ClusterKey::generate([7; 16]);
-        for (address, url) in [("0.0.0.0:8000", "https://a:8000"), ("127.0.0.1:8000", "http://a:8000")] {
-            let mut config = config(&key);
-            config.listen.http = address.parse().expect("an address");
-            let receiver = ReceivingNode(Shared::for_tests(config));
-            let table = vec![Route::new(Method::GET, "/_corduroy/docs", "", RouteAccess::Public, base_url)];
-            let routes = router(&<Services>::new(&Registry::default()), &Arc::default(), table);
-            let request = Request::builder().uri("/_corduroy/docs").header(header::HOST, "a:8000").extension(receiver);
-            let Ok(response) = routes.oneshot(request.body(Body::empty()).expect("a request")).await;
-            let body = to_bytes(response.into_body(), usize::MAX).await.expect("a body");
-            assert_eq!(serde_json::from_slice::<Value>(&body).expect("JSON"), url);
-        }
     }
 
     #[tokio::test]

@@ -1,56 +1,129 @@
-//! One request to the services, over HTTP or gRPC. Keeps the positions that the request has read or written, for the
+//! One request to the services, over HTTP or gRPC. It keeps the positions that the request has read or written, for the
 //! session token in the response.
 //!
-//! Reads are as fresh as the client requests. Reads that are part of a mutation are linearizable.
+//! The handlers of the node use a [`Call`] directly. Those of a program get it as a [`Caller`](super::Caller), which
+//! adds the types of a service and checks rights.
+//!
+//! Reads are as fresh as the client requests. Reads that are part of a change are linearizable.
 use super::{
-    consistency::{self, Freshness, HandlerState},
+    consistency::{self, Freshness, ReturnedPositions},
     idempotency::{self, IdempotencyKey},
-    pages::{Chunk, Page},
-    problem::Problem,
+    openapi::Document,
+    problem::{Problem, ProblemKinds},
     session::{self, Session},
 };
 use crate::{
     access::{Principal, Right},
     audit::Outcome,
     authentication::RequestAudit,
-    client::{AggregateHistory, CommandAnswer, CommandError, CommandOptions, QueryResult, ReplayEnd, Services},
-    entrance::Audited,
-    service::{At, Contract, FoundPage, IndexKey, IndexQuery, Service, Storable as _, Ticket, partition_of},
+    client::{CommandAnswer, CommandError, CommandOptions, QueryResult, Selection, Services, hash_of_key},
+    entrance::{Audited, Entrance},
+    service::{Page, Ticket, partition_of},
+    shared::Shared,
 };
-use axum::http::{Extensions, HeaderMap, HeaderName, HeaderValue};
+use axum::{
+    extract::FromRequestParts,
+    http::{Extensions, HeaderMap, HeaderValue, request::Parts},
+};
 use bytes::Bytes;
 use corduroy_log::{Consistency, Log, LogError, Timestamp};
-use corduroy_proto::runtime::{Position, QueryAnswer, ScanCall, command_call, query_call};
+use corduroy_proto::runtime::{Position, QueryAnswer, command_call, query_call};
+use futures::future::{self, BoxFuture};
 use std::{
+    collections::BTreeMap,
     fmt,
-    sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError},
+    ops::Range,
+    sync::{
+        Arc, Mutex, MutexGuard, OnceLock, PoisonError,
+        atomic::{AtomicBool, Ordering},
+    },
     time::{Duration, Instant, SystemTime, UNIX_EPOCH},
 };
-use xxhash_rust::xxh3::xxh3_64_with_seed;
+use xxhash_rust::xxh3::{Xxh3Default, xxh3_64_with_seed};
 
-/// How long a read waits until a service has read its sources up to the client's session token, and how often it
-/// checks.
+/// How long a read waits until a service has read its sources up to the client's session token.
 const SOURCES_TIMEOUT: Duration = Duration::from_secs(2);
+/// How often it checks that.
 const SOURCES_POLL: Duration = Duration::from_millis(20);
 
-/// A request to the services: sends commands and queries, and collects the headers of the response.
-#[derive(Debug)]
-pub struct Call {
-    services: Services,
-    freshness: Freshness,
+/// What the requests of a node share.
+pub(crate) struct HandlerState {
+    pub(crate) shared: Shared,
+    pub(crate) services: Services,
+    /// The host names of the node, in lower case.
+    pub(crate) host_names: Vec<String>,
+    /// The values of [`Builder::share`](crate::Builder::share).
+    pub(crate) values: Extensions,
+    pub(crate) problems: ProblemKinds,
+    pub(crate) document: Document,
+    /// By service.
+    pub(crate) key_lookups: BTreeMap<&'static str, KeyLookup>,
+    pub(crate) returned: ReturnedPositions,
+}
+
+/// Returns the key of the aggregate that has a name, or this key.
+pub(crate) type KeyLookup = Arc<dyn Fn(Call, String) -> BoxFuture<'static, Result<String, Problem>> + Send + Sync>;
+
+impl HandlerState {
+    /// The state of a node whose program adds nothing.
+    pub(crate) fn new(shared: &Shared) -> Self {
+        HandlerState {
+            shared: shared.clone(),
+            services: shared.services(),
+            host_names: super::origin::names(shared.config()),
+            values: Extensions::new(),
+            problems: ProblemKinds::default(),
+            document: Document::default(),
+            key_lookups: BTreeMap::new(),
+            returned: ReturnedPositions::default(),
+        }
+    }
+}
+
+impl fmt::Debug for HandlerState {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("HandlerState").field("node", &self.shared.node()).finish_non_exhaustive()
+    }
+}
+
+/// What a request does to the services.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Intent {
+    Read(Freshness),
+    /// It sends commands. They take effect once, even if the request is sent again with the same idempotency key.
+    Change,
+}
+
+/// A request to the services: sends commands and queries, and collects the headers of the response. An axum extractor.
+/// Clones belong to the same request.
+#[derive(Clone)]
+pub(crate) struct Call(Arc<Inner>);
+
+struct Inner {
     state: Arc<HandlerState>,
     principal: Principal,
     audit: Option<RequestAudit>,
     session: Session,
-    /// Hash of the request, to detect another one with the same idempotency key. `None` for reads.
-    fingerprint: Option<u64>,
-    /// Set only for mutations.
+    freshness: Freshness,
+    /// `None` for reads.
+    fingerprint: Option<Fingerprint>,
     key: OnceLock<IdempotencyKey>,
+    /// A handler has extracted the call. Other responses get none of its headers.
+    is_used: AtomicBool,
     progress: Mutex<Progress>,
     service_names: OnceLock<Vec<String>>,
 }
 
-#[derive(Debug, Default)]
+/// Hash of a request, to detect another one with the same idempotency key.
+#[derive(Default)]
+struct Fingerprint {
+    /// Gets the body while the extractors read it.
+    hasher: Mutex<Xxh3Default>,
+    /// The hash at the first command, which all others use, too.
+    hash: OnceLock<u64>,
+}
+
+#[derive(Default)]
 struct Progress {
     seen: Session,
     /// Lowest and highest log time of the results that were read.
@@ -60,513 +133,34 @@ struct Progress {
     replays: usize,
     /// Number of commands that have taken effect, or still may.
     effects: usize,
+    /// How many numbers each sequence has given out: see [`Call::next_number`].
+    sequences: BTreeMap<(&'static str, Sequence), u32>,
 }
 
-impl Audited for Call {
-    fn request_audit(&self) -> Option<RequestAudit> {
-        self.audit.clone()
-    }
+/// What a request counts for each service, to tell its ids apart.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Sequence {
+    Commands,
+    NewKeys,
 }
 
-impl Call {
-    /// Creates a call that only reads.
-    pub(crate) fn read(
-        services: Services,
-        state: Arc<HandlerState>,
-        principal: &Principal,
-        headers: &HeaderMap,
-        freshness: Freshness,
-    ) -> Self {
-        let principal = principal.clone();
-        let session = session::of(headers);
-        let progress = Mutex::default();
-        Call {
-            services,
-            freshness,
-            state,
-            principal,
-            audit: None,
-            session,
-            fingerprint: None,
-            key: OnceLock::new(),
-            service_names: OnceLock::new(),
-            progress,
-        }
-    }
-
-    /// Creates a call that changes something. It takes effect once, even if the request is sent again with the same
-    /// idempotency key.
-    pub(crate) fn mutation(
-        services: Services,
-        state: Arc<HandlerState>,
-        principal: &Principal,
-        headers: &HeaderMap,
-        fingerprint: u64,
-    ) -> Result<Self, Problem> {
-        let call = Call::read(services, state, principal, headers, Freshness::Linearizable);
-        if let Some(given) = IdempotencyKey::of(headers)? {
-            call.key.get_or_init(|| given);
-        }
-        // A later holder of the name gets neither the stored answer nor a second effect.
-        Ok(Call { fingerprint: Some((fingerprint ^ principal.created().0).max(1)), ..call })
-    }
-
-    /// Connects the call to the audit record of the request with these extensions.
-    pub(crate) fn audited(self, extensions: &Extensions) -> Self {
-        Call { audit: extensions.get().cloned(), ..self }
-    }
-
-    /// Tells the audit log what a [`Route`](super::Route) or a gRPC method changes, if its path does not: an id, a URL.
-    pub fn audit_object(&self, object: &str) {
-        self.audit.iter().for_each(|audit| audit.add_object(object));
-    }
-
-    /// Leaves the idempotency key out of the response.
-    pub(super) fn hide_key(&mut self) {
-        self.fingerprint = None;
-    }
-
-    /// Makes the audit log record this request with its outcome, although its route is not for operators alone.
-    pub(crate) async fn begin_change(&self) -> Result<(), Problem> {
-        match &self.audit {
-            Some(audit) => Ok(audit.begin_change(false).await?),
-            None => Ok(()),
-        }
-    }
-
-    /// Tells the audit log that a change has failed, although its response is no error.
-    pub(crate) fn audit_failure(&self, reason: &str) {
-        self.audit.iter().for_each(|audit| audit.finish(Outcome::Failed, reason, None));
-    }
-
-    fn progress(&self) -> MutexGuard<'_, Progress> {
-        self.progress.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    /// The sender of the request.
-    pub fn principal(&self) -> &Principal {
-        &self.principal
-    }
-
-    /// The client that sends its commands and queries.
-    pub fn services(&self) -> &Services {
-        &self.services
-    }
-
-    /// The idempotency key for the response. `None` for reads.
-    pub fn reply_key(&self) -> Option<&str> {
-        self.fingerprint.map(|_| self.key().text())
-    }
-
-    /// The current time in microseconds since 1970: the clock of this machine, or the log time of the results if that
-    /// is later.
-    pub fn now(&self) -> u64 {
-        self.progress().newest.map_or(0, |newest| newest.0).max(clock())
-    }
-
-    /// The consistency of reads from a partition.
-    fn consistency<S: Contract>(&self, partition: u32) -> Consistency {
-        self.freshness.of(&self.session, &self.state, S::NAME, partition)
-    }
-
-    /// Whether the client has asked for the data of this node, even without a quorum.
-    pub(crate) fn is_stale(&self) -> bool {
-        self.freshness == Freshness::Stale
-    }
-
-    /// Whether reads from a partition are linearizable.
-    pub fn is_linearizable<S: Contract>(&self, partition: u32) -> bool {
-        self.consistency::<S>(partition) == Consistency::Linearizable
-    }
-
-    /// The idempotency key of the request. One is generated if the client sent none.
-    pub fn key(&self) -> &IdempotencyKey {
-        self.key.get_or_init(|| IdempotencyKey::generated(self.services.new_id()))
-    }
-
-    /// The id of the command that this request sends to a service. Derive others from it if there are several.
-    pub fn command_id(&self, service: &str) -> Ticket {
-        self.key().id(self.principal.name(), service)
-    }
-
-    /// Uses `text` as the idempotency key if the request has no `Idempotency-Key` header.
-    pub fn set_default_key(&self, text: &str) -> Result<(), Problem> {
-        let given = IdempotencyKey::parse(text)?;
-        self.key.get_or_init(|| given);
-        Ok(())
-    }
-
-    /// Number of partitions of a service.
-    pub fn partitions<S: Contract>(&self) -> Result<u32, Problem> {
-        self.partitions_of(S::NAME)
-    }
-
-    pub(crate) fn partitions_of(&self, service: &str) -> Result<u32, Problem> {
-        self.services.partitions(service).filter(|count| *count > 0).ok_or_else(|| {
-            let detail = self.services.registry.describe_shortage(service).unwrap_or_else(|| {
-                format!("service {service:?} is not available yet: this node does not know its topic")
-            });
-            Problem::new("no-quorum", detail).with("partition", service)
-        })
-    }
-
-    /// The partition of a key.
-    pub fn partition_of<S: Contract>(&self, key: &str) -> Result<u32, Problem> {
-        Ok(partition_of(key, self.partitions::<S>()?))
-    }
-
-    /// Executes a command with the idempotency key of the request.
-    pub async fn command<S: Contract>(&self, key: &str, command: &S::Command) -> Result<S::Reply, Problem> {
-        self.command_in::<S>(self.partition_of::<S>(key)?, key, command).await
-    }
-
-    /// Like [`Call::command`], for a partition that is given by number.
-    pub async fn command_in<S: Contract>(
-        &self,
-        partition: u32,
-        key: &str,
-        command: &S::Command,
-    ) -> Result<S::Reply, Problem> {
-        let answered = self.command_as::<S>(self.command_id(S::NAME), partition, key, command).await;
-        let answered = answered.map_err(|error| Problem::of_command(&error, &partition_name::<S>(partition)))?;
-        Ok(answered.value)
-    }
-
-    /// Executes one of several commands of a request. Each needs its own `id`. A repeated request must send it to the
-    /// same aggregate: otherwise its handler would take the stored reply for one of that other aggregate.
-    pub async fn command_as<S: Contract>(
-        &self,
-        id: Ticket,
-        partition: u32,
-        key: &str,
-        command: &S::Command,
-    ) -> Result<CommandAnswer<S::Reply>, CommandError> {
-        self.command_for::<S>(None, id, partition, key, command).await
-    }
-
-    /// As [`Call::command_as`], for an end user: see [`CommandOptions::user`].
-    pub(super) async fn command_for<S: Contract>(
-        &self,
-        user: Option<String>,
-        id: Ticket,
-        partition: u32,
-        key: &str,
-        command: &S::Command,
-    ) -> Result<CommandAnswer<S::Reply>, CommandError> {
-        let mut options = CommandOptions { user, ..self.begin_command(id) };
-        options.fingerprint = self.fingerprint.map_or(0, |request| xxh3_64_with_seed(key.as_bytes(), request).max(1));
-        self.record_answer(self.services.command_to::<S>(partition, key, command, &options).await)
-    }
-
-    /// Executes a command that a client has encoded. Returns the encoded reply.
-    pub(crate) async fn public_command(
-        &self,
-        at: &ServicePartition<'_>,
-        key: &str,
-        command: Bytes,
-    ) -> Result<Bytes, Problem> {
-        let options = self.begin_command(self.command_id(at.service));
-        let what = command_call::What::PublicCommand(command);
-        let answer = self.services.send(at.service, at.partition, key, what, options.fingerprint, &options).await;
-        Ok(self.record_answer(answer).map_err(|error| Problem::of_command(&error, &at.to_string()))?.value)
-    }
-
-    /// Returns the options of a command. From now on it may take effect, until its answer is recorded.
-    fn begin_command(&self, id: Ticket) -> CommandOptions {
-        self.progress().effects += 1;
-        CommandOptions {
-            is_client_key: self.key().is_from_client(),
-            request: crate::client::hash_of_key(self.key().text()),
-            fingerprint: self.fingerprint.unwrap_or_default(),
-            principal: self.principal.name().to_owned(),
-            timeout: self.services.default_timeout(),
-            ..CommandOptions::new(id)
-        }
-    }
-
-    /// Executes a dead letter again.
-    pub async fn redrive(
-        &self,
-        id: Ticket,
-        at: &ServicePartition<'_>,
-        letter: u64,
-    ) -> Result<CommandAnswer<()>, CommandError> {
-        let options = self.begin_command(id);
-        self.record_answer(self.services.redrive(at.service, at.partition, letter, &options).await)
-    }
-
-    /// Discards a dead letter.
-    pub async fn discard(
-        &self,
-        id: Ticket,
-        at: &ServicePartition<'_>,
-        letter: u64,
-        reason: &str,
-    ) -> Result<CommandAnswer<()>, CommandError> {
-        let options = self.begin_command(id);
-        self.record_answer(self.services.discard(at.service, at.partition, letter, reason, &options).await)
-    }
-
-    /// Resolves when the sender of the request loses a right. A stream that needs it ends then.
-    pub async fn access_lost(&self, right: Right<'_>) {
-        if let Ok(log) = self.services.log() {
-            let denied = self.principal.access_lost(log, right).await;
-            self.audit.iter().for_each(|audit| audit.refuse(&denied, ""));
-        }
-    }
-
-    /// Adds the positions of an answer to the session token of the response.
-    fn record_answer<T>(
-        &self,
-        answered: Result<CommandAnswer<T>, CommandError>,
-    ) -> Result<CommandAnswer<T>, CommandError> {
-        let mut progress = self.progress();
-        progress.commands += 1;
-        let has_no_effect = !matches!(answered, Ok(_) | Err(CommandError::Unknown(_)));
-        progress.effects -= usize::from(has_no_effect);
-        let (positions, replayed) = match &answered {
-            Ok(answered) => (&answered.positions[..], answered.replayed),
-            Err(CommandError::Refused(refusal)) => (&refusal.positions[..], refusal.replayed),
-            Err(_) => (&[][..], false),
-        };
-        positions.iter().for_each(|position| self.state.record(position));
-        progress.seen.observe(positions);
-        progress.replays += usize::from(replayed);
-        drop(progress);
-        answered
-    }
-
-    /// Reads the state of an aggregate.
-    pub async fn get<S: Contract>(&self, key: &str) -> Result<Option<S::State>, Problem> {
-        self.get_in::<S>(self.partition_of::<S>(key)?, key).await
-    }
-
-    /// Like [`Call::get`], for a partition that is given by number.
-    pub async fn get_in<S: Contract>(&self, partition: u32, key: &str) -> Result<Option<S::State>, Problem> {
-        let at = ServicePartition { service: S::NAME, partition };
-        let answer = self.query_partition(&at, query_call::What::Get(key.to_owned())).await?;
-        let state = answer.aggregates.first().map(|found| S::State::from_answer(&found.state)).transpose();
-        state.map_err(|_| Problem::defect("a readable state"))
-    }
-
-    /// Reads aggregates of a partition, ordered by key, after the key `after`. The boolean tells whether there are
-    /// more.
-    pub async fn scan<S: Contract>(
-        &self,
-        partition: u32,
-        prefix: &str,
-        after: &str,
-        limit: u32,
-    ) -> Result<(Vec<(String, S::State)>, bool), Problem> {
-        let consistency = self.consistency::<S>(partition);
-        let found = self.services.scan::<S>(partition, prefix, after, limit, consistency).await;
-        self.record_read::<S, _>(partition, found)
-    }
-
-    /// Reads a page of the aggregates of all partitions whose keys begin with `prefix`, with their encoded states. Also
-    /// returns the key that the next page starts after, if there may be one.
-    pub(crate) async fn list(
-        &self,
-        service: &str,
-        prefix: &str,
-        page: &Page,
-    ) -> Result<(Vec<(String, Bytes)>, Option<String>), Problem> {
-        let fetch = |partition, after, size| async move {
-            let scan = ScanCall { prefix: prefix.to_owned(), after, limit: u32::try_from(size).unwrap_or(u32::MAX) };
-            let found =
-                self.query_partition(&ServicePartition { service, partition }, query_call::What::Scan(scan)).await?;
-            let horizon = found.aggregates.last().filter(|_| found.more).map(|last| last.key.clone());
-            Ok(Chunk { rows: found.aggregates.into_iter().map(|found| (found.key, found.state)).collect(), horizon })
-        };
-        page.collect_with_keys(self.partitions_of(service)?, fetch, |_| true).await
-    }
-
-    /// Finds aggregates of all partitions by an index. See [`Services::find`].
-    pub async fn find<S: Service>(&self, query: &IndexQuery) -> Result<FoundPage<S::State>, Problem> {
-        query.check_index::<S>().map_err(|why| Problem::new("fault", why))?;
-        query.bounds().map_err(|(name, why)| Problem::malformed(name, why))?;
-        let found = self.services.find::<S>(query, |partition| self.consistency::<S>(partition)).await;
-        let (page, reads) = found.map_err(|error| Problem::of_read(&error, S::NAME))?;
-        reads.into_iter().try_for_each(|read| self.record_read_from(S::NAME, Ok(read)))?;
-        Ok(page)
-    }
-
-    /// Finds aggregates of a partition by an index, after the key `after`. See [`Services::find_in`].
-    pub async fn find_in<S: Service>(
-        &self,
-        partition: u32,
-        by: &IndexKey,
-        after: &str,
-        limit: u32,
-    ) -> Result<FoundPage<S::State>, Problem> {
-        let consistency = self.consistency::<S>(partition);
-        let found = self.services.find_in::<S>(partition, by, after, limit, consistency).await;
-        self.record_read::<S, _>(partition, found)
-    }
-
-    /// Reads the state of a partition beside its aggregates.
-    pub async fn partition_state<S: Service>(&self, partition: u32) -> Result<S::Partition, Problem> {
-        let consistency = self.consistency::<S>(partition);
-        self.record_read::<S, _>(partition, self.services.partition_state::<S>(partition, consistency).await)
-    }
-
-    /// The partitions of a service, or of all services of the cluster.
-    pub fn service_partitions(&self, service: Option<&str>) -> Vec<ServicePartition<'_>> {
-        let names = self.service_names.get_or_init(|| self.services.started()).iter().map(String::as_str);
-        let of = |service| {
-            let partitions = 0..self.services.partitions(service).unwrap_or(0);
-            partitions.map(move |partition| ServicePartition { service, partition })
-        };
-        names.filter(|name| service.is_none_or(|service| service == *name)).flat_map(of).collect()
-    }
-
-    /// Sends any query to a partition.
-    pub async fn query_partition(
-        &self,
-        at: &ServicePartition<'_>,
-        what: query_call::What,
-    ) -> Result<QueryAnswer, Problem> {
-        let consistency = self.freshness.of(&self.session, &self.state, at.service, at.partition);
-        let found = self.services.query(at.service, at.partition, what, consistency).await;
-        self.record_read_from(&at.to_string(), found)
-    }
-
-    /// A value that the handlers of this node share ([`Builder::share`](crate::Builder::share)).
-    pub fn shared<T: Send + Sync + 'static>(&self) -> Option<&T> {
-        self.state.shared.get()
-    }
-
-    /// The first offset of a partition, and its end.
-    pub async fn bounds(&self, at: &ServicePartition<'_>) -> Result<(u64, u64), Problem> {
-        let consistency = self.freshness.of(&self.session, &self.state, at.service, at.partition);
-        let bounds = self.log()?.offsets(at.service, at.partition, consistency).await;
-        bounds.map_err(|error| Problem::of_read(&error, &at.to_string()))
-    }
-
-    /// Returns an aggregate as it was at some point.
-    pub async fn replay(
-        &self,
-        at: &ServicePartition<'_>,
-        key: &str,
-        until: ReplayEnd,
-    ) -> Result<AggregateHistory, Problem> {
-        let replayed = Box::pin(self.services.replay(at.service, at.partition, key, until)).await;
-        replayed.map_err(|error| Problem::of_read(&error, &at.to_string()))
-    }
-
-    /// The log of this node.
-    pub fn log(&self) -> Result<&Log, Problem> {
-        self.services.log().map_err(|error| Problem::new("no-quorum", error.to_string()))
-    }
-
-    /// Reads the events of a partition at these ascending offsets. The result can lack the last ones.
-    pub async fn events<S: Contract>(&self, partition: u32, offsets: Vec<u64>) -> Result<Vec<(At, S::Event)>, Problem> {
-        let seen = offsets.last().map_or(0, |last| last.saturating_add(1));
-        // The events exist, so any replica that has applied them can answer.
-        let consistency = match self.freshness {
-            Freshness::Stale => Consistency::Stale,
-            Freshness::Nearby | Freshness::Session | Freshness::Linearizable => Consistency::Session(seen),
-        };
-        self.record_read::<S, _>(partition, self.services.events::<S>(partition, offsets, consistency).await)
-    }
-
-    /// The positions up to which a partition has read its sources.
-    pub async fn source_positions<S: Contract>(&self, partition: u32) -> Result<Vec<Position>, Problem> {
-        let at = ServicePartition { service: S::NAME, partition };
-        let answer = self.query_partition(&at, query_call::What::Sources(true)).await?;
-        Ok(answer.sources)
-    }
-
-    /// Waits until a partition has read its sources up to the session token of the client.
-    pub async fn wait_for_sources<S: Service>(&self, partition: u32) -> Result<(), Problem> {
-        let seen = match self.freshness {
-            Freshness::Stale => Vec::new(),
-            Freshness::Nearby | Freshness::Session | Freshness::Linearizable => {
-                let sources = self.services.registry.listens(S::NAME);
-                self.session.of_topics(&sources.iter().map(String::as_str).collect::<Vec<_>>())
-            }
-        };
-        let began = Instant::now();
-        while !seen.is_empty() {
-            let read = self.source_positions::<S>(partition).await?;
-            let has = |seen: &&Position| {
-                let mut of_this =
-                    read.iter().filter(|read| (&read.topic, read.partition) == (&seen.topic, seen.partition));
-                seen.offset == 0 || of_this.any(|read| read.offset >= seen.offset)
-            };
-            let Some(missing) = seen.iter().find(|seen| !has(seen)) else { break };
-            if began.elapsed() >= SOURCES_TIMEOUT {
-                let detail = format!("{}/{} is not read up to the session token yet", missing.topic, missing.partition);
-                return Err(Problem::new("no-quorum", detail).with("partition", partition_name::<S>(partition)));
-            }
-            tokio::time::sleep(SOURCES_POLL).await;
-        }
-        Ok(())
-    }
-
-    /// The end of a partition.
-    pub async fn end<S: Contract>(&self, partition: u32) -> Result<Position, Problem> {
-        let at = ServicePartition { service: S::NAME, partition };
-        let answer = self.query_partition(&at, query_call::What::Sources(true)).await?;
-        Ok(Position { topic: S::NAME.into(), partition, offset: answer.end })
-    }
-
-    fn record_read<S: Contract, T>(
-        &self,
-        partition: u32,
-        found: Result<QueryResult<T>, LogError>,
-    ) -> Result<T, Problem> {
-        self.record_read_from(&partition_name::<S>(partition), found)
-    }
-
-    fn record_read_from<T>(&self, partition: &str, found: Result<QueryResult<T>, LogError>) -> Result<T, Problem> {
-        let found = found.map_err(|error| Problem::of_read(&error, partition))?;
-        if self.freshness != Freshness::Stale {
-            self.state.record(&found.position);
-        }
-        let mut progress = self.progress();
-        progress.seen.observe(&[found.position]);
-        progress.oldest = Some(progress.oldest.map_or(found.time, |oldest| oldest.min(found.time)));
-        progress.newest = progress.newest.max(Some(found.time));
-        Ok(found.value)
-    }
-
-    /// The problem for the response. If another command of the request has taken effect, or still may, a problem like
-    /// `no-quorum` becomes `outcome-unknown`, so that the client repeats the request with the same key.
-    pub fn final_problem(&self, problem: Problem) -> Problem {
-        let problem = if self.progress().effects > 0 { problem.executed_in_part() } else { problem };
-        problem.with_kinds(&self.state.problems)
-    }
-
-    /// The headers that every response has.
-    pub fn reply_headers(&self) -> HeaderMap {
-        let mut headers = HeaderMap::new();
-        if let Some(value) = self.reply_key().and_then(|key| HeaderValue::from_str(key).ok()) {
-            headers.insert(idempotency::HEADER, value);
-        }
-        let progress = self.progress();
-        if progress.commands > 0 && progress.commands == progress.replays {
-            headers.insert(idempotency::REPLAY, HeaderValue::from_static("true"));
-        }
-        if matches!(self.freshness, Freshness::Stale | Freshness::Nearby)
-            && let Some(oldest) = progress.oldest
-        {
-            headers.insert(consistency::AGE, HeaderValue::from(age(oldest)));
-            insert(&mut headers, consistency::POSITION, &progress.seen.describe());
-        }
-        let session = progress.seen.clone().merged(&self.session);
-        headers.extend(session::header(&session).map(|token| (session::HEADER, token)));
-        headers
-    }
+/// One command of a request.
+pub(crate) struct Command<'a> {
+    /// Each command of a request has its own id, and a repeated request must use the same one.
+    pub(crate) id: Ticket,
+    pub(crate) at: ServicePartition<'a>,
+    /// The key of the aggregate.
+    pub(crate) key: &'a str,
+    pub(crate) what: command_call::What,
+    /// See [`CommandOptions::user`].
+    pub(crate) user: Option<String>,
 }
 
 /// A partition of a service, written `order/2`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct ServicePartition<'s> {
-    /// Name of the service.
-    pub service: &'s str,
-    /// Number of the partition.
-    pub partition: u32,
+pub(crate) struct ServicePartition<'s> {
+    pub(crate) service: &'s str,
+    pub(crate) partition: u32,
 }
 
 impl fmt::Display for ServicePartition<'_> {
@@ -575,48 +169,435 @@ impl fmt::Display for ServicePartition<'_> {
     }
 }
 
-fn insert(headers: &mut HeaderMap, name: HeaderName, value: &str) {
-    if let Ok(value) = HeaderValue::from_str(value) {
-        headers.insert(name, value);
+impl<State: Sync> FromRequestParts<State> for Call {
+    type Rejection = Problem;
+
+    async fn from_request_parts(parts: &mut Parts, _: &State) -> Result<Self, Problem> {
+        let Some(call) = parts.extensions.get::<Result<Call, Problem>>() else {
+            return Err(Problem::bug("this handler is not connected to a node: add it to the `Routes` of the program"));
+        };
+        let call = call.clone()?;
+        call.0.is_used.store(true, Ordering::Relaxed);
+        Ok(call)
     }
 }
 
-/// Age of a log time in milliseconds, by the clock of this machine.
-fn age(time: Timestamp) -> u64 {
-    clock().saturating_sub(time.0) / 1000
+impl Audited for Call {
+    fn request_audit(&self) -> Option<RequestAudit> {
+        self.0.audit.clone()
+    }
 }
 
-/// Microseconds since 1970, by the clock of this machine.
-fn clock() -> u64 {
+/// The request and its sender.
+impl Call {
+    /// Begins the call of a request with these headers and extensions. It fails for an invalid idempotency key.
+    pub(crate) fn new(
+        state: &Arc<HandlerState>,
+        principal: Principal,
+        headers: &HeaderMap,
+        extensions: &Extensions,
+        intent: Intent,
+    ) -> Result<Self, Problem> {
+        let (freshness, key) = match intent {
+            Intent::Read(freshness) => (freshness, None),
+            Intent::Change => (Freshness::Linearizable, IdempotencyKey::of(headers)?),
+        };
+
+        Ok(Call(Arc::new(Inner {
+            state: state.clone(),
+            principal,
+            audit: extensions.get().cloned(),
+            session: session::of(headers),
+            freshness,
+            fingerprint: matches!(intent, Intent::Change).then(Fingerprint::default),
+            key: key.map_or_else(OnceLock::new, OnceLock::from),
+            is_used: AtomicBool::new(false),
+            progress: Mutex::default(),
+            service_names: OnceLock::new(),
+        })))
+    }
+
+    pub(crate) fn state(&self) -> &HandlerState {
+        &self.0.state
+    }
+
+    pub(crate) fn principal(&self) -> &Principal {
+        &self.0.principal
+    }
+
+    pub(crate) fn services(&self) -> &Services {
+        &self.0.state.services
+    }
+
+    pub(crate) fn log(&self) -> Result<&Log, Problem> {
+        self.services().log().map_err(|error| Problem::new("no-quorum", error.to_string()))
+    }
+
+    /// The log, as the sender may use it.
+    pub(crate) fn entrance(&self) -> Entrance<'_> {
+        Entrance { shared: &self.0.state.shared, principal: self.principal(), request: self, began: Instant::now() }
+    }
+
+    fn progress(&self) -> MutexGuard<'_, Progress> {
+        self.0.progress.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// The clock of this machine, or the log time of the results if that is later.
+    pub(crate) fn now(&self) -> Timestamp {
+        self.progress().newest.unwrap_or_default().max(clock())
+    }
+
+    /// Resolves when the sender of the request loses a right. A stream that needs the right ends then.
+    pub(crate) async fn access_lost(&self, right: Right<'_>) {
+        if let Ok(log) = self.log() {
+            let denied = self.principal().access_lost(log, right).await;
+            self.0.audit.iter().for_each(|audit| audit.refuse(&denied, ""));
+        }
+    }
+
+    /// Tells the audit log what the request changes, if its path does not: an id, a URL.
+    pub(crate) fn audit_object(&self, object: &str) {
+        self.0.audit.iter().for_each(|audit| audit.add_object(object));
+    }
+
+    /// Makes the audit log record this request with its outcome, although its route is not for operators alone.
+    pub(crate) async fn begin_change(&self) -> Result<(), Problem> {
+        match &self.0.audit {
+            Some(audit) => Ok(audit.begin_change(false).await?),
+            None => Ok(()),
+        }
+    }
+
+    /// Tells the audit log that a change has failed, although its response is no error.
+    pub(crate) fn audit_failure(&self, reason: &str) {
+        self.0.audit.iter().for_each(|audit| audit.finish(Outcome::Failed, reason, None));
+    }
+}
+
+/// The partitions of the services.
+impl Call {
+    /// Number of partitions of a service.
+    pub(crate) fn partitions(&self, service: &str) -> Result<u32, Problem> {
+        self.services().partitions(service).filter(|count| *count > 0).ok_or_else(|| {
+            let unknown = || format!("service {service:?} is not available yet: this node does not know its topic");
+            let detail = self.services().registry.describe_shortage(service).unwrap_or_else(unknown);
+            Problem::new("no-quorum", detail).with("partition", service)
+        })
+    }
+
+    /// The partition of an aggregate.
+    pub(crate) fn locate<'s>(&self, service: &'s str, key: &str) -> Result<ServicePartition<'s>, Problem> {
+        Ok(ServicePartition { service, partition: partition_of(key, self.partitions(service)?) })
+    }
+
+    /// The partitions of a service, or of all services of the cluster.
+    pub(crate) fn service_partitions(&self, service: Option<&str>) -> Vec<ServicePartition<'_>> {
+        let names = self.0.service_names.get_or_init(|| self.services().started()).iter().map(String::as_str);
+        let chosen = names.filter(|name| service.is_none_or(|service| service == *name));
+
+        let mut found = Vec::new();
+        for service in chosen {
+            let partitions = 0..self.services().partitions(service).unwrap_or(0);
+            found.extend(partitions.map(|partition| ServicePartition { service, partition }));
+        }
+        found
+    }
+}
+
+/// Commands.
+impl Call {
+    /// The idempotency key of the request. One is generated if the client has sent none.
+    pub(crate) fn key(&self) -> &IdempotencyKey {
+        self.0.key.get_or_init(|| IdempotencyKey::generated(self.services().new_id()))
+    }
+
+    /// Uses `text` as the idempotency key if the request has no `Idempotency-Key` header.
+    pub(super) fn set_default_key(&self, text: &str) -> Result<(), Problem> {
+        let given = IdempotencyKey::parse(text)?;
+        self.0.key.get_or_init(|| given);
+        Ok(())
+    }
+
+    /// The id of the first command that this request sends to a service. Those of the others are derived from it.
+    pub(crate) fn command_id(&self, service: &str) -> Ticket {
+        self.key().id(self.principal().name(), service)
+    }
+
+    /// Counts from 0.
+    pub(super) fn next_number(&self, service: &'static str, sequence: Sequence) -> u32 {
+        let mut progress = self.progress();
+        let count = progress.sequences.entry((service, sequence)).or_default();
+        *count += 1;
+        *count - 1
+    }
+
+    /// Adds a part of the request to the hash by which a partition recognises it.
+    pub(crate) fn add_to_fingerprint(&self, parts: &[&[u8]]) {
+        if let Some(Fingerprint { hasher, .. }) = &self.0.fingerprint {
+            let mut hasher = hasher.lock().unwrap_or_else(PoisonError::into_inner);
+            parts.iter().for_each(|part| hasher.update(part));
+        }
+    }
+
+    /// The hash for a command to the aggregate with this key. A repeated request that chooses another aggregate is
+    /// refused: its handler would take the stored reply for one of that aggregate. Never 0.
+    fn fingerprint(&self, key: &str) -> u64 {
+        let of_request = self.0.fingerprint.as_ref().map_or(0, |Fingerprint { hasher, hash }| {
+            *hash.get_or_init(|| hasher.lock().unwrap_or_else(PoisonError::into_inner).digest())
+        });
+        // Credentials can be revoked, and created again with the same name. The new holder must not get the stored
+        // answers of the old one, so the time of their creation is part of the hash.
+        xxh3_64_with_seed(key.as_bytes(), of_request ^ self.principal().created().0).max(1)
+    }
+
+    /// Executes a command, and returns its encoded reply.
+    pub(crate) fn send<'a>(&'a self, command: Command<'a>) -> BoxFuture<'a, Result<Bytes, Problem>> {
+        Box::pin(async move {
+            let Command { id, at, key, what, user } = command;
+            let options = CommandOptions {
+                is_client_key: self.key().is_from_client(),
+                request: hash_of_key(self.key().text()),
+                principal: self.principal().name().to_owned(),
+                user,
+                timeout: self.services().default_timeout(),
+                ..CommandOptions::new(id)
+            };
+            let fingerprint = self.fingerprint(key);
+
+            // From now on the command may take effect.
+            self.progress().effects += 1;
+            let answer = self.services().send(at.service, at.partition, key, what, fingerprint, &options).await;
+            self.record_answer(&answer);
+            answer.map(|answer| answer.value).map_err(|error| Problem::of_command(&error, &at.to_string()))
+        })
+    }
+
+    /// Adds the positions of an answer to the session token of the response.
+    fn record_answer(&self, answer: &Result<CommandAnswer<Bytes>, CommandError>) {
+        let (positions, is_replay) = match answer {
+            Ok(answer) => (&answer.positions[..], answer.replayed),
+            Err(CommandError::Refused(refusal)) => (&refusal.positions[..], refusal.replayed),
+            Err(_) => (&[][..], false),
+        };
+        self.0.state.returned.record(positions);
+
+        let has_no_effect = !matches!(answer, Ok(_) | Err(CommandError::Unknown(_)));
+        let mut progress = self.progress();
+        progress.seen.observe(positions);
+        progress.commands += 1;
+        progress.replays += usize::from(is_replay);
+        progress.effects -= usize::from(has_no_effect);
+    }
+}
+
+/// Queries.
+impl Call {
+    /// The consistency of reads from a partition.
+    pub(crate) fn consistency(&self, at: ServicePartition<'_>) -> Consistency {
+        self.0.freshness.of(&self.0.session, &self.0.state.returned, at.service, at.partition)
+    }
+
+    /// Whether the client has asked for the data of this node, even without a quorum.
+    pub(crate) fn is_stale(&self) -> bool {
+        self.0.freshness == Freshness::Stale
+    }
+
+    /// The consistency of reads for which no session token has a position.
+    pub(crate) fn consistency_without_session(&self) -> Consistency {
+        if self.is_stale() { Consistency::Stale } else { Consistency::Linearizable }
+    }
+
+    /// Sends any query to a partition.
+    pub(crate) fn query<'a>(
+        &'a self,
+        at: ServicePartition<'a>,
+        what: query_call::What,
+    ) -> BoxFuture<'a, Result<QueryAnswer, Problem>> {
+        Box::pin(self.query_with(at, what, self.consistency(at)))
+    }
+
+    pub(super) async fn query_with(
+        &self,
+        at: ServicePartition<'_>,
+        what: query_call::What,
+        consistency: Consistency,
+    ) -> Result<QueryAnswer, Problem> {
+        self.record_read(at, self.services().query(at.service, at.partition, what, consistency).await)
+    }
+
+    /// Reads up to `limit` aggregates of some partitions with their encoded states, ordered by key.
+    pub(crate) fn list<'a>(
+        &'a self,
+        service: &'a str,
+        partitions: Range<u32>,
+        selection: Selection<'a>,
+        after: String,
+        limit: u32,
+    ) -> BoxFuture<'a, Result<Page<Bytes>, Problem>> {
+        Box::pin(async move {
+            if limit == 0 {
+                return Err(Problem::malformed("limit", "expected a number from 1 to 10000"));
+            }
+
+            let after = after.as_str();
+            let pages = partitions.map(|partition| async move {
+                let at = ServicePartition { service, partition };
+                let page = self.services().page(service, partition, selection, after, limit, self.consistency(at));
+                self.record_read(at, page.await)
+            });
+            let mut page = Page::merge(future::try_join_all(pages).await?);
+            page.truncate(limit as usize);
+            Ok(page)
+        })
+    }
+
+    /// The offsets that a partition of a topic keeps.
+    pub(crate) async fn offsets(&self, at: ServicePartition<'_>) -> Result<Range<u64>, Problem> {
+        let offsets = self.log()?.offsets(at.service, at.partition, self.consistency(at)).await;
+        offsets.map(|(start, end)| start..end).map_err(|error| Problem::of_read(&error, &at.to_string()))
+    }
+
+    /// The offset up to which a partition has read each partition of its sources.
+    async fn source_offsets(&self, at: ServicePartition<'_>) -> Result<Session, Problem> {
+        let mut read = Session::default();
+        read.observe(&self.query(at, query_call::What::Sources(true)).await?.sources);
+        Ok(read)
+    }
+
+    /// Waits until a partition has read its sources up to the session token of the client.
+    pub(super) async fn catch_up(&self, at: ServicePartition<'_>) -> Result<(), Problem> {
+        let sources = Vec::from_iter(self.services().registry.listens(at.service).iter().map(String::as_str));
+        let seen = self.0.session.of_topics(&sources);
+        if seen.is_empty() || self.is_stale() {
+            return Ok(());
+        }
+
+        let began = Instant::now();
+        loop {
+            let read = self.source_offsets(at).await?;
+            let is_missing = |seen: &&Position| read.offset(&seen.topic, seen.partition).unwrap_or(0) < seen.offset;
+            let Some(missing) = seen.iter().find(is_missing) else { return Ok(()) };
+
+            if began.elapsed() >= SOURCES_TIMEOUT {
+                let detail = format!("{}/{} is not read up to the session token yet", missing.topic, missing.partition);
+                return Err(Problem::new("no-quorum", detail).with("partition", at.to_string()));
+            }
+            tokio::time::sleep(SOURCES_POLL).await;
+        }
+    }
+
+    /// Number of records of its sources that a partition has not read yet.
+    pub(super) async fn lag(&self, at: ServicePartition<'_>) -> Result<u64, Problem> {
+        // The ends are read last, so the lag is never too small.
+        let read = self.source_offsets(at).await?;
+
+        let mut sources = Vec::new();
+        for topic in self.services().registry.listens(at.service) {
+            let partitions = 0..self.services().partitions(topic).unwrap_or(0);
+            sources.extend(partitions.map(|partition| ServicePartition { service: topic, partition }));
+        }
+        let offsets = future::try_join_all(sources.iter().map(|source| self.offsets(*source))).await?;
+
+        let unread = sources.iter().zip(offsets).map(|(source, offsets)| {
+            offsets.end.saturating_sub(read.offset(source.service, source.partition).unwrap_or(0))
+        });
+        Ok(unread.fold(0, u64::saturating_add))
+    }
+
+    /// Adds the position of a result to the session token of the response.
+    pub(super) fn record_read<T>(
+        &self,
+        at: ServicePartition<'_>,
+        found: Result<QueryResult<T>, LogError>,
+    ) -> Result<T, Problem> {
+        let QueryResult { value, position, time } = found.map_err(|error| Problem::of_read(&error, &at.to_string()))?;
+        let positions = [position];
+        if !self.is_stale() {
+            self.0.state.returned.record(&positions);
+        }
+
+        let mut progress = self.progress();
+        progress.seen.observe(&positions);
+        progress.oldest = Some(progress.oldest.map_or(time, |oldest| oldest.min(time)));
+        progress.newest = progress.newest.max(Some(time));
+        Ok(value)
+    }
+}
+
+/// The response.
+impl Call {
+    pub(super) fn is_used(&self) -> bool {
+        self.0.is_used.load(Ordering::Relaxed)
+    }
+
+    /// The idempotency key for the response. `None` for reads.
+    pub(super) fn reply_key(&self) -> Option<&str> {
+        self.0.fingerprint.as_ref().map(|_| self.key().text())
+    }
+
+    /// The problem for the response. If another command of the request has taken effect, or still may, a problem like
+    /// `no-quorum` becomes `outcome-unknown`, so that the client repeats the request with the same key.
+    pub(crate) fn final_problem(&self, problem: Problem) -> Problem {
+        let problem = if self.progress().effects > 0 { problem.executed_in_part() } else { problem };
+        problem.with_kinds(&self.0.state.problems)
+    }
+
+    pub(crate) fn reply_headers(&self) -> HeaderMap {
+        let mut headers = HeaderMap::new();
+        let key = self.reply_key().and_then(|key| HeaderValue::from_str(key).ok());
+        headers.extend(key.map(|key| (idempotency::HEADER, key)));
+
+        let progress = self.progress();
+        if progress.commands > 0 && progress.commands == progress.replays {
+            headers.insert(idempotency::REPLAY, HeaderValue::from_static("true"));
+        }
+        if let (Freshness::Stale | Freshness::Nearby, Some(oldest)) = (self.0.freshness, progress.oldest) {
+            headers.insert(consistency::AGE, HeaderValue::from(clock().0.saturating_sub(oldest.0) / 1000));
+            let position = HeaderValue::from_str(&progress.seen.describe()).ok();
+            headers.extend(position.map(|position| (consistency::POSITION, position)));
+        }
+
+        let session = progress.seen.clone().merged(&self.0.session);
+        headers.extend(session::header(&session).map(|token| (session::HEADER, token)));
+        headers
+    }
+}
+
+/// The time by the clock of this machine.
+fn clock() -> Timestamp {
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-    u64::try_from(now.as_micros()).unwrap_or(u64::MAX)
+    Timestamp(u64::try_from(now.as_micros()).unwrap_or(u64::MAX))
 }
 
-/// The name of a partition, such as `order/2`.
-pub fn partition_name<S: Contract>(partition: u32) -> String {
-    format!("{}/{partition}", S::NAME)
+#[cfg(test)]
+impl HandlerState {
+    /// The state of a node without a log and without a cluster key.
+    pub(crate) fn for_tests() -> Arc<Self> {
+        let config = crate::security::tests::config(&corduroy_tls::ClusterKey::generate([7; 16]));
+        Arc::new(HandlerState::new(&Shared::for_tests(crate::config::NodeConfig { cluster_key: None, ..config })))
+    }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::registry::Registry;
 
     #[test]
     fn partly_executed_request_has_an_unknown_outcome() {
-        let services = <Services>::new(&Registry::default());
-        let state = Arc::default();
-        let principal = Principal::anyone();
-        let call = Call::mutation(services, state, &principal, &HeaderMap::new(), 1).expect("a valid request");
-        let answer = |outcome: Result<CommandAnswer<()>, CommandError>| {
-            call.begin_command(call.command_id("order"));
-            call.record_answer(outcome).is_ok()
+        let state = HandlerState::for_tests();
+        let call = Call::new(&state, Principal::anyone(), &HeaderMap::new(), &Extensions::new(), Intent::Change);
+        let call = call.expect("a valid request");
+        let record = |answer| {
+            call.progress().effects += 1;
+            call.record_answer(&answer);
         };
         let no_quorum = || CommandError::NoQuorum("no leader".into());
         let problem = || call.final_problem(Problem::of_command(&no_quorum(), "order/1"));
-        assert!(!answer(Err(no_quorum())));
+
+        record(Err(no_quorum()));
         assert_eq!(problem().name(), "no-quorum", "nothing was executed");
-        assert!(answer(Ok(CommandAnswer { value: (), positions: Vec::new(), replayed: false })));
+
+        record(Ok(CommandAnswer { value: Bytes::new(), positions: Vec::new(), replayed: false }));
         assert_eq!((problem().name(), problem().retry_after()), ("outcome-unknown", None));
         assert_eq!(call.final_problem(Problem::unknown("order", "7")).name(), "unknown-order", "a final answer");
     }

@@ -1,95 +1,72 @@
 //! The extractor with which the handlers of a program reach its services.
-use super::{Call, Freshness, HandlerState, Page, idempotency, partition_name, problem::Problem};
+use super::{
+    call::{Call, Command, Sequence, ServicePartition},
+    idempotency,
+    problem::Problem,
+};
 use crate::{
     access::{Principal, Right},
-    client::Services,
-    service::{Contract, FoundPage, IndexQuery, Service, Storable as _, Ticket},
-};
-use axum::{
-    body::Body,
-    extract::{FromRequestParts, Request},
-    http::{HeaderMap, header, request::Parts},
-    response::{IntoResponse as _, Response},
-};
-use http_body_util::BodyExt as _;
-use std::{
-    collections::BTreeMap,
-    fmt,
-    marker::PhantomData,
-    sync::{
-        Arc, Mutex, OnceLock, PoisonError,
-        atomic::{AtomicU32, Ordering},
+    client::{Selection, Services, derived_id},
+    reader::page::PageQuery,
+    service::{
+        At, Contract, IndexKey, IndexQuery, Page, Received, Refusal, Service, Storable as _, Ticket, decode_answer,
+        decode_error, partition_of,
     },
 };
-use xxhash_rust::xxh3::Xxh3Default;
+use axum::{extract::FromRequestParts, http::request::Parts};
+use corduroy_log::{Consistency, LogError, Timestamp};
+use corduroy_proto::runtime::{EventsCall, command_call, query_call};
+use futures::future;
+use std::{cmp::Reverse, fmt, marker::PhantomData, ops::Range};
 
-/// Sends commands to the service `S` and reads its states, for the sender of a request. An axum extractor, for the
-/// routers of [`Http`](super::Http) and for console pages. A handler can take several, for different services. `S` can be
-/// the contract of a service that another program runs.
+/// Sends commands to the service `S` and reads its states, for the sender of a request. An axum extractor, for
+/// [`Routes`](super::Routes) and for console pages. A handler can take several, for different services. `S` can be the
+/// contract of a service that another program runs.
+///
+/// ```
+/// # use corduroy_node::{http::{Caller, Json, Path, Problem}, service::contract};
+/// # struct Counter;
+/// # contract!(Counter { name: "counter", command: u64, event: u64, state: u64 });
+/// async fn add(counter: Caller<Counter>, Path(name): Path<String>) -> Result<Json<u64>, Problem> {
+///     counter.send(&name, &1).await.map(Json)
+/// }
+/// ```
 ///
 /// - **Any node answers.** A command goes to the leader of its partition, and to the next one if that fails.
 /// - **Rights.** Commands need [`Right::Write`] for the service, and reads need [`Right::Read`]. On a public route, the
 ///   caller has all rights.
 /// - **`Idempotency-Key`.** A request that is sent again with the same key, to any node, takes effect once and gets the
-///   same replies. For that, the handler runs again, and must send the same commands in the same order. A command
-///   for another aggregate is refused, as is another request with the same key.
+///   same replies. For that, the handler runs again, and must send the same commands in the same order, or name them
+///   ([`Caller::for_step`]). A command for another aggregate is refused, as is another request with the same key.
 ///   The response has the key, which is generated if the request has none.
 /// - **Sessions.** Reads are linearizable. With the header `Corduroy-Session` of an earlier response, any replica that has
 ///   reached it can answer. `Corduroy-Consistency: stale` reads the data of this node, even without a quorum.
 ///
-/// Errors are [`Problem`]s, which a handler can return.
+/// Errors are [`Problem`]s, which a handler can return. Each read can fail with `not-allowed` and `no-quorum`.
 pub struct Caller<S> {
-    context: Arc<Context>,
-    /// See [`Caller::for_user`].
-    user: Option<String>,
+    call: Call,
+    scope: Scope,
     service: PhantomData<fn(S)>,
+}
+
+/// What the methods that return a changed caller have set.
+#[derive(Clone, Debug, Default)]
+struct Scope {
+    user: Option<String>,
+    step: Option<String>,
+    partition: Option<u32>,
+    is_unrestricted: bool,
 }
 
 impl<S> Clone for Caller<S> {
     fn clone(&self) -> Self {
-        Caller { context: self.context.clone(), user: self.user.clone(), service: PhantomData }
+        self.with(self.scope.clone())
     }
 }
 
 impl<S: Contract> fmt::Debug for Caller<S> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Caller").field("service", &S::NAME).field("principal", &self.context.principal.name()).finish()
-    }
-}
-
-/// What all callers of a request share.
-struct Context {
-    services: Services,
-    state: Arc<HandlerState>,
-    principal: Principal,
-    headers: HeaderMap,
-    /// Hash of the method, the URL and what was read of the body. `None`: the method changes nothing.
-    fingerprint: Option<Arc<Mutex<Xxh3Default>>>,
-    /// Created at the first use, after the extractors have read the body.
-    call: OnceLock<Result<Call, Problem>>,
-    /// Number of commands that were sent to each service.
-    commands: Mutex<BTreeMap<&'static str, u32>>,
-    /// Number of keys that were made for new aggregates.
-    new_keys: AtomicU32,
-}
-
-impl Context {
-    fn call(&self) -> Result<&Call, Problem> {
-        let create = || {
-            let Context { services, state, principal, headers, .. } = self;
-            let Some(hasher) = &self.fingerprint else {
-                return Ok(Call::read(
-                    services.clone(),
-                    state.clone(),
-                    principal,
-                    headers,
-                    Freshness::of_headers(headers, Freshness::Session)?,
-                ));
-            };
-            let fingerprint = hasher.lock().unwrap_or_else(PoisonError::into_inner).digest().max(1);
-            Call::mutation(services.clone(), state.clone(), principal, headers, fingerprint)
-        };
-        self.call.get_or_init(create).as_ref().map_err(Problem::clone)
+        f.debug_struct("Caller").field("service", &S::NAME).field("principal", &self.call.principal().name()).finish()
     }
 }
 
@@ -97,23 +74,21 @@ impl<S: Contract, State: Sync> FromRequestParts<State> for Caller<S> {
     type Rejection = Problem;
 
     async fn from_request_parts(parts: &mut Parts, _: &State) -> Result<Self, Problem> {
-        let fault = |why: String| {
-            tracing::error!("{why}");
-            Problem::new("fault", why)
-        };
-        let no_node =
-            || fault("this router is not connected to a node: pass it to `http`, or to `NodeHandle::router`".into());
-        let context = parts.extensions.get::<Arc<Context>>().ok_or_else(no_node)?.clone();
-        if context.services.is_unknown(S::NAME) && !context.services.names().contains(&S::NAME) {
-            return Err(fault(format!(
-                "no node has the service {:?}: add it with `service`, or start the program that has it",
-                S::NAME
-            )));
-        }
-        Ok(Caller { context, user: None, service: PhantomData })
+        let call = Call::from_request_parts(parts, &()).await?;
+        check_service(call.services(), S::NAME)?;
+        Ok(Caller::new(call))
     }
 }
 
+fn check_service(services: &Services, name: &str) -> Result<(), Problem> {
+    if services.is_unknown(name) && !services.names().contains(&name) {
+        let why = format!("no node has the service {name:?}: add it with `service`, or start the program that has it");
+        return Err(Problem::bug(why));
+    }
+    Ok(())
+}
+
+/// Commands.
 impl<S: Contract> Caller<S> {
     /// Sends a command to the aggregate with this key, and returns the reply once its effects are on disk at a majority.
     ///
@@ -121,156 +96,298 @@ impl<S: Contract> Caller<S> {
     /// The refusal of the service, with its name. `not-allowed`. `no-quorum`, `overloaded`, `rate-limited` or `disk-full`:
     /// it had no effect. `outcome-unknown`: it may have had one, so the client must repeat the request with the same key.
     pub async fn send(&self, key: &str, command: &S::Command) -> Result<S::Reply, Problem> {
-        let call = self.call_with(Right::Write(S::NAME))?;
-        let earlier = {
-            let mut commands = self.context.commands.lock().unwrap_or_else(PoisonError::into_inner);
-            let count = commands.entry(S::NAME).or_default();
-            std::mem::replace(count, *count + 1)
-        };
-        let first = self.first_id()?;
-        let id = if earlier == 0 { first } else { idempotency::derived(first, &earlier.to_string()) };
-        let partition = call.partition_of::<S>(key)?;
-        let answer = call.command_for::<S>(self.user.clone(), id, partition, key, command).await;
-        Ok(answer.map_err(|error| Problem::of_command(&error, &partition_name::<S>(partition)))?.value)
-    }
+        self.call.principal().require(Right::Write(S::NAME))?;
+        let id = self.scope.command_id(&self.call, S::NAME);
+        let at = self.locate(key)?;
+        let what = command_call::What::Command(command.to_stored_checked().map_err(Refusal::malformed)?.into());
 
-    /// Reads the state of the aggregate with this key. `None`: it does not exist.
-    ///
-    /// # Errors
-    /// `not-allowed`, `no-quorum`.
-    pub async fn get(&self, key: &str) -> Result<Option<S::State>, Problem> {
-        self.call_with(Right::Read(S::NAME))?.get::<S>(key).await
-    }
-
-    /// Reads up to `limit` aggregates whose keys begin with `prefix` and are greater than `after`, ordered by key. Also
-    /// returns the `after` for the next page, if there may be one. A page can have fewer rows, or none.
-    ///
-    /// # Errors
-    /// As [`Caller::get`]. `malformed` if `limit` is 0.
-    pub async fn list(
-        &self,
-        prefix: &str,
-        after: &str,
-        limit: u32,
-    ) -> Result<(Vec<(String, S::State)>, Option<String>), Problem> {
-        let page = Page::new(after.to_owned(), Some(limit))?;
-        let (found, next) = self.call_with(Right::Read(S::NAME))?.list(S::NAME, prefix, &page).await?;
-        let decode = |(key, state): (String, bytes::Bytes)| {
-            Ok((key, S::State::from_answer(&state).map_err(|_| Problem::defect("a readable state"))?))
-        };
-        Ok((found.into_iter().map(decode).collect::<Result<_, Problem>>()?, next))
-    }
-
-    /// Finds a page of aggregates by an index, in all partitions.
-    ///
-    /// # Errors
-    /// As [`Caller::get`], also while the index is rebuilt. `malformed` for a wrong limit or cursor.
-    pub async fn find(&self, query: IndexQuery) -> Result<FoundPage<S::State>, Problem>
-    where
-        S: Service,
-    {
-        self.call_with(Right::Read(S::NAME))?.find::<S>(&query).await
+        let reply = self.call.send(Command { id, at, key, what, user: self.scope.user.clone() }).await?;
+        S::Reply::from_answer(&reply).map_err(|why| {
+            let detail =
+                format!("the command was executed, but its reply does not fit the contract of {}: {why}", S::NAME);
+            Problem::new("outcome-unknown", detail).with("partition", at.to_string())
+        })
     }
 
     /// A key for an aggregate that this request creates: a UUID. Each call returns another one, and a request that is sent
-    /// again gets the same ones.
+    /// again gets the same ones. They are ordered by time, unless the client's idempotency key is not a UUIDv7.
+    pub fn new_key(&self) -> String {
+        let number = self.call.next_number(S::NAME, Sequence::NewKeys);
+        idempotency::new_key(self.scope.first_id(&self.call, S::NAME), number)
+    }
+
+    /// The idempotency key of the request. One is generated if the client has sent none.
+    pub fn idempotency_key(&self) -> &str {
+        self.call.key().text()
+    }
+
+    /// Sets the idempotency key of a request without the header `Idempotency-Key`, for clients that send theirs elsewhere.
+    /// Call it before anything else that needs the key.
     ///
     /// # Errors
-    /// `malformed` if the `Idempotency-Key` is invalid.
-    pub fn new_key(&self) -> Result<String, Problem> {
-        let number = self.context.new_keys.fetch_add(1, Ordering::Relaxed);
-        let id = idempotency::derived(self.first_id()?, &format!("key {number}"));
-        Ok(idempotency::text_of(id))
+    /// `malformed`, unless the key has 1 to 255 visible ASCII characters.
+    pub fn set_default_key(&self, key: &str) -> Result<(), Problem> {
+        self.call.set_default_key(key)
+    }
+}
+
+/// Reads of states.
+impl<S: Contract> Caller<S> {
+    /// Reads the state of the aggregate with this key. `None`: it does not exist.
+    pub async fn get(&self, key: &str) -> Result<Option<S::State>, Problem> {
+        let answer = self.for_reading()?.query(self.locate(key)?, query_call::What::Get(key.to_owned())).await?;
+        answer.aggregates.first().map(|found| decode_answer(&found.state)).transpose().map_err(unreadable)
+    }
+
+    /// Reads up to `limit` aggregates whose keys begin with `prefix` and are greater than `after`, ordered by key. A page
+    /// can have fewer rows, and still have a next one.
+    ///
+    /// # Errors
+    /// `malformed` if `limit` is 0.
+    pub async fn list(&self, prefix: &str, after: impl Into<String>, limit: u32) -> Result<Page<S::State>, Problem> {
+        self.select(Selection::Prefix(prefix), after.into(), limit).await
+    }
+
+    /// As [`Caller::list`], for the aggregates that have this entry in an index.
+    pub async fn list_by(
+        &self,
+        entry: &IndexKey,
+        after: impl Into<String>,
+        limit: u32,
+    ) -> Result<Page<S::State>, Problem> {
+        self.select(Selection::Entry(entry), after.into(), limit).await
+    }
+
+    async fn select(&self, selection: Selection<'_>, after: String, limit: u32) -> Result<Page<S::State>, Problem> {
+        let page = self.for_reading()?.list(S::NAME, self.partitions()?, selection, after, limit).await?;
+        page.decode().map_err(unreadable)
+    }
+
+    /// Finds a page of aggregates by a range of values in an index, in all partitions.
+    ///
+    /// # Errors
+    /// `no-quorum` also while the index is rebuilt. `malformed` for a wrong limit or cursor.
+    pub async fn find(&self, query: IndexQuery) -> Result<Page<S::State>, Problem>
+    where
+        S: Service,
+    {
+        let call = self.for_reading()?;
+        query.check_index::<S>().map_err(Problem::bug)?;
+        query.bounds().map_err(|(name, why)| Problem::malformed(name, why))?;
+
+        let found = call.services().find::<S>(&query, |partition| call.consistency(Self::at(partition))).await;
+        let (page, reads) = found.map_err(|error| Problem::of_read(&error, S::NAME))?;
+        for read in reads {
+            call.record_read(Self::at(read.position.partition), Ok(read))?;
+        }
+        Ok(page)
+    }
+
+    /// Reads the state of a partition beside its aggregates: [`Service::Partition`].
+    pub async fn partition_state(&self, partition: u32) -> Result<S::Partition, Problem>
+    where
+        S: Service,
+    {
+        let answer = self.for_reading()?.query(Self::at(partition), query_call::What::Partition(true)).await?;
+        decode_answer(&answer.partition).map_err(unreadable)
+    }
+
+    /// Waits until the partition of a key has read its sources up to the client's session token. A read after that sees
+    /// what the client's commands to other services have caused in this one.
+    ///
+    /// # Errors
+    /// `no-quorum` after two seconds.
+    pub async fn catch_up(&self, key: &str) -> Result<(), Problem> {
+        self.for_reading()?.catch_up(self.locate(key)?).await
+    }
+
+    /// The number of records in its sources that the partition of a key has not read yet. If it is 0, a later read has the
+    /// results of all records that were acknowledged before the request.
+    pub async fn lag(&self, key: &str) -> Result<u64, Problem> {
+        self.for_reading()?.lag(self.locate(key)?).await
+    }
+}
+
+/// Reads of events.
+impl<S: Contract> Caller<S> {
+    /// Reads events of the aggregate with this key, at ascending offsets that its state has stored ([`At::offset`]). The
+    /// result lacks those that are no longer kept, and the last ones after 4 MiB.
+    pub async fn events(&self, key: &str, offsets: Vec<u64>) -> Result<Vec<Received<S::Event>>, Problem> {
+        let call = self.for_reading()?;
+        let at = self.locate(key)?;
+
+        // The events exist, so any replica that has applied them can answer.
+        let end = offsets.last().map_or(0, |last| last.saturating_add(1));
+        let consistency = if call.is_stale() { Consistency::Stale } else { Consistency::Session(end) };
+        let answer = call.query_with(at, query_call::What::Events(EventsCall { offsets }), consistency).await?;
+
+        let events = answer.events.iter().map(|stored| {
+            let event = S::read_event(&stored.event).map_err(decode_error).map_err(unreadable)?;
+            Ok(Received::of_event(event, key, at.partition, At { offset: stored.offset, time: Timestamp(stored.time) }))
+        });
+        events.collect()
+    }
+
+    /// Reads the last `count` events of each partition, or 4 MiB of them, the newest first. Leaves out those that this
+    /// build cannot decode.
+    pub async fn latest_events(&self, count: u64) -> Result<Vec<Received<S::Event>>, Problem> {
+        let call = self.for_reading()?;
+        let tails = self.partitions()?.map(|partition| async move {
+            let kept = call.offsets(Self::at(partition)).await?;
+            let query = PageQuery { topic: S::NAME, partition, key: None, limit: usize::MAX };
+            let tail = query.read(call.log()?, kept.end.saturating_sub(count).max(kept.start)..kept.end).await;
+            tail.map(|page| (partition, page.records)).map_err(|error| Problem::of_read(&error, S::NAME))
+        });
+
+        let mut events = Vec::new();
+        for (partition, records) in future::try_join_all(tails).await? {
+            for record in records {
+                let key = String::from_utf8_lossy(record.key.as_deref().unwrap_or_default());
+                let at = At { offset: record.offset, time: record.time };
+                events.extend(S::read_event(&record.value).map(|event| Received::of_event(event, &key, partition, at)));
+            }
+        }
+        events.sort_by_key(|event| Reverse((event.time, event.offset)));
+        Ok(events)
+    }
+}
+
+/// Partitions.
+impl<S: Contract> Caller<S> {
+    /// The numbers of the partitions that this caller uses: all of the service, or that of [`Caller::in_partition`].
+    ///
+    /// # Errors
+    /// `no-quorum` until the service has its topic.
+    pub fn partitions(&self) -> Result<Range<u32>, Problem> {
+        let count = self.call.partitions(S::NAME)?;
+        match self.scope.partition {
+            None => Ok(0..count),
+            Some(partition) if partition < count => Ok(partition..partition + 1),
+            Some(partition) => Err(Problem::bug(format!("{} has no partition {partition}", S::NAME))),
+        }
+    }
+
+    /// The partition to which this caller sends the commands and reads for a key.
+    ///
+    /// # Errors
+    /// As [`Caller::partitions`].
+    pub fn partition_of(&self, key: &str) -> Result<u32, Problem> {
+        let partitions = self.partitions()?;
+        Ok(self.scope.partition.unwrap_or_else(|| partition_of(key, partitions.end)))
+    }
+
+    /// The consistency of this request's reads from a partition.
+    pub fn consistency(&self, partition: u32) -> Consistency {
+        self.call.consistency(Self::at(partition))
+    }
+
+    fn locate(&self, key: &str) -> Result<ServicePartition<'static>, Problem> {
+        self.partition_of(key).map(Self::at)
+    }
+
+    fn at(partition: u32) -> ServicePartition<'static> {
+        ServicePartition { service: S::NAME, partition }
+    }
+
+    fn for_reading(&self) -> Result<&Call, Problem> {
+        if !self.scope.is_unrestricted {
+            self.call.principal().require(Right::Read(S::NAME))?;
+        }
+        Ok(&self.call)
+    }
+}
+
+/// Other callers for the same request.
+impl<S> Caller<S> {
+    pub(crate) fn new(call: Call) -> Self {
+        Caller { call, scope: Scope::default(), service: PhantomData }
     }
 
     /// Keeps the idempotency keys of this user apart from those of others, with a quota of their own. For programs that sign
     /// their users in themselves: otherwise all clients of public routes share one set of keys.
-    pub fn for_user(self, user: impl Into<String>) -> Self {
-        Caller { user: Some(user.into()), ..self }
+    pub fn for_user(&self, user: impl Into<String>) -> Self {
+        self.with(Scope { user: Some(user.into()), ..self.scope.clone() })
     }
 
-    /// The sender of the request. `None`: nobody has signed in, because the route is public or the cluster has no key.
-    pub fn principal(&self) -> Option<&Principal> {
-        Some(&self.context.principal).filter(|principal| !principal.name().is_empty())
+    /// Identifies its command by a name, and not by its place in the order. For handlers that send commands concurrently,
+    /// or choose them by what they read. Each name is for one command.
+    pub fn for_step(&self, step: impl Into<String>) -> Self {
+        self.with(Scope { step: Some(step.into()), ..self.scope.clone() })
     }
 
-    /// The request to the services, for all other queries, such as [`Call::events`].
-    ///
-    /// # Errors
-    /// `not-allowed` unless the sender may read `S`. The call does not check that for other services.
-    pub fn call(&self) -> Result<&Call, Problem> {
-        self.call_with(Right::Read(S::NAME))
+    /// Uses this partition for all keys, and lists only its aggregates. For services with [`Service::LOCAL_KEYS`].
+    pub fn in_partition(&self, partition: u32) -> Self {
+        self.with(Scope { partition: Some(partition), ..self.scope.clone() })
     }
 
-    /// The id of the first command of the request to this service.
-    fn first_id(&self) -> Result<Ticket, Problem> {
-        let id = self.context.call()?.command_id(S::NAME);
-        Ok(self.user.as_ref().map_or(id, |user| idempotency::derived(id, &format!("user {user}"))))
+    /// Reads without checking the rights of the sender: for data that the handler needs, such as a price. The handler
+    /// decides what the sender sees of it. Commands still need [`Right::Write`].
+    pub fn unrestricted(&self) -> Self {
+        self.with(Scope { is_unrestricted: true, ..self.scope.clone() })
     }
 
-    fn call_with(&self, right: Right<'_>) -> Result<&Call, Problem> {
-        self.context.principal.require(right)?;
-        self.context.call()
+    fn with(&self, scope: Scope) -> Self {
+        Caller { call: self.call.clone(), scope, service: PhantomData }
     }
 }
 
-/// Runs a handler that may take [`Caller`]s, and completes its response.
-pub(crate) async fn with_caller<F: Future<Output = Response>>(
-    services: Services,
-    state: Arc<HandlerState>,
-    principal: Principal,
-    request: Request,
-    handler: impl FnOnce(Request) -> F,
-) -> Response {
-    let (mut parts, mut body) = request.into_parts();
-    let fingerprint = (!parts.method.is_safe()).then(|| {
-        let mut hasher = Xxh3Default::new();
-        hasher.update(
-            format!("{}\0{}\0", parts.method, parts.uri.path_and_query().map_or("", |url| url.as_str())).as_bytes(),
-        );
-        if principal.name().is_empty() {
-            // The program signs its clients in. One of them must not get the reply to another one that has the same key.
-            hasher.update(parts.headers.get(header::AUTHORIZATION).map_or(&[], |value| value.as_bytes()));
-            hasher.update(&[0]);
-        }
-        Arc::new(Mutex::new(hasher))
-    });
-    if let Some(hasher) = fingerprint.clone() {
-        // Also without a key: the client can repeat the request with the generated one.
-        body = Body::new(body.map_frame(move |frame| {
-            hasher.lock().unwrap_or_else(PoisonError::into_inner).update(frame.data_ref().map_or(&[], |data| data));
-            frame
-        }));
+/// The request.
+impl<S> Caller<S> {
+    /// The sender of the request. `None`: nobody has signed in, because the route is public or the cluster has no key.
+    pub fn principal(&self) -> Option<&Principal> {
+        Some(self.call.principal()).filter(|principal| !principal.name().is_empty())
     }
-    let path = parts.uri.path().to_owned();
-    parts.extensions.extend(state.shared.clone());
-    let context = Arc::new(Context {
-        services,
-        state,
-        principal,
-        headers: parts.headers.clone(),
-        fingerprint,
-        call: OnceLock::new(),
-        commands: Mutex::default(),
-        new_keys: AtomicU32::new(0),
-    });
-    parts.extensions.insert(context.clone());
-    let mut response = handler(Request::from_parts(parts, body)).await;
-    let call = context.call.get().and_then(|call| call.as_ref().ok());
-    // A layer of the program may have replaced the body of a problem.
-    let is_problem =
-        response.headers().get(header::CONTENT_TYPE).is_some_and(|media| media == "application/problem+json");
-    if let Some(problem) = response.extensions_mut().remove::<Problem>().filter(|_| is_problem) {
-        let problem = match call {
-            Some(call) => call.final_problem(problem).with_request(&path, call.reply_key()),
-            None => problem.with_kinds(&context.state.problems).with_request(&path, None),
-        };
-        let mut headers = std::mem::take(response.headers_mut());
-        for outdated in [header::CONTENT_LENGTH, header::CONTENT_ENCODING, header::RETRY_AFTER] {
-            headers.remove(outdated);
-        }
-        response = (headers, problem).into_response();
+
+    /// Refuses the request unless its sender has a right. For rights that depend on the request.
+    ///
+    /// # Errors
+    /// `not-allowed`.
+    pub fn require(&self, right: Right<'_>) -> Result<(), Problem> {
+        Ok(self.call.principal().require(right)?)
     }
-    response.headers_mut().extend(call.map(Call::reply_headers).unwrap_or_default());
-    response
+
+    /// Resolves when the sender of the request loses a right. A stream that needs the right should end then.
+    pub async fn access_lost(&self, right: Right<'_>) {
+        self.call.access_lost(right).await;
+    }
+
+    /// Tells the audit log what the request changes, if its path does not say that. The audit log records changes on routes
+    /// that need [`Right::Operate`] or [`Right::Admin`].
+    pub fn audit(&self, object: &str) {
+        self.call.audit_object(object);
+    }
+
+    /// The time by the clock of this machine, or the log time of what the request has read, if that is later.
+    pub fn now(&self) -> Timestamp {
+        self.call.now()
+    }
+
+    /// The node's own client for all services, and its log. It checks no rights, and knows no idempotency keys or sessions.
+    pub fn services(&self) -> &Services {
+        self.call.services()
+    }
+}
+
+impl Scope {
+    /// The id from which those of commands and new aggregates are derived.
+    fn first_id(&self, call: &Call, service: &str) -> Ticket {
+        let id = call.command_id(service);
+        self.user.as_ref().map_or(id, |user| derived_id(id, &format!("user {user}")))
+    }
+
+    /// The id of the next command.
+    fn command_id(&self, call: &Call, service: &'static str) -> Ticket {
+        let first = self.first_id(call, service);
+        match &self.step {
+            Some(step) => derived_id(first, &format!("step {step}")),
+            None => match call.next_number(service, Sequence::Commands) {
+                0 => first,
+                number => derived_id(first, &number.to_string()),
+            },
+        }
+    }
+}
+
+fn unreadable(error: LogError) -> Problem {
+    Problem::bug(error.to_string())
 }

@@ -1,17 +1,16 @@
 //! The routes that describe the others: the OpenAPI document, the same as one HTML page without external resources, and
 //! a page for each kind of problem.
 use super::{
-    answer::Answer,
-    html as escaped,
-    http_call::HttpCall,
-    openapi::Document,
+    Call, Json, Path, Routes, get, html as escaped,
+    openapi::Conventions,
     problem::{self, Problem},
-    routes::{Route, get},
 };
-use crate::access::RouteAccess::Public;
-use axum::http::StatusCode;
+use axum::{
+    http::{HeaderMap, StatusCode, header},
+    response::{Html, IntoResponse as _, Response},
+};
 use serde_json::{Map, Value};
-use std::{collections::BTreeMap, fmt::Write as _, sync::Arc, time::Duration};
+use std::{collections::BTreeMap, fmt::Write as _, time::Duration};
 
 const STYLE: &str = "html{color-scheme:light dark}body{font:16px/1.5 system-ui,sans-serif;max-width:60rem;margin:2rem auto;padding:0 1rem}\
     code,pre{font:14px/1.4 ui-monospace,monospace}pre{background:#8882;padding:.7rem;overflow:auto;white-space:pre-wrap}\
@@ -19,42 +18,38 @@ const STYLE: &str = "html{color-scheme:light dark}body{font:16px/1.5 system-ui,s
     td{padding:.1rem 1rem .1rem 0;vertical-align:top}nav{display:flex;flex-wrap:wrap;gap:0 1rem}\
     code,td{overflow-wrap:anywhere}";
 
-pub(crate) fn routes() -> Vec<Route> {
-    let json = async |request: Arc<HttpCall>| Ok(Answer::json(&in_turn(&request).await?.json));
-    let html =
-        async |request: Arc<HttpCall>| Ok(Answer::html(page(&in_turn(&request).await?.json, &request.base_url())));
-    vec![
-        get("/openapi.json", "Get this document", Public, json)
-            .json::<Map<String, Value>>(StatusCode::OK, "this document"),
-        get("/_corduroy/docs", "Read this document as a page", Public, html)
-            .media("text/html")
-            .response(StatusCode::OK, "a page"),
-        get("/_corduroy/problems/{name}", "Read about an error and what to do", Public, problem_page)
-            .media("text/html")
-            .response(StatusCode::OK, "a page")
-            .refuses(&["not-found"]),
-    ]
+pub(crate) fn routes() -> Routes {
+    let document = get(json).public().summary("Get this document");
+    let docs = get(docs_page).public().summary("Read this document as a page");
+    let problem = get(problem_page).public().summary("Read about an error and what to do").refuses(&["not-found"]);
+
+    Routes::new()
+        .route("/openapi.json", document.json::<Map<String, Value>>(StatusCode::OK, "this document"))
+        .route("/_corduroy/docs", docs.media("text/html").response(StatusCode::OK, "a page"))
+        .route("/_corduroy/problems/{name}", problem.media("text/html").response(StatusCode::OK, "a page"))
+        .conventions(Conventions::Log)
 }
 
-fn document(request: &HttpCall) -> Result<&Document, Problem> {
-    request
-        .call
-        .shared::<Arc<Document>>()
-        .map(Arc::as_ref)
-        .ok_or_else(|| Problem::new("fault", "this node has no OpenAPI document"))
+async fn json(call: Call) -> Response {
+    Json(in_turn(&call).await).into_response()
+}
+
+async fn docs_page(call: Call, headers: HeaderMap) -> Html<String> {
+    let scheme = if call.state().shared.uses_https(&headers) { "https" } else { "http" };
+    let host = headers.get(header::HOST).and_then(|host| host.to_str().ok()).unwrap_or("localhost:8000");
+    Html(page(in_turn(&call).await, &format!("{scheme}://{host}")))
 }
 
 /// Anybody may ask for the whole document, and to write it takes a millisecond. So these requests come one by one, with pauses.
-async fn in_turn(request: &HttpCall) -> Result<&Document, Problem> {
-    let document = document(request)?;
+async fn in_turn(call: &Call) -> &Value {
+    let document = &call.state().document;
     let _turn = document.turn.lock().await;
     tokio::time::sleep(Duration::from_millis(5)).await;
-    Ok(document)
+    &document.json
 }
 
-async fn problem_page(request: Arc<HttpCall>) -> Result<Answer, Problem> {
-    let name = request.param("name");
-    let page = document(&request)?.kinds.find(name).map(|kind| Answer::html(problem::page(&kind)));
+async fn problem_page(call: Call, Path(name): Path<String>) -> Result<Html<String>, Problem> {
+    let page = call.state().problems.find(&name).map(|kind| Html(problem::page(&kind)));
     page.ok_or_else(|| Problem::new("not-found", format!("unknown error {name}")).with("id", name))
 }
 

@@ -4,30 +4,31 @@
 //! The key becomes the id of a command, and the partition that executes the command stores its answer. Keys from
 //! clients are stored for longer than keys that a node has generated.
 use super::problem::Problem;
-pub use crate::client::derived_id as derived;
-use crate::{client::id_of_key, service::Ticket};
+use crate::{
+    client::{derived_id, id_of_key},
+    service::Ticket,
+};
 use axum::http::{HeaderMap, HeaderName};
 use uuid::Uuid;
-use xxhash_rust::xxh3::xxh3_64;
 
 /// Request header with the idempotency key.
-pub const HEADER: HeaderName = HeaderName::from_static("idempotency-key");
+pub(crate) const HEADER: HeaderName = HeaderName::from_static("idempotency-key");
 /// Response header: the request was executed earlier, and this is the stored answer.
-pub const REPLAY: HeaderName = HeaderName::from_static("idempotent-replay");
+pub(crate) const REPLAY: HeaderName = HeaderName::from_static("idempotent-replay");
 
 /// Maximum length of a key, in characters.
 const MAX_LENGTH: usize = 255;
 
 /// The idempotency key of a request.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct IdempotencyKey {
+pub(crate) struct IdempotencyKey {
     text: String,
     is_from_client: bool,
 }
 
 impl IdempotencyKey {
     /// Reads the key from the headers. `None`: the request has no key.
-    pub fn of(headers: &HeaderMap) -> Result<Option<Self>, Problem> {
+    pub(crate) fn of(headers: &HeaderMap) -> Result<Option<Self>, Problem> {
         let mut values = headers.get_all(HEADER).iter();
         let Some(value) = values.next() else { return Ok(None) };
         if values.next().is_some() {
@@ -38,7 +39,7 @@ impl IdempotencyKey {
     }
 
     /// Parses a key that a client supplied.
-    pub fn parse(text: &str) -> Result<Self, Problem> {
+    pub(crate) fn parse(text: &str) -> Result<Self, Problem> {
         if text.is_empty() || text.len() > MAX_LENGTH || !text.bytes().all(|byte| byte.is_ascii_graphic()) {
             return Err(Problem::malformed("Idempotency-Key", "expected 1 to 255 visible ASCII characters"));
         }
@@ -46,40 +47,37 @@ impl IdempotencyKey {
     }
 
     /// The key of a request without one, from a generated id.
-    pub fn generated(id: Ticket) -> Self {
+    pub(crate) fn generated(id: Ticket) -> Self {
         IdempotencyKey { text: text_of(id), is_from_client: false }
     }
 
     /// The key as text.
-    pub fn text(&self) -> &str {
+    pub(crate) fn text(&self) -> &str {
         &self.text
     }
 
     /// Whether the client supplied the key. Otherwise this node generated it.
-    pub fn is_from_client(&self) -> bool {
+    pub(crate) fn is_from_client(&self) -> bool {
         self.is_from_client
     }
 
     /// The id of the command that a request of this principal sends to a service.
-    pub fn id(&self, principal: &str, service: &str) -> Ticket {
+    pub(crate) fn id(&self, principal: &str, service: &str) -> Ticket {
         id_of_key(principal, service, &self.text)
     }
 }
 
-/// An id as a UUID text. Also used for the ids of new resources.
-pub fn text_of(id: Ticket) -> String {
+/// An id as a UUID text.
+pub(crate) fn text_of(id: Ticket) -> String {
     Uuid::from_bytes(id.0).to_string()
 }
 
-/// Derives a seed for random numbers. The same id gives the same seed.
-pub fn seed_of(id: Ticket) -> u64 {
-    xxh3_64(&id.0)
-}
-
-/// Hash of a request, to detect another one with the same idempotency key. Never 0.
-pub fn fingerprint(method: &str, path: &str, body: &[u8]) -> u64 {
-    let content = [method.as_bytes(), b"\0", path.as_bytes(), b"\0", body].concat();
-    xxh3_64(&content).max(1)
+/// The key of a new aggregate. `first`: the id of the request's first command. `number` counts the keys of the request.
+pub(crate) fn new_key(first: Ticket, number: u32) -> String {
+    // In a UUIDv7 these bytes are the time. Keys in the order of time keep lists sorted, and new states close together.
+    let mut key = derived_id(first, &format!("key {number}"));
+    key.0[..6].copy_from_slice(&first.0[..6]);
+    text_of(key)
 }
 
 #[cfg(test)]
@@ -127,19 +125,18 @@ mod tests {
     fn derived_ids_are_stable_and_different() {
         let key = IdempotencyKey::parse("mine").expect("a valid key");
         let id = key.id("ada", "order");
-        assert_eq!(derived(id, "1"), derived(id, "1"));
-        assert_ne!(derived(id, "1"), derived(id, "2"));
+        assert_eq!(derived_id(id, "1"), derived_id(id, "1"));
+        assert_ne!(derived_id(id, "1"), derived_id(id, "2"));
         assert_ne!(id, key.id("ada", "seats"));
         assert_ne!(id, key.id("bob", "order"), "another principal has other keys");
         assert_eq!(text_of(id).len(), 36);
     }
 
     #[test]
-    fn fingerprint_depends_on_method_path_and_body() {
-        let print = fingerprint("POST", "/order", b"{}");
-        assert_ne!(print, 0);
-        assert_ne!(print, fingerprint("DELETE", "/order", b"{}"));
-        assert_ne!(print, fingerprint("POST", "/orders", b"{}"));
-        assert_ne!(print, fingerprint("POST", "/order", b"{ }"));
+    fn new_keys_are_different_and_in_the_order_of_time() {
+        let id = |millis| Ticket(uuid::Builder::from_unix_timestamp_millis(millis, &[0; 10]).into_uuid().into_bytes());
+        assert_ne!(new_key(id(1), 0), new_key(id(1), 1));
+        assert_ne!(new_key(id(1), 0), text_of(id(1)), "a client could choose the aggregate");
+        assert!((1..100).map(|millis| new_key(id(millis), 0)).is_sorted());
     }
 }

@@ -1,20 +1,18 @@
 //! `GET /openapi.json`: the OpenAPI document, generated from the routes. Schemas are derived from the types of their bodies.
 use super::{
     consistency::Freshness,
+    endpoint::{Access, Declaration},
     problem::{self, ProblemKinds},
-    routes::{MakeSchema, Route, Success},
+    table::{self, RouteTable},
 };
-use crate::{access::RouteAccess, program};
+use crate::{config::ConfigError, program};
 use axum::http::{Method, StatusCode};
 use schemars::{
-    JsonSchema, SchemaGenerator,
+    Schema, SchemaGenerator,
     generate::{Contract, SchemaSettings},
 };
 use serde_json::{Map, Value, json};
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    sync::Arc,
-};
+use std::collections::{BTreeMap, BTreeSet};
 
 /// Problems that every mutation can return.
 const MUTATIONS: [&str; 11] = [
@@ -37,96 +35,162 @@ const READS: [&str; 2] = ["malformed", "no-quorum"];
 const SCHEMAS: &str = "#/components/schemas/";
 const INPUTS: &str = "#/inputs/";
 
-/// What `/openapi.json` says of a route of the program: see [`Http::describe`](super::Http::describe). The schemas are derived from
-/// the types, and have their names and doc comments.
-///
-/// ```
-/// # use corduroy_node::{axum::http::StatusCode, http::Operation, schemars::JsonSchema};
-/// #[derive(JsonSchema)]
-/// struct Hold {
-///     customer: String,
-/// }
-/// Operation::new("Hold a seat").id("holdSeat").body::<Hold>().json::<u64>(StatusCode::OK, "the price");
-/// ```
+/// The methods with which an endpoint for all methods is described.
+const USUAL_METHODS: [Method; 5] = [Method::GET, Method::POST, Method::PUT, Method::PATCH, Method::DELETE];
+
+/// Creates the JSON schema of a type.
+type MakeSchema = fn(&mut SchemaGenerator) -> Schema;
+
+/// The description of an endpoint.
 #[derive(Clone, Debug, Default)]
-pub struct Operation {
-    fields: Map<String, Value>,
-    body: Option<MakeSchema>,
-    query: Option<MakeSchema>,
-    successes: Vec<Success>,
+pub(crate) struct Operation {
+    pub(super) conventions: Conventions,
+    /// Fields of the OpenAPI operation that are set as they are, such as `summary`.
+    pub(super) fields: Map<String, Value>,
+    /// Schemas by name.
+    pub(super) path_parameters: BTreeMap<&'static str, Value>,
+    /// Structs whose fields are query parameters. Of two fields with one name, the later one counts.
+    pub(super) queries: Vec<MakeSchema>,
+    /// Descriptions by name.
+    pub(super) headers: BTreeMap<&'static str, &'static str>,
+    pub(super) body: Option<RequestBody>,
+    /// Of the body, as JSON.
+    pub(super) example: Option<&'static str>,
+    pub(super) successes: Vec<Success>,
+    /// Of the successful responses. `None`: JSON.
+    pub(super) media: Option<&'static str>,
+    /// The names of problems beside the common ones.
+    pub(super) problems: Vec<&'static str>,
+}
+
+/// The parameters and problems that an endpoint shares with others of its kind.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum Conventions {
+    /// Those of requests to services: `consistency`, idempotency keys and session tokens.
+    #[default]
+    Services,
+    /// The same without idempotency keys and session tokens.
+    Log,
+    /// None, as for health checks.
+    Probe,
+    /// The document does not have the endpoint. It is for browsers.
+    Hidden,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(super) struct RequestBody {
+    pub(super) schema: MakeSchema,
+    pub(super) is_required: bool,
+}
+
+/// A response that is no problem.
+#[derive(Clone, Debug)]
+pub(super) struct Success {
+    pub(super) status: StatusCode,
+    /// Of its JSON body. `None`: there is no such body.
+    pub(super) schema: Option<MakeSchema>,
+    pub(super) description: &'static str,
 }
 
 impl Operation {
-    /// An operation with this summary.
-    pub fn new(summary: &str) -> Self {
-        Operation::default().field("summary", summary)
+    pub(super) fn query_names(&self) -> Vec<String> {
+        self.query_parameters(&mut SchemaGenerator::default()).into_keys().collect()
     }
 
-    /// As [`Route::id`].
-    pub fn id(self, id: &str) -> Self {
-        self.field("operationId", id)
-    }
+    /// The query parameters as OpenAPI has them, by name.
+    fn query_parameters(&self, generator: &mut SchemaGenerator) -> BTreeMap<String, Value> {
+        let mut parameters = BTreeMap::new();
+        for make in &self.queries {
+            let mut query = make(generator).to_value();
+            let required = query["required"].as_array().cloned().unwrap_or_default();
 
-    /// Sets the type of the JSON body of requests.
-    pub fn body<T: JsonSchema>(self) -> Self {
-        Operation { body: Some(SchemaGenerator::subschema_for::<T>), ..self }
-    }
-
-    /// Adds a query parameter for each field of a struct.
-    pub fn query<T: JsonSchema>(self) -> Self {
-        Operation { query: Some(T::json_schema), ..self }
-    }
-
-    /// Adds a response whose body is the JSON of a `T`.
-    pub fn json<T: JsonSchema>(mut self, status: StatusCode, description: &'static str) -> Self {
-        self.successes.push(Success { status, schema: Some(SchemaGenerator::subschema_for::<T>), description });
-        self
-    }
-
-    /// Adds a response without a JSON body.
-    pub fn response(mut self, status: StatusCode, description: &'static str) -> Self {
-        self.successes.push(Success { status, schema: None, description });
-        self
-    }
-
-    /// Sets any field of an OpenAPI operation, such as `tags` or `deprecated`.
-    pub fn field(mut self, name: &str, value: impl Into<Value>) -> Self {
-        self.fields.insert(name.into(), value.into());
-        self
+            for (name, schema) in members(&mut query["properties"]) {
+                let description = schema.as_object_mut().and_then(|schema| schema.remove("description"));
+                let description = description.as_ref().and_then(Value::as_str).unwrap_or_default();
+                let mut parameter = parameter("query", name, description, without_null(schema.take()));
+                parameter["required"] = required.iter().any(|required| required == name).into();
+                parameters.insert(name.clone(), parameter);
+            }
+        }
+        parameters
     }
 }
 
-impl From<&str> for Operation {
-    fn from(summary: &str) -> Self {
-        Operation::new(summary)
+/// An `Option` is a parameter that can be missing, and not one that can be null.
+fn without_null(mut schema: Value) -> Value {
+    if let Some([other, null]) = schema["type"].as_array().map(Vec::as_slice)
+        && null == "null"
+    {
+        schema["type"] = other.clone();
     }
+    schema
 }
 
 /// The OpenAPI document of a node.
+#[derive(Default)]
 pub(crate) struct Document {
-    pub(crate) json: Value,
-    pub(crate) kinds: ProblemKinds,
+    pub(super) json: Value,
     /// Held by the next request for it.
     pub(super) turn: tokio::sync::Mutex<()>,
 }
 
-pub(crate) struct DocumentBuilder {
+impl Document {
+    /// Describes the routes of a table. `version`: that of the program. The error names a mistake in a description.
+    pub(crate) fn new(table: &RouteTable, version: &str, kinds: &ProblemKinds) -> Result<Self, ConfigError> {
+        let mut builder = DocumentBuilder::new(version, kinds);
+        for (place, endpoint) in table.endpoints() {
+            let declared = &endpoint.declared;
+            let Some(path) = place.path().filter(|_| declared.operation.conventions != Conventions::Hidden) else {
+                continue;
+            };
+            check(&declared.operation, kinds, &table::name(place, endpoint))?;
+
+            let path = path.replace("{*", "{");
+            match &declared.method {
+                Some(method) => builder.add(method, &path, declared),
+                None => {
+                    let has_own =
+                        |method| table.0[place].iter().any(|own| own.declared.method.as_ref() == Some(method));
+                    USUAL_METHODS
+                        .iter()
+                        .filter(|method| !has_own(method))
+                        .for_each(|method| builder.add(method, &path, declared));
+                }
+            }
+        }
+        builder.finish()
+    }
+}
+
+/// Refuses a description that would be wrong without anybody noticing.
+fn check(operation: &Operation, kinds: &ProblemKinds, route: &str) -> Result<(), ConfigError> {
+    if let Some(name) = operation.problems.iter().find(|name| kinds.find(name).is_none()) {
+        return Err(ConfigError::Http(format!(
+            "{route} refuses with {name:?}, which has no kind: add one with `problems`"
+        )));
+    }
+    match operation.example.map(serde_json::from_str::<Value>) {
+        Some(Err(error)) => Err(ConfigError::Http(format!("the example of {route} is not JSON: {error}"))),
+        _ => Ok(()),
+    }
+}
+
+struct DocumentBuilder<'k> {
     json: Value,
-    kinds: ProblemKinds,
-    /// The types as they are read, and as they are written.
+    kinds: &'k ProblemKinds,
+    /// The types as they are read.
     inputs: SchemaGenerator,
+    /// The types as they are written.
     outputs: SchemaGenerator,
 }
 
-impl DocumentBuilder {
-    /// Creates a document without paths. `version`: that of the program.
-    pub(crate) fn new(version: &str, kinds: ProblemKinds) -> Self {
+impl<'k> DocumentBuilder<'k> {
+    /// Creates a document without paths.
+    fn new(version: &str, kinds: &'k ProblemKinds) -> Self {
         let description = format!(
             "Any node answers. Errors of nodes and services are problems (RFC 9457); {}{{name}} explains each.",
             problem::PATH
         );
-        let mut outputs = generator(Contract::Serialize, SCHEMAS);
-        outputs.subschema_for::<problem::Body<'_>>();
         let token = "From the command `access token`. A cluster without a cluster key needs none.";
         let json = json!({
             "openapi": "3.1.0",
@@ -134,119 +198,121 @@ impl DocumentBuilder {
             "paths": {},
             "components": { "securitySchemes": { "token": { "type": "http", "scheme": "bearer", "description": token } } },
         });
+
+        let mut outputs = generator(Contract::Serialize, SCHEMAS);
+        outputs.subschema_for::<problem::Body<'_>>();
         DocumentBuilder { json, kinds, inputs: generator(Contract::Deserialize, INPUTS), outputs }
     }
 
     /// Adds an operation. Its tag is the first segment of its path, unless it has one.
-    fn add(&mut self, method: &Method, path: &str, is_public: bool, mut operation: Value) {
-        if !is_public && operation["security"].is_null() {
-            operation["security"] = json!([{ "token": [] }]);
+    fn add(&mut self, method: &Method, path: &str, declared: &Declaration) {
+        let described = &declared.operation;
+        let is_public = matches!(declared.access, Access::Public | Access::InHandler);
+        let tag = path.split('/').find(|segment| !["", "_corduroy"].contains(segment)).unwrap_or("/");
+        let mut operation = json!({
+            "tags": [tag],
+            "parameters": self.parameters(method, path, declared),
+            "responses": self.responses(method, described, is_public),
+        });
+
+        if !is_public {
+            let rights = if let Access::Needs(rights) = &declared.access { &rights[..] } else { &[] };
+            operation["security"] = json!([{ "token": Vec::from_iter(rights.iter().map(|right| right.rule())) }]);
         }
-        if operation["tags"].is_null() {
-            let mut segments = path.split('/').filter(|segment| !["", "_corduroy"].contains(segment));
-            operation["tags"] = json!([segments.next().unwrap_or("/")]);
+        if let Some(RequestBody { schema, is_required }) = described.body {
+            let mut content = json!({ "schema": schema(&mut self.inputs) });
+            if let Some(example) = described.example {
+                content["example"] = serde_json::from_str(example).expect("the example was checked");
+            }
+            operation["requestBody"] = json!({ "required": is_required, "content": { "application/json": content } });
         }
+        for (name, value) in &described.fields {
+            operation[name] = value.clone();
+        }
+
         self.json["paths"][path][method.as_str().to_lowercase()] = operation;
     }
 
-    /// Adds a route of the table.
-    pub(crate) fn add_route(&mut self, route: &Route) {
-        let is_public = route.access == RouteAccess::Public;
-        let common: &[&str] = if route.method.is_safe() { &READS } else { &MUTATIONS };
-        let mut responses = self.responses(&route.successes, route.media);
-        responses
-            .extend(problem_responses(&[common, access_problems(is_public), route.problems].concat(), &self.kinds));
-        let mut operation = json!({ "operationId": route.id, "summary": route.summary, "parameters": parameters(route), "responses": responses });
-        if let Some((make, example)) = route.body_schema.zip(route.body) {
-            let example: Value = serde_json::from_str(example).unwrap_or_default();
-            let content = json!({ "schema": make(&mut self.inputs), "example": example });
-            operation["requestBody"] = json!({ "content": { "application/json": content } });
+    fn parameters(&mut self, method: &Method, path: &str, declared: &Declaration) -> Vec<Value> {
+        let described = &declared.operation;
+        let names = path.split('{').skip(1).filter_map(|part| Some(part.split_once('}')?.0));
+        let mut all = Vec::from_iter(names.map(|name| path_parameter(name, described.path_parameters.get(name))));
+        all.extend(described.query_parameters(&mut self.inputs).into_values());
+        all.extend(
+            described.headers.iter().map(|(name, description)| parameter("header", name, description, any_text())),
+        );
+
+        if method.is_safe() && described.conventions != Conventions::Probe {
+            let description = match declared.freshness {
+                Freshness::Nearby => "Default: the data of this node, at least up to Corduroy-Session.",
+                Freshness::Linearizable => "Default: linearizable.",
+                Freshness::Session => "Default: session.",
+                Freshness::Stale => "Default: stale.",
+            };
+            let values = json!({ "type": "string", "enum": ["session", "linearizable", "stale"] });
+            all.push(parameter("query", "consistency", description, values));
         }
-        self.add(&route.method, route.path, is_public, operation);
+        if described.conventions == Conventions::Services {
+            if !method.is_safe() {
+                let description = "A request that is repeated with the same key takes effect once.";
+                let key = json!({ "type": "string", "pattern": "^[!-~]{1,255}$" });
+                all.push(parameter("header", "Idempotency-Key", description, key));
+            }
+            let description = "The token of an earlier response. This response includes at least the same data.";
+            all.push(parameter("header", "Corduroy-Session", description, any_text()));
+        }
+
+        // A description of the program replaces a common one.
+        let mut seen = BTreeSet::new();
+        all.retain(|parameter| seen.insert(format!("{} {}", parameter["in"], parameter["name"])));
+        all
     }
 
-    fn responses(&mut self, successes: &[Success], media: Option<&str>) -> Map<String, Value> {
-        let response = |success: &Success| {
-            let mut response = json!({ "description": success.description });
-            if let Some(media) = media {
-                response["content"] = json!({ media: { "schema": { "type": "string" } } });
-            } else if let Some(make) = success.schema {
+    fn responses(&mut self, method: &Method, described: &Operation, is_public: bool) -> Map<String, Value> {
+        let common: &[&str] = match described.conventions {
+            Conventions::Probe => &[],
+            _ if method.is_safe() => &READS,
+            _ => &MUTATIONS,
+        };
+        let of_access: &[&str] = if is_public { &[] } else { &["not-signed-in", "not-allowed"] };
+        let mut responses = problem_responses(&[common, of_access, &described.problems].concat(), self.kinds);
+
+        for Success { status, schema, description } in &described.successes {
+            let mut response = json!({ "description": description });
+            if let Some(media) = described.media {
+                response["content"] = json!({ media: { "schema": any_text() } });
+            } else if let Some(make) = schema {
                 response["content"] = json!({ "application/json": { "schema": make(&mut self.outputs) } });
             }
-            (success.status.as_str().to_owned(), response)
-        };
-        successes.iter().map(response).collect()
-    }
-
-    /// Adds a route that works while the log is not open. `unready`: it can answer with 503.
-    pub(crate) fn add_probe(&mut self, path: &str, summary: &str, media: &str, access: RouteAccess, unready: bool) {
-        let body =
-            json!({ media: { "schema": if media == "text/plain" { json!({ "type": "string" }) } else { json!({}) } } });
-        let mut responses = problem_responses(access_problems(access == RouteAccess::Public), &self.kinds);
-        responses.insert("200".into(), json!({ "description": summary, "content": body }));
-        if unready {
-            responses.insert("503".into(), json!({ "description": "not ready, with the reasons", "content": body }));
+            responses.insert(status.as_str().to_owned(), response);
         }
-        self.add(
-            &Method::GET,
-            path,
-            access == RouteAccess::Public,
-            json!({ "summary": summary, "tags": ["node"], "responses": responses }),
-        );
-    }
-
-    /// Adds a route of the program's router.
-    pub(crate) fn add_own(&mut self, method: &Method, path: &str, is_public: bool, described: Operation) {
-        let path = path.replace("{*", "{");
-        let parameter = |name| json!({ "name": name, "in": "path", "required": true, "schema": { "type": "string" }, "example": name });
-        let names = path.split('{').skip(1).filter_map(|part| Some(part.split_once('}')?.0));
-        let mut responses = problem_responses(access_problems(is_public), &self.kinds);
-        responses.extend(self.responses(&described.successes, None));
-        responses.insert("default".into(), json!({ "description": "any other response of the program" }));
-        let mut parameters = Vec::from_iter(names.map(parameter));
-        let query = described.query.map(|make| make(&mut self.inputs).to_value()).unwrap_or_default();
-        for (name, schema) in query["properties"].as_object().into_iter().flatten() {
-            let required =
-                query["required"].as_array().is_some_and(|names| names.iter().any(|required| required == name));
-            let description = schema["description"].as_str().unwrap_or_default();
-            parameters.push(json!({ "name": name, "in": "query", "required": required, "description": description, "schema": schema }));
+        if described.successes.is_empty() {
+            responses.insert("default".into(), json!({ "description": "any other response of the program" }));
         }
-        let mut operation = json!({ "parameters": parameters, "responses": responses });
-        if let Some(make) = described.body {
-            let content = json!({ "application/json": { "schema": make(&mut self.inputs) } });
-            operation["requestBody"] = json!({ "required": true, "content": content });
-        }
-        described.fields.into_iter().for_each(|(name, value)| operation[name] = value);
-        self.add(method, &path, is_public, operation);
-    }
-
-    /// Describes `alias` like `path`.
-    pub(crate) fn add_alias(&mut self, alias: &str, path: &str) {
-        if let Some(mut methods) = self.json["paths"].get(path).cloned() {
-            members(&mut methods).for_each(|(_, operation)| operation["operationId"] = Value::Null);
-            self.json["paths"][alias] = methods;
-        }
+        responses
     }
 
     /// Adds the schemas, and the operation ids that are missing. The error names an id that two operations have.
-    pub(crate) fn finish(mut self) -> Result<Arc<Document>, String> {
+    fn finish(mut self) -> Result<Document, ConfigError> {
         let mut ids = BTreeSet::new();
         let mut unnamed = Vec::new();
         for (path, methods) in members(&mut self.json["paths"]) {
             for (method, operation) in members(methods) {
                 match operation["operationId"].as_str() {
                     Some(id) if !ids.insert(id.to_owned()) => {
-                        return Err(format!("two routes have the operation id {id:?}"));
+                        return Err(ConfigError::Http(format!("two routes have the operation id {id:?}")));
                     }
                     Some(_) => {}
                     None => unnamed.push((default_id(method, path), operation)),
                 }
             }
         }
+
         for (id, operation) in unnamed {
             let mut candidates = [id.clone()].into_iter().chain((2..).map(|number| format!("{id}{number}")));
             operation["operationId"] = candidates.find(|id| ids.insert(id.clone())).into();
         }
+
         let mut schemas = self.outputs.take_definitions(true);
         let mut references = BTreeMap::new();
         for (name, schema) in self.inputs.take_definitions(true) {
@@ -260,7 +326,7 @@ impl DocumentBuilder {
         }
         self.json["components"]["schemas"] = schemas.into();
         rename_inputs(&mut self.json, &references);
-        Ok(Arc::new(Document { json: self.json, kinds: self.kinds, turn: Default::default() }))
+        Ok(Document { json: self.json, turn: Default::default() })
     }
 }
 
@@ -298,10 +364,6 @@ fn generator(contract: Contract, path: &'static str) -> SchemaGenerator {
     settings.with_transform(replace).into_generator()
 }
 
-fn access_problems(is_public: bool) -> &'static [&'static str] {
-    if is_public { &[] } else { &["not-signed-in", "not-allowed"] }
-}
-
 /// The responses for these problems, by status.
 fn problem_responses(names: &[&str], kinds: &ProblemKinds) -> Map<String, Value> {
     let mut by_status: BTreeMap<StatusCode, Vec<&str>> = BTreeMap::new();
@@ -317,44 +379,25 @@ fn problem_responses(names: &[&str], kinds: &ProblemKinds) -> Map<String, Value>
     by_status.into_iter().map(response).collect()
 }
 
-fn parameters(route: &Route) -> Vec<Value> {
-    let parameter = |at: &str, name: &str, description: &str| {
-        let (schema, example) = (route.parameter)(route.path, name).unwrap_or_else(|| schema_and_example(name));
-        let mut parameter = json!({ "name": name, "in": at, "schema": schema });
-        if !description.is_empty() {
-            parameter["description"] = description.into();
-        }
-        if at == "path" {
-            parameter["required"] = true.into();
-            parameter["example"] = example;
-        }
-        parameter
-    };
-    let names = route.path.split('/').filter_map(|part| part.strip_prefix('{')?.strip_suffix('}'));
-    let mut all: Vec<Value> = names.map(|name| parameter("path", name, "")).collect();
-    all.extend(route.query.iter().map(|(name, description)| parameter("query", name, description)));
-    if route.method.is_safe() {
-        let description = match route.default_freshness {
-            Freshness::Nearby => "consistency; default: the data of this node, at least up to Corduroy-Session",
-            Freshness::Linearizable => "consistency; default: linearizable",
-            _ => "consistency; default: session",
-        };
-        all.push(parameter("query", "consistency", description));
-    } else if route.has_sessions && route.headers.iter().all(|(name, _)| *name != "Idempotency-Key") {
-        all.push(parameter("header", "Idempotency-Key", "a request repeated with the same key takes effect once"));
+/// `place`: `path`, `query` or `header`.
+fn parameter(place: &str, name: &str, description: &str, schema: Value) -> Value {
+    let mut parameter = json!({ "name": name, "in": place, "schema": schema });
+    if !description.is_empty() {
+        parameter["description"] = description.into();
     }
-    all.extend(route.headers.iter().map(|(name, description)| parameter("header", name, description)));
-    let session = "token of an earlier response; this response includes at least the same data";
-    all.extend(route.has_sessions.then(|| parameter("header", "Corduroy-Session", session)));
-    all
+    parameter
 }
 
-/// Schema and example of a parameter that all routes have, or else of a text.
-fn schema_and_example(name: &str) -> (Value, Value) {
-    match name {
-        "limit" => (json!({ "type": "integer", "minimum": 1, "maximum": i64::MAX }), json!(10)),
-        "consistency" => (json!({ "type": "string", "enum": ["session", "linearizable", "stale"] }), json!("session")),
-        "Idempotency-Key" => (json!({ "type": "string", "pattern": "^[!-~]{1,255}$" }), json!("a-key")),
-        _ => (json!({ "type": "string" }), json!(name)),
-    }
+fn path_parameter(name: &str, schema: Option<&Value>) -> Value {
+    let mut schema = schema.cloned().unwrap_or_else(any_text);
+    let examples = schema.as_object_mut().and_then(|schema| schema.remove("examples"));
+
+    let mut parameter = parameter("path", name, "", schema);
+    parameter["required"] = true.into();
+    parameter["example"] = examples.and_then(|examples| examples.get(0).cloned()).unwrap_or_else(|| name.into());
+    parameter
+}
+
+fn any_text() -> Value {
+    json!({ "type": "string" })
 }

@@ -1,44 +1,42 @@
-//! Refuses requests that a web page sends without its user's knowledge. Runs before routing.
+//! Refuses requests that a web page sends without its user's knowledge.
 //!
-//! - **Requests from pages of other sites** may not change anything or open a WebSocket. Reads are harmless, because
+//! - **Requests from pages of other sites** may not change anything or open a WebSocket, unless their route allows it. Reads are harmless, because
 //!   the browser does not show the response to the page.
 //! - **Requests for a host name that is not this node's** are refused. Otherwise the owner of `evil.example` could let
 //!   that name resolve to 127.0.0.1 after a browser has loaded a page from there (DNS rebinding), and the browser would
 //!   take this node for the same site. IP addresses and `localhost` cannot be abused like that.
-use super::problem::Problem;
-use crate::{audit::Outcome, authentication::RequestAudit, config::NodeConfig, shared::Shared};
+use super::{call::HandlerState, endpoint::Declaration, problem::Problem};
+use crate::config::NodeConfig;
 use axum::{
     extract::Request,
     http::{HeaderMap, HeaderName, header, uri::Authority},
 };
-use std::{net::IpAddr, sync::Arc};
+use std::net::IpAddr;
 
 /// Header in which browsers say how the page that sends a request is related to the target.
 const FETCH_SITE: HeaderName = HeaderName::from_static("sec-fetch-site");
 
 /// The host names of a node, in lower case.
-pub(crate) fn names(config: &NodeConfig) -> Arc<[String]> {
+pub(crate) fn names(config: &NodeConfig) -> Vec<String> {
     let own = config.log.nodes.iter().find(|node| node.id == config.log.node).map(|node| host(&node.http));
     own.into_iter().chain(config.host_names.iter().cloned()).collect()
 }
 
-/// Checks a request for a route of the node, before it is routed.
-pub(crate) fn check_origin(names: &[String], node: Option<&Shared>, request: Request) -> Result<Request, Problem> {
-    let is_harmless = request.method().is_safe() && !request.headers().contains_key(header::UPGRADE);
-    let problem = match check_host(names, &request) {
-        Err(problem) => problem,
-        Ok(()) if is_harmless || !is_cross_origin(&request, false) => return Ok(request),
-        Ok(()) => Problem::new(
-            "cross-site",
-            format!("a page of another origin sent {} {}", request.method(), request.uri().path()),
-        ),
-    };
-    let (parts, _) = request.into_parts();
-    if let Some(node) = node {
-        let audit = RequestAudit::new(node, &parts, "", &format!("{} {}", parts.method, parts.uri.path()));
-        audit.finish(Outcome::Refused, problem.detail(), None);
+/// Checks the host and the origin of a request for an endpoint.
+pub(super) fn check(state: &HandlerState, declared: &Declaration, request: &Request) -> Result<(), Problem> {
+    // With a cluster key, a page under a foreign host name has neither a token nor a session. So the routes of the program
+    // can be public under any name.
+    if declared.is_built_in || state.shared.security().is_none() {
+        check_host(&state.host_names, request)?;
     }
-    Err(problem.with_request(parts.uri.path(), None))
+
+    let is_harmless = request.method().is_safe() && !request.headers().contains_key(header::UPGRADE);
+    if is_harmless || declared.allows_other_origins || !is_cross_origin(request, false) {
+        return Ok(());
+    }
+    let hint = if declared.is_built_in { "" } else { ", and its route lacks `allow_other_origins`" };
+    let detail = format!("a page of another origin sent {} {}{hint}", request.method(), request.uri().path());
+    Err(Problem::new("cross-site", detail))
 }
 
 /// Refuses a request for a host name that is not among these.

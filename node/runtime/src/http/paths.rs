@@ -4,7 +4,7 @@ use axum::{
     http::{Uri, uri::PathAndQuery},
 };
 
-/// Normalizes the path of a request before it is routed.
+/// Normalizes the path of a request.
 pub(crate) fn normalize(mut request: Request) -> Request {
     if let Some(uri) = normalized(request.uri()) {
         *request.uri_mut() = uri;
@@ -13,7 +13,7 @@ pub(crate) fn normalize(mut request: Request) -> Request {
 }
 
 /// The normalized URI. `None` if it is normalized already.
-pub(crate) fn normalized(uri: &Uri) -> Option<Uri> {
+fn normalized(uri: &Uri) -> Option<Uri> {
     let path = uri.path();
     let trimmed = path.strip_suffix('/').filter(|rest| !rest.is_empty()).unwrap_or(path);
     let first = trimmed.get(1..)?.split('/').next()?;
@@ -25,7 +25,7 @@ pub(crate) fn normalized(uri: &Uri) -> Option<Uri> {
 }
 
 /// The same URI with another path. `None`: the path is invalid.
-pub(crate) fn with_path(uri: &Uri, path: &str) -> Option<Uri> {
+fn with_path(uri: &Uri, path: &str) -> Option<Uri> {
     let query = uri.query().map(|query| format!("?{query}")).unwrap_or_default();
     let mut parts = uri.clone().into_parts();
     parts.path_and_query = Some(PathAndQuery::try_from(format!("{path}{query}")).ok()?);

@@ -16,7 +16,7 @@ use crate::{
 };
 use axum::{
     Extension,
-    http::{HeaderMap, HeaderValue, Method, StatusCode, Uri, header},
+    http::{HeaderMap, HeaderValue, StatusCode, header},
     response::{IntoResponse, Response},
 };
 use corduroy_log::LogError;
@@ -72,6 +72,9 @@ pub(crate) struct Body<'a> {
 }
 
 impl Problem {
+    /// The media type of the response.
+    pub(crate) const MEDIA: &str = "application/problem+json";
+
     /// Creates a problem. If no kind has this name, its `type` is `refused` or `not-found`, and its `reason` is the name.
     pub fn new(name: &str, detail: impl Into<String>) -> Self {
         Problem(Box::new(Inner {
@@ -113,14 +116,15 @@ impl Problem {
         Problem::new(&format!("unknown-{what}"), format!("{what} {id} does not exist")).with("id", id)
     }
 
-    /// The answer of a service lacks something that it always has. `what` names it. This is a bug.
-    pub fn defect(what: &str) -> Self {
-        tracing::error!(what, "invalid answer of a service");
-        Problem::new("fault", format!("the answer of the service lacks {what}"))
+    /// The program has a bug: status 500. The text is also logged as an error.
+    pub fn bug(detail: impl Into<String>) -> Self {
+        let detail = detail.into();
+        tracing::error!("{detail}");
+        Problem::new("fault", detail)
     }
 
     /// The service refused the request.
-    pub fn of_refusal(refusal: &Refusal) -> Self {
+    pub(crate) fn of_refusal(refusal: &Refusal) -> Self {
         let texts = |wanted: &str| {
             refusal.extras().find_map(|(name, value)| match value {
                 extra::Value::Text(text) if name == wanted => Some(text.clone()),
@@ -210,7 +214,7 @@ impl Problem {
     }
 
     /// Adds the path and the idempotency key of the request.
-    pub fn with_request(mut self, path: &str, key: Option<&str>) -> Self {
+    pub(crate) fn with_request(mut self, path: &str, key: Option<&str>) -> Self {
         self.0.instance = Some(path.to_owned());
         self.0.key = key.map(str::to_owned);
         self
@@ -238,6 +242,11 @@ impl Problem {
     /// The further fields.
     pub fn extras(&self) -> &Map<String, Value> {
         &self.0.extras
+    }
+
+    /// Whether the same request may succeed later, or has an unknown outcome. Other problems are final answers.
+    pub fn is_temporary(&self) -> bool {
+        self.retry_after().is_some() || self.is("outcome-unknown")
     }
 
     /// The time after which the request can be retried.
@@ -346,7 +355,7 @@ impl IntoResponse for Problem {
         };
         // Serializing cannot fail: the maps have text keys.
         let body = serde_json::to_vec(&body).unwrap_or_default();
-        let media = HeaderValue::from_static("application/problem+json");
+        let media = HeaderValue::from_static(Problem::MEDIA);
         let mut headers = HeaderMap::from_iter([(header::CONTENT_TYPE, media)]);
         if let Some(pause) = self.retry_after() {
             headers.insert(header::RETRY_AFTER, pause.as_secs().into());
@@ -371,18 +380,6 @@ pub(crate) fn page(kind: &ProblemKind) -> String {
          <h2>Remedy</h2>\n<p>{remedy}</p>\n</body></html>\n",
         kind.status.as_u16()
     )
-}
-
-/// 404: no route has this path.
-pub(crate) async fn not_found(uri: Uri) -> Response {
-    let detail = format!("no route has the path {}; /openapi.json lists all routes", uri.path());
-    Problem::new("not-found", detail).with("id", uri.path()).with_request(uri.path(), None).into_response()
-}
-
-/// 405: the path does not support this method.
-pub(crate) async fn method_not_allowed(method: Method, uri: Uri) -> Response {
-    let detail = format!("{} does not support {method}", uri.path());
-    Problem::new("method-not-allowed", detail).with_request(uri.path(), None).into_response()
 }
 
 #[cfg(test)]

@@ -10,7 +10,6 @@ use crate::{
     config::{Sources, keys},
     service::{At, Decide, Head, Input, Refusal},
 };
-use axum::routing::get;
 use corduroy_log::{NewTopic, testing::free_port};
 use futures::future::join_all;
 use std::{
@@ -328,11 +327,11 @@ async fn request_timeout() {
 async fn shutdown_timeout() {
     let arrived = Arc::new(Notify::new());
     let notify = arrived.clone();
-    let slow = get(async move || {
+    let slow = crate::http::get(async move || {
         notify.notify_one();
         sleep(Duration::from_secs(4)).await;
     });
-    let with_route = |config| program(config).http(axum::Router::new().route("/slow", slow));
+    let with_route = |config| program(config).http(Routes::new().route("/slow", slow));
     let running = Settings::new().with("shutdown_timeout", "3m").start_with(with_route).await;
     let response = tokio::spawn(running.get("localhost", "/slow"));
     arrived.notified().await;

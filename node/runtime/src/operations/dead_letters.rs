@@ -3,61 +3,102 @@
 //! The id of a dead letter contains its partition: `billing-2-17` is number 17 of `billing/2`.
 use super::partitions_of;
 use crate::{
-    client::CommandError,
-    http::{Answer, Call, HttpCall, Page, Problem, ServicePartition, idempotency, pages, time},
+    access::Right,
+    client::derived_id,
+    http::{Call, Command, Json, Paging, Path, Problem, Query, Routes, ServicePartition, get, post, time},
     service::Content,
     streams::RecordJson,
 };
-use axum::http::HeaderName;
+use axum::{
+    http::{HeaderName, StatusCode, header},
+    response::{IntoResponse, Response},
+};
 use corduroy_log::Timestamp;
-use corduroy_proto::runtime::{self as pb, query_call};
+use corduroy_proto::runtime::{self as pb, command_call, query_call};
 use futures::future;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
-use std::{collections::BTreeMap, sync::Arc};
+use std::collections::BTreeMap;
 
 /// Header with the number of dead letters on all pages.
 const COUNT: HeaderName = HeaderName::from_static("corduroy-count");
 
+pub(super) fn routes() -> Routes {
+    const OF_CHANGES: &[&str] = &["unknown-dead-letter", "dead-letter-settled"];
+    let list = get(list)
+        .summary("List dead letters")
+        .query::<Paging>()
+        .query::<Filter>()
+        .json::<Vec<DeadLetter>>(StatusCode::OK, "one page of the list; Corduroy-Count has the total");
+    let show = get(show)
+        .summary("Get a dead letter with its input")
+        .json::<DeadLetterDetail>(StatusCode::OK, "the dead letter")
+        .refuses(&["unknown-dead-letter"]);
+    let redrive_all = post(redrive_all)
+        .summary("Retry all dead letters that match a filter")
+        .optional_body::<Filter>()
+        .example(r#"{"service":"billing","reason":"exhausted"}"#)
+        .json::<RedriveResult>(StatusCode::ACCEPTED, "retried");
+    let redrive = post(redrive)
+        .summary("Retry a dead letter")
+        .json::<RedriveResult>(StatusCode::ACCEPTED, "retried; if it failed again it is still in the list")
+        .refuses(OF_CHANGES);
+    let discard = post(discard)
+        .summary("Discard a dead letter and continue with the events behind it")
+        .optional_body::<Discard>()
+        .example(r#"{"reason":"a duplicate"}"#)
+        .json::<Discarded>(StatusCode::OK, "discarded")
+        .refuses(OF_CHANGES)
+        .refuses(&["rule-violated"]);
+
+    Routes::new()
+        .route("/_corduroy/dead-letters", list)
+        .route("/_corduroy/dead-letters/redrive", redrive_all)
+        .route("/_corduroy/dead-letters/{id}", show)
+        .route("/_corduroy/dead-letters/{id}/redrive", redrive)
+        .route("/_corduroy/dead-letters/{id}/discard", discard)
+        .needs(Right::Operate)
+}
+
 /// A dead letter. Times are microseconds since 1970.
 #[derive(Debug, Serialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
-pub(crate) struct DeadLetter {
-    pub id: String,
-    pub service: String,
-    pub partition: u32,
+struct DeadLetter {
+    id: String,
+    service: String,
+    partition: u32,
     /// Later inputs with the same key are blocked.
-    pub key: String,
-    pub reason: String,
-    pub error: String,
+    key: String,
+    reason: String,
+    error: String,
     /// The event that was not processed. `None`: it was a command or a timer.
-    pub source: Option<Source>,
+    source: Option<Source>,
     /// Number of attempts, including retries by `redrive`.
-    pub tries: u32,
-    pub redriven: u32,
+    tries: u32,
+    redriven: u32,
     /// Number of inputs that wait for its key. Only the oldest dead letter of a key counts them.
-    pub blocked: u32,
+    blocked: u32,
     #[serde(serialize_with = "time::serialize")]
     #[schemars(with = "String")]
-    pub first_at: u64,
+    first_at: u64,
     #[serde(serialize_with = "time::serialize")]
     #[schemars(with = "String")]
-    pub last_at: u64,
+    last_at: u64,
     /// Time of the next automatic retry (`dead_letters.auto_redrive`). 0: there is none.
     #[serde(serialize_with = "time::serialize_some")]
     #[schemars(with = "Option<String>")]
-    pub again_at: u64,
+    again_at: u64,
     /// Its number within the partition.
     #[serde(skip)]
     number: u64,
 }
 
 #[derive(Debug, Serialize, JsonSchema)]
-pub(crate) struct Source {
-    pub topic: String,
-    pub partition: u32,
-    pub offset: u64,
+struct Source {
+    topic: String,
+    partition: u32,
+    offset: u64,
     #[serde(serialize_with = "time::serialize")]
     #[schemars(with = "String")]
     at: u64,
@@ -65,7 +106,7 @@ pub(crate) struct Source {
 
 /// A dead letter with its input.
 #[derive(Debug, Serialize, JsonSchema)]
-pub(crate) struct DeadLetterDetail<'r> {
+struct DeadLetterDetail<'r> {
     #[serde(flatten)]
     letter: DeadLetter,
     input: Input,
@@ -111,7 +152,7 @@ impl DeadLetter {
     }
 
     /// Decodes its input: the event if it was not turned into a command, otherwise the command.
-    pub(crate) fn decode(&self, call: &Call, input: &pb::Input) -> Content {
+    fn decode(&self, call: &Call, input: &pb::Input) -> Content {
         let topic = self.source.as_ref().map_or("", |source| source.topic.as_str());
         if let Some(effect) = &input.effect {
             return Content::of_effect(&effect.name, &input.command);
@@ -152,19 +193,16 @@ fn unknown(id: &str) -> Problem {
 
 /// Selects dead letters. Fields that are `None` match all.
 #[derive(Clone, Debug, Default, Deserialize, JsonSchema)]
-#[serde(default)]
-pub(crate) struct Filter {
-    pub service: Option<String>,
-    pub reason: Option<String>,
-    pub key: Option<String>,
+struct Filter {
+    /// Only those of this service.
+    service: Option<String>,
+    /// `refused`, `invalid`, `fault`, `exhausted`, `expired` or `undeliverable`.
+    reason: Option<String>,
+    /// Only those with this event key.
+    key: Option<String>,
 }
 
 impl Filter {
-    fn of_query(request: &HttpCall) -> Self {
-        let text = |name| request.query(name).map(str::to_owned);
-        Filter { service: text("service"), reason: text("reason"), key: text("key") }
-    }
-
     fn matches(&self, letter: &DeadLetter) -> bool {
         let is = |wanted: &Option<String>, what: &str| wanted.as_ref().is_none_or(|wanted| wanted == what);
         is(&self.reason, &letter.reason) && is(&self.key, &letter.key)
@@ -174,7 +212,7 @@ impl Filter {
 /// All dead letters that match a filter, sorted by service, partition and number.
 async fn find_all(call: &Call, filter: &Filter) -> Result<Vec<DeadLetter>, Problem> {
     let places = partitions_of(call, filter.service.as_deref())?;
-    let answers = places.iter().map(|at| call.query_partition(at, query_call::What::Letters(true)));
+    let answers = places.iter().map(|at| call.query(*at, query_call::What::Letters(true)));
     let answers = future::try_join_all(answers).await?;
     let mut found = Vec::new();
     for (at, answer) in places.iter().zip(&answers) {
@@ -190,48 +228,31 @@ fn count_blocked(answer: &pb::QueryAnswer) -> BTreeMap<&str, usize> {
     answer.parked.iter().map(|parked| (parked.key.as_str(), parked.inputs.len())).collect()
 }
 
-/// One page of the list.
-pub(crate) struct DeadLetterPage {
-    pub letters: Vec<DeadLetter>,
-    /// The id after which the next page starts. `None`: this is the last page.
-    pub more: Option<String>,
-    /// Number of dead letters on all pages.
-    pub count: usize,
-}
-
-pub(crate) async fn page_of(call: &Call, filter: &Filter, page: &Page) -> Result<DeadLetterPage, Problem> {
+async fn list(call: Call, Query(filter): Query<Filter>, paging: Paging) -> Result<impl IntoResponse, Problem> {
     // The dead letter after which the page starts may not exist any more.
-    let behind = match page.after() {
+    let after = match paging.after() {
         "" => None,
         after => Some(parse_id(after).ok_or_else(|| Problem::malformed("after", "expected the id of a dead letter"))?),
     };
-    let behind = behind.map(|(at, number)| (at.service, at.partition, number));
-    let mut letters = find_all(call, filter).await?;
+    let after = after.map(|(at, number)| (at.service, at.partition, number));
+
+    let mut letters = find_all(&call, &filter).await?;
     let count = letters.len();
-    letters.retain(|letter| Some((letter.service.as_str(), letter.partition, letter.number)) > behind);
-    let is_last = letters.len() <= page.limit();
-    letters.truncate(page.limit());
-    let more = letters.last().filter(|_| !is_last).map(|last| last.id.clone());
-    Ok(DeadLetterPage { letters, more, count })
+    letters.retain(|letter| Some((letter.service.as_str(), letter.partition, letter.number)) > after);
+
+    let limit = paging.limit() as usize;
+    let next = (letters.len() > limit).then(|| letters[limit - 1].id.clone());
+    letters.truncate(limit);
+    Ok(([(COUNT, count)], paging.respond(letters, next)))
 }
 
-pub(crate) async fn all(request: Arc<HttpCall>) -> Result<Answer, Problem> {
-    let filter = Filter::of_query(&request);
-    let page = Page::of(&request)?;
-    let DeadLetterPage { letters, more, count } = page_of(&request.call, &filter, &page).await?;
-    Ok(pages::answer(&request, &(letters, more)).header(COUNT, &count.to_string()))
-}
+async fn show(call: Call, Path(id): Path<String>) -> Result<Response, Problem> {
+    let (at, number) = locate(&call, &id)?;
+    let answer = call.query(at, query_call::What::Letter(number)).await?;
+    let found = answer.letters.first().ok_or_else(|| unknown(&id))?;
+    let letter = DeadLetter::of(&at, found, &mut count_blocked(&answer));
 
-/// The dead letter with an id, and its input.
-pub(crate) async fn find(call: &Call, id: &str) -> Result<(DeadLetter, pb::Input), Problem> {
-    let (at, letter) = locate(call, id)?;
-    let answer = call.query_partition(&at, query_call::What::Letter(letter)).await?;
-    let found = answer.letters.first().ok_or_else(|| unknown(id))?;
-    Ok((DeadLetter::of(&at, found, &mut count_blocked(&answer)), found.input.clone().unwrap_or_default()))
-}
-
-pub(crate) async fn one(request: Arc<HttpCall>) -> Result<Answer, Problem> {
-    let (letter, input) = find(&request.call, request.param("id")).await?;
+    let input = found.input.clone().unwrap_or_default();
     let kind = if input.event.is_some() {
         "event"
     } else if input.effect.is_some() {
@@ -239,120 +260,109 @@ pub(crate) async fn one(request: Arc<HttpCall>) -> Result<Answer, Problem> {
     } else {
         "command"
     };
-    let message = letter.decode(&request.call, &input);
+    let message = letter.decode(&call, &input);
     let source = input.source.unwrap_or_default();
     let record = input.event.map(|record| record.at(source.offset, Timestamp(source.time)));
-    let decoder = request.call.services().decoder(&source.topic);
+    let decoder = call.services().decoder(&source.topic);
     let record = record.as_ref().map(|record| RecordJson::new(&decoder, source.partition, record));
-    Ok(Answer::json(&DeadLetterDetail {
-        letter,
-        record,
-        input: Input { kind, name: message.name, data: message.data },
-    }))
-}
-
-pub(crate) async fn redrive(request: Arc<HttpCall>) -> Result<Answer, Problem> {
-    let id = request.param("id");
-    Ok(Answer::json(&retry(&request.call, id).await?).accepted_at(&format!("/_corduroy/dead-letters/{id}")))
+    let input = Input { kind, name: message.name, data: message.data };
+    Ok(Json(DeadLetterDetail { letter, record, input }).into_response())
 }
 
 /// Retries a dead letter. If that fails, it stays a dead letter, with one more attempt.
-pub(crate) async fn retry(call: &Call, id: &str) -> Result<RedriveResult, Problem> {
-    let (at, letter) = locate(call, id)?;
-    let found = call.query_partition(&at, query_call::What::Letter(letter)).await?;
+async fn redrive(call: Call, Path(id): Path<String>) -> Result<Response, Problem> {
+    let (at, letter) = locate(&call, &id)?;
+    let found = call.query(at, query_call::What::Letter(letter)).await?;
+
     let mut result = RedriveResult::default();
-    result.retry(call, &at, letter, found.letters.first().map_or("", |letter| &letter.reason)).await?;
-    Ok(result.audited(call))
+    result.retry(&call, at, letter, found.letters.first().map_or("", |letter| &letter.reason)).await?;
+    Ok(result.finish(&call, format!("/_corduroy/dead-letters/{}", id_of(&at, letter))))
+}
+
+/// Retries or discards a dead letter.
+async fn settle(call: &Call, at: ServicePartition<'_>, letter: u64, what: command_call::What) -> Result<(), Problem> {
+    let id = derived_id(call.command_id("dead-letters"), &id_of(&at, letter));
+    call.send(Command { id, at, key: "", what, user: None }).await.map(drop)
 }
 
 /// Result of retrying dead letters.
 #[derive(Debug, Default, Serialize, JsonSchema)]
-pub(crate) struct RedriveResult {
+struct RedriveResult {
     /// Number of inputs that were processed.
-    pub redriven: u64,
+    redriven: u64,
     /// Number of effects and webhook calls that were queued again. One that fails becomes a new dead letter.
-    pub queued: u64,
+    queued: u64,
     /// Number of retries that failed. These stay dead letters.
-    pub failed: u64,
+    failed: u64,
 }
 
 impl RedriveResult {
     /// Retries a dead letter that has this reason, and counts the result.
-    async fn retry(
-        &mut self,
-        call: &Call,
-        at: &ServicePartition<'_>,
-        letter: u64,
-        reason: &str,
-    ) -> Result<(), Problem> {
-        let id = idempotency::derived(call.command_id("dead-letters"), &id_of(at, letter));
-        match call.redrive(id, at, letter).await {
+    async fn retry(&mut self, call: &Call, at: ServicePartition<'_>, letter: u64, reason: &str) -> Result<(), Problem> {
+        match settle(call, at, letter, command_call::What::Redrive(letter)).await {
             // Webhooks also queue their `expired` calls.
             Ok(_) if reason == "undeliverable" || at.service == "webhook" => self.queued += 1,
             Ok(_) => self.redriven += 1,
-            Err(CommandError::Refused(refusal)) if refusal.value.name() == "fault" => self.failed += 1,
-            Err(error) => return Err(Problem::of_command(&error, &at.to_string())),
+            Err(problem) if problem.is("fault") => self.failed += 1,
+            Err(problem) => return Err(problem),
         }
         Ok(())
     }
 
-    fn audited(self, call: &Call) -> Self {
+    /// Tells the audit log the result, and creates the response. `location` shows what is left.
+    fn finish(self, call: &Call, location: String) -> Response {
         call.audit_object(&format!("({} redriven, {} queued)", self.redriven, self.queued));
         if self.failed > 0 {
             call.audit_failure(&format!("{} failed again", self.failed));
         }
-        self
+        (StatusCode::ACCEPTED, [(header::LOCATION, location)], Json(self)).into_response()
     }
 }
 
 /// Retries all dead letters that match a filter, one after the other.
-pub(crate) async fn retry_all(call: &Call, filter: &Filter) -> Result<RedriveResult, Problem> {
+async fn redrive_all(call: Call, filter: Option<Json<Filter>>) -> Result<Response, Problem> {
+    let Json(filter) = filter.unwrap_or_default();
     [&filter.service, &filter.reason, &filter.key].into_iter().flatten().for_each(|text| call.audit_object(text));
+
     let mut result = RedriveResult::default();
-    for letter in find_all(call, filter).await? {
-        match result.retry(call, &letter.place(), letter.number, &letter.reason).await {
+    for letter in find_all(&call, &filter).await? {
+        match result.retry(&call, letter.place(), letter.number, &letter.reason).await {
             // Another request has retried or discarded it in the meantime.
             Err(problem) if problem.is("dead-letter-settled") => {}
             other => other?,
         }
     }
-    Ok(result.audited(call))
-}
-
-pub(crate) async fn redrive_all(request: Arc<HttpCall>) -> Result<Answer, Problem> {
-    let outcome = retry_all(&request.call, &request.json_or_default()?).await?;
-    Ok(Answer::json(&outcome).accepted_at("/_corduroy/dead-letters"))
+    Ok(result.finish(&call, "/_corduroy/dead-letters".into()))
 }
 
 /// Body of a request to discard a dead letter.
 #[derive(Debug, Default, Deserialize, JsonSchema)]
 #[serde(default)]
-pub(crate) struct Discard {
+struct Discard {
     reason: String,
 }
 
 #[derive(Serialize, JsonSchema)]
-pub(crate) struct Discarded<'a> {
-    id: &'a str,
+struct Discarded {
+    id: String,
     state: &'static str,
-    reason: &'a str,
-}
-
-pub(crate) async fn discard(request: Arc<HttpCall>) -> Result<Answer, Problem> {
-    let (id, Discard { reason }) = (request.param("id"), request.json_or_default()?);
-    discard_letter(&request.call, id, reason.trim()).await?;
-    Ok(Answer::json(&Discarded { id, state: "discarded", reason: reason.trim() }))
+    reason: String,
 }
 
 /// Discards a dead letter. The reason is kept in the log.
-pub(crate) async fn discard_letter(call: &Call, id: &str, reason: &str) -> Result<(), Problem> {
-    if reason.trim().is_empty() {
+async fn discard(
+    call: Call,
+    Path(id): Path<String>,
+    request: Option<Json<Discard>>,
+) -> Result<Json<Discarded>, Problem> {
+    let reason = request.unwrap_or_default().0.reason.trim().to_owned();
+    if reason.is_empty() {
         return Err(Problem::rule("reason", "expected a reason"));
     }
-    let (at, letter) = locate(call, id)?;
-    let command = idempotency::derived(call.command_id("dead-letters"), &id_of(&at, letter));
-    let discarded = call.discard(command, &at, letter, reason.trim()).await;
-    discarded.map(drop).map_err(|error| Problem::of_command(&error, &at.to_string()))
+
+    let (at, letter) = locate(&call, &id)?;
+    settle(&call, at, letter, command_call::What::Discard(pb::DiscardCall { letter, reason: reason.clone() })).await?;
+    Ok(Json(Discarded { id, state: "discarded", reason }))
 }
 
 #[cfg(test)]

@@ -1,13 +1,9 @@
 //! `/_corduroy/groups`: consumer groups with their members and their lag.
 use crate::{
-    access::{Right, RouteAccess, consumer_of},
+    access::{Right, consumer_of},
     entrance,
     groups::{GroupError, Groups, ResetTo, summary},
-    http::{
-        Answer, HttpCall, Problem, Route,
-        routes::{delete, get, post},
-        time,
-    },
+    http::{Call, Json, Path, Problem, Routes, delete, get, post, time},
 };
 use axum::http::StatusCode;
 use corduroy_log::{Consistency::Linearizable, Timestamp};
@@ -15,7 +11,7 @@ use corduroy_proto::groups::{self as pb, Verdict};
 use futures::{StreamExt as _, future::try_join, stream};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use std::{collections::BTreeMap, time::Duration};
 use tokio::time::{Instant, timeout_at};
 
 /// Partitions that have not answered after this time are shown without offsets.
@@ -23,28 +19,40 @@ const OFFSETS_TIMEOUT: Duration = Duration::from_secs(3);
 /// Partitions that are asked at once.
 const CONCURRENT_READS: usize = 256;
 
-pub(crate) fn routes() -> Vec<Route> {
-    const SIGNED_IN: RouteAccess = RouteAccess::Needs(&[]);
-    const CHANGE: &[&str] = &["unknown-group", "unknown-topic", "group-not-empty", "rule-violated"];
-    let routes = [
-        get("/_corduroy/groups", "List consumer groups", SIGNED_IN, list)
-            .id("listGroups")
-            .json::<Vec<GroupSummary>>(StatusCode::OK, "by name; without the right `metrics`, only one's own"),
-        get("/_corduroy/groups/{group}", "Show a consumer group", SIGNED_IN, describe)
-            .id("getGroup")
-            .json::<Group>(StatusCode::OK, "its members, and its partitions with their lag")
-            .refuses(&["unknown-group", "rule-violated"]),
-        post("/_corduroy/groups/{group}/reset", "Reset the offsets of a group without members", SIGNED_IN, reset)
-            .id("resetGroup")
-            .body::<GroupReset>(r#"{"to":"start"}"#)
-            .json::<Vec<OffsetChange>>(StatusCode::OK, "the old and new offsets")
-            .refuses(CHANGE),
-        delete("/_corduroy/groups/{group}", "Delete a group without members, and its offsets", SIGNED_IN, remove)
-            .id("deleteGroup")
-            .response(StatusCode::NO_CONTENT, "deleted")
-            .refuses(CHANGE),
-    ];
-    routes.map(|route| route.strict().without_sessions()).into()
+/// The handlers check the rights to the group and its topics.
+pub(super) fn routes() -> Routes {
+    const OF_CHANGES: &[&str] = &["unknown-group", "unknown-topic", "group-not-empty", "rule-violated"];
+    let list = get(list)
+        .signed_in()
+        .summary("List consumer groups")
+        .id("listGroups")
+        .json::<Vec<GroupSummary>>(StatusCode::OK, "by name; without the right `metrics`, only one's own");
+    let describe = get(describe)
+        .signed_in()
+        .summary("Show a consumer group")
+        .id("getGroup")
+        .json::<Group>(StatusCode::OK, "its members, and its partitions with their lag")
+        .refuses(&["unknown-group", "rule-violated"]);
+    let reset = post(reset)
+        .signed_in()
+        .summary("Reset the offsets of a group without members")
+        .id("resetGroup")
+        .body::<GroupReset>()
+        .example(r#"{"to":"start"}"#)
+        .json::<Vec<OffsetChange>>(StatusCode::OK, "the old and new offsets")
+        .refuses(OF_CHANGES);
+    let remove = delete(remove)
+        .signed_in()
+        .summary("Delete a group without members, and its offsets")
+        .id("deleteGroup")
+        .response(StatusCode::NO_CONTENT, "deleted")
+        .refuses(OF_CHANGES);
+
+    Routes::new()
+        .route("/_corduroy/groups", list)
+        .route("/_corduroy/groups/{group}", [describe, remove])
+        .route("/_corduroy/groups/{group}/reset", reset)
+        .without_sessions()
 }
 
 #[derive(Serialize, Deserialize, JsonSchema)]
@@ -111,8 +119,8 @@ pub(crate) struct GroupPartition {
     pub missed: Option<u64>,
 }
 
-fn groups(request: &HttpCall) -> Result<Groups, Problem> {
-    Ok(request.call.services().registry.groups()?)
+fn groups(call: &Call) -> Result<Groups, Problem> {
+    Ok(call.services().registry.groups()?)
 }
 
 fn problem(error: GroupError, name: &str) -> Problem {
@@ -124,22 +132,22 @@ fn problem(error: GroupError, name: &str) -> Problem {
     }
 }
 
-fn require_view(request: &HttpCall, name: &str) -> Result<(), Problem> {
-    let principal = request.call.principal();
+fn require_view(call: &Call, name: &str) -> Result<(), Problem> {
+    let principal = call.principal();
     if principal.may(Right::Metrics) { Ok(()) } else { Ok(principal.require(Right::Cursor(consumer_of(name)))?) }
 }
 
 /// Others may have read further topics in the caller's group.
-fn keep_visible(request: &HttpCall, topics: &mut Vec<String>) {
-    let principal = request.call.principal();
+fn keep_visible(call: &Call, topics: &mut Vec<String>) {
+    let principal = call.principal();
     topics.retain(|topic| principal.may(Right::Metrics) || principal.may(Right::Read(topic)));
 }
 
-async fn list(request: Arc<HttpCall>) -> Result<Answer, Problem> {
-    let mut all = groups(&request)?.list().await.map_err(|error| problem(error, ""))?;
-    all.iter_mut().for_each(|group| keep_visible(&request, &mut group.topics));
-    let visible = all.into_iter().filter(|group| require_view(&request, &group.name).is_ok());
-    Ok(Answer::json(&Vec::from_iter(visible.map(GroupSummary::from))))
+async fn list(call: Call) -> Result<Json<Vec<GroupSummary>>, Problem> {
+    let mut all = groups(&call)?.list().await.map_err(|error| problem(error, ""))?;
+    all.iter_mut().for_each(|group| keep_visible(&call, &mut group.topics));
+    let visible = all.into_iter().filter(|group| require_view(&call, &group.name).is_ok());
+    Ok(Json(Vec::from_iter(visible.map(GroupSummary::from))))
 }
 
 /// The member that reads each partition.
@@ -159,13 +167,15 @@ fn owners(group: &pb::Group) -> BTreeMap<(String, u32), String> {
     owners
 }
 
-async fn describe(request: Arc<HttpCall>) -> Result<Answer, Problem> {
-    let name = request.param("group");
-    require_view(&request, name)?;
-    let groups = groups(&request)?;
+async fn describe(call: Call, Path(name): Path<String>) -> Result<Json<Group>, Problem> {
+    let name = name.as_str();
+    require_view(&call, name)?;
+    let groups = groups(&call)?;
     let mut group = groups.get(name).await.map_err(|error| problem(error, name))?;
-    keep_visible(&request, &mut group.topics);
-    let (log, owners) = (&groups.log, &owners(&group));
+    keep_visible(&call, &mut group.topics);
+
+    let log = &groups.log;
+    let owners = &owners(&group);
     let deadline = Instant::now() + OFFSETS_TIMEOUT;
     let read = |key: (String, u32)| async move {
         let member = owners.get(&key).cloned();
@@ -180,6 +190,7 @@ async fn describe(request: Arc<HttpCall>) -> Result<Answer, Problem> {
     };
     let partitions: Vec<_> =
         stream::iter(groups.partitions(&group.topics)).map(read).buffered(CONCURRENT_READS).collect().await;
+
     let GroupSummary { name, state, protocol, .. } = summary(&group).into();
     let member = |pb::Member { id, client, host, .. }| GroupMember {
         partitions: owners.values().filter(|owner| **owner == id).count(),
@@ -188,7 +199,7 @@ async fn describe(request: Arc<HttpCall>) -> Result<Answer, Problem> {
         host,
     };
     let members = group.members.into_iter().map(member).collect();
-    Ok(Answer::json(&Group {
+    Ok(Json(Group {
         name,
         state,
         protocol,
@@ -213,41 +224,47 @@ struct GroupReset {
 }
 
 #[derive(Serialize, JsonSchema)]
-struct OffsetChange<'a> {
-    topic: &'a str,
+struct OffsetChange {
+    topic: String,
     partition: u32,
     before: Option<u64>,
     offset: u64,
 }
 
 /// Checks the rights to change the offsets of a group, in one topic or in all of its own. Returns the topics.
-async fn begin_change(request: &HttpCall, groups: &Groups, topic: Option<String>) -> Result<Vec<String>, Problem> {
-    let (name, principal) = (request.param("group"), request.call.principal());
+async fn begin_change(call: &Call, groups: &Groups, name: &str, topic: Option<String>) -> Result<Vec<String>, Problem> {
+    let principal = call.principal();
     principal.require(Right::Cursor(consumer_of(name)))?;
-    let entrance = request.entrance()?;
+    let entrance = call.entrance();
     let topics = match topic {
         Some(topic) => vec![topic],
         None => groups.get(name).await.map_err(|error| problem(error, name))?.topics,
     };
     topics.iter().try_for_each(|topic| principal.require(Right::Read(topic)))?;
     if principal.may(Right::Cursor("*")) {
-        request.call.begin_change().await?;
+        call.begin_change().await?;
     }
     entrance.confirm_recent().await?;
     Ok(topics)
 }
 
-async fn reset(request: Arc<HttpCall>) -> Result<Answer, Problem> {
-    let GroupReset { to, topic, partition, dry_run } = request.json()?;
-    request.call.audit_object(&format!("to {to}{}", if dry_run { " (dry run)" } else { "" }));
+async fn reset(
+    call: Call,
+    Path(name): Path<String>,
+    Json(request): Json<GroupReset>,
+) -> Result<Json<Vec<OffsetChange>>, Problem> {
+    let name = name.as_str();
+    let GroupReset { to, topic, partition, dry_run } = request;
+    call.audit_object(&format!("to {to}{}", if dry_run { " (dry run)" } else { "" }));
     let to = match (&*to, to.parse()) {
         ("start", _) => ResetTo::Offset(0),
         ("end", _) => ResetTo::Offset(u64::MAX),
         (_, Ok(offset)) => ResetTo::Offset(offset),
         (time, _) => ResetTo::Time(Timestamp(time::parse("to", time)?)),
     };
-    let (name, groups) = (request.param("group"), groups(&request)?);
-    let mut partitions = groups.partitions(&begin_change(&request, &groups, topic.clone()).await?);
+
+    let groups = groups(&call)?;
+    let mut partitions = groups.partitions(&begin_change(&call, &groups, name, topic.clone()).await?);
     match topic {
         Some(topic) => {
             drop(entrance::check_cursors(&topic).and(groups.log.leader_and_replicas(&topic, partition.unwrap_or(0)))?)
@@ -256,22 +273,24 @@ async fn reset(request: Arc<HttpCall>) -> Result<Answer, Problem> {
         None => {}
     }
     partitions.retain(|(_, number)| partition.is_none_or(|only| only == *number));
+
     let resets = groups.plan_reset(name, partitions, to).await?;
     if !dry_run {
         groups.reset(name, &resets).await.map_err(|error| problem(error, name))?;
     }
     let changes = resets.iter().map(|reset| OffsetChange {
-        topic: &reset.topic,
+        topic: reset.topic.clone(),
         partition: reset.partition,
         before: reset.before,
         offset: reset.offset,
     });
-    Ok(Answer::json(&Vec::from_iter(changes)))
+    Ok(Json(Vec::from_iter(changes)))
 }
 
-async fn remove(request: Arc<HttpCall>) -> Result<Answer, Problem> {
-    let (name, groups) = (request.param("group"), groups(&request)?);
-    begin_change(&request, &groups, None).await?;
+async fn remove(call: Call, Path(name): Path<String>) -> Result<StatusCode, Problem> {
+    let name = name.as_str();
+    let groups = groups(&call)?;
+    begin_change(&call, &groups, name, None).await?;
     groups.delete(name).await.map_err(|error| problem(error, name))?;
-    Ok(Answer::no_content())
+    Ok(StatusCode::NO_CONTENT)
 }

@@ -4,26 +4,40 @@ use super::dead_letters as letters;
 use crate::{
     access::Right,
     client::{AggregateHistory, HistoryEvent, ReplayEnd},
-    http::{Answer, Call, HttpCall, Problem, ServicePartition, idempotency, time},
+    http::{Call, Json, Path, Problem, Query, Routes, ServicePartition, get, idempotency, time},
     service::{Decoder, Ticket, partition_of},
 };
+use axum::http::StatusCode;
 use corduroy_log::Timestamp;
 use corduroy_proto::runtime::step::Cause;
-use futures::future::BoxFuture;
 use schemars::JsonSchema;
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 use serde_json::Value;
-use std::{collections::BTreeMap, sync::Arc};
+use std::ops::Range;
 
-/// For each service whose aggregates have other names beside their keys: the function that finds the key.
-#[derive(Clone, Default)]
-pub(crate) struct KeyLookups(pub(crate) BTreeMap<&'static str, KeyLookup>);
+pub(super) fn routes() -> Routes {
+    // The handler checks the right to the service.
+    let inspect = get(inspect)
+        .signed_in()
+        .summary("Get the state of an aggregate at a point in time")
+        .query::<InspectQuery>()
+        .json::<AggregateJson>(StatusCode::OK, "the state, computed from the log")
+        .refuses(&["unknown-topic", "unknown-aggregate", "not-found", "no-longer-kept", "rule-violated"]);
+    Routes::new().route("/_corduroy/inspect/{service}/{key}", inspect)
+}
 
-type KeyLookup = for<'a> fn(&'a Call, &'a str) -> BoxFuture<'a, Result<String, Problem>>;
+#[derive(Deserialize, JsonSchema)]
+struct InspectQuery {
+    /// The offset of the last event to include, or a time: 93, 2024-07-02T12:00:00Z. Default: now.
+    at: Option<String>,
+    /// Adds the events, at most the latest 1000.
+    #[serde(default)]
+    events: bool,
+}
 
 /// The state of an aggregate at a point in time, as JSON.
 #[derive(Debug, Serialize, JsonSchema)]
-pub(crate) struct AggregateJson {
+struct AggregateJson {
     service: String,
     partition: u32,
     key: String,
@@ -87,7 +101,7 @@ pub(crate) fn cause_text(at: &ServicePartition<'_>, cause: &Cause) -> String {
 
 /// The point in time to show.
 #[derive(Clone, Copy, Debug)]
-pub(crate) enum Moment {
+enum Moment {
     Now,
     /// Offset of the last event to include.
     Offset(u64),
@@ -96,8 +110,8 @@ pub(crate) enum Moment {
 }
 
 impl Moment {
-    fn of(request: &HttpCall) -> Result<Self, Problem> {
-        match request.query("at") {
+    fn parse(text: Option<&str>) -> Result<Self, Problem> {
+        match text {
             None => Ok(Moment::Now),
             Some(text) if !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit()) => {
                 Ok(Moment::Offset(text.parse().unwrap_or(u64::MAX)))
@@ -108,15 +122,15 @@ impl Moment {
 }
 
 /// An aggregate at a point in time.
-pub(crate) struct PastAggregate<'s> {
-    pub at: ServicePartition<'s>,
+struct PastAggregate<'s> {
+    at: ServicePartition<'s>,
     /// Its key, also if the request used another name for it.
-    pub key: String,
-    pub replayed: AggregateHistory,
+    key: String,
+    replayed: AggregateHistory,
 }
 
 /// Computes the state of an aggregate at a point in time. The caller needs the right to read the service.
-pub(crate) async fn aggregate_at<'s>(
+async fn aggregate_at<'s>(
     call: &Call,
     service: &'s str,
     key: &str,
@@ -132,12 +146,16 @@ pub(crate) async fn aggregate_at<'s>(
             format!("this node lacks the rules of service {service}: ask a node that runs it, as `members` shows");
         return Err(Problem::new("not-found", detail).with("id", service).with("service", service));
     }
-    let key = match call.shared::<KeyLookups>().and_then(|lookups| lookups.0.get(service)) {
-        Some(lookup) => lookup(call, key).await?,
+
+    let key = match call.state().key_lookups.get(service) {
+        Some(lookup) => lookup(call.clone(), key.to_owned()).await?,
         None => key.to_owned(),
     };
     let at = ServicePartition { service, partition: partition_of(&key, partitions) };
-    let replayed = call.replay(&at, &key, replay_end(call, &at, moment).await?).await?;
+    let end = replay_end(call, at, moment).await?;
+    let replayed = Box::pin(call.services().replay(service, at.partition, &key, end)).await;
+    let replayed = replayed.map_err(|error| Problem::of_read(&error, &at.to_string()))?;
+
     if replayed.state.is_none() && replayed.events.is_empty() {
         let when = match moment {
             Moment::Now => String::new(),
@@ -150,20 +168,20 @@ pub(crate) async fn aggregate_at<'s>(
     Ok(PastAggregate { at, key, replayed })
 }
 
-pub(crate) async fn one(request: Arc<HttpCall>) -> Result<Answer, Problem> {
-    let with_events = match request.query("events") {
-        None | Some("false") => false,
-        Some("true") => true,
-        Some(_) => return Err(Problem::malformed("events", "expected true or false")),
-    };
-    let PastAggregate { at, key, replayed } =
-        aggregate_at(&request.call, request.param("service"), request.param("key"), Moment::of(&request)?).await?;
-    let decoder = request.call.services().decoder(at.service);
-    let history = with_events.then(|| History {
+async fn inspect(
+    call: Call,
+    Path((service, key)): Path<(String, String)>,
+    Query(query): Query<InspectQuery>,
+) -> Result<Json<AggregateJson>, Problem> {
+    let moment = Moment::parse(query.at.as_deref())?;
+    let PastAggregate { at, key, replayed } = aggregate_at(&call, &service, &key, moment).await?;
+
+    let decoder = call.services().decoder(at.service);
+    let history = query.events.then(|| History {
         earlier: replayed.earlier,
         events: replayed.events.iter().map(|made| Event::of(&at, &decoder, made)).collect(),
     });
-    Ok(Answer::json(&AggregateJson {
+    Ok(Json(AggregateJson {
         service: at.service.to_owned(),
         partition: at.partition,
         key,
@@ -178,8 +196,8 @@ pub(crate) async fn one(request: Arc<HttpCall>) -> Result<Answer, Problem> {
 ///
 /// # Errors
 /// The first events of the partition have been deleted, or the requested offset does not exist yet.
-async fn replay_end(call: &Call, at: &ServicePartition<'_>, moment: Moment) -> Result<ReplayEnd, Problem> {
-    let (start, end) = call.bounds(at).await?;
+async fn replay_end(call: &Call, at: ServicePartition<'_>, moment: Moment) -> Result<ReplayEnd, Problem> {
+    let Range { start, end } = call.offsets(at).await?;
     if start > 0 {
         let why =
             format!("the events before offset {start} of {at} are deleted, and states cannot be computed without them");

@@ -1,4 +1,4 @@
-//! Tools for the operators of services, over HTTP (`routes`).
+//! Tools for the operators of services, over HTTP.
 //!
 //! - `dead_letters` and `timers` of all services.
 //! - `states`: the current states of a service. `inspect`: one aggregate at a point in time.
@@ -6,18 +6,26 @@
 mod dead_letters;
 pub(crate) mod groups;
 mod inspect;
-mod routes;
 mod states;
 mod timers;
 mod why;
 
-pub(crate) use self::{
-    inspect::KeyLookups,
-    routes::routes,
-    why::{StepJson, StoryJson},
-};
+pub(crate) use self::why::{StepJson, StoryJson};
 
-use crate::http::{Call, Problem, ServicePartition, names};
+use crate::http::{Call, Problem, Routes, ServicePartition, names};
+
+/// All routes for operators.
+pub(crate) fn routes() -> Routes {
+    let all = [
+        dead_letters::routes(),
+        timers::routes(),
+        states::routes(),
+        inspect::routes(),
+        why::routes(),
+        groups::routes(),
+    ];
+    all.into_iter().fold(Routes::new(), Routes::merge).strict()
+}
 
 /// The partitions of a service, or of all services. An unknown service is refused.
 fn partitions_of<'c>(call: &'c Call, service: Option<&str>) -> Result<Vec<ServicePartition<'c>>, Problem> {

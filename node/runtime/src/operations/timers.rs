@@ -1,13 +1,34 @@
 //! Lists the pending timers and effects of all services.
 use super::partitions_of;
-use crate::http::{Answer, Call, HttpCall, Problem, pages};
-use crate::service::Content;
+use crate::{
+    access::Right,
+    http::{Call, Json, Limit, Problem, Query, Routes, get},
+    service::Content,
+};
+use axum::http::StatusCode;
 use corduroy_proto::runtime::{self as pb, query_call};
 use futures::future;
 use schemars::JsonSchema;
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 use serde_json::Value;
-use std::sync::Arc;
+
+pub(super) fn routes() -> Routes {
+    let list = get(list)
+        .needs(Right::Operate)
+        .summary("List timers")
+        .query::<Limit>()
+        .query::<Filter>()
+        .json::<Vec<Timer>>(StatusCode::OK, "earliest first");
+    Routes::new().route("/_corduroy/timers", list)
+}
+
+#[derive(Deserialize, JsonSchema)]
+struct Filter {
+    /// Only those of this service.
+    service: Option<String>,
+    /// Only those of this aggregate.
+    key: Option<String>,
+}
 
 #[derive(Debug, Serialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
@@ -31,35 +52,32 @@ pub(crate) struct Timer {
     pub data: Value,
 }
 
-pub(crate) async fn all(request: Arc<HttpCall>) -> Result<Answer, Problem> {
-    let (service, key) = (request.query("service"), request.query("key"));
-    Ok(Answer::json(&earliest(&request.call, service, key, pages::limit(&request)?).await?))
-}
-
-/// The timers that are due next, earliest first. `service` and `key` are optional filters.
-pub(crate) async fn earliest(
-    call: &Call,
-    service: Option<&str>,
-    key: Option<&str>,
-    limit: usize,
-) -> Result<Vec<Timer>, Problem> {
-    let places = partitions_of(call, service)?;
-    let answers = places.iter().map(|at| call.query_partition(at, query_call::What::Timers(true)));
+/// Lists the timers that are due next, earliest first.
+async fn list(
+    call: Call,
+    Query(filter): Query<Filter>,
+    Query(limit): Query<Limit>,
+) -> Result<Json<Vec<Timer>>, Problem> {
+    let limit = limit.rows()? as usize;
+    let places = partitions_of(&call, filter.service.as_deref())?;
+    let answers = places.iter().map(|at| call.query(*at, query_call::What::Timers(true)));
     let answers = future::try_join_all(answers).await?;
+
     let mut timers: Vec<_> = places
         .iter()
         .zip(answers)
         .flat_map(|(at, answer)| answer.timers.into_iter().map(move |timer| (at, timer)))
         .collect();
-    timers.retain(|(_, timer)| key.is_none_or(|key| timer.key == key));
+    timers.retain(|(_, timer)| filter.key.as_ref().is_none_or(|key| timer.key == *key));
     timers.sort_by_key(|(_, timer)| timer.due);
+
     let is_held = call.log()?.is_held();
     let shown = timers.into_iter().take(limit).map(|(at, timer)| {
         let command = match &timer.effect {
             Some(effect) => Content::of_effect(&effect.name, &timer.command),
             None => call.services().decoder(at.service).command(&timer.command),
         };
-        let in_progress = timer.effect.is_some() && timer.due <= call.now() && !is_held;
+        let in_progress = timer.effect.is_some() && timer.due <= call.now().0 && !is_held;
         Timer {
             id: format!("{}-{}-t{}", at.service, at.partition, timer.id),
             service: at.service.to_owned(),
@@ -72,7 +90,7 @@ pub(crate) async fn earliest(
             key: timer.key,
         }
     });
-    Ok(shown.collect())
+    Ok(Json(shown.collect()))
 }
 
 fn name_of(timer: &pb::Timer) -> String {

@@ -1,25 +1,38 @@
 //! Shows the story of a key as JSON.
-use super::{
-    dead_letters::id_of,
-    inspect::{KeyLookups, cause_text},
-};
+use super::{dead_letters::id_of, inspect::cause_text};
 use crate::{
     access::Right,
     client::Services,
-    http::{Answer, HttpCall, Problem, ServicePartition, time},
+    http::{Call, Json, Path, Problem, Query, Routes, ServicePartition, get, time},
     story::{self, Question, Step},
 };
-use corduroy_log::Consistency;
+use axum::http::StatusCode;
 use corduroy_proto::runtime::{self as pb, answer::Outcome, step::Cause};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use std::sync::Arc;
 use tokio::sync::Semaphore;
 
 /// A search reads whole logs, so a node runs only a few at once.
 static SEARCHES: Semaphore = Semaphore::const_new(2);
 /// Events of one step that are listed, at most.
 const MAX_EVENTS: usize = 20;
+
+pub(super) fn routes() -> Routes {
+    // The handler checks the rights to the services that it searches.
+    let story = get(story)
+        .signed_in()
+        .summary("List the steps of a key, an idempotency key or a trace in all services")
+        .query::<StoryQuery>()
+        .json::<StoryJson>(StatusCode::OK, "the steps, each after its cause")
+        .refuses(&["rule-violated"]);
+    Routes::new().route("/_corduroy/why/{key}", story)
+}
+
+#[derive(Deserialize, JsonSchema)]
+struct StoryQuery {
+    /// Search only from this time on. Default: all that is kept.
+    since: Option<String>,
+}
 
 #[derive(Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
@@ -60,32 +73,37 @@ pub(crate) struct EventJson {
     pub event: String,
 }
 
-pub(super) async fn story(request: Arc<HttpCall>) -> Result<Answer, Problem> {
-    let call = &request.call;
-    let since = request.query("since").map_or(Ok(0), |text| time::parse("since", text))?;
+async fn story(
+    call: Call,
+    Path(asked): Path<String>,
+    Query(query): Query<StoryQuery>,
+) -> Result<Json<StoryJson>, Problem> {
+    let since = query.since.map_or(Ok(0), |text| time::parse("since", &text))?;
     call.log()?;
     let all = call.services().started();
     let (services, hidden): (Vec<String>, Vec<String>) =
         all.iter().cloned().partition(|name| call.principal().may(Right::Read(name)));
-    let named = request.param("key").split_once('/').filter(|(service, _)| all.iter().any(|name| name == service));
-    let (service, mut key) =
-        named.map_or((None, request.param("key").to_owned()), |(service, key)| (Some(service), key.into()));
+
+    let named = asked.split_once('/').filter(|(service, _)| all.iter().any(|name| name == service));
+    let service = named.map(|(service, _)| service);
     if let Some(service) = service.or(hidden.first().filter(|_| services.is_empty()).map(String::as_str)) {
         call.principal().require(Right::Read(service))?;
     }
-    let lookups = call.shared::<KeyLookups>().into_iter().flat_map(|lookups| &lookups.0);
-    let is_searched =
-        |name: &str| service.is_none_or(|service| service == name) && services.iter().any(|other| other == name);
-    for lookup in Vec::from_iter(lookups.filter(|(name, _)| is_searched(name)).map(|(_, lookup)| *lookup)) {
-        key = lookup(call, &key).await.unwrap_or(key);
+
+    let mut key = named.map_or(asked.as_str(), |(_, key)| key).to_owned();
+    for (name, lookup) in &call.state().key_lookups {
+        if service.is_none_or(|service| service == *name) && services.iter().any(|readable| readable == name) {
+            key = lookup(call.clone(), key.clone()).await.unwrap_or(key);
+        }
     }
-    let consistency = if call.is_stale() { Consistency::Stale } else { Consistency::Linearizable };
+
+    let consistency = call.consistency_without_session();
     let question = Question { key, service: service.map(str::to_owned), since, services, consistency };
     let permit = SEARCHES.acquire().await;
     let mut story = Box::pin(story::find(call.services(), &question)).await;
     if story.steps.is_empty() && story.gaps.is_empty() && service.is_some() {
         // An idempotency key may begin with the name of a service, too.
-        let question = Question { key: request.param("key").to_owned(), service: None, ..question };
+        let question = Question { key: asked.clone(), service: None, ..question };
         story = Box::pin(story::find(call.services(), &question)).await;
     }
     drop(permit);
@@ -95,13 +113,14 @@ pub(super) async fn story(request: Arc<HttpCall>) -> Result<Answer, Problem> {
     gaps.extend((story.earlier > 0).then(|| format!("{} earlier steps with this key are left out", story.earlier)));
     gaps.extend(story.is_cut.then(|| format!("the story is cut after {} steps", story.steps.len())));
     gaps.extend((!hidden.is_empty()).then(|| "there are services that you may not read".to_owned()));
+
     let mut began = 0;
     let mut steps = Vec::new();
     for (depth, step) in &story.steps {
         began = if *depth == 0 { step.time } else { began };
         steps.push(StepJson::new(call.services(), step, *depth, began));
     }
-    Ok(Answer::json(&StoryJson { steps, gaps }))
+    Ok(Json(StoryJson { steps, gaps }))
 }
 
 impl StepJson {

@@ -8,7 +8,6 @@
 //! place of `0, 1` are below and above all entries with a value.
 use base64::{Engine as _, engine::general_purpose::URL_SAFE_NO_PAD};
 use corduroy_log::Timestamp;
-use serde::Serialize;
 use std::ops::{Bound, RangeBounds};
 
 /// Below and above some entries.
@@ -122,7 +121,7 @@ impl IndexQuery {
         IndexQuery { limit, ..self }
     }
 
-    /// Continues after an earlier page, with its [`FoundPage::next`]. `None`: the first page.
+    /// Continues after an earlier page, with its [`Page::next`](super::Page::next). `None`: the first page.
     pub fn after(self, cursor: Option<String>) -> Self {
         IndexQuery { cursor, ..self }
     }
@@ -147,15 +146,6 @@ impl IndexQuery {
     pub(crate) fn cursor_of(entry: &[u8]) -> String {
         URL_SAFE_NO_PAD.encode(entry)
     }
-}
-
-/// A page of aggregates that were found by an index.
-#[derive(Clone, Debug, PartialEq, Serialize)]
-pub struct FoundPage<S> {
-    /// Keys and states.
-    pub aggregates: Vec<(String, S)>,
-    /// Pass this as `after` to get the next page, which may be empty. `None`: there are no more.
-    pub next: Option<String>,
 }
 
 #[cfg(test)]

@@ -49,6 +49,7 @@ mod decide;
 mod effect;
 mod index;
 mod json;
+mod page;
 mod refusal;
 mod schedule;
 mod sources;
@@ -57,8 +58,9 @@ pub use self::{
     aggregate::Aggregate,
     decide::{Decide, NewDeadLetter, Ticket, Timer},
     effect::{Effect, EffectError, EffectResult, Job},
-    index::{FoundPage, IndexKey, IndexQuery, IndexValue},
+    index::{IndexKey, IndexQuery, IndexValue},
     json::{Content, Decoder},
+    page::{Page, Row},
     refusal::Refusal,
     sources::{Received, Recipients, Sources, Unreadable},
 };
@@ -66,6 +68,7 @@ pub(crate) use self::{
     decide::{Fault, Outcome, Reply},
     effect::{AttemptResult, EffectFunction, EffectFunctions, hash_parts, with_causes},
     index::key_of_entry,
+    page::{decode_answer, decode_error},
     schedule::{next_occurrence, set_schedules},
     sources::text_key,
 };

@@ -1,5 +1,5 @@
 //! Where commands come from, beside clients: the events of other services, plain topics, and schedules.
-use super::{Contract, Place, Service, Storable, schedule};
+use super::{At, Contract, Place, Service, Storable, schedule};
 use bytes::Bytes;
 use corduroy_log::{NewRecord, Timestamp};
 use corduroy_proto::{Header, runtime as pb};
@@ -149,6 +149,21 @@ impl<T> Received<T> {
             offset: source.offset,
             time: Timestamp(source.time),
         })
+    }
+
+    /// An event that was read without its record.
+    pub(crate) fn of_event(data: T, key: &str, partition: u32, at: At) -> Self {
+        Received {
+            data,
+            key: key.to_owned(),
+            raw_key: Some(Bytes::copy_from_slice(key.as_bytes())),
+            headers: Vec::new(),
+            null_value: false,
+            event_time_ms: None,
+            partition,
+            offset: at.offset,
+            time: at.time,
+        }
     }
 
     /// The value of the first header with this name, if it is UTF-8.

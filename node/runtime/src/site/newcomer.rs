@@ -1,11 +1,18 @@
 //! The HTTP server of a node that waits until a running cluster admits it. `/livez` answers as always, and everything
 //! else with 503.
-use super::{Site, dispatch, health};
+use super::{Site, probes};
 use crate::{
     config::NodeConfig,
-    http::{HEADER_TIMEOUT, LIVENESS, origin, server, with_node_rules},
+    http::{HEADER_TIMEOUT, LIVENESS, NODE, add_security_headers, origin, server},
 };
-use axum::{Router, http::StatusCode, routing::get};
+use axum::{
+    Router,
+    extract::Request,
+    http::StatusCode,
+    middleware::{self, Next},
+    response::IntoResponse as _,
+    routing::get,
+};
 use corduroy_log::world::real::ClientListener;
 use corduroy_tls::{NodeTls, Protocol};
 use futures::future::{BoxFuture, pending};
@@ -25,9 +32,27 @@ pub(crate) fn serve_newcomer(
         let reason = if is_secure { "see the log of this node".to_owned() } else { reason.borrow().clone() };
         async move { (StatusCode::SERVICE_UNAVAILABLE, format!("[-] joining the cluster: {reason}\nnot ready\n")) }
     };
-    let routes = Router::new().route("/livez", get(health::live)).route(LIVENESS, get(health::liveness));
-    let routes = with_node_rules(origin::names(config), None, routes.fallback(unready));
-    let app = dispatch(config.log.node, site.aliases.clone(), routes, None);
+    let mut app =
+        Router::new().route("/livez", get(probes::live)).route(LIVENESS, get(probes::liveness)).fallback(unready);
+    for alias in site.routes.aliases_of(LIVENESS) {
+        app = app.route(alias, get(probes::liveness));
+    }
+
+    let host_names = origin::names(config);
+    let node = config.log.node;
+    let app = app.layer(middleware::from_fn(move |request: Request, next: Next| {
+        let checked = origin::check_host(&host_names, &request);
+        async move {
+            let mut response = match checked {
+                Ok(()) => next.run(request).await,
+                Err(problem) => problem.into_response(),
+            };
+            response.headers_mut().insert(NODE, node.into());
+            add_security_headers(response.headers_mut());
+            response
+        }
+    }));
+
     let listener = ClientListener::with_limits(
         listener,
         Protocol::Http1,

@@ -2,39 +2,47 @@
 //!
 //! A person signs in with a token, or with the link that `corduroy console` prints. The link has a code in its
 //! fragment, which browsers do not send, so it is in no log. The page takes it from there.
-use super::Gateway;
 use crate::{
     audit::AuditEvent,
     authentication::{RequestAudit, authenticate_token, bearer_token},
     console,
-    http::{BODY_TIMEOUT, SIGN_IN, problem::Problem, read_body},
+    http::{Conventions, Json, Problem, RawBody, Routes, SIGN_IN, access::ReceivingNode, get, post},
     program,
 };
 use axum::{
-    Extension, Json,
-    extract::{RawQuery, Request, State},
+    Extension,
+    extract::{DefaultBodyLimit, RawQuery, State},
     http::{HeaderMap, header},
     response::{IntoResponse as _, Redirect, Response},
 };
 use blake3::Hash;
 use corduroy_tls::Token;
-use serde_json::json;
+use serde_json::{Value, json};
 use std::{
-    sync::{Mutex, PoisonError},
+    sync::{Arc, Mutex, PoisonError},
     time::{Duration, Instant},
 };
 use uuid::Uuid;
 
-/// Path of the route that creates codes.
-pub(super) const CODES_PATH: &str = "/_corduroy/sign-in/codes";
+/// Maximum bytes of the form for signing in. It has a token and a path.
+const MAX_FORM: usize = 16 << 10;
 /// How long a code is valid.
 const CODE_LIFETIME: Duration = Duration::from_secs(5 * 60);
 /// Maximum number of codes of a principal. The oldest is dropped for another one.
 const CODES: usize = 10;
 
+pub(super) fn routes() -> Routes {
+    Routes::new()
+        .route(SIGN_IN, [get(page).public(), post(sign_in).public().layer(DefaultBodyLimit::max(MAX_FORM))])
+        .route("/_corduroy/sign-in/codes", post(create_code).public())
+        .route("/_corduroy/sign-out", post(sign_out).public())
+        .conventions(Conventions::Hidden)
+        .with_state(Codes::default())
+}
+
 /// Codes that this node has created. Each signs a browser in once.
-#[derive(Default)]
-pub(super) struct Codes(Mutex<Vec<Code>>);
+#[derive(Clone, Default)]
+struct Codes(Arc<Mutex<Vec<Code>>>);
 
 struct Code {
     hash: Hash,
@@ -69,36 +77,38 @@ impl Codes {
 }
 
 /// Handles `GET /_corduroy/sign-in`.
-pub(super) async fn page(RawQuery(query): RawQuery) -> Response {
+async fn page(RawQuery(query): RawQuery) -> Response {
     let next = console::field(query.unwrap_or_default().as_bytes(), "next");
     console::sign_in_page(local_path(&next), None).await
 }
 
 /// Handles `POST /_corduroy/sign-in`, a form with a token or a code.
-pub(super) async fn sign_in(State(gateway): State<Gateway>, request: Request) -> Response {
-    let address = request.extensions().get::<RequestAudit>().and_then(|audit| audit.event().address);
-    let sessions = gateway.shared.sessions(request.headers());
-    let form = match read_body(request, BODY_TIMEOUT).await {
-        Ok(form) => form,
-        Err(problem) => return problem.with_request(SIGN_IN, None).into_response(),
-    };
-    let (next, code) = (console::field(&form, "next"), console::field(&form, "code"));
+async fn sign_in(
+    State(codes): State<Codes>,
+    Extension(ReceivingNode(shared)): Extension<ReceivingNode>,
+    audit: Option<Extension<RequestAudit>>,
+    headers: HeaderMap,
+    RawBody(form): RawBody,
+) -> Response {
+    let code = console::field(&form, "code");
+    let next = console::field(&form, "next");
     let next = local_path(&next);
+
     let token = if code.is_empty() {
         Ok(Some(console::field(&form, "token")))
     } else {
-        let code = gateway.codes.take(&code, Instant::now());
+        let code = codes.take(&code, Instant::now());
         let token = code.map(|code| code.token.map(|token| token.as_str().to_owned()));
         token.ok_or_else(|| {
             format!("This link was used before, or is too old. Run `{} console` again.", program::name())
         })
     };
     let principal = match token {
-        Ok(token) => authenticate_token(&gateway.shared, token.as_deref()).await.map_err(Problem::from),
+        Ok(token) => authenticate_token(&shared, token.as_deref()).await.map_err(Problem::from),
         Err(reason) => Err(Problem::new("not-signed-in", reason)),
     };
     // A session ends with the current token of its name, so it would outlast an earlier one.
-    let principal = principal.and_then(|principal| match gateway.shared.opened() {
+    let principal = principal.and_then(|principal| match shared.opened() {
         Some(log) if principal.is_replaced(log) => {
             Err(Problem::new("not-signed-in", "this token was renewed: sign in with the new one"))
         }
@@ -111,27 +121,28 @@ pub(super) async fn sign_in(State(gateway): State<Gateway>, request: Request) ->
             return (problem.status(), Extension(problem), page).into_response();
         }
     };
-    let cookie = sessions.and_then(|sessions| sessions.sign_in(&principal));
-    gateway.shared.audit().record_repeated(AuditEvent { principal, address, action: "sign in".into() });
+
+    let address = audit.and_then(|audit| audit.event().address);
+    let cookie = shared.sessions(&headers).and_then(|sessions| sessions.sign_in(&principal));
+    shared.audit().record_repeated(AuditEvent { principal, address, action: "sign in".into() });
     (cookie.map(|cookie| [(header::SET_COOKIE, cookie)]), Redirect::to(next)).into_response()
 }
 
 /// Handles `POST /_corduroy/sign-in/codes`: creates a code for the principal of the token. A session is not enough, because it
 /// could be extended like this.
-pub(super) async fn create_code(State(gateway): State<Gateway>, headers: HeaderMap) -> Response {
+async fn create_code(
+    State(codes): State<Codes>,
+    Extension(ReceivingNode(shared)): Extension<ReceivingNode>,
+    headers: HeaderMap,
+) -> Result<Json<Value>, Problem> {
     let token = bearer_token(&headers);
-    match authenticate_token(&gateway.shared, token).await {
-        Ok(principal) => {
-            let code = gateway.codes.create(principal.name(), token.and_then(Token::parse), Instant::now());
-            Json(json!({ "code": code })).into_response()
-        }
-        Err(reason) => Problem::from(reason).with_request(CODES_PATH, None).into_response(),
-    }
+    let principal = authenticate_token(&shared, token).await?;
+    Ok(Json(json!({ "code": codes.create(principal.name(), token.and_then(Token::parse), Instant::now()) })))
 }
 
 /// Handles `POST /_corduroy/sign-out`.
-pub(super) async fn sign_out(State(gateway): State<Gateway>, headers: HeaderMap) -> Response {
-    let cookie = gateway.shared.sessions(&headers).map(|sessions| [(header::SET_COOKIE, sessions.sign_out())]);
+async fn sign_out(Extension(ReceivingNode(shared)): Extension<ReceivingNode>, headers: HeaderMap) -> Response {
+    let cookie = shared.sessions(&headers).map(|sessions| [(header::SET_COOKIE, sessions.sign_out())]);
     (cookie, Redirect::to(SIGN_IN)).into_response()
 }
 
@@ -145,7 +156,7 @@ fn local_path(next: &str) -> &str {
 mod tests {
     use super::*;
     use crate::{access::CLUSTER_KEY, security::tests::config, shared::Shared};
-    use axum::{Router, body::Body, http::StatusCode};
+    use axum::http::StatusCode;
     use corduroy_tls::ClusterKey;
     use std::time::SystemTime;
 
@@ -191,18 +202,15 @@ mod tests {
         let old = ClusterKey::generate([7; 16]);
         let rotated = old.rotated().expect("it is not rotating");
         let finished = rotated.finished().expect("it is rotating");
-        let gateway = Gateway {
-            shared: Shared::for_tests(config(&old)),
-            console: Router::new(),
-            gauges: Default::default(),
-            codes: Default::default(),
-        };
+        let shared = Shared::for_tests(config(&old));
+        let codes = Codes::default();
         // This node has no log, in which it could look for a token that is not its key's.
         for (key, status) in [(rotated, StatusCode::SEE_OTHER), (finished, StatusCode::SERVICE_UNAVAILABLE)] {
-            let code = gateway.codes.create(CLUSTER_KEY, Some(old.root_token()), Instant::now());
-            gateway.shared.security().expect("there is a key").update(Ok(key), SystemTime::now());
-            let request = Request::new(Body::from(format!("code={code}")));
-            assert_eq!(sign_in(State(gateway.clone()), request).await.status(), status);
+            let code = codes.create(CLUSTER_KEY, Some(old.root_token()), Instant::now());
+            shared.security().expect("there is a key").update(Ok(key), SystemTime::now());
+            let node = Extension(ReceivingNode(shared.clone()));
+            let form = RawBody(format!("code={code}").into());
+            assert_eq!(sign_in(State(codes.clone()), node, None, HeaderMap::new(), form).await.status(), status);
         }
     }
 }

@@ -1,23 +1,22 @@
-//! The router of a program on the port of a node: what it may have, and who may use it.
+//! The routes of a program on the port of a node: what it may have, and who may use it.
 use crate::{
     Builder, Node, StartError,
-    access::{CLUSTER_KEY, Principal, Right, RouteAccess},
+    access::{CLUSTER_KEY, Principal, Right},
     config::NodeConfig,
-    console::{Page, PageRequest},
-    http::{Answer, Caller, Http, LIVENESS, Problem, ProblemKind, routes},
+    console::{ConsolePage, PageRequest},
+    http::{Caller, Json, LIVENESS, Path, Problem, ProblemKind, Routes, any, any_service, get, options, post, put},
     security::tests::config,
     service::{At, Decide, Head, Input, Refusal, Service, contract},
     shared::Shared,
     testing::Cluster,
 };
 use axum::{
-    Json, Router,
+    Router,
     body::{Body, to_bytes},
-    extract::{Path, Request},
-    http::{HeaderMap, HeaderValue, Method, StatusCode},
+    extract::Request,
+    http::{HeaderMap, HeaderValue, Method, StatusCode, Uri},
     middleware::{self, Next},
     response::{IntoResponse as _, Response},
-    routing::{any, get, post},
 };
 use corduroy_tls::ClusterKey;
 use serde_json::{Value, json};
@@ -67,6 +66,7 @@ async fn ask(router: &Router, request: &str, headers: &[(&str, &str)]) -> Reply 
     let mut words = request.splitn(3, ' ');
     let request = Request::builder().method(words.next().expect("a method")).uri(words.next().expect("a path"));
     let request = headers.iter().fold(request, |request, (name, value)| request.header(*name, *value));
+    // Of two headers with one name, the first counts.
     let request = request.header("content-type", "application/json").body(Body::from(words.collect::<String>()));
     let Ok(response) = router.clone().oneshot(request.expect("a request")).await;
     let (parts, body) = response.into_parts();
@@ -81,20 +81,18 @@ async fn cors(request: Request, next: Next) -> Response {
     response
 }
 
-fn website() -> Http {
-    let router = Router::new()
-        .route("/", get("home"))
-        .route("/Seats/", get("seats").post("held"))
+fn website() -> Routes {
+    let files = Router::new().fallback(async |uri: Uri| format!("file {uri}"));
+    Routes::new()
+        .route("/", get("home").public())
+        .route("/Seats/", [get("seats").public(), post("held").needs(Right::Write("seats"))])
         .route("/forgotten", get("forgotten"))
         .route("/any", any("any"))
-        .nest_service("/static", any("file"))
-        .fallback("app")
-        .layer(middleware::from_fn(cors));
-    Http::new(router)
-        .public("GET /")
-        .public("GET /Seats/")
-        .needs("POST /Seats/", Right::Write("seats"))
-        .public("/static")
+        .route("/monitors", any("any").needs(Right::Metrics))
+        .mount("/static", any_service(files).public())
+        .fallback(any("app"))
+        .layer(middleware::from_fn(cors))
+        .allow_other_origins()
 }
 
 fn router(key: Option<&ClusterKey>, add: impl FnOnce(Builder) -> Builder) -> Result<Router, StartError> {
@@ -112,6 +110,8 @@ async fn program_owns_all_paths_but_those_of_the_node() {
         ("GET /seats", "app"),
         ("GET /console", "app"),
         ("GET /forgotten", "forgotten"),
+        ("GET /Console/", "app"),
+        ("GET /static/a/b.css", "file /a/b.css"),
     ] {
         let reply = ask(&node, request, &foreign).await;
         assert_eq!((reply.status, reply.text.as_str()), (200, text), "{request}");
@@ -147,20 +147,51 @@ async fn route_without_a_rule_is_refused_if_there_is_a_cluster_key() {
         assert_eq!(ask(&node, request, &[("authorization", &token)]).await.status, administrator, "{request}");
     }
     let refused = ask(&node, "GET /forgotten", &[("authorization", &token)]).await;
-    assert!(refused.json()["detail"].as_str().expect("a text").contains(r#".public("GET /forgotten")"#));
+    assert!(refused.json()["detail"].as_str().expect("a text").contains("GET /forgotten has no rule"));
     let refused = ask(&node, "POST /Seats/", &[("origin", "https://app.example")]).await;
     assert_eq!((refused.status, refused.headers["access-control-allow-origin"].as_bytes()), (401, &b"*"[..]));
-    let nested = || Http::new(Router::new().nest("/admin", Router::new().fallback("admin")).fallback("app"));
-    for (public, statuses) in [(Http::FALLBACK, [200, 401, 401]), ("/admin/*", [401, 200, 200])] {
-        let node = router(Some(&key), |node| node.http(nested().public(public))).expect("valid");
-        for (request, status) in ["GET /other", "GET /admin/x/y", "GET /admin"].into_iter().zip(statuses) {
-            assert_eq!(ask(&node, request, &[]).await.status, status, "{public} is public: {request}");
-        }
-        let slash = ask(&node, "GET /admin/", &[]).await;
-        assert_ne!(slash.text, if public == Http::FALLBACK { "admin" } else { "app" });
+}
+
+#[tokio::test]
+async fn rule_of_a_list_applies_to_earlier_routes_without_one() {
+    let key = ClusterKey::generate([7; 16]);
+    let routes = Routes::new().route("/own", get("").public()).mount("/admin", any("")).needs(Right::Admin);
+    let node = router(Some(&key), |node| node.http(routes.fallback(any("").public()))).expect("valid");
+
+    for (path, status) in [("/own", 200), ("/admin", 401), ("/admin/", 401), ("/admin/x/y", 401), ("/other", 200)] {
+        assert_eq!(ask(&node, &format!("GET {path}"), &[]).await.status, status, "{path}");
     }
-    let open = router(Some(&key), |node| node.http(website().public(Http::OTHERS))).expect("valid");
-    assert_eq!((ask(&open, "GET /other", &[]).await.status, ask(&open, "POST /Seats/", &[]).await.status), (200, 401));
+    assert_eq!(ask(&node, "GET /admin/x/y", &[]).await.json()["instance"], "/admin/x/y");
+}
+
+#[tokio::test]
+async fn change_from_another_origin_needs_a_route_that_allows_it() {
+    let echo = || post(async |Json(number): Json<u8>| Json(number));
+    let routes = Routes::new().route("/open", echo()).allow_other_origins().route("/closed", echo());
+    let node = router(None, |node| node.http(routes)).expect("valid");
+
+    let foreign = ("origin", "https://app.example");
+    let form = ("content-type", "text/plain");
+    for (path, headers, status) in [
+        ("/closed", &[foreign][..], 403),
+        ("/closed", &[form], 200),
+        ("/open", &[foreign], 200),
+        // A browser sends this without a preflight.
+        ("/open", &[foreign, form], 400),
+    ] {
+        assert_eq!(ask(&node, &format!("POST {path} 7"), headers).await.status, status, "{path} {headers:?}");
+    }
+}
+
+#[tokio::test]
+async fn wildcard_of_a_program_gets_no_path_of_the_node() {
+    let routes = Routes::new().route("/{*path}", any("mine")).route("/{first}/none", get("mine")).lenient_paths();
+    let wildcard = router(None, |node| node.http(Routes::new().route("/{*path}", any("mine")))).expect("valid");
+    assert!(router(None, |node| node.http(routes)).is_err(), "axum would panic");
+
+    for (path, status) in [("/a/b", 200), ("/_corduroy", 404), ("/_corduroy/none", 404), ("/readyz", 503)] {
+        assert_eq!(ask(&wildcard, &format!("GET {path}"), &[]).await.status, status, "{path}");
+    }
 }
 
 #[tokio::test]
@@ -170,35 +201,29 @@ async fn preflight_reaches_no_handler_without_a_rule_for_it() {
         CALLS.fetch_add(1, Ordering::Relaxed);
     }
     let key = ClusterKey::generate([7; 16]);
-    let new = || Router::new().route("/other", get(""));
+    let service = || any_service(axum::routing::get("").fallback(secret));
     for (kind, routes) in [
-        ("options", new().route("/a", get("").options(secret))),
-        ("any", new().route("/a", any(secret))),
-        ("any and get", new().route("/a", any(secret).get(""))),
-        ("fallback of a route", new().route("/a", get("").fallback(secret))),
-        ("fallback service", new().route("/a", get("").fallback_service(any(secret)))),
-        ("fallback of all routes", new().route("/a", get("")).method_not_allowed_fallback(secret)),
-        ("merged", new().route("/a", post("").fallback(secret)).route("/a", get(""))),
-        ("nested router", new().nest("/a", Router::new().route("/", get("").fallback(secret)))),
-        ("service", new().route_service("/a", get("").fallback(secret))),
-        ("nested service", new().nest_service("/a", get("").fallback(secret))),
+        ("options", Routes::new().route("/a", [get(""), options(secret)])),
+        ("any", Routes::new().route("/a", any(secret))),
+        ("any and get", Routes::new().route("/a", [get(""), any(secret)])),
+        ("service", Routes::new().route("/a", service())),
+        ("mount", Routes::new().mount("/a", service())),
+        ("fallback", Routes::new().fallback(any(secret))),
     ] {
         let layer = middleware::from_fn(async |request: Request, next: Next| next.run(request).await);
-        for routes in [routes.clone(), routes.layer(layer).with_state(())] {
-            let http = Http::new(routes).needs("/a", Right::Admin);
-            let node = router(Some(&key), |node| node.http(http.clone())).expect("valid");
+        for routes in [routes.clone(), routes.layer(layer)] {
+            let node = router(Some(&key), |node| node.http(routes.needs(Right::Admin))).expect("valid");
             for request in ["OPTIONS /a", "GET /a"] {
                 let reply = ask(&node, request, &[("origin", "https://app.example")]).await;
                 assert_eq!((reply.status, CALLS.load(Ordering::Relaxed)), (401, 0), "{kind}: {request}");
             }
-            let node = router(Some(&key), |node| node.http(http.public("OPTIONS /a"))).expect("valid");
-            assert_eq!(
-                (ask(&node, "OPTIONS /a", &[]).await.status, CALLS.swap(0, Ordering::Relaxed)),
-                (200, 1),
-                "{kind}"
-            );
         }
     }
+
+    let routes = Routes::new().route("/a", [any(secret).needs(Right::Admin), options(secret).public()]);
+    let node = router(Some(&key), |node| node.http(routes.route("/b", post(secret)))).expect("valid");
+    assert_eq!((ask(&node, "OPTIONS /b", &[]).await.status, CALLS.load(Ordering::Relaxed)), (405, 0));
+    assert_eq!((ask(&node, "OPTIONS /a", &[]).await.status, CALLS.load(Ordering::Relaxed)), (200, 1));
 }
 
 #[tokio::test]
@@ -208,8 +233,8 @@ async fn session_never_authorizes_a_request_of_another_origin() {
         .sessions(&Default::default())
         .and_then(|sessions| sessions.sign_in(CLUSTER_KEY))
         .expect("a key");
-    let node = router(Some(&key), |node| node.http(website().needs("/any", Right::Metrics))).expect("valid");
-    for request in ["POST /Seats/", "GET /any", "GET /metrics"] {
+    let node = router(Some(&key), |node| node.http(website())).expect("valid");
+    for request in ["POST /Seats/", "GET /monitors", "GET /metrics"] {
         for (name, value, status) in [
             ("sec-fetch-site", "same-origin", 200),
             ("origin", "http://localhost:8001", 200),
@@ -225,47 +250,55 @@ async fn session_never_authorizes_a_request_of_another_origin() {
 
 #[test]
 fn collision_or_mistake_is_an_error_that_names_the_path() {
-    fn at(path: &str) -> Router {
-        Router::new().route(path, get(""))
-    }
-    fn table(path: &'static str) -> Vec<routes::Route> {
-        vec![routes::get(path, "", RouteAccess::Public, async |_| Ok(Answer::no_content()))]
+    fn at(path: &str) -> Routes {
+        Routes::new().route(path, get(""))
     }
     type Mistake = (fn(Builder) -> Builder, &'static str);
-    let mistakes: [Mistake; 17] = [
+    let mistakes: &[Mistake] = &[
         (|node| node.http(at("/livez")), "/livez is taken"),
-        (|node| node.http(at("/readyz")), "/readyz is taken"),
+        (|node| node.http(Routes::new().route("/readyz", post(""))), "/readyz is taken"),
         (|node| node.http(at("/metrics")), "/metrics is taken"),
         (|node| node.http(at("/openapi.json")), "/openapi.json is taken"),
         (|node| node.http(at("/_corduroy/mine")), "/_corduroy/mine is taken"),
-        (|node| node.http(at("/seats/{id}")).routes(table("/seats/{row}")), "/seats/{id} is taken"),
-        (|node| node.http(at("/up")).alias("/up", LIVENESS), "/up is taken"),
-        (|node| node.http(at("/a")).http(at("/b")), "more than one router"),
-        (|node| node.http(Http::new(at("/a")).public("GET /b")), r#"no route "GET /b". It has: GET /a"#),
-        (|node| node.http(Http::new(at("/a")).public("POST /a")), r#"no route "POST /a""#),
-        (|node| node.http(Http::new(at("/a")).public(Http::FALLBACK)), r#"no route "fallback""#),
-        (|node| node.http(Http::new(at("/a")).public("/a").needs("/a", Right::Admin)), r#""/a" is public and needs"#),
-        (|node| node.routes(table("/a")).routes(table("/a")), "two routes for GET /a"),
-        (|node| node.routes(table("/seats/:id")), "invalid HTTP path /seats/:id"),
-        (|node| node.pages([Page::new("topics", get(""))]), "/_corduroy/console/topics is taken"),
-        (|node| node.pages([Page::new("a/{", get(""))]), "invalid HTTP path /_corduroy/console/a/{"),
-        (|node| node.alias("/up", "/down"), "/up cannot be an alias of /down"),
+        (|node| node.http(at("/seats/{id}")).http(at("/seats/{row}")), "/seats/{row} and /seats/{id} match the same"),
+        (|node| node.http(at("/a").mount("/a", any(""))), "/a and /a match the same"),
+        (|node| node.http(at("/up").alias("/up", LIVENESS)), "/up is taken"),
+        (|node| node.http(at("/a").alias("/up", "/down")), "/up cannot be an alias of /down"),
+        (|node| node.http(at("/a")).http(at("/a")), "two routes for GET /a"),
+        (|node| node.http(at("/a").fallback([any(""), any("")])), "two routes for the fallback"),
+        (|node| node.http(at("/seats/:id")), "invalid HTTP path /seats/:id"),
+        (|node| node.http(at("seats")), "invalid HTTP path seats"),
+        (|node| node.http(Routes::new().mount("/", any(""))), "invalid HTTP path /"),
+        (
+            |node| node.http(Routes::new().mount("/{*a}", any(""))),
+            "invalid HTTP path /{*a}: that of `mount` cannot have a wildcard",
+        ),
+        (
+            |node| node.http(Routes::new().route("/a", get("").public().needs(Right::Admin))),
+            "GET /a is public and needs",
+        ),
+        (
+            |node| node.http(Routes::new().route("/a", get("").refuses(&["sold-out"]))),
+            r#""sold-out", which has no kind"#,
+        ),
+        (|node| node.http(Routes::new().route("/a", post("").example("{"))), "the example of POST /a is not JSON"),
+        (|node| node.http(Routes::new().route("/a", [get("").id("a"), put("").id("a")])), r#"the operation id "a""#),
+        (|node| node.pages([ConsolePage::new("topics", get(""))]), "two routes for GET /_corduroy/console/topics"),
+        (|node| node.pages([ConsolePage::new("a", get("").public())]), "console/a is public and needs"),
+        (|node| node.pages([ConsolePage::new("a/{", get(""))]), "invalid HTTP path /_corduroy/console/a/{"),
     ];
     for (mistake, why) in mistakes {
-        let error = router(None, mistake).expect_err(why).to_string();
+        let error = router(None, *mistake).expect_err(why).to_string();
         assert!(error.contains(why), "{error}");
     }
 }
 
 #[test]
 fn route_without_a_rule_and_right_for_an_unknown_name_are_warnings() {
-    let http = sums().needs("/sums", Right::Read("sums")).needs("/sums", Right::Read("summs"));
+    let http = sums().route("/typo", get("").needs(Right::Read("sums")).needs(Right::Read("summs")));
     let warnings = Node::builder().service(Sums).http(http).check().expect("no error");
     let [without_rule, unknown] = &warnings[..] else { panic!("{warnings:?}") };
-    assert!(
-        without_rule.contains(r#""POST /sums/{name}" has no rule"#) && unknown.contains("read summs"),
-        "{warnings:?}"
-    );
+    assert!(without_rule.contains("POST /sums/{name} has no rule") && unknown.contains("read summs"), "{warnings:?}");
 }
 
 #[tokio::test]
@@ -276,16 +309,13 @@ async fn openapi_document_has_the_routes_of_the_program() {
         row: u32,
         neighbour: Option<Box<Seat>>,
     }
-    let hold = crate::http::Operation::new("Hold")
-        .id("hold")
-        .body::<Seat>()
-        .query::<Seat>()
-        .json::<Seat>(axum::http::StatusCode::CREATED, "held");
-    assert!(
-        router(None, |node| node.http(website().describe("/Seats/", hold.clone()))).is_err(),
-        "two methods have the id"
-    );
-    let http = website().describe("GET /", "Home").describe("POST /Seats/", hold);
+    let hold = post("").needs(Right::Write("seats")).id("hold").body::<Seat>().query::<Seat>();
+    let http = Routes::new()
+        .route("/", get("").summary("Home"))
+        .route("/Seats/", [get("").public(), hold.json::<Seat>(StatusCode::CREATED, "held")])
+        .route("/forgotten", get(""))
+        .route("/any", any(""))
+        .mount("/static", any(""));
     let node = router(None, |node| node.http(http).version("7.1")).expect("valid");
     let document = ask(&node, "GET /openapi.json", &[]).await.json();
     let paths = &document["paths"];
@@ -298,7 +328,10 @@ async fn openapi_document_has_the_routes_of_the_program() {
     );
     let (hold, list) = (&paths["/Seats/"]["post"], &paths["/Seats/"]["get"]);
     assert_eq!((&list["operationId"], &list["security"]), (&json!("getSeats"), &Value::Null));
-    assert_eq!((&hold["security"], &hold["parameters"][1]["name"]), (&json!([{ "token": [] }]), &json!("row")));
+    assert_eq!(
+        (&hold["security"], &hold["parameters"][1]["name"]),
+        (&json!([{ "token": ["write:seats"] }]), &json!("row"))
+    );
     for (part, name, required) in [(&hold["requestBody"], "SeatInput", 1), (&hold["responses"]["201"], "Seat", 2)] {
         let (reference, schema) = (format!("#/components/schemas/{name}"), &document["components"]["schemas"][name]);
         assert_eq!(part["content"]["application/json"]["schema"]["$ref"], reference);
@@ -311,7 +344,7 @@ async fn openapi_document_has_the_routes_of_the_program() {
     assert!(!document.to_string().contains("`corduroy "), "it would name another program");
 }
 
-fn sums() -> Http {
+fn sums() -> Routes {
     async fn add_twice(
         sums: Caller<Sums>,
         Path(name): Path<String>,
@@ -324,8 +357,10 @@ fn sums() -> Http {
         Ok(Json(json!(sums.list("", "", 2).await?)))
     }
     let own_refusal = async || Problem::new("too-many", "said the handler");
-    let router = Router::new().route("/sums/{name}", post(add_twice)).route("/sums", get(list).put(own_refusal));
-    Http::new(router).needs("/sums", Right::Metrics)
+    Routes::new()
+        .route("/sums", [get(list), put(own_refusal)])
+        .needs(Right::Metrics)
+        .route("/sums/{name}", post(add_twice))
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -335,7 +370,7 @@ async fn caller_handles_keys_sessions_rights_and_problems_on_any_listener() {
         request.html("Sums", &format!("{:?} {}", sums.get("a").await.ok(), through_route.is_ok()))
     };
     let program = move |node: Builder| {
-        node.service(Sums).http(sums()).problems(&[TOO_MANY]).pages([Page::new("sums", get(page))])
+        node.service(Sums).http(sums()).problems(&[TOO_MANY]).pages([ConsolePage::new("sums", get(page))])
     };
     let cluster = Cluster::with(1, program).await.expect("it starts");
     let node = cluster.node(1).expect("it runs");
@@ -363,7 +398,10 @@ async fn caller_handles_keys_sessions_rights_and_problems_on_any_listener() {
         assert_eq!(ask(&monitor, "GET /sums", &[]).await.status, 403, "the route admits it, but it may not read");
     }
     ask(&node.http(), "POST /sums/c 1", &[]).await;
-    assert_eq!(ask(&node.http(), "GET /sums", &[]).await.json(), json!([[["a", 28], ["b", 28]], "b"]));
+    assert_eq!(
+        ask(&node.http(), "GET /sums", &[]).await.json(),
+        json!({ "rows": [{ "key": "a", "state": 28 }, { "key": "b", "state": 28 }], "next": "b" })
+    );
     let states = ask(&node.http(), "GET /_corduroy/states/sums?after=b", &[]).await;
     assert_eq!(states.json(), json!([{ "key": "c", "state": 2 }]));
     assert!(ask(&node.http(), "GET /_corduroy/console/sums", &[]).await.text.contains("Some(Some(28)) true"));
@@ -371,8 +409,10 @@ async fn caller_handles_keys_sessions_rights_and_problems_on_any_listener() {
 
 #[tokio::test]
 async fn page_needs_the_right_of_its_link() {
-    let page = |path| Page::new(path, get("secret"));
-    let pages = [page("linked").link("Tickets", "Linked", Right::Operate), page("other").needs(Right::Operate)];
+    let pages = [
+        ConsolePage::new("linked", get("secret")).link("Tickets", "Linked", Right::Operate),
+        ConsolePage::new("other", get("secret").needs(Right::Operate)),
+    ];
     let node = router(None, |node| node.pages(pages)).expect("valid");
     for (rule, status) in [("operate", 200), ("metrics", 403)] {
         let node = node.clone().layer(axum::Extension(Principal::for_tests(&[rule])));
@@ -391,7 +431,7 @@ async fn repeated_request_never_gets_the_reply_to_another_command() {
         Ok(Json(sums.send(name, &amount.0).await?))
     }
     async fn create_two(sums: Caller<Sums>) -> Result<Json<[String; 2]>, Problem> {
-        let keys = [sums.new_key()?, sums.new_key()?];
+        let keys = [sums.new_key(), sums.new_key()];
         sums.send(&keys[0], &1).await?;
         Ok(Json(keys))
     }
@@ -400,8 +440,8 @@ async fn repeated_request_never_gets_the_reply_to_another_command() {
         Ok(Json(sums.for_user(format!("{:?}", headers["cookie"])).send("users", &1).await?))
     }
     let routes =
-        Router::new().route("/user", post(of_user)).route("/first", post(first_free)).route("/two", post(create_two));
-    let program = move |node: Builder| node.service(Sums).share(5u64).http(Http::new(routes.clone()));
+        Routes::new().route("/user", post(of_user)).route("/first", post(first_free)).route("/two", post(create_two));
+    let program = move |node: Builder| node.service(Sums).share(5u64).http(routes.clone());
     let cluster = Cluster::with(1, program).await.expect("it starts");
     let node = cluster.node(1).expect("it runs").http();
     assert_eq!(ask(&node, "POST /first", &[("idempotency-key", "1")]).await.text, "5");
@@ -423,4 +463,36 @@ async fn repeated_request_never_gets_the_reply_to_another_command() {
     let story = ask(&node, "GET /_corduroy/why/sums%2F3", &[]).await.json();
     let keys = Vec::from_iter(story["steps"].as_array().expect("a story").iter().map(|step| &step["key"]));
     assert_eq!(keys, ["users", "users"], "the key finds the request of each user");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn named_steps_take_effect_once_in_any_order() {
+    /// Adds 1 to two sums, in the order of a header.
+    async fn add(sums: Caller<Sums>, headers: HeaderMap) -> Result<Json<u64>, Problem> {
+        for name in headers["order"].to_str().expect("a text").split(',') {
+            sums.for_step(name).send(name, &1).await?;
+        }
+        let page = sums.unrestricted().list("", "", 10).await?;
+        Ok(Json(page.rows.iter().map(|row| row.state).sum()))
+    }
+    let program = |node: Builder| node.service(Sums).http(Routes::new().route("/", post(add)));
+    let cluster = Cluster::with(1, program).await.expect("it starts");
+    let node = cluster.node(1).expect("it runs").http();
+
+    for order in ["a,b", "b,a"] {
+        assert_eq!(ask(&node, "POST /", &[("idempotency-key", "1"), ("order", order)]).await.text, "2", "{order}");
+    }
+}
+
+#[tokio::test]
+async fn examples_of_the_docs_page_have_the_scheme_of_the_connection() {
+    let key = ClusterKey::generate([7; 16]);
+    for (address, url) in
+        [("0.0.0.0:8000", "https://localhost:8000/livez"), ("127.0.0.1:8000", "http://localhost:8000/livez")]
+    {
+        let mut config = config(&key);
+        config.listen.http = address.parse().expect("an address");
+        let node = Node::builder().config(config).router_without_log().expect("valid");
+        assert!(ask(&node, "GET /_corduroy/docs", &[("host", "localhost:8000")]).await.text.contains(url), "{url}");
+    }
 }

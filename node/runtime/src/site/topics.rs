@@ -1,67 +1,61 @@
 //! `/_corduroy/topics`: topics, and the reset of a cursor in all their partitions.
-use super::{
-    cluster::{AdminConnection, unreachable},
-    records::consistency,
-};
+use super::cluster::{AdminConnection, unreachable};
 use crate::{
-    access::{Right, RouteAccess, consumer_of},
+    access::{Right, consumer_of},
     entrance,
     groups::ResetTo,
-    http::{
-        Answer, HttpCall, Problem, Route,
-        routes::{delete, get, post},
-        time,
-    },
+    http::{Call, Json, Path, Problem, Routes, delete, get, post, time},
 };
-use axum::http::StatusCode;
+use axum::{extract::State, http::StatusCode};
 use corduroy_client::{PartitionView, TopicInfo};
 use corduroy_log::{LogError, NewTopic, Retention, Timestamp};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use std::{sync::Arc, time::Duration};
+use std::time::Duration;
 
-pub(super) fn routes(connection: AdminConnection) -> Vec<Route> {
-    const OPERATE: RouteAccess = RouteAccess::Needs(&[Right::Operate]);
-    let list = move |request| list(request, connection.clone());
-    let routes = [
-        get("/_corduroy/topics", "List topics", RouteAccess::Needs(&[Right::Metrics]), list)
-            .id("listTopics")
-            .json::<Vec<Topic>>(StatusCode::OK, "all topics, by name"),
-        post("/_corduroy/topics", "Create a topic", RouteAccess::Needs(&[Right::Admin]), create)
-            .id("createTopic")
-            .body::<TopicRequest>(r#"{"name":"clicks","partitions":4,"retainSeconds":604800}"#)
-            .response(StatusCode::NO_CONTENT, "created")
-            .refuses(&["rule-violated"]),
-        delete(
-            "/_corduroy/topics/{topic}",
-            "Delete a topic and its records",
-            RouteAccess::Needs(&[Right::Admin]),
-            remove,
-        )
+pub(super) fn routes(connection: AdminConnection) -> Routes {
+    let list = get(list)
+        .needs(Right::Metrics)
+        .summary("List topics")
+        .id("listTopics")
+        .json::<Vec<Topic>>(StatusCode::OK, "all topics, by name");
+    let create = post(create)
+        .needs(Right::Admin)
+        .summary("Create a topic")
+        .id("createTopic")
+        .body::<TopicRequest>()
+        .example(r#"{"name":"clicks","partitions":4,"retainSeconds":604800}"#)
+        .response(StatusCode::NO_CONTENT, "created")
+        .refuses(&["rule-violated"]);
+    let remove = delete(remove)
+        .needs(Right::Admin)
+        .summary("Delete a topic and its records")
         .id("deleteTopic")
         .response(StatusCode::NO_CONTENT, "deleted")
-        .refuses(&["unknown-topic", "rule-violated"]),
-        get(
-            "/_corduroy/topics/{topic}/partitions",
-            "List the partitions of a topic",
-            RouteAccess::Needs(&[]),
-            partitions,
-        )
+        .refuses(&["unknown-topic", "rule-violated"]);
+    let partitions = get(partitions)
+        .signed_in()
+        .summary("List the partitions of a topic")
         .id("listPartitions")
         .json::<Vec<PartitionOffsets>>(StatusCode::OK, "for those who may read or write the topic")
-        .refuses(&["unknown-topic", "rule-violated"]),
-        post(
-            "/_corduroy/topics/{topic}/cursors/reset",
-            "Reset a cursor to a time; needs `operate` and the right to change it",
-            OPERATE,
-            reset,
-        )
+        .refuses(&["unknown-topic", "rule-violated"]);
+    let reset = post(reset)
+        .needs(Right::Operate)
+        .summary("Reset a cursor to a time; needs `operate` and the right to change it")
         .id("resetCursor")
-        .body::<ResetRequest>(r#"{"name":"mailer","to":"2024-07-02T12:00:00Z"}"#)
+        .body::<ResetRequest>()
+        .example(r#"{"name":"mailer","to":"2024-07-02T12:00:00Z"}"#)
         .json::<Vec<Reset>>(StatusCode::OK, "the partitions that have this cursor")
-        .refuses(&["unknown-topic", "rule-violated"]),
-    ];
-    routes.map(|route| route.strict().without_sessions()).into()
+        .refuses(&["unknown-topic", "rule-violated"]);
+
+    Routes::new()
+        .route("/_corduroy/topics", [list, create])
+        .route("/_corduroy/topics/{topic}", remove)
+        .route("/_corduroy/topics/{topic}/partitions", partitions)
+        .route("/_corduroy/topics/{topic}/cursors/reset", reset)
+        .strict()
+        .without_sessions()
+        .with_state(connection)
 }
 
 #[derive(Serialize, JsonSchema)]
@@ -83,8 +77,8 @@ struct Topic {
     bytes: u64,
 }
 
-async fn list(request: Arc<HttpCall>, connection: AdminConnection) -> Result<Answer, Problem> {
-    let cluster = connection.admin(&request)?.cluster().await.map_err(unreachable)?;
+async fn list(call: Call, State(connection): State<AdminConnection>) -> Result<Json<Vec<Topic>>, Problem> {
+    let cluster = connection.admin(&call)?.cluster().await.map_err(unreachable)?;
     let topic = |topic: &TopicInfo| {
         let sum = |of: fn(&PartitionView) -> u64| {
             let own = cluster.partitions.iter().filter(|partition| partition.topic == topic.name);
@@ -94,7 +88,7 @@ async fn list(request: Arc<HttpCall>, connection: AdminConnection) -> Result<Ans
             name: topic.name.clone(),
             partitions: topic.partitions,
             replication: topic.replication,
-            service: request.call.log().is_ok_and(|log| log.is_service_topic(&topic.name)),
+            service: call.log().is_ok_and(|log| log.is_service_topic(&topic.name)),
             key_index: topic.key_index,
             retain_seconds: topic.retention.age.map(|age| age.as_secs()),
             retain_bytes: topic.retention.bytes,
@@ -104,7 +98,7 @@ async fn list(request: Arc<HttpCall>, connection: AdminConnection) -> Result<Ans
     };
     let mut topics: Vec<Topic> = cluster.topics.iter().map(topic).collect();
     topics.sort_by(|one, other| one.name.cmp(&other.name));
-    Ok(Answer::json(&topics))
+    Ok(Json(topics))
 }
 
 #[derive(Deserialize, JsonSchema)]
@@ -122,28 +116,30 @@ struct TopicRequest {
     retain_bytes: Option<u64>,
 }
 
-async fn create(request: Arc<HttpCall>) -> Result<Answer, Problem> {
-    let TopicRequest { name, partitions, replication, key_index, retain_seconds, retain_bytes } = request.json()?;
-    request.call.audit_object(&name);
-    let log = request.call.log()?;
+async fn create(call: Call, Json(request): Json<TopicRequest>) -> Result<StatusCode, Problem> {
+    let TopicRequest { name, partitions, replication, key_index, retain_seconds, retain_bytes } = request;
+    call.audit_object(&name);
+    let log = call.log()?;
     if name.starts_with('_') {
         return Err(Problem::rule("name", "a name that begins with '_' is reserved for a topic of the nodes"));
     }
-    entrance::check_writable(&request.call.services().registry, &name)?;
+    entrance::check_writable(&call.services().registry, &name)?;
+
     let retention = Retention { age: retain_seconds.map(Duration::from_secs), bytes: retain_bytes };
     let new = NewTopic { replication, key_index, retention, ..NewTopic::new(&name, partitions) };
     entrance::await_leaders(log, &log.create_topic(new).await?).await;
-    Ok(Answer::no_content())
+    Ok(StatusCode::NO_CONTENT)
 }
 
-async fn remove(request: Arc<HttpCall>) -> Result<Answer, Problem> {
-    let (log, topic) = (request.call.log()?, request.param("topic"));
-    entrance::check_writable(&request.call.services().registry, topic)?;
-    let entrance = request.entrance()?;
-    entrance::find_topic(log, topic).await?;
+async fn remove(call: Call, Path(topic): Path<String>) -> Result<StatusCode, Problem> {
+    let log = call.log()?;
+    let entrance = call.entrance();
+    entrance::check_writable(&call.services().registry, &topic)?;
+    entrance::find_topic(log, &topic).await?;
     entrance.check_recent()?;
-    log.delete_topic(topic).await?;
-    Ok(Answer::no_content())
+
+    log.delete_topic(&topic).await?;
+    Ok(StatusCode::NO_CONTENT)
 }
 
 #[derive(Serialize, JsonSchema)]
@@ -158,18 +154,19 @@ struct PartitionOffsets {
     error: Option<String>,
 }
 
-async fn partitions(request: Arc<HttpCall>) -> Result<Answer, Problem> {
-    let topic = request.param("topic");
-    request.entrance()?.check_offsets(topic)?;
-    let log = request.call.log()?;
+async fn partitions(call: Call, Path(topic): Path<String>) -> Result<Json<Vec<PartitionOffsets>>, Problem> {
+    let topic = topic.as_str();
+    call.entrance().check_offsets(topic)?;
+    let log = call.log()?;
     let count = entrance::find_topic(log, topic).await?.partitions.len() as u32;
-    let offsets = entrance::offsets_of_each(log, topic, &Vec::from_iter(0..count), consistency(&request)).await?;
+    let offsets =
+        entrance::offsets_of_each(log, topic, &Vec::from_iter(0..count), call.consistency_without_session()).await?;
 
     let row = |(partition, offsets): (u32, Result<(u64, u64), LogError>)| {
         let (start, end) = offsets.as_ref().ok().copied().unzip();
         PartitionOffsets { partition, start, end, error: offsets.err().map(|error| error.to_string()) }
     };
-    Ok(Answer::json(&Vec::from_iter((0..).zip(offsets).map(row))))
+    Ok(Json(Vec::from_iter((0..).zip(offsets).map(row))))
 }
 
 #[derive(Deserialize, JsonSchema)]
@@ -188,25 +185,32 @@ struct Reset {
     offset: u64,
 }
 
-async fn reset(request: Arc<HttpCall>) -> Result<Answer, Problem> {
-    let (call, topic) = (&request.call, request.param("topic"));
-    let ResetRequest { name, to } = request.json()?;
+async fn reset(
+    call: Call,
+    Path(topic): Path<String>,
+    Json(request): Json<ResetRequest>,
+) -> Result<Json<Vec<Reset>>, Problem> {
+    let topic = topic.as_str();
+    let ResetRequest { name, to } = request;
     call.audit_object(&format!("{name} to {to}"));
     call.principal().require(Right::Read(topic))?;
     call.principal().require(Right::Cursor(consumer_of(&name)))?;
-    request.entrance()?.confirm_recent().await?;
+    call.entrance().confirm_recent().await?;
+
     let to = Timestamp(time::parse("to", &to)?);
     let groups = call.services().registry.groups()?;
     entrance::check_cursors(topic).and(groups.log.find_topic(topic))?;
+
     // Nothing is changed unless all partitions answer.
     let mut resets = groups.plan_reset(&name, groups.partitions(&[topic.into()]), ResetTo::Time(to)).await?;
     resets.retain(|reset| reset.before.is_some());
     if resets.is_empty() {
         return Err(Problem::rule("name", format!("{topic} has no cursor {name:?}")));
     }
+
     groups.move_cursors(&name, &resets, 0).await?;
     let moved = resets
         .iter()
         .filter_map(|reset| Some(Reset { partition: reset.partition, before: reset.before?, offset: reset.offset }));
-    Ok(Answer::json(&Vec::from_iter(moved)))
+    Ok(Json(Vec::from_iter(moved)))
 }

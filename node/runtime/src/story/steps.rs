@@ -1,8 +1,5 @@
 //! Reads the steps of one partition of a service, and finds those that cause each other.
-use crate::{
-    client::{Services, decode_error},
-    telemetry::trace::TraceContext,
-};
+use crate::{client::Services, service::decode_error, telemetry::trace::TraceContext};
 use corduroy_log::{Consistency, LogError, Offset, PartitionId, Record, Term, batch::Batch, world::World};
 use corduroy_proto::runtime::{self as pb, query_call::What, step::Cause};
 use prost::Message as _;

@@ -1,25 +1,28 @@
 //! `/_corduroy/streams/{topic}`: the records of a topic as server-sent events.
-use super::{
-    access_lost, follow, node_stopping,
+use super::{node_stopping, record::RecordJson};
+use crate::reader::{
+    follow,
     position::{Position, split_restore_id, with_restore_id},
-    record::RecordJson,
 };
 use crate::{
+    access::Right,
     entrance::offsets_of_each,
-    http::{Answer, HttpCall, Problem},
+    http::{Access, Call, Path, Problem, Query, Routes, get},
     service::Decoder,
 };
 use axum::{
-    http::{HeaderName, header},
+    http::{HeaderMap, HeaderName, StatusCode, header},
     response::{
-        IntoResponse as _,
+        IntoResponse as _, Response,
         sse::{Event, KeepAlive, Sse},
     },
 };
 use corduroy_log::{Consistency, Log, LogError, Record, world::Clock as _};
 use futures::{StreamExt as _, future, stream};
+use schemars::JsonSchema;
+use serde::Deserialize;
 use serde_json::json;
-use std::{convert::Infallible, sync::Arc, time::Duration};
+use std::{convert::Infallible, time::Duration};
 
 /// Interval of keep-alive comments while there are no events.
 const KEEP_ALIVE: Duration = Duration::from_secs(10);
@@ -30,7 +33,28 @@ const ACCEL_BUFFERING: HeaderName = HeaderName::from_static("x-accel-buffering")
 /// After this many records with other keys the client is sent its position, so that it need not read them again.
 const POSITION_EVERY: u32 = 1000;
 
-/// The parameters of a request.
+pub(crate) fn routes() -> Routes {
+    let stream = get(stream_topic)
+        .access(Access::Topic)
+        .summary("Stream the records of a topic")
+        .query::<StreamQuery>()
+        .media("text/event-stream")
+        .response(StatusCode::OK, "server-sent events; Last-Event-ID resumes the stream")
+        .refuses(&["unknown-topic", "rule-violated"]);
+    Routes::new().route("/_corduroy/streams/{topic}", stream)
+}
+
+#[derive(Deserialize, JsonSchema)]
+struct StreamQuery {
+    /// Only this partition. Default: all.
+    partition: Option<u32>,
+    /// `earliest`, `latest` (default), or the first offset: 17 of one partition, 0:17,1:20 of several.
+    from: Option<String>,
+    /// Only records with this key.
+    key: Option<String>,
+}
+
+/// What a request asks for.
 struct StreamRequest {
     partitions: Vec<u32>,
     /// Set if there is a single partition. Then positions are plain offsets.
@@ -42,19 +66,29 @@ struct StreamRequest {
     key: Option<String>,
 }
 
-pub(super) async fn topic(request: Arc<HttpCall>) -> Result<Answer, Problem> {
-    let log = request.call.log()?.clone();
-    let topic = request.param("topic").to_owned();
-    let StreamRequest { partitions, only, topic_id, mut position, key } = read_request(&request, &log, &topic).await?;
+async fn stream_topic(
+    call: Call,
+    Path(topic): Path<String>,
+    Query(query): Query<StreamQuery>,
+    headers: HeaderMap,
+) -> Result<Response, Problem> {
+    let log = call.log()?.clone();
+    let StreamRequest { partitions, only, topic_id, mut position, key } =
+        read_request(query, &headers, &log, &topic).await?;
     let restore_id = log.restore_id().map_err(|error| of_topic(&topic, &error))?;
     let id_of = move |position: &Position| with_restore_id(format!("{}@{topic_id}", position.show(only)), restore_id);
     let records = follow::follow(&log, &topic, &partitions, &position, follow::OnTrim::Skip);
     let records = records.map_err(|error| of_topic(&topic, &error))?;
     // A client that disconnects before the first record can resume here, too.
     let begin = Event::default().id(id_of(&position));
-    let decoder = request.call.services().decoder(&topic);
+    let decoder = call.services().decoder(&topic);
+    let access_lost = {
+        let call = call.clone();
+        async move { call.access_lost(Right::Read(&topic)).await }
+    };
+
     let mut skipped = 0_u32;
-    let records = records.take_until(node_stopping(log)).take_until(access_lost(request.clone(), topic.clone()));
+    let records = records.take_until(node_stopping(log)).take_until(access_lost);
     let events = records.flat_map(move |next| {
         let mut gap = None;
         let event = match next {
@@ -65,7 +99,7 @@ pub(super) async fn topic(request: Arc<HttpCall>) -> Result<Answer, Problem> {
                 let is_match = key.as_ref().is_none_or(|key| record.key.as_deref() == Some(key.as_bytes()));
                 skipped = if is_match { 0 } else { skipped + 1 };
                 if is_match {
-                    request.entrance().iter().for_each(|entrance| entrance.count_read(std::slice::from_ref(&record)));
+                    call.entrance().count_read(std::slice::from_ref(&record));
                     Some(event(&decoder, partition, &record, &id_of(&position)))
                 } else {
                     skipped.is_multiple_of(POSITION_EVERY).then(|| Event::default().id(id_of(&position)))
@@ -76,39 +110,39 @@ pub(super) async fn topic(request: Arc<HttpCall>) -> Result<Answer, Problem> {
         stream::iter(gap.into_iter().chain(event).map(Ok::<_, Infallible>))
     });
     let events = stream::once(future::ready(Ok(begin))).chain(events);
-    let response = Sse::new(events).keep_alive(KeepAlive::new().interval(KEEP_ALIVE)).into_response();
+
     // A proxy that compresses the response would hold events back, too.
-    let response = Answer::raw(response).header(header::CACHE_CONTROL, "no-cache, no-transform");
-    Ok(response.header(ACCEL_BUFFERING, "no"))
+    let unbuffered = [(header::CACHE_CONTROL, "no-cache, no-transform"), (ACCEL_BUFFERING, "no")];
+    Ok((unbuffered, Sse::new(events).keep_alive(KeepAlive::new().interval(KEEP_ALIVE))).into_response())
 }
 
-async fn read_request(request: &HttpCall, log: &Log, topic: &str) -> Result<StreamRequest, Problem> {
+async fn read_request(
+    query: StreamQuery,
+    headers: &HeaderMap,
+    log: &Log,
+    topic: &str,
+) -> Result<StreamRequest, Problem> {
     let found = log.find_topic(topic).map_err(|error| of_topic(topic, &error))?;
     let topic_id = found.id;
     let count = u32::try_from(found.partitions.len()).unwrap_or(u32::MAX);
-    let partitions = match request.query("partition") {
+    let partitions = match query.partition {
         None => (0..count).collect(),
-        Some(text) => {
-            let partition = text.parse().map_err(|_| Problem::malformed("partition", "expected a number"))?;
-            if partition >= count {
-                return Err(Problem::rule("partition", format!("{topic} has {count} partitions, from 0")));
-            }
-            vec![partition]
-        }
+        Some(partition) if partition < count => vec![partition],
+        Some(_) => return Err(Problem::rule("partition", format!("{topic} has {count} partitions, from 0"))),
     };
     let only = match &partitions[..] {
         [only] => Some(*only),
         _ => None,
     };
-    let key = request.query("key").map(str::to_owned);
+
     let read = |name: &str, text| {
         let malformed = || Problem::malformed(name, "expected an offset, or PARTITION:OFFSET pairs such as 0:17,1:20");
         let is_here = |position: &Position| position.is_within(&partitions);
         Position::parse(text, only).filter(is_here).ok_or_else(malformed)
     };
     // A client that has received nothing yet may send an empty id.
-    let seen = request.header("last-event-id").filter(|seen| !seen.is_empty());
-    let position = match (seen, request.query("from")) {
+    let seen = headers.get("last-event-id").and_then(|id| id.to_str().ok()).filter(|seen| !seen.is_empty());
+    let position = match (seen, query.from.as_deref()) {
         (Some(seen), _) => {
             let (seen, restore_id) = split_restore_id(seen);
             // A client that stores only offsets sends no topic id, and no restore id.
@@ -135,9 +169,10 @@ async fn read_request(request: &HttpCall, log: &Log, topic: &str) -> Result<Stre
             position
         }
     };
+
     let field = if seen.is_some() { "Last-Event-ID" } else { "from" };
     check_not_past_end(log, topic, &partitions, &position, field).await?;
-    Ok(StreamRequest { partitions, only, topic_id, position, key })
+    Ok(StreamRequest { partitions, only, topic_id, position, key: query.key })
 }
 
 /// Refuses a position after records that a restore has lost. The client would miss the new records at their offsets.

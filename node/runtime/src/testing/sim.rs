@@ -495,15 +495,11 @@ impl SimServices {
             let mut all = BTreeMap::new();
             let partitions = services.partitions(S::NAME).ok_or_else(|| LogError::UnknownTopic(S::NAME.into()))?;
             for partition in 0..partitions {
-                let mut after = String::new();
-                loop {
-                    let (aggregates, more) =
-                        services.scan::<S>(partition, "", &after, 1000, Consistency::Stale).await?.value;
-                    after = aggregates.last().map_or(after, |(key, _)| key.clone());
-                    all.extend(aggregates);
-                    if !more {
-                        break;
-                    }
+                let mut next = Some(String::new());
+                while let Some(after) = next {
+                    let page = services.scan::<S>(partition, "", &after, 1000, Consistency::Stale).await?.value;
+                    all.extend(page.rows.into_iter().map(|row| (row.key, row.state)));
+                    next = page.next;
                 }
             }
             Ok::<_, LogError>(all)

@@ -1,13 +1,16 @@
 //! HTTP routes of customer accounts and their events.
 use super::rules::Account;
 use crate::{
-    dates, money,
+    dates, ids, money,
     order::rules::{StatusNames, order_ref},
 };
-use axum::http::HeaderName;
-use corduroy_node::{
-    http::{Answer, Call, HttpCall, Problem, pages},
-    service::At,
+use corduroy::{
+    axum::{
+        http::HeaderName,
+        response::{IntoResponse as _, Response},
+    },
+    http::Paging,
+    prelude::*,
 };
 use corduroy_shop_proto::{
     account::{self as pb, command::Command, event::Event},
@@ -15,15 +18,41 @@ use corduroy_shop_proto::{
 };
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use std::sync::Arc;
 
 /// Sequence number of the first available event of a customer.
 const FIRST: HeaderName = HeaderName::from_static("corduroy-first");
 
+pub(crate) fn routes() -> Routes {
+    let show = get(show)
+        .summary("Get a customer's balance, orders and vouchers")
+        .json::<AccountJson<'_>>(StatusCode::OK, "the account; it may lag behind the latest events")
+        .refuses(&["unknown-user"]);
+    let events = get(events)
+        .summary("List a customer's events. The key of an event is its sequence number")
+        .query::<Paging>()
+        .json::<Vec<EventJson>>(
+            StatusCode::OK,
+            "one page of the list; Corduroy-First has the first available sequence number",
+        )
+        .refuses(&["unknown-user"]);
+    let set_profile = put(set_profile)
+        .summary("Set a customer's name and contact")
+        .body::<Profile>()
+        .example(r#"{"displayName":"Ada","contact":"ada@example.com"}"#)
+        .json::<ProfileJson>(StatusCode::OK, "the updated profile")
+        .refuses(&["unknown-user", "rule-violated"]);
+
+    Routes::new()
+        .route("/accounts/{customer}", show)
+        .route("/accounts/{customer}/events", events)
+        .needs(Right::Read("account"))
+        .route("/accounts/{customer}/profile", set_profile.needs(Right::Write("account")))
+}
+
 /// An account in JSON. The balance is in cents.
 #[derive(Debug, Serialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
-pub(crate) struct AccountJson<'a> {
+struct AccountJson<'a> {
     customer_id: &'a str,
     balance: i64,
     orders: Vec<OrderJson<'a>>,
@@ -55,7 +84,7 @@ impl<'a> OrderJson<'a> {
 /// An event in JSON.
 #[derive(Debug, Serialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
-pub(crate) struct EventJson {
+struct EventJson {
     customer_id: String,
     seq: u64,
     /// Log time of the source event; for a command to the account itself, of the event.
@@ -76,8 +105,8 @@ struct Source {
 }
 
 impl EventJson {
-    fn of(at: At, event: pb::CustomerEvent) -> Self {
-        let time = event.source.as_ref().map_or(at.time.0, |source| source.time);
+    fn of(time: Timestamp, event: pb::CustomerEvent) -> Self {
+        let time = event.source.as_ref().map_or(time.0, |source| source.time);
         let source =
             event.source.map(|pb::Source { topic, partition, offset, .. }| Source { topic, partition, offset });
         EventJson {
@@ -96,24 +125,17 @@ impl EventJson {
 /// The body of a request that sets a profile.
 #[derive(Debug, Default, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
-pub(crate) struct Profile {
+struct Profile {
     display_name: Option<String>,
     contact: Option<String>,
 }
 
 #[derive(Debug, Serialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
-pub(crate) struct ProfileJson<'a> {
-    customer_id: &'a str,
+struct ProfileJson {
+    customer_id: String,
     display_name: Option<String>,
     contact: Option<String>,
-}
-
-/// The account of a customer, or the problem `unknown-user`.
-pub(crate) async fn get_account(call: &Call, customer: &str) -> Result<pb::Account, Problem> {
-    // Accounts lag behind payment. The reply must include all events that the caller has seen.
-    call.wait_for_sources::<Account>(call.partition_of::<Account>(customer)?).await?;
-    call.get::<Account>(customer).await?.ok_or_else(|| Problem::unknown("user", customer))
 }
 
 #[derive(Debug, Serialize, JsonSchema)]
@@ -123,72 +145,58 @@ struct VoucherJson {
     redeemed: bool,
 }
 
-pub(crate) async fn find(request: Arc<HttpCall>) -> Result<Answer, Problem> {
-    let customer_id = request.id("customer")?;
-    let account = get_account(&request.call, customer_id).await?;
-    let voucher = |pb::Voucher { code, value, redeemed }: &pb::Voucher| VoucherJson {
-        code: code.clone(),
-        value: money::show(*value),
-        redeemed: *redeemed,
-    };
-    Ok(Answer::json(&AccountJson {
-        customer_id,
+impl VoucherJson {
+    fn of(voucher: &pb::Voucher) -> Self {
+        VoucherJson { code: voucher.code.clone(), value: money::show(voucher.value), redeemed: voucher.redeemed }
+    }
+}
+
+/// The account of a customer, or the problem `unknown-user`.
+async fn account(accounts: &Caller<Account>, customer: &str) -> Result<pb::Account, Problem> {
+    // Accounts lag behind payment. The reply must include all events that the client has seen.
+    accounts.catch_up(ids::id("customer", customer)?).await?;
+    accounts.get(customer).await?.ok_or_else(|| Problem::unknown("user", customer))
+}
+
+async fn show(accounts: Caller<Account>, Path(customer): Path<String>) -> Result<Response, Problem> {
+    let account = account(&accounts, &customer).await?;
+    let json = AccountJson {
+        customer_id: &customer,
         balance: account.balance,
         orders: account.orders.iter().map(OrderJson::of).collect(),
-        vouchers: account.vouchers.iter().map(voucher).collect(),
+        vouchers: account.vouchers.iter().map(VoucherJson::of).collect(),
         seq: account.seq,
-    }))
+    };
+    Ok(Json(json).into_response())
 }
 
-/// A page of a customer's events.
-pub(crate) struct Events {
-    pub events: Vec<(At, pb::CustomerEvent)>,
-    /// Sequence number of the first available event.
-    pub first: u64,
-    /// Sequence number of the last event on this page, if there are more after it.
-    pub next: Option<u64>,
-}
+/// Lists the events of a customer. The account has the offsets of the latest ones, and the log has the events.
+async fn events(accounts: Caller<Account>, Path(customer): Path<String>, paging: Paging) -> Result<Response, Problem> {
+    let after = if paging.after().is_empty() { Ok(0) } else { paging.after().parse::<u64>() };
+    let after = after.map_err(|_| Problem::malformed("after", "expected the sequence number of an event"))?;
+    let account = account(&accounts, &customer).await?;
 
-pub(crate) async fn events(request: Arc<HttpCall>) -> Result<Answer, Problem> {
-    let after =
-        request.query("after").filter(|after| !after.is_empty()).map_or(Some(0), |after| after.parse::<u64>().ok());
-    let after = after.ok_or_else(|| Problem::malformed("after", "expected the sequence number of an event"))?;
-    let Events { events, first, next } =
-        events_of(&request.call, request.id("customer")?, after, pages::limit(&request)?).await?;
-    let json: Vec<_> = events.into_iter().map(|(at, event)| EventJson::of(at, event)).collect();
-    Ok(pages::answer(&request, &(json, next.map(|next| next.to_string()))).header(FIRST, &first.to_string()))
-}
-
-/// At most `limit` events of a customer after a sequence number. The account has the offsets of the latest events; the
-/// events are read from the log.
-pub(crate) async fn events_of(call: &Call, customer: &str, after: u64, limit: usize) -> Result<Events, Problem> {
-    let account = get_account(call, customer).await?;
-    let kept = u64::try_from(account.offsets.len()).unwrap_or(u64::MAX);
-    let first = account.seq.saturating_sub(kept).saturating_add(1);
+    let first = account.seq.saturating_sub(account.offsets.len() as u64).saturating_add(1);
     let skipped = usize::try_from(after.saturating_add(1).saturating_sub(first)).unwrap_or(usize::MAX);
-    let wanted: Vec<u64> = account.offsets.iter().copied().skip(skipped).take(limit).collect();
-    let mut events = Vec::new();
-    if !wanted.is_empty() {
-        let found = call.events::<Account>(call.partition_of::<Account>(customer)?, wanted).await?;
-        events.extend(found.into_iter().filter_map(|(at, event)| match event.event {
-            Some(Event::Customer(event)) => Some((at, event)),
-            Some(Event::Seeded(_)) | None => None,
-        }));
-    }
-    let next = events.last().map(|(_, last)| last.seq).filter(|last| *last < account.seq);
-    Ok(Events { events, first, next })
+    let offsets = Vec::from_iter(account.offsets.into_iter().skip(skipped).take(paging.limit() as usize));
+    let found = if offsets.is_empty() { Vec::new() } else { accounts.events(&customer, offsets).await? };
+
+    let events = Vec::from_iter(found.into_iter().filter_map(|found| match found.data.event? {
+        Event::Customer(event) => Some(EventJson::of(found.time, event)),
+        Event::Seeded(_) => None,
+    }));
+    let next = events.last().filter(|last| last.seq < account.seq).map(|last| last.seq.to_string());
+    Ok(([(FIRST, first)], paging.respond(events, next)).into_response())
 }
 
-pub(crate) async fn set_profile(request: Arc<HttpCall>) -> Result<Answer, Problem> {
-    let customer_id = request.id("customer")?;
-    let Profile { display_name, contact } = request.json()?;
-    let pb::Profile { display_name, contact } =
-        update_profile(&request.call, customer_id, pb::Profile { display_name, contact }).await?;
-    Ok(Answer::json(&ProfileJson { customer_id, display_name, contact }))
-}
+async fn set_profile(
+    accounts: Caller<Account>,
+    Path(customer): Path<String>,
+    Json(Profile { display_name, contact }): Json<Profile>,
+) -> Result<Json<ProfileJson>, Problem> {
+    let command = pb::Command { command: Some(Command::SetProfile(pb::Profile { display_name, contact })) };
+    let reply = accounts.send(ids::id("customer", &customer)?, &command).await?;
 
-/// Sets the display name and the contact of a customer.
-pub(crate) async fn update_profile(call: &Call, customer: &str, profile: pb::Profile) -> Result<pb::Profile, Problem> {
-    let command = pb::Command { command: Some(Command::SetProfile(profile)) };
-    Ok(call.command::<Account>(customer, &command).await?.profile.unwrap_or_default())
+    let pb::Profile { display_name, contact } = reply.profile.unwrap_or_default();
+    Ok(Json(ProfileJson { customer_id: customer, display_name, contact }))
 }

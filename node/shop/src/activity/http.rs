@@ -1,22 +1,35 @@
 //! HTTP routes of activity.
 use super::rules::{Activity, with_number};
-use crate::{dates, order::rules::Order};
-use axum::http::HeaderName;
-use corduroy_node::http::{Answer, Call, HttpCall, Problem};
-use corduroy_proto::runtime::Position;
+use crate::dates;
+use corduroy::{
+    axum::{
+        http::HeaderName,
+        response::{IntoResponse as _, Response},
+    },
+    prelude::*,
+};
 use corduroy_shop_proto::activity as pb;
-use futures::future;
 use schemars::JsonSchema;
 use serde::Serialize;
-use std::sync::Arc;
 
 /// Header with the number of order events that are not counted yet.
 const LAG: HeaderName = HeaderName::from_static("corduroy-lag");
 
+pub(crate) fn routes() -> Routes {
+    let of_day = get(of_day)
+        .needs(Right::Read("activity"))
+        .summary("Get daily event counts (UTC)")
+        .json::<Vec<CounterJson<'_>>>(
+            StatusCode::OK,
+            "the counts; Corduroy-Lag has the number of events not counted yet",
+        );
+    Routes::new().route("/activities/{date}", of_day)
+}
+
 /// A counter in responses.
 #[derive(Debug, Serialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
-pub(crate) struct CounterJson<'a> {
+struct CounterJson<'a> {
     activity_date: &'a str,
     activity_type_code: String,
     activity_type_name: String,
@@ -25,42 +38,27 @@ pub(crate) struct CounterJson<'a> {
 
 impl<'a> CounterJson<'a> {
     fn of(activity_date: &'a str, counter: &pb::Counter) -> Self {
-        let (activity_type_code, activity_type_name) = type_of(counter);
-        CounterJson { activity_date, activity_type_code, activity_type_name, quantity: counter.quantity }
+        // During an upgrade, other nodes may count types that this build does not know.
+        let known = with_number(counter.r#type);
+        let unknown = || format!("TYPE_{}", counter.r#type);
+        CounterJson {
+            activity_date,
+            activity_type_code: known.map_or_else(unknown, |known| known.code.to_owned()),
+            activity_type_name: known.map_or_else(unknown, |known| known.name.to_owned()),
+            quantity: counter.quantity,
+        }
     }
 }
 
-/// Code and name of the type that a counter counts.
-pub(crate) fn type_of(counter: &pb::Counter) -> (String, String) {
-    let known = with_number(counter.r#type);
-    // During an upgrade, other nodes may count types that this build does not know.
-    let text = |known: Option<&str>| known.map_or_else(|| format!("TYPE_{}", counter.r#type), str::to_owned);
-    (text(known.map(|known| known.code)), text(known.map(|known| known.name)))
-}
+async fn of_day(activity: Caller<Activity>, Path(day): Path<String>) -> Result<Response, Problem> {
+    if dates::show_day(dates::parse_day("date", &day)?).is_none_or(|shown| shown != day) {
+        return Err(Problem::malformed("date", format!("invalid date {day:?}: expected a date such as 2026-11-27")));
+    }
 
-pub(crate) async fn of_day(request: Arc<HttpCall>) -> Result<Answer, Problem> {
-    let day = request.param("date");
-    let (counters, lag) = counters_of(&request.call, "date", day).await?;
-    let rows: Vec<_> = counters.iter().map(|counter| CounterJson::of(day, counter)).collect();
-    Ok(Answer::json(&rows).header(LAG, &lag.to_string()))
-}
+    // The counters are read last, so they include at least what the lag says.
+    let lag = activity.lag(&day).await?;
+    let counted = activity.get(&day).await?.unwrap_or_default();
 
-/// The counters of a day, and the number of order events that are not counted yet. `text` is the day, such as
-/// `2020-07-01`. `path` is its field in the request, for errors.
-pub(crate) async fn counters_of(call: &Call, path: &str, text: &str) -> Result<(Vec<pb::Counter>, u64), Problem> {
-    let day = dates::show_day(dates::parse_day(path, text)?).filter(|day| day == text);
-    let malformed = || format!("invalid date {text:?}: expected a date such as 2026-11-27");
-    let day = day.ok_or_else(|| Problem::malformed(path, malformed()))?;
-    // The order of these reads matters. The counters include at least the events before the read positions, and the
-    // ends of the topics are read last. So the lag is never too small.
-    let read = call.source_positions::<Activity>(call.partition_of::<Activity>(&day)?).await?;
-    let counted = call.get::<Activity>(&day).await?.unwrap_or_default();
-    let ends =
-        future::try_join_all((0..call.partitions::<Order>()?).map(|partition| call.end::<Order>(partition))).await?;
-    let read = |end: &Position| {
-        let of_this = read.iter().find(|read| read.topic == end.topic && read.partition == end.partition);
-        of_this.map_or(0, |read| read.offset)
-    };
-    let lag = ends.iter().fold(0_u64, |lag, end| lag.saturating_add(end.offset.saturating_sub(read(end))));
-    Ok((counted.counters, lag))
+    let rows = Vec::from_iter(counted.counters.iter().map(|counter| CounterJson::of(&day, counter)));
+    Ok(([(LAG, lag)], Json(rows)).into_response())
 }

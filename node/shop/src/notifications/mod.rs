@@ -8,5 +8,5 @@ mod socket;
 
 pub(crate) use self::{
     refused_orders::{RefusedOrder, RefusedOrders},
-    socket::notifications,
+    socket::routes,
 };

@@ -3,21 +3,27 @@ use super::{
     notification::{Filter, Notification},
     refused_orders::{RefusedOrder, RefusedOrders},
 };
-use crate::order::rules::subjects;
-use axum::extract::ws::{CloseFrame, Message, Utf8Bytes, WebSocket, close_code};
-use corduroy_log::{Consistency, Log, LogError};
-use corduroy_node::{
-    access::Right,
-    http::{Answer, HttpCall, Problem, consistency},
+use crate::order::rules::{Order, subjects};
+use corduroy::{
+    axum::{
+        extract::ws::{
+            CloseFrame, Message, Utf8Bytes, WebSocket, WebSocketUpgrade, close_code,
+            rejection::WebSocketUpgradeRejection,
+        },
+        response::{IntoResponse as _, Response},
+    },
+    log::{Consistency, Log, LogError},
+    prelude::*,
     service::partition_of,
     streams::{
-        self, Position, access_lost, check_not_lost, check_not_past_end, ends, node_stopping, split_restore_id,
-        with_restore_id,
+        self, Position, check_not_lost, check_not_past_end, ends, node_stopping, split_restore_id, with_restore_id,
     },
 };
 use futures::StreamExt as _;
+use schemars::JsonSchema;
+use serde::Deserialize;
 use serde_json::json;
-use std::{collections::VecDeque, pin::pin, sync::Arc, time::Duration};
+use std::{collections::VecDeque, pin::pin};
 use tokio::{
     sync::broadcast::Receiver,
     time::{interval, timeout},
@@ -46,36 +52,71 @@ struct NotificationStream {
     waiting: VecDeque<Notification>,
 }
 
-pub(crate) async fn notifications(request: Arc<HttpCall>) -> Result<Answer, Problem> {
-    let log = request.call.log()?.clone();
-    let stream = open_stream(&request, &log).await?;
-    let upgrade = request.upgrade().ok_or_else(|| Problem::malformed("Upgrade", "expected a WebSocket request"))?;
-    // A client that disconnects before the first notification can resume here, too.
-    let begin = stream.show_position();
-    let refused = request.call.shared::<RefusedOrders>().cloned().unwrap_or_default().subscribe();
-    let upgrade = upgrade.max_message_size(MAX_MESSAGE).max_frame_size(MAX_MESSAGE);
-    let lost = access_lost(request, stream.topic.to_owned());
-    let answer = upgrade.on_upgrade(move |socket| serve(socket, stream, refused, log, lost));
-    Ok(Answer::raw(answer).header(consistency::POSITION, &begin))
+pub(crate) fn routes(refused: RefusedOrders) -> Routes {
+    // The handler checks the right to the topic that it reads.
+    let notifications = get(notifications)
+        .signed_in()
+        .summary("Stream notifications about orders over a WebSocket")
+        .query::<NotificationQuery>()
+        .media("application/json")
+        .response(StatusCode::SWITCHING_PROTOCOLS, "messages; `after` resumes the stream")
+        .refuses(&["no-longer-kept", "rule-violated"]);
+    Routes::new().route("/notifications", notifications).alias("/ws", "/notifications").with_state(refused)
 }
 
-async fn open_stream(request: &HttpCall, log: &Log) -> Result<NotificationStream, Problem> {
-    let mut filter = Filter {
-        customer: request.query("customer").map(str::to_owned),
-        order: request.query("order").map(str::to_owned),
-        ..Filter::default()
-    };
-    for name in request.query("subjects").into_iter().flat_map(|names| names.split(',')) {
+#[derive(Deserialize, JsonSchema)]
+struct NotificationQuery {
+    /// Only messages for this customer, numbered without gaps by `seq`.
+    customer: Option<String>,
+    /// Only messages about this order.
+    order: Option<String>,
+    /// Only these subjects, by name or alias, such as ORDER_FINALISED_SUCCESS,PAYMENT_PROCESSED_ERROR.
+    subjects: Option<String>,
+    /// Only messages after this id or position.
+    after: Option<String>,
+    /// `reservation`: only the four messages of a reservation.
+    profile: Option<String>,
+}
+
+async fn notifications(
+    orders: Caller<Order>,
+    State(refused): State<RefusedOrders>,
+    Query(query): Query<NotificationQuery>,
+    upgrade: Result<WebSocketUpgrade, WebSocketUpgradeRejection>,
+) -> Result<Response, Problem> {
+    let log = orders.services().log()?.clone();
+    let stream = open_stream(&orders, query, &log).await?;
+    let upgrade = upgrade.map_err(|_| Problem::malformed("Upgrade", "expected a WebSocket request"))?;
+
+    // A client that disconnects before the first notification can resume here, too.
+    let begin = [("corduroy-position", stream.show_position())];
+    let refused = refused.subscribe();
+    let upgrade = upgrade.max_message_size(MAX_MESSAGE).max_frame_size(MAX_MESSAGE);
+    let response = upgrade.on_upgrade(async move |socket| {
+        let access_lost = orders.access_lost(Right::Read(stream.topic));
+        serve(socket, stream, refused, log, access_lost).await;
+    });
+    Ok((begin, response).into_response())
+}
+
+async fn open_stream(
+    orders: &Caller<Order>,
+    query: NotificationQuery,
+    log: &Log,
+) -> Result<NotificationStream, Problem> {
+    let mut filter = Filter { customer: query.customer, order: query.order, ..Filter::default() };
+    for name in query.subjects.iter().flat_map(|names| names.split(',')) {
         let subject = subjects::find(name.trim());
         filter.subjects.push(subject.ok_or_else(|| Problem::rule("subjects", format!("unknown subject {name}")))?.name);
     }
-    match request.query("profile") {
+    match query.profile.as_deref() {
         None => {}
         Some("reservation") => filter.reservation = true,
         Some(_) => return Err(Problem::rule("profile", "unknown profile: expected reservation")),
     }
+
     let topic = if filter.customer.is_some() { "account" } else { "order" };
-    request.call.principal().require(Right::Read(topic))?;
+    orders.require(Right::Read(topic))?;
     let count = log.topic(topic).map_or(0, |found| u32::try_from(found.partitions.len()).unwrap_or(u32::MAX));
     if count == 0 {
         return Err(Problem::new("no-quorum", format!("topic {topic} does not exist")).with("partition", topic));
@@ -85,7 +126,8 @@ async fn open_stream(request: &HttpCall, log: &Log) -> Result<NotificationStream
         Some(customer) => vec![partition_of(customer, count)],
         None => (0..count).collect(),
     };
-    let (position, partial) = match request.query("after") {
+
+    let (position, partial) = match query.after.as_deref() {
         None => (ends(log, topic, &partitions).await?, None),
         Some(text) => {
             let (text, restore_id) = split_restore_id(text);
@@ -104,6 +146,7 @@ async fn open_stream(request: &HttpCall, log: &Log) -> Result<NotificationStream
             (position, partial)
         }
     };
+
     let records = streams::follow(log, topic, &partitions, &position, streams::OnTrim::Fail);
     let records = records.map_err(|error| Problem::of_read(&error, topic))?;
     let restore_id = log.restore_id().map_err(|error| Problem::of_read(&error, topic))?;

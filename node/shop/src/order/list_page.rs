@@ -3,7 +3,7 @@ use crate::money::Rate;
 use askama::Template;
 use axum::{body::Bytes, extract::Path, http::Method, response::Response};
 use corduroy_node::{
-    console::{List, PageRequest, ROWS, UtcTime, field},
+    console::{FormToken, List, PageRequest, ROWS, UtcTime, field},
     http::escaped,
 };
 use serde::Deserialize;
@@ -18,6 +18,7 @@ const STATUSES: [&str; 5] = ["New", "Pending", "Placed", "Fulfilled", "Cancelled
 #[derive(Template)]
 #[template(path = "orders.html")]
 struct Page {
+    form_token: FormToken,
     list: List<Order>,
     /// The list contains the recently changed orders, not search results.
     is_latest: bool,
@@ -64,7 +65,16 @@ pub(crate) async fn page(request: PageRequest) -> Response {
         let may_add = request.may(Method::POST, "/orders/value").await;
         let may_deliver = request.may(Method::POST, "/orders/deliver/any").await;
         let [customer, status] = [customer, status].map(|value| value.unwrap_or_default().to_owned());
-        Ok(Page { list, is_latest, customer, status, may_add, may_deliver, key: Uuid::new_v4() })
+        Ok(Page {
+            list,
+            is_latest,
+            customer,
+            status,
+            may_add,
+            may_deliver,
+            key: Uuid::new_v4(),
+            form_token: request.form_token(),
+        })
     };
     request.show("Orders", content.await)
 }
@@ -93,7 +103,16 @@ mod tests {
             let customer = String::new();
             let status = String::new();
             let key = Uuid::nil();
-            let page = Page { list, is_latest: true, customer, status, may_add, may_deliver, key };
+            let page = Page {
+                list,
+                is_latest: true,
+                customer,
+                status,
+                may_add,
+                may_deliver,
+                key,
+                form_token: FormToken::default(),
+            };
             let page = page.render().expect("a page");
             assert_eq!(page.contains("action=\"/add-order\""), may_add, "{page}");
             assert_eq!(page.contains("action=\"/mark-as-delivered/7\""), may_deliver, "{page}");

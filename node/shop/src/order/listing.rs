@@ -3,19 +3,24 @@
 //! Seeded orders are not stored until they change. They are computed here, and merged with the stored orders.
 use super::{
     json::{Detail, Summary},
+    lookup::{self, as_order, into_order},
     rules::{Order, StatusNames, day_of, of_customer as by_customer, of_day, of_status},
 };
 use crate::{dates, ids, latest};
-use corduroy_node::{
-    http::{Answer, Call, Chunk, HttpCall, Page, Problem, pages},
-    service::{Service, partition_of},
+use corduroy::{
+    Service,
+    axum::response::{IntoResponse as _, Response},
+    http::Paging,
+    prelude::*,
+    service::{Row, partition_of},
 };
-use corduroy_shop_proto::order::{self as pb, Status, state::State};
+use corduroy_shop_proto::order::{self as pb, Status};
 use futures::future;
-use serde::Serialize;
-use std::{collections::BTreeMap, ops::RangeInclusive, sync::Arc};
+use schemars::JsonSchema;
+use serde::Deserialize;
+use std::{collections::BTreeMap, ops::RangeInclusive};
 
-/// Maximum number of seeded orders that are computed for one chunk.
+/// Maximum number of seeded orders that are computed for one read.
 const MAX_SEEDED: usize = 20_000;
 /// Maximum number of days that are looked up one by one. For more days it is faster to scan all orders.
 const MAX_DAYS: u64 = 31;
@@ -23,55 +28,110 @@ const MAX_DAYS: u64 = 31;
 const STATUSES: [&str; 10] =
     ["New", "Pending", "Placed", "Fulfilled", "Cancelled", "open", "reserving", "releasing", "confirmed", "delivered"];
 
-pub(crate) async fn all(request: Arc<HttpCall>) -> Result<Answer, Problem> {
-    Ok(answer(&request, &queried(&request).await?, Summary::of))
+pub(crate) fn routes() -> Routes {
+    const ONE_PAGE: &str = "one page of the list";
+    let list = get(list)
+        .summary("List orders")
+        .query::<Paging>()
+        .query::<OrderQuery>()
+        .json::<Vec<Summary<'_>>>(StatusCode::OK, ONE_PAGE);
+    let in_detail = get(in_detail)
+        .summary("List orders with all details")
+        .query::<Paging>()
+        .query::<OrderQuery>()
+        .json::<Vec<Detail<'_>>>(StatusCode::OK, ONE_PAGE);
+    let of_customer = get(of_customer)
+        .summary("List the orders of a customer, ignoring case")
+        .query::<Paging>()
+        .json::<Vec<Summary<'_>>>(StatusCode::OK, ONE_PAGE);
+    let latest = latest::describe::<Detail<'_>>(get(latest)).summary("List recently changed orders");
+    let summary = get(summary)
+        .summary("Get the summary of an order")
+        .json::<Summary<'_>>(StatusCode::OK, "the order")
+        .refuses(&["unknown-order"]);
+
+    Routes::new()
+        .route("/orders", list)
+        .route("/orders/detail", in_detail)
+        .route("/orders/customer/{customer_ref}", of_customer)
+        .route("/orders/latest", latest)
+        .route("/orders/{order_ref}", summary)
+        .needs(Right::Read("order"))
 }
 
-/// The same orders as [`all`], with all details.
-pub(crate) async fn in_detail(request: Arc<HttpCall>) -> Result<Answer, Problem> {
-    Ok(answer(&request, &queried(&request).await?, Detail::of))
+#[derive(Deserialize, JsonSchema)]
+struct OrderQuery {
+    /// New, Pending, Placed, Fulfilled or Cancelled, ignoring case.
+    status: Option<String>,
+    /// Only orders of this customer, ignoring case.
+    customer: Option<String>,
+    /// Only confirmed orders that are not delivered.
+    #[schemars(with = "Option<bool>")]
+    undelivered: Option<String>,
+    /// Only orders placed on or after this day or time.
+    from: Option<String>,
+    /// Only orders placed on or before this day or time.
+    to: Option<String>,
 }
 
-pub(crate) async fn latest(request: Arc<HttpCall>) -> Result<Answer, Problem> {
-    let orders = latest::latest::<Order, _>(&request, |_, state| match state.state {
-        Some(State::Order(order)) => Some(order),
-        Some(State::Alias(_)) | None => None,
-    });
-    Ok(Answer::json(&orders.await?.iter().map(Detail::of).collect::<Vec<_>>()))
+impl OrderQuery {
+    fn filter(&self) -> Result<OrderFilter<'_>, Problem> {
+        ids::one_of("status", self.status.as_deref(), &STATUSES)?;
+        let undelivered = match self.undelivered.as_deref() {
+            None | Some("false") => false,
+            Some("true" | "") => true,
+            Some(_) => return Err(Problem::malformed("undelivered", "expected true or false")),
+        };
+        let from = self.from.as_ref().map_or(Ok(0), |text| dates::parse("from", text))?;
+        let to = self.to.as_ref().map_or(Ok(u64::MAX), |text| dates::parse_end("to", text))?;
+
+        Ok(OrderFilter {
+            customer: self.customer.as_deref(),
+            status: self.status.as_deref(),
+            undelivered,
+            dates: from..=to,
+        })
+    }
 }
 
-/// The page of orders that the query of the request asks for.
-async fn queried(request: &HttpCall) -> Result<Orders, Problem> {
-    let undelivered = match request.query("undelivered") {
-        None | Some("false") => false,
-        Some("true" | "") => true,
-        Some(_) => return Err(Problem::malformed("undelivered", "expected true or false")),
-    };
-    let (customer, status) = (request.query("customer"), request.query("status"));
-    let from = request.query("from").map_or(Ok(0), |text| dates::parse("from", text))?;
-    let to = request.query("to").map_or(Ok(u64::MAX), |text| dates::parse_end("to", text))?;
-    page_of(&request.call, &OrderFilter { customer, status, undelivered, dates: from..=to }, &Page::of(request)?).await
+async fn list(orders: Caller<Order>, Query(query): Query<OrderQuery>, paging: Paging) -> Result<Response, Problem> {
+    let page = page_of(&orders, &query.filter()?, &paging).await?;
+    Ok(paging.respond(Vec::from_iter(orders_in(&page).map(Summary::of)), page.next.clone()))
 }
 
-pub(crate) async fn of_customer(request: Arc<HttpCall>) -> Result<Answer, Problem> {
-    let filter = OrderFilter { customer: Some(request.param("customer_ref")), ..OrderFilter::default() };
-    Ok(answer(&request, &page_of(&request.call, &filter, &Page::of(&request)?).await?, Summary::of))
+async fn in_detail(
+    orders: Caller<Order>,
+    Query(query): Query<OrderQuery>,
+    paging: Paging,
+) -> Result<Response, Problem> {
+    let page = page_of(&orders, &query.filter()?, &paging).await?;
+    Ok(paging.respond(Vec::from_iter(orders_in(&page).map(Detail::of)), page.next.clone()))
 }
 
-pub(crate) async fn summary(request: Arc<HttpCall>) -> Result<Answer, Problem> {
-    Ok(Answer::json(&Summary::of(&super::lookup::order(&request, "order_ref").await?)))
+async fn of_customer(orders: Caller<Order>, Path(customer): Path<String>, paging: Paging) -> Result<Response, Problem> {
+    let page = page_of(&orders, &OrderFilter { customer: Some(&customer), ..OrderFilter::default() }, &paging).await?;
+    Ok(paging.respond(Vec::from_iter(orders_in(&page).map(Summary::of)), page.next.clone()))
+}
+
+async fn latest(orders: Caller<Order>, paging: Paging) -> Result<Response, Problem> {
+    let latest = latest::latest(&orders, &paging, |_, state| into_order(state)).await?;
+    Ok(Json(Vec::from_iter(latest.iter().map(Detail::of))).into_response())
+}
+
+async fn summary(orders: Caller<Order>, Path(order): Path<String>) -> Result<Response, Problem> {
+    Ok(Json(Summary::of(&lookup::order(&orders, "order_ref", &order).await?)).into_response())
 }
 
 /// Which orders a list contains. Default: all.
-pub(crate) struct OrderFilter<'a> {
+struct OrderFilter<'a> {
     /// Case is ignored.
-    pub customer: Option<&'a str>,
+    customer: Option<&'a str>,
     /// One of [`STATUSES`]. Case is ignored.
-    pub status: Option<&'a str>,
+    status: Option<&'a str>,
     /// Only confirmed orders that are not delivered yet.
-    pub undelivered: bool,
+    undelivered: bool,
     /// Range of the order date, in microseconds since 1970.
-    pub dates: RangeInclusive<u64>,
+    dates: RangeInclusive<u64>,
 }
 
 impl Default for OrderFilter<'_> {
@@ -125,87 +185,97 @@ enum Lookup {
     Status(&'static str),
 }
 
-/// One page of orders, and the id after which the next page begins, if there may be one.
-type Orders = (Vec<pb::Order>, Option<String>);
-
-fn answer<'o, T: Serialize>(
-    request: &HttpCall,
-    (orders, more): &'o Orders,
-    show: impl Fn(&'o pb::Order) -> T,
-) -> Answer {
-    pages::answer(request, &(orders.iter().map(show).collect::<Vec<_>>(), more.clone()))
+fn orders_in(page: &Page<pb::State>) -> impl Iterator<Item = &pb::Order> {
+    page.rows.iter().filter_map(|row| as_order(&row.state))
 }
 
 /// One page of the orders that match the filter.
-pub(crate) async fn page_of(call: &Call, filter: &OrderFilter<'_>, page: &Page) -> Result<Orders, Problem> {
-    ids::one_of("status", filter.status, &STATUSES)?;
-    let partitions = call.partitions::<Order>()?;
-    let Some(lookup) = filter.lookup() else { return Ok((Vec::new(), None)) };
-    let fetch = |partition, after, size| chunk(call, &lookup, partition, partitions, after, size);
-    page.collect(partitions, fetch, |order| filter.matches(order)).await
+async fn page_of(
+    orders: &Caller<Order>,
+    filter: &OrderFilter<'_>,
+    paging: &Paging,
+) -> Result<Page<pb::State>, Problem> {
+    let partitions = orders.partitions()?.end;
+    let Some(lookup) = &filter.lookup() else { return Ok(Page { rows: Vec::new(), next: None }) };
+
+    let fetch = |after: String, limit| async move {
+        let pages = (0..partitions).map(|partition| read_partition(orders, partition, lookup, &after, limit));
+        future::try_join_all(pages).await.map(Page::merge)
+    };
+    paging.fill(fetch, |state| as_order(state).is_some_and(|order| filter.matches(order))).await
 }
 
 /// Orders of a partition after an id, both stored and seeded ones.
-async fn chunk(
-    call: &Call,
-    lookup: &Lookup,
+async fn read_partition(
+    orders: &Caller<Order>,
     partition: u32,
-    partitions: u32,
-    after: String,
-    size: usize,
-) -> Result<Chunk<pb::Order>, Problem> {
+    lookup: &Lookup,
+    after: &str,
+    limit: u32,
+) -> Result<Page<pb::State>, Problem> {
     // The seeds are read first: if an order changes in the meantime, its stored state replaces the computed one.
-    let partition_state = call.partition_state::<Order>(partition).await?;
-    let limit = u32::try_from(size).unwrap_or(u32::MAX);
-    // Seeded orders are open until they change.
-    let seeded_status = StatusNames::of_status(Status::Open).s2;
-    let by: Vec<_> = match lookup {
-        Lookup::Customer(customer) => vec![by_customer(customer)],
-        // Only a scan by key shows which seeded orders have changed, so the index is used for their first status only
-        // if nothing was seeded.
-        Lookup::Status(name) if *name != seeded_status || partition_state.seeds.is_empty() => vec![of_status(name)],
-        Lookup::Days(days) if partition_state.seeds.is_empty() => days.clone().map(of_day).collect(),
-        Lookup::Status(_) | Lookup::Days(_) | Lookup::All => Vec::new(),
-    };
-    let (stored, mut horizon) = if by.is_empty() {
-        let (stored, more) = call.scan::<Order>(partition, "", &after, limit).await?;
-        let behind = stored.last().map(|(key, _)| skip_aliases(key)).filter(|_| more);
-        (stored, behind)
-    } else {
-        let found = by.iter().map(|by| call.find_in::<Order>(partition, by, &after, limit));
-        let found = future::try_join_all(found).await?;
-        let behind = found.iter().filter_map(|found| found.next.clone()).min();
-        (found.into_iter().flat_map(|found| found.aggregates).collect(), behind)
-    };
+    let seeds = orders.partition_state(partition).await?;
+    let entries = index_entries(lookup, !seeds.seeds.is_empty());
+    let stored = read_stored(&orders.in_partition(partition), &entries, after, limit).await?;
+
     let customer = match lookup {
         Lookup::Customer(customer) => Some(customer.as_str()),
         Lookup::Days(_) | Lookup::Status(_) | Lookup::All => None,
     };
-    let seeded = if customer.is_none() && !by.is_empty() { 0 } else { seeded_count(&partition_state, customer) };
-    let own = Decimals::new(seeded, after).filter(|key| partition_of(key, partitions) == partition);
-    let mut rows: BTreeMap<String, pb::Order> = BTreeMap::new();
+    let seeded = if customer.is_none() && !entries.is_empty() { 0 } else { seeded_count(&seeds, customer) };
+    let partitions = orders.partitions()?.end;
+    let own = Decimals::new(seeded, after.to_owned()).filter(|key| partition_of(key, partitions) == partition);
+
+    let mut states = BTreeMap::new();
+    let mut next = stored.next;
     let mut last = None;
     for (looked, key) in own.enumerate() {
-        if horizon.as_ref().is_some_and(|horizon| key > *horizon) {
+        if next.as_ref().is_some_and(|next| key > *next) {
             break;
         }
-        if rows.len() == size || looked == MAX_SEEDED {
-            horizon = last;
+        if states.len() == limit as usize || looked == MAX_SEEDED {
+            next = last;
             break;
         }
-        if let Some(State::Order(order)) = Order::seeded(&partition_state, &key, None).and_then(|state| state.state)
-            && customer.is_none_or(|customer| order.customer == customer)
+        if let Some(state) = Order::seeded(&seeds, &key, None)
+            && as_order(&state).is_some_and(|order| customer.is_none_or(|customer| order.customer == customer))
         {
-            rows.insert(key.clone(), order);
+            states.insert(key.clone(), state);
         }
         last = Some(key);
     }
-    for (key, state) in stored {
-        if let Some(State::Order(order)) = state.state {
-            rows.insert(key, order);
-        }
+
+    states.extend(stored.rows.into_iter().map(|row| (row.key, row.state)));
+    Ok(Page { rows: states.into_iter().map(|(key, state)| Row { key, state }).collect(), next })
+}
+
+/// The entries of the index that find the stored orders. Without any, all orders must be read.
+fn index_entries(lookup: &Lookup, has_seeds: bool) -> Vec<IndexKey> {
+    // Seeded orders are open until they change.
+    let seeded_status = StatusNames::of_status(Status::Open).s2;
+    match lookup {
+        Lookup::Customer(customer) => vec![by_customer(customer)],
+        // Only a scan by key shows which seeded orders have changed, so the index is used for their first status only
+        // if nothing was seeded.
+        Lookup::Status(name) if *name != seeded_status || !has_seeds => vec![of_status(name)],
+        Lookup::Days(days) if !has_seeds => days.clone().map(of_day).collect(),
+        Lookup::Status(_) | Lookup::Days(_) | Lookup::All => Vec::new(),
     }
-    Ok(Chunk { rows: rows.into_iter().collect(), horizon })
+}
+
+/// The stored orders that have one of these entries in the index, or all.
+async fn read_stored(
+    orders: &Caller<Order>,
+    entries: &[IndexKey],
+    after: &str,
+    limit: u32,
+) -> Result<Page<pb::State>, Problem> {
+    if entries.is_empty() {
+        let page = orders.list("", after, limit).await?;
+        return Ok(Page { next: page.next.as_deref().map(skip_aliases), ..page });
+    }
+    let pages = Vec::from_iter(entries.iter().map(|entry| orders.list_by(entry, after, limit)));
+    future::try_join_all(pages).await.map(Page::merge)
 }
 
 /// The number of ids that seeded orders may have: "0" to n-1. With a customer, only seeds that may contain this
@@ -217,7 +287,7 @@ fn seeded_count(partition: &pb::Partition, customer: Option<&str>) -> u64 {
     partition.seeds.iter().filter(|range| has(range)).map(|range| range.orders).max().unwrap_or_default()
 }
 
-/// The key after which the next chunk begins. After an alias, all others of its kind are skipped: there may be many,
+/// The key after which the next read begins. After an alias, all others of its kind are skipped: there may be many,
 /// they are next to each other, and none is an order.
 fn skip_aliases(key: &str) -> String {
     match key.split_once('/') {

@@ -1,24 +1,16 @@
-//! Finds the order or item that a request names. An order has an id, and a reference such as `OS000017-ORD`, which is
-//! read in upper and lower case.
+//! Finds the order that a request names. An order has an id, and a reference such as `OS000017-ORD`, which is read in
+//! upper and lower case.
 use super::rules::{Order, parse_ref, partition_of_ref, ref_key};
-use crate::stock::rules::Stock;
-use corduroy_node::http::{Call, HttpCall, Problem};
-use corduroy_shop_proto::{
-    order::{self as pb, state::State},
-    stock,
-};
+use crate::ids;
+use corduroy::{Caller, Problem};
+use corduroy_shop_proto::order::{self as pb, state::State};
 
-/// The id of the order that a path parameter names by id or reference. The order may not exist.
-pub(crate) async fn order_id(request: &HttpCall, name: &str) -> Result<String, Problem> {
-    order_id_of(&request.call, request.id(name)?).await
-}
-
-/// The id of the order with this id or reference. The order may not exist.
-pub(crate) async fn order_id_of(call: &Call, text: &str) -> Result<String, Problem> {
-    if let Some(number) = parse_ref(text) {
-        let partition = partition_of_ref(number, call.partitions::<Order>()?);
-        let found = call.get_in::<Order>(partition, &ref_key(number)).await?;
-        if let Some(State::Alias(id)) = found.and_then(|state| state.state) {
+/// The id of the order with this id or reference. The order may not exist. `field` names the text in the error.
+pub(crate) async fn order_id(orders: &Caller<Order>, field: &str, text: &str) -> Result<String, Problem> {
+    if let Some(number) = parse_ref(ids::id(field, text)?) {
+        // A client that may only change orders, or read deliveries, can name an order by its reference, too.
+        let partition = orders.unrestricted().in_partition(partition_of_ref(number, orders.partitions()?.end));
+        if let Some(State::Alias(id)) = partition.get(&ref_key(number)).await?.and_then(|state| state.state) {
             return Ok(id);
         }
     }
@@ -26,29 +18,29 @@ pub(crate) async fn order_id_of(call: &Call, text: &str) -> Result<String, Probl
     Ok(text.to_owned())
 }
 
-/// The order with this id.
-pub(crate) async fn order_of(call: &Call, id: &str) -> Result<Option<pb::Order>, Problem> {
-    Ok(match call.get::<Order>(id).await?.and_then(|state| state.state) {
-        Some(State::Order(order)) => Some(order),
-        Some(State::Alias(_)) | None => None,
-    })
+/// The order with this id or reference, if it exists.
+pub(crate) async fn find(orders: &Caller<Order>, field: &str, text: &str) -> Result<Option<pb::Order>, Problem> {
+    let id = order_id(orders, field, text).await?;
+    Ok(orders.get(&id).await?.and_then(into_order))
 }
 
-/// The order that a path parameter names by id or reference.
-pub(crate) async fn order(request: &HttpCall, name: &str) -> Result<pb::Order, Problem> {
-    order_named(&request.call, request.id(name)?).await
+/// The order with this id or reference, or the problem `unknown-order`.
+pub(crate) async fn order(orders: &Caller<Order>, field: &str, text: &str) -> Result<pb::Order, Problem> {
+    find(orders, field, text).await?.ok_or_else(|| Problem::unknown("order", text))
 }
 
-/// The order with this id or reference.
-pub(crate) async fn order_named(call: &Call, text: &str) -> Result<pb::Order, Problem> {
-    let id = order_id_of(call, text).await?;
-    order_of(call, &id).await?.ok_or_else(|| Problem::unknown("order", text))
+/// `None`: the state is that of an alias.
+pub(crate) fn as_order(state: &pb::State) -> Option<&pb::Order> {
+    match state.state.as_ref()? {
+        State::Order(order) => Some(order),
+        State::Alias(_) => None,
+    }
 }
 
-/// The item with this id.
-pub(crate) async fn item(call: &Call, id: &str) -> Result<Option<stock::Item>, Problem> {
-    Ok(match call.get::<Stock>(id).await?.and_then(|state| state.state) {
-        Some(stock::state::State::Item(item)) => Some(item),
-        Some(stock::state::State::Hold(_)) | None => None,
-    })
+/// As [`as_order`].
+pub(crate) fn into_order(state: pb::State) -> Option<pb::Order> {
+    match state.state? {
+        State::Order(order) => Some(order),
+        State::Alias(_) => None,
+    }
 }

@@ -3,7 +3,7 @@ use super::list_page::Order;
 use askama::Template;
 use axum::{extract::Path, http::Method, response::Response};
 use corduroy_node::{
-    console::{PageRequest, UtcTime},
+    console::{FormToken, PageRequest, UtcTime},
     http::escaped,
 };
 use serde::Deserialize;
@@ -11,6 +11,7 @@ use serde::Deserialize;
 #[derive(Template)]
 #[template(path = "order.html")]
 struct Page {
+    form_token: FormToken,
     detail: Detail,
     saga: Saga,
     may_deliver: bool,
@@ -58,7 +59,12 @@ pub(crate) async fn page(request: PageRequest, Path(order): Path<String>) -> Res
         let id = escaped(&order);
         let saga = request.get(&format!("/sagas/{id}")).await?;
         let may_deliver = request.may(Method::POST, &format!("/orders/deliver/{id}")).await;
-        Ok(Page { detail: request.get(&format!("/orders/detail/{id}")).await?, saga, may_deliver })
+        Ok(Page {
+            detail: request.get(&format!("/orders/detail/{id}")).await?,
+            saga,
+            may_deliver,
+            form_token: request.form_token(),
+        })
     };
     request.show("Order", content.await)
 }

@@ -1,28 +1,69 @@
 //! Places complete orders: for items that the checkout prices, for items with prices, or for an amount.
 use super::{
-    http as orders,
+    http::{place, send},
     json::{OrderAmounts, OrderWithTotals, Summary},
     lookup,
-    rules::order_ref,
+    rules::{Order, order_ref},
 };
 use crate::{
     dates, ids, money,
     notifications::{RefusedOrder, RefusedOrders},
 };
-use corduroy_node::http::{Answer, Call, HttpCall, Problem};
+use corduroy::{
+    axum::{
+        http::header,
+        response::{IntoResponse as _, Response},
+    },
+    http::RawBody,
+    prelude::*,
+};
 use corduroy_shop_proto::order as pb;
 use pb::{Kind, Line, command::Command};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
-use std::sync::Arc;
 
 /// Net amount of an order for which the request names none, in cents.
 pub(crate) const DEFAULT_NET: i64 = 15_000;
 
+pub(crate) fn routes(refused: RefusedOrders) -> Routes {
+    const ENVELOPE: &str = r#"{"data":{"id":"a-key","order":{"orderId":"7","customerId":"ada","totalPrice":20,
+        "totalQuantity":2,"items":[{"productId":"3","price":10,"quantity":2}]}}}"#;
+    let items = post(items)
+        .summary("Place an order for items. The checkout sets their prices")
+        .body::<ItemsRequest>()
+        .example(r#"{"customerRef":"ada","orderItems":[{"productId":"3","quantity":2}]}"#)
+        .json::<Summary<'_>>(StatusCode::CREATED, "placed")
+        .refuses(&["rule-violated"]);
+    let value = post(value)
+        .summary("Place a paid order for an amount. Default: 150.00")
+        .optional_body::<ValueRequest>()
+        .example(r#"{"netTotal":"150.00","customerId":"ada","orderDate":"2024-07-01T12:00:00Z"}"#)
+        .json::<OrderAmounts<'_>>(StatusCode::CREATED, "placed and confirmed")
+        .refuses(&["rule-violated"]);
+    let envelope = post(envelope)
+        .summary("Place an order with prices and start its checkout")
+        .body::<EnvelopeRequest>()
+        .example(ENVELOPE)
+        .json::<Envelope>(StatusCode::OK, "placed; the checkout has started")
+        .refuses(&["id-conflict", "rule-violated"]);
+    let with_totals = get(with_totals)
+        .summary("Get an order with its totals")
+        .json::<Wrapped<Wrapped<OrderWithTotals>>>(StatusCode::OK, "the order")
+        .refuses(&["unknown-order"]);
+
+    Routes::new()
+        .route("/orders", items)
+        .route("/orders/value", value)
+        .route("/order", envelope)
+        .needs(Right::Write("order"))
+        .route("/order/{id}", with_totals.needs(Right::Read("order")))
+        .with_state(refused)
+}
+
 #[derive(Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
-pub(crate) struct ItemsRequest {
+struct ItemsRequest {
     customer_ref: String,
     order_items: Vec<Item>,
     delivery: Option<String>,
@@ -37,34 +78,32 @@ struct Item {
 
 /// Notifies the subscribers of this node of an order that was refused because the request is invalid. No event records
 /// such an order.
-pub(crate) fn notify_refusal(call: &Call, problem: &Problem, order: &str, customer: &str) {
-    if problem.is("malformed") || problem.is("rule-violated") {
-        // The notification is buffered for slow subscribers. An invalid id is left out: it may be as long as a request.
-        let named = |text: &str| if ids::is_id(text) { text.to_owned() } else { String::new() };
-        let key = call.key().text().to_owned();
-        let order = named(order);
-        let customer = named(customer);
-        if let Some(refused) = call.shared::<RefusedOrders>() {
-            refused.publish(RefusedOrder { key, order, customer });
-        }
+fn notify_refusal(refused: &RefusedOrders, orders: &Caller<Order>, body: &RawBody, problem: &Problem) {
+    if !problem.is("malformed") && !problem.is("rule-violated") {
+        return;
     }
-}
 
-/// Calls [`notify_refusal`] with the ids in the body of the request, in any of its formats.
-fn notify_refusal_of_body(request: &HttpCall, problem: &Problem) {
-    let body: serde_json::Value = request.json().unwrap_or_default();
+    // The body can have any of the three formats.
+    let body: serde_json::Value = body.json().unwrap_or_default();
     let order = [&body["data"]["order"], &body["order"]].into_iter().find(|order| order.is_object()).unwrap_or(&body);
-    let text = |name: &str| order[name].as_str();
-    let customer = text("customerId").or_else(|| text("customerRef"));
-    notify_refusal(&request.call, problem, text("orderId").unwrap_or_default(), customer.unwrap_or_default());
+    refused.publish(RefusedOrder {
+        key: orders.idempotency_key().to_owned(),
+        order: valid_id(order["orderId"].as_str()),
+        customer: valid_id(order["customerId"].as_str().or(order["customerRef"].as_str())),
+    });
 }
 
-pub(crate) async fn items(request: Arc<HttpCall>) -> Result<Answer, Problem> {
-    place_items(&request).await.inspect_err(|problem| notify_refusal_of_body(&request, problem))
+/// Leaves an invalid id out. It may be as long as a request, and notifications are buffered for slow subscribers.
+fn valid_id(text: Option<&str>) -> String {
+    text.filter(|text| ids::is_id(text)).unwrap_or_default().to_owned()
 }
 
-async fn place_items(request: &HttpCall) -> Result<Answer, Problem> {
-    let asked: ItemsRequest = request.json()?;
+async fn items(orders: Caller<Order>, refused: State<RefusedOrders>, body: RawBody) -> Result<Response, Problem> {
+    place_items(&orders, &body).await.inspect_err(|problem| notify_refusal(&refused, &orders, &body, problem))
+}
+
+async fn place_items(orders: &Caller<Order>, body: &RawBody) -> Result<Response, Problem> {
+    let asked: ItemsRequest = body.json()?;
     let customer = ids::id("customerRef", &asked.customer_ref)?.to_owned();
     if asked.order_items.is_empty() {
         return Err(Problem::rule("orderItems", "expected at least one"));
@@ -74,107 +113,103 @@ async fn place_items(request: &HttpCall) -> Result<Answer, Problem> {
         ids::id(&format!("orderItems[{at}].productId"), &item.product_id)?;
         lines.push(Line { item: item.product_id, quantity: item.quantity, ..Line::default() });
     }
+
     let needs_delivery = is_delivered(asked.delivery.as_deref());
-    let place = pb::Place { customer, lines, needs_delivery, ..pb::Place::default() };
-    let placed = orders::place(&request.call, place).await;
+    let placed = place(orders, pb::Place { customer, lines, needs_delivery, ..pb::Place::default() }).await;
     let order = placed.map_err(|problem| problem.with_renamed_path("lines", "orderItems"))?;
-    let location = format!("/Orders/{}", order_ref(order.number));
-    Ok(Answer::json(&Summary::of(&order)).created(&location))
+
+    let location = [(header::LOCATION, format!("/Orders/{}", order_ref(order.number)))];
+    Ok((StatusCode::CREATED, location, Json(Summary::of(&order))).into_response())
 }
 
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
-pub(crate) struct ValueRequest {
+struct ValueRequest {
     net_total: Option<Box<RawValue>>,
     customer_id: Option<String>,
     order_date: Option<String>,
 }
 
-pub(crate) async fn value(request: Arc<HttpCall>) -> Result<Answer, Problem> {
-    place_value(&request).await.inspect_err(|problem| notify_refusal_of_body(&request, problem))
+async fn value(orders: Caller<Order>, refused: State<RefusedOrders>, body: RawBody) -> Result<Response, Problem> {
+    place_value(&orders, &body).await.inspect_err(|problem| notify_refusal(&refused, &orders, &body, problem))
 }
 
-async fn place_value(request: &HttpCall) -> Result<Answer, Problem> {
-    let asked: ValueRequest = request.json_or_default()?;
+async fn place_value(orders: &Caller<Order>, body: &RawBody) -> Result<Response, Problem> {
+    let asked = if body.0.is_empty() { ValueRequest::default() } else { body.json()? };
     let net = asked.net_total.map_or(Ok(DEFAULT_NET), |raw| money::of_json("netTotal", &raw))?;
     let net = ids::not_negative("netTotal", net)?;
     let customer = asked.customer_id.unwrap_or_default();
     ids::id_or_none("customerId", &customer)?;
     let order_date = asked.order_date.map(|text| dates::parse("orderDate", &text)).transpose()?;
-    let place = pb::Place { customer, kind: Kind::Value.into(), net, order_date, ..pb::Place::default() };
-    let placed = orders::place(&request.call, place).await;
-    let order = placed.map_err(|problem| problem.with_renamed_path("net", "netTotal"))?;
-    let location = format!("/orders/detail/{}", order.id);
-    Ok(Answer::json(&OrderAmounts::of(&order)).created(&location))
+
+    let wanted = pb::Place { customer, kind: Kind::Value.into(), net, order_date, ..pb::Place::default() };
+    let order = place(orders, wanted).await.map_err(|problem| problem.with_renamed_path("net", "netTotal"))?;
+
+    let location = [(header::LOCATION, format!("/orders/detail/{}", order.id))];
+    Ok((StatusCode::CREATED, location, Json(OrderAmounts::of(&order))).into_response())
 }
 
 /// The body of `POST /order`: an envelope, or an object with an envelope as `data`.
 #[derive(Deserialize, JsonSchema)]
-pub(crate) struct EnvelopeRequest {
+struct EnvelopeRequest {
     data: Option<Envelope>,
     id: Option<String>,
     order: Option<OrderWithTotals>,
 }
 
 #[derive(Deserialize, Serialize, JsonSchema)]
-pub(crate) struct Envelope {
+struct Envelope {
     id: String,
     order: OrderWithTotals,
 }
 
 /// Places an order with prices, and replies when its checkout has begun. The envelope's id is the idempotency key if
 /// the headers contain none.
-pub(crate) async fn envelope(request: Arc<HttpCall>) -> Result<Answer, Problem> {
-    place_envelope(&request).await.inspect_err(|problem| notify_refusal_of_body(&request, problem))
+async fn envelope(
+    orders: Caller<Order>,
+    refused: State<RefusedOrders>,
+    body: RawBody,
+) -> Result<Json<Envelope>, Problem> {
+    place_envelope(&orders, &body).await.inspect_err(|problem| notify_refusal(&refused, &orders, &body, problem))
 }
 
-async fn place_envelope(request: &HttpCall) -> Result<Answer, Problem> {
-    let Envelope { id, order } = match request.json()? {
+async fn place_envelope(orders: &Caller<Order>, body: &RawBody) -> Result<Json<Envelope>, Problem> {
+    let Envelope { id, order } = match body.json()? {
         EnvelopeRequest { data: Some(data), .. } => data,
         EnvelopeRequest { id: Some(id), order: Some(order), .. } => Envelope { id, order },
         EnvelopeRequest { id: None, .. } => return Err(Problem::malformed("", "missing field `id`")),
         EnvelopeRequest { .. } => return Err(Problem::malformed("", "missing field `order`")),
     };
-    request
-        .call
-        .set_default_key(&id)
-        .map_err(|_| Problem::malformed("id", "expected 1 to 255 visible ASCII characters"))?;
+    orders.set_default_key(&id).map_err(|_| Problem::malformed("id", "expected 1 to 255 visible ASCII characters"))?;
+
     ids::id("order.orderId", &order.order_id)?;
     ids::id("order.customerId", &order.customer_id)?;
     check_totals(&order)?;
     let mut lines = Vec::new();
     for (at, item) in order.items.iter().enumerate() {
         ids::id(&format!("order.items[{at}].productId"), &item.product_id)?;
-        let (item, quantity, price) = (item.product_id.clone(), item.quantity, item.price);
-        lines.push(Line { item, quantity, price, quoted: true });
+        lines.push(Line { item: item.product_id.clone(), quantity: item.quantity, price: item.price, quoted: true });
     }
-    let needs_delivery = is_delivered(order.delivery.as_deref());
-    let placed = place_priced(&request.call, &order.order_id, order.customer_id, lines, needs_delivery).await;
-    let placed = placed.map_err(|problem| problem.with_renamed_path("lines", "order.items"))?;
-    Ok(Answer::json(&Envelope { id, order: OrderWithTotals::of(&placed) }))
-}
 
-/// Places an order with an id from the caller and lines with prices, and begins its checkout.
-pub(crate) async fn place_priced(
-    call: &Call,
-    id: &str,
-    customer: String,
-    lines: Vec<Line>,
-    needs_delivery: bool,
-) -> Result<pb::Order, Problem> {
-    let needs_delivery = needs_delivery && !lines.is_empty();
-    let place = pb::Place { customer, lines, needs_delivery, checkout: true, ..pb::Place::default() };
-    Ok(orders::send(call, id, Command::Place(place)).await?.0)
+    let needs_delivery = is_delivered(order.delivery.as_deref()) && !lines.is_empty();
+    let wanted =
+        pb::Place { customer: order.customer_id, lines, needs_delivery, checkout: true, ..pb::Place::default() };
+    let placed = send(orders, &order.order_id, Command::Place(wanted)).await;
+    let placed = placed.map_err(|problem| problem.with_renamed_path("lines", "order.items"))?;
+    Ok(Json(Envelope { id, order: OrderWithTotals::of(&placed.order) }))
 }
 
 #[derive(Serialize, JsonSchema)]
-pub(crate) struct Wrapped<T> {
+struct Wrapped<T> {
     order: T,
 }
 
-pub(crate) async fn with_totals(request: Arc<HttpCall>) -> Result<Answer, Problem> {
-    let order = lookup::order(&request, "id").await?;
-    Ok(Answer::json(&Wrapped { order: Wrapped { order: OrderWithTotals::of(&order) } }))
+async fn with_totals(
+    orders: Caller<Order>,
+    Path(id): Path<String>,
+) -> Result<Json<Wrapped<Wrapped<OrderWithTotals>>>, Problem> {
+    let order = lookup::order(&orders, "id", &id).await?;
+    Ok(Json(Wrapped { order: Wrapped { order: OrderWithTotals::of(&order) } }))
 }
 
 fn is_delivered(delivery: Option<&str>) -> bool {
@@ -183,7 +218,8 @@ fn is_delivered(delivery: Option<&str>) -> bool {
 
 /// Checks that the totals of the request are the sums over its items.
 fn check_totals(order: &OrderWithTotals) -> Result<(), Problem> {
-    let (mut price, mut quantity) = (Some(0_i64), Some(0_i64));
+    let mut price = Some(0_i64);
+    let mut quantity = Some(0_i64);
     for item in &order.items {
         let cost = item.quantity.checked_mul(item.price.unwrap_or_default());
         price = price.zip(cost).and_then(|(sum, cost)| sum.checked_add(cost));

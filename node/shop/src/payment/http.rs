@@ -1,75 +1,91 @@
 //! HTTP routes of payment: users and their credit.
 use super::rules::Payment;
 use crate::{ids, latest};
-use corduroy_node::http::{Answer, Call, HttpCall, Problem, idempotency};
+use corduroy::{http::Paging, prelude::*};
 use corduroy_shop_proto::payment::{self as pb, command::Command};
 use schemars::JsonSchema;
 use serde::Serialize;
-use std::sync::Arc;
 
-/// Executes a command on the account of a user.
-pub(crate) async fn execute(call: &Call, user: &str, command: Command) -> Result<pb::Reply, Problem> {
-    call.command::<Payment>(user, &pb::Command { command: Some(command) }).await
-}
+pub(crate) fn routes() -> Routes {
+    let create = post(create).summary("Create a user").json::<NewUser>(StatusCode::OK, "created");
+    let add_funds = post(add_funds)
+        .summary("Add credit to a user")
+        .json::<Credit>(StatusCode::OK, "added")
+        .refuses(&["unknown-user", "rule-violated"]);
+    let pay = post(pay).summary("Take credit from a user").json::<Credit>(StatusCode::OK, "paid").refuses(&[
+        "unknown-user",
+        "out-of-credit",
+        "rule-violated",
+    ]);
+    let find = get(find)
+        .summary("Get a user's credit")
+        .json::<Credit>(StatusCode::OK, "the account")
+        .refuses(&["unknown-user"]);
+    let latest = latest::describe::<UserRow>(get(latest)).summary("List recently changed users");
 
-/// Opens an account for a new user. The user id is derived from the idempotency key, so a repeated request opens no
-/// second account.
-pub(crate) async fn open(call: &Call) -> Result<pb::Reply, Problem> {
-    execute(call, &idempotency::text_of(call.command_id("payment")), Command::Open(pb::Open {})).await
-}
-
-/// The account of a user, or the problem `unknown-user`.
-pub(crate) async fn account(call: &Call, user: &str) -> Result<pb::Account, Problem> {
-    call.get::<Payment>(user).await?.ok_or_else(|| Problem::unknown("user", user))
+    Routes::new()
+        .route("/payment/create_user", create)
+        .route("/payment/add_funds/{user_id}/{amount}", add_funds)
+        .route("/payment/pay/{user_id}/{amount}", pay)
+        .needs(Right::Write("payment"))
+        .route("/payment/find_user/{user_id}", find)
+        .route("/payment/latest", latest)
+        .needs(Right::Read("payment"))
 }
 
 #[derive(Serialize, JsonSchema)]
-pub(crate) struct NewUser {
+struct NewUser {
     user_id: String,
 }
 
 #[derive(Serialize, JsonSchema)]
-pub(crate) struct Credit {
+struct Credit {
     user_id: String,
     credit: i64,
 }
 
 #[derive(Serialize, JsonSchema)]
-pub(crate) struct UserRow {
+struct UserRow {
     user_id: String,
     credit: i64,
     held: i64,
     spent: i64,
 }
 
-pub(crate) async fn create(request: Arc<HttpCall>) -> Result<Answer, Problem> {
-    Ok(Answer::json(&NewUser { user_id: open(&request.call).await?.user }))
+/// Sends a command to the account of a user.
+pub(crate) async fn send(payments: &Caller<Payment>, user: &str, command: Command) -> Result<pb::Reply, Problem> {
+    payments.send(user, &pb::Command { command: Some(command) }).await
 }
 
-pub(crate) async fn find(request: Arc<HttpCall>) -> Result<Answer, Problem> {
-    let user = request.id("user_id")?;
-    let account = account(&request.call, user).await?;
-    Ok(Answer::json(&Credit { user_id: user.to_owned(), credit: account.available }))
+async fn create(payments: Caller<Payment>) -> Result<Json<NewUser>, Problem> {
+    let opened = send(&payments, &payments.new_key(), Command::Open(pb::Open {})).await?;
+    Ok(Json(NewUser { user_id: opened.user }))
 }
 
-pub(crate) async fn latest(request: Arc<HttpCall>) -> Result<Answer, Problem> {
-    let users = latest::latest::<Payment, _>(&request, |id, pb::Account { available, held, spent, .. }| {
-        Some(UserRow { user_id: id, credit: available, held, spent })
+async fn add_funds(
+    payments: Caller<Payment>,
+    Path((user, amount)): Path<(String, String)>,
+) -> Result<Json<Credit>, Problem> {
+    change(&payments, &user, Command::AddFunds(pb::Amount { amount: ids::amount("amount", &amount)? })).await
+}
+
+async fn pay(payments: Caller<Payment>, Path((user, amount)): Path<(String, String)>) -> Result<Json<Credit>, Problem> {
+    change(&payments, &user, Command::Pay(pb::Amount { amount: ids::amount("amount", &amount)? })).await
+}
+
+async fn change(payments: &Caller<Payment>, user: &str, command: Command) -> Result<Json<Credit>, Problem> {
+    let reply = send(payments, ids::id("user_id", user)?, command).await?;
+    Ok(Json(Credit { user_id: reply.user, credit: reply.available }))
+}
+
+async fn find(payments: Caller<Payment>, Path(user): Path<String>) -> Result<Json<Credit>, Problem> {
+    let account = payments.get(ids::id("user_id", &user)?).await?.ok_or_else(|| Problem::unknown("user", &user))?;
+    Ok(Json(Credit { user_id: user, credit: account.available }))
+}
+
+async fn latest(payments: Caller<Payment>, paging: Paging) -> Result<Json<Vec<UserRow>>, Problem> {
+    let users = latest::latest(&payments, &paging, |user_id, pb::Account { available, held, spent, .. }| {
+        Some(UserRow { user_id, credit: available, held, spent })
     });
-    Ok(Answer::json(&users.await?))
-}
-
-pub(crate) async fn add_funds(request: Arc<HttpCall>) -> Result<Answer, Problem> {
-    let amount = ids::amount(&request, "amount")?;
-    change(&request, Command::AddFunds(pb::Amount { amount })).await
-}
-
-pub(crate) async fn pay(request: Arc<HttpCall>) -> Result<Answer, Problem> {
-    let amount = ids::amount(&request, "amount")?;
-    change(&request, Command::Pay(pb::Amount { amount })).await
-}
-
-async fn change(request: &HttpCall, command: Command) -> Result<Answer, Problem> {
-    let reply = execute(&request.call, request.id("user_id")?, command).await?;
-    Ok(Answer::json(&Credit { user_id: reply.user, credit: reply.available }))
+    users.await.map(Json)
 }

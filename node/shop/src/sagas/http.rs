@@ -6,22 +6,39 @@ use crate::{
         rules::{Order, StatusNames, of_status, participant_name, step},
     },
 };
-use corduroy_node::http::{Answer, Call, Chunk, HttpCall, Page, Problem, pages};
-use corduroy_shop_proto::order::{self as pb, Status, state::State};
+use corduroy::{axum::response::Response, http::Paging, prelude::*};
+use corduroy_shop_proto::order::{self as pb, Status};
 use schemars::JsonSchema;
-use serde::Serialize;
-use std::{
-    sync::Arc,
-    time::{Duration, SystemTime, UNIX_EPOCH},
-};
+use serde::{Deserialize, Serialize};
 
 /// The index lists orders with a running checkout under this status.
 const PENDING: &str = "Pending";
 
+pub(crate) fn routes() -> Routes {
+    let list = get(list)
+        .summary("List running checkouts")
+        .query::<Paging>()
+        .query::<SagaFilter>()
+        .json::<Vec<Saga>>(StatusCode::OK, "one page of the list");
+    let show = get(show)
+        .summary("Get the checkout of an order")
+        .json::<Saga>(StatusCode::OK, "its state, and the service that it waits for")
+        .refuses(&["unknown-order"]);
+    Routes::new().route("/sagas", list).route("/sagas/{order}", show).needs(Right::Read("order"))
+}
+
+#[derive(Deserialize, JsonSchema)]
+struct SagaFilter {
+    /// `reserving` or `releasing`.
+    state: Option<String>,
+    /// Only those that started at least this long ago, such as 30s.
+    older: Option<String>,
+}
+
 /// The checkout of an order, as JSON.
 #[derive(Debug, Serialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
-pub(crate) struct Saga {
+struct Saga {
     order_id: String,
     attempt: u32,
     state: &'static str,
@@ -45,42 +62,27 @@ impl Saga {
     }
 }
 
-pub(crate) async fn all(request: Arc<HttpCall>) -> Result<Answer, Problem> {
-    let older = request.query("older").map(humantime::parse_duration).transpose();
-    let older = older.map_err(|_| Problem::malformed("older", "expected a duration such as 30s"))?;
-    let (orders, more) = page_of(&request.call, request.query("state"), older, &Page::of(&request)?).await?;
-    Ok(pages::answer(&request, &(orders.iter().map(Saga::of).collect::<Vec<_>>(), more)))
-}
-
-/// A page of orders with a running checkout, and the key after which the next page starts. `state` and `older` are
-/// optional filters: the state of the checkout, and its minimum age.
-pub(crate) async fn page_of(
-    call: &Call,
-    state: Option<&str>,
-    older: Option<Duration>,
-    page: &Page,
-) -> Result<(Vec<pb::Order>, Option<String>), Problem> {
+async fn list(orders: Caller<Order>, Query(filter): Query<SagaFilter>, paging: Paging) -> Result<Response, Problem> {
+    let state = filter.state.as_deref();
     ids::one_of("state", state, &["reserving", "releasing"])?;
-    let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-    let before = older.map(|older| u64::try_from(now.saturating_sub(older).as_micros()).unwrap_or(u64::MAX));
-    let keep = |order: &pb::Order| {
+    let older = filter.older.as_deref().map(humantime::parse_duration).transpose();
+    let older = older.map_err(|_| Problem::malformed("older", "expected a duration such as 30s"))?;
+    let before = older.map(|older| orders.now().0.saturating_sub(u64::try_from(older.as_micros()).unwrap_or(u64::MAX)));
+
+    let is_wanted = |order: &pb::Order| {
         matches!(order.status(), Status::Reserving | Status::Releasing)
             && state.is_none_or(|state| StatusNames::of(order).own.eq_ignore_ascii_case(state))
             && before.is_none_or(|before| order.since <= before)
     };
-    let by = of_status(PENDING);
-    let fetch = async |partition, after: String, size| {
-        let (found, horizon) = pages::fetch_aggregates::<Order>(call, Some(&by), partition, &after, size).await?;
-        let row = |(key, state): (String, pb::State)| match state.state {
-            Some(State::Order(order)) => Some((key, order)),
-            Some(State::Alias(_)) | None => None,
-        };
-        Ok(Chunk { rows: found.into_iter().filter_map(row).collect(), horizon })
-    };
-    page.collect(call.partitions::<Order>()?, fetch, keep).await
+    let pending = of_status(PENDING);
+    let fetch = |after, limit| orders.list_by(&pending, after, limit);
+    let page = paging.fill(fetch, |state| lookup::as_order(state).is_some_and(is_wanted)).await?;
+
+    let sagas = page.rows.iter().filter_map(|row| lookup::as_order(&row.state)).map(Saga::of);
+    Ok(paging.respond(Vec::from_iter(sagas), page.next))
 }
 
-/// The checkout of an order, running or not.
-pub(crate) async fn one(request: Arc<HttpCall>) -> Result<Answer, Problem> {
-    Ok(Answer::json(&Saga::of(&lookup::order(&request, "order").await?)))
+/// Shows the checkout of an order, running or not.
+async fn show(orders: Caller<Order>, Path(order): Path<String>) -> Result<Json<Saga>, Problem> {
+    Ok(Json(Saga::of(&lookup::order(&orders, "order", &order).await?)))
 }

@@ -133,7 +133,9 @@ async fn order_is_built_and_checked_out(live: &LiveNode) {
     let none = item(5, 0).await;
     let order = live.post(&format!("/orders/create/{user}"), "").await;
     let id = text(&order.is(200)["order_id"]).to_owned();
-    assert_eq!(order.header("idempotency-key"), id, "the generated key is the id of the order");
+    let key = [("idempotency-key", order.header("idempotency-key"))];
+    let again = ask_of(live.routes.clone(), Method::POST, &format!("/orders/create/{user}"), &key, "").await;
+    assert_eq!(again.is(200)["order_id"], id, "the generated key leads to the same order");
     let added = live.post(&format!("/orders/addItem/{id}/{many}/3"), "").await.is(200);
     assert_eq!(added, json!({ "order_id": id, "item_id": many, "quantity": 3, "total_cost": 15 }));
     let removed =

@@ -1,23 +1,45 @@
 //! HTTP routes of vouchers.
 use super::rules::{Voucher, alias, of_customer, of_order, of_redeemed, partition_of_code};
 use crate::{dates, ids, latest, money};
-use corduroy_node::{
-    http::{Answer, Call, Chunk, HttpCall, Page, Problem, pages},
-    service::IndexKey,
-};
+use corduroy::{axum::response::Response, http::Paging, prelude::*};
 use corduroy_shop_proto::voucher as pb;
 use pb::{Kind, command::Command, state::State};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use std::sync::Arc;
 
 /// Sorts after the keys of all aliases and before those of all vouchers.
 const FIRST_VOUCHER: &str = "$";
 
+pub(crate) fn routes() -> Routes {
+    let list = get(list)
+        .summary("List vouchers")
+        .query::<Paging>()
+        .query::<VoucherFilter>()
+        .json::<Vec<VoucherJson>>(StatusCode::OK, "one page of the list");
+    let latest = latest::describe::<VoucherJson>(get(latest)).summary("List recently changed vouchers");
+    let show = get(show)
+        .summary("Get a voucher")
+        .json::<VoucherJson>(StatusCode::OK, "the voucher")
+        .refuses(&["unknown-voucher"]);
+    let redeem = post(redeem)
+        .summary("Redeem a voucher")
+        .optional_body::<Redeem>()
+        .example(r#"{"customerId":"ada","orderId":"8"}"#)
+        .json::<VoucherJson>(StatusCode::OK, "redeemed")
+        .refuses(&["unknown-voucher", "voucher-redeemed", "voucher-expired", "voucher-owner"]);
+
+    Routes::new()
+        .route("/vouchers", list)
+        .route("/vouchers/latest", latest)
+        .route("/vouchers/{code}", show)
+        .needs(Right::Read("voucher"))
+        .route("/vouchers/{code}/redeem", redeem.needs(Right::Write("voucher")))
+}
+
 /// A voucher in JSON.
 #[derive(Debug, Serialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
-pub(crate) struct VoucherJson {
+struct VoucherJson {
     code: String,
     order_id: String,
     strategy: String,
@@ -52,117 +74,90 @@ impl VoucherJson {
 /// The body of a request that redeems a voucher: by which customer and for which order.
 #[derive(Debug, Default, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
-pub(crate) struct Redeem {
+struct Redeem {
     customer_id: Option<String>,
     order_id: Option<String>,
 }
 
-/// A filter for vouchers. A missing field matches all vouchers.
-#[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct VoucherFilter<'a> {
-    pub customer: Option<&'a str>,
-    /// The order for which the voucher was issued.
-    pub order: Option<&'a str>,
-    pub redeemed: Option<bool>,
+#[derive(Deserialize, JsonSchema)]
+struct VoucherFilter {
+    /// Only those of this customer.
+    customer: Option<String>,
+    /// Only those earned by this order id.
+    order: Option<String>,
+    /// Only redeemed ones, or only the others.
+    redeemed: Option<bool>,
 }
 
-impl VoucherFilter<'_> {
-    fn matches(&self, voucher: &pb::Voucher) -> bool {
-        self.customer.is_none_or(|customer| voucher.customer == customer)
-            && self.order.is_none_or(|order| voucher.order == order)
+impl VoucherFilter {
+    fn matches(&self, state: &pb::State) -> bool {
+        let Some(State::Voucher(voucher)) = &state.state else { return false };
+        self.customer.as_ref().is_none_or(|customer| voucher.customer == *customer)
+            && self.order.as_ref().is_none_or(|order| voucher.order == *order)
             && self.redeemed.is_none_or(|redeemed| (voucher.redeemed_at != 0) == redeemed)
     }
-}
 
-/// The partition of a code and its key there, or the problem `unknown-voucher`.
-fn locate(call: &Call, code: &str) -> Result<(u32, String), Problem> {
-    let partitions = call.partitions::<Voucher>()?;
-    let partition = partition_of_code(code).filter(|partition| *partition < partitions);
-    Ok((partition.ok_or_else(|| Problem::unknown("voucher", code))?, alias(code)))
-}
-
-/// The voucher with a code, or the problem `unknown-voucher`.
-pub(crate) async fn get_by_code(call: &Call, code: &str) -> Result<pb::Voucher, Problem> {
-    let unknown = || Problem::unknown("voucher", code);
-    let (partition, alias) = locate(call, code)?;
-    let key = match call.get_in::<Voucher>(partition, &alias).await?.and_then(|state| state.state) {
-        Some(State::Alias(key)) => key,
-        Some(State::Voucher(_)) | None => return Err(unknown()),
-    };
-    match call.get_in::<Voucher>(partition, &key).await?.and_then(|state| state.state) {
-        Some(State::Voucher(voucher)) => Ok(voucher),
-        Some(State::Alias(_)) | None => Err(unknown()),
+    /// The most selective entry of the index that all matching vouchers have.
+    fn index_entry(&self) -> Option<IndexKey> {
+        let of_order = self.order.as_deref().map(of_order);
+        of_order.or_else(|| self.customer.as_deref().map(of_customer)).or_else(|| self.redeemed.map(of_redeemed))
     }
 }
 
-/// Redeems the voucher with a code.
-pub(crate) async fn redeem_by_code(call: &Call, code: &str, request: pb::Redeem) -> Result<pb::Voucher, Problem> {
-    let (partition, alias) = locate(call, code)?;
-    let command = pb::Command { command: Some(Command::Redeem(request)) };
-    let reply = call.command_in::<Voucher>(partition, &alias, &command).await?;
-    reply.voucher.ok_or_else(|| Problem::defect("voucher"))
+/// `None`: the state is that of an alias.
+fn to_json(state: pb::State) -> Option<VoucherJson> {
+    match state.state? {
+        State::Voucher(voucher) => Some(VoucherJson::of(voucher)),
+        State::Alias(_) => None,
+    }
 }
 
-pub(crate) async fn get(request: Arc<HttpCall>) -> Result<Answer, Problem> {
-    Ok(Answer::json(&VoucherJson::of(get_by_code(&request.call, request.id("code")?).await?)))
-}
-
-pub(crate) async fn redeem(request: Arc<HttpCall>) -> Result<Answer, Problem> {
-    let code = request.id("code")?;
-    let Redeem { customer_id, order_id } = request.json_or_default()?;
-    let named = |path, id: Option<String>| match id {
-        Some(id) => ids::id(path, &id).map(str::to_owned),
-        None => Ok(String::new()),
+async fn list(
+    vouchers: Caller<Voucher>,
+    Query(filter): Query<VoucherFilter>,
+    paging: Paging,
+) -> Result<Response, Problem> {
+    let is_wanted = |state: &pb::State| filter.matches(state);
+    let page = match filter.index_entry() {
+        Some(entry) => paging.fill(|after, limit| vouchers.list_by(&entry, after, limit), is_wanted).await?,
+        None => {
+            paging.fill(|after, limit| vouchers.list("", after.max(FIRST_VOUCHER.into()), limit), is_wanted).await?
+        }
     };
-    let redeem = pb::Redeem { customer: named("customerId", customer_id)?, order: named("orderId", order_id)? };
-    Ok(Answer::json(&VoucherJson::of(redeem_by_code(&request.call, code, redeem).await?)))
+    Ok(paging.respond(Vec::from_iter(page.rows.into_iter().filter_map(|row| to_json(row.state))), page.next))
 }
 
-pub(crate) async fn latest(request: Arc<HttpCall>) -> Result<Answer, Problem> {
-    let vouchers = latest::latest::<Voucher, _>(&request, |_, state| match state.state {
-        Some(State::Voucher(voucher)) => Some(VoucherJson::of(voucher)),
-        Some(State::Alias(_)) | None => None,
-    });
-    Ok(Answer::json(&vouchers.await?))
+async fn latest(vouchers: Caller<Voucher>, paging: Paging) -> Result<Json<Vec<VoucherJson>>, Problem> {
+    latest::latest(&vouchers, &paging, |_, state| to_json(state)).await.map(Json)
 }
 
-pub(crate) async fn list(request: Arc<HttpCall>) -> Result<Answer, Problem> {
-    let redeemed = match request.query("redeemed") {
-        None => None,
-        Some("true") => Some(true),
-        Some("false") => Some(false),
-        Some(_) => return Err(Problem::malformed("redeemed", "expected true or false")),
+/// A caller for the partition that a code names, or the problem `unknown-voucher`.
+fn partition_with(vouchers: &Caller<Voucher>, code: &str) -> Result<Caller<Voucher>, Problem> {
+    let partitions = vouchers.partitions()?;
+    let partition = partition_of_code(code).filter(|partition| partitions.contains(partition));
+    Ok(vouchers.in_partition(partition.ok_or_else(|| Problem::unknown("voucher", code))?))
+}
+
+async fn show(vouchers: Caller<Voucher>, Path(code): Path<String>) -> Result<Json<VoucherJson>, Problem> {
+    let partition = partition_with(&vouchers, ids::id("code", &code)?)?;
+    let voucher = match partition.get(&alias(&code)).await?.and_then(|state| state.state) {
+        Some(State::Alias(key)) => partition.get(&key).await?.and_then(to_json),
+        Some(State::Voucher(_)) | None => None,
     };
-    let filter = VoucherFilter { customer: request.query("customer"), order: request.query("order"), redeemed };
-    let (vouchers, more) = page_of(&request.call, &filter, &Page::of(&request)?).await?;
-    Ok(pages::answer(&request, &(vouchers.into_iter().map(VoucherJson::of).collect::<Vec<_>>(), more)))
+    voucher.map(Json).ok_or_else(|| Problem::unknown("voucher", &code))
 }
 
-/// A page of vouchers. If there may be more, also the key after which the next page starts.
-pub(crate) async fn page_of(
-    call: &Call,
-    filter: &VoucherFilter<'_>,
-    page: &Page,
-) -> Result<(Vec<pb::Voucher>, Option<String>), Problem> {
-    let VoucherFilter { customer, order, redeemed } = *filter;
-    // The most selective index first.
-    let by = order.map(of_order).or_else(|| customer.map(of_customer)).or_else(|| redeemed.map(of_redeemed));
-    let fetch = |partition, after, size| chunk(call, by.as_ref(), partition, after, size);
-    page.collect(call.partitions::<Voucher>()?, fetch, |voucher| filter.matches(voucher)).await
-}
+async fn redeem(
+    vouchers: Caller<Voucher>,
+    Path(code): Path<String>,
+    request: Option<Json<Redeem>>,
+) -> Result<Json<VoucherJson>, Problem> {
+    let code = ids::id("code", &code)?;
+    let Json(Redeem { customer_id, order_id }) = request.unwrap_or_default();
+    let customer = customer_id.as_deref().map_or(Ok(""), |id| ids::id("customerId", id))?.to_owned();
+    let order = order_id.as_deref().map_or(Ok(""), |id| ids::id("orderId", id))?.to_owned();
 
-async fn chunk(
-    call: &Call,
-    by: Option<&IndexKey>,
-    partition: u32,
-    after: String,
-    size: usize,
-) -> Result<Chunk<pb::Voucher>, Problem> {
-    let after = if after.as_str() < FIRST_VOUCHER { FIRST_VOUCHER } else { &after };
-    let (stored, horizon) = pages::fetch_aggregates::<Voucher>(call, by, partition, after, size).await?;
-    let row = |(key, state): (String, pb::State)| match state.state {
-        Some(State::Voucher(voucher)) => Some((key, voucher)),
-        Some(State::Alias(_)) | None => None,
-    };
-    Ok(Chunk { rows: stored.into_iter().filter_map(row).collect(), horizon })
+    let command = pb::Command { command: Some(Command::Redeem(pb::Redeem { customer, order })) };
+    let reply = partition_with(&vouchers, code)?.send(&alias(code), &command).await?;
+    Ok(Json(VoucherJson::of(reply.voucher.ok_or_else(|| Problem::bug("the reply has no voucher"))?)))
 }

@@ -2,12 +2,14 @@
 //! message is parsed.
 use super::rules::{InvalidField, Voucher, facts_of_message, key};
 use crate::{config::ShopConfig, dates, ids, money};
-use corduroy_node::{
-    client::CommandError,
-    http::{Answer, Call, HttpCall, Problem, idempotency},
-    service::Contract as _,
+use corduroy::{
+    axum::{
+        http::{HeaderMap, header},
+        response::IntoResponse,
+    },
+    http::RawBody,
+    prelude::*,
 };
-use corduroy_proto::runtime::extra;
 use corduroy_shop_proto::voucher::{self as pb, command::Command};
 use corduroy_webhooks::signature;
 use schemars::JsonSchema;
@@ -18,14 +20,30 @@ use std::sync::Arc;
 /// Bytes of an invalid message that its dead letter keeps.
 const MAX_KEPT_BODY: usize = 16 << 10;
 
+pub(crate) fn routes(config: &ShopConfig) -> Routes {
+    const MESSAGE: &str = r#"{"payload":{"event":"Order.Updated","order":{"id":"7","netTotal":"150.00","vatRate":1900,
+        "orderDate":"2024-07-01T12:00:00Z","deliverySent":true}}}"#;
+    let order_events = post(order_events)
+        .public()
+        .summary("Receive a signed message about an order of another system")
+        .header("webhook-id", "The id of the message, the same for a repeated one.")
+        .header("webhook-timestamp", "Unix time in seconds, at most five minutes old.")
+        .header("webhook-signature", "v1, followed by the base64 of HMAC-SHA-256 of id.timestamp.body.")
+        .body::<Message>()
+        .example(MESSAGE)
+        .json::<Accepted>(StatusCode::ACCEPTED, "accepted; the order earns vouchers like any other")
+        .refuses(&["not-signed", "refused", "rule-violated"]);
+    Routes::new().route("/inbox/order-events", order_events).with_state(Arc::new(config.clone()))
+}
+
 /// A message. Missing fields are accepted here: the voucher service refuses them, which leaves a dead letter.
 #[derive(Debug, Deserialize, JsonSchema)]
-pub(crate) struct Message {
+struct Message {
     payload: Option<Payload>,
 }
 
 #[derive(Serialize, JsonSchema)]
-pub(crate) struct Accepted {
+struct Accepted {
     id: String,
 }
 
@@ -65,50 +83,50 @@ impl Message {
     }
 }
 
-pub(crate) async fn order_events(request: Arc<HttpCall>, config: Arc<ShopConfig>) -> Result<Answer, Problem> {
-    let issuer = config.inbox.issuer(|name| request.header(name), request.body(), request.call.now() / 1_000_000);
+async fn order_events(
+    vouchers: Caller<Voucher>,
+    State(config): State<Arc<ShopConfig>>,
+    headers: HeaderMap,
+    body: RawBody,
+) -> Result<impl IntoResponse, Problem> {
+    let issuer = config.inbox.issuer(|name| headers.get(name)?.to_str().ok(), &body.0, vouchers.now().0 / 1_000_000);
     let issuer = issuer.map_err(|error| Problem::new("not-signed", error.to_string()))?;
     // A signed message has an id. Sent again with the same id, it takes effect once.
-    let id = request.header(signature::ID).unwrap_or_default().to_owned();
-    request.call.set_default_key(&id)?;
-    let mut message = pb::Receive { issuer: issuer.to_owned(), ..request.json::<Message>()?.parse()? };
+    let id = headers.get(signature::ID).and_then(|id| id.to_str().ok()).unwrap_or_default();
+    vouchers.set_default_key(id)?;
+
+    let mut message = pb::Receive { issuer: issuer.to_owned(), ..body.json::<Message>()?.parse()? };
     if facts_of_message(&message).is_err() {
-        let body = String::from_utf8_lossy(request.body());
+        let body = String::from_utf8_lossy(&body.0);
         message.body = body[..body.floor_char_boundary(MAX_KEPT_BODY)].to_owned();
     }
-    // Different issuers may use the same id.
-    let id_here = format!("{issuer}/{id}");
+
     let strategies = &config.settings.voucher_strategies;
     if strategies.is_empty() {
         return Err(Problem::new("refused", "no voucher strategy is enabled: set `voucher.strategies`"));
     }
-    let order = message.order.clone().unwrap_or_default();
+    // Different issuers may use the same id.
+    let id_here = format!("{issuer}/{id}");
     for strategy in strategies {
-        let message = pb::Receive { strategy: strategy.name.to_owned(), ..message.clone() };
-        receive(&request.call, &id_here, message).await?;
+        receive(&vouchers, &id_here, pb::Receive { strategy: strategy.name.to_owned(), ..message.clone() }).await?;
     }
-    Ok(Answer::json(&Accepted { id: id.to_owned() }).accepted_at(&format!("/vouchers?order={order}")))
+
+    let location = [(header::LOCATION, format!("/vouchers?order={}", message.order()))];
+    Ok((StatusCode::ACCEPTED, location, Json(Accepted { id: id.to_owned() })))
 }
 
 /// Sends a message to the partition that would have the voucher of its order. An invalid message becomes a dead letter
 /// there. It blocks no other input, because each message has its own key.
-async fn receive(call: &Call, id: &str, message: pb::Receive) -> Result<(), Problem> {
-    let order = message.order.as_deref().unwrap_or_default();
-    let partition = call.partition_of::<Voucher>(&key(order, &message.strategy))?;
-    let command_id = idempotency::derived(call.command_id(Voucher::NAME), &format!("{}/{id}", message.strategy));
+async fn receive(vouchers: &Caller<Voucher>, id: &str, message: pb::Receive) -> Result<(), Problem> {
+    let partition = vouchers.in_partition(vouchers.partition_of(&key(message.order(), &message.strategy))?);
+    let step = partition.for_step(format!("{}/{id}", message.strategy));
     let invalid = facts_of_message(&message).err();
-    let command = pb::Command { command: Some(Command::Receive(message)) };
-    match (call.command_as::<Voucher>(command_id, partition, &format!("inbox/{id}"), &command).await, invalid) {
-        (Ok(_), _) => Ok(()),
-        (Err(CommandError::Refused(refusal)), Some(InvalidField { path, reason }))
-            if refusal.value.name() == "fault" =>
-        {
-            let letter = refusal.value.extras().find_map(|(name, value)| match value {
-                extra::Value::Text(letter) if name == "deadLetterId" => Some(letter.as_str()),
-                _ => None,
-            });
-            Err(Problem::rule(path, reason).with("deadLetterId", letter))
+
+    let reply = step.send(&format!("inbox/{id}"), &pb::Command { command: Some(Command::Receive(message)) }).await;
+    match (reply, invalid) {
+        (Err(problem), Some(InvalidField { path, reason })) if problem.is("fault") => {
+            Err(Problem::rule(path, reason).with("deadLetterId", problem.extras().get("deadLetterId").cloned()))
         }
-        (Err(error), _) => Err(Problem::of_command(&error, &format!("{}/{partition}", Voucher::NAME))),
+        (reply, _) => reply.map(drop),
     }
 }

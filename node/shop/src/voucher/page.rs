@@ -2,7 +2,7 @@
 use askama::Template;
 use axum::{extract::Path, http::Method, response::Response};
 use corduroy_node::{
-    console::{List, PageRequest, ROWS, UtcTime},
+    console::{FormToken, List, PageRequest, ROWS, UtcTime},
     http::escaped,
 };
 use serde::Deserialize;
@@ -13,6 +13,7 @@ pub(crate) const PATH: &str = "/_corduroy/console/vouchers";
 #[derive(Template)]
 #[template(path = "vouchers.html")]
 struct Page {
+    form_token: FormToken,
     list: List<Voucher>,
     /// `true` or `false`. Empty: the newest vouchers.
     redeemed: String,
@@ -41,7 +42,7 @@ pub(crate) async fn page(request: PageRequest) -> Response {
             format!("/vouchers?limit={ROWS}&redeemed={}&after={after}", escaped(&redeemed))
         };
         let may_redeem = request.may(Method::POST, "/vouchers/any/redeem").await;
-        Ok(Page { list: request.list(&path).await?, redeemed, may_redeem })
+        Ok(Page { list: request.list(&path).await?, redeemed, may_redeem, form_token: request.form_token() })
     };
     request.show("Vouchers", content.await)
 }

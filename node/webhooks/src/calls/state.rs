@@ -19,7 +19,7 @@ pub(crate) async fn subscriptions<W: World>(
 ) -> Result<QueryResult<Vec<Subscription>>, LogError> {
     // Subscription ids sort before groups.
     let found = services.scan::<Webhook>(0, "", "", MAX_SUBSCRIPTIONS as u32, Consistency::Stale).await?;
-    let subscriptions = found.value.0.into_iter().filter_map(|(_, state)| match state.state {
+    let subscriptions = found.value.rows.into_iter().filter_map(|row| match row.state.state {
         Some(State::Subscription(subscription)) => Some(subscription),
         Some(State::Group(_)) | None => None,
     });
@@ -46,6 +46,6 @@ pub(crate) async fn group<W: World>(services: &Services<W>, key: &str) -> Result
 
 /// The calls in the groups of a subscription.
 pub(crate) async fn pending_calls<W: World>(services: &Services<W>, id: &str) -> Result<Vec<Call>, LogError> {
-    let (groups, _) = services.scan::<Webhook>(0, &group_prefix(id), "", PAGE, Consistency::Stale).await?.value;
-    Ok(groups.into_iter().flat_map(|(_, state)| as_group(Some(state)).calls).collect())
+    let groups = services.scan::<Webhook>(0, &group_prefix(id), "", PAGE, Consistency::Stale).await?.value;
+    Ok(groups.rows.into_iter().flat_map(|row| as_group(Some(row.state)).calls).collect())
 }

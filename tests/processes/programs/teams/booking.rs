@@ -45,5 +45,5 @@ async fn refund(billing: Caller<Billing>, Path(customer): Path<String>) -> Resul
 }
 
 fn main() -> ExitCode {
-    App::new("booking").service(BookingRules).http(Router::new().route("/refunds/{customer}", post(refund))).main()
+    App::new("booking").service(BookingRules).http(Routes::new().route("/refunds/{customer}", post(refund))).main()
 }

@@ -24,7 +24,7 @@ async fn find(shop: &SimServices, node: u64, by: &IndexKey, consistency: Consist
             let mut after = String::new();
             loop {
                 let found = services.find_in::<Order>(partition, &by, &after, 3, consistency).await.ok()?.value;
-                all.extend(found.aggregates.into_iter().map(|(key, _)| key));
+                all.extend(found.rows.into_iter().map(|row| row.key));
                 match found.next {
                     Some(behind) => after = behind,
                     None => break,

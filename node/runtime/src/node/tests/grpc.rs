@@ -1,9 +1,6 @@
 //! A gRPC service of the program.
 use super::*;
-use crate::{
-    access::{Right, RouteAccess},
-    grpc::{RpcReply, reply},
-};
+use crate::{access::Right, grpc::RpcReply};
 use futures::future::BoxFuture;
 use std::{
     convert::Infallible,
@@ -38,8 +35,7 @@ impl TowerService<http::Request<Body>> for NotesServer {
 }
 
 async fn add(calls: GrpcCalls, request: Request<String>) -> RpcReply<()> {
-    let (call, note) = calls.change("Add", request)?;
-    reply(&call, async { call.command::<Notes>("a", &note).await.map(drop) }).await
+    calls.change("Add", request, async |notes: Caller<Notes>, note| notes.send("a", &note).await.map(drop)).await
 }
 
 /// Calls a method, always with the same idempotency key.
@@ -61,7 +57,7 @@ async fn only_listed_methods_of_a_program_are_served() {
     let with_grpc = |config| {
         program(config)
             .grpc(&[], |calls, routes| _ = routes.add_service(NotesServer(calls)))
-            .grpc_access(vec![("Notes/Add", RouteAccess::Needs(&[Right::Write("notes")]))])
+            .grpc_access(vec![("Notes/Add", MethodAccess::Needs(&[Right::Write("notes")]))])
     };
     let running = Settings::new().start_with(with_grpc).await;
 

@@ -29,7 +29,8 @@ fn secured() -> (Settings, Credentials) {
 pub(super) async fn access() {
     let (settings, credentials) = secured();
     let settings = settings.with("limits.anonymous", "32MiB").with("gateway.proxies", "127.0.0.1");
-    let running = settings.with("access.max_validity", "1d").start().await;
+    let upload = Routes::new().route("/upload", http::post(async |_: http::RawBody| "").public());
+    let running = settings.with("access.max_validity", "1d").start_with(|config| program(config).http(upload)).await;
     assert!(running.get("localhost", "/metrics").await.starts_with("HTTP/1.1 401"));
     let send = async |request: String| {
         let mut client = TcpStream::connect(running.node.shared.config().listen.http).await.expect("the port is open");
@@ -58,7 +59,7 @@ pub(super) async fn access() {
     assert!(admin.list_access().await.expect("a list")[0].expires.is_some());
 
     // By default all of these fit, and end with a timeout.
-    let unfinished = format!("GET /openapi.json HTTP/1.0\r\ncontent-length: 1000001\r\n\r\n{}", "x".repeat(1_000_000));
+    let unfinished = format!("POST /upload HTTP/1.0\r\ncontent-length: 1000001\r\n\r\n{}", "x".repeat(1_000_000));
     let responses = join_all((0..10).map(|_| send(unfinished.clone()))).await.into_iter().map(receive);
     assert_eq!(futures::future::select_all(responses).await.0, "");
     running.stop().await;

@@ -376,10 +376,7 @@ fn pages_of_an_index_cover_a_range_in_all_partitions() {
                 let found = cluster
                     .on(1, async move |services| services.find::<Post>(&query, |_| Consistency::Linearizable).await);
                 let (page, _) = found.await.expect("it runs").expect("it answers");
-                assert_eq!(
-                    page.aggregates.into_iter().map(|(key, mailbox)| (mailbox.sent, key)).collect::<Vec<_>>(),
-                    wanted
-                );
+                assert_eq!(page.rows.into_iter().map(|row| (row.state.sent, row.key)).collect::<Vec<_>>(), wanted);
                 next = page.next;
             }
             assert_eq!(next, None);

@@ -1,6 +1,13 @@
 //! HTTP caching: entity tags, conditional requests and `Cache-Control`.
-use axum::http::{HeaderMap, HeaderName, header};
-use corduroy_node::http::{Answer, Problem};
+use corduroy::{
+    Problem,
+    axum::{
+        body::Body,
+        http::{HeaderMap, HeaderName, StatusCode, header},
+        response::{IntoResponse as _, Response},
+    },
+};
+use serde::Serialize;
 use std::fmt;
 use xxhash_rust::xxh3::xxh3_128;
 
@@ -14,9 +21,10 @@ impl ETag {
         ETag(version.to_string())
     }
 
-    /// The tag of a response without versions: a hash of its body.
-    pub(crate) fn of_content(answer: &Answer) -> Self {
-        ETag(format!("{:032x}", xxh3_128(answer.body())))
+    /// The tag of a response without versions: a hash of its JSON.
+    pub(crate) fn of_content(content: &impl Serialize) -> Self {
+        let json = serde_json::to_vec(content).expect("responses have only texts, numbers and lists");
+        ETag(format!("{:032x}", xxh3_128(&json)))
     }
 }
 
@@ -96,27 +104,29 @@ fn split_first_tag(list: &str) -> Option<((bool, String), Option<&str>)> {
 /// `Vary` names the session header: a client that has seen newer data must not get a response that was cached for
 /// others.
 pub(crate) fn cacheable(
-    answer: Answer,
+    mut response: Response,
     tag: &ETag,
     seconds: Option<u64>,
     headers: &HeaderMap,
-) -> Result<Answer, Problem> {
+) -> Result<Response, Problem> {
+    if ETags::of(headers, &header::IF_NONE_MATCH)?.is_some_and(|known| known.matches(tag)) {
+        *response.status_mut() = StatusCode::NOT_MODIFIED;
+        *response.body_mut() = Body::empty();
+        response.headers_mut().remove(header::CONTENT_TYPE);
+    }
+
     let has_credentials = [header::AUTHORIZATION, header::COOKIE].iter().any(|name| headers.contains_key(name));
     let scope = if has_credentials { "private" } else { "public" };
     let control = seconds.map_or_else(|| "no-store".to_owned(), |seconds| format!("{scope}, max-age={seconds}"));
-    let answer = answer.header(header::ETAG, &tag.to_string()).header(header::CACHE_CONTROL, &control);
-    let answer = answer.header(header::VARY, corduroy_proto::session::HEADER);
-    let known = ETags::of(headers, &header::IF_NONE_MATCH)?;
-    Ok(if known.is_some_and(|known| known.matches(tag)) { answer.not_modified() } else { answer })
+    let caching =
+        [(header::ETAG, tag.to_string()), (header::CACHE_CONTROL, control), (header::VARY, "corduroy-session".into())];
+    Ok((caching, response).into_response())
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use axum::{
-        http::{HeaderValue, StatusCode},
-        response::IntoResponse,
-    };
+    use corduroy::axum::http::HeaderValue;
 
     fn headers(name: &HeaderName, values: &[&str]) -> HeaderMap {
         let mut headers = HeaderMap::new();
@@ -148,29 +158,30 @@ mod tests {
     fn matching_tag_is_answered_with_304() {
         for (known, status) in [("\"2\"", StatusCode::OK), ("W/\"3\"", StatusCode::NOT_MODIFIED)] {
             let known = headers(&header::IF_NONE_MATCH, &[known]);
-            let answer = cacheable(Answer::json(&3), &ETag::of_version(3), Some(70), &known).expect("a valid header");
-            let response = answer.into_response();
+            let response =
+                cacheable("3".into_response(), &ETag::of_version(3), Some(70), &known).expect("a valid header");
             assert_eq!(response.status(), status);
             assert_eq!(response.headers()["etag"], "\"3\"");
             assert_eq!(response.headers()["cache-control"], "public, max-age=70");
             assert_eq!(response.headers()["vary"], "corduroy-session");
         }
-        let fresh = cacheable(Answer::json(&3), &ETag::of_version(3), None, &HeaderMap::new()).expect("no header");
-        assert_eq!(fresh.into_response().headers()["cache-control"], "no-store");
+        let fresh = cacheable("3".into_response(), &ETag::of_version(3), None, &HeaderMap::new()).expect("no header");
+        assert_eq!(fresh.headers()["cache-control"], "no-store");
     }
 
     #[test]
     fn response_to_a_client_with_credentials_is_private() {
         for name in [header::AUTHORIZATION, header::COOKIE] {
             let headers = headers(&name, &["a"]);
-            let answer = cacheable(Answer::json(&3), &ETag::of_version(3), Some(70), &headers).expect("a valid header");
-            assert_eq!(answer.into_response().headers()["cache-control"], "private, max-age=70", "{name}");
+            let answer =
+                cacheable("3".into_response(), &ETag::of_version(3), Some(70), &headers).expect("a valid header");
+            assert_eq!(answer.headers()["cache-control"], "private, max-age=70", "{name}");
         }
     }
 
     #[test]
     fn content_tag_depends_on_the_body() {
-        let tag = |numbers: &[u8]| ETag::of_content(&Answer::json(&numbers));
+        let tag = |numbers: &[u8]| ETag::of_content(&numbers);
         assert_eq!(tag(&[1, 2]), tag(&[1, 2]));
         assert_ne!(tag(&[1, 2]), tag(&[2, 1]));
     }

@@ -1,6 +1,6 @@
 //! Lists of campaigns and events: filtered, ordered by id, one page at a time.
 use super::{
-    EntryJson, Kind, cache_seconds,
+    EntryJson, Kind, Resource, cache_seconds,
     caching::{self, ETag},
     requests::digits,
 };
@@ -8,49 +8,66 @@ use crate::{
     campaign::rules::{CAMPAIGNS, Campaign, EVENTS, is_live, next_change, of_campaign as those_of},
     dates,
 };
-use corduroy_node::http::{Answer, Call, Chunk, HttpCall, Page, Problem, pages};
+use corduroy::{
+    axum::{http::HeaderMap, response::Response},
+    http::Paging,
+    prelude::*,
+};
 use corduroy_shop_proto::campaign as pb;
+use schemars::JsonSchema;
+use serde::Deserialize;
 use std::{
     collections::BTreeSet,
-    sync::{
-        Arc,
-        atomic::{AtomicU64, Ordering},
-    },
-    time::Duration,
+    sync::atomic::{AtomicU64, Ordering},
 };
 use unicode_normalization::UnicodeNormalization as _;
 
 /// Campaigns per read, when those of a tenant are searched.
 const CHUNK: u32 = 1000;
 
+#[derive(Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub(super) struct EntryQuery {
+    /// Only those whose name contains this text, ignoring case.
+    name: Option<String>,
+    /// Only those that end at or after this time.
+    from: Option<String>,
+    /// Only those that start at or before this time.
+    to: Option<String>,
+    /// Only the campaigns of this tenant, or their events.
+    tenant: Option<String>,
+    /// For events: only those of this campaign.
+    #[schemars(with = "Option<i64>", range(min = 0, max = i64::MAX))]
+    campaign_event_id: Option<String>,
+}
+
 /// Selects campaigns or events. Fields that are `None` select all.
 #[derive(Debug, Default)]
-pub(crate) struct EntryFilter {
+struct EntryFilter {
     /// Text that the name must contain, folded. See [`folded`].
-    pub name: Option<String>,
+    name: Option<String>,
     /// They end at or after this time, in microseconds since 1970.
-    pub from: Option<u64>,
+    from: Option<u64>,
     /// They start at or before this time.
-    pub to: Option<u64>,
+    to: Option<u64>,
     /// Tenant of the campaigns. For events: tenant of their campaigns.
-    pub tenant: Option<String>,
+    tenant: Option<String>,
     /// Only for events: id of their campaign.
-    pub within: Option<u64>,
-    pub is_live: bool,
+    within: Option<u64>,
+    is_live: bool,
     /// Only for events: ids of their campaigns.
-    pub campaigns: Option<BTreeSet<u64>>,
+    campaigns: Option<BTreeSet<u64>>,
 }
 
 impl EntryFilter {
-    fn of(request: &HttpCall) -> Result<Self, Problem> {
-        let instant = |name: &str| request.query(name).map(|text| dates::parse_bound(name, text)).transpose();
+    fn of(query: EntryQuery) -> Result<Self, Problem> {
         let malformed = || Problem::malformed("campaignEventId", "expected a number such as 0, 1 or 2");
         Ok(EntryFilter {
-            name: request.query("name").map(folded),
-            from: instant("from")?,
-            to: instant("to")?,
-            tenant: request.query("tenant").map(str::to_owned),
-            within: request.query("campaignEventId").map(|text| digits(text).ok_or_else(malformed)).transpose()?,
+            name: query.name.as_deref().map(folded),
+            from: query.from.map(|text| dates::parse_bound("from", &text)).transpose()?,
+            to: query.to.map(|text| dates::parse_bound("to", &text)).transpose()?,
+            tenant: query.tenant,
+            within: query.campaign_event_id.map(|text| digits(&text).ok_or_else(malformed)).transpose()?,
             ..EntryFilter::default()
         })
     }
@@ -67,68 +84,53 @@ impl EntryFilter {
 }
 
 /// Folds the case of a text and composes its letters, so that names match however they were typed.
-pub(crate) fn folded(text: &str) -> String {
+fn folded(text: &str) -> String {
     // Upper case first: there ß is SS, and both small letters of Σ are the same.
     let folded: String = text.nfd().flat_map(char::to_uppercase).flat_map(char::to_lowercase).nfc().collect();
     // The small letter of the Turkish İ has an extra dot, which nobody types.
     folded.replace("i\u{307}", "i")
 }
 
-/// Handles `GET` of a list, with the filters of the query.
-pub(crate) async fn all(request: Arc<HttpCall>, kind: Kind, max_age: Duration) -> Result<Answer, Problem> {
-    answer(&request, kind, EntryFilter::of(&request)?, max_age).await
+pub(super) async fn all(
+    campaigns: Caller<Campaign>,
+    State(resource): State<Resource>,
+    Query(query): Query<EntryQuery>,
+    paging: Paging,
+    headers: HeaderMap,
+) -> Result<Response, Problem> {
+    list(&campaigns, resource, EntryFilter::of(query)?, &paging, &headers).await
 }
 
-/// Handles `GET` of the live entries, with the same filters.
-pub(crate) async fn live(request: Arc<HttpCall>, kind: Kind, max_age: Duration) -> Result<Answer, Problem> {
-    answer(&request, kind, EntryFilter { is_live: true, ..EntryFilter::of(&request)? }, max_age).await
+pub(super) async fn live(
+    campaigns: Caller<Campaign>,
+    State(resource): State<Resource>,
+    Query(query): Query<EntryQuery>,
+    paging: Paging,
+    headers: HeaderMap,
+) -> Result<Response, Problem> {
+    list(&campaigns, resource, EntryFilter { is_live: true, ..EntryFilter::of(query)? }, &paging, &headers).await
 }
 
-/// Handles `GET` of the events of a campaign.
-pub(crate) async fn of_campaign(request: Arc<HttpCall>, max_age: Duration) -> Result<Answer, Problem> {
-    let campaign = super::find(&request.call, Kind::Campaign, Kind::Campaign.id(&request)?).await?;
-    answer(&request, Kind::Event, EntryFilter { within: Some(campaign.id), ..EntryFilter::default() }, max_age).await
+/// Lists the events of a campaign.
+pub(super) async fn of_campaign(
+    campaigns: Caller<Campaign>,
+    State(resource): State<Resource>,
+    Path(id): Path<String>,
+    paging: Paging,
+    headers: HeaderMap,
+) -> Result<Response, Problem> {
+    let campaign = super::find(&campaigns, Kind::Campaign, &id).await?;
+    let filter = EntryFilter { within: Some(campaign.id), ..EntryFilter::default() };
+    list(&campaigns, Resource { kind: Kind::Event, ..resource }, filter, &paging, &headers).await
 }
 
-/// The ids of a tenant's campaigns.
-async fn campaigns_of(call: &Call, tenant: &str) -> Result<BTreeSet<u64>, Problem> {
-    let mut ids = BTreeSet::new();
-    let mut after = String::new();
-    loop {
-        let (campaigns, more) = call.scan::<Campaign>(0, CAMPAIGNS, &after, CHUNK).await?;
-        let own = campaigns.iter().filter(|(_, campaign)| campaign.tenant.as_deref() == Some(tenant));
-        ids.extend(own.map(|(_, campaign)| campaign.id));
-        match campaigns.into_iter().next_back() {
-            Some((last, _)) if more => after = last,
-            _ => return Ok(ids),
-        }
-    }
-}
-
-async fn answer(request: &HttpCall, kind: Kind, filter: EntryFilter, max_age: Duration) -> Result<Answer, Problem> {
-    let EntryPage { entries, more, until } = page_of(&request.call, kind, filter, &Page::of(request)?).await?;
-    let rows: Vec<_> = entries.iter().map(EntryJson::of).collect();
-    let answer = pages::answer(request, &(rows, more));
-    let tag = ETag::of_content(&answer);
-    caching::cacheable(answer, &tag, cache_seconds(&request.call, max_age, Some(until)), request.headers())
-}
-
-/// A page of campaigns, or of events.
-pub(crate) struct EntryPage {
-    pub entries: Vec<pb::Entry>,
-    /// Key after which the next page begins. `None`: this is the last page.
-    pub more: Option<String>,
-    /// Time at which the next entry starts or ends, in microseconds since 1970. Until then the page can be cached.
-    pub until: u64,
-}
-
-/// The entries of a page that match the filter.
-pub(crate) async fn page_of(
-    call: &Call,
-    kind: Kind,
+async fn list(
+    campaigns: &Caller<Campaign>,
+    Resource { kind, max_age }: Resource,
     mut filter: EntryFilter,
-    page: &Page,
-) -> Result<EntryPage, Problem> {
+    paging: &Paging,
+    headers: &HeaderMap,
+) -> Result<Response, Problem> {
     let prefix = match (kind, filter.within) {
         (Kind::Campaign, _) => CAMPAIGNS.to_owned(),
         (Kind::Event, None) => EVENTS.to_owned(),
@@ -136,33 +138,39 @@ pub(crate) async fn page_of(
     };
     // An event belongs to the tenant of its campaign.
     if let Some(tenant) = filter.tenant.take_if(|_| kind == Kind::Event) {
-        filter.campaigns = Some(campaigns_of(call, &tenant).await?);
+        filter.campaigns = Some(campaigns_of(campaigns, &tenant).await?);
     }
+
+    // The page can be cached until the next matching entry starts or ends.
     let until = AtomicU64::new(u64::MAX);
-    let keep = |entry: &pb::Entry| {
-        let now = call.now();
-        let matches = filter.matches(entry);
-        if let Some(change) = next_change(entry, now).filter(|_| matches) {
-            until.fetch_min(change, Ordering::Relaxed);
-        }
-        matches && (!filter.is_live || is_live(entry, now))
-    };
-    let fetch = |partition, after, size| chunk(call, &prefix, partition, after, size);
-    let (entries, more) = page.collect(call.partitions::<Campaign>()?, fetch, keep).await?;
-    Ok(EntryPage { entries, more, until: until.into_inner() })
+    let page = paging.fill(
+        |after, limit| campaigns.list(&prefix, after, limit),
+        |entry| {
+            let now = campaigns.now().0;
+            let matches = filter.matches(entry);
+            if let Some(change) = next_change(entry, now).filter(|_| matches) {
+                until.fetch_min(change, Ordering::Relaxed);
+            }
+            matches && (!filter.is_live || is_live(entry, now))
+        },
+    );
+    let page = page.await?;
+
+    let rows = Vec::from_iter(page.rows.iter().map(|row| EntryJson::of(&row.state)));
+    let seconds = cache_seconds(campaigns, max_age, Some(until.into_inner()));
+    caching::cacheable(paging.respond(&rows, page.next), &ETag::of_content(&rows), seconds, headers)
 }
 
-async fn chunk(
-    call: &Call,
-    prefix: &str,
-    partition: u32,
-    after: String,
-    size: usize,
-) -> Result<Chunk<pb::Entry>, Problem> {
-    let limit = u32::try_from(size).unwrap_or(u32::MAX);
-    let (rows, more) = call.scan::<Campaign>(partition, prefix, &after, limit).await?;
-    let horizon = rows.last().map(|(key, _)| key.clone()).filter(|_| more);
-    Ok(Chunk { rows, horizon })
+/// The ids of a tenant's campaigns.
+async fn campaigns_of(campaigns: &Caller<Campaign>, tenant: &str) -> Result<BTreeSet<u64>, Problem> {
+    let mut ids = BTreeSet::new();
+    let mut next = Some(String::new());
+    while let Some(after) = next {
+        let page = campaigns.list(CAMPAIGNS, after, CHUNK).await?;
+        ids.extend(page.rows.iter().filter(|row| row.state.tenant.as_deref() == Some(tenant)).map(|row| row.state.id));
+        next = page.next;
+    }
+    Ok(ids)
 }
 
 #[cfg(test)]

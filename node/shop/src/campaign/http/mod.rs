@@ -14,22 +14,115 @@ mod caching;
 mod listing;
 mod requests;
 
-pub(crate) use listing::{all, live, of_campaign};
-pub(crate) use requests::EntryRequest;
-
-use self::caching::ETag;
+use self::{caching::ETag, listing::EntryQuery, requests::EntryRequest};
 use super::rules::{Campaign, campaign_key, event_key, next_change};
 use crate::dates;
-use axum::http::header;
-use corduroy_node::http::{Answer, Call, HttpCall, Problem};
+use corduroy::{
+    axum::{
+        http::{HeaderMap, Uri, header},
+        response::{IntoResponse as _, Response},
+    },
+    http::{Endpoint, Freshness, Paging},
+    prelude::*,
+    service::Consistency,
+};
 use corduroy_shop_proto::campaign::{self as pb, command::Command};
 use schemars::JsonSchema;
 use serde::Serialize;
-use std::{sync::Arc, time::Duration};
+use serde_json::{Map, Value, json};
+
+/// All routes of campaigns and their events. `max_age`: how long responses may be cached.
+pub(crate) fn routes(max_age: Duration) -> Routes {
+    let events_of = cacheable(get(listing::of_campaign))
+        .summary("List the events of a campaign")
+        .query::<Paging>()
+        .json::<Vec<EntryJson<'_>>>(StatusCode::OK, "one page of the list")
+        .refuses(&["unknown-campaign"]);
+    let campaigns = routes_of(Kind::Campaign, "/campaign-events").route("/campaign-events/{id}/events", events_of);
+    let events = routes_of(Kind::Event, "/events");
+
+    let mut routes = Routes::new()
+        .merge(campaigns.with_state(Resource { kind: Kind::Campaign, max_age }))
+        .merge(events.with_state(Resource { kind: Kind::Event, max_age }))
+        .path_parameter("id", &json!({ "type": "integer", "minimum": 0, "maximum": i64::MAX, "examples": [0] }));
+    // The reference systems serve campaigns under two names.
+    for rest in ["", "/live", "/{id}", "/{id}/events"] {
+        routes = routes.alias(&format!("/event-campaigns{rest}"), &format!("/campaign-events{rest}"));
+    }
+    routes
+}
+
+/// The routes that both kinds have, at this path and below it.
+fn routes_of(kind: Kind, path: &str) -> Routes<Resource> {
+    let Texts { one, many, example, unknown } = kind.texts();
+    let [all, live] = [get(listing::all), get(listing::live)].map(|list| {
+        let list = cacheable(list).query::<Paging>().query::<EntryQuery>();
+        list.json::<Vec<EntryJson<'_>>>(StatusCode::OK, "one page of the list")
+    });
+    let show = cacheable(get(show))
+        .summary(&format!("Get {one}"))
+        .json::<EntryJson<'_>>(StatusCode::OK, "its fields")
+        .refuses(&[unknown]);
+
+    let create = post(create)
+        .summary(&format!("Create {one}"))
+        .body::<EntryRequest>()
+        .example(example)
+        .json::<EntryJson<'_>>(StatusCode::CREATED, "created")
+        .refuses(&["unknown-campaign", "rule-violated"]);
+    let replace = put(replace).summary(&format!("Replace {one}")).body::<EntryRequest>().example(example);
+    let update = patch(update)
+        .summary(&format!("Update {one} by a merge patch"))
+        .body::<Map<String, Value>>()
+        .example(r#"{"name":"Opening hours"}"#);
+    let [replace, update] = [replace, update]
+        .map(|change| change.json::<EntryJson<'_>>(StatusCode::OK, "its new fields").refuses(&["rule-violated"]));
+    let remove = delete(remove)
+        .summary(if kind == Kind::Campaign { "Delete a campaign and its events" } else { "Delete an event" })
+        .response(StatusCode::NO_CONTENT, "deleted");
+    let conditional = [replace, update, remove].map(|change| {
+        let change =
+            change.header("If-Match", "The ETag of an earlier response: 412 if the resource has changed since.");
+        change.refuses(&[unknown, "precondition-failed"])
+    });
+
+    Routes::new()
+        .route(path, all.summary(&format!("List {many}")))
+        .route(&format!("{path}/live"), live.summary(&format!("List the {many} that are live now")))
+        .route(&format!("{path}/{{id}}"), show)
+        .route(path, create)
+        .route(&format!("{path}/{{id}}"), conditional)
+        .needs(Right::Write("campaign"))
+}
+
+/// A read that any node answers from its own replica, and that clients may cache.
+fn cacheable(read: Endpoint<Resource>) -> Endpoint<Resource> {
+    read.needs(Right::Read("campaign"))
+        .consistency(Freshness::Nearby)
+        .header("If-None-Match", "The ETag of an earlier response: 304 if the response has not changed.")
+        .response(StatusCode::NOT_MODIFIED, "not changed since the response that If-None-Match names")
+}
+
+/// The state of the handlers.
+#[derive(Clone, Copy)]
+struct Resource {
+    kind: Kind,
+    /// How long responses may be cached.
+    max_age: Duration,
+}
+
+/// What the descriptions of routes say of a [`Kind`].
+struct Texts {
+    one: &'static str,
+    many: &'static str,
+    example: &'static str,
+    /// The name of the problem for an id that does not exist.
+    unknown: &'static str,
+}
 
 /// Kind of an entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Kind {
+enum Kind {
     Campaign,
     Event,
 }
@@ -50,9 +143,27 @@ impl Kind {
         }
     }
 
-    /// The id in the path of the request.
-    fn id(self, request: &HttpCall) -> Result<u64, Problem> {
-        let text = request.param("id");
+    fn texts(self) -> Texts {
+        match self {
+            Kind::Campaign => Texts {
+                one: "a campaign",
+                many: "campaigns",
+                example: r#"{"name":"Black Friday","startDate":"2024-11-29T00:00:00Z","endDate":"2024/12/01 23:59:59",
+                    "tenant":"mall-1"}"#,
+                unknown: "unknown-campaign",
+            },
+            Kind::Event => Texts {
+                one: "an event",
+                many: "events",
+                example: r#"{"name":"Opening","campaignEventId":0,"startDate":"2024-11-29T08:00:00Z",
+                    "endDate":"2024/11/29 10:00:00"}"#,
+                unknown: "unknown-event",
+            },
+        }
+    }
+
+    /// Parses the id in a path.
+    fn id(self, text: &str) -> Result<u64, Problem> {
         if text.is_empty() || !text.bytes().all(|byte| byte.is_ascii_digit()) {
             return Err(Problem::malformed("id", "expected a number such as 0, 1 or 2"));
         }
@@ -63,7 +174,7 @@ impl Kind {
 /// A campaign or an event in responses.
 #[derive(Debug, Serialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
-pub(crate) struct EntryJson<'a> {
+struct EntryJson<'a> {
     id: u64,
     name: &'a str,
     start_date: String,
@@ -90,87 +201,92 @@ impl<'a> EntryJson<'a> {
 }
 
 /// The response with a single entry.
-fn entry_answer(entry: &pb::Entry) -> Answer {
-    Answer::json(&EntryJson::of(entry)).header(header::ETAG, &ETag::of_version(entry.version).to_string())
+fn entry_response(entry: &pb::Entry) -> Response {
+    ([(header::ETAG, ETag::of_version(entry.version).to_string())], Json(EntryJson::of(entry))).into_response()
 }
 
 /// Number of seconds for which a response may be cached that is valid until `until`. `None`: it must not be cached.
-fn cache_seconds(call: &Call, max_age: Duration, until: Option<u64>) -> Option<u64> {
+fn cache_seconds(campaigns: &Caller<Campaign>, max_age: Duration, until: Option<u64>) -> Option<u64> {
     // A request for the newest data must not get a cached response, so its own response is not cached either.
-    let is_cacheable = !call.is_linearizable::<Campaign>(0);
-    let left = until.map_or(u64::MAX, |until| until.saturating_sub(call.now()) / 1_000_000);
+    let is_cacheable = campaigns.consistency(0) != Consistency::Linearizable;
+    let left = until.map_or(u64::MAX, |until| until.saturating_sub(campaigns.now().0) / 1_000_000);
     is_cacheable.then_some(left.min(max_age.as_secs()))
 }
 
-pub(crate) async fn one(request: Arc<HttpCall>, kind: Kind, max_age: Duration) -> Result<Answer, Problem> {
-    let entry = find(&request.call, kind, kind.id(&request)?).await?;
-    let seconds = cache_seconds(&request.call, max_age, next_change(&entry, request.call.now()));
-    caching::cacheable(entry_answer(&entry), &ETag::of_version(entry.version), seconds, request.headers())
+/// The campaign or event with the id in a path.
+async fn find(campaigns: &Caller<Campaign>, kind: Kind, id: &str) -> Result<pb::Entry, Problem> {
+    let id = kind.id(id)?;
+    campaigns.get(&kind.key(id)).await?.ok_or_else(|| Problem::unknown(kind.name(), &id.to_string()))
 }
 
-/// The campaign or event with this id.
-pub(crate) async fn find(call: &Call, kind: Kind, id: u64) -> Result<pb::Entry, Problem> {
-    let found = call.get::<Campaign>(&kind.key(id)).await?;
-    found.ok_or_else(|| Problem::unknown(kind.name(), &id.to_string()))
+async fn show(
+    campaigns: Caller<Campaign>,
+    State(Resource { kind, max_age }): State<Resource>,
+    Path(id): Path<String>,
+    headers: HeaderMap,
+) -> Result<Response, Problem> {
+    let entry = find(&campaigns, kind, &id).await?;
+    let seconds = cache_seconds(&campaigns, max_age, next_change(&entry, campaigns.now().0));
+    caching::cacheable(entry_response(&entry), &ETag::of_version(entry.version), seconds, &headers)
 }
 
-/// Creates a campaign or event.
-pub(crate) async fn create_entry(call: &Call, kind: Kind, create: pb::Create) -> Result<pb::Entry, Problem> {
-    // It has no key yet: the service assigns the id.
-    execute_and_get(call, kind.name(), Command::Create(create)).await
+/// Sends a command. In its problems, fields have the names that they have in the JSON body.
+async fn send(campaigns: &Caller<Campaign>, key: &str, command: Command) -> Result<pb::Reply, Problem> {
+    campaigns.send(key, &pb::Command { command: Some(command) }).await.map_err(|problem| {
+        let problem = problem.with_renamed_path("start", "startDate").with_renamed_path("end", "endDate");
+        problem.with_renamed_path("campaign", "campaignEventId")
+    })
 }
 
-/// Changes the fields that are set in `change`.
-pub(crate) async fn update_entry(call: &Call, kind: Kind, id: u64, change: pb::Change) -> Result<pb::Entry, Problem> {
-    execute_and_get(call, &kind.key(id), Command::Patch(change)).await
+/// Sends a command after which the entry exists, and returns the entry.
+async fn send_and_get(campaigns: &Caller<Campaign>, key: &str, command: Command) -> Result<pb::Entry, Problem> {
+    send(campaigns, key, command).await?.entry.ok_or_else(|| Problem::bug("the reply has no campaign or event"))
+}
+
+async fn create(
+    campaigns: Caller<Campaign>,
+    State(Resource { kind, .. }): State<Resource>,
+    uri: Uri,
+    Json(request): Json<EntryRequest>,
+) -> Result<Response, Problem> {
+    // The entry has no key yet: the service assigns its id.
+    let entry = send_and_get(&campaigns, kind.name(), Command::Create(requests::create(request, kind)?)).await?;
+    let location = [(header::LOCATION, format!("{}/{}", uri.path(), entry.id))];
+    Ok((StatusCode::CREATED, location, entry_response(&entry)).into_response())
+}
+
+async fn replace(
+    campaigns: Caller<Campaign>,
+    State(Resource { kind, .. }): State<Resource>,
+    Path(id): Path<String>,
+    headers: HeaderMap,
+    Json(request): Json<EntryRequest>,
+) -> Result<Response, Problem> {
+    let key = kind.key(kind.id(&id)?);
+    let change = requests::replace(request, kind, requests::condition(&headers)?)?;
+    Ok(entry_response(&send_and_get(&campaigns, &key, Command::Replace(change)).await?))
+}
+
+async fn update(
+    campaigns: Caller<Campaign>,
+    State(Resource { kind, .. }): State<Resource>,
+    Path(id): Path<String>,
+    headers: HeaderMap,
+    Json(patch): Json<Map<String, Value>>,
+) -> Result<Response, Problem> {
+    let key = kind.key(kind.id(&id)?);
+    let change = requests::patch_of(&patch, kind, requests::condition(&headers)?)?;
+    Ok(entry_response(&send_and_get(&campaigns, &key, Command::Patch(change)).await?))
 }
 
 /// Deletes an event, or a campaign with its events.
-pub(crate) async fn delete_entry(
-    call: &Call,
-    kind: Kind,
-    id: u64,
-    condition: Option<pb::Condition>,
-) -> Result<(), Problem> {
-    execute(call, &kind.key(id), Command::Delete(pb::Delete { condition })).await.map(drop)
-}
-
-async fn execute(call: &Call, key: &str, command: Command) -> Result<Option<pb::Entry>, Problem> {
-    Ok(call.command::<Campaign>(key, &pb::Command { command: Some(command) }).await?.entry)
-}
-
-/// Executes a command after which the entry exists, and returns it.
-async fn execute_and_get(call: &Call, key: &str, command: Command) -> Result<pb::Entry, Problem> {
-    execute(call, key, command).await?.ok_or_else(|| Problem::defect("campaign or event"))
-}
-
-/// Replaces field names of the service in a problem with those of the JSON body.
-fn with_json_names(problem: Problem) -> Problem {
-    let problem = problem.with_renamed_path("start", "startDate").with_renamed_path("end", "endDate");
-    problem.with_renamed_path("campaign", "campaignEventId")
-}
-
-pub(crate) async fn create(request: Arc<HttpCall>, kind: Kind) -> Result<Answer, Problem> {
-    let entry = create_entry(&request.call, kind, requests::create(&request, kind)?).await.map_err(with_json_names)?;
-    Ok(entry_answer(&entry).created(&format!("{}/{}", request.path(), entry.id)))
-}
-
-pub(crate) async fn replace(request: Arc<HttpCall>, kind: Kind) -> Result<Answer, Problem> {
-    let id = kind.id(&request)?;
-    let change = requests::replace(&request, kind)?;
-    let replaced = execute_and_get(&request.call, &kind.key(id), Command::Replace(change)).await;
-    Ok(entry_answer(&replaced.map_err(with_json_names)?))
-}
-
-pub(crate) async fn patch(request: Arc<HttpCall>, kind: Kind) -> Result<Answer, Problem> {
-    let id = kind.id(&request)?;
-    let change = requests::patch(&request, kind)?;
-    Ok(entry_answer(&update_entry(&request.call, kind, id, change).await.map_err(with_json_names)?))
-}
-
-pub(crate) async fn delete(request: Arc<HttpCall>, kind: Kind) -> Result<Answer, Problem> {
-    let id = kind.id(&request)?;
-    let condition = requests::condition(&request)?;
-    delete_entry(&request.call, kind, id, condition).await.map_err(with_json_names)?;
-    Ok(Answer::no_content())
+async fn remove(
+    campaigns: Caller<Campaign>,
+    State(Resource { kind, .. }): State<Resource>,
+    Path(id): Path<String>,
+    headers: HeaderMap,
+) -> Result<StatusCode, Problem> {
+    let key = kind.key(kind.id(&id)?);
+    send(&campaigns, &key, Command::Delete(pb::Delete { condition: requests::condition(&headers)? })).await?;
+    Ok(StatusCode::NO_CONTENT)
 }

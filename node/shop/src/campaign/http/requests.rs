@@ -1,8 +1,10 @@
 //! Parses requests that create or change campaigns and events.
 use super::{Kind, caching::ETags};
 use crate::{dates, ids};
-use axum::http::header;
-use corduroy_node::http::{HttpCall, Problem};
+use corduroy::{
+    Problem,
+    axum::http::{HeaderMap, header},
+};
 use corduroy_shop_proto::campaign as pb;
 use schemars::JsonSchema;
 use serde::Deserialize;
@@ -11,7 +13,7 @@ use serde_json::{Map, Value};
 /// Body of POST and PUT requests.
 #[derive(Debug, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
-pub(crate) struct EntryRequest {
+pub(super) struct EntryRequest {
     name: String,
     start_date: String,
     end_date: String,
@@ -21,13 +23,13 @@ pub(crate) struct EntryRequest {
 }
 
 impl EntryRequest {
-    fn of(request: &HttpCall, kind: Kind) -> Result<Self, Problem> {
-        let entry: EntryRequest = request.json()?;
-        Ok(match kind {
-            Kind::Campaign => EntryRequest { campaign_event_id: None, ..entry },
+    /// Leaves out the field that this kind does not have.
+    fn for_kind(self, kind: Kind) -> Self {
+        match kind {
+            Kind::Campaign => EntryRequest { campaign_event_id: None, ..self },
             // An event belongs to the tenant of its campaign.
-            Kind::Event => EntryRequest { tenant: None, ..entry },
-        })
+            Kind::Event => EntryRequest { tenant: None, ..self },
+        }
     }
 
     fn dates(&self) -> Result<(u64, u64), Problem> {
@@ -44,9 +46,12 @@ impl EntryRequest {
 }
 
 /// Parses a POST request.
-pub(crate) fn create(request: &HttpCall, kind: Kind) -> Result<pb::Create, Problem> {
-    let entry = EntryRequest::of(request, kind)?;
-    let ((start, end), tenant, campaign) = (entry.dates()?, entry.tenant()?, entry.campaign()?);
+pub(super) fn create(request: EntryRequest, kind: Kind) -> Result<pb::Create, Problem> {
+    let entry = request.for_kind(kind);
+    let (start, end) = entry.dates()?;
+    let tenant = entry.tenant()?;
+    let campaign = entry.campaign()?;
+
     if kind == Kind::Event && campaign.is_none() {
         return Err(Problem::malformed("", "missing field `campaignEventId`"));
     }
@@ -54,11 +59,17 @@ pub(crate) fn create(request: &HttpCall, kind: Kind) -> Result<pb::Create, Probl
 }
 
 /// Parses a PUT request, which replaces all fields. The campaign of an event is optional, because it cannot change.
-pub(crate) fn replace(request: &HttpCall, kind: Kind) -> Result<pb::Change, Problem> {
-    let entry = EntryRequest::of(request, kind)?;
-    let ((start, end), campaign) = (entry.dates()?, entry.campaign()?);
+pub(super) fn replace(
+    request: EntryRequest,
+    kind: Kind,
+    condition: Option<pb::Condition>,
+) -> Result<pb::Change, Problem> {
+    let entry = request.for_kind(kind);
+    let (start, end) = entry.dates()?;
+    let campaign = entry.campaign()?;
+
     Ok(pb::Change {
-        condition: condition(request)?,
+        condition,
         tenant: Some(pb::Tenant { name: entry.tenant()? }),
         name: Some(entry.name),
         start: Some(start),
@@ -68,11 +79,11 @@ pub(crate) fn replace(request: &HttpCall, kind: Kind) -> Result<pb::Change, Prob
 }
 
 /// Parses a merge patch (RFC 7396): it changes the fields that it contains, and `null` removes an optional one.
-pub(crate) fn patch(request: &HttpCall, kind: Kind) -> Result<pb::Change, Problem> {
-    patch_of(&request.json()?, kind, condition(request)?)
-}
-
-fn patch_of(patch: &Map<String, Value>, kind: Kind, condition: Option<pb::Condition>) -> Result<pb::Change, Problem> {
+pub(super) fn patch_of(
+    patch: &Map<String, Value>,
+    kind: Kind,
+    condition: Option<pb::Condition>,
+) -> Result<pb::Change, Problem> {
     let instant = |path| text(path, patch.get(path))?.map(|text| dates::parse_instant(path, text)).transpose();
     let mut change = pb::Change {
         condition,
@@ -120,14 +131,14 @@ fn campaign(value: &Value) -> Result<u64, Problem> {
 }
 
 /// Parses a number that consists of digits only.
-pub(crate) fn digits(text: &str) -> Option<u64> {
+pub(super) fn digits(text: &str) -> Option<u64> {
     let digits = !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit());
     digits.then(|| text.parse().ok())?
 }
 
 /// The versions that `If-Match` allows to change. `None`: any.
-pub(crate) fn condition(request: &HttpCall) -> Result<Option<pb::Condition>, Problem> {
-    let tags = ETags::of(request.headers(), &header::IF_MATCH)?;
+pub(super) fn condition(headers: &HeaderMap) -> Result<Option<pb::Condition>, Problem> {
+    let tags = ETags::of(headers, &header::IF_MATCH)?;
     Ok(tags.map(|tags| pb::Condition { any: tags == ETags::Any, versions: tags.versions() }))
 }
 

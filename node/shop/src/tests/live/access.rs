@@ -1,13 +1,13 @@
 //! Tests of access. The node runs without security, but checks the requests of principals with a name.
 use super::{LiveNode, READY, ask_of, routes_for, text};
-use crate::{config::ShopConfig, routes::table, tests::example_path};
+use crate::{config::ShopConfig, tests::Route};
 use axum::{
     Router,
     body::Body,
     http::{Method, Request, StatusCode},
 };
 use corduroy_log::AccessGrant;
-use corduroy_node::access::{Principal, Right, RouteAccess};
+use corduroy_node::access::Principal;
 use futures::StreamExt as _;
 use std::time::Duration;
 use tokio::time::timeout;
@@ -35,20 +35,13 @@ fn routes_of_principal(live: &LiveNode) -> Router {
 
 /// Otherwise a route would admit requests that always fail later.
 pub(crate) async fn leader_accepts_commands_of_principals_with_the_rights_of_the_route(live: &LiveNode) {
-    for route in table(&ShopConfig::default()).iter().filter(|route| !route.method.is_safe()) {
-        let RouteAccess::Needs(rights) = route.access else { continue };
-        let rule = |right: &Right<'_>| match right {
-            Right::Cursor(name) => format!("cursor:{name}"),
-            Right::Metrics => "metrics".to_owned(),
-            Right::Read(service) => format!("read:{service}"),
-            Right::Write(service) => format!("write:{service}"),
-            Right::Operate => "operate".to_owned(),
-            Right::Admin => "admin".to_owned(),
-        };
-        grant(live, rights.iter().map(rule).chain(["read:*".to_owned()]).collect()).await;
-        let path = example_path(route);
-        let body = route.body.unwrap_or_default();
-        let reply = ask_of(routes_of_principal(live), route.method.clone(), &path, &[], body).await;
+    for route in Route::all(&ShopConfig::default()).await.iter().filter(|route| !route.method.is_safe()) {
+        let Some(rules) = route.rules() else { continue };
+        grant(live, rules).await;
+
+        let body = route.operation["requestBody"]["content"]["application/json"].get("example");
+        let body = body.map(ToString::to_string).unwrap_or_default();
+        let reply = ask_of(routes_of_principal(live), route.method.clone(), &route.example_path(), &[], &body).await;
         assert_ne!(reply.status, StatusCode::FORBIDDEN, "{route:?}: {}", String::from_utf8_lossy(&reply.body));
         revoke(live).await;
     }

@@ -29,20 +29,8 @@ pub(crate) struct Page {
     pub(crate) next: u64,
 }
 
-/// Reads up to `limit` records at existing offsets, also of partitions that this node holds no replica of. Stops
-/// earlier after about 4 MiB.
-pub async fn records(
-    log: &Log,
-    topic: &str,
-    partition: u32,
-    offsets: Range<u64>,
-    limit: usize,
-) -> Result<Vec<Record>, LogError> {
-    Ok(PageQuery { topic, partition, key: None, limit }.read(log, offsets).await?.records)
-}
-
 impl PageQuery<'_> {
-    /// Reads a page at existing offsets. A search for a key uses the key index if this node has one.
+    /// Reads a page at existing offsets, also of a partition that this node holds no replica of. A search for a key uses the key index if this node has one.
     pub(crate) async fn read(&self, log: &Log, offsets: Range<u64>) -> Result<Page, LogError> {
         if let Some(key) = self.key
             && let Ok(here) = log.partition(self.topic, self.partition)

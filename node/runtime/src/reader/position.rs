@@ -86,7 +86,7 @@ impl Position {
     }
 
     /// Sets the time from which the records of a partition are read.
-    pub(super) fn start_since(&mut self, partition: u32, time: Timestamp) {
+    pub(crate) fn start_since(&mut self, partition: u32, time: Timestamp) {
         self.0.insert(partition, PartitionPosition::Since(time));
     }
 
