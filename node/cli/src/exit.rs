@@ -18,6 +18,8 @@ pub const UNKNOWN_OUTCOME: i32 = 4;
 pub const START: i32 = 5;
 /// A disk of the cluster is full.
 pub const FULL: i32 = 6;
+/// A child process of `up` has left the cluster. Other nodes then end with 0, so that no supervisor starts them again.
+pub(crate) const REMOVED_CHILD: i32 = 77;
 /// Interrupted by Ctrl-C before the command was done.
 pub const INTERRUPTED: i32 = 130;
 

@@ -1,14 +1,15 @@
 //! `corduroy node`: runs one node of a cluster.
 pub(crate) mod replacement;
 
+use crate::exit;
 use crate::{App, cli::block_on, exit::Failure};
-use corduroy_log::world::real::set_halt_advice;
+use corduroy_log::{Halt, world::real::set_halt_handler};
 use corduroy_node::{
     config::{Flags, LogFile, NodeEntry, Sources},
     observe::{LogFormat, limit_output, logs, signals},
     os,
 };
-use std::{collections::BTreeMap, path::PathBuf};
+use std::{collections::BTreeMap, io::Write as _, path::PathBuf};
 use tokio::sync::oneshot;
 
 /// Maximum bytes of the files of `--output` together.
@@ -74,7 +75,7 @@ pub(super) struct Args {
     /// Level of log lines, or directives such as info,corduroy_log=debug.
     #[arg(long, value_name = "FILTER", default_value = logs::DEFAULT_FILTER, env = "CORDUROY_LOG_LEVEL")]
     log_level: String,
-    /// Shut down when standard input ends: the parent is gone.
+    /// Shut down when standard input ends: the parent is gone. Tell it by the exit code if the node has left the cluster.
     #[arg(long, hide = true)]
     exit_with_parent: bool,
     /// The file to which standard output and standard error go. The node limits its size.
@@ -134,19 +135,32 @@ pub(super) fn run(args: Args, app: &App) -> Result<(), Failure> {
     let (config, node) = app.load(&Sources { flags: flags(args), ..sources })?;
     logs::init(log_format, &log_level, config.log_file.as_ref())?;
     os::raise_file_limit().map_err(Failure::start)?;
+
     let advice = replacement::advice(file.as_deref(), &config);
     let at_halt = advice.clone();
-    set_halt_advice(move |halt| replacement::is_needed(halt.exit_code()).then(|| at_halt.clone()));
+    set_halt_handler(move |halt| {
+        if replacement::is_needed(halt.exit_code()) {
+            let _ = writeln!(std::io::stderr(), "{at_halt}");
+        }
+        if exit_with_parent && matches!(halt, Halt::Removed(_)) { exit::REMOVED_CHILD } else { halt.exit_code() }
+    });
+
     let outcome = block_on(async move {
-        let end = async move {
+        let mut was_stopped = false;
+        let end = async {
             tokio::select! {
                 () = signals::shutdown_signal() => {}
                 () = parent_gone(), if exit_with_parent => tracing::warn!("the parent process has ended; shutting down"),
             }
+            was_stopped = true;
         };
-        node.config(config).run_until(end).await.map_err(Failure::from)
+        node.config(config).run_until(end).await?;
+
+        // By itself, a node ends without an error only if it has left the cluster.
+        if exit_with_parent && !was_stopped { Err(Failure::new(exit::REMOVED_CHILD, "")) } else { Ok(()) }
     });
     logs::flush();
+
     outcome.map_err(|failure| match replacement::is_needed(failure.code()) {
         true => Failure::new(failure.code(), format!("{failure}\n{advice}")),
         false => failure,

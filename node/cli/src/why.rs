@@ -27,7 +27,7 @@ Examples:
 
 Exit code 1 if no step has the key.
 
-JSON: {\"steps\":[{\"depth\",\"at\",\"afterSeconds\",\"service\",\"partition\",\"term\",\"key\",\"cause\",\"events\":[{\"offset\",\"event\"}],\
+JSON: {\"steps\":[{\"depth\",\"at\",\"afterSeconds\",\"service\",\"partition\",\"term\",\"key\",\"cause\",\"fromSource\",\"events\":[{\"offset\",\"event\"}],\
 \"results\",\"failed\",\"traceId\"}],\"gaps\"}. The cause of a step is the last one before it with a lower depth. gaps says why steps may \
 be missing.")]
 pub(super) struct Args {
@@ -55,6 +55,7 @@ struct Step {
     service: String,
     key: Option<String>,
     cause: String,
+    from_source: bool,
     events: Vec<Event>,
     results: Vec<String>,
     trace_id: Option<String>,
@@ -111,14 +112,14 @@ fn text(story: &Value) -> String {
     lines.join("\n")
 }
 
-fn describe(Step { service, key, cause, events, results, depth, .. }: &Step) -> String {
+fn describe(Step { service, key, cause, from_source, events, results, depth, .. }: &Step) -> String {
     let name =
         |Event { offset, event }: &Event| if event.is_empty() { format!("event {offset}") } else { event.clone() };
     let events = Some(events.iter().map(name).collect::<Vec<_>>().join(", ")).filter(|names| !names.is_empty());
     let all: Vec<String> = events.into_iter().chain(results.iter().cloned()).collect();
     let key = key.as_ref().map(|key| format!("/{key}")).unwrap_or_default();
     // The tree shows which event it has read.
-    let cause = if *depth == 0 || cause.contains(" at ") { String::new() } else { format!(" ({cause})") };
+    let cause = if *depth == 0 || *from_source { String::new() } else { format!(" ({cause})") };
     format!("{service}{key}{cause}: {}", if all.is_empty() { "no change".to_owned() } else { all.join("; ") })
 }
 
@@ -131,7 +132,8 @@ mod tests {
     fn steps_are_shown_as_a_tree() {
         let step = |depth, service, cause, event| {
             json!({ "depth": depth, "at": "2026-01-02T03:04:05Z", "afterSeconds": 0.002 * f64::from(depth), "service": service, "key": "17",
-                    "cause": cause, "events": [{ "offset": 3, "event": event }], "results": [], "traceId": null })
+                    "cause": cause, "fromSource": event == "Started",
+                    "events": [{ "offset": 3, "event": event }], "results": [], "traceId": null })
         };
         let steps = [
             step(0, "seats", "command 1", "Held"),

@@ -6,12 +6,19 @@ use serde::{
     ser::{self, Error as _},
 };
 use serde_json::{Error, Result};
-use std::any::type_name;
+use std::{any::type_name, collections::HashSet};
 
 pub(crate) fn to_vec(value: &impl Serialize) -> Result<Vec<u8>> {
     let mut out = Vec::new();
     value.serialize(Writer(&mut out))?;
     Ok(out)
+}
+
+/// The name of a type, without its module and its parameters. Rust does not promise the text of a name, so compare it only
+/// with that of another type.
+fn short_name<T>() -> &'static str {
+    let path = type_name::<T>().split('<').next().unwrap_or_default();
+    path.rsplit("::").next().unwrap_or_default()
 }
 
 struct Writer<'a>(&'a mut Vec<u8>);
@@ -161,9 +168,8 @@ impl<'a> Serializer for Writer<'a> {
 
     /// serde has no sets. But collections pass themselves here, so the name of the type tells a set from a list.
     fn collect_seq<I: IntoIterator<Item: Serialize>>(self, elements: I) -> Result<()> {
-        let collection = type_name::<I>().split('<').next().unwrap_or_default();
         let list = self.list(b'[', "]");
-        let mut list = if collection.ends_with("HashSet") { list.sorted() } else { list };
+        let mut list = if short_name::<I>() == short_name::<HashSet<()>>() { list.sorted() } else { list };
         elements.into_iter().try_for_each(|element| list.value(element))?;
         list.finish()
     }

@@ -224,7 +224,7 @@ fn node_joins_and_leaves(terminal: &Terminal) {
     });
     terminal.run(0, "members remove 4");
     let status = wait_until("node 4 to leave", || node.try_wait().unwrap().ok_or_else(String::new));
-    assert!(status.success());
+    assert_eq!(status.code(), Some(77), "with --exit-with-parent, the parent learns that the node has left");
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -47,8 +47,6 @@ pub(super) fn ignored_variables() -> impl Iterator<Item = &'static str> {
 
 /// Number of bytes at the end of a log file that are searched.
 const TAIL: u64 = 16 << 10;
-/// Number of lines at the end of a log file that can say why the node has ended.
-const LAST_LINES: usize = 10;
 
 /// All running node processes. They are killed when this is dropped.
 #[derive(Default)]
@@ -163,9 +161,9 @@ fn start(layout: &Layout, member: &Member) -> std::io::Result<Child> {
 }
 
 impl NodeExit {
-    /// Whether the exit code is 0, as after SIGTERM.
+    /// Whether the node has ended without an error: after SIGTERM, or because it has left the cluster.
     pub(crate) fn is_clean(&self) -> bool {
-        self.status.is_some_and(|status| status.success())
+        self.status.is_some_and(|status| status.success()) || self.is_removed()
     }
 
     /// Halt reason, exit code or signal, as text.
@@ -175,20 +173,19 @@ impl NodeExit {
 
     /// Exit code for `up` if this is why it ends.
     pub(super) fn exit_code(&self) -> i32 {
-        self.status.and_then(|status| status.code()).filter(|code| *code != 0).unwrap_or(exit::FAILED)
+        self.status.and_then(|status| status.code()).filter(|_| !self.is_clean()).unwrap_or(exit::FAILED)
     }
 
     /// Whether the node has ended because it has left the cluster.
-    pub(super) fn is_removed(&self, layout: &Layout) -> bool {
-        let log = tail(&layout.log_of(layout.member(self.id))).unwrap_or_default();
-        self.is_clean() && log.lines().rev().take(LAST_LINES).any(|line| line.contains("halted: REMOVED"))
+    pub(super) fn is_removed(&self) -> bool {
+        self.status.is_some_and(|status| status.code() == Some(exit::REMOVED_CHILD))
     }
 
     /// Reason of the exit, last line of the log, and the command that starts the node again or replaces it.
     pub(crate) fn describe(&self, layout: &Layout) -> String {
         let member = layout.member(self.id);
         let id = layout.id_of(member).unwrap_or(self.id);
-        if self.is_removed(layout) {
+        if self.is_removed() {
             return format!("node {id} has left the cluster; {} may be deleted", layout.data_of(member).display());
         }
         // The newest file may have just been created.
@@ -213,6 +210,7 @@ impl NodeExit {
 fn describe_status(status: ExitStatus) -> String {
     match (status.code(), status.signal()) {
         (Some(0), _) => "ended with exit code 0".to_owned(),
+        (Some(exit::REMOVED_CHILD), _) => "has left the cluster".to_owned(),
         (Some(code), _) => match exit::halt_name(code) {
             Some(name) => format!("halted: {name} (exit code {code})"),
             None => format!("ended with exit code {code}"),
@@ -293,7 +291,7 @@ mod tests {
             std::fs::write(dir.path().join("node-1.log"), log).expect("written");
             NodeExit { id: 1, status: Some(ExitStatus::from_raw(code << 8)) }.describe(&layout)
         };
-        let left = describe(0, "corduroy: halted: REMOVED: it has left the cluster\n{\"message\":\"halted\"}\n");
+        let left = describe(exit::REMOVED_CHILD, "");
         assert!(left.starts_with("node 1 has left the cluster") && left.ends_with("node-1 may be deleted"), "{left}");
         assert!(describe(0, "{\"message\":\"stopped\"}\n").contains("to start it again"));
 

@@ -195,7 +195,7 @@ async fn run_cluster(
             node_exit = children.next_exit() => {
                 running.fetch_sub(1, Ordering::Relaxed);
                 let member = layout.member(node_exit.id);
-                if node_exit.is_removed(layout) {
+                if node_exit.is_removed() {
                     layout.mark_left(member)?;
                 }
                 eprintln!("{}", node_exit.describe(layout));

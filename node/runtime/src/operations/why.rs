@@ -57,6 +57,8 @@ pub(crate) struct StepJson {
     /// Null: the step has changed nothing, so the log does not have it.
     pub key: Option<String>,
     pub cause: String,
+    /// Its cause is an event of a source, and not a command, a timer or the result of an effect.
+    pub from_source: bool,
     /// Its first 20 events.
     pub events: Vec<EventJson>,
     /// Its other results: refusals, timers, effects and dead letters.
@@ -143,6 +145,7 @@ impl StepJson {
             term: step.term,
             key: step.keys().next().map(|key| String::from_utf8_lossy(key).into_owned()),
             cause: step.content.cause.as_ref().map(|cause| cause_text(&at, cause)).unwrap_or_default(),
+            from_source: matches!(step.content.cause, Some(Cause::Source(_))),
             events: step.events.iter().take(MAX_EVENTS).map(event).collect(),
             results: results(&at, step),
             failed: step.letters().next().is_some() || step.content.timers.iter().any(|timer| timer.tries > 0),
