@@ -20,7 +20,6 @@ use axum::{
     response::{IntoResponse, Response},
 };
 use corduroy_log::LogError;
-use corduroy_proto::runtime::extra;
 use schemars::JsonSchema;
 use serde::Serialize;
 use serde_json::{Map, Value, json};
@@ -125,21 +124,14 @@ impl Problem {
 
     /// The service refused the request.
     pub(crate) fn of_refusal(refusal: &Refusal) -> Self {
-        let texts = |wanted: &str| {
-            refusal.extras().find_map(|(name, value)| match value {
-                extra::Value::Text(text) if name == wanted => Some(text.clone()),
-                _ => None,
-            })
-        };
-        if let (true, Some(path)) = (matches!(refusal.name(), "rule-violated" | "malformed"), texts("path")) {
-            let reason = texts("reason").unwrap_or_else(|| refusal.detail().to_owned());
-            return Problem::at(refusal.name(), &path, reason);
+        let fields = refusal.fields();
+        if let ("rule-violated" | "malformed", Some(Value::String(path))) = (refusal.name(), fields.get("path")) {
+            let reason = fields.get("reason").and_then(Value::as_str).unwrap_or(refusal.detail());
+            return Problem::at(refusal.name(), path, reason.to_owned());
         }
-        refusal.extras().fold(Problem::new(refusal.name(), refusal.detail()), |problem, (name, value)| match value {
-            extra::Value::Text(text) => problem.with(name, text.as_str()),
-            extra::Value::Number(number) => problem.with(name, *number),
-            extra::Value::Flag(flag) => problem.with(name, *flag),
-        })
+
+        let problem = Problem::new(refusal.name(), refusal.detail());
+        fields.into_iter().fold(problem, |problem, (name, value)| problem.with(&name, value))
     }
 
     /// A command to `partition` has failed.

@@ -7,8 +7,8 @@
 use crate::{
     replica::{builds::Builds, commands::Share, state::State},
     service::{
-        AttemptResult, Fault, Head, Input, Origin, Place, Refusal, Service, Sources, Storable as _, Ticket, encoded,
-        next_occurrence, set_schedules,
+        AttemptResult, EventPosition, Fault, Head, Input, Origin, Place, Refusal, Service, Sources, Storable as _,
+        Ticket, encoded, next_occurrence, set_schedules,
     },
     telemetry::trace::{self, TraceContext, Traced},
 };
@@ -419,7 +419,7 @@ impl<S: Service> Executor<S> {
         };
         let origin = match (&cause, &input.source) {
             (Cause::Command(_), _) => Origin::Client { principal: &principal },
-            (_, Some(source)) => Origin::Peer(source),
+            (_, Some(source)) => Origin::Event(EventPosition::of(source)),
             _ => Origin::Timer,
         };
         let decide_input = Input { key, command: &command, origin, tries: input.tries };

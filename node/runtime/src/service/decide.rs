@@ -1,5 +1,5 @@
 //! What a decision can do.
-use super::{Effect, Head, Origin, Place, Refusal, Service, Storable, effect, schedule};
+use super::{Effect, EventPosition, Head, Origin, Place, Refusal, Service, Storable, effect, schedule};
 use crate::replica::state::State;
 use bytes::Bytes;
 use corduroy_log::Timestamp;
@@ -14,7 +14,7 @@ pub struct NewDeadLetter<'a, S: Service> {
     /// The command to execute when the dead letter is redriven.
     pub command: &'a S::Command,
     /// The event that the dead letter is about.
-    pub source: Option<pb::SourceCause>,
+    pub source: Option<EventPosition<'a>>,
     /// Kind of the dead letter, such as `undeliverable` or `expired`.
     pub reason: &'static str,
     /// What went wrong, for people.
@@ -226,16 +226,16 @@ impl<'a, S: Service> Decide<'a, S> {
         self.outcome.answers.extend(ticket.map(|ticket| (ticket, reply)));
     }
 
-    /// Adds a position to the session token of the replies. A read with this token sees everything up to that position,
-    /// also in other services.
-    pub fn add_position(&mut self, position: pb::Position) {
-        self.outcome.positions.push(position);
+    /// Adds a position to the session token of the replies. A read with this token sees everything below this offset,
+    /// also in another service.
+    pub fn add_position(&mut self, topic: &str, partition: u32, offset: u64) {
+        self.outcome.positions.push(pb::Position { topic: topic.into(), partition, offset });
     }
 
     /// Names the event that this decision is about, so that `why` shows it as a last step of that event's story. Only for work that
     /// the service takes from a queue of its own: the causes of all inputs are known anyway.
-    pub fn follows_from(&mut self, event: pb::SourceCause) {
-        self.outcome.follows_from = Some(event);
+    pub fn follows_from(&mut self, event: EventPosition<'_>) {
+        self.outcome.follows_from = Some(event.to_stored());
     }
 
     /// The timer with this name, of the aggregate of the command. Timers are stored in the log, so they survive restarts
@@ -318,7 +318,7 @@ impl<'a, S: Service> Decide<'a, S> {
         let input = pb::Input {
             key: letter.key.to_owned(),
             command: self.store(letter.command),
-            source: letter.source,
+            source: letter.source.map(EventPosition::to_stored),
             tries: letter.tries,
             ..pb::Input::default()
         };

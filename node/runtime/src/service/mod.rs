@@ -62,7 +62,7 @@ pub use self::{
     json::{Content, Decoder},
     page::{Page, Row},
     refusal::Refusal,
-    sources::{Received, Recipients, Sources, Unreadable},
+    sources::{EventPosition, Received, Recipients, Sources, Unreadable},
 };
 pub(crate) use self::{
     decide::{Fault, Outcome, Reply},
@@ -76,7 +76,6 @@ pub use corduroy_contract::{Contract, Raw, Storable, contract, protobuf};
 pub use corduroy_log::{Consistency, Timestamp};
 
 use crate::replica::state::State;
-use corduroy_proto::runtime as pb;
 use std::collections::BTreeMap;
 
 /// Encodes a value that has passed [`Storable::to_stored_checked`], here or on the leader.
@@ -286,7 +285,7 @@ pub enum Origin<'a> {
         principal: &'a str,
     },
     /// A source made it from this event.
-    Peer(&'a pb::SourceCause),
+    Event(EventPosition<'a>),
     /// A timer has fired, or it is the result of an effect.
     Timer,
 }

@@ -1,5 +1,6 @@
 //! Refusals for business reasons, such as insufficient credit. A refusal is a valid, final answer.
 use corduroy_proto::runtime as pb;
+use serde_json::{Map, Value};
 use std::fmt;
 
 /// The service refuses a command for a business reason. Clients recognize it by its name, and get details as named
@@ -54,9 +55,17 @@ impl Refusal {
         &self.0.detail
     }
 
-    /// The details, as names and values.
-    pub fn extras(&self) -> impl Iterator<Item = (&str, &pb::extra::Value)> {
-        self.0.extras.iter().filter_map(|extra| Some((extra.name.as_str(), extra.value.as_ref()?)))
+    /// The texts, numbers and booleans that were added, by name.
+    pub fn fields(&self) -> Map<String, Value> {
+        let fields = self.0.extras.iter().filter_map(|pb::Extra { name, value }| {
+            let value = match value.as_ref()? {
+                pb::extra::Value::Text(text) => Value::from(text.as_str()),
+                pb::extra::Value::Number(number) => Value::from(*number),
+                pb::extra::Value::Flag(flag) => Value::from(*flag),
+            };
+            Some((name.clone(), value))
+        });
+        fields.collect()
     }
 }
 

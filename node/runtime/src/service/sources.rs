@@ -64,11 +64,11 @@ impl<S: Service> Sources<S> {
     pub fn oneof<C: Contract, K: 'static>(
         &mut self,
         field: fn(C::Event) -> Option<K>,
-        route: impl Fn(K, &pb::SourceCause, &mut Recipients<'_, S>) -> Result<(), Unreadable> + Send + Sync + 'static,
+        route: impl Fn(K, EventPosition<'_>, &mut Recipients<'_, S>) -> Result<(), Unreadable> + Send + Sync + 'static,
     ) {
         let route: Route<S> = Box::new(move |source, record, to| {
             let unknown = || Unreadable(format!("unknown event type in topic {}", C::NAME));
-            route(field(decode(C::read_event, source, record)?).ok_or_else(unknown)?, source, to)
+            route(field(decode(C::read_event, source, record)?).ok_or_else(unknown)?, EventPosition::of(source), to)
         });
         self.services.push(C::NAME);
         self.routes.push((C::NAME.to_owned(), route));
@@ -109,6 +109,34 @@ impl<S: Service> Sources<S> {
         let mut routes = Recipients { place, commands: Vec::new(), can_wait: false, invalid: None };
         route(source, record, &mut routes)?;
         routes.invalid.take().map_or(Ok(routes), Err)
+    }
+}
+
+/// The place of an event, or of a record of a plain topic, in the log.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct EventPosition<'a> {
+    /// The topic, which has the name of its service.
+    pub topic: &'a str,
+    /// Number of the partition.
+    pub partition: u32,
+    /// The offset in that partition.
+    pub offset: u64,
+    /// The log time of the event.
+    pub time: Timestamp,
+}
+
+impl<'a> EventPosition<'a> {
+    pub(crate) fn of(source: &'a pb::SourceCause) -> Self {
+        EventPosition {
+            topic: &source.topic,
+            partition: source.partition,
+            offset: source.offset,
+            time: Timestamp(source.time),
+        }
+    }
+
+    pub(crate) fn to_stored(self) -> pb::SourceCause {
+        pb::SourceCause { topic: self.topic.into(), partition: self.partition, offset: self.offset, time: self.time.0 }
     }
 }
 

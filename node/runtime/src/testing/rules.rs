@@ -1,7 +1,7 @@
 //! Unit tests for the rules of a service, in the style of *given, when, then*.
 use crate::service::{
-    Contract, Effect, Head, Input, Origin, Place, Refusal, Reply, Service, Sources, Storable, Ticket, Unreadable,
-    check_unchanged, checked, next_occurrence, partition_of, set_schedules,
+    Contract, Effect, EventPosition, Head, Input, Origin, Place, Refusal, Reply, Service, Sources, Storable, Ticket,
+    Unreadable, check_unchanged, checked, next_occurrence, partition_of, set_schedules,
 };
 use crate::{
     leader::executor::{Decision, call_decide, retry_timer},
@@ -118,7 +118,14 @@ impl<S: Service> Rules<S> {
         let commands = self.sources.route(&self.place, &source, &record)?.commands;
         let mut thens = Vec::new();
         for (key, command) in commands {
-            thens.push(self.decide(&key, &command, Origin::Peer(&source), 0, None, &pb::Step::default()));
+            thens.push(self.decide(
+                &key,
+                &command,
+                Origin::Event(EventPosition::of(&source)),
+                0,
+                None,
+                &pb::Step::default(),
+            ));
         }
         Ok(thens)
     }
@@ -172,7 +179,7 @@ impl<S: Service> Rules<S> {
     /// Executes a stored input.
     fn run(&mut self, input: &pb::Input, cause: Cause) -> Then<S> {
         let command = S::Command::from_stored(&input.command).expect("encoded by this service");
-        let origin = input.source.as_ref().map_or(Origin::Timer, Origin::Peer);
+        let origin = input.source.as_ref().map(EventPosition::of).map_or(Origin::Timer, Origin::Event);
         let step = pb::Step { cause: Some(cause), ..pb::Step::default() };
         self.decide(&input.key, &command, origin, input.tries, None, &step)
     }
@@ -254,7 +261,7 @@ impl<S: Service> Rules<S> {
         let mut timers = outcome.timers;
         if let Some(after) = outcome.retry {
             let source = match origin {
-                Origin::Peer(source) => Some(source.clone()),
+                Origin::Event(source) => Some(source.to_stored()),
                 Origin::Client { .. } | Origin::Timer => None,
             };
             let command = checked(command).into();

@@ -4,8 +4,7 @@ use super::{
     subscription_of,
 };
 use crate::proto::{self as pb, Outcome, command::Command, event::Event};
-use corduroy_node::service::{Contract as _, Decide, Head, NewDeadLetter, Refusal};
-use corduroy_proto::runtime::SourceCause;
+use corduroy_node::service::{Contract as _, Decide, EventPosition, Head, NewDeadLetter, Refusal, Timestamp};
 use std::time::Duration;
 
 /// Maximum pause that a receiver can request with `Retry-After`.
@@ -102,8 +101,8 @@ pub(crate) fn tried(
     Ok(())
 }
 
-fn event_of(call: &pb::Call) -> SourceCause {
-    SourceCause { topic: call.topic.clone(), partition: call.partition, offset: call.offset, time: call.time }
+fn event_of(call: &pb::Call) -> EventPosition<'_> {
+    EventPosition { topic: &call.topic, partition: call.partition, offset: call.offset, time: Timestamp(call.time) }
 }
 
 /// Adds a dead letter. To redrive it makes one more call.

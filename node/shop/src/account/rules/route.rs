@@ -3,8 +3,7 @@
 //! Requests of an order to other services and its internal events are left out. Customers get the results.
 use super::{Account, SEED};
 use crate::order::rules::subjects;
-use corduroy_node::service::{Recipients, Sources, Unreadable};
-use corduroy_proto::runtime::SourceCause;
+use corduroy_node::service::{EventPosition, Recipients, Sources, Unreadable};
 use corduroy_shop_proto::{
     account::{self as pb, command::Command, seed::What},
     order::{self, Kind, Status},
@@ -24,14 +23,13 @@ pub(crate) fn sources(on: &mut Sources<Account>) {
 }
 
 /// Sends an event to the account of its customer, and a seed to all partitions.
-fn route(target: Target, source: &SourceCause, to: &mut Recipients<'_, Account>) -> Result<(), Unreadable> {
+fn route(target: Target, source: EventPosition<'_>, to: &mut Recipients<'_, Account>) -> Result<(), Unreadable> {
     match target {
         // Without a customer id there is no account. An id with a slash is invalid.
         Target::Customer(customer, _) if customer.is_empty() || customer.contains('/') => {}
         Target::Customer(customer, note) => {
-            let topic = source.topic.clone();
-            let partition = source.partition;
-            let source = pb::Source { topic, partition, offset: source.offset, time: source.time };
+            let EventPosition { topic, partition, offset, time } = source;
+            let source = pb::Source { topic: topic.to_owned(), partition, offset, time: time.0 };
             let note = pb::Note { source: Some(source), ..*note };
             // A client may read the account right after it has created the user.
             if note.name != "AccountOpened" {

@@ -94,7 +94,7 @@ impl Service for Activity {
                 };
                 if n > 0 {
                     let count = pb::Count { r#type: kind.number, n };
-                    to.send(days::of(source.time), pb::Command { command: Some(Command::Count(count)) });
+                    to.send(days::of(source.time.0), pb::Command { command: Some(Command::Count(count)) });
                     to.can_wait();
                 }
                 Ok(())

@@ -69,12 +69,7 @@ fn only(version: u64) -> Option<pb::Condition> {
 fn rule(refused: Result<impl std::fmt::Debug, Refusal>) -> (String, String) {
     let refusal = refused.expect_err("a rule is violated");
     assert_eq!(refusal.name(), "rule-violated");
-    let text = |value: &corduroy_proto::runtime::extra::Value| match value {
-        corduroy_proto::runtime::extra::Value::Text(text) => text.clone(),
-        other => panic!("{other:?}"),
-    };
-    let path = refusal.extras().find_map(|(name, value)| (name == "path").then(|| text(value)));
-    (path.expect("a path"), refusal.detail().to_owned())
+    (refusal.fields()["path"].as_str().expect("a path").to_owned(), refusal.detail().to_owned())
 }
 
 fn path(refused: Result<impl std::fmt::Debug, Refusal>) -> String {
@@ -224,8 +219,7 @@ fn change_of_outdated_version_is_refused() {
     for command in [Command::Patch(change(only(1))), Command::Replace(empty), delete] {
         let refused = execute(&mut rules, &key, command).expect_err("the version is 2");
         assert_eq!(refused.name(), "precondition-failed");
-        let etag = corduroy_proto::runtime::extra::Value::Text("\"2\"".into());
-        assert_eq!(refused.extras().collect::<Vec<_>>(), [("etag", &etag)]);
+        assert_eq!(refused.fields()["etag"], "\"2\"");
     }
     assert_eq!(rules.hash(), before);
     let either = Some(pb::Condition { any: false, versions: vec![1, 2] });

@@ -1,7 +1,6 @@
 //! Turns events of other services into commands for orders: answers to requests for holds, and issued vouchers.
 use super::{Order, work};
-use corduroy_node::service::{Recipients, Sources, Unreadable};
-use corduroy_proto::runtime::SourceCause;
+use corduroy_node::service::{EventPosition, Recipients, Sources, Unreadable};
 use corduroy_shop_proto::{delivery, order as pb, payment, stock, voucher};
 use pb::{HoldStatus, Participant, command::Command};
 
@@ -37,7 +36,7 @@ pub(crate) fn sources(on: &mut Sources<Order>) {
 /// Routes an answer to the order that it concerns.
 fn route(
     parsed: Option<ParticipantAnswer>,
-    source: &SourceCause,
+    source: EventPosition<'_>,
     to: &mut Recipients<'_, Order>,
 ) -> Result<(), Unreadable> {
     let Some(ParticipantAnswer { participant, status, hold, refusal, available }) = parsed else { return Ok(()) };

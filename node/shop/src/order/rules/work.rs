@@ -2,7 +2,6 @@
 use super::Order;
 use bytes::Bytes;
 use corduroy_node::service::{At, Decide, Head, Refusal, Ticket};
-use corduroy_proto::runtime;
 use corduroy_shop_proto::order as pb;
 use pb::{Participant, command::Command, event::Event};
 use std::time::Duration;
@@ -70,8 +69,7 @@ impl<'w, 'd> Work<'w, 'd> {
     pub fn add_hold_positions(&mut self) {
         // Position 0: the participant has not answered.
         for hold in self.order.holds.iter().filter(|hold| hold.position > 0) {
-            let topic = name(hold.participant()).to_owned();
-            self.cx.add_position(runtime::Position { topic, partition: hold.partition, offset: hold.position });
+            self.cx.add_position(name(hold.participant()), hold.partition, hold.position);
         }
     }
 }

@@ -142,13 +142,11 @@ fn invalid_command_is_refused_without_effect() {
 
 #[test]
 fn refusal_has_structured_details() {
-    use corduroy_proto::runtime::extra::Value::{Number, Text};
+    use serde_json::json;
     let refusal = ann(15).when("ann", &wrap(Command::Pay(amount(16)))).refusal().expect("it is refused");
-    let extras: Vec<_> = refusal.extras().map(|(name, value)| (name, value.clone())).collect();
-    assert_eq!(extras, [("userId", Text("ann".into())), ("requested", Number(16)), ("available", Number(15))]);
+    assert_eq!(json!(refusal.fields()), json!({ "userId": "ann", "requested": 16, "available": 15 }));
     let refusal = ann(15).when("bob", &wrap(Command::Pay(amount(16)))).refusal().expect("it is refused");
-    let extras: Vec<_> = refusal.extras().map(|(name, value)| (name, value.clone())).collect();
-    assert_eq!(extras, [("id", Text("bob".into()))]);
+    assert_eq!(json!(refusal.fields()), json!({ "id": "bob" }));
 }
 
 #[test]

@@ -173,10 +173,9 @@ fn invalid_command_is_refused_without_effect() {
 
 #[test]
 fn refusal_has_structured_details() {
-    use corduroy_proto::runtime::extra::Value::{Number, Text};
+    use serde_json::json;
     let refusal = shop(15, 0).when("apple", &wrap(Command::Subtract(16))).refusal().expect("it is refused");
-    let extras: Vec<_> = refusal.extras().map(|(name, value)| (name, value.clone())).collect();
-    assert_eq!(extras, [("itemId", Text("apple".into())), ("requested", Number(16)), ("available", Number(15))]);
+    assert_eq!(json!(refusal.fields()), json!({ "itemId": "apple", "requested": 16, "available": 15 }));
 }
 
 #[test]

@@ -77,13 +77,8 @@ fn refused(then: &Then<Order>, ticket: Ticket) -> Refusal {
 
 /// The fields of a refusal, as texts.
 fn extras(refusal: &Refusal) -> BTreeMap<String, String> {
-    use corduroy_proto::runtime::extra::Value;
-    let text = |value: &Value| match value {
-        Value::Text(text) => text.clone(),
-        Value::Number(number) => number.to_string(),
-        Value::Flag(flag) => flag.to_string(),
-    };
-    refusal.extras().map(|(name, value)| (name.to_owned(), text(value))).collect()
+    let fields = refusal.fields().into_iter();
+    fields.map(|(name, value)| (name, value.as_str().map_or_else(|| value.to_string(), str::to_owned))).collect()
 }
 
 impl Shop {
