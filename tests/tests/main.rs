@@ -23,3 +23,7 @@ mod structure;
 mod tidy;
 mod versions;
 mod wal_simulation;
+
+/// Simulations allocate many small values.
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;

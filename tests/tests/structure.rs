@@ -31,6 +31,18 @@ fn no_library_depends_on_the_shop() {
     assert!(!has_shop(&libraries), "cargo tree --invert corduroy-shop shows which one does");
 }
 
+/// Otherwise users could not copy from it.
+#[test]
+fn shop_depends_only_on_public_crates() {
+    let repository = Repository::read();
+    let manifest = &repository.files["node/shop/Cargo.toml"];
+    let dependencies = manifest.lines().skip_while(|line| *line != "[dependencies]").take_while(|line| !line.is_empty());
+
+    let names = dependencies.filter_map(|line| line.split([' ', '.']).next());
+    let ours = Vec::from_iter(names.filter(|name| name.starts_with("corduroy")));
+    assert_eq!(ours, ["corduroy", "corduroy-client", "corduroy-shop-proto", "corduroy-webhooks"]);
+}
+
 #[test]
 fn no_library_names_the_shop_or_its_services() {
     // Not "order" and "campaign": logs and elections have those, too.

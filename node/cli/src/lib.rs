@@ -79,13 +79,13 @@ pub use corduroy_log as log;
 pub use corduroy_node::testing;
 pub use corduroy_node::{
     Builder, ConsumerOffset, Gauge, Node, NodeHandle, Registry, StartError,
-    access::{Principal, Right},
+    access::{NotSignedIn, Principal, Right},
     axum,
     client::{self, Services},
-    config::SettingsReader,
+    config::{self, SettingsReader},
     console, grpc,
     http::{self, Caller, Json, Problem, ProblemKind, Routes},
-    projection, prost, schemars,
+    program, projection, prost, schemars,
     service::{
         self, Aggregate, At, Contract, Decide, Effect, EffectError, EffectResult, Head, IndexKey, IndexQuery, Input,
         Job, Origin, Page, Raw, Received, Recipients, Refusal, Service, Sources, Storable, Timestamp, Unreadable,

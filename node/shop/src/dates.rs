@@ -1,12 +1,12 @@
 //! Parses and formats the times and days of requests and replies.
-use corduroy_node::http::Problem;
+use corduroy::http::Problem;
 use jiff::{
     Timestamp,
     civil::{Date, DateTime},
     tz::TimeZone,
 };
 
-pub(crate) use corduroy_node::http::time::{parse, show};
+pub(crate) use corduroy::http::time::{parse, show};
 
 /// Parses the inclusive end of a range: an RFC 3339 time, or a day, which stands for its last microsecond in UTC.
 pub(crate) fn parse_end(path: &str, text: &str) -> Result<u64, Problem> {

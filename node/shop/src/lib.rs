@@ -119,7 +119,3 @@ pub fn with_services(node: Builder, config: &ShopConfig) -> Builder {
         .problems(problems::KINDS)
         .key_lookup(async |orders, name| order::lookup::order_id(&orders, "key", &name).await)
 }
-
-/// Here and not in `main.rs`, so that tests and benchmarks run the shop as it is shipped.
-#[global_allocator]
-static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;

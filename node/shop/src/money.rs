@@ -1,6 +1,6 @@
 //! Converts between decimal amounts with at most two places and cents. Uses no floats, not even to read JSON numbers.
 use askama::filters::HtmlSafe;
-use corduroy_node::http::Problem;
+use corduroy::http::Problem;
 use serde::Deserialize;
 use serde_json::value::RawValue;
 use std::fmt;

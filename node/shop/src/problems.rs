@@ -1,6 +1,6 @@
 //! The kinds of problems of the shop.
-use axum::http::StatusCode;
-use corduroy_node::http::ProblemKind;
+use corduroy::axum::http::StatusCode;
+use corduroy::http::ProblemKind;
 
 const CHECK_ID: &str =
     "Check the id. To find what another node has just created, send the session token of that reply.";

@@ -3,15 +3,14 @@
 mod live;
 
 use crate::{config::ShopConfig, with_services};
-use axum::{
+use corduroy::axum::{
     Extension, Router,
     body::{Body, to_bytes},
     http::{HeaderMap, Method, Request, StatusCode},
 };
-use corduroy_log::{Config, NodeAddress};
-use corduroy_node::{
-    Node,
-    access::{NotSignedIn, Principal},
+use corduroy::log::{Config, NodeAddress};
+use corduroy::{
+    Node, NotSignedIn, Principal,
     config::{Listen, NodeConfig},
     http::html,
 };

@@ -126,6 +126,13 @@ pub mod activity {
         reply: Reply
     });
     corduroy_contract::protobuf!(Command, Event, Day, Reply);
+
+    /// Only events of orders cause commands, so nobody waits for a reply.
+    impl From<Day> for Reply {
+        fn from(_: Day) -> Self {
+            Reply {}
+        }
+    }
 }
 
 /// Package `corduroy.account.v1`: commands, events and state of the account service.

@@ -51,3 +51,7 @@ mod views;
 mod void_before_hold;
 mod vouchers;
 mod webhooks;
+
+/// Simulations allocate many small values.
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;

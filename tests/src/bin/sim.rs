@@ -38,6 +38,10 @@ enum Choice {
     Weeks(WeeksSim),
 }
 
+/// Simulations allocate many small values.
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
 fn main() -> ExitCode {
     let Arguments { simulator, options } = Arguments::parse();
     // A panic is reported as the failure of its seed. The default message would only repeat it.

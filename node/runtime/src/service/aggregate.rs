@@ -46,6 +46,16 @@ pub trait Aggregate: Contract<Reply: From<<Self as Contract>::State>> + Send + S
         false
     }
 
+    /// See [`Service::knows`].
+    fn knows(_event: &Self::Event) -> bool {
+        true
+    }
+
+    /// See [`Service::event_names`].
+    fn event_names() -> Vec<String> {
+        Vec::new()
+    }
+
     /// See [`Service::sources`].
     fn sources(&self, _on: &mut Sources<Self>) {}
 
@@ -89,6 +99,14 @@ impl<A: Aggregate> Service for A {
 
     fn is_public(command: &A::Command) -> bool {
         <A as Aggregate>::is_public(command)
+    }
+
+    fn knows(event: &A::Event) -> bool {
+        <A as Aggregate>::knows(event)
+    }
+
+    fn event_names() -> Vec<String> {
+        <A as Aggregate>::event_names()
     }
 
     fn implicit_reply(head: &Head<'_, A>, key: &str) -> Option<A::Reply> {

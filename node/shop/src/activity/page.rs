@@ -1,7 +1,7 @@
 //! The console page of activity: counts of events for each of the last days.
 use askama::Template;
-use axum::response::Response;
-use corduroy_node::console::{Count, PageRequest};
+use corduroy::axum::response::Response;
+use corduroy::console::{Count, PageRequest};
 use futures::future;
 use jiff::{Timestamp, ToSpan as _, civil::Date, tz::TimeZone};
 use serde::Deserialize;

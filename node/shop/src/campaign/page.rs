@@ -1,7 +1,7 @@
 //! The console page of campaigns: their events, and which of them are live.
 use askama::Template;
-use axum::response::Response;
-use corduroy_node::console::{List, PageRequest, UtcTime};
+use corduroy::axum::response::Response;
+use corduroy::console::{List, PageRequest, UtcTime};
 use futures::future;
 use serde::Deserialize;
 use std::collections::BTreeSet;

@@ -5,7 +5,7 @@ use crate::{
     settings::Settings,
     voucher::rules::{STRATEGIES, Strategy},
 };
-use corduroy_node::config::SettingsReader;
+use corduroy::config::SettingsReader;
 use std::{ops::RangeInclusive, time::Duration};
 
 const HOUR: Duration = Duration::from_secs(3_600);

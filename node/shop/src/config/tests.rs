@@ -1,6 +1,6 @@
 //! Tests of the configuration: defaults, valid values, and errors for invalid ones.
 use super::*;
-use corduroy_node::config::{ConfigError, Flags, NodeConfig, NodeEntry, Sources};
+use corduroy::config::{ConfigError, Flags, NodeConfig, NodeEntry, Sources};
 use std::io::Write as _;
 
 const CLUSTER: &str = "01920000-0000-7000-8000-000000000001";

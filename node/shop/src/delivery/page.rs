@@ -1,7 +1,7 @@
 //! The console page of deliveries: the newest ones, or those of a day.
 use askama::Template;
-use axum::response::Response;
-use corduroy_node::{
+use corduroy::axum::response::Response;
+use corduroy::{
     console::{List, PageRequest, ROWS},
     http::escaped,
 };

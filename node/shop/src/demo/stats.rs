@@ -3,7 +3,7 @@ use crate::measure::{
     audit::{Amounts, Expectation},
     latencies::Latencies,
 };
-use corduroy_node::service::partition_of;
+use corduroy::service::partition_of;
 use std::{
     collections::BTreeMap,
     sync::{Mutex, MutexGuard, PoisonError},

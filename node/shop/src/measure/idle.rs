@@ -1,7 +1,6 @@
 //! Waits until the services have processed all events, so that an audit can compare their states.
 use corduroy::cli::Failure;
 use corduroy_client::Admin;
-use corduroy_proto::v1::GetDiagnosticsRequest;
 use std::time::{Duration, Instant};
 use tokio::time::sleep;
 
@@ -25,7 +24,7 @@ pub async fn until_idle(admin: &Admin, nodes: &[String]) -> Result<(), Failure> 
         let mut now = Vec::new();
         let mut silent = 0;
         for node in nodes {
-            match admin.diagnostics(node, GetDiagnosticsRequest { elections_since: u64::MAX, details: false }).await {
+            match admin.diagnostics(node, Default::default()).await {
                 Ok(found) => now.extend(found.consumers.into_iter().filter(|read| read.partition.is_some())),
                 // A node that is too busy to answer still has work to do.
                 Err(_) => silent += 1,

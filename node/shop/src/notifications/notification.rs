@@ -7,8 +7,8 @@ use crate::{
         subjects::{self, Subject},
     },
 };
-use corduroy_log::Record;
-use corduroy_node::service::Decoder;
+use corduroy::log::Record;
+use corduroy::service::Decoder;
 use corduroy_shop_proto::{account, order};
 use prost::Message as _;
 use serde::Serialize;
@@ -172,12 +172,12 @@ fn read_customer_event(record: &Record) -> Option<EventContent> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use corduroy_log::Timestamp;
+    use corduroy::Timestamp;
     use order::event::Event;
 
     fn record(event: Event) -> Record {
         let value = order::Event { event: Some(event) }.encode_to_vec().into();
-        corduroy_log::NewRecord { value, ..Default::default() }.with_key("7").at(17, Timestamp(0))
+        corduroy::log::NewRecord { value, ..Default::default() }.with_key("7").at(17, Timestamp(0))
     }
 
     fn placed() -> Record {

@@ -1,8 +1,8 @@
 //! The console's list of orders: the latest ones, or search results. Its forms add an order or mark one as delivered.
 use crate::money::Rate;
 use askama::Template;
-use axum::{body::Bytes, extract::Path, http::Method, response::Response};
-use corduroy_node::{
+use corduroy::axum::{body::Bytes, extract::Path, http::Method, response::Response};
+use corduroy::{
     console::{FormToken, List, PageRequest, ROWS, UtcTime, field},
     http::escaped,
 };

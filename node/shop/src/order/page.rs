@@ -1,8 +1,8 @@
 //! The console's page of one order.
 use super::list_page::Order;
 use askama::Template;
-use axum::{extract::Path, http::Method, response::Response};
-use corduroy_node::{
+use corduroy::axum::{extract::Path, http::Method, response::Response};
+use corduroy::{
     console::{FormToken, PageRequest, UtcTime},
     http::escaped,
 };

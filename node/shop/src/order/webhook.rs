@@ -1,7 +1,7 @@
 //! The format `order-update` for webhooks.
 use super::rules::total_of;
 use crate::{dates, money};
-use corduroy_log::Record;
+use corduroy::log::Record;
 use corduroy_shop_proto::order::{self, Kind, event::Event};
 use corduroy_webhooks::BodyFormat;
 use prost::Message as _;

@@ -1,8 +1,8 @@
 //! The console page of payments: users and their credit, and the history of one user.
 use crate::money::Money;
 use askama::Template;
-use axum::response::Response;
-use corduroy_node::{
+use corduroy::axum::response::Response;
+use corduroy::{
     console::{List, PageRequest, ROWS, UtcTime},
     http::escaped,
 };

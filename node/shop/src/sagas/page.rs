@@ -1,7 +1,7 @@
 //! The console page with the running checkouts, and the services they are waiting for.
 use askama::Template;
-use axum::response::Response;
-use corduroy_node::{
+use corduroy::axum::response::Response;
+use corduroy::{
     console::{List, PageRequest, ROWS, UtcTime},
     http::escaped,
 };

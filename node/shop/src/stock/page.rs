@@ -1,8 +1,8 @@
 //! The console page of stock: the items that changed last, and one that was searched for.
 use crate::money::Money;
 use askama::Template;
-use axum::response::Response;
-use corduroy_node::{
+use corduroy::axum::response::Response;
+use corduroy::{
     console::{List, PageRequest, ROWS},
     http::escaped,
 };

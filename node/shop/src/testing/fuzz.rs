@@ -6,7 +6,7 @@ use crate::{
     payment::rules::Payment, settings::Settings, stock::rules::Stock, voucher::rules::Voucher,
 };
 use arbitrary::Unstructured;
-use corduroy_node::{
+use corduroy::{
     service::{Contract as _, Place, Service},
     testing::{
         Rules, Then,

@@ -6,7 +6,7 @@ pub use books::Books;
 
 use crate::{ShopConfig, webhooks, with_services};
 use corduroy::SettingsReader;
-use corduroy_node::testing::Cluster;
+use corduroy::testing::Cluster;
 use std::error::Error;
 
 /// Starts a cluster that runs the services of the shop, five of them with four partitions. Each partition has a leader

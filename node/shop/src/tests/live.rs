@@ -8,12 +8,12 @@ mod monitoring;
 
 use super::{Reply, ask_of};
 use crate::testing;
-use axum::{
+use corduroy::axum::{
     Extension, Router,
     http::{Method, StatusCode},
 };
-use corduroy_node::{
-    access::Principal,
+use corduroy::{
+    Principal,
     client::{CommandOptions, Services},
     testing::Cluster,
 };

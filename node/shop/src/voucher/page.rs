@@ -1,7 +1,7 @@
 //! The console page of vouchers: the newest, the redeemed or the unredeemed ones. It can also redeem a voucher.
 use askama::Template;
-use axum::{extract::Path, http::Method, response::Response};
-use corduroy_node::{
+use corduroy::axum::{extract::Path, http::Method, response::Response};
+use corduroy::{
     console::{FormToken, List, PageRequest, ROWS, UtcTime},
     http::escaped,
 };

@@ -1,5 +1,5 @@
 //! Applies events to accounts.
-use corduroy_node::service::At;
+use corduroy::service::At;
 use corduroy_shop_proto::account as pb;
 
 /// Maximum number of orders, and of vouchers, in an account. The oldest ones are dropped.

@@ -23,7 +23,7 @@ mod seeds;
 #[cfg(all(test, feature = "testing"))]
 mod tests;
 
-use corduroy_node::service::{At, Contract as _, Decide, Head, Input, Origin, Refusal, Service, Sources, contract};
+use corduroy::service::{At, Contract as _, Decide, Head, Input, Origin, Refusal, Service, Sources, contract};
 use corduroy_shop_proto::account::{self as pb, command::Command, event::Event, seed::What};
 pub use evolve::{MAX_EVENTS, MAX_ORDERS};
 

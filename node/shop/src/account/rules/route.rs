@@ -3,7 +3,7 @@
 //! Requests of an order to other services and its internal events are left out. Customers get the results.
 use super::{Account, SEED};
 use crate::order::rules::subjects;
-use corduroy_node::service::{EventPosition, Recipients, Sources, Unreadable};
+use corduroy::service::{EventPosition, Recipients, Sources, Unreadable};
 use corduroy_shop_proto::{
     account::{self as pb, command::Command, seed::What},
     order::{self, Kind, Status},

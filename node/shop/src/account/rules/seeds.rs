@@ -1,7 +1,7 @@
 //! Users and orders that were seeded, that is, created or reset in bulk. The partition stores a seed as a range of
 //! ids. It applies to accounts that did not change since.
 use crate::ids;
-use corduroy_node::service::{At, partition_of};
+use corduroy::service::{At, partition_of};
 use corduroy_shop_proto::account::{self as pb, seed::What};
 
 /// Whether a seed creates users (not orders), and how many.

@@ -5,7 +5,7 @@ mod seeded;
 mod world;
 
 use super::*;
-use corduroy_node::testing::{Rules, Then};
+use corduroy::testing::{Rules, Then};
 use corduroy_shop_proto::{
     order::{self, Kind, Status},
     payment, voucher,

@@ -19,7 +19,7 @@ mod tests;
 
 use crate::settings::Settings;
 pub use activity_types::{ActivityType, TYPES, with_code, with_number};
-use corduroy_node::service::{At, Contract as _, Decide, Head, Input, Refusal, Service, Sources, contract};
+use corduroy::service::{Aggregate, Contract as _, Decide, Refusal, Sources, contract};
 use corduroy_shop_proto::{
     activity::{self as pb, command::Command, event::Event},
     order::{self, event::Event as OrderEvent},
@@ -40,15 +40,13 @@ impl Activity {
 
 contract!(Activity = pb::ActivityContract);
 
-impl Service for Activity {
+impl Aggregate for Activity {
     const PARKS: bool = false;
 
-    type Partition = ();
-
-    fn decide(&self, _head: &Head<'_, Self>, input: Input<'_, Self>, cx: &mut Decide<'_, Self>) -> Result<(), Refusal> {
-        match &input.command.command {
+    fn decide(&self, _day: &pb::Day, command: pb::Command, cx: &mut Decide<'_, Self>) -> Result<(), Refusal> {
+        match command.command {
             Some(Command::Count(count)) if self.counts(count.r#type) => {
-                let counted = pb::ActivityCounted { day: input.key.into(), r#type: count.r#type, n: count.n };
+                let counted = pb::ActivityCounted { day: cx.key().into(), r#type: count.r#type, n: count.n };
                 cx.emit(pb::Event { event: Some(Event::Counted(counted)) });
             }
             Some(Command::Count(count)) => {
@@ -68,9 +66,9 @@ impl Service for Activity {
         event.event.is_some()
     }
 
-    fn evolve(state: &mut Option<pb::Day>, _key: &str, event: &pb::Event, _at: At) {
+    fn evolve(day: &mut pb::Day, event: &pb::Event) {
         let Some(Event::Counted(counted)) = &event.event else { return };
-        let counters = &mut state.get_or_insert_default().counters;
+        let counters = &mut day.counters;
         match counters.binary_search_by_key(&counted.r#type, |counter| counter.r#type) {
             Ok(place) => {
                 if let Some(counter) = counters.get_mut(place) {

@@ -2,8 +2,8 @@
 mod properties;
 
 use super::*;
-use corduroy_log::Timestamp;
-use corduroy_node::testing::Rules;
+use corduroy::Timestamp;
+use corduroy::testing::Rules;
 use std::collections::BTreeMap;
 
 /// Start of 2024-07-01, in microseconds since 1970.
@@ -127,8 +127,5 @@ fn unreadable_input_becomes_dead_letter() {
     let mut rules = rules();
     assert!(rules.when("2024-07-01", &pb::Command::default()).fault().is_some());
     assert!(rules.receive_at("order", 0, 0, "o", &order::Event::default()).is_err());
-    let mut state = None;
-    Activity::evolve(&mut state, "2024-07-01", &pb::Event::default(), At { offset: 0, time: rules.now() });
-    assert_eq!(state, None);
     assert!(!Activity::knows(&pb::Event::default()));
 }

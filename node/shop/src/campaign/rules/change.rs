@@ -7,7 +7,7 @@ use super::{
     entry::{check, check_version, date_outside, unknown_entry},
     keys, phase,
 };
-use corduroy_node::service::{Decide, Head, Refusal};
+use corduroy::service::{Decide, Head, Refusal};
 use corduroy_shop_proto::campaign::{self as pb, Phase, event::Event};
 
 /// Maximum number of events of a campaign. A campaign is deleted with all of them in one batch.

@@ -1,5 +1,5 @@
 //! Checks of campaigns and events.
-use corduroy_node::service::Refusal;
+use corduroy::service::Refusal;
 use corduroy_shop_proto::campaign as pb;
 
 /// Maximum length of a name in characters.

@@ -29,7 +29,7 @@ pub use self::{
     keys::{CAMPAIGNS, EVENTS, campaign as campaign_key, event as event_key, of_campaign},
     phase::{is_live, next_change},
 };
-use corduroy_node::service::{At, Contract as _, Decide, Head, Input, Refusal, Service, contract};
+use corduroy::service::{At, Contract as _, Decide, Head, Input, Refusal, Service, contract};
 use corduroy_shop_proto::campaign::{self as pb, command::Command, event::Event};
 
 /// The campaign service. It has one partition, because ids are counted per partition.

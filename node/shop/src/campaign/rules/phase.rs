@@ -7,7 +7,7 @@
 //! A change cancels the timer and sets a new one. If the old one fires nevertheless, it has an outdated version and is
 //! ignored.
 use super::{Campaign, keys};
-use corduroy_node::service::{Decide, Head};
+use corduroy::service::{Decide, Head};
 use corduroy_shop_proto::campaign::{self as pb, Phase, command::Command, event::Event};
 use std::time::Duration;
 

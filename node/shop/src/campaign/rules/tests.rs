@@ -1,8 +1,8 @@
 mod properties;
 
 use super::{Campaign, Command, Event, MAX_EVENTS, MAX_NAME, campaign_key, event_key, is_live, next_change, pb};
-use corduroy_log::Timestamp;
-use corduroy_node::{
+use corduroy::Timestamp;
+use corduroy::{
     service::{At, Refusal, Service},
     testing::{Rules, Then},
 };

@@ -1,5 +1,5 @@
 //! Applies events to the delivery of an order.
-use corduroy_node::service::At;
+use corduroy::service::At;
 use corduroy_shop_proto::delivery::{self as pb, Status, event::Event};
 use std::cmp::Ordering;
 

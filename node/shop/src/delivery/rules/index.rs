@@ -1,5 +1,5 @@
 //! Index keys of deliveries. The keys of the aggregates are order ids.
-use corduroy_node::service::IndexKey;
+use corduroy::service::IndexKey;
 use corduroy_shop_proto::delivery::{self as pb, Status};
 
 /// Increment it when [`of`] returns other keys: then the index is rebuilt.

@@ -22,7 +22,7 @@ mod slots;
 mod tests;
 
 use crate::settings::Settings;
-use corduroy_node::service::{
+use corduroy::service::{
     At, Contract as _, Decide, Head, IndexKey, Input, Refusal, Service, Sources, Unreadable, contract,
 };
 use corduroy_shop_proto::{

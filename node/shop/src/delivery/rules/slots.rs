@@ -1,6 +1,6 @@
 //! Counts the delivery slots that are taken on each day, and finds a day with a free one.
 use crate::settings::Settings;
-use corduroy_log::Timestamp;
+use corduroy::Timestamp;
 use corduroy_shop_proto::delivery::{self as pb, event::Event};
 
 const MICROS_A_DAY: u64 = 24 * 60 * 60 * 1_000_000;

@@ -1,8 +1,8 @@
 mod properties;
 
 use super::{Command, Delivery, Event, OrderEvent, Settings, Status, order, pb};
-use corduroy_log::Timestamp;
-use corduroy_node::{
+use corduroy::Timestamp;
+use corduroy::{
     service::{At, Service},
     testing::{Rules, Then},
 };

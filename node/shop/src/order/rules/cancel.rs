@@ -1,7 +1,7 @@
 //! Cancels unpaid orders for items, and undelivered orders for an amount.
 use super::{references, refusals, release, work::Work};
 use crate::settings::Settings;
-use corduroy_node::service::Refusal;
+use corduroy::service::Refusal;
 use corduroy_shop_proto::order as pb;
 use pb::{Kind, Status, event::Event};
 

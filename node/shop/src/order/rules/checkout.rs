@@ -4,7 +4,7 @@ use super::{
     work::{self, Work},
 };
 use crate::settings::Settings;
-use corduroy_node::service::{Refusal, partition_of};
+use corduroy::service::{Refusal, partition_of};
 use corduroy_shop_proto::order as pb;
 use pb::{HoldStatus, Line, Participant, Status, command::Command, event::Event};
 use std::collections::BTreeMap;

@@ -1,7 +1,7 @@
 //! Applies events to orders, to their aliases and to the state of the partition, in the same way on every replica.
 use super::{lines, references, seed};
 use bytes::Bytes;
-use corduroy_node::service::At;
+use corduroy::service::At;
 use corduroy_shop_proto::order as pb;
 use pb::{Hold, HoldStatus, Kind, Participant, Status, event::Event, state::State};
 

@@ -1,6 +1,6 @@
 //! The indexes of orders: by customer, by status and by day.
 use super::status::StatusNames;
-use corduroy_node::service::IndexKey;
+use corduroy::service::IndexKey;
 use corduroy_shop_proto::order::{self as pb, state::State};
 
 /// Version of the indexes. Raise it when the result of [`of`] changes: all nodes then rebuild them.

@@ -4,7 +4,7 @@ use super::{
     work::{Work, reply_for},
 };
 use crate::settings::Settings;
-use corduroy_node::service::Refusal;
+use corduroy::service::Refusal;
 use corduroy_shop_proto::order as pb;
 use pb::{Line, Status, event::Event};
 use std::ops::RangeInclusive;

@@ -50,7 +50,7 @@ pub use self::{
 };
 
 use crate::settings::Settings;
-use corduroy_node::service::{At, Contract as _, Decide, Head, IndexKey, Input, Refusal, Service, Sources, contract};
+use corduroy::service::{At, Contract as _, Decide, Head, IndexKey, Input, Refusal, Service, Sources, contract};
 use corduroy_shop_proto::order as pb;
 use pb::{command::Command, event::Event};
 use work::Work;

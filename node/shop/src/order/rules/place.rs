@@ -7,7 +7,7 @@ use crate::{
     ids,
     settings::{self, Settings},
 };
-use corduroy_node::service::{Decide, Head, Refusal};
+use corduroy::service::{Decide, Head, Refusal};
 use corduroy_shop_proto::order as pb;
 use pb::{Kind, Line, event::Event};
 use prost::Message;

@@ -1,6 +1,6 @@
 //! The refusals of the order service. Clients rely on their names and fields.
 use super::status::StatusNames;
-use corduroy_node::service::Refusal;
+use corduroy::service::Refusal;
 use corduroy_shop_proto::order as pb;
 
 pub(crate) fn unknown_order(id: &str) -> Refusal {

@@ -1,6 +1,6 @@
 //! Turns events of other services into commands for orders: answers to requests for holds, and issued vouchers.
 use super::{Order, work};
-use corduroy_node::service::{EventPosition, Recipients, Sources, Unreadable};
+use corduroy::service::{EventPosition, Recipients, Sources, Unreadable};
 use corduroy_shop_proto::{delivery, order as pb, payment, stock, voucher};
 use pb::{HoldStatus, Participant, command::Command};
 

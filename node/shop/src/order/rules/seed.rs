@@ -4,7 +4,7 @@
 //! order of the seed, including those of other partitions, so that the id follows from the number.
 use super::{Order, references, refusals, work};
 use crate::ids;
-use corduroy_node::service::{At, Decide, Head, Refusal, partition_of};
+use corduroy::service::{At, Decide, Head, Refusal, partition_of};
 use corduroy_shop_proto::order as pb;
 use pb::{Line, Participant, Status, command::Command, event::Event, state::State};
 use std::time::Duration;

@@ -1,7 +1,7 @@
 //! The unit of work: an order during one decision.
 use super::Order;
 use bytes::Bytes;
-use corduroy_node::service::{At, Decide, Head, Refusal, Ticket};
+use corduroy::service::{At, Decide, Head, Refusal, Ticket};
 use corduroy_shop_proto::order as pb;
 use pb::{Participant, command::Command, event::Event};
 use std::time::Duration;

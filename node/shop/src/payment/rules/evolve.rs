@@ -3,7 +3,7 @@
 //! **Invariant** (INV-10): available + held + spent = deposited, each at least 0, and `held` is the sum of the holds
 //! that are not voided.
 use crate::ids;
-use corduroy_node::service::At;
+use corduroy::service::At;
 use corduroy_shop_proto::payment::{self as pb, event::Event};
 
 /// How long a voided or refused hold is remembered, in microseconds of log time.

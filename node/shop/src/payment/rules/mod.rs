@@ -15,7 +15,7 @@ mod evolve;
 #[cfg(all(test, feature = "testing"))]
 mod tests;
 
-use corduroy_node::service::{At, Contract as _, Decide, Head, Input, Refusal, Service, Sources, Unreadable, contract};
+use corduroy::service::{At, Contract as _, Decide, Head, Input, Refusal, Service, Sources, Unreadable, contract};
 use corduroy_shop_proto::{
     order::{self, event::Event as OrderEvent},
     payment::{self as pb, command::Command, event::Event},

@@ -1,7 +1,7 @@
 mod properties;
 
 use super::{Command, Event, OrderEvent, Payment, order, pb};
-use corduroy_node::{
+use corduroy::{
     service::{At, Place, Service, partition_of},
     testing::{Rules, Then},
 };

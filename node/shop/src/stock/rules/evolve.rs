@@ -4,7 +4,7 @@
 //! reserved since the latest seed of the item.
 use super::{Event, holds::key_of};
 use crate::ids;
-use corduroy_node::service::At;
+use corduroy::service::At;
 use corduroy_shop_proto::stock::{
     self as pb,
     state::State::{Hold, Item},

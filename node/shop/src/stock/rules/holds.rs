@@ -1,6 +1,6 @@
 //! Decides on holds. A hold has all lines of an order whose items are in this partition.
 use super::{Stock, emit, item_of};
-use corduroy_node::service::{Decide, Head};
+use corduroy::service::{Decide, Head};
 use corduroy_shop_proto::stock::{self as pb, command::Command, event::Event, state};
 use std::{
     collections::{BTreeMap, btree_map::Entry},

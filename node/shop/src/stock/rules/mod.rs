@@ -18,7 +18,7 @@ mod holds;
 #[cfg(all(test, feature = "testing"))]
 mod tests;
 
-use corduroy_node::service::{At, Contract as _, Decide, Head, Input, Refusal, Service, Sources, Unreadable, contract};
+use corduroy::service::{At, Contract as _, Decide, Head, Input, Refusal, Service, Sources, Unreadable, contract};
 use corduroy_shop_proto::{
     order::{self, event::Event as OrderEvent},
     stock::{self as pb, command::Command, event::Event, state},

@@ -1,7 +1,7 @@
 mod properties;
 
 use super::{Command, Event, OrderEvent, Stock, order, pb, state::State};
-use corduroy_node::{
+use corduroy::{
     service::{At, Place, Service},
     testing::{Rules, Then},
 };
@@ -343,7 +343,7 @@ fn line_of_an_earlier_seed_changes_nothing() {
     let settled = pb::StockSettled { hold: id("o", 1), lines, partition: 0 };
     for event in [Event::Posted(settled.clone()), Event::Voided(settled)] {
         let event = pb::Event { event: Some(event) };
-        let at = At { offset: 9, time: corduroy_log::Timestamp(9) };
+        let at = At { offset: 9, time: corduroy::Timestamp(9) };
         let (mut same, mut other) = (state(2), state(7));
         Stock::evolve(&mut same, "1", &event, at);
         Stock::evolve(&mut other, "1", &event, at);

@@ -1,13 +1,13 @@
 //! Tests of access. The node runs without security, but checks the requests of principals with a name.
 use super::{LiveNode, READY, ask_of, routes_for, text};
 use crate::{config::ShopConfig, tests::Route};
-use axum::{
+use corduroy::Principal;
+use corduroy::axum::{
     Router,
     body::Body,
     http::{Method, Request, StatusCode},
 };
-use corduroy_log::AccessGrant;
-use corduroy_node::access::Principal;
+use corduroy::log::AccessGrant;
 use futures::StreamExt as _;
 use std::time::Duration;
 use tokio::time::timeout;

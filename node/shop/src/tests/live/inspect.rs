@@ -1,7 +1,7 @@
 //! Tests of states at a point in time. They run last, so that the log has events of all kinds.
 use super::{LiveNode, text};
-use corduroy_log::{Consistency, Timestamp};
-use corduroy_node::client::ReplayEnd;
+use corduroy::client::ReplayEnd;
+use corduroy::log::{Consistency, Timestamp};
 use corduroy_proto::runtime::{self as pb, query_call::What};
 use serde_json::json;
 use std::collections::BTreeSet;

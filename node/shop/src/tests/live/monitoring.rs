@@ -1,6 +1,6 @@
 //! Tests of recent changes, records and console pages.
 use super::{LiveNode, READY, Reply, ask_of, text};
-use axum::http::Method;
+use corduroy::axum::http::Method;
 use serde_json::{Value, json};
 use std::time::{Duration, Instant};
 use tokio::time::sleep;

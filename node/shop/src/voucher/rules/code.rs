@@ -4,7 +4,7 @@
 //! An alias is an aggregate that maps a code to the key of its voucher. Its own key is [`ALIAS_PREFIX`] and the code.
 //! No order id begins with this prefix.
 use super::Voucher;
-use corduroy_node::service::Decide;
+use corduroy::service::Decide;
 
 /// Crockford's base 32: without I, L, O and U.
 const SYMBOLS: &[u8; 32] = b"0123456789ABCDEFGHJKMNPQRSTVWXYZ";

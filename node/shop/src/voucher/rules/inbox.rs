@@ -1,7 +1,7 @@
 //! Messages about orders of other systems. These orders earn the same vouchers as orders of this shop.
 use super::{Voucher, key};
 use crate::settings::gross;
-use corduroy_node::service::Decide;
+use corduroy::service::Decide;
 use corduroy_shop_proto::voucher as pb;
 use pb::command::Command;
 use std::{fmt, time::Duration};

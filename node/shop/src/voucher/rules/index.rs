@@ -1,5 +1,5 @@
 //! Index keys of vouchers.
-use corduroy_node::service::IndexKey;
+use corduroy::service::IndexKey;
 use corduroy_shop_proto::voucher as pb;
 use pb::state::State;
 

@@ -31,7 +31,7 @@ pub use self::{
 };
 
 use crate::settings::Settings;
-use corduroy_node::service::{At, Contract as _, Decide, Head, IndexKey, Input, Refusal, Service, Sources, contract};
+use corduroy::service::{At, Contract as _, Decide, Head, IndexKey, Input, Refusal, Service, Sources, contract};
 use corduroy_shop_proto::{
     order::{self, event::Event as OrderEvent},
     voucher as pb,

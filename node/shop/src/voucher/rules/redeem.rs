@@ -1,7 +1,7 @@
 //! Redeems vouchers. A voucher can be redeemed once.
 use super::Voucher;
-use corduroy_log::Timestamp;
-use corduroy_node::service::{Decide, Head, Refusal};
+use corduroy::Timestamp;
+use corduroy::service::{Decide, Head, Refusal};
 use corduroy_shop_proto::voucher as pb;
 use pb::{event::Event, state::State};
 

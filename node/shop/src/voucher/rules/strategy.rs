@@ -1,5 +1,5 @@
 //! Strategies: pure functions that decide which orders earn a voucher.
-use corduroy_node::service::Unreadable;
+use corduroy::service::Unreadable;
 use corduroy_shop_proto::{order, voucher as pb};
 use pb::Kind;
 

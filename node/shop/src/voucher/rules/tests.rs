@@ -3,7 +3,7 @@ use super::{
     partition_of_code, pb,
 };
 use crate::settings::{Settings, gross};
-use corduroy_node::testing::{Rules, Then};
+use corduroy::testing::{Rules, Then};
 use proptest::{prelude::*, strategy::Strategy as _};
 use std::{
     collections::{BTreeMap, BTreeSet},

@@ -1,6 +1,6 @@
 //! Tests of seeded users and orders.
 use super::*;
-use corduroy_node::service::{Place, partition_of};
+use corduroy::service::{Place, partition_of};
 
 /// An account service in a cluster with two partitions of `payment` and one of `order`.
 fn rules() -> Rules<Account> {

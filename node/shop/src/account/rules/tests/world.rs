@@ -3,7 +3,7 @@ use super::*;
 use crate::{
     delivery::rules::Delivery, order::rules::Order, payment::rules::Payment, settings::Settings, stock::rules::Stock,
 };
-use corduroy_node::service::{Place, Service};
+use corduroy::service::{Place, Service};
 use corduroy_shop_proto::stock;
 use std::time::Duration;
 

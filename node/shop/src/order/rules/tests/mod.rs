@@ -7,7 +7,7 @@ mod succeeding;
 mod world;
 
 use super::*;
-use corduroy_node::{
+use corduroy::{
     service::{Place, Ticket, partition_of},
     testing::{Rules, Then},
 };
