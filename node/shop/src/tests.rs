@@ -1,6 +1,8 @@
 //! Tests of the routes that need no cluster: the node has no log, and answers from the request alone.
 #[cfg(feature = "testing")]
 mod live;
+#[cfg(feature = "testing")]
+mod simulation;
 
 use crate::{config::ShopConfig, with_services};
 use corduroy::axum::{

@@ -34,17 +34,19 @@ mod backup;
 mod changes;
 mod faults;
 mod retention;
-mod stale_batches;
 
 pub use checkout::{ITEMS, PRICE, USERS, create_accounts_and_items, services as checkout_services};
-pub use plan::{ClusterChange, Fault, FaultKind, Plan};
+pub use plan::{ClusterChange, Plan, PlannedFault};
 pub use tally::{Event, MANY, Tally};
 
 use crate::driver::{Failure, Listener, Outcome, Shrinker, Simulator};
 use campaigns::Campaigns;
 use checkout::Checkouts;
 use corduroy_log::{testing::SimTasks, world::panic_message};
-use corduroy_node::testing::Sim;
+use corduroy_node::testing::{
+    Sim,
+    faults::{FaultKind, power_off},
+};
 use openraft_rt::AsyncRuntime as _;
 use receivers::Receivers;
 use run::Run;
@@ -226,8 +228,8 @@ async fn run_cluster(sim: &Sim, seed: u64, loads: &[Load], plan: &Plan) -> Resul
     if has_backups {
         clients.push(SimTasks::spawn(backup::work(run.clone())));
     }
-    for fault in &plan.faults {
-        sim.sleep(fault.after).await;
+    for PlannedFault { after, fault } in &plan.faults {
+        sim.sleep(*after).await;
         faults::inject(&run, fault).await?;
     }
     let answered = run.answered_within(began, run.sim().elapsed());
@@ -243,7 +245,7 @@ async fn run_cluster(sim: &Sim, seed: u64, loads: &[Load], plan: &Plan) -> Resul
         client.await.map_err(|error| format!("a client ended early: {error}"))?;
     }
     run.sim().trace("the last power cut");
-    faults::power_off(&run).await;
+    power_off(&*run).await;
     run.shop.ready().await;
     faults::end_dispute_of_clocks(&run, &plan.faults).await;
     till_clients.repeat(&run).await;
@@ -286,7 +288,7 @@ async fn check_progress(run: &Run, when: &str) -> Result<(), String> {
 fn check_not_vacuous(tally: &Tally, plan: &Plan) -> Result<(), String> {
     let deaths =
         [FaultKind::Kill, FaultKind::KillAtWrite, FaultKind::PowerCut, FaultKind::PowerCutOfAll, FaultKind::Unsynced];
-    let deadly = plan.faults.iter().any(|fault| deaths.contains(&fault.kind));
+    let deadly = plan.faults.iter().any(|planned| deaths.contains(&planned.fault.kind));
     for (expected, event) in [(deadly, Event::Interrupted), (true, Event::Repeated), (true, Event::KeyReuseRefused)] {
         if expected && tally.of(event) == 0 {
             return Err(format!("the run proves nothing: {event:?} never happened"));

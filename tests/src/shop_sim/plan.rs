@@ -2,75 +2,16 @@
 use super::Load;
 use crate::driver::SeededRng;
 use corduroy_log::NodeId;
+use corduroy_node::testing::faults::{Fault, FaultKind};
 use std::{fmt, time::Duration};
 
-/// A kind of fault.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum FaultKind {
-    /// The leader's process is killed and restarted.
-    Kill,
-    /// The leader's process is killed during a write, while batches are in flight.
-    KillAtWrite,
-    /// The leader's machine loses its power during a write.
-    PowerCut,
-    /// All machines lose their power at once.
-    PowerCutOfAll,
-    /// The leader is cut off from the other nodes.
-    Cut,
-    /// The leader receives from the other nodes, but cannot send to them.
-    Mute,
-    /// The leader's process is suspended.
-    Pause,
-    /// The leader's wall clock is wrong, also after a restart.
-    WrongClock,
-    /// The leader's wall clock jumps back and forth.
-    JumpingClock,
-    /// The leader's clocks run too fast or too slow.
-    Drift,
-    /// The leader's disk is slow.
-    SlowDisk,
-    /// Old command batches are proposed again, as by a leader that does not know that it was deposed.
-    StaleBatches,
-    /// A follower loses its power, and with it uncommitted entries of a leader that is cut off from the third node.
-    Unsynced,
-    /// All nodes are disconnected for a while, and have slow disks afterwards. A leader may then continue in the same
-    /// term, with batches in its log whose outcome it has reported as unknown.
-    QuorumLoss,
-}
-
-impl FaultKind {
-    /// All kinds.
-    pub const ALL: [FaultKind; 14] = [
-        FaultKind::Kill,
-        FaultKind::KillAtWrite,
-        FaultKind::PowerCut,
-        FaultKind::PowerCutOfAll,
-        FaultKind::Cut,
-        FaultKind::Mute,
-        FaultKind::Pause,
-        FaultKind::WrongClock,
-        FaultKind::JumpingClock,
-        FaultKind::Drift,
-        FaultKind::SlowDisk,
-        FaultKind::StaleBatches,
-        FaultKind::Unsynced,
-        FaultKind::QuorumLoss,
-    ];
-}
-
-/// A planned fault.
+/// A fault, and when it begins.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Fault {
+pub struct PlannedFault {
     /// Pause after the end of the preceding fault.
     pub after: Duration,
-    /// Kind of fault.
-    pub kind: FaultKind,
-    /// Affects the leader of this partition: topic and partition number.
-    pub leads: (&'static str, u32),
-    /// Duration.
-    pub lasts: Duration,
-    /// Random parameter of the kind, such as the error of a clock or the number of a write.
-    pub detail: u64,
+    /// The fault.
+    pub fault: Fault,
 }
 
 /// A change of the cluster, which makes partitions move.
@@ -106,7 +47,7 @@ pub struct Plan {
     /// The seed of the plan, and of the simulated world.
     pub seed: u64,
     /// Faults, one after the other.
-    pub faults: Vec<Fault>,
+    pub faults: Vec<PlannedFault>,
     /// Changes of the cluster, one after the other, while there are faults.
     pub changes: Vec<ClusterChange>,
     /// Whether the topics of services have a small retention.
@@ -125,9 +66,12 @@ impl Plan {
         }
         let topics: Vec<_> = loads.iter().flat_map(|load| load.topics()).copied().collect();
         let fault = |draw: &mut SeededRng| {
-            let (after, kind, (topic, partitions)) = (draw.millis(200..=700), draw.pick(&kinds), draw.pick(&topics));
-            let leads = (topic, draw.below(partitions) as u32);
-            Fault { after, kind, leads, lasts: draw.millis(500..=2000), detail: draw.below(1 << 20) }
+            let after = draw.millis(200..=700);
+            let kind = draw.pick(&kinds);
+            let (topic, partitions) = draw.pick(&topics);
+            let partition = draw.below(partitions) as u32;
+            let lasts = draw.millis(500..=2000);
+            PlannedFault { after, fault: Fault { kind, topic, partition, lasts, detail: draw.below(Fault::DETAILS) } }
         };
         let many = draw.within(4..=7);
         let faults = (0..many).map(|_| fault(&mut draw)).collect();
@@ -137,7 +81,7 @@ impl Plan {
 
 impl fmt::Display for Plan {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        for Fault { after, kind, leads: (topic, partition), lasts, detail } in &self.faults {
+        for PlannedFault { after, fault: Fault { kind, topic, partition, lasts, detail } } in &self.faults {
             writeln!(f, "  {after:?} later: {kind:?} of the leader of {topic}/{partition}, for {lasts:?} ({detail})")?;
         }
         if self.has_retention {

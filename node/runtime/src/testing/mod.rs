@@ -18,6 +18,8 @@
 //! [`Sim`], or start processes.
 #[doc(hidden)]
 pub mod driver;
+#[doc(hidden)]
+pub mod faults;
 pub mod fuzz;
 mod rules;
 mod sim;

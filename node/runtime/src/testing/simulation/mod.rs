@@ -45,7 +45,7 @@ type Invariant<O> = Box<dyn Fn(&End<O>) + Sync>;
 
 /// A test of a whole program: three nodes in virtual time, a workload, faults, and invariants.
 ///
-/// For each seed it chooses kills, power cuts, cut links, slow disks and long outages, and lets effects fail, be late and
+/// For each seed it chooses kills, power cuts, cut links, pauses, wrong clocks, slow disks and long outages, and lets effects fail, be late and
 /// be repeated. Then it lets all effects end and the remaining timers fire, and checks the invariants. No node may halt,
 /// the replicas must be equal, and there must be no dead letter.
 ///

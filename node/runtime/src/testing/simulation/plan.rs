@@ -4,7 +4,11 @@ use crate::{
     Registry,
     client::CommandError,
     service::{Service, Storable, Ticket, checked},
-    testing::{SimServices, driver::SeededRng},
+    testing::{
+        SimServices,
+        driver::SeededRng,
+        faults::{Fault, FaultKind},
+    },
 };
 use corduroy_log::{NewRecord, NodeId};
 use futures::future::LocalBoxFuture;
@@ -20,7 +24,7 @@ pub(super) struct Plan {
     pub setup: Vec<(Duration, Action)>,
     /// Both are sorted by their times, which leave out what is skipped.
     pub actions: Vec<(Duration, Action)>,
-    pub faults: Vec<(Duration, Fault)>,
+    pub faults: Vec<(Duration, Disturbance)>,
 }
 
 #[derive(Clone)]
@@ -39,25 +43,16 @@ pub(super) struct SentCommand {
     pub command: Vec<u8>,
 }
 
+/// What disturbs the workload.
 #[derive(Clone, Copy)]
-pub(super) struct Fault {
-    pub kind: FaultKind,
-    /// A fault of one node hits the leader of this partition.
-    pub target: (&'static str, u32),
-    pub lasts: Duration,
-}
-
-#[derive(Clone, Copy, PartialEq)]
-pub(super) enum FaultKind {
-    Kill,
-    PowerCut,
-    Cut,
-    SlowDisk,
-    /// All nodes lose their power, until the next timer is due.
-    Outage,
-    Effects(EffectFault),
-    /// This node is stopped, and gets the new build.
-    Update(NodeId),
+pub(super) enum Disturbance {
+    Fault(Fault),
+    /// All nodes lose their power, until the next timer is due and this time has passed.
+    Outage(Duration),
+    /// Effects have a fault for this time.
+    Effects(EffectFault, Duration),
+    /// This node is stopped for this time, and gets the new build.
+    Update(NodeId, Duration),
 }
 
 /// What happens to the attempts that begin during a fault.
@@ -70,7 +65,6 @@ pub(super) enum EffectFault {
 
 impl Plan {
     pub(super) fn draw(seed: u64, setup: &[Script], workloads: &[Script], program: &Registry) -> Self {
-        use FaultKind::{Cut, Effects, Kill, Outage, PowerCut, SlowDisk};
         let write = |name, scripts: &[Script]| {
             let rng = RefCell::new(SeededRng::named(seed, name));
             let mut workload = Workload { rng, services: program.names(), now: Duration::ZERO, actions: Vec::new() };
@@ -81,6 +75,7 @@ impl Plan {
         let targets: Vec<_> =
             program.hosts().flat_map(|host| (0..host.partitions()).map(|at| (host.name(), at))).collect();
         assert!(!targets.is_empty(), "the program has no service");
+
         let mut rng = SeededRng::named(seed, "faults");
         let mut faults = Vec::new();
         let times: Vec<Duration> = actions.iter().map(|(at, _)| *at).chain([Duration::ZERO]).collect();
@@ -88,13 +83,26 @@ impl Plan {
             // Shortly after a command, while its consequences are under way.
             let near = rng.pick(&times);
             let at = near + rng.scaled_millis(1..=100);
-            let kind = rng.pick(&[Kill, PowerCut, Cut, SlowDisk, Outage]);
-            let fault = Fault { kind, target: rng.pick(&targets), lasts: rng.scaled_millis(200..=3000) };
-            faults.push((at, fault));
+            let lasts = rng.scaled_millis(200..=3000);
+            // Outages are frequent, because they let timers fire before late results, which services often get wrong.
+            if rng.one_in(4) {
+                faults.push((at, Disturbance::Outage(lasts)));
+            } else {
+                let (topic, partition) = rng.pick(&targets);
+                let fault = Fault {
+                    kind: rng.pick(&FaultKind::ALL),
+                    topic,
+                    partition,
+                    lasts,
+                    detail: rng.below(Fault::DETAILS),
+                };
+                faults.push((at, Disturbance::Fault(fault)));
+            }
+
             if !program.effects.is_empty() {
-                let kind = Effects(rng.pick(&[EffectFault::Fail, EffectFault::LoseResult, EffectFault::Delay]));
+                let fault = rng.pick(&[EffectFault::Fail, EffectFault::LoseResult, EffectFault::Delay]);
                 let at = if rng.one_in(2) { near } else { rng.pick(&times) }.saturating_sub(rng.millis(0..=300));
-                faults.push((at, Fault { kind, lasts: rng.scaled_millis(400..=4000), ..fault }));
+                faults.push((at, Disturbance::Effects(fault, rng.scaled_millis(400..=4000))));
             }
         }
         faults.sort_by_key(|(at, _)| *at);
@@ -106,7 +114,7 @@ impl Plan {
         let mut rng = SeededRng::named(self.seed, "updates");
         let times: Vec<Duration> = self.actions.iter().map(|(at, _)| *at).chain([Duration::ZERO]).collect();
         for node in NODES {
-            let update = Fault { kind: FaultKind::Update(node), lasts: rng.millis(0..=300), ..self.faults[0].1 };
+            let update = Disturbance::Update(node, rng.millis(0..=300));
             self.faults.push((rng.pick(&times), update));
         }
         self.faults.sort_by_key(|(at, _)| *at);

@@ -1,17 +1,21 @@
 //! Executes a plan.
 use super::{
     history::{History, shown},
-    plan::{Action, EffectFault, Fault, FaultKind, NODES, Plan},
+    plan::{Action, Disturbance, EffectFault, NODES, Plan},
 };
 use crate::{
     Registry,
     client::CommandError,
     service::{Content, EffectError, EffectFunction},
-    testing::{Sim, SimRegistry, SimServices, sim::lock},
+    testing::{
+        Sim, SimRegistry, SimServices,
+        faults::{Fault, FaultKind, FaultTarget},
+        sim::lock,
+    },
 };
 use corduroy_log::{
     Consistency, NewRecord, NewTopic, NodeId, Timestamp,
-    testing::{SimConfig, SimWorld},
+    testing::SimWorld,
     world::{World as _, panic_message},
 };
 use futures::{
@@ -147,6 +151,25 @@ struct Run<'a> {
     appending: tokio::sync::Mutex<()>,
 }
 
+impl FaultTarget for Run<'_> {
+    fn cluster(&self) -> &SimServices {
+        &self.cluster
+    }
+
+    fn nodes(&self) -> Vec<NodeId> {
+        NODES.into()
+    }
+
+    async fn restart(&self, node: NodeId) {
+        self.check_halts();
+        self.cluster.restart(node).await;
+    }
+
+    fn set_clock_error(&self, node: NodeId, micros: i64) {
+        self.sim.world().set_clock_offset(node, lock(self.history).skipped.as_micros() as i64 + micros);
+    }
+}
+
 impl Run<'_> {
     async fn set_up(&self, plan: &Plan) {
         let program = lock(self.history).program.clone();
@@ -185,13 +208,13 @@ impl Run<'_> {
                 Err(error) => panic!("a command has no answer after a minute: {error}"),
             }
         });
-        let inject = async |(at, fault): &(Duration, Fault)| {
+        let inject = async |(at, fault): &(Duration, Disturbance)| {
             until(*at).await;
-            self.inject(fault).await;
+            self.disturb(*fault).await;
         };
         let faults = plan.faults.iter().filter(|(at, _)| times.contains(at));
         let (of_effects, of_nodes): (Vec<_>, Vec<_>) =
-            faults.partition(|(_, fault)| matches!(fault.kind, FaultKind::Effects(_)));
+            faults.partition(|(_, fault)| matches!(fault, Disturbance::Effects(..)));
         let one_by_one = async {
             for fault in of_nodes {
                 inject(fault).await;
@@ -247,67 +270,50 @@ impl Run<'_> {
         }
     }
 
-    async fn inject(&self, &Fault { kind, target: (service, partition), lasts }: &Fault) {
-        let world = self.sim.world();
-        let note = |text: &str| lock(self.history).note("FAULT", text);
-        let hit = async |what: &str| {
-            let node = self.cluster.logs().await_leader(service, partition).await;
-            note(&format!("node {node}, the leader of {service}, {what} for {lasts:?}"));
-            node
-        };
-        match kind {
-            FaultKind::Kill | FaultKind::PowerCut => {
-                let node = hit(if kind == FaultKind::Kill { "is killed and down" } else { "has no power" }).await;
-                if kind == FaultKind::Kill {
-                    self.cluster.kill(node)
-                } else {
-                    self.cluster.power_cut(node)
-                }
-                world.sleep(lasts).await;
-                self.restart(node).await;
-            }
-            FaultKind::Cut => {
-                let node = hit("is cut off").await;
-                NODES.into_iter().filter(|other| *other != node).for_each(|other| world.cut(node, other));
-                world.sleep(lasts).await;
-                world.heal_all();
-            }
-            FaultKind::SlowDisk => {
-                let node = hit("and a follower have slow disks").await;
-                let majority = [node, node % 3 + 1];
-                majority.iter().for_each(|node| world.set_sync_delay(*node, 30 * MS..=120 * MS));
-                world.sleep(lasts).await;
-                majority.iter().for_each(|node| world.set_sync_delay(*node, SimConfig::default().sync_delay));
-            }
-            FaultKind::Outage => {
-                note("all nodes lose their power");
-                NODES.into_iter().for_each(|node| self.cluster.power_cut(node));
-                if let Some(due) = self.next_due(|timer| timer.effect.is_none()) {
-                    self.jump_to(due);
-                }
-                world.sleep(lasts).await;
-                note("the power is back");
-                for node in NODES {
-                    self.restart(node).await;
-                }
-            }
-            FaultKind::Update(node) => self.update(node, lasts).await,
-            FaultKind::Effects(fault) => {
+    async fn disturb(&self, disturbance: Disturbance) {
+        match disturbance {
+            Disturbance::Fault(fault) => self.inject(fault).await,
+            Disturbance::Outage(lasts) => self.outage(lasts).await,
+            Disturbance::Update(node, down) => self.update(node, down).await,
+            Disturbance::Effects(fault, lasts) => {
                 lock(self.history).effect_faults.push(fault);
-                world.sleep(lasts).await;
+                self.sim.sleep(lasts).await;
                 lock(self.history).effect_faults.retain(|other| *other != fault);
             }
+        }
+    }
+
+    async fn inject(&self, fault: Fault) {
+        let Fault { kind, topic, partition, lasts, .. } = fault;
+        let node = self.cluster.logs().await_leader(topic, partition).await;
+        let has_duration = !matches!(kind, FaultKind::PowerCutOfAll | FaultKind::StaleBatches | FaultKind::Unsynced);
+        let duration = if has_duration { format!(" for {lasts:?}") } else { String::new() };
+        lock(self.history).note("FAULT", &format!("node {node}, the leader of {topic}, {}{duration}", kind.describe()));
+
+        fault.inject(self, node).await;
+
+        // A cluster needs to tolerate only one wrong clock, and the next fault may hit another node.
+        self.sim.world().synchronize_clock(node);
+        self.set_clock_error(node, 0);
+    }
+
+    async fn outage(&self, lasts: Duration) {
+        lock(self.history).note("FAULT", "all nodes lose their power");
+        NODES.into_iter().for_each(|node| self.cluster.power_cut(node));
+        if let Some(due) = self.next_due(|timer| timer.effect.is_none()) {
+            self.jump_to(due);
+        }
+        self.sim.sleep(lasts).await;
+
+        lock(self.history).note("FAULT", "the power is back");
+        for node in NODES {
+            self.restart(node).await;
         }
     }
 
     /// Ends the run at a halt, which a restart would hide.
     fn check_halts(&self) {
         assert!(NODES.into_iter().all(|node| self.sim.world().halted(node).is_none()), "a node has halted");
-    }
-
-    async fn restart(&self, node: NodeId) {
-        self.check_halts();
-        self.cluster.restart(node).await;
     }
 
     async fn update(&self, node: NodeId, down: Duration) {

@@ -1,5 +1,6 @@
 //! Effects, timers, schedules, plain topics and indexes: under the faults of the simulator, and one by one.
-use super::{Driven, Simulation};
+use super::{Driven, Simulation, plan::Disturbance};
+use crate::testing::faults::FaultKind;
 use crate::{
     Builder, Node,
     client::CommandOptions,
@@ -172,12 +173,23 @@ fn results_records_and_schedules_take_effect_once_under_all_faults() {
     });
     let driven = Driven(simulation);
     let timelines = Arc::new(Mutex::new(String::new()));
+    let mut kinds = FaultKind::ALL.into_iter().cycle();
     for seed in 0..rounds(12, 500).into() {
+        // So few seeds would not draw all kinds.
+        let mut plan = driven.draw(seed);
+        for (_, disturbance) in &mut plan.faults {
+            if let Disturbance::Fault(fault) = disturbance {
+                fault.kind = kinds.next().expect("a cycle has no end");
+            }
+        }
+
         let timelines = timelines.clone();
-        let outcome = driven.run(&driven.draw(seed), Some(Box::new(move |text| lock(&timelines).push_str(text))));
+        let outcome = driven.run(&plan, Some(Box::new(move |text| lock(&timelines).push_str(text))));
         assert!(outcome.result.is_ok(), "seed {seed}: {:#?}", outcome.result);
     }
-    for fault in ["killed", "no power", "cut off", "slow disks", "all nodes lose", "not arrive", "is lost", "is slow"] {
+
+    let others = ["all nodes lose", "not arrive", "is lost", "is slow"];
+    for fault in FaultKind::ALL.map(FaultKind::describe).into_iter().chain(others) {
         assert!(lock(&timelines).contains(fault), "no run has had {fault:?}");
     }
     assert_eq!(driven.holds(1), driven.holds(1), "a seed repeats its run");

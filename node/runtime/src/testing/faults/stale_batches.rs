@@ -3,7 +3,7 @@
 //!
 //! With all other faults Raft prevents most of this. Here the batches do reach the log, so its fences must reject them
 //! (R47).
-use super::{run::Run, tally::Event};
+use crate::testing::SimServices;
 use corduroy_log::{
     CommandBatch, Log, LogError, Term, WriteOutcome,
     testing::{Probe, SimWorld, command_batch_in},
@@ -17,33 +17,38 @@ const BATCHES_OF_A_KIND: usize = 4;
 /// Gap in the batch numbers, larger than any number reached meanwhile.
 const GAP: u64 = 100_000;
 
-/// Proposes stale batches at the leader of a partition, until a fence has rejected one.
-pub(super) async fn propose(run: &Run, topic: &'static str, partition: u32) -> Result<(), String> {
+/// Proposes stale batches at the leader of a partition, until a fence has rejected some. Returns their number.
+///
+/// # Panics
+/// One of them has taken effect.
+pub(super) async fn propose(cluster: &SimServices, topic: &'static str, partition: u32) -> u64 {
     for _ in 0..50 {
-        let node = run.shop.logs().await_leader(topic, partition).await;
-        let proposed = run.shop.logs().on(node, async move |log| on_leader(&log, topic, partition).await);
+        let node = cluster.logs().await_leader(topic, partition).await;
+        let proposed = cluster.logs().on(node, async move |log| on_leader(&log, topic, partition).await);
+
         let mut fenced = 0;
-        for (batch, outcome) in proposed.await.ok().and_then(Result::ok).unwrap_or_default() {
+        for (CommandBatch { term, sequence, .. }, outcome) in
+            proposed.await.ok().and_then(Result::ok).unwrap_or_default()
+        {
             match outcome {
                 Ok(WriteOutcome::Accepted { base, end }) => {
-                    let (term, number) = (batch.term, batch.sequence);
-                    return Err(format!(
-                        "{topic}/{partition}: batch {number} of term {term} took effect again, at offsets {base} to {end}"
-                    ));
+                    panic!(
+                        "{topic}/{partition}: batch {sequence} of term {term} took effect again, at offsets {base} to {end}"
+                    )
                 }
                 Ok(WriteOutcome::Rejected(_)) => fenced += 1,
                 // Raft rejected it because its term is over.
                 Err(_) => {}
             }
         }
-        run.record_many(Event::Fenced, fenced);
         if fenced > 0 {
-            return Ok(());
+            return fenced;
         }
+
         // The leader may have just been deposed.
-        run.sim().sleep(std::time::Duration::from_millis(50)).await;
+        cluster.logs().sim().sleep(std::time::Duration::from_millis(50)).await;
     }
-    Ok(())
+    0
 }
 
 type Outcome = (CommandBatch, Result<WriteOutcome, LogError>);
