@@ -36,7 +36,8 @@ fn no_library_depends_on_the_shop() {
 fn shop_depends_only_on_public_crates() {
     let repository = Repository::read();
     let manifest = &repository.files["node/shop/Cargo.toml"];
-    let dependencies = manifest.lines().skip_while(|line| *line != "[dependencies]").take_while(|line| !line.is_empty());
+    let dependencies =
+        manifest.lines().skip_while(|line| *line != "[dependencies]").take_while(|line| !line.is_empty());
 
     let names = dependencies.filter_map(|line| line.split([' ', '.']).next());
     let ours = Vec::from_iter(names.filter(|name| name.starts_with("corduroy")));

@@ -73,7 +73,6 @@ mod replica;
 
 // The way of a command or a query, to the leader of its partition. These five use each other.
 pub mod client;
-mod index;
 mod leader;
 mod registry;
 mod server;

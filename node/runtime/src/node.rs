@@ -16,7 +16,7 @@ use crate::{
     projection::{self, DataDir, Projection, ProjectionError},
     registry::Registry,
     security::Security,
-    service::{Effect, EffectResult, Job, Service},
+    service::{AnyService, Effect, EffectResult, Job, Service, erase},
     shared::Shared,
     site::Site,
     start_error::StartError,
@@ -84,8 +84,12 @@ impl Builder {
     }
 
     /// As [`Builder::service_with`], for a service that other builders get, too.
-    pub fn shared_service<S: Service>(mut self, service: Arc<S>, partitions: u32) -> Self {
-        self.services = self.services.shared_service(service, partitions);
+    pub fn shared_service<S: Service>(self, service: Arc<S>, partitions: u32) -> Self {
+        self.any_service(erase(service), partitions)
+    }
+
+    fn any_service(mut self, service: Arc<dyn AnyService>, partitions: u32) -> Self {
+        self.services = self.services.any_service(service, partitions);
         self
     }
 
@@ -252,7 +256,7 @@ impl Builder {
                 .services
                 .host(name)
                 .into_iter()
-                .flat_map(|host| host.peers())
+                .flat_map(|host| &host.service.info().peers)
                 .filter(|source| !names.contains(source))
             {
                 warnings.push(format!(
@@ -525,7 +529,7 @@ impl Node {
             admin = %listen.admin, "the node is up"
         );
         self.shared.observations().history.load(&config.log.dir);
-        self.shared.registry().start(&log);
+        self.shared.services().start(&log);
         let groups = self.shared.registry().groups().expect("the registry has the log");
         let shared = self.shared.clone();
         tokio::spawn(async move {

@@ -1,23 +1,30 @@
 //! The services of a node.
 use crate::{
-    client::Services,
     config::{ConfigError, NO_SERVICES, ServiceConfig},
     groups::{Groups, Mailbox},
     leader::{
+        LeaderContext,
         loops::{LoopMonitor, LoopStatus},
         time::TimeFloor,
     },
-    replica::{Observer, rehearsal::RehearsalResult},
-    server::{AnyHost, Backlog, DeadLetters, ServiceHost, answer_call},
-    service::{Decoder, Effect, EffectFunction, EffectFunctions, EffectResult, Job, Service},
+    replica::{
+        Observer,
+        rehearsal::{Rehearsal, RehearsalResult},
+    },
+    server::{Backlog, DeadLetters, ServiceHost, unavailable},
+    service::{AnyService, Decoder, Effect, EffectFunction, EffectFunctions, EffectResult, Job, Service, erase},
 };
+use bytes::Bytes;
 use corduroy_log::{
     Calls, Config, Env, Log, LogError, MachineFactory, Member, MemberState, NewTopic, Readiness,
     backup::{BackupError, BackupReplay, Progress},
     check_name, check_topic_name,
     world::{RealWorld, World},
 };
+use corduroy_proto::runtime::{self as pb, service_call};
+use prost::Message;
 use std::{
+    any::Any,
     collections::BTreeMap,
     fmt,
     path::Path,
@@ -37,7 +44,7 @@ const TOPIC_RETRY: Duration = Duration::from_millis(100);
 ///
 /// **Invariant**: settings are read when the services start, so the order of the calls that build it does not matter.
 pub struct Registry<W: World = RealWorld> {
-    hosts: BTreeMap<&'static str, Arc<dyn AnyHost<W>>>,
+    hosts: BTreeMap<&'static str, Arc<ServiceHost<W>>>,
     pub(crate) effects: Arc<EffectFunctions>,
     /// The error for a name that was used twice.
     duplicate: Option<String>,
@@ -119,14 +126,15 @@ impl<W: World> Registry<W> {
 
     /// Adds a service. Its topic is created with this number of partitions. An existing topic keeps its own.
     pub fn service_with<S: Service>(self, service: S, partitions: u32) -> Self {
-        self.shared_service(Arc::new(service), partitions)
+        self.any_service(erase(Arc::new(service)), partitions)
     }
 
-    pub(crate) fn shared_service<S: Service>(mut self, service: Arc<S>, partitions: u32) -> Self {
-        let host = ServiceHost::new(service, partitions, self.loops.clone(), self.log.clone());
-        if self.hosts.insert(S::NAME, Arc::new(host)).is_some() {
+    pub(crate) fn any_service(mut self, service: Arc<dyn AnyService>, partitions: u32) -> Self {
+        let host = ServiceHost::new(service, partitions, self.log.clone());
+        let name = host.name();
+        if self.hosts.insert(name, Arc::new(host)).is_some() {
             self.duplicate =
-                Some(format!("two services are named {:?}: add each once, and give each a name of its own", S::NAME));
+                Some(format!("two services are named {name:?}: add each once, and give each a name of its own"));
         }
         self
     }
@@ -144,23 +152,21 @@ impl<W: World> Registry<W> {
         self
     }
 
-    pub(crate) fn effect_function(&self, service: &str, effect: &str) -> EffectFunction {
-        self.effects.get(&(service, effect)).cloned().unwrap_or_else(EffectFunction::missing)
-    }
-
     /// Adds the same services, effects and settings to a simulated node.
     #[cfg(feature = "testing")]
-    pub(crate) fn add_to(&self, registry: crate::testing::SimRegistry) -> crate::testing::SimRegistry {
+    pub(crate) fn add_to<V: World>(&self, registry: Registry<V>) -> Registry<V> {
         let Registry { effects, duplicate, max_ages, .. } = self.clone();
-        self.hosts().fold(Registry { effects, duplicate, max_ages, ..registry }, |all, host| host.add_to(all))
+        self.hosts().fold(Registry { effects, duplicate, max_ages, ..registry }, |all, host| {
+            all.any_service(host.service.clone(), host.partitions)
+        })
     }
 
     /// Puts these services in the place of those with the same names on a simulated node.
     #[cfg(feature = "testing")]
-    pub(crate) fn replace_in(&self, registry: crate::testing::SimRegistry) -> crate::testing::SimRegistry {
+    pub(crate) fn replace_in<V: World>(&self, registry: Registry<V>) -> Registry<V> {
         self.hosts().fold(registry, |mut all, host| {
             all.hosts.remove(host.name());
-            host.add_to(all)
+            all.any_service(host.service.clone(), host.partitions)
         })
     }
 
@@ -180,7 +186,7 @@ impl<W: World> Registry<W> {
                     return refuse(format!("service {name:?} cannot listen to {source:?}: {error}"));
                 }
             }
-            if let Err(why) = host.check() {
+            if let Err(why) = host.service.check_sources() {
                 return refuse(format!("service {name:?}: {why}"));
             }
         }
@@ -207,7 +213,7 @@ impl<W: World> Registry<W> {
         let refuse = |text: String| Err(ConfigError::Services(text));
         self.check_services()?;
         for (name, host) in &self.hosts {
-            let partitions = host.partitions();
+            let partitions = host.partitions;
             let limit = config.limits.partitions;
             if !(1..=limit).contains(&partitions) {
                 return refuse(format!(
@@ -239,7 +245,7 @@ impl<W: World> Registry<W> {
 
     /// The decoder for the messages of a service. It decodes nothing if there is no such service.
     pub fn decoder(&self, service: &str) -> Decoder {
-        self.hosts.get(service).map(|host| host.decoder()).unwrap_or_default()
+        self.hosts.get(service).map(|host| host.service.info().decoder).unwrap_or_default()
     }
 
     /// Names of the services that this node runs.
@@ -260,7 +266,7 @@ impl<W: World> Registry<W> {
     /// The dead letters of each partition that this node leads, with service and partition number.
     pub(crate) fn dead_letters(&self) -> Vec<(&'static str, u32, DeadLetters)> {
         let enabled = self.enabled_services().filter_map(|name| self.hosts.get(name));
-        let of = |host: &Arc<dyn AnyHost<W>>| {
+        let of = |host: &Arc<ServiceHost<W>>| {
             let name = host.name();
             host.dead_letters().into_iter().map(move |(partition, letters)| (name, partition, letters))
         };
@@ -273,12 +279,12 @@ impl<W: World> Registry<W> {
         enabled.flat_map(|host| host.backlogs(self.config.keep)).collect()
     }
 
-    pub(crate) fn host(&self, service: &str) -> Option<&Arc<dyn AnyHost<W>>> {
+    pub(crate) fn host(&self, service: &str) -> Option<&Arc<ServiceHost<W>>> {
         self.hosts.get(service)
     }
 
     #[cfg(feature = "testing")]
-    pub(crate) fn hosts(&self) -> impl Iterator<Item = &Arc<dyn AnyHost<W>>> {
+    pub(crate) fn hosts(&self) -> impl Iterator<Item = &Arc<ServiceHost<W>>> {
         self.hosts.values()
     }
 
@@ -319,18 +325,56 @@ impl<W: World> Registry<W> {
             });
         }
         let registry = Arc::new(self.clone());
-        config.calls = Calls::new(move |call| Box::pin(answer_call(registry.clone(), call)));
+        config.calls = Calls::new(move |call| Box::pin(registry.clone().answer_call(call)));
         Ok(())
     }
 
-    /// Starts the services of this node: creates missing topics, and leads partitions until the log stops.
-    pub fn start(&self, log: &Log<W>) {
+    /// Handles a call from another node.
+    async fn answer_call(self: Arc<Self>, call: Bytes) -> Result<Bytes, String> {
+        let call = pb::ServiceCall::decode(call).map_err(|error| format!("invalid call: {error}"))?;
+        if let Some(service_call::What::Group(call)) = call.what {
+            let call = Message::decode(call).map_err(|error| format!("invalid call: {error}"))?;
+            return Ok(self.group_mailbox.ask(call).await?.encode_to_vec().into());
+        }
+        Ok(self.execute(call).await.encode_to_vec().into())
+    }
+
+    /// Executes a call on this node.
+    pub(crate) async fn execute(&self, call: pb::ServiceCall) -> pb::ServiceAnswer {
+        let Some(host) = self.host(&call.service) else {
+            return unavailable(format!("service {:?} does not run on this node", call.service));
+        };
+
+        match call.what {
+            Some(service_call::What::Command(command)) => host.execute_command(call.partition, command).await,
+            // Boxed, so that the future of a command stays small.
+            Some(service_call::What::Query(query)) => Box::pin(host.execute_query(call.partition, query)).await,
+            Some(service_call::What::Objection(objection)) => {
+                host.take_objection(call.partition, objection);
+                pb::ServiceAnswer::default()
+            }
+            Some(service_call::What::Group(_)) | None => unavailable("the call is empty".into()),
+        }
+    }
+
+    /// Creates the missing topics of this node's services, and leads their partitions until the log stops. The functions of effects
+    /// get `node`.
+    pub(crate) fn start(&self, log: &Log<W>, node: Arc<dyn Any + Send + Sync>) {
         if self.log.set(log.clone()).is_err() {
             unreachable!("a registry is used for one start of a node");
         }
+
         for host in self.enabled_services().filter_map(|name| self.hosts.get(name)) {
-            host.clone().start(log.clone(), Arc::new(Services::new(self)));
-            drop(W::spawn(self.clone().create_topic(log.clone(), host.name(), host.partitions())));
+            host.clone().start(Arc::new(LeaderContext {
+                log: log.clone(),
+                loops: self.loops.clone(),
+                config: self.config.clone(),
+                max_age: self.max_ages.get(host.name()).copied(),
+                time_floor: self.time_floor.clone(),
+                effects: self.effects.clone(),
+                node: node.clone(),
+            }));
+            drop(W::spawn(self.clone().create_topic(log.clone(), host.name(), host.partitions)));
         }
     }
 
@@ -413,7 +457,9 @@ impl Registry {
         let mut results = Vec::new();
         for (service, id) in backup.partitions() {
             if let Some(host) = self.host(service) {
-                results.push(host.rehearsal(id.partition()).run(&backup, (service, id), progress).await?);
+                results.push(
+                    Rehearsal::new(host.service.clone(), id.partition()).run(&backup, (service, id), progress).await?,
+                );
             }
         }
         if results.is_empty() {

@@ -662,9 +662,8 @@ fn outcome_stays_unknown_if_the_right_is_revoked_before_a_retry() {
         cluster.start().await;
         cluster.create_topic(NewTopic::new(Till::NAME, 1)).await.unwrap();
         let pay = async |log| {
-            let registry = corduroy_node::Registry::default();
-            registry.start(&log);
-            let services = Services::new(&registry);
+            let services = Services::new(&corduroy_node::Registry::default());
+            services.start(&log);
             let options = CommandOptions { principal: "ada".into(), ..CommandOptions::new(services.new_id()) };
             services.command::<Till>("till-1", &Pay { amount: 1 }, &options).await
         };

@@ -1,10 +1,11 @@
 //! A client for the services of a cluster, inside one of its nodes.
 //!
 //! - `commands`: sends commands to the leader of a partition. `idempotency_key`: creates the keys of commands.
-//! - `queries`: sends queries to any replica. `replay`: returns an aggregate as it was at some point.
+//! - `queries`: sends queries to any replica. `find`: queries by an index. `replay`: returns an aggregate as it was at some point.
 //!
 //! The module `server` answers at the node that is called.
 mod commands;
+mod find;
 mod idempotency_key;
 mod queries;
 mod replay;
@@ -16,12 +17,10 @@ pub use self::{
     replay::{AggregateHistory, HistoryEvent, ReplayEnd},
 };
 pub(crate) use queries::Selection;
-pub(crate) use replay::{Replay, ServiceReplay};
 
 use crate::{
     leader::loops::LoopMonitor,
     registry::Registry,
-    server,
     service::{Decoder, Job},
 };
 use corduroy_log::{
@@ -60,6 +59,11 @@ impl<W: World> Services<W> {
     /// Creates a client for the node with this registry.
     pub fn new(registry: &Registry<W>) -> Self {
         Services { registry: Arc::new(registry.clone()) }
+    }
+
+    /// Starts the services of this node on its open log: creates missing topics, and leads partitions until the log stops.
+    pub fn start(&self, log: &Log<W>) {
+        self.registry.start(log, Arc::new(self.clone()));
     }
 
     /// The default time to wait for an answer to a command.
@@ -151,7 +155,7 @@ impl<W: World> Services<W> {
             };
             let call = pb::ServiceCall { service: service.to_owned(), partition, what: Some(what) };
             let answer = if node == log.node() {
-                server::execute(&self.registry, call).await
+                self.registry.execute(call).await
             } else {
                 // The called node stops waiting first, so that its answer still arrives.
                 let timeout = timeout.saturating_add(Duration::from_millis(100));

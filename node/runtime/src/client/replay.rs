@@ -3,12 +3,9 @@
 //! Replicas store only current states. The log has all events, and the cause of each. A replay applies them with the
 //! same code as a replica, on any node, whether it has a replica or not. It has to apply all events of the partition,
 //! because an event for another key can change the partition state, and with it the state of this aggregate
-//! ([`Service::seeded`]).
+//! ([`Service::seeded`](crate::service::Service::seeded)).
 use super::Services;
-use crate::{
-    replica::{decode_event, state::State},
-    service::{Service, encoded},
-};
+use crate::service::{AnyService, state::State};
 use bytes::Bytes;
 use corduroy_log::{LogError, Offset, PlacedBatch, Term, Timestamp, world::World};
 use corduroy_proto::runtime::{self as pb, step::Cause};
@@ -55,57 +52,36 @@ pub struct HistoryEvent {
     pub event: Bytes,
 }
 
-/// The replay of an aggregate, for a service of any type.
-pub(crate) trait Replay: Send {
-    /// Applies the events of a batch with offsets below `end`.
-    fn take(&mut self, placed: &PlacedBatch, end: Offset) -> Result<(), String>;
-    /// Returns the result.
-    fn finish(self: Box<Self>) -> AggregateHistory;
-}
-
-/// The replay of an aggregate of service `S`.
-pub(crate) struct ServiceReplay<S: Service> {
-    key: String,
+/// The replay of an aggregate.
+struct Replay<'a> {
+    service: &'a dyn AnyService,
+    key: &'a str,
     /// Contains only this aggregate and the partition state.
-    state: State<S>,
+    state: State,
     /// The result so far. Its `state` is set at the end.
     history: AggregateHistory,
 }
 
-impl<S: Service> ServiceReplay<S> {
+impl<'a> Replay<'a> {
     /// Starts a replay before the first event.
-    pub fn new(key: &str) -> Self {
-        ServiceReplay { key: key.to_owned(), state: State::default(), history: AggregateHistory::default() }
+    fn new(service: &'a dyn AnyService, key: &'a str) -> Self {
+        Replay { service, key, state: service.new_state(), history: AggregateHistory::default() }
     }
 
-    fn encoded(&self) -> Option<Bytes> {
-        self.state.get(&self.key).map(|state| encoded(&state).into())
-    }
-
-    /// Applies an event. Returns whether it belongs to the history of the aggregate.
-    fn take_event(&mut self, key: &str, event: &S::Event) -> bool {
-        let concerned = S::concerns(key, event);
-        let is_own = concerned.contains(&self.key.as_str());
-        // An event that does not concern the aggregate it was emitted for may concern a whole range. Then only a change
-        // of the state shows whether it concerns this one.
-        let before = (!is_own && !concerned.contains(&key)).then(|| self.encoded());
-        self.state.apply_event_to(&self.key, key, event);
-        is_own || before.is_some_and(|before| before != self.encoded())
-    }
-}
-
-impl<S: Service> Replay for ServiceReplay<S> {
+    /// Applies the events of a batch with offsets below `end`.
     fn take(&mut self, placed: &PlacedBatch, end: Offset) -> Result<(), String> {
         let batch = &placed.batch;
         let effects = pb::Effects::decode(batch.effects()).map_err(|error| error.to_string())?;
         let records = placed.records(placed.base).map_err(|error| error.to_string())?;
         let mut records = records.into_iter().take_while(|record| record.offset < end);
+
         self.state.set_time(batch.time());
         self.state.set_end(placed.base);
         for step in effects.steps {
             for record in records.by_ref().take(step.events as usize) {
-                let (key, event) = decode_event::<S>(&record)?;
-                let is_relevant = self.take_event(key, &event);
+                let replayed = self.service.replay_event(&mut self.state, self.key, &record);
+                let is_relevant = replayed.map_err(|event| event.to_string())?;
+
                 let history = &mut self.history;
                 history.last = Some((record.offset, record.time));
                 if is_relevant {
@@ -130,8 +106,9 @@ impl<S: Service> Replay for ServiceReplay<S> {
         Ok(())
     }
 
-    fn finish(self: Box<Self>) -> AggregateHistory {
-        AggregateHistory { state: self.encoded(), ..self.history }
+    fn finish(self) -> AggregateHistory {
+        let state = self.service.aggregate(&self.state, self.key, self.state.row(self.key).as_deref());
+        AggregateHistory { state, ..self.history }
     }
 }
 
@@ -150,7 +127,7 @@ impl<W: World> Services<W> {
         until: ReplayEnd,
     ) -> Result<AggregateHistory, LogError> {
         let host = self.registry.host(service).ok_or_else(|| LogError::UnknownTopic(service.into()))?;
-        let mut replay = host.new_replay(key);
+        let mut replay = Replay::new(&*host.service, key);
         let mut events = self.log()?.subscribe(service, partition, 0)?;
         while events.next_offset() < until.end {
             for placed in events.next_batches().await? {

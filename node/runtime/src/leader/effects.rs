@@ -10,16 +10,15 @@
 //!
 //! **Invariant**: no attempt begins before its timer is committed.
 use super::{
-    LeaderMessage,
+    LeaderContext, LeaderMessage,
     executor::{Executor, StepResult},
 };
 use crate::{
-    client::Services,
-    replica::{
-        Replica,
+    replica::Replica,
+    service::{
+        AttemptResult, EffectFunction,
         state::{EffectQueue, State},
     },
-    service::{AttemptResult, EffectFunction, Service},
     telemetry::trace::{self, Traced},
 };
 use corduroy_log::{
@@ -47,7 +46,7 @@ pub(crate) struct EndedAttempt {
 
 /// The attempts of one leader. They are dropped when its mailbox is closed.
 pub(super) struct Effects<W: World> {
-    services: Arc<Services<W>>,
+    context: Arc<LeaderContext<W>>,
     mailbox: mpsc::UnboundedSender<LeaderMessage>,
     /// The timers whose attempts have begun, and whose results are not executed yet.
     running: BTreeMap<EffectQueue, BTreeSet<u64>>,
@@ -57,15 +56,17 @@ pub(super) struct Effects<W: World> {
 }
 
 impl<W: World> Effects<W> {
-    pub(super) fn new(services: Arc<Services<W>>, mailbox: mpsc::UnboundedSender<LeaderMessage>) -> Self {
-        Effects { services, mailbox, running: BTreeMap::new(), ended: VecDeque::new(), next_due: None }
+    pub(super) fn new(context: Arc<LeaderContext<W>>, mailbox: mpsc::UnboundedSender<LeaderMessage>) -> Self {
+        Effects { context, mailbox, running: BTreeMap::new(), ended: VecDeque::new(), next_due: None }
     }
 
     /// Begins the attempts that are due in the leader state.
-    pub(super) fn start<S: Service>(&mut self, state: &State<S>, replica: &Replica<S, LeaderMessage>, now: Timestamp) {
+    pub(super) fn start(&mut self, state: &State, replica: &Replica<LeaderMessage>, now: Timestamp) {
+        let service = replica.service.info().name;
         self.next_due = None;
         for (queue, timers) in state.effect_queues() {
-            let function = self.services.registry.effect_function(S::NAME, &queue.0);
+            let function = self.context.effects.get(&(service, queue.0.as_str()));
+            let function = function.cloned().unwrap_or_else(EffectFunction::missing);
             for timer in timers {
                 let running = self.running.get(queue);
                 if running.is_some_and(|running| running.len() >= function.concurrency) {
@@ -82,7 +83,7 @@ impl<W: World> Effects<W> {
                     break;
                 }
                 let attempt = pb::Timer { due: now.0, ..(**timer).clone() };
-                self.spawn(S::NAME, queue.clone(), function.clone(), Arc::new(attempt));
+                self.spawn(service, queue.clone(), function.clone(), Arc::new(attempt));
             }
         }
     }
@@ -90,7 +91,7 @@ impl<W: World> Effects<W> {
     fn spawn(&mut self, service: &'static str, queue: EffectQueue, function: EffectFunction, timer: Arc<pb::Timer>) {
         self.running.entry(queue.clone()).or_default().insert(timer.id);
         let mailbox = self.mailbox.clone();
-        let call = AssertUnwindSafe((function.call)(timer.clone(), self.services.clone())).catch_unwind();
+        let call = AssertUnwindSafe((function.call)(timer.clone(), self.context.node.clone())).catch_unwind();
         drop(W::spawn(async move {
             let traced = Traced::input(format_args!("{service} effect {}", queue.0), "client", &timer.trace);
             let call = trace::within(traced.as_ref(), call);
@@ -118,7 +119,7 @@ impl<W: World> Effects<W> {
     }
 
     /// Executes results until the draft is full.
-    pub(super) fn fill<S: Service>(&mut self, executor: &mut Executor<S>) -> StepResult {
+    pub(super) fn fill(&mut self, executor: &mut Executor) -> StepResult {
         while !executor.is_full() {
             let Some(EndedAttempt { queue, timer, result }) = self.ended.pop_front() else { break };
             if self.running.get_mut(&queue).is_some_and(|running| running.remove(&timer) && running.is_empty()) {

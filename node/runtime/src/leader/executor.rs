@@ -2,13 +2,13 @@
 //! batch. Pure: no tasks, clocks or network.
 //!
 //! - `routing`: from the event of a source to inputs.
-//! - `decision`: one call of [`Service::decide`].
+//! - `answers`: the replies and refusals of a decision.
 //! - `dead_letters`: inputs that cannot be executed, and those that wait behind them.
 use crate::{
-    replica::{builds::Builds, commands::Share, state::State},
+    replica::{builds::Builds, commands::Share},
     service::{
-        AttemptResult, EventPosition, Fault, Head, Input, Origin, Place, Refusal, Service, Sources, Storable as _,
-        Ticket, encoded, next_occurrence, set_schedules,
+        AnyService, AttemptResult, Decision, DecisionContext, EncodedInput, EventPosition, Fault, Origin, Place,
+        Refusal, Ticket, Unreadable, next_occurrence, state::State,
     },
     telemetry::trace::{self, TraceContext, Traced},
 };
@@ -18,21 +18,18 @@ use corduroy_proto::runtime::{self as pb, answer, step::Cause};
 use prost::Message;
 use std::{
     collections::{BTreeMap, HashMap, VecDeque},
+    mem::take,
     ops::Range,
     panic::{AssertUnwindSafe, catch_unwind},
     sync::Arc,
     time::Duration,
 };
 
+mod answers;
 mod dead_letters;
-mod decision;
 mod routing;
 
-use self::{
-    dead_letters::{identity, shortened},
-    decision::encode_answers,
-};
-pub(crate) use decision::{Decision, call_decide};
+use self::dead_letters::{identity, shortened};
 pub(crate) use routing::{RoutedEvent, Router};
 
 /// A batch with about this many bytes of events and answers is full.
@@ -41,6 +38,8 @@ const FULL_BYTES: u64 = 256 << 10;
 const FULL_INPUTS: usize = 1024;
 /// Bytes of a step beside its input, at most.
 const STEP_BYTES: usize = 64;
+/// Bytes of a record beside its key and value, at most.
+const RECORD_BYTES: usize = 64;
 /// How often an input is tried before it becomes a dead letter, if it asks to be retried every time.
 const MAX_ATTEMPTS: u32 = 10;
 
@@ -51,12 +50,11 @@ const MAX_ATTEMPTS: u32 = 10;
 ///
 /// **Invariant**: the draft fits into a log entry. An input is executed only while the draft is below a quarter of that.
 /// It adds at most a quarter each of events and timers, of answers, and of commands that wait for the next batch.
-pub(crate) struct Executor<S: Service> {
-    service: Arc<S>,
-    sources: Arc<Sources<S>>,
+pub(crate) struct Executor {
+    service: Arc<dyn AnyService>,
     pub(crate) place: Place,
     pub(crate) builds: Builds,
-    state: State<S>,
+    state: State,
     draft: Draft,
     /// Commands executed here that may not be applied yet.
     in_flight: HashMap<Ticket, InFlightCommand>,
@@ -64,8 +62,10 @@ pub(crate) struct Executor<S: Service> {
     /// Inputs that failed after they had changed the leader state, with the error. They stay when the state is
     /// replaced: a draft may be lost before the dead letter in it is sealed.
     poison: VecDeque<(Cause, pb::Input, String)>,
-    /// Maximum bytes of one event, and of all events and answers of one input.
-    limits: (u64, u64),
+    /// Maximum bytes of one event.
+    event_limit: u64,
+    /// Maximum bytes of the events and timers of one input, and of its answers: a quarter of a log entry.
+    input_limit: u64,
     /// Maximum age of an event of a source when it is executed.
     max_age: Option<Duration>,
     /// Delays before the automatic retries of a dead letter: before the first, the second, and so on.
@@ -88,10 +88,30 @@ struct Draft {
     copy: Option<pb::StateCopy>,
     /// The state has its time.
     is_started: bool,
-    /// The ids of its first new timer and dead letter.
-    next_ids: (u64, u64),
+    /// The id of its first new timer.
+    next_timer: u64,
+    /// The id of its first new dead letter.
+    next_letter: u64,
     /// Idempotency keys of the commands in it.
     commands: Vec<Ticket>,
+}
+
+/// An input on its way through the rules.
+struct Execution<'a> {
+    cause: Cause,
+    input: &'a pb::Input,
+    /// The idempotency key of the command or of the redrive.
+    ticket: Option<Ticket>,
+    /// The dead letter that is redriven.
+    letter: Option<&'a pb::DeadLetter>,
+    trace: Option<TraceContext>,
+}
+
+impl Execution<'_> {
+    /// The client that waits for the reply of the service. A redrive is answered with its own result, not with that reply.
+    fn client(&self) -> Option<Ticket> {
+        self.ticket.filter(|_| matches!(self.cause, Cause::Command(_)))
+    }
 }
 
 /// Result of executing an input.
@@ -104,25 +124,25 @@ pub(crate) enum StepResult {
     Poison,
 }
 
-impl<S: Service> Executor<S> {
+impl Executor {
+    /// Creates an executor with the state before the first event.
     pub(crate) fn new(
-        service: Arc<S>,
+        service: Arc<dyn AnyService>,
         place: Place,
-        state: State<S>,
         limits: &Limits,
         random: impl FnMut() -> u64 + Send + 'static,
     ) -> Self {
         Executor {
-            sources: Arc::new(Sources::of(&*service)),
-            service,
             place,
-            builds: Builds::of::<S>(),
-            state,
+            builds: Builds::of(service.info()),
+            state: service.new_state(),
+            service,
             draft: Draft::default(),
             in_flight: HashMap::new(),
             random: Box::new(random),
             poison: VecDeque::new(),
-            limits: (limits.record_bytes, limits.batch_bytes / 4),
+            event_limit: limits.record_bytes,
+            input_limit: limits.batch_bytes / 4,
             max_age: None,
             auto_redrive: Vec::new(),
         }
@@ -140,15 +160,20 @@ impl<S: Service> Executor<S> {
         self
     }
 
-    pub(crate) fn state(&self) -> &State<S> {
+    pub(crate) fn state(&self) -> &State {
         &self.state
     }
 
     /// Continues from another state, and drops the draft.
-    pub(crate) fn replace_state(&mut self, state: State<S>) {
+    pub(crate) fn replace_state(&mut self, state: State) {
         self.state = state;
         self.draft = Draft::default();
         self.in_flight.clear();
+    }
+
+    /// Drops the state and the draft.
+    pub(crate) fn clear(&mut self) {
+        self.replace_state(self.service.new_state());
     }
 
     /// The fingerprint of a command that may not be applied yet.
@@ -183,7 +208,7 @@ impl<S: Service> Executor<S> {
     }
 
     pub(crate) fn is_full(&self) -> bool {
-        self.draft.bytes as u64 >= FULL_BYTES.min(self.limits.1) || self.draft.steps.len() >= FULL_INPUTS
+        self.draft.bytes as u64 >= FULL_BYTES.min(self.input_limit) || self.draft.steps.len() >= FULL_INPUTS
     }
 
     /// Returns the batch and the keys of its commands. The writer adds its term and number.
@@ -191,15 +216,15 @@ impl<S: Service> Executor<S> {
         if self.draft.steps.is_empty() {
             self.start_batch();
         }
-        let draft = std::mem::take(&mut self.draft);
+        let draft = take(&mut self.draft);
         let effects = pb::Effects {
             steps: draft.steps,
             state_hash: self.state.exact_hash(),
             end: self.state.end(),
             writer: Some(self.builds.writer(self.state.event_format)),
             copy: draft.copy,
-            next_timer: draft.next_ids.0,
-            next_letter: draft.next_ids.1,
+            next_timer: draft.next_timer,
+            next_letter: draft.next_letter,
         };
         // A full disk takes only a batch without effects, and idempotency keys expire by it.
         let is_empty = effects.steps.is_empty() && effects.copy.is_none();
@@ -211,12 +236,12 @@ impl<S: Service> Executor<S> {
 
     /// Fills the empty draft with the part of a copy of the state that begins at a key. Returns the first key of the next part.
     pub(crate) fn copy_state(&mut self, from: String) -> Result<Option<String>, String> {
-        let copy = self.state.copy_from(from, FULL_BYTES.min(self.limits.1) as usize, self.builds.all.state_changes);
-        if copy.encoded_len() as u64 > largest_input(self.limits.1) {
+        let copy = self.state.copy_from(from, FULL_BYTES.min(self.input_limit) as usize, self.builds.all.state_changes);
+        if copy.encoded_len() as u64 > largest_input(self.input_limit) {
             let key = copy.aggregates.first().map_or("", |row| &row.key);
             return Err(format!("the aggregate {key:?} does not fit into a batch: raise limits.batch"));
         }
-        self.state.apply_copy(&copy)?;
+        self.service.apply_copy(&mut self.state, &copy)?;
         Ok(self.draft.copy.insert(copy).until.clone())
     }
 
@@ -239,7 +264,8 @@ impl<S: Service> Executor<S> {
     fn start_batch(&mut self) {
         if !std::mem::replace(&mut self.draft.is_started, true) {
             self.state.set_time(self.draft.time);
-            self.draft.next_ids = (self.state.next_timer(), self.state.next_letter());
+            self.draft.next_timer = self.state.next_timer();
+            self.draft.next_letter = self.state.next_letter();
         }
     }
 
@@ -277,7 +303,7 @@ impl<S: Service> Executor<S> {
     fn execute_inputs(&mut self, source: &pb::SourceCause, inputs: impl IntoIterator<Item = pb::Input>) -> StepResult {
         for input in inputs {
             let cause = Cause::Source(source.clone());
-            if self.draft.bytes as u64 >= self.limits.1 {
+            if self.draft.bytes as u64 >= self.input_limit {
                 self.park(cause, input);
             } else if self.execute_or_park(cause, input) == StepResult::Poison {
                 return StepResult::Poison;
@@ -315,7 +341,7 @@ impl<S: Service> Executor<S> {
 
     /// Sets and cancels timers, so that the partition has the schedules of this build.
     pub(crate) fn set_schedules(&mut self) {
-        if let Some(step) = set_schedules(&self.sources, &self.state, &self.place, self.draft.time) {
+        if let Some(step) = self.service.set_schedules(&self.state, &self.place, self.draft.time) {
             self.add(step);
         }
     }
@@ -327,7 +353,7 @@ impl<S: Service> Executor<S> {
         let effect = timer.effect.clone().unwrap_or_default();
         let input = pb::Input { key: timer.key.clone(), trace: timer.trace.clone(), ..pb::Input::default() };
         let why = match result {
-            AttemptResult::Command(command) if command.len() as u64 <= self.limits.1 => {
+            AttemptResult::Command(command) if command.len() as u64 <= self.input_limit => {
                 // If an earlier result was poison, the next ones may be, too, without being equal to it.
                 let poison = self.poison.iter().find(|(of, ..)| *of == cause).map(|(_, input, _)| input.clone());
                 return self.execute_or_park(cause, poison.unwrap_or(pb::Input { command, ..input }));
@@ -340,7 +366,7 @@ impl<S: Service> Executor<S> {
                 return StepResult::Added;
             }
             AttemptResult::Command(command) => {
-                format!("its result has {} bytes: the limit is {}", command.len(), self.limits.1)
+                format!("its result has {} bytes: the limit is {}", command.len(), self.input_limit)
             }
             AttemptResult::DeadLetter(why) => why,
         };
@@ -355,7 +381,7 @@ impl<S: Service> Executor<S> {
         StepResult::Added
     }
 
-    /// Executes an input, in its trace if it has one.
+    /// Executes an input, in its trace if it has one. `letter` is the dead letter that it comes from.
     fn execute(
         &mut self,
         cause: Cause,
@@ -363,10 +389,13 @@ impl<S: Service> Executor<S> {
         ticket: Option<Ticket>,
         letter: Option<&pb::DeadLetter>,
     ) -> StepResult {
-        let Some(traced) = Traced::input(format_args!("{} decide", S::NAME), "consumer", &input.trace) else {
-            return self.decide(cause, input, ticket, letter, None);
+        let execution = Execution { cause, input, ticket, letter, trace: None };
+        let service = self.service.info().name;
+        let Some(traced) = Traced::input(format_args!("{service} decide"), "consumer", &input.trace) else {
+            return self.decide(execution);
         };
-        let result = traced.span.in_scope(|| self.decide(cause, input, ticket, letter, Some(traced.context)));
+        let result = traced.span.in_scope(|| self.decide(Execution { trace: Some(traced.context), ..execution }));
+
         match self.draft.steps.last().filter(|_| result == StepResult::Added) {
             Some(pb::Step { dead_letter: None, answers, .. }) => {
                 let refusal = answers.iter().find_map(|answer| match &answer.outcome {
@@ -380,142 +409,139 @@ impl<S: Service> Executor<S> {
         result
     }
 
-    fn decide(
-        &mut self,
-        cause: Cause,
-        input: &pb::Input,
-        ticket: Option<Ticket>,
-        letter: Option<&pb::DeadLetter>,
-        trace: Option<TraceContext>,
-    ) -> StepResult {
+    /// Asks the rules, and adds the step that follows from their decision.
+    fn decide(&mut self, execution: Execution<'_>) -> StepResult {
+        let Execution { cause, input, .. } = &execution;
+
         // An event may be routed to several commands, of which only one is poison.
-        let poison = self.poison.iter().find(|(of, poison, _)| poison == input && *of == identity(&cause));
+        let poison = self.poison.iter().find(|(of, poison, _)| poison == *input && *of == identity(cause));
         if let Some(why) = poison.map(|(.., why)| why.clone()) {
-            self.add_dead_letter(cause, input.clone(), "fault", why, letter);
-            return StepResult::Added;
+            return self.give_up(execution, "fault", why);
         }
-        let command = match S::Command::from_stored(&input.command) {
-            Ok(command) => command,
-            Err(error) => {
-                let why = format!("not a command of {}: {error}", S::NAME);
-                if matches!(cause, Cause::Command(_)) {
-                    // Its sender has another build. A dead letter would block the key.
-                    return self.answer_only(cause, ticket, Err(Refusal::malformed(why)));
-                }
-                self.add_dead_letter(cause, input.clone(), "invalid", why, letter);
-                return StepResult::Added;
-            }
-        };
+
         self.start_batch();
-        if let Some(why) = self.expiry_error(&cause, input) {
-            self.add_dead_letter(cause, input.clone(), "expired", why, letter);
-            return StepResult::Added;
+        if let Some(why) = self.expiry_error(cause, input) {
+            return self.give_up(execution, "expired", why);
         }
-        let now = self.draft.time;
-        let key = input.key.as_str();
-        let principal = match &cause {
-            Cause::Command(command) => command.principal.clone(),
-            _ => String::new(),
+
+        let mut decision = match self.call_rules(&execution) {
+            Ok(decision) => decision,
+            // The sender has another build. A dead letter would block the key.
+            Err(Unreadable(why)) if matches!(cause, Cause::Command(_)) => {
+                return self.answer_only(execution.cause, execution.ticket, Err(Refusal::malformed(why)));
+            }
+            Err(Unreadable(why)) => return self.give_up(execution, "invalid", why),
         };
-        let origin = match (&cause, &input.source) {
-            (Cause::Command(_), _) => Origin::Client { principal: &principal },
+
+        if let Some(Fault { reason, why }) =
+            decision.unstorable.take().map(Fault::new).or(decision.outcome.fault.take())
+        {
+            return self.give_up(execution, reason, why);
+        }
+        match decision.outcome.retry {
+            Some(after) => self.postpone(execution, after),
+            None => self.add_decision(execution, decision),
+        }
+    }
+
+    fn call_rules(&mut self, execution: &Execution<'_>) -> Result<Decision, Unreadable> {
+        let pb::Input { key, command, source, tries, .. } = execution.input;
+        let origin = match (&execution.cause, source) {
+            (Cause::Command(command), _) => Origin::Client { principal: &command.principal },
             (_, Some(source)) => Origin::Event(EventPosition::of(source)),
             _ => Origin::Timer,
         };
-        let decide_input = Input { key, command: &command, origin, tries: input.tries };
-        // A redrive is answered with its own result, not with the reply of the original command.
-        let own = ticket.filter(|_| matches!(cause, Cause::Command(_)));
-        let decision = call_decide(&*self.service, &self.state, &self.place, now, &mut *self.random, own, decide_input);
-        let Decision { outcome, refusal, unstorable } = decision;
-        if let Some(Fault { reason, why }) = unstorable.map(Fault::new).or(outcome.fault) {
-            self.add_dead_letter(cause, input.clone(), reason, why, letter);
-            return StepResult::Added;
+
+        let context = DecisionContext {
+            state: &self.state,
+            place: &self.place,
+            now: self.draft.time,
+            random: &mut *self.random,
+            ticket: execution.client(),
+        };
+        self.service.decide(context, EncodedInput { key, command, origin, tries: *tries })
+    }
+
+    /// Stores the input as a dead letter.
+    fn give_up(&mut self, execution: Execution<'_>, reason: &str, why: String) -> StepResult {
+        self.add_dead_letter(execution.cause, execution.input.clone(), reason, why, execution.letter);
+        StepResult::Added
+    }
+
+    /// Sets a timer that executes the input again.
+    fn postpone(&mut self, execution: Execution<'_>, after: Duration) -> StepResult {
+        if matches!(execution.cause, Cause::Redrive(_)) {
+            // Inputs that wait behind the dead letter would overtake it, and the caller would get no answer.
+            let why = format!("not possible yet: redrive it again in {after:?} or later");
+            return self.give_up(execution, "exhausted", why);
         }
-        if let Some(after) = outcome.retry {
-            if matches!(cause, Cause::Redrive(_)) {
-                // Inputs that wait behind it would overtake it, and the caller would get no answer.
-                let why = format!("not possible yet: redrive it again in {after:?} or later");
-                self.add_dead_letter(cause, input.clone(), "exhausted", why, letter);
-                return StepResult::Added;
-            }
-            if input.tries + 1 >= MAX_ATTEMPTS {
-                let why = format!("not possible in {MAX_ATTEMPTS} attempts");
-                self.add_dead_letter(cause, input.clone(), "exhausted", why, letter);
-                return StepResult::Added;
-            }
-            let timer = retry_timer(input, now, after);
-            self.add(pb::Step { cause: Some(cause), timers: vec![timer], ..pb::Step::default() });
-            return StepResult::Added;
+        if execution.input.tries + 1 >= MAX_ATTEMPTS {
+            return self.give_up(execution, "exhausted", format!("not possible in {MAX_ATTEMPTS} attempts"));
         }
-        let dead_letters = outcome.dead_letters.into_iter().map(|letter| self.with_retry_time(letter));
+
+        let timer = retry_timer(execution.input, self.draft.time, after);
+        self.add(pb::Step { cause: Some(execution.cause), timers: vec![timer], ..pb::Step::default() });
+        StepResult::Added
+    }
+
+    /// Applies a decision to the leader state, and adds it to the draft.
+    fn add_decision(&mut self, execution: Execution<'_>, decision: Decision) -> StepResult {
+        let Decision { events, mut outcome, refusal, .. } = decision;
+        let mut records = events.to_records();
+        let dead_letters = take(&mut outcome.dead_letters).into_iter().map(|letter| self.with_retry_time(letter));
         let mut step = pb::Step {
-            events: outcome.events.len() as u32,
-            timers: outcome.timers,
-            cancelled: outcome.cancelled,
-            follows_from: outcome.follows_from,
+            events: records.len() as u32,
+            timers: take(&mut outcome.timers),
+            cancelled: take(&mut outcome.cancelled),
+            follows_from: outcome.follows_from.take(),
             dead_letters: dead_letters.collect(),
             ..pb::Step::default()
         };
-        let record = |(key, event): &(String, S::Event)| NewRecord {
-            key: Some(key.clone().into()),
-            ..NewRecord::new(encoded(event))
-        };
-        let mut records: Vec<NewRecord> = outcome.events.iter().map(record).collect();
-        let size = |record: &NewRecord| record.value.len() + record.key.as_ref().map_or(0, Bytes::len);
-        let sizes = records.iter().map(|record| size(record) as u64);
-        // The step already contains its timers and dead letters.
-        let others = step.encoded_len() as u64;
-        let (largest, all) = sizes.fold((0, others), |(largest, all), size| (largest.max(size), all + size));
-        if largest > self.limits.0 || all > self.limits.1 {
-            let (event, input_limit) = self.limits;
-            let why = format!(
-                "{all} bytes of events and timers, {largest} in one event: the limits are {input_limit} and {event}"
-            );
-            if own.is_some() {
-                // The client can send less. A dead letter would block the key, and could never be retried.
-                let refusal = Refusal::new("too-large", format!("the command causes {why}"));
-                return self.answer_only(cause, own, Err(refusal));
-            }
-            self.add_dead_letter(cause, input.clone(), "fault", why, letter);
-            return StepResult::Added;
+
+        let largest = records.iter().map(size_of_event).max().unwrap_or_default();
+        let total = step.encoded_len() as u64 + records.iter().map(size_of_event).sum::<u64>();
+        if largest > self.event_limit || total > self.input_limit {
+            return self.refuse_as_too_large(execution, largest, total);
         }
+
         // A trace ends here, rather than make the step too large.
         let added = trace::STORED_BYTES * (records.len() + step.timers.len()) as u64;
-        if let Some(trace) =
-            trace.filter(|_| largest + trace::STORED_BYTES <= self.limits.0 && all + added <= self.limits.1)
-        {
+        let has_room = largest + trace::STORED_BYTES <= self.event_limit && total + added <= self.input_limit;
+        if let Some(trace) = execution.trace.filter(|_| has_room) {
             records.iter_mut().for_each(|record| record.headers.push(trace.to_header()));
             let single = step.timers.iter_mut().filter(|timer| timer.schedule.is_empty());
             single.for_each(|timer| timer.trace = trace.for_timer());
             self.draft.bytes += added as usize;
         }
-        // Apply the events first, because answers may be computed from the new state.
-        let state = &mut self.state;
-        let applied = catch_unwind(AssertUnwindSafe(|| state.apply_new_events(&outcome.events)));
-        if let Err(panic) = applied {
-            // The leader state contains some of the events.
-            return self.mark_as_poison(&cause, input, format!("cannot apply an event: {}", panic_message(&*panic)));
-        }
-        let head = Head { state: &self.state, place: &self.place };
-        let encoded = encode_answers(&head, own, key, outcome.answers, outcome.deferred, refusal, outcome.positions);
-        step.answers = match encoded {
+
+        // Apply the events first, because answers may be computed from the new state. A failure leaves some of them in it.
+        let event_format = outcome.event_format;
+        let applied = catch_unwind(AssertUnwindSafe(|| events.apply_to(&mut self.state)));
+        let applied = applied.map_err(|panic| format!("cannot apply an event: {}", panic_message(&*panic)));
+        step.answers = match applied.and_then(|()| self.encode_answers(&execution, outcome, refusal)) {
             Ok(answers) => answers,
-            Err(why) => return self.mark_as_poison(&cause, input, why),
+            Err(why) => return self.mark_as_poison(&execution.cause, execution.input, why),
         };
-        let answers = step.answers.iter().map(Message::encoded_len).sum::<usize>() as u64;
-        if answers > self.limits.1 {
-            let why = format!("{answers} bytes of answers: at most {} are allowed", self.limits.1);
-            return self.mark_as_poison(&cause, input, why);
-        }
-        if let Cause::Redrive(_) = cause {
-            step.answers.extend(plain_answer(ticket, Ok(())));
-        }
-        self.state.event_format = self.state.event_format.max(outcome.event_format);
-        step.cause = Some(cause);
-        self.draft.bytes += records.iter().map(|record| size(record) + 64).sum::<usize>();
+
+        self.state.event_format = self.state.event_format.max(event_format);
+        step.cause = Some(execution.cause);
+        self.draft.bytes += records.iter().map(|record| size_of_event(record) as usize + RECORD_BYTES).sum::<usize>();
         self.draft.events.append(&mut records);
         self.add(step);
         StepResult::Added
+    }
+
+    /// Ends an input whose decision does not fit into a batch. It has an event of `largest` bytes, and `total` with the rest.
+    fn refuse_as_too_large(&mut self, execution: Execution<'_>, largest: u64, total: u64) -> StepResult {
+        let why = format!(
+            "{total} bytes of events and timers, {largest} in one event: the limits are {} and {}",
+            self.input_limit, self.event_limit
+        );
+        let Some(client) = execution.client() else { return self.give_up(execution, "fault", why) };
+
+        // The client can send less. A dead letter would block the key, and could never be retried.
+        let refusal = Refusal::new("too-large", format!("the command causes {why}"));
+        self.answer_only(execution.cause, Some(client), Err(refusal))
     }
 
     /// Adds a step. Its events must already be in the draft.
@@ -531,6 +557,10 @@ impl<S: Service> Executor<S> {
         self.draft.bytes += step.encoded_len() + STEP_BYTES;
         self.draft.steps.push(step);
     }
+}
+
+fn size_of_event(record: &NewRecord) -> u64 {
+    (record.value.len() + record.key.as_ref().map_or(0, Bytes::len)) as u64
 }
 
 /// An answer without a reply of the service, if a caller waits for one.

@@ -21,16 +21,14 @@ pub(crate) mod time;
 use self::{
     effects::{Effects, EndedAttempt},
     executor::{Executor, StepResult},
-    loops::{LoopReporter, STALL_TIMEOUT},
+    loops::{LoopMonitor, LoopReporter, STALL_TIMEOUT},
     sources::{ReaderContext, SourceEvents, Sources},
-    time::LeaderClock,
+    time::{LeaderClock, TimeFloor},
 };
 use crate::{
-    client::Services,
-    config::StateLimits,
-    replica::{CommandStatus, Replica, Waiter, builds::Builds, commands::Share, state::State, stored_answer},
-    server::ServiceHost,
-    service::{Place, Service, Ticket},
+    config::{ServiceConfig, StateLimits},
+    replica::{CommandStatus, Replica, Waiter, builds::Builds, commands::Share, stored_answer},
+    service::{EffectFunctions, Place, Ticket, state::State},
 };
 use corduroy_log::{
     CommandWriter, Log, LogError, Partition, PartitionId, Retention, Term, Timestamp, Topic, WriteOutcome,
@@ -44,6 +42,7 @@ use corduroy_proto::{
 use futures::future::{BoxFuture, FutureExt, MaybeDone, maybe_done};
 use openraft_rt::{AsyncRuntime, Instant, Select3};
 use std::{
+    any::Any,
     collections::{BTreeMap, VecDeque},
     future::poll_fn,
     pin::{Pin, pin},
@@ -78,6 +77,19 @@ pub(crate) enum LeaderMessage {
     Effect(EndedAttempt),
 }
 
+/// What the leaders of one service on this node share.
+pub(crate) struct LeaderContext<W: World> {
+    pub log: Log<W>,
+    pub loops: LoopMonitor<W>,
+    pub config: ServiceConfig,
+    /// Maximum age of an event of a source when it is executed.
+    pub max_age: Option<Duration>,
+    pub time_floor: Option<TimeFloor>,
+    pub effects: Arc<EffectFunctions>,
+    /// What [`Job::services`](crate::service::Job::services) returns to the functions of effects.
+    pub node: Arc<dyn Any + Send + Sync>,
+}
+
 /// The log time of a term. It survives a restart of the leader loop in the same term, because log time must follow the
 /// monotonic clock there, and not a wall clock that may have jumped.
 type TermClock<W> = Arc<tokio::sync::Mutex<Option<(Term, LeaderClock<W>)>>>;
@@ -86,49 +98,40 @@ type TermClock<W> = Arc<tokio::sync::Mutex<Option<(Term, LeaderClock<W>)>>>;
 struct TermEnd(String);
 
 /// Leads a partition until it is closed on this node. If the loop panics, restarts it after a pause.
-pub(crate) async fn run_leader<W: World, S: Service>(
-    host: Arc<ServiceHost<W, S>>,
-    replica: Arc<Replica<S, LeaderMessage>>,
-    log: Log<W>,
-    services: Arc<Services<W>>,
-) {
-    let mut backoff = Backoff::new(services.registry.config.backoff, STALL_TIMEOUT);
+pub(crate) async fn run_leader<W: World>(context: Arc<LeaderContext<W>>, replica: Arc<Replica<LeaderMessage>>) {
+    let mut backoff = Backoff::new(context.config.backoff, STALL_TIMEOUT);
     let clock = TermClock::<W>::default();
     loop {
-        let leading = W::spawn(lead(host.clone(), replica.clone(), log.clone(), services.clone(), clock.clone()));
+        let leading = W::spawn(lead(context.clone(), replica.clone(), clock.clone()));
         let Err(ended) = leading.await else { return };
         if !<W::Tasks as AsyncRuntime>::is_panic(&ended) {
             return;
         }
+
         // The waiting callers get an unknown outcome, and send their commands again.
         replica.close_mailbox();
-        host.loops.record_panic(loop_name::<S>(replica.partition), ended.to_string());
+        context.loops.record_panic(loop_name(&replica), ended.to_string());
         W::sleep(backoff.next_pause()).await;
     }
 }
 
 /// Name of the leader loop of a partition, in readiness checks and metrics.
-fn loop_name<S: Service>(partition: u32) -> String {
-    format!("{}/{partition} decides", S::NAME)
+fn loop_name(replica: &Replica<LeaderMessage>) -> String {
+    format!("{}/{} decides", replica.service.info().name, replica.partition)
 }
 
 /// Leads a partition in every term in which this node is the leader, until the partition is closed on this node.
-async fn lead<W: World, S: Service>(
-    host: Arc<ServiceHost<W, S>>,
-    replica: Arc<Replica<S, LeaderMessage>>,
-    log: Log<W>,
-    services: Arc<Services<W>>,
-    clock: TermClock<W>,
-) {
+async fn lead<W: World>(context: Arc<LeaderContext<W>>, replica: Arc<Replica<LeaderMessage>>, clock: TermClock<W>) {
+    let log = &context.log;
     let mut clock = clock.lock().await;
     let rng = log.env().rng.clone();
-    let draw = move || rng.next_u64();
-    let mut executor = Executor::new(host.service.clone(), Place::default(), State::default(), log.limits(), draw)
-        .max_age(services.registry.max_ages.get(S::NAME).copied())
-        .auto_redrive(services.registry.config.auto_redrive.clone());
-    while !log.is_stopping() && host.is_current(&replica) {
+    let mut executor = Executor::new(replica.service.clone(), Place::default(), log.limits(), move || rng.next_u64())
+        .max_age(context.max_age)
+        .auto_redrive(context.config.auto_redrive.clone());
+
+    while !log.is_stopping() && !replica.is_closed() {
         W::sleep(RETRY_PAUSE).await;
-        let partition = match log.partition(S::NAME, replica.partition) {
+        let partition = match log.partition(replica.service.info().name, replica.partition) {
             Ok(partition) => partition,
             // This replica cannot lead yet, because it is still copying the log. That may take hours.
             Err(LogError::NotHosted { .. }) => {
@@ -137,11 +140,12 @@ async fn lead<W: World, S: Service>(
             }
             Err(_) => continue,
         };
+
         let Some(term) = partition.await_leadership().await else {
             W::sleep(CHECK_INTERVAL_WITH_CALLERS).await;
             continue;
         };
-        if !host.is_current(&replica) {
+        if replica.is_closed() {
             return;
         }
         // Timers that are set by a slow clock fire early once a later leader has the right time.
@@ -149,23 +153,26 @@ async fn lead<W: World, S: Service>(
             W::sleep(CHECK_INTERVAL_WITH_CALLERS).await;
             continue;
         }
-        let reason = lead_term(&host, &services, &replica, &log, (&partition, term), &mut executor, &mut clock).await;
+
+        let reason = lead_term(&context, &replica, &partition, term, &mut executor, &mut clock).await;
         replica.close_mailbox();
         // Free the old state. It holds on to tables that newer checkpoints have replaced.
-        executor.replace_state(State::default());
+        executor.clear();
         tracing::debug!(partition = %partition.name(), term, why = reason.0, "stopped leading the partition");
     }
 }
 
-async fn lead_term<W: World, S: Service>(
-    host: &ServiceHost<W, S>,
-    services: &Arc<Services<W>>,
-    replica: &Arc<Replica<S, LeaderMessage>>,
-    log: &Log<W>,
-    (partition, term): (&Partition<W>, Term),
-    executor: &mut Executor<S>,
+/// Leads a partition in one term.
+async fn lead_term<W: World>(
+    context: &Arc<LeaderContext<W>>,
+    replica: &Arc<Replica<LeaderMessage>>,
+    partition: &Partition<W>,
+    term: Term,
+    executor: &mut Executor,
     clock: &mut Option<(Term, LeaderClock<W>)>,
 ) -> TermEnd {
+    let LeaderContext { log, loops, config, .. } = &**context;
+
     // Open the writer before copying the state: if another command batch is applied after that, the first batch of this
     // writer is rejected.
     let writer = partition.command_writer(term).await;
@@ -173,17 +180,18 @@ async fn lead_term<W: World, S: Service>(
     executor.replace_state(replica.state());
     let (mailbox, mut messages) = mpsc::unbounded_channel();
     replica.open_mailbox(mailbox.clone());
+
     let now = W::now();
     let time = match clock.take() {
         Some((of, time)) if of == term => time,
-        _ => LeaderClock::new(log, executor.state().time(), services.registry.time_floor.clone()),
+        _ => LeaderClock::new(log, executor.state().time(), context.time_floor.clone()),
     };
     let time = &mut clock.insert((term, time)).1;
+
     let name = partition.name();
-    let timers = host.loops.register(format!("{name} timers"), false);
-    let config = &services.registry.config;
-    let effects = Effects::new(services.clone(), mailbox.clone());
-    let context = ReaderContext { name, log: log.clone(), mailbox, loops: host.loops.clone(), backoff: config.backoff };
+    let timers = loops.register(format!("{name} timers"), false);
+    let effects = Effects::new(context.clone(), mailbox.clone());
+    let readers = ReaderContext { name, log: log.clone(), mailbox, loops: loops.clone(), backoff: config.backoff };
     let mut leader = Leader {
         keep: config.keep,
         replica,
@@ -191,13 +199,12 @@ async fn lead_term<W: World, S: Service>(
         partition,
         refreshed_at: writer.next(),
         writer,
-        reporter: host.loops.register(loop_name::<S>(replica.partition), false),
+        reporter: loops.register(loop_name(replica), false),
         timers,
         effects,
         has_set_schedules: false,
         copy: CopyProgress::Idle,
-        topics: &host.topics,
-        sources: Sources::new(context, cursors),
+        sources: Sources::new(readers, cursors),
         commands: VecDeque::new(),
         queue_timer: log.timer(&COMMIT_STAGE_SECONDS, "queue"),
         in_flight: VecDeque::new(),
@@ -211,58 +218,9 @@ async fn lead_term<W: World, S: Service>(
     };
     leader.refresh_topics(executor);
     tracing::debug!(partition = %partition.name(), term, next = leader.writer.next(), "leading the partition");
-    let reason = loop {
-        leader.reporter.heartbeat();
-        while let Ok(message) = messages.try_recv() {
-            leader.enqueue(message);
-        }
-        if leader.checked_at.elapsed() >= CHECK_INTERVAL {
-            leader.checked_at = W::now();
-            leader.refresh_topics(executor);
-        }
-        match leader.run_round(executor).await {
-            Ok(true) => continue,
-            Ok(false) => {}
-            Err(reason) => break reason,
-        }
-        let sleep = W::sleep(leader.idle_time(executor));
-        let result = next_result(&mut leader.in_flight);
-        let event = W::select3(pin!(messages.recv()), pin!(result), pin!(sleep)).await;
-        match event {
-            Select3::First(Some(message)) => leader.enqueue(message),
-            Select3::First(None) => unreachable!("the leader holds a sender"),
-            Select3::Second(result) => {
-                if let Err(reason) = leader.handle_result(executor, result) {
-                    break reason;
-                }
-            }
-            Select3::Third(()) => {
-                if partition.leader_term() != Some(term) {
-                    break TermEnd("this node is no longer the leader".into());
-                }
-            }
-        }
-    };
-    // Take no more commands, and refuse those that were not written. The callers of the others wait until the outcomes
-    // of all batches in flight are known.
-    replica.close_mailbox_except(|command| executor.fingerprint(command).is_some());
-    while let Ok(message) = messages.try_recv() {
-        leader.enqueue(message);
-    }
-    drop(messages);
-    let mut in_flight = std::mem::take(&mut leader.in_flight);
-    let not_written = Outcome::Unavailable(reason.0.clone());
-    replica.refuse(executor.draft_commands(), &not_written);
-    for (_, waiter, ..) in leader.commands {
-        refuse(waiter, not_written.clone());
-    }
-    drop((leader.reporter, leader.timers, leader.sources));
-    while !in_flight.is_empty() {
-        let (_, commands, outcome) = next_result(&mut in_flight).await;
-        if let Some(answer) = failure_answer(&outcome) {
-            replica.refuse(&commands, &answer);
-        }
-    }
+
+    let reason = leader.run(executor, &mut messages).await;
+    leader.stop(executor, messages, &reason).await;
     reason
 }
 
@@ -302,10 +260,10 @@ enum CopyProgress {
 }
 
 /// The leader of a partition, in one term.
-struct Leader<'a, W: World, S: Service> {
+struct Leader<'a, W: World> {
     /// How many idempotency keys the partition keeps, and for how long.
     keep: StateLimits,
-    replica: &'a Arc<Replica<S, LeaderMessage>>,
+    replica: &'a Arc<Replica<LeaderMessage>>,
     log: &'a Log<W>,
     partition: &'a Partition<W>,
     writer: CommandWriter<W>,
@@ -315,8 +273,6 @@ struct Leader<'a, W: World, S: Service> {
     effects: Effects<W>,
     has_set_schedules: bool,
     copy: CopyProgress,
-    /// The topics that the service reads.
-    topics: &'a [String],
     sources: Sources<W>,
     /// Each with the time at which it was queued.
     commands: VecDeque<(pb::CommandCall, Waiter, OwnedSemaphorePermit, InstantOf<W>)>,
@@ -339,7 +295,74 @@ struct Leader<'a, W: World, S: Service> {
     time: &'a mut LeaderClock<W>,
 }
 
-impl<W: World, S: Service> Leader<'_, W, S> {
+impl<W: World> Leader<'_, W> {
+    /// Executes inputs until the term ends for this leader.
+    async fn run(&mut self, executor: &mut Executor, messages: &mut mpsc::UnboundedReceiver<LeaderMessage>) -> TermEnd {
+        loop {
+            self.reporter.heartbeat();
+            while let Ok(message) = messages.try_recv() {
+                self.enqueue(message);
+            }
+            if self.checked_at.elapsed() >= CHECK_INTERVAL {
+                self.checked_at = W::now();
+                self.refresh_topics(executor);
+            }
+
+            match self.run_round(executor).await {
+                Ok(true) => continue,
+                Ok(false) => {}
+                Err(reason) => return reason,
+            }
+
+            let sleep = W::sleep(self.idle_time(executor));
+            let result = next_result(&mut self.in_flight);
+            let event = W::select3(pin!(messages.recv()), pin!(result), pin!(sleep)).await;
+            match event {
+                Select3::First(Some(message)) => self.enqueue(message),
+                Select3::First(None) => unreachable!("the leader holds a sender"),
+                Select3::Second(result) => {
+                    if let Err(reason) = self.handle_result(executor, result) {
+                        return reason;
+                    }
+                }
+                Select3::Third(()) => {
+                    if self.partition.leader_term() != Some(self.writer.term()) {
+                        return TermEnd("this node is no longer the leader".into());
+                    }
+                }
+            }
+        }
+    }
+
+    /// Takes no more commands, and refuses those that were not written. The callers of the others wait until the outcomes of
+    /// all batches in flight are known.
+    async fn stop(
+        mut self,
+        executor: &mut Executor,
+        mut messages: mpsc::UnboundedReceiver<LeaderMessage>,
+        reason: &TermEnd,
+    ) {
+        self.replica.close_mailbox_except(|command| executor.fingerprint(command).is_some());
+        while let Ok(message) = messages.try_recv() {
+            self.enqueue(message);
+        }
+        drop(messages);
+
+        let not_written = Outcome::Unavailable(reason.0.clone());
+        self.replica.refuse(executor.draft_commands(), &not_written);
+        for (_, waiter, ..) in self.commands {
+            refuse(waiter, not_written.clone());
+        }
+        drop((self.reporter, self.timers, self.sources));
+
+        while !self.in_flight.is_empty() {
+            let (_, commands, outcome) = next_result(&mut self.in_flight).await;
+            if let Some(answer) = failure_answer(&outcome) {
+                self.replica.refuse(&commands, &answer);
+            }
+        }
+    }
+
     /// Whether another batch may be written before the next outcome is known.
     fn may_write(&self) -> bool {
         self.in_flight.len() < MAX_IN_FLIGHT && self.writer.is_ready()
@@ -347,15 +370,16 @@ impl<W: World, S: Service> Leader<'_, W, S> {
 
     /// Looks up how many partitions each topic has, starts to read new sources, and reports the status of this loop and
     /// its timers.
-    fn refresh_topics(&mut self, executor: &mut Executor<S>) {
+    fn refresh_topics(&mut self, executor: &mut Executor) {
         if self.is_held {
             self.reporter.report(true, "the cluster is held".to_owned());
             self.timers.report(true, "the cluster is held".to_owned());
             return;
         }
 
+        let service = self.replica.service.info();
         let topics = self.log.topics();
-        let own = topics.iter().find(|topic| topic.name == S::NAME);
+        let own = topics.iter().find(|topic| topic.name == service.name);
         self.shortage = own.and_then(|topic| find_shortage(self.log, topic));
         executor.builds = self.replica.builds();
         executor.place = Place {
@@ -364,14 +388,16 @@ impl<W: World, S: Service> Leader<'_, W, S> {
             peers: topics.iter().map(|topic| (topic.name.clone(), topic.partitions.len() as u32)).collect(),
             event_format: Some(executor.builds.all.event_format()),
         };
+
         let router = executor.router();
-        let sources = || topics.iter().filter(|topic| self.topics.contains(&topic.name));
+        let sources = || topics.iter().filter(|topic| service.topics.contains(&topic.name));
         self.holds_retention = sources().any(|topic| topic.retention != Retention::ALL);
         for topic in sources() {
             for number in 0..topic.partitions.len() as u32 {
                 self.sources.follow(&topic.name, PartitionId::new(topic.id, number), &router);
             }
         }
+
         let Builds { own, all } = &executor.builds;
         // The state of a canary may be wrong, and older versions could not use the copy.
         let may_copy = all.has_only(own.state_version) && all.builds.first() == Some(own);
@@ -385,6 +411,7 @@ impl<W: World, S: Service> Leader<'_, W, S> {
             _ => format!("in term {}", self.writer.term()),
         };
         self.reporter.report(true, detail);
+
         let now = self.time.now(self.log);
         let late = executor.state().next_due().map(|due| Duration::from_micros(now.0.saturating_sub(due)));
         let is_late = late.is_some_and(|late| late >= STALL_TIMEOUT);
@@ -408,7 +435,7 @@ impl<W: World, S: Service> Leader<'_, W, S> {
 
     /// Executes the waiting inputs and writes the batch, if a batch may be written. `true`: there may be more to do
     /// immediately.
-    async fn run_round(&mut self, executor: &mut Executor<S>) -> Result<bool, TermEnd> {
+    async fn run_round(&mut self, executor: &mut Executor) -> Result<bool, TermEnd> {
         if self.is_held {
             if self.log.is_held() {
                 return Ok(false);
@@ -421,6 +448,7 @@ impl<W: World, S: Service> Leader<'_, W, S> {
         let is_full = matches!(self.appends_refused, Some(LogError::Full { .. }));
         let is_behind = !self.sources.is_empty() || self.sources.cursors_due_in().is_some();
         let catches_up = self.writer.use_headroom(is_full && self.holds_retention && is_behind);
+
         let is_old = self.replica.with_state(|state| state.table() != executor.state().table())
             || self.writer.next() - self.refreshed_at >= REFRESH_EVERY;
         let must_wait = !self.may_write() || is_old && !self.in_flight.is_empty();
@@ -428,16 +456,18 @@ impl<W: World, S: Service> Leader<'_, W, S> {
         if must_wait && self.appends_refused.is_none() {
             return Ok(false);
         }
+
         self.is_paused = self.appends_refused.is_some() && (must_wait || !catches_up);
         if is_old && !self.is_paused {
             self.refresh_state(executor)?;
         }
         let now = self.time.now(self.log);
         executor.set_time(now);
-        if executor.state().event_format.max(1) < S::EVENT_FORMAT {
-            // Without delay, because its first use ends a rollback that may be under way.
+        if executor.state().event_format.max(1) < executor.builds.own.event_format {
+            // Look up the format of the cluster in each round: once a decision has used a new one, no rollback is possible.
             executor.place.event_format = Some(self.replica.builds().all.event_format());
         }
+
         if self.appends_refused.is_none() && self.copy_state(executor) {
             self.propose(executor).await?;
             return Ok(true);
@@ -448,6 +478,7 @@ impl<W: World, S: Service> Leader<'_, W, S> {
         if !self.is_paused {
             self.effects.start(executor.state(), self.replica, now);
         }
+
         let late = self.sources.cursors_due_in().is_some_and(|left| left.is_zero());
         let is_due = match self.is_paused {
             false => !executor.is_empty() || late || self.needs_empty_batch(now),
@@ -462,7 +493,7 @@ impl<W: World, S: Service> Leader<'_, W, S> {
     }
 
     /// Fills the draft with the next part of a copy, if it has its turn.
-    fn copy_state(&mut self, executor: &mut Executor<S>) -> bool {
+    fn copy_state(&mut self, executor: &mut Executor) -> bool {
         match &mut self.copy {
             CopyProgress::Due(from) if executor.is_empty() => match executor.copy_state(std::mem::take(from)) {
                 Ok(next) => {
@@ -492,7 +523,7 @@ impl<W: World, S: Service> Leader<'_, W, S> {
     }
 
     /// Replaces the leader state by the applied state. Nothing may be in flight.
-    fn refresh_state(&mut self, executor: &mut Executor<S>) -> Result<(), TermEnd> {
+    fn refresh_state(&mut self, executor: &mut Executor) -> Result<(), TermEnd> {
         let state = self.replica.state();
         if state.hash() != executor.state().hash() {
             return Err(TermEnd("the leader state differs from the applied state".into()));
@@ -502,7 +533,7 @@ impl<W: World, S: Service> Leader<'_, W, S> {
         Ok(())
     }
 
-    fn fill(&mut self, executor: &mut Executor<S>, now: Timestamp) -> StepResult {
+    fn fill(&mut self, executor: &mut Executor, now: Timestamp) -> StepResult {
         if !self.is_paused && self.fill_from_log(executor, now) == StepResult::Poison {
             return StepResult::Poison;
         }
@@ -521,7 +552,7 @@ impl<W: World, S: Service> Leader<'_, W, S> {
 
     /// Executes the inputs that come from the log: unblocked inputs, results of effects, events, timers, and retries of
     /// dead letters that are due.
-    fn fill_from_log(&mut self, executor: &mut Executor<S>, now: Timestamp) -> StepResult {
+    fn fill_from_log(&mut self, executor: &mut Executor, now: Timestamp) -> StepResult {
         if !std::mem::replace(&mut self.has_set_schedules, true) {
             executor.set_schedules();
         }
@@ -553,7 +584,7 @@ impl<W: World, S: Service> Leader<'_, W, S> {
 
     fn execute_command(
         &mut self,
-        executor: &mut Executor<S>,
+        executor: &mut Executor,
         call: pb::CommandCall,
         waiter: Waiter,
         now: Timestamp,
@@ -568,6 +599,7 @@ impl<W: World, S: Service> Leader<'_, W, S> {
             refuse(waiter, Outcome::Quota(wait));
             return StepResult::Added;
         }
+
         match self.replica.check_command(id, cause.fingerprint, executor.fingerprint(&id), waiter) {
             CommandStatus::New => {
                 let shortage = || self.shortage.clone().map(Outcome::Unavailable);
@@ -593,6 +625,7 @@ impl<W: World, S: Service> Leader<'_, W, S> {
                 return StepResult::Added;
             }
         }
+
         cause.expires = now.0.saturating_add(self.keep.key_lifetime(cause.by_client).as_micros() as u64);
         match what {
             Some(command_call::What::Command(command) | command_call::What::PublicCommand(command)) => {
@@ -606,7 +639,7 @@ impl<W: World, S: Service> Leader<'_, W, S> {
 
     /// If the caller's quota of idempotency keys is used up: the microseconds until some of them expire. No key is dropped early to make
     /// room, because its command could then take effect twice.
-    fn over_quota(&self, executor: &Executor<S>, id: &Ticket, cause: &pb::CommandCause, now: Timestamp) -> Option<u64> {
+    fn over_quota(&self, executor: &Executor, id: &Ticket, cause: &pb::CommandCause, now: Timestamp) -> Option<u64> {
         let quota = self.keep.quota;
         let share = Share::of(cause).filter(|_| quota > 0 && executor.fingerprint(id).is_none())?;
         self.replica.with_commands(|commands| {
@@ -623,7 +656,7 @@ impl<W: World, S: Service> Leader<'_, W, S> {
         })
     }
 
-    async fn propose(&mut self, executor: &mut Executor<S>) -> Result<(), TermEnd> {
+    async fn propose(&mut self, executor: &mut Executor) -> Result<(), TermEnd> {
         let (batch, commands) = match self.is_paused {
             false => executor.seal(self.sources.take_ranges()),
             true => executor.seal(BTreeMap::new()),
@@ -645,7 +678,7 @@ impl<W: World, S: Service> Leader<'_, W, S> {
         }
     }
 
-    fn handle_result(&mut self, executor: &mut Executor<S>, result: BatchResult) -> Result<(), TermEnd> {
+    fn handle_result(&mut self, executor: &mut Executor, result: BatchResult) -> Result<(), TermEnd> {
         let (expected, commands, outcome) = result;
         if let Some(answer) = failure_answer(&outcome) {
             self.replica.refuse(&commands, &answer);
@@ -664,7 +697,7 @@ impl<W: World, S: Service> Leader<'_, W, S> {
     }
 
     /// How long to wait for a message or an outcome before there is other work.
-    fn idle_time(&mut self, executor: &Executor<S>) -> Duration {
+    fn idle_time(&mut self, executor: &Executor) -> Duration {
         let mut wake = if self.replica.has_waiting_callers() { CHECK_INTERVAL_WITH_CALLERS } else { CHECK_INTERVAL };
         if !self.may_write() || self.is_paused || self.is_held {
             return wake;

@@ -5,7 +5,6 @@ use super::{
     executor::{Executor, RoutedEvent, Router, StepResult},
     loops::{LoopMonitor, LoopReporter},
 };
-use crate::service::Service;
 use corduroy_log::{
     Log, LogError, PartitionId, PlacedBatch, Record,
     world::{InstantOf, World},
@@ -106,7 +105,7 @@ impl<W: World> Sources<W> {
     }
 
     /// Executes events until the draft is full.
-    pub(crate) fn fill<S: Service>(&mut self, executor: &mut Executor<S>) -> StepResult {
+    pub(crate) fn fill(&mut self, executor: &mut Executor) -> StepResult {
         while !executor.is_full() {
             let Some(read) = self.events.front_mut() else { break };
             let (source, end) = (read.source, read.end);

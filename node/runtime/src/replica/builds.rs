@@ -8,23 +8,22 @@
 //! | the same one | if the hashes differ, this node halts | used, if the types are unchanged |
 //!
 //! A *canary* is a build that runs beside an earlier one with the same state version.
-use super::state::State;
-use crate::{program, service::Service};
+use crate::{
+    program,
+    service::{AnyService, ServiceInfo, state::State},
+};
 use corduroy_log::{ContentError, Deployment, Halt, ServiceBuild, Table, world::panic_message};
 use corduroy_proto::runtime as pb;
-use std::{
-    any::type_name,
-    panic::{AssertUnwindSafe, catch_unwind},
-};
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-/// The code of a service in this executable. In tests, two types play two builds.
-pub(crate) fn build_of<S: Service>() -> ServiceBuild {
+/// The code of a service in this executable.
+pub(crate) fn build_of(service: &ServiceInfo) -> ServiceBuild {
     ServiceBuild {
-        service: S::NAME.into(),
-        id: xxh3_64_with_seed(type_name::<S>().as_bytes(), program::build_id()),
-        state_version: S::STATE_VERSION,
-        event_format: S::EVENT_FORMAT,
+        service: service.name.into(),
+        id: xxh3_64_with_seed(service.type_name.as_bytes(), program::build_id()),
+        state_version: service.state_version,
+        event_format: service.event_format,
     }
 }
 
@@ -45,8 +44,8 @@ pub(crate) enum Conflict {
 }
 
 impl Builds {
-    pub(crate) fn of<S: Service>() -> Self {
-        Builds { own: build_of::<S>(), all: Deployment::default() }
+    pub(crate) fn of(service: &ServiceInfo) -> Self {
+        Builds { own: build_of(service), all: Deployment::default() }
     }
 
     pub(crate) fn is_canary(&self) -> bool {
@@ -99,33 +98,36 @@ impl Builds {
     }
 
     /// Restores the state in a checkpoint of any build.
-    pub(super) fn restore<S: Service>(
+    pub(super) fn restore(
         &self,
+        rules: &dyn AnyService,
         stored: &pb::ServiceState,
         table: Option<Table>,
-    ) -> Result<State<S>, ContentError> {
+    ) -> Result<State, ContentError> {
         let ServiceBuild { service, state_version: own, .. } = &self.own;
         let writer = stored.writer.ok_or_else(|| "it does not name its writer".to_owned())?;
         let version = writer.state_version;
         self.check_format(writer).map_err(ContentError::Incompatible)?;
+
         if version > *own {
             return Err(ContentError::Incompatible(format!(
                 "{service} has state version {version}, and the events before it are deleted, so version {own} cannot be \
                  rebuilt: run a newer build"
             )));
         }
+
         if version < *own {
-            let migrated = catch_unwind(AssertUnwindSafe(|| State::migrate(stored, table, version)));
+            let migrated = catch_unwind(AssertUnwindSafe(|| rules.migrate_state(stored, table, version)));
             return migrated.unwrap_or_else(|panic| Err(panic_message(&*panic))).map_err(|why| {
                 ContentError::Incompatible(format!(
                     "{why}. Events of {service} were deleted, so its function `migrate` must convert states of version {version}"
                 ))
             });
         }
+
         if writer.build != self.own.id {
-            State::<S>::check_types(stored, table.clone())
-                .map_err(|why| ContentError::Incompatible(self.advice(&why)))?;
+            rules.check_types(stored, table.clone()).map_err(|why| ContentError::Incompatible(self.advice(&why)))?;
         }
-        Ok(State::decode(stored, table).map_err(|error| error.0)?)
+        Ok(rules.decode_state(stored, table).map_err(|error| error.0)?)
     }
 }

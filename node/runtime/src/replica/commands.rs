@@ -19,8 +19,10 @@ mod rows;
 mod tests;
 
 use self::{counts::KeyCounts, queue::Queue, rows::KeyRows};
-use super::aggregates::OtherRows;
-use crate::{config::StateLimits, service::Ticket};
+use crate::{
+    config::StateLimits,
+    service::{Ticket, state::aggregates::OtherRows},
+};
 use bytes::{Buf as _, BufMut as _, Bytes};
 use corduroy_log::{Table, Term, Timestamp};
 use corduroy_proto::runtime as pb;

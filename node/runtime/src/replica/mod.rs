@@ -1,26 +1,28 @@
 //! A service's partition on this node: its applied state, and the callers that wait for answers to their commands.
-pub(crate) mod aggregates;
 pub(crate) mod builds;
 pub(crate) mod commands;
+mod index;
 pub(crate) mod rehearsal;
-pub(crate) mod state;
+
 use self::{
     builds::{Builds, Conflict},
     commands::CommandHistory,
-    state::State,
 };
-use crate::service::{Service, Ticket};
+use crate::service::{AnyService, Ticket, state::State};
 use bytes::Bytes;
 use corduroy_log::{
-    CommittedEntry, ContentError, Deployment, Halt, LogError, Machine, MachineImage, Record, Table, TableImage,
-    decode_exact, view::IndexedState, world::panic_message,
+    CommittedEntry, ContentError, Deployment, Halt, LogError, Machine, MachineImage, Table, TableImage, decode_exact,
+    view::IndexedState, world::panic_message,
 };
 use corduroy_proto::runtime::{self as pb, service_answer, step::Cause};
 use prost::Message;
 use std::{
     collections::BTreeMap,
     panic::{AssertUnwindSafe, catch_unwind},
-    sync::{Arc, Mutex, MutexGuard},
+    sync::{
+        Arc, Mutex, MutexGuard,
+        atomic::{AtomicBool, Ordering},
+    },
     time::Duration,
 };
 use tokio::sync::{mpsc, oneshot};
@@ -30,16 +32,18 @@ pub(crate) type Waiter = oneshot::Sender<pb::ServiceAnswer>;
 
 /// A partition of a service on this node. The log applies entries to it, the leader executes inputs on a copy of its
 /// state, and queries read it. `M` is a message to the leader.
-pub(crate) struct Replica<S: Service, M> {
+pub(crate) struct Replica<M> {
+    pub(crate) service: Arc<dyn AnyService>,
     pub(crate) partition: u32,
     /// Bytes of changed aggregates to keep in memory
     /// ([`StateLimits::changed_bytes`](crate::config::StateLimits::changed_bytes)).
     memory_limit: u64,
-    inner: Mutex<Inner<S, M>>,
+    is_closed: AtomicBool,
+    inner: Mutex<Inner<M>>,
 }
 
-struct Inner<S: Service, M> {
-    state: State<S>,
+struct Inner<M> {
+    state: State,
     commands: CommandHistory,
     builds: Builds,
     /// Callers whose commands have no answer yet. Sorted, because dropping them wakes them, and simulated runs need the
@@ -61,29 +65,38 @@ pub(crate) enum CommandStatus {
     Mismatch(Waiter),
 }
 
-impl<S: Service, M> Replica<S, M> {
-    pub(crate) fn new(partition: u32, memory_limit: u64) -> Self {
+impl<M> Replica<M> {
+    pub(crate) fn new(service: Arc<dyn AnyService>, partition: u32, memory_limit: u64) -> Self {
         let inner = Inner {
-            state: State::default(),
+            state: service.new_state(),
             commands: CommandHistory::default(),
-            builds: Builds::of::<S>(),
+            builds: Builds::of(service.info()),
             waiting: BTreeMap::new(),
             mailbox: None,
         };
-        Replica { partition, memory_limit, inner: Mutex::new(inner) }
+        Replica { service, partition, memory_limit, is_closed: AtomicBool::new(false), inner: Mutex::new(inner) }
     }
 
-    fn lock(&self) -> MutexGuard<'_, Inner<S, M>> {
+    /// Notes that its partition was closed on this node, or opened again with another replica.
+    pub(crate) fn close(&self) {
+        self.is_closed.store(true, Ordering::SeqCst);
+    }
+
+    pub(crate) fn is_closed(&self) -> bool {
+        self.is_closed.load(Ordering::SeqCst)
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Inner<M>> {
         self.inner.lock().expect("panics of `evolve` are caught")
     }
 
     /// A copy of the applied state. Copies are cheap, because they share memory.
-    pub(crate) fn state(&self) -> State<S> {
+    pub(crate) fn state(&self) -> State {
         self.lock().state.clone()
     }
 
     /// Reads the applied state without a copy. No entry is applied meanwhile.
-    pub(crate) fn with_state<T>(&self, read: impl FnOnce(&State<S>) -> T) -> T {
+    pub(crate) fn with_state<T>(&self, read: impl FnOnce(&State) -> T) -> T {
         read(&self.lock().state)
     }
 
@@ -172,12 +185,10 @@ pub(crate) type Observer = Arc<dyn Fn(&'static str, u32, &CommittedEntry<'_>) + 
 pub(crate) type OnConflict = Arc<dyn Fn(Conflict) + Send + Sync>;
 
 /// Applies a partition's log to its [`Replica`]. The log drops it when it closes the partition.
-pub(crate) struct ReplicaMachine<S: Service, M> {
-    replica: Arc<Replica<S, M>>,
+pub(crate) struct ReplicaMachine<M> {
+    replica: Arc<Replica<M>>,
     /// How long this node is configured to keep answers. Older commands may have been given more time.
     pub(crate) keeps_answers: Option<Duration>,
-    /// The topics that the service reads.
-    pub(crate) sources: Vec<String>,
     pub(crate) observer: Option<Observer>,
     /// Dropped together with this machine.
     _guard: Box<dyn Send>,
@@ -186,12 +197,11 @@ pub(crate) struct ReplicaMachine<S: Service, M> {
     compares_hashes: bool,
 }
 
-impl<S: Service, M> ReplicaMachine<S, M> {
-    pub(crate) fn new(replica: Arc<Replica<S, M>>, on_conflict: OnConflict, guard: impl Send + 'static) -> Self {
+impl<M> ReplicaMachine<M> {
+    pub(crate) fn new(replica: Arc<Replica<M>>, on_conflict: OnConflict, guard: impl Send + 'static) -> Self {
         ReplicaMachine {
             replica,
             keeps_answers: None,
-            sources: Vec::new(),
             observer: None,
             _guard: Box::new(guard),
             on_conflict,
@@ -200,12 +210,18 @@ impl<S: Service, M> ReplicaMachine<S, M> {
     }
 }
 
-impl<S: Service, M> Inner<S, M> {
+impl<M> Inner<M> {
     /// Applies an entry of the partition with this number. Returns its effects.
-    fn apply(&mut self, partition: u32, entry: CommittedEntry<'_>) -> Result<pb::Effects, Halt> {
-        let at = |what: String| format!("entry {} of {}/{partition}: {what}", entry.id, S::NAME);
+    fn apply(
+        &mut self,
+        service: &dyn AnyService,
+        partition: u32,
+        entry: CommittedEntry<'_>,
+    ) -> Result<pb::Effects, Halt> {
+        let at = |what: String| format!("entry {} of {}/{partition}: {what}", entry.id, service.info().name);
         let unknown = |what| Halt::UnknownEntry(at(what));
         let incompatible = |what| Halt::IncompatibleBuild(at(what));
+
         let effects = pb::Effects::decode(entry.batch.effects()).map_err(|error| unknown(error.to_string()))?;
         // Another build has written fields that this one does not know. Ignoring them would make this replica diverge.
         if effects.encoded_len() != entry.batch.effects().len() {
@@ -213,26 +229,27 @@ impl<S: Service, M> Inner<S, M> {
         }
         let writer = effects.writer.unwrap_or_default();
         self.builds.check_format(writer).map_err(incompatible)?;
+
         self.state.event_format = self.state.event_format.max(writer.event_format);
         self.state.set_time(entry.batch.time());
         self.commands.begin_batch(entry.id.term, entry.batch.time());
         self.state.set_end(entry.base);
+
         let records = entry.batch.decode(entry.base).map_err(|error| unknown(error.to_string()))?;
-        let mut records = records.iter();
-        let mut events = Vec::new();
+        let mut records = &records[..];
         for step in &effects.steps {
             if step.cause.is_none() {
                 return Err(unknown("a kind of step that this build does not know".into()));
             }
-            for record in records.by_ref().take(step.events as usize) {
-                let offset = record.offset;
-                let unreadable = |why| unknown(format!("cannot read the event at offset {offset}: {why}"));
-                events.push(decode_event::<S>(record).map_err(unreadable)?);
-            }
-            catch_unwind(AssertUnwindSafe(|| self.state.apply_events(&events))).map_err(|panic| {
+
+            let (events, later) = records.split_at(records.len().min(step.events as usize));
+            records = later;
+            let applied = catch_unwind(AssertUnwindSafe(|| service.apply_events(&mut self.state, events)));
+            let applied = applied.map_err(|panic| {
                 incompatible(format!("`evolve` panics at offset {}: {}", self.state.end(), panic_message(&*panic)))
             })?;
-            events.clear();
+            applied.map_err(|event| unknown(event.to_string()))?;
+
             self.state.apply_step(step);
             if let Some(command) = command_of(step) {
                 self.commands.add(command);
@@ -241,25 +258,23 @@ impl<S: Service, M> Inner<S, M> {
                 self.commands.answer(&id, entry.id.index);
             }
         }
+
         // Records that were not written by an executor take up offsets and change nothing else.
         self.state.set_end(entry.base + u64::from(entry.batch.records()));
-        if let Some(copy) = effects.copy.as_ref().filter(|_| writer.state_version == S::STATE_VERSION) {
-            self.state.apply_copy(copy).map_err(|why| incompatible(self.builds.advice(&why)))?;
+        if let Some(copy) = effects.copy.as_ref().filter(|_| writer.state_version == self.builds.own.state_version) {
+            service.apply_copy(&mut self.state, copy).map_err(|why| incompatible(self.builds.advice(&why)))?;
         }
         Ok(effects)
     }
 
     /// Compares the state after an entry with that of its writer (R59).
     fn compare(&self, partition: u32, entry: CommittedEntry<'_>, effects: &pb::Effects) -> Option<Conflict> {
-        let writer = effects.writer.filter(|writer| writer.state_version == S::STATE_VERSION)?;
+        let writer = effects.writer.filter(|writer| writer.state_version == self.builds.own.state_version)?;
         let written = effects.state_hash.filter(|_| effects.end == self.state.end())?;
         let own = self.state.exact_hash().filter(|own| *own != written)?;
         let what = format!(
             "after entry {} of {}/{partition} (offsets {}..{}) the state hash is {own:016x}, but the leader had {written:016x}",
-            entry.id,
-            S::NAME,
-            entry.base,
-            effects.end
+            entry.id, self.builds.own.service, entry.base, effects.end
         );
         Some(self.builds.blame(writer, &what))
     }
@@ -275,16 +290,6 @@ impl<S: Service, M> Inner<S, M> {
         }
         released
     }
-}
-
-/// Decodes the event in a record, and the key it was emitted for. The error says why this build cannot apply it.
-pub(crate) fn decode_event<S: Service>(record: &Record) -> Result<(&str, S::Event), String> {
-    let event = S::read_event(&record.value)?;
-    let key = std::str::from_utf8(record.key.as_deref().unwrap_or_default()).map_err(|error| error.to_string())?;
-    if !S::knows(&event) {
-        return Err(format!("a kind of event that this build does not know, for key {key:?}"));
-    }
-    Ok((key, event))
 }
 
 /// The command that a step has executed.
@@ -323,14 +328,14 @@ fn with_position(answer: pb::Answer, replayed: bool, end: u64) -> pb::ServiceAns
     pb::ServiceAnswer { outcome: Some(outcome) }
 }
 
-impl<S: Service, M: Send + 'static> Machine for ReplicaMachine<S, M> {
+impl<M: Send + 'static> Machine for ReplicaMachine<M> {
     fn apply(&mut self, entry: CommittedEntry<'_>) {
         if let Some(observer) = &self.observer {
-            observer(S::NAME, self.replica.partition, &entry);
+            observer(self.replica.service.info().name, self.replica.partition, &entry);
         }
         let partition = self.replica.partition;
         let mut inner = self.replica.lock();
-        let (conflict, released) = match inner.apply(partition, entry) {
+        let (conflict, released) = match inner.apply(&*self.replica.service, partition, entry) {
             Ok(effects) => {
                 (inner.compare(partition, entry, &effects).filter(|_| self.compares_hashes), inner.release(effects))
             }
@@ -370,11 +375,11 @@ impl<S: Service, M: Send + 'static> Machine for ReplicaMachine<S, M> {
     }
 
     fn check(&self, state: &[u8], table: Option<&Table>) -> Result<(), ContentError> {
-        restore::<S>(state, table.cloned()).map(drop)
+        restore(&*self.replica.service, state, table.cloned()).map(drop)
     }
 
     fn install(&mut self, state: &[u8], table: Option<Table>) -> Result<(), ContentError> {
-        let (state, commands) = restore::<S>(state, table)?;
+        let (state, commands) = restore(&*self.replica.service, state, table)?;
         let mut inner = self.replica.lock();
         (inner.state, inner.commands) = (state, commands);
         Ok(())
@@ -390,7 +395,8 @@ impl<S: Service, M: Send + 'static> Machine for ReplicaMachine<S, M> {
     }
 
     fn is_ahead_of_peers(&self) -> bool {
-        self.replica.builds().all.builds.iter().any(|build| build.state_version < S::STATE_VERSION)
+        let Builds { own, all } = self.replica.builds();
+        all.builds.iter().any(|build| build.state_version < own.state_version)
     }
 
     fn needs_entries_up_to(&self, index: u64) -> bool {
@@ -402,22 +408,27 @@ impl<S: Service, M: Send + 'static> Machine for ReplicaMachine<S, M> {
     }
 
     fn detached(&self) -> Option<Box<dyn Machine>> {
-        let replica = Arc::new(Replica::new(self.replica.partition, self.replica.memory_limit));
+        let Replica { service, partition, memory_limit, .. } = &*self.replica;
+        let replica = Arc::new(Replica::new(service.clone(), *partition, *memory_limit));
         Some(Box::new(ReplicaMachine { compares_hashes: false, ..Self::new(replica, self.on_conflict.clone(), ()) }))
     }
 
     fn listens_to(&self, topic: &str) -> bool {
-        self.sources.iter().any(|source| source == topic)
+        self.replica.service.info().topics.iter().any(|source| source == topic)
     }
 
     fn indexed_state(&self) -> Option<Arc<dyn IndexedState>> {
-        if S::INDEX > 0 { Some(self.replica.clone()) } else { None }
+        if self.replica.service.info().index_version > 0 { Some(self.replica.clone()) } else { None }
     }
 }
 
-fn restore<S: Service>(encoded: &[u8], table: Option<Table>) -> Result<(State<S>, CommandHistory), ContentError> {
+fn restore(
+    service: &dyn AnyService,
+    encoded: &[u8],
+    table: Option<Table>,
+) -> Result<(State, CommandHistory), ContentError> {
     let encoded: pb::ServiceState = decode_exact(encoded)?;
-    let state = Builds::of::<S>().restore(&encoded, table.clone())?;
+    let state = Builds::of(service.info()).restore(service, &encoded, table.clone())?;
     let commands = CommandHistory::decode(&encoded.commands.unwrap_or_default(), table, state.time())?;
     Ok((state, commands))
 }
@@ -425,7 +436,7 @@ fn restore<S: Service>(encoded: &[u8], table: Option<Table>) -> Result<(State<S>
 #[cfg(test)]
 pub(crate) mod tests {
     use super::*;
-    use crate::service::{At, Decide, Head, Input, Refusal, contract};
+    use crate::service::{At, Decide, Head, Input, Refusal, Service, contract, erase};
     use tokio::sync::oneshot::error::TryRecvError;
 
     /// A service that does nothing.
@@ -445,7 +456,7 @@ pub(crate) mod tests {
 
     #[test]
     fn callers_of_commands_in_flight_learn_the_outcome_of_their_batch() {
-        let replica = Replica::<Idle, ()>::new(0, 0);
+        let replica = Replica::<()>::new(erase(Arc::new(Idle)), 0, 0);
         let mut answers = [1, 2].map(|id| {
             let (waiter, answer) = oneshot::channel();
             assert!(matches!(replica.check_command(Ticket([id; 16]), 0, None, waiter), CommandStatus::New));
@@ -461,11 +472,12 @@ pub(crate) mod tests {
 
     #[test]
     fn state_of_a_newer_build_is_not_restored() {
-        let writer = Some(Builds::of::<Idle>().writer(1));
-        let known = pb::ServiceState { writer, ..State::<Idle>::default().encode() }.encode_to_vec();
+        let service = erase(Arc::new(Idle));
+        let writer = Some(Builds::of(service.info()).writer(1));
+        let known = pb::ServiceState { writer, ..service.new_state().encode() }.encode_to_vec();
         let with_field_100 = [&known[..], &[0xa0, 0x06, 1]].concat();
-        assert_eq!(restore::<Idle>(&known, None).err(), None);
-        assert_eq!(restore::<Idle>(&with_field_100, None).err(), Some(ContentError::Unknown));
+        assert_eq!(restore(&*service, &known, None).err(), None);
+        assert_eq!(restore(&*service, &with_field_100, None).err(), Some(ContentError::Unknown));
     }
 
     #[test]

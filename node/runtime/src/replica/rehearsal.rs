@@ -1,6 +1,6 @@
 //! A replica for the log of a backup. It reports what would halt a node.
-use super::{Replica, ReplicaMachine, builds::Conflict, state::State};
-use crate::service::{Service, Storable as _};
+use super::{Replica, ReplicaMachine, builds::Conflict};
+use crate::service::{AnyService, state::State};
 use corduroy_log::{
     Machine, PartitionId,
     backup::{BackupError, BackupReplay, Progress},
@@ -36,16 +36,17 @@ struct Findings {
     failure: OnceLock<String>,
 }
 
-/// An empty replica of any service.
+/// An empty replica, to which the log of a backup is applied.
 pub(crate) struct Rehearsal {
     machine: Box<dyn Machine>,
     findings: Arc<Findings>,
-    check_end: Box<dyn FnOnce() -> Result<(), String> + Send>,
+    replica: Arc<Replica<()>>,
 }
 
 impl Rehearsal {
-    pub(crate) fn new<S: Service, M: Send + 'static>(partition: u32) -> Self {
-        let replica = Arc::new(Replica::<S, M>::new(partition, 0));
+    pub(crate) fn new(service: Arc<dyn AnyService>, partition: u32) -> Self {
+        let state_version = service.info().state_version;
+        let replica = Arc::new(Replica::new(service, partition, 0));
         let findings = Arc::<Findings>::default();
         let [failing, counting] = [findings.clone(), findings.clone()];
         let on_conflict = move |conflict| match conflict {
@@ -58,16 +59,12 @@ impl Rehearsal {
         machine.observer = Some(Arc::new(move |_, _, entry| {
             let effects = pb::Effects::decode(entry.batch.effects()).unwrap_or_default();
             let is_binding =
-                effects.writer.is_some_and(|writer| writer.state_version == S::STATE_VERSION && !writer.is_canary);
+                effects.writer.is_some_and(|writer| writer.state_version == state_version && !writer.is_canary);
             let is_compared = is_binding && effects.state_hash.and(observed.with_state(State::exact_hash)).is_some();
             counting.events.fetch_add(entry.batch.records().into(), Ordering::Relaxed);
             counting.compared.fetch_add(is_compared.into(), Ordering::Relaxed);
         }));
-        Rehearsal {
-            machine: Box::new(machine),
-            findings,
-            check_end: Box::new(move || replica.with_state(check_commands)),
-        }
+        Rehearsal { machine: Box::new(machine), findings, replica }
     }
 
     pub(crate) async fn run(
@@ -79,7 +76,8 @@ impl Rehearsal {
         let Findings { events, compared, failure } = &*self.findings;
         let began = backup.apply((service, id), self.machine, &|| failure.get().is_some(), progress).await?;
         let partition = id.partition();
-        let other = || began.and_then(|()| (self.check_end)()).err().map(|why| format!("{service}/{partition}: {why}"));
+        let checked = || check_commands(&*self.replica.service, &self.replica.state());
+        let other = || began.and_then(|()| checked()).err().map(|why| format!("{service}/{partition}: {why}"));
         Ok(RehearsalResult {
             service: service.into(),
             partition,
@@ -91,14 +89,15 @@ impl Rehearsal {
 }
 
 /// Checks that the commands which are still to be executed can be read. They would become dead letters.
-fn check_commands<S: Service>(state: &State<S>) -> Result<(), String> {
+fn check_commands(service: &dyn AnyService, state: &State) -> Result<(), String> {
     // A new build sets its schedules again.
     let timers = state.timers().filter(|timer| timer.schedule.is_empty());
     let timers = timers.map(|timer| ("timer", &timer.key, &timer.command));
     let blocked =
         state.parked().flat_map(|(_, inputs)| inputs).map(|input| ("blocked input", &input.key, &input.command));
     timers.chain(blocked).try_for_each(|(kind, key, command)| {
-        S::Command::from_stored(command)
+        service
+            .is_public(command)
             .map(drop)
             .map_err(|why| format!("cannot read the command of a {kind} of {key:?}: {why}"))
     })

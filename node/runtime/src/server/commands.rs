@@ -3,41 +3,43 @@ use super::ServiceHost;
 use crate::{
     access::{AccessDenied, Principal, Right},
     leader::{LeaderMessage, MAX_WAITING_COMMANDS},
-    service::{Refusal, Service, Storable as _},
+    service::{AnyService, Refusal, Unreadable},
 };
 use corduroy_log::{Log, world::World};
 use corduroy_proto::runtime::{self as pb, answer, command_call::What, service_answer::Outcome};
 use openraft_rt::Instant;
-use std::{sync::Arc, time::Duration};
+use std::time::Duration;
 use tokio::sync::oneshot;
 
 /// How often a waiting caller re-checks that this node still leads.
 const LEADERSHIP_CHECK: Duration = Duration::from_millis(500);
 
-impl<W: World, S: Service> ServiceHost<W, S> {
+impl<W: World> ServiceHost<W> {
     /// Executes a command, if this node leads the partition.
-    pub(super) async fn execute_command(self: Arc<Self>, partition: u32, call: pb::CommandCall) -> pb::ServiceAnswer {
+    pub(crate) async fn execute_command(&self, partition: u32, call: pb::CommandCall) -> pb::ServiceAnswer {
+        let service = self.name();
         let not_leader = || {
             let leader = self
                 .log
                 .get()
-                .and_then(|log| log.leader_and_replicas(S::NAME, partition).ok())
+                .and_then(|log| log.leader_and_replicas(service, partition).ok())
                 .and_then(|found| found.0);
             let leader = leader.filter(|leader| self.log.get().is_none_or(|log| log.node() != *leader));
             pb::ServiceAnswer { outcome: Some(Outcome::NotLeader(leader.unwrap_or_default())) }
         };
         let leads = || {
-            let here = self.log.get().and_then(|log| log.partition(S::NAME, partition).ok());
+            let here = self.log.get().and_then(|log| log.partition(service, partition).ok());
             here.is_some_and(|here| here.leader_term().is_some())
         };
         let (Some(local), Some(log)) = (self.local_replica(partition).filter(|_| leads()), self.log.get()) else {
             return not_leader();
         };
-        if let Err(denied) = require_access(log, S::NAME, &call).await {
+
+        if let Err(denied) = require_access(log, service, &call).await {
             return refused(Refusal::new("not-allowed", denied.to_string()));
         }
         if let Some(What::PublicCommand(command)) = &call.what
-            && let Err(refusal) = require_public::<S>(command)
+            && let Err(refusal) = require_public(&*self.service, command)
         {
             return refused(refusal);
         }
@@ -45,15 +47,17 @@ impl<W: World, S: Service> ServiceHost<W, S> {
         if log.is_held() && Box::pin(log.confirm_held()).await.unwrap_or(true) {
             return pb::ServiceAnswer { outcome: Some(Outcome::Held(true)) };
         }
-        let Ok(permit) = local.1.clone().try_acquire_owned() else {
-            let why = format!("{}/{partition}: the queue of {MAX_WAITING_COMMANDS} commands is full", S::NAME);
+
+        let Ok(permit) = local.queue.clone().try_acquire_owned() else {
+            let why = format!("{service}/{partition}: the queue of {MAX_WAITING_COMMANDS} commands is full");
             return pb::ServiceAnswer { outcome: Some(Outcome::Busy(why)) };
         };
         let timeout = Duration::from_micros(call.time_limit);
         let (waiter, mut answer) = oneshot::channel();
-        if local.0.send(LeaderMessage::Command { call, waiter, permit }).is_err() {
+        if local.replica.send(LeaderMessage::Command { call, waiter, permit }).is_err() {
             return not_leader();
         }
+
         let began = W::now();
         let mut has_led = true;
         loop {
@@ -63,19 +67,19 @@ impl<W: World, S: Service> ServiceHost<W, S> {
                     if let Some(Outcome::Answered(answered)) = &mut answer.outcome
                         && let Some(own) = answered.answer.as_mut().and_then(|answer| answer.positions.last_mut())
                     {
-                        (own.topic, own.partition) = (S::NAME.into(), partition);
+                        (own.topic, own.partition) = (service.into(), partition);
                     }
                     answer
                 }
                 Err(_) if left <= LEADERSHIP_CHECK => {
-                    unknown_outcome(format!("{}/{partition} did not answer within {timeout:.1?}", S::NAME))
+                    unknown_outcome(format!("{service}/{partition} did not answer within {timeout:.1?}"))
                 }
                 // A leader that stops answers its callers soon. It gets the time until the next check for that.
                 Err(_) if has_led => {
                     has_led = leads();
                     continue;
                 }
-                _ => unknown_outcome(format!("{}/{partition} got another leader before it answered", S::NAME)),
+                _ => unknown_outcome(format!("{service}/{partition} got another leader before it answered")),
             };
         }
     }
@@ -93,14 +97,14 @@ async fn require_access<W: World>(log: &Log<W>, service: &str, call: &pb::Comman
     if principal.is_empty() { Ok(()) } else { Principal::require_again(log, principal, right).await }
 }
 
-fn require_public<S: Service>(command: &[u8]) -> Result<(), Refusal> {
-    match S::Command::from_stored(command) {
-        Ok(command) if S::is_public(&command) => Ok(()),
-        Ok(_) => Err(Refusal::new(
+fn require_public(service: &dyn AnyService, command: &[u8]) -> Result<(), Refusal> {
+    match service.is_public(command) {
+        Ok(true) => Ok(()),
+        Ok(false) => Err(Refusal::new(
             "not-allowed",
-            format!("{} does not take this command from clients: see its `is_public`", S::NAME),
+            format!("{} does not take this command from clients: see its `is_public`", service.info().name),
         )),
-        Err(why) => Err(Refusal::malformed(format!("not a command of {}: {why}", S::NAME))),
+        Err(Unreadable(why)) => Err(Refusal::malformed(why)),
     }
 }
 

@@ -1,15 +1,10 @@
 //! Answers queries from a replica on this node.
 use super::{
-    ServiceHost, events,
+    ServiceHost, events, find,
     response_size::{MAX_BYTES, take_fitting},
     unavailable,
 };
-use crate::{
-    index,
-    leader::LeaderMessage,
-    replica::{Replica, state::State},
-    service::{Service, encoded},
-};
+use crate::{leader::LeaderMessage, replica::Replica, service::state::State};
 use bytes::Bytes;
 use corduroy_log::{Consistency, Log, LogError, PartitionId, world::World};
 use corduroy_proto::runtime::{self as pb, query_call, service_answer::Outcome};
@@ -22,10 +17,10 @@ const MAX_LETTERS: usize = 1000;
 /// Maximum number of timers in an answer, which are the next ones due.
 const MAX_TIMERS: usize = 10_000;
 
-impl<W: World, S: Service> ServiceHost<W, S> {
+impl<W: World> ServiceHost<W> {
     /// Answers a query, once the replica on this node is as recent as the query requires. A replica that is still
     /// copying the log answers none.
-    pub(super) async fn execute_query(self: Arc<Self>, partition: u32, call: pb::QueryCall) -> pb::ServiceAnswer {
+    pub(crate) async fn execute_query(&self, partition: u32, call: pb::QueryCall) -> pb::ServiceAnswer {
         match self.find_answer(partition, call).await {
             Ok(answer) => pb::ServiceAnswer { outcome: Some(Outcome::Query(answer)) },
             Err(error) => unavailable(error.to_string()),
@@ -34,20 +29,22 @@ impl<W: World, S: Service> ServiceHost<W, S> {
 
     async fn find_answer(&self, partition: u32, call: pb::QueryCall) -> Result<pb::QueryAnswer, LogError> {
         let log = self.log.get().ok_or_else(|| LogError::Unavailable("this node is starting".into()))?;
-        // Get the replica first: if it is still current after waiting, it belongs to this partition.
+        // Get the replica first: if it is still open after waiting, it belongs to this partition.
         let local = self.local_replica(partition);
-        let here = log.partition(S::NAME, partition)?;
+        let here = log.partition(self.name(), partition)?;
+
         // The cluster map lists only complete replicas. One that has returned to this node may still count itself among
         // the voters, although its state is from before it left.
-        let (_, replicas) = log.leader_and_replicas(S::NAME, partition)?;
+        let (_, replicas) = log.leader_and_replicas(self.name(), partition)?;
         if !replicas.contains(&log.node()) {
             return Err(LogError::NotHosted { asked: log.node(), partition: here.name(), replicas });
         }
         // To be called after waiting, because the partition may have been closed or opened again meanwhile.
         let replica = || {
-            let current = local.as_ref().map(|local| &local.0).filter(|replica| self.is_current(replica));
+            let current = local.as_ref().map(|local| &local.replica).filter(|replica| !replica.is_closed());
             current.ok_or_else(|| LogError::Unavailable("no replica on this node".into()))
         };
+
         // Dead letters and timers can change without an event, so no offset tells whether a replica has the change.
         let changes_by_events = !matches!(
             call.what,
@@ -63,13 +60,14 @@ impl<W: World, S: Service> ServiceHost<W, S> {
             Some(query_call::Consistency::Session(offset)) if changes_by_events => Consistency::Session(offset),
             _ => Consistency::Linearizable,
         };
+
         match call.what {
             Some(query_call::What::Events(events)) => events::read_at(&here, &events.offsets, consistency).await,
             Some(query_call::What::Batches(call)) => events::read_batches(&here, call, consistency).await,
-            Some(query_call::What::Find(find)) => {
-                let limit = page_size(find.limit);
-                let entries = index::entries(&here, &find, limit, consistency).await?;
-                Ok(index::answer(replica()?, limit, &entries))
+            Some(query_call::What::Find(call)) => {
+                let limit = page_size(call.limit);
+                let entries = find::entries(&here, &call, limit, consistency).await?;
+                Ok(find::answer(replica()?, limit, &entries))
             }
             what => {
                 here.offsets(consistency).await?;
@@ -100,27 +98,27 @@ fn page_size(limit: u32) -> usize {
 }
 
 /// Answers a query from the applied state.
-fn answer_from_state<S: Service>(
-    replica: &Replica<S, LeaderMessage>,
-    what: Option<query_call::What>,
-) -> pb::QueryAnswer {
+fn answer_from_state(replica: &Replica<LeaderMessage>, what: Option<query_call::What>) -> pb::QueryAnswer {
     // Use a copy, which is cheap, so that no entry has to wait until the query is done.
     let state = replica.state();
-    let stored =
-        |(key, state): (String, S::State)| pb::StoredAggregate { key, state: encoded(&state).into(), removed: false };
+    let aggregate = |key: &str, row: Option<&[u8]>| {
+        let state = replica.service.aggregate(&state, key, row)?;
+        Some(pb::StoredAggregate { key: key.to_owned(), state, removed: false })
+    };
+
     let mut answer = pb::QueryAnswer { end: state.end(), time: state.time().0, ..pb::QueryAnswer::default() };
     match what {
         Some(query_call::What::Get(key)) => {
-            answer.aggregates = state.get(&key).map(|found| stored((key, found))).into_iter().collect();
+            answer.aggregates = Vec::from_iter(aggregate(&key, state.row(&key).as_deref()));
         }
         Some(query_call::What::Scan(scan)) => {
             let limit = page_size(scan.limit);
             let after = Some(scan.after.as_str()).filter(|after| !after.is_empty());
-            let mut found = state.scan(&scan.prefix, after).map(stored);
+            let mut found = state.rows(&scan.prefix, after).filter_map(|(key, row)| aggregate(&key, Some(&row)));
             answer.aggregates = take_fitting(&mut found, limit).0;
             answer.more = found.next().is_some();
         }
-        Some(query_call::What::Partition(_)) => answer.partition = encoded(state.partition()).into(),
+        Some(query_call::What::Partition(_)) => answer.partition = state.encoded_partition().into(),
         Some(query_call::What::Letters(_)) => {
             answer.letters = state.letters().take(MAX_LETTERS).map(without_payload).collect();
             answer.more = state.letters().nth(MAX_LETTERS).is_some();
@@ -165,7 +163,7 @@ fn without_payload(letter: &pb::DeadLetter) -> pb::DeadLetter {
 }
 
 /// The parked inputs by key. Only their number counts, so the inputs are empty.
-fn parked<S: Service>(state: &State<S>) -> Vec<pb::ParkedInputs> {
+fn parked(state: &State) -> Vec<pb::ParkedInputs> {
     let parked = |(key, inputs): (&str, &imbl::Vector<Arc<pb::Input>>)| pb::ParkedInputs {
         key: key.to_owned(),
         inputs: vec![pb::Input::default(); inputs.len()],

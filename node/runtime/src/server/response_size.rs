@@ -7,7 +7,7 @@ pub(super) const MAX_BYTES: usize = 4 << 20;
 
 /// Takes up to `limit` aggregates, but stops when the response is full. Takes at least one, if there is one. The
 /// boolean tells whether it was full. The others stay in `found`.
-pub(crate) fn take_fitting(
+pub(super) fn take_fitting(
     found: &mut impl Iterator<Item = StoredAggregate>,
     limit: usize,
 ) -> (Vec<StoredAggregate>, bool) {

@@ -1,6 +1,8 @@
 //! What a decision can do.
-use super::{Effect, EventPosition, Head, Origin, Place, Refusal, Service, Storable, effect, schedule};
-use crate::replica::state::State;
+use super::{
+    Effect, EventPosition, Head, Origin, Place, Refusal, Service, Storable, check_unchanged, checked, effect, schedule,
+    state::State,
+};
 use bytes::Bytes;
 use corduroy_log::Timestamp;
 use corduroy_proto::runtime as pb;
@@ -42,14 +44,26 @@ impl Ticket {
     }
 }
 
-type Later<S> = Box<dyn FnOnce(&Head<'_, S>) -> <S as super::Contract>::Reply + Send>;
+/// Computes and encodes a reply, from the state after the events of a decision.
+type Encode = Box<dyn FnOnce(&State, &Place) -> Vec<u8> + Send>;
 
 /// The answer to a command.
-pub(crate) enum Reply<S: Service> {
-    Now(S::Reply),
-    /// Computed from the state after the events of the decision.
-    Later(Later<S>),
-    No(Refusal),
+pub(crate) enum Reply {
+    Value(Encode),
+    Refusal(Refusal),
+}
+
+impl Reply {
+    /// A reply whose encoding panics if it cannot be stored.
+    pub(crate) fn of<S: Service>(reply: impl FnOnce(&Head<'_, S>) -> S::Reply + Send + 'static) -> Self {
+        Reply::Value(Box::new(move |state, place| {
+            let reply = reply(&Head::new(state, place));
+            if state.is_strict {
+                check_unchanged(&reply).unwrap_or_else(|why| panic!("{why}"));
+            }
+            checked(&reply)
+        }))
+    }
 }
 
 /// Why an input becomes a dead letter.
@@ -68,10 +82,10 @@ impl Fault {
     }
 }
 
-/// What a decision has produced. It has no effect until it is added to a command batch.
-pub(crate) struct Outcome<S: Service> {
-    pub events: Vec<(String, S::Event)>,
-    pub answers: Vec<(Ticket, Reply<S>)>,
+/// What a decision has produced beside events. It has no effect until it is added to a command batch.
+#[derive(Default)]
+pub(crate) struct Outcome {
+    pub answers: Vec<(Ticket, Reply)>,
     pub positions: Vec<pb::Position>,
     pub timers: Vec<pb::Timer>,
     pub cancelled: Vec<u64>,
@@ -85,25 +99,6 @@ pub(crate) struct Outcome<S: Service> {
     pub dead_letters: Vec<pb::DeadLetter>,
 }
 
-impl<S: Service> Default for Outcome<S> {
-    fn default() -> Self {
-        Outcome {
-            events: Vec::new(),
-            answers: Vec::new(),
-            positions: Vec::new(),
-            timers: Vec::new(),
-            cancelled: Vec::new(),
-            follows_from: None,
-            event_format: 0,
-            deferred: false,
-            ignored: false,
-            retry: None,
-            fault: None,
-            dead_letters: Vec::new(),
-        }
-    }
-}
-
 /// Collects the results of a decision: events, replies, timers and effects.
 ///
 /// They apply together, after `decide` has returned `Ok`. None of them applies if `decide` refuses, or calls
@@ -113,12 +108,14 @@ pub struct Decide<'a, S: Service> {
     pub(crate) now: Timestamp,
     pub(crate) random: &'a mut dyn FnMut() -> u64,
     pub(crate) ticket: Option<Ticket>,
-    pub(crate) state: &'a State<S>,
+    pub(crate) state: &'a State,
     pub(crate) key: &'a str,
     pub(crate) origin: Origin<'a>,
     /// Why a message of this decision cannot be stored.
     pub(crate) unstorable: Option<String>,
-    pub(crate) outcome: Outcome<S>,
+    /// Each with the key of its aggregate.
+    pub(crate) events: Vec<(String, S::Event)>,
+    pub(crate) outcome: Outcome,
 }
 
 impl<'a, S: Service> Decide<'a, S> {
@@ -181,12 +178,12 @@ impl<'a, S: Service> Decide<'a, S> {
         // The leader must apply the event as the other replicas will read it, without fields that are not stored.
         let event =
             if S::Event::IS_LOSSLESS { event } else { S::Event::from_stored(&self.store(&event)).unwrap_or(event) };
-        self.outcome.events.push((key, event));
+        self.events.push((key, event));
     }
 
     /// Encodes a message. If it cannot be stored, the decision is a fault.
     fn store(&mut self, message: &impl Storable) -> Bytes {
-        let unchanged = if self.state.is_strict { super::check_unchanged(message) } else { Ok(()) };
+        let unchanged = if self.state.is_strict { check_unchanged(message) } else { Ok(()) };
         unchanged
             .and_then(|()| message.to_stored_checked())
             .map_err(|why| self.unstorable = Some(why))
@@ -196,12 +193,12 @@ impl<'a, S: Service> Decide<'a, S> {
 
     /// Replies to the current command. Without this call, it gets [`Service::implicit_reply`].
     pub fn reply(&mut self, reply: S::Reply) {
-        self.answer(self.ticket, Reply::Now(reply));
+        self.reply_with(move |_| reply);
     }
 
     /// Replies to the current command, with a value that is computed from the state after the events of this decision.
     pub fn reply_with(&mut self, reply: impl FnOnce(&Head<'_, S>) -> S::Reply + Send + 'static) {
-        self.answer(self.ticket, Reply::Later(Box::new(reply)));
+        self.answer(self.ticket, Reply::of::<S>(reply));
     }
 
     /// Postpones the reply to the current command. Store the ticket in an event, and reply later with
@@ -214,15 +211,15 @@ impl<'a, S: Service> Decide<'a, S> {
     /// Replies to a command that was deferred, with a value that is computed from the state after the events of this
     /// decision.
     pub fn reply_to(&mut self, ticket: Ticket, reply: impl FnOnce(&Head<'_, S>) -> S::Reply + Send + 'static) {
-        self.answer(Some(ticket), Reply::Later(Box::new(reply)));
+        self.answer(Some(ticket), Reply::of::<S>(reply));
     }
 
     /// Refuses a command that was deferred.
     pub fn refuse_to(&mut self, ticket: Ticket, refusal: Refusal) {
-        self.answer(Some(ticket), Reply::No(refusal));
+        self.answer(Some(ticket), Reply::Refusal(refusal));
     }
 
-    fn answer(&mut self, ticket: Option<Ticket>, reply: Reply<S>) {
+    fn answer(&mut self, ticket: Option<Ticket>, reply: Reply) {
         self.outcome.answers.extend(ticket.map(|ticket| (ticket, reply)));
     }
 

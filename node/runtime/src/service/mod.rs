@@ -46,13 +46,16 @@
 //! messages, and no repairs after a crash.
 mod aggregate;
 mod decide;
+mod decision;
 mod effect;
+mod erased;
 mod index;
 mod json;
 mod page;
 mod refusal;
 mod schedule;
 mod sources;
+pub(crate) mod state;
 
 pub use self::{
     aggregate::Aggregate,
@@ -66,7 +69,9 @@ pub use self::{
 };
 pub(crate) use self::{
     decide::{Fault, Outcome, Reply},
+    decision::{Decision, DecisionContext, call_decide},
     effect::{AttemptResult, EffectFunction, EffectFunctions, hash_parts, with_causes},
+    erased::{AnyService, EncodedInput, ServiceInfo, erase},
     index::key_of_entry,
     page::{decode_answer, decode_error},
     schedule::{next_occurrence, set_schedules},
@@ -75,8 +80,8 @@ pub(crate) use self::{
 pub use corduroy_contract::{Contract, Raw, Storable, contract, protobuf};
 pub use corduroy_log::{Consistency, Timestamp};
 
-use crate::replica::state::State;
-use std::collections::BTreeMap;
+use self::state::State;
+use std::{collections::BTreeMap, marker::PhantomData};
 
 /// Encodes a value that has passed [`Storable::to_stored_checked`], here or on the leader.
 pub(crate) fn encoded(value: &impl Storable) -> Vec<u8> {
@@ -237,27 +242,32 @@ pub struct At {
 
 /// The leader state: the state of the partition after everything that this leader has decided, committed or not.
 pub struct Head<'a, S: Service> {
-    pub(crate) state: &'a State<S>,
-    pub(crate) place: &'a Place,
+    state: &'a State,
+    place: &'a Place,
+    service: PhantomData<fn() -> S>,
 }
 
-impl<S: Service> Head<'_, S> {
+impl<'a, S: Service> Head<'a, S> {
+    pub(crate) fn new(state: &'a State, place: &'a Place) -> Self {
+        Head { state, place, service: PhantomData }
+    }
+
     /// The state of an aggregate of this partition. `None` if it does not exist.
     #[track_caller]
     pub fn get(&self, key: &str) -> Option<S::State> {
         self.place.assert_has::<S>(key);
-        self.state.get(key)
+        self.state.get::<S>(key)
     }
 
     /// The state of the partition beside its aggregates.
     pub fn partition(&self) -> &S::Partition {
-        self.state.partition()
+        self.state.partition::<S>()
     }
 
     /// The aggregates whose keys start with `prefix`, ordered by key. Leaves out aggregates that exist only as part of
     /// a range ([`Service::seeded`]).
     pub fn scan(&self, prefix: &str) -> impl Iterator<Item = (String, S::State)> {
-        self.state.scan(prefix, None)
+        self.state.scan::<S>(prefix)
     }
 }
 

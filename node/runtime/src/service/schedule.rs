@@ -1,6 +1,5 @@
 //! Repeating timers. Only the leader reads a schedule: it writes each next time to the log as a new timer.
-use super::{Place, Service, Sources, encoded};
-use crate::replica::state::State;
+use super::{Place, Service, Sources, encoded, state::State};
 use corduroy_log::Timestamp;
 use corduroy_proto::runtime::{self as pb, step::Cause};
 
@@ -53,7 +52,7 @@ pub(crate) fn next_occurrence(timer: &pb::Timer, now: Timestamp) -> Result<Optio
 /// it has them already.
 pub(crate) fn set_schedules<S: Service>(
     sources: &Sources<S>,
-    state: &State<S>,
+    state: &State,
     place: &Place,
     now: Timestamp,
 ) -> Option<pb::Step> {

@@ -1,11 +1,11 @@
 //! Unit tests for the rules of a service, in the style of *given, when, then*.
-use crate::service::{
-    Contract, Effect, EventPosition, Head, Input, Origin, Place, Refusal, Reply, Service, Sources, Storable, Ticket,
-    Unreadable, check_unchanged, checked, next_occurrence, partition_of, set_schedules,
-};
 use crate::{
-    leader::executor::{Decision, call_decide, retry_timer},
-    replica::state::State,
+    leader::executor::retry_timer,
+    service::{
+        Contract, Decision, DecisionContext, Effect, EventPosition, Head, Input, Origin, Place, Refusal, Reply,
+        Service, Sources, Storable, Ticket, Unreadable, call_decide, check_unchanged, checked, next_occurrence,
+        partition_of, set_schedules, state::State, text_key,
+    },
 };
 use corduroy_log::{NewRecord, Timestamp};
 use corduroy_proto::runtime::{self as pb, step::Cause};
@@ -21,7 +21,7 @@ pub struct Rules<S: Service> {
     place: Place,
     /// Whether [`Rules::at`] has chosen the partition.
     is_placed: bool,
-    state: State<S>,
+    state: State,
     now: Timestamp,
     random: u64,
     commands: u64,
@@ -54,7 +54,7 @@ impl<S: Service> Rules<S> {
             service,
             place,
             is_placed: false,
-            state: State::default().strict(),
+            state: State::new::<S>().strict(),
             now: Timestamp(1_000_000),
             random: 1,
             commands: 0,
@@ -81,7 +81,7 @@ impl<S: Service> Rules<S> {
     /// Applies events to an aggregate.
     pub fn given(mut self, key: &str, events: &[S::Event]) -> Self {
         self.state.set_time(self.now);
-        events.iter().for_each(|event| self.state.apply_new_event(key, &as_stored(event)));
+        events.iter().for_each(|event| self.state.apply_new_event::<S>(key, &as_stored(event)));
         self
     }
 
@@ -152,7 +152,7 @@ impl<S: Service> Rules<S> {
             let command = timer.command.clone();
             let tries = timer.tries;
             let input = pb::Input { key, command, tries, ..pb::Input::default() };
-            if S::PARKS && self.state.is_blocked(&input.key) {
+            if self.state.must_park(&input.key) {
                 let cause = Some(Cause::Timer(timer.id));
                 self.state.apply_step(&pb::Step { cause, parks: Some(input.into()), ..pb::Step::default() });
             } else {
@@ -186,17 +186,17 @@ impl<S: Service> Rules<S> {
 
     /// The state of an aggregate.
     pub fn state(&self, key: &str) -> Option<S::State> {
-        self.state.get(key)
+        self.state.get::<S>(key)
     }
 
     /// All aggregates that have events of their own.
     pub fn states(&self) -> Vec<(String, S::State)> {
-        self.state.scan("", None).collect()
+        self.state.scan::<S>("").collect()
     }
 
     /// The state of the partition beside its aggregates.
     pub fn partition(&self) -> &S::Partition {
-        self.state.partition()
+        self.state.partition::<S>()
     }
 
     /// Number of timers that are set.
@@ -211,7 +211,7 @@ impl<S: Service> Rules<S> {
 
     /// Encodes the state as a checkpoint and decodes it again.
     pub fn restored(mut self) -> Self {
-        self.state = State::decode(&self.state.encode(), None).expect("encoded above").strict();
+        self.state = State::decode::<S>(&self.state.encode(), None).expect("encoded above").strict();
         self
     }
 
@@ -238,26 +238,25 @@ impl<S: Service> Rules<S> {
             place.partitions = S::PARTITIONS;
             place.partition = partition_of(key, S::PARTITIONS);
         }
-        let decided = call_decide(&self.service, &self.state, &place, self.now, &mut draw, ticket, input);
-        let Decision { mut outcome, refusal, unstorable } = decided;
+        let context = DecisionContext { state: &self.state, place: &place, now: self.now, random: &mut draw, ticket };
+        let Decision { events, mut outcome, refusal, unstorable } = call_decide(&self.service, context, input);
         if let Some(why) = unstorable {
             panic!("{why}");
         }
         self.state.set_time(self.now);
-        for (key, event) in &outcome.events {
-            self.state.apply_new_event(key, event);
-        }
-        let head = Head { state: &self.state, place: &place };
+        events.apply_to(&mut self.state);
+
         if refusal.is_none() && outcome.fault.is_none() && !outcome.deferred {
             // After an explicit reply, which is found first.
-            outcome.answers.extend(ticket.zip(S::implicit_reply(&head, key).map(Reply::Now)));
+            let implicit = S::implicit_reply(&Head::new(&self.state, &place), key);
+            outcome.answers.extend(ticket.zip(implicit.map(|reply| Reply::of::<S>(|_| reply))));
         }
         let answer = |reply| match reply {
-            Reply::Now(reply) => Ok(as_stored(&reply)),
-            Reply::Later(reply) => Ok(as_stored(&reply(&head))),
-            Reply::No(refusal) => Err(refusal),
+            Reply::Value(encode) => Ok(decoded(&encode(&self.state, &place))),
+            Reply::Refusal(refusal) => Err(refusal),
         };
         let answers = outcome.answers.into_iter().map(|(ticket, reply)| (ticket, answer(reply))).collect();
+
         let mut timers = outcome.timers;
         if let Some(after) = outcome.retry {
             let source = match origin {
@@ -272,10 +271,15 @@ impl<S: Service> Rules<S> {
         let step =
             pb::Step { timers, cancelled: outcome.cancelled, dead_letters: dead_letters.clone(), ..step.clone() };
         self.state.apply_step(&step);
+
         Then {
             ticket: ticket.unwrap_or(Ticket([0; 16])),
             refusal,
-            events: outcome.events,
+            events: events
+                .to_records()
+                .iter()
+                .map(|event| (text_key(event).to_owned(), decoded(&event.value)))
+                .collect(),
             effects: step.timers,
             answers,
             positions: outcome.positions,
@@ -291,7 +295,11 @@ impl<S: Service> Rules<S> {
 /// A value as it is read from the log.
 fn as_stored<T: Storable>(value: &T) -> T {
     check_unchanged(value).unwrap_or_else(|why| panic!("{why}"));
-    T::from_stored(&checked(value)).expect("it was checked")
+    decoded(&checked(value))
+}
+
+fn decoded<T: Storable>(stored: &[u8]) -> T {
+    T::from_stored(stored).expect("it was checked")
 }
 
 impl<S: Service> Then<S> {

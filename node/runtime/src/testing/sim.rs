@@ -5,7 +5,7 @@ use crate::{
     config::{ServiceConfig, StateLimits},
     groups::Groups,
     registry::Registry,
-    server::AnyHost,
+    server::ServiceHost,
     service::{Contract, Ticket},
 };
 use corduroy_log::{
@@ -265,7 +265,7 @@ impl SimServices {
 
     async fn start_services(&self, node: NodeId, log: Log<SimWorld>) {
         let registry = self.registry(node).expect("created when the node started");
-        let started = self.cluster.sim().spawn_on(node, async move { registry.start(&log) });
+        let started = self.cluster.sim().spawn_on(node, async move { Services::new(&registry).start(&log) });
         drop(started.await);
     }
 
@@ -444,7 +444,7 @@ impl SimServices {
     /// The commands that each partition on a node remembers, to recognize repetitions.
     pub fn stored_commands(&self, node: NodeId) -> BTreeMap<PartitionKey, super::StoredCommands> {
         let Some(registry) = self.registry(node) else { return BTreeMap::new() };
-        let of = |host: &Arc<dyn AnyHost<SimWorld>>| {
+        let of = |host: &Arc<ServiceHost<SimWorld>>| {
             let name = host.name();
             host.stored_commands().into_iter().map(move |(partition, commands)| ((name, partition), commands))
         };

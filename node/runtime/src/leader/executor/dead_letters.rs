@@ -1,7 +1,7 @@
 //! Dead letters: inputs that cannot be executed. Later inputs of the same key wait behind them, which is called
 //! *parked* (R58). Commands of an event are also parked if their command batch has no more room.
 use super::{Executor, StepResult, routing::route};
-use crate::service::{Refusal, Service, Ticket};
+use crate::service::{Refusal, Ticket};
 use corduroy_log::Timestamp;
 use corduroy_proto::runtime::{self as pb, answer, step::Cause};
 use prost::Message as _;
@@ -31,7 +31,7 @@ pub(super) fn shortened(mut error: String) -> String {
     error
 }
 
-impl<S: Service> Executor<S> {
+impl Executor {
     /// Executes the first parked input that need not wait for a dead letter. `None`: there is none.
     pub(crate) fn execute_unblocked(&mut self) -> Option<StepResult> {
         let input = self.state.next_unblocked()?;
@@ -89,9 +89,9 @@ impl<S: Service> Executor<S> {
         }
     }
 
-    /// Executes an input, or parks it if its key has dead letters and the service wants order ([`Service::PARKS`]).
+    /// Executes an input, or parks it if its key has dead letters and the service wants order ([`Service::PARKS`](crate::service::Service::PARKS)).
     pub(crate) fn execute_or_park(&mut self, cause: Cause, input: pb::Input) -> StepResult {
-        if S::PARKS && self.state.is_blocked(&input.key) {
+        if self.state.must_park(&input.key) {
             self.park(cause, input);
             return StepResult::Added;
         }
@@ -120,7 +120,7 @@ impl<S: Service> Executor<S> {
         }
         let Some(event) = &input.event else { return self.execute(cause, input, ticket, letter) };
         let source = input.source.clone().unwrap_or_default();
-        match route(&self.sources, &self.place, self.limits.1, &source, event) {
+        match route(&*self.service, &self.place, self.input_limit, &source, event) {
             Ok(commands) => {
                 // The first command takes the event's place. The others wait if their keys are blocked.
                 let mut inputs = commands.inputs.into_iter();
@@ -177,15 +177,19 @@ impl<S: Service> Executor<S> {
             true => "the service failed".to_owned(),
             false => format!("the service failed: {error}"),
         };
-        if is_of_client && input.encoded_len() as u64 > super::largest_input(self.limits.1) {
-            tracing::error!(service = S::NAME, error, "a command has failed, and is too large for a dead letter");
+        if is_of_client && input.encoded_len() as u64 > super::largest_input(self.input_limit) {
+            tracing::error!(
+                service = self.service.info().name,
+                error,
+                "a command has failed, and is too large for a dead letter"
+            );
             let why = format!("{failed}. The request is too large to be stored as a dead letter");
             self.answer_only(cause, ticket, Err(Refusal::new("fault", why)));
             return;
         }
         let id = before.map_or(0, |letter| letter.id);
         let number = if id == 0 { self.state.next_letter() } else { id };
-        let name = format!("{}-{}-{number}", S::NAME, self.place.partition);
+        let name = format!("{}-{}-{number}", self.service.info().name, self.place.partition);
         let refusal = Refusal::new("fault", format!("{failed}. The request is stored as dead letter {name}"))
             .text("deadLetterId", name);
         let answers = ticket.map(|id| pb::Answer {

@@ -1,7 +1,7 @@
 //! Turns the event of a source into inputs. That needs no state, so the reader of the source does it, beside the leader loop.
 use super::{Executor, STEP_BYTES, largest_input};
 use crate::{
-    service::{Place, Service, Sources, Storable as _, text_key},
+    service::{AnyService, Place, text_key},
     telemetry::trace::TraceContext,
 };
 use corduroy_log::{NewRecord, Record, world::panic_message};
@@ -33,14 +33,14 @@ pub(super) struct Commands {
     can_wait: bool,
 }
 
-impl<S: Service> Executor<S> {
+impl Executor {
     pub(crate) fn router(&self) -> Router {
-        let sources = self.sources.clone();
+        let service = self.service.clone();
         let place = self.place.clone();
-        let quarter = self.limits.1;
+        let quarter = self.input_limit;
         Arc::new(move |source, record: Record| {
             let record = NewRecord::from(record);
-            match route(&sources, &place, quarter, &source, &record) {
+            match route(&*service, &place, quarter, &source, &record) {
                 Ok(Commands { inputs, bytes, can_wait }) => RoutedEvent { source, inputs: Ok(inputs), bytes, can_wait },
                 Err(why) => {
                     let key = text_key(&record).to_owned();
@@ -63,21 +63,21 @@ fn size_of_input(input: &pb::Input) -> usize {
 }
 
 /// Calls the function of a source. `quarter`: of a log entry. The error says why the event cannot be routed.
-pub(super) fn route<S: Service>(
-    sources: &Sources<S>,
+pub(super) fn route(
+    service: &dyn AnyService,
     place: &Place,
     quarter: u64,
     source: &pb::SourceCause,
     record: &NewRecord,
 ) -> Result<Commands, String> {
-    let routes = match catch_unwind(AssertUnwindSafe(|| sources.route(place, source, record))) {
+    let routes = match catch_unwind(AssertUnwindSafe(|| service.route(place, source, record))) {
         Ok(routes) => routes.map_err(|unreadable| unreadable.0)?,
         Err(panic) => return Err(format!("a rule panicked: {}", panic_message(&*panic))),
     };
+
     let trace = TraceContext::of_record(&record.headers).map(TraceContext::to_stored).unwrap_or_default();
     let mut inputs = Vec::with_capacity(routes.commands.len());
     for (key, command) in routes.commands {
-        let command = command.to_stored_checked()?.into();
         inputs.push(pb::Input {
             key,
             command,
@@ -86,6 +86,7 @@ pub(super) fn route<S: Service>(
             ..pb::Input::default()
         });
     }
+
     let bytes = inputs.iter().map(size_of_input).sum();
     let limit = if inputs.len() == 1 { largest_input(quarter) } else { quarter };
     if bytes as u64 > limit {

@@ -1,6 +1,8 @@
 //! Dead letters, poison inputs, and their retries.
 use super::*;
-use crate::service::{At, Decide, NewDeadLetter, Refusal, Sources, checked, contract, partition_of};
+use crate::service::{
+    At, Decide, Head, Input, NewDeadLetter, Refusal, Service, Sources, checked, contract, erase, partition_of,
+};
 use corduroy_log::Record;
 
 /// Adds numbers. Panics when it applies a 13.
@@ -33,9 +35,9 @@ impl Service for Sums {
 }
 
 /// An executor with an empty state, for a service with one partition.
-fn executor_of<S: Service>(service: S) -> Executor<S> {
+fn executor_of<S: Service>(service: S) -> Executor {
     let place = Place { partition: 0, partitions: 1, ..Place::default() };
-    Executor::new(Arc::new(service), place, State::default(), &Limits::default(), || 0)
+    Executor::new(erase(Arc::new(service)), place, &Limits::default(), || 0)
 }
 
 fn record(offset: u64, number: u64) -> Record {
@@ -59,10 +61,10 @@ fn poison_inputs_become_dead_letters_and_others_take_effect() {
         }
         lost += 1;
         assert!(lost < 10, "the same draft is lost every time");
-        executor.replace_state(State::default());
+        executor.clear();
     }
     let state = executor.state();
-    let sums = ["first", "second-0", "second-1", "second-2", "second-3", "third"].map(|key| state.get(key));
+    let sums = ["first", "second-0", "second-1", "second-2", "second-3", "third"].map(|key| state.get::<Sums>(key));
     assert_eq!(sums, [Some(4), Some(2), None, Some(5), None, Some(12)]);
     let letters: Vec<_> = state.letters().filter_map(|letter| Some(letter.input.as_ref()?.key.as_str())).collect();
     assert_eq!(letters, ["second-1", "second-3"]);
@@ -73,7 +75,7 @@ fn poison_inputs_become_dead_letters_and_others_take_effect() {
 const HOUR: u64 = 3_600_000_000;
 
 /// Executes an event with this log time at `now`, as a batch of its own.
-fn execute_at(executor: &mut Executor<Sums>, now: u64, time: u64, event: &Record) {
+fn execute_at(executor: &mut Executor, now: u64, time: u64, event: &Record) {
     executor.set_time(Timestamp(now));
     let source = pb::SourceCause { topic: "peer".into(), partition: 0, offset: event.offset, time };
     assert_eq!(executor.execute_event(&source, event), StepResult::Added);
@@ -85,33 +87,37 @@ fn expired_event_becomes_a_dead_letter_that_can_be_redriven() {
     let mut executor = executor_of(Sums).max_age(Some(Duration::from_micros(HOUR)));
     let now = 10 * HOUR;
     execute_at(&mut executor, now, now - HOUR, &record(0, 2));
-    assert_eq!((executor.state().get("second-0"), executor.state().letters().count()), (Some(2), 0), "just in time");
+    assert_eq!(
+        (executor.state().get::<Sums>("second-0"), executor.state().letters().count()),
+        (Some(2), 0),
+        "just in time"
+    );
     execute_at(&mut executor, now, now - HOUR - 1, &record(1, 5));
     let letters: Vec<_> = executor.state().letters().cloned().collect();
     let about: Vec<_> = letters.iter().map(|letter| (letter.reason.as_str(), letter.first)).collect();
     assert_eq!(about, [("expired", now); 3], "each of its commands");
-    assert_eq!(executor.state().get("second-1"), None);
+    assert_eq!(executor.state().get::<Sums>("second-1"), None);
 
     // A younger event of the same key waits behind it. Its own age counts when it is executed.
     execute_at(&mut executor, now, now, &record(2, 7));
     let parked: Vec<_> = executor.state().parked().map(|(key, inputs)| (key, inputs.len())).collect();
-    assert_eq!((parked, executor.state().get("second-2")), (vec![("first", 1), ("third", 1)], Some(7)));
+    assert_eq!((parked, executor.state().get::<Sums>("second-2")), (vec![("first", 1), ("third", 1)], Some(7)));
     let cause = |id: u8| pb::CommandCause { id: Ticket([id; 16]).to_bytes(), ..pb::CommandCause::default() };
     executor.set_time(Timestamp(now + HOUR / 2));
     for letter in &letters {
         assert_eq!(executor.redrive(cause(letter.id as u8), letter.id), StepResult::Added);
     }
-    let sums = ["first", "second-1", "third"].map(|key| executor.state().get(key));
+    let sums = ["first", "second-1", "third"].map(|key| executor.state().get::<Sums>(key));
     assert_eq!((sums, executor.state().letters().count()), ([Some(2), Some(5), Some(6)], 0), "no maximum age");
     executor.seal(BTreeMap::new());
     executor.set_time(Timestamp(now + HOUR / 2));
     assert_eq!(executor.execute_unblocked(), Some(StepResult::Added));
     executor.seal(BTreeMap::new());
-    assert_eq!(executor.state().get("first"), Some(3));
+    assert_eq!(executor.state().get::<Sums>("first"), Some(3));
     executor.set_time(Timestamp(now + HOUR + 1));
     assert_eq!(executor.execute_unblocked(), Some(StepResult::Added));
     let last: Vec<_> = executor.state().letters().map(|letter| letter.reason.as_str()).collect();
-    assert_eq!((executor.state().get("third"), last), (Some(6), vec!["expired"]));
+    assert_eq!((executor.state().get::<Sums>("third"), last), (Some(6), vec!["expired"]));
 }
 
 /// Adds numbers in any order, and fails for 13.
@@ -151,7 +157,7 @@ fn dead_letter_blocks_no_inputs_of_an_unordered_service() {
         assert_eq!(executor.execute_event(&source, &event), StepResult::Added);
     }
     let state = executor.state();
-    assert_eq!((state.get("sum"), state.letters().count(), state.parked().count()), (Some(8), 2, 0));
+    assert_eq!((state.get::<Unordered>("sum"), state.letters().count(), state.parked().count()), (Some(8), 2, 0));
     assert!(state.is_blocked("sum"), "the key still has dead letters");
     assert_eq!(executor.execute_unblocked(), None);
 }
@@ -231,7 +237,7 @@ fn dead_letter_is_retried_after_each_delay_and_then_waits() {
     for (redriven, due) in [(0, 2 * HOUR), (1, 4 * HOUR)] {
         executor.seal(BTreeMap::new());
         // The next leader restores the retries from the state.
-        let state = State::<Unordered>::decode(&executor.state().encode(), None).expect("a valid state");
+        let state = State::decode::<Unordered>(&executor.state().encode(), None).expect("a valid state");
         assert_eq!(state.next_due(), Some(due));
         executor.replace_state(state);
         assert_eq!(executor.state().letters().map(|letter| letter.redriven).collect::<Vec<_>>(), [redriven]);
@@ -272,7 +278,7 @@ fn answer_too_large_for_a_batch_is_a_fault() {
     let (cause, large) = command(1, limits.batch_bytes);
     executor.set_time(Timestamp(1));
     assert_eq!(executor.execute_command(cause.clone(), &large), StepResult::Poison, "the draft is lost");
-    executor.replace_state(State::default());
+    executor.clear();
     executor.set_time(Timestamp(1));
     assert_eq!(executor.execute_command(cause, &large), StepResult::Added);
     let (cause, small) = command(2, 5);
@@ -332,13 +338,13 @@ fn client(id: u8) -> pb::CommandCause {
     pb::CommandCause { id: Ticket([id; 16]).to_bytes(), key: "key".into(), ..pb::CommandCause::default() }
 }
 
-fn deliver<S: Service>(executor: &mut Executor<S>, record: &Record) {
+fn deliver(executor: &mut Executor, record: &Record) {
     let source = pb::SourceCause { topic: "peer".into(), offset: record.offset, ..pb::SourceCause::default() };
     assert_eq!(executor.execute_event(&source, record), StepResult::Added);
 }
 
 /// Stores an input as a dead letter without executing it.
-fn store(executor: &mut Executor<Picky>, input: pb::Input) {
+fn store(executor: &mut Executor, input: pb::Input) {
     let input = pb::Input { key: "key".into(), ..input };
     executor.add_dead_letter(Cause::Source(pb::SourceCause::default()), input, "expired", String::new(), None);
 }
@@ -348,7 +354,7 @@ fn encoded(command: u64) -> Bytes {
 }
 
 /// Executes a command.
-type Delivery = fn(&mut Executor<Picky>, u64);
+type Delivery = fn(&mut Executor, u64);
 
 /// All ways in which a command reaches `decide` without a client that waits for its reply.
 const WITHOUT_CLIENT: [(&str, Delivery); 6] = [
@@ -387,7 +393,7 @@ fn dead_letters_after(delivery: Delivery, command: u64) -> Vec<String> {
     while let Some(timer) = executor.state().due_timer(Timestamp(1)) {
         executor.execute_timer(&timer);
     }
-    assert_eq!(executor.state().get("key"), None, "the event of the decision is discarded");
+    assert_eq!(executor.state().get::<Picky>("key"), None, "the event of the decision is discarded");
     executor.state().letters().map(|letter| format!("{}: {}", letter.reason, letter.error)).collect()
 }
 
@@ -419,7 +425,7 @@ fn client_gets_its_refusal_without_a_dead_letter() {
     let answers = executor.draft.steps.iter().flat_map(|step| &step.answers);
     let is_refusal = |answer: &pb::Answer| matches!(answer.outcome, Some(answer::Outcome::Refusal(_)));
     assert_eq!(answers.map(is_refusal).collect::<Vec<_>>(), [true, true, false]);
-    assert_eq!((executor.state().letters().count(), executor.state().get("key")), (0, None));
+    assert_eq!((executor.state().letters().count(), executor.state().get::<Picky>("key")), (0, None));
 }
 
 /// Routes each event to one partition. `None`: it cannot read events.
@@ -457,10 +463,14 @@ fn unreadable_event_reaches_any_partition_after_a_redrive() {
             let mut executor = executor_of(Forwarding(None));
             executor.place = Place { partition, partitions: 2, ..Place::default() };
             deliver(&mut executor, &event);
-            executor.sources = Arc::new(Sources::of(&Forwarding(Some(partition))));
+            executor.service = erase(Arc::new(Forwarding(Some(partition))));
             executor.redrive(client(1), 1);
             let state = executor.state();
-            assert_eq!((state.get("routed"), state.letters().count()), (Some(7), 0), "{partition}: {event:?}");
+            assert_eq!(
+                (state.get::<Forwarding>("routed"), state.letters().count()),
+                (Some(7), 0),
+                "{partition}: {event:?}"
+            );
         }
     }
 }
@@ -523,10 +533,9 @@ fn key_of_another_partition_is_a_fault_that_only_operators_see() {
     let place = Place { partition: partition_of("key", 2), partitions: 2, ..Place::default() };
     for ((name, key_use), is_own) in uses.into_iter().flat_map(|key_use| [(key_use, true), (key_use, false)]) {
         let key = ('a'..='z').map(String::from).find(|key| place.has(key) == is_own).expect("both have keys");
-        let mut executor =
-            Executor::new(Arc::new(Transfers(key_use)), place.clone(), State::default(), &Limits::default(), || 0);
+        let mut executor = Executor::new(erase(Arc::new(Transfers(key_use))), place.clone(), &Limits::default(), || 0);
         while executor.execute_command(client(1), &checked(&key).into()) == StepResult::Poison {
-            executor.replace_state(State::default());
+            executor.clear();
         }
         let (batch, _) = executor.seal(BTreeMap::new());
         assert_eq!(batch.events.is_empty(), !is_own, "{name}");

@@ -4,9 +4,9 @@
 //!
 //! **Invariant**: frozen rows are in no table and in no checkpoint until `table_written`. Until then every checkpoint writes a new table.
 use super::{COMMAND_BYTES, PastCommand};
-use crate::{
-    replica::aggregates::{OTHER_ROWS, OtherRows, merge},
-    service::Ticket,
+use crate::service::{
+    Ticket,
+    state::aggregates::{OTHER_ROWS, OtherRows, merge},
 };
 use bytes::{Buf as _, BufMut as _, Bytes};
 use corduroy_log::Table;

@@ -3,7 +3,7 @@ use super::number;
 use crate::{
     leader::executor::{Executor, StepResult},
     replica::{Replica, ReplicaMachine},
-    service::{At, Decide, Head, Input, Place, Refusal, Service, Sources, Ticket, contract, protobuf},
+    service::{At, Decide, Head, Input, Place, Refusal, Service, Sources, Ticket, contract, erase, protobuf},
 };
 use arbitrary::Unstructured;
 use corduroy_log::{
@@ -118,9 +118,9 @@ impl Service for FuzzService {
 /// A leader, a replica that applies its batches, and the rest of the fuzzer's input.
 struct Harness<'a, 'b> {
     input: &'a mut Unstructured<'b>,
-    leader: Executor<FuzzService>,
-    replica: Arc<Replica<FuzzService, ()>>,
-    machine: ReplicaMachine<FuzzService, ()>,
+    leader: Executor,
+    replica: Arc<Replica<()>>,
+    machine: ReplicaMachine<()>,
     now: u64,
     /// Number of commands so far. Gives each its id.
     commands: u64,
@@ -136,7 +136,7 @@ struct Harness<'a, 'b> {
 pub fn decide(data: &[u8]) {
     quietly(|| {
         let mut input = Unstructured::new(data);
-        let replica = Arc::new(Replica::new(0, 0));
+        let replica = Arc::new(Replica::new(erase(Arc::new(FuzzService)), 0, 0));
         let place = Place { partition: 0, partitions: 1, ..Place::default() };
         let limits = Limits { record_bytes: 256, batch_bytes: 4096, ..Limits::default() };
         let max_age = (number(&mut input, 2) == 1).then_some(Duration::from_secs(5));
@@ -145,7 +145,7 @@ pub fn decide(data: &[u8]) {
             drawn += 1;
             drawn
         };
-        let leader = Executor::new(Arc::new(FuzzService), place, replica.state(), &limits, draw).max_age(max_age);
+        let leader = Executor::new(replica.service.clone(), place, &limits, draw).max_age(max_age);
         let machine = ReplicaMachine::new(replica.clone(), Arc::new(|conflict| panic!("{conflict:?}")), ());
         let now = 10_000_000;
         let commands = 0;
@@ -186,8 +186,8 @@ impl Harness<'_, '_> {
         let state = self.replica.state();
         let head = self.leader.state();
         assert_eq!((state.hash(), state.end()), (head.hash(), head.end()), "replica and leader differ");
-        let sum: u64 = state.scan("", None).map(|(_, state)| state.sum).sum();
-        assert_eq!(sum, state.partition().sum, "an input was applied in part");
+        let sum: u64 = state.scan::<FuzzService>("").map(|(_, state)| state.sum).sum();
+        assert_eq!(sum, state.partition::<FuzzService>().sum, "an input was applied in part");
         for (key, inputs) in state.parked() {
             assert!(!inputs.is_empty() && state.is_blocked(key));
         }

@@ -2,8 +2,7 @@
 use super::plan::{EffectFault, SentCommand};
 use crate::{
     Registry,
-    replica::state::State,
-    service::{Content, Contract, Refusal, Service, Storable, Ticket},
+    service::{Content, Contract, Refusal, Service, Storable, Ticket, state::State},
 };
 use corduroy_log::{CommittedEntry, Record, Timestamp, testing::Sim as World, world::Clock as _};
 use corduroy_proto::runtime::{self as pb, answer, step::Cause};
@@ -225,7 +224,7 @@ fn event_of<C: Contract>(record: &Record) -> C::Event {
 impl<O> End<O> {
     /// The states of all aggregates of a service, by key.
     pub fn states<S: Service>(&self) -> BTreeMap<String, S::State> {
-        self.replay::<S>(|_, _| {}).values().flat_map(|state| state.scan("", None)).collect()
+        self.replay::<S>(|_, _| {}).values().flat_map(|state| state.scan::<S>("")).collect()
     }
 
     /// All events of a service with the keys of their aggregates, in order.
@@ -247,20 +246,20 @@ impl<O> End<O> {
     }
 
     /// Applies all events. `visit` gets each aggregate that a decision has changed.
-    pub(super) fn replay<S: Service>(&self, visit: impl Fn(&str, &S::State)) -> BTreeMap<u32, State<S>> {
+    pub(super) fn replay<S: Service>(&self, visit: impl Fn(&str, &S::State)) -> BTreeMap<u32, State> {
         self.require(S::NAME);
-        let mut partitions: BTreeMap<u32, State<S>> = BTreeMap::new();
+        let mut partitions: BTreeMap<u32, State> = BTreeMap::new();
         for decision in self.decisions.iter().filter(|decision| decision.service == S::NAME) {
-            let state = partitions.entry(decision.partition).or_insert_with(|| State::default().strict());
+            let state = partitions.entry(decision.partition).or_insert_with(|| State::new::<S>().strict());
             let mut changed = Vec::new();
             for record in &decision.events {
                 let key = key_of(record);
                 let event = event_of::<S>(record);
                 state.set_time(record.time);
-                state.apply_new_event(&key, &event);
+                state.apply_new_event::<S>(&key, &event);
                 changed.extend(S::concerns(&key, &event).into_iter().map(str::to_owned));
             }
-            changed.iter().for_each(|key| state.get(key).iter().for_each(|state| visit(key, state)));
+            changed.iter().for_each(|key| state.get::<S>(key).iter().for_each(|state| visit(key, state)));
         }
         partitions
     }

@@ -73,7 +73,7 @@ impl Plan {
         };
         let actions = write("workload", workloads);
         let targets: Vec<_> =
-            program.hosts().flat_map(|host| (0..host.partitions()).map(|at| (host.name(), at))).collect();
+            program.hosts().flat_map(|host| (0..host.partitions).map(|at| (host.name(), at))).collect();
         assert!(!targets.is_empty(), "the program has no service");
 
         let mut rng = SeededRng::named(seed, "faults");

@@ -3,33 +3,41 @@
 //! If events were deleted, each replica migrates its own base, and applies the log after it. Their bases are at different
 //! entries, so the results may differ. The leader then copies its state into the log, part by part between commands. An
 //! aggregate depends only on its own events and on the state of the partition, so a part that was copied stays equal.
-use super::State;
-use crate::service::{Service, Storable, encoded};
+use super::{State, aggregates::Aggregates};
+use crate::service::{Service, Storable};
 use corduroy_log::Table;
 use corduroy_proto::runtime::{self as pb, Lineage};
 use prost::Message as _;
 
-impl<S: Service> State<S> {
+impl State {
     /// Restores a state of an earlier version. Its aggregates are in memory until the next checkpoint.
-    pub(crate) fn migrate(stored: &pb::ServiceState, table: Option<Table>, version: u32) -> Result<Self, String> {
+    pub(crate) fn migrate<S: Service>(
+        stored: &pb::ServiceState,
+        table: Option<Table>,
+        version: u32,
+    ) -> Result<Self, String> {
         let has_events = stored.end > 0;
         let partition = has_events.then(|| S::migrate_partition(version, &stored.partition)).transpose();
         let partition = partition.map_err(|why| format!("state of the partition: {why}"))?.unwrap_or_default();
         partition.to_stored_checked()?;
-        let mut state = Self::with_stored_rows(stored, table, partition).map_err(|error| error.0)?;
-        for (key, row) in std::mem::take(&mut state.aggregates).walk("") {
+
+        let mut state = State::of::<S>(partition).with_stored_rows(stored, table).map_err(|error| error.0)?;
+        let rows = state.rows("", None);
+        state.aggregates = Aggregates::default();
+        for (key, row) in rows {
             let migrated = S::migrate(version, &row).and_then(|state| state.to_stored_checked());
             state.aggregates.replace(&key, None, Some(migrated.map_err(|why| format!("aggregate {key:?}: {why}"))?));
         }
+
         state.lineage = if has_events { Lineage::Migrated } else { Lineage::Exact };
         Ok(state)
     }
 
     /// Checks that this build would store the same bytes for each value.
-    pub(crate) fn check_types(stored: &pb::ServiceState, table: Option<Table>) -> Result<(), String> {
+    pub(crate) fn check_types<S: Service>(stored: &pb::ServiceState, table: Option<Table>) -> Result<(), String> {
         check_type::<S::Partition>(&stored.partition).map_err(|why| format!("state of the partition: {why}"))?;
-        let state = Self::with_stored_rows(stored, table, S::Partition::default()).map_err(|error| error.0)?;
-        let mut rows = state.aggregates.walk("");
+        let state = State::new::<S>().with_stored_rows(stored, table).map_err(|error| error.0)?;
+        let mut rows = state.rows("", None);
         rows.try_for_each(|(key, row)| check_type::<S::State>(&row).map_err(|why| format!("aggregate {key:?}: {why}")))
     }
 
@@ -46,7 +54,7 @@ impl<S: Service> State<S> {
     /// The part of a copy that begins at a key. It has at most `limit` bytes of aggregates, or only one.
     pub(crate) fn copy_from(&self, from: String, limit: usize, state_changes: u64) -> pb::StateCopy {
         let rows = self.aggregates.walk(&from);
-        let partition = from.is_empty().then(|| encoded(&self.partition).into());
+        let partition = from.is_empty().then(|| self.encoded_partition().into());
         let mut copy = pb::StateCopy { from, partition, state_changes, ..pb::StateCopy::default() };
         let mut bytes = 0;
         for (key, row) in rows {
@@ -62,21 +70,27 @@ impl<S: Service> State<S> {
     }
 
     /// Replaces a part of the state. The error: this build cannot read it.
-    pub(crate) fn apply_copy(&mut self, copy: &pb::StateCopy) -> Result<(), String> {
+    pub(crate) fn apply_copy<S: Service>(&mut self, copy: &pb::StateCopy) -> Result<(), String> {
         if let Some(partition) = &copy.partition {
-            self.partition = S::Partition::from_stored(partition)?;
-            if self.lineage == Lineage::Migrated {
-                self.lineage = Lineage::Replacing;
-            }
+            *self.partition_mut::<S>() = S::Partition::from_stored(partition)?;
         }
+        self.replace_rows(copy, check_type::<S::State>)
+    }
+
+    fn replace_rows(&mut self, copy: &pb::StateCopy, check: fn(&[u8]) -> Result<(), String>) -> Result<(), String> {
+        if copy.partition.is_some() && self.lineage == Lineage::Migrated {
+            self.lineage = Lineage::Replacing;
+        }
+
         let is_in_part = |key: &str| copy.until.as_deref().is_none_or(|until| key < until);
         for (key, row) in self.aggregates.walk(&copy.from).take_while(|(key, _)| is_in_part(key)) {
             self.aggregates.replace(&key, Some(&row), None);
         }
         for pb::StoredAggregate { key, state, .. } in &copy.aggregates {
-            check_type::<S::State>(state).map_err(|why| format!("aggregate {key:?}: {why}"))?;
+            check(state).map_err(|why| format!("aggregate {key:?}: {why}"))?;
             self.aggregates.replace(key, None, Some(state.to_vec()));
         }
+
         if copy.until.is_none() && self.lineage != Lineage::Migrated {
             self.lineage = Lineage::Exact;
             self.copied = copy.state_changes;

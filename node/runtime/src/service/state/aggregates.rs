@@ -41,7 +41,7 @@ pub(crate) struct Aggregates {
 const MAX_CARRIED: u64 = 256 << 20;
 
 /// The first byte of the keys of rows that are no aggregates. No UTF-8 text has it, so they follow all aggregates.
-pub(super) const OTHER_ROWS: u8 = 0xff;
+pub(crate) const OTHER_ROWS: u8 = 0xff;
 
 /// The rows that share the table with the aggregates, as far as they decide when it is written again.
 #[derive(Clone, Copy, Debug, Default)]
@@ -263,7 +263,7 @@ pub(crate) fn hash_of(key: &str, value: &[u8]) -> u64 {
 }
 
 /// Merges two sorted iterators. If both have a key, the row of `upper` counts.
-pub(super) fn merge<K: Ord + Send, V: Send>(
+pub(crate) fn merge<K: Ord + Send, V: Send>(
     upper: impl Iterator<Item = (K, V)> + Send,
     lower: impl Iterator<Item = (K, V)> + Send,
 ) -> impl Iterator<Item = (K, V)> + Send {

@@ -1,30 +1,58 @@
 //! The state of a service's partition: the result of applying its log. Pure. Clones share memory.
-use super::aggregates::{Aggregates, OtherRows, Row, hash_of};
-use crate::service::{At, Service, Storable as _, check_unchanged, checked, encoded};
+//!
+//! This file treats aggregates as bytes, so it is compiled once. `typed` has the methods that need the types of a service, and
+//! `migration` those for states of other builds.
+use self::aggregates::{Aggregates, OtherRows, Row, hash_of};
+use super::{Storable, encoded};
 use bytes::Bytes;
 use corduroy_log::{Table, TableImage, Timestamp};
 use corduroy_proto::runtime::{self as pb, step::Cause};
 use imbl::{OrdMap, OrdSet, Vector};
 use prost::Message;
-use std::{iter::once, sync::Arc};
+use std::{any::Any, sync::Arc};
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
+pub(crate) mod aggregates;
 mod migration;
+mod typed;
 
 /// The name of an effect, and that of its queue.
 pub(crate) type EffectQueue = (String, String);
 
-/// The key of an aggregate, its stored row, and its state after the events since.
-type OpenAggregate<'a, T> = (&'a str, Option<Row>, Option<T>);
+/// A [`Service::Partition`](super::Service::Partition) of any type.
+trait PartitionState: Any + Send + Sync {
+    fn boxed_clone(&self) -> Box<dyn PartitionState>;
+    fn to_bytes(&self) -> Vec<u8>;
+}
+
+impl<T: Storable> PartitionState for T {
+    fn boxed_clone(&self) -> Box<dyn PartitionState> {
+        Box::new(self.clone())
+    }
+
+    fn to_bytes(&self) -> Vec<u8> {
+        encoded(self)
+    }
+}
+
+/// The state that a partition has beside its aggregates. It stays decoded, because each decision may read it.
+struct AnyPartition(Box<dyn PartitionState>);
+
+impl Clone for AnyPartition {
+    fn clone(&self) -> Self {
+        AnyPartition(self.0.boxed_clone())
+    }
+}
 
 /// The state of a partition.
 ///
 /// **Invariant**: `hash` is the sum of the hashes of all timers, dead letters and parked inputs. It does not depend on
 /// their order.
-pub(crate) struct State<S: Service> {
+#[derive(Clone)]
+pub(crate) struct State {
     /// Encoded, so that they are small, and equal states have equal bytes.
     aggregates: Aggregates,
-    partition: S::Partition,
+    partition: AnyPartition,
     /// The offset of the next event.
     end: u64,
     time: Timestamp,
@@ -43,47 +71,29 @@ pub(crate) struct State<S: Service> {
     blocked: OrdMap<Arc<str>, u64>,
     next_letter: u64,
     parked: OrdMap<Arc<str>, Vector<Arc<pb::Input>>>,
+    /// See [`Service::PARKS`](super::Service::PARKS).
+    parks: bool,
     hash: u64,
     /// The highest event format that was used. 0 means 1.
     pub(crate) event_format: u32,
     lineage: pb::Lineage,
     /// See [`pb::ServiceState::copied`].
     copied: u64,
-    /// In tests: new values must pass [`check_unchanged`], and `evolve` must repeat its result.
+    /// In tests: new values must pass [`check_unchanged`](super::check_unchanged), and `evolve` must repeat its result.
     pub(crate) is_strict: bool,
 }
 
-impl<S: Service> Clone for State<S> {
-    fn clone(&self) -> Self {
-        State {
-            aggregates: self.aggregates.clone(),
-            partition: self.partition.clone(),
-            end: self.end,
-            time: self.time,
-            timers: self.timers.clone(),
-            timers_due: self.timers_due.clone(),
-            effects_due: self.effects_due.clone(),
-            timer_ids: self.timer_ids.clone(),
-            next_timer: self.next_timer,
-            letters: self.letters.clone(),
-            letters_due: self.letters_due.clone(),
-            blocked: self.blocked.clone(),
-            next_letter: self.next_letter,
-            parked: self.parked.clone(),
-            hash: self.hash,
-            event_format: self.event_format,
-            lineage: self.lineage,
-            copied: self.copied,
-            is_strict: self.is_strict,
-        }
-    }
-}
+/// Why a stored state cannot be restored.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{0}")]
+pub(crate) struct CorruptState(pub String);
 
-impl<S: Service> Default for State<S> {
-    fn default() -> Self {
+impl State {
+    /// A state without aggregates, timers and dead letters.
+    fn with_partition(partition: Box<dyn PartitionState>, parks: bool) -> Self {
         State {
             aggregates: Aggregates::default(),
-            partition: S::Partition::default(),
+            partition: AnyPartition(partition),
             end: 0,
             time: Timestamp::default(),
             timers: OrdMap::new(),
@@ -96,6 +106,7 @@ impl<S: Service> Default for State<S> {
             blocked: OrdMap::new(),
             next_letter: 1,
             parked: OrdMap::new(),
+            parks,
             hash: 0,
             event_format: 0,
             lineage: pb::Lineage::Exact,
@@ -103,51 +114,31 @@ impl<S: Service> Default for State<S> {
             is_strict: false,
         }
     }
-}
 
-/// Why a stored state cannot be restored.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("{0}")]
-pub(crate) struct CorruptState(pub String);
-
-impl<S: Service> State<S> {
     #[cfg(feature = "testing")]
     pub(crate) fn strict(self) -> Self {
         State { is_strict: true, ..self }
     }
 
-    /// The state of an aggregate, stored or seeded ([`Service::seeded`]).
-    pub(crate) fn get(&self, key: &str) -> Option<S::State> {
-        self.effective(key, self.aggregates.get(key).as_deref())
-    }
-
-    /// The state of an aggregate that an event has named. Finds the same aggregates as [`State::scan`].
-    pub(crate) fn get_stored(&self, key: &str) -> Option<S::State> {
-        self.effective(key, Some(&self.aggregates.get(key)?))
-    }
-
-    fn effective(&self, key: &str, encoded: Option<&[u8]>) -> Option<S::State> {
-        let stored = encoded.map(decoded::<S>);
-        match S::seeded(&self.partition, key, stored.as_ref()) {
-            Some(seeded) => Some(seeded),
-            None => stored,
-        }
+    /// The stored state of an aggregate. One that exists only as part of a range has none.
+    pub(crate) fn row(&self, key: &str) -> Option<Row> {
+        self.aggregates.get(key)
     }
 
     /// The stored aggregates whose keys start with `prefix` and follow `after`, sorted by key.
-    pub(crate) fn scan(&self, prefix: &str, after: Option<&str>) -> impl Iterator<Item = (String, S::State)> {
+    pub(crate) fn rows(&self, prefix: &str, after: Option<&str>) -> Box<dyn Iterator<Item = (Arc<str>, Row)> + Send> {
         let after = after.filter(|after| *after > prefix);
-        let found = self.aggregates.walk(after.unwrap_or(prefix));
+        let rows = self.aggregates.walk(after.unwrap_or(prefix));
+
         let prefix = prefix.to_owned();
         let after = after.map(str::to_owned);
-        let found = found.take_while(move |(key, _)| key.starts_with(&prefix));
-        let found = found.filter(move |(key, _)| after.as_deref().is_none_or(|after| &**key > after));
-        found.filter_map(|(key, row)| Some((key.to_string(), self.effective(&key, Some(&row))?)))
+        let rows = rows.take_while(move |(key, _)| key.starts_with(&prefix));
+        Box::new(rows.filter(move |(key, _)| after.as_deref().is_none_or(|after| &**key > after)))
     }
 
-    /// The state that the partition has beside its aggregates.
-    pub(crate) fn partition(&self) -> &S::Partition {
-        &self.partition
+    /// The encoded state that the partition has beside its aggregates.
+    pub(crate) fn encoded_partition(&self) -> Vec<u8> {
+        self.partition.0.to_bytes()
     }
 
     /// The offset of the next event.
@@ -238,6 +229,11 @@ impl<S: Service> State<S> {
         self.parked.contains_key(key) || self.has_letter(key)
     }
 
+    /// Whether an event or a timer with this key must be parked.
+    pub(crate) fn must_park(&self, key: &str) -> bool {
+        self.parks && self.is_blocked(key)
+    }
+
     /// Whether this is the oldest of the dead letters that block its key.
     pub(crate) fn is_first_to_block(&self, letter: &pb::DeadLetter) -> bool {
         let key = blocked_key(letter);
@@ -250,7 +246,7 @@ impl<S: Service> State<S> {
 
     /// The next parked input that need not wait for a dead letter.
     pub(crate) fn next_unblocked(&self) -> Option<Arc<pb::Input>> {
-        let (_, inputs) = self.parked.iter().find(|(key, _)| !S::PARKS || !self.has_letter(key))?;
+        let (_, inputs) = self.parked.iter().find(|(key, _)| !self.parks || !self.has_letter(key))?;
         inputs.front().cloned()
     }
 
@@ -261,81 +257,7 @@ impl<S: Service> State<S> {
         for (at, number) in [self.time.0, self.next_timer, self.next_letter, sum].into_iter().enumerate() {
             counters[at * 8..at * 8 + 8].copy_from_slice(&number.to_le_bytes());
         }
-        xxh3_64_with_seed(&counters, xxh3_64(&encoded(&self.partition)))
-    }
-
-    /// Applies the events of a step, each with its key, to the aggregates they concern, and to the state of the partition.
-    pub(crate) fn apply_events(&mut self, events: &[(&str, S::Event)]) {
-        self.evolve(None, &mut events.iter().map(|(key, event)| (*key, event)), encoded);
-    }
-
-    /// Like [`State::apply_events`], for events that are not in the log yet. Panics if a state cannot be stored.
-    pub(crate) fn apply_new_events(&mut self, events: &[(String, S::Event)]) {
-        if S::State::IS_LOSSLESS && S::Partition::IS_LOSSLESS {
-            self.evolve(None, &mut events.iter().map(|(key, event)| (&**key, event)), encoded);
-        } else {
-            events.iter().for_each(|(key, event)| self.apply_new_event(key, event));
-        }
-    }
-
-    /// As [`State::apply_new_events`], for one event.
-    pub(crate) fn apply_new_event(&mut self, key: &str, event: &S::Event) {
-        let twin = (self.is_strict && !S::State::IS_LOSSLESS).then(|| self.clone());
-        self.evolve(None, &mut once((key, event)), checked);
-        if let Some(mut twin) = twin {
-            twin.evolve(None, &mut once((key, event)), |state| {
-                check_unchanged(state).unwrap_or_else(|why| panic!("{why}"));
-                encoded(state)
-            });
-            assert!(
-                twin.hash() == self.hash(),
-                "`evolve` is not deterministic: {event:?} has made {}/{key} {:?}, and {:?}",
-                S::NAME,
-                self.get(key),
-                twin.get(key)
-            );
-        }
-        if !S::Partition::IS_LOSSLESS {
-            checked(&self.partition);
-        }
-    }
-
-    /// Applies an event to the state of the partition, and to one aggregate alone.
-    pub(crate) fn apply_event_to(&mut self, one: &str, key: &str, event: &S::Event) {
-        self.evolve(Some(one), &mut once((key, event)), encoded);
-    }
-
-    /// An aggregate stays decoded for the next event, unless storing could change it.
-    fn evolve<'e>(
-        &mut self,
-        one: Option<&str>,
-        events: &mut dyn Iterator<Item = (&'e str, &'e S::Event)>,
-        encode: fn(&S::State) -> Vec<u8>,
-    ) {
-        let mut open: Option<OpenAggregate<'_, S::State>> = None;
-        for (key, event) in events {
-            let at = At { offset: self.end, time: self.time };
-            for touched in S::concerns(key, event).into_iter().filter(|touched| one.is_none_or(|one| one == *touched)) {
-                if let Some((key, before, state)) = open.take_if(|(key, ..)| *key != touched || !S::State::IS_LOSSLESS)
-                {
-                    self.aggregates.replace(key, before.as_ref(), state.as_ref().map(encode));
-                }
-                let (.., state) = open.get_or_insert_with(|| {
-                    let before = self.aggregates.get(touched);
-                    let state = before.as_deref().map(decoded::<S>);
-                    (touched, before, state)
-                });
-                if let Some(seeded) = S::seeded(&self.partition, touched, state.as_ref()) {
-                    *state = Some(seeded);
-                }
-                S::evolve(state, touched, event, at);
-            }
-            S::evolve_partition(&mut self.partition, key, event, at);
-            self.end += 1;
-        }
-        if let Some((key, before, state)) = open {
-            self.aggregates.replace(key, before.as_ref(), state.as_ref().map(encode));
-        }
+        xxh3_64_with_seed(&counters, xxh3_64(&self.encoded_partition()))
     }
 
     /// Approximate size of all aggregates.
@@ -355,7 +277,7 @@ impl<S: Service> State<S> {
 
     /// Replaces the rows that were frozen under this number by the table they were written to. Returns the replaced
     /// data, to be dropped.
-    pub(crate) fn table_written(&mut self, freeze: u64, table: Table) -> impl Send + use<S> {
+    pub(crate) fn table_written(&mut self, freeze: u64, table: Table) -> impl Send + use<> {
         self.aggregates.table_written(freeze, table)
     }
 
@@ -484,7 +406,7 @@ impl<S: Service> State<S> {
             aggregates: self.aggregates.recent().map(aggregate).collect(),
             sum: self.aggregates.sum(),
             bytes: self.bytes(),
-            partition: encoded(&self.partition).into(),
+            partition: self.encoded_partition().into(),
             timers: self.timers.values().map(|timer| (**timer).clone()).collect(),
             next_timer: self.next_timer,
             letters: self.letters().cloned().collect(),
@@ -504,16 +426,10 @@ impl<S: Service> State<S> {
         }
     }
 
-    /// Restores the state from a checkpoint and its table.
-    pub(crate) fn decode(encoded: &pb::ServiceState, table: Option<Table>) -> Result<Self, CorruptState> {
-        let partition = S::Partition::from_stored(&encoded.partition);
-        let partition = partition.map_err(|error| CorruptState(format!("state of the partition: {error}")))?;
-        let state = Self::with_stored_rows(encoded, table, partition)?;
-        for pb::StoredAggregate { key, state, .. } in encoded.aggregates.iter().filter(|row| !row.removed) {
-            S::State::from_stored(state).map_err(|error| CorruptState(format!("aggregate {key:?}: {error}")))?;
-        }
-        match state.hash() {
-            hash if hash == encoded.hash => Ok(state),
+    /// Checks that a restored state has the hash that its checkpoint names.
+    fn verify(self, encoded: &pb::ServiceState) -> Result<Self, CorruptState> {
+        match self.hash() {
+            hash if hash == encoded.hash => Ok(self),
             hash => Err(CorruptState(format!(
                 "the state hash is {hash:016x}, but the checkpoint says {:016x}",
                 encoded.hash
@@ -521,22 +437,18 @@ impl<S: Service> State<S> {
         }
     }
 
-    /// Restores the state without decoding its aggregates.
-    fn with_stored_rows(
-        encoded: &pb::ServiceState,
-        table: Option<Table>,
-        partition: S::Partition,
-    ) -> Result<Self, CorruptState> {
+    /// Fills an empty state with all that a checkpoint has beside the state of the partition. It decodes no aggregate.
+    fn with_stored_rows(self, encoded: &pb::ServiceState, table: Option<Table>) -> Result<Self, CorruptState> {
         let mut state = State {
-            partition,
             event_format: encoded.writer.unwrap_or_default().event_format,
             lineage: encoded.lineage(),
             copied: encoded.copied,
             end: encoded.end,
             time: Timestamp(encoded.time),
             aggregates: Aggregates::restore(table, encoded.sum, encoded.bytes),
-            ..State::<S>::default()
+            ..self
         };
+
         for pb::StoredAggregate { key, state: bytes, removed } in &encoded.aggregates {
             if !state.aggregates.restore_row(key, (!removed).then_some(bytes)) {
                 return Err(CorruptState(format!("aggregate {key:?} is stored twice")));
@@ -546,6 +458,7 @@ impl<S: Service> State<S> {
             // All rows are here, so the hash can cover their content.
             state.aggregates.recompute_sum();
         }
+
         encoded.timers.iter().for_each(|timer| state.insert_timer(timer.clone()));
         encoded.letters.iter().for_each(|letter| state.add_letter(letter.clone()));
         for parked in &encoded.parked {
@@ -555,12 +468,6 @@ impl<S: Service> State<S> {
 
         Ok(state)
     }
-}
-
-/// This code has encoded the bytes. Those in a checkpoint were decoded once when it was restored, and those in a table are
-/// protected by checksums.
-fn decoded<S: Service>(row: &[u8]) -> S::State {
-    S::State::from_stored(row).expect("a state that was encoded")
 }
 
 fn queue_of(timer: &pb::Timer) -> Option<EffectQueue> {

@@ -1,0 +1,47 @@
+//! Encodes the replies and refusals of a decision.
+use super::{Execution, Executor, plain_answer};
+use crate::service::{Outcome, Refusal, Reply, Ticket};
+use corduroy_log::world::panic_message;
+use corduroy_proto::runtime::{self as pb, answer, step::Cause};
+use prost::Message;
+use std::panic::{AssertUnwindSafe, catch_unwind};
+
+impl Executor {
+    /// The answers to an input, whose events must be in the leader state. The error says why they cannot be stored.
+    pub(super) fn encode_answers(
+        &self,
+        execution: &Execution<'_>,
+        outcome: Outcome,
+        refusal: Option<Refusal>,
+    ) -> Result<Vec<pb::Answer>, String> {
+        let Outcome { answers: mut replies, deferred, positions, .. } = outcome;
+        match (execution.client(), refusal) {
+            (Some(client), Some(refusal)) => replies.push((client, Reply::Refusal(refusal))),
+            (Some(client), None) if !deferred && replies.iter().all(|(other, _)| *other != client) => {
+                replies.push((client, self.service.implicit_reply(&execution.input.key)));
+            }
+            _ => {}
+        }
+
+        let answers = replies.into_iter().map(|(ticket, reply)| self.encode_answer(ticket, reply, &positions));
+        let answers = catch_unwind(AssertUnwindSafe(|| Vec::from_iter(answers)));
+        let mut answers = answers.map_err(|panic| format!("an answer panicked: {}", panic_message(&*panic)))?;
+
+        let bytes = answers.iter().map(Message::encoded_len).sum::<usize>() as u64;
+        if bytes > self.input_limit {
+            return Err(format!("{bytes} bytes of answers: at most {} are allowed", self.input_limit));
+        }
+        if let Cause::Redrive(_) = execution.cause {
+            answers.extend(plain_answer(execution.ticket, Ok(())));
+        }
+        Ok(answers)
+    }
+
+    fn encode_answer(&self, ticket: Ticket, reply: Reply, positions: &[pb::Position]) -> pb::Answer {
+        let outcome = match reply {
+            Reply::Value(encode) => answer::Outcome::Reply(encode(&self.state, &self.place).into()),
+            Reply::Refusal(refusal) => answer::Outcome::Refusal(refusal.0),
+        };
+        pb::Answer { id: ticket.to_bytes(), outcome: Some(outcome), positions: positions.to_vec() }
+    }
+}

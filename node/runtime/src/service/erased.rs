@@ -1,0 +1,234 @@
+//! A service without its types. The engine knows only [`AnyService`], whose commands, events and states are bytes. So the engine is
+//! compiled once, and only this adapter is compiled for each service.
+use super::{
+    Decision, DecisionContext, Decoder, IndexKey, Input, Origin, Place, Reply, Service, Sources, Storable as _,
+    Unreadable, call_decide, encoded, set_schedules,
+    state::{CorruptState, State},
+};
+use bytes::Bytes;
+use corduroy_log::{NewRecord, Offset, Record, Table, Timestamp};
+use corduroy_proto::runtime as pb;
+use std::{any::type_name, sync::Arc};
+
+/// What a service declares.
+pub(crate) struct ServiceInfo {
+    pub name: &'static str,
+    /// The name of its Rust type. In tests, two types play two builds.
+    pub type_name: &'static str,
+    /// 0: the service has no index.
+    pub index_version: u32,
+    pub state_version: u32,
+    pub event_format: u32,
+    /// The topics that it reads.
+    pub topics: Vec<String>,
+    /// Those of these topics that it expects to be services.
+    pub peers: Vec<&'static str>,
+    pub decoder: Decoder,
+}
+
+/// An [`Input`] with an encoded command.
+pub(crate) struct EncodedInput<'a> {
+    pub key: &'a str,
+    pub command: &'a [u8],
+    pub origin: Origin<'a>,
+    pub tries: u32,
+}
+
+/// The commands that a source has made from a record.
+pub(crate) struct Routed {
+    /// Each with the key of its aggregate.
+    pub commands: Vec<(String, Bytes)>,
+    /// See [`Recipients::can_wait`](super::Recipients::can_wait).
+    pub can_wait: bool,
+}
+
+/// A record that this build cannot apply as an event.
+#[derive(Debug, thiserror::Error)]
+#[error("cannot read the event at offset {offset}: {why}")]
+pub(crate) struct UnknownEvent {
+    offset: Offset,
+    why: String,
+}
+
+/// The rules of a service of any type. Each [`State`] that is passed to it must come from the same service.
+///
+/// Only [`AnyService::decide`] catches panics of the rules.
+pub(crate) trait AnyService: Send + Sync {
+    fn info(&self) -> &ServiceInfo;
+
+    /// The error says what is wrong with the declarations of sources.
+    fn check_sources(&self) -> Result<(), String>;
+
+    // At the leader.
+
+    /// Whether clients may send this command. The error: the bytes are no command.
+    fn is_public(&self, command: &[u8]) -> Result<bool, Unreadable>;
+
+    /// Calls the function of a source.
+    fn route(&self, place: &Place, source: &pb::SourceCause, record: &NewRecord) -> Result<Routed, Unreadable>;
+
+    /// See [`call_decide`]. The error: the input has no command.
+    fn decide(&self, context: DecisionContext<'_>, input: EncodedInput<'_>) -> Result<Decision, Unreadable>;
+
+    /// See [`Service::implicit_reply`].
+    fn implicit_reply(&self, key: &str) -> Reply;
+
+    /// See [`set_schedules`].
+    fn set_schedules(&self, state: &State, place: &Place, now: Timestamp) -> Option<pb::Step>;
+
+    // At each replica.
+
+    /// The state before the first event.
+    fn new_state(&self) -> State;
+
+    /// Applies the events of one step: all of them, or none.
+    fn apply_events(&self, state: &mut State, records: &[Record]) -> Result<(), UnknownEvent>;
+
+    /// See [`State::replay_event`].
+    fn replay_event(&self, state: &mut State, one: &str, record: &Record) -> Result<bool, UnknownEvent>;
+
+    /// The keys of the aggregates that an event changes.
+    fn concerns(&self, record: &Record) -> Result<Vec<String>, UnknownEvent>;
+
+    /// The encoded state of the aggregate that has this row, or none. See [`Service::seeded`].
+    fn aggregate(&self, state: &State, key: &str, row: Option<&[u8]>) -> Option<Bytes>;
+
+    /// The index entries of the aggregate that has this row.
+    fn index(&self, state: &State, key: &str, row: &[u8]) -> Vec<IndexKey>;
+
+    // Checkpoints, and states of other builds.
+
+    /// See [`State::decode`].
+    fn decode_state(&self, stored: &pb::ServiceState, table: Option<Table>) -> Result<State, CorruptState>;
+
+    /// See [`State::migrate`].
+    fn migrate_state(&self, stored: &pb::ServiceState, table: Option<Table>, version: u32) -> Result<State, String>;
+
+    /// See [`State::check_types`].
+    fn check_types(&self, stored: &pb::ServiceState, table: Option<Table>) -> Result<(), String>;
+
+    /// See [`State::apply_copy`].
+    fn apply_copy(&self, state: &mut State, copy: &pb::StateCopy) -> Result<(), String>;
+}
+
+/// Hides the types of a service.
+pub(crate) fn erase<S: Service>(service: Arc<S>) -> Arc<dyn AnyService> {
+    let sources = Sources::of(&*service);
+    let info = ServiceInfo {
+        name: S::NAME,
+        type_name: type_name::<S>(),
+        index_version: S::INDEX,
+        state_version: S::STATE_VERSION,
+        event_format: S::EVENT_FORMAT,
+        topics: sources.topics(),
+        peers: sources.services.clone(),
+        decoder: Decoder::of::<S>(),
+    };
+    Arc::new(Erased { service, sources, info })
+}
+
+struct Erased<S: Service> {
+    service: Arc<S>,
+    sources: Sources<S>,
+    info: ServiceInfo,
+}
+
+impl<S: Service> AnyService for Erased<S> {
+    fn info(&self) -> &ServiceInfo {
+        &self.info
+    }
+
+    fn check_sources(&self) -> Result<(), String> {
+        self.sources.check()
+    }
+
+    fn is_public(&self, command: &[u8]) -> Result<bool, Unreadable> {
+        Ok(S::is_public(&decode_command::<S>(command)?))
+    }
+
+    fn route(&self, place: &Place, source: &pb::SourceCause, record: &NewRecord) -> Result<Routed, Unreadable> {
+        let recipients = self.sources.route(place, source, record)?;
+
+        let mut commands = Vec::with_capacity(recipients.commands.len());
+        for (key, command) in recipients.commands {
+            commands.push((key, command.to_stored_checked().map_err(Unreadable)?.into()));
+        }
+        Ok(Routed { commands, can_wait: recipients.can_wait })
+    }
+
+    fn decide(&self, context: DecisionContext<'_>, input: EncodedInput<'_>) -> Result<Decision, Unreadable> {
+        let EncodedInput { key, command, origin, tries } = input;
+        let command = &decode_command::<S>(command)?;
+        Ok(call_decide(&*self.service, context, Input { key, command, origin, tries }))
+    }
+
+    fn implicit_reply(&self, key: &str) -> Reply {
+        let key = key.to_owned();
+        Reply::of::<S>(move |head| S::implicit_reply(head, &key).unwrap_or_default())
+    }
+
+    fn set_schedules(&self, state: &State, place: &Place, now: Timestamp) -> Option<pb::Step> {
+        set_schedules(&self.sources, state, place, now)
+    }
+
+    fn new_state(&self) -> State {
+        State::new::<S>()
+    }
+
+    fn apply_events(&self, state: &mut State, records: &[Record]) -> Result<(), UnknownEvent> {
+        let events: Vec<_> = records.iter().map(decode_event::<S>).collect::<Result<_, _>>()?;
+        state.apply_events::<S>(&events);
+        Ok(())
+    }
+
+    fn replay_event(&self, state: &mut State, one: &str, record: &Record) -> Result<bool, UnknownEvent> {
+        let (key, event) = decode_event::<S>(record)?;
+        Ok(state.replay_event::<S>(one, key, &event))
+    }
+
+    fn concerns(&self, record: &Record) -> Result<Vec<String>, UnknownEvent> {
+        let (key, event) = decode_event::<S>(record)?;
+        Ok(S::concerns(key, &event).into_iter().map(str::to_owned).collect())
+    }
+
+    fn aggregate(&self, state: &State, key: &str, row: Option<&[u8]>) -> Option<Bytes> {
+        state.effective::<S>(key, row).map(|found| encoded(&found).into())
+    }
+
+    fn index(&self, state: &State, key: &str, row: &[u8]) -> Vec<IndexKey> {
+        state.effective::<S>(key, Some(row)).map(|found| S::index(key, &found)).unwrap_or_default()
+    }
+
+    fn decode_state(&self, stored: &pb::ServiceState, table: Option<Table>) -> Result<State, CorruptState> {
+        State::decode::<S>(stored, table)
+    }
+
+    fn migrate_state(&self, stored: &pb::ServiceState, table: Option<Table>, version: u32) -> Result<State, String> {
+        State::migrate::<S>(stored, table, version)
+    }
+
+    fn check_types(&self, stored: &pb::ServiceState, table: Option<Table>) -> Result<(), String> {
+        State::check_types::<S>(stored, table)
+    }
+
+    fn apply_copy(&self, state: &mut State, copy: &pb::StateCopy) -> Result<(), String> {
+        state.apply_copy::<S>(copy)
+    }
+}
+
+fn decode_command<S: Service>(command: &[u8]) -> Result<S::Command, Unreadable> {
+    S::Command::from_stored(command).map_err(|why| Unreadable(format!("not a command of {}: {why}", S::NAME)))
+}
+
+/// Decodes the event in a record, and the key it was emitted for.
+fn decode_event<S: Service>(record: &Record) -> Result<(&str, S::Event), UnknownEvent> {
+    let unknown = |why| UnknownEvent { offset: record.offset, why };
+    let event = S::read_event(&record.value).map_err(unknown)?;
+    let key = std::str::from_utf8(record.key.as_deref().unwrap_or_default());
+    let key = key.map_err(|error| unknown(error.to_string()))?;
+
+    if !S::knows(&event) {
+        return Err(unknown(format!("a kind of event that this build does not know, for key {key:?}")));
+    }
+    Ok((key, event))
+}
