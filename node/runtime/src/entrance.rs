@@ -131,7 +131,7 @@ impl Entrance<'_> {
     }
 
     fn check_running(self) -> Result<(), LogError> {
-        match self.shared.is_stopping() {
+        match self.shared.life().is_stopping() {
             true => Err(LogError::Stopped(format!("node {} is shutting down", self.shared.node()))),
             false => Ok(()),
         }

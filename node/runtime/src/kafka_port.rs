@@ -54,7 +54,7 @@ impl PortSettings {
         let host = own.and_then(|own| split_address(&own.grpc)).map_or("localhost", |(host, _)| host);
         config.log.kafka = advertise.unwrap_or(reachable_address(listener.local_addr().map_err(failed)?, host));
         Ok(|shared: Shared| {
-            let listener = shared.accept_clients(listener, Protocol::Kafka, shared.tls());
+            let listener = shared.accept_clients(listener, Protocol::Kafka, shared.guard().tls());
             serve(KafkaPort { listener, shared, warnings: Arc::default() })
         })
     }
@@ -90,7 +90,7 @@ struct Connection {
 impl Connection {
     fn audit(&self, principal: &str, action: String) -> RequestAudit {
         RequestAudit::of_event(
-            &self.shared,
+            self.shared.guard(),
             AuditEvent { principal: principal.into(), address: self.connection.address(), action },
         )
     }
@@ -122,13 +122,13 @@ impl Stranger {
 
     /// Whether the node has a cluster key. Otherwise any token signs in.
     pub fn must_sign_in(&self) -> bool {
-        self.0.shared.security().is_some()
+        self.0.shared.guard().is_on()
     }
 
     /// Finds the principal of a token, and counts the connection for it.
     pub async fn sign_in(&self, token: &str) -> Result<Session, NotSignedIn> {
         let Connection { shared, connection, .. } = &*self.0;
-        match authenticate_token(shared, Some(token)).await {
+        match authenticate_token(shared.guard(), Some(token)).await {
             Ok(principal) if connection.sign_in(principal.name()) => {
                 Ok(Session { connection: self.0.clone(), principal, api: "", began: Instant::now() })
             }

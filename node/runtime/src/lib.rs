@@ -94,6 +94,12 @@ pub mod projection;
 
 mod pauses;
 
+mod lifecycle;
+
+mod guard;
+
+mod monitor;
+
 mod shared;
 
 mod tasks;
@@ -137,10 +143,10 @@ mod node;
 pub mod testing;
 
 pub use axum;
-pub use diagnostics::ConsumerOffset;
 pub use leader::loops::{LoopMonitor, LoopReporter, LoopStatus};
 pub use node::{Builder, Node, NodeHandle};
 pub use observe::Gauge;
+pub use projection::ConsumerOffset;
 /// The types of [`protobuf!`](service::protobuf) implement [`Message`](prost::Message) of this version.
 pub use prost;
 pub use registry::Registry;

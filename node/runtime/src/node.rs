@@ -7,12 +7,12 @@ use crate::{
     client::Services,
     config::{ConfigError, NodeConfig, SettingsReader},
     console::ConsolePage,
-    diagnostics::ConsumerOffset,
     grpc::{self, GrpcCalls, MethodAccess, OwnServices},
     http::{self, Caller, HandlerState, Listener, Problem, ProblemKind, RouteTable, Routes},
     join::{self, Ports},
     observe::{self, Gauge, logs},
     program,
+    projection::ConsumerOffset,
     projection::{self, DataDir, Projection, ProjectionError},
     registry::Registry,
     security::Security,
@@ -222,7 +222,7 @@ impl Builder {
         F: Future<Output = Vec<ConsumerOffset>> + Send + 'static,
     {
         self.background_task(|node| {
-            node.shared.observations().consumers.add(Arc::new(move |services| Box::pin(list(services))));
+            node.shared.monitor().observations.consumers.add(Arc::new(move |services| Box::pin(list(services))));
             std::future::pending()
         })
     }
@@ -440,7 +440,7 @@ impl Node {
 
     /// Whether this node should get traffic: its log is recovered, and all readiness checks pass.
     pub fn is_ready(&self) -> bool {
-        self.shared.is_ready()
+        self.shared.monitor().is_ready()
     }
 
     /// The log of this node, to append and read within this process.
@@ -498,15 +498,15 @@ impl Node {
                 }
             });
         }
-        servers.spawn(tasks::alerts::watch(shared.clone()));
-        servers.spawn(tasks::diagnostics::watch(shared.clone()));
+        servers.spawn(tasks::alerts::watch(shared.monitor().clone()));
+        servers.spawn(tasks::diagnostics::watch(shared.monitor().clone()));
         if let Some(security) = security {
-            servers.spawn(tasks::cluster_key::watch(shared.clone(), security));
-            servers.spawn(tasks::audit::write(shared.clone(), actions));
+            servers.spawn(tasks::cluster_key::watch(shared.monitor().clone(), security));
+            servers.spawn(tasks::audit::write(shared.guard().clone(), actions));
             let shared = shared.clone();
             servers.spawn(async move {
                 tokio::select! {
-                    () = shared.access_lease().keep(|| shared.opened()) => Ok(()),
+                    () = shared.guard().lease.keep(|| shared.opened()) => Ok(()),
                     () = shared.stopping() => Ok(()),
                 }
             });
@@ -520,7 +520,7 @@ impl Node {
     async fn open(&self) -> Result<(), OpenError> {
         let config = self.shared.config();
         tracing::info!(node = config.log.node, cluster = %config.log.cluster, dir = %config.log.dir.display(), "opening the log");
-        let environment = self.shared.tls().cloned().map_or_else(Env::real, Env::with_tls);
+        let environment = self.shared.guard().tls().cloned().map_or_else(Env::real, Env::with_tls);
         let opened = self.threads.spawn(Log::open(config.log.clone(), environment)).await;
         let log = opened.unwrap_or_else(|error| resume_unwind(error.into_panic()))?;
         let listen = config.listen;
@@ -528,7 +528,7 @@ impl Node {
             node = log.node(), boot = log.boot_epoch(), http = %listen.http, grpc = %listen.grpc, peer = %listen.peer,
             admin = %listen.admin, "the node is up"
         );
-        self.shared.observations().history.load(&config.log.dir);
+        self.shared.monitor().observations.history.load(&config.log.dir);
         self.shared.services().start(&log);
         let groups = self.shared.registry().groups().expect("the registry has the log");
         let shared = self.shared.clone();
@@ -538,7 +538,7 @@ impl Node {
                 () = shared.stopping() => {}
             }
         });
-        self.shared.set_log(log);
+        self.shared.life().set_log(log);
         Ok(())
     }
 
@@ -561,14 +561,14 @@ impl Node {
     async fn shut_down(mut self) {
         let deadline = self.shared.config().shutdown_timeout;
         tracing::info!(node = self.shared.node(), ?deadline, "shutting down");
-        self.shared.set_leaving();
+        self.shared.life().set_leaving();
         let third = deadline / 3;
         if let Some(log) = self.shared.opened()
             && timeout(third, log.leave()).await.is_err()
         {
             tracing::warn!(after = ?third, "still leading partitions: no other replica took over in time");
         }
-        self.shared.stop();
+        self.shared.life().stop();
         let drained = timeout(third, async { while self.servers.join_next().await.is_some() {} }).await;
         if drained.is_err() {
             tracing::warn!(after = ?third, "connections are still open and will be closed");
@@ -594,9 +594,9 @@ fn log_threads() -> usize {
 /// Updates the gRPC health service, and aggregates metrics, which would grow while nobody scrapes them.
 async fn watch_health(shared: Shared, health: tonic_health::server::HealthReporter) -> Result<(), String> {
     let mut skips = 0;
-    while !shared.is_stopping() {
-        if skips == 0 || shared.is_leaving() {
-            let checks = shared.checks();
+    while !shared.life().is_stopping() {
+        if skips == 0 || shared.life().is_leaving() {
+            let checks = shared.monitor().checks();
             skips = checks.len() / CHECKS_PER_INTERVAL;
             grpc::report_health(&health, checks.iter().all(|check| check.ok)).await;
         } else {

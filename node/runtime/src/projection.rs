@@ -11,7 +11,6 @@
 use crate::{
     client::Services,
     config::NodeConfig,
-    diagnostics::ConsumerOffset,
     leader::loops::LoopReporter,
     service::{Contract, Received, with_causes},
     telemetry::catalog::PROJECTION_ERRORS,
@@ -243,4 +242,19 @@ async fn follow<P: Projection>(
             *pauses = PAUSES;
         }
     }
+}
+
+/// How far a consumer that stores its own offsets has read a partition ([`Builder::consumers`](crate::Builder::consumers)).
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ConsumerOffset {
+    /// A word in lower case, such as `webhook`. Not `cursor` or `service`.
+    pub kind: &'static str,
+    /// Unique in the cluster, for its kind.
+    pub name: String,
+    /// The topic that it reads. It is not listed while the topic does not exist.
+    pub topic: String,
+    /// The partition of that topic.
+    pub partition: u32,
+    /// First offset that it has not processed.
+    pub offset: u64,
 }

@@ -2,19 +2,19 @@
 //! `corduroy_ready`.
 //!
 //! Checks of the log itself (leaders, disk, clock, views) are in `Log::readiness`.
-use crate::shared::Shared;
+use crate::monitor::Monitor;
 use corduroy_log::{Log, Partition, PartitionInfo, Readiness, Role};
 use std::{collections::BTreeSet, sync::atomic::Ordering, time::SystemTime};
 
-impl Shared {
+impl Monitor {
     /// The readiness checks of this node. It should get traffic only if all of them pass.
     pub(crate) fn checks(&self) -> Vec<Readiness> {
         let check = |name: &str, ok: bool, detail: &str| Readiness { name: name.into(), ok, detail: detail.into() };
-        let Some(log) = self.opened() else {
+        let Some(log) = self.life.opened() else {
             return vec![check("recovery", false, "recovering the log")];
         };
         let mut checks = vec![check("recovery", true, "done")];
-        if self.is_leaving() {
+        if self.life.is_leaving() {
             checks.push(check("running", false, "shutting down"));
         }
         if log.is_held() {
@@ -24,7 +24,7 @@ impl Shared {
                 "the cluster was restored: reads work, and commands are refused until `cluster resume`",
             ));
         }
-        if let Some(security) = self.security() {
+        if let Some(security) = &self.guard.keys {
             // The node continues with the key that it has.
             let (Ok(detail) | Err(detail)) = security.status(SystemTime::now());
             checks.push(check("cluster key", true, &detail));
@@ -43,8 +43,8 @@ impl Shared {
             loops.filter_map(|status| Some(Readiness { name: status.name, ok: status.ok?, detail: status.detail })),
         );
         if checks.iter().all(|check| check.ok) {
-            self.was_ready().store(true, Ordering::Relaxed);
-        } else if self.was_ready().load(Ordering::Relaxed) {
+            self.was_ready.store(true, Ordering::Relaxed);
+        } else if self.was_ready.load(Ordering::Relaxed) {
             excuse_new_partitions(log, &mut checks);
         }
         checks

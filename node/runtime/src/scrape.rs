@@ -1,8 +1,8 @@
 //! All metrics of a node, as Prometheus reads them: those that it has recorded, and its current state.
 use crate::{
+    monitor::Monitor,
     observe::{Gauge, recorder_of},
     registry::Registry,
-    shared::Shared,
     status::{Consumer, ConsumerLag},
     telemetry::catalog::*,
 };
@@ -13,20 +13,20 @@ use corduroy_proto::v1::{BackupState, NodeDiagnostics};
 const MAX_CONSUMERS: usize = 500;
 
 /// The metrics in the Prometheus text format, with these gauges of the program.
-pub(crate) async fn render(shared: &Shared, of_program: Vec<Gauge>) -> String {
+pub(crate) async fn render(monitor: &Monitor, of_program: Vec<Gauge>) -> String {
     // A recorder for this scrape alone, so that what is gone, such as a deleted topic, is not reported.
-    let current = recorder_of(shared.node());
+    let current = recorder_of(monitor.life.node());
     let to = Recorder::new(current.clone());
     to.describe(ALL);
-    to.gauge(&READY, &[]).set(f64::from(shared.is_ready()));
-    to.gauge(&UPTIME, &[]).set(shared.uptime());
-    if let Some(log) = shared.opened() {
+    to.gauge(&READY, &[]).set(f64::from(monitor.is_ready()));
+    to.gauge(&UPTIME, &[]).set(monitor.life.uptime());
+    if let Some(log) = monitor.life.opened() {
         log.report_gauges(&to);
-        to.gauge(&MISSING_REPLICAS, &[]).set(missing_replicas(log) + shared.registry().unplaced_replicas(log));
-        let diagnostics = shared.observations().diagnose(log, &shared.services(), shared.uptime(), u64::MAX).await;
+        to.gauge(&MISSING_REPLICAS, &[]).set(missing_replicas(log) + monitor.registry().unplaced_replicas(log));
+        let diagnostics = monitor.observations.diagnose(log, &monitor.services, monitor.life.uptime(), u64::MAX).await;
         report_diagnostics(diagnostics, &to);
     }
-    report_services(shared.registry(), &to);
+    report_services(monitor.registry(), &to);
     metrics::with_local_recorder(&*current, || {
         #[cfg(target_os = "linux")]
         {
@@ -39,7 +39,7 @@ pub(crate) async fn render(shared: &Shared, of_program: Vec<Gauge>) -> String {
             metrics::gauge!(name, &labels).set(value);
         }
     });
-    shared.metrics().render() + &current.handle().render()
+    monitor.metrics.render() + &current.handle().render()
 }
 
 fn report_diagnostics(NodeDiagnostics { consumers, disk, backups, detours, .. }: NodeDiagnostics, to: &Recorder) {

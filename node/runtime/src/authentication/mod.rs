@@ -9,7 +9,7 @@ pub(crate) use request_audit::RequestAudit;
 
 use crate::{
     access::{CLUSTER_KEY, MAP_DELAY, NotSignedIn, Principal},
-    shared::Shared,
+    guard::Guard,
 };
 use axum::http::{HeaderMap, header};
 use corduroy_log::{Timestamp, world::Clock as _};
@@ -17,23 +17,23 @@ use corduroy_tls::Token;
 use tokio::time::timeout;
 
 /// Finds the principal of a request by its token or, if it has none, by its session.
-pub(crate) async fn authenticate(shared: &Shared, headers: &HeaderMap) -> Result<Principal, NotSignedIn> {
+pub(crate) async fn authenticate(guard: &Guard, headers: &HeaderMap) -> Result<Principal, NotSignedIn> {
     if headers.contains_key(header::AUTHORIZATION) {
-        return authenticate_token(shared, bearer_token(headers)).await;
+        return authenticate_token(guard, bearer_token(headers)).await;
     }
-    wait_for_map(shared, || principal_of_session(shared, headers)).await
+    wait_for_map(guard, || principal_of_session(guard, headers)).await
 }
 
 /// Finds the principal of a token. `None`: the request has none.
 ///
 /// gRPC ports accept nothing else. Browsers send their session to all ports of a host, and only the HTTP port refuses
 /// requests from pages of other sites.
-pub(crate) async fn authenticate_token(shared: &Shared, token: Option<&str>) -> Result<Principal, NotSignedIn> {
+pub(crate) async fn authenticate_token(guard: &Guard, token: Option<&str>) -> Result<Principal, NotSignedIn> {
     if token.and_then(Token::parse).is_none() {
         // No change of the map can make it valid.
-        return principal_of_token(shared, token);
+        return principal_of_token(guard, token);
     }
-    wait_for_map(shared, || principal_of_token(shared, token)).await
+    wait_for_map(guard, || principal_of_token(guard, token)).await
 }
 
 /// The token in a header such as `Authorization: Bearer cdy_...`.
@@ -45,10 +45,10 @@ pub(crate) fn bearer_token(headers: &HeaderMap) -> Option<&str> {
 /// Returns what `find` returns. If that is an unknown token, brings the map up to date first, because another
 /// node may have created it just now.
 async fn wait_for_map(
-    shared: &Shared,
+    guard: &Guard,
     find: impl Fn() -> Result<Principal, NotSignedIn>,
 ) -> Result<Principal, NotSignedIn> {
-    let lease = shared.access_lease();
+    let lease = &guard.lease;
     let mut found = find();
     let may_be_outdated = match &found {
         Ok(principal) => principal.has_grant() && !lease.is_valid(),
@@ -61,22 +61,22 @@ async fn wait_for_map(
     found.map(|principal| principal.under(lease))
 }
 
-fn principal_of_token(shared: &Shared, token: Option<&str>) -> Result<Principal, NotSignedIn> {
-    let Some(security) = shared.security() else { return Ok(Principal::anyone()) };
+fn principal_of_token(guard: &Guard, token: Option<&str>) -> Result<Principal, NotSignedIn> {
+    let Some(security) = &guard.keys else { return Ok(Principal::anyone()) };
     let token = Token::parse(token.ok_or(NotSignedIn::NoCredentials)?).ok_or(NotSignedIn::UnknownToken)?;
     if security.key().is_root_token(&token) {
         return Ok(Principal::of_cluster_key(security.clone(), token));
     }
-    let log = shared.opened().ok_or(NotSignedIn::Unavailable)?;
+    let log = guard.life.opened().ok_or(NotSignedIn::Unavailable)?;
     let grant = log.access_grant_of_token(&token.hash()).ok_or(NotSignedIn::UnknownToken)?;
     Principal::of_grant(&grant, log.env().clock.now()).ok_or(NotSignedIn::Expired)
 }
 
-fn principal_of_session(shared: &Shared, headers: &HeaderMap) -> Result<Principal, NotSignedIn> {
-    let (Some(security), Some(sessions)) = (shared.security(), shared.sessions(headers)) else {
+fn principal_of_session(guard: &Guard, headers: &HeaderMap) -> Result<Principal, NotSignedIn> {
+    let (Some(security), Some(sessions)) = (&guard.keys, guard.sessions(headers)) else {
         return Ok(Principal::anyone());
     };
-    let log = shared.opened().ok_or(NotSignedIn::Unavailable);
+    let log = guard.life.opened().ok_or(NotSignedIn::Unavailable);
     let principal = match sessions.principal_of(headers) {
         Some(name) if name == CLUSTER_KEY => Principal::of_cluster_key(security.clone(), security.key().root_token()),
         Some(name) => Principal::named(log?, &name).ok_or(NotSignedIn::Expired)?,
@@ -103,8 +103,8 @@ mod tests {
     #[tokio::test]
     async fn starting_node_accepts_only_the_token_of_its_cluster_key() {
         let key = ClusterKey::generate([7; 16]);
-        let secured = Shared::for_tests(config(&key));
-        let insecure = Shared::for_tests(NodeConfig { cluster_key: None, ..config(&key) });
+        let secured = Guard::for_tests(config(&key));
+        let insecure = Guard::for_tests(NodeConfig { cluster_key: None, ..config(&key) });
         let bearer = |token: &Token| format!("Bearer {}", token.as_str());
         for (name, value, expected) in [
             (header::ACCEPT, "text/html".to_owned(), Err(NotSignedIn::NoCredentials)),
@@ -124,14 +124,14 @@ mod tests {
 
     #[tokio::test]
     async fn session_of_a_browser_is_no_token() {
-        let shared = Shared::for_tests(config(&ClusterKey::generate([7; 16])));
-        let cookie = shared
+        let guard = Guard::for_tests(config(&ClusterKey::generate([7; 16])));
+        let cookie = guard
             .sessions(&HeaderMap::new())
             .and_then(|sessions| sessions.sign_in(CLUSTER_KEY))
             .expect("there is a key");
         let headers = headers(header::COOKIE, &cookie);
-        assert!(authenticate(&shared, &headers).await.is_ok_and(|principal| principal.name() == CLUSTER_KEY));
-        let refused = authenticate_token(&shared, bearer_token(&headers)).await;
+        assert!(authenticate(&guard, &headers).await.is_ok_and(|principal| principal.name() == CLUSTER_KEY));
+        let refused = authenticate_token(&guard, bearer_token(&headers)).await;
         assert_eq!(refused.map(drop), Err(NotSignedIn::NoCredentials));
     }
 
@@ -143,11 +143,11 @@ mod tests {
         let config = config(&key);
         let log = Config { dir: dir.path().into(), listen: Some("127.0.0.1:0".into()), ..config.log.clone() };
         let log = quick_config(log);
-        let shared = Shared::for_tests(NodeConfig { log: log.clone(), ..config });
-        shared.set_log(Log::open(log, Env::real()).await.expect("a new directory"));
+        let guard = Guard::for_tests(NodeConfig { log: log.clone(), ..config });
+        guard.life.set_log(Log::open(log, Env::real()).await.expect("a new directory"));
         let token = Token::generate();
-        let refused = authenticate_token(&shared, Some(token.as_str())).await;
+        let refused = authenticate_token(&guard, Some(token.as_str())).await;
         assert_eq!(refused.map(drop), Err(NotSignedIn::Unavailable));
-        shared.opened().expect("it is open").shutdown().await;
+        guard.life.opened().expect("it is open").shutdown().await;
     }
 }

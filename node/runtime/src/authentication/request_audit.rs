@@ -4,7 +4,7 @@
 use crate::{
     access::{AccessDenied, Principal, Right, consumer_of},
     audit::{AuditEvent, AuditRecord, Outcome},
-    shared::Shared,
+    guard::Guard,
 };
 use axum::{
     extract::ConnectInfo,
@@ -26,7 +26,7 @@ const MAX_TEXT: usize = 400;
 pub(crate) struct RequestAudit(Arc<Mutex<State>>);
 
 struct State {
-    shared: Shared,
+    guard: Arc<Guard>,
     event: AuditEvent,
     stage: Stage,
 }
@@ -40,18 +40,18 @@ enum Stage {
 }
 
 impl RequestAudit {
-    pub(crate) fn new(shared: &Shared, parts: &Parts, principal: &str, action: &str) -> Self {
+    pub(crate) fn new(guard: &Arc<Guard>, parts: &Parts, principal: &str, action: &str) -> Self {
         let of_own_listener = || Some(parts.extensions.get::<ConnectInfo<SocketAddr>>()?.ip());
         let peer = parts.extensions.get::<ClientConnection>().map_or_else(of_own_listener, ClientConnection::address);
-        let address = peer.map(|peer| client_address(peer, &parts.headers, &shared.config().security.proxies));
+        let address = peer.map(|peer| client_address(peer, &parts.headers, &guard.life.config.security.proxies));
         RequestAudit::of_event(
-            shared,
+            guard,
             AuditEvent { principal: principal.to_owned(), address, action: short(action).to_owned() },
         )
     }
 
-    pub(crate) fn of_event(shared: &Shared, event: AuditEvent) -> Self {
-        RequestAudit(Arc::new(Mutex::new(State { shared: shared.clone(), event, stage: Stage::Checking })))
+    pub(crate) fn of_event(guard: &Arc<Guard>, event: AuditEvent) -> Self {
+        RequestAudit(Arc::new(Mutex::new(State { guard: guard.clone(), event, stage: Stage::Checking })))
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
@@ -77,8 +77,8 @@ impl RequestAudit {
     /// Must be called before a change by an operator or administrator: see
     /// [`AuditQueue::admit`](crate::audit::AuditQueue::admit).
     pub(crate) async fn begin_change(&self, is_urgent: bool) -> Result<(), LogError> {
-        let shared = self.state().shared.clone();
-        shared.audit().admit(&self.event(), is_urgent).await?;
+        let guard = self.state().guard.clone();
+        guard.audit.admit(&self.event(), is_urgent).await?;
         self.state().stage = Stage::Changing;
         Ok(())
     }
@@ -96,8 +96,8 @@ impl RequestAudit {
             let event =
                 AuditEvent { action: format!("{verb} cursor {} of {topic}", consumer_of(name)), ..self.event() };
             self.state()
-                .shared
-                .audit()
+                .guard
+                .audit
                 .record_detailed(event, format!("{verb} cursor {name} of {topic}/{partition}{detail}"));
         }
     }
@@ -112,16 +112,16 @@ impl RequestAudit {
     }
 
     fn deny(&self, rule: &str, object: &str) {
-        let exists = |(_, name)| self.state().shared.opened().is_some_and(|log| log.topic(name).is_some());
+        let exists = |(_, name)| self.state().guard.life.opened().is_some_and(|log| log.topic(name).is_some());
         self.record_refusal(object, &format!("needs {rule}"), rule.split_once(':').is_none_or(exists));
     }
 
     fn record_refusal(&self, object: &str, reason: &str, keeps_reason: bool) {
-        let State { shared, event, stage } = &mut *self.state();
+        let State { guard, event, stage } = &mut *self.state();
         // The path of an HTTP request names its object already.
         let object = if event.action.contains(" /") { "" } else { short(object) };
         let action = format!("{} {object}", event.action).trim_end().to_owned();
-        shared.audit().record_refusal(AuditEvent { action, ..event.clone() }, reason, keeps_reason);
+        guard.audit.record_refusal(AuditEvent { action, ..event.clone() }, reason, keeps_reason);
         *stage = Stage::Recorded;
     }
 
@@ -137,7 +137,7 @@ impl RequestAudit {
 
 impl State {
     fn finish(&mut self, outcome: Outcome, reason: &str) {
-        let queue = self.shared.audit();
+        let queue = &self.guard.audit;
         match std::mem::replace(&mut self.stage, Stage::Recorded) {
             Stage::Checking if outcome == Outcome::Refused => {
                 // What follows is advice for the client.
@@ -183,7 +183,7 @@ fn client_address(peer: IpAddr, headers: &HeaderMap, proxies: &[IpNet]) -> IpAdd
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{audit::AuditQueue, registry::Registry, security::tests::config};
+    use crate::{audit::AuditQueue, lifecycle::Lifecycle, security::tests::config};
     use axum::http::Request;
     use corduroy_tls::ClusterKey;
 
@@ -192,7 +192,7 @@ mod tests {
         let mut config = config(&ClusterKey::generate([7; 16]));
         config.security.proxies = vec!["10.0.0.0/8".parse().expect("a network")];
         let (queue, mut written) = AuditQueue::new(true);
-        let shared = Shared::new(config, Registry::default(), None, queue);
+        let guard = Arc::new(Guard::new(Arc::new(Lifecycle::new(config)), None, queue));
         for (peer, forwarded, expected) in [
             ([10, 0, 0, 7], "1.1.1.1, 2.2.2.2, 10.0.0.8", [2, 2, 2, 2]),
             ([10, 0, 0, 7], "1.1.1.1, unknown", [10, 0, 0, 7]),
@@ -200,7 +200,7 @@ mod tests {
         ] {
             let request = Request::builder().extension(ConnectInfo(SocketAddr::from((peer, 1))));
             let (parts, ()) = request.header("x-forwarded-for", forwarded).body(()).expect("a request").into_parts();
-            RequestAudit::new(&shared, &parts, "ada", "POST /").begin_change(false).await.expect("there is room");
+            RequestAudit::new(&guard, &parts, "ada", "POST /").begin_change(false).await.expect("there is room");
             let record = written.try_recv().expect("a record");
             assert_eq!((record.address, record.outcome), (Some(expected.into()), Outcome::Unknown));
         }

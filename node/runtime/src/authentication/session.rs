@@ -3,7 +3,7 @@
 //! The text of a session is `cds_` and base64url of a MAC, the time when it expires, and the name of the principal. All
 //! nodes derive the key of the MAC from the cluster key, so each accepts the sessions of the others, and stores none.
 use crate::access::CLUSTER_KEY;
-use crate::shared::Shared;
+use crate::guard::Guard;
 use axum::http::{HeaderMap, header};
 use base64::{Engine as _, engine::general_purpose::URL_SAFE_NO_PAD};
 use blake3::Hash;
@@ -109,10 +109,10 @@ fn mac(key: &[u8; 32], token_hash: &[u8; 32], content: &[u8]) -> Hash {
     blake3::keyed_hash(key, &[token_hash, content].concat())
 }
 
-impl Shared {
+impl Guard {
     /// Whether a client uses TLS, up to this node or to a proxy. One that lies only gets stricter rules.
     pub(crate) fn uses_https(&self, headers: &HeaderMap) -> bool {
-        self.is_https()
+        self.life.config.is_https()
             || headers.get("x-forwarded-proto").is_some_and(|scheme| scheme.as_bytes().starts_with(b"https"))
     }
 
@@ -125,7 +125,7 @@ impl Shared {
         let root = key.root_token().hash();
         let token_hash = move |principal: &str| match principal {
             CLUSTER_KEY => Some(root),
-            _ => Some(self.opened()?.access_grant(principal)?.token_hash),
+            _ => Some(self.life.opened()?.access_grant(principal)?.token_hash),
         };
         Some(Sessions::new(&key, self.uses_https(headers), SystemTime::now(), token_hash))
     }

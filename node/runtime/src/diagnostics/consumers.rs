@@ -1,7 +1,7 @@
 //! The lag of consumers. The leader of a partition reports its cursors, and what its service has read. Other consumers are
 //! reported by the node that runs them.
 use super::lock;
-use crate::{client::Services, registry::Registry};
+use crate::{client::Services, projection::ConsumerOffset, registry::Registry};
 use corduroy_log::{Consistency, Log, Offset, Partition, PartitionId, Timestamp, world::Clock as _};
 use corduroy_proto::v1::ConsumerPosition;
 use futures::future::{BoxFuture, join_all};
@@ -17,21 +17,6 @@ use tokio::time::{Instant, timeout, timeout_at};
 const MAX_POSITIONS: usize = 7000;
 /// Time to ask where a source ends, and again to read the times of all oldest unread records. The rest is unknown.
 const TIME_LIMIT: Duration = Duration::from_millis(500);
-
-/// How far a consumer that stores its own offsets has read a partition ([`Builder::consumers`](crate::Builder::consumers)).
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct ConsumerOffset {
-    /// A word in lower case, such as `webhook`. Not `cursor` or `service`.
-    pub kind: &'static str,
-    /// Unique in the cluster, for its kind.
-    pub name: String,
-    /// The topic that it reads. It is not listed while the topic does not exist.
-    pub topic: String,
-    /// The partition of that topic.
-    pub partition: u32,
-    /// First offset that it has not processed.
-    pub offset: u64,
-}
 
 pub(crate) type ListConsumers = Arc<dyn Fn(Services) -> BoxFuture<'static, Vec<ConsumerOffset>> + Send + Sync>;
 

@@ -11,8 +11,6 @@ mod consumers;
 mod growth;
 mod history;
 
-pub use consumers::ConsumerOffset;
-
 use self::{consumers::Consumers, growth::Growth, history::History};
 use crate::{client::Services, groups, registry::Registry, telemetry::catalog::COMMAND_SECONDS};
 use corduroy_log::{

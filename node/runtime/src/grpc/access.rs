@@ -166,7 +166,7 @@ async fn serve(shared: &Shared, methods: &MethodTable, request: Request, next: N
     let body = authorize(&caller, access, call.uri.path().trim_start_matches('/'), body).await?;
     let Caller { principal, audit, .. } = caller;
     call.extensions.insert(principal.clone());
-    if shared.security().is_some() && principal.name().is_empty() {
+    if shared.guard().is_on() && principal.name().is_empty() {
         let anonymous = count(&call)?;
         call.extensions.insert(anonymous.clone());
         let response = next.run(Request::from_parts(call, anonymous.count_request(body))).await;
@@ -174,7 +174,7 @@ async fn serve(shared: &Shared, methods: &MethodTable, request: Request, next: N
     }
     // That service checks each message itself, so that its streams outlast a change of other rights.
     let is_log = call.uri.path().starts_with("/corduroy.v1.Log/");
-    let body = if is_log { body } else { check_late_body(shared, &principal, body, None) };
+    let body = if is_log { body } else { check_late_body(shared.guard(), &principal, body, None) };
     call.extensions.insert(audit.clone());
     let response = next.run(Request::from_parts(call, body)).await;
     // An error before the first message is in the headers.
@@ -208,14 +208,14 @@ async fn identify(
     };
     let caller_of = |principal: Principal| Caller {
         shared: shared.clone(),
-        audit: RequestAudit::new(shared, call, principal.name(), method),
+        audit: RequestAudit::new(shared.guard(), call, principal.name(), method),
         principal,
     };
     if access == Public {
         return Ok((caller_of(Principal::anyone()), access));
     }
     let token = bearer_token(&call.headers);
-    let principal = authenticate_token(shared, token).await;
+    let principal = authenticate_token(shared.guard(), token).await;
     let status = match principal.and_then(|principal| anonymous::sign_in(&call.extensions, principal)) {
         Ok(principal) => return Ok((caller_of(principal), access)),
         Err(error) => Failure::not_signed_in(error).into_status(),
@@ -399,7 +399,7 @@ impl Caller {
 
     /// Records something that has succeeded, and may be repeated often.
     pub(super) fn record_repeated(&self, action: String) {
-        self.shared.audit().record_repeated(AuditEvent { action, ..self.audit.event() });
+        self.shared.guard().audit.record_repeated(AuditEvent { action, ..self.audit.event() });
     }
 }
 

@@ -54,7 +54,7 @@ impl AdminApi {
 
     /// Makes a token. Returns its hash, and all that its holder needs.
     fn new_credentials(&self) -> Result<([u8; 32], v1::CreateAccessResponse), Status> {
-        let Some(key) = self.shared.cluster_key() else {
+        let Some(key) = self.shared.guard().cluster_key() else {
             let why = "nobody signs in to this cluster, because its nodes run without a cluster key";
             return Err(self.invalid(why.into()));
         };
@@ -150,12 +150,15 @@ impl admin_server::Admin for AdminApi {
     ) -> Result<Response<v1::NodeDiagnostics>, Status> {
         let v1::GetDiagnosticsRequest { elections_since, details } = request.into_inner();
         let shared = &self.shared;
-        let mut found =
-            shared.observations().diagnose(self.log()?, &shared.services(), shared.uptime(), elections_since).await;
+        let mut found = shared
+            .monitor()
+            .observations
+            .diagnose(self.log()?, &shared.services(), shared.life().uptime(), elections_since)
+            .await;
         if details {
             let NodeConfig { log, services, .. } = shared.config();
             found.settings = format!("{:?}\n{:?}\n{services:?}", log.limits, log.timing);
-            found.metrics = Box::pin(scrape::render(shared, Vec::new())).await;
+            found.metrics = Box::pin(scrape::render(shared.monitor(), Vec::new())).await;
         }
         Ok(Response::new(found))
     }
@@ -178,7 +181,7 @@ impl admin_server::Admin for AdminApi {
                 run.bytes
             ));
         }
-        self.shared.observations().history.add_backup(run, now.0);
+        self.shared.monitor().observations.history.add_backup(run, now.0);
         Ok(Response::new(v1::ReportBackupResponse {}))
     }
 
@@ -375,7 +378,7 @@ impl admin_server::Admin for AdminApi {
 /// The status of this node. While the log is not open yet, the fields that come from it are empty.
 fn node_status(shared: &Shared) -> v1::NodeStatusResponse {
     let config = &shared.config().log;
-    let checks = shared.checks();
+    let checks = shared.monitor().checks();
     let log = shared.opened();
     v1::NodeStatusResponse {
         node: config.node,

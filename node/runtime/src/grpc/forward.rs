@@ -67,7 +67,7 @@ impl Forwarder {
         let Some(address) = request.headers_mut().remove(FORWARD_TO) else { return Ok(None) };
         let principal = request.extensions().get::<Principal>();
         // Strangers could use up the streams to the other nodes. Any node serves the methods that they may call.
-        if self.shared.security().is_some() && principal.is_none_or(|principal| principal.name().is_empty()) {
+        if self.shared.guard().is_on() && principal.is_none_or(|principal| principal.name().is_empty()) {
             return Ok(None);
         }
         // A node may have the address of the one that it replaces.
@@ -105,7 +105,7 @@ impl Forwarder {
         if let Some(channel) = self.channels().get(key) {
             return Ok(channel.clone());
         }
-        let tls = self.shared.cluster_key().map(|key| ClientTls::new(&key.credentials(Addresses::default())));
+        let tls = self.shared.guard().cluster_key().map(|key| ClientTls::new(&key.credentials(Addresses::default())));
         let connector = Connector::new(tls.transpose()?, Protocol::Grpc, TIMEOUT);
         let endpoint = Endpoint::from_shared(format!("http://{}", node.grpc))?
             .initial_stream_window_size(STREAM_WINDOW)

@@ -120,7 +120,7 @@ pub(crate) async fn serve_operators(listener: TcpListener, shared: Shared) -> Re
 
 /// Serves routes until the node stops, with TLS if the node has a cluster key.
 async fn serve(listener: TcpListener, shared: Shared, routes: Routes) -> Result<(), tonic::transport::Error> {
-    let incoming = connection::incoming(shared.accept_clients(listener, Protocol::Grpc, shared.tls()));
+    let incoming = connection::incoming(shared.accept_clients(listener, Protocol::Grpc, shared.guard().tls()));
     let router = server(KEEPALIVE).add_routes(routes);
     router.serve_with_incoming_shutdown(incoming, async move { shared.stopping().await }).await
 }

@@ -65,12 +65,15 @@ pub(crate) async fn count_anonymous(request: Request, next: Next) -> Response {
 /// A browser sends its session with the requests of other pages, too. It counts only if `accepts_session` is set, and
 /// never for a page of another origin.
 pub(crate) async fn authenticate(shared: &Shared, request: Request, accepts_session: bool) -> Request {
-    let accepts_session = accepts_session && !origin::is_cross_origin(&request, shared.uses_https(request.headers()));
+    let accepts_session =
+        accepts_session && !origin::is_cross_origin(&request, shared.guard().uses_https(request.headers()));
     let (mut parts, mut body) = request.into_parts();
     if parts.extensions.get::<Principal>().is_none() && parts.extensions.get::<NotSignedIn>().is_none() {
         let found = match accepts_session {
-            true => authentication::authenticate(shared, &parts.headers).await,
-            false => authentication::authenticate_token(shared, authentication::bearer_token(&parts.headers)).await,
+            true => authentication::authenticate(shared.guard(), &parts.headers).await,
+            false => {
+                authentication::authenticate_token(shared.guard(), authentication::bearer_token(&parts.headers)).await
+            }
         };
         let admit = |principal| {
             let principal = anonymous::sign_in(&parts.extensions, principal)?;
@@ -81,13 +84,15 @@ pub(crate) async fn authenticate(shared: &Shared, request: Request, accepts_sess
         };
         match found.and_then(admit) {
             Ok((principal, memory)) => {
-                body = authentication::check_late_body(shared, &principal, body, memory);
+                body = authentication::check_late_body(shared.guard(), &principal, body, memory);
                 parts.extensions.insert(principal);
             }
             Err(reason) => _ = parts.extensions.insert(reason),
         }
     }
-    if let Some(token) = shared.sessions(&parts.headers).and_then(|sessions| sessions.form_token(&parts.headers)) {
+    if let Some(token) =
+        shared.guard().sessions(&parts.headers).and_then(|sessions| sessions.form_token(&parts.headers))
+    {
         parts.extensions.insert(SessionFormToken(token));
     }
     parts.extensions.insert(ReceivingNode(shared.clone()));
@@ -129,7 +134,7 @@ pub(crate) async fn audited<F: Future<Output = Response>>(
     let receiver = parts.extensions.get::<ReceivingNode>().filter(|node| node.0.security().is_some());
     let audit = receiver.filter(|_| !is_query(&parts)).map(|ReceivingNode(shared)| {
         let principal = parts.extensions.get().map_or("", Principal::name);
-        RequestAudit::new(shared, &parts, principal, &format!("{} {}", parts.method, parts.uri.path()))
+        RequestAudit::new(shared.guard(), &parts, principal, &format!("{} {}", parts.method, parts.uri.path()))
     });
     if let Some(audit) = &audit {
         parts.extensions.insert(audit.clone());
@@ -149,7 +154,7 @@ pub(crate) async fn audited<F: Future<Output = Response>>(
 
 /// Tells the audit log of a request that is refused before it is authenticated.
 pub(super) fn audit_refusal(shared: &Shared, parts: &Parts, problem: &Problem) {
-    let audit = RequestAudit::new(shared, parts, "", &format!("{} {}", parts.method, parts.uri.path()));
+    let audit = RequestAudit::new(shared.guard(), parts, "", &format!("{} {}", parts.method, parts.uri.path()));
     audit.finish(Outcome::Refused, problem.detail(), None);
 }
 

@@ -194,7 +194,7 @@ impl Resource {
             let Some(endpoint) = endpoint else { return self.answer_other_method(request).await };
 
             let access = match &declared.access {
-                Access::Undeclared if shared.security().is_none() => &Access::Public,
+                Access::Undeclared if !shared.guard().is_on() => &Access::Public,
                 access => access,
             };
             let accepts_session = self.listener != Listener::Program;

@@ -35,7 +35,7 @@ async fn json(call: Call) -> Response {
 }
 
 async fn docs_page(call: Call, headers: HeaderMap) -> Html<String> {
-    let scheme = if call.state().shared.uses_https(&headers) { "https" } else { "http" };
+    let scheme = if call.state().shared.guard().uses_https(&headers) { "https" } else { "http" };
     let host = headers.get(header::HOST).and_then(|host| host.to_str().ok()).unwrap_or("localhost:8000");
     Html(page(in_turn(&call).await, &format!("{scheme}://{host}")))
 }

@@ -23,6 +23,6 @@ pub(super) async fn record_failure(
 
     // The route, not the path: paths contain data of clients, such as ids.
     tracing::error!(%method, %route, "a request {why}");
-    shared.pending_alerts().add(shared.node(), AlertKind::Request, "", format!("{method} {route} {why}"), 1);
+    shared.monitor().alert(AlertKind::Request, "", format!("{method} {route} {why}"), 1);
     response
 }

@@ -100,8 +100,9 @@ pub(crate) const MAX_BODY: usize = 1024 * 1024;
 
 /// Serves HTTP until the node stops.
 pub(crate) async fn serve(listener: TcpListener, shared: Shared, router: Router) -> Result<(), String> {
-    let listener = shared.accept_clients(listener, Protocol::Http1, shared.tls().filter(|_| shared.is_https()));
-    let router = match shared.security() {
+    let listener =
+        shared.accept_clients(listener, Protocol::Http1, shared.guard().tls().filter(|_| shared.config().is_https()));
+    let router = match shared.guard().keys.as_ref() {
         Some(_) => router.layer(middleware::from_fn(access::count_anonymous)),
         None => router,
     };

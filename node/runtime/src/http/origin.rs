@@ -26,7 +26,7 @@ pub(crate) fn names(config: &NodeConfig) -> Vec<String> {
 pub(super) fn check(state: &HandlerState, declared: &Declaration, request: &Request) -> Result<(), Problem> {
     // With a cluster key, a page under a foreign host name has neither a token nor a session. So the routes of the program
     // can be public under any name.
-    if declared.is_built_in || state.shared.security().is_none() {
+    if declared.is_built_in || !state.shared.guard().is_on() {
         check_host(&state.host_names, request)?;
     }
 

@@ -98,7 +98,7 @@ fn may_see_checks(principal: Option<&Principal>) -> bool {
 }
 
 fn checks(shared: &Shared) -> (StatusCode, Vec<Readiness>) {
-    let checks = shared.checks();
+    let checks = shared.monitor().checks();
     let ready = checks.iter().all(|check| check.ok);
     (if ready { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE }, checks)
 }
@@ -108,12 +108,15 @@ async fn metrics(
     Extension(ReceivingNode(shared)): Extension<ReceivingNode>,
 ) -> impl IntoResponse {
     let of_program = join_all(gauges.iter().map(|gauges| gauges(shared.services()))).await.concat();
-    ([(header::CONTENT_TYPE, "text/plain; version=0.0.4; charset=utf-8")], scrape::render(&shared, of_program).await)
+    (
+        [(header::CONTENT_TYPE, "text/plain; version=0.0.4; charset=utf-8")],
+        scrape::render(shared.monitor(), of_program).await,
+    )
 }
 
 /// Lists the errors of all nodes, the latest first.
 async fn errors(Extension(ReceivingNode(shared)): Extension<ReceivingNode>) -> Json<Vec<ErrorGroup>> {
-    let mut errors = shared.errors().lock().await;
+    let mut errors = shared.monitor().errors.lock().await;
     if let Some(log) = shared.opened()
         && let Err(error) = errors.catch_up(log).await
     {

@@ -104,7 +104,7 @@ async fn sign_in(
         })
     };
     let principal = match token {
-        Ok(token) => authenticate_token(&shared, token.as_deref()).await.map_err(Problem::from),
+        Ok(token) => authenticate_token(shared.guard(), token.as_deref()).await.map_err(Problem::from),
         Err(reason) => Err(Problem::new("not-signed-in", reason)),
     };
     // A session ends with the current token of its name, so it would outlast an earlier one.
@@ -123,8 +123,8 @@ async fn sign_in(
     };
 
     let address = audit.and_then(|audit| audit.event().address);
-    let cookie = shared.sessions(&headers).and_then(|sessions| sessions.sign_in(&principal));
-    shared.audit().record_repeated(AuditEvent { principal, address, action: "sign in".into() });
+    let cookie = shared.guard().sessions(&headers).and_then(|sessions| sessions.sign_in(&principal));
+    shared.guard().audit.record_repeated(AuditEvent { principal, address, action: "sign in".into() });
     (cookie.map(|cookie| [(header::SET_COOKIE, cookie)]), Redirect::to(next)).into_response()
 }
 
@@ -136,13 +136,13 @@ async fn create_code(
     headers: HeaderMap,
 ) -> Result<Json<Value>, Problem> {
     let token = bearer_token(&headers);
-    let principal = authenticate_token(&shared, token).await?;
+    let principal = authenticate_token(shared.guard(), token).await?;
     Ok(Json(json!({ "code": codes.create(principal.name(), token.and_then(Token::parse), Instant::now()) })))
 }
 
 /// Handles `POST /_corduroy/sign-out`.
 async fn sign_out(Extension(ReceivingNode(shared)): Extension<ReceivingNode>, headers: HeaderMap) -> Response {
-    let cookie = shared.sessions(&headers).map(|sessions| [(header::SET_COOKIE, sessions.sign_out())]);
+    let cookie = shared.guard().sessions(&headers).map(|sessions| [(header::SET_COOKIE, sessions.sign_out())]);
     (cookie, Redirect::to(SIGN_IN)).into_response()
 }
 
@@ -207,7 +207,7 @@ mod tests {
         // This node has no log, in which it could look for a token that is not its key's.
         for (key, status) in [(rotated, StatusCode::SEE_OTHER), (finished, StatusCode::SERVICE_UNAVAILABLE)] {
             let code = codes.create(CLUSTER_KEY, Some(old.root_token()), Instant::now());
-            shared.security().expect("there is a key").update(Ok(key), SystemTime::now());
+            shared.guard().keys.as_ref().expect("there is a key").update(Ok(key), SystemTime::now());
             let node = Extension(ReceivingNode(shared.clone()));
             let form = RawBody(format!("code={code}").into());
             assert_eq!(sign_in(State(codes.clone()), node, None, HeaderMap::new(), form).await.status(), status);

@@ -230,6 +230,7 @@ async fn preflight_reaches_no_handler_without_a_rule_for_it() {
 async fn session_never_authorizes_a_request_of_another_origin() {
     let key = ClusterKey::generate([7; 16]);
     let cookie = Shared::for_tests(config(&key))
+        .guard()
         .sessions(&Default::default())
         .and_then(|sessions| sessions.sign_in(CLUSTER_KEY))
         .expect("a key");

@@ -3,10 +3,11 @@ use crate::alerts::{
     TOPIC,
     alert::{Alert, AlertKind},
 };
-use crate::shared::Shared;
+use crate::monitor::Monitor;
 use corduroy_log::{CLUSTER_TOPIC, Log, LogError, NewRecord, NewTopic, NodeId};
 use std::{
     collections::BTreeMap,
+    sync::Arc,
     time::{Duration, Instant},
 };
 use tokio::time::timeout;
@@ -40,68 +41,68 @@ struct PeerState {
 }
 
 /// Checks for errors and publishes them until the node stops.
-pub(crate) async fn watch(shared: Shared) -> Result<(), String> {
+pub(crate) async fn watch(monitor: Arc<Monitor>) -> Result<(), String> {
     let mut watcher = Watcher::default();
-    while !shared.is_stopping() {
+    while !monitor.life.is_stopping() {
         let check = async {
-            if let Some(log) = shared.opened()
-                && shared.registry().enabled_services().next().is_some()
-                && let Err(error) = watcher.check(&shared, log).await
+            if let Some(log) = monitor.life.opened()
+                && monitor.registry().enabled_services().next().is_some()
+                && let Err(error) = watcher.check(&monitor, log).await
             {
                 tracing::warn!(%error, "cannot publish alerts yet; trying again");
             }
         };
         tokio::select! {
             () = check => {}
-            () = shared.stopping() => return Ok(()),
+            () = monitor.life.stopping() => return Ok(()),
         }
-        let _ = timeout(CHECK_INTERVAL, shared.stopping()).await;
+        let _ = timeout(CHECK_INTERVAL, monitor.life.stopping()).await;
     }
     Ok(())
 }
 
 impl Watcher {
-    async fn check(&mut self, shared: &Shared, log: &Log) -> Result<(), LogError> {
-        self.check_loops(shared);
-        self.check_nodes(shared, log);
+    async fn check(&mut self, monitor: &Monitor, log: &Log) -> Result<(), LogError> {
+        self.check_loops(monitor);
+        self.check_nodes(monitor, log);
         // Boxed, because the compiler limits how deep futures are nested, also in crates that embed a node.
-        let mut letters = Box::pin(self.check_dead_letters(shared, log)).await?;
+        let mut letters = Box::pin(self.check_dead_letters(monitor, log)).await?;
         letters.truncate(MAX_BATCH);
-        let pending = shared.pending_alerts().take(MAX_BATCH - letters.len());
+        let pending = monitor.pending_alerts.take(MAX_BATCH - letters.len());
         if letters.is_empty() && pending.is_empty() {
             return Ok(());
         }
         let records = letters.iter().chain(&pending).map(to_record).collect();
         let outcome = Box::pin(publish(log, records)).await;
         if outcome.is_err() {
-            shared.pending_alerts().put_back(pending);
+            monitor.pending_alerts.put_back(pending);
         }
         outcome
     }
 
-    fn check_loops(&mut self, shared: &Shared) {
-        for (service, text) in shared.registry().take_missed_events() {
-            shared.pending_alerts().add(shared.node(), AlertKind::MissedEvents, service, text, 1);
+    fn check_loops(&mut self, monitor: &Monitor) {
+        for (service, text) in monitor.registry().take_missed_events() {
+            monitor.alert(AlertKind::MissedEvents, service, text, 1);
         }
-        for status in shared.registry().loops() {
+        for status in monitor.registry().loops() {
             let reported = self.loops.get(&status.name).copied().unwrap_or_default();
             if status.failures > reported {
                 let service = status.name.split('/').next().unwrap_or_default();
                 let text = format!("{}: {}", status.name, status.last_panic);
-                shared.pending_alerts().add(shared.node(), AlertKind::Loop, service, text, status.failures - reported);
+                monitor.alert(AlertKind::Loop, service, text, status.failures - reported);
                 self.loops.insert(status.name, status.failures);
             }
         }
     }
 
     /// All nodes check their connections. Only the leader of the cluster map reports unreachable nodes.
-    fn check_nodes(&mut self, shared: &Shared, log: &Log) {
+    fn check_nodes(&mut self, monitor: &Monitor, log: &Log) {
         let away: BTreeMap<NodeId, String> = log.disconnected_peers().into_iter().collect();
         let is_reporter = log.partition(CLUSTER_TOPIC, 0).is_ok_and(|map| map.leader_term().is_some());
         let members: Vec<NodeId> = log.nodes().iter().map(|node| node.id).collect();
         // Nodes leave the cluster.
         self.nodes.retain(|node, _| members.contains(node));
-        for node in members.into_iter().filter(|node| *node != shared.node()) {
+        for node in members.into_iter().filter(|node| *node != monitor.life.node()) {
             let peer = self.nodes.entry(node).or_default();
             let Some(reason) = away.get(&node) else {
                 *peer = PeerState { was_connected: true, disconnected: None };
@@ -112,23 +113,24 @@ impl Watcher {
             if !*is_reported && is_reporter && since.elapsed() >= time_limit {
                 *is_reported = true;
                 let text = format!("node {node} is gone; its log may say why: {reason}");
-                shared.pending_alerts().add(shared.node(), AlertKind::Node, "", text, 1);
+                monitor.alert(AlertKind::Node, "", text, 1);
             }
         }
     }
 
     /// Creates alerts for the dead letters that no node has reported yet.
-    async fn check_dead_letters(&mut self, shared: &Shared, log: &Log) -> Result<Vec<Alert>, LogError> {
-        let alert_at = shared.config().alert_at as usize;
+    async fn check_dead_letters(&mut self, monitor: &Monitor, log: &Log) -> Result<Vec<Alert>, LogError> {
+        let alert_at = monitor.life.config.alert_at as usize;
         let mut alerts = Vec::new();
-        for (service, partition, letters) in shared.registry().dead_letters() {
+        for (service, partition, letters) in monitor.registry().dead_letters() {
             let reported = self.letters.entry((service, partition)).or_default();
             if letters.len() < alert_at || letters.get_max().is_none_or(|(newest, _)| newest <= reported) {
                 continue;
             }
-            let mut errors = shared.errors().lock().await;
+            let mut errors = monitor.errors.lock().await;
             errors.catch_up(log).await?;
-            let (new_alerts, counted) = errors.new_alerts(shared.node(), (service, partition), &letters, *reported);
+            let (new_alerts, counted) =
+                errors.new_alerts(monitor.life.node(), (service, partition), &letters, *reported);
             *reported = counted;
             alerts.extend(new_alerts);
         }

@@ -1,10 +1,10 @@
 //! Appends records to the audit log. The nodes write it together: each appends only where it believes the chain to end,
 //! and otherwise reads what others have appended and tries again.
 use crate::audit::{AuditRecord, TOPIC, record::hash};
-use crate::shared::Shared;
+use crate::guard::Guard;
 use bytes::Bytes;
 use corduroy_log::{Consistency, Log, LogError, NewRecord, NewTopic, Offset, Retention, world::World};
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 use tokio::{
     sync::mpsc,
     time::{interval, sleep},
@@ -31,7 +31,7 @@ struct ChainEnd {
 }
 
 /// Writes the audit log until the node stops. Then it writes what is in the queue, and ends.
-pub(crate) async fn write(shared: Shared, mut actions: mpsc::Receiver<AuditRecord>) -> Result<(), String> {
+pub(crate) async fn write(guard: Arc<Guard>, mut actions: mpsc::Receiver<AuditRecord>) -> Result<(), String> {
     let mut end = None;
     let mut records = Vec::new();
     let mut refusals = interval(REFUSAL_INTERVAL);
@@ -40,17 +40,17 @@ pub(crate) async fn write(shared: Shared, mut actions: mpsc::Receiver<AuditRecor
             received = actions.recv_many(&mut records, MAX_BATCH) => if received == 0 {
                 return Ok(());
             },
-            _ = refusals.tick() => records = shared.audit().take_counted(),
-            () = shared.stopping(), if !actions.is_closed() => {
+            _ = refusals.tick() => records = guard.audit.take_counted(),
+            () = guard.life.stopping(), if !actions.is_closed() => {
                 // Further actions are refused.
                 actions.close();
-                records = shared.audit().take_counted();
+                records = guard.audit.take_counted();
             }
         }
         for batch in records.chunks(MAX_BATCH) {
-            while let Err(error) = write_batch(&shared, &mut end, batch).await {
+            while let Err(error) = write_batch(&guard, &mut end, batch).await {
                 tracing::warn!(%error, "cannot write the audit log yet");
-                if shared.is_stopping() {
+                if guard.life.is_stopping() {
                     return Ok(());
                 }
                 sleep(RETRY_PAUSE).await;
@@ -60,15 +60,15 @@ pub(crate) async fn write(shared: Shared, mut actions: mpsc::Receiver<AuditRecor
     }
 }
 
-async fn write_batch(shared: &Shared, end: &mut Option<ChainEnd>, records: &[AuditRecord]) -> Result<(), LogError> {
+async fn write_batch(guard: &Guard, end: &mut Option<ChainEnd>, records: &[AuditRecord]) -> Result<(), LogError> {
     let stopped = async {
-        shared.stopping().await;
+        guard.life.stopping().await;
         sleep(STOP_TIMEOUT).await;
     };
     tokio::select! {
         // Boxed, because the compiler limits how deep futures are nested, also in crates that embed a node.
-        written = Box::pin(append(shared.log()?, end, records)) => written,
-        () = stopped => Err(LogError::Stopped(format!("node {} is shutting down", shared.node()))),
+        written = Box::pin(append(guard.life.log()?, end, records)) => written,
+        () = stopped => Err(LogError::Stopped(format!("node {} is shutting down", guard.life.node()))),
     }
 }
 
