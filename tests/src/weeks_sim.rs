@@ -17,7 +17,7 @@ use corduroy_log::{
     world::panic_message,
 };
 use corduroy_node::{
-    client::CommandError,
+    calls::CommandError,
     testing::{Sim, SimServices},
 };
 use futures::future::join_all;

@@ -111,55 +111,75 @@ fn run_test_and_unit_select_the_same_features() {
     }
 }
 
-/// The modules that a file names after `crate::`, outside of comments and tests.
-fn modules_used(text: &str) -> BTreeSet<String> {
+/// The paths that a file names after `crate::`, outside of comments and tests: `crate::{a::b, c}` has `a/b` and `c`.
+fn paths_used(text: &str) -> BTreeSet<String> {
     let code = text.split("mod tests {").next().unwrap_or_default();
     let code: String = code.lines().flat_map(|line| [line.split("//").next().unwrap_or_default(), " "]).collect();
-    let name = |path: &str| path.trim_start().chars().take_while(|c| c.is_alphanumeric() || *c == '_').collect();
-    let mut used = BTreeSet::new();
-    for path in code.split("crate::").skip(1) {
-        if !path.starts_with('{') {
-            used.insert(name(path));
-        }
-        let mut depth = 0;
-        for (at, c) in path.char_indices() {
-            depth += i32::from(c == '{') - i32::from(c == '}');
-            match (depth, c) {
-                (0, _) => break,
-                (1, '{' | ',') => _ = used.insert(name(&path[at + 1..])),
-                _ => {}
-            }
-        }
-    }
-    used.remove("");
-    used
-}
 
-/// A `lib.rs` lists the modules of its crate from the bottom up.
-#[test]
-fn modules_use_only_those_that_are_listed_before_them() {
-    // Each group is one layer in several folders.
-    const GROUPS: [&[&str]; 3] =
-        [&["partition", "raft", "view"], &["service", "replica"], &["client", "index", "leader", "registry", "server"]];
-    let repository = Repository::read();
-    let mut wrong = Vec::new();
-    for root in ["log/src/", "node/runtime/src/"] {
-        let declarations =
-            repository.files[&format!("{root}lib.rs")].lines().map(|line| line.trim_start_matches("pub "));
-        let order: Vec<&str> = declarations.filter_map(|line| line.strip_prefix("mod ")?.strip_suffix(';')).collect();
-        let mut imports = 0;
-        for (path, text) in repository.files.iter().filter(|(path, _)| !path.contains("test")) {
-            let Some(module) = path.strip_prefix(root).and_then(|path| path.split(['/', '.']).next()) else { continue };
-            let Some(place) = order.iter().position(|listed| *listed == module) else { continue };
-            for used in modules_used(text) {
-                let is_same_layer = GROUPS.iter().any(|group| group.contains(&module) && group.contains(&&*used));
-                imports += 1;
-                if !order[..=place].contains(&&*used) && !is_same_layer && used != "testing" {
-                    wrong.push(format!("{path} uses {used}"));
+    let mut used = BTreeSet::new();
+    for tree in code.split("crate::").skip(1) {
+        // The path before each brace that is open.
+        let mut parents: Vec<String> = Vec::new();
+        let mut path = String::new();
+        for c in tree.chars() {
+            match c {
+                '{' => parents.push(path.clone()),
+                ' ' if !parents.is_empty() => {}
+                c if c.is_alphanumeric() || c == '_' || c == ':' => path.push(c),
+                _ => {
+                    used.insert(path.replace("::", "/"));
+                    if c == '}' {
+                        parents.pop();
+                    }
+                    let Some(parent) = parents.last() else { break };
+                    path.clone_from(parent);
                 }
             }
         }
-        assert!(imports > 100, "only {imports} imports were found in {root}");
+    }
+    used.retain(|path| !path.is_empty() && !path.ends_with('/'));
+    used
+}
+
+/// The uses of a module that its parent declares later. `parent` is the `lib.rs` or `mod.rs` in the folder `root` + `folder`.
+fn uses_of_later_modules(repository: &Repository, root: &str, folder: &str) -> Vec<String> {
+    let parent = if folder.is_empty() { "lib.rs" } else { "mod.rs" };
+    let lines = repository.files[&format!("{root}{folder}{parent}")].lines().filter(|line| !line.starts_with("//"));
+    let order = Vec::from_iter(lines.filter_map(|line| line.split_once("mod ")?.1.strip_suffix(';')));
+    let module_of = |path: &str| Some(path.strip_prefix(folder)?.split(['/', '.']).next()?.to_owned());
+
+    let mut wrong = Vec::new();
+    let mut checked = 0;
+    for (path, text) in repository.files.iter().filter(|(path, _)| !path.contains("test")) {
+        let Some(module) = path.strip_prefix(root).and_then(module_of) else { continue };
+        let Some(place) = order.iter().position(|listed| *listed == module) else { continue };
+
+        for used in paths_used(text).iter().filter_map(|path| module_of(path)) {
+            checked += 1;
+            // One replica of the log is in three folders.
+            let is_replica = |name: &str| root == "log/src/" && ["partition", "raft", "view"].contains(&name);
+            let is_allowed = order[..=place].contains(&&*used) || is_replica(&module) && is_replica(&used);
+            if !is_allowed && (root, &*used) != ("log/src/", "testing") {
+                wrong.push(format!("{path} uses {folder}{used}"));
+            }
+        }
+    }
+    assert!(checked > 5, "only {checked} imports were found in {root}{folder}");
+    wrong
+}
+
+#[test]
+fn modules_use_only_those_that_are_declared_before_them() {
+    let repository = Repository::read();
+    let mut wrong = uses_of_later_modules(&repository, "log/src/", "");
+    for folder in ["", "security/", "engine/", "monitoring/", "api/"] {
+        wrong.extend(uses_of_later_modules(&repository, "node/runtime/src/", folder));
     }
     assert!(wrong.is_empty(), "{}", wrong.join("\n"));
+}
+
+#[test]
+fn paths_are_found_in_nested_imports() {
+    let used = paths_used("use crate::{a::{b, c::D}, e};\nfn f() { crate::g::h(1) } // crate::i");
+    assert_eq!(Vec::from_iter(used), ["a/b", "a/c/D", "e", "g/h"]);
 }

@@ -12,7 +12,7 @@ use corduroy::{
 };
 use corduroy_node::{
     Node,
-    client::{CommandOptions, Services},
+    calls::{CommandOptions, Services},
     service::Contract as _,
 };
 use serde::{Deserialize, Serialize};

@@ -2,7 +2,7 @@
 use corduroy::cli::Failure;
 use corduroy_log::world::real::RealWorld;
 use corduroy_node::{
-    client::{CommandOptions, Services},
+    calls::{CommandOptions, Services},
     service::Ticket,
 };
 use corduroy_shop::order::rules::Order;

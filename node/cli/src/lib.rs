@@ -81,7 +81,7 @@ pub use corduroy_node::{
     Builder, ConsumerOffset, Gauge, Node, NodeHandle, Registry, StartError,
     access::{NotSignedIn, Principal, Right},
     axum,
-    client::{self, Services},
+    calls::{self, Services},
     config::{self, SettingsReader},
     console, grpc,
     http::{self, Caller, Json, Problem, ProblemKind, Routes},

@@ -6,8 +6,8 @@ use crate::{App, cli::block_on, exit::Failure};
 use corduroy_log::{Halt, world::real::set_halt_handler};
 use corduroy_node::{
     config::{Flags, LogFile, NodeEntry, Sources},
-    observe::{LogFormat, limit_output, logs, signals},
-    os,
+    os, signals,
+    telemetry::{LogFormat, limit_output, logs},
 };
 use std::{collections::BTreeMap, io::Write as _, path::PathBuf};
 use tokio::sync::oneshot;

@@ -1,6 +1,6 @@
 //! `examples/counter` with timers and a source, which can become dead letters, with protobuf, and with a metric of its own.
 use corduroy::{
-    client::{CommandOptions, id_of_key},
+    calls::{CommandOptions, id_of_key},
     prelude::*,
     protobuf,
     tokio::task::JoinSet,

@@ -4,7 +4,7 @@ use crate::harness::{Cluster, HttpClient, http_get};
 use corduroy_log::testing::SimWorld;
 use corduroy_node::{
     Registry,
-    client::{CommandOptions, Services},
+    calls::{CommandOptions, Services},
     service::Consistency,
     testing::{Sim, SimServices},
 };

@@ -9,7 +9,7 @@ use corduroy_log::{
 };
 use corduroy_node::{
     Registry,
-    client::Services,
+    calls::Services,
     testing::{Sim, SimServices},
 };
 use corduroy_proto::runtime::query_call;

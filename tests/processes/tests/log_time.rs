@@ -4,7 +4,7 @@
 //! The test service has bells. A command sets one, a timer rings it, and its state has the log times of both.
 use corduroy_log::{AccessGrant, Consistency, NewRecord, NewTopic, NodeId, Timestamp};
 use corduroy_node::{
-    client::{CommandAnswer, CommandError, CommandOptions, Services},
+    calls::{CommandAnswer, CommandError, CommandOptions, Services},
     config::{ServiceConfig, StateLimits},
     service::{At, Decide, Head, Input, Origin, Refusal, Service, Sources, Ticket, contract, partition_of, protobuf},
     testing::{Sim, SimServices},

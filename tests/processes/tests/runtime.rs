@@ -7,7 +7,7 @@ use corduroy_log::{
     testing::{SimCluster, SimWorld},
 };
 use corduroy_node::{
-    client::{CommandError, CommandOptions, Services},
+    calls::{CommandError, CommandOptions, Services},
     config::ServiceConfig,
     service::{At, Consistency, Contract as _, Decide, Head, Input, Refusal, Service, Ticket, contract, partition_of},
     testing::{Sim, SimServices},

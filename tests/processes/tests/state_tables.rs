@@ -6,7 +6,7 @@ use corduroy_log::{
     world::{Disk as _, DiskFile as _},
 };
 use corduroy_node::{
-    client::Services,
+    calls::Services,
     service::{At, Decide, Head, Input, Refusal, Service, contract, protobuf},
     testing::{Sim, SimServices},
 };

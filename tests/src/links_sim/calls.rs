@@ -4,7 +4,7 @@ use corduroy_log::{
     world::World as _,
 };
 use corduroy_node::{
-    client::{CommandOptions, Services},
+    calls::{CommandOptions, Services},
     groups::{self, Groups},
     service::{Aggregate, Contract as _, Decide, Refusal, Sources, contract},
     testing::SimServices,

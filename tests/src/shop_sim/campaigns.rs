@@ -8,7 +8,7 @@ use super::{
 use crate::driver::SeededRng;
 use corduroy_log::{Consistency, testing::SimWorld};
 use corduroy_node::{
-    client::{CommandError, Services},
+    calls::{CommandError, Services},
     service::Contract as _,
 };
 use corduroy_shop::campaign::rules::Campaign;

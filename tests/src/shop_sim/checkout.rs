@@ -10,7 +10,7 @@ use corduroy_log::{
 };
 use corduroy_node::{
     Registry,
-    client::{CommandError, CommandOptions, Services},
+    calls::{CommandError, CommandOptions, Services},
     service::Ticket,
     testing::SimServices,
 };

@@ -5,7 +5,7 @@ use super::{run::Run, tally::Event};
 use corduroy_log::testing::{SimTasks, SimWorld};
 use corduroy_node::{
     Registry,
-    client::{CommandOptions, Services},
+    calls::{CommandOptions, Services},
     service::{Consistency, Contract as _},
 };
 use corduroy_proto::runtime::{DeadLetter, query_call};

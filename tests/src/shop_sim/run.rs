@@ -5,7 +5,7 @@ use corduroy_log::{
     testing::{Sim, SimWorld},
 };
 use corduroy_node::{
-    client::{CommandAnswer, CommandError, CommandOptions, Services},
+    calls::{CommandAnswer, CommandError, CommandOptions, Services},
     service::{Service, Ticket},
     testing::SimServices,
 };

@@ -9,7 +9,7 @@ use corduroy_log::{
     testing::{SimTasks, SimWorld},
 };
 use corduroy_node::{
-    client::{CommandError, Services},
+    calls::{CommandError, Services},
     service::Service,
 };
 use openraft_rt::AsyncRuntime as _;

@@ -21,6 +21,7 @@ mod keys;
 mod load;
 mod reader;
 mod secrets;
+pub(crate) mod start_error;
 mod units;
 mod validate;
 

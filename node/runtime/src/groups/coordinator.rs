@@ -2,7 +2,7 @@
 #[cfg(feature = "kafka")]
 use super::classic;
 use super::native;
-use crate::access::consumer_of;
+use crate::security::access::consumer_of;
 use corduroy_log::{Timestamp, world::real::is_fair_share};
 use corduroy_proto::groups::{
     FenceRequest, Group, GroupAnswer, GroupCall, GroupSummary, Member, Verdict, group_call::Action,

@@ -3,7 +3,7 @@ use super::{
     coordinator::{Coordinator, Now},
     *,
 };
-use crate::registry::Registry;
+use crate::engine::registry::Registry;
 use corduroy_log::{
     Consistency::Linearizable,
     NewRecord, NodeId, Timestamp,

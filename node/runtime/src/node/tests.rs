@@ -5,9 +5,9 @@ mod tuning;
 
 use super::*;
 use crate::{
-    alerts,
-    client::{CommandError, CommandOptions},
     config::{Sources, keys},
+    engine::calls::{CommandError, CommandOptions},
+    monitoring::alerts,
     service::{At, Decide, Head, Input, Refusal},
 };
 use corduroy_log::{NewTopic, testing::free_port};
@@ -327,7 +327,7 @@ async fn request_timeout() {
 async fn shutdown_timeout() {
     let arrived = Arc::new(Notify::new());
     let notify = arrived.clone();
-    let slow = crate::http::get(async move || {
+    let slow = crate::api::http::get(async move || {
         notify.notify_one();
         sleep(Duration::from_secs(4)).await;
     });

@@ -1,4 +1,4 @@
-//! Calls to the outside: their types, and the functions that carry them out. `leader/effects.rs` runs these.
+//! Calls to the outside: their types, and the functions that carry them out. `engine/leader/effects.rs` runs these.
 use super::{Contract, Storable, Timestamp};
 use crate::telemetry::trace::TraceContext;
 use bytes::Bytes;

@@ -217,7 +217,7 @@ pub trait Service: Contract + Send + Sync + Sized {
         None
     }
 
-    /// The index entries of an aggregate, computed from its state. [`Services::find`](crate::client::Services::find)
+    /// The index entries of an aggregate, computed from its state. [`Services::find`](crate::calls::Services::find)
     /// uses them to find aggregates by something other than the key.
     ///
     /// Every event that changes the result must be one that concerns the aggregate ([`Service::concerns`]). Aggregates
@@ -290,7 +290,7 @@ pub struct Input<'a, S: Service> {
 pub enum Origin<'a> {
     /// A client sent it.
     Client {
-        /// Name of the caller, from [`CommandOptions::principal`](crate::client::CommandOptions::principal). Empty:
+        /// Name of the caller, from [`CommandOptions::principal`](crate::calls::CommandOptions::principal). Empty:
         /// anonymous.
         principal: &'a str,
     },

@@ -25,7 +25,7 @@ mod rules;
 mod sim;
 mod simulation;
 
-pub use crate::replica::commands::PastCommand;
+pub use crate::engine::replica::commands::PastCommand;
 pub use rules::{Rules, Then};
 pub use sim::{Sim, SimServices};
 pub use simulation::{End, Simulation, Workload};

@@ -1,6 +1,6 @@
 //! Unit tests for the rules of a service, in the style of *given, when, then*.
 use crate::{
-    leader::executor::retry_timer,
+    engine::leader::executor::retry_timer,
     service::{
         Contract, Decision, DecisionContext, Effect, EventPosition, Head, Input, Origin, Place, Refusal, Reply,
         Service, Sources, Storable, Ticket, Unreadable, call_decide, check_unchanged, checked, next_occurrence,

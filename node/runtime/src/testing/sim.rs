@@ -1,11 +1,13 @@
 //! Simulates a cluster with services, reproducibly from one seed. Only the gRPC and HTTP ports of the nodes are
 //! missing.
 use crate::{
-    client::{CommandAnswer, CommandError, CommandOptions, Services},
     config::{ServiceConfig, StateLimits},
+    engine::{
+        calls::{CommandAnswer, CommandError, CommandOptions, Services},
+        host::ServiceHost,
+        registry::Registry,
+    },
     groups::Groups,
-    registry::Registry,
-    server::ServiceHost,
     service::{Contract, Ticket},
 };
 use corduroy_log::{

@@ -14,7 +14,7 @@ use corduroy::axum::{
 };
 use corduroy::{
     Principal,
-    client::{CommandOptions, Services},
+    calls::{CommandOptions, Services},
     testing::Cluster,
 };
 use corduroy_webhooks::{

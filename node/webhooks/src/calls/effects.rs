@@ -17,7 +17,7 @@ use corduroy_log::{
     world::{Clock as _, World},
 };
 use corduroy_node::{
-    client::Services,
+    calls::Services,
     service::{Contract as _, EffectResult, Job},
     streams,
 };

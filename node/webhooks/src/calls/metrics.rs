@@ -9,7 +9,7 @@ use corduroy_log::{
     LogError,
     telemetry::{Metric, Recorder},
 };
-use corduroy_node::{ConsumerOffset, Gauge, client::Services, service::Contract as _};
+use corduroy_node::{ConsumerOffset, Gauge, calls::Services, service::Contract as _};
 use metrics::{Counter, Histogram};
 use std::time::Instant;
 

@@ -6,7 +6,7 @@ use crate::{
 };
 use corduroy_log::{LogError, world::World};
 use corduroy_node::{
-    client::{QueryResult, Services},
+    calls::{QueryResult, Services},
     service::Consistency,
 };
 

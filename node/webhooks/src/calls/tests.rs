@@ -10,7 +10,7 @@ use corduroy_log::{
     testing::{Sim as World, SimCluster, SimTasks, rounds},
 };
 use corduroy_node::{
-    client::CommandError,
+    calls::CommandError,
     testing::{Sim, SimServices},
 };
 use openraft_rt::AsyncRuntime;

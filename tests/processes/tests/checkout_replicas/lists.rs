@@ -2,7 +2,7 @@
 use super::customers::Customers;
 use corduroy_log::testing::{SimWorld, ViewDamage};
 use corduroy_node::{
-    client::Services,
+    calls::Services,
     service::{Consistency, IndexKey},
     testing::SimServices,
 };

@@ -1,7 +1,7 @@
 //! Dead letters as a client sees them at other nodes after it has changed them.
 use corduroy_log::{Consistency, NewRecord, NewTopic};
 use corduroy_node::{
-    client::{CommandOptions, Services},
+    calls::{CommandOptions, Services},
     service::{At, Decide, Head, Input, Refusal, Service, Sources, Ticket, contract},
     testing::Sim,
 };

@@ -4,7 +4,7 @@ use corduroy_log::{
 };
 use corduroy_node::{
     Registry,
-    client::Services,
+    calls::Services,
     config,
     service::{At, Contract as _, Decide, Head, Input, Refusal, Service, Sources, contract},
     testing::{Sim, SimServices},

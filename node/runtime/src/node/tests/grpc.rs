@@ -1,6 +1,6 @@
 //! A gRPC service of the program.
 use super::*;
-use crate::{access::Right, grpc::RpcReply};
+use crate::{api::grpc::RpcReply, security::access::Right};
 use futures::future::BoxFuture;
 use std::{
     convert::Infallible,

@@ -1,6 +1,6 @@
 //! The settings of a node with a cluster key.
 use super::*;
-use crate::audit;
+use crate::security::audit;
 use corduroy_client::Admin;
 use corduroy_tls::{Addresses, ClientTls, ClusterKey, Connector, Credentials, Protocol, save_secret};
 use tokio_rustls::{

@@ -1,8 +1,10 @@
 //! Runs a leader and a replica of a service that uses every feature, and breaks the rules for services.
 use super::number;
 use crate::{
-    leader::executor::{Executor, StepResult},
-    replica::{Replica, ReplicaMachine},
+    engine::{
+        leader::executor::{Executor, StepResult},
+        replica::{Replica, ReplicaMachine},
+    },
     service::{At, Decide, Head, Input, Place, Refusal, Service, Sources, Ticket, contract, erase, protobuf},
 };
 use arbitrary::Unstructured;

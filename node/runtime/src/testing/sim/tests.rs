@@ -5,7 +5,7 @@ mod restores;
 
 use super::{Sim, SimServices};
 use crate::{
-    client::{CommandError, Services},
+    engine::calls::{CommandError, Services},
     service::{At, Consistency, Contract as _, Decide, Head, Input, Refusal, Service, Sources, contract, protobuf},
 };
 use corduroy_log::{

@@ -2,7 +2,7 @@
 use super::Script;
 use crate::{
     Registry,
-    client::CommandError,
+    engine::calls::CommandError,
     service::{Service, Storable, Ticket, checked},
     testing::{
         SimServices,

@@ -5,7 +5,7 @@ use super::{
 };
 use crate::{
     Registry,
-    client::CommandError,
+    engine::calls::CommandError,
     service::{Content, EffectError, EffectFunction},
     testing::{
         Sim, SimRegistry, SimServices,

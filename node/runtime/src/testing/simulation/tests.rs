@@ -3,7 +3,7 @@ use super::{Driven, Simulation, plan::Disturbance};
 use crate::testing::faults::FaultKind;
 use crate::{
     Builder, Node,
-    client::CommandOptions,
+    engine::calls::CommandOptions,
     service::{
         Aggregate, Consistency, Decide, Effect, EffectError, EffectResult, IndexKey, IndexQuery, Job, Refusal, Sources,
         contract,

@@ -1,6 +1,6 @@
 //! Tests of states at a point in time. They run last, so that the log has events of all kinds.
 use super::{LiveNode, text};
-use corduroy::client::ReplayEnd;
+use corduroy::calls::ReplayEnd;
 use corduroy::log::{Consistency, Timestamp};
 use corduroy_proto::runtime::{self as pb, query_call::What};
 use serde_json::json;

@@ -1,8 +1,8 @@
 //! Clusters whose nodes run different services.
 use super::{Counter, MS, SECOND, Sim, SimServices, count, wait_until};
 use crate::{
-    client::{CommandOptions, Services},
     config::{ServiceConfig, StateLimits},
+    engine::calls::{CommandOptions, Services},
     service::{Aggregate, Decide, Refusal, Sources, contract},
     testing::{SimRegistry, sim::lock},
 };

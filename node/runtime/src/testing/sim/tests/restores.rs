@@ -1,7 +1,7 @@
 //! Effects and timers of a restored cluster.
 use super::{SECOND, wait_until};
 use crate::{
-    client::CommandError,
+    engine::calls::CommandError,
     service::{Aggregate, Consistency, Decide, Effect, Job, Refusal, contract},
     testing::{Sim, SimServices},
 };

@@ -1,0 +1,83 @@
+//! The page "Consumers", and the page of one consumer, which can reset a cursor.
+use super::{
+    PageError, format,
+    page_request::{FormToken, PageRequest, field},
+    topics::RecordPage,
+};
+use crate::{
+    api::http::escaped,
+    monitoring::status::{Consumer, ConsumerLag, Diagnostics},
+    security::access::{Right, consumer_of},
+};
+use askama::Template;
+use axum::{body::Bytes, extract::Path, response::Response};
+use futures::future::try_join_all;
+use serde_json::json;
+
+#[derive(Template)]
+#[template(path = "consumers.html")]
+struct Consumers<'a> {
+    consumers: Vec<Consumer<'a>>,
+    leaderless: &'a [String],
+}
+
+#[derive(Template)]
+#[template(path = "consumer.html")]
+struct Positions<'a> {
+    form_token: FormToken,
+    topic: &'a str,
+    name: &'a str,
+    /// With the offset that the reset would set.
+    positions: Vec<(ConsumerLag, Option<u64>)>,
+    may_reset: bool,
+    /// The time of a reset that is yet to be confirmed, as entered. Empty: there is none.
+    to: &'a str,
+}
+
+pub(super) async fn page(request: PageRequest) -> Response {
+    match request.get::<Diagnostics>("/_corduroy/diagnostics").await {
+        Ok(all) => {
+            let page = Consumers { consumers: Consumer::all(&all.consumers), leaderless: &all.leaderless };
+            request.show("Consumers", Ok(page))
+        }
+        Err(error) => request.show("Consumers", Err::<PageError, _>(error)),
+    }
+}
+
+pub(super) async fn one(request: PageRequest, Path(topic): Path<String>) -> Response {
+    let (request, topic) = (&request, &*topic);
+    let kind = request.query("kind").unwrap_or("cursor");
+    let name = request.query("name").unwrap_or_default();
+    let rights = [Right::Operate, Right::Read(topic), Right::Cursor(consumer_of(name))];
+    let may_reset = kind == "cursor" && rights.into_iter().all(|right| request.has(right));
+    let to = request.query("to").filter(|_| may_reset).unwrap_or_default();
+    let with_target = |read: ConsumerLag| async move {
+        if to.is_empty() {
+            return Ok((read, None));
+        }
+        let query = format!("limit=1&at={}", escaped(&format::in_utc(to)));
+        let target = RecordPage::read(request, topic, read.source, &query).await?.first();
+        Ok((read, Some(target)))
+    };
+    let content = async {
+        let mut reads = request.get::<Diagnostics>("/_corduroy/diagnostics").await?.consumers;
+        reads.retain(|read| read.name == name && read.topic == topic && read.kind == kind);
+        let positions = try_join_all(reads.into_iter().map(with_target)).await?;
+        Ok(Positions {
+            topic,
+            name,
+            may_reset: may_reset && !positions.is_empty(),
+            positions,
+            to,
+            form_token: request.form_token(),
+        })
+    };
+    request.show(&format!("{name} in {topic}"), content.await)
+}
+
+pub(super) async fn reset(request: PageRequest, Path(topic): Path<String>, form: Bytes) -> Response {
+    let (topic, name) = (escaped(&topic), field(&form, "cursor"));
+    let reset = json!({ "name": name, "to": format::in_utc(&field(&form, "to")) });
+    let outcome = request.post(&format!("/_corduroy/topics/{topic}/cursors/reset"), None, &reset).await;
+    request.finish(outcome, &format!("/_corduroy/console/consumers/{topic}?name={}", escaped(&name)))
+}

@@ -1,0 +1,427 @@
+//! The rules for clients of the log. The ports only translate between their protocols and these.
+//!
+//! ```text
+//!   command line, Rust client ─▶ gRPC ─┐
+//!                                HTTP ─┼─▶ Entrance: names, rights, quotas, positions, audit ─┐
+//!                               Kafka ─┘                                                      ├─▶ log: keys, sizes, stamps, metrics of appends
+//!                                                                            embedded code ───┘
+//! ```
+//!
+//! **Invariant**: a name is checked first, so later errors quote only short ones. Then comes the right, so that a stranger learns nothing.
+//!
+//! `docs/use/entrances.md` lists what differs on purpose, and a test runs each of its rows through each entrance.
+use crate::{
+    api::shared::Shared,
+    engine::registry::Registry,
+    monitoring::alerts,
+    security::{
+        access::{AccessDenied, Principal, Right, consumer_of},
+        authentication::RequestAudit,
+    },
+};
+use corduroy_log::{
+    AppendOptions, CLUSTER_TOPIC, Consistency, Log, LogError, NewRecord, NodeId, Offset, Partition, Record, Topic,
+    check_cursor_name, check_topic_name, partition_for_key,
+};
+use futures::future::{BoxFuture, join_all};
+use std::{
+    collections::BTreeMap,
+    time::{Duration, Instant},
+};
+
+/// How long the creation of a topic waits until all partitions have leaders. After that it succeeds too: the topic exists.
+const LEADER_TIMEOUT: Duration = Duration::from_secs(10);
+/// Pause between two checks for leaders.
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
+/// A request that has waited longer changes nothing that a later request may have set.
+pub(crate) const MAX_WAIT: Duration = Duration::from_secs(1);
+/// Cursors that one consumer may have in a partition, unless its principal may change all cursors.
+const CURSORS_PER_CONSUMER: u32 = 1000;
+
+/// Why a request of a client is refused.
+#[derive(Debug, thiserror::Error)]
+pub enum RequestError {
+    /// The sender lacks a right.
+    #[error("{0}")]
+    Denied(AccessDenied),
+    /// The request is invalid, or the log has refused it.
+    #[error(transparent)]
+    Log(#[from] LogError),
+    /// The reader's offset is in an earlier topic with this name.
+    #[error("topic {0:?} was deleted since that offset was read. A new one with its name has other records")]
+    TopicReplaced(String),
+}
+
+/// A request that may have a record in the audit log.
+pub(crate) trait Audited: Sync {
+    fn request_audit(&self) -> Option<RequestAudit>;
+}
+
+/// The log, as the sender of a request may use it.
+#[derive(Clone, Copy)]
+pub struct Entrance<'a> {
+    pub(crate) shared: &'a Shared,
+    pub(crate) principal: &'a Principal,
+    pub(crate) request: &'a dyn Audited,
+    /// When the node began to handle the request.
+    pub(crate) began: Instant,
+}
+
+/// What the offsets of a reader refer to. `None`: the reader has not stored that.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct History {
+    pub topic_id: Option<u32>,
+    pub restore_id: Option<u64>,
+}
+
+/// Where a record was appended.
+#[derive(serde::Serialize, schemars::JsonSchema)]
+pub(crate) struct RecordPosition {
+    partition: u32,
+    offset: Offset,
+}
+
+/// Why an append has failed, and what it has stored nevertheless.
+pub(crate) struct AppendFailure {
+    pub error: LogError,
+    /// One for each record, if any was appended. `None`: the error is about this record.
+    pub positions: Vec<Option<RecordPosition>>,
+}
+
+impl From<LogError> for AppendFailure {
+    fn from(error: LogError) -> Self {
+        AppendFailure { error, positions: Vec::new() }
+    }
+}
+
+/// The start and end of each partition, or why it is down. Fails only if all are.
+pub(crate) async fn offsets_of_each(
+    log: &Log,
+    topic: &str,
+    partitions: &[u32],
+    consistency: corduroy_log::Consistency,
+) -> Result<Vec<Result<(Offset, Offset), LogError>>, LogError> {
+    let offsets = join_all(partitions.iter().map(|partition| log.offsets(topic, *partition, consistency))).await;
+    match offsets.first() {
+        Some(Err(error)) if offsets.iter().all(Result::is_err) => Err(error.clone()),
+        _ => Ok(offsets),
+    }
+}
+
+/// A cursor of a partition.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct CursorPath<'a> {
+    pub topic: &'a str,
+    pub partition: u32,
+    pub name: &'a str,
+}
+
+/// What a request does to a cursor.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum CursorChange {
+    Commit(Offset, History),
+    Acquire,
+    Delete,
+}
+
+impl Entrance<'_> {
+    fn require(self, right: Right<'_>, object: &str) -> Result<(), RequestError> {
+        self.principal.require(right).map_err(|denied| {
+            self.request.request_audit().inspect(|audit| audit.refuse(&denied, object));
+            RequestError::Denied(denied)
+        })
+    }
+
+    fn check_running(self) -> Result<(), LogError> {
+        match self.shared.life().is_stopping() {
+            true => Err(LogError::Stopped(format!("node {} is shutting down", self.shared.node()))),
+            false => Ok(()),
+        }
+    }
+
+    /// Refuses a request whose sender may have given up, and gone on at another node. Call it just before a change that can undo a later
+    /// one.
+    pub fn check_recent(self) -> Result<(), LogError> {
+        let why = match self.shared.pauses().may_have_delayed(self.began) {
+            true => "was paused",
+            false if self.began.elapsed() > MAX_WAIT => "has waited for other nodes",
+            false => return Ok(()),
+        };
+        let node = self.shared.node();
+        Err(LogError::Unavailable(format!(
+            "node {node} {why}, so this request may be older than later ones: send it again"
+        )))
+    }
+
+    /// As [`Entrance::check_recent`], after a majority has answered this node. For a change that first reads from other nodes: behind a
+    /// broken link those reads would wait, and the change would follow when it heals.
+    pub(crate) async fn confirm_recent(self) -> Result<(), LogError> {
+        self.shared.log()?.offsets(CLUSTER_TOPIC, 0, Consistency::Linearizable).await?;
+        self.check_recent()
+    }
+
+    /// Refuses appends of this sender to a topic.
+    pub fn check_append(self, topic: &str) -> Result<(), RequestError> {
+        check_name(topic)?;
+        self.require(Right::Write(topic), topic)?;
+        check_writable(self.shared.registry(), topic)?;
+        Ok(self.check_running()?)
+    }
+
+    /// Appends records to the partitions that they name, or else to those of their keys, as one batch for each partition.
+    /// [`Entrance::check_append`] must have passed.
+    pub(crate) async fn append_each(
+        self,
+        topic: &str,
+        records: Vec<(Option<u32>, NewRecord)>,
+        options: &AppendOptions,
+    ) -> Result<Vec<RecordPosition>, AppendFailure> {
+        let log = self.shared.log()?;
+        let partitions = find_topic(log, topic).await?.partitions.len() as u32;
+        let is_routed = partitions > 1 && records.iter().any(|(named, _)| named.is_none());
+
+        let mut batches = BTreeMap::<u32, Vec<NewRecord>>::new();
+        let mut positions = Vec::new();
+        for (index, (named, record)) in records.into_iter().enumerate() {
+            if record.size() > log.limits().record_bytes {
+                return Err(
+                    LogError::RecordTooLarge { index, size: record.size(), limit: log.limits().record_bytes }.into()
+                );
+            }
+            let partition = named.or_else(|| Some(partition_for_key(record.key.as_ref()?, partitions))).unwrap_or(0);
+            if partition >= partitions {
+                return Err(LogError::PartitionOutOfRange { topic: topic.into(), partition, count: partitions }.into());
+            }
+            let batch = batches.entry(partition).or_default();
+            positions.push(RecordPosition { partition, offset: batch.len() as u64 });
+            batch.push(record);
+        }
+
+        // A sender that counts for the whole topic would have some of its records taken for duplicates.
+        if options.producer.is_some_and(|stamp| batches.len() > 1 || (stamp.sequence > 0 && is_routed)) {
+            return Err(LogError::Invalid(
+                "a producer counts its records for each partition: name one partition for the whole request".into(),
+            )
+            .into());
+        }
+        if batches.len() > 1 {
+            if options.expect.is_some() {
+                return Err(LogError::Invalid("with a condition, all records must go to one partition".into()).into());
+            }
+            // No batch is appended if another one is invalid.
+            batches.iter().try_for_each(|(partition, records)| log.check_batch(topic, *partition, records))?;
+        }
+
+        let appends = batches.iter().map(|(partition, records)| log.append_with(topic, *partition, records, options));
+        let acks = join_all(appends).await;
+        let acks = BTreeMap::from_iter(batches.keys().zip(acks));
+        let appended = |RecordPosition { partition, offset }| {
+            let ack = acks[&partition].as_ref().ok()?;
+            Some(RecordPosition { partition, offset: ack.first_offset + offset })
+        };
+        let mut positions = Vec::from_iter(positions.into_iter().map(appended));
+        let Some(error) = acks.values().find_map(|ack| ack.as_ref().err()).cloned() else {
+            return Ok(positions.into_iter().flatten().collect());
+        };
+
+        let may_have_effect = acks.values().any(|ack| matches!(ack, Ok(_) | Err(LogError::UnknownOutcome(_))));
+        let error = match error {
+            LogError::UnknownOutcome(_) => error,
+            _ if may_have_effect => LogError::UnknownOutcome(format!("records may have been appended: {error}")),
+            _ => error,
+        };
+        if positions.iter().all(Option::is_none) {
+            positions.clear();
+        }
+        Err(AppendFailure { error, positions })
+    }
+
+    /// Refuses reads of this sender in a topic, which may be one of the nodes.
+    pub fn check_read(self, topic: &str) -> Result<(), RequestError> {
+        check_name(topic)?;
+        self.require(Right::Read(topic), topic)
+    }
+
+    /// Refuses to tell this sender where the partitions of a topic begin and end. A writer needs the end for a conditional append.
+    pub(crate) fn check_offsets(self, topic: &str) -> Result<(), RequestError> {
+        check_name(topic)?;
+        if self.principal.may(Right::Write(topic)) { Ok(()) } else { self.require(Right::Read(topic), topic) }
+    }
+
+    /// Checks that a reader can continue at an offset of the history that it has stored. Returns the ids of the topic and of the last
+    /// restore, for the reader to store.
+    pub(crate) fn check_position(
+        self,
+        (topic, partition): (&str, u32),
+        offset: Offset,
+        stored: History,
+    ) -> Result<(u32, u64), RequestError> {
+        let log = self.shared.log()?;
+        // `_cluster` is not in its own map.
+        let topic_id = if topic == CLUSTER_TOPIC { 0 } else { log.find_topic(topic)?.id };
+        if stored.topic_id.is_some_and(|stored| stored != topic_id) {
+            return Err(RequestError::TopicReplaced(topic.into()));
+        }
+        if let Some(restore_id) = stored.restore_id {
+            log.check_offset(topic, partition, offset, restore_id)?;
+        }
+        Ok((topic_id, log.restore_id()?))
+    }
+
+    /// Adds records that are sent to the metrics.
+    pub fn count_read(self, records: &[Record]) {
+        self.shared.metrics().sent(records.len() as u64, records.iter().map(Record::size).sum());
+    }
+
+    /// Runs `apply`, which makes this change, if the sender may make it.
+    pub(crate) async fn change_cursor<T>(
+        self,
+        cursor: CursorPath<'_>,
+        change: CursorChange,
+        apply: BoxFuture<'_, Result<T, LogError>>,
+    ) -> Result<T, RequestError> {
+        let CursorPath { topic, partition, name } = cursor;
+        check_name(topic)?;
+        check_cursor_name(name)?;
+        let object = &format!("{name} of {topic}/{partition}");
+        self.require(Right::Read(topic), object)?;
+        self.require(Right::Cursor(consumer_of(name)), object)?;
+        check_cursors(topic)?;
+        self.check_running()?;
+
+        let (verb, detail) = match change {
+            CursorChange::Commit(offset, _) => ("move", format!(" to offset {offset}")),
+            CursorChange::Acquire => ("take over", String::new()),
+            CursorChange::Delete => {
+                let old = self.shared.log()?.cursor(topic, partition, name, Consistency::Linearizable).await?;
+                ("delete", if old.is_some() { String::new() } else { ", which did not exist".into() })
+            }
+        };
+        if change != CursorChange::Delete {
+            self.check_cursor_quota(cursor).await?;
+        }
+
+        // Without a stored history, the log looks for a topic that this node does not know yet.
+        if let CursorChange::Commit(offset, stored) = change
+            && stored != History::default()
+        {
+            self.check_position((topic, partition), offset, stored)?;
+        }
+        self.check_recent()?;
+        let result = apply.await?;
+        if let Some(audit) = self.request.request_audit() {
+            audit.record_cursor(self.principal, verb, (topic, partition), name, &detail);
+        }
+        Ok(result)
+    }
+
+    /// Refuses a new cursor of a principal that has its share of those that a partition can have.
+    async fn check_cursor_quota(self, CursorPath { topic, partition, name }: CursorPath<'_>) -> Result<(), LogError> {
+        let log = self.shared.log()?;
+        if self.principal.may(Right::Cursor("*"))
+            || log.cursor(topic, partition, name, Consistency::Stale).await?.is_some()
+        {
+            return Ok(());
+        }
+
+        let prefix = format!("{}/", consumer_of(name));
+        let next = log.cursors(topic, partition, &prefix, CURSORS_PER_CONSUMER, Consistency::Stale).await?;
+        if next.iter().filter(|(other, _)| other.starts_with(&prefix)).count() < CURSORS_PER_CONSUMER as usize {
+            return Ok(());
+        }
+        let limit = CURSORS_PER_CONSUMER.into();
+        Err(LogError::TooMany { what: "cursors of one consumer", partition: format!("{topic}/{partition}"), limit })
+    }
+}
+
+/// Checks the name of a topic, which may be one of the nodes.
+fn check_name(topic: &str) -> Result<(), LogError> {
+    match topic.strip_prefix('_') {
+        Some(name) if check_topic_name(name).is_ok() => Ok(()),
+        _ => check_topic_name(topic),
+    }
+}
+
+/// Refuses invalid topic names, and topics whose names begin with `_`: clients cannot have cursors in them.
+pub(crate) fn check_cursors(topic: &str) -> Result<(), LogError> {
+    check_name(topic)?;
+    if topic.starts_with('_') { Err(written_by_nodes(topic)) } else { Ok(()) }
+}
+
+/// Refuses topics that clients can only read. They cannot append to them, create them or delete them.
+pub(crate) fn check_writable(registry: &Registry, topic: &str) -> Result<(), LogError> {
+    check_cursors(topic)?;
+    if topic == alerts::TOPIC {
+        return Err(written_by_nodes(topic));
+    }
+    if registry.is_service_topic(registry.log()?, topic) {
+        let why = "is the topic of a service and holds its data: only commands to the service change it";
+        return Err(LogError::Invalid(format!("{topic} {why}")));
+    }
+    Ok(())
+}
+
+fn written_by_nodes(topic: &str) -> LogError {
+    LogError::Invalid(format!("{topic} is a topic of the nodes: clients can only read it"))
+}
+
+/// The partition for an append, and its number: `partition` if given, otherwise that of the keys.
+pub(crate) fn to_append(
+    log: &Log,
+    topic: &str,
+    partition: Option<u32>,
+    records: &[NewRecord],
+) -> Result<(u32, Partition), LogError> {
+    let number = match partition {
+        Some(number) => number,
+        None => log.partition_of(topic, records)?,
+    };
+    Ok((number, log.partition(topic, number)?))
+}
+
+/// Finds a topic, also if another node has only just created it. So "no such topic" is final.
+pub(crate) async fn find_topic(log: &Log, name: &str) -> Result<Topic, LogError> {
+    match log.find_topic(name) {
+        Err(LogError::UnknownTopic(_)) => {
+            log.offsets(CLUSTER_TOPIC, 0, Consistency::Linearizable).await?;
+            log.find_topic(name)
+        }
+        found => found,
+    }
+}
+
+/// Waits until this node knows the leaders of a new topic.
+pub(crate) async fn await_leaders(log: &Log, topic: &Topic) {
+    let began = Instant::now();
+    let lacks_leader = |partition| {
+        let is_opening = matches!(log.partition(&topic.name, partition), Err(LogError::Unavailable(_)));
+        is_opening || matches!(log.leader_and_term(&topic.name, partition), Ok((None, _)))
+    };
+    while (0..topic.partitions.len() as u32).any(lacks_leader) {
+        if began.elapsed() > LEADER_TIMEOUT {
+            return tracing::warn!(topic = %topic.name, after = ?LEADER_TIMEOUT, "a partition still has no leader");
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+}
+
+/// The gRPC address of a node, if known.
+pub(crate) fn grpc_address(log: &Log, node: NodeId) -> Option<String> {
+    log.nodes().into_iter().find(|known| known.id == node).map(|known| known.grpc).filter(|address| !address.is_empty())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn topics_of_the_nodes_have_no_cursors_of_clients() {
+        let refusal = |topic: &str| check_cursors(topic).expect_err(topic).to_string();
+        for topic in ["_cluster", "_audit"] {
+            assert_eq!(refusal(topic), format!("{topic} is a topic of the nodes: clients can only read it"));
+        }
+        let long = refusal(&format!("_{}", "x".repeat(1 << 20)));
+        assert!(long.contains("is not a topic name") && long.len() < 300, "the name is cut: {long}");
+        assert_eq!(check_cursors("alerts"), Ok(()));
+    }
+}

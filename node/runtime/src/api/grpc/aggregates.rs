@@ -1,0 +1,50 @@
+//! The gRPC service `Aggregates`: commands and states, for clients that have the contract of a service.
+use super::{GrpcCalls, RpcReply, calls::reply};
+use crate::{
+    api::http::{Call, Command, Problem, ServicePartition},
+    security::access::Right,
+};
+use corduroy_proto::{
+    runtime::{command_call, query_call},
+    v1::{self as pb, aggregates_server::Aggregates},
+};
+use tonic::{Request, async_trait};
+
+#[async_trait]
+impl Aggregates for GrpcCalls {
+    async fn send_command(&self, request: Request<pb::SendCommandRequest>) -> RpcReply<pb::SendCommandResponse> {
+        let call = self.begin_change("SendCommand", &request)?;
+        reply(&call, send_command(&call, request.into_inner()).await)
+    }
+
+    async fn get_state(&self, request: Request<pb::GetStateRequest>) -> RpcReply<pb::GetStateResponse> {
+        let call = self.begin_read(&request)?;
+        reply(&call, get_state(&call, request.into_inner()).await)
+    }
+}
+
+async fn send_command(call: &Call, request: pb::SendCommandRequest) -> Result<pb::SendCommandResponse, Problem> {
+    let pb::SendCommandRequest { service, key, command } = request;
+    call.principal().require(Right::Write(&service))?;
+
+    let at = locate(call, &service, &key)?;
+    let what = command_call::What::PublicCommand(command);
+    let reply = call.send(Command { id: call.command_id(&service), at, key: &key, what, user: None }).await?;
+    Ok(pb::SendCommandResponse { reply })
+}
+
+async fn get_state(call: &Call, request: pb::GetStateRequest) -> Result<pb::GetStateResponse, Problem> {
+    let pb::GetStateRequest { service, key } = request;
+    call.principal().require(Right::Read(&service))?;
+
+    let mut found = call.query(locate(call, &service, &key)?, query_call::What::Get(key)).await?;
+    Ok(pb::GetStateResponse { state: found.aggregates.pop().map(|aggregate| aggregate.state) })
+}
+
+/// The partition of an aggregate. The client has named the service, which may not exist.
+fn locate<'s>(call: &Call, service: &'s str, key: &str) -> Result<ServicePartition<'s>, Problem> {
+    if call.services().is_unknown(service) {
+        return Err(Problem::new("unknown-topic", format!("service {service:?} does not exist")).with("id", service));
+    }
+    call.locate(service, key)
+}

@@ -1,0 +1,226 @@
+//! Many appends over one stream, in order per partition.
+//!
+//! ```text
+//! requests ─▶ reader: submit() fixes the position in the partition's order ─▶ queue of the partition ─▶ answers
+//!                                                                             (awaits one append at a time)
+//! ```
+//!
+//! **Invariant**: the answers of one partition are sent in the order of its requests.
+//!
+//! **Invariant**: after a failure that a retry might fix, the queue is broken: all later requests of its partition are
+//! refused without an attempt. So a client that retries cannot append its records out of order. The same holds after a
+//! request that failed before its partition was known: see [`FailedTargets`].
+mod failed_targets;
+
+use super::{
+    access::Caller,
+    failure::Failure,
+    log::{RoutedAppend, route_append},
+};
+use crate::api::shared::Shared;
+use corduroy_log::{Ack, LogError};
+use corduroy_proto::v1::{self, append_stream_response::Outcome};
+use failed_targets::{FailedTargets, Target};
+use futures::{StreamExt as _, future::BoxFuture, stream::BoxStream};
+use std::{
+    collections::HashMap,
+    ops::ControlFlow,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+    time::{Duration, Instant},
+};
+use tokio::sync::mpsc;
+use tokio_stream::wrappers::ReceiverStream;
+use tonic::{Status, Streaming};
+
+/// Appends in flight per partition and stream. Their bytes are bounded by the partition.
+const QUEUE_LENGTH: usize = 1024;
+/// Answers that may wait for the connection.
+const ANSWERS: usize = 1024;
+/// How long a stopping node still answers requests, with refusals, so that clients know that these were not appended.
+const REFUSAL_PERIOD: Duration = Duration::from_secs(1);
+
+/// How often a stream checks that its token is still valid. Each append checks its own right.
+const ACCESS_CHECK: Duration = Duration::from_secs(1);
+
+type Answers = mpsc::Sender<Result<v1::AppendStreamResponse, Status>>;
+
+/// Answers a stream of appends until the client ends it or the node stops.
+pub(super) fn serve(
+    shared: Shared,
+    caller: Caller,
+    requests: Streaming<v1::AppendStreamRequest>,
+) -> BoxStream<'static, Result<v1::AppendStreamResponse, Status>> {
+    let (answers, outgoing) = mpsc::channel(ANSWERS);
+    let reader = Reader { shared, caller, answers, queues: HashMap::new(), failed_targets: FailedTargets::default() };
+    tokio::spawn(reader.run(requests));
+    ReceiverStream::new(outgoing).boxed()
+}
+
+/// Reads the requests of one stream and submits them to their partitions.
+struct Reader {
+    shared: Shared,
+    caller: Caller,
+    answers: Answers,
+    /// By topic and partition.
+    queues: HashMap<String, HashMap<u32, AnswerQueue>>,
+    failed_targets: FailedTargets,
+}
+
+/// The appends to one partition that wait for their answers.
+#[derive(Clone)]
+struct AnswerQueue {
+    pending: mpsc::Sender<PendingAppend>,
+    /// Set by a failure after which later appends must be refused.
+    broken: Arc<AtomicBool>,
+}
+
+/// A submitted append.
+struct PendingAppend {
+    /// Correlation id, chosen by the client.
+    id: u64,
+    answer: BoxFuture<'static, Result<Ack, LogError>>,
+}
+
+impl Reader {
+    async fn run(mut self, mut requests: Streaming<v1::AppendStreamRequest>) {
+        let shared = self.shared.clone();
+        let stopping = async move {
+            shared.stopping().await;
+            tokio::time::sleep(REFUSAL_PERIOD).await;
+        };
+        tokio::pin!(stopping);
+        let mut checks = tokio::time::interval(ACCESS_CHECK);
+        checks.reset();
+        loop {
+            let request = tokio::select! {
+                request = requests.message() => request,
+                () = &mut stopping => return,
+                _ = checks.tick() => match self.caller.require_any_right() {
+                    Ok(()) => continue,
+                    Err(failure) => Err(failure.into_status()),
+                },
+                // The client has disconnected.
+                () = self.answers.closed() => return,
+            };
+            match request {
+                Ok(Some(request)) => {
+                    if self.take(request).await.is_break() {
+                        return;
+                    }
+                }
+                Ok(None) => return,
+                Err(status) => {
+                    let _ = self.answers.send(Err(status)).await;
+                    return;
+                }
+            }
+        }
+    }
+
+    async fn take(&mut self, request: v1::AppendStreamRequest) -> ControlFlow<()> {
+        let id = request.correlation_id;
+        let append = request.append.unwrap_or_default();
+        let target = Target { topic: append.topic.clone(), partition: append.partition };
+        if self.failed_targets.blocks(&target) {
+            self.refuse(id, Failure::preceding()).await;
+            return ControlFlow::Continue(());
+        }
+        match self.caller.renew().and_then(|()| route_append(&self.shared, &self.caller, append)) {
+            Err(failure) => {
+                let remembered = if failure.breaks_order() { self.failed_targets.insert(target) } else { Ok(()) };
+                self.refuse(id, *failure).await;
+                if let Err(full) = remembered {
+                    // Targets that are not remembered would not be blocked, and order would be lost.
+                    let _ = self.answers.send(Err(Failure::too_many_failed(full.to_string()).into_status())).await;
+                    return ControlFlow::Break(());
+                }
+            }
+            Ok(append) => {
+                let queue = self.queue(target.topic, append.number);
+                self.enqueue(queue, append, id).await;
+            }
+        }
+        ControlFlow::Continue(())
+    }
+
+    /// The queue of a partition. It is created when first used.
+    fn queue(&mut self, topic: String, partition: u32) -> AnswerQueue {
+        let begin = || start_queue(self.shared.clone(), self.answers.clone());
+        self.queues.entry(topic).or_default().entry(partition).or_insert_with(begin).clone()
+    }
+
+    /// Submits an append, which fixes its position in the partition, and adds it to the queue.
+    async fn enqueue(&self, queue: AnswerQueue, append: RoutedAppend, id: u64) {
+        if queue.broken.load(Ordering::Acquire) {
+            return self.refuse(id, Failure::preceding()).await;
+        }
+        let answer: BoxFuture<'static, _> = match self.submit(append).await {
+            Ok(answer) => answer,
+            Err(error) => {
+                if Failure::new(&error, None).breaks_order() {
+                    // The queue would notice only when it sends this answer. The next request must be refused already.
+                    queue.broken.store(true, Ordering::Release);
+                }
+                Box::pin(std::future::ready(Err(error)))
+            }
+        };
+        // Cannot fail: the queue ends only after this reader.
+        let _ = queue.pending.send(PendingAppend { id, answer }).await;
+    }
+
+    /// Submits an append to its partition. While the partition is busy no further request is read, which slows the
+    /// client down. Gives up after the append timeout.
+    async fn submit(&self, append: RoutedAppend) -> Result<BoxFuture<'static, Result<Ack, LogError>>, LogError> {
+        let deadline = Instant::now() + self.shared.append_timeout();
+        let RoutedAppend { partition, records, options, memory: _memory, .. } = append;
+        loop {
+            match partition.submit_with(&records, &options) {
+                Ok(answer) => return Ok(Box::pin(answer)),
+                Err(LogError::Busy { retry_after, .. }) if Instant::now() < deadline => {
+                    tokio::time::sleep(retry_after).await;
+                }
+                Err(error) => return Err(error),
+            }
+        }
+    }
+
+    async fn refuse(&self, id: u64, failure: Failure) {
+        // Fails only if the client has disconnected.
+        let _ = self.answers.send(Ok(failed(id, failure))).await;
+    }
+}
+
+/// Starts the task of a queue, which awaits its appends in order. It ends after the reader, with the last answer.
+fn start_queue(shared: Shared, answers: Answers) -> AnswerQueue {
+    let (pending, mut queue) = mpsc::channel::<PendingAppend>(QUEUE_LENGTH);
+    let broken = Arc::new(AtomicBool::new(false));
+    let mark = Arc::clone(&broken);
+    tokio::spawn(async move {
+        while let Some(PendingAppend { id, answer }) = queue.recv().await {
+            let answer = match answer.await {
+                Ok(ack) => {
+                    let ok = ack.into();
+                    v1::AppendStreamResponse { correlation_id: id, outcome: Some(Outcome::Ok(ok)) }
+                }
+                Err(error) => {
+                    let failure = Failure::new(&error, shared.opened());
+                    if failure.breaks_order() {
+                        mark.store(true, Ordering::Release);
+                    }
+                    failed(id, failure)
+                }
+            };
+            // Fails only if the client has disconnected.
+            let _ = answers.send(Ok(answer)).await;
+        }
+    });
+    AnswerQueue { pending, broken }
+}
+
+fn failed(id: u64, failure: Failure) -> v1::AppendStreamResponse {
+    let outcome = Some(Outcome::Failed(failure.into_append_failure()));
+    v1::AppendStreamResponse { correlation_id: id, outcome }
+}

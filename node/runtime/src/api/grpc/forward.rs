@@ -1,0 +1,135 @@
+//! Passes calls on to other nodes, for clients that reach only this one: through a forwarded port, or a load balancer.
+//!
+//! **Invariant**: a call goes only to the gRPC address of a member, at most once, and with the token of its client.
+use super::failure::Failure;
+use crate::{api::shared::Shared, security::access::Principal};
+use axum::{
+    body::Body,
+    extract::Request,
+    http::HeaderMap,
+    middleware::{self, Next},
+    response::Response,
+};
+use corduroy_client::FORWARD_TO;
+use corduroy_log::{LogError, NodeAddress, NodeId};
+use corduroy_tls::{Addresses, ClientTls, Connector, Protocol};
+use futures::StreamExt as _;
+use http_body_util::{BodyStream, StreamBody};
+use hyper::body::Frame;
+use std::{
+    collections::HashMap,
+    convert::Infallible,
+    error::Error,
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    time::Duration,
+};
+use tonic::{
+    Status,
+    service::Routes,
+    transport::{Channel, Endpoint},
+};
+use tower::ServiceExt as _;
+
+/// Time limit for connecting to a node, and for its answer to a ping.
+const TIMEOUT: Duration = Duration::from_secs(3);
+/// HTTP/2 window of a stream in bytes. This node holds as much for a client that takes nothing.
+const STREAM_WINDOW: u32 = 128 << 10;
+
+/// The metadata of a call that another node has passed on.
+pub(super) const FORWARDED: &str = "corduroy-forwarded";
+
+/// The connections to other nodes.
+struct Forwarder {
+    shared: Shared,
+    /// Each principal has its own, or it could use up their streams.
+    channels: Mutex<HashMap<(NodeId, String), Channel>>,
+}
+
+/// Forwards the calls that name another node. Their access must have been checked.
+pub(super) fn to_other_nodes(routes: Routes, shared: &Shared) -> Routes {
+    let forwarder = Arc::new(Forwarder { shared: shared.clone(), channels: Mutex::default() });
+    let forward = move |mut request: Request, next: Next| {
+        let forwarder = forwarder.clone();
+        async move {
+            match forwarder.take_target(&mut request) {
+                Ok(None) => next.run(request).await,
+                Ok(Some(node)) => Box::pin(forwarder.forward(&node, request)).await.unwrap_or_else(Status::into_http),
+                Err(error) => Failure::new(&error, None).into_status().into_http(),
+            }
+        }
+    };
+    routes.into_axum_router().layer(middleware::from_fn(forward)).into()
+}
+
+impl Forwarder {
+    /// The node that a call is for. `None`: this one.
+    fn take_target(&self, request: &mut Request) -> Result<Option<NodeAddress>, LogError> {
+        let Some(address) = request.headers_mut().remove(FORWARD_TO) else { return Ok(None) };
+        let principal = request.extensions().get::<Principal>();
+        // Strangers could use up the streams to the other nodes. Any node serves the methods that they may call.
+        if self.shared.guard().is_on() && principal.is_none_or(|principal| principal.name().is_empty()) {
+            return Ok(None);
+        }
+        // A node may have the address of the one that it replaces.
+        let node = self.shared.log()?.nodes().into_iter().rfind(|node| address == node.grpc);
+        let node = node.ok_or_else(|| LogError::Unavailable(format!("no node has the address {address:?}")))?;
+        Ok(Some(node).filter(|node| node.id != self.shared.node()))
+    }
+
+    async fn forward(&self, node: &NodeAddress, mut request: Request) -> Result<Response, Status> {
+        request.headers_mut().insert(FORWARDED, self.shared.node().into());
+        let key = (node.id, request.extensions().get().map_or("", Principal::name).to_owned());
+        let channel = self.connect(node, &key).await.map_err(|error| {
+            let why = format!("node {} cannot reach {}: {error}", self.shared.node(), node.grpc);
+            Failure::new(&LogError::Unavailable(why), None).into_status()
+        })?;
+        let response = channel.oneshot(request.map(tonic::body::Body::new)).await.map_err(|error| {
+            // The address or the cluster key may have changed.
+            self.channels().remove(&key);
+            lost(&error)
+        })?;
+        let shared = self.shared.clone();
+        Ok(response.map(|body| {
+            let frames = BodyStream::new(body).take_until(async move { shared.stopping().await });
+            Body::new(StreamBody::new(
+                frames.map(|frame| Ok::<_, Infallible>(frame.unwrap_or_else(|error| last_frame(&error)))),
+            ))
+        }))
+    }
+
+    async fn connect(
+        &self,
+        node: &NodeAddress,
+        key: &(NodeId, String),
+    ) -> Result<Channel, Box<dyn Error + Send + Sync>> {
+        if let Some(channel) = self.channels().get(key) {
+            return Ok(channel.clone());
+        }
+        let tls = self.shared.guard().cluster_key().map(|key| ClientTls::new(&key.credentials(Addresses::default())));
+        let connector = Connector::new(tls.transpose()?, Protocol::Grpc, TIMEOUT);
+        let endpoint = Endpoint::from_shared(format!("http://{}", node.grpc))?
+            .initial_stream_window_size(STREAM_WINDOW)
+            .initial_connection_window_size(STREAM_WINDOW * super::STREAMS)
+            .http2_keep_alive_interval(TIMEOUT)
+            .keep_alive_timeout(TIMEOUT);
+        let channel = endpoint.connect_with_connector(connector).await?;
+        self.channels().insert(key.clone(), channel.clone());
+        Ok(channel)
+    }
+
+    fn channels(&self) -> MutexGuard<'_, HashMap<(NodeId, String), Channel>> {
+        self.channels.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// A status without a reason. Clients take it for a lost connection, after which the outcome is unknown.
+fn lost(error: &dyn Error) -> Status {
+    Status::unavailable(format!("the forwarded call has failed: {error}"))
+}
+
+fn last_frame<T>(error: &dyn Error) -> Frame<T> {
+    let mut trailers = HeaderMap::new();
+    // Cannot fail: the text is percent-encoded.
+    let _ = lost(error).add_header(&mut trailers);
+    Frame::trailers(trailers)
+}

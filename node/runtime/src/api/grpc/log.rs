@@ -1,0 +1,354 @@
+//! The Log service: decodes requests, calls the partitions of this node, and encodes their answers.
+use super::{
+    access::Caller, append_stream, convert, failure::Failure, lookup, message_memory::ResponseMemory, message_size,
+    subscribe,
+};
+use crate::{
+    api::{
+        entrance::{self, CursorChange, CursorPath, History, RequestError},
+        shared::Shared,
+    },
+    security::access::QuotaPermit,
+};
+use corduroy_log::{AppendOptions, CLUSTER_TOPIC, Consistency, Log, LogError, Partition};
+use corduroy_proto::v1::{
+    self,
+    cursor_call::{Action, Commit},
+    log_server,
+};
+use futures::{StreamExt as _, TryStreamExt as _, stream::BoxStream};
+use std::time::Duration;
+use tonic::{Request, Response, Status, Streaming};
+
+/// Bytes of a page if the reader gives no limit.
+pub(super) const DEFAULT_PAGE: u64 = 1 << 20;
+/// Largest page in bytes. [`message_size`] has the exact limit of a response.
+pub(super) const MAX_PAGE: u64 = 4 << 20;
+
+/// A request that is larger when it is decoded has some 200,000 records or headers, and has blocked a thread for long. Its
+/// sender has to pause for about ten times as long.
+const COSTLY_BYTES: usize = 16 << 20;
+const PAUSE_PER_MIB: Duration = Duration::from_millis(10);
+
+/// The Log service of one node.
+pub(super) struct LogApi {
+    shared: Shared,
+}
+
+impl LogApi {
+    pub(super) fn new(shared: Shared) -> Self {
+        LogApi { shared }
+    }
+
+    fn log(&self) -> Result<&Log, Status> {
+        self.shared.log().map_err(|error| Failure::new(&error, None).into_status())
+    }
+
+    fn status(&self, error: &LogError) -> Status {
+        Failure::new(error, self.shared.opened()).into_status()
+    }
+
+    /// Splits a request into its sender and its message.
+    fn split<T>(&self, request: Request<T>) -> Result<(Caller, T), Status> {
+        Caller::split(&self.shared, request)
+    }
+
+    fn refusal(&self, error: &RequestError) -> Status {
+        Failure::of_request(error, self.shared.opened()).into_status()
+    }
+
+    /// A partition that the sender of a request may read.
+    fn partition(&self, caller: &Caller, topic: &str, partition: u32) -> Result<Partition, Status> {
+        caller.entrance().check_read(topic).map_err(|error| self.refusal(&error))?;
+        self.log()?.partition(topic, partition).map_err(|error| self.status(&error))
+    }
+
+    /// Checks the offset of a reader, and returns the current restore id.
+    fn check_position(
+        &self,
+        caller: &Caller,
+        partition: (&str, u32),
+        offset: u64,
+        stored: History,
+    ) -> Result<u64, Status> {
+        let checked = caller.entrance().check_position(partition, offset, stored);
+        checked.map(|(_, restore_id)| restore_id).map_err(|error| self.refusal(&error))
+    }
+
+    /// Refuses a change of a cursor that has come through another node without an identity. It may have waited there for any time.
+    fn check_forwarded<T>(&self, request: &Request<T>, stamp: Option<&v1::CallStamp>) -> Result<(), Status> {
+        if stamp.is_none() && request.metadata().contains_key(super::forward::FORWARDED) {
+            let why =
+                "a change of a cursor that another node passes on needs a stamp, so that it cannot undo a later one";
+            return Err(self.status(&LogError::Invalid(why.into())));
+        }
+        Ok(())
+    }
+
+    /// Changes a cursor in a partition that this node leads.
+    async fn change_cursor(
+        &self,
+        caller: &Caller,
+        v1::CursorRequest { topic, partition, name, stamp }: v1::CursorRequest,
+        change: CursorChange,
+        action: Action,
+    ) -> Result<v1::CursorResponse, Status> {
+        let apply = async {
+            let mut call = v1::CursorCall { name: name.clone(), action: Some(action), ..v1::CursorCall::default() };
+            if let Some(stamp) = &stamp {
+                call.producer = convert::producer_id(&caller.principal, &stamp.producer)?.0.to_vec().into();
+                call.epoch = stamp.epoch;
+            }
+            let is_repeated = stamp.is_some_and(|stamp| stamp.is_repeated);
+            self.shared.log()?.partition(&topic, partition)?.change_cursor_for_client(&call, is_repeated).await
+        };
+
+        let path = CursorPath { topic: &topic, partition, name: &name };
+        let changed = caller.entrance().change_cursor(path, change, Box::pin(apply)).await;
+        let cursor = changed.map_err(|error| self.refusal(&error))?;
+        Ok(v1::CursorResponse { cursor: cursor.map(|cursor| cursor.to_wire(name)) })
+    }
+}
+
+/// What a reader has stored with its offset. `topic_id` is 0 if it has named none.
+fn history(topic_id: u32, restore_id: Option<u64>) -> History {
+    History { topic_id: Some(topic_id).filter(|id| *id != 0), restore_id }
+}
+
+/// An append, with its partition on this node.
+pub(super) struct RoutedAppend {
+    /// Number of the partition.
+    pub(super) number: u32,
+    pub(super) partition: Partition,
+    pub(super) records: Vec<v1::Record>,
+    pub(super) options: AppendOptions,
+    /// Counts the records towards the backlog of their sender.
+    pub(super) memory: QuotaPermit,
+}
+
+/// Finds the partition of an append, and refuses requests that no partition would accept, or whose sender may not write
+/// the topic. The topic name is checked first: after any other error it is valid, and so a short one.
+pub(super) fn route_append(
+    shared: &Shared,
+    caller: &Caller,
+    request: v1::AppendRequest,
+) -> Result<RoutedAppend, Box<Failure>> {
+    let failure = |error: LogError| Box::new(Failure::new(&error, shared.opened()));
+    let sender = caller.name().into();
+    let bytes = decoded_bytes(&request);
+    let memory = shared.backlog().take(&sender, bytes);
+    if bytes > COSTLY_BYTES && !sender.is_empty() {
+        shared.backlog().suspend(&sender, PAUSE_PER_MIB * (bytes >> 20) as u32);
+    }
+    caller.entrance().check_append(&request.topic).map_err(|error| Failure::of_request(&error, shared.opened()))?;
+    find_partition(shared, caller, request, memory.ok_or_else(Failure::no_message_memory)?).map_err(failure)
+}
+
+/// Memory of a request. That of an empty record is 44 times its size on the wire.
+fn decoded_bytes(request: &v1::AppendRequest) -> usize {
+    let content =
+        |record: &v1::Record| record.headers.capacity() * size_of::<corduroy_proto::Header>() + record.size() as usize;
+    request.records.iter().map(|record| size_of::<v1::Record>() + content(record)).sum()
+}
+
+fn find_partition(
+    shared: &Shared,
+    caller: &Caller,
+    request: v1::AppendRequest,
+    memory: QuotaPermit,
+) -> Result<RoutedAppend, LogError> {
+    let v1::AppendRequest { topic, partition, records, producer, expect } = request;
+    if records.is_empty() {
+        return Err(LogError::Invalid("an append needs at least one record".into()));
+    }
+    let options = convert::append_options(&caller.principal, producer, expect)?;
+    let (number, partition) = entrance::to_append(shared.log()?, &topic, partition, &records)?;
+    Ok(RoutedAppend { number, partition, records, options, memory })
+}
+
+#[tonic::async_trait]
+impl log_server::Log for LogApi {
+    async fn append(&self, request: Request<v1::AppendRequest>) -> Result<Response<v1::AppendResponse>, Status> {
+        let (caller, request) = self.split(request)?;
+        let RoutedAppend { partition, records, options, memory: _memory, .. } =
+            route_append(&self.shared, &caller, request)?;
+        let ack = partition.append_with(&records, &options).await;
+        Ok(Response::new(ack.map_err(|error| self.status(&error))?.into()))
+    }
+
+    type AppendStreamStream = BoxStream<'static, Result<v1::AppendStreamResponse, Status>>;
+
+    async fn append_stream(
+        &self,
+        request: Request<Streaming<v1::AppendStreamRequest>>,
+    ) -> Result<Response<Self::AppendStreamStream>, Status> {
+        self.log()?;
+        let (caller, requests) = self.split(request)?;
+        Ok(Response::new(append_stream::serve(self.shared.clone(), caller, requests)))
+    }
+
+    async fn read(&self, request: Request<v1::ReadRequest>) -> Result<Response<v1::ReadResponse>, Status> {
+        let (caller, request) = self.split(request)?;
+        let partition = self.partition(&caller, &request.topic, request.partition)?;
+        let restore_id = self.check_position(
+            &caller,
+            (&request.topic, request.partition),
+            request.offset,
+            history(request.topic_id, request.restore_id),
+        )?;
+        let max_bytes = request.max_bytes.unwrap_or(DEFAULT_PAGE).min(MAX_PAGE);
+        let max_records = request.max_records.unwrap_or(u32::MAX);
+        let consistency = Consistency::from_wire(request.consistency, request.session_offset);
+        let page = partition.read(request.offset, max_bytes, max_records, consistency).await;
+        let page = page.map_err(|error| self.status(&error))?;
+        let mut records = convert::stored_records(page.records);
+        // The client continues after the last record of the response, so it requests these again.
+        drop(message_size::split_off_excess(&mut records));
+        self.shared.metrics().sent(records.len() as u64, convert::stored_bytes(&records));
+        Ok(Response::new(v1::ReadResponse {
+            records,
+            start_offset: page.start,
+            end_offset: page.end,
+            restore_id,
+            topic_id: partition.id().topic(),
+        }))
+    }
+
+    type SubscribeStream = BoxStream<'static, Result<v1::SubscribeResponse, Status>>;
+
+    async fn subscribe(
+        &self,
+        request: Request<Streaming<v1::SubscribeRequest>>,
+    ) -> Result<Response<Self::SubscribeStream>, Status> {
+        let memory = request.extensions().get::<ResponseMemory>().cloned().expect("every call of a server has it");
+        let (mut caller, mut requests) = self.split(request)?;
+        let start = subscribe::first(&mut requests).await?;
+        caller.renew()?;
+        let partition = self.partition(&caller, &start.topic, start.partition)?;
+        let restore_id = self.check_position(
+            &caller,
+            (&start.topic, start.partition),
+            start.offset,
+            history(start.topic_id, start.restore_id),
+        )?;
+        let responses = subscribe::serve(self.shared.clone(), caller, partition, start, requests, memory);
+        Ok(Response::new(responses.map_ok(move |response| v1::SubscribeResponse { restore_id, ..response }).boxed()))
+    }
+
+    async fn commit_cursor(
+        &self,
+        request: Request<v1::CommitCursorRequest>,
+    ) -> Result<Response<v1::CursorResponse>, Status> {
+        self.check_forwarded(&request, request.get_ref().stamp.as_ref())?;
+        let (caller, request) = self.split(request)?;
+        let v1::CommitCursorRequest { topic, partition, name, offset, fence, metadata, stamp, is_owner, .. } = request;
+        if is_owner && stamp.is_none() {
+            return Err(self.status(&LogError::Invalid("a commit with is_owner needs a stamp".into())));
+        }
+
+        let cursor = v1::CursorRequest { topic, partition, name, stamp };
+        let change = CursorChange::Commit(offset, history(request.topic_id, request.restore_id));
+        let action = Action::Commit(Commit { offset, fence, metadata, is_owner });
+        self.change_cursor(&caller, cursor, change, action).await.map(Response::new)
+    }
+
+    async fn acquire_cursor(
+        &self,
+        request: Request<v1::CursorRequest>,
+    ) -> Result<Response<v1::CursorResponse>, Status> {
+        self.check_forwarded(&request, request.get_ref().stamp.as_ref())?;
+        let (caller, request) = self.split(request)?;
+        self.change_cursor(&caller, request, CursorChange::Acquire, Action::Acquire(true)).await.map(Response::new)
+    }
+
+    async fn delete_cursor(
+        &self,
+        request: Request<v1::CursorRequest>,
+    ) -> Result<Response<v1::DeleteCursorResponse>, Status> {
+        self.check_forwarded(&request, request.get_ref().stamp.as_ref())?;
+        let (caller, request) = self.split(request)?;
+        self.change_cursor(&caller, request, CursorChange::Delete, Action::Delete(true)).await?;
+        Ok(Response::new(v1::DeleteCursorResponse {}))
+    }
+
+    async fn fetch_cursor(
+        &self,
+        request: Request<v1::FetchCursorRequest>,
+    ) -> Result<Response<v1::FetchCursorResponse>, Status> {
+        let (caller, request) = self.split(request)?;
+        let partition = self.partition(&caller, &request.topic, request.partition)?;
+        let consistency = Consistency::from_wire(request.consistency, request.session_offset);
+        let restore_id = self.check_position(&caller, (&request.topic, request.partition), 0, History::default())?;
+        let cursor = partition.cursor(&request.name, consistency).await.map_err(|error| self.status(&error))?;
+        let cursor = cursor.map(|cursor| cursor.to_wire(request.name));
+        Ok(Response::new(v1::FetchCursorResponse { cursor, topic_id: partition.id().topic(), restore_id }))
+    }
+
+    async fn list_cursors(
+        &self,
+        request: Request<v1::ListCursorsRequest>,
+    ) -> Result<Response<v1::ListCursorsResponse>, Status> {
+        let (caller, request) = self.split(request)?;
+        let partition = self.partition(&caller, &request.topic, request.partition)?;
+        let consistency = Consistency::from_wire(request.consistency, request.session_offset);
+        let cursors = partition.cursors(consistency).await.map_err(|error| self.status(&error))?;
+        let cursors = cursors.into_iter().filter(|(name, _)| *name > request.after);
+        let mut cursors: Vec<v1::Cursor> = cursors.map(|(name, cursor)| cursor.to_wire(name)).collect();
+        let more = !message_size::split_off_excess(&mut cursors).is_empty();
+        Ok(Response::new(v1::ListCursorsResponse { cursors, more }))
+    }
+
+    async fn offset_for_time(
+        &self,
+        request: Request<v1::OffsetForTimeRequest>,
+    ) -> Result<Response<v1::OffsetForTimeResponse>, Status> {
+        let (caller, request) = self.split(request)?;
+        let partition = self.partition(&caller, &request.topic, request.partition)?;
+        let found = lookup::offset_for_time(&partition, request).await;
+        Ok(Response::new(found.map_err(|error| self.status(&error))?))
+    }
+
+    async fn read_key(&self, request: Request<v1::ReadKeyRequest>) -> Result<Response<v1::ReadKeyResponse>, Status> {
+        let (caller, request) = self.split(request)?;
+        let partition = self.partition(&caller, &request.topic, request.partition)?;
+        let page = lookup::read_key(&partition, request, self.shared.metrics()).await;
+        Ok(Response::new(page.map_err(|error| self.status(&error))?))
+    }
+
+    async fn offsets(&self, request: Request<v1::OffsetsRequest>) -> Result<Response<v1::OffsetsResponse>, Status> {
+        let (caller, request) = self.split(request)?;
+        caller.entrance().check_offsets(&request.topic).map_err(|error| self.refusal(&error))?;
+        let partition =
+            self.log()?.partition(&request.topic, request.partition).map_err(|error| self.status(&error))?;
+        let bounds = partition.offsets(Consistency::from_wire(request.consistency, request.session_offset)).await;
+        let (start_offset, end_offset) = bounds.map_err(|error| self.status(&error))?;
+        Ok(Response::new(v1::OffsetsResponse { start_offset, end_offset }))
+    }
+
+    async fn metadata(&self, request: Request<v1::MetadataRequest>) -> Result<Response<v1::MetadataResponse>, Status> {
+        let (log, (caller, v1::MetadataRequest { topic })) = (self.log()?, self.split(request)?);
+        if !topic.is_empty() {
+            caller.require_read_or_write(&topic)?;
+        }
+        let partitions = if topic.is_empty() { Vec::new() } else { self.routes(log, &topic)? };
+        let nodes = log.nodes().into_iter().map(|node| v1::Endpoint { id: node.id, grpc: node.grpc }).collect();
+        let batch_bytes = self.shared.config().log.limits.batch_bytes;
+        Ok(Response::new(v1::MetadataResponse { nodes, partitions, node: log.node(), batch_bytes }))
+    }
+}
+
+impl LogApi {
+    /// The partitions of a topic, with their leaders and terms.
+    fn routes(&self, log: &Log, name: &str) -> Result<Vec<v1::PartitionMetadata>, Status> {
+        let replicas = match name {
+            CLUSTER_TOPIC => log.leader_and_replicas(name, 0).map(|(_, replicas)| vec![replicas]),
+            _ => log.find_topic(name).map(|topic| topic.partitions),
+        };
+        let replicas = replicas.map_err(|error| self.status(&error))?;
+        let route = |(partition, replicas)| {
+            let (leader, term) = log.leader_and_term(name, partition).unwrap_or_default();
+            v1::PartitionMetadata { partition, leader, replicas, term }
+        };
+        Ok((0..).zip(replicas).map(route).collect())
+    }
+}

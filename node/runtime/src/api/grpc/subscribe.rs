@@ -1,0 +1,271 @@
+//! Streams a partition to a subscriber, as encoded batches or as records. The subscriber grants credit in bytes, and
+//! gets no more than that.
+use super::{
+    access::Caller,
+    convert,
+    failure::Failure,
+    message_memory::{Reservation, ResponseMemory},
+    message_size,
+};
+use crate::api::shared::Shared;
+use corduroy_log::{LogError, Partition, PlacedBatch, Record};
+use corduroy_proto::v1::{self, subscribe_request::Message};
+use futures::{
+    StreamExt as _,
+    stream::{self, BoxStream, Stream},
+};
+use tokio::sync::mpsc;
+use tokio_stream::wrappers::ReceiverStream;
+use tonic::{Status, Streaming};
+
+/// Approximate bytes of one answer. A larger batch gets an answer of its own.
+const ANSWER_BYTES: u64 = 512 << 10;
+/// Answers that may wait for the connection, if there is enough memory. Another one may wait for a place among them.
+const ANSWERS: usize = 4;
+/// Bytes that an encoded batch costs in addition to its content.
+const BATCH_OVERHEAD: u64 = 32;
+
+/// Reads the first message of a stream, which must be the start message.
+pub(super) async fn first(requests: &mut Streaming<v1::SubscribeRequest>) -> Result<v1::SubscribeStart, Status> {
+    match requests.message().await?.and_then(|request| request.message) {
+        Some(Message::Start(start)) => Ok(start),
+        _ => {
+            let error = LogError::Invalid("the first message of a subscription must be `start`".into());
+            Err(Failure::new(&error, None).into_status())
+        }
+    }
+}
+
+/// Streams records until the client disconnects or may not read them any more, the partition closes, or the node stops.
+pub(super) fn serve(
+    shared: Shared,
+    caller: Caller,
+    partition: Partition,
+    start: v1::SubscribeStart,
+    requests: Streaming<v1::SubscribeRequest>,
+    memory: ResponseMemory,
+) -> BoxStream<'static, Result<v1::SubscribeResponse, Status>> {
+    let (answers, outgoing) = mpsc::channel(ANSWERS);
+    let credit = 0_i64.saturating_add_unsigned(start.credit_bytes);
+    let task = SubscriptionTask { shared, caller, partition, requests, answers, credit, memory: memory.clone() };
+    tokio::spawn(task.run(start));
+    let take = move |answer: Result<QueuedResponse, Status>| {
+        answer.map(|(response, reservation)| {
+            memory.keep(reservation);
+            response
+        })
+    };
+    ReceiverStream::new(outgoing).map(take).boxed()
+}
+
+/// Serves one subscription.
+struct SubscriptionTask {
+    shared: Shared,
+    caller: Caller,
+    partition: Partition,
+    requests: Streaming<v1::SubscribeRequest>,
+    answers: mpsc::Sender<Result<QueuedResponse, Status>>,
+    /// Bytes that may still be sent. Answers are not split, so one may exceed the credit. Then this is negative, and
+    /// the next grants make up for it first.
+    credit: i64,
+    memory: ResponseMemory,
+}
+
+/// A response that waits for the connection, with its memory.
+type QueuedResponse = (v1::SubscribeResponse, Option<Reservation>);
+
+/// One answer, with its number of records for the metrics.
+struct Answer {
+    response: v1::SubscribeResponse,
+    records: u64,
+}
+
+/// An answer and its memory, or the reason why there is none.
+type ReservedAnswer = (Answer, Result<Option<Reservation>, Status>);
+
+impl SubscriptionTask {
+    async fn run(mut self, start: v1::SubscribeStart) {
+        self.shared.metrics().subscriptions.increment(1.0);
+        let from = start.offset;
+        let memory = self.memory.clone();
+        let outcome = if start.batches {
+            let batches = self.partition.subscribe_batches(from, ANSWER_BYTES);
+            let answers = move |batches: Vec<PlacedBatch>| encode_batches(&batches, from);
+            self.feed(batches.flat_map(move |batches| one_by_one(batches.and_then(answers), &memory))).await
+        } else {
+            let records = self.partition.subscribe(from, ANSWER_BYTES);
+            self.feed(records.flat_map(move |records| one_by_one(records.map(encode_records), &memory))).await
+        };
+        if let Err(status) = outcome {
+            // Fails only if the client has disconnected.
+            let _ = self.answers.send(Err(status)).await;
+        }
+        self.shared.metrics().subscriptions.decrement(1.0);
+    }
+
+    async fn feed(
+        &mut self,
+        mut source: impl Stream<Item = Result<ReservedAnswer, LogError>> + Unpin,
+    ) -> Result<(), Status> {
+        let shared = self.shared.clone();
+        let stopping = shared.stopping();
+        let caller = self.caller.clone();
+        let topic = self.partition.info().topic;
+        let log = shared.log().map_err(|error| self.status(&error))?;
+        let access_lost = caller.access_lost(log, &topic);
+        tokio::pin!(stopping, access_lost);
+        loop {
+            tokio::select! {
+                request = self.requests.message() => match request? {
+                    None => return Ok(()),
+                    Some(request) => self.grant(request)?,
+                },
+                answer = source.next(), if self.credit > 0 => match answer {
+                    None => return Err(self.status(&LogError::Stopped("the partition was closed".into()))),
+                    Some(Err(error)) => return Err(self.status(&error)),
+                    Some(Ok((answer, reservation))) => if self.send(answer, reservation?).await.is_err() {
+                        return Ok(());
+                    },
+                },
+                () = &mut stopping => {
+                    return Err(self.status(&LogError::Stopped(format!("node {} is shutting down", self.shared.node()))));
+                }
+                status = &mut access_lost => return Err(status),
+                () = self.answers.closed() => return Ok(()),
+            }
+        }
+    }
+
+    fn grant(&mut self, request: v1::SubscribeRequest) -> Result<(), Status> {
+        match request.message {
+            Some(Message::CreditBytes(bytes)) => {
+                self.credit = self.credit.saturating_add_unsigned(bytes);
+                Ok(())
+            }
+            _ => {
+                Err(self.status(&LogError::Invalid("after `start` a subscription accepts only `credit_bytes`".into())))
+            }
+        }
+    }
+
+    /// Fails only if the client has disconnected.
+    async fn send(&mut self, answer: Answer, reservation: Option<Reservation>) -> Result<(), ()> {
+        let Answer { mut response, records } = answer;
+        self.credit = self.credit.saturating_sub_unsigned(response.used_bytes);
+        response.end_offset = self.partition.applied_offset();
+        response.topic_id = self.partition.id().topic();
+        self.shared.metrics().sent(records, response.used_bytes);
+        // While memory is scarce, an answer waits until the queue is empty.
+        let places = if self.memory.is_scarce() { ANSWERS } else { 1 };
+        let mut reserved = self.answers.reserve_many(places).await.map_err(|_| ())?;
+        reserved.next().expect("at least one was reserved").send(Ok((response, reservation)));
+        Ok(())
+    }
+
+    fn status(&self, error: &LogError) -> Status {
+        Failure::new(error, self.shared.opened()).into_status()
+    }
+}
+
+/// Makes a stream of the answers for one read, because each of them needs credit. Their memory is reserved at once.
+fn one_by_one(
+    answers: Result<Vec<Answer>, LogError>,
+    memory: &ResponseMemory,
+) -> impl Stream<Item = Result<ReservedAnswer, LogError>> + use<> {
+    let reserve = |answer: Answer| {
+        let reservation = memory.reserve(answer.response.used_bytes);
+        Ok((answer, reservation))
+    };
+    let answers: Vec<Result<ReservedAnswer, LogError>> = match answers {
+        Ok(answers) => answers.into_iter().map(reserve).collect(),
+        Err(error) => vec![Err(error)],
+    };
+    stream::iter(answers)
+}
+
+/// Encodes batches. One that is too large for a message is sent as records, from offset `from` on.
+fn encode_batches(batches: &[PlacedBatch], from: u64) -> Result<Vec<Answer>, LogError> {
+    let is_small = |placed: &PlacedBatch| placed.batch.bytes().len() as u64 <= ANSWER_BYTES;
+    let mut answers = Vec::new();
+    for batches in batches.chunk_by(|one, next| is_small(one) && is_small(next)) {
+        match batches {
+            [large] if large.batch.bytes().len() > message_size::LIST_BYTES => {
+                let records = large.records(from).map_err(|error| LogError::Unavailable(error.to_string()))?;
+                answers.extend(encode_records(records));
+            }
+            _ => answers.push(batch_answer(batches)),
+        }
+    }
+    Ok(answers)
+}
+
+fn batch_answer(batches: &[PlacedBatch]) -> Answer {
+    let response = v1::SubscribeResponse {
+        next_offset: batches.last().map_or(0, PlacedBatch::end),
+        used_bytes: batches.iter().map(|placed| placed.batch.bytes().len() as u64 + BATCH_OVERHEAD).sum(),
+        batches: batches.iter().cloned().map(convert::encoded_batch).collect(),
+        ..Default::default()
+    };
+    Answer { response, records: batches.iter().map(|placed| u64::from(placed.batch.records())).sum() }
+}
+
+fn encode_records(records: Vec<Record>) -> Vec<Answer> {
+    let mut answers = Vec::new();
+    let mut records = convert::stored_records(records);
+    while !records.is_empty() {
+        let excess = message_size::split_off_excess(&mut records);
+        answers.push(record_answer(records));
+        records = excess;
+    }
+    answers
+}
+
+fn record_answer(records: Vec<v1::StoredRecord>) -> Answer {
+    let next_offset = records.last().map_or(0, |last| last.offset + 1);
+    let count = records.len() as u64;
+    // Each record costs one more byte of credit. Otherwise empty records would be unlimited.
+    let used_bytes = convert::stored_bytes(&records) + count;
+    let response = v1::SubscribeResponse { records, next_offset, used_bytes, ..Default::default() };
+    Answer { response, records: count }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use corduroy_log::{Limits, NewRecord, Timestamp, batch::Batch};
+    use prost::Message as _;
+
+    /// Consecutive batches, each with a number of records and the size of their values.
+    fn batches(sizes: &[(usize, usize)]) -> Vec<PlacedBatch> {
+        let limits = Limits { record_bytes: u64::MAX, batch_bytes: u64::MAX, ..Limits::default() };
+        let mut base = 0;
+        let mut batches = Vec::new();
+        for (records, bytes) in sizes {
+            let records = vec![NewRecord::new(vec![b'x'; *bytes]); *records];
+            let batch = Batch::encode(&records, &limits, Timestamp(1)).expect("there are no limits");
+            batches.push(PlacedBatch { base, batch });
+            base += records.len() as u64;
+        }
+        batches
+    }
+
+    #[test]
+    fn answers_with_batches_fit_the_default_limit_of_clients() {
+        // The second batch does not fit beside the first, and the third does not fit at all.
+        let batches = batches(&[(4, 125_000), (4, 998_576), (5, 1_000_000), (1, 10), (1, 10)]);
+        let answers = encode_batches(&batches, 2).expect("the batches are valid");
+        let sent = answers.iter().map(|Answer { response, records }| {
+            assert!(response.encoded_len() < 4 << 20, "{} bytes", response.encoded_len());
+            (response.batches.len(), response.records.len(), *records, response.next_offset)
+        });
+        assert_eq!(sent.collect::<Vec<_>>(), [(1, 0, 4, 4), (1, 0, 4, 8), (0, 4, 4, 12), (0, 1, 1, 13), (2, 0, 2, 15)]);
+    }
+
+    #[test]
+    fn large_batch_is_sent_from_the_requested_offset_on() {
+        let answers = encode_batches(&batches(&[(5, 1_000_000)]), 2).expect("the batch is valid");
+        let offsets: Vec<u64> =
+            answers.iter().flat_map(|answer| &answer.response.records).map(|record| record.offset).collect();
+        assert_eq!(offsets, [2, 3, 4]);
+    }
+}

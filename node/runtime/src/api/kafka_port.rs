@@ -1,0 +1,317 @@
+//! What the crate `corduroy-kafka` needs of a node: a listener with its limits and its TLS, sign-in, the audit log, memory and metrics.
+//! This module knows nothing of the protocol.
+use crate::{
+    api::{
+        entrance::{self, Audited, CursorChange, CursorPath, History},
+        shared::Shared,
+    },
+    config::{NodeConfig, reachable_address, split_address, start_error::StartError},
+    groups::Groups,
+    security::{
+        access::{AccessDenied, NotSignedIn, Principal, QuotaPermit, Right},
+        audit::{AuditEvent, Outcome},
+        authentication::{RequestAudit, authenticate_token},
+    },
+    telemetry::catalog::{KAFKA_REQUEST_SECONDS, REFUSED_SIGN_INS},
+};
+use corduroy_log::{
+    Cursor, Log, LogError, NewTopic, Offset, Topic,
+    world::real::{ClientConnection, ClientListener, ClientStream},
+};
+use corduroy_tls::Protocol;
+use futures::future::BoxFuture;
+use std::{
+    fmt::Display,
+    net::SocketAddr,
+    sync::{Arc, Mutex, PoisonError},
+    time::{Duration, Instant},
+};
+use tokio::{net::TcpListener, time::sleep};
+
+pub use crate::api::entrance::{Entrance, RequestError};
+
+/// How often a request asks for memory while there is none.
+const MEMORY_POLL: Duration = Duration::from_millis(10);
+/// Clients repeat what is refused. So the log of the node gets at most this many different warnings in this time.
+const MAX_WARNINGS: usize = 20;
+const WARNING_WINDOW: Duration = Duration::from_secs(60);
+
+/// A port that is not open yet.
+pub(crate) struct PortSettings {
+    pub listen: SocketAddr,
+    pub advertise: Option<String>,
+    pub serve: Box<dyn FnOnce(KafkaPort) -> BoxFuture<'static, ()> + Send>,
+}
+
+impl PortSettings {
+    /// Opens the port, and adds its address to the cluster map and to the certificate of the node. Returns what serves it.
+    pub(crate) async fn open(
+        self,
+        config: &mut NodeConfig,
+    ) -> Result<impl FnOnce(Shared) -> BoxFuture<'static, ()> + use<>, StartError> {
+        let PortSettings { listen, advertise, serve } = self;
+        let failed =
+            |source| StartError::Listen { address: listen, purpose: "Kafka clients", flag: "listen-kafka", source };
+        let listener = TcpListener::bind(listen).await.map_err(failed)?;
+        let own = config.log.nodes.iter().find(|node| node.id == config.log.node);
+        let host = own.and_then(|own| split_address(&own.grpc)).map_or("localhost", |(host, _)| host);
+        config.log.kafka = advertise.unwrap_or(reachable_address(listener.local_addr().map_err(failed)?, host));
+        Ok(|shared: Shared| {
+            let listener = shared.accept_clients(listener, Protocol::Kafka, shared.guard().tls());
+            serve(KafkaPort { listener, shared, warnings: Arc::default() })
+        })
+    }
+}
+
+/// The open port.
+pub struct KafkaPort {
+    listener: ClientListener,
+    shared: Shared,
+    warnings: Arc<Mutex<Vec<(Instant, String)>>>,
+}
+
+impl KafkaPort {
+    /// The next connection. While the log is recovering, connections are closed at once, so that their clients try other nodes.
+    pub async fn accept(&mut self) -> (ClientStream, Stranger) {
+        loop {
+            let stream = self.listener.accept().await;
+            if let Ok(groups) = self.shared.registry().groups() {
+                let (shared, warnings, connection) = (self.shared.clone(), self.warnings.clone(), stream.connection());
+                return (stream, Stranger(Arc::new(Connection { shared, groups, connection, warnings })));
+            }
+        }
+    }
+}
+
+struct Connection {
+    shared: Shared,
+    groups: Groups,
+    connection: ClientConnection,
+    warnings: Arc<Mutex<Vec<(Instant, String)>>>,
+}
+
+impl Connection {
+    fn audit(&self, principal: &str, action: String) -> RequestAudit {
+        RequestAudit::of_event(
+            self.shared.guard(),
+            AuditEvent { principal: principal.into(), address: self.connection.address(), action },
+        )
+    }
+
+    fn warn(&self, client: &str, why: &str) {
+        let [client, why] = [client, why].map(|text| &text[..text.floor_char_boundary(500)]);
+        let mut recent = self.warnings.lock().unwrap_or_else(PoisonError::into_inner);
+        recent.retain(|(at, _)| at.elapsed() < WARNING_WINDOW);
+        if recent.len() < MAX_WARNINGS && recent.iter().all(|(_, earlier)| earlier != why) {
+            recent.push((Instant::now(), why.into()));
+            tracing::warn!(
+                client,
+                address = self.connection.address().map(tracing::field::display),
+                why,
+                "refused a Kafka client"
+            );
+        }
+    }
+}
+
+/// A client that has not signed in.
+pub struct Stranger(Arc<Connection>);
+
+impl Stranger {
+    /// The log of this node.
+    pub fn log(&self) -> &Log {
+        &self.0.groups.log
+    }
+
+    /// Whether the node has a cluster key. Otherwise any token signs in.
+    pub fn must_sign_in(&self) -> bool {
+        self.0.shared.guard().is_on()
+    }
+
+    /// Finds the principal of a token, and counts the connection for it.
+    pub async fn sign_in(&self, token: &str) -> Result<Session, NotSignedIn> {
+        let Connection { shared, connection, .. } = &*self.0;
+        match authenticate_token(shared.guard(), Some(token)).await {
+            Ok(principal) if connection.sign_in(principal.name()) => {
+                Ok(Session { connection: self.0.clone(), principal, api: "", began: Instant::now() })
+            }
+            Ok(_) => Err(NotSignedIn::OverQuota),
+            Err(NotSignedIn::Unavailable) => Err(NotSignedIn::Unavailable),
+            Err(why) => {
+                shared.metrics().recorder.counter(&REFUSED_SIGN_INS, &[]).increment(1);
+                self.0.audit("", "Kafka SaslAuthenticate".into()).finish(Outcome::Refused, &why.to_string(), None);
+                Err(why)
+            }
+        }
+    }
+
+    /// Logs why a client was refused, unless that was just logged. `client`: the name that it gives itself.
+    pub fn warn(&self, client: &str, why: &str) {
+        self.0.warn(client, why);
+    }
+}
+
+/// A part of the node's memory for clients, until this is dropped.
+pub struct Memory {
+    _permit: QuotaPermit,
+}
+
+/// A client that has signed in, during one of its requests.
+#[derive(Clone)]
+pub struct Session {
+    connection: Arc<Connection>,
+    principal: Principal,
+    api: &'static str,
+    began: Instant,
+}
+
+impl Audited for Session {
+    fn request_audit(&self) -> Option<RequestAudit> {
+        Some(self.audit())
+    }
+}
+
+impl Session {
+    /// The log, as this client may use it.
+    pub fn entrance(&self) -> Entrance<'_> {
+        Entrance { shared: &self.connection.shared, principal: &self.principal, request: self, began: self.began }
+    }
+
+    /// The same client, during a request with this name.
+    pub fn for_request(&self, api: &'static str) -> Self {
+        Session { api, began: Instant::now(), ..self.clone() }
+    }
+
+    /// Notes that a part of this request is done. If that was in time, the next part is not late for it.
+    pub fn note_progress(&mut self) {
+        if self.entrance().check_recent().is_ok() {
+            self.count_age_from(Instant::now());
+        }
+    }
+
+    /// Lets the age of this request count from an instant, up to which the client has seen progress. A pause of the node still counts.
+    pub fn count_age_from(&mut self, instant: Instant) {
+        if !self.connection.shared.pauses().may_have_delayed(self.began) {
+            self.began = self.began.max(instant);
+        }
+    }
+
+    /// The log of the node.
+    pub fn log(&self) -> &Log {
+        &self.groups().log
+    }
+
+    /// The consumer groups of the cluster.
+    pub fn groups(&self) -> &Groups {
+        &self.connection.groups
+    }
+
+    /// Its name and rights, as of the last [`Session::renew`].
+    pub fn principal(&self) -> &Principal {
+        &self.principal
+    }
+
+    /// Its IP address.
+    pub fn host(&self) -> String {
+        self.connection.connection.address().map(|address| address.to_canonical().to_string()).unwrap_or_default()
+    }
+
+    /// See [`Stranger::warn`].
+    pub fn warn(&self, client: &str, why: &str) {
+        self.connection.warn(client, why);
+    }
+
+    fn audit(&self) -> RequestAudit {
+        self.connection.audit(self.principal.name(), format!("Kafka {}", self.api))
+    }
+
+    /// Updates its rights. After an error the connection must end: the token is no longer valid, or this node cannot tell.
+    pub fn renew(&mut self) -> Result<(), String> {
+        self.principal.renew(&self.connection.groups.log);
+        let checked = if self.principal.has_no_rights() {
+            self.require(Right::Read("*"), "")
+        } else {
+            self.principal.check_lease()
+        };
+        checked.map_err(|denied| denied.to_string())
+    }
+
+    /// Checks a right. The audit log gets a refusal, with its object.
+    pub fn require(&self, right: Right<'_>, object: &str) -> Result<(), AccessDenied> {
+        self.principal.require(right).inspect_err(|denied| self.audit().refuse(denied, object))
+    }
+
+    /// Makes a change. If the client is an operator or administrator, the audit log gets it with its outcome.
+    pub async fn audited<T, E: Display + From<LogError>>(
+        &self,
+        action: String,
+        change: impl Future<Output = Result<T, E>>,
+    ) -> Result<T, E> {
+        let audit = self.connection.audit(self.principal.name(), action);
+        if self.principal.may(Right::Cursor("*")) {
+            audit.begin_change(false).await?;
+        }
+        let result = Box::pin(change).await;
+        match &result {
+            Ok(_) => audit.finish(Outcome::Succeeded, "", None),
+            Err(error) => audit.finish(Outcome::Failed, &error.to_string(), None),
+        }
+        result
+    }
+
+    /// Refuses invalid names, and the topics of services and of the nodes.
+    pub fn check_writable(&self, topic: &str) -> Result<(), LogError> {
+        entrance::check_writable(self.connection.shared.registry(), topic)
+    }
+
+    /// Finds a topic, also if another node has only just created it.
+    pub fn find_topic<'a>(&'a self, name: &'a str) -> BoxFuture<'a, Result<Topic, LogError>> {
+        Box::pin(entrance::find_topic(self.log(), name))
+    }
+
+    /// Creates a topic, and waits for its leaders. It checks no rights.
+    pub fn create_topic(&self, new: NewTopic) -> BoxFuture<'_, Result<(), LogError>> {
+        Box::pin(async move {
+            let topic = self.audited(format!("create topic {}", new.name), self.log().create_topic(new)).await?;
+            entrance::await_leaders(self.log(), &topic).await;
+            Ok(())
+        })
+    }
+
+    /// Commits an offset, if the client may do so.
+    pub fn commit_cursor<'a>(
+        &'a self,
+        (topic, partition): (&'a str, u32),
+        name: &'a str,
+        offset: Offset,
+        fence: u64,
+        metadata: &'a str,
+    ) -> BoxFuture<'a, Result<Cursor, RequestError>> {
+        let commit = Box::pin(self.log().commit_cursor(topic, partition, name, offset, fence, metadata));
+        Box::pin(self.entrance().change_cursor(
+            CursorPath { topic, partition, name },
+            CursorChange::Commit(offset, History::default()),
+            commit,
+        ))
+    }
+
+    /// `None`: its principal has its share.
+    pub fn try_memory(&self, bytes: usize) -> Option<Memory> {
+        self.connection.shared.backlog().take(&self.principal.name().into(), bytes).map(|_permit| Memory { _permit })
+    }
+
+    /// Waits until there is memory.
+    pub async fn memory(&self, bytes: usize) -> Memory {
+        loop {
+            match self.try_memory(bytes) {
+                Some(memory) => return memory,
+                None => sleep(MEMORY_POLL).await,
+            }
+        }
+    }
+
+    /// Adds an answered request to the metrics.
+    pub fn count_request(&self, time: Duration) {
+        self.connection.shared.metrics().recorder.histogram(&KAFKA_REQUEST_SECONDS, &[self.api]).record(time);
+    }
+}

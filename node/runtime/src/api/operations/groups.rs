@@ -1,0 +1,298 @@
+//! `/_corduroy/groups`: consumer groups with their members and their lag.
+use crate::{
+    api::{
+        entrance,
+        http::{Call, Json, Path, Problem, Routes, delete, get, post, time},
+    },
+    groups::{GroupError, Groups, ResetTo, summary},
+    security::access::{Right, consumer_of},
+};
+use axum::http::StatusCode;
+use corduroy_log::{Consistency::Linearizable, Timestamp};
+use corduroy_proto::groups::{self as pb, Verdict};
+use futures::{StreamExt as _, future::try_join, stream};
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use std::{collections::BTreeMap, time::Duration};
+use tokio::time::{Instant, timeout_at};
+
+/// Partitions that have not answered after this time are shown without offsets.
+const OFFSETS_TIMEOUT: Duration = Duration::from_secs(3);
+/// Partitions that are asked at once.
+const CONCURRENT_READS: usize = 256;
+
+/// The handlers check the rights to the group and its topics.
+pub(super) fn routes() -> Routes {
+    const OF_CHANGES: &[&str] = &["unknown-group", "unknown-topic", "group-not-empty", "rule-violated"];
+    let list = get(list)
+        .signed_in()
+        .summary("List consumer groups")
+        .id("listGroups")
+        .json::<Vec<GroupSummary>>(StatusCode::OK, "by name; without the right `metrics`, only one's own");
+    let describe = get(describe)
+        .signed_in()
+        .summary("Show a consumer group")
+        .id("getGroup")
+        .json::<Group>(StatusCode::OK, "its members, and its partitions with their lag")
+        .refuses(&["unknown-group", "rule-violated"]);
+    let reset = post(reset)
+        .signed_in()
+        .summary("Reset the offsets of a group without members")
+        .id("resetGroup")
+        .body::<GroupReset>()
+        .example(r#"{"to":"start"}"#)
+        .json::<Vec<OffsetChange>>(StatusCode::OK, "the old and new offsets")
+        .refuses(OF_CHANGES);
+    let remove = delete(remove)
+        .signed_in()
+        .summary("Delete a group without members, and its offsets")
+        .id("deleteGroup")
+        .response(StatusCode::NO_CONTENT, "deleted")
+        .refuses(OF_CHANGES);
+
+    Routes::new()
+        .route("/_corduroy/groups", list)
+        .route("/_corduroy/groups/{group}", [describe, remove])
+        .route("/_corduroy/groups/{group}/reset", reset)
+        .without_sessions()
+}
+
+#[derive(Serialize, Deserialize, JsonSchema)]
+pub(crate) struct GroupSummary {
+    pub name: String,
+    /// `empty`, `rebalancing` or `stable`.
+    pub state: String,
+    /// That of its last members: `grpc` or `kafka`.
+    pub protocol: String,
+    pub members: u32,
+    pub topics: Vec<String>,
+}
+
+impl From<pb::GroupSummary> for GroupSummary {
+    fn from(pb::GroupSummary { name, protocol_type, members, is_rebalancing, topics }: pb::GroupSummary) -> Self {
+        let state = match (members, is_rebalancing) {
+            (0, _) => "empty",
+            (_, true) => "rebalancing",
+            (_, false) => "stable",
+        };
+        GroupSummary {
+            name,
+            state: state.into(),
+            protocol: protocol_type.map_or("grpc", |_| "kafka").into(),
+            members,
+            topics,
+        }
+    }
+}
+
+#[derive(Serialize, Deserialize, JsonSchema)]
+pub(crate) struct Group {
+    pub name: String,
+    pub state: String,
+    pub protocol: String,
+    /// The sum for all partitions. Null if one has not answered.
+    pub lag: Option<u64>,
+    pub members: Vec<GroupMember>,
+    pub partitions: Vec<GroupPartition>,
+}
+
+#[derive(Serialize, Deserialize, JsonSchema)]
+pub(crate) struct GroupMember {
+    pub id: String,
+    pub client: String,
+    pub host: String,
+    /// How many it reads.
+    pub partitions: usize,
+}
+
+#[derive(Serialize, Deserialize, JsonSchema)]
+pub(crate) struct GroupPartition {
+    pub topic: String,
+    pub partition: u32,
+    /// The id of the member that reads it.
+    pub member: Option<String>,
+    /// The committed offset, if there is one.
+    pub offset: Option<u64>,
+    /// Null if the partition has not answered.
+    pub end: Option<u64>,
+    /// Kept records that are not committed.
+    pub lag: Option<u64>,
+    /// Records after the committed offset that a retention has deleted.
+    pub missed: Option<u64>,
+}
+
+fn groups(call: &Call) -> Result<Groups, Problem> {
+    Ok(call.services().registry.groups()?)
+}
+
+fn problem(error: GroupError, name: &str) -> Problem {
+    match error {
+        GroupError::Refused(Verdict::UnknownGroup) => Problem::unknown("group", name),
+        GroupError::Refused(Verdict::NotEmpty) => Problem::new("group-not-empty", error.to_string()),
+        GroupError::Refused(_) => Problem::rule("group", error.to_string()),
+        GroupError::Log(error) => error.into(),
+    }
+}
+
+fn require_view(call: &Call, name: &str) -> Result<(), Problem> {
+    let principal = call.principal();
+    if principal.may(Right::Metrics) { Ok(()) } else { Ok(principal.require(Right::Cursor(consumer_of(name)))?) }
+}
+
+/// Others may have read further topics in the caller's group.
+fn keep_visible(call: &Call, topics: &mut Vec<String>) {
+    let principal = call.principal();
+    topics.retain(|topic| principal.may(Right::Metrics) || principal.may(Right::Read(topic)));
+}
+
+async fn list(call: Call) -> Result<Json<Vec<GroupSummary>>, Problem> {
+    let mut all = groups(&call)?.list().await.map_err(|error| problem(error, ""))?;
+    all.iter_mut().for_each(|group| keep_visible(&call, &mut group.topics));
+    let visible = all.into_iter().filter(|group| require_view(&call, &group.name).is_ok());
+    Ok(Json(Vec::from_iter(visible.map(GroupSummary::from))))
+}
+
+/// The member that reads each partition.
+fn owners(group: &pb::Group) -> BTreeMap<(String, u32), String> {
+    let subscriptions = group.members.iter().flat_map(|member| &member.subscriptions);
+    let names = BTreeMap::from_iter(subscriptions.map(|topic| (topic.topic_id, &topic.topic)));
+    let native =
+        |owned: &pb::Ownership| Some(((names.get(&owned.topic_id)?.to_string(), owned.partition), owned.owner.clone()));
+    let mut owners = BTreeMap::from_iter(group.partitions.iter().filter_map(native));
+    for member in &group.members {
+        for pb::TopicPartitions { topic, partitions } in
+            member.assignment.iter().flat_map(|assignment| &assignment.topics)
+        {
+            owners.extend(partitions.iter().map(|partition| ((topic.clone(), *partition), member.id.clone())));
+        }
+    }
+    owners
+}
+
+async fn describe(call: Call, Path(name): Path<String>) -> Result<Json<Group>, Problem> {
+    let name = name.as_str();
+    require_view(&call, name)?;
+    let groups = groups(&call)?;
+    let mut group = groups.get(name).await.map_err(|error| problem(error, name))?;
+    keep_visible(&call, &mut group.topics);
+
+    let log = &groups.log;
+    let owners = &owners(&group);
+    let deadline = Instant::now() + OFFSETS_TIMEOUT;
+    let read = |key: (String, u32)| async move {
+        let member = owners.get(&key).cloned();
+        let (topic, partition) = key;
+        let read =
+            try_join(log.cursor(&topic, partition, name, Linearizable), log.offsets(&topic, partition, Linearizable));
+        let (cursor, bounds) = timeout_at(deadline, read).await.ok().and_then(Result::ok).unzip();
+        let offset = cursor.flatten().map(|cursor| cursor.offset);
+        let lag = bounds.map(|(start, end)| end.saturating_sub(start.max(offset.unwrap_or(0))));
+        let missed = bounds.map(|(start, _)| offset.map_or(0, |offset| start.saturating_sub(offset)));
+        GroupPartition { topic, partition, member, offset, end: bounds.map(|(_, end)| end), lag, missed }
+    };
+    let partitions: Vec<_> =
+        stream::iter(groups.partitions(&group.topics)).map(read).buffered(CONCURRENT_READS).collect().await;
+
+    let GroupSummary { name, state, protocol, .. } = summary(&group).into();
+    let member = |pb::Member { id, client, host, .. }| GroupMember {
+        partitions: owners.values().filter(|owner| **owner == id).count(),
+        id,
+        client,
+        host,
+    };
+    let members = group.members.into_iter().map(member).collect();
+    Ok(Json(Group {
+        name,
+        state,
+        protocol,
+        lag: partitions.iter().map(|partition| partition.lag).sum(),
+        members,
+        partitions,
+    }))
+}
+
+#[derive(Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
+struct GroupReset {
+    /// `start`, `end`, an offset, or a time in RFC 3339. The result is within the records that are kept.
+    to: String,
+    /// Default: all topics of the group. With a topic, the group need not exist yet.
+    topic: Option<String>,
+    /// Default: all partitions.
+    partition: Option<u32>,
+    /// Only show the offsets.
+    #[serde(default)]
+    dry_run: bool,
+}
+
+#[derive(Serialize, JsonSchema)]
+struct OffsetChange {
+    topic: String,
+    partition: u32,
+    before: Option<u64>,
+    offset: u64,
+}
+
+/// Checks the rights to change the offsets of a group, in one topic or in all of its own. Returns the topics.
+async fn begin_change(call: &Call, groups: &Groups, name: &str, topic: Option<String>) -> Result<Vec<String>, Problem> {
+    let principal = call.principal();
+    principal.require(Right::Cursor(consumer_of(name)))?;
+    let entrance = call.entrance();
+    let topics = match topic {
+        Some(topic) => vec![topic],
+        None => groups.get(name).await.map_err(|error| problem(error, name))?.topics,
+    };
+    topics.iter().try_for_each(|topic| principal.require(Right::Read(topic)))?;
+    if principal.may(Right::Cursor("*")) {
+        call.begin_change().await?;
+    }
+    entrance.confirm_recent().await?;
+    Ok(topics)
+}
+
+async fn reset(
+    call: Call,
+    Path(name): Path<String>,
+    Json(request): Json<GroupReset>,
+) -> Result<Json<Vec<OffsetChange>>, Problem> {
+    let name = name.as_str();
+    let GroupReset { to, topic, partition, dry_run } = request;
+    call.audit_object(&format!("to {to}{}", if dry_run { " (dry run)" } else { "" }));
+    let to = match (&*to, to.parse()) {
+        ("start", _) => ResetTo::Offset(0),
+        ("end", _) => ResetTo::Offset(u64::MAX),
+        (_, Ok(offset)) => ResetTo::Offset(offset),
+        (time, _) => ResetTo::Time(Timestamp(time::parse("to", time)?)),
+    };
+
+    let groups = groups(&call)?;
+    let mut partitions = groups.partitions(&begin_change(&call, &groups, name, topic.clone()).await?);
+    match topic {
+        Some(topic) => {
+            drop(entrance::check_cursors(&topic).and(groups.log.leader_and_replicas(&topic, partition.unwrap_or(0)))?)
+        }
+        None if partition.is_some() => return Err(Problem::rule("partition", "it needs a topic")),
+        None => {}
+    }
+    partitions.retain(|(_, number)| partition.is_none_or(|only| only == *number));
+
+    let resets = groups.plan_reset(name, partitions, to).await?;
+    if !dry_run {
+        groups.reset(name, &resets).await.map_err(|error| problem(error, name))?;
+    }
+    let changes = resets.iter().map(|reset| OffsetChange {
+        topic: reset.topic.clone(),
+        partition: reset.partition,
+        before: reset.before,
+        offset: reset.offset,
+    });
+    Ok(Json(Vec::from_iter(changes)))
+}
+
+async fn remove(call: Call, Path(name): Path<String>) -> Result<StatusCode, Problem> {
+    let name = name.as_str();
+    let groups = groups(&call)?;
+    begin_change(&call, &groups, name, None).await?;
+    groups.delete(name).await.map_err(|error| problem(error, name))?;
+    Ok(StatusCode::NO_CONTENT)
+}

@@ -1,0 +1,215 @@
+//! Shows the state of an aggregate at a point in time, and the events behind it. Both are computed from the log, with
+//! the `evolve` function of the service.
+use super::dead_letters as letters;
+use crate::{
+    api::http::{Call, Json, Path, Problem, Query, Routes, ServicePartition, get, idempotency, time},
+    engine::calls::{AggregateHistory, HistoryEvent, ReplayEnd},
+    security::access::Right,
+    service::{Decoder, Ticket, partition_of},
+};
+use axum::http::StatusCode;
+use corduroy_log::Timestamp;
+use corduroy_proto::runtime::step::Cause;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+use std::ops::Range;
+
+pub(super) fn routes() -> Routes {
+    // The handler checks the right to the service.
+    let inspect = get(inspect)
+        .signed_in()
+        .summary("Get the state of an aggregate at a point in time")
+        .query::<InspectQuery>()
+        .json::<AggregateJson>(StatusCode::OK, "the state, computed from the log")
+        .refuses(&["unknown-topic", "unknown-aggregate", "not-found", "no-longer-kept", "rule-violated"]);
+    Routes::new().route("/_corduroy/inspect/{service}/{key}", inspect)
+}
+
+#[derive(Deserialize, JsonSchema)]
+struct InspectQuery {
+    /// The offset of the last event to include, or a time: 93, 2024-07-02T12:00:00Z. Default: now.
+    at: Option<String>,
+    /// Adds the events, at most the latest 1000.
+    #[serde(default)]
+    events: bool,
+}
+
+/// The state of an aggregate at a point in time, as JSON.
+#[derive(Debug, Serialize, JsonSchema)]
+struct AggregateJson {
+    service: String,
+    partition: u32,
+    key: String,
+    /// The last event of the partition that is included, and its log time.
+    offset: Option<u64>,
+    at: Option<String>,
+    /// `null`: the aggregate did not exist any more.
+    state: Value,
+    #[serde(flatten)]
+    history: Option<History>,
+}
+
+#[derive(Debug, Serialize, JsonSchema)]
+struct History {
+    /// Number of earlier events, which are not listed.
+    earlier: u64,
+    events: Vec<Event>,
+}
+
+#[derive(Debug, Serialize, JsonSchema)]
+struct Event {
+    offset: u64,
+    at: String,
+    term: Option<u64>,
+    event: String,
+    cause: String,
+    data: Value,
+}
+
+impl Event {
+    fn of(at: &ServicePartition<'_>, decoder: &Decoder, made: &HistoryEvent) -> Self {
+        let message = decoder.event(&made.event);
+        Event {
+            offset: made.offset,
+            at: time::show(made.time.0),
+            term: made.term,
+            event: message.name,
+            cause: made.cause.as_ref().map_or_else(String::new, |cause| cause_text(at, cause)),
+            data: message.data,
+        }
+    }
+}
+
+/// Describes the input that caused an event.
+pub(crate) fn cause_text(at: &ServicePartition<'_>, cause: &Cause) -> String {
+    match cause {
+        Cause::Command(command) => {
+            let id = Ticket::from_bytes(&command.id).map(idempotency::text_of).unwrap_or_default();
+            let by = if command.principal.is_empty() { "" } else { " of " };
+            format!("command {id}{by}{}", command.principal)
+        }
+        Cause::Source(source) => format!("{}/{} at {}", source.topic, source.partition, source.offset),
+        Cause::Timer(id) => format!("timer {}", letters::id_of(at, *id)),
+        Cause::Effect(id) => format!("effect {}", letters::id_of(at, *id)),
+        Cause::Schedule(_) => "schedule".into(),
+        Cause::Parked(key) => format!("input that was blocked by a dead letter of {key}"),
+        Cause::Redrive(redrive) => format!("retry of dead letter {}", letters::id_of(at, redrive.letter)),
+        Cause::Discard(discard) => format!("discard of dead letter {}", letters::id_of(at, discard.letter)),
+    }
+}
+
+/// The point in time to show.
+#[derive(Clone, Copy, Debug)]
+enum Moment {
+    Now,
+    /// Offset of the last event to include.
+    Offset(u64),
+    /// In microseconds since 1970.
+    Time(u64),
+}
+
+impl Moment {
+    fn parse(text: Option<&str>) -> Result<Self, Problem> {
+        match text {
+            None => Ok(Moment::Now),
+            Some(text) if !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit()) => {
+                Ok(Moment::Offset(text.parse().unwrap_or(u64::MAX)))
+            }
+            Some(text) => Ok(Moment::Time(time::parse("at", text)?)),
+        }
+    }
+}
+
+/// An aggregate at a point in time.
+struct PastAggregate<'s> {
+    at: ServicePartition<'s>,
+    /// Its key, also if the request used another name for it.
+    key: String,
+    replayed: AggregateHistory,
+}
+
+/// Computes the state of an aggregate at a point in time. The caller needs the right to read the service.
+async fn aggregate_at<'s>(
+    call: &Call,
+    service: &'s str,
+    key: &str,
+    moment: Moment,
+) -> Result<PastAggregate<'s>, Problem> {
+    call.principal().require(Right::Read(service))?;
+    let partitions = u32::try_from(call.service_partitions(Some(service)).len()).unwrap_or(u32::MAX);
+    if partitions == 0 {
+        return Err(Problem::unknown("topic", service));
+    }
+    if !call.services().names().contains(&service) {
+        let detail =
+            format!("this node lacks the rules of service {service}: ask a node that runs it, as `members` shows");
+        return Err(Problem::new("not-found", detail).with("id", service).with("service", service));
+    }
+
+    let key = match call.state().key_lookups.get(service) {
+        Some(lookup) => lookup(call.clone(), key.to_owned()).await?,
+        None => key.to_owned(),
+    };
+    let at = ServicePartition { service, partition: partition_of(&key, partitions) };
+    let end = replay_end(call, at, moment).await?;
+    let replayed = Box::pin(call.services().replay(service, at.partition, &key, end)).await;
+    let replayed = replayed.map_err(|error| Problem::of_read(&error, &at.to_string()))?;
+
+    if replayed.state.is_none() && replayed.events.is_empty() {
+        let when = match moment {
+            Moment::Now => String::new(),
+            Moment::Offset(offset) => format!(" up to offset {offset}"),
+            Moment::Time(time) => format!(" up to {}", time::show(time)),
+        };
+        let detail = format!("{key} has no events in {at}{when}");
+        return Err(Problem::new("unknown-aggregate", detail).with("id", key));
+    }
+    Ok(PastAggregate { at, key, replayed })
+}
+
+async fn inspect(
+    call: Call,
+    Path((service, key)): Path<(String, String)>,
+    Query(query): Query<InspectQuery>,
+) -> Result<Json<AggregateJson>, Problem> {
+    let moment = Moment::parse(query.at.as_deref())?;
+    let PastAggregate { at, key, replayed } = aggregate_at(&call, &service, &key, moment).await?;
+
+    let decoder = call.services().decoder(at.service);
+    let history = query.events.then(|| History {
+        earlier: replayed.earlier,
+        events: replayed.events.iter().map(|made| Event::of(&at, &decoder, made)).collect(),
+    });
+    Ok(Json(AggregateJson {
+        service: at.service.to_owned(),
+        partition: at.partition,
+        key,
+        offset: replayed.last.map(|(offset, _)| offset),
+        at: replayed.last.map(|(_, time)| time::show(time.0)),
+        state: replayed.state.map_or(Value::Null, |state| decoder.state(&state).data),
+        history,
+    }))
+}
+
+/// Where the replay of a partition ends.
+///
+/// # Errors
+/// The first events of the partition have been deleted, or the requested offset does not exist yet.
+async fn replay_end(call: &Call, at: ServicePartition<'_>, moment: Moment) -> Result<ReplayEnd, Problem> {
+    let Range { start, end } = call.offsets(at).await?;
+    if start > 0 {
+        let why =
+            format!("the events before offset {start} of {at} are deleted, and states cannot be computed without them");
+        return Err(Problem::new("no-longer-kept", why).with("partition", at.to_string()).with("start", start));
+    }
+    let all = ReplayEnd { end, time: Timestamp(u64::MAX) };
+    match moment {
+        Moment::Now => Ok(all),
+        Moment::Offset(offset) if offset >= end => {
+            Err(Problem::rule("at", format!("offset {offset} is past the end of {at}, which is {end}")))
+        }
+        Moment::Offset(offset) => Ok(ReplayEnd { end: offset + 1, ..all }),
+        Moment::Time(time) => Ok(ReplayEnd { time: Timestamp(time), ..all }),
+    }
+}

@@ -1,0 +1,105 @@
+//! Lists the pending timers and effects of all services.
+use super::partitions_of;
+use crate::{
+    api::http::{Call, Json, Limit, Problem, Query, Routes, get},
+    security::access::Right,
+    service::Content,
+};
+use axum::http::StatusCode;
+use corduroy_proto::runtime::{self as pb, query_call};
+use futures::future;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+
+pub(super) fn routes() -> Routes {
+    let list = get(list)
+        .needs(Right::Operate)
+        .summary("List timers")
+        .query::<Limit>()
+        .query::<Filter>()
+        .json::<Vec<Timer>>(StatusCode::OK, "earliest first");
+    Routes::new().route("/_corduroy/timers", list)
+}
+
+#[derive(Deserialize, JsonSchema)]
+struct Filter {
+    /// Only those of this service.
+    service: Option<String>,
+    /// Only those of this aggregate.
+    key: Option<String>,
+}
+
+#[derive(Debug, Serialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct Timer {
+    pub id: String,
+    pub service: String,
+    pub key: String,
+    /// Its name, its schedule, or the attempts of an effect, for people.
+    pub name: String,
+    /// Why the last attempt of an effect has failed.
+    pub error: Option<String>,
+    /// Log time at which it fires, in microseconds since 1970.
+    #[serde(serialize_with = "crate::api::http::time::serialize")]
+    #[schemars(with = "String")]
+    pub due: u64,
+    /// It is an effect that runs now, or waits for its turn.
+    pub in_progress: bool,
+    /// Name of the command that it sends to its service, or of the effect.
+    pub command: String,
+    /// The fields of the command.
+    pub data: Value,
+}
+
+/// Lists the timers that are due next, earliest first.
+async fn list(
+    call: Call,
+    Query(filter): Query<Filter>,
+    Query(limit): Query<Limit>,
+) -> Result<Json<Vec<Timer>>, Problem> {
+    let limit = limit.rows()? as usize;
+    let places = partitions_of(&call, filter.service.as_deref())?;
+    let answers = places.iter().map(|at| call.query(*at, query_call::What::Timers(true)));
+    let answers = future::try_join_all(answers).await?;
+
+    let mut timers: Vec<_> = places
+        .iter()
+        .zip(answers)
+        .flat_map(|(at, answer)| answer.timers.into_iter().map(move |timer| (at, timer)))
+        .collect();
+    timers.retain(|(_, timer)| filter.key.as_ref().is_none_or(|key| timer.key == *key));
+    timers.sort_by_key(|(_, timer)| timer.due);
+
+    let is_held = call.log()?.is_held();
+    let shown = timers.into_iter().take(limit).map(|(at, timer)| {
+        let command = match &timer.effect {
+            Some(effect) => Content::of_effect(&effect.name, &timer.command),
+            None => call.services().decoder(at.service).command(&timer.command),
+        };
+        let in_progress = timer.effect.is_some() && timer.due <= call.now().0 && !is_held;
+        Timer {
+            id: format!("{}-{}-t{}", at.service, at.partition, timer.id),
+            service: at.service.to_owned(),
+            name: name_of(&timer) + if in_progress { ", in progress" } else { "" },
+            in_progress,
+            error: timer.effect.map(|effect| effect.error).filter(|error| !error.is_empty()),
+            due: timer.due,
+            command: command.name,
+            data: command.data,
+            key: timer.key,
+        }
+    });
+    Ok(Json(shown.collect()))
+}
+
+fn name_of(timer: &pb::Timer) -> String {
+    match &timer.effect {
+        Some(_) if timer.tries == 0 => "effect".into(),
+        Some(_) => format!("effect, attempt {}", timer.tries + 1),
+        None if timer.name.is_empty() => "retry".into(),
+        None if timer.schedule.is_empty() => timer.name.clone(),
+        None if timer.name.starts_with('_') => timer.schedule.clone(),
+        None => format!("{}: {}", timer.name, timer.schedule),
+    }
+}

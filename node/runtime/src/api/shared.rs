@@ -1,0 +1,157 @@
+//! The state of a node that the handlers of all its ports share.
+use crate::{
+    config::NodeConfig,
+    engine::{calls::Services, registry::Registry},
+    lifecycle::Lifecycle,
+    monitoring::monitor::Monitor,
+    security::{access::Quota, audit::AuditQueue, guard::Guard, keys::Security},
+    telemetry::{Metrics, pauses::Pauses},
+};
+use corduroy_log::{
+    Log, LogError, NodeId,
+    world::{
+        RealWorld,
+        real::{ClientListener, ConnectionLimits},
+    },
+};
+use corduroy_tls::{NodeTls, Protocol};
+use std::{sync::Arc, time::Duration};
+use tokio::net::TcpListener;
+
+/// Memory for the bodies of HTTP requests with credentials, while they arrive.
+const HTTP_BODIES: usize = 256 << 20;
+/// Memory for decoded appends, and for what waits behind them in their gRPC streams.
+const BACKLOG: usize = 1 << 30;
+
+/// Shared state of a node. Clones are cheap and refer to the same state.
+#[derive(Clone)]
+pub(crate) struct Shared(Arc<Inner>);
+
+struct Inner {
+    life: Arc<Lifecycle>,
+    guard: Arc<Guard>,
+    monitor: Arc<Monitor>,
+    services: Services,
+    /// Of each port for clients. They share the memory in it.
+    connection_limits: ConnectionLimits,
+    http_bodies: Quota,
+    backlog: Quota,
+    pauses: Pauses,
+}
+
+impl Shared {
+    pub(crate) fn new(
+        mut config: NodeConfig,
+        services: Registry<RealWorld>,
+        keys: Option<Arc<Security>>,
+        audit: Arc<AuditQueue>,
+    ) -> Self {
+        let metrics = Metrics::new(config.log.node);
+        config.log.recorder = metrics.recorder.clone();
+
+        let services = Services::new(&services);
+        let life = Arc::new(Lifecycle::new(config));
+        let guard = Arc::new(Guard::new(life.clone(), keys, audit));
+        let monitor = Arc::new(Monitor::new(guard.clone(), services.clone(), metrics));
+
+        Shared(Arc::new(Inner {
+            connection_limits: life.config.connection_limits(),
+            life,
+            guard,
+            monitor,
+            services,
+            http_bodies: Quota::new(HTTP_BODIES),
+            backlog: Quota::new(BACKLOG),
+            pauses: Pauses::default(),
+        }))
+    }
+
+    pub(crate) fn life(&self) -> &Lifecycle {
+        &self.0.life
+    }
+
+    pub(crate) fn guard(&self) -> &Arc<Guard> {
+        &self.0.guard
+    }
+
+    pub(crate) fn monitor(&self) -> &Arc<Monitor> {
+        &self.0.monitor
+    }
+
+    pub(crate) fn config(&self) -> &NodeConfig {
+        &self.0.life.config
+    }
+
+    pub(crate) fn node(&self) -> NodeId {
+        self.0.life.node()
+    }
+
+    pub(crate) fn metrics(&self) -> &Metrics {
+        &self.0.monitor.metrics
+    }
+
+    /// Accepts the clients of a port. `tls`: `None` for connections without encryption.
+    pub(crate) fn accept_clients(
+        &self,
+        listener: TcpListener,
+        protocol: Protocol,
+        tls: Option<&NodeTls>,
+    ) -> ClientListener {
+        let port = listener.local_addr().map_or(0, |address| address.port());
+        ClientListener::with_limits(listener, protocol, tls.cloned(), self.0.connection_limits.clone())
+            .audit(self.0.guard.audit.for_port(port))
+    }
+
+    /// See [`BACKLOG`].
+    pub(crate) fn backlog(&self) -> &Quota {
+        &self.0.backlog
+    }
+
+    /// See [`HTTP_BODIES`].
+    pub(crate) fn http_bodies(&self) -> &Quota {
+        &self.0.http_bodies
+    }
+
+    /// The services of this build, and their partitions on this node.
+    pub(crate) fn registry(&self) -> &Registry<RealWorld> {
+        &self.0.services.registry
+    }
+
+    /// A client for the services of the cluster.
+    pub(crate) fn services(&self) -> Services {
+        self.0.services.clone()
+    }
+
+    /// See [`Lifecycle::opened`].
+    pub(crate) fn opened(&self) -> Option<&Log> {
+        self.0.life.opened()
+    }
+
+    /// See [`Lifecycle::log`].
+    pub(crate) fn log(&self) -> Result<&Log, LogError> {
+        self.0.life.log()
+    }
+
+    /// See [`Lifecycle::stopping`].
+    pub(crate) async fn stopping(&self) {
+        self.0.life.stopping().await;
+    }
+
+    pub(crate) fn pauses(&self) -> &Pauses {
+        &self.0.pauses
+    }
+
+    /// How long an append may wait while its partition is overloaded.
+    pub(crate) fn append_timeout(&self) -> Duration {
+        self.config().log.timing.append_timeout
+    }
+}
+
+#[cfg(test)]
+impl Shared {
+    /// The state of a node without services, which has not opened its log yet.
+    pub(crate) fn for_tests(config: NodeConfig) -> Self {
+        let security = Security::new(&config).expect("a valid key").map(Arc::new);
+        Shared::new(config, Registry::default(), security, AuditQueue::new(false).0)
+    }
+}

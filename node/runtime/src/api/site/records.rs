@@ -1,0 +1,400 @@
+//! The log over HTTP: appends, reads and cursors. Any node answers.
+use crate::{
+    api::{
+        entrance::{AppendFailure, CursorChange, CursorPath, History, RecordPosition},
+        http::{
+            Access, Call, Json, Limit, Path, Problem, Query, RawBody, Routes, delete, get, parse_json, post, put, time,
+        },
+        reader::page::{Page, PageQuery},
+        streams::{self, NewRecordJson, RecordJson},
+    },
+    security::access::Right,
+};
+use axum::{
+    http::StatusCode,
+    response::{IntoResponse as _, Response},
+};
+use corduroy_log::{AppendOptions, Expect, LogError, NewRecord, ProducerStamp, Timestamp};
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use serde_json::{json, value::RawValue};
+use std::{ops::Range, str::FromStr, time::Duration};
+use tokio::time::timeout;
+
+/// The longest wait of a read. Proxies usually give up after a minute.
+const MAX_WAIT_SECONDS: u64 = 50;
+/// Cursors of a page, at most. One more is read to find the next page.
+const MAX_CURSORS: u32 = 999;
+
+pub(super) fn routes() -> Routes {
+    let append = post(append)
+        .signed_in()
+        .summary("Append records")
+        .id("appendRecords")
+        .query::<AppendQuery>()
+        .body::<Vec<NewRecordJson>>()
+        .example(r#"[{"key":"user-7","value":"signed in"}]"#)
+        .json::<Vec<RecordPosition>>(StatusCode::OK, "on disk at a majority; one position for each record")
+        .refuses(&["unknown-topic", "rule-violated"])
+        .refuses(&["offset-mismatch", "out-of-sequence", "already-appended", "fenced"]);
+    let read = get(read)
+        .access(Access::Topic)
+        .summary("Read records")
+        .id("readRecords")
+        .query::<ReadQuery>()
+        .query::<Limit>()
+        .json::<RecordPage<'_>>(StatusCode::OK, "the records from the offset on, without gaps")
+        .refuses(&["unknown-topic", "rule-violated", "no-longer-kept", "offset-out-of-range"]);
+
+    let number = json!({ "type": "integer", "format": "int64", "minimum": 0, "maximum": i32::MAX, "examples": [0] });
+    Routes::new()
+        .route("/_corduroy/topics/{topic}/records", append)
+        .route("/_corduroy/topics/{topic}/partitions/{partition}/records", read)
+        .merge(cursor_routes())
+        .path_parameter("partition", &number)
+        .strict()
+        .without_sessions()
+}
+
+fn cursor_routes() -> Routes {
+    let list = get(list_cursors)
+        .summary("List cursors")
+        .id("listCursors")
+        .query::<CursorQuery>()
+        .query::<Limit>()
+        .json::<CursorPage>(StatusCode::OK, "by name")
+        .refuses(&["unknown-topic"]);
+    let show = get(get_cursor)
+        .summary("Get a cursor")
+        .id("getCursor")
+        .json::<Cursor>(StatusCode::OK, "the cursor")
+        .refuses(&["unknown-topic", "unknown-cursor"]);
+    let commit = put(commit_cursor)
+        .summary("Commit an offset")
+        .id("commitCursor")
+        .body::<CursorCommit>()
+        .example(r#"{"offset":0}"#)
+        .json::<Cursor>(StatusCode::OK, "on disk at a majority")
+        .refuses(&["unknown-topic", "rule-violated", "offset-out-of-range", "fenced"]);
+    let remove = delete(delete_cursor)
+        .summary("Delete a cursor")
+        .id("deleteCursor")
+        .response(StatusCode::NO_CONTENT, "there is no such cursor now")
+        .refuses(&["unknown-topic", "rule-violated"]);
+
+    let of_one = [show, commit, remove].map(|endpoint| endpoint.access(Access::Topic));
+    Routes::new()
+        .route("/_corduroy/topics/{topic}/partitions/{partition}/cursors", list.access(Access::Topic))
+        .route("/_corduroy/topics/{topic}/partitions/{partition}/cursors/{name}", of_one)
+}
+
+#[derive(Deserialize)]
+struct PartitionPath {
+    topic: String,
+    partition: u32,
+}
+
+#[derive(Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+struct AppendQuery {
+    /// For all records. Default: the one that a record names, that of its key, or 0.
+    #[schemars(range(max = i32::MAX))]
+    partition: Option<u32>,
+    /// Append only if the first record gets this offset.
+    #[schemars(range(max = i64::MAX))]
+    expected_offset: Option<u64>,
+    /// Append only if the last record of the key has this offset; -1: if it has none. Needs a key index.
+    #[schemars(with = "Option<i64>", range(min = -1, max = i64::MAX))]
+    expected_key_offset: Option<String>,
+    /// A name for the sender. With it and `sequence`, a repeated request appends nothing.
+    producer: Option<String>,
+    /// How many records this producer has appended to the partition before, in this epoch.
+    #[schemars(range(max = i64::MAX))]
+    sequence: Option<u64>,
+    /// A higher one restarts the sequence, and fences lower ones. Default: 0.
+    #[schemars(range(max = i32::MAX))]
+    epoch: Option<u32>,
+}
+
+#[derive(Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+struct ReadQuery {
+    /// The first offset; -N: that of the last N records. Default: the first one that is kept.
+    #[schemars(with = "Option<i64>", range(min = -i64::MAX, max = i64::MAX))]
+    from: Option<String>,
+    /// In place of `from`: begin with the first record at or after this time.
+    at: Option<String>,
+    /// Only records with this key. A page can then be empty before the end.
+    key: Option<String>,
+    /// Seconds to wait if there is no record yet, up to 50. Default: 0.
+    #[schemars(range(max = MAX_WAIT_SECONDS))]
+    wait: Option<u64>,
+    /// That of the page that gave `from`. The read is refused if a restore has lost records before it, or the topic was
+    /// created again.
+    restore_id: Option<String>,
+}
+
+fn number<T: FromStr>(name: &str, text: &str) -> Result<T, Problem> {
+    text.parse().map_err(|_| Problem::malformed(name, format!("expected a whole number from 0, found {text:?}")))
+}
+
+/// Parses an array of records, or records one after the other, as in JSON lines. Each may name its partition.
+fn parse_records(body: &[u8]) -> Result<Vec<(Option<u32>, NewRecord)>, Problem> {
+    let texts: serde_json::Result<Vec<&RawValue>> = match body.trim_ascii_start().first() {
+        Some(b'[') => serde_json::from_slice(body),
+        _ => serde_json::Deserializer::from_slice(body).into_iter().collect(),
+    };
+    let record = |(at, text): (usize, &RawValue)| {
+        let parsed = match text.get().starts_with('{') {
+            true => parse_json::<NewRecordJson>(text.get().as_bytes()).map_err(|problem| problem.detail().to_owned()),
+            false => Err("expected an object".into()),
+        };
+        parsed
+            .and_then(|json| Ok((json.partition, json.try_into()?)))
+            .map_err(|why| Problem::malformed(&format!("[{at}]"), why))
+    };
+    match texts.map_err(|error| Problem::malformed("body", error.to_string()))? {
+        texts if texts.is_empty() => Err(Problem::malformed("body", "expected at least one record")),
+        texts => texts.into_iter().enumerate().map(record).collect(),
+    }
+}
+
+fn append_options(call: &Call, query: &AppendQuery) -> Result<AppendOptions, Problem> {
+    let expect = match (query.expected_offset, query.expected_key_offset.as_deref()) {
+        (end, None) => end.map(Expect::End),
+        (None, Some("-1")) => Some(Expect::LastOfKey(None)),
+        (None, Some(last)) => Some(Expect::LastOfKey(Some(number("expectedKeyOffset", last)?))),
+        (Some(_), Some(_)) => return Err(Problem::rule("expectedKeyOffset", "an append can have only one condition")),
+    };
+
+    let producer = match (&query.producer, query.sequence, query.epoch) {
+        (None, None, None) => None,
+        (Some(name), Some(sequence), epoch) if !name.is_empty() => {
+            let producer = call.principal().producer_id(name.as_bytes());
+            Some(ProducerStamp { producer, epoch: epoch.unwrap_or(0), sequence, wraps: false })
+        }
+        _ => return Err(Problem::rule("producer", "deduplication needs both `producer` and `sequence`")),
+    };
+    Ok(AppendOptions { producer, expect })
+}
+
+async fn append(
+    call: Call,
+    Path(topic): Path<String>,
+    Query(query): Query<AppendQuery>,
+    RawBody(body): RawBody,
+) -> Result<Json<Vec<RecordPosition>>, Problem> {
+    let entrance = call.entrance();
+    entrance.check_append(&topic)?;
+    if call.principal().has_session() {
+        // A person in the console.
+        call.begin_change().await?;
+    }
+
+    let mut records = parse_records(&body)?;
+    if let Some(given) = query.partition {
+        records.iter_mut().for_each(|(partition, _)| *partition = Some(given));
+    }
+    match entrance.append_each(&topic, records, &append_options(&call, &query)?).await {
+        Ok(positions) => Ok(Json(positions)),
+        Err(AppendFailure { error, positions }) if positions.is_empty() => Err(error.into()),
+        Err(AppendFailure { error, positions }) => {
+            Err(Problem::from(error).with("positions", serde_json::json!(positions)))
+        }
+    }
+}
+
+#[derive(Serialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+struct RecordPage<'r> {
+    records: Vec<RecordJson<'r>>,
+    /// The `from` of the next read, and the offset to commit.
+    next: u64,
+    /// The first offset that the partition keeps.
+    start: u64,
+    /// The offset after the last record of the partition.
+    end: u64,
+    /// Number of partitions of the topic.
+    partitions: usize,
+    /// Identifies the topic, and the last restore of the cluster from a backup.
+    restore_id: String,
+}
+
+/// Parses a `restoreId`, which has the id of the topic and that of the restore.
+fn parse_history(text: &str) -> Result<History, Problem> {
+    let parsed = text.split_once('-').and_then(|(topic, restore)| topic.parse().ok().zip(restore.parse().ok()));
+    let invalid = || Problem::malformed("restoreId", format!("expected that of an earlier page, found {text:?}"));
+    parsed.map(|(topic, restore)| History { topic_id: Some(topic), restore_id: Some(restore) }).ok_or_else(invalid)
+}
+
+async fn read(
+    call: Call,
+    Path(path): Path<PartitionPath>,
+    Query(request): Query<ReadQuery>,
+    Query(limit): Query<Limit>,
+) -> Result<Response, Problem> {
+    let topic = path.topic.as_str();
+    let partition = path.partition;
+    let log = call.log()?;
+    let entrance = call.entrance();
+    entrance.check_read(topic)?;
+
+    let key = request.key.as_deref().map(str::as_bytes);
+    let query = PageQuery { topic, partition, key, limit: limit.rows()? as usize };
+    let wait = request.wait.unwrap_or(0);
+    if wait > MAX_WAIT_SECONDS {
+        return Err(Problem::malformed("wait", format!("expected at most {MAX_WAIT_SECONDS} seconds")));
+    }
+
+    let (start, end) = log.offsets(topic, partition, call.consistency_without_session()).await?;
+    let from = first_offset(&call, &path, &request, start..end).await?;
+    let stored = request.restore_id.as_deref().map(parse_history).transpose()?.unwrap_or_default();
+    let (topic_id, restore_id) = entrance.check_position((topic, partition), from, stored)?;
+    // A stale replica may be behind the reader.
+    if from > end && !call.is_stale() {
+        return Err(LogError::OffsetOutOfRange { partition: format!("{topic}/{partition}"), offset: from, end }.into());
+    }
+
+    let mut page = query.read(log, from..end).await?;
+    if page.records.is_empty() && page.next >= end && wait > 0 {
+        let empty = Page { records: Vec::new(), next: page.next };
+        page = tokio::select! {
+            biased;
+            () = call.access_lost(Right::Read(topic)) => empty,
+            () = streams::node_stopping(log.clone()) => empty,
+            arrived = timeout(Duration::from_secs(wait), query.wait(log, page.next)) => arrived.unwrap_or(Ok(empty))?,
+        };
+    }
+    // The topic may have been created again meanwhile.
+    entrance.check_position((topic, partition), from, History { topic_id: Some(topic_id), restore_id: None })?;
+
+    entrance.count_read(&page.records);
+    let decoder = call.services().decoder(topic);
+    let page = RecordPage {
+        records: page.records.iter().map(|record| RecordJson::with_value(&decoder, partition, record)).collect(),
+        next: page.next,
+        start,
+        end: page.records.last().map_or(end, |last| end.max(last.offset + 1)),
+        partitions: log.topic(topic).map_or(1, |found| found.partitions.len()),
+        restore_id: format!("{topic_id}-{restore_id}"),
+    };
+    Ok(Json(page).into_response())
+}
+
+/// The offset at which a read begins. `kept`: the offsets that the partition has.
+async fn first_offset(call: &Call, path: &PartitionPath, query: &ReadQuery, kept: Range<u64>) -> Result<u64, Problem> {
+    match (&query.from, &query.at) {
+        (None, None) => Ok(kept.start),
+        (Some(from), None) => match from.strip_prefix('-') {
+            Some(count) => Ok(kept.end.saturating_sub(number("from", count)?).max(kept.start)),
+            None => number("from", from),
+        },
+        (None, Some(at)) => {
+            let time = Timestamp(time::parse("at", at)?);
+            let found =
+                call.log()?.offset_at(&path.topic, path.partition, time, call.consistency_without_session()).await?;
+            Ok(found.offset.clamp(kept.start, kept.end.max(kept.start)))
+        }
+        (Some(_), Some(_)) => Err(Problem::rule("at", "a read begins at either `from` or `at`")),
+    }
+}
+
+#[derive(Serialize, JsonSchema)]
+struct Cursor {
+    name: String,
+    /// The first offset that its consumer has not processed.
+    offset: u64,
+    fence: u64,
+    /// Of its last change.
+    time: String,
+    metadata: String,
+}
+
+impl Cursor {
+    fn new(name: &str, corduroy_log::Cursor { offset, fence, time, metadata }: corduroy_log::Cursor) -> Self {
+        Cursor { name: name.into(), offset, fence, time: time::show(time.0), metadata: metadata.to_string() }
+    }
+}
+
+#[derive(Serialize, JsonSchema)]
+struct CursorPage {
+    cursors: Vec<Cursor>,
+    /// The `start` of the next page, if there is one.
+    next: Option<String>,
+}
+
+#[derive(Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields, rename_all = "camelCase")]
+struct CursorCommit {
+    offset: u64,
+    /// That of the page that gave the offset. Refused if a restore has lost records before it, or the topic was created again.
+    restore_id: Option<String>,
+    /// Refused if the cursor has a higher one. So a consumer takes over by committing with a higher one.
+    #[serde(default)]
+    fence: u64,
+    /// Any text of up to 4096 bytes.
+    #[serde(default)]
+    metadata: String,
+}
+
+#[derive(Deserialize, JsonSchema)]
+struct CursorQuery {
+    /// The `next` of the page before.
+    start: Option<String>,
+}
+
+async fn list_cursors(
+    call: Call,
+    Path(PartitionPath { topic, partition }): Path<PartitionPath>,
+    Query(query): Query<CursorQuery>,
+    Query(limit): Query<Limit>,
+) -> Result<Json<CursorPage>, Problem> {
+    let start = query.start.unwrap_or_default();
+    let limit = limit.rows()?.min(MAX_CURSORS);
+    let found = call.log()?.cursors(&topic, partition, &start, limit + 1, call.consistency_without_session()).await?;
+
+    let mut found = found.into_iter();
+    let cursors = found.by_ref().take(limit as usize).map(|(name, cursor)| Cursor::new(&name, cursor)).collect();
+    Ok(Json(CursorPage { cursors, next: found.next().map(|(name, _)| name) }))
+}
+
+/// The parameters in the path of a cursor.
+#[derive(Deserialize)]
+struct CursorName {
+    topic: String,
+    partition: u32,
+    name: String,
+}
+
+impl CursorName {
+    fn path(&self) -> CursorPath<'_> {
+        CursorPath { topic: &self.topic, partition: self.partition, name: &self.name }
+    }
+}
+
+async fn get_cursor(call: Call, Path(cursor): Path<CursorName>) -> Result<Json<Cursor>, Problem> {
+    let CursorPath { topic, partition, name } = cursor.path();
+    let found = call.log()?.cursor(topic, partition, name, call.consistency_without_session()).await?;
+    Ok(Json(Cursor::new(name, found.ok_or_else(|| Problem::unknown("cursor", name))?)))
+}
+
+async fn commit_cursor(
+    call: Call,
+    Path(cursor): Path<CursorName>,
+    Json(request): Json<CursorCommit>,
+) -> Result<Json<Cursor>, Problem> {
+    let path = cursor.path();
+    let CursorCommit { offset, restore_id, fence, metadata } = request;
+    let stored = restore_id.as_deref().map(parse_history).transpose()?.unwrap_or_default();
+
+    let commit = call.log()?.commit_cursor(path.topic, path.partition, path.name, offset, fence, &metadata);
+    let committed = call.entrance().change_cursor(path, CursorChange::Commit(offset, stored), Box::pin(commit)).await?;
+    Ok(Json(Cursor::new(path.name, committed)))
+}
+
+async fn delete_cursor(call: Call, Path(cursor): Path<CursorName>) -> Result<StatusCode, Problem> {
+    let path = cursor.path();
+    let delete = call.log()?.delete_cursor(path.topic, path.partition, path.name);
+    call.entrance().change_cursor(path, CursorChange::Delete, Box::pin(delete)).await?;
+    Ok(StatusCode::NO_CONTENT)
+}

@@ -1,0 +1,218 @@
+//! `/_corduroy/topics`: topics, and the reset of a cursor in all their partitions.
+use super::cluster::{AdminConnection, unreachable};
+use crate::{
+    api::{
+        entrance,
+        http::{Call, Json, Path, Problem, Routes, delete, get, post, time},
+    },
+    groups::ResetTo,
+    security::access::{Right, consumer_of},
+};
+use axum::{extract::State, http::StatusCode};
+use corduroy_client::{PartitionView, TopicInfo};
+use corduroy_log::{LogError, NewTopic, Retention, Timestamp};
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use std::time::Duration;
+
+pub(super) fn routes(connection: AdminConnection) -> Routes {
+    let list = get(list)
+        .needs(Right::Metrics)
+        .summary("List topics")
+        .id("listTopics")
+        .json::<Vec<Topic>>(StatusCode::OK, "all topics, by name");
+    let create = post(create)
+        .needs(Right::Admin)
+        .summary("Create a topic")
+        .id("createTopic")
+        .body::<TopicRequest>()
+        .example(r#"{"name":"clicks","partitions":4,"retainSeconds":604800}"#)
+        .response(StatusCode::NO_CONTENT, "created")
+        .refuses(&["rule-violated"]);
+    let remove = delete(remove)
+        .needs(Right::Admin)
+        .summary("Delete a topic and its records")
+        .id("deleteTopic")
+        .response(StatusCode::NO_CONTENT, "deleted")
+        .refuses(&["unknown-topic", "rule-violated"]);
+    let partitions = get(partitions)
+        .signed_in()
+        .summary("List the partitions of a topic")
+        .id("listPartitions")
+        .json::<Vec<PartitionOffsets>>(StatusCode::OK, "for those who may read or write the topic")
+        .refuses(&["unknown-topic", "rule-violated"]);
+    let reset = post(reset)
+        .needs(Right::Operate)
+        .summary("Reset a cursor to a time; needs `operate` and the right to change it")
+        .id("resetCursor")
+        .body::<ResetRequest>()
+        .example(r#"{"name":"mailer","to":"2024-07-02T12:00:00Z"}"#)
+        .json::<Vec<Reset>>(StatusCode::OK, "the partitions that have this cursor")
+        .refuses(&["unknown-topic", "rule-violated"]);
+
+    Routes::new()
+        .route("/_corduroy/topics", [list, create])
+        .route("/_corduroy/topics/{topic}", remove)
+        .route("/_corduroy/topics/{topic}/partitions", partitions)
+        .route("/_corduroy/topics/{topic}/cursors/reset", reset)
+        .strict()
+        .without_sessions()
+        .with_state(connection)
+}
+
+#[derive(Serialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+struct Topic {
+    name: String,
+    partitions: u32,
+    replication: u32,
+    /// It holds the events of the service with its name.
+    service: bool,
+    key_index: bool,
+    /// Null: no limit by age.
+    retain_seconds: Option<u64>,
+    /// Null: no limit by size.
+    retain_bytes: Option<u64>,
+    /// Records that can be read.
+    records: u64,
+    /// Size of one replica of all partitions.
+    bytes: u64,
+}
+
+async fn list(call: Call, State(connection): State<AdminConnection>) -> Result<Json<Vec<Topic>>, Problem> {
+    let cluster = connection.admin(&call)?.cluster().await.map_err(unreachable)?;
+    let topic = |topic: &TopicInfo| {
+        let sum = |of: fn(&PartitionView) -> u64| {
+            let own = cluster.partitions.iter().filter(|partition| partition.topic == topic.name);
+            own.map(of).fold(0, u64::saturating_add)
+        };
+        Topic {
+            name: topic.name.clone(),
+            partitions: topic.partitions,
+            replication: topic.replication,
+            service: call.log().is_ok_and(|log| log.is_service_topic(&topic.name)),
+            key_index: topic.key_index,
+            retain_seconds: topic.retention.age.map(|age| age.as_secs()),
+            retain_bytes: topic.retention.bytes,
+            records: sum(|partition| partition.end_offset.saturating_sub(partition.start_offset)),
+            bytes: sum(|partition| partition.bytes),
+        }
+    };
+    let mut topics: Vec<Topic> = cluster.topics.iter().map(topic).collect();
+    topics.sort_by(|one, other| one.name.cmp(&other.name));
+    Ok(Json(topics))
+}
+
+#[derive(Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
+struct TopicRequest {
+    name: String,
+    partitions: u32,
+    /// Default: 3, or all nodes if there are fewer.
+    replication: Option<u32>,
+    #[serde(default)]
+    key_index: bool,
+    /// Default: no limit by age.
+    retain_seconds: Option<u64>,
+    /// Default: no limit by size.
+    retain_bytes: Option<u64>,
+}
+
+async fn create(call: Call, Json(request): Json<TopicRequest>) -> Result<StatusCode, Problem> {
+    let TopicRequest { name, partitions, replication, key_index, retain_seconds, retain_bytes } = request;
+    call.audit_object(&name);
+    let log = call.log()?;
+    if name.starts_with('_') {
+        return Err(Problem::rule("name", "a name that begins with '_' is reserved for a topic of the nodes"));
+    }
+    entrance::check_writable(&call.services().registry, &name)?;
+
+    let retention = Retention { age: retain_seconds.map(Duration::from_secs), bytes: retain_bytes };
+    let new = NewTopic { replication, key_index, retention, ..NewTopic::new(&name, partitions) };
+    entrance::await_leaders(log, &log.create_topic(new).await?).await;
+    Ok(StatusCode::NO_CONTENT)
+}
+
+async fn remove(call: Call, Path(topic): Path<String>) -> Result<StatusCode, Problem> {
+    let log = call.log()?;
+    let entrance = call.entrance();
+    entrance::check_writable(&call.services().registry, &topic)?;
+    entrance::find_topic(log, &topic).await?;
+    entrance.check_recent()?;
+
+    log.delete_topic(&topic).await?;
+    Ok(StatusCode::NO_CONTENT)
+}
+
+#[derive(Serialize, JsonSchema)]
+struct PartitionOffsets {
+    partition: u32,
+    /// The first offset that is kept.
+    start: Option<u64>,
+    /// The offset after the last record.
+    end: Option<u64>,
+    /// Why the offsets are null: this partition is down, and others are not.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    error: Option<String>,
+}
+
+async fn partitions(call: Call, Path(topic): Path<String>) -> Result<Json<Vec<PartitionOffsets>>, Problem> {
+    let topic = topic.as_str();
+    call.entrance().check_offsets(topic)?;
+    let log = call.log()?;
+    let count = entrance::find_topic(log, topic).await?.partitions.len() as u32;
+    let offsets =
+        entrance::offsets_of_each(log, topic, &Vec::from_iter(0..count), call.consistency_without_session()).await?;
+
+    let row = |(partition, offsets): (u32, Result<(u64, u64), LogError>)| {
+        let (start, end) = offsets.as_ref().ok().copied().unzip();
+        PartitionOffsets { partition, start, end, error: offsets.err().map(|error| error.to_string()) }
+    };
+    Ok(Json(Vec::from_iter((0..).zip(offsets).map(row))))
+}
+
+#[derive(Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+struct ResetRequest {
+    /// Name of the cursor. Stop its consumer first: its next commit would undo the change.
+    name: String,
+    /// The consumer continues with the first record at or after this time.
+    to: String,
+}
+
+#[derive(Serialize, JsonSchema)]
+struct Reset {
+    partition: u32,
+    before: u64,
+    offset: u64,
+}
+
+async fn reset(
+    call: Call,
+    Path(topic): Path<String>,
+    Json(request): Json<ResetRequest>,
+) -> Result<Json<Vec<Reset>>, Problem> {
+    let topic = topic.as_str();
+    let ResetRequest { name, to } = request;
+    call.audit_object(&format!("{name} to {to}"));
+    call.principal().require(Right::Read(topic))?;
+    call.principal().require(Right::Cursor(consumer_of(&name)))?;
+    call.entrance().confirm_recent().await?;
+
+    let to = Timestamp(time::parse("to", &to)?);
+    let groups = call.services().registry.groups()?;
+    entrance::check_cursors(topic).and(groups.log.find_topic(topic))?;
+
+    // Nothing is changed unless all partitions answer.
+    let mut resets = groups.plan_reset(&name, groups.partitions(&[topic.into()]), ResetTo::Time(to)).await?;
+    resets.retain(|reset| reset.before.is_some());
+    if resets.is_empty() {
+        return Err(Problem::rule("name", format!("{topic} has no cursor {name:?}")));
+    }
+
+    groups.move_cursors(&name, &resets, 0).await?;
+    let moved = resets
+        .iter()
+        .filter_map(|reset| Some(Reset { partition: reset.partition, before: reset.before?, offset: reset.offset }));
+    Ok(Json(Vec::from_iter(moved)))
+}

@@ -1,0 +1,248 @@
+//! A record as JSON, for event streams, pages and webhooks.
+//!
+//! **Invariant**: different records have different JSON, and no record makes the JSON around it unreadable.
+use crate::{api::http::time, service::Decoder, telemetry::trace::TraceContext};
+use base64::{Engine as _, engine::general_purpose::STANDARD};
+use bytes::Bytes;
+use corduroy_log::{Header, NewRecord, Record};
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize, de::IgnoredAny};
+use serde_json::{Value, value::RawValue};
+
+/// Levels of nesting that are left to the document around a record, of the 128 that `serde_json` reads.
+const OUTER_LEVELS: usize = 28;
+
+/// The W3C header `traceparent` of a record, if it has a valid one.
+pub fn traceparent_of(record: &Record) -> Option<String> {
+    TraceContext::of_record(&record.headers).map(|context| context.to_string())
+}
+
+/// The value of a record.
+#[derive(Clone, Debug, PartialEq)]
+pub enum RecordContent<'r> {
+    /// An event of a known service: its name, and its fields.
+    Event(String, Value),
+    /// JSON as it was appended. A parsed [`Value`] would have rounded numbers, and lack repeated members.
+    Json(&'r str),
+    /// Other UTF-8, and JSON that common parsers refuse: with half a surrogate pair, or a hundred levels of nesting.
+    Text(&'r str),
+    /// Anything else, in base64.
+    Binary(String),
+    /// The value is null.
+    Null,
+}
+
+impl<'r> RecordContent<'r> {
+    /// `decoder`: that of the topic.
+    pub fn of(decoder: &Decoder, record: &'r Record) -> Self {
+        let event = decoder.event(&record.value);
+        match str::from_utf8(&record.value) {
+            _ if record.null_value => RecordContent::Null,
+            _ if !event.name.is_empty() => RecordContent::Event(event.name, event.data),
+            Ok(text) if is_portable_json(text) => RecordContent::Json(text),
+            Ok(text) => RecordContent::Text(text),
+            Err(_) => RecordContent::Binary(STANDARD.encode(&record.value)),
+        }
+    }
+}
+
+/// Whether a text is JSON that common parsers accept, also inside another document.
+pub(crate) fn is_portable_json(text: &str) -> bool {
+    let nested = || [&"[".repeat(OUTER_LEVELS), text, &"]".repeat(OUTER_LEVELS)].concat();
+    serde_json::from_str::<&RawValue>(text).is_ok() && serde_json::from_str::<Value>(&nested()).is_ok()
+}
+
+/// A record as JSON, with its partition and offset.
+#[derive(Debug, Serialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+#[schemars(rename = "Record")]
+pub(crate) struct RecordJson<'r> {
+    partition: u32,
+    offset: u64,
+    time: String,
+    /// The time that the producer gave, in milliseconds since 1970.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    event_time_ms: Option<i64>,
+    /// Null if there is none, or it is not UTF-8.
+    key: Option<&'r str>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    key_base64: Option<String>,
+    event: Option<String>,
+    /// The fields of an event, or a value that is JSON.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    data: Option<Box<RawValue>>,
+    /// Unless `data` has all of it, byte for byte.
+    #[serde(flatten)]
+    value: ValueJson<'r>,
+    headers: Vec<HeaderJson<'r>>,
+}
+
+/// A header of a record as JSON: `name`, and `value`, `valueBase64` or `nullValue`.
+#[derive(Debug, Serialize, JsonSchema)]
+#[schemars(rename = "Header")]
+pub struct HeaderJson<'r> {
+    name: &'r str,
+    #[serde(flatten)]
+    value: ValueJson<'r>,
+}
+
+#[derive(Debug, Default, Serialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+struct ValueJson<'r> {
+    #[serde(skip_serializing_if = "Option::is_none")]
+    value: Option<&'r str>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    value_base64: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    null_value: Option<bool>,
+}
+
+impl<'r> ValueJson<'r> {
+    fn of(bytes: &'r [u8]) -> Self {
+        let value = str::from_utf8(bytes).ok();
+        ValueJson { value, value_base64: value.is_none().then(|| STANDARD.encode(bytes)), null_value: None }
+    }
+
+    fn nullable(bytes: &'r [u8], is_null: bool) -> Self {
+        if is_null { ValueJson { null_value: Some(true), ..ValueJson::default() } } else { ValueJson::of(bytes) }
+    }
+}
+
+impl<'r> HeaderJson<'r> {
+    /// All headers of a record.
+    pub fn all_of(record: &'r Record) -> Vec<Self> {
+        record
+            .headers
+            .iter()
+            .map(|header| HeaderJson {
+                name: &header.name,
+                value: ValueJson::nullable(&header.value, header.null_value),
+            })
+            .collect()
+    }
+}
+
+impl<'r> RecordJson<'r> {
+    /// Always with the value, and with `data` only for an event.
+    pub(crate) fn with_value(decoder: &Decoder, partition: u32, record: &'r Record) -> Self {
+        let json = RecordJson::new(decoder, partition, record);
+        let value = ValueJson::nullable(&record.value, record.null_value);
+        RecordJson { value, data: json.data.filter(|_| json.event.is_some()), ..json }
+    }
+
+    pub(crate) fn new(decoder: &Decoder, partition: u32, record: &'r Record) -> Self {
+        let (event, data, is_complete) = match RecordContent::of(decoder, record) {
+            RecordContent::Event(name, data) => {
+                (Some(name), Some(data.to_string()), decoder.knows_all_of(&record.value))
+            }
+            RecordContent::Json(text) => {
+                // An event stream would change line ends. In JSON they are only white space.
+                let line = text.trim().replace(['\r', '\n'], " ");
+                let is_complete = line == text;
+                (None, Some(line), is_complete)
+            }
+            RecordContent::Text(_) | RecordContent::Binary(_) | RecordContent::Null => (None, None, false),
+        };
+        let ValueJson { value: key, value_base64: key_base64, .. } =
+            record.key.as_deref().map(ValueJson::of).unwrap_or_default();
+        RecordJson {
+            partition,
+            offset: record.offset,
+            time: time::show(record.time.0),
+            event_time_ms: record.event_time_ms,
+            key,
+            key_base64,
+            event,
+            data: data.and_then(|data| RawValue::from_string(data).ok()),
+            value: if is_complete {
+                ValueJson::default()
+            } else {
+                ValueJson::nullable(&record.value, record.null_value)
+            },
+            headers: HeaderJson::all_of(record),
+        }
+    }
+}
+
+/// A record to append. It needs one of `value`, `valueBase64` and `nullValue`.
+// A record that was read is accepted, too. Other fields are errors, because they may be misspelled.
+#[derive(Debug, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
+#[schemars(rename = "NewRecord")]
+pub struct NewRecordJson {
+    /// Default: that of the key, or 0.
+    pub partition: Option<u32>,
+    #[serde(rename = "offset")]
+    #[schemars(skip)]
+    _offset: Option<IgnoredAny>,
+    #[serde(rename = "time")]
+    #[schemars(skip)]
+    _time: Option<IgnoredAny>,
+    #[schemars(skip)]
+    event: Option<IgnoredAny>,
+    #[serde(rename = "data")]
+    #[schemars(skip)]
+    _data: Option<IgnoredAny>,
+    key: Option<String>,
+    key_base64: Option<String>,
+    value: Option<String>,
+    value_base64: Option<String>,
+    #[serde(default)]
+    null_value: bool,
+    /// When the event happened, in milliseconds since 1970.
+    event_time_ms: Option<i64>,
+    headers: Option<Vec<NewHeader>>,
+}
+
+#[derive(Debug, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
+struct NewHeader {
+    name: String,
+    value: Option<String>,
+    value_base64: Option<String>,
+    #[serde(default)]
+    null_value: bool,
+}
+
+impl TryFrom<NewRecordJson> for NewRecord {
+    type Error = String;
+
+    fn try_from(json: NewRecordJson) -> Result<Self, String> {
+        let header = |header: NewHeader| -> Result<Header, String> {
+            let value = parse_value(header.value, header.value_base64, header.null_value)?;
+            let value = value.ok_or_else(|| format!("header {:?} has no value, and no `nullValue`", header.name))?;
+            Ok(Header { name: header.name, value, null_value: header.null_value })
+        };
+        let missing = match json.event {
+            Some(_) => "this is a decoded event: print it with --raw to append it",
+            None => r#"missing field `value`; a null value is "nullValue":true"#,
+        };
+        Ok(NewRecord {
+            key: parse_bytes("key", json.key, json.key_base64)?,
+            headers: json.headers.into_iter().flatten().map(header).collect::<Result<_, _>>()?,
+            value: parse_value(json.value, json.value_base64, json.null_value)?.ok_or(missing)?,
+            null_value: json.null_value,
+            event_time_ms: json.event_time_ms,
+        })
+    }
+}
+
+/// The bytes of a value, of which a null one has none. `None` if it is missing.
+fn parse_value(text: Option<String>, base64: Option<String>, is_null: bool) -> Result<Option<Bytes>, String> {
+    match parse_bytes("value", text, base64)? {
+        Some(_) if is_null => Err("both a value and `nullValue` are present".into()),
+        value => Ok(value.or(is_null.then(Bytes::new))),
+    }
+}
+
+/// Bytes as text, or in base64. `None` if both fields are missing.
+fn parse_bytes(name: &str, text: Option<String>, base64: Option<String>) -> Result<Option<Bytes>, String> {
+    match (text, base64) {
+        (text, None) => Ok(text.map(Bytes::from)),
+        (None, Some(base64)) => match STANDARD.decode(base64) {
+            Ok(value) => Ok(Some(Bytes::from(value))),
+            Err(error) => Err(format!("invalid `{name}Base64`: {error}")),
+        },
+        (Some(_), Some(_)) => Err(format!("both `{name}` and `{name}Base64` are present")),
+    }
+}

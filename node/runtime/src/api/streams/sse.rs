@@ -1,0 +1,257 @@
+//! `/_corduroy/streams/{topic}`: the records of a topic as server-sent events.
+use super::{node_stopping, record::RecordJson};
+use crate::api::reader::{
+    follow,
+    position::{Position, split_restore_id, with_restore_id},
+};
+use crate::{
+    api::{
+        entrance::offsets_of_each,
+        http::{Access, Call, Path, Problem, Query, Routes, get},
+    },
+    security::access::Right,
+    service::Decoder,
+};
+use axum::{
+    http::{HeaderMap, HeaderName, StatusCode, header},
+    response::{
+        IntoResponse as _, Response,
+        sse::{Event, KeepAlive, Sse},
+    },
+};
+use corduroy_log::{Consistency, Log, LogError, Record, world::Clock as _};
+use futures::{StreamExt as _, future, stream};
+use schemars::JsonSchema;
+use serde::Deserialize;
+use serde_json::json;
+use std::{convert::Infallible, time::Duration};
+
+/// Interval of keep-alive comments while there are no events.
+const KEEP_ALIVE: Duration = Duration::from_secs(10);
+
+/// Tells nginx to pass on events at once, instead of buffering them.
+const ACCEL_BUFFERING: HeaderName = HeaderName::from_static("x-accel-buffering");
+
+/// After this many records with other keys the client is sent its position, so that it need not read them again.
+const POSITION_EVERY: u32 = 1000;
+
+pub(crate) fn routes() -> Routes {
+    let stream = get(stream_topic)
+        .access(Access::Topic)
+        .summary("Stream the records of a topic")
+        .query::<StreamQuery>()
+        .media("text/event-stream")
+        .response(StatusCode::OK, "server-sent events; Last-Event-ID resumes the stream")
+        .refuses(&["unknown-topic", "rule-violated"]);
+    Routes::new().route("/_corduroy/streams/{topic}", stream)
+}
+
+#[derive(Deserialize, JsonSchema)]
+struct StreamQuery {
+    /// Only this partition. Default: all.
+    partition: Option<u32>,
+    /// `earliest`, `latest` (default), or the first offset: 17 of one partition, 0:17,1:20 of several.
+    from: Option<String>,
+    /// Only records with this key.
+    key: Option<String>,
+}
+
+/// What a request asks for.
+struct StreamRequest {
+    partitions: Vec<u32>,
+    /// Set if there is a single partition. Then positions are plain offsets.
+    only: Option<u32>,
+    /// Id of the topic. Event ids include it, because a later topic with the same name has other records at the same
+    /// offsets.
+    topic_id: u32,
+    position: Position,
+    key: Option<String>,
+}
+
+async fn stream_topic(
+    call: Call,
+    Path(topic): Path<String>,
+    Query(query): Query<StreamQuery>,
+    headers: HeaderMap,
+) -> Result<Response, Problem> {
+    let log = call.log()?.clone();
+    let StreamRequest { partitions, only, topic_id, mut position, key } =
+        read_request(query, &headers, &log, &topic).await?;
+    let restore_id = log.restore_id().map_err(|error| of_topic(&topic, &error))?;
+    let id_of = move |position: &Position| with_restore_id(format!("{}@{topic_id}", position.show(only)), restore_id);
+    let records = follow::follow(&log, &topic, &partitions, &position, follow::OnTrim::Skip);
+    let records = records.map_err(|error| of_topic(&topic, &error))?;
+    // A client that disconnects before the first record can resume here, too.
+    let begin = Event::default().id(id_of(&position));
+    let decoder = call.services().decoder(&topic);
+    let access_lost = {
+        let call = call.clone();
+        async move { call.access_lost(Right::Read(&topic)).await }
+    };
+
+    let mut skipped = 0_u32;
+    let records = records.take_until(node_stopping(log)).take_until(access_lost);
+    let events = records.flat_map(move |next| {
+        let mut gap = None;
+        let event = match next {
+            Ok((partition, record)) => {
+                let expected = position.since(partition).map_or(position.next(partition), |_| record.offset);
+                gap = trimmed_event(partition, expected, record.offset);
+                position.advance(partition, record.offset);
+                let is_match = key.as_ref().is_none_or(|key| record.key.as_deref() == Some(key.as_bytes()));
+                skipped = if is_match { 0 } else { skipped + 1 };
+                if is_match {
+                    call.entrance().count_read(std::slice::from_ref(&record));
+                    Some(event(&decoder, partition, &record, &id_of(&position)))
+                } else {
+                    skipped.is_multiple_of(POSITION_EVERY).then(|| Event::default().id(id_of(&position)))
+                }
+            }
+            Err(error) => Some(Event::default().event("ended").data(error.to_string())),
+        };
+        stream::iter(gap.into_iter().chain(event).map(Ok::<_, Infallible>))
+    });
+    let events = stream::once(future::ready(Ok(begin))).chain(events);
+
+    // A proxy that compresses the response would hold events back, too.
+    let unbuffered = [(header::CACHE_CONTROL, "no-cache, no-transform"), (ACCEL_BUFFERING, "no")];
+    Ok((unbuffered, Sse::new(events).keep_alive(KeepAlive::new().interval(KEEP_ALIVE))).into_response())
+}
+
+async fn read_request(
+    query: StreamQuery,
+    headers: &HeaderMap,
+    log: &Log,
+    topic: &str,
+) -> Result<StreamRequest, Problem> {
+    let found = log.find_topic(topic).map_err(|error| of_topic(topic, &error))?;
+    let topic_id = found.id;
+    let count = u32::try_from(found.partitions.len()).unwrap_or(u32::MAX);
+    let partitions = match query.partition {
+        None => (0..count).collect(),
+        Some(partition) if partition < count => vec![partition],
+        Some(_) => return Err(Problem::rule("partition", format!("{topic} has {count} partitions, from 0"))),
+    };
+    let only = match &partitions[..] {
+        [only] => Some(*only),
+        _ => None,
+    };
+
+    let read = |name: &str, text| {
+        let malformed = || Problem::malformed(name, "expected an offset, or PARTITION:OFFSET pairs such as 0:17,1:20");
+        let is_here = |position: &Position| position.is_within(&partitions);
+        Position::parse(text, only).filter(is_here).ok_or_else(malformed)
+    };
+    // A client that has received nothing yet may send an empty id.
+    let seen = headers.get("last-event-id").and_then(|id| id.to_str().ok()).filter(|seen| !seen.is_empty());
+    let position = match (seen, query.from.as_deref()) {
+        (Some(seen), _) => {
+            let (seen, restore_id) = split_restore_id(seen);
+            // A client that stores only offsets sends no topic id, and no restore id.
+            let (seen, id) = seen.split_once('@').map_or((seen, None), |(seen, id)| (seen, Some(id)));
+            if id.is_some_and(|id| id != topic_id.to_string()) {
+                let why = format!("it is a position in another topic, or in a deleted one with the name {topic}");
+                return Err(Problem::rule("Last-Event-ID", why));
+            }
+            let position = read("Last-Event-ID", seen)?;
+            if id.is_some() {
+                check_not_lost(log, topic, &partitions, &position, restore_id, "Last-Event-ID")?;
+            }
+            position
+        }
+        (None, Some("earliest")) => Position::default(),
+        (None, None | Some("latest")) => ends(log, topic, &partitions).await?,
+        (None, Some(text)) => {
+            let from = read("from", text)?;
+            let mut position = from.clone();
+            for partition in partitions.iter().filter(|partition| from.since(**partition).is_none()) {
+                // The query names the first offset to send, not the last one received.
+                position.start_at(*partition, from.next(*partition).saturating_sub(1));
+            }
+            position
+        }
+    };
+
+    let field = if seen.is_some() { "Last-Event-ID" } else { "from" };
+    check_not_past_end(log, topic, &partitions, &position, field).await?;
+    Ok(StreamRequest { partitions, only, topic_id, position, key: query.key })
+}
+
+/// Refuses a position after records that a restore has lost. The client would miss the new records at their offsets.
+pub fn check_not_lost(
+    log: &Log,
+    topic: &str,
+    partitions: &[u32],
+    position: &Position,
+    restore_id: u64,
+    field: &str,
+) -> Result<(), Problem> {
+    let check = |partition: &u32| log.check_offset(topic, *partition, position.next(*partition), restore_id);
+    partitions.iter().try_for_each(check).map_err(|error| match &error {
+        LogError::Restored { partition, end, .. } => {
+            Problem::rule(field, error.to_string()).with("partition", format!("{topic}/{partition}")).with("end", *end)
+        }
+        other => of_topic(topic, other),
+    })
+}
+
+/// Refuses a position past the end of a partition. It comes from an earlier topic with the same name, or from another
+/// cluster. The client would wait until the partition is as long, and miss all records before.
+pub async fn check_not_past_end(
+    log: &Log,
+    topic: &str,
+    partitions: &[u32],
+    position: &Position,
+    field: &str,
+) -> Result<(), Problem> {
+    let check = |partition: u32| async move {
+        let next = position.next(partition);
+        if next == 0 || log.offsets(topic, partition, Consistency::Stale).await.is_ok_and(|(_, end)| next <= end) {
+            return Ok(());
+        }
+        // Perhaps this replica only lags. Without a majority that is unknown, and the client waits.
+        match log.offsets(topic, partition, Consistency::Linearizable).await {
+            Ok((_, end)) if next > end => {
+                let why = format!("offset {next} is past the end of {topic}/{partition}, which is {end}");
+                Err(Problem::rule(field, why))
+            }
+            _ => Ok(()),
+        }
+    };
+    future::try_join_all(partitions.iter().copied().map(check)).await.map(drop)
+}
+
+/// The position after the last records of partitions. One that is down gets the present time, unless all are.
+pub async fn ends(log: &Log, topic: &str, partitions: &[u32]) -> Result<Position, Problem> {
+    let now = log.env().clock.now();
+    let offsets = offsets_of_each(log, topic, partitions, Consistency::Stale).await;
+
+    let mut position = Position::default();
+    for (partition, offsets) in partitions.iter().zip(offsets.map_err(|error| of_topic(topic, &error))?) {
+        match offsets {
+            Ok((_, end)) => position.start_at(*partition, end),
+            Err(_) => position.start_since(*partition, now),
+        }
+    }
+    Ok(position)
+}
+
+/// The problem for an error of reading a topic, which may not exist.
+pub fn of_topic(topic: &str, error: &LogError) -> Problem {
+    match error {
+        LogError::UnknownTopic(_) => Problem::unknown("topic", topic),
+        other => Problem::of_read(other, topic),
+    }
+}
+
+/// Tells a client that has expected the offset `next` that the partition begins later.
+fn trimmed_event(partition: u32, next: u64, start: u64) -> Option<Event> {
+    let data = || json!({ "partition": partition, "start": start, "missed": start - next }).to_string();
+    (next < start).then(|| Event::default().event("trimmed").data(data()))
+}
+
+fn event(decoder: &Decoder, partition: u32, record: &Record, id: &str) -> Event {
+    // Serializing cannot fail: the fields are texts, numbers and JSON.
+    let json = serde_json::to_string(&RecordJson::new(decoder, partition, record)).unwrap_or_default();
+    Event::default().id(id).data(json)
+}

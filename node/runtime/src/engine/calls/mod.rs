@@ -1,0 +1,180 @@
+//! A client for the services of a cluster, inside one of its nodes.
+//!
+//! - `commands`: sends commands to the leader of a partition. `idempotency_key`: creates the keys of commands.
+//! - `queries`: sends queries to any replica. `find`: queries by an index. `replay`: returns an aggregate as it was at some point.
+//!
+//! The module `host` answers at the node that is called.
+mod commands;
+mod find;
+mod idempotency_key;
+mod queries;
+mod replay;
+
+pub use self::{
+    commands::{CommandAnswer, CommandError, CommandOptions},
+    idempotency_key::{derived_id, hash_of_key, id_of_key},
+    queries::QueryResult,
+    replay::{AggregateHistory, HistoryEvent, ReplayEnd},
+};
+pub(crate) use queries::Selection;
+
+use crate::{
+    engine::{leader::loops::LoopMonitor, registry::Registry},
+    service::{Decoder, Job},
+};
+use corduroy_log::{
+    CallError as NodeCallError, LeaderSearch, Log, LogError, NodeId,
+    world::{RealWorld, World},
+};
+use corduroy_proto::runtime::{self as pb, service_answer::Outcome, service_call};
+use futures::{FutureExt as _, future::BoxFuture};
+use prost::Message;
+use std::{fmt, sync::Arc, time::Duration};
+
+/// How long to retry while no node accepts a call. Then a command fails with `NoQuorum` or `Unknown`.
+const QUORUM_TIMEOUT: Duration = Duration::from_millis(1500);
+/// How long to retry instead while a majority of the replicas is connected. It will elect a leader, but busy machines
+/// may need several rounds for that.
+const ELECTION_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// A client for the services of a cluster, inside one of its nodes. Clones are cheap and equivalent.
+pub struct Services<W: World = RealWorld> {
+    pub(crate) registry: Arc<Registry<W>>,
+}
+
+impl<W: World> Clone for Services<W> {
+    fn clone(&self) -> Self {
+        Services { registry: self.registry.clone() }
+    }
+}
+
+impl<W: World> fmt::Debug for Services<W> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("Services").field(&self.registry).finish()
+    }
+}
+
+impl<W: World> Services<W> {
+    /// Creates a client for the node with this registry.
+    pub fn new(registry: &Registry<W>) -> Self {
+        Services { registry: Arc::new(registry.clone()) }
+    }
+
+    /// Starts the services of this node on its open log: creates missing topics, and leads partitions until the log stops.
+    pub fn start(&self, log: &Log<W>) {
+        self.registry.start(log, Arc::new(self.clone()));
+    }
+
+    /// The default time to wait for an answer to a command.
+    pub fn default_timeout(&self) -> Duration {
+        self.registry.default_timeout()
+    }
+
+    /// Number of partitions of a service. `None`: the service has no topic yet, or does not exist.
+    pub fn partitions(&self, service: &str) -> Option<u32> {
+        self.registry.log().ok()?.topic(service).map(|topic| topic.partitions.len() as u32)
+    }
+
+    /// Whether it is certain that no node has or had this service.
+    pub(crate) fn is_unknown(&self, service: &str) -> bool {
+        self.log().is_ok_and(|log| {
+            !log.is_service_topic(service)
+                && !log.has_service(service)
+                && matches!(log.leader_and_replicas(service, 0), Ok(_) | Err(LogError::UnknownTopic(_)))
+        })
+    }
+
+    /// Names of all services of this build, including those that the cluster does not run.
+    pub fn names(&self) -> Vec<&'static str> {
+        self.registry.names()
+    }
+
+    /// Names of the services that have started in the cluster, sorted. It includes those that other programs run.
+    pub(crate) fn started(&self) -> Vec<String> {
+        let Ok(log) = self.log() else { return Vec::new() };
+        let has_code = |name: &String| self.registry.host(name).is_some() || log.has_service(name);
+        log.topics().into_iter().map(|topic| topic.name).filter(has_code).collect()
+    }
+
+    /// The decoder for the messages in a topic. It decodes nothing unless the topic belongs to a service of this build.
+    pub fn decoder(&self, topic: &str) -> Decoder {
+        let is_plain = self.log().is_ok_and(|log| !self.registry.is_service_topic(log, topic));
+        if is_plain { Decoder::default() } else { self.registry.decoder(topic) }
+    }
+
+    /// The background loops of this node. Register loops of your own here to have them monitored.
+    pub fn loops(&self) -> &LoopMonitor<W> {
+        &self.registry.loops
+    }
+
+    /// The log of this node.
+    ///
+    /// # Errors
+    /// [`LogError::Unavailable`] while the node starts.
+    pub fn log(&self) -> Result<&Log<W>, LogError> {
+        self.registry.log()
+    }
+
+    /// The node to call next, after no node has accepted a call for the time `waited`. `None`: give up. A call that
+    /// `needs_leader` goes on while this node is connected to a majority of the replicas, because they will elect one.
+    fn next_node(
+        &self,
+        search: &mut LeaderSearch,
+        (service, partition): (&str, u32),
+        waited: Duration,
+        needs_leader: bool,
+    ) -> Result<Option<NodeId>, LogError> {
+        let log = self.log()?;
+        let (leader, replicas) = log.leader_and_replicas(service, partition)?;
+        let reaches_majority = || {
+            let away = log.disconnected_peers();
+            let reached = replicas.iter().filter(|replica| away.iter().all(|(node, _)| node != *replica));
+            reached.count() > replicas.len() / 2
+        };
+        Ok(match waited < QUORUM_TIMEOUT || (needs_leader && reaches_majority()) {
+            true => search.next_node(log.node(), leader, &replicas),
+            false => search.next_of_last_round(&replicas),
+        })
+    }
+
+    /// Calls a node, or handles the call here if it is this node. Boxed because callers are futures that are deeply
+    /// nested, and the compiler limits that depth.
+    fn call_node<'a>(
+        &'a self,
+        node: NodeId,
+        service: &'a str,
+        partition: u32,
+        what: service_call::What,
+        timeout: Duration,
+    ) -> BoxFuture<'a, Outcome> {
+        async move {
+            let log = match self.registry.log() {
+                Ok(log) => log,
+                Err(error) => return Outcome::Unavailable(error.to_string()),
+            };
+            let call = pb::ServiceCall { service: service.to_owned(), partition, what: Some(what) };
+            let answer = if node == log.node() {
+                self.registry.execute(call).await
+            } else {
+                // The called node stops waiting first, so that its answer still arrives.
+                let timeout = timeout.saturating_add(Duration::from_millis(100));
+                match log.call(node, call.encode_to_vec().into(), timeout).await.map(pb::ServiceAnswer::decode) {
+                    Ok(Ok(answer)) => answer,
+                    Ok(Err(error)) => return Outcome::Unknown(format!("node {node}: {error}")),
+                    Err(NodeCallError::NotHandled(why)) => return Outcome::Unavailable(why),
+                    Err(NodeCallError::NoResponse(why)) => return Outcome::Unknown(why),
+                }
+            };
+            answer.outcome.unwrap_or_else(|| Outcome::Unknown(format!("the answer of node {node} has no outcome")))
+        }
+        .boxed()
+    }
+}
+
+impl<E> Job<E> {
+    /// A client for the services of the cluster, to read current states. `None`: the node is not in the world `W`, which is
+    /// [`RealWorld`] outside of simulations.
+    pub fn services<W: World>(&self) -> Option<&Services<W>> {
+        self.node.downcast_ref()
+    }
+}

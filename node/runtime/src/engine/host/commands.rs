@@ -1,0 +1,118 @@
+//! Passes commands to the leader of a partition, and waits for their answers.
+use super::ServiceHost;
+use crate::{
+    engine::leader::{LeaderMessage, MAX_WAITING_COMMANDS},
+    security::access::{AccessDenied, Principal, Right},
+    service::{AnyService, Refusal, Unreadable},
+};
+use corduroy_log::{Log, world::World};
+use corduroy_proto::runtime::{self as pb, answer, command_call::What, service_answer::Outcome};
+use openraft_rt::Instant;
+use std::time::Duration;
+use tokio::sync::oneshot;
+
+/// How often a waiting caller re-checks that this node still leads.
+const LEADERSHIP_CHECK: Duration = Duration::from_millis(500);
+
+impl<W: World> ServiceHost<W> {
+    /// Executes a command, if this node leads the partition.
+    pub(crate) async fn execute_command(&self, partition: u32, call: pb::CommandCall) -> pb::ServiceAnswer {
+        let service = self.name();
+        let not_leader = || {
+            let leader = self
+                .log
+                .get()
+                .and_then(|log| log.leader_and_replicas(service, partition).ok())
+                .and_then(|found| found.0);
+            let leader = leader.filter(|leader| self.log.get().is_none_or(|log| log.node() != *leader));
+            pb::ServiceAnswer { outcome: Some(Outcome::NotLeader(leader.unwrap_or_default())) }
+        };
+        let leads = || {
+            let here = self.log.get().and_then(|log| log.partition(service, partition).ok());
+            here.is_some_and(|here| here.leader_term().is_some())
+        };
+        let (Some(local), Some(log)) = (self.local_replica(partition).filter(|_| leads()), self.log.get()) else {
+            return not_leader();
+        };
+
+        if let Err(denied) = require_access(log, service, &call).await {
+            return refused(Refusal::new("not-allowed", denied.to_string()));
+        }
+        if let Some(What::PublicCommand(command)) = &call.what
+            && let Err(refusal) = require_public(&*self.service, command)
+        {
+            return refused(refusal);
+        }
+        // Boxed, because it is large and rare.
+        if log.is_held() && Box::pin(log.confirm_held()).await.unwrap_or(true) {
+            return pb::ServiceAnswer { outcome: Some(Outcome::Held(true)) };
+        }
+
+        let Ok(permit) = local.queue.clone().try_acquire_owned() else {
+            let why = format!("{service}/{partition}: the queue of {MAX_WAITING_COMMANDS} commands is full");
+            return pb::ServiceAnswer { outcome: Some(Outcome::Busy(why)) };
+        };
+        let timeout = Duration::from_micros(call.time_limit);
+        let (waiter, mut answer) = oneshot::channel();
+        if local.replica.send(LeaderMessage::Command { call, waiter, permit }).is_err() {
+            return not_leader();
+        }
+
+        let began = W::now();
+        let mut has_led = true;
+        loop {
+            let left = timeout.saturating_sub(began.elapsed());
+            return match W::timeout(left.min(LEADERSHIP_CHECK), &mut answer).await {
+                Ok(Ok(mut answer)) => {
+                    if let Some(Outcome::Answered(answered)) = &mut answer.outcome
+                        && let Some(own) = answered.answer.as_mut().and_then(|answer| answer.positions.last_mut())
+                    {
+                        (own.topic, own.partition) = (service.into(), partition);
+                    }
+                    answer
+                }
+                Err(_) if left <= LEADERSHIP_CHECK => {
+                    unknown_outcome(format!("{service}/{partition} did not answer within {timeout:.1?}"))
+                }
+                // A leader that stops answers its callers soon. It gets the time until the next check for that.
+                Err(_) if has_led => {
+                    has_led = leads();
+                    continue;
+                }
+                _ => unknown_outcome(format!("{service}/{partition} got another leader before it answered")),
+            };
+        }
+    }
+}
+
+/// Checks again whether the sender of a command may send it. The node that received the request has checked it, too,
+/// but may not know of a revocation yet. Commands of the nodes themselves have no principal, and neither has any command
+/// if nobody signs in.
+async fn require_access<W: World>(log: &Log<W>, service: &str, call: &pb::CommandCall) -> Result<(), AccessDenied> {
+    let principal = call.cause.as_ref().map_or("", |cause| cause.principal.as_str());
+    let right = match call.what {
+        Some(What::Redrive(_) | What::Discard(_)) => Right::Operate,
+        Some(What::Command(_) | What::PublicCommand(_)) | None => Right::Write(service),
+    };
+    if principal.is_empty() { Ok(()) } else { Principal::require_again(log, principal, right).await }
+}
+
+fn require_public(service: &dyn AnyService, command: &[u8]) -> Result<(), Refusal> {
+    match service.is_public(command) {
+        Ok(true) => Ok(()),
+        Ok(false) => Err(Refusal::new(
+            "not-allowed",
+            format!("{} does not take this command from clients: see its `is_public`", service.info().name),
+        )),
+        Err(Unreadable(why)) => Err(Refusal::malformed(why)),
+    }
+}
+
+fn refused(refusal: Refusal) -> pb::ServiceAnswer {
+    let answer = pb::Answer { outcome: Some(answer::Outcome::Refusal(refusal.0)), ..pb::Answer::default() };
+    pb::ServiceAnswer { outcome: Some(Outcome::Answered(pb::Answered { answer: Some(answer), replayed: false })) }
+}
+
+fn unknown_outcome(why: String) -> pb::ServiceAnswer {
+    pb::ServiceAnswer { outcome: Some(Outcome::Unknown(why)) }
+}

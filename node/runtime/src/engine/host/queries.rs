@@ -1,0 +1,175 @@
+//! Answers queries from a replica on this node.
+use super::{
+    ServiceHost, events, find,
+    response_size::{MAX_BYTES, take_fitting},
+    unavailable,
+};
+use crate::{
+    engine::{leader::LeaderMessage, replica::Replica},
+    service::state::State,
+};
+use bytes::Bytes;
+use corduroy_log::{Consistency, Log, LogError, PartitionId, world::World};
+use corduroy_proto::runtime::{self as pb, query_call, service_answer::Outcome};
+use std::sync::Arc;
+
+/// Default number of aggregates in an answer. The maximum is ten times this.
+const PAGE_SIZE: u32 = 1000;
+/// Maximum number of dead letters in an answer, which are the oldest.
+const MAX_LETTERS: usize = 1000;
+/// Maximum number of timers in an answer, which are the next ones due.
+const MAX_TIMERS: usize = 10_000;
+
+impl<W: World> ServiceHost<W> {
+    /// Answers a query, once the replica on this node is as recent as the query requires. A replica that is still
+    /// copying the log answers none.
+    pub(crate) async fn execute_query(&self, partition: u32, call: pb::QueryCall) -> pb::ServiceAnswer {
+        match self.find_answer(partition, call).await {
+            Ok(answer) => pb::ServiceAnswer { outcome: Some(Outcome::Query(answer)) },
+            Err(error) => unavailable(error.to_string()),
+        }
+    }
+
+    async fn find_answer(&self, partition: u32, call: pb::QueryCall) -> Result<pb::QueryAnswer, LogError> {
+        let log = self.log.get().ok_or_else(|| LogError::Unavailable("this node is starting".into()))?;
+        // Get the replica first: if it is still open after waiting, it belongs to this partition.
+        let local = self.local_replica(partition);
+        let here = log.partition(self.name(), partition)?;
+
+        // The cluster map lists only complete replicas. One that has returned to this node may still count itself among
+        // the voters, although its state is from before it left.
+        let (_, replicas) = log.leader_and_replicas(self.name(), partition)?;
+        if !replicas.contains(&log.node()) {
+            return Err(LogError::NotHosted { asked: log.node(), partition: here.name(), replicas });
+        }
+        // To be called after waiting, because the partition may have been closed or opened again meanwhile.
+        let replica = || {
+            let current = local.as_ref().map(|local| &local.replica).filter(|replica| !replica.is_closed());
+            current.ok_or_else(|| LogError::Unavailable("no replica on this node".into()))
+        };
+
+        // Dead letters and timers can change without an event, so no offset tells whether a replica has the change.
+        let changes_by_events = !matches!(
+            call.what,
+            Some(
+                query_call::What::Letters(_)
+                    | query_call::What::Letter(_)
+                    | query_call::What::Timers(_)
+                    | query_call::What::Batches(_)
+            )
+        );
+        let consistency = match call.consistency {
+            Some(query_call::Consistency::Stale(_)) => Consistency::Stale,
+            Some(query_call::Consistency::Session(offset)) if changes_by_events => Consistency::Session(offset),
+            _ => Consistency::Linearizable,
+        };
+
+        match call.what {
+            Some(query_call::What::Events(events)) => events::read_at(&here, &events.offsets, consistency).await,
+            Some(query_call::What::Batches(call)) => events::read_batches(&here, call, consistency).await,
+            Some(query_call::What::Find(call)) => {
+                let limit = page_size(call.limit);
+                let entries = find::entries(&here, &call, limit, consistency).await?;
+                Ok(find::answer(replica()?, limit, &entries))
+            }
+            what => {
+                here.offsets(consistency).await?;
+                // Get them before the state: a read up to the end of this answer must include these events.
+                let sources = match what {
+                    Some(query_call::What::Sources(_)) => source_positions(log, here.source_offsets()),
+                    _ => Vec::new(),
+                };
+                Ok(pb::QueryAnswer { sources, ..answer_from_state(replica()?, what) })
+            }
+        }
+    }
+}
+
+/// Converts cursors of sources to positions with topic names.
+fn source_positions<W: World>(log: &Log<W>, sources: Vec<(PartitionId, u64)>) -> Vec<pb::Position> {
+    let topics = log.topics();
+    let position = |(source, offset): (PartitionId, u64)| {
+        let topic = topics.iter().find(|topic| topic.id == source.topic())?.name.clone();
+        Some(pb::Position { topic, partition: source.partition(), offset })
+    };
+    sources.into_iter().filter_map(position).collect()
+}
+
+/// Number of aggregates to return for a requested limit. 0: the default.
+fn page_size(limit: u32) -> usize {
+    (if limit == 0 { PAGE_SIZE } else { limit.min(10 * PAGE_SIZE) }) as usize
+}
+
+/// Answers a query from the applied state.
+fn answer_from_state(replica: &Replica<LeaderMessage>, what: Option<query_call::What>) -> pb::QueryAnswer {
+    // Use a copy, which is cheap, so that no entry has to wait until the query is done.
+    let state = replica.state();
+    let aggregate = |key: &str, row: Option<&[u8]>| {
+        let state = replica.service.aggregate(&state, key, row)?;
+        Some(pb::StoredAggregate { key: key.to_owned(), state, removed: false })
+    };
+
+    let mut answer = pb::QueryAnswer { end: state.end(), time: state.time().0, ..pb::QueryAnswer::default() };
+    match what {
+        Some(query_call::What::Get(key)) => {
+            answer.aggregates = Vec::from_iter(aggregate(&key, state.row(&key).as_deref()));
+        }
+        Some(query_call::What::Scan(scan)) => {
+            let limit = page_size(scan.limit);
+            let after = Some(scan.after.as_str()).filter(|after| !after.is_empty());
+            let mut found = state.rows(&scan.prefix, after).filter_map(|(key, row)| aggregate(&key, Some(&row)));
+            answer.aggregates = take_fitting(&mut found, limit).0;
+            answer.more = found.next().is_some();
+        }
+        Some(query_call::What::Partition(_)) => answer.partition = state.encoded_partition().into(),
+        Some(query_call::What::Letters(_)) => {
+            answer.letters = state.letters().take(MAX_LETTERS).map(without_payload).collect();
+            answer.more = state.letters().nth(MAX_LETTERS).is_some();
+            answer.parked = parked(&state);
+        }
+        Some(query_call::What::Letter(id)) => {
+            answer.letters = state.letter(id).map(|letter| (**letter).clone()).into_iter().collect();
+            if answer.letters.iter().any(|letter| state.is_first_to_block(letter)) {
+                answer.parked = parked(&state);
+            }
+        }
+        Some(query_call::What::Timers(_)) => {
+            answer.timers = [fitting_timers(state.timers()), fitting_timers(state.effects())].concat();
+            answer.more = state.timers().chain(state.effects()).nth(answer.timers.len()).is_some();
+        }
+        // These need the log or a view, too.
+        Some(
+            query_call::What::Sources(_)
+            | query_call::What::Find(_)
+            | query_call::What::Events(_)
+            | query_call::What::Batches(_),
+        )
+        | None => {}
+    }
+    answer
+}
+
+/// The first timers, up to a number and a size.
+fn fitting_timers<'a>(timers: impl Iterator<Item = &'a pb::Timer>) -> Vec<pb::Timer> {
+    let mut bytes = 0;
+    let fits = |timer: &&pb::Timer| {
+        bytes += prost::Message::encoded_len(*timer);
+        bytes <= MAX_BYTES
+    };
+    timers.take(MAX_TIMERS).take_while(fits).cloned().collect()
+}
+
+/// Copies a dead letter without its command and event, so that a thousand fit into one answer.
+fn without_payload(letter: &pb::DeadLetter) -> pb::DeadLetter {
+    let without_payload = |input: &pb::Input| pb::Input { command: Bytes::new(), event: None, ..input.clone() };
+    pb::DeadLetter { input: letter.input.as_ref().map(without_payload), ..letter.clone() }
+}
+
+/// The parked inputs by key. Only their number counts, so the inputs are empty.
+fn parked(state: &State) -> Vec<pb::ParkedInputs> {
+    let parked = |(key, inputs): (&str, &imbl::Vector<Arc<pb::Input>>)| pb::ParkedInputs {
+        key: key.to_owned(),
+        inputs: vec![pb::Input::default(); inputs.len()],
+    };
+    state.parked().map(parked).collect()
+}

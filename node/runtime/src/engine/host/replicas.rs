@@ -1,0 +1,290 @@
+//! A service on this node, with its replicas.
+use crate::{
+    config::StateLimits,
+    engine::{
+        leader::{LeaderContext, LeaderMessage, MAX_WAITING_COMMANDS, run_leader},
+        replica::{
+            Observer, Replica, ReplicaMachine,
+            builds::{Conflict, build_of},
+        },
+    },
+    service::{AnyService, state::State},
+};
+use corduroy_log::{
+    Halt, Log, Machine, ServiceBuild, Timestamp,
+    world::{Tasks as _, World},
+};
+use corduroy_proto::runtime as pb;
+use imbl::OrdMap;
+use prost::Message as _;
+use std::{
+    collections::BTreeMap,
+    sync::{Arc, Mutex, MutexGuard, OnceLock},
+    time::Duration,
+};
+use tokio::sync::{Notify, Semaphore};
+
+/// Time limit of an objection. If it is lost, the next batch causes another one.
+const OBJECTION_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// A service on this node.
+pub(crate) struct ServiceHost<W: World> {
+    pub(crate) service: Arc<dyn AnyService>,
+    /// The number of partitions with which its topic is created.
+    pub(crate) partitions: u32,
+    replicas: Arc<LocalReplicas>,
+    pub(super) log: Arc<OnceLock<Log<W>>>,
+}
+
+/// An open replica.
+pub(super) struct LocalReplica {
+    pub replica: Arc<Replica<LeaderMessage>>,
+    /// The free places in the queue of commands for its leader.
+    pub queue: Arc<Semaphore>,
+}
+
+/// The open replicas of a service.
+///
+/// **Invariant**: a replica that was in `open` is closed exactly when it is no longer there.
+#[derive(Default)]
+struct LocalReplicas {
+    /// By partition. Opening a partition again replaces its replica.
+    open: Mutex<BTreeMap<u32, Arc<LocalReplica>>>,
+    /// Notified when a partition is opened or closed.
+    changed: Notify,
+}
+
+impl LocalReplicas {
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<u32, Arc<LocalReplica>>> {
+        self.open.lock().expect("the lock is not poisoned")
+    }
+
+    fn open(self: &Arc<Self>, replica: Arc<Replica<LeaderMessage>>) -> OpenReplica {
+        let local = LocalReplica { replica: replica.clone(), queue: Arc::new(Semaphore::new(MAX_WAITING_COMMANDS)) };
+        let mut open = self.lock();
+        if let Some(replaced) = open.insert(replica.partition, Arc::new(local)) {
+            replaced.replica.close();
+        }
+        drop(open);
+
+        self.changed.notify_one();
+        OpenReplica { replicas: self.clone(), replica }
+    }
+}
+
+/// Removes a replica when it is dropped: the log has closed the partition. Then the leader loop ends, and the memory of
+/// the replica is freed.
+struct OpenReplica {
+    replicas: Arc<LocalReplicas>,
+    replica: Arc<Replica<LeaderMessage>>,
+}
+
+impl Drop for OpenReplica {
+    fn drop(&mut self) {
+        let mut open = self.replicas.lock();
+        // The partition may have been opened again.
+        if !self.replica.is_closed() {
+            self.replica.close();
+            open.remove(&self.replica.partition);
+        }
+        drop(open);
+
+        self.replicas.changed.notify_one();
+    }
+}
+
+/// Sends an objection to the leader of a partition.
+async fn object<W: World>(log: Log<W>, service: &str, partition: u32, objection: pb::Objection) {
+    let leader = log.leader_and_replicas(service, partition).ok().and_then(|(leader, _)| leader);
+    let Some(leader) = leader.filter(|leader| *leader != log.node()) else { return };
+    tracing::warn!(service, partition, "a leader with another build had another state; this replica keeps its own");
+    let what = Some(pb::service_call::What::Objection(objection));
+    let call = pb::ServiceCall { service: service.into(), partition, what };
+    log.call(leader, call.encode_to_vec().into(), OBJECTION_TIMEOUT).await.ok();
+}
+
+/// Dead letters by number. Copies share memory.
+pub(crate) type DeadLetters = OrdMap<u64, Arc<pb::DeadLetter>>;
+
+/// What waits in a partition of a service. An age is zero if there is no such thing.
+pub(crate) struct Backlog {
+    pub(crate) service: &'static str,
+    pub(crate) partition: u32,
+    pub(crate) dead_letters: usize,
+    pub(crate) oldest_dead_letter: Duration,
+    pub(crate) oldest_due_timer: Duration,
+    pub(crate) oldest_deferred_reply: Duration,
+}
+
+/// What a partition of a service would do at once. Counting it reads all timers that are due.
+pub(crate) struct DueWork {
+    /// Effects without a result, whenever their next attempt is.
+    pub(crate) effects: u64,
+    pub(crate) timers: u64,
+}
+
+impl<W: World> ServiceHost<W> {
+    /// Creates a service without replicas. `log` is set later, when the services of the node start.
+    pub(crate) fn new(service: Arc<dyn AnyService>, partitions: u32, log: Arc<OnceLock<Log<W>>>) -> Self {
+        ServiceHost { service, partitions, replicas: Arc::default(), log }
+    }
+
+    pub(crate) fn name(&self) -> &'static str {
+        self.service.info().name
+    }
+
+    pub(crate) fn build(&self) -> ServiceBuild {
+        build_of(self.service.info())
+    }
+
+    /// The topics that the service reads.
+    pub(crate) fn listens(&self) -> &[String] {
+        &self.service.info().topics
+    }
+
+    pub(super) fn local_replica(&self, partition: u32) -> Option<Arc<LocalReplica>> {
+        self.replicas.lock().get(&partition).cloned()
+    }
+
+    /// The open replicas, ordered by partition.
+    fn local_replicas(&self) -> Vec<Arc<Replica<LeaderMessage>>> {
+        self.replicas.lock().values().map(|local| local.replica.clone()).collect()
+    }
+
+    /// The replicas that lead, each with its log time.
+    fn led_replicas(&self) -> impl Iterator<Item = (Arc<Replica<LeaderMessage>>, Timestamp)> {
+        self.local_replicas().into_iter().filter_map(|replica| {
+            let here = self.log.get()?.partition(self.name(), replica.partition).ok()?;
+            here.leader_term().map(|_| (replica, here.log_time()))
+        })
+    }
+
+    /// Halts this node if it is the canary that another one objects to.
+    pub(crate) fn take_objection(&self, partition: u32, pb::Objection { build, why }: pb::Objection) {
+        let builds = self.local_replica(partition).map(|local| local.replica.builds());
+        if builds.is_some_and(|builds| builds.own.id == build && builds.is_canary()) {
+            W::Tasks::halt(Halt::IncompatibleBuild(format!("a follower reports: {why}")));
+        }
+    }
+
+    /// Opens the replica of a partition on this node. It is closed when the machine is dropped.
+    pub(crate) fn machine(&self, partition: u32, keep: StateLimits, observer: Option<Observer>) -> Box<dyn Machine> {
+        let replica = Arc::new(Replica::new(self.service.clone(), partition, keep.changed_bytes));
+        let guard = self.replicas.open(replica.clone());
+
+        let service = self.name();
+        let log = Arc::downgrade(&self.log);
+        let on_conflict = move |conflict| match conflict {
+            Conflict::Halt(halt) => W::Tasks::halt(halt),
+            Conflict::Objection(objection) => {
+                if let Some(log) = log.upgrade().and_then(|log| log.get().cloned()) {
+                    drop(W::spawn(object(log, service, partition, objection)));
+                }
+            }
+        };
+
+        let mut machine = ReplicaMachine::new(replica, Arc::new(on_conflict), guard);
+        machine.keeps_answers = Some(keep.client_keys);
+        machine.observer = observer;
+        Box::new(machine)
+    }
+
+    /// Starts the leader loops of all partitions that are opened on this node.
+    pub(crate) fn start(self: Arc<Self>, context: Arc<LeaderContext<W>>) {
+        drop(W::spawn(async move {
+            let mut led: BTreeMap<u32, Arc<Replica<LeaderMessage>>> = BTreeMap::new();
+            while !context.log.is_stopping() {
+                let open = self.local_replicas().into_iter().map(|replica| (replica.partition, replica)).collect();
+                let before = std::mem::replace(&mut led, open);
+                for (partition, replica) in &led {
+                    if before.get(partition).is_none_or(|before| !Arc::ptr_eq(before, replica)) {
+                        drop(W::spawn(run_leader(context.clone(), replica.clone())));
+                    }
+                }
+                // While this waits, it must not keep the replicas of closed partitions in memory.
+                drop(before);
+                self.replicas.changed.notified().await;
+            }
+        }));
+    }
+
+    /// The dead letters of each partition that this node leads.
+    pub(crate) fn dead_letters(&self) -> Vec<(u32, DeadLetters)> {
+        self.led_replicas().map(|(replica, _)| (replica.partition, replica.with_state(State::letter_map))).collect()
+    }
+
+    /// What waits in each partition that this node leads.
+    pub(crate) fn backlogs(&self, keep: StateLimits) -> Vec<Backlog> {
+        let backlog = |(replica, now): (Arc<Replica<LeaderMessage>>, Timestamp)| {
+            let age = |time: Option<u64>| Duration::from_micros(time.map_or(0, |time| now.0.saturating_sub(time)));
+            let state = replica.state();
+            let effects = state.effect_queues().filter_map(|(_, mut timers)| Some(timers.next()?.due));
+            let oldest_unanswered = replica.with_commands(|commands| commands.oldest_unanswered(keep));
+            Backlog {
+                service: self.name(),
+                partition: replica.partition,
+                dead_letters: state.letter_map().len(),
+                oldest_dead_letter: age(state.letters().next().map(|letter| letter.first)),
+                oldest_due_timer: age(effects.chain(state.next_due()).min()),
+                oldest_deferred_reply: age(oldest_unanswered()),
+            }
+        };
+        self.led_replicas().map(backlog).collect()
+    }
+
+    /// What is due in each partition that this node leads.
+    pub(crate) fn due_work(&self) -> Vec<DueWork> {
+        let work = |(replica, now): (Arc<Replica<LeaderMessage>>, Timestamp)| {
+            let state = replica.state();
+            let timers = state.timers().take_while(|timer| timer.due <= now.0);
+            DueWork { effects: state.effects().count() as u64, timers: timers.count() as u64 }
+        };
+        self.led_replicas().map(work).collect()
+    }
+
+    /// The idempotency keys of the caller that has the most in a partition on this node.
+    pub(crate) fn most_keys(&self, partition: u32) -> u64 {
+        let replica = self.local_replica(partition);
+        replica.map_or(0, |local| local.replica.with_commands(|commands| commands.counts().largest_share()))
+    }
+
+    /// Partition, end offset and state hash of each replica on this node.
+    #[cfg(feature = "testing")]
+    pub(crate) fn state_hashes(&self) -> Vec<(u32, u64, u64)> {
+        let replicas = self.local_replicas();
+        replicas
+            .iter()
+            .map(|replica| replica.with_state(|state| (replica.partition, state.end(), state.hash())))
+            .collect()
+    }
+
+    /// The executed commands that each replica on this node has stored.
+    #[cfg(feature = "testing")]
+    pub(crate) fn stored_commands(
+        &self,
+    ) -> Vec<(u32, BTreeMap<crate::service::Ticket, crate::engine::replica::commands::PastCommand>)> {
+        let replicas = self.local_replicas();
+        replicas.iter().map(|replica| (replica.partition, replica.with_commands(|commands| commands.all()))).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{engine::replica::tests::Idle, service::erase};
+    use corduroy_log::world::RealWorld;
+
+    #[test]
+    fn replica_is_freed_when_its_partition_is_closed() {
+        let host = ServiceHost::<RealWorld>::new(erase(Arc::new(Idle)), 1, Arc::default());
+        let closing = host.machine(0, StateLimits::default(), None);
+        let replica = Arc::downgrade(&host.local_replica(0).expect("it is open").replica);
+        // The partition comes back before its old machine is dropped.
+        let machine = host.machine(0, StateLimits::default(), None);
+        drop(closing);
+        assert!(replica.upgrade().is_none());
+        assert!(host.local_replica(0).is_some(), "the new replica stays");
+        drop(machine);
+        assert!(host.local_replica(0).is_none());
+    }
+}

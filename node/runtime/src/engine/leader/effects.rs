@@ -1,0 +1,134 @@
+//! Carries out the effects of a partition, during one term of its leader.
+//!
+//! ```text
+//!   decide ─▶ timer of the effect ─ committed and due ─▶ task: the function ─▶ mailbox ─▶ one step:
+//!                  ▲                                                                     deletes the timer, and
+//!                  └──────────────────────── sets the next one, or executes the command, or adds a dead letter
+//! ```
+//!
+//! Nothing is written when an attempt begins. So the next leader finds the same timer, and calls again.
+//!
+//! **Invariant**: no attempt begins before its timer is committed.
+use super::{
+    LeaderContext, LeaderMessage,
+    executor::{Executor, StepResult},
+};
+use crate::{
+    engine::replica::Replica,
+    service::{
+        AttemptResult, EffectFunction,
+        state::{EffectQueue, State},
+    },
+    telemetry::trace::{self, Traced},
+};
+use corduroy_log::{
+    Timestamp,
+    world::{World, panic_message},
+};
+use corduroy_proto::runtime as pb;
+use futures::FutureExt as _;
+use openraft_rt::Select2;
+use std::{
+    collections::{BTreeMap, BTreeSet, VecDeque},
+    panic::AssertUnwindSafe,
+    pin::pin,
+    sync::Arc,
+    time::Duration,
+};
+use tokio::sync::mpsc;
+
+/// An attempt that has ended.
+pub(crate) struct EndedAttempt {
+    queue: EffectQueue,
+    timer: u64,
+    result: AttemptResult,
+}
+
+/// The attempts of one leader. They are dropped when its mailbox is closed.
+pub(super) struct Effects<W: World> {
+    context: Arc<LeaderContext<W>>,
+    mailbox: mpsc::UnboundedSender<LeaderMessage>,
+    /// The timers whose attempts have begun, and whose results are not executed yet.
+    running: BTreeMap<EffectQueue, BTreeSet<u64>>,
+    pub(super) ended: VecDeque<EndedAttempt>,
+    /// Log time of the next attempt that waits for nothing else.
+    pub(super) next_due: Option<u64>,
+}
+
+impl<W: World> Effects<W> {
+    pub(super) fn new(context: Arc<LeaderContext<W>>, mailbox: mpsc::UnboundedSender<LeaderMessage>) -> Self {
+        Effects { context, mailbox, running: BTreeMap::new(), ended: VecDeque::new(), next_due: None }
+    }
+
+    /// Begins the attempts that are due in the leader state.
+    pub(super) fn start(&mut self, state: &State, replica: &Replica<LeaderMessage>, now: Timestamp) {
+        let service = replica.service.info().name;
+        self.next_due = None;
+        for (queue, timers) in state.effect_queues() {
+            let function = self.context.effects.get(&(service, queue.0.as_str()));
+            let function = function.cloned().unwrap_or_else(EffectFunction::missing);
+            for timer in timers {
+                let running = self.running.get(queue);
+                if running.is_some_and(|running| running.len() >= function.concurrency) {
+                    break;
+                }
+                if running.is_some_and(|running| running.contains(&timer.id)) {
+                    continue;
+                }
+                if timer.due > now.0 {
+                    self.next_due = self.next_due.into_iter().chain([timer.due]).min();
+                    break;
+                }
+                if replica.with_state(|applied| applied.timer(timer.id) != Some(timer)) {
+                    break;
+                }
+                let attempt = pb::Timer { due: now.0, ..(**timer).clone() };
+                self.spawn(service, queue.clone(), function.clone(), Arc::new(attempt));
+            }
+        }
+    }
+
+    fn spawn(&mut self, service: &'static str, queue: EffectQueue, function: EffectFunction, timer: Arc<pb::Timer>) {
+        self.running.entry(queue.clone()).or_default().insert(timer.id);
+        let mailbox = self.mailbox.clone();
+        let call = AssertUnwindSafe((function.call)(timer.clone(), self.context.node.clone())).catch_unwind();
+        drop(W::spawn(async move {
+            let traced = Traced::input(format_args!("{service} effect {}", queue.0), "client", &timer.trace);
+            let call = trace::within(traced.as_ref(), call);
+            let limit = function.timeout;
+            let call =
+                async { if limit == Duration::MAX { Some(call.await) } else { W::timeout(limit, call).await.ok() } };
+            let result = match W::select2(pin!(mailbox.closed()), pin!(call)).await {
+                Select2::First(()) => return,
+                Select2::Second(Some(Ok(result))) => result,
+                Select2::Second(Some(Err(panic))) => {
+                    Err(format!("its function panicked: {}", panic_message(&*panic)).into())
+                }
+                Select2::Second(None) => Err(format!("no result within {limit:?}").into()),
+            };
+            if let Some(traced) = &traced {
+                traced.set_outcome(if result.is_ok() { "ok" } else { "failed" }, result.is_err());
+            }
+            let _entered = traced.as_ref().map(|traced| traced.span.enter());
+            let result = result.map(AttemptResult::Command).unwrap_or_else(|error| {
+                tracing::warn!(service, effect = queue.0, attempt = timer.tries + 1, %error, "an attempt of an effect has failed");
+                function.after_failure(&timer, error)
+            });
+            mailbox.send(LeaderMessage::Effect(EndedAttempt { queue, timer: timer.id, result })).ok();
+        }));
+    }
+
+    /// Executes results until the draft is full.
+    pub(super) fn fill(&mut self, executor: &mut Executor) -> StepResult {
+        while !executor.is_full() {
+            let Some(EndedAttempt { queue, timer, result }) = self.ended.pop_front() else { break };
+            if self.running.get_mut(&queue).is_some_and(|running| running.remove(&timer) && running.is_empty()) {
+                self.running.remove(&queue);
+            }
+            if executor.end_attempt(timer, result) == StepResult::Poison {
+                return StepResult::Poison;
+            }
+        }
+        StepResult::Added
+    }
+}

@@ -1,0 +1,768 @@
+//! The loop that executes the inputs of a partition while this node leads it.
+//!
+//! ```text
+//!   await_leadership ─▶ applied state, cursors, number of the next batch ─▶ read all sources
+//!        ▲            ┌─────────────────────────────────────────────────────────────┐
+//!        │            │ mailbox: events of sources, results of effects, commands    │
+//!        │            │ execute, in this order: unblocked inputs, results, events,  │──▶ write, up to 2 batches in flight
+//!        │            │                 timers, retries of dead letters, commands   │
+//!        │            └──────────────▲──────────────────────────────────────────────┘
+//!        │                           └── outcomes, in order
+//!        └── any outcome but "accepted": stop, wait until nothing is in flight, start again
+//! ```
+//!
+//! Events come before commands, so that running sagas end before new ones start. Commands wait in a bounded queue;
+//! events wait in the logs of their partitions.
+mod effects;
+pub(crate) mod executor;
+pub(crate) mod loops;
+pub(crate) mod sources;
+pub(crate) mod time;
+use self::{
+    effects::{Effects, EndedAttempt},
+    executor::{Executor, StepResult},
+    loops::{LoopMonitor, LoopReporter, STALL_TIMEOUT},
+    sources::{ReaderContext, SourceEvents, Sources},
+    time::{LeaderClock, TimeFloor},
+};
+use crate::{
+    config::{ServiceConfig, StateLimits},
+    engine::replica::{CommandStatus, Replica, Waiter, builds::Builds, commands::Share, stored_answer},
+    service::{EffectFunctions, Place, Ticket, state::State},
+};
+use corduroy_log::{
+    CommandWriter, Log, LogError, Partition, PartitionId, Retention, Term, Timestamp, Topic, WriteOutcome,
+    telemetry::{Timer, catalog::COMMIT_STAGE_SECONDS},
+    world::{InstantOf, Rng, World},
+};
+use corduroy_proto::{
+    Backoff,
+    runtime::{self as pb, command_call, service_answer::Outcome},
+};
+use futures::future::{BoxFuture, FutureExt, MaybeDone, maybe_done};
+use openraft_rt::{AsyncRuntime, Instant, Select3};
+use std::{
+    any::Any,
+    collections::{BTreeMap, VecDeque},
+    future::poll_fn,
+    pin::{Pin, pin},
+    sync::Arc,
+    task::Poll,
+    time::Duration,
+};
+use tokio::sync::{OwnedSemaphorePermit, mpsc};
+
+/// Command batches in flight. With 1, executor and disk wait for each other. With more, batches get smaller, and each
+/// costs the same. Of 1, 2 and 4, the value 2 gave the most sagas per second and the lowest latency
+/// (`benches/README.md`).
+const MAX_IN_FLIGHT: usize = 2;
+/// Commands of one partition that may wait to be executed. Any more are refused as busy.
+pub(crate) const MAX_WAITING_COMMANDS: usize = 4096;
+/// How often an idle leader checks that it still leads, and looks for new topics.
+const CHECK_INTERVAL: Duration = Duration::from_millis(500);
+/// The same while callers wait, because another leader may have to answer them.
+const CHECK_INTERVAL_WITH_CALLERS: Duration = Duration::from_millis(50);
+/// An idle partition forgets expired idempotency keys this much later, so it needs at most one batch in this time.
+const EXPIRY_DELAY: Duration = Duration::from_secs(60);
+/// Pause before each attempt to lead.
+const RETRY_PAUSE: Duration = Duration::from_millis(5);
+/// After this many batches the leader state is replaced by a copy of the applied state, so that the two share memory
+/// again. The same happens when a checkpoint has written a new table.
+const REFRESH_EVERY: u64 = 10_000;
+
+/// A message to the leader of a partition.
+pub(crate) enum LeaderMessage {
+    Command { call: pb::CommandCall, waiter: Waiter, permit: OwnedSemaphorePermit },
+    Events(SourceEvents),
+    Effect(EndedAttempt),
+}
+
+/// What the leaders of one service on this node share.
+pub(crate) struct LeaderContext<W: World> {
+    pub log: Log<W>,
+    pub loops: LoopMonitor<W>,
+    pub config: ServiceConfig,
+    /// Maximum age of an event of a source when it is executed.
+    pub max_age: Option<Duration>,
+    pub time_floor: Option<TimeFloor>,
+    pub effects: Arc<EffectFunctions>,
+    /// What [`Job::services`](crate::service::Job::services) returns to the functions of effects.
+    pub node: Arc<dyn Any + Send + Sync>,
+}
+
+/// The log time of a term. It survives a restart of the leader loop in the same term, because log time must follow the
+/// monotonic clock there, and not a wall clock that may have jumped.
+type TermClock<W> = Arc<tokio::sync::Mutex<Option<(Term, LeaderClock<W>)>>>;
+
+/// Why the leader loop stops executing in this term.
+struct TermEnd(String);
+
+/// Leads a partition until it is closed on this node. If the loop panics, restarts it after a pause.
+pub(crate) async fn run_leader<W: World>(context: Arc<LeaderContext<W>>, replica: Arc<Replica<LeaderMessage>>) {
+    let mut backoff = Backoff::new(context.config.backoff, STALL_TIMEOUT);
+    let clock = TermClock::<W>::default();
+    loop {
+        let leading = W::spawn(lead(context.clone(), replica.clone(), clock.clone()));
+        let Err(ended) = leading.await else { return };
+        if !<W::Tasks as AsyncRuntime>::is_panic(&ended) {
+            return;
+        }
+
+        // The waiting callers get an unknown outcome, and send their commands again.
+        replica.close_mailbox();
+        context.loops.record_panic(loop_name(&replica), ended.to_string());
+        W::sleep(backoff.next_pause()).await;
+    }
+}
+
+/// Name of the leader loop of a partition, in readiness checks and metrics.
+fn loop_name(replica: &Replica<LeaderMessage>) -> String {
+    format!("{}/{} decides", replica.service.info().name, replica.partition)
+}
+
+/// Leads a partition in every term in which this node is the leader, until the partition is closed on this node.
+async fn lead<W: World>(context: Arc<LeaderContext<W>>, replica: Arc<Replica<LeaderMessage>>, clock: TermClock<W>) {
+    let log = &context.log;
+    let mut clock = clock.lock().await;
+    let rng = log.env().rng.clone();
+    let mut executor = Executor::new(replica.service.clone(), Place::default(), log.limits(), move || rng.next_u64())
+        .max_age(context.max_age)
+        .auto_redrive(context.config.auto_redrive.clone());
+
+    while !log.is_stopping() && !replica.is_closed() {
+        W::sleep(RETRY_PAUSE).await;
+        let partition = match log.partition(replica.service.info().name, replica.partition) {
+            Ok(partition) => partition,
+            // This replica cannot lead yet, because it is still copying the log. That may take hours.
+            Err(LogError::NotHosted { .. }) => {
+                W::sleep(CHECK_INTERVAL_WITH_CALLERS).await;
+                continue;
+            }
+            Err(_) => continue,
+        };
+
+        let Some(term) = partition.await_leadership().await else {
+            W::sleep(CHECK_INTERVAL_WITH_CALLERS).await;
+            continue;
+        };
+        if replica.is_closed() {
+            return;
+        }
+        // Timers that are set by a slow clock fire early once a later leader has the right time.
+        if log.time().is_disputed {
+            W::sleep(CHECK_INTERVAL_WITH_CALLERS).await;
+            continue;
+        }
+
+        let reason = lead_term(&context, &replica, &partition, term, &mut executor, &mut clock).await;
+        replica.close_mailbox();
+        // Free the old state. It holds on to tables that newer checkpoints have replaced.
+        executor.clear();
+        tracing::debug!(partition = %partition.name(), term, why = reason.0, "stopped leading the partition");
+    }
+}
+
+/// Leads a partition in one term.
+async fn lead_term<W: World>(
+    context: &Arc<LeaderContext<W>>,
+    replica: &Arc<Replica<LeaderMessage>>,
+    partition: &Partition<W>,
+    term: Term,
+    executor: &mut Executor,
+    clock: &mut Option<(Term, LeaderClock<W>)>,
+) -> TermEnd {
+    let LeaderContext { log, loops, config, .. } = &**context;
+
+    // Open the writer before copying the state: if another command batch is applied after that, the first batch of this
+    // writer is rejected.
+    let writer = partition.command_writer(term).await;
+    let cursors: BTreeMap<PartitionId, u64> = partition.source_offsets().into_iter().collect();
+    executor.replace_state(replica.state());
+    let (mailbox, mut messages) = mpsc::unbounded_channel();
+    replica.open_mailbox(mailbox.clone());
+
+    let now = W::now();
+    let time = match clock.take() {
+        Some((of, time)) if of == term => time,
+        _ => LeaderClock::new(log, executor.state().time(), context.time_floor.clone()),
+    };
+    let time = &mut clock.insert((term, time)).1;
+
+    let name = partition.name();
+    let timers = loops.register(format!("{name} timers"), false);
+    let effects = Effects::new(context.clone(), mailbox.clone());
+    let readers = ReaderContext { name, log: log.clone(), mailbox, loops: loops.clone(), backoff: config.backoff };
+    let mut leader = Leader {
+        keep: config.keep,
+        replica,
+        log,
+        partition,
+        refreshed_at: writer.next(),
+        writer,
+        reporter: loops.register(loop_name(replica), false),
+        timers,
+        effects,
+        has_set_schedules: false,
+        copy: CopyProgress::Idle,
+        sources: Sources::new(readers, cursors),
+        commands: VecDeque::new(),
+        queue_timer: log.timer(&COMMIT_STAGE_SECONDS, "queue"),
+        in_flight: VecDeque::new(),
+        appends_refused: None,
+        shortage: None,
+        is_paused: false,
+        is_held: log.is_held(),
+        holds_retention: false,
+        checked_at: now,
+        time,
+    };
+    leader.refresh_topics(executor);
+    tracing::debug!(partition = %partition.name(), term, next = leader.writer.next(), "leading the partition");
+
+    let reason = leader.run(executor, &mut messages).await;
+    leader.stop(executor, messages, &reason).await;
+    reason
+}
+
+/// A written batch: its first offset according to the leader state, its commands, and its outcome.
+type BatchResult = (u64, Vec<Ticket>, Result<WriteOutcome, LogError>);
+
+/// Written batches without an outcome, the oldest first. `FuturesOrdered` would wake its task again after each poll, and
+/// with it another thread.
+type InFlight = VecDeque<MaybeDone<BoxFuture<'static, BatchResult>>>;
+
+/// Waits for the result of the oldest batch; forever if there is none.
+async fn next_result(in_flight: &mut InFlight) -> BatchResult {
+    poll_fn(|cx| {
+        // Poll the later ones, too: their time limits run at the same time.
+        for batch in in_flight.iter_mut() {
+            let _ = batch.poll_unpin(cx);
+        }
+        match in_flight.front_mut().and_then(|oldest| Pin::new(oldest).take_output()) {
+            Some(result) => {
+                in_flight.pop_front();
+                Poll::Ready(result)
+            }
+            None => Poll::Pending,
+        }
+    })
+    .await
+}
+
+/// How far a leader has copied its state into the log, after a migration. The next leader begins again.
+enum CopyProgress {
+    Idle,
+    /// The next part begins at this key.
+    Due(String),
+    /// As `Due`, but the inputs have a round first.
+    Yielding(String),
+    Failed(String),
+}
+
+/// The leader of a partition, in one term.
+struct Leader<'a, W: World> {
+    /// How many idempotency keys the partition keeps, and for how long.
+    keep: StateLimits,
+    replica: &'a Arc<Replica<LeaderMessage>>,
+    log: &'a Log<W>,
+    partition: &'a Partition<W>,
+    writer: CommandWriter<W>,
+    /// Reports the status of this loop; `timers` reports whether timers are late.
+    reporter: LoopReporter<W>,
+    timers: LoopReporter<W>,
+    effects: Effects<W>,
+    has_set_schedules: bool,
+    copy: CopyProgress,
+    sources: Sources<W>,
+    /// Each with the time at which it was queued.
+    commands: VecDeque<(pb::CommandCall, Waiter, OwnedSemaphorePermit, InstantOf<W>)>,
+    queue_timer: Arc<Timer>,
+    in_flight: InFlight,
+    /// Set while the disks are full, or no majority takes entries. Commands are refused then.
+    appends_refused: Option<LogError>,
+    /// Why commands are refused although the log would take them: too few nodes run the service.
+    shortage: Option<String>,
+    /// Events and timers wait, too, unless reading the events frees the disks.
+    is_paused: bool,
+    /// The cluster was restored, and is not resumed yet. The leader reads no source, and writes nothing. No command reaches it.
+    is_held: bool,
+    /// Whether a source has a retention, which waits for this partition.
+    holds_retention: bool,
+    /// When topics and sources were last checked.
+    checked_at: InstantOf<W>,
+    /// Number of the next batch when the leader state was last replaced.
+    refreshed_at: u64,
+    time: &'a mut LeaderClock<W>,
+}
+
+impl<W: World> Leader<'_, W> {
+    /// Executes inputs until the term ends for this leader.
+    async fn run(&mut self, executor: &mut Executor, messages: &mut mpsc::UnboundedReceiver<LeaderMessage>) -> TermEnd {
+        loop {
+            self.reporter.heartbeat();
+            while let Ok(message) = messages.try_recv() {
+                self.enqueue(message);
+            }
+            if self.checked_at.elapsed() >= CHECK_INTERVAL {
+                self.checked_at = W::now();
+                self.refresh_topics(executor);
+            }
+
+            match self.run_round(executor).await {
+                Ok(true) => continue,
+                Ok(false) => {}
+                Err(reason) => return reason,
+            }
+
+            let sleep = W::sleep(self.idle_time(executor));
+            let result = next_result(&mut self.in_flight);
+            let event = W::select3(pin!(messages.recv()), pin!(result), pin!(sleep)).await;
+            match event {
+                Select3::First(Some(message)) => self.enqueue(message),
+                Select3::First(None) => unreachable!("the leader holds a sender"),
+                Select3::Second(result) => {
+                    if let Err(reason) = self.handle_result(executor, result) {
+                        return reason;
+                    }
+                }
+                Select3::Third(()) => {
+                    if self.partition.leader_term() != Some(self.writer.term()) {
+                        return TermEnd("this node is no longer the leader".into());
+                    }
+                }
+            }
+        }
+    }
+
+    /// Takes no more commands, and refuses those that were not written. The callers of the others wait until the outcomes of
+    /// all batches in flight are known.
+    async fn stop(
+        mut self,
+        executor: &mut Executor,
+        mut messages: mpsc::UnboundedReceiver<LeaderMessage>,
+        reason: &TermEnd,
+    ) {
+        self.replica.close_mailbox_except(|command| executor.fingerprint(command).is_some());
+        while let Ok(message) = messages.try_recv() {
+            self.enqueue(message);
+        }
+        drop(messages);
+
+        let not_written = Outcome::Unavailable(reason.0.clone());
+        self.replica.refuse(executor.draft_commands(), &not_written);
+        for (_, waiter, ..) in self.commands {
+            refuse(waiter, not_written.clone());
+        }
+        drop((self.reporter, self.timers, self.sources));
+
+        while !self.in_flight.is_empty() {
+            let (_, commands, outcome) = next_result(&mut self.in_flight).await;
+            if let Some(answer) = failure_answer(&outcome) {
+                self.replica.refuse(&commands, &answer);
+            }
+        }
+    }
+
+    /// Whether another batch may be written before the next outcome is known.
+    fn may_write(&self) -> bool {
+        self.in_flight.len() < MAX_IN_FLIGHT && self.writer.is_ready()
+    }
+
+    /// Looks up how many partitions each topic has, starts to read new sources, and reports the status of this loop and
+    /// its timers.
+    fn refresh_topics(&mut self, executor: &mut Executor) {
+        if self.is_held {
+            self.reporter.report(true, "the cluster is held".to_owned());
+            self.timers.report(true, "the cluster is held".to_owned());
+            return;
+        }
+
+        let service = self.replica.service.info();
+        let topics = self.log.topics();
+        let own = topics.iter().find(|topic| topic.name == service.name);
+        self.shortage = own.and_then(|topic| find_shortage(self.log, topic));
+        executor.builds = self.replica.builds();
+        executor.place = Place {
+            partition: self.replica.partition,
+            partitions: own.map_or(1, |topic| topic.partitions.len() as u32),
+            peers: topics.iter().map(|topic| (topic.name.clone(), topic.partitions.len() as u32)).collect(),
+            event_format: Some(executor.builds.all.event_format()),
+        };
+
+        let router = executor.router();
+        let sources = || topics.iter().filter(|topic| service.topics.contains(&topic.name));
+        self.holds_retention = sources().any(|topic| topic.retention != Retention::ALL);
+        for topic in sources() {
+            for number in 0..topic.partitions.len() as u32 {
+                self.sources.follow(&topic.name, PartitionId::new(topic.id, number), &router);
+            }
+        }
+
+        let Builds { own, all } = &executor.builds;
+        // The state of a canary may be wrong, and older versions could not use the copy.
+        let may_copy = all.has_only(own.state_version) && all.builds.first() == Some(own);
+        let needs_copy = executor.state().needs_copy(all.state_changes, self.partition.info().start > 0);
+        if matches!(self.copy, CopyProgress::Idle) && may_copy && needs_copy {
+            tracing::info!(partition = %self.partition.name(), "copying the migrated state to the other replicas");
+            self.copy = CopyProgress::Due(String::new());
+        }
+        let detail = match &self.copy {
+            CopyProgress::Failed(why) => format!("its replicas may differ since a migration: {why}"),
+            _ => format!("in term {}", self.writer.term()),
+        };
+        self.reporter.report(true, detail);
+
+        let now = self.time.now(self.log);
+        let late = executor.state().next_due().map(|due| Duration::from_micros(now.0.saturating_sub(due)));
+        let is_late = late.is_some_and(|late| late >= STALL_TIMEOUT);
+        let detail = match late {
+            None => "no timers".to_owned(),
+            Some(late) if is_late => format!("the next timer is {late:.0?} late"),
+            Some(_) => "on time".to_owned(),
+        };
+        self.timers.report(!is_late, detail);
+    }
+
+    fn enqueue(&mut self, message: LeaderMessage) {
+        match message {
+            LeaderMessage::Command { call, waiter, permit } => {
+                self.commands.push_back((call, waiter, permit, W::now()))
+            }
+            LeaderMessage::Events(events) => self.sources.push(events),
+            LeaderMessage::Effect(attempt) => self.effects.ended.push_back(attempt),
+        }
+    }
+
+    /// Executes the waiting inputs and writes the batch, if a batch may be written. `true`: there may be more to do
+    /// immediately.
+    async fn run_round(&mut self, executor: &mut Executor) -> Result<bool, TermEnd> {
+        if self.is_held {
+            if self.log.is_held() {
+                return Ok(false);
+            }
+            self.is_held = false;
+            self.refresh_topics(executor);
+        }
+
+        self.appends_refused = self.writer.check_accepts_appends().err();
+        let is_full = matches!(self.appends_refused, Some(LogError::Full { .. }));
+        let is_behind = !self.sources.is_empty() || self.sources.cursors_due_in().is_some();
+        let catches_up = self.writer.use_headroom(is_full && self.holds_retention && is_behind);
+
+        let is_old = self.replica.with_state(|state| state.table() != executor.state().table())
+            || self.writer.next() - self.refreshed_at >= REFRESH_EVERY;
+        let must_wait = !self.may_write() || is_old && !self.in_flight.is_empty();
+        // While appends are refused, commands are refused without delay.
+        if must_wait && self.appends_refused.is_none() {
+            return Ok(false);
+        }
+
+        self.is_paused = self.appends_refused.is_some() && (must_wait || !catches_up);
+        if is_old && !self.is_paused {
+            self.refresh_state(executor)?;
+        }
+        let now = self.time.now(self.log);
+        executor.set_time(now);
+        if executor.state().event_format.max(1) < executor.builds.own.event_format {
+            // Look up the format of the cluster in each round: once a decision has used a new one, no rollback is possible.
+            executor.place.event_format = Some(self.replica.builds().all.event_format());
+        }
+
+        if self.appends_refused.is_none() && self.copy_state(executor) {
+            self.propose(executor).await?;
+            return Ok(true);
+        }
+        if self.fill(executor, now) == StepResult::Poison {
+            return Err(TermEnd("an input failed, and the leader state with it".into()));
+        }
+        if !self.is_paused {
+            self.effects.start(executor.state(), self.replica, now);
+        }
+
+        let late = self.sources.cursors_due_in().is_some_and(|left| left.is_zero());
+        let is_due = match self.is_paused {
+            false => !executor.is_empty() || late || self.needs_empty_batch(now),
+            // Keys must expire on a full disk, too: their answers may be what fills it.
+            true => is_full && self.may_write() && self.needs_empty_batch(now),
+        };
+        if !is_due {
+            return Ok(self.appends_refused.is_none() && matches!(self.copy, CopyProgress::Due(_)));
+        }
+        self.propose(executor).await?;
+        Ok(!self.sources.is_empty() || !self.effects.ended.is_empty() || !self.commands.is_empty())
+    }
+
+    /// Fills the draft with the next part of a copy, if it has its turn.
+    fn copy_state(&mut self, executor: &mut Executor) -> bool {
+        match &mut self.copy {
+            CopyProgress::Due(from) if executor.is_empty() => match executor.copy_state(std::mem::take(from)) {
+                Ok(next) => {
+                    self.copy = next.map_or(CopyProgress::Idle, CopyProgress::Yielding);
+                    return true;
+                }
+                Err(why) => {
+                    tracing::error!(partition = %self.partition.name(), why, "cannot copy the migrated state, so replicas may differ");
+                    self.copy = CopyProgress::Failed(why);
+                }
+            },
+            CopyProgress::Yielding(from) => self.copy = CopyProgress::Due(std::mem::take(from)),
+            _ => {}
+        }
+        false
+    }
+
+    /// Whether a batch has to be written without any input. Idempotency keys expire by the time that passes within a
+    /// term, so each term needs a first batch. And only a batch forgets them, and lets the log purge their answers.
+    fn needs_empty_batch(&self, now: Timestamp) -> bool {
+        let term = self.writer.term();
+        self.in_flight.is_empty()
+            && self.replica.with_commands(|commands| {
+                let overdue = commands.age(term, now).saturating_sub(EXPIRY_DELAY.as_micros() as u64);
+                !commands.is_empty() && (commands.term() != term || commands.has_expired(overdue))
+            })
+    }
+
+    /// Replaces the leader state by the applied state. Nothing may be in flight.
+    fn refresh_state(&mut self, executor: &mut Executor) -> Result<(), TermEnd> {
+        let state = self.replica.state();
+        if state.hash() != executor.state().hash() {
+            return Err(TermEnd("the leader state differs from the applied state".into()));
+        }
+        executor.replace_state(state);
+        self.refreshed_at = self.writer.next();
+        Ok(())
+    }
+
+    fn fill(&mut self, executor: &mut Executor, now: Timestamp) -> StepResult {
+        if !self.is_paused && self.fill_from_log(executor, now) == StepResult::Poison {
+            return StepResult::Poison;
+        }
+        if let Some((.., queued)) = self.commands.front().filter(|_| !executor.is_full()) {
+            self.queue_timer.record(queued.elapsed());
+        }
+        while !executor.is_full() {
+            let Some((call, waiter, permit, _)) = self.commands.pop_front() else { break };
+            drop(permit);
+            if self.execute_command(executor, call, waiter, now) == StepResult::Poison {
+                return StepResult::Poison;
+            }
+        }
+        StepResult::Added
+    }
+
+    /// Executes the inputs that come from the log: unblocked inputs, results of effects, events, timers, and retries of
+    /// dead letters that are due.
+    fn fill_from_log(&mut self, executor: &mut Executor, now: Timestamp) -> StepResult {
+        if !std::mem::replace(&mut self.has_set_schedules, true) {
+            executor.set_schedules();
+        }
+        while !executor.is_full() {
+            match executor.execute_unblocked() {
+                Some(StepResult::Poison) => return StepResult::Poison,
+                Some(StepResult::Added) => {}
+                None => break,
+            }
+        }
+        if self.effects.fill(executor) == StepResult::Poison || self.sources.fill(executor) == StepResult::Poison {
+            return StepResult::Poison;
+        }
+        while !executor.is_full() {
+            let Some(timer) = executor.state().due_timer(now) else { break };
+            if executor.execute_timer(&timer) == StepResult::Poison {
+                return StepResult::Poison;
+            }
+        }
+        while !executor.is_full() {
+            match executor.redrive_due(now) {
+                Some(StepResult::Poison) => return StepResult::Poison,
+                Some(StepResult::Added) => {}
+                None => break,
+            }
+        }
+        StepResult::Added
+    }
+
+    fn execute_command(
+        &mut self,
+        executor: &mut Executor,
+        call: pb::CommandCall,
+        waiter: Waiter,
+        now: Timestamp,
+    ) -> StepResult {
+        let mut cause = call.cause.unwrap_or_default();
+        let what = call.what;
+        let Some(id) = Ticket::from_bytes(&cause.id) else {
+            refuse(waiter, Outcome::Unavailable("the command has no idempotency key".into()));
+            return StepResult::Added;
+        };
+        if let Some(wait) = self.over_quota(executor, &id, &cause, now) {
+            refuse(waiter, Outcome::Quota(wait));
+            return StepResult::Added;
+        }
+
+        match self.replica.check_command(id, cause.fingerprint, executor.fingerprint(&id), waiter) {
+            CommandStatus::New => {
+                let shortage = || self.shortage.clone().map(Outcome::Unavailable);
+                if let Some(answer) = self.appends_refused.as_ref().map(refusal).or_else(shortage) {
+                    self.replica.refuse(&[id], &answer);
+                    return StepResult::Added;
+                }
+            }
+            CommandStatus::Running => return StepResult::Added,
+            CommandStatus::Mismatch(waiter) => {
+                refuse(waiter, Outcome::Mismatch(true));
+                return StepResult::Added;
+            }
+            CommandStatus::Answered(index, waiter) => {
+                // Use the applied offset, not the end of the leader state: batches in flight may be lost, and reads
+                // would wait for an offset that never comes.
+                let partition = self.partition.clone();
+                let end = self.replica.with_state(State::end);
+                drop(W::spawn(async move {
+                    let answer = stored_answer(partition.effects(index).await, &id, end);
+                    waiter.send(answer).ok();
+                }));
+                return StepResult::Added;
+            }
+        }
+
+        cause.expires = now.0.saturating_add(self.keep.key_lifetime(cause.by_client).as_micros() as u64);
+        match what {
+            Some(command_call::What::Command(command) | command_call::What::PublicCommand(command)) => {
+                executor.execute_command(cause, &command)
+            }
+            Some(command_call::What::Redrive(letter)) => executor.redrive(cause, letter),
+            Some(command_call::What::Discard(discard)) => executor.discard(cause, discard.letter, discard.reason),
+            None => executor.execute_command(cause, &Default::default()),
+        }
+    }
+
+    /// If the caller's quota of idempotency keys is used up: the microseconds until some of them expire. No key is dropped early to make
+    /// room, because its command could then take effect twice.
+    fn over_quota(&self, executor: &Executor, id: &Ticket, cause: &pb::CommandCause, now: Timestamp) -> Option<u64> {
+        let quota = self.keep.quota;
+        let share = Share::of(cause).filter(|_| quota > 0 && executor.fingerprint(id).is_none())?;
+        self.replica.with_commands(|commands| {
+            let counts = commands.counts();
+            if counts.total().saturating_add(executor.commands_in_flight()) < quota {
+                return None;
+            }
+
+            let age = commands.age(self.writer.term(), now);
+            let left = quota.saturating_sub(counts.of_share(share, age));
+            let is_full = || executor.commands_of(share).filter(|id| commands.get(id).is_none()).count() as u64 >= left;
+            let is_over = left <= executor.commands_in_flight() && commands.get(id).is_none() && is_full();
+            is_over.then(|| counts.next_expiry(share, age).unwrap_or_default().saturating_sub(age))
+        })
+    }
+
+    async fn propose(&mut self, executor: &mut Executor) -> Result<(), TermEnd> {
+        let (batch, commands) = match self.is_paused {
+            false => executor.seal(self.sources.take_ranges()),
+            true => executor.seal(BTreeMap::new()),
+        };
+        let base = executor.state().end().strict_sub(batch.events.len() as u64);
+        match self.writer.write(batch).await {
+            Ok(outcome) => {
+                self.in_flight.push_back(maybe_done(async move { (base, commands, outcome.await) }.boxed()));
+                Ok(())
+            }
+            Err(error) => {
+                // Nothing was written, so the commands have had no effect.
+                self.replica.refuse(&commands, &refusal(&error));
+                // Another attempt would decide the same batch. The panic is reported, and slows the attempts down.
+                let is_too_large = matches!(error, LogError::BatchTooLarge { .. } | LogError::RecordTooLarge { .. });
+                assert!(!is_too_large, "the effects of an input do not fit into the log: {error}");
+                Err(TermEnd(error.to_string()))
+            }
+        }
+    }
+
+    fn handle_result(&mut self, executor: &mut Executor, result: BatchResult) -> Result<(), TermEnd> {
+        let (expected, commands, outcome) = result;
+        if let Some(answer) = failure_answer(&outcome) {
+            self.replica.refuse(&commands, &answer);
+        }
+        match outcome {
+            Ok(WriteOutcome::Accepted { base, .. }) if base == expected => {
+                executor.remove_applied(&commands);
+                Ok(())
+            }
+            Ok(WriteOutcome::Accepted { base, .. }) => Err(TermEnd(format!(
+                "events begin at offset {base} instead of {expected}: another writer has appended records"
+            ))),
+            Ok(WriteOutcome::Rejected(why)) => Err(TermEnd(why)),
+            Err(error) => Err(TermEnd(error.to_string())),
+        }
+    }
+
+    /// How long to wait for a message or an outcome before there is other work.
+    fn idle_time(&mut self, executor: &Executor) -> Duration {
+        let mut wake = if self.replica.has_waiting_callers() { CHECK_INTERVAL_WITH_CALLERS } else { CHECK_INTERVAL };
+        if !self.may_write() || self.is_paused || self.is_held {
+            return wake;
+        }
+        if let Some(left) = self.sources.cursors_due_in() {
+            wake = wake.min(left);
+        }
+        if let Some(due) = executor.state().next_due().into_iter().chain(self.effects.next_due).min() {
+            let now = self.time.now(self.log);
+            wake = wake.min(Duration::from_micros(due.saturating_sub(now.0)));
+        }
+        // Log time may run slower than the clock that measures this pause.
+        wake.max(Duration::from_millis(1))
+    }
+}
+
+/// Says that the topic of a service has fewer replicas than it has asked for, and no nodes for more, as after a restore.
+fn find_shortage<W: World>(log: &Log<W>, Topic { name, partitions, replication, .. }: &Topic) -> Option<String> {
+    partitions.iter().find(|replicas| replicas.len() < *replication as usize)?;
+    let nodes = log.members().into_iter().filter_map(|member| member.services).filter(|all| all.contains(name)).count();
+    (nodes < *replication as usize).then(|| {
+        format!(
+            "service {name:?} needs {replication} nodes, and has {nodes}: start more, or run `topics alter {name} --replication {nodes}`"
+        )
+    })
+}
+
+/// The answer to commands whose batch was not written.
+fn refusal(error: &LogError) -> Outcome {
+    match error {
+        LogError::Full { .. } => Outcome::Full(error.to_string()),
+        _ => Outcome::Unavailable(error.to_string()),
+    }
+}
+
+/// The answer to the commands of a batch that was not accepted. `None`: it was, and applying it answers them.
+fn failure_answer(outcome: &Result<WriteOutcome, LogError>) -> Option<Outcome> {
+    match outcome {
+        Ok(WriteOutcome::Accepted { .. }) => None,
+        // Every replica ignores the batch.
+        Ok(WriteOutcome::Rejected(why)) => Some(Outcome::Unavailable(why.clone())),
+        // The batch was not appended, and never will be.
+        Err(error @ LogError::NotLeader { .. }) => Some(refusal(error)),
+        Err(LogError::UnknownOutcome(why)) => Some(Outcome::Unknown(why.clone())),
+        Err(error) => Some(Outcome::Unknown(error.to_string())),
+    }
+}
+
+fn refuse(waiter: Waiter, outcome: Outcome) {
+    waiter.send(pb::ServiceAnswer { outcome: Some(outcome) }).ok();
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_batches_that_may_still_commit_have_an_unknown_outcome() {
+        assert_eq!(failure_answer(&Ok(WriteOutcome::Accepted { base: 0, end: 1 })), None);
+        let not_leader = LogError::NotLeader { asked: 1, partition: "till/0".into(), leader: None };
+        for without_effect in [Ok(WriteOutcome::Rejected("fenced".into())), Err(not_leader)] {
+            let answer = failure_answer(&without_effect);
+            assert!(matches!(answer, Some(Outcome::Unavailable(_))), "{without_effect:?}: {answer:?}");
+        }
+        let unknown = Err(LogError::UnknownOutcome("cut off".into()));
+        assert_eq!(failure_answer(&unknown), Some(Outcome::Unknown("cut off".into())));
+    }
+}

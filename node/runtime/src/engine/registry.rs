@@ -1,0 +1,491 @@
+//! The services of a node.
+use crate::{
+    config::{ConfigError, NO_SERVICES, ServiceConfig},
+    engine::{
+        host::{Backlog, DeadLetters, ServiceHost, unavailable},
+        leader::{
+            LeaderContext,
+            loops::{LoopMonitor, LoopStatus},
+            time::TimeFloor,
+        },
+        replica::{
+            Observer,
+            rehearsal::{Rehearsal, RehearsalResult},
+        },
+    },
+    groups::{Groups, Mailbox},
+    service::{AnyService, Decoder, Effect, EffectFunction, EffectFunctions, EffectResult, Job, Service, erase},
+};
+use bytes::Bytes;
+use corduroy_log::{
+    Calls, Config, Env, Log, LogError, MachineFactory, Member, MemberState, NewTopic, Readiness,
+    backup::{BackupError, BackupReplay, Progress},
+    check_name, check_topic_name,
+    world::{RealWorld, World},
+};
+use corduroy_proto::runtime::{self as pb, service_call};
+use prost::Message;
+use std::{
+    any::Any,
+    collections::BTreeMap,
+    fmt,
+    path::Path,
+    sync::{Arc, OnceLock},
+    time::Duration,
+};
+
+/// Name of the topic of alerts, which no service can have.
+pub(crate) const ALERTS: &str = "alerts";
+
+/// Number of nodes that a new service waits for by default.
+const REPLICATION: u32 = 3;
+/// Pause before the next attempt to create a topic.
+const TOPIC_RETRY: Duration = Duration::from_millis(100);
+
+/// The services of a node. Clones share them. Each start of a node needs a new registry.
+///
+/// **Invariant**: settings are read when the services start, so the order of the calls that build it does not matter.
+pub struct Registry<W: World = RealWorld> {
+    hosts: BTreeMap<&'static str, Arc<ServiceHost<W>>>,
+    pub(crate) effects: Arc<EffectFunctions>,
+    /// The error for a name that was used twice.
+    duplicate: Option<String>,
+    /// These two are set by simulations.
+    pub(crate) observer: Option<Observer>,
+    pub(crate) time_floor: Option<TimeFloor>,
+    pub(crate) config: ServiceConfig,
+    pub(crate) max_ages: BTreeMap<&'static str, Duration>,
+    pub(crate) loops: LoopMonitor<W>,
+    /// Names of the services that this node runs.
+    enabled: Arc<OnceLock<Vec<&'static str>>>,
+    log: Arc<OnceLock<Log<W>>>,
+    pub(crate) group_mailbox: Mailbox,
+}
+
+impl<W: World> Clone for Registry<W> {
+    fn clone(&self) -> Self {
+        Registry {
+            hosts: self.hosts.clone(),
+            effects: self.effects.clone(),
+            duplicate: self.duplicate.clone(),
+            observer: self.observer.clone(),
+            time_floor: self.time_floor.clone(),
+            config: self.config.clone(),
+            max_ages: self.max_ages.clone(),
+            loops: self.loops.clone(),
+            enabled: self.enabled.clone(),
+            log: self.log.clone(),
+            group_mailbox: self.group_mailbox.clone(),
+        }
+    }
+}
+
+impl<W: World> Default for Registry<W> {
+    fn default() -> Self {
+        Registry {
+            hosts: BTreeMap::new(),
+            effects: Arc::default(),
+            duplicate: None,
+            observer: None,
+            time_floor: None,
+            config: ServiceConfig::default(),
+            max_ages: BTreeMap::new(),
+            loops: LoopMonitor::default(),
+            enabled: Arc::default(),
+            log: Arc::default(),
+            group_mailbox: Mailbox::default(),
+        }
+    }
+}
+
+impl<W: World> fmt::Debug for Registry<W> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_set().entries(self.hosts.keys()).finish()
+    }
+}
+
+impl<W: World> Registry<W> {
+    /// Sets the settings of all services.
+    pub fn config(mut self, config: ServiceConfig) -> Self {
+        self.config = config;
+        self
+    }
+
+    /// Sets the maximum age of events that a service reads: see [`Builder::max_age`](crate::Builder::max_age).
+    pub fn max_age(mut self, service: &'static str, max_age: Duration) -> Self {
+        self.max_ages.insert(service, max_age);
+        self
+    }
+
+    pub(crate) fn default_timeout(&self) -> Duration {
+        self.config.timeout
+    }
+
+    /// Adds a service. Its topic is created with [`Service::PARTITIONS`] partitions.
+    pub fn service<S: Service>(self, service: S) -> Self {
+        self.service_with(service, S::PARTITIONS)
+    }
+
+    /// Adds a service. Its topic is created with this number of partitions. An existing topic keeps its own.
+    pub fn service_with<S: Service>(self, service: S, partitions: u32) -> Self {
+        self.any_service(erase(Arc::new(service)), partitions)
+    }
+
+    pub(crate) fn any_service(mut self, service: Arc<dyn AnyService>, partitions: u32) -> Self {
+        let host = ServiceHost::new(service, partitions, self.log.clone());
+        let name = host.name();
+        if self.hosts.insert(name, Arc::new(host)).is_some() {
+            self.duplicate =
+                Some(format!("two services are named {name:?}: add each once, and give each a name of its own"));
+        }
+        self
+    }
+
+    /// Sets the function of an effect: see [`Builder::effect`](crate::Builder::effect).
+    pub fn effect<E: Effect, F>(mut self, function: impl FnOnce(Job<E>) -> F + Clone + Send + Sync + 'static) -> Self
+    where
+        F: Future<Output = EffectResult<E>> + Send + 'static,
+    {
+        let service = <E::Service as crate::service::Contract>::NAME;
+        let replaced = Arc::make_mut(&mut self.effects).insert((service, E::NAME), EffectFunction::new(function));
+        if replaced.is_some_and(|other| other.type_name != std::any::type_name::<E>()) {
+            self.duplicate = Some(format!("two effects of {service:?} are named {:?}: rename one", E::NAME));
+        }
+        self
+    }
+
+    /// Adds the same services, effects and settings to a simulated node.
+    #[cfg(feature = "testing")]
+    pub(crate) fn add_to<V: World>(&self, registry: Registry<V>) -> Registry<V> {
+        let Registry { effects, duplicate, max_ages, .. } = self.clone();
+        self.hosts().fold(Registry { effects, duplicate, max_ages, ..registry }, |all, host| {
+            all.any_service(host.service.clone(), host.partitions)
+        })
+    }
+
+    /// Puts these services in the place of those with the same names on a simulated node.
+    #[cfg(feature = "testing")]
+    pub(crate) fn replace_in<V: World>(&self, registry: Registry<V>) -> Registry<V> {
+        self.hosts().fold(registry, |mut all, host| {
+            all.hosts.remove(host.name());
+            all.any_service(host.service.clone(), host.partitions)
+        })
+    }
+
+    /// Checks what does not depend on the configuration.
+    pub(crate) fn check_services(&self) -> Result<(), ConfigError> {
+        let refuse = |text: String| Err(ConfigError::Services(text));
+        for (name, host) in &self.hosts {
+            if [NO_SERVICES, ALERTS].contains(name) {
+                return refuse(format!("a service cannot be named {name:?}: that name is reserved"));
+            }
+            if let Err(error) = check_name(name) {
+                return refuse(format!("invalid name of a service: {error}"));
+            }
+            for source in host.listens() {
+                // The topics of the nodes begin with an underscore.
+                if let Err(error) = check_topic_name(source.strip_prefix('_').unwrap_or(source)) {
+                    return refuse(format!("service {name:?} cannot listen to {source:?}: {error}"));
+                }
+            }
+            if let Err(why) = host.service.check_sources() {
+                return refuse(format!("service {name:?}: {why}"));
+            }
+        }
+        let orphan = self.effects.keys().find(|(service, _)| !self.hosts.contains_key(service));
+        let orphan =
+            orphan.map(|(service, effect)| format!("the effect {effect:?} needs the service {service:?}: add it"));
+        self.duplicate.clone().or(orphan).map_or(Ok(()), refuse)
+    }
+
+    /// Checks a value of the setting `services`: it is `none`, or names services of this registry.
+    pub fn check_selection(&self, names: &[String]) -> Result<(), ConfigError> {
+        let is_known = |name: &&String| self.hosts.contains_key(name.as_str());
+        match names.iter().find(|name| !is_known(name)) {
+            Some(name) if name != NO_SERVICES => Err(ConfigError::unknown_service(name, &self.names())),
+            Some(_) if names.iter().any(|name| name != NO_SERVICES) => Err(ConfigError::Services(format!(
+                "services {names:?}: {NO_SERVICES:?} cannot be combined with others"
+            ))),
+            _ => Ok(()),
+        }
+    }
+
+    /// Checks that each service can run with this configuration, and that each setting finds its service.
+    fn check(&self, config: &Config) -> Result<(), ConfigError> {
+        let refuse = |text: String| Err(ConfigError::Services(text));
+        self.check_services()?;
+        for (name, host) in &self.hosts {
+            let partitions = host.partitions;
+            let limit = config.limits.partitions;
+            if !(1..=limit).contains(&partitions) {
+                return refuse(format!(
+                    "service {name:?} has {partitions} partitions: expected 1 to {limit} (limits.partitions)"
+                ));
+            }
+        }
+        if let Some(name) = self.max_ages.keys().find(|name| self.listens(name).is_empty()) {
+            return refuse(format!("max_age is set for {name:?}, but no service with this name listens to a topic"));
+        }
+        self.check_selection(&config.services)
+    }
+
+    /// The names of all services in this registry.
+    pub fn names(&self) -> Vec<&'static str> {
+        self.hosts.keys().copied().collect()
+    }
+
+    /// Whether a topic belongs to a service, which alone may create it and append to it. Its data outlives the nodes
+    /// that run the service, so this is also true if no node does any more.
+    pub fn is_service_topic(&self, log: &Log<W>, topic: &str) -> bool {
+        log.is_service_topic(topic) || (self.hosts.contains_key(topic) && log.has_service(topic))
+    }
+
+    /// The topics that a service reads.
+    pub(crate) fn listens(&self, service: &str) -> &[String] {
+        self.hosts.get(service).map_or(&[], |host| host.listens())
+    }
+
+    /// The decoder for the messages of a service. It decodes nothing if there is no such service.
+    pub fn decoder(&self, service: &str) -> Decoder {
+        self.hosts.get(service).map(|host| host.service.info().decoder).unwrap_or_default()
+    }
+
+    /// Names of the services that this node runs.
+    pub(crate) fn enabled_services(&self) -> impl Iterator<Item = &'static str> {
+        self.enabled.get().into_iter().flatten().copied()
+    }
+
+    /// Status of the background loops of this node.
+    pub(crate) fn loops(&self) -> Vec<LoopStatus> {
+        self.loops.status()
+    }
+
+    /// See [`LoopMonitor::take_missed_events`].
+    pub(crate) fn take_missed_events(&self) -> Vec<(&'static str, String)> {
+        self.loops.take_missed_events()
+    }
+
+    /// The dead letters of each partition that this node leads, with service and partition number.
+    pub(crate) fn dead_letters(&self) -> Vec<(&'static str, u32, DeadLetters)> {
+        let enabled = self.enabled_services().filter_map(|name| self.hosts.get(name));
+        let of = |host: &Arc<ServiceHost<W>>| {
+            let name = host.name();
+            host.dead_letters().into_iter().map(move |(partition, letters)| (name, partition, letters))
+        };
+        enabled.flat_map(of).collect()
+    }
+
+    /// What waits in each partition that this node leads.
+    pub(crate) fn backlogs(&self) -> Vec<Backlog> {
+        let enabled = self.enabled_services().filter_map(|name| self.hosts.get(name));
+        enabled.flat_map(|host| host.backlogs(self.config.keep)).collect()
+    }
+
+    pub(crate) fn host(&self, service: &str) -> Option<&Arc<ServiceHost<W>>> {
+        self.hosts.get(service)
+    }
+
+    #[cfg(feature = "testing")]
+    pub(crate) fn hosts(&self) -> impl Iterator<Item = &Arc<ServiceHost<W>>> {
+        self.hosts.values()
+    }
+
+    /// The log, once it is open.
+    pub(crate) fn log(&self) -> Result<&Log<W>, LogError> {
+        self.log.get().ok_or_else(|| LogError::Unavailable("this node is starting".into()))
+    }
+
+    /// The consumer groups of the cluster, once the log is open.
+    pub(crate) fn groups(&self) -> Result<Groups<W>, LogError> {
+        Ok(Groups { log: self.log()?.clone(), mailbox: self.group_mailbox.clone() })
+    }
+
+    /// Configures a log, before it is opened, to store the state of these services and to pass on calls to them.
+    /// `config.services` selects them, as the setting `services` does. Afterwards it has their names, which the node announces.
+    ///
+    /// # Errors
+    /// The configuration names a service that is not in this registry. Two services have the same name. A service has an
+    /// invalid name, source or number of partitions. [`Registry::max_age`] is set for a service that reads no events.
+    pub fn install(&self, config: &mut Config) -> Result<(), ConfigError> {
+        self.check(config)?;
+        let enabled: BTreeMap<_, _> = self
+            .hosts
+            .iter()
+            .filter(|(name, _)| is_enabled(&config.services, name))
+            .map(|(name, host)| (*name, host.clone()))
+            .collect();
+        config.services = enabled.keys().map(ToString::to_string).collect();
+        if self.enabled.set(enabled.keys().copied().collect()).is_err() {
+            unreachable!("a registry is used for one start of a node");
+        }
+        config.builds = enabled.values().map(|host| host.build()).collect();
+        if !enabled.is_empty() {
+            let keep = self.config.keep;
+            let observer = self.observer.clone();
+            config.machines = MachineFactory::new(move |topic, id| {
+                Some(enabled.get(topic)?.machine(id.partition(), keep, observer.clone()))
+            });
+        }
+        let registry = Arc::new(self.clone());
+        config.calls = Calls::new(move |call| Box::pin(registry.clone().answer_call(call)));
+        Ok(())
+    }
+
+    /// Handles a call from another node.
+    async fn answer_call(self: Arc<Self>, call: Bytes) -> Result<Bytes, String> {
+        let call = pb::ServiceCall::decode(call).map_err(|error| format!("invalid call: {error}"))?;
+        if let Some(service_call::What::Group(call)) = call.what {
+            let call = Message::decode(call).map_err(|error| format!("invalid call: {error}"))?;
+            return Ok(self.group_mailbox.ask(call).await?.encode_to_vec().into());
+        }
+        Ok(self.execute(call).await.encode_to_vec().into())
+    }
+
+    /// Executes a call on this node.
+    pub(crate) async fn execute(&self, call: pb::ServiceCall) -> pb::ServiceAnswer {
+        let Some(host) = self.host(&call.service) else {
+            return unavailable(format!("service {:?} does not run on this node", call.service));
+        };
+
+        match call.what {
+            Some(service_call::What::Command(command)) => host.execute_command(call.partition, command).await,
+            // Boxed, so that the future of a command stays small.
+            Some(service_call::What::Query(query)) => Box::pin(host.execute_query(call.partition, query)).await,
+            Some(service_call::What::Objection(objection)) => {
+                host.take_objection(call.partition, objection);
+                pb::ServiceAnswer::default()
+            }
+            Some(service_call::What::Group(_)) | None => unavailable("the call is empty".into()),
+        }
+    }
+
+    /// Creates the missing topics of this node's services, and leads their partitions until the log stops. The functions of effects
+    /// get `node`.
+    pub(crate) fn start(&self, log: &Log<W>, node: Arc<dyn Any + Send + Sync>) {
+        if self.log.set(log.clone()).is_err() {
+            unreachable!("a registry is used for one start of a node");
+        }
+
+        for host in self.enabled_services().filter_map(|name| self.hosts.get(name)) {
+            host.clone().start(Arc::new(LeaderContext {
+                log: log.clone(),
+                loops: self.loops.clone(),
+                config: self.config.clone(),
+                max_age: self.max_ages.get(host.name()).copied(),
+                time_floor: self.time_floor.clone(),
+                effects: self.effects.clone(),
+                node: node.clone(),
+            }));
+            drop(W::spawn(self.clone().create_topic(log.clone(), host.name(), host.partitions)));
+        }
+    }
+
+    /// Creates the topic of a service as soon as enough nodes run it.
+    async fn create_topic(self, log: Log<W>, name: &'static str, partitions: u32) {
+        let new = NewTopic {
+            service: Some(name.into()),
+            replication: self.config.replication,
+            ..NewTopic::new(name, partitions)
+        };
+        while !log.is_stopping() && log.topic(name).is_none() {
+            if count_nodes(&log, name).is_some_and(|nodes| nodes >= self.needed_nodes(&log, name)) {
+                match log.create_topic(new.clone()).await {
+                    Ok(_) | Err(LogError::TopicExists(_)) => return,
+                    Err(error) => tracing::debug!(topic = name, %error, "cannot create the topic yet"),
+                }
+            }
+            W::sleep(TOPIC_RETRY).await;
+        }
+    }
+
+    /// Number of nodes that must run a service before its topic is created.
+    pub(crate) fn needed_nodes(&self, log: &Log<W>, service: &str) -> u32 {
+        let listed = self.config.listed_nodes.get(service).copied().unwrap_or(REPLICATION);
+        let members = staying_members(log).count() as u32;
+        self.config.replication.unwrap_or(REPLICATION.min(listed).min(members))
+    }
+
+    /// Number of replicas that no node has, although their topics or this node's services ask for them.
+    pub(crate) fn unplaced_replicas(&self, log: &Log<W>) -> u32 {
+        let lacking = log.topics().into_iter().flat_map(|topic| {
+            let is_own = self.enabled_services().any(|name| name == topic.name);
+            let asked = self.config.replication.filter(|_| is_own).unwrap_or(0).max(topic.replication);
+            topic.partitions.into_iter().map(move |replicas| asked.saturating_sub(replicas.len() as u32))
+        });
+        lacking.sum()
+    }
+
+    /// For a service without a topic: the explanation, if some nodes run it, but too few.
+    pub(crate) fn describe_shortage(&self, service: &str) -> Option<String> {
+        let log = self.log().ok()?;
+        let needed = self.needed_nodes(log, service);
+        let nodes = count_nodes(log, service).filter(|nodes| (1..needed).contains(nodes))?;
+        Some(format!(
+            "service {service:?} needs {needed} nodes to start, and has {nodes}: start more, or lower the setting `replication`"
+        ))
+    }
+
+    /// The services of this node that have no topic yet.
+    pub(crate) fn waiting_services(&self, log: &Log<W>) -> Vec<&'static str> {
+        self.enabled_services().filter(|name| log.topic(name).is_none()).collect()
+    }
+
+    /// A readiness check for each of these. One that waits for more nodes must not take the traffic from the other services.
+    pub(crate) fn check_waiting_services(&self, log: &Log<W>) -> Vec<Readiness> {
+        let waiting = self.waiting_services(log);
+        let has_others = waiting.len() < self.enabled_services().count();
+        let check = |name: &str| {
+            let shortage = self.describe_shortage(name);
+            Readiness {
+                name: format!("service {name}"),
+                ok: has_others && shortage.is_some(),
+                detail: shortage.unwrap_or_else(|| "its topic does not exist yet".into()),
+            }
+        };
+        waiting.into_iter().map(check).collect()
+    }
+}
+
+impl Registry {
+    /// Applies the logs of a backup to these services, as a new node would, and compares the states with the hashes in the logs.
+    /// It calls neither `decide` nor effects. The state of one partition at a time is in memory. Blocks its thread.
+    ///
+    /// # Errors
+    /// The backup is damaged, or has none of these services.
+    pub async fn rehearse(&self, dir: &Path, progress: Progress<'_>) -> Result<Vec<RehearsalResult>, BackupError> {
+        let scratch = tempfile::tempdir()
+            .map_err(|error| BackupError::Refused(format!("cannot create a temporary directory: {error}")))?;
+        let backup = BackupReplay::open(&Env::real().disk, dir, scratch.path())?;
+        let mut results = Vec::new();
+        for (service, id) in backup.partitions() {
+            if let Some(host) = self.host(service) {
+                results.push(
+                    Rehearsal::new(host.service.clone(), id.partition()).run(&backup, (service, id), progress).await?,
+                );
+            }
+        }
+        if results.is_empty() {
+            let mut found: Vec<_> = backup.partitions().map(|(service, _)| service).collect();
+            found.dedup();
+            return Err(BackupError::Refused(format!(
+                "nothing to rehearse: the backup has the services {found:?}, and this program {:?}",
+                self.names()
+            )));
+        }
+        Ok(results)
+    }
+}
+
+/// Whether a service is in the configured list. An empty list contains all.
+fn is_enabled(services: &[String], name: &str) -> bool {
+    services.is_empty() || services.iter().any(|service| service == name)
+}
+
+fn staying_members<W: World>(log: &Log<W>) -> impl Iterator<Item = Member> {
+    log.members().into_iter().filter(|member| member.state == MemberState::Active)
+}
+
+/// Number of members that run a service. `None`: not all have announced their services yet.
+fn count_nodes<W: World>(log: &Log<W>, service: &str) -> Option<u32> {
+    staying_members(log).map(|member| Some(u32::from(member.services?.iter().any(|name| name == service)))).sum()
+}

@@ -1,0 +1,152 @@
+//! The lag of consumers. The leader of a partition reports its cursors, and what its service has read. Other consumers are
+//! reported by the node that runs them.
+use super::lock;
+use crate::engine::{calls::Services, projection::ConsumerOffset, registry::Registry};
+use corduroy_log::{Consistency, Log, Offset, Partition, PartitionId, Timestamp, world::Clock as _};
+use corduroy_proto::v1::ConsumerPosition;
+use futures::future::{BoxFuture, join_all};
+use std::{
+    cmp::Reverse,
+    collections::{HashMap, HashSet},
+    sync::{Arc, Mutex},
+    time::Duration,
+};
+use tokio::time::{Instant, timeout, timeout_at};
+
+/// Positions in one answer, at most. With the longest names they have 3.8 MB.
+const MAX_POSITIONS: usize = 7000;
+/// Time to ask where a source ends, and again to read the times of all oldest unread records. The rest is unknown.
+const TIME_LIMIT: Duration = Duration::from_millis(500);
+
+pub(crate) type ListConsumers = Arc<dyn Fn(Services) -> BoxFuture<'static, Vec<ConsumerOffset>> + Send + Sync>;
+
+#[derive(Default)]
+pub(crate) struct Consumers {
+    of_program: Mutex<Vec<ListConsumers>>,
+    /// The log times of the oldest unread records at the last question. So a consumer that has stopped costs one read.
+    times: Mutex<HashMap<(PartitionId, Offset), Timestamp>>,
+}
+
+/// A position, and the first record from there on that is kept.
+type Unread = (ConsumerPosition, (PartitionId, Offset));
+
+impl Consumers {
+    pub(crate) fn add(&self, list: ListConsumers) {
+        lock(&self.of_program).push(list);
+    }
+
+    async fn of_program(&self, services: &Services) -> impl Iterator<Item = ConsumerPosition> + use<> {
+        let lists: Vec<_> = lock(&self.of_program).iter().map(|list| list(services.clone())).collect();
+        let position = |ConsumerOffset { kind, name, topic, partition, offset }| ConsumerPosition {
+            kind: kind.into(),
+            name,
+            topic,
+            source: partition,
+            offset,
+            ..Default::default()
+        };
+        join_all(lists).await.concat().into_iter().map(position)
+    }
+
+    /// The positions that are furthest behind, and the number of the others.
+    pub(super) async fn positions(&self, log: &Log, services: &Services) -> (Vec<ConsumerPosition>, u64) {
+        let led: Vec<Partition> = log.partitions().into_iter().filter(|here| here.leader_term().is_some()).collect();
+        let mut running = of_services(log, &services.registry, &led);
+        running.extend(self.of_program(services).await);
+        let mut all = with_bounds(log, running).await;
+        let mut omitted = 0;
+        for partition in &led {
+            all.extend(of_cursors(partition).await);
+            if all.len() > MAX_POSITIONS {
+                all.sort_by_key(|(position, _)| (position.kind == "cursor", Reverse(position.lag)));
+                omitted += all.drain(MAX_POSITIONS..).count() as u64;
+            }
+        }
+        all.sort_by_key(|(position, _)| Reverse(position.lag));
+
+        let known = lock(&self.times).clone();
+        let mut times = HashMap::new();
+        let deadline = Instant::now() + TIME_LIMIT;
+        for (position, first) in all.iter_mut().filter(|(position, _)| position.lag > Some(0)) {
+            let mut time = times.get(first).or(known.get(first)).copied();
+            if time.is_none() && Instant::now() < deadline {
+                time = timeout_at(deadline, time_of(log, position, first.1)).await.ok().flatten();
+            }
+            times.extend(time.map(|time| (*first, time)));
+            position.lag_time = time.map(|time| log.env().clock.now().0.saturating_sub(time.0));
+        }
+        *lock(&self.times) = times;
+        (all.into_iter().map(|(position, _)| position).collect(), omitted)
+    }
+}
+
+/// Completes a position. `bounds`: the start and the end of what it reads, if they are known.
+fn unread(position: ConsumerPosition, source: PartitionId, bounds: Option<(Offset, Offset)>) -> Unread {
+    let first = bounds.map_or(0, |(start, _)| start).max(position.offset);
+    let lag = bounds.map(|(_, end)| end.saturating_sub(first));
+    let lag_time = lag.filter(|lag| *lag == 0);
+    (ConsumerPosition { lag, lag_time, missed: first - position.offset, ..position }, (source, first))
+}
+
+async fn of_cursors(partition: &Partition) -> Vec<Unread> {
+    let cursors = partition.cursors(Consistency::Stale).await.unwrap_or_default();
+    let info = partition.info();
+    let position = |(name, cursor): (String, corduroy_log::Cursor)| {
+        let topic = info.topic.clone();
+        let position = ConsumerPosition {
+            kind: "cursor".into(),
+            name,
+            topic,
+            source: info.partition,
+            offset: cursor.offset,
+            ..Default::default()
+        };
+        unread(position, info.id, Some((info.start, info.end)))
+    };
+    cursors.into_iter().map(position).collect()
+}
+
+fn of_services(log: &Log, registry: &Registry, led: &[Partition]) -> Vec<ConsumerPosition> {
+    let mut all = Vec::new();
+    for partition in led {
+        let info = partition.info();
+        for topic in registry.listens(&info.topic).iter().filter_map(|name| log.topic(name)) {
+            all.extend((0..topic.partitions.len() as u32).map(|source| ConsumerPosition {
+                kind: "service".into(),
+                name: info.topic.clone(),
+                partition: Some(info.partition),
+                topic: topic.name.clone(),
+                source,
+                offset: partition.source_offset(PartitionId::new(topic.id, source)),
+                ..ConsumerPosition::default()
+            }));
+        }
+    }
+    all
+}
+
+/// Completes positions in partitions that may be on other nodes. Asks once for each partition.
+async fn with_bounds(log: &Log, positions: Vec<ConsumerPosition>) -> Vec<Unread> {
+    let source_of = |position: &ConsumerPosition| (position.topic.clone(), position.source);
+    let ask = |(topic, number): (String, u32)| async move {
+        let id = PartitionId::new(log.topic(&topic)?.id, number);
+        let bounds = timeout(TIME_LIMIT, log.offsets(&topic, number, Consistency::Stale)).await;
+        Some(((topic, number), (id, bounds.ok().and_then(Result::ok))))
+    };
+    let sources: HashSet<_> = positions.iter().map(source_of).collect();
+    let known: HashMap<_, _> = join_all(sources.into_iter().map(ask)).await.into_iter().flatten().collect();
+    let complete = |position| known.get(&source_of(&position)).map(|(id, bounds)| unread(position, *id, *bounds));
+    positions.into_iter().filter_map(complete).collect()
+}
+
+/// The log time of a record of the partition that a consumer reads.
+async fn time_of(
+    log: &Log,
+    ConsumerPosition { topic, source, .. }: &ConsumerPosition,
+    offset: Offset,
+) -> Option<Timestamp> {
+    match log.partition(topic, *source) {
+        Ok(here) => Some(here.read(offset, 1, 1, Consistency::Stale).await.ok()?.records.first()?.time),
+        Err(_) => Some(log.subscribe(topic, *source, offset).ok()?.next_batches().await.ok()?.first()?.batch.time()),
+    }
+}

@@ -1,0 +1,141 @@
+//! What one node can tell an operator beside its status.
+//!
+//! - `consumers`: the lag of the cursors and services whose partitions it leads, and of the consumers that it runs.
+//! - `growth`: the growth of its topics, and when its disk will be full.
+//! - `history`: the elections that it has seen and the backups that it was told of, in a file.
+//!
+//! `crate::monitoring::status` merges the answers of all nodes.
+//!
+//! **Invariant**: nothing here needs a majority or writes to the log, because it is asked for when these fail.
+mod consumers;
+mod growth;
+mod history;
+
+use self::{consumers::Consumers, growth::Growth, history::History};
+use crate::{
+    engine::{calls::Services, registry::Registry},
+    groups,
+    telemetry::catalog::COMMAND_SECONDS,
+};
+use corduroy_log::{
+    LimitUsage, Log, Partition, PartitionId, RetentionDelay,
+    telemetry::{Latency, catalog::PEER_ROUND_TRIP_SECONDS},
+};
+use corduroy_proto::v1;
+use std::{
+    sync::{Mutex, MutexGuard, PoisonError},
+    time::Duration,
+};
+
+/// A table is reported from this share of its limit on. One consumer can use three quarters of the table of groups.
+const NEAR_LIMIT: f64 = 0.7;
+/// Tables that are reported, at most.
+const MAX_NEAR_LIMITS: usize = 100;
+
+/// What a node remembers between two questions.
+#[derive(Default)]
+pub(crate) struct Observations {
+    pub(crate) consumers: Consumers,
+    growth: Mutex<Growth>,
+    pub(crate) history: History,
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+fn micros(time: Duration) -> u64 {
+    u64::try_from(time.as_micros()).unwrap_or(u64::MAX)
+}
+
+impl Observations {
+    /// Remembers the sizes of the topics, if that is due.
+    pub(crate) fn sample_sizes(&self, log: &Log, uptime: Duration) {
+        lock(&self.growth).sample(uptime, || log.topic_sizes());
+    }
+
+    /// `elections_since`: in microseconds since 1970.
+    pub(crate) async fn diagnose(
+        &self,
+        log: &Log,
+        services: &Services,
+        uptime: Duration,
+        elections_since: u64,
+    ) -> v1::NodeDiagnostics {
+        let (consumers, omitted_consumers) = Box::pin(self.consumers.positions(log, services)).await;
+        let (elections, backups) = self.history.events(log, elections_since);
+        let retention = |topic: &str| log.topic(topic).map(|topic| (topic.retention, topic.partitions.len() as u64));
+        v1::NodeDiagnostics {
+            node: log.node(),
+            consumers,
+            omitted_consumers,
+            latencies: log.latencies().into_iter().map(stage_latency).collect(),
+            disk: lock(&self.growth).forecast(uptime, &log.topic_sizes(), &log.disk_space(), retention),
+            elections,
+            backups,
+            hold: log.is_held().then(|| hold(log, &services.registry)),
+            near_limits: near_limits(log, &services.registry),
+            detours: log.detours().into_iter().map(|(peer, through)| v1::Detour { peer, through }).collect(),
+            ..v1::NodeDiagnostics::default()
+        }
+    }
+}
+
+/// The tables that are nearly full, in the partitions that this node leads. The fullest first.
+fn near_limits(log: &Log, registry: &Registry) -> Vec<v1::NearLimit> {
+    let share = |used: u64, limit: u64| used as f64 / limit as f64;
+    let mut near = Vec::new();
+    for partition in log.partitions().iter().filter(|partition| partition.leader_term().is_some()) {
+        let info = partition.info();
+        let mut usage = partition.limit_usage();
+        if let Some(host) = registry.host(&info.topic) {
+            let used = host.most_keys(info.partition);
+            usage.push(LimitUsage { what: "idempotency keys of one caller", used, limit: registry.config.keep.quota });
+        }
+        if info.topic == groups::TOPIC {
+            usage.push(registry.group_mailbox.limit_usage());
+        }
+
+        for LimitUsage { what, used, limit } in usage {
+            if limit > 0 && share(used, limit) >= NEAR_LIMIT {
+                near.push(v1::NearLimit { partition: partition.name(), what: what.into(), used, limit });
+            }
+        }
+    }
+
+    near.sort_by(|a, b| share(b.used, b.limit).total_cmp(&share(a.used, a.limit)));
+    near.truncate(MAX_NEAR_LIMITS);
+    near
+}
+
+/// What waits for the end of the hold, in the partitions that this node leads.
+fn hold(log: &Log, registry: &Registry) -> v1::Hold {
+    let mut work = Vec::new();
+    for host in registry.enabled_services().filter_map(|name| registry.host(name)) {
+        let due = host.due_work().into_iter();
+        work.extend(due.map(|due| v1::HeldWork {
+            service: host.name().into(),
+            effects: due.effects,
+            timers: due.timers,
+        }));
+    }
+
+    let trim = |partition: &Partition| match partition.retention_delay()? {
+        RetentionDelay::Held(records) => Some(v1::HeldTrim { topic: partition.info().topic, records }),
+        _ => None,
+    };
+    let is_reported =
+        |partition: &&Partition| partition.leader_term().is_some() && partition.id() != PartitionId::CLUSTER;
+    let trims = log.partitions().iter().filter(is_reported).filter_map(trim).collect();
+
+    v1::Hold { since: log.restore_times().last().map_or(0, |time| time.0), work, trims }
+}
+
+fn stage_latency(Latency { metric, label, count, p50, p99, current }: Latency) -> v1::StageLatency {
+    let (stage, subject) = match metric {
+        _ if metric == PEER_ROUND_TRIP_SECONDS.name => ("round-trip".to_owned(), label),
+        _ if metric == COMMAND_SECONDS.name => ("command".to_owned(), label),
+        _ => (label, String::new()),
+    };
+    v1::StageLatency { stage, subject, count, p50: micros(p50), p99: micros(p99), current: micros(current) }
+}

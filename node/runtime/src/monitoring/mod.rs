@@ -1,0 +1,30 @@
+//! Answers the questions of operators: is the cluster healthy, what has failed, who lags, and why did a request end as it did?
+//!
+//! Each module uses only those that are declared before it. A test checks that.
+
+// The errors of all nodes, in the topic `alerts`.
+pub(crate) mod alerts;
+
+// What one node knows of consumers, growth, elections and backups.
+pub(crate) mod diagnostics;
+
+// The report and the warnings of `status`, for the whole cluster.
+pub mod status;
+
+// The steps of a request in all services, for `why`.
+pub(crate) mod story;
+
+// All of these for one running node.
+pub(crate) mod monitor;
+
+// The checks of `/readyz`.
+mod readiness;
+
+// The text of `/metrics`.
+pub(crate) mod scrape;
+
+// The task that finds errors, and publishes them as alerts.
+pub(crate) mod watch_errors;
+
+// The task that keeps the history of sizes, elections and backups.
+pub(crate) mod watch_history;

@@ -1,0 +1,65 @@
+//! Whether a node should get traffic: the checks behind `/readyz`, the gRPC health service and the metric
+//! `corduroy_ready`.
+//!
+//! Checks of the log itself (leaders, disk, clock, views) are in `Log::readiness`.
+use crate::monitoring::monitor::Monitor;
+use corduroy_log::{Log, Partition, PartitionInfo, Readiness, Role};
+use std::{collections::BTreeSet, sync::atomic::Ordering, time::SystemTime};
+
+impl Monitor {
+    /// The readiness checks of this node. It should get traffic only if all of them pass.
+    pub(crate) fn checks(&self) -> Vec<Readiness> {
+        let check = |name: &str, ok: bool, detail: &str| Readiness { name: name.into(), ok, detail: detail.into() };
+        let Some(log) = self.life.opened() else {
+            return vec![check("recovery", false, "recovering the log")];
+        };
+        let mut checks = vec![check("recovery", true, "done")];
+        if self.life.is_leaving() {
+            checks.push(check("running", false, "shutting down"));
+        }
+        if log.is_held() {
+            checks.push(check(
+                "hold",
+                true,
+                "the cluster was restored: reads work, and commands are refused until `cluster resume`",
+            ));
+        }
+        if let Some(security) = &self.guard.keys {
+            // The node continues with the key that it has.
+            let (Ok(detail) | Err(detail)) = security.status(SystemTime::now());
+            checks.push(check("cluster key", true, &detail));
+        }
+        checks.extend(log.readiness());
+        checks.extend(self.registry().check_waiting_services(log));
+        for name in self.registry().enabled_services() {
+            // The service answers commands meanwhile, and a source may be created later, or never.
+            for source in self.registry().listens(name).iter().filter(|source| log.topic(source).is_none()) {
+                let detail = format!("waiting: there is no topic named {source:?}");
+                checks.push(check(&format!("{name} reads {source}"), true, &detail));
+            }
+        }
+        let loops = self.registry().loops().into_iter();
+        checks.extend(
+            loops.filter_map(|status| Some(Readiness { name: status.name, ok: status.ok?, detail: status.detail })),
+        );
+        if checks.iter().all(|check| check.ok) {
+            self.was_ready.store(true, Ordering::Relaxed);
+        } else if self.was_ready.load(Ordering::Relaxed) {
+            excuse_new_partitions(log, &mut checks);
+        }
+        checks
+    }
+
+    pub(crate) fn is_ready(&self) -> bool {
+        self.checks().iter().all(|check| check.ok)
+    }
+}
+
+/// Lets the checks of partitions pass that are in their first election. A new topic would take all nodes out of a load
+/// balancer at once.
+fn excuse_new_partitions(log: &Log, checks: &mut [Readiness]) {
+    let is_new = |info: PartitionInfo| info.term <= 1 && info.end == 0 && info.role != Role::Halted;
+    let new: BTreeSet<String> =
+        log.partitions().iter().filter(|here| is_new(here.info())).map(Partition::name).collect();
+    checks.iter_mut().filter(|check| new.contains(&check.name)).for_each(|check| check.ok = true);
+}

@@ -1,0 +1,90 @@
+//! All metrics of a node, as Prometheus reads them: those that it has recorded, and its current state.
+use crate::{
+    engine::registry::Registry,
+    monitoring::{
+        monitor::Monitor,
+        status::{Consumer, ConsumerLag},
+    },
+    telemetry::{Gauge, catalog::*, recorder_of},
+};
+use corduroy_log::{Log, Member, MemberState, telemetry::Recorder};
+use corduroy_proto::v1::{BackupState, NodeDiagnostics};
+
+/// Consumers with series of their own, at most. Clients choose the names of cursors.
+const MAX_CONSUMERS: usize = 500;
+
+/// The metrics in the Prometheus text format, with these gauges of the program.
+pub(crate) async fn render(monitor: &Monitor, of_program: Vec<Gauge>) -> String {
+    // A recorder for this scrape alone, so that what is gone, such as a deleted topic, is not reported.
+    let current = recorder_of(monitor.life.node());
+    let to = Recorder::new(current.clone());
+    to.describe(ALL);
+    to.gauge(&READY, &[]).set(f64::from(monitor.is_ready()));
+    to.gauge(&UPTIME, &[]).set(monitor.life.uptime());
+    if let Some(log) = monitor.life.opened() {
+        log.report_gauges(&to);
+        to.gauge(&MISSING_REPLICAS, &[]).set(missing_replicas(log) + monitor.registry().unplaced_replicas(log));
+        let diagnostics = monitor.observations.diagnose(log, &monitor.services, monitor.life.uptime(), u64::MAX).await;
+        report_diagnostics(diagnostics, &to);
+    }
+    report_services(monitor.registry(), &to);
+    metrics::with_local_recorder(&*current, || {
+        #[cfg(target_os = "linux")]
+        {
+            let process = metrics_process::Collector::default();
+            process.describe();
+            process.collect();
+        }
+        for Gauge { name, help, labels, value } in of_program {
+            metrics::describe_gauge!(name, help);
+            metrics::gauge!(name, &labels).set(value);
+        }
+    });
+    monitor.metrics.render() + &current.handle().render()
+}
+
+fn report_diagnostics(NodeDiagnostics { consumers, disk, backups, detours, .. }: NodeDiagnostics, to: &Recorder) {
+    for detour in detours {
+        to.gauge(&BROKEN_LINK, &[&detour.peer.to_string()]).set(1.0);
+    }
+
+    let consumers: Vec<ConsumerLag> = consumers.into_iter().map(ConsumerLag::from).collect();
+    for consumer in Consumer::all(&consumers).into_iter().take(MAX_CONSUMERS) {
+        let labels = [consumer.kind, consumer.name, consumer.topic];
+        to.gauge(&CONSUMER_MISSED_RECORDS, &labels).set(consumer.missed as f64);
+        consumer.lag.inspect(|lag| to.gauge(&CONSUMER_LAG_RECORDS, &labels).set(*lag as f64));
+        consumer.lag_seconds.inspect(|lag| to.gauge(&CONSUMER_LAG_SECONDS, &labels).set(*lag));
+    }
+    if let Some(seconds) = disk.and_then(|disk| disk.seconds_left) {
+        to.gauge(&DISK_FULL_SECONDS, &[]).set(seconds as f64);
+    }
+    let last = backups.into_iter().rfind(|run| run.state() == BackupState::Complete).unwrap_or_default();
+    to.gauge(&LAST_BACKUP_TIME, &[]).set(last.began as f64 / 1e6);
+    to.gauge(&LAST_BACKUP_BYTES, &[]).set(last.bytes as f64);
+}
+
+/// Only the partitions that this node leads are reported, so the sum over all nodes is that of the cluster.
+fn report_services(registry: &Registry, to: &Recorder) {
+    for status in registry.loops() {
+        to.counter(&LOOP_FAILURES, &[&status.name]).absolute(status.failures);
+        status.ok.inspect(|is_running| to.gauge(&LOOP_RUNNING, &[&status.name]).set(f64::from(*is_running)));
+    }
+    for backlog in registry.backlogs() {
+        let labels = [backlog.service, &backlog.partition.to_string()];
+        to.gauge(&DEAD_LETTERS, &labels).set(backlog.dead_letters as f64);
+        to.gauge(&OLDEST_DEAD_LETTER, &labels).set(backlog.oldest_dead_letter);
+        to.gauge(&OLDEST_TIMER, &labels).set(backlog.oldest_due_timer);
+        to.gauge(&OLDEST_DEFERRED_REPLY, &labels).set(backlog.oldest_deferred_reply);
+    }
+}
+
+/// Number of replicas in the cluster on nodes that this node does not reach, or that were replaced.
+fn missing_replicas(log: &Log) -> u32 {
+    let unreachable = log.disconnected_peers();
+    let is_missing = |member: &&Member| {
+        let is_replaced = matches!(member.state, MemberState::Replaced { .. });
+        is_replaced || unreachable.iter().any(|(node, _)| *node == member.address.id)
+    };
+    // Each member has a replica of `_cluster/0`, too.
+    log.members().iter().filter(is_missing).map(|member| member.partitions + 1).sum()
+}

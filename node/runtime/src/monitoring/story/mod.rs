@@ -1,0 +1,290 @@
+//! The story of a request: its steps in all services, found by their causes in the log.
+//!
+//! ```text
+//!   search all partitions ─▶ steps with the key ─┬─ backward: the step that made the event, timer or dead letter of each
+//!                                                └─ forward:  the steps that these events, timers and dead letters caused
+//! ```
+//!
+//! - `steps` reads the steps of one partition from any of its replicas, and finds a batch by binary search.
+//!
+//! Only the search reads all of the log. Steps that name an event (`Decide::follows_from`) need a second one, from the time of the story on.
+//! Nothing is indexed, sampled or stored for a story, so every past request has one.
+mod steps;
+
+pub(crate) use self::steps::Step;
+
+use self::steps::Steps;
+use crate::{
+    engine::calls::{Services, hash_of_key, id_of_key},
+    service::Ticket,
+    telemetry::trace::TraceContext,
+};
+use corduroy_log::{Consistency, LogError, world::World};
+use corduroy_proto::runtime as pb;
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+use uuid::Uuid;
+
+/// Steps with the key that are followed, at most. They are the latest.
+const MAX_MATCHES: usize = 100;
+/// Steps of a story, at most.
+const MAX_STEPS: usize = 2000;
+/// How far the log time of a partition may be behind that of an event which its steps name, in microseconds.
+const MAX_SKEW: u64 = 60_000_000;
+
+/// What to look for.
+pub(crate) struct Question {
+    /// The key of an aggregate, an idempotency key, or a trace id.
+    pub(crate) key: String,
+    /// The only service in which the key is searched.
+    pub(crate) service: Option<String>,
+    /// Log time from which on it is searched, in microseconds.
+    pub(crate) since: u64,
+    /// The services whose steps may be shown.
+    pub(crate) services: Vec<String>,
+    pub(crate) consistency: Consistency,
+}
+
+/// The steps that belong to a key.
+#[derive(Default)]
+pub(crate) struct Story {
+    /// Each after its cause, with the number of its ancestors.
+    pub(crate) steps: Vec<(usize, Step)>,
+    /// Number of earlier steps with the key, which are left out.
+    pub(crate) earlier: u64,
+    /// There are more causes or effects than fit.
+    pub(crate) is_cut: bool,
+    /// Why steps may be missing, by partition.
+    pub(crate) gaps: BTreeMap<String, String>,
+}
+
+/// A partition, the index of a batch, and the number of a step in it.
+type StepId = (usize, u64, u32);
+
+struct Search<'a, W: World> {
+    partitions: Vec<Steps<'a, W>>,
+    /// Each step with its cause, if that is a step, too.
+    found: BTreeMap<StepId, (Step, Option<StepId>)>,
+    /// The partitions in which the search has seen that no step names an event.
+    names_no_events: BTreeSet<usize>,
+    story: Story,
+}
+
+/// Finds the story of a key. A partition that cannot be read is a gap in it.
+pub(crate) async fn find<W: World>(services: &Services<W>, question: &Question) -> Story {
+    let mut search = Search {
+        partitions: Vec::new(),
+        found: BTreeMap::new(),
+        names_no_events: BTreeSet::new(),
+        story: Story::default(),
+    };
+    for service in &question.services {
+        for number in 0..services.partitions(service).unwrap_or(0) {
+            match Steps::open(services, service, number, question.consistency).await {
+                Ok(steps) => search.partitions.push(steps),
+                Err(error) => _ = search.story.gaps.insert(format!("{service}/{number}"), error.to_string()),
+            }
+        }
+    }
+    let matches = search.find_matches(question).await;
+    // The latest first, in case that not all fit.
+    for id in matches.iter().rev() {
+        search.follow_backward(*id).await;
+    }
+    let followed = search.follow_forward(matches).await;
+    search.add_steps_that_name(followed).await;
+    search.into_story()
+}
+
+impl<W: World> Search<'_, W> {
+    /// The value, or else nothing and a gap in the story.
+    fn or_gap<T: Default>(&mut self, partition: usize, result: Result<T, LogError>) -> T {
+        result.unwrap_or_else(|error| {
+            self.story.gaps.insert(self.partitions[partition].name(), error.to_string());
+            T::default()
+        })
+    }
+
+    /// Adds a step. Returns its id, and whether it is new.
+    fn add(&mut self, partition: usize, step: Step) -> (StepId, bool) {
+        let id = (partition, step.index, step.number);
+        let is_new = !self.found.contains_key(&id);
+        self.found.entry(id).or_insert((step, None));
+        (id, is_new)
+    }
+
+    fn has_room(&mut self) -> bool {
+        self.story.is_cut |= self.found.len() >= MAX_STEPS;
+        !self.story.is_cut
+    }
+
+    /// The latest steps with the key, oldest first.
+    async fn find_matches(&mut self, question: &Question) -> Vec<StepId> {
+        let mut latest = BTreeMap::new();
+        let mut count = 0;
+        for partition in 0..self.partitions.len() {
+            let steps = &mut self.partitions[partition];
+            if question.service.as_ref().is_some_and(|service| service != steps.service) {
+                continue;
+            }
+            let mut matcher = Matcher::new(&question.key, steps.service);
+            let mut names_events = false;
+            let mut take = |step: Step| {
+                names_events |= step.content.follows_from.is_some();
+                if matcher.matches(&step) {
+                    count += 1;
+                    latest.insert((step.time, partition, step.index, step.number), step);
+                    if latest.len() > MAX_MATCHES {
+                        latest.pop_first();
+                    }
+                }
+            };
+            let result = steps.all_since(question.since, &mut take).await;
+            self.or_gap(partition, result);
+            if !names_events {
+                self.names_no_events.insert(partition);
+            }
+        }
+        self.story.earlier = count - latest.len() as u64;
+        latest.into_iter().map(|((_, partition, ..), step)| self.add(partition, step).0).collect()
+    }
+
+    async fn follow_backward(&mut self, mut id: StepId) {
+        while self.has_room() {
+            let step = &self.found[&id].0;
+            let (partition, cause) = match (step.source(), step.consumes()) {
+                (Some(source), _) => {
+                    let is_source =
+                        |steps: &Steps<'_, W>| (steps.service, steps.partition) == (&source.topic, source.partition);
+                    // Otherwise it is a plain topic, or may not be read.
+                    let Some(partition) = self.partitions.iter().position(is_source) else { return };
+                    (partition, self.partitions[partition].emitter_of(source.offset, source.time).await)
+                }
+                (_, Some(link)) => (id.0, self.partitions[id.0].producer_of(link).await),
+                _ => return,
+            };
+            let Some(cause) = self.or_gap(partition, cause) else { return };
+            let (parent, is_new) = self.add(partition, cause);
+            self.found.entry(id).and_modify(|(_, cause)| _ = cause.get_or_insert(parent));
+            if !is_new {
+                return;
+            }
+            id = parent;
+        }
+    }
+
+    /// Returns the matches and all steps that they have led to.
+    async fn follow_forward(&mut self, matches: Vec<StepId>) -> BTreeSet<StepId> {
+        let mut seen: BTreeSet<StepId> = matches.iter().copied().collect();
+        let mut open = matches;
+        while let Some(id) = open.pop().filter(|_| self.has_room()) {
+            let step = self.found[&id].0.clone();
+            let result = self.partitions[id.0].consumers_of(&step).await;
+            let mut effects: Vec<(usize, Step)> =
+                self.or_gap(id.0, result).into_iter().map(|effect| (id.0, effect)).collect();
+            for partition in 0..self.partitions.len() {
+                let result = self.partitions[partition].readers_of(&step).await;
+                effects.extend(self.or_gap(partition, result).into_iter().map(|effect| (partition, effect)));
+            }
+            for (partition, effect) in effects {
+                let (child, _) = self.add(partition, effect);
+                // A dead letter that has failed again keeps its id. Only this direction tells the attempts apart.
+                self.found.entry(child).and_modify(|(_, cause)| *cause = Some(id));
+                if seen.insert(child) {
+                    open.push(child);
+                }
+            }
+        }
+        seen
+    }
+
+    /// Adds the steps that name an event of these steps. What they cause in turn is about other events, or names its event, too.
+    async fn add_steps_that_name(&mut self, causes: BTreeSet<StepId>) {
+        let mut emitters = HashMap::new();
+        for (id, step) in causes.iter().map(|id| (*id, &self.found[id].0)) {
+            let topic = self.partitions[id.0].service;
+            emitters.extend(step.events.iter().map(|event| ((topic, step.partition, event.offset), id)));
+        }
+        let Some(began) = emitters.values().map(|id| self.found[id].0.time).min() else { return };
+        for partition in 0..self.partitions.len() {
+            if self.names_no_events.contains(&partition) {
+                continue;
+            }
+            let mut effects = Vec::new();
+            let mut take = |step: Step| {
+                let named = step.content.follows_from.as_ref().filter(|_| effects.len() < MAX_STEPS);
+                let cause =
+                    named.and_then(|event| emitters.get(&(&*event.topic, event.partition, event.offset)).copied());
+                effects.extend(cause.map(|cause| (step, cause)));
+            };
+            let result = self.partitions[partition].all_since(began.saturating_sub(MAX_SKEW), &mut take).await;
+            self.or_gap(partition, result);
+            for (step, cause) in effects {
+                if self.has_room() {
+                    self.found.entry((partition, step.index, step.number)).or_insert((step, Some(cause)));
+                }
+            }
+        }
+    }
+
+    /// Puts each step after its cause, and those with the same cause in the order of their times.
+    fn into_story(mut self) -> Story {
+        let mut children = BTreeMap::<Option<StepId>, Vec<(u64, StepId)>>::new();
+        for (id, (step, cause)) in &self.found {
+            children.entry(*cause).or_default().push((step.time, *id));
+        }
+        let mut children_of = |id, depth: usize| {
+            let mut ids = children.remove(&id).unwrap_or_default();
+            ids.sort_unstable();
+            ids.into_iter().rev().map(move |(_, id)| (depth, id))
+        };
+        let mut stack: Vec<(usize, StepId)> = children_of(None, 0).collect();
+        while let Some((depth, id)) = stack.pop() {
+            self.story.steps.extend(self.found.remove(&id).map(|(step, _)| (depth, step)));
+            stack.extend(children_of(Some(id), depth + 1));
+        }
+        self.story
+    }
+}
+
+/// Recognizes the steps of a key in one service.
+struct Matcher<'a> {
+    key: &'a str,
+    service: &'a str,
+    /// The key as a UUID, which is the id of a command or of a trace.
+    id: Option<Uuid>,
+    /// Its hash as the idempotency key of a request.
+    request: u64,
+    /// The id of a command with this idempotency key that was sent without a request, by its principal.
+    commands: HashMap<String, Ticket>,
+}
+
+impl<'a> Matcher<'a> {
+    fn new(key: &'a str, service: &'a str) -> Self {
+        let of_header = TraceContext::parse(key.as_bytes()).map(|context| Uuid::from_u128(context.trace_id));
+        Matcher {
+            key,
+            service,
+            id: Uuid::try_parse(key).ok().or(of_header),
+            request: hash_of_key(key),
+            commands: HashMap::new(),
+        }
+    }
+
+    fn matches(&mut self, step: &Step) -> bool {
+        step.keys().any(|key| key == self.key.as_bytes())
+            || self.id.is_some_and(|id| step.trace().is_some_and(|trace| trace.trace_id == id.as_u128()))
+            || step.command().is_some_and(|command| self.is_command(command))
+    }
+
+    fn is_command(&mut self, command: &pb::CommandCause) -> bool {
+        if !self.commands.contains_key(&command.principal) {
+            self.commands.insert(command.principal.clone(), id_of_key(&command.principal, self.service, self.key));
+        }
+        command.request == self.request
+            || self.commands[&command.principal].0 == command.id[..]
+            || self.id.is_some_and(|id| *id.as_bytes() == command.id[..])
+    }
+}
+
+#[cfg(all(test, feature = "testing"))]
+mod tests;

@@ -1,0 +1,420 @@
+//! The sender of a request, and its rules.
+use super::{AccessLease, CLUSTER_KEY, MAP_DELAY, NotSignedIn, Right, Rules};
+use crate::{program, security::keys::Security};
+use corduroy_log::{
+    AccessGrant, Log, ProducerId, Timestamp, check_name,
+    world::{Clock as _, World},
+};
+use corduroy_tls::Token;
+use std::{sync::Arc, time::Duration};
+
+/// How often a running stream checks whether a token, a session, a cluster key or the lease has expired.
+const EXPIRY_CHECK: Duration = Duration::from_millis(500);
+
+/// The sender of a request: a name and its rules.
+#[derive(Clone, Debug)]
+pub struct Principal {
+    name: String,
+    rules: Rules,
+    source: Source,
+    /// When its grant was created. 0: it has none.
+    created: Timestamp,
+    /// When its session ends. `None`: it signed in with a token.
+    session_end: Option<Timestamp>,
+}
+
+/// Where the rules of a principal come from. They can change while a stream runs.
+#[derive(Clone, Debug)]
+enum Source {
+    /// They never change.
+    Fixed,
+    /// The grant whose token has this hash, and the lease of the node that has authenticated it.
+    Grant([u8; 32], Option<Arc<AccessLease>>),
+    /// A token of the cluster key, which is valid until a rotation is finished.
+    ClusterKey(Arc<Security>, Token),
+}
+
+/// A principal lacks a right. The text names its rules and the command that changes them.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{text}")]
+pub struct AccessDenied {
+    text: String,
+    /// The rule that it lacks. `None`: this node cannot tell whether it still has it. Another one may.
+    pub(crate) rule: Option<String>,
+    /// Its credentials are no longer valid, so no rule would help.
+    pub(crate) is_revoked: bool,
+}
+
+/// Checks the name of a new principal.
+///
+/// # Errors
+/// A text for people that says which names are valid.
+pub(crate) fn check_new_name(name: &str) -> Result<(), String> {
+    if name == CLUSTER_KEY {
+        return Err(format!("the name {name:?} is reserved: choose another one"));
+    }
+    let short = &name[..name.floor_char_boundary(63)];
+    check_name(name).map_err(|_| {
+        format!(
+            "invalid name {short:?}: expected up to 63 of a-z, 0-9, '.', '_' and '-', beginning with a letter or a \
+             digit"
+        )
+    })
+}
+
+impl Principal {
+    /// The sender of a request to a node with `--insecure-dev`, or to a public route. It may do everything, and has no
+    /// name.
+    pub fn anyone() -> Self {
+        Principal {
+            name: String::new(),
+            rules: Rules::all(),
+            source: Source::Fixed,
+            created: Timestamp(0),
+            session_end: None,
+        }
+    }
+
+    /// The holder of the cluster key: may do everything.
+    pub fn cluster_key() -> Self {
+        Principal { name: CLUSTER_KEY.into(), ..Principal::anyone() }
+    }
+
+    /// The same, for as long as this token of the cluster key is valid.
+    pub(crate) fn of_cluster_key(security: Arc<Security>, token: Token) -> Self {
+        Principal { source: Source::ClusterKey(security, token), ..Principal::cluster_key() }
+    }
+
+    /// The principal of a grant. `None`: the grant has expired.
+    pub fn of_grant(grant: &AccessGrant, now: Timestamp) -> Option<Self> {
+        let is_valid = grant.expires.is_none_or(|expires| now < expires);
+        is_valid.then(|| Principal {
+            name: grant.name.clone(),
+            rules: Rules::stored(&grant.rules),
+            source: Source::Grant(grant.token_hash, None),
+            created: grant.created,
+            session_end: None,
+        })
+    }
+
+    /// The same, until its session ends.
+    pub(crate) fn until(self, session_end: Timestamp) -> Self {
+        Principal { session_end: Some(session_end), ..self }
+    }
+
+    /// The same, while this node can confirm its grant.
+    pub(crate) fn under(mut self, lease: &Arc<AccessLease>) -> Self {
+        if let Source::Grant(_, own) = &mut self.source {
+            *own = Some(lease.clone());
+        }
+        self
+    }
+
+    /// Refuses to go on with a stream if this node may have missed a change of the grant.
+    pub(crate) fn check_lease(&self) -> Result<(), AccessDenied> {
+        match &self.source {
+            Source::Grant(_, Some(lease)) if !lease.is_valid() => {
+                Err(AccessDenied { text: NotSignedIn::Unavailable.to_string(), rule: None, is_revoked: false })
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Tells it from an earlier holder of its name.
+    pub(crate) fn created(&self) -> Timestamp {
+        self.created
+    }
+
+    /// Whether a renewal has replaced its token.
+    pub(crate) fn is_replaced<W: World>(&self, log: &Log<W>) -> bool {
+        let Source::Grant(token, _) = &self.source else { return false };
+        log.access_grant(&self.name).is_none_or(|grant| grant.token_hash != *token)
+    }
+
+    /// Whether its rules come from a grant.
+    pub(crate) fn has_grant(&self) -> bool {
+        matches!(self.source, Source::Grant(..))
+    }
+
+    /// The principal with this name, as this node knows it. `None`: it has no grant, or an expired one.
+    pub fn named<W: World>(log: &Log<W>, name: &str) -> Option<Self> {
+        if name == CLUSTER_KEY {
+            return Some(Principal::cluster_key());
+        }
+        Principal::of_grant(&log.access_grant(name)?, log.env().clock.now())
+    }
+
+    /// Its name. Empty: that of [`Principal::anyone`].
+    pub fn name(&self) -> &str {
+        &self.name
+    }
+
+    /// Whether it is a person who has signed in to the console.
+    pub(crate) fn has_session(&self) -> bool {
+        self.session_end.is_some()
+    }
+
+    /// The id of a producer that it has given this name. Other principals get another id for the same name, and so did an
+    /// earlier holder of its name. All its ids begin with the same four bytes, by which a partition limits its share of the producers.
+    pub fn producer_id(&self, name: &[u8]) -> ProducerId {
+        let mut hasher = blake3::Hasher::new();
+        hasher.update(&self.created.0.to_le_bytes()).update(self.name.as_bytes()).update(b"/").update(name);
+
+        let mut id = [0; 16];
+        hasher.finalize_xof().fill(&mut id);
+        id[..4].copy_from_slice(&blake3::hash(self.name.as_bytes()).as_bytes()[..4]);
+        ProducerId(id)
+    }
+
+    /// Whether it has a right.
+    pub fn may(&self, right: Right<'_>) -> bool {
+        right == Right::Cursor(&self.name) || self.rules.allow(right)
+    }
+
+    /// Refuses a request that needs a right which the principal does not have.
+    ///
+    /// # Errors
+    /// [`AccessDenied`] with a text for people.
+    pub fn require(&self, right: Right<'_>) -> Result<(), AccessDenied> {
+        if self.may(right) {
+            return Ok(());
+        }
+        let name = &self.name;
+        let rules = &self.rules;
+        let right = right.shortened();
+        let text = if *rules == Rules::default() {
+            format!("{name} may not {right}: its access was revoked or has expired")
+        } else if let Right::Cursor(_) = right {
+            format!(
+                "{name} may not {right}: name the cursor or group {name} or {name}/PURPOSE, or ask an administrator for \
+                 `{} access allow {name} {}`",
+                program::name(),
+                right.rule()
+            )
+        } else {
+            format!(
+                "{name} may not {right}; it may: {rules}. An administrator changes that with \
+                 `{} access allow {name} {}`",
+                program::name(),
+                right.rule()
+            )
+        };
+        Err(AccessDenied { text, rule: Some(right.rule()), is_revoked: self.has_no_rights() })
+    }
+
+    /// As [`Principal::require`], for what both readers and writers of a topic may ask.
+    pub(crate) fn require_read_or_write(&self, topic: &str) -> Result<(), AccessDenied> {
+        let Err(write) = self.require(Right::Write(topic)) else { return Ok(()) };
+        self.require(Right::Read(topic)).map_err(|read| match &write.rule {
+            Some(rule) if write.rule != read.rule && !read.is_revoked => {
+                AccessDenied { text: format!("{read}. Appends need `{rule}` instead"), ..read }
+            }
+            _ => read,
+        })
+    }
+
+    /// Updates its rules to those that it has now. If its token was revoked, or its token or session has expired, it has
+    /// none.
+    pub fn renew<W: World>(&mut self, log: &Log<W>) {
+        let has_ended = self.session_end.is_some_and(|end| log.env().clock.now() >= end);
+        let grant = match &self.source {
+            _ if has_ended => None,
+            Source::Fixed => return,
+            Source::ClusterKey(security, token) if security.key().is_root_token(token) => return,
+            Source::ClusterKey(..) => None,
+            Source::Grant(..) if self.session_end.is_some() && self.is_replaced(log) => None,
+            Source::Grant(token, _) => log.access_grant_of_token(token),
+        };
+        let current = grant.and_then(|grant| Principal::of_grant(&grant, log.env().clock.now()));
+        self.rules = current.map(|principal| principal.rules).unwrap_or_default();
+    }
+
+    /// Whether it has no rights at all, as after a revocation.
+    pub(crate) fn has_no_rights(&self) -> bool {
+        self.rules == Rules::default()
+    }
+
+    /// Whether it certainly has the same rules as when it was authenticated.
+    pub(crate) fn is_unchanged(&self, log: &Log) -> bool {
+        let mut current = self.clone();
+        current.renew(log);
+        current.rules == self.rules && self.check_lease().is_ok()
+    }
+
+    /// Resolves when the principal does not have a right any more, or this node cannot confirm it. Streams end then.
+    pub async fn access_lost<W: World>(&self, log: &Log<W>, right: Right<'_>) -> AccessDenied {
+        let mut principal = self.clone();
+        loop {
+            // Created before the check, so that it sees every later change.
+            let changed = log.access_changed();
+            principal.renew(log);
+            if let Err(denied) = principal.require(right).and(principal.check_lease()) {
+                return denied;
+            }
+            let _ = W::timeout(EXPIRY_CHECK, changed).await;
+        }
+    }
+
+    /// Checks at the leader of a partition whether the principal with this name has a right. The node that received the
+    /// request has checked it already, so this node waits for its own cluster map before it refuses.
+    pub(crate) async fn require_again<W: World>(
+        log: &Log<W>,
+        name: &str,
+        right: Right<'_>,
+    ) -> Result<(), AccessDenied> {
+        let unknown = || Principal { name: name.into(), rules: Rules::default(), ..Principal::anyone() };
+        let check = || Principal::named(log, name).unwrap_or_else(unknown).require(right);
+        let allowed = async {
+            loop {
+                let changed = log.access_changed();
+                if check().is_ok() {
+                    return;
+                }
+                changed.await;
+            }
+        };
+        W::timeout(MAP_DELAY, allowed).await.or_else(|_| check())
+    }
+}
+
+#[cfg(test)]
+impl Principal {
+    /// A principal with the name `ada` and these rules.
+    pub(crate) fn for_tests(rules: &[&str]) -> Self {
+        let rules: Vec<String> = rules.iter().map(|rule| String::from(*rule)).collect();
+        Principal { name: "ada".into(), rules: Rules::stored(&rules), ..Principal::anyone() }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::security::keys::tests::security;
+    use corduroy_log::testing::{Sim, SimCluster, SimWorld};
+    use corduroy_tls::ClusterKey;
+    use std::time::SystemTime;
+
+    fn grant(name: &str, rules: &[&str], expires: Option<Timestamp>) -> AccessGrant {
+        let rules = rules.iter().map(|rule| String::from(*rule)).collect();
+        AccessGrant { name: name.into(), token_hash: [1; 32], rules, expires, ..Default::default() }
+    }
+
+    #[test]
+    fn refusal_names_the_rules_and_the_command_that_changes_them() {
+        let billing = grant("billing", &["read:orders", "write:receipts"], None);
+        let billing = Principal::of_grant(&billing, Timestamp(0)).expect("it does not expire");
+        assert_eq!(billing.require(Right::Read("orders")), Ok(()));
+        let refusal = |right: Right<'_>| billing.require(right).expect_err("it has no such rule").to_string();
+        assert_eq!(
+            refusal(Right::Write("orders")),
+            "billing may not write orders; it may: read orders, write receipts. An administrator changes that with \
+             `corduroy access allow billing write:orders`"
+        );
+        let audit = refusal(Right::Read("_audit"));
+        assert!(
+            audit.starts_with("billing may not read _audit; ") && audit.ends_with("allow billing admin`"),
+            "{audit}"
+        );
+        assert!(refusal(Right::Write(&"x".repeat(1 << 20))).len() < 800, "the name is not cut");
+        assert_eq!(["orders", "receipts"].map(|topic| billing.require_read_or_write(topic)), [Ok(()), Ok(())]);
+        let neither = billing.require_read_or_write("clicks").expect_err("it has no such rule").to_string();
+        assert!(neither.ends_with("read:clicks`. Appends need `write:clicks` instead"), "{neither}");
+    }
+
+    #[test]
+    fn producer_keeps_its_id_after_a_renewal_but_not_under_a_new_holder() {
+        let id_under = |grant| Principal::of_grant(&grant, Timestamp(0)).expect("it does not expire").producer_id(b"w");
+        let first = grant("ada", &[], None);
+        let renewed = AccessGrant { token_hash: [2; 32], ..first.clone() };
+        let created_again = AccessGrant { created: Timestamp(7), ..first.clone() };
+
+        assert_eq!(id_under(first.clone()), id_under(renewed));
+        assert_ne!(id_under(first), id_under(created_again));
+    }
+
+    #[test]
+    fn expired_grant_has_no_principal() {
+        let grant = grant("ada", &["admin"], Some(Timestamp(7)));
+        assert!(Principal::of_grant(&grant, Timestamp(6)).is_some_and(|ada| ada.may(Right::Admin)));
+        assert!(Principal::of_grant(&grant, Timestamp(7)).is_none());
+    }
+
+    #[test]
+    fn reserved_and_invalid_names_are_refused() {
+        let long = "x".repeat(1 << 20);
+        for (name, why) in [
+            ("cluster-key", "is reserved"),
+            ("Ada", "invalid name \"Ada\": expected up to 63"),
+            ("", "invalid name"),
+            (long.as_str(), "invalid name"),
+        ] {
+            let refusal = check_new_name(name).expect_err("invalid");
+            assert!(refusal.contains(why) && refusal.len() < 250, "{refusal}");
+        }
+        assert_eq!(check_new_name("node-exporter"), Ok(()));
+    }
+
+    #[test]
+    fn running_stream_loses_access_when_its_right_is_taken_away_or_expires() {
+        let sim = Sim::seed(1);
+        sim.run(async {
+            let cluster = SimCluster::new(&sim, 1);
+            cluster.start().await;
+            let streams = cluster.on(1, async |log: Log<SimWorld>| {
+                let expires = Timestamp(log.env().clock.now().0 + 100_000_000);
+                log.grant_access(grant("ada", &["read:orders"], Some(expires))).await.expect("a majority runs");
+                let ada = Principal::named(&log, "ada").expect("it was just created");
+                let changes = async {
+                    for rule in ["read:*", "metrics"] {
+                        SimWorld::sleep(Duration::from_secs(1)).await;
+                        log.change_access("ada", vec![rule.into()]).await.expect("a majority runs");
+                    }
+                };
+                let (denied, ()) = futures::join!(ada.access_lost(&log, Right::Read("orders")), changes);
+                assert!(denied.to_string().contains("it may: see metrics."), "{denied}");
+                let denied = ada.access_lost(&log, Right::Metrics).await;
+                assert_eq!(denied.to_string(), "ada may not see metrics: its access was revoked or has expired");
+                assert!((expires.0..expires.0 + 1_000_000).contains(&log.env().clock.now().0), "too early or too late");
+                assert!(Principal::named(&log, "ada").is_none());
+            });
+            streams.await.expect("no assertion fails");
+        });
+    }
+
+    #[test]
+    fn stream_of_a_browser_ends_with_its_session() {
+        let sim = Sim::seed(1);
+        sim.run(async {
+            let cluster = SimCluster::new(&sim, 1);
+            cluster.start().await;
+            let log = cluster.log(1).expect("the node runs");
+            let now = log.env().clock.now();
+            for (end, may) in [(Timestamp(now.0 + 1_000_000), true), (now, false)] {
+                let mut principal = Principal::cluster_key().until(end);
+                principal.renew(&log);
+                assert_eq!(principal.may(Right::Admin), may);
+            }
+        });
+    }
+
+    /// A rotation is what helps against a stolen cluster key.
+    #[test]
+    fn old_cluster_key_loses_access_when_its_rotation_is_finished() {
+        let old = ClusterKey::generate([7; 16]);
+        let rotated = old.rotated().expect("it is not rotating");
+        let finished = rotated.finished().expect("it is rotating");
+        let security = Arc::new(security(&old));
+        let mut principal = Principal::of_cluster_key(security.clone(), old.root_token());
+        let sim = Sim::seed(1);
+        sim.run(async {
+            let cluster = SimCluster::new(&sim, 1);
+            cluster.start().await;
+            let log = cluster.log(1).expect("the node runs");
+            for (key, may) in [(rotated, true), (finished, false)] {
+                security.update(Ok(key), SystemTime::now());
+                principal.renew(&log);
+                assert_eq!(principal.may(Right::Admin), may);
+            }
+        });
+    }
+}

@@ -1,0 +1,69 @@
+//! Rights are checked when the headers of a request arrive. Its client could hold back the body until they are revoked.
+use crate::security::{
+    access::{Principal, QuotaPermit},
+    guard::Guard,
+};
+use axum::body::{Body, Bytes};
+use hyper::body::{Body as HttpBody, Frame, SizeHint};
+use std::{
+    pin::Pin,
+    sync::Arc,
+    task::{Context, Poll, ready},
+    time::{Duration, Instant},
+};
+use tonic::Status;
+
+/// A part of a body that comes this long after the last check needs another one.
+const CHECK_AFTER: Duration = Duration::from_millis(500);
+
+struct CheckedBody {
+    body: Body,
+    guard: Arc<Guard>,
+    principal: Principal,
+    checked: Instant,
+    _memory: Option<QuotaPermit>,
+}
+
+/// Lets a body fail if the rights of its sender change while it arrives. It keeps `memory` for as long.
+pub(crate) fn check_late_body(
+    guard: &Arc<Guard>,
+    principal: &Principal,
+    body: Body,
+    memory: Option<QuotaPermit>,
+) -> Body {
+    if !guard.is_on() || body.is_end_stream() {
+        return body;
+    }
+    Body::new(CheckedBody {
+        body,
+        guard: guard.clone(),
+        principal: principal.clone(),
+        checked: Instant::now(),
+        _memory: memory,
+    })
+}
+
+impl HttpBody for CheckedBody {
+    type Data = Bytes;
+    type Error = axum::Error;
+
+    fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, axum::Error>>> {
+        let frame = ready!(Pin::new(&mut self.body).poll_frame(cx));
+        if self.checked.elapsed() >= CHECK_AFTER {
+            if self.guard.life.opened().is_some_and(|log| !self.principal.is_unchanged(log)) {
+                let status = Status::unavailable("the rights of the sender may have changed: send the request again");
+                return Poll::Ready(Some(Err(axum::Error::new(status))));
+            }
+            self.checked = Instant::now();
+        }
+        Poll::Ready(frame)
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.body.is_end_stream()
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        self.body.size_hint()
+    }
+}

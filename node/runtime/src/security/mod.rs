@@ -1,0 +1,21 @@
+//! Who sends a request, what they may do, and the record of what they did.
+//!
+//! Each module uses only those that are declared before it. A test checks that.
+
+// The cluster key, and the TLS that is made from it.
+pub(crate) mod keys;
+
+// Principals, rights and rules.
+pub mod access;
+
+// The records of the audit log, and the queue in which they wait.
+pub mod audit;
+
+// All of these for one running node.
+pub(crate) mod guard;
+
+// Finds the principal of a request by its token or its session.
+pub(crate) mod authentication;
+
+// The task that appends the queued records to the audit log.
+pub(crate) mod audit_writer;
